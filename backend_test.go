@@ -4,8 +4,7 @@ import (
 	"testing"
 )
 
-// TestHealthMachine walks every state and event; what is not listed must leave the
-// state as it is.
+// TestHealthMachine tries every event in every state. Unlisted events must not change the state.
 func TestHealthMachine(t *testing.T) {
 	t.Parallel()
 	const (

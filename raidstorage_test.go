@@ -13,11 +13,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// mirrorCapabilities are those of a mirror over storages that can do everything.
+// mirrorCapabilities are the capabilities of a mirror whose backends support everything.
 const mirrorCapabilities = storagetest.All &^ storagetest.Truncater &^ storagetest.StagedPacker
 
-// TestMirrorConforms runs the conformance suite over mirrors of one, two and three
-// backends: a mirror is a storage like any other.
+// TestMirrorConforms runs the conformance suite on mirrors of one, two and three backends.
 func TestMirrorConforms(t *testing.T) {
 	t.Parallel()
 	for n := 1; n <= 3; n++ {
@@ -52,7 +51,6 @@ func TestMirrorConforms(t *testing.T) {
 	}
 }
 
-// TestMirrorOfMirrorsConforms: a mirror may be a backend.
 func TestMirrorOfMirrorsConforms(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
@@ -80,8 +78,8 @@ func mirrorOf(inner *mirrortest.Memories) raidstorage.Config {
 		Open: func(ctx context.Context) (raidstorage.Storage, error) { return raidstorage.Open(ctx, inner.Config()) }}}}
 }
 
-// TestMirrorOfPlainBackendsConforms: a mirror of storages that have the needed methods only can do
-// what they can, and passes the suite as any other storage.
+// A mirror of backends without optional interfaces passes the conformance suite with
+// correspondingly fewer capabilities.
 func TestMirrorOfPlainBackendsConforms(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex

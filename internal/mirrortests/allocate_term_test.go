@@ -14,12 +14,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// termRegister is one that front-ends use by turns, and that can be out.
+// termRegister is a membership store that successive leaders share, and that can have an outage.
 type termRegister struct {
 	*mirrortest.Register
 	term uint64
 	out  func() bool
-	n    *atomic.Int64 // if there, counts ranges of tids
+	n    *atomic.Int64 // if not nil, counts tid reservations
 }
 
 func (r termRegister) Term() uint64 { return r.term }
@@ -35,9 +35,8 @@ func (r termRegister) Reserve(ctx context.Context, floor, step raidstorage.Marks
 	return r.Register.Reserve(ctx, floor, step)
 }
 
-// H15: the service that keeps the register is out for ten minutes, under load. Commits and new
-// objects go on, and the next front-end gives none of their ids again, though it has a clock that
-// is behind.
+// The membership store is down for ten minutes under load. Commits and oid allocation continue, and
+// the next leader reuses none of the ids, although its clock is behind (rule H15).
 func TestH15CommitsGoOnWithoutTheRegister(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		var out atomic.Bool
@@ -71,12 +70,12 @@ func TestH15CommitsGoOnWithoutTheRegister(t *testing.T) {
 			m := w.Start()
 			for range 100 {
 				work(m, 0)
-				<-time.After(time.Second) // simulated
+				<-time.After(time.Second) // simulated time
 			}
 			out.Store(true)
 			for i := range 200 {
 				work(m, 2*time.Second)
-				if i > 15 { // it is known to be out
+				if i > 15 { // the outage has been detected by now
 					work(m, 0)
 				}
 				<-time.After(3 * time.Second)
@@ -88,13 +87,13 @@ func TestH15CommitsGoOnWithoutTheRegister(t *testing.T) {
 	})
 }
 
-// A front-end takes over, and the service goes out before anybody has asked for new objects.
+// The membership store goes down after a failover, before any client has requested oids.
 func TestH15OIDsBeforeTheRegisterGoesOut(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		var out atomic.Bool
 		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: out.Load}
 		m := w.Start()
-		<-time.After(time.Second) // simulated
+		<-time.After(time.Second) // simulated time
 		out.Store(true)
 		if _, err := m.NewOIDs(t.Context(), 1000); err != nil {
 			t.Error(err)
@@ -102,7 +101,7 @@ func TestH15OIDsBeforeTheRegisterGoesOut(t *testing.T) {
 	})
 }
 
-// A site that moves in brings its transactions with it: their tids are those of years.
+// An imported database brings its own transactions, whose tids span a long period.
 func TestALoadOfOldTransactionsDoesNotWaitForTheRegister(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
 		var n atomic.Int64
@@ -141,7 +140,7 @@ func TestARegisterThatIsOutIsTold(t *testing.T) {
 		out.Store(true)
 		for range 10 {
 			w.MustCommit(m, 1, "x")
-			<-time.After(time.Minute) // simulated
+			<-time.After(time.Minute) // simulated time
 		}
 		w.Crash(m)
 		if n := strings.Count(log.String(), "membership store is not responding; commits continue"); n != 1 {
@@ -150,8 +149,8 @@ func TestARegisterThatIsOutIsTold(t *testing.T) {
 	})
 }
 
-// Every failover or restart skips the tids that were reserved. The distance to the clock must
-// not add up, and every tid must still be reserved before it is used (C2, H15, V12).
+// Every failover or restart skips the reserved tids. The distance to the clock must not accumulate,
+// and every tid must still be reserved before it is used (rules C2, H15 and V12).
 func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
 	for name, cluster := range map[string]bool{"cluster": true, "one server": false} {
 		t.Run(name, func(t *testing.T) {
@@ -179,7 +178,7 @@ func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
 							t.Fatalf("start %d: the tid is %v ahead of the clock", i, ahead)
 						}
 						last = tid
-						<-time.After(time.Second / 2) // simulated
+						<-time.After(time.Second / 2) // simulated time
 					}
 					w.Crash(m)
 				}
@@ -202,9 +201,9 @@ func TestTIDsOfAFasterClockRarelyWriteTheRegister(t *testing.T) {
 			if _, err := txn.Finish(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			<-time.After(time.Second / 2) // simulated
+			<-time.After(time.Second / 2) // simulated time
 		}
-		if n := n.Load(); n > 3 { // one is from the start
+		if n := n.Load(); n > 3 { // including one at startup
 			t.Errorf("ten seconds of commits reserved tids %d times", n)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// C9: no oid twice, whichever backends come and go.
+// No oid is allocated twice, whichever backends leave and return (rule C9).
 func TestOIDsAreNeverHandedOutTwice(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		seen := map[raidstorage.OID]bool{}
@@ -49,9 +49,9 @@ func TestOIDsAreNeverHandedOutTwice(t *testing.T) {
 	})
 }
 
-// C2's counterexample itself: a transaction of unknown outcome survives on a backend
-// that is away, and the mirror goes on without it; the next tid must be another
-// one, though the clock stands still and no log that is left has it.
+// This is the counterexample of rule C2. An in-doubt transaction survives on an unreachable
+// backend, and the mirror continues without it. The next tid must differ, although the clock stands
+// still and no remaining log contains the transaction.
 func TestTidOfALostAttemptIsNotGivenAgain(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -69,12 +69,12 @@ func TestTidOfALostAttemptIsNotGivenAgain(t *testing.T) {
 		if err := m.Recover(t.Context(), "b1"); err != nil {
 			t.Error(err)
 		}
-		w.WantEqual("b1", "b2") // it was not taken for equal with another last transaction
+		w.WantEqual("b1", "b2") // the different last transactions were detected
 	})
 }
 
-// C2, V8: tids are never given twice, whatever the clock does and
-// however an attempt ended, and ends with equal tids are compared by content.
+// Tids are never reused, regardless of the clock and of the outcome of a commit. Tails with equal
+// tids are compared by content (rules C2 and V8).
 func TestTidsAreNeverGivenTwice(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -106,7 +106,7 @@ func TestTidsAreNeverGivenTwice(t *testing.T) {
 	})
 }
 
-// Ids at the end of their ranges are refused, and stop nothing.
+// Ids at the end of their ranges are rejected, and the mirror keeps working.
 func TestGreatestIDsAreRefused(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
 		m := w.Start()

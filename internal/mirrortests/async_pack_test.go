@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// K1 for one that follows: whatever it was given when the others were packed, and
-// whatever is linked again after the cut, it ends with the same objects.
+// An asynchronous backend ends up with the same objects as the others, however far it lagged during
+// the pack and whatever is referenced again after the cut (rule K1).
 func TestAFollowerIsPackedAtTheCut(t *testing.T) {
 	t.Parallel()
 	const (
@@ -34,13 +34,13 @@ func TestAFollowerIsPackedAtTheCut(t *testing.T) {
 					}
 					m := w.Start()
 					w.MustCommit(m, 0, storagetest.Pickled("root", 1))
-					w.MustCommit(m, 40, storagetest.Pickled("what all have in common")) // and no pack takes
+					w.MustCommit(m, 40, storagetest.Pickled("what all have in common")) // survives every pack
 					synctest.Wait()
 					away := func(is bool) {
 						w.SetDown(is, async)
 						if is {
 							w.Backend(async).CutOff()
-							time.Sleep(20 * time.Second) // it is noticed
+							time.Sleep(20 * time.Second) // until the failure is detected
 						}
 					}
 					if what == behind {
@@ -54,7 +54,7 @@ func TestAFollowerIsPackedAtTheCut(t *testing.T) {
 					through := w.MustCommit(m, 0, storagetest.Pickled("root", 1, 40))
 					time.Sleep(time.Second)
 					w.MustCommit(m, 30, storagetest.Pickled("later"))
-					if what == changed { // after the cut, and before any is packed
+					if what == changed { // after the cut, before any backend is packed
 						w.observe("b1", storagetest.CallPack, func() { w.MustCommit(m, 0, storagetest.Pickled("root", 1, 40, 10)) })
 					}
 					mustPack(t, m, through)
@@ -81,7 +81,7 @@ func TestAFollowerIsPackedAtTheCut(t *testing.T) {
 					if n := status(t, m, async).LagTransactions; n != 0 {
 						t.Fatalf("it is %d transactions behind: %s", n, status(t, m, async).Reason)
 					}
-					if own && what != inTime && what != changed { // it may hold more, never less, and visibly
+					if own && what != inTime && what != changed { // extra objects are allowed, but recorded
 						if r := w.Record(); !slices.Equal(r.Unpacked, []string{async}) {
 							t.Errorf("unpacked are %v", r.Unpacked)
 						}
@@ -96,7 +96,7 @@ func TestAFollowerIsPackedAtTheCut(t *testing.T) {
 	}
 }
 
-// wantObjectsAlike checks that the disks hold the same current records.
+// wantObjectsAlike checks that the named disks hold the same current records.
 func (w *world) wantObjectsAlike(names ...string) {
 	w.T.Helper()
 	var first map[raidstorage.OID]raidstorage.TID
@@ -126,8 +126,8 @@ func (w *world) wantObjectsAlike(names ...string) {
 	}
 }
 
-// Nothing after the cut is written to it before it is packed: what is linked again later
-// would be no garbage to its own collection.
+// An asynchronous backend receives nothing after the cut until it is packed. Otherwise its own
+// garbage collection would keep objects that were referenced again later.
 func TestAFollowerIsHeldAtTheCut(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		w.MakeZEOLike(async)
@@ -138,9 +138,9 @@ func TestAFollowerIsHeldAtTheCut(t *testing.T) {
 			storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.Hang, Times: 1})
 		w.MustCommit(m, 30, storagetest.Pickled("later"))
 		mustPack(t, m, through)
-		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) // dangles on all alike
+		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) // a dangling reference on every backend
 		synctest.Wait()
-		w.Backend(async).Release() // the vote: it comes to the cut, and has more to do
+		w.Backend(async).Release() // the vote; replication reaches the cut, with more pending
 		synctest.Wait()
 		cut := w.Log(async)
 		if last := cut[len(cut)-1]; len(last.Records) != 1 || last.Records[0].OID != 30 {
@@ -153,7 +153,7 @@ func TestAFollowerIsHeldAtTheCut(t *testing.T) {
 	})
 }
 
-// A pack that fails is told, and made up for: by comparing, or by the next pack.
+// A comparison or the next pack makes up for a failed pack of an asynchronous backend.
 func TestAFollowerWhosePackFails(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
@@ -168,8 +168,8 @@ func TestAFollowerWhosePackFails(t *testing.T) {
 	})
 }
 
-// An object that the others have is not to be had by comparing: such a backend is
-// refused, and what it lacks is told.
+// A comparison cannot restore an object that only the others have, so the backend is refused and
+// the missing object is reported.
 func TestAFollowerThatLacksAnObjectIsRefused(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
@@ -194,7 +194,7 @@ func TestAFollowerThatLacksAnObjectIsRefused(t *testing.T) {
 	})
 }
 
-// One that is promoted before it was packed is packed by that.
+// Promoting an asynchronous backend that has not been packed yet packs it.
 func TestAPromotionPacks(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
@@ -213,8 +213,8 @@ func TestAPromotionPacks(t *testing.T) {
 	})
 }
 
-// A member follows for a while, and is away while the others are packed. After a start it follows again,
-// or becomes a full one, as the configuration says.
+// A backend is asynchronous for a while, and is down while the others are packed. After a restart
+// it resumes replication or becomes a full backend, as configured.
 func TestAFollowerThatMissesAPackIsNotTakenForAnother(t *testing.T) {
 	t.Parallel()
 	for _, role := range []raidstorage.Role{raidstorage.RoleAsync, raidstorage.RoleFull} {
@@ -232,7 +232,7 @@ func TestAFollowerThatMissesAPackIsNotTakenForAnother(t *testing.T) {
 				}
 				for i := range 6 {
 					w.MustCommit(m, 1, storagetest.Pickled(fmt.Sprint("revision ", i)))
-					time.Sleep(time.Minute) // simulated
+					time.Sleep(time.Minute) // simulated time
 				}
 				m.Close()
 				w.SetDown(true, "b2")
@@ -246,7 +246,7 @@ func TestAFollowerThatMissesAPackIsNotTakenForAnother(t *testing.T) {
 					w.Config.Backends[1].Role, want = raidstorage.RoleFull, raidstorage.StateInSync
 				}
 				m = w.Start()
-				time.Sleep(10 * time.Minute) // simulated
+				time.Sleep(10 * time.Minute) // simulated time
 				if b := m.Status().Backends[1]; b.State != want {
 					t.Errorf("it is %v: %s", b.State, b.Reason)
 				}

@@ -15,7 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// following runs f in a bubble, over full backends b1 ... and a last one that follows.
+// following runs f in simulated time, with the given number of full backends and a last,
+// asynchronous one.
 func following(t *testing.T, full int, f func(t *testing.T, w *world, async string)) {
 	t.Helper()
 	scenario(t, full+1, func(t *testing.T, w *world) {
@@ -25,7 +26,7 @@ func following(t *testing.T, full int, f func(t *testing.T, w *world, async stri
 	})
 }
 
-// status returns what the mirror tells of a backend.
+// status returns the status of the named backend.
 func status(t *testing.T, m *raidstorage.Mirror, name string) raidstorage.BackendStatus {
 	t.Helper()
 	all := m.Status().Backends
@@ -36,8 +37,8 @@ func status(t *testing.T, m *raidstorage.Mirror, name string) raidstorage.Backen
 	return all[i]
 }
 
-// wantBeginning checks that one log is a beginning of the other one, and returns how
-// many transactions the other one has more.
+// wantBeginning checks that the log of short is a prefix of the log of long, and returns the
+// difference in length.
 func (w *world) wantBeginning(short, long string) int {
 	w.T.Helper()
 	a, b := w.Log(short), w.Log(long)
@@ -81,8 +82,8 @@ func TestAnAsyncBackendFollowsAndCountsForNothing(t *testing.T) {
 	})
 }
 
-// A commit does not wait for one that hangs, in whatever call, and neither do Verify,
-// Pack, Change and Close.
+// Commits, Verify, Pack, Change and Close do not wait for an asynchronous backend, whichever call
+// it hangs in.
 func TestNobodyWaitsForAnAsyncBackendThatHangs(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{
@@ -98,7 +99,7 @@ func TestNobodyWaitsForAnAsyncBackendThatHangs(t *testing.T) {
 				hang := storagetest.Fault{Call: call, Kind: storagetest.HangHard}
 				if call == storagetest.CallLastTID || call == storagetest.CallIterate {
 					w.OnOpen(func(name string, f *storagetest.FaultyStorage) { f.Inject(hang) })
-					w.Backend(async).CutOff() // it is opened anew, and compared
+					w.Backend(async).CutOff() // forces a reopen and a comparison
 				} else {
 					w.Backend(async).Inject(hang)
 				}
@@ -146,7 +147,7 @@ func TestAMirrorStartsWithoutItsAsyncBackend(t *testing.T) {
 			return open(ctx)
 		}
 		began := time.Now()
-		m := w.Start() // the first start, too
+		m := w.Start() // not even the first start waits
 		if took := time.Since(began); took != 0 {
 			t.Errorf("the start waited %v", took)
 		}
@@ -172,8 +173,7 @@ func TestAMirrorStartsWithoutItsAsyncBackend(t *testing.T) {
 	})
 }
 
-// It goes on from where it was: after a long cut, and over a restart, without one
-// transaction that it has already being sent again.
+// Replication resumes after a long outage and after a restart, without resending any transaction.
 func TestFollowingIsResumed(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
@@ -188,7 +188,7 @@ func TestFollowingIsResumed(t *testing.T) {
 		}
 		w.SetDown(false, async)
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
-			if name == async { // for a while only, and the whole process dies
+			if name == async { // replicate for a while, then crash
 				f.Inject(storagetest.Fault{Call: storagetest.CallFinish, After: 50, Kind: storagetest.Disconnect,
 					Hook: func() { w.SetDown(true, async) }})
 			}
@@ -217,7 +217,8 @@ func TestFollowingIsResumed(t *testing.T) {
 	})
 }
 
-// What resolve drops must never have reached it: only what is visible is sent.
+// Only visible transactions are replicated, so an asynchronous backend never receives an in-doubt
+// transaction that may be rolled back.
 func TestAnAsyncBackendIsNeverSentWhatMayBeDropped(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 1
@@ -226,9 +227,9 @@ func TestAnAsyncBackendIsNeverSentWhatMayBeDropped(t *testing.T) {
 		synctest.Wait()
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Times: 1})
 		w.SetDown(true, "b2")
-		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails }) // nobody can be dropped yet
+		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails }) // no backend can be removed yet
 		w.WantUnknown(m, 1, "in doubt")
-		time.Sleep(time.Minute) // attempts to settle it, and to follow
+		time.Sleep(time.Minute) // resolution and replication are retried
 		if got := w.Log("b1"); len(got) != 2 {
 			t.Fatalf("b1 has %d transactions, want the one in doubt, too", len(got))
 		}
@@ -237,7 +238,7 @@ func TestAnAsyncBackendIsNeverSentWhatMayBeDropped(t *testing.T) {
 		}
 		w.Crash(m)
 		w.Config.WriteQuorum = 1
-		w.SetDown(true, "b1") // only the one without it comes back
+		w.SetDown(true, "b1") // only the backend without the transaction returns
 		w.SetDown(false, "b2")
 		m = w.Start()
 		w.MustCommit(m, 1, "instead")
@@ -247,8 +248,8 @@ func TestAnAsyncBackendIsNeverSentWhatMayBeDropped(t *testing.T) {
 	})
 }
 
-// A backend that holds what the mirror does not is refused, and told of; cut off, it
-// follows again.
+// An asynchronous backend with transactions that the mirror lacks is refused and reported.
+// Replication resumes after a rollback.
 func TestAnAsyncBackendThatDivergedIsRefused(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
@@ -279,8 +280,8 @@ func TestAnAsyncBackendThatDivergedIsRefused(t *testing.T) {
 	})
 }
 
-// A source that fails while it is read is dropped like on any read, and another one
-// takes over; a full temporary directory says nothing against anybody.
+// A source that fails is removed as after any failed read, and another source takes over. A full
+// temporary directory is not blamed on any backend.
 func TestAFollowerIsReadFromAnotherSource(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
@@ -334,7 +335,7 @@ func TestASpoolThatFailsIsNoFaultOfASource(t *testing.T) {
 	})
 }
 
-// The bandwidth holds over many transactions, and within one.
+// The bandwidth limit applies across transactions and within a single one.
 func TestBandwidth(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		w.Config.Backends[2].Bandwidth = 10_000
@@ -368,7 +369,7 @@ func TestBandwidth(t *testing.T) {
 		for status(t, m, async).LagTransactions > 0 {
 			time.Sleep(time.Second / 10)
 		}
-		// 10 MB in one transaction: longer than the deadline of a vote, and no fault.
+		// A transaction of 10 MB takes longer than the vote timeout, which is not a fault.
 		if took := time.Since(began).Seconds(); took < 95 || took > 110 {
 			t.Errorf("10 MB at 100 kB/s took %v s", took)
 		}
@@ -378,7 +379,7 @@ func TestBandwidth(t *testing.T) {
 	})
 }
 
-// A disabled one is left alone, over a restart too, until it is asked to follow again.
+// A disabled asynchronous backend stays disabled, even across a restart, until it is recovered.
 func TestADisabledAsyncBackendDoesNotFollow(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()

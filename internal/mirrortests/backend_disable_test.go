@@ -31,7 +31,7 @@ func TestDisableOutlivesARestart(t *testing.T) {
 		w.MustCommit(m, 1, "x")
 		w.Crash(m)
 		m = w.Start()
-		<-time.After(time.Hour) // simulated: nothing brings it back by itself
+		<-time.After(time.Hour) // simulated time; there is no automatic recovery
 		if got, reason := mirrortest.State(m, "b1"); got != raidstorage.StateDisabled {
 			t.Errorf("after a restart b1 is %v (%s)", got, reason)
 		}
@@ -43,8 +43,8 @@ func TestDisableOutlivesARestart(t *testing.T) {
 	})
 }
 
-// An operator who wants a disabled backend back is not forgotten when the process dies
-// before it is in sync. One that could not be reached stays disabled.
+// A request to recover a disabled backend survives a crash before the backend is in sync. A backend
+// that was unreachable stays disabled.
 func TestRecoveryOfADisabledBackendOutlivesARestart(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -77,8 +77,7 @@ func TestRecoveryOfADisabledBackendOutlivesARestart(t *testing.T) {
 	})
 }
 
-// A backend that is disabled while a recovery that was asked for before waits to begin
-// stays disabled.
+// A backend stays disabled if Disable is called while an earlier recovery request waits to start.
 func TestWhoDisablesLastIsObeyed(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -110,7 +109,7 @@ func TestWhoDisablesLastIsObeyed(t *testing.T) {
 	})
 }
 
-// The same for each role, where both wait for a commit.
+// Disable overrides a pending Recover for every role, when both wait for the same commit.
 func TestWhoDisablesLastIsObeyedInEachRole(t *testing.T) {
 	t.Parallel()
 	for _, role := range []raidstorage.Role{raidstorage.RoleFull, raidstorage.RoleAsync, raidstorage.RoleSpare} {
@@ -157,7 +156,7 @@ func TestDisableOutlivesARecoveryThatIsAboutToBegin(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		opening, goOn := make(chan struct{}), make(chan struct{})
-		slow := make(chan struct{}, 1) // filled: the next Open is slow
+		slow := make(chan struct{}, 1) // a value makes the next Open slow
 		inner := w.Config.Backends[1].Open
 		w.Config.Backends[1].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 			select {
@@ -178,7 +177,7 @@ func TestDisableOutlivesARecoveryThatIsAboutToBegin(t *testing.T) {
 			t.Fatal(err)
 		}
 		close(goOn)
-		<-time.After(time.Hour) // simulated
+		<-time.After(time.Hour) // simulated time
 		synctest.Wait()
 		got, reason := mirrortest.State(m, "b2")
 		if record := w.Record(); got != raidstorage.StateDisabled || !slices.Equal(record.Disabled, []string{"b2"}) {
@@ -189,8 +188,7 @@ func TestDisableOutlivesARecoveryThatIsAboutToBegin(t *testing.T) {
 	})
 }
 
-// Who asks for a backend to be disabled that is just being taken out learns that it is
-// gone; the record does not name it.
+// Disable fails for a backend that is being removed, and the record does not list that backend.
 func TestDisableOfABackendThatIsBeingTakenOut(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -198,9 +196,9 @@ func TestDisableOfABackendThatIsBeingTakenOut(t *testing.T) {
 		disabled := make(chan error, 1)
 		var once sync.Once
 		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
-			once.Do(func() { // the slot is held
+			once.Do(func() { // the commit slot is held
 				go func() { disabled <- m.Disable(context.Background(), "b3", "late") }()
-				synctest.Wait() // it waits for the slot
+				synctest.Wait() // Disable waits for the commit slot
 			})
 			return mirrortest.RegisterWorks
 		})
@@ -214,7 +212,7 @@ func TestDisableOfABackendThatIsBeingTakenOut(t *testing.T) {
 	})
 }
 
-// slowToClose takes its time, as a file does that writes a large index.
+// slowToClose is a storage that closes slowly, like a file that writes a large index.
 type slowToClose struct {
 	raidstorage.Storage
 	takes  time.Duration
@@ -227,7 +225,7 @@ func (s slowToClose) Close() error {
 	return s.Storage.Close()
 }
 
-// Who disables a member goes on to remove its index, or to unmount its disk.
+// After Disable, an operator may delete the backend's index or unmount its disk.
 func TestDisableWaitsUntilTheStorageIsClosed(t *testing.T) {
 	t.Parallel()
 	const bound = time.Minute
@@ -252,7 +250,7 @@ func TestDisableWaitsUntilTheStorageIsClosed(t *testing.T) {
 				if err := <-disabled; err != nil || closed.Load() != (takes < bound) || time.Since(began) > bound {
 					t.Errorf("Disable has returned %v after %v; closed: %v", err, time.Since(began), closed.Load())
 				}
-				time.Sleep(takes) // nothing may be left in the bubble
+				time.Sleep(takes) // let all goroutines exit
 			})
 		})
 	}

@@ -15,16 +15,16 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// noticed is within how long a loss must be noticed while nobody works.
+// noticed is the time within which an idle mirror must detect a lost backend.
 const noticed = 10 * time.Second
 
-// idle lets time pass in which nobody asks anything of the mirror.
+// idle lets d pass without any request to the mirror.
 func idle(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// wantOut checks that a backend is not in sync any more, for a reason that has text.
+// wantOut checks that a backend is no longer in sync, and that the reason contains text.
 func (w *world) wantOut(m *raidstorage.Mirror, name, text string) {
 	w.T.Helper()
 	got, reason := mirrortest.State(m, name)
@@ -61,7 +61,7 @@ func TestAMemberThatLostTransactionsIsNoticedInIdleTime(t *testing.T) {
 	})
 }
 
-// The storage tells of nothing, as one whose notifications were lost.
+// The backend sends no notifications, as if they were lost.
 func TestAForeignCommitIsNoticedInIdleTime(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -74,7 +74,7 @@ func TestAForeignCommitIsNoticedInIdleTime(t *testing.T) {
 	})
 }
 
-// All copies hang at the same time, as on one disk: the last one is kept, and told of.
+// All backends hang at once, as they would on a shared disk. The last one is kept and reported.
 func TestTheLastCopyIsNotDroppedForASlowAnswer(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -133,12 +133,11 @@ func TestNobodyIsAskedThatHasJustCommitted(t *testing.T) {
 	})
 }
 
-// checked is a file, say: nobody else can reach what it holds, and it can tell whether it
-// is still there.
+// checked is a storage that, like a file, is held exclusively and can check that it still exists.
 type checked struct {
 	*storagetest.FaultyStorage
 	lost  atomic.Bool
-	stall atomic.Int64 // how long a Check takes
+	stall atomic.Int64 // duration of a Check
 }
 
 var errReplaced = errors.New("the file was replaced")
@@ -159,7 +158,7 @@ func (c *checked) Supports(capability reflect.Type) bool {
 	return capability == reflect.TypeFor[raidstorage.Checker]() || c.FaultyStorage.Supports(capability)
 }
 
-// checkable has each backend opened as a checked one, and returns those.
+// checkable wraps each backend in a checked storage, and returns the wrappers by name.
 func (w *world) checkable() map[string]*checked {
 	files := make(map[string]*checked)
 	for i, b := range w.Config.Backends {
@@ -182,13 +181,13 @@ func TestAReplacedFileIsNoticed(t *testing.T) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
 		files["b2"].lost.Store(true)
-		for range 5 { // commits do not prove it
+		for range 5 { // successful commits do not replace the check
 			w.MustCommit(m, 1, "y")
 			idle(time.Second)
 		}
 		w.wantOut(m, "b2", errReplaced.Error())
 
-		// What was opened is all that is left of the last copy: it is kept.
+		// The open file is all that remains of the last replica, so it is kept.
 		files["b1"].lost.Store(true)
 		idle(noticed)
 		if got, reason := mirrortest.State(m, "b1"); got != raidstorage.StateInSync || !strings.Contains(reason, errReplaced.Error()) {

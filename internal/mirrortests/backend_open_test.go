@@ -12,11 +12,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// readFor is how long the file takes that a test has read whole as it is opened.
+// readFor is how long a slow Open takes to scan its file.
 const readFor = 50 * time.Minute
 
-// readsLong has a backend read a long file at each opening while slow is set, with signs that it
-// goes on. opening gets a value each time it begins.
+// readsLong makes each Open of backend i scan a long file and report progress while slow is set.
+// opening receives a value whenever a scan starts.
 func (w *world) readsLong(i int) (slow *atomic.Bool, opening chan struct{}) {
 	slow, opening = new(atomic.Bool), make(chan struct{}, 100)
 	open := w.Config.Backends[i].Open
@@ -38,7 +38,7 @@ func (w *world) readsLong(i int) (slow *atomic.Bool, opening chan struct{}) {
 	return slow, opening
 }
 
-// TestAnOpeningEndsWithItsMember: an operator does not wait until a long file was read.
+// Disable, Remove and Replace cancel a slow Open instead of waiting for it.
 func TestAnOpeningEndsWithItsMember(t *testing.T) {
 	t.Parallel()
 	for what, takeOut := range map[string]func(*world, *raidstorage.Mirror) error{
@@ -78,7 +78,7 @@ func TestAnOpeningEndsWithItsMember(t *testing.T) {
 					if err := takeOut(w, m); err != nil {
 						t.Error(err)
 					}
-					if what == "disable" { // which another request does not wait for
+					if what == "disable" { // a new Recover does not wait for the old Open either
 						slow.Store(false)
 						if err := m.Recover(t.Context(), "b2"); err != nil {
 							t.Error(err)
@@ -93,16 +93,16 @@ func TestAnOpeningEndsWithItsMember(t *testing.T) {
 	}
 }
 
-// TestAStartDoesNotWaitForWhomItCanDoWithout: the file of one member is read whole as it is opened.
+// One backend scans its whole file when it is opened. Startup waits for it only if it is needed.
 func TestAStartDoesNotWaitForWhomItCanDoWithout(t *testing.T) {
 	const timeout = 30 * time.Second // the default
 	t.Parallel()
 	for _, test := range []struct {
 		name   string
 		quorum int
-		before func(w *world, m *raidstorage.Mirror) // the last stop
-		after  func(w *world)                        // it
-		want   time.Duration                         // for the start
+		before func(w *world, m *raidstorage.Mirror) // runs before the shutdown
+		after  func(w *world)                        // runs after the shutdown
+		want   time.Duration                         // duration of the startup
 	}{
 		{"it is in sync", 1, nil, nil, timeout},
 		{"it is disabled", 2, func(w *world, m *raidstorage.Mirror) {
@@ -164,7 +164,7 @@ func TestAStartDoesNotWaitForWhomItCanDoWithout(t *testing.T) {
 					t.Errorf("the start took %v, want %v", took, test.want)
 				}
 				mirrortest.WantData(t, m, 1, "two")
-				if test.before != nil { // disabled
+				if test.before != nil { // the backend is disabled
 					return
 				}
 				for i := range 3 {
@@ -177,8 +177,8 @@ func TestAStartDoesNotWaitForWhomItCanDoWithout(t *testing.T) {
 	}
 }
 
-// TestForOpening: who opens a backend for a mirror somewhere else passes on what that says, and
-// what the opener says.
+// Code that opens a backend for a remote mirror uses ForOpening to forward the mirror's
+// requirements and the opener's progress.
 func TestForOpening(t *testing.T) {
 	t.Parallel()
 	var inner, outer int
@@ -197,7 +197,8 @@ func TestForOpening(t *testing.T) {
 	}
 }
 
-// A disk hangs for a day, and whoever opens the file with it: that takes up few threads. When it is back, so is the backend.
+// A disk hangs for a day, and blocks every attempt to open its file. Only a few goroutines
+// accumulate, and the backend returns when the disk does.
 func TestOpenersThatHangDoNotPileUp(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
@@ -211,7 +212,7 @@ func TestOpenersThatHangDoNotPileUp(t *testing.T) {
 			return open(ctx)
 		}
 		m := w.Start()
-		time.Sleep(24 * time.Hour) // simulated
+		time.Sleep(24 * time.Hour) // simulated time
 		if n := hang.Load(); n < 2 || n > 10 {
 			t.Errorf("%d openers hang", n)
 		}
@@ -220,8 +221,7 @@ func TestOpenersThatHangDoNotPileUp(t *testing.T) {
 	})
 }
 
-// TestAnOpenerWithABugIsAFailure: one that panics, or returns neither a storage nor an error, ends
-// no process.
+// An opener that panics, or returns neither a storage nor an error, does not crash the process.
 func TestAnOpenerWithABugIsAFailure(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

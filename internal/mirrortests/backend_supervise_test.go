@@ -26,7 +26,6 @@ func TestOneBackendAloneIsOpenedAgainAfterAFault(t *testing.T) {
 	})
 }
 
-// Automatic recovery tries again and again, with pauses that grow.
 func TestAutomaticRecoveryBacksOff(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn

@@ -24,15 +24,14 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// These measure a recovery between two native backends, and Python's
-// copyTransactionsFrom between two FileStorages, of the same file, one after the other,
-// and print a table of ratios:
+// These tests time a recovery between two file backends and Python's copyTransactionsFrom on the
+// same file, one after the other, and print a table of ratios:
 //
-//	go test -tags compare -run 'RecoveryComparison|CatchUpComparison' -v -timeout 30m .
+//	go test -tags compare -run 'RecoveryComparison|CatchUpComparison' -v -timeout 30m ./internal/mirrortests
 //
-// RAIDSTORAGE_PYTHON names an interpreter with ZODB. Both sync what they write, Python
-// each transaction. The copies must be equal to the source to the byte. If
-// RAIDSTORAGE_PROFILE names a directory, a CPU profile of each recovery is written there.
+// RAIDSTORAGE_PYTHON names an interpreter with ZODB. Both sides fsync their writes, Python after
+// each transaction. The copies must be byte-identical to the source. If RAIDSTORAGE_PROFILE names a
+// directory, a CPU profile of each recovery is written there.
 
 // comparedLog is the shape of a log.
 type comparedLog struct{ transactions, objects int }
@@ -41,7 +40,7 @@ func (l comparedLog) String() string {
 	return fmt.Sprintf("%d transactions of %d", l.transactions, l.objects)
 }
 
-// comparedBytes is how large an object is.
+// comparedBytes is the size of each object.
 const comparedBytes = 300
 
 func TestRecoveryComparison(t *testing.T) {
@@ -84,13 +83,12 @@ func TestCatchUpComparison(t *testing.T) {
 	}
 }
 
-// comparedTID is the tid of the transaction with a number, counted from 0: a second for
-// each.
+// comparedTID returns the tid of transaction n, counted from 0. The tids are one second apart.
 func comparedTID(n int) raidstorage.TID {
 	return raidstorage.TIDFromTime(time.Date(2020, 1, 1, 0, 0, n, 0, time.UTC))
 }
 
-// fillCompared appends the transactions of l, numbered from first on.
+// fillCompared appends the transactions of l, numbered from first.
 func fillCompared(t *testing.T, path string, l comparedLog, first int) {
 	t.Helper()
 	s, err := filestorage.Open(t.Context(), path, filestorage.Options{Durability: filestorage.NoSync})
@@ -116,7 +114,7 @@ func fillCompared(t *testing.T, path string, l comparedLog, first int) {
 	}
 }
 
-// pythonCopies returns how long Python takes, in seconds.
+// pythonCopies copies a file with Python, and returns the duration in seconds.
 func pythonCopies(t *testing.T, from, to string, start ...string) float64 {
 	t.Helper()
 	args := append([]string{filepath.Join("testdata", "recover_compare.py"), from, to}, start...)
@@ -133,7 +131,7 @@ func pythonCopies(t *testing.T, from, to string, start ...string) float64 {
 	return seconds
 }
 
-// recovers returns how long Recover takes, in seconds: with opening the target.
+// recovers returns the duration of Recover in seconds, including opening the target.
 func recovers(t *testing.T, source, target, what string) float64 {
 	t.Helper()
 	opener := func(path string) func(context.Context) (raidstorage.Storage, error) {
@@ -203,7 +201,7 @@ func copyFile(t *testing.T, from, to string) {
 	}
 }
 
-// mustBeEqual compares two files.
+// mustBeEqual checks that two files have the same contents.
 func mustBeEqual(t *testing.T, want, got string) {
 	t.Helper()
 	var files [2]*os.File

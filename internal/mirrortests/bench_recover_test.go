@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Transactions of the recovery benchmarks have 10 objects of 300 bytes; the bytes of
-// MB/s are those of the objects.
+// Each transaction in the recovery benchmarks has 10 objects of 300 bytes. The reported throughput
+// counts only object data.
 const (
 	recoverTransactions = 10_000
 	recoverMissed       = 1_000
@@ -22,9 +22,8 @@ const (
 	recoverBytes        = 300
 )
 
-// BenchmarkRecover measures from the call of Recover to its return: of all of a
-// database of 100,000 objects into an empty backend, and of the last 1,000
-// transactions that a backend missed. The files are synced, as they are by default.
+// BenchmarkRecover times Recover for a full resync of 100,000 objects, and for a backend that
+// missed the last 1,000 transactions. Files use fsync, as they do by default.
 func BenchmarkRecover(b *testing.B) {
 	for _, kind := range []string{"memory", "file"} {
 		b.Run("empty/"+kind, func(b *testing.B) {
@@ -73,17 +72,16 @@ func benchRecover(b *testing.B, source *recoverDisk, missing int, next func() *r
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/float64(missing), "ns/txn")
 }
 
-// recoverDisk is a database that outlives the mirrors over it.
+// recoverDisk is a database that outlives the mirrors that use it.
 type recoverDisk struct {
 	open func(context.Context) (raidstorage.Storage, error)
 }
 
-// newRecoverDisk makes one with the given number of transactions: the same ones each
-// time.
+// newRecoverDisk creates a database with the given number of deterministic transactions.
 func newRecoverDisk(b *testing.B, kind string, transactions int) *recoverDisk {
 	b.Helper()
 	d := &recoverDisk{}
-	durability := filestorage.NoSync // to fill it
+	durability := filestorage.NoSync // only while filling it
 	switch kind {
 	case "memory":
 		s := memstorage.New(kind)
@@ -112,7 +110,7 @@ func newRecoverDisk(b *testing.B, kind string, transactions int) *recoverDisk {
 	return d
 }
 
-// use opens the database for a moment.
+// use opens the database, calls do, and closes the database.
 func (d *recoverDisk) use(b *testing.B, do func(raidstorage.Storage)) {
 	b.Helper()
 	s, err := d.open(b.Context())
@@ -136,7 +134,7 @@ func (d *recoverDisk) last(b *testing.B) (last raidstorage.TID) {
 	return last
 }
 
-// truncate cuts off what is after the given transaction.
+// truncate removes all transactions after the given one.
 func (d *recoverDisk) truncate(b *testing.B, after raidstorage.TID) {
 	b.Helper()
 	end := d.last(b)

@@ -12,8 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// benchBackends are the storages that the benchmarks compare: one directly, and
-// mirrors of one, two and three.
+// benchBackends runs a benchmark on a bare storage and on mirrors of one, two and three backends.
 func benchBackends(b *testing.B, run func(b *testing.B, s raidstorage.Storage)) {
 	makers := []struct {
 		kind string
@@ -102,7 +101,7 @@ func benchCommit(b *testing.B, s raidstorage.Storage, objects int, serial raidst
 	return tid
 }
 
-// fillBench stores n objects of 300 bytes, 100 a transaction.
+// fillBench stores n objects of 300 bytes, 100 per transaction.
 func fillBench(b *testing.B, s raidstorage.Storage, n int) {
 	for first := 1; first <= n; first += 100 {
 		storagetest.Transact(b, s, raidstorage.Meta{}, func(txn raidstorage.Txn) error {

@@ -10,8 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// Members on one file system do not make one file of a blob that is given to them by its name:
-// what happened to it would happen to both copies.
+// Backends on the same file system must not share the file of a blob that is passed by path,
+// because damage to that file would affect both replicas.
 func TestEachMemberHasABlobFileOfItsOwn(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -42,7 +42,7 @@ func TestEachMemberHasABlobFileOfItsOwn(t *testing.T) {
 	}
 }
 
-// commitTaken commits a blob that the mirror takes before.
+// commitTaken stages a blob with TakeBlobs, and commits it.
 func (d *disks) commitTaken(m *raidstorage.Mirror, b raidstorage.NewBlob) raidstorage.TID {
 	d.t.Helper()
 	taken, err := m.TakeBlobs(d.t.Context(), []raidstorage.NewBlob{b})
@@ -71,7 +71,6 @@ func (d *disks) commitTaken(m *raidstorage.Mirror, b raidstorage.NewBlob) raidst
 	return tid
 }
 
-// A blob whose bytes end too early is not committed as if that were all of it.
 func TestABlobThatIsCutShortIsNotCommitted(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)

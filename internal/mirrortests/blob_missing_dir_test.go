@@ -39,9 +39,8 @@ func wantStates(t *testing.T, m *raidstorage.Mirror, want ...string) {
 	}
 }
 
-// The disk with a member's blobs is not mounted at a start, and its data file is whole. It is
-// not in sync, at the next start neither, when the directory looks used, and a recovery gives
-// all blobs back.
+// A backend's blob disk is not mounted at startup, but its data file is intact. The backend is not
+// in sync, even at the next start when the directory looks used. A recovery restores all blobs.
 func TestTheDiskWithTheBlobsIsNotMounted(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -76,8 +75,8 @@ func (d *disks) blobsOf(i int) int {
 	return len(found)
 }
 
-// The disk goes away while the mirror runs, and comes back when the blobs have been copied to
-// the folder under it: it lacks those that were committed meanwhile.
+// The blob disk is unmounted while the mirror runs, and returns after the blobs were copied to its
+// mount point. It lacks the blobs that were committed in between.
 func TestTheDiskWithTheBlobsComesBack(t *testing.T) {
 	t.Parallel()
 	for what, running := range map[string]bool{"between two starts": false, "under the running mirror": true} {
@@ -112,7 +111,7 @@ func comesBack(t *testing.T, running bool) {
 	move(mount, under)
 	move(disk, mount)
 	if running {
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 	} else {
 		m = mirrortest.Open(t, d.cfg)
 	}
@@ -124,7 +123,8 @@ func comesBack(t *testing.T, running bool) {
 	wantBlob(t, d.storage("b2"), 21, tids[0])
 }
 
-// A start that is refused has opened the new directory. It is missed at the next start as well.
+// A refused start has already opened the new directory. The next start must still detect that the
+// blobs are missing.
 func TestARefusedStartDoesNotForgetThatBlobsAreGone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -151,8 +151,8 @@ func TestARefusedStartDoesNotForgetThatBlobsAreGone(t *testing.T) {
 	})
 }
 
-// The only member in sync goes on without its blobs, as an operator wants it. The disk with the
-// old ones comes back, and lacks those that were committed meanwhile.
+// An operator makes the only in-sync backend continue without its blobs. The disk with the old
+// blobs returns, and lacks the blobs that were committed in between.
 func TestTheDiskWithTheOldBlobsComesBack(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -186,8 +186,8 @@ func TestTheDiskWithTheOldBlobsComesBack(t *testing.T) {
 	})
 }
 
-// A recovery that fails while it gives blobs back does not count: neither does the directory
-// that it has made look like the right one afterwards.
+// A recovery that fails while it restores blobs does not count, and its partly filled directory is
+// not mistaken for the complete one.
 func TestBlobsAreGivenBackByASecondRecovery(t *testing.T) {
 	t.Parallel()
 	for _, released := range []bool{false, true} {
@@ -203,7 +203,7 @@ func secondRecovery(t *testing.T, released bool) {
 	m := d.fill()
 	tids := d.blobs(m, 20, 21)
 	m.Close()
-	if released { // which knows no places
+	if released { // released records have no blob locations
 		record, err := d.reg.Load(t.Context())
 		record.BlobPlaces = nil
 		record.Epoch++
@@ -235,7 +235,8 @@ func secondRecovery(t *testing.T, released bool) {
 	}
 }
 
-// The disk comes back after a recovery that has broken off: what it had copied lies in the folder below.
+// The blob disk returns after an interrupted recovery, and hides the blobs that were copied to its
+// mount point.
 func TestTheDiskWithTheBlobsComesBackAfterAnInterruptedRecovery(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -275,7 +276,7 @@ func TestTheDiskWithTheBlobsComesBackAfterAnInterruptedRecovery(t *testing.T) {
 	})
 }
 
-// Of two that have blobs each has lost another one: the third gets both.
+// Two backends have each lost a different blob. The third backend receives both blobs.
 func TestARecoveryGetsBlobsFromWhoeverHasThem(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -295,8 +296,8 @@ func TestARecoveryGetsBlobsFromWhoeverHasThem(t *testing.T) {
 	}
 }
 
-// The mirror had to start with a member that lacks its blobs. When another one comes back with them, the first one gets
-// them, too, and stays in sync.
+// The mirror had to start with a backend that lacks its blobs. When another backend returns with
+// them, the first one receives them and stays in sync.
 func TestWhoServedWithoutBlobsGetsThemFromWhoComesBack(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -315,23 +316,24 @@ func TestWhoServedWithoutBlobsGetsThemFromWhoComesBack(t *testing.T) {
 		}
 		d.cfg.AutoRecover, d.cfg.RetryMin, d.cfg.RetryMax = raidstorage.AutoRecoverOn, time.Second, time.Minute
 		m = mirrortest.Open(t, d.cfg)
-		time.Sleep(5 * d.cfg.RetryMax) // simulated
+		time.Sleep(5 * d.cfg.RetryMax) // simulated time
 		wantStates(t, m, "b1")
 		away.Store(false)
 		for range 2 {
-			time.Sleep(5 * d.cfg.RetryMax) // simulated
+			time.Sleep(5 * d.cfg.RetryMax) // simulated time
 			wantStates(t, m, "b1", "b2")
 			for i, tid := range tids {
 				wantBlob(t, d.storage("b1"), raidstorage.OID(20+i), tid)
 			}
 			m.Close()
 			m = mirrortest.Open(t, d.cfg)
-			wantStates(t, m, "b1", "b2") // as it is known that they are back
+			wantStates(t, m, "b1", "b2") // the record shows that the blobs are back
 		}
 	})
 }
 
-// Copies that somebody else has made are compared as a whole after the first start, also one that is away for a while then.
+// Replicas created outside the mirror are compared in full after the first start, even if one of
+// them is temporarily down.
 func TestTheFirstComparisonWaitsForWhoIsAway(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -354,17 +356,17 @@ func TestTheFirstComparisonWaitsForWhoIsAway(t *testing.T) {
 		wantStates(t, m, "b1", "b2")
 		away.Store(true)
 		d.faulty("b2").CutOff()
-		time.Sleep(5 * d.cfg.RetryMax) // simulated
+		time.Sleep(5 * d.cfg.RetryMax) // simulated time
 		wantStates(t, m, "b1")
 		away.Store(false)
-		time.Sleep(5 * d.cfg.RetryMax) // simulated
+		time.Sleep(5 * d.cfg.RetryMax) // simulated time
 		wantStates(t, m, "b1", "b2")
 		wantBlob(t, d.storage("b2"), 20, tids[0])
 	})
 }
 
-// The server dies in the middle of a commit that only one member has, and then the disk with its blobs is not mounted. That is
-// no reason to refuse the start, nor to wait for a person.
+// The server crashes during a commit that reached only one backend, and that backend's blob disk is
+// then not mounted. The mirror must start without an operator.
 func TestADiskIsNotMountedAfterACrashInACommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -373,7 +375,7 @@ func TestADiskIsNotMountedAfterACrashInACommit(t *testing.T) {
 		last := d.blobs(m, 20)[0]
 		m.Close()
 		note, err := d.reg.Noted(t.Context())
-		if note.End = 0; err == nil { // as if it had not been closed
+		if note.End = 0; err == nil { // simulate an unclean shutdown
 			err = d.reg.Note(t.Context(), note)
 		}
 		b2, opened := filestorage.Open(t.Context(), d.file(1), filestorage.Options{})
@@ -396,7 +398,7 @@ func TestADiskIsNotMountedAfterACrashInACommit(t *testing.T) {
 	})
 }
 
-// An asynchronous member gets its blobs back, too.
+// The blobs of an asynchronous backend are restored too.
 func TestTheDiskWithTheBlobsOfAFollowerIsNotMounted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -405,7 +407,7 @@ func TestTheDiskWithTheBlobsOfAFollowerIsNotMounted(t *testing.T) {
 		m := d.fill()
 		tids := d.blobs(m, 20)
 		for range 2 {
-			time.Sleep(time.Minute) // simulated
+			time.Sleep(time.Minute) // simulated time
 			wantBlob(t, d.storage("b3"), 20, tids[0])
 			m.Close()
 			d.loseAllBlobs(2)
@@ -414,8 +416,8 @@ func TestTheDiskWithTheBlobsOfAFollowerIsNotMounted(t *testing.T) {
 	})
 }
 
-// At a first start the copy that has its blobs is the one that the others are compared with,
-// although it is not the first one.
+// At the first start, the replica that has its blobs is the reference for the comparison, even if
+// it is not the first backend.
 func TestFirstStartWhereOneCopyLacksAllBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -433,7 +435,8 @@ func TestFirstStartWhereOneCopyLacksAllBlobs(t *testing.T) {
 	wantBlob(t, d.storage("b1"), 20, tids[0])
 }
 
-// A file that never had blobs gets a mirror, with an empty second member. Nothing is missed.
+// A file that never had blobs is mirrored to an empty second backend. No blobs are reported
+// missing.
 func TestAFileWithoutBlobsBecomesAMember(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -459,7 +462,7 @@ func TestAFileWithoutBlobsBecomesAMember(t *testing.T) {
 	}
 }
 
-// Where no copy has its blobs there is nothing to wait for: there may never have been any.
+// If no replica has blobs, the mirror does not wait for them: there may never have been any.
 func TestNoCopyHasBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -470,8 +473,8 @@ func TestNoCopyHasBlobs(t *testing.T) {
 	wantStates(t, mirrortest.Open(t, d.cfg), "b1", "b2")
 }
 
-// A storage that cannot keep the blobs that the others have does not come in, and the reason
-// says what to do.
+// A storage without blob support cannot join backends that have blobs, and the reason tells the
+// operator what to do.
 func TestARecoveryOfAStorageWithoutBlobsSaysWhatToDo(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)

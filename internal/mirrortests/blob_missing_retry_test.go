@@ -18,7 +18,7 @@ type lateBlobs struct {
 	*disks
 	oids  []raidstorage.OID
 	tids  []raidstorage.TID
-	files []string // where the first backend had them
+	files []string // the paths of the blobs in the first backend
 }
 
 func withLateBlobs(t *testing.T, count int, roles []raidstorage.Role, test func(*testing.T, *lateBlobs)) {
@@ -67,7 +67,8 @@ func (l *lateBlobs) restart() {
 	l.m = mirrortest.Open(l.t, l.cfg)
 }
 
-// wantMissing checks the warning's message; "" wants no warning and nothing on record.
+// wantMissing checks that the warning contains text. If text is empty, it expects no warning and no
+// lost blobs in the record.
 func (d *disks) wantMissing(text string) {
 	d.t.Helper()
 	st := d.m.Status()
@@ -100,7 +101,7 @@ func TestBlobsThatArriveLateAreCopied(t *testing.T) {
 	}
 }
 
-// The record lists only the first 100.
+// The record lists only the first 100 lost blobs.
 func TestUnlistedBlobsThatArriveLateAreCopied(t *testing.T) {
 	t.Parallel()
 	withLateBlobs(t, 103, twoFull(), func(t *testing.T, l *lateBlobs) {

@@ -26,9 +26,9 @@ func (d *disks) blobs(m *raidstorage.Mirror, oids ...raidstorage.OID) (tids []ra
 	return tids
 }
 
-// settle waits until the files of blobs have their only names: what the members took before the vote loses its
-// first ones in the background. That changes the times of the files, and a verification at that moment would
-// decide nothing about them.
+// settle waits until the temporary links of staged blobs have been removed in the background.
+// Removing a link changes the file's timestamps, which would make a concurrent verification
+// inconclusive.
 func (d *disks) settle() {
 	d.t.Helper()
 	for i := range d.dirs {
@@ -71,8 +71,8 @@ func wantBlob(t *testing.T, s raidstorage.BlobLoader, oid raidstorage.OID, tid r
 	}
 }
 
-// V9: a second copy becomes complete although the first one has lost blobs, the last
-// transaction's too; the record and a verification name them, and everything goes on.
+// A resync completes although the source has lost blobs, including one of the last transaction. The
+// record and a verification list them, and the mirror keeps working (rule V9).
 func TestV9ARecoveryCopiesRecordsWhoseBlobsAreLost(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -84,7 +84,7 @@ func TestV9ARecoveryCopiesRecordsWhoseBlobsAreLost(t *testing.T) {
 	d.lose(0, 20, tids[0])
 	d.lose(0, 22, tids[2])
 	d.dirs[1] = t.TempDir() // an empty disk
-	for range 2 {           // the second time with what was copied
+	for range 2 {           // the second recovery starts from the copied data
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
 		}
@@ -99,7 +99,7 @@ func TestV9ARecoveryCopiesRecordsWhoseBlobsAreLost(t *testing.T) {
 	wantBlob(t, d.storage("b2"), 21, tids[1])
 	lost := []raidstorage.LostBlob{{OID: 20, TID: tids[0]}, {OID: 22, TID: tids[2]}}
 	events := m.Watch(t.Context())
-	for m.Status().Membership.LostBlobs == nil { // it is written when the commit slot is free
+	for m.Status().Membership.LostBlobs == nil { // recorded once the commit slot is free
 		<-events
 	}
 	if l := m.Status().Membership.LostBlobs; l == nil || l.Count != 2 || !slices.Equal(l.First, lost) {
@@ -117,8 +117,8 @@ func TestV9ARecoveryCopiesRecordsWhoseBlobsAreLost(t *testing.T) {
 	d.wantInSync("b1", "b2")
 }
 
-// V9: a blob that one backend has lost is read from another one, whoever is asked first, is
-// in copies of the log, and comes back where it was lost.
+// A blob that one backend has lost is read from another, whichever is tried first. It is included
+// in copies of the log, and is restored on the backend that lost it (rule V9).
 func TestV9ABlobThatOneHasLostComesBackThere(t *testing.T) {
 	t.Parallel()
 	for _, members := range []int{2, 3} {
@@ -156,7 +156,7 @@ func TestV9ABlobThatOneHasLostComesBackThere(t *testing.T) {
 	}
 }
 
-// V9: a recovery that compares everything gives the target the blobs that it has lost.
+// A recovery with a full comparison restores the blobs that the target has lost (rule V9).
 func TestV9ARecoveryGivesLostBlobsBack(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -177,8 +177,8 @@ func TestV9ARecoveryGivesLostBlobsBack(t *testing.T) {
 	}
 }
 
-// A first start with copies that were made by hand: their ends are alike, but somebody has
-// forgotten the blobs of one. It gets them without being asked, and only once.
+// The mirror first starts with replicas that were copied by hand. Their tails match, but one lacks
+// the blobs. They are copied automatically, and only once.
 func TestACopyMadeByHandGetsTheBlobsThatItLacks(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -217,7 +217,7 @@ func TestACopyMadeByHandGetsTheBlobsThatItLacks(t *testing.T) {
 	}
 }
 
-// lines is a log that can be waited for.
+// lines sends log output to a channel, so that a test can wait for it.
 type lines chan string
 
 // Write implements io.Writer.

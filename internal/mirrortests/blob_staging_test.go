@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// upload begins a transaction with the blob that wantBlob wants, and votes and finishes in the
+// upload begins a transaction with the blob that wantBlob expects, and commits it in the
 // background.
 func (d *disks) upload(m *raidstorage.Mirror, oid raidstorage.OID) (finished chan raidstorage.TID) {
 	d.t.Helper()
@@ -37,7 +37,8 @@ func (d *disks) upload(m *raidstorage.Mirror, oid raidstorage.OID) (finished cha
 	return finished
 }
 
-// C1: while a backend copies a blob others commit, also blobs. It is copied once.
+// While a backend copies a blob, other transactions commit, including those with blobs. The blob is
+// copied only once (rule C1).
 func TestC1TheCopyOfABlobHoldsUpNobody(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -45,7 +46,7 @@ func TestC1TheCopyOfABlobHoldsUpNobody(t *testing.T) {
 	slow := d.faulty("b2")
 	slow.Inject(storagetest.Fault{Call: storagetest.CallTakeBlobs, Kind: storagetest.Hang, Times: 1})
 	large := d.upload(m, 20)
-	if err := slow.WaitFor(t.Context(), storagetest.CallTakeBlobs, 2); err != nil { // one was in fill
+	if err := slow.WaitFor(t.Context(), storagetest.CallTakeBlobs, 2); err != nil { // including one call from fill
 		t.Fatal(err)
 	}
 	if _, err := mirrortest.Commit(m, 21, storagetest.Pickled("small")); err != nil {
@@ -69,7 +70,7 @@ func TestC1TheCopyOfABlobHoldsUpNobody(t *testing.T) {
 	d.wantInSync("b1", "b2")
 }
 
-// Who cannot take a blob before the vote gets it with that.
+// A backend that fails to stage a blob receives it with the vote.
 func TestABlobThatWasNotTakenComesWithTheVote(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -85,8 +86,7 @@ func TestABlobThatWasNotTakenComesWithTheVote(t *testing.T) {
 	d.wantInSync("b1", "b2")
 }
 
-// A blob that the mirror has taken is stored by several transactions, and is there when it was
-// released.
+// A staged blob can be stored by several transactions, and remains readable after it is released.
 func TestABlobIsTakenOnceForSeveralVotes(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -128,7 +128,7 @@ func TestABlobIsTakenOnceForSeveralVotes(t *testing.T) {
 				taken++
 			}
 		}
-		if taken != 2 { // one was in fill
+		if taken != 2 { // including one blob from fill
 			t.Errorf("%s was asked to take %d blobs", name, taken)
 		}
 	}

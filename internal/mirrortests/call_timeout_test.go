@@ -12,11 +12,11 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// aWhile is what a member that hangs may cost.
+// aWhile is the longest delay that a hanging backend may cause.
 const aWhile = 6 * time.Second
 
-// TestAMemberThatHangsIsOutAfterAFewSeconds: whatever the timeouts, which are for members
-// that others keep waiting.
+// A hanging backend is removed after a few seconds, regardless of the configured timeouts. Those
+// are meant for backends that other clients keep waiting.
 func TestAMemberThatHangsIsOutAfterAFewSeconds(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallBegin, storagetest.CallStore, storagetest.CallVote, storagetest.CallFinish} {
@@ -39,7 +39,7 @@ func TestAMemberThatHangsIsOutAfterAFewSeconds(t *testing.T) {
 	}
 }
 
-// TestASlowDiskOfAllDropsNobody: a few seconds are too little if nobody is faster.
+// The short timeout does not apply if all backends are equally slow.
 func TestASlowDiskOfAllDropsNobody(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.Timeouts = raidstorage.Timeouts{}
@@ -52,7 +52,7 @@ func TestASlowDiskOfAllDropsNobody(t *testing.T) {
 	})
 }
 
-// TestALargeTransactionMayTakeLonger: one member needs much longer for it than the other one.
+// One backend takes much longer than the other for a large transaction.
 func TestALargeTransactionMayTakeLonger(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.Timeouts = raidstorage.Timeouts{}
@@ -72,7 +72,7 @@ func TestALargeTransactionMayTakeLonger(t *testing.T) {
 	})
 }
 
-// TestALongerTimeoutMakesMoreOfAStall: who knows of a disk that stalls sets longer ones.
+// An operator who knows that a disk stalls can configure longer timeouts.
 func TestALongerTimeoutMakesMoreOfAStall(t *testing.T) {
 	t.Parallel()
 	const timeout = 10 * time.Minute
@@ -101,8 +101,7 @@ func TestALongerTimeoutMakesMoreOfAStall(t *testing.T) {
 	}
 }
 
-// TestALongerTimeoutMakesMoreOfAStalledCheck: nobody is out for a look that a commit would
-// have waited for.
+// A health check does not remove a backend for a stall that a commit would have tolerated.
 func TestALongerTimeoutMakesMoreOfAStalledCheck(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		const timeout = 10 * time.Minute
@@ -118,7 +117,8 @@ func TestALongerTimeoutMakesMoreOfAStalledCheck(t *testing.T) {
 	})
 }
 
-// TestAServerThatGaveNoSignDuringAReadIsNotWaitedForAgain: one that was busy is.
+// The mirror does not wait again for a server that was silent during a read, but does for one that
+// was only busy.
 func TestAServerThatGaveNoSignDuringAReadIsNotWaitedForAgain(t *testing.T) {
 	t.Parallel()
 	for name, silent := range map[string]bool{"hangs": true, "busy": false} {
@@ -145,7 +145,7 @@ func TestAServerThatGaveNoSignDuringAReadIsNotWaitedForAgain(t *testing.T) {
 	}
 }
 
-// server is a member in another process, which gives no sign while it is silent.
+// server is a backend in another process. It sends no heartbeats while silent returns true.
 type server struct {
 	raidstorage.Storage
 	silent func() bool
@@ -161,8 +161,8 @@ func (s server) Heard() time.Time {
 	return time.Now()
 }
 
-// P6: a target that does not obey its context holds up commits for one deadline at
-// most, and Close not for ever.
+// A recovery target that ignores its context delays commits by at most one timeout, and does not
+// block Close forever (rule P6).
 func TestRecoveringTargetThatHangsCostsOneDeadline(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallLastTID, storagetest.CallIterate, storagetest.CallNext, storagetest.CallBegin,
@@ -193,7 +193,7 @@ func TestRecoveringTargetThatHangsCostsOneDeadline(t *testing.T) {
 					if took := time.Since(start); err != nil || took > max(mirrortest.VoteTimeout, mirrortest.FinishTimeout) {
 						t.Errorf("the commit took %v, error %v", took, err)
 					}
-				case <-time.After(time.Hour): // simulated
+				case <-time.After(time.Hour): // simulated time
 					t.Error("the commit waits for a backend that is not in sync")
 					b2.Release()
 				}

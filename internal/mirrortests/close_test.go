@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A vote that ends when Close has already looked for voted transactions.
+// The vote completes after Close has already looked for voted transactions.
 func TestCloseDuringAVoteAbortsIt(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -36,7 +36,7 @@ func TestCloseDuringAVoteAbortsIt(t *testing.T) {
 			if err != nil {
 				t.Errorf("Close: %v", err)
 			}
-		case <-time.After(time.Hour): // simulated
+		case <-time.After(time.Hour): // simulated time
 			t.Error("Close waits for a transaction that nobody will end")
 			txn.Abort(t.Context())
 			<-closed
@@ -47,7 +47,7 @@ func TestCloseDuringAVoteAbortsIt(t *testing.T) {
 	})
 }
 
-// A dead network mount: the context means nothing to the opener.
+// The opener ignores its context, as on a dead network mount.
 func TestCloseDoesNotWaitForAnOpenerThatHangs(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		const openTimeout = 12 * time.Second
@@ -80,7 +80,7 @@ func TestCloseDoesNotWaitForAnOpenerThatHangs(t *testing.T) {
 				t.Errorf("Close took %v, more than two deadlines", took)
 			}
 			close(goOn)
-		case <-time.After(time.Hour): // simulated
+		case <-time.After(time.Hour): // simulated time
 			t.Error("Close waits for the opener")
 			close(goOn)
 			<-closed
@@ -88,7 +88,8 @@ func TestCloseDoesNotWaitForAnOpenerThatHangs(t *testing.T) {
 	})
 }
 
-// wantCloseSaysThatABackendHangs closes m, whose backend f hangs, and then lets f go on.
+// wantCloseSaysThatABackendHangs closes m while its backend f hangs, checks the error, and releases
+// f.
 func wantCloseSaysThatABackendHangs(t *testing.T, m *raidstorage.Mirror, f *storagetest.FaultyStorage, limit time.Duration) {
 	t.Helper()
 	start := time.Now()
@@ -103,15 +104,15 @@ func wantCloseSaysThatABackendHangs(t *testing.T, m *raidstorage.Mirror, f *stor
 			t.Errorf("Close took %v, more than %v", took, limit)
 		}
 		f.Release()
-	case <-time.After(time.Hour): // simulated
+	case <-time.After(time.Hour): // simulated time
 		t.Error("Close waits for a backend that hangs")
 		f.Release()
 		<-closed
 	}
 }
 
-// A mirror that closes while a change writes its record closes the storages that leave,
-// although their supervisors have ended.
+// If the mirror closes while a change updates the record, it also closes the removed storages,
+// although their supervisors have exited.
 func TestCloseDuringAChangeClosesWhatLeaves(t *testing.T) {
 	changing(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		removed, replaced := w.Backend("b2"), w.Backend("b3")
@@ -119,7 +120,7 @@ func TestCloseDuringAChangeClosesWhatLeaves(t *testing.T) {
 		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
 			if strings.HasPrefix(next.Reason, "change: ") {
 				go func() { closed <- m.Close() }()
-				<-time.After(time.Second) // simulated: Close waits for the commit slot
+				<-time.After(time.Second) // simulated time; Close waits for the commit slot
 			}
 			return mirrortest.RegisterWorks
 		})
@@ -140,8 +141,7 @@ func TestCloseDuringAChangeClosesWhatLeaves(t *testing.T) {
 	})
 }
 
-// Who closes a mirror that somebody else closes already may open it again next, or end the
-// process.
+// The caller of a second, concurrent Close may reopen the mirror or exit as soon as it returns.
 func TestASecondCloseWaitsForTheFirst(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -22,7 +22,7 @@ func TestContradictingMinorityIsDropped(t *testing.T) {
 		if _, reason := mirrortest.State(m, "b3"); !strings.Contains(reason, "contradict") {
 			t.Errorf("b3 was dropped because of %q", reason)
 		}
-		// The other way round: one accepts what two refuse.
+		// In the opposite case, one backend accepts what two reject.
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallVote, Err: conflict, Times: 1})
 		if err := m.Recover(t.Context(), "b3"); err != nil {
 			t.Fatal(err)
@@ -47,7 +47,7 @@ func TestAgreedRefusalsArePassedOnAndHurtNobody(t *testing.T) {
 	})
 }
 
-// C3: answers that end a transaction agree, whatever their words and their moment.
+// Rejections of a transaction agree even if they differ in wording or in timing (rule C3).
 func TestRefusalsAgreeInWhateverWords(t *testing.T) {
 	t.Parallel()
 	conflict := &raidstorage.ConflictError{OID: 1, Committed: 20, Read: 10}
@@ -80,7 +80,8 @@ func TestRefusalsAgreeInWhateverWords(t *testing.T) {
 	}
 }
 
-// C3, C4: who refuses to take part, beside others that vote, leaves the record.
+// A backend that refuses to take part while the others vote leaves the in-sync set (rules C3 and
+// C4).
 func TestBackendThatRefusesWhatOthersAcceptIsLeftOut(t *testing.T) {
 	t.Parallel()
 	for what, refusal := range map[string]error{
@@ -105,12 +106,12 @@ func TestBackendThatRefusesWhatOthersAcceptIsLeftOut(t *testing.T) {
 	}
 }
 
-// One against one: the log tells who is wrong (C4).
+// When two backends disagree, their logs show which one is wrong (rule C4).
 func TestContradictionOfTwoIsDecidedByTheLog(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
-		// b2's index has lost the object: it refuses what b1 accepts, and its own log
+		// The index of b2 has lost the object, so b2 rejects what b1 accepts, although its own log
 		// has the record.
 		lost := &raidstorage.NotFoundError{OID: 1}
 		w.Backend("b2").Inject(
@@ -131,13 +132,14 @@ func TestContradictionOfTwoIsDecidedByTheLog(t *testing.T) {
 	})
 }
 
-// C4, one against one: for an undo, the objects of the transaction to undo tell.
+// When two backends disagree about an undo, the objects of the undone transaction show which one is
+// wrong (rule C4).
 func TestUndoThatOneRefusesIsDecidedByTheLog(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
 		second := w.MustCommit(m, 1, "two")
-		// b2's index has lost the object, which its log has.
+		// The index of b2 has lost an object that its log contains.
 		w.Backend("b2").Inject(
 			storagetest.Fault{Call: storagetest.CallVote, Err: &raidstorage.UndoError{TID: second, OID: 1, Reason: "it changed"}, Times: 1},
 			storagetest.Fault{Call: storagetest.CallLoad, Err: &raidstorage.NotFoundError{OID: 1}})
@@ -164,7 +166,7 @@ func TestUndecidableContradictionStopsCommitsUntilTheOperatorDecides(t *testing.
 		if s := m.Status(); s.Condition != raidstorage.Failed || !strings.Contains(s.Reason, "contradict") {
 			t.Errorf("status is %v (%s)", s.Condition, s.Reason)
 		}
-		mirrortest.WantData(t, m, 1, "x") // reads go on
+		mirrortest.WantData(t, m, 1, "x") // reads continue
 		if err := m.Disable(t.Context(), "b2", "it lies"); err != nil {
 			t.Fatal(err)
 		}
@@ -173,7 +175,8 @@ func TestUndecidableContradictionStopsCommitsUntilTheOperatorDecides(t *testing.
 	})
 }
 
-// W=2 of two: whom the operator takes out comes back by a recovery, from the other.
+// With two backends and a write quorum of two, the backend that the operator disables is recovered
+// from the other.
 func TestOperatorSettlesAContradictionAlsoWhereEveryCopyIsNeeded(t *testing.T) {
 	t.Parallel()
 	for _, liar := range []string{"b1", "b2"} {
@@ -203,7 +206,7 @@ func TestOperatorSettlesAContradictionAlsoWhereEveryCopyIsNeeded(t *testing.T) {
 	}
 }
 
-// Whom the operator takes out must be one of those that contradict each other.
+// The operator must disable one of the backends that contradict each other.
 func TestDisableOfAnotherSettlesNoContradiction(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 1

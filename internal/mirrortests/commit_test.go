@@ -30,7 +30,7 @@ func begin(t *testing.T, m raidstorage.Storage, meta raidstorage.Meta, oid raids
 	return txn
 }
 
-// C5, C7: W=1, N=2, one backend finishes and the other hangs.
+// With a write quorum of one, one backend finishes and the other hangs (rules C5 and C7).
 func TestNoAcknowledgementBeforeTheHangingBackendLeftTheRecord(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -46,7 +46,7 @@ func TestNoAcknowledgementBeforeTheHangingBackendLeftTheRecord(t *testing.T) {
 		}()
 		w.Backend("b2").WaitFor(t.Context(), storagetest.CallFinish, 1)
 		synctest.Wait()
-		mirrortest.WantData(t, m, 1, "") // b1 has finished, but nobody may see it yet
+		mirrortest.WantData(t, m, 1, "") // finished on b1, but not visible yet
 		select {
 		case err := <-done:
 			t.Fatalf("acknowledged (%v) while b2 is pending and in sync", err)
@@ -70,7 +70,7 @@ func TestNoAcknowledgementBeforeTheHangingBackendLeftTheRecord(t *testing.T) {
 	})
 }
 
-// C8: the record cannot be changed, in each way that it cannot.
+// The update of the record fails in each possible way (rule C8).
 func TestNoAcknowledgementWithoutTheRecord(t *testing.T) {
 	t.Parallel()
 	for what, fault := range map[string]mirrortest.RegisterFault{
@@ -88,7 +88,7 @@ func TestNoAcknowledgementWithoutTheRecord(t *testing.T) {
 					t.Error("the next commit went on with the outcome in doubt and the register away")
 				}
 				w.Register.On(nil)
-				w.MustCommit(m, 2, "next") // resolve comes first, and finds the transaction on both
+				w.MustCommit(m, 2, "next") // resolution runs first, and finds the transaction on both
 				mirrortest.WantData(t, m, 1, "doubtful")
 				for _, err := range w.Register.Deliver() {
 					if _, ok := errors.AsType[*raidstorage.EpochError](err); !ok {
@@ -104,7 +104,7 @@ func TestNoAcknowledgementWithoutTheRecord(t *testing.T) {
 	}
 }
 
-// C4, M3: backends leave the record, but never below W, and never all.
+// The in-sync set never shrinks below the write quorum, and never becomes empty (rules C4 and M3).
 func TestACommitNeverShrinksTheRecordBelowTheQuorum(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -128,7 +128,7 @@ func TestACommitNeverShrinksTheRecordBelowTheQuorum(t *testing.T) {
 	})
 }
 
-// C4: a vote fails where every copy is needed.
+// A vote fails when the write quorum needs every backend (rule C4).
 func TestAFailedVoteThatLeavesTooFewAbortsAndChangesNothing(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
@@ -178,7 +178,7 @@ func TestHangingBackendCostsOneDeadlineOnce(t *testing.T) {
 	}
 }
 
-// A transaction that takes all of them too long is too large, and no fault of any.
+// A transaction that times out on all backends is too large. No backend is at fault.
 func TestVoteThatNobodyAnswersInTimeDropsNobody(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -196,7 +196,7 @@ func TestVoteThatNobodyAnswersInTimeDropsNobody(t *testing.T) {
 	})
 }
 
-// A site whose disks are full can be read, also while clients go on trying, and commits what fits.
+// A mirror with full disks serves reads while clients keep retrying, and commits what fits.
 func TestFullDisksCanBeRead(t *testing.T) {
 	t.Parallel()
 	for members, all := range map[int][]string{1: {"b1"}, 2: {"b1", "b2"}} {
@@ -218,8 +218,7 @@ func TestFullDisksCanBeRead(t *testing.T) {
 	}
 }
 
-// A caller that gives up is let go at once, wherever it waits, and what it leaves
-// behind is in order.
+// A canceled call returns immediately, wherever it is waiting, and leaves the mirror consistent.
 func TestCancelledCallsReturnAtOnce(t *testing.T) {
 	t.Parallel()
 	hang := func(call storagetest.Call) storagetest.Fault {
@@ -318,7 +317,7 @@ func TestCallerThatGivesUpHurtsNoBackend(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Err: &raidstorage.NotFoundError{OID: 1}})
 			w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallIterate, Kind: storagetest.Observe, Times: 1, Hook: cancel})
-			_, _ = m.LoadBefore(ctx, 1, raidstorage.MaxTID) // whatever it says, to whoever gave up
+			_, _ = m.LoadBefore(ctx, 1, raidstorage.MaxTID) // the result of a canceled call is irrelevant
 			synctest.Wait()
 			for _, b := range []string{"b2", "b3"} {
 				if got, reason := mirrortest.State(m, b); got != raidstorage.StateInSync {
@@ -330,7 +329,7 @@ func TestCallerThatGivesUpHurtsNoBackend(t *testing.T) {
 	})
 }
 
-// A disk that stalls for a moment is not out because many callers gave up meanwhile.
+// A backend that stalls briefly is not removed because many callers canceled in the meantime.
 func TestManyCallersThatGiveUpHurtNoBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -354,8 +353,8 @@ func TestManyCallersThatGiveUpHurtNoBackend(t *testing.T) {
 	})
 }
 
-// A backend with a bug is out, as any other that fails. Nobody could recover from a panic in a
-// goroutine of the mirror.
+// A backend that panics is removed like any other failed backend. The application could not recover
+// from a panic in one of the mirror's goroutines.
 func TestABackendThatPanicsIsOut(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallBegin, storagetest.CallStore, storagetest.CallVote, storagetest.CallFinish, storagetest.CallAwait} {
@@ -383,7 +382,7 @@ func TestABackendThatPanicsIsOut(t *testing.T) {
 	}
 }
 
-// The next commit comes while the disk stalls still, and waits for no longer than that.
+// The next commit arrives while the disk is still stalled, and waits only until the stall is over.
 func TestACommitBehindManyThatWereGivenUp(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

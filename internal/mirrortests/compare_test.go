@@ -9,8 +9,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A server pickles the extension anew, so two equal logs may differ in its bytes:
-// no divergence, at the first start and in a recovery.
+// A ZEO server pickles the extension again, so its bytes may differ between equal logs. Neither the
+// first start nor a recovery treats that as divergence.
 func TestExtensionPickledAnewIsNoDivergence(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		for i, pickle := range []string{"}q\x00.", "\x80\x03}q\x00."} {
@@ -34,7 +34,7 @@ func TestExtensionPickledAnewIsNoDivergence(t *testing.T) {
 	})
 }
 
-// What a transaction says of itself counts all the same.
+// Unlike the extension, the description of a transaction must match exactly.
 func TestOtherDescriptionIsADivergence(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		for i, description := range []string{"this", "that"} {

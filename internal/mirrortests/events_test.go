@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// sticking is a log on a disk that may hang.
+// sticking is a log writer whose disk can hang.
 type sticking struct {
 	hangs atomic.Bool
-	works chan struct{} // closed when it does not any more
+	works chan struct{} // closed when the disk works again
 }
 
 func (s *sticking) Write(b []byte) (int, error) {
@@ -20,14 +20,14 @@ func (s *sticking) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// TestALogThatHangsKeepsNoNewsFromWatchers: it may be on the disk that they are to be told of.
+// The log may be on the very disk whose failure the watchers must learn about.
 func TestALogThatHangsKeepsNoNewsFromWatchers(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		log := &sticking{works: make(chan struct{})}
 		w.Config.Logger = slog.New(slog.NewTextHandler(log, nil))
 		m := w.Start()
 		defer close(log.works)
-		idle(time.Minute) // the start is told
+		idle(time.Minute) // until the startup has been logged
 		events := m.Watch(t.Context())
 		log.hangs.Store(true)
 		m.TellRoom("b1", true, "its disk is full")

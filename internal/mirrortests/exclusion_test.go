@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// V6: while a pack runs recoveries are refused or wait, by choice.
+// During a pack, a recovery either waits or is refused, as the caller chooses (rule V6).
 func TestV6RecoveryWaitsForThePack(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -45,7 +45,7 @@ func TestV6RecoveryWaitsForThePack(t *testing.T) {
 	})
 }
 
-// V6: a pack waits for the recovery that runs, and gets its turn.
+// A pack waits for a running recovery, and then runs (rule V6).
 func TestV6PackWaitsForTheRecovery(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -50,7 +50,7 @@ func TestLogsAreReadFromANearBackend(t *testing.T) {
 		w.Config.Backends[1].Near = true
 		m := w.Start()
 		w.Fill(m, 10)
-		for _, name := range []string{"b1", "b3"} { // who asks them fails
+		for _, name := range []string{"b1", "b3"} { // reads from these backends fail
 			w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallNext, Times: 1})
 		}
 		for range 4 {
@@ -64,8 +64,8 @@ func TestLogsAreReadFromANearBackend(t *testing.T) {
 	})
 }
 
-// That the last backend fails once is the reader's to hear, also of one who began to read
-// when there were two: the mirror goes on.
+// A single failure of the last backend is returned to the reader, even if the iteration started
+// with two backends. The mirror keeps working.
 func TestAnOldIterationDoesNotTakeTheLastBackendOut(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -93,15 +93,15 @@ func TestAnOldIterationDoesNotTakeTheLastBackendOut(t *testing.T) {
 	})
 }
 
-// The read deadline is for a backend, not for how long a log is nor for what the
-// caller does with each transaction.
+// The read timeout applies to each backend call, not to the whole log or to the caller's processing
+// of each transaction.
 func TestUndoLogWithASlowMatchDropsNobody(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		for range 3 {
 			w.MustCommit(m, 1, "x")
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // simulated, as all is
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour) // simulated time
 		defer cancel()
 		infos, err := m.UndoLog(ctx, 0, 100, func(raidstorage.TxnInfo) bool {
 			<-time.After(6 * time.Second)
@@ -127,7 +127,8 @@ func TestHistoryWithTheGreatestLimitIsWhole(t *testing.T) {
 	})
 }
 
-// R1: a history is not shorter because one of the backends shows what is in flight.
+// A history is not shortened because one backend already shows transactions that are in flight
+// (rule R1).
 func TestAHistoryIsWholeWhileOthersAreInFlight(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -163,7 +164,7 @@ func TestAHistoryIsWholeWhileOthersAreInFlight(t *testing.T) {
 	})
 }
 
-// currentRecords reads all that CurrentRecords yields, blobs too.
+// currentRecords returns everything that CurrentRecords yields, including blobs.
 func currentRecords(t *testing.T, s raidstorage.RecordIterator) (all []storagetest.LogRecord) {
 	t.Helper()
 	for r, err := range s.CurrentRecords(t.Context(), 0) {
@@ -189,8 +190,8 @@ func currentRecords(t *testing.T, s raidstorage.RecordIterator) (all []storagete
 	return all
 }
 
-// R1: what a transaction replaces that is finished on one backend, and not
-// acknowledged, is yielded with its blob.
+// A transaction is finished on one backend but not acknowledged. The revision that it replaces is
+// still yielded with its blob (rule R1).
 func TestCurrentRecordsHaveTheirBlobsUnderAnUnacknowledgedTransaction(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -233,8 +234,8 @@ func TestCurrentRecordsHaveTheirBlobsUnderAnUnacknowledgedTransaction(t *testing
 	})
 }
 
-// R1: while a transaction is being finished, the current records are those before it,
-// with blobs and all.
+// While a transaction is being finished, the previous records remain current, including their blobs
+// (rule R1).
 func TestCurrentRecordsStayWholeWhileATransactionFinishes(t *testing.T) {
 	t.Parallel()
 	for _, what := range []string{"replaced", "deleted"} {
@@ -284,8 +285,8 @@ func TestCurrentRecordsStayWholeWhileATransactionFinishes(t *testing.T) {
 	}
 }
 
-// What is deleted while the current records are read is read, as all that was there when
-// that began: also if it goes when the backend has been asked, or after the first record.
+// CurrentRecords yields every object that existed when it started, even if the object is deleted
+// after the call to the backend or after the first record.
 func TestCurrentRecordsStayWholeWhileObjectsAreDeleted(t *testing.T) {
 	t.Parallel()
 	for _, gone := range [][]raidstorage.OID{{1}, {3}, {5}, {2, 3}, {4, 5}, {1, 2, 3, 4, 5}} {
@@ -329,7 +330,7 @@ func TestCurrentRecordsStayWholeWhileObjectsAreDeleted(t *testing.T) {
 	}
 }
 
-// Another backend that goes on with the current records goes on with the same snapshot.
+// When another backend takes over the iteration, it uses the same snapshot.
 func TestCurrentRecordsOfOneSnapshotFromTwoBackends(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -362,8 +363,8 @@ func TestCurrentRecordsOfOneSnapshotFromTwoBackends(t *testing.T) {
 	})
 }
 
-// A server that is late with one answer, and lives, stays in sync: the log is read on elsewhere
-// meanwhile.
+// A live server that is late with one reply stays in sync, and the iteration continues on another
+// backend.
 func TestAnIterationGoesOnElsewhereWhileAServerIsBusy(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -384,10 +385,10 @@ func TestAnIterationGoesOnElsewhereWhileAServerIsBusy(t *testing.T) {
 	})
 }
 
-// torn is a storage in which reading a transaction breaks off after its first record, once.
+// torn is a storage that fails once after the first record of a transaction.
 type torn struct {
 	raidstorage.Storage
-	before func() // is called first, and makes it happen; nil: it does not
+	before func() // called before the failure; nil disables the failure
 }
 
 func (s *torn) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
@@ -420,7 +421,7 @@ func (s *torn) tear(records iter.Seq2[raidstorage.Record, error]) iter.Seq2[raid
 	}
 }
 
-// Another backend goes on with the same record, though a pack has dropped some before it.
+// Another backend resumes at the same record, although a pack has removed earlier records.
 func TestRecordsGoOnAtABackendThatWasPackedMeanwhile(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -444,7 +445,7 @@ func TestRecordsGoOnAtABackendThatWasPackedMeanwhile(t *testing.T) {
 	})
 }
 
-// late is a server that lives, and is late with each record.
+// late is a live server that delays each record.
 type late struct {
 	server
 	is *atomic.Bool
@@ -465,7 +466,7 @@ func (s late) Iterate(ctx context.Context, from, through raidstorage.TID) iter.S
 	}
 }
 
-// It is not asked for the same transaction again and again.
+// The busy server is not asked repeatedly for the same transaction.
 func TestRecordsAreReadElsewhereWhileAServerIsBusy(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst

@@ -9,22 +9,22 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// TestMain looks for leaked goroutines after all tests.
+// TestMain checks for leaked goroutines after all tests.
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// world is what outlives a mirror in a test, with what the tests here want of it.
+// world holds the state that outlives a mirror, and adds this package's helpers to it.
 type world struct{ *mirrortest.World }
 
 func newWorld(t *testing.T, n int) *world { return &world{mirrortest.NewWorld(t, n)} }
 
-// scenario runs f in a bubble with simulated time, over n backends.
+// scenario runs f in simulated time, with n backends.
 func scenario(t *testing.T, n int, f func(t *testing.T, w *world)) {
 	t.Helper()
 	t.Parallel()
 	scenarioIn(t, n, f)
 }
 
-// scenarioIn is scenario in a test that runs several.
+// scenarioIn is like scenario, for tests that run several scenarios.
 func scenarioIn(t *testing.T, n int, f func(t *testing.T, w *world)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) { f(t, newWorld(t, n)) })

@@ -10,8 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// S, W=1: after a crash the only backend that is left serves, since every backend
-// in sync has every acknowledged transaction (P1), and a stale one does not.
+// With a write quorum of one, the only surviving in-sync backend serves after a crash, because it
+// has every acknowledged transaction (rule P1). A stale backend does not serve.
 func TestOnlyBackendsOfTheRecordServe(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -26,7 +26,7 @@ func TestOnlyBackendsOfTheRecordServe(t *testing.T) {
 		if !ok || !strings.Contains(start.Backends["b1"], "not in sync") || !strings.Contains(start.Backends["b2"], mirrortest.ErrDown.Error()) {
 			t.Fatalf("start with the stale one alone: got %v, want a *StartError that says so", err)
 		}
-		w.Config.Force = []string{"b1"} // the operator gives up what only b2 holds
+		w.Config.Force = []string{"b1"} // the operator discards what only b2 holds
 		m = w.Start()
 		mirrortest.WantData(t, m, 1, "before")
 		record, _ := w.Register.Stored.Load(t.Context())
@@ -36,8 +36,8 @@ func TestOnlyBackendsOfTheRecordServe(t *testing.T) {
 	})
 }
 
-// F3, M4: the process dies with the change under way that adds a
-// recovered backend; it arrives after the restart.
+// The process crashes while it adds a recovered backend to the record, and the update arrives after
+// the restart (rules F3 and M4).
 func TestLateChangeOfADeadProcessHasNoEffect(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -50,7 +50,7 @@ func TestLateChangeOfADeadProcessHasNoEffect(t *testing.T) {
 		}
 		w.Crash(m)
 		m = w.Start()
-		w.Backend("b2").Inject(storagetest.Fault{Kind: storagetest.Fail}) // so that it gets nothing more
+		w.Backend("b2").Inject(storagetest.Fault{Kind: storagetest.Fail}) // b2 receives nothing more
 		for _, err := range w.Register.Deliver() {
 			if _, ok := errors.AsType[*raidstorage.EpochError](err); !ok {
 				t.Fatalf("the late change: got %v, want *EpochError", err)
@@ -66,8 +66,8 @@ func TestLateChangeOfADeadProcessHasNoEffect(t *testing.T) {
 	})
 }
 
-// The same within one process (M4): the change that adds b2 is late, and a commit
-// goes on without it.
+// The update that adds b2 is delayed within a live process, and a commit proceeds without b2 (rule
+// M4).
 func TestLateChangeOfALiveProcessHasNoEffect(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// nest makes b1 a mirror over a world of its own, which needs both of its backends.
-// The inner mirror is whatever was opened last.
+// nest makes b1 a mirror with a world of its own, which needs both of its backends. opened returns
+// the inner mirror that was opened last.
 func (w *world) nest() (inner *world, opened func() *raidstorage.Mirror) {
 	inner = newWorld(w.T, 2)
 	inner.Config.Name, inner.Config.WriteQuorum = "inner", 2
@@ -31,7 +31,8 @@ func (w *world) nest() (inner *world, opened func() *raidstorage.Mirror) {
 	return inner, last.Load
 }
 
-// C3: a mirror without its quorum refuses, which is no contradiction of who votes.
+// A nested mirror without a quorum refuses to vote, which does not contradict the other backends
+// (rule C3).
 func TestNestedMirrorWithoutItsQuorumIsLeftOut(t *testing.T) {
 	t.Parallel()
 	for _, lost := range [][]string{{"b2"}, {"b1", "b2"}} {
@@ -66,7 +67,7 @@ func TestNestedMirrorWithoutItsQuorumIsLeftOut(t *testing.T) {
 	}
 }
 
-// R2: a nested mirror that serves nothing refuses each read, until a commit drops it.
+// A nested mirror that serves nothing refuses every read until a commit removes it (rule R2).
 func TestNestedMirrorThatServesNothingHidesNothing(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -87,7 +88,7 @@ func TestNestedMirrorThatServesNothingHidesNothing(t *testing.T) {
 	})
 }
 
-// R2: a nested mirror that has no backend left is passed over by every kind of read.
+// Every kind of read skips a nested mirror that has no backends left (rule R2).
 func TestEveryReadPassesOverANestedMirrorWithoutBackends(t *testing.T) {
 	t.Parallel()
 	ctx := context.Background()

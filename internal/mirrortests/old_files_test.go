@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestSecondCopyOfAFileWhoseTIDsStepBack: a clock was wrong once, years ago perhaps. The
-// second copy becomes the same file, and the mirror works on as any other.
+// The tids of a file go backwards because a clock was once wrong. The second replica becomes an
+// identical file, and the mirror works normally.
 func TestSecondCopyOfAFileWhoseTIDsStepBack(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -56,8 +56,8 @@ func TestSecondCopyOfAFileWhoseTIDsStepBack(t *testing.T) {
 	}
 }
 
-// TestTwoEqualCopiesWhoseTIDsStepBackStayEqual: an operator copied the file to both disks.
-// Each is covered by itself when it is opened, and they are in sync at this start and at all later ones.
+// An operator copied the file to both disks. Each copy is adjusted independently when it is opened,
+// and they are in sync at this start and all later ones.
 func TestTwoEqualCopiesWhoseTIDsStepBackStayEqual(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
@@ -89,8 +89,8 @@ func TestTwoEqualCopiesWhoseTIDsStepBackStayEqual(t *testing.T) {
 	}
 }
 
-// TestWhoCannotMirrorSteppingTIDsIsTold: a ZEO server finds transactions by their tids, so it
-// does not find the last one; and what is no file storage takes no such copy.
+// A ZEO server looks up transactions by tid, so it cannot find the last one in such a file. Only a
+// file storage accepts a copy of it. Both errors advise the operator.
 func TestWhoCannotMirrorSteppingTIDsIsTold(t *testing.T) {
 	t.Parallel()
 	path, want := steppingFile(t), "use the Data.fs itself as the backend"
@@ -116,7 +116,7 @@ func TestWhoCannotMirrorSteppingTIDsIsTold(t *testing.T) {
 	}
 }
 
-// steppingServer is a ZEO server with such a file.
+// steppingServer is a ZEO server whose file has tids that go backwards.
 type steppingServer struct{ raidstorage.Storage }
 
 func (steppingServer) Server() string              { return "server" }
@@ -171,13 +171,13 @@ func steppingFile(t *testing.T) string {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(path + ".copying"); err != nil { // it is no copy
+	if err := os.Remove(path + ".copying"); err != nil { // the file must not look like a copy
 		t.Fatal(err)
 	}
 	return path
 }
 
-// TestMirrorOfAPython2Database: a server over it can tell, and the second copy is one, too.
+// The mirror reports that it holds a Python 2 database, and the second replica is one too.
 func TestMirrorOfAPython2Database(t *testing.T) {
 	t.Parallel()
 	data, err := os.ReadFile(filepath.Join("..", "..", "filestorage", "testdata", "python2.fs"))
@@ -205,7 +205,7 @@ func TestMirrorOfAPython2Database(t *testing.T) {
 	wantSameFile(t, a, b)
 }
 
-// One member that can tell which Python wrote the database is enough: a ZEO server cannot.
+// One backend that knows which Python wrote the database is enough. A ZEO server does not know.
 func TestOneMemberTellsWhichPythonItIs(t *testing.T) {
 	t.Parallel()
 	capability := reflect.TypeFor[raidstorage.Python2Holder]()

@@ -11,8 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A pack to a time before the last one does nothing, as by Python, also if what led to an
-// object at that time is gone.
+// As in Python, a pack to a time before the last pack does nothing, even if the references that led
+// to an object at that time are gone.
 func TestPackOfBothKindsToBeforeTheLastOne(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
@@ -33,8 +33,8 @@ func TestPackOfBothKindsToBeforeTheLastOne(t *testing.T) {
 	})
 }
 
-// wantUntold checks that a pack was refused, as nobody can tell what b2 would drop, and
-// that nothing has happened.
+// wantUntold checks that a pack was refused because the garbage of b2 cannot be predicted, and that
+// nothing has changed.
 func (w *world) wantUntold(err error, before raidstorage.Membership) {
 	w.T.Helper()
 	if invalid := mirrortest.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "the garbage of backend b2") {
@@ -46,8 +46,8 @@ func (w *world) wantUntold(err error, before raidstorage.Membership) {
 	}
 }
 
-// Who was packed does not know any more what could be reached before that. A backend that
-// finds the garbage itself, and was not, is not packed to such a time.
+// A packed backend no longer knows what was reachable before its pack time. An unpacked backend
+// that finds its own garbage is therefore not packed to such a time.
 func TestPackToBeforeTheLastOneThatHasFailedElsewhere(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
@@ -68,13 +68,13 @@ func TestPackToBeforeTheLastOneThatHasFailedElsewhere(t *testing.T) {
 	})
 }
 
-// It does not matter who has packed: what was linked again before a pack of b1 alone stays
-// at b2.
+// An external pack counts too: an object that was referenced again before b1 alone was packed stays
+// on b2.
 func TestPackToBeforeOneBehindTheMirror(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
 		m := w.Start()
-		through := w.tree(m)[2] // with 10 and 11 as garbage
+		through := w.tree(m)[2] // 10 and 11 are garbage
 		w.wait(m)
 		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
 		linked := w.wait(m)
@@ -91,8 +91,8 @@ func TestPackToBeforeOneBehindTheMirror(t *testing.T) {
 	})
 }
 
-// A pack to now of an idle mirror whose files were packed to the last transaction, behind its
-// back, packs the ZEO servers as far.
+// The files of an idle mirror were packed externally to the last transaction. A pack to the current
+// time packs the ZEO servers just as far.
 func TestPackToNowOfWhoWasPackedToTheLastTransaction(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
@@ -109,7 +109,7 @@ func TestPackToNowOfWhoWasPackedToTheLastTransaction(t *testing.T) {
 	})
 }
 
-// Of two native backends the one that was not packed tells what is garbage.
+// Of two native backends, the one that was not packed determines the garbage.
 func TestPackOfWhomOneWasPackedLater(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -130,8 +130,8 @@ func TestPackOfWhomOneWasPackedLater(t *testing.T) {
 	})
 }
 
-// Two that a pack has left out hold different revisions of what it has dropped: that is no
-// damage, whoever of the others can be asked.
+// Two backends that missed a pack hold different revisions of an object that it removed. That is
+// not damage, whichever other backends are available.
 func TestVerifyOfGarbageThatAPackHasLeftBehind(t *testing.T) {
 	t.Parallel()
 	for what, c := range map[string]struct {
@@ -174,8 +174,8 @@ func TestVerifyOfGarbageThatAPackHasLeftBehind(t *testing.T) {
 	}
 }
 
-// leftBehind makes a mirror of four of which b1 has dropped an object, and b3 holds another
-// revision of it than b2 and b4.
+// leftBehind returns a mirror of four backends. A pack has removed an object from b1, and b3 holds
+// a different revision of it than b2 and b4.
 func (w *world) leftBehind() *raidstorage.Mirror {
 	w.T.Helper()
 	w.MakeZEOLike("b2", "b3", "b4")
@@ -206,7 +206,7 @@ func (w *world) leftBehind() *raidstorage.Mirror {
 	return m
 }
 
-// The next pack makes them alike.
+// The next pack makes the backends equal.
 func TestThePackAfterOneThatHasLeftSomeBehind(t *testing.T) {
 	scenario(t, 4, func(t *testing.T, w *world) {
 		m := w.leftBehind()
@@ -217,7 +217,7 @@ func TestThePackAfterOneThatHasLeftSomeBehind(t *testing.T) {
 	})
 }
 
-// What the others still hold is damage, left out or not.
+// Losing data that the others still hold is damage, even on a backend that missed a pack.
 func TestVerifyFindsWhatOneThatWasLeftOutHasLost(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -237,9 +237,9 @@ func TestVerifyFindsWhatOneThatWasLeftOutHasLost(t *testing.T) {
 	})
 }
 
-// Who found the garbage alone knows what links it again. If it fails the garbage is found
-// anew: one that was packed before has lost some, and would let the others drop what is in
-// use.
+// Only the backend that found the garbage knows which references revive it. If that backend fails,
+// the garbage is determined again: a backend that was packed earlier lacks part of it, and would
+// let the others remove live objects.
 func TestWhoFoundTheGarbageFailsToPrepare(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 1
@@ -266,8 +266,8 @@ func TestWhoFoundTheGarbageFailsToPrepare(t *testing.T) {
 	})
 }
 
-// Files that were packed later by somebody else make up for a pack that has failed: they are
-// compared, though there is nothing to drop.
+// A later external pack of a file makes up for a failed pack. The backends are compared, although
+// nothing is left to remove.
 func TestWhoWasPackedLaterIsComparedAfterAFailedPack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -8,15 +8,16 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// K6: a pack up to now drops what the last transaction has dropped, also on backends that
-// decide by themselves, and leaves them with the last acknowledged transaction.
+// A pack to the current time removes what the last transaction made unreachable, even on backends
+// that find their own garbage. Their logs still end with the last acknowledged transaction (rule
+// K6).
 func TestK6APackDropsWhatTheLastTransactionHasDropped(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name    string
 		selfish []string
 		last    func(w *world, m *raidstorage.Mirror) raidstorage.TID
-		again   bool // the root object is written again
+		again   bool // the root object is rewritten
 	}{
 		{"of the root object, own collectors only", []string{"b1", "b2"}, func(w *world, m *raidstorage.Mirror) raidstorage.TID {
 			return w.MustCommit(m, 0, storagetest.Pickled("root"))
@@ -68,7 +69,7 @@ func TestK6APackDropsWhatTheLastTransactionHasDropped(t *testing.T) {
 				if horizon := w.Record().PackHorizon; horizon < last {
 					t.Errorf("the pack time is %v, before %v", horizon, last)
 				}
-				// As after a new start, which takes the end of the logs for the last transaction.
+				// A restart would take the end of each log for the last transaction.
 				for _, s := range w.Disks[:2] {
 					if got := logEnd(t, s); got != end {
 						t.Errorf("a log ends at %v, the last acknowledged transaction is %v", got, end)
@@ -79,7 +80,7 @@ func TestK6APackDropsWhatTheLastTransactionHasDropped(t *testing.T) {
 	}
 }
 
-// logEnd returns the last transaction in a log.
+// logEnd returns the last tid in the log of s.
 func logEnd(t *testing.T, s raidstorage.Storage) (last raidstorage.TID) {
 	t.Helper()
 	for txn, err := range s.Iterate(t.Context(), 0, raidstorage.MaxTID) {

@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// An object that was garbage at the pack time and was written again before the cut
-// stays: who has lost that too is wrong, and not those who have it.
+// An object that was garbage at the pack time but was rewritten before the cut is kept. A backend
+// that lacks it is wrong, not the backends that have it.
 func TestK4GarbageWrittenAgainIsNoGarbage(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -29,8 +29,7 @@ func TestK4GarbageWrittenAgainIsNoGarbage(t *testing.T) {
 	})
 }
 
-// K4: what is compared is what the backends held at the cut, whatever is committed
-// while that is read.
+// The comparison uses the state at the cut, regardless of concurrent commits (rule K4).
 func TestK4ComparesAsOfTheCut(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -50,7 +49,7 @@ func TestK4ComparesAsOfTheCut(t *testing.T) {
 	})
 }
 
-// stuckFinder hangs after it has been told to decide.
+// stuckFinder hangs after it has called decide.
 type stuckFinder struct{ *storagetest.FaultyStorage }
 
 func (s stuckFinder) FindGarbage(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
@@ -61,7 +60,7 @@ func (s stuckFinder) FindGarbage(ctx context.Context, _ raidstorage.TID, decide 
 	return nil, ctx.Err()
 }
 
-// lateCommit does something when it has been decided and the rest is not read yet.
+// lateCommit calls meanwhile after decide has returned, before the rest of the log is read.
 type lateCommit struct {
 	*storagetest.FaultyStorage
 	meanwhile func()
@@ -78,7 +77,7 @@ func (s lateCommit) FindGarbage(ctx context.Context, through raidstorage.TID, de
 	})
 }
 
-// K2: from the decision to the record of the cut no commit gets in between.
+// No commit happens between the decision and the recording of the cut (rule K2).
 func TestK2NoCommitWhileTheCutIsMade(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		var m *raidstorage.Mirror
@@ -107,8 +106,8 @@ func TestK2NoCommitWhileTheCutIsMade(t *testing.T) {
 	})
 }
 
-// Commits do not wait for ever for a backend that hangs while it decides; another one
-// is asked.
+// A backend that hangs while it decides blocks commits only until a timeout. The pack then uses
+// another backend.
 func TestPackHoldsCommitsUpForADeadlineOnly(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		open := w.Config.Backends[0].Open
@@ -133,7 +132,6 @@ func TestPackHoldsCommitsUpForADeadlineOnly(t *testing.T) {
 	})
 }
 
-// A record whose references cannot be read stops the pack before the cut.
 func TestUnreadableRecordStopsThePackBeforeTheCut(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

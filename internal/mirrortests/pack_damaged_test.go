@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A backend with a record that cannot be read blocks no pack, nor a dry run, as long as another one
-// can tell what is garbage.
+// A backend with an unreadable record blocks neither a pack nor a dry run, as long as another
+// backend can determine the garbage.
 func TestDamageOfOneBackendBlocksNoPack(t *testing.T) {
 	damage := &raidstorage.CorruptError{Storage: "disk", Offset: 4, OID: 1, Reason: "its references cannot be read"}
 	for _, nested := range []bool{false, true} {
@@ -50,8 +50,8 @@ func TestDamageOfOneBackendBlocksNoPack(t *testing.T) {
 	}
 }
 
-// One bit of a reference has rotted on one disk. Neither this pack drops what the sound copies refer to, nor the next
-// one, for which the damaged one was packed, too.
+// One bit of a reference has flipped on one disk. Objects that the intact replicas reference
+// survive this pack and the next one, when the damaged backend has also been packed.
 func TestARottenReferenceDropsNothing(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{2, 3} {

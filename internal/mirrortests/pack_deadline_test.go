@@ -16,20 +16,19 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// ownCollector makes a world with b2 as a backend that collects its garbage itself, and
-// a mirror with something to pack.
+// ownCollector starts a mirror with data to pack, in which b2 collects its own garbage.
 func (w *world) ownCollector() (m *raidstorage.Mirror, through raidstorage.TID) {
 	w.MakeZEOLike("b2")
 	w.Config.Timeouts.Pack = time.Minute
 	m = w.Start()
 	through = w.tree(m)[2]
-	<-time.After(time.Second) // simulated: b2 must not drop the last transaction
+	<-time.After(time.Second) // simulated time; b2 must keep the last transaction
 	w.MustCommit(m, 1, storagetest.Pickled("the last one"))
 	return m, through
 }
 
-// A backend that does not answer, whatever its context says, holds up neither the pack
-// nor the next one, and its answer to the first one counts for no other.
+// A backend that hangs and ignores its context blocks neither this pack nor the next one. Its late
+// reply to the first pack is not taken for a reply to another.
 func TestPackLeavesABackendThatIgnoresItsContext(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m, through := w.ownCollector()
@@ -65,7 +64,7 @@ func TestPackLeavesABackendThatIgnoresItsContext(t *testing.T) {
 	})
 }
 
-// A pack that a backend obeys to end at its deadline ends there.
+// The backend honors its context, so its pack stops at the deadline.
 func TestPackEndsAtItsDeadline(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m, through := w.ownCollector()
@@ -83,7 +82,6 @@ func TestPackEndsAtItsDeadline(t *testing.T) {
 	})
 }
 
-// Close does not wait for ever either.
 func TestCloseLeavesAPackThatHangs(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m, through := w.ownCollector()
@@ -103,7 +101,7 @@ func TestCloseLeavesAPackThatHangs(t *testing.T) {
 	})
 }
 
-// lateFinder hangs before it asks to decide, whatever its context says.
+// lateFinder ignores its context, and hangs before it calls decide.
 type lateFinder struct {
 	*storagetest.FaultyStorage
 	release chan struct{}
@@ -117,8 +115,8 @@ func (s lateFinder) FindGarbage(ctx context.Context, _ raidstorage.TID, decide f
 	return []raidstorage.OID{0, 1}, err
 }
 
-// Who hangs while it looks for garbage is left, and another one asked. When it goes on
-// it decides nothing any more, and gets no hold of the commits.
+// A backend that hangs while it searches for garbage is abandoned for another one. When it resumes,
+// it can neither decide anything nor block commits.
 func TestFinderThatIgnoresItsContextDecidesNothingLater(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.Timeouts.Pack = time.Minute
@@ -146,7 +144,7 @@ func TestFinderThatIgnoresItsContextDecidesNothingLater(t *testing.T) {
 	})
 }
 
-// A backend that hangs while it is compared is left, and the others are compared.
+// A backend that hangs during the comparison is abandoned, and the others are compared.
 func TestComparisonLeavesABackendThatIgnoresItsContext(t *testing.T) {
 	for _, call := range []storagetest.Call{storagetest.CallCurrentRecords, storagetest.CallNext} {
 		t.Run(string(call), func(t *testing.T) {
@@ -154,7 +152,7 @@ func TestComparisonLeavesABackendThatIgnoresItsContext(t *testing.T) {
 				m := w.Start()
 				through := w.tree(m)[2]
 				w.packAside(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{0}})
-				b2 := w.Backend("b2") // another connection than the one after it was left
+				b2 := w.Backend("b2") // the current connection, which is replaced later
 				var comparing atomic.Bool
 				w.observe("b1", storagetest.CallCurrentRecords, func() { comparing.Store(true) })
 				b2.Inject(storagetest.Fault{Call: call, Kind: storagetest.HangHard, Times: 1})
@@ -178,7 +176,6 @@ func TestComparisonLeavesABackendThatIgnoresItsContext(t *testing.T) {
 	}
 }
 
-// The comparison keeps to its rate.
 func TestComparisonKeepsToItsRate(t *testing.T) {
 	for _, rate := range []int64{0, 100 << 10} {
 		for _, own := range []bool{true, false} {
@@ -214,15 +211,14 @@ func TestComparisonKeepsToItsRate(t *testing.T) {
 	}
 }
 
-// A backend that was refused, as it had packed and the others had not, comes back when
-// they have.
+// A backend that was refused because it alone had been packed rejoins once the others are packed.
 func TestBackendThatAloneHadPackedComesBackAfterTheNextPack(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.MakeZEOLike("b3")
 		m := w.Start()
 		w.tree(m)
-		<-time.After(time.Second) // simulated
+		<-time.After(time.Second) // simulated time
 		w.MustCommit(m, 1, storagetest.Pickled("the last one"))
 		for _, b := range []string{"b1", "b2"} {
 			w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1})
@@ -236,7 +232,7 @@ func TestBackendThatAloneHadPackedComesBackAfterTheNextPack(t *testing.T) {
 		w.Backend("b3").CutOff()
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b3"))
 		w.waitReason(m, "b3", "pack again, then recover")
-		<-time.After(time.Hour) // simulated
+		<-time.After(time.Hour) // simulated time
 		w.WantInSync("b1", "b2")
 		if err := pack(); err != nil {
 			t.Fatal(err)
@@ -246,10 +242,10 @@ func TestBackendThatAloneHadPackedComesBackAfterTheNextPack(t *testing.T) {
 	})
 }
 
-// waitReason waits until a backend has failed for a reason.
+// waitReason waits until a backend has failed with a reason that contains want.
 func (w *world) waitReason(m *raidstorage.Mirror, name, want string) {
 	w.T.Helper()
-	ctx, cancel := context.WithTimeout(w.T.Context(), 24*time.Hour) // simulated
+	ctx, cancel := context.WithTimeout(w.T.Context(), 24*time.Hour) // simulated time
 	defer cancel()
 	events := m.Watch(ctx)
 	for {

@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// What one backend tells is what the mirror's pack drops at each of them, and nothing is
-// recorded of it.
+// The estimate of one backend matches what the pack removes from each backend. A dry run does not
+// change the record.
 func TestDryRunTellsWhatThePackDrops(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -45,7 +45,7 @@ func TestDryRunTellsWhatThePackDrops(t *testing.T) {
 	})
 }
 
-// Without GC garbage stays, and is not looked for.
+// Without garbage collection, a dry run neither searches for garbage nor counts it.
 func TestDryRunWithoutGC(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -57,8 +57,7 @@ func TestDryRunWithoutGC(t *testing.T) {
 	})
 }
 
-// Commits go on while a backend estimates, and one that hangs is given up in time and
-// stays in sync.
+// Commits continue during an estimate. A backend that hangs times out and stays in sync.
 func TestDryRunHoldsUpNobodyAndEnds(t *testing.T) {
 	for _, call := range []storagetest.Call{storagetest.CallFindGarbage, storagetest.CallEstimatePack} {
 		t.Run(string(call), func(t *testing.T) {
@@ -87,7 +86,7 @@ func TestDryRunHoldsUpNobodyAndEnds(t *testing.T) {
 	}
 }
 
-// One native backend is enough, and without one nobody can tell.
+// A dry run needs at least one native backend.
 func TestDryRunNeedsANativeBackend(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -111,7 +110,7 @@ func TestDryRunNeedsANativeBackend(t *testing.T) {
 	}
 }
 
-// Where one backend fails another one tells.
+// If one backend fails, another provides the estimate.
 func TestDryRunGoesOnAtAnotherBackend(t *testing.T) {
 	for _, call := range []storagetest.Call{storagetest.CallFindGarbage, storagetest.CallEstimatePack} {
 		for _, fails := range []string{"b1", "b2"} {

@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// While somebody else packs the server of a backend the mirror's pack waits for it.
+// The mirror's pack waits while another client packs a backend's server.
 func TestAPackWaitsForOneThatSomebodyElseHasBegun(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")
@@ -27,8 +27,8 @@ func TestAPackWaitsForOneThatSomebodyElseHasBegun(t *testing.T) {
 	})
 }
 
-// K7: a backend that was packed alone, to a later time than the mirror is, lacks objects that
-// the others have: it stays in sync, and the next pack makes them equal.
+// A backend that was packed separately to a later time lacks objects that the others have. It stays
+// in sync, and the next pack makes the backends equal (rule K7).
 func TestK7WhoWasPackedAloneStaysInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")

@@ -33,14 +33,14 @@ func TestFailedPackIsReportedAndTheBackendStaysInSync(t *testing.T) {
 	})
 }
 
-// K4: what a backend whose pack failed has kept is nothing that the others lack, also
-// if only they know what they dropped.
+// Garbage that a backend kept because its pack failed does not count as missing from the others,
+// even if only they know what they removed (rule K4).
 func TestK4FailedPackOfOwnCollectorsDegradesNobody(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")
 		m := w.Start()
 		through := w.tree(m)[2]
-		<-time.After(time.Second) // simulated
+		<-time.After(time.Second) // simulated time
 		w.MustCommit(m, 1, storagetest.Pickled("the last one"))
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallPack, Times: 1})
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
@@ -75,8 +75,8 @@ func TestEarlierPackDoesNotMakeUpForAFailedOne(t *testing.T) {
 	})
 }
 
-// A backend with a collector of its own that comes back after the pack time was chosen
-// could drop the last transaction: the pack is refused.
+// A backend that collects its own garbage returns after the pack time was chosen. It could remove
+// the last transaction, so the pack is refused.
 func TestOwnCollectorComesBackWhileGarbageIsFound(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.StartQuorum, w.Config.WriteQuorum = 2, 2
@@ -102,8 +102,8 @@ func TestOwnCollectorComesBackWhileGarbageIsFound(t *testing.T) {
 	})
 }
 
-// A pack without garbage collection leaves what a failed one should have dropped: who
-// has dropped it lacks nothing.
+// A pack without garbage collection keeps the garbage that a failed pack left behind. A backend
+// that has removed that garbage is not considered incomplete.
 func TestPackWithoutCollectionLeavesWhatAFailedOneLeft(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// interruptPack has the process die after the cut of a pack.
+// interruptPack simulates a crash after the cut of a pack.
 func (w *world) interruptPack() {
 	w.T.Helper()
 	m := w.Start()
@@ -32,8 +32,8 @@ func (w *world) interruptPack() {
 	w.Crash(m)
 }
 
-// An interrupted pack is made again a few times a day while that fails, as each attempt fills the disk. One
-// warning tells the operator. When the reason is gone the pack is made.
+// An interrupted pack that keeps failing is retried only a few times a day, because each attempt
+// fills the disk. The operator gets one warning. The pack completes once the cause is gone.
 func TestAnInterruptedPackIsNotTriedAllDay(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -62,7 +62,7 @@ func TestAnInterruptedPackIsNotTriedAllDay(t *testing.T) {
 				})
 				log.Reset()
 				w.Start()
-				<-time.After(10 * time.Hour) // simulated
+				<-time.After(10 * time.Hour) // simulated time
 				synctest.Wait()
 				if n := attempts.Load(); n < 3 || n > c.most {
 					t.Errorf("in ten hours it was tried %d times", n)
@@ -73,7 +73,7 @@ func TestAnInterruptedPackIsNotTriedAllDay(t *testing.T) {
 				for _, name := range []string{"b1", "b2"} {
 					w.Backend(name).Clear()
 				}
-				<-time.After(7 * time.Hour) // simulated
+				<-time.After(7 * time.Hour) // simulated time
 				if r := w.Record(); r.Unfinished != nil || len(r.Unpacked) > 0 {
 					t.Errorf("the record says %+v, unpacked %v", r.Unfinished, r.Unpacked)
 				}

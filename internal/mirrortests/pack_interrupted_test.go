@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Death at each step: the next start opens, says so, and a further pack makes all
-// equal.
+// After a crash at any step, the next start succeeds and reports the interrupted pack. Another pack
+// makes the backends equal.
 func TestPackSurvivesDeathAtEachStep(t *testing.T) {
 	t.Parallel()
 	type step struct {
@@ -77,7 +77,7 @@ func (w *world) unevenOrNot(m *raidstorage.Mirror) {
 	w.WantInSync("b1", "b2", "b3")
 }
 
-// The register fails when the cut, or the end, is to be written.
+// The membership store fails when the cut or the completion is recorded.
 func TestPackWithAFailingRegister(t *testing.T) {
 	t.Parallel()
 	for nth := range 2 {
@@ -111,8 +111,8 @@ func TestPackWithAFailingRegister(t *testing.T) {
 	}
 }
 
-// After an interrupted pack nobody knows who holds what is alive: a backend that is
-// recovered drops nothing that only some of the others have dropped.
+// After an interrupted pack, it is unknown which backends hold all live objects. A recovering
+// backend keeps objects that only some of the others have removed.
 func TestV1RecoveryAfterAnInterruptedPackDropsNothing(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.packsInOneStep()
@@ -145,7 +145,7 @@ func TestV1RecoveryAfterAnInterruptedPackDropsNothing(t *testing.T) {
 			mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
 		}
 		w.WantInSync("b1", "b2", "b3")
-		// K4: now it is known that it is alive, and who lacks it.
+		// The next pack shows that the object is live, and which backend lacks it (rule K4).
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
 		if d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b1" || d.OID != 10 || d.Serial != 0 {
 			t.Errorf("the next pack says %v", err)
@@ -155,8 +155,7 @@ func TestV1RecoveryAfterAnInterruptedPackDropsNothing(t *testing.T) {
 	})
 }
 
-// The tail that is packed proves nothing against a backend that lacks the transaction
-// after it.
+// A packed tail does not discredit a backend that lacks the following transaction.
 func TestRollForwardAfterAPackedTail(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
@@ -167,14 +166,14 @@ func TestRollForwardAfterAPackedTail(t *testing.T) {
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Times: 1})
 		_, err := mirrortest.Commit(m, 1, storagetest.Pickled("on b1 only"))
 		mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "commit", err)
-		<-time.After(time.Minute) // simulated
+		<-time.After(time.Minute) // simulated time
 		w.WantInSync("b1", "b2")
 		w.MustCommit(m, 1, storagetest.Pickled("goes on"))
 		w.WantEqual("b1", "b2")
 	})
 }
 
-// A change of the record that is not confirmed while a pack runs leaves its lock there.
+// An unconfirmed update of the record during a pack leaves the pack's lock in the record.
 func TestLockStaysWhileThePackRuns(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.packsInOneStep()
@@ -206,8 +205,8 @@ func TestLockStaysWhileThePackRuns(t *testing.T) {
 	})
 }
 
-// A pack whose process died before the backends were compared is made again by the next
-// start, which then finds the difference.
+// If the process crashes before the backends are compared, the next start repeats the pack and
+// finds the difference.
 func TestPackIsComparedAfterTheProcessDied(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -238,15 +237,15 @@ func TestPackIsComparedAfterTheProcessDied(t *testing.T) {
 	})
 }
 
-// P6: a backend that has packed on its own when the process died, and missed something
-// since, comes back without an operator.
+// A backend completed its pack as the process crashed, and then missed a commit. It rejoins without
+// an operator (rule P6).
 func TestBackendThatPackedWhenTheProcessDiedComesBack(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.MakeZEOLike("b3")
 		m := w.Start()
 		w.tree(m)
-		<-time.After(time.Second) // simulated
+		<-time.After(time.Second) // simulated time
 		w.MustCommit(m, 1, storagetest.Pickled("the last one"))
 		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.LoseReply, Times: 1, Hook: func() {
 			w.Register.Cut()
@@ -274,10 +273,10 @@ func TestBackendThatPackedWhenTheProcessDiedComesBack(t *testing.T) {
 	})
 }
 
-// waitRecord waits until the record is as wanted.
+// waitRecord waits until the membership record satisfies want.
 func (w *world) waitRecord(m *raidstorage.Mirror, want func(raidstorage.Membership) bool) {
 	w.T.Helper()
-	ctx, cancel := context.WithTimeout(w.T.Context(), 24*time.Hour) // simulated
+	ctx, cancel := context.WithTimeout(w.T.Context(), 24*time.Hour) // simulated time
 	defer cancel()
 	events := m.Watch(ctx)
 	for !want(w.Record()) {

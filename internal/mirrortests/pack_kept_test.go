@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// mixed runs f with a native backend, b1, and one with a collection of its own, b2, once
-// with packs in two steps and once with packs in one. None of the two can be degraded.
+// mixed runs f with a native backend, b1, and a backend that collects its own garbage, b2. It does
+// so once with staged packs and once with single-step packs. Neither backend can be degraded.
 func mixed(t *testing.T, f func(t *testing.T, w *world)) {
 	t.Helper()
 	for _, one := range []bool{false, true} {
@@ -34,7 +34,7 @@ func mixed(t *testing.T, f func(t *testing.T, w *world)) {
 	}
 }
 
-// makeOneStepSelfish is makeSelfish for backends that pack in one step.
+// makeOneStepSelfish is like MakeZEOLike, for backends that pack in one step.
 func (w *world) makeOneStepSelfish(names ...string) {
 	for i := range w.Config.Backends {
 		for _, n := range names {
@@ -52,8 +52,7 @@ func (w *world) makeOneStepSelfish(names ...string) {
 	}
 }
 
-// wantRefused checks that a pack was refused for the sake of an object, and that nothing
-// has happened.
+// wantRefused checks that a pack was refused because of oid, and that nothing has changed.
 func (w *world) wantRefused(m *raidstorage.Mirror, err error, oid raidstorage.OID, epoch uint64) {
 	w.T.Helper()
 	if invalid := mirrortest.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "object "+oid.String()) {
@@ -69,22 +68,22 @@ func (w *world) wantRefused(m *raidstorage.Mirror, err error, oid raidstorage.OI
 	w.WantEqual("b1", "b2")
 }
 
-// wait lets time go by and commits, so that the pack time of a mirror with ZEO servers is
-// later than all before.
+// wait advances the clock and commits, so that the pack time of a mirror with ZEO servers is after
+// all earlier transactions.
 func (w *world) wait(m *raidstorage.Mirror) raidstorage.TID {
 	w.T.Helper()
-	<-time.After(time.Second) // simulated
+	<-time.After(time.Second) // simulated time
 	return w.MustCommit(m, 30, storagetest.Pickled(fmt.Sprint("at ", time.Now())))
 }
 
-// What could not be reached at the pack time and is linked later a ZEO server would drop,
-// and the others would not: the pack is refused, and one to another time is not.
+// A ZEO server would remove an object that was unreachable at the pack time and referenced later,
+// but the other backends would keep it. That pack is refused, and a pack to another time succeeds.
 func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		what  string
 		later func(w *world, m *raidstorage.Mirror)
-		oid   raidstorage.OID // the first that is named
+		oid   raidstorage.OID // the first object that the error names
 		count int
 	}{
 		{"linked again", func(w *world, m *raidstorage.Mirror) {
@@ -93,7 +92,7 @@ func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
 		{"linked by what is garbage itself", func(w *world, m *raidstorage.Mirror) {
 			w.MustCommit(m, 12, storagetest.Pickled("written again", 11))
 		}, 11, 1},
-		// Undoing the last change brings back what is there in one and not in the other.
+		// Undoing the last change would restore a revision that only one backend has.
 		{"linked again and written again", func(w *world, m *raidstorage.Mirror) {
 			w.MustCommit(m, 0, storagetest.Pickled("root", 1, 11))
 			w.MustCommit(m, 11, storagetest.Pickled("written again"))
@@ -105,7 +104,7 @@ func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
 				m := w.Start()
 				w.MustCommit(m, 0, storagetest.Pickled("root", 10))
 				linked := w.MustCommit(m, 12, storagetest.Pickled("garbage"))
-				<-time.After(time.Second) // simulated
+				<-time.After(time.Second) // simulated time
 				through := w.tree(m)[2]
 				w.wait(m)
 				c.later(w, m)
@@ -116,7 +115,7 @@ func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
 				if more := fmt.Sprintf("and %d more", c.count-1); strings.Contains(err.Error(), more) != (c.count > 1) {
 					t.Errorf("it should name %d objects: %v", c.count, err)
 				}
-				mustPack(t, m, linked) // nothing is as old and was dropped
+				mustPack(t, m, linked) // no garbage is this old
 				mustPack(t, m, raidstorage.MaxTID)
 				w.WantEqual("b1", "b2")
 				w.WantInSync("b1", "b2")
@@ -126,8 +125,8 @@ func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
 	}
 }
 
-// What is linked again while the pack goes on: one to "now" is made to a later time, one
-// to a fixed time is refused.
+// If garbage is referenced again during a pack, a pack to the current time moves to a later time,
+// and a pack to a fixed time is refused.
 func TestGarbageLinkedAgainWhileBothKindsArePacked(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallFindGarbage, storagetest.CallStagePack, storagetest.CallCatchUp, storagetest.CallRelinked} {
@@ -163,7 +162,7 @@ func TestGarbageLinkedAgainWhileBothKindsArePacked(t *testing.T) {
 	}
 }
 
-// Garbage that is linked again at every attempt ends the pack, with nothing changed.
+// If garbage is referenced again during every attempt, the pack fails and changes nothing.
 func TestAPackOfBothKindsEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
@@ -191,14 +190,14 @@ func TestAPackOfBothKindsEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
 	})
 }
 
-// withoutKept is a native backend that does not know what others would drop.
+// withoutKept is a native backend that cannot predict what ZEO servers would remove.
 type withoutKept struct{ *storagetest.FaultyStorage }
 
 func (s withoutKept) Supports(capability reflect.Type) bool {
 	return capability != reflect.TypeFor[raidstorage.KeptFinder]() && s.FaultyStorage.Supports(capability)
 }
 
-// If no native backend can tell what the others would drop nothing is packed.
+// Nothing is packed unless a native backend can predict what the ZEO servers would remove.
 func TestAPackOfBothKindsNeedsOneThatCanTell(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b3")
@@ -229,8 +228,8 @@ func TestAPackOfBothKindsNeedsOneThatCanTell(t *testing.T) {
 	})
 }
 
-// One that follows and decides itself is not packed when it would drop what the others
-// keep; the next pack makes up for it.
+// An asynchronous backend that collects its own garbage is not packed if it would remove objects
+// that the others keep. The next pack makes up for it.
 func TestAFollowerThatWouldDropMoreIsNotPacked(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{"", storagetest.CallStagePack} {
@@ -247,7 +246,7 @@ func TestAFollowerThatWouldDropMoreIsNotPacked(t *testing.T) {
 				} else {
 					w.observe("b1", call, link)
 				}
-				<-time.After(time.Second) // simulated
+				<-time.After(time.Second) // simulated time
 				mustPack(t, m, through)
 				<-time.After(time.Minute)
 				mirrortest.WantData(t, w.Disks[2], 10, storagetest.Pickled("garbage", 11))
@@ -256,7 +255,7 @@ func TestAFollowerThatWouldDropMoreIsNotPacked(t *testing.T) {
 					t.Errorf("unpacked are %v", r.Unpacked)
 				}
 				w.wait(m)
-				<-time.After(time.Second) // it has got that, too
+				<-time.After(time.Second) // until the commit has been replicated
 				mustPack(t, m, raidstorage.MaxTID)
 				<-time.After(time.Minute)
 				w.wantPacked(w.Record().PackHorizon)
@@ -266,8 +265,8 @@ func TestAFollowerThatWouldDropMoreIsNotPacked(t *testing.T) {
 	}
 }
 
-// An interrupted pack that has become one which others decide otherwise is not tried for
-// ever: an operator's pack to a later time ends it.
+// If ZEO servers would now find different garbage, an interrupted pack is not retried forever. An
+// operator's pack to a later time completes it.
 func TestAnInterruptedPackThatIsRefusedIsLeftToTheOperator(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")
@@ -288,12 +287,12 @@ func TestAnInterruptedPackThatIsRefusedIsLeftToTheOperator(t *testing.T) {
 		w.Crash(m)
 		m = w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) // neither was packed
-		<-time.After(time.Minute)                              // the tids of a new process begin later than the clock
+		<-time.After(time.Minute)                              // tids are ahead of the clock after a restart
 		w.wait(m)
 		m.Close()
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m = w.Start()
-		<-time.After(10 * time.Hour) // simulated
+		<-time.After(10 * time.Hour) // simulated time
 		if n := count(w.Backend("b1"), storagetest.CallFindGarbage); n != 1 {
 			t.Errorf("the pack was tried %d times", n)
 		}
@@ -310,21 +309,21 @@ func TestAnInterruptedPackThatIsRefusedIsLeftToTheOperator(t *testing.T) {
 	})
 }
 
-// slowToTell takes its time, after it was asked to decide, to find what others would drop.
+// slowToTell is slow, after it has called decide, to predict what ZEO servers would remove.
 type slowToTell struct{ *storagetest.FaultyStorage }
 
 func (s slowToTell) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
 	garbage, kept, err = s.FaultyStorage.FindKept(ctx, through, decide)
 	select {
-	case <-time.After(time.Hour): // simulated
+	case <-time.After(time.Hour): // simulated time
 	case <-ctx.Done():
 		return nil, nil, ctx.Err()
 	}
 	return garbage, kept, err
 }
 
-// What a ZEO server would drop may take long to find, as much was linked again by an undo:
-// while the garbage is found nobody waits for it.
+// Predicting what a ZEO server would remove can be slow if an undo has revived many objects.
+// Commits do not wait for that search.
 func TestAPackOfBothKindsWaitsForOneThatIsSlowToTell(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")
@@ -345,9 +344,8 @@ func TestAPackOfBothKindsWaitsForOneThatIsSlowToTell(t *testing.T) {
 	})
 }
 
-// After a pack that was interrupted one may have packed and the others not: if what it has
-// dropped is linked again then it is not in sync any more, and the pack is made again
-// without it.
+// An interrupted pack may have completed on only one backend. If an object that it removed is
+// referenced again, that backend is no longer in sync, and the pack is repeated without it.
 func TestAnInterruptedPackThatOneHasMadeAndIsRefused(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b3")
@@ -357,7 +355,7 @@ func TestAnInterruptedPackThatOneHasMadeAndIsRefused(t *testing.T) {
 		w.wait(m)
 		for _, b := range []string{"b1", "b2"} {
 			w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1, Hook: func() {
-				<-time.After(time.Millisecond) // simulated; b3 has packed
+				<-time.After(time.Millisecond) // simulated time; b3 has packed
 				w.Register.Cut()
 				for _, b := range []string{"b1", "b2", "b3"} {
 					w.Backend(b).CutOff()
@@ -372,12 +370,12 @@ func TestAnInterruptedPackThatOneHasMadeAndIsRefused(t *testing.T) {
 		mirrortest.WantData(t, w.Disks[2], 11, "")
 		m = w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
-		<-time.After(time.Minute) // the tids of a new process begin later than the clock
+		<-time.After(time.Minute) // tids are ahead of the clock after a restart
 		w.wait(m)
 		m.Close()
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m = w.Start()
-		<-time.After(time.Hour) // simulated
+		<-time.After(time.Hour) // simulated time
 		if s := status(t, m, "b3"); s.State == raidstorage.StateInSync {
 			t.Error("b3 is in sync and lacks what can be reached")
 		}

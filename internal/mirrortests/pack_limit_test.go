@@ -86,7 +86,7 @@ func TestK11ZEOServersPackOnlyWhenEverythingIsArchived(t *testing.T) {
 		w.MakeZEOLike("b1", "b2")
 		m := w.Start()
 		tids := w.tree(m)
-		time.Sleep(time.Second) // simulated: keeps the pack time clear of the last transaction
+		time.Sleep(time.Second) // simulated time; keeps the pack time clear of the last transaction
 		last := w.MustCommit(m, 1, storagetest.Pickled("not archived"))
 		archive(tids[2])
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[1], GC: true})
@@ -110,7 +110,7 @@ func TestK11InterruptedPackWaitsForTheBackup(t *testing.T) {
 		archive(tids[0])
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.Start()
-		time.Sleep(10 * time.Minute) // simulated
+		time.Sleep(10 * time.Minute) // simulated time
 		if w.Record().Unfinished == nil {
 			t.Fatal("the pack was completed ahead of the backup")
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// K2: what is linked again while the backends prepare, at any step before they switch,
-// stays on all alike.
+// An object that is referenced again at any step before the switch is kept on all backends (rule
+// K2).
 func TestK2GarbageLinkedAgainBeforeTheSwitchStaysEverywhere(t *testing.T) {
 	t.Parallel()
 	for _, at := range []struct {
@@ -48,8 +48,8 @@ func TestK2GarbageLinkedAgainBeforeTheSwitchStaysEverywhere(t *testing.T) {
 	}
 }
 
-// lastMoment does something when the commit slot is held and the rest is not read yet,
-// and before the switch.
+// lastMoment calls meanwhile under the commit slot, before the rest of the log is read and before
+// the switch.
 type lastMoment struct {
 	*storagetest.FaultyStorage
 	meanwhile func()
@@ -72,8 +72,8 @@ func (s lastMomentPack) Relinked(ctx context.Context, after raidstorage.TID, dec
 	})
 }
 
-// K2: from the decision to the switch no commit gets in between, so that one which links
-// garbage then finds it gone on all.
+// No commit happens between the decision and the switch, so a commit that references garbage at
+// that time finds it gone on all backends (rule K2).
 func TestK2NoCommitBetweenTheDecisionAndTheSwitch(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		var m *raidstorage.Mirror
@@ -113,8 +113,8 @@ func TestK2NoCommitBetweenTheDecisionAndTheSwitch(t *testing.T) {
 	})
 }
 
-// Garbage that is linked again whenever the backends have prepared ends the pack, with
-// nothing changed.
+// If garbage is referenced again each time the backends have prepared, the pack fails and changes
+// nothing.
 func TestPackEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -146,8 +146,8 @@ func TestPackEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
 	})
 }
 
-// A backend that does not answer whether it has switched is dropped after a deadline, and
-// recovered; commits wait no longer.
+// A backend that does not confirm its switch is removed after a timeout and then recovered. Commits
+// wait no longer than that timeout.
 func TestBackendThatHangsInTheSwitchIsDropped(t *testing.T) {
 	for _, kind := range []storagetest.Kind{storagetest.HangHard, storagetest.Hang, storagetest.LoseReply} {
 		t.Run(kind.String(), func(t *testing.T) {
@@ -180,8 +180,8 @@ func TestBackendThatHangsInTheSwitchIsDropped(t *testing.T) {
 	}
 }
 
-// A backend that cannot prepare is reported and stays unpacked; if none can nothing has
-// happened.
+// A backend that fails to prepare is reported and stays unpacked. If all backends fail, nothing
+// changes.
 func TestBackendThatCannotPrepareIsReported(t *testing.T) {
 	for _, call := range []storagetest.Call{storagetest.CallStagePack, storagetest.CallCatchUp, storagetest.CallRelinked} {
 		t.Run(string(call), func(t *testing.T) {
@@ -214,7 +214,7 @@ func TestBackendThatCannotPrepareIsReported(t *testing.T) {
 	}
 }
 
-// What was prepared in files is removed when the pack does not come to its cut.
+// Staged files are removed if the pack does not reach its cut.
 func TestPreparedFilesAreRemoved(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -230,7 +230,7 @@ func TestPreparedFilesAreRemoved(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			opening.Lock() // all are opened at the same time
+			opening.Lock() // backends are opened concurrently
 			defer opening.Unlock()
 			faulty[name] = storagetest.Faulty(s)
 			return faulty[name], nil
@@ -270,7 +270,7 @@ func TestPreparedFilesAreRemoved(t *testing.T) {
 			t.Errorf("%s: left over are %v", name, left)
 		}
 	}
-	// While the mirror closes, too.
+	// They are also removed if the mirror closes during the pack.
 	var closed error
 	done := make(chan struct{})
 	faulty["b2"].Inject(storagetest.Fault{Call: storagetest.CallCatchUp, Kind: storagetest.Hang, Times: 1, Hook: func() {}})
@@ -290,8 +290,8 @@ func TestPreparedFilesAreRemoved(t *testing.T) {
 	}
 }
 
-// A call of a staged pack that was given up, as a disk hangs, has ended before the pack
-// is ended.
+// A call to a staged pack that was abandoned because a disk hangs must return before the staged
+// pack is released.
 func TestAStagedPackMakesOneCallAtATime(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -305,7 +305,7 @@ func TestAStagedPackMakesOneCallAtATime(t *testing.T) {
 			running = true
 			mu.Unlock()
 			cancel()
-			time.Sleep(time.Hour) // it looks at no context
+			time.Sleep(time.Hour) // ignores the context
 			mu.Lock()
 			running = false
 			mu.Unlock()

@@ -27,8 +27,8 @@ func (w *world) tree(m raidstorage.Storage) (tids []raidstorage.TID) {
 	return tids
 }
 
-// wantPacked checks that a pack has left nothing to do: nobody holds its lock and
-// nobody is marked as unpacked.
+// wantPacked checks that a pack is complete: its lock is released, and no backend is marked as
+// unpacked.
 func (w *world) wantPacked(horizon raidstorage.TID) {
 	w.T.Helper()
 	r := w.Record()
@@ -51,7 +51,7 @@ func (s oneStep) Supports(capability reflect.Type) bool {
 	return capability != reflect.TypeFor[raidstorage.StagedPacker]() && s.FaultyStorage.Supports(capability)
 }
 
-// packsInOneStep lets no backend prepare its pack.
+// packsInOneStep disables staged packs on all backends.
 func (w *world) packsInOneStep() {
 	for i := range w.Config.Backends {
 		open := w.Config.Backends[i].Open
@@ -65,13 +65,13 @@ func (w *world) packsInOneStep() {
 	}
 }
 
-// observe runs hook once, when a backend gets a call.
+// observe runs hook once, when the named backend receives call.
 func (w *world) observe(name string, call storagetest.Call, hook func()) {
 	w.Backend(name).Inject(storagetest.Fault{Call: call, Kind: storagetest.Observe, Times: 1, Hook: hook})
 }
 
-// K1: what is linked again after the decision is gone on all alike, even on one that
-// packs later, where they cannot switch together.
+// When backends cannot switch together, an object that is referenced again after the cut is removed
+// from all of them, even from one that packs later (rule K1).
 func TestK1GarbageLinkedAgainAfterTheCutIsGoneEverywhere(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.packsInOneStep()
@@ -90,7 +90,8 @@ func TestK1GarbageLinkedAgainAfterTheCutIsGoneEverywhere(t *testing.T) {
 	})
 }
 
-// K1: what is linked again before it is decided stays on all, whoever is asked.
+// An object that is referenced again before the cut is kept on all backends, whichever one finds
+// the garbage (rule K1).
 func TestK1GarbageLinkedAgainBeforeTheCutStaysEverywhere(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -106,7 +107,7 @@ func TestK1GarbageLinkedAgainBeforeTheCutStaysEverywhere(t *testing.T) {
 	})
 }
 
-// K2: one backend decides, the others drop the same set.
+// One backend determines the garbage, and the others remove the same objects (rule K2).
 func TestK2NativeBackendsAreGivenTheSameSet(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -148,8 +149,8 @@ func TestPackDoesNotTakeLastTIDBack(t *testing.T) {
 	})
 }
 
-// K3: backends that decide for themselves start with the commit lock held, which is
-// held until they must have begun.
+// Backends that collect their own garbage start their packs under the commit lock, which is held
+// until they must have started (rule K3).
 func TestK3OwnCollectorsStartUnderTheCommitLock(t *testing.T) {
 	for _, names := range [][]string{{"b1", "b2"}, {"b2"}} {
 		t.Run(fmt.Sprint(names), func(t *testing.T) {
@@ -157,7 +158,7 @@ func TestK3OwnCollectorsStartUnderTheCommitLock(t *testing.T) {
 				w.MakeZEOLike(names...)
 				m := w.Start()
 				w.tree(m)
-				<-time.After(time.Second) // simulated
+				<-time.After(time.Second) // simulated time
 				last := w.MustCommit(m, 20, storagetest.Pickled("garbage at the end"))
 				committed := make(chan time.Time, 1)
 				begun := time.Now()
@@ -185,7 +186,7 @@ func TestK3OwnCollectorsStartUnderTheCommitLock(t *testing.T) {
 	}
 }
 
-// K4: who lacks an object that others have is degraded, and is not taken back.
+// A backend that lacks an object that others have is degraded, and does not rejoin (rule K4).
 func TestK4BackendThatLacksAnObjectIsDegraded(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -202,7 +203,7 @@ func TestK4BackendThatLacksAnObjectIsDegraded(t *testing.T) {
 		w.WaitState(m, "b2", raidstorage.StateFailed)
 		w.WantInSync("b1", "b3")
 		mirrortest.WantData(t, m, 0, storagetest.Pickled("root", 1))
-		<-time.After(time.Hour) // simulated: recoveries are tried
+		<-time.After(time.Hour) // simulated time; recoveries are attempted
 		w.WantInSync("b1", "b3")
 		w.MustCommit(m, 1, storagetest.Pickled("goes on"))
 		mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
@@ -214,11 +215,11 @@ func TestK4BackendThatLacksAnObjectIsDegraded(t *testing.T) {
 	})
 }
 
-// unevenIsNoFault asks for what some backends have dropped, in all ways that could
-// make them look wrong.
+// unevenIsNoFault reads data that only some backends have removed, in every way that could make
+// them look faulty.
 func (w *world) unevenIsNoFault(m *raidstorage.Mirror, old raidstorage.TID) {
 	w.T.Helper()
-	for range 4 { // each backend is asked first once
+	for range 4 { // each backend is tried first at least once
 		for oid, before := range map[raidstorage.OID]raidstorage.TID{10: raidstorage.MaxTID, 1: old + 1} {
 			if _, err := m.LoadBefore(w.T.Context(), oid, before); err != nil {
 				mirrortest.WantErr[*raidstorage.NotFoundError](w.T, "LoadBefore", err)
@@ -248,7 +249,7 @@ func (w *world) unevenIsNoFault(m *raidstorage.Mirror, old raidstorage.TID) {
 	}
 }
 
-// Reads and commits find their backends while one is packed and another is not.
+// Reads and commits continue while one backend is packed and another is not.
 func TestReadsAndCommitsGoOnWhileBackendsAreUneven(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.packsInOneStep()

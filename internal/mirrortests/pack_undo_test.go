@@ -9,8 +9,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// K5: from the cut on no undo at or before the pack time, whatever the backends would
-// do, also after a restart.
+// After the cut, an undo at or before the pack time is refused, even if the backends would allow it
+// and even after a restart (rule K5).
 func TestK5UndoBeforeThePackTimeIsRefused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -61,13 +61,13 @@ func TestK5UndoBeforeThePackTimeIsRefused(t *testing.T) {
 	})
 }
 
-// undoTransaction undoes a transaction.
 func undoTransaction(t *testing.T, m raidstorage.Storage, tid raidstorage.TID) {
 	t.Helper()
 	storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error { return raidstorage.Undo(t.Context(), txn, tid) })
 }
 
-// An undo that links an object again ZEO servers follow: that is no reason to refuse.
+// ZEO servers follow an undo that references an object again, so such an undo does not prevent a
+// pack.
 func TestAPackFollowsUndosAsOthersDo(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
@@ -91,8 +91,8 @@ func TestAPackFollowsUndosAsOthersDo(t *testing.T) {
 	})
 }
 
-// An undo while the backends prepare may stop a ZEO server from following what it would
-// have followed before: the garbage is found anew.
+// An undo while the backends prepare may change which references a ZEO server follows, so the
+// garbage is determined again.
 func TestAnUndoWhileBothKindsArePrepared(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")
@@ -120,7 +120,7 @@ func TestAnUndoWhileBothKindsArePrepared(t *testing.T) {
 	})
 }
 
-// Undos in each attempt do not make a pack fail: the last attempt refuses them.
+// Undos during every attempt do not make a pack fail, because the last attempt refuses them.
 func TestUndosInEachAttemptOfAPackOfBothKinds(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")
@@ -164,7 +164,7 @@ func TestUndosInEachAttemptOfAPackOfBothKinds(t *testing.T) {
 	})
 }
 
-// An undo that is given up after its vote has changed nothing, and is in no pack's way.
+// An undo that is aborted after its vote has changed nothing, and does not obstruct a pack.
 func TestAnUndoThatWasGivenUpIsInNoPacksWay(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")

@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// L3, C6: what is behind an unknown outcome is unknown if its finish was started, and
-// aborted if not.
+// A transaction behind an in-doubt one is also in doubt if its finish has started, and is aborted
+// otherwise (rules L3 and C6).
 func TestWhatIsBehindAnUnknownOutcome(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
@@ -49,7 +49,7 @@ func TestWhatIsBehindAnUnknownOutcome(t *testing.T) {
 	})
 }
 
-// L4: a member that was dropped for one transaction does not count for the next.
+// A backend that was removed during one transaction does not count for the next (rule L4).
 func TestADroppedBackendDoesNotCountForTheNextOne(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
@@ -70,8 +70,8 @@ func TestADroppedBackendDoesNotCountForTheNextOne(t *testing.T) {
 	})
 }
 
-// L4: who leaves while a later transaction votes gets nothing of that, and the record knows of
-// no other tids that it may have.
+// A backend that leaves while a later transaction votes does not receive that transaction, and the
+// record lists no other tids that it may hold (rule L4).
 func TestAVoteDuringWhichABackendLeavesIsRepeated(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -96,8 +96,8 @@ func TestAVoteDuringWhichABackendLeavesIsRepeated(t *testing.T) {
 	})
 }
 
-// L4: a backend that a read has found to fail leaves the record before a transaction is
-// acknowledged without it, also one that votes behind others in flight.
+// A backend that failed a read leaves the in-sync set before any transaction is acknowledged
+// without it, even one that votes behind others in flight (rule L4).
 func TestAVoteBehindOthersIsNotWithoutABackendOfTheRecord(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -105,7 +105,7 @@ func TestAVoteBehindOthersIsNotWithoutABackendOfTheRecord(t *testing.T) {
 		w.Backend("b1").Inject(once(hang(storagetest.CallAwait)))
 		t1 := finishing(voteFor(t, m, 1, first, "b"))
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad})
-		for range 2 { // by turns: the second one at the latest asks b2
+		for range 2 { // round robin: one of two reads goes to b2
 			mirrortest.WantData(t, m, 1, "a")
 		}
 		var inSync []string
@@ -131,7 +131,7 @@ func TestAVoteBehindOthersIsNotWithoutABackendOfTheRecord(t *testing.T) {
 	})
 }
 
-// L5: a resolve rolls forward all that was in flight, in order.
+// Resolution rolls all transactions that were in flight forward, in order (rule L5).
 func TestAllThatWasInFlightIsRolledForward(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -155,7 +155,7 @@ func TestAllThatWasInFlightIsRolledForward(t *testing.T) {
 				t.Errorf("got %v, want an unknown outcome: b2 has lost it", f.err)
 			}
 		}
-		time.Sleep(time.Minute) // simulated: b2 is opened again
+		time.Sleep(time.Minute) // simulated time; b2 is reopened
 		if _, err := mirrortest.Commit(m, 4, "d"); err != nil {
 			t.Fatal(err)
 		}
@@ -175,8 +175,8 @@ func TestAllThatWasInFlightIsRolledForward(t *testing.T) {
 	})
 }
 
-// C5: a backend that hangs costs all that are in flight one deadline, and one that has
-// voted behind them does not hold them up.
+// A hanging backend costs all transactions in flight a single timeout, and a transaction that has
+// voted behind them does not delay them (rule C5).
 func TestTransactionsInFlightShareTheDeadline(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -193,7 +193,7 @@ func TestTransactionsInFlightShareTheDeadline(t *testing.T) {
 		b2.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.HangHard})
 		t4 := finishing(txn4, vote4)
 		start := time.Now()
-		w.MustCommit(m, 5, "e") // does not wait for the start at b2
+		w.MustCommit(m, 5, "e") // does not wait for b2 to start the finish
 		if took := time.Since(start); took > mirrortest.FinishTimeout {
 			t.Errorf("a commit took %v because of a backend that is out already", took)
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// flying is a transaction whose finish is under way.
+// flying is a transaction whose finish is in progress.
 type flying struct {
 	vote raidstorage.Vote
 	tid  raidstorage.TID
@@ -24,7 +24,7 @@ type flying struct {
 	done chan struct{}
 }
 
-// ended tells whether its committer has an answer.
+// ended reports whether Finish has returned.
 func (f *flying) ended() bool {
 	select {
 	case <-f.done:
@@ -51,7 +51,7 @@ func voteFor(t *testing.T, m raidstorage.Storage, oid raidstorage.OID, serial ra
 	return txn, vote
 }
 
-// finishing finishes in the background.
+// finishing calls Finish in the background.
 func finishing(txn raidstorage.Txn, vote raidstorage.Vote) *flying {
 	f := &flying{vote: vote, done: make(chan struct{})}
 	start := time.Now()
@@ -64,7 +64,7 @@ func finishing(txn raidstorage.Txn, vote raidstorage.Vote) *flying {
 	return f
 }
 
-// fly votes and finishes in the background, for a new object.
+// fly votes on a transaction that creates oid, and finishes it in the background.
 func fly(t *testing.T, m raidstorage.Storage, oid raidstorage.OID, data string) *flying {
 	t.Helper()
 	return finishing(voteFor(t, m, oid, 0, data))
@@ -84,14 +84,14 @@ func isUnknown(err error) bool {
 	return ok
 }
 
-// C1, L2, R1: others vote while a finish is on its way; nobody sees or is told of
-// anything before it, and all end in order.
+// Later transactions vote while a finish is in flight. Nothing becomes visible or is announced
+// before that finish completes, and all transactions complete in order (rules C1, L2 and R1).
 func TestTheNextVoteDoesNotWaitForTheDisk(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "a")
 		w.Backend("b2").Inject(once(hang(storagetest.CallAwait)))
-		t1 := finishing(voteFor(t, m, 1, first, "b")) // b2 has it, and does not say that it is durable
+		t1 := finishing(voteFor(t, m, 1, first, "b")) // b2 has it, but does not confirm that it is durable
 		t2 := fly(t, m, 2, "c")
 		txn3, vote3 := voteFor(t, m, 3, 0, "d")
 		if t1.ended() || t2.ended() {
@@ -133,7 +133,8 @@ func TestTheNextVoteDoesNotWaitForTheDisk(t *testing.T) {
 	})
 }
 
-// L7: a conflict with what is in flight is told when that is visible.
+// A conflict with a transaction in flight is returned only when that transaction is visible (rule
+// L7).
 func TestAConflictWaitsForWhatItIsAbout(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -145,7 +146,7 @@ func TestAConflictWaitsForWhatItIsAbout(t *testing.T) {
 		go func() {
 			defer close(done)
 			txn, _ := m.Begin(context.Background(), raidstorage.Meta{})
-			_ = txn.Store(context.Background(), 1, first, []byte("c")) // Vote says it
+			_ = txn.Store(context.Background(), 1, first, []byte("c")) // Vote returns the error
 			_, conflict = txn.Vote(context.Background())
 		}()
 		synctest.Wait()
@@ -166,7 +167,7 @@ func TestAConflictWaitsForWhatItIsAbout(t *testing.T) {
 	})
 }
 
-// L6: what else needs the commit slot waits until nothing is in flight.
+// Other operations that need the commit slot wait until no transaction is in flight (rule L6).
 func TestOthersWaitUntilNothingIsInFlight(t *testing.T) {
 	t.Parallel()
 	for what, f := range map[string]func(w *world, m *raidstorage.Mirror) error{
@@ -225,7 +226,7 @@ func TestOthersWaitUntilNothingIsInFlight(t *testing.T) {
 	}
 }
 
-// L5: no more than the depth are in flight.
+// The number of transactions in flight never exceeds the pipeline depth (rule L5).
 func TestTheDepthIsBounded(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -258,7 +259,7 @@ func TestTheDepthIsBounded(t *testing.T) {
 	})
 }
 
-// With one backend that cannot start a finish commits go one at a time.
+// If one backend does not support pipelined finishes, commits run one at a time.
 func TestCommitsGoOneAtATimeWithAnyOtherBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		inner := w.Config.Backends[1].Open
@@ -283,7 +284,7 @@ func TestCommitsGoOneAtATimeWithAnyOtherBackend(t *testing.T) {
 				t.Error("a finish was started, and is waited for")
 			}
 		}
-		if n := count(b2, storagetest.CallVote); n != 2 { // one is the start's
+		if n := count(b2, storagetest.CallVote); n != 2 { // including one vote at startup
 			t.Errorf("%d votes while a finish is under way", n)
 		}
 		b2.Release()
@@ -297,8 +298,8 @@ func TestCommitsGoOneAtATimeWithAnyOtherBackend(t *testing.T) {
 	})
 }
 
-// Who has given up on a finish finds out how it has ended behind an empty vote, as the
-// documentation says: that waits until nothing is in flight.
+// As documented, a caller that canceled a finish can learn its outcome after an empty vote, which
+// waits until no transaction is in flight.
 func TestAnEmptyVoteTellsHowAFinishHasEndedThatWasGivenUp(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

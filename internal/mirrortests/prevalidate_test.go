@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// foretelling is a world whose first two backends foretell.
+// foretelling returns a world whose first two backends can pre-validate votes.
 func foretelling(t *testing.T, n int) *mirrortest.World {
 	w := mirrortest.NewWorld(t, n)
 	for i, disk := range w.Disks[:2] {
@@ -26,7 +26,7 @@ func foretells(m *raidstorage.Mirror, oid raidstorage.OID, serial raidstorage.TI
 	return m.Foretell(m, []raidstorage.Plan{{OID: oid, Serial: serial}}, 10)
 }
 
-// TestAMirrorForetells while it has enough backends, and all of them do.
+// A mirror pre-validates votes while it has enough backends and all of them support it.
 func TestAMirrorForetells(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -49,7 +49,8 @@ func TestAMirrorForetells(t *testing.T) {
 	})
 }
 
-// TestNoWriteOfTheRootIsForetoldWherePacksMakeOne: they would come in between.
+// If a pack may rewrite the root object, writes to the root are not pre-validated: the pack could
+// come between the early vote and the real one.
 func TestNoWriteOfTheRootIsForetoldWherePacksMakeOne(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -58,15 +59,15 @@ func TestNoWriteOfTheRootIsForetoldWherePacksMakeOne(t *testing.T) {
 		w.MakeZEOLike("b3")
 		m := w.Start()
 		root, other := w.MustCommit(m, 0, "root"), w.MustCommit(m, 1, "x")
-		synctest.Wait() // the third one follows
+		synctest.Wait() // until b3 is replicating
 		if foretells(m, 0, root) || !foretells(m, 1, other) {
 			t.Error("all but the root is foretold")
 		}
 	})
 }
 
-// TestNothingIsForetoldWhereNoTidCanBeGiven: the register fails, as with the disk of the state directory. Who was promised
-// a commit before has two seconds for it.
+// The membership store fails, as it does when the state directory's disk fails. A transaction that
+// already has an early vote gets two seconds to commit.
 func TestNothingIsForetoldWhereNoTidCanBeGiven(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -77,19 +78,19 @@ func TestNothingIsForetoldWhereNoTidCanBeGiven(t *testing.T) {
 			if !foretells(m, 1, tid) {
 				t.Fatal("nothing is foretold, and nothing is wrong")
 			}
-			time.Sleep(time.Second) // simulated
+			time.Sleep(time.Second) // simulated time
 			tid = w.MustCommit(m, 1, "x")
 		}
 		w.Register.Cut()
 		seconds := 0
 		for ; foretells(m, 1, tid); seconds++ {
-			time.Sleep(2 * time.Second) // simulated
+			time.Sleep(2 * time.Second) // simulated time
 			var err error
 			if tid, err = mirrortest.Commit(m, 1, "y"); err != nil {
 				t.Fatalf("it was foretold: %v", err)
 			}
 		}
-		time.Sleep(10 * time.Second) // simulated
+		time.Sleep(10 * time.Second) // simulated time
 		if _, err := mirrortest.Commit(m, 1, "z"); err == nil || seconds == 0 {
 			t.Errorf("a tid was given that is not reserved, or no promise outlived the register: %v, %d", err, seconds)
 		}
@@ -101,7 +102,7 @@ func TestNothingIsForetoldWhereNoTidCanBeGiven(t *testing.T) {
 	})
 }
 
-// contrary is a storage that foretells, and may find conflicts where there are none.
+// contrary is a storage that pre-validates votes, and can report false conflicts.
 type contrary struct {
 	*memstorage.Storage
 	lies *atomic.Bool
@@ -128,7 +129,7 @@ func (t contraryTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	return t.Txn.Vote(ctx)
 }
 
-// TestNothingIsForetoldWhileCommitsAreStopped, as two backends contradict each other.
+// Commits are stopped because two backends contradict each other.
 func TestNothingIsForetoldWhileCommitsAreStopped(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

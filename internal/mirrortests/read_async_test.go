@@ -14,10 +14,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// laterStorage answers loads later, and holds them back until it is told to send them.
+// laterStorage answers loads asynchronously, and holds them back until SendLoads is called.
 type laterStorage struct {
 	*storagetest.FaultyStorage
-	ctx    context.Context // ends with the storage
+	ctx    context.Context // canceled when the storage closes
 	cancel context.CancelFunc
 	loads  sync.WaitGroup
 	mu     sync.Mutex
@@ -77,7 +77,7 @@ func (w *world) answersLater(names ...string) {
 	}
 }
 
-// pendingLoad is a load of a test.
+// pendingLoad receives the result of an asynchronous load.
 type pendingLoad struct {
 	t       *testing.T
 	rev     raidstorage.Revision
@@ -100,7 +100,7 @@ func (l *pendingLoad) Flush() {
 	}
 }
 
-// start begins a load; false as StartLoad.
+// start begins a load, and reports whether StartLoad accepted it.
 func start(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, before raidstorage.TID) (*pendingLoad, chan struct{}, bool) {
 	l := &pendingLoad{t: t, flushed: make(chan struct{})}
 	flushed := l.flushed
@@ -111,7 +111,7 @@ func start(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, before raid
 	return l, flushed, begun
 }
 
-// laterLoad loads as a server does.
+// laterLoad loads asynchronously, as a server does.
 func laterLoad(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	t.Helper()
 	l, flushed, ok := start(t, m, oid, before)
@@ -130,8 +130,8 @@ func wantLater(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, want st
 	}
 }
 
-// R1: what is finished on one backend and not acknowledged is not shown, nor that a
-// revision ends with it.
+// A transaction that is finished on one backend but not acknowledged is invisible, even as the end
+// of an earlier revision (rule R1).
 func TestStartedLoadsShowWhatIsAcknowledged(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.answersLater("b1", "b2")
@@ -186,7 +186,7 @@ func TestStartedLoadsThatFailAreAnsweredByAnother(t *testing.T) {
 				}
 				w.WaitState(m, "b1", raidstorage.StateFailed)
 				wantLater(t, m, 1, "x")
-				// The last one is not given up for one bad read: it is the caller's error.
+				// The last backend is not removed for one failed read. The caller gets the error.
 				w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad, Times: 1})
 				_, err := laterLoad(t, m, 1, raidstorage.MaxTID)
 				if _, ok := errors.AsType[*raidstorage.BackendError](err); !ok || !errors.Is(err, storagetest.ErrInjected) {
@@ -198,7 +198,7 @@ func TestStartedLoadsThatFailAreAnsweredByAnother(t *testing.T) {
 	}
 }
 
-// R2: an object that one backend lacks is asked for at the others.
+// An object that one backend lacks is requested from the others (rule R2).
 func TestStartedLoadsFindOutABackendThatLostAnObject(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.answersLater("b1", "b2")
@@ -215,7 +215,7 @@ func TestStartedLoadsFindOutABackendThatLostAnObject(t *testing.T) {
 	})
 }
 
-// Where a backend cannot begin loads, LoadBefore asks the one whose turn it was.
+// If the next backend cannot load asynchronously, LoadBefore uses that same backend.
 func TestLoadsAreSpreadOverBothKindsOfBackends(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.answersLater("b2")
@@ -258,8 +258,8 @@ func TestCloseAnswersStartedLoads(t *testing.T) {
 	})
 }
 
-// embedding has the methods of what it wraps, and says that it is no LoadStarter: its own
-// LoadBefore does more.
+// embedding inherits StartLoad from the storage that it wraps, but denies being a LoadStarter,
+// because its own LoadBefore does more.
 type embedding struct {
 	*laterStorage
 	asked func()

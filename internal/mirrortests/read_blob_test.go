@@ -29,8 +29,8 @@ func (s badSpot) OpenBlob(ctx context.Context, oid raidstorage.OID, serial raids
 	}{io.MultiReader(io.LimitReader(blob, 4), iotest.ErrReader(errBadSpot)), blob}, nil
 }
 
-// A blob that one backend reads in part is read on from another one: a ZEO client that has got the beginning cannot
-// be told to begin again.
+// If a backend fails in the middle of a blob, the read continues on another backend. A ZEO client
+// that has received the beginning cannot be made to start over.
 func TestABlobWithABadSpotIsReadFromTheNextBackend(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst

@@ -60,7 +60,7 @@ func TestReadPolicies(t *testing.T) {
 	}
 }
 
-// R1: a snapshot from before a commit stays what it was, on every backend.
+// A commit does not change an earlier snapshot on any backend (rule R1).
 func TestOldSnapshotsStay(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -79,8 +79,8 @@ func TestOldSnapshotsStay(t *testing.T) {
 	})
 }
 
-// A backend that fails while the others recover it, or that is cut off at any of
-// the reads of a workload, costs no reader anything.
+// Readers are not affected by a backend that fails during its recovery, or that is disconnected at
+// any read of a workload.
 func TestEveryReadOfAWorkloadMayFail(t *testing.T) {
 	t.Parallel()
 	for step := 0; ; step++ {
@@ -137,7 +137,7 @@ func TestHangingReadIsAnsweredByAnother(t *testing.T) {
 	})
 }
 
-// R2: failures and losses of reads.
+// A failed read is retried on another backend (rule R2).
 func TestFailedReadIsAnsweredByAnotherAndDegrades(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -148,7 +148,7 @@ func TestFailedReadIsAnsweredByAnotherAndDegrades(t *testing.T) {
 		}
 		w.WaitState(m, "b1", raidstorage.StateFailed)
 		w.WantInSync("b2")
-		// The last one is not given up for one bad read: it is the caller's error.
+		// The last backend is not removed for one failed read. The caller gets the error.
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad, Times: 1})
 		_, err := m.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
 		if !errors.Is(err, storagetest.ErrInjected) {
@@ -161,7 +161,7 @@ func TestFailedReadIsAnsweredByAnotherAndDegrades(t *testing.T) {
 	})
 }
 
-// R2: a refusal says nothing against a backend, and counts if all refuse.
+// A refusal is not a fault of the backend, and is returned only if all backends refuse (rule R2).
 func TestReadThatOneRefusesIsAnsweredByAnother(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
@@ -188,7 +188,7 @@ func TestBackendThatLostAnObjectIsFoundOut(t *testing.T) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
-		mirrortest.WantData(t, m, 7, "") // missing everywhere: an answer
+		mirrortest.WantData(t, m, 7, "") // missing everywhere, which is a valid answer
 		w.WantInSync("b1", "b2")
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Err: &raidstorage.NotFoundError{OID: 1}})
 		mirrortest.WantData(t, m, 1, "x")

@@ -13,8 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// replaced begins to replace the second file of a mirror by the one at path, under another
-// identity.
+// replaced starts to replace a mirror's second file with the file at path, under a new identity.
 func replaced(t *testing.T, d *disks, path string, auto raidstorage.AutoRecover) *raidstorage.Mirror {
 	t.Helper()
 	d.cfg.AutoRecover = auto
@@ -32,7 +31,7 @@ func replaced(t *testing.T, d *disks, path string, auto raidstorage.AutoRecover)
 	return m
 }
 
-// The same file under another identity cannot be open twice: the old storage makes way.
+// A file cannot be opened twice, even under a new identity, so the old storage is closed first.
 func TestReplaceByTheSameFile(t *testing.T) {
 	t.Parallel()
 	for link, auto := range []raidstorage.AutoRecover{raidstorage.AutoRecoverOn, raidstorage.AutoRecoverOff} {
@@ -57,7 +56,7 @@ func TestReplaceByTheSameFile(t *testing.T) {
 	}
 }
 
-// A file that somebody else has open is no reason to give up the present storage.
+// If another owner has the new file open, the current storage is kept.
 func TestReplaceByAFileThatAnotherOneHas(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -80,8 +79,8 @@ func TestReplaceByAFileThatAnotherOneHas(t *testing.T) {
 	wantStates(t, m, "b1", "b2")
 }
 
-// A member that was replaced, and does not count any more, is not kept until its new storage
-// is in sync: the recovery, or the one that follows, is of the new one.
+// Once a replaced backend no longer counts as in sync, its old storage is not kept until the new
+// one is ready. Recovery or replication targets the new storage.
 func TestReplacedAndThenTakenOut(t *testing.T) {
 	t.Parallel()
 	for what, takeOut := range map[string]func(t *testing.T, m *raidstorage.Mirror) error{

@@ -81,7 +81,7 @@ func TestQuorumHoldsFromTheNextCommitOn(t *testing.T) {
 		w.Backend("b2").CutOff()
 		_, err := mirrortest.Commit(m, 1, "refused")
 		mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit", err)
-		// A lower one is the way out, also of a change that could not be made before.
+		// Lowering the quorum restores service, even after a change that was refused.
 		if err := m.SetQuorum(t.Context(), 2, 1); err != nil {
 			t.Fatal(err)
 		}
@@ -91,7 +91,7 @@ func TestQuorumHoldsFromTheNextCommitOn(t *testing.T) {
 	})
 }
 
-// A mirror that waits for a dead backend, as StartQuorum says, can be told not to.
+// Lowering StartQuorum stops a mirror from waiting for a dead backend.
 func TestALowerStartQuorumIsAWayOut(t *testing.T) {
 	changing(t, 2, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		if err := m.SetQuorum(t.Context(), 2, 2); err != nil {
@@ -113,7 +113,7 @@ func TestALowerStartQuorumIsAWayOut(t *testing.T) {
 	})
 }
 
-// A dead backend may go though those that stay are too few already: nothing gets worse.
+// A dead backend can be removed although too few remain already, because that makes nothing worse.
 func TestWhatTakesNoneOutIsNotRefusedForTooFew(t *testing.T) {
 	changing(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.SetDown(true, "b2", "b3")

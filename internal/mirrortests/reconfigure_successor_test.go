@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// succeeding is a mirror of two whose storages can be told apart, and a third storage for the
-// place of b2.
+// succeeding runs f with a mirror of two backends that have distinct identities, and a third
+// storage to replace b2.
 func succeeding(t *testing.T, auto raidstorage.AutoRecover, f func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend)) {
 	t.Helper()
 	scenarioIn(t, 3, func(t *testing.T, w *world) {
@@ -38,8 +38,8 @@ func (w *world) wantLogs(names ...string) {
 	}
 }
 
-// V10: a healthy backend that is replaced stays in sync until the new storage is: at no moment
-// is there one copy only.
+// A healthy backend that is being replaced stays in sync until the new storage is, so there are
+// always two replicas (rule V10).
 func TestV10AHealthyBackendServesUntilTheNewStorageDoes(t *testing.T) {
 	t.Parallel()
 	for _, auto := range []raidstorage.AutoRecover{raidstorage.AutoRecoverOn, raidstorage.AutoRecoverOff} {
@@ -73,7 +73,7 @@ func TestV10AHealthyBackendServesUntilTheNewStorageDoes(t *testing.T) {
 			old := len(w.Log("b2"))
 			w.MustCommit(m, 1, "on the new storage")
 			synctest.Wait()
-			w.wantLogs("b1", "b3") // b3 is the disk that b2 has now
+			w.wantLogs("b1", "b3") // b2 now uses the disk b3
 			if got := len(w.Log("b2")); got != old {
 				t.Errorf("the storage that was replaced has %d transactions, and had %d", got, old)
 			}
@@ -84,8 +84,8 @@ func TestV10AHealthyBackendServesUntilTheNewStorageDoes(t *testing.T) {
 	}
 }
 
-// A pack, another change and a new storage that fails interrupt the copy, and the present
-// storage goes on.
+// A pack, another change or a failure of the new storage interrupts the copy, and the old storage
+// keeps serving.
 func TestV10WhatComesBetweenAReplacement(t *testing.T) {
 	t.Parallel()
 	for what, between := range map[string]func(t *testing.T, w *world, m *raidstorage.Mirror){
@@ -111,7 +111,7 @@ func TestV10WhatComesBetweenAReplacement(t *testing.T) {
 							defer close(ended)
 							between(t, w, m)
 						}()
-						<-time.After(time.Second) // simulated: it has begun
+						<-time.After(time.Second) // simulated time; the operation has started
 					}})
 				})
 				if err := m.Replace(t.Context(), "b2", next); err != nil {
@@ -119,7 +119,7 @@ func TestV10WhatComesBetweenAReplacement(t *testing.T) {
 				}
 				<-ended
 				w.WantInSync("b1", "b2")
-				<-time.After(time.Minute) // simulated
+				<-time.After(time.Minute) // simulated time
 				if r := w.Record(); r.Identities["b2"] != next.Identity {
 					t.Errorf("the record is %+v", r)
 				}
@@ -130,8 +130,8 @@ func TestV10WhatComesBetweenAReplacement(t *testing.T) {
 	}
 }
 
-// A mirror that ends in the middle starts with the new configuration from the other backend, and
-// with the old one from both.
+// A mirror that stops during a replacement restarts from the other backend with the new
+// configuration, and from both backends with the old one.
 func TestV10AReplacementThatWasInterruptedByARestart(t *testing.T) {
 	t.Parallel()
 	for _, back := range []bool{false, true} {

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// changing runs f in a bubble, over a mirror with data on the first n of more disks.
+// changing runs f in simulated time with n+more disks, and a mirror with data on the first n.
 func changing(t *testing.T, n, more int, f func(t *testing.T, w *world, m *raidstorage.Mirror)) {
 	t.Helper()
 	t.Parallel()
@@ -27,7 +27,7 @@ func changingIn(t *testing.T, n, more int, f func(t *testing.T, w *world, m *rai
 	})
 }
 
-// copyLog copies everything.
+// copyLog copies all transactions from one storage to another.
 func copyLog(t *testing.T, from, to raidstorage.Storage) {
 	t.Helper()
 	for txn, err := range from.Iterate(t.Context(), 1, raidstorage.MaxTID) {
@@ -98,7 +98,7 @@ func TestAnAddedBackendIsRecoveredByItself(t *testing.T) {
 	})
 }
 
-// A storage with the right end and a wrong beginning must not come in by its looks.
+// A storage with a matching tail and a different earlier transaction must not join.
 func TestAnAddedBackendIsComparedAsAWhole(t *testing.T) {
 	for _, how := range []string{"added", "configured before a start"} {
 		t.Run(how, func(t *testing.T) {
@@ -147,7 +147,7 @@ func TestARemovedBackendLeavesTheRecordFirstAndIsClosed(t *testing.T) {
 	})
 }
 
-// One that does not answer is not there, whatever the state said.
+// A backend that does not respond does not count, whatever its last known state.
 func TestThoseThatStayAreAskedUnderTheirLocks(t *testing.T) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		c := w.Only(m, "b1", "b2")
@@ -185,7 +185,7 @@ func TestAnInvalidChangeIsRefusedAtOnce(t *testing.T) {
 	})
 }
 
-// Plan and the events say the same, and the settings are used.
+// Plan and the events describe the same change, and the new settings take effect.
 func TestADifferenceIsToldBeforeAndAfter(t *testing.T) {
 	changing(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		c := w.Only(m, "b4", "b3", "b1")
@@ -245,7 +245,7 @@ func (w *world) mustLoad(m raidstorage.Storage, oid raidstorage.OID) []byte {
 	return rev.Data
 }
 
-// A recovery of what leaves is not waited for.
+// Remove cancels the recovery of the removed backend instead of waiting for it.
 func TestRemovingEndsTheRecoveryOfThatBackend(t *testing.T) {
 	t.Parallel()
 	for _, noWait := range []bool{false, true} {

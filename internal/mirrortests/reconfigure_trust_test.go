@@ -56,8 +56,8 @@ func TestAReplacedBackendIsNotTrusted(t *testing.T) {
 	}
 }
 
-// The record turns out to name the backend that leaves, and nobody else that answers:
-// its recovery was stored and not confirmed.
+// The update that recovered a backend was stored but not confirmed. That backend is to be removed,
+// but turns out to be the only reachable one that the record lists as in sync.
 func TestWhoTurnsOutToBeTheOnlyOneInSyncDoesNotLeave(t *testing.T) {
 	changing(t, 2, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		if err := m.Disable(t.Context(), "b2", "x"); err != nil {
@@ -69,7 +69,7 @@ func TestWhoTurnsOutToBeTheOnlyOneInSyncDoesNotLeave(t *testing.T) {
 			case "b2 re-enabled", "copying missing data to b2":
 				return mirrortest.RegisterWorks
 			case "b2 recovered":
-				w.SetDown(true, "b2") // not opened again for now
+				w.SetDown(true, "b2") // prevent a reopen for now
 				return mirrortest.RegisterLosesReply
 			}
 			return mirrortest.RegisterFails
@@ -97,8 +97,8 @@ func TestWhoTurnsOutToBeTheOnlyOneInSyncDoesNotLeave(t *testing.T) {
 	})
 }
 
-// Names that were exchanged, the configuration from before a change, a storage that
-// never was a member: none of them is trusted for the name of the only one in sync.
+// A storage is not trusted just because it has the name of the only in-sync backend. The cases are
+// swapped names, a reverted configuration, and a storage that was never a backend.
 func TestTheNameOfTheOnlyOneInSyncIsNotEnough(t *testing.T) {
 	for what, after := range map[string][]int{"exchanged": {1, 0}, "back from before": {0, 1}, "empty": {3, 1}} {
 		t.Run(what, func(t *testing.T) {
@@ -143,7 +143,7 @@ func TestTheNameOfTheOnlyOneInSyncIsNotEnough(t *testing.T) {
 	}
 }
 
-// A backend out of sync whose storage was exchanged is compared as a whole.
+// A stale backend whose storage was swapped is compared in full.
 func TestAnExchangedStorageOutOfSyncIsComparedAsAWhole(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		for i := range w.Config.Backends {

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// packAside packs a backend's disk behind the mirror's back, as zeopack does.
+// packAside packs a backend's disk without the mirror's knowledge, as zeopack does.
 func (w *world) packAside(i int, opts raidstorage.PackOptions) {
 	w.T.Helper()
 	if err := w.Disks[i].Another("operator").Pack(w.T.Context(), opts); err != nil {
@@ -21,7 +21,7 @@ func (w *world) packAside(i int, opts raidstorage.PackOptions) {
 	}
 }
 
-// apart starts a mirror of two, with b2 disabled after the tree was committed.
+// apart starts a mirror of two backends, commits the tree, and disables b2.
 func (w *world) apart() (m *raidstorage.Mirror, tids []raidstorage.TID) {
 	w.T.Helper()
 	m = w.Start()
@@ -44,7 +44,7 @@ func (w *world) wantSameObjects(oids ...raidstorage.OID) {
 	}
 }
 
-// The source was packed later: the target is packed as it was, wherever its end is.
+// If the source was packed to a later time, the target is packed to match, wherever its log ends.
 func TestV1SourcePackedLater(t *testing.T) {
 	t.Parallel()
 	for name, through := range map[string]func(tids []raidstorage.TID, later raidstorage.TID) raidstorage.TID{
@@ -60,7 +60,7 @@ func TestV1SourcePackedLater(t *testing.T) {
 					}
 					m, tids := w.apart()
 					later := w.MustCommit(m, 1, storagetest.Pickled("child, missed"))
-					<-time.After(time.Minute) // simulated
+					<-time.After(time.Minute) // simulated time
 					w.MustCommit(m, 2, storagetest.Pickled("no more garbage"))
 					w.MustCommit(m, 0, storagetest.Pickled("root", 1, 2))
 					mustPack(t, m, through(tids, later))
@@ -68,7 +68,7 @@ func TestV1SourcePackedLater(t *testing.T) {
 						t.Fatal(err)
 					}
 					w.WantInSync("b1", "b2")
-					if own { // it keeps its garbage until the next pack, and nobody minds
+					if own { // b2 may keep its garbage until the next pack
 						if r := w.Record(); !slices.Equal(r.Unpacked, []string{"b2"}) {
 							t.Errorf("unpacked are %v", r.Unpacked)
 						}
@@ -85,8 +85,8 @@ func TestV1SourcePackedLater(t *testing.T) {
 	}
 }
 
-// The target was packed later, and lost nothing but old revisions: it is taken back,
-// and what it cannot undo is not undone.
+// A target that was packed to a later time and lost only old revisions rejoins. Undos that it
+// cannot perform are refused.
 func TestV1TargetPackedLater(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m, tids := w.apart()
@@ -110,7 +110,8 @@ func TestV1TargetPackedLater(t *testing.T) {
 	})
 }
 
-// The target was packed later and lost garbage: it is taken back, and equal after the next pack.
+// A target that was packed to a later time and lost garbage rejoins, and is equal after the next
+// pack.
 func TestV1TargetPackedLaterWithCollection(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m, tids := w.apart()
@@ -127,7 +128,7 @@ func TestV1TargetPackedLaterWithCollection(t *testing.T) {
 	})
 }
 
-// Both were packed to the same time, but objects were collected on one side only.
+// Both backends were packed to the same time, but only one with garbage collection.
 func TestV1CollectedOnOneSideOnly(t *testing.T) {
 	t.Parallel()
 	for collected := range 2 {
@@ -143,7 +144,7 @@ func TestV1CollectedOnOneSideOnly(t *testing.T) {
 				}
 				w.WantInSync("b1", "b2")
 				w.wantSameObjects(0, 1)
-				if collected == 0 { // b2 drops it, too
+				if collected == 0 { // b2 removes the garbage too
 					w.wantSameObjects(10, 11)
 				}
 			})
@@ -151,7 +152,7 @@ func TestV1CollectedOnOneSideOnly(t *testing.T) {
 	}
 }
 
-// A backend that missed a pack and its garbage is compared, though it lacks nothing.
+// A backend that missed a pack is compared and drops its garbage, although it lacks no transaction.
 func TestV1BackendThatMissedAPackDropsItsGarbage(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -171,13 +172,12 @@ func TestV1BackendThatMissedAPackDropsItsGarbage(t *testing.T) {
 	})
 }
 
-// A transaction of the target's own is found, also where the others' pack has gone over
-// its time.
+// A transaction that only the target has is detected, even if the others were packed past its tid.
 func TestV1DivergenceBelowThePackHorizonIsFound(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m, _ := w.apart()
 		intruder := w.MustCommit(w.Disks[1].Another("intruder"), 0, storagetest.Pickled("intruder", 1))
-		<-time.After(time.Minute) // simulated
+		<-time.After(time.Minute) // simulated time
 		later := w.MustCommit(m, 1, storagetest.Pickled("later"))
 		mustPack(t, m, later)
 		d := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
@@ -187,7 +187,7 @@ func TestV1DivergenceBelowThePackHorizonIsFound(t *testing.T) {
 	})
 }
 
-// Another database is not taken for one that a pack has shortened.
+// A different database is not mistaken for a log that a pack has shortened.
 func TestV1AnotherDatabaseBelowThePackHorizonIsRefused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Disks[1] = memstorage.New("b2")
@@ -196,7 +196,7 @@ func TestV1AnotherDatabaseBelowThePackHorizonIsRefused(t *testing.T) {
 		w.MustCommit(other, 50, storagetest.Pickled("other child"))
 		foreign := w.Disks[1]
 		w.Disks[1] = memstorage.New("b2")
-		<-time.After(time.Minute) // simulated
+		<-time.After(time.Minute) // simulated time
 		m, tids := w.apart()
 		w.Disks[1] = foreign
 		mustPack(t, m, tids[2])
@@ -208,8 +208,8 @@ func TestV1AnotherDatabaseBelowThePackHorizonIsRefused(t *testing.T) {
 	})
 }
 
-// An object was deleted and came back while b2 was away, and the deletion was packed: b2
-// gets no record of it, and must not show what the object was before.
+// While b2 was down, an object was deleted and restored, and the deletion was packed away. b2
+// receives no record of the deletion, and must not serve the revision before it.
 func TestV1TargetMissedADeletionThatWasPackedAndUndone(t *testing.T) {
 	t.Parallel()
 	for _, own := range []bool{false, true} {
@@ -225,7 +225,7 @@ func TestV1TargetMissedADeletionThatWasPackedAndUndone(t *testing.T) {
 				back := storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 					return raidstorage.Undo(t.Context(), txn, deleted)
 				})
-				<-time.After(time.Minute) // simulated
+				<-time.After(time.Minute) // simulated time
 				w.MustCommit(m, 2, storagetest.Pickled("later"))
 				mustPack(t, m, deleted)
 				if err := m.Recover(t.Context(), "b2"); own {

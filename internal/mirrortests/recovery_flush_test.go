@@ -47,7 +47,7 @@ func (t *deferredTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	return t.Txn.Finish(ctx)
 }
 
-// deferring makes a backend one whose present and later connections are the returned one's.
+// deferring makes every Open of backend i use the returned wrapper.
 func (w *world) deferring(i int) *deferring {
 	d := &deferring{}
 	w.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) {
@@ -57,8 +57,8 @@ func (w *world) deferring(i int) *deferring {
 	return d
 }
 
-// V4: a backend that joins has on its disk what was copied, before the record says so; a
-// recovery does not wait for the disk more often than that takes.
+// Copied data is durable before the record lists the backend as in sync, and a recovery flushes no
+// more often than that requires (rule V4).
 func TestV4WhatWasCopiedIsDurableBeforeTheRecordNamesTheBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		target := w.deferring(1)
@@ -90,7 +90,6 @@ func TestV4WhatWasCopiedIsDurableBeforeTheRecordNamesTheBackend(t *testing.T) {
 	})
 }
 
-// What cannot be made durable is not taken in.
 func TestV4ABackendThatCannotFlushIsNotTakenIn(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		target := w.deferring(1)
@@ -108,7 +107,7 @@ func TestV4ABackendThatCannotFlushIsNotTakenIn(t *testing.T) {
 	})
 }
 
-// V4: a wrapper may pass transactions on to a storage that can flush, and have no Flush itself.
+// A wrapper without Flush may forward transactions to a storage that has it (rule V4).
 func TestV4WhatIsCopiedThroughAWrapperWithoutFlushIsDurable(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		target := w.deferring(1)

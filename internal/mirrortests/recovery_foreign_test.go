@@ -13,19 +13,19 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// What stands between a recovery and somebody else who writes to its target: without the
-// mirror, at the worst moment, and with an id that fits in.
+// These tests protect a recovery from another program that writes to its target, bypassing the
+// mirror, at the worst moment and with a plausible tid.
 
-// V11: what others wrote to a backend while the mirror was down is not taken for something that
-// a pack of the rest has dropped, though the rest has later revisions of the same objects. Only
-// an operator has it cut off.
+// Transactions that another program wrote to a backend while the mirror was down are not mistaken
+// for ones that a pack removed from the others, even if the others have later revisions of the same
+// objects. Only an operator can have them truncated (rule V11).
 func TestV11APackDoesNotMakeForeignTransactionsVanish(t *testing.T) {
 	for _, interrupted := range []bool{false, true} {
 		scenarioIn(t, 3, func(t *testing.T, w *world) {
 			m := w.Start()
 			w.tree(m)
 			m.Close()
-			<-time.After(time.Minute) // simulated: later than any tid that the mirror may have given out
+			<-time.After(time.Minute) // simulated time; past every tid that the mirror reserved
 			others := w.Disks[2].Another("others")
 			for _, text := range []string{"theirs", "theirs, too"} {
 				if !interrupted {
@@ -37,7 +37,7 @@ func TestV11APackDoesNotMakeForeignTransactionsVanish(t *testing.T) {
 			for _, text := range []string{"ours", "ours, too", "ours at last"} {
 				w.MustCommit(m, 1, storagetest.Pickled(text))
 			}
-			if interrupted { // it gets a part of the log, and then the rest is packed
+			if interrupted { // b3 receives part of the log before the others are packed
 				w.SetDown(false, "b3")
 				w.OnOpen(func(_ string, s *storagetest.FaultyStorage) {
 					w.OnOpen(nil)
@@ -68,17 +68,19 @@ func TestV11APackDoesNotMakeForeignTransactionsVanish(t *testing.T) {
 	}
 }
 
-// V7: a transaction gets in between the comparison and the first copy.
+// A foreign transaction arrives between the comparison and the first copy (rule V7).
 func TestNothingIsCopiedBehindAForeignTransaction(t *testing.T) {
 	recoverBesideAnother(t, 2)
 }
 
-// V8: the target has everything, and gets one more before its commit lock is taken.
+// The target is up to date, but receives a foreign transaction before its commit lock is acquired
+// (rule V8).
 func TestATargetThatEndsElsewhereDoesNotJoin(t *testing.T) {
 	recoverBesideAnother(t, 0)
 }
 
-// recoverBesideAnother recovers b2, which lacks some commits, while another one commits there.
+// recoverBesideAnother recovers b2, which has missed the given number of commits, while another
+// writer commits to it.
 func recoverBesideAnother(t *testing.T, lacks int) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -117,8 +119,8 @@ func recoverBesideAnother(t *testing.T, lacks int) {
 	})
 }
 
-// V11: a disabled member was served alone. Its first recovery fails before anything was compared, and then a pack of the rest
-// goes over what the member got: that is still nobody's but its own.
+// A disabled backend was served alone. Its first recovery fails before any comparison, and the
+// others are then packed past its new transactions. Those still count as foreign (rule V11).
 func TestARecoveryThatHasComparedNothingKnowsNothing(t *testing.T) {
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -126,9 +128,9 @@ func TestARecoveryThatHasComparedNothingKnowsNothing(t *testing.T) {
 		if err := m.Disable(t.Context(), "b2", "test"); err != nil {
 			t.Fatal(err)
 		}
-		<-time.After(time.Minute) // simulated
+		<-time.After(time.Minute) // simulated time
 		w.alone(1, 2)
-		<-time.After(time.Minute) // simulated
+		<-time.After(time.Minute) // simulated time
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Fail, Times: 1})
 		if err := m.Recover(t.Context(), "b2"); err == nil || errors.As(err, new(*raidstorage.DivergedError)) {
 			t.Fatalf("the comparison did not fail: %v", err)

@@ -11,11 +11,11 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A recovery breaks off, and the others are packed before the next one. What it has copied is
-// nobody else's work (V11), in this process and after a start.
+// A recovery is interrupted, and the others are packed before the next attempt. The transactions
+// already copied do not count as foreign, with or without a restart (rule V11).
 func TestWhatAnInterruptedRecoveryCopiedIsOurs(t *testing.T) {
 	t.Parallel()
-	for _, dies := range []bool{false, true} { // the server does, or else the connection
+	for _, dies := range []bool{false, true} { // whether the server or only the connection fails
 		for _, restart := range []bool{false, true} {
 			t.Run(fmt.Sprintf("dies %v, restart %v", dies, restart), func(t *testing.T) {
 				t.Parallel()
@@ -74,8 +74,8 @@ func TestWhatAnInterruptedRecoveryCopiedIsOurs(t *testing.T) {
 	}
 }
 
-// The register of a cluster is out for a while, and commits go on without it. A recovery that fails again and again
-// does not try to change the record meanwhile.
+// A cluster's membership store is down, and commits continue without it. A recovery that fails
+// repeatedly does not try to update the record during the outage.
 func TestARecoveryThatFailsStopsNoCommitsWhileTheRegisterIsOut(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -104,7 +104,7 @@ func TestARecoveryThatFailsStopsNoCommitsWhileTheRegisterIsOut(t *testing.T) {
 		})
 		for range 20 {
 			w.MustCommit(m, 1, "while the register is out")
-			<-time.After(30 * time.Second) // simulated
+			<-time.After(30 * time.Second) // simulated time
 		}
 	})
 }

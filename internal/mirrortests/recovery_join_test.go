@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// V5: what takes long to copy is not copied while commits wait.
+// A transaction that takes long to copy is not copied while commits are blocked (rule V5).
 func TestV5ALargeLastTransactionDoesNotStopCommits(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -25,7 +25,7 @@ func TestV5ALargeLastTransactionDoesNotStopCommits(t *testing.T) {
 		go func() { done <- m.Recover(t.Context(), "b2") }()
 		synctest.Wait()
 		b2 := w.Backend("b2")
-		if err := b2.WaitFor(t.Context(), storagetest.CallRestore, 10); err != nil { // it copies the large one
+		if err := b2.WaitFor(t.Context(), storagetest.CallRestore, 10); err != nil { // the large transaction is being copied
 			t.Fatal(err)
 		}
 		var longest time.Duration
@@ -46,11 +46,11 @@ func TestV5ALargeLastTransactionDoesNotStopCommits(t *testing.T) {
 	})
 }
 
-// V5: a target that needs longer for the last few transactions than commits may wait comes in
-// all the same.
+// A target joins even if its last few transactions take longer than commits may be delayed (rule
+// V5).
 func TestV5ASlowTargetJoinsUnderSteadyTraffic(t *testing.T) {
 	t.Parallel()
-	const each = 9 * step // joinLag of them take longer than MaxDelay
+	const each = 9 * step // limits.JoinLag copies take longer than MaxDelay
 	for _, speed := range []float64{0.5, 0.9, 1.1, 2, 10} {
 		t.Run(fmt.Sprintf("writers %v times as fast", speed), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// losesInUse starts a mirror of which b2 was packed alone, and has lost object 2, which is in use.
+// losesInUse starts a mirror in which b2 was packed separately and has lost the live object 2.
 func (w *world) losesInUse() *raidstorage.Mirror {
 	w.T.Helper()
 	w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -26,34 +26,35 @@ func (w *world) losesInUse() *raidstorage.Mirror {
 	return w.Start()
 }
 
-// K9: one copy has lost an object in use. Another one that comes back does not drop it, too, so that a
-// verification finds who is wrong.
+// One replica has lost a live object. A returning replica keeps the object, so that a verification
+// finds the faulty one (rule K9).
 func TestARecoveryDoesNotSpreadALoss(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.losesInUse()
 		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b3", 2))
 		w.WantInSync("b1", "b2")
-		<-time.After(time.Hour) // simulated
+		<-time.After(time.Hour) // simulated time
 		w.WantInSync("b1", "b2", "b3")
 		for _, i := range []int{0, 2} {
 			mirrortest.WantData(t, w.Disks[i], 2, storagetest.Pickled("grandchild"))
 		}
 		verify(t, m, raidstorage.VerifyOptions{})
 		w.WantInSync("b1", "b3")
-		<-time.After(time.Hour) // simulated
+		<-time.After(time.Hour) // simulated time
 		mirrortest.WantData(t, m, 2, storagetest.Pickled("grandchild"))
 	})
 }
 
-// K9: only the copy that has lost the object is in sync: the other one keeps it, and waits for a person.
+// Only the replica that lost the object is in sync. The other keeps the object and waits for an
+// operator (rule K9).
 func TestARecoveryKeepsTheLastCopyOfAnObject(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
 		m := w.losesInUse()
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b1", 2))
-		<-time.After(time.Hour) // simulated
+		<-time.After(time.Hour) // simulated time
 		w.WantInSync("b2")
 		d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b1"))
 		if d != nil && (d.OID != 2 || d.Count != 1 || d.Serial == 0 || d.Others != 0) {
@@ -63,7 +64,8 @@ func TestARecoveryKeepsTheLastCopyOfAnObject(t *testing.T) {
 	})
 }
 
-// K9: an asynchronous copy missed a pack, after which the others have lost an object in use: it keeps that.
+// An asynchronous replica missed a pack in which the others lost a live object. It keeps that
+// object (rule K9).
 func TestAFollowerKeepsTheLastCopyOfAnObject(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
@@ -81,7 +83,7 @@ func TestAFollowerKeepsTheLastCopyOfAnObject(t *testing.T) {
 		}
 		w.SetDown(false, async)
 		m = w.Start()
-		<-time.After(time.Minute) // simulated
+		<-time.After(time.Minute) // simulated time
 		if b := status(t, m, async); b.State != raidstorage.StateFailed {
 			t.Errorf("it is %v: %s", b.State, b.Reason)
 		}
@@ -89,8 +91,8 @@ func TestAFollowerKeepsTheLastCopyOfAnObject(t *testing.T) {
 	})
 }
 
-// K9: one that was away over a pack, and on whose disk something has changed, cannot tell what is garbage. It comes back
-// with all that it has, and no other one is blamed.
+// A backend that missed a pack and has a corrupted disk cannot determine the garbage. It rejoins
+// with all its objects, and no other backend is blamed (rule K9).
 func TestADamagedOneComesBackWithItsGarbage(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)

@@ -24,14 +24,14 @@ func (w *world) many(m raidstorage.Storage, n int) {
 	})
 }
 
-// slow has each backend that is opened need a while for each record that it is given.
+// slow delays each record that is restored to a newly opened backend.
 func (w *world) slow(each time.Duration) {
 	w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
 		f.Inject(storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Observe, Delay: each})
 	})
 }
 
-// TestALargeTransactionIsRecovered: the deadline is for a member that makes no progress.
+// The timeout applies only to a backend that makes no progress.
 func TestALargeTransactionIsRecovered(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -45,7 +45,7 @@ func TestALargeTransactionIsRecovered(t *testing.T) {
 	})
 }
 
-// TestALargeTransactionIsRolledForward: so it is at a start, where one had not got it yet.
+// The same holds at startup, when one backend lacks the transaction.
 func TestALargeTransactionIsRolledForward(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -61,8 +61,8 @@ func TestALargeTransactionIsRolledForward(t *testing.T) {
 	})
 }
 
-// begins counts how often the logs of backends are begun to be read, which takes a second
-// each time: a server of Python's walks through its file.
+// begins counts the iterations started on the named backends. Each start takes a second, as when a
+// Python server scans its file.
 func (w *world) begins(names ...string) (began func() int) {
 	var n atomic.Int64
 	for _, name := range names {
@@ -71,7 +71,7 @@ func (w *world) begins(names ...string) (began func() int) {
 	return func() int { return int(n.Load()) }
 }
 
-// fewBegins is more than it takes, and less than once for each chunk.
+// fewBegins is more iterations than a recovery needs, but fewer than one per chunk.
 const fewBegins = 12
 
 func TestARecoveryDoesNotBeginAnewWithEachChunk(t *testing.T) {
@@ -112,7 +112,7 @@ func TestAFollowerDoesNotBeginAnewWithEachBatch(t *testing.T) {
 	})
 }
 
-// TestALargeTransactionIsAStartThatGoesOn: who waits for the start hears of each step.
+// Startup reports progress to its caller while it copies a large transaction.
 func TestALargeTransactionIsAStartThatGoesOn(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -83,11 +83,11 @@ func TestOrdinaryRecoveriesRaiseNoWarning(t *testing.T) {
 	})
 }
 
-// V12: nothing is in flight at a clean shutdown, so nothing that a backend holds then is cut
-// automatically, not even a transaction that is too large to be noted as a landmark.
+// Nothing is in flight at a clean shutdown, so nothing that a backend holds then is truncated
+// automatically, not even a transaction that is too large to fingerprint (rule V12).
 func TestTransactionsAcknowledgedBeforeAShutdownAreNotCut(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.Config.AutoRecover, w.Config.Membership = raidstorage.AutoRecoverOn, &raidstorage.MemoryRegister{} // it keeps notes
+		w.Config.AutoRecover, w.Config.Membership = raidstorage.AutoRecoverOn, &raidstorage.MemoryRegister{} // this store keeps checkpoints
 		m := w.Start()
 		w.MustCommit(m, 1, "small")
 		backup := w.snapshot(0)
@@ -115,7 +115,8 @@ func TestTransactionsAcknowledgedBeforeAShutdownAreNotCut(t *testing.T) {
 	})
 }
 
-// V12: a pack has dropped what the transaction replaced, so cutting it would lose the object.
+// A pack has removed the revision that the transaction replaced, so truncating the transaction
+// would lose the object (rule V12).
 func TestPackedTailIsNotCutAutomatically(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -13,10 +13,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// unevenSources starts a mirror of three, where b1 was packed and b2 was not, and b3 is
-// disabled and empty. Of four chunks that a recovery reads in turn, objects 5 and 6 were
-// made in the first and in the second, and deleted in the last and the one before it,
-// all before the pack time.
+// unevenSources starts a mirror in which b1 was packed, b2 was not, and b3 is disabled and empty. A
+// recovery reads the log in four chunks. Object 5 is created in the first and deleted in the
+// fourth, and object 6 is created in the second and deleted in the third, all before the pack time.
 func (w *world) unevenSources() *raidstorage.Mirror {
 	w.T.Helper()
 	m := w.Start()
@@ -56,8 +55,8 @@ func (w *world) wantNotFound(i int, oid raidstorage.OID) {
 	}
 }
 
-// A recovery does not take one part of the log from a packed backend and another part
-// from one that is not: what it would miss is the deletion of an object that it has.
+// A recovery does not copy one part of the log from a packed backend and another from an unpacked
+// one. It could miss the deletion of an object that it has already copied.
 func TestARecoveryDoesNotMixSourcesThatWerePackedApart(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.unevenSources()
@@ -71,8 +70,7 @@ func TestARecoveryDoesNotMixSourcesThatWerePackedApart(t *testing.T) {
 	})
 }
 
-// A source fails on the way, and the one that takes over was packed apart from it: the
-// target is compared anew.
+// If the source fails and its replacement was packed differently, the target is compared again.
 func TestARecoveryThatLosesItsSourceComparesAnewWithOneThatWasPackedApart(t *testing.T) {
 	t.Parallel()
 	t.Run("the packed one fails", func(t *testing.T) {
@@ -102,7 +100,7 @@ func (w *world) failNext(name string) {
 	w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallNext})
 }
 
-// losesSource recovers b3 and runs hook on the way.
+// losesSource recovers b3, and runs hook partway through.
 func (w *world) losesSource(m *raidstorage.Mirror, hook func()) {
 	w.T.Helper()
 	w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
@@ -126,9 +124,9 @@ func (w *world) losesSource(m *raidstorage.Mirror, hook func()) {
 	}
 }
 
-// TestRecoveryFindsOutThatItsSourceFails: with one backend in sync, which does not answer,
-// and a quorum of two, nobody else calls it: commits are refused before, and nothing is
-// read. A recovery must not fail for ever.
+// The only in-sync backend stops responding. With a write quorum of two, commits are refused before
+// they reach it, and nothing is read. The recovery must detect the failure itself instead of
+// failing forever.
 func TestRecoveryFindsOutThatItsSourceFails(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
@@ -141,7 +139,7 @@ func TestRecoveryFindsOutThatItsSourceFails(t *testing.T) {
 		w.waitDropped(m, "b2")
 		w.Backend("b1").CutOff()
 		w.SetDown(false, "b2")
-		<-time.After(10 * time.Minute) // simulated
+		<-time.After(10 * time.Minute) // simulated time
 		w.WantInSync("b1", "b2")
 		if err := m.Recover(context.Background(), "b2"); err != nil {
 			t.Errorf("recover: %v", err)
@@ -150,7 +148,7 @@ func TestRecoveryFindsOutThatItsSourceFails(t *testing.T) {
 	})
 }
 
-// waitDropped reads until a backend that fails is dropped.
+// waitDropped reads until the failing backend is removed.
 func (w *world) waitDropped(m *raidstorage.Mirror, name string) {
 	w.T.Helper()
 	for range 2 {

@@ -39,7 +39,7 @@ func TestEmptyBackendGetsEverything(t *testing.T) {
 	}
 }
 
-// Only what is missing is copied, with the tail compared and not the history.
+// A recovery copies only what is missing, and compares the tail instead of the whole history.
 func TestRecoveryIsIncremental(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		skip := w.skippingClock()
@@ -123,7 +123,7 @@ func TestSeveralBackendsRecoverAtOnceFromSeveralSources(t *testing.T) {
 			w.Disks[2+i] = memstorage.New(n)
 		}
 		before := map[string]int{"b1": count(w.Backend("b1"), storagetest.CallNext), "b2": count(w.Backend("b2"), storagetest.CallNext)}
-		// Neither can end before both have begun.
+		// Neither recovery can complete before both have started.
 		gate := make(chan struct{})
 		var opened atomic.Int32
 		w.OnOpen(func(string, *storagetest.FaultyStorage) {
@@ -169,7 +169,7 @@ func TestDivergedBackendIsNamedWithTheFirstDifference(t *testing.T) {
 		if !ok || diverged.Backend != "b2" || diverged.Common != common || diverged.First != intruder {
 			t.Fatalf("got %v, want a *DivergedError of b2, common %v, first %v", err, common, intruder)
 		}
-		<-time.After(time.Hour) // simulated: nothing is done about it by itself
+		<-time.After(time.Hour) // simulated time; nothing happens automatically
 		if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateFailed || !strings.Contains(reason, intruder.String()) {
 			t.Errorf("b2 is %v (%s)", got, reason)
 		}
@@ -190,7 +190,7 @@ func mustLoad(t *testing.T, s raidstorage.Storage, oid raidstorage.OID) []byte {
 	return rev.Data
 }
 
-// A transaction of the history that differs is found only when asked for.
+// A difference in an old transaction is found only by a full comparison.
 func TestFullComparisonFindsAnOldDifference(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		skip := w.skippingClock()

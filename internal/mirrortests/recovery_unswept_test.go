@@ -12,8 +12,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A member dies while a pack removes its blobs, and an operator removes its data file, so that the mirror
-// fills it again. It has all blobs then, the one that the others have lost, too; and the next pack removes the rest.
+// A backend crashes while a pack removes its blobs, and an operator deletes its data file to force
+// a resync. Afterwards it has all blobs, including one that the others have lost, and the next pack
+// removes the unused ones.
 func TestARecoveryAfterAnInterruptedPackKeepsItsBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)

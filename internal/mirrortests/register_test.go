@@ -35,7 +35,7 @@ func TestRegisters(t *testing.T) {
 	})
 }
 
-// A note must not take the place of what decides who is whole.
+// A note must not overwrite the files that determine which backends are in sync.
 func TestNoteIsNoOtherFileOfTheStateDirectory(t *testing.T) {
 	t.Parallel()
 	r, err := raidstorage.OpenFileRegister(t.TempDir())
@@ -83,8 +83,8 @@ func TestFileRegisterOutlivesItsProcess(t *testing.T) {
 	}
 }
 
-// TestFileRegisterIsFreeOnceClosed: also while a process that is being started has a copy of
-// all descriptors.
+// Close releases the lock even while a child process that is starting holds copies of all
+// descriptors.
 func TestFileRegisterIsFreeOnceClosed(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -108,7 +108,7 @@ func TestFileRegisterIsFreeOnceClosed(t *testing.T) {
 		}
 		defer syscall.Close(again)
 		found = true
-		break // the copy is the next that is found
+		break // the next match would be the duplicate
 	}
 	if !found {
 		t.Fatal("no descriptor of the lock was found")
@@ -124,8 +124,7 @@ func TestFileRegisterIsFreeOnceClosed(t *testing.T) {
 	}
 }
 
-// TestFileRegisterNoticesEveryChangedByte: a record that cannot be trusted must not
-// decide which backend is whole.
+// A corrupted record must not determine which backends are in sync.
 func TestFileRegisterNoticesEveryChangedByte(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -165,7 +164,7 @@ func TestFileRegisterNoticesEveryChangedByte(t *testing.T) {
 	}
 }
 
-// What tells of the copies is for the owner alone; modes that somebody has set stay.
+// The state directory is private to its owner, but modes that an operator has set are kept.
 func TestStateDirectoryIsForItsOwnerAlone(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "above", "state")

@@ -18,7 +18,7 @@ func isUnavailable(err error) bool {
 	return ok
 }
 
-// finishOnlyAt commits so that only the named backend finishes, and the mirror dies.
+// finishOnlyAt commits a transaction that only the named backend finishes, and crashes the mirror.
 func (w *world) finishOnlyAt(m *raidstorage.Mirror, only string, data string) {
 	w.T.Helper()
 	for _, b := range w.Config.Backends {
@@ -31,7 +31,7 @@ func (w *world) finishOnlyAt(m *raidstorage.Mirror, only string, data string) {
 	w.Crash(m)
 }
 
-// C6, S5: N=W=2, the transaction reaches one backend only.
+// With two backends and a write quorum of two, the transaction reaches only one (rules C6 and S5).
 func TestUnknownOutcomeIsRolledForwardBeforeItIsShown(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
@@ -80,13 +80,13 @@ func TestUnknownOutcomeOfACancelledFinishIsSettled(t *testing.T) {
 		if raidstorage.Classify(err) != raidstorage.ClassUnknown {
 			t.Fatalf("Finish: got %v, want *OutcomeUnknownError", err)
 		}
-		w.MustCommit(m, 2, "y") // waits for the first
+		w.MustCommit(m, 2, "y") // waits for the first transaction
 		mirrortest.WantData(t, m, 1, "x")
 		w.WantInSync("b1", "b2")
 	})
 }
 
-// S2, and the old start-up rule's counterexample: floor W.
+// A restart does not shrink the in-sync set below the quorum (rule S2).
 func TestRestartWithHalfOfAQuorumServesNothing(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
@@ -111,8 +111,8 @@ func TestRestartWithHalfOfAQuorumServesNothing(t *testing.T) {
 	})
 }
 
-// S4, V12: floor 1, restart with the backend that lacks the transaction; the
-// other one comes back with it and must not be trusted.
+// With a start quorum of one, the mirror restarts from the backend that lacks the transaction. The
+// other returns with it, and must not be trusted (rules S4 and V12).
 func TestReturningBackendWithAnUnacknowledgedTransactionIsRolledBack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -131,13 +131,14 @@ func TestReturningBackendWithAnUnacknowledgedTransactionIsRolledBack(t *testing.
 	})
 }
 
-// V12: what somebody wrote behind it meanwhile is for a person to decide.
+// If another program has since written after the unacknowledged transaction, an operator must
+// decide (rule V12).
 func TestReturningBackendWithAForeignTransactionIsNotRolledBack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "before")
 		w.finishOnlyAt(m, "b1", "doubtful")
-		<-time.After(time.Minute) // simulated: later than any tid that the mirror may have given out
+		<-time.After(time.Minute) // simulated time; past every tid that the mirror reserved
 		w.MustCommit(w.Disks[0].Another("others"), 1, "theirs")
 		w.SetDown(true, "b1")
 		m = w.Start()
@@ -157,8 +158,8 @@ func TestReturningBackendWithAForeignTransactionIsNotRolledBack(t *testing.T) {
 	})
 }
 
-// C3, S5: a backend's log ends elsewhere when it votes, because someone
-// writes to it directly: a divergence of that backend.
+// A vote shows that a backend's tail differs, because another program wrote to it directly. That
+// backend has diverged (rules C3 and S5).
 func TestUnequalLastTidsAtTheVoteAreResolvedFirst(t *testing.T) {
 	t.Parallel()
 	for what, later := range map[string]bool{"an earlier tid than the next": false, "a later tid than the next": true} {
@@ -170,7 +171,8 @@ func TestUnequalLastTidsAtTheVoteAreResolvedFirst(t *testing.T) {
 					meta.TID += 1 << 32
 				}
 				<-time.After(time.Second)
-				// Its own handle, and nobody is told: the vote has to find out.
+				// The writer has its own handle and no notification is sent, so the vote must
+				// detect it.
 				w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallNotify})
 				storagetest.Transact(t, w.Disks[2].Another("intruder"), meta, func(txn raidstorage.Txn) error {
 					return txn.Store(t.Context(), 7, 0, []byte("intruder"))
@@ -184,7 +186,7 @@ func TestUnequalLastTidsAtTheVoteAreResolvedFirst(t *testing.T) {
 	}
 }
 
-// C2's counterexample: two logs end with the same tid and different content.
+// Two logs end with the same tid but different content, as in the counterexample of rule C2.
 func TestEqualTidsWithDifferentContentAreNotEqual(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		tid := raidstorage.TID(1 << 40)
@@ -209,8 +211,8 @@ func TestEqualTidsWithDifferentContentAreNotEqual(t *testing.T) {
 	})
 }
 
-// inLockStep commits to all disks alike, as another front-end does, and nobody is
-// told: the next vote has to find out.
+// inLockStep commits the same transaction to all disks, as another mirror would. No notification is
+// sent, so the next vote must detect it.
 func (w *world) inLockStep(oid raidstorage.OID, data string) {
 	w.T.Helper()
 	for _, b := range w.Config.Backends {
@@ -221,7 +223,7 @@ func (w *world) inLockStep(oid raidstorage.OID, data string) {
 	})
 }
 
-// wantOnRecord checks that all whom the record calls in sync hold transaction tid.
+// wantOnRecord checks that the log of every in-sync backend in the record ends with tid.
 func (w *world) wantOnRecord(tid raidstorage.TID) {
 	w.T.Helper()
 	for _, name := range w.Record().InSync {
@@ -232,7 +234,7 @@ func (w *world) wantOnRecord(tid raidstorage.TID) {
 	}
 }
 
-// P1, C4: a read finds out that a backend fails while the tails are being compared.
+// A read detects a backend's failure while the tails are being compared (rules P1 and C4).
 func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 	t.Parallel()
 	for cause, unsettle := range map[string]func(t *testing.T, w *world, m *raidstorage.Mirror){
@@ -253,7 +255,7 @@ func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 				w.MustCommit(m, 1, "before")
 				w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNewOIDs, Kind: storagetest.Observe, Times: 1, Hook: func() {
 					w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad, Times: 1})
-					for range 2 { // one of them asks b2
+					for range 2 { // one of these reads goes to b2
 						mirrortest.WantData(t, m, 1, "before")
 					}
 				}})
@@ -273,7 +275,7 @@ func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 	}
 }
 
-// The same as a race of goroutines, in real time.
+// This test runs the previous scenario as a race between goroutines, in real time.
 func TestReadsThatFailBesideCommitsLeaveNobodyInTheRecordThatLacksOne(t *testing.T) {
 	t.Parallel()
 	for round := range 300 {
@@ -292,7 +294,7 @@ func TestReadsThatFailBesideCommitsLeaveNobodyInTheRecordThatLacksOne(t *testing
 		for i := range 3 {
 			txn := begin(t, m, raidstorage.Meta{}, raidstorage.OID(i+1), 0)
 			if _, err := txn.Vote(t.Context()); err != nil {
-				continue // refused is fine, acknowledged and lost is not
+				continue // a refusal is fine; losing an acknowledged commit is not
 			}
 			if tid, err := txn.Finish(t.Context()); err == nil {
 				w.wantOnRecord(tid)
@@ -306,8 +308,8 @@ func TestReadsThatFailBesideCommitsLeaveNobodyInTheRecordThatLacksOne(t *testing
 	}
 }
 
-// P2: b2's disk forgets what it had finished, and before anybody notices b1, which
-// has it, goes away.
+// The disk of b2 loses a finished transaction. Before that is detected, b1, which has it, goes down
+// (rule P2).
 func TestLastHolderOfATransactionStaysInTheRecord(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

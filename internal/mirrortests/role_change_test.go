@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// setRole is a Change of one backend's configured role.
+// setRole changes the configured role of one backend.
 func (w *world) setRole(m *raidstorage.Mirror, name string, role raidstorage.Role) {
 	w.T.Helper()
 	c := m.Settings()
@@ -43,7 +43,7 @@ func TestPromote(t *testing.T) {
 		if err := m.Promote(t.Context(), name); err != nil {
 			t.Errorf("once more: %v", err)
 		}
-		// It is all that is left, and what is acknowledged then is not lost.
+		// The promoted backend is the only one left, and commits acknowledged now are not lost.
 		w.SetDown(true, "b1", "b2")
 		w.Backend("b1").CutOff()
 		w.Backend("b2").CutOff()
@@ -70,7 +70,7 @@ func TestPromote(t *testing.T) {
 	})
 }
 
-// A member that is promoted counts from the change of the record on, and not before.
+// A promoted backend counts as in sync from the update of the record, and not earlier.
 func TestAPromotionIsOneChangeOfTheRecord(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, name string) {
 		m := w.Start()
@@ -91,8 +91,8 @@ func TestAPromotionIsOneChangeOfTheRecord(t *testing.T) {
 	})
 }
 
-// A change of role that is not confirmed leaves everything as it was, however the
-// register failed, and whatever comes late.
+// An unconfirmed role change has no effect, however the membership store failed and even if the
+// update arrives late.
 func TestAChangeOfRoleThatIsNotConfirmed(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
@@ -141,8 +141,8 @@ func TestAChangeOfRoleThatIsNotConfirmed(t *testing.T) {
 	}
 }
 
-// Where the process dies over the change, or the record cannot be written back, either
-// role is whole.
+// If the process crashes during the change, or the record cannot be reverted, the mirror is
+// consistent with either role.
 func TestAProcessThatDiesOverAChangeOfRole(t *testing.T) {
 	t.Parallel()
 	for _, promote := range []bool{true, false} {
@@ -181,7 +181,7 @@ func TestAProcessThatDiesOverAChangeOfRole(t *testing.T) {
 	}
 }
 
-// Promoting a backend that hangs ends with the caller's patience, and changes nothing.
+// The promotion of a hanging backend times out and changes nothing.
 func TestPromotionOfABackendThatHangs(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, name string) {
 		m := w.Start()
@@ -202,8 +202,8 @@ func TestPromotionOfABackendThatHangs(t *testing.T) {
 	})
 }
 
-// One that is made full while it is compared as a follower is recovered: it does not go
-// on following, which nobody would ever end.
+// A backend that becomes full during its comparison as an asynchronous one is recovered. It must
+// not resume asynchronous replication, which nothing would ever stop.
 func TestAComparisonEndsAfterTheRoleHasChanged(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -241,7 +241,7 @@ func TestDemoteIsRefusedThatWouldLeaveTooFew(t *testing.T) {
 		if err := m.SetQuorum(t.Context(), 1, 1); err != nil {
 			t.Fatal(err)
 		}
-		// b1 has died, and nobody has noticed: b2 would be all.
+		// b1 has failed unnoticed, so b2 is the last working backend.
 		w.SetDown(true, "b1")
 		w.Backend("b1").CutOff()
 		e = mirrortest.WantErr[*raidstorage.UnavailableError](t, "Demote of the last one", m.Demote(t.Context(), "b2"))
@@ -270,8 +270,8 @@ func TestDemoteIsRefusedThatWouldLeaveTooFew(t *testing.T) {
 	})
 }
 
-// What a follower remembers ends with its role, although its storage stays open: demoted
-// again it begins with a comparison.
+// Replication state is discarded when the role changes, although the storage stays open. After
+// another demotion, replication starts with a comparison.
 func TestAFollowerForgetsWhatOthersHaveOvertaken(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -297,9 +297,8 @@ func TestAFollowerForgetsWhatOthersHaveOvertaken(t *testing.T) {
 	})
 }
 
-// K1, K2: what is garbage is decided by a backend that has all that was committed. One
-// that is demoted while it is asked does not, and what links garbage again may come
-// meanwhile.
+// The backend that determines the garbage must have every committed transaction. One that is
+// demoted during the search may miss a commit that references garbage again (rules K1 and K2).
 func TestK2WhoIsDemotedMeanwhileDoesNotDecideWhatIsGarbage(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -322,7 +321,7 @@ func TestK2WhoIsDemotedMeanwhileDoesNotDecideWhatIsGarbage(t *testing.T) {
 					if err := m.Demote(t.Context(), "b1"); err != nil {
 						t.Error(err)
 					}
-					w.Backend("b1").Inject(hang(storagetest.CallVote)) // it follows slowly
+					w.Backend("b1").Inject(hang(storagetest.CallVote)) // b1 replicates slowly
 					w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
 				})
 				mustPack(t, m, through)
@@ -342,8 +341,8 @@ func TestK2WhoIsDemotedMeanwhileDoesNotDecideWhatIsGarbage(t *testing.T) {
 	}
 }
 
-// A backend that is demoted when its recovery is about to begin follows: the recovery must
-// not bring it into the record as one of those in sync, which it would count for.
+// A backend that is demoted just before its recovery starts becomes asynchronous. The recovery must
+// not add it to the in-sync set, where it would count toward the quorum.
 func TestADemotionBeatsARecoveryThatBegins(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn

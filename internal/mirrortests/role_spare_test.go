@@ -15,10 +15,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// spareAfter is how long the tests of spares wait before one comes in.
+// spareAfter is how long a backend must be down before a spare replaces it.
 const spareAfter = time.Hour
 
-// withSpares runs f in a bubble, over full backends b1 ... and spares after them.
+// withSpares runs f in simulated time, with the given numbers of full backends and then spares.
 func withSpares(t *testing.T, full, spares int, f func(t *testing.T, w *world, m *raidstorage.Mirror)) {
 	t.Helper()
 	scenario(t, full+spares, func(t *testing.T, w *world) {
@@ -33,7 +33,7 @@ func withSpares(t *testing.T, full, spares int, f func(t *testing.T, w *world, m
 	})
 }
 
-// lose cuts a backend off for good, and lets that be noticed.
+// lose disconnects a backend permanently, and waits until the mirror detects it.
 func (w *world) lose(m *raidstorage.Mirror, name string) {
 	w.T.Helper()
 	w.SetDown(true, name)
@@ -42,7 +42,7 @@ func (w *world) lose(m *raidstorage.Mirror, name string) {
 	w.WaitState(m, name, raidstorage.StateFailed)
 }
 
-// untouched checks that a spare was never opened.
+// untouched checks that the named spares were never opened.
 func (w *world) untouched(names ...string) {
 	w.T.Helper()
 	for _, name := range names {
@@ -58,7 +58,7 @@ func TestASpareTakesThePlaceOfABackendThatStaysOut(t *testing.T) {
 		time.Sleep(spareAfter - time.Minute)
 		w.untouched("b3")
 		w.WantInSync("b2")
-		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault { // one change of the record
+		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault { // the swap is a single update
 			if b1, b3 := next.Roles["b1"].Actual, next.Roles["b3"].Actual; (b1 == spare) != (b3 == full) || (b3 == full) != slices.Contains(next.InSync, "b3") {
 				t.Errorf("a record in between: %v, in sync %v", next.Roles, next.InSync)
 			}
@@ -77,7 +77,7 @@ func TestASpareTakesThePlaceOfABackendThatStaysOut(t *testing.T) {
 		if b := status(t, m, "b1"); b.State != raidstorage.StateStandby || !strings.Contains(b.Reason, "replaced by b3") || !strings.Contains(b.Reason, "connection refused") {
 			t.Errorf("b1 is %v: %s", b.State, b.Reason)
 		}
-		// It comes back, and is a spare; the roles stay over a restart.
+		// b1 returns as a spare, and the roles survive a restart.
 		w.SetDown(false, "b1")
 		time.Sleep(3 * spareAfter)
 		w.WantInSync("b2", "b3")
@@ -86,7 +86,7 @@ func TestASpareTakesThePlaceOfABackendThatStaysOut(t *testing.T) {
 		time.Sleep(3 * spareAfter)
 		w.WantInSync("b2", "b3")
 		w.wantRole(m, "b1", full, spare)
-		// The operator exchanges them again.
+		// The operator swaps the roles back.
 		if err := m.Promote(t.Context(), "b1"); err != nil {
 			t.Fatal(err)
 		}
@@ -106,17 +106,17 @@ func TestASpareTakesThePlaceOfABackendThatStaysOut(t *testing.T) {
 	})
 }
 
-// A member that is back when the spare is ready stays what it is: whether it came back
-// while the spare was given the log, or at the last moment.
+// A backend that has returned when the spare is ready keeps its role, whether it returned during
+// the spare's resync or at the last moment.
 func TestABackendThatIsBackIsNotReplaced(t *testing.T) {
 	t.Parallel()
 	for _, last := range []bool{false, true} {
 		t.Run(fmt.Sprintf("at the last moment %v", last), func(t *testing.T) {
 			withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
-				w.Fill(m, 2000) // several parts
+				w.Fill(m, 2000) // several chunks
 				after := 5
 				if last {
-					after = len(w.Log("b1")) // the last one that is copied, and nothing is left but to join
+					after = len(w.Log("b1")) // the last transaction to copy before the spare joins
 				}
 				w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
 					if name == "b3" {
@@ -125,7 +125,7 @@ func TestABackendThatIsBackIsNotReplaced(t *testing.T) {
 				})
 				w.lose(m, "b1")
 				time.Sleep(spareAfter - time.Second)
-				w.SetDown(false, "b1") // too late to be noticed in time: its next attempt comes when the spare is at work
+				w.SetDown(false, "b1") // its next retry comes during the spare's resync
 				w.Config.RetryMax = time.Hour
 				for w.Backend("b3") == nil {
 					time.Sleep(time.Second / 10)
@@ -157,7 +157,7 @@ func TestABackendThatIsBackIsNotReplaced(t *testing.T) {
 	}
 }
 
-// Two spares never take one place, and two members never one spare.
+// Two spares never replace the same backend, and one spare never replaces two.
 func TestNoSpareAndNoPlaceIsTakenTwice(t *testing.T) {
 	withSparesIn(t, 3, 2, "one is out, and there are two spares", func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.lose(m, "b1")
@@ -179,13 +179,13 @@ func TestNoSpareAndNoPlaceIsTakenTwice(t *testing.T) {
 		w.lose(m, "b2")
 		time.Sleep(3 * spareAfter)
 		w.WantInSync("b3", "b4")
-		w.wantRole(m, "b1", full, spare) // out for longest
+		w.wantRole(m, "b1", full, spare) // down for the longest time
 		w.wantRole(m, "b2", full, full)
 		w.wantRole(m, "b4", spare, full)
 		if s := m.Status().Condition; s != raidstorage.Degraded {
 			t.Errorf("the mirror is %v", s)
 		}
-		// Where b1 was is a new disk: it is a spare now, and takes the place of b2.
+		// b1 returns with a new disk. It is a spare now, and replaces b2.
 		w.SetDown(false, "b1")
 		time.Sleep(2 * time.Minute)
 		w.WantInSync("b1", "b3", "b4")
@@ -209,13 +209,13 @@ func TestNoSpareAndNoPlaceIsTakenTwice(t *testing.T) {
 	})
 }
 
-// withSparesIn is withSpares as a part of a test.
+// withSparesIn runs withSpares as a subtest.
 func withSparesIn(t *testing.T, full, spares int, what string, f func(t *testing.T, w *world, m *raidstorage.Mirror)) {
 	t.Helper()
 	t.Run(what, func(t *testing.T) { withSpares(t, full, spares, f) })
 }
 
-// A spare that cannot be had is tried again, and another one is taken meanwhile.
+// An unavailable spare is retried, and another spare is used in the meantime.
 func TestASpareThatFails(t *testing.T) {
 	withSpares(t, 2, 2, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.SetDown(true, "b3")
@@ -232,7 +232,7 @@ func TestASpareThatFails(t *testing.T) {
 	})
 }
 
-// A spare with another database is refused, and does nothing any more.
+// A spare that holds a different database is refused, and is not used again.
 func TestASpareWithAnotherDatabaseIsRefused(t *testing.T) {
 	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		stray := w.MustCommit(w.Disks[2].Another("stranger"), 50, "of another database")
@@ -250,8 +250,8 @@ func TestASpareWithAnotherDatabaseIsRefused(t *testing.T) {
 	})
 }
 
-// The process dies while the spare is given the log: the next one begins its time anew,
-// and goes on from there.
+// The process crashes during the spare's resync. The next process waits for SpareAfter again, and
+// then resumes the resync.
 func TestARestartWhileASpareIsRecovered(t *testing.T) {
 	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
@@ -280,7 +280,7 @@ func TestARestartWhileASpareIsRecovered(t *testing.T) {
 	})
 }
 
-// A swap that is not confirmed leaves the roles as they were, and is made later.
+// An unconfirmed swap leaves the roles unchanged, and is retried later.
 func TestASwapThatIsNotConfirmed(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
@@ -315,7 +315,8 @@ func TestASwapThatIsNotConfirmed(t *testing.T) {
 	}
 }
 
-// What an operator has disabled is not replaced, nor anything without AutoRecover.
+// A spare does not replace a backend that an operator has disabled, or any backend when AutoRecover
+// is off.
 func TestNoSpareWhereAnOperatorDecides(t *testing.T) {
 	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		if err := m.Disable(t.Context(), "b1", "new disk"); err != nil {
@@ -342,8 +343,8 @@ func TestNoSpareWhereAnOperatorDecides(t *testing.T) {
 	})
 }
 
-// Changes of the configuration: a stand-in is taken out, the one that it stands in for,
-// and a spare at work.
+// Configuration changes remove a spare that has replaced a backend, the replaced backend, and a
+// spare that is being resynced.
 func TestChangesAroundASpare(t *testing.T) {
 	withSpares(t, 2, 2, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.lose(m, "b1")
@@ -369,7 +370,7 @@ func TestChangesAroundASpare(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.WantInSync("b2", rest)
-		if err := m.Remove(t.Context(), "b1"); err != nil { // the broken one
+		if err := m.Remove(t.Context(), "b1"); err != nil { // the failed backend
 			t.Fatal(err)
 		}
 		w.MustCommit(m, 1, "on two")
@@ -380,8 +381,8 @@ func TestChangesAroundASpare(t *testing.T) {
 	})
 }
 
-// The one that a spare is about to replace is taken out of the configuration: the spare
-// is not needed.
+// The backend that a spare is about to replace is removed from the configuration, so the spare is
+// not needed.
 func TestTheReplacedOneIsTakenOut(t *testing.T) {
 	withSpares(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
@@ -408,8 +409,7 @@ func TestTheReplacedOneIsTakenOut(t *testing.T) {
 	})
 }
 
-// A spare that is made a copy far away, while it is being opened to take the place of
-// another one, does not take it.
+// A spare that is made asynchronous while it is being opened does not replace the failed backend.
 func TestASpareThatGetsAnotherRoleIsNotPutInPlace(t *testing.T) {
 	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		var once sync.Once

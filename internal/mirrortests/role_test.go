@@ -21,8 +21,7 @@ const (
 	spare = raidstorage.RoleSpare
 )
 
-// wantRole checks what a backend is and what it is configured as, in the status and in
-// the record.
+// wantRole checks a backend's configured and actual roles, in the status and in the record.
 func (w *world) wantRole(m *raidstorage.Mirror, name string, configured, actual raidstorage.Role) {
 	w.T.Helper()
 	b := status(w.T, m, name)
@@ -43,9 +42,9 @@ func (w *world) wantRole(m *raidstorage.Mirror, name string, configured, actual 
 func TestQuorumsCountFullBackendsOnly(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		roles  string // f, a, s
+		roles  string // a letter per backend: full, async or spare
 		quorum int
-		want   string // "" or part of the error
+		want   string // part of the error, or "" for none
 	}{
 		{roles: "f", quorum: 1},
 		{roles: "fa", quorum: 1},
@@ -86,21 +85,22 @@ func TestQuorumsCountFullBackendsOnly(t *testing.T) {
 	}
 }
 
-// The record's role stands until another one is configured than when it was written.
+// The role in the record applies until the configured role differs from the one at the time of
+// recording.
 func TestRolesOfTheRecordAndOfTheConfiguration(t *testing.T) {
 	t.Parallel()
 	const none = raidstorage.Role(9)
 	for _, c := range []struct {
-		configured, recorded raidstorage.Role // at the first start, and changed to while it ran
-		now                  raidstorage.Role // configured at the next one
+		configured, recorded raidstorage.Role // configured at the first start, and set while running
+		now                  raidstorage.Role // configured at the next start
 		want                 raidstorage.Role
 	}{
 		{full, none, full, full},
 		{async, none, async, async},
-		{async, full, async, full},  // promoted, and stays so
-		{full, async, full, async},  // demoted, and stays so
-		{async, full, full, full},   // the configuration follows
-		{async, full, spare, spare}, // and decides anew
+		{async, full, async, full},  // a promotion persists
+		{full, async, full, async},  // a demotion persists
+		{async, full, full, full},   // the configuration catches up
+		{async, full, spare, spare}, // a newly configured role wins
 		{full, async, async, async},
 		{full, none, async, async},
 		{full, none, spare, spare},
@@ -152,8 +152,8 @@ func TestRolesOfTheRecordAndOfTheConfiguration(t *testing.T) {
 	}
 }
 
-// A start that would leave nothing in sync because of new roles is refused, and Force
-// makes an asynchronous copy the one to go on from.
+// A start is refused if new roles would leave no backend in sync. Force lets the mirror continue
+// from an asynchronous replica.
 func TestAStartWithoutAnyFullOneInSyncIsRefused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.Backends[1].Role = async
@@ -167,7 +167,7 @@ func TestAStartWithoutAnyFullOneInSyncIsRefused(t *testing.T) {
 		if !strings.Contains(e.Backends["b1"], "now configured as async") {
 			t.Errorf("the error is %v", err)
 		}
-		// The site of b1 has burnt down.
+		// The site of b1 is lost.
 		w.Config.Backends[0].Role, w.Config.Backends[1].Role = full, async
 		w.SetDown(true, "b1")
 		_, err = raidstorage.Open(t.Context(), w.Config)
@@ -187,7 +187,7 @@ func TestAStartWithoutAnyFullOneInSyncIsRefused(t *testing.T) {
 	})
 }
 
-// Records from before there were roles are read, and are as configured.
+// A record from a version without roles is accepted, and the configured roles apply.
 func TestRecordsWithoutRoles(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		old := `{"epoch":7,"mirror":"m","members":["b1","b2","b3"],"in_sync":["b1","b2","b3"],"reason":"b3 recovered","time":"2026-01-01T00:00:00Z"}`
@@ -195,7 +195,7 @@ func TestRecordsWithoutRoles(t *testing.T) {
 		if err := json.Unmarshal([]byte(old), &record); err != nil {
 			t.Fatal(err)
 		}
-		for record.Epoch = range uint64(7) { // as a register has got there
+		for record.Epoch = range uint64(7) { // raise the store's epoch to 7
 			record.Epoch++
 			if err := w.Register.CompareAndSet(t.Context(), record); err != nil {
 				t.Fatal(err)
@@ -226,8 +226,8 @@ func TestRecordsWithoutRoles(t *testing.T) {
 	})
 }
 
-// A change of the configuration knows roles: those that come and go, and others for those
-// that stay.
+// A configuration change can add and remove backends with roles, and change the roles of the
+// others.
 func TestChangeOfRoles(t *testing.T) {
 	changing(t, 2, 2, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		follower := w.All[2]
@@ -254,7 +254,7 @@ func TestChangeOfRoles(t *testing.T) {
 		if err := reRole("b3", full); err != nil {
 			t.Fatal(err)
 		}
-		w.WantInSync("b1", "b2") // not before it was recovered
+		w.WantInSync("b1", "b2") // b3 needs a recovery first
 		if err := m.Recover(t.Context(), "b3"); err != nil {
 			t.Fatal(err)
 		}
@@ -273,12 +273,12 @@ func TestChangeOfRoles(t *testing.T) {
 		}
 		w.WantInSync("b3")
 		mirrortest.WantErr[*raidstorage.InvalidError](t, "no full one", reRole("b3", async))
-		// Promoted by hand, and the configuration says so afterwards.
+		// An operator promotes b1, and updates the configuration afterwards.
 		if err := m.Promote(t.Context(), "b1"); err != nil {
 			t.Fatal(err)
 		}
 		w.wantRole(m, "b1", async, full)
-		if err := m.Change(t.Context(), m.Settings()); err != nil { // nothing new
+		if err := m.Change(t.Context(), m.Settings()); err != nil { // no change
 			t.Fatal(err)
 		}
 		w.wantRole(m, "b1", async, full)
@@ -296,7 +296,7 @@ func TestChangeOfRoles(t *testing.T) {
 	})
 }
 
-// A change that takes the role of the last one in sync is refused.
+// A change that demotes the last in-sync backend is refused.
 func TestAChangeOfRolesThatLeavesTooFewIsRefused(t *testing.T) {
 	changing(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.SetDown(true, "b2")
@@ -313,7 +313,7 @@ func TestAChangeOfRolesThatLeavesTooFewIsRefused(t *testing.T) {
 	})
 }
 
-// A change that is not confirmed does not change roles either.
+// An unconfirmed configuration change leaves the roles unchanged.
 func TestAChangeOfRolesThatIsNotConfirmed(t *testing.T) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {

@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A scrub is past the blobs when the server ends, and goes on there. Meanwhile one member has lost its blobs, and
-// has to serve without them until the other one returns.
+// The server stops when a scrub is past the blobs, and the scrub later resumes there. In between,
+// one backend has lost its blobs, and must serve without them until the other returns.
 func TestAScrubThatGoesOnDoesNotSayThatBlobsAreBack(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -33,7 +33,7 @@ func TestAScrubThatGoesOnDoesNotSayThatBlobsAreBack(t *testing.T) {
 		d.cfg.AutoRecover, d.cfg.RetryMin, d.cfg.RetryMax = raidstorage.AutoRecoverOn, time.Second, time.Minute
 		d.cfg.Scrub = raidstorage.Scrub{Interval: 10 * time.Minute, BytesPerSecond: 1000}
 		m = mirrortest.Open(t, d.cfg)
-		time.Sleep(d.cfg.Scrub.Interval + 20*time.Second) // simulated
+		time.Sleep(d.cfg.Scrub.Interval + 20*time.Second) // simulated time
 		if p := scrub(t, m).Running; p == nil || p.TID <= tids[1] {
 			t.Fatalf("the scrub should be running and past the blobs, but is at %+v", p)
 		}
@@ -48,10 +48,10 @@ func TestAScrubThatGoesOnDoesNotSayThatBlobsAreBack(t *testing.T) {
 			return second(ctx)
 		}
 		m = mirrortest.Open(t, d.cfg)
-		time.Sleep(10 * time.Second) // simulated
+		time.Sleep(10 * time.Second) // simulated time
 		wantStates(t, m, "b1")
 		away.Store(false)
-		time.Sleep(d.cfg.Scrub.Interval / 2) // simulated: the next periodic run is not due yet
+		time.Sleep(d.cfg.Scrub.Interval / 2) // simulated time; the next periodic run is not due yet
 		wantStates(t, m, "b1", "b2")
 		for i, tid := range tids {
 			wantBlob(t, d.storage("b1"), raidstorage.OID(20+i), tid)
@@ -79,7 +79,8 @@ func TestAScrubThatWasSwitchedOffDoesNotGoOn(t *testing.T) {
 	})
 }
 
-// After a first start one of the copies has a bad sector in the middle. It leaves and comes back, and is not compared for ever.
+// After a first start, one replica has a bad sector in the middle. It leaves and rejoins, and the
+// initial comparison does not repeat forever.
 func TestAFirstComparisonEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -102,7 +103,7 @@ func TestAFirstComparisonEnds(t *testing.T) {
 			return s, err
 		}
 		m = mirrortest.Open(t, d.cfg)
-		ctx, cancel := context.WithTimeout(t.Context(), 20*d.cfg.RetryMax) // simulated
+		ctx, cancel := context.WithTimeout(t.Context(), 20*d.cfg.RetryMax) // simulated time
 		defer cancel()
 		runs := 0
 		for e := range m.Watch(ctx) {
@@ -124,7 +125,7 @@ func TestScrubKeepsItsFindingsAcrossACrash(t *testing.T) {
 		m.Close()
 		w.forge(1, 2, func(txn *storagetest.LogTransaction) { txn.Records[0].Data += " rotten" })
 		m = w.Start()
-		<-time.After(time.Minute + 100*time.Second) // simulated: the scrub has saved a checkpoint
+		<-time.After(time.Minute + 100*time.Second) // simulated time; the scrub has saved a checkpoint
 		synctest.Wait()
 		crashed := t.TempDir()
 		if err := os.CopyFS(crashed, os.DirFS(w.Config.StateDir)); err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// scrubbed makes the world's mirrors scrub, and gives them a state directory.
+// scrubbed enables scrubbing for the world's mirrors, and gives them a state directory.
 func (w *world) scrubbed(interval time.Duration, rate int64) {
 	w.Config.Scrub = raidstorage.Scrub{Interval: interval, BytesPerSecond: rate}
 	w.Config.Membership, w.Config.StateDir = nil, w.T.TempDir()
@@ -31,10 +31,10 @@ func scrub(t *testing.T, m *raidstorage.Mirror) raidstorage.ScrubStatus {
 	return *s
 }
 
-// scrubRuns waits until n runs have ended.
+// scrubRuns waits until n runs have completed.
 func scrubRuns(t *testing.T, m *raidstorage.Mirror, n int64) raidstorage.VerifyReport {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 1000*time.Hour) // simulated
+	ctx, cancel := context.WithTimeout(t.Context(), 1000*time.Hour) // simulated time
 	defer cancel()
 	events := m.Watch(ctx)
 	for scrub(t, m).Runs < n {
@@ -58,7 +58,7 @@ func TestScrubComparesAgainAndAgain(t *testing.T) {
 		w.scrubbed(interval, 0)
 		m := w.Start()
 		w.large(m, 20)
-		synctest.Wait() // it has begun to wait for its time
+		synctest.Wait() // the scrub is waiting for its first run
 		if s := scrub(t, m); s.Running != nil || s.Next.IsZero() || s.Last != nil || s.Interval != interval || s.BytesPerSecond != 10<<20 {
 			t.Errorf("at first: %+v", s)
 		}
@@ -80,7 +80,8 @@ func TestScrubComparesAgainAndAgain(t *testing.T) {
 	})
 }
 
-// Whoever is wrong is degraded when that is found, long before the run ends, and named.
+// A faulty backend is degraded and reported as soon as the damage is found, long before the run
+// completes.
 func TestScrubDegradesTheMinorityAtOnce(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		var log bytes.Buffer
@@ -120,8 +121,8 @@ func TestScrubDegradesTheMinorityAtOnce(t *testing.T) {
 	})
 }
 
-// A pack, a change and a recovery do not wait for the scrub, not even those that wait
-// for nothing; it goes on afterwards and compares nothing twice.
+// Packs, changes and recoveries preempt the scrub, even with NoWait. The scrub resumes afterwards,
+// and compares nothing twice.
 func TestScrubGivesWay(t *testing.T) {
 	t.Parallel()
 	for what, do := range map[string]func(t *testing.T, w *world, m *raidstorage.Mirror) error{
@@ -155,7 +156,7 @@ func TestScrubGivesWay(t *testing.T) {
 				w.scrubbed(time.Minute, 1000)
 				m := w.Start()
 				w.large(m, 50)
-				<-time.After(time.Minute + 20*time.Second) // simulated
+				<-time.After(time.Minute + 20*time.Second) // simulated time
 				if p := scrub(t, m).Running; p == nil || p.Transactions < 15 || p.Transactions > 25 {
 					t.Errorf("before it gives way it is at %+v", p)
 				}
@@ -184,7 +185,7 @@ func TestScrubGoesOnAfterARestart(t *testing.T) {
 		w.scrubbed(time.Hour, 1000)
 		m := w.Start()
 		w.large(m, 200)
-		<-time.After(time.Hour + 150*time.Second) // simulated
+		<-time.After(time.Hour + 150*time.Second) // simulated time
 		m.Close()
 		m = w.Start()
 		synctest.Wait()
@@ -196,7 +197,7 @@ func TestScrubGoesOnAfterARestart(t *testing.T) {
 		if took := time.Since(begun); report.Transactions != 200 || took > 70*time.Second {
 			t.Errorf("after %v the report is %+v", took, report)
 		}
-		<-time.After(30 * time.Minute) // simulated
+		<-time.After(30 * time.Minute) // simulated time
 		m.Close()
 		begun = time.Now()
 		m = w.Start()
@@ -211,15 +212,15 @@ func TestScrubGoesOnAfterARestart(t *testing.T) {
 	})
 }
 
-// A read that fails now and then, or lies once, is made again: no finding, nobody is
-// degraded.
+// A read that fails occasionally, or returns wrong data once, is retried. There is no finding, and
+// no backend is degraded.
 func TestTransientErrorsAreNoFindings(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallIterate, storagetest.CallNext, storagetest.CallOpenBlob,
 		storagetest.CallCurrentRecords, storagetest.CallLoad} {
 		for _, kind := range []storagetest.Kind{storagetest.Fail, storagetest.Hang, storagetest.Corrupt} {
 			if kind == storagetest.Corrupt && call == storagetest.CallIterate {
-				continue // it would be one at each step
+				continue // this would corrupt every step
 			}
 			t.Run(string(call)+" "+kind.String(), func(t *testing.T) {
 				scenario(t, 2, func(t *testing.T, w *world) {
@@ -240,8 +241,8 @@ func TestTransientErrorsAreNoFindings(t *testing.T) {
 	}
 }
 
-// Only those count for the quorum that are in sync and answer when somebody is to be
-// degraded: b3 has died since the verification began.
+// Only backends that are in sync and respond at the time of degrading count toward the quorum. Here
+// b3 fails after the verification has started.
 func TestVerifyNeverDegradesBelowTheQuorum(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -251,7 +252,7 @@ func TestVerifyNeverDegradesBelowTheQuorum(t *testing.T) {
 		m = w.Start()
 		done := make(chan raidstorage.VerifyReport, 1)
 		go func() { done <- verify(t, m, raidstorage.VerifyOptions{BytesPerSecond: 1000}) }()
-		<-time.After(20 * time.Second) // simulated
+		<-time.After(20 * time.Second) // simulated time
 		w.Backend("b3").CutOff()
 		w.MustCommit(m, 1, "without b3")
 		w.WantInSync("b1", "b2")
@@ -264,7 +265,7 @@ func TestVerifyNeverDegradesBelowTheQuorum(t *testing.T) {
 	})
 }
 
-// The rate holds within a blob, too.
+// The rate limit also applies within a blob.
 func TestScrubReadsBlobsSlowly(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.scrubbed(time.Minute, 1<<20)
@@ -273,7 +274,7 @@ func TestScrubReadsBlobsSlowly(t *testing.T) {
 		storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 			return txn.(raidstorage.BlobTxn).StoreBlob(t.Context(), 1, 0, []byte("record"), strings.NewReader(blob))
 		})
-		<-time.After(time.Minute + 30*time.Second) // simulated
+		<-time.After(time.Minute + 30*time.Second) // simulated time
 		if p := scrub(t, m).Running; p == nil || p.Bytes > 61<<20 || p.Transactions != 0 {
 			t.Errorf("after half the time it is at %+v", p)
 		}
@@ -289,13 +290,13 @@ func TestScrubReadsBlobsSlowly(t *testing.T) {
 	})
 }
 
-// Commits go on at full speed while it runs.
+// Commits continue at full speed during a scrub.
 func TestScrubStopsNoCommit(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.scrubbed(time.Minute, 100)
 		m := w.Start()
 		w.large(m, 30)
-		<-time.After(2 * time.Minute) // simulated
+		<-time.After(2 * time.Minute) // simulated time
 		begun := time.Now()
 		w.large(m, 100)
 		if took := time.Since(begun); took > time.Second || scrub(t, m).Running == nil {
@@ -311,7 +312,7 @@ func TestScrubStopsNoCommit(t *testing.T) {
 	})
 }
 
-// What was found before a restart is still known after it, and what comes then is added.
+// Findings survive a restart, and later findings are added to them.
 func TestScrubKeepsItsFindingsOverARestart(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -319,14 +320,14 @@ func TestScrubKeepsItsFindingsOverARestart(t *testing.T) {
 		m.Close()
 		w.forge(1, 5, func(txn *storagetest.LogTransaction) { txn.Records[0].Data = "rotten" })
 		w.scrubbed(time.Minute, 1000)
-		w.Config.Force = []string{"b1", "b2", "b3"} // the state directory is a new one
+		w.Config.Force = []string{"b1", "b2", "b3"} // the state directory is new
 		m = w.Start()
 		w.Config.Force = nil
-		<-time.After(time.Minute + 20*time.Second) // simulated
+		<-time.After(time.Minute + 20*time.Second) // simulated time
 		m.Close()
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
 			if name == "b3" {
-				f.Inject(storagetest.Fault{Call: storagetest.CallNext, After: 20}) // the start reads some
+				f.Inject(storagetest.Fault{Call: storagetest.CallNext, After: 20}) // startup reads some transactions
 			}
 		})
 		m = w.Start()
@@ -337,8 +338,8 @@ func TestScrubKeepsItsFindingsOverARestart(t *testing.T) {
 	})
 }
 
-// TestWhatTheFirstComparisonFindsIsTold, though no others are to follow: copies that were made by
-// hand are compared once, and nobody may be able to tell which is right.
+// Replicas that were copied by hand are compared once. The findings are reported although no
+// periodic scrub is configured, because it may be impossible to decide which replica is right.
 func TestWhatTheFirstComparisonFindsIsTold(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// S3: what a first start accepts.
+// TestFirstStart checks which combinations of logs a first start accepts (rule S3).
 func TestFirstStart(t *testing.T) {
 	t.Parallel()
 	seed := func(t *testing.T, s raidstorage.Storage, from, n int) {
@@ -59,7 +59,7 @@ func TestFirstStart(t *testing.T) {
 	})
 }
 
-// S3: the first start of a mirror around an existing database.
+// A mirror starts for the first time with an existing database (rule S3).
 func TestFirstStartAroundAnOldDatabase(t *testing.T) {
 	t.Parallel()
 	for what, force := range map[string][]string{"all are there": nil, "the empty ones are away": {"b1"}} {
@@ -81,8 +81,7 @@ func TestFirstStartAroundAnOldDatabase(t *testing.T) {
 	}
 }
 
-// S3: databases that have nothing to do with each other are not mixed, and none of them is
-// changed by the choice of the other.
+// Unrelated databases are not mixed, and choosing one does not modify the other (rule S3).
 func TestFirstStartWithCopiesThatAreNotOfOneLog(t *testing.T) {
 	t.Parallel()
 	for what, packed := range map[string]bool{"two databases": false, "one was packed beyond the other": true} {
@@ -120,7 +119,7 @@ func TestFirstStartWithCopiesThatAreNotOfOneLog(t *testing.T) {
 	}
 }
 
-// S3: at the first start backends that were packed apart are not taken for equal.
+// At the first start, backends that were packed differently are not considered equal (rule S3).
 func TestFirstStartWithBackendsPackedApart(t *testing.T) {
 	t.Parallel()
 	for _, opts := range []raidstorage.PackOptions{{}, {GC: true}} {

@@ -93,7 +93,7 @@ func TestRetryCancelsTheBackoff(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.RetryMax = 24 * time.Hour
 		m := w.startWithStaleB3()
-		<-time.After(20 * time.Minute) // simulated: the next attempt is 14 minutes away
+		<-time.After(20 * time.Minute) // simulated time; the next attempt is 14 minutes away
 		m.Retry("no such backend")
 		m.Retry("b3") // too early: this attempt fails, and the next one follows soon
 		synctest.Wait()

@@ -14,8 +14,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A backup that was restored in one copy is made the truth, though nothing is refused; the
-// others are rolled back to it. Left in a unit file the flag does nothing more.
+// Force makes a backup that was restored on one backend authoritative, even though the start would
+// not be refused. The other backends are rolled back to it. If the flag stays in a unit file, it
+// has no further effect.
 func TestForceMakesARestoredBackupTheTruth(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -44,8 +45,8 @@ func TestForceMakesARestoredBackupTheTruth(t *testing.T) {
 	})
 }
 
-// Force is for a start that is refused without it: left in a configuration it must
-// not bring back a backend that has been overtaken.
+// Force is meant for a start that would otherwise be refused. If it stays in the configuration, it
+// must not bring back a backend that has since fallen behind.
 func TestForceThatIsNotNeededChangesNothing(t *testing.T) {
 	t.Parallel()
 	for what, force := range map[string][]string{"one": {"b1"}, "the same one twice": {"b1", "b1"}} {
@@ -71,7 +72,8 @@ func TestForceThatIsNotNeededChangesNothing(t *testing.T) {
 	}
 }
 
-// An operator forces another one by hand meanwhile. What is in the unit file was obeyed all the same.
+// An operator forces another backend by hand in between. The Force in the unit file still counts as
+// applied.
 func TestForceCountsOnceThoughOthersAreForcedMeanwhile(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -91,8 +93,8 @@ func TestForceCountsOnceThoughOthersAreForcedMeanwhile(t *testing.T) {
 	})
 }
 
-// Hosts lead by turns, and only one has Force in its unit file. The starts of the others do not make it
-// count anew, under other names of the members either; only an operator does.
+// Leadership moves between hosts, and only one has Force in its unit file. Starts of the others do
+// not rearm it, even if backends are renamed. Only an operator can.
 func TestForceCountsOnceThoughOtherHostsLead(t *testing.T) {
 	t.Parallel()
 	for what, b1 := range map[string]string{"same names": "b1", "a member is renamed": "z1"} {
@@ -136,7 +138,7 @@ func TestForceCountsOnceThoughOtherHostsLead(t *testing.T) {
 	}
 }
 
-// Force gives up what the others hold at that moment, not what they get later.
+// Force discards what the other backends hold at that moment, not what they receive later.
 func TestForceGivesUpNothingThatComesLater(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -148,7 +150,7 @@ func TestForceGivesUpNothingThatComesLater(t *testing.T) {
 		w.Start().Close()
 		w.Config.Force = nil
 		w.SetDown(false, "b1")
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		w.alone(0, 3)
 		w.refused("b1 was written after it had been given up")
 		if n := len(w.Log("b1")); n != 4 {
@@ -157,8 +159,8 @@ func TestForceGivesUpNothingThatComesLater(t *testing.T) {
 	})
 }
 
-// S2: Force is the way out that the refusal names, so it may trust fewer than
-// StartQuorum, and what it makes can be started again.
+// The refusal recommends Force, so Force may trust fewer backends than StartQuorum, and the
+// resulting mirror can be restarted (rule S2).
 func TestForcedStartServesFewerThanTheQuorum(t *testing.T) {
 	t.Parallel()
 	for what, force := range map[string][]string{"one": {"b1"}, "the same one twice": {"b1", "b1"}} {
@@ -194,7 +196,7 @@ func TestForcedStartServesFewerThanTheQuorum(t *testing.T) {
 	}
 }
 
-// A forced start that fails must not have given up what the others hold.
+// A forced start that fails must not discard what the other backends hold.
 func TestForceOfABackendThatIsAwayLeavesTheRecord(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -236,7 +238,8 @@ func TestForceOfADisabledBackendEndsThat(t *testing.T) {
 	})
 }
 
-// What was given up is what that storage held, and not what another one holds that gets its name.
+// Force discards transactions of one particular storage, not those of another storage that later
+// gets its name.
 func TestForceGivesUpNothingOfAnotherStorage(t *testing.T) {
 	t.Parallel()
 	for _, running := range []bool{false, true} {
@@ -251,7 +254,7 @@ func TestForceGivesUpNothingOfAnotherStorage(t *testing.T) {
 				m := w.Start()
 				w.tree(m)
 				m.Close()
-				time.Sleep(time.Hour) // simulated
+				time.Sleep(time.Hour) // simulated time
 				w.SetDown(true, "b2")
 				w.Config.Force = []string{"b1"}
 				m = w.Start()
@@ -280,14 +283,14 @@ func TestForceGivesUpNothingOfAnotherStorage(t *testing.T) {
 	}
 }
 
-// What is given up is copied first, which takes as long as it takes.
+// Discarded transactions are saved first, however long that takes.
 func TestMuchThatWasGivenUpIsCutOff(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.tree(m)
 		m.Close()
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		w.alone(1, 3)
 		w.OnOpen(func(name string, s *storagetest.FaultyStorage) {
 			if name == "b2" {
@@ -303,7 +306,8 @@ func TestMuchThatWasGivenUpIsCutOff(t *testing.T) {
 	})
 }
 
-// A forced start with too few copies for a commit cannot pass what was given up. The next one does.
+// A forced start with too few replicas to commit cannot advance the log past the discarded tids.
+// The next start does.
 func TestClientsAreLetInAfterTheStartThatFollowsAForcedOne(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn

@@ -1,6 +1,6 @@
 package mirrortests
 
-// What a start that is refused tells the person who must get the site up again.
+// These tests check what a refused start tells the operator who must restore service.
 
 import (
 	"strings"
@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// wantLines opens the mirror, which must refuse, and looks for each text in a line of its own.
+// wantLines expects Open to be refused, and checks that each text appears on a line of its own.
 func (w *world) wantLines(what string, want ...string) {
 	w.T.Helper()
 	e := w.refused(what)
@@ -46,17 +46,17 @@ func TestRefusedStartSaysWhatToDo(t *testing.T) {
 		w.SetDown(true, "b2")
 		w.wantLines("the whole one is away", "0 backends in sync, 1 needed", "b1 holds 1 transaction, the last from 2000-01-01 00:00:00 UTC", mirrortest.ErrDown.Error(),
 			"Clients have seen transactions up to at least 2000-01-01 00:00:00 UTC", "start once with -force b1", "saved in a file next to their storage")
-		// Who does as it says does not wait for the one that is away.
+		// A start that follows the advice does not wait for the unreachable backend.
 		w.Config.Force = []string{"b1"}
 		begun := time.Now()
 		mirrortest.WantData(t, w.Start(), 1, "one")
-		if took := time.Since(begun); took > time.Second { // simulated
+		if took := time.Since(begun); took > time.Second { // simulated time
 			t.Errorf("the forced start took %v", took)
 		}
 	})
 }
 
-// Of copies that end alike the one to go on with is not the one that is known to be worse.
+// Among replicas with equal tails, the error does not recommend one that is known to be worse.
 func TestRefusedStartNamesTheBestCopy(t *testing.T) {
 	t.Parallel()
 	for what, change := range map[string]func(*raidstorage.Membership){

@@ -8,8 +8,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// emptied has the last transaction change the root object, and another one that nothing refers to any more,
-// as the deletion of the last item of a BTree's bucket does, and closes the mirror.
+// emptied commits a last transaction that changes the root and an object that becomes unreachable,
+// as deleting the last item of a BTree bucket does. It then closes the mirror.
 func (w *world) emptied() (last raidstorage.TID) {
 	w.T.Helper()
 	m := w.Start()
@@ -25,8 +25,8 @@ func (w *world) emptied() (last raidstorage.TID) {
 	return last
 }
 
-// K7: while the mirror was down one copy was packed alone, and has dropped a part of its last transaction. No copy
-// lacks anything: the mirror starts with all of them.
+// While the mirror was down, one replica was packed separately and lost part of its last
+// transaction. No replica lacks live data, so the mirror starts with all of them (rule K7).
 func TestK7StartWithACopyThatDroppedAPartOfTheLastTransaction(t *testing.T) {
 	t.Parallel()
 	for packed := range 2 {
@@ -34,7 +34,7 @@ func TestK7StartWithACopyThatDroppedAPartOfTheLastTransaction(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
 				last := w.emptied()
 				w.packAside(packed, raidstorage.PackOptions{Through: last, GC: true})
-				for range 2 { // the record that the first start has written is good for the next one
+				for range 2 { // the second start uses the record that the first one wrote
 					m := w.Start()
 					w.WantInSync("b1", "b2")
 					m.Close()
@@ -53,8 +53,8 @@ func TestK7StartWithACopyThatDroppedAPartOfTheLastTransaction(t *testing.T) {
 	}
 }
 
-// A copy that was packed alone, and holds something else in its last transaction than the other one, is
-// another log: a person chooses.
+// A separately packed replica whose last transaction has different content has diverged, so an
+// operator must choose.
 func TestStartWithAPackedCopyWhoseLastTransactionIsAnotherOne(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		last := w.emptied()

@@ -10,8 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestACopyRestoredFromBeforeAPackKeepsNobodyWaiting: the others have packed away with what the backup ends. So nobody can
-// tell whether others have written to it, and an operator says that it can be cut off. The rest is served.
+// A pack has removed the backup's last transaction from the other backends, so the mirror cannot
+// determine whether another program wrote it. An operator must allow the truncation, but the other
+// backends are served in the meantime.
 func TestACopyRestoredFromBeforeAPackKeepsNobodyWaiting(t *testing.T) {
 	t.Parallel()
 	for _, disabled := range []bool{false, true} {
@@ -52,7 +53,7 @@ func TestACopyRestoredFromBeforeAPackKeepsNobodyWaiting(t *testing.T) {
 	}
 }
 
-// TestWhatOthersWroteToARestoredCopyIsNotHiddenByAPack: the others show that they never had it.
+// The other backends can prove that they never had the foreign transaction.
 func TestWhatOthersWroteToARestoredCopyIsNotHiddenByAPack(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
@@ -76,8 +77,9 @@ func TestWhatOthersWroteToARestoredCopyIsNotHiddenByAPack(t *testing.T) {
 	})
 }
 
-// TestTheRightDiskReturnsAfterAnOlderOne: a disk is not mounted, and the folder below has an older state. When it is there again
-// the others were packed once more, and cannot show what it ends with. Nobody has to wait for that.
+// A disk is not mounted, and its mount point holds an older state. When the disk returns, the
+// others have been packed again and no longer have its last transaction. That must not block the
+// mirror.
 func TestTheRightDiskReturnsAfterAnOlderOne(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
@@ -106,9 +108,9 @@ func TestTheRightDiskReturnsAfterAnOlderOne(t *testing.T) {
 	})
 }
 
-// forceWhileUnmounted has b1 served alone, and b2 go on and be packed. Then the disk of b2 is not
-// mounted, b1 is forced, and the folder below is filled from it. The mirror ends before it has had the
-// quorum for a commit. It returns what mounts the disk.
+// forceWhileUnmounted serves b1 alone, while b2 receives commits and is packed. Then the disk of b2
+// is unmounted, b1 is forced, and the mount point is filled from b1. The mirror stops before it has
+// a write quorum. The returned function mounts the disk.
 func (w *world) forceWhileUnmounted() (mount func()) {
 	w.T.Helper()
 	ctx := w.T.Context()
@@ -141,7 +143,7 @@ func TestAPackedLogThatWasGivenUpDoesNotReplaceTheChosenOne(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		mount := w.forceWhileUnmounted()
-		w.Start().Close() // a start in between forgets nothing
+		w.Start().Close() // an intermediate start must not forget the discarded tids
 		mount()
 		w.SetDown(true, "b1")
 		w.refused("only the log that was given up is there")

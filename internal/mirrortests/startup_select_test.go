@@ -14,10 +14,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// What may happen to storages while their mirror is down, and what its next start makes of
-// it: no copy is chosen over one that holds more, unless a person says so.
+// These tests change storages while their mirror is down, and check the next start. A replica is
+// never chosen over one that holds more, unless an operator forces it.
 
-// empties gives a backend a new disk, and returns a function that brings the old one back.
+// empties gives a backend an empty disk, and returns a function that restores the old one.
 func (w *world) empties(i int) (back func()) {
 	old := w.Disks[i]
 	w.Disks[i] = memstorage.New(mirrortest.Name(i))
@@ -32,7 +32,7 @@ func (w *world) snapshot(i int) *memstorage.Storage {
 	return s
 }
 
-// alone has somebody serve one copy without the mirror, and commit n times.
+// alone commits n transactions to one replica, bypassing the mirror.
 func (w *world) alone(i, n int) {
 	w.T.Helper()
 	s := w.Disks[i].Another("alone")
@@ -42,7 +42,7 @@ func (w *world) alone(i, n int) {
 	}
 }
 
-// refused opens the mirror, which must refuse, and returns what it says.
+// refused expects Open to be refused, and returns the error.
 func (w *world) refused(what string) *raidstorage.StartError {
 	w.T.Helper()
 	before := w.Record()
@@ -94,7 +94,8 @@ func TestOnlyWholeCopyIsMissing(t *testing.T) {
 	}
 }
 
-// The way back that is promised: one copy is served alone, then the mirror again.
+// This is the documented fallback: one replica is served alone, and then the mirror is started
+// again.
 func TestCopyThatWasServedAloneIsTaken(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 3, limits.PipelineDepth + 1, 100} {
@@ -106,7 +107,7 @@ func TestCopyThatWasServedAloneIsTaken(t *testing.T) {
 						m := w.Start()
 						w.MustCommit(m, 1, "one")
 						m.Close()
-						time.Sleep(pause) // simulated
+						time.Sleep(pause) // simulated time
 						w.alone(0, n)
 						if emptied {
 							w.empties(1)
@@ -138,9 +139,9 @@ func TestCopiesThatPartAreAPersonsChoice(t *testing.T) {
 					w.MustCommit(m, 1, "by the mirror")
 				}
 				m.Close()
-				time.Sleep(time.Minute) // simulated
+				time.Sleep(time.Minute) // simulated time
 				w.alone(0, 2)
-				time.Sleep(time.Minute) // simulated
+				time.Sleep(time.Minute) // simulated time
 				if !disabled {
 					w.alone(1, 3)
 				}
@@ -153,7 +154,7 @@ func TestCopiesThatPartAreAPersonsChoice(t *testing.T) {
 				w.Config.Force = []string{"b1"}
 				m = w.Start()
 				mirrortest.WantData(t, m, 1, "alone 1")
-				if disabled { // that is another matter, and b2 was in sync
+				if disabled {
 					w.WaitState(m, "b2", raidstorage.StateInSync)
 				}
 				w.WaitState(m, "b2", raidstorage.StateInSync)
@@ -166,7 +167,8 @@ func TestCopiesThatPartAreAPersonsChoice(t *testing.T) {
 	}
 }
 
-// A disabled copy that holds everything and more must not be hidden by one that ends before.
+// A disabled replica that holds additional transactions must not be hidden by one with a shorter
+// log.
 func TestDisabledCopyThatHoldsMoreIsNotHidden(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -175,7 +177,7 @@ func TestDisabledCopyThatHoldsMoreIsNotHidden(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.Close()
-		w.alone(0, 2) // at once: reserved tids cover it
+		w.alone(0, 2) // immediately, within the reserved tids
 		e := w.refused("a disabled copy was served")
 		for _, b := range []string{"b1", "b2", "b3"} {
 			if e.Backends[b] == "" {
@@ -185,7 +187,7 @@ func TestDisabledCopyThatHoldsMoreIsNotHidden(t *testing.T) {
 		w.Config.Force = []string{"b2"}
 		w.Start().Close()
 		w.Config.Force = nil
-		m = w.Start() // the person has decided: it is not asked again
+		m = w.Start() // the operator's decision is remembered
 		mirrortest.WantData(t, m, 1, "one")
 		if got, _ := mirrortest.State(m, "b1"); got != raidstorage.StateDisabled {
 			t.Errorf("b1 is %v", got)
@@ -193,7 +195,7 @@ func TestDisabledCopyThatHoldsMoreIsNotHidden(t *testing.T) {
 	})
 }
 
-// What a pack does to a copy that is served alone is no sign that it is not whole.
+// A replica that was packed while it was served alone is not considered incomplete.
 func TestCopyThatWasPackedAloneIsWhole(t *testing.T) {
 	t.Parallel()
 	for what, last := range map[string]func(w *world, m *raidstorage.Mirror) raidstorage.TID{
@@ -219,7 +221,7 @@ func TestCopyThatWasPackedAloneIsWhole(t *testing.T) {
 						t.Fatal(err)
 					}
 					if later {
-						time.Sleep(time.Minute) // simulated
+						time.Sleep(time.Minute) // simulated time
 						w.MustCommit(s, 0, storagetest.Pickled("root, alone"))
 					}
 					m = w.Start()
@@ -230,7 +232,7 @@ func TestCopyThatWasPackedAloneIsWhole(t *testing.T) {
 	}
 }
 
-// A record of an earlier version has no landmarks: the first start adds them.
+// A record from an earlier version has no fingerprints, so the first start adds them.
 func TestRecordOfAnEarlierVersionGetsLandmarks(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -252,16 +254,16 @@ func TestRecordOfAnEarlierVersionGetsLandmarks(t *testing.T) {
 	})
 }
 
-// A backend that comes back while the mirror runs may be another one.
+// A backend that returns while the mirror runs may have a different disk.
 func TestOnlyBackendThatComesBackEmptyIsNotServed(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
 		back := w.empties(0)
-		w.alone(0, 5) // it ends later, and is another database
+		w.alone(0, 5) // a different database with a later last tid
 		w.Backend("b1").CutOff()
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		if _, err := mirrortest.Commit(m, 2, "on the wrong disk"); err == nil {
 			t.Error("it was committed to another database")
 		}
@@ -272,7 +274,7 @@ func TestOnlyBackendThatComesBackEmptyIsNotServed(t *testing.T) {
 	})
 }
 
-// Recover of a backend that is in sync looks whether it is.
+// Recover verifies that a backend listed as in sync really is.
 func TestRecoverOfABackendThatLostItsDiskFillsIt(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -289,7 +291,7 @@ func TestRecoverOfABackendThatLostItsDiskFillsIt(t *testing.T) {
 	})
 }
 
-// At boot other machines may be up later: the start waits for one that it needs.
+// At boot, other machines may come up later. Startup waits for a backend that it needs.
 func TestStartWaitsForTheBackendsThatItNeeds(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -299,14 +301,14 @@ func TestStartWaitsForTheBackendsThatItNeeds(t *testing.T) {
 		time.AfterFunc(20*time.Second, func() { w.SetDown(false, "b2") })
 		begun := time.Now()
 		mirrortest.WantData(t, w.Start(), 1, "one")
-		if took := time.Since(begun); took > 21*time.Second { // simulated
+		if took := time.Since(begun); took > 21*time.Second { // simulated time
 			t.Errorf("it took %v", took)
 		}
 	})
 }
 
-// A copy that was served and packed alone has perhaps nothing left in common with the others:
-// they are recovered from it all the same, as they hold nothing of their own.
+// A replica that was served and packed alone may have no transaction left in common with the
+// others. They are still recovered from it, because they hold nothing of their own.
 func TestOthersAreRecoveredFromACopyThatWasPackedAlone(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -315,13 +317,13 @@ func TestOthersAreRecoveredFromACopyThatWasPackedAlone(t *testing.T) {
 			w.MustCommit(m, 0, storagetest.Pickled(fmt.Sprint("root ", i)))
 		}
 		m.Close()
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		s := w.Disks[0].Another("alone")
 		through := w.MustCommit(s, 0, storagetest.Pickled("root, alone"))
 		if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		w.MustCommit(s, 0, storagetest.Pickled("root, later"))
 		m = w.Start()
 		mirrortest.WantData(t, m, 0, storagetest.Pickled("root, later"))
@@ -330,21 +332,21 @@ func TestOthersAreRecoveredFromACopyThatWasPackedAlone(t *testing.T) {
 	})
 }
 
-// A copy that was taken for another name holds what the log that is served lacks.
+// A replica that was renamed holds transactions that the log to be served lacks.
 func TestRenamedCopyThatHoldsMoreIsNotHidden(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
 		m.Close()
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		w.alone(2, 3)
 		w.Config.Backends[2].Name = "renamed"
 		w.refused("b3 has another name")
 	})
 }
 
-// A member that was away while all of its objects changed, and a pack went over that, is the
-// same copy: nothing that it holds is missed.
+// While a backend was down, all its objects were changed and the old revisions were packed away. It
+// is still a replica of the same database, and nothing that it holds is missing from the others.
 func TestMemberWhoseContentWasPackedAwayIsRecovered(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -352,7 +354,7 @@ func TestMemberWhoseContentWasPackedAwayIsRecovered(t *testing.T) {
 		if err := m.Disable(t.Context(), "b2", "a new disk"); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		last := w.MustCommit(m, 0, storagetest.Pickled("root again"))
 		mustPack(t, m, last)
 		if err := m.Recover(t.Context(), "b2"); err != nil {
@@ -362,8 +364,8 @@ func TestMemberWhoseContentWasPackedAwayIsRecovered(t *testing.T) {
 	})
 }
 
-// An older state that somebody has packed is no whole copy, though the pack may have dropped
-// the transaction that it is known by.
+// An older state that was packed externally is not up to date, although a pack could have removed
+// the fingerprinted transaction.
 func TestOlderStateThatWasPackedIsNotWhole(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -373,7 +375,7 @@ func TestOlderStateThatWasPackedIsNotWhole(t *testing.T) {
 		m.Close()
 		w.SetDown(true, "b2")
 		w.Disks[0] = old
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		s := old.Another("alone")
 		through := w.MustCommit(s, 7, storagetest.Pickled("another object"))
 		w.MustCommit(s, 7, storagetest.Pickled("that object again"))
@@ -384,16 +386,16 @@ func TestOlderStateThatWasPackedIsNotWhole(t *testing.T) {
 	})
 }
 
-// Two copies were written by others, and the one that ends last was packed: it cannot show
-// that it holds what the other one got.
+// Other programs wrote to both replicas, and the one with the later tail was packed. It cannot
+// prove that it includes the other's transactions.
 func TestPackDoesNotHideThatCopiesPart(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("root"))
 		m.Close()
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		w.MustCommit(w.Disks[1].Another("alone"), 0, storagetest.Pickled("root of b2"))
-		time.Sleep(time.Minute) // simulated
+		time.Sleep(time.Minute) // simulated time
 		s := w.Disks[0].Another("alone")
 		through := w.MustCommit(s, 0, storagetest.Pickled("root of b1"))
 		if err := s.Pack(t.Context(), raidstorage.PackOptions{Through: through}); err != nil {
@@ -403,7 +405,7 @@ func TestPackDoesNotHideThatCopiesPart(t *testing.T) {
 	})
 }
 
-// Somebody tries a mirror out, and then names the file that it is for.
+// An operator tries out a mirror, and then configures the real database file.
 func TestADatabaseIsNotLeftOutForAnEmptyOne(t *testing.T) {
 	t.Parallel()
 	for _, commits := range []int{0, 1, 2} {
@@ -423,7 +425,7 @@ func TestADatabaseIsNotLeftOutForAnEmptyOne(t *testing.T) {
 				}
 				m.Close()
 				w.Config.Backends[0].Open, w.Config.Backends[0].Identity = w.Opener(2), "site"
-				if commits > 1 { // more than the root object of a first client: it is in use
+				if commits > 1 { // more than a first client's root object, so the mirror is in use
 					mirrortest.WantData(t, w.Start(), 1, "tried 1")
 					return
 				}
@@ -437,7 +439,7 @@ func TestADatabaseIsNotLeftOutForAnEmptyOne(t *testing.T) {
 	}
 }
 
-// Nor is a start refused for a foreign database of which somebody was told while the mirror ran.
+// A foreign database that was already reported while the mirror ran does not prevent a start.
 func TestAForeignDatabaseThatWasToldOfRefusesNoStart(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		foreign := w.Disks[2].Another("foreign")

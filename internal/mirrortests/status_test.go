@@ -20,7 +20,7 @@ func TestStatusAndWatchTellTheSame(t *testing.T) {
 		if s := m.Status(); s.Condition != raidstorage.Optimal || s.Reason != "" {
 			t.Errorf("at first the mirror is %v (%s)", s.Condition, s.Reason)
 		}
-		synctest.Wait() // the events of the start are told
+		synctest.Wait() // until the startup events have been delivered
 		events := m.Watch(t.Context())
 		w.MustCommit(m, 1, "x")
 		w.SetDown(true, "b2")
@@ -63,8 +63,8 @@ func TestStatusAndWatchTellTheSame(t *testing.T) {
 	})
 }
 
-// The lag of a backend whose disk was emptied while it was out is what is to be copied, not
-// what was committed since it dropped out; and nothing is told while that is not known.
+// If a backend's disk was emptied while it was down, its lag is what remains to be copied, not what
+// was committed since it left. No lag is reported while it is unknown.
 func TestLagIsWhatIsStillToBeCopied(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -100,8 +100,8 @@ func TestLagIsWhatIsStillToBeCopied(t *testing.T) {
 	})
 }
 
-// TestAMirrorThatTakesNoCommitsSaysSo, though enough backends are in sync: the disk of the record
-// may be full, or read-only. Nobody has to commit for it to say that this is over.
+// The status shows that commits are refused although enough backends are in sync, for example
+// because the record's disk is full or read-only. The status recovers without a commit.
 func TestAMirrorThatTakesNoCommitsSaysSo(t *testing.T) {
 	t.Parallel()
 	refused := func(t *testing.T, m *raidstorage.Mirror, why string) {

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// With no recovery under way nothing is slowed, neither before one nor after.
+// Commits are not throttled before or after a recovery.
 func TestV5NothingWaitsWithoutARecovery(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.lagging(20, "b2")
@@ -32,7 +32,7 @@ func TestV5NothingWaitsWithoutARecovery(t *testing.T) {
 			t.Fatal(err)
 		}
 		stop()
-		w.Backend("b2").Release() // its slowness
+		w.Backend("b2").Release() // the injected delay
 		w.Backend("b2").Clear()
 		before := m.Status().CatchUp
 		if before.Delayed == 0 || before.Backend != "" || before.Waiting != 0 {
@@ -45,7 +45,7 @@ func TestV5NothingWaitsWithoutARecovery(t *testing.T) {
 	})
 }
 
-// V5: commits do not wait for what is no copying: a target that is compared or packed.
+// Commits are throttled only for copying, not while the target is compared or packed (rule V5).
 func TestV5NothingWaitsWhileTheTargetIsCompared(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -68,19 +68,19 @@ func TestV5NothingWaitsWhileTheTargetIsCompared(t *testing.T) {
 	})
 }
 
-// V5: nor for a pack of the target, however long.
+// Commits are not throttled while the target is packed, however long that takes (rule V5).
 func TestV5NothingWaitsWhileTheTargetIsPacked(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m, tids := w.apart()
 		w.MustCommit(m, 1, storagetest.Pickled("child, missed"))
-		<-time.After(time.Minute) // simulated
+		<-time.After(time.Minute) // simulated time
 		mustPack(t, m, tids[2])
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
 			f.Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.Observe, Delay: time.Minute})
 		})
 		done := make(chan error, 1)
 		go func() { done <- m.Recover(context.Background(), "b2") }()
-		<-time.After(time.Second) // simulated
+		<-time.After(time.Second) // simulated time
 		before := time.Now()
 		for i := range 20 {
 			w.MustCommit(m, 1, storagetest.Pickled(fmt.Sprint(i)))
@@ -95,8 +95,8 @@ func TestV5NothingWaitsWhileTheTargetIsPacked(t *testing.T) {
 	})
 }
 
-// Commits of an earlier recovery are not taken for ones still under way: near its end
-// the next one delays nothing.
+// Commits from an earlier recovery are not counted as still in progress, so the next recovery
+// delays nothing when it is almost complete.
 func TestV5NothingWaitsWhenOnlyAFewTransactionsAreMissing(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.lagging(20, "b2")

@@ -21,8 +21,8 @@ import (
 // step is how long a slow backend takes to copy one transaction, in simulated time.
 const step = 100 * time.Millisecond
 
-// lagging starts a mirror whose last backends lack n transactions, all equally large,
-// and need step for each that they copy.
+// lagging starts a mirror whose named backends lack n transactions of equal size, and take one step
+// to copy each.
 func (w *world) lagging(n int, names ...string) *raidstorage.Mirror {
 	w.T.Helper()
 	m := w.Start()
@@ -53,8 +53,8 @@ func (w *world) replace(m *raidstorage.Mirror, backend string) {
 
 func sized(n int) string { return strings.Repeat("x", n) }
 
-// writers commit until stop is called, which waits for them and returns how many
-// transactions they committed: each begins one every pause, or as soon as it can.
+// writers starts n goroutines that each begin a transaction every pause, or as soon as they can.
+// stop waits for them, and returns the number of commits.
 func (w *world) writers(m *raidstorage.Mirror, n int, pause time.Duration) (stop func() int) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -87,8 +87,8 @@ func (w *world) writers(m *raidstorage.Mirror, n int, pause time.Duration) (stop
 	}
 }
 
-// V5: a recovery ends within L/(r·(1-1/k)) and the time of the end phase, however fast
-// the writers are; and slow ones do not wait at all.
+// A recovery completes within L/(r·(1-1/k)) plus its final phase, however fast the writers are. L
+// is the lag, r the copy rate and k the ratio. Slow writers are not delayed (rule V5).
 func TestV5RecoveryEndsWhateverTheWritersDo(t *testing.T) {
 	t.Parallel()
 	for _, ratio := range []float64{1.25, 2, 4} {
@@ -120,11 +120,11 @@ func recoverAgainst(t *testing.T, w *world, ratio, speed float64, writers int) {
 	}
 	status := m.Status().CatchUp
 	switch {
-	case speed <= 0.2 && status.Delayed > 0: // less than 1/ratio in all cases
+	case speed <= 0.2 && status.Delayed > 0: // below 1/ratio in every case
 		t.Errorf("%d commits waited, %v in all, though they are slow enough", status.Delayed, status.Delay)
 	case speed >= 2 && status.Delayed == 0:
 		t.Error("no commit waited")
-	// Not more is held back than is needed: what was copied allows so many.
+	// Commits are throttled no more than the copied amount requires.
 	case speed >= 2 && float64(commits) < 0.9*float64(lag)/(ratio-1):
 		t.Errorf("%d commits only while %d transactions were copied", commits, lag+commits)
 	}
@@ -132,7 +132,7 @@ func recoverAgainst(t *testing.T, w *world, ratio, speed float64, writers int) {
 	w.WantEqual("b1", "b2")
 }
 
-// What V5 is for: without it a recovery does not end against fast writers.
+// Without throttling, a recovery never catches up with fast writers (rule V5).
 func TestV5OffARecoveryMayNeverEnd(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.CatchUp.Off = true
@@ -152,8 +152,7 @@ func TestV5OffARecoveryMayNeverEnd(t *testing.T) {
 	})
 }
 
-// hung starts a recovery of b2 that stands still in the middle of its copying, and
-// returns a channel with its end.
+// hung starts a recovery of b2 that stalls while copying, and returns a channel for its result.
 func (w *world) hung() (*raidstorage.Mirror, chan error) {
 	w.T.Helper()
 	m := w.Start()
@@ -170,15 +169,15 @@ func (w *world) hung() (*raidstorage.Mirror, chan error) {
 	return m, done
 }
 
-// V5: a recovery that stands still costs each commit MaxDelay, until it fails, which
-// ends it. The commits that were let through unpaid are owed.
+// A stalled recovery delays each commit by MaxDelay until the recovery fails. Commits that proceed
+// without credit count as debt (rule V5).
 func TestV5ARecoveryThatStandsStillDelaysByMaxDelay(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		const maxDelay = 700 * time.Millisecond
 		w.Config.CatchUp.MaxDelay = maxDelay
 		m, done := w.hung()
 		for range 5 {
-			w.MustCommit(m, 2, sized(100)) // what ten copied ones pay for
+			w.MustCommit(m, 2, sized(100)) // paid for by the ten copied transactions
 		}
 		began := time.Now()
 		commits := 0
@@ -195,10 +194,10 @@ func TestV5ARecoveryThatStandsStillDelaysByMaxDelay(t *testing.T) {
 		if s != want {
 			t.Errorf("status %+v, want %+v", s, want)
 		}
-		// This one waits when the recovery fails.
+		// This commit is waiting when the recovery fails.
 		before := time.Now()
 		w.MustCommit(m, 2, sized(100))
-		// The deadline runs from its last step on.
+		// The timeout runs from the recovery's last progress.
 		if end, delay := <-done, time.Since(before); end == nil || delay >= maxDelay || time.Since(began).Truncate(10*time.Millisecond) != mirrortest.VoteTimeout {
 			t.Errorf("the recovery ended with %v after %v; a commit waited %v", end, time.Since(began), delay)
 		}
@@ -210,7 +209,6 @@ func TestV5ARecoveryThatStandsStillDelaysByMaxDelay(t *testing.T) {
 	})
 }
 
-// Many that wait at once: none longer than MaxDelay.
 func TestV5NoCommitOfManyWaitsLongerThanMaxDelay(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.CatchUp.MaxDelay = 3 * step
@@ -242,7 +240,7 @@ func TestV5NoCommitOfManyWaitsLongerThanMaxDelay(t *testing.T) {
 	})
 }
 
-// A commit that waits holds no lock and obeys its context and Close.
+// A throttled commit holds no lock, and returns when its context is canceled or the mirror closes.
 func TestV5ACommitThatWaitsHoldsNothing(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.CatchUp.MaxDelay = time.Hour
@@ -293,7 +291,7 @@ func TestV5ACommitThatWaitsHoldsNothing(t *testing.T) {
 	})
 }
 
-// What changes nothing in the end owes nothing: conflicts, aborts, given up waits.
+// Conflicts, aborts and canceled waits change nothing, so their credit is refunded.
 func TestV5WhatIsNotCommittedIsPaidBack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.CatchUp.MaxDelay = time.Second
@@ -303,7 +301,7 @@ func TestV5WhatIsNotCommittedIsPaidBack(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			serial := raidstorage.TID(1) // nobody's
+			serial := raidstorage.TID(1) // no revision has this serial
 			if i%2 == 0 {
 				serial = w.Serial(m, 1)
 			}
@@ -337,7 +335,7 @@ func isConflict(err error) bool {
 	return ok
 }
 
-// With several recoveries the slowest counts, and both end in time.
+// With several recoveries, the slowest sets the pace, and all complete in time.
 func TestV5TheSlowestOfSeveralRecoveriesCounts(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		const lag = 40
@@ -359,7 +357,7 @@ func TestV5TheSlowestOfSeveralRecoveriesCounts(t *testing.T) {
 				if err := m.Recover(context.Background(), name); err != nil {
 					t.Error(err)
 				}
-				// From its join on b2 takes part in commits, which it slows even more.
+				// Once b2 has joined, it takes part in commits and slows them further.
 				each := time.Duration(1+3*i) * step
 				if took, most := time.Since(began), (2*lag+limits.JoinLag)*each; took > most {
 					t.Errorf("%s took %v, want at most %v", name, took, most)
@@ -377,7 +375,7 @@ func TestV5TheSlowestOfSeveralRecoveriesCounts(t *testing.T) {
 	})
 }
 
-// Watchers hear when commits begin to wait, for whom, and when that is over.
+// Events report when throttling starts, for which backend, and when it stops.
 func TestV5WaitingIsAnEvent(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.lagging(20, "b2")

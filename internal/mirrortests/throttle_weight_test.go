@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Sizes, metadata, blobs and undo weigh the same on both sides: what was copied pays
-// for half as much of the like, to the byte.
+// Records, metadata, blobs and undos weigh the same when copied and when committed. Copied data
+// pays for exactly half as much of the same kind.
 func TestV5BothSidesAreMeasuredAlike(t *testing.T) {
 	t.Parallel()
 	for what, like := range map[string]func(t *testing.T, m raidstorage.Storage){
@@ -38,10 +38,11 @@ func TestV5BothSidesAreMeasuredAlike(t *testing.T) {
 			scenarioIn(t, 2, func(t *testing.T, w *world) {
 				w.Config.CatchUp.MaxDelay = time.Second
 				m := w.Start()
-				// Something to undo, which pays for less than one more.
+				// This transaction provides something to undo, and pays for less than one more
+				// commit.
 				objects, want := 1, 5
 				if what == "undo of many objects" {
-					objects, want = 10, 6 // how many is known by the vote only
+					objects, want = 10, 6 // the number of objects is known only at the vote
 				}
 				storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) (err error) {
 					for i := range objects {

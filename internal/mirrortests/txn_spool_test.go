@@ -44,10 +44,10 @@ func TestLargeTransactionWaitsInAFile(t *testing.T) {
 	})
 }
 
-// Reading back what was spooled is the mirror's own affair.
+// An error in reading the spool file is the mirror's own, and is not blamed on a backend.
 func TestSpoolErrorHurtsNoBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		const size = 1_234_577 // by which the file is known among the process's
+		const size = 1_234_577 // identifies the file among the process's descriptors
 		w.Config.SpoolBytes, w.Config.TempDir = 1000, t.TempDir()
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
@@ -70,8 +70,8 @@ func TestSpoolErrorHurtsNoBackend(t *testing.T) {
 	})
 }
 
-// truncateUnlinked empties the open file without a name that has the given size:
-// the means to break a spool, of which nothing but a descriptor is left.
+// truncateUnlinked empties the open, unlinked file of the given size. This is the only way to break
+// a spool file, which exists only as a descriptor.
 func truncateUnlinked(t *testing.T, size int64) {
 	t.Helper()
 	for fd := range 4096 {
@@ -87,7 +87,7 @@ func truncateUnlinked(t *testing.T, size int64) {
 	t.Fatal("the spool file was not found")
 }
 
-// A blob that was cut short in the spool must not be committed, and hurts nobody.
+// A blob that was truncated in the spool file is not committed, and no backend is blamed.
 func TestSpooledBlobThatIsCutShortIsNotCommitted(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		const size = 2_234_579
@@ -112,8 +112,8 @@ func TestSpooledBlobThatIsCutShortIsNotCommitted(t *testing.T) {
 	})
 }
 
-// A file that is moved into a transaction becomes each backend's blob; one that is refused
-// stays where it was.
+// A file that is moved into a transaction becomes each backend's blob. A rejected file stays in
+// place.
 func TestMovedBlob(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -175,7 +175,7 @@ func TestMovedBlob(t *testing.T) {
 	})
 }
 
-// A mirror stops reading a long blob when its caller does not want it any more, as its backends do.
+// Like its backends, a mirror stops reading a long blob when the context is canceled.
 func TestABlobIsNotReadOnWhenItsContextHasEnded(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.TempDir = t.TempDir()
@@ -195,7 +195,7 @@ func TestABlobIsNotReadOnWhenItsContextHasEnded(t *testing.T) {
 	})
 }
 
-// endless is a reader that calls itself each time.
+// endless is an infinite reader that calls the function on each Read.
 type endless func()
 
 func (e endless) Read(p []byte) (int, error) {

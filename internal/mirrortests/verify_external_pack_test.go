@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// eachKind runs f in a world of two files, and in one of two ZEO servers.
+// eachKind runs f once with two file backends, and once with two ZEO servers.
 func eachKind(t *testing.T, f func(t *testing.T, w *world)) {
 	t.Helper()
 	t.Parallel()
@@ -33,8 +33,8 @@ func eachKind(t *testing.T, f func(t *testing.T, w *world)) {
 	}
 }
 
-// packedAlone starts a mirror of which somebody packs b2 while it is down: the garbage goes, 10 and 11,
-// and with it what else is lost.
+// packedAlone starts a mirror whose b2 was packed externally while the mirror was down. That pack
+// removes the garbage, objects 10 and 11, and also the objects in lost.
 func (w *world) packedAlone(lost ...raidstorage.OID) *raidstorage.Mirror {
 	w.T.Helper()
 	m := w.Start()
@@ -49,7 +49,7 @@ func (w *world) packedAlone(lost ...raidstorage.OID) *raidstorage.Mirror {
 	return m
 }
 
-// K7: what a pack of one copy alone has dropped is no damage.
+// What a separate pack removed from one replica is not damage (rule K7).
 func TestK7VerifyAfterOneCopyWasPackedAlone(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
 		m := w.packedAlone()
@@ -60,7 +60,8 @@ func TestK7VerifyAfterOneCopyWasPackedAlone(t *testing.T) {
 	})
 }
 
-// An object in use that this copy has lost is found all the same, and is not hidden by a recovery.
+// A live object that the separately packed replica has lost is still detected, and a recovery does
+// not hide the loss.
 func TestVerifyFindsWhatACopyPackedAloneHasLost(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
 		m := w.packedAlone(2)
@@ -76,8 +77,8 @@ func TestVerifyFindsWhatACopyPackedAloneHasLost(t *testing.T) {
 	})
 }
 
-// K7: a copy that was packed alone comes back after each failure, before the next pack as well. That makes the
-// copies equal.
+// A separately packed replica rejoins after each failure, even before the next pack makes the
+// replicas equal (rule K7).
 func TestK7WhoWasPackedAloneIsRecovered(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
 		m := w.packedAlone()
@@ -85,7 +86,7 @@ func TestK7WhoWasPackedAloneIsRecovered(t *testing.T) {
 			w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 			w.MustCommit(m, 1, storagetest.Pickled("missed by b2", 2))
 			w.WantInSync("b1")
-			<-time.After(time.Hour) // simulated
+			<-time.After(time.Hour) // simulated time
 			w.WantInSync("b1", "b2")
 			if r := w.Record(); !slices.Equal(r.Unpacked, []string{"b1", "b2"}) {
 				t.Errorf("unpacked are %v", r.Unpacked)
@@ -101,7 +102,7 @@ func TestK7WhoWasPackedAloneIsRecovered(t *testing.T) {
 	})
 }
 
-// wantLost verifies, and checks that b2 is found to lack object 2.
+// wantLost runs a verification, and checks that b2 is found to lack object 2.
 func (w *world) wantLost(m *raidstorage.Mirror) {
 	w.T.Helper()
 	report := verify(w.T, m, raidstorage.VerifyOptions{})
@@ -111,7 +112,8 @@ func (w *world) wantLost(m *raidstorage.Mirror) {
 	w.WantInSync("b1")
 }
 
-// K7: the same after a start that has taken a copy without a part of its last transaction.
+// A lost object is also detected after a start that accepted a replica without part of its last
+// transaction (rule K7).
 func TestVerifyFindsWhatACopyThatEndsApartHasLost(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -132,13 +134,14 @@ func TestVerifyFindsWhatACopyThatEndsApartHasLost(t *testing.T) {
 	})
 }
 
-// K7: the same after the recovery of a copy that lacked nothing but garbage.
+// A lost object is also detected after the recovery of a replica that lacked only garbage (rule
+// K7).
 func TestVerifyFindsWhatIsLostAfterTheRecoveryOfACopyPackedAlone(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
 		m := w.packedAlone()
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b2", 2))
-		<-time.After(time.Hour) // simulated
+		<-time.After(time.Hour) // simulated time
 		w.WantInSync("b1", "b2")
 		if report := verify(t, m, raidstorage.VerifyOptions{}); report.Findings != 0 {
 			t.Errorf("the report is %+v", report)
@@ -149,7 +152,8 @@ func TestVerifyFindsWhatIsLostAfterTheRecoveryOfACopyPackedAlone(t *testing.T) {
 	})
 }
 
-// K7: the first one that is asked what is garbage has a damaged disk, and another one can tell.
+// The first backend that searches for garbage has a damaged disk, so another one does the search
+// (rule K7).
 func TestK7AnotherOneTellsWhatIsGarbage(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -161,12 +165,12 @@ func TestK7AnotherOneTellsWhatIsGarbage(t *testing.T) {
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b2", 2))
 		w.WantInSync("b1", "b3")
-		<-time.After(time.Hour) // simulated
+		<-time.After(time.Hour) // simulated time
 		w.WantInSync("b1", "b2", "b3")
 	})
 }
 
-// K7: two were packed alone, and both are out at once. Each comes back, whoever is first.
+// Two separately packed backends are down at the same time. Both rejoin, in either order (rule K7).
 func TestK7TwoThatWerePackedAloneAreRecovered(t *testing.T) {
 	t.Parallel()
 	for _, zeo := range []bool{false, true} {
@@ -192,10 +196,10 @@ func TestK7TwoThatWerePackedAloneAreRecovered(t *testing.T) {
 				w.MustCommit(m, 1, storagetest.Pickled("missed by both"))
 				w.WantInSync("b2")
 				w.SetDown(false, "b1")
-				<-time.After(time.Hour) // simulated
+				<-time.After(time.Hour) // simulated time
 				w.WantInSync("b1", "b2")
 				w.SetDown(false, "b3")
-				<-time.After(time.Hour) // simulated
+				<-time.After(time.Hour) // simulated time
 				w.WantInSync("b1", "b2", "b3")
 				mustPack(t, m, raidstorage.MaxTID)
 				w.wantPacked(w.Record().PackHorizon)

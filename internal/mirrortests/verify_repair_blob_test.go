@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A blob that cannot be read is not one that is wrong: it is never replaced for that.
+// An unreadable blob is not known to be wrong, so it is never replaced for that reason.
 func TestUnreadableBlobsAreNotReplaced(t *testing.T) {
 	t.Parallel()
 	for _, members := range []int{2, 3} {
@@ -26,7 +26,7 @@ func TestUnreadableBlobsAreNotReplaced(t *testing.T) {
 			t.Parallel()
 			d := newDisks(t, members)
 			d.fill()
-			d.rewriteBlob(0, "what the blob hXlds") // and b2 cannot be read: nobody can tell
+			d.rewriteBlob(0, "what the blob hXlds") // undecidable, because b2 is unreadable
 			d.good[0] = d.all(0)
 			d.hurtBlobs("b2", func(ctx context.Context) error { return syscall.EIO })
 			report := d.repair()
@@ -55,8 +55,7 @@ func TestUnreadableBlobsAreNotReplaced(t *testing.T) {
 	})
 }
 
-// A record that was put right stays so, whatever its blob is: one that cannot be judged says
-// nothing about who was repaired.
+// A repaired record still counts as repaired if its blob cannot be judged.
 func TestRepairOfARecordWhoseBlobCannotBeJudged(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -72,8 +71,7 @@ func TestRepairOfARecordWhoseBlobCannotBeJudged(t *testing.T) {
 	d.wantInSync("b1", "b2", "b3")
 }
 
-// Nor does a blob go unnoticed that differs when the data have been put right, and of which
-// no copy has a majority.
+// After a record is repaired, a blob that differs with no majority is still reported.
 func TestRepairOfARecordTellsOfItsBlob(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -94,7 +92,7 @@ func TestRepairOfARecordTellsOfItsBlob(t *testing.T) {
 	d.wantInSync("b1", "b2", "b3")
 }
 
-// V9: a file that is missing comes from those who have it, if all full backends are there.
+// If all full backends are available, a missing blob is copied from those that have it (rule V9).
 func TestRepairOfABlobThatMostHaveLost(t *testing.T) {
 	t.Parallel()
 	for members, gone := range map[int][]int{2: {1}, 3: {1, 2}} {
@@ -112,8 +110,8 @@ func TestRepairOfABlobThatMostHaveLost(t *testing.T) {
 	}
 }
 
-// While a backend is away that may have the right one, a missing file is copied from a majority
-// only: else the one copy would count twice ever after.
+// While a backend that may have the correct blob is down, a missing blob is copied only from a
+// majority. Otherwise a single replica would count twice from then on.
 func TestRepairOfAMissingBlobNeedsAMajorityWhileOneIsAway(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -133,7 +131,7 @@ func TestRepairOfAMissingBlobNeedsAMajorityWhileOneIsAway(t *testing.T) {
 	d.wantUnchanged()
 }
 
-// A blob that hangs costs its deadline and holds up no commit.
+// A blob read that hangs times out, and does not block commits.
 func TestRepairOfBlobsHasADeadline(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -143,7 +141,7 @@ func TestRepairOfBlobsHasADeadline(t *testing.T) {
 		d.hurtBy(func() { d.rewriteBlob(1, "what the blob hXlds") })
 		n := 0
 		d.hurtBlobs("b1", func(ctx context.Context) error {
-			if n++; n != 4 { // the copy is made
+			if n++; n != 4 { // the fourth read makes the copy
 				return nil
 			}
 			for i := range raidstorage.OID(5) {
@@ -163,7 +161,8 @@ func TestRepairOfBlobsHasADeadline(t *testing.T) {
 	})
 }
 
-// A verification gives up on records when many could not be judged, but not on blobs that are lost.
+// A verification stops repairing records after many undecidable differences, but still restores
+// lost blobs.
 func TestALostBlobComesBackBehindManyDifferences(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -194,8 +193,8 @@ func TestALostBlobComesBackBehindManyDifferences(t *testing.T) {
 	}
 }
 
-// releasesLate lets go of the blobs that it has taken just after the first stamp was asked for,
-// unless somebody waits for that.
+// releasesLate releases its staged blobs just after the first call of BlobStamp, unless a caller
+// waits for the release.
 type releasesLate struct{ *filestorage.Storage }
 
 func (s releasesLate) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
@@ -218,7 +217,7 @@ func (b releasedLate) Release() {
 	b.TakenBlob.Release()
 }
 
-// The mirror's own tidying after a commit is no change of a blob.
+// The mirror's own cleanup after a commit does not count as a change of the blob.
 func TestRepairOfABlobThatWasJustCommitted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A mirror of two knows by the checksums which copy is right, and so does one of three of
-// which two have changed.
+// Checksums identify the correct replica in a mirror of two, and in a mirror of three with two
+// corrupted replicas.
 func TestChecksumsTellWhichCopyIsRight(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -48,11 +48,11 @@ func TestChecksumsTellWhichCopyIsRight(t *testing.T) {
 	}
 }
 
-// Who only looks is told which copy is damaged, too: else he keeps that one. Nor is the good one dropped because others
-// hold the same damage.
+// A verification without repair also names the damaged replica, because the operator might
+// otherwise keep that one. The intact replica is not degraded because others share the same damage.
 func TestChecksumsTellWhoOnlyLooks(t *testing.T) {
 	t.Parallel()
-	for _, revision := range []string{"first revision", "another object"} { // an old one, and a current one
+	for _, revision := range []string{"first revision", "another object"} { // an old revision and a current one
 		for _, members := range []int{2, 3} {
 			t.Run(fmt.Sprintf("%s, %d members", revision, members), func(t *testing.T) {
 				t.Parallel()
@@ -82,7 +82,7 @@ func TestChecksumsTellWhoOnlyLooks(t *testing.T) {
 	}
 }
 
-// Where both have changed in one transaction nobody can tell.
+// If the same transaction is corrupted on both replicas, checksums cannot decide.
 func TestChecksumsThatDoNotTell(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -104,8 +104,8 @@ func TestChecksumsThatDoNotTell(t *testing.T) {
 	}
 }
 
-// A member that was recovered from a damaged one holds the same damage, and both do not outvote
-// the one that has what was committed.
+// A backend that was recovered from a damaged one has the same damage. Together they do not outvote
+// the replica that holds the committed data.
 func TestCopiesOfDamageOutvoteNobody(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -131,8 +131,8 @@ func TestCopiesOfDamageOutvoteNobody(t *testing.T) {
 	}
 }
 
-// A pack copies the data that an undo repeats into the undo's transaction. If they have rotted where
-// they were, the new checksum must not make them right.
+// A pack copies the data that an undo points to into the undo's transaction. If that data was
+// corrupted, the new checksum must not validate it.
 func TestAPackDoesNotProveWhatHasRotted(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -167,8 +167,8 @@ func TestAPackDoesNotProveWhatHasRotted(t *testing.T) {
 	}
 }
 
-// Two records of one transaction have rotted, one on each disk, and b2 has no checksums. What is right in b1
-// stays, and its checksum tells that what b2 has of the other one is right.
+// Two records of one transaction are corrupted, one on each disk, and b2 has no checksums. The
+// intact record on b1 is kept, and the checksum on b1 confirms b2's version of the other record.
 func TestAChecksumIsAboutAllRecordsOfATransaction(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)

@@ -25,21 +25,21 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// disks are file storages with blobs, and the means to hurt what is on the disks.
+// disks is a set of file storages with blobs, with helpers that corrupt their files.
 type disks struct {
 	t    *testing.T
 	cfg  raidstorage.Config
 	reg  raidstorage.MemoryRegister
 	dirs []string
-	// durability of the files: with Sync their transactions have checksums
+	// With durability Sync, transactions have checksums.
 	durability filestorage.Durability
 
 	mu         sync.Mutex // guards the maps
 	blobErrors map[string]func(context.Context) error
-	open       map[string]*filestorage.Storage // the present ones
+	open       map[string]*filestorage.Storage // the storages that are currently open
 	seen       map[string]*storagetest.FaultyStorage
 	m          *raidstorage.Mirror
-	tids       []raidstorage.TID // of what fill commits
+	tids       []raidstorage.TID // the transactions that fill committed
 	good       []map[string][]byte
 }
 
@@ -63,7 +63,7 @@ func newDisks(t *testing.T, n int) *disks {
 	return d
 }
 
-// storage returns what a backend has opened last, and faulty how to hurt that.
+// storage returns the storage that the named backend opened last.
 func (d *disks) storage(name string) *filestorage.Storage {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -108,7 +108,7 @@ func (d *disks) fill() *raidstorage.Mirror {
 	return d.m
 }
 
-// all returns the database of a disk: Data.fs and the blobs.
+// all returns the contents of a disk's Data.fs and blobs, by path.
 func (d *disks) all(i int) map[string][]byte {
 	d.t.Helper()
 	files := map[string][]byte{}
@@ -124,8 +124,8 @@ func (d *disks) all(i int) map[string][]byte {
 	return files
 }
 
-// wantAsBefore checks that disks hold what they held before they were hurt, with what
-// was committed since.
+// wantAsBefore checks that all disks except those in hurt hold their original contents, followed by
+// any later commits.
 func (d *disks) wantAsBefore(hurt ...int) {
 	d.t.Helper()
 	for i, files := range d.good {
@@ -139,8 +139,7 @@ func (d *disks) wantAsBefore(hurt ...int) {
 	}
 }
 
-// wantUnchanged checks that not a byte of what any database held has changed since it was
-// hurt.
+// wantUnchanged checks that no existing byte of any database has changed since the corruption.
 func (d *disks) wantUnchanged() {
 	d.t.Helper()
 	for i, files := range d.good {
@@ -153,14 +152,14 @@ func (d *disks) wantUnchanged() {
 	}
 }
 
-// rot changes bytes of Data.fs, at an offset from where some are found.
+// rot overwrites bytes of Data.fs, at offset from the last occurrence of find.
 func (d *disks) rot(i int, find string, offset int, to string) {
 	d.t.Helper()
 	b, err := os.ReadFile(d.file(i))
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	at := bytes.LastIndex(b, []byte(find)) // before it is the description of the transaction
+	at := bytes.LastIndex(b, []byte(find)) // the transaction's description has an earlier match
 	if at < 0 {
 		d.t.Fatalf("%q is not there", find)
 	}
@@ -174,7 +173,7 @@ func (d *disks) rot(i int, find string, offset int, to string) {
 	}
 }
 
-// record rots a byte of the header of the record with some data, at a place in it.
+// header flips a bit at offset place in the header of the record that holds data.
 func (d *disks) header(i int, data string, place int) {
 	d.t.Helper()
 	b, err := os.ReadFile(d.file(i))
@@ -215,7 +214,7 @@ func (d *disks) wantInSync(names ...string) {
 	}
 }
 
-// hurtBy hurts the disks, and remembers what they hold then.
+// hurtBy runs do to corrupt the disks, and remembers their new contents.
 func (d *disks) hurtBy(do func()) {
 	do()
 	for i := range d.dirs {
@@ -237,8 +236,8 @@ func (d *disks) wantDamaged(names ...string) {
 	}
 }
 
-// onIterate runs f once, before the iteration of a backend that is the n-th one, from 1, to
-// begin at a transaction.
+// onIterate runs f once, before the named backend's nth iteration that starts at tid, counted from
+// 1.
 func (d *disks) onIterate(name string, tid raidstorage.TID, n int, f func()) {
 	seen := d.faulty(name)
 	var done atomic.Bool
@@ -255,7 +254,7 @@ func (d *disks) onIterate(name string, tid raidstorage.TID, n int, f func()) {
 	}})
 }
 
-// served makes a disk one behind a ZEO server of ours.
+// served puts disk i behind a zeoserver.
 func (d *disks) served(i int) {
 	d.t.Helper()
 	dir := d.dirs[i]
@@ -272,9 +271,9 @@ func (d *disks) served(i int) {
 		d.t.Fatal(err)
 	}
 	var group sync.WaitGroup
-	group.Go(func() { _ = server.Serve(l) }) // until the end
+	group.Go(func() { _ = server.Serve(l) }) // returns when the server is closed
 	d.t.Cleanup(func() {
-		_ = server.Close() // what it does for clients ends in errors, for them
+		_ = server.Close() // pending client requests fail
 		_ = s.Close()
 		group.Wait()
 	})
@@ -290,7 +289,7 @@ func (d *disks) served(i int) {
 	}
 }
 
-// blobsFail is a file storage whose blobs may not be read.
+// blobsFail is a file storage whose blob reads can be made to fail.
 type blobsFail struct {
 	*filestorage.Storage
 	d    *disks

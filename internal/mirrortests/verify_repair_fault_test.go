@@ -19,7 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A record that changes again before it is overwritten stays as it is.
+// A record that changes again before the repair is not overwritten.
 func TestRepairWritesOverNothingElse(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -40,7 +40,7 @@ func TestRepairWritesOverNothingElse(t *testing.T) {
 	d.wantAsBefore(1)
 }
 
-// While a record is mended nothing is committed, and a pack is kept out.
+// Commits and packs are excluded while a record is repaired.
 func TestRepairExcludesCommitsAndPacks(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -77,14 +77,14 @@ func TestRepairExcludesCommitsAndPacks(t *testing.T) {
 	d.wantAsBefore()
 }
 
-// hurtBlobs makes opening blobs of a backend fail as err says.
+// hurtBlobs makes the named backend return the result of err when a blob is opened.
 func (d *disks) hurtBlobs(name string, err func(context.Context) error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.blobErrors[name] = err
 }
 
-// What cannot be mended is degraded, with the reason.
+// A backend that does not support repair is degraded, with a reason.
 func TestRepairOfOtherStoragesDegrades(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -104,7 +104,7 @@ func TestRepairOfOtherStoragesDegrades(t *testing.T) {
 	})
 }
 
-// KeepAll only tells.
+// With KeepAll, a verification only reports.
 func TestRepairIsNotForReportsOnly(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -122,8 +122,8 @@ func TestRepairIsNotForReportsOnly(t *testing.T) {
 	d.wantInSync("b1", "b2", "b3")
 }
 
-// A repair that hangs costs its backend, not the mirror; and when it goes on after the
-// backend was opened again it writes nothing any more.
+// A repair that hangs degrades its backend, not the mirror. If it resumes after the backend was
+// reopened, it writes nothing.
 func TestRepairOfAnOldSessionWritesNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -141,7 +141,7 @@ func TestRepairOfAnOldSessionWritesNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		hurt := d.all(1)
-		d.m.Close() // gives up the old session
+		d.m.Close() // abandons the old session
 		second := mirrortest.Open(t, d.cfg)
 		old.Release()
 		if err := old.WaitIdle(t.Context(), storagetest.CallMend); err != nil {
@@ -167,7 +167,7 @@ func TestRepairOfAnOldSessionWritesNothing(t *testing.T) {
 	})
 }
 
-// The scrub repairs while there are commits and packs, and they while it repairs.
+// The scrub repairs damage concurrently with commits and packs.
 func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -195,7 +195,7 @@ func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(300 * time.Millisecond): // else the scrub only gives way
+			case <-time.After(300 * time.Millisecond): // otherwise the scrub is always preempted
 			}
 		}
 	})
@@ -239,8 +239,8 @@ func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 	}
 }
 
-// Each decision reads the transaction again, with the commit slot held: one of which a large
-// part is damaged must not take the square of its length.
+// Each repair decision rereads the transaction under the commit slot. A heavily damaged transaction
+// must not take quadratic time.
 func TestRepairOfALargeDamagedTransactionEnds(t *testing.T) {
 	t.Parallel()
 	const records = 1000
@@ -266,7 +266,7 @@ func TestRepairOfALargeDamagedTransactionEnds(t *testing.T) {
 	before := d.readsOf(tid)
 	report := d.repair()
 	reads := d.readsOf(tid) - before
-	if report.Repaired != 0 || report.Findings != 4*records || // of the log, and of the current objects
+	if report.Repaired != 0 || report.Findings != 4*records || // found in the log and in the current objects
 		len(report.Degraded) > 0 {
 		t.Errorf("%d findings, %d repaired, degraded %v", report.Findings, report.Repaired, report.Degraded)
 	}
@@ -276,7 +276,7 @@ func TestRepairOfALargeDamagedTransactionEnds(t *testing.T) {
 	d.wantUnchanged()
 }
 
-// readsOf counts the reads of one transaction by the first backend.
+// readsOf counts how often the first backend has read the transaction.
 func (d *disks) readsOf(tid raidstorage.TID) (n int) {
 	for _, c := range d.faulty("b1").Calls() {
 		if c.Call == storagetest.CallIterate && c.TID == tid {

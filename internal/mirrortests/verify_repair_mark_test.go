@@ -11,8 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A backend that drops out while its blob is to be repaired, and is recovered at once,
-// before the repair has failed, keeps its mark: that recovery did not look at the whole of it.
+// A backend leaves during the repair of its blob, and its recovery starts before the repair has
+// failed. It stays marked as damaged, because that recovery did not compare it in full.
 func TestARecoveryUnderWayDoesNotTakeTheMarkAway(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -26,7 +26,7 @@ func TestARecoveryUnderWayDoesNotTakeTheMarkAway(t *testing.T) {
 		if _, err := mirrortest.Commit(d.m, 30, storagetest.Pickled("without it")); err != nil {
 			t.Error(err)
 		}
-		// The recovery reads what it is to copy; there it waits until the mark is written.
+		// The recovery pauses in its read of the source until the mark is written.
 		d.onIterate("b1", 0, 0, func() {
 			if begun.CompareAndSwap(false, true) {
 				close(reached)
@@ -46,8 +46,8 @@ func TestARecoveryUnderWayDoesNotTakeTheMarkAway(t *testing.T) {
 	d.wantInSync("b1", "b3")
 }
 
-// A repair that fails leaves the mark of damage, whatever becomes of the backend: it is not
-// taken for sound when it was opened again.
+// A failed repair leaves the backend marked as damaged, so that it is not considered intact after
+// it is reopened.
 func TestFailedRepairsLeaveTheirMark(t *testing.T) {
 	t.Parallel()
 	for kind, fault := range map[string]storagetest.Fault{
@@ -83,7 +83,7 @@ func TestFailedRepairsLeaveTheirMark(t *testing.T) {
 				do(d)
 				d.faulty("b2").Inject(fault)
 				report, err := d.m.Verify(t.Context(), raidstorage.VerifyOptions{Blobs: true, Repair: true})
-				if err != nil && fault.Kind != storagetest.Disconnect { // then there is no quorum at first
+				if err != nil && fault.Kind != storagetest.Disconnect { // after a disconnect, there is no quorum at first
 					t.Error(err)
 				}
 				if report.Repaired != 0 || len(report.Degraded) > 0 || err == nil && report.Kept == "" || len(report.Listed) == 0 || !report.Listed[0].Wrong {
@@ -95,8 +95,8 @@ func TestFailedRepairsLeaveTheirMark(t *testing.T) {
 	}
 }
 
-// A storage that is busy, as with the dry run of a pack, has not failed to be repaired: its
-// backend is treated as if nothing were to be repaired.
+// A storage that is busy, for example with a pack's dry run, has not failed its repair. The backend
+// is treated as if no repair had been requested.
 func TestRepairOfABusyStorageLeavesNoMark(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)

@@ -19,13 +19,13 @@ import (
 
 const blobRecord = "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."
 
-// hurt is a way to hurt disks.
+// hurt is a named way to corrupt disks.
 type hurt struct {
 	name string
 	do   func(d *disks)
 }
 
-// What a majority, or proof, puts right: the disks are as they were, to the byte.
+// A repair based on a majority or on proof restores the disks byte for byte.
 func TestRepair(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -101,7 +101,7 @@ func TestRepair(t *testing.T) {
 	}
 }
 
-// What nobody can tell is reported for both, and nobody is degraded or changed.
+// An undecidable difference is reported for both replicas, and no backend is degraded or modified.
 func TestRepairOfWhatCannotBeToldChangesNothing(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -109,7 +109,7 @@ func TestRepairOfWhatCannotBeToldChangesNothing(t *testing.T) {
 		members  int
 		findings int64
 	}{
-		{hurt{"a bit of text, of two members", func(d *disks) { d.rot(1, "another object", 3, "#") }}, 2, 4}, // and the current object
+		{hurt{"a bit of text, of two members", func(d *disks) { d.rot(1, "another object", 3, "#") }}, 2, 4}, // also found as a current object
 		{hurt{"three different ones", func(d *disks) {
 			d.rot(1, "first revision", 3, "#")
 			d.rot(2, "first revision", 2, "#")
@@ -145,8 +145,8 @@ func TestRepairOfWhatCannotBeToldChangesNothing(t *testing.T) {
 	}
 }
 
-// A header says what a record is: nothing is put in its place. The one that is damaged
-// is degraded, and not a byte is changed anywhere, least of all of the good copies.
+// A header defines the identity of a record, so it is never overwritten. The damaged backend is
+// degraded, and no byte changes on any replica, least of all on the intact ones.
 func TestDamagedHeadersAreDegradedNotRepaired(t *testing.T) {
 	t.Parallel()
 	data := storagetest.Pickled("another object")
@@ -163,7 +163,7 @@ func TestDamagedHeadersAreDegradedNotRepaired(t *testing.T) {
 					t.Errorf("the report is %+v", report)
 				}
 				if what == "oid" && members == 2 {
-					// Each has a record that the other one lacks.
+					// Each backend has a record that the other lacks.
 					if len(report.Degraded) > 0 || report.Kept == "" {
 						t.Errorf("the report is %+v", report)
 					}
@@ -181,8 +181,8 @@ func TestDamagedHeadersAreDegradedNotRepaired(t *testing.T) {
 	}
 }
 
-// An index that is wrong says nothing against data, neither here nor there, and nothing is
-// put right by it or for it: its backend is degraded, and told what to do.
+// A wrong index does not discredit the data on any backend, and is neither repaired nor used for a
+// repair. Its backend is degraded, with advice for the operator.
 func TestDamagedIndexesAreDegradedNotMadeAnew(t *testing.T) {
 	t.Parallel()
 	for what, other := range map[string]raidstorage.OID{"an older revision": 0, "another object": 1} {
@@ -236,9 +236,9 @@ func TestDamagedIndexesAreDegradedNotMadeAnew(t *testing.T) {
 	})
 }
 
-// spoilIndex commits many objects, twice each, closes the mirror, makes a disk's index
-// file say that an object is where it was before, or where another one is, and opens
-// the mirror again. Open finds that out of most objects, so it takes one of the others.
+// spoilIndex commits many objects twice and closes the mirror. It then makes the index file of disk
+// i point an object at its older revision or at another object, and reopens the mirror. Open
+// detects this for most objects, so spoilIndex picks one for which it does not.
 func (d *disks) spoilIndex(i int, other raidstorage.OID) raidstorage.OID {
 	d.t.Helper()
 	const objects = 3000
@@ -254,7 +254,7 @@ func (d *disks) spoilIndex(i int, other raidstorage.OID) raidstorage.OID {
 		})
 		d.tids = append(d.tids, serial)
 	}
-	for k := range 2000 { // so that Open looks at these
+	for k := range 2000 { // Open checks these objects instead
 		if _, err := mirrortest.Commit(m, objects+raidstorage.OID(k%7), storagetest.Pickled("y")); err != nil {
 			d.t.Fatal(err)
 		}
@@ -269,7 +269,7 @@ func (d *disks) spoilIndex(i int, other raidstorage.OID) raidstorage.OID {
 		d.t.Fatal(err)
 	}
 	index, _, _ = bytes.Cut(index, []byte("sum:"))                // Python writes no checksum
-	at := func(oid raidstorage.OID, tid raidstorage.TID) []byte { // as in the index file
+	at := func(oid raidstorage.OID, tid raidstorage.TID) []byte { // encoded as in the index file
 		o, n := oid.Bytes(), tid.Bytes()
 		var pos [8]byte
 		binary.BigEndian.PutUint64(pos[:], uint64(bytes.Index(b, append(o[:], n[:]...))))
@@ -298,8 +298,8 @@ func (d *disks) spoilIndex(i int, other raidstorage.OID) raidstorage.OID {
 	return 0
 }
 
-// A record that changes after its transaction was compared is found with the current
-// objects, and put right all the same.
+// A record that is corrupted after its transaction was compared is found among the current objects,
+// and is repaired too.
 func TestRepairOfCurrentObjects(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)

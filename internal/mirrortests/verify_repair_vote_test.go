@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// A good member that drops out between the comparison and the repair must not make the
-// damaged copy the one that most hold: the good copy would be overwritten.
+// If an intact backend leaves between the comparison and the repair, the damaged replicas must not
+// become the majority and overwrite the intact one.
 func TestRepairCountsThoseWhoDropOutMeanwhile(t *testing.T) {
 	t.Parallel()
 	t.Run("record", func(t *testing.T) {
@@ -48,7 +48,7 @@ func TestRepairCountsThoseWhoDropOutMeanwhile(t *testing.T) {
 		})
 		n := 0
 		d.hurtBlobs("b4", func(context.Context) error {
-			if n++; n == 3 { // the others have been read, and voted
+			if n++; n == 3 { // the others have been read and counted
 				d.disable("b1")
 			}
 			return nil
@@ -64,7 +64,7 @@ func TestRepairCountsThoseWhoDropOutMeanwhile(t *testing.T) {
 	})
 }
 
-// Two of three are a majority; when one of them has dropped out they are none.
+// Two of three are a majority, but no longer once one of them has left.
 func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 	t.Parallel()
 	t.Run("record", func(t *testing.T) {
@@ -95,7 +95,7 @@ func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 		})
 	}
 	for i, voter := range []int{0, 1, 2, 0} {
-		members := 3 + i/3*2 // the last one: four of five voted, but the source is another one now
+		members := 3 + i/3*2 // last case: four of five agree, but the source has changed
 		t.Run(fmt.Sprintf("blob, of %d, of which the file of %s has changed since", members, mirrortest.Name(voter)), func(t *testing.T) {
 			t.Parallel()
 			d := newDisks(t, members)
@@ -113,7 +113,7 @@ func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 	}
 }
 
-// When not all can be asked again nothing is repaired, and the finding stays.
+// If some backends cannot be read again, nothing is repaired and the finding remains.
 func TestFindingsStayWhenNotAllAnswerAgain(t *testing.T) {
 	t.Parallel()
 	for what, hurt := range map[string]func(d *disks){
@@ -141,7 +141,8 @@ func TestFindingsStayWhenNotAllAnswerAgain(t *testing.T) {
 	}
 }
 
-// What pickles tell counts for a mirror of two only: a third one may know better.
+// The validity of a pickle decides only in a mirror of two. A third backend may have better
+// evidence.
 func TestRepairOfTwoWaitsForTheThird(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -156,7 +157,7 @@ func TestRepairOfTwoWaitsForTheThird(t *testing.T) {
 	d.wantInSync("b1", "b2")
 }
 
-// Most hold the same damage, as it was copied: that is not right about a sound one.
+// A majority with the same copied damage does not overrule an intact replica.
 func TestRepairOfASoundCopyByBrokenOnesChangesNothing(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -174,8 +175,8 @@ func TestRepairOfASoundCopyByBrokenOnesChangesNothing(t *testing.T) {
 	d.wantInSync("b1", "b2", "b3")
 }
 
-// A header that is damaged after the logs were compared: an index that was right is not
-// moved back, and the sound one is not degraded.
+// A header is damaged after the logs were compared. A correct index is not reverted, and the intact
+// backend is not degraded.
 func TestDamageAfterTheComparisonOfLogs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
@@ -194,7 +195,7 @@ func TestDamageAfterTheComparisonOfLogs(t *testing.T) {
 	}
 }
 
-// The scrub and Verify repair only if they are told to.
+// The scrub and Verify repair only on request.
 func TestWhoRepairs(t *testing.T) {
 	t.Parallel()
 	for _, off := range []bool{false, true} {
@@ -231,7 +232,7 @@ func TestWhoRepairs(t *testing.T) {
 	d.wantUnchanged()
 }
 
-// A ZEO server votes, and is not repaired but degraded.
+// A ZEO server counts toward the majority, but is degraded instead of repaired.
 func TestRepairWithAZEOMember(t *testing.T) {
 	t.Parallel()
 	for what, hurt := range map[string]func(d *disks, i int){
@@ -275,8 +276,8 @@ func TestRepairWithAZEOMember(t *testing.T) {
 	}
 }
 
-// One that comes in sync between the comparison and the repair was not compared, and may
-// have copied the damage: it must not make that the one that most hold.
+// A backend that joins between the comparison and the repair was not compared, and may have copied
+// the damage. It must not give the damaged version a majority.
 func TestRepairDoesNotCountWhoWasNotCompared(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
@@ -304,7 +305,7 @@ func TestRepairDoesNotCountWhoWasNotCompared(t *testing.T) {
 	d.wantInSync("b1", "b2", "b3")
 }
 
-// Two whose blobs are one file, as a copy made of links leaves them, are one witness.
+// Two backends whose blobs are hard links to one file count as a single replica.
 func TestRepairCountsALinkedBlobOnce(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)

@@ -28,8 +28,8 @@ func verify(t *testing.T, m *raidstorage.Mirror, opts raidstorage.VerifyOptions)
 	return report
 }
 
-// forge replaces a backend's disk by a copy in which change has changed the n-th
-// transaction; the mirror must not run.
+// forge replaces disk i with a copy in which change has modified transaction n. The mirror must not
+// be running.
 func (w *world) forge(i, n int, change func(txn *storagetest.LogTransaction)) {
 	w.T.Helper()
 	changed := memstorage.New(mirrortest.Name(i))
@@ -68,8 +68,8 @@ func TestVerifyFindsNothingWhereNothingIsWrong(t *testing.T) {
 	})
 }
 
-// The majority tells who is wrong; that one is degraded, and stays so over restarts
-// until it is replaced.
+// The majority identifies the faulty backend, which stays degraded across restarts until it is
+// replaced.
 func TestVerifyDegradesTheMinority(t *testing.T) {
 	t.Parallel()
 	for kind, change := range map[raidstorage.FindingKind]func(txn *storagetest.LogTransaction){
@@ -100,11 +100,11 @@ func TestVerifyDegradesTheMinority(t *testing.T) {
 					t.Errorf("the first finding is %v, want %q at %v", f, kind, forged.TID)
 				}
 				w.WaitState(m, "b2", raidstorage.StateFailed)
-				<-time.After(time.Hour) // simulated: recoveries are tried
+				<-time.After(time.Hour) // simulated time; recoveries are attempted
 				w.WantInSync("b1", "b3")
 				m.Close()
 				m = w.Start()
-				<-time.After(time.Hour) // simulated
+				<-time.After(time.Hour) // simulated time
 				w.WantInSync("b1", "b3")
 				refused := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 				if !refused.Damaged || strings.Contains(refused.Error(), "only this backend holds") {
@@ -125,7 +125,7 @@ func TestVerifyDegradesTheMinority(t *testing.T) {
 	}
 }
 
-// One against one: nobody can tell, both are named, both stay.
+// Two backends that differ have no majority. Both are reported, and both stay in sync.
 func TestVerifyWithoutAMajority(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -141,7 +141,7 @@ func TestVerifyWithoutAMajority(t *testing.T) {
 	})
 }
 
-// A lie about a current object, by the index and not by the log.
+// The index returns a wrong current object, although the log is intact.
 func TestVerifyComparesCurrentObjects(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -156,8 +156,8 @@ func TestVerifyComparesCurrentObjects(t *testing.T) {
 	})
 }
 
-// A backend that cannot be read is degraded, as after any read, not for what it holds,
-// and the others are compared all the same.
+// An unreadable backend is degraded as after any failed read, not for its contents. The others are
+// still compared.
 func TestVerifyGoesOnWithoutTheUnreadable(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallIterate, storagetest.CallNext, storagetest.CallCurrentRecords} {
@@ -180,7 +180,7 @@ func TestVerifyGoesOnWithoutTheUnreadable(t *testing.T) {
 	}
 }
 
-// What packs have dropped, on some backends or on all, is no difference.
+// Data that a pack removed from some or all backends is not a difference.
 func TestVerifyAfterPacks(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -200,7 +200,8 @@ func TestVerifyAfterPacks(t *testing.T) {
 	})
 }
 
-// Commits go on, a pack waits, the rate is kept, and the context ends it.
+// During a verification, commits continue and a pack waits. The verification obeys its rate limit
+// and its context.
 func TestVerifyIsSlowAndInNobodysWay(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -237,8 +238,8 @@ func TestVerifyIsSlowAndInNobodysWay(t *testing.T) {
 	})
 }
 
-// A blob that is gone is found where it is gone, and what follows is compared too; that
-// most lack it proves nothing.
+// A missing blob is reported for the backends that lack it, even if they are the majority, and the
+// comparison continues.
 func TestVerifyFindsMissingBlobs(t *testing.T) {
 	t.Parallel()
 	var dirs []string
