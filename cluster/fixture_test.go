@@ -30,14 +30,14 @@ func TestMain(m *testing.M) {
 
 const lease = 3 * time.Second
 
-// simulation is a cluster in a bubble of synctest: hosts that share a seat and one member, which obeys
-// the newest leader that it has heard of.
+// simulation is a cluster in simulated time. Its hosts share a leader lock and one backend, which
+// accepts only the highest term that it has seen.
 type simulation struct {
 	*testing.T
 	lock    *clustertest.Seat
 	start   time.Time
 	backend fakeBackend
-	quiet   bool // nothing is logged
+	quiet   bool // disables logging
 }
 
 // simulate runs a test in simulated time.
@@ -48,7 +48,7 @@ func simulate(t *testing.T, test func(w *simulation)) {
 	})
 }
 
-// memoryDir is a directory where to sync takes no time, if the system has one.
+// memoryDir returns a directory in which fsync is free, if the system has one.
 func (w *simulation) memoryDir() string {
 	dir, err := os.MkdirTemp("/dev/shm", "raidstorage")
 	if err != nil {
@@ -61,14 +61,14 @@ func (w *simulation) memoryDir() string {
 // advance lets simulated time pass.
 func (w *simulation) advance(d time.Duration) { time.Sleep(d) }
 
-// fakeBackend is what a host lends: it obeys the newest leader that it has heard of, which it forgets
-// when it is restarted.
+// fakeBackend is an exported backend. It accepts only the highest term that it has seen, and
+// forgets that term when it restarts.
 type fakeBackend struct {
 	mu        sync.Mutex // guards the fields below
 	newest    uint64
-	session   int    // the only one that may write
-	confirmed uint64 // the newest term that was confirmed by the seat after the member had obeyed it
-	written   uint64 // the last term that has written
+	session   int    // the only session that may write
+	confirmed uint64 // the highest term that the leader lock confirmed after the backend accepted it
+	written   uint64 // the term of the last write
 	reach     func(host string) bool
 }
 
@@ -84,7 +84,7 @@ func (m *fakeBackend) reachedLocked(host string) error {
 	return nil
 }
 
-// open begins a session, unless there is a newer leader.
+// open starts a session, unless the backend has seen a later term.
 func (m *fakeBackend) open(host string, term uint64) (session int, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -99,14 +99,14 @@ func (m *fakeBackend) open(host string, term uint64) (session int, err error) {
 	return m.session, nil
 }
 
-// use begins to use a session, after the seat has confirmed the term.
+// use records that the leader lock has confirmed term.
 func (m *fakeBackend) use(term uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.confirmed = max(m.confirmed, term)
 }
 
-// write is a transaction. What it returns last is wrong: a leader of the past has written.
+// write simulates a transaction. wrong reports a safety violation: a write by a former leader.
 func (m *fakeBackend) write(host string, session int, term uint64) (err, wrong error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -131,14 +131,14 @@ func (m *fakeBackend) restart() {
 	m.session++
 }
 
-// restrictTo has some hosts reach the member; nil: all do.
+// restrictTo limits the hosts that can reach the backend. With nil, all hosts can.
 func (m *fakeBackend) restrictTo(reach func(host string) bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.reach = reach
 }
 
-// host is one of the town.
+// host is one host of a simulation.
 type host struct {
 	*cluster.Runner
 	w    *simulation
@@ -149,16 +149,16 @@ type host struct {
 
 	mu     sync.Mutex // guards the fields below
 	about  cluster.Host
-	hangs  chan struct{}               // if there, the server's locks cannot be had until it is closed
-	grace  time.Duration               // how long Lead takes to end in order
-	slow   func() time.Duration        // how long answers of the seat are on their way
-	stands func(context.Context) error // what the members say
-	tenure *cluster.Tenure             // the last one
-	causes []error                     // why the terms ended
-	forced int                         // terms in which it was forced to lead
+	hangs  chan struct{}               // if not nil, the server's locks block until it is closed
+	grace  time.Duration               // how long Lead takes to stop gracefully
+	slow   func() time.Duration        // latency of the leader lock's replies
+	stands func(context.Context) error // the backends' confirmation of the term
+	tenure *cluster.Tenure             // the latest tenure
+	causes []error                     // why each term ended
+	forced int                         // number of forced terms
 }
 
-// host starts one. change adapts its configuration.
+// host starts a host, after applying change to its configuration.
 func (w *simulation) host(name string, change ...func(*cluster.Config)) *host {
 	w.Helper()
 	h := &host{w: w, name: name, lock: w.lock.Another(), done: make(chan struct{}),
@@ -195,7 +195,7 @@ func (w *simulation) host(name string, change ...func(*cluster.Config)) *host {
 	return h
 }
 
-// slowLock is a seat whose answers to a term take long after it has decided.
+// slowLock is a leader lock whose terms reply long after the operation has taken effect.
 type slowLock struct {
 	*clustertest.Seat
 	h *host
@@ -218,7 +218,7 @@ func (t slowTerm) Renew(ctx context.Context) (time.Duration, error) {
 
 func (t slowTerm) Confirm(ctx context.Context) error { return t.h.delay(ctx, t.Term.Confirm(ctx)) }
 
-// delay returns when an answer has arrived.
+// delay returns answer after the simulated latency.
 func (h *host) delay(ctx context.Context, answer error) error {
 	h.mu.Lock()
 	slow := h.slow
@@ -234,14 +234,14 @@ func (h *host) delay(ctx context.Context, answer error) error {
 	}
 }
 
-// set changes what the host does.
+// set calls f under the host's lock.
 func (h *host) set(f func(h *host)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f(h)
 }
 
-// lead is what a server does, as far as it concerns the cluster.
+// lead simulates the part of a server that interacts with the cluster.
 func (h *host) lead(ctx context.Context, t *cluster.Tenure) error {
 	h.mu.Lock()
 	stands := h.stands
@@ -291,14 +291,14 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) error {
 	return nil
 }
 
-// commits tells whether the host reaches the two members that a commit needs.
+// commits reports whether the host reaches the two backends that a commit needs.
 func (h *host) commits() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.about.Reaches) >= 2
 }
 
-// open begins a session with the member.
+// open starts a session with the backend.
 func (h *host) open(ctx context.Context, t *cluster.Tenure) (session int, err error) {
 	session, err = h.w.backend.open(h.name, t.Number())
 	if t.Notice(err) == nil {
@@ -310,7 +310,7 @@ func (h *host) open(ctx context.Context, t *cluster.Tenure) (session int, err er
 	return session, err
 }
 
-// change changes the record.
+// change raises the epoch of the membership record.
 func (h *host) change(ctx context.Context, t *cluster.Tenure) error {
 	r := t.Register("main")
 	m, err := r.Load(ctx)
@@ -327,8 +327,8 @@ func isFenced(err error) bool { _, ok := errors.AsType[*raidstorage.DeposedError
 func (h *host) awaitRole(role cluster.Role, within time.Duration) time.Duration {
 	h.w.Helper()
 	from := time.Now()
-	// Not at once: if chance had it so already, the test would go on at the very moments at which
-	// the hosts look at each other, and come before or after that.
+	// Always wait first. If the host already had the role, the test would continue at the exact
+	// instants at which hosts poll each other, and race with them.
 	time.Sleep(10 * time.Millisecond)
 	for h.Status().Role != role {
 		if time.Since(from) > within {
@@ -339,12 +339,12 @@ func (h *host) awaitRole(role cluster.Role, within time.Duration) time.Duration 
 	return time.Since(from)
 }
 
-// partition has the host not reach the seat any more. Its calls hang.
+// partition cuts the host off from the leader lock, so that its calls hang.
 func (h *host) partition() {
 	h.lock.On(clustertest.Always(clustertest.Fault{Fails: true, Hangs: true}))
 }
 
-// crash ends the host as a crash does: the seat hears nothing.
+// crash stops the host without notifying the leader lock.
 func (h *host) crash() {
 	h.lock.On(clustertest.Always(clustertest.Fault{Fails: true}))
 	h.end()
@@ -357,7 +357,7 @@ func (h *host) lastTenure() *cluster.Tenure {
 	return h.tenure
 }
 
-// logsTo has a host log to b, which is to be read when the host has ended.
+// logsTo makes a host log to b, which may be read once the host has stopped.
 func logsTo(b *strings.Builder) func(*cluster.Config) {
 	return func(c *cluster.Config) { c.Logger = slog.New(slog.NewTextHandler(b, nil)) }
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// What was acknowledged after an operator has decided is not what he has given up.
+// A forced takeover does not discard commits that were acknowledged after the operator requested
+// it.
 func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 	t.Parallel()
 	for _, atStart := range []bool{true, false} {
@@ -20,7 +21,7 @@ func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 				log := new(strings.Builder)
 				one := t.host("one", logsTo(log), func(c *cluster.Config) {
 					if c.Force = atStart; atStart {
-						c.Seat.(slowLock).h.partition() // before it asks
+						c.Seat.(slowLock).h.partition() // before its first request
 					}
 				})
 				if !atStart {
@@ -34,14 +35,14 @@ func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 					t.advance(2 * time.Second)
 					two.crash()
 				}
-				one.partition() // its questions to the seat are lost just now
+				one.partition() // its requests to the leader lock are lost for now
 				if !atStart {
 					one.Force()
 				}
 				two := t.host("two")
 				two.awaitRole(cluster.Leads, 10*time.Second)
 				one.lock.On(nil)
-				t.advance(40 * time.Second) // in which two acknowledges transactions
+				t.advance(40 * time.Second) // two acknowledges transactions in this time
 				two.crash()
 				one.awaitRole(cluster.Leads, time.Minute)
 				one.set(func(h *host) {
@@ -59,7 +60,8 @@ func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 	}
 }
 
-// Hosts that cannot lead take the seat again and again. That must not end what an operator wants.
+// Hosts that cannot lead acquire the leader lock repeatedly. That must not cancel an operator's
+// request.
 func TestForceOutlivesTheAttemptsOfOthers(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		alone := func(c *cluster.Config) {
@@ -88,7 +90,7 @@ func TestForceOutlivesTheAttemptsOfOthers(t *testing.T) {
 	})
 }
 
-// An operator starts a host by force that was away while others led.
+// An operator force-starts a host that was down while others led.
 func TestForceOfAHostThatWasAway(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		for range 3 {
@@ -106,7 +108,7 @@ func TestForceOfAHostThatWasAway(t *testing.T) {
 	})
 }
 
-// What is left in a unit file is obeyed once, until the host was started without.
+// A Force that stays in a unit file applies once, until the host has been started without it.
 func TestForceAtEachStart(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		dir := t.TempDir()
@@ -138,7 +140,8 @@ func TestForceAtEachStart(t *testing.T) {
 	})
 }
 
-// It was not obeyed, as another host led. That is over, too: weeks later it must not be made up for.
+// A Force that was not applied because another host led has expired. It must not take effect weeks
+// later.
 func TestForceThatCameTooLateIsOver(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		two := t.host("two")

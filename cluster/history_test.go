@@ -22,7 +22,7 @@ func TestRestoredElectionService(t *testing.T) {
 			one.end()
 			<-one.done
 		}
-		t.lock = clustertest.New(lease) // empty, as a backup of the time before
+		t.lock = clustertest.New(lease) // empty, as if restored from an earlier backup
 		one := t.host("one", here)
 		t.advance(time.Minute)
 		s := one.Status()
@@ -32,7 +32,7 @@ func TestRestoredElectionService(t *testing.T) {
 		one.end()
 		<-one.done
 
-		// Terms have gone on since, and the record has not.
+		// The terms have advanced since, but the record has not.
 		for range 4 {
 			term, err := t.lock.Take(t.Context(), cluster.Host{Name: "operator"}, cluster.AnyTerm)
 			if err == nil {
@@ -56,19 +56,20 @@ func TestRestoredElectionService(t *testing.T) {
 		t.advance(time.Second)
 		one.end()
 		<-one.done
-		t.host("one", here).awaitRole(cluster.Leads, 2*lease) // it has been decided
+		t.host("one", here).awaitRole(cluster.Leads, 2*lease) // the operator's decision is remembered
 		t.lock = old
 	})
 }
 
-// A backup has who led then, and what that host told of the records: it is believed for a lease's time.
+// A backup contains the leader of that time and the epochs that it announced. They are trusted for
+// one lease period.
 func TestElectionServiceRestoredWithinATerm(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		dir := t.TempDir()
 		here := func(c *cluster.Config) { c.StateDir = dir }
 		one, two := t.host("one"), t.host("two", here, exportsNothing)
 		one.awaitRole(cluster.Leads, time.Second)
-		for range 5 { // members leave, and come back
+		for range 5 { // backends leave and rejoin
 			if err := one.change(t.Context(), one.lastTenure()); err != nil {
 				t.Fatal(err)
 			}
@@ -96,11 +97,11 @@ func TestElectionServiceRestoredWithinATerm(t *testing.T) {
 		t.advance(time.Second)
 		two.end()
 		<-two.done
-		t.host("two", here).awaitRole(cluster.Leads, 2*lease) // it has been decided
+		t.host("two", here).awaitRole(cluster.Leads, 2*lease) // the operator's decision is remembered
 	})
 }
 
-// exportsNothing has a host leave the seat to others at first.
+// exportsNothing makes a host export no backend, so that it lets other hosts campaign first.
 func exportsNothing(c *cluster.Config) {
 	about := c.Host()
 	about.Lends = nil
@@ -120,7 +121,7 @@ func TestForcedTakeoverSkipsPastTerms(t *testing.T) {
 		two.end()
 		<-two.done
 		t.lock = clustertest.New(lease)
-		three := t.host("three") // it has seen nothing, and learns from the member
+		three := t.host("three") // a new host, which learns the term from the backend
 		t.advance(2 * time.Minute)
 		if s := three.Status(); s.Role != cluster.NoLeader {
 			t.Errorf("three %+v", s)

@@ -19,12 +19,11 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// TestPropertyMirrors has three hosts lead a mirror of two members by turns, which two of them have
-// and lend, while they lose the seat and its answers, end, and are told to hand over, and while the
-// members are opened anew.
-// Clients of all hosts write all the time, also to one that does not know that it is deposed. What
-// was acknowledged is there in the end, in the order in which it was acknowledged, and whoever is
-// sure to know the newest state knows it.
+// TestPropertyMirrors has three hosts take turns leading a mirror of two backends, which two of the
+// hosts export. Hosts lose the leader lock or its replies, stop, and are asked to hand over, and
+// backends are reopened. Clients write to all hosts continuously, including a leader that does not
+// know that it is fenced. In the end, every acknowledged commit must exist, in the order of
+// acknowledgement. A host that claims to have the latest state must have it.
 func TestPropertyMirrors(t *testing.T) {
 	t.Parallel()
 	count, first := seeded.Histories(t, "RAIDSTORAGE_FAILOVERS", 4)
@@ -46,20 +45,20 @@ func TestPropertyMirrors(t *testing.T) {
 	}
 }
 
-// site is a town with a mirror.
+// site is a simulation with a mirror.
 type site struct {
 	*simulation
 	random *rand.Rand
 	dir    string
 	disks  []*mirrortest.Disk
-	ports  []pipeListener // of the hosts that lend them
+	ports  []pipeListener // of the hosts that export the disks
 	hosts  []*host
 
 	mu           sync.Mutex // guards the fields below
 	exporters    []*cluster.Lender
-	acknowledged []commit // in this order
+	acknowledged []commit // in order of acknowledgement
 	written      int
-	shared       int // the most transactions that one sync made durable
+	shared       int // the largest group commit
 }
 
 type commit struct {
@@ -114,14 +113,14 @@ func (s *site) play() {
 	s.check()
 }
 
-// exporter returns who lends a member now.
+// exporter returns the current exporter of backend i.
 func (s *site) exporter(i int) *cluster.Lender {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.exporters[i]
 }
 
-// serve has a member's host lend it to others, until end.
+// serve exports backend i to other hosts until end is called.
 func (s *site) serve(i int) (end func()) {
 	port := cluster.NewPort(cluster.PortConfig{
 		Lender: func(string) *cluster.Lender { return s.exporter(i) }, Server: zeoserver.Config{TempDir: s.dir},
@@ -156,7 +155,7 @@ func (s *site) randomEvent() {
 		h.end()
 		<-h.done
 		s.hosts[i] = s.host(h.name, s.leadMirror(h.name))
-	case 5: // the host that lends a member is started again, perhaps after a power failure
+	case 5: // an exporting host restarts, possibly after a power failure
 		n := s.random.IntN(len(s.exporters))
 		if s.random.IntN(2) == 0 {
 			s.disks[n].Fail(false)
@@ -171,11 +170,11 @@ func (s *site) randomEvent() {
 	case 6:
 		ctx, cancel := context.WithTimeout(s.Context(), time.Second)
 		defer cancel()
-		_ = h.HandOver(ctx, names[s.random.IntN(len(names))]) // it may not lead
+		_ = h.HandOver(ctx, names[s.random.IntN(len(names))]) // fails unless it is the leader
 	}
 }
 
-// leadMirror has a host lead the mirror.
+// leadMirror makes a host open the mirror when it leads.
 func (s *site) leadMirror(name string) func(*cluster.Config) {
 	lead := func(ctx context.Context, t *cluster.Tenure) error {
 		cfg := raidstorage.Config{
@@ -204,7 +203,7 @@ func (s *site) leadMirror(name string) func(*cluster.Config) {
 	return func(c *cluster.Config) { c.Lead = lead }
 }
 
-// openBackend has a host get a member: its own natively, another's by its port.
+// openBackend opens a backend for a host: its own directly, and another host's over the network.
 func (s *site) openBackend(ctx context.Context, t *cluster.Tenure, i int, host string) (raidstorage.Storage, error) {
 	if host != names[i] {
 		return cluster.Borrow(ctx, cluster.BorrowOptions{
@@ -222,7 +221,7 @@ func (s *site) openBackend(ctx context.Context, t *cluster.Tenure, i int, host s
 	return lent, nil
 }
 
-// write is a client that commits until the leader ends.
+// write is a client that commits until the leader stops.
 func (s *site) write(ctx context.Context, m *raidstorage.Mirror, t *cluster.Tenure) {
 	for ctx.Err() == nil {
 		s.mu.Lock()
@@ -248,7 +247,7 @@ func (s *site) write(ctx context.Context, m *raidstorage.Mirror, t *cluster.Tenu
 			}
 		}
 		if c.oid%3 == 0 {
-			continue // else commits would hardly ever overlap
+			continue // otherwise commits would rarely overlap
 		}
 		select {
 		case <-time.After(time.Duration(30+c.oid*25) * time.Millisecond):
@@ -257,7 +256,8 @@ func (s *site) write(ctx context.Context, m *raidstorage.Mirror, t *cluster.Tenu
 	}
 }
 
-// commit commits c. Slow ones wait between vote and finish, perhaps until another host leads.
+// commit commits c. A slow commit pauses between vote and finish, possibly until another host
+// leads.
 func (s *site) commit(ctx context.Context, m *raidstorage.Mirror, c commit) (raidstorage.TID, error) {
 	if !c.slow {
 		return mirrortest.Commit(m, c.oid, c.data)
@@ -288,12 +288,12 @@ func (s *site) newestLocked() (newest raidstorage.TID) {
 	return newest
 }
 
-// check looks for what was acknowledged, on both disks.
+// check verifies that both disks hold every acknowledged commit.
 func (s *site) check() {
 	for _, d := range s.disks {
 		_, shared := d.Counts()
 		s.shared = max(s.shared, shared)
-		disk, err := d.Open(s.Context()) // without what is not durable
+		disk, err := d.Open(s.Context()) // only durable data
 		if err != nil {
 			s.Fatal(err)
 		}

@@ -13,10 +13,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// TestPropertyTerms plays random histories of three hosts that die, hang, are told to hand over,
-// and lose the seat, its answers and the member; and of a member that restarts. In all of them
-// nothing is written in a term after a later one was confirmed on the member, nobody claims to know
-// the newest state after another has taken over, and in the end one host leads.
+// TestPropertyTerms runs random histories in which three hosts crash, hang, are asked to hand over,
+// and lose the leader lock, its replies or the backend, which also restarts. No term may write
+// after a later one was confirmed on the backend. No host may claim to have the latest state after
+// another has taken over. In the end, exactly one host leads.
 func TestPropertyTerms(t *testing.T) {
 	t.Parallel()
 	count, first := seeded.Histories(t, "RAIDSTORAGE_TERMS", 20)
@@ -55,7 +55,7 @@ func (h *history) play() {
 	ctx, stop := context.WithCancel(h.Context())
 	var watching sync.WaitGroup
 	watching.Go(func() { h.watch(ctx) })
-	for n := range 2 * len(names) { // two clients of each host
+	for n := range 2 * len(names) { // two clients per host
 		i := n % len(names)
 		random := rand.New(rand.NewPCG(h.random.Uint64(), 0))
 		watching.Go(func() { h.checkFreshness(ctx, i, random) })
@@ -65,7 +65,7 @@ func (h *history) play() {
 		h.advance(time.Duration(h.random.IntN(4000)) * time.Millisecond)
 	}
 	h.heal()
-	h.advance(45 * time.Second) // the longest pause between two attempts, and more
+	h.advance(45 * time.Second) // longer than the maximum backoff
 	leads := 0
 	for _, one := range h.hosts {
 		switch s := one.Status(); s.Role {
@@ -83,7 +83,7 @@ func (h *history) play() {
 	watching.Wait()
 }
 
-// newHost starts one that is sometimes slow to hear of the seat.
+// newHost starts a host whose replies from the leader lock are sometimes slow.
 func (h *history) newHost(name string) *host {
 	one := h.host(name)
 	var mu sync.Mutex
@@ -98,26 +98,26 @@ func (h *history) newHost(name string) *host {
 	return one
 }
 
-// at returns the host of a number: a restart replaces it.
+// at returns the current host i. A restart replaces it.
 func (h *history) at(i int) *host {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.hosts[i]
 }
 
-// randomEvent is one thing that goes wrong, or right again.
+// randomEvent injects or clears one fault.
 func (h *history) randomEvent() {
 	i := h.random.IntN(len(h.hosts))
 	one := h.at(i)
 	switch h.random.IntN(11) {
-	case 0: // from the seat, and perhaps from all
+	case 0: // a partition from the leader lock, and possibly from the backend
 		one.partition()
 		if h.random.IntN(2) == 0 {
 			h.isolate(one.name)
 		}
 	case 1:
 		one.lock.On(clustertest.Always(clustertest.Fault{Fails: true}))
-	case 2: // some answers are lost, others are slow
+	case 2: // some replies are lost, others are slow
 		random := rand.New(rand.NewPCG(h.random.Uint64(), 0))
 		one.lock.On(func(string) clustertest.Fault {
 			return clustertest.Fault{Lost: random.IntN(3) == 0, Delay: time.Duration(random.IntN(2000)) * time.Millisecond}
@@ -137,10 +137,10 @@ func (h *history) randomEvent() {
 		h.mu.Unlock()
 	case 6:
 		h.isolate(one.name)
-	case 7: // it has forgotten everything
+	case 7: // the backend restarts and forgets the term
 		h.backend.restart()
 		h.backend.restrictTo(nil)
-	case 8, 9: // the server's locks cannot be had for a while
+	case 8, 9: // the server's locks block for a while
 		hangs := make(chan struct{})
 		one.set(func(x *host) { x.hangs = hangs })
 		time.AfterFunc(time.Duration(h.random.IntN(10000))*time.Millisecond, func() { close(hangs) })
@@ -148,11 +148,11 @@ func (h *history) randomEvent() {
 		one.set(func(x *host) { x.grace = time.Duration(h.random.IntN(3000)) * time.Millisecond })
 		ctx, cancel := context.WithTimeout(h.Context(), time.Second)
 		defer cancel()
-		_ = one.HandOver(ctx, names[h.random.IntN(len(names))]) // it may not lead
+		_ = one.HandOver(ctx, names[h.random.IntN(len(names))]) // fails unless it is the leader
 	}
 }
 
-// isolate has one host not reach the member.
+// isolate cuts one host off from the backend.
 func (h *history) isolate(name string) {
 	h.backend.restrictTo(func(host string) bool { return host != name })
 }
@@ -164,7 +164,7 @@ func (h *history) heal() {
 	}
 }
 
-// watch notes when terms begin. Two hosts never have the lease.
+// watch records when terms start, and checks that two hosts never hold the lease at once.
 func (h *history) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		last, err := h.lock.Last(ctx)
@@ -187,7 +187,7 @@ func (h *history) watch(ctx context.Context) {
 	}
 }
 
-// checkFreshness asks a host all the time whether what it knows is the newest state.
+// checkFreshness repeatedly asks a host whether it has the latest state, and checks the answer.
 func (h *history) checkFreshness(ctx context.Context, i int, random *rand.Rand) {
 	for ctx.Err() == nil {
 		h.advance(time.Duration(1+random.IntN(300)) * time.Millisecond)

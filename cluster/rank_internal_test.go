@@ -18,7 +18,7 @@ func TestElectionDelay(t *testing.T) {
 	tests := map[string]struct {
 		candidate
 		wait   time.Duration
-		barred error // of this type
+		barred error // only the type is compared
 	}{
 		"who lends a member":                  {changed(func(*candidate) {}), 0, nil},
 		"the first of all":                    {candidate{me: me}, 0, nil},

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 )
 
-// announcing changes what a host announces, from its start.
+// announcing modifies what a host announces, from its start.
 func announcing(change func(*cluster.Host)) func(*cluster.Config) {
 	return func(c *cluster.Config) {
 		host := c.Host

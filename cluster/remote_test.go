@@ -15,7 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// The tests of package remote cover the behavior. This one covers what the public types pass on.
+// The tests of package remote cover the behavior. This test checks that the public types forward to
+// it.
 func TestRemoteBackendAPI(t *testing.T) {
 	t.Parallel()
 	lender := cluster.NewLender(func(context.Context) (raidstorage.Storage, error) { return memstorage.New("a"), nil })
@@ -70,7 +71,7 @@ func TestRemoteBackendAPI(t *testing.T) {
 // pipeListener is a listener in simulated time.
 type pipeListener chan net.Conn
 
-// dial connects to it, as a net.Dialer does.
+// dial connects to the listener, like net.Dialer.DialContext.
 func (p pipeListener) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	near, far := net.Pipe()
 	select {

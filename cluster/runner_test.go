@@ -54,7 +54,7 @@ func TestAnotherLeadsWhenTheLeaderDies(t *testing.T) {
 func TestStoppedLeaderHandsOverAtOnce(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
-		one.set(func(h *host) { h.grace = 2 * lease }) // the lease is kept while votes end
+		one.set(func(h *host) { h.grace = 2 * lease }) // the lease is kept while votes complete
 		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
 		t.advance(time.Second)
@@ -74,7 +74,7 @@ func TestPartitionedLeaderLearnsThatItIsFenced(t *testing.T) {
 		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
 		t.advance(time.Second)
-		t.backend.restrictTo(func(host string) bool { return host == "two" }) // one is alone
+		t.backend.restrictTo(func(host string) bool { return host == "two" }) // host one is isolated
 		one.partition()
 		two.awaitRole(cluster.Leads, lease+time.Second)
 		if s := one.Status(); s.Role != cluster.Leads || s.LeaseLeft != 0 || s.Err == "" {
@@ -156,7 +156,7 @@ func TestHungLeaderLosesTheLock(t *testing.T) {
 	})
 }
 
-// A machine under load may have its locks only after a second or two, again and again.
+// A loaded machine may repeatedly take a second or two to acquire the server's locks.
 func TestSlowLeaderKeepsTheLock(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
@@ -202,7 +202,7 @@ func TestAnOperatorChoosesTheLeader(t *testing.T) {
 			next.awaitRole(cluster.Leads, time.Second/2)
 			t.advance(2 * time.Second)
 		}
-		if err := three.HandOver(t.Context(), ""); err != nil { // one reaches more than two
+		if err := three.HandOver(t.Context(), ""); err != nil { // host one reaches more backends than host two
 			t.Fatal(err)
 		}
 		one.awaitRole(cluster.Leads, time.Second/2)
@@ -211,7 +211,7 @@ func TestAnOperatorChoosesTheLeader(t *testing.T) {
 		if err := one.HandOver(t.Context(), "two"); err != nil {
 			t.Fatal(err)
 		}
-		t.advance(5 * time.Second) // it cannot, so another one does
+		t.advance(5 * time.Second) // the chosen host cannot lead, so another does
 		if a, b := one.Status(), three.Status(); a.Role != cluster.Leads && b.Role != cluster.Leads {
 			t.Errorf("one %+v, three %+v", a, b)
 		}
@@ -223,7 +223,7 @@ func isTaken(err error, by string) bool {
 	return ok && taken.Leader.Name == by
 }
 
-// Who does not lead takes it that it reaches all members whose hosts are there. That may be wrong.
+// A standby assumes that it reaches every backend whose host is up. That may be wrong.
 func TestHostsWithTooFewBackendsDoNotFlap(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		var hosts []*host
@@ -309,7 +309,7 @@ func TestConfigurations(t *testing.T) {
 		if s := two.Status(); s.Role != cluster.NoLeader || s.Reason != "the configuration of host two differs from that of the last leader, host one" {
 			t.Errorf("two %+v", s)
 		}
-		one = t.host("one", configured("b")) // its operator has changed it, too
+		one = t.host("one", configured("b")) // its configuration was updated too
 		one.awaitRole(cluster.Leads, 3*time.Second)
 		t.advance(time.Second)
 		one.crash()
@@ -333,8 +333,7 @@ func TestConfigurations(t *testing.T) {
 	})
 }
 
-// preemptedLock has another host lead, with a configuration of its own, when the first one is
-// about to take it.
+// preemptedLock lets another host with a different configuration lead just before the first Take.
 type preemptedLock struct {
 	*clustertest.Seat
 	once sync.Once
@@ -354,7 +353,8 @@ func (s *preemptedLock) Take(ctx context.Context, host cluster.Host, after uint6
 	return s.Seat.Take(ctx, host, after)
 }
 
-// H13: a host that stops for a moment before it takes the seat has decided by what is old.
+// A host that pauses before it acquires the leader lock has decided on outdated information (rule
+// H13).
 func TestPausedHostRechecksItsEligibility(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one", configured("old"), func(c *cluster.Config) { c.Seat = &preemptedLock{Seat: t.lock} })
@@ -365,15 +365,16 @@ func TestPausedHostRechecksItsEligibility(t *testing.T) {
 	})
 }
 
-// Who is forced gives up what only others hold. So that must not come back weeks later.
+// A forced takeover discards what only other hosts hold, so a request must not take effect weeks
+// later.
 func TestForceExpires(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
 		one.awaitRole(cluster.Leads, time.Second)
 		two := t.host("two")
 		t.advance(2 * time.Second)
-		one.Force() // it leads already
-		two.Force() // another one leads, and goes on
+		one.Force() // already the leader
+		two.Force() // another host keeps leading
 		for _, next := range []*host{two, one} {
 			t.advance(2 * time.Minute)
 			leader := one
@@ -416,8 +417,8 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-// A member that was restarted has forgotten who leads, and obeys a leader of the past, who cannot
-// know either. So each session is confirmed by the seat before it is used.
+// A restarted backend has forgotten the term and accepts a former leader, which may not know that
+// it is fenced. The leader lock therefore confirms each session before it is used.
 func TestRestartedBackendForgetsTheTerm(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
@@ -493,7 +494,7 @@ func TestLeaderWithoutBackendsYields(t *testing.T) {
 	})
 }
 
-// The members of the record can prove that a leader is the last one while the seat is out.
+// While the leader lock is unavailable, the in-sync backends can prove that a term is the latest.
 func TestFreshDuringAnElectionServiceOutage(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
@@ -526,7 +527,7 @@ func TestFreshDuringAnElectionServiceOutage(t *testing.T) {
 	})
 }
 
-// eagerLock says all the time that nobody leads.
+// eagerLock is a leader lock whose Wait always reports that there is no leader.
 type eagerLock struct {
 	*clustertest.Seat
 	takes atomic.Int64

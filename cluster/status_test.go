@@ -12,11 +12,11 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// warningLock is one that is about to be full.
+// warningLock is a leader lock that can warn that it is nearly full.
 type warningLock struct {
 	cluster.Seat
 	full atomic.Bool
-	once atomic.Bool // the next check alone finds a fault
+	once atomic.Bool // only the next check returns a warning
 }
 
 func (s *warningLock) Warning(context.Context) (string, error) {

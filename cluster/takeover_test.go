@@ -19,10 +19,10 @@ import (
 
 const takeoverTimeout = time.Minute
 
-// A system call on a disk that hangs does not return, whatever the context says.
+// A system call on a hanging disk does not return, even if the context is canceled.
 func TestHungTakeoverReleasesTheLock(t *testing.T) {
 	for name, test := range map[string]struct {
-		tells  bool // who leads says that it hangs
+		tells  bool // Lead reports that it hangs
 		within time.Duration
 	}{
 		"nobody says so":      {within: takeoverTimeout + 2*time.Second},
@@ -44,7 +44,7 @@ func TestHungTakeoverReleasesTheLock(t *testing.T) {
 							n.Notice(&cluster.StalledError{Reason: "the disk hangs"})
 						}
 						<-disk
-						n.Serving(cluster.Service{}) // it has not looked yet
+						n.Serving(cluster.Service{}) // it has not checked its context yet
 						return ctx.Err()
 					}
 				})
@@ -67,7 +67,8 @@ func TestHungTakeoverReleasesTheLock(t *testing.T) {
 	}
 }
 
-// A long file whose index is lost is read whole, and two long logs are compared at a first start.
+// A takeover may have to scan a long file whose index is lost, or compare two long logs at a first
+// start.
 func TestSlowTakeoverContinues(t *testing.T) {
 	const steps = 10
 	db := memstorage.New("member")
@@ -120,7 +121,8 @@ func TestSlowTakeoverContinues(t *testing.T) {
 	}
 }
 
-// Whose take-over has stalled leaves the seat to a host that was just started, and alone tries again soon.
+// A host whose takeover has stalled yields to a newly started host. If it is alone, it retries
+// soon.
 func TestStalledHostDefersToOthers(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		var mu sync.Mutex // guards begun
@@ -149,7 +151,7 @@ func TestStalledHostDefersToOthers(t *testing.T) {
 		if s := one.Status(); s.Role != cluster.NoLeader || !strings.Contains(s.Reason, "stalled: no progress for 1m0s") {
 			t.Errorf("one %+v", s)
 		}
-		two.lock.On(nil) // it takes some seconds to look again
+		two.lock.On(nil) // it polls again after a few seconds
 		two.awaitRole(cluster.Leads, 5*time.Second)
 		if at := attempts(); len(at) != 3 {
 			t.Errorf("one tried at %v, the last time while two was about to", at)
@@ -157,8 +159,8 @@ func TestStalledHostDefersToOthers(t *testing.T) {
 	})
 }
 
-// TestATakeOverMayCopyALargeTransaction that one member had, and the other had not, when the last leader died. Here that takes
-// longer than a host waits for a sign of progress.
+// Only one backend had a large transaction when the last leader crashed. Copying it takes longer
+// than a host waits for progress.
 func TestATakeOverMayCopyALargeTransaction(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		dbs := []*memstorage.Storage{memstorage.New("b1"), memstorage.New("b2")}

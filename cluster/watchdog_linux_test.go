@@ -16,13 +16,13 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// watchedServer is a process with a keeper.
+// watchedServer is a process with a watchdog.
 type watchedServer struct {
 	t      *testing.T
 	cmd    *exec.Cmd
 	stdin  io.Closer
 	lines  *bufio.Reader
-	stderr bytes.Buffer // read when it has ended
+	stderr bytes.Buffer // read after the process has exited
 }
 
 func startWatched(t *testing.T, role string) *watchedServer {
@@ -42,7 +42,7 @@ func startWatched(t *testing.T, role string) *watchedServer {
 	if err := s.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	for range 3 { // the keeper has started when the first ones were sent, or starts soon
+	for range 3 { // by then the watchdog has started, or is about to
 		s.awaitHeartbeat()
 	}
 	return s
@@ -55,7 +55,7 @@ func (s *watchedServer) awaitHeartbeat() {
 	}
 }
 
-// signal is for the server alone, or with its keeper.
+// signal sends a signal to the server alone, or to its process group, which includes the watchdog.
 func (s *watchedServer) signal(to int, signal syscall.Signal) {
 	s.t.Helper()
 	if err := syscall.Kill(to, signal); err != nil {
@@ -63,7 +63,7 @@ func (s *watchedServer) signal(to int, signal syscall.Signal) {
 	}
 }
 
-// wantAlive reads more signs than were left from before, and has the server end.
+// wantAlive reads more heartbeats than can have been buffered, and then stops the server.
 func (s *watchedServer) wantAlive() {
 	s.t.Helper()
 	for range 15 {
@@ -87,7 +87,7 @@ func TestHungServerIsKilled(t *testing.T) {
 	}
 }
 
-// TestHeartbeatHasNoDeadline: each step of that takes longer here than the server's patience.
+// Each step of sending a heartbeat takes longer here than the watchdog's timeout.
 func TestHeartbeatHasNoDeadline(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -104,7 +104,7 @@ func TestHeartbeatHasNoDeadline(t *testing.T) {
 	}
 }
 
-// TestPausesThatTheWatchdogTolerates is stopped for longer than the patience of its keeper, and goes on.
+// The server is stopped for longer than the watchdog's timeout, and survives.
 func TestPausesThatTheWatchdogTolerates(t *testing.T) {
 	t.Parallel()
 	const long = watchdogTimeout + watchdogTimeout/2
@@ -128,7 +128,7 @@ func TestPausesThatTheWatchdogTolerates(t *testing.T) {
 		t.Parallel()
 		s := startWatched(t, "server")
 		pid := s.cmd.Process.Pid
-		runtime.LockOSThread() // the debugger is a thread
+		runtime.LockOSThread() // ptrace attaches to the calling thread
 		defer runtime.UnlockOSThread()
 		if err := syscall.PtraceAttach(pid); err != nil {
 			t.Fatal(err)

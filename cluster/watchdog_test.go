@@ -11,13 +11,13 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// watchdogRoleEnv has this program be a server with a keeper, or the keeper.
+// watchdogRoleEnv makes the test binary run as a watched server or as its watchdog.
 const watchdogRoleEnv = "RAIDSTORAGE_KEPT"
 
 const watchdogTimeout = 2 * time.Second
 
-// runRole is what such a process does. A server prints a line for each sign, and ends with its standard
-// input; a "resting" one may hang.
+// runRole is the main function of such a process. A server prints a line for each heartbeat, and
+// exits when its standard input is closed. A "resting" server is allowed to hang.
 func runRole(role string) int {
 	if role == "keeper" {
 		if err := cluster.Keeper(watchdogTimeout); err != nil {

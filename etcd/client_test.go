@@ -40,13 +40,14 @@ func TestInvalidOptions(t *testing.T) {
 	}
 }
 
-// silent returns when the client has gone, which a server notices once it has read all.
+// silent returns when the client has disconnected, which a server notices only after reading the
+// body.
 func silent(r *http.Request) {
 	_, _ = io.Copy(io.Discard, r.Body)
 	<-r.Context().Done()
 }
 
-// Whoever reads an error learns whom to ask, and no password.
+// Errors name the endpoint, and never contain a password.
 func TestErrorsNameTheEndpoint(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
@@ -94,7 +95,8 @@ func TestErrorsNameTheEndpoint(t *testing.T) {
 	}
 }
 
-// Also who never has the time to try the next endpoint gets to the one that works.
+// Calls whose deadlines are too short to try the next endpoint still reach the working one
+// eventually.
 func TestShortCallsGetPastHungEndpoints(t *testing.T) {
 	t.Parallel()
 	var endpoints []string

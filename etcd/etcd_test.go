@@ -47,13 +47,13 @@ func take(t testing.TB, s *etcd.Seat) cluster.Term {
 	return term
 }
 
-// Etcd tells who waits at once. Who is not told asks by itself.
+// A watch notifies a waiter immediately. If watches do not work, the waiter polls.
 func TestWait(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	for name, test := range map[string]struct {
 		lease  time.Duration
-		cut    bool // nothing can be watched
+		cut    bool // watches do not work
 		within time.Duration
 	}{
 		"told at once":   {lease: time.Hour, within: time.Minute},
@@ -84,8 +84,8 @@ func TestWait(t *testing.T) {
 	}
 }
 
-// A mirror goes on with the record that its predecessor has left in etcd, whose late changes
-// are refused.
+// A mirror continues with its predecessor's record in etcd, and the predecessor's late updates are
+// refused.
 func TestMirror(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
@@ -129,7 +129,7 @@ func TestMirror(t *testing.T) {
 	}
 }
 
-// What a leader writes fills an etcd that is not told to compact, and then nobody can take over.
+// A leader's writes fill an etcd without automatic compaction, and then no host can take over.
 func TestFullEtcdIsReported(t *testing.T) {
 	t.Parallel()
 	s := open(t, etcd.Options{Endpoints: urls(startNodes(t, 1, "--quota-backend-bytes", "3000000")), Cluster: "main"})

@@ -24,8 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/etcd"
 )
 
-// lossyProxy is a way to a node on which some answers get lost, after the node has done what was
-// asked.
+// lossyProxy returns the URL of a proxy that drops some responses after n has executed the request.
 func lossyProxy(t *testing.T, n *node, lose func(path string) bool) string {
 	t.Helper()
 	to, err := url.Parse(n.url)
@@ -41,11 +40,11 @@ func lossyProxy(t *testing.T, n *node, lose func(path string) bool) string {
 	}
 	proxy.ErrorHandler = func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) }
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Etcd begins to answer a watch before it has seen the request's end, and then the rest
-		// could not be read any more.
+		// Read the body first: etcd starts to answer a watch before the request has ended, and the
+		// rest of the body is then unreadable.
 		text, err := io.ReadAll(r.Body)
 		if err != nil {
-			return // who asked has gone
+			return // the client has disconnected
 		}
 		r.Body = io.NopCloser(bytes.NewReader(text))
 		proxy.ServeHTTP(w, r)
@@ -54,8 +53,8 @@ func lossyProxy(t *testing.T, n *node, lose func(path string) bool) string {
 	return server.URL
 }
 
-// workload uses all that a term and its register can do, and fails if something is done twice or
-// not at all.
+// workload uses every operation of a term and its membership store, and fails if one takes effect
+// twice or not at all.
 type workload struct {
 	term  cluster.Term
 	epoch uint64
@@ -89,7 +88,7 @@ func (w *workload) step(t *testing.T) {
 	}
 }
 
-// Whose answer was lost asks again, and learns that it was done.
+// A client whose response was lost retries, and learns that the request took effect.
 func TestLostAnswers(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
@@ -120,7 +119,7 @@ func TestLostAnswers(t *testing.T) {
 	}
 }
 
-// If all answers are lost it is not known what was done, and nothing is tried for ever.
+// If all responses are lost, the outcome is unknown, and the retries are bounded.
 func TestAllAnswersAreLost(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
@@ -139,8 +138,8 @@ func TestAllAnswersAreLost(t *testing.T) {
 	}
 }
 
-// Any of three nodes may be lost, etcd's own leader too: nobody gets an error, and nobody else
-// can take the seat.
+// Any of three nodes may fail, including etcd's own leader. No call fails, and no other host can
+// acquire the leader lock.
 func TestOneNodeOfThreeIsKilled(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 3)
@@ -162,7 +161,7 @@ func TestOneNodeOfThreeIsKilled(t *testing.T) {
 	}
 }
 
-// What was stored outlives etcd's processes, and terms only grow.
+// Stored state survives a restart of etcd, and terms only increase.
 func TestEtcdStartsAgain(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
@@ -184,7 +183,7 @@ func TestEtcdStartsAgain(t *testing.T) {
 	}
 }
 
-// A node that takes requests and does not answer gets a quarter of the lease, once.
+// A node that accepts requests but never responds costs a quarter of the lease, once.
 func TestOneNodeHangs(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
@@ -203,7 +202,7 @@ func TestOneNodeHangs(t *testing.T) {
 	}
 }
 
-// Etcd forgets who has logged in when it starts again, and when rights change.
+// Etcd invalidates authentication tokens when it restarts, and when permissions change.
 func TestUserLogsIn(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1, "--auto-tls", "--auth-token", "simple", "--bcrypt-cost", "4")
@@ -219,7 +218,7 @@ func TestUserLogsIn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if token != "" { // 3.4 refuses an empty one
+		if token != "" { // etcd 3.4 rejects an empty token
 			r.Header.Set("Authorization", token)
 		}
 		response, err := client.Do(r)
@@ -248,13 +247,13 @@ func TestUserLogsIn(t *testing.T) {
 	w := workload{term: take(t, s)}
 	w.step(t)
 	admin("authenticate", m{"name": "root", "password": "r"})
-	admin("user/add", m{"name": "another", "password": "a"}) // tokens of before are refused
+	admin("user/add", m{"name": "another", "password": "a"}) // invalidates earlier tokens
 	w.step(t)
 	nodes[0].kill(t)
 	nodes[0].start(t)
 	long := o
 	long.Lease = time.Minute
-	if _, err := open(t, long).Leader(t.Context()); err != nil { // it is up
+	if _, err := open(t, long).Leader(t.Context()); err != nil { // waits until etcd is up
 		t.Fatal(err)
 	}
 	w.step(t)

@@ -15,9 +15,9 @@ func TestQuotaWarning(t *testing.T) {
 	t.Parallel()
 	const gb = 1 << 30
 	for name, test := range map[string]struct {
-		used, quota int64 // quota is 0 where etcd does not tell it
+		used, quota int64 // quota is 0 if etcd does not report it
 		errors      string
-		want        string // "": no warning
+		want        string // "" for no warning
 	}{
 		"half empty":                       {used: gb, want: ""},
 		"more than half full":              {used: gb + 1, want: "more than half of its 2.1 GB"},

@@ -20,14 +20,14 @@ import (
 	"github.com/zeoraid/raidstorage/etcd"
 )
 
-// node is a server of an etcd.
+// node is one etcd server.
 type node struct {
-	url  string // for clients
+	url  string // the client URL
 	args []string
 	cmd  *exec.Cmd
 }
 
-// startNodes runs an etcd of n servers until the test ends.
+// startNodes runs an etcd cluster of n servers until the test ends.
 func startNodes(t *testing.T, n int, more ...string) []*node {
 	t.Helper()
 	program := os.Getenv("RAIDSTORAGE_ETCD")
@@ -65,13 +65,13 @@ func (n *node) start(t *testing.T) {
 	var log bytes.Buffer
 	cmd := exec.Command(n.args[0], n.args[1:]...)
 	cmd.Stdout, cmd.Stderr = &log, &log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // a test that panics leaves nothing
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // also killed if the test panics
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	n.cmd = cmd
 	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // it may have ended
+		_ = cmd.Process.Kill() // it may have exited
 		_ = cmd.Wait()
 		if t.Failed() && log.Len() > 0 {
 			t.Logf("etcd %s:\n%s", n.url, &log)
@@ -79,16 +79,16 @@ func (n *node) start(t *testing.T) {
 	})
 }
 
-// kill ends the server as a power cut does.
+// kill stops the server abruptly, like a power failure.
 func (n *node) kill(t *testing.T) {
 	t.Helper()
 	if err := n.cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = n.cmd.Wait() // says that it was killed
+	_ = n.cmd.Wait() // only reports the kill
 }
 
-// ready returns when all nodes answer.
+// ready waits until all nodes respond.
 func ready(t *testing.T, nodes []*node) {
 	t.Helper()
 	for _, n := range nodes {
@@ -116,12 +116,12 @@ func urls(nodes []*node) (all []string) {
 	return all
 }
 
-// lastPort is the last one that was given to a node.
+// lastPort counts the ports that were assigned to nodes.
 var lastPort atomic.Int32
 
-// freeAddress returns one that nobody else is given: a port that was free a moment ago may be
-// anybody's. So this process has an address of the loopback interface for itself, and its ports
-// are none of those that the system gives out.
+// freeAddress returns an address that no other process will be given. Any process could take a port
+// that was free a moment ago, so this process uses its own loopback address and ports outside the
+// ephemeral range.
 func freeAddress(t *testing.T) string {
 	t.Helper()
 	pid := os.Getpid()
@@ -132,7 +132,7 @@ func freeAddress(t *testing.T) string {
 			t.Fatalf("%s has no free port", host)
 		}
 		address := fmt.Sprintf("%s:%d", host, port)
-		if l, err := net.Listen("tcp", address); err == nil { // nobody has the port on all addresses
+		if l, err := net.Listen("tcp", address); err == nil { // no wildcard listener has the port
 			l.Close()
 			return address
 		}

@@ -35,7 +35,7 @@ func TestRegister(t *testing.T) {
 	})
 }
 
-// A host that is cut off loses its lease; the others can do all.
+// A partitioned host loses its lease, and the other hosts are not affected.
 func TestFaultsAreThoseOfOneHost(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -17,11 +17,11 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// BenchmarkSession compares a file that is lent with a file that is not: commits of one small
-// object, as a mirror makes them, and loads. The two take turns, and the best turns count, as the
-// machine may have other work: ns/op is the time of the lent file, extra-% what it takes more.
+// BenchmarkSession compares an exported file with a bare one, for loads and for commits of one
+// small object as a mirror makes them. The two alternate and the best rounds count, because the
+// machine may be busy. ns/op is the time of the exported file, and extra-% is its overhead.
 func BenchmarkSession(b *testing.B) {
-	opts := filestorage.Options{Durability: filestorage.NoSync} // waiting for a disk would hide it
+	opts := filestorage.Options{Durability: filestorage.NoSync} // fsync would hide the overhead
 	bare, err := inFile(b.TempDir(), opts)(b.Context())
 	if err != nil {
 		b.Fatal(err)
@@ -91,10 +91,9 @@ func (s *benchmarked) load(b *testing.B) {
 	}
 }
 
-// BenchmarkCommitsOverTwoHosts compares a mirror of a file of its own and one that another host
-// lends with one server over the same members, the other of which is a ZEO server's, and with a
-// mirror of two files of its own, all safe on the disk. They take turns, and medians are told: how
-// many commits of one small object each makes a second, and the ratios to the others.
+// BenchmarkCommitsOverTwoHosts compares a mirror of a local and an exported file with a mirror of a
+// local file and a ZEO server, and with a mirror of two local files, all with fsync. They
+// alternate. It reports the median commits per second of one small object, and the ratios.
 func BenchmarkCommitsOverTwoHosts(b *testing.B) {
 	files := filestorage.Options{SyncEarly: true}
 	mirrors := []*raidstorage.Mirror{
@@ -124,7 +123,7 @@ func BenchmarkCommitsOverTwoHosts(b *testing.B) {
 	}
 }
 
-// exportedFile returns what opens a file that another host lends.
+// exportedFile returns an opener for a file that another host exports.
 func exportedFile(b *testing.B, files filestorage.Options) opener {
 	address := serve(b, nil, map[string]*remote.Exporter{"main/a": newExporter(b, inFile(b.TempDir(), files))})
 	return func(ctx context.Context) (raidstorage.Storage, error) {
@@ -132,7 +131,7 @@ func exportedFile(b *testing.B, files filestorage.Options) opener {
 	}
 }
 
-// servedFile returns what opens the file of a ZEO server.
+// servedFile returns an opener for a file behind a ZEO server.
 func servedFile(b *testing.B, files filestorage.Options) opener {
 	file, err := inFile(b.TempDir(), files)(b.Context())
 	if err != nil {
@@ -158,7 +157,7 @@ func servedFile(b *testing.B, files filestorage.Options) opener {
 	}
 }
 
-// commitsPerSecond has writers commit, each to an object of its own.
+// commitsPerSecond measures the commit rate of writers that each modify their own object.
 func commitsPerSecond(b *testing.B, m *raidstorage.Mirror, writers int) float64 {
 	const each = 200
 	var all sync.WaitGroup
@@ -174,7 +173,7 @@ func commitsPerSecond(b *testing.B, m *raidstorage.Mirror, writers int) float64 
 	return float64(writers*each) / time.Since(began).Seconds()
 }
 
-// commitOver commits an object again and again.
+// commitOver commits an object repeatedly.
 func commitOver(ctx context.Context, m *raidstorage.Mirror, oid raidstorage.OID, times int) error {
 	serial := raidstorage.TID(0)
 	if rev, err := m.LoadBefore(ctx, oid, raidstorage.MaxTID); err == nil {

@@ -21,10 +21,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// truncation is a member of which the first of three transactions is to stay.
+// truncation is a backend with three transactions, which is to be truncated after the first.
 type truncation struct {
 	t        *testing.T
-	backend  *storagetest.FaultyStorage // what the host has
+	backend  *storagetest.FaultyStorage // the exporting host's storage
 	exporter *remote.Exporter
 	address  string
 	tids     []raidstorage.TID
@@ -56,7 +56,7 @@ func (c *truncation) truncate(ctx context.Context, s raidstorage.Storage) error 
 	return truncater.TruncateAfter(ctx, c.tids[0], c.tids[2])
 }
 
-// want tells how many transactions the member has.
+// want checks that s has n transactions.
 func (c *truncation) want(s raidstorage.Storage, n int) {
 	c.t.Helper()
 	if log, err := storagetest.Log(c.t.Context(), s); err != nil || len(log) != n {
@@ -64,7 +64,7 @@ func (c *truncation) want(s raidstorage.Storage, n int) {
 	}
 }
 
-// TestStaleTruncationIsRefused, if there is a later term, or the leader has borrowed the member anew.
+// A truncation is refused after a later term has started, or after the leader has reconnected.
 func TestStaleTruncationIsRefused(t *testing.T) {
 	t.Parallel()
 	c := newTruncation(t)
@@ -77,7 +77,7 @@ func TestStaleTruncationIsRefused(t *testing.T) {
 	}
 }
 
-// TestCancelledTruncation has ended when its caller goes on.
+// A canceled truncation has stopped by the time the call returns.
 func TestCancelledTruncation(t *testing.T) {
 	t.Parallel()
 	c := newTruncation(t)
@@ -97,7 +97,7 @@ func TestCancelledTruncation(t *testing.T) {
 	c.want(s, 3)
 }
 
-// TestTruncationWithUnknownOutcome: nobody knows what was cut off, so the storage refuses all that comes.
+// The client does not know what was truncated, so it refuses all further calls.
 func TestTruncationWithUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	c := newTruncation(t)
@@ -115,7 +115,7 @@ func TestTruncationWithUnknownOutcome(t *testing.T) {
 	c.want(export(t, c.exporter, 2), 1)
 }
 
-// garbageBackend is a member with much garbage.
+// garbageBackend is a backend with a long list of garbage.
 type garbageBackend struct {
 	*memstorage.Storage
 	garbage []raidstorage.OID
@@ -133,7 +133,7 @@ func (r garbageBackend) Pack(_ context.Context, opts raidstorage.PackOptions) er
 	return nil
 }
 
-// TestLargeGarbageList goes both ways, and is decided by the leader.
+// A large garbage list is transferred in both directions, and the leader makes the decision.
 func TestLargeGarbageList(t *testing.T) {
 	t.Parallel()
 	r := garbageBackend{Storage: memstorage.New("a"), packed: make(chan []raidstorage.OID, 1)}
@@ -159,7 +159,8 @@ func TestLargeGarbageList(t *testing.T) {
 	}
 }
 
-// TestOfferedCapabilities is what the member can do: a ZEO server's log cannot be cut.
+// A remote backend offers the capabilities of the exported storage. A ZEO server's log cannot be
+// truncated.
 func TestOfferedCapabilities(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("a")
@@ -175,7 +176,7 @@ func TestOfferedCapabilities(t *testing.T) {
 	}
 }
 
-// TestInvalidRPCsAreRefused: it answers, or ends the connection.
+// The server answers an invalid call with an error, or closes the connection.
 func TestInvalidRPCsAreRefused(t *testing.T) {
 	t.Parallel()
 	c := newTruncation(t)
@@ -190,7 +191,7 @@ func TestInvalidRPCsAreRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		var answer []byte
-		for one := make([]byte, 1); one[0] != '\n'; answer = append(answer, one...) { // what follows is ZEO's
+		for one := make([]byte, 1); one[0] != '\n'; answer = append(answer, one...) { // do not read into the ZEO protocol
 			if _, err := io.ReadFull(nc, one); err != nil {
 				t.Fatal(err)
 			}
@@ -205,7 +206,7 @@ func TestInvalidRPCsAreRefused(t *testing.T) {
 	const over = "failed the backend session has been closed"
 	for line, want := range map[string]string{
 		"term 1 one main/a use=another":     over,
-		"term 2 one main/a use=" + words[1]: over, // that term has not borrowed it
+		"term 2 one main/a use=" + words[1]: over, // that term has no session
 		"term 1 one main/a use=" + words[1]: "ok",
 	} {
 		if _, answer := says(line); answer != want {
@@ -220,7 +221,7 @@ func TestInvalidRPCsAreRefused(t *testing.T) {
 		strings.Repeat("x", 100_000): "",
 	} {
 		nc, _ := says("term 1 one main/a use=" + words[1])
-		_, _ = io.WriteString(nc, said+"\n") // it may not read all
+		_, _ = io.WriteString(nc, said+"\n") // the server may not read all of it
 		if answer, _ := bufio.NewReader(nc).ReadString('\n'); strings.TrimSpace(answer) != want {
 			t.Errorf("%.40q is answered with %q, want %q", said, answer, want)
 		}

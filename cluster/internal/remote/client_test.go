@@ -10,9 +10,9 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// A copy on another host is of the same Python as the database, from its first transaction on:
-// when that host leads it would let the wrong clients in. And it says so to the leader, whose own
-// copy may be gone.
+// A remote replica records the database's Python version from its first transaction. Otherwise its
+// host would admit the wrong clients when it leads. It also reports the version to the leader,
+// whose own replica may be lost.
 func TestRemoteReplicaKeepsThePythonVersion(t *testing.T) {
 	t.Parallel()
 	for _, python2 := range []bool{true, false} {
@@ -28,7 +28,7 @@ func TestRemoteReplicaKeepsThePythonVersion(t *testing.T) {
 			}
 			return txn
 		}
-		if err := begin(raidstorage.Meta{TID: 1 << 32, Python2: !python2}).Abort(t.Context()); err != nil { // a client that gives up
+		if err := begin(raidstorage.Meta{TID: 1 << 32, Python2: !python2}).Abort(t.Context()); err != nil { // a client that aborts
 			t.Fatal(err)
 		}
 		for tid := raidstorage.TID(2 << 32); tid < 4<<32; tid += 1 << 32 {

@@ -19,16 +19,16 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// exportedDisk is a member in a bubble of synctest, with faults, and how often it was opened.
+// exportedDisk is an exported backend in simulated time, with fault injection and a count of opens.
 type exportedDisk struct {
 	*testing.T
 	*remote.Exporter
 	db     *memstorage.Storage
-	now    *storagetest.FaultyStorage // the open one
+	now    *storagetest.FaultyStorage // the storage that is currently open
 	opened int
 }
 
-// withExportedDisk runs a test over a lent disk.
+// withExportedDisk runs a test with an exportedDisk.
 func withExportedDisk(t *testing.T, test func(d *exportedDisk)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -42,7 +42,7 @@ func withExportedDisk(t *testing.T, test func(d *exportedDisk)) {
 	})
 }
 
-// export returns what the leader of a term gets, at once.
+// export returns the session for a term, which must be granted immediately.
 func (d *exportedDisk) export(term uint64) raidstorage.Storage {
 	d.Helper()
 	return export(d, d.Exporter, term)
@@ -64,7 +64,7 @@ func (d *exportedDisk) voted(s raidstorage.Storage, oid raidstorage.OID, data st
 	return txn
 }
 
-// exportBlocked asks for the next term while something holds it up, and returns what tells that it came.
+// exportBlocked requests a session that must wait, and returns a channel that receives it.
 func (d *exportedDisk) exportBlocked(term uint64, forWhat string) <-chan raidstorage.Storage {
 	d.Helper()
 	got := make(chan raidstorage.Storage, 1)
@@ -83,7 +83,8 @@ func (d *exportedDisk) wantFenced(what string, err error, term, newest uint64) {
 	}
 }
 
-// TestNewTermAbortsVotes: also one that nobody will ever end, and one that waits for it.
+// A new term aborts a voted transaction that its owner will never complete, and a vote that waits
+// for it.
 func TestNewTermAbortsVotes(t *testing.T) {
 	withExportedDisk(t, func(d *exportedDisk) {
 		old := d.export(1)
@@ -120,8 +121,8 @@ func TestNewTermAbortsVotes(t *testing.T) {
 	})
 }
 
-// TestANewTermWaitsForFinishes: what has begun to finish may come to be on the disk, so nobody
-// may look at the log before.
+// A finish that has started may still become durable, so the new leader must not read the log
+// before it completes.
 func TestANewTermWaitsForFinishes(t *testing.T) {
 	for name, test := range map[string]struct {
 		hangs  storagetest.Call
@@ -161,8 +162,7 @@ func TestANewTermWaitsForFinishes(t *testing.T) {
 	}
 }
 
-// TestAbandonedFinishReopensTheBackend: its caller was not patient enough, so only closing the
-// member tells that it is over.
+// The caller of the finish timed out, so only closing the backend proves that the finish is over.
 func TestAbandonedFinishReopensTheBackend(t *testing.T) {
 	withExportedDisk(t, func(d *exportedDisk) {
 		txn := d.voted(d.export(1), 1, "old")
@@ -183,7 +183,7 @@ func TestAbandonedFinishReopensTheBackend(t *testing.T) {
 	})
 }
 
-// TestANewTermInterruptsPacks: but not one that switches files.
+// A new term interrupts a pack, unless the pack is switching files.
 func TestANewTermInterruptsPacks(t *testing.T) {
 	for name, kind := range map[string]storagetest.Kind{"reading": storagetest.Hang, "switching": storagetest.HangHard} {
 		t.Run(name, func(t *testing.T) {
@@ -211,7 +211,7 @@ func TestANewTermInterruptsPacks(t *testing.T) {
 	}
 }
 
-// TestAStagedPackEndsWithItsTerm: else nobody could pack any more.
+// A staged pack that outlived its term would block all later packs.
 func TestAStagedPackEndsWithItsTerm(t *testing.T) {
 	withExportedDisk(t, func(d *exportedDisk) {
 		old := d.export(1)
@@ -239,9 +239,9 @@ func TestAStagedPackEndsWithItsTerm(t *testing.T) {
 	})
 }
 
-// TestWhenTheBackendIsReopened: a mirror that has changed something asks again in the same term only
-// after a fault, and a member that has failed is of no use to the next leader either. But one that
-// took so long to open that the leader had given up is open when he comes back.
+// A mirror that has written requests another session in the same term only after a fault, and a
+// failed backend is of no use to the next leader either. But a backend that took so long to open
+// that the leader timed out is still open when the leader retries.
 func TestWhenTheBackendIsReopened(t *testing.T) {
 	withExportedDisk(t, func(d *exportedDisk) {
 		want := func(opened int, why string) {
@@ -293,8 +293,8 @@ func TestWhenTheBackendIsReopened(t *testing.T) {
 	})
 }
 
-// TestSlowOpen: it goes on when the one who has asked gives up, tells the others that it
-// does, and serves the newest leader alone.
+// A slow open continues when its requester cancels, reports progress to the other requesters, and
+// serves only the latest leader.
 func TestSlowOpen(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -339,7 +339,6 @@ func TestSlowOpen(t *testing.T) {
 	})
 }
 
-// TestFailedOpenIsRetried: the next one who asks tries again.
 func TestFailedOpenIsRetried(t *testing.T) {
 	t.Parallel()
 	down := true
@@ -365,7 +364,7 @@ func TestFailedOpenIsRetried(t *testing.T) {
 	}
 }
 
-// TestRemovedFileIsNotExported: it can still be read where it is open, and would pass for a copy.
+// A removed file is still readable through its open descriptor, and would pass for a replica.
 func TestRemovedFileIsNotExported(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -391,7 +390,7 @@ func TestRemovedFileIsNotExported(t *testing.T) {
 	mirrortest.WantData(t, s, 1, "a")
 }
 
-// flushed is a member that counts how often all was made durable.
+// flushed is a backend that counts calls of Flush.
 type flushed struct {
 	*memstorage.Storage
 	times atomic.Int32
@@ -403,7 +402,7 @@ func (f *flushed) Flush(context.Context) error {
 	return nil
 }
 
-// TestANewTermFindsWhatIsDurable: a recovery defers that, and may have ended with its leader.
+// A recovery defers fsync, and may have stopped with its leader.
 func TestANewTermFindsWhatIsDurable(t *testing.T) {
 	t.Parallel()
 	f := &flushed{Storage: memstorage.New("a")}

@@ -20,12 +20,11 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// TestPropertySessions has leaders of ever later terms write to one lent disk, all at once, on its own
-// host and on others: none knows that it is deposed until it is told, and each pauses wherever it likes. The host loses its
-// power now and then, with what is not durable, and forgets the terms. In the end the log has
-// what was acknowledged; it begins with what each leader found when it began; nothing of an
-// earlier term comes after something of a later one; and each transaction follows the one that it
-// was to follow.
+// TestPropertySessions has local and remote leaders of increasing terms write concurrently to one
+// exported disk. A leader learns that it is fenced only from an error, and pauses at random. The
+// host occasionally loses power, and with it the terms and all data that is not durable. In the
+// end, the log must hold every acknowledged transaction and start with what each leader found. Its
+// terms must never decrease, and each transaction must follow its expected predecessor.
 func TestPropertySessions(t *testing.T) {
 	t.Parallel()
 	count, first := seeded.Histories(t, "RAIDSTORAGE_SESSIONS", 30)
@@ -48,20 +47,20 @@ func TestPropertySessions(t *testing.T) {
 	}
 }
 
-// schedule is one history.
+// schedule is one random history.
 type schedule struct {
 	*testing.T
 	disk    *mirrortest.Disk
-	calls   pipeListener // of leaders on other hosts
+	calls   pipeListener // connections from remote leaders
 	leaders sync.WaitGroup
 
 	mu           sync.Mutex // guards the fields below
 	random       *rand.Rand
 	exporter     *remote.Exporter
-	term         uint64      // the last one that has begun
-	found        [][]written // by each leader that was sure to lead
+	term         uint64      // the latest term
+	found        [][]written // the log that each confirmed leader found
 	acknowledged []written
-	after        map[written]raidstorage.TID // what each transaction follows
+	after        map[written]raidstorage.TID // the expected predecessor of each transaction
 	fenced       int
 	last         raidstorage.OID
 }
@@ -82,7 +81,7 @@ func (s *schedule) play() {
 	go func() { served <- port.Serve(s.calls) }()
 	for range 20 {
 		switch s.intN(5) {
-		case 0: // the host is started again after a power failure
+		case 0: // the host restarts after a power failure
 			s.disk.Fail(false)
 			s.mu.Lock()
 			old := s.exporter
@@ -120,7 +119,7 @@ func (s *schedule) play() {
 	s.check()
 }
 
-// intN returns a number below n, and pause lets up to so many milliseconds pass.
+// intN returns a random number below n.
 func (s *schedule) intN(n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,7 +128,7 @@ func (s *schedule) intN(n int) int {
 
 func (s *schedule) pause(most int) { time.Sleep(time.Duration(s.intN(most*1000)) * time.Microsecond) }
 
-// confirm is what the seat says.
+// confirm simulates the leader lock's confirmation of a term.
 func (s *schedule) confirm(term uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -139,14 +138,13 @@ func (s *schedule) confirm(term uint64) error {
 	return nil
 }
 
-// currentExporter returns the lender of now.
 func (s *schedule) currentExporter() *remote.Exporter {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.exporter
 }
 
-// connect has a leader get the disk: elsewhere is whether it is on another host.
+// connect opens a session for a leader, which is on another host if elsewhere is set.
 func (s *schedule) connect(ctx context.Context, term uint64, elsewhere bool) (raidstorage.Storage, error) {
 	if elsewhere {
 		return remote.Dial(ctx, remote.DialOptions{
@@ -165,14 +163,14 @@ func (s *schedule) connect(ctx context.Context, term uint64, elsewhere bool) (ra
 	return member, err
 }
 
-// lead is a leader's life. After a fault it asks for the disk again: that may have been the network.
+// lead runs one leader. After a fault it reconnects, because the network may have been the cause.
 func (s *schedule) lead(ctx context.Context, term uint64) {
 	elsewhere := s.intN(2) == 0
 	for ctx.Err() == nil {
 		member, err := s.connect(ctx, term, elsewhere)
 		if err == nil {
 			_ = s.write(ctx, member, term)
-			if s.intN(2) == 0 || elsewhere { // else nobody does
+			if s.intN(2) == 0 || elsewhere { // otherwise the session is never closed
 				if err := member.Close(); err != nil {
 					s.Error(err)
 				}
@@ -188,7 +186,7 @@ func (s *schedule) lead(ctx context.Context, term uint64) {
 	}
 }
 
-// write reads the log, and commits until something fails.
+// write reads the log, and then commits until a call fails.
 func (s *schedule) write(ctx context.Context, member raidstorage.Storage, term uint64) error {
 	found, err := logOf(ctx, member)
 	if err != nil {
@@ -234,7 +232,7 @@ func (s *schedule) commit(ctx context.Context, member raidstorage.Storage, w wri
 	s.after[w] = last
 	s.mu.Unlock()
 	s.pause(5)
-	if s.intN(20) == 0 { // the leader is stopped for a while
+	if s.intN(20) == 0 { // the leader pauses for a long time
 		s.pause(200)
 	}
 	wait, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
@@ -254,9 +252,9 @@ func (s *schedule) commit(ctx context.Context, member raidstorage.Storage, w wri
 		return err
 	}
 	switch s.intN(4) {
-	case 0: // nobody waits for it
+	case 0: // the finish is never awaited
 		return nil
-	case 1: // or later
+	case 1: // the finish is awaited later
 		s.leaders.Go(func() {
 			s.pause(10)
 			_ = acknowledge()
@@ -266,7 +264,7 @@ func (s *schedule) commit(ctx context.Context, member raidstorage.Storage, w wri
 	return acknowledge()
 }
 
-// logOf reads a log.
+// logOf returns the tid and term of each transaction in s.
 func logOf(ctx context.Context, s raidstorage.Storage) (all []written, err error) {
 	for txn, err := range s.Iterate(ctx, 0, raidstorage.MaxTID) {
 		if err != nil {
@@ -282,7 +280,7 @@ func logOf(ctx context.Context, s raidstorage.Storage) (all []written, err error
 }
 
 func (s *schedule) check() {
-	disk, err := s.disk.Open(s.Context()) // without what is not durable
+	disk, err := s.disk.Open(s.Context()) // only durable data
 	if err != nil {
 		s.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// opener opens a member, as raidstorage.Backend.Open does.
+// opener is the type of raidstorage.Backend.Open.
 type opener = func(context.Context) (raidstorage.Storage, error)
 
 // inMemory opens handles on one database.
@@ -30,7 +30,7 @@ func inFile(dir string, opts filestorage.Options) opener {
 	}
 }
 
-// newExporter returns a Lender that is closed after the test.
+// newExporter returns an Exporter that is closed after the test.
 func newExporter(t testing.TB, open opener) *remote.Exporter {
 	t.Helper()
 	l := remote.NewExporter(open)
@@ -42,7 +42,7 @@ func newExporter(t testing.TB, open opener) *remote.Exporter {
 	return l
 }
 
-// export returns what the leader of a term gets.
+// export returns a local session for a term.
 func export(t testing.TB, l *remote.Exporter, term uint64) raidstorage.Storage {
 	t.Helper()
 	s, err := l.Export(t.Context(), term)
@@ -52,19 +52,20 @@ func export(t testing.TB, l *remote.Exporter, term uint64) raidstorage.Storage {
 	return s
 }
 
-// exported is what a leader has of a member.
+// exported describes a leader's session with a backend.
 type exported struct {
 	exporter *remote.Exporter
 	term     uint64
-	db       *memstorage.Storage // the member, if it is in memory
-	// address is that of the port by which leaders on other hosts get it.
+	db       *memstorage.Storage // the backend, if it is in memory
+	// address is where remote leaders connect.
 	address string
 }
 
-// exportFixture makes a fixture of what leaders get; fresh returns a new member for the first one. Each
-// leads in the next term, and some ask twice, and so have the member opened anew.
+// exportFixture returns a conformance fixture for sessions. fresh creates the backend for the first
+// session. Each later session has the next term, and some are requested twice, which reopens the
+// backend.
 func exportFixture(capabilities storagetest.Capability, fresh func(testing.TB) exported, lend func(testing.TB, exported) raidstorage.Storage) storagetest.Fixture {
-	var taken sync.Map // loans by storage
+	var taken sync.Map // maps each storage to its exported value
 	take := func(t testing.TB, next exported) raidstorage.Storage {
 		t.Helper()
 		s := lend(t, next)
@@ -94,7 +95,7 @@ func exportFixture(capabilities storagetest.Capability, fresh func(testing.TB) e
 	}
 }
 
-// freshMemory and freshFile return new members.
+// freshMemory and freshFile return new backends.
 func freshMemory(t testing.TB) exported {
 	db := memstorage.New("member")
 	return exported{exporter: newExporter(t, inMemory(db)), term: 1, db: db}
@@ -106,7 +107,7 @@ func freshFile(t testing.TB) exported {
 	return exported{exporter: newExporter(t, inFile(dir, opts)), term: 1}
 }
 
-// TestLocalSessionConforms: the leader on the same host has all that the member can do.
+// A leader on the same host gets all capabilities of the backend.
 func TestLocalSessionConforms(t *testing.T) {
 	t.Parallel()
 	natively := func(t testing.TB, l exported) raidstorage.Storage {

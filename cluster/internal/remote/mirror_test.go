@@ -26,16 +26,16 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// pair is two hosts with a file each, which they lend each other.
+// pair is two hosts that export one file each.
 type pair struct {
 	*testing.T
 	lock      *clustertest.Seat
 	dirs      []string
-	exporters map[string]*remote.Exporter // by the host's name
-	links     map[string]*connTracker     // their connections
+	exporters map[string]*remote.Exporter // by host name
+	links     map[string]*connTracker     // the connections to each host
 
 	mu    sync.Mutex        // guards ports
-	ports map[string]string // their addresses; "": the host is down
+	ports map[string]string // addresses by host name; "" if the host is down
 }
 
 func newPair(t *testing.T) *pair {
@@ -49,7 +49,7 @@ func newPair(t *testing.T) *pair {
 	return p
 }
 
-// start has a host lend the file in dir.
+// start makes a host export the file in dir.
 func (p *pair) start(host, dir string) {
 	p.Helper()
 	p.exporters[host] = newExporter(p, inFile(dir, filestorage.Options{SyncEarly: true, BlobDir: filepath.Join(dir, "blobs")}))
@@ -60,7 +60,7 @@ func (p *pair) start(host, dir string) {
 	p.ports[host] = address
 }
 
-// kill ends a host, which is not reached any more until it starts again.
+// kill stops a host, which is unreachable until it is started again.
 func (p *pair) kill(host string) {
 	p.Helper()
 	p.mu.Lock()
@@ -71,14 +71,15 @@ func (p *pair) kill(host string) {
 	}
 }
 
-// address returns where a host lends its file.
+// address returns the address at which a host exports its file.
 func (p *pair) address(host string) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.ports[host]
 }
 
-// lead has a host take the seat, which nobody keeps, and open the mirror. around may change what it gets of members.
+// lead makes a host acquire the leader lock, which is never renewed, and open the mirror. If around
+// is not nil, it wraps each backend.
 func (p *pair) lead(host string, around func(raidstorage.Storage) raidstorage.Storage) *raidstorage.Mirror {
 	p.Helper()
 	if err := p.lock.Wait(p.Context()); err != nil {
@@ -102,11 +103,11 @@ func (p *pair) lead(host string, around func(raidstorage.Storage) raidstorage.St
 	if err != nil {
 		p.Fatal(err)
 	}
-	p.Cleanup(func() { _ = m.Close() }) // a deposed one has reasons to complain
+	p.Cleanup(func() { _ = m.Close() }) // Close fails on a fenced leader
 	return m
 }
 
-// openBackend opens a member for a leader: its own natively, the other by its port.
+// openBackend opens a backend for a leader: its own directly, and the other over the network.
 func (p *pair) openBackend(ctx context.Context, term cluster.Term, host, name string) (raidstorage.Storage, error) {
 	if name != host {
 		address := p.address(name)
@@ -127,7 +128,7 @@ func (p *pair) openBackend(ctx context.Context, term cluster.Term, host, name st
 	return s, nil
 }
 
-// wantEqualFiles closes the lenders, and compares their files.
+// wantEqualFiles closes the exporters and compares their files.
 func (p *pair) wantEqualFiles() []storagetest.LogTransaction {
 	p.Helper()
 	var logs [][]storagetest.LogTransaction
@@ -151,7 +152,7 @@ func (p *pair) wantEqualFiles() []storagetest.LogTransaction {
 	return logs[0]
 }
 
-// waitInSync waits until both members are.
+// waitInSync waits until both backends are in sync.
 func (p *pair) waitInSync(m *raidstorage.Mirror) {
 	p.Helper()
 	for events := m.Watch(p.Context()); ; {
@@ -201,8 +202,8 @@ func TestMirrorOfALocalAndARemoteFile(t *testing.T) {
 	}
 }
 
-// TestALeaderThatWasStoppedBetweenVoteAndFinish: the other host leads meanwhile, and commits to the
-// same object. Then the first one goes on.
+// While the first leader is paused, the other host takes over and commits to the same object. Then
+// the first leader resumes.
 func TestALeaderThatWasStoppedBetweenVoteAndFinish(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
@@ -226,7 +227,7 @@ func TestALeaderThatWasStoppedBetweenVoteAndFinish(t *testing.T) {
 		late <- err
 	}()
 	<-stopped
-	<-stopped // it has the votes of both, and has sent no finish
+	<-stopped // both backends have voted, and no finish was sent
 
 	next := p.lead("two", nil)
 	second, err := mirrortest.Commit(next, 1, "second")
@@ -262,8 +263,8 @@ func TestALeaderThatWasStoppedBetweenVoteAndFinish(t *testing.T) {
 	}
 }
 
-// TestALostHostComesBackByItself: it died with the leader, in the middle of a commit that had
-// reached its file only. What nobody was told of is cut off, and kept.
+// A host crashes together with the leader, during a commit that reached only its file. The
+// unacknowledged transaction is truncated and saved.
 func TestALostHostComesBackByItself(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
@@ -328,8 +329,8 @@ func mirrorOf(t testing.TB, members ...opener) *raidstorage.Mirror {
 	return m
 }
 
-// TestAMirrorOfSeveralHostsPacksExactly: what was linked again after the pack time stays, where
-// a mirror with a ZEO server would refuse, and all files hold the same.
+// An object that was referenced again after the pack time is kept, and all files stay equal. A
+// mirror with a ZEO server would refuse this pack.
 func TestAMirrorOfSeveralHostsPacksExactly(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
@@ -366,7 +367,7 @@ func TestAMirrorOfSeveralHostsPacksExactly(t *testing.T) {
 	p.wantEqualFiles()
 }
 
-// TestAHostThatIsLostInAPack comes back, and is packed as the other one was.
+// A host that fails during a pack returns, and is packed like the other one.
 func TestAHostThatIsLostInAPack(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
@@ -400,8 +401,8 @@ func TestAHostThatIsLostInAPack(t *testing.T) {
 	p.wantEqualFiles()
 }
 
-// TestAVerificationRepairsAnotherHostsFile: a record that its disk has damaged, and a blob of some
-// pieces that is gone. Only the checksums tell which record is right.
+// The remote file has a corrupted record, and has lost a blob of several chunks. Only the checksums
+// show which record is right.
 func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
@@ -422,7 +423,7 @@ func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The description says the same before.
+	// Use the last match, because the description contains the same text.
 	if _, err := f.WriteAt([]byte("To"), int64(bytes.LastIndex(data, []byte("to be damaged")))); err != nil {
 		t.Fatal(err)
 	}
@@ -497,7 +498,6 @@ func TestAVerificationUsesAnotherHostsChecksums(t *testing.T) {
 	}
 }
 
-// commitBlob commits an object with a blob.
 func commitBlob(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, blob string) raidstorage.TID {
 	t.Helper()
 	ctx := context.Background()
@@ -518,7 +518,7 @@ func commitBlob(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, blob s
 	return tid
 }
 
-// removeBlobs removes the blobs in a directory.
+// removeBlobs removes the only blob file in dir.
 func removeBlobs(t *testing.T, dir string) {
 	t.Helper()
 	n := 0
@@ -534,10 +534,10 @@ func removeBlobs(t *testing.T, dir string) {
 	}
 }
 
-// blockingReader are the bytes of a blob, whose end comes when resume is closed.
+// blockingReader is a blob whose second half can be read only after resume is closed.
 type blockingReader struct {
 	content string
-	readers chan struct{} // gets a value from each one that has come so far
+	readers chan struct{} // receives a value from each blocked reader
 	resume  chan struct{}
 }
 
@@ -549,7 +549,7 @@ func (w *blockingReader) ReadAt(p []byte, off int64) (int, error) {
 	return strings.NewReader(w.content).ReadAt(p, off)
 }
 
-// C1: while the file here and the one of another host get a blob, the leader's commits go on.
+// Commits continue while the local and the remote file receive a blob (rule C1).
 func TestC1RemoteBlobUploadDoesNotBlockCommits(t *testing.T) {
 	t.Parallel()
 	file := func() (opener, string) {
@@ -602,11 +602,11 @@ func TestC1RemoteBlobUploadDoesNotBlockCommits(t *testing.T) {
 	}
 }
 
-// TestEarlyVotesOverTwoHosts: the leader knows the objects, and has asked the other host for its room.
+// The leader pre-validates objects locally, and has queried the other host's free space.
 func TestEarlyVotesOverTwoHosts(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
-	for _, host := range []string{"one", "two"} { // its own file is the first of the mirror, then the second
+	for _, host := range []string{"one", "two"} { // the leader's file is the first backend, then the second
 		m := p.lead(host, nil)
 		tid, err := mirrortest.Commit(m, 1, host)
 		if err != nil {

@@ -25,8 +25,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// mutedListener is a listener whose connections say nothing any more when a test wants it, and do not
-// end, as those to a host that is cut off.
+// mutedListener is a listener whose connections can go silent without closing, as in a network
+// partition.
 type mutedListener struct {
 	net.Listener
 	mute atomic.Bool
@@ -59,7 +59,7 @@ func (c mutedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// TestPartitionIsDetected is noticed soon, whatever is asked of it, and however patient calls are.
+// A partition is detected quickly during any call, however long the call's timeout is.
 func TestPartitionIsDetected(t *testing.T) {
 	t.Parallel()
 	cert, pool := certificate(t)
@@ -107,8 +107,7 @@ func unwrapped(err error) error {
 	}
 }
 
-// TestPendingHandshakesAreBounded: there is a bound for them, and they do not keep a member from others
-// for long.
+// The number of pending handshakes is limited, and they do not lock leaders out for long.
 func TestPendingHandshakesAreBounded(t *testing.T) {
 	t.Parallel()
 	address := serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, inMemory(memstorage.New("a")))})
@@ -124,11 +123,11 @@ func TestPendingHandshakesAreBounded(t *testing.T) {
 	for i := range silent {
 		silent[i] = dial()
 	}
-	if n, err := io.Copy(io.Discard, dial()); err != nil || n != 0 { // it is closed at once
+	if n, err := io.Copy(io.Discard, dial()); err != nil || n != 0 { // closed immediately
 		t.Errorf("one more got %d bytes, and then %v", n, err)
 	}
 	silent[0].Close()
-	for { // until the port has noticed
+	for { // until the server has noticed
 		if s, err := remote.Dial(t.Context(), dialOptions(t, address, 1)); err == nil {
 			if err := s.Close(); err != nil {
 				t.Error(err)
@@ -141,7 +140,7 @@ func TestPendingHandshakesAreBounded(t *testing.T) {
 // pipeListener is a listener in simulated time.
 type pipeListener chan net.Conn
 
-// dial connects to it, as a net.Dialer does.
+// dial connects to the listener, like net.Dialer.DialContext.
 func (p pipeListener) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	near, far := net.Pipe()
 	select {
@@ -166,7 +165,7 @@ func (p pipeListener) Close() error { return nil }
 // Addr implements net.Listener.
 func (p pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
 
-// TestHandshakeTimesOut to say what it wants, also if it says a little all the time.
+// The handshake times out even if the peer keeps sending a few bytes.
 func TestHandshakeTimesOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -196,7 +195,7 @@ func TestHandshakeTimesOut(t *testing.T) {
 	})
 }
 
-// TestHostsWithCertificates: both sides show one.
+// Both sides present a certificate.
 func TestHostsWithCertificates(t *testing.T) {
 	t.Parallel()
 	cert, pool := certificate(t)
@@ -220,7 +219,7 @@ func TestHostsWithCertificates(t *testing.T) {
 	mirrortest.WantData(t, next, 1, "a")
 }
 
-// certificate makes one for 127.0.0.1, good for both sides, and the pool that trusts it.
+// certificate returns a client and server certificate for 127.0.0.1, and a pool that trusts it.
 func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -245,7 +244,7 @@ func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, pool
 }
 
-// logLines is a logger's output.
+// logLines sends log output to a channel.
 type logLines chan string
 
 // Write implements io.Writer.
@@ -254,7 +253,7 @@ func (l logLines) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// TestAbandonedRequestGetsNoSession does not get the member later, which would take it from who has it then.
+// A session granted to a canceled request would displace the session that is in use by then.
 func TestAbandonedRequestGetsNoSession(t *testing.T) {
 	t.Parallel()
 	opened, open := make(chan struct{}, 10), make(chan struct{})

@@ -20,13 +20,13 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// serve serves lenders by their names until the test ends, and returns its address.
+// serve serves the exporters by name until the test ends, and returns the address.
 func serve(t testing.TB, wrap func(net.Listener) net.Listener, exporters map[string]*remote.Exporter) string {
 	t.Helper()
 	return serveWithLogger(t, wrap, exporters, nil)
 }
 
-// serveWithLogger is port with a logger.
+// serveWithLogger is like serve, with a logger.
 func serveWithLogger(t testing.TB, wrap func(net.Listener) net.Listener, exporters map[string]*remote.Exporter, logger *slog.Logger) string {
 	t.Helper()
 	p := remote.NewServer(remote.ServerConfig{
@@ -51,7 +51,7 @@ func serveWithLogger(t testing.TB, wrap func(net.Listener) net.Listener, exporte
 	return address
 }
 
-// dialOptions returns the options of a leader that nobody has succeeded.
+// dialOptions returns the options of a leader whose term is always confirmed.
 func dialOptions(t testing.TB, address string, term uint64) remote.DialOptions {
 	return remote.DialOptions{
 		Address: address, Member: "main/a", Host: "one", Term: term,
@@ -60,7 +60,7 @@ func dialOptions(t testing.TB, address string, term uint64) remote.DialOptions {
 	}
 }
 
-// dial returns a member, which is closed after the test.
+// dial returns a remote backend that is closed after the test.
 func dial(t testing.TB, o remote.DialOptions) raidstorage.Storage {
 	t.Helper()
 	s, err := remote.Dial(t.Context(), o)
@@ -75,14 +75,15 @@ func dial(t testing.TB, o remote.DialOptions) raidstorage.Storage {
 	return s
 }
 
-// remoteCapabilities is what a ZEO server can do.
+// remoteCapabilities are the capabilities of a ZEO server.
 const remoteCapabilities = storagetest.All &^ storagetest.Truncater &^ storagetest.GarbageFinder &^ storagetest.StagedPacker &^ storagetest.PackEstimator &^ storagetest.KeptFinder
 
-// conformRemotely runs the suite for members that are reached by ZEO's protocol.
+// conformRemotely runs the conformance suite on backends that are accessed through the ZEO
+// protocol.
 func conformRemotely(t *testing.T, f storagetest.Fixture, alone bool) {
 	for _, c := range f.Cases() {
 		rule := c.Subject + "/" + c.Name
-		if beyondProtocol(rule, f.Capabilities) || alone && c.Subject == "notify" { // nobody else can write to it
+		if beyondProtocol(rule, f.Capabilities) || alone && c.Subject == "notify" { // there is no other writer
 			continue
 		}
 		t.Run(rule, func(t *testing.T) {
@@ -92,10 +93,10 @@ func conformRemotely(t *testing.T, f storagetest.Fixture, alone bool) {
 	}
 }
 
-// rpcOnlyCapabilities is what a borrowed file can do beyond that.
+// rpcOnlyCapabilities are the additional capabilities of a remote file.
 const rpcOnlyCapabilities = storagetest.Truncater | storagetest.GarbageFinder | storagetest.StagedPacker | storagetest.PackEstimator | storagetest.KeptFinder
 
-// TestRemoteBackendConforms: the leader on another host has what a ZEO server can do, and more.
+// A remote leader gets the capabilities of a ZEO server, and more.
 func TestRemoteBackendConforms(t *testing.T) {
 	t.Parallel()
 	for name, fresh := range map[string]func(testing.TB) exported{"memory": freshMemory, "file": freshFile} {
@@ -115,7 +116,7 @@ func TestRemoteBackendConforms(t *testing.T) {
 	}
 }
 
-// TestExportedZEOServerConforms: a host may lend a ZEO server beside it instead of a file.
+// A host may export a local ZEO server instead of a file.
 func TestExportedZEOServerConforms(t *testing.T) {
 	t.Parallel()
 	conformRemotely(t, exportFixture(remoteCapabilities,
@@ -129,7 +130,7 @@ func TestExportedZEOServerConforms(t *testing.T) {
 		}), false)
 }
 
-// viaZEO serves a database as a ZEO server does that knows nothing of clusters, and opens it there.
+// viaZEO serves db with a plain ZEO server, and returns an opener that connects to it.
 func viaZEO(t testing.TB, db *memstorage.Storage) opener {
 	t.Helper()
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": db.Another("served")}, TempDir: t.TempDir()})
@@ -151,17 +152,16 @@ func viaZEO(t testing.TB, db *memstorage.Storage) opener {
 	return func(ctx context.Context) (raidstorage.Storage, error) { return zeoclient.Open(ctx, o) }
 }
 
-// beyondProtocol tells whether ZEO's protocol has no way to keep a rule: packs have no argument
-// for garbage collection, and a time of 240 ns; extensions are dicts. Transactions end when the
-// log is cut, with another error than a conflict.
+// beyondProtocol reports whether the ZEO protocol cannot satisfy a conformance case. Its packs have
+// no argument for garbage collection and a time resolution of 240 ns, and its extensions are dicts.
+// A truncation fails open transactions with an error other than a conflict.
 func beyondProtocol(rule string, has storagetest.Capability) bool {
 	packs := strings.HasPrefix(rule, "pack/") || strings.HasPrefix(rule, "garbage collection/")
 	return packs && !has.Has(storagetest.GarbageFinder) || rule == "restore/a copied log is identical" ||
 		rule == "truncate/a transaction that began earlier is still checked afterwards"
 }
 
-// TestLaterTermFencesARemoteLeader: whatever the leader before still sends, and however often
-// it connects again.
+// The former leader is fenced whatever it still sends, and however often it reconnects.
 func TestLaterTermFencesARemoteLeader(t *testing.T) {
 	t.Parallel()
 	l := newExporter(t, inMemory(memstorage.New("a")))
@@ -180,14 +180,14 @@ func TestLaterTermFencesARemoteLeader(t *testing.T) {
 	if _, err := txn.Vote(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	next := export(t, l, 2) // a native one; the vote would hold it up
+	next := export(t, l, 2) // a local session, which must not wait for the old vote
 	if _, err := mirrortest.Commit(next, 2, "new"); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := txn.Finish(t.Context()); err == nil {
 		t.Error("the late finish was taken")
 	}
-	for { // it notices the end of its connection, and is refused another
+	for { // until it notices the disconnect and its reconnect is refused
 		_, err := old.LoadBefore(t.Context(), 2, raidstorage.MaxTID)
 		if err == nil {
 			t.Fatal("a late read was answered")
@@ -202,8 +202,7 @@ func TestLaterTermFencesARemoteLeader(t *testing.T) {
 	mirrortest.WantErr[*raidstorage.DeposedError](t, "borrowing in the term before", err)
 }
 
-// TestBackendIsNotUsedBeforeTheTermIsConfirmed: a host that was restarted has forgotten the later
-// term, and would obey.
+// A restarted host has forgotten the later term, and would accept the former leader.
 func TestBackendIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
 	t.Parallel()
 	f := storagetest.Faulty(memstorage.New("a"))
@@ -221,7 +220,7 @@ func TestBackendIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
 	}
 }
 
-// TestAnotherConnectionIsGrantedAndConfirmed: what is at the other end may have been restarted.
+// The exporting host may have restarted between two connections.
 func TestAnotherConnectionIsGrantedAndConfirmed(t *testing.T) {
 	t.Parallel()
 	l := newExporter(t, inMemory(memstorage.New("a")))
@@ -251,7 +250,7 @@ func TestAnotherConnectionIsGrantedAndConfirmed(t *testing.T) {
 	}
 }
 
-// connTracker knows the connections of a listener.
+// connTracker records the connections that a listener accepts.
 type connTracker struct {
 	net.Listener
 	conns chan net.Conn
@@ -271,10 +270,10 @@ func (k *connTracker) Accept() (net.Conn, error) {
 	return nc, err
 }
 
-// cut ends the oldest connection.
+// cut closes the oldest connection.
 func (k *connTracker) cut() { _ = (<-k.conns).Close() }
 
-// TestInvalidRequestsAreRefused: each answer says what to do, and nobody holds up others.
+// Each error explains the problem, and no invalid request blocks other peers.
 func TestInvalidRequestsAreRefused(t *testing.T) {
 	t.Parallel()
 	broken := newExporter(t, func(context.Context) (raidstorage.Storage, error) {
@@ -296,7 +295,7 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 		if _, err := io.WriteString(nc, said+"\n"); err != nil {
 			t.Error(err)
 		}
-		answer, _ := io.ReadAll(nc) // a reset, if not all was read
+		answer, _ := io.ReadAll(nc) // a reset if the server did not read everything
 		if got := strings.TrimSuffix(string(answer), "\n"); got != want {
 			t.Errorf("%.30q was answered with %q, want %q", said, got, want)
 		}
@@ -311,7 +310,7 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 	mirrortest.WantErr[*raidstorage.InvalidError](t, "no options", err)
 }
 
-// TestSlowRemoteOpen: the leader is told that it goes on, and does not give up.
+// The leader receives progress reports, and does not time out.
 func TestSlowRemoteOpen(t *testing.T) {
 	t.Parallel()
 	reports := make(chan struct{}, 1)
@@ -344,7 +343,7 @@ func TestSlowRemoteOpen(t *testing.T) {
 	}
 }
 
-// Each machine has an etcd of its own, by mistake, and so each host leads in term 1.
+// By mistake, each machine has its own etcd, so each host leads in term 1.
 func TestOneLeaderPerTerm(t *testing.T) {
 	t.Parallel()
 	l := newExporter(t, inMemory(memstorage.New("member")))
@@ -363,12 +362,12 @@ func TestOneLeaderPerTerm(t *testing.T) {
 	}
 }
 
-// TestFencedLeaderGetsNoAnswer: a member that tells its last transaction says that the term
-// stands (H9). It must not when a later leader has the member already.
+// By returning its last tid, a backend confirms the term (rule H9). It must not do so once a later
+// leader has a session.
 func TestFencedLeaderGetsNoAnswer(t *testing.T) {
 	t.Parallel()
 	late := 0
-	const rounds = 300 // some in a hundred were late when the old server was only being closed
+	const rounds = 300 // a few percent failed when fencing only closed the old server
 	for range rounds {
 		l := newExporter(t, inMemory(memstorage.New("member")))
 		s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": l}), 1))

@@ -14,14 +14,14 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// slowDisk is a database that nobody else writes to, as a file is. Its transactions are decided on
-// at once, and finish when the test lets them.
+// slowDisk is a database with a single writer, like a file. Its finishes are decided immediately,
+// and complete when the test allows it.
 type slowDisk struct {
 	db      *memstorage.Storage
-	syncing chan struct{} // gets one for each that waits for the disk
-	synced  chan struct{} // closed when the disk has all
-	failing atomic.Bool   // the next finish fails, and leaves nothing
-	noticed chan struct{} // closed when whoever asks for the last transaction is to be answered
+	syncing chan struct{} // receives a value for each finish that waits for fsync
+	synced  chan struct{} // closed when all data is durable
+	failing atomic.Bool   // the next finish fails without effect
+	noticed chan struct{} // closed to unblock LastTID
 }
 
 func newSlowDisk() *slowDisk {
@@ -32,7 +32,7 @@ func (d *slowDisk) open(context.Context) (raidstorage.Storage, error) {
 	return slowFile{d.db.Another("disk"), d}, nil
 }
 
-// slowFile is one opening of a disk.
+// slowFile is one open handle of a slowDisk.
 type slowFile struct {
 	raidstorage.Storage
 	d *slowDisk
@@ -46,7 +46,7 @@ func (f slowFile) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 	return slowTxn{txn.(raidstorage.FinishStarter), f.d}, nil
 }
 
-// LastTID waits once a finish has failed, and so delays a server that wants to know what became of it.
+// LastTID blocks after a failed finish, which delays a server that checks the outcome.
 func (f slowFile) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	if f.d.failing.Load() {
 		<-f.d.noticed
@@ -69,7 +69,7 @@ func (t slowTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	return tid, err
 }
 
-// startCommit votes on data for oid, and starts the finish.
+// startCommit votes on a transaction with the given tid, and starts its finish.
 func startCommit(t *testing.T, s raidstorage.Storage, tid raidstorage.TID) (wait func(context.Context) error, last raidstorage.TID, err error) {
 	t.Helper()
 	txn, err := s.Begin(t.Context(), raidstorage.Meta{TID: tid})
@@ -87,7 +87,7 @@ func startCommit(t *testing.T, s raidstorage.Storage, tid raidstorage.TID) (wait
 	return wait, vote.Last, err
 }
 
-// TestRemoteCommitsArePipelined: three are on their way to its disk at the same time.
+// Three commits wait for the remote disk at the same time.
 func TestRemoteCommitsArePipelined(t *testing.T) {
 	t.Parallel()
 	disk := newSlowDisk()
@@ -119,7 +119,7 @@ func TestRemoteCommitsArePipelined(t *testing.T) {
 	}
 }
 
-// TestPipelinedFinishes are started one after the other, and Close waits for them.
+// Finishes are started in order, and Close waits for them.
 func TestPipelinedFinishes(t *testing.T) {
 	t.Parallel()
 	disk := newSlowDisk()
@@ -168,8 +168,8 @@ func TestPipelinedFinishes(t *testing.T) {
 	}
 }
 
-// TestNothingFollowsAFinishThatFailed: the leader sends it, and votes behind it, before anybody tells
-// him that it failed. Nothing is committed before the member is borrowed again.
+// The leader sends a finish and votes on the next transaction before it learns that the finish
+// failed. Nothing commits until it opens a new session.
 func TestNothingFollowsAFinishThatFailed(t *testing.T) {
 	t.Parallel()
 	disk := newSlowDisk()
@@ -221,7 +221,7 @@ func TestNothingFollowsAFinishThatFailed(t *testing.T) {
 	}
 }
 
-// TestNoPipeliningWithOtherWriters: the leader has to ask what his vote follows.
+// With other writers, the leader must query the last tid for each vote.
 func TestNoPipeliningWithOtherWriters(t *testing.T) {
 	t.Parallel()
 	db := memstorage.New("shared")

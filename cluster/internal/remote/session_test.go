@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// TestSessionForwardsEveryOptionalInterface: a new optional interface of the root package that views do
-// not pass on would be lost where a host leads by its own member.
+// An optional interface of package storage that sessions do not forward would be lost when a leader
+// uses its local backend.
 func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 	t.Parallel()
 	of := func(types ...reflect.Type) map[string]reflect.Type {
@@ -44,7 +44,7 @@ func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 		finishStarter
 		finishSender
 	}
-	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // what no storage is
+	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // not implemented by storages
 	for _, name := range interfacesOf(t, "../../../storage") {
 		if typ := storages[name]; typ != nil {
 			if !reflect.TypeFor[*loadStarterSession]().Implements(typ) {
