@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The same over Python's server with a FileStorage.
+// These benchmarks use Python's server with a FileStorage.
 
 func BenchmarkPythonLoadBefore(b *testing.B) {
 	benchmarkLoads(b, startRunzeo(b, shortDir(b), 1, "msgpack true").options(b))
@@ -23,11 +23,11 @@ func BenchmarkPythonCommit(b *testing.B) {
 	benchmarkCommits(b, startRunzeo(b, shortDir(b), 1, "msgpack true").options(b))
 }
 
-// fillStep lies between the transactions.
+// fillStep is the distance between tids.
 const fillStep = storage.TID(1 << 32)
 
-// BenchmarkPythonFill copies transactions of one object to Python's server, as a recovery does, and
-// compares that with programs that only send them.
+// BenchmarkPythonFill copies single-object transactions to Python's server, as a recovery does, and
+// compares that with sending raw messages.
 func BenchmarkPythonFill(b *testing.B) {
 	record := make([]byte, 200)
 	copy(record, blobRecord)
@@ -65,9 +65,9 @@ func BenchmarkPythonFill(b *testing.B) {
 	b.Run("only sent", func(b *testing.B) { sendOnly(b, record, false) })
 }
 
-// sendOnly sends transactions to Python's server. A finish must not be sent before the vote has
-// succeeded: the server would finish a transaction of which it has written nothing. So what waits for the
-// votes is the most that a recovery can have.
+// sendOnly sends raw transactions to Python's server. A real client must wait for the vote before
+// it sends the finish, or the server could finish a transaction that it has not written. The
+// variant that waits for votes is therefore the upper bound for a recovery.
 func sendOnly(b *testing.B, record []byte, votes bool) {
 	opts := startRunzeo(b, shortDir(b), 1, "").options(b)
 	nc, err := net.Dial("unix", opts.Addresses[0])
@@ -90,7 +90,7 @@ func sendOnly(b *testing.B, record []byte, votes bool) {
 		b.Fatal(err)
 	}
 	decoder := zeowire.Decoder{Encoding: encoding}
-	until := func(id int64) error { // the answer to a call
+	until := func(id int64) error { // waits for the reply to a call
 		for {
 			body, err := frames.Next()
 			if err != nil {

@@ -71,7 +71,7 @@ func TestAClientThatBlocksOthersIsNamed(t *testing.T) {
 			if _, e := other.wait(vote); e != nil {
 				t.Fatal(e)
 			}
-			ahead.Store(int64(time.Hour)) // the other one holds the lock now, but blocks no client
+			ahead.Store(int64(time.Hour)) // the other client holds the lock now, but blocks no one
 			srv.until(t, "no warning", func(zeoserver.Status) bool { return warnings() == "" })
 		}
 	})
