@@ -31,7 +31,7 @@ type Archive struct {
 	tempDir string
 
 	encoders, decoders sync.Pool // of zstd codecs, whose buffers are large
-	documents          sync.Map  // object key → *run or *manifest, which never change
+	documents          *sync.Map // object key → *run or *manifest, which never change
 }
 
 // header is the contents of archive.json.
@@ -86,7 +86,7 @@ func Open(ctx context.Context, store Store, opts Options) (*Archive, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{store: timedStore{store}, keys: keys, tempDir: opts.TempDir}
+	a := &Archive{store: timedStore{store}, keys: keys, documents: new(sync.Map), tempDir: opts.TempDir}
 	if err := a.readHeader(ctx); err != nil {
 		return nil, fmt.Errorf("open archive %s: %w", store.Name(), err)
 	}

@@ -61,9 +61,10 @@ type Archiver struct {
 	state *state
 	hurry chan struct{} // a pack is waiting
 
-	busy    chan struct{} // one slot, held by Run and Sync; guards the fields below
-	archive *Archive
-	synced  *session // the run that Sync continues
+	documents sync.Map // see Archive.documents
+
+	busy   chan struct{} // one slot, held by Run and Sync; guards synced
+	synced *session      // the run that Sync continues
 }
 
 // NewArchiver validates cfg and returns an archiver. It does not access the store, so that a server

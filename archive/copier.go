@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -28,7 +29,9 @@ func verifiedLog(ctx context.Context, s storage.Storage, from, through storage.T
 	}); ok {
 		return v.IterateVerified(ctx, from, through)
 	}
-	return compare.Verified(ctx, s, s.Iterate(ctx, from, through))
+	return compare.Verified(ctx, s, deadline.Policy{}, func(ctx context.Context) iter.Seq2[*storage.Transaction, error] {
+		return s.Iterate(ctx, from, through)
+	})
 }
 
 // reusable holds the stored blobs that a writer may name instead of uploading them again, because

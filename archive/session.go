@@ -33,16 +33,12 @@ func (s *session) position() storage.TID { return storage.TID(s.archived.Load())
 
 // connect opens the archive and starts a run. It returns nil while the source is empty.
 func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error) {
-	if ar.archive == nil {
-		a, err := Open(ctx, ar.store, ar.cfg.Options)
-		if err != nil {
-			return nil, err
-		}
-		ar.archive = a
-	} else if _, err := Open(ctx, ar.store, ar.cfg.Options); err != nil {
+	a, err := Open(ctx, ar.store, ar.cfg.Options)
+	if err != nil {
 		return nil, err
 	}
-	s := &session{Archiver: ar, a: ar.archive, source: source, writing: make(chan struct{}, 1)}
+	a.documents = &ar.documents // or a refused archiver would download all runs at each attempt
+	s := &session{Archiver: ar, a: a, source: source, writing: make(chan struct{}, 1)}
 	sv, err := s.a.survey(ctx)
 	if err != nil {
 		return nil, err

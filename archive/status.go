@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -54,6 +53,8 @@ const (
 	AlertOverdue   = "verify-overdue" // a verification has been due for a day, or has no room
 	AlertUpkeep    = "upkeep"         // merging, expiry or another periodic task has been failing for a day
 )
+
+var errCorruptSource = errors.New("the source is corrupt")
 
 // Tasks whose errors are reported separately.
 const (
@@ -154,8 +155,8 @@ func (st *state) advanced(tid storage.TID, lostBlobs int64) {
 
 // report records the result of an attempt, and logs the first of consecutive failures.
 func (st *state) report(task int, err error) {
-	if errors.Is(err, compare.ErrChecksum) && Hint(err) == "" {
-		err = &hintedError{kind: err, text: err.Error(),
+	if isA[*storage.CorruptError](err) {
+		err = &hintedError{kind: errors.Join(err, errCorruptSource), text: err.Error(),
 			hint: `repair the database with "zeoraid verify -repair"; if another tool has rewritten the file, see "zeoraid fs rechecksum"`}
 	}
 	var before error
@@ -230,7 +231,7 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 	if upkeep != nil && s.Run != "" && s.Restorable.From == 0 {
 		add(AlertNoBase, fmt.Errorf("the latest state cannot be restored: %w", upkeep))
 	}
-	add(AlertCorrupt, failure(compare.ErrChecksum))
+	add(AlertCorrupt, failure(errCorruptSource))
 	add(AlertDamaged, st.damage)
 	if s.LostBlobs > 0 {
 		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`, "%d blobs are not in the backup, because the database has lost them", s.LostBlobs))

@@ -2,33 +2,40 @@ package compare
 
 import (
 	"context"
-	"errors"
 	"iter"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// ErrChecksum is wrapped by the errors of [Verified] for a transaction that fails its checksum.
-var ErrChecksum = errors.New("checksum mismatch")
-
-// Verified returns log, which iterates over s, with the checksum of each transaction verified
-// before it is yielded. A record that reuses the data of an earlier transaction is verified with
-// that transaction. If s is not a [storage.Prover], Verified returns log.
-func Verified(ctx context.Context, s storage.Storage, log iter.Seq2[*storage.Transaction, error]) iter.Seq2[*storage.Transaction, error] {
+// Verified yields the transactions of s that open returns, and a [*storage.CorruptError] instead of
+// one that fails its checksum. A record that reuses the data of an earlier transaction is verified
+// with that transaction. Nothing is verified unless s is a [storage.Prover]. policy bounds each
+// call of Prove, if it has a timeout.
+func Verified(ctx context.Context, s storage.Storage, policy deadline.Policy,
+	open func(context.Context) iter.Seq2[*storage.Transaction, error]) iter.Seq2[*storage.Transaction, error] {
 	prover, err := storage.Can[storage.Prover](s)
 	if err != nil {
-		return log
+		return open(ctx)
 	}
-	verify := func(tid storage.TID) error {
+	prove := func(ctx context.Context, tid storage.TID) error {
 		proof, err := prover.Prove(ctx, tid, nil)
 		if err == nil && proof == storage.ProofWrong {
-			err = errors.Join(&storage.CorruptError{Storage: s.Name(), Offset: -1, TID: tid, Reason: "the transaction has changed since it was written"}, ErrChecksum)
+			err = &storage.CorruptError{Storage: s.Name(), Offset: -1, TID: tid, Reason: "the transaction fails its checksum"}
 		}
 		return err
 	}
+	verify := func(tid storage.TID) error {
+		if policy.Timeout == 0 {
+			return prove(ctx, tid)
+		}
+		return deadline.Do(ctx, policy, func(ctx context.Context) error { return prove(ctx, tid) })
+	}
 	return func(yield func(*storage.Transaction, error) bool) {
-		for txn, err := range log {
-			if err == nil {
+		ctx := seal.Verifying(ctx)
+		for txn, err := range open(ctx) {
+			if err == nil && !seal.Honored(ctx) {
 				err = verify(txn.TID)
 			}
 			if err != nil {

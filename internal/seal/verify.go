@@ -1,13 +1,30 @@
 package seal
 
-import "context"
+import (
+	"context"
+	"sync/atomic"
+)
 
 type verifyKey struct{}
 
 // Verifying returns a context with which a FileStorage's Iterate verifies each transaction's
 // checksum before it yields the transaction. A copy needs that, because it would give corrupted
 // data a valid checksum. Unlike a call of Prove for each transaction, it needs no search.
-func Verifying(ctx context.Context) context.Context { return context.WithValue(ctx, verifyKey{}, true) }
+func Verifying(ctx context.Context) context.Context {
+	return context.WithValue(ctx, verifyKey{}, new(atomic.Bool))
+}
 
-// IsVerifying reports whether ctx comes from [Verifying].
-func IsVerifying(ctx context.Context) bool { return ctx.Value(verifyKey{}) != nil }
+// IsVerifying reports whether ctx comes from [Verifying]. The caller must then verify checksums.
+func IsVerifying(ctx context.Context) bool {
+	honored, ok := ctx.Value(verifyKey{}).(*atomic.Bool)
+	if ok {
+		honored.Store(true)
+	}
+	return ok
+}
+
+// Honored reports whether a storage has called [IsVerifying] with ctx. A remote one does not.
+func Honored(ctx context.Context) bool {
+	honored, ok := ctx.Value(verifyKey{}).(*atomic.Bool)
+	return ok && honored.Load()
+}
