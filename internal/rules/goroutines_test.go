@@ -27,6 +27,11 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/host.go serve",                 // waits itself
 		"cmd/zeoraid/internal/daemon/leader.go serveTerm",           // waits itself
 		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",      // done waits
+		"archive/archiver.go follow",                                // waits itself
+		"archive/blob.go advance",                                   // blobFetcher.close waits
+		"archive/copier.go startBlob",                               // copier.close waits
+		"archive/objects.go parallel",                               // waits itself
+		"archive/point.go readAhead",                                // waits itself
 		"cluster/runner.go Run",                                     // waits itself
 		"cluster/tenure.go lead",                                    // waits itself
 		"cluster/lease.go checkLiveness",                            // lead waits
@@ -90,6 +95,7 @@ func starters() []string {
 func bareStarters() []string {
 	return []string{
 		"cmd/zeoraid/confirm.go confirm", // it reads from the terminal
+		"archive/archiver.go Run",        // waits itself, unless a disk hangs
 		"monitor/program.go await",
 		"monitor/disk.go query",
 		"storagetest/suite_lifecycle.go closeRules",

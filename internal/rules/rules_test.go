@@ -38,6 +38,8 @@ func mayImport(from, to string) bool {
 		return true
 	case to == "archive": // stores implement its interface
 		return in(from, "archive")
+	case from == "archive": // it verifies by restoring a file
+		return to == "filestorage"
 	case in(to, "cluster"):
 		return in(from, "cluster", "etcd", "internal/lineartest")
 	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
@@ -57,6 +59,9 @@ func mayImportModule(from, path string) bool {
 	}
 	if strings.HasPrefix(path, "github.com/prometheus/") {
 		return from == "admin" // programs that embed a mirror have their own metrics
+	}
+	if strings.HasPrefix(path, "github.com/klauspost/compress/") || path == "filippo.io/age" {
+		return from == "archive"
 	}
 	if strings.HasPrefix(path, "github.com/minio/minio-go/") {
 		return from == "archive/s3"

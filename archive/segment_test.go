@@ -1,0 +1,57 @@
+package archive
+
+import (
+	"bytes"
+	"io"
+	"testing"
+
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// FuzzSegment changes a segment after decompression, where no checksum protects the parser.
+func FuzzSegment(f *testing.F) {
+	b, err := new(Archive).newBuilder()
+	if err != nil {
+		f.Fatal(err)
+	}
+	defer b.close()
+	for tid := range storage.TID(4) {
+		e := newEntry(storage.Meta{TID: tid + 1, User: []byte("\xff"), Description: []byte("text")})
+		e.Blobs = []blobRef{{Key: blobName{}.key(), Size: 1}}
+		for oid := range storage.OID(9) {
+			_ = b.addRecord(&e, storage.Record{OID: oid, Data: make([]byte, oid)})
+		}
+		_ = b.addEntry(&e)
+	}
+	head, err := b.finish()
+	if err != nil {
+		f.Fatal(err)
+	}
+	decoder, _ := zstd.NewReader(io.MultiReader(bytes.NewReader(head), b.compressed.reader()), zstd.WithDecoderConcurrency(1))
+	defer decoder.Close()
+	file, err := io.ReadAll(decoder)
+	if err != nil {
+		f.Fatal(err)
+	}
+	seeded.Add(f, 300, file)
+	f.Fuzz(func(t *testing.T, file []byte) {
+		var c contents
+		defer c.close()
+		if c.parse(bytes.NewReader(file), true) != nil {
+			return
+		}
+		var offset int64
+		for _, e := range c.entries {
+			size := int64(0)
+			for r := range c.recordsOf(&e, offset) {
+				size += int64(len(r.Data))
+			}
+			if offset += e.Bytes; size > e.Bytes {
+				t.Errorf("transaction %v yields %d bytes of %d", e.meta().TID, size, e.Bytes)
+			}
+		}
+	})
+}
