@@ -364,7 +364,7 @@ func (b *prestagedBlobs) release() {
 	}
 }
 
-// fileAt is a path that is opened anew for each read, because a transaction may have more blobs
+// fileAt is a path that is opened again for each read, because a transaction may have more blobs
 // than the process has file descriptors.
 type fileAt string
 
