@@ -60,6 +60,7 @@ type machine struct {
 	nodes   []node
 	scratch []byte
 	refs    []storage.OID
+	omitted bool // the record has a weak or cross-database reference
 	anyID   bool // accept persistent ids of any form
 
 	// These arrays back the slices above, and suffice for typical records.
@@ -78,7 +79,7 @@ func (m *machine) init(record []byte) error {
 	if len(record) > maxRecord {
 		return &Error{Reason: "the record is too long"}
 	}
-	m.record, m.pos, m.memoLen = record, 0, 0
+	m.record, m.pos, m.memoLen, m.omitted = record, 0, 0, false
 	if m.stack == nil || max(cap(m.stack), cap(m.marks), cap(m.memo), cap(m.nodes), cap(m.scratch)) > maxKept {
 		m.stack, m.marks, m.memo, m.nodes, m.scratch = m.stack0[:], m.marks0[:], m.memo0[:], m.nodes0[:], nil
 	}

@@ -70,6 +70,10 @@ func (s *Scanner) References(dst []storage.OID, record []byte) ([]storage.OID, e
 	return m.refs, nil
 }
 
+// Omitted reports whether the last record that was scanned without an error also has weak or
+// cross-database references.
+func (s *Scanner) Omitted() bool { return s.m.omitted }
+
 // Class returns the module and name of the object's class. It returns an [*Error] if the class
 // pickle is malformed or refers to a persistent class.
 func Class(record []byte) (module, name string, err error) {

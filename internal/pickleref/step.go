@@ -235,6 +235,7 @@ func (m *machine) persistent(in pickle.Instruction) error {
 		}
 	}
 	if m.anyID || id.kind == kindList { // weak, or into another database
+		m.omitted = true
 		return m.push(value{})
 	}
 	if id.kind == kindTuple {
