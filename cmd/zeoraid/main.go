@@ -10,6 +10,8 @@
 //	zeoraid demote NAME               make a synchronous backend asynchronous
 //	zeoraid pack                      remove old revisions and unreachable objects
 //	zeoraid log SOURCE                list and search transactions
+//	zeoraid undelete SOURCE           write a deleted object back to a server
+//	zeoraid export SOURCE             write an earlier state of an object to a .zexp file
 //	zeoraid rewind -to TIME           return the database to an earlier state
 //	zeoraid verify                    compare the backends of a mirror
 //	zeoraid restore ARCHIVE FILE      restore a database from an archive
@@ -93,6 +95,8 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"demote", "make a synchronous backend asynchronous", e.demote},
 		{"pack", "remove old revisions and unreachable objects", e.pack},
 		{"log", "list and search transactions", e.log},
+		{"undelete", "write a deleted object back to a server", e.undelete},
+		{"export", "write an earlier state of an object to a .zexp file", e.export},
 		{"rewind", "return the database to an earlier state", e.rewind},
 		{"verify", "compare the backends of a mirror", e.verify},
 		{"restore", "restore a database from an archive", e.restore},

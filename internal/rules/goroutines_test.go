@@ -19,6 +19,7 @@ func starters() []string {
 
 		"admin/jobs.go startJob",                                    // Server.Shutdown waits
 		"admin/page_history.go startRecording",                      // Server.Shutdown waits
+		"cmd/zeoraid/internal/subtree/walk.go loadAll",              // waits itself
 		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",       // the process ends
 		"cmd/zeoraid/internal/daemon/signals.go handleSignals",      // stop waits
 		"cmd/zeoraid/internal/daemon/standalone.go serveStandalone", // waits itself

@@ -1,0 +1,172 @@
+package subtree
+
+// An export file, as ZODB.ExportImport reads it, is exportMagic, the objects and exportEnd. An object
+// is its oid, the length of its record and the record. A blob's record is followed by blobMarker, the
+// length of the file and the file. Numbers are 8 bytes, big-endian. Every object but the first must
+// be referenced by an earlier one.
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	exportMagic = "ZEXP"
+	blobMarker  = "\x00BLOBSTART"
+	exportEnd   = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"
+)
+
+// CheckOutput returns an error if path exists or its directory does not.
+func CheckOutput(path string) error {
+	switch _, err := os.Lstat(path); {
+	case err == nil:
+		return location.Refuse("existing files are never overwritten: specify another name with -o", "%s already exists", path)
+	case !errors.Is(err, fs.ErrNotExist):
+		return err
+	}
+	_, err := os.Stat(filepath.Dir(path))
+	return err
+}
+
+// Export writes the subtree to a new file, which gets the name path only when it is complete. It
+// refuses a subtree that ZODB cannot import and, unless force is set, one that includes its own
+// container or most of the rest of the database.
+func Export(ctx context.Context, sel Selection, path string, force bool) (Report, error) {
+	r, err := newReader(ctx, sel)
+	if err != nil {
+		return Report{}, err
+	}
+	members, err := r.survey(ctx)
+	if err == nil && !force {
+		err = r.checkExtent(ctx, members)
+	}
+	if err != nil {
+		return Report{}, err
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), ".zeoraid-export-*.partial")
+	if err != nil {
+		return Report{}, err
+	}
+	defer os.Remove(f.Name())
+	if err := errors.Join(r.writeExport(ctx, f), f.Close()); err != nil {
+		return Report{}, err
+	}
+	if _, err := r.locate(ctx); err != nil {
+		return Report{}, err
+	}
+	if os.Link(f.Name(), path) != nil { // unlike a rename, a link cannot replace a file
+		if err := CheckOutput(path); err != nil {
+			return Report{}, err
+		}
+		if err := os.Rename(f.Name(), path); err != nil { // the file system has no hard links
+			return Report{}, err
+		}
+	}
+	return r.report, osfile.SyncParent(path)
+}
+
+// survey counts and returns the objects of the subtree.
+func (r *reader) survey(ctx context.Context) (oidSet, error) {
+	members := oidSet{}
+	return members, r.walk(ctx, r.Source, r.Before, members, []storage.OID{r.OID}, func(o object) error {
+		switch {
+		case o.Data == nil:
+			r.report.Dangling.add(o.oid, nil)
+		case o.weak:
+			return location.Refuse(`use "zeoraid undelete", which preserves such references`,
+				"ZODB cannot import its weak or cross-database reference (class %s)", pickleref.ClassName(o.Data))
+		default:
+			r.count(o)
+		}
+		return nil
+	})
+}
+
+// checkExtent refuses a subtree that has escaped through a parent pointer. It walks the rest of the
+// database from the root, but only until that is clearly larger than the subtree. Size alone would
+// not do, because one folder may well be most of a database.
+func (r *reader) checkExtent(ctx context.Context, members oidSet) error {
+	const minSearch = 10_000 // objects; containers are near the root, so this usually finds the parent
+	var rest, shared int64
+	escaped := members.has(0)
+	seen := oidSet{}
+	seen.add(r.OID)
+	err := r.walk(ctx, r.Source, r.Before, seen, []storage.OID{0}, func(o object) error {
+		if rest++; members.has(o.oid) {
+			shared++
+			escaped = escaped || slices.Contains(o.refs, r.OID)
+		}
+		if escaped || rest > 2*r.report.Objects+minSearch {
+			return errStop
+		}
+		return nil
+	})
+	if err != nil || !escaped && 2*shared <= rest {
+		return err
+	}
+	return location.Refuse(`persistent parent pointers cause this: use "zeoraid undelete" with the same arguments, or add -force to export everything`,
+		"object %v leads to %d objects, which include its container or most of the database", r.OID, r.report.Objects)
+}
+
+func (r *reader) writeExport(ctx context.Context, f *os.File) error {
+	w := bufio.NewWriterSize(f, 1<<20) // its errors are sticky
+	w.WriteString(exportMagic)
+	err := r.walk(ctx, r.Source, r.Before, oidSet{}, []storage.OID{r.OID}, func(o object) error {
+		if o.Data == nil {
+			return nil
+		}
+		data, err := pickleref.Plain(o.Data) // an import does not decompress
+		if err != nil {
+			return err
+		}
+		w.Write(bigEndian(int64(o.oid)))
+		w.Write(bigEndian(int64(len(data))))
+		if _, err := w.Write(data); err != nil || !pickleref.IsBlob(data) {
+			return err
+		}
+		return r.writeBlob(ctx, o, f, w)
+	})
+	if err != nil {
+		return err
+	}
+	w.WriteString(exportEnd)
+	return errors.Join(w.Flush(), f.Sync())
+}
+
+// writeBlob appends the blob of o to f, which w buffers. It fills in the length afterwards, because
+// a storage does not report it.
+func (r *reader) writeBlob(ctx context.Context, o object, f *os.File, w *bufio.Writer) error {
+	blob, err := r.openBlob(ctx, o, r.Source)
+	if err != nil {
+		return err
+	}
+	defer blob.Close()
+	w.WriteString(blobMarker)
+	w.Write(bigEndian(0))
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	start, err := f.Seek(0, io.SeekCurrent)
+	if err != nil {
+		return err
+	}
+	size, err := io.Copy(f, &blobReader{ctx.Err, blob, &r.report.Bytes})
+	if err == nil {
+		_, err = f.WriteAt(bigEndian(size), start-8)
+	}
+	return err
+}
+
+func bigEndian(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }

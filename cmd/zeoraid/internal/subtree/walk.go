@@ -1,0 +1,108 @@
+package subtree
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// oidSet is a sparse bitmap. Oids are mostly consecutive, so it needs less than a byte for each.
+type oidSet map[storage.OID]uint64
+
+func (s oidSet) has(oid storage.OID) bool { return s[oid/64]&(1<<(oid%64)) != 0 }
+
+// add adds oid and reports whether it was absent.
+func (s oidSet) add(oid storage.OID) bool {
+	absent := !s.has(oid)
+	s[oid/64] |= 1 << (oid % 64)
+	return absent
+}
+
+// object is a revision that a walk has reached. Its Data is nil if the object does not exist.
+type object struct {
+	storage.Revision
+	oid  storage.OID
+	refs []storage.OID // valid only during the visit
+	weak bool          // it also has weak or cross-database references
+}
+
+func (o object) isBlob() bool {
+	data, _ := pickleref.Plain(o.Data) // the walk has already decoded it once
+	return pickleref.IsBlob(data)
+}
+
+// Results of a visit that are not failures.
+var (
+	errSkip = errors.New("do not follow the object's references")
+	errStop = errors.New("end the walk")
+)
+
+// concurrentLoads hides the latency of a server, and bounds the records in memory.
+const concurrentLoads = 16
+
+// walk visits the objects in queue and then, breadth-first, those that they reference, as of before.
+// It adds each object to seen, and follows no reference to an object that is already there.
+func (r *reader) walk(ctx context.Context, s storage.Storage, before storage.TID, seen oidSet, queue []storage.OID, visit func(object) error) error {
+	for _, oid := range queue {
+		seen.add(oid)
+	}
+	var scanner pickleref.Scanner
+	var refs []storage.OID
+	for len(queue) > 0 {
+		batch := queue[:min(len(queue), concurrentLoads)]
+		queue = queue[len(batch):]
+		revisions, errs := loadAll(ctx, s, before, batch)
+		for i, oid := range batch {
+			o, err := object{Revision: revisions[i], oid: oid}, errs[i]
+			if o.Data != nil && err == nil {
+				refs, err = scanner.References(refs[:0], o.Data)
+				o.refs, o.weak = refs, scanner.Omitted()
+			}
+			if err == nil {
+				err = visit(o)
+			}
+			switch err {
+			case nil:
+			case errSkip:
+				continue
+			case errStop:
+				return nil
+			default:
+				return fmt.Errorf("object %v: %w", oid, err)
+			}
+			for _, ref := range o.refs {
+				if seen.add(ref) {
+					queue = append(queue, ref)
+				}
+			}
+		}
+		if r.read += int64(len(batch)); r.Progress != nil {
+			r.Progress(r.read)
+		}
+	}
+	return nil
+}
+
+// loadAll loads objects concurrently. An object that does not exist has a zero revision and no error.
+func loadAll(ctx context.Context, s storage.Storage, before storage.TID, oids []storage.OID) ([]storage.Revision, []error) {
+	revisions, errs := make([]storage.Revision, len(oids)), make([]error, len(oids))
+	var loads sync.WaitGroup
+	for i, oid := range oids {
+		loads.Go(func() { revisions[i], errs[i] = load(ctx, s, oid, before) })
+	}
+	loads.Wait()
+	return revisions, errs
+}
+
+// load is LoadBefore, but returns a zero revision for an object that does not exist.
+func load(ctx context.Context, s storage.Storage, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	rev, err := s.LoadBefore(ctx, oid, before)
+	if isNotFound(err) {
+		return storage.Revision{}, nil
+	}
+	return rev, err
+}
