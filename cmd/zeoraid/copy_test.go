@@ -175,6 +175,20 @@ func TestCopyInEveryDirection(t *testing.T) {
 		runExpecting(t, 0, "is up to date", append([]string{"copy"}, args...)...)
 	}
 	wantCopyOf(t, site, 55, d+"/c.fs", d+"/c")
+
+	// A pack overtakes every copy, and each archive starts a new timeline.
+	commitRecords(t, site, 56, "", "", map[storage.OID]string{6: blobClassRecord})
+	commitRecords(t, site, 57, "", "", map[storage.OID]string{6: blobClassRecord})
+	if err := site.Pack(t.Context(), storage.PackOptions{Through: minuteTID(57), GC: true}); err != nil {
+		t.Fatal(err)
+	}
+	runExpecting(t, 0, "will lack part of the history", append([]string{"copy"}, chain[0]...)...)
+	runExpecting(t, 0, minuteTID(57).String(), "copy", d+"/a.fs", "-blob-dir", d+"/a", first)
+	for _, args := range chain[3:] {
+		runExpecting(t, 0, "it ends at "+minuteTID(57).String(), append([]string{"copy"}, args...)...)
+	}
+	runExpecting(t, 0, "", "restore", second, d+"/d.fs", "-blob-dir", d+"/d")
+	wantCopyOf(t, site, 57, d+"/d.fs", d+"/d")
 }
 
 func TestCopyRefusesBeforeWriting(t *testing.T) {

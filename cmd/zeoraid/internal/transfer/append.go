@@ -8,6 +8,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/seal"
@@ -35,8 +36,8 @@ func (c *copier) appendRange(ctx context.Context, after, through storage.TID) er
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
 		}
-		if after != 0 && read.transactions == 0 && txn.Status == storage.StatusPacked && c.unfinished == nil {
-			c.Warn(fmt.Sprintf("%v was packed beyond the end of %v, which will lack part of the history after %s", c.Source, c.Dest, describe(after)))
+		if after != 0 && read.transactions == 0 && txn.Status == storage.StatusPacked {
+			c.warnOvertaken(ctx, after)
 		}
 		done += logcopy.MetaWeight(txn.Meta)
 		weight, err := w.Append(ctx, read.observe(c.guardBlobs(txn, &done)), c.result.Last)
@@ -54,6 +55,14 @@ func (c *copier) appendRange(ctx context.Context, after, through storage.TID) er
 		return err
 	}
 	return c.readBack(ctx, c.dest, after, read)
+}
+
+// warnOvertaken warns that packed transactions will follow the destination's last one, unless that
+// is packed too, as when a copy of a packed source is resumed.
+func (c *copier) warnOvertaken(ctx context.Context, last storage.TID) {
+	if _, packed, _ := compare.FirstFrom(ctx, c.dest, last, last); !packed {
+		c.Warn(fmt.Sprintf("%v was packed beyond the end of %v, which will lack part of the history after %s", c.Source, c.Dest, describe(last)))
+	}
 }
 
 // count records that a transaction has been copied.

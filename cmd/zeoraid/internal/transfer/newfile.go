@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -101,6 +102,10 @@ func (f newFile) publish() error {
 func (f newFile) discard() (err error) {
 	for _, suffix := range []string{"", ".index", ".blob-dir", ".lock"} {
 		err = errors.Join(err, remove(f.partial()+suffix))
+	}
+	// Each crash can leave a torn tail, which has since been copied again.
+	for n := 0; err == nil && exists(f.partial()+".torn"+strconv.Itoa(n)); n++ {
+		err = remove(f.partial() + ".torn" + strconv.Itoa(n))
 	}
 	return errors.Join(err, osfile.SyncParent(f.path))
 }

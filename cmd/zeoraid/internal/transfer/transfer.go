@@ -221,7 +221,8 @@ func (c *copier) close() (err error) {
 		empty := false
 		if c.unfinished != nil {
 			last, err := c.dest.LastTID(context.Background())
-			empty = last == 0 && err == nil
+			used, _ := holdsBlobs(c.unfinished.blobDir) // even an aborted transaction leaves directories
+			empty = last == 0 && err == nil && !used
 		}
 		err = c.dest.Close()
 		if f := c.unfinished; empty {
