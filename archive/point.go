@@ -155,31 +155,32 @@ func (p *Point) walk(ctx context.Context, from, through storage.TID, records boo
 	pieces := slices.DeleteFunc(slices.Clone(p.pieces), func(x piece) bool {
 		return x.through < from && from > 1 || x.after >= through && through < p.TID || from > through
 	})
+	var stopped, complete bool
 	for {
 		done, err := p.a.readAhead(ctx, pieces, records, func(x piece, c *contents) bool {
 			var end int64
 			for i := range c.entries {
 				e := &c.entries[i]
 				tid := e.TID.tid()
-				end += e.Bytes
-				switch {
-				case ctx.Err() != nil || tid > through && !e.StepsBack:
+				if end += e.Bytes; tid < from || !x.inBase && (tid <= x.after || tid > x.through) {
+					continue
+				}
+				if ctx.Err() != nil || tid > through && !e.StepsBack {
 					return false
-				case tid < from || !x.inBase && (tid <= x.after || tid > x.through):
-				case !visit(c, e, end-e.Bytes):
-					through = 0 // the caller has stopped, and must not get an error
-					return false
-				case tid == through:
+				}
+				if stopped, complete = !visit(c, e, end-e.Bytes), tid == through; stopped || complete {
 					return false
 				}
 			}
 			return true
 		})
-		if err == nil && through != 0 {
-			return ctx.Err()
-		}
-		if err == nil {
+		switch {
+		case stopped || complete:
 			return nil
+		case err == nil && ctx.Err() == nil && through == p.TID && from <= through: // never end early in silence
+			return newError(ErrDamaged, "", "read archive %s: its segments lack transaction %v", p.a.Name(), p.TID)
+		case err == nil:
+			return ctx.Err()
 		}
 		if pieces, err = p.relist(ctx, pieces[done], through, err); err != nil {
 			return fmt.Errorf("read archive %s: %w", p.a.Name(), err)
