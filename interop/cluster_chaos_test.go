@@ -17,26 +17,27 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// chaos is a cluster that is hurt while clients of ZEO 6 and 5 commit and read, each with a persistent cache.
-// One half lists the hosts, the other half is behind a door.
+// chaos is a cluster under fault injection, with ZEO 6 and ZEO 5 clients that commit and read, each
+// with a persistent cache. Half of the clients list the hosts, and the others use the failover
+// proxy.
 type chaos struct {
 	*clusterRig
 	random *rand.Rand
 	family *family
 	doored []*familyClient
-	stood  map[string][]time.Duration // in which nobody could commit, by kind of fault
+	stood  map[string][]time.Duration // commit outages by kind of fault
 }
 
-// faultPatience is how long a fault and what follows may take.
+// faultPatience is the timeout for one fault and the recovery from it.
 const faultPatience = 2 * time.Minute
 
-// TestClusterUnderFaults hurts a cluster of two or three hosts in every way that it promises to survive, one
-// after the other: see clusterFaults. Each time it must be whole again by itself. No acknowledged commit is
-// lost, the copies are the same, and what clients have cached is right.
+// TestClusterUnderFaults injects each fault of clusterFaults in turn into a cluster of two or three
+// hosts. The cluster must recover without an operator each time. No acknowledged commit may be
+// lost, the replicas must be equal, and the clients' caches must be correct.
 func TestClusterUnderFaults(t *testing.T) {
 	t.Parallel()
 	rounds, all := seeded.Env(t, "RAIDSTORAGE_FAULTS")
-	kinds, writers, readers, think := clusterFaults(), 8, 8, time.Second // so that a machine can run several at once
+	kinds, writers, readers, think := clusterFaults(), 8, 8, time.Second // light enough for several runs on one machine
 	if !all {
 		rounds, kinds, writers, readers, think = 1, kinds[:usualFaults], 4, 2, 20*time.Millisecond
 	}
@@ -90,7 +91,7 @@ func newChaos(ctx context.Context, t *testing.T, writers, readers int, think tim
 	return c
 }
 
-// act has one fault come and go, and waits until all is well again.
+// act injects a fault, clears it, and waits until the cluster has recovered.
 func (c *chaos) act(ctx context.Context, fault clusterFault) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(ctx, faultPatience)
@@ -104,7 +105,7 @@ func (c *chaos) act(ctx context.Context, fault clusterFault) {
 	if fault.hangs {
 		notice = c.doored
 	}
-	f.listen(c.t) // what they have committed before does not count
+	f.listen(c.t) // earlier commits do not count
 	f.theseCommit(ctx, c.t, 3, notice...)
 	end()
 	ended := time.Now()
@@ -115,7 +116,7 @@ func (c *chaos) act(ctx context.Context, fault clusterFault) {
 	c.t.Logf("no commit for %.1f s, and whole again %.1f s after the fault was over", f.longest.Seconds(), time.Since(ended).Seconds())
 }
 
-// report tells of each kind of fault how long nobody could commit.
+// report returns a table of the commit outages for each kind of fault.
 func (c *chaos) report() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%-24s %5s %7s %7s %7s\n", "no commit, in seconds", "times", "median", "longest", "promise")
@@ -130,13 +131,13 @@ func (c *chaos) report() string {
 	return b.String()
 }
 
-// another returns one of the other hosts.
+// another returns a random host other than the given one.
 func (c *chaos) another(than *clusterHost) *clusterHost {
 	others := slices.DeleteFunc(slices.Clone(c.hosts), func(h *clusterHost) bool { return h == than })
 	return others[c.random.IntN(len(others))]
 }
 
-// cut has some wires swallow what is sent, without closing, until join is called.
+// cut makes the selected links go silent, without closing them, until join is called.
 func (c *chaos) cut(which func(from, to string) bool) (join func()) {
 	set := func(silent bool) {
 		for ends, p := range c.wires {
@@ -149,18 +150,18 @@ func (c *chaos) cut(which func(from, to string) bool) (join func()) {
 	return func() { set(false) }
 }
 
-// isolate cuts a host off from everybody but the clients that list it.
+// isolate partitions a host from everything except the clients that connect to it directly.
 func (c *chaos) isolate(h *clusterHost) (join func()) {
 	return c.cut(func(from, to string) bool { return from == h.name || to == h.name })
 }
 
-// asks runs a verb with the control of a host.
+// asks runs a zeoraid command against the host's admin API.
 func (h *clusterHost) asks(ctx context.Context, verb string, args ...string) (code int, text string) {
 	h.rig.t.Helper()
 	return (&raid{process: h.raid, program: h.rig.program, admin: h.admin}).run(ctx, h.rig.t, verb, args...)
 }
 
-// signal is for all processes of a host: its keeper would end one that is stopped alone.
+// signal signals all processes of a host. Its watchdog would kill a server that is stopped alone.
 func (h *clusterHost) signal(s syscall.Signal) {
 	h.rig.t.Helper()
 	if err := syscall.Kill(-h.raid.cmd.Process.Pid, s); err != nil {

@@ -10,19 +10,19 @@ import (
 	"time"
 )
 
-// clusterFault is one way to hurt a cluster.
+// clusterFault is one kind of fault in a cluster.
 type clusterFault struct {
 	kind string
-	// promised is for how long no client can commit, on machines that have time.
+	// promised is the longest commit outage to expect on idle machines.
 	promised time.Duration
-	// hangs: clients that are connected to the host that leads notice nothing before it is over, unless they
-	// are behind a door.
+	// hangs means that clients of the leader notice nothing until the fault is over, unless they
+	// use the failover proxy.
 	hangs bool
-	// begin hurts the host that leads, or others, and returns what ends that.
+	// begin injects the fault, and returns a function that clears it.
 	begin func(ctx context.Context, c *chaos, leader *clusterHost) (end func())
 }
 
-// clusterFaults are all kinds. The first ones come in each run.
+// clusterFaults returns all kinds of faults. Every run includes the first usualFaults.
 func clusterFaults() []clusterFault {
 	const s = time.Second
 	return []clusterFault{
@@ -85,7 +85,7 @@ func stoppedForEver(ctx context.Context, _ *chaos, leader *clusterHost) func() {
 func withoutEtcd(ctx context.Context, c *chaos, leader *clusterHost) func() {
 	join := c.cut(func(from, to string) bool { return from == leader.name && strings.HasPrefix(to, "ETCD") })
 	leader.away = true
-	next := c.leader(ctx) // it leads until another one takes over
+	next := c.leader(ctx) // the old leader leads until the failover
 	return func() {
 		join()
 		leader.away = false
@@ -106,7 +106,7 @@ func withoutAll(_ context.Context, c *chaos, leader *clusterHost) func() {
 	}
 }
 
-// lost takes a host away as a power cut does: nobody is told.
+// lost removes a host as a power failure does, without closing its connections.
 func lost(ctx context.Context, c *chaos, leader *clusterHost) func() {
 	join := c.isolate(leader)
 	leader.kill(ctx)
@@ -129,7 +129,7 @@ func fewerEtcds(ctx context.Context, c *chaos, _ *clusterHost) func() {
 	return func() { c.startEtcd(ctx) }
 }
 
-// noEtcd takes all of etcd away for longer than a lease.
+// noEtcd stops all etcd servers for longer than a lease.
 func noEtcd(ctx context.Context, c *chaos, leader *clusterHost) func() {
 	c.killEtcd(ctx, c.etcds...)
 	over := regexp.MustCompile(`lease +0s left`)

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// TestClusterEndsALeaderThatHangs stops the host that leads. Clients that are connected to it directly
-// do not notice that, but that its keeper has ended it.
+// TestClusterEndsALeaderThatHangs suspends the leader. Directly connected clients notice only when
+// its watchdog kills it.
 func TestClusterEndsALeaderThatHangs(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -51,7 +51,7 @@ func TestClusterEndsALeaderThatHangs(t *testing.T) {
 	f.files(ctx, t, c.stopAll(ctx)...)
 }
 
-// TestClusterReplacesADeadLeaderAtOnce waits for less than the lease: a leader's keeper frees its place.
+// The failover takes less than a lease, because the leader's watchdog releases the leader lock.
 func TestClusterReplacesADeadLeaderAtOnce(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
@@ -67,7 +67,7 @@ func TestClusterReplacesADeadLeaderAtOnce(t *testing.T) {
 	for _, h := range c.hosts {
 		h.start(ctx)
 	}
-	for range 2 { // the second time it is one that has run before
+	for range 2 { // the second failover goes to a restarted host
 		c.whole(ctx)
 		killed := c.leader(ctx)
 		killed.kill(ctx)

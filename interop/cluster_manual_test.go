@@ -18,8 +18,8 @@ import (
 	"time"
 )
 
-// manualSite is the three machines of docs/cluster.md, on this one: each has an address and directories of
-// its own.
+// manualSite simulates the three machines of docs/cluster.md. Each has its own address and
+// directories.
 type manualSite struct {
 	t       *testing.T
 	dir     string
@@ -27,17 +27,18 @@ type manualSite struct {
 	etcd    string
 }
 
-// hostNames are those of the page, in the order of their addresses.
+// hostNames are the page's host names, in the order of their addresses.
 var hostNames = [...]string{"one", "two", "three"}
 
-// on returns what the page says as it is for one of the machines, counted from 1.
+// on adapts text from the page to machine n, counted from 1.
 func (s *manualSite) on(n int, text string) string {
 	own := s.path(n)
-	for i, name := range hostNames { // each has the page's paths, and here they are different ones
+	for i, name := range hostNames { // the page uses the same paths on every machine
 		const paths = "path /srv/zeo/Data.fs\n    blob-dir /srv/zeo/blobs"
 		text = strings.Replace(text, "host "+name+"\n    "+paths, "host "+name+"\n    "+strings.ReplaceAll(paths, "/srv/zeo", s.path(i+1)), 1)
 	}
-	// What is of the first machine in a command is the machine's own, but for lists of all of them.
+	// In a command, the first machine's address stands for the local one, except in lists of all
+	// machines.
 	own1 := regexp.MustCompile(`(--(?:listen|advertise|initial-advertise)\S* http://10\.0\.0\.)1`).ReplaceAllString(text, "${1}"+strconv.Itoa(n))
 	return strings.NewReplacer("--name one", "--name "+hostNames[n-1], "-host one", "-host "+hostNames[n-1],
 		"0.0.0.0:", fmt.Sprintf("127.0.77.%d:", n), "10.0.0.", "127.0.77.", "/var/lib/", own+"/", "/etc/", own+"/", "/srv/zeo", own).Replace(own1)
@@ -45,7 +46,7 @@ func (s *manualSite) on(n int, text string) string {
 
 func (s *manualSite) path(n int) string { return filepath.Join(s.dir, hostNames[n-1]) }
 
-// types does what a block of commands says on a machine. A server in the foreground is its last command.
+// types runs a block of commands on machine n. A foreground server must be the last command.
 func (s *manualSite) types(ctx context.Context, n int, block string) *process {
 	s.t.Helper()
 	text := s.on(n, block)
@@ -70,7 +71,7 @@ func (s *manualSite) types(ctx context.Context, n int, block string) *process {
 	return shell(last)
 }
 
-// serves waits until a host says that it takes part.
+// serves waits until a host prints its startup line.
 func (s *manualSite) serves(p *process) *process {
 	s.t.Helper()
 	lines := bufio.NewScanner(p.stdout)
@@ -84,7 +85,7 @@ func (s *manualSite) serves(p *process) *process {
 	return p
 }
 
-// tells waits until zeoraid status on a machine says something.
+// tells waits until the output of zeoraid status on machine n contains text.
 func (s *manualSite) tells(ctx context.Context, n int, text string) {
 	s.t.Helper()
 	last := ""
@@ -100,8 +101,8 @@ func (s *manualSite) tells(ctx context.Context, n int, text string) {
 	})
 }
 
-// TestTheManualMakesACluster follows docs/cluster.md: a server that is alone becomes a cluster of three, while
-// a client commits.
+// TestTheManualMakesACluster follows docs/cluster.md to turn a single server into a cluster of
+// three, while a client commits.
 func TestTheManualMakesACluster(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -126,14 +127,14 @@ func TestTheManualMakesACluster(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// The server that is alone has the first member, in the same place.
+	// The single server uses the cluster's first backend, at the same path.
 	alone := regexp.MustCompile(`(?s)<cluster>.*</cluster>\n|    host \w+\n|  <filestorage [bc]>.*?</filestorage>\n|  token-file \S+\n`).ReplaceAllString(xml[0], "")
 	write(1, alone)
 	before := s.serves(s.types(ctx, 1, "zeoraid serve -config /srv/zeo/zeo.conf"))
 	f := newFamily(ctx, t, "127.0.77.1:8100,127.0.77.2:8100,127.0.77.3:8100", 1)
 	f.startAll(ctx, t)
 
-	var machines [len(hostNames)][]*process // what runs on each: etcd, and the host
+	var machines [len(hostNames)][]*process // etcd and zeoraid on each machine
 	early := strings.Replace(xml[0], "<raidstorage 1>\n", "<raidstorage 1>\n  write-quorum 1\n", 1)
 	for n := range hostNames {
 		write(n+1, early)
@@ -164,7 +165,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	reload := s.types(ctx, 3, "zeoraid reload -token-file /etc/zeoraid.token")
 	go io.Copy(io.Discard, reload.stdout)
 	reload.wait(ctx, t)
-	within(t, time.Minute, "host two to lead", func() bool { // it may have the old file yet
+	within(t, time.Minute, "host two to lead", func() bool { // it may still have the old configuration
 		moved := s.types(ctx, 3, lead)
 		go io.Copy(io.Discard, moved.stdout)
 		<-moved.ended
@@ -178,7 +179,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	f.stop(ctx, t, f.clients...)
 	f.compare(ctx, t, f.clients...)
 
-	// The client's configuration is one that ZODB takes.
+	// ZODB accepts the page's client configuration.
 	if err := os.Mkdir(s.on(1, "/var/lib/app"), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +196,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	s.goesOnAlone(ctx, machines[0][0], etcd, func() { write(1, early) })
 }
 
-// goesOnAlone does on the first machine what the page says where most hosts are lost.
+// goesOnAlone follows the page's section "When most hosts are lost" on the first machine.
 func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command string, lowerQuorum func()) {
 	s.t.Helper()
 	if err := etcd.cmd.Process.Signal(os.Interrupt); err != nil {
@@ -206,7 +207,7 @@ func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command str
 	_, section, _ := strings.Cut(string(read(s.t, "../docs/cluster.md")), "\n## When most hosts are lost\n")
 	typed := regexp.MustCompile("`(zeoraid [^`]+)`").FindAllStringSubmatch(section, 2)
 	s.tells(ctx, 1, "this host could not lead")
-	for i, says := range []string{"failed: mirror 1: 1 of 3", "degraded: mirror 1: 1 of 3"} { // the latter takes commits
+	for i, says := range []string{"failed: mirror 1: 1 of 3", "degraded: mirror 1: 1 of 3"} { // a degraded mirror accepts commits
 		if i == 1 {
 			lowerQuorum()
 		}
@@ -217,7 +218,8 @@ func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command str
 	}
 }
 
-// TestTheExampleCluster starts examples/cluster, has its hosts agree, and ends all of it with one signal.
+// TestTheExampleCluster starts examples/cluster, waits until its hosts agree, and stops all of it
+// with one signal.
 func TestTheExampleCluster(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)

@@ -17,42 +17,42 @@ import (
 	"time"
 )
 
-// clusterRig is a cluster on this machine: etcd, and hosts with a file each. All are processes, which a test
-// starts, stops and kills.
+// clusterRig is a cluster on this machine: etcd, and hosts with one file each. All are processes
+// that a test can start, stop and kill.
 type clusterRig struct {
 	t       *testing.T
 	dir     string
 	program string // zeoraid
 	etcds   []*clusterEtcd
-	wires   map[[2]string]*proxy // by who connects to whom; nil: they connect directly
+	wires   map[[2]string]*proxy // by source and destination; nil for direct connections
 	conf    string
 	hosts   []*clusterHost
 }
 
-// clusterEtcd is a server of the rig's etcd.
+// clusterEtcd is one etcd server of a clusterRig.
 type clusterEtcd struct {
-	*process           // nil: it does not run
+	*process           // nil if it is not running
 	name, client, peer string
 }
 
-// clusterHost is a host of a clusterRig. Its addresses stay over restarts.
+// clusterHost is a host of a clusterRig. It keeps its addresses across restarts.
 type clusterHost struct {
 	rig                 *clusterRig
 	name                string
 	zeo, admin, members string
-	raid                *process // nil: it does not run
-	away                bool     // it is stopped or cut off: what it says does not count
+	raid                *process // nil if it is not running
+	away                bool     // suspended or partitioned, so its status is ignored
 	leads               chan string
 }
 
-// newCluster starts an etcd, and no host yet.
+// newCluster starts etcd, but no hosts.
 func newCluster(ctx context.Context, t *testing.T, names ...string) *clusterRig {
 	t.Helper()
 	return newClusterOf(ctx, t, 1, false, names...)
 }
 
-// newClusterOf is newCluster with an etcd of several servers. In a wired one hosts reach each other and etcd
-// through wires, which a test can cut.
+// newClusterOf is like newCluster, with several etcd servers. If wired is set, hosts reach each
+// other and etcd through proxies that a test can cut.
 func newClusterOf(ctx context.Context, t *testing.T, etcds int, wired bool, names ...string) *clusterRig {
 	t.Helper()
 	c := &clusterRig{t: t, dir: t.TempDir(), program: build(ctx, t)}
@@ -93,7 +93,7 @@ func etcdProgram(t *testing.T) string {
 	return program
 }
 
-// startEtcd starts the servers of etcd that do not run, the first time or again.
+// startEtcd starts the etcd servers that are not running.
 func (c *clusterRig) startEtcd(ctx context.Context) {
 	c.t.Helper()
 	var all []string
@@ -116,7 +116,7 @@ func (c *clusterRig) startEtcd(ctx context.Context) {
 	}
 }
 
-// killEtcd ends servers of etcd as kill -9 does.
+// killEtcd kills etcd servers with SIGKILL.
 func (c *clusterRig) killEtcd(ctx context.Context, servers ...*clusterEtcd) {
 	c.t.Helper()
 	for _, e := range servers {
@@ -125,7 +125,7 @@ func (c *clusterRig) killEtcd(ctx context.Context, servers ...*clusterEtcd) {
 	}
 }
 
-// wire returns the address at which somebody reaches another one.
+// wire returns the address that from uses to reach to.
 func (c *clusterRig) wire(from, to, address string) string {
 	if c.wires == nil || from == to {
 		return address
@@ -139,7 +139,7 @@ func (c *clusterRig) wire(from, to, address string) string {
 	return p.address
 }
 
-// addresses are those of all hosts for clients, as testdata/failover.py takes them.
+// addresses returns the ZEO addresses of all hosts, in the format of testdata/failover.py.
 func (c *clusterRig) addresses() string {
 	var all []string
 	for _, h := range c.hosts {
@@ -150,7 +150,7 @@ func (c *clusterRig) addresses() string {
 
 func (h *clusterHost) dir() string { return filepath.Join(h.rig.dir, h.name) }
 
-// start starts a host, with flags of zeoraid serve if it needs some.
+// start starts a host, with optional flags for zeoraid serve.
 func (h *clusterHost) start(ctx context.Context, flags ...string) {
 	t := h.rig.t
 	t.Helper()
@@ -185,20 +185,20 @@ func (h *clusterHost) start(ctx context.Context, flags ...string) {
 	}
 }
 
-// kill ends a host as kill -9 does.
+// kill kills a host with SIGKILL.
 func (h *clusterHost) kill(ctx context.Context) {
 	h.rig.t.Helper()
 	h.raid.kill(ctx, h.rig.t)
 	h.raid = nil
 }
 
-// status asks the control of a host.
+// status runs zeoraid status against the host.
 func (h *clusterHost) status(ctx context.Context) (code int, text string) {
 	h.rig.t.Helper()
 	return (&raid{process: h.raid, program: h.rig.program, admin: h.admin}).run(ctx, h.rig.t, "status")
 }
 
-// leader waits until one of the hosts that run leads.
+// leader waits until a running host leads, and returns it.
 func (c *clusterRig) leader(ctx context.Context) *clusterHost {
 	c.t.Helper()
 	led := regexp.MustCompile(`; led by (\S+) for `)
@@ -214,7 +214,7 @@ func (c *clusterRig) leader(ctx context.Context) *clusterHost {
 	return found
 }
 
-// whole waits until all copies are in sync, and all hosts agree who leads, and that the others could.
+// whole waits until all replicas are in sync, and all hosts agree on the leader and the standbys.
 func (c *clusterRig) whole(ctx context.Context) {
 	c.t.Helper()
 	led := regexp.MustCompile(`; led by (\S+) for .* (\(term \d+\)), standing by: ([^|]*)`)
@@ -235,12 +235,12 @@ func (c *clusterRig) whole(ctx context.Context) {
 	})
 }
 
-// await asks the hosts that run how the cluster is, until one of them answers what is waited for.
+// await polls the status of the running hosts until right accepts one.
 func (c *clusterRig) await(ctx context.Context, what string, right func(h *clusterHost, code int, text string) bool) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	again := time.NewTicker(250 * time.Millisecond) // each time a program is started for each host
+	again := time.NewTicker(250 * time.Millisecond) // each poll starts a process per host
 	defer again.Stop()
 	for {
 		last := ""
@@ -262,7 +262,7 @@ func (c *clusterRig) await(ctx context.Context, what string, right func(h *clust
 	}
 }
 
-// stopAll ends all hosts in order, and returns the directories of their files.
+// stopAll shuts down all hosts gracefully, and returns their data directories.
 func (c *clusterRig) stopAll(ctx context.Context) (directories []string) {
 	c.t.Helper()
 	for _, h := range c.hosts {
@@ -275,7 +275,7 @@ func (c *clusterRig) stopAll(ctx context.Context) (directories []string) {
 	return directories
 }
 
-// listen takes in what the clients have said, so that what is awaited comes later.
+// listen drains the clients' pending events, so that a later wait sees only new ones.
 func (f *family) listen(t *testing.T) {
 	t.Helper()
 	for len(f.events) > 0 {
@@ -283,15 +283,16 @@ func (f *family) listen(t *testing.T) {
 	}
 }
 
-// forget begins to count anew for how long nobody commits.
+// forget resets the measurement of the longest commit outage.
 func (f *family) forget(t *testing.T) {
 	t.Helper()
 	f.listen(t)
 	f.longest, f.last = 0, time.Now()
 }
 
-// TestClusterServesWithoutEtcd takes etcd away for longer than a lease: the host that leads goes on, tells new
-// clients the newest state, and no other one takes over. Commits that need etcd for ids wait for it.
+// TestClusterServesWithoutEtcd stops etcd for longer than a lease. The leader keeps serving and
+// gives new clients the latest state, and no other host takes over. Commits that need etcd for ids
+// wait for it.
 func TestClusterServesWithoutEtcd(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -317,7 +318,7 @@ func TestClusterServesWithoutEtcd(t *testing.T) {
 		f.end(ctx, t, client)
 	}
 	f.startAll(ctx, t)
-	const reserved = 10 * time.Second // ids are reserved for that time
+	const reserved = 10 * time.Second // how far ahead ids are reserved
 	f.await(ctx, t, "commits go on", func() bool { return time.Since(out) > 3*reserved/2 })
 	f.allCommit(ctx, t, 20)
 	c.startEtcd(ctx)

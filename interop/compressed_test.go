@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Clients that compress their records, with zc.zlibstorage, are served as by Python's server with its section: the
-// server finds references in them for a pack, and merges conflicts.
+// Clients that compress their records with zc.zlibstorage work as they do with Python's server and
+// the same section. The server finds their references for a pack, and resolves conflicts.
 func TestClientsThatCompress(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)

@@ -14,15 +14,15 @@ import (
 	"time"
 )
 
-// control hands out servers to the tests in Python: testdata/suite.py asks it, one
-// connection for each request. All servers are ended with the test.
+// control starts and stops servers for testdata/suite.py, which uses one connection per request.
+// All servers are stopped at the end of the test.
 type control struct {
 	kind    kind
 	msgpack bool   // announce MessagePack in all servers
 	resolve bool   // let clients resolve conflicts
 	dir     string // for membership records of mirrors in memory
 
-	ctx      context.Context // ends with the test; requests have no other
+	ctx      context.Context // canceled at the end of the test; used for all requests
 	listener net.Listener
 	wg       sync.WaitGroup
 
@@ -39,7 +39,7 @@ type request struct {
 	Server serverSpec `json:"server"`
 }
 
-// answer is the line that a request gets.
+// answer is the reply to a request.
 type answer struct {
 	ID      int    `json:"id"`
 	Address string `json:"address,omitempty"`
@@ -99,15 +99,15 @@ func (c *control) serve(conn net.Conn) {
 	if err != nil {
 		a.Error = err.Error()
 	}
-	json.NewEncoder(conn).Encode(a) // if it fails the tests know, they wait for it
+	json.NewEncoder(conn).Encode(a) // the waiting Python test notices a failure
 }
 
 func (c *control) do(r request) (answer, error) {
 	switch r.Op {
 	case "start":
 		r.Server.Msgpack = r.Server.Msgpack || c.msgpack
-		// Only clients have the classes of all conflicts. ZEO's own server has them too, and tests
-		// count on it. In memory it is as the configuration says.
+		// Only clients have the classes to resolve every conflict. ZEO's own server has them too,
+		// and the tests rely on that. In-memory servers follow their configuration.
 		r.Server.ClientConflictResolution = c.resolve && (r.Server.ClientConflictResolution || c.kind != inMemory)
 		if address, ok := strings.CutSuffix(r.Server.Address, ":0"); ok && !r.Server.Unix {
 			var err error

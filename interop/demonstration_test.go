@@ -16,10 +16,9 @@ import (
 	"time"
 )
 
-// TestDemonstration is the talk's demonstration, with real processes only: an
-// application commits all the time through our server, which mirrors onto two runzeo
-// servers. Each of them is stopped in its turn and comes back with an empty database. In
-// the talk this failed with the second server.
+// TestDemonstration repeats the talk's demonstration with real processes. An application commits
+// continuously through our server, which mirrors to two runzeo servers. Each of them in turn is
+// stopped and returns with an empty database. In the talk, this failed for the second server.
 func TestDemonstration(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -78,8 +77,8 @@ func TestDemonstration(t *testing.T) {
 // application is the demonstration's application, a Python process.
 type application struct {
 	*process
-	committed atomic.Int64  // what it says it has committed
-	news      chan struct{} // it has said more; closed when it has ended
+	committed atomic.Int64  // the number of commits that it has reported
+	news      chan struct{} // signals progress; closed when it has exited
 	result    chan string
 	dir       string
 }
@@ -109,7 +108,7 @@ func startApplication(ctx context.Context, t *testing.T, address, blobs string) 
 	return a
 }
 
-// commitMore waits until the application has committed n times more from now on.
+// commitMore waits for n more commits of the application.
 func (a *application) commitMore(ctx context.Context, t *testing.T, n int64) {
 	t.Helper()
 	for goal := a.committed.Load() + n; a.committed.Load() < goal; {
@@ -124,7 +123,7 @@ func (a *application) commitMore(ctx context.Context, t *testing.T, n int64) {
 	}
 }
 
-// stop ends the application and returns the file with its own account.
+// stop stops the application, and returns the file with its report.
 func (a *application) stop(ctx context.Context, t *testing.T) string {
 	t.Helper()
 	if _, err := a.stdin.Write([]byte("stop\n")); err != nil {

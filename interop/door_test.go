@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// doored is a database behind several front-ends, of which one serves at a time, and a door for
-// clients. The front-ends are `zeoraid serve` with the database of another server.
+// doored is a database behind several front-ends, of which one serves at a time, and a failover
+// proxy for clients. Each front-end is `zeoraid serve` with another server as its backend.
 type doored struct {
 	program string
 	store   *raid
@@ -30,7 +30,7 @@ func newDoored(ctx context.Context, t *testing.T) *doored {
 	t.Helper()
 	d := &doored{program: build(ctx, t), fronts: []string{freeAddress(t), freeAddress(t), freeAddress(t)}}
 	dir := t.TempDir()
-	// A front-end that was stopped may have a vote there, for which all others would wait.
+	// A suspended front-end may hold a vote in the shared server, which would block all others.
 	d.store = d.serve(ctx, t, fmt.Sprintf(`
 		<zeo>
 		  address 127.0.0.1:0
@@ -87,10 +87,10 @@ func (d *doored) lead(ctx context.Context, t *testing.T, n int) *raid {
 	`, d.fronts[n], d.store.zeo))
 }
 
-// nobody is how often the door has said that nobody leads.
+// nobody returns how often the proxy has logged that there is no leader.
 func (d *doored) nobody() int { return strings.Count(d.door.output(), "clients are waiting") }
 
-// awaitNobody waits until it has said so for the nth time.
+// awaitNobody waits until the proxy has logged n times that there is no leader.
 func (d *doored) awaitNobody(ctx context.Context, t *testing.T, n int) {
 	t.Helper()
 	again := time.NewTicker(20 * time.Millisecond)
@@ -104,7 +104,7 @@ func (d *doored) awaitNobody(ctx context.Context, t *testing.T, n int) {
 	}
 }
 
-// many are clients of testdata/many.py.
+// many is a process of testdata/many.py, which runs many clients.
 type many struct {
 	*process
 	lines *bufio.Reader
@@ -117,8 +117,8 @@ func (m *many) all(t *testing.T) {
 	}
 }
 
-// TestDoorLeavesAServerThatHangs: the leader is stopped while clients commit, so that its system
-// still acknowledges all they send; another one takes over, and they go on with that.
+// The leader is suspended while clients commit, so its kernel still acknowledges what they send.
+// Another server takes over, and the clients continue there.
 func TestDoorLeavesAServerThatHangs(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -141,15 +141,14 @@ func TestDoorLeavesAServerThatHangs(t *testing.T) {
 	f.stop(ctx, t, f.clients...)
 	for _, c := range f.clients {
 		t.Logf("%s stood still for %.1f s", c.name, c.account.Standstill)
-		if c.account.Standstill > 8 { // 4 s where nothing else runs
+		if c.account.Standstill > 8 { // 4 s on an idle machine
 			t.Errorf("%s stood still for %.1f s", c.name, c.account.Standstill)
 		}
 	}
 	f.compare(ctx, t, f.clients...)
 }
 
-// TestDoorHasClientsWait: a server ends in order, another one is killed, and for a while there is
-// none at all.
+// One server shuts down gracefully, another is killed, and for a while there is none.
 func TestDoorHasClientsWait(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -174,8 +173,8 @@ func TestDoorHasClientsWait(t *testing.T) {
 	f.compare(ctx, t, f.clients...)
 }
 
-// TestDoorToACluster: the host that leads is stopped, twice, and goes on when another one has taken
-// over. What it had under way then is in no copy, or in all.
+// Twice, the leader is suspended and then resumed after a failover. Each transaction that it had in
+// flight ends up on all replicas or on none.
 func TestDoorToACluster(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -192,11 +191,11 @@ func TestDoorToACluster(t *testing.T) {
 		stopped := c.leader(ctx)
 		f.moment(ctx, t, 25)
 		process := stopped.raid
-		all := -process.cmd.Process.Pid // and what it has started
+		all := -process.cmd.Process.Pid // the whole process group
 		if err := syscall.Kill(all, syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
-		stopped.raid = nil // nobody asks it
+		stopped.raid = nil // exclude it from status polls
 		f.forget(t)
 		f.allCommit(ctx, t, 3)
 		t.Logf("host %s was stopped, and no client could commit for %v", stopped.name, f.longest.Round(10*time.Millisecond))

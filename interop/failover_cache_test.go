@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// TestStoppedClientsComeBack stops clients with persistent caches while others go on.
-// Within the server's queue their caches are brought up to date, beyond it they are
-// dropped; so it is when the server was started again in between, also with one member
-// away. What they read is right each time.
+// TestStoppedClientsComeBack stops clients with persistent caches while others continue. Their
+// caches are updated if the server's invalidation queue covers the gap, and are dropped otherwise.
+// The same holds across a server restart, even with one backend down. The clients read correct data
+// each time.
 func TestStoppedClientsComeBack(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -22,9 +22,9 @@ func TestStoppedClientsComeBack(t *testing.T) {
 	f := newFamily(ctx, t, m.address, 3)
 	f.startAll(ctx, t)
 	away, busy := f.clients[:2], f.clients[2:]
-	const queue = 100 // transactions: the default
+	const queue = 100 // the default size, in transactions
 
-	// rest takes clients away for so many transactions of the other one.
+	// rest stops the clients in away while the other client makes that many commits.
 	rest := func(commits int) {
 		t.Helper()
 		f.stop(ctx, t, f.clients...)
@@ -38,7 +38,7 @@ func TestStoppedClientsComeBack(t *testing.T) {
 		f.stop(ctx, t, busy[0])
 		f.end(ctx, t, busy[0])
 	}
-	// back starts all again and says how their caches were verified.
+	// back restarts all clients, and checks how their caches were verified.
 	back := func(want string) {
 		t.Helper()
 		f.think = 150 * time.Millisecond // the first to connect must not fill the queue alone
@@ -61,13 +61,13 @@ func TestStoppedClientsComeBack(t *testing.T) {
 	rest(queue + queue/2)
 	back("cache too old, clearing")
 
-	// After a start the queue is filled again from the log.
+	// After a restart, the queue is refilled from the log.
 	rest(queue / 4)
 	m.raid.kill(ctx, t)
 	m.start(ctx, t)
 	back("quick verification")
 
-	// The server starts without a member: the record says that both have all.
+	// The server starts without one backend. The record lists both as in sync.
 	rest(queue / 4)
 	m.raid.kill(ctx, t)
 	aside := m.member("1") + "-aside"
@@ -80,7 +80,7 @@ func TestStoppedClientsComeBack(t *testing.T) {
 	if err := os.Rename(aside, m.member("1")); err != nil {
 		t.Fatal(err)
 	}
-	m.raid.run(ctx, t, "recover", "1", "-wait") // or it has come back by itself already
+	m.raid.run(ctx, t, "recover", "1", "-wait") // it may already have recovered automatically
 	f.status(ctx, t, m.raid, 0)
 	f.allCommit(ctx, t, 3)
 	f.stop(ctx, t, f.clients...)

@@ -21,36 +21,35 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// family is some clients, processes of testdata/failover.py, that commit through one
-// server all the time, each with a persistent cache. Only the test's goroutine uses it.
+// family is a group of clients, each a process of testdata/failover.py with a persistent cache,
+// that commit continuously through one server. Only the test's goroutine uses it.
 type family struct {
 	dir, address string
 	events       chan familyEvent
 	clients      []*familyClient
-	commits      int           // of all
-	last         time.Time     // of the last one
-	longest      time.Duration // between two
+	commits      int           // total of all clients
+	last         time.Time     // time of the last commit
+	longest      time.Duration // longest gap between commits
 	random       *rand.Rand
-	think        time.Duration // between two transactions of a client
+	think        time.Duration // a client's pause between transactions
 }
 
-// familyClient is one of them. The even ones ask the server at the begin of each
-// transaction (server_sync), the odd ones are as clients are by default.
+// familyClient is one client of a family. Even-numbered clients sync with the server at the start
+// of each transaction (server_sync), and odd-numbered ones use the default.
 type familyClient struct {
 	*process
 	name     string
 	index    int
-	python   string // the interpreter; "": that with ZEO 6
-	address  string // "": the family's
-	reads    bool   // it commits nothing
-	commits  int    // or how often it has looked
-	voted    bool   // it has voted and waits
-	compared int    // objects found in its cache, -1 before it compared
+	python   string // the interpreter; "" for the one with ZEO 6
+	address  string // "" for the family's address
+	reads    bool   // a read-only client
+	commits  int    // or reads, for a read-only client
+	voted    bool   // paused after its vote
+	compared int    // objects found in its cache; -1 before the comparison
 	account  *familyAccount
 }
 
-// familyEvent is a line that a client printed; one without anything says that the
-// process has ended.
+// familyEvent is a line that a client printed. An empty event means that the process has exited.
 type familyEvent struct {
 	client   *familyClient
 	process  *process
@@ -62,22 +61,22 @@ type familyEvent struct {
 	Account  *familyAccount
 }
 
-// familyAccount is what a client says in the end.
+// familyAccount is a client's final report.
 type familyAccount struct {
 	Name       string         `json:"name"`
-	Acked      int            `json:"acked"` // commits that it knows of
+	Acked      int            `json:"acked"` // acknowledged commits
 	Keys       []int          `json:"keys"`
 	Conflicts  int            `json:"conflicts"`
-	Found      int            `json:"found"`    // commits that were there although they had failed
-	Failures   map[string]int `json:"failures"` // other errors, with their numbers
-	Wrong      []string       `json:"wrong"`    // what was read wrongly
-	Bad        []string       `json:"bad"`      // lines of its log that must not be there
-	Verified   []string       `json:"verified"` // how its cache was verified at its start
+	Found      int            `json:"found"`    // commits that took effect despite an error
+	Failures   map[string]int `json:"failures"` // counts of other errors
+	Wrong      []string       `json:"wrong"`    // incorrect reads
+	Bad        []string       `json:"bad"`      // unexpected lines in its log
+	Verified   []string       `json:"verified"` // how its cache was verified at startup
 	Dropped    int            `json:"dropped"`  // how often it dropped its cache
 	Standstill float64        `json:"standstill"`
 }
 
-// newFamily makes the clients' objects at the server, and n clients that do not run.
+// newFamily creates the clients' objects on the server, and n clients that are not running yet.
 func newFamily(ctx context.Context, t *testing.T, address string, n int) *family {
 	t.Helper()
 	return newSeededFamily(ctx, t, address, n, seeded.Seed(t))
@@ -100,7 +99,7 @@ func newSeededFamily(ctx context.Context, t *testing.T, address string, n int, s
 
 func (f *family) acks() string { return filepath.Join(f.dir, "acks") }
 
-// start starts a client that does not run.
+// start starts a client that is not running.
 func (f *family) start(ctx context.Context, t *testing.T, c *familyClient) {
 	t.Helper()
 	c.compared, c.account, c.voted = -1, nil, false
@@ -140,7 +139,7 @@ func (f *family) startAll(ctx context.Context, t *testing.T) {
 	f.allCommit(ctx, t, 3)
 }
 
-// await takes in what the clients say until the condition holds.
+// await processes the clients' events until the condition holds.
 func (f *family) await(ctx context.Context, t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for !condition() {
@@ -208,7 +207,7 @@ func (f *family) theseCommit(ctx context.Context, t *testing.T, n int, clients .
 	})
 }
 
-// moment waits for a random moment of load.
+// moment waits for a random moment while the clients are committing.
 func (f *family) moment(ctx context.Context, t *testing.T, commits int) {
 	t.Helper()
 	f.moreCommits(ctx, t, 1+f.random.IntN(commits))
@@ -227,7 +226,7 @@ func (c *familyClient) order(t *testing.T, text string) {
 	}
 }
 
-// stop has a client stop committing and waits for its account. The process stays.
+// stop makes clients stop committing, and waits for their reports. The processes keep running.
 func (f *family) stop(ctx context.Context, t *testing.T, clients ...*familyClient) {
 	t.Helper()
 	for _, c := range clients {
@@ -238,7 +237,7 @@ func (f *family) stop(ctx context.Context, t *testing.T, clients ...*familyClien
 	})
 }
 
-// end ends the process of a client that was told to stop. Its cache stays.
+// end makes a stopped client exit. Its cache remains.
 func (f *family) end(ctx context.Context, t *testing.T, c *familyClient) {
 	t.Helper()
 	c.order(t, "end")
@@ -246,8 +245,8 @@ func (f *family) end(ctx context.Context, t *testing.T, c *familyClient) {
 	c.process = nil
 }
 
-// compare compares what clients have cached with what the server says, and looks for
-// what must not be in their accounts. The clients must have stopped.
+// compare compares the clients' caches with the server's data, and checks their reports for errors.
+// The clients must have stopped.
 func (f *family) compare(ctx context.Context, t *testing.T, clients ...*familyClient) {
 	t.Helper()
 	all := filepath.Join(f.dir, "objects.json")
@@ -272,7 +271,7 @@ func (f *family) compare(ctx context.Context, t *testing.T, clients ...*familyCl
 	}
 }
 
-// noFailures says that the clients saw conflicts and nothing else.
+// noFailures checks that the clients saw no errors other than conflicts.
 func (f *family) noFailures(t *testing.T) {
 	t.Helper()
 	for _, c := range f.clients {
@@ -282,8 +281,8 @@ func (f *family) noFailures(t *testing.T) {
 	}
 }
 
-// files ends the clients and compares the members' files, which nobody may have open,
-// with each other and with the accounts.
+// files makes the clients exit, and compares the backends' files with each other and with the
+// clients' reports. The files must not be open.
 func (f *family) files(ctx context.Context, t *testing.T, directories ...string) {
 	t.Helper()
 	var accounts []*familyAccount
@@ -304,8 +303,8 @@ func (f *family) files(ctx context.Context, t *testing.T, directories ...string)
 	t.Log(strings.TrimSpace(pythonOutput(ctx, t, "failover.py", append([]string{"files", path}, directories...)...)))
 }
 
-// status waits until `zeoraid status` ends with this code: 0 optimal, 2 degraded. The
-// clients go on meanwhile.
+// status waits until `zeoraid status` exits with the code want: 0 for optimal, 2 for degraded. The
+// clients continue in the meantime.
 func (f *family) status(ctx context.Context, t *testing.T, r *raid, want int) {
 	t.Helper()
 	again := time.NewTicker(100 * time.Millisecond)

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// zeoMirror is `zeoraid serve` over two servers of Python's.
+// zeoMirror is `zeoraid serve` with two runzeo servers as backends.
 type zeoMirror struct {
 	dir, program, conf string
 	address            string
@@ -22,7 +22,7 @@ type zeoMirror struct {
 	raid               *raid
 }
 
-// newZEOMirror starts the servers and the mirror. keys go into its section.
+// newZEOMirror starts the servers and the mirror. keys are added to the mirror's section.
 func newZEOMirror(ctx context.Context, t *testing.T, keys string) *zeoMirror {
 	t.Helper()
 	m := &zeoMirror{dir: t.TempDir(), program: build(ctx, t), address: freeAddress(t)}
@@ -76,13 +76,12 @@ func (m *zeoMirror) end(ctx context.Context, t *testing.T, f *family) {
 	f.files(ctx, t, m.members[0].dir, m.members[1].dir)
 }
 
-// betweenCommits leaves a recovery some time: one that has to copy while two cores do
-// nothing but commit takes long.
+// betweenCommits leaves CPU time for a recovery, which is slow if commits saturate both cores.
 const betweenCommits = 40 * time.Millisecond
 
-// TestClientsDoNotSeeMembersDie kills the members' servers in turn, at random moments of
-// load, and starts them again. Clients see conflicts and nothing else; the members come
-// back by themselves and are the same in the end.
+// TestClientsDoNotSeeMembersDie kills and restarts the backend servers in turn, at random moments
+// under load. Clients see no errors other than conflicts. The backends recover automatically, and
+// are equal in the end.
 func TestClientsDoNotSeeMembersDie(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -107,8 +106,8 @@ func TestClientsDoNotSeeMembersDie(t *testing.T) {
 	f.noFailures(t)
 }
 
-// TestClientsSurviveServerAndMember kills the server while a member is away, and a
-// member while the server is away: single failures, one after the other.
+// TestClientsSurviveServerAndMember kills the server while a backend is down, and a backend while
+// the server is down. These are single failures, one after the other.
 func TestClientsSurviveServerAndMember(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -118,7 +117,7 @@ func TestClientsSurviveServerAndMember(t *testing.T) {
 	f.think = betweenCommits
 	f.startAll(ctx, t)
 	for i, s := range m.members {
-		// The member goes first: what is committed then it does not have.
+		// The backend fails first, and misses the following commits.
 		s.stop(ctx, t)
 		f.status(ctx, t, m.raid, 2)
 		f.moment(ctx, t, 10)
@@ -128,7 +127,7 @@ func TestClientsSurviveServerAndMember(t *testing.T) {
 		s.start(ctx, t)
 		f.status(ctx, t, m.raid, 0)
 
-		// The server goes first: both have all, and one is enough to start with.
+		// The server fails first. Both backends are complete, and one is enough to start.
 		f.moment(ctx, t, 10)
 		m.raid.kill(ctx, t)
 		s = m.members[1-i]
@@ -143,9 +142,9 @@ func TestClientsSurviveServerAndMember(t *testing.T) {
 	m.end(ctx, t, f)
 }
 
-// maybeDiverged waits until a member that has come back is in sync, or found to have a
-// transaction that the server was about to finish as it was killed, and that the member that
-// it went on with had not got: then it is made anew, as an operator does.
+// maybeDiverged waits until a returning backend is in sync or has diverged. It diverges if it alone
+// holds a transaction that the server was finishing when it was killed. In that case it is rebuilt,
+// as an operator would do.
 func (m *zeoMirror) maybeDiverged(ctx context.Context, t *testing.T, f *family, s *runzeo) {
 	t.Helper()
 	again := time.NewTicker(100 * time.Millisecond)
@@ -174,8 +173,8 @@ func (m *zeoMirror) maybeDiverged(ctx context.Context, t *testing.T, f *family, 
 	m.raid.expect(ctx, t, 0, "in sync", "recover", fmt.Sprint(slices.Index(m.members, s)+1), "-wait")
 }
 
-// TestStoppedMemberCostsOneDeadline stops a member's server, which then answers nothing
-// but keeps its connections. Commits go on after at most one deadline, once.
+// TestStoppedMemberCostsOneDeadline suspends a backend's server, which keeps its connections open
+// but does not respond. Commits pause once, for at most one timeout.
 func TestStoppedMemberCostsOneDeadline(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
@@ -189,10 +188,9 @@ func TestStoppedMemberCostsOneDeadline(t *testing.T) {
 		f.moment(ctx, t, 10)
 		longest := f.standstill(ctx, t, func() {
 			signalProcess(t, s.process, syscall.SIGSTOP)
-			f.moreCommits(ctx, t, 100) // many more than fit in between
+			f.moreCommits(ctx, t, 100) // far more than can complete before the stall
 		})
-		// The client's own share, on a machine that does other things too, is far less than
-		// another deadline.
+		// Even on a busy machine, the client's own overhead is far less than a second timeout.
 		t.Logf("the longest standstill with a member that hangs was %v, the deadline %v", longest, deadline)
 		if longest < deadline/2 || longest > 2*deadline {
 			t.Errorf("commits stood still for %v, the deadline is %v", longest, deadline)
@@ -205,8 +203,7 @@ func TestStoppedMemberCostsOneDeadline(t *testing.T) {
 	f.noFailures(t)
 }
 
-// standstill returns the longest time without any commit while something is done. The
-// commits must be waited for meanwhile.
+// standstill returns the longest gap between commits while do runs. do must wait for commits.
 func (f *family) standstill(ctx context.Context, t *testing.T, do func()) time.Duration {
 	t.Helper()
 	f.longest, f.last = 0, time.Now()

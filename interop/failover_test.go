@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// nativeMirror is `zeoraid serve` over two files of its own, which is killed and started
-// again at the same address.
+// nativeMirror is `zeoraid serve` with two local files. It is killed and restarted at the same
+// address.
 type nativeMirror struct {
 	dir, program string
 	address      string
@@ -34,8 +34,8 @@ func newNativeMirror(ctx context.Context, t *testing.T) *nativeMirror {
 
 func (m *nativeMirror) member(name string) string { return filepath.Join(m.dir, name) }
 
-// start serves; each time with other encodings, and with conflicts resolved by clients
-// or not.
+// start starts the server, varying the encoding and client-side conflict resolution with each
+// start.
 func (m *nativeMirror) start(ctx context.Context, t *testing.T) {
 	t.Helper()
 	path := filepath.Join(m.dir, "zeoraid.conf")
@@ -67,7 +67,7 @@ func (m *nativeMirror) start(ctx context.Context, t *testing.T) {
 	m.raid = serveProgram(ctx, t, m.program, "-config", path)
 }
 
-// check looks at the files after the server has ended.
+// check runs `zeoraid fs check` on the files after the server has exited.
 func (m *nativeMirror) check(ctx context.Context, t *testing.T) {
 	t.Helper()
 	for _, name := range []string{"1", "2"} {
@@ -78,10 +78,9 @@ func (m *nativeMirror) check(ctx context.Context, t *testing.T) {
 	}
 }
 
-// TestClientsSurviveKills kills the server again and again while Python's clients
-// commit, at random moments and between the vote and the finish of a transaction. No
-// acknowledged commit is lost, no client ever finds the server behind its cache, and
-// what is cached is right.
+// TestClientsSurviveKills repeatedly kills the server while Python clients commit, at random
+// moments and between a vote and its finish. No acknowledged commit is lost, no client finds the
+// server behind its cache, and the caches are correct.
 func TestClientsSurviveKills(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// TestACacheForgetsWhatAForcedStartGaveUp: a backup is restored in one copy, and made the truth. The only client knows more.
+// A backup is restored on one backend, which is then forced. The only client has cached later
+// transactions.
 func TestACacheForgetsWhatAForcedStartGaveUp(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -19,7 +20,7 @@ func TestACacheForgetsWhatAForcedStartGaveUp(t *testing.T) {
 	program, address, dir, cache := build(ctx, t), freeAddress(t), t.TempDir(), t.TempDir()
 	client := func(want string, value ...string) {
 		t.Helper()
-		said := pythonOutput(ctx, t, "cached.py", append([]string{address, cache}, value...)...) // it warns of a cache that it drops
+		said := pythonOutput(ctx, t, "cached.py", append([]string{address, cache}, value...)...) // it warns when it drops its cache
 		if !strings.HasSuffix(strings.TrimSpace(said), "reads "+want) {
 			t.Errorf("the client says %q, want %s", said, want)
 		}

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// build returns the path of zeoraid, in a directory of the test's own.
+// build returns the path of zeoraid, in a directory that belongs to the test.
 func build(ctx context.Context, t *testing.T) string {
 	t.Helper()
 	built.once.Do(func() {

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// TestTwoServersGetAMirror takes the configuration of docs/moving.md for two ZEO servers, one
-// with data and an empty one.
+// TestTwoServersGetAMirror uses the configuration of docs/moving.md for two ZEO servers, one with
+// data and one empty.
 func TestTwoServersGetAMirror(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -34,8 +34,8 @@ func TestTwoServersGetAMirror(t *testing.T) {
 	client(t, "check", second.address, "20")
 }
 
-// TestWhatGoesWrongInAMove makes each mistake of the table in docs/moving.md, in its order. Who
-// looks a message up there must find it.
+// TestWhatGoesWrongInAMove makes each mistake in the table of docs/moving.md, in order. The table
+// must contain the resulting message.
 func TestWhatGoesWrongInAMove(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -61,14 +61,14 @@ func TestWhatGoesWrongInAMove(t *testing.T) {
 	}
 
 	s.types(ctx, t, commands[4])
-	s.visitors(ctx, t).waited(t, "the old server") // it listens
+	s.visitors(ctx, t).waited(t, "the old server") // waits until it listens
 	said := []string{serveWith(good)}
 	s.types(ctx, t, "bin/zeoserver stop\nzeoraid serve -config etc/zeoraid.conf\n")
 	said = append(said, s.fails(ctx, t, "parts/zeoserver/bin/runzeo"),
 		connects("share", "var/blobstorage"), connects("check", "var/blobstorage"))
 	s.end(ctx, t)
 	said = append(said, serveWith(strings.Replace(good, s.replace.Replace("blob-dir /mnt/disk2/plone/blobs"), "", 1)))
-	if err := os.RemoveAll(filepath.Join(s.root, "etc/1-state")); err != nil { // else it would go on without
+	if err := os.RemoveAll(filepath.Join(s.root, "etc/1-state")); err != nil { // otherwise it would start without the backend
 		t.Fatal(err)
 	}
 	said = append(said, serveWith(strings.ReplaceAll(good, "disk2", "disk3")))
@@ -85,7 +85,7 @@ func TestWhatGoesWrongInAMove(t *testing.T) {
 	}
 }
 
-// fails runs what must not succeed and returns what it says.
+// fails runs commands that must fail, and returns their output.
 func (s *site) fails(ctx context.Context, t *testing.T, commands string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)

@@ -15,14 +15,15 @@ import (
 	"time"
 )
 
-// site is what docs/moving.md begins with: a buildout with one ZEO server, and other disks.
+// site is the starting point of docs/moving.md: a buildout with one ZEO server, and additional
+// disks.
 type site struct {
 	root    string
-	address string // for clients
+	address string // the ZEO address
 	admin   string
-	replace *strings.Replacer // of the page's paths
+	replace *strings.Replacer // maps the page's paths to the test's
 	program string            // zeoraid
-	raid    *process          // if it runs
+	raid    *process          // nil if it is not running
 }
 
 // asTheRecipeWritesIt is the zeo.conf of plone.recipe.zeoserver 4.0.1 with its defaults.
@@ -84,7 +85,7 @@ func newSite(ctx context.Context, t *testing.T) *site {
 		filepath.Join(s.root, "parts/zeoserver/bin/runzeo"): "#!/bin/sh\nexec " + python("runzeo") + " -C " + conf + "\n",
 		filepath.Join(s.root, "bin/zeoserver"):              "#!/bin/sh\nexec " + python("zeoctl") + " -C " + conf + " \"$@\"\n",
 		filepath.Join(s.root, "bin/repozo"):                 "#!/bin/sh\nexec " + python("repozo") + " \"$@\"\n",
-		// The control is elsewhere, as other tests have theirs.
+		// Use a separate admin address, because other tests run concurrently.
 		filepath.Join(s.root, "path/zeoraid"):           "#!/bin/sh\nverb=$1\nshift\nexec " + s.program + " \"$verb\" -admin " + s.admin + " \"$@\"\n",
 		filepath.Join(s.root, "var/log/zeoserver.log"):  "",
 		filepath.Join(s.root, "var/filestorage/README"): "",
@@ -110,7 +111,7 @@ func newSite(ctx context.Context, t *testing.T) *site {
 	return s
 }
 
-// shell prepares commands to be typed in the site's folder.
+// shell returns a shell that runs commands in the site's directory.
 func (s *site) shell(ctx context.Context, commands string) *exec.Cmd {
 	cmd := command(ctx, "sh", "-e", "-c", s.replace.Replace(commands))
 	cmd.Dir = s.root
@@ -118,7 +119,7 @@ func (s *site) shell(ctx context.Context, commands string) *exec.Cmd {
 	return cmd
 }
 
-// types does what a block of the page says. A server in the foreground is its last command.
+// types runs a block of commands from the page. A foreground server must be the last command.
 func (s *site) types(ctx context.Context, t *testing.T, block string) {
 	t.Helper()
 	before, serve, serves := strings.Cut(block, "zeoraid serve ")
@@ -148,7 +149,7 @@ func (s *site) types(ctx context.Context, t *testing.T, block string) {
 	}()
 }
 
-// end is what Ctrl-C, or a supervisor, does to the server.
+// end interrupts the server, as Ctrl-C or a supervisor does.
 func (s *site) end(ctx context.Context, t *testing.T) {
 	t.Helper()
 	if err := s.raid.cmd.Process.Signal(os.Interrupt); err != nil {
@@ -157,13 +158,13 @@ func (s *site) end(ctx context.Context, t *testing.T) {
 	s.raid.wait(ctx, t)
 }
 
-// whole waits until both copies are.
+// whole waits until both replicas are in sync.
 func (s *site) whole(ctx context.Context, t *testing.T) {
 	t.Helper()
 	within(t, time.Minute, "both copies to be whole", func() bool { return s.shell(ctx, "zeoraid status").Run() == nil })
 }
 
-// visitors write all the time.
+// visitors is a client process that writes continuously.
 type visitors struct {
 	*process
 	lines *bufio.Scanner
@@ -175,8 +176,8 @@ func (s *site) visitors(ctx context.Context, t *testing.T) visitors {
 	return visitors{p, bufio.NewScanner(p.stdout)}
 }
 
-// waited returns the longest time that they waited for a commit since the last call, when
-// the next one is through.
+// waited waits for the next commit, and returns the longest wait for a commit since the previous
+// call.
 func (v visitors) waited(t *testing.T, since string) time.Duration {
 	t.Helper()
 	var said struct {
@@ -197,13 +198,13 @@ func (v visitors) waited(t *testing.T, since string) time.Duration {
 	return longest
 }
 
-// pageBlocks returns the blocks of a language of docs/moving.md.
+// pageBlocks returns the code blocks of docs/moving.md in the given language.
 func pageBlocks(t *testing.T, language string) []string {
 	t.Helper()
 	return blocksOf(t, "moving.md", language)
 }
 
-// blocksOf returns the blocks of a language of a page.
+// blocksOf returns the code blocks of a page in the given language.
 func blocksOf(t *testing.T, page, language string) (all []string) {
 	t.Helper()
 	for _, part := range strings.Split(string(read(t, "../docs/"+page)), "\n```"+language+"\n")[1:] {
@@ -225,7 +226,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	}
 	backup, prepare, change, check, back, restore := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5]
 	s := newSite(ctx, t)
-	s.types(ctx, t, back) // the site as it is
+	s.types(ctx, t, back) // start the original site
 	v := s.visitors(ctx, t)
 	v.waited(t, "before")
 	s.types(ctx, t, backup)
@@ -234,7 +235,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	s.edit(t, xml[0], xml[1])
 	v.waited(t, "preparing")
 	s.types(ctx, t, change)
-	const most = 30 * time.Second // of a machine that does other things, too
+	const most = 30 * time.Second // generous, for a busy machine
 	if gap := v.waited(t, "moving in"); gap > most {
 		t.Errorf("visitors waited %v", gap)
 	}
@@ -257,7 +258,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	saved := s.count(ctx, t)
 	v.waited(t, "backup of the mirror")
 	v.stdin.Close()
-	v.wait(ctx, t) // it has found all that was ever acknowledged
+	v.wait(ctx, t) // it has found every acknowledged commit
 	written := s.count(ctx, t)
 
 	s.end(ctx, t)
@@ -270,7 +271,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	}
 	s.end(ctx, t)
 
-	// The site's disk is gone: the old server goes on with the second copy.
+	// The site's disk is lost, and the old server continues with the second replica.
 	conf, second := filepath.Join(s.root, "parts/zeoserver/etc/zeo.conf"), s.replace.Replace("/mnt/disk2/plone")
 	text := strings.NewReplacer(s.root+"/var/filestorage", second, s.root+"/var/blobstorage", second+"/blobs").Replace(string(read(t, conf)))
 	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
@@ -282,11 +283,11 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	}
 }
 
-// edit makes the change that the page shows in the mirror's configuration.
+// edit applies the page's change to the mirror's configuration.
 func (s *site) edit(t *testing.T, before, after string) {
 	t.Helper()
 	path := filepath.Join(s.root, "etc/zeoraid.conf")
-	text := strings.ReplaceAll(string(read(t, path)), "\n\n", "\n") // the recipe leaves lines empty
+	text := strings.ReplaceAll(string(read(t, path)), "\n\n", "\n") // the recipe writes empty lines
 	text = strings.ReplaceAll(text, "\n\n", "\n")
 	changed := strings.Replace(text, s.replace.Replace(before), s.replace.Replace(after), 1)
 	if changed == text {
@@ -297,7 +298,7 @@ func (s *site) edit(t *testing.T, before, after string) {
 	}
 }
 
-// count reads all blobs of the site as a new client.
+// count reads all blobs of the site with a new client, and returns their number.
 func (s *site) count(ctx context.Context, t *testing.T) (n int) {
 	t.Helper()
 	out := pythonOutput(ctx, t, "writer.py", "check", s.address, filepath.Join(t.TempDir(), "cache"))

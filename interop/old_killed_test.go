@@ -21,8 +21,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// mixedClients are clients of all ages, processes of testdata/old_killed.py. The new ones write
-// pickles that the old ones cannot read.
+// mixedClients returns the interpreters for clients of all versions, which run
+// testdata/old_killed.py. The recent ones write pickles that the old ones cannot read.
 func mixedClients(t *testing.T) (old, recent map[string]string) {
 	t.Helper()
 	old, recent = make(map[string]string), make(map[string]string)
@@ -37,8 +37,8 @@ func mixedClients(t *testing.T) (old, recent map[string]string) {
 	return old, recent
 }
 
-// python2Mirror is a mirror of a database of Python 2: two members are servers of their own,
-// `zeoraid` with one file each, which are killed and started again; the third is a file.
+// python2Mirror is a mirror of a Python 2 database. Two backends are separate `zeoraid` servers
+// with one file each, which are killed and restarted. The third is a local file.
 type python2Mirror struct {
 	dir, program string
 	members      []*fileServer
@@ -56,8 +56,8 @@ func (s *fileServer) start(ctx context.Context, t *testing.T) {
 	s.raid = serveProgram(ctx, t, s.program, "-config", s.conf)
 }
 
-// newPython2Mirror copies a database to all members before they are first started, as their
-// files would else be marked as of Python 3.
+// newPython2Mirror copies a database to all backends before their first start. Otherwise their
+// files would be marked as Python 3.
 func newPython2Mirror(ctx context.Context, t *testing.T, database string) *python2Mirror {
 	t.Helper()
 	m := &python2Mirror{dir: t.TempDir(), program: build(ctx, t)}
@@ -84,15 +84,15 @@ func newPython2Mirror(ctx context.Context, t *testing.T, database string) *pytho
 	return m
 }
 
-// files are those of the members; the first one is the mirror's own.
+// files returns the backends' files. The first is the mirror's local file.
 func (m *python2Mirror) files() []string {
 	return []string{filepath.Join(m.dir, "file.fs"), filepath.Join(m.dir, "server1.fs"), filepath.Join(m.dir, "server2.fs")}
 }
 
 // TestClientsOfAllAgesDoNotSeeMembersDie has clients from ZODB3 3.8 to ZEO 6 commit to one database
-// while the servers of its members are killed in turn. They see conflicts and nothing else, and each
-// other's commits. At the end their caches, also those that were away for a while, hold what the
-// members' files hold.
+// while the backend servers are killed in turn. The clients see each other's commits, and no errors
+// other than conflicts. In the end their caches match the backends' files, even for clients that
+// were stopped for a while.
 func TestClientsOfAllAgesDoNotSeeMembersDie(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -124,7 +124,7 @@ func TestClientsOfAllAgesDoNotSeeMembersDie(t *testing.T) {
 	}
 	f.allCommit(ctx, t, 3)
 
-	// Every other client is away while the rest goes on. Its cache is brought up to date.
+	// Every other client is stopped while the rest continue. Its cache is then brought up to date.
 	var away, busy []*familyClient
 	for i, c := range f.clients {
 		if i%2 == 0 {
@@ -155,7 +155,7 @@ func TestClientsOfAllAgesDoNotSeeMembersDie(t *testing.T) {
 	m.end(ctx, t)
 }
 
-// end ends all servers, and looks at their files.
+// end stops all servers, and checks their files.
 func (m *python2Mirror) end(ctx context.Context, t *testing.T) {
 	t.Helper()
 	m.raid.stop(ctx, t)
@@ -178,10 +178,10 @@ func killedScript(t *testing.T) string {
 	return script
 }
 
-// mixedFamily is a family whose clients have interpreters of their own.
+// mixedFamily is a family whose clients use different interpreters.
 type mixedFamily struct {
 	*family
-	pythons map[string]string // by the client's name
+	pythons map[string]string // by client name
 }
 
 func newMixedFamily(t *testing.T, address string, pythons map[string]string) *mixedFamily {
@@ -196,8 +196,8 @@ func newMixedFamily(t *testing.T, address string, pythons map[string]string) *mi
 	return f
 }
 
-// start starts a client that does not run, with a pause between its commits. If that is below 0 it
-// only connects.
+// start starts a client that is not running, with a pause between its commits. With a negative
+// pause, the client only connects.
 func (f *mixedFamily) start(ctx context.Context, t *testing.T, c *familyClient, pause time.Duration) {
 	t.Helper()
 	c.account, c.compared = nil, -1
@@ -205,7 +205,7 @@ func (f *mixedFamily) start(ctx context.Context, t *testing.T, c *familyClient, 
 		strconv.FormatFloat(pause.Seconds(), 'f', -1, 64)))
 	c.process = p
 	go func() {
-		// The last event says that the process has ended.
+		// The last event reports that the process has exited.
 		for lines, more := bufio.NewScanner(p.stdout), true; more; {
 			more = lines.Scan()
 			e := familyEvent{client: c, process: p}
@@ -221,12 +221,12 @@ func (f *mixedFamily) start(ctx context.Context, t *testing.T, c *familyClient, 
 	}()
 }
 
-// compare compares the members' files with each other, with the commits that were acknowledged, and
-// with what the clients, which must have stopped, have cached.
+// compare compares the backends' files with each other, with the acknowledged commits, and with the
+// clients' caches. The clients must have stopped.
 func (f *mixedFamily) compare(ctx context.Context, t *testing.T, files []string) {
 	t.Helper()
 	objects := filepath.Join(f.dir, "objects.json")
-	// The only client that reads the records of all, and opens a file of Python 2.
+	// This is the only client that can read every client's records and open a Python 2 file.
 	out := must(t, f.dir, f.pythons["zeo52"], append([]string{killedScript(t), "files", objects}, files...)...)
 	counts := make(map[string]int)
 	if err := json.Unmarshal([]byte(out), &counts); err != nil {

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// oldPython returns an interpreter of Python 2.7 with an old client, see .ci/old.
+// oldPython returns the interpreter that has an old client; see .ci/old.
 func oldPython(t *testing.T, client string) string {
 	t.Helper()
 	dir := os.Getenv("RAIDSTORAGE_OLD")
@@ -35,8 +35,8 @@ func serveTwoFiles(ctx context.Context, t *testing.T, dir string, keys ...string
 	return startRaid(ctx, t, conf.String()+"</raidstorage>\n")
 }
 
-// oldClients are those of Zope 2.11, 2.12 (Plone 4.0), 2.13 (Plone 4.1 to 5.0), of stacks with ZEO 4,
-// and of Plone 5.1 and 5.2 on Python 2.7.
+// oldClients returns the clients of Zope 2.11, 2.12 (Plone 4.0) and 2.13 (Plone 4.1 to 5.0), of
+// stacks with ZEO 4, and of Plone 5.1 and 5.2 on Python 2.7.
 func oldClients() []string {
 	return []string{"zodb38", "zodb39", "zodb310", "zeo43", "zeo51", "zeo52"}
 }
@@ -65,7 +65,8 @@ func TestOldClients(t *testing.T) {
 				t.Fatalf("it ends with %q", out)
 			}
 
-			// Texts of Python 2 are bytes to Python 3: it is told, and changes nothing.
+			// Python 3 would read Python 2 strings as bytes, so its client is refused and changes
+			// nothing.
 			_, errs, status := output(t, dir, python(t), "-c", connectOnce, server.zeo)
 			if status == 0 || !strings.Contains(errs, "is a Python 2 database") {
 				t.Errorf("a client of Python 3: status %d, %s", status, errs)
@@ -78,7 +79,7 @@ func TestOldClients(t *testing.T) {
 			}
 			readOnly.stop(ctx, t)
 
-			// The way back to ZEO's own server of Python 2.
+			// Python 2 can still read the files, so a site can return to ZEO's own server.
 			for _, name := range []string{"left", "right"} {
 				if got := must(t, dir, oldPython(t, client), "-c", readFile, filepath.Join(dir, name+".fs"), "counter"); got != "100\n" {
 					t.Errorf("%s: Python 2 reads %q", name, got)
@@ -88,7 +89,7 @@ func TestOldClients(t *testing.T) {
 	}
 }
 
-// ZEO 4 is the only one of them that also was for Python 3.
+// ZEO 4 is the only old client that also supported Python 3.
 func TestOldClientOnPython3(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
@@ -98,7 +99,7 @@ func TestOldClientOnPython3(t *testing.T) {
 	if out := must(t, dir, client, oldScript(t), server.zeo, t.TempDir()); !strings.HasSuffix(out, "done\n") {
 		t.Fatalf("it ends with %q", out)
 	}
-	must(t, dir, python(t), "-c", connectOnce, server.zeo) // one of today is at home there
+	must(t, dir, python(t), "-c", connectOnce, server.zeo) // a current client works too
 	server.stop(ctx, t)
 	for _, name := range []string{"left", "right"} {
 		if got := must(t, dir, client, "-c", readFile, filepath.Join(dir, name+".fs"), "counter"); got != "100\n" {
@@ -120,8 +121,8 @@ func TestOldClientsAreKeptFromDataOfPython3(t *testing.T) {
 	}
 }
 
-// All versions add to one counter, while a member leaves and comes back. Not the last one: its
-// records have pickles that earlier ones cannot read.
+// All versions increment one counter while a backend leaves and returns. The newest version is left
+// out, because earlier ones cannot read its pickles.
 func TestOldClientsTogether(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
@@ -151,7 +152,7 @@ func TestOldClientsTogether(t *testing.T) {
 	}
 }
 
-// connectOnce writes one object, or ends with what the server's refusal says.
+// connectOnce writes one object, or exits with the server's reason for refusing it.
 const connectOnce = `
 import logging, sys, transaction, ZODB
 from ZEO.ClientStorage import ClientStorage
@@ -163,7 +164,7 @@ with db.transaction() as connection:
 db.close()
 `
 
-// fallBack reads from a server that takes no commits, and tries one.
+// fallBack reads from a read-only server, and attempts a commit.
 const fallBack = `
 from __future__ import with_statement
 import sys, transaction
@@ -199,7 +200,7 @@ connection.close()
 db.close()
 ` + endAtOnce
 
-// endAtOnce ends a script before the interpreter cleans up, see done in python2.py.
+// endAtOnce exits a script before the interpreter cleans up; see done in python2.py.
 const endAtOnce = `
 import os
 sys.stdout.flush()

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// K6: what the last transaction has dropped is gone from the files of two runzeo after one
-// pack, which follows at once, and the mirror starts again over them.
+// One immediate pack removes what the last transaction deleted from the files of two runzeo
+// servers, and the mirror can restart with them (rule K6).
 func TestAPackOfZEOServersDropsWhatWasJustDeleted(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)

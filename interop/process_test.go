@@ -21,17 +21,17 @@ import (
 	"time"
 )
 
-// process is a child process that ends with the test.
+// process is a child process that is killed at the end of the test.
 type process struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
 	stdout io.Reader
 	errors lockedBuffer // its standard error
 	ended  chan struct{}
-	err    error // of Wait; valid once ended is closed
+	err    error // the result of Wait; valid once ended is closed
 }
 
-// lockedBuffer collects what a process says: the last of it, if it is much.
+// lockedBuffer collects the output of a process. If the output is long, only its end is kept.
 type lockedBuffer struct {
 	mu  sync.Mutex
 	buf bytes.Buffer
@@ -70,7 +70,7 @@ func start(t *testing.T, cmd *exec.Cmd) *process {
 		t.Fatal(err)
 	}
 	group := -cmd.Process.Pid
-	left := true // whether one of the group may be there still; else another one can get its number
+	left := true // the group may still exist; otherwise its id may be reused
 	go func() {
 		p.err = cmd.Wait()
 		left = !errors.Is(syscall.Kill(group, 0), syscall.ESRCH)
@@ -83,7 +83,7 @@ func start(t *testing.T, cmd *exec.Cmd) *process {
 		default:
 			syscall.Kill(group, syscall.SIGKILL)
 		}
-		go io.Copy(io.Discard, out) // whoever read it may have given up
+		go io.Copy(io.Discard, out) // the reader may have stopped
 		<-p.ended
 		if left {
 			syscall.Kill(group, syscall.SIGKILL)
@@ -101,7 +101,7 @@ func start(t *testing.T, cmd *exec.Cmd) *process {
 
 func (p *process) output() string { return p.errors.String() }
 
-// wait waits for a good end.
+// wait waits until the process exits successfully.
 func (p *process) wait(ctx context.Context, t *testing.T) {
 	t.Helper()
 	select {
@@ -129,7 +129,7 @@ func startPython(ctx context.Context, t *testing.T, args ...string) *process {
 	return start(t, exec.CommandContext(ctx, python(t), args...))
 }
 
-// pythonOutput runs a script of testdata and returns what it prints.
+// pythonOutput runs a script in testdata and returns its output.
 func pythonOutput(ctx context.Context, t *testing.T, script string, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(ctx, python(t), append([]string{filepath.Join("testdata", script)}, args...)...)
@@ -140,9 +140,9 @@ func pythonOutput(ctx context.Context, t *testing.T, script string, args ...stri
 	return string(out)
 }
 
-// runzeo is a ZEO server of Python's, with a file storage and blobs.
+// runzeo is a Python ZEO server with a file storage and blobs.
 type runzeo struct {
-	dir     string // of the database
+	dir     string // the database directory
 	conf    string
 	address string
 	process *process
@@ -162,19 +162,18 @@ func newRunzeo(t *testing.T, dir string) *runzeo {
 	return s
 }
 
-// Ports of servers. Those that the system gives to whoever asks for any are elsewhere, as are
-// those that ZEO's tests choose.
+// Servers use ports outside the ephemeral range and the range that ZEO's tests use.
 const (
 	firstPort = 10000
 	ports     = 10000
 )
 
-// portsGiven counts, so that no two servers of this process get the same one: it stays free
-// while its server is away.
+// portsGiven ensures that no two servers of this process get the same port, which stays free while
+// its server is down.
 var portsGiven atomic.Int64
 
-// freeAddressOf returns an address of a host that nobody listens on, and that no other
-// server of the tests has.
+// freeAddressOf returns an address on host that has no listener and is not assigned to another test
+// server.
 func freeAddressOf(host string) (string, error) {
 	var failed error
 	for range 100 {
@@ -197,7 +196,7 @@ func freeAddress(t *testing.T) string {
 	return address
 }
 
-// clear makes an empty database of it.
+// clear empties the server's database.
 func (s *runzeo) clear(t *testing.T) {
 	t.Helper()
 	if err := errors.Join(os.RemoveAll(s.dir), os.MkdirAll(s.dir, 0o777)); err != nil {
@@ -212,7 +211,7 @@ func (s *runzeo) start(ctx context.Context, t *testing.T) {
 	awaitListener(ctx, t, s.process, s.address)
 }
 
-// awaitListener waits until somebody listens on address.
+// awaitListener waits until address accepts connections.
 func awaitListener(ctx context.Context, t *testing.T, p *process, address string) {
 	t.Helper()
 	again := time.NewTicker(20 * time.Millisecond)
@@ -233,13 +232,13 @@ func awaitListener(ctx context.Context, t *testing.T, p *process, address string
 	}
 }
 
-// stop kills it: a power failure is not announced.
+// stop kills the server without warning, like a power failure.
 func (s *runzeo) stop(ctx context.Context, t *testing.T) {
 	t.Helper()
 	s.process.kill(ctx, t)
 }
 
-// kill ends a process as kill -9 does, and waits for its end.
+// kill sends SIGKILL and waits until the process has exited.
 func (p *process) kill(ctx context.Context, t *testing.T) {
 	t.Helper()
 	select {
@@ -257,14 +256,14 @@ func (p *process) kill(ctx context.Context, t *testing.T) {
 	}
 }
 
-// raid is `zeoraid serve`, a process of its own.
+// raid is a `zeoraid serve` process.
 type raid struct {
 	*process
 	program    string
 	zeo, admin string // addresses
 }
 
-// run runs a verb and returns its exit code and output.
+// run runs a zeoraid command, and returns its exit code and output.
 func (r *raid) run(ctx context.Context, t *testing.T, verb string, args ...string) (int, string) {
 	t.Helper()
 	cmd := exec.CommandContext(ctx, r.program, append([]string{verb, "-admin", "http://" + r.admin}, args...)...)
@@ -278,7 +277,7 @@ func (r *raid) run(ctx context.Context, t *testing.T, verb string, args ...strin
 	return cmd.ProcessState.ExitCode(), string(out)
 }
 
-// expect runs a verb that must end with this code and say this.
+// expect runs a zeoraid command that must exit with code and print text.
 func (r *raid) expect(ctx context.Context, t *testing.T, code int, text, verb string, args ...string) string {
 	t.Helper()
 	got, out := r.run(ctx, t, verb, args...)
@@ -296,7 +295,7 @@ func (r *raid) stop(ctx context.Context, t *testing.T) {
 	r.wait(ctx, t)
 }
 
-// startRaid serves what a configuration says and waits until it is ready.
+// startRaid serves the given configuration, and waits until the server is ready.
 func startRaid(ctx context.Context, t *testing.T, conf string) *raid {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "zeoraid.conf")
@@ -312,7 +311,7 @@ func serve(ctx context.Context, t *testing.T, flags ...string) *raid {
 	return serveProgram(ctx, t, build(ctx, t), flags...)
 }
 
-// serveProgram is serve with a program that is built already.
+// serveProgram is like serve, with a program that is already built.
 func serveProgram(ctx context.Context, t *testing.T, program string, flags ...string) *raid {
 	t.Helper()
 	r := &raid{program: program}

@@ -24,7 +24,7 @@ func interpreter(t testing.TB, variable string) string {
 	return path
 }
 
-// tool returns the path of a program that is installed beside the interpreter.
+// tool returns the path of a program in the interpreter's directory.
 func tool(t testing.TB, variable, name string) string {
 	t.Helper()
 	path := filepath.Join(filepath.Dir(interpreter(t, variable)), name)
@@ -34,7 +34,7 @@ func tool(t testing.TB, variable, name string) string {
 	return path
 }
 
-// command prepares a program that is killed, with all that it started, when ctx ends.
+// command returns a command whose whole process group is killed when ctx is canceled.
 func command(ctx context.Context, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -43,8 +43,7 @@ func command(ctx context.Context, name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// output runs a program to its end in dir and returns what it printed and its exit
-// status.
+// output runs a program in dir, and returns its output and exit status.
 func output(t testing.TB, dir, name string, args ...string) (stdout, stderr string, status int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)

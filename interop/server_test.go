@@ -18,9 +18,9 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// serverSpec is what suite.py tells of a server's configuration.
+// serverSpec is the server configuration that suite.py sends.
 type serverSpec struct {
-	Address                  string                 `json:"address"` // "host:port", port 0: any; a path if Unix
+	Address                  string                 `json:"address"` // "host:port" (port 0 for any), or a path if Unix is set
 	Unix                     bool                   `json:"unix"`
 	ReadOnly                 bool                   `json:"read_only"`
 	ClientConflictResolution bool                   `json:"client_conflict_resolution"`
@@ -39,7 +39,7 @@ type tlsSpec struct {
 	Authenticate string `json:"authenticate"`
 }
 
-// server is a running server of ours with the storages that it serves.
+// server is a running zeoserver with its storages.
 type server struct {
 	address  string
 	zeo      *zeoserver.Server
@@ -88,8 +88,7 @@ func startServer(ctx context.Context, spec serverSpec, open opener) (_ *server, 
 	return s, nil
 }
 
-// logger writes what our servers log to standard error, where a failed test shows it,
-// if the environment asks for it.
+// logger logs to standard error if RAIDSTORAGE_LOG is set, and otherwise discards the log.
 func logger() *slog.Logger {
 	if os.Getenv("RAIDSTORAGE_LOG") == "" {
 		return slog.New(slog.DiscardHandler)
@@ -97,7 +96,7 @@ func logger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
-// close ends the server, waits for it, and closes the storages. Later calls do nothing.
+// close stops the server, waits for it, and closes the storages. Later calls do nothing.
 func (s *server) close() error {
 	if s.closed.Swap(true) {
 		return nil

@@ -13,16 +13,16 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// soakAction is one kind of fault, or of an operator's work.
+// soakAction is one kind of fault or maintenance operation.
 type soakAction struct {
 	kind string
-	// needs are the members that must be in sync before. What do does leaves one of
-	// those that are whole where it can be reached.
+	// needs lists the backends that must be in sync beforehand. do keeps at least one complete
+	// backend reachable.
 	needs []string
 	do    func(s *soak)
 }
 
-// soakActions are all kinds.
+// soakActions returns all kinds of actions.
 func soakActions() []soakAction {
 	return append(soakEvents(),
 		soakAction{"runzeo killed", natives, (*soak).memberKilled},
@@ -41,7 +41,7 @@ func soakActions() []soakAction {
 	)
 }
 
-// soakEvents are those that may also come while a member is away.
+// soakEvents returns the actions that may also happen while a backend is down.
 func soakEvents() []soakAction {
 	return []soakAction{
 		{"serve killed", nil, (*soak).serveKilled},
@@ -65,16 +65,16 @@ func (s *soak) memberRestarted() {
 	s.startRunzeo()
 }
 
-// help has an operator bring a member back, now and then: else that may take until the
-// mirror tries again.
+// help sometimes recovers a backend as an operator would, instead of waiting for the mirror's next
+// retry.
 func (s *soak) help(name string) {
 	if s.random.IntN(2) == 0 {
 		s.verb([]int{0, 2}, "recover", name)
 	}
 }
 
-// memberStopped stops it for longer than commits may stand still for that, the first
-// time, and then for about a deadline.
+// memberStopped suspends runzeo. The first time it does so for longer than commits may stall, and
+// later for about one timeout.
 func (s *soak) memberStopped() {
 	signalProcess(s.t, s.runzeo.process, syscall.SIGSTOP)
 	if s.faults["runzeo stopped"] == 1 && s.length >= soakAll {
@@ -93,8 +93,8 @@ func (s *soak) memberCut() {
 	s.help("z")
 }
 
-// memberHalfOpen has the network swallow everything, without a word, and then goes on
-// with all that was sent, or with new connections.
+// memberHalfOpen makes the network go silent. It then either delivers everything that was sent, or
+// resets the connections.
 func (s *soak) memberHalfOpen() {
 	s.proxy.set(true, false)
 	s.hold(100*time.Millisecond, 2*soakDeadline, soakEvents()...)
@@ -105,7 +105,7 @@ func (s *soak) memberHalfOpen() {
 	s.help("z")
 }
 
-// soakRoom is what is left of a disk that is about to be full: a few transactions.
+// soakRoom is the free space on a nearly full disk, enough for a few transactions.
 const soakRoom = 5000
 
 func (s *soak) memberFull() {
@@ -115,14 +115,14 @@ func (s *soak) memberFull() {
 	s.help("z")
 }
 
-// nativeFull fills the disk of one native member while the other one is out of service,
-// or the disk that both are on: then Python's server goes on alone.
+// nativeFull fills the disk of one native backend while the other is disabled, or the disk that
+// both share. runzeo then continues alone.
 func (s *soak) nativeFull() {
 	out := ""
 	if s.random.IntN(2) == 0 {
 		out = natives[s.random.IntN(2)]
 		s.verb([]int{0}, "disable", out)
-		s.awaitCommits(20) // its file is the smaller one from now on
+		s.awaitCommits(20) // the disabled backend's file is now the smaller one
 	}
 	full := sizeOf(filepath.Join(s.member("1"), "Data.fs"))
 	full = max(full, sizeOf(filepath.Join(s.member("2"), "Data.fs")))
@@ -137,7 +137,7 @@ func (s *soak) nativeFull() {
 	}
 }
 
-// nativeEmptied gives a native member a new disk.
+// nativeEmptied gives a native backend an empty disk.
 func (s *soak) nativeEmptied() {
 	name := natives[s.random.IntN(2)]
 	s.verb([]int{0}, "disable", name)
@@ -146,7 +146,7 @@ func (s *soak) nativeEmptied() {
 	s.verb([]int{0}, "recover", name, "-wait")
 }
 
-// memberEmptied gives Python's server a new disk, with our mirror told before or not.
+// memberEmptied gives runzeo an empty disk, with or without disabling it first.
 func (s *soak) memberEmptied() {
 	told := s.random.IntN(2) == 0
 	if told {
@@ -182,15 +182,15 @@ func (s *soak) serveStopped() {
 	signalProcess(s.t, s.serve, syscall.SIGCONT)
 }
 
-// packed packs. If a member is away, or dies, the pack may fail.
+// packed runs a pack, which may fail if a backend is down or crashes.
 func (s *soak) packed() { s.pack(nil) }
 
-// pack packs while something else happens.
+// pack runs a pack, and calls disturb during it if disturb is not nil.
 func (s *soak) pack(disturb func()) {
 	s.ledger.packBegins()
 	cmd := exec.CommandContext(s.ctx, s.program, "pack", "-admin", "http://"+s.settings.admin, "-quiet")
 	done := make(chan string, 1)
-	go func() { // ends with the command
+	go func() { // exits with the command
 		out, err := cmd.CombinedOutput()
 		done <- fmt.Sprintf("%v %s", err, strings.Join(strings.Fields(string(out)), " "))
 	}()
@@ -213,7 +213,7 @@ func (s *soak) pack(disturb func()) {
 		last, err = s.operator.LastTID(s.ctx)
 		return err == nil
 	})
-	s.ledger.packEnds(last) // also if a start makes it again
+	s.ledger.packEnds(last) // also covers a pack that a restart repeats
 }
 
 func (s *soak) verified() {
@@ -226,28 +226,28 @@ func (s *soak) verified() {
 	}
 }
 
-// reloaded changes the read policy, and asks for two copies for a while.
+// reloaded changes the read policy, and temporarily raises the write quorum to two.
 func (s *soak) reloaded() {
 	policies := []string{"round-robin", "least-latency", "primary-first"}
 	s.settings.readPolicy = policies[s.random.IntN(len(policies))]
 	s.settings.quorum = 2
 	s.configure()
-	s.verb([]int{0, 2}, "reload") // refused if there is only one copy
+	s.verb([]int{0, 2}, "reload") // refused if only one replica is in sync
 	s.hold(0, time.Second)
 	s.settings.quorum = 1
 	s.configure()
 	s.verb([]int{0}, "reload")
 }
 
-// soakStandstill is the longest time that commits may stand still for faults of
-// members: a vote's deadline and a read's, or a finish's, and the machine's own share.
+// soakStandstill is the longest commit outage that a backend fault may cause: a vote timeout plus a
+// read or finish timeout, and a margin for the machine.
 const soakStandstill = 3*soakDeadline + time.Second
 
-// checkStandstills compares the standstills with those that are allowed, by kind. In what
-// the machine itself stood still nothing can be committed.
+// checkStandstills compares the commit outages with the limit for each kind of fault. Time in which
+// the machine itself stalled does not count.
 func (s *soak) checkStandstills() {
 	for _, g := range s.record.gaps() {
-		bound := 30 * time.Second // servers start
+		bound := 30 * time.Second // includes server restarts
 		switch g.kind {
 		case "runzeo killed", "runzeo stopped", "network cut", "network half-open", "runzeo's disk full", "disabled":
 			bound = soakStandstill

@@ -13,16 +13,15 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// end compares everything, when writers and readers have ended and all members are in
-// sync.
+// end compares everything, once writers and readers have stopped and all backends are in sync.
 func (s *soak) end() {
 	t, f := s.t, s.family
 	s.check()
-	f.allCommit(s.ctx, t, 3) // nobody is stopped before knowing what became of its last commit
+	f.allCommit(s.ctx, t, 3) // each client must first learn the outcome of its last commit
 	f.stop(s.ctx, t, f.clients...)
 	f.compare(s.ctx, t, f.clients...)
 	s.await("the log is read to its end", func() bool {
-		err := s.followOnce() // a pack that is made again may cut it off
+		err := s.followOnce() // a repeated pack may interrupt it
 		if err != nil {
 			s.record.note("log", "%v", err)
 		}
@@ -52,7 +51,7 @@ func (s *soak) end() {
 	t.Log(strings.TrimSpace(pythonOutput(s.ctx, t, "soak.py", "files", path, s.member("1"), s.member("2"), s.runzeo.dir)))
 }
 
-// checkKinds sees that a run that is long enough had each kind of fault.
+// checkKinds checks that a sufficiently long run included every kind of fault.
 func (s *soak) checkKinds() {
 	if s.length < soakAll {
 		return
@@ -69,7 +68,7 @@ func (s *soak) checkKinds() {
 	}
 }
 
-// checkFiles compares the members' files with the ledger and with each other.
+// checkFiles compares the backends' files with the ledger and with each other.
 func (s *soak) checkFiles() {
 	logs := make(map[string]*soakLog)
 	for _, name := range members {
@@ -85,16 +84,16 @@ func (s *soak) checkFiles() {
 	}
 }
 
-// soakLog is what a member's file holds.
+// soakLog is the content of a backend's file.
 type soakLog struct {
 	name    string
-	horizon raidstorage.TID                 // the last packed one
-	all     map[raidstorage.TID]soakDigests // of everybody
+	horizon raidstorage.TID                 // the last packed transaction
+	all     map[raidstorage.TID]soakDigests // transactions of all clients
 	ours    map[raidstorage.TID]*logged
-	last    map[raidstorage.OID]soakVersion // what is read now of the objects that must be there
+	last    map[raidstorage.OID]soakVersion // the current revisions of the objects that must exist
 }
 
-// soakDigests are a transaction's metadata, and its records' digests.
+// soakDigests holds a transaction's metadata and the digests of its records.
 type soakDigests struct {
 	meta    string
 	records soakContent
@@ -188,8 +187,8 @@ func (l *soakLog) check(s *soak) {
 	}
 }
 
-// compareLogs compares two members: from the later pack time on they are the same, and
-// what both have before it is.
+// compareLogs compares two backends. They must be equal after the later pack time, and agree on
+// what both have before it.
 func (s *soak) compareLogs(a, b *soakLog) {
 	horizon := max(a.horizon, b.horizon)
 	for _, pair := range [][2]*soakLog{{a, b}, {b, a}} {

@@ -15,30 +15,29 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// soakLedger is what our writers know of their transactions, each with a name of its
-// own, its description. It is compared with the log that is served while the test runs,
-// and with each member's file in the end. All may use it.
+// soakLedger records the transactions of our writers, each identified by a unique description. It
+// is compared with the served log during the test, and with each backend's file at the end. It is
+// safe for concurrent use.
 //
-// A pack drops revisions: then a transaction may be missing, or lack a record, if the
-// object was written again. What a pack has gone over is forgotten here but for the
-// latest revision of each object.
+// After a pack, a transaction may be missing or lack a record if the object was written again. The
+// ledger forgets packed transactions, except for the latest revision of each object.
 type soakLedger struct {
 	fault func(format string, args ...any)
 
 	mu       sync.Mutex // guards the fields below
 	byName   map[string]*soakTxn
 	byTID    map[raidstorage.TID]*soakTxn
-	acked    raidstorage.TID                     // the latest acknowledged
-	current  map[raidstorage.OID]raidstorage.TID // the latest that wrote it and is acknowledged or seen
-	base     map[raidstorage.OID]soakVersion     // of the transactions that are forgotten
-	through  raidstorage.TID                     // those that are forgotten
-	followed raidstorage.TID                     // what was compared with the log that is served
-	packed   raidstorage.TID                     // no pack has gone further; MaxTID while one goes on
-	packs    int                                 // that go on
-	counters map[raidstorage.OID]int             // in the log that is served
-	garbage  map[raidstorage.OID]bool            // objects that may be dropped as a whole
-	finished int                                 // acknowledged transactions, also the forgotten ones
-	found    int                                 // of unknown outcome, that are there
+	acked    raidstorage.TID                     // the latest acknowledged tid
+	current  map[raidstorage.OID]raidstorage.TID // each object's latest acknowledged or observed write
+	base     map[raidstorage.OID]soakVersion     // revisions from forgotten transactions
+	through  raidstorage.TID                     // the last forgotten tid
+	followed raidstorage.TID                     // the last tid compared with the served log
+	packed   raidstorage.TID                     // upper bound of all pack times; MaxTID during a pack
+	packs    int                                 // packs in progress
+	counters map[raidstorage.OID]int             // counter values in the served log
+	garbage  map[raidstorage.OID]bool            // objects that a pack may remove entirely
+	finished int                                 // acknowledged transactions, including forgotten ones
+	found    int                                 // in-doubt transactions that turned out to be committed
 }
 
 // soakTxn is one transaction.
@@ -47,13 +46,13 @@ type soakTxn struct {
 	tid     raidstorage.TID // 0 until it is acknowledged, or found in the log
 	acked   bool
 	content soakContent
-	counter raidstorage.OID // the one that it counts up, if counts
+	counter raidstorage.OID // the counter that it increments, if counts is set
 	counts  bool
 	drops   raidstorage.OID // the object that it makes garbage, 0 for none
-	seen    soakContent     // in the log
+	seen    soakContent     // its content in the log
 }
 
-// soakContent is the digest of each object's data and blob.
+// soakContent maps each object to the digest of its data and blob.
 type soakContent map[raidstorage.OID]string
 
 // soakVersion is a revision.
@@ -70,7 +69,7 @@ func newSoakLedger(fault func(string, ...any)) *soakLedger {
 	}
 }
 
-// soakDigest is a record's, with its blob's if it has one.
+// soakDigest returns the digest of a record, and of its blob if it has one.
 func soakDigest(data []byte, blob io.Reader) (string, error) {
 	sum := sha256.Sum256(data)
 	text := hex.EncodeToString(sum[:10])
@@ -84,25 +83,25 @@ func soakDigest(data []byte, blob io.Reader) (string, error) {
 	return text, nil
 }
 
-// try notes a transaction that is about to be voted for.
+// try records a transaction that is about to vote.
 func (l *soakLedger) try(t *soakTxn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.byName[t.name] = t
 }
 
-// refuse notes that it was not committed.
+// refuse records that t was not committed.
 func (l *soakLedger) refuse(t *soakTxn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.byName, t.name) // who finds it all the same finds that nobody has written it
+	delete(l.byName, t.name) // if it appears in the log later, it counts as never written
 	if t.tid != 0 {
 		l.fault("%s was refused, and is in the log as %v", t.name, t.tid)
 	}
 }
 
-// unknown notes that it may have been committed, and not be seen before its records
-// were superseded.
+// unknown records that t may have been committed. Its records may be superseded before it is seen
+// in the log.
 func (l *soakLedger) unknown(t *soakTxn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,7 +110,7 @@ func (l *soakLedger) unknown(t *soakTxn) {
 	}
 }
 
-// ack notes that it was acknowledged.
+// ack records that t was acknowledged.
 func (l *soakLedger) ack(t *soakTxn, tid raidstorage.TID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -130,7 +129,7 @@ func (l *soakLedger) ack(t *soakTxn, tid raidstorage.TID) {
 	l.acked = max(l.acked, tid)
 }
 
-// placeLocked notes at which tid it is committed.
+// placeLocked records the tid of t.
 func (l *soakLedger) placeLocked(t *soakTxn, tid raidstorage.TID) {
 	t.tid = tid
 	l.byTID[tid] = t
@@ -142,8 +141,8 @@ func (l *soakLedger) placeLocked(t *soakTxn, tid raidstorage.TID) {
 	}
 }
 
-// least returns the latest acknowledged tid, and those that have written the objects,
-// acknowledged or seen: who reads later must not see less.
+// least returns the latest acknowledged tid, and each object's latest acknowledged or observed
+// write. A later read must not see anything older.
 func (l *soakLedger) least(oids ...raidstorage.OID) (all raidstorage.TID, each []raidstorage.TID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -163,13 +162,13 @@ func (l *soakLedger) compare(oid raidstorage.OID, v soakVersion) error {
 	} else if b := l.base[oid]; b.tid == v.tid {
 		want, known = b.digest, true
 	}
-	if known && !strings.HasPrefix(want, v.digest) { // the blob is not read each time
+	if known && !strings.HasPrefix(want, v.digest) { // the blob is not always read
 		return fmt.Errorf("object %v of %v reads as %s, and was written as %q", oid, v.tid, v.digest, want)
 	}
 	return nil
 }
 
-// packBegins notes that a pack begins.
+// packBegins records the start of a pack.
 func (l *soakLedger) packBegins() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -177,7 +176,7 @@ func (l *soakLedger) packBegins() {
 	l.packed = raidstorage.MaxTID
 }
 
-// packEnds notes that it has ended; last is a tid that was given later.
+// packEnds records the end of a pack. last is a tid that was allocated afterwards.
 func (l *soakLedger) packEnds(last raidstorage.TID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -186,7 +185,7 @@ func (l *soakLedger) packEnds(last raidstorage.TID) {
 	}
 }
 
-// follow takes the part of the served log between what it has had and last.
+// follow checks the part of the served log between the previous call and last.
 func (l *soakLedger) follow(part []*logged, last raidstorage.TID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -206,7 +205,7 @@ func (l *soakLedger) follow(part []*logged, last raidstorage.TID) {
 		l.placeLocked(t, g.tid)
 		written = append(written, g)
 	}
-	for _, g := range written { // now it is known what may be dropped
+	for _, g := range written { // only now is the garbage known
 		t := l.byName[g.name]
 		l.sameLocked("the served log", t, g, l.packed)
 		t.seen = g.content
@@ -229,7 +228,7 @@ func (l *soakLedger) follow(part []*logged, last raidstorage.TID) {
 	}
 }
 
-// sameLocked compares a transaction with how a log has it that was packed to horizon.
+// sameLocked compares a transaction with its entry in a log that was packed to horizon.
 func (l *soakLedger) sameLocked(where string, t *soakTxn, g *logged, horizon raidstorage.TID) {
 	if t.tid != g.tid {
 		l.fault("%s: %s is there as %v, and is %v", where, t.name, g.tid, t.tid)
@@ -244,7 +243,7 @@ func (l *soakLedger) sameLocked(where string, t *soakTxn, g *logged, horizon rai
 	}
 }
 
-// missingLocked judges that a log packed to horizon has only some records of t.
+// missingLocked checks that a pack to horizon explains the records of t that a log lacks.
 func (l *soakLedger) missingLocked(where string, t *soakTxn, has soakContent, horizon raidstorage.TID) {
 	for oid, digest := range t.content {
 		if _, ok := has[oid]; !ok && (t.tid > horizon || l.current[oid] <= t.tid && !l.garbage[oid]) {
@@ -254,7 +253,7 @@ func (l *soakLedger) missingLocked(where string, t *soakTxn, has soakContent, ho
 	}
 }
 
-// forgetLocked forgets what is compared and packed.
+// forgetLocked forgets transactions that have been compared and packed.
 func (l *soakLedger) forgetLocked() {
 	for tid, t := range l.byTID {
 		if tid > min(l.packed, l.followed) || t.seen == nil {
@@ -271,8 +270,8 @@ func (l *soakLedger) forgetLocked() {
 	}
 }
 
-// final returns the last revision of each object that must be there, and the log's
-// transactions of ours by tid, when nothing is under way any more.
+// final returns the last revision of each object that must exist, and our transactions in tid
+// order. No transaction may be in progress.
 func (l *soakLedger) final() (map[raidstorage.OID]soakVersion, []*soakTxn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

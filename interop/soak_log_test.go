@@ -10,16 +10,16 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// logged is a transaction of ours in a log.
+// logged is a transaction of our writers, as read from a log.
 type logged struct {
 	tid     raidstorage.TID
 	name    string
 	packed  bool
 	content soakContent
-	counts  map[raidstorage.OID]int // that counters have
+	counts  map[raidstorage.OID]int // the values of the counters
 }
 
-// readLogged reads a transaction of a log; nil for one of somebody else.
+// readLogged reads a transaction from a log. It returns nil for another client's transaction.
 func readLogged(ctx context.Context, txn *raidstorage.Transaction) (*logged, error) {
 	name := string(txn.Description)
 	if !strings.HasPrefix(name, soakPrefix) {

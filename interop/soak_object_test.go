@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// data is the record of an object: its fields, and filling of a random length.
+// data returns an object record with the given fields, and padding of random length.
 func (w *soakWriter) data(fields string, refs ...raidstorage.OID) []byte {
 	size := w.random.IntN(1000)
 	if w.random.IntN(50) == 0 {
@@ -43,13 +43,13 @@ func soakBlob(writer, number int) []byte {
 	return bytes.Repeat([]byte(fmt.Sprintf("blob %d of writer %d; ", number, writer)), 1+number%500)
 }
 
-// blobRecord makes a record that of a blob, which Python goes by.
+// blobRecord turns a record into one that Python recognizes as a blob's.
 func blobRecord(data []byte) []byte {
 	_, state, _ := bytes.Cut(data, []byte("PersistentMapping\n."))
 	return append([]byte("\x80\x03cZODB.blob\nBlob\n."), state...)
 }
 
-// soakOIDs reads what soak.py prints.
+// soakOIDs parses the output of soak.py.
 func soakOIDs(t *testing.T, text string) []raidstorage.OID {
 	t.Helper()
 	var oids []raidstorage.OID

@@ -9,17 +9,16 @@ import (
 	"testing"
 )
 
-// proxy is the network between the mirror and a member's server. It can be cut, so that
-// connections are reset and none is made, and it can swallow what is sent, as a network
-// does whose other end is gone without a word.
+// proxy simulates the network between the mirror and a backend's server. It can reset and refuse
+// connections, or go silent as if the peer had vanished.
 type proxy struct {
-	address string // where it listens
+	address string // the listening address
 	target  string // set before the first connection
 
 	mu    sync.Mutex // guards the fields below
-	free  sync.Cond  // held has become false
-	held  bool       // nothing passes
-	cut   bool       // no connections
+	free  sync.Cond  // signaled when held becomes false
+	held  bool       // no data is forwarded
+	cut   bool       // connections are refused
 	conns map[net.Conn]bool
 	wg    sync.WaitGroup
 }
@@ -49,7 +48,7 @@ func newProxy(t *testing.T) *proxy {
 	return p
 }
 
-// set says what the network is like from now on. A cut one resets all connections.
+// set changes the state of the network. Cutting it resets all connections.
 func (p *proxy) set(held, cut bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -64,7 +63,7 @@ func (p *proxy) set(held, cut bool) {
 	p.free.Broadcast()
 }
 
-// add keeps a connection, unless the network is cut.
+// add registers a connection, or closes it if the network is cut.
 func (p *proxy) add(c net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -102,7 +101,7 @@ func (p *proxy) serve(client net.Conn) {
 	both.Wait()
 }
 
-// copy forwards until one side ends, and then ends the other one.
+// copy forwards data until one side closes, and then closes the other.
 func (p *proxy) copy(to, from net.Conn) {
 	defer to.Close()
 	defer from.Close()
@@ -126,7 +125,7 @@ func (p *proxy) copy(to, from net.Conn) {
 	}
 }
 
-// pass waits while nothing passes, and tells whether the connection is still there.
+// pass waits while the network is held, and reports whether the connection still exists.
 func (p *proxy) pass(c net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

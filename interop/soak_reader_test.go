@@ -13,15 +13,15 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// soakReader reads snapshots and checks them. The odd ones have a cache.
+// soakReader reads snapshots and checks them. Odd-numbered readers have a cache.
 type soakReader struct {
 	*soak
 	name    string
 	storage *zeoclient.Storage
 	random  *rand.Rand
 	writers []*soakWriter
-	last    raidstorage.TID                     // of the latest snapshot
-	serials map[raidstorage.OID]raidstorage.TID // in it
+	last    raidstorage.TID                     // the tid of the latest snapshot
+	serials map[raidstorage.OID]raidstorage.TID // the serials in that snapshot
 }
 
 func (s *soak) newReader(index int, writers []*soakWriter) *soakReader {
@@ -44,8 +44,8 @@ func (r *soakReader) run() {
 	}
 }
 
-// readAgain reads a snapshot. A pack may drop an earlier one than the present, so that
-// not to find something proves nothing until it was not found several times.
+// readAgain reads a snapshot, with retries. A pack may remove any snapshot but the current one, so
+// a missing object is an error only after several attempts.
 func (r *soakReader) readAgain() error {
 	const times = 4
 	for try := 1; ; try++ {
@@ -57,7 +57,7 @@ func (r *soakReader) readAgain() error {
 	}
 }
 
-// read reads what one writer keeps consistent, in one snapshot.
+// read reads the objects that one writer keeps consistent, in one snapshot.
 func (r *soakReader) read() error {
 	w := r.writers[r.random.IntN(len(r.writers))]
 	oids := append([]raidstorage.OID{w.parent}, w.group...)
@@ -87,7 +87,7 @@ func (r *soakReader) read() error {
 	return r.readParent(w.index, found[w.parent].Data)
 }
 
-// load reads an object in the snapshot, which must not show less than least.
+// load reads an object in the snapshot. Its serial must not be older than least.
 func (r *soakReader) load(oid raidstorage.OID, least raidstorage.TID) (raidstorage.Revision, error) {
 	rev, err := r.storage.LoadBefore(r.ctx, oid, r.last+1)
 	if err != nil {
@@ -110,7 +110,7 @@ func (r *soakReader) load(oid raidstorage.OID, least raidstorage.TID) (raidstora
 func (r *soakReader) readParent(writer int, parent []byte) error {
 	child, ok := soakNumber(parent, "child")
 	if !ok {
-		return nil // its writer has not begun
+		return nil // its writer has not started
 	}
 	blob, _ := soakNumber(parent, "blob")
 	for _, c := range []struct {
@@ -131,7 +131,7 @@ func (r *soakReader) readParent(writer int, parent []byte) error {
 			}
 		}
 	}
-	delete(r.serials, raidstorage.OID(child)) // which is garbage some day
+	delete(r.serials, raidstorage.OID(child)) // the child eventually becomes garbage
 	return nil
 }
 
@@ -149,7 +149,7 @@ func (r *soakReader) readBlob(oid raidstorage.OID, serial raidstorage.TID, want 
 	return err
 }
 
-// followLog compares the log that is served with the ledger, again and again.
+// followLog repeatedly compares the served log with the ledger.
 func (s *soak) followLog() {
 	for !s.rest.Load() && s.ctx.Err() == nil && !s.broken.Load() {
 		if err := s.followOnce(); err != nil && s.ctx.Err() == nil {
@@ -159,8 +159,7 @@ func (s *soak) followLog() {
 	}
 }
 
-// followOnce takes in what was committed since the last time. If it fails it has no
-// effect.
+// followOnce checks the commits since the previous call. If it fails, it has no effect.
 func (s *soak) followOnce() error {
 	storage := s.operator
 	last, err := storage.LastTID(s.ctx)
@@ -177,7 +176,7 @@ func (s *soak) followOnce() error {
 		}
 		g, err := readLogged(s.ctx, txn)
 		if err != nil {
-			if is[*raidstorage.NotFoundError](err) { // a blob, packed at this moment
+			if is[*raidstorage.NotFoundError](err) { // a blob that was just packed away
 				return nil
 			}
 			return err

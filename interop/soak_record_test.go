@@ -12,30 +12,30 @@ import (
 	"time"
 )
 
-// soakRecord keeps what happened: counts, the longest times in which nothing was
-// committed, and the last events. All may use it.
+// soakRecord keeps counts, the longest commit outages, and recent events. It is safe for concurrent
+// use.
 type soakRecord struct {
 	begun time.Time
-	acks  atomic.Int64 // of our writers
+	acks  atomic.Int64 // commits of our writers
 
 	mu      sync.Mutex // guards the fields below
-	last    time.Time  // acknowledgement
+	last    time.Time  // time of the last acknowledgement
 	counts  map[string]int
-	longest map[string]time.Duration // standstill, by kind of fault
-	long    []soakGap                // those that may be too long
+	longest map[string]time.Duration // longest outage by kind of fault
+	long    []soakGap                // outages that may be too long
 	active  []*soakWindow
-	closed  []*soakWindow // since the last acknowledgement
-	events  []string      // the last ones
+	closed  []*soakWindow // closed since the last acknowledgement
+	events  []string      // the most recent events
 }
 
-// soakWindow is the time of a fault and its consequences.
+// soakWindow is the period of a fault and its consequences.
 type soakWindow struct {
 	record *soakRecord
 	kind   string
 	begun  time.Time
 }
 
-// soakGap is a time in which nothing was committed.
+// soakGap is a period without commits.
 type soakGap struct {
 	kind     string
 	from, to time.Time
@@ -48,14 +48,13 @@ func newSoakRecord() *soakRecord {
 	return &soakRecord{begun: now, last: now, counts: make(map[string]int), longest: make(map[string]time.Duration)}
 }
 
-// count counts something.
 func (r *soakRecord) count(what string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.counts[what]++
 }
 
-// note keeps an event.
+// note records an event.
 func (r *soakRecord) note(kind, format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -76,7 +75,7 @@ func (r *soakRecord) journal() string {
 	return strings.Join(r.events, "\n")
 }
 
-// open begins a window: commits that stand still in it do so because of kind.
+// open starts a window in which commit outages are attributed to kind.
 func (r *soakRecord) open(kind string) *soakWindow {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -86,7 +85,7 @@ func (r *soakRecord) open(kind string) *soakWindow {
 	return w
 }
 
-// begin begins to count standstills.
+// begin starts the measurement of outages.
 func (r *soakRecord) begin() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -103,7 +102,7 @@ func (w *soakWindow) close() {
 	r.noteLocked(w.kind, "is over after %v", time.Since(w.begun).Round(time.Millisecond))
 }
 
-// acknowledged notes a commit.
+// acknowledged records a commit.
 func (r *soakRecord) acknowledged() {
 	r.acks.Add(1)
 	r.mu.Lock()
@@ -130,21 +129,21 @@ func (r *soakRecord) acknowledged() {
 	r.last, r.closed = now, r.closed[:0]
 }
 
-// standstills returns the longest ones by kind.
+// standstills returns the longest outage for each kind of fault.
 func (r *soakRecord) standstills() map[string]time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return maps.Clone(r.longest)
 }
 
-// gaps returns the standstills that may be too long.
+// gaps returns the outages that may be too long.
 func (r *soakRecord) gaps() []soakGap {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.long)
 }
 
-// report tells what was done.
+// report returns a summary of the run.
 func (s *soak) report() string {
 	var b strings.Builder
 	longest := s.record.standstills()

@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-// The members: two native files, and Python's server behind the proxy.
+// The backends are two native files, and runzeo behind the proxy.
 var (
 	natives = []string{"1", "2"}
 	members = []string{"1", "2", "z"}
@@ -27,9 +27,9 @@ var (
 // soakSettings are the configuration of the server.
 type soakSettings struct {
 	zeo, admin string // addresses
-	msgpack    bool   // both change at a start only
+	msgpack    bool   // this and resolution change only at a restart
 	resolution bool
-	readPolicy string // these by a reload, too
+	readPolicy string // this and quorum also change with a reload
 	quorum     int
 }
 
@@ -86,7 +86,7 @@ func (s *soak) configure() {
 	}
 }
 
-// tryServe starts the server; it is an error if it ends, or is not ready in time.
+// tryServe starts the server. It returns an error if the server exits or is not ready in time.
 func (s *soak) tryServe(patience time.Duration) error {
 	s.t.Helper()
 	s.settings.msgpack, s.settings.resolution = s.random.IntN(2) == 0, s.random.IntN(2) == 0
@@ -114,7 +114,7 @@ func (s *soak) tryServe(patience time.Duration) error {
 	}
 }
 
-// serveInTime is tryServe, again if a member was not opened in its two seconds.
+// serveInTime is like tryServe, but retries if a backend did not open within its two seconds.
 func (s *soak) serveInTime() error {
 	s.t.Helper()
 	for begun := time.Now(); ; {
@@ -134,14 +134,14 @@ func (s *soak) mustServe() {
 	}
 }
 
-// killServe is kill -9.
+// killServe kills the server with SIGKILL.
 func (s *soak) killServe() {
 	s.t.Helper()
 	s.serve.kill(s.ctx, s.t)
 }
 
-// terminateServe is SIGTERM, after which the server must end well: or say that a member was
-// not closed in its two seconds, which a busy disk may take to sync it.
+// terminateServe sends SIGTERM. The server must exit cleanly, or report that a backend did not
+// close within its two seconds, which an fsync on a busy disk may exceed.
 func (s *soak) terminateServe() {
 	s.t.Helper()
 	signalProcess(s.t, s.serve, syscall.SIGTERM)
@@ -161,8 +161,7 @@ func (s *soak) terminateServe() {
 	s.serve.wait(s.ctx, s.t)
 }
 
-// verb runs a verb of zeoraid, again if the server was away, until it ends with one of
-// these codes.
+// verb repeats a zeoraid command until it exits with one of codes, because the server may be down.
 func (s *soak) verb(codes []int, verb string, args ...string) (int, string) {
 	s.t.Helper()
 	var code int
@@ -176,12 +175,10 @@ func (s *soak) verb(codes []int, verb string, args ...string) (int, string) {
 	return code, out
 }
 
-// operate does what an operator must, and tells whether there was anything:
+// operate does what an operator would have to do, and reports whether it did anything:
 //
-//   - pack again, where a member cannot be recovered from one that an earlier pack has
-//     left out, as that was away
-//   - start Python's server again, whose file storage closes itself when a finish fails,
-//     as on a full disk
+//   - It packs again if a backend cannot be recovered from one that missed an earlier pack.
+//   - It restarts runzeo, whose file storage closes itself when a finish fails, as on a full disk.
 func (s *soak) operate(reason string) bool {
 	switch {
 	case strings.Contains(reason, "pack again"):
@@ -199,7 +196,7 @@ func (s *soak) operate(reason string) bool {
 	return true
 }
 
-// startRunzeo starts Python's server, also if it takes a while until it can listen.
+// startRunzeo starts runzeo, and waits until it listens.
 func (s *soak) startRunzeo() {
 	s.t.Helper()
 	s.runzeo.start(s.ctx, s.t)
@@ -215,8 +212,8 @@ func (s *soak) logEnd(n int) string {
 	return string(b[max(0, len(b)-n):])
 }
 
-// limitFiles has a process fail to write any file beyond so many bytes, as on a full
-// disk; less than 0 for no limit. Python does it, as it is there.
+// limitFiles makes the writes of p fail beyond a file size, as on a full disk. A negative size
+// removes the limit. It uses Python, which is available anyway.
 func (s *soak) limitFiles(p *process, bytes int64) {
 	s.t.Helper()
 	const script = "import resource, sys; resource.prlimit(int(sys.argv[1]), resource.RLIMIT_FSIZE, (int(sys.argv[2]), -1))"
@@ -226,7 +223,7 @@ func (s *soak) limitFiles(p *process, bytes int64) {
 	}
 }
 
-// wipe empties the disk of a native member.
+// wipe empties the disk of a native backend.
 func (s *soak) wipe(name string) {
 	s.t.Helper()
 	entries, err := os.ReadDir(s.member(name))
@@ -238,7 +235,7 @@ func (s *soak) wipe(name string) {
 	}
 }
 
-// hide takes the disk of a native member away, or brings it back.
+// hide removes or restores the disk of a native backend.
 func (s *soak) hide(name string, away bool) {
 	s.t.Helper()
 	from, to := s.member(name), s.member(name)+"-away"
@@ -250,11 +247,11 @@ func (s *soak) hide(name string, away bool) {
 	}
 }
 
-// soakFile is the size of a Data.fs from which on it is packed: the disk must do for
-// hours, and a recovery from nothing must end.
+// soakFile is the size above which a Data.fs is packed. The disk must last for hours, and a full
+// resync must complete.
 const soakFile = 4 << 20
 
-// tidy packs, and removes what servers leave for operators.
+// tidy packs, and removes the files that servers save for operators.
 func (s *soak) tidy() {
 	if sizeOf(filepath.Join(s.member("1"), "Data.fs")) > soakFile || sizeOf(filepath.Join(s.member("2"), "Data.fs")) > soakFile {
 		s.faults["pack"]++

@@ -11,11 +11,10 @@ import (
 
 const (
 	stallEvery = 50 * time.Millisecond
-	stallLeast = 500 * time.Millisecond // less is a busy machine
+	stallLeast = 500 * time.Millisecond // shorter delays are normal on a busy machine
 )
 
-// stalls are the times in which the machine itself stood still: a byte was not on disk, or a
-// timer not over, when it should have been.
+// stalls records the periods in which the machine itself stalled: a write or a timer was late.
 type stalls struct {
 	mu  sync.Mutex // guards all
 	all []stall
@@ -26,7 +25,7 @@ type stall struct {
 	late  time.Duration
 }
 
-// watch writes a byte to a file of its own in dir, again and again, until done.
+// watch repeatedly writes a byte to its own file in dir, until done returns true.
 func (m *stalls) watch(dir string, done func() bool) error {
 	file, err := os.Create(filepath.Join(dir, "stalls"))
 	if err != nil {
@@ -53,7 +52,7 @@ func (m *stalls) watch(dir string, done func() bool) error {
 	return nil
 }
 
-// within returns how long the machine stood still between two times.
+// within returns how long the machine stalled between two times.
 func (m *stalls) within(from, to time.Time) (sum time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

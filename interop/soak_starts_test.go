@@ -6,12 +6,12 @@ import (
 	"strings"
 )
 
-// lastCopy starts the server with only one of the members that are in sync. It has all
-// that was acknowledged, whichever it is and whenever that was.
+// lastCopy starts the server with only one of the in-sync backends. Whichever backend that is, it
+// must have every acknowledged commit.
 func (s *soak) lastCopy() {
 	survivor := members[s.random.IntN(len(members))]
 	slow := s.random.IntN(2) == 0 && survivor == "z"
-	if slow { // it has not got the last ones, so that they are not acknowledged
+	if slow { // z misses the last commits, so they are not acknowledged
 		s.proxy.set(true, false)
 		s.pause(soakDeadline / 4)
 	}
@@ -29,7 +29,7 @@ func (s *soak) lastCopy() {
 		s.proxy.set(false, false)
 	}
 	start := s.serveInTime
-	if slow { // it may be refused, as z exceeded a deadline before
+	if slow { // the start may be refused, because z timed out earlier
 		start = func() error { return s.tryServe(soakPatience) }
 	}
 	err := start()
@@ -41,22 +41,21 @@ func (s *soak) lastCopy() {
 	}
 	away(false)
 	s.proxy.set(false, false)
-	if err != nil { // it was dropped before the kill
+	if err != nil { // the survivor had been removed before the kill
 		s.mustServe()
 	}
 	s.bringBack(survivor)
 }
 
-// bringBack recovers the members that were away. They may have a transaction that was
-// not acknowledged, and that the one that survived had not got: then an operator must
-// give it up.
+// bringBack recovers the backends that were down. They may have an unacknowledged transaction that
+// the survivor lacks, which an operator must then discard.
 func (s *soak) bringBack(survivor string) {
 	for _, name := range members {
 		if name == survivor {
 			continue
 		}
 		diverged := false
-		s.await("a recovery of "+name+" ends", func() bool { // one step may exceed its deadline on a busy machine
+		s.await("a recovery of "+name+" ends", func() bool { // a step may time out on a busy machine
 			code, out := s.verb([]int{0, 2}, "recover", name, "-wait", "-quiet")
 			diverged = strings.Contains(out, "diverged")
 			return code == 0 || diverged
@@ -76,8 +75,8 @@ func (s *soak) bringBack(survivor string) {
 	}
 }
 
-// staleCopy starts the server with nothing but a member that lacks what was acknowledged
-// since it was dropped: it must not serve.
+// staleCopy starts the server with only a stale backend, which lacks acknowledged commits. The
+// server must not serve.
 func (s *soak) staleCopy() {
 	s.proxy.set(false, true)
 	s.await("z is dropped", func() bool { return !s.inSync()["z"] })

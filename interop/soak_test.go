@@ -17,41 +17,41 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// The soak test: 8 writers and 8 readers in this process, and two applications of
-// Python's, through `zeoraid serve` over two native files and a server of Python's, while
-// faults (soak_faults_test.go, soak_server_test.go) come at random, never more than we
-// promise to survive. Meanwhile and in the end it is checked:
+// The soak test runs 8 writers and 8 readers in this process, and two Python applications, against
+// `zeoraid serve` with two native files and a runzeo server. Faults (soak_faults_test.go,
+// soak_server_test.go) are injected at random, but never more than the mirror is guaranteed to
+// survive. These properties are checked during and after the run:
 //
-//	writers    every acknowledged transaction is in the log that is served, as a whole and
-//	           as it was written; what was refused is not; what ended in an unknown outcome
-//	           is there as a whole or not at all (soak_ledger_test.go)
-//	readers    a snapshot shows whole transactions, all that were acknowledged before it,
-//	           and nothing is taken back (soak_reader_test.go)
-//	Python     as in failover.py; no cache is ever ahead of the server
-//	files      all of that in each member's file, read by us and by Python, and the same
-//	           transactions in all of them (soak_files_test.go)
+//	writers    Every acknowledged transaction is in the served log, complete and as written.
+//	           A refused one is absent. An in-doubt one is complete or absent
+//	           (soak_ledger_test.go).
+//	readers    A snapshot shows only complete transactions, includes all that were
+//	           acknowledged before it, and never goes back (soak_reader_test.go).
+//	Python     The checks of failover.py pass, and no cache is ever ahead of the server.
+//	files      The above holds in each backend's file, as read by Go and by Python, and all
+//	           files have the same transactions (soak_files_test.go).
 //
-// and no fault stops commits for longer than its deadlines allow.
+// In addition, no fault may stop commits for longer than its timeouts allow.
 
 const (
 	soakWriters = 8
 	soakReaders = 8
 	soakPythons = 2
 
-	// soakDeadline is the mirror's for votes, finishes and reads.
+	// soakDeadline is the mirror's timeout for votes, finishes and reads.
 	soakDeadline = 2 * time.Second
-	// soakPatience is the longest that anything is waited for.
+	// soakPatience is the timeout for every wait in the test.
 	soakPatience = 90 * time.Second
-	// soakGlance is how long faults come if nothing else is said: too short for all kinds.
+	// soakGlance is the default duration, which is too short for all kinds of faults.
 	soakGlance = 12 * time.Second
-	// soakAll is how long they must come at least for each kind to be asked for.
+	// soakAll is the minimum duration at which every kind of fault must occur.
 	soakAll = time.Minute
 )
 
-// soak is one run. What is not said to be shared belongs to the test's goroutine.
+// soak is one run. Fields that are not marked as shared belong to the test's goroutine.
 type soak struct {
 	t      *testing.T
-	ctx    context.Context // of the whole run
+	ctx    context.Context // covers the whole run
 	length time.Duration
 	random *rand.Rand
 
@@ -59,22 +59,22 @@ type soak struct {
 	settings     soakSettings
 	runzeo       *runzeo
 	proxy        *proxy
-	serve        *process // `zeoraid serve`; one that has ended if none runs
+	serve        *process // the latest `zeoraid serve`, which may have exited
 	family       *family
 	watchdog     *watchdog
 	operator     *zeoclient.Storage
-	faults       map[string]int // how many there were of each kind
+	faults       map[string]int // counts by kind
 
 	ledger  *soakLedger // shared
 	record  *soakRecord // shared
 	stalls  stalls      // shared
-	broken  atomic.Bool // shared: something was found
+	broken  atomic.Bool // shared; a violation was found
 	workers sync.WaitGroup
-	rest    atomic.Bool // shared: writers and readers end
+	rest    atomic.Bool // shared; tells writers and readers to stop
 }
 
-// TestSoak runs for RAIDSTORAGE_SOAK, a duration such as 8h, with the seed
-// RAIDSTORAGE_SEED, in the new directory RAIDSTORAGE_SOAK_DIR, where everything is left.
+// TestSoak runs for the duration RAIDSTORAGE_SOAK, such as 8h, with the seed RAIDSTORAGE_SEED. If
+// RAIDSTORAGE_SOAK_DIR names a new directory, all files are kept there.
 func TestSoak(t *testing.T) {
 	t.Parallel()
 	length := soakGlance
@@ -135,7 +135,7 @@ func newSoak(ctx context.Context, t *testing.T, length time.Duration) *soak {
 	return s
 }
 
-// begin makes the objects and starts everybody.
+// begin creates the objects and starts all clients.
 func (s *soak) begin() {
 	oids := soakOIDs(s.t, pythonOutput(s.ctx, s.t, "soak.py", "setup", s.settings.zeo, fmt.Sprint(soakWriters*soakFixed+soakCounters)))
 	counters := oids[:soakCounters]
@@ -157,7 +157,7 @@ func (s *soak) begin() {
 			s.fault("the watch of the machine's stalls: %v", err)
 		}
 	})
-	s.t.Cleanup(func() { // also if the test's goroutine has given up
+	s.t.Cleanup(func() { // also runs if the test has failed
 		s.rest.Store(true)
 		s.workers.Wait()
 	})
@@ -166,7 +166,7 @@ func (s *soak) begin() {
 	s.record.begin()
 }
 
-// client connects to the server, until the test ends.
+// client returns a connection to the server that is closed after the test.
 func (s *soak) client(label string, cache int64) *zeoclient.Storage {
 	s.t.Helper()
 	c, err := zeoclient.Open(s.ctx, zeoclient.Options{
@@ -180,7 +180,7 @@ func (s *soak) client(label string, cache int64) *zeoclient.Storage {
 	return c
 }
 
-// fault notes that a promise was broken. It may be called from any goroutine.
+// fault records a violated guarantee. It may be called from any goroutine.
 func (s *soak) fault(format string, args ...any) {
 	s.broken.Store(true)
 	text := fmt.Sprintf(format, args...)
@@ -188,8 +188,8 @@ func (s *soak) fault(format string, args ...any) {
 	s.t.Error(text)
 }
 
-// play lets faults come until the time is up and, if it is long enough, each kind was
-// there.
+// play injects faults until the time is up and, in a sufficiently long run, every kind has
+// occurred.
 func (s *soak) play() {
 	end := time.Now().Add(s.length)
 	var deck []soakAction
@@ -207,12 +207,12 @@ func (s *soak) play() {
 	}
 }
 
-// act has one kind of fault come, and go.
+// act injects one kind of fault, and clears it.
 func (s *soak) act(a soakAction) {
 	s.check()
 	needs := a.needs
 	if s.faults[a.kind] == 0 && len(needs) > 0 {
-		needs = members // else it may come to nothing
+		needs = members // otherwise the fault may have no effect
 	}
 	s.awaitInSync(needs...)
 	s.faults[a.kind]++
@@ -223,7 +223,7 @@ func (s *soak) act(a soakAction) {
 	s.tidy()
 }
 
-// check ends the test if something was found: what comes after it would only blur it.
+// check stops the test at the first violation, because later events would only obscure it.
 func (s *soak) check() {
 	if s.broken.Load() {
 		s.t.FailNow()
@@ -233,8 +233,8 @@ func (s *soak) check() {
 	}
 }
 
-// hold lets a fault last for a random time, while Python's clients are listened to. Now
-// and then one of the other kinds comes meanwhile.
+// hold keeps a fault active for a random time, while it processes the Python clients' events.
+// Sometimes one of the other actions happens in between.
 func (s *soak) hold(from, through time.Duration, others ...soakAction) {
 	d := from + time.Duration(s.random.Int64N(int64(through-from)+1))
 	if len(others) > 0 && s.random.IntN(2) == 0 {
@@ -250,7 +250,7 @@ func (s *soak) hold(from, through time.Duration, others ...soakAction) {
 	s.pause(d)
 }
 
-// settle waits until everything is well again, with nothing but time.
+// settle waits until the mirror has recovered without intervention.
 func (s *soak) settle() {
 	window := s.record.open("settle")
 	s.awaitInSync(members...)

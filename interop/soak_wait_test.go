@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// pause listens to Python's clients for a while.
+// pause processes the Python clients' events for the duration d.
 func (s *soak) pause(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -46,14 +46,14 @@ func (s *soak) await(what string, condition func() bool) {
 	}
 }
 
-// awaitCommits waits until our writers have committed n times more.
+// awaitCommits waits for n more commits of our writers.
 func (s *soak) awaitCommits(n int64) {
 	s.t.Helper()
 	goal := s.record.acks.Load() + n
 	s.await(fmt.Sprintf("%d commits more are made", n), func() bool { return s.record.acks.Load() >= goal })
 }
 
-// status asks the server for its mirror's status.
+// status returns the mirror's status from the admin API.
 func (s *soak) status() (*admin.Mirror, error) {
 	st, err := admin.Client{URL: "http://" + s.settings.admin, Patience: 10 * time.Second}.Status(s.ctx)
 	if err != nil {
@@ -73,7 +73,7 @@ func statusText(m *admin.Mirror) string {
 	return strings.Join(lines, "; ")
 }
 
-// inSync tells which members are in sync; none if the server does not answer.
+// inSync returns the set of in-sync backends, which is empty if the server does not respond.
 func (s *soak) inSync() map[string]bool {
 	in := make(map[string]bool)
 	if m, err := s.status(); err == nil {
@@ -84,7 +84,7 @@ func (s *soak) inSync() map[string]bool {
 	return in
 }
 
-// awaitInSync waits until these members are in sync, by themselves.
+// awaitInSync waits until the named backends have recovered automatically.
 func (s *soak) awaitInSync(names ...string) {
 	s.t.Helper()
 	if len(names) == 0 {

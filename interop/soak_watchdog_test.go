@@ -12,15 +12,15 @@ import (
 	"testing"
 )
 
-// watchdog is a shell that kills the servers when the test's process has ended in
-// whatever way: when a test is interrupted, or takes too long, nothing of it is run.
+// watchdog is a shell that kills the servers when the test process exits for any reason. Cleanup
+// functions do not run if a test is interrupted or times out.
 type watchdog struct{ in io.Writer }
 
 func startWatchdog(ctx context.Context, t *testing.T) *watchdog {
 	t.Helper()
-	// Each line is the list of those that run now.
+	// Each line lists the processes that are currently running.
 	cmd := exec.Command("sh", "-c", `while read -r all; do now=$all; done; for p in $now; do kill -9 "-$p"; done 2>/dev/null; :`)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // an interrupt is not for it
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // shields it from an interrupt
 	in, err := cmd.StdinPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -37,7 +37,7 @@ func startWatchdog(ctx context.Context, t *testing.T) *watchdog {
 	return &watchdog{in: in}
 }
 
-// list tells it which processes run.
+// list sends the watchdog the processes that are running.
 func (w *watchdog) list(s *soak) {
 	var pids []string
 	add := func(p *process) {

@@ -17,27 +17,27 @@ import (
 )
 
 const (
-	// soakPrefix begins the descriptions of our writers' transactions.
+	// soakPrefix starts the description of each of our writers' transactions.
 	soakPrefix   = "soak "
-	soakCounters = 4 // objects that all writers count up
+	soakCounters = 4 // objects that all writers increment
 	soakGroup    = 3 // objects that a writer changes together
 	soakFixed    = soakGroup + 1
 
-	// soakThink is the longest pause between two transactions, or snapshots, of each:
-	// a recovery that has to copy while all cores do nothing but commit takes long.
+	// soakThink is each client's longest pause between transactions or snapshots. It leaves CPU
+	// time for recoveries, which are slow if commits saturate all cores.
 	soakThink = 150 * time.Millisecond
 )
 
-// soakWriter commits, one transaction after the other, of these kinds:
+// soakWriter commits a sequence of transactions of these kinds:
 //
-//	group   its group of objects, which get the same number, and now and then a shared
-//	        counter, over which writers conflict
-//	child   a new object, to which its parent refers from then on, and not to the old one
-//	blob    a new revision of its blob, of which the parent has the number
-//	undo    of its last transaction of kind group, which changes what only it writes
+//	group   writes the same number to each object of its group, and sometimes increments a
+//	        shared counter, on which writers conflict
+//	child   creates an object that replaces the old child in its parent
+//	blob    writes a new revision of its blob, and stores its number in the parent
+//	undo    undoes its last group transaction, if that changed only its own objects
 //
-// So at each moment the group has one number, and the parent tells those of its child
-// and blob.
+// The group therefore always has a single number, and the parent holds the numbers of its child and
+// its blob.
 type soakWriter struct {
 	*soak
 	index    int
@@ -47,12 +47,12 @@ type soakWriter struct {
 	parent   raidstorage.OID
 	counters []raidstorage.OID
 
-	number   int // of the last transaction tried
+	number   int // of the last transaction attempted
 	lost     bool
 	now      map[raidstorage.OID]soakObject
 	undoable raidstorage.TID
-	before   map[raidstorage.OID]soakObject // undoable's group before it
-	child    raidstorage.OID                // the parent's, as of now
+	before   map[raidstorage.OID]soakObject // the group's state before the undoable transaction
+	child    raidstorage.OID                // the parent's current child
 	blob     raidstorage.OID
 }
 
@@ -81,7 +81,7 @@ func (w *soakWriter) run() {
 	}
 }
 
-// nap leaves some time to others.
+// nap sleeps for a random time below d.
 func (s *soak) nap(d time.Duration) {
 	timer := time.NewTimer(rand.N(d))
 	defer timer.Stop()
@@ -91,7 +91,7 @@ func (s *soak) nap(d time.Duration) {
 	}
 }
 
-// count counts an error by its type, and finds those that must never come.
+// count counts an error by its type, and reports errors that must never occur.
 func (s *soak) count(who string, err error) {
 	what := "failures"
 	switch {
@@ -115,7 +115,7 @@ func is[E error](err error) bool {
 	return ok
 }
 
-// step makes one transaction. After an error what is there must be read again.
+// step runs one transaction. After an error, it first reloads the writer's objects.
 func (w *soakWriter) step() error {
 	if w.lost {
 		if err := w.look(); err != nil {
@@ -134,7 +134,7 @@ func (w *soakWriter) step() error {
 	return w.change()
 }
 
-// look reads what is there.
+// look reloads the writer's objects.
 func (w *soakWriter) look() error {
 	clear(w.now)
 	w.undoable = 0
@@ -238,8 +238,8 @@ func (w *soakWriter) begin(kind string, changes map[raidstorage.OID][]byte) *soa
 	return &soakTxn{name: fmt.Sprintf("%s%d/%d %s", soakPrefix, w.index, w.number, kind), content: make(soakContent)}
 }
 
-// commit makes a transaction of it and tells the ledger what became of it. changes are
-// what an undo comes to.
+// commit runs the transaction t and records its outcome in the ledger. For an undo, changes holds
+// the expected result.
 func (w *soakWriter) commit(t *soakTxn, changes, blobs map[raidstorage.OID][]byte) error {
 	ctx, kind := w.ctx, t.name[strings.LastIndexByte(t.name, ' ')+1:]
 	undone := w.undoable

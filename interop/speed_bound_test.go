@@ -17,9 +17,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// answerOnly serves clients that get an answer to everything. One at a time has voted, as the protocol
-// wants it, and a commit is on the disk before its answer, see least. Nothing else is done, and no
-// other client is told: what is left are the network, the protocol and the disk. It returns its address.
+// answerOnly starts a server that does nothing but reply, and returns its address. As the protocol
+// requires, only one client has voted at a time, and a commit is durable before its reply (see
+// least). It sends no invalidations, so only the costs of the network, the protocol and the disk
+// remain.
 func answerOnly(ctx context.Context, t *testing.T) string {
 	t.Helper()
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", "127.0.0.1:0")
@@ -36,7 +37,7 @@ func answerOnly(ctx context.Context, t *testing.T) string {
 			}
 			clients.Go(func() {
 				defer nc.Close()
-				answerClient(nc, disk) // until it is gone
+				answerClient(nc, disk) // until the client disconnects
 			})
 		}
 	})
@@ -103,20 +104,20 @@ func answerClient(nc net.Conn, disk *least) error {
 	return err
 }
 
-// least makes commits durable in two files with as little as that takes: the files become longer by
-// the transactions that wait, and are synced, both at once.
+// least makes commits durable in two files with minimal work. It appends the waiting transactions,
+// and fsyncs both files concurrently.
 type least struct {
 	t     *testing.T
 	files [2]*os.File
-	vote  sync.Mutex // of who has voted, until its finish
-	turn  sync.Mutex // of who syncs
+	vote  sync.Mutex // held from vote to finish
+	turn  sync.Mutex // held during fsync
 
 	mu      sync.Mutex // guards waiting
 	waiting *leastRound
 	end     int64 // guarded by turn
 }
 
-// leastRound are commits that share a sync.
+// leastRound is one group commit.
 type leastRound struct{ commits int }
 
 func newLeast(t *testing.T) *least {
@@ -133,7 +134,7 @@ func newLeast(t *testing.T) *least {
 	return l
 }
 
-// leastBytes is how long a transaction of one object is.
+// leastBytes is the size of a transaction with one object.
 const leastBytes = 400
 
 func (l *least) commit() {
@@ -144,7 +145,7 @@ func (l *least) commit() {
 	l.turn.Lock()
 	defer l.turn.Unlock()
 	l.mu.Lock()
-	if l.waiting != mine { // somebody has synced it
+	if l.waiting != mine { // another commit has already synced this round
 		l.mu.Unlock()
 		return
 	}

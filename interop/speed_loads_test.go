@@ -15,7 +15,7 @@ type loader struct {
 	answers *json.Decoder
 }
 
-// loaded is what a loader answers. Times are in microseconds.
+// loaded is a loader's result. Times are in microseconds.
 type loaded struct{ Loads, P50, P99 float64 }
 
 func (l loader) answer(t *testing.T) (got loaded) {
@@ -26,9 +26,9 @@ func (l loader) answer(t *testing.T) (got loaded) {
 	return got
 }
 
-// TestSpeedOfPythonsLoads measures loads through Python's own client, past its cache: from a
-// mirror of two files, beside a Python server with one. What the client itself needs is in
-// both, and it shares the processors with the server.
+// TestSpeedOfPythonsLoads measures uncached loads through Python's own client, from a mirror of two
+// files and from a Python server with one. Both results include the client's own cost, and the
+// client shares the processors with the server.
 func TestSpeedOfPythonsLoads(t *testing.T) {
 	const rounds, seconds = 9, 1.0
 	ctx := speedContext(t)
@@ -45,7 +45,7 @@ func TestSpeedOfPythonsLoads(t *testing.T) {
 		var perSecond, p50, p99 [2][]float64
 		for round := range rounds {
 			for turn := range 2 {
-				server := (round + turn) % 2 // each is the first one every other time
+				server := (round + turn) % 2 // alternate which server goes first
 				sum := load(t, all, fmt.Sprintln(server, seconds))
 				perSecond[server] = append(perSecond[server], sum.Loads/seconds)
 				p50[server], p99[server] = append(p50[server], sum.P50), append(p99[server], sum.P99)
@@ -57,7 +57,7 @@ func TestSpeedOfPythonsLoads(t *testing.T) {
 	}
 }
 
-// load has all clients do what a line says, at the same time. The times are the slowest one's.
+// load sends a command to all clients at once. It returns the slowest client's times.
 func load(t *testing.T, all []loader, line string) (sum loaded) {
 	t.Helper()
 	for _, l := range all {

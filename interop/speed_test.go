@@ -22,12 +22,12 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-// These measure the server beside Python's, and print ratios; nothing is asserted about
+// These tests compare our server with Python's and print ratios, without asserting anything about
 // them. Run them alone on a quiet machine:
 //
 //	go test -tags interop,compare -run Speed -v ./interop
 //
-// Beside our ratios stand bounds: what the machine allows to whoever does as much.
+// They also print upper bounds: what the machine allows for the same amount of work.
 
 // measured is a line of `zeoraid bench -json`.
 type measured struct {
@@ -93,8 +93,8 @@ func startRunzeos(ctx context.Context, t *testing.T, n int) []*runzeo {
 	return all
 }
 
-// TestSpeedOnTwoFiles measures a mirror of two files beside a Python server with one, with as
-// many clients as sites have.
+// TestSpeedOnTwoFiles compares a mirror of two files with a Python server with one file, at
+// realistic numbers of clients.
 func TestSpeedOnTwoFiles(t *testing.T) {
 	ctx := speedContext(t)
 	program := build(ctx, t)
@@ -140,8 +140,8 @@ func TestSpeedWithEarlyVotes(t *testing.T) {
 	}
 }
 
-// allowFiles lets a process have a connection with each of a thousand clients, whatever the
-// shell allows. Ours sees to that itself.
+// allowFiles raises the file descriptor limit of p, so that it can serve a thousand clients. Our
+// server raises its own limit.
 func allowFiles(t *testing.T, p *process) {
 	t.Helper()
 	var limit unix.Rlimit
@@ -155,8 +155,8 @@ func allowFiles(t *testing.T, p *process) {
 	}
 }
 
-// TestSpeedBounds measures what the machine allows to whoever does as much as a mirror of two
-// files, or less.
+// TestSpeedBounds measures upper bounds, using servers that do at most the work of a mirror of two
+// files.
 func TestSpeedBounds(t *testing.T) {
 	ctx := speedContext(t)
 	program := build(ctx, t)
@@ -165,17 +165,14 @@ func TestSpeedBounds(t *testing.T) {
 	}
 	dir := t.TempDir()
 	for _, bound := range []struct{ name, section string }{
-		// A mirror of two files can do no more than the same server over one of them,
-		// without a mirror.
+		// A mirror of two files cannot be faster than the same server with a single file.
 		{"one file", fmt.Sprintf("<filestorage 1>\n path %s/Data.fs\n blob-dir %s/blobs\n</filestorage>\n", dir, dir)},
-		// What is left without files and syncs is the protocol, and the load generator's
-		// part of the processors.
+		// Without files and fsync, only the protocol and the load generator's CPU use remain.
 		{"in memory", "<mappingstorage 1/>\n"},
 	} {
 		logBound(t, bound.name, over(ctx, t, program, bound.section))
 	}
-	// How many times as fast as Python's a server may become, with the clients on the same
-	// machine.
+	// This is the largest possible speedup over Python, with the clients on the same machine.
 	peer := startRunzeos(ctx, t, 1)[0]
 	allowFiles(t, peer.process)
 	for _, flags := range [][]string{{"-work", "load", "-clients", "1,8,100,1000"}, {"-work", "commit", "-clients", "1,8,100,300"}} {
@@ -198,7 +195,7 @@ func logBound(t *testing.T, name string, all []measured) {
 	}
 }
 
-// over measures the server over the storage of a section of its configuration.
+// over measures the server with the storage that a configuration section describes.
 func over(ctx context.Context, t *testing.T, program, section string) []measured {
 	t.Helper()
 	conf := filepath.Join(t.TempDir(), "zeo.conf")
@@ -215,9 +212,9 @@ func over(ctx context.Context, t *testing.T, program, section string) []measured
 	return all
 }
 
-// appendsToTwoFiles returns how often a second two files, side by side, can be made longer
-// and synced, and with two syncs overwritten in one byte and synced again: a commit's least,
-// without its work.
+// appendsToTwoFiles returns how many times per second two files can be appended to and synced
+// concurrently. If syncs is 2, one byte is then overwritten and synced again. This is the minimum
+// I/O of a commit.
 func appendsToTwoFiles(t *testing.T, syncs int) float64 {
 	t.Helper()
 	dir, data := t.TempDir(), make([]byte, 300)
@@ -254,11 +251,11 @@ func appendsToTwoFiles(t *testing.T, syncs int) float64 {
 	return float64(n) / time.Since(began).Seconds()
 }
 
-// TestSpeedInFrontOfTwoPythonServers measures a mirror of two Python servers, with and
-// without a cache, beside a third one that is used directly; and two Python servers
-// that are used directly at the same time, each by clients of its own. As the mirror's
-// servers commit every transaction both, and share the loads, its bound is the slower
-// one's commits, and the sum of their loads.
+// TestSpeedInFrontOfTwoPythonServers compares a mirror of two Python servers, with and without a
+// cache, with a third server that is used directly. It also measures two Python servers that are
+// used directly and concurrently, each by its own clients. The mirror's servers both commit every
+// transaction and share the loads, so its bounds are the slower server's commit rate and the sum of
+// their load rates.
 func TestSpeedInFrontOfTwoPythonServers(t *testing.T) {
 	ctx := speedContext(t)
 	program := build(ctx, t)
@@ -286,7 +283,7 @@ func TestSpeedInFrontOfTwoPythonServers(t *testing.T) {
 	}
 }
 
-// bothAtOnce returns what two servers do at the same time, as ratios to what one does
+// bothAtOnce returns the throughput of two concurrent servers, as ratios to that of one server
 // alone.
 func bothAtOnce(ctx context.Context, t *testing.T, program string, servers []*runzeo) []float64 {
 	t.Helper()

@@ -16,12 +16,12 @@ type treeWriter struct {
 	answers *json.Decoder
 }
 
-// written is what a writer answers.
+// written is a writer's result.
 type written struct{ Commits, Conflicts, Keys int }
 
-// TestSpeedOfTenWriters measures ten of Python's clients that write to one tree, each in a
-// process of its own: through a mirror of two files, which merges their conflicts without
-// Python's classes, beside a Python server with one file, which has them.
+// TestSpeedOfTenWriters measures ten Python client processes that write to one BTree. It compares a
+// mirror of two files, which resolves their conflicts without Python's classes, with a Python
+// server with one file, which has the classes.
 func TestSpeedOfTenWriters(t *testing.T) {
 	const writers, rounds, seconds = 10, 5, 3
 	ctx := speedContext(t)
@@ -59,7 +59,7 @@ func TestSpeedOfTenWriters(t *testing.T) {
 	}
 }
 
-// write has all writers do what a line says, at the same time.
+// write sends a command to all writers at once.
 func write(t *testing.T, all []treeWriter, line string) (sum written) {
 	t.Helper()
 	for _, w := range all {

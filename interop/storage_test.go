@@ -15,16 +15,16 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// kind is what the servers of a test keep their data in.
+// kind is the type of storage that a test's servers use.
 type kind string
 
 const (
 	inMemory kind = "memory"
 	inFile   kind = "file"
-	inMirror kind = "mirror" // of two files, or of two memories where ZEO has a mapping storage
+	inMirror kind = "mirror" // two files, or two memory storages where ZEO uses a mapping storage
 )
 
-// storageSpec is what suite.py tells of a storage section.
+// storageSpec is a storage section as suite.py sends it.
 type storageSpec struct {
 	Type     string   `json:"type"` // mapping, file, zeoclient
 	Path     string   `json:"path"`
@@ -36,8 +36,7 @@ type storageSpec struct {
 	Storage  string   `json:"storage"`
 }
 
-// memory is what in-memory storages hold, by path: it outlives the server, as a file
-// does.
+// memory holds the data of in-memory storages by path. Like a file, the data outlives the server.
 type memory map[string]*memstorage.Storage
 
 // open opens the storage that the section stands for in a test of this kind.
@@ -63,8 +62,8 @@ func (c *control) open(ctx context.Context, name string, spec storageSpec) (raid
 	return openFileMirror(ctx, spec)
 }
 
-// openFileMirror opens a mirror whose first member has the files of the section; those
-// of the second are beside them.
+// openFileMirror opens a mirror whose first backend uses the section's files. The second backend's
+// files are next to them.
 func openFileMirror(ctx context.Context, spec storageSpec) (raidstorage.Storage, error) {
 	member := func(suffix, blobs string) raidstorage.Backend {
 		dir := spec.BlobDir
@@ -92,7 +91,7 @@ func openFileMirror(ctx context.Context, spec storageSpec) (raidstorage.Storage,
 	return m, nil
 }
 
-// openMemoryMirror opens an empty mirror of two members in memory.
+// openMemoryMirror opens an empty mirror of two in-memory backends.
 func (c *control) openMemoryMirror(ctx context.Context, name string) (raidstorage.Storage, error) {
 	state, err := os.MkdirTemp(c.dir, "state")
 	if err != nil {
@@ -128,8 +127,8 @@ func (c *control) remembered(path string) raidstorage.Storage {
 	return c.memory[path].Another(path)
 }
 
-// delayed answers loads some time after it has read: what it tells is old by then, and
-// a server must not pass it on as current.
+// delayed returns each load some time after reading it. The result may be stale by then, and a
+// server must not pass it on as current.
 type delayed struct{ *raidstorage.Mirror }
 
 func (d delayed) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {

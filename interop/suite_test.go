@@ -22,30 +22,29 @@ type suite struct {
 	python   string // the variable that names the interpreter
 	kind     kind
 	msgpack  bool
-	match    string // regular expressions: which cases, and which of them not
+	match    string // regular expressions for the cases to run and to leave out
 	leaveOut string
-	level    int // 1: the ordinary cases; more: slow ones too
-	seconds  int // bound of each case, 0: 60
-	least    int // how many cases there are at least: an empty run proves nothing
-	shards   int // processes side by side; many cases only wait
+	level    int // 1 for the ordinary cases; higher levels add slow ones
+	seconds  int // timeout of each case; 0 for 60
+	least    int // minimum number of cases, because an empty run proves nothing
+	shards   int // concurrent processes; many cases only wait
 
-	serverMerges bool // the clients resolve no conflicts: the server has to
+	serverMerges bool // the server resolves conflicts, not the clients
 }
 
 const (
 	// slowCases take 5 to 10 seconds each, whatever the server does.
 	slowCases = `checkConcurrent|client_has_newer_data|checkCheckForOutOfDateServer|zeo_blob_cache`
-	// busyCases keep a processor busy in Python, with any server, and take ten times as long where
-	// many processes want one.
+	// busyCases are CPU-bound in Python with any server, and take ten times as long on a busy
+	// machine.
 	busyCases = `invalidations_while_connecting|zeo_blob_cache`
-	// storageCases are those of ZODB's generic tests on a storage with blobs.
+	// storageCases are ZODB's generic tests for a storage with blobs.
 	storageCases = `^testZEO\.BlobAdapted|^MoreStorage|testblob|blob_`
 )
 
-// TestZODBSuites runs the tests that ZODB and ZEO have for their own storages, over
-// ZEO's ClientStorage: over a mirror all of them but repetitions, and choices for the
-// other storages and the other encoding. Each case has to pass but for those in
-// differences.
+// TestZODBSuites runs the storage tests of ZODB and ZEO through ZEO's ClientStorage: all except
+// repetitions on a mirror, and a selection for the other storages and the other encoding. Every
+// case must pass unless it is listed in differences.
 func TestZODBSuites(t *testing.T) {
 	t.Parallel()
 	for _, s := range []suite{
@@ -72,8 +71,8 @@ func TestZODBSuites(t *testing.T) {
 	}
 }
 
-// TestZEOsBusyCases is not parallel: beside the other suites the bound of a case would tell how
-// busy the machine is, and not whether the server hangs.
+// TestZEOsBusyCases is not parallel. Alongside the other suites, a timeout would show that the
+// machine is busy, not that the server hangs.
 func TestZEOsBusyCases(t *testing.T) {
 	suite{name: "mirror", python: "RAIDSTORAGE_PYTHON", kind: inMirror, match: busyCases, level: 1, least: 2, shards: 1}.run(t)
 }
@@ -97,9 +96,9 @@ func TestZEO5Client(t *testing.T) {
 	}
 }
 
-// TestConflictsWithoutClients runs the tests that ZODB, ZEO and BTrees have for conflicts and
-// for undo against servers that have no client resolve any. Left out are those of the module
-// ZODB.tests.testconflictresolution: they call Python's storages in their own process.
+// TestConflictsWithoutClients runs the conflict and undo tests of ZODB, ZEO and BTrees with
+// client-side conflict resolution disabled. It leaves out ZODB.tests.testconflictresolution, which
+// calls Python's storages in its own process.
 func TestConflictsWithoutClients(t *testing.T) {
 	t.Parallel()
 	const (
@@ -172,12 +171,12 @@ func (s suite) judge(t *testing.T, o outcome) {
 		return
 	}
 	if o.Result != "ok" {
-		// The name comes last, as of a long log only the end may be kept.
+		// The name comes last, because only the end of a long log may be kept.
 		t.Errorf("%s\n%s: %s after %.1f s", o.Text, o.Name, o.Result, o.Seconds)
 	}
 }
 
-// shard runs one part of the cases in a process of its own.
+// shard runs one part of the cases in a separate process.
 func (s suite) shard(ctx context.Context, t *testing.T, port, shard int, outcomes chan<- outcome) error {
 	script, err := filepath.Abs(filepath.Join("testdata", "suite.py"))
 	if err != nil {

@@ -51,7 +51,7 @@ func client(t *testing.T, command, where, count string) string {
 	return must(t, t.TempDir(), interpreter(t, "RAIDSTORAGE_PYTHON"), script, command, where, count)
 }
 
-// fstest runs ZODB's checker of files.
+// fstest runs ZODB's file checker.
 func fstest(t *testing.T, path string) {
 	t.Helper()
 	out := must(t, filepath.Dir(path), interpreter(t, "RAIDSTORAGE_PYTHON"), "-m", "ZODB.scripts.fstest", "-v", path)
@@ -60,8 +60,8 @@ func fstest(t *testing.T, path string) {
 	}
 }
 
-// TestZEONagios runs the monitoring plugin of ZEO against our server: it prints what it
-// prints of ZEO's own one, but for the numbers.
+// TestZEONagios checks that ZEO's monitoring plugin prints the same for our server as for ZEO's
+// own, except for the numbers.
 func TestZEONagios(t *testing.T) {
 	t.Parallel()
 	nagios := tool(t, "RAIDSTORAGE_PYTHON", "zeo-nagios")
@@ -80,7 +80,7 @@ func TestZEONagios(t *testing.T) {
 	}
 	compare := func(what string, args ...string) {
 		dir, other := t.TempDir(), t.TempDir()
-		for _, call := range []string{"first", "second"} { // the second finds the first's status file
+		for _, call := range []string{"first", "second"} { // the second call finds the status file of the first
 			got, want := run(ours, dir, args...), run(reference.address, other, args...)
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Errorf("%s, %s call (-runzeo +ours):\n%s", what, call, diff)
@@ -133,8 +133,8 @@ func TestZeopack(t *testing.T) {
 	}
 }
 
-// TestRepozoAndFstest backs the files of a mirror up with ZODB's script, in full and
-// incrementally, while they are served, and restores them.
+// TestRepozoAndFstest makes full and incremental backups of a running mirror's files with repozo,
+// and restores them.
 func TestRepozoAndFstest(t *testing.T) {
 	t.Parallel()
 	repozo := tool(t, "RAIDSTORAGE_PYTHON", "repozo")
@@ -164,8 +164,7 @@ func TestRepozoAndFstest(t *testing.T) {
 	}
 }
 
-// backedUpThisSecond tells whether the newest file in dir has the time that a file made
-// now would have in its name.
+// backedUpThisSecond reports whether dir has a backup that is named after the current second.
 func backedUpThisSecond(t *testing.T, dir string) bool {
 	t.Helper()
 	now := time.Now().UTC().Format("2006-01-02-15-04-05")
@@ -176,13 +175,13 @@ func backedUpThisSecond(t *testing.T, dir string) bool {
 	return len(found) > 0
 }
 
-// until waits for the clock to make a condition true.
+// until polls for up to ten seconds until a condition holds.
 func until(t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	within(t, 10*time.Second, what, condition)
 }
 
-// within is until with another bound.
+// within is like until, with the given timeout.
 func within(t *testing.T, bound time.Duration, what string, condition func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)

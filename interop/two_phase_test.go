@@ -165,7 +165,7 @@ func TestVotesAreBindingOnOneServer(t *testing.T) {
 			app.refused(10)
 		},
 		"maintenance after the vote": func(ctx context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
-			app.commits(s.later(ctx, "pack", "-mirror", "main")) // first: this edit links garbage again
+			app.commits(s.later(ctx, "pack", "-mirror", "main")) // must be first, because this edit references garbage again
 			app.commits(s.later(ctx, "verify", "-mirror", "main"))
 			s.configure(t, "write-quorum 1")
 			app.commits(s.later(ctx, "reload"))

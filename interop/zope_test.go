@@ -49,8 +49,8 @@ const zopeConf = `instancehome %s
 </zodb_db>
 `
 
-// startZope starts Zope on the server at address and waits until it answers. stop ends
-// it; it ends with the test too.
+// startZope starts Zope with the server at address, and waits until it responds. Zope runs until
+// stop is called or the test ends.
 func startZope(t *testing.T, address string) (_ *zope, stop func()) {
 	t.Helper()
 	dir := t.TempDir()
@@ -71,7 +71,7 @@ func startZope(t *testing.T, address string) (_ *zope, stop func()) {
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	cmd := command(ctx, tool(t, "RAIDSTORAGE_ZOPE", "runwsgi"), filepath.Join(dir, "zope.ini"))
-	var log bytes.Buffer // read after the process has ended only
+	var log bytes.Buffer // read only after the process has exited
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &log, &log
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func startZope(t *testing.T, address string) (_ *zope, stop func()) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		cmd.Wait() // it is killed in the end, so the error says nothing
+		cmd.Wait() // it is always killed, so the error is meaningless
 	}()
 	stop = func() {
 		cancel()
@@ -97,7 +97,7 @@ func startZope(t *testing.T, address string) (_ *zope, stop func()) {
 			return d.DialContext(ctx, "unix", socket)
 		}}
 	z.client.Timeout = 2 * time.Minute
-	within(t, 2*time.Minute, "Zope to listen", func() bool { // its start says nothing of our server
+	within(t, 2*time.Minute, "Zope to listen", func() bool { // its startup time does not depend on our server
 		select {
 		case <-ended:
 			t.Fatal("Zope has ended")
@@ -112,13 +112,13 @@ func startZope(t *testing.T, address string) (_ *zope, stop func()) {
 	return z, stop
 }
 
-// get returns a page, which has to be there.
+// get returns a page, which must exist.
 func (z *zope) get(path string) string {
 	z.t.Helper()
 	return z.do(http.MethodGet, path, nil, "")
 }
 
-// post sends a form; Zope's answer is a page or a redirection to one.
+// post submits a form. Zope responds with a page or a redirect to one.
 func (z *zope) post(path string, form url.Values) string {
 	z.t.Helper()
 	return z.do(http.MethodPost, path, strings.NewReader(form.Encode()), "application/x-www-form-urlencoded")
@@ -169,9 +169,8 @@ func (z *zope) do(method, path string, body io.Reader, contentType string) strin
 	return string(page)
 }
 
-// TestZope runs Zope on `zeoraid serve`, with an ordinary <zeoclient> section, through a
-// manager's day: pages, folders, files, undo, pack, a restart, while one backend after
-// the other is taken out and recovered.
+// TestZope runs Zope on `zeoraid serve` with an ordinary <zeoclient> section. It exercises pages,
+// folders, files, undo, pack and a restart, while each backend in turn is disabled and recovered.
 func TestZope(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
