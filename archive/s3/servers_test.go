@@ -111,7 +111,8 @@ func (s *server) config() s3.Config { return configFor("http://" + s.address) }
 
 func eventually(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	for limit := time.Now().Add(2 * time.Minute); !done(); time.Sleep(20 * time.Millisecond) {
+	poll := time.Tick(20 * time.Millisecond)
+	for limit := time.Now().Add(2 * time.Minute); !done(); <-poll {
 		if time.Now().After(limit) {
 			t.Fatalf("timed out waiting until %s", what)
 		}
