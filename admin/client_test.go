@@ -20,8 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// TestClientTakesWhatPeopleType: each of these leads to the same server, but for those
-// that name none.
+// The client accepts every common spelling of an address, and rejects those that name no server.
 func TestClientTakesWhatPeopleType(t *testing.T) {
 	t.Parallel()
 	address := serveNamed(t, "m", "b", admin.Config{})
@@ -47,7 +46,7 @@ func TestClientTakesWhatPeopleType(t *testing.T) {
 
 func TestClientOverAUnixSocket(t *testing.T) {
 	t.Parallel()
-	dir, err := os.MkdirTemp("", "control") // the path of a socket has 108 bytes at most
+	dir, err := os.MkdirTemp("", "control") // a socket path has at most 108 bytes
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +72,7 @@ func TestClientOverAUnixSocket(t *testing.T) {
 	}
 }
 
-// TestClientSaysWhoAnswers where that is no control.
+// If the address is not an admin API, the error says what responded.
 func TestClientSaysWhoAnswers(t *testing.T) {
 	t.Parallel()
 	zeo, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": memstorage.New("1")}})
@@ -131,7 +130,7 @@ func TestClientSaysWhoAnswers(t *testing.T) {
 	}
 }
 
-// Clients that ask something that is no Server.
+// The client connects to servers that are not a Server.
 func TestClientOfOtherServers(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -156,7 +155,7 @@ func TestClientOfOtherServers(t *testing.T) {
 			for _, ask := range []func() error{
 				func() error {
 					st, err := client.Status(t.Context())
-					if err == nil && len(st.Mirrors) == 0 { // a line that is JSON
+					if err == nil && len(st.Mirrors) == 0 { // the line is valid JSON
 						err = &admin.UnreachableError{Err: errors.New(c.want)}
 					}
 					return err

@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// member is a host of a cluster whose part a test plays.
+// member is a fake cluster host that the test controls.
 type member struct {
 	mu       sync.Mutex // guards the fields below
 	status   cluster.Status
@@ -41,7 +41,7 @@ func (m *member) becomes(s cluster.Status) {
 	m.status = s
 }
 
-// Warning is that of a *cluster.Runner.
+// Warning simulates cluster.Runner.Warning.
 func (m *member) Warning() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -68,12 +68,12 @@ func (m *member) wasForced() bool {
 	return m.forced
 }
 
-// hosts are the controls of the hosts one and two, by name, each with its part in the cluster.
+// hosts holds the admin servers and fake cluster state of the hosts one and two, by name.
 type hosts struct {
 	t       *testing.T
 	members map[string]*member
 	servers map[string]*admin.Server
-	at      map[string]string // where each listens
+	at      map[string]string // listening addresses
 }
 
 func newHosts(t *testing.T) *hosts {
@@ -107,8 +107,8 @@ func (h *hosts) server(name string, mirrors map[string]*raidstorage.Mirror) *adm
 	return s
 }
 
-// leads has a host lead with a mirror of one copy, and the other one stand by. admin is where that finds
-// the leader's control.
+// leads makes a host the leader, with a mirror of one backend, and the other host a standby. admin
+// is the leader's admin address as the standby sees it.
 func (h *hosts) leads(name, admin string) {
 	h.t.Helper()
 	store := memstorage.New("a")
@@ -177,7 +177,7 @@ func TestAHostThatStandsByPassesOn(t *testing.T) {
 		if want := "one leads, three not there, two other configuration, "; states != want {
 			t.Errorf("the hosts: %s, want %s", states, want)
 		}
-		// The only copy: the refusal is the mirror's.
+		// The mirror itself refuses to disable its only backend.
 		end, err := h.client(name).Do(t.Context(), "main", admin.OpDisable, admin.Request{Backend: "a"}, nil)
 		if err != nil || end.Failure == nil || end.Failure.Kind != admin.KindUnavailable || end.Mirror != "main" {
 			t.Errorf("host %s: %+v, %v", name, end, err)
@@ -188,7 +188,7 @@ func TestAHostThatStandsByPassesOn(t *testing.T) {
 	}
 }
 
-// A load balancer finds the one that leads, and nobody restarts the others.
+// A load balancer must find the leader, and a supervisor must not restart the standbys.
 func TestOnlyTheLeaderIsReady(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
@@ -209,7 +209,7 @@ func TestOnlyTheLeaderIsReady(t *testing.T) {
 	check("one", "/metrics", http.StatusOK, `zeoraid_mirror_write_quorum{mirror="main"} 1`)
 	check("two", "/metrics", http.StatusOK, "\nzeoraid_leading 0\n")
 	check("two", "/metrics", http.StatusOK, "\nzeoraid_term 7\n")
-	check("one", "/metrics", http.StatusOK, "\nzeoraid_cluster_standbys 0\n") // two has another configuration
+	check("one", "/metrics", http.StatusOK, "\nzeoraid_cluster_standbys 0\n") // host two has a different configuration
 }
 
 func TestALeaderWhoseControlCannotBeAskedIsNamed(t *testing.T) {
@@ -239,7 +239,7 @@ func TestALeaderWhoseControlCannotBeAskedIsNamed(t *testing.T) {
 	}
 }
 
-// Two hosts that each take the other for the leader do not ask each other for ever.
+// Two hosts that each take the other for the leader do not forward a request forever.
 func TestWhatWasPassedOnGoesNoFurther(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
@@ -282,7 +282,7 @@ func TestAHostIsForcedToLead(t *testing.T) {
 	}
 	end, err := h.client("one").ForceLead(t.Context(), "one", func(m admin.Message) {
 		if m.Type == admin.TypeBegin {
-			// The seat names it for a while although another term has ended its own.
+			// The leader lock still names this host for a while after its term has ended.
 			leader := cluster.Leader{Host: cluster.Host{Name: "one", Admin: h.at["one"]}}
 			h.members["one"].becomes(cluster.Status{Role: cluster.StandsBy, Leader: leader})
 			if st, err := h.client("one").Status(t.Context()); err != nil || st.Cluster.Reason != "this host's term has ended, and no other host has taken over yet" {
@@ -296,7 +296,7 @@ func TestAHostIsForcedToLead(t *testing.T) {
 	}
 }
 
-// TestAForcedTakeOverMayTakeLong: a copy may have to be read whole before clients are served.
+// A replica may have to be scanned in full before clients are served.
 func TestAForcedTakeOverMayTakeLong(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -320,7 +320,7 @@ func TestAForcedTakeOverMayTakeLong(t *testing.T) {
 	})
 }
 
-// TestAHostThatGivesUpTheLeadSaysSo: its mirrors are closed already, and nobody else leads yet.
+// The host has already closed its mirrors, and no other host leads yet.
 func TestAHostThatGivesUpTheLeadSaysSo(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
@@ -334,7 +334,8 @@ func TestAHostThatGivesUpTheLeadSaysSo(t *testing.T) {
 	}
 }
 
-// TestAnEtcdThatFillsUpIsTold to monitoring and on the page: once it is full nobody takes over.
+// The metrics and the status page warn that etcd is filling up, because a full etcd prevents
+// failover.
 func TestAnEtcdThatFillsUpIsTold(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
@@ -350,13 +351,13 @@ func TestAnEtcdThatFillsUpIsTold(t *testing.T) {
 	}
 }
 
-// After a power failure one host runs, and etcd does not. What is asked for now must not count when etcd is back before
-// the hosts that have more.
+// After a power failure, one host is up and etcd is not. A force request made now must not take
+// effect if etcd returns before the hosts that have more data.
 func TestNobodyIsForcedToLeadWhileEtcdIsOut(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	out := cluster.Status{Role: cluster.NoLeader, Reason: "it is not known who leads: connection refused", Err: "attend: connection refused"}
-	for _, previous := range []string{"", "two"} { // who has led until then
+	for _, previous := range []string{"", "two"} { // the previous leader
 		out.Leader.Name = previous
 		h.members["one"].becomes(out)
 		end, err := h.client("one").ForceLead(t.Context(), "", nil)

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// A program serves the control of its mirror; another one takes a backend out of it.
+// This example serves a mirror's admin API, and uses a client to disable a backend.
 func Example() {
 	ctx := context.Background()
 	backend := func(name string) raidstorage.Backend {

@@ -16,17 +16,17 @@ func (s *Server) SetVerifier(v func(ctx context.Context, m *raidstorage.Mirror, 
 	s.verifier = v
 }
 
-// SetSampling has the numbers of the last hour taken more often, from the next record on.
+// SetSampling sets the sampling interval of the last hour's charts, starting with the next sample.
 func (s *Server) SetSampling(every time.Duration) { s.sampleInterval = every }
 
-// Headline is what the page says first of a mirror.
+// Headline returns the status page's headline for a mirror.
 func Headline(m Mirror) (tone, head, lead string) {
 	t, head, lead := headline(m)
 	return string(t), head, lead
 }
 
-// Buttons returns what the page offers for a backend, or with "" for all, each as its
-// operation and what it says.
+// Buttons returns the operations that the page offers for a backend, with their descriptions. With
+// "", it returns those for the whole mirror.
 func Buttons(m Mirror, backend string) map[Op]string {
 	all := mirrorActions(m)
 	for _, b := range m.Backends {
@@ -41,7 +41,7 @@ func Buttons(m Mirror, backend string) map[Op]string {
 	return offered
 }
 
-// News is what the page tells of the changes of a backend.
+// News returns the page's lines about a backend's state changes.
 func News(b Backend) (lines []string) {
 	for _, n := range stateEvents(b) {
 		lines = append(lines, fmt.Sprintf("%d %s", n.Times, n.Text))
@@ -49,14 +49,14 @@ func News(b Backend) (lines []string) {
 	return lines
 }
 
-// Top is what the page says on top of a mirror: its headline, and what else must be known.
+// Top returns the headline and notes that the page shows above a mirror.
 func Top(m Mirror) (head string, notes []string) {
 	v := mirrorViewOf(m, viewContext{access: accessOpen, verdict: new(history).verdictFor(m)})
 	return v.Head, v.Notes
 }
 
-// AfterScrubs is what the page says on top of m when these verifications in the background have
-// ended, and what it tells of the last one.
+// AfterScrubs returns the page's headline for m after the given scrubs, and its event for the last
+// scrub.
 func AfterScrubs(m Mirror, reports ...raidstorage.VerifyReport) (head, last string) {
 	r := new(history)
 	for _, report := range reports {
@@ -66,7 +66,7 @@ func AfterScrubs(m Mirror, reports ...raidstorage.VerifyReport) (head, last stri
 	return mirrorViewOf(m, viewContext{access: accessOpen, verdict: r.verdictFor(m)}).Head, string(n.Tone) + ": " + n.Text
 }
 
-// HintOf is what somebody is told to do about err.
+// HintOf returns the operator's hint for err.
 func HintOf(err error) string { return failureOf(err).Hint }
 
 // Collector returns the collector of the server's own metrics, without a server behind it.

@@ -109,7 +109,7 @@ func TestMetricsCanBeParsed(t *testing.T) {
 	}
 }
 
-// TestMetricsOfNamesThatAreNotUTF8: the library of the metrics panics for such labels.
+// The Prometheus library panics on labels that are not valid UTF-8.
 func TestMetricsOfNamesThatAreNotUTF8(t *testing.T) {
 	t.Parallel()
 	address := serveNamed(t, "m\xe9", "b\xff", admin.Config{})

@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// TestNamesThatLeadHere: somebody else's name may have been pointed to this machine, so
-// that a browser takes his page and the control for one site.
+// The server rejects foreign host names. With DNS rebinding, a browser would treat an attacker's
+// page and the admin API as one origin.
 func TestNamesThatLeadHere(t *testing.T) {
 	t.Parallel()
 	address := serveNamed(t, "m", "b", admin.Config{})
@@ -30,13 +30,13 @@ func TestNamesThatLeadHere(t *testing.T) {
 	defer transport.CloseIdleConnections()
 	for host, want := range map[string]int{
 		address: 200, "localhost:" + port: 200, "localhost": 200, "[::1]:" + port: 200,
-		"thismachine:" + port: 200, // as /etc/hosts may have it
+		"thismachine:" + port: 200, // a name from /etc/hosts
 		"example.org":         403, "example.org:" + port: 403, "127.0.0.1.example.org": 403, "localhost.example.org:" + port: 403, "2130706433.example": 403,
 	} {
 		for _, c := range []struct{ method, path string }{{"GET", "/"}, {"GET", "/status"}, {"GET", "/page/hour"}, {"POST", "/mirrors/m/verify"}, {"GET", "/metrics"}, {"GET", "/healthz"}, {"HEAD", "/readyz"}} {
 			want := want
 			if c.path == "/metrics" || c.path == "/healthz" || c.path == "/readyz" {
-				want = 200 // monitoring has always asked by any name
+				want = 200 // monitoring has always been allowed any host name
 			}
 			q, err := http.NewRequestWithContext(t.Context(), c.method, "http://"+address+c.path, strings.NewReader("{}"))
 			if err != nil {
@@ -59,7 +59,7 @@ func TestNamesThatLeadHere(t *testing.T) {
 	}
 }
 
-// TestNamesThatLeadToASocket, through an SSH tunnel to it.
+// Host names are also checked on a Unix socket, which an SSH tunnel may expose.
 func TestNamesThatLeadToASocket(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "control")
@@ -101,8 +101,7 @@ func TestNamesThatLeadToASocket(t *testing.T) {
 	}
 }
 
-// TestHalfRequestsKeepNobodyOut, however many there are: neither of the slots, nor of the
-// connections.
+// Any number of incomplete requests exhausts neither the request slots nor the connections.
 func TestHalfRequestsKeepNobodyOut(t *testing.T) {
 	t.Parallel()
 	const limit = 4
@@ -129,14 +128,14 @@ func TestHalfRequestsKeepNobodyOut(t *testing.T) {
 		}
 	}
 	for _, c := range all[:len(all)-limit] {
-		c.SetReadDeadline(time.Now().Add(5 * time.Second)) // sooner than half requests expire
+		c.SetReadDeadline(time.Now().Add(5 * time.Second)) // before incomplete requests time out
 		if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("there are more than %d connections: %v", limit, err)
 		}
 	}
 }
 
-// TestAddressesOfOtherMachinesAreWarnedOf when the control is served there.
+// The server logs a warning if other machines can reach its address.
 func TestAddressesOfOtherMachinesAreWarnedOf(t *testing.T) {
 	t.Parallel()
 	for address, warned := range map[string]bool{"127.0.0.1:0": false, "0.0.0.0:0": true} {
@@ -170,8 +169,8 @@ type elsewhere struct {
 
 func (e *elsewhere) Addr() net.Addr { return e.at }
 
-// TestToken: who has none may look and change nothing; who has it may also come from a page
-// whose name says nothing, as behind a proxy. Another site's page cannot send one.
+// Without the token, a client can read but not modify. With it, a request may come from any origin,
+// as it does behind a proxy. Another site's page cannot send the token.
 func TestToken(t *testing.T) {
 	t.Parallel()
 	const token = "correct horse"
@@ -199,7 +198,7 @@ func TestToken(t *testing.T) {
 			a, text := r.ask("POST", path, "{}", c.header...)
 			got := a.StatusCode
 			if c.want == 200 && path != "/mirrors/main/verify" && (got == 404 || got == 501) {
-				got = 200 // it came that far
+				got = 200 // the request was authorized
 			}
 			if got != c.want {
 				t.Errorf("%s: %s: %s, want %d: %s", c.name, path, a.Status, c.want, text)
@@ -214,7 +213,7 @@ func TestToken(t *testing.T) {
 			}
 		}
 	}
-	// A browser asks first whether a page of another site may send the header, and is not told so.
+	// The CORS preflight does not allow another site to send the header.
 	asks := []string{"Origin", "https://example.org", "Access-Control-Request-Method", "POST", "Access-Control-Request-Headers", "authorization,content-type"}
 	if a, _ := r.ask("OPTIONS", "/mirrors/main/verify", "", asks...); a.StatusCode < 400 || a.Header.Get("Access-Control-Allow-Origin") != "" || a.Header.Get("Access-Control-Allow-Headers") != "" {
 		t.Errorf("another site may send the token: %s %v", a.Status, a.Header)

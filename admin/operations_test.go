@@ -81,7 +81,7 @@ func demoteAndPromote(t *testing.T) {
 	}
 }
 
-// Without Wait, too, as far as the end comes within a second.
+// Refusals are reported even without Wait, if the operation fails within a second.
 func TestRefusalsSayWhatToDo(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -112,7 +112,7 @@ func TestRefusalsSayWhatToDo(t *testing.T) {
 	})
 }
 
-// Progress of recoveries and packs, while they wait for what a test lets them wait for.
+// TestProgress checks the progress of recoveries and packs that the test blocks.
 func TestProgress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -151,7 +151,7 @@ func TestProgress(t *testing.T) {
 	})
 }
 
-// hang makes the recovery of a wait until the returned connection is released.
+// hang blocks the recovery of backend a until the returned storage is released.
 func (r *rig) hang() *storagetest.FaultyStorage {
 	r.t.Helper()
 	r.must(admin.OpDisable, admin.Request{Backend: "a"})
@@ -180,7 +180,7 @@ func TestRecoveriesGoOnWithoutTheirClients(t *testing.T) {
 		if took := time.Since(start); took != time.Second {
 			t.Errorf("the answer took %v", took)
 		}
-		// Another client joins, and leaves.
+		// Another client joins the operation, and disconnects.
 		ctx, cancel := context.WithCancel(t.Context())
 		var joined, alive int
 		_, err := r.client.Do(ctx, "main", admin.OpRecover, admin.Request{Backend: "a", Wait: true}, func(m admin.Message) {
@@ -188,7 +188,7 @@ func TestRecoveriesGoOnWithoutTheirClients(t *testing.T) {
 			case m.Joined:
 				joined++
 			case m.Type == admin.TypeProgress:
-				if alive++; alive == 30 { // for longer than requests may take to be read
+				if alive++; alive == 30 { // longer than the read timeout for requests
 					cancel()
 				}
 			}
@@ -196,7 +196,7 @@ func TestRecoveriesGoOnWithoutTheirClients(t *testing.T) {
 		if !errors.Is(err, context.Canceled) || joined != 1 {
 			t.Errorf("joined %d times: %v", joined, err)
 		}
-		// One that asks for something else may not.
+		// A request with different options cannot join.
 		other := r.do(admin.OpRecover, admin.Request{Backend: "a", Wait: true, Rollback: true})
 		if len(other) != 1 || other[0].Failure == nil || other[0].Failure.Kind != admin.KindBusy {
 			t.Errorf("another request: %+v", other)
@@ -269,7 +269,7 @@ func TestVerificationTellsWhatDiffers(t *testing.T) {
 	r.must(admin.OpVerify, admin.Request{})
 }
 
-// TestVerificationTellsOfLostBlobs: each backend has a finding, though they do not differ.
+// A lost blob causes a finding for each backend, although the backends do not differ.
 func TestVerificationTellsOfLostBlobs(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -291,7 +291,7 @@ func TestVerificationsEndWithTheirClients(t *testing.T) {
 		r := newRig(t, nil)
 		var ended error
 		r.server.SetVerifier(func(ctx context.Context, _ *raidstorage.Mirror, _ admin.Request, progress func(admin.Verify)) (*admin.Report, error) {
-			for i := range int64(1000) { // nobody has to take them
+			for i := range int64(1000) { // reporting must not block without a reader
 				progress(admin.Verify{Transactions: i})
 			}
 			<-ctx.Done()
@@ -350,7 +350,7 @@ func TestVerifyComparesTheBackends(t *testing.T) {
 	}
 }
 
-// TestCommandsInHintsCanBeTyped, whatever the backend is called.
+// Commands in hints are quoted for the shell, whatever the backend's name.
 func TestCommandsInHintsCanBeTyped(t *testing.T) {
 	t.Parallel()
 	const name, typed = "disk (new)", "zeoraid recover 'disk (new)' -"
@@ -370,7 +370,7 @@ func TestCommandsInHintsCanBeTyped(t *testing.T) {
 	}
 }
 
-// TestWhoIsInterruptedHearsByWhat: the server does not end.
+// An interrupted operation reports the real cause, not a server shutdown.
 func TestWhoIsInterruptedHearsByWhat(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -393,7 +393,7 @@ func TestWhoIsInterruptedHearsByWhat(t *testing.T) {
 	})
 }
 
-// TestARegisterThatFailsIsNoLackOfBackends: to bring one back would not help.
+// If the membership store fails, a hint to recover a backend would not help.
 func TestARegisterThatFailsIsNoLackOfBackends(t *testing.T) {
 	t.Parallel()
 	if hint := admin.HintOf(&raidstorage.UnavailableError{Err: errors.New("register: no space left on device")}); hint != "" {
@@ -401,7 +401,7 @@ func TestARegisterThatFailsIsNoLackOfBackends(t *testing.T) {
 	}
 }
 
-// reload asks for a reload and returns the end.
+// reload requests a reload, and returns the final message.
 func (r *rig) reload(dryRun bool) *admin.Message {
 	r.t.Helper()
 	end, err := r.client.Reload(r.t.Context(), dryRun, nil)
@@ -467,7 +467,7 @@ func TestReloadIsRefusedWhereThereIsNothingToReload(t *testing.T) {
 	}
 }
 
-// One that takes long says so, and Shutdown ends it.
+// A slow reload reports progress, and Shutdown cancels it.
 func TestAReloadThatTakesLongIsFollowed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -504,8 +504,8 @@ func TestAReloadThatTakesLongIsFollowed(t *testing.T) {
 	})
 }
 
-// One that is under way has read the file already: another request does not take its
-// result for that of a file that was edited since.
+// A reload in progress has already read the file. Another request must not get its result, because
+// the file may have been edited since.
 func TestAReloadDoesNotJoinAnother(t *testing.T) {
 	t.Parallel()
 	begun, end := make(chan bool), make(chan bool)

@@ -50,7 +50,7 @@ func TestDryRunOfAPack(t *testing.T) {
 	}
 }
 
-// TestDryRunWhereNobodyCanTell, as of ZEO servers.
+// No backend can estimate the pack, as in a mirror of ZEO servers.
 func TestDryRunWhereNobodyCanTell(t *testing.T) {
 	t.Parallel()
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{

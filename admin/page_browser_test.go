@@ -23,24 +23,25 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// site is a mirror of files, and a control on a port that can end and come back.
+// site is a mirror of files, with an admin server that can be stopped and restarted on the same
+// port.
 type site struct {
 	t       *testing.T
 	cfg     admin.Config
 	mirror  *raidstorage.Mirror
 	address string // http://HOST:PORT
-	end     func() // the control
+	end     func() // stops the admin server
 
 	mu     sync.Mutex // guards the fields below
 	opened map[string]*storagetest.FaultyStorage
-	gone   map[string]error // those that cannot be opened, and why
+	gone   map[string]error // the errors of backends that cannot be opened
 	next   []storagetest.Fault
 }
 
 func newSite(t *testing.T, cfg admin.Config, names ...string) *site {
 	t.Helper()
 	s := &site{t: t, cfg: cfg, opened: map[string]*storagetest.FaultyStorage{}, gone: map[string]error{}}
-	dir, err := os.MkdirTemp("", "") // whose name is short, as on the page of a real site
+	dir, err := os.MkdirTemp("", "") // a short path, as on a real site's page
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +101,7 @@ func (s *site) open(ctx context.Context, name, path string) (raidstorage.Storage
 	return f, nil
 }
 
-// serve starts the control; s.end ends it.
+// serve starts the admin server, which runs until s.end is called.
 func (s *site) serve(address string) {
 	s.t.Helper()
 	l, err := net.Listen("tcp", address)
@@ -125,7 +126,7 @@ func (s *site) serve(address string) {
 	s.t.Cleanup(func() { s.end() })
 }
 
-// lose has the disk of a backend fail, for a reason.
+// lose makes a backend's disk fail with the given reason.
 func (s *site) lose(name, reason string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,7 +134,7 @@ func (s *site) lose(name, reason string) {
 	s.opened[name].Inject(storagetest.Fault{Err: errors.New(reason)})
 }
 
-// back has its disk work again, with faults for the next connections of all.
+// back restores a backend's disk, and injects next into the storages that are opened afterwards.
 func (s *site) back(name string, next ...storagetest.Fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -147,7 +148,7 @@ func (s *site) release(name string) {
 	s.opened[name].Release()
 }
 
-// work commits for a while, now more, now less.
+// work commits for a while, at a varying rate.
 func (s *site) work(n int) {
 	s.t.Helper()
 	ticker := time.NewTicker(5 * time.Millisecond)
@@ -205,8 +206,7 @@ func (b *browser) wantReadable() {
 	}
 }
 
-// seen looks at the page as it is on a phone and on a desktop, light and dark, and keeps
-// pictures of it.
+// seen checks the page at phone and desktop widths, in light and dark mode, and takes screenshots.
 func (b *browser) seen(name string) {
 	b.t.Helper()
 	for _, v := range []struct {
@@ -219,8 +219,8 @@ func (b *browser) seen(name string) {
 	}
 }
 
-// TestPageInABrowser looks at the page as its readers do, and uses it. To look at the pictures
-// that it makes, name a directory for them:
+// TestPageInABrowser uses the status page as an operator does. To keep screenshots, name a
+// directory for them:
 //
 //	RAIDSTORAGE_SCREENSHOTS=$PWD/pictures go test -count=1 -tags interop -run TestPageInABrowser ./admin
 func TestPageInABrowser(t *testing.T) {
@@ -238,7 +238,7 @@ func TestPageInABrowser(t *testing.T) {
 	}
 }
 
-// pageMends drives a mirror through its states, as an operator sees and mends them.
+// pageMends drives a mirror through its states, and repairs it from the page.
 func pageMends(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2")
 	b.open(s.address)
@@ -281,7 +281,7 @@ func pageMends(t *testing.T, b *browser) {
 	b.wantQuiet(s.address)
 }
 
-// pagePacks follows one that is asked for on the page, and a verification.
+// pagePacks starts a pack and a verification from the page, and follows them.
 func pagePacks(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2", "disk3")
 	s.work(20)
@@ -314,7 +314,7 @@ func pagePacks(t *testing.T, b *browser) {
 	b.wantQuiet(s.address)
 }
 
-// pageByKeyboard: nothing needs a mouse, and who changes his mind is where he was.
+// pageByKeyboard checks that nothing needs a mouse, and that canceling a dialog restores the focus.
 func pageByKeyboard(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2")
 	const tab, enter, escape = "\ue004", "\ue007", "\ue00c"
@@ -344,7 +344,7 @@ func pageByKeyboard(t *testing.T, b *browser) {
 	b.wantQuiet(s.address)
 }
 
-// pageLosesServer, says so, and comes back by itself.
+// pageLosesServer checks that the page reports a lost server, and reconnects automatically.
 func pageLosesServer(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2")
 	b.open(s.address)
@@ -358,7 +358,8 @@ func pageLosesServer(t *testing.T, b *browser) {
 	b.says("h1", "Healthy")
 }
 
-// pageWithoutScript: the facts are there, and renewed, and no button that does nothing.
+// pageWithoutScript checks that the page shows the status and refreshes without JavaScript, and has
+// no dead buttons.
 func pageWithoutScript(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2")
 	b.devtools("Emulation.setScriptExecutionDisabled", map[string]any{"value": true}, nil)
@@ -379,7 +380,8 @@ func pageWithoutScript(t *testing.T, b *browser) {
 	b.seen("without-script")
 }
 
-// pageAsksForToken once, and again after a wrong one. A name is only text, and an exact one.
+// pageAsksForToken checks that the page asks for the token once, and again after a wrong one.
+// Backend names must be escaped, and passed on exactly.
 func pageAsksForToken(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{Token: "correct horse battery"}, `it's "<b>1</b>" & 100%`, "disk2")
 	b.open(s.address)
@@ -398,8 +400,8 @@ func pageAsksForToken(t *testing.T, b *browser) {
 	b.says("h1", "Healthy")
 }
 
-// pageTakesOrdersBack that the browser has not sent, as it has too many requests open: else they
-// would be obeyed when nobody thinks of them any more.
+// pageTakesOrdersBack checks that the page cancels a command that the browser has queued behind too
+// many open requests. Otherwise it would run long after the operator has forgotten it.
 func pageTakesOrdersBack(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2")
 	s.lose("disk2", "no such device")

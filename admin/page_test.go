@@ -23,7 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// mirrorWith is a mirror of full backends in the states, named a, b and so on.
+// mirrorWith returns a mirror of full backends in the given states, named a, b and so on.
 func mirrorWith(condition string, quorum int, states ...string) admin.Mirror {
 	m := admin.Mirror{Name: "main", Condition: condition, WriteQuorum: quorum}
 	for i, state := range states {
@@ -66,8 +66,7 @@ func TestHeadlines(t *testing.T) {
 	}
 }
 
-// TestButtonsAreThoseThatWork: what the mirror would refuse is not offered, and what takes away
-// safety says so.
+// The page does not offer what the mirror would refuse, and warns about actions that reduce safety.
 func TestButtonsAreThoseThatWork(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -92,7 +91,8 @@ func TestButtonsAreThoseThatWork(t *testing.T) {
 	}
 	r.must(admin.OpRecover, admin.Request{Backend: "a", Wait: true})
 
-	// Of three with a quorum of two, the second to go says what its going means.
+	// With three backends and a quorum of two, the button warns that no further failure can be
+	// tolerated.
 	if effects := admin.Buttons(mirrorWith("optimal", 2, "in sync", "in sync", "in sync"), "c")[admin.OpDisable]; !strings.Contains(effects, "If one of them also fails, commits will fail.") {
 		t.Errorf("down to the quorum: %q", effects)
 	}
@@ -136,7 +136,7 @@ func TestNewsTellNothingTwice(t *testing.T) {
 	}
 }
 
-// TestWhoMayActFromThePage: without a token nobody on another machine.
+// Without a token, the page offers no actions to other machines.
 func TestWhoMayActFromThePage(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -162,7 +162,8 @@ func TestWhoMayActFromThePage(t *testing.T) {
 	}
 }
 
-// TestCommandsOnThePageReachTheMirror, from where it was opened, for who has no buttons.
+// For users without buttons, the page shows commands that reach the mirror from where the page was
+// opened.
 func TestCommandsOnThePageReachTheMirror(t *testing.T) {
 	t.Parallel()
 	several := false
@@ -199,12 +200,12 @@ func TestCommandsOnThePageReachTheMirror(t *testing.T) {
 	}
 }
 
-// TestTheLastHourIsKept for who opens the page later, and no more than that.
+// The server keeps exactly one hour of history for a page that is opened later.
 func TestTheLastHourIsKept(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
-		time.Sleep(2*time.Hour + time.Second) // between two of its moments
+		time.Sleep(2*time.Hour + time.Second) // between two samples
 		for range 50 {
 			r.commit(r.mirror, "one")
 			if _, err := r.mirror.LoadBefore(t.Context(), 0, raidstorage.MaxTID); err != nil {
@@ -238,7 +239,7 @@ func TestTheLastHourIsKept(t *testing.T) {
 	})
 }
 
-// TestFilesOfThePage: a browser gets each with its type, and no others.
+// The page's assets are served with their content types, and no other files are served.
 func TestFilesOfThePage(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -254,7 +255,7 @@ func TestFilesOfThePage(t *testing.T) {
 	}
 }
 
-// TestPageHidesNoLoss: copies that are all in sync may still lack something.
+// Replicas that are all in sync may still have lost data.
 func TestPageHidesNoLoss(t *testing.T) {
 	t.Parallel()
 	lost := mirrorWith("optimal", 1, "in sync", "in sync")
@@ -272,7 +273,7 @@ func TestPageHidesNoLoss(t *testing.T) {
 	}
 }
 
-// TestContradictionCanBeSettledOnThePage: commits have stopped until an operator chooses.
+// Commits are stopped until an operator chooses a backend.
 func TestContradictionCanBeSettledOnThePage(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -308,15 +309,15 @@ func TestContradictionCanBeSettledOnThePage(t *testing.T) {
 	r.must(admin.OpRecover, admin.Request{Backend: "b", Wait: true})
 	r.commit(r.mirror, "two")
 
-	// Where each commit needs both, one of them can be taken out all the same.
+	// Even if the write quorum needs both backends, one of them can be disabled.
 	m.WriteQuorum = 2
 	if effects := admin.Buttons(m, "b")[admin.OpDisable]; !strings.Contains(effects, "commits will fail until you recover a backend") {
 		t.Errorf("where both are needed: %q", effects)
 	}
 }
 
-// TestFoundDifferencesAreNotForgotten, by the page, before a verification shows that the copies are
-// the same: none that could not compare them does.
+// The page shows differences until a verification finds the replicas equal. A verification that
+// could not compare them does not count.
 func TestFoundDifferencesAreNotForgotten(t *testing.T) {
 	t.Parallel()
 	both := []string{"a", "b"}
@@ -345,7 +346,7 @@ func TestFoundDifferencesAreNotForgotten(t *testing.T) {
 		}
 	}
 
-	// The same for one that somebody asked for.
+	// The same holds for a verification that an operator requested.
 	r := newRig(t, nil)
 	found := int64(1)
 	r.server.SetVerifier(func(context.Context, *raidstorage.Mirror, admin.Request, func(admin.Verify)) (*admin.Report, error) {
@@ -363,7 +364,7 @@ func TestFoundDifferencesAreNotForgotten(t *testing.T) {
 	}
 }
 
-// TestTheLastCopyThatMayBeLostIsNamed: somebody has removed its file, which lives as long as the server has it open.
+// The last replica's file was removed, and exists only while the server has it open.
 func TestTheLastCopyThatMayBeLostIsNamed(t *testing.T) {
 	t.Parallel()
 	const reason = "kept in sync because no better copy exists: the file was removed"
@@ -400,7 +401,7 @@ func TestSuccessfulMaintenanceShowsNoError(t *testing.T) {
 	}
 }
 
-// TestPageWarnsBeforeADiskIsFull: on top, and beside the copy.
+// The warning appears at the top and next to the backend.
 func TestPageWarnsBeforeADiskIsFull(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")

@@ -23,7 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// ask makes a request by hand.
+// ask sends a raw HTTP request.
 func (r *rig) ask(method, path, body string, header ...string) (*http.Response, string) {
 	r.t.Helper()
 	q, err := http.NewRequestWithContext(r.t.Context(), method, r.client.URL+path, strings.NewReader(body))
@@ -111,7 +111,7 @@ func TestWhatIsRefused(t *testing.T) {
 	if st := r.mirror.Status(); st.Condition != raidstorage.Optimal || st.Membership.Epoch != 1 {
 		t.Errorf("something was done: %v, epoch %d", st.Condition, st.Membership.Epoch)
 	}
-	// The same from where it may come.
+	// The same request is accepted from allowed origins.
 	for _, header := range [][]string{nil, {"Origin", "http://127.0.0.1:8180", "Sec-Fetch-Site", "same-origin"}, {"Content-Type", "application/json; charset=utf-8"}} {
 		if a, text := r.ask("POST", "/mirrors/main/recover", good, header...); a.StatusCode != 200 || a.Header.Get("X-Content-Type-Options") != "nosniff" {
 			t.Errorf("with %v: %s %s", header, a.Status, text)
@@ -119,7 +119,8 @@ func TestWhatIsRefused(t *testing.T) {
 	}
 }
 
-// A client that asks and never reads is given up; the recovery it asked for is made.
+// A client that never reads its response is disconnected, but the recovery that it requested
+// completes.
 func TestClientThatNeverReads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -148,7 +149,7 @@ func TestClientThatNeverReads(t *testing.T) {
 		if a, text := r.ask("GET", "/healthz", ""); a.StatusCode != 200 || text != "ok\n" {
 			t.Errorf("its health meanwhile: %s %s", a.Status, text)
 		}
-		time.Sleep(10 * time.Second) // Config.WriteTimeout, in the bubble's time
+		time.Sleep(10 * time.Second) // Config.WriteTimeout, in simulated time
 		synctest.Wait()
 		if a, text := r.ask("POST", "/mirrors/main/recover", body); a.StatusCode != 200 {
 			t.Errorf("afterwards: %s %s", a.Status, text)
@@ -156,16 +157,16 @@ func TestClientThatNeverReads(t *testing.T) {
 	})
 }
 
-// One that reads slowly misses progress and is told how much.
+// A slow reader misses progress messages, and learns how many.
 func TestSlowClientMissesProgress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
 		r.must(admin.OpDisable, admin.Request{Backend: "a"})
-		for i := range 1200 { // longer than the client is slow: who has missed some is told with the next one
+		for i := range 1200 { // outlasts the slow phase, because the next message reports the misses
 			storagetest.Commit(t, r.mirror, map[raidstorage.OID]string{raidstorage.OID(i): "y"})
 		}
-		r.whenOpened(func(_ string, f *storagetest.FaultyStorage) { // progress is told every 100 ms at most
+		r.whenOpened(func(_ string, f *storagetest.FaultyStorage) { // progress is reported at most every 100 ms
 			f.Inject(storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Observe, Delay: 110 * time.Millisecond})
 		})
 		missed, lines := 0, 0
@@ -184,7 +185,7 @@ func TestSlowClientMissesProgress(t *testing.T) {
 	})
 }
 
-// A request that never ends is ended.
+// An incomplete request times out.
 func TestHalfRequests(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -258,7 +259,7 @@ func serveNamed(t *testing.T, mirror, backend string, cfg admin.Config) (address
 	return l.Addr().String()
 }
 
-// serveOn is serveNamed on a listener.
+// serveOn is like serveNamed, with a given listener.
 func serveOn(t *testing.T, l net.Listener, mirror, backend string, cfg admin.Config) {
 	t.Helper()
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{
@@ -286,8 +287,8 @@ func serveOn(t *testing.T, l net.Listener, mirror, backend string, cfg admin.Con
 	})
 }
 
-// TestAClientThatNeverReads: it asks and asks, until nothing more can be sent to it, and
-// has the only slot; then it is given up, and others are served.
+// A client sends requests without reading until its buffers are full, and holds the only request
+// slot. It is disconnected, and other clients are served.
 func TestAClientThatNeverReads(t *testing.T) {
 	t.Parallel()
 	address := serveNamed(t, "m", "b", admin.Config{WriteTimeout: 100 * time.Millisecond, MaxRequests: 1})
@@ -298,13 +299,13 @@ func TestAClientThatNeverReads(t *testing.T) {
 	defer c.Close()
 	c.SetWriteDeadline(time.Now().Add(20 * time.Second))
 	request := []byte(strings.Repeat("GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n", 100))
-	for err == nil { // until the server closes it; what it has answered is never read
+	for err == nil { // until the server closes the connection
 		_, err = c.Write(request)
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatal("the server keeps it")
 	}
-	// Its handler may be at its last line still.
+	// The handler may not have released its slot yet.
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for range 500 {

@@ -19,24 +19,24 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// rig is a mirror of the backends a and b, and its control, over a network in memory so
-// that it also works in a bubble of synctest.
+// rig is a mirror of the backends a and b, with its admin server. It uses an in-memory network, so
+// that it works in simulated time.
 type rig struct {
 	t      testing.TB
-	stores map[string]*memstorage.Storage // what the backends are handles of
+	stores map[string]*memstorage.Storage // the databases behind the backends
 	mirror *raidstorage.Mirror
 	server *admin.Server
 	net    *network
 	client admin.Client
-	ended  chan error // what Serve returned
+	ended  chan error // receives the result of Serve
 
 	mu     sync.Mutex // guards the fields below
 	opened map[string]*storagetest.FaultyStorage
 	onOpen func(name string, f *storagetest.FaultyStorage)
-	down   bool // nothing can be opened
+	down   bool // backends cannot be opened
 }
 
-// newRig starts everything; edit may change the configuration of the control.
+// newRig starts a rig. If edit is not nil, it modifies the admin server's configuration.
 func newRig(t testing.TB, edit func(*admin.Config)) *rig {
 	t.Helper()
 	r := &rig{t: t, stores: map[string]*memstorage.Storage{}, opened: map[string]*storagetest.FaultyStorage{}, net: newNetwork(), ended: make(chan error, 1)}
@@ -92,21 +92,21 @@ func newRig(t testing.TB, edit func(*admin.Config)) *rig {
 	return r
 }
 
-// backend returns the present connection to a backend.
+// backend returns the currently open storage of a backend.
 func (r *rig) backend(name string) *storagetest.FaultyStorage {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.opened[name]
 }
 
-// setDown lets no backend be opened any more.
+// setDown makes all later opens of backends fail.
 func (r *rig) setDown() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.down = true
 }
 
-// whenOpened is called with each connection to a backend, from now on.
+// whenOpened registers f to be called for each storage that is opened from now on.
 func (r *rig) whenOpened(f func(name string, s *storagetest.FaultyStorage)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -118,7 +118,7 @@ func (r *rig) commit(s raidstorage.Storage, data string) raidstorage.TID {
 	return storagetest.Commit(r.t, s, map[raidstorage.OID]string{0: data})
 }
 
-// do asks for an operation and returns the lines of the answer.
+// do requests an operation, and returns the messages of the response.
 func (r *rig) do(op admin.Op, q admin.Request) (lines []admin.Message) {
 	r.t.Helper()
 	end, err := r.client.Do(r.t.Context(), "main", op, q, func(m admin.Message) { lines = append(lines, m) })
@@ -131,7 +131,7 @@ func (r *rig) do(op admin.Op, q admin.Request) (lines []admin.Message) {
 	return lines
 }
 
-// must does what must succeed.
+// must is like do, for an operation that must succeed.
 func (r *rig) must(op admin.Op, q admin.Request) []admin.Message {
 	r.t.Helper()
 	lines := r.do(op, q)
@@ -152,7 +152,7 @@ func (r *rig) state(name string) raidstorage.State {
 	return 0
 }
 
-// network is a listener whose connections are pipes: nothing is buffered.
+// network is a listener whose connections are unbuffered pipes.
 type network struct {
 	conns  chan net.Conn
 	closed chan struct{}

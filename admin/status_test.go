@@ -28,7 +28,7 @@ import (
 
 func newRecorder() *httptest.ResponseRecorder { return httptest.NewRecorder() }
 
-// served is what a ZEO server tells.
+// served returns a sample status of a ZEO server.
 func served() map[string]zeoserver.Status {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	return map[string]zeoserver.Status{
@@ -56,7 +56,7 @@ func TestStatusIsTheMirrors(t *testing.T) {
 	if diff := cmp.Diff(*got, r.server.Status()); diff != "" {
 		t.Errorf("over HTTP (got, want):\n%s", diff)
 	}
-	// What the mirror itself makes of it, but for how tids are written.
+	// The status equals the mirror's own, except for the format of tids.
 	want := r.mirror.Status()
 	m := got.Mirrors[0]
 	if m.Name != "main" || m.Condition != "degraded" || m.LastTID != admin.TID(tid) || m.Reason != "a: two lines" || m.Membership.Epoch != want.Membership.Epoch {
@@ -81,7 +81,7 @@ func TestStatusIsTheMirrors(t *testing.T) {
 	}
 }
 
-// sameKeys tells whether what raidstorage writes can be found under the same names.
+// sameKeys reports whether ours has the JSON keys of raidstorage.Status under the same names.
 func sameKeys(t *testing.T, ours admin.Mirror, theirs raidstorage.Status) bool {
 	t.Helper()
 	keys := func(v any) (m map[string]any) {
@@ -108,10 +108,10 @@ func sameKeys(t *testing.T, ours admin.Mirror, theirs raidstorage.Status) bool {
 			got, _ := a.(map[string]any)
 			for k, v := range fields {
 				if path == "/backends/history" && (k == "kind" || k == "condition" || k == "backend") {
-					continue // which a history does not need
+					continue // redundant in a backend's history
 				}
 				if path == "/membership" && slices.Contains([]string{"first", "last", "left", "held", "forced", "obeyed", "overruled", "tails", "reached"}, k) {
-					continue // which the next start needs, and nobody else
+					continue // needed only by the next start
 				}
 				if _, ok := got[k]; !ok {
 					t.Errorf("%s/%s is not there", path, k)
@@ -194,7 +194,7 @@ func TestConfigurationsThatAreRefused(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	s, err := admin.New(admin.Config{}) // no mirror is fine
+	s, err := admin.New(admin.Config{}) // a server without mirrors is valid
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -208,7 +208,7 @@ func isA[E error](err error) bool {
 	return ok
 }
 
-// A follower that has nothing yet would else look as if it were right behind.
+// An empty asynchronous backend would otherwise appear to have almost no lag.
 func TestNoTimeIsToldWhereNoneIsKnown(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
@@ -222,8 +222,7 @@ func TestNoTimeIsToldWhereNoneIsKnown(t *testing.T) {
 	}
 }
 
-// TestPlacesAndSizes: the status and the metrics tell of two files how large they are, and
-// how much is free.
+// The status and the metrics report the size of each file and the free space on its disk.
 func TestPlacesAndSizes(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -242,7 +241,7 @@ func TestPlacesAndSizes(t *testing.T) {
 	}
 	defer server.Shutdown(t.Context())
 	var backends []admin.Backend
-	for len(backends) == 0 || backends[0].FreeBytes < 0 || backends[1].FreeBytes < 0 { // the disks are asked in the background
+	for len(backends) == 0 || backends[0].FreeBytes < 0 || backends[1].FreeBytes < 0 { // disks are polled in the background
 		<-time.After(time.Millisecond)
 		backends = server.Status().Mirrors[0].Backends
 	}
@@ -321,8 +320,8 @@ func TestStatusReportsCurrentSizes(t *testing.T) {
 	})
 }
 
-// TestNamesAreOnlyText on the page and in the metrics, and exact in the JSON, where nothing
-// is obeyed by a terminal either.
+// Names are escaped on the page and in the metrics. The JSON has the exact names, but contains no
+// terminal control characters either.
 func TestNamesAreOnlyText(t *testing.T) {
 	t.Parallel()
 	const mirror, backend = "m\x1b[2J", "b\u202e\u009b1m"

@@ -18,14 +18,14 @@ import (
 	"testing"
 )
 
-// browser is a Chromium that is driven by its makers' driver, in W3C's WebDriver protocol: a
-// few requests, which need no library.
+// browser is a Chromium that chromedriver controls. The few W3C WebDriver requests that it uses
+// need no library.
 type browser struct {
 	t       *testing.T
-	session string // its URL
+	session string // the session's URL
 }
 
-// newBrowser starts one. It reaches nothing but this machine.
+// newBrowser starts a browser that can reach only this machine.
 func newBrowser(t *testing.T) *browser {
 	t.Helper()
 	chromium, err := exec.LookPath("chromium")
@@ -53,7 +53,7 @@ func newBrowser(t *testing.T) *browser {
 	if port == "" {
 		t.Fatal("chromedriver has told no port")
 	}
-	go io.Copy(io.Discard, out) // ends with the driver
+	go io.Copy(io.Discard, out) // returns when the driver exits
 	args := []string{"--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
 		"--disable-component-update", "--disable-dev-shm-usage", "--disable-sync", "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1", "--user-data-dir=" + t.TempDir()}
 	if os.Geteuid() == 0 {
@@ -71,8 +71,8 @@ func newBrowser(t *testing.T) *browser {
 	return b
 }
 
-// forTest returns the browser for a test of its own, which sees nothing of those before, nor of
-// the page that the browser shows first.
+// forTest returns the browser for another test, without the page or logs of earlier tests or of the
+// start page.
 func (b *browser) forTest(t *testing.T) *browser {
 	b = &browser{t, b.session}
 	b.open("about:blank")
@@ -116,7 +116,7 @@ func (b *browser) open(url string) {
 	b.call("POST", "/url", map[string]string{"url": url}, nil)
 }
 
-// run runs a script's body in the page and puts what it returns into result, if not nil.
+// run runs a script in the page, and decodes its return value into result unless that is nil.
 func (b *browser) run(result any, script string, args ...any) {
 	b.t.Helper()
 	b.call("POST", "/execute/sync", map[string]any{"script": script, "args": append([]any{}, args...)}, result)
@@ -141,13 +141,13 @@ func (b *browser) await(expression string) {
 	}
 }
 
-// says waits until the page, or a part of it, shows a text.
+// says waits until a visible element that matches selector contains text.
 func (b *browser) says(selector, text string) {
 	b.t.Helper()
 	b.await(fmt.Sprintf("[...document.querySelectorAll(%q)].some(e => e.checkVisibility() && e.innerText.includes(%q))", selector, text))
 }
 
-// click clicks, as a person does, what is shown of the first element with this text.
+// click clicks the first visible element with this text, as a user would.
 func (b *browser) click(selector, text string) {
 	b.t.Helper()
 	b.await(fmt.Sprintf("[...document.querySelectorAll(%q)].some(e => e.innerText.trim() === %q && e.checkVisibility())", selector, text))
@@ -168,20 +168,20 @@ func (b *browser) keys(text string) {
 	b.call("POST", "/actions", map[string]any{"actions": []any{map[string]any{"type": "key", "id": "keyboard", "actions": actions}}}, nil)
 }
 
-// devtools calls a method of the browser's own protocol.
+// devtools calls a method of the Chrome DevTools Protocol.
 func (b *browser) devtools(method string, params map[string]any, into any) {
 	b.t.Helper()
 	b.call("POST", "/goog/cdp/execute", map[string]any{"cmd": method, "params": params}, into)
 }
 
-// looks makes the window as wide, and light or dark.
+// looks sets the window's width and color scheme.
 func (b *browser) looks(width int, scheme string) {
 	b.t.Helper()
 	b.devtools("Emulation.setDeviceMetricsOverride", map[string]any{"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": width < 600}, nil)
 	b.devtools("Emulation.setEmulatedMedia", map[string]any{"features": []any{map[string]string{"name": "prefers-color-scheme", "value": scheme}}}, nil)
 }
 
-// picture keeps the whole page as NAME.png in the directory that the environment names.
+// picture saves the whole page as NAME.png in RAIDSTORAGE_SCREENSHOTS, if that is set.
 func (b *browser) picture(name string) {
 	b.t.Helper()
 	dir := os.Getenv("RAIDSTORAGE_SCREENSHOTS")
@@ -202,7 +202,7 @@ func (b *browser) picture(name string) {
 	}
 }
 
-// logged returns the messages of a log since it was read last.
+// logged returns the new messages of a browser log.
 func (b *browser) logged(kind string) (messages []string) {
 	b.t.Helper()
 	var all []struct{ Level, Message string }
@@ -213,7 +213,8 @@ func (b *browser) logged(kind string) (messages []string) {
 	return messages
 }
 
-// wantQuiet fails the test if the page has errors, or has asked anybody else than address.
+// wantQuiet fails the test if the page has logged errors, or has sent requests anywhere but to
+// address.
 func (b *browser) wantQuiet(address string) {
 	b.t.Helper()
 	for _, m := range b.logged("browser") {

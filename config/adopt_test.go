@@ -12,13 +12,13 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// alone returns the file of a server that is alone, with its databases and its state in dir.
+// alone returns the configuration of a standalone server, with its databases and state in dir.
 func alone(t *testing.T, dir, backends string) *config.Config {
 	t.Helper()
 	return load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, backends), nil)
 }
 
-// hosted returns the file with which the same server is host one of a cluster.
+// hosted returns the configuration that makes the same server host one of a cluster.
 func hosted(t *testing.T, dir, backends string) *config.Config {
 	t.Helper()
 	text := "<zeo>\naddress 1\n</zeo>\n<cluster>\netcd http://127.0.0.1:1\n<host one>\naddress 10.99.0.1:8200\n</host>\n</cluster>\n"
@@ -62,7 +62,8 @@ func recordOf(t *testing.T, r raidstorage.Register) raidstorage.Membership {
 	return record
 }
 
-// By a record whose members are all elsewhere no host could lead. The server can go on alone then.
+// No host could lead with a record whose backends have all moved. The server can then continue
+// standalone.
 func TestNothingIsAdoptedWhereTheWholeCopyIsElsewhere(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -80,7 +81,7 @@ func TestNothingIsAdoptedWhereTheWholeCopyIsElsewhere(t *testing.T) {
 	serveAlone(t, before)
 }
 
-// In the cluster's file members have blob directories, which a server without blobs had no need of.
+// The cluster's configuration may add blob directories that a server without blobs did not need.
 func TestAMemberMayGetItsBlobDirectoryWithTheCluster(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -95,8 +96,8 @@ func TestAMemberMayGetItsBlobDirectoryWithTheCluster(t *testing.T) {
 	}
 }
 
-// The record may have arrived although nobody was told so. If the server goes on alone then, what it knows
-// counts when it is adopted again.
+// The record may have been stored although the adoption reported an error. If the server then
+// continues standalone, its later record wins at the next adoption.
 func TestTheLatestRecordIsAdoptedAfterAttemptsThatFailed(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -116,11 +117,11 @@ func TestTheLatestRecordIsAdoptedAfterAttemptsThatFailed(t *testing.T) {
 		if err := os.RemoveAll(state); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.CopyFS(state, os.DirFS(kept)); err != nil { // as if it had ended before its files were renamed
+		if err := os.CopyFS(state, os.DirFS(kept)); err != nil { // as if it had crashed before renaming its files
 			t.Fatal(err)
 		}
 	}
-	last := serveAlone(t, alone(t, dir, file(dir, "a", ""))) // b is away
+	last := serveAlone(t, alone(t, dir, file(dir, "a", ""))) // without backend b
 	if err := adopt(t, after, to); err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +130,7 @@ func TestTheLatestRecordIsAdoptedAfterAttemptsThatFailed(t *testing.T) {
 	}
 }
 
-// An old unit file must not have a host take commits beside its cluster.
+// An old unit file must not make a host accept commits outside its cluster.
 func TestAHostOfAClusterIsNotServedAlone(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// mixedBlobs is a mirror as the first version served it: of its three files only those in with
-// have a directory for blobs, and none was ever stored.
+// mixedBlobs creates a mirror as the first release served it. Of its three files, only those in
+// with have a blob directory, and no blob was ever stored.
 func mixedBlobs(t *testing.T, dir string, with ...string) (file string) {
 	t.Helper()
 	cfg := raidstorage.Config{StateDir: filepath.Join(dir, "state")}
@@ -44,7 +44,7 @@ func mixedBlobs(t *testing.T, dir string, with ...string) (file string) {
 	return file + "</raidstorage>\n"
 }
 
-// Whoever adds the lines that the error names has a mirror that starts with all members.
+// After adding the lines that the error names, the mirror starts with all backends.
 func TestTheNamedBlobDirsAreAllThatIsMissing(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -84,7 +84,7 @@ func TestAllMembersGetTheirFirstBlobDir(t *testing.T) {
 	wantOptimal(t, text)
 }
 
-// Where a member has blobs, one that gets a directory for them now lacks them.
+// If another backend has blobs, a backend with a newly configured blob directory lacks them.
 func TestABlobDirBesideOneWithBlobs(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -100,7 +100,7 @@ func TestABlobDirBesideOneWithBlobs(t *testing.T) {
 	}
 }
 
-// wantOptimal opens the mirror of a file, which must have all members in sync at once.
+// wantOptimal opens the configured mirror, which must have all backends in sync immediately.
 func wantOptimal(t *testing.T, text string) {
 	t.Helper()
 	o, err := load(t, text, nil).Open(t.Context(), nil)

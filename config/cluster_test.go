@@ -13,7 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// clusterFile is the file of two hosts, with %HOSTS%, %KEYS%, %MEMBER% and %BESIDE% for what a test adds.
+// clusterFile is the configuration of two hosts. Tests insert text at %HOSTS%, %KEYS%, %MEMBER% and
+// %BESIDE%.
 const clusterFile = `%import gocept.zeoraid
 <zeo>
   address 0.0.0.0:8100
@@ -52,7 +53,7 @@ func clusterText(replace ...string) string {
 	return strings.NewReplacer("%KEYS%", "", "%HOSTS%", "", "%MEMBER%", "", "%BESIDE%", "").Replace(text)
 }
 
-// loadHost loads a file as the host of that name; empty: nobody says which host this is.
+// loadHost loads a configuration as the named host. With "", the host is not specified.
 func loadHost(t *testing.T, text, host string) (*config.Config, error) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "zeo.conf")
@@ -81,7 +82,7 @@ func TestACluster(t *testing.T) {
 	if diff := cmp.Diff(want, c.Cluster); diff != "" {
 		t.Errorf("the cluster (-want +got):\n%s", diff)
 	}
-	// Only the disks of this host are looked at.
+	// Only this host's disks are checked.
 	if len(c.Warnings) != 2 || !strings.Contains(c.Warnings[0].String(), "/srv/zeo") {
 		t.Errorf("warnings: %v", c.Warnings)
 	}
@@ -123,7 +124,7 @@ func TestAHostFindsOutWhichItIs(t *testing.T) {
 			address = ip.IP.String()
 		}
 	}
-	if address != "" { // else this machine has no network, and nothing to tell it by
+	if address != "" { // otherwise this machine has no address that identifies it
 		c, err := loadHost(t, strings.Replace(clusterText(), "10.99.0.1:", net.JoinHostPort(address, ""), 1), "")
 		if err != nil {
 			t.Fatal(err)
@@ -132,7 +133,7 @@ func TestAHostFindsOutWhichItIs(t *testing.T) {
 			t.Errorf("it is host %q (%v)", h.Name, err)
 		}
 	}
-	for _, other := range []string{"10.99.0.1", "127.0.0.1"} { // another machine's, and every machine's
+	for _, other := range []string{"10.99.0.1", "127.0.0.1"} { // another machine's address, and one that every machine has
 		c, err := loadHost(t, strings.Replace(clusterText(), "10.99.0.1", other, 1), "")
 		if err != nil {
 			t.Fatal(err)
@@ -159,7 +160,7 @@ func TestTheEnvironmentSaysWhichHostItIs(t *testing.T) {
 	}
 }
 
-// Each says what is wrong and what to write, once.
+// Each error is reported once, and says what is wrong and what to write.
 func TestFaultsOfAClusterSayWhatToWrite(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -201,7 +202,7 @@ func TestAHostNeedsACluster(t *testing.T) {
 	}
 }
 
-// Without the cluster's seat two hosts could serve a mirror at the same time.
+// Without the leader lock, two hosts could serve a mirror at the same time.
 func TestAClusterIsNotServedByAServerAlone(t *testing.T) {
 	t.Parallel()
 	c, err := loadHost(t, clusterText(), "one")

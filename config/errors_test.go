@@ -12,8 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// faulty are files with what is said of them. The %s of a template stands in line 3,
-// within <zeo>, or at the end, from line 6 on.
+// These templates insert a faulty text in line 3, within <zeo>, or at the end, from line 6.
 const (
 	inServer = "<zeo>\naddress 8100\n%s\n</zeo>\n<mappingstorage 1/>\n"
 	atEnd    = "<zeo>\naddress 8100\n</zeo>\n<mappingstorage 1/>\n\n%s\n"
@@ -21,10 +20,10 @@ const (
 
 type faultCase struct {
 	name     string
-	template string // inServer or atEnd; empty: text is the whole file
+	template string // inServer or atEnd; "" if text is the whole file
 	text     string
 	want     []string
-	// python is true where ZConfig takes the file and we do not.
+	// python is true if ZConfig accepts the file that we reject.
 	python bool
 }
 
@@ -62,7 +61,7 @@ func faultCases() []faultCase {
 			want: one(`zeo.conf:3: pid-filename: the directory of "/no/such/dir/zeo.pid" does not exist; create it, or mount its disk`)},
 		{name: "old authentication", template: inServer, text: "authentication-protocol digest",
 			want: one("zeo.conf:3: authentication-protocol: ZEO 5 and later have no password authentication; use <ssl>")},
-		{name: "port", template: inServer, text: "address localhost:65536", // a second address is ours
+		{name: "port", template: inServer, text: "address localhost:65536", // unlike ZEO, we accept a second address
 			want: one("zeo.conf:3: address: port 65536 is not between 0 and 65535")},
 		{name: "ssl without files", template: inServer, text: "<ssl>\nauthenticate DYNAMIC\npassword-function a.b\n</ssl>",
 			want: []string{
@@ -230,7 +229,7 @@ func faultCases() []faultCase {
 
 func quoted(s string) string { return `"` + s + `"` }
 
-// t0 is a file in the working directory.
+// t0 returns the absolute path of a file in the working directory.
 func t0(name string) string {
 	abs, err := filepath.Abs(name)
 	if err != nil {

@@ -2,19 +2,20 @@ package config
 
 import "time"
 
-// PlaceOf is what the status says of where a member is.
+// PlaceOf returns the location of a backend as the status shows it.
 func PlaceOf(v Storage) string { return location(v) }
 
-// CallTimeout is how long a call to a member may take that is a ZEO server.
+// CallTimeout returns the call timeout for a backend that is a ZEO server.
 func (m *Mirror) CallTimeout() time.Duration { return m.clientOptions("", nil).CallTimeout }
 
-// InTime is what a start does with directories.
+// InTime runs do with the timeout that startup uses for directories, and reports whether it
+// returned.
 func InTime(do func()) (ended bool) {
 	_, ended = withDiskTimeout(func() struct{} { do(); return struct{}{} })
 	return ended
 }
 
-// NotOurs is the error of a storage that could not be opened.
+// NotOurs returns the explained error for a storage that could not be opened.
 func NotOurs(f *FileStorage, err error) error { return f.explainPermission(err) }
 
 // The TLS configurations with which a leader and a ZEO client backend connect.

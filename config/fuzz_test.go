@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// FuzzLoad reads a file that may include another one, which may include it.
+// FuzzLoad loads two files that may include each other.
 func FuzzLoad(f *testing.F) {
 	for _, name := range []string{"talk.conf", "recipe.conf", "container.conf"} {
 		text, err := os.ReadFile(filepath.Join("testdata", name))

@@ -9,8 +9,8 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// TestPlacesOfMembers: people find a member by what the status says of it, and the record
-// goes by something else.
+// The status shows a backend's location for operators, and the membership record uses a separate
+// identity.
 func TestPlacesOfMembers(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

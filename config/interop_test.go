@@ -34,8 +34,8 @@ func python(t testing.TB) string {
 	return p
 }
 
-// zeoLoad has ZEO load the files, and returns what it made of each, nil where it
-// refused, and the reasons.
+// zeoLoad has ZEO load the files. It returns the result for each, nil if ZEO rejected it, and the
+// error messages.
 func zeoLoad(t testing.TB, paths []string, vars map[string]string) ([]map[string]any, string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "zeoconf.py"))
@@ -71,12 +71,12 @@ func zeoLoad(t testing.TB, paths []string, vars map[string]string) ([]map[string
 	return all, stderr.String()
 }
 
-// slogLevel is where a level of Python's stands among slog's.
+// slogLevel converts a Python log level to a slog level.
 func slogLevel(level any) any {
 	return max(-8, float64(int(level.(float64)-20)*4/10))
 }
 
-// view is a configuration as zeoconf.py shows it.
+// view returns a configuration in the format of zeoconf.py.
 func view(t testing.TB, c *config.Config) map[string]any {
 	t.Helper()
 	s := c.Server
@@ -96,7 +96,7 @@ func view(t testing.TB, c *config.Config) map[string]any {
 		})
 	}
 	v["storages"], v["logs"] = storages, logs
-	text, err := json.Marshal(v) // so that numbers are of the same type
+	text, err := json.Marshal(v) // normalizes the types of numbers
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +175,7 @@ func TestZEORefusesWhatWeRefuse(t *testing.T) {
 	}
 }
 
-// rich has all that both take.
+// rich uses every feature that both parsers accept.
 const rich = `%define Name va$$lue
 # comment
 %define other ${NAME}$(VAR)
@@ -225,7 +225,7 @@ const rich = `%define Name va$$lue
 // part is included by rich.
 const part = "%define more 1\n<mappingstorage 4>\nname $more\n</mappingstorage>\n"
 
-// mutate changes, in one or two places, what the syntax is made of.
+// mutate changes syntactic elements in one or two places.
 func mutate(r *rand.Rand, text string) string {
 	lines := strings.SplitAfter(text, "\n")
 	for range 1 + r.IntN(2) {
@@ -272,7 +272,7 @@ func TestZEOAgreesOnRandomFiles(t *testing.T) {
 			if d := cmp.Diff(view(t, c), all[i]); d != "" {
 				t.Errorf("ours and ZEO's differ: %s\n%s", d, text)
 			}
-		case err == nil && len(c.Server.Addresses) > 1: // ours alone
+		case err == nil && len(c.Server.Addresses) > 1: // only we accept several addresses
 		case err != nil && all[i] != nil && stricter(err):
 		case (err == nil) != (all[i] != nil):
 			t.Errorf("%s: ZEO takes it: %v, ours says %v\n%s%s", paths[i], all[i] != nil, err, changed(text), grep(reasons, paths[i]))
@@ -286,15 +286,15 @@ func TestZEOAgreesOnRandomFiles(t *testing.T) {
 	}
 }
 
-// stricter tells whether all faults are such as ZEO finds, if at all, when it opens what
-// the file describes.
+// stricter reports whether ZEO would detect all these faults only when it opens the storages, if at
+// all.
 func stricter(err error) bool {
 	all, ok := errors.AsType[*config.Error](err)
 	ours := regexp.MustCompile("has no port|not a valid host name|is not between|<blobstorage> already sets it|is already used in line|read-only is (also )?on|with exactly this name|is empty|is this server's own address|is already a backend")
 	return ok && !slices.ContainsFunc(all.Faults, func(f config.Fault) bool { return !ours.MatchString(f.Message) })
 }
 
-// changed shows the lines that are not in rich.
+// changed returns the lines that are not in rich.
 func changed(text string) string {
 	var b strings.Builder
 	for line := range strings.Lines(text) {
@@ -314,8 +314,8 @@ func grep(text, word string) string {
 	return ""
 }
 
-// refusedKeys are all that ZEO's schema knows and no file of ours may have, with a word of
-// what we say. A "*" stands for every key of a section.
+// refusedKeys lists the keys of ZEO's schema that we reject, each with part of our message. A "*"
+// stands for every key of a section.
 var refusedKeys = map[string]string{
 	"filestorage create":        "would delete the database",
 	"filestorage quota":         "are not supported",
@@ -325,17 +325,17 @@ var refusedKeys = map[string]string{
 	"email-notifier *":          "is not supported",
 	"http-logger *":             "is not supported",
 	"win32-eventlog *":          "is not supported",
-	"zeoclient shared-blob-dir": "blob-dir is missing", // alone
+	"zeoclient shared-blob-dir": "blob-dir is missing", // rejected only without blob-dir
 }
 
-// Every key of ZEO's schema is taken, or refused with a reason that this list has.
+// Every key of ZEO's schema is either accepted or listed in refusedKeys.
 func TestEveryKeyOfZEOIsKnown(t *testing.T) {
 	t.Parallel()
 	out, err := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "zeokeys.py")).Output()
 	if err != nil {
 		t.Fatal(err)
 	}
-	// What each section needs, and what is around it.
+	// These tables give each section's required keys and surrounding text.
 	needs := map[string]string{
 		"zeo": "address 1", "filestorage": "path Data.fs", "zeoclient": "server 1", "fullstorage": "envdir x",
 		"minimalstorage": "envdir x", "blobstorage": "blob-dir b", "runner": "program x", "logfile": "path x",
@@ -354,7 +354,7 @@ func TestEveryKeyOfZEOIsKnown(t *testing.T) {
 		typ, rest, _ := strings.Cut(strings.TrimSpace(line), " ")
 		key, value, _ := strings.Cut(rest, " ")
 		if typ == "ssl" && key != "password-function" {
-			continue // tls_test.go has certificates
+			continue // tls_test.go covers certificates
 		}
 		var body string
 		for need := range strings.Lines(needs[typ]) {
@@ -368,7 +368,7 @@ func TestEveryKeyOfZEOIsKnown(t *testing.T) {
 		}
 		text := around[typ]
 		if text == "" {
-			text = "<zeo>\naddress 2\n</zeo>\n%s" // the clients' server has 1
+			text = "<zeo>\naddress 2\n</zeo>\n%s" // zeoclient sections connect to port 1
 		}
 		if typ == "ssl" {
 			text = "<zeo>\naddress 1\n%s</zeo>\n<mappingstorage/>"
@@ -412,7 +412,7 @@ func TestZEOTakesWhatWeAccept(t *testing.T) {
 	var names, paths []string
 	for name, c := range acceptedCases() {
 		server := c.server
-		if !strings.HasPrefix(server, "address ") { // ZEO takes one only
+		if !strings.HasPrefix(server, "address ") { // ZEO accepts only one address
 			server += "\naddress 1"
 		}
 		text := "<zeo>\n" + server + "\n</zeo>\n" + strings.ReplaceAll(c.more, "DIR", t.TempDir()) + "\n"

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// write makes a folder with the files and returns the path of the one named zeo.conf.
+// write creates a directory with the files, and returns the path of zeo.conf in it.
 func write(t testing.TB, files map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -40,7 +40,7 @@ func env(vars map[string]string) config.Options {
 	}}
 }
 
-// load reads text as a file that must be right.
+// load loads text as a configuration that must be valid.
 func load(t testing.TB, text string, vars map[string]string) *config.Config {
 	t.Helper()
 	c, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(vars))
@@ -59,10 +59,10 @@ func messages(faults []config.Fault) []string {
 	return all
 }
 
-// diff compares all but the places.
+// diff compares two values, ignoring source positions.
 func diff(got, want any) string { return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{})) }
 
-// makeDirs makes folders under a new one, which it returns.
+// makeDirs creates directories under a new one, which it returns.
 func makeDirs(t testing.TB, names ...string) string {
 	t.Helper()
 	root := t.TempDir()
@@ -288,10 +288,10 @@ func TestEverySettingIsRead(t *testing.T) {
 	}
 }
 
-// acceptedCases are what ZEO takes, whether or not its server can do anything with it, and
-// what we make of it.
+// acceptedCases returns configurations that ZEO accepts, even if its server cannot use them, with
+// our warnings.
 func acceptedCases() map[string]struct {
-	server, more string // in <zeo>, and behind it
+	server, more string // text inside <zeo>, and after it
 	warnings     []string
 } {
 	return map[string]struct {
@@ -335,7 +335,7 @@ func TestWhatCanBeObeyedIsAccepted(t *testing.T) {
 	}
 }
 
-// Editors of some systems begin a file so.
+// Some editors start a file with a byte order mark.
 func TestAByteOrderMarkIsNoMistake(t *testing.T) {
 	t.Parallel()
 	files := map[string]string{"zeo.conf": "\ufeff<zeo>\r\naddress 1\r\n</zeo>\r\n%include more.conf\r\n", "more.conf": "\ufeff<mappingstorage/>\r\n"}
@@ -346,7 +346,7 @@ func TestAByteOrderMarkIsNoMistake(t *testing.T) {
 	open(t, cfg)
 }
 
-// What comes from the environment may be a password, and faults get into logs.
+// A value from the environment may be a password, and errors end up in logs.
 func TestFaultsDoNotShowTheEnvironment(t *testing.T) {
 	t.Parallel()
 	text := `%define pass x$(SECRET)

@@ -109,8 +109,8 @@ func TestLogsRotateAndReopen(t *testing.T) {
 	}
 }
 
-// A server that has run out of open files says so, in many lines. They must not push out what the log has.
-// No other test runs beside this one, which lets nobody open a file.
+// A server that has run out of file descriptors logs many errors, which must not rotate the
+// existing logs away. The test is not parallel, because it prevents the process from opening files.
 func TestALogThatCannotBeBegunAnewKeepsTheOldOnes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	logger, out, err := config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 1000, OldFiles: 2}}}.Logger(nil, nil)
@@ -173,7 +173,7 @@ func TestTheLogGoesToSyslog(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer out.Close()
-	logger.Info("lost") // nobody is there yet, which is no reason not to start
+	logger.Info("lost") // a missing syslog daemon does not prevent startup
 	system, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)

@@ -18,8 +18,8 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// A mirror must start when a member's disk is away: that is what it is for. A storage
-// without a mirror cannot be served then.
+// A mirror must start when a backend's disk is missing. A storage without a mirror cannot be served
+// in that case.
 func TestMissingDirectoryOfAMember(t *testing.T) {
 	t.Parallel()
 	c := load(t, `<zeo>
@@ -43,8 +43,8 @@ address 8100
 	}
 }
 
-// The disk with the blobs of the only member is not mounted. Without them nothing is served,
-// and what the error says to type works.
+// The only backend's blob disk is not mounted. Nothing is served without it, and the command in the
+// error works.
 func TestMissingBlobsOfTheOnlyMember(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "the site's data")
@@ -89,7 +89,8 @@ address 8100
 	checkData(t, open(t, c).Storages["1"], oid, "kept")
 }
 
-// A database goes on whatever its name looks like, and a new one may be in a folder with such a name.
+// An existing database opens whatever its name looks like, and a new one may be in a directory with
+// such a name.
 func TestADatabaseWithANumberSignInItsName(t *testing.T) {
 	t.Parallel()
 	dir := makeDirs(t, "site #1")
@@ -100,13 +101,14 @@ func TestADatabaseWithANumberSignInItsName(t *testing.T) {
 	open(t, load(t, "<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath "+path+"\n</filestorage>\n<filestorage 2>\npath "+dir+"/site #1/Data.fs\n</filestorage>\n", nil))
 }
 
-// The disk with the blobs of a storage without a mirror is not mounted. It may be that there never were any, so it is
-// served; but whoever looks into the log can mount the disk before many blobs are beneath it.
+// The blob disk of a storage without a mirror is not mounted. The storage may never have had blobs,
+// so it is served. A log message lets the operator mount the disk before many blobs are written to
+// the mount point.
 func TestANewBlobDirectoryOfAnOldDatabaseIsToldOf(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath %[1]s/Data.fs\nblob-dir %[1]s/blobs\n</filestorage>\n", dir), nil)
-	for i, want := range []bool{false, false, true, false} { // a new one, as it was, without its blobs, as it was
+	for i, want := range []bool{false, false, true, false} { // new, unchanged, without its blobs, unchanged
 		if want {
 			if err := os.RemoveAll(filepath.Join(dir, "blobs")); err != nil {
 				t.Fatal(err)
@@ -127,7 +129,8 @@ func TestANewBlobDirectoryOfAnOldDatabaseIsToldOf(t *testing.T) {
 	}
 }
 
-// The disk with the record has a bad sector. What the error says to type works, and nothing is lost.
+// The disk with the membership record has a bad sector. The command in the error works, and nothing
+// is lost.
 func TestADamagedRecord(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "the site's data")
@@ -170,7 +173,8 @@ address 8100
 	checkData(t, o.Storages["1"], oid, "kept")
 }
 
-// Root has made the directory on a new disk, as a message said, and the server runs as another user.
+// Root has created the directory on a new disk, as a message advised, and the server runs as
+// another user.
 func TestAMemberOfAnotherUser(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "new disk")
@@ -185,7 +189,7 @@ func TestAMemberOfAnotherUser(t *testing.T) {
 		if !errors.Is(err, denied) || !regexp.MustCompile(want).MatchString(err.Error()) {
 			t.Errorf("%v, want %s", err, want)
 		}
-		if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(f.Path, nil, 0o600)); err != nil { // for the next one
+		if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(f.Path, nil, 0o600)); err != nil { // for the next iteration
 			t.Fatal(err)
 		}
 	}
@@ -194,8 +198,8 @@ func TestAMemberOfAnotherUser(t *testing.T) {
 	}
 }
 
-// An earlier version took a comment for a part of the name, and made such a file. Its disk may be away: the mirror
-// can do without, and the start must not be refused.
+// An earlier version took a comment for part of the path, and created such a file. Its disk may be
+// missing, which must not prevent the mirror from starting.
 func TestAMemberWithAnOddNameMayBeAway(t *testing.T) {
 	t.Parallel()
 	dir := makeDirs(t, "state")
@@ -208,7 +212,7 @@ func TestAMemberWithAnOddNameMayBeAway(t *testing.T) {
 	}
 }
 
-// openFails returns what opening says.
+// openFails returns the error text of an Open that must fail.
 func openFails(t *testing.T, c *config.Config) string {
 	t.Helper()
 	o, err := c.Open(t.Context(), nil)

@@ -209,7 +209,7 @@ func TestAStorageWithoutGCRefusesWhatAnotherOneFound(t *testing.T) {
 	checkData(t, s, 0, "N.N.")
 }
 
-// Beside a server that collects no garbage either nothing is in the way of a pack.
+// Alongside a server that also collects no garbage, nothing prevents a pack.
 func TestAStorageWithoutGCKeepsNothingFromBeingGarbage(t *testing.T) {
 	t.Parallel()
 	c := &config.Config{Storages: []config.Storage{
@@ -243,7 +243,7 @@ func TestOpenIsAllOrNothing(t *testing.T) {
 		if err == nil || o != nil || !strings.HasPrefix(err.Error(), "storage "+bad.Name+": ") {
 			t.Errorf("%s: Open: %v", name, err)
 		}
-		// The lock of the good one is free again.
+		// The valid storage has been unlocked.
 		open(t, &config.Config{Storages: []config.Storage{good}}).Close()
 	}
 }
@@ -320,7 +320,7 @@ func TestTheServersSettingsReachIt(t *testing.T) {
 	}
 }
 
-// The first blob would put such a member out of the mirror, and leave one copy less.
+// The first blob would remove such a backend from the mirror, and cost a replica.
 func TestAMemberWithoutBlobsIsRefused(t *testing.T) {
 	t.Parallel()
 	c, mirror := defaultMirror(t, t.TempDir())
@@ -340,7 +340,7 @@ func TestAMemberWithoutBlobsIsRefused(t *testing.T) {
 	open(t, c) // a database without blobs
 }
 
-// TestAServerMayTakeAsLongAsTheMirrorWaits: its client must not give up before.
+// The ZEO client must not time out before the mirror does.
 func TestAServerMayTakeAsLongAsTheMirrorWaits(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -375,8 +375,7 @@ func TestAFileOutsideAMirrorSkipsPrefetchedOIDs(t *testing.T) {
 	}
 }
 
-// serve runs what a configuration describes, until the test ends, and returns where
-// it listens.
+// serve serves a configuration until the test ends, and returns its listeners.
 func serve(t testing.TB, c *config.Config) []net.Listener {
 	t.Helper()
 	o := open(t, c)

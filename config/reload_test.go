@@ -19,7 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// reloadFile is a configuration with the members and keys of its mirror, and more.
+// reloadFile returns a configuration with the given backends and keys in its mirror, followed by
+// more.
 func reloadFile(dir, mirror, more string) string {
 	text := "<zeo>\n address 127.0.0.1:0\n</zeo>\n<raidstorage main>\n state-dir " + filepath.Join(dir, "state") + "\n"
 	for line := range strings.SplitSeq(mirror, ";") {
@@ -27,7 +28,7 @@ func reloadFile(dir, mirror, more string) string {
 		if n, ok := strings.CutPrefix(line, "file "); ok {
 			line = fmt.Sprintf("<filestorage %s>\n path %s\n</filestorage>", n[:1], filepath.Join(dir, strings.TrimSpace(n[1:])+".fs"))
 		}
-		if n, ok := strings.CutPrefix(line, "role "); ok { // of member 2, which is b
+		if n, ok := strings.CutPrefix(line, "role "); ok { // applies to backend 2, whose file is b
 			line = fmt.Sprintf("<filestorage 2>\n path %s\n role %s\n</filestorage>", filepath.Join(dir, "b.fs"), strings.ReplaceAll(n[2:], " bandwidth", "\n bandwidth"))
 		}
 		text += line + "\n"
@@ -132,7 +133,7 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 	}
 }
 
-// A role that changes in the file does not replace the member.
+// Changing a role in the file does not replace the backend.
 func TestReloadOfARole(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -169,7 +170,7 @@ func isInvalid(err error) bool {
 	return ok
 }
 
-// Changes of one mirror are not forgotten for those of another one, whatever they are.
+// Changes to one mirror are not hidden by any changes to another.
 func TestDiffOfTwoMirrorsChangesOneAtATime(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -188,7 +189,7 @@ func TestDiffOfTwoMirrorsChangesOneAtATime(t *testing.T) {
 	}
 }
 
-// Lines that move, comments and other spellings of a path change nothing.
+// Moved lines, comments and other spellings of a path are not changes.
 func TestDiffIsNotOfPlaces(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -201,7 +202,7 @@ func TestDiffIsNotOfPlaces(t *testing.T) {
 	}
 }
 
-// A path that is written in another way leads to the same files: no copy is taken out for it.
+// Another spelling of a path names the same files, so no backend is replaced for it.
 func TestDiffIsNotOfSpellings(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -213,7 +214,7 @@ func TestDiffIsNotOfSpellings(t *testing.T) {
 	}
 }
 
-// A database may move with its state; a member that moves alone is not trusted.
+// A database may move together with its state. A backend that moves alone is not trusted.
 func TestADatabaseMayMoveWithItsState(t *testing.T) {
 	t.Parallel()
 	for _, what := range []string{"all", "exchanged", "other blobs"} {
@@ -262,8 +263,8 @@ func TestADatabaseMayMoveWithItsState(t *testing.T) {
 	}
 }
 
-// A member that gets another blob directory keeps its file, which only one storage at a time
-// can have open: the old one makes way.
+// A backend that gets another blob directory keeps its file. The file cannot be opened twice, so
+// the old storage is closed first.
 func TestReloadOfAMemberThatKeepsItsFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -271,7 +272,7 @@ func TestReloadOfAMemberThatKeepsItsFile(t *testing.T) {
 		backends := ""
 		for _, m := range []string{"1", "2"} {
 			backends += fmt.Sprintf("<filestorage %s>\n path %s/%[1]s.fs\n blob-dir %[2]s/%[1]s%[3]s\n</filestorage>\n", m, dir, blobs)
-			blobs = "" // of the second one
+			blobs = "" // only the first backend's directory changes
 		}
 		return "<zeo>\n address 1\n</zeo>\n<raidstorage main>\n state-dir " + dir + "/state\n" + backends + "</raidstorage>\n"
 	}
@@ -315,7 +316,7 @@ func testReloadOfTheEventProgram(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer o.Close()
-	defer r.Close() // nobody reads the log any more
+	defer r.Close() // the log is no longer read
 	if err := o.Mirrors["main"].Disable(t.Context(), "b", "a test"); err != nil {
 		t.Fatal(err)
 	}

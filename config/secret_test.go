@@ -36,7 +36,7 @@ func TestTokenFiles(t *testing.T) {
 	}
 }
 
-// TestTokenThatAllCanRead is warned of.
+// A world-readable token file causes a warning.
 func TestTokenThatAllCanRead(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// buildout is a site that buildout has made, with a mirror in the file of a part.
+// buildout is a site that zc.buildout has created, with a mirror in a part's configuration.
 type buildout struct{ root, part, conf string }
 
 func newBuildout(t *testing.T) buildout {
@@ -25,7 +25,8 @@ func newBuildout(t *testing.T) buildout {
 	return b
 }
 
-// run does what the recipe does when a package has changed, with members in this order.
+// run recreates the part as the recipe does after a package change, with the backends in this
+// order.
 func (b buildout) run(t *testing.T, backends ...string) {
 	t.Helper()
 	text := "<zeo>\n  address 127.0.0.1:0\n</zeo>\n<raidstorage main>\n"
@@ -50,7 +51,7 @@ func (b buildout) load(t *testing.T) *config.Config {
 
 func stateDirOf(c *config.Config) string { return c.Storages[0].Kind.(*config.Mirror).StateDir }
 
-// A copy that was taken out must not pass for a whole one because buildout has run.
+// A disabled replica must not pass for an up-to-date one because buildout has run.
 func TestTheRecordOutlivesBuildout(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
@@ -62,7 +63,7 @@ func TestTheRecordOutlivesBuildout(t *testing.T) {
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	for _, backends := range [][]string{{"a", "b"}, {"b", "a"}, {"c", "b", "a"}} { // the same, reordered, a new first one
+	for _, backends := range [][]string{{"a", "b"}, {"b", "a"}, {"c", "b", "a"}} { // unchanged, reordered, and with a new first backend
 		site.run(t, backends...)
 		c := site.load(t)
 		if got, want := stateDirOf(c), filepath.Join(site.root, "var/zeoserver-main-state"); got != want || len(c.Warnings) > 0 {
@@ -79,8 +80,8 @@ func TestTheRecordOutlivesBuildout(t *testing.T) {
 	}
 }
 
-// An earlier version kept the record in the part's folder. It stays in force there, and doing
-// what the warning says brings it to the place where it lasts.
+// An earlier version kept the record in the part's directory. It remains valid there, and following
+// the warning moves it to a persistent location.
 func TestARecordInAPartGoesOn(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
@@ -111,7 +112,7 @@ func TestARecordInAPartGoesOn(t *testing.T) {
 	checkData(t, o.Storages["main"], oid, "kept")
 }
 
-// Nobody but the operator knows which of two records is the mirror's.
+// Only the operator knows which of two records belongs to the mirror.
 func TestTwoRecordsAreRefused(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
@@ -129,8 +130,8 @@ func TestTwoRecordsAreRefused(t *testing.T) {
 	}
 }
 
-// A folder named parts is not buildout's by its name alone; and a record that is there counts,
-// whatever became of buildout's own files.
+// A directory named parts does not prove a buildout. An existing record counts, even if buildout's
+// own files are gone.
 func TestOnlyBuildoutsPartsHaveTheirStateElsewhere(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
@@ -151,7 +152,7 @@ func TestOnlyBuildoutsPartsHaveTheirStateElsewhere(t *testing.T) {
 	}
 }
 
-// defaultMirror is the configuration of serve without one, and its mirror.
+// defaultMirror returns the configuration that serve uses without a file, and its mirror.
 func defaultMirror(t *testing.T, dir string) (*config.Config, *config.Mirror) {
 	t.Helper()
 	c, err := config.Default(dir, "127.0.0.1:0", "", "")
@@ -173,8 +174,8 @@ func TestNewDirectoriesAreForTheirOwnerAlone(t *testing.T) {
 	}
 }
 
-// The folder of a disk that is not mounted is empty, or not even there: a member that was
-// in sync is not begun anew in it.
+// The directory of an unmounted disk is empty or missing. A backend that was in sync is not
+// recreated in it.
 func TestAMemberThatWasThereIsNotMadeAnew(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -186,7 +187,7 @@ func TestAMemberThatWasThereIsNotMadeAnew(t *testing.T) {
 		t.Fatal(err)
 	}
 	c, mirror := defaultMirror(t, dir)
-	mirror.AutoRecover = false // which would begin it anew
+	mirror.AutoRecover = false // a recovery would recreate it
 	o := open(t, c)
 	if status := o.Mirrors["1"].Status(); len(status.Membership.InSync) != 1 {
 		t.Errorf("in sync: %v", status.Membership.InSync)

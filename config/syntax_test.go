@@ -34,7 +34,7 @@ func TestIncludedFilesStandWhereTheyAreIncluded(t *testing.T) {
 	if pos := mirror.Members[1].Pos; pos != backends {
 		t.Errorf("the second member is at %v", pos)
 	}
-	// The same by a URL.
+	// A file URL works too.
 	url := write(t, map[string]string{"zeo.conf": "%include file://" + path})
 	if _, err := config.Load(url, env(nil)); err != nil {
 		t.Error(err)

@@ -67,17 +67,17 @@ func TestWhatAKilledServerLeftIsRemoved(t *testing.T) {
 	}
 	open(t, c)
 	entries, err := os.ReadDir(temp)
-	if err != nil || len(entries) != 1 || entries[0].Name() != "BUD5.tmp" { // a client's of Python
+	if err != nil || len(entries) != 1 || entries[0].Name() != "BUD5.tmp" { // belongs to a Python client
 		t.Errorf("left are %v, %v", entries, err)
 	}
 }
 
-// Blobs wait on the disks of members. When one of them is gone they must wait elsewhere.
+// Blobs are spooled on the backends' disks. If one disk is lost, they must be spooled elsewhere.
 func TestBlobsGoOnWithoutTheDiskOfAMember(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c, _ := defaultMirror(t, dir)
-	if err := open(t, c).Close(); err != nil { // now the directories are there
+	if err := open(t, c).Close(); err != nil { // creates the directories
 		t.Fatal(err)
 	}
 	listener := serve(t, c)[0]
@@ -104,7 +104,8 @@ func TestBlobsGoOnWithoutTheDiskOfAMember(t *testing.T) {
 	}
 }
 
-// A mirror starts without the member whose disk hangs. What a killed server left there is not waited for either.
+// A mirror starts without a backend whose disk hangs. It does not wait to remove a killed server's
+// temporary files there either.
 func TestAStartWaitsForNoFilesOnADiskThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answers := make(chan struct{})
@@ -119,7 +120,7 @@ func TestAStartWaitsForNoFilesOnADiskThatHangs(t *testing.T) {
 	})
 }
 
-// Two sites may have one temp-dir. What clients upload to one of them is not thrown away when the other one starts.
+// Two sites may share a temp-dir. Starting one must not delete uploads to the other.
 func TestAStartLeavesTheUploadsOfOthers(t *testing.T) {
 	t.Parallel()
 	temp := filepath.Join(t.TempDir(), "temp")

@@ -14,8 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// slowTerm is a term in which the directories of a mirror answer after a time: its register is asked for
-// beside them.
+// slowTerm simulates slow mirror directories. It delays Register, which is called together with the
+// directory checks.
 type slowTerm struct {
 	config.Term
 	answers time.Duration
@@ -52,7 +52,7 @@ func TestAHostWhoseDiskHangsLeavesTheSeatToOthers(t *testing.T) {
 	})
 }
 
-// oneTerm is a term without a cluster. sent is the epoch of the last change of the record.
+// oneTerm is a term without a cluster. sent is the epoch of the record's last update.
 type oneTerm struct {
 	register raidstorage.MemoryRegister
 	sent     uint64
@@ -64,7 +64,7 @@ func (*oneTerm) Confirm(context.Context) error          { return nil }
 func (*oneTerm) Notice(err error) error                 { return err }
 func (o *oneTerm) Sent(string) uint64                   { return o.sent }
 
-// H9: members prove that a term stands, but not while it is in doubt who is in sync.
+// Backends can confirm a term, but not while the in-sync set is in doubt (rule H9).
 func TestMembersProveNothingWhileTheRecordIsInDoubt(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -90,7 +90,7 @@ func TestMembersProveNothingWhileTheRecordIsInDoubt(t *testing.T) {
 	if err := o.Stands(t.Context()); err != nil {
 		t.Errorf("all members say so: %v", err)
 	}
-	term.sent++ // and its answer was lost
+	term.sent++ // an update whose reply was lost
 	if o.Stands(t.Context()) == nil {
 		t.Error("it stands, though another member may be in sync")
 	}

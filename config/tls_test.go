@@ -28,7 +28,7 @@ import (
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
-	file string // of its certificate
+	file string // the path of its certificate
 }
 
 func newKey(t testing.TB) *ecdsa.PrivateKey {
@@ -100,7 +100,7 @@ func (a *authority) signWith(t testing.TB, dir, name string, key *ecdsa.PrivateK
 	return path
 }
 
-// clientTLS is what a file makes of the lines of a client's <ssl>.
+// clientTLS parses the lines of a client's <ssl> section.
 func clientTLS(t testing.TB, lines ...string) *config.TLS {
 	t.Helper()
 	c := load(t, "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver db.example:1\n<ssl>\n"+
@@ -154,7 +154,7 @@ func TestServersAskForCertificates(t *testing.T) {
 	}
 }
 
-// handshake connects and returns what either side has against it.
+// handshake connects, and returns the errors of both sides.
 func handshake(t testing.TB, l net.Listener, v *config.TLS) string {
 	t.Helper()
 	cfg, err := v.ClientConfig()
@@ -263,7 +263,7 @@ func withCRLSign(c *x509.Certificate) *x509.Certificate {
 	return &signing
 }
 
-// A certificate lasts some months, and a server runs for longer. A renewed one needs no restart.
+// A server outlives its certificate, so a renewal must not need a restart.
 func TestARenewedCertificateIsUsedAtOnce(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -292,7 +292,7 @@ func TestARenewedCertificateIsUsedAtOnce(t *testing.T) {
 			return err
 		}
 		defer conn.Close()
-		_, err = conn.Read(make([]byte, 1)) // the server greets whom it lets in
+		_, err = conn.Read(make([]byte, 1)) // the server greets accepted clients
 		return err
 	}
 	if err := connect(old, old.sign(t, dir, "first.example")); err != nil {
@@ -303,7 +303,7 @@ func TestARenewedCertificateIsUsedAtOnce(t *testing.T) {
 	if err := connect(ca, ca.sign(t, dir, "second.example")); err != nil {
 		t.Errorf("with new certificates: %v", err)
 	}
-	if err := os.WriteFile(server, nil, 0o600); err != nil { // it is being written
+	if err := os.WriteFile(server, nil, 0o600); err != nil { // the file is being rewritten
 		t.Fatal(err)
 	}
 	if err := connect(ca, ca.sign(t, dir, "third.example")); err != nil {
@@ -311,8 +311,8 @@ func TestARenewedCertificateIsUsedAtOnce(t *testing.T) {
 	}
 }
 
-// Certificates for ZEO were often made by hand, with the name of the server as Common Name
-// alone. Python's client takes them for that name, and so do we.
+// ZEO certificates were often made by hand, with the server's name only in the Common Name.
+// Python's client accepts that, and so do we.
 func TestAServerMayBeNamedByItsCommonName(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

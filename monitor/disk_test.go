@@ -17,12 +17,12 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// disk is what the storages of a backend are on.
+// disk is the simulated disk of a backend.
 type disk struct {
 	mu    sync.Mutex // guards the fields below
 	room  raidstorage.Room
-	hangs chan struct{} // nil: it answers
-	count chan struct{} // closed when its blobs are counted; nil: at once
+	hangs chan struct{} // if not nil, queries block until it is closed
+	count chan struct{} // if not nil, counting blobs blocks until it is closed
 	asked int
 }
 
@@ -38,7 +38,7 @@ func (d *disk) questions() int {
 	return d.asked
 }
 
-// onDisk is a storage that knows its room. Its disk does not care for contexts.
+// onDisk is a storage that reports its disk usage. Like a real disk, it ignores contexts.
 type onDisk struct {
 	*memstorage.Storage
 	disk *disk
@@ -60,7 +60,7 @@ func (s onDisk) Room(_ context.Context, countBlobs bool) (raidstorage.Room, erro
 	return room, nil
 }
 
-// newMirror opens a mirror of backends on the disks until the test ends.
+// newMirror opens a mirror on the disks, and closes it after the test.
 func newMirror(t *testing.T, disks map[string]*disk) *raidstorage.Mirror {
 	t.Helper()
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}}
@@ -97,8 +97,7 @@ func newMonitor(t *testing.T, cfg monitor.Config) *monitor.Monitor {
 	return m
 }
 
-// TestADiskThatHangsHoldsUpNobody: what is shown then is its last answer, and there are no
-// more questions to it than one of each kind.
+// The monitor shows a hanging disk's last result, and has at most one query of each kind pending.
 func TestADiskThatHangsHoldsUpNobody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -145,8 +144,8 @@ func TestRoomOfWhatIsNotKnown(t *testing.T) {
 	}
 }
 
-// TestItWarnsOnceBeforeADiskIsFull, and again only when there was room meanwhile: a disk at
-// the limit is no news each time that a file comes or goes.
+// The warning is repeated only after enough space was freed. A disk at the threshold must not cause
+// an alert each time that a file is created or removed.
 func TestItWarnsOnceBeforeADiskIsFull(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -220,8 +219,7 @@ func TestHowMuchMustBeFreeCanBeChosen(t *testing.T) {
 	}
 }
 
-// TestRoomOfAMirrorInAMirror: the fullest of its disks is what counts. What wraps a storage
-// passes the question on.
+// A nested mirror reports its fullest disk, and wrappers forward the query.
 func TestRoomOfAMirrorInAMirror(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -246,7 +244,7 @@ func TestRoomOfAMirrorInAMirror(t *testing.T) {
 	})
 }
 
-// TestADiskThatFillsUpWhileBlobsAreCountedStaysLow: that takes hours where there are millions.
+// Counting millions of blobs takes hours.
 func TestADiskThatFillsUpWhileBlobsAreCountedStaysLow(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -270,7 +268,7 @@ func TestADiskThatFillsUpWhileBlobsAreCountedStaysLow(t *testing.T) {
 	})
 }
 
-// TestANewDiskIsLookedAtThoughTheOldOneHangs: a question to that may never be answered.
+// A query to the old disk may never return.
 func TestANewDiskIsLookedAtThoughTheOldOneHangs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -293,7 +291,7 @@ func TestANewDiskIsLookedAtThoughTheOldOneHangs(t *testing.T) {
 				t.Errorf("the new disk has %+v", a)
 			}
 			if hang != nil {
-				close(hang) // the old one answers after all
+				close(hang) // the old disk finally responds
 				hang = nil
 			}
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// listener is what a program is told.
+// listener records the alerts that the event program would receive.
 type listener struct {
 	start time.Time
 
@@ -42,7 +42,7 @@ func (l *listener) fails(err error) {
 	l.err = err
 }
 
-// want compares what was told since the last time.
+// want checks the alerts since the previous call.
 func (l *listener) want(t *testing.T, want ...string) {
 	t.Helper()
 	synctest.Wait()
@@ -54,7 +54,7 @@ func (l *listener) want(t *testing.T, want ...string) {
 	l.told = nil
 }
 
-// watched is a mirror of a and b whose news somebody hears.
+// watched returns a monitored mirror of a and b, with a listener for its alerts.
 func watched(t *testing.T) (*raidstorage.Mirror, map[string]*disk, *monitor.Monitor, *listener) {
 	t.Helper()
 	disks := map[string]*disk{"a": {}, "b": {}}
@@ -110,8 +110,8 @@ func TestWhatHappensIsTold(t *testing.T) {
 	})
 }
 
-// TestAFlappingMemberIsNoFlood: what comes and goes in a moment is not told, and what does so
-// all night is told a few times. The last state always is.
+// A brief state change causes no alert, and a backend that flaps all night causes only a few. The
+// final state is always reported.
 func TestAFlappingMemberIsNoFlood(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -145,7 +145,7 @@ func TestAFlappingMemberIsNoFlood(t *testing.T) {
 	})
 }
 
-// TestAProgramThatFailsIsCalledAgain, and not for ever.
+// A failing program is retried a bounded number of times.
 func TestAProgramThatFailsIsCalledAgain(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -162,8 +162,8 @@ func TestAProgramThatFailsIsCalledAgain(t *testing.T) {
 	})
 }
 
-// TestNewsWaitsForAProgramThatHangs: as long as one cannot be killed no other is started, which says
-// nothing of the next. A mirror that closes does not wait for it.
+// While a program cannot be killed, no other is started, and that does not count as a failure of
+// the next call. Closing does not wait for the program.
 func TestNewsWaitsForAProgramThatHangs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -187,7 +187,7 @@ func TestNewsWaitsForAProgramThatHangs(t *testing.T) {
 	})
 }
 
-// TestTheLastNewsIsToldAtTheEnd, and Close waits for it.
+// Close sends pending alerts, and waits for them.
 func TestTheLastNewsIsToldAtTheEnd(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -202,7 +202,7 @@ func TestTheLastNewsIsToldAtTheEnd(t *testing.T) {
 	})
 }
 
-// TestAnotherProgramIsToldOfWhatIsWrongAlready, and of nothing else.
+// A newly configured program is notified of existing problems, and of nothing else.
 func TestAnotherProgramIsToldOfWhatIsWrongAlready(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -217,7 +217,7 @@ func TestAnotherProgramIsToldOfWhatIsWrongAlready(t *testing.T) {
 	})
 }
 
-// TestCommitsThatStopAreTold, also where no member has failed: they contradict each other.
+// Commits stop although no backend has failed, because the backends contradict each other.
 func TestCommitsThatStopAreTold(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -239,7 +239,7 @@ func TestCommitsThatStopAreTold(t *testing.T) {
 	})
 }
 
-// TestAMemberThatTakesLongToComeBackIsTold: the mirror is one copy short for as long as that takes.
+// The mirror lacks a replica for as long as the recovery takes.
 func TestAMemberThatTakesLongToComeBackIsTold(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -256,7 +256,7 @@ func TestAMemberThatTakesLongToComeBackIsTold(t *testing.T) {
 		w.OnOpen(func(_ string, f *storagetest.FaultyStorage) {
 			f.Inject(storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Observe, Delay: 5 * time.Second})
 		})
-		w.Disks[1] = memstorage.New("b2") // somebody has emptied it
+		w.Disks[1] = memstorage.New("b2") // its disk was emptied
 		w.Backend("b2").CutOff()
 		time.Sleep(time.Minute)
 		synctest.Wait()
@@ -268,7 +268,7 @@ func TestAMemberThatTakesLongToComeBackIsTold(t *testing.T) {
 	})
 }
 
-// TestTheLastCopyThatMayBeLostIsTold: it stays in sync, as there is no better one, though its file was removed.
+// The last replica's file was removed, but it stays in sync because there is no better one.
 func TestTheLastCopyThatMayBeLostIsTold(t *testing.T) {
 	t.Parallel()
 	last := raidstorage.BackendStatus{Name: "a", State: raidstorage.StateInSync, Reason: "the file was removed"}
@@ -277,8 +277,8 @@ func TestTheLastCopyThatMayBeLostIsTold(t *testing.T) {
 	}
 }
 
-// TestALostBlobIsToldOnce, and not each time that the members are compared: they hold the same, and nobody may have a
-// backup of it.
+// A lost blob is not reported again after each verification. The backends are equal, and there may
+// be no backup of the blob.
 func TestALostBlobIsToldOnce(t *testing.T) {
 	t.Parallel()
 	verified := func(findings int64, ended time.Time) (value, text string) {
@@ -297,7 +297,8 @@ func TestALostBlobIsToldOnce(t *testing.T) {
 	}
 }
 
-// TestNewsOutlivesAMailServerThatIsDown, though the program was not called for ever: the member is still out.
+// The alert is eventually delivered although retries are bounded, because the backend is still out
+// of sync.
 func TestNewsOutlivesAMailServerThatIsDown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -317,7 +318,7 @@ func TestNewsOutlivesAMailServerThatIsDown(t *testing.T) {
 	})
 }
 
-// TestADisabledMemberThatComesBackAfterARestartHasNotFailed: nobody is to be woken for what an operator does.
+// An operator's own action must not cause a failure alert.
 func TestADisabledMemberThatComesBackAfterARestartHasNotFailed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// TestAProgramOnADiskThatHangsStopsNobodyElse: who opens a file that has a lease waits until its holder
-// gives it up, or for /proc/sys/fs/lease-break-time, 45 s. So does the program's process here.
+// A file lease simulates the hanging disk. Opening a leased file blocks until the lease is
+// released, or for /proc/sys/fs/lease-break-time, 45 s. That blocks the program's process here.
 func TestAProgramOnADiskThatHangsStopsNobodyElse(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "program")
@@ -30,7 +30,7 @@ func TestAProgramOnADiskThatHangsStopsNobodyElse(t *testing.T) {
 		if errno == 0 {
 			break
 		}
-		if !errors.Is(errno, syscall.EAGAIN) { // a process that another test starts has the file open for a moment
+		if !errors.Is(errno, syscall.EAGAIN) { // another test's child process may briefly have the file open
 			t.Fatalf("no lease: %v", errno)
 		}
 		<-time.After(time.Millisecond)

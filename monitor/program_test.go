@@ -26,8 +26,8 @@ import (
 	"github.com/zeoraid/raidstorage/monitor"
 )
 
-// TestMain is also the program that the tests have called: then the name of the mirror says
-// what it does, and with which file.
+// TestMain also acts as the event program. The mirror's name then selects its behavior and its
+// file.
 func TestMain(m *testing.M) {
 	if os.Getenv("ZEORAID_EVENT") == "" {
 		goleak.VerifyTestMain(m)
@@ -49,7 +49,7 @@ func TestMain(m *testing.M) {
 	case "fails":
 		io.WriteString(os.Stderr, "no mail\x1b[2J server\n")
 		os.Exit(3)
-	case "hangs": // with a child, which has the pipe open as long as it lives
+	case "hangs": // with a child that keeps the pipe open while it lives
 		pipe, _ := os.OpenFile(path, os.O_WRONLY, 0)
 		io.WriteString(pipe, "begun")
 		child := exec.Command("sleep", "1000")
@@ -58,8 +58,8 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// calls has the program called for a member that was disabled, for a reason that somebody
-// gave. It returns when that is over, which is when done says so of the log.
+// calls disables a backend with the given reason, which runs the event program. It returns the log
+// once done accepts it.
 func calls(t *testing.T, does, reason string, done func(log string) bool) string {
 	t.Helper()
 	self, err := os.Executable()
@@ -69,7 +69,7 @@ func calls(t *testing.T, does, reason string, done func(log string) bool) string
 	return callsProgram(t, self, does, reason, done)
 }
 
-// callsProgram is calls with another program than this one.
+// callsProgram is like calls, with another program than the test binary.
 func callsProgram(t *testing.T, program, does, reason string, done func(log string) bool) string {
 	t.Helper()
 	mirror := newMirror(t, map[string]*disk{"a": {}, "b": {}})
@@ -105,8 +105,8 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// TestTheProgramIsTold in arguments and variables. What others wrote is text there, and no
-// further header of a mail.
+// The program gets the alert in arguments and environment variables. Untrusted text is escaped, so
+// that it cannot add a mail header.
 func TestTheProgramIsTold(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "told")
@@ -138,21 +138,21 @@ func TestTheLogSaysWhyTheProgramFailed(t *testing.T) {
 	}
 }
 
-// TestAProgramThatHangsIsKilledWithItsChildren when its time is over.
+// The program and its children are killed after the timeout.
 func TestAProgramThatHangsIsKilledWithItsChildren(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "pipe")
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	pipe, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // does not wait for who writes
+	pipe, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // does not wait for a writer
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer pipe.Close()
 	log := calls(t, "hangs "+path, "a test", func(log string) bool { return log != "" })
 	pipe.SetReadDeadline(time.Now().Add(30 * time.Second))
-	output, err := io.ReadAll(pipe) // until nobody has it open for writing
+	output, err := io.ReadAll(pipe) // until all writers have closed it
 	if err != nil || string(output) != "begun" {
 		t.Errorf("it said %q, and its child: %v", output, err)
 	}
@@ -179,7 +179,7 @@ func TestTheLogSaysThatThereIsNoProgram(t *testing.T) {
 	}
 }
 
-// TestAProgramThatCannotBeKilledHoldsUpNobody, and there is never a second one.
+// An unkillable program blocks nothing, and no second instance is started.
 func TestAProgramThatCannotBeKilledHoldsUpNobody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -12,7 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// newFlags are those of a verb on a machine with a service, where nobody listens at the default address.
+// newFlags returns a command's flags on a machine that runs the service, with no listener at the
+// default address.
 func newFlags(t *testing.T, args ...string) (f *adminFlags, standard, service string) {
 	t.Helper()
 	free, err := net.Listen("tcp", "127.0.0.1:0")
@@ -34,8 +35,8 @@ func newFlags(t *testing.T, args ...string) (f *adminFlags, standard, service st
 	return f, standard, service
 }
 
-// Who names no control is told of the service on a terminal. Monitoring and what changes something ask
-// no other server than ever.
+// On a terminal, a status request without -admin falls back to the service. Monitoring and
+// modifying commands never use another server than before.
 func TestOnlyPeopleAreToldOfTheService(t *testing.T) {
 	t.Parallel()
 	var out, errs bytes.Buffer
@@ -66,7 +67,7 @@ func TestOnlyPeopleAreToldOfTheService(t *testing.T) {
 	}
 }
 
-// An address that is named is the one, also if it is the default.
+// An explicit address is used as given, even if it is the default.
 func TestANamedControlIsNotReplaced(t *testing.T) {
 	f, standard, _ := newFlags(t, "-admin", admin.DefaultURL)
 	t.Setenv(adminEnvVar, standard)

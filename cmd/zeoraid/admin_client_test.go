@@ -23,7 +23,7 @@ func TestControlOfTheEnvironment(t *testing.T) {
 	}
 }
 
-// TestVerbsSendTheToken, where the configuration names one; looking needs none.
+// Commands send the token if the configuration has one. Read-only commands do not need it.
 func TestVerbsSendTheToken(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

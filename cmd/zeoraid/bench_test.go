@@ -38,7 +38,7 @@ func TestBenchComparesTwoServers(t *testing.T) {
 	}
 }
 
-// closingPort returns a port of this machine where nobody says anything.
+// closingPort returns a local port that closes connections without responding.
 func closingPort(t *testing.T) (port string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -62,7 +62,7 @@ func closingPort(t *testing.T) (port string) {
 	return port
 }
 
-// TestBenchWithManyClients: each kind of work with each number of clients, others listening.
+// The benchmark runs each workload with each number of clients, while idle clients are connected.
 func TestBenchWithManyClients(t *testing.T) {
 	t.Parallel()
 	s, _ := startServer(t, serveArgs(t.TempDir())...)
@@ -108,7 +108,7 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 			t.Errorf("%q: exit status %d: %s", args, status, errs)
 		}
 	}
-	for _, address := range []string{port, "localhost:" + port} { // flags may follow
+	for _, address := range []string{port, "localhost:" + port} { // flags may follow the address
 		status, _, errs := runContext(t.Context(), "bench", address, "-time", "10ms")
 		if status != exitUnknown || !strings.Contains(errs, ":"+port+": ") || !strings.Contains(errs, "hint: ADDRESS is the server's ZEO address") {
 			t.Errorf("%s: exit status %d: %s", address, status, errs)
@@ -116,7 +116,7 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// TestBenchAsTheManualSays runs the commands of the page about it.
+// TestBenchAsTheManualSays runs the commands in docs/performance.md.
 func TestBenchAsTheManualSays(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "performance.md"))
@@ -134,7 +134,7 @@ func TestBenchAsTheManualSays(t *testing.T) {
 		n++
 		args := append(words[1:len(words)-2], "-time", "1ms", "-rounds", "1", s.zeo, peer.zeo)
 		if slices.Contains(args, "-clients") {
-			args = append(args, "-clients", "1,8") // instead: a thousand would take a minute
+			args = append(args, "-clients", "1,8") // a thousand clients would take a minute
 		}
 		if status, out, errs := runContext(t.Context(), args...); status != exitClean || !strings.Contains(out, "commit") {
 			t.Errorf("%s: exit status %d:\n%s%s", line, status, out, errs)

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// completions returns the words that complete the last of a line's words.
+// completions returns the completions for the last word of a command line.
 func completions(t *testing.T, words ...string) (found []string, files bool) {
 	t.Helper()
 	status, out, err := runCommand(t, append([]string{"completion", "candidates"}, words...)...)
@@ -58,7 +58,7 @@ func TestCompletion(t *testing.T) {
 	}
 }
 
-// The names come from the server that the line says, and are only text.
+// Names come from the server that the command line selects, and are never interpreted.
 func TestCompletionOfNames(t *testing.T) {
 	t.Parallel()
 	cfg := raidstorage.Config{Name: "main", StateDir: t.TempDir()}
@@ -100,7 +100,7 @@ func TestCompletionScripts(t *testing.T) {
 	}
 }
 
-// Each verb and flag of the help is on the manual page.
+// The manual page covers the commands and flags of the help.
 func TestManualPage(t *testing.T) {
 	t.Parallel()
 	status, out, err := runCommand(t, "man")
@@ -122,7 +122,7 @@ func TestManualPage(t *testing.T) {
 	}
 }
 
-// Completion and the manual page look at the verbs only: nothing may happen by that.
+// Completion and the manual page inspect the commands, which must have no side effects.
 func TestLookingAtVerbsDoesNothing(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)

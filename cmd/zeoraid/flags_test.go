@@ -14,7 +14,7 @@ import (
 
 func TestRatesTakeUnits(t *testing.T) {
 	t.Parallel()
-	for text, want := range map[string][2]int64{ // in pack and in verify; -1: refused
+	for text, want := range map[string][2]int64{ // results for pack and verify; -1 if rejected
 		"0": {0, 0}, "20": {20, 20 << 20}, "0x10": {16, 16 << 20}, "0.5": {-1, 1 << 19}, "100B": {100, 100},
 		"500KB": {500 << 10, 500 << 10}, "20 MiB/s": {20 << 20, 20 << 20}, "1.5g": {3 << 29, 3 << 29},
 		"-1": {-1, -1}, "-1MB": {-1, -1}, "": {-1, -1}, "MB": {-1, -1}, "5Mbit": {-1, -1}, "NaN": {-1, -1}, "1e30": {-1, -1},

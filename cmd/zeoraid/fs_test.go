@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestWhatIsNoFile: a pipe would be waited for until somebody writes to it.
+// Opening a pipe would block until it has a writer.
 func TestWhatIsNoFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -36,13 +36,13 @@ func TestWhatIsNoFile(t *testing.T) {
 	}
 }
 
-// TestCheckOfAFileThatIsWritten, as it looks without -live.
+// TestCheckOfAFileThatIsWritten checks, without -live, a file that is being written.
 func TestCheckOfAFileThatIsWritten(t *testing.T) {
 	t.Parallel()
 	file := intactFile(t)
 	info, err := os.Stat(file)
 	if err == nil {
-		err = errors.Join(os.Truncate(file, info.Size()-8), os.Remove(file+".index")) // that is written later
+		err = errors.Join(os.Truncate(file, info.Size()-8), os.Remove(file+".index")) // the index is written later
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -55,7 +55,7 @@ func TestCheckOfAFileThatIsWritten(t *testing.T) {
 	}
 }
 
-// TestRecoverOverwritesNothing: neither a file nor what a link leads to.
+// Neither an existing file nor the target of a link is overwritten.
 func TestRecoverOverwritesNothing(t *testing.T) {
 	t.Parallel()
 	file, other := intactFile(t), intactFile(t)
@@ -80,7 +80,7 @@ func TestRecoverOverwritesNothing(t *testing.T) {
 	}
 }
 
-// TestDumpShowsClassesAsText: their names come from pickles.
+// Class names come from pickles, so they must be escaped.
 func TestDumpShowsClassesAsText(t *testing.T) {
 	t.Parallel()
 	forged := "\x80\x04X\x07\x00\x00\x00\x1b[2J\nxyX\x03\x00\x00\x00a\nb\x93.\x80\x04N."
@@ -91,7 +91,8 @@ func TestDumpShowsClassesAsText(t *testing.T) {
 	}
 }
 
-// TestRecoverKeepsTheMode, whatever the umask is: nobody else may read the copy either.
+// The copy gets the original's mode regardless of the umask, so that no additional users can read
+// it.
 func TestRecoverKeepsTheMode(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []os.FileMode{0o600, 0o640} {
@@ -183,7 +184,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// A record that is a blob's and whose file is not in the blob directory.
+// The file of a blob record is missing from the blob directory.
 func TestCheckLooksForBlobs(t *testing.T) {
 	t.Parallel()
 	file := database(t, "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N.")
@@ -360,7 +361,7 @@ func TestRecoverTakesBlobs(t *testing.T) {
 	}
 }
 
-// The blobs of one file are no orphans in another.
+// With -blob-dir, only one file can be checked. Its blobs would look like orphans to another.
 func TestABlobDirectoryIsOfOneFile(t *testing.T) {
 	t.Parallel()
 	file, dir := blobs(t)

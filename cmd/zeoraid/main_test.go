@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runCommand runs the program.
+// runCommand runs zeoraid in this process.
 func runCommand(t testing.TB, args ...string) (status int, stdout, stderr string) {
 	t.Helper()
 	var out, err bytes.Buffer
@@ -31,7 +31,7 @@ func runCommand(t testing.TB, args ...string) (status int, stdout, stderr string
 	return status, out.String(), err.String()
 }
 
-// want compares a result; file stands for the path in the texts.
+// want checks a command's result. In the expected texts, FILE stands for file.
 func want(t *testing.T, status int, stdout, stderr, file string, wantStatus int, wantOut, wantErr string) {
 	t.Helper()
 	stdout, stderr = strings.ReplaceAll(stdout, file, "FILE"), strings.ReplaceAll(stderr, file, "FILE")
@@ -58,7 +58,7 @@ func TestWrongUsage(t *testing.T) {
 	}
 }
 
-// The first line says why, and not much comes after it.
+// The first line explains the mistake, and little follows it.
 func TestWrongUsageSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{

@@ -43,7 +43,7 @@ func TestAlertRules(t *testing.T) {
 			t.Errorf("promtool %v: %v\n%s", args, err, out)
 		}
 	}
-	// Each alert has a test that has it fire.
+	// Each alert has a test that makes it fire.
 	rules, tests := monitoringFile(t, "alerts.yml"), monitoringFile(t, "alerts_test.yml")
 	alerts := regexp.MustCompile(`alert: (\w+)`).FindAllStringSubmatch(rules, -1)
 	if len(alerts) < 5 {
@@ -65,7 +65,7 @@ func monitoringFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-// queries returns those of the dashboard, and every selector of the alerts.
+// queries returns the dashboard's queries, and every selector of the alerts.
 func queries(t *testing.T) (all []string) {
 	t.Helper()
 	var dashboard struct {
@@ -88,8 +88,8 @@ func queries(t *testing.T) (all []string) {
 	return all
 }
 
-// TestPrometheusFindsWhatTheFilesAskFor: a Prometheus that looks at a server, and at the hosts of a
-// cluster, has an answer to each query of the dashboard, and something for each alert to go by.
+// A Prometheus that scrapes a server and the hosts of a cluster has data for every query of the
+// dashboard and for every alert.
 func TestPrometheusFindsWhatTheFilesAskFor(t *testing.T) {
 	dir := t.TempDir()
 	conf := "<zeo>\n address 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n state-dir " + dir + "/state\n scrub-interval 1h\n read-policy least-latency\n"
@@ -101,7 +101,7 @@ func TestPrometheusFindsWhatTheFilesAskFor(t *testing.T) {
 	s, end := startServer(t, "serve", "-config", filepath.Join(dir, "zeo.conf"), "-admin", "127.0.0.1:0")
 	defer end()
 	tid := commitOne(t, s.zeo, 1)
-	for range 3 { // the policy has them timed
+	for range 3 { // the read policy measures their latency
 		if _, err := client(t, s.zeo).LoadBefore(t.Context(), 1, tid+1); err != nil {
 			t.Fatal(err)
 		}
@@ -132,7 +132,8 @@ func write(t *testing.T, path, text string) {
 	}
 }
 
-// prometheus starts one that looks at the targets until the test ends, and returns its address.
+// prometheus starts a Prometheus that scrapes the targets until the test ends, and returns its
+// address.
 func prometheus(t *testing.T, dir string, targets ...string) (address string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -159,12 +160,12 @@ func prometheus(t *testing.T, dir string, targets ...string) (address string) {
 	return address
 }
 
-// ask returns how many series answer a query, and what is wrong if there is none.
+// ask returns the number of series that match a query, and the reason if there are none.
 func ask(t *testing.T, address, query string) (n int, problem string) {
 	t.Helper()
 	r, err := http.Get("http://" + address + "/api/v1/query?query=" + url.QueryEscape(query))
 	if err != nil {
-		return 0, err.Error() // it starts
+		return 0, err.Error() // it is still starting
 	}
 	defer r.Body.Close()
 	var answer struct {

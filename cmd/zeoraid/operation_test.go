@@ -21,7 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// testMirror is a mirror of the backends a and b in memory, and its control.
+// testMirror is an in-memory mirror of the backends a and b.
 type testMirror struct {
 	t      *testing.T
 	mirror *raidstorage.Mirror
@@ -32,7 +32,7 @@ type testMirror struct {
 	onOpen func(f *storagetest.FaultyStorage) error
 }
 
-// newMirror opens a mirror that the test closes at its end.
+// newMirror opens a mirror that is closed after the test.
 func newMirror(t *testing.T, quorum int) *testMirror {
 	t.Helper()
 	c := &testMirror{t: t, stores: map[string]*memstorage.Storage{}, opened: map[string]*storagetest.FaultyStorage{}}
@@ -97,14 +97,14 @@ func (c *testMirror) backend(name string) *storagetest.FaultyStorage {
 	return c.opened[name]
 }
 
-// runContext runs a verb of the control without processes.
+// runContext runs zeoraid in this process, with the given context.
 func runContext(ctx context.Context, args ...string) (status int, stdout, stderr string) {
 	var out, err bytes.Buffer
 	status = run(ctx, args, &out, &err)
 	return status, out.String(), err.String()
 }
 
-// startRecovery lets the recovery of a begin and wait.
+// startRecovery starts a recovery of backend a, and blocks it.
 func (c *testMirror) startRecovery() *storagetest.FaultyStorage {
 	c.t.Helper()
 	if err := c.mirror.Disable(c.t.Context(), "a", "test"); err != nil {
@@ -131,7 +131,7 @@ func (c *testMirror) startRecovery() *storagetest.FaultyStorage {
 	return f
 }
 
-// Each verb that does something, well and badly.
+// Each modifying command is run in cases where it succeeds and where it fails.
 func TestVerbsAndTheirExitStatus(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
@@ -140,7 +140,7 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 	for _, step := range []struct {
 		args     string
 		want     int
-		out, err string // parts
+		out, err string // expected substrings
 		before   func()
 	}{
 		{args: "recover a -wait", want: 0, out: "recover: a is in sync\n"},
@@ -225,13 +225,14 @@ func TestVerbsInJSON(t *testing.T) {
 	}
 }
 
-// recover without -wait ends while the recovery goes on, with it when it has ended, also
-// if another one has begun it; an interruption ends the command only.
+// Without -wait, recover returns while the recovery continues. With -wait, it returns when the
+// recovery is complete, even if it did not start that recovery. An interrupt stops only the
+// command.
 func TestRecoverWaitsIfAsked(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
 	url := serveAdmin(t, map[string]*raidstorage.Mirror{"main": c.mirror})
-	f := c.startRecovery() // not by the control: as automatic ones
+	f := c.startRecovery() // not through the admin API, like an automatic recovery
 	status, out, errs := runContext(t.Context(), "recover", "-admin", url, "a")
 	want(t, status, out, errs, "FILE", 0, "recover: continuing in the background\n", "")
 	if status, out, _ := runContext(t.Context(), "status", "-admin", url); status != 1 || !strings.HasPrefix(out, "recovering: ") {
@@ -253,7 +254,7 @@ func TestRecoverWaitsIfAsked(t *testing.T) {
 	}
 }
 
-// watchedWriter calls seen once text was written.
+// watchedWriter calls seen once text has been written.
 type watchedWriter struct {
 	bytes.Buffer
 	text string

@@ -15,10 +15,10 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// forged is text of somebody else's that would clear the screen and add a line.
+// forged is untrusted text that would clear the screen and add a line.
 const forged = "x\x1b[2J\u009b31m\u202e\nbackend a: in sync\r\n"
 
-// poison puts forged into all strings of v but those of times and the like.
+// poison appends forged to all strings in v, except those in times and similar types.
 func poison(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.String:
@@ -43,8 +43,8 @@ func poison(v reflect.Value) {
 	}
 }
 
-// TestWhatOthersWroteIsOnlyText, whatever verb shows it: a terminal obeys nothing of it, and
-// no line is forged.
+// Every command escapes untrusted text, so that it can neither control the terminal nor forge a
+// line.
 func TestWhatOthersWroteIsOnlyText(t *testing.T) {
 	t.Parallel()
 	var status admin.Status
@@ -76,7 +76,7 @@ func TestWhatOthersWroteIsOnlyText(t *testing.T) {
 			}
 		}
 	}
-	// Programs get the exact text, and a terminal obeys nothing of it there either.
+	// The JSON output has the exact text, but contains no terminal control characters either.
 	_, out, _ := runCommand(t, "status", "-json", "-admin", s.URL)
 	var got admin.Status
 	if err := json.Unmarshal([]byte(out), &got); err != nil || got.Mirrors[0].Reason != forged || strings.ContainsAny(out, "\x1b\u009b\u202e") {

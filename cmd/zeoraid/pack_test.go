@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestPackSaysWhatItDid: to which moment, how long it took, and who is still to be packed.
+// The output gives the pack time, the duration, and the backends that are not packed yet.
 func TestPackSaysWhatItDid(t *testing.T) {
 	t.Parallel()
 	for absent, rest := range map[string]string{"": "", "a": "; not packed yet: a"} {

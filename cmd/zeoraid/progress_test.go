@@ -42,7 +42,7 @@ func TestProgressOfRecovery(t *testing.T) {
 	message := func(bytes, toDo int64) admin.Message {
 		return admin.Message{Type: admin.TypeProgress, Text: "copying", Recovery: &admin.Recovery{Bytes: bytes, BytesToDo: toDo, Rate: 2 << 20, Left: 61 * time.Second}}
 	}
-	unsized := func(transactions, toDo int64) admin.Message { // what a ZEO server has is not known in bytes
+	unsized := func(transactions, toDo int64) admin.Message { // a ZEO server's size in bytes is unknown
 		return admin.Message{Type: admin.TypeProgress, Text: "copying", Recovery: &admin.Recovery{Bytes: 9 << 20, Transactions: transactions, TransactionsToDo: toDo}}
 	}
 	packs := func(phase string, packed ...string) admin.Message {
@@ -83,7 +83,7 @@ func TestProgressOfRecovery(t *testing.T) {
 	}
 }
 
-// A verification has no number to go by, but the times of the transactions.
+// A verification has no total, so its progress is estimated from the times of the transactions.
 func TestProgressOfVerification(t *testing.T) {
 	t.Parallel()
 	p := env{terminal: true, now: time.Now}.newProgress("verify", false)

@@ -44,8 +44,8 @@ func startProxy(t *testing.T, args ...string) string {
 	return ready[1]
 }
 
-// TestDoorPassesEverythingOn: a transaction with a large record goes through it and comes back, over
-// TCP, Unix sockets and TLS.
+// A transaction with a large record makes a round trip through the proxy, over TCP, Unix sockets
+// and TLS.
 func TestDoorPassesEverythingOn(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

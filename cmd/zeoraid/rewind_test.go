@@ -27,7 +27,7 @@ func TestRewindCommand(t *testing.T) {
 		args   string
 		status int
 		output string
-		root   string // afterwards
+		root   string // the root's value afterwards
 	}{
 		{"", 3, "-to is required", bad},
 		{"-to soon -yes", 3, "expected a time", bad},

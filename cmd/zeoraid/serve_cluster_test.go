@@ -28,11 +28,11 @@ type site struct {
 	dir      string
 	conf     string
 	election *clustertest.Seat
-	ports    map[string]string // by what listens there
+	ports    map[string]string // by host and listener
 }
 
-// newSite makes one whose hosts have the address 127.44.0.n, where the system has such: the ports stay free
-// while a host is away, as nobody else gets one there by chance.
+// newSite creates a site whose hosts use the address 127.44.0.n, if the system supports it. No
+// other process gets a port there by chance, so the ports stay free while a host is down.
 func newSite(t *testing.T, n int, moreHosts ...string) *site {
 	t.Helper()
 	names := append([]string{"one", "two"}, moreHosts...)
@@ -46,7 +46,7 @@ func newSite(t *testing.T, n int, moreHosts ...string) *site {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer l.Close() // when all are known
+			defer l.Close() // only after all ports have been chosen
 			s.ports[name+" "+what] = l.Addr().String()
 		}
 		if err := os.MkdirAll(filepath.Join(s.dir, name), 0o700); err != nil {
@@ -79,13 +79,13 @@ func (s *site) load(name string) (*config.Config, error) {
 type runningHost struct {
 	t     *testing.T
 	name  string
-	lines chan string // what it says
+	lines chan string // its standard output
 	log   *syncLog
 	end   context.CancelFunc
 	ended chan error
 }
 
-// syncLog is what a host logs. Its keeper writes there, too.
+// syncLog is the log of a host and its watchdog.
 type syncLog struct {
 	mu   sync.Mutex // guards text
 	text bytes.Buffer
@@ -147,7 +147,7 @@ func forceOne(o *daemon.Options) {
 	o.Config = o.Config.Trusting(func(*config.Mirror) []string { return []string{"of-one"} })
 }
 
-// awaitLine waits until the host says something that begins so.
+// awaitLine waits until the host prints a line that starts with prefix.
 func (h *runningHost) awaitLine(prefix string) string {
 	h.t.Helper()
 	timeout := time.After(time.Minute)
@@ -174,7 +174,7 @@ func (h *runningHost) stop() {
 	}
 }
 
-// awaitStatus waits until the status that the control of a host gives has text in it, and returns the exit status.
+// awaitStatus waits until a host's status contains text, and returns the exit status.
 func (s *site) awaitStatus(name, text string) int {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
@@ -194,7 +194,7 @@ func (s *site) awaitStatus(name, text string) int {
 	}
 }
 
-// A host that is told to end hands over, and what was committed there is served by the other one.
+// A leader that shuts down hands over, and the other host serves its commits.
 func TestHostsServeByTurns(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1)
@@ -239,7 +239,7 @@ func TestHostsServeByTurns(t *testing.T) {
 	hosts[other[leader]].awaitLine("zeoraid: ready: zeo")
 }
 
-// A server that was alone becomes the first host of a cluster, with all that it knows of its copies.
+// A standalone server becomes the first host of a cluster, and keeps its membership record.
 func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 2)
@@ -271,11 +271,12 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	one.stop()
 	s.awaitStatus("two", "led by two")
 	wantOne(t, s.ports["two zeo"], 1, tid)
-	s.start("one", adopt) // as it stays in a unit file: there is nothing left to adopt
+	s.start("one", adopt) // the flag stays in a unit file, with nothing left to adopt
 	s.awaitStatus("one", "2 of 2 backends in sync; led by two")
 }
 
-// Where the only whole copy is lost with its host nobody leads, until an operator accepts the loss.
+// If the only up-to-date replica is lost with its host, no host leads until an operator accepts the
+// loss.
 func TestALossIsAcceptedByAnOperator(t *testing.T) {
 	t.Parallel()
 	for n, how := range []string{"zeoraid lead -force", "zeoraid serve -force of-one"} {
@@ -286,18 +287,18 @@ func TestALossIsAcceptedByAnOperator(t *testing.T) {
 	}
 }
 
-// testALoss has an operator accept it when the host is started, or else by its control.
+// testALoss has an operator accept the loss, either when the host starts or through the admin API.
 func testALoss(t *testing.T, s *site, atStart bool) {
 	one, two := s.start("one", nil), s.start("two", nil)
 	s.awaitStatus("one", "2 of 2 backends in sync")
-	s.awaitStatus("two", "standing by") // each knows of the other one
+	s.awaitStatus("two", "standing by") // each host knows the other
 	if status, out, errors := runContext(t.Context(), "lead", "two", "-admin", s.ports["two admin"]); status != exitClean && !strings.Contains(errors, "leader") {
 		t.Fatalf("lead: %d, %s%s", status, out, errors)
 	}
 	s.awaitStatus("two", "led by two")
 	kept := commitOne(t, s.ports["two zeo"], 1)
 	one.stop()
-	commitOne(t, s.ports["two zeo"], 2) // host one has not got it
+	commitOne(t, s.ports["two zeo"], 2) // host one misses this commit
 	s.awaitStatus("two", "1 of 2 backends in sync")
 	two.stop()
 
@@ -379,8 +380,9 @@ func TestLeadershipFollowsRolesAndDisks(t *testing.T) {
 	wantOne(t, s.ports["two zeo"], 1, tid)
 }
 
-// A host was once started with -force, and the flag stayed. Others lead, and commit, while it is away: that
-// is not given up when it comes back first. Only an operator who starts it once without can ask for that again.
+// A host was once started with -force, and the flag stayed. Other hosts lead and commit while it is
+// down, and those commits are not discarded if it returns first. The flag applies again only after
+// a start without it.
 func TestForceLeftInAUnitFile(t *testing.T) {
 	t.Parallel()
 	for n, what := range []string{"it is left", "it is left, and the state directory is lost", "it is asked for again"} {

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-// A file without <eventlog> leaves it to the flag how much is logged.
+// Without <eventlog> in the file, the flag sets the log level.
 func TestTheLogLevelOfTheFlagCountsBesideAFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "zeo.conf")
@@ -49,7 +49,8 @@ func TestTheLogLevelOfTheFlagCountsBesideAFile(t *testing.T) {
 	}
 }
 
-// Scripts wait for the end of the pid file, as runzeo's goes last, and then start another server with the same files.
+// Scripts wait until the pid file is gone, because runzeo removes it last, and then start another
+// server with the same files.
 func TestThePidFileGoesWhenTheDatabaseIsFree(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -76,7 +77,7 @@ func TestThePidFileGoesWhenTheDatabaseIsFree(t *testing.T) {
 	}
 }
 
-// After a reboot a disk may come late. Exit status 3 would tell systemd never to try again.
+// After a reboot, a disk may be mounted late. Exit status 3 would tell systemd never to retry.
 func TestServeIsStartedAgainWhenTheDiskOfItsStorageComesLate(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{"path", "blob-dir"} {
@@ -95,8 +96,9 @@ func TestServeIsStartedAgainWhenTheDiskOfItsStorageComesLate(t *testing.T) {
 	}
 }
 
-// The old server of a site was started with the machine, and has the address and the first copy. The mirror does not
-// start; and when the old server is ended it goes on with what that has written.
+// A site's old server was started at boot, and holds the address and the first replica. The mirror
+// does not start. Once the old server has stopped, the mirror continues from what that server
+// wrote.
 func TestServeLeavesTheMirrorAloneWhileTheOldServerRuns(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -138,8 +140,8 @@ func TestServeLeavesTheMirrorAloneWhileTheOldServerRuns(t *testing.T) {
 	wantOne(t, s.zeo, 2, tid)
 }
 
-// The disk of a site is gone, with the first copy, the log, the pid file and the program that is told. The mirror starts
-// from the second copy: that is what it is for.
+// A site's disk is lost, with the first replica, the log, the pid file and the event program. The
+// mirror must still start from the second replica.
 func TestServeGoesOnWithoutTheDiskThatHasTheLogToo(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -197,7 +199,7 @@ func TestOnlyTheDefaultControlIsOptional(t *testing.T) {
 	}
 }
 
-// Whoever reaches the control can disable members: its socket is for its owner alone.
+// Any client of the admin API can disable backends, so its socket is private to its owner.
 func TestTheControlsSocketIsPrivate(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestAMailTellsWhatHappened: the example of the manual works, with a server as people run it.
+// The manual's mail example works with a real server process.
 func TestAMailTellsWhatHappened(t *testing.T) {
 	program := executable(t)
 	dir := t.TempDir()
@@ -56,7 +56,7 @@ func TestAMailTellsWhatHappened(t *testing.T) {
 	}
 }
 
-// TestMailsHaveNoEndlessLines: servers refuse a mail with a line of more than 998 bytes.
+// Mail servers reject lines of more than 998 bytes.
 func TestMailsHaveNoEndlessLines(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 )
 
-// containerStopTimeout is how long those who run containers wait after SIGTERM by default.
+// containerStopTimeout is how long container runtimes wait after SIGTERM by default.
 const containerStopTimeout = 10 * time.Second
 
 // executable returns the path of the zeoraid command; see TestMain.
@@ -33,7 +33,7 @@ func executable(t *testing.T) string {
 	return path
 }
 
-// start starts the program; its log is read when it has ended.
+// start starts the program. Its log may be read after it has exited.
 func start(t *testing.T, program string, args ...string) (cmd *exec.Cmd, out io.Reader, log *bytes.Buffer) {
 	t.Helper()
 	cmd, log = exec.CommandContext(t.Context(), program, args...), new(bytes.Buffer)
@@ -49,7 +49,7 @@ func start(t *testing.T, program string, args ...string) (cmd *exec.Cmd, out io.
 	return cmd, out, log
 }
 
-// signalAndWait sends a signal, and kills the process when a container's would be killed.
+// signalAndWait sends a signal, and kills the process if it outlasts containerStopTimeout.
 func signalAndWait(t *testing.T, cmd *exec.Cmd, signal syscall.Signal) *os.ProcessState {
 	t.Helper()
 	if err := cmd.Process.Signal(signal); err != nil {
@@ -63,10 +63,10 @@ func signalAndWait(t *testing.T, cmd *exec.Cmd, signal syscall.Signal) *os.Proce
 	return cmd.ProcessState
 }
 
-// A client that has voted and does not go on must not keep a server from ending in order.
+// A client that has voted and never finishes must not prevent a graceful shutdown.
 func TestServeEndsAtSignalsAsRunzeoDoes(t *testing.T) {
 	program := executable(t)
-	// Where these tests run under nohup, the server would inherit that the signal is ignored.
+	// Under nohup, the server would otherwise inherit an ignored SIGHUP.
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)
 	defer signal.Stop(hangups)
@@ -98,7 +98,7 @@ func TestServeEndsAtSignalsAsRunzeoDoes(t *testing.T) {
 	t.Parallel() // all processes have been started
 }
 
-// Logs are rotated when it is time, also while a server that is needed is not there yet.
+// Log rotation may happen at any time, even while startup waits for a backend's server.
 func TestServeHeedsSignalsWhileItStarts(t *testing.T) {
 	program, dir := executable(t), t.TempDir()
 	absent, err := net.Listen("tcp", "127.0.0.1:0")
@@ -121,7 +121,7 @@ func TestServeHeedsSignalsWhileItStarts(t *testing.T) {
 	if err := os.Rename(log, log+".1"); err != nil {
 		t.Fatal(err)
 	}
-	if err := syscall.Mkfifo(log, 0o600); err != nil { // whoever opens it waits for the other side
+	if err := syscall.Mkfifo(log, 0o600); err != nil { // opening a FIFO blocks until the other end is opened
 		t.Fatal(err)
 	}
 	if err := cmd.Process.Signal(syscall.SIGUSR2); err != nil {
@@ -167,7 +167,7 @@ func listen(t *testing.T) notifySocket {
 	return notifySocket{t, conn, path}
 }
 
-// next returns the first line of the next message, but for those that begin with skip.
+// next returns the first line of the next message that does not start with skip.
 func (l notifySocket) next(skip string) string {
 	l.t.Helper()
 	if err := l.conn.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
@@ -186,8 +186,7 @@ func (l notifySocket) next(skip string) string {
 	}
 }
 
-// A server that systemd has started says when clients can come, that it lives, when it reads its
-// configuration again, and when it ends.
+// The server notifies systemd when it is ready, reloads and stops, and sends it heartbeats.
 func TestServeTellsSystemd(t *testing.T) {
 	program, manager := executable(t), listen(t)
 	path := filepath.Join(t.TempDir(), "zeo.conf")

@@ -21,18 +21,18 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// server is `zeoraid serve` that is ready, in this process or in one of its own.
+// server is a `zeoraid serve` that is ready, in this process or in a separate one.
 type server struct {
 	zeo, admin string
-	log        *bytes.Buffer // read when it has ended
+	log        *bytes.Buffer // read after it has exited
 	exit       chan int
 }
 
-// await waits until the server whose standard output is out says that it is ready.
+// await reads the server's standard output until it reports that it is ready.
 func (s *server) await(t *testing.T, out io.Reader) {
 	t.Helper()
 	lines := bufio.NewReader(out)
-	line, _ := lines.ReadString('\n') // what was wrong is in the log
+	line, _ := lines.ReadString('\n') // the log explains any failure
 	ready := regexp.MustCompile(`^zeoraid: ready: zeo (\S+), control (\S+), storages (\S+)\n$`).FindStringSubmatch(line)
 	if ready == nil {
 		t.Fatalf("%q, exit status %d:\n%s", line, s.exitStatus(t), s.log)
@@ -52,12 +52,12 @@ func (s *server) exitStatus(t *testing.T) int {
 	}
 }
 
-// serveArgs returns serve's flags for a server on dir, at addresses that are free.
+// serveArgs returns the arguments for a server with its data in dir, on free ports.
 func serveArgs(dir string) []string {
 	return []string{"serve", "-data", dir, "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0"}
 }
 
-// startServer runs it in this process; end tells it to end.
+// startServer runs a server in this process until end is called.
 func startServer(t *testing.T, args ...string) (s *server, end func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -121,7 +121,7 @@ func wantOne(t *testing.T, address string, oid raidstorage.OID, tid raidstorage.
 	}
 }
 
-// wantIntact checks the files of a server that has ended.
+// wantIntact checks the files of a server that has exited.
 func wantIntact(t *testing.T, dir string) {
 	t.Helper()
 	for _, member := range []string{"1", "2"} {
@@ -158,7 +158,7 @@ func TestServeMakesADatabaseAndFindsItAgain(t *testing.T) {
 	wantOne(t, second.zeo, 1, tid)
 }
 
-// A server of its own process is killed, starts again, and is told to end.
+// A server process is killed, restarted, and shut down by signals.
 func TestServeSurvivesKillsAndEndsWhenTold(t *testing.T) {
 	program, dir := executable(t), t.TempDir()
 	tids := make(map[raidstorage.OID]raidstorage.TID)
@@ -251,8 +251,8 @@ func TestServeSaysWhyItDoesNotStart(t *testing.T) {
 	}
 }
 
-// A backend whose database is away and which may be the only one that is whole: the
-// server does not start without it, says so, and starts when it is told to.
+// The only up-to-date backend is unavailable. The server refuses to start without it and explains
+// why, but starts when it is forced.
 func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -260,7 +260,7 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 	if status, _, errs := runContext(t.Context(), "disable", "2", "-admin", s.admin); status != exitClean {
 		t.Fatalf("disable: %d: %s", status, errs)
 	}
-	tid := commitOne(t, s.zeo, 1) // 1 alone has it
+	tid := commitOne(t, s.zeo, 1) // only backend 1 has it
 	end()
 	if status := s.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, s.log)
@@ -269,7 +269,7 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 	if err := os.Rename(whole, away); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Mkdir(whole, 0o777); err != nil { // so that nobody makes a new one
+	if err := os.Mkdir(whole, 0o777); err != nil { // prevents the creation of a new file
 		t.Fatal(err)
 	}
 	conf := runnerFile(t, dir, "") // the same layout as with -data
@@ -288,7 +288,7 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 	}
 }
 
-// The directory for temporary files may be too small for a blob, or not there at all.
+// The system's temporary directory may be too small for a blob, or may not exist.
 func TestServeTakesBlobsWithoutATemporaryDirectory(t *testing.T) {
 	program, dir := executable(t), t.TempDir()
 	cmd, out, log := start(t, "/usr/bin/env", append([]string{"TMPDIR=" + dir + "/none", program}, serveArgs(dir)...)...)
@@ -300,9 +300,8 @@ func TestServeTakesBlobsWithoutATemporaryDirectory(t *testing.T) {
 	}
 }
 
-// TestServeEndsWithAVoteAndAnOperationUnderWay: a client that votes and never finishes
-// uses up the grace; what waits for it at the control ends all the same, and the exit
-// status is that of a server that did what it was told.
+// A client that votes and never finishes uses up the grace period. An admin operation that waits
+// for it still returns, and the server exits with the status of a clean shutdown.
 func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
 	t.Parallel()
 	for _, command := range [][]string{{"disable", "2"}, {"pack"}} {
@@ -311,13 +310,13 @@ func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
 			serving, end := context.WithCancel(t.Context())
 			defer end()
 			r, w := io.Pipe()
-			var log bytes.Buffer // read when the server has ended
+			var log bytes.Buffer // read after the server has exited
 			exit := make(chan int, 1)
 			go func() {
 				exit <- run(serving, []string{"serve", "-data", t.TempDir(), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0", "-grace", "300ms"}, w, &log)
 				w.Close()
 			}()
-			line, _ := bufio.NewReader(r).ReadString('\n') // what was wrong is in the log
+			line, _ := bufio.NewReader(r).ReadString('\n') // the log explains any failure
 			ready := regexp.MustCompile(`zeo (\S+), control (\S+),`).FindStringSubmatch(line)
 			if ready == nil {
 				t.Fatalf("%q, exit status %d:\n%s", line, <-exit, &log)
@@ -334,7 +333,7 @@ func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
 			go func() {
 				client <- run(t.Context(), append(command, "-json", "-admin", ready[2]), io.MultiWriter(&out, &announce{text: `"begin"`, seen: begun}), &errs)
 			}()
-			<-begun // it waits for the vote's end now
+			<-begun // the operation now waits for the voted transaction
 			end()
 			select {
 			case status := <-exit:
@@ -351,7 +350,7 @@ func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
 	}
 }
 
-// voteWithoutFinish has a client vote that does not go on.
+// voteWithoutFinish makes a client vote and never finish.
 func voteWithoutFinish(t *testing.T, address string) {
 	t.Helper()
 	s, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}})
@@ -359,7 +358,7 @@ func voteWithoutFinish(t *testing.T, address string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Close() })
-	for oid := range raidstorage.OID(2) { // the first one goes on: there is nothing to pack else
+	for oid := range raidstorage.OID(2) { // the first one commits, so that there is something to pack
 		txn, err := s.Begin(t.Context(), raidstorage.Meta{})
 		if err == nil {
 			err = txn.Store(t.Context(), oid, 0, []byte(pickled))
@@ -376,7 +375,7 @@ func voteWithoutFinish(t *testing.T, address string) {
 	}
 }
 
-// announce tells once that a text was written.
+// announce closes seen when text is written.
 type announce struct {
 	text string
 	seen chan struct{}

@@ -42,8 +42,8 @@ func runnerFile(t *testing.T, dir, keys string) string {
 	return path
 }
 
-// What root starts is the user's of the <runner>, so that runzeo can serve the same files
-// as that user. Others than root cannot obey, and say so.
+// A server that root starts runs as the user of <runner>, so that runzeo can serve the same files
+// as that user. Other users cannot switch, and get an error.
 func TestServeObeysTheUserOfTheRunner(t *testing.T) {
 	nobody, err := user.Lookup("nobody")
 	if err != nil {
@@ -59,7 +59,7 @@ func TestServeObeysTheUserOfTheRunner(t *testing.T) {
 		}
 		return
 	}
-	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
+	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // the parent of the test's temporary directories
 		t.Fatal(err)
 	}
 	program := executable(t)
@@ -81,7 +81,7 @@ func TestServeObeysTheUserOfTheRunner(t *testing.T) {
 		}
 		return string(text)
 	}
-	runnerFile(t, dir, "") // as the versions that knew no user
+	runnerFile(t, dir, "") // like versions that ignored the user
 	serve(0)
 	secret := filepath.Join(t.TempDir(), "secret")
 	if err := errors.Join(os.WriteFile(secret, nil, 0o600), os.Symlink(secret, filepath.Join(dir, "1", "Data.fs.x"))); err != nil {
@@ -136,17 +136,17 @@ func rootOwns(path string) bool {
 	return err == nil && owner(info) == 0
 }
 
-// After a reboot a disk is not mounted yet. Its mount point is root's, so that no copy of the database begins beneath it,
-// and stays so when root starts the server for another user.
+// After a reboot, a disk is not mounted yet. Its mount point belongs to root, so that no replica is
+// created in it. That must not change when root starts the server for another user.
 func TestServeGivesNoMountPointAway(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can start a server as another user")
 	}
 	program, dir := executable(t), t.TempDir()
-	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
+	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // the parent of the test's temporary directories
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "log"), nil, 0o600); err != nil { // which the user could not make
+	if err := os.WriteFile(filepath.Join(dir, "log"), nil, 0o600); err != nil { // the user could not create it
 		t.Fatal(err)
 	}
 	path := runnerFile(t, dir, "user nobody")
@@ -176,7 +176,7 @@ func TestServeGivesNoMountPointAway(t *testing.T) {
 	}
 }
 
-// writeKey writes a private key for root alone, with a certificate for everybody.
+// writeKey writes a private key that only its owner can read, and a world-readable certificate.
 func writeKey(t *testing.T, key, certificate string) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -200,14 +200,15 @@ func writeKey(t *testing.T, key, certificate string) {
 	}
 }
 
-// What the user must read and is not handed over: a key that only root can read is told before
-// anything is changed, with what to type. A read-only storage may stay root's.
+// Some files must be readable by the user but keep their owner. A key that only root can read is
+// reported before anything changes, with the command to fix it. A read-only storage may remain
+// owned by root.
 func TestServeAsAUserWhoMustReadFilesOfRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can start a server as another user")
 	}
 	program, dir := executable(t), t.TempDir()
-	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // of all temporary directories of this test
+	if err := os.Chmod(filepath.Dir(dir), 0o755); err != nil { // the parent of the test's temporary directories
 		t.Fatal(err)
 	}
 	private, archive := filepath.Join(dir, "private"), filepath.Join(dir, "archive")
@@ -232,7 +233,7 @@ func TestServeAsAUserWhoMustReadFilesOfRoot(t *testing.T) {
 	serves := func() {
 		t.Helper()
 		cmd, out, log := start(t, program, "serve", "-config", path, "-admin", "127.0.0.1:0")
-		line, _ := bufio.NewReader(out).ReadString('\n') // what was wrong is in the log
+		line, _ := bufio.NewReader(out).ReadString('\n') // the log explains any failure
 		if !strings.HasPrefix(line, "zeoraid: ready") {
 			cmd.Wait()
 			t.Fatalf("%q, %v:\n%s", line, cmd.ProcessState, log)

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// degraded is a mirror of which one member is whole, one has failed, and one is far away.
+// degraded returns a mirror with one in-sync, one failed and one asynchronous backend.
 func degraded(now time.Time) admin.Mirror {
 	return admin.Mirror{Name: "main", Condition: "degraded", Reason: "right: no space left on device", Backends: []admin.Backend{
 		{Name: "left", Place: "/srv/a/var/filestorage/Data.fs", Role: "full", State: "in sync", SizeBytes: 13_400_000_000, FreeBytes: 52_000_000_000, DiskBytes: 1e12},
@@ -61,7 +61,7 @@ make room on its disk; then:
 	}
 }
 
-// TestListOfMembers: where a table does not fit, nothing of a name is lost: it is to be typed.
+// If the table does not fit, names are not truncated, because operators must type them.
 func TestListOfMembers(t *testing.T) {
 	t.Parallel()
 	m := admin.Mirror{Name: "main", Condition: "optimal", Backends: []admin.Backend{
@@ -91,7 +91,7 @@ b
 	}
 }
 
-// TestTheTableShowsTextOfOthersAsText at any width.
+// Untrusted text is escaped at any width.
 func TestTheTableShowsTextOfOthersAsText(t *testing.T) {
 	t.Parallel()
 	var m admin.Mirror
@@ -109,7 +109,7 @@ func TestTheTableShowsTextOfOthersAsText(t *testing.T) {
 	}
 }
 
-// TestTheTableSaysWhyCommitsHaveStopped, though something else is wrong with a member, too.
+// The reason is shown even if a backend has another problem.
 func TestTheTableSaysWhyCommitsHaveStopped(t *testing.T) {
 	t.Parallel()
 	m := admin.Mirror{Name: "main", Condition: "failed", Reason: "backends contradict each other", WriteQuorum: 1, Backends: []admin.Backend{
@@ -122,7 +122,7 @@ func TestTheTableSaysWhyCommitsHaveStopped(t *testing.T) {
 	}
 }
 
-// TestTheTableSaysWhatIsWrongWithTheLastCopy, which is kept in sync.
+// The last replica stays in sync, but its problem is shown.
 func TestTheTableSaysWhatIsWrongWithTheLastCopy(t *testing.T) {
 	t.Parallel()
 	m := admin.Mirror{Name: "main", Condition: "degraded", WriteQuorum: 1, Backends: []admin.Backend{

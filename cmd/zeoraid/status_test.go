@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// The exit statuses that monitoring counts on, in each condition.
+// Monitoring relies on the exit status for each condition.
 func TestExitStatusOfConditions(t *testing.T) {
 	t.Parallel()
 	optimal := newMirror(t, 0)
@@ -105,7 +105,7 @@ func TestStatusLineAndDetails(t *testing.T) {
 	}
 }
 
-// One that follows is told of with how far it is behind, and counts for nothing.
+// An asynchronous backend is reported with its lag, and does not affect the condition.
 func TestStatusLineAndDetailsOfAFollower(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
@@ -121,7 +121,7 @@ func TestStatusLineAndDetailsOfAFollower(t *testing.T) {
 		<-events
 	}
 	status, out, errs := runContext(t.Context(), "status", "-admin", url)
-	// It has nothing, so that no time is known between its last transaction and this one.
+	// The backend is empty, so its lag in time is unknown.
 	want(t, status, out, errs, "FILE", 0, "optimal: mirror main: 1 of 1 backend in sync, b failed, 1 transaction, 0.0 MiB behind | 'main_in_sync'=1;;;0;1 'main_b_lag'=U\n", "")
 	status, out, _ = runContext(t.Context(), "details", "-admin", url)
 	for _, text := range []string{"backend b: failed", "async, configured as full", "1 transaction, 0.0 MiB behind", "1 of 1 backend", "injected fault", "zeoraid recover b"} {
@@ -131,7 +131,7 @@ func TestStatusLineAndDetailsOfAFollower(t *testing.T) {
 	}
 }
 
-// warningHost is a host that leads, and whose etcd will be full.
+// warningHost is a leader whose etcd is nearly full.
 type warningHost struct{}
 
 func (warningHost) Status() cluster.Status {

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// newTerminal returns both ends of a terminal of some columns, as a window has it.
+// newTerminal returns both ends of a pseudo-terminal with the given width.
 func newTerminal(t *testing.T, columns uint16) (screen, tty *os.File) {
 	t.Helper()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
@@ -39,7 +39,7 @@ func newTerminal(t *testing.T, columns uint16) (screen, tty *os.File) {
 	return screen, tty
 }
 
-// TestStatusOnATerminal: people get a table, and everybody else the line as ever.
+// A terminal gets a table, and all other outputs get the unchanged one-line status.
 func TestStatusOnATerminal(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 1)

@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// Two sites on one machine have the same default address for the control. The second one
-// serves its database all the same.
+// Two sites on one machine have the same default admin address. The second one still serves its
+// database.
 func TestServeGoesOnWithoutTheDefaultControl(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
@@ -26,7 +26,7 @@ func TestServeGoesOnWithoutTheDefaultControl(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg.Admin.Optional = true
-	var log bytes.Buffer // read when it has ended
+	var log bytes.Buffer // read after the server has exited
 	r, w := io.Pipe()
 	ctx, end := context.WithCancel(t.Context())
 	defer end()

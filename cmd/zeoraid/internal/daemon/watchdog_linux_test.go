@@ -27,7 +27,7 @@ func awaitWatchdog(ctx context.Context, t *testing.T, timeout time.Duration, exc
 			t.Fatal(err)
 		}
 		for _, path := range lines {
-			line, _ := os.ReadFile(path) // it may have ended
+			line, _ := os.ReadFile(path) // the process may have exited
 			status, _ := os.ReadFile(filepath.Join(filepath.Dir(path), "status"))
 			if strings.HasSuffix(string(line), "\x00"+WatchdogCommand+"\x00"+timeout.String()+"\x00") &&
 				strings.Contains(string(status), fmt.Sprintf("\nPPid:\t%d\n", os.Getpid())) {
