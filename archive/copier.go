@@ -151,7 +151,7 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	if ref.Key, ref.Size = name.key(), size; stored {
 		return nil
 	}
-	var body io.ReadCloser = io.NopCloser(bytes.NewReader(data))
+	body := io.NopCloser(bytes.NewReader(data))
 	if size > smallBlobBytes { // read it again, while the record is valid
 		if body, err = r.OpenBlob(c.uploadCtx); err != nil {
 			return err
