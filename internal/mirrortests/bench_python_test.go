@@ -234,7 +234,7 @@ func python(t testing.TB) string {
 	t.Helper()
 	python := os.Getenv("RAIDSTORAGE_PYTHON")
 	if python == "" {
-		python = filepath.Join(".cache", "venv", "bin", "python")
+		python = filepath.Join("..", "..", ".cache", "venv", "bin", "python")
 		if _, err := os.Stat(python); err != nil {
 			t.Fatalf("%v: .ci/run makes it; or set RAIDSTORAGE_PYTHON to an interpreter with ZODB", err)
 		}

@@ -23,10 +23,16 @@ func TestContradictingMinorityIsDropped(t *testing.T) {
 			t.Errorf("b3 was dropped because of %q", reason)
 		}
 		// In the opposite case, one backend accepts what two reject.
-		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallVote, Err: conflict, Times: 1})
 		if err := m.Recover(t.Context(), "b3"); err != nil {
 			t.Fatal(err)
 		}
+		for _, name := range []string{"b1", "b2"} {
+			w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallVote, Err: conflict, Times: 1})
+		}
+		_, err := mirrortest.Commit(m, 1, "z")
+		mirrortest.WantErr[*raidstorage.ConflictError](t, "commit", err)
+		w.WantInSync("b1", "b2")
+		mirrortest.WantData(t, m, 1, "y")
 	})
 }
 
