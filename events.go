@@ -361,7 +361,9 @@ func (m *Mirror) waitUntil(ctx context.Context, holds func(Status) bool, entered
 		select {
 		case e := <-events: // the channel is closed only in the cases above
 			if e.Kind == EventState && entered(e) {
-				return s, nil
+				// The event is sent before its transition has published the view. Status waits
+				// for Mirror.mu, so that the caller's next read sees the change.
+				return m.Status(), nil
 			}
 		case <-poll.C:
 		}
