@@ -31,7 +31,7 @@ func TestContradictingMinorityIsDropped(t *testing.T) {
 		}
 		_, err := mirrortest.Commit(m, 1, "z")
 		mirrortest.WantErr[*raidstorage.ConflictError](t, "commit", err)
-		w.WantInSync("b1", "b2")
+		w.WantEqual("b1", "b2", "b3")
 		mirrortest.WantData(t, m, 1, "y")
 	})
 }
