@@ -33,6 +33,8 @@ type Config struct {
 	Monitors map[string]*monitor.Monitor
 	// Server returns the ZEO server's status for each storage. It is nil if there is no ZEO server.
 	Server func() map[string]zeoserver.Status
+	// Backups returns the status of the named mirror's continuous backups. It may be nil.
+	Backups func(mirror string) []Backup
 	// Reload applies an edited configuration or, if dryRun is set, only computes the changes. It returns
 	// one line per change, also with an error if the changes are known. It is called for one request at
 	// a time, with a deadline. If it is nil, reloading is not supported.

@@ -69,6 +69,7 @@ type collector struct {
 	backend   []metric[raidstorage.BackendStatus]
 	disk      []metric[monitor.Room]
 	recovery  []metric[*raidstorage.RecoveryProgress]
+	backup    []metric[Backup]
 	served    []metric[zeoserver.Status]
 	cluster   []metric[cluster.Status]
 	etcd      *prometheus.Desc
@@ -89,6 +90,7 @@ func newCollector(s *Server) *collector {
 		backend:  backendMetrics(),
 		disk:     diskMetrics(),
 		recovery: recoveryMetrics(),
+		backup:   backupMetrics(),
 		served:   servedMetrics(s.cfg.Clock),
 		cluster:  clusterMetrics(),
 		etcd:     prometheus.NewDesc("zeoraid_etcd_warning", "1 if the leader has detected an etcd problem, such as a nearly full database; zeoraid status shows the details.", nil, nil),
@@ -105,6 +107,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	describe(ch, c.backend)
 	describe(ch, c.disk)
 	describe(ch, c.recovery)
+	describe(ch, c.backup)
 	describe(ch, c.served)
 	describe(ch, c.cluster)
 	ch <- c.etcd
@@ -113,6 +116,9 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for name, m := range c.s.cfg.Mirrors {
+		for _, b := range c.s.backups(name) {
+			collect(ch, c.backup, b, labelValue(name), labelValue(b.Name))
+		}
 		st, disks := m.Status(), c.s.cfg.Monitors[name]
 		name := labelValue(name)
 		for condition := raidstorage.Optimal; condition <= raidstorage.Failed; condition++ {

@@ -78,6 +78,7 @@ type mirrorView struct {
 	Lead      string // the sentence below the headline
 	Notes     []string
 	Backends  []backendView
+	Backups   []backupView
 	Tasks     []taskView
 	Actions   []action
 	Events    []pageEvent
@@ -188,6 +189,9 @@ func severity(t tone) int {
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	v := mirrorView{Name: plain(m.Name), Condition: m.Condition, Notes: notesOf(m, vc)}
 	v.Tone, v.Head, v.Lead = headline(m)
+	for _, b := range m.Backups {
+		v.Backups = append(v.Backups, backupViewOf(b))
+	}
 	var lowSpace, caveats []string
 	for _, b := range m.Backends {
 		v.Backends = append(v.Backends, backendViewOf(m, b, vc))

@@ -68,6 +68,7 @@ type Mirror struct {
 	Scrub   *Scrub                    `json:"scrub,omitempty"` // nil if scrubbing is off and no scrub has started
 	// Warnings need attention even if the condition is optimal. Oldest first.
 	Warnings []raidstorage.Warning `json:"warnings,omitempty"`
+	Backups  []Backup              `json:"backups,omitempty"`
 }
 
 // Membership is the JSON form of [raidstorage.Membership].
@@ -182,7 +183,10 @@ type Served struct {
 func (s *Server) Status() Status {
 	st := Status{Time: s.cfg.Clock().UTC(), Mirrors: []Mirror{}, Servers: []Served{}, Cluster: s.clusterStatus()}
 	for _, name := range s.mirrorNames() {
-		st.Mirrors = append(st.Mirrors, s.mirrorOf(name, s.cfg.Mirrors[name].Status()))
+		backups := s.backups(name) // first, because it may update the mirror's warnings
+		m := s.mirrorOf(name, s.cfg.Mirrors[name].Status())
+		m.Backups = backups
+		st.Mirrors = append(st.Mirrors, m)
 	}
 	for name, v := range s.served() {
 		st.Servers = append(st.Servers, Served{

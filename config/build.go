@@ -48,6 +48,7 @@ func (b *builder) build(root *node) {
 	b.nameUnnamed()
 	b.checkCluster(cluster)
 	b.checkEndpoints(c.Storages, nil)
+	b.checkBackups()
 	if n := s.only("eventlog"); n != nil {
 		c.Log = b.log(n)
 	}

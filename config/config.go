@@ -157,6 +157,8 @@ type Mirror struct {
 	LeastFree int64
 	// OnEvent is the path of the program that the monitor runs for each event, or empty for none.
 	OnEvent string
+	// Backups lists the continuous backups. Only a served mirror can have any.
+	Backups []Backup
 	// Force names backends to trust even though others may hold later commits. See
 	// [raidstorage.Config.Force]. It applies to a single start and cannot be set in a file.
 	Force []string

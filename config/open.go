@@ -33,6 +33,7 @@ type Opened struct {
 	Monitors map[string]*monitor.Monitor
 
 	closers []io.Closer
+	backups map[string]*backupSet // by mirror name
 	// These fields are set only by OpenTerm.
 	backends termBackends
 	term     Term
@@ -66,6 +67,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 			if err := o.startMonitor(v.Name, k, logger); err != nil {
 				return nil, errors.Join(err, o.Close())
 			}
+			o.startBackups(v.Name, k, "")
 		}
 	}
 	return o, nil
@@ -94,7 +96,7 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (stor
 		return client.openWaiting(ctx, logger)
 	}
 	dirs := tempDirs(v)
-	open, err := opener(v, nil, logger, dirs)
+	open, err := o.opener(v, logger, dirs)
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +124,20 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (stor
 	return s, nil
 }
 
-// Close closes all storages and monitors in reverse order of opening, and returns their errors, joined.
+// opener returns a function that opens a served storage.
+func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string) (func(context.Context) (storage.Storage, error), error) {
+	k, ok := v.Kind.(*Mirror)
+	if !ok {
+		return opener(v, nil, logger, temp)
+	}
+	packLimit, err := o.prepareBackups(v.Name, k, logger)
+	if err != nil {
+		return nil, err
+	}
+	return k.opener(v.Name, logger, packLimit)
+}
+
+// Close closes all storages, monitors and backups in reverse order of opening, and returns their errors, joined.
 func (o *Opened) Close() error {
 	var errs []error
 	for i := len(o.closers) - 1; i >= 0; i-- {
@@ -153,29 +168,35 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 			return k.open(ctx, in.clientOptions(firstWritable(temp), logger))
 		}, nil
 	case *Mirror:
-		cfg, err := k.config(v.Name, logger)
-		if err != nil {
-			return nil, err
-		}
-		return func(ctx context.Context) (storage.Storage, error) {
-			if err := k.makeStateDir(); err != nil {
-				return nil, fmt.Errorf("state-dir: %w", err)
-			}
-			if err := k.checkStandalone(); err != nil {
-				return nil, err
-			}
-			if err := k.recordNewBlobDirs(ctx, logger); err != nil {
-				return nil, k.explainCorruptRecord(err)
-			}
-			cfg.TempDir = firstWritable(k.ownTempDirs())
-			m, err := raidstorage.Open(ctx, cfg)
-			if err != nil {
-				return nil, k.explainCorruptRecord(err) // avoid a typed nil
-			}
-			return m, nil
-		}, nil
+		return k.opener(v.Name, logger, nil)
 	}
 	return nil, &storage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
+}
+
+// opener returns a function that opens the mirror. packLimit may be nil.
+func (m *Mirror) opener(name string, logger *slog.Logger, packLimit func() (storage.TID, error)) (func(context.Context) (storage.Storage, error), error) {
+	cfg, err := m.config(name, logger)
+	if err != nil {
+		return nil, err
+	}
+	cfg.PackLimit = packLimit
+	return func(ctx context.Context) (storage.Storage, error) {
+		if err := m.makeStateDir(); err != nil {
+			return nil, fmt.Errorf("state-dir: %w", err)
+		}
+		if err := m.checkStandalone(); err != nil {
+			return nil, err
+		}
+		if err := m.recordNewBlobDirs(ctx, logger); err != nil {
+			return nil, m.explainCorruptRecord(err)
+		}
+		cfg.TempDir = firstWritable(m.ownTempDirs())
+		opened, err := raidstorage.Open(ctx, cfg)
+		if err != nil {
+			return nil, m.explainCorruptRecord(err) // avoid a typed nil
+		}
+		return opened, nil
+	}, nil
 }
 
 // skipPrefetchedOIDs does for a file outside a mirror what a mirror does at its start: see

@@ -121,7 +121,7 @@ func (d *Difference) compareStorage(old, new Storage) {
 
 // mirrorChanges lists the differences that can be applied to a running mirror.
 func mirrorChanges(from, to *Mirror) []string {
-	var all []string
+	all := backupChanges(from.Backups, to.Backups)
 	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	for _, v := range to.Members {
 		i := indexOf(from.Members, v.Name)
@@ -198,6 +198,10 @@ func sameStorage(a, b Storage) bool {
 	p.StateDir, q.StateDir, p.TempDir, q.TempDir = absoluteOrEmpty(x.StateDir), absoluteOrEmpty(y.StateDir), absoluteOrEmpty(x.TempDir), absoluteOrEmpty(y.TempDir)
 	p.UseUmask = q.UseUmask // reported as a change of <runner>
 	p.Force, q.Force, p.Members, q.Members = nil, nil, nil, nil
+	p.Backups, q.Backups = nil, nil
+	if len(backupChanges(x.Backups, y.Backups)) > 0 {
+		return false
+	}
 	return a.Name == b.Name && reflect.DeepEqual(p, q) && slices.EqualFunc(x.Members, y.Members, func(a, b Storage) bool {
 		return sameStorage(a, b) && a.Role == b.Role && a.Bandwidth == b.Bandwidth
 	})
@@ -250,6 +254,10 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	if err != nil {
 		return d, err
 	}
+	backups, err := newBackupRunners(to.Backups)
+	if err != nil {
+		return d, err
+	}
 	if _, err := m.Plan(c); err != nil || dryRun {
 		return d, err
 	}
@@ -258,6 +266,7 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	}
 	o.Monitors[d.Mirror].SetLeastFree(to.LeastFree)
 	o.Monitors[d.Mirror].SetProgram(to.OnEvent)
+	o.backups[d.Mirror].replace(backups, to)
 	return d, nil
 }
 

@@ -57,6 +57,9 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 			return nil, errors.Join(&storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
 		}
 		cfg, err := c.termConfig(o, k, v.Name, term, exporters, logger.With("storage", v.Name))
+		if err == nil {
+			cfg.PackLimit, err = o.prepareBackups(v.Name, k, logger.With("storage", v.Name))
+		}
 		if err != nil {
 			return nil, errors.Join(err, o.Close())
 		}
@@ -69,6 +72,7 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 		if err := o.startMonitor(v.Name, k, logger); err != nil {
 			return nil, errors.Join(err, o.Close())
 		}
+		o.startBackups(v.Name, k, c.Cluster.Self)
 	}
 	return o, nil
 }

@@ -123,3 +123,19 @@ groups:
         annotations:
           summary: "commits are blocked on storage {{ $labels.storage }}"
           description: "One client has held the commit lock for {{ $value | humanizeDuration }}. Set transaction-timeout in <zeo> to abort such transactions."
+
+      - alert: ZeoraidBackupFailing
+        expr: zeoraid_backup_failing == 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "backup {{ $labels.backup }} of mirror {{ $labels.mirror }} is failing"
+          description: "On {{ $labels.instance }}, run: zeoraid backup status"
+
+      - alert: ZeoraidBackupFarBehind
+        expr: zeoraid_backup_lag_seconds > 900
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "backup {{ $labels.backup }} of mirror {{ $labels.mirror }} lacks recent commits"
+          description: "On {{ $labels.instance }}, run: zeoraid backup status"

@@ -251,3 +251,33 @@ tests:
             exp_annotations:
               summary: mirror main needs attention
               description: "The metric zeoraid_warning lists the warnings. For details, run on db1: zeoraid status"
+
+  - name: a backup that is failing
+    interval: 1m
+    input_series:
+      - series: 'zeoraid_backup_failing{job="zeoraid", instance="db1", mirror="main", backup="offsite"}'
+        values: '0x5 1x30'
+    alert_rule_test:
+      - {alertname: ZeoraidBackupFailing, eval_time: 15m}
+      - alertname: ZeoraidBackupFailing
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zeoraid, instance: db1, mirror: main, backup: offsite}
+            exp_annotations:
+              summary: backup offsite of mirror main is failing
+              description: "On db1, run: zeoraid backup status"
+
+  - name: a backup that lacks recent commits
+    interval: 1m
+    input_series:
+      - series: 'zeoraid_backup_lag_seconds{job="zeoraid", instance="db1", mirror="main", backup="offsite"}'
+        values: '0x5 1000x30'
+    alert_rule_test:
+      - {alertname: ZeoraidBackupFarBehind, eval_time: 15m}
+      - alertname: ZeoraidBackupFarBehind
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zeoraid, instance: db1, mirror: main, backup: offsite}
+            exp_annotations:
+              summary: backup offsite of mirror main lacks recent commits
+              description: "On db1, run: zeoraid backup status"

@@ -180,7 +180,7 @@ func (c *completer) argument(names string, n int) {
 		for _, h := range c.hosts() {
 			c.add(h.Name, h.State)
 		}
-	case "FILE", "DAMAGED", "FRESH", "SOURCE", "DEST", "ARCHIVE":
+	case "FILE", "URL", "[URL]", "DAMAGED", "FRESH", "SOURCE", "DEST", "ARCHIVE":
 		c.files = true
 	}
 }

@@ -88,6 +88,9 @@ func (d details) mirror(m admin.Mirror) {
 	for _, b := range m.Backends {
 		d.backend(b)
 	}
+	for _, b := range m.Backups {
+		d.backup(m.Name, b)
+	}
 }
 
 // scrub prints the state of the background verification.

@@ -14,6 +14,7 @@
 //	zeoraid export SOURCE             write an earlier state of an object to a .zexp file
 //	zeoraid rewind -to TIME           return the database to an earlier state
 //	zeoraid verify                    compare the backends of a mirror
+//	zeoraid backup COMMAND            create, inspect, verify, adopt and expire archives
 //	zeoraid restore ARCHIVE FILE      restore a database from an archive
 //	zeoraid copy SOURCE DEST          copy a database between files, servers and archives
 //	zeoraid reload                    apply changes to the configuration file
@@ -99,6 +100,7 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"export", "write an earlier state of an object to a .zexp file", e.export},
 		{"rewind", "return the database to an earlier state", e.rewind},
 		{"verify", "compare the backends of a mirror", e.verify},
+		{"backup", "create, inspect, verify, adopt and expire archives", e.backup},
 		{"restore", "restore a database from an archive", e.restore},
 		{"copy", "copy a database between files, servers and archives", e.copy},
 		{"reload", "apply changes to the configuration file", e.reload},
@@ -160,9 +162,6 @@ func (e env) dispatch(ctx context.Context, command string, args []string, comman
 			suggestion = "; did you mean " + name + "?"
 		}
 		printLine(e.stderr, "%s: unknown command %q%s", command, args[0], suggestion)
-		if args[0] == "backup" {
-			e.printHint("use ZODB's repozo to make and restore backups, as with runzeo; see \"Back up and restore\" in docs/moving.md")
-		}
 		printLine(e.stderr, "usage: %s COMMAND ...", command)
 		printLine(e.stderr, `run "%s help" to list all commands`, command)
 		return exitUnknown

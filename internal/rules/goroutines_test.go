@@ -56,6 +56,8 @@ func starters() []string {
 		"door/relay.go relay",                                       // waits itself
 		"door/relay.go startReadAhead",                              // readAhead.stop waits
 		"config/blob_dir.go recordNewBlobDirs",                      // waits itself
+		"config/backup_run.go startBackups",                         // backupSet.Close waits
+		"config/backup_run.go replace",                              // backupSet.Close waits, unless a disk hangs
 		"config/term.go Stands",                                     // waits itself
 		"config/temporary_storage.go openTemporary",                 // selfPacking.Close waits
 		"config/listen.go mergeListeners",                           // mergedListener.Close waits

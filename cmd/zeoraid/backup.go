@@ -1,0 +1,266 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+func (e env) backup(ctx context.Context, args []string) int {
+	return e.dispatch(ctx, "zeoraid backup", args, []subcommand{
+		{"init", "create an archive", e.backupInit},
+		{"status", "show the backups of a server, or what an archive can restore", e.backupStatus},
+		{"verify", "check an archive by restoring it", e.backupVerify},
+		{"adopt", "let another mirror write to an archive", e.backupAdopt},
+		{"expire", "delete the data that is older than the retention period", e.backupExpire},
+	})
+}
+
+const (
+	archiveHelp = "URL is a directory or s3://BUCKET/PREFIX. With -config, the name of a <backup> section takes\nits place.\n"
+	archiveExit = "Exit status: 0 done, 2 refused or failed, 3 usage error or cancelled."
+)
+
+// archiveFlags name an archive.
+type archiveFlags struct {
+	set             *flag.FlagSet
+	config, keyFile string
+	json            bool
+	backup          config.Backup // set by resolve
+}
+
+func (f *archiveFlags) register(set *flag.FlagSet) {
+	f.set = set
+	set.StringVar(&f.config, "config", "", "take the settings from a <backup> section of this configuration `FILE`")
+	set.StringVar(&f.keyFile, "key-file", "", "`FILE` with the key of an encrypted archive")
+	if set.Lookup("json") == nil {
+		set.BoolVar(&f.json, "json", false, "print one JSON object per line")
+	}
+}
+
+// resolve sets f.backup from the argument, and prints a usage error if it cannot.
+func (f *archiveFlags) resolve(arg string) bool {
+	f.backup = config.Backup{URL: arg}
+	var err error
+	if f.config != "" {
+		f.backup, err = configuredBackup(f.config, arg)
+	}
+	if err == nil {
+		_, err = f.backup.Store()
+	}
+	if err != nil {
+		usageError(f.set, "%v", err)
+	}
+	f.backup.KeyFile = cmp.Or(f.keyFile, f.backup.KeyFile)
+	return err == nil
+}
+
+func configuredBackup(path, name string) (config.Backup, error) {
+	cfg, err := config.Load(path, config.Options{})
+	if err != nil {
+		return config.Backup{}, err
+	}
+	found := slices.DeleteFunc(cfg.Backups(), func(v config.Backup) bool { return v.Name != name })
+	if len(found) != 1 {
+		return config.Backup{}, fmt.Errorf("%s has %d <backup> sections with the given name, instead of one", path, len(found))
+	}
+	return found[0], nil
+}
+
+// parseArchive parses the arguments of a command that takes one archive.
+func (e env) parseArchive(f *archiveFlags, args []string) (status int, ok bool) {
+	rest, status, ok := e.parseMixed(f.set, args, 1, 1)
+	if !ok {
+		return status, false
+	}
+	return exitUnknown, f.resolve(rest[0])
+}
+
+// open opens the archive with archive.Open or archive.Init.
+func (f *archiveFlags) open(ctx context.Context, how func(context.Context, archive.Store, archive.Options) (*archive.Archive, error)) (*archive.Archive, error) {
+	store, err := f.backup.Store()
+	if err != nil {
+		return nil, err
+	}
+	opts, err := f.backup.Options()
+	if err != nil {
+		return nil, err
+	}
+	return how(ctx, store, opts)
+}
+
+// archiveResult prints the error if there is one, and otherwise the result as JSON or text. It
+// returns the exit status.
+func (e env) archiveResult(f *archiveFlags, err error, result any, format string, args ...any) int {
+	switch {
+	case err != nil && f.json:
+		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: "unknown", Text: err.Error(), Hint: archive.Hint(err)}})
+	case err != nil:
+		printLine(e.stderr, "%s: %v", f.set.Name(), err)
+		e.printHint(archive.Hint(err))
+	case f.json:
+		e.printJSON(result)
+	default:
+		printLine(e.stdout, format, args...)
+	}
+	switch {
+	case errors.Is(err, context.Canceled):
+		return exitUnknown
+	case err != nil:
+		return exitFindings
+	}
+	return exitClean
+}
+
+func (e env) backupInit(ctx context.Context, args []string) int {
+	var f archiveFlags
+	f.register(e.newFlagSet("zeoraid backup init", "URL", "Creates an archive in an empty location. Run it as the server's user. With -key-file, the\n"+
+		"archive is encrypted, and a key is generated unless the file exists.\n"+archiveHelp+archiveExit))
+	var recipients []string
+	f.set.Func("recipient", "age public `KEY` of a further identity that can open the archive; repeatable", func(key string) error {
+		recipients = append(recipients, key)
+		return nil
+	})
+	if status, ok := e.parseArchive(&f, args); !ok {
+		return status
+	}
+	generated, err := ensureKey(f.backup.KeyFile)
+	var a *archive.Archive
+	if err == nil {
+		a, err = f.open(ctx, func(ctx context.Context, store archive.Store, opts archive.Options) (*archive.Archive, error) {
+			opts.Recipients = recipients
+			return archive.Init(ctx, store, opts)
+		})
+	}
+	if generated && errors.Is(err, archive.ErrExists) { // the new key must not be mistaken for that archive's
+		err = errors.Join(err, os.Remove(f.backup.KeyFile))
+	} else if generated {
+		printLine(e.stderr, "generated the key %s; keep a copy on another machine, because nothing can be restored without it", f.backup.KeyFile)
+	}
+	if err != nil {
+		return e.archiveResult(&f, err, nil, "")
+	}
+	return e.archiveResult(&f, nil, map[string]any{"url": a.Name(), "encrypted": a.Encrypted()}, "created archive %s", a.Name())
+}
+
+// ensureKey durably writes a new key to path, unless path is empty or exists.
+func ensureKey(path string) (generated bool, err error) {
+	if path == "" {
+		return false, nil
+	}
+	key, _, err := archive.GenerateKey()
+	if err != nil {
+		return false, err
+	}
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if errors.Is(err, fs.ErrExist) {
+		return false, nil
+	} else if err != nil {
+		return false, fmt.Errorf("create key file: %w", err)
+	}
+	_, err = file.Write(key)
+	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
+		return false, errors.Join(fmt.Errorf("write key file: %w", err), os.Remove(path))
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return true, err
+	}
+	return true, errors.Join(dir.Sync(), dir.Close())
+}
+
+func (e env) backupVerify(ctx context.Context, args []string) int {
+	var f archiveFlags
+	f.register(e.newFlagSet("zeoraid backup verify", "URL", "Restores the latest state into a temporary file, checks that file, and hashes an eighth of\n"+
+		"the blobs.\n"+archiveHelp+"Exit status: 0 intact, 2 damaged or failed, 3 usage error or interrupted."))
+	var opts archive.VerifyOptions
+	f.set.BoolVar(&opts.Full, "full", false, "read every segment and every blob")
+	f.set.StringVar(&opts.Run, "run", "", "verify the history that leads to `RUN`, if the archive holds several")
+	tempDir := f.set.String("temp-dir", "", "`DIR` with space for the restored Data.fs; by default $TMPDIR")
+	if status, ok := e.parseArchive(&f, args); !ok {
+		return status
+	}
+	f.backup.TempDir = cmp.Or(*tempDir, f.backup.TempDir)
+	var report archive.VerifyReport
+	a, err := f.open(ctx, archive.Open)
+	if err == nil {
+		report, err = a.Verify(ctx, opts)
+	}
+	for _, problem := range report.Problems {
+		printLine(e.stderr, "%s", problem)
+	}
+	if err == nil && report.LostBlobs > 0 {
+		printLine(e.stderr, "warning: the database had lost %s, which the archive lacks too", plural(report.LostBlobs, "blob", "blobs"))
+	}
+	if err == nil && !report.Recorded {
+		printLine(e.stderr, "warning: the result could not be recorded in the archive, so it does not let older data expire")
+	}
+	return e.archiveResult(&f, err, report, "verified: restored %s through %s, and hashed %s",
+		plural(report.Transactions, "transaction", "transactions"), admin.TID(report.TID).Dated(), plural(report.Blobs, "blob", "blobs"))
+}
+
+func (e env) backupAdopt(ctx context.Context, args []string) int {
+	var f archiveFlags
+	f.register(e.newFlagSet("zeoraid backup adopt", "URL", "Hands an archive to the next mirror that connects to it, and ends a report of clones. First\n"+
+		"remove the <backup> section from every other server that uses the archive. Nothing is\n"+
+		"deleted, but the previous owner's history expires after the retention period.\n"+archiveHelp+archiveExit))
+	var yes bool
+	registerYes(f.set, &yes)
+	if status, ok := e.parseArchive(&f, args); !ok {
+		return status
+	}
+	a, err := f.open(ctx, archive.Open)
+	if err != nil {
+		return e.archiveResult(&f, err, nil, "")
+	}
+	if !e.confirm(ctx, yes, "This lets another mirror take over "+a.Name()+". The history of its present owner then expires.") {
+		return exitUnknown
+	}
+	return e.archiveResult(&f, a.Adopt(ctx, ""), map[string]string{"url": a.Name()}, "archive %s now belongs to the next mirror that connects to it", a.Name())
+}
+
+func (e env) backupExpire(ctx context.Context, args []string) int {
+	var f archiveFlags
+	f.register(e.newFlagSet("zeoraid backup expire", "URL", "Deletes what is not needed to restore any time in the retention period. A server does this\n"+
+		"itself, unless its <backup> section has \"expire no\".\n"+archiveHelp+archiveExit))
+	var opts archive.ExpireOptions
+	f.set.Func("retention", "keep the last `DURATION` restorable, such as 30d; required without -config", func(text string) (err error) {
+		opts.Retention, err = config.ParseRetention(text)
+		return err
+	})
+	f.set.BoolVar(&opts.DryRun, "dry-run", false, "report what would be deleted, without deleting it")
+	var yes bool
+	registerYes(f.set, &yes)
+	if status, ok := e.parseArchive(&f, args); !ok {
+		return status
+	}
+	if opts.Retention == 0 && f.config == "" {
+		usageError(f.set, "-retention is missing")
+		return exitUnknown
+	}
+	opts.Retention = cmp.Or(opts.Retention, f.backup.Retention, archive.DefaultRetention)
+	a, err := f.open(ctx, archive.Open)
+	if err != nil {
+		return e.archiveResult(&f, err, nil, "")
+	}
+	verb := "would delete"
+	if !opts.DryRun {
+		verb = "deleted"
+		if !e.confirm(ctx, yes, "This permanently deletes from "+a.Name()+" the states before "+formatTime(time.Now().Add(-opts.Retention))+".") {
+			return exitUnknown
+		}
+	}
+	report, err := a.Expire(ctx, opts)
+	return e.archiveResult(&f, err, report, "%s %s, %s", verb, plural(report.Objects, "object", "objects"), formatBytes(report.Bytes))
+}

@@ -1,0 +1,147 @@
+package main
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// awaitBackupStatus polls the only backup of a server until ok accepts it.
+func awaitBackupStatus(t *testing.T, address string, ok func(admin.Backup) bool) (b admin.Backup) {
+	t.Helper()
+	for begun := time.Now(); ; <-time.After(20 * time.Millisecond) {
+		_, out, errs := runCommand(t, "backup", "status", "-json", "-admin", address)
+		if b = (admin.Backup{}); json.Unmarshal([]byte(out), &b) == nil && ok(b) {
+			return b
+		}
+		if time.Since(begun) > time.Minute {
+			t.Fatalf("backup status: %s%s", out, errs)
+		}
+	}
+}
+
+func TestBackupManual(t *testing.T) {
+	program, dir := executable(t), t.TempDir()
+	page, err := os.ReadFile("../../docs/backup.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := strings.NewReplacer("/mnt/backup", dir, "/etc/zeoraid", dir, "/srv/staging", dir).Replace(string(page))
+	commands := regexp.MustCompile(`(?m)^zeoraid .*`).FindAllString(text, -1)
+	section := regexp.MustCompile(`(?s)<backup offsite>.*?</backup>`).FindString(text)
+	conf := filepath.Join(dir, "zeo.conf")
+	configure := func(backup string) {
+		text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage a>\npath " + dir + "/a.fs\nblob-dir " + dir + "/a\n</filestorage>\n" + backup + "\n</raidstorage>\n"
+		if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var s *server
+	serve := func() (stop func(syscall.Signal)) {
+		cmd, out, log := start(t, program, "serve", "-config", conf, "-admin", "127.0.0.1:0")
+		s = &server{log: log, exit: make(chan int, 1)}
+		s.await(t, out)
+		return func(signal syscall.Signal) { signalAndWait(t, cmd, signal) }
+	}
+	expect := func(want int, wantText, command string, extra ...string) {
+		t.Helper()
+		status, out, errs := runCommand(t, append(strings.Fields(command)[1:], extra...)...)
+		if status != want || !strings.Contains(out+errs, wantText) {
+			t.Fatalf("%s: status %d, want %d with %q\n%s%s", command, status, want, wantText, out, errs)
+		}
+	}
+	archived := func(tid storage.TID) admin.Backup {
+		return awaitBackupStatus(t, s.admin, func(b admin.Backup) bool { return b.RestorableThrough == admin.TID(tid) && !b.Verified.IsZero() })
+	}
+
+	// A missing archive does not stop the server, and a reload removes the backup with its warning.
+	configure(section)
+	stop := serve()
+	tids := []storage.TID{commitOne(t, s.zeo, 1)}
+	awaitBackupStatus(t, s.admin, func(b admin.Backup) bool { return b.State == admin.BackupFailing })
+	expect(exitRecovering, "warning: backup offsite: ", "zeoraid status -admin", s.admin)
+	expect(exitFindings, "backup-refused", commands[2], "-admin", s.admin)
+	configure("")
+	expect(exitClean, "remove backup offsite", commands[1], "-admin", s.admin)
+	expect(exitClean, "optimal", "zeoraid status -admin", s.admin)
+	expect(exitUnknown, "no backup", commands[2], "-admin", s.admin)
+
+	expect(exitClean, "generated the key", commands[0])
+	expect(exitFindings, "already exists", "zeoraid backup init", dir+"/site")
+	configure(section)
+	expect(exitClean, "add backup offsite", commands[1], "-admin", s.admin)
+	archived(tids[0])
+	expect(exitClean, "archiving", commands[2], "-admin", s.admin)
+	tids = append(tids, commitOne(t, s.zeo, 2))
+	stop(syscall.SIGKILL)
+	stop = serve()
+	before := archived(tids[1])
+	expect(exitClean, "packed", "zeoraid pack -no-gc -admin", s.admin)
+	if after := archived(tids[1]); after.UploadedBytes != before.UploadedBytes {
+		t.Errorf("the pack uploaded %d bytes", after.UploadedBytes-before.UploadedBytes)
+	}
+	for path, want := range map[string]string{"/": "Verified restore", "/metrics": `zeoraid_backup_failing{backup="offsite",mirror="1"} 0`} {
+		r, err := http.Get(s.admin + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		body, _ := io.ReadAll(r.Body)
+		if r.Body.Close(); !strings.Contains(string(body), want) {
+			t.Errorf("%s lacks %q:\n%s", path, want, body)
+		}
+	}
+	tids = append(tids, commitOne(t, s.zeo, 3), commitOne(t, s.zeo, 4))
+	stop(syscall.SIGTERM) // within the interval, so only the final upload archives these
+
+	for _, command := range commands[3:] {
+		expect(exitClean, "", command)
+	}
+	expect(exitClean, "restorable", "zeoraid backup status offsite -config", conf)
+	expect(exitFindings, "encrypted", "zeoraid backup verify", dir+"/site")
+	expect(exitUnknown, "-retention is missing", "zeoraid backup expire", dir+"/site")
+	restored, err := filestorage.Open(t.Context(), dir+"/Data.fs", filestorage.Options{ReadOnly: true, BlobDir: dir + "/blobs"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer restored.Close()
+	for i, tid := range tids {
+		if blob, err := restored.OpenBlob(t.Context(), storage.OID(i+1), tid); err != nil {
+			t.Error(err)
+		} else {
+			blob.Close()
+		}
+	}
+}
+
+func TestServeRejectsBadBackupSections(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	for section, want := range map[string]string{
+		"<backup>\nurl DIR/x\n</backup>":                                             "must have a name",
+		"<backup x>\n</backup>":                                                      "needs the key url",
+		"<backup x>\nurl DIR/disk/x\n</backup>":                                      "belongs to a storage",
+		"<backup x>\nurl DIR/x\nretention 30\n</backup>":                             "too short",
+		"<backup x>\nurl DIR/x\nregion r\n</backup>":                                 "keys for S3",
+		"<backup x>\nurl DIR/x\nkey-file DIR/x/key\n</backup>":                       "inside the archive",
+		"<backup x>\nurl DIR/x\n</backup>\n<backup y>\nurl file://DIR/x/\n</backup>": "an archive of its own",
+	} {
+		text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage a>\npath DIR/disk/Data.fs\n</filestorage>\n" + section + "\n</raidstorage>\n"
+		if err := os.WriteFile(dir+"/zeo.conf", []byte(strings.ReplaceAll(text, "DIR", dir)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if status, _, errs := runCommand(t, "serve", "-config", dir+"/zeo.conf", "-admin", "none"); status != exitUnknown || !strings.Contains(errs, want) {
+			t.Errorf("%s: status %d, want %q\n%s", section, status, want, errs)
+		}
+	}
+}

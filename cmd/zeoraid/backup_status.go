@@ -1,0 +1,138 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/archive"
+)
+
+func (e env) backupStatus(ctx context.Context, args []string) int {
+	set := e.newFlagSet("zeoraid backup status", "[URL]", "Shows the lag, the restorable range and the last verified restore of each backup of a running\n"+
+		"server. With URL, it lists the timelines of that archive instead, and needs no server.\n"+archiveHelp+
+		"Exit status: 0 healthy, 1 a warning or nothing restorable yet, 2 failing or an archive that\n"+
+		"cannot be used, 3 unknown (server unreachable, no backup configured, or usage error).")
+	var server adminFlags
+	var f archiveFlags
+	server.register(set)
+	f.register(set)
+	rest, status, ok := e.parseMixed(set, args, 0, 1)
+	if !ok {
+		return status
+	}
+	if len(rest) == 0 && f.config == "" {
+		return e.serverBackups(ctx, &server)
+	}
+	if !checkArgCount(set, rest, 1, 1) || !f.resolve(rest[0]) {
+		return exitUnknown
+	}
+	f.json = server.json
+	return e.archiveStatus(ctx, &f)
+}
+
+func (e env) serverBackups(ctx context.Context, f *adminFlags) (status int) {
+	st, err := e.fetchStatus(ctx, f)
+	if err == nil && (f.mirror != "" || len(st.Mirrors) == 0) {
+		var m *admin.Mirror
+		if m, err = f.selectMirror(st); err == nil {
+			st.Mirrors = []admin.Mirror{*m}
+		}
+	}
+	if err == nil && !slices.ContainsFunc(st.Mirrors, func(m admin.Mirror) bool { return len(m.Backups) > 0 }) {
+		err = errors.New("no backup is configured; add a <backup> section to <raidstorage>")
+	}
+	if err != nil {
+		return e.reportUnknown(f, "backup status", err)
+	}
+	d := details{w: tabwriter.NewWriter(e.stdout, 0, 8, 2, ' ', 0)}
+	defer d.w.Flush()
+	for _, m := range st.Mirrors {
+		for _, b := range m.Backups {
+			if f.json {
+				e.printJSON(struct {
+					Mirror string `json:"mirror"`
+					admin.Backup
+				}{m.Name, b})
+			} else {
+				d.backup(m.Name, b)
+			}
+			if b.State == admin.BackupFailing {
+				status = exitFindings
+			} else if b.State != admin.BackupArchiving || len(b.Warnings) > 0 {
+				status = max(status, exitRecovering)
+			}
+		}
+	}
+	return status
+}
+
+func (d details) backup(mirror string, b admin.Backup) {
+	d.heading("backup %s of mirror %s: %s", b.Name, mirror, b.State)
+	d.field("archive", "%s", b.URL)
+	d.field("warnings", "%s", strings.Join(b.Warnings, ", "))
+	d.field("reason", "%s", b.Reason)
+	d.field("hint", "%s", b.Hint)
+	d.field("lag", "%v", b.Lag.Round(time.Millisecond))
+	d.restorable(b.RestorableFrom, b.RestorableThrough)
+	d.verified(b.Verified)
+	d.field("uploaded", "%s since the archiver started", formatBytes(b.UploadedBytes))
+}
+
+func (d details) restorable(from, through admin.TID) {
+	if through == 0 {
+		d.field("restorable", "none known")
+	} else {
+		d.field("restorable", "%s to %s", from.Dated(), through.Dated())
+	}
+}
+
+func (d details) verified(at time.Time) {
+	if at.IsZero() {
+		d.field("verified restore", "none yet")
+	} else {
+		d.field("verified restore", "%s", formatTime(at))
+	}
+}
+
+func (e env) archiveStatus(ctx context.Context, f *archiveFlags) int {
+	var timelines []archive.Timeline
+	a, err := f.open(ctx, archive.Open)
+	if err == nil {
+		timelines, err = a.Timelines(ctx)
+	}
+	if err != nil {
+		return e.archiveResult(f, err, nil, "")
+	}
+	state, status := "restorable", exitClean
+	switch {
+	case len(timelines) == 0 || len(timelines[0].Ranges) == 0:
+		state, status = "incomplete", exitRecovering
+	case timelines[0].Ranges[len(timelines[0].Ranges)-1].Through != timelines[0].Last:
+		state, status = "damaged", exitFindings
+	case slices.ContainsFunc(timelines, func(t archive.Timeline) bool { return t.Clone }):
+		state, status = "shared by clones", exitRecovering
+	}
+	e.archiveResult(f, nil, map[string]any{"url": a.Name(), "state": state, "encrypted": a.Encrypted(), "timelines": append([]archive.Timeline{}, timelines...)},
+		"archive %s: %s", a.Name(), state)
+	if f.json {
+		return status
+	}
+	d := details{w: tabwriter.NewWriter(e.stdout, 0, 8, 2, ' ', 0)}
+	defer d.w.Flush()
+	for _, t := range timelines {
+		d.heading("timeline of run %s, on host %s", t.Run, cmp.Or(t.Host, "unknown"))
+		d.field("last transaction", "%s", admin.TID(t.Last).Dated())
+		for _, r := range t.Ranges {
+			d.restorable(admin.TID(r.From), admin.TID(r.Through))
+		}
+		d.verified(t.Verified)
+		d.field("size", "%s without blobs, %s", formatBytes(t.Bytes), plural(int64(t.Bases), "base", "bases"))
+	}
+	return status
+}

@@ -1,0 +1,271 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	// backupFlushTimeout bounds the final upload. It is short, because clients wait for it in a
+	// switchover, and whatever is left stays in the log for the next run.
+	backupFlushTimeout = 2 * time.Second
+	// backupStopTimeout is how long a stopped archiver is waited for. Its disk may hang.
+	backupStopTimeout = backupFlushTimeout + time.Second
+	backupPoll        = time.Second
+)
+
+// alertFailing is the kind of alert for an error that the archiver has not classified yet.
+const alertFailing = "failing"
+
+// BackupStatus is the state of a running [Backup]. The mirror has a warning "backup-KIND" for each
+// kind of alert.
+type BackupStatus struct {
+	Name string
+	URL  string // without parameters
+	archive.Status
+}
+
+// Backups returns the status of the backups of the named mirror.
+func (o *Opened) Backups(mirror string) []BackupStatus {
+	if s := o.backups[mirror]; s != nil {
+		return s.refresh()
+	}
+	return nil
+}
+
+// backupSet runs the archivers of one mirror. It exists before the mirror is opened, so that it also
+// limits a pack that the mirror resumes by itself.
+type backupSet struct {
+	logger *slog.Logger
+	mirror *raidstorage.Mirror // set by start, as are source and stop
+	source archive.Source
+	stop   context.CancelFunc
+	loops  sync.WaitGroup
+
+	refreshing sync.Mutex // taken before mu and the mirror's lock; guards raised
+	raised     map[string]raidstorage.Warning
+
+	mu      sync.Mutex // guards the fields below, and those of the runners
+	runners []*backupRunner
+	retired []*backupRunner // stopped, but perhaps still flushing
+	closed  bool
+}
+
+// backupRunner is one backup with one configuration.
+type backupRunner struct {
+	cfg     Backup
+	store   archive.Store
+	created time.Time
+	done    chan struct{}
+
+	stop     context.CancelFunc // nil until it is started
+	archiver *archive.Archiver  // nil until the key has been read
+	err      error              // why archiver is nil
+}
+
+// newBackupRunners validates the backups, and starts nothing.
+func newBackupRunners(backups []Backup) (all []*backupRunner, err error) {
+	for _, v := range backups {
+		store, err := v.Store()
+		if err != nil {
+			return nil, &storage.InvalidError{Op: "backup " + v.Name, Reason: err.Error()}
+		}
+		all = append(all, &backupRunner{cfg: v, store: store, created: time.Now(), done: make(chan struct{})})
+	}
+	return all, nil
+}
+
+// prepareBackups returns the pack limit for a mirror that is about to be opened.
+func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (func() (storage.TID, error), error) {
+	runners, err := newBackupRunners(k.Backups)
+	if o.backups == nil {
+		o.backups = make(map[string]*backupSet)
+	}
+	o.backups[name] = &backupSet{logger: logger, runners: runners}
+	return o.backups[name].packLimit, err
+}
+
+// startBackups starts the archivers of an open mirror. It does not wait for any archive.
+func (o *Opened) startBackups(name string, k *Mirror, host string) {
+	s, m := o.backups[name], o.Mirrors[name]
+	if host == "" {
+		host, _ = os.Hostname() // only for display
+	}
+	s.mirror, s.source = m, archive.Source{Storage: m, ID: m.Status().Membership.Mirror, Host: host}
+	if o.term != nil {
+		s.source.Term = o.term.Number()
+	}
+	var ctx context.Context
+	ctx, s.stop = context.WithCancel(context.Background())
+	s.loops.Go(func() {
+		for backoff.Sleep(ctx, backupPoll) == nil {
+			s.refresh()
+		}
+	})
+	s.replace(slices.Clone(s.runners), k)
+	o.closers = append(o.closers, s)
+}
+
+// replace makes next the set of backups. Those that are unchanged keep running. A nil k closes the set.
+func (s *backupSet) replace(next []*backupRunner, k *Mirror) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return
+	}
+	s.retired = slices.DeleteFunc(s.retired, (*backupRunner).ended)
+	for _, old := range s.runners {
+		if i := slices.IndexFunc(next, func(r *backupRunner) bool { return r.cfg.equal(old.cfg) }); i >= 0 {
+			next[i] = old
+		} else {
+			old.stop()
+			s.retired = append(s.retired, old)
+		}
+	}
+	s.runners, s.closed = next, k == nil
+	predecessors := slices.Clone(s.retired)
+	for _, r := range next {
+		if r.stop != nil {
+			continue
+		}
+		var ctx context.Context
+		ctx, r.stop = context.WithCancel(context.Background())
+		go func() { // Close waits, unless a disk hangs
+			defer close(r.done)
+			awaitRunners(predecessors) // one of them may be writing to the same archive
+			s.run(ctx, r, k.ownTempDirs())
+		}()
+	}
+}
+
+func (r *backupRunner) ended() bool {
+	select {
+	case <-r.done:
+		return true
+	default:
+		return false
+	}
+}
+
+func awaitRunners(all []*backupRunner) {
+	late := time.NewTimer(backupStopTimeout)
+	defer late.Stop()
+	for _, r := range all {
+		select {
+		case <-r.done:
+		case <-late.C:
+			return
+		}
+	}
+}
+
+// run archives until ctx is done. It retries a key file that is missing or malformed.
+func (s *backupSet) run(ctx context.Context, r *backupRunner, tempDirs []string) {
+	logger := s.logger.With("backup", r.cfg.Name)
+	for {
+		var archiver *archive.Archiver
+		opts, err := r.cfg.Options()
+		if err == nil {
+			opts.TempDir = cmp.Or(opts.TempDir, firstWritable(tempDirs))
+			archiver, err = archive.NewArchiver(r.store, archive.Config{Options: opts, Interval: r.cfg.Interval, Retention: r.cfg.Retention,
+				NoExpire: r.cfg.NoExpire, FlushTimeout: backupFlushTimeout, Logger: logger})
+		}
+		s.mu.Lock()
+		r.archiver, r.err = archiver, err
+		s.mu.Unlock()
+		if err == nil {
+			if err := archiver.Run(ctx, s.source); err != nil {
+				logger.Warn("backup stopped before it had caught up", "err", err)
+			}
+			return
+		}
+		if backoff.Sleep(ctx, backupPoll) != nil {
+			return
+		}
+	}
+}
+
+// packLimit implements [raidstorage.Config.PackLimit]: the slowest backup sets the limit.
+func (s *backupSet) packLimit() (limit storage.TID, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	limit = storage.MaxTID
+	for _, r := range s.runners { // each call also hurries that archiver
+		if r.archiver == nil {
+			err = fmt.Errorf("backup %s has not started", r.cfg.Name)
+		} else if tid, unknown := r.archiver.PackLimit(); unknown != nil {
+			err = fmt.Errorf("backup %s: %w", r.cfg.Name, unknown)
+		} else {
+			limit = min(limit, tid)
+		}
+	}
+	return limit, err
+}
+
+func (s *backupSet) status() (all []BackupStatus) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range s.runners {
+		st := archive.Status{Lag: time.Since(r.created)}
+		if r.archiver != nil {
+			st = r.archiver.Status()
+		} else if r.err != nil {
+			st.LastError, st.Hint = r.err.Error(), "check key-file, and that the server's user can read it"
+			st.Alerts = []archive.Alert{{Kind: archive.AlertRefused, Text: st.LastError, Hint: st.Hint}}
+		}
+		if st.LastError != "" && len(st.Alerts) == 0 {
+			st.Alerts = []archive.Alert{{Kind: alertFailing, Text: st.LastError, Hint: st.Hint}}
+		}
+		all = append(all, BackupStatus{Name: r.cfg.Name, URL: r.store.Name(), Status: st})
+	}
+	return all
+}
+
+// refresh returns the status, and updates the mirror's warnings to match it. A mirror has one
+// warning of each kind, which names all the backups concerned.
+func (s *backupSet) refresh() []BackupStatus {
+	s.refreshing.Lock()
+	defer s.refreshing.Unlock()
+	all, active := s.status(), make(map[string]raidstorage.Warning)
+	for _, st := range all {
+		for _, a := range st.Alerts {
+			kind := "backup-" + a.Kind
+			w := active[kind]
+			if w.Message != "" {
+				w.Message += "; "
+			}
+			active[kind] = raidstorage.Warning{Kind: kind, Message: w.Message + "backup " + st.Name + ": " + a.Text, Hint: cmp.Or(w.Hint, a.Hint)}
+		}
+	}
+	for _, kind := range slices.Sorted(maps.Keys(active)) {
+		s.mirror.SetWarning(active[kind])
+	}
+	for kind := range s.raised {
+		if _, ok := active[kind]; !ok {
+			s.mirror.ClearWarning(kind, "")
+		}
+	}
+	s.raised = active
+	return all
+}
+
+// Close stops the archivers after their final upload. A failed upload is only logged.
+func (s *backupSet) Close() error {
+	s.stop()
+	s.loops.Wait()
+	s.replace(nil, nil)
+	awaitRunners(s.retired) // constant once the set is closed
+	return nil
+}

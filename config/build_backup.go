@@ -1,0 +1,141 @@
+package config
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive/s3"
+	"github.com/zeoraid/raidstorage/internal/archiveurl"
+)
+
+// Bounds of a backup's settings.
+const (
+	minBackupInterval = 10 * time.Millisecond
+	minRetention      = time.Hour // "30" or "30m" is more likely a mistake for 30 days or months
+)
+
+// backups reads the <backup> sections of a mirror.
+func (b *builder) backups(mirror *section) (all []Backup) {
+	for _, n := range mirror.sections("backup") {
+		if b.mirrorDepth > 1 {
+			mirror.fault(n.pos, "<backup> belongs in the outermost <raidstorage>")
+			continue
+		}
+		all = append(all, b.backup(n))
+	}
+	return all
+}
+
+func (b *builder) backup(n *node) Backup {
+	s := b.section(n)
+	defer s.end()
+	v := Backup{Name: n.name, Pos: n.pos}
+	if v.Name == "" {
+		s.fault(n.pos, "a <backup> must have a name, as in <backup offsite>")
+	}
+	s.require("url")
+	urlPos, hasURL := read(s, "url", &v.URL, b.l.parsePlainPath)
+	s.duration("interval", &v.Interval, parseInterval, minBackupInterval, maxTimeout)
+	s.duration("retention", &v.Retention, ParseRetention, 0, maxDuration)
+	backupS3(s, &v)
+	expire := true
+	s.boolean("expire", &expire)
+	v.NoExpire = !expire
+	read(s, "temp-dir", &v.TempDir, b.l.parsePlainPath)
+	if pos, ok := read(s, "key-file", &v.KeyFile, b.l.parsePlainPath); ok && v.KeyFile == "" {
+		s.fault(pos, "key-file: the value is empty")
+	} else if worldReadable(v.KeyFile) {
+		b.warnings.add(pos, fmt.Sprintf("%s: the key file is world-readable; run: chmod o= %s", s.title(), v.KeyFile), "")
+	}
+	if !hasURL {
+		return v
+	}
+	if _, err := v.Store(); err != nil {
+		s.fault(urlPos, "url: %v", err)
+		v.URL = ""
+	} else if archiveurl.Scheme(v.URL) == "" {
+		b.requireAbsolute(s, "url")
+		b.relative = b.relative || !filepath.IsAbs(v.URL)
+	}
+	return v
+}
+
+// ParseRetention parses a retention period in configuration file syntax, such as 30d.
+func ParseRetention(text string) (time.Duration, error) {
+	d, err := parseInterval(text)
+	if err == nil && d < minRetention {
+		err = fmt.Errorf("%v is too short; use at least 1h, or a value such as 30d", d)
+	}
+	return d, err
+}
+
+// backupS3 reads the keys of an S3 store.
+func backupS3(s *section, v *Backup) {
+	s.text("endpoint", &v.S3.Endpoint)
+	s.text("region", &v.S3.Region)
+	s.text("access-key-id", &v.S3.AccessKeyID)
+	s.text("secret-access-key", &v.S3.SecretAccessKey)
+	read(s, "credentials-file", &v.S3.CredentialsFile, s.l.parsePlainPath)
+	s.text("profile", &v.S3.Profile)
+	s.boolean("instance-credentials", &v.S3.InstanceCredentials)
+	if v.S3 != (s3.Config{}) && v.URL != "" && archiveurl.Scheme(v.URL) != "s3" {
+		s.fault(s.pos, "%s has keys for S3, but its url does not start with s3://", s.title())
+	}
+}
+
+// checkBackups rejects archives that overlap each other or the files of a storage.
+func (b *builder) checkBackups() {
+	var earlier []Backup
+	for _, v := range b.config.Backups() {
+		if v.URL == "" { // already reported
+			continue
+		}
+		if problem := b.backupConflict(v, earlier); problem != "" {
+			b.l.faults.add(v.Pos, fmt.Sprintf("backup %s: %s", quote(v.Name), problem), "")
+		}
+		earlier = append(earlier, v)
+	}
+}
+
+func (b *builder) backupConflict(v Backup, others []Backup) string {
+	place := v.place()
+	for _, other := range others {
+		if within(place, other.place()) || within(other.place(), place) {
+			return fmt.Sprintf("its url overlaps that of backup %s in line %d; each backup needs an archive of its own", quote(other.Name), other.Pos.Line)
+		}
+	}
+	if v.KeyFile != "" && within(absolute(v.KeyFile), place) {
+		return "key-file is inside the archive; keep the key elsewhere"
+	}
+	for _, used := range b.storagePaths(b.config.Storages, "") {
+		if within(place, used) || within(used, place) {
+			return fmt.Sprintf("the archive overlaps %s, which belongs to a storage; put the archive on another disk", quote(used))
+		}
+	}
+	return ""
+}
+
+// storagePaths returns the files and directories that belong to storages. The directory of a Data.fs
+// is among them unless it also holds the configuration file or stateDir, and so is not the backend's own.
+func (b *builder) storagePaths(storages []Storage, stateDir string) (all []string) {
+	for _, v := range storages {
+		switch k := v.Kind.(type) {
+		case *Mirror:
+			all = append(append(all, absoluteOrEmpty(k.StateDir)), b.storagePaths(k.Members, absoluteOrEmpty(k.StateDir))...)
+		case *FileStorage:
+			all = append(all, absoluteOrEmpty(k.Path), absoluteOrEmpty(k.BlobDir))
+			if dir := filepath.Dir(absolute(k.Path)); k.Path != "" && !within(absolute(b.config.Path), dir) && !within(stateDir, dir) {
+				all = append(all, dir)
+			}
+		}
+	}
+	return slices.DeleteFunc(all, func(path string) bool { return path == "" })
+}
+
+// within reports whether path is dir or lies below it.
+func within(path, dir string) bool {
+	return strings.HasPrefix(path+"/", strings.TrimSuffix(dir, "/")+"/")
+}
