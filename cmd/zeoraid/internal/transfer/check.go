@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -17,7 +19,10 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-const newDestHint = "copy to a new file or an empty storage instead"
+const (
+	newDestHint = "copy to a new file or an empty storage instead"
+	restartHint = "it is left from an interrupted copy: remove it and its blobs to start again"
+)
 
 func describe(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
 
@@ -161,7 +166,7 @@ func (c *copier) checkPrefix(ctx context.Context, dest storage.Storage, through 
 	}
 	name, hint := dest.Name(), newDestHint
 	if c.unfinished != nil {
-		hint = "it is left from an interrupted copy: remove it and its blobs to start again"
+		hint = restartHint
 	}
 	if !shared || own != other { // a pack may explain that
 		fork, err := compare.LastCommon(ctx, dest, lenient{c.source}, storage.MaxTID, false)
@@ -180,6 +185,34 @@ func (c *copier) checkPrefix(ctx context.Context, dest storage.Storage, through 
 	}
 	c.related = true
 	return last, nil
+}
+
+// checkHorizon refuses to continue a partial file, which ends at last, from a source that was packed
+// less than its first one. Up to that source's horizon, the file lacks the revisions that only later
+// transactions replace. In an archive, a later horizon can also be that of another timeline.
+func (c *copier) checkHorizon(ctx context.Context, last storage.TID) (err error) {
+	var horizon, noted storage.TID
+	archived, isArchive := c.source.(*location.Archived)
+	if isArchive {
+		horizon = archived.Point.Horizon
+	} else if horizon, err = compare.PackHorizon(ctx, c.source); err != nil {
+		return err
+	}
+	f := c.unfinished
+	text, err := os.ReadFile(f.horizonNote())
+	if err == nil {
+		noted, err = storage.ParseTID(string(text))
+	}
+	switch {
+	case err != nil && !errors.Is(err, fs.ErrNotExist) && last != 0:
+		return location.Refuse(restartHint, "read %s: %w", f.horizonNote(), err)
+	case horizon == noted:
+		return nil
+	case last != 0 && last < noted && (horizon < noted || isArchive):
+		return location.Refuse(restartHint, "%s was started from a state that was packed to %s, and cannot be continued from another one",
+			f.partial(), describe(noted))
+	}
+	return writeDurably(f.horizonNote(), horizon.String())
 }
 
 // lenient lets a comparison assume that a pack removed whatever an archive's packed transactions

@@ -30,12 +30,22 @@ func (f newFile) partial() string { return f.path + ".partial" }
 // blobs of an interrupted copy from those of another database.
 func (f newFile) blobNote() string { return f.partial() + ".blob-dir" }
 
+// horizonNote is the file that records the pack horizon of the source, if it has one.
+func (f newFile) horizonNote() string { return f.partial() + ".horizon" }
+
+// differsNote is the file that marks a partial file whose comparison has failed. A resumed copy
+// compares only what it adds.
+func (f newFile) differsNote() string { return f.partial() + ".differs" }
+
 // check returns an error if the file cannot be created or resumed without harm to existing data.
 func (f newFile) check() error {
 	if _, err := os.Stat(filepath.Dir(f.path)); err != nil {
 		return err
 	}
 	if exists(f.partial()) {
+		if exists(f.differsNote()) {
+			return location.Refuse(restartHint, "%s has failed its comparison with the source", f.partial())
+		}
 		switch noted, err := os.ReadFile(f.blobNote()); {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
@@ -66,6 +76,9 @@ func (f newFile) open(ctx context.Context) (*filestorage.Storage, error) {
 		err = writeDurably(f.blobNote(), f.blobDir)
 	case fresh:
 		err = remove(f.blobNote())
+	}
+	if fresh {
+		err = errors.Join(err, remove(f.horizonNote()), remove(f.differsNote()))
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -100,7 +113,7 @@ func (f newFile) publish() error {
 
 // discard removes the closed partial file and the files that accompany it.
 func (f newFile) discard() (err error) {
-	for _, suffix := range []string{"", ".index", ".blob-dir", ".lock"} {
+	for _, suffix := range []string{"", ".index", ".blob-dir", ".horizon", ".lock"} {
 		err = errors.Join(err, remove(f.partial()+suffix))
 	}
 	// Each crash can leave a torn tail, which has since been copied again.

@@ -181,11 +181,18 @@ func (c *copier) extend(ctx context.Context, through storage.TID) error {
 		}
 	}
 	after, err := c.checkPrefix(ctx, c.dest, through)
+	if err == nil && c.unfinished != nil {
+		err = c.checkHorizon(ctx, after)
+	}
 	if err != nil {
 		return err
 	}
 	c.result.Last = after
-	return c.appendRange(ctx, after, through)
+	err = c.appendRange(ctx, after, through)
+	if c.unfinished != nil && errors.Is(err, ErrDiffers) {
+		err = errors.Join(err, writeDurably(c.unfinished.differsNote(), ""))
+	}
+	return err
 }
 
 // refreshSource opens the source, or makes its latest transactions visible.
