@@ -23,8 +23,30 @@ import (
 type manualSite struct {
 	t       *testing.T
 	dir     string
-	program string
-	etcd    string
+	network string // replaces the page's "10.0.0."; each test has its own
+}
+
+func newManualSite(ctx context.Context, t *testing.T, network string) *manualSite {
+	t.Helper()
+	s := &manualSite{t: t, dir: t.TempDir(), network: network}
+	etcd := etcdProgram(t)
+	for name, target := range map[string]string{"zeoraid": build(ctx, t), "etcd": etcd, "etcdctl": filepath.Join(filepath.Dir(etcd), "etcdctl")} {
+		if err := os.Symlink(target, filepath.Join(s.dir, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return s
+}
+
+// configure installs text as the configuration file of machine n.
+func (s *manualSite) configure(n int, text string) {
+	s.t.Helper()
+	if err := os.MkdirAll(s.path(n), 0o700); err != nil {
+		s.t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(s.path(n), "zeo.conf"), []byte(s.on(n, text)), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
 }
 
 // hostNames are the page's host names, in the order of their addresses.
@@ -41,7 +63,7 @@ func (s *manualSite) on(n int, text string) string {
 	// machines.
 	own1 := regexp.MustCompile(`(--(?:listen|advertise|initial-advertise)\S* http://10\.0\.0\.)1`).ReplaceAllString(text, "${1}"+strconv.Itoa(n))
 	return strings.NewReplacer("--name one", "--name "+hostNames[n-1], "-host one", "-host "+hostNames[n-1],
-		"0.0.0.0:", fmt.Sprintf("127.0.77.%d:", n), "10.0.0.", "127.0.77.", "/var/lib/", own+"/", "/etc/", own+"/", "/srv/zeo", own).Replace(own1)
+		"0.0.0.0:", fmt.Sprintf("%s%d:", s.network, n), "10.0.0.", s.network, "/var/lib/", own+"/", "/etc/", own+"/", "/srv/zeo", own).Replace(own1)
 }
 
 func (s *manualSite) path(n int) string { return filepath.Join(s.dir, hostNames[n-1]) }
@@ -57,7 +79,7 @@ func (s *manualSite) types(ctx context.Context, n int, block string) *process {
 	shell := func(text string) *process {
 		cmd := command(ctx, "sh", "-e", "-c", text)
 		cmd.Dir = s.path(n)
-		cmd.Env = append(os.Environ(), "PATH="+s.dir+":"+os.Getenv("PATH"), fmt.Sprintf("ZEORAID_ADMIN=127.0.77.%d:8180", n))
+		cmd.Env = append(os.Environ(), "PATH="+s.dir+":"+os.Getenv("PATH"), fmt.Sprintf("ZEORAID_ADMIN=%s%d:8180", s.network, n))
 		return start(s.t, cmd)
 	}
 	if before != "" {
@@ -112,24 +134,10 @@ func TestTheManualMakesACluster(t *testing.T) {
 		t.Fatalf("the page has %d blocks of commands and %d configurations; this test knows 5 and 2", len(commands), len(xml))
 	}
 	etcd, serve, adopt, lead, full := commands[0], commands[1], commands[2], commands[3], commands[4]
-	s := &manualSite{t: t, dir: t.TempDir(), program: build(ctx, t), etcd: etcdProgram(t)}
-	for name, target := range map[string]string{"zeoraid": s.program, "etcd": s.etcd, "etcdctl": filepath.Join(filepath.Dir(s.etcd), "etcdctl")} {
-		if err := os.Symlink(target, filepath.Join(s.dir, name)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	write := func(n int, text string) {
-		t.Helper()
-		if err := os.MkdirAll(s.path(n), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(filepath.Join(s.path(n), "zeo.conf"), []byte(s.on(n, text)), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
+	s := newManualSite(ctx, t, "127.0.77.")
 	// The single server uses the cluster's first backend, at the same path.
 	alone := regexp.MustCompile(`(?s)<cluster>.*</cluster>\n|    host \w+\n|  <filestorage [bc]>.*?</filestorage>\n|  token-file \S+\n`).ReplaceAllString(xml[0], "")
-	write(1, alone)
+	s.configure(1, alone)
 	before := s.serves(s.types(ctx, 1, "zeoraid serve -config /srv/zeo/zeo.conf"))
 	f := newFamily(ctx, t, "127.0.77.1:8100,127.0.77.2:8100,127.0.77.3:8100", 1)
 	f.startAll(ctx, t)
@@ -137,7 +145,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	var machines [len(hostNames)][]*process // etcd and zeoraid on each machine
 	early := strings.Replace(xml[0], "<raidstorage 1>\n", "<raidstorage 1>\n  write-quorum 1\n", 1)
 	for n := range hostNames {
-		write(n+1, early)
+		s.configure(n+1, early)
 		machines[n] = append(machines[n], s.types(ctx, n+1, etcd))
 		go io.Copy(io.Discard, machines[n][0].stdout)
 	}
@@ -160,7 +168,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	}
 	s.tells(ctx, 3, "optimal: mirror 1: 3 of 3 backends in sync; led by one")
 	for n := range hostNames {
-		write(n+1, xml[0])
+		s.configure(n+1, xml[0])
 	}
 	reload := s.types(ctx, 3, "zeoraid reload -token-file /etc/zeoraid.token")
 	go io.Copy(io.Discard, reload.stdout)
@@ -193,7 +201,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 		syscall.Kill(-burns.cmd.Process.Pid, syscall.SIGKILL)
 		<-burns.ended
 	}
-	s.goesOnAlone(ctx, machines[0][0], etcd, func() { write(1, early) })
+	s.goesOnAlone(ctx, machines[0][0], etcd, func() { s.configure(1, early) })
 }
 
 // goesOnAlone follows the page's section "When most hosts are lost" on the first machine.

@@ -1,0 +1,110 @@
+//go:build interop
+
+package interop_test
+
+import (
+	"context"
+	"io"
+	"os"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// TestTheManualChangesHosts follows "Add a host", "Replace a host" and "Remove a host" of
+// docs/cluster.md while a client commits. In the end none of the original backends is left, and
+// the new ones hold every acknowledged commit.
+func TestTheManualChangesHosts(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	commands, allHosts := blocksOf(t, "cluster.md", "sh"), blocksOf(t, "cluster.md", "xml")[0]
+	_, serve, _ := strings.Cut(commands[1], "\n")
+	s := newManualSite(ctx, t, "127.0.76.")
+
+	// One etcd member is enough, because the test does not change etcd.
+	otherMembers := regexp.MustCompile(`(,\w+=| )http://10\.0\.0\.[23]:\d+`)
+	allHosts = otherMembers.ReplaceAllString(allHosts, "")
+	without := func(host string) string {
+		sections := `(?s)<host ` + host + `>.*?</host>|<filestorage \w>\s+host ` + host + `\n.*?</filestorage>`
+		return regexp.MustCompile(sections).ReplaceAllString(allHosts, "")
+	}
+	install := func(text string, machines ...int) {
+		for _, n := range machines {
+			s.configure(n, text)
+			if err := os.WriteFile(s.on(n, "/etc/zeoraid.token"), []byte("a-token-for-all-three-hosts\n"), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	hosts := map[int]*process{}
+	startHost := func(n int) { hosts[n] = s.serves(s.types(ctx, n, serve)) }
+	stopHost := func(n int) {
+		signalProcess(t, hosts[n], syscall.SIGTERM)
+		hosts[n].wait(ctx, t)
+	}
+	switchOver := func(n int) {
+		within(t, time.Minute, "host "+hostNames[n-1]+" to lead", func() bool { // it may not be a standby yet
+			p := s.types(ctx, n, strings.Replace(commands[3], " two ", " "+hostNames[n-1]+" ", 1))
+			go io.Copy(io.Discard, p.stdout)
+			<-p.ended
+			return p.err == nil
+		})
+	}
+
+	install(without("three"), 1, 2)
+	go io.Copy(io.Discard, s.types(ctx, 1, otherMembers.ReplaceAllString(commands[0], "")).stdout)
+	startHost(1)
+	startHost(2)
+	f := newFamily(ctx, t, s.on(1, "10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100"), 1)
+	f.startAll(ctx, t)
+	optimal := func(n int, backends string) {
+		t.Helper()
+		s.tells(ctx, n, "optimal: mirror 1: "+backends+" backends in sync")
+		f.listen(t)
+		f.allCommit(ctx, t, 3)
+	}
+	switchOver(1)
+	optimal(1, "2 of 2")
+
+	t.Log("add host three")
+	install(allHosts, 1, 2, 3)
+	startHost(3)
+	stopHost(2)
+	startHost(2)
+	optimal(1, "2 of 2")
+	stopHost(1)
+	startHost(1)
+	optimal(1, "3 of 3")
+
+	t.Log("replace host two")
+	syscall.Kill(-hosts[2].cmd.Process.Pid, syscall.SIGKILL)
+	<-hosts[2].ended
+	s.tells(ctx, 1, "2 of 3 backends in sync")
+	if err := os.RemoveAll(s.path(2)); err != nil {
+		t.Fatal(err)
+	}
+	install(allHosts, 2)
+	startHost(2)
+	optimal(1, "3 of 3")
+
+	t.Log("remove host one")
+	switchOver(2)
+	optimal(2, "3 of 3")
+	install(without("one"), 2, 3)
+	stopHost(3)
+	startHost(3)
+	optimal(2, "3 of 3")
+	stopHost(1)
+	stopHost(2)
+	startHost(2)
+	optimal(2, "2 of 2")
+
+	f.stop(ctx, t, f.clients...)
+	f.compare(ctx, t, f.clients...)
+	stopHost(3)
+	stopHost(2)
+	f.files(ctx, t, s.path(2), s.path(3))
+}
