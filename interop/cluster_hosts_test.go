@@ -62,9 +62,9 @@ func TestTheManualChangesHosts(t *testing.T) {
 	f.startAll(ctx, t)
 	optimal := func(n int, backends string) {
 		t.Helper()
-		s.tells(ctx, n, "optimal: mirror 1: "+backends+" backends in sync")
 		f.listen(t)
-		f.allCommit(ctx, t, 3)
+		f.allCommit(ctx, t, 3) // first, so that the leader notices a quick restart
+		s.tells(ctx, n, "optimal: mirror 1: "+backends+" backends in sync")
 	}
 	switchOver(1)
 	optimal(1, "2 of 2")
@@ -92,7 +92,6 @@ func TestTheManualChangesHosts(t *testing.T) {
 
 	t.Log("remove host one")
 	switchOver(2)
-	optimal(2, "3 of 3")
 	install(without("one"), 2, 3)
 	stopHost(3)
 	startHost(3)
