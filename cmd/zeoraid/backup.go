@@ -28,7 +28,7 @@ func (e env) backup(ctx context.Context, args []string) int {
 }
 
 const (
-	archiveHelp = "URL is a directory or s3://BUCKET/PREFIX. With -config, the name of a <backup> section takes\nits place.\n"
+	archiveHelp = "URL is a directory or s3://BUCKET/PREFIX. With -config, give the name of a <backup> section\ninstead.\n"
 	archiveExit = "Exit status: 0 done, 2 refused or failed, 3 usage error or cancelled."
 )
 
@@ -128,7 +128,7 @@ func (e env) backupInit(ctx context.Context, args []string) int {
 	f.register(e.newFlagSet("zeoraid backup init", "URL", "Creates an archive in an empty location. Run it as the server's user. With -key-file, the\n"+
 		"archive is encrypted, and a key is generated unless the file exists.\n"+archiveHelp+archiveExit))
 	var recipients []string
-	f.set.Func("recipient", "age public `KEY` of a further identity that can open the archive; repeatable", func(key string) error {
+	f.set.Func("recipient", "age public `KEY` whose owner can also open the archive; repeatable", func(key string) error {
 		recipients = append(recipients, key)
 		return nil
 	})
@@ -212,9 +212,9 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 
 func (e env) backupAdopt(ctx context.Context, args []string) int {
 	var f archiveFlags
-	f.register(e.newFlagSet("zeoraid backup adopt", "URL", "Hands an archive to the next mirror that connects to it, and ends a report of clones. First\n"+
-		"remove the <backup> section from every other server that uses the archive. Nothing is\n"+
-		"deleted, but the previous owner's history expires after the retention period.\n"+archiveHelp+archiveExit))
+	f.register(e.newFlagSet("zeoraid backup adopt", "URL", "Hands an archive to the next mirror that connects to it, and clears the backup-clones\n"+
+		"warning. First remove the <backup> section from every other server that uses the archive.\n"+
+		"Nothing is deleted, but the previous owner's history expires after the retention period.\n"+archiveHelp+archiveExit))
 	var yes bool
 	registerYes(f.set, &yes)
 	if status, ok := e.parseArchive(&f, args); !ok {

@@ -37,10 +37,11 @@ func (e env) copy(ctx context.Context, args []string) int {
 		"with what was read. SOURCE and DEST are each one of:\n\n"+locationHelp+"\n"+
 		"DEST must be new, empty or an earlier copy of SOURCE, which is then continued. A new file\n"+
 		"is named DEST.partial until it is complete. Create an archive with \"zeoraid backup init\".\n"+
-		"A flag applies to each side that it fits. Between two files, -blob-dir applies to SOURCE.\n"+copyExitHelp)
+		"The flags for a file, a server or an archive apply to SOURCE and DEST alike. Between two\n"+
+		"files or two archives, use -dest-blob-dir or -dest-key-file for DEST.\n"+copyExitHelp)
 	f, opts := e.newCopyFlags(set), locationFlags(set)
 	set.BoolVar(&f.job.Follow, "follow", false, "keep copying new transactions until SIGINT or SIGTERM")
-	destBlobs := set.String("dest-blob-dir", "", "blob directory `DIR` of DEST, if both sides are files")
+	destBlobs := set.String("dest-blob-dir", "", "`DIR` for the blobs of DEST, if both sides are files")
 	destKey := set.String("dest-key-file", "", "`FILE` with the key of DEST, if both sides are archives")
 	places, status, ok := e.parseMixed(set, args, 2, 2)
 	if !ok {

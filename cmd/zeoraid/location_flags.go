@@ -19,7 +19,7 @@ const locationHelp = "  a file        the path of a Data.fs, which may be in use
 // locationFlags registers the flags that qualify a SOURCE argument; see [location.Parse].
 func locationFlags(set *flag.FlagSet) *location.Options {
 	o := new(location.Options)
-	set.StringVar(&o.BlobDir, "blob-dir", "", "blob directory `DIR` of a file")
+	set.StringVar(&o.BlobDir, "blob-dir", "", "`DIR` with the blobs of a Data.fs")
 	set.StringVar(&o.Storage, "storage", "", "`NAME` of the storage on a ZEO server (default 1)")
 	set.StringVar(&o.TLS.Certificate, "ssl-certificate", "", "PEM `FILE` with the client certificate, for a server that uses <ssl>")
 	set.StringVar(&o.TLS.Key, "ssl-key", "", "PEM `FILE` with the private key, if the certificate file does not contain it")
