@@ -100,7 +100,7 @@ func (ar *Archiver) PackLimit() (storage.TID, error) {
 
 // Sync archives what source has committed so far, with a base if the archive needs one to be
 // restorable, and returns the first error. It neither verifies, merges nor expires. Consecutive
-// calls for one source continue one run.
+// calls for one source continue one run, and check its segments once an hour.
 func (ar *Archiver) Sync(ctx context.Context, source Source) error {
 	select {
 	case ar.busy <- struct{}{}:
@@ -132,7 +132,7 @@ func (ar *Archiver) sync(ctx context.Context, source Source, s *session, brief b
 			if err = s.flush(ctx); err == nil && s.run.Parent == "" && !s.upkeep.hasBase {
 				_, err = s.ensureBase(ctx, false)
 			}
-		} else if _, err = s.ensureBase(ctx, false); err == nil {
+		} else if err = s.checkArchive(ctx); err == nil {
 			err = s.flush(ctx)
 		}
 		if !errors.Is(err, errDiverged) {
@@ -141,6 +141,23 @@ func (ar *Archiver) sync(ctx context.Context, source Source, s *session, brief b
 		s = nil
 	}
 	return s, err
+}
+
+// checkArchive ensures that the run can be continued and has a base. It lists the log only hourly,
+// because a followed source adds thousands of segments a day.
+func (s *session) checkArchive(ctx context.Context) error {
+	if time.Since(s.upkeep.checked) < time.Hour {
+		runs, err := s.a.loadRuns(ctx)
+		if err != nil {
+			return err
+		}
+		return s.checkRuns(runs)
+	}
+	_, err := s.ensureBase(ctx, false)
+	if err == nil {
+		s.upkeep.checked = time.Now()
+	}
+	return err
 }
 
 // Run archives source until ctx is done. It retries after every error, and reports errors only
@@ -198,6 +215,7 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 			awaitCommit(stop, source.Storage, 0, ar.pollInterval())
 			continue
 		}
+		ar.state.behind(started) // an empty source had no lag
 		if ar.state.report(taskLog, err); err == nil {
 			if err = s.follow(stop, work); err == nil {
 				break

@@ -211,7 +211,9 @@ func (d *dirStore) List(ctx context.Context, prefix string) iter.Seq2[Object, er
 func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, error) bool) bool {
 	entries, err := os.ReadDir(filepath.Join(d.root, prefix))
 	if errors.Is(err, fs.ErrNotExist) {
-		return true
+		if err = danglingLink(filepath.Join(d.root, prefix)); err == nil {
+			return true
+		}
 	}
 	if err = errors.Join(err, ctx.Err()); err != nil {
 		yield(Object{}, err)
@@ -223,8 +225,12 @@ func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, e
 		}
 		key := prefix + e.Name()
 		info, err := os.Stat(filepath.Join(d.root, key))
+		if errors.Is(err, fs.ErrNotExist) {
+			if err = danglingLink(filepath.Join(d.root, key)); err == nil {
+				continue // deleted since
+			}
+		}
 		switch {
-		case errors.Is(err, fs.ErrNotExist): // deleted since
 		case err != nil:
 			yield(Object{}, err)
 			return false
@@ -237,6 +243,15 @@ func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, e
 		}
 	}
 	return true
+}
+
+// danglingLink returns an error if file, which cannot be opened, is a symbolic link. Its disk may be
+// unmounted, and a listing without it would shorten a restore and let expiry delete blobs in use.
+func danglingLink(file string) error {
+	if target, err := os.Readlink(file); err == nil {
+		return fmt.Errorf("%s is a link to %s, which is missing or on a disk that is not mounted", file, target)
+	}
+	return nil
 }
 
 func (d *dirStore) Delete(ctx context.Context, key string) error {

@@ -22,6 +22,7 @@ const (
 // upkeep is the schedule of a session's periodic tasks.
 type upkeep struct {
 	hasBase    bool
+	checked    time.Time   // the last listing by Sync that found the latest state restorable
 	audited    time.Time   // the last audit
 	collected  time.Time   // the last search for unused blobs
 	chainBytes int64       // the size of a restored file, at the last audit

@@ -214,6 +214,13 @@ func compareLogs(ctx context.Context, restored, source storage.Storage, p *Point
 		return err
 	}
 	from := max(horizon, p.Horizon) + 1
+	if horizon != 0 { // the pack may also have dropped the transactions that followed the horizon
+		next, _, err := compare.FirstFrom(ctx, source, horizon+1, storage.MaxTID)
+		if err != nil || next == 0 {
+			return err
+		}
+		from = max(from, next)
+	}
 	got := compare.NewCursor(ctx, restored.Iterate(ctx, from, p.TID), nil)
 	defer got.Close()
 	want := compare.NewCursor(ctx, verifiedLog(ctx, source, from, p.TID), compare.WithoutBlobs)

@@ -98,13 +98,20 @@ func (s *session) overtaken(ctx context.Context, r storage.Record) (bool, error)
 	return false, err
 }
 
-// packedAway reports whether a pack has removed r since the iterator was opened.
-func (s *session) packedAway(ctx context.Context, r storage.Record) (bool, error) {
-	horizon, err := compare.PackHorizon(ctx, s.source.Storage)
-	if err != nil {
-		return false, err
+// packedAway returns a function that reports whether a pack has removed a record since the iterator
+// was opened. Finding the horizon scans the log, so it is repeated only after another pack.
+func (s *session) packedAway() func(context.Context, storage.Record) (bool, error) {
+	var horizon storage.TID
+	return func(ctx context.Context, r storage.Record) (bool, error) {
+		_, moved, err := compare.FirstFrom(ctx, s.source.Storage, horizon+1, storage.MaxTID)
+		if moved {
+			horizon, err = compare.PackHorizon(ctx, s.source.Storage)
+		}
+		if err != nil {
+			return false, err
+		}
+		return compare.Superseded(ctx, s.source.Storage, r.OID, r.TID, horizon)
 	}
-	return compare.Superseded(ctx, s.source.Storage, r.OID, r.TID, horizon)
 }
 
 // writeBase copies the source's log up to the last archived transaction, while the log of the run
@@ -142,11 +149,11 @@ func (s *session) writeBase(ctx context.Context) error {
 func (s *session) writeParts(ctx context.Context, prefix string, m *manifest) error {
 	var c *copier
 	defer func() { c.close() }()
-	through := m.Through.tid()
+	through, packedAway := m.Through.tid(), s.packedAway()
 	// A transaction whose tid steps back can follow later ones, so the end is found here.
 	for txn, err := range verifiedLog(ctx, s.source.Storage, 0, storage.MaxTID) {
 		if err == nil && c == nil {
-			c, err = s.newCopier(ctx, s.packedAway)
+			c, err = s.newCopier(ctx, packedAway)
 		}
 		if err != nil {
 			return err
