@@ -41,8 +41,8 @@ func (m tempFile) discard() {
 	_ = os.Remove(m.file.Name())
 }
 
-// Create creates a file like os.CreateTemp in the first usable directory of dirs. It uses a nearly
-// full disk only if all others are nearly full too. It creates the last element of a directory if
+// Create creates a file like os.CreateTemp in the first usable directory of dirs. If all disks are
+// nearly full, it uses the one with the most space. It creates the last element of a directory if
 // it is missing. A disk that does not respond within a few seconds is skipped until it has
 // responded.
 func (d *Disks) Create(dirs []string, pattern string) (*os.File, error) {
@@ -52,25 +52,26 @@ func (d *Disks) Create(dirs []string, pattern string) (*os.File, error) {
 
 func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern string) (tempFile, error)) (tempFile, error) {
 	var errs []error
-	var first *tempFile
+	var best *tempFile
 	for _, dir := range dirs {
 		m, err := d.withTimeout(dir, func() (tempFile, error) { return in(dir, pattern) })
-		switch {
-		case err != nil:
+		if err != nil {
 			errs = append(errs, err)
-		case m.free >= ampleFree:
-			if first != nil {
-				first.discard()
-			}
-			return m, nil
-		case first == nil:
-			first = &m
-		default:
+			continue
+		}
+		if best != nil && m.free <= best.free {
 			m.discard()
+			continue
+		}
+		if best != nil {
+			best.discard()
+		}
+		if best = &m; m.free >= ampleFree {
+			break
 		}
 	}
-	if first != nil {
-		return *first, nil
+	if best != nil {
+		return *best, nil
 	}
 	return tempFile{}, errors.Join(errs...)
 }

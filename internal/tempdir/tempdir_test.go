@@ -51,7 +51,8 @@ func TestADiskThatIsFullIsPassedOver(t *testing.T) {
 	}{
 		{[]uint64{ampleFree, ampleFree}, "0"},
 		{[]uint64{ampleFree - 1, 0, ampleFree}, "2"},
-		{[]uint64{0, ampleFree - 1}, "0"},
+		{[]uint64{0, ampleFree - 1, 1}, "1"},
+		{[]uint64{1, 1}, "0"},
 	} {
 		free := make(map[string]uint64)
 		var dirs []string
