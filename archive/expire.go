@@ -27,17 +27,36 @@ type ExpireReport struct {
 	Objects int64 `json:"objects"` // including blobs
 	Blobs   int64 `json:"blobs"`
 	Bytes   int64 `json:"bytes"`
+	// Merged counts the small segments that were copied into large ones, and Replaced those that
+	// were deleted after an earlier merge. Objects and Bytes include neither.
+	Merged   int64 `json:"merged"`
+	Replaced int64 `json:"replaced"`
 }
 
 // Expire deletes what is not needed to restore the times within the retention period. It keeps the
 // newest verified base that was completed before that period and everything after it, or
 // everything if there is no such base. It may run while an archiver is writing. It returns
 // [ErrClones] while several servers share the archive.
+//
+// Except in a dry run, it then merges the small segments of past hours, as [Archiver.Run] does. A
+// call at least an hour later deletes the originals.
 func (a *Archive) Expire(ctx context.Context, opts ExpireOptions) (ExpireReport, error) {
 	if opts.Retention <= 0 {
 		return ExpireReport{}, &storage.InvalidError{Op: "expire", Reason: "the retention must be positive"}
 	}
-	return a.expire(ctx, opts, true)
+	report, err := a.expire(ctx, opts, true)
+	if err != nil || opts.DryRun {
+		return report, err
+	}
+	m := merger{a: a, uploaded: func(int64) {}}
+	sv, err := a.survey(ctx)
+	if err == nil && len(sv.timelines) > 0 {
+		err = m.merge(ctx, sv.timelines[0])
+	}
+	if report.Merged, report.Replaced = m.merged, m.replaced; err != nil {
+		return report, fmt.Errorf("expire archive %s: %w", a.Name(), err)
+	}
+	return report, nil
 }
 
 // expire looks for unused blobs only if it deletes segments, or if collect is set.

@@ -15,18 +15,34 @@ const (
 	mergeGrace = time.Hour // lets readers finish with the segments that a merge has replaced
 )
 
+// merger merges the segments of a history.
+type merger struct {
+	a        *Archive
+	through  storage.TID // earlier segments need no merge
+	uploaded func(bytes int64)
+	merged   int64 // small segments that now have a replacement
+	replaced int64 // small segments that were deleted
+}
+
+func (s *session) merge(ctx context.Context, h *history) error {
+	m := merger{a: s.a, through: s.upkeep.merged, uploaded: s.state.uploaded}
+	err := m.merge(ctx, h)
+	s.upkeep.merged = m.through
+	return err
+}
+
 // merge replaces the small segments of each past hour with large ones, which compress better. It
 // reads them from the archive, not the source, so a pack makes no difference.
-func (s *session) merge(ctx context.Context, h *history) error {
+func (m *merger) merge(ctx context.Context, h *history) error {
 	hour := func(tid storage.TID) time.Time { return tid.Time().Truncate(time.Hour) }
 	now := hour(storage.TIDFromTime(time.Now()))
 	var damage error
 	for _, r := range h.runs {
 		var group []segment
-		at := s.upkeep.merged
+		at := m.through
 		flush := func() (err error) {
 			for len(group) > 1 && err == nil {
-				group, err = s.mergeSome(ctx, r.id, group)
+				group, err = m.mergeSome(ctx, r.id, group)
 			}
 			if group = nil; errors.Is(err, ErrDamaged) { // the audit and the verification handle it
 				return nil
@@ -49,15 +65,15 @@ func (s *session) merge(ctx context.Context, h *history) error {
 		if err := flush(); err != nil {
 			return fmt.Errorf("merge segments: %w", err)
 		}
-		damage = errors.Join(damage, s.deleteReplaced(ctx, r))
+		damage = errors.Join(damage, m.deleteReplaced(ctx, r))
 	}
-	s.upkeep.merged = min(h.head.last, storage.TIDFromTime(now))
+	m.through = min(h.head.last, storage.TIDFromTime(now))
 	return damage
 }
 
 // mergeSome merges the first of consecutive segments until the result is full, and returns the rest.
-func (s *session) mergeSome(ctx context.Context, runID string, group []segment) (rest []segment, err error) {
-	b, err := s.a.newBuilder()
+func (m *merger) mergeSome(ctx context.Context, runID string, group []segment) (rest []segment, err error) {
+	b, err := m.a.newBuilder()
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +83,7 @@ func (s *session) mergeSome(ctx context.Context, runID string, group []segment) 
 		pieces[i].segment = seg
 	}
 	used := 0
-	_, readErr := s.a.readAhead(ctx, pieces, true, func(_ piece, c *contents) bool {
+	_, readErr := m.a.readAhead(ctx, pieces, true, func(_ piece, c *contents) bool {
 		_, err = io.Copy(b, c.records.reader())
 		for i := 0; i < len(c.entries) && err == nil; i++ {
 			err = b.addEntry(&c.entries[i])
@@ -82,16 +98,18 @@ func (s *session) mergeSome(ctx context.Context, runID string, group []segment) 
 	if err != nil {
 		return nil, err
 	}
-	s.state.uploaded(merged.Size)
-	if err = s.a.checkSegment(ctx, merged); errors.Is(err, ErrDamaged) { // readers would prefer it to the originals
-		err = errors.Join(fmt.Errorf("read back: %v", err), s.a.store.Delete(ctx, merged.Key))
+	m.uploaded(merged.Size)
+	if err = m.a.checkSegment(ctx, merged); errors.Is(err, ErrDamaged) { // readers would prefer it to the originals
+		err = errors.Join(fmt.Errorf("read back: %v", err), m.a.store.Delete(ctx, merged.Key))
+	} else if err == nil {
+		m.merged += int64(used)
 	}
 	return group[used:], err
 }
 
 // deleteReplaced deletes the segments of r that another segment covers, once that one is old enough
 // and has been read back (rule B7).
-func (s *session) deleteReplaced(ctx context.Context, r *run) error {
+func (m *merger) deleteReplaced(ctx context.Context, r *run) error {
 	for i := 0; i < len(r.segments); {
 		cover := r.segments[i]
 		var keys []string
@@ -101,13 +119,14 @@ func (s *session) deleteReplaced(ctx context.Context, r *run) error {
 		if len(keys) == 0 || time.Since(cover.Modified) < mergeGrace {
 			continue
 		}
-		err := s.a.checkSegment(ctx, cover)
+		err := m.a.checkSegment(ctx, cover)
 		if err == nil {
-			err = s.a.deleteAll(ctx, keys)
+			err = m.a.deleteAll(ctx, keys)
 		}
 		if err != nil {
 			return fmt.Errorf("delete merged segments: %w", err)
 		}
+		m.replaced += int64(len(keys))
 	}
 	return nil
 }

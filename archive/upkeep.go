@@ -171,10 +171,12 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 	h := sv.history(sv.byID[s.run.id])
 	b := h.newestBase()
 	var damage error
+	var recovered bool
 	if b == nil || h.bases[len(h.bases)-1].failed() || time.Since(u.audited) >= s.scaled(day) {
 		if damage, err = s.audit(ctx, sv, h); err != nil {
 			return nil, err
 		}
+		recovered = scheduled && b != nil && s.hasLostBlob(ctx, h, b)
 	}
 	switch {
 	case damage != nil:
@@ -183,6 +185,8 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 			return sv, damage
 		}
 	case b == nil:
+	case recovered: // segments never change, so only a base can add the blob
+		u.audited = time.Time{} // retry if the base fails
 	case !scheduled:
 		return sv, nil
 	default:
@@ -201,6 +205,28 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 		_, err = s.audit(ctx, sv, sv.history(sv.byID[s.run.id]))
 	}
 	return sv, err
+}
+
+// hasLostBlob reports whether the source now has a blob that the chain of b records as lost.
+func (s *session) hasLostBlob(ctx context.Context, h *history, b *base) (found bool) {
+	loader, err := storage.Can[storage.BlobLoader](s.source.Storage)
+	if err != nil || s.Status().LostBlobs == 0 {
+		return false
+	}
+	pieces, reach, _ := h.chain(b)
+	// The audit reports an unreadable chain, and the next one is followed by another search.
+	_ = s.a.newPoint(h, b, pieces, reach, false).walk(ctx, 0, reach, false, func(_ *contents, e *entry, _ int64) bool {
+		found = slices.ContainsFunc(e.Blobs, func(ref blobRef) bool {
+			oid, err := storage.ParseOID(ref.OID)
+			if ref.Key != "" || err != nil {
+				return false
+			}
+			blob, err := loader.OpenBlob(ctx, oid, e.TID.tid())
+			return err == nil && blob.Close() == nil
+		})
+		return !found
+	})
+	return found
 }
 
 func (s *session) damaged(err error) {

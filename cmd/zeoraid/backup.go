@@ -232,8 +232,8 @@ func (e env) backupAdopt(ctx context.Context, args []string) int {
 
 func (e env) backupExpire(ctx context.Context, args []string) int {
 	var f archiveFlags
-	f.register(e.newFlagSet("zeoraid backup expire", "URL", "Deletes what is not needed to restore any time in the retention period. A server does this\n"+
-		"itself, unless its <backup> section has \"expire no\".\n"+archiveHelp+archiveExit))
+	f.register(e.newFlagSet("zeoraid backup expire", "URL", "Deletes what is not needed to restore any time in the retention period, and merges small\n"+
+		"segments. A server does both itself, unless its <backup> section has \"expire no\".\n"+archiveHelp+archiveExit))
 	var opts archive.ExpireOptions
 	f.set.Func("retention", "keep the last `DURATION` restorable, such as 30d; required without -config", func(text string) (err error) {
 		opts.Retention, err = config.ParseRetention(text)
@@ -262,5 +262,9 @@ func (e env) backupExpire(ctx context.Context, args []string) int {
 		}
 	}
 	report, err := a.Expire(ctx, opts)
-	return e.archiveResult(&f, err, report, "%s %s, %s", verb, plural(report.Objects, "object", "objects"), formatBytes(report.Bytes))
+	merges := ""
+	if report.Merged+report.Replaced > 0 {
+		merges = fmt.Sprintf("; merged %s, and removed %d that were merged earlier", plural(report.Merged, "segment", "segments"), report.Replaced)
+	}
+	return e.archiveResult(&f, err, report, "%s %s, %s%s", verb, plural(report.Objects, "object", "objects"), formatBytes(report.Bytes), merges)
 }
