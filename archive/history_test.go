@@ -29,8 +29,7 @@ func TestRandomHistories(t *testing.T) {
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := &world{site: newSite(t, archive.Options{}), rand: rand.New(rand.NewPCG(seed, 0)), states: make(map[storage.TID]string)}
-				w.play()
+				newWorld(t, seed).play()
 			})
 		})
 	}
@@ -48,6 +47,10 @@ type world struct {
 	log      []storage.TID          // of the current mirror
 	packed   storage.TID
 	promised []storage.TID // reported as restorable
+}
+
+func newWorld(t *testing.T, seed uint64) *world {
+	return &world{site: newSite(t, archive.Options{}), rand: rand.New(rand.NewPCG(seed, 0)), states: make(map[storage.TID]string)}
 }
 
 func (w *world) play() {
