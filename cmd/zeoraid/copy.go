@@ -172,17 +172,20 @@ func describeCopy(job transfer.Job, r transfer.Result) string {
 	if r.Last != 0 {
 		end = "it ends at " + describeTID(r.Last)
 	}
-	if r.Transactions == 0 {
-		return fmt.Sprintf("%v is up to date; %s", job.Dest, end)
-	}
 	if r.MissingBlobs > 0 {
 		end += "; " + plural(r.MissingBlobs, "blob is", "blobs are") + " missing"
+	}
+	if r.Transactions == 0 {
+		return fmt.Sprintf("%v is up to date; %s", job.Dest, end)
 	}
 	return fmt.Sprintf("copied and compared %s and %s (%s) to %v; %s", plural(r.Transactions, "transaction", "transactions"),
 		plural(r.Blobs, "blob", "blobs"), formatBytes(r.Bytes), job.Dest, end)
 }
 
 func describeCopyProgress(r transfer.Result, elapsed time.Duration) string {
+	if r.Comparing && r.Done == 0 {
+		return "comparing: at " + pointintime.Format(r.Last, time.Local)
+	}
 	if r.Comparing {
 		return fmt.Sprintf("comparing: %.0f%%", r.Done*100)
 	}

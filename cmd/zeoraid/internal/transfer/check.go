@@ -149,10 +149,8 @@ func (c *copier) checkPrefix(ctx context.Context, dest storage.Storage, through 
 		c.related = c.related || err == nil
 		return 0, err
 	}
-	// The newest base lacks the history that a pack has removed, but an older one may have it.
-	if a, ok := c.source.(*location.Archived); ok && last < a.Point.Horizon && !a.Target.FullHistory && c.unfinished == nil {
-		a.Target.FullHistory = true
-		if err := a.Refresh(ctx); err != nil {
+	if a, ok := c.source.(*location.Archived); ok && c.unfinished == nil {
+		if err := c.chooseBase(ctx, a, dest, last); err != nil {
 			return 0, err
 		}
 	}

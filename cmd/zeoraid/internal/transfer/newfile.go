@@ -33,8 +33,7 @@ func (f newFile) blobNote() string { return f.partial() + ".blob-dir" }
 // horizonNote is the file that records the pack horizon of the source, if it has one.
 func (f newFile) horizonNote() string { return f.partial() + ".horizon" }
 
-// differsNote is the file that marks a partial file whose comparison has failed. A resumed copy
-// compares only what it adds.
+// differsNote is the file that marks a partial file whose comparison has failed. It is never resumed.
 func (f newFile) differsNote() string { return f.partial() + ".differs" }
 
 // check returns an error if the file cannot be created or resumed without harm to existing data.

@@ -3,6 +3,7 @@ package transfer
 import (
 	"context"
 	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,8 +13,10 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 func check(t *testing.T, err error) {
@@ -45,10 +48,9 @@ func wantRefused(t *testing.T, job Job, text string) {
 	}
 }
 
-// An operator interrupts a restore, and repeats it with an earlier time. The partial file lacks a
-// revision that was current then, because the newest base is packed.
-func TestInterruptedRestoreIsNotContinuedFromAnotherBase(t *testing.T) {
-	dir := t.TempDir()
+// twoBases returns an archive whose newest base is packed, and a time before that pack. The base
+// lacks a revision of object 1 that was current then.
+func twoBases(t *testing.T, dir string) (_ location.Location, earlier storage.TID) {
 	db, store := create(t, file(dir, "db")), archive.Dir(filepath.Join(dir, "archive"))
 	_, err := archive.Init(t.Context(), store, archive.Options{})
 	check(t, err)
@@ -59,22 +61,105 @@ func TestInterruptedRestoreIsNotContinuedFromAnotherBase(t *testing.T) {
 	}
 	commit(1, "current at the earlier time")
 	commit(0, "root")
-	earlier := commit(2, "other")
+	earlier = commit(2, "other")
 	check(t, ar.Sync(t.Context(), archive.Source{Storage: db, ID: "site"}))
 	check(t, db.Pack(t.Context(), storage.PackOptions{Through: commit(1, "replaced")}))
 	check(t, ar.Sync(t.Context(), archive.Source{Storage: db, ID: "site"}))
+	return location.Location{Kind: location.Archive, Target: store.Name()}, earlier
+}
 
-	latest := newJob(location.Location{Kind: location.Archive, Target: store.Name()}, file(dir, "restored"))
-	ctx, interrupt := context.WithCancel(t.Context())
-	defer interrupt()
-	latest.Progress = func(Result) { interrupt() }
-	if r, err := Run(ctx, latest); r.Partial == "" {
-		t.Fatalf("the interrupted restore returned %+v, %v", r, err)
+// interrupt runs job until it has copied one transaction.
+func interrupt(t *testing.T, job Job) Result {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	job.Progress = func(Result) { cancel() }
+	r, err := Run(ctx, job)
+	if err == nil || r.Transactions != 1 {
+		t.Fatalf("the interrupted copy returned %+v, %v", r, err)
+	}
+	return r
+}
+
+// serve returns a ZEO server for s.
+func serve(t *testing.T, s storage.Storage) location.Location {
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": s}})
+	check(t, err)
+	t.Cleanup(func() { server.Close() })
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	check(t, err)
+	go server.Serve(listener)
+	l, err := location.Parse(listener.Addr().String(), location.Options{})
+	check(t, err)
+	return l
+}
+
+func TestInterruptedCopyToAServerIsNotContinuedFromAnotherBase(t *testing.T) {
+	dir := t.TempDir()
+	source, earlier := twoBases(t, dir)
+	dest := create(t, file(dir, "dest"))
+	latest := newJob(source, serve(t, dest))
+	interrupt(t, latest)
+	past := latest
+	past.At = earlier
+	if r, err := Run(t.Context(), past); !is[*location.Refusal](err) || !strings.Contains(err.Error(), "lacks revisions") || r.Transactions != 0 {
+		t.Fatalf("the copy to an earlier time returned %+v, %v", r, err)
+	}
+	_, err := Run(t.Context(), latest)
+	check(t, err)
+	// Otherwise the server would offer the earlier state, without object 1.
+	if _, packed, err := compare.FirstFrom(t.Context(), dest, earlier, earlier); err != nil || !packed {
+		t.Errorf("the copy was continued from the unpacked base: %v", err)
+	}
+
+	past.Dest = serve(t, create(t, file(dir, "other")))
+	interrupt(t, past)
+	_, err = Run(t.Context(), past)
+	check(t, err)
+}
+
+func TestResumedCopyComparesWhatWasCopiedEarlier(t *testing.T) {
+	for _, name := range []string{"file lost", "file changed", "server lost", "server changed"} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			job := newJob(file(dir, "db"), file(dir, "copy"))
+			db, blobDir := create(t, job.Source), job.Dest.BlobDir
+			tid := storagetest.Transact(t, db, storage.Meta{}, func(txn storage.Txn) error {
+				return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\nq\x00.N."), strings.NewReader("intact"))
+			})
+			storagetest.Commit(t, db, map[storage.OID]string{0: storagetest.Pickled("root", 1)})
+			if strings.HasPrefix(name, "server") {
+				job.Dest = serve(t, create(t, job.Dest))
+			}
+			interrupt(t, job)
+			blob := filepath.Join(blobDir, blobdir.File(blobdir.Bushy, 1, tid))
+			check(t, os.Remove(blob))
+			var want error
+			missing := int64(1)
+			if strings.HasSuffix(name, "changed") {
+				check(t, os.WriteFile(blob, []byte("broken"), 0o600))
+				want, missing = ErrDiffers, 0
+			}
+			job.MissingBlob = func(storage.OID, storage.TID) {}
+			if r, err := Run(t.Context(), job); !errors.Is(err, want) || r.MissingBlobs != missing {
+				t.Errorf("the resumed copy returned %+v, %v; want %d missing blobs and %v", r, err, missing, want)
+			}
+		})
+	}
+}
+
+// An operator interrupts a restore, and repeats it with an earlier time.
+func TestInterruptedRestoreIsNotContinuedFromAnotherBase(t *testing.T) {
+	dir := t.TempDir()
+	source, earlier := twoBases(t, dir)
+	latest := newJob(source, file(dir, "restored"))
+	if r := interrupt(t, latest); r.Partial == "" {
+		t.Fatalf("the interrupted restore returned %+v", r)
 	}
 	past := latest
 	past.At = earlier
 	wantRefused(t, past, "was packed to")
-	_, err = Run(t.Context(), latest)
+	_, err := Run(t.Context(), latest)
 	check(t, err)
 	if left, _ := filepath.Glob(latest.Dest.Target + ".partial*"); len(left) > 0 {
 		t.Errorf("the restore has left %q", left)
@@ -101,4 +186,29 @@ func TestCopyThatDiffersIsNotPublishedByTheNextAttempt(t *testing.T) {
 	job.Progress = func(Result) {}
 	_, err := Run(t.Context(), job)
 	check(t, err)
+}
+
+func TestRepeatedCopyAcceptsAPackOfEitherSide(t *testing.T) {
+	for _, name := range []string{"source", "destination"} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			db, dest := create(t, file(dir, "db")), create(t, file(dir, "dest"))
+			job := newJob(file(dir, "db"), serve(t, dest))
+			commit := func(oid storage.OID, text string) storage.TID {
+				return storagetest.Commit(t, db, map[storage.OID]string{oid: storagetest.Pickled(text)})
+			}
+			commit(0, "replaced")
+			commit(0, "root")
+			garbage := commit(9, "unreachable")
+			commit(0, "later")
+			_, err := Run(t.Context(), job)
+			check(t, err)
+			packed := map[string]*filestorage.Storage{"source": db, "destination": dest}[name]
+			check(t, packed.Pack(t.Context(), storage.PackOptions{Through: garbage, GC: true}))
+			commit(0, "new")
+			if r, err := Run(t.Context(), job); err != nil || r.Transactions != 1 {
+				t.Errorf("the second copy returned %+v, %v", r, err)
+			}
+		})
+	}
 }

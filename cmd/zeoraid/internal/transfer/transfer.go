@@ -72,6 +72,7 @@ type copier struct {
 	verified     bool              // the last round succeeded, on the same connections
 	size         int64             // of the records in an archive
 	related      bool              // the destination has been shown to be a copy of the source
+	compared     bool              // what it held at the start needs no further comparison
 }
 
 // Run performs a copy. With Follow, it returns nil when ctx is done, provided that it has caught up
@@ -188,7 +189,14 @@ func (c *copier) extend(ctx context.Context, through storage.TID) error {
 		return err
 	}
 	c.result.Last = after
-	err = c.appendRange(ctx, after, through)
+	// A follower that restarts must catch up at once, so it compares only a file that it will publish.
+	if after != 0 && !c.compared && (!c.Follow || c.unfinished != nil) {
+		err = c.compareEarlier(ctx, after)
+	}
+	if err == nil {
+		c.compared = true
+		err = c.appendRange(ctx, after, through)
+	}
 	if c.unfinished != nil && errors.Is(err, ErrDiffers) {
 		err = errors.Join(err, writeDurably(c.unfinished.differsNote(), ""))
 	}
