@@ -29,6 +29,9 @@ type Archive struct {
 	store   Store
 	keys    *keyring // nil if the archive is not encrypted
 	tempDir string
+	// pipelined makes a builder compress in other threads while it is filled. Only Sync sets it,
+	// because Run shares its machine with the server.
+	pipelined bool
 
 	encoders, decoders sync.Pool // of zstd codecs, whose buffers are large
 	documents          *sync.Map // object key → *run or *manifest, which never change

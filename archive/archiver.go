@@ -49,6 +49,8 @@ type Source struct {
 	Host string
 	// Term is the term of a cluster's leader, or 0. A leader cannot start a run after a later one.
 	Term uint64
+
+	pipelined bool // see Archive.pipelined
 }
 
 // Archiver copies the log of a storage into an archive. It treats the log as its backlog, and
@@ -108,6 +110,7 @@ func (ar *Archiver) Sync(ctx context.Context, source Source) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	source.pipelined = true
 	if s := ar.synced; s != nil && s.source.ID == source.ID && s.source.Term == source.Term {
 		s.source = source
 	} else {

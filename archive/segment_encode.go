@@ -32,9 +32,12 @@ type builder struct {
 func (a *Archive) newBuilder() (*builder, error) {
 	b := &builder{a: a, compressed: spool{dir: a.tempDir}}
 	if b.encoder, _ = a.encoders.Get().(*zstd.Encoder); b.encoder == nil {
+		concurrency := 1
+		if a.pipelined {
+			concurrency = 2 // a stream gains nothing from more; Close and Reset wait for the goroutines
+		}
 		var err error
-		// One thread, because the archiver shares its machine with the server.
-		if b.encoder, err = zstd.NewWriter(nil, zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(1)); err != nil {
+		if b.encoder, err = zstd.NewWriter(nil, zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(concurrency)); err != nil {
 			return nil, err
 		}
 	}

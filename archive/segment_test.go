@@ -3,6 +3,7 @@ package archive
 import (
 	"bytes"
 	"io"
+	"path/filepath"
 	"testing"
 
 	"github.com/klauspost/compress/zstd"
@@ -10,6 +11,22 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )
+
+func TestBuilderReportsAFailedTemporaryFile(t *testing.T) {
+	for _, pipelined := range []bool{false, true} {
+		b, err := (&Archive{tempDir: filepath.Join(t.TempDir(), "missing"), pipelined: pipelined}).newBuilder()
+		if err != nil {
+			t.Fatal(err)
+		}
+		b.compressed.size = spoolMemory - 16 // room for the frame header, but not for a block
+		if err = b.addRecord(new(entry), storage.Record{Data: make([]byte, 1<<20)}); err == nil {
+			_, err = b.finish()
+		}
+		if b.close(); !isA[*spoolError](err) {
+			t.Errorf("pipelined = %v: error = %v, want one about the temporary file", pipelined, err)
+		}
+	}
+}
 
 // FuzzSegment changes a segment after decompression, where no checksum protects the parser.
 func FuzzSegment(f *testing.F) {

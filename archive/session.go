@@ -38,6 +38,7 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 		return nil, err
 	}
 	a.documents = &ar.documents // or a refused archiver would download all runs at each attempt
+	a.pipelined = source.pipelined
 	s := &session{Archiver: ar, a: a, source: source, writing: make(chan struct{}, 1)}
 	sv, err := s.a.survey(ctx)
 	if err != nil {
