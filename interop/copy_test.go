@@ -53,8 +53,10 @@ func TestCopyAndRestoreWithPython(t *testing.T) {
 	if _, err := archive.Init(ctx, archive.Dir(filepath.Join(dir, "archive")), archive.Options{}); err != nil {
 		t.Fatal(err)
 	}
-	must(t, dir, zeoraid, "copy", "Data.fs", server.address, "-blob-dir", "blobs")
-	must(t, dir, zeoraid, "copy", server.address, "copied.fs", "-blob-dir", "copied")
+	for range 2 { // the second copy compares both sides in full
+		must(t, dir, zeoraid, "copy", "Data.fs", server.address, "-blob-dir", "blobs")
+		must(t, dir, zeoraid, "copy", server.address, "copied.fs", "-blob-dir", "copied")
+	}
 	must(t, dir, zeoraid, "copy", server.address, "archive")
 	must(t, dir, zeoraid, "restore", "-blob-dir", "restored", "archive", "restored.fs")
 
