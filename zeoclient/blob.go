@@ -51,25 +51,38 @@ func (d *download) release() {
 	}
 }
 
-// spool copies a blob to an unlinked temporary file.
-func (s *Storage) spool(ctx context.Context, blob io.Reader) (*os.File, error) {
-	file, err := portablefs.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
-	if err != nil {
-		return nil, tempFileError(err)
+// stagedBlob is a blob that waits for the vote. It has no open file of its own, because a
+// transaction may have more blobs than the process has file descriptors.
+type stagedBlob struct {
+	path   string // of its file in the shared directory, or empty if it is in the transaction's spool
+	offset int64  // in the spool
+	size   int64
+}
+
+// spoolBlob appends a blob to the transaction's spool.
+func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error) {
+	if t.spool == nil {
+		file, err := portablefs.CreateTemp(t.s.opts.TempDir, "zeoclient-*.blob")
+		if err != nil {
+			return nil, tempFileError(err)
+		}
+		if err := os.Remove(file.Name()); err != nil {
+			_ = file.Close()
+			return nil, tempFileError(err)
+		}
+		t.spool = file
 	}
 	from := &contextReader{ctx: ctx, r: blob}
-	err = os.Remove(file.Name())
-	if err == nil {
-		_, err = io.Copy(file, from)
-	}
+	size, err := io.Copy(io.NewOffsetWriter(t.spool, t.spoolSize), from)
 	if err != nil {
-		_ = file.Close()
 		if from.err != nil {
 			return nil, from.err
 		}
 		return nil, tempFileError(err)
 	}
-	return file, nil
+	staged := &stagedBlob{offset: t.spoolSize, size: size}
+	t.spoolSize += size
+	return staged, nil
 }
 
 // tempFileError wraps a failure of the local temporary directory. It is not the server's fault, so

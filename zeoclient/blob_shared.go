@@ -72,7 +72,7 @@ func openShared(path string) (*sharedDir, error) {
 }
 
 // create durably copies a blob into a new file for oid.
-func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader) (*os.File, error) {
+func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader) (*stagedBlob, error) {
 	if _, err := openShared(d.path); err != nil {
 		return nil, err // a directory that has vanished must not be recreated
 	}
@@ -80,15 +80,18 @@ func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader)
 	if err != nil {
 		return nil, &BlobDirError{Dir: d.path, Err: err}
 	}
-	_, err = io.Copy(file, &contextReader{ctx: ctx, r: blob})
+	size, err := io.Copy(file, &contextReader{ctx: ctx, r: blob})
 	if err == nil {
 		err = file.Sync() // the server only renames it
+	}
+	if err == nil {
+		err = file.Close()
 	}
 	if err != nil {
 		_ = removeTemp(file)
 		return nil, err
 	}
-	return file, nil
+	return &stagedBlob{path: file.Name(), size: size}, nil
 }
 
 // createTries limits the attempts to create a file in a directory that may be removed concurrently
@@ -133,9 +136,9 @@ func (d *sharedDir) open(oid storage.OID, serial storage.TID) (*os.File, error) 
 }
 
 // stageBlob copies a blob to the file that holds it until the vote.
-func (t *txn) stageBlob(ctx context.Context, oid storage.OID, blob io.Reader) (*os.File, error) {
+func (t *txn) stageBlob(ctx context.Context, oid storage.OID, blob io.Reader) (*stagedBlob, error) {
 	if t.s.shared == nil {
-		return t.s.spool(ctx, blob)
+		return t.spoolBlob(ctx, blob)
 	}
 	return t.s.shared.create(ctx, oid, blob)
 }
@@ -144,6 +147,6 @@ func (t *txn) stageBlob(ctx context.Context, oid storage.OID, blob io.Reader) (*
 func (t *txn) storeSharedBlob(ctx context.Context, o *op) error {
 	return t.c.send(ctx, func(w *zeowire.Writer) error {
 		return w.Message(zeowire.AsyncCall(zeowire.StoreBlobShared, zeowire.OID(o.oid), zeowire.TID(o.tid),
-			zeowire.Bytes(o.data), zeowire.Text(filepath.Base(o.blob.Name())), zeowire.Int(t.id)))
+			zeowire.Bytes(o.data), zeowire.Text(filepath.Base(o.blob.path)), zeowire.Int(t.id)))
 	})
 }

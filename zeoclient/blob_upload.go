@@ -282,7 +282,7 @@ func (t *txn) uploadChunks(ctx context.Context, o *op) error {
 	if o.upload != nil {
 		content = o.upload.blob.Reader()
 	} else {
-		content = io.NewSectionReader(o.blob, 0, 1<<62)
+		content = io.NewSectionReader(t.spool, o.blob.offset, o.blob.size)
 	}
 	chunk := make([]byte, blobChunk)
 	for {

@@ -31,7 +31,7 @@ type op struct {
 	tid     storage.TID // the serial, or the transaction to undo
 	data    []byte
 	dataTID storage.TID
-	blob    *os.File     // the staged blob; nil if there is none or upload is set
+	blob    *stagedBlob  // nil if there is none or upload is set
 	upload  *earlyUpload // the blob's early upload, which may have been evicted
 	// current means that the serial is queried at the vote. The protocol can restore a record with
 	// a blob only as such a store.
@@ -56,6 +56,8 @@ type txn struct {
 	ops       []op
 	changes   map[storage.OID]int // index in ops of each object's last change
 	state     txnState
+	spool     *os.File // an unlinked file with the staged blobs; nil until needed
+	spoolSize int64
 
 	// The vote sets these fields.
 	c       *conn
@@ -183,7 +185,7 @@ func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, da
 	return t.store(ctx, "store", oid, serial, data, nil)
 }
 
-func (t *txn) store(ctx context.Context, name string, oid storage.OID, serial storage.TID, data []byte, blob *os.File) error {
+func (t *txn) store(ctx context.Context, name string, oid storage.OID, serial storage.TID, data []byte, blob *stagedBlob) error {
 	if err := t.checkOpen(ctx, name); err != nil {
 		return err
 	}
@@ -209,12 +211,12 @@ func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID
 		t.ops[len(t.ops)-1].upload = r.upload
 		return nil
 	}
-	file, err := t.stageBlob(ctx, oid, blob)
+	staged, err := t.stageBlob(ctx, oid, blob)
 	if err != nil {
 		return err
 	}
-	if err := t.store(ctx, "store blob", oid, serial, data, file); err != nil {
-		t.s.dropBlob(file)
+	if err := t.store(ctx, "store blob", oid, serial, data, staged); err != nil {
+		staged.drop()
 		return err
 	}
 	return nil
@@ -290,18 +292,16 @@ func (o *op) hasBlob() bool { return o.blob != nil || o.upload != nil }
 func (t *txn) closeBlob(o *op) {
 	o.upload = nil
 	if o.blob != nil {
-		t.s.dropBlob(o.blob)
+		o.blob.drop()
 		o.blob = nil
 	}
 }
 
-// dropBlob closes a staged blob. A temporary file is already unlinked. A file in the shared
-// directory is removed, unless the server has renamed it.
-func (s *Storage) dropBlob(file *os.File) {
-	if s.shared != nil {
-		_ = os.Remove(file.Name()) // the name is unique to this transaction
+// drop removes the blob's file from the shared directory, unless the server has renamed it.
+func (b *stagedBlob) drop() {
+	if b.path != "" {
+		_ = os.Remove(b.path) // the name is unique to this transaction
 	}
-	_ = file.Close()
 }
 
 // end discards the staged changes.
@@ -310,5 +310,8 @@ func (t *txn) end() {
 	for i := range t.ops {
 		t.closeBlob(&t.ops[i])
 	}
-	t.ops, t.changes = nil, nil
+	if t.spool != nil {
+		_ = t.spool.Close()
+	}
+	t.ops, t.changes, t.spool = nil, nil, nil
 }

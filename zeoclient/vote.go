@@ -180,9 +180,7 @@ func (t *txn) extraTime() time.Duration {
 			bytes += taken.blob.Bytes.Size()
 		}
 		if blob := t.ops[i].blob; blob != nil {
-			if info, err := blob.Stat(); err == nil {
-				bytes += info.Size()
-			}
+			bytes += blob.size
 		}
 	}
 	return time.Duration(len(t.ops))*perRecord + time.Duration(float64(bytes)/bytesPerSecond*float64(time.Second))
