@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -319,6 +320,79 @@ func TestRewindSurvivesAFailingBackend(t *testing.T) {
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Times: 1})
 		mustRewind(t, m, tids[0])
 		mirrortest.WantData(t, m, 1, storagetest.Pickled("child 0"))
+	})
+}
+
+// TestInterruptedRewindIsAtomic crashes the mirror, or disconnects one backend, at each step of a
+// rewind.
+func TestInterruptedRewindIsAtomic(t *testing.T) {
+	for _, call := range []storagetest.Call{
+		storagetest.CallNext, storagetest.CallLoad, storagetest.CallOpenBlob, storagetest.CallStore,
+		storagetest.CallStoreBlob, storagetest.CallVote, storagetest.CallFinish,
+	} {
+		for _, crash := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/crash=%v", call, crash), func(t *testing.T) {
+				scenario(t, 2, func(t *testing.T, w *world) { w.interruptRewind(t, call, crash) })
+			})
+		}
+	}
+}
+
+func (w *world) interruptRewind(t *testing.T, call storagetest.Call, crash bool) {
+	m := w.Start()
+	edit := func(text string) storage.TID {
+		w.commitBlob(m, 1, text+" 1")
+		w.commitBlob(m, 2, text+" 2")
+		return w.MustCommit(m, 0, storagetest.Pickled(text, 1, 2))
+	}
+	to := edit("old")
+	want := reachableState(t, m)
+	edit("new")
+	before := reachableState(t, m)
+
+	var calls atomic.Int32
+	for _, name := range []string{"b1", "b2"} {
+		backend := w.Backend(name)
+		backend.Inject(storagetest.Fault{Call: call, Kind: storagetest.Observe, Hook: func() {
+			switch {
+			case calls.Add(1) != 2: // the second call leaves the step half done
+			case crash:
+				w.Die()
+			default:
+				backend.CutOff()
+			}
+		}})
+	}
+	_, err := rewindTo(t, m, to)
+	if calls.Load() < 2 {
+		t.Fatalf("the rewind was not interrupted: %v", err)
+	}
+	if crash {
+		w.Crash(m)
+		m = w.Start()
+		w.WantEqual("b1", "b2")
+	}
+	if got := reachableState(t, m); !maps.Equal(got, want) && (err == nil || !maps.Equal(got, before)) {
+		t.Fatalf("the rewind returned %v and left the state %q", err, got)
+	}
+	w.MustCommit(m, 3, storagetest.Pickled("commits continue"))
+	mustRewind(t, m, to)
+	if diff := cmp.Diff(want, reachableState(t, m)); diff != "" {
+		t.Errorf("state after repeating the rewind (-want +got):\n%s", diff)
+	}
+}
+
+func TestE6DescriptionOfAnotherUserDoesNotPreventAPack(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.MakeZEOLike("b1", "b2")
+		m := w.Start()
+		tids := w.tree(m)
+		time.Sleep(time.Second) // simulated
+		meta := storage.Meta{User: []byte("editor"), Description: []byte("zeoraid rewind to " + tids[0].String())}
+		storagetest.Transact(t, m, meta, func(txn storage.Txn) error {
+			return txn.Store(t.Context(), 1, tids[2], []byte(storagetest.Pickled("edited")))
+		})
+		mustPack(t, m, tids[2])
 	})
 }
 

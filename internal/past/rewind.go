@@ -118,7 +118,7 @@ func Rewind(ctx context.Context, s storage.Storage, txn Txn, opts RewindOptions,
 		return Report{}, err
 	}
 	if !opts.DryRun {
-		meta := storage.Meta{User: []byte("zeoraid"), Description: []byte(descriptionPrefix + describe(m.tid))}
+		meta := storage.Meta{User: []byte(rewindUser), Description: []byte(descriptionPrefix + describe(m.tid))}
 		if r.report.TID, err = txn.Commit(ctx, meta, r.locked); err != nil && !errors.Is(err, errNothingToRewind) {
 			return Report{}, err
 		}
@@ -228,8 +228,12 @@ func isBlobRecord(data []byte) bool {
 	return bytes.Contains(data[:min(len(data), 2+len(class))], []byte(class))
 }
 
-// descriptionPrefix starts the description of a rewind. The tid of its target follows.
-const descriptionPrefix = "zeoraid rewind to "
+// A rewind is identified by its user and the start of its description, which the tid of its target
+// follows. The description alone would not do, because applications copy their users' text into it.
+const (
+	rewindUser        = "zeoraid"
+	descriptionPrefix = "zeoraid rewind to "
+)
 
 // CheckPackTime returns a [*storage.InvalidError] if a rewind after through returned to a state
 // before through. Python's FileStorage would remove the objects that the rewind made reachable
@@ -241,7 +245,7 @@ func CheckPackTime(ctx context.Context, s storage.Storage, through storage.TID) 
 		}
 		rest, ok := strings.CutPrefix(string(txn.Description), descriptionPrefix)
 		target, _, _ := strings.Cut(rest, " ")
-		if !ok {
+		if !ok || string(txn.User) != rewindUser {
 			continue
 		}
 		if to, err := storage.ParseTID(target); err == nil && to < through {
