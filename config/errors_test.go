@@ -88,6 +88,8 @@ func faultCases() []faultCase {
 			want: one(`zeo.conf:3: pid-filename: no name follows "$"; write "$$" for a dollar sign`)},
 		{name: "bad key", template: inServer, text: "über 1",
 			want: one(`zeo.conf:3: "über" is not a valid key: a key consists of letters, digits, '-', '.' and '_'`)},
+		{name: "value joined to its key", template: inServer, text: "secret-access-key=hunter2",
+			want: one(`zeo.conf:3: "secret-access-key=..." is not a valid key: a key consists of letters, digits, '-', '.' and '_'`)},
 		{name: "no key", template: inServer, text: "(1)",
 			want: one("zeo.conf:3: malformed line: neither key nor section")},
 		{name: "directive", template: atEnd, text: "%includ x.conf\n%define\n%\n%define a.b c\n%define a b\n%define A c",

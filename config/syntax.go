@@ -182,6 +182,9 @@ func (p *parser) keyValue(line string) {
 		return
 	}
 	if !isBasicKey(key) {
+		if i := strings.IndexAny(key, "=:"); i >= 0 && i+1 < len(key) {
+			key = key[:i+1] + "..." // the value may be a secret
+		}
 		p.fault("%s is not a valid key: a key consists of letters, digits, '-', '.' and '_'", quote(key))
 		return
 	}
