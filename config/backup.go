@@ -66,9 +66,9 @@ func (v Backup) Options() (archive.Options, error) {
 }
 
 // place returns a path that identifies the archive, for finding overlaps. The URL must be valid.
-func (v Backup) place() string {
+func (v Backup) place(resolve func(string) string) string {
 	if dir, _ := archiveurl.Dir(v.URL); dir != "" {
-		return dir
+		return resolve(dir)
 	}
 	path, query, _ := strings.Cut(v.URL, "?")
 	return "endpoint " + v.S3.Endpoint + query + " " + strings.TrimRight(path, "/")

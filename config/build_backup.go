@@ -3,12 +3,12 @@ package config
 import (
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/internal/archiveurl"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Bounds of a backup's settings.
@@ -93,26 +93,59 @@ func (b *builder) checkBackups() {
 		if v.URL == "" { // already reported
 			continue
 		}
-		if problem := b.backupConflict(v, earlier); problem != "" {
+		if problem := v.conflict(earlier, b.config.storagePaths(b.config.Storages, "", absolute), absolute); problem != "" {
 			b.l.faults.add(v.Pos, fmt.Sprintf("backup %s: %s", quote(v.Name), problem), "")
 		}
 		earlier = append(earlier, v)
 	}
 }
 
-func (b *builder) backupConflict(v Backup, others []Backup) string {
-	place := v.place()
+// checkBackupLinks repeats checkBackups with symbolic links resolved. It is not part of [Load],
+// which standbys call repeatedly, because it accesses disks. It is skipped if one of them hangs.
+func (c *Config) checkBackupLinks() error {
+	all := c.Backups()
+	if len(all) == 0 {
+		return nil
+	}
+	err, _ := withDiskTimeout(func() error {
+		used := c.storagePaths(c.Here(), "", resolveLinks)
+		for i, v := range all {
+			if problem := v.conflict(all[:i], used, resolveLinks); problem != "" {
+				return &storage.InvalidError{Op: "backup " + v.Name, Reason: "with symbolic links resolved, " + problem}
+			}
+		}
+		return nil
+	})
+	return err
+}
+
+// resolveLinks returns the absolute path without symbolic links. Its end need not exist.
+func resolveLinks(path string) string {
+	path = absolute(path)
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	if dir := filepath.Dir(path); dir != path {
+		return filepath.Join(resolveLinks(dir), filepath.Base(path))
+	}
+	return path
+}
+
+// conflict describes an overlap of the archive with those of others, its key file or one of the
+// used paths. It returns "" if there is none. resolve puts a path into the form that used has.
+func (v Backup) conflict(others []Backup, used []string, resolve func(string) string) string {
+	place := v.place(resolve)
 	for _, other := range others {
-		if within(place, other.place()) || within(other.place(), place) {
+		if p := other.place(resolve); within(place, p) || within(p, place) {
 			return fmt.Sprintf("its url overlaps that of backup %s in line %d; each backup needs an archive of its own", quote(other.Name), other.Pos.Line)
 		}
 	}
-	if v.KeyFile != "" && within(absolute(v.KeyFile), place) {
+	if v.KeyFile != "" && within(resolve(v.KeyFile), place) {
 		return "key-file is inside the archive; keep the key elsewhere"
 	}
-	for _, used := range b.storagePaths(b.config.Storages, "") {
-		if within(place, used) || within(used, place) {
-			return fmt.Sprintf("the archive overlaps %s, which belongs to a storage; put the archive on another disk", quote(used))
+	for _, path := range used {
+		if within(place, path) || within(path, place) {
+			return fmt.Sprintf("the archive overlaps %s, which belongs to a storage; put the archive on another disk", quote(path))
 		}
 	}
 	return ""
@@ -120,19 +153,29 @@ func (b *builder) backupConflict(v Backup, others []Backup) string {
 
 // storagePaths returns the files and directories that belong to storages. The directory of a Data.fs
 // is among them unless it also holds the configuration file or stateDir, and so is not the backend's own.
-func (b *builder) storagePaths(storages []Storage, stateDir string) (all []string) {
+func (c *Config) storagePaths(storages []Storage, stateDir string, resolve func(string) string) (all []string) {
+	add := func(path string) string {
+		if path != "" {
+			path = resolve(path)
+			all = append(all, path)
+		}
+		return path
+	}
 	for _, v := range storages {
 		switch k := v.Kind.(type) {
 		case *Mirror:
-			all = append(append(all, absoluteOrEmpty(k.StateDir)), b.storagePaths(k.Members, absoluteOrEmpty(k.StateDir))...)
+			members := c.storagePaths(k.Members, add(k.StateDir), resolve)
+			all = append(all, members...)
 		case *FileStorage:
-			all = append(all, absoluteOrEmpty(k.Path), absoluteOrEmpty(k.BlobDir))
-			if dir := filepath.Dir(absolute(k.Path)); k.Path != "" && !within(absolute(b.config.Path), dir) && !within(stateDir, dir) {
+			add(k.Path)
+			add(k.BlobDir)
+			// Links in the last element are not followed: a linked file says nothing about its directory.
+			if dir := resolve(filepath.Dir(k.Path)); k.Path != "" && !within(resolve(filepath.Dir(c.Path)), dir) && !within(stateDir, dir) {
 				all = append(all, dir)
 			}
 		}
 	}
-	return slices.DeleteFunc(all, func(path string) bool { return path == "" })
+	return all
 }
 
 // within reports whether path is dir or lies below it.

@@ -93,6 +93,9 @@ func (c *Config) Digest() string {
 // Lend returns an exporter for each backend of the local host, keyed by MIRROR/BACKEND. No backend is
 // opened until a leader requests it. The caller must close the exporters.
 func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
+	if err := c.checkBackupLinks(); err != nil {
+		return nil, err
+	}
 	all := make(map[string]*cluster.Lender)
 	for _, v := range c.Here() {
 		m, ok := v.Kind.(*Mirror)

@@ -51,6 +51,9 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 	if c.Cluster != nil {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
 	}
+	if err := c.checkBackupLinks(); err != nil {
+		return nil, err
+	}
 	o := &Opened{
 		Storages: make(map[string]storage.Storage),
 		Mirrors:  make(map[string]*raidstorage.Mirror),

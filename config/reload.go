@@ -254,6 +254,9 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	if err != nil {
 		return d, err
 	}
+	if err := new.checkBackupLinks(); err != nil {
+		return d, err
+	}
 	backups, err := newBackupRunners(to.Backups)
 	if err != nil {
 		return d, err
