@@ -1,6 +1,7 @@
 package config
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -171,7 +172,7 @@ func awaitRunners(all []*backupRunner) {
 	}
 }
 
-// run archives until ctx is done. It retries a key file that is missing or malformed.
+// run archives until ctx is done. It retries a key file that is missing, malformed or wrong.
 func (s *backupSet) run(ctx context.Context, r *backupRunner, tempDirs []string) {
 	logger := s.logger.With("backup", r.cfg.Name)
 	for {
@@ -186,15 +187,34 @@ func (s *backupSet) run(ctx context.Context, r *backupRunner, tempDirs []string)
 		r.archiver, r.err = archiver, err
 		s.mu.Unlock()
 		if err == nil {
-			if err := archiver.Run(ctx, s.source); err != nil {
+			if err := s.runWithKey(ctx, archiver, r.cfg, opts.Key); err != nil && ctx.Err() != nil {
 				logger.Warn("backup stopped before it had caught up", "err", err)
 			}
-			return
 		}
 		if backoff.Sleep(ctx, backupPoll) != nil {
 			return
 		}
 	}
+}
+
+// runWithKey runs archiver until ctx is done, or until it is refused and the key file holds another
+// key. A reload would not notice that, because the configuration is unchanged.
+func (s *backupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, cfg Backup, key []byte) error {
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	watcher.Go(func() {
+		for backoff.Sleep(ctx, backupPoll) == nil {
+			if !slices.ContainsFunc(archiver.Status().Alerts, func(a archive.Alert) bool { return a.Kind == archive.AlertRefused }) {
+				continue
+			}
+			if opts, err := cfg.Options(); err == nil && !bytes.Equal(opts.Key, key) {
+				stop()
+			}
+		}
+	})
+	return archiver.Run(ctx, s.source)
 }
 
 // packLimit implements [raidstorage.Config.PackLimit]: the slowest backup sets the limit.

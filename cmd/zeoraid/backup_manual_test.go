@@ -79,8 +79,18 @@ func TestBackupManual(t *testing.T) {
 
 	expect(exitClean, "generated the key", commands[0])
 	expect(exitFindings, "already exists", "zeoraid backup init", dir+"/site")
+	// The right key replaces a wrong one without a reload.
+	rename := func(from, to string) {
+		if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	rename("backup.key", "right.key")
+	expect(exitClean, "generated the key", "zeoraid backup init", dir+"/other", "-key-file", dir+"/backup.key")
 	configure(section)
 	expect(exitClean, "add backup offsite", commands[1], "-admin", s.admin)
+	awaitBackupStatus(t, s.admin, func(b admin.Backup) bool { return strings.Contains(b.Reason, "wrong key") })
+	rename("right.key", "backup.key")
 	archived(tids[0])
 	expect(exitClean, "archiving", commands[2], "-admin", s.admin)
 	tids = append(tids, commitOne(t, s.zeo, 2))
@@ -108,6 +118,7 @@ func TestBackupManual(t *testing.T) {
 		expect(exitClean, "", command)
 	}
 	expect(exitClean, "restorable", "zeoraid backup status offsite -config", conf)
+	expect(exitUnknown, "needs the name", "zeoraid backup status -config", conf)
 	expect(exitFindings, "encrypted", "zeoraid backup verify", dir+"/site")
 	expect(exitUnknown, "-retention is missing", "zeoraid backup expire", dir+"/site")
 	restored, err := filestorage.Open(t.Context(), dir+"/Data.fs", filestorage.Options{ReadOnly: true, BlobDir: dir + "/blobs"})

@@ -29,7 +29,11 @@ func (e env) backupStatus(ctx context.Context, args []string) int {
 	if len(rest) == 0 && f.config == "" {
 		return e.serverBackups(ctx, &server)
 	}
-	if !checkArgCount(set, rest, 1, 1) || !f.resolve(rest[0]) {
+	if len(rest) == 0 {
+		usageError(set, "-config needs the name of a <backup> section; to ask a running server, omit -config")
+		return exitUnknown
+	}
+	if !f.resolve(rest[0]) {
 		return exitUnknown
 	}
 	f.json = server.json
