@@ -16,6 +16,9 @@ type Host struct {
 	// Config is a digest of the configuration. Hosts with different digests disagree about the
 	// definition of a mirror.
 	Config string `json:"config,omitempty"`
+	// Backups holds a digest of the backup settings of each mirror that has any. A host whose
+	// digests differ from the leader's can still take over.
+	Backups map[string]string `json:"backups,omitempty"`
 	// Lends lists the local backends that the host exports, as MIRROR/BACKEND. Reaches lists all
 	// backends that it can currently use, local and remote.
 	Lends   []string  `json:"lends,omitempty"`

@@ -1,6 +1,16 @@
 package daemon
 
-import "github.com/zeoraid/raidstorage/admin"
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+)
 
 // backups implements [admin.Config.Backups].
 func (s *service) backups(mirror string) (all []admin.Backup) {
@@ -23,4 +33,49 @@ func (s *service) backups(mirror string) (all []admin.Backup) {
 		all = append(all, b)
 	}
 	return all
+}
+
+// backupDigests returns [cluster.Host.Backups]. It covers the settings in which a difference would
+// go unnoticed after a failover. A wrong key or wrong credentials raise a warning by themselves.
+func backupDigests(cfg *config.Config) (all map[string]string) {
+	for _, s := range cfg.Storages {
+		m, ok := s.Kind.(*config.Mirror)
+		if !ok || len(m.Backups) == 0 {
+			continue
+		}
+		var lines []string
+		for _, b := range m.Backups {
+			lines = append(lines, fmt.Sprintf("%q %d %t", b.URL, b.Retention, b.NoExpire))
+		}
+		slices.Sort(lines)
+		if all == nil {
+			all = make(map[string]string)
+		}
+		sum := sha256.Sum256([]byte(strings.Join(lines, "\n")))
+		all[s.Name] = fmt.Sprintf("%x", sum[:8])
+	}
+	return all
+}
+
+// warnOfOtherBackups raises a warning while the hosts that may lead disagree about the backups of
+// the named mirror. This includes a leader that has none, and so has ended the backups of another.
+func warnOfOtherBackups(m *raidstorage.Mirror, name string, leader cluster.Host, hosts map[string]cluster.Host) {
+	var differing []string
+	for _, h := range hosts {
+		if leader.Name != "" && !h.NeverLeads && h.Backups[name] != leader.Backups[name] {
+			differing = append(differing, h.Name)
+		}
+	}
+	if len(differing) == 0 {
+		m.ClearWarning(warningBackupHosts, "")
+		return
+	}
+	slices.Sort(differing)
+	others := "host " + strings.Join(differing, " and host ")
+	text := "the <backup> sections of " + others + " are missing or differ from the leader's"
+	if leader.Backups[name] == "" {
+		text = "no backup is running: the leader lacks the <backup> sections of " + others
+	}
+	m.SetWarning(raidstorage.Warning{Kind: warningBackupHosts, Message: text,
+		Hint: "install the same configuration file on all hosts and run zeoraid reload; restart a host that is still listed"})
 }

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -21,8 +22,9 @@ const (
 
 // Kinds of the warnings that a host raises.
 const (
-	warningEtcd      = "etcd"       // the cluster's warning, as on-event receives it
-	warningHostFault = "host-fault" // some hosts cannot serve clients
+	warningEtcd        = "etcd"         // the cluster's warning, as on-event receives it
+	warningHostFault   = "host-fault"   // some hosts cannot serve clients
+	warningBackupHosts = "backup-hosts" // a failover would change or end the backups
 )
 
 // announcement returns what this host publishes to the other hosts.
@@ -32,6 +34,7 @@ func (h *host) announcement() cluster.Host {
 	me := cfg.Candidate(self)
 	me.ZEO, me.Admin = cfg.Reached(self)
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
+	me.Backups = backupDigests(cfg)
 	return me
 }
 
@@ -63,15 +66,21 @@ func (h *host) reachableBackends() []string {
 
 // followLeaderConfig rereads the configuration file if the leader's digest differs from this
 // host's, and applies the file if it matches the leader's. Until it does, this host must not take
-// over, and the status names it.
+// over, and the status names it. The leader's backups are followed in the same way.
 func (h *host) followLeaderConfig() {
 	st := h.runner.Status()
 	have := h.cfg.Load()
-	if st.Leader.Name == "" || st.Leader.Name == h.name || st.Leader.Config == have.Digest() {
+	sameBackups := func(cfg *config.Config) bool { // only the leader's heartbeat has its current backups
+		return !slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool {
+			return v.Name == st.Leader.Name && !maps.Equal(v.Backups, backupDigests(cfg))
+		})
+	}
+	eligible := st.Leader.Config == have.Digest()
+	if st.Leader.Name == "" || st.Leader.Name == h.name || eligible && sameBackups(have) {
 		return
 	}
 	cfg, err := h.Load()
-	if err != nil || cfg.Cluster == nil || cfg.Digest() != st.Leader.Config || len(config.Diff(have, cfg).Fixed) > 0 {
+	if err != nil || cfg.Cluster == nil || cfg.Digest() != st.Leader.Config || eligible && !sameBackups(cfg) || len(config.Diff(have, cfg).Fixed) > 0 {
 		return
 	}
 	if h.cfg.CompareAndSwap(have, cfg) {
@@ -105,7 +114,7 @@ func (h *host) currentFault() string {
 }
 
 // watchHosts runs on the leader until ctx is done. It starts the resync of a host's backends as soon
-// as the host returns or its fault is gone, and warns about hosts with a fault.
+// as the host returns or its fault is gone, and warns about hosts with a fault or other backups.
 func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 	var before map[string]cluster.Host
 	poll(ctx, hostPollInterval, func() {
@@ -124,7 +133,8 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 			}
 		}
 		before = now
-		for _, m := range opened.Mirrors {
+		for name, m := range opened.Mirrors {
+			warnOfOtherBackups(m, name, now[h.name], now)
 			if len(faults) == 0 {
 				m.ClearWarning(warningHostFault, "")
 				continue
