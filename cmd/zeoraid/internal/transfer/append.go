@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"io"
+	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/compare"
@@ -31,6 +32,7 @@ func (c *copier) appendRange(ctx context.Context, after, through storage.TID) er
 		size = c.size
 	}
 	w := logcopy.NewWriter(c.dest, true)
+	defer awaitFinish(ctx, w)
 	read := &digest{seed: maphash.MakeSeed()}
 	for txn, err := range c.source.Iterate(seal.Verifying(ctx), after+1, through) {
 		if err != nil {
@@ -55,6 +57,14 @@ func (c *copier) appendRange(ctx context.Context, after, through storage.TID) er
 		return err
 	}
 	return c.readBack(ctx, c.dest, after, read)
+}
+
+// awaitFinish waits briefly for a finish that an interrupted copy has left in flight. Otherwise the
+// server could append that transaction after the next copy has examined the end of its log.
+func awaitFinish(ctx context.Context, w *logcopy.Writer) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+	defer cancel()
+	_ = w.Wait(ctx) // the copy has failed already, or has flushed
 }
 
 // warnOvertaken warns that packed transactions will follow the destination's last one, unless that
