@@ -57,6 +57,7 @@ func (c *conn) vote(k call, args *arguments) error {
 		c.committing.Add(1)
 		t.entry = t.newQueueEntry()
 		c.store.commits.join(t.entry)
+		t.noteVote()
 		if t.entry.isGranted() && t.entry.early {
 			cancel()
 			close(t.done)
@@ -209,7 +210,8 @@ func (t *txn) handleVoteError(ctx context.Context, err error) ([]zeowire.Value, 
 	if storage.Classify(err) != storage.ClassAnswer {
 		return nil, err
 	}
-	if _, ok := errors.AsType[*storage.ReadConflictError](err); ok {
+	if read, ok := errors.AsType[*storage.ReadConflictError](err); ok {
+		t.noteConflict(read.OID, read.Committed, ConflictRead)
 		t.c.store.stats.conflicts.Add(1)
 	}
 	if undo, ok := errors.AsType[*storage.UndoError](err); ok {
@@ -296,6 +298,7 @@ func (t *txn) finish(k call) {
 		return
 	}
 	st.stats.commits.Add(1)
+	c.activity.commits.Add(1)
 	objects, bytes, stale := st.recentSize(ctx)
 	info := sizeInfo(objects, bytes)
 	ticket := t.ticket
@@ -412,7 +415,11 @@ func (t *txn) settle() {
 	settled := t.settled || t.done == nil
 	t.settled = true
 	t.mu.Unlock()
-	if !settled && t.c.committing.Add(-1) == 0 && t.c.srv.isStopping() {
+	if settled {
+		return
+	}
+	t.noteSettled()
+	if t.c.committing.Add(-1) == 0 && t.c.srv.isStopping() {
 		t.c.closeGracefully()
 	}
 }

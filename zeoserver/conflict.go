@@ -40,7 +40,7 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 		return nil, err
 	}
 	if _, ok := final[first.OID]; !ok { // a deletion
-		return nil, conflictOf(first, nil)
+		return nil, t.failConflict(first, nil)
 	}
 	if err := t.c.store.publisher.awaitPending(ctx); err != nil {
 		return nil, err
@@ -66,7 +66,7 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 			conflict = storage.ConflictError{OID: o.oid, Committed: rev.Serial, Read: o.serial}
 		}
 		if t.c.store.spansRewind(&conflict) {
-			return conflictOf(&conflict, o.data)
+			return t.failConflict(&conflict, o.data)
 		}
 		if rev.Serial == conflict.Committed {
 			if merged, err := t.merge(ctx, o, rev); merged || err != nil {
@@ -74,8 +74,9 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 			}
 		}
 		if !t.c.resolvesConflicts() {
-			return conflictOf(&conflict, o.data)
+			return t.failConflict(&conflict, o.data)
 		}
+		t.noteReferred(&conflict)
 		size += len(o.data)
 		left = append(left, zeowire.Dict(
 			zeowire.Entry("oid", zeowire.OID(o.oid)),
@@ -104,6 +105,12 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 	return nil, nil
 }
 
+// failConflict records a conflict that ends the transaction, and returns the error for the client.
+func (t *txn) failConflict(conflict *storage.ConflictError, data []byte) error {
+	t.noteConflict(conflict.OID, conflict.Committed, ConflictFailed)
+	return conflictOf(conflict, data)
+}
+
 // merge merges a store with the current revision of its object, and reports whether it could.
 func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (bool, error) {
 	if t.meta.TID != 0 || len(t.log.blobs) > 0 && !t.log.keepBlobs { // the first vote consumed the blob files
@@ -126,6 +133,7 @@ func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (bool,
 	}
 	t.merged = append(t.merged, o.oid)
 	t.c.store.stats.resolved.Add(1)
+	t.noteConflict(o.oid, current.Serial, ConflictMerged)
 	return true, nil
 }
 

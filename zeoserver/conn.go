@@ -57,6 +57,7 @@ type conn struct {
 	slowLane   lane          // iteration and history
 	blobLane   lane          // blob downloads
 	finisher   finisher
+	activity   activity
 
 	rejection error // why the client may not register; set before serve
 
@@ -89,6 +90,7 @@ func newConn(s *Server, nc net.Conn) *conn {
 	c.slowLane.init(c)
 	c.blobLane.init(c)
 	c.finisher.init(c)
+	c.activity.init(s.cfg.Clock())
 	c.iterators.init(&s.memory)
 	c.watch.timer = time.AfterFunc(time.Hour, c.onStall) // the watchdog fires it
 	c.watch.timer.Stop()
@@ -151,6 +153,7 @@ func (c *conn) acquire(semaphore chan<- struct{}) error {
 
 // serve runs the connection until it is closed.
 func (c *conn) serve() {
+	defer c.activity.end()
 	c.group.Go(c.write)
 	if err := c.read(); errors.Is(err, errHandedOver) {
 		<-c.readerDone
@@ -289,7 +292,8 @@ func isDisconnect(reason error) bool {
 
 func (c *conn) logClose(reason error) {
 	switch {
-	case errors.Is(reason, errSlow), errors.Is(reason, errTimeout), errors.Is(reason, errOutOfOrder), errors.Is(reason, errTooLong), errors.Is(reason, errTooManyConns):
+	case errors.Is(reason, errSlow), errors.Is(reason, errTimeout), errors.Is(reason, errOutOfOrder), errors.Is(reason, errTooLong), errors.Is(reason, errTooManyConns),
+		errors.Is(reason, errDisconnected):
 		c.logger().Warn("client dropped", "reason", reason.Error())
 	case reason == nil, errors.Is(reason, io.EOF), errors.Is(reason, errServerClosed), errors.Is(reason, context.Canceled), errors.Is(reason, errFlush):
 		c.logger().Debug("client disconnected")

@@ -39,6 +39,7 @@ func (c *conn) loadBefore(k call, args *arguments) error {
 		return args.err
 	}
 	c.store.stats.loads.Add(1)
+	c.activity.loads.Add(1)
 	if err := c.acquireSlot(); err != nil {
 		return err
 	}

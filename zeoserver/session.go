@@ -44,6 +44,7 @@ func (c *conn) register(k call, args *arguments) error {
 	}
 	c.readOnly = c.readOnly || readOnly
 	c.store = st
+	c.activity.register(c.srv.cfg.Clock)
 	st.publisher.join(c, k)
 	c.logger().Debug("client registered", "storage", name, "readonly", c.readOnly, "encoding", c.encoding.String())
 	return nil

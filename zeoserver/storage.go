@@ -28,6 +28,7 @@ type servedStorage struct {
 	commits       commitQueue
 	prestageSlots chan struct{} // semaphore; see maxPrestaged
 	stats         stats
+	conflicts     conflictSketch
 	sizes         sizeCache
 	temp          tempDirs
 	watchdog      watchdog

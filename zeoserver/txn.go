@@ -34,6 +34,7 @@ type txn struct {
 	// rejection is the error with which the vote will fail; see reject. Only the reader uses it.
 	rejection error
 	entry     *queueEntry // nil before the vote
+	trace     txnTrace
 
 	mu       sync.Mutex // guards the fields below
 	state    txnState
@@ -194,6 +195,7 @@ func (c *conn) stage(k call, id zeowire.Value, o op, data []byte) error {
 		if err := t.log.add(o, data); err != nil {
 			return t.rejectCall(k, bufferError(err))
 		}
+		t.noteStore(o.oid)
 	}
 	k.reply(zeowire.None())
 	return nil
