@@ -41,6 +41,9 @@ type Config struct {
 	// successful vote, while the transaction's other participants commit. Enable it only if no
 	// transaction has a second participant, such as another database or outgoing mail.
 	EarlyVotes bool
+	// DisableReadAhead stops the server from adding likely next objects to the
+	// loads of clients that ask for them, and from learning the order of loads.
+	DisableReadAhead bool
 	// Msgpack makes MessagePack the preferred encoding. The client still makes
 	// the final choice.
 	Msgpack bool

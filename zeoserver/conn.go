@@ -58,6 +58,7 @@ type conn struct {
 	blobLane   lane          // blob downloads
 	finisher   finisher
 	activity   activity
+	ahead      clientState
 
 	rejection error // why the client may not register; set before serve
 
@@ -85,7 +86,7 @@ func newConn(s *Server, nc net.Conn) *conn {
 		srv: s, nc: nc, readOnly: s.cfg.ReadOnly, readerDone: make(chan struct{}),
 		slots: make(chan struct{}, s.cfg.MaxInFlight), endSlots: make(chan struct{}, maxEnding), gcSlot: make(chan struct{}, 1),
 	}
-	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c.ctx, c.cancel = context.WithCancelCause(s.streams.New(context.Background()))
 	c.out.init(s.cfg.SendBufferBytes, &s.memory, netio.New(nc), c.closeSocket)
 	c.slowLane.init(c)
 	c.blobLane.init(c)

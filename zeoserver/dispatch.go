@@ -222,8 +222,11 @@ func (c *conn) dispatch(m zeowire.Message) error {
 	}
 	var entry method
 	ok := false
-	if c.store != nil {
+	if c.store != nil && c.client() == c {
 		entry, ok = lookup(m.Name)
+	}
+	if !ok {
+		entry, ok = c.lookupReadAhead(m.Name)
 	}
 	if m.Name == zeowire.Register {
 		// Like the Python server, treat a second register as an unknown method.

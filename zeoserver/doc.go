@@ -62,6 +62,8 @@
 //	outbox.go        the send queue and its limits for slow clients
 //	publish.go       the message ordering that keeps client caches consistent
 //	load.go          loads, and how they preserve that ordering
+//	read_ahead.go    loads that also return likely next objects
+//	side_channel.go  further connections of a client that only load
 //	txn.go           staging a transaction in its oplog.go
 //	commit.go        vote, finish and abort
 //	commit_queue.go  the commit lock

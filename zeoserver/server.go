@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -25,8 +26,9 @@ type Server struct {
 	served      map[string]*servedStorage // immutable
 	start       time.Time
 	memory      memoryBudget
-	expiredCtx  context.Context // always done; for Fresh calls that must not block
-	ctx         context.Context // canceled when the server begins to stop; for packs
+	streams     loadhint.Streams // one for each connection, in case the storage itself reads ahead
+	expiredCtx  context.Context  // always done; for Fresh calls that must not block
+	ctx         context.Context  // canceled when the server begins to stop; for packs
 	cancel      context.CancelFunc
 	drainCtx    context.Context // canceled by Close, or when Shutdown runs out of time
 	cancelDrain context.CancelFunc

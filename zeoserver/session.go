@@ -123,6 +123,8 @@ func (c *conn) getInfo(k call, args *arguments) error {
 		}
 		if c.legacy != "" {
 			info = append(info, zeowire.Entry("supportsVersions", zeowire.Bool(false)), zeowire.Entry("extensionMethods", zeowire.Dict()))
+		} else {
+			info = append(info, c.readAheadOffer())
 		}
 		return zeowire.Dict(info...), nil
 	}

@@ -27,7 +27,15 @@ type Status struct {
 	// LockHolder is the address and label of the client that holds the commit lock, if any.
 	LockHolder string
 	// Failed reports that the storage is a mirror that cannot commit.
-	Failed bool
+	Failed    bool
+	ReadAhead ReadAheadStatus
+}
+
+// ReadAheadStatus counts the objects that the server has sent before clients asked for them, and
+// those of them that clients have reported as used.
+type ReadAheadStatus struct {
+	Sent, SentBytes int64
+	Used, UsedBytes int64
 }
 
 // field is an entry of the status dict.

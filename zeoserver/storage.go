@@ -28,6 +28,7 @@ type servedStorage struct {
 	commits       commitQueue
 	prestageSlots chan struct{} // semaphore; see maxPrestaged
 	stats         stats
+	readAhead     *readAhead
 	conflicts     conflictSketch
 	sizes         sizeCache
 	temp          tempDirs
@@ -44,6 +45,7 @@ type stats struct {
 // so that no commit is missed.
 func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Config) (*servedStorage, error) {
 	st := &servedStorage{name: name, storage: s, publisher: newPublisher(cfg.InvalidationQueueSize), commits: commitQueue{clock: cfg.Clock, early: newEarlyVotes(s, cfg)}, prestageSlots: make(chan struct{}, maxPrestaged)}
+	st.readAhead = new(readAhead)
 	st.starter, _ = storage.Can[storage.LoadStarter](s)
 	st.temp = tempDirs{append(slices.Clone(cfg.TempDirs[name]), cfg.TempDir), new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)
@@ -145,7 +147,7 @@ func (st *servedStorage) status(s *Server) Status {
 		Commits: st.stats.commits.Load(), Aborts: st.stats.aborts.Load(), ActiveTxns: st.stats.active.Load(),
 		Conflicts: st.stats.conflicts.Load(), ConflictsResolved: st.stats.resolved.Load(), Waiting: waiting,
 		LockedSince: since, Start: s.start, LastTID: st.publisher.lastTID(), Timeout: s.cfg.TransactionTimeout > 0,
-		LockHolder: holder.identity(), Failed: st.health.Failed(),
+		LockHolder: holder.identity(), Failed: st.health.Failed(), ReadAhead: st.readAhead.status(),
 	}
 }
 

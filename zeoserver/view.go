@@ -54,6 +54,7 @@ func (c *conn) openView(name string, base *servedStorage, when string) (*servedS
 	}
 	last, _ := view.LastTID(ctx) // never fails
 	st := &servedStorage{name: name, storage: view, health: base.health, publisher: newPublisher(0), commits: commitQueue{clock: cfg.Clock}, temp: base.temp}
+	st.readAhead = base.readAhead
 	queue := newInvalidationQueue(0)
 	queue.reset(last)
 	st.publisher.started(nil, last, queue)

@@ -1,0 +1,41 @@
+// Package loadhint passes hints about a load through its context, so that they reach the storage
+// through any wrapper. A storage that ignores them remains correct.
+package loadhint
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+)
+
+type (
+	optionalKey struct{}
+	streamKey   struct{}
+)
+
+// Optional marks loads whose result the caller can do without. A storage should answer them from
+// memory, and return [ErrWouldWait] instead of waiting for a disk or a network.
+func Optional(ctx context.Context) context.Context {
+	return context.WithValue(ctx, optionalKey{}, true)
+}
+
+// IsOptional reports whether ctx descends from [Optional].
+func IsOptional(ctx context.Context) bool { return ctx.Value(optionalKey{}) != nil }
+
+// ErrWouldWait refuses an optional load. It is not a fault of the storage.
+var ErrWouldWait = fmt.Errorf("optional load would wait: %w", errors.ErrUnsupported)
+
+// Streams numbers sequences of loads. The zero value is ready to use.
+type Streams struct{ last atomic.Int64 }
+
+// New marks the loads under ctx as a sequence of their own, whose order read-ahead can learn.
+func (s *Streams) New(ctx context.Context) context.Context {
+	return context.WithValue(ctx, streamKey{}, s.last.Add(1))
+}
+
+// Stream returns the number of the sequence that ctx belongs to, or 0.
+func Stream(ctx context.Context) int64 {
+	n, _ := ctx.Value(streamKey{}).(int64)
+	return n
+}

@@ -1,0 +1,218 @@
+package zeoserver
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/readahead"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// This file implements load_ahead, which answers a load and adds the objects that the client will
+// probably need next. docs/internals.md describes the protocol. The predictor only chooses oids:
+// every revision comes from the storage, as of the last publication on the client's main connection.
+
+// maxReadAheadTime limits the time spent on the extra objects of a reply. It matters for storages
+// that ignore [loadhint.Optional].
+const maxReadAheadTime = 10 * time.Millisecond
+
+// readAhead is the state that the clients of a storage and of its historical views share.
+type readAhead struct {
+	model                            readahead.Model
+	sent, sentBytes, used, usedBytes atomic.Int64
+}
+
+func (r *readAhead) status() ReadAheadStatus {
+	return ReadAheadStatus{Sent: r.sent.Load(), SentBytes: r.sentBytes.Load(), Used: r.used.Load(), UsedBytes: r.usedBytes.Load()}
+}
+
+// predictor returns the state of c's client, or nil if read-ahead is disabled.
+func (c *conn) predictor() *readahead.Client {
+	if c.srv.cfg.DisableReadAhead {
+		return nil
+	}
+	s := &c.client().ahead
+	s.once.Do(func() { s.predictor = c.store.readAhead.model.NewClient() })
+	return s.predictor
+}
+
+// oids returns at most the last limit oids of argument i, a packed list.
+func (a *arguments) oids(i, limit int) []storage.OID {
+	packed, isBytes := a.at(i).Bytes()
+	oids, ok := readahead.Unpack(packed, limit)
+	if !isBytes || !ok {
+		a.typeError(i, "a string of 8-byte oids")
+	}
+	return oids
+}
+
+func (c *conn) setHeld(k call, args *arguments) error {
+	oids := args.oids(0, readahead.MaxHeld)
+	if args.err != nil {
+		return args.err
+	}
+	if p := c.predictor(); p != nil {
+		p.SetHeld(oids)
+	}
+	k.reply(zeowire.None())
+	return nil
+}
+
+func (c *conn) loadAhead(k call, args *arguments) error {
+	miss := readahead.Miss{
+		OID: args.oid(0), Stream: args.int(2), Used: args.oids(3, readahead.MaxUsed),
+		MaxBytes: int(min(max(args.int(4), 0), readahead.MaxBytes)),
+	}
+	b := &batch{before: args.tidOr(1, 0), current: !args.has(1)}
+	if args.err != nil {
+		return args.err
+	}
+	if c.client() != c { // a side channel has no other calls that a load could delay
+		c.fill(b, miss)
+		k.replyFromReader(b.value())
+		return nil
+	}
+	if err := c.acquireSlot(); err != nil {
+		return err
+	}
+	c.spawn(k.method, func() {
+		defer func() { <-c.slots }()
+		mark := c.out.beginLoad()
+		c.fill(b, miss)
+		var reply zeowire.Message
+		k.sendUnlessStale(&reply, func(r *recentPublications) bool {
+			b.advanceLocked(r, mark, c.out.published)
+			reply = zeowire.ValueReply(k.id, b.value())
+			return false
+		})
+	})
+	return nil
+}
+
+// batch is the reply to load_ahead. It implements [readahead.Source].
+type batch struct {
+	before  storage.TID
+	current bool        // the client asks for the current revision, and named no tid
+	asOf    storage.TID // a revision without an end tid is current as of this tid
+	objects []object    // the requested object first; empty if the client must use loadBefore
+
+	ctx      context.Context
+	storage  storage.Storage
+	deadline time.Time
+	loaded   object // the last result of Load
+}
+
+type object struct {
+	oid storage.OID
+	storage.Revision
+}
+
+// fill loads the requested object and the extra ones. It leaves b empty on any failure, because the
+// client then repeats the load with loadBefore, which handles errors and failovers.
+func (c *conn) fill(b *batch, miss readahead.Miss) {
+	main, st := c.client(), c.store
+	b.ctx, b.storage, b.asOf = c.ctx, st.storage, main.out.lastPublished()
+	if b.current {
+		b.before = b.asOf + 1
+	}
+	if b.before > b.asOf+1 || main.ctx.Err() != nil {
+		return
+	}
+	if miss.Data = b.load(miss.OID); miss.Data == nil {
+		return
+	}
+	b.Send()
+	st.stats.loads.Add(1)
+	main.activity.loads.Add(1)
+	p := c.predictor()
+	if p == nil {
+		return
+	}
+	if c.srv.memory.exhausted() {
+		miss.MaxBytes = 0
+	}
+	b.ctx, b.deadline = loadhint.Optional(c.ctx), time.Now().Add(maxReadAheadTime)
+	used := p.Answer(miss, b)
+	bytes := 0
+	for _, o := range b.objects[1:] {
+		bytes += len(o.Data)
+	}
+	st.readAhead.sent.Add(int64(len(b.objects) - 1))
+	st.readAhead.sentBytes.Add(int64(bytes))
+	st.readAhead.used.Add(used.Objects)
+	st.readAhead.usedBytes.Add(used.Bytes)
+}
+
+func (o *outbox) lastPublished() storage.TID {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.published
+}
+
+func (b *batch) load(oid storage.OID) []byte {
+	rev, err := b.storage.LoadBefore(b.ctx, oid, b.before)
+	if err != nil {
+		return nil
+	}
+	if rev.Next > b.asOf { // a reply is never ahead of the invalidations
+		rev.Next = 0
+	}
+	b.loaded = object{oid, rev}
+	return rev.Data
+}
+
+// Load implements [readahead.Source].
+func (b *batch) Load(oid storage.OID) []byte {
+	if time.Until(b.deadline) < 0 {
+		return nil
+	}
+	return b.load(oid)
+}
+
+// Send implements [readahead.Source].
+func (b *batch) Send() { b.objects = append(b.objects, b.loaded) }
+
+// advanceLocked brings b up to the publications since mark, which precede it on the main connection
+// (rule R3). The caller holds the outbox's lock.
+func (b *batch) advanceLocked(r *recentPublications, mark uint64, published storage.TID) {
+	b.asOf = published
+	for i := range b.objects {
+		o := &b.objects[i]
+		if o.Next != 0 {
+			continue
+		}
+		var known bool
+		o.Next, known = r.changedLocked(mark, o.oid, o.Serial)
+		if !known || i == 0 && b.current && o.Next != 0 {
+			b.objects = nil
+			return
+		}
+	}
+}
+
+// value returns (data, serial, next, as_of, {oid: (data, serial, next)}), or None.
+func (b *batch) value() zeowire.Value {
+	if len(b.objects) == 0 {
+		return zeowire.None()
+	}
+	// Three allocations hold all the values.
+	ids := make([]byte, 0, 3*8*len(b.objects))
+	fields := make([]zeowire.Value, 0, 3*len(b.objects))
+	pairs := make([]zeowire.Value, 0, 2*len(b.objects))
+	id := func(n [8]byte) zeowire.Value {
+		ids = append(ids, n[:]...)
+		return zeowire.Bytes(ids[len(ids)-8:])
+	}
+	for _, o := range b.objects {
+		next := zeowire.None()
+		if o.Next != 0 {
+			next = id(o.Next.Bytes())
+		}
+		fields = append(fields, zeowire.Bytes(o.Data), id(o.Serial.Bytes()), next)
+		pairs = append(pairs, id(o.oid.Bytes()), zeowire.Tuple(fields[len(fields)-3:]...))
+	}
+	return zeowire.Tuple(fields[0], fields[1], fields[2], zeowire.TID(b.asOf), zeowire.DictOf(pairs[2:]))
+}
