@@ -33,6 +33,8 @@ type Config struct {
 	Monitors map[string]*monitor.Monitor
 	// Server returns the ZEO server's status for each storage. It is nil if there is no ZEO server.
 	Server func() map[string]zeoserver.Status
+	// ZEO supplies the clients and conflicts. If it is nil, those routes are not supported.
+	ZEO ZEOServer
 	// Backups returns the status of the named mirror's continuous backups. It may be nil.
 	Backups func(mirror string) []Backup
 	// Reload applies an edited configuration or, if dryRun is set, only computes the changes. It returns
@@ -48,6 +50,7 @@ type Config struct {
 	// is local to that machine. If it is nil, such a standby reports only which host is the leader.
 	FetchStatus func(ctx context.Context, host string) ([]byte, error)
 	// Token, if not empty, is the bearer token that every POST must send in the Authorization header.
+	// So must a GET whose response can contain personal data.
 	Token string
 	// Logger records each operation and the client that requested it. If it is nil, nothing is logged.
 	Logger *slog.Logger
@@ -217,6 +220,9 @@ func (s *Server) routes() http.Handler {
 	for op, run := range map[Op]func(*request){OpRecover: s.recover, OpDisable: s.disable, OpPromote: s.promote, OpDemote: s.demote, OpPack: s.pack, OpRewind: s.rewind, OpVerify: s.verify} {
 		mux.HandleFunc("POST /mirrors/{mirror}/"+string(op), func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, op, run) })
 	}
+	mux.HandleFunc("GET /clients", s.private(s.listClients))
+	mux.HandleFunc("GET /conflicts", s.private(s.listConflicts))
+	mux.HandleFunc("POST /disconnect", func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpDisconnect, s.disconnect) })
 	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpReload, s.reload) })
 	mux.HandleFunc("POST "+leadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.lead) })
 	mux.HandleFunc("POST "+forceLeadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.forceLead) })

@@ -36,7 +36,7 @@ type Client struct {
 	HTTP *http.Client
 	// Patience is the timeout for the response and for each further line of it. The default is 60 s.
 	Patience time.Duration
-	// Token is the Server's [Config.Token]. It is sent with POST requests.
+	// Token is the Server's [Config.Token]. It is sent with every request except Status.
 	Token string
 }
 
@@ -105,6 +105,9 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 	}
 	var last *Message
 	err = c.roundTrip(ctx, http.MethodPost, path, body, func(r *http.Response, alive func()) error {
+		if f := missingRoute(r, path); f != nil {
+			return f
+		}
 		lines := bufio.NewScanner(r.Body)
 		lines.Buffer(nil, maxLine)
 		for lines.Scan() {
@@ -148,16 +151,19 @@ func (c Client) roundTrip(ctx context.Context, method, path string, body []byte,
 	at, err := parseTarget(base)
 	var q *http.Request
 	if err == nil {
-		q, err = http.NewRequestWithContext(requestCtx, method, at.url.JoinPath(path).String(), bytes.NewReader(body))
+		route, query, _ := strings.Cut(path, "?")
+		u := at.url.JoinPath(route)
+		u.RawQuery = cmp.Or(query, u.RawQuery)
+		q, err = http.NewRequestWithContext(requestCtx, method, u.String(), bytes.NewReader(body))
 	}
 	if err != nil {
 		return &UnreachableError{URL: base, Err: err, Hint: targetHint}
 	}
 	if body != nil {
 		q.Header.Set("Content-Type", "application/json")
-		if c.Token != "" {
-			q.Header.Set("Authorization", "Bearer "+c.Token)
-		}
+	}
+	if c.Token != "" && path != "/status" {
+		q.Header.Set("Authorization", "Bearer "+c.Token)
 	}
 	client := c.HTTP
 	sniff := &sniffer{socket: at.socket}

@@ -7,6 +7,9 @@
 //	GET  /healthz     200 while the process is serving
 //	GET  /readyz      200 while every mirror accepts commits, otherwise 503 with the reason
 //	GET  /metrics     Prometheus metrics
+//	GET  /clients     the connected ZEO clients (see Clients); ?mirror=NAME selects a mirror
+//	GET  /conflicts   the objects with the most conflicts (see Conflicts); takes mirror and limit
+//	POST /disconnect  close the connection of a ZEO client
 //	POST /mirrors/NAME/recover, disable, promote, demote, pack, rewind, verify
 //	POST /reload      apply an edited configuration, or preview the changes
 //	POST /lead        transfer the leadership of a cluster
@@ -25,8 +28,9 @@
 //
 // Without [Config.Token] there is no authentication, and any client that can connect can run every
 // operation. Use that only on a Unix socket that is restricted to operators, on the loopback
-// interface if all local users are trusted, or behind an authenticating proxy. With a token, GET
-// requests are still open, and a POST requires the header "Authorization: Bearer TOKEN".
+// interface if all local users are trusted, or behind an authenticating proxy. With a token, a POST
+// requires the header "Authorization: Bearer TOKEN". So does a GET whose response can contain personal
+// data, such as /clients and /conflicts. The page, the status, the health checks and the metrics stay open.
 //
 // Pages of other sites cannot reach the API through a browser on the same machine: on the loopback
 // interface, the API rejects domain names in the Host header. A reverse proxy must send an IP

@@ -27,6 +27,8 @@ const (
 	OpVerify  Op = "verify"
 	OpReload  Op = "reload" // reload the configuration; takes no mirror
 	OpLead    Op = "lead"   // transfer leadership; takes no mirror
+	// OpDisconnect closes the connection of a ZEO client. It takes no mirror.
+	OpDisconnect Op = "disconnect"
 )
 
 // Request is the body of a POST. The server rejects a request that sets a field that does not apply
@@ -57,6 +59,8 @@ type Request struct {
 	AllowMissingBlobs bool `json:"allow_missing_blobs,omitempty"`
 	// IgnoreBackup lets a pack remove history that the backup has not copied yet.
 	IgnoreBackup bool `json:"ignore_backup,omitempty"`
+	// Client is the ID of the ZEO client to disconnect.
+	Client string `json:"client,omitempty"`
 }
 
 // String returns the request as JSON, for logging.
@@ -101,6 +105,8 @@ func (r Request) validate(op Op) string {
 		return "bytes_per_second applies only to verify and pack"
 	case op != OpReload && op != OpPack && op != OpRewind && r.DryRun:
 		return "dry_run applies only to reload, pack and rewind"
+	case (op == OpDisconnect) != (r.Client != ""):
+		return "disconnect requires client, which applies to no other operation"
 	case op != OpLead && r.Host != "":
 		return "host applies only to lead"
 	case op == OpPack && r.DryRun && r.BytesPerSecond != 0:
@@ -138,7 +144,7 @@ type Message struct {
 	Recovery *Recovery   `json:"recovery,omitempty"`
 	Pack     *Pack       `json:"pack,omitempty"` // also set in the last message
 	Verify   *Verify     `json:"verify,omitempty"`
-	GoesOn   bool        `json:"goes_on,omitempty"` // end: the resync continues in the background
+	GoesOn   bool        `json:"goes_on,omitempty"` // end: the operation continues in the background
 	// Took is set in the last message. It is the time since the operation started, even if another
 	// client started it.
 	Took time.Duration `json:"took_ns,omitempty"`
@@ -152,6 +158,8 @@ type Message struct {
 	Difference []string  `json:"difference,omitempty"`
 	Estimate   *Estimate `json:"estimate,omitempty"` // end: the result of a pack's dry run
 	Rewind     *Rewind   `json:"rewind,omitempty"`   // end: the result of a rewind or of its dry run
+	// Client is set in the last message of a disconnect. It is the client as it was before.
+	Client *ZEOClient `json:"client,omitempty"`
 	// Hint is advice for the operator at the end of an operation that succeeded, such as why a pack freed nothing.
 	Hint string `json:"hint,omitempty"`
 }

@@ -47,7 +47,7 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 		return
 	}
 	q := &request{s: s, w: w, rc: rc, ctx: r.Context(), op: op, name: r.PathValue("mirror")}
-	if q.mirror = s.cfg.Mirrors[q.name]; q.mirror == nil && op != OpReload && op != OpLead {
+	if q.mirror = s.cfg.Mirrors[q.name]; q.mirror == nil && op != OpReload && op != OpLead && op != OpDisconnect {
 		reject(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(q.name)})
 		return
 	}

@@ -58,16 +58,19 @@ func (f *adminFlags) client() admin.Client {
 // repeatFlags returns the flags with which a suggested command reaches m. mirrors is the number of
 // mirrors on the server.
 func (f *adminFlags) repeatFlags(m admin.Mirror, mirrors int) string {
-	flags := ""
-	add := func(name, value string) { flags += " -" + name + " " + plaintext.Typed(value) }
+	if f.mirror != "" || mirrors > 1 {
+		return f.serverFlags() + " -mirror " + plaintext.Typed(m.Name)
+	}
+	return f.serverFlags()
+}
+
+// serverFlags returns the flags with which a suggested command reaches the server.
+func (f *adminFlags) serverFlags() (flags string) {
 	if f.adminGiven() {
-		add("admin", f.url)
+		flags += " -admin " + plaintext.Typed(f.url)
 	}
 	if f.tokenFile != "" {
-		add("token-file", f.tokenFile)
-	}
-	if f.mirror != "" || mirrors > 1 {
-		add("mirror", m.Name)
+		flags += " -token-file " + plaintext.Typed(f.tokenFile)
 	}
 	return flags
 }
@@ -94,9 +97,11 @@ func (f *adminFlags) selectMirror(st *admin.Status) (*admin.Mirror, error) {
 
 // reportUnknown prints an error that leaves the result unknown, and returns the exit status.
 func (e env) reportUnknown(f *adminFlags, command string, err error) int {
-	hint := ""
+	kind, hint := admin.Kind("unknown"), ""
 	if u, ok := errors.AsType[*admin.UnreachableError](err); ok {
 		hint = u.Hint
+	} else if rejected, ok := errors.AsType[*admin.Failure](err); ok {
+		kind, hint = rejected.Kind, rejected.Hint
 	}
 	if unnamed := f.checkEnabled(); unnamed != nil {
 		err, hint = unnamed, "specify the server's admin address with -admin"
@@ -105,7 +110,7 @@ func (e env) reportUnknown(f *adminFlags, command string, err error) int {
 		hint = "to reach the local service, add -admin " + plaintext.Typed(f.service)
 	}
 	if f.json {
-		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: "unknown", Text: err.Error(), Hint: hint}})
+		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: kind, Text: err.Error(), Hint: hint}})
 		return exitUnknown
 	}
 	printLine(e.stderr, "zeoraid %s: %v", command, err)

@@ -176,6 +176,12 @@ func (c *completer) argument(names string, n int) {
 				c.add(b.Name, b.State)
 			}
 		}
+	case "ID":
+		if list, err := c.client().Clients(c.ctx, ""); err == nil {
+			for _, client := range list.Clients {
+				c.add(client.ID, strings.TrimSpace(client.Label+" "+client.Address)+", "+string(client.State))
+			}
+		}
 	case "[HOST]":
 		for _, h := range c.hosts() {
 			c.add(h.Name, h.State)
@@ -197,16 +203,20 @@ func (c *completer) hosts() []admin.ClusterHost {
 	return nil
 }
 
-// status fetches the status from the server that the command line names. Errors yield an empty
-// status, so that they do not disturb the prompt.
-func (c *completer) status() admin.Status {
+// client returns a client for the server that the command line names.
+func (c *completer) client() admin.Client {
 	f := adminFlags{url: c.values["admin"], timeout: completionTimeout}
 	if path := c.values["token-file"]; path != "" {
 		f.token, _ = config.ReadToken(path) // the server rejects the request if it needs the token
 	}
+	return f.client()
+}
+
+// status fetches the status. Errors yield an empty status, so that they do not disturb the prompt.
+func (c *completer) status() admin.Status {
 	ctx, cancel := context.WithTimeout(c.ctx, completionTimeout)
 	defer cancel()
-	st, err := f.client().Status(ctx)
+	st, err := c.client().Status(ctx)
 	if err != nil {
 		return admin.Status{}
 	}

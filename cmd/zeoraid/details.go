@@ -26,11 +26,7 @@ func (e env) details(ctx context.Context, args []string) int {
 		for _, m := range st.Mirrors {
 			d.mirror(m)
 		}
-		backends := 0
-		for _, m := range st.Mirrors {
-			backends += len(m.Backends)
-		}
-		d.cluster(st.Cluster, backends)
+		d.cluster(st.Cluster, st.Mirrors)
 		for _, s := range st.Servers {
 			d.served(s)
 		}
@@ -206,7 +202,7 @@ func (d details) lock(s admin.Served) string {
 }
 
 // cluster prints the leader and the state of each host.
-func (d details) cluster(c *admin.Cluster, backends int) {
+func (d details) cluster(c *admin.Cluster, mirrors []admin.Mirror) {
 	if c == nil {
 		return
 	}
@@ -217,7 +213,7 @@ func (d details) cluster(c *admin.Cluster, backends int) {
 	for _, h := range c.Hosts {
 		text := h.State
 		if h.State != "not there" {
-			text += fmt.Sprintf(", reaches %d of %s, ZEO address %s", len(h.Reaches), plural(int64(backends), "backend", "backends"), h.ZEO)
+			text += fmt.Sprintf(", reaches %s, ZEO address %s", describeReach(h, mirrors), h.ZEO)
 			if !h.Since.IsZero() {
 				text += ", running since " + formatTime(h.Since)
 			}
@@ -233,4 +229,22 @@ func (d details) cluster(c *admin.Cluster, backends int) {
 		}
 		d.field("host "+plaintext.Line(h.Name), "%s", text)
 	}
+}
+
+// describeReach counts the backends of mirrors that a host reaches. A host that has not reloaded
+// its configuration also announces backends that were removed. Without a leader, mirrors is empty.
+func describeReach(h admin.ClusterHost, mirrors []admin.Mirror) string {
+	if len(mirrors) == 0 {
+		return plural(int64(len(h.Reaches)), "backend", "backends")
+	}
+	var reached, all int64
+	for _, m := range mirrors {
+		for _, b := range m.Backends {
+			all++
+			if slices.Contains(h.Reaches, m.Name+"/"+b.Name) {
+				reached++
+			}
+		}
+	}
+	return fmt.Sprintf("%d of %s", reached, plural(all, "backend", "backends"))
 }

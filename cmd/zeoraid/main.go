@@ -4,6 +4,9 @@
 //	zeoraid serve                     serve a mirror to ZEO clients
 //	zeoraid status                    show mirror health
 //	zeoraid details                   show the state of each backend in detail
+//	zeoraid clients                   list the ZEO clients, and show which blocks commits
+//	zeoraid disconnect ID             close the connection of a ZEO client
+//	zeoraid conflicts                 list the objects with the most conflicts
 //	zeoraid recover NAME              resync a backend and return it to service
 //	zeoraid disable NAME              take a backend out of service
 //	zeoraid promote NAME              make an asynchronous or spare backend synchronous
@@ -90,6 +93,9 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"serve", "serve a mirror to ZEO clients", e.serve},
 		{"status", "show mirror health", e.status},
 		{"details", "show the state of each backend in detail", e.details},
+		{"clients", "list the ZEO clients, and show which blocks commits", e.clients},
+		{"disconnect", "close the connection of a ZEO client", e.disconnect},
+		{"conflicts", "list the objects with the most conflicts", e.conflicts},
 		{"recover", "resync a backend and return it to service", e.recover},
 		{"disable", "take a backend out of service", e.disable},
 		{"promote", "make an asynchronous or spare backend synchronous", e.promote},

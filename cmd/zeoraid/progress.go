@@ -42,7 +42,7 @@ func (p *progress) update(done, total int64) {
 	p.show(func() string {
 		const minName = 10
 		text := fmt.Sprintf(": %d%% of %d MiB, %.0f MiB/s", done*100/total, total>>20, mib(done)/p.now().Sub(p.start).Seconds())
-		return truncateLeft(p.name, max(p.width()-len(text), minName)) + text
+		return shorten(p.name, max(p.width()-len(text), minName), true) + text
 	})
 }
 

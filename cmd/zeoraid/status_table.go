@@ -23,11 +23,6 @@ type statusTable struct {
 	repeatFlags func(admin.Mirror) string
 }
 
-const columnGap = "  "
-
-// minLocationWidth is the width below which a truncated location is useless.
-const minLocationWidth = 16
-
 func (o statusTable) mirror(m admin.Mirror) {
 	full := fullBackends(m)
 	inSync := slices.DeleteFunc(slices.Clone(full), func(b admin.Backend) bool { return b.State != raidstorage.StateInSync.String() })
@@ -56,52 +51,14 @@ func (o statusTable) mirror(m admin.Mirror) {
 	}
 }
 
-// table prints one row per backend. If the terminal is too narrow, it prints one line per value.
+// table prints one row per backend.
 func (o statusTable) table(m admin.Mirror) {
-	const place = 1
-	rows := [][]string{{"BACKEND", "LOCATION", "ROLE", "STATE", "LAG", "SIZE", "FREE"}}
+	t := newTable(column{title: "BACKEND"}, column{title: "LOCATION", cutStart: true}, column{title: "ROLE"}, column{title: "STATE"},
+		column{title: "LAG"}, column{title: "SIZE"}, column{title: "FREE"})
 	for _, b := range m.Backends {
-		rows = append(rows, []string{plaintext.Line(b.Name), plaintext.Line(b.Place), plaintext.Line(b.Role), stateCell(b), lagCell(b), sizeCell(b.SizeBytes, b.SizeBytes > 0), sizeCell(b.FreeBytes, b.DiskBytes > 0)})
+		t.add(b.Name, b.Place, b.Role, stateCell(b), lagCell(b), sizeCell(b.SizeBytes, b.SizeBytes > 0), sizeCell(b.FreeBytes, b.DiskBytes > 0))
 	}
-	widths := make([]int, len(rows[0]))
-	total := (len(widths) - 1) * len(columnGap)
-	for i := range widths {
-		for _, row := range rows {
-			widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))
-		}
-		total += widths[i]
-	}
-	if over := total - o.width; over > 0 {
-		if widths[place]-over < minLocationWidth {
-			o.list(rows)
-			return
-		}
-		widths[place] -= over
-	}
-	for _, row := range rows {
-		var line strings.Builder
-		for i, cell := range row {
-			if i == place {
-				cell = truncateLeft(cell, widths[i])
-			}
-			line.WriteString(cell + strings.Repeat(" ", widths[i]-utf8.RuneCountInString(cell)) + columnGap)
-		}
-		fmt.Fprintln(o.w, strings.TrimRight(line.String(), " "))
-	}
-}
-
-func (o statusTable) list(rows [][]string) {
-	for i, row := range rows[1:] {
-		if i > 0 {
-			fmt.Fprintln(o.w)
-		}
-		fmt.Fprintln(o.w, row[0])
-		for j, cell := range row[1:] {
-			if cell != "" {
-				fmt.Fprintf(o.w, "  %-8s  %s\n", strings.ToLower(rows[0][j+1]), cell)
-			}
-		}
-	}
+	t.print(o.w, o.width)
 }
 
 // printProblem prints the problem of a backend with its remedy, and reports whether there is one.
@@ -172,16 +129,6 @@ func (o statusTable) paragraph(before, text string) {
 		line, gap = line+gap+word, " "
 	}
 	fmt.Fprintln(o.w, line)
-}
-
-// truncateLeft shortens s to width by dropping its start, since the end of a path is more
-// informative.
-func truncateLeft(s string, width int) string {
-	const cut = "..."
-	if r := []rune(s); len(r) > width {
-		return cut + string(r[len(r)-width+len(cut):])
-	}
-	return s
 }
 
 func stateCell(b admin.Backend) string {

@@ -1,0 +1,116 @@
+package admin
+
+import (
+	"context"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// Conflicts is the response to GET /conflicts.
+type Conflicts struct {
+	Time     time.Time          `json:"time"`
+	Storages []StorageConflicts `json:"storages"` // sorted by name
+}
+
+// StorageConflicts is the JSON form of [zeoserver.Conflicts].
+type StorageConflicts struct {
+	Name    string    `json:"name"`
+	Since   time.Time `json:"since"`   // when the ZEO server started; in a cluster, the last change of leader
+	Commits int64     `json:"commits"` // since then
+	ConflictCounts
+	Objects []HotObject `json:"objects"` // the hottest first
+}
+
+// ConflictCounts is the JSON form of [zeoserver.ConflictCounts].
+type ConflictCounts struct {
+	Failed   int64 `json:"failed"`   // the client got a ConflictError
+	Read     int64 `json:"read"`     // the client got a ReadConflictError
+	Merged   int64 `json:"merged"`   // by the server
+	Resolved int64 `json:"resolved"` // by the client
+}
+
+// HotObject is the JSON form of [zeoserver.HotObject].
+type HotObject struct {
+	OID   OID     `json:"oid"`
+	Class string  `json:"class"`
+	Score float64 `json:"score"`
+	ConflictCounts
+	First    time.Time         `json:"first"`
+	Last     time.Time         `json:"last"`
+	Examples []ConflictExample `json:"examples"`
+}
+
+// ConflictExample is the JSON form of [zeoserver.ConflictExample].
+type ConflictExample struct {
+	Time             time.Time                 `json:"time"`
+	Outcome          zeoserver.ConflictOutcome `json:"outcome"`
+	Client           string                    `json:"client"`
+	User             string                    `json:"user"`
+	Description      string                    `json:"description"`
+	OtherTID         TID                       `json:"other_tid"`
+	OtherUser        string                    `json:"other_user"`
+	OtherDescription string                    `json:"other_description"`
+}
+
+const (
+	defaultHotObjects = 20
+	maxHotObjects     = 500
+	// lookupTimeout bounds the reading of classes and descriptions, so that the counts are
+	// reported even if the storage hangs.
+	lookupTimeout = 3 * time.Second
+)
+
+func (s *Server) listConflicts(r *http.Request) (any, *Failure) {
+	storages, f := s.storagesFor(r)
+	if f != nil {
+		return nil, f
+	}
+	limit, f := limitOf(r, defaultHotObjects, maxHotObjects)
+	if f != nil {
+		return nil, f
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), lookupTimeout)
+	defer cancel()
+	all := Conflicts{Time: s.cfg.Clock().UTC(), Storages: []StorageConflicts{}}
+	for _, name := range slices.Sorted(maps.Keys(storages)) {
+		report := s.cfg.ZEO.Conflicts(ctx, name, limit)
+		v := StorageConflicts{Name: name, Since: storages[name].Start.UTC(), Commits: storages[name].Commits, ConflictCounts: ConflictCounts(report.Total), Objects: []HotObject{}}
+		for _, o := range report.Objects {
+			v.Objects = append(v.Objects, hotObjectOf(o))
+		}
+		all.Storages = append(all.Storages, v)
+	}
+	return all, nil
+}
+
+func hotObjectOf(o zeoserver.HotObject) HotObject {
+	v := HotObject{OID: OID(o.OID), Class: o.Class, Score: hundredths(o.Score), ConflictCounts: ConflictCounts(o.Counts), First: o.First.UTC(), Last: o.Last.UTC()}
+	for _, e := range o.Examples {
+		v.Examples = append(v.Examples, ConflictExample{
+			Time: e.Time.UTC(), Outcome: e.Outcome, Client: e.Client, User: e.User, Description: e.Description,
+			OtherTID: TID(e.OtherTID), OtherUser: e.OtherUser, OtherDescription: e.OtherDescription,
+		})
+	}
+	return v
+}
+
+// Conflicts returns the objects with the most recent conflicts in the named mirror or, if mirror is
+// empty, in each storage. limit is the number of objects, at most 500; zero selects 20. Errors are
+// as for [Client.Clients].
+func (c Client) Conflicts(ctx context.Context, mirror string, limit int) (*Conflicts, error) {
+	query := url.Values{"mirror": {mirror}}
+	if limit != 0 {
+		query.Set("limit", strconv.Itoa(limit))
+	}
+	var all Conflicts
+	if err := c.get(ctx, "/conflicts", query, &all); err != nil {
+		return nil, err
+	}
+	return &all, nil
+}

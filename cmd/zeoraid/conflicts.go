@@ -1,0 +1,74 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+)
+
+// objectsExplained is the number of objects whose transactions are shown without -v.
+const objectsExplained = 3
+
+func (e env) conflicts(ctx context.Context, args []string) int {
+	var f adminFlags
+	set := e.newFlagSet("zeoraid conflicts", "", "Lists the objects with the most conflicts, and the transactions involved. Recent conflicts\n"+
+		"weigh most in the order. The counts start with the server or, in a cluster, the leader:\n\n"+
+		"  FAILED    the client got a ConflictError\n"+
+		"  READ      the client got a ReadConflictError\n"+
+		"  MERGED    the server merged both changes\n"+
+		"  RESOLVED  the client merged both changes\n\n"+viewUsage)
+	f.register(set)
+	limit := set.Int("n", 10, "list at most `N` objects, up to 500")
+	verbose := set.Bool("v", false, "show the transactions of all listed objects, not only of the first three")
+	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
+		return status
+	}
+	if *limit < 1 {
+		usageError(set, "-n must be at least 1")
+		return exitUnknown
+	}
+	all, err := f.client().Conflicts(ctx, f.mirror, *limit)
+	if err != nil {
+		return e.reportUnknown(&f, "conflicts", err)
+	}
+	if f.json {
+		e.printJSON(all)
+		return exitClean
+	}
+	for i, s := range all.Storages {
+		if i > 0 {
+			fmt.Fprintln(e.stdout)
+		}
+		e.printConflicts(s, all.Time, *verbose)
+	}
+	return exitClean
+}
+
+func (e env) printConflicts(s admin.StorageConflicts, now time.Time, verbose bool) {
+	total := s.Failed + s.Read + s.Merged + s.Resolved
+	printLine(e.stdout, "storage %s: %s and %s since %s", s.Name, plural(s.Commits, "commit", "commits"), plural(total, "conflict", "conflicts"), formatTime(s.Since))
+	if len(s.Objects) == 0 {
+		return
+	}
+	t := newTable(column{title: "OID"}, column{title: "CLASS", cutStart: true}, column{title: "FAILED", right: true}, column{title: "READ", right: true},
+		column{title: "MERGED", right: true}, column{title: "RESOLVED", right: true}, column{title: "LAST", right: true, optional: true})
+	for _, o := range s.Objects {
+		t.add(fmt.Sprintf("%#x", uint64(o.OID)), cmp.Or(o.Class, "?"), o.Failed, o.Read, o.Merged, o.Resolved, formatDuration(now.Sub(o.Last))+" ago")
+	}
+	fmt.Fprintln(e.stdout)
+	t.print(e.stdout, terminalWidth(e.stdout))
+	for i, o := range s.Objects {
+		if i == objectsExplained && !verbose {
+			break
+		}
+		fmt.Fprintln(e.stdout)
+		printLine(e.stdout, "%#x %s", uint64(o.OID), o.Class)
+		for _, x := range o.Examples {
+			printLine(e.stdout, "  %-8s  %s, %s ago from %s", x.Outcome, describeTxn(x.User, x.Description), formatDuration(now.Sub(x.Time)), x.Client)
+			printLine(e.stdout, "  %8s  %s, transaction %v", "against", describeTxn(x.OtherUser, x.OtherDescription), x.OtherTID)
+		}
+	}
+}
