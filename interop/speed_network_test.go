@@ -1,0 +1,91 @@
+//go:build interop && compare
+
+package interop_test
+
+import (
+	"bytes"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// slowLink is a TCP relay that adds a round-trip time, and counts the bytes that the server sends.
+type slowLink struct {
+	address  string
+	received atomic.Int64
+}
+
+func newSlowLink(t *testing.T, server string, roundTrip time.Duration) *slowLink {
+	t.Helper()
+	listener, err := net.Listen("tcp", freeAddress(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	link := &slowLink{address: listener.Addr().String()}
+	var relays sync.WaitGroup
+	t.Cleanup(relays.Wait)
+	t.Cleanup(func() { listener.Close() })
+	relays.Go(func() {
+		for {
+			client, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			relays.Go(func() { link.relay(t, client, server, roundTrip) })
+		}
+	})
+	return link
+}
+
+func (l *slowLink) relay(t *testing.T, client net.Conn, address string, roundTrip time.Duration) {
+	defer client.Close()
+	server, err := net.Dial("tcp", address)
+	if err != nil {
+		return
+	}
+	type request struct {
+		data []byte
+		due  time.Time
+	}
+	requests := make(chan request, 4096)
+	var copies sync.WaitGroup
+	copies.Go(func() {
+		defer client.Close()
+		io.Copy(countingWriter{client, &l.received}, server)
+	})
+	copies.Go(func() {
+		defer server.Close()
+		for r := range requests {
+			// Go's timers are too coarse for a millisecond.
+			for left := time.Until(r.due); left > 0; left = time.Until(r.due) {
+				pause := syscall.NsecToTimespec(left.Nanoseconds())
+				syscall.Nanosleep(&pause, nil)
+			}
+			server.Write(r.data)
+		}
+	})
+	buffer := make([]byte, 64<<10)
+	for t.Context().Err() == nil {
+		n, err := client.Read(buffer)
+		if err != nil {
+			break
+		}
+		requests <- request{bytes.Clone(buffer[:n]), time.Now().Add(roundTrip)}
+	}
+	close(requests)
+	copies.Wait()
+}
+
+type countingWriter struct {
+	io.Writer
+	count *atomic.Int64
+}
+
+func (w countingWriter) Write(p []byte) (int, error) {
+	w.count.Add(int64(len(p)))
+	return w.Writer.Write(p)
+}
