@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -22,8 +23,17 @@ Project-URL: Source, https://github.com/zeoraid/raidstorage
 Requires-Python: >=3.8
 Provides-Extra: buildout
 Requires-Dist: plone.recipe.zeoserver>=3; extra == "buildout"
+Provides-Extra: client
+Requires-Dist: ZEO>=5.4; extra == "client"
 Description-Content-Type: text/markdown
 
+`
+
+const wheelEntryPoints = `[zc.buildout]
+default = zeoraid.recipe:Recipe
+
+[zodburi.resolvers]
+zeoraid = zeoraid.client.uri:resolve
 `
 
 // wheelTags returns the platform tags for an architecture. The binary is static, so it works with
@@ -33,7 +43,7 @@ func wheelTags(arch string) []string {
 	return []string{"manylinux_2_17_" + machine, "manylinux2014_" + machine, "musllinux_1_1_" + machine}
 }
 
-// wheel builds the package for pip, with the binary as a script and with the buildout recipe.
+// wheel builds the package for pip, with the binary as a script, the buildout recipe and the client.
 func (b *build) wheel(arch string) (string, error) {
 	version := pythonVersion(b.version)
 	info, data := "zeoraid-"+version+".dist-info/", "zeoraid-"+version+".data/"
@@ -57,7 +67,7 @@ func (b *build) wheel(arch string) (string, error) {
 		{data + "scripts/zeoraid", program, 0o755},
 		{info + "METADATA", append(fmt.Appendf(nil, wheelMetadata, version), about...), 0o644},
 		{info + "WHEEL", []byte(kind), 0o644},
-		{info + "entry_points.txt", []byte("[zc.buildout]\ndefault = zeoraid.recipe:Recipe\n"), 0o644},
+		{info + "entry_points.txt", []byte(wheelEntryPoints), 0o644},
 		{info + "licenses/LICENSE", licence, 0o644},
 	}
 	for _, f := range b.text {
@@ -65,19 +75,28 @@ func (b *build) wheel(arch string) (string, error) {
 			files = append(files, file{info + "licenses/" + licencesOfDeps, f.data, f.mode})
 		}
 	}
-	modules, err := filepath.Glob(filepath.Join(b.root, "packaging", "wheel", "zeoraid", "*.py"))
+	modules, err := b.pythonPackage()
 	if err != nil {
 		return "", err
 	}
-	for _, path := range modules {
-		text, err := os.ReadFile(path)
-		if err != nil {
-			return "", err
-		}
-		files = append(files, file{"zeoraid/" + filepath.Base(path), text, 0o644})
-	}
+	files = append(files, modules...)
 	name := "zeoraid-" + version + "-py3-none-" + strings.Join(wheelTags(arch), ".") + ".whl"
 	return name, b.zip(name, files, info+"RECORD")
+}
+
+// pythonPackage returns the modules and ZConfig components of the Python package.
+func (b *build) pythonPackage() ([]file, error) {
+	var files []file
+	source := os.DirFS(filepath.Join(b.root, "packaging", "wheel"))
+	err := fs.WalkDir(source, "zeoraid", func(path string, _ fs.DirEntry, err error) error {
+		if ext := filepath.Ext(path); err != nil || ext != ".py" && ext != ".xml" {
+			return err
+		}
+		text, err := fs.ReadFile(source, path)
+		files = append(files, file{path, text, 0o644})
+		return err
+	})
+	return files, err
 }
 
 // zip writes a wheel, followed by the file record, which lists its contents.

@@ -1,0 +1,130 @@
+"""The subclass of ZEO's ClientStorage."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+import ZEO.asyncio.client
+import ZEO.ClientStorage
+from ZEO.Exceptions import ClientDisconnected
+
+from zeoraid.client.cache import Revision, TieredCache
+from zeoraid.client.channel import INTERVALS_PER_TIMEOUT, ChannelPool
+from zeoraid.client.monitor import Monitor, watch_network
+
+if not hasattr(ZEO.asyncio.client, "ClientIO"):
+    raise ImportError("zeoraid.client requires ZEO 5.4 or later")
+
+TIMEOUT_VARIABLE = "ZEORAID_SERVER_TIMEOUT"
+DEFAULT_TIMEOUT, MIN_TIMEOUT, MAX_TIMEOUT = 10, 1, 3600
+# The share of its time that the I/O thread may spend on filling a persistent cache.
+WRITE_BACK_SHARE = 0.02
+
+
+def _parse_timeout(value: float | str | None) -> float:
+    name = "server_timeout"
+    if value is None:
+        name, value = TIMEOUT_VARIABLE, os.environ.get(TIMEOUT_VARIABLE) or DEFAULT_TIMEOUT
+    try:
+        if MIN_TIMEOUT <= float(value) <= MAX_TIMEOUT:
+            return float(value)
+    except ValueError:
+        pass
+    raise ValueError(f"{name}: {value!r} is not a number of seconds from {MIN_TIMEOUT} to {MAX_TIMEOUT}")
+
+
+class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
+    """A ZEO client that loads objects on the calling thread, with read-ahead.
+
+    It takes the arguments of ZEO's ClientStorage, and server_timeout: the seconds after which it
+    leaves a server that does not respond. Commits, invalidations, blobs and cache verification
+    are ZEO's, and so are all loads if the server does not offer read-ahead.
+    """
+
+    _cache: TieredCache
+    # The I/O thread replaces these for each connection. They are None without read-ahead.
+    _pool: ChannelPool | None = None
+    _monitor: Monitor | None = None
+
+    def __init__(self, *args: Any, server_timeout: float | str | None = None, **options: Any) -> None:
+        self._interval = _parse_timeout(server_timeout) / INTERVALS_PER_TIMEOUT
+        self._pid = os.getpid()
+        self._stats = {"requests": 0, "received": 0, "failures": 0}
+        factory = options.pop("_client_factory", ZEO.asyncio.client.ClientThread)
+
+        def start_io_thread(addresses: Any, storage: Any, cache: Any, *args: Any, **options: Any) -> Any:
+            self._cache = TieredCache(cache)
+            runner = factory(addresses, storage, self._cache, *args, **options)
+            runner.loop.call_soon_threadsafe(runner.loop.call_later, self._interval, self._tick, runner.client)
+            return runner
+
+        super().__init__(*args, _client_factory=start_io_thread, **options)
+
+    def loadBefore(self, oid: bytes, tid: bytes) -> Revision | None:
+        if os.getpid() != self._pid:
+            raise self._forked()
+        cache = self._cache
+        revision = cache.loadBefore(oid, tid)
+        if revision is not None:
+            return revision
+        # The pool is read before the horizon, which is then that of its connection or a later
+        # one. In the second case fetch finds the connection closed.
+        pool = self._pool
+        # Rule Y2 needs a snapshot whose invalidations have arrived. A prefetch is not repeated.
+        if pool is not None and tid <= cache.horizon and (oid, tid) not in pool.main.futures:
+            revision = cache.fetch(oid, tid, pool.load, pool.main)
+        return revision or self._server.load_before(oid, tid)
+
+    def read_ahead_stats(self) -> dict[str, int]:
+        """Returns counters since the storage was opened, and the size of the memory tier."""
+        return dict(self._stats, used=self._cache.used, memory_bytes=self._cache.size)
+
+    def tpc_begin(self, *args: Any, **options: Any) -> None:
+        if os.getpid() != self._pid:
+            raise self._forked()
+        super().tpc_begin(*args, **options)
+
+    def _forked(self) -> Exception:
+        # The child has no I/O thread, and shares the sockets and the cache file with its parent.
+        error: Exception = ClientDisconnected(
+            f"storage {self.__name__} was opened by process {self._pid}; open it again after a fork"
+        )
+        return error
+
+    def close(self) -> None:
+        if os.getpid() == self._pid:
+            try:
+                super().close()
+            finally:
+                self._close_pool()
+
+    def notify_connected(self, conn: Any, info: dict[str, Any]) -> None:
+        self._close_pool()  # ZEO reports no disconnect when it leaves a read-only fallback
+        watch_network(conn.protocol, self._interval, committing=False)
+        offer = info.get("raidstorage.read_ahead")
+        if offer and offer[0] == 1:
+            pool = self._pool = ChannelPool(conn.protocol, offer[1], self._cache, self._interval, self._stats)
+            self._monitor = Monitor(pool)
+        super().notify_connected(conn, info)
+
+    def notify_disconnected(self) -> None:
+        self._close_pool()
+        super().notify_disconnected()
+
+    def _close_pool(self) -> None:
+        pool, self._pool, self._monitor = self._pool, None, None
+        if pool is not None:
+            pool.close()
+
+    def _tick(self, io: Any) -> None:
+        """Runs on the I/O thread once in each interval, until the storage is closed."""
+        if io.closed:
+            return
+        io.loop.call_later(self._interval, self._tick, io)
+        for protocol in (io.protocol, *io.protocols):  # including those that await a handshake
+            watch_network(protocol, self._interval, self._commit_lock.locked())
+        if self._monitor is not None:
+            self._monitor.tick()
+        if self._cache.persistent:  # many processes exit without closing their storage
+            self._cache.write_back(min(self._interval * WRITE_BACK_SHARE, 0.05))
