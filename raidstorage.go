@@ -149,7 +149,8 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	if m.ledger.forceApplied || m.needsPostForceCommit() {
 		m.commitAfterForce()
 	}
-	if m.cfg.AutoRecover == AutoRecoverOn {
+	// Look now: the goroutine could mistake a pack that the caller starts at once for an interrupted one.
+	if m.cfg.AutoRecover == AutoRecoverOn && m.unfinished() != nil {
 		m.run(m.finishPack)
 	}
 	return m, nil
