@@ -306,6 +306,13 @@ type Notebook interface {
 	ReadNote(ctx context.Context, name string) (json.RawMessage, error)
 }
 
+// Notebook returns the mirror's membership store, and reports whether it can hold notes. It is
+// usable until the mirror is closed.
+func (m *Mirror) Notebook() (Notebook, bool) {
+	book, ok := m.ledger.register.(Notebook)
+	return book, ok
+}
+
 // CheckNoteName returns an [*InvalidError] if name is not a valid name for a note in a
 // [Notebook].
 func CheckNoteName(name string) error {

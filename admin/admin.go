@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/autopack"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
@@ -31,6 +32,8 @@ type Config struct {
 	// Monitors maps mirror names to their monitors, which supply the disk usage of the backends. The
 	// caller closes them too.
 	Monitors map[string]*monitor.Monitor
+	// Schedulers maps mirror names to their pack schedulers, if they have any. The caller closes them too.
+	Schedulers map[string]*autopack.Scheduler
 	// Server returns the ZEO server's status for each storage. It is nil if there is no ZEO server.
 	Server func() map[string]zeoserver.Status
 	// ZEO supplies the clients and conflicts. If it is nil, those routes are not supported.
@@ -108,7 +111,7 @@ type Server struct {
 // New returns a Server that is not serving yet; call [Server.Serve] or use [Server.Handler]. It
 // returns a [*storage.InvalidError] if cfg is invalid.
 func New(cfg Config) (*Server, error) {
-	cfg.Mirrors, cfg.Monitors = maps.Clone(cfg.Mirrors), maps.Clone(cfg.Monitors)
+	cfg.Mirrors, cfg.Monitors, cfg.Schedulers = maps.Clone(cfg.Mirrors), maps.Clone(cfg.Monitors), maps.Clone(cfg.Schedulers)
 	for name, m := range cfg.Mirrors {
 		if name == "" || m == nil {
 			return nil, &storage.InvalidError{Op: "admin", Reason: fmt.Sprintf("mirror %q is nil or has an empty name", name)}

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/autopack"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -70,6 +71,7 @@ type collector struct {
 	disk      []metric[monitor.Room]
 	recovery  []metric[*raidstorage.RecoveryProgress]
 	backup    []metric[Backup]
+	schedule  []metric[*autopack.Status]
 	served    []metric[zeoserver.Status]
 	cluster   []metric[cluster.Status]
 	etcd      *prometheus.Desc
@@ -91,6 +93,7 @@ func newCollector(s *Server) *collector {
 		disk:     diskMetrics(),
 		recovery: recoveryMetrics(),
 		backup:   backupMetrics(),
+		schedule: packScheduleMetrics(),
 		served:   servedMetrics(s.cfg.Clock),
 		cluster:  clusterMetrics(),
 		etcd:     prometheus.NewDesc("zeoraid_etcd_warning", "1 if the leader has detected an etcd problem, such as a nearly full database; zeoraid status shows the details.", nil, nil),
@@ -108,6 +111,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	describe(ch, c.disk)
 	describe(ch, c.recovery)
 	describe(ch, c.backup)
+	describe(ch, c.schedule)
 	describe(ch, c.served)
 	describe(ch, c.cluster)
 	ch <- c.etcd
@@ -118,6 +122,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for name, m := range c.s.cfg.Mirrors {
 		for _, b := range c.s.backups(name) {
 			collect(ch, c.backup, b, labelValue(name), labelValue(b.Name))
+		}
+		if st := c.s.cfg.Schedulers[name].Status(); st != nil {
+			collect(ch, c.schedule, st, labelValue(name))
 		}
 		st, disks := m.Status(), c.s.cfg.Monitors[name]
 		name := labelValue(name)

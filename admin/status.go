@@ -69,6 +69,8 @@ type Mirror struct {
 	// Warnings need attention even if the condition is optimal. Oldest first.
 	Warnings []raidstorage.Warning `json:"warnings,omitempty"`
 	Backups  []Backup              `json:"backups,omitempty"`
+	// PackSchedule is nil if the mirror has no scheduled packs.
+	PackSchedule *PackSchedule `json:"pack_schedule,omitempty"`
 }
 
 // Membership is the JSON form of [raidstorage.Membership].
@@ -158,6 +160,8 @@ type Pack struct {
 	Failed   []string  `json:"failed"`
 	Compared int64     `json:"compared"`
 	Limited  bool      `json:"limited,omitempty"` // Through is earlier than requested, because the backup is behind
+	// Left estimates the remaining time of a scheduled pack from the previous one. It is 0 if unknown.
+	Left time.Duration `json:"left_ns,omitempty"`
 }
 
 // Served is the JSON form of [zeoserver.Status].
@@ -273,6 +277,7 @@ func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
 	for _, b := range st.Backends {
 		m.Backends = append(m.Backends, backendOf(b, s.cfg.Monitors[name].Room(b.Name)))
 	}
+	s.addPackSchedule(&m)
 	return m
 }
 

@@ -19,6 +19,9 @@ type Host struct {
 	// Backups holds a digest of the backup settings of each mirror that has any. A host whose
 	// digests differ from the leader's can still take over.
 	Backups map[string]string `json:"backups,omitempty"`
+	// PackSchedules describes the scheduled packs of each mirror that has any. As with Backups, a
+	// difference does not prevent a takeover.
+	PackSchedules map[string]string `json:"pack_schedules,omitempty"`
 	// Lends lists the local backends that the host exports, as MIRROR/BACKEND. Reaches lists all
 	// backends that it can currently use, local and remote.
 	Lends   []string  `json:"lends,omitempty"`

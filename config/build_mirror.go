@@ -74,7 +74,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	s.duration("pack-timeout", &v.Timeouts.Pack, parseInterval, minTimeout, maxPackTimeout)
 	s.bytes("pack-compare-rate", &v.CompareBytesPerSecond, 0, math.MaxInt64)
 	b.alerts(s, v)
-	v.Backups = b.backups(s)
+	v.Backups, v.PackSchedule = b.backups(s), b.packSchedule(s)
 	var readOnly bool
 	if pos, _ := s.boolean("read-only", &readOnly); readOnly {
 		s.fault(pos, "read-only: a mirror is always writable; put read-only into <zeo>")

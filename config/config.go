@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -159,6 +160,8 @@ type Mirror struct {
 	OnEvent string
 	// Backups lists the continuous backups. Only a served mirror can have any.
 	Backups []Backup
+	// PackSchedule configures scheduled packs. Only a served mirror can have them.
+	PackSchedule autopack.Schedule
 	// Force names backends to trust even though others may hold later commits. See
 	// [raidstorage.Config.Force]. It applies to a single start and cannot be set in a file.
 	Force []string

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/autopack"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -31,6 +32,8 @@ type Opened struct {
 	Mirrors map[string]*raidstorage.Mirror
 	// Monitors holds the monitor of each mirror, by name.
 	Monitors map[string]*monitor.Monitor
+	// Schedulers holds the pack scheduler of each mirror, by name.
+	Schedulers map[string]*autopack.Scheduler
 
 	closers []io.Closer
 	backups map[string]*backupSet // by mirror name
@@ -71,6 +74,9 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 				return nil, errors.Join(err, o.Close())
 			}
 			o.startBackups(v.Name, k, "")
+			if err := o.startScheduler(v.Name, k, logger); err != nil {
+				return nil, errors.Join(err, o.Close())
+			}
 		}
 	}
 	return o, nil

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -168,6 +169,7 @@ func mirrorChanges(from, to *Mirror) []string {
 	}
 	setting("free-space-warning", formatThreshold(from.LeastFree), formatThreshold(to.LeastFree))
 	setting("on-event", cmp.Or(from.OnEvent, "none"), cmp.Or(to.OnEvent, "none"))
+	setting("pack-schedule", from.PackSchedule.String(), to.PackSchedule.String())
 	setting("pack-timeout", duration(from.Timeouts.Pack), duration(to.Timeouts.Pack))
 	others := from.Timeouts
 	if others.Pack = to.Timeouts.Pack; others != to.Timeouts {
@@ -199,7 +201,8 @@ func sameStorage(a, b Storage) bool {
 	p.UseUmask = q.UseUmask // reported as a change of <runner>
 	p.Force, q.Force, p.Members, q.Members = nil, nil, nil, nil
 	p.Backups, q.Backups = nil, nil
-	if len(backupChanges(x.Backups, y.Backups)) > 0 {
+	p.PackSchedule, q.PackSchedule = autopack.Schedule{}, autopack.Schedule{} // time zones have caches
+	if len(backupChanges(x.Backups, y.Backups)) > 0 || x.PackSchedule.String() != y.PackSchedule.String() {
 		return false
 	}
 	return a.Name == b.Name && reflect.DeepEqual(p, q) && slices.EqualFunc(x.Members, y.Members, func(a, b Storage) bool {
@@ -257,6 +260,9 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	if err := new.checkBackupLinks(); err != nil {
 		return d, err
 	}
+	if err := to.PackSchedule.Validate(); err != nil {
+		return d, err
+	}
 	backups, err := newBackupRunners(to.Backups)
 	if err != nil {
 		return d, err
@@ -270,7 +276,7 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	o.Monitors[d.Mirror].SetLeastFree(to.LeastFree)
 	o.Monitors[d.Mirror].SetProgram(to.OnEvent)
 	o.backups[d.Mirror].replace(backups, to)
-	return d, nil
+	return d, o.Schedulers[d.Mirror].Set(to.PackSchedule)
 }
 
 // change returns the change that turns the mirror from into m.

@@ -73,6 +73,9 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 			return nil, errors.Join(err, o.Close())
 		}
 		o.startBackups(v.Name, k, c.Cluster.Self)
+		if err := o.startScheduler(v.Name, k, logger); err != nil {
+			return nil, errors.Join(err, o.Close())
+		}
 	}
 	return o, nil
 }

@@ -139,3 +139,12 @@ groups:
         annotations:
           summary: "backup {{ $labels.backup }} of mirror {{ $labels.mirror }} lacks recent commits"
           description: "On {{ $labels.instance }}, run: zeoraid backup status"
+
+      - alert: ZeoraidScheduledPackFailing
+        # The delay leaves time for several retries.
+        expr: zeoraid_scheduled_pack_failing == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "the scheduled pack of mirror {{ $labels.mirror }} has failed or was missed"
+          description: "The database keeps growing. On {{ $labels.instance }}, run: zeoraid status"

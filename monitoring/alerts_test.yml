@@ -281,3 +281,18 @@ tests:
             exp_annotations:
               summary: backup offsite of mirror main lacks recent commits
               description: "On db1, run: zeoraid backup status"
+
+  - name: a scheduled pack that keeps failing
+    interval: 1m
+    input_series:
+      - series: 'zeoraid_scheduled_pack_failing{job="zeoraid", instance="db1", mirror="main"}'
+        values: '0x5 1x90'
+    alert_rule_test:
+      - {alertname: ZeoraidScheduledPackFailing, eval_time: 60m}
+      - alertname: ZeoraidScheduledPackFailing
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zeoraid, instance: db1, mirror: main}
+            exp_annotations:
+              summary: the scheduled pack of mirror main has failed or was missed
+              description: "The database keeps growing. On db1, run: zeoraid status"

@@ -77,6 +77,10 @@ func (d details) mirror(m admin.Mirror) {
 	if p := m.Pack; p != nil {
 		d.field("pack", "%s %s, since %s, to %s", p.Phase, p.Reason, formatTime(p.Started), p.Through.Dated())
 	}
+	for _, line := range scheduleLines(m.PackSchedule, d.now) {
+		name, text, _ := strings.Cut(line, ": ")
+		d.field(name, "%s", text)
+	}
 	if c := m.CatchUp; c.Backend != "" {
 		d.field("catching up", "%v", &c)
 	}

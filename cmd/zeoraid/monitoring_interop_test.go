@@ -97,7 +97,7 @@ func TestPrometheusFindsWhatTheFilesAskFor(t *testing.T) {
 		name, role, _ := strings.Cut(member, "\n")
 		conf += fmt.Sprintf(" <filestorage %s>\n path %s/%[1]s.fs\n blob-dir %[2]s/%[1]s\n%[3]s\n </filestorage>\n", name, dir, role)
 	}
-	write(t, filepath.Join(dir, "zeo.conf"), conf+" <backup missing>\n url "+dir+"/archive\n </backup>\n</raidstorage>\n")
+	write(t, filepath.Join(dir, "zeo.conf"), conf+" pack-schedule sun 03:00 UTC\n pack-retention 7d\n <backup missing>\n url "+dir+"/archive\n </backup>\n</raidstorage>\n")
 	s, end := startServer(t, "serve", "-config", filepath.Join(dir, "zeo.conf"), "-admin", "127.0.0.1:0")
 	defer end()
 	tid := commitOne(t, s.zeo, 1)

@@ -40,6 +40,11 @@ func (o statusTable) mirror(m admin.Mirror) {
 	if !explained && m.Reason != "" {
 		o.paragraph("\n", m.Reason)
 	}
+	before := "\n"
+	for _, line := range packLines(m, o.now) {
+		o.paragraph(before, line)
+		before = ""
+	}
 	for _, w := range m.Warnings {
 		if w.Kind == raidstorage.WarningDiskLow { // shown with its backend
 			continue

@@ -33,6 +33,7 @@ func starters() []string {
 		"archive/copier.go startBlob",                               // copier.close waits
 		"archive/objects.go parallel",                               // waits itself
 		"archive/point.go readAhead",                                // waits itself
+		"autopack/autopack.go New",                                  // Scheduler.Close waits
 		"cluster/runner.go Run",                                     // waits itself
 		"cluster/tenure.go lead",                                    // waits itself
 		"cluster/lease.go checkLiveness",                            // lead waits

@@ -60,22 +60,14 @@ func backupDigests(cfg *config.Config) (all map[string]string) {
 // warnOfOtherBackups raises a warning while the hosts that may lead disagree about the backups of
 // the named mirror. This includes a leader that has none, and so has ended the backups of another.
 func warnOfOtherBackups(m *raidstorage.Mirror, name string, leader cluster.Host, hosts map[string]cluster.Host) {
-	var differing []string
-	for _, h := range hosts {
-		if leader.Name != "" && !h.NeverLeads && h.Backups[name] != leader.Backups[name] {
-			differing = append(differing, h.Name)
-		}
-	}
-	if len(differing) == 0 {
+	others := differingHosts(leader, hosts, func(h cluster.Host) string { return h.Backups[name] })
+	if others == "" {
 		m.ClearWarning(warningBackupHosts, "")
 		return
 	}
-	slices.Sort(differing)
-	others := "host " + strings.Join(differing, " and host ")
 	text := "the <backup> sections of " + others + " are missing or differ from the leader's"
 	if leader.Backups[name] == "" {
 		text = "no backup is running: the leader lacks the <backup> sections of " + others
 	}
-	m.SetWarning(raidstorage.Warning{Kind: warningBackupHosts, Message: text,
-		Hint: "install the same configuration file on all hosts and run zeoraid reload; restart a host that is still listed"})
+	m.SetWarning(raidstorage.Warning{Kind: warningBackupHosts, Message: text, Hint: hintSameFile})
 }

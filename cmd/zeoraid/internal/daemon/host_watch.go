@@ -34,7 +34,7 @@ func (h *host) announcement() cluster.Host {
 	me := cfg.Candidate(self)
 	me.ZEO, me.Admin = cfg.Reached(self)
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
-	me.Backups = backupDigests(cfg)
+	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
 	return me
 }
 
@@ -66,21 +66,21 @@ func (h *host) reachableBackends() []string {
 
 // followLeaderConfig rereads the configuration file if the leader's digest differs from this
 // host's, and applies the file if it matches the leader's. Until it does, this host must not take
-// over, and the status names it. The leader's backups are followed in the same way.
+// over, and the status names it. The leader's backups and pack schedules are followed in the same way.
 func (h *host) followLeaderConfig() {
 	st := h.runner.Status()
 	have := h.cfg.Load()
-	sameBackups := func(cfg *config.Config) bool { // only the leader's heartbeat has its current backups
+	sameJobs := func(cfg *config.Config) bool { // only the leader's heartbeat has its current ones
 		return !slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool {
-			return v.Name == st.Leader.Name && !maps.Equal(v.Backups, backupDigests(cfg))
+			return v.Name == st.Leader.Name && !(maps.Equal(v.Backups, backupDigests(cfg)) && maps.Equal(v.PackSchedules, packSchedules(cfg)))
 		})
 	}
 	eligible := st.Leader.Config == have.Digest()
-	if st.Leader.Name == "" || st.Leader.Name == h.name || eligible && sameBackups(have) {
+	if st.Leader.Name == "" || st.Leader.Name == h.name || eligible && sameJobs(have) {
 		return
 	}
 	cfg, err := h.Load()
-	if err != nil || cfg.Cluster == nil || cfg.Digest() != st.Leader.Config || eligible && !sameBackups(cfg) || len(config.Diff(have, cfg).Fixed) > 0 {
+	if err != nil || cfg.Cluster == nil || cfg.Digest() != st.Leader.Config || eligible && !sameJobs(cfg) || len(config.Diff(have, cfg).Fixed) > 0 {
 		return
 	}
 	if h.cfg.CompareAndSwap(have, cfg) {
@@ -114,7 +114,8 @@ func (h *host) currentFault() string {
 }
 
 // watchHosts runs on the leader until ctx is done. It starts the resync of a host's backends as soon
-// as the host returns or its fault is gone, and warns about hosts with a fault or other backups.
+// as the host returns or its fault is gone, and warns about hosts with a fault, other backups or
+// other pack schedules.
 func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 	var before map[string]cluster.Host
 	poll(ctx, hostPollInterval, func() {
@@ -135,6 +136,7 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 		before = now
 		for name, m := range opened.Mirrors {
 			warnOfOtherBackups(m, name, now[h.name], now)
+			warnOfOtherSchedules(m, name, now[h.name], now)
 			if len(faults) == 0 {
 				m.ClearWarning(warningHostFault, "")
 				continue

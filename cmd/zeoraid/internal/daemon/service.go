@@ -77,7 +77,7 @@ func (s *service) shutdown(ctx context.Context, group *errgroup.Group) error {
 // the configuration in effect, and applied is called with each configuration that replaces it.
 func (s *service) adminConfig(cfg *config.Config, applied func(*config.Config)) admin.Config {
 	r := &reloader{load: s.Load, opened: s.opened, logger: s.logger, applied: applied, slot: make(chan struct{}, 1), cfg: cfg}
-	return admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Server: s.server.Status, ZEO: s.server, Backups: s.backups, Reload: r.reload, Logger: s.logger}
+	return admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Schedulers: s.opened.Schedulers, Server: s.server.Status, ZEO: s.server, Backups: s.backups, Reload: r.reload, Logger: s.logger}
 }
 
 // goServe runs serve in group, and passes its error to fail at once.

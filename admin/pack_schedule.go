@@ -1,0 +1,66 @@
+package admin
+
+import (
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/zeoraid/raidstorage/autopack"
+)
+
+// PackSchedule is the JSON form of [autopack.Status].
+type PackSchedule struct {
+	Schedule    string        `json:"schedule"`
+	Keep        time.Duration `json:"keep_ns"` // the retention
+	Window      time.Duration `json:"window_ns"`
+	State       string        `json:"state"`            // idle, waiting, running
+	Reason      string        `json:"reason,omitempty"` // why it is waiting
+	Next        time.Time     `json:"next,omitzero"`
+	Started     time.Time     `json:"started,omitzero"`
+	LastSuccess time.Time     `json:"last_success,omitzero"`
+	Last        *PackRun      `json:"last,omitempty"`
+}
+
+// PackRun is the JSON form of [autopack.Run].
+type PackRun struct {
+	Result     string    `json:"result"` // ok, limited, failed, missed
+	Reason     string    `json:"reason,omitempty"`
+	Due        time.Time `json:"due"`
+	Started    time.Time `json:"started,omitzero"`
+	Ended      time.Time `json:"ended"`
+	Through    TID       `json:"through"`
+	FreedBytes int64     `json:"freed_bytes"` // per backend
+}
+
+// addPackSchedule adds the mirror's schedule to m, and the time left to a pack that it has started.
+func (s *Server) addPackSchedule(m *Mirror) {
+	st := s.cfg.Schedulers[m.Name].Status()
+	if st == nil {
+		return
+	}
+	m.PackSchedule = &PackSchedule{
+		Schedule: st.Schedule.Calendar.String(), Keep: st.Schedule.Retention, Window: st.Schedule.Window,
+		State: st.State, Reason: oneLine(st.Reason), Next: st.Next.UTC(), Started: st.Started, LastSuccess: st.LastSuccess,
+	}
+	if r := st.Last; r != nil {
+		m.PackSchedule.Last = &PackRun{Result: r.Result, Reason: r.Reason, Due: r.Due, Started: r.Started, Ended: r.Ended, Through: TID(r.Through), FreedBytes: r.Freed}
+	}
+	if m.Pack != nil && st.Expected > 0 {
+		m.Pack.Left = max(0, st.Expected-s.cfg.Clock().Sub(st.Started))
+	}
+}
+
+func packScheduleMetrics() []metric[*autopack.Status] {
+	def := func(name, help string, value func(*autopack.Status) (float64, bool)) metric[*autopack.Status] {
+		return metric[*autopack.Status]{prometheus.NewDesc("zeoraid_scheduled_pack_"+name, help, []string{"mirror"}, nil), prometheus.GaugeValue, value}
+	}
+	return []metric[*autopack.Status]{
+		def("failing", "1 while the mirror has the warning scheduled-pack.", func(s *autopack.Status) (float64, bool) { return boolValue(s.Failing), true }),
+		def("last_success_timestamp_seconds", "Unix time at which the last successful run ended; absent if there was none.", func(s *autopack.Status) (float64, bool) {
+			return unixSeconds(s.LastSuccess), !s.LastSuccess.IsZero()
+		}),
+		def("next_timestamp_seconds", "Unix time of the next attempt; absent while a scheduled pack is running.", func(s *autopack.Status) (float64, bool) {
+			return unixSeconds(s.Next), !s.Next.IsZero()
+		}),
+	}
+}
