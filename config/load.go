@@ -23,11 +23,43 @@ type Options struct {
 //
 // Load returns an [*Error] that lists all problems. If the file cannot be read, the error wraps the cause.
 func Load(path string, opts Options) (*Config, error) {
+	b, _, err := loadFile(path, opts)
+	if err != nil {
+		return nil, err
+	}
+	if f := &b.l.faults; len(f.all) > 0 {
+		return nil, &Error{Faults: f.sorted(), Late: f.missingDirs == len(f.all)+f.dropped}
+	}
+	b.config.Warnings = b.warnings.sorted()
+	return b.config, nil
+}
+
+// loadFile builds as much of a configuration as it can. It fails only if the file cannot be read.
+func loadFile(path string, opts Options) (*builder, *node, error) {
+	l := newLoader(opts)
+	root, complete, err := l.parseFile(path)
+	if err != nil {
+		return nil, nil, err
+	}
+	b := &builder{l: l, config: &Config{Path: path}, claims: make(map[string]Pos)}
+	b.warnings.secret = l.faults.secret
+	if complete {
+		b.build(root)
+	}
+	return b, root, nil
+}
+
+func newLoader(opts Options) *loader {
 	l := &loader{getenv: opts.Getenv, host: opts.Host, defines: make(map[string]string), secrets: make(map[string]bool)}
 	l.faults.secret = make(map[Pos]bool)
 	if l.getenv == nil {
 		l.getenv = os.LookupEnv
 	}
+	return l
+}
+
+// parseFile parses the main file. complete is false if a fault has stopped the parser.
+func (l *loader) parseFile(path string) (root *node, complete bool, err error) {
 	text, err := l.read(path)
 	if err != nil {
 		var pathError *os.PathError
@@ -35,21 +67,12 @@ func Load(path string, opts Options) (*Config, error) {
 		if errors.As(err, &pathError) {
 			message = pathError.Err.Error()
 		}
-		return nil, &Error{Faults: []Fault{{Pos: Pos{File: path}, Message: message}}, Err: err}
+		return nil, false, &Error{Faults: []Fault{{Pos: Pos{File: path}, Message: message}}, Err: err}
 	}
-	root := &node{pos: Pos{File: path, Line: 1}}
+	root = &node{pos: Pos{File: path, Line: 1}}
 	p := &parser{loader: l, file: path, chain: []string{absolute(path)}, stack: []*node{root}}
 	p.parse(text)
-	b := &builder{l: l, config: &Config{Path: path}, claims: make(map[string]Pos)}
-	b.warnings.secret = l.faults.secret
-	if !p.stop {
-		b.build(root)
-	}
-	if len(l.faults.all) > 0 {
-		return nil, &Error{Faults: l.faults.sorted(), Late: l.faults.missingDirs == len(l.faults.all)+l.faults.dropped}
-	}
-	b.config.Warnings = b.warnings.sorted()
-	return b.config, nil
+	return root, !p.stop, nil
 }
 
 // Default returns the configuration of a server without a configuration file: a mirror named storageName

@@ -22,7 +22,7 @@ func TestTwoServersGetAMirror(t *testing.T) {
 	first.start(ctx, t)
 	second.start(ctx, t)
 	client(t, "fill", first.address, "20")
-	conf := strings.NewReplacer("0.0.0.0:8100", "127.0.0.1:0", "/srv/zeoraid", t.TempDir(), "db1:8100", first.address, "db2:8100", second.address).Replace(pageBlocks(t, "xml")[2])
+	conf := strings.NewReplacer("0.0.0.0:8100", "127.0.0.1:0", "/srv/zeoraid", t.TempDir(), "db1:8100", first.address, "db2:8100", second.address).Replace(pageBlocks(t, "xml")[0])
 	raid := startRaid(ctx, t, conf+"<admin>\n  address 127.0.0.1:0\n</admin>\n")
 	client(t, "check", raid.zeo, "20")
 	within(t, time.Minute, "both copies to be whole", func() bool {
@@ -40,10 +40,11 @@ func TestWhatGoesWrongInAMove(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	commands, xml := pageBlocks(t, "sh"), pageBlocks(t, "xml")
+	commands := pageBlocks(t, "sh")
 	s := newSite(ctx, t)
+	s.types(ctx, t, commands[4])
+	s.visitors(ctx, t).waited(t, "the old server") // waits until it listens
 	s.types(ctx, t, commands[1])
-	s.edit(t, xml[0], xml[1])
 	path := filepath.Join(s.root, "etc/zeoraid.conf")
 	good := strings.Replace(string(read(t, path)), "<raidstorage 1>", "<raidstorage 1>\n  open-timeout 1", 1)
 	serveWith := func(conf string) string {
@@ -60,8 +61,6 @@ func TestWhatGoesWrongInAMove(t *testing.T) {
 		return s.fails(ctx, t, interpreter(t, "RAIDSTORAGE_PYTHON")+" "+script+" "+command+" "+s.address+" "+blobs)
 	}
 
-	s.types(ctx, t, commands[4])
-	s.visitors(ctx, t).waited(t, "the old server") // waits until it listens
 	said := []string{serveWith(good)}
 	s.types(ctx, t, "bin/zeoserver stop\nzeoraid serve -config etc/zeoraid.conf\n")
 	said = append(said, s.fails(ctx, t, "parts/zeoserver/bin/runzeo"),

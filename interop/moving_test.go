@@ -221,8 +221,8 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	commands, xml := pageBlocks(t, "sh"), pageBlocks(t, "xml")
-	if len(commands) != 6 || len(xml) != 3 {
-		t.Fatalf("the page has %d blocks of commands and %d configurations; this test knows 6 and 3", len(commands), len(xml))
+	if len(commands) != 6 || len(xml) != 1 {
+		t.Fatalf("the page has %d blocks of commands and %d configurations; this test knows 6 and 1", len(commands), len(xml))
 	}
 	backup, prepare, change, check, back, restore := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5]
 	s := newSite(ctx, t)
@@ -232,7 +232,6 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	s.types(ctx, t, backup)
 
 	s.types(ctx, t, prepare)
-	s.edit(t, xml[0], xml[1])
 	v.waited(t, "preparing")
 	s.types(ctx, t, change)
 	const most = 30 * time.Second // generous, for a busy machine
@@ -280,21 +279,6 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	s.types(ctx, t, back)
 	if n := s.count(ctx, t); n != restored {
 		t.Errorf("the second copy has %d blobs, and the first one %d", n, restored)
-	}
-}
-
-// edit applies the page's change to the mirror's configuration.
-func (s *site) edit(t *testing.T, before, after string) {
-	t.Helper()
-	path := filepath.Join(s.root, "etc/zeoraid.conf")
-	text := strings.ReplaceAll(string(read(t, path)), "\n\n", "\n") // the recipe writes empty lines
-	text = strings.ReplaceAll(text, "\n\n", "\n")
-	changed := strings.Replace(text, s.replace.Replace(before), s.replace.Replace(after), 1)
-	if changed == text {
-		t.Fatalf("the recipe's file has no such section:\n%s\n%s", before, text)
-	}
-	if err := os.WriteFile(path, []byte(changed), 0o600); err != nil {
-		t.Fatal(err)
 	}
 }
 

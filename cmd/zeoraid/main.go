@@ -1,6 +1,8 @@
 // Command zeoraid serves mirrors to ZEO clients, administers running servers, and
 // checks FileStorage files.
 //
+//	zeoraid init DIR...               write a configuration file
+//	zeoraid check -config FILE        validate a configuration file
 //	zeoraid serve                     serve a mirror to ZEO clients
 //	zeoraid status                    show mirror health
 //	zeoraid details                   show the state of each backend in detail
@@ -90,6 +92,8 @@ func (e env) execute(ctx context.Context, args []string) int {
 		return e.watchdog(args[1])
 	}
 	return e.dispatch(ctx, "zeoraid", args, []subcommand{
+		{"init", "write a configuration file", e.initialize},
+		{"check", "validate a configuration file", e.check},
 		{"serve", "serve a mirror to ZEO clients", e.serve},
 		{"status", "show mirror health", e.status},
 		{"details", "show the state of each backend in detail", e.details},

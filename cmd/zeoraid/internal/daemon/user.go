@@ -32,29 +32,11 @@ func applyRunner(cfg *config.Config) (chowned int, err error) {
 	if mask := cfg.Runner.Umask; mask != nil {
 		syscall.Umask(int(*mask))
 	}
-	name := cfg.Runner.User
-	if name == "" {
-		return 0, nil
+	a, err := targetAccount(cfg)
+	if a == nil {
+		return 0, err
 	}
-	a, err := lookupAccount(name)
-	if err != nil {
-		return 0, &UserError{err.Error(), "create that user, specify the owner of the database, or remove the key"}
-	}
-	if euid := os.Geteuid(); euid != 0 || a.uid == 0 {
-		if euid != a.uid {
-			return 0, &UserError{fmt.Sprintf("only root can change to %s, but the server runs as user %d", name, euid),
-				"start the server as root or as " + name + ", or remove the key"}
-		}
-		return 0, nil
-	}
-	commands, err := a.grantCommands(sharedFiles(cfg))
-	if err != nil {
-		return 0, &UserError{Reason: fmt.Sprintf("cannot change to %s: %v", name, err)}
-	}
-	if len(commands) > 0 {
-		return 0, &UserError{name + " cannot read all files that the server needs; nothing was changed",
-			"run: " + strings.Join(commands, " && ")}
-	}
+	name := a.name
 	h := &handover{uid: a.uid, gid: a.gid}
 	if err := h.chownAll(cfg); err != nil {
 		return 0, &UserError{Reason: fmt.Sprintf("cannot change the owner of the database to %s: %v", name, err)}
@@ -66,6 +48,41 @@ func applyRunner(cfg *config.Config) (chowned int, err error) {
 		return 0, &UserError{name + " cannot write to all database files", "run: chown -R " + name + ": " + strings.Join(denied, " ")}
 	}
 	return h.chowned, nil
+}
+
+// CheckUser returns a [*UserError] if a server that this process starts could not change to the user that
+// <runner> names. It changes nothing.
+func CheckUser(cfg *config.Config) error {
+	_, err := targetAccount(cfg)
+	return err
+}
+
+// targetAccount returns the user to change to. It returns nil if no change is needed or possible.
+func targetAccount(cfg *config.Config) (*account, error) {
+	name := cfg.Runner.User
+	if name == "" {
+		return nil, nil
+	}
+	a, err := lookupAccount(name)
+	if err != nil {
+		return nil, &UserError{err.Error(), "create that user, specify the owner of the database, or remove the key"}
+	}
+	if euid := os.Geteuid(); euid != 0 || a.uid == 0 {
+		if euid != a.uid {
+			return nil, &UserError{fmt.Sprintf("only root can change to %s, but the server runs as user %d", name, euid),
+				"start the server as root or as " + name + ", or remove the key"}
+		}
+		return nil, nil
+	}
+	commands, err := a.grantCommands(sharedFiles(cfg))
+	if err != nil {
+		return nil, &UserError{Reason: fmt.Sprintf("cannot change to %s: %v", name, err)}
+	}
+	if len(commands) > 0 {
+		return nil, &UserError{name + " cannot read all files that the server needs; nothing was changed",
+			"run: " + strings.Join(commands, " && ")}
+	}
+	return &a, nil
 }
 
 // account is a system user.

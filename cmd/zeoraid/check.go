@@ -1,0 +1,107 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+func (e env) check(_ context.Context, args []string) int {
+	set := e.newFlagSet("zeoraid check", "", "Validates a configuration file, and the files and directories that it names. It starts,\n"+
+		"creates and locks nothing and opens no connection, so the server may be running. Run it as\n"+
+		"the user who starts the server. Errors prevent a start; warnings do not.\n"+
+		"To check a database instead, use \"zeoraid verify\" or \"zeoraid fs check\".\n"+
+		"Exit status: 0 valid, 1 warnings with -strict, 2 errors, 3 unreadable file or usage error.")
+	var path string
+	set.StringVar(&path, "config", "", "configuration `FILE` to validate")
+	set.StringVar(&path, "C", "", "configuration `FILE`; same as -config")
+	host := set.String("host", "", "`NAME` of this host in the <cluster>, as for serve")
+	strict := set.Bool("strict", false, "exit with 1 if there are warnings")
+	asJSON := set.Bool("json", false, "print the result as JSON")
+	rest, status, ok := e.parseMixed(set, args, 0, len(args))
+	if !ok {
+		return status
+	}
+	if path == "" || len(rest) > 0 {
+		usageError(set, "name a configuration file with -config; for a Data.fs, run: zeoraid fs check FILE")
+		return exitUnknown
+	}
+	r, err := checkConfig(path, *host)
+	if err != nil {
+		r, status = &config.Report{Errors: faultsOf(err)}, exitUnknown
+	} else if len(r.Errors) > 0 {
+		status = exitFindings
+	} else if len(r.Warnings) > 0 && *strict {
+		status = exitRecovering
+	}
+	switch {
+	case *asJSON:
+		e.printJSON(struct {
+			File     string      `json:"file"`
+			Valid    bool        `json:"valid"`
+			Errors   []faultJSON `json:"errors"`
+			Warnings []faultJSON `json:"warnings"`
+		}{path, len(r.Errors) == 0, faultsJSON(r.Errors), faultsJSON(r.Warnings)})
+	case err != nil:
+		printLine(e.stderr, "zeoraid check: %v", err)
+	default:
+		printFaults(e.stdout, "error", r.Errors)
+		printFaults(e.stdout, "warning", r.Warnings)
+		verdict := "valid"
+		if len(r.Errors) > 0 {
+			verdict = "invalid"
+		}
+		printLine(e.stdout, "%s is %s: %s, %s", path, verdict, plural(int64(len(r.Errors)), "error", "errors"), plural(int64(len(r.Warnings)), "warning", "warnings"))
+	}
+	return status
+}
+
+// checkConfig adds the conditions of serve itself to [config.Check].
+func checkConfig(path, host string) (*config.Report, error) {
+	r, err := config.Check(path, config.Options{Host: host})
+	if err != nil || r.Config == nil {
+		return r, err
+	}
+	if r.Config.Cluster == nil && host != "" {
+		r.Errors = append(r.Errors, config.Fault{Pos: config.Pos{File: path}, Message: "-host requires a <cluster> section"})
+	}
+	if err, ok := errors.AsType[*daemon.UserError](daemon.CheckUser(r.Config)); ok {
+		r.Errors = append(r.Errors, config.Fault{Pos: r.Position("runner", "user"), Message: err.Error(), Hint: err.Hint})
+	}
+	return r, nil
+}
+
+// faultsOf returns the faults that err lists, or err as a single fault.
+func faultsOf(err error) []config.Fault {
+	if invalid, ok := errors.AsType[*config.Error](err); ok {
+		return invalid.Faults
+	}
+	return []config.Fault{{Message: err.Error()}}
+}
+
+// printFaults prints faults in the form that compilers use and editors understand.
+func printFaults(w io.Writer, severity string, faults []config.Fault) {
+	for _, f := range faults {
+		f.Message = fmt.Sprintf("%s: %s", severity, f.Message)
+		printLine(w, "%s", f)
+	}
+}
+
+type faultJSON struct {
+	File    string `json:"file,omitempty"`
+	Line    int    `json:"line,omitempty"`
+	Message string `json:"message"`
+	Hint    string `json:"hint,omitempty"`
+}
+
+func faultsJSON(faults []config.Fault) []faultJSON {
+	all := []faultJSON{}
+	for _, f := range faults {
+		all = append(all, faultJSON{f.File, f.Line, f.Message, f.Hint})
+	}
+	return all
+}

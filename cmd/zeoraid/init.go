@@ -1,0 +1,227 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+func (e env) initialize(_ context.Context, args []string) int {
+	set := e.newFlagSet("zeoraid init", "DIR...", "Writes a commented configuration for a mirror with a new backend in each DIR, and prints\n"+
+		"the next steps. It creates missing directories, and never overwrites a file.\n\n"+
+		"  zeoraid init /mnt/disk1/zodb /mnt/disk2/zodb\n"+
+		"  zeoraid init -from zeo.conf /mnt/disk2/zodb\n"+
+		"  zeoraid init -hosts one=10.0.0.1,two=10.0.0.2 -etcd http://10.0.0.3:2379 /srv/zodb\n\n"+
+		"In a cluster, give one DIR for all hosts, or one for each new backend.\n"+
+		"Exit status: 0 written, 2 refused or failed, 3 usage error.")
+	var s config.Setup
+	list := func(into *[]string) func(string) error {
+		return func(text string) error {
+			*into = append(*into, strings.Fields(strings.ReplaceAll(text, ",", " "))...)
+			return nil
+		}
+	}
+	set.StringVar(&s.Path, "config", "zeoraid.conf", "configuration `FILE` to write; the state directory will be next to it")
+	set.StringVar(&s.From, "from", "", "configuration `FILE` of a ZEO server. Its settings are kept, and its database becomes\nthe first backend, on the first host of a cluster")
+	set.StringVar(&s.Listen, "listen", "", "`ADDRESS` for ZEO clients; by default that in -from, or port 8100")
+	set.StringVar(&s.Admin, "admin", "", "`ADDRESS` of the admin API, by default port 8180. A token is generated if other\nmachines can reach it")
+	set.Func("hosts", "comma-separated `HOSTS` of a cluster, each as NAME=ADDRESS or NAME=ADDRESS:PORT", list(&s.Hosts))
+	set.Func("etcd", "comma-separated `URLS` of the cluster's etcd", list(&s.Etcd))
+	asJSON := set.Bool("json", false, "print the result as JSON")
+	var status int
+	var ok bool
+	if s.Dirs, status, ok = e.parseMixed(set, args, 1, max(1, len(args))); !ok {
+		return status
+	}
+	var w setupWriter
+	if err := w.write(s); err != nil {
+		for _, path := range slices.Backward(w.Created) {
+			os.Remove(path) // a directory is removed only if it is still empty
+		}
+		for _, f := range faultsOf(err) {
+			printLine(e.stderr, "zeoraid init: %s", f)
+		}
+		return exitFindings
+	}
+	if *asJSON {
+		e.printJSON(w)
+		return exitClean
+	}
+	for _, path := range w.Created {
+		printLine(e.stdout, "created %s", path)
+	}
+	for _, text := range w.Warnings {
+		printLine(e.stderr, "warning: %s", text)
+	}
+	fmt.Fprintln(e.stdout, "\nNext steps:")
+	for i, step := range w.Steps {
+		printLine(e.stdout, "%d. %s", i+1, step)
+	}
+	return exitClean
+}
+
+// setupWriter creates a configuration, and is the JSON result of init.
+type setupWriter struct {
+	Config   string   `json:"config"`
+	Created  []string `json:"created"` // files and directories, in order
+	Warnings []string `json:"warnings"`
+	Steps    []string `json:"next_steps"`
+}
+
+// write creates the files and validates them. After an error, the caller removes w.Created.
+func (w *setupWriter) write(s config.Setup) (err error) {
+	if w.Config, err = filepath.Abs(s.Path); err != nil {
+		return err
+	}
+	if _, err := os.Lstat(w.Config); err == nil {
+		return fmt.Errorf("%s exists; choose another file with -config", w.Config)
+	}
+	g, err := config.Generate(s)
+	if err != nil {
+		return err
+	}
+	mode := fs.FileMode(0o644)
+	if info, err := os.Stat(s.From); err == nil {
+		mode &= info.Mode() | 0o600 // the source may be private for a reason
+	}
+	if g.Private {
+		mode = 0o600
+	}
+	for _, dir := range append([]string{filepath.Dir(w.Config)}, g.Dirs[""]...) {
+		if err := w.mkdir(dir); err != nil {
+			return err
+		}
+	}
+	if g.TokenFile != "" {
+		if err := w.create(g.TokenFile, rand.Text()+"\n", 0o600); err != nil {
+			return err
+		}
+	}
+	if err := w.create(w.Config, g.Text, mode); err != nil {
+		return err
+	}
+	cfg, err := w.validate(g)
+	if err != nil {
+		return err
+	}
+	w.review(cfg)
+	w.plan(s, g, cfg)
+	return nil
+}
+
+// mkdir creates dir and its missing parents. The server restricts access to the files in them.
+func (w *setupWriter) mkdir(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := w.mkdir(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	w.Created = append(w.Created, dir)
+	return osfile.SyncParent(dir)
+}
+
+func (w *setupWriter) create(path, text string, mode fs.FileMode) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return err
+	}
+	w.Created = append(w.Created, path)
+	_, err = f.WriteString(text)
+	return errors.Join(err, f.Sync(), f.Close(), osfile.SyncParent(path))
+}
+
+// validate loads the new file. The disks of a cluster are left to check, which runs on each host.
+func (w *setupWriter) validate(g *config.Generated) (cfg *config.Config, err error) {
+	if len(g.Hosts) > 0 {
+		cfg, err = config.Load(w.Config, config.Options{Getenv: func(name string) (string, bool) {
+			if name == "HOST" { // this machine need not be one of the hosts
+				return "", true
+			}
+			return os.LookupEnv(name)
+		}})
+	} else if r, unreadable := config.Check(w.Config, config.Options{}); unreadable != nil {
+		err = unreadable
+	} else if cfg = r.Config; len(r.Errors) > 0 {
+		err = &config.Error{Faults: r.Errors}
+	}
+	if invalid, ok := errors.AsType[*config.Error](err); ok {
+		for i := range invalid.Faults {
+			invalid.Faults[i].Pos = config.Pos{} // the file is about to be removed
+		}
+	}
+	return cfg, err
+}
+
+// review warns of choices that work, but defeat the purpose of a mirror or a cluster.
+func (w *setupWriter) review(cfg *config.Config) {
+	w.Warnings = []string{}
+	if cfg.Cluster != nil {
+		if a := cfg.Server.Addresses[0]; a.Path != "" || !slices.Contains([]string{"", "0.0.0.0", "::"}, a.Host) {
+			w.Warnings = append(w.Warnings, "the address in <zeo> may not work on every host; 0.0.0.0:PORT does")
+		}
+		return
+	}
+	for _, v := range cfg.Storages {
+		m, ok := v.Kind.(*config.Mirror)
+		if !ok {
+			continue
+		}
+		devices := make(map[any]string)
+		for _, b := range m.Members {
+			var st syscall.Stat_t
+			dir := filepath.Dir(b.Kind.(*config.FileStorage).Path)
+			if syscall.Stat(dir, &st) != nil {
+				continue
+			}
+			if other, same := devices[st.Dev]; same {
+				w.Warnings = append(w.Warnings, other+" and "+dir+" are on the same file system, so one failure can destroy both; is a disk not mounted?")
+			}
+			devices[st.Dev] = dir
+		}
+	}
+}
+
+// plan lists the next steps.
+func (w *setupWriter) plan(s config.Setup, g *config.Generated, cfg *config.Config) {
+	step := func(format string, args ...any) { w.Steps = append(w.Steps, fmt.Sprintf(format, args...)) }
+	file, host := plaintext.Typed(w.Config), ""
+	if len(g.Hosts) > 0 {
+		host = " -host NAME"
+		step("Start etcd at %s.", strings.Join(s.Etcd, " "))
+		files := file
+		if g.TokenFile != "" {
+			files += " " + plaintext.Typed(g.TokenFile)
+		}
+		step("Copy to the same place on every host, keeping the permissions: %s", files)
+	}
+	for _, name := range g.Hosts {
+		for _, dir := range g.Dirs[name] {
+			step("On host %s, as the server's user: mkdir -p %s", name, plaintext.Typed(dir))
+		}
+	}
+	step("Review the file, and validate it as the server's user: zeoraid check -config %s%s", file, host)
+	if s.From != "" {
+		step("Make a backup, set shared-blob-dir off in all clients, and stop the old server.")
+	}
+	step("Start the server: zeoraid serve -config %s%s", file, host)
+	admin := *cfg.Admin.Address
+	if admin.Host == "0.0.0.0" {
+		admin.Host = "127.0.0.1"
+	}
+	step("Wait until the mirror is optimal: zeoraid status -admin %s", plaintext.Typed(admin.String()))
+}

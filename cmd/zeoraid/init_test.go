@@ -1,0 +1,127 @@
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func readText(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+func TestInitTwoDisks(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path, disks := filepath.Join(dir, "my $etc/z.conf"), []string{filepath.Join(dir, "disk #1"), filepath.Join(dir, "$HOME/${x} $(Y)")}
+	runExpecting(t, exitClean, "same file system", "init", "-config", path, "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0", disks[0], disks[1])
+	// The suggestions in the comments must work too.
+	text := regexp.MustCompile(`#(pack-|<|  url)`).ReplaceAllString(readText(t, path), "$1")
+	writeText(t, path, strings.Replace(text, "/mnt/backup", dir, 1))
+	runExpecting(t, exitClean, "", "backup", "init", filepath.Join(dir, "zeoraid-1"))
+	runExpecting(t, exitClean, "0 errors, 0 warnings", "check", "-config", path)
+	s, _ := startServer(t, "serve", "-config", path)
+	wantOne(t, s.zeo, 1, commitOne(t, s.zeo, 1))
+	runExpecting(t, exitClean, "sun 03:00 UTC", "status", "-json", "-admin", s.admin)
+	for _, disk := range disks {
+		if !strings.Contains(readText(t, filepath.Join(disk, "Data.fs")), "ZODB.blob") {
+			t.Errorf("%s lacks the commit", disk)
+		}
+	}
+}
+
+func TestInitFromZEOConfiguration(t *testing.T) {
+	t.Setenv("ZEO_QUEUE", "4711")
+	dir := t.TempDir()
+	t.Chdir(dir)
+	writeText(t, "old $/storage.conf", "<blobstorage 1>\nblob-dir $VAR/blobs\n<filestorage>\npath $VAR/Data.fs\npack-gc false\n</filestorage>\n</blobstorage>\n")
+	writeText(t, "old $/zeo.conf", "%define VAR old $$\n<zeo>\naddress 127.0.0.1:0\ninvalidation-queue-size $(ZEO_QUEUE)\npid-filename $VAR/pid\n</zeo>\n"+
+		"%include storage.conf\n<runner>\nprogram runzeo\n</runner>\n")
+	args := []string{"init", "-from", "old $/zeo.conf", "-admin", "127.0.0.1:0", "disk2"}
+	runExpecting(t, exitFindings, "Data.fs\" does not exist", args...)
+	old, stop := startServer(t, "serve", "-config", "old $/zeo.conf", "-admin", "127.0.0.1:0")
+	tid := commitOne(t, old.zeo, 1)
+	runExpecting(t, exitClean, "stop the old server", args...)
+	stop()
+	old.exitStatus(t)
+
+	path := filepath.Join(dir, "zeoraid.conf")
+	if text := readText(t, path); strings.Count(text, "pack-gc false") != 2 || !strings.Contains(text, "invalidation-queue-size $(ZEO_QUEUE)") {
+		t.Errorf("options are lost:\n%s", text)
+	}
+	t.Chdir(t.TempDir())
+	runExpecting(t, exitClean, "0 errors, 0 warnings", "check", "-config", path)
+	s, _ := startServer(t, "serve", "-config", path)
+	(&site{t: t, ports: map[string]string{"it admin": s.admin}}).awaitStatus("it", "optimal")
+	runExpecting(t, exitClean, "", "disable", "first", "-admin", s.admin)
+	wantOne(t, s.zeo, 1, tid)
+	commitOne(t, s.zeo, 2)
+}
+
+func TestInitCluster(t *testing.T) {
+	s := newSite(t, 31)
+	s.conf = filepath.Join(s.dir, "new.conf")
+	_, out, errs := runCommand(t, "init", "-json", "-config", s.conf, "-etcd", "http://127.0.0.1:1",
+		"-hosts", "one="+s.ports["one members"]+",two="+s.ports["two members"], filepath.Join(s.dir, "one"), filepath.Join(s.dir, "two"))
+	var result setupWriter
+	if err := json.Unmarshal([]byte(out), &result); err != nil || len(result.Created) != 2 {
+		t.Fatalf("%v: %s%s", err, out, errs)
+	}
+	token := result.Created[0]
+	if info, err := os.Stat(token); err != nil || info.Mode() != 0o600 {
+		t.Errorf("the token has the wrong mode: %v, %v", info, err)
+	}
+	runExpecting(t, exitClean, "0 errors, 0 warnings", "check", "-config", s.conf, "-host", "two")
+	// The hosts share this machine, so each needs its own addresses and state.
+	writeText(t, s.conf, strings.NewReplacer("0.0.0.0:8100", "$(ZEO)", "0.0.0.0:8180", "$(ADMIN)", filepath.Join(s.dir, "1-state"), "$(STATE)").Replace(readText(t, s.conf)))
+	s.start("one", nil)
+	s.start("two", nil)
+	s.awaitStatus("one", "2 of 2 backends in sync")
+	leader, standby := "one", "two"
+	if _, out, _ := runCommand(t, "status", "-admin", s.ports["one admin"]); strings.Contains(out, "led by two") {
+		leader, standby = standby, leader
+	}
+	s.awaitStatus(leader, "standing by: "+standby)
+	tid := commitOne(t, s.ports[leader+" zeo"], 1)
+	runExpecting(t, exitClean, "", "switchover", standby, "-admin", s.ports[leader+" admin"], "-token-file", token)
+	wantOne(t, s.ports[standby+" zeo"], 1, tid)
+}
+
+func TestInitRefusesAndLeavesNothing(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for _, name := range []string{"taken.conf", "secret.token", "full/Data.fs", "used/1-state/membership.json"} {
+		writeText(t, name, "precious")
+	}
+	names := func() string {
+		all, _ := filepath.Glob("*")
+		return strings.Join(all, " ")
+	}
+	before := names()
+	for args, want := range map[string]string{
+		"-config taken.conf a b":                         "taken.conf exists",
+		"-config secret.conf -admin 0.0.0.0:1 a b":       "secret.token: file exists",
+		"-config used/z.conf a b":                        "may belong to another mirror",
+		"a":                                              "needs two backends",
+		"a full":                                         "new backends must be empty",
+		"-config etc/z.conf a/b a/b":                     "already used",
+		"a b\n</filestorage>":                            "line break",
+		"-listen 127.0.0.1:99999 a b":                    "port 99999",
+		"-from taken.conf a":                             "taken.conf:1: ",
+		"-hosts one=10.0.0.1,two=10.0.0.2 a":             "etcd",
+		"-hosts one,two -etcd http://127.0.0.1:1 a":      "NAME=ADDRESS",
+		"-hosts a=10.0.0.1,b=10.0.0.2 -etcd 127.0.0.1 a": "not a valid etcd URL",
+	} {
+		runExpecting(t, exitFindings, want, append([]string{"init"}, strings.Split(args, " ")...)...)
+		if after := names(); after != before || readText(t, "taken.conf")+readText(t, "secret.token") != "preciousprecious" {
+			t.Fatalf("init %s has left %s", args, after)
+		}
+	}
+}

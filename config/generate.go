@@ -1,0 +1,272 @@
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Setup describes the configuration that [Generate] writes.
+type Setup struct {
+	// Path is where the file will be saved. The state directory and the token are next to it.
+	Path string
+	// Dirs has a directory for each new backend. In a cluster, a single one applies to all hosts.
+	Dirs []string
+	// From is a ZEO server's configuration file, or empty. Its settings are kept, and each writable
+	// file storage becomes the first backend of a mirror.
+	From string
+	// Listen and Admin are the addresses for ZEO clients and of the admin API. Empty selects the
+	// address in From, or a default.
+	Listen, Admin string
+	// Hosts lists the hosts of a cluster as NAME=ADDRESS, where the port is optional. Etcd lists the
+	// URLs of etcd. Both are empty for a standalone server.
+	Hosts, Etcd []string
+}
+
+// Generated is a new configuration, with what must exist before a server can use it.
+type Generated struct {
+	Text string
+	// Private reports that Text holds values from the environment, which may be secrets.
+	Private bool
+	// Dirs lists the directories of the new backends by host. A standalone server is the host "".
+	Dirs map[string][]string
+	// Hosts lists the names of the cluster's hosts.
+	Hosts []string
+	// TokenFile is the admin API token to create, or empty.
+	TokenFile string
+}
+
+// Generate returns a commented configuration for a mirror. It writes nothing. Use [Check] to validate
+// the saved file.
+func Generate(s Setup) (*Generated, error) {
+	g := &generator{Setup: s, out: Generated{Dirs: make(map[string][]string)}, dir: filepath.Dir(absolute(s.Path)), old: &node{}}
+	if root, part := buildoutPart(s.Path); part != "" && pathExists(filepath.Join(root, ".installed.cfg")) {
+		return nil, fmt.Errorf("%s is in a directory that buildout deletes; choose one outside parts", quote(s.Path))
+	}
+	if err := errors.Join(g.parseHosts(), g.readSource()); err != nil {
+		return nil, err
+	}
+	if err := g.assignDirs(); err != nil {
+		return nil, err
+	}
+	g.comment("Configuration of zeoraid. All keys: man zeoraid.conf, or docs/configuration.md.")
+	g.comment("After an edit, validate it with \"zeoraid check -config FILE\".")
+	g.servers()
+	if g.From == "" {
+		g.mirror("1", nil)
+	}
+	for _, n := range g.old.subs {
+		g.convert(n)
+	}
+	g.out.Text = g.text.String()
+	return &g.out, g.err
+}
+
+// generator builds the text of a configuration.
+type generator struct {
+	Setup
+	out       Generated
+	dir       string          // of the new file
+	addresses []Address       // of the hosts
+	old       *node           // the source, or an empty node
+	files     map[Pos]Storage // its storages that become mirrors
+
+	text  strings.Builder
+	depth int
+	err   error
+}
+
+const defaultClusterPort = 8200
+
+func (g *generator) parseHosts() error {
+	if (len(g.Hosts) == 0) != (len(g.Etcd) == 0) || len(g.Hosts) == 1 {
+		return errors.New("a cluster needs at least two hosts and the URL of etcd")
+	}
+	for _, h := range g.Hosts {
+		name, text, _ := strings.Cut(h, "=")
+		a, err := parseAddress(text, "")
+		if err != nil || name == "" || a.Host == "" {
+			return fmt.Errorf("invalid host %s; write it as NAME=ADDRESS, as in one=10.0.0.1", quote(h))
+		}
+		a.Port = cmp.Or(a.Port, defaultClusterPort)
+		g.out.Hosts, g.addresses = append(g.out.Hosts, lower(name)), append(g.addresses, a)
+	}
+	return nil
+}
+
+// assignDirs makes Dirs absolute, with one entry for each new backend.
+func (g *generator) assignDirs() error {
+	existing := min(1, len(g.files))
+	switch want := len(g.Hosts) - existing; {
+	case len(g.Hosts) == 0 && len(g.Dirs)+existing < 2:
+		return errors.New("a mirror needs two backends; give a directory on each new disk")
+	case len(g.Hosts) == 0:
+	case len(g.Dirs) == 1:
+		g.Dirs = slices.Repeat(g.Dirs, want)
+	case len(g.Dirs) != want:
+		return fmt.Errorf("got %d directories for %d new backends; give one for all hosts, or one for each", len(g.Dirs), want)
+	}
+	if slices.Contains(g.Dirs, "") {
+		return errors.New("the name of a directory is empty")
+	}
+	g.Dirs = slices.Clone(g.Dirs)
+	for i, dir := range g.Dirs {
+		g.Dirs[i] = absolute(dir)
+	}
+	return nil
+}
+
+// servers writes <zeo>, <admin> and <cluster>.
+func (g *generator) servers() {
+	host := "127.0.0.1"
+	if len(g.Hosts) > 0 {
+		host = "0.0.0.0"
+	}
+	g.line("")
+	g.open("zeo", "")
+	g.comment("Where ZEO clients connect. 127.0.0.1 accepts only this machine, and 0.0.0.0 every machine.")
+	zeo := g.take("zeo", g.Listen != "")
+	if g.From == "" || g.Listen != "" {
+		g.key("address", cmp.Or(g.Listen, host+":8100"))
+	}
+	g.copyBody(zeo)
+	g.close("zeo")
+
+	admin := g.take("admin", g.Admin != "")
+	g.line("")
+	g.open("admin", "")
+	g.comment("The status page, and the API that \"zeoraid status\" and the other commands use.")
+	if address := cmp.Or(g.Admin, host+":8180"); admin.typ == "" || g.Admin != "" {
+		g.key("address", address)
+		a, err := parseAdminAddress(address)
+		ip, _ := netip.ParseAddr(a.Host)
+		if err == nil && a.Path == "" && a.Host != "localhost" && !ip.IsLoopback() && admin.position("token-file") == admin.pos {
+			g.out.TokenFile = strings.TrimSuffix(absolute(g.Path), ".conf") + ".token"
+			g.comment("Commands that change anything need this token: -token-file FILE.")
+			g.key("token-file", g.out.TokenFile)
+		}
+	}
+	g.copyBody(admin)
+	g.close("admin")
+	if len(g.Hosts) == 0 {
+		return
+	}
+	g.line("")
+	g.comment("All hosts use this file. Anyone who can reach etcd or the ports below can modify the database:")
+	g.comment("restrict them with a firewall, or add <ssl>.")
+	g.open("cluster", "")
+	g.key("etcd", strings.Join(g.Etcd, " "))
+	for i, name := range g.out.Hosts {
+		g.open("host", name)
+		g.key("address", g.addresses[i].String())
+		g.close("host")
+	}
+	g.close("cluster")
+}
+
+// mirror writes a <raidstorage>. first is its existing database, or nil.
+func (g *generator) mirror(name string, first *FileStorage) {
+	stateDir := filepath.Join(g.dir, url.PathEscape(name)+"-state")
+	if pathExists(stateDir) {
+		g.fail(fmt.Errorf("%s exists, and may belong to another mirror; save the configuration in another directory", quote(stateDir)))
+	}
+	g.line("")
+	g.comment("Clients use this mirror as storage " + name + ". Every commit is written to all its backends.")
+	g.open("raidstorage", name)
+	g.comment("Records which backends are in sync. It belongs on a disk without a backend, such as the system disk.")
+	g.key("state-dir", stateDir)
+	n, settings := 0, FileStorage{BlobDir: "blobs", PackGC: true, PackKeepOld: true}
+	if first != nil {
+		g.comment("The existing database. The other backends are filled from it while clients work.")
+		g.backend(0, *first)
+		n, settings = 1, *first
+	}
+	for i, dir := range g.Dirs {
+		if len(g.files) > 1 {
+			dir = filepath.Join(dir, "storage-"+url.PathEscape(name))
+		}
+		f := settings
+		if f.Path = filepath.Join(dir, "Data.fs"); f.BlobDir != "" {
+			f.BlobDir = filepath.Join(dir, "blobs")
+		}
+		// Its transactions could win over those of the real database. In a cluster, it may be that database.
+		if pathExists(f.Path) && (first == nil || len(g.Hosts) == 0) {
+			g.fail(fmt.Errorf("%s exists; new backends must be empty, and an existing database is taken from its server's configuration file", quote(f.Path)))
+		}
+		host := g.backend(n+i, f)
+		g.out.Dirs[host] = append(g.out.Dirs[host], dir)
+	}
+	g.line("")
+	g.comment("To pack every week and keep a week of history:")
+	g.line("#pack-schedule sun 03:00 UTC")
+	g.line("#pack-retention 7d")
+	g.comment("A mirror is not a backup. To archive every commit, run \"zeoraid backup init URL\" and add:")
+	g.line("#<backup main>")
+	g.line("#  url /mnt/backup/zeoraid-" + url.PathEscape(name))
+	g.line("#</backup>")
+	g.close("raidstorage")
+}
+
+// backend writes the i-th backend, and returns its host.
+func (g *generator) backend(i int, f FileStorage) (host string) {
+	name := "disk" + strconv.Itoa(i+1)
+	if names := []string{"first", "second", "third"}; i < len(names) {
+		name = names[i]
+	}
+	g.open("filestorage", name)
+	if len(g.Hosts) > 0 {
+		host = g.out.Hosts[i]
+		g.key("host", host)
+	}
+	g.key("path", absolute(f.Path))
+	if f.BlobDir != "" {
+		g.key("blob-dir", absolute(f.BlobDir))
+	}
+	options := map[string]bool{"pack-gc": f.PackGC, "pack-keep-old": f.PackKeepOld}
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		if !options[key] {
+			g.key(key, "false")
+		}
+	}
+	g.close("filestorage")
+	return host
+}
+
+func (g *generator) fail(err error) { g.err = cmp.Or(g.err, err) }
+
+func (g *generator) line(text string) {
+	if strings.ContainsAny(text, "\r\n") || text != strip(text) {
+		g.fail(fmt.Errorf("cannot write %s: a value must not contain a line break or end with a space", quote(text)))
+	}
+	if text != "" {
+		g.text.WriteString(strings.Repeat("  ", g.depth) + text)
+	}
+	g.text.WriteByte('\n')
+}
+
+func (g *generator) comment(text string) { g.line("# " + text) }
+
+// key writes a key. Only "$" is special in a value.
+func (g *generator) key(key, value string) {
+	if value != "" {
+		key += " " + strings.NewReplacer("$", "$$", envMark, "$").Replace(value)
+	}
+	g.line(key)
+}
+
+func (g *generator) open(typ, name string) {
+	g.line("<" + strings.TrimSuffix(typ+" "+name, " ") + ">")
+	g.depth++
+}
+
+func (g *generator) close(typ string) {
+	g.depth--
+	g.line("</" + typ + ">")
+}
