@@ -1,0 +1,155 @@
+package objgraph
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// MaxListed is the maximum length of [References.Listed].
+const MaxListed = 100
+
+// Dangling is a reference from a reachable object to an object that does not exist.
+type Dangling struct {
+	OID       storage.OID // the missing object
+	From      storage.OID
+	FromClass string
+}
+
+// References describes the defects that a [Walk] has found.
+type References struct {
+	Dangling int64      // pairs of a referring and a missing object
+	Listed   []Dangling // those nearest to the root
+	// Unreadable counts the reachable objects whose references cannot be parsed.
+	Unreadable      int64
+	FirstUnreadable storage.OID
+}
+
+// Loader returns the record of an object. It returns a [*storage.NotFoundError] if there is none.
+type Loader func(context.Context, storage.OID) ([]byte, error)
+
+// LoaderAt returns a Loader for the state of s after transaction through.
+func LoaderAt(s storage.Storage, through storage.TID) Loader {
+	return func(ctx context.Context, oid storage.OID) ([]byte, error) {
+		rev, err := s.LoadBefore(ctx, oid, through+1)
+		return rev.Data, err
+	}
+}
+
+// Walk is a breadth-first search. The graph must not change during it, except through the Loader.
+type Walk struct {
+	References
+	g      *Graph
+	load   Loader
+	parent []ID // for a reached object, the ID plus 1 of its referrer, or of itself if it is a start
+	queue  []ID
+}
+
+// Walk returns a search that has reached nothing yet. If load is not nil, it supplies the objects
+// that were never set, and the graph may be incomplete or empty.
+func (g *Graph) Walk(load Loader) *Walk {
+	return &Walk{g: g, load: load, parent: make([]ID, len(g.nodes))}
+}
+
+// Reached reports whether the search has reached an object. An object that does not exist is never
+// reached.
+func (w *Walk) Reached(id ID) bool { return w.parent[id] != 0 }
+
+// From reaches start, if it exists, and everything that it refers to directly or indirectly.
+func (w *Walk) From(ctx context.Context, start storage.OID) error {
+	_, _, err := w.search(ctx, start, func(storage.OID) bool { return false })
+	return err
+}
+
+// Find returns a shortest path from the root object to target, which need not exist. The path
+// includes both, and is nil if no reachable object refers to target. The Walk must be new, and cannot
+// be continued.
+func (w *Walk) Find(ctx context.Context, target storage.OID) ([]storage.OID, error) {
+	if target == 0 {
+		return []storage.OID{0}, nil
+	}
+	referrer, found, err := w.search(ctx, 0, func(oid storage.OID) bool { return oid == target })
+	if !found {
+		return nil, err
+	}
+	return append(w.Path(referrer), target), nil
+}
+
+// Path returns the objects through which the search has reached id, from its start to id itself.
+func (w *Walk) Path(id ID) []storage.OID {
+	path := []storage.OID{w.g.OID(id)}
+	for w.parent[id]-1 != id {
+		id = w.parent[id] - 1
+		path = append(path, w.g.OID(id))
+	}
+	slices.Reverse(path)
+	return path
+}
+
+// Resolve returns the ID of oid, after loading the object if necessary, and reports whether it
+// exists.
+func (w *Walk) Resolve(ctx context.Context, oid storage.OID) (id ID, exists bool, err error) {
+	id, known := w.g.Lookup(oid)
+	if known || w.load == nil {
+		return id, known && w.g.Exists(id), nil
+	}
+	data, err := w.load(ctx, oid)
+	if _, missing := errors.AsType[*storage.NotFoundError](err); missing {
+		data = nil
+	} else if err != nil {
+		return 0, false, err
+	}
+	w.parent = append(w.parent, 0)
+	return w.g.Set(oid, data), data != nil, nil
+}
+
+// search returns the first object that has a reference for which stop returns true.
+func (w *Walk) search(ctx context.Context, start storage.OID, stop func(storage.OID) bool) (referrer ID, found bool, err error) {
+	id, exists, err := w.Resolve(ctx, start)
+	if !exists || w.Reached(id) {
+		return 0, false, err
+	}
+	w.parent[id], w.queue = id+1, append(w.queue[:0], id)
+	var missing []storage.OID
+	for i := 0; i < len(w.queue); i++ {
+		if i%1024 == 0 && ctx.Err() != nil {
+			return 0, false, ctx.Err()
+		}
+		from := w.queue[i]
+		if w.g.nodes[from].state == pending {
+			w.g.parsePending()
+		}
+		missing = missing[:0]
+		for oid := range w.g.references(from) {
+			if stop(oid) {
+				return from, true, nil
+			}
+			switch id, exists, err := w.Resolve(ctx, oid); {
+			case err != nil:
+				return 0, false, err
+			case !exists:
+				missing = append(missing, oid)
+			case !w.Reached(id):
+				w.parent[id], w.queue = from+1, append(w.queue, id)
+			}
+		}
+		w.recordDefects(w.g.nodes[from], missing)
+	}
+	return 0, false, nil
+}
+
+func (w *Walk) recordDefects(from node, missing []storage.OID) {
+	if from.state == unreadable {
+		if w.Unreadable++; w.Unreadable == 1 {
+			w.FirstUnreadable = from.oid
+		}
+	}
+	slices.Sort(missing)
+	for _, oid := range slices.Compact(missing) {
+		if w.Dangling++; len(w.Listed) < MaxListed {
+			w.Listed = append(w.Listed, Dangling{OID: oid, From: from.oid, FromClass: w.g.ClassName(from.class)})
+		}
+	}
+}
