@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
@@ -27,6 +28,9 @@ type VerifyOptions struct {
 	Repair bool
 	// KeepAll only reports differences. No backend is degraded or repaired.
 	KeepAll bool
+	// NoReferences skips the search for dangling references, which needs about 60 bytes of
+	// memory per object.
+	NoReferences bool
 	// MaxFindings is the maximum number of findings that the report lists. The default is
 	// 1000. All findings are counted.
 	MaxFindings int
@@ -111,11 +115,32 @@ type VerifyReport struct {
 	Unread map[string]string `json:"unread,omitempty"`
 	// LostBlobs lists the blobs that no in-sync backend has. Each also has a finding.
 	LostBlobs *LostBlobs `json:"lost_blobs,omitempty"`
+	// References is nil after a scrub, and with [VerifyOptions.NoReferences].
+	References *ReferenceReport `json:"references,omitempty"`
+}
+
+// ReferenceReport describes the strong references of the objects that were reachable from the
+// root object when the verification started. A dangling reference is a defect of the database,
+// not of a backend, so it is not a finding.
+type ReferenceReport struct {
+	Dangling int64               `json:"dangling"` // references to objects that do not exist
+	Listed   []DanglingReference `json:"listed"`   // the 100 of them that are nearest to the root
+	// Unreadable counts the objects whose references cannot be parsed, and so were not followed.
+	Unreadable      int64  `json:"unreadable"`
+	FirstUnreadable OID    `json:"first_unreadable"`
+	Error           string `json:"error,omitempty"` // why the search is incomplete
+}
+
+// DanglingReference is a reference that raises POSKeyError when an application follows it.
+type DanglingReference struct {
+	OID       OID    `json:"oid"` // the missing object
+	From      OID    `json:"from"`
+	FromClass string `json:"from_class"`
 }
 
 // Verify compares the logs and current objects of all in-sync backends, and reports the
-// differences. Reads and commits continue meanwhile. Verify holds one transaction per
-// backend in memory.
+// differences and any dangling references. Reads and commits continue meanwhile. Verify holds
+// one transaction per backend in memory, and the references of all objects.
 //
 // Where backends differ, the majority is taken to be correct. Without a majority, a backend
 // that lacks data that others have is wrong. Wrong backends are degraded, provided that
@@ -141,7 +166,7 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 	defer m.exclusion.leave(shared)
 	run := verify.Options{
 		Blobs: opts.Blobs, BytesPerSecond: opts.BytesPerSecond, Repair: opts.Repair, KeepAll: opts.KeepAll,
-		MaxFindings: cmp.Or(opts.MaxFindings, 1000),
+		MaxFindings: cmp.Or(opts.MaxFindings, 1000), References: !opts.NoReferences,
 	}
 	if opts.Progress != nil {
 		run.Progress = func(r verify.Report) { opts.Progress(publicProgress(r.Progress)) }
@@ -192,7 +217,7 @@ func (r VerifyReport) internal() verify.Report {
 			Transactions: r.Transactions, Objects: r.Objects, Bytes: r.Bytes, Findings: r.Findings, Repaired: r.Repaired,
 		},
 		Started: r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, Finding.internal),
-		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: r.LostBlobs.internal(),
+		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: r.LostBlobs.internal(), References: r.References.internal(),
 	}
 }
 
@@ -200,8 +225,26 @@ func publicReport(r verify.Report) VerifyReport {
 	return VerifyReport{
 		VerifyProgress: publicProgress(r.Progress),
 		Started:        r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, publicFinding),
-		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: publicLostBlobs(r.LostBlobs),
+		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: publicLostBlobs(r.LostBlobs), References: publicReferences(r.References),
 	}
+}
+
+func (r *ReferenceReport) internal() *verify.References {
+	if r == nil {
+		return nil
+	}
+	listed := convertAll(r.Listed, func(d DanglingReference) objgraph.Dangling { return objgraph.Dangling(d) })
+	return &verify.References{
+		References: objgraph.References{Dangling: r.Dangling, Listed: listed, Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable}, Error: r.Error,
+	}
+}
+
+func publicReferences(r *verify.References) *ReferenceReport {
+	if r == nil {
+		return nil
+	}
+	listed := convertAll(r.Listed, func(d objgraph.Dangling) DanglingReference { return DanglingReference(d) })
+	return &ReferenceReport{Dangling: r.Dangling, Listed: listed, Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable, Error: r.Error}
 }
 
 func publicProgress(p verify.Progress) VerifyProgress {

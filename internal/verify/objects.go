@@ -59,10 +59,10 @@ func (v *verification) walkObjects(ctx context.Context, sides []*side) error {
 				v.countRead(sides[i], len(r.Data))
 			}
 		}
-		if !sameRecords(records) {
-			if err := v.verifyObject(ctx, sides, oid); err != nil {
-				return err
-			}
+		if sameRecords(records) {
+			v.rememberObject(records[0])
+		} else if err := v.verifyObject(ctx, sides, oid); err != nil {
+			return err
 		}
 		if err := v.flushFindings(ctx); err != nil {
 			return err

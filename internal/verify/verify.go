@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -17,6 +18,7 @@ type Options struct {
 	Repair         bool  // overwrite copies that are known to be wrong
 	KeepAll        bool  // only report; overrides Repair, and degrades nothing
 	MaxFindings    int   // the maximum length of [Report.Listed]
+	References     bool  // also search for dangling references
 	// Unattended logs each listed finding and degrades a wrong replica immediately, instead of at
 	// the end. It suits a verification that runs for days with no caller waiting for its report.
 	Unattended bool
@@ -32,6 +34,9 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 		Verifier: vr, opts: opts, report: report, began: time.Now(),
 		wrong: make(map[string]bool), repairFailed: make(map[string]bool),
 	}
+	if opts.References {
+		v.graph = objgraph.New()
+	}
 	err := v.run(ctx)
 	return v.report, err
 }
@@ -42,6 +47,7 @@ type verification struct {
 	opts   Options
 	report Report
 	sides  []*side
+	graph  *objgraph.Graph // the objects as of report.Through; nil without Options.References
 
 	found      []Finding // about the current transaction or object; not yet in the report
 	unreadable []Finding // about corrupt replicas; not yet in the report
@@ -111,6 +117,9 @@ func (v *verification) run(ctx context.Context) error {
 	}
 	if err == nil && !v.opts.KeepAll {
 		err = v.degrade(ctx, v.wrong)
+	}
+	if err == nil { // last, so that it cannot delay the removal of a wrong replica
+		err = v.checkReferences(ctx)
 	}
 	return err
 }
