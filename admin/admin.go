@@ -94,6 +94,7 @@ type Server struct {
 	started        time.Time
 	sampleInterval time.Duration
 	verifier       verifier
+	scans          usageScans
 	conns          *connections
 	postSlots      chan struct{} // semaphore for POST requests, which may take long
 	readSlots      chan struct{} // semaphore for all other requests
@@ -220,9 +221,10 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("GET /healthz", s.serveHealthz)
 	mux.HandleFunc("GET /readyz", s.serveReadyz)
 	mux.Handle("GET /metrics", s.metrics())
-	for op, run := range map[Op]func(*request){OpRecover: s.recover, OpDisable: s.disable, OpPromote: s.promote, OpDemote: s.demote, OpPack: s.pack, OpRewind: s.rewind, OpVerify: s.verify} {
+	for op, run := range map[Op]func(*request){OpRecover: s.recover, OpDisable: s.disable, OpPromote: s.promote, OpDemote: s.demote, OpPack: s.pack, OpRewind: s.rewind, OpVerify: s.verify, OpUsage: s.usage, OpPath: s.path} {
 		mux.HandleFunc("POST /mirrors/{mirror}/"+string(op), func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, op, run) })
 	}
+	mux.HandleFunc("GET /mirrors/{mirror}/usage", s.private(s.getUsage))
 	mux.HandleFunc("GET /clients", s.private(s.listClients))
 	mux.HandleFunc("GET /conflicts", s.private(s.listConflicts))
 	mux.HandleFunc("POST /disconnect", func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpDisconnect, s.disconnect) })

@@ -10,7 +10,8 @@
 //	GET  /clients     the connected ZEO clients (see Clients); ?mirror=NAME selects a mirror
 //	GET  /conflicts   the objects with the most conflicts (see Conflicts); takes mirror and limit
 //	POST /disconnect  close the connection of a ZEO client
-//	POST /mirrors/NAME/recover, disable, promote, demote, pack, rewind, verify
+//	POST /mirrors/NAME/recover, disable, promote, demote, pack, rewind, verify, usage, path
+//	GET  /mirrors/NAME/usage  the running usage scan and the last result (see UsageState)
 //	POST /reload      apply an edited configuration, or preview the changes
 //	POST /lead        transfer the leadership of a cluster
 //	POST /lead/here   force this host to become the leader
@@ -19,10 +20,10 @@
 // progress while the operation runs, then the result. A request that is rejected before the
 // operation starts gets a 4xx or 5xx status and a single Message.
 //
-// Resyncs, promotions, packs and rewinds belong to the Server, not to the request: they continue if
+// Resyncs, promotions, packs, rewinds and usage scans belong to the Server: they continue if
 // the client disconnects, and [Server.Shutdown] cancels them. A client that requests an operation that
-// is already running receives the progress of that operation. A verification is canceled when its
-// request ends.
+// is already running receives the progress of that operation. A verification or a search for a path is
+// canceled when its request ends.
 //
 // # Authentication
 //

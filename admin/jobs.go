@@ -19,7 +19,7 @@ type job struct {
 	key      jobKey
 	request  Request
 	started  time.Time
-	progress chan Message // one slot: the latest progress message of a verification
+	progress chan Message // one slot: the latest progress message of a verification or scan
 	done     chan struct{}
 
 	mu           sync.Mutex // guards the next two fields
@@ -33,6 +33,8 @@ type job struct {
 	estimate   *Estimate // of a pack's dry run
 	freed      *int64    // of a pack
 	rewind     *Rewind
+	usage      *Usage
+	path       *ObjectPath
 }
 
 // startJob starts a job that is cancelled by ctx and by Shutdown. If a job with the same key is

@@ -25,6 +25,8 @@ const (
 	OpPack    Op = "pack"
 	OpRewind  Op = "rewind" // commit a transaction that restores an earlier state
 	OpVerify  Op = "verify"
+	OpUsage   Op = "usage"  // scan the log to explain the size of the database
+	OpPath    Op = "path"   // find a path from the root to an object
 	OpReload  Op = "reload" // reload the configuration; takes no mirror
 	OpLead    Op = "lead"   // transfer leadership; takes no mirror
 	// OpDisconnect closes the connection of a ZEO client. It takes no mirror.
@@ -41,13 +43,13 @@ type Request struct {
 	Rollback bool   `json:"rollback,omitempty"` // recover: see [raidstorage.RecoverOptions]
 	Full     bool   `json:"full,omitempty"`     // recover: see [raidstorage.RecoverOptions]
 	Reason   string `json:"reason,omitempty"`   // disable: stored in the membership record
-	Days     int    `json:"days,omitempty"`     // pack: days of history to keep
+	Days     int    `json:"days,omitempty"`     // pack, usage: days of history to keep
 	NoGC     bool   `json:"no_gc,omitempty"`    // pack: keep unreachable objects
 	Blobs    bool   `json:"blobs,omitempty"`    // verify, like Repair and KeepAll: see [raidstorage.VerifyOptions]
 	Repair   bool   `json:"repair,omitempty"`
 	KeepAll  bool   `json:"keep_all,omitempty"`
-	// BytesPerSecond limits the rate at which records are compared, by verify or after a pack. Zero
-	// means no limit for verify, and the configured limit for pack.
+	// BytesPerSecond limits the rate at which records are read or compared. Zero means no limit for
+	// verify, the configured limit for the comparison after a pack, and 50 MiB/s for usage and path.
 	BytesPerSecond int64 `json:"bytes_per_second,omitempty"`
 	DryRun         bool  `json:"dry_run,omitempty"` // reload, pack, rewind: only report what would change
 	// Host names the next leader. If it is empty, the best candidate is chosen.
@@ -61,6 +63,12 @@ type Request struct {
 	IgnoreBackup bool `json:"ignore_backup,omitempty"`
 	// Client is the ID of the ZEO client to disconnect.
 	Client string `json:"client,omitempty"`
+
+	NoReferences bool   `json:"no_references,omitempty"` // verify: skip the search for dangling references
+	Since        TID    `json:"since,omitempty"`         // usage: count growth only from here on
+	NoBlobs      bool   `json:"no_blobs,omitempty"`      // usage: do not measure blobs
+	Cancel       bool   `json:"cancel,omitempty"`        // usage: cancel the running scan
+	OID          string `json:"oid,omitempty"`           // path: the object, in hex
 }
 
 // String returns the request as JSON, for logging.
@@ -89,8 +97,8 @@ func (r Request) validate(op Op) string {
 		return "rollback and full apply only to recover"
 	case op != OpDisable && r.Reason != "":
 		return "reason applies only to disable"
-	case op != OpPack && (r.Days != 0 || r.NoGC):
-		return "days and no_gc apply only to pack"
+	case op != OpPack && (r.Days != 0 && op != OpUsage || r.NoGC):
+		return "days and no_gc apply only to pack, and days also to usage"
 	case op != OpPack && r.IgnoreBackup:
 		return "ignore_backup applies only to pack"
 	case r.Through != 0 && (op != OpPack && op != OpRewind || r.Days != 0):
@@ -101,8 +109,10 @@ func (r Request) validate(op Op) string {
 		return "allow_missing_blobs applies only to rewind"
 	case op != OpVerify && (r.Blobs || r.Repair || r.KeepAll):
 		return "blobs, repair and keep_all apply only to verify"
-	case op != OpVerify && op != OpPack && r.BytesPerSecond != 0:
-		return "bytes_per_second applies only to verify and pack"
+	case op != OpVerify && r.NoReferences:
+		return "no_references applies only to verify"
+	case op != OpVerify && op != OpPack && op != OpUsage && op != OpPath && r.BytesPerSecond != 0:
+		return "bytes_per_second applies only to verify, pack, usage and path"
 	case op != OpReload && op != OpPack && op != OpRewind && r.DryRun:
 		return "dry_run applies only to reload, pack and rewind"
 	case (op == OpDisconnect) != (r.Client != ""):
@@ -118,7 +128,7 @@ func (r Request) validate(op Op) string {
 	case len(r.Reason) > maxReason:
 		return fmt.Sprintf("reason is longer than %d bytes", maxReason)
 	}
-	return ""
+	return r.validateUsage(op)
 }
 
 // MessageType is the type of a [Message].
@@ -159,7 +169,10 @@ type Message struct {
 	Estimate   *Estimate `json:"estimate,omitempty"` // end: the result of a pack's dry run
 	Rewind     *Rewind   `json:"rewind,omitempty"`   // end: the result of a rewind or of its dry run
 	// Client is set in the last message of a disconnect. It is the client as it was before.
-	Client *ZEOClient `json:"client,omitempty"`
+	Client *ZEOClient     `json:"client,omitempty"`
+	Scan   *UsageProgress `json:"scan,omitempty"`  // progress of usage and path
+	Usage  *Usage         `json:"usage,omitempty"` // end: the result of usage
+	Path   *ObjectPath    `json:"path,omitempty"`  // end: the result of path
 	// Hint is advice for the operator at the end of an operation that succeeded, such as why a pack freed nothing.
 	Hint string `json:"hint,omitempty"`
 }

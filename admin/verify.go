@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/usage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -43,6 +45,8 @@ type Report struct {
 	// be compared completely to the cause.
 	Kept   string            `json:"kept,omitempty"`
 	Unread map[string]string `json:"unread,omitempty"`
+	// References lists the dangling references, which are not findings. It is nil if they were not checked.
+	References *References `json:"references,omitempty"`
 }
 
 // Finding is one difference found on a backend, the JSON form of [raidstorage.Finding].
@@ -183,7 +187,7 @@ func (r *Report) differences() *Failure {
 // verifyMirror runs Mirror.Verify. The report is nil if the verification did not complete.
 func verifyMirror(ctx context.Context, m *raidstorage.Mirror, q Request, progress func(Verify)) (*Report, error) {
 	r, err := m.Verify(ctx, raidstorage.VerifyOptions{
-		Blobs: q.Blobs, Repair: q.Repair, KeepAll: q.KeepAll, BytesPerSecond: q.BytesPerSecond,
+		Blobs: q.Blobs, Repair: q.Repair, KeepAll: q.KeepAll, NoReferences: q.NoReferences, BytesPerSecond: q.BytesPerSecond,
 		Progress: func(p raidstorage.VerifyProgress) { progress(verifyOf(p)) },
 	})
 	if err != nil {
@@ -196,6 +200,7 @@ func reportOf(r raidstorage.VerifyReport) *Report {
 	report := &Report{
 		Verify: verifyOf(r.VerifyProgress), Started: r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut,
 		Listed: []Finding{}, Wrong: r.Wrong, Degraded: r.Degraded, LostBlobs: lostBlobsOf(r.LostBlobs), Kept: oneLine(r.Kept),
+		References: referencesOf(r.References),
 	}
 	size := 0
 	for _, f := range r.Listed {
@@ -215,6 +220,19 @@ func reportOf(r raidstorage.VerifyReport) *Report {
 		report.Unread[name] = oneLine(why)
 	}
 	return report
+}
+
+func referencesOf(r *raidstorage.ReferenceReport) *References {
+	if r == nil {
+		return nil
+	}
+	found := objgraph.References{Dangling: r.Dangling, Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable}
+	for _, d := range r.Listed {
+		found.Listed = append(found.Listed, objgraph.Dangling(d))
+	}
+	refs := usage.ReferencesOf(found)
+	refs.Error = oneLine(r.Error)
+	return &refs
 }
 
 func verifyOf(p raidstorage.VerifyProgress) Verify {

@@ -186,7 +186,7 @@ func (c *completer) argument(names string, n int) {
 		for _, h := range c.hosts() {
 			c.add(h.Name, h.State)
 		}
-	case "FILE", "DIR", "URL", "[URL]", "DAMAGED", "FRESH", "SOURCE", "DEST", "ARCHIVE":
+	case "FILE", "DIR", "URL", "[URL]", "DAMAGED", "FRESH", "SOURCE", "[SOURCE]", "DEST", "ARCHIVE":
 		c.files = true
 	}
 }

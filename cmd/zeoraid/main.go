@@ -9,6 +9,7 @@
 //	zeoraid clients                   list the ZEO clients, and show which blocks commits
 //	zeoraid disconnect ID             close the connection of a ZEO client
 //	zeoraid conflicts                 list the objects with the most conflicts
+//	zeoraid usage [SOURCE]            show what occupies the space of a database
 //	zeoraid recover NAME              resync a backend and return it to service
 //	zeoraid disable NAME              take a backend out of service
 //	zeoraid promote NAME              make an asynchronous or spare backend synchronous
@@ -100,6 +101,7 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"clients", "list the ZEO clients, and show which blocks commits", e.clients},
 		{"disconnect", "close the connection of a ZEO client", e.disconnect},
 		{"conflicts", "list the objects with the most conflicts", e.conflicts},
+		{"usage", "show what occupies the space of a database", e.usage},
 		{"recover", "resync a backend and return it to service", e.recover},
 		{"disable", "take a backend out of service", e.disable},
 		{"promote", "make an asynchronous or spare backend synchronous", e.promote},

@@ -46,6 +46,9 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 			e.printRewind(end.Rewind)
 			end.Hint = rewindAdvice(end.Rewind, f.repeatFlags(*m, len(st.Mirrors)))
 		}
+		if r := end.Report; r != nil && r.References != nil {
+			e.printReferences(r.References, len(r.References.Listed), f.repeatFlags(*m, len(st.Mirrors)))
+		}
 		e.printResult(op, end)
 	}
 	switch {
@@ -157,7 +160,8 @@ func findingText(f admin.Finding) string {
 func (e env) verify(ctx context.Context, args []string) int {
 	var f adminFlags
 	set := e.newFlagSet("zeoraid verify", "", "Compares the contents of the in-sync backends and waits for the result. A backend that\n"+
-		"the comparison shows to be wrong is removed from the in-sync set.\n"+
+		"the comparison shows to be wrong is removed from the in-sync set. Dangling references\n"+
+		"are listed too, and do not affect the exit status.\n"+
 		"Exit status: 0 the backends match (after any repairs), 2 they differ or the verification\n"+
 		"failed, 3 only one backend to compare, server unreachable or usage error.")
 	f.register(set)
@@ -165,6 +169,7 @@ func (e env) verify(ctx context.Context, args []string) int {
 	set.BoolVar(&q.Blobs, "blobs", false, "also compare the contents of blobs")
 	set.BoolVar(&q.Repair, "repair", false, "repair corrupt data in place (file backends only)")
 	set.BoolVar(&q.KeepAll, "keep-all", false, "report differences only; do not degrade or repair any backend")
+	set.BoolVar(&q.NoReferences, "no-references", false, "skip the search for dangling references, which needs memory for every object")
 	set.Func("rate", "limit the comparison to `MIB` per second, or give a unit, as in 500KB; 0: no limit", rateFlag(&q.BytesPerSecond, 1<<20))
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {

@@ -39,11 +39,9 @@ func (e env) newSubtreeCommand(name, about string) *subtreeCommand {
 	set := e.newFlagSet(name, "SOURCE", about+subtreeHelp)
 	c := &subtreeCommand{env: e, set: set, opts: locationFlags(set), progress: e.newProgress(name, false)}
 	set.Func("oid", "`OID` of the object, in hexadecimal (required)", func(text string) (err error) {
-		if c.selection.OID, err = storage.ParseOID(strings.TrimPrefix(text, "0x")); err != nil {
-			return errors.New("expected an oid of at most 16 hex digits, such as 0x1a2b")
-		}
-		c.hasOID = true
-		return nil
+		c.selection.OID, err = parseOID(text)
+		c.hasOID = err == nil
+		return err
 	})
 	set.Func("before", "use the state just before `TIME` (required), such as\n"+pointintime.Syntax, e.timeFlag(&c.selection.Before))
 	set.BoolVar(&c.selection.AllowMissingBlobs, "allow-missing-blobs", false, "substitute empty files for lost blobs, instead of failing")
@@ -219,4 +217,13 @@ func (c *subtreeCommand) undeleteTo(ctx context.Context, server location.Locatio
 		}
 	}
 	return c.withSource(ctx, func(sel subtree.Selection) (subtree.Report, error) { return subtree.Undelete(ctx, sel, dest) })
+}
+
+// parseOID parses the value of an -oid flag.
+func parseOID(text string) (storage.OID, error) {
+	oid, err := storage.ParseOID(strings.TrimPrefix(text, "0x"))
+	if err != nil {
+		return 0, errors.New("expected an oid of at most 16 hex digits, such as 0x1a2b")
+	}
+	return oid, nil
 }

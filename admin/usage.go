@@ -1,0 +1,205 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/usage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// The results of [OpUsage] and [OpPath]. docs/diagnosing.md explains their fields.
+type (
+	// Usage describes what occupies the space of a database.
+	Usage = usage.Report
+	// UsageProgress is the progress of a usage scan, or of the search for a path.
+	UsageProgress = usage.Progress
+	// ObjectPath describes how an object is reached from the root object.
+	ObjectPath = usage.Path
+	// References lists the dangling references of a database.
+	References = usage.References
+)
+
+// UsageState is the response to GET /mirrors/NAME/usage.
+type UsageState struct {
+	Running *UsageProgress `json:"running,omitempty"` // nil if no scan is running
+	Last    *Usage         `json:"last,omitempty"`    // nil if no scan has completed since the server started
+}
+
+const (
+	defaultUsageRate = 50 << 20
+	// maxScanAttempts bounds how often packs can restart a scan.
+	maxScanAttempts  = 3
+	packPollInterval = 200 * time.Millisecond
+)
+
+// errScanCanceled is the result of a scan that a request has canceled.
+var errScanCanceled = errors.New("the usage scan was canceled")
+
+// usageScans holds the scans of all mirrors. The zero value is ready to use.
+type usageScans struct {
+	mu       sync.Mutex
+	byMirror map[string]usageScan
+}
+
+type usageScan struct {
+	UsageState                         // what it points to is replaced, never modified
+	cancel     context.CancelCauseFunc // nil if no scan is running
+}
+
+// update applies change to the scan of a mirror, and returns the result.
+func (u *usageScans) update(mirror string, change func(*usageScan)) usageScan {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.byMirror == nil {
+		u.byMirror = make(map[string]usageScan)
+	}
+	scan := u.byMirror[mirror]
+	change(&scan)
+	u.byMirror[mirror] = scan
+	return scan
+}
+
+func (u *usageScans) get(mirror string) usageScan {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return u.byMirror[mirror]
+}
+
+func (s *Server) usageState(mirror string) UsageState { return s.scans.get(mirror).UsageState }
+
+func (s *Server) getUsage(r *http.Request) (any, *Failure) {
+	name := r.PathValue("mirror")
+	if s.cfg.Mirrors[name] == nil {
+		return nil, &Failure{Kind: KindInvalid, Text: s.noMirror(name)}
+	}
+	return s.usageState(name), nil
+}
+
+// Usage fetches the progress of a mirror's usage scan, and the result of the last one. It returns a
+// [*Failure] if the server rejects the request, and otherwise an [*UnreachableError] or ctx's error.
+func (c Client) Usage(ctx context.Context, mirror string) (*UsageState, error) {
+	var state UsageState
+	if err := c.get(ctx, "/mirrors/"+url.PathEscape(mirror)+"/usage", nil, &state); err != nil {
+		return nil, err
+	}
+	return &state, nil
+}
+
+// validateUsage is the part of validate for the fields that only usage and path have.
+func (r Request) validateUsage(op Op) string {
+	switch _, err := storage.ParseOID(r.OID); {
+	case op != OpUsage && (r.Since != 0 || r.NoBlobs || r.Cancel):
+		return "since, no_blobs and cancel apply only to usage"
+	case r.Cancel && r != Request{Cancel: true}:
+		return "cancel cannot be combined with other fields"
+	case op != OpPath && r.OID != "":
+		return "oid applies only to path"
+	case op == OpPath && err != nil:
+		return "path requires an oid of up to 16 hex digits"
+	}
+	return ""
+}
+
+// usage starts, joins or cancels a scan. Like a pack, the scan continues if its client disconnects.
+func (s *Server) usage(q *request) {
+	if q.body.Cancel {
+		text := "no scan is running"
+		if cancel := s.scans.get(q.name).cancel; cancel != nil {
+			cancel(errScanCanceled)
+			text = "the scan was canceled"
+		}
+		q.w.Header().Set("Content-Type", "application/x-ndjson")
+		if q.send(Message{Type: TypeBegin, Text: "cancel the usage scan of mirror " + q.name}) == nil {
+			q.send(Message{Type: TypeEnd, Text: text})
+		}
+		return
+	}
+	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		s.scans.update(q.name, func(u *usageScan) { u.Running, u.cancel = &UsageProgress{Phase: usage.PhaseLog}, cancel })
+		j.usage, j.err = betweenPacks(ctx, q.mirror, s.scanOptions(j, func(p *UsageProgress) {
+			s.scans.update(q.name, func(u *usageScan) { u.Running = p })
+		}), usage.Scan)
+		s.scans.update(q.name, func(u *usageScan) { u.Running, u.cancel, u.Last = nil, nil, cmp.Or(j.usage, u.Last) })
+	})
+	if ok {
+		q.stream(j, nil, nil, "the scan is complete")
+	}
+}
+
+// path searches for a path to an object. It is canceled when its client disconnects.
+func (s *Server) path(q *request) {
+	oid, _ := storage.ParseOID(q.body.OID) // validated
+	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
+		j.path, j.err = betweenPacks(ctx, q.mirror, s.scanOptions(j, func(*UsageProgress) {}),
+			func(ctx context.Context, m storage.Storage, opts usage.Options) (*ObjectPath, error) {
+				return usage.FindPath(ctx, m, oid, opts)
+			})
+	})
+	if ok {
+		q.stream(j, nil, nil, "the search is complete")
+	}
+}
+
+// scanOptions returns the options that j has requested. Progress goes to its client and to observe.
+func (s *Server) scanOptions(j *job, observe func(*UsageProgress)) usage.Options {
+	r := j.request
+	return usage.Options{
+		Days: r.Days, Since: storage.TID(r.Since), NoBlobs: r.NoBlobs, Clock: s.cfg.Clock, BytesPerSecond: cmp.Or(r.BytesPerSecond, defaultUsageRate),
+		Progress: func(p UsageProgress) {
+			observe(&p)
+			j.publish(Message{Type: TypeProgress, Scan: &p, Text: p.String()})
+		},
+	}
+}
+
+// betweenPacks returns the result of a call of read that no pack of m has overlapped. A pack removes
+// revisions that read may need, so read starts again after it. Making the pack wait instead would also
+// block every recovery that queues behind it.
+func betweenPacks[T any](ctx context.Context, m *raidstorage.Mirror, opts usage.Options,
+	read func(context.Context, storage.Storage, usage.Options) (*T, error)) (*T, error) {
+	packState := func() (horizon storage.TID, packing bool) {
+		st := m.Status()
+		return st.Membership.PackHorizon, st.Pack != nil && st.Pack.Phase != raidstorage.PackComparing
+	}
+	progress := opts.Progress
+	for range maxScanAttempts {
+		horizon, packing := packState()
+		for ; packing; horizon, packing = packState() {
+			progress(UsageProgress{Phase: usage.PhaseWaiting})
+			if backoff.Sleep(ctx, packPollInterval) != nil {
+				return nil, context.Cause(ctx)
+			}
+		}
+		overlapped := func() bool {
+			now, packing := packState()
+			return packing || now != horizon
+		}
+		attempt, stop := context.WithCancel(ctx)
+		opts.Progress = func(p UsageProgress) {
+			if progress(p); overlapped() {
+				stop()
+			}
+		}
+		result, err := read(attempt, m, opts)
+		stopped := attempt.Err() != nil
+		stop()
+		switch {
+		case ctx.Err() != nil:
+			return nil, context.Cause(ctx)
+		case !stopped && !overlapped():
+			return result, err
+		}
+	}
+	return nil, fmt.Errorf("packs have interrupted the scan %d times; raise its rate, or pack less often", maxScanAttempts)
+}

@@ -1,0 +1,218 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/usage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// sourceArguments returns the arguments with which a suggested command reads the same source.
+func sourceArguments(text string, at location.Location) string {
+	if at.Kind != location.File {
+		return " SOURCE" // it may need further flags, and a URL may contain a password
+	}
+	return " " + plaintext.Typed(text)
+}
+
+// printUsageResult prints the report or the path in result. args are those that select the database.
+func (e env) printUsageResult(q *usageQuery, result *admin.Message, args string) {
+	switch {
+	case q.json && result.Path != nil:
+		e.printJSON(result.Path)
+	case q.json:
+		e.printJSON(result.Usage)
+	case result.Path != nil:
+		e.printPath(result.Path)
+	default:
+		r := result.Usage
+		e.printUsageTotals(r)
+		e.printUsageClasses(r, q.top)
+		e.printUsageGrowth(r, q.top)
+		if refs := r.References; refs.Dangling+refs.Unreadable > 0 {
+			fmt.Fprintln(e.stdout)
+			e.printReferences(&refs, q.top, args)
+		}
+	}
+}
+
+// printSection prints a table after an empty line, unless it has no rows.
+func (e env) printSection(t *table) {
+	if len(t.rows) > 0 {
+		fmt.Fprintln(e.stdout)
+		t.print(e.stdout, terminalWidth(e.stdout))
+	}
+}
+
+func number(title string) column { return column{title: title, right: true} }
+
+// shortOID returns an oid of 16 hex digits as ZODB prints it.
+func shortOID(digits string) string { return "0x" + cmp.Or(strings.TrimLeft(digits, "0"), "0") }
+
+func sizeOrDash(n int64) string {
+	if n == 0 {
+		return "-"
+	}
+	return plaintext.Size(n)
+}
+
+func datedTID(text string) string {
+	tid, _ := storage.ParseTID(text) // the zero time shows that it is invalid
+	return describeTID(tid)
+}
+
+func (e env) printUsageTotals(r *admin.Usage) {
+	if r.Transactions == 0 {
+		printLine(e.stdout, "the database is empty")
+		return
+	}
+	printLine(e.stdout, "%s with %s, through %s", plural(r.Transactions, "transaction", "transactions"), plural(r.Records, "record", "records"), datedTID(r.Through))
+	t, sum := newTable(column{title: "CONTENTS"}, number("RECORDS"), number("SIZE"), number("BLOBS")), r.Total
+	t.add("live objects", sum.Objects, sizeOrDash(sum.LiveBytes), sizeOrDash(sum.LiveBlobBytes))
+	t.add("old revisions", sum.OldRevisions, sizeOrDash(sum.OldBytes), sizeOrDash(sum.OldBlobBytes))
+	t.add("garbage", sum.GarbageObjects, sizeOrDash(sum.GarbageBytes), sizeOrDash(sum.GarbageBlobBytes))
+	t.add("transaction metadata", "-", sizeOrDash(r.MetadataBytes), "-")
+	t.add("total", r.Records, sizeOrDash(r.Bytes), sizeOrDash(sum.BlobBytes()))
+	e.printSection(t)
+	fmt.Fprintln(e.stdout)
+	for _, p := range r.Packs {
+		command, blobs := "zeoraid pack", ""
+		if p.Days > 0 {
+			command += fmt.Sprintf(" -days %d", p.Days)
+		}
+		if !p.GC {
+			command += " -no-gc"
+		}
+		if p.BlobBytes > 0 {
+			blobs = " and " + plaintext.Size(p.BlobBytes) + " of blobs"
+		}
+		if p.Bytes+p.BlobBytes == 0 {
+			printLine(e.stdout, "%q would free nothing", command)
+		} else {
+			printLine(e.stdout, "%q would free about %s (%d%%)%s", command, plaintext.Size(p.Bytes), p.Bytes*100/max(1, r.Bytes), blobs)
+		}
+	}
+	if len(r.Packs) > 0 && !r.Packs[0].GC {
+		printLine(e.stdout, "garbage counts as live, because the root object is missing or a record cannot be parsed")
+	}
+	if !r.BlobsMeasured {
+		printLine(e.stdout, "blobs were not measured, because of -no-blobs or for lack of -blob-dir")
+	}
+	if r.MissingBlobs > 0 {
+		printLine(e.stdout, "%s missing", plural(r.MissingBlobs, "blob file is", "blob files are"))
+	}
+}
+
+func (e env) printUsageClasses(r *admin.Usage, top int) {
+	t := newTable(column{title: "CLASS", cutStart: true}, number("TOTAL"), number("LIVE"), number("OLD"), number("GARBAGE"), number("BLOBS"), number("OBJECTS"))
+	add := func(c usage.Class) {
+		t.add(c.Class, sizeOrDash(c.TotalBytes()), sizeOrDash(c.LiveBytes), sizeOrDash(c.OldBytes), sizeOrDash(c.GarbageBytes), sizeOrDash(c.BlobBytes()), c.Objects)
+	}
+	other := usage.Class{Class: storage.PackClassOther}
+	for i, c := range r.Classes {
+		if i < top {
+			add(c)
+		} else {
+			other.Add(c)
+		}
+	}
+	if len(r.Classes) > top {
+		add(other)
+	}
+	e.printSection(t)
+	t = newTable(number("SIZE"), column{title: "OBJECT"}, column{title: "CLASS", cutStart: true}, column{title: "PATH FROM THE ROOT", cutStart: true})
+	for _, o := range r.LargestObjects[:min(top, len(r.LargestObjects))] {
+		if o.Garbage {
+			o.Path = "(garbage)"
+		}
+		t.add(sizeOrDash(o.Bytes+o.BlobBytes), shortOID(o.OID), o.Class, o.Path)
+	}
+	e.printSection(t)
+}
+
+func (e env) printUsageGrowth(r *admin.Usage, top int) {
+	if r.Since != "" {
+		fmt.Fprintln(e.stdout)
+		printLine(e.stdout, "growth since %s:", datedTID(r.Since))
+	}
+	if r.PackedThrough > r.Since { // equal lengths of hex digits
+		fmt.Fprintln(e.stdout)
+		printLine(e.stdout, "growth up to %s covers only what packs have kept", datedTID(r.PackedThrough))
+	}
+	growth := func(title string, list []usage.Growth) {
+		t := newTable(number("GROWTH"), number("BLOBS"), number("TRANSACTIONS"), column{title: title, cutStart: true})
+		for _, g := range list[:min(top, len(list))] {
+			name := cmp.Or(g.Name, "(none)")
+			if g.Approximate {
+				name += " (at least)"
+			}
+			t.add(sizeOrDash(g.Bytes), sizeOrDash(g.BlobBytes), g.Transactions, name)
+		}
+		e.printSection(t)
+	}
+	growth("DAY (UTC)", r.Days[max(0, len(r.Days)-top):])
+	growth("USER", r.Users)
+	growth("PATH", r.Paths)
+	t := newTable(number("SIZE"), number("RECORDS"), column{title: "TRANSACTION"}, column{title: "TIME", optional: true}, column{title: "DESCRIPTION", cutEnd: true})
+	for _, txn := range r.LargestTransactions[:min(top, len(r.LargestTransactions))] {
+		t.add(sizeOrDash(txn.Bytes+txn.BlobBytes), txn.Records, txn.TID, txn.Time.Local().Format(time.DateTime), describeTxn(txn.User, txn.Description))
+	}
+	e.printSection(t)
+}
+
+// printReferences prints up to limit dangling references, and what kept others from being checked. args
+// are those that select the database.
+func (e env) printReferences(r *admin.References, limit int, args string) {
+	listed := r.Listed[:min(limit, len(r.Listed))]
+	for _, d := range listed {
+		printLine(e.stdout, "dangling reference: object %s (%s) refers to the missing object %s", shortOID(d.From), d.FromClass, shortOID(d.OID))
+	}
+	if more := r.Dangling - int64(len(listed)); more > 0 {
+		printLine(e.stdout, "and %s", plural(more, "more dangling reference", "more dangling references"))
+	}
+	if r.Unreadable > 0 {
+		printLine(e.stdout, "references not checked in %s that cannot be parsed, such as %s", plural(r.Unreadable, "object", "objects"), shortOID(r.FirstUnreadable))
+	}
+	if r.Error != "" {
+		printLine(e.stdout, "not all references were checked: %s", r.Error)
+	}
+	if len(listed) > 0 {
+		e.printHint("following a dangling reference raises POSKeyError; to see where it is, run: zeoraid usage" + args + " -oid " + shortOID(listed[0].OID))
+	}
+}
+
+func (e env) printPath(p *admin.ObjectPath) {
+	oid := shortOID(p.OID)
+	switch object := fmt.Sprintf("object %s (%s)", oid, p.Class); {
+	case p.State == usage.StateMissing && len(p.Steps) > 1:
+		printLine(e.stdout, "object %s does not exist; a dangling reference to it is at %s", oid, cmp.Or(p.Names(), "the end of this path"))
+	case p.State == usage.StateMissing:
+		printLine(e.stdout, "object %s does not exist, and no reachable object refers to it", oid)
+		return
+	case p.State == usage.StateGarbage:
+		printLine(e.stdout, "%s is garbage: it is not reachable from the root", object)
+	case p.State == usage.StateUnknown:
+		printLine(e.stdout, "%s is not reachable from the root, unless through a record that cannot be parsed", object)
+	case p.Names() != "":
+		printLine(e.stdout, "%s is at %s", object, p.Names())
+	default:
+		printLine(e.stdout, "%s is reachable from the root", object)
+	}
+	t := newTable(column{title: "OBJECT"}, column{title: "NAME", cutEnd: true}, column{title: "CLASS", cutStart: true})
+	for i, s := range p.Steps {
+		if p.Omitted > 0 && i == len(p.Steps)/2 {
+			t.add("...", "", plural(int64(p.Omitted), "more object", "more objects"))
+		}
+		if i == 0 {
+			s.Name = "(root)"
+		}
+		t.add(shortOID(s.OID), s.Name, cmp.Or(s.Class, "(missing)"))
+	}
+	e.printSection(t)
+}

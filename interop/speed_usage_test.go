@@ -1,0 +1,18 @@
+//go:build interop && compare
+
+package interop_test
+
+import "testing"
+
+// TestSpeedOfUsage measures zeoraid usage beside ZODB's analyze script, which only sums up the
+// records by class.
+func TestSpeedOfUsage(t *testing.T) {
+	b := newBackupBench(t, 1)
+	file := b.site + "/Data.fs"
+	analyze := func() cost { return b.run([]string{python(t), "-m", "ZODB.scripts.analyze", file}) }
+	usage := func(flags ...string) func() cost {
+		return func() cost { return b.run(append([]string{b.program, "usage", file}, flags...)) }
+	}
+	b.compare("usage", 3, usage(), analyze)
+	b.compare("blobs", 3, usage("-blob-dir", b.site+"/blobs"), analyze)
+}
