@@ -12,7 +12,8 @@ import (
 
 // A blob is committed with its transaction in these steps:
 //
-//   1. StoreBlob copies the blob to a file in tmp and fsyncs it.
+//   1. StoreBlob copies the blob to a file in tmp and fsyncs it. A deferred transaction leaves the
+//      fsync to a goroutine, for which Vote waits.
 //   2. Vote, which knows the tid, renames the file to its final name and fsyncs the directory before
 //      it writes the transaction. A transaction on disk therefore implies that its blobs are durable.
 //   3. Abort, or a failed Vote, removes the file.

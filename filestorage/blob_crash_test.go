@@ -229,16 +229,17 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 // ones must remain. If the cause was lack of space, the next transaction may succeed.
 func TestNoFailedSyncCommitsABlob(t *testing.T) {
 	t.Parallel()
-	for _, cause := range []error{syscall.EIO, syscall.ENOSPC} {
+	for i, cause := range []error{syscall.EIO, syscall.ENOSPC, syscall.EIO, syscall.ENOSPC} {
+		meta := storage.Meta{Deferred: i >= 2} // its blob is fsynced in the background
 		for n := 1; ; n++ {
 			path := filepath.Join(t.TempDir(), "Data.fs")
 			disk := &blobDisk{err: cause}
 			s := disk.openOn(t, path, func(f filestorage.File) filestorage.File { return f })
 			before := putBlob(t, s, 1, "3:one")
 			disk.failAt = disk.syncs + n
-			err := commitBlob(t.Context(), s, 2)
+			err := commitBlob(t.Context(), s, meta, 2)
 			if err == nil {
-				if n < 3 {
+				if n < 4 {
 					t.Errorf("only %d syncs", n-1)
 				}
 				break
@@ -246,7 +247,7 @@ func TestNoFailedSyncCommitsABlob(t *testing.T) {
 			if !errors.Is(err, cause) {
 				t.Errorf("sync %d: %v, want %v", n, err, cause)
 			}
-			if err := commitBlob(t.Context(), s, 3); err != nil {
+			if err := commitBlob(t.Context(), s, meta, 3); err != nil {
 				refused := wantErr[*storage.ReadOnlyError](t, err)
 				if errors.Is(cause, syscall.ENOSPC) {
 					t.Errorf("sync %d: a full disk made the storage read-only: %v", n, refused)
@@ -270,8 +271,8 @@ func TestNoFailedSyncCommitsABlob(t *testing.T) {
 	}
 }
 
-func commitBlob(ctx context.Context, s *filestorage.Storage, oid storage.OID) (err error) {
-	txn, err := s.Begin(ctx, storage.Meta{})
+func commitBlob(ctx context.Context, s *filestorage.Storage, meta storage.Meta, oid storage.OID) (err error) {
+	txn, err := s.Begin(ctx, meta)
 	if err != nil {
 		return err
 	}

@@ -20,10 +20,11 @@ import (
 // and storage.BlobTxn.
 type blobTxn struct{ *txn }
 
-// stagedBlob is a durable temporary file that waits for the vote.
+// stagedBlob is a temporary file that waits for the vote.
 type stagedBlob struct {
-	temp      string // path of the file
-	installed bool   // whether the file has its final name
+	synced    <-chan error // the result of a background fsync; nil if the file is already durable
+	temp      string       // path of the file
+	installed bool         // whether the file has its final name
 }
 
 // StoreBlob implements storage.BlobTxn. It streams the blob to disk. If the blob cannot be read or
@@ -55,37 +56,49 @@ func (t *txn) stageBlob(ctx context.Context, op string, c change, data []byte, b
 	if t.state != stateOpen {
 		return &storage.TxnStateError{Op: op, State: t.state.String()}
 	}
-	path, linked := t.linkPrestaged(blob)
-	if !linked {
-		var err error
-		if path, err = t.copyToTemp(ctx, op, c.oid, blob); err != nil {
-			return err
-		}
+	var err error
+	if path, linked := t.linkPrestaged(blob); linked {
+		c.blob = &stagedBlob{temp: path}
+	} else if c.blob, err = t.copyToTemp(ctx, op, c.oid, blob); err != nil {
+		return err
 	}
-	c.blob = &stagedBlob{temp: path}
 	if err := t.stage(ctx, op, c, data); err != nil {
-		return errors.Join(err, ignoreMissing(os.Remove(path)))
+		return errors.Join(err, ignoreMissing(os.Remove(c.blob.temp)))
 	}
 	t.blobs = append(t.blobs, c.blob)
 	return nil
 }
 
-// copyToTemp makes a durable temporary copy of a blob, and returns its path.
-func (t *txn) copyToTemp(ctx context.Context, op string, oid storage.OID, blob io.Reader) (string, error) {
+// copyToTemp makes a temporary copy of a blob. It is durable on return, unless the transaction is
+// deferred.
+func (t *txn) copyToTemp(ctx context.Context, op string, oid storage.OID, blob io.Reader) (*stagedBlob, error) {
 	f, err := t.createBlob(ctx, oid)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	if err = t.copyBlob(ctx, oid, f, blob); err == nil {
-		err = t.syncBlob(oid, f)
+	staged := &stagedBlob{temp: f.Name()}
+	complete := func(err error) error {
+		if err == nil {
+			err = t.syncBlob(oid, f)
+		}
+		if closed := f.Close(); err == nil && closed != nil {
+			err = t.s.ioError(op, closed)
+		}
+		return err
 	}
-	if closed := f.Close(); err == nil && closed != nil {
-		err = t.s.ioError(op, closed)
+	if err = t.copyBlob(ctx, oid, f, blob); err == nil && t.meta.Deferred && t.s.enter() == nil {
+		synced := make(chan error, 1)
+		staged.synced = synced
+		t.s.blobs.syncSlots <- struct{}{}
+		go func() { // Close waits for it
+			defer t.s.calls.Done()
+			synced <- complete(nil)
+			<-t.s.blobs.syncSlots
+		}()
+	} else if err = complete(err); err != nil {
+		return nil, errors.Join(err, ignoreMissing(os.Remove(f.Name())))
 	}
-	if err != nil {
-		return "", errors.Join(err, ignoreMissing(os.Remove(f.Name())))
-	}
-	return f.Name(), nil
+	return staged, nil
 }
 
 // createBlob creates a temporary file for a blob of oid, and the object's directory.
@@ -286,7 +299,10 @@ func (s *Storage) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]sto
 	for i, b := range blobs {
 		path, err := t.linkFile(b)
 		if err != nil { // for example, on another file system
-			path, err = t.copyToTemp(ctx, "take blob", b.OID, b.Reader())
+			var staged *stagedBlob
+			if staged, err = t.copyToTemp(ctx, "take blob", b.OID, b.Reader()); err == nil {
+				path = staged.temp
+			}
 		}
 		if err != nil {
 			for _, taken := range all[:i] {

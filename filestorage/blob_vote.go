@@ -33,6 +33,11 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	var place func() error
 	switch {
 	case r.blob != nil:
+		if r.blob.synced != nil { // a file under its final name is always complete, even after a crash
+			if err := <-r.blob.synced; err != nil {
+				return err
+			}
+		}
 		final = d.file(r.oid, p.tid)
 		place = func() error { return d.move(r.blob.temp, final) }
 	case r.undone != 0 && r.back != 0:

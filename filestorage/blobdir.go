@@ -39,6 +39,9 @@ const (
 	blobIDFile     = ".raidstorage-id"
 )
 
+// maxBackgroundSyncs bounds the open files of staged blobs that wait for the disk.
+const maxBackgroundSyncs = 8
+
 // blobDir is an open blob directory. It is safe for concurrent use.
 type blobDir struct {
 	path   string
@@ -53,6 +56,8 @@ type blobDir struct {
 	// mkdirLock is held while object directories are created, so that an existing directory is
 	// known to be durable.
 	mkdirLock chan struct{}
+	// syncSlots has an element for each staged blob that is being fsynced in the background.
+	syncSlots chan struct{}
 	// syncFile fsyncs a file or directory. Tests replace it.
 	syncFile func(*os.File) error
 }
@@ -72,6 +77,7 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 		}
 	}
 	d := &blobDir{path: path, layout: layout, isNew: isNew, sync: sync, mkdirLock: make(chan struct{}, 1), syncFile: (*os.File).Sync}
+	d.syncSlots = make(chan struct{}, maxBackgroundSyncs)
 	d.wrongMarker = d.detectLayout() && marked
 	if d.id, err = d.readID(); err != nil || readOnly {
 		return d, err
