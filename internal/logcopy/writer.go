@@ -50,22 +50,72 @@ func (w *Writer) Append(ctx context.Context, txn *storage.Transaction, last stor
 	if w.err != nil {
 		return 0, w.err
 	}
-	size := &meter{progress: deadline.ProgressOf(ctx)}
-	t, err := w.vote(ctx, txn, last, size)
+	staged, err := w.Stage(ctx, txn)
+	if err == nil {
+		err = w.Commit(ctx, staged, last)
+	}
 	if err != nil {
 		return 0, err
 	}
-	wait, err := finish(ctx, t, txn.TID)
+	return staged.Weight(), nil
+}
+
+// Staged is a copy of a transaction that has not voted. It must be passed to [Writer.Commit], or
+// aborted.
+type Staged struct {
+	TID  storage.TID
+	txn  storage.Txn
+	meta int64 // the weight without records
+	size meter
+}
+
+// Weight returns the weight of the transaction; see [MetaWeight].
+func (s *Staged) Weight() int64 { return s.meta + s.size.bytes.Load() }
+
+// Abort discards the copy, even if ctx is done.
+func (s *Staged) Abort(ctx context.Context) error { return s.txn.Abort(context.WithoutCancel(ctx)) }
+
+// Stage is the first half of Append: it reads txn into a new transaction of the target. Unlike the
+// other methods, it may run concurrently with any of them.
+func (w *Writer) Stage(ctx context.Context, txn *storage.Transaction) (*Staged, error) {
+	meta := txn.Meta
+	// A wrapper that hides Flush may pass Deferred on to a storage that would then never be flushed.
+	meta.Deferred = w.flusher != nil
+	t, err := w.target.Begin(ctx, meta)
 	if err != nil {
-		return 0, err
+		return nil, copyError(txn.TID, err)
+	}
+	s := &Staged{TID: txn.TID, txn: t, meta: MetaWeight(meta), size: meter{progress: deadline.ProgressOf(ctx)}}
+	for rec, err := range txn.Records {
+		if err == nil {
+			err = restore(ctx, t, s.size.record(rec))
+		}
+		if err != nil {
+			return nil, errors.Join(copyError(txn.TID, err), s.Abort(ctx))
+		}
+	}
+	return s, nil
+}
+
+// Commit is the second half of Append: it appends s, provided that the target's log ends at last.
+func (w *Writer) Commit(ctx context.Context, s *Staged, last storage.TID) error {
+	if w.err != nil {
+		return errors.Join(w.err, s.Abort(ctx))
+	}
+	if err := s.vote(ctx, last); err != nil {
+		return err
+	}
+	wait, err := finish(ctx, s.txn, s.TID)
+	if err != nil {
+		return err
 	}
 	if err := w.Wait(ctx); err != nil { // for the previous transaction
-		return 0, err
+		return err
 	}
 	if w.wait = wait; wait != nil || w.flusher != nil {
 		w.pending++
 	}
-	return MetaWeight(txn.Meta) + size.bytes.Load(), nil
+	return nil
 }
 
 // Wait waits until every appended transaction has finished. If it fails, so do all later calls.
@@ -95,38 +145,21 @@ func (w *Writer) Flush(ctx context.Context) error {
 // Pending returns how many of the most recently appended transactions are not known to be durable.
 func (w *Writer) Pending() int { return w.pending }
 
-// vote stages a copy of txn and votes, provided that the target's log ends at last.
-func (w *Writer) vote(ctx context.Context, txn *storage.Transaction, last storage.TID, size *meter) (storage.Txn, error) {
-	meta := txn.Meta
-	// A wrapper that hides Flush may pass Deferred on to a storage that would then never be flushed.
-	meta.Deferred = w.flusher != nil
-	t, err := w.target.Begin(ctx, meta)
-	if err != nil {
-		return nil, copyError(txn.TID, err)
-	}
-	abort := func(err error) (storage.Txn, error) {
-		return nil, errors.Join(copyError(txn.TID, err), t.Abort(context.WithoutCancel(ctx)))
-	}
-	for rec, err := range txn.Records {
-		if err == nil {
-			err = restore(ctx, t, size.record(rec))
-		}
-		if err != nil {
-			return abort(err)
-		}
-	}
-	vote, err := t.Vote(ctx)
-	if order, ok := errors.AsType[*storage.TIDOrderError](err); ok && order.TID == txn.TID {
+// vote votes, provided that the target's log ends at last.
+func (s *Staged) vote(ctx context.Context, last storage.TID) error {
+	vote, err := s.txn.Vote(ctx)
+	if order, ok := errors.AsType[*storage.TIDOrderError](err); ok && order.TID == s.TID {
 		err = fmt.Errorf("%w; %s", err, StepsBackHint)
 	}
 	if err != nil {
-		return nil, copyError(txn.TID, err)
+		return copyError(s.TID, err)
 	}
-	size.add(0, 0) // the finish gets the same allowance as the vote
+	s.size.add(0, 0) // the finish gets the same allowance as the vote
 	if vote.Last != last {
-		return abort(fmt.Errorf("resync target ends at %v, expected %v: another process is writing to it", vote.Last, last))
+		err := fmt.Errorf("resync target ends at %v, expected %v: another process is writing to it", vote.Last, last)
+		return errors.Join(copyError(s.TID, err), s.Abort(ctx))
 	}
-	return t, nil
+	return nil
 }
 
 // restore stages rec in t. A record whose blob is lost is copied without it (rule V9).

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,15 +26,32 @@ func (c *copier) appendRange(ctx context.Context, after, through storage.TID) er
 	if c.Source.Kind == location.File && c.At == 0 {
 		through = storage.MaxTID // the view is fixed, and its greatest tid need not be its last
 	}
+	w := logcopy.NewWriter(c.dest, true)
+	defer awaitFinish(ctx, w)
+	depth := 1 // a connection to a server carries one transaction at a time
+	if c.Dest.Kind == location.File {
+		depth = maxStaged
+	}
+	p := startPipeline(ctx, w, after, depth, func(txn stagedTxn) { c.count(txn.TID, txn.Weight(), txn.progress) })
+	read := &digest{seed: maphash.MakeSeed()}
+	err := c.stageRange(ctx, after, through, read, w, p)
+	if err = cmp.Or(p.close(), err); err != nil {
+		return c.explain(ctx, err)
+	}
+	if err := w.Flush(ctx); err != nil || read.transactions == 0 {
+		return err
+	}
+	return c.readBack(ctx, c.dest, after, read)
+}
+
+// stageRange stages the source's transactions in (after, through], and adds them to read and p.
+func (c *copier) stageRange(ctx context.Context, after, through storage.TID, read *digest, w *logcopy.Writer, p *pipeline) error {
 	var size, done int64
 	if sizer, err := storage.Can[storage.Sizer](c.source); err == nil && after == 0 {
 		_, size, _ = sizer.Size(ctx) // only for the progress
 	} else if after == 0 {
 		size = c.size
 	}
-	w := logcopy.NewWriter(c.dest, true)
-	defer awaitFinish(ctx, w)
-	read := &digest{seed: maphash.MakeSeed()}
 	for txn, err := range c.source.Iterate(seal.Verifying(ctx), after+1, through) {
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
@@ -42,21 +60,20 @@ func (c *copier) appendRange(ctx context.Context, after, through storage.TID) er
 			c.warnOvertaken(ctx, after)
 		}
 		done += logcopy.MetaWeight(txn.Meta)
-		weight, err := w.Append(ctx, read.observe(c.guardBlobs(txn, &done)), c.result.Last)
+		staged, err := w.Stage(ctx, read.observe(c.guardBlobs(txn, &done)))
 		if err != nil {
-			return c.explain(ctx, err)
+			return err
 		}
 		read.commit(txn.Meta)
 		fraction := 0.0
 		if size > 0 {
 			fraction = min(1, float64(done)/float64(size))
 		}
-		c.count(txn.TID, weight, fraction)
+		if err := p.add(stagedTxn{Staged: staged, progress: fraction}); err != nil {
+			return err
+		}
 	}
-	if err := w.Flush(ctx); err != nil || read.transactions == 0 {
-		return err
-	}
-	return c.readBack(ctx, c.dest, after, read)
+	return nil
 }
 
 // awaitFinish waits briefly for a finish that an interrupted copy has left in flight. Otherwise the

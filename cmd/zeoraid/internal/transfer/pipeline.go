@@ -1,0 +1,80 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Limits of the transactions that are staged ahead of the one that is being written to a file.
+const (
+	maxStaged      = 256
+	maxStagedBytes = 16 << 20
+)
+
+// pipeline commits staged transactions in order in another goroutine, so that reading the source and
+// making blobs durable overlap with writing the log. Its methods belong to one goroutine, on which
+// they also call committed.
+type pipeline struct {
+	todo, done chan stagedTxn
+	committed  func(stagedTxn)
+	window     int   // the limit of count. It starts at 1, so that a destination that refuses to commit receives little
+	count      int   // transactions in flight
+	bytes      int64 // their weight
+	err        error // of the first failed commit
+}
+
+type stagedTxn struct {
+	*logcopy.Staged
+	progress float64 // for Result.Done
+	err      error
+}
+
+// startPipeline returns a pipeline that appends to a log that ends at last, with at most depth
+// transactions in flight. The caller must not commit through w until it has called close.
+func startPipeline(ctx context.Context, w *logcopy.Writer, last storage.TID, depth int, committed func(stagedTxn)) *pipeline {
+	p := &pipeline{todo: make(chan stagedTxn, depth), done: make(chan stagedTxn, depth), committed: committed, window: 1}
+	go func() {
+		defer close(p.done)
+		var err error
+		for txn := range p.todo {
+			if err == nil {
+				err, last = w.Commit(ctx, txn.Staged, last), txn.TID
+			} else {
+				_ = txn.Abort(ctx) // the first error counts
+			}
+			txn.err = err
+			p.done <- txn
+		}
+	}()
+	return p
+}
+
+// add queues txn, and waits until there is room for another. It returns the error of any commit so far.
+func (p *pipeline) add(txn stagedTxn) error {
+	p.count, p.bytes = p.count+1, p.bytes+txn.Weight()
+	p.todo <- txn
+	for len(p.done) > 0 || p.count == p.window || p.bytes > maxStagedBytes {
+		p.collect(<-p.done)
+	}
+	return p.err
+}
+
+func (p *pipeline) collect(txn stagedTxn) {
+	p.count, p.bytes = p.count-1, p.bytes-txn.Weight()
+	if p.err = cmp.Or(p.err, txn.err); p.err == nil {
+		p.window = min(p.window+1, cap(p.todo))
+		p.committed(txn)
+	}
+}
+
+// close waits for the transactions in flight, and returns the error of the first that failed.
+func (p *pipeline) close() error {
+	close(p.todo)
+	for txn := range p.done {
+		p.collect(txn)
+	}
+	return p.err
+}

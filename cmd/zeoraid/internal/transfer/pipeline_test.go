@@ -1,0 +1,40 @@
+package transfer
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// A vote fails while later transactions are staged.
+func TestFailedCommitEndsTheCopyWithoutAGap(t *testing.T) {
+	dir := t.TempDir()
+	job := newJob(file(dir, "db"), file(dir, "copy"))
+	db := create(t, job.Source)
+	const total, failing = 20, 12
+	var tids []storage.TID
+	for oid := range storage.OID(total) {
+		tids = append(tids, storagetest.Transact(t, db, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(t.Context(), txn, oid, 0, []byte("cZODB.blob\nBlob\nq\x00.N."), strings.NewReader("blob"))
+		}))
+	}
+	obstacle := filepath.Join(job.Dest.BlobDir, blobdir.File(blobdir.Bushy, failing, tids[failing]))
+	job.Progress = func(Result) { check(t, os.MkdirAll(obstacle, 0o700)) }
+	r, err := Run(t.Context(), job)
+	if err == nil || !strings.Contains(err.Error(), tids[failing].String()) || r.Transactions != failing || r.Last != tids[failing-1] {
+		t.Fatalf("the copy returned %+v, %v; want an error after %d transactions", r, err, failing)
+	}
+	if left, err := os.ReadDir(filepath.Join(job.Dest.BlobDir, "tmp")); len(left) > 0 || errors.Join(err, os.Remove(obstacle)) != nil {
+		t.Errorf("the staged blobs are %v, with error %v", left, err)
+	}
+	job.Progress = func(Result) {}
+	if r, err := Run(t.Context(), job); err != nil || r.Transactions != total-failing {
+		t.Errorf("the resumed copy returned %+v, %v", r, err)
+	}
+}
