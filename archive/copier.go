@@ -74,6 +74,7 @@ type copier struct {
 	uploadCtx context.Context
 	cancel    context.CancelFunc
 	pending   map[blobHash]blobName // uploads started for this segment
+	inherited map[blobHash]blobName // those of the previous segment, which is stored before this one
 	blobBytes int64
 	lost      int64
 }
@@ -143,6 +144,9 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	}
 	name, stored := c.pending[hash]
 	if !stored {
+		name, stored = c.inherited[hash]
+	}
+	if !stored {
 		name, stored = c.s.blobs.find(hash)
 	}
 	if !stored {
@@ -179,15 +183,20 @@ func (a *Archive) hashBlob(ctx context.Context, open func(context.Context) (io.R
 		return hash, 0, nil, err
 	}
 	defer blob.Close()
-	if data, err = io.ReadAll(io.LimitReader(blob, smallBlobBytes+1)); err != nil {
+	buf := take[bytes.Buffer](&a.buffers)
+	defer a.buffers.Put(buf)
+	buf.Reset()
+	if size, err = buf.ReadFrom(io.LimitReader(blob, smallBlobBytes+1)); err != nil {
 		return hash, 0, nil, err
 	}
 	sum := sha256.New()
-	sum.Write(data)
-	if size = int64(len(data)); size > smallBlobBytes {
+	sum.Write(buf.Bytes())
+	if size > smallBlobBytes {
 		var rest int64
 		rest, err = io.Copy(sum, contextReader{ctx, blob})
-		size, data = size+rest, nil
+		size += rest
+	} else {
+		data = bytes.Clone(buf.Bytes())
 	}
 	return a.keys.blobHash(sum.Sum(nil)), size, data, err
 }

@@ -33,6 +33,7 @@ type dirStore struct {
 	root    string
 	mounted atomic.Bool // the header has been seen
 	sweep   sync.Once
+	chunks  sync.Pool // of *chunk
 }
 
 func (d *dirStore) Name() string { return d.root }
@@ -123,7 +124,10 @@ func (d *dirStore) writeTemp(ctx context.Context, owner fs.FileInfo, body io.Rea
 		return "", err
 	}
 	_ = osfile.ChownLike(f.Name(), owner) // so that a command run as root does not lock the server out
-	n, err := io.Copy(f, contextReader{ctx, io.LimitReader(body, size)})
+	buf := take[chunk](&d.chunks)
+	defer d.chunks.Put(buf)
+	// The wrapper hides ReadFrom, which would allocate a small buffer.
+	n, err := io.CopyBuffer(struct{ io.Writer }{f}, contextReader{ctx, io.LimitReader(body, size)}, buf[:])
 	if err == nil && n != size {
 		err = io.ErrUnexpectedEOF
 	}

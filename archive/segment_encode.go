@@ -23,6 +23,7 @@ const tarBlock = 512
 type builder struct {
 	a          *Archive
 	encoder    *zstd.Encoder
+	backlog    *backlog // in front of encoder, if the archive is pipelined
 	metadata   bytes.Buffer
 	compressed spool // the second frame
 	size       int64 // of the records
@@ -32,20 +33,19 @@ type builder struct {
 func (a *Archive) newBuilder() (*builder, error) {
 	b := &builder{a: a, compressed: spool{dir: a.tempDir}}
 	if b.encoder, _ = a.encoders.Get().(*zstd.Encoder); b.encoder == nil {
-		concurrency := 1
-		if a.pipelined {
-			concurrency = 2 // a stream gains nothing from more; Close and Reset wait for the goroutines
-		}
 		var err error
-		if b.encoder, err = zstd.NewWriter(nil, zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(concurrency)); err != nil {
+		if b.encoder, err = zstd.NewWriter(nil, zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(1)); err != nil {
 			return nil, err
 		}
 	}
-	b.encoder.Reset(&b.compressed)
+	if b.encoder.Reset(&b.compressed); a.pipelined {
+		b.backlog = newBacklog(b.encoder, &a.chunks)
+	}
 	return b, nil
 }
 
 func (b *builder) close() {
+	_ = b.backlog.close() // finish has reported its error, or the segment is abandoned
 	b.encoder.Reset(io.Discard)
 	b.a.encoders.Put(b.encoder)
 	b.compressed.close()
@@ -53,7 +53,9 @@ func (b *builder) close() {
 
 // Write appends to the records.
 func (b *builder) Write(p []byte) (int, error) {
-	b.size += int64(len(p))
+	if b.size += int64(len(p)); b.backlog != nil {
+		return b.backlog.Write(p)
+	}
 	return b.encoder.Write(p)
 }
 
@@ -121,6 +123,9 @@ func (b *builder) uploadLog(ctx context.Context, runID string, after storage.TID
 
 // finish ends the second frame, and returns the first.
 func (b *builder) finish() ([]byte, error) {
+	if err := b.backlog.close(); err != nil {
+		return nil, err
+	}
 	_, err := b.encoder.Write(make([]byte, -b.size&(tarBlock-1)+2*tarBlock)) // padding and end of archive
 	if err = errors.Join(err, b.encoder.Close()); err != nil {
 		return nil, err
