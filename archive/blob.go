@@ -55,6 +55,7 @@ type blobListing map[blobName]storedBlob
 type storedBlob struct {
 	size     int64
 	modified time.Time
+	hashed   bool // by a verification, which then no longer needs the other fields
 }
 
 func (l blobListing) has(ref blobRef) bool {
@@ -69,7 +70,7 @@ func (a *Archive) listBlobs(ctx context.Context) (blobListing, error) {
 			return nil, fmt.Errorf("list blobs/: %w", err)
 		}
 		if name, ok := parseBlobKey(o.Key); ok {
-			l[name] = storedBlob{o.Size, o.Modified}
+			l[name] = storedBlob{size: o.Size, modified: o.Modified}
 		}
 	}
 	return l, nil

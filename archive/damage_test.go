@@ -106,6 +106,9 @@ func TestVerificationWithoutRoomIsOverdue(t *testing.T) {
 		s.commit(s.db, "a")
 		ar, _ := s.run()
 		s.alerts(ar, archive.AlertOverdue)
+		if st := ar.Status(); st.LastError != "" || !strings.Contains(st.Alerts[0].Text, "does not exist") || !strings.Contains(st.Alerts[0].Hint, "temp-dir") {
+			s.Errorf("status = %+v, want only an alert about the missing directory", st)
+		}
 		s.ok(os.Mkdir(s.cfg.TempDir, 0o700))
 		pass(time.Minute)
 		s.alerts(ar)

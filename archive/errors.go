@@ -46,6 +46,9 @@ func Hint(err error) string {
 	if e, ok := errors.AsType[*hintedError](err); ok {
 		return e.hint
 	}
+	if isA[*spoolError](err) {
+		return "very large transactions pass through the temporary directory (temp-dir, or $TMPDIR); check that it exists and has free space"
+	}
 	return ""
 }
 

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -88,10 +89,15 @@ func (f closerFunc) Close() error { return f() }
 // put stores an object whose key is random or derived from its contents. An existing object is
 // therefore the result of an earlier attempt.
 func (a *Archive) put(ctx context.Context, key string, body io.Reader, size int64) error {
-	if err := a.store.Put(ctx, key, body, size); err != nil && !errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("upload %s: %w", key, err)
+	err := a.store.Put(ctx, key, body, size)
+	if err == nil || errors.Is(err, fs.ErrExist) {
+		return nil
 	}
-	return nil
+	if err = fmt.Errorf("upload %s: %w", key, err); osfile.IsFull(err) {
+		return newError(err, "the archive's disk is full: enlarge it, or shorten the retention period and run \"zeoraid backup expire\"; "+
+			"do not delete files from the archive", "%v", err)
+	}
+	return err
 }
 
 func (a *Archive) putJSON(ctx context.Context, key string, v any) error {

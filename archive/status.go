@@ -28,7 +28,8 @@ type Status struct {
 	UploadedBytes int64     `json:"uploaded_bytes"`    // since NewArchiver
 	Errors        int64     `json:"errors"`            // failed attempts since NewArchiver
 	LostBlobs     int64     `json:"lost_blobs"`        // that a restore of Archived would lack, because the source had lost them
-	// LastError is the error of a task whose latest attempt has failed, and Hint is advice for it.
+	// LastError is the error of a task whose latest attempt has failed, and Hint is advice for it. A
+	// verification that lacks temporary space raises only AlertOverdue.
 	LastError string  `json:"last_error,omitempty"`
 	Hint      string  `json:"hint,omitempty"`
 	Alerts    []Alert `json:"alerts,omitempty"` // at most one of each kind
@@ -202,7 +203,7 @@ func (ar *Archiver) Status() Status {
 	if !st.behindSince.IsZero() {
 		s.Lag = max(0, time.Since(st.behindSince))
 	}
-	if err := cmp.Or(st.failures[:]...); err != nil {
+	if err := cmp.Or(st.failures[:]...); err != nil && !errors.Is(err, errNoRoom) { // that does not stop the backup
 		s.LastError, s.Hint = err.Error(), Hint(err)
 	}
 	s.Alerts = st.alertsLocked(s)

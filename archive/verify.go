@@ -48,6 +48,7 @@ type VerifyReport struct {
 
 const (
 	maxProblems   = 100
+	maxDueBlobs   = 1024
 	scratchPrefix = "archive-verify-"
 )
 
@@ -99,7 +100,7 @@ type verifier struct {
 	a      *Archive
 	opts   VerifyOptions
 	stored blobListing
-	seen   map[blobName]bool // blobs that have been checked
+	due    map[blobName]blobUse // blobs to hash next
 
 	mu          sync.Mutex // guards the fields below while blobs are hashed
 	report      VerifyReport
@@ -109,7 +110,7 @@ type verifier struct {
 }
 
 func (a *Archive) newVerifier(opts VerifyOptions) *verifier {
-	return &verifier{a: a, opts: opts, seen: make(map[blobName]bool), badBlobs: make(map[blobName]blobUse)}
+	return &verifier{a: a, opts: opts, due: make(map[blobName]blobUse), badBlobs: make(map[blobName]blobUse)}
 }
 
 // note lists err as a problem if it is damage, and otherwise returns it.
@@ -126,11 +127,7 @@ func (v *verifier) note(err error) error {
 // restore verifies p. It returns damage of segments, and collects that of blobs in badBlobs.
 func (v *verifier) restore(ctx context.Context, p *Point) (err error) {
 	v.report.Run = p.Run
-	blobs := make(map[blobName]blobUse)
-	sum, err := p.summarize(ctx, func(tid storage.TID, ref blobRef) bool {
-		blobs[ref.name()] = blobUse{ref, tid}
-		return true
-	})
+	sum, err := p.summarize(ctx, func(storage.TID, blobRef) bool { return true })
 	if err != nil {
 		return err
 	}
@@ -154,7 +151,17 @@ func (v *verifier) restore(ctx context.Context, p *Point) (err error) {
 		return err
 	}
 	v.report.TID, v.report.Transactions, v.report.LostBlobs = p.TID, sum.Transactions, sum.LostBlobs
-	return v.checkBlobs(ctx, blobs)
+	if err := v.listBlobs(ctx); err != nil || sum.Blobs == 0 {
+		return err
+	}
+	walkErr := p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
+		err = v.checkBlobs(ctx, e)
+		return err == nil
+	})
+	if err = cmp.Or(err, walkErr); err != nil {
+		return err
+	}
+	return v.hashDue(ctx)
 }
 
 // makeScratch creates a directory with room for a file, without filling a disk that the database
@@ -175,8 +182,10 @@ func (a *Archive) makeScratch(bytes int64) (string, error) {
 		return "", newError(errNoRoom, hint, "%s has %s free, and a restore needs %s", parent, plaintext.Size(free), plaintext.Size(need))
 	}
 	dir, err := os.MkdirTemp(parent, scratchPrefix)
-	if err != nil {
-		return "", newError(errNoRoom, hint, "%v", err)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", newError(errNoRoom, "create it, mount its disk, or set temp-dir to another directory", "the temporary directory %s does not exist", parent)
+	} else if err != nil {
+		return "", newError(errNoRoom, "check that this user can write to the temporary directory, or set temp-dir to another", "%v", err)
 	}
 	return dir, nil
 }
@@ -244,18 +253,46 @@ func compareLogs(ctx context.Context, restored, source storage.Storage, p *Point
 	}
 }
 
-// checkBlobs checks that blobs are present, and hashes those that are due.
-func (v *verifier) checkBlobs(ctx context.Context, blobs map[blobName]blobUse) (err error) {
-	if v.stored, err = v.a.listBlobs(ctx); err != nil {
+// listBlobs updates the listing, which is all that a verification holds for each intact blob.
+func (v *verifier) listBlobs(ctx context.Context) error {
+	stored, err := v.a.listBlobs(ctx)
+	if err != nil {
 		return err
 	}
+	for name, blob := range v.stored {
+		if blob.hashed {
+			stored[name] = blob
+		}
+	}
+	v.stored = stored
+	return nil
+}
+
+// checkBlobs schedules those blobs of e for hashing that are due or not listed. The caller must end
+// with hashDue.
+func (v *verifier) checkBlobs(ctx context.Context, e *entry) error {
 	eighth := byte(time.Now().Unix() / int64(week/time.Second) % 8)
-	maps.DeleteFunc(blobs, func(name blobName, use blobUse) bool {
-		skip := v.seen[name] || v.stored.has(use.blobRef) && !v.opts.Full && name.hash[1]%8 != eighth
-		v.seen[name] = true
-		return skip
-	})
-	return parallel(ctx, slices.Collect(maps.Values(blobs)), func(ctx context.Context, use blobUse) error {
+	for _, ref := range e.Blobs {
+		name, use := ref.name(), blobUse{ref, e.TID.tid()}
+		if _, bad := v.badBlobs[name]; bad {
+			v.badBlobs[name] = use // the latest use is the least likely to be packed
+		} else if ref.Key != "" && !v.stored[name].hashed && (v.opts.Full || name.hash[1]%8 == eighth || !v.stored.has(ref)) {
+			v.due[name] = use
+		}
+	}
+	if len(v.due) < maxDueBlobs {
+		return nil
+	}
+	return v.hashDue(ctx)
+}
+
+// hashDue hashes the scheduled blobs.
+func (v *verifier) hashDue(ctx context.Context) error {
+	defer clear(v.due)
+	for name := range v.due {
+		v.stored[name] = storedBlob{hashed: true}
+	}
+	return parallel(ctx, slices.Collect(maps.Values(v.due)), func(ctx context.Context, use blobUse) error {
 		blob, err := v.a.openBlob(ctx, use.blobRef)
 		if err == nil {
 			_, err = io.Copy(io.Discard, blob)
@@ -295,7 +332,9 @@ func (v *verifier) readEverything(ctx context.Context) error {
 			}
 		}
 	}
-	blobs := make(map[blobName]blobUse)
+	if err := v.listBlobs(ctx); err != nil {
+		return err
+	}
 	for _, key := range slices.Sorted(maps.Keys(segments)) {
 		c, err := v.a.readSegment(ctx, segments[key], true)
 		if err != nil {
@@ -305,13 +344,11 @@ func (v *verifier) readEverything(ctx context.Context) error {
 			continue
 		}
 		c.close()
-		for _, e := range c.entries {
-			for _, ref := range e.Blobs {
-				if ref.Key != "" {
-					blobs[ref.name()] = blobUse{ref, e.TID.tid()}
-				}
+		for i := range c.entries {
+			if err := v.checkBlobs(ctx, &c.entries[i]); err != nil {
+				return err
 			}
 		}
 	}
-	return v.checkBlobs(ctx, blobs)
+	return v.hashDue(ctx)
 }
