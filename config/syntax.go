@@ -190,7 +190,7 @@ func (p *parser) keyValue(line string) {
 	}
 	value, err := p.loader.substitute(lstrip(rest))
 	if err != nil {
-		p.fault("%s: %v", lower(key), err)
+		p.fault("%s: %v", lower(key), hideSecret(lower(key), lstrip(rest), err))
 	}
 	if p.loader.secret {
 		p.loader.faults.secret[p.pos()] = true
@@ -238,6 +238,10 @@ func (p *parser) define(arg string) {
 			p.fault("%s is already defined, from the environment", quote(name))
 			return
 		}
+		if looksSecret(name, old) {
+			p.fault("%s is already defined", quote(name))
+			return
+		}
 		p.fault("%s is already defined, as %s", quote(name), quote(old))
 		return
 	}
@@ -247,7 +251,7 @@ func (p *parser) define(arg string) {
 	}
 	value, err := p.loader.substitute(raw)
 	if err != nil {
-		p.fault("%%define %s: %v", name, err)
+		p.fault("%%define %s: %v", name, hideSecret(name, raw, err))
 		value = "" // avoid a second fault where it is used
 	}
 	defines[name], p.loader.secrets[name] = value, p.loader.secret
