@@ -10,16 +10,13 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
 // SyncParent fsyncs the directory that contains path.
 func SyncParent(path string) error {
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	err = dir.Sync()
-	return errors.Join(IgnoreUnsupportedSync(err), dir.Close())
+	return IgnoreUnsupportedSync(portablefs.SyncDir(filepath.Dir(path)))
 }
 
 // CreateLike opens path with flags and os.O_CREATE. A new file gets the owner and permissions of

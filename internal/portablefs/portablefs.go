@@ -10,9 +10,6 @@ import (
 	"runtime"
 )
 
-// ErrLocked is returned by [TryLock] if another open file holds the lock.
-var ErrLocked = errors.New("file is locked")
-
 // OpenFile is like [os.OpenFile], but the file can be removed or renamed while it is open.
 func OpenFile(name string, flag int, perm fs.FileMode) (*os.File, error) {
 	if runtime.GOOS == "windows" {

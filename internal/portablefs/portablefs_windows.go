@@ -1,12 +1,14 @@
 package portablefs
 
 import (
-	"errors"
 	"math"
 	"os"
 
 	"golang.org/x/sys/windows"
 )
+
+// ErrLocked is matched by the error of [TryLock] if another open file holds the lock.
+const ErrLocked = windows.ERROR_LOCK_VIOLATION
 
 // lockedByte returns the position of the byte that stands for the whole file. Windows locks are
 // mandatory, so the byte lies far beyond the content, which other processes can then still read.
@@ -16,11 +18,7 @@ func lockedByte() *windows.Overlapped { return &windows.Overlapped{OffsetHigh: m
 // [Unlock] or with the process.
 func TryLock(f *os.File) error {
 	const flags = windows.LOCKFILE_EXCLUSIVE_LOCK | windows.LOCKFILE_FAIL_IMMEDIATELY
-	err := windows.LockFileEx(windows.Handle(f.Fd()), flags, 0, 1, 0, lockedByte())
-	if errors.Is(err, windows.ERROR_LOCK_VIOLATION) {
-		return ErrLocked
-	}
-	return err
+	return windows.LockFileEx(windows.Handle(f.Fd()), flags, 0, 1, 0, lockedByte())
 }
 
 // Unlock releases the lock that [TryLock] took.
