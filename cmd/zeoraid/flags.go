@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/nearest"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // parseFlags is set.Parse with error messages that suggest a correction.
@@ -218,25 +217,4 @@ func rateFlag(into *int64, bare int64) func(string) error {
 		*into = int64(rate)
 		return nil
 	}
-}
-
-// parseTimeOrTID parses a point in time: a transaction id, or an ISO 8601 date with an optional time and zone. The
-// default zone is local.
-func parseTimeOrTID(text string, local *time.Location) (storage.TID, error) {
-	text = strings.TrimSpace(text)
-	digits := strings.TrimPrefix(text, "0x")
-	// Actual tids start with 0 until the year 2400; a compact timestamp of 16 digits does not.
-	if tid, err := storage.ParseTID(digits); err == nil && tid != 0 && (digits != text || digits[0] == '0') {
-		return tid, nil
-	}
-	text = strings.Replace(strings.ToUpper(text), " UTC", "Z", 1) // as this program prints times
-	for _, clock := range []string{"", "T15:04", "T15:04:05", " 15:04", " 15:04:05"} {
-		for _, zone := range []string{"", "Z07:00", "Z0700", " Z07:00", " Z0700"} {
-			t, err := time.ParseInLocation(time.DateOnly+clock+zone, text, local)
-			if tid := storage.TIDFromTime(t); err == nil && tid != 0 { // 0 would mean that no time was given
-				return tid, nil
-			}
-		}
-	}
-	return 0, errors.New(`expected a time such as 2026-03-31, "2026-03-31 14:30" or 2026-03-31T14:30:00Z, or a transaction id`)
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
 
 func TestRatesTakeUnits(t *testing.T) {
@@ -40,14 +41,14 @@ func TestPointsInTime(t *testing.T) {
 	want := raidstorage.TIDFromTime(time.Date(2026, 3, 30, 22, 0, 0, 0, time.UTC))
 	for _, text := range []string{
 		"2026-03-31", "2026-03-31 00:00", "2026-03-31T00:00:00", "2026-03-30T22:00:00Z", "2026-03-30 22:00:00 UTC",
-		"2026-03-30T17:00-05:00", "2026-03-30 23:00:00 +0100", want.String(), "0x" + strings.ToUpper(want.String()),
+		"2026-03-30T17:00-05:00", "2026-03-30 23:00:00 +0100", want.String(), "0x" + want.String()[1:], "0x" + strings.ToUpper(want.String()),
 	} {
-		if got, err := parseTimeOrTID(text, local); got != want || err != nil {
+		if got, err := pointintime.ParseHorizon(text, time.Now().In(local)); got != want || err != nil {
 			t.Errorf("%q: %v, %v", text, got.Time(), err)
 		}
 	}
 	for _, text := range []string{"", "7", "01/02/2026", "2026-02-30", "yesterday", "1800-01-01", "0000000000000000", "2026033100000000", "2026-03-31 10:00 CET"} {
-		if got, err := parseTimeOrTID(text, local); err == nil {
+		if got, err := pointintime.ParseHorizon(text, time.Now().In(local)); err == nil {
 			t.Errorf("%q is accepted as %v", text, got.Time())
 		}
 	}

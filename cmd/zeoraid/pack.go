@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -23,9 +24,8 @@ func (e env) pack(ctx context.Context, args []string) int {
 	f.register(set)
 	var q admin.Request
 	set.IntVar(&q.Days, "days", 0, "keep the history of this many days")
-	set.Func("to", "keep the revisions that were current at `TIME` or later: 2026-03-31, \"2026-03-31 14:30\" (local time),\n"+
-		"2026-03-31T14:30:00Z, or a transaction id", func(text string) error {
-		tid, err := parseTimeOrTID(text, time.Local)
+	set.Func("to", "keep the revisions that were current at `TIME` or later, such as\n"+pointintime.Syntax, func(text string) error {
+		tid, err := pointintime.ParseHorizon(text, e.now())
 		q.Through = admin.TID(tid)
 		return err
 	})

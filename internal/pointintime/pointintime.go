@@ -61,6 +61,21 @@ func ParsePast(text string, now time.Time) (storage.TID, error) {
 	return tid, err
 }
 
+// ParseHorizon is like [Parse], for the time of a pack. It also accepts what scripts may have passed
+// to earlier releases: a tid of fewer than 16 digits that starts with 0, and a local time that is
+// repeated or skipped, of which it takes the earlier reading, because that keeps more history.
+func ParseHorizon(text string, now time.Time) (storage.TID, error) {
+	text = strings.TrimSpace(text)
+	if tid, err := storage.ParseTID(strings.TrimPrefix(text, "0x")); err == nil && tid != 0 && text[0] == '0' {
+		return tid, nil
+	}
+	tid, err := Parse(text, now)
+	if irregular, ok := errors.AsType[*irregularError](err); ok {
+		return min(storage.TIDFromTime(irregular.readings[0]), storage.TIDFromTime(irregular.readings[1])), nil
+	}
+	return tid, err
+}
+
 // Format returns the time of tid in zone, to the second and in a form that [Parse] accepts.
 func Format(tid storage.TID, zone *time.Location) string {
 	t := tid.Time().In(zone)
@@ -168,6 +183,17 @@ func inZone(wall time.Time, zone *time.Location) (time.Time, error) {
 	if len(valid) == 0 {
 		problem = "does not exist: it is skipped"
 	}
-	return wall, fmt.Errorf("local time %s %s when the clocks change; use %s or %s", wall.Format(time.DateTime), problem,
-		readings[0].Format(time.RFC3339Nano), readings[1].Format(time.RFC3339Nano))
+	return wall, &irregularError{wall, problem, readings}
+}
+
+// irregularError reports a local time that a change of the zone's offset repeats or skips.
+type irregularError struct {
+	wall     time.Time
+	problem  string
+	readings []time.Time // with the offsets before and after the change
+}
+
+func (e *irregularError) Error() string {
+	return fmt.Sprintf("local time %s %s when the clocks change; use %s or %s", e.wall.Format(time.DateTime), e.problem,
+		e.readings[0].Format(time.RFC3339Nano), e.readings[1].Format(time.RFC3339Nano))
 }

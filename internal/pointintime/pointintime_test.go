@@ -71,3 +71,15 @@ func TestFormatCanBeParsed(t *testing.T) {
 		}
 	}
 }
+
+func TestParseHorizonKeepsMoreHistoryInDoubt(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"2025-10-26 02:30": "2025-10-26 00:30:00 UTC", "2026-03-29 02:30": "2026-03-29 00:30:00 UTC",
+		"7d": "2026-06-24 22:30:00 UTC", "07d": "1900-01-01 00:00:00 UTC",
+	} {
+		if got, err := ParseHorizon(text, berlinNow(t)); err != nil || Format(got, time.UTC) != want {
+			t.Errorf("%q: got %v, %v; want %s", text, got.Time(), err, want)
+		}
+	}
+}
