@@ -1,13 +1,67 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/storage"
 )
+
+// A switchover completes the archive, the next leader continues it, and the manual's procedure takes
+// the cluster back to an archived state.
+func TestClusterIsBackedUpAndRestored(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 93)
+	dir := filepath.Join(s.dir, "archive")
+	expectOutput(t, exitClean, "created", "backup", "init", dir)
+	addKey(t, s.conf, "<raidstorage 1>", "<backup b>\nurl "+dir+"\ninterval 1h\n</backup>")
+	addKey(t, s.conf, "<host one>", "priority 2")
+	archived := func(host string, tids ...storage.TID) {
+		t.Helper()
+		awaitBackupStatus(t, s.ports[host+" admin"], func(b admin.Backup) bool { return slices.Contains(tids, storage.TID(b.RestorableThrough)) })
+	}
+	ready := func(host string) {
+		t.Helper()
+		s.awaitStatus(host, "2 of 2 backends in sync; led by "+host)
+	}
+	one, two := s.start("one", nil), s.start("two", nil)
+	ready("one")
+	s.awaitStatus("one", "standing by: two")
+	archived("one", commitOne(t, s.ports["one zeo"], 1))
+	archived("one", commitOne(t, s.ports["one zeo"], 2))
+	firstRun, _ := filepath.Glob(dir + "/log/*")
+	kept := commitOne(t, s.ports["one zeo"], 3) // waits for the interval
+	expectOutput(t, exitClean, "", "switchover", "two", "-admin", s.ports["one admin"])
+	ready("two")
+	if flushed, _ := filepath.Glob(firstRun[0] + "/*-" + kept.String() + "-*"); len(flushed) != 1 {
+		t.Errorf("the former leader has not archived its last commit")
+	}
+	mistake := commitOne(t, s.ports["two zeo"], 4)
+	archived("two", kept, mistake)
+	one.stop()
+	two.stop()
+
+	data := filepath.Join(s.dir, "one")
+	if err := errors.Join(os.Rename(data+"/Data.fs", data+"/Data.fs.before"), os.Rename(data+"/blobs", data+"/blobs.before")); err != nil {
+		t.Fatal(err)
+	}
+	expectOutput(t, exitClean, mistake.String(), "log", dir)
+	expectOutput(t, exitClean, "3 transactions and 3 blobs", "restore", "-at", kept.String(), "-blob-dir", data+"/blobs", dir, data+"/Data.fs")
+	s.start("one", forceOne)
+	s.awaitStatus("one", "led by one")
+	s.start("two", nil)
+	ready("one")
+	wantOne(t, s.ports["one zeo"], 3, kept)
+	if _, err := client(t, s.ports["one zeo"]).LoadBefore(t.Context(), 4, storage.MaxTID); err == nil {
+		t.Error("the restored cluster still has the later commit")
+	}
+	archived("one", commitOne(t, s.ports["one zeo"], 5))
+}
 
 func TestClusterWarnsOfAHostWithoutTheBackup(t *testing.T) {
 	t.Parallel()

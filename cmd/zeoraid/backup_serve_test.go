@@ -86,3 +86,24 @@ func TestPackWithOneOfTwoArchivesMissing(t *testing.T) {
 	}
 	expectOutput(t, exitClean, "verified", "backup", "verify", "-full", "-config", conf, "other")
 }
+
+func TestOnEventReportsARefusedBackup(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/notify", []byte("#!/bin/sh\necho \"$1 $ZEORAID_WARNING $ZEORAID_REASON\" >>'"+dir+"/events'\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	conf := writeBackupConfig(t, dir, "on-event DIR/notify\n<backup b>\nurl DIR/missing\n</backup>")
+	cmd, out, _ := start(t, executable(t), "serve", "-config", conf, "-admin", "127.0.0.1:0")
+	new(server).await(t, out)
+	defer signalAndWait(t, cmd, syscall.SIGTERM)
+	t.Parallel() // the event is sent when the warning has persisted for 10 s
+	for begun := time.Now(); ; <-time.After(50 * time.Millisecond) {
+		events, _ := os.ReadFile(dir + "/events")
+		if strings.Contains(string(events), "warning backup-refused backup b: ") {
+			return
+		}
+		if time.Since(begun) > time.Minute {
+			t.Fatalf("the events are %q", events)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -75,16 +76,26 @@ func (e env) copy(ctx context.Context, args []string) int {
 
 func (e env) restore(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid restore", "ARCHIVE FILE", "Restores the last archived state, or the one that -at selects, to the new FileStorage\n"+
-		"FILE, with its index and blobs. ARCHIVE is a directory or s3://BUCKET/PREFIX.\n\n"+
+		"FILE, with its index and blobs. ARCHIVE is a directory or s3://BUCKET/PREFIX. With\n"+
+		"-config, it is the name of a <backup> section.\n\n"+
 		"Nothing is overwritten, and nothing is written unless all segments and blobs are present.\n"+
 		"The file is named FILE.partial until it is complete; the same command resumes it.\n"+copyExitHelp)
 	f := e.newCopyFlags(set)
 	var opts location.Options
 	set.StringVar(&opts.BlobDir, "blob-dir", "", "new or empty directory `DIR` for the blobs; required if there are any")
 	archiveSourceFlags(set, &opts)
+	configFile := set.String("config", "", "take the archive, its key and its credentials from a <backup> section of this configuration `FILE`")
 	places, status, ok := e.parseMixed(set, args, 2, 2)
 	if !ok {
 		return status
+	}
+	if *configFile != "" {
+		backup, err := configuredBackup(*configFile, places[0])
+		if err != nil {
+			usageError(set, "%v", err)
+			return exitUnknown
+		}
+		places[0], opts.KeyFile, opts.S3 = backup.URL, cmp.Or(opts.KeyFile, backup.KeyFile), backup.S3
 	}
 	f.job.Source = location.Location{Kind: location.Archive, Target: places[0], Options: opts}
 	dest, err := location.Parse(places[1], opts)

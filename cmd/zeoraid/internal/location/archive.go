@@ -20,7 +20,7 @@ func (l Location) Store() (store archive.Store, opts archive.Options, err error)
 			return nil, opts, fmt.Errorf("read key file: %w", err)
 		}
 	}
-	store, err = archiveurl.Open(l.Target, archiveurl.Options{})
+	store, err = archiveurl.Open(l.Target, archiveurl.Options{S3: l.S3})
 	return store, opts, err
 }
 

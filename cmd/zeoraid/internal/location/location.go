@@ -13,6 +13,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/archiveurl"
@@ -37,6 +38,7 @@ type Options struct {
 	Storage string     // of a server whose URI names none; the default is "1"
 	TLS     config.TLS // for a server; the zero value means no encryption
 	KeyFile string     // of an encrypted archive
+	S3      s3.Config  // of an archive, in addition to the parameters of its URL
 	Run     string     // of an archive, if several could be meant
 }
 

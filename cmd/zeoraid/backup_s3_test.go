@@ -1,0 +1,71 @@
+package main
+
+import (
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// fakeBucket serves the requests of a backup and a restore from memory. Package archive/s3 is tested
+// with real servers.
+type fakeBucket struct{ objects sync.Map }
+
+func (b *fakeBucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	key, now := strings.TrimPrefix(r.URL.Path, "/bucket/"), time.Now().UTC()
+	w.Header().Set("Last-Modified", now.Format(http.TimeFormat))
+	switch data, found := b.objects.Load(key); {
+	case !strings.Contains(r.Header.Get("Authorization"), "Credential=testkey/"):
+		w.WriteHeader(http.StatusForbidden)
+	case r.Method == http.MethodPut:
+		body, _ := io.ReadAll(r.Body)
+		b.objects.Store(key, body)
+	case key == "":
+		fmt.Fprint(w, "<ListBucketResult>")
+		for key, data := range b.objects.Range {
+			if strings.HasPrefix(key.(string), r.FormValue("prefix")) {
+				fmt.Fprintf(w, "<Contents><Key>%s</Key><Size>%d</Size><LastModified>%s</LastModified></Contents>", key, len(data.([]byte)), now.Format(time.RFC3339))
+			}
+		}
+		fmt.Fprint(w, "</ListBucketResult>")
+	case found:
+		w.Write(data.([]byte))
+	default:
+		w.WriteHeader(http.StatusNotFound)
+	}
+}
+
+func TestBackupAndRestoreOverHTTPS(t *testing.T) {
+	d := t.TempDir()
+	bucket := httptest.NewUnstartedServer(new(fakeBucket))
+	bucket.Config.ErrorLog = log.New(io.Discard, "", 0)
+	bucket.StartTLS()
+	defer bucket.Close()
+	if err := errors.Join(
+		os.WriteFile(d+"/ca.pem", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: bucket.Certificate().Raw}), 0o600),
+		os.WriteFile(d+"/credentials", []byte("[test]\naws_access_key_id = testkey\naws_secret_access_key = testsecret\n"), 0o600),
+	); err != nil {
+		t.Fatal(err)
+	}
+	url := "s3://bucket/site?endpoint=" + bucket.URL + "&credentials-file=" + d + "/credentials&profile=test"
+	conf := writeBackupConfig(t, d, "<backup offsite>\nurl s3://bucket/site\nendpoint "+bucket.URL+
+		"\naccess-key-id testkey\nsecret-access-key testsecret\nkey-file DIR/key\n</backup>")
+	runExpecting(t, exitFindings, "certificate", "backup", "init", url)
+
+	t.Setenv("SSL_CERT_FILE", d+"/ca.pem")
+	site := newsSite(t, d+"/a.fs", d+"/a")
+	runExpecting(t, exitClean, "created archive s3://bucket/site", "backup", "init", "-config", conf, "offsite")
+	runExpecting(t, exitClean, "4 transactions and 3 blobs", "copy", d+"/a.fs", url, "-blob-dir", d+"/a", "-key-file", d+"/key")
+	runExpecting(t, exitClean, "hashed 3 blobs", "backup", "verify", "-full", url, "-key-file", d+"/key", "-temp-dir", d)
+	wantRefusal(t, d, "0 <backup> sections", "restore", "-config", conf, "other", d+"/b.fs", "-blob-dir", d+"/b")
+	runExpecting(t, exitClean, "4 transactions and 3 blobs", "restore", "-config", conf, "offsite", d+"/b.fs", "-blob-dir", d+"/b")
+	wantCopyOf(t, site, 50, d+"/b.fs", d+"/b")
+}
