@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/autopack"
 )
 
@@ -32,7 +33,7 @@ type PackRun struct {
 	FreedBytes int64     `json:"freed_bytes"` // per backend
 }
 
-// addPackSchedule adds the mirror's schedule to m, and the time left to a pack that it has started.
+// addPackSchedule adds the mirror's schedule to m, and the time left to its running pack.
 func (s *Server) addPackSchedule(m *Mirror) {
 	st := s.cfg.Schedulers[m.Name].Status()
 	if st == nil {
@@ -45,8 +46,8 @@ func (s *Server) addPackSchedule(m *Mirror) {
 	if r := st.Last; r != nil {
 		m.PackSchedule.Last = &PackRun{Result: r.Result, Reason: r.Reason, Due: r.Due, Started: r.Started, Ended: r.Ended, Through: TID(r.Through), FreedBytes: r.Freed}
 	}
-	if m.Pack != nil && st.Expected > 0 {
-		m.Pack.Left = max(0, st.Expected-s.cfg.Clock().Sub(st.Started))
+	if m.Pack != nil && m.Pack.Phase != string(raidstorage.PackWaiting) {
+		m.Pack.Left = max(0, st.Expected-s.cfg.Clock().Sub(m.Pack.Started))
 	}
 }
 

@@ -160,7 +160,7 @@ type Pack struct {
 	Failed   []string  `json:"failed"`
 	Compared int64     `json:"compared"`
 	Limited  bool      `json:"limited,omitempty"` // Through is earlier than requested, because the backup is behind
-	// Left estimates the remaining time of a scheduled pack from the previous one. It is 0 if unknown.
+	// Left estimates the remaining time from the last scheduled pack. It is 0 if unknown.
 	Left time.Duration `json:"left_ns,omitempty"`
 }
 

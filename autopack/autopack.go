@@ -94,7 +94,7 @@ type Status struct {
 	Reason   string    // why it is waiting
 	Next     time.Time // the next attempt; zero while running
 	Started  time.Time // zero unless running
-	// Expected is how long the running pack should take, judging by the last one. It is 0 if unknown.
+	// Expected is how long a pack should take, judging by the last scheduled one. It is 0 if unknown.
 	Expected    time.Duration
 	Last        *Run // nil before the first result
 	LastSuccess time.Time

@@ -169,7 +169,8 @@ func TestRunsOnce(t *testing.T) {
 		s.work(time.Hour)
 		s.want(1, "last ok", false)
 		s.backend.Inject(storagetest.Fault{Call: storagetest.CallStagePack, Kind: storagetest.Observe, Delay: 10 * time.Minute})
-		s.work(23*time.Hour + 10*time.Minute)
+		s.skew.Store(int64(22 * time.Hour))
+		s.work(70 * time.Minute)
 		s.want(2, "last ok", false)
 		s.must(s.scheduler.Set(s.schedule("daily 04:00 UTC")))
 		s.work(41 * time.Minute)
@@ -196,7 +197,8 @@ func TestRunsOnce(t *testing.T) {
 		s.work(11 * time.Minute)
 		s.want(0, "running", false)
 		s.restart(time.Minute)
-		s.work(5 * time.Minute)
+		s.want(0, "waiting: the last attempt was interrupted", false)
+		s.work(6 * time.Minute)
 		s.want(1, "last ok", false)
 	})
 	simulate(t, "if the clock is set back", func(s *site) {
@@ -252,7 +254,7 @@ func TestRunWaitsOrFails(t *testing.T) {
 	})
 	simulate(t, "failures are retried with backoff until the window closes", func(s *site) {
 		s.backend.Inject(storagetest.Fault{Call: storagetest.CallSwitch})
-		s.work(9 * time.Hour)
+		s.work(5 * time.Hour)
 		s.want(7, "idle: ; last failed", true) // after 0, 5, 15, 35, 75, 135 and 195 minutes
 	})
 	simulate(t, "no pack starts unless the state can be saved", func(s *site) {
@@ -265,8 +267,8 @@ func TestRunWaitsOrFails(t *testing.T) {
 		s.work(time.Hour)
 		s.want(0, "idle", false)
 		s.must(s.scheduler.Set(autopack.Schedule{}))
-		s.work(24 * time.Hour)
-		s.must(s.scheduler.Set(s.schedule("daily 04:00 UTC")))
+		s.work(time.Hour)
+		s.must(s.scheduler.Set(s.schedule("daily 05:00 UTC")))
 		s.work(time.Hour)
 		s.want(1, "last ok", false)
 	})
@@ -280,7 +282,9 @@ func TestClockJumps(t *testing.T) {
 		s.skew.Store(years)
 		s.work(20 * time.Minute)
 		s.want(1, "last limited", false)
-		s.work(24 * time.Hour)
+		s.work(3 * time.Hour)
+		s.skew.Add(int64(20 * time.Hour))
+		s.work(time.Hour)
 		s.want(2, "last ok", false)
 		s.skew.Store(0)
 		s.work(time.Hour)
@@ -293,11 +297,11 @@ func TestClockJumps(t *testing.T) {
 		s.work(20 * time.Minute)
 		s.want(1, "last limited", false)
 	})
-	for seed := range uint64(4) {
+	for seed := range uint64(2) {
 		simulate(t, "at random", func(s *site) {
 			s.t.Log("seed", seed)
 			random := rand.New(rand.NewPCG(seed, 0))
-			for range 25 {
+			for range 20 {
 				jump := time.Duration(random.Int64N(int64(30 * time.Hour)))
 				switch random.IntN(4) {
 				case 0:

@@ -71,6 +71,9 @@ func timeOfDay(t time.Time) time.Duration {
 // String returns the text that [ParseCalendar] parses, or "" for the zero value.
 func (c Calendar) String() string { return c.text }
 
+// Equal reports whether c and other were parsed from equivalent text.
+func (c Calendar) Equal(other Calendar) bool { return c.text == other.text }
+
 // Next returns the first scheduled time after t. A time that daylight saving skips is moved forward by
 // the skipped amount, and a time that it repeats counts once. c must not be the zero value.
 func (c Calendar) Next(t time.Time) time.Time {

@@ -130,14 +130,18 @@ func (r *runner) readClock() time.Time {
 
 // attempt advances the run that was scheduled for due.
 func (r *runner) attempt(ctx context.Context, due, now time.Time) {
-	if !r.due.Equal(due) {
-		r.due, r.blocked, r.failures, r.retry = due, "", 0, time.Time{}
-	}
 	st := r.Mirror.Status()
 	run := r.plan(due, st.LastTID)
 	begun := r.state.Begun
 	if begun != nil && !begun.Due.Equal(due) {
 		begun = nil
+	}
+	if !r.due.Equal(due) {
+		r.due, r.blocked, r.failures, r.retry = due, "", 0, time.Time{}
+		if begun != nil { // the pack may have crashed the server, and must not do so in a tight loop
+			r.blocked, r.failures = "the last attempt was interrupted", r.state.Attempts
+			r.retry = time.Now().Add(backoff.Delay(minRetry, maxRetry, r.failures))
+		}
 	}
 	switch {
 	case begun != nil && packed(st, begun.Through):
@@ -209,7 +213,7 @@ func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 	opts := storage.PackOptions{Through: run.Through, GC: true, NoWait: true}
 	err := r.checkSpace(ctx, st, opts)
 	if err == nil {
-		s.Begun = new(run)
+		s.Begun, s.Attempts = new(run), r.failures+1
 		err = r.save(ctx)
 	}
 	if err == nil {
@@ -224,7 +228,7 @@ func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 		r.finish(run)
 	case ctx.Err() != nil: // the run stays due for a successor
 	case isBusy:
-		s.Begun, r.blocked = nil, "the mirror is busy with a "+busy.Holder
+		s.Begun, r.unsaved, r.blocked = nil, true, "the mirror is busy with a "+busy.Holder
 		r.retry = time.Now().Add(10 * time.Since(start)) // checkSpace may have read the whole database
 	default:
 		r.failures++
@@ -297,6 +301,7 @@ func (r *runner) publish(st Status, problem string) {
 		r.Mirror.ClearWarning(Warning, "")
 	}
 	if r.state != nil && r.state.Last != nil {
+		st.Expected = cmp.Or(st.Expected, r.state.Took)
 		st.Last, st.LastSuccess = new(*r.state.Last), r.state.LastSuccess
 	}
 	r.owner.mu.Lock()

@@ -28,7 +28,9 @@ type state struct {
 	Done time.Time `json:"done"`
 	// Begun is saved before its pack starts. It lets a successor recognize a pack that completed
 	// although its result was not saved.
-	Begun       *Run      `json:"begun,omitempty"`
+	Begun *Run `json:"begun,omitempty"`
+	// Attempts counts the attempts for the run of Begun, including that one.
+	Attempts    int       `json:"attempts,omitempty"`
 	Last        *Run      `json:"last,omitempty"`
 	LastSuccess time.Time `json:"last_success,omitzero"`
 	// Took and Size describe the last completed pack, for estimating the next.
