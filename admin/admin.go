@@ -18,6 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/autopack"
+	"github.com/zeoraid/raidstorage/internal/growth"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
@@ -38,6 +39,9 @@ type Config struct {
 	Server func() map[string]zeoserver.Status
 	// ZEO supplies the clients and conflicts. If it is nil, those routes are not supported.
 	ZEO ZEOServer
+	// StateDirs maps mirror names to existing directories, in which the Server keeps the history of their
+	// sizes. Without one, that history is lost at Shutdown. In a cluster, set it for the permanent Server.
+	StateDirs map[string]string
 	// Backups returns the status of the named mirror's continuous backups. It may be nil.
 	Backups func(mirror string) []Backup
 	// Reload applies an edited configuration or, if dryRun is set, only computes the changes. It returns
@@ -89,8 +93,10 @@ type Server struct {
 	http           *http.Server
 	registry       *prometheus.Registry
 	assets         *assets
-	histories      map[string]*history // by mirror name
-	host           string              // the machine's name, shown on the status page
+	histories      map[string]*history    // by mirror name
+	growth         map[string]*growth.Log // likewise
+	delegate       bool                   // it serves a term, and shares growth with the permanent Server; see Lead
+	host           string                 // the machine's name, shown on the status page
 	started        time.Time
 	sampleInterval time.Duration
 	verifier       verifier
@@ -139,6 +145,7 @@ func New(cfg Config) (*Server, error) {
 		readSlots:      make(chan struct{}, cfg.MaxRequests),
 		jobs:           make(map[jobKey]*job),
 		histories:      make(map[string]*history),
+		growth:         newGrowthLogs(cfg),
 		started:        cfg.Clock(),
 		sampleInterval: defaultSampleInterval,
 	}
@@ -227,6 +234,7 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("GET /mirrors/{mirror}/usage", s.private(s.getUsage))
 	mux.HandleFunc("GET /clients", s.private(s.listClients))
 	mux.HandleFunc("GET /conflicts", s.private(s.listConflicts))
+	mux.HandleFunc("GET /mirrors/{mirror}/transactions", s.private(s.listTransactions))
 	mux.HandleFunc("POST /disconnect", func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpDisconnect, s.disconnect) })
 	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpReload, s.reload) })
 	mux.HandleFunc("POST "+leadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.lead) })

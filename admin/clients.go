@@ -70,12 +70,12 @@ func noZEOServer() *Failure {
 	return &Failure{Kind: KindUnsupported, Text: "this admin API has no ZEO server"}
 }
 
-// storagesFor returns the storage that the query parameter mirror names, or else all.
-func (s *Server) storagesFor(r *http.Request) (map[string]zeoserver.Status, *Failure) {
+// storages returns the named storage, or all if name is empty.
+func (s *Server) storages(name string) (map[string]zeoserver.Status, *Failure) {
 	if s.cfg.ZEO == nil {
 		return nil, noZEOServer()
 	}
-	all, name := s.cfg.ZEO.Status(), r.URL.Query().Get("mirror")
+	all := s.cfg.ZEO.Status()
 	if name == "" {
 		return all, nil
 	}
@@ -87,11 +87,14 @@ func (s *Server) storagesFor(r *http.Request) (map[string]zeoserver.Status, *Fai
 }
 
 func (s *Server) listClients(r *http.Request) (any, *Failure) {
-	if _, f := s.storagesFor(r); f != nil {
+	return s.clients(r.URL.Query().Get("mirror"))
+}
+
+func (s *Server) clients(name string) (*Clients, *Failure) {
+	if _, f := s.storages(name); f != nil {
 		return nil, f
 	}
-	name := r.URL.Query().Get("mirror")
-	list := Clients{Time: s.cfg.Clock().UTC(), Clients: []ZEOClient{}}
+	list := &Clients{Time: s.cfg.Clock().UTC(), Clients: []ZEOClient{}}
 	for _, c := range s.cfg.ZEO.Clients() {
 		if name == "" || c.Storage == name || strings.HasPrefix(c.Storage, name+"@") { // a historical view
 			list.Clients = append(list.Clients, clientOf(c))

@@ -75,6 +75,7 @@ const (
 // becomes the leader, with a Server that has the mirrors of the new term.
 func (s *Server) Lead(other *Server) {
 	if other != nil {
+		other.growth, other.delegate = s.growth, true
 		other.startRecording()
 	}
 	s.termServer.Store(other)

@@ -67,17 +67,21 @@ const (
 )
 
 func (s *Server) listConflicts(r *http.Request) (any, *Failure) {
-	storages, f := s.storagesFor(r)
-	if f != nil {
-		return nil, f
-	}
 	limit, f := limitOf(r, defaultHotObjects, maxHotObjects)
 	if f != nil {
 		return nil, f
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), lookupTimeout)
+	return s.conflicts(r.Context(), r.URL.Query().Get("mirror"), limit)
+}
+
+func (s *Server) conflicts(ctx context.Context, mirror string, limit int) (*Conflicts, *Failure) {
+	storages, f := s.storages(mirror)
+	if f != nil {
+		return nil, f
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	all := Conflicts{Time: s.cfg.Clock().UTC(), Storages: []StorageConflicts{}}
+	all := &Conflicts{Time: s.cfg.Clock().UTC(), Storages: []StorageConflicts{}}
 	for _, name := range slices.Sorted(maps.Keys(storages)) {
 		report := s.cfg.ZEO.Conflicts(ctx, name, limit)
 		v := StorageConflicts{Name: name, Since: storages[name].Start.UTC(), Commits: storages[name].Commits, ConflictCounts: ConflictCounts(report.Total), Objects: []HotObject{}}

@@ -9,6 +9,7 @@
 //	GET  /metrics     Prometheus metrics
 //	GET  /clients     the connected ZEO clients (see Clients); ?mirror=NAME selects a mirror
 //	GET  /conflicts   the objects with the most conflicts (see Conflicts); takes mirror and limit
+//	GET  /mirrors/NAME/transactions  search the latest transactions (see Transactions)
 //	POST /disconnect  close the connection of a ZEO client
 //	POST /mirrors/NAME/recover, disable, promote, demote, pack, rewind, verify, usage, path
 //	GET  /mirrors/NAME/usage  the running usage scan and the last result (see UsageState)

@@ -14,17 +14,19 @@ type action struct {
 	Op        Op
 	Mirror    string // Mirror and Backend are the exact names, escaped for a URL
 	Backend   string
+	Route     string // of an operation that takes no mirror
+	Body      string // the fixed part of the request, as JSON
 	Label     string
 	AriaLabel string // Label with the name, for screen readers
 	Purpose   string // shown next to a button that has no other context
 	Question  string
 	Effects   []string // what the operation does, and its consequences
-	Fields    string   // the dialog's input field: reason, days or blobs
+	Fields    string   // the dialog's input field: reason, days, blobs or oid
 	Dangerous bool     // the operation reduces redundancy or discards data
 }
 
 // ID identifies the button across refreshes of the page.
-func (a action) ID() string { return fmt.Sprintf("%s %s %s", a.Op, a.Mirror, a.Backend) }
+func (a action) ID() string { return fmt.Sprintf("%s %s %s %s", a.Op, a.Mirror, a.Backend, a.Body) }
 
 // backendActions returns the operations on b that the mirror would currently accept.
 func backendActions(m Mirror, b Backend) (all []action) {

@@ -39,6 +39,7 @@ type history struct {
 	events      []pageEvent // oldest first, at most maxEvents
 	packed      bool        // recordJob has recorded a pack since the last sample
 	lastVerdict *Report     // the last conclusive verification
+	results     jobResults
 }
 
 func (r *history) addSample(v sample) {
@@ -67,6 +68,9 @@ func (s *Server) startRecording() {
 		return
 	}
 	s.recording = true
+	if !s.delegate {
+		s.running.Go(s.recordGrowth)
+	}
 	for name, m := range s.cfg.Mirrors {
 		events := m.Watch(s.ctx)
 		s.running.Go(func() { s.recordHistory(name, m, events) })
@@ -135,6 +139,12 @@ type series struct {
 	Commits  []float64       `json:"commits"`
 	Loads    []float64       `json:"loads"`
 	Backends []backendSeries `json:"copies"`
+	Growth   growthSeries    `json:"growth"`
+}
+
+type growthSeries struct {
+	Times []int64 `json:"times"`
+	Sizes []int64 `json:"sizes"` // in bytes
 }
 
 type backendSeries struct {
@@ -179,7 +189,12 @@ func (s *Server) serveSeries(w http.ResponseWriter, r *http.Request) {
 	all := make(map[string]series)
 	for name, r := range s.histories {
 		samples, _ := r.snapshot()
-		all[plain(name)] = seriesOf(samples)
+		v := seriesOf(samples)
+		v.Growth = growthSeries{Times: []int64{}, Sizes: []int64{}}
+		for _, size := range s.growthOf(name) {
+			v.Growth.Times, v.Growth.Sizes = append(v.Growth.Times, size.Time.UnixMilli()), append(v.Growth.Sizes, size.Bytes)
+		}
+		all[plain(name)] = v
 	}
 	w.Header().Set("Content-Type", "application/json")
 	writeJSON(w, all)
@@ -237,15 +252,7 @@ func (r *history) observe(e raidstorage.Event) {
 // addVerification records the result of a verification.
 func (r *history) addVerification(at time.Time, how string, report *Report) {
 	r.updateVerdict(report)
-	t, text := toneOK, report.verdict()
-	switch f := report.differences(); {
-	case f != nil && f.Kind == KindDifferent:
-		t, text = toneBad, f.Text
-	case f != nil:
-		t, text = toneWarn, f.Text
-	case report.Alone():
-		t = toneNeutral
-	}
+	t, text := describeVerification(report)
 	r.addEvent(at, t, how+": "+text)
 }
 
@@ -309,6 +316,7 @@ func (s *Server) recordJob(j *job) {
 	if r == nil || j.request.DryRun {
 		return
 	}
+	r.keepResults(j)
 	at := s.cfg.Clock()
 	switch f := failureOf(j.err); {
 	case f != nil && f.Kind == KindClosed:

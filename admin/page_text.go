@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -225,3 +226,6 @@ func formatDuration(d time.Duration) string {
 	}
 	return plural(int64(d.Round(24*time.Hour)/(24*time.Hour)), "day", "days")
 }
+
+// shortOID converts the 16 hex digits of an oid to the form that the commands print, such as 0x1a2b.
+func shortOID(digits string) string { return "0x" + cmp.Or(strings.TrimLeft(digits, "0"), "0") }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -48,7 +47,8 @@ type pageView struct {
 	Tone    tone
 	Access  access
 	Mirrors []mirrorView
-	Served  []Served
+	View    consoleView
+	Served  []Served     // the storages that are not mirrors
 	Cluster *clusterView // nil on a standalone server
 }
 
@@ -57,6 +57,7 @@ type clusterView struct {
 	Tone  tone
 	Head  string
 	Lead  string
+	Term  uint64
 	Notes []string
 	Hosts []ClusterHost
 }
@@ -71,6 +72,7 @@ const (
 )
 
 type mirrorView struct {
+	Key       string // the exact name
 	Name      string
 	Condition string // as the commands print it
 	Tone      tone
@@ -83,6 +85,13 @@ type mirrorView struct {
 	Actions   []action
 	Events    []pageEvent
 	Now       *latestView
+
+	Tiles        []tile
+	Growth       *growthView
+	Schedule     *PackSchedule
+	NextScrub    time.Time
+	Verification *verificationView
+	References   *referencesView
 }
 
 // latestView holds the latest values of the charts.
@@ -94,6 +103,7 @@ type backendView struct {
 	Where   string
 	Size    string
 	Free    string
+	Disk    *gauge
 	Tone    tone
 	Kind    string // the role, unless it is full
 	Behind  string
@@ -119,7 +129,8 @@ func (w taskView) Percent() int { return int(100 * w.Part) }
 // view returns the data of the page for r.
 func (s *Server) view(r *http.Request) pageView {
 	st, access := s.statusFor(r), s.accessFor(r)
-	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: toneOK, Access: access, Served: st.Servers}
+	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: toneOK, Access: access, View: s.consoleViewOf(r, st, access)}
+	v.Served = slices.DeleteFunc(slices.Clone(st.Servers), func(v Served) bool { return s.cfg.Mirrors[v.Name] != nil })
 	for _, m := range st.Mirrors {
 		view := mirrorViewOf(m, viewContext{
 			access: access, flags: flagsFor(r, m, len(st.Mirrors)), verdict: s.histories[m.Name].verdictFor(m),
@@ -127,6 +138,10 @@ func (s *Server) view(r *http.Request) pageView {
 		})
 		samples, events := s.histories[m.Name].snapshot()
 		view.Events, view.Now = recentEvents(m, events), latestViewOf(samples)
+		sizes := s.growthOf(m.Name)
+		view.Tiles, view.Growth = tilesOf(m, st, sizes), growthViewOf(m, sizes)
+		view.Verification, view.References = s.lastVerification(m), s.lastReferences(m.Name)
+		view.Tasks = append(view.Tasks, s.usageTasks(m.Name)...)
 		if running := s.verifications(m); len(running) > 0 {
 			view.Tasks = append(view.Tasks, running...)
 			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
@@ -159,7 +174,7 @@ func (s *Server) view(r *http.Request) pageView {
 }
 
 func clusterViewOf(c Cluster, now time.Time) *clusterView {
-	v := &clusterView{Tone: toneOK, Hosts: c.Hosts}
+	v := &clusterView{Tone: toneOK, Term: c.Term, Hosts: c.Hosts}
 	switch cluster.Role(c.Role) {
 	case cluster.Leads:
 		v.Head = fmt.Sprintf("Host %s has been the leader for %s", plain(c.Leader), formatDuration(now.Sub(c.Led)))
@@ -187,7 +202,7 @@ func severity(t tone) int {
 }
 
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
-	v := mirrorView{Name: plain(m.Name), Condition: m.Condition, Notes: notesOf(m, vc)}
+	v := mirrorView{Key: m.Name, Name: plain(m.Name), Condition: m.Condition, Schedule: m.PackSchedule, Notes: notesOf(m, vc)}
 	v.Tone, v.Head, v.Lead = headline(m)
 	for _, b := range m.Backups {
 		v.Backups = append(v.Backups, backupViewOf(b))
@@ -217,7 +232,9 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	if m.Pack != nil {
 		v.Tasks = append(v.Tasks, packTask(m))
 	}
-	if m.Scrub != nil && m.Scrub.Running != nil {
+	if m.Scrub != nil && m.Scrub.Running == nil {
+		v.NextScrub = m.Scrub.Next
+	} else if m.Scrub != nil {
 		w := verifyTask("Scrubbing", *m.Scrub.Running, 0, m.Scrub.Started)
 		if m.Scrub.Waits != "" {
 			w.Text = "waiting for a " + plain(m.Scrub.Waits)
@@ -237,7 +254,7 @@ func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 		v.Size = plaintext.Size(b.SizeBytes)
 	}
 	if open && b.FreeBytes >= 0 {
-		v.Free = plaintext.Size(b.FreeBytes)
+		v.Free, v.Disk = plaintext.Size(b.FreeBytes), gaugeOf(b)
 	}
 	v.Kind = describeRole(b.Role)
 	if b.State != following && b.State != standby && b.State != recovering {
@@ -364,95 +381,4 @@ func latestViewOf(samples []sample) *latestView {
 		v.Lag = formatDuration(lag)
 	}
 	return v
-}
-
-// recoveryTask describes the progress of a resync. It prefers bytes, because transactions vary in
-// size. Storages that do not report sizes count as 0 bytes.
-func recoveryTask(r Recovery) taskView {
-	w := taskView{Title: "Resyncing", Since: r.Started, Part: -1}
-	switch raidstorage.RecoveryPhase(r.Phase) {
-	case raidstorage.PhaseCompare:
-		w.Text = "comparing with the other backends"
-		return w
-	case raidstorage.PhaseJoin:
-		w.Text = "caught up, joining the in-sync set"
-		return w
-	case raidstorage.PhaseAlign:
-		w.Text = "packing to match the other backends"
-		return w
-	}
-	w.Text = fmt.Sprintf("%s copied", plural(r.Transactions, "transaction", "transactions"))
-	if r.Bytes > 0 {
-		w.Text = plaintext.Size(r.Bytes) + " copied"
-	}
-	switch {
-	case r.BytesToDo > 0:
-		w.Part = float64(r.Bytes) / float64(r.Bytes+r.BytesToDo)
-		w.Text = fmt.Sprintf("%s of %s copied", plaintext.Size(r.Bytes), plaintext.Size(r.Bytes+r.BytesToDo))
-	case r.TransactionsToDo > 0:
-		w.Part = float64(r.Transactions) / float64(r.Transactions+r.TransactionsToDo)
-	}
-	if r.Left > 0 && w.Part >= 0 {
-		w.Left = formatDuration(r.Left)
-	}
-	return w
-}
-
-// packTask describes the phase of a pack. Its remaining time is unknown.
-func packTask(m Mirror) taskView {
-	p := m.Pack
-	w := taskView{Title: "Packing", Since: p.Started, Part: -1}
-	switch raidstorage.PackPhase(p.Phase) {
-	case raidstorage.PackWaiting:
-		w.Text = "waiting for " + plain(p.Reason)
-		if p.Reason == "" {
-			w.Text = "starting"
-		}
-	case raidstorage.PackFinding:
-		w.Text = "finding unreferenced objects"
-	case raidstorage.PackPreparing:
-		w.Text = "writing the packed files"
-	case raidstorage.PackPacking:
-		w.Text = fmt.Sprintf("%d of %d backends packed", len(p.Packed), len(m.Membership.InSync))
-	case raidstorage.PackComparing:
-		w.Text = fmt.Sprintf("comparing the packed backends: %s so far", plural(p.Compared, "object", "objects"))
-	}
-	if len(p.Failed) > 0 {
-		w.Text += "; failed on " + plain(joinNames(p.Failed))
-	}
-	return w
-}
-
-// verifyTask describes the progress of a verification. The fraction of the first step is estimated
-// from the transactions' times, if first is known. The second step compares objects, whose number
-// is unknown.
-func verifyTask(title string, v Verify, first TID, since time.Time) taskView {
-	w := taskView{Title: title, Since: since, Part: -1}
-	if v.Phase == string(raidstorage.VerifyObjects) {
-		w.Text = fmt.Sprintf("step 2 of 2: %s compared", plural(v.Objects, "object", "objects"))
-	} else {
-		w.Text = fmt.Sprintf("step 1 of 2: %s compared", plural(v.Transactions, "transaction", "transactions"))
-		if first != 0 && v.Through > first && v.TID >= first {
-			w.Part = float64(v.TID-first) / float64(v.Through-first)
-		}
-	}
-	if v.Findings > 0 {
-		w.Text += ", " + plural(v.Findings, "difference", "differences")
-	}
-	return w
-}
-
-// verifications returns the running verifications of m that the admin API has started.
-func (s *Server) verifications(m Mirror) (all []taskView) {
-	for _, j := range s.allJobs() {
-		if j.key.op != OpVerify || j.key.mirror != m.Name {
-			continue
-		}
-		w := taskView{Title: "Verifying", Text: "starting", Part: -1, Since: j.started}
-		if latest, first := j.verifyProgress(); latest != nil {
-			w = verifyTask(w.Title, *latest, first, j.started)
-		}
-		all = append(all, w)
-	}
-	return all
 }

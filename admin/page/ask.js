@@ -1,4 +1,5 @@
 // The confirmation dialog: it describes an operation, requests it and shows the result.
+import { authorization, hasToken, keepToken } from './token.js'
 
 const $ = selector => document.querySelector(selector)
 const dialog = $('#ask'), form = dialog.querySelector('form')
@@ -10,7 +11,7 @@ let button, asking = false, look
 let place // the element that contains, or contained, the button
 let fading
 let question = 0 // incremented each time the dialog opens
-let counting = null // aborts the estimate in progress
+let counting = null // aborts the estimate or the search for a path that is in progress
 
 // watchButtons opens the dialog for each operation button, and calls changed after an operation.
 export function watchButtons(changed) {
@@ -21,7 +22,8 @@ export function watchButtons(changed) {
 	})
 	form.addEventListener('submit', e => {
 		e.preventDefault()
-		if (asking) act()
+		if (button.dataset.op === 'path') findPath()
+		else if (asking) act()
 	})
 	part('.close').addEventListener('click', () => dialog.close())
 	part('.estimate').addEventListener('click', estimate)
@@ -34,7 +36,7 @@ export function watchButtons(changed) {
 
 // renewQuestion updates the open dialog after the page has changed.
 export function renewQuestion() {
-	if (!asking) return
+	if (!asking || button.dataset.op === 'path') return
 	const now = [...document.querySelectorAll('main button[data-op]')].find(b => b.dataset.key === button.dataset.key)
 	part('.do').disabled = !now || counting !== null
 	if (now) {
@@ -57,12 +59,13 @@ function open(b) {
 	}
 	tell('', '')
 	part('.do').hidden = part('.do').disabled = false
-	part('.do').textContent = b.textContent
+	part('.do').textContent = b.dataset.op === 'path' ? 'Find' : b.textContent
 	part('.estimate').hidden = b.dataset.op !== 'pack'
 	part('.estimate').disabled = false
 	part('.close').textContent = 'Cancel'
 	dialog.showModal()
 	if (!part('[data-field]:not([hidden])')) part('grave' in b.dataset ? '.close' : '.do').focus()
+	if (b.dataset.op === 'path' && b.dataset.body && !needsToken()) findPath()
 }
 
 function show(label, yes) {
@@ -86,19 +89,12 @@ function tell(tone, ...texts) {
 	paragraphs(part('.answer'), texts)
 }
 
-// The token is stored for this tab only or, without session storage, for this page.
-let token = ''
-try { token = sessionStorage.getItem('zeoraid-token') ?? '' } catch {}
-function keepToken(text) {
-	token = text
-	try { sessionStorage.setItem('zeoraid-token', text) } catch {}
-}
-function needsToken() { return $('main').dataset.acts === 'token' && !token }
+function needsToken() { return $('main').dataset.acts === 'token' && !hasToken() }
 
 async function act() {
-	const { op, mirror, copy, fields } = button.dataset
+	const { op, mirror, copy, fields, route } = button.dataset
 	const name = button.textContent, input = form.elements
-	const body = {}
+	const body = JSON.parse(button.dataset.body ?? '{}')
 	if (copy) body.backend = decodeURIComponent(copy)
 	if (fields === 'reason' && input.reason.value.trim()) body.reason = input.reason.value.trim()
 	if (fields === 'days') body.days = input.days.valueAsNumber
@@ -111,7 +107,7 @@ async function act() {
 	const order = new AbortController()
 	let answer
 	await new Promise(taken => {
-		answer = ask(`mirrors/${mirror}/${op}`, body, order, taken)
+		answer = ask(route ?? `mirrors/${mirror}/${op}`, body, order, taken)
 		answer.then(taken)
 	})
 	const first = await Promise.race([answer, new Promise(done => setTimeout(done, patience))])
@@ -136,25 +132,59 @@ async function act() {
 	look()
 }
 
-// estimate shows what a pack would remove. The server does not pack in the meantime.
-async function estimate() {
+// query sends a request that changes nothing, and returns its result. It returns nothing if the dialog
+// was closed or shows a failure.
+async function query(op, body, waiting) {
 	if (!form.reportValidity()) return
-	const input = form.elements
-	if (!input.token.disabled) keepToken(input.token.value.trim())
+	const { token } = form.elements
+	if (!token.disabled) keepToken(token.value.trim())
 	const mine = counting = new AbortController()
 	part('.do').disabled = part('.estimate').disabled = true
-	tell('', 'Estimating. This may take several minutes and changes no data.')
-	const end = await ask(`mirrors/${button.dataset.mirror}/pack`, { days: input.days.valueAsNumber, dry_run: true }, mine)
+	tell('', waiting)
+	const end = await ask(`mirrors/${button.dataset.mirror}/${op}`, body, mine)
 	if (counting === mine) counting = null
 	if (mine.signal.aborted && mine.signal.reason !== late) return
 	part('.do').disabled = part('.estimate').disabled = false
 	if (end.status === 401) return askToken()
 	if (end.failure) return tell('bad', end.failure.text, end.failure.hint)
+	return end
+}
+
+// findPath shows the steps from the root to an object.
+async function findPath() {
+	const body = button.dataset.body ? JSON.parse(button.dataset.body) : { oid: form.elements.oid.value.trim() }
+	const end = await query('path', body, 'Searching. This may take several minutes.')
+	if (!end) return
+	const { state, steps, omitted } = end.path
+	tell('', {
+		live: 'The object is in use.',
+		garbage: 'The object is garbage: it cannot be reached from the root, and a pack will remove it.',
+		missing: steps.length ? 'The object does not exist, so the last reference dangles.' : 'The object does not exist.',
+		unknown: 'No path was found, but some records cannot be parsed.',
+	}[state] + (omitted ? ` ${omitted} steps in the middle are omitted.` : ''))
+	const element = (name, ...children) => {
+		const e = document.createElement(name)
+		e.append(...children)
+		return e
+	}
+	const list = element('ol', ...steps.map((s, i) => element('li', element('b', s.name || (i ? '…' : 'root')),
+		element('small', `${s.class || 'missing'} · 0x${s.oid.replace(/^0+(?=.)/, '')}`))))
+	list.className = 'steps'
+	part('.answer').append(list)
+	part('.do').hidden = 'body' in button.dataset
+	part('.close').textContent = 'Close'
+	part('.close').focus()
+}
+
+// estimate shows what a pack would remove. The server does not pack in the meantime.
+async function estimate() {
+	const end = await query('pack', { days: form.elements.days.valueAsNumber, dry_run: true }, 'Estimating. This may take several minutes and changes no data.')
+	if (!end) return
 	const { revisions, objects, bytes } = end.estimate
 	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and free ${size(bytes)} on each backend.`, end.hint)
 }
 
-function size(n) {
+export function size(n) {
 	const units = ['bytes', 'KB', 'MB', 'GB', 'TB']
 	let i = 0
 	for (; n >= 999.5 && i < units.length - 1; i++) n /= 1000
@@ -194,8 +224,7 @@ async function ask(path, body, order, taken) {
 }
 
 async function send(path, body, signal, taken) {
-	const headers = { 'Content-Type': 'application/json' }
-	if (token) headers.Authorization = 'Bearer ' + token
+	const headers = { 'Content-Type': 'application/json', ...authorization() }
 	const answer = await fetch(path, { method: 'POST', headers, body: JSON.stringify(body), signal })
 	const lines = answer.body.pipeThrough(new TextDecoderStream()).getReader()
 	let rest = '', last = null

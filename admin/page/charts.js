@@ -1,15 +1,18 @@
-// Draws the charts of the last hour.
+// Draws the charts of the last hour and of the growth.
+import { size } from './ask.js'
 
-const height = 88, top = 14, bottom = 16
+const top = 14, bottom = 16
 const charts = {
 	commits: all => [{ values: all.commits }],
 	loads: all => [{ values: all.loads }],
 	latency: all => all.copies.map(c => ({ name: c.name, values: c.latency })),
 	lag: all => all.copies.map(c => ({ name: c.name, values: c.lag })),
+	growth: all => [{ values: all.sizes }],
 }
 const written = { // formatters by chart
 	commits: number,
 	loads: number,
+	growth: size,
 	latency: v => v < 1 ? number(v * 1000) + ' µs' : number(v) + ' ms',
 	lag: v => v < 120 ? number(v) + ' s' : v < 7200 ? number(v / 60) + ' min' : number(v / 3600) + ' h',
 }
@@ -18,11 +21,10 @@ let latest = {}
 // draw shows the series of each mirror, by name.
 export function draw(mirrors) {
 	latest = mirrors
-	for (const box of document.querySelectorAll('.charts')) {
-		const all = mirrors[box.dataset.mirror]
-		for (const figure of box.querySelectorAll('figure')) {
-			if (all?.times.length > 1) plot(figure, all.times, charts[figure.dataset.chart](all))
-		}
+	for (const figure of document.querySelectorAll('figure[data-chart]')) {
+		const { chart } = figure.dataset, mirror = mirrors[figure.closest('[data-mirror]').dataset.mirror]
+		const all = chart === 'growth' ? mirror?.growth : mirror
+		if (all?.times.length > 1) plot(figure, all.times, charts[chart](all))
 	}
 }
 
@@ -32,7 +34,8 @@ function plot(figure, times, lines) {
 	const box = figure.querySelector('.plot'), write = written[figure.dataset.chart]
 	const svg = node('svg', { role: 'img' })
 	box.replaceChildren(svg, ...(lines.length > 1 ? [legend(lines)] : []))
-	const width = box.clientWidth, first = times[0], last = times.at(-1)
+	const width = box.clientWidth, height = svg.clientHeight, first = times[0], last = times.at(-1)
+	const clock = last - first > 12 * 3600e3 ? date : time
 	const highest = Math.max(0, ...lines.flatMap(l => l.values))
 	const most = figure.dataset.chart === 'lag' ? roundTime(highest) : ceiling(highest)
 	const x = t => (t - first) / (last - first) * width
@@ -48,7 +51,7 @@ function plot(figure, times, lines) {
 	const said = j => lines.filter(l => l.values[j] !== null)
 		.map(l => (lines.length > 1 ? l.name + ' ' : '') + write(l.values[j])).join(', ') || 'unknown'
 	svg.setAttribute('aria-label', `${clock(first)} to ${clock(last)}; highest ${write(highest)}; now ${said(times.length - 1)}`)
-	point(svg, times, x, width, said)
+	point(svg, times, x, width, j => `${clock(times[j])}: ${said(j)}`)
 }
 
 // point shows the values at the time under the pointer.
@@ -59,8 +62,8 @@ function point(svg, times, x, width, said) {
 		const t = (e.clientX - svg.getBoundingClientRect().left) / width
 		const wanted = times[0] + t * (times.at(-1) - times[0])
 		const j = times.reduce((best, v, i) => Math.abs(v - wanted) < Math.abs(times[best] - wanted) ? i : best, 0)
-		at.setAttribute('d', `M${x(times[j])} ${top}V${height - bottom}`)
-		label.textContent = `${clock(times[j])}: ${said(j)}`
+		at.setAttribute('d', `M${x(times[j])} ${top}V${svg.clientHeight - bottom}`)
+		label.textContent = said(j)
 	})
 	svg.addEventListener('pointerleave', () => {
 		at.removeAttribute('d')
@@ -108,7 +111,9 @@ function roundTime(v) {
 
 function number(v) { return v >= 10 || v === Math.round(v) ? Math.round(v).toLocaleString() : v.toPrecision(2) }
 
-function clock(unix) { return new Date(unix).toLocaleTimeString([], { timeStyle: 'short' }) }
+function time(unix) { return new Date(unix).toLocaleTimeString([], { timeStyle: 'short' }) }
+
+function date(unix) { return new Date(unix).toLocaleDateString([], { dateStyle: 'medium' }) }
 
 function text(x, y, content, anchor = 'start') {
 	const t = node('text', { x, y, 'text-anchor': anchor })

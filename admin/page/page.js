@@ -3,6 +3,7 @@
 // the focus, open details and the position of screen readers.
 import { draw } from './charts.js'
 import { watchButtons, renewQuestion } from './ask.js'
+import { authorization, keepToken } from './token.js'
 
 const calm = 3000, busy = 1000, patience = 10000, chartsEvery = 10000
 const $ = selector => document.querySelector(selector)
@@ -16,6 +17,27 @@ look()
 document.addEventListener('visibilitychange', look)
 addEventListener('pageshow', e => { if (e.persisted) look() })
 addEventListener('online', look)
+// The content security policy forbids submitting forms, so that nothing can send the token elsewhere.
+document.addEventListener('submit', e => {
+	if (!e.target.closest('main')) return
+	e.preventDefault()
+	const fields = new FormData(e.target)
+	if (e.target.matches('.search')) {
+		location.search = new URLSearchParams([...fields].filter(([, value]) => value.trim()))
+		return
+	}
+	keepToken(fields.get('key').trim())
+	e.target.reset()
+	look()
+})
+
+// address returns the URL for a refresh. A search is not repeated: its results stay as they are.
+function address() {
+	const query = new URLSearchParams(location.search), results = $('[data-results]')
+	query.delete('keep')
+	if (results) query.set('keep', results.dataset.key)
+	return `${location.pathname}?${query}`
+}
 
 async function look() {
 	clearTimeout(timer)
@@ -23,7 +45,7 @@ async function look() {
 	const mine = ++asked
 	let pause = calm
 	try {
-		const answer = await get(location.pathname)
+		const answer = await get(address())
 		const page = new DOMParser().parseFromString(await answer.text(), 'text/html')
 		if (mine !== asked) return // a newer request has superseded this one
 		const main = page.querySelector('main[data-build]')
@@ -38,7 +60,7 @@ async function look() {
 		renewQuestion()
 		found()
 		if ($('main progress')) pause = busy
-		if (Date.now() - drawn >= chartsEvery) {
+		if ($('.plot') && (Date.now() - drawn >= chartsEvery || $('.plot:empty'))) {
 			draw(await (await get('page/hour')).json())
 			drawn = Date.now()
 		}
@@ -51,7 +73,7 @@ async function look() {
 }
 
 async function get(path) {
-	const answer = await fetch(path, { cache: 'no-store', signal: AbortSignal.timeout(patience) })
+	const answer = await fetch(path, { cache: 'no-store', headers: authorization(), signal: AbortSignal.timeout(patience) })
 	if (!answer.ok) throw new Error(`HTTP status: ${answer.status} ${answer.statusText}.`)
 	return answer
 }
@@ -60,6 +82,7 @@ function found() {
 	heard = new Date()
 	$('#lost').hidden = true
 	document.documentElement.classList.remove('lost')
+	document.documentElement.classList.add('loaded')
 }
 
 function lose(err) {
@@ -77,10 +100,13 @@ function clock(t, exact) { return t.toLocaleTimeString([], { timeStyle: exact ? 
 function localize(root) {
 	const today = new Date().toDateString()
 	for (const e of root.querySelectorAll('time')) {
-		const t = new Date(e.dateTime)
+		const t = new Date(e.dateTime), exact = e.className === 'exact'
 		e.title = t.toLocaleString([], { dateStyle: 'full', timeStyle: 'long' })
-		e.textContent = t.toDateString() === today ? clock(t, e.className === 'exact') :
-			t.toLocaleString([], { day: 'numeric', month: 'short', hour: '2-digit', minute: '2-digit' })
+		e.textContent = t.toDateString() === today ? clock(t, exact) :
+			t.toLocaleString([], {
+				year: t.getFullYear() === new Date().getFullYear() ? undefined : 'numeric',
+				day: 'numeric', month: 'short', hour: '2-digit', minute: '2-digit', second: exact ? '2-digit' : undefined,
+			})
 	}
 }
 

@@ -61,6 +61,7 @@ func (s *service) standaloneAdmin(ctx context.Context) (api *admin.Server, l net
 		return nil, nil, nil
 	}
 	cfg := s.adminConfig(s.Config, func(*config.Config) {})
+	cfg.StateDirs = stateDirs(s.Config)
 	if cfg.Token, err = s.adminToken(); err != nil {
 		return nil, nil, err
 	}
@@ -101,4 +102,15 @@ func (s *service) serveStandalone(ctx context.Context, listeners []net.Listener,
 		group.Go(func() error { return s.ignoreTimeout(lateOperations, api.Shutdown(grace)) })
 	}
 	return s.shutdown(grace, &group)
+}
+
+// stateDirs maps the names of the served mirrors to their state directories.
+func stateDirs(cfg *config.Config) map[string]string {
+	dirs := make(map[string]string)
+	for _, s := range cfg.Storages {
+		if m, ok := s.Kind.(*config.Mirror); ok && m.StateDir != "" {
+			dirs[s.Name] = m.StateDir
+		}
+	}
+	return dirs
 }

@@ -4,25 +4,14 @@ package txnlog
 import (
 	"context"
 	"iter"
-	"strings"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Filter selects transactions. Both bounds are inclusive, and an empty text matches everything.
-type Filter struct {
-	Since, Until storage.TID
-	// User is the whole user field or its last words. Zope writes the path of the user folder, a
-	// space and the user's id.
-	User string
-	Grep string // part of the description, in any case
-}
-
-func (f Filter) matches(m storage.Meta) bool {
-	return (f.User == "" || strings.HasSuffix(" "+string(m.User), " "+f.User)) &&
-		(f.Grep == "" || strings.Contains(strings.ToLower(string(m.Description)), strings.ToLower(f.Grep)))
-}
+// Filter selects transactions.
+type Filter = txnsearch.Filter
 
 // Entry describes a transaction.
 type Entry struct {
@@ -41,7 +30,7 @@ func Search(ctx context.Context, s storage.Storage, f Filter) iter.Seq2[Entry, e
 	return func(yield func(Entry, error) bool) {
 		if archived, ok := s.(*location.Archived); ok { // its records need not be downloaded
 			for info, err := range archived.Point.Metadata(ctx, f.Since, f.Until) {
-				if (err != nil || f.matches(info.Meta)) && !yield(newEntry(info.Meta, info.Records), err) {
+				if (err != nil || f.Matches(info.Meta)) && !yield(newEntry(info.Meta, info.Records), err) {
 					return
 				}
 			}
@@ -52,7 +41,7 @@ func Search(ctx context.Context, s storage.Storage, f Filter) iter.Seq2[Entry, e
 				yield(Entry{}, err)
 				return
 			}
-			if !f.matches(txn.Meta) {
+			if !f.Matches(txn.Meta) {
 				continue
 			}
 			entry := newEntry(txn.Meta, 0)

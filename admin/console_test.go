@@ -1,0 +1,200 @@
+package admin_test
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// secret stands for personal data that is also markup.
+const secret = "<b>secret</b>"
+
+// fakeZEO has one client and one conflict, whose texts are all secret.
+type fakeZEO struct{}
+
+func (fakeZEO) Status() map[string]zeoserver.Status { return map[string]zeoserver.Status{"main": {}} }
+
+func (fakeZEO) Clients() []zeoserver.Client {
+	return []zeoserver.Client{{ID: "abc", Storage: "main", Label: secret, State: zeoserver.ClientVoted, Since: time.Now(), User: secret, Description: secret}}
+}
+
+func (z fakeZEO) Disconnect(context.Context, string) (zeoserver.Client, error) {
+	return z.Clients()[0], nil
+}
+
+func (fakeZEO) Conflicts(context.Context, string, int) zeoserver.Conflicts {
+	return zeoserver.Conflicts{Objects: []zeoserver.HotObject{{Class: secret, Examples: []zeoserver.ConflictExample{{Description: secret, OtherUser: secret}}}}}
+}
+
+// commitAs commits one object with a user and a description.
+func commitAs(t testing.TB, s storage.Storage, user, description string, oid storage.OID, data string) error {
+	rev, _ := s.LoadBefore(t.Context(), oid, storage.MaxTID) // a new object has no serial
+	txn, err := voteAs(t, s, user, description, oid, rev.Serial, data)
+	if err == nil {
+		_, err = txn.Finish(t.Context())
+	}
+	return err
+}
+
+func voteAs(t testing.TB, s storage.Storage, user, description string, oid storage.OID, serial storage.TID, data string) (storage.Txn, error) {
+	txn, err := s.Begin(t.Context(), storage.Meta{User: []byte(user), Description: []byte(description)})
+	if err != nil {
+		return nil, err
+	}
+	if err = txn.Store(t.Context(), oid, serial, []byte(data)); err == nil {
+		_, err = txn.Vote(t.Context())
+	}
+	if err != nil {
+		txn.Abort(t.Context())
+	}
+	return txn, err
+}
+
+// record returns a pickled object of a class, such as "shop\nCounter", with padding and references.
+func record(class string, padding int, refs ...storage.OID) string {
+	text := "c" + class + "\n.(V" + strings.Repeat("x", padding) + "\n"
+	for _, oid := range refs {
+		text += "C\x08\x00\x00\x00\x00\x00\x00" + string([]byte{byte(oid >> 8), byte(oid)}) + "Q"
+	}
+	return text + "t."
+}
+
+func TestPersonalDataNeedsTheTokenAndStaysText(t *testing.T) {
+	t.Parallel()
+	const token = "0123456789abcdef"
+	r := newRig(t, func(cfg *admin.Config) { cfg.Token, cfg.ZEO = token, fakeZEO{} })
+	r.client.Token = token
+	if err := commitAs(t, r.mirror, secret, secret, 0, record("shop\n"+secret, 1, 7)); err != nil {
+		t.Fatal(err)
+	}
+	r.must(admin.OpUsage, admin.Request{})
+	r.must(admin.OpVerify, admin.Request{})
+	if _, err := r.client.Disconnect(t.Context(), "abc", nil); err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range []string{
+		"/clients", "/conflicts", "/mirrors/main/transactions", "/mirrors/main/usage",
+		"/?view=clients", "/?view=conflicts", "/?view=transactions", "/?view=usage", "/?view=verification",
+	} {
+		page := strings.HasPrefix(path, "/?")
+		for _, header := range []string{"", "Bearer wrong"} {
+			a, body := r.ask("GET", path, "", "Authorization", header)
+			if strings.Contains(body, "secret") || page && !strings.Contains(body, "needs the admin token") || !page && a.StatusCode != http.StatusUnauthorized {
+				t.Errorf("%s with %q: %s\n%s", path, header, a.Status, body)
+			}
+		}
+		a, body := r.ask("GET", path, "", "Authorization", "Bearer "+token)
+		if a.StatusCode != http.StatusOK || !strings.Contains(body, "secret") || strings.Contains(body, secret) {
+			t.Errorf("%s with the token: %s\n%s", path, a.Status, body)
+		}
+	}
+	for _, path := range []string{"/", "/?view=unknown", "/status", "/metrics", "/page/hour"} {
+		if a, body := r.ask("GET", path, ""); a.StatusCode != http.StatusOK || strings.Contains(body, "secret") {
+			t.Errorf("%s: %s\n%s", path, a.Status, body)
+		}
+	}
+}
+
+func TestTransactionsAreSearchedNewestFirst(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, nil)
+	for i := range 7 {
+		if err := commitAs(t, r.mirror, []string{"/acl_users ann", "bob"}[i%2], fmt.Sprint("/News/", i), 0, "x"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var found []string
+	for until := "now"; until != admin.TID(0).String(); {
+		var list admin.Transactions
+		if _, body := r.ask("GET", "/mirrors/main/transactions?user=ann&grep=news&limit=3&until="+until, ""); json.Unmarshal([]byte(body), &list) != nil {
+			t.Fatal(body)
+		}
+		for _, txn := range list.Transactions {
+			found = append(found, txn.Description)
+		}
+		until = list.Next.String()
+	}
+	if got := strings.Join(found, " "); got != "/News/6 /News/4 /News/2 /News/0" {
+		t.Error(got)
+	}
+	for query, want := range map[string]string{"limit=0": "limit must be", "since=never": "invalid since", "since=now&until=2020-01-01": "since is later"} {
+		if a, body := r.ask("GET", "/mirrors/main/transactions?"+query, ""); a.StatusCode != http.StatusBadRequest || !strings.Contains(body, want) {
+			t.Errorf("%s: %s %s", query, a.Status, body)
+		}
+	}
+}
+
+func TestClientsThroughAStandby(t *testing.T) {
+	t.Parallel()
+	h := newHosts(t)
+	if _, err := h.client("two").Clients(t.Context(), ""); err == nil || !strings.Contains(err.Error(), "no leader") {
+		t.Errorf("without a leader: %v", err)
+	}
+	h.leads("one", h.at["one"])
+	term, err := admin.New(admin.Config{ZEO: fakeZEO{}, Token: "0123456789abcdef", Cluster: h.members["one"], Host: "one"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer term.Shutdown(context.Background())
+	h.servers["one"].Lead(term)
+	standby := h.client("two")
+	if _, err := standby.Conflicts(t.Context(), "", 0); err == nil || !strings.Contains(err.Error(), "requires a token") {
+		t.Errorf("without the token: %v", err)
+	}
+	standby.Token = "0123456789abcdef"
+	if list, err := standby.Clients(t.Context(), "main"); err != nil || list.Clients[0].Label != secret {
+		t.Errorf("%+v, %v", list, err)
+	}
+	if end, err := standby.Disconnect(t.Context(), "abc", nil); err != nil || end.Client == nil {
+		t.Errorf("%+v, %v", end, err)
+	}
+}
+
+// A standby records the leader's sizes, and shows them when it leads after a restart.
+func TestGrowthSurvivesARestartAndAFailover(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		dirs, start := map[string]string{"main": t.TempDir()}, time.Now()
+		host := &member{status: cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}}}
+		standby := func() *rig {
+			return newRig(t, func(cfg *admin.Config) {
+				cfg.Mirrors, cfg.StateDirs, cfg.Cluster, cfg.Host = nil, dirs, host, "two"
+				cfg.FetchStatus = func(context.Context, string) ([]byte, error) {
+					size := 1e9 + 1e6*int64(time.Since(start)/time.Hour)
+					return json.Marshal(admin.Status{Cluster: &admin.Cluster{Role: string(cluster.Leads)},
+						Mirrors: []admin.Mirror{{Name: "main", Backends: []admin.Backend{{State: "in sync", SizeBytes: size}}}}})
+				}
+			})
+		}
+		first := standby()
+		time.Sleep(10*time.Hour + 30*time.Minute)
+		if err := first.server.Shutdown(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		second := standby()
+		term, err := admin.New(admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": second.mirror}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer term.Shutdown(context.Background())
+		second.server.Lead(term)
+		synctest.Wait()
+		if page := second.page(); !strings.Contains(page, "10 MB in 10 hours") {
+			file, _ := os.ReadFile(filepath.Join(dirs["main"], "growth.log"))
+			t.Errorf("the file:\n%s\nthe page:\n%s", file, page)
+		}
+	})
+}

@@ -1,0 +1,106 @@
+package admin
+
+import (
+	"path/filepath"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/growth"
+)
+
+// Each host of a cluster records the growth in its own state directory. A standby takes the sizes
+// from the leader's status, so the history has no gap when it becomes the leader.
+
+const (
+	growthFile = "growth.log"
+	// growthPoll is how often a missing sample is retried. A new server or leader gets this long to
+	// measure its blobs.
+	growthPoll = 5 * time.Minute
+)
+
+func newGrowthLogs(cfg Config) map[string]*growth.Log {
+	logs := make(map[string]*growth.Log)
+	for name := range cfg.Mirrors {
+		logs[name] = new(growth.Log)
+	}
+	for name, dir := range cfg.StateDirs {
+		logs[name] = &growth.Log{Path: filepath.Join(dir, growthFile)}
+	}
+	return logs
+}
+
+// recordGrowth samples the size of each mirror once an hour, until Shutdown.
+func (s *Server) recordGrowth() {
+	ticker := time.NewTicker(growthPoll)
+	defer ticker.Stop()
+	failing := make(map[string]bool)
+	save := func(name string) {
+		err := s.growth[name].Sync(s.ctx)
+		if err != nil && !failing[name] && s.ctx.Err() == nil {
+			s.cfg.Logger.Warn("cannot update the growth history", "mirror", name, "err", err, "hint", "only the chart on the web page is affected")
+		}
+		failing[name] = err != nil
+	}
+	for name := range s.growth {
+		save(name)
+	}
+	for {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		for name, log := range s.growth {
+			if now := s.cfg.Clock(); log.Due(now) {
+				if size := s.settledSize(name); size > 0 {
+					log.Add(growth.Sample{Time: now, Bytes: size})
+					save(name)
+				}
+			}
+		}
+	}
+}
+
+// settledSize returns the size of a mirror, or 0 if it is unknown or may still lack the blobs.
+func (s *Server) settledSize(mirror string) int64 {
+	var st Status
+	switch term := s.termServer.Load(); {
+	case term != nil:
+		st = term.Status()
+	case s.cfg.Cluster == nil:
+		st = s.Status()
+	case s.cfg.FetchStatus != nil:
+		if own := s.cfg.Cluster.Status(); own.Role == cluster.StandsBy {
+			st, _ = s.fetchStatus(s.ctx, own.Leader.Name) // retried at the next poll
+		}
+	}
+	for _, served := range st.Servers {
+		if served.Name == mirror && st.Time.Sub(served.Start) < growthPoll {
+			return 0
+		}
+	}
+	for _, m := range st.Mirrors {
+		if m.Name == mirror {
+			return m.size()
+		}
+	}
+	return 0
+}
+
+// size returns the size of the largest in-sync backend, or 0 if it is unknown.
+func (m Mirror) size() (bytes int64) {
+	for _, b := range m.Backends {
+		if b.State == inSync {
+			bytes = max(bytes, b.SizeBytes)
+		}
+	}
+	return bytes
+}
+
+// growthOf returns the recorded sizes of a mirror, oldest first.
+func (s *Server) growthOf(mirror string) []growth.Sample {
+	if log := s.growth[mirror]; log != nil {
+		return log.Samples(s.cfg.Clock())
+	}
+	return nil
+}

@@ -1,0 +1,201 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// The views other than the overview show personal data. If there is a token, the server renders
+// their contents only for a request that has it. A browser first gets a form instead, and the script
+// then repeats the request with the token.
+
+// consoleTab is a view in the navigation.
+type consoleTab struct {
+	Name, Label string
+	About       string
+	perMirror   bool
+	fill        func(*Server, *http.Request, *consoleView) *Failure
+}
+
+func consoleTabs() []consoleTab {
+	return []consoleTab{
+		{Name: "overview", Label: "Overview"},
+		{"clients", "Clients", "A client that holds the commit lock comes first. Rates cover the last minute.", false, (*Server).fillClients},
+		{"conflicts", "Conflicts", "The objects with the most conflicts. Recent conflicts weigh most.", false, (*Server).fillConflicts},
+		{"usage", "Usage", "What occupies the space, what adds to it, and what a pack would free.", true, (*Server).fillUsage},
+		{"transactions", "Transactions", "Newest first. Zope puts the request path into the description.", true, (*Server).fillTransactions},
+		{"verification", "Verification", "Whether the backends agree, and whether every reference leads to an object.", true, (*Server).fillVerification},
+	}
+}
+
+// consoleView is the data of the selected view.
+type consoleView struct {
+	consoleTab
+	Tabs    []consoleTab
+	Mirror  string   // the selected one
+	Mirrors []string // to choose from
+	CanAct  bool
+	Locked  bool // the request lacks the token
+	Refused bool // it has a wrong one
+	Failure *Failure
+	Query   url.Values
+	Kept    bool // the browser keeps the results that it has; see page.js
+	status  Status
+
+	Clients      *clientsView
+	Conflicts    *Conflicts
+	Usage        *usageView
+	Transactions *Transactions
+	Verification *verificationView
+	References   *referencesView
+	Tasks        []taskView
+	Actions      []action
+}
+
+// Link returns the URL of a view of a mirror.
+func (v consoleView) Link(view, mirror string) string {
+	query := url.Values{"view": {view}}
+	if len(v.status.Mirrors) > 1 && mirror != "" {
+		query.Set("mirror", mirror)
+	}
+	return "?" + query.Encode()
+}
+
+// Older returns the URL that continues the search for transactions.
+func (v consoleView) Older() string {
+	query := url.Values{"view": {v.Name}, "until": {v.Transactions.Next.String()}}
+	for _, name := range []string{"mirror", "user", "grep", "since", "limit"} {
+		if value := v.Query.Get(name); value != "" {
+			query.Set(name, value)
+		}
+	}
+	return "?" + query.Encode()
+}
+
+// consoleViewOf returns the view that r selects. An unknown view is the overview.
+func (s *Server) consoleViewOf(r *http.Request, st Status, level access) consoleView {
+	query, tabs := r.URL.Query(), consoleTabs()
+	v := consoleView{Tabs: tabs, Query: query, Mirror: query.Get("mirror"), CanAct: level != accessReadOnly, Kept: query.Has("keep"), status: st}
+	v.consoleTab = tabs[max(0, slices.IndexFunc(tabs, func(t consoleTab) bool { return t.Name == query.Get("view") }))]
+	if names := s.mirrorNames(); len(names) > 0 && v.perMirror {
+		v.Mirror, v.Mirrors = cmp.Or(v.Mirror, names[0]), names
+	}
+	switch why, standby := r.Context().Value(notForwardedKey{}).(string); {
+	case v.fill == nil:
+	case standby:
+		v.Failure = &Failure{Text: why}
+	case level == accessToken && !s.authenticated(r):
+		v.Locked, v.Refused = true, r.Header.Get("Authorization") != ""
+	case v.perMirror && s.cfg.Mirrors[v.Mirror] == nil:
+		v.Failure = &Failure{Text: s.noMirror(v.Mirror)}
+	default:
+		v.Failure = v.fill(s, r, &v)
+	}
+	if !v.CanAct {
+		v.Actions = nil
+	}
+	return v
+}
+
+// maxClientRows bounds the clients on the page. Those that matter come first.
+const maxClientRows = 200
+
+type clientsView struct {
+	Rows                 []clientRow
+	Total, Waiting       int
+	LoadRate, CommitRate float64
+	Several              bool // storages
+}
+
+type clientRow struct {
+	ZEOClient
+	Tone       tone
+	Age, For   string
+	Disconnect action
+}
+
+// slowLock is how long a client may hold the commit lock before the page highlights it.
+const slowLock = 5 * time.Second
+
+func (s *Server) fillClients(r *http.Request, v *consoleView) *Failure {
+	list, f := s.clients("")
+	if f != nil {
+		return f
+	}
+	v.Clients = &clientsView{Total: len(list.Clients)}
+	for i, c := range list.Clients {
+		v.Clients.LoadRate += c.LoadRate
+		v.Clients.CommitRate += c.CommitRate
+		v.Clients.Several = v.Clients.Several || c.Storage != list.Clients[0].Storage
+		if c.State == zeoserver.ClientWaiting {
+			v.Clients.Waiting++
+		}
+		if i < maxClientRows {
+			v.Clients.Rows = append(v.Clients.Rows, clientRowOf(c, list.Time))
+		}
+	}
+	return nil
+}
+
+func clientRowOf(c ZEOClient, now time.Time) clientRow {
+	row := clientRow{ZEOClient: c, Tone: toneBusy, Age: formatDuration(now.Sub(c.Connected))}
+	switch took := now.Sub(c.Since); {
+	case c.State == zeoserver.ClientIdle:
+		row.Tone = toneNeutral
+	case took < slowLock:
+	case c.State == zeoserver.ClientWaiting:
+		row.Tone, row.For = toneWarn, formatDuration(took)
+	default:
+		row.Tone, row.For = toneBad, formatDuration(took)
+	}
+	name := plain(cmp.Or(c.Label, c.Address))
+	row.Disconnect = action{
+		Op: OpDisconnect, Route: "disconnect", Body: Request{Client: c.ID}.String(), Label: "Disconnect", AriaLabel: "Disconnect " + name,
+		Question: fmt.Sprintf("Disconnect %s?", name), Dangerous: true, Effects: []string{
+			fmt.Sprintf("The connection from %s is closed. Its transaction is aborted, and its commit lock is released.", plain(c.Address)),
+			"A commit that is already finishing completes first. The client reconnects by itself.",
+		},
+	}
+	return row
+}
+
+func (s *Server) fillConflicts(r *http.Request, v *consoleView) (f *Failure) {
+	v.Conflicts, f = s.conflicts(r.Context(), "", defaultHotObjects)
+	return f
+}
+
+func (s *Server) fillTransactions(r *http.Request, v *consoleView) (f *Failure) {
+	if !v.Kept {
+		v.Transactions, f = s.searchTransactions(r, v.Mirror)
+	}
+	return f
+}
+
+// objectView is an oid, with the button that finds its path if the page may offer one.
+type objectView struct {
+	OID  string
+	Path *action
+}
+
+// Object returns the view of an oid, which may be an [OID] or its text.
+func (v consoleView) Object(mirror string, oid any) objectView {
+	o := objectView{OID: shortOID(fmt.Sprint(oid))}
+	if v.CanAct && slices.ContainsFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == mirror }) {
+		a := pathAction(mirror)
+		a.Label, a.AriaLabel, a.Body = o.OID, "Find the path to "+o.OID, Request{OID: o.OID}.String()
+		a.Question, a.Fields, a.Effects = "Path to "+o.OID, "", nil
+		o.Path = &a
+	}
+	return o
+}
+
+func pathAction(mirror string) action {
+	return action{Op: OpPath, Mirror: url.PathEscape(mirror), Label: "Find an object", AriaLabel: "Find an object", Question: "Path from the root", Fields: "oid",
+		Effects: []string{"Shows how an object is reached from the root, for example one that a ConflictError or POSKeyError names."}}
+}

@@ -1,0 +1,139 @@
+package admin
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/growth"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+const day = 24 * time.Hour
+
+// tile is a key figure at the top of the overview.
+type tile struct {
+	Label, Value, Note string
+	Tone               tone   // empty unless the figure needs attention
+	View               string // the view with the details, if any
+}
+
+// tilesOf returns the key figures of a mirror.
+func tilesOf(m Mirror, st Status, sizes []growth.Sample) (all []tile) {
+	if i := slices.IndexFunc(st.Servers, func(s Served) bool { return s.Name == m.Name }); i >= 0 {
+		s := st.Servers[i]
+		clients := tile{Label: "Clients", Value: groupDigits(int64(s.Connections)), Note: "none is blocked", View: "clients"}
+		if held := st.Time.Sub(s.LockedSince); s.Waiting > 0 && !s.LockedSince.IsZero() && held >= slowLock {
+			clients.Tone, clients.Note = toneBad, fmt.Sprintf("%d blocked, lock held for %s", s.Waiting, formatDuration(held))
+		}
+		all = append(all, clients, tile{Label: "Conflicts", Value: groupDigits(s.Conflicts), Note: "in " + plural(s.Commits, "commit", "commits"), View: "conflicts"})
+	}
+	if size := m.size(); size > 0 {
+		all = append(all, tile{Label: "Database", Value: plaintext.Size(size), Note: describeGrowth(sizes, 7*day), View: "usage"})
+	}
+	all = append(all, backupTile(m.Backups))
+	if c := st.Cluster; c != nil {
+		standbys := slices.DeleteFunc(slices.Clone(c.Hosts), func(h ClusterHost) bool { return h.State != string(cluster.StandsBy) })
+		t := tile{Label: "Leader", Value: plain(c.Leader), Note: plural(int64(len(standbys)), "standby", "standbys")}
+		if len(standbys) == 0 {
+			t.Tone = toneWarn
+		}
+		all = append(all, t)
+	}
+	return all
+}
+
+// backupTile describes the backup that needs the most attention.
+func backupTile(backups []Backup) tile {
+	if len(backups) == 0 {
+		return tile{Label: "Backup", Value: "None", Note: "no continuous backup"}
+	}
+	worst := slices.MaxFunc(backups, func(a, b Backup) int { return severity(backupViewOf(a).Tone) - severity(backupViewOf(b).Tone) })
+	v := backupViewOf(worst)
+	t := tile{Label: "Backup", Value: capitalize(worst.State), Note: "lag: " + v.Behind}
+	if v.Tone != toneOK {
+		t.Tone = v.Tone
+	}
+	return t
+}
+
+// describeGrowth returns the change in size over about period, or "" if it is unknown.
+func describeGrowth(sizes []growth.Sample, period time.Duration) string {
+	switch bytes, over := growth.Change(sizes, period); {
+	case over == 0:
+		return ""
+	case bytes < 0:
+		return fmt.Sprintf("−%s in %s", plaintext.Size(-bytes), formatDuration(over))
+	default:
+		return fmt.Sprintf("+%s in %s", plaintext.Size(bytes), formatDuration(over))
+	}
+}
+
+// growthView accompanies the chart of a mirror's size.
+type growthView struct{ Change, Forecast string }
+
+// growthViewOf returns nil until there are enough samples for a chart.
+func growthViewOf(m Mirror, sizes []growth.Sample) *growthView {
+	if len(sizes) < 2 {
+		return nil
+	}
+	v := &growthView{Change: describeGrowth(sizes, 28*day)}
+	bytes, over := growth.Change(sizes, 28*day) // four weeks begin and end in the same phase of a weekly pack
+	soonest := 365.0                            // days; a later date would be a guess
+	for _, b := range m.Backends {
+		if bytes <= 0 || over < 7*day || b.State != inSync || b.FreeBytes < 0 {
+			continue
+		}
+		if days := float64(b.FreeBytes) / float64(bytes) * over.Hours() / 24; days < soonest {
+			soonest = days
+			v.Forecast = fmt.Sprintf("At this rate, the disk of %s is full in about %s.", plain(b.Name), formatDuration(time.Duration(days*float64(day))))
+		}
+	}
+	return v
+}
+
+// gauge shows how full a backend's disk is.
+type gauge struct {
+	Text string
+	Tone tone
+	Bar  []segment
+}
+
+// gaugeOf returns nil if the size of the disk is unknown.
+func gaugeOf(b Backend) *gauge {
+	if b.DiskBytes <= 0 || b.FreeBytes < 0 {
+		return nil
+	}
+	used := max(0, b.DiskBytes-b.FreeBytes)
+	own := min(max(0, b.SizeBytes), used)
+	g := &gauge{Text: fmt.Sprintf("%.0f%% of %s used", 100*float64(used)/float64(b.DiskBytes), plaintext.Size(b.DiskBytes)), Bar: barOf(b.DiskBytes, []string{"live", "other"}, own, used-own)}
+	if b.RoomWarning != "" {
+		g.Tone = toneWarn
+	}
+	return g
+}
+
+// timeLeft extrapolates the rest of an operation of which part is done after took. It returns ""
+// while that would be a guess.
+func timeLeft(took time.Duration, part float64) string {
+	if part < 0.01 || took < time.Second {
+		return ""
+	}
+	return formatDuration(time.Duration(float64(took) * (1 - part) / part))
+}
+
+// hostTone returns the severity of a host's state.
+func hostTone(h ClusterHost) tone {
+	switch {
+	case h.State == offline || h.Fault != "":
+		return toneBad
+	case h.State == otherConfiguration:
+		return toneWarn
+	case h.State == string(cluster.TakingOver):
+		return toneBusy
+	case h.State == string(cluster.Leads):
+		return toneOK
+	}
+	return toneNeutral
+}

@@ -1,0 +1,96 @@
+package admin
+
+import (
+	"net/http"
+	"slices"
+	"time"
+)
+
+// maxFindingsShown bounds the findings on the page.
+const maxFindingsShown = 20
+
+// verificationView is the result of a verification or a scrub.
+type verificationView struct {
+	Report
+	Tone        tone
+	Text, Short string
+}
+
+// referencesView is the result of a check for dangling references.
+type referencesView struct {
+	References
+	At time.Time
+}
+
+func (s *Server) fillVerification(_ *http.Request, v *consoleView) *Failure {
+	m := v.status.Mirrors[slices.IndexFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == v.Mirror })]
+	v.Verification, v.References = s.lastVerification(m), s.lastReferences(m.Name)
+	if v.Tasks = s.verifications(m); len(v.Tasks) == 0 {
+		v.Actions = slices.DeleteFunc(mirrorActions(m), func(a action) bool { return a.Op != OpVerify })
+	}
+	return nil
+}
+
+// lastVerification returns the latest verification or scrub of m, or nil.
+func (s *Server) lastVerification(m Mirror) *verificationView {
+	r := s.histories[m.Name].lastResults().report
+	if m.Scrub != nil && m.Scrub.Last != nil && (r == nil || m.Scrub.Last.Ended.After(r.Ended)) {
+		r = m.Scrub.Last
+	}
+	if r == nil {
+		return nil
+	}
+	t, text := describeVerification(r)
+	v := &verificationView{Report: *r, Tone: t, Text: capitalize(plain(text))}
+	v.Short = map[tone]string{toneOK: "passed", toneNeutral: "nothing to compare", toneWarn: "incomplete", toneBad: "problems found"}[t]
+	v.Listed = r.Listed[:min(len(r.Listed), maxFindingsShown)]
+	return v
+}
+
+// lastReferences returns the dangling references that the latest verification or usage scan of a
+// mirror has found, or nil if none has checked them.
+func (s *Server) lastReferences(mirror string) (v *referencesView) {
+	if r := s.histories[mirror].lastResults().report; r != nil && r.References != nil {
+		v = &referencesView{*r.References, r.Ended}
+	}
+	if u := s.usageState(mirror).Last; u != nil && (v == nil || u.Ended.After(v.At)) {
+		v = &referencesView{u.References, u.Ended}
+	}
+	return v
+}
+
+// describeVerification returns the severity and the summary of a verification's result.
+func describeVerification(report *Report) (tone, string) {
+	switch f := report.differences(); {
+	case f != nil && f.Kind == KindDifferent:
+		return toneBad, f.Text
+	case f != nil:
+		return toneWarn, f.Text
+	case report.Alone():
+		return toneNeutral, report.verdict()
+	}
+	return toneOK, report.verdict()
+}
+
+// jobResults holds the results of the latest jobs of the admin API that the views show.
+type jobResults struct {
+	report      *Report  // of a verification
+	scanFailure *Failure // of a usage scan; nil if it succeeded
+}
+
+func (r *history) lastResults() jobResults {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.results
+}
+
+func (r *history) keepResults(j *job) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if j.report != nil {
+		r.results.report = j.report
+	}
+	if j.key.op == OpUsage {
+		r.results.scanFailure = failureOf(j.err)
+	}
+}

@@ -1,0 +1,80 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/txnsearch"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Transactions is the response to GET /mirrors/NAME/transactions. The query parameters user, grep,
+// since and until are the flags of zeoraid log, and limit is at most 500.
+type Transactions struct {
+	Transactions []Transaction `json:"transactions"` // newest first
+	// Next is the until with which the search continues, or 0 if it is complete. A request searches
+	// for a limited time, so Next can be set although fewer than limit transactions were found.
+	Next TID `json:"next,omitempty"`
+}
+
+// Transaction describes a committed transaction. User and Description are truncated to 1,000 bytes.
+type Transaction struct {
+	TID         TID       `json:"tid"`
+	Time        time.Time `json:"time"`
+	User        string    `json:"user"`
+	Description string    `json:"description"`
+	Bytes       int64     `json:"bytes"` // in the log, without blobs; 0 if unknown
+	Packed      bool      `json:"packed,omitempty"`
+}
+
+const (
+	defaultTransactions = 50
+	maxTransactions     = 500
+	searchTimeout       = 3 * time.Second // shorter than forwardResponseTimeout
+)
+
+func (s *Server) listTransactions(r *http.Request) (any, *Failure) {
+	return s.searchTransactions(r, r.PathValue("mirror"))
+}
+
+func (s *Server) searchTransactions(r *http.Request, mirror string) (*Transactions, *Failure) {
+	m := s.cfg.Mirrors[mirror]
+	if m == nil {
+		return nil, &Failure{Kind: KindInvalid, Text: s.noMirror(mirror)}
+	}
+	limit, f := limitOf(r, defaultTransactions, maxTransactions)
+	if f != nil {
+		return nil, f
+	}
+	query := r.URL.Query()
+	filter := txnsearch.Filter{Until: storage.MaxTID, User: query.Get("user"), Grep: query.Get("grep")}
+	for name, bound := range map[string]*storage.TID{"since": &filter.Since, "until": &filter.Until} {
+		if text := query.Get(name); text != "" {
+			var err error
+			if *bound, err = pointintime.Parse(text, s.cfg.Clock()); err != nil {
+				return nil, &Failure{Kind: KindInvalid, Text: fmt.Sprintf("invalid %s: %v", name, err)}
+			}
+		}
+	}
+	if filter.Since > filter.Until {
+		return nil, &Failure{Kind: KindInvalid, Text: "since is later than until"}
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), searchTimeout)
+	defer cancel()
+	found, next, err := txnsearch.Latest(ctx, m, filter, limit)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, &Failure{Kind: KindBusy, Text: fmt.Sprintf("the backends did not return the transactions within %v", searchTimeout), Hint: "retry, or use zeoraid log"}
+	}
+	if err != nil {
+		return nil, failureOf(err)
+	}
+	list := &Transactions{Transactions: []Transaction{}, Next: TID(next)}
+	for _, t := range found {
+		list.Transactions = append(list.Transactions, Transaction{TID(t.TID), t.TID.Time().UTC(), t.User, t.Description, t.Size, t.Packed})
+	}
+	return list, nil
+}
