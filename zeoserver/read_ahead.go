@@ -2,6 +2,7 @@ package zeoserver
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,9 +22,11 @@ const maxReadAheadTime = 10 * time.Millisecond
 
 // readAhead is the state that the clients of a storage and of its historical views share.
 type readAhead struct {
-	model                            readahead.Model
+	model                            func() *readahead.Model // created by the first client that reads ahead
 	sent, sentBytes, used, usedBytes atomic.Int64
 }
+
+func newReadAhead() *readAhead { return &readAhead{model: sync.OnceValue(readahead.NewModel)} }
 
 func (r *readAhead) status() ReadAheadStatus {
 	return ReadAheadStatus{Sent: r.sent.Load(), SentBytes: r.sentBytes.Load(), Used: r.used.Load(), UsedBytes: r.usedBytes.Load()}
@@ -35,7 +38,7 @@ func (c *conn) predictor() *readahead.Client {
 		return nil
 	}
 	s := &c.client().ahead
-	s.once.Do(func() { s.predictor = c.store.readAhead.model.NewClient() })
+	s.once.Do(func() { s.predictor = c.store.readAhead.model().NewClient() })
 	return s.predictor
 }
 
@@ -102,7 +105,6 @@ type batch struct {
 	ctx      context.Context
 	storage  storage.Storage
 	deadline time.Time
-	loaded   object // the last result of Load
 }
 
 type object struct {
@@ -121,10 +123,10 @@ func (c *conn) fill(b *batch, miss readahead.Miss) {
 	if b.before > b.asOf+1 || main.ctx.Err() != nil {
 		return
 	}
-	if miss.Data = b.load(miss.OID); miss.Data == nil {
+	if miss.Revision = b.load(miss.OID); miss.Revision.Data == nil {
 		return
 	}
-	b.Send()
+	b.Send(miss.OID, miss.Revision)
 	st.stats.loads.Add(1)
 	main.activity.loads.Add(1)
 	p := c.predictor()
@@ -152,28 +154,29 @@ func (o *outbox) lastPublished() storage.TID {
 	return o.published
 }
 
-func (b *batch) load(oid storage.OID) []byte {
+func (b *batch) load(oid storage.OID) storage.Revision {
 	rev, err := b.storage.LoadBefore(b.ctx, oid, b.before)
 	if err != nil {
-		return nil
+		return storage.Revision{}
 	}
 	if rev.Next > b.asOf { // a reply is never ahead of the invalidations
 		rev.Next = 0
 	}
-	b.loaded = object{oid, rev}
-	return rev.Data
+	return rev
 }
 
 // Load implements [readahead.Source].
-func (b *batch) Load(oid storage.OID) []byte {
+func (b *batch) Load(oid storage.OID) storage.Revision {
 	if time.Until(b.deadline) < 0 {
-		return nil
+		return storage.Revision{}
 	}
 	return b.load(oid)
 }
 
 // Send implements [readahead.Source].
-func (b *batch) Send() { b.objects = append(b.objects, b.loaded) }
+func (b *batch) Send(oid storage.OID, rev storage.Revision) {
+	b.objects = append(b.objects, object{oid, rev})
+}
 
 // advanceLocked brings b up to the publications since mark, which precede it on the main connection
 // (rule R3). The caller holds the outbox's lock.
