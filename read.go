@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
@@ -53,6 +54,9 @@ func (m *Mirror) firstReader(v *view) int {
 func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision, error) {
 	v := m.view.Load()
 	before = min(before, v.last+1)
+	if loadhint.IsOptional(ctx) {
+		return m.loadOptional(ctx, v, oid, before)
+	}
 	rev, err := read(ctx, m, v, "load", func(ctx context.Context, s *session) (Revision, error) {
 		return s.storage.LoadBefore(ctx, oid, before)
 	})
@@ -63,6 +67,25 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 		return m.confirmMissing(ctx, v, oid, before, err)
 	}
 	return rev, err
+}
+
+// loadOptional returns a revision if a backend has it at hand. Its failures decide nothing, and
+// its refusals would distort the latencies, so it neither faults nor measures a backend.
+func (m *Mirror) loadOptional(ctx context.Context, v *view, oid OID, before TID) (Revision, error) {
+	rc := deadline.LazyContext{Context: ctx, Timeout: m.tunables().Timeouts.Read}
+	defer rc.Release()
+	for _, s := range v.sessions {
+		if s.dead.Load() {
+			continue
+		}
+		if rev, err := s.storage.LoadBefore(&rc, oid, before); err == nil {
+			if rev.Next > v.last {
+				rev.Next = 0
+			}
+			return rev, nil
+		}
+	}
+	return Revision{}, loadhint.ErrWouldWait
 }
 
 // confirmMissing queries all backends for an object that one of them lacks (rule R2). A damaged

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -22,6 +23,8 @@ type view struct {
 	src         *source
 	end         int64
 	truncations uint64
+	optional    bool     // the read must not wait for the disk
+	cached      [2]int64 // the range that mayRead last found in the page cache
 }
 
 // LoadBefore returns the last revision of oid written before the given tid. It implements
@@ -37,6 +40,7 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 		if err != nil {
 			return storage.Revision{}, err
 		}
+		v.optional = loadhint.IsOptional(ctx)
 		rev, err := v.revisionBefore(ctx, oid, pos, before, sc)
 		if !v.leave(sc) {
 			return rev, err
@@ -58,7 +62,9 @@ func (s *Storage) locate(oid storage.OID, sc *scratch) (int64, view, error) {
 	return pos, v, nil
 }
 
-func (s *Storage) viewLocked() view { return view{s, s.f, s.end, s.truncations.Load()} }
+func (s *Storage) viewLocked() view {
+	return view{s: s, src: s.f, end: s.end, truncations: s.truncations.Load()}
+}
 
 // leave ends a read. It returns true if the file was truncated meanwhile, in which case the read
 // must be repeated.
@@ -116,6 +122,9 @@ func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHead
 		return recordHeader{}, nil, v.s.corrupt(&defect{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
 	}
 	b := buf[:min(int64(len(buf)), end-pos)]
+	if err := v.mayRead(pos, int64(len(b))); err != nil {
+		return recordHeader{}, nil, err
+	}
 	n, certain, err := v.src.peek(b, pos)
 	if err == nil && !certain && getSize(b) == 0 {
 		// Rare: the record has no data, or the file was truncated before the size field.
@@ -141,6 +150,9 @@ func getSize(header []byte) uint64 { return binary.BigEndian.Uint64(header[recor
 func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byte, error) {
 	h, b, err := v.source(ctx, h, b, buf)
 	if err != nil || h.size == 0 {
+		return nil, err
+	}
+	if err := v.mayRead(h.data(), h.size); err != nil {
 		return nil, err
 	}
 	var data []byte

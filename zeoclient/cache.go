@@ -25,12 +25,14 @@ type cache struct {
 	seen    storage.TID
 	latest  storage.TID // the greatest tid in any reply
 	epoch   uint64      // incremented for each connection
+	ahead   aheadState
 }
 
 // revision is a cache entry.
 type revision struct {
 	oid storage.OID
 	storage.Revision
+	ahead bool // it was read ahead and has not been used; guarded by cache.mu
 }
 
 // revisionOverhead is the approximate size of an entry without its data.
@@ -56,6 +58,31 @@ func (k *cache) get(oid storage.OID, before storage.TID) (storage.Revision, bool
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	if r := k.findLocked(oid, before); r != nil {
+		return r.Revision, true
+	}
+	return storage.Revision{}, false
+}
+
+// use is like get, but also records the first use of a revision that was read ahead.
+func (k *cache) use(stream int64, oid storage.OID, before storage.TID) (storage.Revision, bool) {
+	if k == nil {
+		return storage.Revision{}, false
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	r := k.findLocked(oid, before)
+	if r == nil {
+		return storage.Revision{}, false
+	}
+	if r.ahead {
+		r.ahead = false
+		k.ahead.recordUse(stream, oid)
+	}
+	return r.Revision, true
+}
+
+func (k *cache) findLocked(oid storage.OID, before storage.TID) *revision {
 	for _, e := range k.objects[oid] {
 		r := e.Value.(*revision)
 		if before <= r.Serial || r.Next != 0 && before > r.Next {
@@ -68,9 +95,9 @@ func (k *cache) get(oid storage.OID, before storage.TID) (storage.Revision, bool
 			continue // the caller knows of a later transaction
 		}
 		k.lru.MoveToFront(e)
-		return r.Revision, true
+		return r
 	}
-	return storage.Revision{}, false
+	return nil
 }
 
 // beginLoad records that a load of oid has started.
@@ -114,7 +141,7 @@ func (k *cache) loaded(epoch uint64, oid storage.OID, r storage.Revision) {
 	if l := k.loads[oid]; l == nil || l.stale || r.Next == 0 && epoch != k.epoch {
 		return
 	}
-	k.addLocked(oid, r)
+	k.addLocked(revision{oid: oid, Revision: r})
 }
 
 // committed records a commit of this client. data holds the new record of each changed object, or
@@ -129,7 +156,7 @@ func (k *cache) committed(tid storage.TID, data map[storage.OID][]byte) {
 	for oid, d := range data {
 		k.supersedeLocked(oid, tid)
 		if d != nil {
-			k.addLocked(oid, storage.Revision{Data: d, Serial: tid})
+			k.addLocked(revision{oid: oid, Revision: storage.Revision{Data: d, Serial: tid}})
 		}
 	}
 }
@@ -174,6 +201,7 @@ func (k *cache) reconnect(last storage.TID, same bool) uint64 {
 		k.dropCurrentLocked()
 	}
 	k.epoch++
+	k.ahead.generation++
 	return k.epoch
 }
 
@@ -184,6 +212,7 @@ func (k *cache) clear() {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	k.ahead.generation++
 	k.lru.Init()
 	k.bytes = 0
 	clear(k.objects)
@@ -193,6 +222,7 @@ func (k *cache) clear() {
 }
 
 func (k *cache) dropCurrentLocked() {
+	k.ahead.generation++
 	for e := k.lru.Front(); e != nil; {
 		next := e.Next()
 		if e.Value.(*revision).Next == 0 {
@@ -218,8 +248,8 @@ func (k *cache) supersedeLocked(oid storage.OID, tid storage.TID) {
 	}
 }
 
-func (k *cache) addLocked(oid storage.OID, r storage.Revision) {
-	for _, e := range k.objects[oid] {
+func (k *cache) addLocked(r revision) {
+	for _, e := range k.objects[r.oid] {
 		if e.Value.(*revision).Serial == r.Serial {
 			return
 		}
@@ -228,7 +258,7 @@ func (k *cache) addLocked(oid storage.OID, r storage.Revision) {
 	if size > k.limit {
 		return
 	}
-	k.objects[oid] = append(k.objects[oid], k.lru.PushFront(&revision{oid: oid, Revision: r}))
+	k.objects[r.oid] = append(k.objects[r.oid], k.lru.PushFront(&r))
 	k.bytes += size
 	for k.bytes > k.limit {
 		k.removeLocked(k.lru.Back())

@@ -22,6 +22,7 @@ type serverInfo struct {
 	objects, bytes                        int64
 	undo, records, blobs, iterate, delete bool
 	restore                               bool // it accepts explicit tids
+	readAhead                             bool
 	python                                bool // it is the Python server; see recentTIDs and txn.begin
 }
 
@@ -190,6 +191,7 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 		}
 		info.objects, info.bytes = number("length"), number("size")
 		info.undo, info.records = yes("supportsUndo"), yes("supports_record_iternext")
+		info.readAhead = offersReadAhead(v)
 		listed, _ := v.Get("interfaces")
 		items, _ := listed.Items()
 		for _, item := range items {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -12,16 +13,22 @@ import (
 // LoadBefore implements [storage.Storage].
 func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	before = min(before, storage.MaxTID)
+	if loadhint.IsOptional(ctx) {
+		return s.loadOptional(ctx, oid, before)
+	}
 	leave, c, err := s.enter(ctx)
 	if err != nil {
 		return storage.Revision{}, err
 	}
 	defer leave()
-	if r, ok := s.cache.get(oid, before); ok {
+	if r, ok := s.cache.use(loadhint.Stream(ctx), oid, before); ok {
 		return r, nil
 	}
 	s.cache.beginLoad(oid)
 	defer s.cache.endLoad(oid)
+	if s.opts.ReadAhead && c.info.readAhead {
+		return s.loadAhead(ctx, c, oid, before)
+	}
 	return s.load(ctx, c, oid, before)
 }
 
@@ -117,8 +124,9 @@ type startedLoad struct {
 var _ storage.LoadStarter = (*Storage)(nil)
 
 // StartLoad implements [storage.LoadStarter]. It declines to start a load
-// while the client is disconnected, while the send queue is long, or if the
-// revision is cached. The result is delivered within [Options.CallTimeout].
+// while the client is disconnected, while the send queue is long, if the
+// revision is cached, or if the client reads ahead. The result is delivered
+// within [Options.CallTimeout].
 func (s *Storage) StartLoad(oid storage.OID, before storage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
 	before = min(before, storage.MaxTID)
 	s.mu.Lock()
@@ -127,7 +135,7 @@ func (s *Storage) StartLoad(oid storage.OID, before storage.TID, to storage.Load
 		c = nil
 	}
 	s.mu.Unlock()
-	if c == nil {
+	if c == nil || s.opts.ReadAhead && c.info.readAhead {
 		return nil, false
 	}
 	if _, ok := s.cache.get(oid, before); ok {

@@ -50,6 +50,11 @@ type Options struct {
 	SilenceTimeout time.Duration
 	// CacheBytes limits the in-memory cache of revisions. 0 disables the cache.
 	CacheBytes int64
+	// ReadAhead asks the server to add the objects that are likely to be needed
+	// next to each load, which saves most round trips of a client that follows
+	// references. It requires CacheBytes, and has no effect on a server that does
+	// not offer it, such as Python's.
+	ReadAhead bool
 	// MaxFrameBytes limits the size of a message from the server, and thus of a
 	// record. The default is the protocol's maximum of 4 GiB, as in the server.
 	// A client that stores a longer record cannot read it back.
@@ -108,6 +113,9 @@ func (o Options) Validate() error {
 	}
 	if o.CacheBytes < 0 || o.MaxFrameBytes < 0 {
 		invalid("negative size")
+	}
+	if o.ReadAhead && o.CacheBytes == 0 {
+		invalid("ReadAhead requires CacheBytes")
 	}
 	if o.ReadOnly && o.ReadOnlyFallback {
 		invalid("ReadOnly and ReadOnlyFallback are mutually exclusive")

@@ -150,7 +150,7 @@ func TestOwnServerConforms(t *testing.T) {
 			fresh := func(t testing.TB) zeoclient.Options {
 				opts := startZeoserver(t, msgpack)
 				if msgpack {
-					opts.CacheBytes = 1 << 20 // the cache must not change the results
+					opts.CacheBytes, opts.ReadAhead = 1<<20, true // neither must change the results
 				}
 				return opts
 			}

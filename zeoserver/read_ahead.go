@@ -18,15 +18,20 @@ import (
 
 // maxReadAheadTime limits the time spent on the extra objects of a reply. It matters for storages
 // that ignore [loadhint.Optional].
-const maxReadAheadTime = 10 * time.Millisecond
+const maxReadAheadTime = 25 * time.Millisecond
 
 // readAhead is the state that the clients of a storage and of its historical views share.
 type readAhead struct {
-	model                            func() *readahead.Model // created by the first client that reads ahead
+	once  sync.Once
+	model *readahead.Model // created for the first client that reads ahead
+
 	sent, sentBytes, used, usedBytes atomic.Int64
 }
 
-func newReadAhead() *readAhead { return &readAhead{model: sync.OnceValue(readahead.NewModel)} }
+func (r *readAhead) newClient() *readahead.Client {
+	r.once.Do(func() { r.model = readahead.NewModel() })
+	return r.model.NewClient()
+}
 
 func (r *readAhead) status() ReadAheadStatus {
 	return ReadAheadStatus{Sent: r.sent.Load(), SentBytes: r.sentBytes.Load(), Used: r.used.Load(), UsedBytes: r.usedBytes.Load()}
@@ -38,7 +43,7 @@ func (c *conn) predictor() *readahead.Client {
 		return nil
 	}
 	s := &c.client().ahead
-	s.once.Do(func() { s.predictor = c.store.readAhead.model().NewClient() })
+	s.once.Do(func() { s.predictor = c.store.readAhead.newClient() })
 	return s.predictor
 }
 
@@ -58,7 +63,7 @@ func (c *conn) setHeld(k call, args *arguments) error {
 		return args.err
 	}
 	if p := c.predictor(); p != nil {
-		p.SetHeld(oids)
+		p.SetHeld(oids, c.client().out.lastPublished())
 	}
 	k.reply(zeowire.None())
 	return nil

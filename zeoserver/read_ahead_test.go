@@ -92,13 +92,13 @@ func TestSideChannelLoadsAhead(t *testing.T) {
 		main := s.connect(t)
 		t1 := family(main)
 		side := s.sideChannel(t, main, enc)
-		t2 := s.connect(t).commit(write{200, t1, linked("b2")})
+		t2 := s.connect(t).commit(write{200, t1, linked("b2")}, write{400, 0, linked("d", 300)})
 		side.expectAhead(side.beginAhead(100, tid(t1+1)), t2, span(0, t1, 0), span(200, t1, t2), span(300, t1, 0))
 
-		// Nothing is sent twice, on any channel, until the client reports an empty cache.
-		main.expectAhead(main.beginAhead(100, zeowire.None()), t2, span(0, t1, 0))
+		// Nothing is sent twice, on any channel, until the client reports what it has.
+		main.expectAhead(main.beginAhead(400, zeowire.None()), t2, span(0, t2, 0))
 		side.must("set_held", oid(300))
-		side.expectAhead(side.beginAhead(100, zeowire.None()), t2, span(0, t1, 0), span(200, t2, 0))
+		side.expectAhead(side.beginAhead(100, zeowire.None()), t2, span(0, t1, 0), span(400, t2, 0), span(200, t2, 0))
 
 		side.expectAhead(side.beginAhead(100, tid(t2+2)), 0) // beyond the last publication
 		side.expectAhead(side.beginAhead(100, tid(t1)), 0)   // created later
@@ -106,7 +106,7 @@ func TestSideChannelLoadsAhead(t *testing.T) {
 		if len(side.async) > 0 {
 			t.Errorf("the side channel received %v", side.async)
 		}
-		if st := s.Status()["1"]; st.Connections != 2 || len(s.Clients()) != 2 || st.ReadAhead.Sent != 3 {
+		if st := s.Status()["1"]; st.Connections != 2 || len(s.Clients()) != 2 || st.ReadAhead.Sent != 4 {
 			t.Errorf("%d clients are listed; the status is %+v", len(s.Clients()), st)
 		}
 	}

@@ -43,6 +43,7 @@ type Client struct {
 	mu       sync.Mutex // guards the fields below
 	credit   float32
 	objects  table[object]
+	heldAsOf storage.TID // of the last SetHeld
 	expected table[expectation]
 	streams  table[stream] // keyed by the number of the stream
 
@@ -105,11 +106,12 @@ type Source interface {
 // Usage counts extra objects and the bytes of their records.
 type Usage struct{ Objects, Bytes int64 }
 
-// SetHeld replaces the set of objects that the client is believed to have.
-func (c *Client) SetHeld(oids []storage.OID) {
+// SetHeld replaces the set of objects that the client is believed to have. Its revisions of them
+// are no later than asOf.
+func (c *Client) SetHeld(oids []storage.OID, asOf storage.TID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.objects.sets = nil
+	c.objects.sets, c.heldAsOf = nil, asOf
 	c.tick()
 	for _, oid := range oids {
 		*c.objects.entry(oid) = object{reply: c.reply, used: true}
@@ -163,7 +165,8 @@ func (c *Client) Answer(miss Miss, src Source) (used Usage) {
 // evicted all that is older too, unless the revision was still on its way to another thread.
 func (c *Client) noticeEviction(miss Miss) {
 	o := c.objects.get(miss.OID)
-	if o.serial == uint32(miss.Revision.Serial) && (o.reply >= c.switched || c.reply-o.reply > maxInFlight) {
+	unchanged := o.serial == uint32(miss.Revision.Serial) || o.serial == 0 && miss.Revision.Serial <= c.heldAsOf
+	if unchanged && (o.reply >= c.switched || c.reply-o.reply > maxInFlight) {
 		c.evicted = max(c.evicted, o.reply)
 	}
 }

@@ -1,0 +1,57 @@
+package filestorage_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+func TestOptionalLoadDoesNotWaitForTheDisk(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s := openFor(t, path, filestorage.Options{})
+	want := strings.Repeat("x", 400<<10)
+	storagetest.Commit(t, s, map[storage.OID]string{1: want})
+	storagetest.Commit(t, s, map[storage.OID]string{2: strings.Repeat("y", 8<<20)})
+	f, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	mapping, err := osfile.Map(f, 8<<20)
+	if err = errors.Join(err, f.Sync(), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)); err != nil {
+		t.Fatal(err)
+	}
+	defer osfile.Unmap(mapping)
+	evicted := !osfile.Resident(mapping, 7<<20, 1) // a file system in memory evicts nothing
+	t.Log("evicted:", evicted)
+
+	optional := loadhint.Optional(t.Context())
+	rev, err := s.LoadBefore(optional, 1, storage.MaxTID)
+	if evicted && !errors.Is(err, loadhint.ErrWouldWait) {
+		t.Errorf("a load from the disk returned %v", err)
+	}
+	for deadline := time.Now().Add(time.Minute); err != nil && time.Now().Before(deadline); { // the kernel reads in the background
+		rev, err = s.LoadBefore(optional, 1, storage.MaxTID)
+	}
+	if err != nil || string(rev.Data) != want {
+		t.Errorf("a later load returned %d bytes, %v", len(rev.Data), err)
+	}
+	if _, err := s.LoadBefore(t.Context(), 2, storage.MaxTID); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.LoadBefore(optional, 2, storage.MaxTID); !errors.Is(err, loadhint.ErrWouldWait) {
+		t.Errorf("a load of a large record returned %v", err)
+	}
+}
