@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/internal/usage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -155,7 +156,8 @@ func (s *Server) path(q *request) {
 func (s *Server) scanOptions(j *job, observe func(*UsageProgress)) usage.Options {
 	r := j.request
 	return usage.Options{
-		Days: r.Days, Since: storage.TID(r.Since), NoBlobs: r.NoBlobs, Clock: s.cfg.Clock, BytesPerSecond: cmp.Or(r.BytesPerSecond, defaultUsageRate),
+		Days: r.Days, Since: storage.TID(r.Since), NoBlobs: r.NoBlobs, Clock: s.cfg.Clock,
+		MaxObjects: objgraph.ServerLimit, BytesPerSecond: cmp.Or(r.BytesPerSecond, defaultUsageRate),
 		Progress: func(p UsageProgress) {
 			observe(&p)
 			j.publish(Message{Type: TypeProgress, Scan: &p, Text: p.String()})

@@ -1,7 +1,7 @@
 // Package objgraph holds the classes and references of a database's objects at one moment, and
 // finds what is reachable, which references dangle, and the shortest path to an object.
 //
-// Like a pack, it follows only strong references within the database. A [Graph] needs about 31 bytes
+// Like a pack, it follows only strong references within the database. A [Graph] needs about 23 bytes
 // per object and 2 or 3 per reference, and a [Walk] 8 more per object.
 package objgraph
 
@@ -16,6 +16,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
+
+// ServerLimit is the most objects for which a server builds a graph. Its memory use, which includes
+// the garbage collector's headroom, would otherwise endanger the service.
+const ServerLimit = 20_000_000
 
 // ID numbers the objects of a [Graph] from 0, in the order in which they were first set.
 type ID uint32
@@ -50,10 +54,15 @@ const (
 
 type node struct {
 	oid   storage.OID
-	at    int
-	class Class
+	low   uint32 // low and high hold a position of 40 bits, which keeps a node at 16 bytes
+	high  uint8
 	state state
+	class Class
 }
+
+func (n *node) at() int { return int(uint64(n.high)<<32 | uint64(n.low)) }
+
+func (n *node) set(s state, at int) { n.state, n.low, n.high = s, uint32(at), uint8(uint64(at)>>32) }
 
 type pendingRecord struct {
 	id   ID
@@ -103,10 +112,10 @@ func (g *Graph) Set(oid storage.OID, data []byte) ID {
 	n := &g.nodes[id]
 	switch n.state {
 	case parsed:
-		g.stale += len(g.listAt(n.at))
+		g.stale += len(g.listAt(n.at()))
 	case pending:
-		g.pendingBytes -= len(g.pending[n.at].data)
-		g.pending[n.at].data = nil
+		g.pendingBytes -= len(g.pending[n.at()].data)
+		g.pending[n.at()].data = nil
 	}
 	switch plain, err := pickleref.Plain(data); {
 	case data == nil:
@@ -115,10 +124,10 @@ func (g *Graph) Set(oid storage.OID, data []byte) ID {
 		n.state, n.class = unreadable, classUnknown
 	default:
 		if n.state != pending {
-			n.state, n.at = pending, len(g.pending)
+			n.set(pending, len(g.pending))
 			g.pending = append(g.pending, pendingRecord{id: id})
 		}
-		n.class, g.pending[n.at].data = g.classify(plain), plain
+		n.class, g.pending[n.at()].data = g.classify(plain), plain
 		if g.pendingBytes += len(plain); g.pendingBytes > maxPendingBytes || len(g.pending) >= maxPending {
 			g.parsePending()
 		}
@@ -131,6 +140,9 @@ func (g *Graph) Lookup(oid storage.OID) (ID, bool) {
 	n := g.index.Get(oid)
 	return ID(n - 1), n > 0 && n <= int64(len(g.nodes)) // a snapshot shares the index
 }
+
+// Len returns the number of objects that were ever set.
+func (g *Graph) Len() int { return len(g.nodes) }
 
 // OID returns the oid of an object.
 func (g *Graph) OID(id ID) storage.OID { return g.nodes[id].oid }
@@ -197,7 +209,7 @@ func (g *Graph) parsePending() {
 			for _, oid := range g.refs {
 				g.list, previous = binary.AppendVarint(g.list, int64(oid-previous)), oid
 			}
-			n.state, n.at = parsed, len(g.edges)
+			n.set(parsed, len(g.edges))
 			g.edges = appendList(g.edges, g.list)
 		}
 	}
@@ -213,8 +225,8 @@ func (g *Graph) compact() {
 	edges := make([]byte, 0, len(g.edges)-g.stale)
 	for i := range g.nodes {
 		if n := &g.nodes[i]; n.state == parsed {
-			list := g.listAt(n.at)
-			n.at = len(edges)
+			list := g.listAt(n.at())
+			n.set(parsed, len(edges))
 			edges = appendList(edges, list)
 		}
 	}
@@ -237,7 +249,7 @@ func (g *Graph) references(id ID) iter.Seq[storage.OID] {
 		if n.state != parsed {
 			return
 		}
-		for list, oid := g.listAt(n.at), n.oid; len(list) > 0; {
+		for list, oid := g.listAt(n.at()), n.oid; len(list) > 0; {
 			delta, length := binary.Varint(list)
 			if list, oid = list[length:], oid+storage.OID(delta); !yield(oid) {
 				return

@@ -50,7 +50,7 @@ const (
 	clockBytes = 32 << 10
 )
 
-// pacer applies the rate limit and reports progress.
+// pacer applies the limits and reports progress.
 type pacer struct {
 	progress  Progress
 	opts      Options
@@ -60,6 +60,9 @@ type pacer struct {
 
 // read accounts for n bytes, and waits as long as the rate limit requires.
 func (p *pacer) read(ctx context.Context, n int64) error {
+	if err := p.checkObjects(p.progress.Objects); err != nil {
+		return err
+	}
 	rate := p.opts.BytesPerSecond
 	if p.unpaid += n; p.unpaid < clockBytes && (rate == 0 || p.unpaid < rate/10) {
 		return nil
@@ -82,6 +85,13 @@ func (p *pacer) read(ctx context.Context, n int64) error {
 		return backoff.Sleep(ctx, wait)
 	}
 	return ctx.Err()
+}
+
+func (p *pacer) checkObjects(n int64) error {
+	if limit := p.opts.MaxObjects; limit > 0 && n > limit {
+		return fmt.Errorf("the server examines at most %d objects; run zeoraid usage on a Data.fs instead", limit)
+	}
+	return nil
 }
 
 func (p *pacer) report() {

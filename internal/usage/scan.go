@@ -22,7 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Options configures [Scan]. Only the last two fields apply to [FindPath].
+// Options configures [Scan]. Only the last three fields apply to [FindPath].
 type Options struct {
 	// Days, if positive, adds an estimate for a pack that keeps the history of this many days.
 	Days int
@@ -32,6 +32,7 @@ type Options struct {
 	NoBlobs bool
 	// Clock returns the current time. The default is [time.Now].
 	Clock          func() time.Time
+	MaxObjects     int64          // fail if more objects must be held in memory; 0 means no limit
 	BytesPerSecond int64          // the limit of the read rate; 0 means no limit
 	Progress       func(Progress) // if not nil, called a few times per second
 }
@@ -101,8 +102,11 @@ func (p *pacer) start(ctx context.Context, s storage.Storage) (through storage.T
 		return 0, err
 	}
 	if sizer, err := storage.Can[storage.Sizer](s); err == nil {
-		if _, size, err := sizer.Size(ctx); err == nil { // the scan works without it
+		if objects, size, err := sizer.Size(ctx); err == nil { // the scan works without it
 			p.progress.TotalBytes = size
+			if err := p.checkObjects(objects); err != nil {
+				return 0, err
+			}
 		}
 	}
 	p.progress.Phase = PhaseLog

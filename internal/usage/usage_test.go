@@ -269,6 +269,11 @@ func TestListsAreBounded(t *testing.T) {
 	if p := must(usage.FindPath(t.Context(), s, 5000, usage.Options{})); len(p.Steps) != 100 || p.Omitted != 4901 || p.Steps[99].OID != p.OID {
 		t.Errorf("%d steps, %d omitted", len(p.Steps), p.Omitted)
 	}
+	_, scanErr := usage.Scan(t.Context(), s, usage.Options{MaxObjects: 4999})
+	_, pathErr := usage.FindPath(t.Context(), s, 5000, usage.Options{MaxObjects: 4999})
+	if scanErr == nil || pathErr == nil {
+		t.Errorf("with too many objects: %v, %v", scanErr, pathErr)
+	}
 }
 
 // generated is a log that is never in memory. Each of its transactions rewrites one of 10,000 objects

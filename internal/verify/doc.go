@@ -8,7 +8,7 @@
 //  1. It reads all logs side by side, up to the transaction that was the last at the start, and
 //     compares the metadata and the digest of each record.
 //  2. It compares the current record of every object, by serial and data.
-//  3. With [Options.References], it searches for dangling references. They are not findings.
+//  3. With [Options.MaxObjects], it searches for dangling references. They are not findings.
 //
 // Data that a pack of one replica may have removed is not a difference; see package compare. The
 // caller must exclude packs while a verification runs. A difference counts only after it was read

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
@@ -18,7 +19,7 @@ type References struct {
 // rememberObject adds a record on which all replicas agree to the graph, unless it was committed
 // after the start of the verification.
 func (v *verification) rememberObject(r *storage.Record) {
-	if v.graph != nil && r.TID <= v.report.Through && r.Data != nil {
+	if v.graph != nil && v.graph.Len() < v.opts.MaxObjects && r.TID <= v.report.Through && r.Data != nil {
 		v.graph.Set(r.OID, bytes.Clone(r.Data)) // the graph retains it
 	}
 }
@@ -45,6 +46,9 @@ func (v *verification) checkReferences(ctx context.Context) error {
 // loadObject returns the revision of oid at the start of the verification, from a replica that is
 // not known to be wrong. The object is missing only if all those replicas lack it (rule R2).
 func (v *verification) loadObject(ctx context.Context, oid storage.OID) ([]byte, error) {
+	if v.graph.Len() >= v.opts.MaxObjects {
+		return nil, fmt.Errorf("the server examines at most %d objects; run zeoraid usage on a Data.fs instead", v.opts.MaxObjects)
+	}
 	var missing, failed error
 	for _, x := range v.active() {
 		if v.wrong[x.Name()] {

@@ -45,7 +45,7 @@ type Report struct {
 	Kept           string            // why wrong backends were not degraded
 	Unread         map[string]string // for each backend that could not be read, the error
 	LostBlobs      *BlobList         // the blobs that no in-sync backend has
-	References     *References       // nil unless [Options.References] is set
+	References     *References       // nil unless [Options.MaxObjects] is set
 }
 
 // Kind describes how a backend differs.

@@ -18,7 +18,8 @@ type Options struct {
 	Repair         bool  // overwrite copies that are known to be wrong
 	KeepAll        bool  // only report; overrides Repair, and degrades nothing
 	MaxFindings    int   // the maximum length of [Report.Listed]
-	References     bool  // also search for dangling references
+	// MaxObjects, if not 0, adds a search for dangling references in a database of up to this many objects.
+	MaxObjects int
 	// Unattended logs each listed finding and degrades a wrong replica immediately, instead of at
 	// the end. It suits a verification that runs for days with no caller waiting for its report.
 	Unattended bool
@@ -34,7 +35,7 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 		Verifier: vr, opts: opts, report: report, began: time.Now(),
 		wrong: make(map[string]bool), repairFailed: make(map[string]bool),
 	}
-	if opts.References {
+	if opts.MaxObjects > 0 {
 		v.graph = objgraph.New()
 	}
 	err := v.run(ctx)
@@ -47,7 +48,7 @@ type verification struct {
 	opts   Options
 	report Report
 	sides  []*side
-	graph  *objgraph.Graph // the objects as of report.Through; nil without Options.References
+	graph  *objgraph.Graph // the objects as of report.Through; nil without Options.MaxObjects
 
 	found      []Finding // about the current transaction or object; not yet in the report
 	unreadable []Finding // about corrupt replicas; not yet in the report
