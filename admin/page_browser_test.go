@@ -29,6 +29,7 @@ type site struct {
 	t       *testing.T
 	cfg     admin.Config
 	mirror  *raidstorage.Mirror
+	zeo     *zeoserver.Server
 	address string // http://HOST:PORT
 	end     func() // stops the admin server
 
@@ -80,6 +81,7 @@ func newSite(t *testing.T, cfg admin.Config, names ...string) *site {
 	}
 	t.Cleanup(func() { clients.Close() })
 	s.cfg.Mirrors, s.cfg.Server = map[string]*raidstorage.Mirror{"main": s.mirror}, clients.Status
+	s.zeo, s.cfg.ZEO = clients, clients
 	s.cfg.Monitors = map[string]*monitor.Monitor{"main": mon}
 	s.serve("127.0.0.1:0")
 	return s
@@ -113,6 +115,13 @@ func (s *site) serve(address string) {
 		s.t.Fatal(err)
 	}
 	control.SetSampling(50 * time.Millisecond)
+	if term := control; s.cfg.Cluster != nil {
+		s.t.Cleanup(func() { term.Shutdown(context.Background()) })
+		if control, err = admin.New(admin.Config{Cluster: s.cfg.Cluster, Token: s.cfg.Token, StateDirs: s.cfg.StateDirs}); err != nil {
+			s.t.Fatal(err)
+		}
+		control.Lead(term)
+	}
 	served := make(chan error, 1)
 	go func() { served <- control.Serve(l) }()
 	s.address = "http://" + l.Addr().String()
@@ -233,6 +242,7 @@ func TestPageInABrowser(t *testing.T) {
 		"asks for the token once": pageAsksForToken,
 		"needs no script":         pageWithoutScript,
 		"takes orders back":       pageTakesOrdersBack,
+		"finds the culprits":      consoleFindsCulprits,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, b.forTest(t)) })
 	}
@@ -320,7 +330,7 @@ func pageByKeyboard(t *testing.T, b *browser) {
 	const tab, enter, escape = "\ue004", "\ue007", "\ue00c"
 	b.open(s.address)
 	b.await("document.querySelector('.script main')")
-	for range 10 {
+	for range 20 {
 		var there bool
 		b.keys(tab)
 		if b.run(&there, "return document.activeElement.innerText === 'Disable'"); there {

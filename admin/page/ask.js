@@ -152,8 +152,8 @@ async function query(op, body, waiting) {
 
 // findPath shows the steps from the root to an object.
 async function findPath() {
-	const body = button.dataset.body ? JSON.parse(button.dataset.body) : { oid: form.elements.oid.value.trim() }
-	const end = await query('path', body, 'Searching. This may take several minutes.')
+	const oid = button.dataset.body ? JSON.parse(button.dataset.body).oid : form.elements.oid.value
+	const end = await query('path', { oid: oid.trim().replace(/^0x/i, '') }, 'Searching. This may take several minutes.')
 	if (!end) return
 	const { state, steps, omitted } = end.path
 	tell('', {
