@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/autopack"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -112,7 +113,7 @@ func TestTransactionsAreSearchedNewestFirst(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	for i := range 7 {
-		if err := commitAs(t, r.mirror, []string{"/acl_users ann", "bob"}[i%2], fmt.Sprint("/News/", i), 0, "x"); err != nil {
+		if err := commitAs(t, r.mirror, []string{"/acl_users ann", "bob"}[i%2], fmt.Sprint("/News/", i), 0, "abc"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -123,11 +124,11 @@ func TestTransactionsAreSearchedNewestFirst(t *testing.T) {
 			t.Fatal(body)
 		}
 		for _, txn := range list.Transactions {
-			found = append(found, txn.Description)
+			found = append(found, fmt.Sprintf("%s:%d:%d", txn.Description, txn.Records, txn.Bytes))
 		}
 		until = list.Next.String()
 	}
-	if got := strings.Join(found, " "); got != "/News/6 /News/4 /News/2 /News/0" {
+	if got := strings.Join(found, " "); got != "/News/6:1:3 /News/4:1:3 /News/2:1:3 /News/0:1:3" {
 		t.Error(got)
 	}
 	for query, want := range map[string]string{"limit=0": "limit must be", "since=never": "invalid since", "since=now&until=2020-01-01": "since is later"} {
@@ -174,7 +175,7 @@ func TestGrowthSurvivesARestartAndAFailover(t *testing.T) {
 				cfg.Mirrors, cfg.StateDirs, cfg.Cluster, cfg.Host = nil, dirs, host, "two"
 				cfg.FetchStatus = func(context.Context, string) ([]byte, error) {
 					size := 1e9 + 1e6*int64(time.Since(start)/time.Hour)
-					return json.Marshal(admin.Status{Cluster: &admin.Cluster{Role: string(cluster.Leads)},
+					return json.Marshal(admin.Status{Time: time.Now(), Cluster: &admin.Cluster{Role: string(cluster.Leads)},
 						Mirrors: []admin.Mirror{{Name: "main", Backends: []admin.Backend{{State: "in sync", SizeBytes: size}}}}})
 				}
 			})
@@ -195,6 +196,37 @@ func TestGrowthSurvivesARestartAndAFailover(t *testing.T) {
 		if page := second.page(); !strings.Contains(page, "10 MB in 10 hours") {
 			file, _ := os.ReadFile(filepath.Join(dirs["main"], "growth.log"))
 			t.Errorf("the file:\n%s\nthe page:\n%s", file, page)
+		}
+	})
+}
+
+// schedulePacks packs m every day at 03:00 UTC.
+func schedulePacks(t *testing.T, m *raidstorage.Mirror) map[string]*autopack.Scheduler {
+	calendar, err := autopack.ParseCalendar("daily 03:00 UTC")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := autopack.New(autopack.Config{Mirror: m, Schedule: autopack.Schedule{Calendar: calendar, Retention: 24 * time.Hour}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.Close() })
+	return map[string]*autopack.Scheduler{"main": s}
+}
+
+func TestThePageShowsScheduledPacks(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, func(cfg *admin.Config) { cfg.Schedulers = schedulePacks(t, cfg.Mirrors["main"]) })
+		for range 3 {
+			r.commit(r.mirror, record("shop\nCounter", 1000))
+		}
+		time.Sleep(28 * time.Hour) // from 2000-01-01 00:00 UTC
+		page := r.page()
+		for _, want := range []string{"daily 03:00 UTC, keeping 24 hours", `Next pack</dt><dd><time datetime="2000-01-03T03:00`, "</time>: freed ", "Packed on schedule: freed 2."} {
+			if !strings.Contains(page, want) || strings.Contains(page, "Packed by a client") {
+				t.Fatalf("the page lacks %q, or blames a client:\n%s", want, page)
+			}
 		}
 	})
 }

@@ -74,6 +74,9 @@ func (s *Server) settledSize(mirror string) int64 {
 			st, _ = s.fetchStatus(s.ctx, own.Leader.Name) // retried at the next poll
 		}
 	}
+	if st.Cluster != nil && st.Time.Sub(st.Cluster.Led) < growthPoll {
+		return 0
+	}
 	for _, served := range st.Servers {
 		if served.Name == mirror && st.Time.Sub(served.Start) < growthPoll {
 			return 0

@@ -43,10 +43,9 @@ func newAssets() (*assets, error) {
 	a.build = hex.EncodeToString(sum.Sum(nil)[:6])
 	a.page, err = template.New("page").Funcs(template.FuncMap{
 		"plain": plain, "size": plaintext.Size, "grouped": groupDigits, "plural": plural, "rate": formatRate, "duration": formatDuration,
-		"oid": shortOID, "trim": strings.TrimSpace, "hostTone": hostTone, "tidTime": TID.time,
+		"oid": shortOID, "trim": strings.TrimSpace, "split": strings.SplitAfter, "hostTone": hostTone, "tidTime": TID.time,
 		"lines":    func(s []string) string { return strings.Join(s, "\n") },
 		"sentence": func(s string) string { return capitalize(plain(s)) + "." },
-		"dotted":   func(s string) []string { return strings.SplitAfter(s, ".") },
 		"pair":     func(a, b string) []string { return []string{a, b} },
 		"sum":      func(a, b int64) int64 { return a + b },
 	}).Parse(string(a.files["page.html"]) + string(a.files["views.html"]))

@@ -42,21 +42,18 @@ type site struct {
 func newSite(t *testing.T, cfg admin.Config, names ...string) *site {
 	t.Helper()
 	s := &site{t: t, cfg: cfg, opened: map[string]*storagetest.FaultyStorage{}, gone: map[string]error{}}
-	dir, err := os.MkdirTemp("", "") // a short path, as on a real site's page
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
+	dir := t.TempDir()
 	mirror := raidstorage.Config{StateDir: filepath.Join(dir, "state"), AutoRecover: raidstorage.AutoRecoverOff}
 	for _, name := range names {
 		path := filepath.Join(dir, name, "Data.fs")
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		mirror.Backends = append(mirror.Backends, raidstorage.Backend{Name: name, Place: path, Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		mirror.Backends = append(mirror.Backends, raidstorage.Backend{Name: name, Place: "/mnt/" + name + "/Data.fs", Open: func(ctx context.Context) (raidstorage.Storage, error) {
 			return s.open(ctx, name, path)
 		}})
 	}
+	var err error
 	if s.mirror, err = raidstorage.Open(t.Context(), mirror); err != nil {
 		t.Fatal(err)
 	}
@@ -82,6 +79,9 @@ func newSite(t *testing.T, cfg admin.Config, names ...string) *site {
 	t.Cleanup(func() { clients.Close() })
 	s.cfg.Mirrors, s.cfg.Server = map[string]*raidstorage.Mirror{"main": s.mirror}, clients.Status
 	s.zeo, s.cfg.ZEO = clients, clients
+	if cfg.StateDirs != nil {
+		s.cfg.Schedulers = schedulePacks(t, s.mirror)
+	}
 	s.cfg.Monitors = map[string]*monitor.Monitor{"main": mon}
 	s.serve("127.0.0.1:0")
 	return s
@@ -257,10 +257,10 @@ func pageMends(t *testing.T, b *browser) {
 	b.await("document.querySelectorAll('.plot > svg').length === 4")
 	b.seen("well")
 
-	s.lose("disk2", "read /disk2/Data.fs: input/output error")
+	s.lose("disk2", "read /mnt/disk2/Data.fs: input/output error")
 	s.work(100)
 	b.says("h1", "disk2 is down")
-	b.says(".copy.bad", "read /disk2/Data.fs: input/output error")
+	b.says(".copy.bad", "read /mnt/disk2/Data.fs: input/output error")
 	b.seen("missing")
 
 	b.click("button", "Recover")

@@ -158,7 +158,7 @@ func clientRowOf(c ZEOClient, now time.Time) clientRow {
 	row.Disconnect = action{
 		Op: OpDisconnect, Route: "disconnect", Body: Request{Client: c.ID}.String(), Label: "Disconnect", AriaLabel: "Disconnect " + name,
 		Question: fmt.Sprintf("Disconnect %s?", name), Dangerous: true, Effects: []string{
-			fmt.Sprintf("The connection from %s is closed. Its transaction is aborted, and its commit lock is released.", plain(c.Address)),
+			fmt.Sprintf("Connection %s from %s is closed. Its transaction is aborted, and its commit lock is released.", c.ID, plain(c.Address)),
 			"A commit that is already finishing completes first. The client reconnects by itself.",
 		},
 	}

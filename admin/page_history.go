@@ -1,13 +1,14 @@
 package admin
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/autopack"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -83,6 +84,7 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 	ticker := time.NewTicker(s.sampleInterval)
 	defer ticker.Stop()
 	before, at := m.Status(), s.cfg.Clock()
+	scheduled := at // runs of the schedule up to then are recorded
 	for {
 		select {
 		case e, ok := <-events:
@@ -94,7 +96,12 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 			now, then := m.Status(), at
 			at = s.cfg.Clock()
 			r.addSample(sampleOf(before, now, at, at.Sub(then)))
-			if !s.isPacking(name) {
+			schedule := s.cfg.Schedulers[name].Status()
+			if schedule != nil && schedule.Last != nil && schedule.Last.Ended.After(scheduled) {
+				scheduled = schedule.Last.Ended
+				r.addScheduledPack(*schedule.Last)
+			}
+			if !s.isPacking(name) && (schedule == nil || schedule.Started.IsZero()) {
 				r.detectClientPack(before, now, at)
 			}
 			before = now
@@ -303,6 +310,16 @@ func (r *history) detectClientPack(before, now raidstorage.Status, at time.Time)
 	}
 }
 
+// addScheduledPack records a run of the pack schedule. A failure is recorded as its warning.
+func (r *history) addScheduledPack(run autopack.Run) {
+	r.mu.Lock()
+	r.packed = true
+	r.mu.Unlock()
+	if run.Result == autopack.ResultOK || run.Result == autopack.ResultLimited {
+		r.addEvent(run.Ended, toneOK, fmt.Sprintf("Packed on schedule: freed %s on each backend", plaintext.Size(run.Freed)))
+	}
+}
+
 // isPacking reports whether a pack that the admin API has started is in progress.
 func (s *Server) isPacking(mirror string) bool {
 	s.mu.Lock()
@@ -313,7 +330,7 @@ func (s *Server) isPacking(mirror string) bool {
 // recordJob records the outcome of an admin operation, unless a backend's history shows it.
 func (s *Server) recordJob(j *job) {
 	r := s.histories[j.key.mirror]
-	if r == nil || j.request.DryRun {
+	if r == nil || j.request.DryRun || j.key.op == OpPath {
 		return
 	}
 	r.keepResults(j)
@@ -323,6 +340,8 @@ func (s *Server) recordJob(j *job) {
 		if j.key.op == OpVerify && s.ctx.Err() == nil {
 			r.addEvent(at, toneNeutral, "Verification canceled: the client that requested it disconnected")
 		}
+	case errors.Is(j.err, errScanCanceled):
+		r.addEvent(at, toneNeutral, "Usage scan canceled")
 	case f != nil && j.key.backend != "":
 		r.addEvent(at, toneWarn, fmt.Sprintf("%s %s failed: %s", capitalize(string(j.key.op)), j.key.backend, trimReason(j.key.backend, f.Text)))
 	case f != nil:
@@ -340,69 +359,11 @@ func (s *Server) recordJob(j *job) {
 		if hint := futureHint(storage.TID(j.request.Through), last, at); hint != "" {
 			r.addEvent(at, toneWarn, capitalize(hint))
 		}
+	case j.key.op == OpUsage:
+		r.addEvent(at, toneNeutral, "Usage scan finished")
 	case j.rewind != nil:
 		r.addEvent(at, toneWarn, capitalize(j.rewind.summary()))
 	case j.report != nil:
 		r.addVerification(at, "Verified", j.report)
 	}
-}
-
-// recentEvents merges the recorded events with the state changes of the backends, and returns the
-// latest ones, newest first.
-func recentEvents(m Mirror, events []pageEvent) []pageEvent {
-	all := slices.Clone(events)
-	for _, b := range m.Backends {
-		all = append(all, stateEvents(b)...)
-	}
-	slices.SortStableFunc(all, func(a, b pageEvent) int { return b.At.Compare(a.At) })
-	return all[:min(len(all), maxEventsShown)]
-}
-
-// stateEvents converts the history of a backend. It omits the state suspect before a failure and
-// the start of a resync, and merges repetitions.
-func stateEvents(b Backend) (all []pageEvent) {
-	for i, c := range b.History {
-		last := i == len(b.History)-1
-		n := pageEvent{At: c.Time, Times: 1}
-		if n.Tone, n.Text = describeChange(b.Name, c); n.Text == "" || c.To == suspect && !last && b.History[i+1].To == failed {
-			continue
-		}
-		if len(all) > 0 && all[len(all)-1].Text == n.Text {
-			n.Times += all[len(all)-1].Times
-			all = all[:len(all)-1]
-		}
-		all = append(all, n)
-	}
-	return all
-}
-
-// reenabledReason is the reason with which a backend that is enabled again passes through the state failed,
-// before its recovery starts. Nothing has gone wrong.
-const reenabledReason = "re-enabled by an operator; resync pending"
-
-func describeChange(name string, c Change) (tone, string) {
-	why := trimReason(name, c.Reason)
-	name = plain(name)
-	switch {
-	case c.From == c.To, c.To == recovering: // a repair is recorded separately; a resync is shown by its outcome
-		return "", ""
-	case c.To == failed && c.Reason == reenabledReason:
-		return "", ""
-	case c.To == inSync && c.From == recovering:
-		return toneOK, name + " has recovered and is in sync"
-	case c.To == inSync:
-		return toneOK, name + " is in sync"
-	case c.To == suspect:
-		return toneWarn, fmt.Sprintf("A request to %s failed: %s", name, why)
-	case c.To == failed && c.From == recovering:
-		return toneBad, fmt.Sprintf("%s could not be recovered: %s", name, why)
-	case c.To == failed:
-		return toneBad, fmt.Sprintf("%s failed: %s", name, why)
-	case c.To == disabled:
-		return toneWarn, fmt.Sprintf("%s was disabled: %s", name, why)
-	}
-	if c.To == standby {
-		return toneNeutral, name + " is ready as a spare"
-	}
-	return toneNeutral, name + " is replicating asynchronously"
 }

@@ -79,15 +79,14 @@ func growthViewOf(m Mirror, sizes []growth.Sample) *growthView {
 		return nil
 	}
 	v := &growthView{Change: describeGrowth(sizes, 28*day)}
-	bytes, over := growth.Change(sizes, 28*day) // four weeks begin and end in the same phase of a weekly pack
-	soonest := 365.0                            // days; a later date would be a guess
+	perDay, soonest := growth.Trend(sizes), 365.0 // days; a later date would be a guess
 	for _, b := range m.Backends {
-		if bytes <= 0 || over < 7*day || b.State != inSync || b.FreeBytes < 0 {
+		if perDay <= 0 || b.State != inSync || b.FreeBytes < 0 {
 			continue
 		}
-		if days := float64(b.FreeBytes) / float64(bytes) * over.Hours() / 24; days < soonest {
+		if days := float64(b.FreeBytes) / perDay; days < soonest {
 			soonest = days
-			v.Forecast = fmt.Sprintf("At this rate, the disk of %s is full in about %s.", plain(b.Name), formatDuration(time.Duration(days*float64(day))))
+			v.Forecast = fmt.Sprintf("If the trend continues, the disk of %s is full in about %s.", plain(b.Name), formatDuration(time.Duration(days*float64(day))))
 		}
 	}
 	return v

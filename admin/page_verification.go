@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"errors"
 	"net/http"
 	"slices"
 	"time"
@@ -91,6 +92,8 @@ func (r *history) keepResults(j *job) {
 		r.results.report = j.report
 	}
 	if j.key.op == OpUsage {
-		r.results.scanFailure = failureOf(j.err)
+		if r.results.scanFailure = nil; !errors.Is(j.err, errScanCanceled) {
+			r.results.scanFailure = failureOf(j.err)
+		}
 	}
 }

@@ -27,14 +27,17 @@ type Transaction struct {
 	Time        time.Time `json:"time"`
 	User        string    `json:"user"`
 	Description string    `json:"description"`
-	Bytes       int64     `json:"bytes"` // in the log, without blobs; 0 if unknown
-	Packed      bool      `json:"packed,omitempty"`
+	// Records and Bytes, the size of their data without blobs, are 0 if there was no time to read them.
+	Records int64 `json:"records"`
+	Bytes   int64 `json:"bytes"`
+	Packed  bool  `json:"packed,omitempty"`
 }
 
 const (
 	defaultTransactions = 50
 	maxTransactions     = 500
-	searchTimeout       = 3 * time.Second // shorter than forwardResponseTimeout
+	// Together these are shorter than forwardResponseTimeout.
+	searchTimeout, measureTimeout = 3 * time.Second, time.Second
 )
 
 func (s *Server) listTransactions(r *http.Request) (any, *Failure) {
@@ -73,8 +76,11 @@ func (s *Server) searchTransactions(r *http.Request, mirror string) (*Transactio
 		return nil, failureOf(err)
 	}
 	list := &Transactions{Transactions: []Transaction{}, Next: TID(next)}
+	ctx, cancel = context.WithTimeout(r.Context(), measureTimeout)
+	defer cancel()
 	for _, t := range found {
-		list.Transactions = append(list.Transactions, Transaction{TID(t.TID), t.TID.Time().UTC(), t.User, t.Description, t.Size, t.Packed})
+		records, bytes := txnsearch.Measure(ctx, m, t.TID)
+		list.Transactions = append(list.Transactions, Transaction{TID(t.TID), t.TID.Time().UTC(), t.User, t.Description, records, bytes, t.Packed})
 	}
 	return list, nil
 }

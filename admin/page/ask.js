@@ -167,7 +167,7 @@ async function findPath() {
 		e.append(...children)
 		return e
 	}
-	const list = element('ol', ...steps.map((s, i) => element('li', element('b', s.name || (i ? '…' : 'root')),
+	const list = element('ol', ...steps.map((s, i) => element('li', element('b', s.name || (i ? '(unnamed)' : 'root')),
 		element('small', `${s.class || 'missing'} · 0x${s.oid.replace(/^0+(?=.)/, '')}`))))
 	list.className = 'steps'
 	part('.answer').append(list)

@@ -105,7 +105,7 @@ function localize(root) {
 		e.textContent = t.toDateString() === today ? clock(t, exact) :
 			t.toLocaleString([], {
 				year: t.getFullYear() === new Date().getFullYear() ? undefined : 'numeric',
-				day: 'numeric', month: 'short', hour: '2-digit', minute: '2-digit', second: exact ? '2-digit' : undefined,
+				day: 'numeric', month: 'short', hour: 'numeric', minute: '2-digit', second: exact ? '2-digit' : undefined,
 			})
 	}
 }

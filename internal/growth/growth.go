@@ -161,3 +161,24 @@ func Change(samples []Sample, period time.Duration) (bytes int64, over time.Dura
 	first := samples[min(i, len(samples)-2)]
 	return last.Bytes - first.Bytes, last.Time.Sub(first.Time)
 }
+
+// Trend returns the growth in bytes per day over the last four weeks, or 0 if samples cover less than
+// two. It compares the peaks of the first and the last week, because a weekly pack makes the difference
+// of two single samples depend on their weekdays.
+func Trend(samples []Sample) float64 {
+	const day, week = 24 * time.Hour, 7 * 24 * time.Hour
+	_, over := Change(samples, 4*week)
+	if over < 2*week {
+		return 0
+	}
+	var first, last int64
+	for _, s := range samples {
+		switch age := samples[len(samples)-1].Time.Sub(s.Time); {
+		case age < week:
+			last = max(last, s.Bytes)
+		case over-week < age && age <= over:
+			first = max(first, s.Bytes)
+		}
+	}
+	return float64(last-first) / (float64(over-week) / float64(day))
+}

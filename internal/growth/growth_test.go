@@ -66,3 +66,15 @@ func TestTheFileIsBoundedAndSurvivesFaults(t *testing.T) {
 		t.Errorf("after damage: %d samples from %v, want %d from %v", len(after), after[0], len(got)-1, got[1])
 	}
 }
+
+func TestTheTrendIgnoresAWeeklyPack(t *testing.T) {
+	t.Parallel()
+	var log Log
+	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	for hour := range int64(6 * 168) { // 24,000 bytes a day remain, and a pack removes the rest
+		trend := Trend(log.Add(Sample{start.Add(time.Duration(hour) * time.Hour), 1000*hour + 2000*(hour%168)}))
+		if hour < 2*168 && trend != 0 || hour > 4*168 && (trend < 20_000 || trend > 30_000) {
+			t.Fatalf("after %d hours: %.0f bytes a day", hour, trend)
+		}
+	}
+}

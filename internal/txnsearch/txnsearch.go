@@ -28,7 +28,6 @@ func (f Filter) Matches(m storage.Meta) bool {
 type Match struct {
 	TID               storage.TID
 	User, Description string // at most 1,000 bytes each
-	Size              int64  // in the log, or 0 if unknown
 	Packed            bool
 }
 
@@ -93,7 +92,7 @@ func readWindow(ctx context.Context, s storage.Storage, f Filter, from, until st
 			return window{stopped: txn.TID}, nil
 		}
 		if f.Matches(txn.Meta) {
-			w.matches = append(w.matches, Match{txn.TID, prefix(txn.User), prefix(txn.Description), txn.Size, txn.Status == storage.StatusPacked})
+			w.matches = append(w.matches, Match{txn.TID, prefix(txn.User), prefix(txn.Description), txn.Status == storage.StatusPacked})
 			w.matches = w.matches[max(0, len(w.matches)-limit):]
 		}
 	}
@@ -101,3 +100,20 @@ func readWindow(ctx context.Context, s storage.Storage, f Filter, from, until st
 }
 
 func prefix(text []byte) string { return string(text[:min(len(text), maxText)]) }
+
+// Measure returns the number of records of transaction tid and the size of their data, without
+// blobs. Both are 0 if the transaction cannot be read before ctx is done.
+func Measure(ctx context.Context, s storage.Storage, tid storage.TID) (records, bytes int64) {
+	for txn, err := range s.Iterate(ctx, tid, tid) {
+		if err != nil {
+			return 0, 0
+		}
+		for r, err := range txn.Records {
+			if err != nil || ctx.Err() != nil {
+				return 0, 0
+			}
+			records, bytes = records+1, bytes+int64(len(r.Data))
+		}
+	}
+	return records, bytes
+}
