@@ -50,8 +50,8 @@ const zopeConf = `instancehome %s
 `
 
 // startZope starts Zope with the server at address, and waits until it responds. Zope runs until
-// stop is called or the test ends.
-func startZope(t *testing.T, address string) (_ *zope, stop func()) {
+// stop is called or the test ends. env is added to its environment.
+func startZope(t *testing.T, address string, env ...string) (_ *zope, stop func()) {
 	t.Helper()
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "http")
@@ -72,7 +72,7 @@ func startZope(t *testing.T, address string) (_ *zope, stop func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	cmd := command(ctx, tool(t, "RAIDSTORAGE_ZOPE", "runwsgi"), filepath.Join(dir, "zope.ini"))
 	var log bytes.Buffer // read only after the process has exited
-	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &log, &log
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.Env = dir, &log, &log, append(cmd.Environ(), env...)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
