@@ -4,7 +4,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/storage"
@@ -23,7 +23,7 @@ func TestPartsOfABaseWaitForACommonBlob(t *testing.T) {
 			if op != "put" || !strings.HasPrefix(key, "blobs/") {
 				return nil
 			}
-			time.Sleep(time.Minute) // simulated, so it ends only when the reader has got ahead
+			synctest.Wait() // until the reader has got ahead
 			return failure
 		})
 		err := s.sync(s.db, "site")

@@ -87,14 +87,14 @@ func (t *txn) copyToTemp(ctx context.Context, op string, oid storage.OID, blob i
 		return err
 	}
 	if err = t.copyBlob(ctx, oid, f, blob); err == nil && t.meta.Deferred && t.s.enter() == nil {
+		defer t.s.calls.Done()
 		synced := make(chan error, 1)
 		staged.synced = synced
 		t.s.blobs.syncSlots <- struct{}{}
-		go func() { // Close waits for it
-			defer t.s.calls.Done()
+		t.s.calls.Go(func() {
 			synced <- complete(nil)
 			<-t.s.blobs.syncSlots
-		}()
+		})
 	} else if err = complete(err); err != nil {
 		return nil, errors.Join(err, ignoreMissing(os.Remove(f.Name())))
 	}

@@ -3,6 +3,7 @@ package transfer
 import (
 	"cmp"
 	"context"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
@@ -19,6 +20,7 @@ const (
 // they also call committed.
 type pipeline struct {
 	todo, done chan stagedTxn
+	writer     sync.WaitGroup
 	committed  func(stagedTxn)
 	window     int   // the limit of count. It starts at 1, so that a destination that refuses to commit receives little
 	count      int   // transactions in flight
@@ -36,8 +38,7 @@ type stagedTxn struct {
 // transactions in flight. The caller must not commit through w until it has called close.
 func startPipeline(ctx context.Context, w *logcopy.Writer, last storage.TID, depth int, committed func(stagedTxn)) *pipeline {
 	p := &pipeline{todo: make(chan stagedTxn, depth), done: make(chan stagedTxn, depth), committed: committed, window: 1}
-	go func() {
-		defer close(p.done)
+	p.writer.Go(func() {
 		var err error
 		for txn := range p.todo {
 			if err == nil {
@@ -48,7 +49,7 @@ func startPipeline(ctx context.Context, w *logcopy.Writer, last storage.TID, dep
 			txn.err = err
 			p.done <- txn
 		}
-	}()
+	})
 	return p
 }
 
@@ -73,8 +74,9 @@ func (p *pipeline) collect(txn stagedTxn) {
 // close waits for the transactions in flight, and returns the error of the first that failed.
 func (p *pipeline) close() error {
 	close(p.todo)
-	for txn := range p.done {
-		p.collect(txn)
+	p.writer.Wait() // done has room for all
+	for p.count > 0 {
+		p.collect(<-p.done)
 	}
 	return p.err
 }
