@@ -73,7 +73,8 @@ async function look() {
 }
 
 async function get(path) {
-	const answer = await fetch(path, { cache: 'no-store', headers: authorization(), signal: AbortSignal.timeout(patience) })
+	const headers = $('.view') ? authorization() : {} // the overview needs no token, and a proxy may use that header
+	const answer = await fetch(path, { cache: 'no-store', headers, signal: AbortSignal.timeout(patience) })
 	if (!answer.ok) throw new Error(`HTTP status: ${answer.status} ${answer.statusText}.`)
 	return answer
 }
