@@ -19,6 +19,7 @@ type state struct {
 	// those transactions. Slots are reused, so there are hardly more of them than objects.
 	txns []txnSlot
 	free []uint32
+	slot uint32 // of the last transaction
 
 	transactions, bytes, blobBytes int64
 }
@@ -46,22 +47,17 @@ func (s *state) snapshot() *state {
 	return &c
 }
 
-// begin returns a slot for a transaction, which is in use at least until end.
-func (s *state) begin(tid storage.TID, overhead int64) (slot uint32) {
-	if n := len(s.free); n > 0 {
-		slot, s.free = s.free[n-1], s.free[:n-1]
-	} else {
-		slot, s.txns = uint32(len(s.txns)), append(s.txns, txnSlot{})
+// begin starts the next transaction, which uses a slot at least until the one after it.
+func (s *state) begin(tid storage.TID, overhead int64) {
+	if s.transactions++; s.transactions > 1 {
+		s.release(s.slot)
 	}
-	s.txns[slot] = txnSlot{tid: tid, overhead: uint32(overhead), users: 1}
-	return slot
-}
-
-func (s *state) end(slot uint32, bytes, blobBytes int64) {
-	s.release(slot)
-	s.transactions++
-	s.bytes += bytes
-	s.blobBytes += blobBytes
+	if n := len(s.free); n > 0 {
+		s.slot, s.free = s.free[n-1], s.free[:n-1]
+	} else {
+		s.slot, s.txns = uint32(len(s.txns)), append(s.txns, txnSlot{})
+	}
+	s.txns[s.slot] = txnSlot{tid: tid, overhead: uint32(overhead), users: 1}
 }
 
 func (s *state) release(slot uint32) {
@@ -71,9 +67,9 @@ func (s *state) release(slot uint32) {
 }
 
 // set makes r the current revision of its object.
-func (s *state) set(r storage.Record, slot uint32, blobSize int64) objgraph.ID {
-	id, o := s.graph.Set(r.OID, r.Data), object{size: uint32(len(r.Data)), txn: slot}
-	s.txns[slot].users++
+func (s *state) set(r storage.Record, blobSize int64) objgraph.ID {
+	id, o := s.graph.Set(r.OID, r.Data), object{size: uint32(len(r.Data)), txn: s.slot}
+	s.txns[s.slot].users++
 	if int(id) == len(s.objects) {
 		s.objects = append(s.objects, o)
 	} else {

@@ -10,6 +10,7 @@ package usage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,8 @@ import (
 	"io/fs"
 	"time"
 	"unicode/utf8"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
@@ -50,14 +53,10 @@ const (
 // scan is the state of one call of Scan.
 type scan struct {
 	pacer
+	tracker
+	out    batcher
 	report Report
-	now    *state
-	// retained is the pack that keeps Options.Days of history. It is nil until the scan has passed
-	// packTime.
-	retained *packModel
-	packTime storage.TID
 
-	classes            []Class // by objgraph.Class; every record counts as old until the end
 	days, users, paths tally
 	day                storage.TID // the number of the day that date names
 	date               []byte
@@ -71,7 +70,7 @@ func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error)
 	if opts.Clock == nil {
 		opts.Clock = time.Now
 	}
-	sc := &scan{pacer: pacer{opts: opts}, now: newState(), packTime: storage.MaxTID, report: Report{Started: opts.Clock().UTC()}}
+	sc := &scan{pacer: pacer{opts: opts}, tracker: tracker{now: newState(), packTime: storage.MaxTID}, report: Report{Started: opts.Clock().UTC()}}
 	if opts.Days > 0 {
 		sc.packTime = storage.TIDFromTime(sc.report.Started.AddDate(0, 0, -opts.Days))
 	}
@@ -79,13 +78,12 @@ func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error)
 	if err != nil {
 		return nil, err
 	}
-	for txn, err := range s.Iterate(ctx, 0, through) {
-		if err == nil {
-			err = sc.transaction(ctx, txn)
-		}
-		if err != nil {
-			return nil, err
-		}
+	sc.out.batches = make(chan []entry, maxBatches)
+	var tracking errgroup.Group
+	tracking.Go(func() error { return sc.run(ctx, sc.out.batches) })
+	err = sc.readTransactions(ctx, s, through)
+	if err := cmp.Or(err, tracking.Wait()); err != nil {
+		return nil, err
 	}
 	sc.progress.Phase = PhaseObjects
 	sc.pacer.report()
@@ -114,26 +112,38 @@ func (p *pacer) start(ctx context.Context, s storage.Storage) (through storage.T
 	return through, nil
 }
 
-func (sc *scan) transaction(ctx context.Context, txn *storage.Transaction) error {
-	if sc.retained == nil && txn.TID > sc.packTime {
-		sc.retained = newPackModel(sc.now.snapshot(), sc.packTime)
+// readTransactions passes the log to the tracker, and then closes its channel.
+func (sc *scan) readTransactions(ctx context.Context, s storage.Storage, through storage.TID) error {
+	defer close(sc.out.batches)
+	for txn, err := range s.Iterate(ctx, 0, through) {
+		if err == nil {
+			err = sc.transaction(ctx, txn)
+		}
+		if err != nil {
+			return err
+		}
 	}
+	return sc.out.flush(ctx)
+}
+
+func (sc *scan) transaction(ctx context.Context, txn *storage.Transaction) error {
 	if txn.Status == storage.StatusPacked {
 		sc.packed = txn.TID
 	}
 	overhead := int64(txnOverhead + len(txn.User) + len(txn.Description) + len(txn.Extension))
 	t := Transaction{Bytes: overhead}
 	sc.progress.Bytes += overhead
-	slot := sc.now.begin(txn.TID, overhead)
+	if err := sc.out.add(ctx, entry{Record: storage.Record{TID: txn.TID}, start: true, size: overhead}); err != nil {
+		return err
+	}
 	for r, err := range txn.Records {
 		if err == nil {
-			err = sc.record(ctx, r, slot, &t)
+			err = sc.record(ctx, r, &t)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	sc.now.end(slot, t.Bytes, t.BlobBytes)
 	sc.report.Records += t.Records
 	sc.report.MetadataBytes += overhead
 	sc.progress.Transactions++
@@ -143,8 +153,8 @@ func (sc *scan) transaction(ctx context.Context, txn *storage.Transaction) error
 	return sc.read(ctx, overhead)
 }
 
-// record adds r to the scan and to t, whose transaction has the given slot.
-func (sc *scan) record(ctx context.Context, r storage.Record, slot uint32, t *Transaction) error {
+// record adds r to the scan and to t.
+func (sc *scan) record(ctx context.Context, r storage.Record, t *Transaction) error {
 	size := int64(recordHeader + len(r.Data))
 	if r.Data == nil || r.DataTID != 0 {
 		size = recordHeader + backPointer
@@ -153,23 +163,13 @@ func (sc *scan) record(ctx context.Context, r storage.Record, slot uint32, t *Tr
 	if err != nil {
 		return fmt.Errorf("measure the blob of object %v in transaction %v: %w", r.OID, r.TID, err)
 	}
-	class := sc.now.graph.Class(sc.now.set(r, slot, blobSize))
-	for int(class) >= len(sc.classes) {
-		sc.classes = append(sc.classes, Class{Class: sc.now.graph.ClassName(objgraph.Class(len(sc.classes)))})
-	}
-	c := &sc.classes[class]
-	c.OldRevisions++
-	c.OldBytes += size
-	c.OldBlobBytes += blobSize
 	t.Records++
 	t.Bytes += size
 	t.BlobBytes += blobSize
 	sc.progress.Bytes += size
-	sc.progress.Objects = int64(len(sc.now.objects))
-	if sc.retained != nil {
-		if err := sc.retained.later(ctx, r, blobSize); err != nil {
-			return err
-		}
+	sc.progress.Objects = sc.objects.Load()
+	if err := sc.out.add(ctx, entry{Record: r, size: size, blobSize: blobSize}); err != nil {
+		return err
 	}
 	return sc.read(ctx, int64(recordHeader+len(r.Data)))
 }

@@ -1,0 +1,97 @@
+package usage
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/objgraph"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Limits of the entries on their way from the reader of the log to the tracker.
+const (
+	batchEntries = 512
+	batchBytes   = 256 << 10
+	maxBatches   = 4
+)
+
+// entry is a record or, if start is set, the start of transaction TID.
+type entry struct {
+	storage.Record
+	start          bool
+	size, blobSize int64 // in the log; for a start, that of the metadata
+}
+
+// tracker follows the objects through the log. That takes as long as reading the log, so it runs in
+// its own goroutine, and the reader may use only the field objects meanwhile.
+type tracker struct {
+	now *state
+	// retained is the pack that keeps Options.Days of history. It is nil until the log has passed
+	// packTime.
+	retained *packModel
+	packTime storage.TID
+	classes  []Class // by objgraph.Class; every record counts as old until the end
+	objects  atomic.Int64
+}
+
+// run applies batches until the channel is closed. It fails only if ctx is done.
+func (t *tracker) run(ctx context.Context, batches <-chan []entry) error {
+	for batch := range batches {
+		for i := range batch {
+			if err := t.apply(ctx, &batch[i]); err != nil {
+				return err
+			}
+		}
+		t.objects.Store(int64(len(t.now.objects)))
+	}
+	return nil
+}
+
+func (t *tracker) apply(ctx context.Context, e *entry) error {
+	if e.start && t.retained == nil && e.TID > t.packTime {
+		t.retained = newPackModel(t.now.snapshot(), t.packTime)
+	}
+	t.now.bytes += e.size
+	t.now.blobBytes += e.blobSize
+	if e.start {
+		t.now.begin(e.TID, e.size)
+		return nil
+	}
+	class := t.now.graph.Class(t.now.set(e.Record, e.blobSize))
+	for int(class) >= len(t.classes) {
+		t.classes = append(t.classes, Class{Class: t.now.graph.ClassName(objgraph.Class(len(t.classes)))})
+	}
+	c := &t.classes[class]
+	c.OldRevisions++
+	c.OldBytes += e.size
+	c.OldBlobBytes += e.blobSize
+	if t.retained == nil {
+		return nil
+	}
+	return t.retained.later(ctx, e.Record, e.blobSize)
+}
+
+// batcher passes entries to a tracker.
+type batcher struct {
+	batches chan []entry
+	batch   []entry
+	bytes   int
+}
+
+func (b *batcher) add(ctx context.Context, e entry) error {
+	b.batch, b.bytes = append(b.batch, e), b.bytes+len(e.Data)
+	if len(b.batch) < batchEntries && b.bytes < batchBytes {
+		return nil
+	}
+	return b.flush(ctx)
+}
+
+func (b *batcher) flush(ctx context.Context) error {
+	select {
+	case b.batches <- b.batch:
+		b.batch, b.bytes = make([]entry, 0, len(b.batch)), 0
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
