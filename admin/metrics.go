@@ -326,6 +326,10 @@ func servedMetrics(clock func() time.Time) []metric[zeoserver.Status] {
 	return []metric[zeoserver.Status]{
 		def(gauge, "connections", "Connected clients.", func(s zeoserver.Status) float64 { return float64(s.Connections) }),
 		def(counter, "loads_total", "Loads by clients.", func(s zeoserver.Status) float64 { return float64(s.Loads) }),
+		def(counter, "read_ahead_sent_objects_total", "Objects sent to clients before they asked for them.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.Sent) }),
+		def(counter, "read_ahead_sent_bytes_total", "Bytes of the objects sent ahead.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.SentBytes) }),
+		def(counter, "read_ahead_used_objects_total", "Objects sent ahead that clients have reported as used.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.Used) }),
+		def(counter, "read_ahead_used_bytes_total", "Bytes of the used objects.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.UsedBytes) }),
 		def(counter, "stores_total", "Stores by clients.", func(s zeoserver.Status) float64 { return float64(s.Stores) }),
 		def(counter, "commits_total", "Transactions finished.", func(s zeoserver.Status) float64 { return float64(s.Commits) }),
 		def(counter, "aborts_total", "Transactions aborted.", func(s zeoserver.Status) float64 { return float64(s.Aborts) }),

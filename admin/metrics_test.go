@@ -89,6 +89,7 @@ func TestMetricsCanBeParsed(t *testing.T) {
 		"recovery_transactions a main": 0, "recovery_bytes a main": 0,
 		"zeo_connections 1": 1, "zeo_loads_total 1": 2, "zeo_stores_total 1": 3, "zeo_commits_total 1": 4, "zeo_aborts_total 1": 5,
 		"zeo_active_transactions 1": 6, "zeo_conflicts_total 1": 7, "zeo_conflicts_resolved_total 1": 8, "zeo_waiting 1": 9,
+		"zeo_read_ahead_sent_objects_total 1": 11, "zeo_read_ahead_sent_bytes_total 1": 12, "zeo_read_ahead_used_objects_total 1": 13, "zeo_read_ahead_used_bytes_total 1": 14,
 		"zeo_lock_time_seconds 1": 10, "zeo_lock_time_seconds 2": 0, "zeo_connections 2": 0,
 	} {
 		if v, ok := got[name]; !ok || v != want {

@@ -34,7 +34,8 @@ func served() map[string]zeoserver.Status {
 	return map[string]zeoserver.Status{
 		"2": {},
 		"1": {Connections: 1, Loads: 2, Stores: 3, Commits: 4, Aborts: 5, ActiveTxns: 6, Conflicts: 7, ConflictsResolved: 8,
-			Waiting: 9, LockedSince: at.Add(-10 * time.Second), Start: at, LastTID: 11, Timeout: true},
+			ReadAhead: zeoserver.ReadAheadStatus{Sent: 11, SentBytes: 12, Used: 13, UsedBytes: 14},
+			Waiting:   9, LockedSince: at.Add(-10 * time.Second), Start: at, LastTID: 11, Timeout: true},
 	}
 }
 

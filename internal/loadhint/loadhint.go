@@ -5,7 +5,6 @@ package loadhint
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync/atomic"
 )
 
@@ -24,7 +23,13 @@ func Optional(ctx context.Context) context.Context {
 func IsOptional(ctx context.Context) bool { return ctx.Value(optionalKey{}) != nil }
 
 // ErrWouldWait refuses an optional load. It is not a fault of the storage.
-var ErrWouldWait = fmt.Errorf("optional load would wait: %w", errors.ErrUnsupported)
+const ErrWouldWait = refusal("optional load: the record is not in memory")
+
+// refusal is an error that storage.Classify takes for a refusal.
+type refusal string
+
+func (r refusal) Error() string { return string(r) }
+func (r refusal) Unwrap() error { return errors.ErrUnsupported }
 
 // Streams numbers sequences of loads. The zero value is ready to use.
 type Streams struct{ last atomic.Int64 }
