@@ -23,8 +23,7 @@ type view struct {
 	src         *source
 	end         int64
 	truncations uint64
-	optional    bool     // the read must not wait for the disk
-	cached      [2]int64 // the range that mayRead last found in the page cache
+	optional    bool // the read must not wait for the disk
 }
 
 // LoadBefore returns the last revision of oid written before the given tid. It implements

@@ -1,17 +1,30 @@
 package filestorage
 
 import (
+	"sync/atomic"
+	"time"
+
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
-// maxOptionalSize limits the record of an optional load, whose caller may only discard it.
-const maxOptionalSize = 1 << 20
+const (
+	// maxOptionalSize limits the record of an optional load, whose caller may only discard it.
+	maxOptionalSize = 1 << 20
+
+	pageSize = 4 << 10 // the smallest of any platform
+	// residentSeconds is for how long a page that was read is assumed to stay in the page cache.
+	residentSeconds = 64
+)
+
+// residentPages remembers recent answers of the kernel, because asking costs more than the load.
+// An entry is a page number with the low bits of a period of residentSeconds.
+type residentPages [8192]atomic.Uint64
 
 // mayRead returns [loadhint.ErrWouldWait] if v serves an optional load, and n bytes at pos are too
 // many or not in the page cache.
 func (v *view) mayRead(pos, n int64) error {
-	if !v.optional || pos >= v.cached[0] && pos+n <= v.cached[1] {
+	if !v.optional {
 		return nil
 	}
 	if n > maxOptionalSize {
@@ -21,10 +34,22 @@ func (v *view) mayRead(pos, n int64) error {
 	if m == nil || pos < 0 || pos+n > int64(len(*m)) {
 		return nil
 	}
-	if !osfile.Resident(*m, pos, n) {
-		return loadhint.ErrWouldWait
+	known := v.src.resident.Load()
+	if known == nil {
+		known = new(residentPages)
+		v.src.resident.Store(known)
 	}
-	const page = 4 << 10 // the smallest page size; most records end in the page of their header
-	v.cached = [2]int64{pos, (pos + n + page - 1) / page * page}
+	period, asked := uint64(time.Now().Unix()/residentSeconds)&0xffff, false
+	for page := pos / pageSize; page*pageSize < pos+n; page++ {
+		slot, entry := &known[page%int64(len(known))], uint64(page)<<16|period
+		if slot.Load() == entry {
+			continue
+		}
+		if !asked && !osfile.Resident(*m, pos, n) {
+			return loadhint.ErrWouldWait
+		}
+		asked = true
+		slot.Store(entry)
+	}
 	return nil
 }

@@ -22,6 +22,7 @@ type source struct {
 	growing   sync.Mutex             // guards maps and mapFailed
 	maps      [][]byte               // kept until close, because readers may use old mappings
 	mapFailed bool
+	resident  atomic.Pointer[residentPages] // created by the first optional load
 	syncer    osfile.Syncer
 	seeks     seekIndex
 	order     atomic.Pointer[tidOrder] // nil if all tids increase

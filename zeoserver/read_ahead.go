@@ -131,7 +131,7 @@ func (c *conn) fill(b *batch, miss readahead.Miss) {
 	if miss.Revision = b.load(miss.OID); miss.Revision.Data == nil {
 		return
 	}
-	b.Send(miss.OID, miss.Revision)
+	b.objects = append(make([]object, 0, 64), object{miss.OID, miss.Revision})
 	st.stats.loads.Add(1)
 	main.activity.loads.Add(1)
 	p := c.predictor()
