@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
@@ -23,7 +24,11 @@ import (
 // readAheadFrom serves s, and returns the options of a client that reads ahead.
 func readAheadFrom(t *testing.T, s storage.Storage, msgpack bool) (*zeoserver.Server, zeoclient.Options) {
 	t.Helper()
-	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, Msgpack: msgpack, TempDir: t.TempDir()})
+	now := time.Now()
+	server, err := zeoserver.New(zeoserver.Config{
+		Storages: map[string]storage.Storage{"1": s}, Msgpack: msgpack, TempDir: t.TempDir(),
+		Clock: func() time.Time { return now }, // so that a busy machine omits no extras
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,9 +16,11 @@ import (
 // probably need next. docs/internals.md describes the protocol. The predictor only chooses oids:
 // every revision comes from the storage, as of the last publication on the client's main connection.
 
-// maxReadAheadTime limits the time spent on the extra objects of a reply. It matters for storages
-// that ignore [loadhint.Optional].
-const maxReadAheadTime = 25 * time.Millisecond
+// These limits matter for storages that ignore [loadhint.Optional].
+const (
+	maxReadAheadTime = 25 * time.Millisecond // then a reply begins no further optional load
+	readAheadTimeout = 2 * time.Second       // cancels one that hangs
+)
 
 // readAhead is the state that the clients of a storage and of its historical views share.
 type readAhead struct {
@@ -109,6 +111,7 @@ type batch struct {
 
 	ctx      context.Context
 	storage  storage.Storage
+	clock    func() time.Time
 	deadline time.Time
 }
 
@@ -141,7 +144,10 @@ func (c *conn) fill(b *batch, miss readahead.Miss) {
 	if c.srv.memory.exhausted() {
 		miss.MaxBytes = 0
 	}
-	b.ctx, b.deadline = loadhint.Optional(c.ctx), time.Now().Add(maxReadAheadTime)
+	ctx, cancel := context.WithTimeout(c.ctx, readAheadTimeout)
+	defer cancel()
+	b.ctx, b.clock = loadhint.Optional(ctx), c.srv.cfg.Clock
+	b.deadline = b.clock().Add(maxReadAheadTime)
 	used := p.Answer(miss, b)
 	bytes := 0
 	for _, o := range b.objects[1:] {
@@ -172,7 +178,7 @@ func (b *batch) load(oid storage.OID) storage.Revision {
 
 // Load implements [readahead.Source].
 func (b *batch) Load(oid storage.OID) storage.Revision {
-	if time.Until(b.deadline) < 0 {
+	if b.clock().After(b.deadline) {
 		return storage.Revision{}
 	}
 	return b.load(oid)

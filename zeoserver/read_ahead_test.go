@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/readahead"
@@ -30,8 +32,12 @@ func family(c *client) storage.TID {
 	return c.commit(write{100, 0, linked("a", 200, 300)}, write{200, 0, linked("b")}, write{300, 0, linked("c")})
 }
 
+// serveOne serves s. By default the clock stands still, so that a busy machine omits no extras.
 func serveOne(t *testing.T, s storage.Storage, cfg zeoserver.Config) *server {
 	cfg.Storages = map[string]storage.Storage{"1": s}
+	if now := time.Now(); cfg.Clock == nil {
+		cfg.Clock = func() time.Time { return now }
+	}
 	return serve(t, cfg)
 }
 
@@ -183,8 +189,20 @@ func TestLoadAheadOmitsExtras(t *testing.T) {
 	side.expectAhead(side.beginAhead(100, tid(t1+1)), t1, span(0, t1, 0))
 }
 
+func TestSlowOptionalLoadEndsTheReply(t *testing.T) {
+	var seconds atomic.Int64
+	stall := newStall()
+	s := serveOne(t, stall, zeoserver.Config{Clock: func() time.Time { return time.Unix(seconds.Load(), 0) }})
+	c := s.connect(t)
+	t1 := family(c)
+	hook := func(storage.OID) { seconds.Add(1) }
+	stall.loaded.Store(&hook)
+	c.expectAhead(c.beginAhead(100, tid(t1+1)), t1, span(0, t1, 0), span(200, t1, 0))
+}
+
 func TestSideChannelOfHistoricalView(t *testing.T) {
-	s := serveOne(t, memstorage.New("m"), zeoserver.Config{})
+	later := time.Now().Add(time.Hour)
+	s := serveOne(t, memstorage.New("m"), zeoserver.Config{Clock: func() time.Time { return later }})
 	c := s.connect(t)
 	t1 := family(c)
 	t2 := c.commit(write{200, t1, linked("b2")})

@@ -70,7 +70,11 @@ func (c *conn) attachLoads(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	main, err := c.srv.reserveSideChannel(token)
+	var main *conn
+	err := c.rejection
+	if err == nil {
+		main, err = c.srv.reserveSideChannel(token)
+	}
 	if err != nil {
 		c.logger().Debug("side channel refused", "reason", err.Error())
 		k.send(k.exception(storageError(err)), c.out.send)
