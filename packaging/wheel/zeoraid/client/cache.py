@@ -15,7 +15,7 @@ import threading
 import time
 from typing import Any, Callable, Dict, Iterator, Optional, Tuple
 
-from ZODB.utils import p64, u64
+from ZODB.utils import maxtid, p64, u64
 
 logger = logging.getLogger("zeoraid.client")
 
@@ -53,11 +53,11 @@ class TieredCache:
         self.persistent = bool(getattr(file, "path", None))
         self.used_by_thread = _UsedByThread()
         self.used = 0
-        self.clears = 0
 
         # The lock guards changes to the attributes below. loadBefore reads them without it.
         self.horizon: bytes = _after(file.getLastTid())  # the latest snapshot, as a "before" tid
         self.size = 0
+        self.released = 0  # total bytes that have left memory; a clear counts as a full tier
         self._memory: collections.OrderedDict[bytes, Revision] = collections.OrderedDict()
         self._unused: set[bytes] = set()  # read ahead, and not yet requested
         self._in_flight: dict[object, set[bytes]] = {}  # for each fetch, the oids invalidated since it began
@@ -66,9 +66,10 @@ class TieredCache:
         return getattr(self._file, name)
 
     def __len__(self) -> int:
-        # ZEO does not verify an empty cache, so memory must count (rule Y1).
+        """Counts the revisions that were requested, but is 0 only if both tiers are empty."""
+        # ZEO does not verify an empty cache (rule Y1).
         with self._lock:
-            return len(self._file) + len(self._memory)
+            return len(self._file) + len(self._memory) - len(self._unused) or min(len(self._memory), 1)
 
     def loadBefore(self, oid: bytes, before: bytes) -> Revision | None:
         # The horizon is read first: it advances only after the invalidations up to it are applied.
@@ -87,7 +88,7 @@ class TieredCache:
         return found
 
     def load(self, oid: bytes) -> tuple[bytes, bytes] | None:
-        revision = self.loadBefore(oid, b"\xff" * 8)
+        revision = self.loadBefore(oid, maxtid)
         return revision and revision[:2]
 
     def fetch(
@@ -141,7 +142,9 @@ class TieredCache:
         self._drop(oid)
 
     def _drop(self, oid: bytes) -> None:
-        self.size -= len(self._memory.pop(oid)[0]) + ENTRY_OVERHEAD
+        size = len(self._memory.pop(oid)[0]) + ENTRY_OVERHEAD
+        self.size -= size
+        self.released += size
         self._unused.discard(oid)
 
     def write_back(self, seconds: float = float("inf")) -> None:
@@ -177,7 +180,7 @@ class TieredCache:
             self._memory.clear()
             self._unused.clear()
             self.size = 0
-            self.clears += 1
+            self.released += self.limit
             self._file.clear()
 
     def close(self) -> None:

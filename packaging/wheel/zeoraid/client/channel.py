@@ -8,6 +8,7 @@ import logging
 import pickle
 import socket
 import ssl
+import struct
 import threading
 import time
 from typing import Any, Callable, NoReturn, TypeVar
@@ -31,7 +32,7 @@ LOAD_INTERVALS = 8
 
 
 class ChannelError(Exception):
-    """The server refused a call, or its reply is malformed."""
+    """The server refused a call or did not answer it, or its reply is malformed."""
 
 
 class _DataUnpickler(pickle.Unpickler):
@@ -51,6 +52,17 @@ def set_tcp_timeouts(sock: Any, interval: float, timeout: float) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
+def _set_io_timeout(sock: socket.socket, seconds: float) -> None:
+    if isinstance(sock, ssl.SSLSocket):
+        sock.settimeout(seconds)
+        return
+    # Python's timeout adds a poll to each call, and the thread competes for the GIL after both.
+    sock.settimeout(None)
+    timeval = struct.pack("ll", *divmod(int(seconds * 1e6), 1_000_000))
+    for option in socket.SO_RCVTIMEO, socket.SO_SNDTIMEO:
+        sock.setsockopt(socket.SOL_SOCKET, option, timeval)
+
+
 def _frame(body: bytes) -> bytes:
     return len(body).to_bytes(4, "big") + body
 
@@ -60,22 +72,24 @@ def _message(method: str, *args: object, one_way: bool = False) -> bytes:
 
 
 def _retry(intervals: int, operation: Callable[..., T], *args: object) -> T:
-    for _ in range(intervals - 1):
+    for _ in range(intervals):
         try:
             return operation(*args)
-        except socket.timeout:
+        except (socket.timeout, BlockingIOError):
             pass
-    return operation(*args)
+    raise ChannelError("no reply from the server")
 
 
 def _receive(sock: socket.socket, intervals: int) -> bytes:
     """Returns the body of the next frame. The server sends one frame for each request."""
     data = bytearray()
-    while len(data) < 4 or len(data) < 4 + int.from_bytes(data[:4], "big"):
-        chunk = _retry(intervals, sock.recv, 1 << 16)
+    missing = 4
+    while missing > 0:
+        chunk = _retry(intervals, sock.recv, min(max(missing, 1 << 16), MAX_READ_AHEAD))
         if not chunk:
             raise ChannelError("connection closed by the server")
         data += chunk
+        missing = 4 - len(data) + (int.from_bytes(data[:4], "big") if len(data) >= 4 else 0)
     return bytes(memoryview(data)[4:])
 
 
@@ -105,7 +119,7 @@ class ChannelPool:
         # A host name may resolve to several servers.
         self._address = main.get_peername() if isinstance(main.addr, tuple) else main.addr
         self._family = main.sm_protocol.transport.get_extra_info("socket").family
-        self._reported_clears = -1  # cache.clears when the server last learned the cache's contents
+        self._report_at = 0  # the value of cache.released at which to send the cache's contents
         self._idle: list[socket.socket] = []
 
         self._lock = threading.RLock()  # guards the attributes below, and the closing of sockets
@@ -145,8 +159,9 @@ class ChannelPool:
         budget = min(cache.limit // 4, MAX_READ_AHEAD)
         request = _message("load_ahead", oid, before, threading.get_ident() % (1 << 63), b"".join(used), budget)
         used.clear()
-        if self._reported_clears != cache.clears:
-            self._reported_clears = cache.clears
+        # The server does not repeat an object, so it must learn what the cache has lost.
+        if cache.released >= self._report_at:
+            self._report_at = cache.released + cache.limit // 2 + 1
             request = _message("set_held", cache.held(), one_way=True) + request
         result = _call(sock, request, LOAD_INTERVALS)
         self._backoff = 0.0
@@ -184,7 +199,7 @@ class ChannelPool:
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.settimeout(self._interval * OPEN_INTERVALS)
             sock.connect(self._address)
-            sock.settimeout(self._interval)
+            _set_io_timeout(sock, self._interval)
             if isinstance(sock, ssl.SSLSocket):
                 _retry(OPEN_INTERVALS, sock.do_handshake)
             _receive(sock, OPEN_INTERVALS)  # the server accepts pickles whichever encoding it announces

@@ -18,8 +18,8 @@ if not hasattr(ZEO.asyncio.client, "ClientIO"):
 
 TIMEOUT_VARIABLE = "ZEORAID_SERVER_TIMEOUT"
 DEFAULT_TIMEOUT, MIN_TIMEOUT, MAX_TIMEOUT = 10, 1, 3600
-# The share of its time that the I/O thread may spend on filling a persistent cache.
-WRITE_BACK_SHARE = 0.02
+# The time that the I/O thread may spend in each interval on filling a persistent cache.
+WRITE_BACK_SECONDS = 0.02
 
 
 def _parse_timeout(value: float | str | None) -> float:
@@ -127,4 +127,4 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         if self._monitor is not None:
             self._monitor.tick()
         if self._cache.persistent:  # many processes exit without closing their storage
-            self._cache.write_back(min(self._interval * WRITE_BACK_SHARE, 0.05))
+            self._cache.write_back(WRITE_BACK_SECONDS)
