@@ -24,7 +24,7 @@ type chaos struct {
 	*clusterRig
 	random *rand.Rand
 	family *family
-	doored []*familyClient
+	alert  []*familyClient            // clients that leave a hung leader: through the proxy, or as a zeoraid.client
 	stood  map[string][]time.Duration // commit outages by kind of fault
 }
 
@@ -76,6 +76,7 @@ func newChaos(ctx context.Context, t *testing.T, writers, readers int, think tim
 	_, door := startDoor(ctx, t, c.program, servers)
 	c.family = newSeededFamily(ctx, t, c.addresses(), writers+readers, seed)
 	c.family.think = think
+	c.family.mixClients()
 	for i, client := range c.family.clients {
 		client.reads = i >= writers
 		if i%4 > 1 {
@@ -83,7 +84,9 @@ func newChaos(ctx context.Context, t *testing.T, writers, readers int, think tim
 		}
 		if (i+i/4)%2 == 1 {
 			client.address = door
-			c.doored = append(c.doored, client)
+		}
+		if client.address == door || client.ahead {
+			c.alert = append(c.alert, client)
 		}
 	}
 	c.family.startAll(ctx, t)
@@ -103,7 +106,7 @@ func (c *chaos) act(ctx context.Context, fault clusterFault) {
 	end := fault.begin(ctx, c, leader)
 	notice := f.clients
 	if fault.hangs {
-		notice = c.doored
+		notice = c.alert
 	}
 	f.listen(c.t) // earlier commits do not count
 	f.theseCommit(ctx, c.t, 3, notice...)

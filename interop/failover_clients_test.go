@@ -8,6 +8,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math/bits"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -43,6 +44,7 @@ type familyClient struct {
 	python   string // the interpreter; "" for the one with ZEO 6
 	address  string // "" for the family's address
 	reads    bool   // a read-only client
+	ahead    bool   // a zeoraid.client
 	commits  int    // or reads, for a read-only client
 	voted    bool   // paused after its vote
 	compared int    // objects found in its cache; -1 before the comparison
@@ -74,6 +76,7 @@ type familyAccount struct {
 	Verified   []string       `json:"verified"` // how its cache was verified at startup
 	Dropped    int            `json:"dropped"`  // how often it dropped its cache
 	Standstill float64        `json:"standstill"`
+	ReadAhead  map[string]int `json:"read_ahead"` // the counters of a zeoraid.client
 }
 
 // newFamily creates the clients' objects on the server, and n clients that are not running yet.
@@ -97,6 +100,14 @@ func newSeededFamily(ctx context.Context, t *testing.T, address string, n int, s
 	return f
 }
 
+// mixClients makes half of the clients use zeoraid.client, independently of the settings that
+// alternate by index.
+func (f *family) mixClients() {
+	for i, c := range f.clients {
+		c.ahead = bits.OnesCount(uint(i))%2 == 1
+	}
+}
+
 func (f *family) acks() string { return filepath.Join(f.dir, "acks") }
 
 // start starts a client that is not running.
@@ -107,9 +118,11 @@ func (f *family) start(ctx context.Context, t *testing.T, c *familyClient) {
 	if c.reads {
 		writes = "0"
 	}
-	c.process = start(t, exec.CommandContext(ctx, cmp.Or(c.python, python(t)), filepath.Join("testdata", "failover.py"), "client",
+	cmd := exec.CommandContext(ctx, cmp.Or(c.python, python(t)), filepath.Join("testdata", "failover.py"), "client",
 		cmp.Or(c.address, f.address), c.name, f.dir, f.acks(), strconv.Itoa(f.random.IntN(1<<30)), strconv.Itoa(1-c.index%2),
-		strconv.FormatFloat(f.think.Seconds(), 'f', -1, 64), writes))
+		strconv.FormatFloat(f.think.Seconds(), 'f', -1, 64), writes, strconv.FormatBool(c.ahead))
+	cmd.Env = append(withPythonClient(t), "ZEORAID_SERVER_TIMEOUT=4")
+	c.process = start(t, cmd)
 	go func(out *process) {
 		lines := bufio.NewScanner(out.stdout)
 		lines.Buffer(nil, 64<<20)
@@ -264,6 +277,12 @@ func (f *family) compare(ctx context.Context, t *testing.T, clients ...*familyCl
 			a.Name, a.Acked, a.Found, a.Conflicts, a.Standstill, c.compared, a.Failures)
 		if len(a.Wrong)+len(a.Bad) > 0 {
 			t.Errorf("%s read wrongly: %q; log: %q", a.Name, a.Wrong, a.Bad)
+		}
+		if c.ahead {
+			t.Logf("%s: read-ahead %v", a.Name, a.ReadAhead)
+			if a.ReadAhead["used"] == 0 {
+				t.Errorf("%s has not used read-ahead", a.Name)
+			}
 		}
 		if c.compared < 5 {
 			t.Errorf("%s has only %d objects cached: nothing was compared", a.Name, c.compared)

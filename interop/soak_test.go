@@ -131,6 +131,7 @@ func newSoak(ctx context.Context, t *testing.T, length time.Duration) *soak {
 	s.startRunzeo()
 	s.mustServe()
 	s.family = newSeededFamily(ctx, t, s.settings.zeo, soakPythons, seed)
+	s.family.mixClients()
 	s.family.think = 150 * time.Millisecond
 	return s
 }

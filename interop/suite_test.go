@@ -30,6 +30,7 @@ type suite struct {
 	shards   int // concurrent processes; many cases only wait
 
 	serverMerges bool // the server resolves conflicts, not the clients
+	readAhead    bool // the client is zeoraid.client
 }
 
 const (
@@ -125,6 +126,8 @@ type outcome struct {
 	Result  string  `json:"result"` // ok, fail, error, skip
 	Seconds float64 `json:"seconds"`
 	Text    string  `json:"text"`
+
+	ReadAhead int `json:"read_ahead"` // objects that the case took from read-ahead
 }
 
 func (s suite) run(t *testing.T) {
@@ -137,11 +140,12 @@ func (s suite) run(t *testing.T) {
 	for shard := range s.shards {
 		go func() { ended <- s.shard(ctx, t, c.port(), shard, outcomes) }()
 	}
-	seen := make(map[string]int)
+	seen, readAhead := make(map[string]int), 0
 	for running := s.shards; running > 0; {
 		select {
 		case o := <-outcomes:
 			seen[o.Result]++
+			readAhead += o.ReadAhead
 			s.judge(t, o)
 		case err := <-ended:
 			running--
@@ -153,7 +157,10 @@ func (s suite) run(t *testing.T) {
 	if n := seen["ok"]; n < s.least {
 		t.Errorf("%d cases passed, there should be %d at least: %v", n, s.least, seen)
 	}
-	t.Logf("%s, %s: %v", s.python, s.name, seen)
+	if s.readAhead && readAhead == 0 {
+		t.Error("no case used read-ahead")
+	}
+	t.Logf("%s, %s: %v, %d objects from read-ahead", s.python, s.name, seen, readAhead)
 }
 
 // judge compares an outcome with what is expected of the case.
@@ -191,7 +198,10 @@ func (s suite) shard(ctx context.Context, t *testing.T, port, shard int, outcome
 	}
 	var stderr strings.Builder
 	cmd.Dir, cmd.Stderr = t.TempDir(), &stderr
-	cmd.Env = os.Environ()
+	cmd.Env = withPythonClient(t)
+	if s.readAhead {
+		cmd.Args = append(cmd.Args, "--read-ahead")
+	}
 	if s.msgpack {
 		cmd.Env = append(cmd.Env, "ZEO_MSGPACK=1")
 	}

@@ -1,9 +1,10 @@
 """Applications that count together while their servers are killed, and who checks them.
 
   failover.py setup ADDRESS NAMES          makes the objects; NAMES are separated by commas
-  failover.py client ADDRESS NAME DIR ACKS SEED SYNC SECONDS WRITES
+  failover.py client ADDRESS NAME DIR ACKS SEED SYNC SECONDS WRITES AHEAD
                                            commits until it is told to stop, with SECONDS between
-                                           two transactions; with WRITES 0 it only looks
+                                           two transactions; with WRITES 0 it only looks;
+                                           with AHEAD true it is a zeoraid.client
   failover.py dump ADDRESS FILE            writes what the server says of all objects
   failover.py files RESULT DIRECTORY ...   compares the members' files
 
@@ -237,7 +238,11 @@ class Client:
         self.storage.getTid(z64)  # a round trip: what was committed before is known now
         self.manager.begin()
         cached = 0
-        for oid, (tid, digest) in json.load(open(path)).items():
+        current = json.load(open(path))
+        for oid, serial in list(self.storage._cache.contents()):  # includes what was read ahead and never used
+            if str(u64(oid)) in current and serial.hex() != current[str(u64(oid))][0]:
+                self.wrong.append("cache lists object %d with the old serial %s" % (u64(oid), serial.hex()))
+        for oid, (tid, digest) in current.items():
             oid, tid = p64(int(oid)), bytes.fromhex(tid)
             in_cache = self.storage._cache.load(oid)
             cached += in_cache is not None
@@ -263,10 +268,13 @@ class Client:
         say(account=dict(
             name=self.name, acked=self.acked, keys=self.keys, conflicts=self.conflicts, found=self.found,
             failures=self.failures, wrong=self.wrong, standstill=self.standstill, bad=bad, verified=verified,
+            read_ahead=getattr(self.storage, "read_ahead_stats", dict)(),
             dropped=sum("dropping stale cache" in line for line in open(log))))
 
 
-def client(where, name, directory, acks, seed, sync, seconds, writes):
+def client(where, name, directory, acks, seed, sync, seconds, writes, ahead):
+    if ahead == "true":
+        import zeoraid.activate
     log = os.path.join(directory, name + ".log")
     logging.basicConfig(filename=log, level=logging.INFO)
     c = Client(where, name, directory, acks, seed, sync, writes)

@@ -6,6 +6,7 @@ wants to have tested. The tests themselves are the installed ones, unchanged.
 
   suite.py --control PORT   servers from 127.0.0.1:PORT
   suite.py --control python ZEO's own server, to know what the tests do there
+  suite.py --read-ahead     with zeoraid.client instead of ZEO's client
   suite.py --server-merges  for servers that resolve conflicts themselves, see below
 
 Every test case gives one line of JSON: name, result (ok, fail, error, skip), seconds, text.
@@ -332,6 +333,30 @@ def btrees_cases():
                 yield load(kind)
 
 
+# The client in the wheel.
+
+class ReadAhead:
+    """Counts the objects that closed clients took from read-ahead."""
+    used = 0
+
+
+def use_read_ahead():
+    import zeoraid.activate
+    from zeoraid.client import ClientStorage
+
+    # The subclasses call methods of their base class by these names.
+    ZEO.tests.testZEO.ClientStorage = ZEO.tests.ConnectionTests.ClientStorage = ClientStorage
+    for subclass in ZEO.tests.testZEO.ServerManagingClientStorage, ZEO.tests.ConnectionTests.TestClientStorage:
+        subclass.__bases__ = (ClientStorage,)
+    close = ClientStorage.close
+
+    def count_and_close(self):
+        ReadAhead.used += self.read_ahead_stats()["used"]
+        close(self)
+
+    ClientStorage.close = count_and_close
+
+
 # The tests.
 
 def test_cases(server_merges):
@@ -437,6 +462,7 @@ def main():
     parser.add_argument("--seconds", type=int, default=60, help="bound of each case")
     parser.add_argument("--server-merges", action="store_true",
                         help="the server resolves conflicts, over BTrees only: ZODB's tests use these, and BTrees' are added")
+    parser.add_argument("--read-ahead", action="store_true")
     parser.add_argument("--list", action="store_true")
     args = parser.parse_args()
     shard, shards = map(int, args.shard.split("/"))
@@ -448,6 +474,8 @@ def main():
         wait_longer()
         start = starter(int(args.control))
         ZEO._forker.start_zeo_server = ZEO.tests.forker.start_zeo_server = start
+    if args.read_ahead:
+        use_read_ahead()
     chosen = {}
     for case, level, layer in test_cases(args.server_merges):
         name = case.id().replace(os.path.dirname(ZEO.tests.testZEO.__file__), "")
@@ -473,7 +501,8 @@ def main():
             if args.control != "python" and Asked.servers == asked:
                 outcome = "elsewhere"
             line.update(result=outcome, seconds=round(time.monotonic() - began, 2),
-                        text=result.text)
+                        text=result.text, read_ahead=ReadAhead.used)
+            ReadAhead.used = 0
         print(json.dumps(line), file=out, flush=True)
     out.flush()
     os._exit(0)  # ZEO's client threads may be left by a case that failed

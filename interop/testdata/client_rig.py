@@ -1,0 +1,204 @@
+"""Servers, a network and a database for the tests in client_tests.py."""
+
+import contextlib
+import ctypes
+import functools
+import os
+import socket
+import struct
+import subprocess
+import tempfile
+import threading
+import time
+import unittest
+
+import transaction
+import ZEO.ClientStorage
+import ZODB
+from persistent.mapping import PersistentMapping
+from zeoraid.client import ClientStorage
+from ZODB.utils import p64, u64
+
+DEADLINE = 60  # seconds
+SO_ATTACH_FILTER = 26
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + DEADLINE
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.005)
+
+
+def snapshot(storage):
+    return p64(u64(storage.lastTransaction()) + 1)
+
+
+def begin(db):
+    return db.open(transaction.TransactionManager())
+
+
+def values(db):
+    """Reads all items in a new transaction, bypassing ZODB's object cache."""
+    with db.transaction() as connection:
+        connection.cacheMinimize()
+        return [item["value"] for item in connection.root()["items"]]
+
+
+def assign(db, value):
+    with db.transaction() as connection:
+        for item in connection.root()["items"]:
+            item["value"] = value
+
+
+class NoReadAhead(AssertionError):
+    pass
+
+
+def needs_read_ahead(test):
+    """Repeats a test in which nothing was read ahead. A server that is short of CPU time skips it."""
+
+    @functools.wraps(test)
+    def repeated(self):
+        for _ in range(4):
+            with contextlib.suppress(NoReadAhead):
+                return test(self)
+            self.doCleanups()
+            self.setUp()
+        return test(self)
+
+    return repeated
+
+
+class Server:
+    """A zeoraid process with one file storage."""
+
+    def __init__(self, address="127.0.0.1:0", zeo="", data="data"):
+        os.makedirs(data, exist_ok=True)
+        with open(data + ".conf", "w") as conf:
+            conf.write(f"<zeo>\n address {address}\n {zeo}\n</zeo>\n")
+            conf.write(f"<admin>\n address {os.path.abspath(data)}.admin\n</admin>\n")
+            conf.write(f"<filestorage 1>\n path {data}/Data.fs\n</filestorage>\n")
+        self.process = subprocess.Popen(["zeoraid", "serve", "-C", data + ".conf"], stdout=subprocess.PIPE, text=True)
+        listening = self.process.stdout.readline().split()[3].rstrip(",")
+        host, _, port = listening.rpartition(":")
+        self.address = (host, int(port)) if host else listening
+
+    def stop(self):
+        self.process.kill()
+        self.process.wait()
+        self.process.stdout.close()
+
+
+class Link:
+    """One connection through a Relay."""
+
+    def __init__(self, client, server, held):
+        self.sockets = client, server
+        self.flowing = threading.Event()  # while it is clear, data from the server waits
+        self.waiting = threading.Event()  # such data has arrived
+        self.replacement = None  # if set, it is sent instead of the server's data
+        if not held:
+            self.flowing.set()
+        for pair in (client, server), (server, client):
+            pair[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=self.copy, args=pair, daemon=True).start()
+
+    def copy(self, source, target):
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                if target is self.sockets[0]:
+                    if not self.flowing.is_set():
+                        self.waiting.set()
+                    self.flowing.wait()
+                    data = self.replacement or data
+                target.sendall(data)
+        with contextlib.suppress(OSError):
+            target.shutdown(socket.SHUT_WR)
+
+    def drop_packets(self):
+        """Makes the kernel ignore the client's packets, as after a cable is pulled."""
+        reject_all = ctypes.create_string_buffer(struct.pack("HBBI", 0x06, 0, 0, 0))
+        program = struct.pack("HP", 1, ctypes.addressof(reject_all))
+        self.sockets[0].setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
+
+    def close(self):
+        for sock in self.sockets:
+            with contextlib.suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
+        self.flowing.set()
+
+
+class Relay:
+    """A TCP proxy. A client's first link is its main connection."""
+
+    def __init__(self, target):
+        self.target = target  # None to close new connections
+        self.hold_new = False
+        self.links = []
+        self.accepted = 0
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.address = self.listener.getsockname()
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                client, _ = self.listener.accept()
+                self.accepted += 1
+                if self.target is None:
+                    client.close()
+                else:
+                    self.links.append(Link(client, socket.create_connection(self.target), self.hold_new))
+
+    def close(self):
+        self.listener.shutdown(socket.SHUT_RDWR)
+        self.listener.close()
+        for link in self.links:
+            link.close()
+
+
+class Case(unittest.TestCase):
+    """Runs in a temporary directory. Everything that its methods open is closed after the test."""
+
+    def setUp(self):
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(directory.name)
+
+    def serve(self, **options):
+        server = Server(**options)
+        self.addCleanup(server.stop)
+        return server
+
+    def relay(self, target):
+        relay = Relay(target)
+        self.addCleanup(relay.close)
+        return relay
+
+    def open(self, address, kind=ClientStorage, **options):
+        storage = kind(address, **options)
+        self.addCleanup(storage.close)
+        return storage
+
+    def db(self, address, **options):
+        return ZODB.DB(self.open(address, **options))
+
+    def fill(self, address, count=20, padding=0, wrap=lambda storage: storage, **options):
+        """Creates items with the value 0, and returns the unmodified client that wrote them."""
+        db = ZODB.DB(wrap(self.open(address, ZEO.ClientStorage.ClientStorage, **options)))
+        with db.transaction() as connection:
+            items = [PersistentMapping(value=0, padding="x" * padding) for _ in range(count)]
+            connection.root()["items"] = items
+        self.oids = [item._p_oid for item in items]
+        return db
+
+    def assert_read_ahead(self, storage, counter="used"):
+        if not storage.read_ahead_stats()[counter]:
+            raise NoReadAhead(storage.read_ahead_stats())
+
+    def assert_cache_is_current(self, storage, writer):
+        storage.ping()
+        for oid, serial in storage._cache.contents():
+            self.assertEqual(serial, writer.storage.getTid(oid), f"object {u64(oid)}")

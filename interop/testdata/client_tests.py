@@ -1,0 +1,508 @@
+"""Tests of zeoraid.client. They need zeoraid on PATH, and the wheel's source on PYTHONPATH."""
+
+import concurrent.futures
+import ctypes
+import os
+import pickle
+import random
+import shutil
+import signal
+import ssl
+import subprocess
+import sys
+import threading
+import time
+import tracemalloc
+import unittest
+
+import ZEO
+import ZEO.ClientStorage
+import ZEO.tests
+import ZODB
+from client_rig import (
+    DEADLINE,
+    Case,
+    assign,
+    begin,
+    needs_read_ahead,
+    snapshot,
+    values,
+    wait_until,
+)
+from ZEO.Exceptions import ClientDisconnected
+from zeoraid.client import ClientStorage
+from ZODB.Connection import TransactionMetaData
+from ZODB.POSException import ConflictError, POSKeyError
+from ZODB.utils import p64, z64
+
+MANUAL = os.path.abspath(os.path.join(os.path.dirname(__file__), "../../docs/client.md"))
+# Tests of what must not happen wait for SILENCE, in which a timeout would have expired twice.
+TIMEOUT = 1.5
+SILENCE = 2.5 * TIMEOUT
+
+
+def in_background(function, *args):
+    return concurrent.futures.ThreadPoolExecutor(1).submit(function, *args)
+
+
+def reconnect(storage, action):
+    generation = storage._connection_generation
+    action()
+    wait_until(lambda: storage._connection_generation > generation and storage.is_connected())
+
+
+class Consistency(Case):
+    @needs_read_ahead
+    def test_commits_of_others_own_commits_and_undos(self):
+        server = self.serve()
+        writer = self.fill(server.address)
+        for change, want in (lambda db: assign(writer, 1), 1), (self.overwrite, 2), (self.undo, 1):
+            db = self.db(server.address, server_sync=True)
+            self.read_ahead(db)
+            change(db)
+            self.assertEqual(values(db), [want] * 20)
+            self.assert_cache_is_current(db.storage, writer)
+
+    def read_ahead(self, db):
+        """Loads the first items, so that the cache has both used and unused revisions."""
+        for oid in self.oids[:3]:
+            db.storage.loadBefore(oid, snapshot(db.storage))
+        self.assert_read_ahead(db.storage)
+
+    def overwrite(self, db):
+        with db.transaction() as connection:
+            for item in connection.root()["items"]:
+                item["value"] += 1
+
+    def undo(self, db):
+        with db.transaction() as connection:
+            db.undo(db.undoLog(0, 1)[0]["id"], connection.transaction_manager.get())
+
+    def held_load(self, storage, relay):
+        """Starts a load of the root, and returns once the server has computed the reply."""
+        self.assertRaises(POSKeyError, storage.loadBefore, p64(1 << 40), snapshot(storage))  # opens a channel
+        relay.links[1].flowing.clear()
+        load = in_background(storage.loadBefore, z64, snapshot(storage))
+        self.assertTrue(relay.links[1].waiting.wait(DEADLINE))
+        return load
+
+    @needs_read_ahead
+    def test_invalidation_overtakes_a_reply(self):
+        server = self.serve()
+        writer, relay = self.fill(server.address), self.relay(server.address)
+        storage = self.open(relay.address)
+        load = self.held_load(storage, relay)
+        assign(writer, 1)
+        storage.ping()
+        relay.links[1].flowing.set()
+        load.result(DEADLINE)
+        self.assert_read_ahead(storage, "received")
+        self.assertEqual(values(ZODB.DB(storage)), [1] * 20)
+
+    @needs_read_ahead
+    def test_reply_overtakes_an_invalidation(self):
+        server = self.serve()
+        writer, relay = self.fill(server.address), self.relay(server.address)
+        storage = self.open(relay.address)
+        relay.links[0].flowing.clear()
+        assign(writer, 1)
+        db = ZODB.DB(storage)
+        self.assertEqual(values(db), [0] * 20)
+        relay.links[0].flowing.set()
+        storage.ping()
+        self.assertEqual(values(db), [1] * 20)
+        self.assert_read_ahead(storage, "received")
+
+    @needs_read_ahead
+    def test_reply_from_before_a_reconnect_is_ignored(self):
+        server = self.serve()
+        writer, relay = self.fill(server.address), self.relay(server.address)
+        storage = self.open(relay.address)
+        pool, received, resume = storage._pool, threading.Event(), threading.Event()
+        load = pool.load
+
+        def descheduled(oid, before):
+            revisions = load(oid, before)
+            received.set()
+            resume.wait(DEADLINE)
+            return revisions
+
+        pool.load = descheduled
+        result = in_background(storage.loadBefore, z64, snapshot(storage))
+        self.assertTrue(received.wait(DEADLINE))
+        relay.links[0].flowing.clear()
+        assign(writer, 1)
+        reconnect(storage, relay.links[0].close)
+        resume.set()
+        result.result(DEADLINE)
+        self.assert_read_ahead(storage, "received")
+        self.assertEqual(values(ZODB.DB(storage)), [1] * 20)
+
+    @needs_read_ahead
+    def test_changes_missed_while_disconnected(self):
+        for queue, verification in (100, "quick verification"), (1, "cache too old, clearing"):
+            server = self.serve(zeo=f"invalidation-queue-size {queue}", data=str(queue))
+            writer, relay = self.fill(server.address), self.relay(server.address)
+            db = self.db(relay.address)
+            self.read_ahead(db)
+            self.assertEqual(len(db.storage._cache._file), 0)
+            relay.links[0].flowing.clear()
+            for value in 1, 2, 3:
+                assign(writer, value)
+            reconnect(db.storage, relay.links[0].close)
+            self.assertEqual(db.storage._server.client.verify_result, verification)
+            self.assertEqual(values(db), [3] * 20)
+
+    @needs_read_ahead
+    def test_restored_server(self):
+        server = self.serve()
+        writer, relay = self.fill(server.address), self.relay(server.address)
+        os.mkdir("restored")
+        shutil.copy("data/Data.fs", "restored")
+        assign(writer, "lost")
+        db = self.db(relay.address)
+        self.read_ahead(db)
+        relay.target = self.serve(data="restored").address
+        with self.db(relay.target).transaction() as connection:
+            connection.root()["later"] = True
+        reconnect(db.storage, relay.links[0].close)
+        self.assertEqual(values(db), [0] * 20)
+
+    def test_restore_discards_a_transaction_that_only_a_reply_named(self):
+        server = self.serve()
+        writer, relay = self.fill(server.address), self.relay(server.address)
+        os.mkdir("restored")
+        shutil.copy("data/Data.fs", "restored")
+        storage = self.open(relay.address)
+        relay.links[0].flowing.clear()
+        restored = self.serve(data="restored")
+        assign(self.db(restored.address), 1)
+        assign(writer, "lost")
+        db = ZODB.DB(storage)
+        self.assertEqual(values(db), [0] * 20)
+        db.storage._cache.write_back()
+        relay.target = restored.address
+        reconnect(db.storage, relay.links[0].close)
+        self.assertEqual(values(db), [1] * 20)
+
+    @needs_read_ahead
+    def test_earlier_states_and_pack(self):
+        server = self.serve()
+        writer = self.fill(server.address)
+        first = writer.lastTransaction()
+        assign(writer, 1)
+        db = self.db(server.address)
+        self.read_ahead(db)
+        for _ in range(2):
+            historical = db.open(at=first)
+            historical.cacheMinimize()
+            self.assertEqual([item["value"] for item in historical.root()["items"]], [0] * 20)
+            self.assertEqual(values(db), [1] * 20)
+        view = self.db(server.address, storage="1@" + first.hex(), read_only=True)
+        self.assertEqual(values(view), [0] * 20)
+        self.assert_read_ahead(view.storage, "requests")
+        db.pack()
+        self.assertEqual(values(db), [1] * 20)
+        self.assertIsNone(self.open(server.address).loadBefore(self.oids[0], writer.lastTransaction()))
+
+    @needs_read_ahead
+    def test_threads_see_whole_transactions(self):
+        server = self.serve()
+        writer, relay = self.fill(server.address), self.relay(server.address)
+        db = self.db(relay.address, cache_size=40_000, server_sync=True)
+        self.addCleanup(sys.setswitchinterval, sys.getswitchinterval())
+        sys.setswitchinterval(1e-5)
+
+        def work(seed):
+            rng = random.Random(seed)
+            for _ in range(25):
+                try:
+                    with (writer if seed == 0 else db).transaction() as connection:
+                        connection.cacheMinimize()
+                        items = connection.root()["items"]
+                        self.assertEqual(sum(item["value"] for item in items), 0)
+                        source, target = rng.sample(items, 2)
+                        source["value"] -= 1
+                        target["value"] += 1
+                except (ConflictError, ClientDisconnected):
+                    pass
+                if rng.random() < 0.1:
+                    db.storage._cache.clear()
+                if seed == 0 and rng.random() < 0.1:
+                    rng.choice(relay.links[1:]).close()
+
+        self.assertEqual(values(db), [0] * 20)
+        for worker in [in_background(work, seed) for seed in range(5)]:
+            worker.result(DEADLINE)
+        self.assert_read_ahead(db.storage)
+        self.assert_cache_is_current(db.storage, writer)
+
+
+class Caches(Case):
+    def test_memory_is_bounded_and_the_file_takes_the_rest(self):
+        server = self.serve()
+        self.fill(server.address, count=220, padding=100_000)
+        for cache_size, limit in (0, 0), (2 << 20, 2 << 20), (50 << 20, 16 << 20):
+            with self.subTest(cache_size=cache_size):
+                storage = self.open(server.address, cache_size=cache_size)
+                tracemalloc.start()
+                for oid in self.oids:
+                    storage.loadBefore(oid, snapshot(storage))
+                held, _ = tracemalloc.get_traced_memory()
+                tracemalloc.stop()
+                self.assertLess(held, limit + (1 << 19))
+        server.stop()
+        for oid in self.oids:
+            self.assertIsNotNone(storage.loadBefore(oid, snapshot(storage)))
+
+    @needs_read_ahead
+    def test_persistent_cache_keeps_what_was_used(self):
+        server = self.serve()
+        self.fill(server.address)
+        db = self.db(server.address, cache="closed.zec")
+        db.storage.loadBefore(self.oids[0], snapshot(db.storage))
+        self.assert_read_ahead(db.storage)
+        db.close()
+        plain = self.open(server.address, ZEO.ClientStorage.ClientStorage, cache="closed.zec")
+        self.assertEqual([oid for oid, _ in plain._cache.contents()], [z64, self.oids[0]])
+
+        db = self.db(server.address, cache="open.zec", server_timeout=TIMEOUT)
+        values(db)
+        wait_until(lambda: len(db.storage._cache._file) == 21)
+
+    def test_evicted_objects_are_read_ahead_again(self):
+        server = self.serve()
+        self.fill(server.address, count=1000)
+        db = self.db(server.address, cache_size=30_000)
+        values(db)
+        first = db.storage.read_ahead_stats()["used"]
+        values(db)
+        self.assertGreater(db.storage.read_ahead_stats()["used"] - first, 200)
+
+    def test_prefetch(self):
+        server = self.serve()
+        self.fill(server.address)
+        storage = self.open(server.address)
+        storage.prefetch(self.oids, snapshot(storage))
+        wait_until(lambda: len(storage._cache) == 20)
+        server.stop()
+        for oid in self.oids:
+            self.assertIsNotNone(storage.loadBefore(oid, snapshot(storage)))
+
+
+class Connections(Case):
+    def check(self, address, **options):
+        self.fill(address, **options)
+        db = self.db(address, read_only=True, **options)
+        self.assertEqual(values(db), [0] * 20)
+        self.assert_read_ahead(db.storage)
+        self.assertEqual(db.storage.server_status()["connections"], 2)
+
+    @needs_read_ahead
+    def test_unix_socket(self):
+        self.check(self.serve(address=os.path.abspath("zeo.sock")).address)
+
+    @needs_read_ahead
+    def test_msgpack(self):
+        self.check(self.serve(zeo="msgpack on").address)
+
+    @needs_read_ahead
+    def test_tls(self):
+        def pem(name):
+            return os.path.join(os.path.dirname(ZEO.tests.__file__), name + ".pem")
+
+        keys = f"certificate {pem('server')}\n key {pem('server_key')}\n authenticate {pem('client')}"
+        context = ssl.create_default_context(cafile=pem("server"))
+        context.load_cert_chain(pem("client"), pem("client_key"))
+        context.check_hostname = False
+        self.check(self.serve(zeo=f"<ssl>\n {keys}\n</ssl>").address, ssl=context)
+
+    def test_fork(self):
+        server = self.serve()
+        self.fill(server.address)
+        db = self.db(server.address, cache="parent.zec")
+        child = os.fork()
+        if child == 0:
+            status = 1
+            try:
+                signal.alarm(DEADLINE)
+                with self.assertRaisesRegex(ClientDisconnected, "open it again after a fork"):
+                    values(db)
+                self.assertRaises(ClientDisconnected, db.storage.tpc_begin, TransactionMetaData())
+                db.close()
+                own = self.db(server.address)
+                assign(own, 1)
+                self.assert_read_ahead(own.storage, "requests")
+                status = 0
+            finally:
+                os._exit(status)
+        self.assertEqual(os.waitpid(child, 0)[1], 0)
+        db.storage.ping()
+        self.assertEqual(values(db), [1] * 20)
+        self.assertEqual(db.storage.read_ahead_stats()["failures"], 0)
+
+    def test_other_server(self):
+        address, stop = ZEO.server(port=("127.0.0.1", 0))
+        self.addCleanup(stop)
+        self.fill(address)
+        relay = self.relay(address)
+        self.assertEqual(values(self.db(relay.address)), [0] * 20)
+        self.assertEqual(relay.accepted, 1)
+
+    def test_side_channels_fail_and_recover(self):
+        server = self.serve()
+        self.fill(server.address, count=200)
+        relay = self.relay(server.address)
+        storage = self.open(relay.address)
+        relay.target = None
+        self.assertEqual(values(ZODB.DB(storage)), [0] * 200)
+        self.assertLess(relay.accepted, 8)
+        relay.target = server.address
+
+        def uses_a_channel():
+            storage._cache.clear()
+            return storage.loadBefore(z64, snapshot(storage)) and storage.read_ahead_stats()["requests"]
+
+        wait_until(uses_a_channel)
+
+    def test_malformed_replies(self):
+        class Directory:
+            def __reduce__(self):
+                return os.mkdir, ("unpickled",)
+
+        server = self.serve()
+        self.fill(server.address)
+        for body in b"garbage", pickle.dumps((0, 0, ".reply", 7), 3), pickle.dumps((0, 0, ".reply", Directory()), 3):
+            relay = self.relay(server.address)
+            db = self.db(relay.address)
+            db.storage._cache.clear()
+            relay.links[1].replacement = len(body).to_bytes(4, "big") + body
+            self.assertEqual(values(db), [0] * 20)
+            self.assertGreater(db.storage.read_ahead_stats()["failures"], 0)
+        self.assertFalse(os.path.exists("unpickled"))
+
+    def test_invalid_timeout(self):
+        for value in 0, "soon", float("nan"):
+            with self.assertRaisesRegex(ValueError, "server_timeout: .* seconds from 1 to 3600"):
+                ClientStorage("unused.sock", server_timeout=value)
+
+
+class Failures(Case):
+    def test_load_moves_from_a_hung_server_to_the_next(self):
+        first = self.serve()
+        self.fill(first.address)
+        os.mkdir("second")
+        shutil.copy("data/Data.fs", "second")
+        standby = self.relay(self.serve(data="second").address)
+        standby.hold_new = True
+        db = self.db([first.address, standby.address], server_timeout=TIMEOUT)
+        wait_until(lambda: standby.links)
+        standby.hold_new = False
+        db.storage._cache.clear()
+        first.process.send_signal(signal.SIGSTOP)
+        os.waitpid(first.process.pid, os.WUNTRACED)
+        self.assertEqual(in_background(values, db).result(DEADLINE), [0] * 20)
+        self.assertIn(str(standby.address[1]), db.storage.sortKey())
+
+    def test_silent_network_failure_with_another_server(self):
+        address, stop = ZEO.server(port=("127.0.0.1", 0))
+        self.addCleanup(stop)
+        relays = self.relay(address), self.relay(address)
+        idle, busy = (self.open(relay.address, server_timeout=TIMEOUT) for relay in relays)
+        for relay in relays:
+            relay.links[0].drop_packets()
+        self.assertRaises(ClientDisconnected, in_background(busy.ping).result, DEADLINE)
+        wait_until(lambda: relays[0].accepted > 1 and idle.is_connected())
+
+
+class NoFalseAlarms(Case):
+    def test_slow_calls(self):
+        """The waits overlap, to save time."""
+        server = self.serve()
+        writer = self.fill(server.address)
+        address, stop = ZEO.server(port=("127.0.0.1", 0))
+        self.addCleanup(stop)
+        relays = [self.relay(target) for target in (server.address, server.address, address)]
+        slow_main, slow_load, slow_runzeo = (self.db(r.address, server_timeout=TIMEOUT) for r in relays)
+        slow_vote = self.db(server.address, server_timeout=TIMEOUT)
+
+        blocker = begin(writer)
+        blocker.root()["items"][0]["value"] = 1
+        txn = blocker.transaction_manager.get()
+        for step in blocker.tpc_begin, blocker.commit, blocker.tpc_vote:
+            step(txn)
+        held = relays[0].links[0], relays[1].links[1], relays[2].links[0]
+        for link in held:
+            link.flowing.clear()
+        slow_load.storage._cache.clear()
+        calls = [in_background(db.storage.ping) for db in (slow_main, slow_runzeo)]
+        calls.append(in_background(assign, slow_vote, 2))
+        self.assertEqual(in_background(values, slow_load).result(DEADLINE), [0] * 20)  # on the main connection
+        time.sleep(SILENCE - TIMEOUT)
+        self.assertFalse(any(call.done() for call in calls))
+
+        blocker.tpc_abort(txn)
+        for link in held:
+            link.flowing.set()
+        for call in calls:
+            call.result(DEADLINE)
+        for db in slow_main, slow_load, slow_runzeo, slow_vote:
+            self.assertEqual(db.storage._connection_generation, 1)
+
+    def test_busy_interpreter(self):
+        server = self.serve()
+        self.fill(server.address)
+        relay = self.relay(server.address)
+        db = self.db(relay.address, server_timeout=TIMEOUT)
+        db.storage._cache.clear()
+        for link in relay.links:
+            link.flowing.clear()
+        load = in_background(values, db)
+        wait_until(lambda: all(link.waiting.is_set() for link in relay.links))  # a ping and a load
+        ctypes.PyDLL(None).usleep(int(SILENCE * 1e6))  # holds the GIL
+        for link in relay.links:
+            link.flowing.set()
+        self.assertEqual(load.result(DEADLINE), [0] * 20)
+        db.storage.ping()
+        self.assertEqual((db.storage._connection_generation, db.storage.read_ahead_stats()["failures"]), (1, 0))
+
+
+class Integration(Case):
+    """These need packages that only the environment with ZEO 6 has."""
+
+    @needs_read_ahead
+    def test_compressing_wrapper(self):
+        from zc.zlibstorage import ZlibStorage
+
+        server = self.serve()
+        writer = self.fill(server.address, padding=1000, wrap=ZlibStorage)
+        storage = self.open(server.address, server_sync=True)
+        db = ZODB.DB(ZlibStorage(storage))
+        self.assertEqual(values(db), [0] * 20)
+        assign(writer, 1)
+        self.assertEqual(values(db), [1] * 20)
+        self.assert_read_ahead(storage)
+
+    def test_manual(self):
+        """Runs each example of docs/client.md in its own process."""
+        server = self.serve()
+        self.fill(server.address)
+        with open(MANUAL) as page:
+            text = page.read().replace("8100", str(server.address[1])).replace("/var/lib/app", os.getcwd())
+        examples = dict(block.split("\n", 1) for block in text.split("```")[1::2])
+        self.assertEqual(sorted(examples), ["ini", "python", "sh", "text", "xml"])
+        zope_conf = examples["xml"].replace("zodb_db", "zodb").replace("mount-point /", "")
+        self.assertIn("%import " + examples["ini"].split("zope-conf-imports = ")[1], zope_conf)
+        newer = zope_conf.replace("<zodb ", "%import ZEO\n<zodb ").replace("zeoclient", "clientstorage")
+        for script in [
+            f"import ZODB.config; db = ZODB.config.databaseFromString({zope_conf!r})",
+            f"import ZODB.config; db = ZODB.config.databaseFromString({newer!r})",
+            f"import ZODB, zeoraid.client.uri as u; db = ZODB.DB(u.resolve({examples['text'].strip()!r})[0]())",
+            examples["python"],
+        ]:
+            script += "\nassert db.storage.read_ahead_stats()['requests']\ndb.close()"
+            subprocess.run([sys.executable, "-c", script], check=True)
+
+
+if __name__ == "__main__":
+    unittest.main(warnings="ignore")  # the relays leave their sockets to the garbage collector
