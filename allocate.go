@@ -120,8 +120,7 @@ func (t *tidSource) awaitRegister() {
 	}
 }
 
-// prefetch extends the reserved range before it runs out, so that votes can be pre-validated. See
-// hasHeadroom.
+// prefetch extends the reserved range before it runs out.
 func (t *tidSource) prefetch(ctx context.Context, tid, step TID) {
 	ctx, cancel := context.WithTimeout(ctx, reserveTimeout)
 	defer cancel()
@@ -133,9 +132,41 @@ func (t *tidSource) prefetch(ctx context.Context, tid, step TID) {
 	t.mark.Store(uint64(from.TID + step))
 }
 
-// hasHeadroom reports whether tids can be allocated for a while even if the membership store fails.
-func (t *tidSource) hasHeadroom() bool {
-	return t.term != nil || TIDFromTime(t.m.cfg.Clock())+tidStep/4 < TID(t.mark.Load())
+// tidHeadroom is the end of the reserved range that is kept for prepared transactions (rule A6). It
+// has a tid for every attempt of each, and is much smaller than minTIDStep.
+const tidHeadroom = maxPrepared * voteAttempts * tidGap
+
+// ensureHeadroom makes sure that all prepared transactions can get a tid that is not before the
+// current time, even if the membership store fails. The caller holds the commit slot.
+func (t *tidSource) ensureHeadroom(ctx context.Context, last TID) error {
+	clock := t.m.cfg.Clock()
+	tid := max(TIDFromTime(clock), last, TID(t.last.Load()))
+	if t.term != nil || tid+tidHeadroom <= TID(t.mark.Load()) {
+		return nil
+	}
+	step := stepAfter(tid, t.now(clock, last))
+	from, err := t.reserve(ctx, tid, step)
+	if err == nil {
+		t.mark.Store(uint64(from.TID + step))
+	}
+	return err
+}
+
+// nextReserved is like next, but does not depend on the membership store. If the clock has left the
+// reserved range, the tid stays behind the clock.
+func (t *tidSource) nextReserved(ctx context.Context, last TID) (TID, error) {
+	least := max(last, TID(t.last.Load())) + tidGap
+	if t.term != nil || least > TID(t.mark.Load()) { // the latter only after a foreign transaction
+		return t.next(ctx, last)
+	}
+	clock := t.m.cfg.Clock()
+	tid, now, mark := max(least, TIDFromTime(clock)), t.now(clock, last), TID(t.mark.Load())
+	if runsOut(mark, tid, now) && time.Since(t.prefetchFailed) > reserveRetryInterval {
+		t.prefetch(ctx, min(tid, mark), stepAfter(tid, now))
+	}
+	tid = max(least, min(tid, TID(t.mark.Load())-tidHeadroom))
+	t.last.Store(uint64(tid))
+	return tid, nil
 }
 
 // claim ensures that tid, which was chosen elsewhere, is never allocated.

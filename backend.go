@@ -49,23 +49,24 @@ func (b *backend) hasLeft() bool {
 // calls, and a new session replaces it. A late answer to an old call can therefore never be
 // mistaken for the answer to a new one.
 type session struct {
-	m       *Mirror
-	b       *backend
-	storage Storage
-	timed   Storage     // storage with a deadline per step, for all reads but client loads
-	starter LoadStarter // the storage if it is a LoadStarter, or nil
-	remote  Remote      // the storage if it is a Remote, or nil
-	blobs   BlobPlace   // the blob location when the storage was opened
-	started startedLoads
-	calls   chan job // queue of the call worker, which runs calls in order
-	waits   chan job // queue of the wait worker, which waits for started finishes
-	quit    chan struct{}
-	stalled atomic.Pointer[time.Time] // since when a full queue has made no progress, or nil
-	idle    chan struct{}             // closed when the call worker has exited
-	waited  chan struct{}             // closed when the wait worker has exited
-	dead    atomic.Bool
-	packs   atomic.Bool // a Pack call is running
-	cancel  func()      // cancels the subscription, if any
+	m        *Mirror
+	b        *backend
+	storage  Storage
+	timed    Storage     // storage with a deadline per step, for all reads but client loads
+	starter  LoadStarter // the storage if it is a LoadStarter, or nil
+	remote   Remote      // the storage if it is a Remote, or nil
+	blobs    BlobPlace   // the blob location when the storage was opened
+	started  startedLoads
+	calls    chan job // queue of the call worker, which runs calls in order
+	waits    chan job // queue of the wait worker, which waits for started finishes
+	quit     chan struct{}
+	stalled  atomic.Pointer[time.Time] // since when a full queue has made no progress, or nil
+	idle     chan struct{}             // closed when the call worker has exited
+	waited   chan struct{}             // closed when the wait worker has exited
+	dead     atomic.Bool
+	packs    atomic.Bool // a Pack call is running
+	reserves atomic.Bool // the storage is a Reserver, and has not refused for good
+	cancel   func()      // cancels the subscription, if any
 
 	releases *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
 }
@@ -91,6 +92,8 @@ func (b *backend) newSession(storage Storage) *session {
 	s.releases = semaphore.NewWeighted(allReleases)
 	s.starter, _ = Can[LoadStarter](storage)
 	s.remote, _ = Can[Remote](storage)
+	_, err := Can[Reserver](storage)
+	s.reserves.Store(err == nil)
 	if !m.run(func() { s.work(s.calls, s.idle) }) { // the mirror has closed, and this session will too
 		close(s.idle)
 	}

@@ -1,6 +1,7 @@
 package raidstorage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,10 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/multi"
+	"github.com/zeoraid/raidstorage/internal/prepared"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The commit protocol (rules C1-C8 in docs/rules.md). I is the in-sync set and W the write quorum.
@@ -47,15 +51,10 @@ const voteAttempts = 4
 
 // Vote implements Txn.
 func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
-	if state := t.state.Load(); state != txnOpen {
+	if state := t.state.Load(); state != txnOpen && state != txnPrepared {
 		return Vote{}, &TxnStateError{Op: "vote", State: txnStateNames[state]}
 	}
-	t.takeBlobs(ctx)
-	if err := t.m.throttle.await(ctx, t); err != nil { // rule V5
-		t.end()
-		return Vote{}, err
-	}
-	if err := t.m.pipeline.lockVote(ctx); err != nil {
+	if err := t.lock(ctx); err != nil {
 		t.end()
 		return Vote{}, err
 	}
@@ -72,6 +71,18 @@ func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
 		return Vote{}, ErrClosed
 	}
 	return v, nil
+}
+
+// lock carries out the steps of the vote up to the acquisition of the commit slot.
+func (t *mirrorTxn) lock(ctx context.Context) error {
+	if t.prepared != nil {
+		return t.m.pipeline.lockPrepared(ctx, t.prepared)
+	}
+	t.takeBlobs(ctx)
+	if err := t.m.throttle.await(ctx, t); err != nil { // rule V5
+		return err
+	}
+	return t.m.pipeline.lockVote(ctx)
 }
 
 // end releases the transaction's resources. Its locks have already been released.
@@ -203,7 +214,11 @@ func (t *mirrorTxn) chooseTID(ctx context.Context, meta *Meta, last TID) error {
 		}
 		return nil // the tid is claimed after all backends have accepted it
 	}
-	tid, err := t.m.tids.next(ctx, last)
+	next := t.m.tids.next
+	if t.prepared != nil {
+		next = t.m.tids.nextReserved
+	}
+	tid, err := next(ctx, last)
 	meta.TID = tid
 	return unavailable(err)
 }
@@ -267,6 +282,9 @@ func (t *mirrorTxn) Abort(ctx context.Context) error {
 		t.m.abortAll(ctx, t.voters)
 		t.m.pipeline.unlock()
 		t.m.throttle.settle(t, false)
+		t.log.release()
+	case t.state.CompareAndSwap(txnPrepared, txnEnded):
+		t.m.pipeline.leave(t.prepared)
 		t.log.release()
 	case t.state.CompareAndSwap(txnOpen, txnEnded):
 		t.log.release()
@@ -419,3 +437,149 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 	m.advance(tid)
 	return nil
 }
+
+// Prepared transactions (rules A1-A7). Prepare makes sure that the steps from 3 on will succeed,
+// and Vote runs them later. The safety of the data therefore does not depend on Prepare.
+//
+//  1. Take a share of the gate, which keeps out every other user of the commit slot (rule A2).
+//  2. Take the commit slot, unless another caller decides this request first. Then, for all
+//     waiting requests together:
+//  3. Lock their objects (rule A1).
+//  4. Reserve tids (rule A6).
+//  5. On all of I in parallel: validate the objects and reserve space (rule A3).
+//
+// Any result but unanimous success declines the request. The caller then votes as usual, which
+// finds the same conflict or fault and handles it.
+
+const (
+	// maxPrepared is the number of shares of the gate. Further requests wait.
+	maxPrepared = 1024
+	// maxPreparedBytes limits a prepared transaction to what a remote host buffers in memory.
+	maxPreparedBytes = 4 << 20
+)
+
+// CanPrepare implements [Preparer]. A mirror prepares transactions if all in-sync backends are
+// Reservers, one of them could fail without stopping commits, and no recovery is copying.
+func (m *Mirror) CanPrepare() bool {
+	sessions := m.view.Load().sessions
+	return len(sessions) > max(m.tunables().WriteQuorum, m.floor()) && // rule A5
+		!m.throttle.active.Load() && !m.packing.Load() &&
+		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.packs.Load() })
+}
+
+// Prepare implements [PrepareTxn].
+func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
+	if state := t.state.Load(); state != txnOpen {
+		return false, &TxnStateError{Op: "prepare", State: txnStateNames[state]}
+	}
+	m, p := t.m, &t.m.pipeline
+	request := t.plan()
+	if request == nil || !m.CanPrepare() || !t.acceptsExtension(ctx) {
+		return false, nil
+	}
+	if err := p.enterGate(ctx, 1); err != nil {
+		t.end()
+		return false, err
+	}
+	p.prepared.Request(request)
+	select {
+	case p.slot <- struct{}{}:
+		p.prepared.Decide(func(plans []Plan, size int64) ([]Reservation, bool, error) { return m.reserveAll(ctx, plans, size) })
+		<-p.slot
+		ok, err = request.Result()
+	case <-request.Decided():
+		ok, err = request.Result()
+	case <-ctx.Done():
+	case <-m.ctx.Done():
+		err = ErrClosed
+	}
+	if err = cmp.Or(ctx.Err(), err); err != nil || !ok {
+		p.leave(request)
+		if err != nil {
+			t.end()
+		}
+		return false, err
+	}
+	t.prepared = request
+	t.state.Store(txnPrepared)
+	return true, nil
+}
+
+// plan returns the request to prepare t, or nil if t needs more than Reserve guarantees. A blob,
+// for example, needs directory entries whose names depend on the tid.
+func (t *mirrorTxn) plan() *prepared.Txn {
+	size := int64(len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension) + (len(t.log.ops)+4)*storage.RecordOverhead)
+	if size += t.log.memory; size > maxPreparedBytes || t.explicit || t.meta.Status != StatusNormal || t.log.file != nil || len(t.log.ops) == 0 {
+		return nil
+	}
+	plans := make([]Plan, len(t.log.ops))
+	for i, o := range t.log.ops {
+		if o.kind != opStore && o.kind != opCheck {
+			return nil
+		}
+		plans[i] = Plan{OID: o.oid, Serial: o.serial, Check: o.kind == opCheck}
+	}
+	return &prepared.Txn{Plans: plans, Size: size}
+}
+
+// acceptsExtension reports whether the remote backends can send the extension of t, which they
+// check in Begin.
+func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
+	return len(t.meta.Extension) == 0 || !slices.ContainsFunc(t.m.view.Load().sessions, func(s *session) bool {
+		if s.remote == nil {
+			return false
+		}
+		txn, err := s.storage.Begin(ctx, t.meta)
+		return err != nil || txn.Abort(ctx) != nil
+	})
+}
+
+// reserveAll is the [prepared.Reserve] of the mirror. The caller holds the commit slot. It returns
+// an error only after a timeout, for which the caller should not wait again in a vote.
+func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all []Reservation, ok bool, err error) {
+	view, d := m.view.Load(), &m.inDoubt
+	idle := m.pipeline.newest() == nil // otherwise the oldest flight owns d.unresolved
+	if idle && d.unresolved != nil || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil ||
+		view.last == 0 || !m.covers(view) || !m.CanPrepare() {
+		return nil, false, nil
+	}
+	if err := m.tids.ensureHeadroom(ctx, view.last); err != nil {
+		if ctx.Err() == nil && isTimeout(err) {
+			return nil, false, unavailable(err)
+		}
+		return nil, false, nil
+	}
+	timeout, work := m.tunables().Timeouts.Vote, deadline.Allowance(len(plans), 0)
+	r := newRound(ctx, view.sessions, timeout+work, func(ctx context.Context, _ int, s *session) (Reservation, error) {
+		return s.storage.(Reserver).Reserve(ctx, s.storage, plans, size)
+	}, func(late Reservation) { late.Release() })
+	r.grace, r.need = silenceOf(timeout)+work, m.tunables().WriteQuorum
+	late := ballot{m: m}
+	for _, r := range r.run(ctx, m, "vote") {
+		switch {
+		case r.err == nil:
+			all = append(all, r.value)
+		case errors.Is(r.err, errors.ErrUnsupported):
+			r.session.reserves.Store(false)
+		case ctx.Err() == nil && isTimeout(r.err):
+			late.failed, late.errs = append(late.failed, r.session), multi.Append(late.errs, r.err)
+		}
+	}
+	if len(late.failed) == len(view.sessions) {
+		late.faultHanging()
+		return nil, false, &UnavailableError{Need: m.tunables().WriteQuorum, Err: late.errs.ErrorOrNil()}
+	}
+	late.faultFailed()
+	// A transaction in flight, or a read, may have found a fault meanwhile.
+	return all, len(all) == len(view.sessions) && !d.pending.Load() && slices.Equal(m.view.Load().sessions, view.sessions), nil
+}
+
+// Foretell always returns false.
+//
+// Deprecated: Use [PrepareTxn.Prepare].
+func (m *Mirror) Foretell(Storage, []Plan, int64) bool { return false }
+
+// Packs always returns 0.
+//
+// Deprecated: Only callers of Foretell needed it.
+func (m *Mirror) Packs() uint64 { return 0 }

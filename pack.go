@@ -193,6 +193,7 @@ func (p *packRun) run(ctx context.Context) error {
 		return err
 	}
 	defer m.exclusion.end()
+	defer m.packing.Store(false)
 	if err := p.decide(ctx); err != nil || p.cut == 0 {
 		return err
 	}
@@ -201,7 +202,7 @@ func (p *packRun) run(ctx context.Context) error {
 	}
 	p.endStaged(ctx)
 	p.nonNative.Wait()
-	m.packs.end()
+	m.packing.Store(false)
 	c := p.compare(ctx)
 	return p.end(ctx, c)
 }
@@ -331,7 +332,7 @@ func (p *packRun) writeCut(ctx context.Context) error {
 		return unavailable(err)
 	}
 	m.ledger.packHasCut = true
-	m.packs.begin()
+	m.packing.Store(true)
 	p.cut, p.sessions = v.last, v.sessions
 	p.packFollowers()
 	p.progress(true, func(pp *PackProgress) {

@@ -336,7 +336,7 @@ func (p *packRun) switchAll(ctx context.Context) error {
 		return err
 	}
 	started := p.startNonNative(ctx)
-	defer p.m.packs.end() // with non-native backends, votes are never pre-validated
+	defer p.m.packing.Store(started)
 	var wg sync.WaitGroup
 	for _, s := range p.sessions {
 		staged := p.staged[s]

@@ -1,6 +1,7 @@
 package raidstorage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,7 +9,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/prepared"
 )
 
 // This file pipelines commits, which enables group commit on the backends.
@@ -77,6 +81,11 @@ type pipeline struct {
 	// membership record or the visible tid holds it too. While transactions are in flight, the
 	// oldest of them owns the state that the slot guards.
 	slot chan struct{}
+	// gate is a FIFO reader-writer lock that is taken before the slot (rule A2). A prepared
+	// transaction holds one share until its finish starts. Every other user of the slot holds all.
+	gate     *semaphore.Weighted
+	prepared prepared.Set
+	holder   *prepared.Txn // the prepared transaction that holds the slot, or nil; guarded by the slot
 
 	// The fields below are guarded by Mirror.mu.
 	voted   *mirrorTxn // the last transaction that voted
@@ -103,8 +112,49 @@ type flight struct {
 	done     chan struct{}      // closed when the transaction has completed
 }
 
-// lockVote acquires the commit slot. Other transactions may still be in flight.
+// lockVote acquires the commit slot once no transaction is prepared. Other transactions may still
+// be in flight.
 func (p *pipeline) lockVote(ctx context.Context) error {
+	err := p.enterGate(ctx, maxPrepared)
+	if err == nil {
+		if err = p.lockSlot(ctx); err != nil {
+			p.gate.Release(maxPrepared)
+		}
+	}
+	return err
+}
+
+// lockPrepared acquires the commit slot for t. After an error, t is no longer prepared.
+func (p *pipeline) lockPrepared(ctx context.Context, t *prepared.Txn) error {
+	if err := p.lockSlot(ctx); err != nil {
+		p.leave(t)
+		return err
+	}
+	p.holder = t
+	return nil
+}
+
+// leave releases the locks of t, other than the commit slot.
+func (p *pipeline) leave(t *prepared.Txn) {
+	p.prepared.Leave(t)
+	p.gate.Release(1)
+}
+
+// enterGate acquires shares of the gate.
+func (p *pipeline) enterGate(ctx context.Context, shares int64) error {
+	if p.gate.TryAcquire(shares) {
+		return nil
+	}
+	open, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(p.m.ctx, cancel)()
+	if p.gate.Acquire(open, shares) != nil {
+		return cmp.Or(ctx.Err(), ErrClosed)
+	}
+	return nil
+}
+
+func (p *pipeline) lockSlot(ctx context.Context) error {
 	m := p.m
 	if err := ctx.Err(); err != nil {
 		return err
@@ -132,7 +182,7 @@ func (p *pipeline) lock(ctx context.Context) error {
 	err := p.lockVote(ctx)
 	if err == nil {
 		if err = p.drain(ctx); err != nil {
-			<-p.slot
+			p.unlock()
 		}
 	}
 	return err
@@ -373,4 +423,14 @@ func (p *pipeline) awaitFinish(ctx context.Context, f *flight, ended func(error)
 	return err
 }
 
-func (p *pipeline) unlock() { <-p.slot }
+// unlock releases the commit slot, and the gate as far as the slot's holder has it.
+func (p *pipeline) unlock() {
+	if t := p.holder; t != nil {
+		p.holder = nil
+		p.leave(t)
+		<-p.slot
+		return
+	}
+	<-p.slot
+	p.gate.Release(maxPrepared)
+}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-multierror"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/health"
@@ -24,7 +25,7 @@ import (
 type Mirror struct {
 	// Lock order, outermost first:
 	//
-	//  1. the commit slot (pipeline.slot)
+	//  1. pipeline.gate, and then the commit slot (pipeline.slot)
 	//  2. exclusion.mu, throttle.mu or blobWarningMu
 	//  3. mu
 	//  4. events.mu, subscribers.mu, scrubbing.mu and routines.mu
@@ -58,7 +59,7 @@ type Mirror struct {
 	readCounter    atomic.Uint64        // for round-robin reads
 	committedBytes atomic.Int64         // bytes committed while there were asynchronous backends
 	stagingBytes   atomic.Int64         // bytes of blobs being staged on backends (blob.go)
-	packs          packCount            // changes only while no pre-validated vote holds the commit slot
+	packing        atomic.Bool          // backends may remove garbage without the commit slot; set with the slot held
 
 	exclusion exclusion // among packs, changes, recoveries and verifications
 	throttle  throttle  // delays commits while a recovery catches up
@@ -95,6 +96,7 @@ var (
 	_ RecordIterator = (*Mirror)(nil)
 	_ Notifier       = (*Mirror)(nil)
 	_ Sizer          = (*Mirror)(nil)
+	_ Preparer       = (*Mirror)(nil)
 	_ Wrapper        = (*Mirror)(nil)
 )
 
@@ -125,7 +127,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	m.throttle.init(m)
 	m.tids.m, m.oids.m = m, m
 	m.exclusion.m = m
-	m.pipeline.m, m.pipeline.slot = m, make(chan struct{}, 1)
+	m.pipeline.m, m.pipeline.slot, m.pipeline.gate = m, make(chan struct{}, 1), semaphore.NewWeighted(maxPrepared)
 	m.inDoubt.m, m.inDoubt.tids = m, make(map[TID]bool)
 	m.oids.slot = make(chan struct{}, 1)
 	m.events.init(m)
@@ -226,7 +228,7 @@ func (m *Mirror) Name() string { return m.cfg.Name }
 // backends do. For [PackEstimator] and [Python2Holder], one in-sync backend is enough.
 func (m *Mirror) Supports(capability reflect.Type) bool {
 	switch capability {
-	case reflect.TypeFor[Notifier](), reflect.TypeFor[Wrapper](), reflect.TypeFor[LoadStarter](): // StartLoad can decline each call
+	case reflect.TypeFor[Notifier](), reflect.TypeFor[Wrapper](), reflect.TypeFor[LoadStarter](), reflect.TypeFor[Preparer](): // the last two can decline each call
 		return true
 	case reflect.TypeFor[BlobTaker](): // other backends receive blobs with the vote
 		capability = reflect.TypeFor[BlobLoader]()

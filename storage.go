@@ -3,6 +3,8 @@ package raidstorage
 // This file re-exports the contract of package storage, where it is documented, so that a user
 // of the mirror needs one import.
 
+//lint:file-ignore SA1019 The deprecated names of early votes are still supported.
+
 import (
 	"context"
 	"io"
@@ -88,9 +90,17 @@ type (
 	Remote         = storage.Remote
 	Python2Holder  = storage.Python2Holder
 	Wrapper        = storage.Wrapper
-	Foreteller     = storage.Foreteller
+	Preparer       = storage.Preparer
+	PrepareTxn     = storage.PrepareTxn
+	Reserver       = storage.Reserver
+	Reservation    = storage.Reservation
 	Plan           = storage.Plan
 )
+
+// Foreteller is an alias of [storage.Foreteller].
+//
+// Deprecated: Use [Preparer] and [Reserver].
+type Foreteller = storage.Foreteller
 
 // Optional interfaces for packing. See package [storage].
 type (

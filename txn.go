@@ -15,26 +15,29 @@ import (
 	"github.com/zeoraid/raidstorage/internal/catchup"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
+	"github.com/zeoraid/raidstorage/internal/prepared"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // The states of a mirrorTxn.
 const (
 	txnOpen int32 = iota
+	txnPrepared
 	txnVoted
 	txnEnded
 )
 
-var txnStateNames = [...]string{"not voted", "voted", "ended"}
+var txnStateNames = [...]string{"not voted", "prepared", "voted", "ended"}
 
-// mirrorTxn implements Txn, UndoTxn and BlobTxn.
+// mirrorTxn implements Txn, UndoTxn, BlobTxn and PrepareTxn.
 type mirrorTxn struct {
 	m        *Mirror
 	meta     Meta
 	explicit bool // the caller chose the tid
 	log      opLog
-	state    atomic.Int32 // txnOpen, txnVoted or txnEnded; Close may abort a voted transaction
-	voters   []voter      // set by the vote, which holds their commit locks and the commit slot
+	state    atomic.Int32  // one of the states above; Close may abort a voted transaction
+	voters   []voter       // set by the vote, which holds their commit locks and the commit slot
+	prepared *prepared.Txn // not nil if Prepare has succeeded
 	// admission is the throttle's ticket, or nil if no recovery was running.
 	admission *catchup.Admission
 	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.
@@ -58,8 +61,9 @@ func (t *mirrorTxn) sessions() []*session {
 }
 
 var (
-	_ UndoTxn = (*mirrorTxn)(nil)
-	_ BlobTxn = (*mirrorTxn)(nil)
+	_ UndoTxn    = (*mirrorTxn)(nil)
+	_ BlobTxn    = (*mirrorTxn)(nil)
+	_ PrepareTxn = (*mirrorTxn)(nil)
 )
 
 // Begin implements [Storage].
@@ -406,51 +410,6 @@ func (c *Config) tempDir() string {
 		}
 	}
 	return c.TempDir
-}
-
-// Foretell implements [Foreteller]. It returns false unless all in-sync backends are
-// Foretellers and have the space. Because their logs are equal, only one backend needs to
-// validate the plans.
-func (m *Mirror) Foretell(voter Storage, plans []Plan, size int64) bool {
-	v := m.view.Load()
-	if voter != Storage(m) || len(v.sessions) < m.tunables().WriteQuorum || m.inDoubt.pending.Load() || !m.tids.hasHeadroom() || m.inDoubt.stopped.Load() != nil {
-		return false
-	}
-	if slices.ContainsFunc(plans, func(p Plan) bool { return p.OID == 0 }) && m.hasNonNative(v) {
-		return false // a pack may rewrite the root object (pack_zeo.go)
-	}
-	for _, s := range v.sessions {
-		f, ok := s.storage.(Foreteller)
-		switch {
-		case !ok || s.dead.Load():
-			return false
-		case len(plans) > 0 && f.Foretell(s.storage, plans, size):
-			plans = nil
-		case !f.Foretell(s.storage, nil, size):
-			return false
-		}
-	}
-	return len(plans) == 0
-}
-
-// Packs implements [Foreteller].
-func (m *Mirror) Packs() uint64 {
-	if n := m.packs.Load(); n%2 == 0 {
-		return n + 2
-	}
-	return 0
-}
-
-// packCount is a sequence counter that is odd while a pack removes objects. Packs run one at a
-// time.
-type packCount struct{ atomic.Uint64 }
-
-func (c *packCount) begin() { c.Store(c.Load() | 1) }
-
-func (c *packCount) end() {
-	if n := c.Load(); n%2 == 1 {
-		c.Store(n + 1)
-	}
 }
 
 // work returns the extra time that t is allowed for its size.

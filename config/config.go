@@ -55,7 +55,7 @@ type Server struct {
 	ClientMemoryBytes  int64
 	RefuseReadOnlyPack bool
 	AllowPython2Data   bool
-	EarlyVotes         bool
+	EarlyVotes         bool // has no effect
 	TLS                *TLS // nil means no encryption
 }
 

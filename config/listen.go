@@ -31,7 +31,6 @@ func (s Server) ZEO() zeoserver.Config {
 		MemoryBytes:              s.ClientMemoryBytes,
 		RefuseReadOnlyPack:       s.RefuseReadOnlyPack,
 		AllowPython2:             s.AllowPython2Data,
-		EarlyVotes:               s.EarlyVotes,
 	}
 }
 

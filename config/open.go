@@ -320,9 +320,12 @@ func (k noGCStorage) rejectGarbage(opts storage.PackOptions) error {
 	return nil
 }
 
-// Foretell implements storage.Foreteller.
-func (k noGCStorage) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
-	return voter == storage.Storage(k) && k.Storage.Foretell(k.Storage, plans, size)
+// Reserve implements storage.Reserver.
+func (k noGCStorage) Reserve(ctx context.Context, voter storage.Storage, plans []storage.Plan, size int64) (storage.Reservation, error) {
+	if voter == storage.Storage(k) {
+		voter = k.Storage
+	}
+	return k.Storage.Reserve(ctx, voter, plans, size)
 }
 
 // FindGarbage implements storage.GarbageFinder. It finds none, so that a mirror of such

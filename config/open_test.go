@@ -313,7 +313,7 @@ func TestTheServersSettingsReachIt(t *testing.T) {
 	want := zeoserver.Config{
 		ReadOnly: true, InvalidationQueueSize: 7, InvalidationAge: 1, TransactionTimeout: 2,
 		ClientConflictResolution: true, Msgpack: true, MaxFrameBytes: 3, MaxConnections: 4, MemoryBytes: 5,
-		RefuseReadOnlyPack: true, AllowPython2: true, EarlyVotes: true,
+		RefuseReadOnlyPack: true, AllowPython2: true,
 	}
 	if d := diff(s.ZEO(), want); d != "" {
 		t.Error(d)

@@ -154,21 +154,6 @@ func (l *Landmarks) Around(from storage.TID, start, end int64) (front, back int6
 	return l.l.around(from, start, end)
 }
 
-// KeepsRoom waits for any attempt to reserve space for pre-validated transactions, and reports
-// whether the reserve exists.
-func KeepsRoom(s *Storage) bool {
-	s.reserve.ready(s)
-	s.calls.Wait()
-	return s.reserve.ready(s)
-}
-
-// RoomLeft returns the current size of the reserve.
-func RoomLeft(s *Storage) int64 {
-	s.reserve.mu.Lock()
-	defer s.reserve.mu.Unlock()
-	return s.reserve.size
-}
-
 // ExplainNoSpace annotates an I/O error as on a file system with the given number of free inodes.
 func ExplainNoSpace(err error, free int64) error {
 	return explainNoSpace(err, func(string) (int64, int64) { return free, 1000 })

@@ -34,14 +34,6 @@ func (f diskFile) Close() error {
 	return f.File.Close()
 }
 
-// readCached fills b from offset off if that needs no disk access, and reports whether it did.
-func readCached(f file, b []byte, off int64) bool {
-	if f, ok := f.(diskFile); ok {
-		return osfile.ReadCached(f.File, b, off)
-	}
-	return osfile.ReadFull(f, b, off) == nil // a test's file
-}
-
 // maxNumbered bounds the search for a free name.
 const maxNumbered = 1 << 20
 

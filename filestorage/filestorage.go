@@ -131,7 +131,7 @@ type Storage struct {
 	contended   bool          // whether other commits overlapped the last fsync; guarded by syncing
 	delay       delayPolicy   // guarded by syncing
 
-	reserve spaceReserve
+	reserved reserved
 
 	flushAfter int // the constant flushAfter; tests change it
 
@@ -151,8 +151,6 @@ type Storage struct {
 	// truncations counts the truncations of committed transactions. A reader that sees it change
 	// may have read bytes that are no longer part of the file, and must read again.
 	truncations atomic.Uint64
-	// packs counts the packs that have replaced the file. It changes under the commit lock.
-	packs atomic.Uint64
 	// blobRepairs counts the blobs that were installed for earlier transactions.
 	blobRepairs atomic.Uint64
 
@@ -302,7 +300,6 @@ func (s *Storage) Close() error {
 // release frees all resources, continuing after errors.
 func (s *Storage) release() error {
 	var errs []error
-	s.reserve.close()
 	for sp := range s.spills {
 		errs = append(errs, sp.close())
 	}

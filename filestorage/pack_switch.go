@@ -211,7 +211,6 @@ func (p *packer) switchFiles() error {
 		s.index, s.end, s.tail, s.checksums = p.index, end, end, checksumState{durableEnd: end}
 		s.packed.end, s.packed.last = end, last
 	})
-	s.packs.Add(1)
 	p.outcome, p.after = "packed", end
 	if err == nil {
 		p.installIndex()

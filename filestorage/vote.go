@@ -79,10 +79,6 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 		if err == nil {
 			err = s.writePending(ctx, p)
 		}
-		for err != nil && osfile.IsFull(err) && t.meta.Foretold && s.reserve.release(p.next-p.pos) {
-			p.singleSync = false // rule G1: a partial write was truncated
-			err = s.writePending(ctx, p)
-		}
 		if err != nil {
 			p.removeInstalled()
 		}
@@ -200,29 +196,31 @@ func (p *pending) apply(ctx context.Context, c *change) error {
 	if err != nil {
 		return err
 	}
-	missing := cur.pos == 0 || cur.source.size == 0
-	switch c.kind {
-	case kindStore:
-		if cur.pos != 0 && cur.tid != c.tid {
-			return &storage.ConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
-		}
-	case kindDelete, kindCheck:
-		if missing && (c.kind == kindCheck || cur.pos == 0) { // a deleted object may be deleted again
-			return &storage.NotFoundError{OID: c.oid}
-		}
-		if cur.tid != c.tid && c.kind == kindDelete {
-			return &storage.ConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
-		}
-		if cur.tid != c.tid {
-			return &storage.ReadConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
-		}
-	case kindRestore:
+	if c.kind == kindRestore {
 		return p.restore(ctx, cur, c)
+	}
+	if err := c.validate(cur); err != nil {
+		return err
 	}
 	if c.kind != kindCheck {
 		p.put(pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: cur.pos, size: c.size}, body: c.payload, blob: c.blob})
 	}
 	return nil
+}
+
+// validate checks a store, a deletion or a read check against the object's current state.
+func (c *change) validate(cur objectState) error {
+	switch {
+	case c.kind == kindStore && cur.pos == 0:
+		return nil
+	case cur.pos == 0, c.kind == kindCheck && cur.source.size == 0: // a deleted object may be deleted again
+		return &storage.NotFoundError{OID: c.oid}
+	case cur.tid == c.tid:
+		return nil
+	case c.kind == kindCheck:
+		return &storage.ReadConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
+	}
+	return &storage.ConflictError{OID: c.oid, Committed: cur.tid, Read: c.tid}
 }
 
 // put adds a record, replacing an earlier one of the same object.
@@ -373,5 +371,6 @@ func (s *Storage) rollBack() error {
 		s.fail("removing an aborted transaction failed", err)
 		return err
 	}
+	s.reserveAgain(end)
 	return nil
 }

@@ -9,6 +9,7 @@
 //	            emptied, swapped, rolled back, or written and packed by other programs
 //	packs_*     TestPropertyPacks: packs that fail or are interrupted by a crash
 //	pipeline_*  TestPipelineHistories: concurrent committers, over disks with fsync latency
+//	prepared_*  TestPreparedHistories: two-phase commits to two mirrors, during maintenance
 //	changes_*   reconfigurations, with crashes and a failing membership store
 //	deaths_*    a simulated crash at each call to a storage
 //	kill_*      processes that are killed while they commit or pack

@@ -113,7 +113,17 @@ func (d *mixedDisk) open(ctx context.Context, g *propGen) (raidstorage.Storage, 
 	if g.killed() { // killed during the open
 		d.handle.CutOff()
 	}
-	return d.handle, nil
+	return reservingHandle{d.handle, s}, nil
+}
+
+// reservingHandle lets the mirror prepare transactions. Faults strike at the vote that follows.
+type reservingHandle struct {
+	*storagetest.FaultyStorage
+	inner raidstorage.Storage
+}
+
+func (h reservingHandle) Reserve(ctx context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
+	return h.inner.(raidstorage.Reserver).Reserve(ctx, h.inner, plans, size) // Supports hides it otherwise
 }
 
 // direct opens the database, bypassing the mirror. If it is a file, the mirror must have closed it.

@@ -291,8 +291,18 @@ func (r *mixedRun) vote(ctx context.Context, changes []propChange, id string) (r
 		}
 	}
 	horizon, busy := r.horizon(), r.noUndo()
-	v, err := txn.Vote(ctx)
+	var v raidstorage.Vote
+	prepared := false
+	if len(r.model.all)%2 == 0 {
+		prepared, err = txn.(raidstorage.PrepareTxn).Prepare(ctx)
+	}
+	if err == nil {
+		v, err = txn.Vote(ctx)
+	}
 	recs, refusals := r.model.vote(changes, r.model.last())
+	if prepared && len(refusals) > 0 {
+		r.failf("%s was prepared, but must be refused: %w", id, refusals[0])
+	}
 	if err != nil {
 		_ = txn.Abort(ctx)
 		r.refused(changes, refusals, err, busy)

@@ -155,6 +155,12 @@ func (r *pipeRun) commitOne(m *raidstorage.Mirror, rng *rand.Rand, t *pipeTxn) {
 			return
 		}
 	}
+	if rng.IntN(3) > 0 {
+		if _, err := txn.(raidstorage.PrepareTxn).Prepare(ctx); err != nil {
+			return
+		}
+		time.Sleep(time.Duration(rng.IntN(2000)) * time.Microsecond)
+	}
 	if _, err := txn.Vote(ctx); err != nil {
 		if conflict, ok := errors.AsType[*raidstorage.ConflictError](err); ok {
 			// Rule L7: the revision that a conflict names must be loadable.

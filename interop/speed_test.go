@@ -121,25 +121,6 @@ func TestSpeedOnTwoFiles(t *testing.T) {
 	}
 }
 
-// TestSpeedWithEarlyVotes measures the commits of TestSpeedOnTwoFiles with early votes enabled.
-func TestSpeedWithEarlyVotes(t *testing.T) {
-	ctx, dir := speedContext(t), t.TempDir()
-	peer := startRunzeos(ctx, t, 1)[0]
-	allowFiles(t, peer.process)
-	conf := fmt.Sprintf("<zeo>\n address %s\n early-votes on\n</zeo>\n<admin>\n address %s\n</admin>\n<raidstorage 1>\n", freeAddress(t), freeAddress(t))
-	for _, name := range []string{"a", "b"} {
-		conf += fmt.Sprintf(" <filestorage %s>\n  path %s/%[1]s.fs\n </filestorage>\n", name, dir)
-	}
-	raid := startRaid(ctx, t, conf+"</raidstorage>\n")
-	all, err := benchmark(ctx, raid.program, "-work", "commit", "-clients", "1,8,100,300", raid.zeo, peer.address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, m := range all {
-		t.Logf("%-24s %7.0f/s, runzeo %6.0f/s, ratio %5.2f", m.what(), m.PerSecond, m.Peer, m.Ratio)
-	}
-}
-
 // allowFiles raises the file descriptor limit of p, so that it can serve a thousand clients. Our
 // server raises its own limit.
 func allowFiles(t *testing.T, p *process) {

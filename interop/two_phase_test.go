@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 )
 
@@ -33,6 +34,9 @@ type twoDatabases struct {
 	*process
 	lines *bufio.Scanner
 	n     int // of the last edit that was committed
+	// serial is set if the server cannot prepare transactions. Otherwise commits has two prepared
+	// at once, and lets a third overtake them, which shows that they are prepared.
+	serial bool
 }
 
 func startTwoDatabases(ctx context.Context, t *testing.T, addresses string) *twoDatabases {
@@ -67,7 +71,11 @@ func (a *twoDatabases) refused(size int) {
 func (a *twoDatabases) commits(meanwhile func() error) {
 	a.t.Helper()
 	a.n++
-	fmt.Fprintln(a.stdin, "edit", a.n, 10)
+	if a.serial {
+		fmt.Fprintln(a.stdin, "edit", a.n, 10)
+	} else {
+		fmt.Fprintln(a.stdin, "overlap", a.n)
+	}
 	a.expect("voted")
 	done := make(chan error, 1)
 	go func() { done <- meanwhile() }()
@@ -82,6 +90,8 @@ func (a *twoDatabases) commits(meanwhile func() error) {
 		a.t.Fatal(err)
 	}
 }
+
+func nothing() error { return nil }
 
 // reconnect waits until the application has a connection again.
 func (a *twoDatabases) reconnect() {
@@ -154,11 +164,13 @@ func TestVotesAreBindingOnOneServer(t *testing.T) {
 	program := build(t.Context(), t)
 	for name, run := range map[string]func(context.Context, *testing.T, *twoMirrors, *twoDatabases){
 		"file size limit at the vote": func(_ context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
+			app.commits(nothing)
 			s.limitFileSize(t, uint64(size(t, filepath.Join(s.dir, "main-a.fs")))+10_000)
 			app.refused(30_000)
 			s.limitFileSize(t, unix.RLIM_INFINITY)
 		},
 		"quorum of files deleted before the vote": func(_ context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
+			app.commits(nothing)
 			if err := errors.Join(os.Remove(filepath.Join(s.dir, "main-a.fs")), os.Remove(filepath.Join(s.dir, "main-b.fs"))); err != nil {
 				t.Fatal(err)
 			}
@@ -171,6 +183,22 @@ func TestVotesAreBindingOnOneServer(t *testing.T) {
 			app.commits(s.later(ctx, "reload"))
 			app.commits(s.later(ctx, "disable", "-mirror", "main", "a"))
 			app.commits(s.later(ctx, "recover", "-mirror", "main", "a"))
+		},
+		"file deleted after the vote": func(_ context.Context, _ *testing.T, s *twoMirrors, app *twoDatabases) {
+			app.commits(func() error { return os.Remove(filepath.Join(s.dir, "main-a.fs")) })
+		},
+		"serial votes": func(ctx context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
+			s.configure(t, "write-quorum 3")
+			if err := s.later(ctx, "reload")(); err != nil {
+				t.Fatal(err)
+			}
+			app.serial = true
+			app.commits(s.later(ctx, "pack", "-mirror", "main"))
+			s.limitFileSize(t, uint64(size(t, filepath.Join(s.dir, "main-a.fs")))+10_000)
+			app.refused(30_000)
+			s.limitFileSize(t, unix.RLIM_INFINITY)
+			app.commits(s.terminate)
+			serveProgram(ctx, t, program, "-config", s.conf)
 		},
 		"shutdown after the vote": func(ctx context.Context, t *testing.T, s *twoMirrors, app *twoDatabases) {
 			app.commits(s.terminate)
@@ -221,6 +249,7 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 	admin := func(h *clusterHost) *raid { return &raid{process: h.raid, program: h.rig.program, admin: h.admin} }
 	for name, run := range map[string]func(context.Context, *testing.T, roles, *twoDatabases){
 		"faults at the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
+			app.commits(nothing)
 			for _, h := range c.standbys {
 				h.raid.limitFileSize(t, uint64(size(t, filepath.Join(h.dir(), "main.fs")))+10_000)
 			}
@@ -229,6 +258,7 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 				h.raid.limitFileSize(t, unix.RLIM_INFINITY)
 			}
 			c.whole(ctx)
+			app.commits(nothing)
 			for _, h := range c.standbys {
 				h.kill(ctx)
 			}
@@ -246,7 +276,19 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 		},
 		"hosts stop after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
 			app.commits(c.standbys[0].raid.cmd.Process.Kill)
+			app.serial = true
 			app.commits(c.standbys[1].raid.terminate) // the quorum needs its backend
+			c.standbys[0].start(ctx)
+			c.standbys[1].start(ctx)
+			c.whole(ctx)
+		},
+		"all standbys shut down after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
+			app.commits(func() error {
+				var all errgroup.Group
+				all.Go(c.standbys[0].raid.terminate)
+				all.Go(c.standbys[1].raid.terminate)
+				return all.Wait()
+			})
 			c.standbys[0].start(ctx)
 			c.standbys[1].start(ctx)
 			c.whole(ctx)

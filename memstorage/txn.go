@@ -1,5 +1,7 @@
 package memstorage
 
+//lint:file-ignore SA1019 The deprecated names of early votes are still supported.
+
 import (
 	"bytes"
 	"context"

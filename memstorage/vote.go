@@ -244,12 +244,21 @@ func findTxn(log []*transaction, tid storage.TID) (int, bool) {
 	})
 }
 
-// Foretell implements [storage.Foreteller].
-func (s *Storage) Foretell(voter storage.Storage, plans []storage.Plan, _ int64) bool {
+// Reserve implements [storage.Reserver].
+func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []storage.Plan, _ int64) (storage.Reservation, error) {
 	h := s.handle()
-	if voter != storage.Storage(s) || h.closed.Load() {
-		return false
+	if voter != storage.Storage(s) {
+		return storage.Reservation{}, &storage.UnsupportedError{Storage: voter.Name(), Capability: "Reserver"}
 	}
+	if err := h.take(ctx, h.db.commit); err != nil {
+		return storage.Reservation{}, err
+	}
+	defer func() { <-h.db.commit }()
+	return storage.Reservation{Rejected: h.rejected(plans), Release: func() {}}, nil
+}
+
+// rejected returns the objects whose plans a vote might not accept.
+func (h *handle) rejected(plans []storage.Plan) (oids []storage.OID) {
 	h.db.mu.RLock()
 	defer h.db.mu.RUnlock()
 	for _, p := range plans {
@@ -258,13 +267,23 @@ func (s *Storage) Foretell(voter storage.Storage, plans []storage.Plan, _ int64)
 			continue
 		}
 		if cur == nil || cur.tid != p.Serial || cur.data == nil {
-			return false
+			oids = append(oids, p.OID)
 		}
 	}
-	return true
+	return oids
 }
 
-// Packs implements [storage.Foreteller].
+// Foretell reports whether a vote would accept the plans now.
+//
+// Deprecated: Use [Storage.Reserve].
+func (s *Storage) Foretell(voter storage.Storage, plans []storage.Plan, _ int64) bool {
+	h := s.handle()
+	return voter == storage.Storage(s) && !h.closed.Load() && h.rejected(plans) == nil
+}
+
+// Packs returns a value that changes after every pack.
+//
+// Deprecated: Only callers of Foretell needed it.
 func (s *Storage) Packs() uint64 {
 	db := s.handle().db
 	db.mu.RLock()

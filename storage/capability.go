@@ -325,35 +325,3 @@ func StoreBlob(ctx context.Context, txn Txn, oid OID, serial TID, data []byte, b
 	}
 	return b.StoreBlob(ctx, oid, serial, data, blob)
 }
-
-// Foreteller is a storage that can predict the result of a vote without taking the commit lock. A server
-// with early votes enabled answers a client from the prediction and runs the real vote at the finish.
-//
-// The caller must keep other transactions from changing the stored and checked objects until the
-// transaction ends. A prediction is not a binding vote: the real vote can still fail for a full or
-// read-only disk, a lost quorum or a pack.
-type Foreteller interface {
-	// Foretell pre-validates a vote. It reports whether a transaction with these plans would
-	// be accepted now, and whether the disk has space for size bytes, the total of all
-	// pre-validated transactions that are not yet committed. That space is reserved for
-	// transactions that set [Meta.Foretold]. Foretell does not wait for disk I/O, and
-	// returns false if it cannot decide immediately.
-	//
-	// voter is the storage that will run the real vote. If voter wraps this storage,
-	// Foretell returns false, because the wrapper might reject a transaction that this
-	// storage accepts.
-	Foretell(voter Storage, plans []Plan, size int64) bool
-
-	// Packs returns a value that changes after every pack, or 0 while a pack may be removing
-	// objects. A pack with garbage collection can remove an object that a pre-validated
-	// transaction references. If the value has changed since pre-validation, the caller must
-	// check at the real vote that the referenced objects still exist.
-	Packs() uint64
-}
-
-// Plan is a transaction's intent to store or check one object. See [Foreteller].
-type Plan struct {
-	OID    OID
-	Serial TID  // the serial passed to Store or CheckCurrent
-	Check  bool // true for CheckCurrent, false for Store
-}

@@ -32,7 +32,8 @@
 //   - [FinishStarter], [FinishSender]: let the next transaction vote before a finish completes.
 //   - [BlobTaker]: copy blobs without holding the commit lock.
 //   - [Flusher]: defer fsync during a resync.
-//   - [Foreteller]: pre-validate a vote, for early votes.
+//   - [Preparer], with [PrepareTxn]: prepare a transaction without holding the commit lock.
+//   - [Reserver]: let a mirror prepare transactions. It replaces the deprecated [Foreteller].
 //
 // Internal interfaces let a mirror or a server maintain a backend. Applications do not call them.
 // A new backend should consider Checker and Truncater first.

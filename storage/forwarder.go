@@ -15,8 +15,8 @@ import (
 // Embedding a plain Storage would hide the optional interfaces of the inner storage, and embedding
 // a concrete storage would expose shortcuts that bypass the overrides. A Forwarder supports the
 // optional interfaces that Inner supports, except for those shortcuts: [LoadStarter] would bypass
-// LoadBefore, [BlobTaker] StoreBlob, and [Foreteller] Vote. Callers use the ordinary methods
-// instead. A wrapper that wants a shortcut implements its methods itself.
+// LoadBefore, [BlobTaker] StoreBlob, and [Preparer] and [Reserver] Vote. Callers use the ordinary
+// methods instead. A wrapper that wants a shortcut implements its methods itself.
 //
 // Overriding a method affects no other method. A wrapper that restricts packing must handle both
 // Pack and StagePack. A wrapper that transforms data must handle every method that carries it, so

@@ -1,5 +1,7 @@
 package storage_test
 
+//lint:file-ignore SA1019 The deprecated names of early votes are still supported.
+
 import (
 	"context"
 	"errors"
@@ -103,8 +105,9 @@ func TestEveryOptionalInterfaceIsHandled(t *testing.T) {
 	want(s, true, reflect.TypeFor[storage.Storage](), reflect.TypeFor[storage.Wrapper]())
 	want(txn, true, reflect.TypeFor[storage.Txn](), reflect.TypeFor[storage.UndoTxn](), reflect.TypeFor[storage.BlobTxn]())
 	// These would bypass a wrapper's overrides.
-	want(s, false, reflect.TypeFor[storage.LoadStarter](), reflect.TypeFor[storage.BlobTaker](), reflect.TypeFor[storage.Foreteller]())
-	want(txn, false, reflect.TypeFor[storage.FinishStarter](), reflect.TypeFor[storage.FinishSender]())
+	want(s, false, reflect.TypeFor[storage.LoadStarter](), reflect.TypeFor[storage.BlobTaker](), reflect.TypeFor[storage.Foreteller](),
+		reflect.TypeFor[storage.Preparer](), reflect.TypeFor[storage.Reserver]())
+	want(txn, false, reflect.TypeFor[storage.FinishStarter](), reflect.TypeFor[storage.FinishSender](), reflect.TypeFor[storage.PrepareTxn]())
 
 	doc, err := os.ReadFile("doc.go")
 	if err != nil {

@@ -203,8 +203,9 @@ type Meta struct {
 	// it. The first transaction of a [Python2Holder] determines which kind of database the
 	// storage holds. It is not stored in the log.
 	Python2 bool
-	// Foretold indicates that [Foreteller.Foretell] has pre-validated the transaction. It is
-	// not stored in the log.
+	// Foretold has no effect, and is not stored in the log.
+	//
+	// Deprecated: It marked a transaction that a [Foreteller] had pre-validated.
 	Foretold bool
 }
 

@@ -1,5 +1,7 @@
 package storagetest_test
 
+//lint:file-ignore SA1019 The deprecated names of early votes are still supported.
+
 import (
 	"context"
 	"io"

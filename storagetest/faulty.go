@@ -17,8 +17,8 @@ const maxCalls = 1 << 16
 
 // FaultyStorage wraps a storage and injects a [Fault] into selected calls.
 // Without faults it behaves like the wrapped storage and has the same optional
-// interfaces, except Flusher, Foreteller, LoadStarter and Remote. It is safe
-// for concurrent use. It blocks only on channels and timers, so it works in a
+// interfaces, except Flusher, LoadStarter, Preparer, Remote and Reserver. It is
+// safe for concurrent use. It blocks only on channels and timers, so it works in a
 // testing/synctest bubble.
 type FaultyStorage struct {
 	inner storage.Storage

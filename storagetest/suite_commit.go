@@ -1,5 +1,7 @@
 package storagetest
 
+//lint:file-ignore SA1019 The deprecated names of early votes are still supported.
+
 import (
 	"context"
 	"strings"
@@ -436,48 +438,54 @@ func (e *env) startFinish(tid storage.TID, oid storage.OID) (func(context.Contex
 
 func prevalidationRules() []rule {
 	return subject("pre-validated votes", needs{}, rule{name: "a pre-validated vote succeeds", run: func(e *env) {
-		f, ok := e.s.(storage.Foreteller)
-		if !ok {
-			return // the interface is optional
-		}
 		first := e.commit(map[storage.OID]string{1: "a", 2: "b", 3: "c"})
 		second := e.commit(objs(2, "b2"))
 		e.delete(3, first)
 		for oid := range storage.OID(5) {
 			for _, serial := range []storage.TID{0, first, second} {
-				for _, check := range []bool{false, true} {
-					p := storage.Plan{OID: oid, Serial: serial, Check: check}
-					if !f.Foretell(e.s, []storage.Plan{p}, 100) {
-						continue
-					}
-					txn := e.begin(storage.Meta{Foretold: true})
-					var err error
-					if check {
-						err = txn.CheckCurrent(e.ctx, oid, serial)
-					} else {
-						err = txn.Store(e.ctx, oid, serial, []byte("x"))
-					}
-					if err == nil {
-						_, err = txn.Vote(e.ctx)
-					}
-					if err != nil {
-						e.Errorf("%+v was pre-validated but rejected: %v", p, err)
-					}
-					e.abort(txn)
-				}
+				e.checkPrevalidation(storage.Plan{OID: oid, Serial: serial})
+				e.checkPrevalidation(storage.Plan{OID: oid, Serial: serial, Check: true})
 			}
 		}
-		before := f.Packs()
-		if p, err := storage.Can[storage.Packer](e.s); err == nil && before != 0 {
-			e.must("pack", p.Pack(e.ctx, storage.PackOptions{Through: second}))
-			if after := f.Packs(); after == before || after == 0 {
-				e.Errorf("Packs was %d before a pack, and is %d after it", before, after)
-			}
-		}
-		if f.Foretell(opaqueWrapper{e.s}, nil, 0) {
+		if e.prevalidates(opaqueWrapper{e.s}, nil) {
 			e.Errorf("a vote on a different storage was pre-validated")
 		}
 	}})
+}
+
+// prevalidates reports whether the storage accepts plans as a Reserver or as a Foreteller.
+func (e *env) prevalidates(voter storage.Storage, plans []storage.Plan) bool {
+	if r, err := storage.Can[storage.Reserver](e.s); err == nil {
+		if got, err := r.Reserve(e.ctx, voter, plans, 1000); err == nil {
+			if got.Release(); len(got.Rejected) == 0 {
+				return true
+			}
+		}
+	}
+	f, ok := e.s.(storage.Foreteller)
+	return ok && f.Foretell(voter, plans, 1000)
+}
+
+// checkPrevalidation checks that a vote on p succeeds if the storage has accepted or prepared it.
+func (e *env) checkPrevalidation(p storage.Plan) {
+	accepted := e.prevalidates(e.s, []storage.Plan{p})
+	txn := e.begin(storage.Meta{})
+	defer e.abort(txn)
+	var err error
+	if p.Check {
+		err = txn.CheckCurrent(e.ctx, p.OID, p.Serial)
+	} else {
+		err = txn.Store(e.ctx, p.OID, p.Serial, []byte("x"))
+	}
+	if preparer, ok := txn.(storage.PrepareTxn); ok && err == nil {
+		accepted, err = preparer.Prepare(e.ctx)
+	}
+	if accepted && err == nil {
+		_, err = txn.Vote(e.ctx)
+	}
+	if accepted && err != nil {
+		e.Errorf("%+v was pre-validated but rejected: %v", p, err)
+	}
 }
 
 // opaqueWrapper wraps a storage and hides its optional interfaces.

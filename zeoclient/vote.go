@@ -316,7 +316,7 @@ func (t *txn) begin(w *zeowire.Writer) error {
 	if err != nil || t.meta.TID != 0 {
 		return err
 	}
-	// This asks zeoserver for the exclusive commit lock instead of an early vote, as an explicit
+	// This asks zeoserver for the exclusive commit lock instead of a prepare, as an explicit
 	// tid does.
 	return w.Message(zeowire.AsyncCall(zeowire.LastTransaction))
 }

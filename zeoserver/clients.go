@@ -295,20 +295,20 @@ func (c *conn) protocolName() string {
 // lockState returns the state of a transaction that has voted, and since when it has held or
 // awaited the commit lock.
 func (t *txn) lockState() (ClientState, time.Time) {
-	state := t.currentState()
+	state, since := t.currentState(), t.c.store.commits.grantedAt(t.entry)
 	switch {
 	case state == ended:
 		return ClientIdle, time.Time{}
-	case !t.entry.isGranted():
+	case since.IsZero():
 		return ClientWaiting, t.trace.voted
 	case state == voting:
-		return ClientVoting, t.entry.since
+		return ClientVoting, since
 	case state == resolving:
-		return ClientResolving, t.entry.since
+		return ClientResolving, since
 	case state == finishing:
-		return ClientFinishing, t.entry.since
+		return ClientFinishing, since
 	}
-	return ClientVoted, t.entry.since
+	return ClientVoted, since
 }
 
 // truncated returns a copy of at most maxTxnText bytes of text.

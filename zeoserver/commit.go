@@ -15,8 +15,8 @@ import (
 // valid:
 //
 //	vote        staging, resolving -> voting -> voted | resolving | ended
-//	            staging -> earlyVoted (see early_vote.go)
-//	tpc_finish  waits for a vote in progress; voted | earlyVoted -> finishing -> ended
+//	            staging -> voting -> prepared (see prepare.go)
+//	tpc_finish  waits for a vote in progress; voted | prepared -> finishing -> ended
 //	tpc_abort   cancels a vote in progress and waits for it; -> ended
 //	disconnect  like tpc_abort, unless the transaction is finishing
 //
@@ -46,7 +46,7 @@ func (c *conn) vote(k call, args *arguments) error {
 		return zeowire.StorageTransactionError(zeowire.None(), args.at(0).Clone())
 	case voting:
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("Already voting (waiting)"))
-	case voted, earlyVoted:
+	case voted, prepared:
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("Already voting (locked)"))
 	}
 	t.stopTimerLocked()
@@ -58,13 +58,6 @@ func (c *conn) vote(k call, args *arguments) error {
 		t.entry = t.newQueueEntry()
 		c.store.commits.join(t.entry)
 		t.noteVote()
-		if t.entry.isGranted() && t.entry.early {
-			cancel()
-			close(t.done)
-			t.awaitClientLocked(earlyVoted)
-			k.replyFromReader(oidList(nil))
-			return nil
-		}
 	}
 	t.state = voting
 	c.spawn(k.method, func() {
@@ -102,7 +95,7 @@ func (t *txn) runVote(ctx context.Context, k call, first bool) {
 	case t.ticket != nil:
 		t.previous = t.ticket.previous
 	case conflicts == nil:
-		now = earlyVoted
+		now = prepared
 	default:
 		now = resolving
 		answer = zeowire.List(conflicts...)
@@ -120,7 +113,7 @@ func (t *txn) runVote(ctx context.Context, k call, first bool) {
 // timer of that generation has been stopped.
 func (t *txn) timeout(of int) {
 	t.mu.Lock()
-	late := t.timerGen == of && (t.state == voted || t.state == earlyVoted || t.state == resolving)
+	late := t.timerGen == of && (t.state == voted || t.state == prepared || t.state == resolving)
 	t.mu.Unlock()
 	if late {
 		t.c.close(errTimeout)
@@ -136,15 +129,12 @@ func (t *txn) stopTimerLocked() {
 }
 
 // tryVote waits for the commit lock and votes. It returns the conflicts that the client must
-// resolve. If there are none, t holds the storage's vote, unless it was granted an early vote.
+// resolve. If there are none, t has voted or is prepared on the storage.
 func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Value, err error) {
 	if first {
 		t.prestageBlobs(ctx)
-		if err := t.c.store.commits.wait(ctx, t.entry); err != nil {
-			return nil, zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("the transaction was aborted"))
-		}
-		if t.entry.early {
-			return nil, nil
+		if ok, err := t.awaitLock(ctx); ok || err != nil {
+			return nil, err
 		}
 	}
 	for n := 1; ; n++ {
@@ -162,6 +152,23 @@ func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Valu
 	}
 }
 
+// awaitLock waits until t is prepared, which it reports, or holds the exclusive lock.
+func (t *txn) awaitLock(ctx context.Context) (isPrepared bool, err error) {
+	q := &t.c.store.commits
+	for {
+		if err := q.wait(ctx, t.entry); err != nil {
+			return false, zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("the transaction was aborted"))
+		}
+		if !t.entry.shared {
+			return false, nil
+		}
+		if ok, err := t.prepare(ctx); ok || err != nil {
+			return ok, err
+		}
+		q.upgrade(t.entry)
+	}
+}
+
 // voteOnce replays the transaction on the storage, votes, and stores the result in t.
 func (t *txn) voteOnce(ctx context.Context) error {
 	st := t.c.store
@@ -171,7 +178,6 @@ func (t *txn) voteOnce(ctx context.Context) error {
 		}
 	}
 	t.votes++
-	t.meta.Foretold = t.entry.early
 	tx, err := st.storage.Begin(ctx, t.meta)
 	if err != nil {
 		return err
@@ -258,17 +264,15 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 		t.mu.Lock()
 		t.stopTimerLocked()
 		state := t.state
-		if state == voted || state == earlyVoted {
+		if state == voted || state == prepared {
 			t.state = finishing
 		}
 		t.mu.Unlock()
 		switch state {
-		case earlyVoted:
-			if err := t.redeemEarlyVote(c.srv.drainCtx); err != nil {
-				t.failEarlyVote(err)
-				return
+		case prepared:
+			if t.votePrepared() {
+				t.finish(k)
 			}
-			t.finish(k)
 		case voted:
 			t.finish(k)
 		case resolving:
@@ -286,7 +290,7 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 func (t *txn) finish(k call) {
 	c, st := t.c, t.c.store
 	oids := slices.Concat(t.changed, t.vote.Changed)
-	st.commits.handOver(t.entry, oids)
+	st.commits.remove(t.entry) // the next transaction may vote
 	ctx := context.WithoutCancel(c.ctx)
 	tid, err := t.tx.Finish(ctx)
 	if err != nil {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/health"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // commitQueue is the server's commit lock for one storage. It admits transactions in FIFO order.
@@ -19,10 +18,10 @@ import (
 // the storage's own Vote, which admits it as soon as possible, so that commits of several clients
 // share an fsync.
 //
-// Early votes (see early_vote.go) hold the lock in shared mode. The exclusive lock is granted only
-// when all early votes have been redeemed or aborted, and a transaction that waits for it is not
+// Prepared transactions (see prepare.go) hold the lock in shared mode. The exclusive lock is granted
+// only when all of them are finishing or aborted, and a transaction that waits for it is not
 // overtaken (rule A2). Clients that write to several storages vote in the same order in all of
-// them, so they cannot deadlock.
+// them, and a finish waits for no other client, so they cannot deadlock.
 //
 // A transaction that is prestaging blobs keeps its position, but transactions of other connections
 // may pass it.
@@ -33,31 +32,20 @@ type commitQueue struct {
 	mu      sync.Mutex // guards the fields below
 	holder  *queueEntry
 	waiting []*queueEntry
-	early   earlyVotes
+	shared  map[*conn]*queueEntry // holders of the shared lock
+	joined  uint64
 }
 
-// queueEntry represents a transaction in the queue, from its vote to its end.
+// queueEntry represents a transaction in the queue, from its vote until its finish begins. After
+// join, its fields change with commitQueue.mu held.
 type queueEntry struct {
 	conn      *conn
-	granted   chan struct{} // closed when the lock or an early vote is granted
-	plans     []storage.Plan
-	size      int64  // estimated bytes that the transaction stores
-	ready     bool   // this and the fields below are guarded by commitQueue.mu
-	early     bool   // set before granted is closed, then immutable
-	packs     uint64 // the storage's pack counter before the early vote
-	since     time.Time
-	changes   []storage.OID // the objects counted in earlyVotes.changed
-	untracked bool          // it changes too many objects to count them
-}
-
-// isGranted reports whether the transaction has the lock or an early vote.
-func (p *queueEntry) isGranted() bool {
-	select {
-	case <-p.granted:
-		return true
-	default:
-		return false
-	}
+	granted   chan struct{} // closed when the lock is granted
+	shared    bool          // the mode of the lock; changed only by the voting goroutine
+	ready     bool
+	preparing atomic.Bool // it is waiting for the storage to prepare it
+	number    uint64      // position in the order of arrival
+	since     time.Time   // when the lock was granted; zero before
 }
 
 // join appends p to the queue without blocking. The reader calls it, so the transactions of a
@@ -67,17 +55,39 @@ func (q *commitQueue) join(p *queueEntry) {
 	p.granted = make(chan struct{})
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.waiting = append(q.waiting, p)
+	q.joined++
+	p.number = q.joined
+	q.insertLocked(p)
+}
+
+// upgrade exchanges the shared lock of p for a request for the exclusive one, at the position of
+// its arrival. The caller must then call wait.
+func (q *commitQueue) upgrade(p *queueEntry) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	delete(q.shared, p.conn)
+	p.shared, p.granted, p.since = false, make(chan struct{}), time.Time{}
+	q.insertLocked(p)
+}
+
+func (q *commitQueue) insertLocked(p *queueEntry) {
+	i := len(q.waiting)
+	for i > 0 && q.waiting[i-1].number > p.number {
+		i--
+	}
+	q.waiting = slices.Insert(q.waiting, i, p)
 	q.admitLocked()
-	if len(q.waiting) > 0 {
+	if len(q.waiting) > 0 || len(q.shared) > 1 {
 		q.watch.arm()
 	}
 }
 
 // wait marks p as ready and blocks until it is granted or ctx is done.
 func (q *commitQueue) wait(ctx context.Context, p *queueEntry) error {
-	if p.isGranted() {
+	select {
+	case <-p.granted:
 		return nil
+	default:
 	}
 	q.mu.Lock()
 	if !p.ready {
@@ -93,59 +103,36 @@ func (q *commitQueue) wait(ctx context.Context, p *queueEntry) error {
 	}
 }
 
-// handOver lets the next transaction vote, because the finish of p begins. No early vote on the
-// changed objects is granted until p is removed.
-func (q *commitQueue) handOver(p *queueEntry, changed []storage.OID) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if p.early {
-		q.early.redeem(p)
-	} else {
-		q.early.track(p, changed)
-	}
-	q.releaseLocked(p)
-}
-
-// remove releases whatever p holds when its transaction ends.
+// remove releases the lock of p, or withdraws its request. It may be called repeatedly.
 func (q *commitQueue) remove(p *queueEntry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.early.redeem(p)
-	q.early.untrack(p)
-	q.releaseLocked(p)
-}
-
-// suspendEarlyVotes is called when an early vote could not be redeemed. Early votes resume after a
-// real vote has succeeded.
-func (q *commitQueue) suspendEarlyVotes() {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.early.suspended = true
-}
-
-func (q *commitQueue) releaseLocked(p *queueEntry) {
-	if q.holder == p {
+	switch {
+	case q.holder == p:
 		q.holder = nil
-	} else if i := slices.Index(q.waiting, p); i >= 0 { // may unblock later entries of its connection
-		q.waiting = slices.Delete(q.waiting, i, i+1)
+	case q.shared[p.conn] == p:
+		delete(q.shared, p.conn)
+	case p.since.IsZero(): // may unblock later entries of its connection
+		q.waiting = slices.DeleteFunc(q.waiting, func(w *queueEntry) bool { return w == p })
 	}
 	q.admitLocked()
 }
 
-// admitLocked grants early votes in queue order, up to the first entry that needs the exclusive
-// lock. It skips entries that are not ready, and those behind a waiting entry of the same
-// connection.
+// admitLocked grants the lock in queue order, up to the first entry that needs it exclusively. It
+// skips entries that are not ready, and those behind another entry of the same connection.
 func (q *commitQueue) admitLocked() {
 	for i := 0; q.holder == nil && i < len(q.waiting); {
 		p := q.waiting[i]
-		if !p.ready || slices.ContainsFunc(q.waiting[:i], func(before *queueEntry) bool { return before.conn == p.conn }) {
+		switch {
+		case !p.ready || p.shared && q.shared[p.conn] != nil ||
+			slices.ContainsFunc(q.waiting[:i], func(before *queueEntry) bool { return before.conn == p.conn }):
 			i++
 			continue
-		}
-		if p.early = q.early.grant(p); !p.early {
-			if len(q.early.open) > 0 {
-				return
-			}
+		case p.shared:
+			q.shared[p.conn] = p
+		case len(q.shared) > 0:
+			return
+		default:
 			q.holder = p
 		}
 		q.waiting = slices.Delete(q.waiting, i, i+1)
@@ -154,19 +141,35 @@ func (q *commitQueue) admitLocked() {
 	}
 }
 
-// state returns how many votes wait, and which connection has held the lock since when. An
-// early vote counts as holding it while others wait. holder is nil if the lock is free.
+// grantedAt returns when p got the lock, or the zero time if it is waiting.
+func (q *commitQueue) grantedAt(p *queueEntry) time.Time {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return p.since
+}
+
+// state returns how many votes wait, and which connection has held the lock longest, since when.
+// holder is nil if the lock is free.
 func (q *commitQueue) state() (waiting int, holder *conn, since time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+	waiting = len(q.waiting)
 	p := q.holder
-	if p == nil && len(q.waiting) > 0 {
-		p = q.early.oldest()
+	for _, s := range q.shared {
+		if p == nil || s.since.Before(p.since) {
+			p = s
+		}
+		if s.preparing.Load() {
+			waiting++
+		}
 	}
 	if p == nil {
-		return len(q.waiting), nil, time.Time{}
+		return waiting, nil, time.Time{}
 	}
-	return len(q.waiting), p.conn, p.since
+	if p.preparing.Load() {
+		waiting--
+	}
+	return waiting, p.conn, p.since
 }
 
 // WarningCommitLock is the kind of the warning that the server raises on a mirror when one

@@ -35,11 +35,10 @@ type Config struct {
 	// ClientConflictResolution lets clients resolve the conflicts that the
 	// server cannot merge.
 	ClientConflictResolution bool
-	// EarlyVotes answers most votes from a [storage.Foreteller]'s prediction and runs the
-	// real vote at the finish, which raises the throughput of concurrent commits. It breaks
-	// two-phase commit: a full disk, a lost quorum or a pack can then fail a finish after a
-	// successful vote, while the transaction's other participants commit. Enable it only if no
-	// transaction has a second participant, such as another database or outgoing mail.
+	// EarlyVotes has no effect.
+	//
+	// Deprecated: The server always prepares transactions concurrently if the storage is a
+	// [storage.Preparer], which keeps the guarantees of two-phase commit.
 	EarlyVotes bool
 	// DisableReadAhead stops the server from adding likely next objects to the
 	// loads of clients that ask for them, and from learning the order of loads.

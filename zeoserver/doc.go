@@ -67,7 +67,7 @@
 //	txn.go           staging a transaction in its oplog.go
 //	commit.go        vote, finish and abort
 //	commit_queue.go  the commit lock
-//	early_vote.go    see Config.EarlyVotes
+//	prepare.go       votes that do not hold the commit lock
 //	conflict.go      merging conflicts and blocked undos
 //	failover.go      protection against stale reads after a failover
 //	legacy.go        clients older than ZEO 5

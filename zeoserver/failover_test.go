@@ -248,40 +248,23 @@ func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
 	})
 }
 
-// deposable is a storage that loses its backends to the next leader.
-type deposable struct {
-	*memstorage.Storage
-	gone atomic.Bool
-}
-
-func (d *deposable) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
-	if d.gone.Load() {
-		return nil, &storage.DeposedError{Term: 1, Newest: 2}
-	}
-	return d.Storage.Begin(ctx, meta)
-}
-
-func (d *deposable) Foretell(_ storage.Storage, plans []storage.Plan, size int64) bool {
-	return d.Storage.Foretell(d.Storage, plans, size)
-}
-
 // A client that was disconnected at once would reconnect too early.
 func TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer(t *testing.T) {
 	t.Parallel()
-	foretold, voted := &deposable{Storage: memstorage.New("mem")}, storagetest.Faulty(memstorage.New("mem"))
-	for _, s := range []storage.Storage{foretold, voted} {
+	prepared, voted := audited{inMemory(t), new(atomic.Pointer[error]), true}, storagetest.Faulty(memstorage.New("mem"))
+	for _, s := range []storage.Storage{prepared, voted} {
 		var l lead
-		srv := serve(t, zeoserver.Config{EarlyVotes: true, Fresh: l.fresh, HandshakeTimeout: time.Hour, Storages: map[string]storage.Storage{"1": s}})
+		srv := serve(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: time.Hour, Storages: map[string]storage.Storage{"1": s}})
 		c := srv.connect(t)
 		c.commit(write{1, 0, "x"})
 		c.stage(5, write{2, 0, "y"})
 		c.must("vote", number(5))
-		says := "vote failed after a successful early vote"
+		says := "cannot commit a prepared transaction"
 		if s == storage.Storage(voted) {
 			says = "commit outcome is unknown"
 			voted.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Fail, Err: &storage.DeposedError{Term: 1, Newest: 2}})
 		}
-		foretold.gone.Store(true)
+		prepared.err.Store(new(error(&storage.DeposedError{Term: 1, Newest: 2})))
 		l.set(errDeposed, nil)
 		c.begin("tpc_finish", number(5))
 		srv.logged(t, says)

@@ -15,6 +15,7 @@ type Status struct {
 	Loads             int64
 	Stores            int64
 	Commits           int64
+	Prepared          int64 // votes that were answered without holding the commit lock
 	Aborts            int64
 	ActiveTxns        int64
 	Conflicts         int64

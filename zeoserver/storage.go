@@ -23,6 +23,7 @@ type servedStorage struct {
 	name          string
 	storage       storage.Storage
 	starter       storage.LoadStarter // nil if the storage has no asynchronous loads
+	preparer      storage.Preparer    // nil if the storage cannot prepare transactions
 	health        health.Monitor
 	publisher     *publisher
 	commits       commitQueue
@@ -38,14 +39,15 @@ type servedStorage struct {
 
 // stats holds the counters since the server started.
 type stats struct {
-	loads, stores, commits, aborts, active, conflicts, resolved atomic.Int64
+	loads, stores, commits, aborts, active, conflicts, resolved, prepared atomic.Int64
 }
 
 // serveStorage prepares s for serving. It subscribes to notifications before it reads the last tid,
 // so that no commit is missed.
 func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Config) (*servedStorage, error) {
-	st := &servedStorage{name: name, storage: s, publisher: newPublisher(cfg.InvalidationQueueSize), commits: commitQueue{clock: cfg.Clock, early: newEarlyVotes(s, cfg)}, prestageSlots: make(chan struct{}, maxPrestaged)}
+	st := &servedStorage{name: name, storage: s, publisher: newPublisher(cfg.InvalidationQueueSize), commits: commitQueue{clock: cfg.Clock, shared: make(map[*conn]*queueEntry)}, prestageSlots: make(chan struct{}, maxPrestaged)}
 	st.readAhead = new(readAhead)
+	st.preparer, _ = storage.Can[storage.Preparer](s)
 	st.starter, _ = storage.Can[storage.LoadStarter](s)
 	st.temp = tempDirs{append(slices.Clone(cfg.TempDirs[name]), cfg.TempDir), new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)
@@ -147,7 +149,7 @@ func (st *servedStorage) status(s *Server) Status {
 		Commits: st.stats.commits.Load(), Aborts: st.stats.aborts.Load(), ActiveTxns: st.stats.active.Load(),
 		Conflicts: st.stats.conflicts.Load(), ConflictsResolved: st.stats.resolved.Load(), Waiting: waiting,
 		LockedSince: since, Start: s.start, LastTID: st.publisher.lastTID(), Timeout: s.cfg.TransactionTimeout > 0,
-		LockHolder: holder.identity(), Failed: st.health.Failed(), ReadAhead: st.readAhead.status(),
+		LockHolder: holder.identity(), Failed: st.health.Failed(), Prepared: st.stats.prepared.Load(), ReadAhead: st.readAhead.status(),
 	}
 }
 

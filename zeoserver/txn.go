@@ -16,11 +16,11 @@ import (
 type txnState uint8
 
 const (
-	staging    txnState = iota // operations are being buffered
-	voting                     // a goroutine is waiting for the commit lock or voting
-	resolving                  // the vote returned conflicts; the commit lock is kept
-	voted                      // the storage's commit lock is held
-	earlyVoted                 // the vote was answered, and runs at the finish
+	staging   txnState = iota // operations are being buffered
+	voting                    // a goroutine is waiting for the commit lock or voting
+	resolving                 // the vote returned conflicts; the commit lock is kept
+	voted                     // the storage's commit lock is held
+	prepared                  // the vote was answered; the storage votes at the finish
 	finishing
 	ended
 )
@@ -48,7 +48,7 @@ type txn struct {
 
 	// The voting goroutine uses these fields, and then the one that ends the transaction.
 	votes   int
-	tx      storage.Txn // set by a successful vote
+	tx      storage.Txn // set once the transaction has voted or is prepared
 	vote    storage.Vote
 	changed []storage.OID
 	merged  []storage.OID // objects whose conflicts the server merged, unsorted

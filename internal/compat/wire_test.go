@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"reflect"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -74,7 +75,10 @@ func TestClusterProtocol(t *testing.T) {
 	got("StageBlob")(err)
 	got("Place")(blob.Place(ctx, "stamp"))
 	blob.Discard()
-	eventually(t, "the answer about free space", func() bool { return s.(raidstorage.Foreteller).Foretell(s, nil, 1) })
+	reserved, err := can[raidstorage.Reserver](t, s).Reserve(ctx, s, []raidstorage.Plan{{OID: 3, Serial: 5}, {OID: 300, Serial: 6, Check: true}}, 1000)
+	got("Reserve")(reserved.Rejected, err)
+	reserved.Release()
+	eventually(t, "the release", stub.released.Load)
 
 	// A long call sends heartbeats, and can be cancelled.
 	long, cancel := context.WithCancel(ctx)
@@ -165,6 +169,8 @@ type stubBackend struct {
 	*filestorage.Storage
 	wire *wiretap
 	fail chan error // the next error for failingOID
+
+	released atomic.Bool // the reservation has been released
 }
 
 // Objects for which BlobStamp does not return a stamp.
@@ -250,4 +256,6 @@ func (s *stubBackend) Place(_ context.Context, damaged string) (string, error) {
 
 func (s *stubBackend) Discard() {}
 
-func (s *stubBackend) Foretell(raidstorage.Storage, []raidstorage.Plan, int64) bool { return true }
+func (s *stubBackend) Reserve(_ context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
+	return raidstorage.Reservation{Rejected: []raidstorage.OID{300}, Release: func() { s.released.Store(true) }}, s.got("Reserve", plans, size)
+}

@@ -112,7 +112,8 @@ func (d *Disk) Fail(down bool) {
 	}
 }
 
-// diskStorage is one opening of a disk. It has only the optional interfaces that recovery needs.
+// diskStorage is one opening of a disk. It has only the optional interfaces that recovery and
+// prepared transactions need.
 type diskStorage struct {
 	raidstorage.Storage
 	d    *Disk
@@ -121,6 +122,10 @@ type diskStorage struct {
 
 func (s diskStorage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
 	return s.Storage.(raidstorage.Truncater).TruncateAfter(ctx, tid, last)
+}
+
+func (s diskStorage) Reserve(ctx context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
+	return s.Storage.(raidstorage.Reserver).Reserve(ctx, s.Storage, plans, size)
 }
 
 func (s diskStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {

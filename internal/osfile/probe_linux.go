@@ -6,8 +6,6 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // ReadUncached returns the first size bytes of the file at path, at most 4096. It bypasses the page
@@ -64,11 +62,4 @@ func Identity(info fs.FileInfo) string {
 		return ""
 	}
 	return fmt.Sprintf(", file %d:%d, %d.%09d", st.Dev, st.Ino, st.Ctim.Sec, st.Ctim.Nsec)
-}
-
-// ReadCached fills b from offset off if the page cache has the bytes, and reports whether it did.
-// It never waits for the disk.
-func ReadCached(f *os.File, b []byte, off int64) bool {
-	n, err := unix.Preadv2(int(f.Fd()), [][]byte{b}, off, unix.RWF_NOWAIT)
-	return err == nil && n == len(b)
 }

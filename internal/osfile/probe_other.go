@@ -16,6 +16,3 @@ func OnReadOnlyDisk(string) bool { return false }
 
 // Identity returns "" on this platform.
 func Identity(fs.FileInfo) string { return "" }
-
-// ReadCached always reports false, because any read may wait for the disk on this platform.
-func ReadCached(*os.File, []byte, int64) bool { return false }

@@ -40,12 +40,12 @@ func starters() []string {
 		"cluster/lease.go next",                                     // lead waits
 		"cluster/lease.go confirmTerm",                              // lead waits
 		"cluster/internal/remote/exporter.go openLocked",            // Exporter.Close waits
+		"cluster/internal/remote/reserve.go Reserve",                // waits itself
 		"cluster/internal/remote/server.go Shutdown",                // waits itself
 		"cluster/internal/remote/server.go admit",                   // Server.Close waits
 		"cluster/internal/remote/server.go grant",                   // waits itself
 		"cluster/internal/remote/server.go watchDisconnect",         // stop waits
 		"cluster/internal/remote/server_calls.go serveRPC",          // Server.Close waits
-		"cluster/internal/remote/client_calls.go Foretell",          // client.Close waits
 		"cluster/internal/remote/server_calls.go handle",            // waits itself
 		"cluster/internal/remote/session.go revoke",                 // Exporter.Close waits
 		"etcd/health.go Warning",                                    // waits itself
@@ -86,7 +86,6 @@ func starters() []string {
 		"zeoserver/server.go Shutdown",                              // waits itself
 		"zeoserver/publish.go scheduleFlushLocked",                  // Server.Close waits
 		"filestorage/blob_pack.go startSweep",                       // Storage.Close waits
-		"filestorage/earlyvote.go ready",                            // Storage.Close waits
 		"filestorage/index.go requestSaveLocked",                    // Storage.Close waits
 		"filestorage/pack_scan.go trace",                            // waits itself
 		"filestorage/groupcommit.go scheduleFlushLocked",            // Storage.Close waits

@@ -17,11 +17,11 @@ import (
 // ZEO lacks. The ZEO client is replaced after a truncation, because it remembers the last tid that
 // it has seen.
 type client struct {
-	opts    DialOptions
-	zeo     atomic.Pointer[zeoclient.Storage]
-	offer   atomic.Pointer[offer]
-	idle    chan *rpcConn // a connection kept for the next query
-	reserve reserveStatus
+	opts     DialOptions
+	zeo      atomic.Pointer[zeoclient.Storage]
+	offer    atomic.Pointer[offer]
+	idle     chan *rpcConn // a connection kept for the next query
+	reserved reservations
 	// python2 is the Python version announced to the host. nonEmpty is set once the backend is
 	// known to hold a transaction, which fixes that version.
 	python2, nonEmpty atomic.Bool
@@ -60,11 +60,13 @@ var (
 	_ storage.Mender         = (*client)(nil)
 	_ storage.Prover         = (*client)(nil)
 	_ storage.RoomTeller     = (*client)(nil)
-	_ storage.Foreteller     = (*client)(nil)
+	_ storage.Reserver       = (*client)(nil)
 )
 
 func newClient(o DialOptions) *client {
 	c := &client{opts: o, idle: make(chan *rpcConn, 1), subscribers: make(map[*subscriber]struct{})}
+	c.reserved.conn = make(chan *rpcConn, 1)
+	c.reserved.conn <- nil
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	return c
 }
@@ -129,6 +131,7 @@ func (c *client) Close() error {
 	c.mu.Unlock()
 	c.stop()
 	c.calls.Wait()
+	c.reserved.close()
 	select {
 	case conn := <-c.idle:
 		conn.abort()

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"sync"
-	"time"
 
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -321,46 +319,3 @@ func (c *client) Room(ctx context.Context, _ bool) (room storage.Room, err error
 	}
 	return room, err
 }
-
-const (
-	// reserveSize is the space that a host must have reserved for early votes (rule A3).
-	reserveSize = 1 << 20
-	// reservePollInterval is how often the host is polled for its reserve while Foretell is in use.
-	reservePollInterval = time.Second
-)
-
-// reserveStatus caches whether the host has reserved space for early votes.
-type reserveStatus struct {
-	mu        sync.Mutex // guards the fields below
-	available bool
-	polled    time.Time // when the last poll began
-	polling   bool
-}
-
-// Foretell implements storage.Foreteller. It never waits for the network, so it accepts no
-// plans: a backend on the leader's own host validates those. The reserve is that of the last poll.
-// If the other replicas have lost their reserve since then too, the transaction fails in its
-// finish.
-func (c *client) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
-	if voter != storage.Storage(c) || len(plans) > 0 || size > reserveSize {
-		return false
-	}
-	r := &c.reserve
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	age := time.Since(r.polled)
-	if age >= reservePollInterval && !r.polling && c.beginCall(c.ctx) == nil {
-		r.polled, r.polling = time.Now(), true
-		go func() {
-			defer c.calls.Done()
-			kept, err := query[bool](c.ctx, c, opHasReserve, recordArgs{}, nil)
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			r.available, r.polling = kept && err == nil, false
-		}()
-	}
-	return r.available && age < 3*reservePollInterval
-}
-
-// Packs implements storage.Foreteller. The leader tracks the packs of its backends itself.
-func (c *client) Packs() uint64 { return 0 }

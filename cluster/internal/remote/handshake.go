@@ -139,6 +139,7 @@ const (
 	capRepair       = "Mender"
 	capHoldsPython2 = "Python2Holder"
 	capDiskUsage    = "RoomTeller"
+	capReserve      = "Reserver"
 
 	capPython2    = "python2"       // the backend holds a Python 2 database
 	capPipelining = "FinishStarter" // see session_pipeline.go
@@ -161,6 +162,7 @@ func rpcCapabilities() []wireType {
 		{capRepair, reflect.TypeFor[storage.Mender]()},
 		{capHoldsPython2, reflect.TypeFor[storage.Python2Holder]()},
 		{capDiskUsage, reflect.TypeFor[storage.RoomTeller]()},
+		{capReserve, reflect.TypeFor[storage.Reserver]()},
 	}
 }
 

@@ -602,32 +602,38 @@ func TestC1RemoteBlobUploadDoesNotBlockCommits(t *testing.T) {
 	}
 }
 
-// The leader pre-validates objects locally, and has queried the other host's free space.
-func TestEarlyVotesOverTwoHosts(t *testing.T) {
+func TestPrepareOverTwoHosts(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
-	for _, host := range []string{"one", "two"} { // the leader's file is the first backend, then the second
-		m := p.lead(host, nil)
-		tid, err := mirrortest.Commit(m, 1, host)
+	m := p.lead("one", nil)
+	prepare := func(oid raidstorage.OID, serial raidstorage.TID, extension string, want bool) raidstorage.Txn {
+		t.Helper()
+		txn, err := m.Begin(t.Context(), raidstorage.Meta{Extension: []byte(extension)})
+		if err != nil || txn.Store(t.Context(), oid, serial, []byte("x")) != nil {
+			t.Fatal(err)
+		}
+		if ok, err := txn.(raidstorage.PrepareTxn).Prepare(t.Context()); ok != want || err != nil {
+			t.Fatalf("Prepare: %v, %v; want %v", ok, err, want)
+		}
+		return txn
+	}
+	tid, err := mirrortest.Commit(m, 1, "x")
+	if err != nil {
+		t.Fatal(err)
+	}
+	prepare(1, tid-1, "", false)
+	prepare(1, tid, "\x80\x03N.", false) // the other host accepts only a dict
+	first, second := prepare(1, tid, "\x80\x03}.", true), prepare(2, 0, "", true)
+	for _, txn := range []raidstorage.Txn{second, first} {
+		if _, err = txn.Vote(t.Context()); err == nil {
+			_, err = txn.Finish(t.Context())
+		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		fresh, old := []raidstorage.Plan{{OID: 1, Serial: tid}}, []raidstorage.Plan{{OID: 1, Serial: tid - 1}}
-		for !m.Foretell(m, fresh, 1000) {
-			select {
-			case <-time.After(10 * time.Millisecond):
-			case <-t.Context().Done():
-				t.Fatal("nothing is foretold")
-			}
-		}
-		if m.Foretell(m, old, 1000) {
-			t.Error("a conflict was not foreseen")
-		}
-		if err := m.Close(); err != nil {
-			t.Error(err)
-		}
-		if m.Foretell(m, fresh, 1000) {
-			t.Error("a closed mirror foretells")
-		}
 	}
+	if err := os.Remove(filepath.Join(p.dirs[1], "Data.fs")); err != nil {
+		t.Fatal(err)
+	}
+	prepare(3, 0, "", false)
 }

@@ -63,7 +63,9 @@ const (
 	opStageBlob      = "stage blob" // later calls on the connection refer to the staged blob
 	opPlaceBlob      = "place"
 
-	opHasReserve = "keeps room"
+	opReserve    = "reserve"
+	opRelease    = "release"
+	opHasReserve = "keeps room" // from older leaders, which give no early votes if the result is false
 	opDiskUsage  = "disk usage"
 )
 

@@ -105,15 +105,23 @@ func (s *Server) Serve(l net.Listener) error {
 	return nil
 }
 
-// Shutdown refuses new votes, waits for the voted transactions, and then closes the Server. If ctx
-// is done first, it aborts them and returns ctx's error.
+// Shutdown waits for the transactions that leaders have prepared, refuses new votes, waits for the
+// voted transactions, and then closes the Server. If ctx is done first, it aborts them and returns
+// ctx's error.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.closed = true // no new connections
 	var servers errgroup.Group
 	for _, g := range s.exports {
-		g.session.draining.Store(true)
-		servers.Go(func() error { return g.server.Shutdown(ctx) })
+		servers.Go(func() error {
+			stop := context.AfterFunc(ctx, s.stop) // closing the connections releases the reservations
+			g.session.awaitReservations()
+			if !stop() {
+				return ctx.Err()
+			}
+			g.session.draining.Store(true)
+			return g.server.Shutdown(ctx)
+		})
 	}
 	s.mu.Unlock()
 	return errors.Join(servers.Wait(), s.Close())
@@ -299,7 +307,7 @@ func (s *Server) export(ctx context.Context, e *Exporter, req request) (*grant, 
 	if err != nil {
 		return nil, err
 	}
-	sess.python2, sess.prevalidated = req.python2, true
+	sess.python2 = req.python2
 	if err := sess.enablePipelining(ctx); err != nil {
 		_ = sess.Close()
 		return nil, err

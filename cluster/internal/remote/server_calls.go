@@ -19,6 +19,7 @@ type rpcHandler struct {
 	calls      chan rpcRequest
 	staged     storage.StagedPack // the pack staged on this connection, if any
 	blob       storage.BlobMend   // the blob staged on this connection, if any
+	release    func()             // releases the reservation of this connection, if any
 	cancelCall context.CancelFunc // cancels the latest call; used only by readLoop
 }
 
@@ -38,6 +39,7 @@ func (s *Server) serveRPC(nc net.Conn, sess *session) {
 		h.readLoop(ctx)
 	})
 	defer func() {
+		h.hold(nil)
 		if h.staged != nil {
 			_ = h.staged.End(context.Background())
 		}
@@ -138,8 +140,14 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 	case opDiskUsage:
 		with, err = h.session.Room(req.ctx, false)
 		return with, nil, err
+	case opReserve:
+		rejected, err := h.reserve(req)
+		return nil, [][]storage.OID{rejected}, err
+	case opRelease:
+		h.hold(nil)
+		return nil, nil, nil
 	case opHasReserve:
-		return h.session.prevalidate(nil, reserveSize), nil, nil
+		return false, nil, nil
 	}
 	return h.pack(req)
 }

@@ -25,19 +25,18 @@ import (
 // A transaction that has not voted has had no effect, and can no longer vote. Reads are not
 // awaited, and cost only a check of the session's context.
 type session struct {
-	storage      storage.Storage
-	term         uint64
-	remote       bool            // loads may block on the network
-	prevalidated bool            // sets Meta.Foretold, which ZEO does not carry; fixed before first use
-	python2      bool            // sets Meta.Python2, which ZEO does not carry; fixed before first use
-	ctx          context.Context // cancelled by revoke; callers get its cause
-	stop         context.CancelCauseFunc
-	owner        *sync.WaitGroup
-	failed       atomic.Bool   // the backend must be reopened
-	draining     atomic.Bool   // the host is shutting down: new votes are refused
-	redialing    atomic.Bool   // the leader will redial, which does not indicate a fault
-	settled      chan struct{} // closed when nothing can take effect any more and all is durable
-	reads        atomic.Int32  // reads in progress, except for loads from a local backend
+	storage   storage.Storage
+	term      uint64
+	remote    bool            // loads may block on the network
+	python2   bool            // sets Meta.Python2, which ZEO does not carry; fixed before first use
+	ctx       context.Context // cancelled by revoke; callers get its cause
+	stop      context.CancelCauseFunc
+	owner     *sync.WaitGroup
+	failed    atomic.Bool   // the backend must be reopened
+	draining  atomic.Bool   // the host is shutting down: new votes are refused
+	redialing atomic.Bool   // the leader will redial, which does not indicate a fault
+	settled   chan struct{} // closed when nothing can take effect any more and all is durable
+	reads     atomic.Int32  // reads in progress, except for loads from a local backend
 
 	deferred atomic.Bool // a transaction has used Meta.Deferred, and may not be durable
 
@@ -49,6 +48,9 @@ type session struct {
 	txns      map[*txn]struct{}      // transactions that may hold the commit lock or be finishing
 	resources map[*resource]struct{} // released after the session has settled
 	writes    sync.WaitGroup         // txns and other writes in progress; not added to once revoked
+
+	stopping     bool           // the host is shutting down: new reservations are refused
+	reservations sync.WaitGroup // not added to once stopping is set
 }
 
 // resource is something that a session must release, such as a staged pack or a subscription.

@@ -33,7 +33,7 @@ var (
 	_ storage.KeptFinder     = (*session)(nil)
 	_ storage.StagedPacker   = (*session)(nil)
 	_ storage.PackEstimator  = (*session)(nil)
-	_ storage.Foreteller     = (*session)(nil)
+	_ storage.Reserver       = (*session)(nil)
 	_ storage.LoadStarter    = (*loadStarterSession)(nil)
 )
 
@@ -377,26 +377,3 @@ func (s *stagedPack) Switch(ctx context.Context) error {
 
 // End implements storage.StagedPack.
 func (s *stagedPack) End(ctx context.Context) error { return s.end(ctx) }
-
-// Foretell implements storage.Foreteller.
-func (s *session) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
-	return voter == storage.Storage(s) && s.prevalidate(plans, size)
-}
-
-// Foretell implements storage.Foreteller.
-func (s *loadStarterSession) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
-	return voter == storage.Storage(s) && s.prevalidate(plans, size)
-}
-
-func (s *session) prevalidate(plans []storage.Plan, size int64) bool {
-	f, ok := s.storage.(storage.Foreteller)
-	return ok && s.revoked() == nil && f.Foretell(s.storage, plans, size)
-}
-
-// Packs implements storage.Foreteller.
-func (s *session) Packs() uint64 {
-	if f, ok := s.storage.(storage.Foreteller); ok {
-		return f.Packs()
-	}
-	return 0
-}

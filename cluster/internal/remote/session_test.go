@@ -31,7 +31,7 @@ func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 		reflect.TypeFor[raidstorage.Checker](), reflect.TypeFor[raidstorage.Remote](), reflect.TypeFor[raidstorage.Python2Holder](),
 		reflect.TypeFor[raidstorage.Wrapper](), reflect.TypeFor[raidstorage.Mender](), reflect.TypeFor[raidstorage.Prover](), reflect.TypeFor[raidstorage.Packer](),
 		reflect.TypeFor[raidstorage.GarbageFinder](), reflect.TypeFor[raidstorage.KeptFinder](), reflect.TypeFor[raidstorage.StagedPacker](),
-		reflect.TypeFor[raidstorage.PackEstimator](), reflect.TypeFor[raidstorage.BlobTaker](), reflect.TypeFor[raidstorage.Foreteller](),
+		reflect.TypeFor[raidstorage.PackEstimator](), reflect.TypeFor[raidstorage.BlobTaker](), reflect.TypeFor[raidstorage.Reserver](),
 	)
 	txns := of(
 		reflect.TypeFor[raidstorage.Txn](), reflect.TypeFor[raidstorage.UndoTxn](), reflect.TypeFor[raidstorage.BlobTxn](),
@@ -45,6 +45,7 @@ func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 		finishSender
 	}
 	others := []string{"LoadSender", "LoadAnswer", "StagedPack", "BlobMend", "TakenBlob"} // not implemented by storages
+	others = append(others, "Preparer", "PrepareTxn", "Foreteller")                       // not used on backends
 	for _, name := range interfacesOf(t, "../../../storage") {
 		if typ := storages[name]; typ != nil {
 			if !reflect.TypeFor[*loadStarterSession]().Implements(typ) {

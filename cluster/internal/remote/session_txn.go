@@ -46,7 +46,7 @@ func (s *session) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	if meta.Deferred {
 		s.deferred.Store(true)
 	}
-	meta.Python2, meta.Foretold = meta.Python2 || s.python2, meta.Foretold || s.prevalidated
+	meta.Python2 = meta.Python2 || s.python2
 	inner, err := s.storage.Begin(ctx, meta)
 	if err != nil {
 		return nil, s.checkError(ctx, err)

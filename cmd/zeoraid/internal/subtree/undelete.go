@@ -254,7 +254,7 @@ func (u *undeleter) commit(ctx context.Context, txn storage.Txn) error {
 	if u.report.TID, err = txn.Finish(context.WithoutCancel(ctx)); err != nil {
 		return &storage.OutcomeUnknownError{Err: err}
 	}
-	// With early votes or pipelined commits, a transaction can precede this one without having been
+	// With pipelined commits, a transaction can precede this one without having been
 	// visible at the vote. That is too late to prevent, but not to report.
 	if u.catchUp(ctx, u.report.TID) == nil {
 		for _, oid := range u.replaced {

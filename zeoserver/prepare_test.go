@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -40,13 +39,6 @@ func inMemory(t *testing.T) *raidstorage.Mirror {
 	return m
 }
 
-// servingEarly is like serving, but enables early votes.
-func servingEarly(s storage.Storage) zeoserver.Config {
-	cfg := serving(s)
-	cfg.EarlyVotes = true
-	return cfg
-}
-
 // waits fails the test if call is answered before a later ping.
 func (c *client) waits(call zeowire.ID) {
 	c.t.Helper()
@@ -61,7 +53,11 @@ func (c *client) waits(call zeowire.ID) {
 // object that the client stored or checked waits, and so do all later ones.
 func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, servingEarly(inMemory(t)))
+	synctest.Test(t, testCommitsPassASlowClient)
+}
+
+func testCommitsPassASlowClient(t *testing.T) {
+	srv := serveOnPipes(t, serving(inMemory(t)))
 	slow, quick, late, behind := srv.connect(t), srv.connect(t), srv.connect(t), srv.connect(t)
 	first := slow.commit(write{1, 0, "one"}, write{2, 0, "two"}, write{3, 0, "three"}, write{4, 0, "four"})
 	for changes, name := range map[uint64]string{1: "stored", 2: "checked"} {
@@ -75,6 +71,7 @@ func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
 		late.stage(11, write{changes, first, "late"})
 		vote := late.send("vote", number(11))
 		late.waits(vote)
+		synctest.Wait() // until it has been declined
 		behind.stage(12, write{4, first, "behind"})
 		voteBehind := behind.send("vote", number(12))
 		behind.waits(voteBehind)
@@ -101,14 +98,14 @@ func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
 	}
 }
 
-// TestPromisesAreKept has clients increment and read-check a few objects, while others abort or
-// disconnect. No increment may be lost or duplicated, and no early vote may fail later.
-func TestPromisesAreKept(t *testing.T) {
+// TestPreparedTransactionsCommit has clients increment and read-check a few objects, while others abort or
+// disconnect. No increment may be lost or duplicated, and no prepared transaction may fail.
+func TestPreparedTransactionsCommit(t *testing.T) {
 	t.Parallel()
 	const objects, clients, rounds = 12, 8, 150
 	seed := seeded.Seed(t)
 	mirror := inMemory(t)
-	srv := serve(t, servingEarly(mirror))
+	srv := serve(t, serving(mirror))
 	var all []write
 	for o := range uint64(objects) {
 		all = append(all, write{o + 1, 0, "0"})
@@ -164,8 +161,8 @@ func TestPromisesAreKept(t *testing.T) {
 			t.Errorf("object %d is %d, %v after %d increments", o, got, err, counted[o].Load())
 		}
 	}
-	if strings.Contains(srv.log.String(), "after a successful early vote") {
-		t.Error(srv.log)
+	if n := srv.Status()["1"].Prepared; n == 0 || strings.Contains(srv.log.String(), "cannot commit") {
+		t.Errorf("%d transactions were prepared; log: %v", n, srv.log)
 	}
 }
 
@@ -176,7 +173,7 @@ func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 	const objects, clients, rounds = 6, 6, 150
 	seed := seeded.Seed(t)
 	names := []string{"1", "2"}
-	srv := serve(t, zeoserver.Config{EarlyVotes: true, Storages: map[string]storage.Storage{"1": inMemory(t), "2": inMemory(t)}})
+	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": inMemory(t), "2": inMemory(t)}})
 	connect := func() (all [2]*client) {
 		for i, name := range names {
 			all[i] = srv.dial(t, zeowire.Pickle)
@@ -230,134 +227,91 @@ func TestCommitsToTwoStoragesDoNotWaitForEachOther(t *testing.T) {
 	}
 }
 
-// The pack removes an object that the transaction has checked.
-func TestAPackBetweenAVoteAndItsFinish(t *testing.T) {
+// A client references an unreachable object again, as in cut and paste, and a pack starts between
+// its vote and its finish.
+func TestAPackKeepsWhatAPreparedTransactionReferences(t *testing.T) {
 	t.Parallel()
-	db := memstorage.New("db")
-	db.References = func([]byte) ([]storage.OID, error) { return nil, nil }
-	srv := serve(t, servingEarly(db))
-	c := srv.connect(t)
-	first := c.commit(write{0, 0, "root"}, write{1, 0, "garbage"}, write{2, 0, "x"})
-	c.stage(1, write{0, first, "root again"})
-	c.queue("checkCurrentSerialInTransaction", oid(1), tid(first), number(1))
-	c.must("vote", number(1))
-	if err := db.Pack(t.Context(), storage.PackOptions{Through: first, GC: true}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := db.LoadBefore(t.Context(), 1, storage.MaxTID); err == nil {
-		t.Fatal("the pack has removed nothing")
-	}
-	c.must("tpc_finish", number(1))
-	if got, _, _ := c.load(0, storage.MaxTID); got != "root again" {
-		t.Errorf("the root is %q", got)
-	}
-}
-
-// A client references an unreachable object again, as in cut and paste, and a pack runs between its
-// vote and its finish.
-func TestNothingIsLinkedThatAPackHasRemoved(t *testing.T) {
-	t.Parallel()
-	for name, open := range map[string]func(*testing.T) storage.Storage{
-		"one":    func(*testing.T) storage.Storage { return memstorage.New("db") },
-		"mirror": func(t *testing.T) storage.Storage { return inMemory(t) },
-	} {
-		for _, links := range []bool{true, false} {
-			for _, checks := range []bool{true, false} {
-				t.Run(fmt.Sprintf("%s, links %v, checks %v", name, links, checks), func(t *testing.T) {
-					s := open(t)
-					srv := serve(t, servingEarly(s))
-					c, other := srv.connect(t), srv.connect(t)
-					const missing = 99 // a reference that has long been dangling
-					first := c.commit(write{0, 0, storagetest.Pickled("root", 1, 2, missing)}, write{1, 0, storagetest.Pickled("x")}, write{2, 0, storagetest.Pickled("y")})
-					cut := c.commit(write{0, first, storagetest.Pickled("root", 2, missing)})
-					paste := storagetest.Pickled("root again", 2, missing)
-					if links {
-						paste = storagetest.Pickled("root again", 1, 2, missing)
-					}
-					c.stage(1, write{0, cut, paste})
-					if checks {
-						c.queue("checkCurrentSerialInTransaction", oid(1), tid(first), number(1))
-					}
-					c.must("vote", number(1))
-					p, err := storage.Can[storage.Packer](s)
-					if err == nil {
-						err = p.Pack(t.Context(), storage.PackOptions{Through: cut, GC: true})
-					}
-					if err != nil {
-						t.Fatal(err)
-					}
-					want := paste
-					if links {
-						want = storagetest.Pickled("root", 2, missing)
-						c.begin("tpc_finish", number(1))
-						c.closed()
-					} else {
-						c.must("tpc_finish", number(1))
-					}
-					if got, _, _ := other.load(0, storage.MaxTID); got != want {
-						t.Errorf("the root is %q, want %q", got, want)
-					}
-					other.commit(write{3, 0, "goes on"})
-				})
-			}
+	synctest.Test(t, func(t *testing.T) {
+		m := inMemory(t)
+		srv := serveOnPipes(t, serving(m))
+		c := srv.connect(t)
+		first := c.commit(write{0, 0, storagetest.Pickled("root", 1)}, write{1, 0, storagetest.Pickled("x")})
+		cut := c.commit(write{0, first, storagetest.Pickled("root")})
+		c.stage(1, write{0, cut, storagetest.Pickled("pasted", 1)})
+		c.queue("checkCurrentSerialInTransaction", oid(1), tid(first), number(1))
+		c.must("vote", number(1))
+		packed := make(chan error, 1)
+		go func() { packed <- m.Pack(t.Context(), storage.PackOptions{Through: cut, GC: true}) }()
+		synctest.Wait()
+		c.must("tpc_finish", number(1))
+		if err := <-packed; err != nil {
+			t.Fatal(err)
 		}
-	}
+		if got, _, _ := c.load(1, storage.MaxTID); got != storagetest.Pickled("x") || srv.Status()["1"].Prepared != 2 {
+			t.Errorf("the pasted object is %q after %d prepared transactions", got, srv.Status()["1"].Prepared)
+		}
+	})
 }
 
-// audited is a wrapper that rejects transactions that its inner storage accepts.
+// audited is a wrapper whose votes fail while err is set.
 type audited struct {
-	*memstorage.Storage
-	foretells bool
+	*raidstorage.Mirror
+	err      *atomic.Pointer[error]
+	prepares bool // it passes Prepare on
 }
-
-var errAudit = errors.New("not on Sundays")
 
 func (a audited) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
-	if string(meta.User) == "" {
-		return nil, errAudit
+	tx, err := a.Mirror.Begin(ctx, meta)
+	if err != nil {
+		return nil, err
 	}
-	return a.Storage.Begin(ctx, meta)
+	if tx = (auditedTxn{tx.(storage.PrepareTxn), a}); !a.prepares {
+		tx = storage.TxnForwarder{Inner: tx}
+	}
+	return tx, nil
 }
 
-func (a audited) Foretell(voter storage.Storage, plans []storage.Plan, size int64) bool {
-	return a.foretells || a.Storage.Foretell(voter, plans, size)
+type auditedTxn struct {
+	storage.PrepareTxn
+	a audited
 }
 
-// The inner storage must not pre-validate for its wrapper. If a wrapper pre-validates a transaction
-// and then rejects it, the client is disconnected with an unknown outcome. Later clients get the
-// error at their vote, and other commits continue.
-func TestAStorageAroundAnotherKeepsItsSay(t *testing.T) {
+func (t auditedTxn) Vote(ctx context.Context) (storage.Vote, error) {
+	if err := t.a.err.Load(); err != nil {
+		return storage.Vote{}, errors.Join(*err, t.Abort(ctx))
+	}
+	return t.PrepareTxn.Vote(ctx)
+}
+
+// A wrapper's own check is reported by the vote. If the wrapper prepares the transaction and then
+// rejects it, the client is disconnected, and other commits continue.
+func TestAWrapperDecidesWhetherToPrepare(t *testing.T) {
 	t.Parallel()
-	for _, foretells := range []bool{false, true} {
-		srv := serve(t, servingEarly(audited{memstorage.New("db"), foretells}))
+	for _, prepares := range []bool{false, true} {
+		s, refusal := audited{inMemory(t), new(atomic.Pointer[error]), prepares}, errors.New("not on Sundays")
+		srv := serve(t, serving(s))
 		c, other := srv.connect(t), srv.connect(t)
 		first := other.commit(write{1, 0, "x"})
-		refused := func(c *client) bool {
-			c.queue("tpc_begin", number(1), data(""), data(""), zeowire.Dict(), zeowire.None(), text(" "))
-			c.queue("storea", oid(1), tid(first), data("y"), number(1))
-			_, e := c.call("vote", number(1))
-			return e != nil
+		s.err.Store(&refusal)
+		c.stage(1, write{1, first, "y"})
+		if _, e := c.call("vote", number(1)); (e == nil) != prepares {
+			t.Errorf("prepares %v: the vote returned %v", prepares, e)
 		}
-		if refused(c) == foretells {
-			t.Errorf("a vote is answered as if it was foretold: %v", !foretells)
-		}
-		if foretells {
+		if prepares {
 			c.begin("tpc_finish", number(1))
 			c.closed()
-			srv.logged(t, "vote failed after a successful early vote")
+			srv.logged(t, "cannot commit a prepared transaction")
 		}
-		if !refused(srv.connect(t)) {
-			t.Error("the next one is not told either")
-		}
+		s.err.Store(nil)
 		other.commit(write{1, first, "z"})
 	}
 }
 
-// An early vote is subject to the transaction timeout, because others may wait for it.
-func TestAPromiseHasTheTimeoutOfATransaction(t *testing.T) {
+// A prepared transaction is subject to the transaction timeout, because others may wait for it.
+func TestPreparedTransactionsTimeOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cfg := servingEarly(inMemory(t))
+		cfg := serving(inMemory(t))
 		cfg.TransactionTimeout = time.Second
 		srv := serveOnPipes(t, cfg)
 		holder, other := srv.connect(t), srv.connect(t)
@@ -367,6 +321,7 @@ func TestAPromiseHasTheTimeoutOfATransaction(t *testing.T) {
 		other.stage(1, write{1, first, "z"})
 		vote := other.send("vote", number(1))
 		other.waits(vote)
+		synctest.Wait()
 		if st := srv.Status()["1"]; st.Waiting != 1 || st.LockedSince.IsZero() {
 			t.Errorf("%d wait, since %v", st.Waiting, st.LockedSince)
 		}
@@ -381,7 +336,7 @@ func TestAPromiseHasTheTimeoutOfATransaction(t *testing.T) {
 // Pipelined transactions commit in order, and do not starve other clients.
 func TestTransactionsThatWereSentAhead(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, servingEarly(inMemory(t)))
+	srv := serve(t, serving(inMemory(t)))
 	ahead, alone := srv.connect(t), srv.connect(t)
 	alone.commit(write{1, 0, "x"})
 	for round := range int64(30) {
@@ -409,9 +364,9 @@ func TestTransactionsThatWereSentAhead(t *testing.T) {
 }
 
 // A second vote, which no client needs, must not acquire the storage's lock ahead of others.
-func TestAPromiseIsGivenOnce(t *testing.T) {
+func TestAPreparedTransactionCannotVoteAgain(t *testing.T) {
 	t.Parallel()
-	srv := serve(t, servingEarly(inMemory(t)))
+	srv := serve(t, serving(inMemory(t)))
 	c, other := srv.connect(t), srv.connect(t)
 	c.commit(write{1, 0, "x"})
 	c.stage(1, write{2, 0, "x"})
@@ -421,47 +376,20 @@ func TestAPromiseIsGivenOnce(t *testing.T) {
 	c.must("tpc_finish", number(1))
 }
 
-// Shutdown returns at its deadline, even if the storage blocks all votes.
-func TestShutdownDoesNotWaitForAPromise(t *testing.T) {
+func TestShutdownWaitsForAPreparedTransaction(t *testing.T) {
 	t.Parallel()
-	db := memstorage.New("db")
-	srv := serve(t, servingEarly(db))
-	c := srv.connect(t)
-	first := c.commit(write{1, 0, "x"})
-	c.stage(1, write{1, first, "y"})
-	c.must("vote", number(1))
-	holder, err := db.Begin(t.Context(), storage.Meta{})
-	if err == nil {
-		_, err = holder.Vote(t.Context())
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.begin("tpc_finish", number(1))
-	over, cancel := context.WithCancel(t.Context())
-	cancel()
-	if err := srv.Shutdown(over); !errors.Is(err, context.Canceled) {
-		t.Error(err)
-	}
-	if err := holder.Abort(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if rev, err := db.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil || string(rev.Data) != "x" {
-		t.Errorf("object 1 is %q, %v", rev.Data, err)
-	}
-}
-
-// mad is a storage whose Foretell panics.
-type mad struct{ *memstorage.Storage }
-
-func (mad) Foretell(storage.Storage, []storage.Plan, int64) bool { panic("no foresight") }
-
-func TestAPanicWhileForetellingEndsNobody(t *testing.T) {
-	t.Parallel()
-	srv := serve(t, servingEarly(mad{memstorage.New("db")}))
-	c, other := srv.connect(t), srv.connect(t)
-	first := c.commit(write{1, 0, "x"})
-	c.commit(write{1, first, "y"})
-	other.commit(write{2, 0, "x"})
-	srv.logged(t, "no foresight")
+	synctest.Test(t, func(t *testing.T) {
+		srv := serveOnPipes(t, serving(inMemory(t)))
+		c := srv.connect(t)
+		first := c.commit(write{1, 0, "x"})
+		c.stage(1, write{1, first, "y"})
+		c.must("vote", number(1))
+		done := make(chan error, 1)
+		go func() { done <- srv.Shutdown(t.Context()) }()
+		synctest.Wait()
+		c.must("tpc_finish", number(1))
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
 }

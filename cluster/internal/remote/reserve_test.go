@@ -1,0 +1,90 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// dialMemory exports a storage in memory, and returns its server and a leader's client.
+func dialMemory(t *testing.T) (*Server, *client) {
+	t.Helper()
+	e := NewExporter(func(context.Context) (storage.Storage, error) { return memstorage.New("a"), nil })
+	srv := NewServer(ServerConfig{Exporter: func(string) *Exporter { return e }})
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	served := make(chan error, 1)
+	go func() { served <- srv.Serve(l) }()
+	s, err := Dial(t.Context(), DialOptions{Address: l.Addr().String(), Member: "main/a", Host: "one", Term: 1, Confirm: func(context.Context) error { return nil }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := errors.Join(s.Close(), srv.Close(), <-served, e.Close()); err != nil {
+			t.Error(err)
+		}
+	})
+	return srv, s.(*client)
+}
+
+func TestShutdownWaitsForReservations(t *testing.T) {
+	t.Parallel()
+	for _, released := range []bool{true, false} {
+		srv, c := dialMemory(t)
+		tid, err := mirrortest.Commit(c, 1, "x")
+		if err != nil {
+			t.Fatal(err)
+		}
+		plans := []storage.Plan{{OID: 1, Serial: tid, Check: true}, {OID: 1, Serial: tid}, {OID: 9, Check: true}, {OID: 5}, {OID: 1, Serial: tid - 1}}
+		r, err := c.Reserve(t.Context(), c, plans, 100)
+		if slices.Sort(r.Rejected); err != nil || !slices.Equal(r.Rejected, []storage.OID{1, 9}) {
+			t.Fatalf("rejected %v, %v", r.Rejected, err)
+		}
+		grace, expire := context.WithCancel(t.Context())
+		defer expire()
+		done := make(chan error, 1)
+		go func() { done <- srv.Shutdown(grace) }()
+		for tick := time.Tick(time.Millisecond); !errors.Is(err, errors.ErrUnsupported); <-tick {
+			var more storage.Reservation
+			if more, err = c.Reserve(t.Context(), c, nil, 100); err == nil {
+				more.Release()
+			} else if !errors.Is(err, errors.ErrUnsupported) {
+				t.Fatal(err)
+			}
+		}
+		if _, err := mirrortest.Commit(c, 1, "y"); err != nil {
+			t.Errorf("the prepared transaction: %v", err)
+		}
+		if released {
+			r.Release()
+		} else {
+			expire()
+		}
+		if err := <-done; !errors.Is(err, grace.Err()) {
+			t.Errorf("released %v: Shutdown returned %v", released, err)
+		}
+	}
+}
+
+func TestReservationsWithOlderHosts(t *testing.T) {
+	t.Parallel()
+	_, c := dialMemory(t)
+	if m, err := c.call(t.Context(), capReserve, message{Say: opHasReserve}, nil); string(m.With) != "false" || err != nil {
+		t.Errorf("an older leader asked whether it may give early votes, and got %s, %v", m.With, err)
+	}
+	older := *c.offer.Load()
+	older.capabilities = slices.DeleteFunc(slices.Clone(older.capabilities), func(name string) bool { return name == capReserve })
+	c.offer.Store(&older)
+	if _, err := storage.Can[storage.Reserver](c); err == nil {
+		t.Error("an older host is taken for a Reserver")
+	}
+}

@@ -1,0 +1,86 @@
+package filestorage_test
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+func TestReserveAllocatesWithoutChangingTheFile(t *testing.T) {
+	t.Parallel()
+	const size = 3 << 20
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s := openFor(t, path, filestorage.Options{})
+	put(t, s, 1, "one")
+	before, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := func(when string, allocated bool) {
+		t.Helper()
+		var st syscall.Stat_t
+		now, err := os.ReadFile(path)
+		if err = errors.Join(err, syscall.Stat(path, &st)); err != nil || !bytes.Equal(now, before) {
+			t.Fatalf("%s: the file has changed: %v", when, err)
+		}
+		if got := st.Blocks * 512; got >= int64(len(before))+size != allocated {
+			t.Errorf("%s: %d bytes are allocated", when, got)
+		}
+	}
+	abortVote := func() { // truncates the file
+		t.Helper()
+		txn, err := s.Begin(t.Context(), storage.Meta{})
+		if err == nil {
+			_, err = txn.Vote(t.Context())
+		}
+		if err != nil || txn.Abort(t.Context()) != nil {
+			t.Fatal(err)
+		}
+	}
+	r, err := s.Reserve(t.Context(), s, nil, size)
+	if err != nil {
+		t.Fatalf("the temporary directory must be on ext4, XFS or tmpfs: %v", err)
+	}
+	want("reserved", true)
+	abortVote()
+	want("after an abort", true)
+	r.Release()
+	abortVote()
+	want("released", false)
+
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+	_, err = s.Reserve(t.Context(), s, nil, 1)
+	if _, refused := errors.AsType[*storage.ReadOnlyError](err); !refused {
+		t.Errorf("Reserve in a deleted file returned %v", err)
+	}
+}
+
+// Reserve must see a transaction that is waiting for its fsync.
+func TestReserveRejectsWhatAStartedFinishChanges(t *testing.T) {
+	t.Parallel()
+	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	first := put(t, s, 1, "one")
+	txn, err := s.Begin(t.Context(), storage.Meta{})
+	if err != nil || txn.Store(t.Context(), 1, first, []byte("two")) != nil {
+		t.Fatal(err)
+	}
+	if _, err := txn.Vote(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	wait, err := txn.(storage.FinishStarter).StartFinish(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := s.Reserve(t.Context(), s, []storage.Plan{{OID: 1, Serial: first}, {OID: 2}}, 1)
+	if err = errors.Join(err, wait(t.Context())); err != nil || len(r.Rejected) != 1 || r.Rejected[0] != 1 {
+		t.Errorf("rejected %v, %v", r.Rejected, err)
+	}
+}

@@ -1,0 +1,257 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/memstorage"
+)
+
+// reserver is a backend whose reservations can fail or hang, and whose votes can report false
+// conflicts.
+type reserver struct {
+	*memstorage.Storage
+	full, hangs, lies atomic.Bool
+	held              atomic.Int32 // reservations that have not been released
+}
+
+func (r *reserver) Reserve(ctx context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
+	if r.full.Load() {
+		return raidstorage.Reservation{}, syscall.ENOSPC
+	}
+	if r.hangs.Load() {
+		<-ctx.Done()
+	}
+	got, err := r.Storage.Reserve(ctx, r.Storage, plans, size)
+	if err == nil {
+		r.held.Add(1)
+		got.Release = func() { r.held.Add(-1) }
+	}
+	return got, err
+}
+
+func (r *reserver) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+	if r.lies.Load() {
+		return nil, &raidstorage.ConflictError{OID: 2, Committed: 99}
+	}
+	return r.Storage.Begin(ctx, meta)
+}
+
+func (r *reserver) Close() error { return nil }
+
+// preparing is a mirror of reservers, in which the objects 1 to 3 have the serial tid.
+type preparing struct {
+	*mirrortest.World
+	m     *raidstorage.Mirror
+	disks []*reserver
+	tid   raidstorage.TID
+}
+
+func withPreparing(t *testing.T, n int, run func(*testing.T, *preparing)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		p := &preparing{World: mirrortest.NewWorld(t, n)}
+		for i, disk := range p.Disks {
+			r := &reserver{Storage: disk.Another(disk.Name())}
+			p.disks = append(p.disks, r)
+			p.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) { return r, nil }
+		}
+		p.m = p.Start()
+		p.tid = p.finish(p.stage(store(1), store(2), store(3)))
+		run(t, p)
+		for _, r := range p.disks {
+			if n := r.held.Load(); n != 0 {
+				t.Errorf("%s still holds %d reservations", r.Name(), n)
+			}
+		}
+	})
+}
+
+func store(oid raidstorage.OID) raidstorage.Plan { return raidstorage.Plan{OID: oid} }
+
+func readCheck(oid raidstorage.OID) raidstorage.Plan { return raidstorage.Plan{OID: oid, Check: true} }
+
+func (p *preparing) stage(plans ...raidstorage.Plan) raidstorage.PrepareTxn {
+	p.T.Helper()
+	txn, err := p.m.Begin(p.T.Context(), raidstorage.Meta{})
+	for _, plan := range plans {
+		if plan.Check {
+			err = errors.Join(err, txn.CheckCurrent(p.T.Context(), plan.OID, p.tid))
+		} else {
+			err = errors.Join(err, txn.Store(p.T.Context(), plan.OID, p.tid, []byte("x")))
+		}
+	}
+	if err != nil {
+		p.T.Fatal(err)
+	}
+	return txn.(raidstorage.PrepareTxn)
+}
+
+func (p *preparing) prepare(want bool, plans ...raidstorage.Plan) raidstorage.PrepareTxn {
+	p.T.Helper()
+	txn := p.stage(plans...)
+	if ok, err := txn.Prepare(p.T.Context()); ok != want || err != nil {
+		p.T.Fatalf("Prepare of %v: %v, %v; want %v", plans, ok, err, want)
+	}
+	return txn
+}
+
+func (p *preparing) finish(txn raidstorage.Txn) (tid raidstorage.TID) {
+	p.T.Helper()
+	_, err := txn.Vote(p.T.Context())
+	if err == nil {
+		tid, err = txn.Finish(p.T.Context())
+	}
+	if err != nil {
+		p.T.Fatal(err)
+	}
+	return tid
+}
+
+func TestPreparedTransactionsLockTheirObjects(t *testing.T) {
+	withPreparing(t, 2, func(t *testing.T, p *preparing) {
+		first := p.prepare(true, store(1), readCheck(2))
+		p.prepare(false, store(1))
+		p.prepare(false, readCheck(1))
+		p.prepare(false, store(2), readCheck(3)) // write skew, if first also stored 3
+		overtaking := p.finish(p.prepare(true, store(3), readCheck(2)))
+		if tid := p.finish(first); tid <= overtaking {
+			t.Errorf("the later finish has the tid %v, the earlier one %v", tid, overtaking)
+		}
+		_, err := p.prepare(false, store(1)).Vote(t.Context())
+		mirrortest.WantErr[*raidstorage.ConflictError](t, "the vote of a declined transaction", err)
+		if err := p.prepare(true, store(2)).Abort(t.Context()); err != nil {
+			t.Error(err)
+		}
+		p.finish(p.prepare(true, store(2)))
+	})
+}
+
+func TestOtherUsersOfTheCommitLockWaitForPreparedTransactions(t *testing.T) {
+	for name, run := range map[string]func(context.Context, *preparing) error{
+		"commit":  func(_ context.Context, p *preparing) error { _, err := mirrortest.Commit(p.m, 9, "y"); return err },
+		"disable": func(ctx context.Context, p *preparing) error { return p.m.Disable(ctx, "b1", "a test") },
+		"pack": func(ctx context.Context, p *preparing) error {
+			return p.m.Pack(ctx, raidstorage.PackOptions{Through: p.tid})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withPreparing(t, 3, func(t *testing.T, p *preparing) {
+				txn := p.prepare(true, store(1))
+				done, later := make(chan error, 1), make(chan error, 1)
+				go func() { done <- run(t.Context(), p) }()
+				time.Sleep(time.Second)
+				go func() {
+					txn := p.stage(store(2))
+					_, err := txn.Prepare(t.Context())
+					later <- errors.Join(err, txn.Abort(t.Context()))
+				}()
+				if time.Sleep(time.Second); len(done) > 0 || len(later) > 0 {
+					t.Errorf("the operation has ended: %v; a later transaction has overtaken it: %v", len(done) > 0, len(later) > 0)
+				}
+				p.finish(txn)
+				if err := errors.Join(<-done, <-later); err != nil {
+					t.Error(err)
+				}
+			})
+		})
+	}
+}
+
+func TestPreparedTransactionsNeedNoMembershipStore(t *testing.T) {
+	withPreparing(t, 2, func(t *testing.T, p *preparing) {
+		time.Sleep(time.Hour) // the first reservation has run out
+		began := raidstorage.TIDFromTime(time.Now())
+		var all []raidstorage.Txn
+		for oid := range raidstorage.OID(500) {
+			all = append(all, p.prepare(true, store(10+oid)))
+		}
+		p.Register.Cut()
+		time.Sleep(time.Hour)
+		last := began - 1
+		for _, txn := range all {
+			tid := p.finish(txn)
+			if tid <= last {
+				t.Fatalf("the tid %v is not after %v", tid, last)
+			}
+			last = tid
+		}
+		_, err := p.prepare(false, store(1)).Vote(t.Context())
+		mirrortest.WantErr[*raidstorage.UnavailableError](t, "the next vote", err)
+		p.Register.Renew()
+		if marks, err := p.Register.Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{}); err != nil || marks.TID < last {
+			t.Errorf("tids are reserved up to %v (%v), but %v was used", marks.TID, err, last)
+		}
+	})
+}
+
+func TestPrepareNeedsEveryBackendAndOneToSpare(t *testing.T) {
+	withPreparing(t, 3, func(t *testing.T, p *preparing) {
+		p.disks[2].full.Store(true)
+		p.prepare(false, store(1))
+		p.disks[2].full.Store(false)
+		p.finish(p.prepare(true, store(1)))
+		if err := p.m.Disable(t.Context(), "b3", "a test"); err != nil {
+			t.Fatal(err)
+		}
+		p.finish(p.prepare(false, store(2)))
+	})
+}
+
+func TestAHungBackendDelaysAPrepareAndItsVoteOnce(t *testing.T) {
+	withPreparing(t, 3, func(t *testing.T, p *preparing) {
+		earlier := p.prepare(true, store(1))
+		p.disks[0].hangs.Store(true)
+		began := time.Now()
+		declined := p.prepare(false, store(2))
+		p.finish(earlier)
+		p.finish(declined)
+		if took := time.Since(began); took > mirrortest.VoteTimeout {
+			t.Errorf("the commits took %v", took)
+		}
+		p.WantInSync("b2", "b3")
+	})
+}
+
+func TestPrepareFailsIfAllBackendsHang(t *testing.T) {
+	withPreparing(t, 2, func(t *testing.T, p *preparing) {
+		p.disks[0].hangs.Store(true)
+		p.disks[1].hangs.Store(true)
+		_, err := p.stage(store(1)).Prepare(t.Context())
+		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Prepare", err)
+		p.MustCommit(p.m, 1, "y")
+	})
+}
+
+func TestNothingIsPreparedWhileCommitsAreStopped(t *testing.T) {
+	withPreparing(t, 2, func(t *testing.T, p *preparing) {
+		p.disks[1].lies.Store(true)
+		_, err := mirrortest.Commit(p.m, 2, "y")
+		mirrortest.WantErr[*raidstorage.ContradictionError](t, "the vote", err)
+		p.prepare(false, store(1))
+	})
+}
+
+func TestCloseDoesNotWaitForPreparedTransactions(t *testing.T) {
+	withPreparing(t, 2, func(t *testing.T, p *preparing) {
+		txn := p.prepare(true, store(1))
+		mirrortest.WantErr[*raidstorage.TxnStateError](t, "Store", txn.Store(t.Context(), 2, p.tid, []byte("y")))
+		waiting := make(chan error, 1)
+		go func() { _, err := mirrortest.Commit(p.m, 9, "y"); waiting <- err }()
+		synctest.Wait()
+		if err := p.m.Close(); err != nil {
+			t.Error(err)
+		}
+		_, err := txn.Vote(t.Context())
+		if other := <-waiting; !errors.Is(err, raidstorage.ErrClosed) || !errors.Is(other, raidstorage.ErrClosed) {
+			t.Errorf("the prepared transaction got %v, the waiting one %v", err, other)
+		}
+	})
+}
