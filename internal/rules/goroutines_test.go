@@ -64,6 +64,7 @@ func starters() []string {
 		"config/temporary_storage.go openTemporary",                 // selfPacking.Close waits
 		"config/listen.go mergeListeners",                           // mergedListener.Close waits
 		"config/tempdir.go withDiskTimeout",                         // it ends when the disk answers
+		"internal/growth/growth.go Sync",                            // it ends when the disk answers
 		"internal/tempdir/tempdir.go withTimeout",                   // it ends when the disk answers
 		"monitor/monitor.go newMonitor",                             // Monitor.Close waits
 		"internal/loadgen/drive_linux.go drive",                     // waits itself
