@@ -29,6 +29,9 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/leader.go serveTerm",           // waits itself
 		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",      // done waits
 		"archive/archiver.go follow",                                // waits itself
+		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",   // pipeline.close waits
+		"archive/backlog.go newBacklog",                             // backlog.close waits
+		"archive/write.go writeParts",                               // waits itself
 		"archive/blob.go advance",                                   // blobFetcher.close waits
 		"archive/copier.go startBlob",                               // copier.close waits
 		"archive/objects.go parallel",                               // waits itself
@@ -87,6 +90,7 @@ func starters() []string {
 		"zeoserver/server.go Shutdown",                              // waits itself
 		"zeoserver/publish.go scheduleFlushLocked",                  // Server.Close waits
 		"filestorage/blob_pack.go startSweep",                       // Storage.Close waits
+		"filestorage/blob_stage.go copyToTemp",                      // Storage.Close waits
 		"filestorage/index.go requestSaveLocked",                    // Storage.Close waits
 		"filestorage/pack_scan.go trace",                            // waits itself
 		"filestorage/groupcommit.go scheduleFlushLocked",            // Storage.Close waits
