@@ -141,6 +141,9 @@ func (b *builder) server(n *node) Server {
 	readOnlyPack := true
 	s.boolean("read-only-pack", &readOnlyPack)
 	v.RefuseReadOnlyPack = !readOnlyPack
+	readAhead := true
+	s.boolean("read-ahead", &readAhead)
+	v.DisableReadAhead = !readAhead
 	s.boolean("allow-python2-data", &v.AllowPython2Data)
 	s.boolean("early-votes", &v.EarlyVotes)
 	s.ignore("monitor-address", "the monitor server no longer exists; use <admin>", func(text string) error {

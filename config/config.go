@@ -54,6 +54,7 @@ type Server struct {
 	MaxConnections     int
 	ClientMemoryBytes  int64
 	RefuseReadOnlyPack bool
+	DisableReadAhead   bool
 	AllowPython2Data   bool
 	EarlyVotes         bool // has no effect
 	TLS                *TLS // nil means no encryption

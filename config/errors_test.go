@@ -38,7 +38,7 @@ func one(s string) []string { return []string{s} }
 
 func faultCases() []faultCase {
 	const keys = "valid choices: address, read-only, invalidation-queue-size, invalidation-age, transaction-timeout, " +
-		"client-conflict-resolution, msgpack, pid-filename, max-message-size, max-connections, client-memory, read-only-pack, allow-python2-data, early-votes, monitor-address, authentication-protocol, " +
+		"client-conflict-resolution, msgpack, pid-filename, max-message-size, max-connections, client-memory, read-only-pack, read-ahead, allow-python2-data, early-votes, monitor-address, authentication-protocol, " +
 		"authentication-database, authentication-realm"
 	return []faultCase{
 		{name: "key misspelled", template: inServer, text: "read-onyl true",

@@ -30,6 +30,7 @@ func (s Server) ZEO() zeoserver.Config {
 		MaxConnections:           s.MaxConnections,
 		MemoryBytes:              s.ClientMemoryBytes,
 		RefuseReadOnlyPack:       s.RefuseReadOnlyPack,
+		DisableReadAhead:         s.DisableReadAhead,
 		AllowPython2:             s.AllowPython2Data,
 	}
 }

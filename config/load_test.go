@@ -198,6 +198,7 @@ func TestEverySettingIsRead(t *testing.T) {
   max-connections 50
   client-memory 3GB
   read-only-pack off
+  read-ahead off
   allow-python2-data on
   early-votes on
 </Zeo>
@@ -257,7 +258,7 @@ func TestEverySettingIsRead(t *testing.T) {
 			ReadOnly:  true, InvalidationQueueSize: 1000, InvalidationAge: 1500e6,
 			TransactionTimeout: 20e9, Msgpack: true,
 			MaxMessageBytes: 2 << 30, MaxConnections: 50, ClientMemoryBytes: 3 << 30,
-			RefuseReadOnlyPack: true, AllowPython2Data: true, EarlyVotes: true,
+			RefuseReadOnlyPack: true, DisableReadAhead: true, AllowPython2Data: true, EarlyVotes: true,
 		},
 		Storages: []config.Storage{
 			{Name: "main", Kind: &config.Mirror{

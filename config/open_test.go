@@ -308,12 +308,12 @@ func TestTheServersSettingsReachIt(t *testing.T) {
 	s := config.Server{
 		ReadOnly: true, InvalidationQueueSize: 7, InvalidationAge: 1, TransactionTimeout: 2,
 		ClientConflictResolution: true, Msgpack: true, MaxMessageBytes: 3, MaxConnections: 4, ClientMemoryBytes: 5,
-		RefuseReadOnlyPack: true, AllowPython2Data: true, EarlyVotes: true,
+		RefuseReadOnlyPack: true, DisableReadAhead: true, AllowPython2Data: true, EarlyVotes: true,
 	}
 	want := zeoserver.Config{
 		ReadOnly: true, InvalidationQueueSize: 7, InvalidationAge: 1, TransactionTimeout: 2,
 		ClientConflictResolution: true, Msgpack: true, MaxFrameBytes: 3, MaxConnections: 4, MemoryBytes: 5,
-		RefuseReadOnlyPack: true, AllowPython2: true,
+		RefuseReadOnlyPack: true, DisableReadAhead: true, AllowPython2: true,
 	}
 	if d := diff(s.ZEO(), want); d != "" {
 		t.Error(d)
