@@ -327,6 +327,11 @@ type healthMonitor struct{ m *Mirror }
 
 func (h healthMonitor) Failed() bool { return h.m.Status().Condition == Failed }
 
+// Readable reports whether reads may go to the named backend. See package internal/relay.
+func (h healthMonitor) Readable(backend string) bool {
+	return slices.ContainsFunc(h.m.view.Load().sessions, func(s *session) bool { return s.b.cfg.Name == backend && !s.dead.Load() })
+}
+
 func (h healthMonitor) Warn(kind, message, hint string, since time.Time) {
 	h.m.SetWarning(Warning{Kind: kind, Message: message, Hint: hint, Since: since})
 }

@@ -34,6 +34,7 @@ type Clients struct {
 type ZEOClient struct {
 	ID          string                `json:"id"`
 	Storage     string                `json:"storage"`
+	Host        string                `json:"host,omitempty"` // the standby or proxy that serves the client
 	Address     string                `json:"address"`
 	Label       string                `json:"label"`
 	Protocol    string                `json:"protocol"`

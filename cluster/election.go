@@ -36,6 +36,8 @@ type Host struct {
 	// Failure is set by the Runner in the leader's record only. It explains why the latest attempt
 	// to lead failed, and is passed on from term to term until a leader serves clients.
 	Failure string `json:"failure,omitempty"`
+	// Gateway reports that standbys can serve clients through this host while it leads.
+	Gateway bool `json:"gateway,omitempty"`
 
 	// Priority orders hosts in an election: the highest wins. 0 counts as 1.
 	Priority int `json:"priority,omitempty"`

@@ -50,6 +50,11 @@ func (l *Lender) Lend(ctx context.Context, term uint64) (storage.Storage, error)
 	return s, err
 }
 
+// Hold returns the backend for reads on this host, or nil if it is not open, or is being truncated or
+// packed. valid reports that it has only been appended to since. The backend may lack transactions,
+// and may hold some that were never acknowledged: only the leader knows what may be read from it.
+func (l *Lender) Hold() (backend storage.Storage, valid func() bool) { return l.exporter.Hold() }
+
 // Close revokes the current session and closes the backend.
 func (l *Lender) Close() error { return l.exporter.Close() }
 
@@ -70,6 +75,9 @@ type PortConfig struct {
 	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are
 	// refused.
 	Status func() ([]byte, error)
+	// Gateway returns the function that serves a connection from [DialLeader] until it is closed, or
+	// nil unless this host leads. If Gateway itself is nil, such requests are refused.
+	Gateway func() func(net.Conn)
 }
 
 // Port is the cluster port of a host. It exports the host's backends to leaders on other hosts,
@@ -87,7 +95,7 @@ func NewPort(cfg PortConfig) *Port {
 		}
 		return nil
 	}
-	return &Port{remote.NewServer(remote.ServerConfig{Exporter: exporter, ZEO: cfg.Server, Status: cfg.Status})}
+	return &Port{remote.NewServer(remote.ServerConfig{Exporter: exporter, ZEO: cfg.Server, Status: cfg.Status, Gateway: cfg.Gateway})}
 }
 
 // Serve accepts connections on l until [Port.Close] is called, which closes l and makes Serve
@@ -141,4 +149,10 @@ func Borrow(ctx context.Context, o BorrowOptions) (storage.Storage, error) {
 // plain TCP. It waits no longer than ctx lasts.
 func FetchStatus(ctx context.Context, address string, secure *tls.Config) ([]byte, error) {
 	return remote.FetchStatus(ctx, address, secure)
+}
+
+// DialLeader connects a standby to PortConfig.Gateway of the [Port] at address, which succeeds only
+// if that host leads. A nil secure means plain TCP. ctx applies until DialLeader returns.
+func DialLeader(ctx context.Context, address string, secure *tls.Config) (net.Conn, error) {
+	return remote.DialGateway(ctx, address, secure)
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -63,6 +64,7 @@ type conn struct {
 	timeout      time.Duration // for calls and writes
 	closeTimeout time.Duration // how long close waits for the server
 	events       eventSink     // called by the reader
+	tap          relay.Tap     // nil unless a gateway uses the connection; see relay.go
 	readOnly     bool          // immutable once connected
 	info         serverInfo    // immutable once connected
 

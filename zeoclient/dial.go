@@ -46,7 +46,7 @@ func (o *Options) connect(ctx context.Context, address string, readOnly bool, ev
 		raw = secure.NetConn()
 	}
 	c := &conn{
-		server: address, nc: nc, raw: raw, encoding: encoding, timeout: o.CallTimeout, closeTimeout: o.closeTimeout, events: events, readOnly: readOnly,
+		server: address, nc: nc, raw: raw, encoding: encoding, timeout: o.CallTimeout, closeTimeout: o.closeTimeout, events: events, tap: o.tap, readOnly: readOnly,
 		in: in, calls: map[int64]*call{}, downloads: map[blobKey]*download{},
 		output: output{out: &zeowire.Writer{Encoding: encoding}, spare: &zeowire.Writer{Encoding: encoding}, direct: netio.New(nc)},
 		wake:   make(chan struct{}, 1), done: make(chan struct{}), connected: time.Now(),
@@ -110,6 +110,9 @@ func (o *Options) handshake(ctx context.Context, nc net.Conn, in *bufio.Reader) 
 	encoding, err := zeowire.ParseAnnouncement(body)
 	if err != nil {
 		return nil, 0, &ProtocolError{Server: nc.RemoteAddr().String(), Reason: "not a ZEO server", Err: err}
+	}
+	if o.tap != nil { // MessagePack would lose the types of what the gateway passes on
+		encoding = zeowire.Pickle
 	}
 	answer := &zeowire.Writer{}
 	if err := answer.Raw(encoding.Handshake()); err != nil {

@@ -111,6 +111,9 @@ func (c *conn) mapError(name string, err error) error {
 	if !ok {
 		return err
 	}
+	if c.tap != nil {
+		return e.exc
+	}
 	if e.exc.Class == zeowire.ClassReadOnly {
 		return &storage.ReadOnlyError{Storage: c.server, Reason: "the server rejects writes"}
 	}

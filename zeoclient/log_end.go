@@ -26,7 +26,7 @@ const (
 // checkLastTID checks that the server's last tid is in its log.
 func (s *Storage) checkLastTID(ctx context.Context, c *conn) error {
 	last := c.reportedLast
-	if last == 0 || !c.info.iterate {
+	if last == 0 || !c.info.iterate || c.tap != nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.opts.DialTimeout)

@@ -131,9 +131,14 @@ func (c *conn) handleCall(m zeowire.Message) error {
 			c.expectedInfos.Store(0)
 			c.events.packed()
 		}
-		return nil
+		if c.tap == nil {
+			return nil
+		}
 	case zeowire.ReceiveBlobStart, zeowire.ReceiveBlobChunk, zeowire.ReceiveBlobStop:
 		return c.receiveBlob(m.Name, args)
+	}
+	if c.tap != nil {
+		return c.tap.Called(m.Name, args)
 	}
 	return violation(fmt.Sprintf("call of unknown method %.100q", m.Name))
 }
@@ -164,6 +169,9 @@ func (c *conn) invalidate(args []zeowire.Value) error {
 	}
 	c.advanceSeen(tid)
 	c.events.invalidated(c, tid, oids)
+	if c.tap != nil {
+		return c.tap.Invalidated(storage.Invalidation{TID: tid, OIDs: oids})
+	}
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -79,6 +80,7 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 		opts: opts.withDefaults(), commit: make(chan struct{}, 1), stop: stop, closed: running.Done(),
 		reconnectNow: make(chan struct{}, 1), attempt: make(chan struct{}),
 	}
+	s.opts.tap = relay.TapOf(ctx)
 	s.notifier.init()
 	s.oids.slot = make(chan struct{}, 1)
 	if s.opts.CacheBytes > 0 {
@@ -93,6 +95,9 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 	if err != nil {
 		stop()
 		return nil, err
+	}
+	if s.opts.tap != nil {
+		s.opts.tap.Connected(tapped{s, c})
 	}
 	s.publish(c)
 	s.wg.Go(func() { s.supervise(running) })

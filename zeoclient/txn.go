@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 
+	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -64,6 +65,9 @@ type txn struct {
 	id      int64 // identifies the transaction on its connection
 	hasUndo bool
 	undone  []storage.OID // the objects that the undos changed
+
+	origin *relay.Origin // set if a gateway forwards the transaction; see relay.go
+	begun  bool          // its tpc_begin has been sent
 }
 
 // These types expose fewer methods, for servers without undo or blobs.

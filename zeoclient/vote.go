@@ -298,6 +298,9 @@ func (t *txn) blobs() []*op {
 }
 
 func (t *txn) begin(w *zeowire.Writer) error {
+	if t.origin != nil {
+		return t.beginForwarded(w)
+	}
 	tid := zeowire.None()
 	if t.meta.TID != 0 {
 		tid = zeowire.TID(t.meta.TID)

@@ -44,6 +44,7 @@ type Client struct {
 	// server gives it to a different client.
 	ID        string
 	Storage   string
+	Host      string // the standby or proxy that the client is connected to; empty for this server
 	Address   string
 	Label     string
 	Protocol  string // as in the handshake, such as Z5 or M5
@@ -73,17 +74,24 @@ var errDisconnected = errors.New("disconnected by an operator")
 
 // Clients returns the registered clients of all storages. Those that hold a commit lock come
 // first and those that wait for one next, the earliest first. Idle clients follow, ordered by their
-// commit rates and then by their load rates.
+// commit rates and then by their load rates. The leader of a cluster includes the clients of its
+// standbys, for which it waits up to a second.
 func (s *Server) Clients() []Client {
 	now := s.cfg.Clock()
 	var clients []Client
-	waiting := make(map[string]int)
+	reports := s.askFollowers("")
+	for _, r := range reports {
+		clients = append(clients, r.clients...)
+	}
 	for _, c := range s.connections() {
-		if client, ok := c.snapshot(now); ok {
+		if client, ok := c.snapshot(now); ok && (c.peer == nil || c.listedAsPeer(&client, reports)) {
 			clients = append(clients, client)
-			if client.State == ClientWaiting {
-				waiting[client.Storage]++
-			}
+		}
+	}
+	waiting := make(map[string]int)
+	for _, client := range clients {
+		if client.State == ClientWaiting {
+			waiting[client.Storage]++
 		}
 	}
 	for i := range clients {
@@ -133,6 +141,13 @@ func (s *Server) Disconnect(ctx context.Context, id string) (Client, error) {
 			return client, nil
 		case <-ctx.Done():
 			return client, ctx.Err()
+		}
+	}
+	if id != "" && len(id) <= maxLabel {
+		for _, r := range s.askFollowers(printable(id)) {
+			if len(r.clients) > 0 {
+				return r.clients[0], nil
+			}
 		}
 	}
 	return Client{}, fmt.Errorf("disconnect %q: %w", id, ErrNoSuchClient)
@@ -295,6 +310,9 @@ func (c *conn) protocolName() string {
 // lockState returns the state of a transaction that has voted, and since when it has held or
 // awaited the commit lock.
 func (t *txn) lockState() (ClientState, time.Time) {
+	if t.route.forwarded.Load() {
+		return t.forwardedState()
+	}
 	state, since := t.currentState(), t.c.store.commits.grantedAt(t.entry)
 	switch {
 	case state == ended:

@@ -56,7 +56,9 @@ func (c *conn) vote(k call, args *arguments) error {
 	if first {
 		c.committing.Add(1)
 		t.entry = t.newQueueEntry()
-		c.store.commits.join(t.entry)
+		if t.admitNow() {
+			c.store.commits.join(t.entry)
+		}
 		t.noteVote()
 	}
 	t.state = voting
@@ -131,6 +133,12 @@ func (t *txn) stopTimerLocked() {
 // tryVote waits for the commit lock and votes. It returns the conflicts that the client must
 // resolve. If there are none, t has voted or is prepared on the storage.
 func (t *txn) tryVote(ctx context.Context, first bool) (conflicts []zeowire.Value, err error) {
+	if t.needsRoute() {
+		if conflicts, err := t.findRoute(ctx); !t.route.admitted {
+			return conflicts, err
+		}
+		first = true
+	}
 	if first {
 		t.prestageBlobs(ctx)
 		if ok, err := t.awaitLock(ctx); ok || err != nil {
@@ -268,6 +276,10 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 			t.state = finishing
 		}
 		t.mu.Unlock()
+		if state == prepared && t.route.txn != nil {
+			t.finishForwarded(k)
+			return
+		}
 		switch state {
 		case prepared:
 			if t.votePrepared() {
@@ -289,6 +301,9 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 // finish commits the transaction. Neither a disconnect nor a shutdown can interrupt it.
 func (t *txn) finish(k call) {
 	c, st := t.c, t.c.store
+	if !t.announceFinish() {
+		return
+	}
 	oids := slices.Concat(t.changed, t.vote.Changed)
 	st.commits.remove(t.entry) // the next transaction may vote
 	ctx := context.WithoutCancel(c.ctx)
@@ -305,6 +320,7 @@ func (t *txn) finish(k call) {
 	c.activity.commits.Add(1)
 	objects, bytes, stale := st.recentSize(ctx)
 	info := sizeInfo(objects, bytes)
+	t.announceCommit(tid, objects, bytes)
 	ticket := t.ticket
 	t.ticket = nil
 	t.release()
@@ -422,6 +438,7 @@ func (t *txn) settle() {
 	if settled {
 		return
 	}
+	t.leaveRoute()
 	t.noteSettled()
 	if t.c.committing.Add(-1) == 0 && t.c.srv.isStopping() {
 		t.c.closeGracefully()

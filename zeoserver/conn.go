@@ -68,16 +68,19 @@ type conn struct {
 	legacy   string // the protocol version of a client older than ZEO 5; see legacy.go
 	store    *servedStorage
 	readOnly bool
+	peer     *peer // nil unless the client is a gateway; see followers.go
 
 	// Only the reader uses these fields.
-	r         reader
-	txn       *txn
-	upload    *upload
-	exclusive bool // the client needs the exclusive commit lock, not early votes
+	r          reader
+	txn        *txn
+	upload     *upload
+	exclusive  bool          // the client needs the exclusive commit lock, not the shared one
+	lastRouted chan struct{} // route.settled of the latest transaction that has one
 
 	iterators   iterators    // used only by the slow lane
 	label       atomic.Value // string
 	committing  atomic.Int32 // transactions between vote and end
+	admitted    atomic.Int32 // transactions with route.admitted
 	sendingBlob atomic.Bool  // a blob download is in progress
 }
 
@@ -294,9 +297,10 @@ func isDisconnect(reason error) bool {
 func (c *conn) logClose(reason error) {
 	switch {
 	case errors.Is(reason, errSlow), errors.Is(reason, errTimeout), errors.Is(reason, errOutOfOrder), errors.Is(reason, errTooLong), errors.Is(reason, errTooManyConns),
-		errors.Is(reason, errDisconnected):
+		errors.Is(reason, errDisconnected), errors.Is(reason, errLinkSilent):
 		c.logger().Warn("client dropped", "reason", reason.Error())
-	case reason == nil, errors.Is(reason, io.EOF), errors.Is(reason, errServerClosed), errors.Is(reason, context.Canceled), errors.Is(reason, errFlush):
+	case reason == nil, errors.Is(reason, io.EOF), errors.Is(reason, errServerClosed), errors.Is(reason, context.Canceled), errors.Is(reason, errFlush),
+		errors.Is(reason, errLinkEnded):
 		c.logger().Debug("client disconnected")
 	case c.store == nil && isDisconnect(reason): // a probe of the port
 		c.logger().Debug("client disconnected", "reason", reason.Error())

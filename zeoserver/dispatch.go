@@ -228,6 +228,9 @@ func (c *conn) dispatch(m zeowire.Message) error {
 	if !ok {
 		entry, ok = c.lookupReadAhead(m.Name)
 	}
+	if !ok {
+		entry, ok = c.lookupPeer(m.Name)
+	}
 	if m.Name == zeowire.Register {
 		// Like the Python server, treat a second register as an unknown method.
 		entry, ok = method{2, 2, (*conn).register}, c.store == nil

@@ -70,6 +70,8 @@
 //	prepare.go       votes that do not hold the commit lock
 //	conflict.go      merging conflicts and blocked undos
 //	failover.go      protection against stale reads after a failover
+//	forward.go       committing through a gateway
+//	followers.go     serving the gateways of other hosts
 //	legacy.go        clients older than ZEO 5
 //	exceptions.go    the mapping from errors to Python exceptions
 package zeoserver

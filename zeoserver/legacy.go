@@ -166,7 +166,7 @@ const legacyPublishTimeout = 5 * time.Second
 // behind one.
 func (t *txn) replyLegacyVote(ctx context.Context, k call) {
 	t.mu.Lock()
-	vote, before := t.vote, t.ticket.previous
+	vote, before := t.vote, t.previous
 	t.mu.Unlock()
 	if before != nil {
 		select {

@@ -68,11 +68,16 @@ func (s *Server) pack(st *servedStorage, through storage.TID) error {
 	}
 	s.cfg.Logger.Info("pack finished", "storage", st.name, "tid", through.String())
 	s.warnOfFutureTIDs(st, through)
-	info := sizeInfo(st.size(s.ctx))
+	st.sendSize(st.size(s.ctx))
+	return nil
+}
+
+// sendSize reports a size to all clients.
+func (st *servedStorage) sendSize(objects, bytes int64) {
+	info := sizeInfo(objects, bytes)
 	for _, c := range st.publisher.allConns() {
 		c.out.push(func(w *zeowire.Writer) error { return w.Message(info) })
 	}
-	return nil
 }
 
 // warnOfFutureTIDs logs why a pack has kept all recent history, if the clock was once ahead. The ZEO protocol

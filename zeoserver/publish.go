@@ -96,10 +96,16 @@ func (o *publisher) leave(c *conn) {
 	}
 }
 
-func (o *publisher) connections() int {
+// connections returns the number of clients, not counting gateways.
+func (o *publisher) connections() (n int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return len(o.conns)
+	for _, c := range o.conns {
+		if c.peer == nil {
+			n++
+		}
+	}
+	return n
 }
 
 func (o *publisher) lastTID() storage.TID {
@@ -277,7 +283,7 @@ func (o *publisher) invalidateLocked(tid storage.TID, oids []storage.OID, except
 	var frames [4]func(*zeowire.Writer) error // encoded once for each kind of client
 	notified := false
 	for _, c := range o.conns {
-		if c == except {
+		if c == except || c.peer != nil && !c.wantsInvalidationLocked(tid, oids) {
 			continue
 		}
 		i := 0

@@ -2,10 +2,12 @@ package zeoserver
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
@@ -25,7 +27,9 @@ type Server struct {
 	cfg         Config                    // immutable
 	served      map[string]*servedStorage // immutable
 	start       time.Time
+	runID       string // distinguishes this server from all others
 	memory      memoryBudget
+	reports     atomic.Int64     // numbers the requests of askFollowers
 	streams     loadhint.Streams // one for each connection, in case the storage itself reads ahead
 	expiredCtx  context.Context  // always done; for Fresh calls that must not block
 	ctx         context.Context  // canceled when the server begins to stop; for packs
@@ -36,6 +40,7 @@ type Server struct {
 	mu        sync.Mutex // guards the fields below
 	listeners map[net.Listener]bool
 	conns     map[*conn]bool
+	exempt    int  // conns that do not count against MaxConnections
 	stopping  bool // no new listeners or connections are accepted
 	packs     int  // background packs in progress
 	group     sync.WaitGroup
@@ -53,7 +58,7 @@ func New(cfg Config) (*Server, error) {
 		cfg: cfg.withDefaults(), served: make(map[string]*servedStorage),
 		listeners: make(map[net.Listener]bool), conns: make(map[*conn]bool),
 	}
-	s.start = s.cfg.Clock()
+	s.start, s.runID = s.cfg.Clock(), rand.Text()
 	s.memory.limit = s.cfg.MemoryBytes
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.drainCtx, s.cancelDrain = context.WithCancel(context.Background())
@@ -69,6 +74,9 @@ func New(cfg Config) (*Server, error) {
 			return nil, err
 		}
 		s.served[name] = st
+		if st.gateway != nil {
+			st.gateway.Attach(front{s, st})
+		}
 	}
 	return s, nil
 }
@@ -94,7 +102,7 @@ func (s *Server) Serve(l net.Listener) error {
 		nc, err := l.Accept()
 		if err == nil {
 			retry.Reset()
-			s.admit(nc, fdlimit.Check(fdlimit.Connection))
+			s.admit(nc, fdlimit.Check(fdlimit.Connection), false)
 			continue
 		}
 		if s.isStopping() {
@@ -114,7 +122,7 @@ func (s *Server) Serve(l net.Listener) error {
 
 // ServeConn serves a connection that the caller has accepted. It returns when
 // the connection is closed.
-func (s *Server) ServeConn(nc net.Conn) { <-s.admit(nc, nil) }
+func (s *Server) ServeConn(nc net.Conn) { <-s.admit(nc, nil, false) }
 
 func (s *Server) addListener(l net.Listener) bool {
 	s.mu.Lock()
@@ -145,14 +153,14 @@ const maxRejecting = 16
 
 // admit starts a connection, or refuses it if there are too many or fdErr reports a shortage of
 // file descriptors. Where possible the registration fails with the reason, so that the client logs
-// it. ended is closed when the connection has ended.
-func (s *Server) admit(nc net.Conn, fdErr error) (ended chan struct{}) {
+// it. An exempt connection does not count. ended is closed when the connection has ended.
+func (s *Server) admit(nc net.Conn, fdErr error, exempt bool) (ended chan struct{}) {
 	keepAlive(nc, s.cfg.WriteTimeout)
 	c := newConn(s, nc)
 	ended = make(chan struct{})
 	closeNow := fdErr != nil && fdlimit.Check(fdlimit.Refusal) != nil
 	s.mu.Lock()
-	if n := len(s.conns); n >= s.cfg.MaxConnections || fdErr != nil {
+	if n := len(s.conns) - s.exempt; n >= s.cfg.MaxConnections && !exempt || fdErr != nil {
 		c.rejection = fmt.Errorf("%w: max-connections allows %d", errTooManyConns, s.cfg.MaxConnections)
 		if fdErr != nil {
 			c.rejection = fmt.Errorf("%w: %w", errTooManyConns, fdErr)
@@ -172,12 +180,18 @@ func (s *Server) admit(nc net.Conn, fdErr error) (ended chan struct{}) {
 		return ended
 	}
 	s.conns[c] = true
+	if exempt {
+		s.exempt++
+	}
 	s.group.Go(func() {
 		defer close(ended)
 		c.serve()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.conns, c)
+		if exempt {
+			s.exempt--
+		}
 	})
 	s.mu.Unlock()
 	return ended

@@ -59,13 +59,21 @@ func (c *conn) pickleEncoding() zeowire.Encoding {
 }
 
 // resolvesConflicts reports whether unmerged conflicts go to the client.
-func (c *conn) resolvesConflicts() bool { return c.srv.cfg.ClientConflictResolution && c.legacy == "" }
+func (c *conn) resolvesConflicts() bool {
+	origin := c.origin()
+	return c.srv.cfg.ClientConflictResolution && c.legacy == "" && (origin == nil || !origin.Legacy)
+}
 
 // pythonMismatch returns why the client cannot use the storage, or "" if it can. Python 3 reads
 // Python 2 strings as bytes, and Python 2 cannot read Python 3 pickles. The first commit decides
 // the version of a new database.
 func (c *conn) pythonMismatch(st *servedStorage) string {
-	switch python2 := c.encoding == zeowire.Pickle2; {
+	python2, origin := c.encoding == zeowire.Pickle2, c.origin()
+	if origin != nil {
+		python2 = origin.Python2
+	}
+	switch {
+	case c.peer != nil && origin == nil: // a gateway checks its own clients
 	case !python2 && st.holdsPython2() && st.publisher.lastTID() != 0 && !c.srv.cfg.AllowPython2:
 		return python2Refusal(st.name)
 	case python2 && st.holdsPython3():
@@ -243,6 +251,7 @@ func printable(s string) string {
 }
 
 func (c *conn) ping(k call, args *arguments) error {
+	c.heardFromFollower()
 	return c.replyAsLeader(k, func() (rest func()) {
 		k.reply(zeowire.None())
 		return nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/health"
+	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -24,6 +25,8 @@ type servedStorage struct {
 	storage       storage.Storage
 	starter       storage.LoadStarter // nil if the storage has no asynchronous loads
 	preparer      storage.Preparer    // nil if the storage cannot prepare transactions
+	gateway       relay.Gateway       // nil unless the storage is one; see forward.go
+	followers     followers
 	health        health.Monitor
 	publisher     *publisher
 	commits       commitQueue
@@ -48,6 +51,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	st := &servedStorage{name: name, storage: s, publisher: newPublisher(cfg.InvalidationQueueSize), commits: commitQueue{clock: cfg.Clock, shared: make(map[*conn]*queueEntry)}, prestageSlots: make(chan struct{}, maxPrestaged)}
 	st.readAhead = new(readAhead)
 	st.preparer, _ = storage.Can[storage.Preparer](s)
+	st.gateway, _ = s.(relay.Gateway)
 	st.starter, _ = storage.Can[storage.LoadStarter](s)
 	st.temp = tempDirs{append(slices.Clone(cfg.TempDirs[name]), cfg.TempDir), new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)

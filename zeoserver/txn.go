@@ -35,6 +35,7 @@ type txn struct {
 	rejection error
 	entry     *queueEntry // nil before the vote
 	trace     txnTrace
+	route     route
 
 	mu       sync.Mutex // guards the fields below
 	state    txnState

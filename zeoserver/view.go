@@ -14,6 +14,9 @@ import (
 // findStorage returns the storage that a client registers for: a configured one or, for NAME@TIME,
 // a historical view of one. A configured name takes precedence.
 func (c *conn) findStorage(name string, readOnly bool) (*servedStorage, error) {
+	if st, err := c.findFollowed(name); st != nil || err != nil {
+		return st, err
+	}
 	if st, ok := c.srv.served[name]; ok {
 		return st, nil
 	}

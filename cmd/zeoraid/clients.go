@@ -51,6 +51,10 @@ func clientsTable(list *admin.Clients) *table {
 	if several {
 		t.columns = append(t.columns, column{title: "STORAGE", cutEnd: true})
 	}
+	remote := slices.ContainsFunc(list.Clients, func(c admin.ZEOClient) bool { return c.Host != "" })
+	if remote {
+		t.columns = append(t.columns, column{title: "VIA", cutEnd: true})
+	}
 	for _, c := range list.Clients {
 		state, protocol := string(c.State), c.Protocol
 		if !c.Since.IsZero() {
@@ -59,7 +63,11 @@ func clientsTable(list *admin.Clients) *table {
 		if c.ReadOnly {
 			protocol += " read-only"
 		}
-		row := []any{c.ID, c.Address, cmp.Or(c.Label, "-"), state, formatRate(c.LoadRate), formatRate(c.CommitRate), formatDuration(list.Time.Sub(c.Connected)), protocol, c.Storage}
+		row := []any{c.ID, c.Address, cmp.Or(c.Label, "-"), state, formatRate(c.LoadRate), formatRate(c.CommitRate), formatDuration(list.Time.Sub(c.Connected)), protocol}
+		if several {
+			row = append(row, c.Storage)
+		}
+		row = append(row, cmp.Or(c.Host, "-"))
 		t.add(row[:len(t.columns)]...)
 	}
 	return t

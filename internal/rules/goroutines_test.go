@@ -37,6 +37,11 @@ func starters() []string {
 		"archive/objects.go parallel",                               // waits itself
 		"archive/point.go readAhead",                                // waits itself
 		"autopack/autopack.go New",                                  // Scheduler.Close waits
+		"internal/gateway/gateway.go startFollowing",                // stopFollowing waits
+		"internal/gateway/service.go spawn",                         // service.close waits
+		"internal/gateway/service.go follow",                        // waits itself
+		"internal/gateway/follow.go findLeader",                     // waits itself
+		"internal/gateway/link.go run",                              // waits itself
 		"cluster/runner.go Run",                                     // waits itself
 		"cluster/tenure.go lead",                                    // waits itself
 		"cluster/lease.go checkLiveness",                            // lead waits

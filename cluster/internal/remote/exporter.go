@@ -18,6 +18,8 @@ type Exporter struct {
 	stop context.CancelFunc
 	wg   sync.WaitGroup // sessions that are settling, and the opening of the backend
 
+	rewrites rewrites
+
 	mu      sync.Mutex // guards the fields below
 	closed  bool
 	term    uint64   // the highest term requested
@@ -107,6 +109,7 @@ func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (
 		return nil, e.backend.await, nil
 	}
 	e.session = newSession(&e.wg, e.backend.storage, term)
+	e.session.rewrites = &e.rewrites
 	return e.session, nil, nil
 }
 
@@ -131,6 +134,7 @@ func (e *TwoLeadersError) Error() string {
 func (e *Exporter) Close() error {
 	e.mu.Lock()
 	e.closed = true
+	e.rewrites.begin()()
 	if e.session != nil {
 		e.session.revoke(storage.ErrClosed)
 	}
@@ -158,6 +162,7 @@ type backend struct {
 // result. The caller holds mu.
 func (e *Exporter) openLocked(ctx context.Context) {
 	previous := e.backend
+	e.rewrites.begin()() // nothing can be held until the backend is open
 	b := &backend{done: make(chan struct{}), progressed: make(chan struct{})}
 	e.backend = b
 	ctx = storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress)

@@ -37,6 +37,9 @@ type ServerConfig struct {
 	// Status returns the status of this host for [FetchStatus]. If it is nil, such requests are
 	// refused.
 	Status func() ([]byte, error)
+	// Gateway returns the function that serves a connection from [DialGateway], or nil unless this
+	// host leads. If Gateway itself is nil, such requests are refused.
+	Gateway func() func(net.Conn)
 }
 
 // Server serves the cluster port, on which leaders on other hosts [Dial] this host's backends.
@@ -165,6 +168,12 @@ func (s *Server) serve(nc net.Conn) {
 	defer stop()
 	g, err := s.handshake(nc)
 	<-s.handshakes
+	if handoff, ok := errors.AsType[*gatewayHandoff](err); ok {
+		if handoff.serve != nil {
+			handoff.serve(nc)
+		}
+		return
+	}
 	if errors.Is(err, errStatusSent) {
 		return
 	}
@@ -213,6 +222,9 @@ func (s *Server) handshake(nc net.Conn) (*grant, error) {
 	}
 	if line == statusRequest && s.cfg.Status != nil {
 		return nil, s.sendStatus(nc)
+	}
+	if line == gatewayRequest && s.cfg.Gateway != nil {
+		return nil, s.acceptGateway(nc)
 	}
 	g, err := s.grant(nc, line)
 	reply := "ok"

@@ -32,6 +32,7 @@ type session struct {
 	ctx       context.Context // cancelled by revoke; callers get its cause
 	stop      context.CancelCauseFunc
 	owner     *sync.WaitGroup
+	rewrites  *rewrites     // of the backend; fixed before first use
 	failed    atomic.Bool   // the backend must be reopened
 	draining  atomic.Bool   // the host is shutting down: new votes are refused
 	redialing atomic.Bool   // the leader will redial, which does not indicate a fault

@@ -162,6 +162,7 @@ func (s *session) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 // TruncateAfter implements storage.Truncater.
 func (s *session) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
 	_, err := writeAs(ctx, s, func(ctx context.Context, t storage.Truncater) (nothing, error) {
+		defer s.rewrites.begin()()
 		return nothing{}, t.TruncateAfter(ctx, tid, last)
 	})
 	return err
@@ -307,6 +308,7 @@ func (s *loadStarterSession) StartLoad(oid storage.OID, before storage.TID, to s
 // files.
 func (s *session) Pack(ctx context.Context, opts storage.PackOptions) error {
 	_, err := writeAs(ctx, s, func(ctx context.Context, p storage.Packer) (nothing, error) {
+		defer s.rewrites.begin()()
 		return nothing{}, p.Pack(ctx, opts)
 	})
 	return err
@@ -371,7 +373,10 @@ func (s *stagedPack) CatchUp(ctx context.Context) error {
 
 // Switch implements storage.StagedPack.
 func (s *stagedPack) Switch(ctx context.Context) error {
-	_, err := write(ctx, s.session, func(ctx context.Context) (nothing, error) { return nothing{}, s.inner.Switch(ctx) })
+	_, err := write(ctx, s.session, func(ctx context.Context) (nothing, error) {
+		defer s.session.rewrites.begin()()
+		return nothing{}, s.inner.Switch(ctx)
+	})
 	return err
 }
 

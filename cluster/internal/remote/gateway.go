@@ -1,0 +1,94 @@
+package remote
+
+// A standby's gateway reaches the leader's ZEO server through the cluster port, so that the
+// connection is authorized like any other between hosts:
+//
+//	standby  gateway
+//	leader   ok          the ZEO protocol follows
+//	other    standby
+//
+// A host that does not support the request answers "failed TEXT".
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const gatewayRequest = "gateway"
+
+// gatewayHandoff ends the handshake of a gateway's connection. serve is nil if it was refused.
+type gatewayHandoff struct{ serve func(net.Conn) }
+
+func (*gatewayHandoff) Error() string { return "the connection belongs to a gateway" }
+
+// acceptGateway answers a gatewayRequest. It returns a *gatewayHandoff on success.
+func (s *Server) acceptGateway(nc net.Conn) error {
+	serve, reply := s.cfg.Gateway(), "ok"
+	if serve == nil {
+		reply = "standby"
+	}
+	if err := errors.Join(writeLine(nc, reply), nc.SetDeadline(time.Time{})); err != nil {
+		return err
+	}
+	return &gatewayHandoff{serve}
+}
+
+// DialGateway returns a connection to the ZEO server of the leader whose [Server] is at address. A
+// nil secure means plain TCP. ctx applies until it returns.
+func DialGateway(ctx context.Context, address string, secure *tls.Config) (net.Conn, error) {
+	nc, err := (&DialOptions{Address: address, TLS: secure, Silence: defaultSilence}).connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { _ = closeNow(nc) })
+	var reply string
+	if err = writeLine(nc, gatewayRequest); err == nil {
+		reply, err = readLine(nc)
+	}
+	switch {
+	case !stop():
+		err = ctx.Err()
+	case err != nil:
+	case reply == "ok":
+		err = nc.SetDeadline(time.Time{})
+	case reply == "standby":
+		err = errors.New("the host is not the leader")
+	default:
+		err = errors.New("the host does not serve standbys; it may run an older version")
+	}
+	if err != nil {
+		_ = closeNow(nc)
+		return nil, err
+	}
+	return nc, nil
+}
+
+// rewrites counts the changes of a backend other than appends: truncations, packs and closes.
+type rewrites struct {
+	begun, ended atomic.Uint64
+}
+
+// begin must precede such a change, and end must follow it.
+func (r *rewrites) begin() (end func()) {
+	r.begun.Add(1)
+	return func() { r.ended.Add(1) }
+}
+
+// Hold returns the open backend for reads outside any session, or nil if it is not open or is being
+// rewritten. valid turns false before anything but an append takes effect (rule W3).
+func (e *Exporter) Hold() (backend storage.Storage, valid func() bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	ended := e.rewrites.ended.Load()
+	begun := e.rewrites.begun.Load()
+	if e.closed || e.backend == nil || !isClosed(e.backend.done) || begun != ended {
+		return nil, nil
+	}
+	return e.backend.storage, func() bool { return e.rewrites.begun.Load() == begun }
+}

@@ -1,0 +1,246 @@
+package gateway_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/anishathalye/porcupine"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// Clients on all hosts increment a few counters, so that different clients often commit identical
+// data. Meanwhile leaders die or step down, wires lose bytes and break, and backends are dropped.
+// Everything that the clients saw is then compared with the final log. RAIDSTORAGE_GATEWAY_HISTORIES
+// sets the number of histories.
+func TestRandomHistories(t *testing.T) {
+	t.Parallel()
+	count, first := seeded.Histories(t, "RAIDSTORAGE_GATEWAY_HISTORIES", 4)
+	for seed := first; seed < first+count; seed++ {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			t.Parallel()
+			h := &history{site: newSite(t, nil)}
+			h.run(seed)
+			h.verify()
+		})
+	}
+}
+
+const (
+	counters         = 4
+	faultsPerHistory = 12
+)
+
+type history struct {
+	*site
+	clock   atomic.Int64
+	commits atomic.Int64
+
+	mu       sync.Mutex
+	attempts []attempt
+	streams  [][]storage.TID
+}
+
+// attempt is one transaction of a client: a sync, a load and an increment.
+type attempt struct {
+	name           string
+	oid            storage.OID
+	before         storage.TID
+	read           storage.Revision
+	tid            storage.TID // if it was acknowledged
+	unknown        bool        // the client was disconnected during the finish
+	began, loaded  int64
+	finishing, end int64
+}
+
+func (h *history) run(seed uint64) {
+	setup := h.client(h.hosts[0])
+	for oid := range storage.OID(counters) {
+		h.commit(setup, oid, "0")
+	}
+	ctx, stop := context.WithCancel(h.Context())
+	var clients sync.WaitGroup
+	defer clients.Wait()
+	defer stop()
+	for i := range 6 {
+		clients.Go(func() { h.work(ctx, h.hosts[i%3], fmt.Sprint("client ", i), rand.New(rand.NewPCG(seed, uint64(i)))) })
+	}
+	random := rand.New(rand.NewPCG(seed, 100))
+	for range faultsPerHistory {
+		done := h.commits.Load() + 5 + random.Int64N(10)
+		h.await("commits resume", func() bool { return h.commits.Load() >= done || h.Failed() })
+		h.fault(random)
+	}
+}
+
+func (h *history) fault(random *rand.Rand) {
+	leader := h.leader.Load().host
+	other := h.hosts[(slices.Index(h.hosts, leader)+1+random.IntN(2))%3]
+	lose := func() { // for a moment before the wires break
+		switch random.IntN(4) {
+		case 0:
+			h.eachWire(func(w *wire) { w.requestsLost.Store(random.IntN(2) == 0) })
+		case 1:
+			h.eachWire(func(w *wire) { w.repliesLost.Store(random.IntN(2) == 0) })
+		case 2:
+			h.eachWire(func(w *wire) { w.loseAfter.Store(relay.MethodFinish) })
+		}
+		_ = backoff.Sleep(h.Context(), time.Duration(random.IntN(10))*time.Millisecond)
+	}
+	switch random.IntN(6) {
+	case 0, 1:
+		lose()
+		h.failOver(other, nil)
+	case 2:
+		h.check(h.switchOver(h.Context(), other))
+	case 3:
+		lose()
+		h.cut(func(*wire) bool { return true })
+	case 4:
+		h.cut(func(*wire) bool { return random.IntN(4) == 0 })
+	default:
+		m := h.mirror()
+		if i := slices.IndexFunc(m.Status().Backends, func(b raidstorage.BackendStatus) bool { return b.State == raidstorage.StateDisabled }); i >= 0 {
+			_ = m.Recover(h.Context(), h.hosts[i].name)
+		} else {
+			_ = m.Disable(h.Context(), other.name, "test") // it may be refused while another backend recovers
+		}
+	}
+}
+
+func (h *history) work(ctx context.Context, at *host, name string, random *rand.Rand) {
+	for n := 0; ctx.Err() == nil; {
+		address := at.address.Load().(string)
+		c, err := dial(address, "1", false)
+		for ; err == nil && ctx.Err() == nil; n++ {
+			err = h.increment(c, attempt{name: fmt.Sprint(name, " #", n), oid: storage.OID(random.IntN(counters))})
+			_ = backoff.Sleep(ctx, time.Duration(random.IntN(2000))*time.Microsecond)
+		}
+		if c != nil {
+			c.close()
+			h.mu.Lock()
+			h.streams = append(h.streams, c.tids)
+			h.mu.Unlock()
+		}
+		if err != nil && !errors.Is(err, errDisconnected) {
+			h.Errorf("%s of host %s: %v", name, at.name, err)
+			return
+		}
+		_ = backoff.Sleep(ctx, 5*time.Millisecond)
+	}
+}
+
+func (h *history) increment(c *client, a attempt) (err error) {
+	a.began = h.clock.Add(1)
+	if err = c.sync(); err != nil {
+		return err
+	}
+	a.before = c.last() + 1
+	if a.read, err = c.loadBefore(a.oid, a.before); err != nil {
+		return err
+	}
+	a.loaded = h.clock.Add(1)
+	defer func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.attempts = append(h.attempts, a)
+	}()
+	n, _ := strconv.Atoi(string(a.read.Data))
+	c.stage(a.name, a.oid, a.read.Serial, strconv.Itoa(n+1))
+	if err = c.vote(); err != nil {
+		if e, ok := errors.AsType[*zeowire.Exception](err); ok && e.Class == zeowire.ClassConflict {
+			return nil
+		}
+		return err
+	}
+	a.finishing = h.clock.Add(1)
+	a.tid, err = c.finish()
+	if a.unknown, a.end = err != nil, h.clock.Add(1); err == nil {
+		h.commits.Add(1)
+	}
+	return err
+}
+
+func (h *history) verify() {
+	log, err := storagetest.Log(h.Context(), h.mirror())
+	h.check(err)
+	var tids []storage.TID
+	byName := make(map[string][]storage.TID)
+	for _, txn := range log {
+		tids = append(tids, txn.TID)
+		byName[string(txn.Description)] = append(byName[string(txn.Description)], txn.TID)
+	}
+	for _, stream := range h.streams {
+		from := max(slices.Index(tids, stream[0]), 0)
+		if want := tids[from:min(from+len(stream), len(tids))]; !slices.Equal(stream, want) {
+			h.Errorf("a client was sent the tids\n%v, but the log has\n%v", stream, want)
+		}
+	}
+	var ops []porcupine.Operation
+	unknown := 0
+	for _, a := range h.attempts {
+		got := byName[a.name]
+		if a.tid != 0 && !slices.Equal(got, []storage.TID{a.tid}) || a.tid == 0 && len(got) > 0 && !a.unknown || len(got) > 1 {
+			h.Errorf("%+v was committed as %v", a, got)
+		}
+		want, err := h.mirror().LoadBefore(h.Context(), a.oid, a.before)
+		if err != nil || want.Serial != a.read.Serial || a.read.Next != 0 && a.read.Next != want.Next {
+			h.Errorf("%+v should have read %+v, %v", a, want, err)
+		}
+		n, _ := strconv.Atoi(string(a.read.Data))
+		ops = append(ops, porcupine.Operation{Input: counterOp{a.oid, n, false}, Call: a.began, Return: a.loaded})
+		if a.unknown {
+			unknown++
+			a.end = h.clock.Load() + 1
+		}
+		if len(got) > 0 {
+			ops = append(ops, porcupine.Operation{Input: counterOp{a.oid, n, true}, Call: a.finishing, Return: a.end})
+		}
+	}
+	h.Logf("%d commits, %d unknown outcomes, %d connections", h.commits.Load(), unknown, len(h.streams))
+	if !porcupine.CheckOperations(counterModel(), ops) {
+		h.Error("the history is not linearizable")
+	}
+}
+
+// counterOp finds a counter at a value, and may increment it.
+type counterOp struct {
+	oid       storage.OID
+	value     int
+	increment bool
+}
+
+func counterModel() porcupine.Model {
+	return porcupine.Model{
+		Partition: func(ops []porcupine.Operation) [][]porcupine.Operation {
+			parts := make([][]porcupine.Operation, counters)
+			for _, op := range ops {
+				oid := op.Input.(counterOp).oid
+				parts[oid] = append(parts[oid], op)
+			}
+			return parts
+		},
+		Init: func() any { return 0 },
+		Step: func(state, input, _ any) (bool, any) {
+			op := input.(counterOp)
+			if op.increment {
+				return state == op.value, op.value + 1
+			}
+			return state == op.value, state
+		},
+	}
+}

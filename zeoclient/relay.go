@@ -1,0 +1,125 @@
+package zeoclient
+
+import (
+	"context"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A gateway opens a storage with a relay.Tap. It then acts for another client, so the server's
+// exceptions and merges are passed on as they are, not converted to the storage contract.
+
+// tapped implements [relay.Conn].
+type tapped struct {
+	s *Storage
+	c *conn
+}
+
+func (t tapped) Call(ctx context.Context, method string, decode func(zeowire.Value) error, args ...zeowire.Value) error {
+	k := t.c.newCall(method, decode)
+	err := t.c.start(ctx, k, args...)
+	if err == nil {
+		err = t.c.wait(ctx, k)
+	}
+	return t.c.mapError(method, err)
+}
+
+func (t tapped) Fail(err error)        { t.c.fail(err) }
+func (t tapped) Done() <-chan struct{} { return t.c.done }
+func (t tapped) Err() error            { return t.c.failure() }
+
+func (t tapped) Begin(_ context.Context, meta storage.Meta, origin relay.Origin) (relay.LeaderTxn, error) {
+	if err := checkMeta(meta); err != nil {
+		return nil, err
+	}
+	if t.c.readOnly {
+		return nil, &storage.ReadOnlyError{Storage: t.s.Name()}
+	}
+	return &forwardedTxn{txn: &txn{s: t.s, c: t.c, meta: meta, changes: map[storage.OID]int{}, origin: &origin}}, nil
+}
+
+// forwardedTxn implements [relay.LeaderTxn].
+type forwardedTxn struct {
+	*txn
+	locked bool // it holds the commit slot, and is open at the server
+}
+
+// beginForwarded encodes the start of a forwarded transaction, unless that has been sent.
+func (t *txn) beginForwarded(w *zeowire.Writer) error {
+	if t.begun {
+		return nil
+	}
+	t.begun = true
+	tid := zeowire.None()
+	if t.meta.TID != 0 {
+		tid = zeowire.TID(t.meta.TID)
+	}
+	if err := w.Message(zeowire.AsyncCall(relay.MethodOrigin, relay.Encode(t.origin))); err != nil {
+		return err
+	}
+	return w.Message(zeowire.AsyncCall(zeowire.TPCBegin, zeowire.Int(t.id), zeowire.Bytes(t.meta.User), zeowire.Bytes(t.meta.Description),
+		zeowire.Bytes(t.meta.Extension), tid, zeowire.Text(string(rune(t.meta.Status)))))
+}
+
+func (t *forwardedTxn) Forward(ctx context.Context) (vote relay.Vote, err error) {
+	if err := t.checkOpen(ctx, "vote"); err != nil {
+		return vote, err
+	}
+	if !t.locked {
+		if err := t.s.lock(ctx); err != nil {
+			return vote, err
+		}
+		t.locked, t.id = true, t.c.ids.Add(1)
+	}
+	if vote, err = t.forward(ctx); err != nil {
+		t.rollback()
+		return relay.Vote{}, t.c.mapError(zeowire.Vote, err)
+	}
+	if len(vote.Conflicts) == 0 {
+		t.state = stateVoted
+		return vote, nil
+	}
+	t.end() // the server keeps the changes so far
+	t.state, t.changes, t.spoolSize = stateOpen, map[storage.OID]int{}, 0
+	return vote, nil
+}
+
+func (t *forwardedTxn) forward(ctx context.Context) (relay.Vote, error) {
+	if err := t.prepare(ctx); err != nil {
+		return relay.Vote{}, err
+	}
+	var vote relay.Vote
+	voted := t.c.newCall(zeowire.Vote, func(v zeowire.Value) error {
+		changed, conflicts, _, err := decodeVote(v)
+		if vote.Changed = slices.Compact(slices.Sorted(slices.Values(changed))); len(conflicts) > 0 {
+			vote.Conflicts, _ = v.Clone().Items()
+		}
+		return err
+	})
+	voted.mayQueue = true
+	var query *lastTIDQuery
+	if t.origin.Exclusive {
+		query = t.queryLastAfter(voted)
+	}
+	err := t.sendAll(ctx, voted, query)
+	if err == nil {
+		err = t.c.wait(ctx, voted)
+	}
+	if err != nil { // the reader may still be writing vote
+		return relay.Vote{}, err
+	}
+	if query != nil && len(vote.Conflicts) == 0 {
+		vote.Last, err = t.lastUnderLock(ctx, query)
+	}
+	return vote, err
+}
+
+func (t *forwardedTxn) Abort(ctx context.Context) error {
+	if t.locked && t.state == stateOpen {
+		t.rollback()
+	}
+	return t.txn.Abort(ctx)
+}

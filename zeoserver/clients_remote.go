@@ -1,0 +1,124 @@
+package zeoserver
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+)
+
+// Server.Clients and Server.Disconnect include the clients of the gateways that follow this server.
+// The server asks for them when they are needed, so that they cost it nothing otherwise.
+
+const (
+	// reportTimeout is how long the server waits for the gateways.
+	reportTimeout = time.Second
+	// maxReportBytes limits a gateway's list of clients.
+	maxReportBytes = 32 << 20
+)
+
+// clientReport is a gateway's list of clients.
+type clientReport struct {
+	link    *gatewayLink
+	clients []Client
+}
+
+// askFollowers returns the reports of the gateways that answer in time. If disconnect is not empty,
+// they disconnect the client with that ID, and report only that one.
+func (s *Server) askFollowers(disconnect string) (reports []clientReport) {
+	number := s.reports.Add(1)
+	var links []*gatewayLink
+	for _, st := range s.served {
+		st.followers.mu.Lock()
+		for _, session := range st.followers.sessions {
+			if session.link.ctx.Err() == nil {
+				links = append(links, session.link)
+			}
+		}
+		st.followers.mu.Unlock()
+	}
+	if len(links) == 0 {
+		return nil
+	}
+	answers := make(chan clientReport, len(links))
+	for _, l := range links {
+		l.asked.Store(number, answers)
+		defer l.asked.Delete(number)
+		l.queue(zeowire.AsyncCall(relay.MethodClients, zeowire.Int(number), zeowire.Text(disconnect)))
+		l.feed.flushDirect()
+	}
+	timer := time.NewTimer(reportTimeout)
+	defer timer.Stop()
+	for range links {
+		select {
+		case report := <-answers:
+			reports = append(reports, report)
+		case <-timer.C:
+			return reports
+		}
+	}
+	return reports
+}
+
+// receiveReport takes a gateway's answer to askFollowers.
+func (c *conn) receiveReport(k call, args *arguments) error {
+	report := clientReport{link: c.peer.link.Load()}
+	if len(args.bytes(1)) > maxReportBytes || relay.Decode(args.at(1), &report.clients) != nil {
+		return zeowire.ValueError("the list of clients is too long or malformed")
+	}
+	for i := range report.clients {
+		client := &report.clients[i]
+		client.Host = c.shortName()
+		for _, text := range []*string{&client.ID, &client.Storage, &client.Address, &client.Label, &client.Protocol, (*string)(&client.State)} {
+			*text = printable((*text)[:min(len(*text), maxLabel)])
+		}
+	}
+	if answers, ok := report.link.asked.LoadAndDelete(args.int(0)); ok {
+		answers.(chan clientReport) <- report // it has room for one report of each link
+	}
+	k.reply(zeowire.None())
+	return nil
+}
+
+// listedAsPeer completes the description of a gateway's connection, and reports whether it belongs
+// in the list of clients. It does only if it is committing and the gateway has not reported the
+// client itself, so that a host that hangs with the commit lock can be found.
+func (c *conn) listedAsPeer(client *Client, reports []clientReport) bool {
+	l := c.peer.link.Load()
+	if l == nil || client.State == ClientIdle {
+		return false
+	}
+	client.Host = l.feed.shortName()
+	return !slices.ContainsFunc(reports, func(r clientReport) bool { return r.link == l })
+}
+
+// forwardedState is lockState for a transaction that is open at another host.
+func (t *txn) forwardedState() (ClientState, time.Time) {
+	switch t.currentState() {
+	case ended:
+		return ClientIdle, time.Time{}
+	case voting:
+		return ClientWaiting, t.trace.voted
+	case resolving:
+		return ClientResolving, t.trace.voted
+	case finishing:
+		return ClientFinishing, t.trace.voted
+	}
+	return ClientVoted, t.trace.voted
+}
+
+// Report implements [relay.Front].
+func (f front) Report(ctx context.Context, disconnect string) zeowire.Value {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout/2)
+	defer cancel()
+	clients := slices.DeleteFunc(f.srv.Clients(), func(c Client) bool {
+		return c.Storage != f.st.name && !strings.HasPrefix(c.Storage, f.st.name+"@") || disconnect != "" && c.ID != disconnect
+	})
+	if disconnect != "" && len(clients) > 0 {
+		_, _ = f.srv.Disconnect(ctx, disconnect) // it takes place even if ctx ends first
+	}
+	return relay.Encode(clients)
+}

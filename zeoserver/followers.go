@@ -1,0 +1,432 @@
+package zeoserver
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/past"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// This file serves the gateways of other hosts, which follow this server; internal/relay has the
+// protocol. A gateway has a session here, and the session has one link at a time: a feed and the
+// connections that have joined it. A new link fences the previous one, and waits for the finishes that
+// it had begun, so that their outcomes are final when the gateway is told about them (rule W7).
+//
+// Lock order: publisher.mu, then followers.mu, then outbox.mu.
+
+const (
+	// followerSilence is how long a gateway may be silent before its link is closed, which frees the
+	// locks of its transactions.
+	followerSilence = 5 * time.Second
+	// maxIdleSessions limits the sessions without a link, which wait for their gateways to return.
+	maxIdleSessions = 256
+)
+
+var (
+	errNotFollowable = errors.New("this server is not the leader")
+	errLinkEnded     = errors.New("the gateway's link has ended")
+	errLinkSilent    = errors.New("the gateway is silent")
+)
+
+// followers is the state of the gateways that follow one storage.
+type followers struct {
+	mu       sync.Mutex // guards the fields below, and those of the sessions and links
+	conns    map[*conn]bool
+	sessions []*gatewaySession // the most recently linked one last
+}
+
+type gatewaySession struct {
+	id       string
+	link     *gatewayLink
+	finishes [relay.Slots]relay.Finish
+	running  int           // finishes in progress
+	idle     chan struct{} // if not nil, closed when running drops to 0
+}
+
+type gatewayLink struct {
+	id       string
+	session  *gatewaySession
+	feed     *conn
+	replicas []string
+	ctx      context.Context // cancelled when the link ends; changes only with followers.mu held
+	end      context.CancelCauseFunc
+	silence  *pausetimer.Timer
+	asked    sync.Map // the number of a request for the clients, and the channel for its answer
+
+	state relay.State // as last sent; guarded by publisher.mu
+}
+
+// peer is the state of a connection from a gateway.
+type peer struct {
+	store  *servedStorage
+	link   atomic.Pointer[gatewayLink]  // nil until the connection follows or joins
+	origin atomic.Pointer[relay.Origin] // of the latest transaction
+}
+
+// term returns the term in which the storage commits by itself. ok is false on a standby, which
+// cannot be followed: its own forwarded finishes could outlive any fence.
+func (st *servedStorage) term() (term uint64, ok bool) {
+	if st.gateway == nil {
+		return 0, true
+	}
+	return st.gateway.Term()
+}
+
+// findFollowed returns the storage that a gateway registers for, or nil if name is not a gateway's.
+func (c *conn) findFollowed(name string) (*servedStorage, error) {
+	name, ok := strings.CutPrefix(name, relay.Prefix)
+	if !ok && c.peer == nil {
+		return nil, nil
+	}
+	st := c.srv.served[name]
+	if st == nil || c.peer != nil && c.peer.store != st {
+		return nil, c.refuse(zeowire.ClassValueError, c.srv.unknownStorage(name))
+	}
+	f := &st.followers
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if _, leads := st.term(); !leads { // under mu, so that closeFollowers misses nothing
+		return nil, zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(errNotFollowable.Error()))
+	}
+	if c.peer == nil {
+		c.peer = &peer{store: st}
+		context.AfterFunc(c.ctx, func() { f.remove(c) })
+		if f.conns == nil {
+			f.conns = make(map[*conn]bool)
+		}
+		f.conns[c] = true
+	}
+	return st, nil
+}
+
+func (f *followers) remove(c *conn) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.conns, c)
+	if l := c.peer.link.Load(); l != nil && l.feed == c {
+		f.endLocked(l, errLinkEnded)
+	}
+}
+
+// endLocked fences a link: none of its transactions begins to finish any more.
+func (f *followers) endLocked(l *gatewayLink, reason error) {
+	if l.ctx.Err() != nil {
+		return
+	}
+	l.end(reason)
+	l.silence.Stop()
+	for c := range f.conns {
+		if c.peer.link.Load() == l && (c != l.feed || c.ctx.Err() == nil) { // a closing feed may be flushing
+			c.close(reason)
+		}
+	}
+}
+
+// lookupPeer returns a method that only gateways may call.
+func (c *conn) lookupPeer(name string) (method, bool) {
+	if c.peer == nil || c.store == nil {
+		return method{}, false
+	}
+	linked := c.peer.link.Load() != nil
+	switch name {
+	case relay.MethodOrigin:
+		return method{1, 1, (*conn).setOrigin}, linked
+	case relay.MethodSync:
+		return method{1, 1, (*conn).syncFollower}, linked
+	case relay.MethodReport:
+		return method{2, 2, (*conn).receiveReport}, linked
+	case relay.MethodFollow:
+		return method{1, 1, (*conn).follow}, !linked
+	case relay.MethodJoin:
+		return method{1, 1, (*conn).joinLink}, !linked
+	}
+	return method{}, false
+}
+
+// follow makes the connection the feed of a new link. It blocks the reader, since the gateway waits.
+func (c *conn) follow(k call, args *arguments) error {
+	var request relay.Follow
+	if err := relay.Decode(args.at(0), &request); err != nil {
+		return zeowire.ValueError(err.Error())
+	}
+	st := c.store
+	term, leads := st.term()
+	if !leads || term < request.Term {
+		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(errNotFollowable.Error()))
+	}
+	l, idle := st.followers.link(c, request)
+	select {
+	case <-idle:
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
+	}
+	if !c.confirmLeader() {
+		return context.Cause(c.ctx)
+	}
+	reply := relay.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id, Finishes: st.followers.finishesOf(l.session)}
+	state := st.fullState()
+	st.publisher.withLock(func(o *publisher) {
+		var missed []storage.Invalidation
+		if reply.Last, reply.Continuous = o.last, true; request.After != storage.MaxTID {
+			missed, reply.Continuous = o.queue.after(request.After)
+		}
+		l.sendStateLocked(state, true)
+		k.reply(zeowire.Tuple(relay.Encode(reply), relay.EncodeLog(missed)))
+	})
+	return nil
+}
+
+// link fences the previous link of the gateway and returns a new one. idle is closed when the
+// finishes of earlier links have ended.
+func (f *followers) link(feed *conn, request relay.Follow) (l *gatewayLink, idle <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	session := &gatewaySession{id: rand.Text()}
+	if i := slices.IndexFunc(f.sessions, func(s *gatewaySession) bool { return s.id == request.Session }); i >= 0 {
+		session = f.sessions[i]
+		f.endLocked(session.link, errLinkEnded)
+		f.sessions = slices.Delete(f.sessions, i, i+1)
+	}
+	unlinked := 0
+	for i, s := range slices.Backward(f.sessions) {
+		if s.link.ctx.Err() != nil {
+			if unlinked++; unlinked > maxIdleSessions {
+				f.sessions = slices.Delete(f.sessions, i, i+1)
+			}
+		}
+	}
+	l = &gatewayLink{id: rand.Text(), session: session, feed: feed, replicas: request.Replicas}
+	l.ctx, l.end = context.WithCancelCause(context.Background())
+	l.silence = pausetimer.AfterFunc(followerSilence, func() { feed.close(errLinkSilent) })
+	session.link, f.sessions = l, append(f.sessions, session)
+	feed.peer.link.Store(l)
+	if feed.ctx.Err() != nil { // remove has missed the link
+		f.endLocked(l, errLinkEnded)
+	}
+	if session.idle == nil {
+		session.idle = make(chan struct{})
+	}
+	idle = session.idle
+	session.signalIdleLocked()
+	return l, idle
+}
+
+func (s *gatewaySession) signalIdleLocked() {
+	if s.running == 0 && s.idle != nil {
+		close(s.idle)
+		s.idle = nil
+	}
+}
+
+func (f *followers) finishesOf(s *gatewaySession) []relay.Finish {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(s.finishes[:]), func(finish relay.Finish) bool { return finish.Token == 0 })
+}
+
+// after returns the transactions after tid. It returns false if the queue does not have all of them
+// as they were committed, or if there is no transaction tid (rule W5).
+func (q *invalidationQueue) after(tid storage.TID) ([]storage.Invalidation, bool) {
+	if !q.known || tid < q.packed || tid != q.base && !q.has(tid) {
+		return nil, false
+	}
+	i := len(q.entries)
+	for i > 0 && q.entries[i-1].TID > tid {
+		i--
+	}
+	return q.entries[i:], true
+}
+
+// joinLink adds the connection to a link.
+func (c *conn) joinLink(k call, args *arguments) error {
+	id := args.text(0)
+	f := &c.store.followers
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	i := slices.IndexFunc(f.sessions, func(s *gatewaySession) bool { return s.link.id == id && s.link.ctx.Err() == nil })
+	if i < 0 {
+		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(errLinkEnded.Error()))
+	}
+	c.peer.link.Store(f.sessions[i].link)
+	k.reply(zeowire.None())
+	return nil
+}
+
+// syncFollower replies after the invalidations of all transactions that any client has been sent.
+func (c *conn) syncFollower(k call, args *arguments) error {
+	full := args.bool(0)
+	c.heardFromFollower()
+	return c.replyAsLeader(k, func() (rest func()) {
+		var state relay.State
+		if full {
+			state = c.store.fullState()
+		}
+		c.store.publisher.withLock(func(*publisher) {
+			if full {
+				c.peer.link.Load().sendStateLocked(state, false)
+			}
+			k.reply(zeowire.None())
+		})
+		return nil
+	})
+}
+
+// heardFromFollower restarts the silence timer if the connection is a feed.
+func (c *conn) heardFromFollower() {
+	if c.peer == nil {
+		return
+	}
+	if l := c.peer.link.Load(); l != nil && l.feed == c && l.ctx.Err() == nil {
+		l.silence.Reset(followerSilence)
+	}
+}
+
+// fullState returns the part of the state that is too expensive to compute for each transaction.
+func (st *servedStorage) fullState() relay.State {
+	state := relay.State{Failed: st.health.Failed(), KnowsPython: st.reportsPython()}
+	if m := past.MirrorOf(st.storage); m != nil {
+		state.Mirror, state.Horizon = true, m.PackHorizon()
+	}
+	return state
+}
+
+// sendStateLocked completes state, and queues it if it has changed or always is set. It runs after
+// the last published transaction became visible, so a backend that is in sync now has it (rule W2).
+func (l *gatewayLink) sendStateLocked(state relay.State, always bool) {
+	st := l.feed.store
+	state.Horizon = max(state.Horizon, l.state.Horizon) // another sync may have overtaken this one
+	state.Python2, state.Replica = st.holdsPython2(), -1
+	if replicas, ok := st.health.(relay.Replicas); ok {
+		state.Replica = slices.IndexFunc(l.replicas, replicas.Readable)
+	}
+	if always || state != l.state {
+		l.state = state
+		l.queue(zeowire.AsyncCall(relay.MethodState, relay.Encode(state)))
+	}
+}
+
+// queue appends a message to the feed without flushing it.
+func (l *gatewayLink) queue(m zeowire.Message) {
+	out := &l.feed.out
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	if ok, err := out.pushLocked(func(w *zeowire.Writer) error { return w.Message(m) }); !ok || err != nil {
+		out.closeLocked()
+	}
+}
+
+// wantsInvalidationLocked prepares a gateway's connection for a publication, and reports whether it
+// is to be sent the invalidation. The caller holds publisher.mu.
+func (c *conn) wantsInvalidationLocked(tid storage.TID, oids []storage.OID) bool {
+	switch l := c.peer.link.Load(); {
+	case l == nil:
+	case l.feed == c:
+		l.sendStateLocked(l.state, false)
+	default:
+		c.out.publish(tid, oids, nil)
+		return false
+	}
+	return true
+}
+
+// setOrigin describes the client of the next transaction.
+func (c *conn) setOrigin(k call, args *arguments) error {
+	origin := new(relay.Origin)
+	if err := relay.Decode(args.at(0), origin); err != nil {
+		return zeowire.ValueError(err.Error())
+	}
+	c.peer.origin.Store(origin)
+	c.exclusive = origin.Exclusive
+	c.label.Store(printable(origin.Client[:min(len(origin.Client), maxLabel)]))
+	k.reply(zeowire.None())
+	return nil
+}
+
+// origin returns the origin of the latest transaction of a gateway's connection, or nil.
+func (c *conn) origin() *relay.Origin {
+	if c.peer == nil {
+		return nil
+	}
+	return c.peer.origin.Load()
+}
+
+// announceFinish registers the finish of a forwarded transaction, and sends the tid to its gateway
+// before any backend can commit it (rule W8). It returns false if the link has been fenced. The
+// transaction has then ended.
+func (t *txn) announceFinish() bool {
+	if t.route.origin == nil {
+		return true
+	}
+	l, f := t.c.peer.link.Load(), &t.c.store.followers
+	f.mu.Lock()
+	if t.route.announced = l.ctx.Err() == nil; t.route.announced {
+		l.session.running++
+		l.session.finishes[t.route.origin.Token%relay.Slots] = relay.Finish{Token: t.route.origin.Token}
+	}
+	f.mu.Unlock()
+	if !t.route.announced {
+		t.abandon(errLinkEnded)
+		return false
+	}
+	// Only the tids that a mirror chooses are certain never to belong to another transaction.
+	if t.meta.TID == 0 && t.vote.TID != 0 && past.MirrorOf(t.c.store.storage) != nil {
+		l.queue(zeowire.AsyncCall(relay.MethodFinish, zeowire.Int(int64(t.route.origin.Token)), zeowire.TID(t.vote.TID), zeowire.None(), zeowire.None()))
+		l.feed.flushDirect()
+	}
+	return true
+}
+
+// announceCommit records that a forwarded transaction was committed. It precedes the publication.
+func (t *txn) announceCommit(tid storage.TID, objects, bytes int64) {
+	if !t.route.announced {
+		return
+	}
+	l, f, token := t.c.peer.link.Load(), &t.c.store.followers, t.route.origin.Token
+	f.mu.Lock()
+	l.session.finishes[token%relay.Slots] = relay.Finish{Token: token, TID: tid}
+	f.mu.Unlock()
+	l.queue(zeowire.AsyncCall(relay.MethodFinish, zeowire.Int(int64(token)), zeowire.TID(tid), zeowire.Int(objects), zeowire.Int(bytes)))
+}
+
+// announceEnd follows the publication or the failure of an announced finish.
+func (t *txn) announceEnd() {
+	l, f := t.c.peer.link.Load(), &t.c.store.followers
+	l.feed.flushDirect() // the gateway's client is waiting
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	l.session.running--
+	l.session.signalIdleLocked()
+}
+
+// closeFollowers disconnects all gateways, after they have been sent what is queued.
+func (st *servedStorage) closeFollowers(drained bool) {
+	f := &st.followers
+	st.publisher.withLock(func(*publisher) {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		for c := range f.conns {
+			if l := c.peer.link.Load(); l != nil && l.feed == c {
+				state := l.state
+				state.Drained = drained
+				l.sendStateLocked(state, false)
+			}
+			c.closeAfterFlush(errServerClosed)
+			time.AfterFunc(flushTimeout, c.closeSocket)
+		}
+		for _, s := range f.sessions {
+			s.link.end(errServerClosed)
+			s.link.silence.Stop()
+		}
+		f.sessions = nil
+	})
+}
