@@ -227,6 +227,7 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("GET /status", s.serveStatus)
 	mux.HandleFunc("GET /healthz", s.serveHealthz)
 	mux.HandleFunc("GET /readyz", s.serveReadyz)
+	mux.HandleFunc("GET /servingz", s.serveServingz)
 	mux.Handle("GET /metrics", s.metrics())
 	for op, run := range map[Op]func(*request){OpRecover: s.recover, OpDisable: s.disable, OpPromote: s.promote, OpDemote: s.demote, OpPack: s.pack, OpRewind: s.rewind, OpVerify: s.verify, OpUsage: s.usage, OpPath: s.path} {
 		mux.HandleFunc("POST /mirrors/{mirror}/"+string(op), func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, op, run) })
@@ -244,6 +245,20 @@ func (s *Server) routes() http.Handler {
 }
 
 func (s *Server) serveHealthz(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "ok") }
+
+// serveServingz responds with 200 if this host serves ZEO clients, as the leader or through it. That
+// includes a failover which its clients may outlast, so that a load balancer does not disconnect them.
+func (s *Server) serveServingz(w http.ResponseWriter, r *http.Request) {
+	why := s.notReadyReason()
+	if host, ok := s.cfg.Cluster.(interface{ Serving() bool }); ok && host.Serving() {
+		why = ""
+	}
+	if why != "" {
+		http.Error(w, plaintext.Line("not serving clients: "+why), http.StatusServiceUnavailable)
+		return
+	}
+	fmt.Fprintln(w, "ok")
+}
 
 // serveReadyz responds with 200 if this host is serving and every mirror accepts commits.
 func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {

@@ -35,6 +35,9 @@ func (b *builder) cluster(n *node) *Cluster {
 	b.checkName(n.pos, "the name of <cluster>", v.Name)
 	b.etcd(s, &v.Etcd)
 	s.duration("lease", &v.Lease, parseInterval, minLease, maxLease)
+	standbysServe := true
+	s.boolean("standbys-serve", &standbysServe)
+	v.LeaderOnly = !standbysServe
 	if n := s.only("ssl"); n != nil {
 		v.TLS = b.tls(n, true)
 	}

@@ -25,6 +25,8 @@ type Cluster struct {
 	// a certificate is verified, not its name.
 	TLS   *TLS
 	Hosts []Host // at least one; names and addresses are unique
+	// LeaderOnly keeps standbys from serving clients. It is not part of [Config.Digest].
+	LeaderOnly bool
 	// Self is the name of this host, or empty if it is unknown.
 	Self string
 }

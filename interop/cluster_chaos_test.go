@@ -18,13 +18,14 @@ import (
 )
 
 // chaos is a cluster under fault injection, with ZEO 6 and ZEO 5 clients that commit and read, each
-// with a persistent cache. Half of the clients list the hosts, and the others use the failover
-// proxy.
+// with a persistent cache. Half of the clients use the failover proxy, and the others list one host
+// or all of them.
 type chaos struct {
 	*clusterRig
 	random *rand.Rand
 	family *family
 	alert  []*familyClient            // clients that leave a hung leader: through the proxy, or as a zeoraid.client
+	mobile []*familyClient            // clients that can change the host
 	stood  map[string][]time.Duration // commit outages by kind of fault
 }
 
@@ -84,7 +85,11 @@ func newChaos(ctx context.Context, t *testing.T, writers, readers int, think tim
 		}
 		if (i+i/4)%2 == 1 {
 			client.address = door
+		} else if i%5 == 0 { // it stays with one host, and waits while that is away
+			client.address = c.hosts[i/5%len(c.hosts)].zeo
+			continue
 		}
+		c.mobile = append(c.mobile, client)
 		if client.address == door || client.ahead {
 			c.alert = append(c.alert, client)
 		}
@@ -104,7 +109,7 @@ func (c *chaos) act(ctx context.Context, fault clusterFault) {
 	f.forget(c.t)
 	c.t.Logf("%s leads: %s", leader.name, fault.kind)
 	end := fault.begin(ctx, c, leader)
-	notice := f.clients
+	notice := c.mobile
 	if fault.hangs {
 		notice = c.alert
 	}

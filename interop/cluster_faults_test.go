@@ -15,7 +15,7 @@ type clusterFault struct {
 	kind string
 	// promised is the longest commit outage to expect on idle machines.
 	promised time.Duration
-	// hangs means that clients of the leader notice nothing until the fault is over, unless they
+	// hangs means that clients of that host notice nothing until the fault is over, unless they
 	// use the failover proxy.
 	hangs bool
 	// begin injects the fault, and returns a function that clears it.
@@ -37,7 +37,7 @@ func clusterFaults() []clusterFault {
 		{"stopped for ever", 6 * s, true, stoppedForEver},
 		{"cut off from all", 9 * s, true, withoutAll},
 		{"another host is cut off", 4 * s, false, otherWithoutAll},
-		{"another host is stopped", 4 * s, false, otherStopped},
+		{"another host is stopped", 4 * s, true, otherStopped},
 		{"etcd is out", s, false, noEtcd},
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/gateway"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -30,6 +31,8 @@ type serverSpec struct {
 	TransactionTimeout       float64                `json:"transaction_timeout"` // seconds
 	TLS                      *tlsSpec               `json:"tls"`
 	Storages                 map[string]storageSpec `json:"storages"`
+
+	standby bool // serve through a gateway
 }
 
 // tlsSpec names the files of a <ssl> section.
@@ -43,6 +46,8 @@ type tlsSpec struct {
 type server struct {
 	address  string
 	zeo      *zeoserver.Server
+	standby  *gateway.Gateway // nil unless the address is a gateway's
+	exported []*exported
 	storages map[string]raidstorage.Storage
 	served   chan error
 	closed   atomic.Bool
@@ -60,6 +65,10 @@ func startServer(ctx context.Context, spec serverSpec, open opener) (_ *server, 
 	}()
 	readOnly := spec.ReadOnly
 	for name, storage := range spec.Storages {
+		if spec.standby {
+			storage.exported = new(exported)
+			spec.Storages[name], s.exported = storage, append(s.exported, storage.exported)
+		}
 		if s.storages[name], err = open(ctx, name, storage); err != nil {
 			delete(s.storages, name)
 			return nil, fmt.Errorf("open storage %s: %w", name, err)
@@ -79,12 +88,21 @@ func startServer(ctx context.Context, spec serverSpec, open opener) (_ *server, 
 	if s.zeo, err = zeoserver.New(cfg); err != nil {
 		return nil, err
 	}
-	l, err := listen(spec)
+	own := spec
+	if spec.standby {
+		own = serverSpec{Address: "127.0.0.1:0"}
+	}
+	l, err := listen(own)
 	if err != nil {
 		return nil, errors.Join(err, s.zeo.Close())
 	}
 	s.address = l.Addr().String()
 	go func() { s.served <- s.zeo.Serve(l) }()
+	if spec.standby {
+		if err := s.startStandby(ctx, spec, cfg); err != nil {
+			return nil, errors.Join(err, s.close())
+		}
+	}
 	return s, nil
 }
 
@@ -101,6 +119,11 @@ func (s *server) close() error {
 	if s.closed.Swap(true) {
 		return nil
 	}
+	if s.standby != nil {
+		now, cancel := context.WithCancel(context.Background())
+		cancel()
+		_ = s.standby.Shutdown(now) // it reports the transactions that it aborts
+	}
 	err := s.zeo.Close()
 	select {
 	case <-s.served:
@@ -115,6 +138,11 @@ func (s *server) closeStorages() error {
 	for name, storage := range s.storages {
 		if err := storage.Close(); err != nil {
 			all = append(all, fmt.Errorf("close storage %s: %w", name, err))
+		}
+	}
+	for _, e := range s.exported {
+		if e.Lender != nil {
+			all = append(all, e.Close())
 		}
 	}
 	return errors.Join(all...)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -34,7 +35,12 @@ type storageSpec struct {
 	Delayed  bool     `json:"delayed"` // whether loads are slow
 	Servers  []string `json:"servers"`
 	Storage  string   `json:"storage"`
+
+	exported *exported // nil unless a standby reads a backend
 }
+
+// exported is the second backend of a file mirror, as a host of a cluster has it.
+type exported struct{ *cluster.Lender }
 
 // memory holds the data of in-memory storages by path. Like a file, the data outlives the server.
 type memory map[string]*memstorage.Storage
@@ -74,9 +80,14 @@ func openFileMirror(ctx context.Context, spec storageSpec) (raidstorage.Storage,
 			return openFile(ctx, spec.Path+suffix, dir, false)
 		}}
 	}
+	second := member("-b", "-b")
+	if e := spec.exported; e != nil {
+		e.Lender = cluster.NewLender(second.Open)
+		second.Open = func(ctx context.Context) (raidstorage.Storage, error) { return e.Lend(ctx, 1) }
+	}
 	m, err := raidstorage.Open(ctx, raidstorage.Config{
 		Name:     filepath.Base(spec.Path),
-		Backends: []raidstorage.Backend{member("", ""), member("-b", "-b")},
+		Backends: []raidstorage.Backend{member("", ""), second},
 		StateDir: spec.Path + "-state",
 		Logger:   logger(),
 	})

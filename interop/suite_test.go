@@ -30,6 +30,7 @@ type suite struct {
 	shards   int // concurrent processes; many cases only wait
 
 	serverMerges bool // the server resolves conflicts, not the clients
+	standby      bool // clients connect to a gateway in front of the server
 	readAhead    bool // the client is zeoraid.client
 }
 
@@ -136,7 +137,7 @@ func (s suite) run(t *testing.T) {
 	defer cancel()
 	outcomes := make(chan outcome)
 	ended := make(chan error)
-	c := startControl(t, s.kind, s.msgpack, !s.serverMerges)
+	c := startControl(t, s.kind, s.msgpack, !s.serverMerges, s.standby)
 	for shard := range s.shards {
 		go func() { ended <- s.shard(ctx, t, c.port(), shard, outcomes) }()
 	}

@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -20,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 // site is a cluster of the hosts one and two, each with a file, on this machine.
@@ -195,9 +198,17 @@ func (s *site) awaitStatus(name, text string) int {
 }
 
 // A leader that shuts down hands over, and the other host serves its commits.
+// With standbys-serve false, a standby does not listen.
 func TestHostsServeByTurns(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1)
+	text, err := os.ReadFile(s.conf)
+	if err == nil {
+		err = os.WriteFile(s.conf, bytes.Replace(text, []byte("<cluster>\n"), []byte("<cluster>\n  standbys-serve false\n"), 1), 0o600)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	hosts := map[string]*runningHost{}
 	for _, name := range []string{"one", "two"} {
 		hosts[name] = s.start(name, nil)
@@ -237,6 +248,46 @@ func TestHostsServeByTurns(t *testing.T) {
 	}
 	hosts[leader].stop()
 	hosts[other[leader]].awaitLine("zeoraid: ready: zeo")
+}
+
+func TestAStandbyServesAndIsListedWithItsClients(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 96)
+	leader, standby := "one", "two"
+	one, two := s.start("one", nil), s.start("two", nil)
+	one.awaitLine("zeoraid: host")
+	two.awaitLine("zeoraid: host")
+	select {
+	case <-one.lines:
+	case <-two.lines:
+		leader, standby = standby, leader
+	}
+	probe := func(path string) int {
+		answer, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Get("http://" + s.ports[standby+" admin"] + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer answer.Body.Close()
+		return answer.StatusCode
+	}
+	for probe("/servingz") != http.StatusOK {
+		s.awaitStatus(standby, "standing by: "+standby)
+	}
+	if got := probe("/readyz"); got != http.StatusServiceUnavailable {
+		t.Errorf("a standby answers %d at /readyz", got)
+	}
+	wantOne(t, s.ports[leader+" zeo"], 1, commitOne(t, s.ports[standby+" zeo"], 1))
+	client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{s.ports[standby+" zeo"]}, Label: "worker"})
+	if err == nil {
+		defer client.Close()
+		_, err = client.LastTID(t.Context()) // the label has arrived
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, out, _ := runContext(t.Context(), "clients", "-admin", s.ports[leader+" admin"]); !regexp.MustCompile(`(?m)VIA$[\s\S]*worker .* ` + standby + `$`).MatchString(out) {
+		t.Errorf("zeoraid clients printed:\n%s", out)
+	}
 }
 
 // A standalone server becomes the first host of a cluster, and keeps its membership record.

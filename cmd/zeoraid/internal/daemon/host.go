@@ -17,16 +17,18 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/gateway"
 )
 
-// host is a server in a cluster. It exports its backends and serves the admin API for its whole
-// lifetime. While it is the leader, it also opens the mirrors and serves ZEO clients (leader.go).
+// host is a server in a cluster. It exports its backends, and serves the admin API and ZEO clients
+// (gateway.go), for its whole lifetime. While it is the leader, it also opens the mirrors (leader.go).
 type host struct {
 	*daemon
 	name      string
 	exporters map[string]*cluster.Lender // by MIRROR/BACKEND
 	exports   []string                   // the sorted keys of exporters
 	runner    *cluster.Runner
+	gateway   *gateway.Gateway
 	api       *admin.Server // nil if the admin API is disabled
 	token     string        // of the admin API
 
@@ -80,7 +82,9 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	if err != nil {
 		return errors.Join(err, portListener.Close())
 	}
+	h.gateway = h.newGateway()
 	port := cfg.PortConfig(h.exporters, d.logger)
+	port.Gateway = h.gateway.Peers
 	if h.api != nil {
 		port.Status = h.api.StatusJSON
 	}
@@ -122,6 +126,8 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	if adminListener != nil {
 		servers.Go(func() error { return h.ignoreTimeout(lateOperations, h.api.Shutdown(grace)) })
 	}
+	// The leader may need this host's backends for the votes of this host's clients.
+	err = errors.Join(err, h.ignoreTimeout(lateTransactions, h.gateway.Shutdown(grace)))
 	return errors.Join(err, h.ignoreTimeout(lateTransactions, port.Shutdown(grace)), servers.Wait())
 }
 
@@ -130,15 +136,20 @@ func (h *host) checkLocks() {
 	h.runner.Status()
 	if s := h.service.Load(); s != nil {
 		s.checkLocks()
+	} else if server := h.gateway.Server(); server != nil {
+		server.Status()
 	}
 }
 
-// replaceable runs the liveness check, and reports whether this host is the leader and another
-// host could take over.
+// replaceable runs the liveness check, and reports whether this host has clients that another host
+// could serve: it is a standby, or a leader with a successor.
 func (h *host) replaceable() bool {
 	h.checkLocks()
 	st := h.runner.Status()
-	return h.service.Load() != nil && slices.ContainsFunc(st.Hosts, func(other cluster.Host) bool { return other.CanSucceed(st.Leader.Host) })
+	if h.service.Load() == nil {
+		return st.Role == cluster.StandsBy && h.gateway.Serving()
+	}
+	return slices.ContainsFunc(st.Hosts, func(other cluster.Host) bool { return other.CanSucceed(st.Leader.Host) })
 }
 
 // openAdmin creates the admin API that a host serves in every role, and returns its listener. The

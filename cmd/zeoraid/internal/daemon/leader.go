@@ -11,11 +11,12 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/gateway"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// lead implements [cluster.Config.Lead]: it serves the mirrors for one term. It listens only when
-// everything is open, because ZEO clients abandon an address that accepts them and does not serve
+// lead implements [cluster.Config.Lead]: it opens the mirrors for one term, and has the gateway serve
 // them.
 func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 	opened, err := h.openTerm(ctx, t)
@@ -23,45 +24,40 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, opened.Close()) }()
-	cfg := h.cfg.Load()
-	settings := cfg.Server.ZEO()
-	settings.Fresh = t.Fresh
-	s, err := h.newService(cfg, opened, settings)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, s.server.Close()) }()
-	listeners, err := cfg.Server.Listen(ctx)
-	if err != nil {
-		return err
-	}
-	h.service.Store(s)
+	s := &service{daemon: h.daemon, opened: opened}
 	defer h.service.Store(nil)
 	var api *admin.Server // answers for the mirrors of this term
-	if h.api != nil {
-		if api, err = h.newAdmin(s.adminConfig(h.cfg.Load(), h.cfg.Store)); err != nil {
-			return errors.Join(err, closeListeners(listeners))
+	ready := func(server *zeoserver.Server, listeners []net.Listener) (err error) {
+		if err := context.Cause(ctx); err != nil {
+			return err
 		}
-		h.api.Lead(api)
+		s.server = server
+		h.service.Store(s)
+		if h.api != nil {
+			if api, err = h.newAdmin(s.adminConfig(h.cfg.Load(), h.cfg.Store)); err != nil {
+				return err
+			}
+			h.api.Lead(api)
+		}
+		t.Serving(cluster.Service{Works: s.checkLocks, Stands: opened.Stands, Commits: s.canCommit})
+		s.printReady(listeners, nil)
+		return nil
 	}
-	t.Serving(cluster.Service{Works: s.checkLocks, Stands: opened.Stands, Commits: s.canCommit})
-	return h.serveTerm(ctx, s, listeners, api)
+	if err := h.gateway.Lead(ctx, gateway.Leader{Term: t.Number(), Storages: opened.Storages, Fresh: t.Fresh, Ready: ready}); err != nil {
+		return t.Notice(err)
+	}
+	return h.serveTerm(ctx, s, api)
 }
 
-// serveTerm serves ZEO clients until ctx is done or a listener fails. It then shuts down api, which
-// may be nil.
-func (h *host) serveTerm(ctx context.Context, s *service, listeners []net.Listener, api *admin.Server) error {
-	serving, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
+// serveTerm leads until ctx is done. It then shuts down api, which may be nil.
+func (h *host) serveTerm(ctx context.Context, s *service, api *admin.Server) error {
+	systemd{h.logger}.status("Leading")
 	var group errgroup.Group
-	s.accept(&group, listeners, fail)
 	group.Go(func() error {
-		h.watchHosts(serving, s.opened)
+		h.watchHosts(ctx, s.opened)
 		return nil
 	})
-	s.printReady(listeners, nil)
-	systemd{h.logger}.status("Leading")
-	<-serving.Done()
+	<-ctx.Done()
 
 	systemd{h.logger}.status(statusStandby)
 	grace, cancel := h.gracePeriod(ctx)
@@ -73,9 +69,10 @@ func (h *host) serveTerm(ctx context.Context, s *service, listeners []net.Listen
 		})
 	}
 	if _, fenced := errors.AsType[*storage.DeposedError](context.Cause(ctx)); fenced {
-		return errors.Join(s.server.Close(), group.Wait()) // nothing in flight can succeed
+		h.gateway.Depose() // nothing in flight can succeed
+		return group.Wait()
 	}
-	return s.shutdown(grace, &group)
+	return s.shutdown(grace, &group, h.gateway.StepDown)
 }
 
 // openTerm opens the mirrors. It discards the commits whose loss an operator has accepted only if

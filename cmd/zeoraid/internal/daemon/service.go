@@ -20,7 +20,7 @@ import (
 )
 
 // service is a ZEO server with its open storages. A standalone server has one service for its
-// lifetime, and a cluster host has one for each term in which it leads.
+// lifetime. A cluster host has one for each term in which it leads, with the server of its gateway.
 type service struct {
 	*daemon
 	opened *config.Opened
@@ -28,8 +28,9 @@ type service struct {
 }
 
 // newService creates the ZEO server for opened. The caller must close it.
-func (d *daemon) newService(cfg *config.Config, opened *config.Opened, settings zeoserver.Config) (*service, error) {
-	settings.Storages, settings.TempDirs, settings.Logger = opened.Storages, cfg.TempDirs(), d.logger
+func (d *daemon) newService(opened *config.Opened) (*service, error) {
+	settings := d.Config.Server.ZEO()
+	settings.Storages, settings.TempDirs, settings.Logger = opened.Storages, d.Config.TempDirs(), d.logger
 	server, err := zeoserver.New(settings)
 	if err != nil {
 		return nil, err
@@ -63,13 +64,13 @@ func (s *service) printReady(listeners []net.Listener, adminListener net.Listene
 	fmt.Fprintf(s.Stdout, "%s%s, storages %s\n", line, adminClause(adminListener), strings.Join(s.storageNames(), " "))
 }
 
-// shutdown lets voted transactions finish until ctx is done, and then waits for group. The monitors
-// deliver their pending alerts concurrently.
-func (s *service) shutdown(ctx context.Context, group *errgroup.Group) error {
+// shutdown calls stop, which lets voted transactions finish until ctx is done, and then waits for
+// group. The monitors deliver their pending alerts concurrently.
+func (s *service) shutdown(ctx context.Context, group *errgroup.Group, stop func(context.Context) error) error {
 	for _, m := range s.opened.Monitors {
 		group.Go(m.Close)
 	}
-	err := s.ignoreTimeout(lateTransactions, s.server.Shutdown(ctx))
+	err := s.ignoreTimeout(lateTransactions, stop(ctx))
 	return errors.Join(err, group.Wait())
 }
 

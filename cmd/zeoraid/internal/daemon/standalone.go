@@ -30,7 +30,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, opened.Close()) }()
-	s, err := d.newService(d.Config, opened, d.Config.Server.ZEO())
+	s, err := d.newService(opened)
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (s *service) serveStandalone(ctx context.Context, listeners []net.Listener,
 		// uses up the other's grace period.
 		group.Go(func() error { return s.ignoreTimeout(lateOperations, api.Shutdown(grace)) })
 	}
-	return s.shutdown(grace, &group)
+	return s.shutdown(grace, &group, s.server.Shutdown)
 }
 
 // stateDirs maps the names of the served mirrors to their state directories.

@@ -1,0 +1,52 @@
+package daemon
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/gateway"
+)
+
+// newGateway returns the gateway that serves this host's clients in every role.
+func (h *host) newGateway() *gateway.Gateway {
+	cfg := h.cfg.Load()
+	settings := gateway.Config{
+		ZEO: cfg.Server.ZEO(), Listen: cfg.Server.Listen, Client: cfg.Cluster.LeaderClient(), TempDirs: cfg.TransitDirs(),
+		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.currentFault, Replicas: make(map[string][]gateway.Replica),
+	}
+	settings.ZEO.TempDirs, settings.ZEO.Logger = cfg.TempDirs(), h.logger
+	if !cfg.Cluster.LeaderOnly {
+		settings.Leaders = h.possibleLeaders
+	}
+	for _, s := range cfg.Here() {
+		settings.Storages = append(settings.Storages, s.Name)
+		if m, ok := s.Kind.(*config.Mirror); ok {
+			for _, b := range m.Members {
+				replica := gateway.Replica{Name: b.Name, Hold: h.exporters[config.MemberName(s.Name, b.Name)].Hold}
+				settings.Replicas[s.Name] = append(settings.Replicas[s.Name], replica)
+			}
+		}
+	}
+	return gateway.New(settings)
+}
+
+// possibleLeaders returns the cluster ports of the other hosts. The gateway tries them all, because
+// etcd is polled too rarely for a quick failover, and may be unavailable.
+func (h *host) possibleLeaders() (addresses []string, err error) {
+	st := h.runner.Status()
+	if st.Role == cluster.StandsBy && !st.Leader.Gateway {
+		return nil, fmt.Errorf("the leader, host %s, runs a version that serves all clients itself", st.Leader.Name)
+	}
+	for _, v := range h.cfg.Load().Cluster.Hosts {
+		older := slices.ContainsFunc(st.Hosts, func(live cluster.Host) bool { return live.Name == v.Name && !live.Gateway })
+		if v.Name != h.name && !older {
+			addresses = append(addresses, v.Address.String())
+		}
+	}
+	return addresses, nil
+}
+
+// Serving reports whether this host serves clients, for the admin API.
+func (h *host) Serving() bool { return h.gateway.Serving() }

@@ -1,0 +1,41 @@
+package config
+
+import (
+	"context"
+	"net"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/zeoclient"
+)
+
+// leaderTimeoutMargin is what a failover may take beyond two leases: an election in etcd, and the
+// wait for the backend of the lost host.
+const leaderTimeoutMargin = 4 * time.Second
+
+// LeaderTimeout returns how long a standby keeps its clients after it has lost the leader.
+func (c *Cluster) LeaderTimeout() time.Duration { return 2*c.Lease + leaderTimeoutMargin }
+
+// LeaderClient returns the options with which a standby connects to the leader's ZEO server, given
+// the address of that host's cluster port.
+func (c *Cluster) LeaderClient() zeoclient.Options {
+	return zeoclient.Options{Label: c.Self, Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
+		tlsConfig, err := c.clientTLS()
+		if err != nil {
+			return nil, err
+		}
+		return cluster.DialLeader(ctx, address, tlsConfig)
+	}}
+}
+
+// TransitDirs returns, by mirror, a writable directory for the blobs that a standby exchanges with the
+// leader. It is empty where the system's temporary directory must do.
+func (c *Config) TransitDirs() map[string]string {
+	dirs := make(map[string]string)
+	for _, v := range c.Storages {
+		if m, ok := v.Kind.(*Mirror); ok {
+			dirs[v.Name], _ = withDiskTimeout(func() string { return firstWritable(m.ownTempDirs()) })
+		}
+	}
+	return dirs
+}
