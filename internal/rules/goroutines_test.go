@@ -74,6 +74,7 @@ func starters() []string {
 		"config/tempdir.go withDiskTimeout",                         // it ends when the disk answers
 		"internal/growth/growth.go Sync",                            // it ends when the disk answers
 		"internal/tempdir/tempdir.go withTimeout",                   // it ends when the disk answers
+		"internal/usage/scan.go Scan",                               // waits itself
 		"monitor/monitor.go newMonitor",                             // Monitor.Close waits
 		"internal/loadgen/drive_linux.go drive",                     // waits itself
 		"internal/loadgen/drive_other.go drive",                     // waits itself
