@@ -334,6 +334,7 @@ func servedMetrics(clock func() time.Time) []metric[zeoserver.Status] {
 		def(counter, "commits_total", "Transactions finished.", func(s zeoserver.Status) float64 { return float64(s.Commits) }),
 		def(counter, "aborts_total", "Transactions aborted.", func(s zeoserver.Status) float64 { return float64(s.Aborts) }),
 		def(counter, "conflicts_total", "Conflicts reported to clients.", func(s zeoserver.Status) float64 { return float64(s.Conflicts) }),
+		def(counter, "prepared_total", "Votes that were prepared concurrently.", func(s zeoserver.Status) float64 { return float64(s.Prepared) }),
 		def(counter, "conflicts_resolved_total", "Conflicts that were resolved.", func(s zeoserver.Status) float64 { return float64(s.ConflictsResolved) }),
 		def(gauge, "active_transactions", "Transactions in progress.", func(s zeoserver.Status) float64 { return float64(s.ActiveTxns) }),
 		def(gauge, "waiting", "Votes waiting for the commit lock.", func(s zeoserver.Status) float64 { return float64(s.Waiting) }),
