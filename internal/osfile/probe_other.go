@@ -4,7 +4,6 @@ package osfile
 
 import (
 	"io/fs"
-	"os"
 )
 
 // ReadUncached returns the first size bytes of the file at path. This platform may serve them from
