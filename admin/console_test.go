@@ -200,9 +200,9 @@ func TestGrowthSurvivesARestartAndAFailover(t *testing.T) {
 	})
 }
 
-// schedulePacks packs m every day at 03:00 UTC.
+// schedulePacks packs m every day, first in three hours.
 func schedulePacks(t *testing.T, m *raidstorage.Mirror) map[string]*autopack.Scheduler {
-	calendar, err := autopack.ParseCalendar("daily 03:00 UTC")
+	calendar, err := autopack.ParseCalendar(time.Now().Add(3 * time.Hour).UTC().Format("daily 15:04 MST"))
 	if err != nil {
 		t.Fatal(err)
 	}

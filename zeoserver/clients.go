@@ -317,7 +317,7 @@ func (t *txn) lockState() (ClientState, time.Time) {
 	switch {
 	case state == ended:
 		return ClientIdle, time.Time{}
-	case since.IsZero():
+	case since.IsZero(), t.entry.preparing.Load(): // a prepare can wait behind maintenance that another client blocks
 		return ClientWaiting, t.trace.voted
 	case state == voting:
 		return ClientVoting, since
