@@ -215,6 +215,9 @@ func (t *txn) endForward() {
 func (t *txn) finishForwarded(k call) {
 	c, st := t.c, t.c.store
 	publish := func(inv storage.Invalidation, size relay.Size) {
+		if t.route.unwatch != nil { // the link may now be lost without harm
+			t.route.unwatch()
+		}
 		st.stats.commits.Add(1)
 		c.activity.commits.Add(1)
 		st.publisher.relayed(c, inv, func(w *zeowire.Writer) error {

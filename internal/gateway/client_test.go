@@ -27,6 +27,10 @@ type client struct {
 }
 
 func dial(address, name string, readOnly bool) (*client, error) {
+	return dialAs("Z5", address, name, readOnly)
+}
+
+func dialAs(protocol, address, name string, readOnly bool) (*client, error) {
 	nc, err := net.Dial("tcp", address)
 	if err != nil {
 		return nil, errors.Join(errDisconnected, err)
@@ -34,7 +38,7 @@ func dial(address, name string, readOnly bool) (*client, error) {
 	c := &client{nc: nc, replies: make(chan zeowire.Message, 1)}
 	go c.read()
 	var w zeowire.Writer
-	_ = w.Raw(zeowire.Pickle.Handshake())
+	_ = w.Raw([]byte(protocol))
 	_, _ = nc.Write(w.Bytes())
 	if _, err = c.call(zeowire.Register, zeowire.Text(name), zeowire.Bool(readOnly)); err != nil {
 		c.close()

@@ -63,12 +63,9 @@ func (s *servedStorage) findLeader(ctx context.Context) (*link, error) {
 	interval := idleSearchInterval
 	ctx, cancel := context.WithCancel(ctx)
 	failures := make(map[string]error)
-	var timedOut <-chan struct{}
-	if g.current.Load() == s.service {
-		timer := pausetimer.NewTimer(g.cfg.Timeout)
-		defer timer.Stop()
-		interval, timedOut = searchInterval, timer.C
-	}
+	var timedOut <-chan struct{} // nil until there are clients
+	timer := pausetimer.NewTimer(g.cfg.Timeout)
+	defer timer.Stop()
 	var dialing sync.WaitGroup
 	defer dialing.Wait()
 	defer cancel()
@@ -82,6 +79,9 @@ func (s *servedStorage) findLeader(ctx context.Context) (*link, error) {
 		case <-timedOut:
 			return nil, noLeaderError(g.cfg.Timeout, failures)
 		case <-next.C:
+			if g.current.Load() == s.service { // the service may start during the search
+				interval, timedOut = searchInterval, timer.C
+			}
 			next.Reset(interval)
 			addresses, err := g.cfg.Leaders()
 			if err != nil {

@@ -383,6 +383,22 @@ func TestTheLeaderListsAndDisconnectsTheClientsOfStandbys(t *testing.T) {
 	s.check(err)
 }
 
+// Such a client would deadlock if it were sent an invalidation between its vote and its finish.
+func TestALegacyClientCommitsThroughAStandbyAndIsDisconnectedWithItsVote(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	s.commit(s.client(s.hosts[0]), 1, "created")
+	c, err := dialAs("Z4", s.hosts[1].address.Load().(string), "1", false)
+	s.check(err)
+	defer c.close()
+	s.commit(c, 1, "first")
+	s.failOver(s.hosts[2], nil)
+	s.voted(c, 1, "second")
+	s.failOver(s.hosts[0], nil)
+	_, err = c.receive()
+	s.wantDisconnected(err)
+}
+
 func TestAStandbyCannotBeFollowed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, nil)
