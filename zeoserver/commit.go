@@ -62,7 +62,7 @@ func (c *conn) vote(k call, args *arguments) error {
 		t.noteVote()
 	}
 	t.state = voting
-	c.spawn(k.method, func() {
+	c.finisher.add(k.method, func() {
 		defer cancel()
 		defer close(t.done)
 		t.runVote(ctx, k, first)

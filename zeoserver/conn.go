@@ -359,8 +359,8 @@ func (c *conn) runJob(j job) {
 	j.run()
 }
 
-// finisher runs each call immediately, like spawn, but keeps one goroutine for later calls. Growing
-// the stack of a new goroutine would cost 5% of a commit.
+// finisher runs each vote and finish immediately, like spawn, but keeps one goroutine for later
+// ones. Growing the stack of a new goroutine would cost 5% of a commit.
 type finisher struct {
 	c        *conn
 	resident atomic.Bool
