@@ -1,7 +1,9 @@
 package zeoclient
 
 import (
+	"cmp"
 	"container/list"
+	"slices"
 	"sync"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -37,6 +39,10 @@ type revision struct {
 
 // revisionOverhead is the approximate size of an entry without its data.
 const revisionOverhead = 200
+
+// maxRevisions limits the entries of one object. Every load and invalidation scans them, and an object
+// that changes constantly would otherwise fill a large cache with its history.
+const maxRevisions = 8
 
 // pendingLoads tracks the loads of one object that are in progress.
 type pendingLoads struct {
@@ -257,6 +263,11 @@ func (k *cache) addLocked(r revision) {
 	size := int64(len(r.Data)) + revisionOverhead
 	if size > k.limit {
 		return
+	}
+	if entries := k.objects[r.oid]; len(entries) == maxRevisions {
+		k.removeLocked(slices.MinFunc(entries, func(a, b *list.Element) int {
+			return cmp.Compare(a.Value.(*revision).Serial, b.Value.(*revision).Serial)
+		}))
 	}
 	k.objects[r.oid] = append(k.objects[r.oid], k.lru.PushFront(&r))
 	k.bytes += size

@@ -221,3 +221,16 @@ func TestCacheIsBounded(t *testing.T) {
 		t.Errorf("%d bytes and %d revisions are left", k.bytes, k.lru.Len())
 	}
 }
+
+func TestCacheKeepsOnlyTheLatestRevisionsOfAnObject(t *testing.T) {
+	t.Parallel()
+	k := newCache(1 << 20)
+	for tid := storage.TID(1); tid <= 100; tid++ {
+		k.committed(tid, map[storage.OID][]byte{1: []byte("x")})
+	}
+	for serial := storage.TID(1); serial <= 100; serial++ {
+		if _, cached := k.get(1, serial+1); cached != (serial > 100-maxRevisions) {
+			t.Errorf("revision %d: cached is %v", serial, cached)
+		}
+	}
+}
