@@ -11,6 +11,9 @@
 // While there is no leader, the proxy accepts connections and delays the handshake. The ZEO client waits
 // for the handshake and proceeds as soon as it arrives, whereas it would back off from an address that
 // refuses or closes connections.
+//
+// With [Options.CacheBytes], the proxy is a ZEO server itself. It answers loads from a memory cache that the
+// leader fills by reading ahead, forwards commits, and keeps its clients connected during a failover.
 package door
 
 import (
@@ -26,6 +29,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // Options configures the proxy. Zero values select the defaults.
@@ -35,8 +39,15 @@ type Options struct {
 	// time is expected to send a ZEO handshake.
 	Servers []string
 	// TLS configures the proxy's health check connection to servers that require TLS. Nil means no
-	// encryption. Traffic between clients and servers is relayed unchanged.
+	// encryption. Traffic between clients and servers is relayed unchanged. With CacheBytes, TLS applies to
+	// all connections to servers instead, and clients of the listener act with its certificate.
 	TLS *tls.Config
+	// CacheBytes is the size of a cache that all clients share, divided equally among the storages. While
+	// no listed server supports that, the proxy only relays. Blobs and large transactions pass through
+	// [os.TempDir]. 0 disables the cache.
+	CacheBytes int64
+	// Name identifies a caching proxy in the servers' logs and lists of clients. The default is its address.
+	Name string
 	// MaxClients limits the number of concurrent clients. Further clients wait. The default is 1000.
 	MaxClients int
 	// Logger receives messages when a leader is found or lost. Nil disables logging.
@@ -62,6 +73,9 @@ func (o Options) Validate() error {
 	if o.MaxClients < 0 {
 		invalid("the client limit must not be negative")
 	}
+	if o.CacheBytes < 0 {
+		invalid("the cache size must not be negative")
+	}
 	return errors.Join(errs...)
 }
 
@@ -79,11 +93,13 @@ type leader struct {
 	server     string
 	lost       context.Context // canceled, with the reason, to disconnect its clients
 	disconnect context.CancelCauseFunc
+
+	gateway *zeoserver.Server // if not nil, it serves the clients, and the other fields are unset
 }
 
 // Serve accepts clients on l and relays them to the leader until ctx is done. It then closes l and all
 // connections, waits for them to finish, and returns nil. It returns an error if the options are invalid or
-// l fails.
+// l fails. A caching proxy first gives transactions that have voted up to 10 s to finish.
 func Serve(ctx context.Context, l net.Listener, o Options) error {
 	if err := o.Validate(); err != nil {
 		return errors.Join(err, l.Close())
@@ -96,6 +112,9 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 	}
 	if o.dial == nil {
 		o.dial = (&net.Dialer{}).DialContext
+	}
+	if o.CacheBytes > 0 && o.TLS != nil { // clients must not depend on whether the proxy relays
+		o.dial, o.TLS = (&tls.Dialer{Config: o.TLS}).DialContext, nil
 	}
 	d := &proxy{Options: o, changed: make(chan struct{})}
 	ctx, cancel := context.WithCancel(ctx)

@@ -29,13 +29,18 @@ var errUnresponsive = errors.New("the server does not respond")
 func (d *proxy) trackLeader(ctx context.Context) {
 	var last *leader // may still have clients
 	for {
-		server := d.findLeader(ctx)
+		found := d.findLeader(ctx)
+		server := found.server
 		if server == "" {
 			return
 		}
-		if last != nil && last.server != server {
+		if last != nil && (last.server != server || found.settings != nil) {
 			last.disconnect(fmt.Errorf("%s is now the leader", server))
 			last = nil
+		}
+		if found.settings != nil {
+			d.runGateway(ctx, *found.settings)
+			continue
 		}
 		if last == nil {
 			last = &leader{server: server}
@@ -43,7 +48,7 @@ func (d *proxy) trackLeader(ctx context.Context) {
 		}
 		d.setLeader(last)
 		d.Logger.Info("leader found", "server", server)
-		err := d.monitor(ctx, server)
+		err := d.monitorCandidate(ctx, found)
 		d.setLeader(nil)
 		if ctx.Err() != nil {
 			last.disconnect(nil)
@@ -72,11 +77,12 @@ func closedByPeer(err error) bool {
 	return false
 }
 
-// findLeader returns the first server that sends a handshake, which only the leader does. It
-// returns "" when ctx is done.
-func (d *proxy) findLeader(ctx context.Context) string {
+// findLeader returns the first server that can take clients. A caching proxy prefers the leader to a
+// standby. The result is zero when ctx is done.
+func (d *proxy) findLeader(ctx context.Context) candidate {
+	start := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
-	found := make(chan string, len(d.Servers))
+	found := make(chan candidate, len(d.Servers))
 	reasons := make(chan [2]string)
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -84,10 +90,12 @@ func (d *proxy) findLeader(ctx context.Context) string {
 	for _, server := range d.Servers {
 		running.Go(func() {
 			for {
-				l, err := d.connect(ctx, server, time.Now().Add(responseTimeout))
+				c, err := d.examine(ctx, server)
+				if errors.Is(c.refusal, errStandby) && time.Since(start) < standbyDelay {
+					err = c.refusal
+				}
 				if err == nil {
-					l.close()
-					found <- server
+					found <- c
 					return
 				}
 				select {
@@ -104,8 +112,8 @@ func (d *proxy) findLeader(ctx context.Context) string {
 	warn := time.After(responseTimeout + pingInterval)
 	for {
 		select {
-		case server := <-found:
-			return server
+		case c := <-found:
+			return c
 		case reason := <-reasons:
 			lastErrs[reason[0]] = reason[1]
 		case <-warn:
@@ -115,14 +123,14 @@ func (d *proxy) findLeader(ctx context.Context) string {
 			}
 			d.Logger.Warn("no leader; clients are waiting", "reasons", strings.Join(all, "; "))
 		case <-ctx.Done():
-			return ""
+			return candidate{}
 		}
 	}
 }
 
 // monitor pings the server until it closes the connection or stops responding.
 func (d *proxy) monitor(ctx context.Context, server string) error {
-	l, err := d.register(ctx, server)
+	l, err := d.register(ctx, server, "")
 	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, errNoHandshake) {
 		return errUnresponsive
 	}
@@ -134,7 +142,7 @@ func (d *proxy) monitor(ctx context.Context, server string) error {
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		for {
-			if err := l.awaitReply(); err != nil {
+			if _, err := l.awaitReply(); err != nil {
 				ended <- err
 				return
 			}

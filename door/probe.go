@@ -86,8 +86,8 @@ func (l *probeConn) close() {
 	l.nc.Close()
 }
 
-// register returns a connection on which the server can be pinged.
-func (o *Options) register(ctx context.Context, server string) (*probeConn, error) {
+// register returns a connection on which the server can be pinged. prefix precedes the storage's name.
+func (o *Options) register(ctx context.Context, server, prefix string) (*probeConn, error) {
 	deadline := time.Now().Add(responseTimeout)
 	first, err := o.connect(ctx, server, deadline)
 	if err != nil {
@@ -102,7 +102,7 @@ func (o *Options) register(ctx context.Context, server string) (*probeConn, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := l.register(storage); err != nil {
+	if err := l.register(prefix + storage); err != nil {
 		l.close()
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (l *probeConn) register(storage string) error {
 		return err
 	}
 	l.frames.SetLimit(maxReply)
-	if err := l.awaitReply(); err != nil {
+	if _, err := l.awaitReply(); err != nil {
 		return err
 	}
 	if err := l.send(l.out.Message(zeowire.AsyncCall(zeowire.SetClientLabel, zeowire.Text("door")))); err != nil {
@@ -170,29 +170,29 @@ func (l *probeConn) send(err error) error {
 	return err
 }
 
-// awaitReply waits for any reply, skipping the server's own calls.
-func (l *probeConn) awaitReply() error {
+// awaitReply returns the next reply, skipping the server's own calls.
+func (l *probeConn) awaitReply() (zeowire.Value, error) {
 	decoder := zeowire.Decoder{Encoding: l.encoding}
 	for {
 		body, err := l.frames.Next()
 		if long, ok := errors.AsType[*zeowire.FrameError](err); ok {
 			if err := l.frames.Skip(long); err != nil {
-				return err
+				return zeowire.None(), err
 			}
 			continue
 		}
 		if err != nil {
-			return err
+			return zeowire.None(), err
 		}
 		m, err := decoder.Message(body)
 		if err != nil {
-			return err
+			return zeowire.None(), err
 		}
 		if exception, failed := m.Exception(); failed {
-			return fmt.Errorf("%w: %v", errRefused, exception)
+			return zeowire.None(), fmt.Errorf("%w: %w", errRefused, exception)
 		}
 		if m.IsReply() {
-			return nil
+			return m.Args, nil
 		}
 	}
 }

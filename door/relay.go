@@ -1,6 +1,7 @@
 package door
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -27,6 +28,10 @@ func (d *proxy) serve(ctx context.Context, client net.Conn) {
 	for {
 		l, changed := d.currentLeader()
 		var retry <-chan time.Time
+		if l != nil && l.gateway != nil {
+			l.gateway.ServeConn(c.rewind())
+			return
+		}
 		if l != nil {
 			if d.relay(c, l) {
 				return
@@ -136,3 +141,20 @@ func (e *readAhead) stop() ([]byte, error) {
 	}
 	return e.data, errors.Join(deadlineErr, e.nc.SetReadDeadline(time.Time{}))
 }
+
+// rewind stops reading, and returns a connection that begins with the buffered data. Monitoring
+// tools send their query without waiting for the handshake.
+func (e *readAhead) rewind() net.Conn {
+	data, _ := e.stop() // the next read fails too
+	if len(data) == 0 {
+		return e.nc
+	}
+	return rewoundConn{e.nc, io.MultiReader(bytes.NewReader(data), e.nc)}
+}
+
+type rewoundConn struct {
+	net.Conn
+	input io.Reader
+}
+
+func (c rewoundConn) Read(p []byte) (int, error) { return c.input.Read(p) }

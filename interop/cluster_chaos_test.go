@@ -18,8 +18,8 @@ import (
 )
 
 // chaos is a cluster under fault injection, with ZEO 6 and ZEO 5 clients that commit and read, each
-// with a persistent cache. Half of the clients use the failover proxy, and the others list one host
-// or all of them.
+// with a persistent cache. Half of the clients use a failover proxy, with or without a cache, and
+// the others list one host or all of them.
 type chaos struct {
 	*clusterRig
 	random *rand.Rand
@@ -75,6 +75,7 @@ func newChaos(ctx context.Context, t *testing.T, writers, readers int, think tim
 	}
 	c.leader(ctx)
 	_, door := startDoor(ctx, t, c.program, servers)
+	_, caching := startDoor(ctx, t, c.program, servers, "-cache-size", "16MB")
 	c.family = newSeededFamily(ctx, t, c.addresses(), writers+readers, seed)
 	c.family.think = think
 	c.family.mixClients()
@@ -84,13 +85,13 @@ func newChaos(ctx context.Context, t *testing.T, writers, readers int, think tim
 			client.python = interpreter(t, "RAIDSTORAGE_PYTHON5")
 		}
 		if (i+i/4)%2 == 1 {
-			client.address = door
+			client.address = []string{door, caching, caching}[i%3]
 		} else if i%5 == 0 { // it stays with one host, and waits while that is away
 			client.address = c.hosts[i/5%len(c.hosts)].zeo
 			continue
 		}
 		c.mobile = append(c.mobile, client)
-		if client.address == door || client.ahead {
+		if client.address == door || client.address == caching || client.ahead {
 			c.alert = append(c.alert, client)
 		}
 	}

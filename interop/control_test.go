@@ -21,6 +21,7 @@ type control struct {
 	msgpack bool   // announce MessagePack in all servers
 	resolve bool   // let clients resolve conflicts
 	standby bool   // put a gateway in front of each server
+	proxied bool   // put a caching proxy in front of each server
 	dir     string // for membership records of mirrors in memory
 
 	ctx      context.Context // canceled at the end of the test; used for all requests
@@ -48,14 +49,15 @@ type answer struct {
 }
 
 // startControl serves requests until the test ends.
-func startControl(t *testing.T, k kind, msgpack, resolve, standby bool) *control {
+func startControl(t *testing.T, s suite) *control {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
-	c := &control{kind: k, msgpack: msgpack, resolve: resolve, standby: standby, dir: t.TempDir(), ctx: ctx, listener: l,
+	c := &control{kind: s.kind, msgpack: s.msgpack, resolve: !s.serverMerges, standby: s.standby, proxied: s.proxied,
+		dir: t.TempDir(), ctx: ctx, listener: l,
 		servers: make(map[int]*server), memory: make(memory)}
 	c.wg.Go(c.accept)
 	t.Cleanup(func() {
@@ -106,7 +108,7 @@ func (c *control) serve(conn net.Conn) {
 func (c *control) do(r request) (answer, error) {
 	switch r.Op {
 	case "start":
-		r.Server.standby = c.standby
+		r.Server.standby, r.Server.proxied = c.standby, c.proxied && r.Server.TLS == nil
 		r.Server.Msgpack = r.Server.Msgpack || c.msgpack
 		// Only clients have the classes to resolve every conflict. ZEO's own server has them too,
 		// and the tests rely on that. In-memory servers follow their configuration.

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -49,9 +50,9 @@ func newDoored(ctx context.Context, t *testing.T) *doored {
 }
 
 // startDoor starts `zeoraid proxy` and returns its address.
-func startDoor(ctx context.Context, t *testing.T, program string, servers []string) (door *process, address string) {
+func startDoor(ctx context.Context, t *testing.T, program string, servers []string, flags ...string) (door *process, address string) {
 	t.Helper()
-	door = start(t, exec.CommandContext(ctx, program, append([]string{"proxy", "127.0.0.1:0"}, servers...)...))
+	door = start(t, exec.CommandContext(ctx, program, slices.Concat([]string{"proxy", "127.0.0.1:0"}, flags, servers)...))
 	lines := bufio.NewReader(door.stdout)
 	line, err := lines.ReadString('\n')
 	if n, _ := fmt.Sscanf(line, "zeoraid: ready: door %s servers", &address); n != 1 {

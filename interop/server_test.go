@@ -33,6 +33,7 @@ type serverSpec struct {
 	Storages                 map[string]storageSpec `json:"storages"`
 
 	standby bool // serve through a gateway
+	proxied bool // serve through a caching proxy
 }
 
 // tlsSpec names the files of a <ssl> section.
@@ -44,13 +45,14 @@ type tlsSpec struct {
 
 // server is a running zeoserver with its storages.
 type server struct {
-	address  string
-	zeo      *zeoserver.Server
-	standby  *gateway.Gateway // nil unless the address is a gateway's
-	exported []*exported
-	storages map[string]raidstorage.Storage
-	served   chan error
-	closed   atomic.Bool
+	address   string
+	zeo       *zeoserver.Server
+	standby   *gateway.Gateway // nil unless the address is a gateway's
+	stopProxy func() error     // nil unless the address is a proxy's
+	exported  []*exported
+	storages  map[string]raidstorage.Storage
+	served    chan error
+	closed    atomic.Bool
 }
 
 type opener func(ctx context.Context, name string, spec storageSpec) (raidstorage.Storage, error)
@@ -89,7 +91,7 @@ func startServer(ctx context.Context, spec serverSpec, open opener) (_ *server, 
 		return nil, err
 	}
 	own := spec
-	if spec.standby {
+	if spec.standby || spec.proxied {
 		own = serverSpec{Address: "127.0.0.1:0"}
 	}
 	l, err := listen(own)
@@ -100,6 +102,11 @@ func startServer(ctx context.Context, spec serverSpec, open opener) (_ *server, 
 	go func() { s.served <- s.zeo.Serve(l) }()
 	if spec.standby {
 		if err := s.startStandby(ctx, spec, cfg); err != nil {
+			return nil, errors.Join(err, s.close())
+		}
+	}
+	if spec.proxied {
+		if err := s.startProxy(spec); err != nil {
 			return nil, errors.Join(err, s.close())
 		}
 	}
@@ -124,7 +131,11 @@ func (s *server) close() error {
 		cancel()
 		_ = s.standby.Shutdown(now) // it reports the transactions that it aborts
 	}
-	err := s.zeo.Close()
+	var err error
+	if s.stopProxy != nil {
+		err = s.stopProxy()
+	}
+	err = errors.Join(err, s.zeo.Close())
 	select {
 	case <-s.served:
 	case <-time.After(10 * time.Second):

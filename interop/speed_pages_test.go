@@ -26,6 +26,7 @@ type pageSetup struct {
 	client  string // as in plone_pages.py
 	address string
 	link    *slowLink // nil on the same machine
+	proxied bool      // each sample goes through a new caching proxy
 }
 
 // pageSample is one measurement of a page.
@@ -39,6 +40,7 @@ type ploneBench struct {
 	t        *testing.T
 	ctx      context.Context
 	instance string
+	program  string
 	plone    *process
 	replies  *json.Decoder
 	rows     []string
@@ -79,6 +81,8 @@ func TestSpeedOfPlonePages(t *testing.T) {
 	conf += " state-dir " + t.TempDir() + "\n</raidstorage>\n"
 	peers = append(peers, b.nearAndFar("mirror", "zeo", address)...)
 	readingAhead := b.nearAndFar("our client", "zeoraid", address)
+	link := newSlowLink(t, address, time.Millisecond)
+	readingAhead = append(readingAhead, pageSetup{"ZEO's client behind the proxy, 1 ms", "zeo", link.address, link, true})
 
 	for range rounds {
 		for _, setup := range readingAhead {
@@ -115,7 +119,7 @@ func TestSpeedOfPlonePages(t *testing.T) {
 func newPloneBench(t *testing.T) *ploneBench {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Minute)
 	t.Cleanup(cancel)
-	b := &ploneBench{t: t, ctx: ctx, samples: make(map[[2]string][]pageSample)}
+	b := &ploneBench{t: t, ctx: ctx, program: build(ctx, t), samples: make(map[[2]string][]pageSample)}
 	b.instance = filepath.Join(cmp.Or(os.Getenv("RAIDSTORAGE_SITES"), t.TempDir()), "plone")
 	complete := filepath.Join(b.instance, "complete")
 	if _, err := os.Stat(complete); err != nil {
@@ -182,7 +186,7 @@ func postgresDSN(address string) string {
 // nearAndFar returns the setups for a server on the same machine, and 1 ms away.
 func (b *ploneBench) nearAndFar(name, client, address string) []pageSetup {
 	link := newSlowLink(b.t, address, time.Millisecond)
-	return []pageSetup{{name, client, address, nil}, {name + ", 1 ms", client, link.address, link}}
+	return []pageSetup{{name, client, address, nil, false}, {name + ", 1 ms", client, link.address, link, false}}
 }
 
 // sample renders a page with empty caches, or only replays its loads.
@@ -194,6 +198,13 @@ func (b *ploneBench) sample(setup pageSetup, page string, replay bool) (s pageSa
 	}
 	if setup.client == "relstorage" {
 		setup.address = postgresDSN(setup.address)
+	}
+	if setup.proxied {
+		proxy, address := startDoor(b.ctx, b.t, b.program, []string{setup.address}, "-cache-size", "256MB")
+		defer proxy.cmd.Process.Kill()
+		within(b.t, time.Minute, "the proxy", func() bool { return strings.Contains(proxy.output(), "serving clients") })
+		setup.link.received.Store(0) // it has read the end of the log
+		setup.address = address
 	}
 	request := map[string]any{"client": setup.client, "address": setup.address, "page": page, "replay": replay}
 	if err := cmp.Or(json.NewEncoder(b.plone.stdin).Encode(request), b.replies.Decode(&s)); err != nil {

@@ -31,6 +31,7 @@ type suite struct {
 
 	serverMerges bool // the server resolves conflicts, not the clients
 	standby      bool // clients connect to a gateway in front of the server
+	proxied      bool // clients connect to a caching proxy
 	readAhead    bool // the client is zeoraid.client
 }
 
@@ -137,7 +138,7 @@ func (s suite) run(t *testing.T) {
 	defer cancel()
 	outcomes := make(chan outcome)
 	ended := make(chan error)
-	c := startControl(t, s.kind, s.msgpack, !s.serverMerges, s.standby)
+	c := startControl(t, s)
 	for shard := range s.shards {
 		go func() { ended <- s.shard(ctx, t, c.port(), shard, outcomes) }()
 	}

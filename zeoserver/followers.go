@@ -145,6 +145,8 @@ func (c *conn) lookupPeer(name string) (method, bool) {
 		return method{1, 1, (*conn).syncFollower}, linked
 	case relay.MethodReport:
 		return method{2, 2, (*conn).receiveReport}, linked
+	case relay.MethodSettings:
+		return method{0, 0, (*conn).sendSettings}, true
 	case relay.MethodFollow:
 		return method{1, 1, (*conn).follow}, !linked
 	case relay.MethodJoin:
@@ -174,6 +176,7 @@ func (c *conn) follow(k call, args *arguments) error {
 		return context.Cause(c.ctx)
 	}
 	reply := relay.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id, Finishes: st.followers.finishesOf(l.session)}
+	reply.Settings = c.srv.settings()
 	state := st.fullState()
 	st.publisher.withLock(func(o *publisher) {
 		var missed []storage.Invalidation

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
+	"os"
 	"slices"
 	"strings"
 
@@ -18,9 +20,10 @@ import (
 const loopback = "127.0.0.1"
 
 type proxyFlags struct {
-	tls      config.TLS
-	logLevel slog.Level
-	logJSON  bool
+	tls        config.TLS
+	cacheBytes int64
+	logLevel   slog.Level
+	logJSON    bool
 }
 
 func (e env) proxy(ctx context.Context, args []string) int {
@@ -32,9 +35,13 @@ func (e env) proxy(ctx context.Context, args []string) int {
 		"HOST:PORT, a local PORT or a Unix socket path:\n\n"+
 		"  zeoraid proxy 127.0.0.1:8100 one:8100 two:8100 three:8100\n\n"+
 		"TLS passes through: clients and servers verify each other's certificates. The proxy\n"+
-		"needs -ssl-certificate and -ssl-authenticate for its own health checks.\n"+
+		"needs -ssl-certificate and -ssl-authenticate for its own health checks.\n\n"+
+		"With -cache-size, the proxy answers loads from a cache that the server fills by reading\n"+
+		"ahead, and keeps its clients connected during a failover. TLS then ends at the proxy:\n"+
+		"clients connect without it, and LISTEN must be local.\n\n"+
 		"\"zeoraid door\" is an alias of this command.\n"+
 		"Exit status: 0 stopped by a signal, 2 cannot listen or failed, 3 usage error.")
+	set.Func("cache-size", "`SIZE` of a memory cache for all clients, such as 256MB; by default the proxy only relays", f.setCacheSize)
 	set.StringVar(&f.tls.Certificate, "ssl-certificate", "", "PEM `FILE` with the proxy's client certificate, for servers that use <ssl>")
 	set.StringVar(&f.tls.Key, "ssl-key", "", "PEM `FILE` with the private key, if the certificate file does not contain it")
 	set.StringVar(&f.tls.Authenticate, "ssl-authenticate", "", "PEM `FILE` with the CA of the servers' certificates; by default the system's CAs")
@@ -71,6 +78,16 @@ func (e env) proxy(ctx context.Context, args []string) int {
 	return exitClean
 }
 
+// minCacheSize rejects a size whose unit was forgotten.
+const minCacheSize = 1 << 20
+
+func (f *proxyFlags) setCacheSize(text string) error {
+	if strings.Contains(text, "/") || rateFlag(&f.cacheBytes, 1)(text) != nil || f.cacheBytes > 0 && f.cacheBytes < minCacheSize {
+		return errors.New("expected 0, or a size of at least 1MB, such as 256MB or 2GB")
+	}
+	return nil
+}
+
 // options parses the addresses and the TLS flags. It does not contact the servers, which may start
 // later.
 func (f proxyFlags) options(addresses []string) (listen config.Address, o door.Options, err error) {
@@ -91,11 +108,15 @@ func (f proxyFlags) options(addresses []string) (listen config.Address, o door.O
 		}
 		o.Servers = append(o.Servers, a.String())
 	}
+	o.CacheBytes = f.cacheBytes
+	o.Name, _ = os.Hostname() // the default will do
 	switch {
 	case f.tls == config.TLS{}:
 		return listen, o, nil
 	case f.tls.Certificate == "":
 		return listen, o, errors.New("-ssl-certificate is missing: servers that use TLS require a client certificate")
+	case f.cacheBytes > 0 && listen.Path == "" && listen.Host != "localhost" && !net.ParseIP(listen.Host).IsLoopback():
+		return listen, o, fmt.Errorf("with -cache-size, anyone who reaches %s would use the proxy's certificate; listen on loopback or a Unix socket", listen)
 	}
 	if o.TLS, err = f.tls.ClientConfig(); err != nil {
 		return listen, o, fmt.Errorf("load TLS configuration: %w", err)

@@ -63,6 +63,12 @@ func TestDoorPassesEverythingOn(t *testing.T) {
 	}{
 		{name: "TCP", server: "127.0.0.1:0", door: "0"},
 		{name: "Unix sockets", server: filepath.Join(dir, "server"), door: filepath.Join(dir, "door")},
+		{name: "cache, Unix sockets", server: filepath.Join(dir, "server2"), door: filepath.Join(dir, "door2"), flags: []string{"-cache-size", "1MB"}},
+		{
+			name: "cache, TLS to the server", server: "127.0.0.1:0", door: "0",
+			ssl:   fmt.Sprintf("<ssl>\n certificate %s\n key %s\n authenticate %s\n</ssl>", certificate, key, certificate),
+			flags: []string{"-cache-size", "64MB", "-ssl-certificate", certificate, "-ssl-key", key, "-ssl-authenticate", certificate},
+		},
 		{
 			name: "TLS", server: "127.0.0.1:0", door: "0", tls: secure,
 			ssl:   fmt.Sprintf("<ssl>\n certificate %s\n key %s\n authenticate %s\n</ssl>", certificate, key, certificate),
@@ -108,7 +114,9 @@ func TestDoorPassesEverythingOn(t *testing.T) {
 func TestDoorSaysWhatIsWrong(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
-		"8100":                         "SERVER is missing",
+		"8100":                          "SERVER is missing",
+		"-cache-size 256 8100 one:8100": "at least 1MB",
+		"-cache-size 1GB -ssl-certificate k 192.0.2.1:8100 one:8100": "listen on loopback",
 		"8100 one":                     "such as one:8100",
 		"8100 one:x":                   `the port "x"`,
 		"8100 8100":                    "is the proxy's own listen address",

@@ -209,7 +209,7 @@ func (s *servedStorage) readGap(ctx context.Context, own storage.Storage, seen, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, gapTimeout)
 	defer cancel()
-	broken := &gapError{s.name, seen}
+	broken := &gapError{storage: s.name, last: seen}
 	found := seen == 0
 	for txn, err := range own.Iterate(ctx, seen, last) {
 		switch {

@@ -3,7 +3,7 @@
 // A [Gateway] owns the listeners and one ZEO server, which outlive changes of the leader. While its
 // host leads, the server uses the leader's storages directly. Otherwise each storage follows the
 // leader over a link: commits are forwarded, invalidations are relayed in order, and loads come from
-// a local backend whenever that provably holds the snapshot. Rules W1 to W10 in docs/rules.md
+// a local backend whenever that provably holds the snapshot. Rules W1 to W11 in docs/rules.md
 // describe what keeps this safe; internal/gatewaymodel is their model.
 //
 //	gateway.go   changes of role
@@ -12,6 +12,7 @@
 //	follow.go    finding the leader, and resuming after a gap
 //	link.go      the connections to one leader
 //	commit.go    forwarded transactions and their outcomes
+//	proxy.go     a gateway on an application host, with a cache instead of a backend
 package gateway
 
 import (
@@ -26,6 +27,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -91,6 +93,7 @@ const (
 type Gateway struct {
 	cfg     Config
 	log     *slog.Logger
+	adopted *relay.Settings         // nil unless the gateway is a proxy
 	current atomic.Pointer[service] // nil unless clients are served
 	// held passes accepted connections to the server once it can answer. ZEO clients abandon an
 	// address that accepts and then closes, so connections wait here even between two services.
@@ -105,12 +108,17 @@ const maxHeld = 1024
 
 // New returns a gateway that has begun to look for the leader. The caller must call Shutdown.
 func New(cfg Config) *Gateway {
+	g := newGateway(cfg)
+	g.startFollowing()
+	return g
+}
+
+func newGateway(cfg Config) *Gateway {
 	cfg.Timeout, cfg.Silence = cmp.Or(cfg.Timeout, defaultTimeout), cmp.Or(cfg.Silence, defaultSilence)
 	g := &Gateway{cfg: cfg, log: cfg.ZEO.Logger, held: make(chan net.Conn, maxHeld)}
 	if g.log == nil {
 		g.log = slog.New(slog.DiscardHandler)
 	}
-	g.startFollowing()
 	return g
 }
 
@@ -277,8 +285,12 @@ func (g *Gateway) follow(ctx context.Context) {
 type gapError struct {
 	storage string
 	last    storage.TID
+	reason  string // empty if transactions are missing
 }
 
 func (e *gapError) Error() string {
+	if e.reason != "" {
+		return e.reason
+	}
 	return fmt.Sprintf("storage %s: the leader cannot list the transactions after %v; clients must verify their caches", e.storage, e.last)
 }

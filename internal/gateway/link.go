@@ -79,7 +79,7 @@ func (l *link) connect(ctx context.Context, feed *link) (*connection, error) {
 	opts.ReadOnly, opts.ReadOnlyFallback = false, true // the server in front enforces its own setting
 	opts.DialTimeout, opts.CallTimeout, opts.SilenceTimeout = cfg.Silence, callTimeout, cfg.Silence
 	if feed == nil {
-		opts.CacheBytes, opts.SilenceTimeout = 0, sideSilence*cfg.Silence
+		opts.CacheBytes, opts.ReadAhead, opts.SilenceTimeout = 0, false, sideSilence*cfg.Silence
 	}
 	opts.TempDir = cmp.Or(cfg.TempDirs[l.s.name], opts.TempDir)
 	dial := opts.Dial
@@ -191,20 +191,21 @@ func (l *link) followed(request relay.Follow, reply zeowire.Value) error {
 		return err
 	}
 	s := l.s
-	if !leader.Continuous {
-		return l.broken(request.After)
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if reason := s.cannotContinueLocked(leader); reason != "" || !leader.Continuous {
+		return l.broken(request.After, reason)
+	}
 	l.id, l.following = leader.Link, true
 	s.leaderReads.Add(1)
 	s.resumeLocked(&source{storage: l.feed.Storage, starter: l.feed.Storage, link: l}, leader, l.state, missed)
 	return nil
 }
 
-// broken ends the link and the service, because the invalidations after last are incomplete.
-func (l *link) broken(last storage.TID) error {
-	err := &gapError{l.s.name, last}
+// broken ends the link and the service, for reason or, if that is empty, because the invalidations
+// after last are incomplete.
+func (l *link) broken(last storage.TID, reason string) error {
+	err := &gapError{l.s.name, last, reason}
 	l.fail(err)
 	return err
 }
@@ -367,7 +368,7 @@ func (c *connection) Invalidated(inv storage.Invalidation) error {
 	switch last := l.s.view.Load().last; {
 	case !l.following:
 	case inv.TID <= last: // the leader has learned of a transaction too late
-		return l.broken(last)
+		return l.broken(last, "")
 	default:
 		l.s.relayLocked(inv)
 	}
@@ -392,6 +393,9 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 		var state relay.State
 		if err := relay.Decode(args[0], &state); err != nil {
 			return err
+		}
+		if l.following && state.Horizon > l.state.Horizon {
+			c.Packed() // only a pack by a client is reported with a size
 		}
 		l.state = state
 		l.applyStateLocked()

@@ -23,7 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// Clients on all hosts increment a few counters, so that different clients often commit identical
+// Clients on all hosts and behind two caching proxies increment a few counters, so that different clients often commit identical
 // data. Meanwhile leaders die or step down, wires lose bytes and break, and backends are dropped.
 // Everything that the clients saw is then compared with the final log. RAIDSTORAGE_GATEWAY_HISTORIES
 // sets the number of histories.
@@ -76,8 +76,9 @@ func (h *history) run(seed uint64) {
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer stop()
-	for i := range 6 {
-		clients.Go(func() { h.work(ctx, h.hosts[i%3], fmt.Sprint("client ", i), rand.New(rand.NewPCG(seed, uint64(i)))) })
+	fronts := append(slices.Clone(h.hosts), h.startProxy("proxy a"), h.startProxy("proxy b"))
+	for i := range 2 * len(fronts) {
+		clients.Go(func() { h.work(ctx, fronts[i/2], fmt.Sprint("client ", i), rand.New(rand.NewPCG(seed, uint64(i)))) })
 	}
 	random := rand.New(rand.NewPCG(seed, 100))
 	for range faultsPerHistory {

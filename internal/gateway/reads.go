@@ -294,5 +294,8 @@ func (s *servedStorage) Pack(ctx context.Context, opts storage.PackOptions) erro
 	if err != nil {
 		return err
 	}
+	if v.link != nil {
+		defer v.link.feed.Packed() // the reply may overtake the feed's report of the pack
+	}
 	return storage.Forwarder{Inner: leader}.Pack(ctx, opts)
 }

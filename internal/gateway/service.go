@@ -284,7 +284,7 @@ func (v *service) startWhenFollowing(ctx context.Context) error {
 	}
 	if err == nil {
 		v.g.current.Store(v)
-		v.g.log.Info("serving clients as a standby")
+		v.g.log.Info("serving clients through the leader")
 	}
 	return err
 }

@@ -14,6 +14,7 @@ import (
 // and the name of a storage, which only a server that commits by itself accepts. One connection is
 // the feed, and the others join it:
 //
+//	gateway  gateway_settings() -> Settings                for a proxy, which has no configuration
 //	gateway  gateway_follow(Follow) -> (Followed, missed)  makes this connection the feed
 //	gateway  gateway_join(link)                            no invalidations; closed with the feed
 //	gateway  gateway_sync(full)                            answered after every earlier invalidation
@@ -28,14 +29,15 @@ import (
 const (
 	Prefix = "\x00gateway:"
 
-	MethodFollow  = "gateway_follow"
-	MethodJoin    = "gateway_join"
-	MethodSync    = "gateway_sync"
-	MethodOrigin  = "gateway_origin"
-	MethodState   = "gateway_state"
-	MethodFinish  = "gateway_finish"
-	MethodClients = "gateway_clients"
-	MethodReport  = "gateway_report"
+	MethodSettings = "gateway_settings"
+	MethodFollow   = "gateway_follow"
+	MethodJoin     = "gateway_join"
+	MethodSync     = "gateway_sync"
+	MethodOrigin   = "gateway_origin"
+	MethodState    = "gateway_state"
+	MethodFinish   = "gateway_finish"
+	MethodClients  = "gateway_clients"
+	MethodReport   = "gateway_report"
 )
 
 // Slots limits the transactions that a gateway forwards at a time. A token modulo Slots is the slot
@@ -61,6 +63,7 @@ type Followed struct {
 	// Continuous reports that the reply lists every transaction after Follow.After.
 	Continuous bool     `json:"continuous"`
 	Finishes   []Finish `json:"finishes"` // the last of each slot of the session
+	Settings   Settings `json:"settings"`
 }
 
 // Finish is the outcome of a forwarded transaction that began to finish.

@@ -41,6 +41,7 @@ func starters() []string {
 		"internal/gateway/service.go spawn",                         // service.close waits
 		"internal/gateway/service.go follow",                        // waits itself
 		"internal/gateway/follow.go findLeader",                     // waits itself
+		"internal/gateway/proxy.go RunProxy",                        // waits itself
 		"internal/gateway/link.go run",                              // waits itself
 		"cluster/runner.go Run",                                     // waits itself
 		"cluster/tenure.go lead",                                    // waits itself
@@ -58,6 +59,7 @@ func starters() []string {
 		"cluster/internal/remote/session.go revoke",                 // Exporter.Close waits
 		"etcd/health.go Warning",                                    // waits itself
 		"etcd/health.go check",                                      // waits itself
+		"door/cache.go monitorCandidate",                            // waits itself
 		"door/door.go Serve",                                        // waits itself
 		"door/door.go accept",                                       // Serve waits
 		"door/leader.go findLeader",                                 // waits itself

@@ -43,7 +43,7 @@ func mayImport(from, to string) bool {
 	case in(to, "cluster"):
 		return in(from, "cluster", "etcd", "internal/lineartest")
 	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
-		return in(from, "cluster", "internal/gateway")
+		return in(from, "cluster", "door", "internal/gateway")
 	}
 	return in(from, "storagetest", "internal/mirrortest") && in(to, "memstorage", "storagetest")
 }

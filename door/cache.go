@@ -1,0 +1,130 @@
+package door
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/gateway"
+	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// With Options.CacheBytes, the proxy serves clients from a gateway whenever the leader accepts one. It
+// relays to any other server, so that applications keep working during an upgrade or a partial outage.
+
+const (
+	// failoverTimeout is how long the gateway keeps its clients without a leader.
+	failoverTimeout = 15 * time.Second
+	// standbyDelay is how long the proxy looks for the leader before it relays to a standby, and the
+	// delay between further searches.
+	standbyDelay = 2 * time.Second
+	// clientMemory limits the memory for messages and transactions in transit.
+	clientMemory = 256 << 20
+)
+
+// These are the reasons for relaying.
+var (
+	errNoGateways = errors.New("caching requires zeoraid 0.3.0 or later on the server")
+	errStandby    = errors.New("the server is a standby or a proxy, and the leader is not listed or not reachable")
+)
+
+// candidate is a server that can take clients.
+type candidate struct {
+	server   string
+	settings *relay.Settings // nil unless it accepts a gateway
+	refusal  error           // why it does not, if the proxy has a cache
+}
+
+// examine connects to a server to find out how it can take clients.
+func (d *proxy) examine(ctx context.Context, server string) (candidate, error) {
+	c := candidate{server: server}
+	if d.CacheBytes == 0 {
+		l, err := d.connect(ctx, server, time.Now().Add(responseTimeout))
+		if err == nil {
+			l.close()
+		}
+		return c, err
+	}
+	l, err := d.register(ctx, server, relay.Prefix)
+	if refusal, ok := errors.AsType[*zeowire.Exception](err); ok {
+		switch refusal.Class {
+		case zeowire.ClassValueError: // no storage has the gateway's name
+			c.refusal, err = errNoGateways, nil
+		case zeowire.ClassStorageTxn:
+			c.refusal, err = errStandby, nil
+		}
+		return c, err
+	}
+	if err != nil {
+		return c, err
+	}
+	defer l.close()
+	c.settings = new(relay.Settings)
+	return c, l.readSettings(c.settings)
+}
+
+func (l *probeConn) readSettings(settings *relay.Settings) error {
+	if err := l.nc.SetDeadline(time.Now().Add(responseTimeout)); err != nil {
+		return err
+	}
+	if err := l.send(l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), relay.MethodSettings))); err != nil {
+		return err
+	}
+	l.frames.SetLimit(maxStatus)
+	reply, err := l.awaitReply()
+	if err != nil {
+		return err
+	}
+	return relay.Decode(reply, settings)
+}
+
+// runGateway serves the clients from a gateway until that has to disconnect them, or ctx is done.
+func (d *proxy) runGateway(ctx context.Context, settings relay.Settings) {
+	cfg := gateway.Config{
+		Leaders: func() ([]string, error) { return d.Servers, nil },
+		Timeout: failoverTimeout,
+		ZEO:     zeoserver.Config{Logger: d.Logger, MaxConnections: d.MaxClients, MemoryBytes: clientMemory},
+		Client:  zeoclient.Options{Dial: d.dial, CacheBytes: d.CacheBytes, Label: d.Name},
+	}
+	err := gateway.RunProxy(ctx, cfg, settings, func(server *zeoserver.Server) {
+		if server == nil {
+			d.setLeader(nil)
+		} else {
+			d.setLeader(&leader{gateway: server})
+		}
+	})
+	if ctx.Err() == nil {
+		d.Logger.Warn("dropped the cache and disconnected the clients", "reason", err)
+		_ = backoff.Sleep(ctx, retryInterval)
+	}
+}
+
+// monitorCandidate is like monitor. For a standby it also returns when the leader can be reached.
+func (d *proxy) monitorCandidate(ctx context.Context, c candidate) error {
+	if c.refusal != nil {
+		d.Logger.Warn("relaying without the cache", "server", c.server, "reason", c.refusal)
+	}
+	if !errors.Is(c.refusal, errStandby) {
+		return d.monitor(ctx, c.server)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	var searching sync.WaitGroup
+	defer searching.Wait()
+	for _, server := range d.Servers {
+		searching.Go(func() {
+			for backoff.Sleep(ctx, standbyDelay) == nil {
+				if found, err := d.examine(ctx, server); err == nil && found.settings != nil {
+					cancel(fmt.Errorf("%s is now the leader", server))
+				}
+			}
+		})
+	}
+	cancel(d.monitor(ctx, c.server))
+	return context.Cause(ctx)
+}
