@@ -146,10 +146,14 @@ func (t *tidSource) ensureHeadroom(ctx context.Context, last TID) error {
 	}
 	step := stepAfter(tid, t.now(clock, last))
 	from, err := t.reserve(ctx, tid, step)
-	if err == nil {
-		t.mark.Store(uint64(from.TID + step))
+	if err != nil {
+		return err
 	}
-	return err
+	if uint64(from.TID) != t.mark.Load() {
+		t.last.Store(uint64(from.TID)) // another server may have reserved the tids in between (rule C2)
+	}
+	t.mark.Store(uint64(from.TID + step))
+	return nil
 }
 
 // nextReserved is like next, but does not depend on the membership store. If the clock has left the

@@ -192,6 +192,19 @@ func TestPreparedTransactionsNeedNoMembershipStore(t *testing.T) {
 	})
 }
 
+func TestPreparedTransactionsSkipTIDsThatOthersHaveReserved(t *testing.T) {
+	withPreparing(t, 2, func(t *testing.T, p *preparing) {
+		time.Sleep(time.Hour) // the first reservation has run out
+		taken := raidstorage.TIDFromTime(time.Now().Add(time.Minute))
+		if _, err := p.Register.Reserve(t.Context(), raidstorage.Marks{TID: taken}, raidstorage.Marks{}); err != nil {
+			t.Fatal(err)
+		}
+		if tid := p.finish(p.prepare(true, store(1))); tid <= taken {
+			t.Errorf("the tid %v is in a range that another server has reserved, up to %v", tid, taken)
+		}
+	})
+}
+
 func TestPrepareNeedsEveryBackendAndOneToSpare(t *testing.T) {
 	withPreparing(t, 3, func(t *testing.T, p *preparing) {
 		p.disks[2].full.Store(true)
