@@ -211,6 +211,7 @@ func (p *packer) switchFiles() error {
 		s.index, s.end, s.tail, s.checksums = p.index, end, end, checksumState{durableEnd: end}
 		s.packed.end, s.packed.last = end, last
 	})
+	s.reserved.end = 0 // an offset in the old file
 	p.outcome, p.after = "packed", end
 	if err == nil {
 		p.installIndex()

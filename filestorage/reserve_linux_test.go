@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -33,25 +34,15 @@ func TestReserveAllocatesWithoutChangingTheFile(t *testing.T) {
 			t.Errorf("%s: %d bytes are allocated", when, got)
 		}
 	}
-	abortVote := func() { // truncates the file
-		t.Helper()
-		txn, err := s.Begin(t.Context(), storage.Meta{})
-		if err == nil {
-			_, err = txn.Vote(t.Context())
-		}
-		if err != nil || txn.Abort(t.Context()) != nil {
-			t.Fatal(err)
-		}
-	}
 	r, err := s.Reserve(t.Context(), s, nil, size)
 	if err != nil {
 		t.Fatalf("the temporary directory must be on ext4, XFS or tmpfs: %v", err)
 	}
 	want("reserved", true)
-	abortVote()
+	abortVote(t, s)
 	want("after an abort", true)
 	r.Release()
-	abortVote()
+	abortVote(t, s)
 	want("released", false)
 
 	if err := os.Remove(path); err != nil {
@@ -60,6 +51,41 @@ func TestReserveAllocatesWithoutChangingTheFile(t *testing.T) {
 	_, err = s.Reserve(t.Context(), s, nil, 1)
 	if _, refused := errors.AsType[*storage.ReadOnlyError](err); !refused {
 		t.Errorf("Reserve in a deleted file returned %v", err)
+	}
+}
+
+// The host of a remote backend can still hold a reservation when a pack has shrunk the file.
+func TestReservationsDoNotRegrowAPackedFile(t *testing.T) {
+	t.Parallel()
+	const size = 2 << 20
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s := openFor(t, path, filestorage.Options{})
+	put(t, s, 1, strings.Repeat("x", size))
+	last := put(t, s, 1, "small")
+	r, err := s.Reserve(t.Context(), s, nil, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Release()
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last}); err != nil {
+		t.Fatal(err)
+	}
+	abortVote(t, s)
+	var st syscall.Stat_t
+	if err := syscall.Stat(path, &st); err != nil || st.Blocks*512 >= size {
+		t.Errorf("a file of %d bytes occupies %d: %v", st.Size, st.Blocks*512, err)
+	}
+}
+
+// abortVote aborts a transaction that has voted, which truncates the file.
+func abortVote(t *testing.T, s storage.Storage) {
+	t.Helper()
+	txn, err := s.Begin(t.Context(), storage.Meta{})
+	if err == nil {
+		_, err = txn.Vote(t.Context())
+	}
+	if err != nil || txn.Abort(t.Context()) != nil {
+		t.Fatal(err)
 	}
 }
 
