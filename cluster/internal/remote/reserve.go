@@ -3,6 +3,7 @@ package remote
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -153,6 +154,12 @@ func (h *rpcHandler) reserve(req rpcRequest) (rejected []storage.OID, err error)
 	plans, err := req.plans()
 	if err = errors.Join(err, req.decode(&args)); err != nil {
 		return nil, err
+	}
+	// The leader's limits may be higher. This host would reject the data, or need a temporary file.
+	for _, limit := range []int64{h.zeo.MaxFrameBytes, h.zeo.StageMemoryBytes, h.zeo.MemoryBytes} {
+		if limit > 0 && args.Size > limit {
+			return nil, &storage.InvalidError{Op: opReserve, Reason: fmt.Sprintf("%d bytes exceed this host's limit of %d", args.Size, limit)}
+		}
 	}
 	r, err := h.session.Reserve(req.ctx, h.session, plans, args.Size)
 	if err == nil {

@@ -11,13 +11,14 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // dialMemory exports a storage in memory, and returns its server and a leader's client.
-func dialMemory(t *testing.T) (*Server, *client) {
+func dialMemory(t *testing.T, cfg zeoserver.Config) (*Server, *client) {
 	t.Helper()
 	e := NewExporter(func(context.Context) (storage.Storage, error) { return memstorage.New("a"), nil })
-	srv := NewServer(ServerConfig{Exporter: func(string) *Exporter { return e }})
+	srv := NewServer(ServerConfig{Exporter: func(string) *Exporter { return e }, ZEO: cfg})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -39,7 +40,7 @@ func dialMemory(t *testing.T) (*Server, *client) {
 func TestShutdownWaitsForReservations(t *testing.T) {
 	t.Parallel()
 	for _, released := range []bool{true, false} {
-		srv, c := dialMemory(t)
+		srv, c := dialMemory(t, zeoserver.Config{})
 		tid, err := mirrortest.Commit(c, 1, "x")
 		if err != nil {
 			t.Fatal(err)
@@ -75,9 +76,31 @@ func TestShutdownWaitsForReservations(t *testing.T) {
 	}
 }
 
+// While max-message-size is being changed, a host may have a lower limit than its leader.
+func TestReserveRefusesWhatTheHostWouldNotReceive(t *testing.T) {
+	t.Parallel()
+	const limit = 1 << 20
+	_, c := dialMemory(t, zeoserver.Config{MaxFrameBytes: limit})
+	for oid, size := range []int{limit, limit - 5*storage.RecordOverhead} {
+		r, refusal := c.Reserve(t.Context(), c, nil, int64(size+5*storage.RecordOverhead))
+		txn, err := c.Begin(t.Context(), storage.Meta{})
+		if err != nil || txn.Store(t.Context(), storage.OID(oid), 0, make([]byte, size)) != nil {
+			t.Fatal(err)
+		}
+		_, err = txn.Vote(t.Context())
+		err = errors.Join(err, txn.Abort(t.Context()))
+		if (refusal == nil) != (err == nil) || errors.Is(refusal, errors.ErrUnsupported) {
+			t.Errorf("%d bytes: Reserve returned %v, and the vote %v", size, refusal, err)
+		}
+		if refusal == nil {
+			r.Release()
+		}
+	}
+}
+
 func TestReservationsWithOlderHosts(t *testing.T) {
 	t.Parallel()
-	_, c := dialMemory(t)
+	_, c := dialMemory(t, zeoserver.Config{})
 	if m, err := c.call(t.Context(), capReserve, message{Say: opHasReserve}, nil); string(m.With) != "false" || err != nil {
 		t.Errorf("an older leader asked whether it may give early votes, and got %s, %v", m.With, err)
 	}

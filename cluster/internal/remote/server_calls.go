@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // rpcHandler executes the calls of one RPC connection, one at a time.
 type rpcHandler struct {
 	*rpcConn
 	session    *session
+	zeo        *zeoserver.Config // of the server on which the session's transactions vote
 	calls      chan rpcRequest
 	staged     storage.StagedPack // the pack staged on this connection, if any
 	blob       storage.BlobMend   // the blob staged on this connection, if any
@@ -33,7 +35,7 @@ type rpcRequest struct {
 func (s *Server) serveRPC(nc net.Conn, sess *session) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	defer cancel()
-	h := &rpcHandler{rpcConn: newRPCConn(nc, 0), session: sess, calls: make(chan rpcRequest)}
+	h := &rpcHandler{rpcConn: newRPCConn(nc, 0), session: sess, zeo: &s.cfg.ZEO, calls: make(chan rpcRequest)}
 	s.wg.Go(func() {
 		defer cancel()
 		h.readLoop(ctx)
