@@ -270,3 +270,16 @@ func TestLoadAheadRejectsMalformedArguments(t *testing.T) {
 	side.must("set_held", long)
 	side.expectAhead(side.begin("load_ahead", oid(100), tid(t1+1), number(-1<<63), long, number(-1)), t1, span(0, t1, 0))
 }
+
+// A standby waits for the next leader, and its clients must not take it for hung.
+func TestAliveIsAnsweredWithoutALeader(t *testing.T) {
+	var l lead
+	s := serveOne(t, memstorage.New("m"), zeoserver.Config{Fresh: l.fresh})
+	main := s.connect(t)
+	side := s.sideChannel(t, main, zeowire.Pickle)
+	l.set(nil, make(chan struct{}))
+	main.begin("ping")
+	l.waits(t, s, 1)
+	main.must("alive")
+	side.must("alive")
+}

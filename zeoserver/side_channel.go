@@ -58,10 +58,19 @@ func (c *conn) lookupReadAhead(name string) (m method, ok bool) {
 		m, ok = method{1, 1, (*conn).setHeld}, c.store != nil
 	case readahead.AttachLoads:
 		m, ok = method{1, 1, (*conn).attachLoads}, c.store == nil
+	case readahead.Alive:
+		m, ok = method{0, 0, (*conn).alive}, c.store != nil
 	case zeowire.Ping:
 		m, ok = method{0, 0, (*conn).ping}, c.store != nil
 	}
 	return m, ok && c.legacy == ""
+}
+
+// alive shows that the process responds. Unlike ping it does not wait for a leader, so a client can
+// tell a failover from a hung server.
+func (c *conn) alive(k call, _ *arguments) error {
+	k.reply(zeowire.None())
+	return nil
 }
 
 // attachLoads makes c a side channel.

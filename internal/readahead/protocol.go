@@ -11,6 +11,7 @@ const (
 	InfoKey = "raidstorage.read_ahead" // in the reply to get_info; its value is (Version, token)
 	Version = 1
 
+	Alive       = "alive"
 	AttachLoads = "attach_loads"
 	LoadAhead   = "load_ahead"
 	SetHeld     = "set_held"
