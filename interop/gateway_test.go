@@ -137,6 +137,7 @@ func TestClientsOutlastChangesOfTheLeader(t *testing.T) {
 	}
 	f := newFamily(ctx, t, hosts[2].zeo, 3)
 	f.think = 10 * time.Millisecond
+	f.mixClients()
 	for i, client := range f.clients {
 		client.address = hosts[i].zeo
 	}

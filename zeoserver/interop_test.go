@@ -5,6 +5,7 @@ package zeoserver_test
 import (
 	"bufio"
 	"context"
+	"errors"
 	"net"
 	"os"
 	"os/exec"
@@ -198,6 +199,40 @@ db.close()
 	unsure.until(t, "the client", func(s zeoserver.Status) bool { return s.Connections == 1 })
 	in.Write([]byte("\n"))
 	says("committed")
+	if err := cmd.Wait(); err != nil {
+		t.Errorf("%v\n%s", err, &stderr)
+	}
+}
+
+// During a failover, a standby answers no ping and greets no new connection.
+func TestReadAheadClientWaitsForTheNextLeader(t *testing.T) {
+	t.Parallel()
+	var l lead
+	srv := serve(t, zeoserver.Config{Fresh: l.fresh})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, os.Getenv("RAIDSTORAGE_PYTHON"), "-c", `
+import sys, threading, zeoraid.client
+storage = zeoraid.client.ClientStorage(("127.0.0.1", int(sys.argv[1].rsplit(":", 1)[1])), server_timeout=2)
+print(flush=True)
+sys.stdin.readline()
+threading.Timer(4, print, kwargs={"flush": True}).start()
+storage.ping()
+storage.close()
+`, srv.addr)
+	var stderr strings.Builder
+	cmd.Env, cmd.Stderr = append(os.Environ(), "PYTHONPATH=../packaging/wheel"), &stderr
+	in, inErr := cmd.StdinPipe()
+	out, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	lines, elected := bufio.NewScanner(out), make(chan struct{})
+	lines.Scan()
+	l.set(nil, elected)
+	in.Close()
+	lines.Scan() // twice the client's timeout has passed
+	close(elected)
 	if err := cmd.Wait(); err != nil {
 		t.Errorf("%v\n%s", err, &stderr)
 	}

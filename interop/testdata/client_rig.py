@@ -71,14 +71,15 @@ def needs_read_ahead(test):
 
 
 class Server:
-    """A zeoraid process with one file storage."""
+    """A zeoraid process with one file storage, or with a mirror of one."""
 
-    def __init__(self, address="127.0.0.1:0", zeo="", data="data"):
+    def __init__(self, address="127.0.0.1:0", zeo="", data="data", mirror=False):
         os.makedirs(data, exist_ok=True)
         with open(data + ".conf", "w") as conf:
             conf.write(f"<zeo>\n address {address}\n {zeo}\n</zeo>\n")
             conf.write(f"<admin>\n address {os.path.abspath(data)}.admin\n</admin>\n")
-            conf.write(f"<filestorage 1>\n path {data}/Data.fs\n</filestorage>\n")
+            backend = f"<filestorage 1>\n path {data}/Data.fs\n</filestorage>\n"
+            conf.write(f"<raidstorage 1>\n{backend}</raidstorage>\n" if mirror else backend)
         self.process = subprocess.Popen(["zeoraid", "serve", "-C", data + ".conf"], stdout=subprocess.PIPE, text=True)
         listening = self.process.stdout.readline().split()[3].rstrip(",")
         host, _, port = listening.rpartition(":")
@@ -93,10 +94,11 @@ class Server:
 class Link:
     """One connection through a Relay."""
 
-    def __init__(self, client, server, held):
+    def __init__(self, client, server, held, hold_after):
         self.sockets = client, server
         self.flowing = threading.Event()  # while it is clear, data from the server waits
         self.waiting = threading.Event()  # such data has arrived
+        self.hold_after = hold_after  # if the client sends these bytes, flowing is cleared
         self.replacement = None  # if set, it is sent instead of the server's data
         if not held:
             self.flowing.set()
@@ -112,6 +114,8 @@ class Link:
                         self.waiting.set()
                     self.flowing.wait()
                     data = self.replacement or data
+                elif self.hold_after and self.hold_after in data:
+                    self.flowing.clear()
                 target.sendall(data)
         with contextlib.suppress(OSError):
             target.shutdown(socket.SHUT_WR)
@@ -135,6 +139,7 @@ class Relay:
     def __init__(self, target):
         self.target = target  # None to close new connections
         self.hold_new = False
+        self.hold_after = None  # for new links
         self.links = []
         self.accepted = 0
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -149,7 +154,8 @@ class Relay:
                 if self.target is None:
                     client.close()
                 else:
-                    self.links.append(Link(client, socket.create_connection(self.target), self.hold_new))
+                    server = socket.create_connection(self.target)
+                    self.links.append(Link(client, server, self.hold_new, self.hold_after))
 
     def close(self):
         self.listener.shutdown(socket.SHUT_RDWR)

@@ -41,8 +41,8 @@ TIMEOUT = 1.5
 SILENCE = 2.5 * TIMEOUT
 
 
-def in_background(function, *args):
-    return concurrent.futures.ThreadPoolExecutor(1).submit(function, *args)
+def in_background(function, *args, **options):
+    return concurrent.futures.ThreadPoolExecutor(1).submit(function, *args, **options)
 
 
 def reconnect(storage, action):
@@ -77,6 +77,33 @@ class Consistency(Case):
     def undo(self, db):
         with db.transaction() as connection:
             db.undo(db.undoLog(0, 1)[0]["id"], connection.transaction_manager.get())
+
+    @needs_read_ahead
+    def test_own_restore(self):
+        server = self.serve()
+        writer = self.fill(server.address)
+        db = self.db(server.address)
+        self.read_ahead(db)
+        txn, tid = TransactionMetaData(), snapshot(db.storage)
+        db.storage.tpc_begin(txn, tid)
+        for oid in self.oids:
+            db.storage.restore(oid, tid, writer.storage.load(oid)[0], "", None, txn)
+        db.storage.tpc_vote(txn)
+        db.storage.tpc_finish(txn)
+        self.assertEqual({db.storage.loadBefore(oid, snapshot(db.storage))[1] for oid in self.oids}, {tid})
+
+    @needs_read_ahead
+    def test_rewind(self):
+        server = self.serve(mirror=True)
+        writer = self.fill(server.address)
+        first = writer.lastTransaction()
+        assign(writer, 1)
+        db = self.db(server.address, server_sync=True)
+        self.read_ahead(db)
+        rewind = ["zeoraid", "rewind", "-admin", os.path.abspath("data.admin"), "-to", first.hex(), "-yes"]
+        subprocess.run(rewind, check=True, stdout=subprocess.DEVNULL)
+        self.assertEqual(values(db), [0] * 20)
+        self.assert_cache_is_current(db.storage, writer)
 
     def held_load(self, storage, relay):
         """Starts a load of the root, and returns once the server has computed the reply."""
@@ -320,15 +347,16 @@ class Connections(Case):
     def test_fork(self):
         server = self.serve()
         self.fill(server.address)
-        db = self.db(server.address, cache="parent.zec")
+        db = self.db(server.address, cache="parent.zec", server_sync=True)
         child = os.fork()
         if child == 0:
             status = 1
             try:
                 signal.alarm(DEADLINE)
                 with self.assertRaisesRegex(ClientDisconnected, "open it again after a fork"):
-                    values(db)
+                    db.storage.sync()
                 self.assertRaises(ClientDisconnected, db.storage.tpc_begin, TransactionMetaData())
+                self.assertRaises(ClientDisconnected, db.storage.loadBefore, z64, snapshot(db.storage))
                 db.close()
                 own = self.db(server.address)
                 assign(own, 1)
@@ -404,6 +432,23 @@ class Failures(Case):
         self.assertEqual(in_background(values, db).result(DEADLINE), [0] * 20)
         self.assertIn(str(standby.address[1]), db.storage.sortKey())
 
+    def test_server_hangs_during_registration(self):
+        """The waits overlap, to save time."""
+        server = self.serve()
+        self.fill(server.address)
+        cases = []
+        for call in b"register", b"get_info":
+            hung, other = self.relay(server.address), self.relay(server.address)
+            hung.hold_after, other.hold_new = call, True
+            opening = in_background(self.open, [hung.address, other.address], server_timeout=TIMEOUT)
+            wait_until(lambda hung=hung, other=other: other.links and hung.links and hung.links[0].waiting.is_set())
+            other.hold_new = False
+            cases.append((opening, other))
+        for opening, other in cases:
+            storage = opening.result(DEADLINE)
+            self.assertIn(str(other.address[1]), storage.sortKey())
+            self.assertEqual(values(ZODB.DB(storage)), [0] * 20)
+
     def test_silent_network_failure_with_another_server(self):
         address, stop = ZEO.server(port=("127.0.0.1", 0))
         self.addCleanup(stop)
@@ -424,7 +469,7 @@ class NoFalseAlarms(Case):
         self.addCleanup(stop)
         relays = [self.relay(target) for target in (server.address, server.address, address)]
         slow_main, slow_load, slow_runzeo = (self.db(r.address, server_timeout=TIMEOUT) for r in relays)
-        slow_vote = self.db(server.address, server_timeout=TIMEOUT)
+        slow_vote, slow_pack = (self.db(server.address, server_timeout=TIMEOUT) for _ in range(2))
 
         blocker = begin(writer)
         blocker.root()["items"][0]["value"] = 1
@@ -434,9 +479,10 @@ class NoFalseAlarms(Case):
         held = relays[0].links[0], relays[1].links[1], relays[2].links[0]
         for link in held:
             link.flowing.clear()
+        relays[0].target = None  # as at the connection limit
         slow_load.storage._cache.clear()
         calls = [in_background(db.storage.ping) for db in (slow_main, slow_runzeo)]
-        calls.append(in_background(assign, slow_vote, 2))
+        calls += in_background(assign, slow_vote, 2), in_background(slow_pack.pack)
         self.assertEqual(in_background(values, slow_load).result(DEADLINE), [0] * 20)  # on the main connection
         time.sleep(SILENCE - TIMEOUT)
         self.assertFalse(any(call.done() for call in calls))
@@ -446,7 +492,7 @@ class NoFalseAlarms(Case):
             link.flowing.set()
         for call in calls:
             call.result(DEADLINE)
-        for db in slow_main, slow_load, slow_runzeo, slow_vote:
+        for db in slow_main, slow_load, slow_runzeo, slow_vote, slow_pack:
             self.assertEqual(db.storage._connection_generation, 1)
 
     def test_busy_interpreter(self):

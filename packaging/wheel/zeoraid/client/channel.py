@@ -140,9 +140,7 @@ class ChannelPool:
                 sock = self._open()
             revisions = self._load(sock, oid, before)
             done, sock = sock, None
-            self._idle.append(done)
-            if self._closed:
-                self._close_idle()
+            self._release(done)
             return revisions
         except Exception as error:  # noqa: BLE001 - unpickling can raise anything
             if sock is not None:  # the idle channels have probably failed too
@@ -175,11 +173,19 @@ class ChannelPool:
         return revisions
 
     def probe(self) -> bool:
-        """Reports whether the server responds on a new channel and still knows the main connection."""
+        """Reports whether the server responds on a channel and still knows the main connection."""
+        sock = None
         try:
-            self._discard(self._open())
+            try:
+                sock = self._idle.pop()  # the server opens none during a failover or at its connection limit
+            except IndexError:
+                sock = self._open()
+            _call(sock, _message("alive"), OPEN_INTERVALS)
         except Exception:  # noqa: BLE001 - as in load
+            if sock is not None:
+                self._discard(sock)
             return False
+        self._release(sock)
         return True
 
     def _open(self) -> socket.socket:
@@ -218,6 +224,11 @@ class ChannelPool:
             backoff = self._backoff = min(max(2 * self._backoff, MIN_BACKOFF), MAX_BACKOFF)
             self._retry_at = now + backoff
         logger.warning("side channel to %s failed, opening no other for %g s: %r", self._address, backoff, error)
+
+    def _release(self, sock: socket.socket) -> None:
+        self._idle.append(sock)
+        if self._closed:
+            self._close_idle()
 
     def _discard(self, sock: socket.socket) -> None:
         with self._lock:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import threading
 from typing import Any
@@ -40,9 +41,9 @@ def watch_network(protocol: Any, interval: float, committing: bool) -> None:
 class Monitor:
     """Closes a main connection whose server has stopped responding. It runs on ZEO's I/O thread.
 
-    The server answers pings during slow loads, votes and packs. A ping can still queue behind an
-    upload or many loads, so silence is not enough: a new side channel must fail as well. ZEO's own
-    server answers nothing during a long vote, and is not monitored in this way.
+    The server answers the call "alive" during slow loads, votes, packs and failovers. The call can
+    still queue behind an upload or many loads, so silence is not enough: a side channel must fail as
+    well. ZEO's own server answers nothing during a long vote, and is not monitored in this way.
     """
 
     def __init__(self, pool: ChannelPool) -> None:
@@ -70,7 +71,7 @@ class Monitor:
         self._unsent = unsent
         self._silent += 1
         if self._ping is None or self._ping.done():
-            self._ping = self._main.call_sync("ping", ())
+            self._ping = self._main.call_sync("alive", ())
             self._ping.add_done_callback(lambda ping: ping.exception())  # or ZEO logs it after a disconnect
         elif self._silent > INTERVALS_PER_TIMEOUT - OPEN_INTERVALS and not self._probing:
             # The thread ends after a few intervals, or when the pool is closed.
@@ -89,3 +90,59 @@ class Monitor:
         elif self._silent > INTERVALS_PER_TIMEOUT - OPEN_INTERVALS and not self._main.closed:
             logger.error("server %s does not respond, disconnecting", self._main.addr)
             _transport(self._main).abort()
+
+
+class RegistrationMonitor:
+    """Starts over if a server stops responding between its handshake and the end of cache verification.
+
+    ZEO registers with one server at a time, so such a server keeps it from all the others. The
+    monitor runs on ZEO's I/O thread.
+    """
+
+    def __init__(self, io: Any, interval: float) -> None:
+        self._io = io
+        self._interval = interval
+        self._call: object = None  # the future of the unanswered call
+        self._silent = 0  # intervals since that call was first seen
+        self._hung: list[object] = []  # the addresses of the failed attempts since the last connection
+
+    def tick(self) -> None:
+        """Must be called once in each interval."""
+        io = self._io
+        if io.operational:
+            self._hung.clear()
+            return
+        for protocol in (io.protocol, *io.protocols):
+            if protocol is not None and protocol.futures:
+                call = next(iter(protocol.futures.values()))
+                self._call, self._silent = call, (self._silent + 1 if call is self._call else 0)
+                # The timeout doubles with each attempt, so that a server that is only slow succeeds.
+                if self._silent >= INTERVALS_PER_TIMEOUT << self._hung.count(protocol.addr):
+                    self._start_over(protocol)
+                return
+
+    def _start_over(self, hung: Any) -> None:
+        logger.error("server %s does not complete the registration, trying all addresses again", hung.addr)
+        io = self._io
+        self._hung.append(hung.addr)
+        _transport(hung).abort()
+        # Like io.disconnected, which would also fail the calls that wait for a connection.
+        for protocol in (*io.protocols, hung):
+            protocol.close()
+        io.protocol = None
+        if io.ready:
+            io.ready = False
+        io.try_connecting()
+        for protocol in io.protocols:
+            if protocol.addr in self._hung and len(io.protocols) > 1:
+                self._postpone(protocol)
+
+    def _postpone(self, protocol: Any) -> None:
+        """Lets the other servers register first."""
+        register = protocol.finish_connection
+
+        def register_if_open(handshake: bytes) -> None:
+            if not protocol.closed:
+                register(handshake)
+
+        protocol.finish_connection = functools.partial(protocol.loop.call_later, self._interval, register_if_open)

@@ -11,7 +11,7 @@ from ZEO.Exceptions import ClientDisconnected
 
 from zeoraid.client.cache import Revision, TieredCache
 from zeoraid.client.channel import INTERVALS_PER_TIMEOUT, ChannelPool
-from zeoraid.client.monitor import Monitor, watch_network
+from zeoraid.client.monitor import Monitor, RegistrationMonitor, watch_network
 
 if not hasattr(ZEO.asyncio.client, "ClientIO"):
     raise ImportError("zeoraid.client requires ZEO 5.4 or later")
@@ -56,10 +56,12 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         def start_io_thread(addresses: Any, storage: Any, cache: Any, *args: Any, **options: Any) -> Any:
             self._cache = TieredCache(cache)
             runner = factory(addresses, storage, self._cache, *args, **options)
+            self._registration = RegistrationMonitor(runner.client, self._interval)
             runner.loop.call_soon_threadsafe(runner.loop.call_later, self._interval, self._tick, runner.client)
             return runner
 
         super().__init__(*args, _client_factory=start_io_thread, **options)
+        self._call = self._call_unless_forked
 
     def loadBefore(self, oid: bytes, tid: bytes) -> Revision | None:
         if os.getpid() != self._pid:
@@ -84,6 +86,16 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         if os.getpid() != self._pid:
             raise self._forked()
         super().tpc_begin(*args, **options)
+
+    def restore(self, oid: bytes, serial: bytes, data: Any, version: Any, prev_txn: Any, transaction: Any) -> None:
+        super().restore(oid, serial, data, version, prev_txn, transaction)
+        # ZEO does not invalidate what it restores, and the object may have been read ahead (rule Y1).
+        transaction.data(self).store(oid, None)
+
+    def _call_unless_forked(self, *args: Any, **options: Any) -> Any:
+        if os.getpid() != self._pid:
+            raise self._forked()
+        return self._server.call(*args, **options)
 
     def _forked(self) -> Exception:
         # The child has no I/O thread, and shares the sockets and the cache file with its parent.
@@ -124,6 +136,7 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         io.loop.call_later(self._interval, self._tick, io)
         for protocol in (io.protocol, *io.protocols):  # including those that await a handshake
             watch_network(protocol, self._interval, self._commit_lock.locked())
+        self._registration.tick()
         if self._monitor is not None:
             self._monitor.tick()
         if self._cache.persistent:  # many processes exit without closing their storage
