@@ -203,7 +203,7 @@ func (b *ploneBench) sample(setup pageSetup, page string, replay bool) (s pageSa
 		proxy, address := startDoor(b.ctx, b.t, b.program, []string{setup.address}, "-cache-size", "256MB")
 		defer proxy.cmd.Process.Kill()
 		within(b.t, time.Minute, "the proxy", func() bool { return strings.Contains(proxy.output(), "serving clients") })
-		setup.link.received.Store(0) // it has read the end of the log
+		setup.link.received.Store(0) // count only the page
 		setup.address = address
 	}
 	request := map[string]any{"client": setup.client, "address": setup.address, "page": page, "replay": replay}

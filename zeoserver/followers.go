@@ -90,7 +90,7 @@ func (c *conn) findFollowed(name string) (*servedStorage, error) {
 	}
 	st := c.srv.served[name]
 	if st == nil || c.peer != nil && c.peer.store != st {
-		return nil, c.refuse(zeowire.ClassValueError, c.srv.unknownStorage(name))
+		return nil, zeowire.ValueError(c.srv.unknownStorage(name)) // not logged, because the gateway retries
 	}
 	f := &st.followers
 	f.mu.Lock()
@@ -147,6 +147,8 @@ func (c *conn) lookupPeer(name string) (method, bool) {
 		return method{2, 2, (*conn).receiveReport}, linked
 	case relay.MethodSettings:
 		return method{0, 0, (*conn).sendSettings}, true
+	case relay.MethodRecent:
+		return method{1, 1, (*conn).sendRecent}, linked
 	case relay.MethodFollow:
 		return method{1, 1, (*conn).follow}, !linked
 	case relay.MethodJoin:

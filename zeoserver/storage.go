@@ -80,7 +80,10 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	refillCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := queue.refill(refillCtx, s, last); err != nil {
+	if leader, ok := s.(relay.QueueSource); !ok || !queue.adopt(leader.Recent(refillCtx, last)) {
+		err = queue.refill(refillCtx, s, last)
+	}
+	if err != nil {
 		logger.Warn("cannot read recent transactions; clients may have to drop their caches", "err", err)
 	}
 	st.publisher.started(early, last, queue)

@@ -11,6 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -84,4 +86,21 @@ func (s *servedStorage) cannotContinueLocked(next relay.Followed) string {
 		return "the server's storages or settings have changed"
 	}
 	return ""
+}
+
+// Recent implements [relay.QueueSource].
+func (s *servedStorage) Recent(ctx context.Context, through storage.TID) zeowire.Value {
+	l := s.view.Load().link
+	if l == nil {
+		return zeowire.None()
+	}
+	var reply zeowire.Value
+	keep := func(v zeowire.Value) error {
+		reply = v.Clone()
+		return nil
+	}
+	if l.feed.conn.Call(ctx, relay.MethodRecent, keep, zeowire.TID(through)) != nil { // the reader may still be writing reply
+		return zeowire.None()
+	}
+	return reply
 }

@@ -97,3 +97,18 @@ func TestAProxyForgetsWhatAPackHasRemoved(t *testing.T) {
 		return missing
 	})
 }
+
+// The pack leaves the leader's queue as the only source of the answer.
+func TestANewProxyKnowsWhatAReturningClientHasMissed(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	direct := s.client(s.hosts[0])
+	seen := s.commit(direct, 0, storagetest.Pickled("root"))
+	s.commit(direct, 1, storagetest.Pickled("garbage"))
+	last := s.commit(direct, 0, storagetest.Pickled("later"))
+	s.check(s.mirror().Pack(t.Context(), storage.PackOptions{Through: last, GC: true}))
+	got, err := s.client(s.startProxy("proxy")).call(zeowire.GetInvalidations, zeowire.TID(seen))
+	if want := zeowire.Tuple(zeowire.TID(last), zeowire.List(zeowire.OID(0), zeowire.OID(1))); err != nil || !got.Equal(want) {
+		t.Errorf("the invalidations are %v, %v; want %v", got, err, want)
+	}
+}

@@ -16,6 +16,7 @@ import (
 //
 //	gateway  gateway_settings() -> Settings                for a proxy, which has no configuration
 //	gateway  gateway_follow(Follow) -> (Followed, missed)  makes this connection the feed
+//	gateway  gateway_recent(tid) -> (base, packed, log)    the invalidation queue up to tid, or None
 //	gateway  gateway_join(link)                            no invalidations; closed with the feed
 //	gateway  gateway_sync(full)                            answered after every earlier invalidation
 //	gateway  gateway_origin(Origin)                        describes the transaction that follows
@@ -31,6 +32,7 @@ const (
 
 	MethodSettings = "gateway_settings"
 	MethodFollow   = "gateway_follow"
+	MethodRecent   = "gateway_recent"
 	MethodJoin     = "gateway_join"
 	MethodSync     = "gateway_sync"
 	MethodOrigin   = "gateway_origin"

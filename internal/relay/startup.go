@@ -1,6 +1,18 @@
 package relay
 
-import "time"
+import (
+	"context"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// QueueSource is a storage that can copy the leader's invalidation queue.
+type QueueSource interface {
+	// Recent returns the leader's reply to MethodRecent, or None if there is none.
+	Recent(ctx context.Context, through storage.TID) zeowire.Value
+}
 
 // Settings is the reply to MethodSettings: the part of a server's configuration that a proxy needs in
 // order to treat clients as the server does.
