@@ -113,7 +113,11 @@ func (s *Server) clusterStatus() *Cluster {
 		v.Hosts = append(v.Hosts, ClusterHost{Name: h.Name, State: state, ZEO: h.ZEO, Admin: h.Admin, Since: h.Since, Reaches: h.Reaches,
 			Priority: h.Priority, Fallback: h.Fallback, Fault: oneLine(h.Fault)})
 	}
-	for _, name := range s.cfg.Hosts {
+	names := s.cfg.Hosts
+	if c, ok := s.cfg.Cluster.(interface{ HostNames() []string }); ok { // a reload can change them
+		names = c.HostNames()
+	}
+	for _, name := range names {
 		if !seen[name] {
 			v.Hosts = append(v.Hosts, ClusterHost{Name: name, State: offline})
 		}

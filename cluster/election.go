@@ -16,6 +16,13 @@ type Host struct {
 	// Config is a digest of the configuration. Hosts with different digests disagree about the
 	// definition of a mirror.
 	Config string `json:"config,omitempty"`
+	// Agreed is the configuration that the host follows, or nil. Outdated names the settings in which
+	// the host's own configuration differs from it.
+	Agreed   *Agreed `json:"agreed,omitempty"`
+	Outdated string  `json:"outdated,omitempty"`
+	// Provides describes the address and the backends with which the host was started. It is empty for
+	// versions that do not follow an agreed configuration.
+	Provides []string `json:"provides,omitempty"`
 	// Backups holds a digest of the backup settings of each mirror that has any. A host whose
 	// digests differ from the leader's can still take over.
 	Backups map[string]string `json:"backups,omitempty"`

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"maps"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -31,6 +33,11 @@ type savedHistory struct {
 	// Forces lists the values of Config.ForceName used since the host was last started without
 	// Config.Force. It is nil if that is unknown, because an earlier version wrote the file.
 	Forces []string `json:"forces"`
+	// Agreed is the configuration of the leader of AgreedTerm.
+	Agreed     *Agreed `json:"agreed,omitempty"`
+	AgreedTerm uint64  `json:"agreed_term,omitempty"`
+	// Baseline is the value of Runner.Baseline.
+	Baseline map[string]string `json:"baseline,omitempty"`
 }
 
 // recordVersion is the epoch of a mirror's membership record in a term.
@@ -120,6 +127,36 @@ func (s *hostHistory) observeEpochs(term uint64, now map[string]uint64) {
 			s.markDirtyLocked()
 		}
 	}
+}
+
+// observeAgreed records the configuration of the leader of term, and reports whether it replaces
+// another one. Versions are ordered as observeEpochs orders epochs.
+func (s *hostHistory) observeAgreed(term uint64, a *Agreed) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	have := s.state.Agreed
+	if term < s.state.AgreedTerm || term == s.state.AgreedTerm && a.version() <= have.version() || a == nil && have == nil {
+		return false
+	}
+	s.state.Agreed, s.state.AgreedTerm = a, term
+	s.markDirtyLocked()
+	return !reflect.DeepEqual(a, have)
+}
+
+func (s *hostHistory) setBaseline(settings map[string]string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !maps.Equal(s.state.Baseline, settings) {
+		s.state.Baseline = settings
+		s.markDirtyLocked()
+	}
+}
+
+// snapshot returns the state. Its Records must not be used.
+func (s *hostHistory) snapshot() savedHistory {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state
 }
 
 // usedForces returns savedHistory.Forces.

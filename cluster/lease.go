@@ -112,19 +112,27 @@ func (t *Tenure) renew() error {
 		}
 		t.lease.extend(sent, length)
 		t.r.clearServiceError()
-		me := t.r.Me()
-		if !t.isServing() {
-			me.Failure = t.me.Failure
-		}
-		if me.Config != t.me.Config || me.Failure != t.me.Failure {
-			if err := t.term.Describe(ctx, me, ""); err != nil {
-				return err
-			}
-			t.me = me
-			t.r.recordDescription(t, me)
-		}
-		return nil
+		return t.describe(ctx)
 	})
+}
+
+// describe updates the stored description of the leader if it has changed.
+func (t *Tenure) describe(ctx context.Context) error {
+	t.describing.Lock()
+	defer t.describing.Unlock()
+	me := t.r.Me()
+	if !t.isServing() {
+		me.Failure = t.me.Failure
+	}
+	if me.Config == t.me.Config && me.Failure == t.me.Failure && me.Agreed.version() == t.me.Agreed.version() {
+		return nil
+	}
+	if err := t.term.Describe(ctx, me, ""); err != nil {
+		return err
+	}
+	t.me = me
+	t.r.recordDescription(t, me)
+	return nil
 }
 
 // request calls the election service with a timeout of half a lease period.

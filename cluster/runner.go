@@ -55,6 +55,10 @@ type Config struct {
 	// then the mirrors. Otherwise the shutdown is planned, and voted transactions may finish.
 	Lead func(ctx context.Context, t *Tenure) error
 
+	// Follow, if not nil, is called when the agreed configuration changes, possibly to nil. Host must
+	// return it, and its digest, from then on. Calls do not overlap, and must not block.
+	Follow func(*Agreed)
+
 	// Patience is the takeover timeout: how long Lead may go without progress before it calls
 	// Serving. Calls of [storage.StillOpening] with ctx and reads from the backends' logs count as
 	// progress. The default is one minute.
@@ -98,6 +102,7 @@ type Runner struct {
 	stalled   atomic.Bool // the last takeover made no progress
 	hung      atomic.Bool // Config.Lead has not returned from a term that has ended
 	stepDowns stepDowns
+	following sync.Mutex // held while Config.Follow runs
 
 	mu         sync.Mutex // guards the fields below; never held across a callback or request
 	status     Status
@@ -171,6 +176,9 @@ func (r *Runner) Run(ctx context.Context) error {
 		return err
 	}
 	r.restoreForce()
+	if a := r.history.snapshot().Agreed; a != nil && r.cfg.Follow != nil {
+		r.cfg.Follow(a)
+	}
 	// Heartbeats continue until the host has released the leader lock.
 	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var group sync.WaitGroup
@@ -250,6 +258,9 @@ func (r *Runner) poll(ctx context.Context) error {
 		}
 	}
 	r.history.observeTerm(leader.Term)
+	if leader.Name != "" {
+		r.follow(leader.Term, leader.Agreed)
+	}
 	for _, h := range hosts {
 		if h.Name == leader.Name && h.Name != me.Name { // only the leader reads the records
 			r.history.observeEpochs(leader.Term, h.Epochs)
@@ -276,6 +287,7 @@ func (r *Runner) campaign(ctx context.Context) {
 			return
 		}
 		r.history.observeTerm(last.Term)
+		r.follow(last.Term, last.Agreed) // before the digests are compared
 		r.cancelStaleForce(last)
 		me := r.candidate(last, seen)
 		me.stalled = r.stalled.Load()

@@ -22,8 +22,10 @@ type Tenure struct {
 	previous Leader // the leader of the previous term
 	chosen   bool   // this host was forced or named to lead, other than as a stand-in for a faulty one
 
+	describing sync.Mutex // guards me, and is held while it is stored
+	me         Host       // as stored in the election service
+
 	// These fields belong to renewLoop while it runs.
-	me             Host      // as stored in the election service
 	stuckSince     time.Time // since when commits are impossible, or zero
 	outrankedSince time.Time // since when a host of a better tier is available, or zero
 	steppedDown    time.Time // when the handover to that host began
@@ -115,6 +117,8 @@ const maxFailure = 2000
 func (t *Tenure) resign(cause, failure error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.life), requestTimeout)
 	defer cancel()
+	t.describing.Lock()
+	defer t.describing.Unlock()
 	served := t.isServing()
 	me, next := t.me, ""
 	me.Fault = t.r.cfg.Host().Fault

@@ -29,6 +29,8 @@ type Cluster struct {
 	LeaderOnly bool
 	// Self is the name of this host, or empty if it is unknown.
 	Self string
+	// Agreed is set by [Config.Following].
+	Agreed *cluster.Agreed
 }
 
 // Etcd holds the endpoints and credentials of etcd.

@@ -24,12 +24,15 @@ type Difference struct {
 	// Changes lists the changes that can be applied while the server runs: those to the mirror's backends,
 	// quorums, read policy and timeouts.
 	Changes []string
+	// Hosts lists the changes to the hosts of a cluster. They can be applied if the new configuration
+	// comes from [Config.Following].
+	Hosts []string
 	// Fixed lists the changes that cannot be applied while the server runs, each with the reason.
 	Fixed []string
 }
 
 // Empty reports whether there are no changes.
-func (d Difference) Empty() bool { return len(d.Changes)+len(d.Fixed) == 0 }
+func (d Difference) Empty() bool { return len(d.Changes)+len(d.Hosts)+len(d.Fixed) == 0 }
 
 // Diff compares two configurations. A backend whose storage settings differ is replaced: it is reopened and
 // resynced.
@@ -45,13 +48,14 @@ func Diff(old, new *Config) Difference {
 	fixed("eventlog", old.Log, new.Log, restart)
 	fixed("admin", old.Admin, new.Admin, restart)
 	fixed("runner", old.Runner, new.Runner, restart)
-	fixed("cluster", old.Cluster, new.Cluster, restart)
+	oldCluster, newCluster := d.compareHosts(old, new)
+	fixed("cluster", oldCluster, newCluster, restart)
 	for _, v := range old.Storages {
 		if i := indexOf(new.Storages, v.Name); i < 0 {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: removing a storage requires a restart", v.Name))
 		} else {
 			d.compareStorage(v, new.Storages[i])
-			d.compareExports(v, new.Storages[i])
+			d.compareExports(v, new.Storages[i], new.follows())
 		}
 	}
 	for _, v := range new.Storages {
@@ -62,16 +66,19 @@ func Diff(old, new *Config) Difference {
 	return d
 }
 
-// compareExports rejects changes that need a backend that its host does not export yet.
-func (d *Difference) compareExports(old, new Storage) {
+// compareExports rejects changes that need a backend that its host does not export yet. For an agreed
+// configuration, the leader checks what the hosts export, so only other settings of a backend remain.
+func (d *Difference) compareExports(old, new Storage, agreed bool) {
 	from, ok := old.Kind.(*Mirror)
 	to, both := new.Kind.(*Mirror)
 	if !ok || !both {
 		return
 	}
 	for _, v := range to.Members {
-		if i := indexOf(from.Members, v.Name); v.Host != "" && (i < 0 || !sameStorage(from.Members[i], v)) {
-			d.Fixed = append(d.Fixed, fmt.Sprintf("backend %s: adding or replacing a backend in a cluster requires a restart of all hosts, the leader last", v.Name))
+		i := indexOf(from.Members, v.Name)
+		other := i < 0 || identity(from.Members[i], "") != identity(v, "")
+		if v.Host != "" && (other && !agreed || !other && !sameStorage(from.Members[i], v)) {
+			d.Fixed = append(d.Fixed, fmt.Sprintf("backend %s: the change requires a restart of host %s", v.Name, v.Host))
 		}
 	}
 }
@@ -244,47 +251,58 @@ func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logg
 	if len(d.Fixed) > 0 {
 		return d, &storage.InvalidError{Op: "reload", Reason: strings.Join(d.Fixed, "; ")}
 	}
-	if d.Mirror == "" {
-		return d, nil
+	var err error
+	if d.Mirror != "" {
+		err = o.reloadMirror(ctx, d.Mirror, old, new, logger.With("storage", d.Mirror), dryRun)
 	}
-	m := o.Mirrors[d.Mirror]
-	from, isMirror := old.Storages[indexOf(old.Storages, d.Mirror)].Kind.(*Mirror)
-	to, both := new.Storages[indexOf(new.Storages, d.Mirror)].Kind.(*Mirror)
+	if err == nil && !dryRun && o.term != nil {
+		o.backends.setHosts(new.Cluster.Hosts)
+	}
+	return d, err
+}
+
+func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config, logger *slog.Logger, dryRun bool) error {
+	m := o.Mirrors[name]
+	from, isMirror := old.Storages[indexOf(old.Storages, name)].Kind.(*Mirror)
+	to, both := new.Storages[indexOf(new.Storages, name)].Kind.(*Mirror)
 	if m == nil || !isMirror || !both {
-		return d, &storage.InvalidError{Op: "reload", Reason: "mirror " + d.Mirror + " was not opened"}
+		return &storage.InvalidError{Op: "reload", Reason: "mirror " + name + " was not opened"}
 	}
-	c, err := to.change(from, d.Mirror, logger.With("storage", d.Mirror))
+	var cfg raidstorage.Config
+	var err error
+	if o.term != nil {
+		cfg, err = new.termBackends(o, to, name, logger)
+	} else {
+		cfg, err = to.config(name, logger)
+	}
 	if err != nil {
-		return d, err
+		return err
 	}
+	c := to.change(from, cfg)
 	if err := new.checkBackupLinks(); err != nil {
-		return d, err
+		return err
 	}
 	if err := to.PackSchedule.Validate(); err != nil {
-		return d, err
+		return err
 	}
 	backups, err := newBackupRunners(to.Backups)
 	if err != nil {
-		return d, err
+		return err
 	}
 	if _, err := m.Plan(c); err != nil || dryRun {
-		return d, err
+		return err
 	}
 	if err := m.Change(ctx, c); err != nil {
-		return d, err
+		return err
 	}
-	o.Monitors[d.Mirror].SetLeastFree(to.LeastFree)
-	o.Monitors[d.Mirror].SetProgram(to.OnEvent)
-	o.backups[d.Mirror].replace(backups, to)
-	return d, o.Schedulers[d.Mirror].Set(to.PackSchedule)
+	o.Monitors[name].SetLeastFree(to.LeastFree)
+	o.Monitors[name].SetProgram(to.OnEvent)
+	o.backups[name].replace(backups, to)
+	return o.Schedulers[name].Set(to.PackSchedule)
 }
 
-// change returns the change that turns the mirror from into m.
-func (m *Mirror) change(from *Mirror, name string, logger *slog.Logger) (raidstorage.Change, error) {
-	cfg, err := m.config(name, logger)
-	if err != nil {
-		return raidstorage.Change{}, err
-	}
+// change returns the change that turns the mirror from into m, whose configuration is cfg.
+func (m *Mirror) change(from *Mirror, cfg raidstorage.Config) raidstorage.Change {
 	c := raidstorage.Change{Backends: cfg.Backends, WriteQuorum: cfg.WriteQuorum, StartQuorum: cfg.StartQuorum,
 		CountStale: m.countsStale(), ReadPolicy: cfg.ReadPolicy, Timeouts: cfg.Timeouts, NoWait: true}
 	// These resources stay in use until the backends of both configurations have been replaced.
@@ -300,9 +318,10 @@ func (m *Mirror) change(from *Mirror, name string, logger *slog.Logger) (raidsto
 		case k < 0:
 		case sameStorage(from.Members[k], v):
 			c.Backends[i].Open = nil // keep the open storage
-		case slices.ContainsFunc(exclusiveResources(v), func(place string) bool { return slices.Contains(used, place) }):
+		case v.Host != "", // a host exports one storage under each name
+			slices.ContainsFunc(exclusiveResources(v), func(place string) bool { return slices.Contains(used, place) }):
 			c.InPlace = append(c.InPlace, v.Name)
 		}
 	}
-	return c, nil
+	return c
 }

@@ -48,7 +48,7 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 		Storages: make(map[string]storage.Storage),
 		Mirrors:  make(map[string]*raidstorage.Mirror),
 		Monitors: make(map[string]*monitor.Monitor),
-		backends: termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr)},
+		backends: termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
 		term:     term,
 	}
 	for _, v := range c.Storages {
@@ -56,7 +56,7 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 		if !ok {
 			return nil, errors.Join(&storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
 		}
-		cfg, err := c.termConfig(o, k, v.Name, term, exporters, logger.With("storage", v.Name))
+		cfg, err := c.termConfig(o, k, v.Name, term, logger.With("storage", v.Name))
 		if err == nil {
 			cfg.PackLimit, err = o.prepareBackups(v.Name, k, logger.With("storage", v.Name))
 		}
@@ -80,22 +80,32 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 	return o, nil
 }
 
-// termConfig returns the configuration of a mirror for a term. Its backends register with o when
-// they are opened.
-func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (raidstorage.Config, error) {
+// termConfig returns the configuration of a mirror for a term.
+func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, logger *slog.Logger) (raidstorage.Config, error) {
 	defer resignIfDiskHangs(term, k.ownTempDirs())()
-	cfg, err := k.config(name, logger)
+	cfg, err := c.termBackends(o, k, name, logger)
 	if err != nil {
 		return cfg, err
 	}
 	cfg.StateDir, cfg.Membership, cfg.CountStale = "", term.Register(name), k.countsStale()
-	cfg.TempDir, cfg.TempDirs = firstWritable(k.ownTempDirs()), c.TempDirs()[name]
+	cfg.TempDirs = c.TempDirs()[name]
 	if t, ok := term.(reforcer); ok {
 		cfg.ForceAgain = t.ForcedAnew()
 	}
+	return cfg, nil
+}
+
+// termBackends returns the configuration of a mirror whose backends are opened through their hosts.
+// They register with o when they are opened.
+func (c *Config) termBackends(o *Opened, k *Mirror, name string, logger *slog.Logger) (raidstorage.Config, error) {
+	cfg, err := k.config(name, logger)
+	if err != nil {
+		return cfg, err
+	}
+	cfg.TempDir = firstWritable(k.ownTempDirs())
 	for i, v := range k.Members {
 		backend := MemberName(name, v.Name)
-		open, err := c.termOpener(backend, v.Host, term, exporters, k.clientOptions(cfg.TempDir, logger.With("backend", v.Name)))
+		open, err := c.termOpener(o, backend, v.Host, k.clientOptions(cfg.TempDir, logger.With("backend", v.Name)))
 		if err != nil {
 			return cfg, err
 		}
@@ -106,7 +116,7 @@ func (c *Config) termConfig(o *Opened, k *Mirror, name string, term Term, export
 				o.backends.recordDial(backend, err)
 			}
 			if err != nil {
-				return nil, term.Notice(err)
+				return nil, o.term.Notice(err)
 			}
 			o.backends.set(backend, s)
 			return s, nil
@@ -124,9 +134,10 @@ func (m *Mirror) countsStale() bool {
 // termOpener returns a function that opens a backend through its host's exporter. Each open
 // confirms that the term is still current, because a restarted host has forgotten all terms and
 // would export to a stale leader.
-func (c *Config) termOpener(name, host string, term Term, exporters map[string]*cluster.Lender, client zeoclient.Options) (func(context.Context) (storage.Storage, error), error) {
+func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Options) (func(context.Context) (storage.Storage, error), error) {
+	term := o.term
 	if host == c.Cluster.Self {
-		exporter := exporters[name]
+		exporter := o.backends.exporters[name]
 		if exporter == nil {
 			return nil, &storage.InvalidError{Op: "configuration", Reason: "backend " + name + " is not exported by this host"}
 		}
@@ -151,9 +162,13 @@ func (c *Config) termOpener(name, host string, term Term, exporters map[string]*
 	}
 	client.CacheBytes = backendCacheBytes
 	opts := cluster.BorrowOptions{
-		Address: c.Cluster.Hosts[i].Address.String(), Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: tlsConfig, Client: client,
+		Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: tlsConfig, Client: client,
 	}
-	return func(ctx context.Context) (storage.Storage, error) { return cluster.Borrow(ctx, opts) }, nil
+	return func(ctx context.Context) (storage.Storage, error) {
+		opts := opts
+		opts.Address = o.backends.address(c.Cluster.Hosts[i])
+		return cluster.Borrow(ctx, opts)
+	}, nil
 }
 
 // diskTimeout is how long a start or a failover waits for a directory operation.
@@ -170,9 +185,30 @@ func resignIfDiskHangs(term Term, dirs []string) (done func() bool) {
 
 // termBackends tracks the backends that the mirrors of a term have open, by MIRROR/BACKEND.
 type termBackends struct {
+	exporters map[string]*cluster.Lender
+
 	mu          sync.Mutex // guards the fields below
+	hosts       []Host     // as of the last reload
 	open        map[string]storage.Storage
 	unreachable map[string]net.Addr // backends whose host could not be dialled, with its address
+}
+
+// setHosts records the hosts after a reload.
+func (s *termBackends) setHosts(hosts []Host) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hosts = hosts
+	clear(s.unreachable) // their hosts may have moved or left
+}
+
+// address returns the current address of h's cluster port.
+func (s *termBackends) address(h Host) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if i := slices.IndexFunc(s.hosts, func(now Host) bool { return now.Name == h.Name }); i >= 0 {
+		h = s.hosts[i]
+	}
+	return h.Address.String()
 }
 
 func (s *termBackends) set(name string, backend storage.Storage) {

@@ -14,8 +14,8 @@ import (
 )
 
 // TestTheManualChangesHosts follows "Add a host", "Replace a host" and "Remove a host" of
-// docs/cluster.md while a client commits. In the end none of the original backends is left, and
-// the new ones hold every acknowledged commit.
+// docs/cluster.md while a client commits, and kills the leader after each change.
+// In the end none of the original backends is left, and the new ones hold every acknowledged commit.
 func TestTheManualChangesHosts(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -69,37 +69,70 @@ func TestTheManualChangesHosts(t *testing.T) {
 	switchOver(1)
 	optimal(1, "2 of 2")
 
-	t.Log("add host three")
-	install(allHosts, 1, 2, 3)
+	reload := func(n int, says string) {
+		t.Helper()
+		var out []byte
+		within(t, time.Minute, "the reload to be accepted", func() bool { // the leader may not have seen a restart yet
+			p := s.types(ctx, n, "zeoraid reload -token-file /etc/zeoraid.token")
+			out, _ = io.ReadAll(p.stdout)
+			<-p.ended
+			return p.err == nil
+		})
+		if !strings.Contains(string(out), says) {
+			t.Fatalf("reload: %s", out)
+		}
+	}
+	kill := func(n int) {
+		syscall.Kill(-hosts[n].cmd.Process.Pid, syscall.SIGKILL)
+		<-hosts[n].ended
+	}
+	// failOver kills the leader, waits for commits under its successor, and starts it again.
+	failOver := func(n int) {
+		t.Helper()
+		signalProcess(t, hosts[n], syscall.SIGKILL)
+		<-hosts[n].ended
+		f.listen(t)
+		f.allCommit(ctx, t, 3)
+		startHost(n)
+	}
+
+	t.Log("add host three; host two gets the file late")
+	install(allHosts, 1, 3)
 	startHost(3)
-	stopHost(2)
-	startHost(2)
-	optimal(1, "2 of 2")
-	stopHost(1)
-	startHost(1)
+	reload(2, "add host three")
+	f.allCommit(ctx, t, 3)
+	f.stop(ctx, t, f.clients...)
+	f.compare(ctx, t, f.clients...)
+	f.noFailures(t)
+	f.end(ctx, t, f.clients[0])
+	f.startAll(ctx, t)
+	failOver(1)
+	s.tells(ctx, 1, "the file of host two differs")
+	install(allHosts, 2)
 	optimal(1, "3 of 3")
 
-	t.Log("replace host two")
-	syscall.Kill(-hosts[2].cmd.Process.Pid, syscall.SIGKILL)
-	<-hosts[2].ended
+	t.Log("replace host two with a machine at another address")
+	switchOver(1)
+	kill(2)
 	s.tells(ctx, 1, "2 of 3 backends in sync")
 	if err := os.RemoveAll(s.path(2)); err != nil {
 		t.Fatal(err)
 	}
-	install(allHosts, 2)
+	allHosts = strings.Replace(allHosts, "10.0.0.2:8200", "10.0.0.2:8201", 1)
+	install(allHosts, 1, 2, 3)
 	startHost(2)
+	reload(1, "address of host two")
+	failOver(1)
 	optimal(1, "3 of 3")
 
-	t.Log("remove host one")
+	t.Log("remove host one, which keeps running")
 	switchOver(2)
 	install(without("one"), 2, 3)
-	stopHost(3)
-	startHost(3)
-	optimal(2, "3 of 3")
-	stopHost(1)
-	stopHost(2)
-	startHost(2)
+	reload(3, "remove host one")
+	failOver(2)
 	optimal(2, "2 of 2")
+	s.tells(ctx, 2, "never leads: one")
+	stopHost(1)
 
 	f.stop(ctx, t, f.clients...)
 	f.compare(ctx, t, f.clients...)

@@ -32,9 +32,10 @@ type host struct {
 	api       *admin.Server // nil if the admin API is disabled
 	token     string        // of the admin API
 
-	cfg     atomic.Pointer[config.Config] // in effect now; Config is the one from startup
-	service atomic.Pointer[service]       // nil unless this host leads
-	fault   atomic.Value                  // a string; see cluster.Host.Fault
+	cfg      atomic.Pointer[config.Config] // in effect now; Config is the one from startup
+	service  atomic.Pointer[service]       // nil unless this host leads
+	fault    atomic.Value                  // a string; see cluster.Host.Fault
+	outdated atomic.Pointer[string]        // see cluster.Host.Outdated
 }
 
 var _ admin.DelayedForcer = (*host)(nil)
@@ -67,7 +68,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	}()
 	h.exports = slices.Sorted(maps.Keys(h.exporters))
 	h.runner, err = cluster.New(cluster.Config{
-		Seat: election, Host: h.announcement, Lead: h.lead, Logger: d.logger,
+		Seat: election, Host: h.announcement, Lead: h.lead, Follow: h.follow, Logger: d.logger,
 		Patience: cfg.TakeOverPatience(), StateDir: cfg.HostStateDir(), StartDelay: cfg.StartDelay(self),
 		Force: cfg.Trusts(), ForceName: strings.Join(cfg.Trusted(), " "),
 	})
@@ -107,6 +108,7 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	background, stopTasks := context.WithCancel(context.WithoutCancel(ctx))
 	tasks.Go(func() { h.probeDisks(background) })
 	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
+	tasks.Go(func() { poll(background, configPollInterval, h.checkFile) })
 	tasks.Go(func() { systemd{h.logger}.feedWatchdog(background, h.checkLocks) })
 	tasks.Go(func() { h.superviseWatchdog(background, h.runner.Me(), h.replaceable) })
 	for _, s := range h.cfg.Load().Storages {
@@ -170,10 +172,7 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 // newAdmin adds the settings of the host to c, and creates an admin server.
 func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
 	c.Cluster, c.Host, c.Token, c.Logger = h, h.name, h.token, h.logger
-	c.FetchStatus = h.Config.Cluster.FetchStatus
-	for _, v := range h.Config.Cluster.Hosts {
-		c.Hosts = append(c.Hosts, v.Name)
-	}
+	c.FetchStatus = h.fetchStatus
 	return admin.New(c)
 }
 

@@ -30,8 +30,12 @@ const (
 // announcement returns what this host publishes to the other hosts.
 func (h *host) announcement() cluster.Host {
 	cfg := h.cfg.Load()
-	self, _ := cfg.Cluster.This() // it succeeded at startup
+	self, _ := h.Config.Cluster.This() // it succeeded at startup
 	me := cfg.Candidate(self)
+	me.Agreed, me.Provides, me.NeverLeads = cfg.Cluster.Agreed, h.Config.Requires(h.name), me.NeverLeads || h.checkMember(cfg) != nil
+	if outdated := h.outdated.Load(); outdated != nil {
+		me.Outdated = *outdated
+	}
 	me.ZEO, me.Admin = cfg.Reached(self)
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
@@ -81,7 +85,11 @@ func (h *host) followLeaderConfig() {
 		return
 	}
 	cfg, err := h.Load()
-	if err != nil || cfg.Cluster == nil || cfg.Digest() != st.Leader.Config || eligible && !sameJobs(cfg) || len(config.Diff(have, cfg).Fixed) > 0 {
+	if err != nil || cfg.Cluster == nil {
+		return
+	}
+	cfg, err = cfg.Following(have.Cluster.Agreed)
+	if err != nil || cfg.Digest() != st.Leader.Config || eligible && !sameJobs(cfg) || len(config.Diff(have, cfg).Fixed) > 0 {
 		return
 	}
 	if h.cfg.CompareAndSwap(have, cfg) {
@@ -136,6 +144,7 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 		}
 		before = now
 		for name, m := range opened.Mirrors {
+			warnOfOutdatedFiles(m, h.runner.Status().Hosts)
 			warnOfOtherBackups(m, name, now[h.name], now)
 			warnOfOtherSchedules(m, name, now[h.name], now)
 			if len(faults) == 0 {

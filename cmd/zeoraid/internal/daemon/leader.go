@@ -26,6 +26,7 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 	defer func() { err = errors.Join(err, opened.Close()) }()
 	s := &service{daemon: h.daemon, opened: opened}
 	defer h.service.Store(nil)
+	changes := &changer{host: h, tenure: t, opened: opened}
 	var api *admin.Server // answers for the mirrors of this term
 	ready := func(server *zeoserver.Server, listeners []net.Listener) (err error) {
 		if err := context.Cause(ctx); err != nil {
@@ -34,7 +35,7 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 		s.server = server
 		h.service.Store(s)
 		if h.api != nil {
-			if api, err = h.newAdmin(s.adminConfig(h.cfg.Load(), h.cfg.Store)); err != nil {
+			if api, err = h.newAdmin(changes.adminConfig(s)); err != nil {
 				return err
 			}
 			h.api.Lead(api)
@@ -46,15 +47,19 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 	if err := h.gateway.Lead(ctx, gateway.Leader{Term: t.Number(), Storages: opened.Storages, Fresh: t.Fresh, Ready: ready}); err != nil {
 		return t.Notice(err)
 	}
-	return h.serveTerm(ctx, s, api)
+	return h.serveTerm(ctx, s, api, changes)
 }
 
 // serveTerm leads until ctx is done. It then shuts down api, which may be nil.
-func (h *host) serveTerm(ctx context.Context, s *service, api *admin.Server) error {
+func (h *host) serveTerm(ctx context.Context, s *service, api *admin.Server, changes *changer) error {
 	systemd{h.logger}.status("Leading")
 	var group errgroup.Group
 	group.Go(func() error {
 		h.watchHosts(ctx, s.opened)
+		return nil
+	})
+	group.Go(func() error {
+		changes.settle(ctx)
 		return nil
 	})
 	<-ctx.Done()
@@ -78,6 +83,9 @@ func (h *host) serveTerm(ctx context.Context, s *service, api *admin.Server) err
 // openTerm opens the mirrors. It discards the commits whose loss an operator has accepted only if
 // the mirrors do not open otherwise, and only once.
 func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened, error) {
+	if err := h.loadAgreed(ctx, t); err != nil {
+		return nil, err
+	}
 	cfg, none := h.cfg.Load(), func(*config.Mirror) []string { return nil }
 	if !t.ForcedAtStart() { // another host has led since, or -force is left over from an earlier start
 		cfg = cfg.Trusting(none)
@@ -91,7 +99,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	if err != nil {
 		return nil, err
 	}
-	h.cfg.Store(cfg.Trusting(none)) // -force applies to one start
+	h.useFile(cfg.Trusting(none)) // -force applies to one start
 	return opened, nil
 }
 

@@ -74,10 +74,9 @@ func (s *service) shutdown(ctx context.Context, group *errgroup.Group, stop func
 	return errors.Join(err, group.Wait())
 }
 
-// adminConfig returns the part of the admin API's configuration that refers to the service. cfg is
-// the configuration in effect, and applied is called with each configuration that replaces it.
-func (s *service) adminConfig(cfg *config.Config, applied func(*config.Config)) admin.Config {
-	r := &reloader{load: s.Load, opened: s.opened, logger: s.logger, applied: applied, slot: make(chan struct{}, 1), cfg: cfg}
+// adminConfig returns the part of the admin API's configuration that refers to the service.
+func (s *service) adminConfig(apply applyFunc) admin.Config {
+	r := &reloader{load: s.Load, logger: s.logger, apply: apply, slot: make(chan struct{}, 1)}
 	return admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Schedulers: s.opened.Schedulers, Server: s.server.Status, ZEO: s.server, Backups: s.backups, Reload: r.reload, Logger: s.logger}
 }
 
@@ -138,15 +137,15 @@ func adminClause(l net.Listener) string {
 	return ", control http://" + l.Addr().String()
 }
 
+// applyFunc applies a configuration file that was read again, and returns the changes, one per line.
+type applyFunc func(ctx context.Context, file *config.Config, dryRun bool) ([]string, error)
+
 // reloader applies an edited configuration file to the open mirrors.
 type reloader struct {
-	load    func() (*config.Config, error)
-	opened  *config.Opened
-	logger  *slog.Logger
-	applied func(*config.Config)
-
-	slot chan struct{} // one slot, held for a whole reload; guards cfg
-	cfg  *config.Config
+	load   func() (*config.Config, error)
+	logger *slog.Logger
+	apply  applyFunc
+	slot   chan struct{} // one slot, held for a whole reload
 }
 
 // reload implements [admin.Config.Reload].
@@ -165,17 +164,17 @@ func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
 		defer systemd{r.logger}.reloading()()
 		logWarnings(r.logger, cfg)
 	}
-	d, err := r.opened.Reload(ctx, r.cfg, cfg, r.logger, dryRun)
-	switch {
-	case err != nil:
-		r.logger.Warn("reload refused", "dry_run", dryRun, "difference", strings.Join(d.Changes, "; "), "err", err)
-	case !dryRun:
-		r.cfg = cfg
-		r.applied(cfg)
+	lines, err := r.apply(ctx, cfg, dryRun)
+	if err != nil {
+		r.logger.Warn("reload refused", "dry_run", dryRun, "difference", strings.Join(lines, "; "), "err", err)
 	}
-	var lines []string
+	return lines, err
+}
+
+func differenceLines(d config.Difference) []string {
+	lines := d.Hosts
 	for _, change := range d.Changes {
 		lines = append(lines, "mirror "+d.Mirror+": "+change)
 	}
-	return lines, err
+	return lines
 }

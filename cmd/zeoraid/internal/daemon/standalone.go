@@ -60,7 +60,14 @@ func (s *service) standaloneAdmin(ctx context.Context) (api *admin.Server, l net
 	if s.Config.Admin.Address == nil {
 		return nil, nil, nil
 	}
-	cfg := s.adminConfig(s.Config, func(*config.Config) {})
+	current := s.Config // the reloader serializes its calls
+	cfg := s.adminConfig(func(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
+		d, err := s.opened.Reload(ctx, current, file, s.logger, dryRun)
+		if err == nil && !dryRun {
+			current = file
+		}
+		return differenceLines(d), err
+	})
 	cfg.StateDirs = stateDirs(s.Config)
 	if cfg.Token, err = s.adminToken(); err != nil {
 		return nil, nil, err

@@ -1,0 +1,144 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+// From the first reload that changes them, the hosts, backends and quorums of a cluster come from
+// its agreed configuration (rules H18 to H20). A host's own address and the backends that it exports
+// still come from the file with which it was started.
+
+// warningConfigFile is the kind of the warning that some hosts' files differ from the agreed configuration.
+const warningConfigFile = "config-file"
+
+// follow implements [cluster.Config.Follow].
+func (h *host) follow(a *cluster.Agreed) {
+	for {
+		have := h.cfg.Load()
+		base := have
+		if a != nil && !a.InForce() && have.Cluster.Agreed.InForce() { // dissolved by a forced takeover
+			base = h.Config
+		}
+		cfg, err := base.Following(a)
+		if err != nil {
+			h.logger.Error("cannot follow the agreed configuration", "err", err)
+			return
+		}
+		if !h.cfg.CompareAndSwap(have, cfg) {
+			continue
+		}
+		if a.InForce() {
+			h.logger.Info("following the agreed configuration", "version", a.Version)
+		}
+		if err := h.checkMember(cfg); err != nil {
+			h.logger.Warn("this host cannot lead", "reason", err)
+		}
+		return
+	}
+}
+
+// useFile puts the settings of file into effect, other than the agreed ones.
+func (h *host) useFile(file *config.Config) {
+	for {
+		have := h.cfg.Load()
+		if cfg, err := file.Following(have.Cluster.Agreed); err != nil || h.cfg.CompareAndSwap(have, cfg) {
+			return
+		}
+	}
+}
+
+// checkMember returns an error unless cfg describes this host as it runs.
+func (h *host) checkMember(cfg *config.Config) error {
+	return checkHost(cfg, h.name, h.Config.Requires(h.name))
+}
+
+func checkHost(cfg *config.Config, name string, provides []string) error {
+	required := cfg.Requires(name)
+	if required == nil {
+		return fmt.Errorf("host %s is not in the cluster's configuration", name)
+	}
+	for _, item := range required {
+		if !slices.Contains(provides, item) {
+			return fmt.Errorf("host %s was started without %s", name, item)
+		}
+	}
+	return nil
+}
+
+// loadAgreed puts the agreed configuration into effect for a term. A host that it does not describe
+// leads only if it is forced, and then imposes its own file.
+func (h *host) loadAgreed(ctx context.Context, t *cluster.Tenure) error {
+	err := t.LoadAgreed(ctx, func(current, proposed *cluster.Agreed) (bool, error) {
+		return config.Applied(ctx, t, current, proposed)
+	})
+	if err != nil {
+		return err
+	}
+	cfg := h.cfg.Load()
+	if err = h.checkMember(cfg); err == nil || !t.Forced() {
+		return err
+	}
+	h.logger.Warn("forced takeover: replacing the agreed configuration with this host's file", "reason", err)
+	return t.Agree(ctx, cfg.Cluster.Agreed.Next("", nil))
+}
+
+// differingSettings returns the sorted names of the settings that differ.
+func differingSettings(a, b map[string]string) []string {
+	names := slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b))
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return a[name] == b[name] })
+}
+
+// checkFile compares this host's file with the agreed configuration.
+func (h *host) checkFile() {
+	cfg, differs := h.cfg.Load(), ""
+	if cfg.Cluster.Agreed.InForce() {
+		file, err := h.Load()
+		if err != nil || file.Cluster == nil {
+			return // it may be half edited, and a reload reports the fault
+		}
+		if differs = strings.Join(differingSettings(file.Shared(), cfg.Shared()), ", "); differs == "" {
+			h.runner.SetBaseline(cfg.Shared())
+		}
+	}
+	if before := h.outdated.Swap(&differs); differs != "" && (before == nil || *before != differs) {
+		h.logger.Warn("configuration file differs from the agreed configuration", "settings", differs, "hint", hintCurrentFile)
+	}
+}
+
+const hintCurrentFile = "install the current file on the host; to change the cluster instead, install the new file on the leader and run zeoraid reload"
+
+// warnOfOutdatedFiles raises or clears the warning about the files of hosts.
+func warnOfOutdatedFiles(m *raidstorage.Mirror, hosts []cluster.Host) {
+	var found []string
+	for _, v := range hosts {
+		if v.Outdated != "" {
+			found = append(found, "the file of host "+v.Name+" differs from the agreed configuration in "+v.Outdated)
+		}
+	}
+	if found == nil {
+		m.ClearWarning(warningConfigFile, "")
+		return
+	}
+	m.SetWarning(raidstorage.Warning{Kind: warningConfigFile, Message: strings.Join(found, "; "), Hint: hintCurrentFile})
+}
+
+// HostNames returns the configured hosts, for the admin API.
+func (h *host) HostNames() (names []string) {
+	for _, v := range h.cfg.Load().Cluster.Hosts {
+		names = append(names, v.Name)
+	}
+	return names
+}
+
+func (h *host) fetchStatus(ctx context.Context, name string) ([]byte, error) {
+	return h.cfg.Load().Cluster.FetchStatus(ctx, name)
+}

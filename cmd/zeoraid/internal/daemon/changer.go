@@ -1,0 +1,239 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// settleRetry is the pause after a failure to raise a quorum, as during a pack.
+const settleRetry = 30 * time.Second
+
+// changer changes the configuration during one term.
+type changer struct {
+	*host
+	tenure *cluster.Tenure
+	opened *config.Opened
+	mu     sync.Mutex // held for a whole change
+}
+
+const hintLeaderChanges = "to remove or change the leader, run zeoraid switchover first"
+
+// adminConfig returns the admin API's configuration for the term's service.
+func (c *changer) adminConfig(s *service) admin.Config {
+	cfg := s.adminConfig(c.apply)
+	reload := cfg.Reload
+	cfg.Reload = func(ctx context.Context, dryRun bool) ([]string, error) {
+		lines, err := reload(ctx, dryRun)
+		// A file without the local host does not even load.
+		if invalid, ok := errors.AsType[*storage.InvalidError](err); ok && strings.Contains(invalid.Reason, fmt.Sprintf("no host %q", c.name)) {
+			invalid.Reason += "; " + hintLeaderChanges
+		}
+		return lines, err
+	}
+	return cfg
+}
+
+// apply implements applyFunc.
+func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	have := c.cfg.Load()
+	if file.Cluster == nil {
+		_, err := c.opened.Reload(ctx, have, file, c.logger, true) // refuses it
+		return nil, err
+	}
+	agreed, changed := have.Cluster.Agreed.InForce(), differingSettings(have.Shared(), file.Shared())
+	if len(changed) == 0 {
+		if agreed { // also in a dry run, after which the command stops
+			c.runner.SetBaseline(have.Shared())
+		}
+		return c.reload(ctx, have, file, dryRun)
+	}
+	if reverted := c.reverted(have, file); agreed && len(reverted) > 0 {
+		return nil, &storage.InvalidError{Op: "reload", Reason: fmt.Sprintf("the file of the leader, host %s, is outdated and would undo the last change of %s; "+
+			"install the current file there, and run zeoraid reload before you edit it again", c.name, strings.Join(reverted, ", "))}
+	}
+	// Hosts of older versions follow such a change by reading their own files.
+	byFile := len(config.Diff(have, file).Fixed) == 0
+	if err := c.checkHosts(have, file, agreed && byFile); err != nil {
+		if !agreed && byFile {
+			return c.reload(ctx, have, file, dryRun)
+		}
+		return nil, &storage.InvalidError{Op: "reload", Reason: err.Error()}
+	}
+	lines, err := c.changeAll(ctx, have, file, dryRun)
+	if err == nil && len(lines) == 0 { // the file now states an interim quorum
+		lines = changed
+	}
+	return lines, err
+}
+
+// reload applies file without changing the agreed configuration.
+func (c *changer) reload(ctx context.Context, have, file *config.Config, dryRun bool) ([]string, error) {
+	cfg, err := file.Following(have.Cluster.Agreed)
+	if err != nil {
+		return nil, err
+	}
+	d, err := c.opened.Reload(ctx, have, cfg, c.logger, dryRun)
+	if err == nil && !dryRun {
+		c.useFile(file)
+	}
+	return differenceLines(d), err
+}
+
+// changeAll checks the change of each mirror, and then changes one after the other, because each has
+// its own membership record.
+func (c *changer) changeAll(ctx context.Context, have, file *config.Config, dryRun bool) (lines []string, err error) {
+	mirrors := have.ChangedMirrors(file)
+	if len(mirrors) == 0 {
+		return c.step(ctx, file, dryRun)
+	}
+	for i := range mirrors {
+		more, err := c.step(ctx, have.Postponing(file, slices.Concat(mirrors[:i], mirrors[i+1:])), true)
+		lines = append(lines, slices.DeleteFunc(more, func(line string) bool { return slices.Contains(lines, line) })...)
+		if err != nil {
+			return lines, err
+		}
+	}
+	for _, name := range c.HostNames() {
+		if line := "remove host " + name; file.Requires(name) == nil && !slices.Contains(lines, line) {
+			lines = append(lines, line)
+		}
+	}
+	for i := 0; i < len(mirrors) && !dryRun && err == nil; i++ {
+		if _, err = c.step(ctx, have.Postponing(file, mirrors[i+1:]), false); err != nil && i > 0 {
+			err = fmt.Errorf("changed mirror %s, but not %s; repeat the reload: %w", strings.Join(mirrors[:i], ", "), mirrors[i], err)
+		}
+	}
+	return lines, err
+}
+
+// step applies file, which differs from the configuration in effect in at most one mirror.
+func (c *changer) step(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
+	have := c.cfg.Load()
+	next, err := have.Propose(file, c.inSync)
+	if err != nil {
+		return nil, err
+	}
+	d, err := c.change(ctx, have, file, next, dryRun)
+	if d.Mirror != "" && next.Config != file.Digest() {
+		d.Changes = append(d.Changes, "write-quorum rises to the default when the added backends are in sync")
+	}
+	return differenceLines(d), err
+}
+
+// reverted returns the agreed settings that have changed since this host's file was last up to
+// date, and that file does not have (rule H19).
+func (c *changer) reverted(have, file *config.Config) []string {
+	base, agreed, wanted := c.runner.Baseline(), have.Shared(), file.Shared()
+	if base == nil {
+		base = c.Config.Shared()
+	}
+	return slices.DeleteFunc(differingSettings(base, agreed), func(name string) bool { return wanted[name] == agreed[name] })
+}
+
+// checkHosts returns an error if a running host cannot follow the change from have to file.
+func (c *changer) checkHosts(have, file *config.Config, allowOlder bool) error {
+	if err := c.checkMember(file); err != nil {
+		return fmt.Errorf("%w; %s", err, hintLeaderChanges)
+	}
+	for _, v := range c.runner.Status().Hosts {
+		required := file.Requires(v.Name)
+		switch {
+		case v.Provides == nil && !allowOlder:
+			return fmt.Errorf("host %s runs a version that cannot change hosts or backends online; upgrade or stop it first", v.Name)
+		case v.Provides == nil, required == nil:
+		case have.Cluster.Agreed.InForce() && slices.Equal(required, have.Requires(v.Name)):
+		default:
+			if err := checkHost(file, v.Name, v.Provides); err != nil {
+				return fmt.Errorf("%w; restart it with the new file first", err)
+			}
+		}
+	}
+	return nil
+}
+
+func (c *changer) inSync(mirror string) int {
+	if m := c.opened.Mirrors[mirror]; m != nil {
+		return len(m.Status().Membership.InSync)
+	}
+	return 0
+}
+
+// change puts next into effect, together with the other settings of file.
+func (c *changer) change(ctx context.Context, have, file *config.Config, next *cluster.Agreed, dryRun bool) (d config.Difference, err error) {
+	current := have.Cluster.Agreed
+	if !current.InForce() {
+		if current, err = have.Propose(have, c.inSync); err != nil {
+			return d, err
+		}
+		next = current.Next(next.Config, next.Data)
+	}
+	from, fromErr := have.Following(current)
+	to, toErr := file.Following(next)
+	if err := errors.Join(fromErr, toErr); err != nil {
+		return d, err
+	}
+	if d, err = c.opened.Reload(ctx, from, to, c.logger, true); err != nil || dryRun {
+		return d, err
+	}
+	applied := false
+	err = c.tenure.Change(ctx, current, next, func() error {
+		if _, err := c.opened.Reload(ctx, from, to, c.logger, false); err != nil {
+			return err
+		}
+		applied = true
+		return nil
+	})
+	if applied {
+		c.useFile(file)
+		for _, v := range c.runner.Status().Hosts { // their addresses may have changed
+			for _, backend := range v.Lends {
+				c.opened.Retry(backend)
+			}
+		}
+		if file != have {
+			c.runner.SetBaseline(to.Shared())
+		}
+	}
+	return d, err
+}
+
+// settle raises interim write quorums as soon as enough backends are in sync, until ctx is done.
+func (c *changer) settle(ctx context.Context) {
+	var failed time.Time
+	poll(ctx, hostPollInterval, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		have := c.cfg.Load()
+		if !have.Cluster.Agreed.InForce() || time.Since(failed) < settleRetry {
+			return
+		}
+		for mirror := range c.opened.Mirrors { // one at a time, like any change
+			next, err := have.Propose(have, func(name string) int {
+				if name != mirror {
+					return 0
+				}
+				return c.inSync(name)
+			})
+			if err != nil || next.Config == have.Digest() {
+				continue
+			}
+			if _, err := c.change(ctx, have, have, next, false); err != nil && ctx.Err() == nil {
+				failed = time.Now()
+				c.logger.Warn("cannot raise the write quorum yet", "storage", mirror, "err", err)
+			}
+			return
+		}
+	})
+}

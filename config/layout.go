@@ -1,0 +1,337 @@
+package config
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// layout is the part of a configuration that the hosts of a cluster agree on. It is stored in etcd,
+// so it has no TLS settings and no backups.
+type layout struct {
+	Hosts   map[string]Address      `json:"hosts"`
+	Mirrors map[string]mirrorLayout `json:"mirrors"`
+}
+
+type mirrorLayout struct {
+	WriteQuorum int `json:"write_quorum,omitempty"`
+	StartQuorum int `json:"start_quorum,omitempty"`
+	// Interim replaces the default write quorum while added backends are filled (rule H20).
+	Interim  int                      `json:"interim,omitempty"`
+	Backends map[string]backendLayout `json:"backends"`
+}
+
+// backendLayout is a backend. It is in memory if File and ZEO are nil.
+type backendLayout struct {
+	Host      string       `json:"host"`
+	Role      storage.Role `json:"role"`
+	Bandwidth int64        `json:"bandwidth,omitempty"`
+	File      *FileStorage `json:"file,omitempty"`
+	ZEO       *ZEOClient   `json:"zeo,omitempty"`
+}
+
+func (b backendLayout) storage(name string) Storage {
+	v := Storage{Name: name, Host: b.Host, Role: b.Role, Bandwidth: b.Bandwidth, Kind: &MemStorage{}}
+	switch {
+	case b.File != nil:
+		v.Kind = b.File
+	case b.ZEO != nil:
+		v.Kind = b.ZEO
+	}
+	return v
+}
+
+func (b backendLayout) identity() string { return identity(b.storage(""), "") }
+
+// String returns what the hosts must agree on.
+func (b backendLayout) String() string {
+	return fmt.Sprint(b.identity(), " ", b.Role, " ", b.Bandwidth)
+}
+
+// writeQuorum returns the quorum in effect, with the default of [raidstorage.Config.WriteQuorum].
+func (m mirrorLayout) writeQuorum() int {
+	full := 0
+	for _, b := range m.Backends {
+		if b.Role == storage.RoleFull {
+			full++
+		}
+	}
+	switch {
+	case m.WriteQuorum+m.Interim > 0: // at most one is set
+		return m.WriteQuorum + m.Interim
+	case full <= 2:
+		return 1
+	}
+	return full/2 + 1
+}
+
+func decodeLayout(a *cluster.Agreed) (l layout, err error) {
+	if err := json.Unmarshal(a.Data, &l); err != nil {
+		return l, fmt.Errorf("decode version %d of the agreed configuration: %w", a.Version, err)
+	}
+	return l, nil
+}
+
+func (c *Config) layout() layout {
+	var agreed layout
+	if c.Cluster.Agreed.InForce() {
+		agreed, _ = decodeLayout(c.Cluster.Agreed) // Following has checked it
+	}
+	l := layout{Hosts: make(map[string]Address), Mirrors: make(map[string]mirrorLayout)}
+	for _, h := range c.Cluster.Hosts {
+		l.Hosts[h.Name] = h.Address
+	}
+	for _, s := range c.Storages {
+		m, ok := s.Kind.(*Mirror)
+		if v, known := agreed.Mirrors[s.Name]; known {
+			l.Mirrors[s.Name] = v
+		} else if ok {
+			l.Mirrors[s.Name] = m.layout()
+		}
+	}
+	return l
+}
+
+func (m *Mirror) layout() mirrorLayout {
+	l := mirrorLayout{WriteQuorum: m.WriteQuorum, StartQuorum: m.StartQuorum, Backends: make(map[string]backendLayout)}
+	for _, v := range m.Members {
+		b := backendLayout{Host: v.Host, Role: v.Role, Bandwidth: v.Bandwidth}
+		switch k := v.Kind.(type) {
+		case *FileStorage:
+			b.File = k
+		case *ZEOClient:
+			b.ZEO = &ZEOClient{Servers: k.Servers, Storage: k.Storage, SharedBlobDir: k.SharedBlobDir}
+		}
+		l.Backends[v.Name] = b
+	}
+	return l
+}
+
+// Following returns a copy of c, which must have a [Cluster], with the hosts, backends and quorums of
+// a. The result need not list the local host. If a is not in force, these settings stay as they are.
+func (c *Config) Following(a *cluster.Agreed) (*Config, error) {
+	other, section := *c, *c.Cluster
+	other.Cluster, section.Agreed = &section, a
+	if !a.InForce() {
+		return &other, nil
+	}
+	l, err := decodeLayout(a)
+	if err != nil {
+		return nil, err
+	}
+	section.Hosts = nil
+	for _, name := range slices.Sorted(maps.Keys(l.Hosts)) {
+		h := Host{Name: name}
+		if i := slices.Index(c.Cluster.names(), name); i >= 0 {
+			h = c.Cluster.Hosts[i]
+		}
+		h.Address = l.Hosts[name]
+		section.Hosts = append(section.Hosts, h)
+	}
+	other.Storages = slices.Clone(c.Storages)
+	for i, s := range other.Storages {
+		m, ok := s.Kind.(*Mirror)
+		if agreed, known := l.Mirrors[s.Name]; ok && known {
+			other.Storages[i].Kind = m.following(agreed, section.Self)
+		}
+	}
+	return &other, nil
+}
+
+// following keeps the order of m's backends, and the settings of those on the host self.
+func (m *Mirror) following(l mirrorLayout, self string) *Mirror {
+	other := *m
+	other.WriteQuorum, other.StartQuorum, other.Members = l.WriteQuorum+l.Interim, l.StartQuorum, nil
+	for _, own := range m.Members {
+		if b, ok := l.Backends[own.Name]; ok {
+			v := b.storage(own.Name)
+			if own.Host == self && identity(own, "") == b.identity() {
+				v.Kind, v.Pos = own.Kind, own.Pos
+			}
+			other.Members = append(other.Members, v)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(l.Backends)) {
+		if indexOf(m.Members, name) < 0 {
+			other.Members = append(other.Members, l.Backends[name].storage(name))
+		}
+	}
+	return &other
+}
+
+// Shared returns the settings that the hosts of a cluster agree on, by a name for messages.
+func (c *Config) Shared() map[string]string {
+	l, all := c.layout(), make(map[string]string)
+	for name, address := range l.Hosts {
+		all["host "+name] = address.String()
+	}
+	for mirror, m := range l.Mirrors {
+		all["write-quorum of mirror "+mirror] = fmt.Sprint(m.WriteQuorum)
+		all["start-quorum of mirror "+mirror] = fmt.Sprint(m.StartQuorum)
+		for name, b := range m.Backends {
+			all["backend "+MemberName(mirror, name)] = b.String()
+		}
+	}
+	return all
+}
+
+// Requires describes what the named host must have been started with: its address and its backends.
+// It returns nil if c does not list the host.
+func (c *Config) Requires(host string) []string {
+	i := slices.Index(c.Cluster.names(), host)
+	if i < 0 {
+		return nil
+	}
+	all := []string{"address " + c.Cluster.Hosts[i].Address.String()}
+	for _, s := range c.Storages {
+		if m, ok := s.Kind.(*Mirror); ok {
+			for _, b := range m.Members {
+				if b.Host == host {
+					all = append(all, "backend "+MemberName(s.Name, b.Name)+" as "+identity(b, ""))
+				}
+			}
+		}
+	}
+	return all
+}
+
+// Propose returns the next version of the agreed configuration, with the hosts, backends and quorums
+// of file. c is the configuration in effect, and inSync counts the in-sync backends of a mirror.
+//
+// A default write quorum does not rise until the mirror can lose a backend and still meet it, because
+// a failover would otherwise stop commits until the added backends are filled.
+func (c *Config) Propose(file *Config, inSync func(mirror string) int) (*cluster.Agreed, error) {
+	from, to := c.layout(), file.layout()
+	for name, m := range to.Mirrors {
+		was := from.Mirrors[name]
+		m.Interim = 0
+		grows := was.Interim > 0
+		for backend, b := range m.Backends {
+			old, ok := was.Backends[backend]
+			switch {
+			case !ok:
+				grows = true
+			case old.Host != b.Host:
+				return nil, &storage.InvalidError{Op: "reload", Reason: fmt.Sprintf("backend %s cannot move from host %s to host %s; give the new backend another name", backend, old.Host, b.Host)}
+			case old.identity() == b.identity(): // other settings concern only its host
+				b.File, b.ZEO = old.File, old.ZEO
+				m.Backends[backend] = b
+			}
+		}
+		if grows && m.WriteQuorum == 0 && was.writeQuorum() < m.writeQuorum() && inSync(name) <= m.writeQuorum() {
+			m.Interim = was.writeQuorum()
+		}
+		to.Mirrors[name] = m
+	}
+	data, err := json.Marshal(to)
+	if err != nil {
+		return nil, err
+	}
+	next, err := file.Following(c.Cluster.Agreed.Next("", data))
+	if err != nil {
+		return nil, err
+	}
+	return c.Cluster.Agreed.Next(next.Digest(), data), nil
+}
+
+// ChangedMirrors returns the mirrors of c whose backends or quorums differ in file.
+func (c *Config) ChangedMirrors(file *Config) (names []string) {
+	now, wanted := c.layout().Mirrors, file.layout().Mirrors
+	for _, name := range slices.Sorted(maps.Keys(now)) {
+		a, b := now[name], wanted[name]
+		if a.WriteQuorum != b.WriteQuorum || a.StartQuorum != b.StartQuorum || !maps.EqualFunc(a.Backends, b.Backends, func(x, y backendLayout) bool { return x.String() == y.String() }) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// Postponing returns a copy of file in which the named mirrors are still as in c, and which therefore
+// still has the hosts that file removes. It returns file itself if there are no such mirrors.
+func (c *Config) Postponing(file *Config, mirrors []string) *Config {
+	if len(mirrors) == 0 {
+		return file
+	}
+	step, section, now := *file, *file.Cluster, c.layout()
+	step.Cluster, step.Storages = &section, slices.Clone(file.Storages)
+	removed := slices.DeleteFunc(slices.Clone(c.Cluster.Hosts), func(h Host) bool { return slices.Contains(section.names(), h.Name) })
+	section.Hosts = slices.Concat(section.Hosts, removed)
+	for i, s := range step.Storages {
+		if slices.Contains(mirrors, s.Name) {
+			m := *c.Storages[indexOf(c.Storages, s.Name)].Kind.(*Mirror)
+			m.WriteQuorum = now.Mirrors[s.Name].WriteQuorum // not the interim one
+			step.Storages[i].Kind = &m
+		}
+	}
+	return &step
+}
+
+// Applied reports whether the membership records of term have the backends of proposed, and not
+// those of current. See [cluster.Tenure.LoadAgreed].
+func Applied(ctx context.Context, term Term, current, proposed *cluster.Agreed) (bool, error) {
+	from, err := decodeLayout(current)
+	if err != nil {
+		return false, err
+	}
+	to, err := decodeLayout(proposed)
+	if err != nil {
+		return false, err
+	}
+	for name, m := range to.Mirrors {
+		record, err := term.Register(name).Load(ctx)
+		if err != nil {
+			return false, fmt.Errorf("storage %s: membership record: %w", name, err)
+		}
+		if was, ok := from.Mirrors[name]; ok && m.matches(record) && !was.matches(record) {
+			return true, nil // a change affects one mirror
+		}
+	}
+	return false, nil
+}
+
+func (m mirrorLayout) matches(record raidstorage.Membership) bool {
+	return len(record.Members) == len(m.Backends) && !slices.ContainsFunc(record.Members, func(name string) bool {
+		b, ok := m.Backends[name]
+		return !ok || record.Identities[name] != b.identity() || record.Roles[name].Configured != b.Role
+	})
+}
+
+// follows reports whether c has the hosts and backends of an agreed configuration.
+func (c *Config) follows() bool { return c.Cluster != nil && c.Cluster.Agreed.InForce() }
+
+// compareHosts lists the changes of hosts, and returns the rest of both <cluster> sections. Without an
+// agreed configuration, hosts cannot change.
+func (d *Difference) compareHosts(old, new *Config) (from, to *Cluster) {
+	if old.Cluster == nil || new.Cluster == nil {
+		return old.Cluster, new.Cluster
+	}
+	rest := func(c Cluster) *Cluster {
+		c.Agreed = nil
+		c.Hosts = slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return new.follows() && h.Name != c.Self })
+		slices.SortFunc(c.Hosts, func(a, b Host) int { return strings.Compare(a.Name, b.Name) })
+		return &c
+	}
+	if new.follows() {
+		was, now := old.layout().Hosts, new.layout().Hosts
+		for _, h := range new.Cluster.Hosts {
+			if address, ok := was[h.Name]; !ok {
+				d.Hosts = append(d.Hosts, fmt.Sprintf("add host %s at %v", h.Name, h.Address))
+			} else if address != h.Address {
+				d.Hosts = append(d.Hosts, fmt.Sprintf("address of host %s: %v instead of %v", h.Name, h.Address, address))
+			}
+		}
+		for _, h := range old.Cluster.Hosts {
+			if _, ok := now[h.Name]; !ok {
+				d.Hosts = append(d.Hosts, "remove host "+h.Name)
+			}
+		}
+	}
+	return rest(*old.Cluster), rest(*new.Cluster)
+}
