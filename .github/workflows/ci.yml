@@ -29,7 +29,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the version comes from the tags
+          fetch-depth: 0 # the version comes from the tags, and the upgrade test builds an old commit
       - name: Install Python
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"

@@ -1,0 +1,134 @@
+//go:build interop
+
+package interop_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+// releasedCommit is the oldest version from which a cluster can be upgraded host by host.
+const releasedCommit = "9a3ea3e"
+
+func releasedProgram(ctx context.Context, t *testing.T) string {
+	t.Helper()
+	var stderr bytes.Buffer
+	cmd := command(ctx, "../.ci/released", releasedCommit)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("build version %s: %v\n%s", releasedCommit, err, &stderr)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// TestRollingUpgrade follows "Upgrade" of docs/cluster.md while clients commit. The leadership moves
+// between the versions in both directions, by switchover and by kill -9, and one host is rolled back.
+func TestRollingUpgrade(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
+	defer cancel()
+	c := newCluster(ctx, t, "one", "two", "three")
+	one, two, three := c.hosts[0], c.hosts[1], c.hosts[2]
+	old, current := releasedProgram(ctx, t), c.program
+	restart := func(h *clusterHost, program string) {
+		if h.raid != nil {
+			(&raid{process: h.raid}).stop(ctx, t)
+		}
+		c.program = program
+		h.start(ctx)
+		c.program = current
+	}
+	run := func(h *clusterHost, name string, args ...string) (int, string) {
+		return (&raid{process: h.raid, program: current, admin: h.admin}).run(ctx, t, name, args...)
+	}
+	for _, h := range c.hosts {
+		restart(h, old)
+	}
+	f := newFamily(ctx, t, c.addresses(), 2)
+	f.startAll(ctx, t)
+	commits := func() {
+		t.Helper()
+		f.listen(t)
+		f.allCommit(ctx, t, 5)
+	}
+	settled := func() {
+		t.Helper()
+		commits() // first, so that the leader notices a quick restart
+		c.whole(ctx)
+	}
+	switchOver := func(to *clusterHost) {
+		t.Helper()
+		within(t, time.Minute, "host "+to.name+" to lead", func() bool {
+			run(to, "lead", to.name)
+			return c.leader(ctx) == to
+		})
+		settled()
+	}
+	edit := func(from, to string) {
+		t.Helper()
+		if err := os.WriteFile(c.conf, bytes.Replace(read(t, c.conf), []byte(from), []byte(to), 1), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.whole(ctx)
+	switchOver(one)
+
+	t.Log("an old leader with new standbys")
+	restart(two, current)
+	settled()
+	restart(three, current)
+	settled()
+
+	t.Log("the old leader is killed, and returns as the standby of a new one")
+	one.kill(ctx)
+	leader := c.leader(ctx)
+	commits()
+	restart(one, old)
+	settled()
+
+	t.Log("hosts cannot change while an old one runs")
+	fourth := fmt.Sprintf("<host four>\naddress %s\n</host>\n</cluster>", freeAddress(t))
+	edit("</cluster>", fourth)
+	if code, text := run(leader, "reload"); code != 2 || !strings.Contains(text, "host one runs a version that cannot change hosts") {
+		t.Errorf("reload: %d, %s", code, text)
+	}
+	edit(fourth, "</cluster>")
+
+	t.Log("a switchover to the old version and back, which completes the upgrade")
+	switchOver(one)
+	switchOver(two)
+	restart(one, current)
+	settled()
+
+	t.Log("a host is rolled back after a change of the agreed configuration")
+	edit("<raidstorage 1>", "<raidstorage 1>\nwrite-quorum 2")
+	within(t, time.Minute, "the leader to know that all hosts are upgraded", func() bool {
+		edit("</cluster>", fourth)
+		defer edit(fourth, "</cluster>")
+		code, _ := run(two, "reload", "-dry-run")
+		return code == 0
+	})
+	if code, text := run(two, "reload"); code != 0 {
+		t.Fatalf("reload: %d, %s", code, text)
+	}
+	restart(three, old)
+	settled()
+	switchOver(three)
+	switchOver(two)
+
+	t.Log("the new leader is killed")
+	two.kill(ctx)
+	commits()
+	restart(two, current)
+	settled()
+
+	f.stop(ctx, t, f.clients...)
+	f.compare(ctx, t, f.clients...)
+	f.files(ctx, t, c.stopAll(ctx)...)
+}
