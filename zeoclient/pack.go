@@ -54,11 +54,12 @@ func packTime(through storage.TID) float64 {
 	through++
 	at := through.Time()
 	t := float64(at.Unix()) + float64(at.Nanosecond())/1e9
+	const minStep = 1e-9 // floats are far denser than tids around 1970
 	for stamp(t) >= through {
-		t = math.Nextafter(t, math.Inf(-1))
+		t = min(math.Nextafter(t, math.Inf(-1)), t-minStep)
 	}
 	for stamp(t) < through {
-		t = math.Nextafter(t, math.Inf(1))
+		t = max(math.Nextafter(t, math.Inf(1)), t+minStep)
 	}
 	return t
 }

@@ -231,6 +231,14 @@ func TestPackWaitsAsLongAsPingsAreAnswered(t *testing.T) {
 	})
 }
 
+func TestPackTimeIsFoundForTheUnixEpoch(t *testing.T) {
+	t.Parallel()
+	through := storage.TIDFromTime(time.Unix(0, 0))
+	if got := stamp(packTime(through)); got != through+1 {
+		t.Errorf("a pack through %v stops at %v", through, got)
+	}
+}
+
 func TestPackTimeIsNotBeforeTheTID(t *testing.T) {
 	t.Parallel()
 	for n := range 1000 {
