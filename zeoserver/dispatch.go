@@ -94,7 +94,11 @@ func (k call) failNow(err error) {
 		k.c.close(fmt.Errorf("%w: %s", errAsync, k.method))
 		return
 	}
-	k.send(k.exception(exceptionOf(err)), k.c.out.send)
+	// A closing connection cancels its calls before it closes the outbox. The client must see only the
+	// disconnect, after which it retries.
+	if k.c.ctx.Err() == nil {
+		k.send(k.exception(exceptionOf(err)), k.c.out.send)
+	}
 }
 
 // finish replies with v, or fails with err.

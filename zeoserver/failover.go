@@ -87,9 +87,12 @@ func isFenced(err error) bool {
 // still listens, be dropped without a handshake, and then stop trying this address.
 func (c *conn) ifStillLeader(err error, since time.Time, then func()) {
 	time.AfterFunc(leaderPollInterval, func() {
+		// A standby is never certain without a round trip, so the check must be allowed to block.
+		ctx, cancel := context.WithDeadline(c.ctx, since.Add(c.srv.cfg.HandshakeTimeout))
+		defer cancel()
 		switch {
 		case c.ctx.Err() != nil:
-		case !isFenced(err) && c.srv.cfg.Fresh(c.srv.expiredCtx) == nil:
+		case !isFenced(err) && c.srv.cfg.Fresh(ctx) == nil:
 			then()
 		case time.Since(since) > c.srv.cfg.HandshakeTimeout:
 			c.close(err)

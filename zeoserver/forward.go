@@ -112,7 +112,7 @@ func (t *txn) findRoute(ctx context.Context) (conflicts []zeowire.Value, err err
 				t.c.activity.conflicts.Add(1)
 			}
 			return nil, err
-		case !errors.Is(err, relay.ErrInterrupted):
+		case !errors.Is(err, relay.ErrInterrupted) && !errors.Is(err, storage.ErrClosed): // staging on a lost link returns the latter
 			return nil, err
 		case attempt == maxForwards:
 			t.c.close(err) // applications retry after a disconnect

@@ -1,10 +1,31 @@
 package zeoserver
 
 import (
+	"net"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
+
+// At a switchover, the standby would pass such an error on to its client instead of voting again.
+func TestACallThatADisconnectCancelsIsNotAnswered(t *testing.T) {
+	t.Parallel()
+	s, err := New(Config{Storages: map[string]storage.Storage{"1": memstorage.New("mem")}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	nc, _ := net.Pipe()
+	c := newConn(s, nc)
+	c.cancel(errServerClosed) // the first step of closeAfterFlush
+	call{c: c}.fail(c.ctx.Err())
+	if n := c.out.queue.Len(); n > 0 {
+		t.Errorf("%d bytes are queued", n)
+	}
+}
 
 func TestLoadsRunBesideTheReaderIfTheStorageIsSlow(t *testing.T) {
 	t.Parallel()
