@@ -55,6 +55,10 @@ func (l *Lender) Lend(ctx context.Context, term uint64) (storage.Storage, error)
 // and may hold some that were never acknowledged: only the leader knows what may be read from it.
 func (l *Lender) Hold() (backend storage.Storage, valid func() bool) { return l.exporter.Hold() }
 
+// Appended returns the latest transaction that a leader has begun to finish on the backend, or 0. It
+// shows whether the leader uses this backend or another one of the same name. It does not block.
+func (l *Lender) Appended() storage.TID { return l.exporter.Appended() }
+
 // Close revokes the current session and closes the backend.
 func (l *Lender) Close() error { return l.exporter.Close() }
 

@@ -96,7 +96,11 @@ func newSite(t testing.TB, change func(*gateway.Config)) *site {
 			h.lenders[name] = cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
 				return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: filestorage.NoSync})
 			})
-			cfg.Replicas[name] = []gateway.Replica{{Name: h.name, Hold: func() (storage.Storage, func() bool) {
+			backend := h.name
+			if given := cfg.Replicas[name]; given != nil {
+				backend = given[0].Name
+			}
+			cfg.Replicas[name] = []gateway.Replica{{Name: backend, Appended: h.lenders[name].Appended, Hold: func() (storage.Storage, func() bool) {
 				backend, valid := h.lenders[name].Hold()
 				if backend == nil {
 					return nil, nil

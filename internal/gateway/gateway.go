@@ -68,6 +68,9 @@ type Replica struct {
 	// to since then: it turns false before a truncation, a pack or a close takes effect. Neither
 	// function may block.
 	Hold func() (s storage.Storage, valid func() bool)
+	// Appended returns the latest transaction that a leader has sent to the backend, without blocking.
+	// It may be nil if Name can never denote another backend at the leader.
+	Appended func() storage.TID
 }
 
 // Leader describes a term in which the gateway's host leads.
@@ -132,7 +135,10 @@ func (g *Gateway) Server() *zeoserver.Server {
 
 // Serving reports whether the gateway has clients to keep: it leads, follows the leader, or has
 // lost the leader less than [Config.Timeout] ago.
-func (g *Gateway) Serving() bool { return g.current.Load() != nil }
+func (g *Gateway) Serving() bool {
+	v := g.current.Load()
+	return v != nil && v.ctx.Err() == nil // a read from a hung disk can keep a closed service current
+}
 
 // Peers returns the function that serves a connection from another host's gateway until it is
 // closed, or nil unless this host leads.

@@ -27,6 +27,9 @@ const (
 	// sideSilence multiplies Config.Silence for the connections other than the feed, on which a large
 	// upload may keep the leader from answering.
 	sideSilence = 10
+	// maxJoining limits the connections that are being opened. After a failover every waiting vote needs
+	// one, and the leader's cluster port refuses too many handshakes at once, which would fail the link.
+	maxJoining = 4
 )
 
 // link is the set of connections between one storage and one leader. It is never repaired: a new
@@ -118,6 +121,12 @@ func (l *link) join(ctx context.Context) (*connection, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.ctx, cancel)()
+	select {
+	case l.s.service.joining <- struct{}{}:
+		defer func() { <-l.s.service.joining }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 	c, err := l.connect(ctx, nil)
 	if err != nil {
 		return nil, err
@@ -316,7 +325,7 @@ func (l *link) confirmReplicas() error {
 	for i, r := range cfg.Replicas[s.name] {
 		if old := l.replicas[i]; old == nil || !old.valid() { // only this goroutine writes it
 			if backend, valid := r.Hold(); backend != nil {
-				held[i] = &replica{backend, valid}
+				held[i] = &replica{storage: backend, valid: valid, appended: r.Appended}
 			}
 		}
 	}
@@ -328,7 +337,7 @@ func (l *link) confirmReplicas() error {
 	defer cancel()
 	for i, r := range held {
 		// The leader may not have noticed yet that this host has restarted with an older file.
-		if end, err := r.storage.LastTID(ctx); err == nil && end >= last {
+		if r.end, err = r.storage.LastTID(ctx); err == nil && r.end >= last {
 			s.mu.Lock()
 			l.replicas[i] = r
 			l.applyStateLocked()

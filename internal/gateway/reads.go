@@ -55,7 +55,7 @@ func (from *source) lost() bool {
 func (s *servedStorage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	if v := s.view.Load(); v.loadsLocally(before) {
 		rev, err := v.local.storage.LoadBefore(ctx, oid, min(before, v.last+1)) // rule W1
-		if err == nil && v.local.valid() {                                      // rules R2, W3
+		if err == nil && v.localValid() {                                       // rules R2, W3
 			if rev.Next > v.last {
 				rev.Next = 0
 			}
@@ -80,7 +80,7 @@ func (v *view) loadsLocally(before storage.TID) bool {
 // StartLoad implements [storage.LoadStarter].
 func (s *servedStorage) StartLoad(oid storage.OID, before storage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
 	v := s.view.Load()
-	if v.starter == nil || v.loadsLocally(before) {
+	if v.starter == nil || !v.usable() || v.loadsLocally(before) { // an ended source may lack what was relayed since
 		return nil, false
 	}
 	return v.starter.StartLoad(oid, before, &startedLoad{s, v.source, oid, before, to})
@@ -118,7 +118,7 @@ func (s *servedStorage) OpenBlob(ctx context.Context, oid storage.OID, serial st
 	v := s.view.Load()
 	reopen := func() (io.ReadCloser, error) { return atLeader(ctx, s, bulkChannel, open) }
 	if v.local != nil && serial <= v.last {
-		if blob, err := open(v.local.storage); err == nil && v.local.valid() {
+		if blob, err := open(v.local.storage); err == nil && v.localValid() {
 			return &resumedBlob{ReadCloser: blob, reopen: reopen}, nil
 		} else if err == nil {
 			_ = blob.Close()
@@ -181,7 +181,7 @@ func (s *servedStorage) Iterate(ctx context.Context, from, through storage.TID) 
 		if !v.direct() {
 			through = min(through, v.last) // rule W1
 		}
-		if v.local != nil && pass(v.local.storage, through, v.local.valid) == nil {
+		if v.local != nil && pass(v.local.storage, through, v.localValid) == nil {
 			return
 		}
 		_, err := atLeader(ctx, s, bulkChannel, func(leader storage.Storage) (struct{}, error) {

@@ -25,6 +25,7 @@ type service struct {
 	cancel   context.CancelFunc
 	leading  atomic.Pointer[Leader] // set while other hosts may follow this one
 	stopping atomic.Bool            // the gateway is shutting down
+	joining  chan struct{}          // a semaphore; see maxJoining
 
 	// start sets these fields before the service becomes the current one.
 	server        *zeoserver.Server
@@ -38,7 +39,7 @@ type service struct {
 }
 
 func newService(g *Gateway) *service {
-	v := &service{g: g, changed: make(chan struct{})}
+	v := &service{g: g, joining: make(chan struct{}, maxJoining), changed: make(chan struct{})}
 	v.ctx, v.cancel = context.WithCancel(context.Background())
 	for _, name := range g.cfg.Storages {
 		v.storages = append(v.storages, newServedStorage(v, name))

@@ -60,8 +60,17 @@ type source struct {
 
 // replica is a local backend between two truncations or packs.
 type replica struct {
-	storage storage.Storage
-	valid   func() bool
+	storage  storage.Storage
+	valid    func() bool
+	end      storage.TID // of the log, when the replica was confirmed
+	appended func() storage.TID
+}
+
+// localValid reports whether what has been read from the local backend counts (rule W3). The leader
+// confirms a backend by name only, and that name may have moved to another host.
+func (v *view) localValid() bool {
+	r := v.local
+	return r.valid() && (r.appended == nil || max(r.end, r.appended()) >= v.last)
 }
 
 var _ interface {

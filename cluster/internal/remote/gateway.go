@@ -72,6 +72,7 @@ func DialGateway(ctx context.Context, address string, secure *tls.Config) (net.C
 // rewrites counts the changes of a backend other than appends: truncations, packs and closes.
 type rewrites struct {
 	begun, ended atomic.Uint64
+	appended     atomic.Uint64 // the tid of the latest finish that a session has begun
 }
 
 // begin must precede such a change, and end must follow it.
@@ -92,3 +93,6 @@ func (e *Exporter) Hold() (backend storage.Storage, valid func() bool) {
 	}
 	return e.backend.storage, func() bool { return e.rewrites.begun.Load() == begun }
 }
+
+// Appended returns the latest transaction that a leader has begun to finish on the backend, or 0.
+func (e *Exporter) Appended() storage.TID { return storage.TID(e.rewrites.appended.Load()) }

@@ -37,6 +37,7 @@ func (s *session) enablePipelining(ctx context.Context) error {
 func (s *session) noteFinish(t *txn) {
 	if t.registered {
 		s.lastFinish.Store(uint64(t.tid))
+		s.rewrites.appended.Store(uint64(t.tid))
 	}
 }
 
