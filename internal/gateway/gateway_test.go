@@ -88,11 +88,12 @@ func TestLocalReadsStopWhenTheBackendIsRewritten(t *testing.T) {
 	s.awaitLocalReads(c, standby, 1)
 	s.eachWire(func(w *wire) { w.repliesLost.Store(w.from == standby) }) // the gateway is told nothing
 	s.check(s.mirror().Disable(t.Context(), standby.name, "test"))
-	backend, err := standby.lenders["1"].Lend(t.Context(), s.leader.Load().Number())
+	backend, err := standby.lenders["1"].Lend(t.Context(), s.leader.Load().Number()+1) // the same term would reopen it
 	s.check(err)
 	s.check(storage.Forwarder{Inner: backend}.TruncateAfter(t.Context(), first, second))
+	loads := standby.loads.Load()
 	c.send(zeowire.LoadBefore, zeowire.OID(1), zeowire.TID(second+1))
-	s.await("the load has begun", func() bool { return standby.Server().Status()["1"].Loads > 3 })
+	s.await("the backend has been read", func() bool { return standby.loads.Load() > loads })
 	s.cut(func(w *wire) bool { return w.from == standby })
 	if reply, err := c.receive(); err != nil || !strings.Contains(reply.String(), "second") {
 		t.Fatalf("after the truncation: %v, %v", reply, err)
@@ -139,7 +140,9 @@ func TestAnInterruptedCommitHappensOnce(t *testing.T) {
 				t.Parallel()
 				s := newSite(t, nil)
 				c := s.client(s.hosts[1])
-				c.stage("T", 1, s.commit(c, 1, "first"), "T")
+				first := s.commit(c, 1, length(1))
+				s.commit(c, 1, length(2))
+				c.stage("T", 1, first, length(5)) // it is merged, so no conflict would prevent a second commit
 				interrupt(s, c)
 				if next == 0 {
 					s.cut(func(*wire) bool { return true })
