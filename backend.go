@@ -272,7 +272,7 @@ func (s *session) faultOnRead(reason error) {
 	if s.remote != nil && isTimeout(reason) && (time.Since(s.remote.Heard()) < s.m.tunables().Timeouts.Read/2 || !s.othersLive()) {
 		return
 	}
-	s.faultUnlessLast(reason)
+	s.faultUnlessNeeded(reason)
 }
 
 // wakeAll wakes all supervisors.

@@ -462,9 +462,13 @@ const (
 // Reservers, one of them could fail without stopping commits, and no recovery is copying.
 func (m *Mirror) CanPrepare() bool {
 	sessions := m.view.Load().sessions
-	return len(sessions) > max(m.tunables().WriteQuorum, m.floor()) && // rule A5
-		!m.throttle.active.Load() && !m.packing.Load() &&
+	return m.canLoseOneOf(sessions) && !m.throttle.active.Load() && !m.packing.Load() &&
 		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.packs.Load() })
+}
+
+// canLoseOneOf reports whether commits would continue without one of sessions (rule A5).
+func (m *Mirror) canLoseOneOf(sessions []*session) bool {
+	return len(sessions) > max(m.tunables().WriteQuorum, m.floor())
 }
 
 // Prepare implements [PrepareTxn].

@@ -14,12 +14,12 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// reserver is a backend whose reservations can fail or hang, and whose votes can report false
-// conflicts.
+// reserver is a backend whose reservations can fail or hang, whose votes can report false
+// conflicts, and whose loads can fail.
 type reserver struct {
 	*memstorage.Storage
-	full, hangs, lies atomic.Bool
-	held              atomic.Int32 // reservations that have not been released
+	full, hangs, lies, damaged atomic.Bool
+	held                       atomic.Int32 // reservations that have not been released
 }
 
 func (r *reserver) Reserve(ctx context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
@@ -42,6 +42,13 @@ func (r *reserver) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorag
 		return nil, &raidstorage.ConflictError{OID: 2, Committed: 99}
 	}
 	return r.Storage.Begin(ctx, meta)
+}
+
+func (r *reserver) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+	if r.damaged.Load() && oid == 3 {
+		return raidstorage.Revision{}, &raidstorage.CorruptError{Storage: r.Name(), Reason: "a test"}
+	}
+	return r.Storage.LoadBefore(ctx, oid, before)
 }
 
 func (r *reserver) Close() error { return nil }
@@ -215,6 +222,21 @@ func TestPrepareNeedsEveryBackendAndOneToSpare(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.finish(p.prepare(false, store(2)))
+	})
+}
+
+// Copies of one file share its damaged records, so a single load can fail on every backend.
+func TestAFailedReadLeavesPreparedTransactionsTheirQuorum(t *testing.T) {
+	withPreparing(t, 3, func(t *testing.T, p *preparing) {
+		for _, r := range p.disks {
+			r.damaged.Store(true)
+		}
+		first, second := p.prepare(true, store(1)), p.prepare(true, store(2))
+		for _, txn := range []raidstorage.Txn{first, second} {
+			_, err := p.m.LoadBefore(t.Context(), 3, raidstorage.MaxTID)
+			mirrortest.WantErr[*raidstorage.CorruptError](t, "the load", err)
+			p.finish(txn)
+		}
 	})
 }
 
