@@ -6,6 +6,7 @@ import (
 	"net"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -98,4 +99,30 @@ func TestABurstOfVotesDoesNotExceedTheHandshakesOfTheLeader(t *testing.T) {
 	if n := refused.Load(); n > 0 {
 		t.Errorf("the leader has refused %d connections", n)
 	}
+}
+
+// gracePeriod reports when a step-down begins to wait.
+type gracePeriod struct {
+	context.Context
+	begun func()
+}
+
+func (g gracePeriod) Deadline() (time.Time, bool) {
+	g.begun()
+	return g.Context.Deadline()
+}
+
+func TestAHungClientDoesNotFailFinishesInAnotherStorageAtASwitchover(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, func(cfg *gateway.Config) { cfg.Storages = []string{"1", "2"} })
+	hung, c := s.client(s.hosts[0]), s.clientOf(s.hosts[0], "2")
+	s.voted(hung, 1, "hung")
+	c.stage("", 1, 0, "late")
+	grace, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // the first stall is in its second half
+	defer cancel()
+	_ = s.switchOver(gracePeriod{grace, sync.OnceFunc(c.sendVote)}, s.hosts[1])
+	_, err := c.receive()
+	s.check(err)
+	_, err = c.finish()
+	s.check(err)
 }

@@ -324,18 +324,21 @@ const drainStall = 50 * time.Millisecond
 
 // drain stops admitting transactions, and waits for those that were admitted. A transaction that has
 // voted in one storage may be waiting to vote in another. Whenever the drain stalls, it therefore
-// admits the votes that wait for an idle storage.
+// admits the votes that wait for an idle storage, but leaves them half of the grace period to finish.
 func (v *service) drain(ctx context.Context) error {
 	v.mu.Lock()
 	v.draining = true
 	v.mu.Unlock()
+	deadline, limited := ctx.Deadline()
+	reserve := time.Until(deadline) / 2
 	for {
 		round, cancel := context.WithTimeout(ctx, drainStall)
 		err := v.waitUntil(round, v.idleLocked)
 		cancel()
+		stalled := err != nil && ctx.Err() == nil && (!limited || time.Until(deadline) > reserve)
 		v.mu.Lock()
 		for _, s := range v.storages {
-			if s.passes = 0; err != nil && ctx.Err() == nil && s.admitted == 0 {
+			if s.passes = 0; stalled && s.admitted == 0 {
 				s.passes = s.waiting
 			}
 		}
