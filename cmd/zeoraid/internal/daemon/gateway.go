@@ -7,7 +7,6 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // newGateway returns the gateway that serves this host's clients in every role.
@@ -25,31 +24,13 @@ func (h *host) newGateway() *gateway.Gateway {
 		settings.Storages = append(settings.Storages, s.Name)
 		if m, ok := s.Kind.(*config.Mirror); ok {
 			for _, b := range m.Members {
-				replica := gateway.Replica{Name: b.Name, Hold: h.holder(s.Name, b.Name)}
+				lender := h.exporters[config.MemberName(s.Name, b.Name)]
+				replica := gateway.Replica{Name: b.Name, Hold: lender.Hold, Appended: lender.Appended}
 				settings.Replicas[s.Name] = append(settings.Replicas[s.Name], replica)
 			}
 		}
 	}
 	return gateway.New(settings)
-}
-
-// holder returns the [gateway.Replica.Hold] of a local backend. A backend that was removed from this
-// host is not read, because the leader may report another host's under the same name.
-func (h *host) holder(mirror, backend string) func() (storage.Storage, func() bool) {
-	exporter := h.exporters[config.MemberName(mirror, backend)]
-	configured := func() bool {
-		return slices.ContainsFunc(h.cfg.Load().Storages, func(s config.Storage) bool {
-			m, ok := s.Kind.(*config.Mirror)
-			return ok && s.Name == mirror && slices.ContainsFunc(m.Members, func(b config.Storage) bool { return b.Name == backend && b.Host == h.name })
-		})
-	}
-	return func() (storage.Storage, func() bool) {
-		s, valid := exporter.Hold()
-		if s == nil || !configured() {
-			return nil, nil
-		}
-		return s, func() bool { return valid() && configured() }
-	}
 }
 
 // possibleLeaders returns the cluster ports of the other hosts. The gateway tries them all, because
