@@ -17,9 +17,14 @@ import (
 // the first record of each transaction leaks one iterator per transaction. Therefore only the most
 // recently used iterators hold storage resources. The others are parked: they remember their
 // position and resume from it.
+//
+// A record iterator resumes by reading its transaction again. Package zeoclient reads 32 transactions
+// in turn, so parking those that are far into one would take quadratic time. They have a higher limit.
 
 const (
-	maxLive      = 16  // unparked iterators per connection
+	maxLive      = 160 // unparked iterators per connection
+	maxShallow   = 16  // those among them that have returned fewer than deepRecords records
+	deepRecords  = 8
 	iteratorCost = 256 // bytes charged for each iterator
 )
 
@@ -91,13 +96,21 @@ func (it *iterators) park(i *iterator) {
 	i.pull, i.stop, i.pullRecord, i.stopRecord = nil, nil, nil, nil
 }
 
+// makeSpace parks the least recently used iterator of a kind that has reached its limit.
+func (it *iterators) makeSpace() {
+	shallow := slices.DeleteFunc(slices.Clone(it.live), func(i *iterator) bool { return i.returned >= deepRecords })
+	if len(shallow) >= maxShallow {
+		it.park(shallow[0])
+	} else if len(it.live) == maxLive {
+		it.park(it.live[0])
+	}
+}
+
 // resume unparks i and marks it as most recently used.
 func (c *conn) resume(i *iterator) {
 	it := &c.iterators
 	if i.pull == nil {
-		if len(it.live) == maxLive {
-			it.park(it.live[0])
-		}
+		it.makeSpace()
 		from := i.from
 		if i.started {
 			from = i.last + 1

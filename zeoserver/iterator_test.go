@@ -1,11 +1,15 @@
 package zeoserver_test
 
 import (
+	"context"
+	"iter"
+	"sync/atomic"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -76,6 +80,44 @@ func TestIteratorsThatTakeTurns(t *testing.T) {
 		}
 	}
 	c.fails(zeowire.ClassKeyError, "iterator_next", txns[0])
+}
+
+// iterationCounter counts the iterations over a storage.
+type iterationCounter struct {
+	storage.Storage
+	started atomic.Int64
+}
+
+func (s *iterationCounter) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	s.started.Add(1)
+	return s.Storage.Iterate(ctx, from, through)
+}
+
+// Package zeoclient reads the records of 32 transactions in turn.
+func TestInterleavedRecordIteratorsDoNotRestartForEachRecord(t *testing.T) {
+	t.Parallel()
+	const iterators, objects = 32, 60
+	s := &iterationCounter{Storage: memstorage.New("1")}
+	c := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}).connect(t)
+	c.commitMany(1, objects)
+	id := c.must("iterator_start", zeowire.None(), zeowire.None())
+	txn, _ := c.must("iterator_next", id).Items()
+	var records []zeowire.Value
+	for range iterators {
+		records = append(records, c.must("iterator_record_start", id, txn[0]))
+	}
+	for i := range objects * iterators {
+		if i == objects*iterators/2 {
+			s.started.Store(0)
+		}
+		rec, _ := c.must("iterator_record_next", records[i%iterators]).Items()
+		if oid, _ := rec[0].OID(); int(oid) != i/iterators+1 {
+			t.Fatalf("call %d returned %v", i, rec)
+		}
+	}
+	if n := s.started.Load(); n > 0 {
+		t.Errorf("the second half of the records took %d iterations", n)
+	}
 }
 
 func TestIteratorsThatNeedTooMuchMemory(t *testing.T) {
