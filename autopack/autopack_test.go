@@ -32,6 +32,7 @@ type site struct {
 	commits   []commit
 
 	skew, free, packs atomic.Int64
+	packSpace         atomic.Int64
 	archived          atomic.Uint64
 	notesLeft         atomic.Int64 // writes until the store rejects notes
 }
@@ -97,7 +98,9 @@ func (s *site) start() {
 	}})
 	s.must(err)
 	s.scheduler, err = autopack.New(autopack.Config{Mirror: s.mirror, Schedule: s.schedule("daily 03:00 UTC"), Clock: clock, PackLimit: limit,
-		DiskUsage: func(string) storage.Room { return storage.Room{Data: 1 << 30, Free: s.free.Load()} }})
+		DiskUsage: func(string) storage.Room {
+			return storage.Room{Data: 1 << 30, Free: s.free.Load(), PackSpace: s.packSpace.Load()}
+		}})
 	s.must(err)
 	synctest.Wait()
 }
@@ -249,6 +252,12 @@ func TestRunWaitsOrFails(t *testing.T) {
 		s.work(time.Hour)
 		s.want(0, "last failed: backend a has", true)
 		s.free.Store(1 << 40)
+		s.work(time.Hour)
+		s.want(1, "last ok", false)
+	})
+	simulate(t, "a disk that the previous pack's old file fills", func(s *site) {
+		s.free.Store(1 << 20)
+		s.packSpace.Store(1 << 30)
 		s.work(time.Hour)
 		s.want(1, "last ok", false)
 	})

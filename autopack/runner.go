@@ -249,7 +249,8 @@ func (r *runner) checkSpace(ctx context.Context, st raidstorage.Status, opts sto
 	var estimate *storage.PackEstimate
 	for _, name := range st.Membership.InSync {
 		usage := r.DiskUsage(name)
-		if usage.Free < 0 || usage.Free >= usage.Data {
+		space := cmp.Or(usage.PackSpace, usage.Free)
+		if space < 0 || space >= usage.Data {
 			continue
 		}
 		if estimate == nil {
@@ -259,8 +260,8 @@ func (r *runner) checkSpace(ctx context.Context, st raidstorage.Status, opts sto
 			}
 			estimate = &e
 		}
-		if need := usage.Data - estimate.Bytes; usage.Free < need {
-			return fmt.Errorf("backend %s has %s of free disk space, but the packed file needs %s", name, plaintext.Size(usage.Free), plaintext.Size(need))
+		if need := usage.Data - estimate.Bytes; space < need {
+			return fmt.Errorf("backend %s has %s of disk space for the packed file, which needs %s", name, plaintext.Size(space), plaintext.Size(need))
 		}
 	}
 	return nil

@@ -37,10 +37,23 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 		room.Path = path // the reader may have another working directory
 	}
 	fewestInodes(&room, paths, osfile.DiskInodes)
+	if free, _, err := osfile.DiskSpace(s.realPath); err == nil {
+		room.PackSpace = free + reclaimable(s.realPath+oldSuffix)
+	}
 	if countBlobs && s.blobs != nil {
 		room.Blobs, err = s.blobs.totalSize(ctx)
 	}
 	return room, err
+}
+
+// reclaimable returns the size of the file at path if deleting it would free that space, or else 0.
+func reclaimable(path string) int64 {
+	if info, err := os.Lstat(path); err == nil {
+		if st, ok := info.Sys().(*syscall.Stat_t); ok && st.Nlink == 1 {
+			return info.Size()
+		}
+	}
+	return 0
 }
 
 // leastFreeSpace fills in the figures of the file system that has the least free space.

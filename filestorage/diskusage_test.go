@@ -59,6 +59,26 @@ func TestRoom(t *testing.T) {
 	}
 }
 
+func TestPackSpaceIncludesTheOldFile(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s := openFor(t, path, filestorage.Options{})
+	// Other tests write to this disk, so the old file must be far larger than what they can add.
+	const size = 1 << 40
+	if err := errors.Join(os.WriteFile(path+".old", nil, 0o600), os.Truncate(path+".old", size)); err != nil {
+		t.Fatal(err)
+	}
+	if room, err := s.Room(t.Context(), false); err != nil || room.PackSpace-room.Free < size/2 {
+		t.Errorf("with an old file: %+v, %v", room, err)
+	}
+	if err := os.Link(path+".old", path+".saved"); err != nil {
+		t.Fatal(err)
+	}
+	if room, err := s.Room(t.Context(), false); err != nil || room.PackSpace == 0 || room.PackSpace-room.Free > size/2 {
+		t.Errorf("with an old file that has another link: %+v, %v", room, err)
+	}
+}
+
 // The blobs may be on a different disk from the data file.
 func TestRoomIsThatOfTheFullestDisk(t *testing.T) {
 	t.Parallel()

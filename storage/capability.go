@@ -211,6 +211,9 @@ type Room struct {
 	Disk  int64 // total size of that disk
 	// Path is the storage's path on that disk, or empty if it is unknown.
 	Path string
+	// PackSpace is the space available to the file that a pack writes: the free space on its disk,
+	// and what the pack deletes first. If it is 0, Free applies.
+	PackSpace int64
 	// FreeInodes and Inodes are the free and total inodes of the file system with the fewest
 	// free ones, and InodePath is the storage's path on it. Inodes is 0 if it is unknown or
 	// the file system has no fixed limit.
