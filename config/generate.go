@@ -41,6 +41,8 @@ type Generated struct {
 	Hosts []string
 	// TokenFile is the admin API token to create, or empty.
 	TokenFile string
+	// LowQuorum reports that Text sets write-quorum 1, which is needed only until the backends are in sync.
+	LowQuorum bool
 }
 
 // Generate returns a commented configuration for a mirror. It writes nothing. Use [Check] to validate
@@ -184,6 +186,10 @@ func (g *generator) mirror(name string, first *FileStorage) {
 	g.key("state-dir", stateDir)
 	n, settings := 0, FileStorage{BlobDir: "blobs", PackGC: true, PackKeepOld: true}
 	if first != nil {
+		if g.out.LowQuorum = len(g.Dirs) > 1; g.out.LowQuorum {
+			g.comment("Allows commits while the new backends are filled. Remove it when the mirror is optimal.")
+			g.key("write-quorum", "1")
+		}
 		g.comment("The existing database. The other backends are filled from it while clients work.")
 		g.backend(0, *first)
 		n, settings = 1, *first

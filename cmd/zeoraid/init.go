@@ -224,4 +224,14 @@ func (w *setupWriter) plan(s config.Setup, g *config.Generated, cfg *config.Conf
 		admin.Host = "127.0.0.1"
 	}
 	step("Wait until the mirror is optimal: zeoraid status -admin %s", plaintext.Typed(admin.String()))
+	if g.LowQuorum {
+		flags, where := " -admin "+plaintext.Typed(admin.String()), ""
+		if token := cfg.Admin.TokenFile; token != "" {
+			flags += " -token-file " + plaintext.Typed(token)
+		}
+		if len(g.Hosts) > 0 {
+			where = " on every host"
+		}
+		step("Remove write-quorum 1 from the file%s, so that commits need a majority of the backends: zeoraid reload%s", where, flags)
+	}
 }

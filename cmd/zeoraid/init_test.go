@@ -66,6 +66,20 @@ func TestInitFromZEOConfiguration(t *testing.T) {
 	commitOne(t, s.zeo, 2)
 }
 
+// The default quorum of three backends would stop all commits until a second one is filled.
+func TestInitFromZEOKeepsCommitsWhileFilling(t *testing.T) {
+	t.Chdir(t.TempDir())
+	writeText(t, "zeo.conf", "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<filestorage 1>\npath Data.fs\nblob-dir blobs\n</filestorage>\n")
+	old, stop := startServer(t, "serve", "-config", "zeo.conf", "-admin", "127.0.0.1:0")
+	commitOne(t, old.zeo, 1)
+	stop()
+	old.exitStatus(t)
+	runExpecting(t, exitClean, "Remove write-quorum 1", "init", "-from", "zeo.conf", "-admin", "127.0.0.1:0", "disk2", "disk3")
+	writeText(t, "zeoraid.conf", strings.Replace(readText(t, "zeoraid.conf"), "</raidstorage>", "auto-recover no\n</raidstorage>", 1))
+	s, _ := startServer(t, "serve", "-config", "zeoraid.conf")
+	commitOne(t, s.zeo, 2)
+}
+
 func TestInitCluster(t *testing.T) {
 	s := newSite(t, 31)
 	s.conf = filepath.Join(s.dir, "new.conf")
