@@ -17,7 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/autopack"
+	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/growth"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -33,7 +33,7 @@ type Config struct {
 	// Monitors maps mirror names to their monitors, which supply the disk usage of the backends. The
 	// caller closes them too.
 	Monitors map[string]*monitor.Monitor
-	// Schedulers maps mirror names to their pack schedulers, if they have any. The caller closes them too.
+	// Schedulers is config.Opened.Schedulers, or nil. The caller closes them too.
 	Schedulers map[string]*autopack.Scheduler
 	// Server returns the ZEO server's status for each storage. It is nil if there is no ZEO server.
 	Server func() map[string]zeoserver.Status

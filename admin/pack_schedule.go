@@ -6,10 +6,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/autopack"
+	"github.com/zeoraid/raidstorage/internal/autopack"
 )
 
-// PackSchedule is the JSON form of [autopack.Status].
+// PackSchedule describes the scheduled packs of a mirror.
 type PackSchedule struct {
 	Schedule    string        `json:"schedule"`
 	Keep        time.Duration `json:"keep_ns"` // the retention
@@ -22,7 +22,7 @@ type PackSchedule struct {
 	Last        *PackRun      `json:"last,omitempty"`
 }
 
-// PackRun is the JSON form of [autopack.Run].
+// PackRun is the latest attempt for one scheduled time.
 type PackRun struct {
 	Result     string    `json:"result"` // ok, limited, failed, missed
 	Reason     string    `json:"reason,omitempty"`

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/autopack"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -32,7 +32,7 @@ type Opened struct {
 	Mirrors map[string]*raidstorage.Mirror
 	// Monitors holds the monitor of each mirror, by name.
 	Monitors map[string]*monitor.Monitor
-	// Schedulers holds the pack scheduler of each mirror, by name.
+	// Schedulers holds the pack scheduler of each mirror, for admin.Config.Schedulers.
 	Schedulers map[string]*autopack.Scheduler
 
 	closers []io.Closer

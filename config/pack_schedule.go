@@ -4,7 +4,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/zeoraid/raidstorage/autopack"
+	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -6,7 +6,7 @@ import (
 	_ "time/tzdata" // for pack-schedule in containers, which have no zone files
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/autopack"
+	"github.com/zeoraid/raidstorage/internal/autopack"
 )
 
 // packLines describes the running pack of a mirror, and the last and the next scheduled one.

@@ -36,7 +36,7 @@ func starters() []string {
 		"archive/copier.go startBlob",                               // copier.close waits
 		"archive/objects.go parallel",                               // waits itself
 		"archive/point.go readAhead",                                // waits itself
-		"autopack/autopack.go New",                                  // Scheduler.Close waits
+		"internal/autopack/autopack.go New",                         // Scheduler.Close waits
 		"internal/gateway/gateway.go startFollowing",                // stopFollowing waits
 		"internal/gateway/service.go spawn",                         // service.close waits
 		"internal/gateway/service.go follow",                        // waits itself

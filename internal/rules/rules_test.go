@@ -31,7 +31,7 @@ func mayImport(from, to string) bool {
 	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
 		return false
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "cluster", "etcd", "monitor", "autopack", "storagetest", "internal/mirrortest", "internal/lineartest", "internal/loadgen")
+		return in(from, "cluster", "etcd", "monitor", "internal/autopack", "storagetest", "internal/mirrortest", "internal/lineartest", "internal/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/zeowire", "internal/pickleref", "internal/btrees", "internal/netio")
 	case in(to, "internal"):

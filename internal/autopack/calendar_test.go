@@ -6,7 +6,7 @@ import (
 	"time"
 	_ "time/tzdata"
 
-	"github.com/zeoraid/raidstorage/autopack"
+	"github.com/zeoraid/raidstorage/internal/autopack"
 )
 
 func TestCalendarTimes(t *testing.T) {
