@@ -107,13 +107,13 @@ func TestRollingUpgrade(t *testing.T) {
 	settled()
 
 	t.Log("a host is rolled back after a change of the agreed configuration")
-	edit("<raidstorage 1>", "<raidstorage 1>\nwrite-quorum 2")
+	edit("</cluster>", fourth)
 	within(t, time.Minute, "the leader to know that all hosts are upgraded", func() bool {
-		edit("</cluster>", fourth)
-		defer edit(fourth, "</cluster>")
-		code, _ := run(two, "reload", "-dry-run")
+		code, _ := run(two, "reload")
 		return code == 0
 	})
+	edit(fourth, "</cluster>")
+	edit("<raidstorage 1>", "<raidstorage 1>\nwrite-quorum 2")
 	if code, text := run(two, "reload"); code != 0 {
 		t.Fatalf("reload: %d, %s", code, text)
 	}

@@ -168,6 +168,7 @@ func TestOutdatedFileDoesNotUndoAHostChange(t *testing.T) {
 	s.awaitStatus("two", "1 of 2 backends in sync")
 	wantOne(t, s.ports["two zeo"], 1, tid)
 	s.wantCommand("two", exitFindings, "is outdated and would undo the last change of backend 1/of-three, host three", "reload")
+	s.wantCommand("two", exitFindings, "backend 1/of-three: removed, host three: removed", "reload")
 
 	s.install(strings.Replace(s.without("three"), "<raidstorage 1>", "<raidstorage 1>\nwrite-quorum 2", 1), "two")
 	s.wantCommand("two", exitFindings, "too few backends would remain in sync", "reload")
@@ -177,6 +178,23 @@ func TestOutdatedFileDoesNotUndoAHostChange(t *testing.T) {
 	s.wantCommand("two", exitClean, "add host three", "reload")
 	s.awaitStatus("two", "led by two")
 	s.awaitStatus("two", "2 of 3 backends in sync")
+}
+
+// A cluster that has reloaded only a quorum can still be changed by restarting it with other files.
+func TestRestartChangesHostsAfterAQuorumReload(t *testing.T) {
+	t.Parallel()
+	s := newChangingSite(t, 135)
+	s.install(s.without("three"), "one", "two")
+	one, two := s.start("one"), s.start("two")
+	s.awaitStatus("one", "2 of 2 backends in sync; led by one")
+	s.install(strings.Replace(s.without("three"), "<raidstorage 1>", "<raidstorage 1>\nwrite-quorum 2", 1), "one", "two")
+	s.wantCommand("one", exitClean, "quorum", "reload")
+	two.stop()
+	one.stop()
+	s.install(s.all, "one", "two")
+	s.start("one")
+	s.start("two")
+	s.awaitStatus("one", "2 of 3 backends in sync")
 }
 
 // Adding a third backend raises the default write quorum only once a failover can meet it.

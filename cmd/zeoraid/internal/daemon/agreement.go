@@ -12,9 +12,9 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// From the first reload that changes them, the hosts, backends and quorums of a cluster come from
-// its agreed configuration (rules H18 to H20). A host's own address and the backends that it exports
-// still come from the file with which it was started.
+// From the first reload that changes hosts or adds a backend, the hosts, backends and quorums of a
+// cluster come from its agreed configuration (rules H18 to H20). A host's own address and the backends
+// that it exports still come from the file with which it was started.
 
 // warningConfigFile is the kind of the warning that some hosts' files differ from the agreed configuration.
 const warningConfigFile = "config-file"

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,14 +62,16 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 	}
 	if reverted := c.reverted(have, file); agreed && len(reverted) > 0 {
 		return nil, &storage.InvalidError{Op: "reload", Reason: fmt.Sprintf("the file of the leader, host %s, is outdated and would undo the last change of %s; "+
-			"install the current file there, and run zeoraid reload before you edit it again", c.name, strings.Join(reverted, ", "))}
+			"install the current file there, and run zeoraid reload before you edit it again; the agreed settings are %s",
+			c.name, strings.Join(reverted, ", "), describeSettings(have.Shared(), reverted))}
 	}
-	// Hosts of older versions follow such a change by reading their own files.
+	// Hosts can follow such a change by reading their own files. It starts no agreement, which would
+	// make later restarts ignore the files.
 	byFile := len(config.Diff(have, file).Fixed) == 0
-	if err := c.checkHosts(have, file, agreed && byFile); err != nil {
-		if !agreed && byFile {
-			return c.reload(ctx, have, file, dryRun)
-		}
+	if byFile && !agreed {
+		return c.reload(ctx, have, file, dryRun)
+	}
+	if err := c.checkHosts(have, file, byFile); err != nil {
 		return nil, &storage.InvalidError{Op: "reload", Reason: err.Error()}
 	}
 	lines, err := c.changeAll(ctx, have, file, dryRun)
@@ -140,6 +143,16 @@ func (c *changer) reverted(have, file *config.Config) []string {
 		base = c.Config.Shared()
 	}
 	return slices.DeleteFunc(differingSettings(base, agreed), func(name string) bool { return wanted[name] == agreed[name] })
+}
+
+// describeSettings lists the named settings, so that an operator can rewrite a file that was lost with
+// its hosts.
+func describeSettings(settings map[string]string, names []string) string {
+	var all []string
+	for _, name := range names {
+		all = append(all, name+": "+cmp.Or(settings[name], "removed"))
+	}
+	return strings.Join(all, ", ")
 }
 
 // checkHosts returns an error if a running host cannot follow the change from have to file.
