@@ -17,8 +17,10 @@
 //	mirrors/NAME/marks     the reserved high-water marks, a raidstorage.Marks
 //	mirrors/NAME/acknowledged, mirrors/NAME/notes/NOTE    the checkpoint and auxiliary metadata
 //
+// The [cluster.Agreed] configuration is a note of the reserved mirror name "@cluster".
+//
 // Numbers are decimal, and structured values are JSON. Special characters in names are escaped as
 // in URL paths. Every update of last or of a mirror's keys compares term in the same transaction,
-// so a deposed leader cannot change anything. The etcd user needs read and write permission on the
+// so a fenced leader cannot change anything. The etcd user needs read and write permission on the
 // prefix /zeoraid/CLUSTER/.
 package etcd // import "github.com/zeoraid/raidstorage/etcd"

@@ -1,5 +1,5 @@
-// Package interop holds only tests, with the build tag interop. They run Python programs that know
-// nothing of this module against our servers and files.
+// Package interop holds only tests, with the build tag interop. They run unmodified Python programs,
+// and the wheel's client, against our servers and files.
 //
 // The storage tests of ZODB and ZEO run through ZEO's ClientStorage against our server, with
 // memory, a file and a mirror, in both encodings (TestZODBSuites, TestZEO5Client). Operators' tools
@@ -9,7 +9,11 @@
 // Environment variables name the interpreters: RAIDSTORAGE_PYTHON has the packages of
 // .ci/requirements.txt, RAIDSTORAGE_PYTHON5 those of .ci/requirements-zeo5.txt, and
 // RAIDSTORAGE_ZOPE those of .ci/requirements-zope.txt. A test fails if its interpreter is missing.
-// RAIDSTORAGE_LOG=1 shows the servers' logs.
+// RAIDSTORAGE_LOG=1 shows the servers' logs. The benchmark of Plone pages also needs PostgreSQL, and
+// RAIDSTORAGE_PLONE with .ci/requirements-plone.txt.
+//
+// A selection of the storage tests runs through the wheel's client, a standby and the caching proxy.
+// RAIDSTORAGE_CLIENT_SUITES=1, RAIDSTORAGE_STANDBY_SUITES=1 and RAIDSTORAGE_PROXY_SUITES=1 run them all.
 //
 // TestSoak injects all kinds of faults at random, for the duration in RAIDSTORAGE_SOAK:
 //

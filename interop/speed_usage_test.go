@@ -4,7 +4,7 @@ package interop_test
 
 import "testing"
 
-// TestSpeedOfUsage measures zeoraid usage beside ZODB's analyze script, which only sums up the
+// TestSpeedOfUsage measures zeoraid usage against ZODB's analyze script, which only sums up the
 // records by class.
 func TestSpeedOfUsage(t *testing.T) {
 	b := newBackupBench(t, 1)

@@ -33,6 +33,11 @@
 // was at that time, such as 1@2026-03-31T10:42Z, or after the transaction with
 // that tid. The view never changes. Reads fail if a pack has passed its time.
 //
+// # Read-ahead
+//
+// Clients that ask for it get likely next objects with each load, unless
+// [Config.DisableReadAhead] is set. docs/read-ahead.md describes the extension.
+//
 // # Differences from the Python ZEO server
 //
 //   - A tid supplied by a client that copies transactions must be later than
@@ -69,9 +74,10 @@
 //	commit_queue.go  the commit lock
 //	prepare.go       votes that do not hold the commit lock
 //	conflict.go      merging conflicts and blocked undos
+//	clients.go       the list of clients; conflict_stats.go counts their conflicts
 //	failover.go      protection against stale reads after a failover
 //	forward.go       committing through a gateway
-//	followers.go     serving the gateways of other hosts
+//	followers.go     serving the gateways of standbys and caching proxies
 //	legacy.go        clients older than ZEO 5
 //	exceptions.go    the mapping from errors to Python exceptions
 package zeoserver

@@ -67,7 +67,7 @@ func (c *conn) lookupReadAhead(name string) (m method, ok bool) {
 }
 
 // alive shows that the process responds. Unlike ping it does not wait for a leader, so a client can
-// tell a failover from a hung server.
+// distinguish a failover from a hung server.
 func (c *conn) alive(k call, _ *arguments) error {
 	k.reply(zeowire.None())
 	return nil

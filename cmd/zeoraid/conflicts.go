@@ -15,7 +15,8 @@ const objectsExplained = 3
 func (e env) conflicts(ctx context.Context, args []string) int {
 	var f adminFlags
 	set := e.newFlagSet("zeoraid conflicts", "", "Lists the objects with the most conflicts, and the transactions involved. Recent conflicts\n"+
-		"weigh most in the order. The counts start with the server, and in a cluster cover its terms:\n\n"+
+		"weigh most in the order. The counts start with the server. In a cluster, they cover the\n"+
+		"commits of all hosts while the current leader has led:\n\n"+
 		"  FAILED    the client got a ConflictError\n"+
 		"  READ      the client got a ReadConflictError\n"+
 		"  MERGED    the server merged both changes\n"+

@@ -182,9 +182,10 @@ func (e env) reload(ctx context.Context, args []string) int {
 	var f adminFlags
 	var dryRun bool
 	set := e.newFlagSet("zeoraid reload", "", "Makes the server reread its configuration file, prints the changes and applies them. A\n"+
-		"reload can change the backends, quorums, read policy and timeouts of a mirror. A new or\n"+
-		"replaced backend counts toward the quorum once it is resynced. The entire reload is\n"+
-		"refused if it would leave too few backends in sync, or if a change requires a restart.\n"+
+		"reload can change the backends, quorums, read policy, timeouts, backups and pack schedule\n"+
+		"of a mirror, and the hosts of a cluster. A new or replaced backend counts toward the quorum\n"+
+		"once it is resynced. The entire reload is refused if it would leave too few backends in\n"+
+		"sync, or if a change requires a restart.\n"+
 		"Exit status: 0 applied (with -dry-run: acceptable), 2 refused, 3 server unreachable or\n"+
 		"usage error.")
 	f.registerServer(set)
@@ -240,7 +241,7 @@ func (e env) transferLeadership(ctx context.Context, command string, args []stri
 	var f adminFlags
 	var force bool
 	set := e.newFlagSet("zeoraid switchover", "[HOST]", "Transfers the leadership of a cluster to HOST, or to the host with the best rank.\n"+
-		"Commits in progress finish first, and clients reconnect automatically.\n"+
+		"Commits in progress finish first. Clients stay connected, unless standbys-serve is false.\n"+
 		"With -force, the host at -admin becomes the leader, and commits stored only on\n"+
 		"unreachable hosts are lost. The command waits for the lease of a dead leader to expire,\n"+
 		"and is refused if the leader is alive.\n"+

@@ -29,16 +29,16 @@ type proxyFlags struct {
 func (e env) proxy(ctx context.Context, args []string) int {
 	var f proxyFlags
 	set := e.newFlagSet("zeoraid proxy", "LISTEN SERVER...", "Runs a failover proxy on an application host. ZEO clients connect to LISTEN, and the\n"+
-		"proxy forwards them to the SERVER that is the leader, or holds them while there is none.\n"+
-		"If the leader does not respond for 3 s, which ZEO clients cannot detect, the proxy\n"+
-		"closes their connections so that they reconnect to the next leader. An address is\n"+
+		"proxy forwards them to the first SERVER that answers, or holds them while there is none.\n"+
+		"If that server does not respond for 3 s, which ZEO clients cannot detect, the proxy\n"+
+		"closes their connections so that they reconnect to another one. An address is\n"+
 		"HOST:PORT, a local PORT or a Unix socket path:\n\n"+
 		"  zeoraid proxy 127.0.0.1:8100 one:8100 two:8100 three:8100\n\n"+
 		"TLS passes through: clients and servers verify each other's certificates. The proxy\n"+
 		"needs -ssl-certificate and -ssl-authenticate for its own health checks.\n\n"+
 		"With -cache-size, the proxy answers loads from a cache that the server fills by reading\n"+
 		"ahead, and keeps its clients connected during a failover. TLS then ends at the proxy:\n"+
-		"clients connect without it, and LISTEN must be local.\n\n"+
+		"clients connect without it, so with -ssl-certificate, LISTEN must be local.\n\n"+
 		"\"zeoraid door\" is an alias of this command.\n"+
 		"Exit status: 0 stopped by a signal, 2 cannot listen or failed, 3 usage error.")
 	set.Func("cache-size", "`SIZE` of a memory cache for all clients, such as 256MB; by default the proxy only relays", f.setCacheSize)

@@ -7,7 +7,7 @@ import (
 
 // clockLog protects the retention from a clock that jumps forward (rule K12). It compares the wall
 // clock with the time that servers have measured while they ran. Any difference is a jump; that
-// includes downtime, which cannot be told from a clock that was wrong at boot.
+// includes downtime, which is indistinguishable from a clock that was wrong at boot.
 //
 // A jump is subtracted from the pack time until the retention has passed in measured time. By then all
 // history from before the jump has expired, and later transactions are dated by the new clock.

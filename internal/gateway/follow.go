@@ -236,7 +236,7 @@ func (s *servedStorage) readGap(ctx context.Context, own storage.Storage, seen, 
 	return missed, nil
 }
 
-// stateOf returns what a follower would be told about the storage of this host's term.
+// stateOf returns the state that a follower would receive for the storage of this host's term.
 func stateOf(own storage.Storage) relay.State {
 	state := relay.State{Python2: storage.HoldsPython2(own), KnowsPython: storage.Supports(own, reflect.TypeFor[storage.Python2Holder]())}
 	if m := past.MirrorOf(own); m != nil {

@@ -243,7 +243,7 @@ func (v *service) follow(ctx context.Context) error {
 	return group.Wait()
 }
 
-// faultGrace is how long voted transactions may take when a standby gives up its clients.
+// faultGrace is how long voted transactions may take when a standby disconnects its clients.
 const faultGrace = 5 * time.Second
 
 // fault returns the error for [Config.Fault], or nil.
