@@ -51,10 +51,10 @@ type ploneBench struct {
 // machine and over a round trip of 1 ms. It needs PostgreSQL's server programs, and
 // RAIDSTORAGE_PLONE, a Python with .ci/requirements-plone.txt.
 func TestSpeedOfPlonePages(t *testing.T) {
-	// Read-ahead was tuned on the first list only.
+	// Read-ahead was tuned on the first list, and is judged on the second. No page may write.
 	tuned := []string{
 		"/Plone", "/Plone/f1", "/Plone/f2/page-7", "/Plone/@@search?SearchableText=common", "/Plone/sitemap",
-		"/Plone/f3/page-9/edit", "/Plone/@search?b_size=100&fullobjects=1&portal_type=Document",
+		"/Plone/@search?b_size=100&fullobjects=1&portal_type=Document",
 	}
 	pages := []string{
 		"/Plone/f7/page-31", "/Plone/f5/full_view", "/Plone/f4/page-2/@@sharing", "/Plone/@@overview-controlpanel",
@@ -173,14 +173,15 @@ func (b *ploneBench) startPostgres() string {
 	b.run(command("initdb", "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", "data"))
 	server := start(t, command("postgres", "-D", "data", "-h", host, "-p", port, "-k", dir))
 	go io.Copy(io.Discard, server.stdout)
-	within(t, time.Minute, "PostgreSQL", func() bool { return command("pg_isready", "-h", host, "-p", port).Run() == nil })
+	within(t, time.Minute, "PostgreSQL", func() bool { return command("pg_isready", "--dbname", postgresDSN(address)).Run() == nil })
 	b.run(b.script("convert", b.instance, postgresDSN(address)))
-	b.run(command("vacuumdb", "--analyze", "-h", host, "-p", port, "-U", "postgres"))
+	b.run(command("vacuumdb", "--analyze", "--dbname", postgresDSN(address)))
 	return address
 }
 
 func postgresDSN(address string) string {
-	return "postgresql://postgres@" + address + "/postgres"
+	host, port, _ := net.SplitHostPort(address)
+	return fmt.Sprintf("host=%s port=%s user=postgres dbname=postgres", host, port)
 }
 
 // nearAndFar returns the setups for a server on the same machine, and 1 ms away.

@@ -69,6 +69,7 @@ def make(instance):
         title = " ".join(words(4))
         api.content.create(site[name], "Document", id=f"page-{position}", title=title, subject=words(2, 40), text=text)
     transaction.commit()
+    Zope2.DB.pack()
     Zope2.DB.close()
 
 
@@ -77,7 +78,7 @@ def open_storage(client, address):
     if client == "file":
         return ZODB.config.storageFromString(f"<filestorage>\npath {address}\n</filestorage>")
     if client == "relstorage":
-        section = f"<relstorage>\n<postgresql>\ndsn {address}\n</postgresql>\n</relstorage>"
+        section = f"<relstorage>\nkeep-history false\n<postgresql>\ndsn {address}\n</postgresql>\n</relstorage>"
         return ZODB.config.storageFromString("%import relstorage\n" + section)
     if client == "zeoraid":
         from zeoraid.client import ClientStorage
