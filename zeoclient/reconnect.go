@@ -160,15 +160,18 @@ func (s *Storage) connection(ctx context.Context) (*conn, error) {
 }
 
 // connectAny tries the addresses in order. With ReadOnlyFallback it first tries all of them for
-// writing.
+// writing, and falls back only at those that refused as read-only. After any other error, a server
+// that has just become ready would be used read-only although it is writable.
 func (s *Storage) connectAny(ctx context.Context, writableOnly bool) (*conn, error) {
 	modes := []bool{s.opts.ReadOnly}
 	if s.opts.ReadOnlyFallback && !writableOnly {
 		modes = []bool{false, true}
 	}
 	var errs []error
+	addresses := s.opts.Addresses
 	for _, readOnly := range modes {
-		for _, address := range s.opts.Addresses {
+		var refused []string
+		for _, address := range addresses {
 			c, err := s.opts.connect(ctx, address, readOnly, s, s.adopt)
 			if err == nil {
 				if err = s.checkLastTID(ctx, c); err == nil {
@@ -179,8 +182,12 @@ func (s *Storage) connectAny(ctx context.Context, writableOnly bool) (*conn, err
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
+			if _, ok := errors.AsType[*storage.ReadOnlyError](err); ok {
+				refused = append(refused, address)
+			}
 			errs = append(errs, err)
 		}
+		addresses = refused
 	}
 	if len(errs) == 1 {
 		return nil, errs[0]

@@ -99,6 +99,26 @@ func TestReadOnlyFallback(t *testing.T) {
 	until(t, "a commit", func() bool { return workload(bounded(t), s) == nil })
 }
 
+// A server that comes up during an attempt to connect must not be taken for a read-only one.
+func TestNoReadOnlyFallbackAfterAnotherError(t *testing.T) {
+	t.Parallel()
+	var dialed atomic.Bool
+	notUp := errors.New("not up yet")
+	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
+		if !dialed.Swap(true) {
+			return nil, notUp
+		}
+		return new(net.Dialer).DialContext(ctx, network, address)
+	}
+	s, err := Open(bounded(t), Options{Addresses: []string{startFake(t).address}, ReadOnlyFallback: true, Dial: dial})
+	if err == nil {
+		defer s.Close()
+		t.Errorf("Open succeeded; read-only: %v", s.ReadOnly())
+	} else if !errors.Is(err, notUp) {
+		t.Errorf("Open returned %v, want %v", err, notUp)
+	}
+}
+
 func TestNotificationsAcrossConnections(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
