@@ -16,7 +16,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
-	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // registerMetrics fills the Server's own registry.
@@ -72,7 +71,7 @@ type collector struct {
 	recovery  []metric[*raidstorage.RecoveryProgress]
 	backup    []metric[Backup]
 	schedule  []metric[*autopack.Status]
-	served    []metric[zeoserver.Status]
+	zeo       zeoMetrics
 	cluster   []metric[cluster.Status]
 	etcd      *prometheus.Desc
 }
@@ -94,7 +93,7 @@ func newCollector(s *Server) *collector {
 		recovery: recoveryMetrics(),
 		backup:   backupMetrics(),
 		schedule: packScheduleMetrics(),
-		served:   servedMetrics(s.cfg.Clock),
+		zeo:      newZEOMetrics(s.cfg.Clock),
 		cluster:  clusterMetrics(),
 		etcd:     prometheus.NewDesc("zeoraid_etcd_warning", "1 if the leader has detected an etcd problem, such as a nearly full database; zeoraid status shows the details.", nil, nil),
 	}
@@ -112,7 +111,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	describe(ch, c.recovery)
 	describe(ch, c.backup)
 	describe(ch, c.schedule)
-	describe(ch, c.served)
+	c.zeo.describe(ch)
 	describe(ch, c.cluster)
 	ch <- c.etcd
 }
@@ -151,9 +150,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			}
 		}
 	}
-	for name, st := range c.s.served() {
-		collect(ch, c.served, st, labelValue(name))
-	}
+	c.zeo.collect(ch, c.s)
 	if c.s.cfg.Cluster != nil {
 		collect(ch, c.cluster, c.s.cfg.Cluster.Status())
 		ch <- prometheus.MustNewConstMetric(c.etcd, prometheus.GaugeValue, boolValue(c.s.etcdWarning() != ""))
@@ -314,37 +311,6 @@ func recoveryMetrics() []metric[*raidstorage.RecoveryProgress] {
 		def("bytes_to_do", "Bytes that the current resync still has to copy; absent if unknown.", func(p progress) (float64, bool) { return float64(p.BytesToDo), p.BytesToDo >= 0 }),
 		def("bytes_per_second", "Average throughput of the current resync.", func(p progress) (float64, bool) { return p.Rate, true }),
 		def("left_seconds", "Estimated time until the current resync completes; absent if unknown.", func(p progress) (float64, bool) { return p.Left.Seconds(), p.Left > 0 }),
-	}
-}
-
-func servedMetrics(clock func() time.Time) []metric[zeoserver.Status] {
-	def := func(kind prometheus.ValueType, name, help string, value func(zeoserver.Status) float64) metric[zeoserver.Status] {
-		return metric[zeoserver.Status]{prometheus.NewDesc("zeoraid_zeo_"+name, help, []string{"storage"}, nil), kind,
-			func(s zeoserver.Status) (float64, bool) { return value(s), true }}
-	}
-	gauge, counter := prometheus.GaugeValue, prometheus.CounterValue
-	return []metric[zeoserver.Status]{
-		def(gauge, "connections", "Connected clients.", func(s zeoserver.Status) float64 { return float64(s.Connections) }),
-		def(counter, "loads_total", "Loads by clients.", func(s zeoserver.Status) float64 { return float64(s.Loads) }),
-		def(counter, "read_ahead_sent_objects_total", "Objects sent to clients before they asked for them.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.Sent) }),
-		def(counter, "read_ahead_sent_bytes_total", "Bytes of the objects sent ahead.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.SentBytes) }),
-		def(counter, "read_ahead_used_objects_total", "Objects sent ahead that clients have reported as used.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.Used) }),
-		def(counter, "read_ahead_used_bytes_total", "Bytes of the used objects.", func(s zeoserver.Status) float64 { return float64(s.ReadAhead.UsedBytes) }),
-		def(counter, "stores_total", "Stores by clients.", func(s zeoserver.Status) float64 { return float64(s.Stores) }),
-		def(counter, "commits_total", "Transactions finished.", func(s zeoserver.Status) float64 { return float64(s.Commits) }),
-		def(counter, "aborts_total", "Transactions aborted.", func(s zeoserver.Status) float64 { return float64(s.Aborts) }),
-		def(counter, "conflicts_total", "Conflicts reported to clients.", func(s zeoserver.Status) float64 { return float64(s.Conflicts) }),
-		def(counter, "prepared_total", "Votes that were prepared concurrently.", func(s zeoserver.Status) float64 { return float64(s.Prepared) }),
-		def(counter, "conflicts_resolved_total", "Conflicts that were resolved.", func(s zeoserver.Status) float64 { return float64(s.ConflictsResolved) }),
-		def(gauge, "active_transactions", "Transactions in progress.", func(s zeoserver.Status) float64 { return float64(s.ActiveTxns) }),
-		def(gauge, "waiting", "Votes waiting for the commit lock.", func(s zeoserver.Status) float64 { return float64(s.Waiting) }),
-		def(gauge, "lock_time_seconds", "Time for which the current holder has held the commit lock; 0 if the lock is free.", func(s zeoserver.Status) float64 {
-			if s.LockedSince.IsZero() {
-				return 0
-			}
-			return max(0, clock().Sub(s.LockedSince).Seconds())
-		}),
-		def(gauge, "start_timestamp_seconds", "Unix time at which the ZEO server started.", func(s zeoserver.Status) float64 { return unixSeconds(s.Start) }),
 	}
 }
 

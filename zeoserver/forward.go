@@ -218,7 +218,7 @@ func (t *txn) finishForwarded(k call) {
 		if t.route.unwatch != nil { // the link may now be lost without harm
 			t.route.unwatch()
 		}
-		st.stats.commits.Add(1)
+		st.stats.forwarded.Add(1)
 		c.activity.commits.Add(1)
 		st.publisher.relayed(c, inv, func(w *zeowire.Writer) error {
 			if size.Known {

@@ -30,6 +30,24 @@ type Status struct {
 	// Failed reports that the storage is a mirror that cannot commit.
 	Failed    bool
 	ReadAhead ReadAheadStatus
+	Standby   StandbyStatus
+}
+
+// StandbyStatus counts what a server has done for its clients while another host was the leader.
+type StandbyStatus struct {
+	LocalLoads       int64 // from the host's own backend, including objects that were read ahead
+	ForwardedLoads   int64
+	ForwardedCommits int64 // they are part of Status.Commits
+}
+
+func (st *servedStorage) standbyStatus() StandbyStatus {
+	status := StandbyStatus{ForwardedCommits: st.stats.forwarded.Load()}
+	if g, ok := st.gateway.(interface {
+		Loads() (local, forwarded int64)
+	}); ok {
+		status.LocalLoads, status.ForwardedLoads = g.Loads()
+	}
+	return status
 }
 
 // ReadAheadStatus counts the objects that the server has sent before clients asked for them, and

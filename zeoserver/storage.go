@@ -42,7 +42,7 @@ type servedStorage struct {
 
 // stats holds the counters since the server started.
 type stats struct {
-	loads, stores, commits, aborts, active, conflicts, resolved, prepared atomic.Int64
+	loads, stores, commits, forwarded, aborts, active, conflicts, resolved, prepared atomic.Int64
 }
 
 // serveStorage prepares s for serving. It subscribes to notifications before it reads the last tid,
@@ -151,12 +151,14 @@ func abort(tx storage.Txn) error {
 
 func (st *servedStorage) status(s *Server) Status {
 	waiting, holder, since := st.commits.state()
+	standby := st.standbyStatus()
 	return Status{
 		Connections: st.publisher.connections(), Loads: st.stats.loads.Load(), Stores: st.stats.stores.Load(),
-		Commits: st.stats.commits.Load(), Aborts: st.stats.aborts.Load(), ActiveTxns: st.stats.active.Load(),
+		Commits: st.stats.commits.Load() + standby.ForwardedCommits, Aborts: st.stats.aborts.Load(), ActiveTxns: st.stats.active.Load(),
 		Conflicts: st.stats.conflicts.Load(), ConflictsResolved: st.stats.resolved.Load(), Waiting: waiting,
 		LockedSince: since, Start: s.start, LastTID: st.publisher.lastTID(), Timeout: s.cfg.TransactionTimeout > 0,
 		LockHolder: holder.identity(), Failed: st.health.Failed(), Prepared: st.stats.prepared.Load(), ReadAhead: st.readAhead.status(),
+		Standby: standby,
 	}
 }
 

@@ -59,6 +59,7 @@ func (s *servedStorage) LoadBefore(ctx context.Context, oid storage.OID, before 
 			if rev.Next > v.last {
 				rev.Next = 0
 			}
+			s.localLoads.Add(1)
 			return rev, nil
 		}
 	}
@@ -67,8 +68,16 @@ func (s *servedStorage) LoadBefore(ctx context.Context, oid storage.OID, before 
 	}
 	// The reply follows the invalidations that it reflects on the feed, so it needs no clipping.
 	return atLeader(ctx, s, feedChannel, func(leader storage.Storage) (storage.Revision, error) {
+		if s.view.Load().link != nil {
+			s.forwardedLoads.Add(1)
+		}
 		return leader.LoadBefore(ctx, oid, before)
 	})
+}
+
+// Loads returns the counters for [zeoserver.StandbyStatus].
+func (s *servedStorage) Loads() (local, forwarded int64) {
+	return s.localLoads.Load(), s.forwardedLoads.Load()
 }
 
 // loadsLocally reports whether the local backend has the snapshot. A caller that names a later one
@@ -98,6 +107,9 @@ type startedLoad struct {
 func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	if !l.from.direct() {
 		l.s.leaderReads.Add(1)
+	}
+	if l.from.link != nil {
+		l.s.forwardedLoads.Add(1)
 	}
 	if v := l.s.service; err != nil && l.from.lost() && v.spawn(func() {
 		l.to.Loaded(l.s.LoadBefore(v.ctx, l.oid, l.before))

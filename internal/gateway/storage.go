@@ -29,6 +29,8 @@ type servedStorage struct {
 	// horizonAfter is its value before the last update of State.Horizon.
 	leaderReads, horizonAfter atomic.Uint64
 
+	localLoads, forwardedLoads atomic.Int64 // while this host does not lead
+
 	// mu guards the fields below and the replacement of the view. It is held while the server is
 	// notified, which keeps the notifications in order, and is taken before service.mu.
 	mu          sync.Mutex

@@ -7,6 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/gateway"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // newGateway returns the gateway that serves this host's clients in every role.
@@ -51,3 +52,12 @@ func (h *host) possibleLeaders() (addresses []string, err error) {
 
 // Serving reports whether this host serves clients, for the admin API.
 func (h *host) Serving() bool { return h.gateway.Serving() }
+
+// ZEOStatus returns the status of this host's ZEO server in any role, for the metrics. It is nil while
+// no clients are served.
+func (h *host) ZEOStatus() map[string]zeoserver.Status {
+	if server := h.gateway.Server(); server != nil {
+		return server.Status()
+	}
+	return nil
+}
