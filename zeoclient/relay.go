@@ -44,7 +44,65 @@ func (t tapped) Begin(_ context.Context, meta storage.Meta, origin relay.Origin)
 // forwardedTxn implements [relay.LeaderTxn].
 type forwardedTxn struct {
 	*txn
-	locked bool // it holds the commit slot, and is open at the server
+	locked   bool // it holds the commit slot, and is open at the server
+	buffered int  // bytes of records that have not been sent
+}
+
+// open takes the commit slot, unless t has it.
+func (t *forwardedTxn) open(ctx context.Context) error {
+	if !t.locked {
+		if err := t.s.lock(ctx); err != nil {
+			return err
+		}
+		t.locked, t.id = true, t.c.ids.Add(1)
+	}
+	return nil
+}
+
+func (t *forwardedTxn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
+	if err := t.txn.Store(ctx, oid, serial, data); err != nil {
+		return err
+	}
+	return t.limitBuffer(ctx, len(data))
+}
+
+func (t *forwardedTxn) Restore(ctx context.Context, record storage.Record) error {
+	if err := t.txn.Restore(ctx, record); err != nil {
+		return err
+	}
+	return t.limitBuffer(ctx, len(record.Data))
+}
+
+// limitBuffer counts a record of n bytes. Once there is a batch, it sends and forgets all changes but
+// those with blobs. The gateway's server has spooled a large transaction, and keeps it for a retry.
+func (t *forwardedTxn) limitBuffer(ctx context.Context, n int) error {
+	if t.buffered += n; t.buffered < maxBatch {
+		return nil
+	}
+	if err := t.open(ctx); err != nil {
+		return err
+	}
+	err := t.prepare(ctx)
+	if err == nil {
+		err = t.c.send(ctx, func(w *zeowire.Writer) error {
+			err := t.begin(w)
+			for i := 0; err == nil && i < len(t.ops); i++ {
+				err = t.writeOp(w, &t.ops[i])
+			}
+			return err
+		})
+	}
+	if err != nil && t.c.failure() != nil {
+		return relay.ErrInterrupted
+	} else if err != nil {
+		return t.c.mapError(zeowire.Vote, err)
+	}
+	t.ops, t.buffered = slices.DeleteFunc(t.ops, func(o op) bool { return !o.hasBlob() }), 0
+	clear(t.changes)
+	for i := range t.ops {
+		t.changes[t.ops[i].oid] = i
+	}
+	return nil
 }
 
 // beginForwarded encodes the start of a forwarded transaction, unless that has been sent.
@@ -68,11 +126,8 @@ func (t *forwardedTxn) Forward(ctx context.Context) (vote relay.Vote, err error)
 	if err := t.checkOpen(ctx, "vote"); err != nil {
 		return vote, err
 	}
-	if !t.locked {
-		if err := t.s.lock(ctx); err != nil {
-			return vote, err
-		}
-		t.locked, t.id = true, t.c.ids.Add(1)
+	if err := t.open(ctx); err != nil {
+		return vote, err
 	}
 	if vote, err = t.forward(ctx); err != nil {
 		t.rollback()
