@@ -23,7 +23,16 @@ type view struct {
 	src         *source
 	end         int64
 	truncations uint64
-	optional    bool // the read must not wait for the disk
+	wait        loadhint.Wait
+}
+
+// peek is [source.peek], unless the read must avoid the mapping.
+func (v *view) peek(b []byte, off int64) (n int, certain bool, err error) {
+	if v.wait == loadhint.WaitInSyscall {
+		n, err = v.src.ReadAt(b, off)
+		return n, true, err
+	}
+	return v.src.peek(b, off)
 }
 
 // LoadBefore returns the last revision of oid written before the given tid. It implements
@@ -39,7 +48,7 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 		if err != nil {
 			return storage.Revision{}, err
 		}
-		v.optional = loadhint.IsOptional(ctx)
+		v.wait = loadhint.WaitOf(ctx)
 		rev, err := v.revisionBefore(ctx, oid, pos, before, sc)
 		if !v.leave(sc) {
 			return rev, err
@@ -124,7 +133,7 @@ func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHead
 	if err := v.mayRead(pos, int64(len(b))); err != nil {
 		return recordHeader{}, nil, err
 	}
-	n, certain, err := v.src.peek(b, pos)
+	n, certain, err := v.peek(b, pos)
 	if err == nil && !certain && getSize(b) == 0 {
 		// Rare: the record has no data, or the file was truncated before the size field.
 		n, err = v.src.ReadAt(b, pos)
@@ -160,7 +169,7 @@ func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byt
 	} else {
 		data = make([]byte, h.size)
 		n := copy(data, b)
-		if m, _, err := v.src.peek(data[n:], h.data()+int64(n)); n+m < len(data) {
+		if m, _, err := v.peek(data[n:], h.data()+int64(n)); n+m < len(data) {
 			return nil, v.s.ioError("read", osfile.ShortRead(err))
 		}
 	}

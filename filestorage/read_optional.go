@@ -24,7 +24,7 @@ type residentPages [8192]atomic.Uint64
 // mayRead returns [loadhint.ErrWouldWait] if v serves an optional load, and n bytes at pos are too
 // many or not in the page cache.
 func (v *view) mayRead(pos, n int64) error {
-	if !v.optional {
+	if v.wait != loadhint.WaitNever {
 		return nil
 	}
 	if n > maxOptionalSize {

@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -23,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/gateway"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -56,6 +58,7 @@ type host struct {
 	isolated atomic.Bool                // no new wire reaches or leaves it
 	loads    atomic.Int64               // that its gateway has sent to its own backend
 	damaged  atomic.Bool                // those loads find nothing
+	stall    atomic.Pointer[stall]      // set while its disk hangs
 }
 
 // term is one host's leadership.
@@ -96,11 +99,11 @@ func newSite(t testing.TB, change func(*gateway.Config)) *site {
 			h.lenders[name] = cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
 				return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: filestorage.NoSync})
 			})
-			backend := h.name
+			backend, timeout := h.name, time.Duration(0)
 			if given := cfg.Replicas[name]; given != nil {
-				backend = given[0].Name
+				backend, timeout = cmp.Or(given[0].Name, backend), given[0].ReadTimeout
 			}
-			cfg.Replicas[name] = []gateway.Replica{{Name: backend, Appended: h.lenders[name].Appended, Hold: func() (storage.Storage, func() bool) {
+			cfg.Replicas[name] = []gateway.Replica{{Name: backend, ReadTimeout: timeout, Appended: h.lenders[name].Appended, Hold: func() (storage.Storage, func() bool) {
 				backend, valid := h.lenders[name].Hold()
 				if backend == nil {
 					return nil, nil
@@ -128,6 +131,12 @@ type watched struct {
 }
 
 func (w watched) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	if stall := w.h.stall.Load(); stall != nil {
+		if loadhint.IsOptional(ctx) {
+			return storage.Revision{}, loadhint.ErrWouldWait
+		}
+		stall.wait()
+	}
 	if w.h.loads.Add(1); w.h.damaged.Load() {
 		return storage.Revision{}, &storage.NotFoundError{OID: oid}
 	}

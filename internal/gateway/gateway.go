@@ -9,6 +9,7 @@
 //	gateway.go   changes of role
 //	service.go   one ZEO server with its listeners, and the admission of commits
 //	storage.go   the state of one storage; reads.go has its reads
+//	disk.go      the timeout of reads from a local backend
 //	follow.go    finding the leader, and resuming after a gap
 //	link.go      the connections to one leader
 //	commit.go    forwarded transactions and their outcomes
@@ -71,6 +72,8 @@ type Replica struct {
 	// Appended returns the latest transaction that a leader has sent to the backend, without blocking.
 	// It may be nil if Name can never denote another backend at the leader.
 	Appended func() storage.TID
+	// ReadTimeout is how long a read may take before the leader answers instead. The default is 10 s.
+	ReadTimeout time.Duration
 }
 
 // Leader describes a term in which the gateway's host leads.
@@ -87,8 +90,10 @@ type Leader struct {
 const (
 	defaultTimeout = 10 * time.Second
 	defaultSilence = 3 * time.Second
-	// restartDelay follows a service that could not start, for example because its address is in use.
-	restartDelay = 2 * time.Second
+	// restartDelay follows a service that could not start. It grows to maxRestartDelay while the
+	// service cannot listen, which may last as long as the host is a standby.
+	restartDelay    = 2 * time.Second
+	maxRestartDelay = time.Minute
 )
 
 // Gateway serves ZEO clients. Lead, StepDown, Depose and Shutdown must not be called concurrently
@@ -97,6 +102,7 @@ type Gateway struct {
 	cfg     Config
 	log     *slog.Logger
 	adopted *relay.Settings         // nil unless the gateway is a proxy
+	disks   map[string][]*disk      // like Config.Replicas
 	current atomic.Pointer[service] // nil unless clients are served
 	// held passes accepted connections to the server once it can answer. ZEO clients abandon an
 	// address that accepts and then closes, so connections wait here even between two services.
@@ -121,6 +127,13 @@ func newGateway(cfg Config) *Gateway {
 	g := &Gateway{cfg: cfg, log: cfg.ZEO.Logger, held: make(chan net.Conn, maxHeld)}
 	if g.log == nil {
 		g.log = slog.New(slog.DiscardHandler)
+	}
+	g.disks = make(map[string][]*disk)
+	for name, replicas := range cfg.Replicas {
+		for _, r := range replicas {
+			d := &disk{timeout: cmp.Or(r.ReadTimeout, defaultReadTimeout), log: g.log.With("storage", name, "backend", r.Name)}
+			g.disks[name] = append(g.disks[name], d)
+		}
 	}
 	return g
 }
@@ -259,6 +272,7 @@ func (g *Gateway) stopFollowing() {
 // follow runs one service after another until ctx is done, or a service has been shut down.
 func (g *Gateway) follow(ctx context.Context) {
 	logged := ""
+	retry := backoff.Backoff{Min: restartDelay, Max: maxRestartDelay}
 	for ctx.Err() == nil {
 		v := g.current.Load()
 		if v == nil {
@@ -272,7 +286,10 @@ func (g *Gateway) follow(ctx context.Context) {
 				logged = err.Error()
 				g.log.Warn("cannot serve clients as a standby", "err", err)
 			}
-			_ = backoff.Sleep(ctx, restartDelay)
+			if v.server == nil { // it has not tried to listen
+				retry.Reset()
+			}
+			_ = retry.Wait(ctx)
 		case v.stopping.Load():
 			v.cancel() // no leader will come for the transactions that the shutdown waits for
 			return
@@ -282,6 +299,7 @@ func (g *Gateway) follow(ctx context.Context) {
 			}
 		default:
 			logged = ""
+			retry.Reset()
 			g.closeService(v, err)
 		}
 	}

@@ -325,7 +325,7 @@ func (l *link) confirmReplicas() error {
 	for i, r := range cfg.Replicas[s.name] {
 		if old := l.replicas[i]; old == nil || !old.valid() { // only this goroutine writes it
 			if backend, valid := r.Hold(); backend != nil {
-				held[i] = &replica{storage: backend, valid: valid, appended: r.Appended}
+				held[i] = &replica{storage: backend, disk: s.service.g.disks[s.name][i], valid: valid, appended: r.Appended}
 			}
 		}
 	}
@@ -337,7 +337,7 @@ func (l *link) confirmReplicas() error {
 	defer cancel()
 	for i, r := range held {
 		// The leader may not have noticed yet that this host has restarted with an older file.
-		if r.end, err = r.storage.LastTID(ctx); err == nil && r.end >= last {
+		if r.end, err = r.lastTID(ctx); err == nil && r.end >= last {
 			s.mu.Lock()
 			l.replicas[i] = r
 			l.applyStateLocked()

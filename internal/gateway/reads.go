@@ -1,9 +1,7 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"io"
 	"iter"
 
@@ -54,8 +52,8 @@ func (from *source) lost() bool {
 // LoadBefore implements [storage.Storage].
 func (s *servedStorage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	if v := s.view.Load(); v.loadsLocally(before) {
-		rev, err := v.local.storage.LoadBefore(ctx, oid, min(before, v.last+1)) // rule W1
-		if err == nil && v.localValid() {                                       // rules R2, W3
+		rev, err := v.local.loadBefore(ctx, oid, min(before, v.last+1)) // rule W1
+		if err == nil && v.localValid() {                               // rules R2, W3
 			if rev.Next > v.last {
 				rev.Next = 0
 			}
@@ -83,7 +81,7 @@ func (s *servedStorage) Loads() (local, forwarded int64) {
 // loadsLocally reports whether the local backend has the snapshot. A caller that names a later one
 // than was relayed has learned of it elsewhere, and must not get an older state.
 func (v *view) loadsLocally(before storage.TID) bool {
-	return v.local != nil && (before <= v.last+1 || before >= storage.MaxTID)
+	return v.local != nil && !v.local.disk.hung() && (before <= v.last+1 || before >= storage.MaxTID)
 }
 
 // StartLoad implements [storage.LoadStarter].
@@ -130,7 +128,7 @@ func (s *servedStorage) OpenBlob(ctx context.Context, oid storage.OID, serial st
 	v := s.view.Load()
 	reopen := func() (io.ReadCloser, error) { return atLeader(ctx, s, bulkChannel, open) }
 	if v.local != nil && serial <= v.last {
-		if blob, err := open(v.local.storage); err == nil && v.localValid() {
+		if blob, err := v.local.openBlob(ctx, oid, serial); err == nil && v.localValid() {
 			return &resumedBlob{ReadCloser: blob, reopen: reopen}, nil
 		} else if err == nil {
 			_ = blob.Close()
@@ -169,35 +167,26 @@ func (b *resumedBlob) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Iterate implements [storage.Storage]. After a failure it continues at the leader.
+// Iterate implements [storage.Storage]. It reads at the leader, because a step of a local iterator
+// that hangs could not be abandoned safely. After a failure it continues at the next leader.
 func (s *servedStorage) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	return func(yield func(*storage.Transaction, error) bool) {
 		next := from
-		pass := func(st storage.Storage, through storage.TID, valid func() bool) error {
-			for txn, err := range st.Iterate(ctx, next, through) {
-				if err != nil || !valid() {
-					return cmp.Or(err, errStale)
-				}
-				resumed := *txn
-				resumed.Records = s.records(ctx, txn, valid)
-				if next = txn.TID + 1; !yield(&resumed, nil) {
-					return nil
-				}
-			}
-			if !valid() {
-				return errStale
-			}
-			return nil
-		}
-		v := s.view.Load()
-		if !v.direct() {
+		if v := s.view.Load(); !v.direct() {
 			through = min(through, v.last) // rule W1
 		}
-		if v.local != nil && pass(v.local.storage, through, v.localValid) == nil {
-			return
-		}
-		_, err := atLeader(ctx, s, bulkChannel, func(leader storage.Storage) (struct{}, error) {
-			return struct{}{}, pass(leader, through, func() bool { return true })
+		_, err := atLeader(ctx, s, bulkChannel, func(leader storage.Storage) (none struct{}, err error) {
+			for txn, err := range leader.Iterate(ctx, next, through) {
+				if err != nil {
+					return none, err
+				}
+				resumed := *txn
+				resumed.Records = s.records(ctx, txn)
+				if next = txn.TID + 1; !yield(&resumed, nil) {
+					break
+				}
+			}
+			return none, nil
 		})
 		if err != nil {
 			yield(nil, err)
@@ -205,18 +194,16 @@ func (s *servedStorage) Iterate(ctx context.Context, from, through storage.TID) 
 	}
 }
 
-var errStale = errors.New("the local backend was truncated or packed during the read")
-
-// records yields the records of txn. After a failure it reads the rest at the leader, unless a pack
-// has meanwhile removed some of them.
-func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction, valid func() bool) iter.Seq2[storage.Record, error] {
+// records yields the records of txn. After a failure it reads the rest again, unless a pack has
+// meanwhile removed some of them.
+func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
 		done := 0
-		pass := func(txn *storage.Transaction, valid func() bool) error {
+		pass := func(txn *storage.Transaction) error {
 			n := 0
 			for record, err := range txn.Records {
-				if err != nil || !valid() {
-					return cmp.Or(err, errStale)
+				if err != nil {
+					return err
 				}
 				if n++; n > done {
 					if done++; !yield(record, nil) {
@@ -226,7 +213,7 @@ func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction, v
 			}
 			return nil
 		}
-		failure := pass(txn, valid)
+		failure := pass(txn)
 		if failure == nil {
 			return
 		}
@@ -236,7 +223,7 @@ func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction, v
 					return none, err
 				}
 				if again.Status != storage.StatusPacked || done == 0 {
-					return none, pass(again, func() bool { return true })
+					return none, pass(again)
 				}
 			}
 			return none, failure

@@ -63,6 +63,7 @@ type source struct {
 // replica is a local backend between two truncations or packs.
 type replica struct {
 	storage  storage.Storage
+	disk     *disk
 	valid    func() bool
 	end      storage.TID // of the log, when the replica was confirmed
 	appended func() storage.TID

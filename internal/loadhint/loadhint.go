@@ -9,18 +9,39 @@ import (
 )
 
 type (
-	optionalKey struct{}
-	streamKey   struct{}
+	waitKey   struct{}
+	streamKey struct{}
 )
+
+// Wait says how a load may wait for a disk. The zero value sets no restriction.
+type Wait uint8
+
+// These values are set by [Optional] and [Abandonable].
+const (
+	WaitNever Wait = iota + 1
+	WaitInSyscall
+)
+
+// WaitOf returns the latest restriction in ctx.
+func WaitOf(ctx context.Context) Wait {
+	w, _ := ctx.Value(waitKey{}).(Wait)
+	return w
+}
+
+// Abandonable marks loads that the caller abandons if the disk hangs. A storage should not read them
+// from a memory mapping: a page fault that hangs blocks the garbage collector, and so the process.
+func Abandonable(ctx context.Context) context.Context {
+	return context.WithValue(ctx, waitKey{}, WaitInSyscall)
+}
 
 // Optional marks loads whose result the caller can do without. A storage should answer them from
 // memory, and return [ErrWouldWait] instead of waiting for a disk or a network.
 func Optional(ctx context.Context) context.Context {
-	return context.WithValue(ctx, optionalKey{}, true)
+	return context.WithValue(ctx, waitKey{}, WaitNever)
 }
 
 // IsOptional reports whether ctx descends from [Optional].
-func IsOptional(ctx context.Context) bool { return ctx.Value(optionalKey{}) != nil }
+func IsOptional(ctx context.Context) bool { return WaitOf(ctx) == WaitNever }
 
 // ErrWouldWait refuses an optional load. It is not a fault of the storage.
 const ErrWouldWait = refusal("optional load: the record is not in memory")
