@@ -22,6 +22,8 @@ type builder struct {
 	relative    bool           // whether a claimed path is relative to the working directory
 	current     *Storage       // the storage that is being read
 	hasRun      bool           // whether the enclosing <raidstorage> has a membership record
+
+	variableAddresses []Address // those in <zeo> that refer to the environment
 }
 
 // build reads the whole file.
@@ -40,6 +42,7 @@ func (b *builder) build(root *node) {
 		if zeo != nil && !slices.ContainsFunc(zeo.keys, func(e entry) bool { return e.key == queueKey }) {
 			c.Server.InvalidationQueueSize = clusterQueueSize
 		}
+		c.SharedAddress = b.sharedAddress()
 	}
 	storages := s.sections(storageTypes()...)
 	for _, n := range storages {
@@ -109,6 +112,9 @@ func (b *builder) server(n *node) Server {
 			b.warnings.add(e.pos, fmt.Sprintf("address: %s has no port, so the port changes at each start; write it as HOST:PORT", quote(e.value)), "")
 		}
 		v.Addresses = append(v.Addresses, a)
+		if b.l.faults.secret[e.pos] {
+			b.variableAddresses = append(b.variableAddresses, a)
+		}
 	}
 	s.boolean("read-only", &v.ReadOnly)
 	if pos := s.integer(queueKey, &v.InvalidationQueueSize, 0, 10_000_000); v.InvalidationQueueSize == 0 {

@@ -36,8 +36,8 @@ func (b *builder) cluster(n *node) *Cluster {
 	b.etcd(s, &v.Etcd)
 	s.duration("lease", &v.Lease, parseInterval, minLease, maxLease)
 	standbysServe := true
-	s.boolean("standbys-serve", &standbysServe)
-	v.LeaderOnly = !standbysServe
+	_, given := s.boolean("standbys-serve", &standbysServe)
+	v.LeaderOnly, v.AlwaysServe = !standbysServe, given && standbysServe
 	if n := s.only("ssl"); n != nil {
 		v.TLS = b.tls(n, true)
 	}

@@ -25,8 +25,9 @@ type Cluster struct {
 	// a certificate is verified, not its name.
 	TLS   *TLS
 	Hosts []Host // at least one; names and addresses are unique
-	// LeaderOnly keeps standbys from serving clients. It is not part of [Config.Digest].
-	LeaderOnly bool
+	// LeaderOnly keeps standbys from serving clients, and AlwaysServe lets them serve even if hosts appear
+	// to share a ZEO address. Both are false unless standbys-serve is set. Neither is part of [Config.Digest].
+	LeaderOnly, AlwaysServe bool
 	// Self is the name of this host, or empty if it is unknown.
 	Self string
 	// Agreed is set by [Config.Following].
@@ -173,10 +174,7 @@ func (c *Cluster) detectHost(own []net.Addr) string {
 		if err != nil || !ip.IsGlobalUnicast() {
 			continue
 		}
-		if !slices.ContainsFunc(own, func(a net.Addr) bool {
-			p, err := netip.ParsePrefix(a.String())
-			return err == nil && p.Addr().Unmap() == ip.Unmap()
-		}) {
+		if !hasAddress(own, ip) {
 			continue
 		}
 		if found != "" {

@@ -23,6 +23,9 @@ type Config struct {
 	Log     Log
 	Admin   Admin
 	Runner  Runner
+	// SharedAddress is a ZEO address that this host of a cluster appears to share with another, so that
+	// only the leader can listen. It is empty if there is none, or if standbys-serve is set.
+	SharedAddress string
 	// Warnings lists problems that do not prevent a start, such as settings without effect and missing
 	// backend directories.
 	Warnings []Fault

@@ -3,6 +3,7 @@ package daemon
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
@@ -18,7 +19,10 @@ func (h *host) newGateway() *gateway.Gateway {
 		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.currentFault, Replicas: make(map[string][]gateway.Replica),
 	}
 	settings.ZEO.TempDirs, settings.ZEO.Logger = cfg.TempDirs(), h.logger
-	if !cfg.Cluster.LeaderOnly {
+	if cfg.SharedAddress != "" {
+		h.logger.Info("only the leader serves clients, because hosts share a ZEO address", "address", cfg.SharedAddress,
+			"hint", "if each host has its own address, set standbys-serve true in <cluster>")
+	} else if !cfg.Cluster.LeaderOnly {
 		settings.Leaders = h.possibleLeaders
 	}
 	for _, s := range cfg.Here() {
@@ -26,7 +30,7 @@ func (h *host) newGateway() *gateway.Gateway {
 		if m, ok := s.Kind.(*config.Mirror); ok {
 			for _, b := range m.Members {
 				lender := h.exporters[config.MemberName(s.Name, b.Name)]
-				replica := gateway.Replica{Name: b.Name, Hold: lender.Hold, Appended: lender.Appended}
+				replica := gateway.Replica{Name: b.Name, Hold: lender.Hold, Appended: lender.Appended, ReadTimeout: m.Timeouts.Read}
 				settings.Replicas[s.Name] = append(settings.Replicas[s.Name], replica)
 			}
 		}
@@ -41,6 +45,9 @@ func (h *host) possibleLeaders() (addresses []string, err error) {
 	if st.Role == cluster.StandsBy && !st.Leader.Gateway {
 		return nil, fmt.Errorf("the leader, host %s, runs a version that serves all clients itself", st.Leader.Name)
 	}
+	if err := h.checkOwnAddress(st.Hosts); err != nil {
+		return nil, err
+	}
 	for _, v := range h.cfg.Load().Cluster.Hosts {
 		older := slices.ContainsFunc(st.Hosts, func(live cluster.Host) bool { return live.Name == v.Name && !live.Gateway })
 		if v.Name != h.name && !older {
@@ -48,6 +55,22 @@ func (h *host) possibleLeaders() (addresses []string, err error) {
 		}
 	}
 	return addresses, nil
+}
+
+// checkOwnAddress finds a shared ZEO address that the configuration did not show, because it comes from
+// the environment or the other host was added later. A former leader must release it for its successor.
+func (h *host) checkOwnAddress(live []cluster.Host) error {
+	self, _ := h.Config.Cluster.This() // it succeeded at startup
+	own, _ := h.Config.Reached(self)
+	if h.Config.Cluster.AlwaysServe || own == "" || strings.HasSuffix(own, ":0") {
+		return nil
+	}
+	for _, other := range live {
+		if other.Name != h.name && other.ZEO == own {
+			return fmt.Errorf("host %s has the same ZEO address, %s, so only the leader listens", other.Name, own)
+		}
+	}
+	return nil
 }
 
 // Serving reports whether this host serves clients, for the admin API.
