@@ -43,6 +43,7 @@ func starters() []string {
 		"internal/gateway/follow.go findLeader",                     // waits itself
 		"internal/gateway/proxy.go RunProxy",                        // waits itself
 		"internal/gateway/link.go run",                              // waits itself
+		"internal/gateway/disk.go readDisk",                         // waits itself, unless a disk hangs
 		"cluster/runner.go Run",                                     // waits itself
 		"cluster/tenure.go lead",                                    // waits itself
 		"cluster/lease.go checkLiveness",                            // lead waits
