@@ -5,12 +5,16 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/progress"
 )
 
 // exclusion is a reader-writer lock for maintenance (rule V6). Recoveries and verifications share
 // it, and a pack or a reconfiguration holds it exclusively. A waiting pack or reconfiguration
 // blocks new shared operations, so that it cannot starve.
 type exclusion struct {
+	packMeter progress.Pack // of the running pack; it has its own lock
+
 	m *Mirror
 
 	mu      sync.Mutex    // guards the fields below; taken before Mirror.mu
@@ -36,7 +40,12 @@ type operation struct {
 func (x *exclusion) packProgress() *PackProgress {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.pack
+	if x.pack == nil {
+		return nil
+	}
+	p := *x.pack
+	p.Done, p.Left = x.packMeter.Estimate()
+	return &p
 }
 
 // progress updates the status of the running pack, and emits an event if update returns true. The
@@ -55,7 +64,7 @@ func (x *exclusion) emitLocked() { x.m.emit(Event{Kind: EventPack, Pack: x.pack}
 
 // beginPack acquires the lock for a pack. After it succeeds, no other operation runs until end is
 // called.
-func (x *exclusion) beginPack(ctx context.Context, progress *PackProgress, noWait bool) error {
+func (x *exclusion) beginPack(ctx context.Context, status *PackProgress, noWait bool) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for {
@@ -64,7 +73,8 @@ func (x *exclusion) beginPack(ctx context.Context, progress *PackProgress, noWai
 			busy = x.othersBusyLocked("pack")
 		}
 		if busy == nil {
-			x.pack = progress
+			x.pack = status
+			x.packMeter.Reset()
 			return nil
 		}
 		free := x.pack == nil && x.change == nil
@@ -73,7 +83,7 @@ func (x *exclusion) beginPack(ctx context.Context, progress *PackProgress, noWai
 		}
 		mine := false
 		if free { // block new operations while waiting
-			waiting := *progress
+			waiting := *status
 			waiting.Reason = "a " + busy.Holder
 			x.pack, mine = &waiting, true
 			x.emitLocked()

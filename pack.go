@@ -200,7 +200,9 @@ func (p *packRun) run(ctx context.Context) error {
 	if p.staged == nil {
 		p.packNatives(ctx)
 	}
-	p.endStaged(ctx)
+	for i, s := range p.prepared() {
+		p.endOne(m.exclusion.packMeter.CleanUp(ctx, i), s)
+	}
 	p.nonNative.Wait()
 	m.packing.Store(false)
 	c := p.compare(ctx)
@@ -221,6 +223,11 @@ func (p *packRun) attempt(ctx context.Context) error {
 	if p.through == 0 {
 		return nil
 	}
+	metered := len(finders)
+	if p.mixed { // non-native backends report no progress
+		metered = 0
+	}
+	m.exclusion.packMeter.Plan(metered, p.needsGarbage())
 	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Through = PackFinding, p.through })
 	if p.opts.GC && !p.natives { // otherwise a native backend finds what ZEO servers would lose
 		if err := past.CheckPackTime(ctx, m, p.through); err != nil {
@@ -269,7 +276,7 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 		w.Arm() // commits are blocked now
 		return mayDecide(m.view.Load(), s)
 	}
-	found, err := deadline.CallWithCallback(w.ctx, m.detached(m.tunables().Timeouts.Pack), decide,
+	found, err := deadline.CallWithCallback(m.exclusion.packMeter.Find(w.ctx), m.detached(m.tunables().Timeouts.Pack), decide,
 		func(ctx context.Context, ask func(context.Context) error) (garbageResult, error) {
 			return p.find(ctx, s, ask)
 		})
@@ -379,8 +386,8 @@ func (p *packRun) awaitNonNativeStart(ctx context.Context, started bool) {
 // packNatives packs the native backends one at a time, because packing is I/O-heavy and reads must
 // continue.
 func (p *packRun) packNatives(ctx context.Context) {
-	for _, s := range p.finders {
-		p.packAt(ctx, s, PackOptions{Through: p.through, Decided: true, Garbage: p.garbage})
+	for i, s := range p.finders {
+		p.packAt(p.m.exclusion.packMeter.Rewrite(ctx, i), s, PackOptions{Through: p.through, Decided: true, Garbage: p.garbage})
 	}
 }
 
@@ -669,6 +676,10 @@ type PackProgress struct {
 	Compared int64 `json:"compared"`
 	// Limited reports that Through is earlier than requested, because of [Config.PackLimit].
 	Limited bool `json:"limited,omitempty"`
+	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
+	// They are set in [Status], but not in events.
+	Done float64       `json:"done,omitempty"`
+	Left time.Duration `json:"left_ns,omitempty"`
 }
 
 // String describes the progress in one line.

@@ -111,7 +111,7 @@ func (p *packRun) findOnly(ctx context.Context, s *session) error {
 	w := p.newCutWatchdog(ctx)
 	defer w.close()
 	last := TID(0)
-	found, err := deadline.CallWithCallback(w.ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func() error {
+	found, err := deadline.CallWithCallback(p.m.exclusion.packMeter.Find(w.ctx), p.m.detached(p.m.tunables().Timeouts.Pack), func() error {
 		v := p.m.view.Load()
 		last = v.last    // the backend has read at least this far
 		if !p.needKept { // finding the kept objects starts now, and may take as long again
@@ -181,11 +181,11 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 	p.progress(true, func(pp *PackProgress) { pp.Phase, pp.Garbage = PackPreparing, int64(len(p.garbage)) })
 	opts := PackOptions{Through: p.through, Decided: true, Garbage: p.garbage}
 	var errs *multierror.Error
-	for _, s := range natives {
+	for i, s := range natives {
 		if s.dead.Load() || p.failed[s] != nil {
 			continue
 		}
-		staged, err := deadline.Call(ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
+		staged, err := deadline.Call(p.m.exclusion.packMeter.Rewrite(ctx, i), p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
 			return stage(ctx, s, opts)
 		})
 		if err != nil {

@@ -394,11 +394,14 @@ func (p *packRun) compare(ctx context.Context) *packComparison {
 
 func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions []*session) error {
 	compared, pace := int64(0), deadline.Limiter{Rate: p.compareRate()}
+	step := p.m.exclusion.packMeter.Compare()
+	total, _ := compare.SizeOf(ctx, p.m.env(), sessions[0])
 	defer func() { p.progress(true, func(pp *PackProgress) { pp.Compared = compared }) }()
 	return compare.WalkCurrent(ctx, p.m.env(), sessions, 0, func(oid OID, records []*Record) error {
 		if err := pace.Wait(ctx, maxRecordBytes(records)); err != nil {
 			return err
 		}
+		step.Report(compared, total)
 		if compared++; compared%1024 == 0 {
 			p.progress(false, func(pp *PackProgress) { pp.Compared = compared })
 		}

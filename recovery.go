@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/progress"
 )
 
 // A recovery (resync) brings one backend, the target, up to date while commits continue (rules
@@ -553,7 +554,7 @@ func (r *recovery) progress(always bool, update func(*RecoveryProgress)) {
 		if seconds := now.Sub(p.Started).Seconds(); seconds > 0 {
 			p.Rate = float64(p.Bytes) / seconds
 			if p.Transactions > 0 && p.TransactionsToDo > 0 {
-				p.Left = time.Duration(seconds / float64(p.Transactions) * float64(p.TransactionsToDo) * float64(time.Second))
+				p.Left = progress.Left(now.Sub(p.Started), float64(p.Transactions)/float64(p.Transactions+p.TransactionsToDo))
 			}
 		}
 		if !always && now.Sub(r.lastEvent) < progressInterval {

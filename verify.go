@@ -60,6 +60,9 @@ type VerifyProgress struct {
 	Bytes        int64       `json:"bytes"`
 	Findings     int64       `json:"findings"`
 	Repaired     int64       `json:"repaired"` // findings that were repaired
+	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
+	Done float64       `json:"done,omitempty"`
+	Left time.Duration `json:"left_ns,omitempty"`
 }
 
 // FindingKind describes how a backend differs.
@@ -217,7 +220,7 @@ func (r VerifyReport) internal() verify.Report {
 	return verify.Report{
 		Progress: verify.Progress{
 			Phase: verify.Phase(r.Phase), TID: r.TID, Through: r.Through, OID: r.OID,
-			Transactions: r.Transactions, Objects: r.Objects, Bytes: r.Bytes, Findings: r.Findings, Repaired: r.Repaired,
+			Transactions: r.Transactions, Objects: r.Objects, Bytes: r.Bytes, Findings: r.Findings, Repaired: r.Repaired, Done: r.Done, Left: r.Left,
 		},
 		Started: r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, Finding.internal),
 		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: r.LostBlobs.internal(), References: r.References.internal(),
@@ -253,7 +256,7 @@ func publicReferences(r *verify.References) *ReferenceReport {
 func publicProgress(p verify.Progress) VerifyProgress {
 	return VerifyProgress{
 		Phase: VerifyPhase(p.Phase), TID: p.TID, Through: p.Through, OID: p.OID,
-		Transactions: p.Transactions, Objects: p.Objects, Bytes: p.Bytes, Findings: p.Findings, Repaired: p.Repaired,
+		Transactions: p.Transactions, Objects: p.Objects, Bytes: p.Bytes, Findings: p.Findings, Repaired: p.Repaired, Done: p.Done, Left: p.Left,
 	}
 }
 

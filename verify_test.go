@@ -74,6 +74,8 @@ func fillDistinct(t *testing.T, v reflect.Value, counter *int) {
 		for i := range v.NumField() {
 			fillDistinct(t, v.Field(i), counter)
 		}
+	case v.CanFloat():
+		v.SetFloat(0.5)
 	default:
 		t.Fatalf("cannot fill a %v", v.Type())
 	}

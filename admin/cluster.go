@@ -71,6 +71,19 @@ const (
 	offline            = "not there"
 )
 
+// DisplayState returns the standard term for the host's state, for pages and tables.
+func (h ClusterHost) DisplayState() string {
+	switch h.State {
+	case string(cluster.Leads):
+		return "leader"
+	case string(cluster.StandsBy):
+		return "standby"
+	case offline:
+		return "unreachable"
+	}
+	return h.State
+}
+
 // Lead delegates the requests of s to other, until Lead is called with nil. A host calls it when it
 // becomes the leader, with a Server that has the mirrors of the new term.
 func (s *Server) Lead(other *Server) {

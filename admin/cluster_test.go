@@ -182,7 +182,7 @@ func TestAHostThatStandsByPassesOn(t *testing.T) {
 		if err != nil || end.Failure == nil || end.Failure.Kind != admin.KindUnavailable || end.Mirror != "main" {
 			t.Errorf("host %s: %+v, %v", name, end, err)
 		}
-		if status, page := h.get(name, "/"); status != http.StatusOK || !strings.Contains(page, "<h1>Healthy</h1>") || !strings.Contains(page, "not there") || !strings.Contains(page, "No standby can take over if host one fails.") {
+		if status, page := h.get(name, "/"); status != http.StatusOK || !strings.Contains(page, "<h1>Healthy</h1>") || !strings.Contains(page, ">unreachable<") || !strings.Contains(page, ">leader<") || !strings.Contains(page, "No standby can take over if host one fails.") {
 			t.Errorf("the page at %s: %d\n%s", name, status, page)
 		}
 	}

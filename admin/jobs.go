@@ -2,7 +2,7 @@ package admin
 
 import (
 	"context"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -22,9 +22,7 @@ type job struct {
 	progress chan Message // one slot: the latest progress message of a verification or scan
 	done     chan struct{}
 
-	mu           sync.Mutex // guards the next two fields
-	latestVerify *Verify
-	firstTID     TID // the first transaction that the verification has reported
+	latestVerify atomic.Pointer[Verify]
 
 	// The results are set before done is closed.
 	err        error
@@ -65,21 +63,39 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, run 
 	return j, false, nil
 }
 
-// verifyProgress returns the latest progress of a verification, or nil if there is none yet, and
-// the first transaction that it has reported.
-func (j *job) verifyProgress() (latest *Verify, first TID) {
-	j.mu.Lock()
-	defer j.mu.Unlock()
-	return j.latestVerify, j.firstTID
+// RunningVerify describes a verification that the admin API has started. Its phase is empty at first.
+type RunningVerify struct {
+	Verify
+	Started time.Time `json:"started"`
+}
+
+// RunningUsage describes a usage scan in progress.
+type RunningUsage struct {
+	UsageProgress
+	Started time.Time `json:"started"`
+}
+
+// addJobs adds the mirror's running verification and usage scan to m.
+func (s *Server) addJobs(m *Mirror) {
+	for _, j := range s.allJobs() {
+		switch {
+		case j.key.mirror != m.Name:
+		case j.key.op == OpVerify:
+			m.Verify = &RunningVerify{Started: j.started.UTC()}
+			if latest := j.latestVerify.Load(); latest != nil {
+				m.Verify.Verify = *latest
+			}
+		case j.key.op == OpUsage:
+			if p := s.usageState(m.Name).Running; p != nil {
+				m.Usage = &RunningUsage{*p, j.started.UTC()}
+			}
+		}
+	}
 }
 
 // publish makes m the next progress message of j, replacing an unread one.
 func (j *job) publish(m Message) {
-	j.mu.Lock()
-	if j.latestVerify = m.Verify; j.firstTID == 0 && m.Verify != nil {
-		j.firstTID = m.Verify.TID
-	}
-	j.mu.Unlock()
+	j.latestVerify.Store(m.Verify)
 	for {
 		select {
 		case j.progress <- m:

@@ -33,7 +33,7 @@ type PackRun struct {
 	FreedBytes int64     `json:"freed_bytes"` // per backend
 }
 
-// addPackSchedule adds the mirror's schedule to m, and the time left to its running pack.
+// addPackSchedule adds the mirror's schedule to m, and the time left to a running pack that reports no progress.
 func (s *Server) addPackSchedule(m *Mirror) {
 	st := s.cfg.Schedulers[m.Name].Status()
 	if st == nil {
@@ -46,7 +46,7 @@ func (s *Server) addPackSchedule(m *Mirror) {
 	if r := st.Last; r != nil {
 		m.PackSchedule.Last = &PackRun{Result: r.Result, Reason: r.Reason, Due: r.Due, Started: r.Started, Ended: r.Ended, Through: TID(r.Through), FreedBytes: r.Freed}
 	}
-	if m.Pack != nil && m.Pack.Phase != string(raidstorage.PackWaiting) {
+	if m.Pack != nil && m.Pack.Done == 0 && m.Pack.Phase != string(raidstorage.PackWaiting) {
 		m.Pack.Left = max(0, st.Expected-s.cfg.Clock().Sub(m.Pack.Started))
 	}
 }

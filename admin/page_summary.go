@@ -78,8 +78,8 @@ func growthViewOf(m Mirror, sizes []growth.Sample) *growthView {
 	if len(sizes) < 2 {
 		return nil
 	}
-	v := &growthView{Change: describeGrowth(sizes, 28*day)}
-	perDay, soonest := growth.Trend(sizes), 365.0 // days; a later date would be a guess
+	v := &growthView{Change: describeGrowth(sizes, sizes[len(sizes)-1].Time.Sub(sizes[0].Time))} // over the whole chart
+	perDay, soonest := growth.Trend(sizes), 365.0                                                // days; a later date would be a guess
 	for _, b := range m.Backends {
 		if perDay <= 0 || b.State != inSync || b.FreeBytes < 0 {
 			continue
@@ -111,15 +111,6 @@ func gaugeOf(b Backend) *gauge {
 		g.Tone = toneWarn
 	}
 	return g
-}
-
-// timeLeft extrapolates the rest of an operation of which part is done after took. It returns ""
-// while that would be a guess.
-func timeLeft(took time.Duration, part float64) string {
-	if part < 0.01 || took < time.Second {
-		return ""
-	}
-	return formatDuration(time.Duration(float64(took) * (1 - part) / part))
 }
 
 // hostTone returns the severity of a host's state.

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -40,10 +41,19 @@ func recoveryTask(r Recovery) taskView {
 	return w
 }
 
+// newTask returns a task with the estimates done and left, which are 0 if unknown.
+func newTask(title string, since time.Time, done float64, left time.Duration) taskView {
+	w := taskView{Title: title, Since: since, Part: cmp.Or(done, -1)}
+	if left > 0 {
+		w.Left = formatDuration(max(left, time.Second))
+	}
+	return w
+}
+
 // packTask describes the phase of a pack.
 func packTask(m Mirror) taskView {
 	p := m.Pack
-	w := taskView{Title: "Packing", Since: p.Started, Part: -1}
+	w := newTask("Packing", p.Started, p.Done, p.Left)
 	switch raidstorage.PackPhase(p.Phase) {
 	case raidstorage.PackWaiting:
 		w.Text = "waiting for " + plain(p.Reason)
@@ -59,27 +69,22 @@ func packTask(m Mirror) taskView {
 	case raidstorage.PackComparing:
 		w.Text = fmt.Sprintf("comparing the packed backends: %s so far", plural(p.Compared, "object", "objects"))
 	}
-	if p.Left > 0 {
-		w.Left = formatDuration(p.Left)
-	}
 	if len(p.Failed) > 0 {
 		w.Text += "; failed on " + plain(joinNames(p.Failed))
 	}
 	return w
 }
 
-// verifyTask describes the progress of a verification. The fraction of the first step is estimated
-// from the transactions' times, if first is known. The second step compares objects, whose number
-// is unknown.
-func verifyTask(title string, v Verify, first TID, since time.Time) taskView {
-	w := taskView{Title: title, Since: since, Part: -1}
-	if v.Phase == string(raidstorage.VerifyObjects) {
-		w.Text = fmt.Sprintf("step 2 of 2: %s compared", plural(v.Objects, "object", "objects"))
-	} else {
+// verifyTask describes the progress of a verification.
+func verifyTask(title string, v Verify, since time.Time) taskView {
+	w := newTask(title, since, v.Done, v.Left)
+	switch raidstorage.VerifyPhase(v.Phase) {
+	case raidstorage.VerifyLog:
 		w.Text = fmt.Sprintf("step 1 of 2: %s compared", plural(v.Transactions, "transaction", "transactions"))
-		if first != 0 && v.Through > first && v.TID >= first {
-			w.Part = float64(v.TID-first) / float64(v.Through-first)
-		}
+	case raidstorage.VerifyObjects:
+		w.Text = fmt.Sprintf("step 2 of 2: %s compared", plural(v.Objects, "object", "objects"))
+	default:
+		w.Text = "starting"
 	}
 	if v.Findings > 0 {
 		w.Text += ", " + plural(v.Findings, "difference", "differences")
@@ -87,17 +92,20 @@ func verifyTask(title string, v Verify, first TID, since time.Time) taskView {
 	return w
 }
 
-// verifications returns the running verifications of m that the admin API has started.
-func (s *Server) verifications(m Mirror) (all []taskView) {
-	for _, j := range s.allJobs() {
-		if j.key.op != OpVerify || j.key.mirror != m.Name {
-			continue
-		}
-		w := taskView{Title: "Verifying", Text: "starting", Part: -1, Since: j.started}
-		if latest, first := j.verifyProgress(); latest != nil {
-			w = verifyTask(w.Title, *latest, first, j.started)
-		}
-		all = append(all, w)
+// verifyTasks returns the running verification of m that the admin API has started, if there is one.
+func verifyTasks(m Mirror) []taskView {
+	if m.Verify == nil {
+		return nil
 	}
-	return all
+	return []taskView{verifyTask("Verifying", m.Verify.Verify, m.Verify.Started)}
+}
+
+// usageTasks returns the running usage scan of m, if there is one.
+func usageTasks(m Mirror) []taskView {
+	if m.Usage == nil {
+		return nil
+	}
+	w := newTask("Scanning", m.Usage.Started, m.Usage.Done, m.Usage.Left)
+	w.Text = m.Usage.String()
+	return []taskView{w}
 }

@@ -66,7 +66,9 @@ func (s *Server) fillUsage(_ *http.Request, v *consoleView) *Failure {
 			"It also estimates what a pack would free if it kept this much history:",
 		},
 	}}
-	if v.Tasks = s.usageTasks(v.Mirror); len(v.Tasks) > 0 {
+	m := Mirror{Name: v.Mirror}
+	s.addJobs(&m)
+	if v.Tasks = usageTasks(m); len(v.Tasks) > 0 {
 		v.Actions[1] = action{Op: OpUsage, Mirror: url.PathEscape(v.Mirror), Body: Request{Cancel: true}.String(), Label: "Stop the scan", AriaLabel: "Stop the scan",
 			Question: "Stop the scan?", Effects: []string{"Its partial results are discarded."}}
 	}
@@ -77,23 +79,6 @@ func (s *Server) fillUsage(_ *http.Request, v *consoleView) *Failure {
 		return nil
 	}
 	return s.histories[v.Mirror].lastResults().scanFailure
-}
-
-// usageTasks returns the running usage scan of a mirror, if there is one.
-func (s *Server) usageTasks(mirror string) (all []taskView) {
-	p := s.usageState(mirror).Running
-	for _, j := range s.allJobs() {
-		if p == nil || j.key != (jobKey{OpUsage, mirror, ""}) {
-			continue
-		}
-		w := taskView{Title: "Scanning", Text: p.String(), Part: -1, Since: j.started}
-		if p.Phase == usage.PhaseLog && 0 < p.Bytes && p.Bytes < p.TotalBytes {
-			w.Part = float64(p.Bytes) / float64(p.TotalBytes)
-			w.Left = timeLeft(s.cfg.Clock().Sub(j.started), w.Part)
-		}
-		all = append(all, w)
-	}
-	return all
 }
 
 func usageViewOf(u Usage) *usageView {

@@ -26,7 +26,7 @@ type referencesView struct {
 func (s *Server) fillVerification(_ *http.Request, v *consoleView) *Failure {
 	m := v.status.Mirrors[slices.IndexFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == v.Mirror })]
 	v.Verification, v.References = s.lastVerification(m), s.lastReferences(m.Name)
-	if v.Tasks = s.verifications(m); len(v.Tasks) == 0 {
+	if v.Tasks = verifyTasks(m); len(v.Tasks) == 0 {
 		v.Actions = slices.DeleteFunc(mirrorActions(m), func(a action) bool { return a.Op != OpVerify })
 	}
 	return nil

@@ -141,8 +141,8 @@ func (s *Server) view(r *http.Request) pageView {
 		sizes := s.growthOf(m.Name)
 		view.Tiles, view.Growth = tilesOf(m, st, sizes), growthViewOf(m, sizes)
 		view.Verification, view.References = s.lastVerification(m), s.lastReferences(m.Name)
-		view.Tasks = append(view.Tasks, s.usageTasks(m.Name)...)
-		if running := s.verifications(m); len(running) > 0 {
+		view.Tasks = append(view.Tasks, usageTasks(m)...)
+		if running := verifyTasks(m); len(running) > 0 {
 			view.Tasks = append(view.Tasks, running...)
 			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
 		}
@@ -235,9 +235,9 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	if m.Scrub != nil && m.Scrub.Running == nil {
 		v.NextScrub = m.Scrub.Next
 	} else if m.Scrub != nil {
-		w := verifyTask("Scrubbing", *m.Scrub.Running, 0, m.Scrub.Started)
+		w := verifyTask("Scrubbing", *m.Scrub.Running, m.Scrub.Started)
 		if m.Scrub.Waits != "" {
-			w.Text = "waiting for a " + plain(m.Scrub.Waits)
+			w.Text, w.Left = "waiting for a "+plain(m.Scrub.Waits), ""
 		}
 		v.Tasks = append(v.Tasks, w)
 	}

@@ -71,6 +71,9 @@ type Mirror struct {
 	Backups  []Backup              `json:"backups,omitempty"`
 	// PackSchedule is nil if the mirror has no scheduled packs.
 	PackSchedule *PackSchedule `json:"pack_schedule,omitempty"`
+	// Verify and Usage are nil unless a verification or a usage scan is running.
+	Verify *RunningVerify `json:"verify,omitempty"`
+	Usage  *RunningUsage  `json:"usage,omitempty"`
 }
 
 // Membership is the JSON form of [raidstorage.Membership].
@@ -160,7 +163,9 @@ type Pack struct {
 	Failed   []string  `json:"failed"`
 	Compared int64     `json:"compared"`
 	Limited  bool      `json:"limited,omitempty"` // Through is earlier than requested, because the backup is behind
-	// Left estimates the remaining time from the last scheduled pack. It is 0 if unknown.
+	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
+	// If the backends report no progress, Left is based on the last scheduled pack.
+	Done float64       `json:"done,omitempty"`
 	Left time.Duration `json:"left_ns,omitempty"`
 }
 
@@ -190,6 +195,7 @@ func (s *Server) Status() Status {
 		backups := s.backups(name) // first, because it may update the mirror's warnings
 		m := s.mirrorOf(name, s.cfg.Mirrors[name].Status())
 		m.Backups = backups
+		s.addJobs(&m)
 		st.Mirrors = append(st.Mirrors, m)
 	}
 	for name, v := range s.served() {
@@ -346,7 +352,7 @@ func packOf(p *raidstorage.PackProgress) *Pack {
 	}
 	return &Pack{
 		Phase: string(p.Phase), Started: p.Started, Reason: oneLine(p.Reason), Through: TID(p.Through), Cut: TID(p.Cut),
-		Garbage: p.Garbage, Packed: p.Packed, Failed: p.Failed, Compared: p.Compared, Limited: p.Limited,
+		Garbage: p.Garbage, Packed: p.Packed, Failed: p.Failed, Compared: p.Compared, Limited: p.Limited, Done: p.Done, Left: p.Left,
 	}
 }
 

@@ -26,6 +26,9 @@ type Verify struct {
 	Bytes        int64  `json:"bytes"`
 	Findings     int64  `json:"findings"`
 	Repaired     int64  `json:"repaired"`
+	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
+	Done float64       `json:"done,omitempty"`
+	Left time.Duration `json:"left_ns,omitempty"`
 }
 
 // Report is the result of a verification, the JSON form of [raidstorage.VerifyReport].
@@ -238,6 +241,6 @@ func referencesOf(r *raidstorage.ReferenceReport) *References {
 func verifyOf(p raidstorage.VerifyProgress) Verify {
 	return Verify{
 		Phase: string(p.Phase), TID: TID(p.TID), Through: TID(p.Through), OID: OID(p.OID),
-		Transactions: p.Transactions, Objects: p.Objects, Bytes: p.Bytes, Findings: p.Findings, Repaired: p.Repaired,
+		Transactions: p.Transactions, Objects: p.Objects, Bytes: p.Bytes, Findings: p.Findings, Repaired: p.Repaired, Done: p.Done, Left: p.Left,
 	}
 }

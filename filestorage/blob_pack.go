@@ -81,14 +81,19 @@ func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error)
 			return 0, err
 		}
 	}
+	total := len(gone)
+	if keep {
+		total += len(stay)
+	}
 	for some := range slices.Chunk(gone, blobRemoveBatch) {
 		removed, err := needed.remove(some, keep)
 		if n += removed; err != nil {
 			return n, err
 		}
+		p.sweeping.Report(int64(n), int64(total))
 	}
 	if keep {
-		err = p.linkOld(names, stay)
+		err = p.linkOld(names, stay, total)
 	}
 	return n, err
 }
@@ -105,9 +110,10 @@ func (s *Storage) makeOldBlobs(empty bool) (bool, error) {
 	return can, nil
 }
 
-// linkOld hard-links the remaining blobs into BlobDir.old.
-func (p *packer) linkOld(names []blobName, stay []int) error {
-	for _, i := range stay {
+// linkOld hard-links the remaining blobs into BlobDir.old. They are the last of total blobs.
+func (p *packer) linkOld(names []blobName, stay []int, total int) error {
+	for n, i := range stay {
+		p.sweeping.Report(int64(total-len(stay)+n), int64(total))
 		if err := p.interrupted(); err != nil {
 			return err
 		}

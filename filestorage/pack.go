@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -146,6 +147,11 @@ type packer struct {
 
 	rollbacks bool // whether to remove the blobs of rolled-back transactions
 
+	// A pack makes two passes: it reads the log, and then follows the references or copies the log.
+	step     *progress.Step // nil if the caller does not follow the progress
+	advance  int64          // the work done, in bytes of the log
+	sweeping *progress.Step // follows the removal of blobs at the end of a staged pack
+
 	outcome       string
 	before, after int64
 	locked        time.Duration
@@ -166,7 +172,7 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 	}
 	p := &packer{
 		s: s, ctx: ctx, through: opts.Through, gc: opts.GC && !opts.Decided, garbage: opts.Garbage, decided: opts.Decided, src: s.pinLocked(), truncations: s.truncations.Load(), last: s.last,
-		kept: make(map[int64]int64), before: s.end,
+		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx),
 	}
 	p.f = p.src.file // long reads are no faster through a mapping
 	p.w = window{r: p.f, buf: make([]byte, packBuffer)}
@@ -307,9 +313,16 @@ func (p *packer) transactions(pos, to int64, visit func(txnHeader) (bool, error)
 		if err := p.s.readError(bad, err); err != nil {
 			return 0, err
 		}
+		p.report(h.next() - pos)
 		pos = h.next()
 	}
 	return pos, nil
+}
+
+// report adds the work for n bytes of the log to the pack's progress.
+func (p *packer) report(n int64) {
+	p.advance += n
+	p.step.Report(p.advance, 2*p.end)
 }
 
 // records calls visit for each record of the transaction with header h.

@@ -252,6 +252,7 @@ func (p *packer) markReachable() error {
 		if err := p.trace(batch); err != nil {
 			return err
 		}
+		p.report(int64(len(batch)) * (p.end / int64(max(1, p.cur.Len()))))
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -246,7 +247,7 @@ func (t *stagedPack) End(ctx context.Context) error {
 	}
 	var err error
 	if t.ready && t.p.out.adopted || t.done && t.p != nil {
-		t.p.ctx = ctx
+		t.p.ctx, t.p.sweeping = ctx, progress.StepOf(ctx)
 		err = t.p.removeBlobs()
 	}
 	t.release()

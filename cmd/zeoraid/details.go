@@ -210,12 +210,12 @@ func (d details) cluster(c *admin.Cluster, mirrors []admin.Mirror) {
 	if c == nil {
 		return
 	}
-	d.heading("cluster: %s", describeLeader(c, d.now))
+	d.heading("cluster: %s", describeLeader(c, d.now, admin.ClusterHost.DisplayState))
 	d.field("lease", "%v left before a failover is possible", c.LeaseLeft.Round(100*time.Millisecond))
 	d.field("takeovers", "%d on this host since it started; the last one took %v", c.TakeOvers, c.TookOver.Round(time.Millisecond))
 	d.field("etcd", "%s", c.Error)
 	for _, h := range c.Hosts {
-		text := h.State
+		text := h.DisplayState()
 		if h.State != "not there" {
 			text += fmt.Sprintf(", reaches %s, ZEO address %s", describeReach(h, mirrors), h.ZEO)
 			if !h.Since.IsZero() {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"strings"
@@ -27,6 +28,7 @@ type progress struct {
 	lastShown time.Time
 	drawn     bool      // a line on the terminal needs clearing
 	firstTID  admin.TID // the first transaction that a verification has reported
+	verified  float64   // the fraction of a verification that the server has last reported
 }
 
 func (e env) newProgress(name string, quiet bool) *progress {
@@ -136,6 +138,9 @@ func (p *progress) describe(m admin.Message) string {
 			text += fmt.Sprintf(", %v left", r.Left.Round(time.Second))
 		}
 	}
+	if v := m.Verify; v != nil && v.Left > 0 {
+		text += ", about " + formatDuration(max(v.Left, time.Second)) + " left"
+	}
 	if done, known := p.fraction(m); known && p.terminal {
 		width := min(max(p.width()-displayWidth(p.name+": [] "+text), minBarWidth), maxBarWidth)
 		n := int(min(1, max(0, done)) * float64(width))
@@ -158,14 +163,16 @@ func recoveryProgress(r *admin.Recovery) (done, total int64, bytes bool) {
 }
 
 // fraction estimates how much of an operation is done. A resync is measured by recoveryProgress.
-// The first half of a verification is measured by the time that the compared transactions span; the
-// number of objects in the second half is unknown. A pack is measured by its phases and by the
-// backends that are packed.
+// If the server does not estimate a verification, its first half is measured by the time that the
+// compared transactions span. A pack is measured by its phases and by the backends that are packed.
 func (p *progress) fraction(m admin.Message) (done float64, known bool) {
 	switch {
 	case m.Recovery != nil:
 		done, total, _ := recoveryProgress(m.Recovery)
 		return float64(done) / float64(max(1, total)), total > 0
+	case m.Verify != nil && (m.Verify.Done > 0 || p.verified > 0):
+		p.verified = cmp.Or(m.Verify.Done, 1) // the server's estimate ends with the comparison
+		return p.verified, true
 	case m.Verify != nil && m.Verify.Phase == string(raidstorage.VerifyObjects):
 		return 0.5, true
 	case m.Verify != nil && m.Verify.TID != 0:

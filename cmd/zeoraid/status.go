@@ -36,7 +36,7 @@ func (e env) status(ctx context.Context, args []string) int {
 			}
 			o.mirror(m)
 		}
-		if led := describeLeader(st.Cluster, st.Time); led != "" {
+		if led := describeLeader(st.Cluster, st.Time, admin.ClusterHost.DisplayState); led != "" {
 			o.paragraph("\n", led)
 		}
 	})
@@ -173,7 +173,7 @@ func summaryLine(st *admin.Status) string {
 			}
 		}
 	}
-	if led := describeLeader(st.Cluster, st.Time); led != "" {
+	if led := describeLeader(st.Cluster, st.Time, summaryState); led != "" {
 		texts = append(texts, escapePipes(led))
 	}
 	return worstCondition(st.Mirrors) + ": " + strings.Join(texts, "; ") + " | " + strings.Join(numbers, " ")
@@ -258,8 +258,16 @@ func noMirrorReason(c *admin.Cluster) string {
 	return "no leader: " + c.Reason
 }
 
+// summaryState returns a host's state as the one-line status names it, which monitoring parses.
+func summaryState(h admin.ClusterHost) string {
+	if h.State == string(cluster.StandsBy) {
+		return "standing by"
+	}
+	return h.State
+}
+
 // describeLeader summarizes the leader and the standbys. It returns "" if there is no cluster.
-func describeLeader(c *admin.Cluster, now time.Time) string {
+func describeLeader(c *admin.Cluster, now time.Time, name func(admin.ClusterHost) string) string {
 	if c == nil {
 		return ""
 	}
@@ -276,11 +284,7 @@ func describeLeader(c *admin.Cluster, now time.Time) string {
 		by[h.State] = append(by[h.State], h.Name)
 	}
 	for _, state := range states {
-		what := state
-		if state == string(cluster.StandsBy) {
-			what = "standing by"
-		}
-		text += fmt.Sprintf(", %s: %s", what, strings.Join(by[state], " "))
+		text += fmt.Sprintf(", %s: %s", name(admin.ClusterHost{State: state}), strings.Join(by[state], " "))
 	}
 	if len(by[string(cluster.StandsBy)]) == 0 {
 		text += ", nobody could take over"

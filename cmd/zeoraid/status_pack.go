@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 	_ "time/tzdata" // for pack-schedule in containers, which have no zone files
@@ -9,14 +10,30 @@ import (
 	"github.com/zeoraid/raidstorage/internal/autopack"
 )
 
-// packLines describes the running pack of a mirror, and the last and the next scheduled one.
-func packLines(m admin.Mirror, now time.Time) (lines []string) {
-	if p := m.Pack; p != nil {
-		line := fmt.Sprintf("running pack: phase %s, started %s ago", p.Phase, formatDuration(now.Sub(p.Started)))
-		if p.Left > 0 {
-			line += ", about " + formatDuration(p.Left) + " left"
+// jobLines describes the running jobs of a mirror, and the last and the next scheduled pack.
+func jobLines(m admin.Mirror, now time.Time) (lines []string) {
+	add := func(job, phase string, started time.Time, done float64, left time.Duration) {
+		line := fmt.Sprintf("running %s: phase %s", job, cmp.Or(phase, "start"))
+		if done > 0 {
+			line += fmt.Sprintf(", %d%% done", int(100*done))
+		}
+		line += ", started " + formatDuration(now.Sub(started)) + " ago"
+		if left > 0 {
+			line += ", about " + formatDuration(max(left, time.Second)) + " left"
 		}
 		lines = append(lines, line)
+	}
+	if p := m.Pack; p != nil {
+		add("pack", p.Phase, p.Started, p.Done, p.Left)
+	}
+	if v := m.Verify; v != nil {
+		add("verification", v.Phase, v.Started, v.Done, v.Left)
+	}
+	if s := m.Scrub; s != nil && s.Running != nil && s.Waits == "" {
+		add("scrub", s.Running.Phase, s.Started, s.Running.Done, s.Running.Left)
+	}
+	if u := m.Usage; u != nil {
+		add("usage scan", u.Phase, u.Started, u.Done, u.Left)
 	}
 	return append(lines, scheduleLines(m.PackSchedule, now)...)
 }

@@ -129,6 +129,18 @@ func TestWarningOfHostsWithOtherPackSchedules(t *testing.T) {
 	s.awaitStatus("one", "standing by") // the difference does not prevent a failover
 }
 
+func TestStatusShowsRunningJobs(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	got := renderTable(200, admin.Mirror{
+		Verify: &admin.RunningVerify{Verify: admin.Verify{Phase: "log", Done: 0.25, Left: 9 * time.Minute}, Started: now.Add(-3 * time.Minute)},
+		Usage:  &admin.RunningUsage{UsageProgress: admin.UsageProgress{Phase: "waiting"}, Started: now},
+	}, now)
+	if want := "running verification: phase log, 25% done, started 3 min ago, about 9 min left\nrunning usage scan: phase waiting, started 0 s ago\n"; !strings.Contains(got, want) {
+		t.Errorf("got:\n%s", got)
+	}
+}
+
 func TestStatusShowsTheTimeLeftOfAPack(t *testing.T) {
 	t.Parallel()
 	now := time.Now()

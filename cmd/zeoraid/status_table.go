@@ -41,7 +41,7 @@ func (o statusTable) mirror(m admin.Mirror) {
 		o.paragraph("\n", m.Reason)
 	}
 	before := "\n"
-	for _, line := range packLines(m, o.now) {
+	for _, line := range jobLines(m, o.now) {
 		o.paragraph(before, line)
 		before = ""
 	}

@@ -187,17 +187,24 @@ func ShouldTryAnother(ctx context.Context, err error) bool {
 func LargestFirst[R Replica](ctx context.Context, env Env, replicas []R) []R {
 	count := make(map[R]int64)
 	for _, r := range replicas {
-		sizer, err := storage.Can[storage.Sizer](r.Storage())
-		if err != nil {
-			continue
-		}
-		n, err := deadline.Call(ctx, env.Detached(env.ReadTimeout()), func(ctx context.Context) (int64, error) {
-			n, _, err := sizer.Size(ctx)
-			return n, err
-		})
-		if err == nil {
-			count[r] = n
-		}
+		count[r], _ = SizeOf(ctx, env, r)
 	}
 	return slices.SortedStableFunc(slices.Values(replicas), func(a, b R) int { return cmp.Compare(count[b], count[a]) })
+}
+
+// SizeOf returns the number of objects and bytes of r, or zeros if they are unknown. A failure is
+// not held against r.
+func SizeOf[R Replica](ctx context.Context, env Env, r R) (objects, bytes int64) {
+	sizer, err := storage.Can[storage.Sizer](r.Storage())
+	if err != nil {
+		return 0, 0
+	}
+	size, err := deadline.Call(ctx, env.Detached(env.ReadTimeout()), func(ctx context.Context) (size [2]int64, err error) {
+		size[0], size[1], err = sizer.Size(ctx)
+		return size, err
+	})
+	if err != nil {
+		return 0, 0
+	}
+	return size[0], size[1]
 }

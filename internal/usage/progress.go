@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/progress"
 )
 
 // The phases of a Progress.
@@ -23,6 +24,9 @@ type Progress struct {
 	Objects      int64  `json:"objects"`
 	Bytes        int64  `json:"bytes"`
 	TotalBytes   int64  `json:"total_bytes"` // what Bytes will reach, or 0 if that is unknown
+	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
+	Done float64       `json:"done,omitempty"`
+	Left time.Duration `json:"left_ns,omitempty"`
 }
 
 // String describes the progress in one line.
@@ -54,6 +58,7 @@ const (
 type pacer struct {
 	progress  Progress
 	opts      Options
+	began     time.Time // when reading the log began
 	unpaid    int64     // bytes read since the last look at the clock
 	due, last time.Time // when the bytes read so far are within the limit; the last report
 }
@@ -96,6 +101,11 @@ func (p *pacer) checkObjects(n int64) error {
 
 func (p *pacer) report() {
 	if p.last = time.Now(); p.opts.Progress != nil {
-		p.opts.Progress(p.progress)
+		now := p.progress
+		if now.Phase == PhaseLog && now.Bytes < now.TotalBytes {
+			now.Done = float64(now.Bytes) / float64(now.TotalBytes)
+			now.Left = progress.Left(p.last.Sub(p.began), now.Done)
+		}
+		p.opts.Progress(now)
 	}
 }

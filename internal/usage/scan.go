@@ -107,7 +107,7 @@ func (p *pacer) start(ctx context.Context, s storage.Storage) (through storage.T
 			}
 		}
 	}
-	p.progress.Phase = PhaseLog
+	p.progress.Phase, p.began = PhaseLog, time.Now()
 	p.report()
 	return through, nil
 }

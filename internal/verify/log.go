@@ -12,6 +12,7 @@ import (
 // compareLogs is the first phase: it reads all logs side by side.
 func (v *verification) compareLogs(ctx context.Context) error {
 	v.report.Phase = PhaseLog
+	v.gauge.begin(v.report.Progress)
 	for _, x := range v.active() {
 		defer x.closeLog()
 		v.advance(ctx, x)

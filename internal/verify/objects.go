@@ -15,7 +15,9 @@ import (
 // compareObjects is the second phase: it compares the current records. When a replica fails or is
 // degraded, the walk restarts at the current object.
 func (v *verification) compareObjects(ctx context.Context) error {
+	v.gauge.update(&v.report.Progress)
 	v.report.Phase = PhaseObjects
+	v.gauge.begin(v.report.Progress)
 	failures, failedAt := 0, v.report.OID
 	for ctx.Err() == nil {
 		sides := slices.DeleteFunc(v.active(), func(x *side) bool {

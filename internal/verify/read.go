@@ -110,6 +110,10 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 					}
 				}
 				v.countRead(x, len(r.Data))
+				if x == v.sides[0] {
+					v.gauge.records++
+					v.gauge.data += int64(len(r.Data))
+				}
 				if !yield(r, err) {
 					return
 				}

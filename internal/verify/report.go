@@ -31,6 +31,9 @@ type Progress struct {
 	Bytes        int64
 	Findings     int64
 	Repaired     int64
+	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
+	Done float64
+	Left time.Duration
 }
 
 // Report is the result of a verification, and the state from which an interrupted one resumes.

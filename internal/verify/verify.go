@@ -64,6 +64,7 @@ type verification struct {
 	began        time.Time
 	bytesRead    int64 // from all sides, since began
 	lastProgress time.Time
+	gauge        gauge
 }
 
 // side is one replica that is being compared.
@@ -102,6 +103,9 @@ func (v *verification) run(ctx context.Context) error {
 	if err := v.start(ctx); err != nil {
 		return err
 	}
+	if v.opts.Progress != nil {
+		v.gauge.objects, v.gauge.bytes = compare.SizeOf(ctx, v.mirror, v.sides[0].Replica)
+	}
 	var err error
 	if v.report.Phase != PhaseObjects {
 		err = v.compareLogs(ctx)
@@ -112,6 +116,7 @@ func (v *verification) run(ctx context.Context) error {
 	if err == nil {
 		err = v.flushFindings(ctx)
 	}
+	v.gauge.Reset() // the rest cannot be estimated
 	v.progress(true)
 	if err == nil {
 		err = v.saveLostBlobs(ctx)
@@ -178,6 +183,7 @@ func (v *verification) progress(always bool) {
 	}
 	if now := v.cfg.Clock(); always || now.Sub(v.lastProgress) >= v.cfg.ProgressInterval {
 		v.lastProgress = now
+		v.gauge.update(&v.report.Progress)
 		v.opts.Progress(v.report)
 	}
 }
