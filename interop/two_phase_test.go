@@ -239,72 +239,92 @@ func twoMirrorCluster(ctx context.Context, t *testing.T) *clusterRig {
 	return c
 }
 
+// clusterRoles is a cluster with the roles that its hosts had at first.
+type clusterRoles struct {
+	*clusterRig
+	leader   *clusterHost
+	standbys []*clusterHost
+}
+
+func faultsAtTheVote(ctx context.Context, t *testing.T, c clusterRoles, app *twoDatabases) {
+	t.Helper()
+	app.commits(nothing)
+	for _, h := range c.standbys {
+		h.raid.limitFileSize(t, uint64(size(t, filepath.Join(h.dir(), "main.fs")))+10_000)
+	}
+	app.refused(30_000)
+	for _, h := range c.standbys {
+		h.raid.limitFileSize(t, unix.RLIM_INFINITY)
+	}
+	c.whole(ctx)
+	app.commits(nothing)
+	for _, h := range c.standbys {
+		h.kill(ctx)
+	}
+	app.refused(10)
+	c.standbys[0].start(ctx)
+	c.standbys[1].start(ctx)
+	c.whole(ctx)
+}
+
 func TestVotesAreBindingInACluster(t *testing.T) {
 	t.Parallel()
-	type roles struct {
-		*clusterRig
-		leader   *clusterHost
-		standbys []*clusterHost
-	}
 	admin := func(h *clusterHost) *raid { return &raid{process: h.raid, program: h.rig.program, admin: h.admin} }
-	for name, run := range map[string]func(context.Context, *testing.T, roles, *twoDatabases){
-		"faults at the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
-			app.commits(nothing)
-			for _, h := range c.standbys {
-				h.raid.limitFileSize(t, uint64(size(t, filepath.Join(h.dir(), "main.fs")))+10_000)
-			}
-			app.refused(30_000)
-			for _, h := range c.standbys {
-				h.raid.limitFileSize(t, unix.RLIM_INFINITY)
-			}
-			c.whole(ctx)
-			app.commits(nothing)
-			for _, h := range c.standbys {
-				h.kill(ctx)
-			}
-			app.refused(10)
-			c.standbys[0].start(ctx)
-			c.standbys[1].start(ctx)
-			c.whole(ctx)
-		},
-		"maintenance after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
-			app.commits(admin(c.leader).later(ctx, "pack", "-mirror", "main"))
-			app.commits(admin(c.leader).later(ctx, "lead", c.standbys[0].name))
-			c.whole(ctx)
-			app.reconnect()
-			app.commits(c.clusterRig.leader(ctx).raid.terminate)
-		},
-		"hosts stop after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
-			app.commits(c.standbys[0].raid.cmd.Process.Kill)
-			app.serial = true
-			app.commits(c.standbys[1].raid.terminate) // the quorum needs its backend
-			c.standbys[0].start(ctx)
-			c.standbys[1].start(ctx)
-			c.whole(ctx)
-		},
-		"all standbys shut down after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
-			app.commits(func() error {
-				var all errgroup.Group
-				all.Go(c.standbys[0].raid.terminate)
-				all.Go(c.standbys[1].raid.terminate)
-				return all.Wait()
-			})
-			c.standbys[0].start(ctx)
-			c.standbys[1].start(ctx)
-			c.whole(ctx)
-		},
-		"etcd fails after the vote": func(ctx context.Context, t *testing.T, c roles, app *twoDatabases) {
-			app.commits(c.etcds[0].cmd.Process.Kill)
-		},
+	maintenance := func(ctx context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
+		app.commits(admin(c.leader).later(ctx, "pack", "-mirror", "main"))
+		app.commits(admin(c.leader).later(ctx, "lead", c.standbys[0].name))
+		c.whole(ctx)
+		app.reconnect()
+		app.commits(c.clusterRig.leader(ctx).raid.terminate)
+	}
+	hostsStop := func(ctx context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
+		app.commits(c.standbys[0].raid.cmd.Process.Kill)
+		app.serial = true
+		app.commits(c.standbys[1].raid.terminate) // the quorum needs its backend
+		c.standbys[0].start(ctx)
+		c.standbys[1].start(ctx)
+		c.whole(ctx)
+	}
+	standbysShutDown := func(ctx context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
+		app.commits(func() error {
+			var all errgroup.Group
+			all.Go(c.standbys[0].raid.terminate)
+			all.Go(c.standbys[1].raid.terminate)
+			return all.Wait()
+		})
+		c.standbys[0].start(ctx)
+		c.standbys[1].start(ctx)
+		c.whole(ctx)
+	}
+	etcdFails := func(_ context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
+		app.commits(c.etcds[0].cmd.Process.Kill)
+	}
+	// A client with several addresses uses whichever host answers first, and a crash of that host
+	// cuts its connection. A case that kills a host must therefore keep the client away from it.
+	leader := func(c clusterRoles) string { return c.leader.zeo }
+	standby := func(c clusterRoles) string { return c.standbys[1].zeo }
+	anyHost := func(c clusterRoles) string { return c.addresses() }
+	for name, test := range map[string]struct {
+		addresses func(clusterRoles) string
+		run       func(context.Context, *testing.T, clusterRoles, *twoDatabases)
+	}{
+		"faults at the vote":                                    {leader, faultsAtTheVote},
+		"maintenance after the vote":                            {anyHost, maintenance},
+		"hosts stop after the vote":                             {leader, hostsStop},
+		"hosts stop after a vote through a standby":             {standby, hostsStop},
+		"all standbys shut down after the vote":                 {leader, standbysShutDown},
+		"all standbys shut down after a vote through a standby": {standby, standbysShutDown},
+		"etcd fails after the vote":                             {anyHost, etcdFails},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 			defer cancel()
-			c := twoMirrorCluster(ctx, t)
-			leader := c.leader(ctx)
-			app := startTwoDatabases(ctx, t, c.addresses())
-			run(ctx, t, roles{c, leader, slices.DeleteFunc(slices.Clone(c.hosts), func(h *clusterHost) bool { return h == leader })}, app)
+			rig := twoMirrorCluster(ctx, t)
+			c := clusterRoles{clusterRig: rig, leader: rig.leader(ctx)}
+			c.standbys = slices.DeleteFunc(slices.Clone(c.hosts), func(h *clusterHost) bool { return h == c.leader })
+			app := startTwoDatabases(ctx, t, test.addresses(c))
+			test.run(ctx, t, c, app)
 			app.consistent()
 		})
 	}
