@@ -30,7 +30,7 @@ func (s *site) connect(label string) *zeoclient.Storage {
 		s.t.Fatal(err)
 	}
 	go s.zeo.Serve(l) // returns when the site closes the server
-	c, err := zeoclient.Open(s.t.Context(), zeoclient.Options{Addresses: []string{l.Addr().String()}, Storage: "main", Label: label})
+	c, err := zeoclient.Open(s.t.Context(), zeoclient.Options{Addresses: []string{l.Addr().String()}, Storage: "main", Label: label, CallTimeout: heldTimeout})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -149,6 +149,7 @@ func consoleShowsUsage(b *browser, s *site) {
 	b.says(".task", "Scanning")
 	b.says(".view-head", "Stop the scan")
 	for _, disk := range s.opened {
+		disk.Clear() // the scan reads only one disk; the fault of the other would block the verification
 		disk.Release()
 	}
 	b.says("tbody tr:first-child", "NewsItem")

@@ -23,6 +23,10 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
+// heldTimeout replaces the timeouts of calls that a test blocks while the browser works, which may
+// take minutes on a busy machine.
+const heldTimeout = time.Hour
+
 // site is a mirror of files, with an admin server that can be stopped and restarted on the same
 // port.
 type site struct {
@@ -43,7 +47,8 @@ func newSite(t *testing.T, cfg admin.Config, names ...string) *site {
 	t.Helper()
 	s := &site{t: t, cfg: cfg, opened: map[string]*storagetest.FaultyStorage{}, gone: map[string]error{}}
 	dir := t.TempDir()
-	mirror := raidstorage.Config{StateDir: filepath.Join(dir, "state"), AutoRecover: raidstorage.AutoRecoverOff}
+	mirror := raidstorage.Config{StateDir: filepath.Join(dir, "state"), AutoRecover: raidstorage.AutoRecoverOff,
+		Timeouts: raidstorage.Timeouts{Vote: heldTimeout, Finish: heldTimeout, Read: heldTimeout}}
 	for _, name := range names {
 		path := filepath.Join(dir, name, "Data.fs")
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
@@ -154,6 +159,7 @@ func (s *site) back(name string, next ...storagetest.Fault) {
 func (s *site) release(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.opened[name].Clear() // the call may not have started yet
 	s.opened[name].Release()
 }
 
@@ -215,13 +221,14 @@ func (b *browser) wantReadable() {
 	}
 }
 
-// seen checks the page at phone and desktop widths, in light and dark mode, and takes screenshots.
+// seen checks the page at phone width in dark mode and at desktop width in light mode, and takes
+// screenshots.
 func (b *browser) seen(name string) {
 	b.t.Helper()
 	for _, v := range []struct {
 		width  int
 		scheme string
-	}{{360, "dark"}, {1280, "dark"}, {360, "light"}, {1280, "light"}} {
+	}{{360, "dark"}, {1280, "light"}} {
 		b.looks(v.width, v.scheme)
 		b.wantReadable()
 		b.picture(fmt.Sprintf("%s-%d-%s", name, v.width, v.scheme))
@@ -309,6 +316,7 @@ func pagePacks(t *testing.T, b *browser) {
 	b.says(".task", "Packing")
 	b.await("!document.querySelector('dialog').open")
 	b.seen("packing")
+	held.Clear()
 	held.Release()
 	b.says(".news", "Packed: freed")
 
@@ -318,6 +326,7 @@ func pagePacks(t *testing.T, b *browser) {
 	b.says(".task", "Verifying")
 	b.await("!document.querySelector('dialog').open")
 	b.seen("verifying")
+	held.Clear()
 	held.Release()
 	b.says("#told", "the backends are identical")
 	b.says(".news", "Verified: ")

@@ -62,7 +62,7 @@ func newBrowser(t *testing.T) *browser {
 	b := &browser{t: t, session: "http://127.0.0.1:" + port + "/session"}
 	var session struct{ SessionID string }
 	b.call("POST", "", map[string]any{"capabilities": map[string]any{"alwaysMatch": map[string]any{
-		"browserName": "chrome", "timeouts": map[string]int{"script": 30000},
+		"browserName": "chrome", "timeouts": map[string]int{"script": 130000},
 		"goog:chromeOptions": map[string]any{"binary": chromium, "args": args},
 		"goog:loggingPrefs":  map[string]string{"browser": "ALL", "performance": "ALL"},
 	}}}, &session)
@@ -127,7 +127,7 @@ func (b *browser) await(expression string) {
 	b.t.Helper()
 	var last string
 	b.call("POST", "/execute/async", map[string]any{"args": []any{}, "script": `
-		const done = arguments[0], end = Date.now() + 25000
+		const done = arguments[0], end = Date.now() + 120000
 		const look = () => {
 			let ok = false
 			try { ok = (() => ` + expression + `)() } catch {}
@@ -174,11 +174,14 @@ func (b *browser) devtools(method string, params map[string]any, into any) {
 	b.call("POST", "/goog/cdp/execute", map[string]any{"cmd": method, "params": params}, into)
 }
 
-// looks sets the window's width and color scheme.
+// looks sets the window's width and color scheme. It turns animations off, which are costly to draw
+// without a GPU.
 func (b *browser) looks(width int, scheme string) {
 	b.t.Helper()
 	b.devtools("Emulation.setDeviceMetricsOverride", map[string]any{"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": width < 600}, nil)
-	b.devtools("Emulation.setEmulatedMedia", map[string]any{"features": []any{map[string]string{"name": "prefers-color-scheme", "value": scheme}}}, nil)
+	b.devtools("Emulation.setEmulatedMedia", map[string]any{"features": []map[string]string{
+		{"name": "prefers-color-scheme", "value": scheme}, {"name": "prefers-reduced-motion", "value": "reduce"},
+	}}, nil)
 }
 
 // picture saves the whole page as NAME.png in RAIDSTORAGE_SCREENSHOTS, if that is set.
@@ -189,7 +192,7 @@ func (b *browser) picture(name string) {
 		return
 	}
 	var shot struct{ Data string }
-	b.devtools("Page.captureScreenshot", map[string]any{"captureBeyondViewport": true}, &shot)
+	b.devtools("Page.captureScreenshot", map[string]any{"captureBeyondViewport": true, "optimizeForSpeed": true}, &shot)
 	png, err := base64.StdEncoding.DecodeString(shot.Data)
 	if err == nil {
 		err = os.MkdirAll(dir, 0o755)
