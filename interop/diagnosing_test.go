@@ -27,7 +27,7 @@ func TestPlantedFaultsComeFirst(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
 	raid := serve(ctx, t, "-data", filepath.Join(t.TempDir(), "data"), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0")
-	other, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{raid.zeo}})
+	other, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{raid.zeo}, CallTimeout: time.Hour}) // the test blocks its vote
 	if err != nil {
 		t.Fatal(err)
 	}

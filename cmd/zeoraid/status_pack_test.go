@@ -23,20 +23,24 @@ func awaitScheduledPack(t *testing.T, path, address string) admin.Mirror {
 	t.Helper()
 	original, poll := readText(t, path), time.NewTicker(50*time.Millisecond)
 	defer poll.Stop()
-	for range 10 {
-		at := time.Now().UTC().Add(2 * time.Second)
+	for attempt := range 5 {
+		at := time.Now().UTC().Add(2 * time.Second << attempt).Truncate(time.Second)
 		calendar := "daily " + at.Format(time.TimeOnly) + " UTC"
 		writeText(t, path, strings.Replace(original, "</raidstorage>", "pack-schedule "+calendar+"\npack-retention 7d\n</raidstorage>", 1))
 		runExpecting(t, exitClean, calendar, "reload", "-admin", address)
-		for time.Since(at) < 5*time.Second {
-			<-poll.C
+		for late := false; !late; <-poll.C {
 			st, err := (&admin.Client{URL: address}).Status(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
-			if m := st.Mirrors[0]; m.PackSchedule.Last != nil {
+			m := st.Mirrors[0]
+			if m.PackSchedule.Last != nil {
 				return m
 			}
+			if time.Since(at) > time.Minute {
+				t.Fatalf("the scheduled pack has not ended: %+v", m.PackSchedule)
+			}
+			late = m.PackSchedule.Next.Equal(at.AddDate(0, 0, 1))
 		}
 	}
 	t.Fatal("no scheduled pack has run")

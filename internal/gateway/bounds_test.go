@@ -47,7 +47,7 @@ func (b stalledBlob) Read(p []byte) (int, error) {
 func TestTheLeaderAnswersWhileTheDiskOfAStandbyHangs(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, func(cfg *gateway.Config) {
-		cfg.Replicas["1"] = []gateway.Replica{{ReadTimeout: 200 * time.Millisecond}}
+		cfg.Replicas["1"] = []gateway.Replica{{ReadTimeout: 2 * time.Second}} // only a stalled read may exceed it
 	})
 	ctx, standby := t.Context(), s.hosts[1]
 	c := s.client(standby)

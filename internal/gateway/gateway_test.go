@@ -60,7 +60,7 @@ func TestLoadsComeFromTheLocalBackendOnlyWhileItIsInSync(t *testing.T) {
 
 func TestAStandbyShowsNothingThatItHasNotRelayed(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, nil)
+	s := newSite(t, func(cfg *gateway.Config) { cfg.Silence = time.Minute })
 	standby := s.hosts[1]
 	c := s.client(standby)
 	first := s.commit(c, 1, "first")
