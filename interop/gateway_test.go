@@ -22,7 +22,7 @@ import (
 // backend of a mirror, and forwards the rest. RAIDSTORAGE_STANDBY_SUITES=1 runs them all.
 func TestZODBSuitesThroughAStandby(t *testing.T) {
 	t.Parallel()
-	suites := []suite{{name: "selection", match: `^testZEO\.BlobAdapted.*(Blob|Conflict|SimpleIter|SimpleTransactionalUndo)`, leaveOut: slowCases, level: 1, least: 8, shards: 1}}
+	suites := []suite{{name: "selection", match: `^testZEO\.BlobAdapted.*(Blob|Conflict|SimpleIter|SimpleTransactionalUndo|ReadCurrent|checkCurrent|History|WriteAfterAbort)`, leaveOut: slowCases, level: 1, least: 8, shards: 1}}
 	if _, all := seeded.Env(t, "RAIDSTORAGE_STANDBY_SUITES"); all {
 		suites = []suite{
 			{name: "all", leaveOut: `BlobWritable.*\.test|SSLTests\.test|^RaceTests`, level: 1, least: 300, shards: 5},
