@@ -117,9 +117,9 @@ func TestAnInterruptionEndsIt(t *testing.T) {
 // Idle clients receive invalidations, and it is an error if the server drops them.
 func TestIdleClients(t *testing.T) {
 	t.Parallel()
-	server, _, address := serve(t, "tcp", "127.0.0.1:0")
-	target := loadgen.Target{Address: address, Storage: "1"}
 	for _, drop := range []bool{false, true} {
+		server, _, address := serve(t, "tcp", "127.0.0.1:0")
+		target := loadgen.Target{Address: address, Storage: "1"}
 		idle, connected, err := loadgen.Listen(t.Context(), target, 20)
 		if err != nil {
 			t.Fatal(err)
