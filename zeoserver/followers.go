@@ -20,7 +20,7 @@ import (
 // This file serves the gateways of other hosts, which follow this server; internal/relay has the
 // protocol. A gateway has a session here, and the session has one link at a time: a feed and the
 // connections that have joined it. A new link fences the previous one, and waits for the finishes that
-// it had begun, so that their outcomes are final when the gateway is told about them (rule W7).
+// it had begun, so that their outcomes are final when they are reported to the gateway (rule W7).
 //
 // Lock order: publisher.mu, then followers.mu, then outbox.mu.
 

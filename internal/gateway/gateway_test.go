@@ -86,7 +86,7 @@ func TestLocalReadsStopWhenTheBackendIsRewritten(t *testing.T) {
 	first := s.commit(c, 1, "first")
 	second := s.commit(c, 1, "second")
 	s.awaitLocalReads(c, standby, 1)
-	s.eachWire(func(w *wire) { w.repliesLost.Store(w.from == standby) }) // the gateway is told nothing
+	s.eachWire(func(w *wire) { w.repliesLost.Store(w.from == standby) }) // no reply reaches the gateway
 	s.check(s.mirror().Disable(t.Context(), standby.name, "test"))
 	backend, err := standby.lenders["1"].Lend(t.Context(), s.leader.Load().Number()+1) // the same term would reopen it
 	s.check(err)

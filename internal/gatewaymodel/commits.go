@@ -24,10 +24,10 @@ type attempt struct {
 // commitState is a client that commits T through a gateway, and a second client whose transaction U
 // has the same contents.
 type commitState struct {
-	phase      phase
-	toldMerged bool // the first vote has told the client to reload the object
-	merged     bool // the latest vote has merged T with an earlier transaction
-	faults     uint8
+	phase       phase
+	votedMerged bool // the reply to the first vote listed the object as merged
+	merged      bool // the latest vote has merged T with an earlier transaction
+	faults      uint8
 
 	linked, sameLeader bool
 	current, old       attempt // on the latest link, and on an earlier one that was not fenced
@@ -53,7 +53,7 @@ func Commits(without Rule, faults uint8) (*statespace.Violation, int) {
 			return "T is committed twice"
 		case s.phase == acknowledged && s.commits == 0:
 			return "T is acknowledged and lost"
-		case s.phase == acknowledged && s.merged && !s.toldMerged:
+		case s.phase == acknowledged && s.merged && !s.votedMerged:
 			return "the client caches data that was never committed"
 		}
 		return ""
@@ -123,8 +123,8 @@ func (s commitState) gatewaySteps(x *statespace.Space[commitState], without Rule
 	case (s.phase == staged || s.phase == unvoted) && s.lockFree():
 		n.phase, n.current.locked, n.merged = voted, true, s.twin || s.commits > 0
 		if s.phase == staged {
-			n.toldMerged = n.merged
-		} else if n.merged && !s.toldMerged && without != SameAnswer {
+			n.votedMerged = n.merged
+		} else if n.merged && !s.votedMerged && without != SameAnswer {
 			n.phase, n.current.locked = disconnected, false
 		}
 		x.To(n, "the gateway sends the vote")

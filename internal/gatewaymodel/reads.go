@@ -56,12 +56,12 @@ type readState struct {
 	inSync   bool  // as the leader believes
 	faults   uint8 // left
 
-	linked  bool
-	feed    [4]message
-	queued  uint8
-	relayed tids
-	told    bool // the backend is in sync
-	held    bool // the backend may be read
+	linked         bool
+	feed           [4]message
+	queued         uint8
+	relayed        tids
+	reportedInSync bool // the leader last reported the backend as in sync
+	held           bool // the backend may be read
 
 	syncing, syncSent bool
 	holding           bool  // a hold awaits the reply to the sync
@@ -91,7 +91,7 @@ func (m readModel) breaks(s *readState) string {
 		read = s.disk
 	}
 	switch {
-	case s.told && s.held && read != 0 && read.last() != s.relayed.last(): // nothing found goes to the leader
+	case s.reportedInSync && s.held && read != 0 && read.last() != s.relayed.last(): // nothing found goes to the leader
 		return "a local read returns another revision than the last relayed one"
 	case s.linked && s.queued == 0 && s.relayed != s.acked:
 		return "the clients' caches do not match the leader's log"
@@ -181,10 +181,10 @@ func (m readModel) gatewaySteps(x *statespace.Space[readState], s readState) {
 	switch last := s.relayed.last(); {
 	case s.linked:
 	case last != 0 && s.acked&only(last) == 0 && m.without != SameHistory:
-		n.linked, n.relayed, n.told, n.held = true, s.acked, false, false
+		n.linked, n.relayed, n.reportedInSync, n.held = true, s.acked, false, false
 		x.To(n, "the gateway disconnects its clients and starts again")
 	default:
-		if n.linked, n.told, n.held = true, false, false; m.without != FillGap {
+		if n.linked, n.reportedInSync, n.held = true, false, false; m.without != FillGap {
 			n.relayed |= s.acked &^ s.acked.through(last)
 		}
 		x.To(n, "the gateway follows the leader again")
@@ -203,7 +203,7 @@ func (m readModel) gatewaySteps(x *statespace.Space[readState], s readState) {
 	got := s.feed[0]
 	n.feed, n.queued = [4]message{s.feed[1], s.feed[2], s.feed[3]}, s.queued-1
 	if got.tid == 0 || m.without != InSyncFlag {
-		n.told = got.inSync
+		n.reportedInSync = got.inSync
 	}
 	if got.tid != 0 {
 		n.relayed |= only(got.tid)
