@@ -15,7 +15,8 @@ import (
 //   1. StoreBlob copies the blob to a file in tmp and fsyncs it. A deferred transaction leaves the
 //      fsync to a goroutine, for which Vote waits.
 //   2. Vote, which knows the tid, renames the file to its final name and fsyncs the directory before
-//      it writes the transaction. A transaction on disk therefore implies that its blobs are durable.
+//      it writes the transaction. A deferred transaction leaves that fsync to the round that writes
+//      its status. A finished transaction on disk therefore implies that its blobs are durable.
 //   3. Abort, or a failed Vote, removes the file.
 //
 // A crash before the status is durable leaves an orphaned file. It is invisible, because OpenBlob

@@ -200,9 +200,9 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 	defer s.Close()
 	serials := make(map[storage.OID]storage.TID)
 	for range sized(20, 8) {
-		oid := storage.OID(random.IntN(4))
+		oid := storage.OID(random.IntN(4) << (8 * random.IntN(3))) // so that parent directories are created too
 		content := strings.NewReader(blobContent(random))
-		last := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		last := commit(t, s, storage.Meta{Deferred: random.IntN(2) == 0}, func(txn storage.Txn) error {
 			return storage.StoreBlob(t.Context(), txn, oid, serials[oid], []byte(blobRecord), content)
 		})
 		serials[oid] = last
@@ -226,7 +226,8 @@ func TestNoPowerFailureLosesABlobOfATransaction(t *testing.T) {
 }
 
 // Each fsync of a blob or directory fails in turn. The transaction must not commit, and earlier
-// ones must remain. If the cause was lack of space, the next transaction may succeed.
+// ones must remain. If the cause was lack of space, the next transaction may succeed. A deferred
+// transaction has finished before its directories are synced, so Flush reports their failure.
 func TestNoFailedSyncCommitsABlob(t *testing.T) {
 	t.Parallel()
 	for i, cause := range []error{syscall.EIO, syscall.ENOSPC, syscall.EIO, syscall.ENOSPC} {
@@ -238,7 +239,20 @@ func TestNoFailedSyncCommitsABlob(t *testing.T) {
 			before := putBlob(t, s, 1, "3:one")
 			disk.failAt = disk.syncs + n
 			err := commitBlob(t.Context(), s, meta, 2)
+			if err == nil && meta.Deferred {
+				if err := s.Flush(t.Context()); err != nil {
+					wantErr[*storage.ReadOnlyError](t, err)
+					_ = s.Close() // it has failed
+					if blobs, err := checkBlobs(path); blobs != 1 || err != nil {
+						t.Errorf("sync %d: %d blobs remain, want only the earlier one: %v", n, blobs, err)
+					}
+					continue
+				}
+			}
 			if err == nil {
+				if disk.syncs >= disk.failAt {
+					t.Errorf("sync %d: its failure was not reported", n)
+				}
 				if n < 4 {
 					t.Errorf("only %d syncs", n-1)
 				}

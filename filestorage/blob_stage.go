@@ -107,7 +107,7 @@ func (t *txn) createBlob(ctx context.Context, oid storage.OID) (*os.File, error)
 		return nil, err
 	}
 	defer t.s.calls.Done()
-	f, err := t.s.blobs.createTemp(oid)
+	f, err := t.s.blobs.createTemp(oid, t.meta.Deferred)
 	if err != nil {
 		return nil, t.s.ioError("stage blob", err)
 	}
@@ -320,7 +320,7 @@ func (t *txn) linkFile(b storage.NewBlob) (string, error) {
 	if b.Path == "" {
 		return "", fs.ErrNotExist
 	}
-	dir, err := t.s.blobs.stagingDir(b.OID)
+	dir, err := t.s.blobs.stagingDir(b.OID, t.meta.Deferred)
 	if err != nil {
 		return "", err
 	}
@@ -408,7 +408,7 @@ func isTemp(name string) bool {
 
 // stagingDir creates the directory of oid and returns where its next blob is staged. It recreates
 // tmp, which cleanup jobs remove, unless the blob directory itself is gone.
-func (d *blobDir) stagingDir(oid storage.OID) (string, error) {
+func (d *blobDir) stagingDir(oid storage.OID, deferred bool) (string, error) {
 	temp, err := os.Stat(d.temp())
 	if isMissing(err) {
 		if !d.isPresent() {
@@ -421,7 +421,7 @@ func (d *blobDir) stagingDir(oid storage.OID) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	dir, err := d.makeOIDDir(oid)
+	dir, err := d.makeOIDDir(oid, deferred)
 	if err != nil {
 		return "", err
 	}
@@ -432,10 +432,10 @@ func (d *blobDir) stagingDir(oid storage.OID) (string, error) {
 }
 
 // createTemp creates the file in which a blob of oid is staged.
-func (d *blobDir) createTemp(oid storage.OID) (f *os.File, err error) {
+func (d *blobDir) createTemp(oid storage.OID, deferred bool) (f *os.File, err error) {
 	for range placeAttempts {
 		var dir string
-		if dir, err = d.stagingDir(oid); err != nil {
+		if dir, err = d.stagingDir(oid, deferred); err != nil {
 			return nil, err
 		}
 		// A pack may have removed the empty directory meanwhile.

@@ -10,8 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// installBlobs durably gives the transaction's blobs their final names. The caller holds the commit
-// lock.
+// installBlobs gives the transaction's blobs their final names, which are durable unless the
+// transaction is deferred. The caller holds the commit lock.
 func (p *pending) installBlobs(ctx context.Context) error {
 	if p.t.s.blobs == nil {
 		return nil
@@ -67,7 +67,9 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 		r.blob.installed = true
 	}
 	p.installed = append(p.installed, blobName{r.oid, p.tid})
-	if err := d.syncDir(filepath.Dir(final)); err != nil {
+	if p.t.meta.Deferred {
+		d.syncLater(filepath.Dir(final))
+	} else if err := d.syncDir(filepath.Dir(final)); err != nil {
 		err = s.ioError("vote: move blob into place", err)
 		if !osfile.IsFull(err) { // a later fsync could falsely report success
 			s.fail("blob fsync failed", err)

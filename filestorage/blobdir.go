@@ -40,7 +40,7 @@ const (
 )
 
 // maxBackgroundSyncs bounds the open files of staged blobs that wait for the disk.
-const maxBackgroundSyncs = 8
+const maxBackgroundSyncs = 32
 
 // blobDir is an open blob directory. It is safe for concurrent use.
 type blobDir struct {
@@ -54,8 +54,9 @@ type blobDir struct {
 	// wrongMarker and mixed are the results of detectLayout.
 	wrongMarker, mixed bool
 	// mkdirLock is held while object directories are created, so that an existing directory is
-	// known to be durable.
+	// known to be durable, or to become so with the next syncDeferred.
 	mkdirLock chan struct{}
+	deferred  deferredDirs
 	// syncSlots has an element for each staged blob that is being fsynced in the background.
 	syncSlots chan struct{}
 	// syncFile fsyncs a file or directory. Tests replace it.
@@ -230,20 +231,31 @@ func (d *blobDir) mode() fs.FileMode {
 	return info.Mode().Perm() | privateDir
 }
 
-// makeOIDDir durably creates the directory for oid's blobs and returns its path.
-func (d *blobDir) makeOIDDir(oid storage.OID) (string, error) {
+// makeOIDDir creates the directory for oid's blobs and returns its path. If deferred is set, it
+// leaves the fsyncs to syncDeferred.
+func (d *blobDir) makeOIDDir(oid storage.OID, deferred bool) (string, error) {
 	d.mkdirLock <- struct{}{}
 	defer func() { <-d.mkdirLock }()
-	path := filepath.Join(d.path, d.oidDir(oid))
-	return path, d.makeDir(path, 0o777)
+	dir := d.oidDir(oid)
+	path := filepath.Join(d.path, dir)
+	if !deferred {
+		return path, d.makeDir(path, 0o777)
+	}
+	defer d.syncParentsLater(dir)
+	return path, d.makeDirWith(path, 0o777, func(string) error { return nil })
 }
 
 // makeDir durably creates path and its missing parents. Subdirectories can rely on the umask,
 // because the permissions of the blob directory control access.
 func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
+	return d.makeDirWith(path, mode, d.syncDir)
+}
+
+// makeDirWith is like makeDir, and calls syncDir for the parent of each new directory.
+func (d *blobDir) makeDirWith(path string, mode fs.FileMode, syncDir func(string) error) error {
 	err := os.Mkdir(path, mode)
 	if isMissing(err) {
-		if err := d.makeDir(filepath.Dir(path), mode); err != nil {
+		if err := d.makeDirWith(filepath.Dir(path), mode, syncDir); err != nil {
 			return err
 		}
 		err = os.Mkdir(path, mode)
@@ -257,7 +269,7 @@ func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
 	if err != nil {
 		return err
 	}
-	return d.syncDir(filepath.Dir(path))
+	return syncDir(filepath.Dir(path))
 }
 
 // chown transfers a file that root has created to the owner of the blob directory, so that the
@@ -383,7 +395,7 @@ func (d *blobDir) place(oid storage.OID, f func() error) error {
 		if err = f(); !isMissing(err) {
 			return err
 		}
-		if _, err := d.makeOIDDir(oid); err != nil {
+		if _, err := d.makeOIDDir(oid, false); err != nil {
 			return err
 		}
 	}

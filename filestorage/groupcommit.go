@@ -55,6 +55,8 @@ import (
 //   - G6: A started finish is queued whether or not anything waits for it. It is completed by the
 //     first goroutine that waits for it or for a later transaction, or by Close. Rounds take
 //     transactions only from the front, so a durable transaction implies that all earlier ones are.
+//   - G9: A status is written only after the blob directories of the transaction and of all earlier
+//     ones are durable. Deferred transactions leave those fsyncs to the round; see deferredDirs.
 //
 // A deferred transaction (Meta.Deferred) is published when it is queued. It becomes durable with
 // the next Finish that waits, with Flush, or in the background; see flushDeferred. Only deferred
@@ -187,6 +189,9 @@ func (s *Storage) batchLocked() int {
 
 // syncBatch writes the statuses of batch and fsyncs the file.
 func (s *Storage) syncBatch(batch []*pending) error {
+	if err := s.blobs.syncDeferred(); err != nil { // rule G9
+		return s.ioError("finish: fsync blob directory", err)
+	}
 	for _, p := range batch {
 		if _, err := s.f.WriteAt([]byte{byte(p.status)}, p.pos+statusOffset); err != nil {
 			return s.ioError("finish", err)

@@ -154,7 +154,7 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 	err = d.place(m.oid, func() error { return d.move(m.temp, final) })
 	s.blobRepairs.Add(1)
 	if err == nil {
-		err = d.syncDir(filepath.Dir(final))
+		err = errors.Join(d.syncDir(filepath.Dir(final)), d.syncDeferred())
 	}
 	if err != nil {
 		err = s.ioError("repair blob", err)
