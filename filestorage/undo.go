@@ -15,17 +15,22 @@ type objectState struct {
 // stateOf returns the state of oid that the next transaction sees, which includes queued
 // transactions (rule G4). The caller holds the commit lock.
 func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, error) {
-	s.mu.RLock()
-	pos, queued := s.queuedAt[oid]
-	if !queued {
-		pos = s.index.Get(oid)
-	}
-	end := s.tail
-	s.mu.RUnlock()
+	pos, end := s.positionOf(oid)
 	if pos == 0 {
 		return objectState{}, nil
 	}
 	return s.stateAt(ctx, oid, pos, end)
+}
+
+// positionOf returns the position of the record that stateOf reads, or 0, and the end of the log.
+func (s *Storage) positionOf(oid storage.OID) (pos, end int64) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	pos, queued := s.queuedAt[oid]
+	if !queued {
+		pos = s.index.Get(oid)
+	}
+	return pos, s.tail
 }
 
 // committerView returns a view for the holder of the commit lock, under which the file cannot

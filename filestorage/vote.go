@@ -189,15 +189,15 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 
 // apply validates one change and adds its records.
 func (p *pending) apply(ctx context.Context, c *change) error {
-	if c.kind == kindUndo {
+	switch c.kind {
+	case kindUndo:
 		return p.undo(ctx, c.tid)
+	case kindRestore:
+		return p.restore(ctx, c)
 	}
 	cur, err := p.t.s.stateOf(ctx, c.oid)
 	if err != nil {
 		return err
-	}
-	if c.kind == kindRestore {
-		return p.restore(ctx, cur, c)
 	}
 	if err := c.validate(cur); err != nil {
 		return err
@@ -235,10 +235,11 @@ func (p *pending) put(r pendingRecord) {
 
 // restore adds a restored record. It uses a back pointer if transaction c.tid has the same data in
 // this file, so that a restored undo can be undone as in the original.
-func (p *pending) restore(ctx context.Context, cur objectState, c *change) error {
-	r := pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: cur.pos, size: c.size}, body: c.payload, blob: c.blob}
-	if c.tid != 0 && c.size != 0 && cur.pos != 0 {
-		from, err := p.t.s.revisionOf(ctx, c.oid, cur.pos, c.tid, p.pos)
+func (p *pending) restore(ctx context.Context, c *change) error {
+	prev, _ := p.t.s.positionOf(c.oid)
+	r := pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: prev, size: c.size}, body: c.payload, blob: c.blob}
+	if c.tid != 0 && c.size != 0 && prev != 0 {
+		from, err := p.t.s.revisionOf(ctx, c.oid, prev, c.tid, p.pos)
 		if err != nil {
 			return err
 		}
@@ -248,7 +249,7 @@ func (p *pending) restore(ctx context.Context, cur objectState, c *change) error
 				return err
 			}
 			if same {
-				r = pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: cur.pos, back: from.pos}, blob: c.blob}
+				r = pendingRecord{recordHeader: recordHeader{oid: c.oid, prev: prev, back: from.pos}, blob: c.blob}
 			}
 		}
 	}

@@ -125,7 +125,8 @@ func ClassName(record []byte) string {
 // IsBlob reports whether record belongs to a blob, by the rule of ZODB.blob.is_blob_record: its
 // class is ZODB.blob.Blob, without arguments. It returns false for a malformed record.
 func IsBlob(record []byte) bool {
-	if !bytes.Contains(record, []byte("ZODB.blob")) { // the fast path for nearly all records
+	// The fast path for nearly all records. A pickler writes only a few bytes before the module.
+	if !bytes.Contains(record[:min(len(record), 128)], []byte("ZODB.blob")) {
 		return false
 	}
 	var m machine

@@ -21,6 +21,7 @@ type digest struct {
 	sum          uint64
 	transactions int64
 	records      map[storage.OID]recordSum // of the current transaction
+	buf          []byte                    // for drain
 }
 
 type recordSum struct {
@@ -44,7 +45,10 @@ func (b *blobSum) Write(p []byte) (int, error) {
 // read them all, and then call commit.
 func (d *digest) observe(txn *storage.Transaction) *storage.Transaction {
 	out := *txn
-	d.records = make(map[storage.OID]recordSum, min(len(d.records), 64))
+	if d.records == nil || len(d.records) > 1<<10 { // clearing takes as long as the map's largest size
+		d.records = make(map[storage.OID]recordSum)
+	}
+	clear(d.records)
 	out.Records = func(yield func(storage.Record, error) bool) {
 		for rec, err := range txn.Records {
 			if err == nil {
@@ -110,7 +114,7 @@ func (d *digest) add(ctx context.Context, txn *storage.Transaction) error {
 		}
 		blob, err := rec.OpenBlob(ctx)
 		if err == nil {
-			_, err = io.Copy(io.Discard, blob)
+			_, err = d.drain(blob)
 			err = errors.Join(err, blob.Close())
 		}
 		if err != nil && !is[*storage.NotFoundError](err) {
@@ -119,6 +123,14 @@ func (d *digest) add(ctx context.Context, txn *storage.Transaction) error {
 	}
 	d.commit(txn.Meta)
 	return nil
+}
+
+// drain reads r to its end, with fewer system calls than a copy to [io.Discard].
+func (d *digest) drain(r io.Reader) (int64, error) {
+	if d.buf == nil {
+		d.buf = make([]byte, 128<<10)
+	}
+	return io.CopyBuffer(struct{ io.Writer }{io.Discard}, r, d.buf)
 }
 
 // is reports whether err wraps an error of type E.
