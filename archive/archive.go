@@ -29,12 +29,12 @@ type Archive struct {
 	store   Store
 	keys    *keyring // nil if the archive is not encrypted
 	tempDir string
-	// pipelined makes a segment compress in another thread while it is filled, and a part of a base
-	// upload while the next is filled. Only Sync sets it, because Run shares its machine with the server.
+	// pipelined makes parts of a base compress and upload while the next is filled. Only Sync sets it,
+	// because Run shares its machine with the server.
 	pipelined bool
 
-	encoders, decoders sync.Pool // of zstd codecs, whose buffers are large
-	chunks, buffers    sync.Pool // of *chunk and *bytes.Buffer
+	builders, decoders sync.Pool // of *builder and *zstd.Decoder, whose buffers are large
+	buffers            sync.Pool // of *bytes.Buffer
 	documents          *sync.Map // object key → *run or *manifest, which never change
 }
 

@@ -74,7 +74,7 @@ type copier struct {
 	uploadCtx context.Context
 	cancel    context.CancelFunc
 	pending   map[blobHash]blobName // uploads started for this segment
-	inherited map[blobHash]blobName // those of the previous segment, which is stored before this one
+	earlier   *partQueue            // the parts of a base that are stored before this one; may be nil
 	blobBytes int64
 	lost      int64
 }
@@ -138,13 +138,14 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	if c.uploadCtx.Err() != nil {
 		return errors.Join(c.uploads.Wait(), ctx.Err())
 	}
-	hash, size, data, err := c.a.hashBlob(ctx, r.OpenBlob)
+	data := take[bytes.Buffer](&c.a.buffers)
+	hash, size, err := c.a.hashBlob(ctx, r.OpenBlob, data)
 	if err != nil {
 		return err
 	}
 	name, stored := c.pending[hash]
 	if !stored {
-		name, stored = c.inherited[hash]
+		name, stored = c.earlier.findBlob(hash)
 	}
 	if !stored {
 		name, stored = c.s.blobs.find(hash)
@@ -153,9 +154,10 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 		rand.Read(name.suffix[:])
 	}
 	if ref.Key, ref.Size = name.key(), size; stored {
+		c.a.buffers.Put(data)
 		return nil
 	}
-	body := io.NopCloser(bytes.NewReader(data))
+	body := io.NopCloser(data)
 	if size > smallBlobBytes { // read it again, while the record is valid
 		if body, err = r.OpenBlob(c.uploadCtx); err != nil {
 			return err
@@ -165,6 +167,7 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	c.pending[hash] = name
 	c.blobBytes += size
 	c.uploads.Go(func() error {
+		defer c.a.buffers.Put(data)
 		defer body.Close()
 		err := c.a.putBlob(c.uploadCtx, name.key(), body, size)
 		if err == nil {
@@ -176,18 +179,16 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	return nil
 }
 
-// hashBlob reads a blob of the source. It also returns the contents if the blob is small.
-func (a *Archive) hashBlob(ctx context.Context, open func(context.Context) (io.ReadCloser, error)) (hash blobHash, size int64, data []byte, err error) {
+// hashBlob reads a blob of the source. If the blob is small, it leaves the contents in buf.
+func (a *Archive) hashBlob(ctx context.Context, open func(context.Context) (io.ReadCloser, error), buf *bytes.Buffer) (hash blobHash, size int64, err error) {
 	blob, err := open(ctx)
 	if err != nil {
-		return hash, 0, nil, err
+		return hash, 0, err
 	}
 	defer blob.Close()
-	buf := take[bytes.Buffer](&a.buffers)
-	defer a.buffers.Put(buf)
 	buf.Reset()
 	if size, err = buf.ReadFrom(io.LimitReader(blob, smallBlobBytes+1)); err != nil {
-		return hash, 0, nil, err
+		return hash, 0, err
 	}
 	sum := sha256.New()
 	sum.Write(buf.Bytes())
@@ -195,10 +196,8 @@ func (a *Archive) hashBlob(ctx context.Context, open func(context.Context) (io.R
 		var rest int64
 		rest, err = io.Copy(sum, contextReader{ctx, blob})
 		size += rest
-	} else {
-		data = bytes.Clone(buf.Bytes())
 	}
-	return a.keys.blobHash(sum.Sum(nil)), size, data, err
+	return a.keys.blobHash(sum.Sum(nil)), size, err
 }
 
 func (a *Archive) putBlob(ctx context.Context, key string, plain io.Reader, size int64) error {

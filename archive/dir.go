@@ -36,6 +36,9 @@ type dirStore struct {
 	chunks  sync.Pool // of *chunk
 }
 
+// chunk is the buffer through which an object is written.
+type chunk [256 << 10]byte
+
 func (d *dirStore) Name() string { return d.root }
 
 // file returns the path of key. Keys are read from archives, so they are checked here.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -84,10 +83,7 @@ func (m *merger) mergeSome(ctx context.Context, runID string, group []segment) (
 	}
 	used := 0
 	_, readErr := m.a.readAhead(ctx, pieces, true, func(_ piece, c *contents) bool {
-		_, err = io.Copy(b, c.records.reader())
-		for i := 0; i < len(c.entries) && err == nil; i++ {
-			err = b.addEntry(&c.entries[i])
-		}
+		err = b.addSegment(c)
 		used++
 		return err == nil && !b.full()
 	})

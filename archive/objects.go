@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -208,4 +209,12 @@ func (t *hexTID) UnmarshalText(text []byte) error {
 // when formats a tid for messages.
 func when(tid storage.TID) string {
 	return fmt.Sprintf("%s (tid %v)", tid.Time().Format(time.RFC3339), tid)
+}
+
+// take returns a value from a pool of *T, or a new one.
+func take[T any](pool *sync.Pool) *T {
+	if v, ok := pool.Get().(*T); ok {
+		return v
+	}
+	return new(T)
 }

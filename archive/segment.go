@@ -16,14 +16,14 @@ import (
 )
 
 const (
-	segmentBytes  = 32 << 20 // uncompressed; a segment ends with the transaction that reaches it
+	segmentBytes  = 16 << 20 // uncompressed; a segment ends with the transaction that reaches it
 	segmentSuffix = ".tar.zst"
-	zstdWindow    = 8 << 20
+	zstdWindow    = 1 << 20 // for writing; grouping puts the matches nearby
+	maxZstdWindow = 8 << 20
 
 	metadataEntry    = "transactions.jsonl"
 	recordsEntry     = "records"
 	maxMetadataBytes = 1 << 30 // a transaction with about six million blobs
-	recordHeaderLen  = 24      // oid, data tid, length
 	checksumLen      = 32      // hex digits of the SHA-256 of the stored bytes
 )
 

@@ -4,7 +4,6 @@ import (
 	"archive/tar"
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -22,7 +21,7 @@ type contents struct {
 	key     string
 	entries []entry
 	size    int64 // of the records
-	records spool // empty if only the metadata was read
+	records spool // in log order; empty if only the metadata was read
 }
 
 func (c *contents) close() { c.records.close() }
@@ -63,7 +62,7 @@ func (a *Archive) decode(stored io.Reader, c *contents, records bool) error {
 	decoder, _ := a.decoders.Get().(*zstd.Decoder)
 	if decoder == nil {
 		// With one thread a decoder has no goroutines, and needs no Close.
-		if decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(zstdWindow), zstd.WithDecoderLowmem(false)); err != nil {
+		if decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxZstdWindow), zstd.WithDecoderLowmem(false)); err != nil {
 			return err
 		}
 	}
@@ -83,6 +82,7 @@ func (c *contents) parse(file io.Reader, records bool) error {
 	} else if size > maxMetadataBytes {
 		return fmt.Errorf("%s is too large", metadataEntry)
 	}
+	count := 0 // of the records
 	for lines := json.NewDecoder(r); ; {
 		var e entry
 		err := lines.Decode(&e)
@@ -98,7 +98,7 @@ func (c *contents) parse(file io.Reader, records bool) error {
 		if err != nil {
 			return err
 		}
-		c.entries = append(c.entries, e)
+		c.entries, count = append(c.entries, e), count+e.Records
 	}
 	if size, err := nextEntry(r, recordsEntry); err != nil {
 		return err
@@ -108,13 +108,7 @@ func (c *contents) parse(file io.Reader, records bool) error {
 	if !records {
 		return nil
 	}
-	if c.size <= spoolMemory {
-		c.records.mem, c.records.size = make([]byte, c.size), c.size
-		_, err := io.ReadFull(r, c.records.mem)
-		return err
-	}
-	_, err := io.Copy(&c.records, r)
-	return err
+	return ungroup(r, c.size, count, &c.records)
 }
 
 func nextEntry(r *tar.Reader, name string) (size int64, err error) {
@@ -141,11 +135,11 @@ func (c *contents) recordsOf(e *entry, offset int64) iter.Seq2[storage.Record, e
 		}
 		for range e.Records {
 			r := storage.Record{TID: e.TID.tid()}
-			h, err := take(recordHeaderLen)
+			b, err := take(recordHeaderLen)
 			if err == nil {
-				r.OID, r.DataTID = storage.OID(binary.BigEndian.Uint64(h)), storage.TID(binary.BigEndian.Uint64(h[8:]))
-				if n := binary.BigEndian.Uint64(h[16:]); n > 0 {
-					r.Data, err = take(n)
+				h := parseRecordHeader(b)
+				if r.OID, r.DataTID = h.oid, h.dataTID; h.length > 0 {
+					r.Data, err = take(h.length)
 				}
 			}
 			if !yield(r, err) || err != nil {

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -23,55 +22,70 @@ const tarBlock = 512
 type builder struct {
 	a          *Archive
 	encoder    *zstd.Encoder
-	backlog    *backlog // in front of encoder, if the archive is pipelined
+	group      group // the records that have not been compressed yet
 	metadata   bytes.Buffer
-	compressed spool // the second frame
-	size       int64 // of the records
+	head       []byte // the first frame; set by finish
+	compressed spool  // the second frame
+	size       int64  // of the records
 	through    storage.TID
 }
 
 func (a *Archive) newBuilder() (*builder, error) {
-	b := &builder{a: a, compressed: spool{dir: a.tempDir}}
-	if b.encoder, _ = a.encoders.Get().(*zstd.Encoder); b.encoder == nil {
+	b := take[builder](&a.builders)
+	if b.a, b.compressed.dir = a, a.tempDir; b.encoder == nil {
 		var err error
-		if b.encoder, err = zstd.NewWriter(nil, zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(1)); err != nil {
+		b.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(1))
+		if err != nil {
 			return nil, err
 		}
 	}
-	if b.encoder.Reset(&b.compressed); a.pipelined {
-		b.backlog = newBacklog(b.encoder, &a.chunks)
-	}
+	b.encoder.Reset(&b.compressed)
 	return b, nil
 }
 
+// close recycles the builder's buffers. It must be called only once.
 func (b *builder) close() {
-	_ = b.backlog.close() // finish has reported its error, or the segment is abandoned
 	b.encoder.Reset(io.Discard)
-	b.a.encoders.Put(b.encoder)
+	b.group.reset()
 	b.compressed.close()
+	*b = builder{a: b.a, encoder: b.encoder, group: b.group, compressed: spool{mem: b.compressed.mem[:0]}}
+	b.a.builders.Put(b)
 }
 
-// Write appends to the records.
-func (b *builder) Write(p []byte) (int, error) {
-	if b.size += int64(len(p)); b.backlog != nil {
-		return b.backlog.Write(p)
-	}
-	return b.encoder.Write(p)
-}
-
-// addRecord appends a record of the transaction e. Length 0 stands for a deletion.
+// addRecord appends a record of the transaction e. It retains r.Data.
 func (b *builder) addRecord(e *entry, r storage.Record) error {
-	var h [recordHeaderLen]byte
-	binary.BigEndian.PutUint64(h[0:], uint64(r.OID))
-	binary.BigEndian.PutUint64(h[8:], uint64(r.DataTID))
-	binary.BigEndian.PutUint64(h[16:], uint64(len(r.Data)))
-	e.Records++
-	e.Bytes += int64(len(h) + len(r.Data))
-	if _, err := b.Write(h[:]); err != nil {
-		return err
+	h := recordHeader{r.OID, r.DataTID, uint64(len(r.Data))}
+	if !b.group.fits(h.length) {
+		if err := b.group.flush(b.encoder); err != nil {
+			return err
+		}
 	}
-	_, err := b.Write(r.Data)
-	return err
+	b.group.add(h, r.Data)
+	size := int64(recordHeaderLen + len(r.Data))
+	e.Records, e.Bytes, b.size = e.Records+1, e.Bytes+size, b.size+size
+	return nil
+}
+
+// addSegment appends the transactions of another segment.
+func (b *builder) addSegment(c *contents) error {
+	var offset int64
+	for _, original := range c.entries {
+		e := original
+		e.Records, e.Bytes = 0, 0
+		for r, err := range c.recordsOf(&original, offset) {
+			if err == nil {
+				err = b.addRecord(&e, r)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		if err := b.addEntry(&e); err != nil {
+			return err
+		}
+		offset += e.Bytes
+	}
+	return nil
 }
 
 // addEntry completes a transaction.
@@ -90,12 +104,10 @@ func (b *builder) full() bool { return b.size+int64(b.metadata.Len()) >= segment
 
 // upload stores the segment under a key that starts with prefix.
 func (b *builder) upload(ctx context.Context, prefix string, after storage.TID) (segment, error) {
-	head, err := b.finish()
-	if err != nil {
+	if err := b.finish(); err != nil {
 		return segment{}, err
 	}
-	open := func() io.Reader { return io.MultiReader(bytes.NewReader(head), b.compressed.reader()) }
-	size := int64(len(head)) + b.compressed.size
+	open, size := b.reader, int64(len(b.head))+b.compressed.size
 	if b.a.keys != nil { // the checksum covers the stored bytes, and encryption is not repeatable
 		stored := spool{dir: b.a.tempDir}
 		defer stored.close()
@@ -121,14 +133,22 @@ func (b *builder) uploadLog(ctx context.Context, runID string, after storage.TID
 	return b.upload(ctx, fmt.Sprintf("log/%s/%v-%v", runID, after, b.through), after)
 }
 
-// finish ends the second frame, and returns the first.
-func (b *builder) finish() ([]byte, error) {
-	if err := b.backlog.close(); err != nil {
-		return nil, err
+// reader returns the finished segment.
+func (b *builder) reader() io.Reader {
+	return io.MultiReader(bytes.NewReader(b.head), b.compressed.reader())
+}
+
+// finish ends the second frame and writes the first, unless it has already done so.
+func (b *builder) finish() error {
+	if b.head != nil {
+		return nil
+	}
+	if err := b.group.flush(b.encoder); err != nil {
+		return err
 	}
 	_, err := b.encoder.Write(make([]byte, -b.size&(tarBlock-1)+2*tarBlock)) // padding and end of archive
 	if err = errors.Join(err, b.encoder.Close()); err != nil {
-		return nil, err
+		return err
 	}
 	var head bytes.Buffer
 	b.encoder.Reset(&head)
@@ -140,6 +160,8 @@ func (b *builder) finish() ([]byte, error) {
 	if err == nil {
 		_, err = w.Write(b.metadata.Bytes())
 	}
-	err = errors.Join(err, start(recordsEntry, b.size), b.encoder.Close())
-	return head.Bytes(), err
+	if err = errors.Join(err, start(recordsEntry, b.size), b.encoder.Close()); err == nil {
+		b.head = head.Bytes()
+	}
+	return err
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // spoolMemory is the most that a spool keeps in memory. An ordinary segment fits.
-const spoolMemory = 2 * segmentBytes
+const spoolMemory = 64 << 20
 
 // spool is a buffer that moves to a temporary file when it grows large.
 type spool struct {

@@ -20,7 +20,8 @@ type Store interface {
 
 	// Put stores the size bytes of body under key. The object appears atomically, and is
 	// durable when Put returns nil. If body fails or ends early, Put stores nothing and returns
-	// an error. After any other error, the object may or may not exist.
+	// an error. After any other error, the object may or may not exist. Put must not read body
+	// after it has returned.
 	//
 	// If the key exists, Put should leave it unchanged and return an error that matches
 	// [io/fs.ErrExist]. A store that cannot guarantee this may replace the object: an archive

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -337,7 +338,7 @@ func (s *session) repairBlobs(ctx context.Context, blobs map[blobName]blobUse) (
 		open := func(ctx context.Context) (io.ReadCloser, error) { return loader.OpenBlob(ctx, oid, use.tid) }
 		var hash blobHash
 		if err == nil && unsupported == nil {
-			if hash, _, _, err = s.a.hashBlob(ctx, open); err != nil && !isA[*storage.NotFoundError](err) {
+			if hash, _, err = s.a.hashBlob(ctx, open, new(bytes.Buffer)); err != nil && !isA[*storage.NotFoundError](err) {
 				return nil, err
 			}
 		}

@@ -3,10 +3,7 @@ package archive
 import (
 	"context"
 	"fmt"
-	"path"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -151,9 +148,8 @@ func (s *session) writeBase(ctx context.Context) error {
 func (s *session) writeParts(ctx context.Context, prefix string, m *manifest) error {
 	var c *copier
 	defer func() { c.close() }()
-	var upload errgroup.Group // of the previous part, which it adds to m.Parts and m.Bytes
-	defer upload.Wait()
-	var previous map[blobHash]blobName
+	parts := &partQueue{prefix: prefix, manifest: m}
+	defer parts.wait(0)
 	through, packedAway := m.Through.tid(), s.packedAway()
 	// A transaction whose tid steps back can follow later ones, so the end is found here.
 	for txn, err := range verifiedLog(ctx, s.source.Storage, 0, storage.MaxTID) {
@@ -172,23 +168,21 @@ func (s *session) writeParts(ctx context.Context, prefix string, m *manifest) er
 		if txn.Status == storage.StatusPacked {
 			m.Horizon = max(m.Horizon, hexTID(txn.TID))
 		}
-		c.inherited = previous
+		c.earlier = parts
 		if err := c.add(ctx, txn); err != nil {
 			return err
 		}
 		if !c.full() && txn.TID != through {
 			continue
 		}
-		if err := upload.Wait(); err != nil { // this part may name its blobs (rule B2)
+		if err := parts.wait(pipelinedParts - 1); err != nil {
 			return err
 		}
-		full := c
-		upload.Go(func() error { return full.commitPart(ctx, prefix, m) })
-		if c, previous = nil, full.pending; !s.a.pipelined || txn.TID == through {
-			if err := upload.Wait(); err != nil {
+		parts.add(ctx, c)
+		if c = nil; !s.a.pipelined || txn.TID == through {
+			if err := parts.wait(0); err != nil {
 				return err
 			}
-			previous = nil
 		}
 		if txn.TID == through {
 			horizon, err := compare.PackHorizon(ctx, s.source.Storage)
@@ -200,14 +194,4 @@ func (s *session) writeParts(ctx context.Context, prefix string, m *manifest) er
 		return fmt.Errorf("transaction %v is no longer in the log", through)
 	}
 	return fmt.Errorf("%w: transaction %v is no longer in the log", errDiverged, through)
-}
-
-// commitPart stores the segment as the next part of the base m, and closes c.
-func (c *copier) commitPart(ctx context.Context, prefix string, m *manifest) error {
-	defer c.close()
-	seg, err := c.commit(func() (segment, error) { return c.upload(ctx, fmt.Sprintf("%s%06d", prefix, len(m.Parts)), 0) })
-	if err == nil {
-		m.Parts, m.Bytes = append(m.Parts, part{path.Base(seg.Key), hexTID(seg.through)}), m.Bytes+c.size
-	}
-	return err
 }

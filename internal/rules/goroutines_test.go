@@ -30,8 +30,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",      // done waits
 		"archive/archiver.go follow",                                // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",   // pipeline.close waits
-		"archive/backlog.go newBacklog",                             // backlog.close waits
-		"archive/write.go writeParts",                               // waits itself
+		"archive/parts.go add",                                      // writeParts waits
 		"archive/blob.go advance",                                   // blobFetcher.close waits
 		"archive/copier.go startBlob",                               // copier.close waits
 		"archive/objects.go parallel",                               // waits itself
@@ -98,6 +97,7 @@ func starters() []string {
 		"zeoserver/load.go Loaded",                                  // conn.serve waits
 		"zeoserver/server.go Shutdown",                              // waits itself
 		"zeoserver/publish.go scheduleFlushLocked",                  // Server.Close waits
+		"filestorage/blob_deferred.go syncDeferred",                 // waits itself
 		"filestorage/blob_pack.go startSweep",                       // Storage.Close waits
 		"filestorage/blob_stage.go copyToTemp",                      // Storage.Close waits
 		"filestorage/index.go requestSaveLocked",                    // Storage.Close waits
