@@ -78,9 +78,9 @@ func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error)
 	if err != nil {
 		return nil, err
 	}
-	sc.out.batches = make(chan []entry, maxBatches)
+	sc.out.batches, sc.out.spare = make(chan []entry, maxBatches), make(chan []entry, maxBatches)
 	var tracking errgroup.Group
-	tracking.Go(func() error { return sc.run(ctx, sc.out.batches) })
+	tracking.Go(func() error { return sc.run(ctx, sc.out.batches, sc.out.spare) })
 	err = sc.readTransactions(ctx, s, through)
 	if err := cmp.Or(err, tracking.Wait()); err != nil {
 		return nil, err

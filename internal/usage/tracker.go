@@ -8,11 +8,12 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Limits of the entries on their way from the reader of the log to the tracker.
+// Limits of the entries on their way from the reader of the log to the tracker. They let the reader
+// continue while the graph parses its pending records.
 const (
 	batchEntries = 512
 	batchBytes   = 256 << 10
-	maxBatches   = 4
+	maxBatches   = 32
 )
 
 // entry is a record or, if start is set, the start of transaction TID.
@@ -34,8 +35,8 @@ type tracker struct {
 	objects  atomic.Int64
 }
 
-// run applies batches until the channel is closed. It fails only if ctx is done.
-func (t *tracker) run(ctx context.Context, batches <-chan []entry) error {
+// run applies batches until the channel is closed, and returns them to spare. It fails only if ctx is done.
+func (t *tracker) run(ctx context.Context, batches <-chan []entry, spare chan<- []entry) error {
 	for batch := range batches {
 		for i := range batch {
 			if err := t.apply(ctx, &batch[i]); err != nil {
@@ -43,6 +44,11 @@ func (t *tracker) run(ctx context.Context, batches <-chan []entry) error {
 			}
 		}
 		t.objects.Store(int64(len(t.now.objects)))
+		clear(batch)
+		select {
+		case spare <- batch[:0]:
+		default:
+		}
 	}
 	return nil
 }
@@ -73,9 +79,9 @@ func (t *tracker) apply(ctx context.Context, e *entry) error {
 
 // batcher passes entries to a tracker.
 type batcher struct {
-	batches chan []entry
-	batch   []entry
-	bytes   int
+	batches, spare chan []entry // full ones, and empty ones for reuse
+	batch          []entry
+	bytes          int
 }
 
 func (b *batcher) add(ctx context.Context, e entry) error {
@@ -89,9 +95,14 @@ func (b *batcher) add(ctx context.Context, e entry) error {
 func (b *batcher) flush(ctx context.Context) error {
 	select {
 	case b.batches <- b.batch:
-		b.batch, b.bytes = make([]entry, 0, len(b.batch)), 0
-		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	select {
+	case b.batch = <-b.spare:
+	default:
+		b.batch = make([]entry, 0, batchEntries)
+	}
+	b.bytes = 0
+	return nil
 }
