@@ -83,15 +83,20 @@ func (s *Storage) pathMatches() (bool, error) {
 	if !ok {
 		return true, nil
 	}
-	open, err := f.Stat()
-	if err != nil {
-		return false, err
+	open := src.identity.Load()
+	if open == nil {
+		info, err := f.Stat()
+		if err != nil {
+			return false, err
+		}
+		open = &info
+		src.identity.Store(open)
 	}
 	there, err := os.Stat(s.path)
 	if isMissing(err) {
 		return false, nil
 	}
-	return err == nil && os.SameFile(open, there), err
+	return err == nil && os.SameFile(*open, there), err
 }
 
 // failReplaced makes the storage read-only because its file was replaced, and returns the error.
@@ -112,7 +117,10 @@ func (s *Storage) tailIntact() (bool, error) {
 		src, truncations := s.pinLocked(), s.truncations.Load()
 		end, last := s.lastLocked()
 		s.mu.Unlock()
-		ends, err := endsWith(src.file, end, last)
+		ends, err := endsWith(peeker{src}, end, last)
+		if !ends { // only system calls can prove that
+			ends, err = endsWith(src.file, end, last)
+		}
 		s.mu.RLock()
 		moved := s.f != src || s.truncations.Load() != truncations // by a pack or TruncateAfter
 		s.mu.RUnlock()

@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"errors"
+	"os"
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
@@ -23,6 +24,7 @@ type source struct {
 	maps      [][]byte               // kept until close, because readers may use old mappings
 	mapFailed bool
 	resident  atomic.Pointer[residentPages] // created by the first optional load
+	identity  atomic.Pointer[os.FileInfo]   // for os.SameFile; set by the first pathMatches
 	syncer    osfile.Syncer
 	seeks     seekIndex
 	order     atomic.Pointer[tidOrder] // nil if all tids increase
@@ -74,6 +76,14 @@ func (src *source) peek(b []byte, off int64) (n int, certain bool, err error) {
 	}
 	n, err = src.ReadAt(b, off)
 	return n, true, err
+}
+
+// peeker reads with peek, for a caller that treats zero bytes as uncertain.
+type peeker struct{ src *source }
+
+func (p peeker) ReadAt(b []byte, off int64) (int, error) {
+	n, _, err := p.src.peek(b, off)
+	return n, err
 }
 
 // copyMapped fills dst from a mapping. It returns false if a page is unreadable because of a disk

@@ -122,7 +122,7 @@ func (p *pending) unchangedSince(ctx context.Context, cur objectState, target re
 	if cur.pos == 0 {
 		return false, nil
 	}
-	i, staged := p.byOID[target.oid]
+	i, staged := p.find(target.oid)
 	if !staged && (cur.pos == target.pos || cur.back == target.pos) {
 		return true, nil
 	}

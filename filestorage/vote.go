@@ -22,7 +22,7 @@ type pending struct {
 	next    int64 // end of the transaction
 	tid     storage.TID
 	records []pendingRecord
-	byOID   map[storage.OID]int // indexes in records
+	byOID   map[storage.OID]int // indexes in records; nil while there are few
 	changed []storage.OID
 	// installed lists the blobs that Vote has renamed into place and that an abort removes.
 	installed   []blobName
@@ -168,7 +168,7 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 	}
 	p := &pending{
 		t: t, pos: pos, tid: t.meta.TID, status: t.meta.Status, done: make(chan struct{}),
-		byOID: make(map[storage.OID]int, len(t.changes)), records: make([]pendingRecord, 0, len(t.changes)),
+		records: make([]pendingRecord, 0, len(t.changes)),
 	}
 	for i := range t.changes {
 		if err := ctx.Err(); err != nil {
@@ -225,12 +225,37 @@ func (c *change) validate(cur objectState) error {
 
 // put adds a record, replacing an earlier one of the same object.
 func (p *pending) put(r pendingRecord) {
-	if i, again := p.byOID[r.oid]; again {
+	if i, again := p.find(r.oid); again {
 		p.records[i] = r
 		return
 	}
-	p.byOID[r.oid] = len(p.records)
+	if p.byOID == nil && len(p.records) == maxScannedRecords {
+		p.byOID = make(map[storage.OID]int, cap(p.records))
+		for i := range p.records {
+			p.byOID[p.records[i].oid] = i
+		}
+	}
+	if p.byOID != nil {
+		p.byOID[r.oid] = len(p.records)
+	}
 	p.records = append(p.records, r)
+}
+
+// maxScannedRecords is the number of records up to which a scan is cheaper than a map.
+const maxScannedRecords = 32
+
+// find returns the index of the record of oid.
+func (p *pending) find(oid storage.OID) (i int, ok bool) {
+	if p.byOID != nil {
+		i, ok = p.byOID[oid]
+		return i, ok
+	}
+	for i := range p.records {
+		if p.records[i].oid == oid {
+			return i, true
+		}
+	}
+	return 0, false
 }
 
 // restore adds a restored record. It uses a back pointer if transaction c.tid has the same data in
