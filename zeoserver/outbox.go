@@ -36,6 +36,7 @@ type outbox struct {
 	partial   *zeowire.Writer // a partly written buffer for the writer; spare is then nil
 	sent      int             // bytes of partial that have been written
 	writing   int             // bytes taken for writing
+	lastWrite time.Time       // when they were taken
 	waiters   int             // goroutines that wait for hasSpace
 	blocked   int             // bytes of replies that wait for space
 	accounted int             // bytes charged to memory
@@ -258,9 +259,16 @@ func (o *outbox) take() (w *zeowire.Writer, written int) {
 func (o *outbox) takeLocked() *zeowire.Writer {
 	w := o.queue
 	o.queue, o.spare = o.spare, nil
-	o.writing = w.Len()
+	o.writing, o.lastWrite = w.Len(), time.Now()
 	o.backlogs.startWrite()
 	return w
+}
+
+// canWait reports whether messages are queued, and the last write began less than limit ago.
+func (o *outbox) canWait(limit time.Duration) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.queue.Len() > 0 && time.Since(o.lastWrite) < limit
 }
 
 // tooSlow reports whether the client exceeded its backlog.

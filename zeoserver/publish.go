@@ -457,7 +457,8 @@ func (r *recentPublications) changedLocked(mark uint64, oid storage.OID, serial 
 // does that in rounds. The first publication after an idle period is sent immediately. Later rounds
 // contain pauses, which leave CPU time for commits and batch each client's invalidations. The
 // flusher exits after a round without new publications. A reply also flushes the publications that
-// are queued before it.
+// are queued before it, so the later rounds skip a client that is about to get one. They never skip
+// a gateway, which passes the publications on to other clients.
 
 const (
 	// flushInterval is the pause before each batch of clients. On a slow machine, one invalidation
@@ -467,6 +468,9 @@ const (
 	clientsPerFlush = 20
 	// maxFlushesPerRound limits the pauses of a round, and thus the delay of an invalidation.
 	maxFlushesPerRound = 10
+	// maxReplyWait is how long after the last write to a committing client its invalidations wait for
+	// the reply to its vote or finish.
+	maxReplyWait = 10 * time.Millisecond
 )
 
 // flusher is the state of the goroutine that sends publications. It is guarded by publisher.mu.
@@ -486,30 +490,35 @@ func (o *publisher) scheduleFlushLocked() {
 }
 
 func (o *publisher) flushRounds() {
-	conns := o.nextRound(nil)
+	conns := o.nextRound(nil, false)
 	for _, c := range conns {
 		c.flushDirect()
 	}
 	for len(conns) > 0 {
+		skipped := false
 		pauses := min(max(len(conns)/clientsPerFlush, 1), maxFlushesPerRound)
 		perFlush := (len(conns) + pauses - 1) / pauses
 		for i, c := range conns {
 			if i%perFlush == 0 {
 				<-time.After(flushInterval)
 			}
-			c.flushDirect()
+			if c.peer == nil && c.committing.Load() > 0 && c.out.canWait(maxReplyWait) {
+				skipped = true
+			} else {
+				c.flushDirect()
+			}
 		}
 		clear(conns)
-		conns = o.nextRound(conns[:0])
+		conns = o.nextRound(conns[:0], skipped)
 	}
 }
 
-// nextRound appends the connections of the next round to conns, or none if nothing was published.
-// Their order is stable, so that no client waits longer than one round.
-func (o *publisher) nextRound(conns []*conn) []*conn {
+// nextRound appends the connections of the next round to conns, or none if nothing was published
+// and the last round skipped none. Their order is stable, so that no client waits longer than one round.
+func (o *publisher) nextRound(conns []*conn, skipped bool) []*conn {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.flusher.dirty {
+	if o.flusher.dirty || skipped {
 		conns = append(conns, o.conns...)
 	}
 	o.flusher.dirty, o.flusher.running = false, len(conns) > 0

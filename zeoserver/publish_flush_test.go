@@ -282,3 +282,27 @@ func TestFewClientsHearOfThickCommitsTogether(t *testing.T) {
 		}
 	})
 }
+
+// A client that has voted gets invalidations with its next reply, or after 10 ms without one.
+func TestInvalidationsWaitBrieflyForTheReplyToACommit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		srv := serveOnPipes(t, serving(inMemory(t)))
+		voter, writer := srv.connect(t), srv.connect(t)
+		writer.commit(write{1, 0, "first"})
+		time.Sleep(time.Second)
+		voter.stage(10, write{2, 0, "slow"})
+		voter.must("vote", number(10))
+		writer.commit(write{3, 0, "after a pause"})
+		synctest.Wait()
+		if _, err := voter.receive(); err != nil {
+			t.Fatal(err)
+		}
+		writer.commit(write{4, 0, "in a burst"})
+		committed := time.Now()
+		m, err := voter.receive()
+		if late := time.Since(committed); err != nil || m.Name != "invalidateTransaction" || late < soonEnough || late > 11*time.Millisecond {
+			t.Errorf("received %v, %v after %v, want an invalidation after about 10 ms", m.Name, err, late)
+		}
+	})
+}
