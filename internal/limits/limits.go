@@ -4,9 +4,9 @@ package limits
 import "time"
 
 const (
-	// PipelineDepth is the maximum number of transactions in flight. More would not make a group
-	// commit cheaper, and in-doubt resolution copies them one by one.
-	PipelineDepth = 16
+	// PipelineDepth is the maximum number of transactions in flight. It limits the size of a group
+	// commit. In-doubt resolution copies these transactions one by one.
+	PipelineDepth = 32
 	// JoinLag is the number of transactions that a resync may leave to be copied under the commit
 	// lock.
 	JoinLag = 4
