@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"os"
 	"runtime"
 	"time"
 
@@ -57,7 +58,10 @@ const (
 // maxPacks bounds how often a copy starts another round because the source was packed.
 const maxPacks = 3
 
-const ballastBytes = 32 << 20
+const (
+	ballastBytes = 32 << 20
+	minProcs     = 4
+)
 
 // errPacked reports that a pack has removed data that the round needed.
 var errPacked = errors.New("the source was packed during the copy")
@@ -86,6 +90,11 @@ func Run(ctx context.Context, job Job) (Result, error) {
 	// A copy allocates all the data that it moves but retains little. Untouched memory raises the
 	// heap's target size, which saves a quarter of the CPU time in garbage collections.
 	defer runtime.KeepAlive(make([]byte, ballastBytes))
+	// A thread that waits for fsync keeps its Go processor for a while, which would leave a CPU of a
+	// small machine idle.
+	if os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) < minProcs {
+		runtime.GOMAXPROCS(minProcs)
+	}
 	err := c.catchUp(ctx)
 	if err == nil && c.unfinished != nil {
 		err = c.publish()
