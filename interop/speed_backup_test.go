@@ -24,6 +24,7 @@ import (
 // cost is what one or more commands consumed.
 type cost struct {
 	elapsed, cpu time.Duration
+	written      time.Duration // for a backup, the part of elapsed before it is read back
 	peakMB       int64
 }
 
@@ -122,8 +123,22 @@ func (b *backupBench) repozo(args ...string) []string {
 	return append([]string{python(b.t), "-m", "ZODB.scripts.repozo", "--repository", b.work + "/repozo/records"}, args...)
 }
 
+// backup also measures when the manifest completed the archive. The command then reads the archive
+// back, which repozo does not.
 func (b *backupBench) backup() cost {
-	return b.run([]string{b.program, "copy", "-blob-dir", b.site + "/blobs", b.site + "/Data.fs", b.newArchive()})
+	dir := b.newArchive()
+	c := b.run([]string{b.program, "copy", "-blob-dir", b.site + "/blobs", b.site + "/Data.fs", dir})
+	ended := time.Now()
+	manifests, _ := filepath.Glob(dir + "/base/*/manifest.json")
+	if len(manifests) != 1 {
+		b.t.Fatalf("the archive has the manifests %q, want one", manifests)
+	}
+	info, err := os.Stat(filepath.Dir(manifests[0]))
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	c.written = c.elapsed - ended.Sub(info.ModTime())
+	return c
 }
 
 func (b *backupBench) peerBackup() cost {
@@ -163,6 +178,9 @@ func (b *backupBench) compare(what string, rounds int, ours, peer func() cost) c
 	}
 	own, other := costs[0][rounds/2], costs[1][rounds/2]
 	b.t.Logf("%-8s %v; peer %v; %s", what, own, other, ratios(own, other))
+	if own.written != 0 {
+		b.t.Logf("%-8s %5.2f s until it is written; ratio %.3f", what, own.written.Seconds(), own.written.Seconds()/other.elapsed.Seconds())
+	}
 	return own
 }
 
@@ -178,13 +196,13 @@ func TestSpeedOfBackups(t *testing.T) {
 		t.Fatal("RAIDSTORAGE_SCALE must be a positive number")
 	}
 	b, small := newBackupBench(t, scale), newBackupBench(t, scale/10)
-	backup := b.compare("backup", 1, b.backup, b.peerBackup)
+	backup := b.compare("backup", 3, b.backup, b.peerBackup)
 	ours, peer := b.size("archive"), b.size("repozo")
 	records, peerRecords := ours-b.size("archive/blobs"), b.size("repozo/records")
 	t.Logf("size     %.0f MB; peer %.0f MB; ratio %.2f. Without blobs: %.0f MB; peer %.0f MB; ratio %.2f",
 		ours/1e6, peer/1e6, ours/peer, records/1e6, peerRecords/1e6, records/peerRecords)
 	restore := b.compare("restore", 3, b.restore, b.peerRestore)
-	copied := b.compare("copy", 1, b.copy, b.peerCopy)
+	copied := b.compare("copy", 3, b.copy, b.peerCopy)
 	growth := func(what string, full, tenth cost) {
 		t.Logf("%-8s at a tenth of the size %v; %s", what, tenth, ratios(full, tenth))
 	}

@@ -13,6 +13,6 @@ func TestSpeedOfUsage(t *testing.T) {
 	usage := func(flags ...string) func() cost {
 		return func() cost { return b.run(append([]string{b.program, "usage", file}, flags...)) }
 	}
-	b.compare("usage", 3, usage(), analyze)
-	b.compare("blobs", 3, usage("-blob-dir", b.site+"/blobs"), analyze)
+	b.compare("usage", 9, usage(), analyze)
+	b.compare("blobs", 9, usage("-blob-dir", b.site+"/blobs"), analyze)
 }
