@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -24,7 +26,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 			return
 		}
 		defer r.close()
-		r.verify = seal.IsVerifying(ctx)
+		r.verify, r.alias = seal.IsVerifying(ctx), s.readOnly && loadhint.IsMapped(ctx)
 		pos, err := r.find(from)
 		for err == nil && pos < r.end {
 			var txn *storage.Transaction
@@ -56,6 +58,7 @@ type logReader struct {
 	blobs    *blobFilter
 	unmapped bool // whether to bypass the memory mapping
 	verify   bool // whether to verify checksums
+	alias    bool // whether record data may be part of the mapping
 	seekGen  int  // generation for seekIndex.add
 	noted    [2]int64
 }
@@ -119,7 +122,9 @@ func (r *logReader) mapped(read func() (*defect, error)) (*defect, error) {
 	if m := r.src.mapped.Load(); m != nil && !r.unmapped {
 		r.w.m = (*m)[:min(int64(len(*m)), r.end)]
 		r.tail.m = r.w.m
-		bad, ok, err := guardFaults(read)
+		var bad *defect
+		var err error
+		ok := osfile.GuardFaults(func() { bad, err = read() })
 		if r.w.m, r.tail.m = nil, nil; ok && bad == nil && err == nil {
 			return nil, nil
 		}
@@ -301,6 +306,9 @@ func (r *logReader) checkMapped(h txnHeader) (*defect, error) {
 // fill reads the data of rec into out.
 func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 	switch {
+	case r.alias && rec.size > 0 && rec.next() <= int64(len(r.w.m)):
+		out.Data = slices.Clip(r.w.m[rec.data():rec.next()])
+		return nil
 	case rec.size > slabSize/4 && rec.next() <= int64(len(r.w.m)):
 		out.Data = slices.Clip(append([]byte(nil), r.w.m[rec.data():rec.next()]...)) // avoids zeroing
 		return nil

@@ -3,7 +3,6 @@ package filestorage
 import (
 	"errors"
 	"os"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 
@@ -90,27 +89,7 @@ func (p peeker) ReadAt(b []byte, off int64) (int, error) {
 // error or a truncation. The remainder of a truncated file's last page reads as zeros without an
 // error.
 func copyMapped(dst, mapped []byte) (ok bool) {
-	_, ok, _ = guardFaults(func() (*defect, error) {
-		copy(dst, mapped[:len(dst)])
-		return nil, nil
-	})
-	return ok
-}
-
-// guardFaults runs read, which accesses a mapping. ok is false if the access faulted.
-func guardFaults(read func() (*defect, error)) (bad *defect, ok bool, err error) {
-	before := debug.SetPanicOnFault(true)
-	defer func() {
-		debug.SetPanicOnFault(before)
-		if fault := recover(); fault != nil {
-			if _, isFault := fault.(interface{ Addr() uintptr }); !isFault {
-				panic(fault) // not a memory fault
-			}
-			ok = false
-		}
-	}()
-	bad, err = read()
-	return bad, true, err
+	return osfile.GuardFaults(func() { copy(dst, mapped[:len(dst)]) })
 }
 
 // syncAsync is like Sync, but leaves the thread to other goroutines while it waits.

@@ -134,8 +134,13 @@ func (s *Storage) loadTIDOrder(ctx context.Context, f *os.File, size, end int64)
 	if !known && end > defaultSaveAfter {
 		s.log.Info("scanning all transaction ids: the index does not record whether they are in order", "backend", s.path, "bytes", end)
 	}
-	w, progress := window{r: s.f.file, end: end}, openProgress{ctx: ctx}
-	for pos := int64(magicLen); !known && pos < end; {
+	dense, sparse := window{r: s.f.file, end: end}, window{r: s.f.file, end: end, buf: make([]byte, 1<<10)}
+	progress := openProgress{ctx: ctx}
+	for pos, n := int64(magicLen), int64(1); !known && pos < end; n++ {
+		w := &dense
+		if pos/n > windowSize/4 { // with such large transactions, a full window would hold few headers
+			w = &sparse
+		}
 		if err := progress.at(pos); err != nil {
 			return false, err
 		}

@@ -11,6 +11,7 @@ import (
 type (
 	waitKey   struct{}
 	streamKey struct{}
+	mappedKey struct{}
 )
 
 // Wait says how a load may wait for a disk. The zero value sets no restriction.
@@ -65,3 +66,12 @@ func Stream(ctx context.Context) int64 {
 	n, _ := ctx.Value(streamKey{}).(int64)
 	return n
 }
+
+// Mapped marks an iteration whose record data may be part of a memory mapping, which spares a caller
+// that looks at little of it the copy. The caller must access the data only inside osfile.GuardFaults,
+// and only until it closes the storage or lets it follow its file. If the file is truncated, the data
+// can turn into zeros, so the caller must not store it.
+func Mapped(ctx context.Context) context.Context { return context.WithValue(ctx, mappedKey{}, true) }
+
+// IsMapped reports whether [Mapped] has marked ctx.
+func IsMapped(ctx context.Context) bool { return ctx.Value(mappedKey{}) != nil }
