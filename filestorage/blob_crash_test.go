@@ -300,3 +300,47 @@ func commitBlob(ctx context.Context, s *filestorage.Storage, meta storage.Meta, 
 	_, err = txn.Finish(ctx)
 	return err
 }
+
+// The directories of a blob may exist without being durable. A commit must not rely on them.
+func TestCommitSyncsBlobDirectoriesThatItDidNotCreate(t *testing.T) {
+	t.Parallel()
+	const oid, dir = 0x010203, "0x00/0x00/0x00/0x00/0x00/0x01/0x02/0x03"
+	stage := func(t *testing.T, s *filestorage.Storage, meta storage.Meta) error {
+		txn := begin(t, s, meta)
+		return errors.Join(storage.StoreBlob(t.Context(), txn, oid, 0, []byte(blobRecord), strings.NewReader("0:")), txn.Abort(t.Context()))
+	}
+	for name, create := range map[string]func(*testing.T, *filestorage.Storage, *blobDisk) error{
+		"killed process": func(_ *testing.T, _ *filestorage.Storage, disk *blobDisk) error {
+			return os.MkdirAll(filepath.Join(disk.dir, dir), 0o777)
+		},
+		"aborted deferred transaction": func(t *testing.T, s *filestorage.Storage, _ *blobDisk) error {
+			putBlob(t, s, 1, "3:one")
+			return stage(t, s, storage.Meta{Deferred: true})
+		},
+		"full disk": func(t *testing.T, s *filestorage.Storage, disk *blobDisk) error {
+			putBlob(t, s, oid+1, "3:one")
+			disk.failAt, disk.err = disk.syncs+1, syscall.ENOSPC
+			if err := stage(t, s, storage.Meta{}); !errors.Is(err, syscall.ENOSPC) {
+				t.Errorf("staging returned %v, want ENOSPC", err)
+			}
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			disk := &blobDisk{}
+			s := disk.openOn(t, filepath.Join(t.TempDir(), "Data.fs"), func(f filestorage.File) filestorage.File { return f })
+			defer s.Close()
+			if err := create(t, s, disk); err != nil {
+				t.Fatal(err)
+			}
+			tid := putBlob(t, s, oid, "3:new")
+			disk.mu.Lock()
+			defer disk.mu.Unlock()
+			for path := filepath.Join(disk.dir, dir, filepath.Base(bushyPath(0, tid))); path != disk.dir; path = filepath.Dir(path) {
+				if disk.names[filepath.Dir(path)][filepath.Base(path)] == nil {
+					t.Errorf("%s is not durable", strings.TrimPrefix(path, disk.dir))
+				}
+			}
+		})
+	}
+}

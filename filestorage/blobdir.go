@@ -39,8 +39,12 @@ const (
 	blobIDFile     = ".raidstorage-id"
 )
 
-// maxBackgroundSyncs bounds the open files of staged blobs that wait for the disk.
+// maxBackgroundSyncs bounds the open files that wait for the disk: separately for staged blobs and
+// for the directories of a round.
 const maxBackgroundSyncs = 32
+
+// maxSyncedParents bounds blobDir.syncedParents. A forgotten directory costs one more fsync.
+const maxSyncedParents = 1 << 14
 
 // blobDir is an open blob directory. It is safe for concurrent use.
 type blobDir struct {
@@ -53,10 +57,12 @@ type blobDir struct {
 	session string
 	// wrongMarker and mixed are the results of detectLayout.
 	wrongMarker, mixed bool
-	// mkdirLock is held while object directories are created, so that an existing directory is
-	// known to be durable, or to become so with the next syncDeferred.
+	// mkdirLock is held while object directories are created. It guards syncedParents.
 	mkdirLock chan struct{}
-	deferred  deferredDirs
+	// syncedParents holds the paths of directories whose subdirectories are known to be durable, or to
+	// become so with the next syncDeferred. Elsewhere, a killed process may have left unsynced ones.
+	syncedParents map[string]bool
+	deferred      deferredDirs
 	// syncSlots has an element for each staged blob that is being fsynced in the background.
 	syncSlots chan struct{}
 	// syncFile fsyncs a file or directory. Tests replace it.
@@ -238,11 +244,28 @@ func (d *blobDir) makeOIDDir(oid storage.OID, deferred bool) (string, error) {
 	defer func() { <-d.mkdirLock }()
 	dir := d.oidDir(oid)
 	path := filepath.Join(d.path, dir)
-	if !deferred {
-		return path, d.makeDir(path, 0o777)
+	if deferred {
+		defer d.syncParentsLater(dir)
+		return path, d.makeDirWith(path, 0o777, func(string) error { return nil })
 	}
-	defer d.syncParentsLater(dir)
-	return path, d.makeDirWith(path, 0o777, func(string) error { return nil })
+	err := d.makeDirWith(path, 0o777, d.syncParent)
+	for err == nil && dir != "." {
+		dir = filepath.Dir(dir)
+		if parent := filepath.Join(d.path, dir); !d.syncedParents[parent] {
+			err = ignoreMissing(d.syncParent(parent)) // a pack removes empty directories; see place
+		}
+	}
+	return path, err
+}
+
+// syncParent fsyncs the directory at path and updates syncedParents. The caller holds mkdirLock.
+func (d *blobDir) syncParent(path string) error {
+	if d.syncedParents == nil || len(d.syncedParents) >= maxSyncedParents {
+		d.syncedParents = make(map[string]bool)
+	}
+	err := d.syncDir(path)
+	d.syncedParents[path] = err == nil
+	return err
 }
 
 // makeDir durably creates path and its missing parents. Subdirectories can rely on the umask,
