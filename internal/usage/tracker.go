@@ -38,6 +38,9 @@ type tracker struct {
 // run applies batches until the channel is closed, and returns them to spare. It fails only if ctx is done.
 func (t *tracker) run(ctx context.Context, batches <-chan []entry, spare chan<- []entry) error {
 	for batch := range batches {
+		if batch == nil {
+			continue
+		}
 		for i := range batch {
 			if err := t.apply(ctx, &batch[i]); err != nil {
 				return err
@@ -92,11 +95,16 @@ func (b *batcher) add(ctx context.Context, e entry) error {
 	return b.flush(ctx)
 }
 
+// flush sends the batch. Empty batches follow one with a large record, so that the capacity of the
+// channel also limits its bytes.
 func (b *batcher) flush(ctx context.Context) error {
-	select {
-	case b.batches <- b.batch:
-	case <-ctx.Done():
-		return ctx.Err()
+	for range min(max(b.bytes/batchBytes, 1), maxBatches) {
+		select {
+		case b.batches <- b.batch:
+			b.batch = nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
 	select {
 	case b.batch = <-b.spare:
