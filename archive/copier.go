@@ -157,8 +157,10 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 		c.a.buffers.Put(data)
 		return nil
 	}
-	body := io.NopCloser(data)
+	body, release := io.NopCloser(data), func() { c.a.buffers.Put(data) }
 	if size > smallBlobBytes { // read it again, while the record is valid
+		release()
+		release = func() {}
 		if body, err = r.OpenBlob(c.uploadCtx); err != nil {
 			return err
 		}
@@ -167,7 +169,7 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	c.pending[hash] = name
 	c.blobBytes += size
 	c.uploads.Go(func() error {
-		defer c.a.buffers.Put(data)
+		defer release()
 		defer body.Close()
 		err := c.a.putBlob(c.uploadCtx, name.key(), body, size)
 		if err == nil {
