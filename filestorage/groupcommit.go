@@ -16,7 +16,8 @@ import (
 // while this one becomes durable. One of the waiting goroutines processes the queue in rounds, each
 // with one fsync (delayRound decides when a round starts):
 //
-//   1. Overwrite the status of the transactions at the front of the queue.
+//   1. Overwrite the status of the transactions at the front of the queue, after syncing the blob
+//      directories that deferred transactions have changed (rule G9).
 //   2. Fsync.
 //   3. Those transactions are now committed. Publish them atomically and in order, and let their
 //      Finish return.

@@ -1,5 +1,5 @@
-// Package loadhint passes hints about a load through its context, so that they reach the storage
-// through any wrapper. A storage that ignores them remains correct.
+// Package loadhint passes hints about a load or an iteration through its context, so that they reach
+// the storage through any wrapper. A storage that ignores them remains correct.
 package loadhint
 
 import (
