@@ -46,8 +46,9 @@ func (b *backend) hasLeft() bool {
 }
 
 // session is one open storage of a backend. After a fault, a session is dead: it receives no more
-// calls, and a new session replaces it. A late answer to an old call can therefore never be
-// mistaken for the answer to a new one.
+// calls, except from transactions that have already voted or been prepared on it, and a new session
+// replaces it. A late answer to an old call can therefore never be mistaken for the answer to a new
+// one.
 type session struct {
 	m        *Mirror
 	b        *backend
@@ -64,6 +65,7 @@ type session struct {
 	idle     chan struct{}             // closed when the call worker has exited
 	waited   chan struct{}             // closed when the wait worker has exited
 	dead     atomic.Bool
+	lost     atomic.Bool // a health check has shown that it is no longer a replica
 	packs    atomic.Bool // a Pack call is running
 	reserves atomic.Bool // the storage is a Reserver, and has not refused for good
 	cancel   func()      // cancels the subscription, if any
@@ -272,7 +274,7 @@ func (s *session) faultOnRead(reason error) {
 	if s.remote != nil && isTimeout(reason) && (time.Since(s.remote.Heard()) < s.m.tunables().Timeouts.Read/2 || !s.othersLive()) {
 		return
 	}
-	s.faultUnlessNeeded(reason)
+	s.faultUnlessLast(reason)
 }
 
 // wakeAll wakes all supervisors.

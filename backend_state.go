@@ -310,14 +310,11 @@ func (s *session) fault(reason error) {
 	s.faultLocked(reason)
 }
 
-// faultUnlessNeeded is like fault, but spares the last serving backend, and one without which the
-// prepared transactions could not vote (rule A5).
-func (s *session) faultUnlessNeeded(reason error) {
-	m := s.m
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	needed := s.serves() && !m.canLoseOneOf(m.view.Load().sessions) && !m.pipeline.prepared.Empty()
-	if !needed && !s.isLastLocked() {
+// faultUnlessLast is like fault, but spares the last serving backend.
+func (s *session) faultUnlessLast(reason error) {
+	s.m.mu.Lock()
+	defer s.m.mu.Unlock()
+	if !s.isLastLocked() {
 		s.faultLocked(reason)
 	}
 }
@@ -368,6 +365,7 @@ func (s *session) applyProbe(err error, keep, keepIfLast bool) {
 			b.emitLocked(Event{Kind: EventState, From: StateInSync, Reason: reason})
 		}
 	default:
+		s.lost.Store(!isTimeout(err))
 		s.faultLocked(err)
 	}
 }

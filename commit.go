@@ -111,8 +111,9 @@ func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
 			return Vote{}, err
 		}
 		// A listed backend that cannot take part must first leave the membership record (rule C4),
-		// regardless of which operation noticed its failure.
-		if before == nil && (t.m.inDoubt.unresolved != nil || !t.m.covers(t.m.view.Load())) {
+		// regardless of which operation noticed its failure. A prepared transaction may need the
+		// backend, and decides that in its vote (rule A5).
+		if before == nil && (t.m.inDoubt.unresolved != nil || t.prepared == nil && !t.m.covers(t.m.view.Load())) {
 			if err := t.m.inDoubt.resolve(ctx); err != nil {
 				return Vote{}, err
 			}
@@ -135,16 +136,19 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 	}
 	view := m.view.Load()
 	after := view.last
+	var suspects []*session
 	if before != nil {
 		if !slices.Equal(view.sessions, before.sessions) { // rule L4: before was started on all of I
 			return Vote{}, true, errVoteAgain
 		}
 		after = before.tid // rule L7
 	} else if !m.covers(view) { // a read has just found a failed backend
-		m.inDoubt.unresolved = errors.New("an in-sync backend is not participating in the commit")
-		return Vote{}, true, m.inDoubt.unresolved
+		if suspects = t.suspects(view); len(suspects) == 0 {
+			m.inDoubt.unresolved = errors.New("an in-sync backend is not participating in the commit")
+			return Vote{}, true, m.inDoubt.unresolved
+		}
 	}
-	if len(view.sessions) < m.tunables().WriteQuorum {
+	if len(view.sessions)+len(suspects) < m.tunables().WriteQuorum {
 		return Vote{}, false, &UnavailableError{InSync: len(view.sessions), Need: m.tunables().WriteQuorum}
 	}
 	if err := t.undoable(); err != nil {
@@ -154,9 +158,7 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 	if err := t.chooseTID(ctx, &meta, after); err != nil {
 		return Vote{}, false, err
 	}
-	results := commitRound(ctx, t, "vote", view.sessions, m.tunables().Timeouts.Vote,
-		func(ctx context.Context, _ int, s *session) (voter, error) { return t.voteAt(ctx, s, meta) },
-		func(late voter) { late.txn.Abort(context.WithoutCancel(ctx)) })
+	results := t.voteRound(ctx, meta, view.sessions, suspects)
 	if before != nil && !unanimous(after, results) {
 		if err := m.pipeline.drainBeforeArbitration(ctx, view, results); err != nil {
 			return Vote{}, err == errVoteAgain, err
@@ -182,6 +184,55 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 	t.m.throttle.undoes(t, voters[0].vote.Changed)
 	return Vote{Changed: voters[0].vote.Changed, Last: after, TID: meta.TID}, false, nil
 }
+
+// suspects returns the sessions on which t was prepared and that the record still lists, but that
+// have left v after a fault. It returns nil unless t is prepared and they complete v to all of I.
+// They are normally still open, because their supervisors wait for the gate. The caller holds the
+// commit slot.
+func (t *mirrorTxn) suspects(v *view) []*session {
+	if t.prepared == nil {
+		return nil
+	}
+	suspects := slices.DeleteFunc(slices.Clone(t.m.pipeline.reserved), func(s *session) bool {
+		return !slices.Contains(t.m.ledger.current().InSync, s.b.cfg.Name) ||
+			slices.ContainsFunc(v.sessions, func(o *session) bool { return o.b == s.b })
+	})
+	if !t.m.covers(&view{sessions: slices.Concat(v.sessions, suspects)}) {
+		return nil
+	}
+	return suspects
+}
+
+// voteRound votes on the serving sessions, and on the suspects too if the quorums need them, just
+// as a serial transaction finishes on a backend that was faulted after its vote (rule A5). It
+// returns a result for every session. A suspect that does not vote has failed, whatever it
+// answers, so that it cannot outvote a serving backend.
+func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, serving, suspects []*session) []result[voter] {
+	failure := func(s *session, reason string) error {
+		return &BackendError{Backend: s.b.cfg.Name, Op: "vote", Err: errors.New(reason)}
+	}
+	asked := slices.Clip(serving)
+	var skipped []result[voter]
+	for _, s := range suspects {
+		if len(serving) < t.m.commitQuorum() && !s.lost.Load() {
+			asked = append(asked, s)
+		} else {
+			skipped = append(skipped, result[voter]{session: s, err: failure(s, s.b.bareReason())})
+		}
+	}
+	results := commitRound(ctx, t, "vote", asked, t.m.tunables().Timeouts.Vote,
+		func(ctx context.Context, _ int, s *session) (voter, error) { return t.voteAt(ctx, s, meta) },
+		func(late voter) { late.txn.Abort(context.WithoutCancel(ctx)) })
+	for i := len(serving); i < len(results); i++ {
+		if r := &results[i]; r.err != nil {
+			r.err = failure(r.session, withoutBackend(r.err).Error())
+		}
+	}
+	return append(results, skipped...)
+}
+
+// commitQuorum returns how many backends must serve for commits to continue after a fault.
+func (m *Mirror) commitQuorum() int { return max(m.tunables().WriteQuorum, m.floor()) }
 
 // undoable rejects undos that packed and unpacked backends would answer differently (rule K5). The
 // caller holds the commit slot, so the check applies from the cut of a pack on.
@@ -462,13 +513,9 @@ const (
 // Reservers, one of them could fail without stopping commits, and no recovery is copying.
 func (m *Mirror) CanPrepare() bool {
 	sessions := m.view.Load().sessions
-	return m.canLoseOneOf(sessions) && !m.throttle.active.Load() && !m.packing.Load() &&
+	return len(sessions) > m.commitQuorum() && // rule A5
+		!m.throttle.active.Load() && !m.packing.Load() &&
 		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.packs.Load() })
-}
-
-// canLoseOneOf reports whether commits would continue without one of sessions (rule A5).
-func (m *Mirror) canLoseOneOf(sessions []*session) bool {
-	return len(sessions) > max(m.tunables().WriteQuorum, m.floor())
 }
 
 // Prepare implements [PrepareTxn].
@@ -547,6 +594,7 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 		view.last == 0 || !m.covers(view) || !m.CanPrepare() {
 		return nil, false, nil
 	}
+	m.pipeline.reserved = view.sessions
 	if err := m.tids.ensureHeadroom(ctx, view.last); err != nil {
 		if ctx.Err() == nil && isTimeout(err) {
 			return nil, false, unavailable(err)

@@ -86,6 +86,7 @@ type pipeline struct {
 	gate     *semaphore.Weighted
 	prepared prepared.Set
 	holder   *prepared.Txn // the prepared transaction that holds the slot, or nil; guarded by the slot
+	reserved []*session    // all of I when transactions were last prepared; guarded by the slot
 
 	// The fields below are guarded by Mirror.mu.
 	voted   *mirrorTxn // the last transaction that voted

@@ -3,6 +3,7 @@ package mirrortests
 import (
 	"context"
 	"errors"
+	"iter"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -15,10 +16,11 @@ import (
 )
 
 // reserver is a backend whose reservations can fail or hang, whose votes can report false
-// conflicts, and whose loads can fail.
+// conflicts, and whose reads and health checks can fail.
 type reserver struct {
 	*memstorage.Storage
 	full, hangs, lies, damaged atomic.Bool
+	forgets, unreadable, gone  atomic.Bool
 	held                       atomic.Int32 // reservations that have not been released
 }
 
@@ -48,7 +50,24 @@ func (r *reserver) LoadBefore(ctx context.Context, oid raidstorage.OID, before r
 	if r.damaged.Load() && oid == 3 {
 		return raidstorage.Revision{}, &raidstorage.CorruptError{Storage: r.Name(), Reason: "a test"}
 	}
+	if r.forgets.Load() && oid == 3 {
+		return raidstorage.Revision{}, &raidstorage.NotFoundError{OID: oid}
+	}
 	return r.Storage.LoadBefore(ctx, oid, before)
+}
+
+func (r *reserver) Iterate(ctx context.Context, from, through raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+	if r.unreadable.Load() {
+		return func(yield func(*raidstorage.Transaction, error) bool) { yield(nil, syscall.EIO) }
+	}
+	return r.Storage.Iterate(ctx, from, through)
+}
+
+func (r *reserver) Check(context.Context) error {
+	if r.gone.Load() {
+		return syscall.ENOENT
+	}
+	return nil
 }
 
 func (r *reserver) Close() error { return nil }
@@ -237,6 +256,83 @@ func TestAFailedReadLeavesPreparedTransactionsTheirQuorum(t *testing.T) {
 			mirrortest.WantErr[*raidstorage.CorruptError](t, "the load", err)
 			p.finish(txn)
 		}
+	})
+}
+
+// loseObject makes b1 and b2 lose object 3, and loads it until the mirror has noticed.
+func (p *preparing) loseObject() {
+	p.T.Helper()
+	p.disks[0].forgets.Store(true)
+	p.disks[1].forgets.Store(true)
+	for range p.disks {
+		if rev, err := p.m.LoadBefore(p.T.Context(), 3, raidstorage.MaxTID); err != nil || rev.Serial != p.tid {
+			p.T.Fatalf("the load returned %v, %v", rev.Serial, err)
+		}
+	}
+}
+
+// wantStates checks the states of the backends, once their supervisors are blocked.
+func (p *preparing) wantStates(want ...raidstorage.State) {
+	p.T.Helper()
+	synctest.Wait()
+	for i, b := range p.m.Status().Backends {
+		if b.State != want[i] {
+			p.T.Errorf("%s is %v (%s), want %v", b.Name, b.State, b.Reason, want[i])
+		}
+	}
+}
+
+func TestPreparedTransactionsFinishOnSuspectsThatTheyNeed(t *testing.T) {
+	// Each case runs before the transactions are prepared, and returns what happens after that.
+	for name, start := range map[string]func(*preparing) (fault func()){
+		"contradiction": func(p *preparing) func() { return p.loseObject },
+		"verification": func(p *preparing) func() {
+			p.disks[0].unreadable.Store(true)
+			p.disks[1].unreadable.Store(true)
+			go p.m.Verify(p.T.Context(), raidstorage.VerifyOptions{})
+			synctest.Wait()
+			return func() { time.Sleep(time.Minute) } // simulated time, in which its retries fail
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withPreparing(t, 3, func(t *testing.T, p *preparing) {
+				fault := start(p)
+				first, second := p.prepare(true, store(1)), p.prepare(true, store(2))
+				fault()
+				p.finish(first)
+				p.wantStates(raidstorage.StateSuspect, raidstorage.StateSuspect, raidstorage.StateInSync)
+				tid := p.finish(second)
+				for _, r := range p.disks {
+					if last, err := r.LastTID(t.Context()); last != tid {
+						t.Errorf("%s ends at %v (%v), want %v", r.Name(), last, err, tid)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestSuspectsCannotOutvoteAServingBackend(t *testing.T) {
+	withPreparing(t, 3, func(t *testing.T, p *preparing) {
+		txn, other := p.prepare(true, store(1)), p.prepare(true, store(2))
+		defer other.Abort(t.Context())
+		p.loseObject()
+		p.disks[0].lies.Store(true)
+		p.disks[1].lies.Store(true)
+		_, err := txn.Vote(t.Context())
+		mirrortest.WantErr[*raidstorage.UnavailableError](t, "the vote", err)
+		p.wantStates(raidstorage.StateSuspect, raidstorage.StateSuspect, raidstorage.StateInSync)
+	})
+}
+
+func TestLostBackendsAreNoReplicasOfAPreparedTransaction(t *testing.T) {
+	withPreparing(t, 3, func(t *testing.T, p *preparing) {
+		txn := p.prepare(true, store(1))
+		p.disks[0].gone.Store(true)
+		p.disks[1].gone.Store(true)
+		time.Sleep(time.Minute) // simulated time, for the health checks
+		_, err := txn.Vote(t.Context())
+		mirrortest.WantErr[*raidstorage.UnavailableError](t, "the vote", err)
 	})
 }
 

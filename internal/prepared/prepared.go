@@ -119,13 +119,6 @@ func (s *Set) Leave(t *Txn) {
 	release(unused)
 }
 
-// Empty reports whether no transaction is prepared or being decided.
-func (s *Set) Empty() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.count == 0
-}
-
 func (s *Set) locksOf(p storage.Plan) map[storage.OID]int {
 	if p.Check {
 		return s.checked
