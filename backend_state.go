@@ -380,8 +380,8 @@ func (m *Mirror) confirmInSync(sessions []*session, last TID) {
 	defer m.mu.Unlock()
 	m.inDoubt.failing.swap(nil)
 	for _, s := range sessions {
-		if !s.dead.Load() {
-			s.b.setStateLocked(eventConfirmed, "complete")
+		if !s.dead.Load() && s.b.setStateLocked(eventConfirmed, "complete") {
+			s.b.wake() // end its backoff, or the next fault would close it under a voted transaction
 		}
 	}
 	m.publishLocked(last)

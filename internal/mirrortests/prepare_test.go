@@ -312,6 +312,22 @@ func TestPreparedTransactionsFinishOnSuspectsThatTheyNeed(t *testing.T) {
 	}
 }
 
+// A supervisor that is backing off reopens a suspect at once, which would close the session.
+func TestAnEarlierOutageDoesNotCloseSuspectsUnderAPreparedTransaction(t *testing.T) {
+	withPreparing(t, 3, func(t *testing.T, p *preparing) {
+		p.Register.Cut()
+		p.loseObject()
+		time.Sleep(time.Minute) // simulated time, in which both are reopened
+		p.Register.Renew()
+		p.MustCommit(p.m, 9, "y")
+		p.wantStates(raidstorage.StateInSync, raidstorage.StateInSync, raidstorage.StateInSync)
+		txn := p.prepare(true, store(1))
+		p.loseObject()
+		p.wantStates(raidstorage.StateSuspect, raidstorage.StateSuspect, raidstorage.StateInSync)
+		p.finish(txn)
+	})
+}
+
 func TestSuspectsCannotOutvoteAServingBackend(t *testing.T) {
 	withPreparing(t, 3, func(t *testing.T, p *preparing) {
 		txn, other := p.prepare(true, store(1)), p.prepare(true, store(2))
