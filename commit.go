@@ -220,6 +220,9 @@ func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, serving, suspects 
 			skipped = append(skipped, result[voter]{session: s, err: failure(s, s.b.bareReason())})
 		}
 	}
+	if len(asked) == 0 { // an empty round would wait for its timeout
+		return skipped
+	}
 	results := commitRound(ctx, t, "vote", asked, t.m.tunables().Timeouts.Vote,
 		func(ctx context.Context, _ int, s *session) (voter, error) { return t.voteAt(ctx, s, meta) },
 		func(late voter) { late.txn.Abort(context.WithoutCancel(ctx)) })

@@ -352,6 +352,36 @@ func TestLostBackendsAreNoReplicasOfAPreparedTransaction(t *testing.T) {
 	})
 }
 
+// remoteReserver is a Remote, which a failed health check faults even if it is the last backend.
+type remoteReserver struct{ *reserver }
+
+func (remoteReserver) Heard() time.Time { return time.Now() }
+func (remoteReserver) Server() string   { return "a test" }
+
+func TestAPreparedTransactionFailsAtOnceIfAllBackendsAreLost(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		p := &preparing{World: mirrortest.NewWorld(t, 2)}
+		for i, disk := range p.Disks {
+			r := &reserver{Storage: disk.Another(disk.Name())}
+			p.disks = append(p.disks, r)
+			p.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) { return remoteReserver{r}, nil }
+		}
+		p.m = p.Start()
+		p.tid = p.finish(p.stage(store(1)))
+		txn := p.prepare(true, store(1))
+		p.disks[0].gone.Store(true)
+		p.disks[1].gone.Store(true)
+		time.Sleep(time.Minute) // simulated time, for the health checks
+		began := time.Now()
+		_, err := txn.Vote(t.Context())
+		mirrortest.WantErr[*raidstorage.UnavailableError](t, "the vote", err)
+		if took := time.Since(began); took > 0 {
+			t.Errorf("the vote took %v", took)
+		}
+	})
+}
+
 func TestAHungBackendDelaysAPrepareAndItsVoteOnce(t *testing.T) {
 	withPreparing(t, 3, func(t *testing.T, p *preparing) {
 		earlier := p.prepare(true, store(1))
