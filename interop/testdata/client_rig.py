@@ -94,11 +94,14 @@ class Server:
 class Link:
     """One connection through a Relay."""
 
-    def __init__(self, client, server, held, hold_after):
+    def __init__(self, client, server, held, hold_after, defer):
         self.sockets = client, server
         self.flowing = threading.Event()  # while it is clear, data from the server waits
         self.waiting = threading.Event()  # such data has arrived
         self.hold_after = hold_after  # if the client sends these bytes, flowing is cleared
+        self.defer = defer  # a request that contains these bytes is not forwarded
+        self.deferred = b""  # that request
+        self.pings = 0
         self.replacement = None  # if set, it is sent instead of the server's data
         if not held:
             self.flowing.set()
@@ -116,6 +119,11 @@ class Link:
                     data = self.replacement or data
                 elif self.hold_after and self.hold_after in data:
                     self.flowing.clear()
+                elif self.defer and self.defer in data:
+                    end = 4 + int.from_bytes(data[:4], "big")
+                    self.deferred, data = data[:end], data[end:]
+                else:
+                    self.pings += data.count(b"ping")
                 target.sendall(data)
         with contextlib.suppress(OSError):
             target.shutdown(socket.SHUT_WR)
@@ -139,9 +147,9 @@ class Relay:
     def __init__(self, target):
         self.target = target  # None to close new connections
         self.hold_new = False
-        self.hold_after = None  # for new links
+        self.hold_after = self.defer = None  # for new links
         self.links = []
-        self.accepted = 0
+        self.accepted = self.refused = 0
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.address = self.listener.getsockname()
         threading.Thread(target=self.accept, daemon=True).start()
@@ -153,9 +161,10 @@ class Relay:
                 self.accepted += 1
                 if self.target is None:
                     client.close()
+                    self.refused += 1
                 else:
                     server = socket.create_connection(self.target)
-                    self.links.append(Link(client, server, self.hold_new, self.hold_after))
+                    self.links.append(Link(client, server, self.hold_new, self.hold_after, self.defer))
 
     def close(self):
         self.listener.shutdown(socket.SHUT_RDWR)

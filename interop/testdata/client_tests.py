@@ -7,6 +7,7 @@ import pickle
 import random
 import shutil
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -31,6 +32,7 @@ from client_rig import (
 )
 from ZEO.Exceptions import ClientDisconnected
 from zeoraid.client import ClientStorage
+from zeoraid.client.channel import INTERVALS_PER_TIMEOUT
 from ZODB.Connection import TransactionMetaData
 from ZODB.POSException import ConflictError, POSKeyError
 from ZODB.utils import p64, z64
@@ -39,6 +41,20 @@ MANUAL = os.path.abspath(os.path.join(os.path.dirname(__file__), "../../docs/cli
 # Tests of what must not happen wait for SILENCE, in which a timeout would have expired twice.
 TIMEOUT = 1.5
 SILENCE = 2.5 * TIMEOUT
+
+
+def pem(name: str) -> str:
+    return os.path.join(os.path.dirname(ZEO.tests.__file__), name + ".pem")
+
+
+TLS_SECTION = f"<ssl>\n certificate {pem('server')}\n key {pem('server_key')}\n authenticate {pem('client')}\n</ssl>"
+
+
+def tls_context() -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=pem("server"))
+    context.load_cert_chain(pem("client"), pem("client_key"))
+    context.check_hostname = False
+    return context
 
 
 def in_background(function, *args, **options):
@@ -335,14 +351,7 @@ class Connections(Case):
 
     @needs_read_ahead
     def test_tls(self):
-        def pem(name):
-            return os.path.join(os.path.dirname(ZEO.tests.__file__), name + ".pem")
-
-        keys = f"certificate {pem('server')}\n key {pem('server_key')}\n authenticate {pem('client')}"
-        context = ssl.create_default_context(cafile=pem("server"))
-        context.load_cert_chain(pem("client"), pem("client_key"))
-        context.check_hostname = False
-        self.check(self.serve(zeo=f"<ssl>\n {keys}\n</ssl>").address, ssl=context)
+        self.check(self.serve(zeo=TLS_SECTION).address, ssl=tls_context())
 
     def test_fork(self):
         server = self.serve()
@@ -448,6 +457,50 @@ class Failures(Case):
             storage = opening.result(DEADLINE)
             self.assertIn(str(other.address[1]), storage.sortKey())
             self.assertEqual(values(ZODB.DB(storage)), [0] * 20)
+
+    def test_retry_before_registration(self) -> None:
+        """Only the first connection to each relay fails. The waits overlap, to save time."""
+        server, secure = self.serve(), self.serve(data="secure", zeo=TLS_SECTION)
+        silent, silent_tls, unregistered, lost = (self.relay(s.address) for s in (server, secure, server, server))
+        silent.hold_new = silent_tls.hold_new = True
+        unregistered.hold_after = b"register"
+        lost.target = None
+        down = socket.socket()  # refuses connections
+        self.addCleanup(down.close)
+        down.bind(("127.0.0.1", 0))
+        storages = {}
+        for name, relay, others, context in [
+            ("no handshake", silent, [], None),
+            ("no TLS handshake", silent_tls, [], tls_context()),
+            ("no reply to register", unregistered, [], None),
+            ("closed while the other server is down", lost, [down.getsockname()], None),
+        ]:
+            storages[name] = self.open([relay.address, *others], ssl=context, server_timeout=TIMEOUT, wait=False)
+            wait_until(lambda relay=relay: relay.links or relay.refused)
+            relay.hold_new, relay.hold_after, relay.target = False, None, relay.target or server.address
+        deadline = time.monotonic() + DEADLINE / 2  # asyncio's own TLS timeout is 60 s
+        for name, storage in storages.items():
+            with self.subTest(name):
+                wait_until(lambda storage=storage: storage.is_connected() or time.monotonic() > deadline)
+                self.assertTrue(storage.is_connected())
+
+    def test_slow_verification(self) -> None:
+        """The server takes long to compute the invalidations, and answers other calls meanwhile."""
+        server = self.serve()
+        writer = self.fill(server.address)
+        relay = self.relay(server.address)
+        db = self.db(relay.address, server_timeout=TIMEOUT)
+        self.assertEqual(values(db), [0] * 20)
+        relay.links[0].flowing.clear()
+        assign(writer, 1)
+        relay.defer = b"getInvalidations"
+        relay.links[0].close()
+        wait_until(lambda: relay.links[-1].deferred)
+        link = relay.links[-1]
+        wait_until(lambda: link.pings > INTERVALS_PER_TIMEOUT + 1 or link is not relay.links[-1])
+        self.assertIs(link, relay.links[-1], "the client gave up")
+        reconnect(db.storage, lambda: link.sockets[1].sendall(link.deferred))
+        self.assertEqual(values(db), [1] * 20)
 
     def test_silent_network_failure_with_another_server(self):
         address, stop = ZEO.server(port=("127.0.0.1", 0))

@@ -28,6 +28,13 @@ def _transport(protocol: Any) -> Any:
     return protocol and protocol.sm_protocol and protocol.sm_protocol.transport
 
 
+def _ping(protocol: Any, method: str) -> Any:
+    """Sends a call whose result is not needed, and returns its future."""
+    future = protocol.call_sync(method, ())
+    future.add_done_callback(lambda done: done.exception())  # or ZEO logs it after a disconnect
+    return future
+
+
 def watch_network(protocol: Any, interval: float, committing: bool) -> None:
     """Makes the kernel detect a network failure, with any server."""
     transport = _transport(protocol)
@@ -71,8 +78,7 @@ class Monitor:
         self._unsent = unsent
         self._silent += 1
         if self._ping is None or self._ping.done():
-            self._ping = self._main.call_sync("alive", ())
-            self._ping.add_done_callback(lambda ping: ping.exception())  # or ZEO logs it after a disconnect
+            self._ping = _ping(self._main, "alive")
         elif self._silent > INTERVALS_PER_TIMEOUT - OPEN_INTERVALS and not self._probing:
             # The thread ends after a few intervals, or when the pool is closed.
             threading.Thread(target=self._probe, name="zeoraid server probe", daemon=True).start()
@@ -93,39 +99,70 @@ class Monitor:
 
 
 class RegistrationMonitor:
-    """Starts over if a server stops responding between its handshake and the end of cache verification.
+    """Starts over if a server stops responding between accepting a connection and the end of cache verification.
 
-    ZEO registers with one server at a time, so such a server keeps it from all the others. The
-    monitor runs on ZEO's I/O thread.
+    ZEO registers with one server at a time, so such a server can keep it from all the others. ZEO
+    also reopens a lost connection only when no other attempt is pending. The monitor runs on ZEO's
+    I/O thread.
     """
 
     def __init__(self, io: Any, interval: float) -> None:
         self._io = io
         self._interval = interval
-        self._call: object = None  # the future of the unanswered call
-        self._silent = 0  # intervals since that call was first seen
-        self._hung: list[object] = []  # the addresses of the failed attempts since the last connection
+        self._watched: Any = None  # the Protocol that the client is waiting for
+        self._silent = 0  # intervals since it was selected or last received data
+        # The addresses that have blocked a registration since the last connection, each with the
+        # intervals that its next cache verification may take.
+        self._hung: dict[object, int] = {}
 
     def tick(self) -> None:
         """Must be called once in each interval."""
         io = self._io
         if io.operational:
             self._hung.clear()
+        protocol = None if io.operational else self._awaited()
+        if protocol is None or protocol is not self._watched:
+            self._watch(protocol)
             return
+        self._silent += 1
+        verifying = protocol is io.protocol
+        limit = self._hung.get(protocol.addr, INTERVALS_PER_TIMEOUT)
+        if self._silent >= (limit if verifying else INTERVALS_PER_TIMEOUT):
+            if protocol.futures:
+                # ZEO's own server answers no ping while it verifies. If it is only slow, a later attempt succeeds.
+                self._hung[protocol.addr] = 2 * limit if verifying else limit
+            self._start_over(protocol)
+        elif verifying and len(protocol.futures) == 1:
+            _ping(protocol, "ping")  # "alive" would make ZEO's own server disconnect
+
+    def _awaited(self) -> Any:
+        """Returns the Protocol that is registering, or else one that is lost or awaits its handshake."""
+        io = self._io
         for protocol in (io.protocol, *io.protocols):
             if protocol is not None and protocol.futures:
-                call = next(iter(protocol.futures.values()))
-                self._call, self._silent = call, (self._silent + 1 if call is self._call else 0)
-                # The timeout doubles with each attempt, so that a server that is only slow succeeds.
-                if self._silent >= INTERVALS_PER_TIMEOUT << self._hung.count(protocol.addr):
-                    self._start_over(protocol)
-                return
+                return protocol
+        if not all(protocol.closed for protocol in io.protocols):  # otherwise ZEO has scheduled a retry
+            for protocol in io.protocols:
+                if protocol.closed or (_transport(protocol) and protocol.protocol_version is None):
+                    return protocol
+        return None
+
+    def _watch(self, protocol: Any) -> None:
+        self._watched, self._silent = protocol, 0
+        if protocol is not None:
+            receive = protocol.data_received
+
+            def data_received(data: bytes) -> None:
+                self._silent = 0
+                receive(data)
+
+            protocol.data_received = data_received
 
     def _start_over(self, hung: Any) -> None:
         logger.error("server %s does not complete the registration, trying all addresses again", hung.addr)
         io = self._io
-        self._hung.append(hung.addr)
-        _transport(hung).abort()
+        if not hung.closed:
+            _transport(hung).abort()
         # Like io.disconnected, which would also fail the calls that wait for a connection.
         for protocol in (*io.protocols, hung):
             protocol.close()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 from typing import Any
 
@@ -34,6 +35,21 @@ def _parse_timeout(value: float | str | None) -> float:
     raise ValueError(f"{name}: {value!r} is not a number of seconds from {MIN_TIMEOUT} to {MAX_TIMEOUT}")
 
 
+class _ClientThread(ZEO.asyncio.client.ClientThread):  # type: ignore[misc]
+    """ZEO's I/O thread with a timeout for TLS handshakes, which RegistrationMonitor cannot observe."""
+
+    def __init__(self, handshake_timeout: float, *args: Any, **options: Any) -> None:
+        self._handshake_timeout = handshake_timeout if options.get("ssl") else None
+        super().__init__(*args, **options)
+
+    def setup_delegation(self, loop: Any) -> None:
+        if self._handshake_timeout is not None:
+            for name in "create_connection", "create_unix_connection":
+                connect = functools.partial(getattr(loop, name), ssl_handshake_timeout=self._handshake_timeout)
+                setattr(loop, name, connect)
+        super().setup_delegation(loop)
+
+
 class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
     """A ZEO client that loads objects on the calling thread, with read-ahead.
 
@@ -48,10 +64,11 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
     _monitor: Monitor | None = None
 
     def __init__(self, *args: Any, server_timeout: float | str | None = None, **options: Any) -> None:
-        self._interval = _parse_timeout(server_timeout) / INTERVALS_PER_TIMEOUT
+        timeout = _parse_timeout(server_timeout)
+        self._interval = timeout / INTERVALS_PER_TIMEOUT
         self._pid = os.getpid()
         self._stats = {"requests": 0, "received": 0, "failures": 0}
-        factory = options.pop("_client_factory", ZEO.asyncio.client.ClientThread)
+        factory = options.pop("_client_factory", functools.partial(_ClientThread, timeout))
 
         def start_io_thread(addresses: Any, storage: Any, cache: Any, *args: Any, **options: Any) -> Any:
             self._cache = TieredCache(cache)
