@@ -28,7 +28,10 @@ func (b *builder) sharedAddress() string {
 		}
 		pair := hostPair{self, other, self.Address.Host == other.Address.Host || isLocal(other.Address.Host, own)}
 		for _, a := range b.config.Server.Addresses {
-			if pair.shares(a, slices.Contains(b.variableAddresses, a)) {
+			// Hosts advertise only their first address. If another port were equal on one machine, a
+			// former leader would keep it from its successor.
+			hidden := pair.oneMachine && a.Path == "" && a.Port != b.config.Server.Addresses[0].Port
+			if pair.shares(a, !hidden && slices.Contains(b.variableAddresses, a)) {
 				return a.String()
 			}
 		}

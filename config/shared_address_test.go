@@ -39,6 +39,10 @@ func TestSharedAddress(t *testing.T) {
 		{"one wildcard port", "0.0.0.0:8100", "", loopbacks, "0.0.0.0:8100"},
 		{"one socket", "/run/zeo.sock", "", loopbacks, "/run/zeo.sock"},
 		{"one variable socket", "/run/$(PORT).sock", "", together, "/run/8100.sock"},
+		{"variable port after a socket", "/run/$(HOST).sock\naddress 127.0.0.1:$(PORT)", "", together, "127.0.0.1:8100"},
+		{"second variable port", "127.0.0.1:$(PORT)\naddress 127.0.0.1:1$(PORT)", "", together, "127.0.0.1:18100"},
+		{"own port on two addresses", "127.0.0.1:$(PORT)\naddress [::1]:$(PORT)", "", together, ""},
+		{"own second address after a socket", "/run/zeo.sock\naddress $(IP):8100", "", apart, ""},
 		{"the key decides", "192.0.2.9:8100", "standbys-serve true", apart, ""},
 	} {
 		file := filepath.Join(t.TempDir(), "zeo.conf")
