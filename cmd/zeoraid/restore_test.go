@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/storage"
@@ -36,6 +37,16 @@ func TestRestoreAtEveryTransaction(t *testing.T) {
 	wantRefusal(t, d, "is not empty", restore("new", "-blob-dir", d+"/a")...)
 	wantRefusal(t, d, "hint: specify one with -blob-dir", restore("new", "-blob-dir", "")...)
 	wantRefusal(t, d, "key", restore("new", "-key-file", "")...)
+	otherKey, _, err := archive.GenerateKey()
+	if err := errors.Join(err, os.WriteFile(d+"/other-key", otherKey, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	wantRefusal(t, d, "wrong key", restore("new", "-key-file", d+"/other-key")...)
+	newer := emptyArchive(t, d+"/newer", nil)
+	if err := os.WriteFile(newer+"/archive.json", []byte(`{"version": 2}`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	wantRefusal(t, d, "version 2", "restore", newer, d+"/new.fs")
 	wantRefusal(t, d, "outside the archive", restore("new", "-at", "2024-01-01")...)
 	wantRefusal(t, d, "in the future", restore("new", "-at", "2399-01-01")...)
 	wantRefusal(t, d, "expected an archive", "restore", d+"/a.fs", d+"/new.fs")
@@ -45,6 +56,22 @@ func TestRestoreAtEveryTransaction(t *testing.T) {
 	}
 	wantRefusal(t, d, "-allow-missing-blobs", restore("new")...)
 	runExpecting(t, 1, `"missing_blobs":1`, restore("new", "-allow-missing-blobs", "-json")...)
+}
+
+func TestRestoreRefusesAnAmbiguousTime(t *testing.T) {
+	t.Parallel()
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	d := t.TempDir()
+	var out strings.Builder
+	e := env{stdout: &out, stderr: &out, now: func() time.Time { return time.Date(2025, 11, 1, 0, 0, 0, 0, berlin) }}
+	status := e.execute(t.Context(), []string{"restore", "-at", "2025-10-26 02:30", emptyArchive(t, t.TempDir(), nil), d + "/new.fs"})
+	written, _ := os.ReadDir(d)
+	if status != exitUnknown || len(written) > 0 || !strings.Contains(out.String(), "use 2025-10-26T02:30:00+02:00 or 2025-10-26T02:30:00+01:00") {
+		t.Errorf("status %d, files %v:\n%s", status, written, &out)
+	}
 }
 
 func TestLogOfEveryKindOfSource(t *testing.T) {
