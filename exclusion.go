@@ -74,7 +74,6 @@ func (x *exclusion) beginPack(ctx context.Context, status *PackProgress, noWait 
 		}
 		if busy == nil {
 			x.pack = status
-			x.packMeter.Reset()
 			return nil
 		}
 		free := x.pack == nil && x.change == nil
@@ -147,6 +146,7 @@ func (x *exclusion) end() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.pack, x.change = nil, nil // only one of them can run
+	x.packMeter.Reset()         // the next pack is visible while it waits
 	x.wakeLocked()
 	x.m.wakeAll()
 }

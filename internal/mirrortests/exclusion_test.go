@@ -50,6 +50,9 @@ func TestV6PackWaitsForTheRecovery(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		tids := w.tree(m)
+		if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[0]}); err != nil { // its progress must not show again
+			t.Fatal(err)
+		}
 		if err := m.Disable(t.Context(), "b2", "test"); err != nil {
 			t.Fatal(err)
 		}
@@ -68,6 +71,8 @@ func TestV6PackWaitsForTheRecovery(t *testing.T) {
 		synctest.Wait()
 		if p := m.Status().Pack; p == nil || p.Phase != raidstorage.PackWaiting || p.Reason == "" {
 			t.Errorf("the waiting is not visible: %v", p)
+		} else if p.Done != 0 || p.Left != 0 {
+			t.Errorf("the waiting pack is %v done, with %v left", p.Done, p.Left)
 		}
 		w.Backend("b2").Release()
 		if err := errors.Join(<-packed, <-recovered); err != nil {
