@@ -211,19 +211,19 @@ func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, serving, suspects 
 	failure := func(s *session, reason string) error {
 		return &BackendError{Backend: s.b.cfg.Name, Op: "vote", Err: errors.New(reason)}
 	}
-	asked := slices.Clip(serving)
+	called := slices.Clip(serving)
 	var skipped []result[voter]
 	for _, s := range suspects {
 		if len(serving) < t.m.commitQuorum() && !s.lost.Load() {
-			asked = append(asked, s)
+			called = append(called, s)
 		} else {
 			skipped = append(skipped, result[voter]{session: s, err: failure(s, s.b.bareReason())})
 		}
 	}
-	if len(asked) == 0 { // an empty round would wait for its timeout
+	if len(called) == 0 { // an empty round would wait for its timeout
 		return skipped
 	}
-	results := commitRound(ctx, t, "vote", asked, t.m.tunables().Timeouts.Vote,
+	results := commitRound(ctx, t, "vote", called, t.m.tunables().Timeouts.Vote,
 		func(ctx context.Context, _ int, s *session) (voter, error) { return t.voteAt(ctx, s, meta) },
 		func(late voter) { late.txn.Abort(context.WithoutCancel(ctx)) })
 	for i := len(serving); i < len(results); i++ {
