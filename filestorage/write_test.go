@@ -429,3 +429,36 @@ func TestAFailedVoteLeavesTheFileAsItWas(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// The sizes lie on both sides of the point from which the records are found through a map.
+func TestASecondStoreOfAnObjectReplacesItsRecord(t *testing.T) {
+	t.Parallel()
+	for _, objects := range []storage.OID{3, 100} {
+		s := temp(t)
+		tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+			for _, data := range []string{"first", "second"} {
+				for oid := range objects {
+					if err := txn.Store(t.Context(), oid, 0, []byte(data)); err != nil {
+						return err
+					}
+				}
+			}
+			return nil
+		})
+		var next storage.OID
+		for txn, err := range s.Iterate(t.Context(), tid, tid) {
+			if err != nil {
+				t.Fatal(err)
+			}
+			for r, err := range txn.Records {
+				if err != nil || r.OID != next || string(r.Data) != "second" {
+					t.Fatalf("record %d of %d is object %v with %q (%v)", uint64(next), uint64(objects), r.OID, r.Data, err)
+				}
+				next++
+			}
+		}
+		if next != objects {
+			t.Errorf("%d objects have %d records", uint64(objects), uint64(next))
+		}
+	}
+}
