@@ -60,7 +60,7 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 		}
 	}
 	s.mu.RLock()
-	tail := s.tail
+	tail, last := s.tail, s.tailTID
 	s.mu.RUnlock()
 	end := tail + max(size, 1)
 	if err := s.allocate(tail, end); err != nil {
@@ -68,7 +68,7 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 	}
 	s.reserved.end = end
 	s.reserved.count.Add(1)
-	return storage.Reservation{Rejected: rejected, Release: func() { s.reserved.count.Add(-1) }}, nil
+	return storage.Reservation{Rejected: rejected, Last: last, Release: func() { s.reserved.count.Add(-1) }}, nil
 }
 
 // allocate allocates at least the bytes between from and to. It always asks the file system, which

@@ -254,7 +254,7 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 		return storage.Reservation{}, err
 	}
 	defer func() { <-h.db.commit }()
-	return storage.Reservation{Rejected: h.rejected(plans), Release: func() {}}, nil
+	return storage.Reservation{Rejected: h.rejected(plans), Last: h.db.last, Release: func() {}}, nil
 }
 
 // rejected returns the objects whose plans a vote might not accept.

@@ -51,6 +51,8 @@ type Plan struct {
 type Reservation struct {
 	// Rejected lists the objects whose plans Vote might not accept.
 	Rejected []OID
+	// Last is the end of the log against which the plans were checked, like [Vote.Last].
+	Last TID
 	// Release must be called once, when no transaction relies on the reservation any more. It does
 	// not block.
 	Release func()

@@ -20,7 +20,8 @@ import (
 const releaseDelay = 100 * time.Millisecond
 
 // reserveArgs are the arguments of opReserve. Its lists are the oids and the serials of the stored
-// objects, and then those of the checked ones. The list of the result holds the rejected objects.
+// objects, and then those of the checked ones. The lists of the result are the rejected objects and
+// the last tid.
 type reserveArgs struct{ Size int64 }
 
 func reserveMessage(plans []storage.Plan, size int64) (message, error) {
@@ -87,7 +88,11 @@ func (c *client) Reserve(ctx context.Context, voter storage.Storage, plans []sto
 		c.release()
 		return storage.Reservation{}, err
 	}
-	return storage.Reservation{Rejected: m.list(0), Release: c.release}, nil
+	r := storage.Reservation{Rejected: m.list(0), Release: c.release}
+	if last := m.list(1); len(last) == 1 {
+		r.Last = storage.TID(last[0])
+	}
+	return r, nil
 }
 
 // withReserveConn gives call exclusive use of the connection for reservations. A connection that
@@ -149,7 +154,7 @@ func (r *reservations) close() {
 }
 
 // reserve executes opReserve.
-func (h *rpcHandler) reserve(req rpcRequest) (rejected []storage.OID, err error) {
+func (h *rpcHandler) reserve(req rpcRequest) (lists [][]storage.OID, err error) {
 	var args reserveArgs
 	plans, err := req.plans()
 	if err = errors.Join(err, req.decode(&args)); err != nil {
@@ -162,10 +167,11 @@ func (h *rpcHandler) reserve(req rpcRequest) (rejected []storage.OID, err error)
 		}
 	}
 	r, err := h.session.Reserve(req.ctx, h.session, plans, args.Size)
-	if err == nil {
-		h.hold(r.Release)
+	if err != nil {
+		return nil, err
 	}
-	return r.Rejected, err
+	h.hold(r.Release)
+	return [][]storage.OID{r.Rejected, {storage.OID(r.Last)}}, nil
 }
 
 // hold replaces the connection's reservation. release is nil for none.
@@ -197,7 +203,7 @@ func (s *session) Reserve(ctx context.Context, voter storage.Storage, plans []st
 		s.reservations.Done()
 		return r, err
 	}
-	return storage.Reservation{Rejected: r.Rejected, Release: func() {
+	return storage.Reservation{Rejected: r.Rejected, Last: r.Last, Release: func() {
 		r.Release()
 		s.reservations.Done()
 	}}, nil

@@ -143,8 +143,8 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 		with, err = h.session.Room(req.ctx, false)
 		return with, nil, err
 	case opReserve:
-		rejected, err := h.reserve(req)
-		return nil, [][]storage.OID{rejected}, err
+		lists, err := h.reserve(req)
+		return nil, lists, err
 	case opRelease:
 		h.hold(nil)
 		return nil, nil, nil
