@@ -141,7 +141,11 @@ const tidHeadroom = maxPrepared * voteAttempts * tidGap
 func (t *tidSource) ensureHeadroom(ctx context.Context, last TID) error {
 	clock := t.m.cfg.Clock()
 	tid := max(TIDFromTime(clock), last, TID(t.last.Load()))
-	if t.term != nil || tid+tidHeadroom <= TID(t.mark.Load()) {
+	if t.term != nil {
+		t.ahead.extend(ctx, tid+tidHeadroom, t.now(clock, last))
+		return nil
+	}
+	if tid+tidHeadroom <= TID(t.mark.Load()) {
 		return nil
 	}
 	step := stepAfter(tid, t.now(clock, last))
@@ -157,18 +161,25 @@ func (t *tidSource) ensureHeadroom(ctx context.Context, last TID) error {
 }
 
 // nextReserved is like next, but does not depend on the membership store. If the clock has left the
-// reserved range, the tid stays behind the clock.
-func (t *tidSource) nextReserved(ctx context.Context, last TID) (TID, error) {
+// reserved range, the tid stays behind the clock, but not before prepared, the time of the prepare.
+func (t *tidSource) nextReserved(ctx context.Context, last, prepared TID) (TID, error) {
 	least := max(last, TID(t.last.Load())) + tidGap
-	if t.term != nil || least > TID(t.mark.Load()) { // the latter only after a foreign transaction
+	if t.term == nil && least > TID(t.mark.Load()) { // only after a foreign transaction
 		return t.next(ctx, last)
 	}
 	clock := t.m.cfg.Clock()
-	tid, now, mark := max(least, TIDFromTime(clock)), t.now(clock, last), TID(t.mark.Load())
-	if runsOut(mark, tid, now) && time.Since(t.prefetchFailed) > reserveRetryInterval {
-		t.prefetch(ctx, min(tid, mark), stepAfter(tid, now))
+	tid, now := max(least, TIDFromTime(clock)), t.now(clock, last)
+	if t.term != nil {
+		// The leader may have been cut off since the prepare. Only its own backend then gets the
+		// transaction, and needs an operator unless the tid was reserved (rule V12).
+		mark := max(t.ahead.extend(ctx, tid, now), tidHeadroom)
+		tid = withTerm(max(least, prepared, min(tid, mark-tidHeadroom)), t.term.Term())
+	} else {
+		if mark := TID(t.mark.Load()); runsOut(mark, tid, now) && time.Since(t.prefetchFailed) > reserveRetryInterval {
+			t.prefetch(ctx, min(tid, mark), stepAfter(tid, now))
+		}
+		tid = max(least, min(tid, TID(t.mark.Load())-tidHeadroom))
 	}
-	tid = max(least, min(tid, TID(t.mark.Load())-tidHeadroom))
 	t.last.Store(uint64(tid))
 	return tid, nil
 }
@@ -335,9 +346,9 @@ type tidReserver struct {
 	failed time.Time     // when the last reservation failed; zero if it succeeded
 }
 
-// extend starts a reservation beyond tid if one is due. It waits only if tid itself is not reserved
-// and the last reservation succeeded.
-func (k *tidReserver) extend(ctx context.Context, tid, now TID) {
+// extend starts a reservation beyond tid if one is due, and returns the last reserved tid. It waits
+// only if tid itself is not reserved and the last reservation succeeded.
+func (k *tidReserver) extend(ctx context.Context, tid, now TID) (mark TID) {
 	k.mu.Lock()
 	if k.ended == nil && runsOut(k.mark, tid, now) && time.Since(k.failed) > reserveRetryInterval {
 		ended := make(chan struct{})
@@ -345,10 +356,10 @@ func (k *tidReserver) extend(ctx context.Context, tid, now TID) {
 			k.ended = ended
 		}
 	}
-	ended, wait := k.ended, tid > k.mark && k.failed.IsZero()
+	mark, ended, wait := k.mark, k.ended, tid > k.mark && k.failed.IsZero()
 	k.mu.Unlock()
 	if ended == nil || !wait {
-		return
+		return mark
 	}
 	timer := time.NewTimer(reserveTimeout)
 	defer timer.Stop()
@@ -358,6 +369,9 @@ func (k *tidReserver) extend(ctx context.Context, tid, now TID) {
 		k.recordFailure(ended, fmt.Errorf("no answer after %v", reserveTimeout)) // so that the next commit does not wait
 	case <-ctx.Done():
 	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.mark
 }
 
 func (k *tidReserver) reserve(tid, now TID, ended chan struct{}) {

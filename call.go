@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -89,6 +90,9 @@ type roundOf[T any] struct {
 	// progress, if not nil, extends the deadline.
 	progress *deadline.Progress
 	hung     bool // the round ended early because of grace
+	// behind, if not nil, is the last transaction in flight whose calls are queued before this round's.
+	// The timeout starts when it has completed (rule L8).
+	behind *flight
 }
 
 // round calls fn concurrently for each session, and waits until all have answered, the timeout
@@ -105,7 +109,7 @@ func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions [
 	fn func(context.Context, int, *session) (T, error), late func(T)) []result[T] {
 	work := t.work()
 	r := newRound(ctx, sessions, timeout+work, fn, late)
-	r.grace, r.need = t.grace(timeout, work), t.m.tunables().WriteQuorum
+	r.grace, r.need, r.behind = t.grace(timeout, work), t.m.tunables().WriteQuorum, t.m.pipeline.newest()
 	return r.run(ctx, t.m, op)
 }
 
@@ -208,6 +212,12 @@ func (r *roundOf[T]) answer(i int, value T, err error) bool {
 // wait blocks until all calls are answered, the timeout expires or ctx is done. It uses a pooled
 // timer, so that the round's lazy context need not allocate one.
 func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration) {
+	if r.behind != nil {
+		r.waitBehind(ctx)
+	}
+	if r.left.Load() == 0 {
+		return
+	}
 	next := timeout
 	if r.grace != 0 {
 		next = min(r.grace, timeout)
@@ -240,6 +250,30 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 	}
 	timer.Stop()
 	m.timers.Put(timer)
+}
+
+// waitBehind waits until r.behind has completed, unless the round ends earlier. It then fails the
+// calls to backends that failed for that transaction, so that a hung backend costs only one timeout.
+func (r *roundOf[T]) waitBehind(ctx context.Context) {
+	f := r.behind
+	r.behind = nil // otherwise flights would keep all their predecessors in memory
+	select {
+	case <-r.done:
+	case <-ctx.Done():
+	case <-f.done:
+		for j, err := range f.errs {
+			if i := slices.Index(r.sessions, f.sessions[j]); err != nil && i >= 0 {
+				r.fail(i, withoutBackend(err))
+			}
+		}
+	}
+}
+
+// isPending reports whether call i has been neither answered nor abandoned.
+func (r *roundOf[T]) isPending(i int) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.slots[i].state == pending
 }
 
 // pollInterval is how often a round checks for hung backends after its grace period.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync/atomic"
 
@@ -148,8 +149,13 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 			return Vote{}, true, m.inDoubt.unresolved
 		}
 	}
-	if len(view.sessions)+len(suspects) < m.tunables().WriteQuorum {
-		return Vote{}, false, &UnavailableError{InSync: len(view.sessions), Need: m.tunables().WriteQuorum}
+	var voters []voter
+	usable := len(view.sessions)
+	if t.prepared != nil {
+		voters, usable = expectedVoters(view.sessions, suspects, m.commitQuorum())
+	}
+	if usable < m.tunables().WriteQuorum {
+		return Vote{}, false, &UnavailableError{InSync: usable, Need: m.tunables().WriteQuorum}
 	}
 	if err := t.undoable(); err != nil {
 		return Vote{}, false, err
@@ -158,21 +164,9 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 	if err := t.chooseTID(ctx, &meta, after); err != nil {
 		return Vote{}, false, err
 	}
-	results := t.voteRound(ctx, meta, view.sessions, suspects)
-	if before != nil && !unanimous(after, results) {
-		if err := m.pipeline.drainBeforeArbitration(ctx, view, results); err != nil {
-			return Vote{}, err == errVoteAgain, err
-		}
-	}
-	voters, err := m.arbitrate(ctx, &t.log, after, results)
-	if err != nil {
-		m.abortAll(ctx, voters)
-		return Vote{}, m.inDoubt.unresolved != nil, err // nothing is in flight
-	}
-	if t.explicit {
-		if err := t.m.tids.claim(ctx, meta.TID); err != nil {
-			m.abortAll(ctx, voters)
-			return Vote{}, false, unavailable(err)
+	if t.prepared == nil {
+		if voters, again, err = t.voteRound(ctx, meta, view, before, after); err != nil {
+			return Vote{}, again, err
 		}
 	}
 	if before != nil && !slices.Equal(m.view.Load().sessions, view.sessions) {
@@ -180,9 +174,34 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 		m.abortAll(ctx, voters)
 		return Vote{}, true, errVoteAgain
 	}
-	t.meta, t.voters = meta, voters
+	t.meta, t.after, t.voters = meta, after, voters
 	t.m.throttle.undoes(t, voters[0].vote.Changed)
 	return Vote{Changed: voters[0].vote.Changed, Last: after, TID: meta.TID}, false, nil
+}
+
+// voteRound votes on the sessions of v, and returns the voters to finish with. After an error, none
+// holds its commit lock, and again reports whether another attempt may succeed.
+func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, v *view, before *flight, after TID) (voters []voter, again bool, err error) {
+	m := t.m
+	results := commitRound(ctx, t, "vote", v.sessions, m.tunables().Timeouts.Vote,
+		func(ctx context.Context, _ int, s *session) (voter, error) { return t.voteAt(ctx, s, meta) },
+		func(late voter) { late.txn.Abort(context.WithoutCancel(ctx)) })
+	if before != nil && !unanimous(after, results) {
+		if err := m.pipeline.drainBeforeArbitration(ctx, v, results); err != nil {
+			return nil, err == errVoteAgain, err
+		}
+	}
+	if voters, err = m.arbitrate(ctx, &t.log, after, results); err != nil {
+		m.abortAll(ctx, voters)
+		return nil, m.inDoubt.unresolved != nil, err // nothing is in flight
+	}
+	if t.explicit {
+		if err := m.tids.claim(ctx, meta.TID); err != nil {
+			m.abortAll(ctx, voters)
+			return nil, false, unavailable(err)
+		}
+	}
+	return voters, false, nil
 }
 
 // suspects returns the sessions on which t was prepared and that the record still lists, but that
@@ -203,35 +222,25 @@ func (t *mirrorTxn) suspects(v *view) []*session {
 	return suspects
 }
 
-// voteRound votes on the serving sessions, and on the suspects too if the quorums need them, just
-// as a serial transaction finishes on a backend that was faulted after its vote (rule A5). It
-// returns a result for every session. A suspect that does not vote has failed, whatever it
-// answers, so that it cannot outvote a serving backend.
-func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, serving, suspects []*session) []result[voter] {
-	failure := func(s *session, reason string) error {
-		return &BackendError{Backend: s.b.cfg.Name, Op: "vote", Err: errors.New(reason)}
+// expectedVoters returns the voters of a prepared transaction, and how many of them will write it.
+// Suspects do if fewer than quorum backends serve, just as a serial transaction finishes on a
+// backend that was faulted after its vote (rule A5). The others have already failed.
+func expectedVoters(serving, suspects []*session, quorum int) (voters []voter, usable int) {
+	voters = make([]voter, 0, len(serving)+len(suspects))
+	for _, s := range serving {
+		voters = append(voters, voter{session: s})
 	}
-	called := slices.Clip(serving)
-	var skipped []result[voter]
+	usable = len(serving)
 	for _, s := range suspects {
-		if len(serving) < t.m.commitQuorum() && !s.lost.Load() {
-			called = append(called, s)
+		v := voter{session: s}
+		if len(serving) < quorum && !s.lost.Load() {
+			usable++
 		} else {
-			skipped = append(skipped, result[voter]{session: s, err: failure(s, s.b.bareReason())})
+			v.failed = errors.New(s.b.bareReason())
 		}
+		voters = append(voters, v)
 	}
-	if len(called) == 0 { // an empty round would wait for its timeout
-		return skipped
-	}
-	results := commitRound(ctx, t, "vote", called, t.m.tunables().Timeouts.Vote,
-		func(ctx context.Context, _ int, s *session) (voter, error) { return t.voteAt(ctx, s, meta) },
-		func(late voter) { late.txn.Abort(context.WithoutCancel(ctx)) })
-	for i := len(serving); i < len(results); i++ {
-		if r := &results[i]; r.err != nil {
-			r.err = failure(r.session, withoutBackend(r.err).Error())
-		}
-	}
-	return append(results, skipped...)
+	return voters, usable
 }
 
 // commitQuorum returns how many backends must serve for commits to continue after a fault.
@@ -268,12 +277,12 @@ func (t *mirrorTxn) chooseTID(ctx context.Context, meta *Meta, last TID) error {
 		}
 		return nil // the tid is claimed after all backends have accepted it
 	}
-	next := t.m.tids.next
+	var err error
 	if t.prepared != nil {
-		next = t.m.tids.nextReserved
+		meta.TID, err = t.m.tids.nextReserved(ctx, last, t.preparedAt)
+	} else {
+		meta.TID, err = t.m.tids.next(ctx, last)
 	}
-	tid, err := next(ctx, last)
-	meta.TID = tid
 	return unavailable(err)
 }
 
@@ -309,7 +318,7 @@ func (t *mirrorTxn) voteAt(ctx context.Context, s *session, meta Meta) (voter, e
 // abortAll aborts the voters' transactions to release their commit locks. A failed abort is a
 // fault, because only reopening the storage is then sure to release the lock.
 func (m *Mirror) abortAll(ctx context.Context, voters []voter) {
-	if len(voters) == 0 {
+	if len(voters) == 0 || voters[0].txn == nil { // a prepared transaction holds no lock on them
 		return
 	}
 	sessions := make([]*session, len(voters))
@@ -424,12 +433,8 @@ func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func
 	defer m.pipeline.unlock()
 	sessions := t.sessions()
 	results := commitRound(ctx, t, "finish", sessions, m.tunables().Timeouts.Finish,
-		func(ctx context.Context, i int, s *session) (TID, error) {
-			got, err := t.voters[i].txn.Finish(ctx)
-			if err == nil && got != t.meta.TID {
-				err = &ContradictionError{Op: "finish " + t.meta.TID.String(), Answers: map[string]string{s.b.cfg.Name: got.String()}}
-			}
-			return got, err
+		func(ctx context.Context, i int, s *session) (none struct{}, err error) {
+			return none, t.finishAt(ctx, s, t.voters[i].txn)
 		}, nil)
 	errs := make([]error, len(results))
 	for i, r := range results {
@@ -437,6 +442,15 @@ func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func
 	}
 	err := m.conclude(ctx, t, errs)
 	ended(err)
+	return err
+}
+
+// finishAt finishes txn, which is t on s, and waits for the result.
+func (t *mirrorTxn) finishAt(ctx context.Context, s *session, txn Txn) error {
+	got, err := txn.Finish(ctx)
+	if err == nil && got != t.meta.TID {
+		return &ContradictionError{Op: "finish " + t.meta.TID.String(), Answers: map[string]string{s.b.cfg.Name: got.String()}}
+	}
 	return err
 }
 
@@ -492,15 +506,18 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 	return nil
 }
 
-// Prepared transactions (rules A1-A7). Prepare makes sure that the steps from 3 on will succeed,
-// and Vote runs them later. The safety of the data therefore does not depend on Prepare.
+// Prepared transactions (rules A1-A8). Prepare replaces steps 5 to 7, and Vote then only takes the
+// commit slot and chooses the tid. Finish queues the whole transaction on each backend, which
+// votes and finishes without waiting for the others; see [flight.votePrepared]. That vote validates
+// the objects again, so a mistake in Prepare can fail a finish, but cannot commit a conflict.
 //
 //  1. Take a share of the gate, which keeps out every other user of the commit slot (rule A2).
 //  2. Take the commit slot, unless another caller decides this request first. Then, for all
 //     waiting requests together:
 //  3. Lock their objects (rule A1).
 //  4. Reserve tids (rule A6).
-//  5. On all of I in parallel: validate the objects and reserve space (rule A3).
+//  5. On all of I in parallel: validate the objects, compare the last tids and reserve space
+//     (rule A3).
 //
 // Any result but unanimous success declines the request. The caller then votes as usual, which
 // finds the same conflict or fault and handles it.
@@ -535,7 +552,9 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 		t.end()
 		return false, err
 	}
+	t.preparedAt = TIDFromTime(m.cfg.Clock())
 	p.prepared.Request(request)
+	runtime.Gosched() // lets the votes that have already arrived join the batch
 	select {
 	case p.slot <- struct{}{}:
 		p.prepared.Decide(func(plans []Plan, size int64) ([]Reservation, bool, error) { return m.reserveAll(ctx, plans, size) })
@@ -591,9 +610,14 @@ func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
 // reserveAll is the [prepared.Reserve] of the mirror. The caller holds the commit slot. It returns
 // an error only after a timeout, for which the caller should not wait again in a vote.
 func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all []Reservation, ok bool, err error) {
+	before := m.pipeline.newest() // first, because a flight advances the view before it ends
 	view, d := m.view.Load(), &m.inDoubt
-	idle := m.pipeline.newest() == nil // otherwise the oldest flight owns d.unresolved
-	if idle && d.unresolved != nil || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil ||
+	last := view.last
+	if before != nil {
+		last = before.tid
+	}
+	// While transactions are in flight, the oldest owns d.unresolved.
+	if before == nil && d.unresolved != nil || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil ||
 		view.last == 0 || !m.covers(view) || !m.CanPrepare() {
 		return nil, false, nil
 	}
@@ -608,7 +632,7 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 	r := newRound(ctx, view.sessions, timeout+work, func(ctx context.Context, _ int, s *session) (Reservation, error) {
 		return s.storage.(Reserver).Reserve(ctx, s.storage, plans, size)
 	}, func(late Reservation) { late.Release() })
-	r.grace, r.need = silenceOf(timeout)+work, m.tunables().WriteQuorum
+	r.grace, r.need, r.behind = silenceOf(timeout)+work, m.tunables().WriteQuorum, before
 	late := ballot{m: m}
 	for _, r := range r.run(ctx, m, "vote") {
 		switch {
@@ -625,8 +649,11 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 		return nil, false, &UnavailableError{Need: m.tunables().WriteQuorum, Err: late.errs.ErrorOrNil()}
 	}
 	late.faultFailed()
+	if len(all) < len(view.sessions) || slices.ContainsFunc(all, func(r Reservation) bool { return r.Last != last }) {
+		return all, false, nil
+	}
 	// A transaction in flight, or a read, may have found a fault meanwhile.
-	return all, len(all) == len(view.sessions) && !d.pending.Load() && slices.Equal(m.view.Load().sessions, view.sessions), nil
+	return all, !d.pending.Load() && slices.Equal(m.view.Load().sessions, view.sessions), nil
 }
 
 // Foretell always returns false.

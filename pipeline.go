@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sync/semaphore"
 
@@ -24,11 +23,11 @@ import (
 //
 //	holding the slot  Vote, behind the newest transaction in flight.
 //	holding the slot  Queue the finish on all voters, and release the slot.
-//	no lock           Wait for all voters, with a deadline per transaction (rule C7).
+//	no lock           Wait for all voters, with a timeout per transaction (rules C7, L8).
 //	in tid order      Drop failed backends, and acknowledge or not (rule C8).
 //
 // With any other backend in sync, commits run one at a time. Each rule below ends with the history
-// that goes wrong without it, as found by internal/commitmodel. T1 and T2 are transactions, and B1
+// that goes wrong without it; internal/commitmodel found those of L1 to L7. T1 and T2 are transactions, and B1
 // to B3 are backends.
 //
 //   - L1: A backend's log has no gaps. A durable transaction implies that all which were started
@@ -56,6 +55,9 @@ import (
 //     the backends' locks, until the pipeline has drained. A conflict therefore never names a
 //     revision that the client cannot load, and failures are judged as if nothing overlapped. An
 //     undo reads the log, so it drains the pipeline before it votes.
+//   - L8: The timeout of a call starts when the transactions in flight ahead of it have completed.
+//     A backend that failed for them fails the call at once. (A slow backend is dropped for its
+//     backlog, or a hung one costs a timeout for each transaction.)
 //
 // An abort needs no rule: it leaves nothing behind, and the next transaction votes on the same
 // tail. Reads use the visible tid (rule R1), regardless of what the backends hold beyond it.
@@ -105,12 +107,11 @@ type pipeline struct {
 type flight struct {
 	t        *mirrorTxn
 	tid      TID
-	sessions []*session         // the sessions on which the finish was started
-	waits    *roundOf[struct{}] // completes when each session has finished or failed
-	work     time.Duration      // extra time allowed for its size
-	deadline time.Time          // for the whole finish
-	before   *flight            // the preceding flight, or nil
-	done     chan struct{}      // closed when the transaction has completed
+	sessions []*session                    // the sessions on which the finish was started
+	waits    *roundOf[struct{}]            // completes when each session has finished or failed
+	waiting  []func(context.Context) error // the results of StartFinish
+	errs     []error                       // the result for each session; set before done is closed
+	done     chan struct{}                 // closed when the transaction has completed
 }
 
 // lockVote acquires the commit slot once no transaction is prepared. Other transactions may still
@@ -316,63 +317,86 @@ func (p *pipeline) drainBeforeArbitration(ctx context.Context, v *view, results 
 // startFinish queues the finish of t on all voters, releases the commit slot and returns the
 // flight. If a voter is not a FinishStarter, or an earlier outcome is in doubt, it does nothing and
 // returns nil. It does not block: each worker starts the finish before its next vote, which detects
-// a failed start (rule L7).
+// a failed start (rules L7 and A8).
 func (p *pipeline) startFinish(ctx context.Context, t *mirrorTxn) *flight {
-	s := &finishStarts{txns: make([]FinishStarter, len(t.voters)), waiting: make([]func(context.Context) error, len(t.voters))}
-	for i, v := range t.voters {
-		var ok bool
-		if s.txns[i], ok = v.txn.(FinishStarter); !ok {
+	for _, v := range t.voters {
+		if _, ok := v.txn.(FinishStarter); !ok && t.prepared == nil {
 			return nil
 		}
 	}
-	f := &flight{t: t, tid: t.meta.TID, sessions: t.sessions(), done: make(chan struct{}), work: t.work()}
-	work := f.work + p.workInFlight() // its fsync waits for theirs
-	bound := p.m.tunables().Timeouts.Finish
-	f.deadline = time.Now().Add(bound + work)
-	f.waits = newRound(ctx, f.sessions, bound+work, func(ctx context.Context, i int, _ *session) (none struct{}, err error) {
-		return none, s.waiting[i](ctx)
+	f := &flight{t: t, tid: t.meta.TID, sessions: t.sessions(), done: make(chan struct{})}
+	f.waiting = make([]func(context.Context) error, len(t.voters))
+	f.waits = newRound(ctx, f.sessions, 0, func(ctx context.Context, i int, _ *session) (none struct{}, err error) {
+		return none, f.waiting[i](ctx)
 	}, nil)
-	f.waits.grace, f.waits.need = silenceOf(bound)+work, p.m.tunables().WriteQuorum
 	if !p.enqueue(f) {
 		return nil
 	}
-	s.waits = f.waits
-	for i, session := range f.sessions {
-		f.waits.sendAs(s, i, session.calls)
+	for i, v := range t.voters {
+		if v.failed != nil {
+			f.fail(i, v.failed)
+		} else {
+			f.waits.sendAs(f, i, v.session.calls)
+		}
 	}
-	p.unlock()
+	if t.prepared == nil {
+		p.unlock()
+		return f
+	}
+	p.holder = nil
+	p.prepared.Place(t.prepared)
+	p.gate.Release(1)
+	<-p.slot
 	return f
 }
 
-// finishStarts is the task that starts one transaction's finish on each backend.
-type finishStarts struct {
-	txns    []FinishStarter
-	waiting []func(context.Context) error // the results of StartFinish
-	waits   *roundOf[struct{}]
-}
-
-// execute starts one finish on the session's call worker, and hands the wait to its wait worker.
-func (s *finishStarts) execute(i int) {
+// execute starts the finish on the call worker of session i, and hands the wait to its wait worker.
+func (f *flight) execute(i int) {
 	var err error
-	if s.waiting[i], err = s.txns[i].StartFinish(&s.waits.ctx); err != nil {
-		s.waits.answer(i, struct{}{}, err)
+	txn := f.t.voters[i].txn
+	if txn == nil {
+		if txn, err = f.votePrepared(i); err != nil {
+			f.fail(i, err)
+			return
+		}
+	}
+	starter, ok := txn.(FinishStarter)
+	if !ok {
+		f.waits.answer(i, struct{}{}, f.t.finishAt(&f.waits.ctx, f.sessions[i], txn))
 		return
 	}
-	s.waits.send(i, s.waits.sessions[i].waits)
+	if f.waiting[i], err = starter.StartFinish(&f.waits.ctx); err != nil {
+		f.fail(i, err)
+		return
+	}
+	f.waits.send(i, f.sessions[i].waits)
+}
+
+// votePrepared votes for a prepared transaction on session i. It returns the backend's transaction
+// only if that may be finished without regard to the other backends (rule A8).
+func (f *flight) votePrepared(i int) (Txn, error) {
+	t, ctx := f.t, &f.waits.ctx
+	if !f.waits.isPending(i) {
+		return nil, context.Canceled
+	}
+	v, err := t.voteAt(ctx, f.sessions[i], t.meta)
+	switch {
+	case err != nil:
+		return nil, err
+	case v.vote.Last != t.after:
+		err = &TIDOrderError{TID: t.after, Last: v.vote.Last}
+	case len(v.vote.Changed) > 0:
+		err = fmt.Errorf("the vote of a prepared transaction changed the objects %v", v.vote.Changed)
+	case !f.waits.isPending(i): // checked under the backend's commit lock, which resolve needs
+		err = context.Canceled
+	default:
+		return v.txn, nil
+	}
+	return nil, errors.Join(err, v.txn.Abort(context.WithoutCancel(ctx)))
 }
 
 // fail implements task.
-func (s *finishStarts) fail(i int, err error) { s.waits.fail(i, err) }
-
-// workInFlight returns the extra time allowed for all transactions in flight.
-func (p *pipeline) workInFlight() (work time.Duration) {
-	p.m.mu.Lock()
-	defer p.m.mu.Unlock()
-	for _, f := range p.flights {
-		work += f.work
-	}
-	return work
-}
+func (f *flight) fail(i int, err error) { f.waits.fail(i, err) }
 
 // enqueue appends f to the pipeline. It returns false if an earlier outcome is in doubt (rule L3).
 func (p *pipeline) enqueue(f *flight) bool {
@@ -383,7 +407,7 @@ func (p *pipeline) enqueue(f *flight) bool {
 		return false
 	}
 	if n := len(p.flights); n > 0 {
-		f.before = p.flights[n-1]
+		f.waits.behind = p.flights[n-1]
 	}
 	p.flights = append(slices.Clone(p.flights), f)
 	return true
@@ -405,17 +429,22 @@ func (p *pipeline) drainBeforeFinish(ctx context.Context, t *mirrorTxn) error {
 // awaitFinish waits for f and its predecessors, and then concludes f.
 func (p *pipeline) awaitFinish(ctx context.Context, f *flight, ended func(error)) error {
 	m := p.m
-	// Allow a minimum wait: the deadline may have passed while the process was paused.
-	f.waits.wait(ctx, m, max(time.Until(f.deadline), min(pollInterval, m.tunables().Timeouts.Finish)))
-	errs := make([]error, len(f.sessions))
+	if before := f.waits.behind; before != nil {
+		<-before.done // bounded by its timeout
+	}
+	timeout, work := m.tunables().Timeouts.Finish, f.t.work()
+	f.waits.grace, f.waits.need = silenceOf(timeout)+work, m.tunables().WriteQuorum
+	f.waits.wait(ctx, m, timeout+work)
+	f.errs = make([]error, len(f.sessions))
 	for i, r := range f.waits.results("finish") {
-		errs[i] = r.err
+		if f.errs[i] = r.err; r.err != nil {
+			f.waits.ctx.Expire() // the call may still be queued
+		}
 	}
-	if f.before != nil {
-		<-f.before.done // bounded by its deadlines
-		f.before = nil
+	if f.t.prepared != nil {
+		p.prepared.Leave(f.t.prepared)
 	}
-	err := m.conclude(ctx, f.t, errs) // rule L2
+	err := m.conclude(ctx, f.t, f.errs) // rule L2
 	ended(err)
 	m.mu.Lock()
 	p.flights = slices.Clone(p.flights[1:])

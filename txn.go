@@ -36,19 +36,24 @@ type mirrorTxn struct {
 	explicit bool // the caller chose the tid
 	log      opLog
 	state    atomic.Int32  // one of the states above; Close may abort a voted transaction
-	voters   []voter       // set by the vote, which holds their commit locks and the commit slot
+	voters   []voter       // set by the vote, which holds the commit slot
+	after    TID           // set by the vote: the preceding transaction in the log
 	prepared *prepared.Txn // not nil if Prepare has succeeded
+	// preparedAt is the time of the prepare. The tid is not earlier (rule A6).
+	preparedAt TID
 	// admission is the throttle's ticket, or nil if no recovery was running.
 	admission *catchup.Admission
 	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.
 	onLocked func(context.Context) error
 }
 
-// voter is a backend's transaction that has voted.
+// voter is a backend's transaction that has voted, and holds the backend's commit lock. A prepared
+// transaction votes on the backends as part of its finish (rule A8), so its voters have no txn.
 type voter struct {
 	session *session
 	txn     Txn
 	vote    Vote
+	failed  error // why a prepared transaction is not sent to this backend, or nil
 }
 
 // sessions returns the sessions of the voters.

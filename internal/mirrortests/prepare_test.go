@@ -129,12 +129,16 @@ func (p *preparing) prepare(want bool, plans ...raidstorage.Plan) raidstorage.Pr
 	return txn
 }
 
-func (p *preparing) finish(txn raidstorage.Txn) (tid raidstorage.TID) {
-	p.T.Helper()
-	_, err := txn.Vote(p.T.Context())
-	if err == nil {
-		tid, err = txn.Finish(p.T.Context())
+func commitPrepared(ctx context.Context, txn raidstorage.Txn) (raidstorage.TID, error) {
+	if _, err := txn.Vote(ctx); err != nil {
+		return 0, err
 	}
+	return txn.Finish(ctx)
+}
+
+func (p *preparing) finish(txn raidstorage.Txn) raidstorage.TID {
+	p.T.Helper()
+	tid, err := commitPrepared(p.T.Context(), txn)
 	if err != nil {
 		p.T.Fatal(err)
 	}
@@ -335,8 +339,8 @@ func TestSuspectsCannotOutvoteAServingBackend(t *testing.T) {
 		p.loseObject()
 		p.disks[0].lies.Store(true)
 		p.disks[1].lies.Store(true)
-		_, err := txn.Vote(t.Context())
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "the vote", err)
+		_, err := commitPrepared(t.Context(), txn)
+		mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "the finish", err)
 		p.wantStates(raidstorage.StateSuspect, raidstorage.StateSuspect, raidstorage.StateInSync)
 	})
 }

@@ -19,6 +19,7 @@ type Txn struct {
 	ok      bool // this and err are set before decided is closed
 	err     error
 	locks   bool // it holds its object locks; guarded by Set.mu
+	placed  bool // it has given them up in Place; guarded by Set.mu
 }
 
 // Decided returns a channel that is closed when the result is known.
@@ -33,6 +34,7 @@ type Set struct {
 	requests []*Txn
 	count    int   // transactions that hold locks
 	size     int64 // their total size
+	placed   int   // transactions that hold no locks, but may not have been written yet
 	stored   map[storage.OID]int
 	checked  map[storage.OID]int
 	held     []storage.Reservation // from the last successful batch, which covers all earlier ones
@@ -107,13 +109,27 @@ func (s *Set) admit() (batch []*Txn, plans []storage.Plan, size int64) {
 	return batch, plans, s.size
 }
 
-// Leave withdraws t, because it was declined or aborted, or has its place in the log.
+// Place unlocks the objects of t, because its write is queued on every backend ahead of any later
+// reservation. The current reservations are kept until t leaves.
+func (s *Set) Place(t *Txn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unlockLocked(t)
+	t.placed = true
+	s.placed++
+}
+
+// Leave withdraws t, because it was declined or aborted, or has been written.
 func (s *Set) Leave(t *Txn) {
 	s.mu.Lock()
 	if i := slices.Index(s.requests, t); i >= 0 {
 		s.requests = slices.Delete(s.requests, i, i+1)
 	}
 	s.unlockLocked(t)
+	if t.placed {
+		t.placed = false
+		s.placed--
+	}
 	unused := s.unusedLocked()
 	s.mu.Unlock()
 	release(unused)
@@ -142,7 +158,7 @@ func (s *Set) unlockLocked(t *Txn) {
 
 // unusedLocked removes and returns the reservations if the set is empty.
 func (s *Set) unusedLocked() (unused []storage.Reservation) {
-	if s.count == 0 {
+	if s.count == 0 && s.placed == 0 {
 		unused, s.held = s.held, nil
 	}
 	return unused
