@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/osfile"
@@ -182,6 +183,15 @@ func (s *Storage) failOverwritten() error {
 // checkFileIntact fails a vote if the file was removed, replaced or overwritten, because the commit
 // would be lost. The caller holds the commit lock, so no pack renames the file.
 func (s *Storage) checkFileIntact() error {
+	if err := s.checkPath(); err != nil {
+		return err
+	}
+	return s.checkTail()
+}
+
+// checkPath is the part of checkFileIntact that needs a system call.
+func (s *Storage) checkPath() error {
+	began := time.Now()
 	named, err := s.pathMatches()
 	switch {
 	case err != nil:
@@ -190,6 +200,12 @@ func (s *Storage) checkFileIntact() error {
 		_ = s.failReplaced()
 		return &storage.ReadOnlyError{Storage: s.path, Reason: "the file was renamed, removed or replaced while it was open"}
 	}
+	s.reserved.pathChecked = began
+	return nil
+}
+
+// checkTail is the part of checkFileIntact that detects an overwritten file.
+func (s *Storage) checkTail() error {
 	ends, err := s.tailIntact()
 	switch {
 	case err != nil:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
@@ -19,9 +20,10 @@ const reserveStep = 1 << 20
 
 // reserved describes the space that reservations rely on.
 type reserved struct {
-	count     atomic.Int64 // reservations that have not been released
-	end       int64        // end of the latest one; guarded by Storage.commit
-	supported bool         // the file system is known to preallocate; guarded by Storage.commit
+	count       atomic.Int64 // reservations that have not been released
+	end         int64        // end of the latest one; guarded by Storage.commit
+	pathChecked time.Time    // when checkPath last succeeded; guarded by Storage.commit
+	supported   bool         // the file system is known to preallocate; guarded by Storage.commit
 }
 
 // Reserve validates plans and allocates size bytes after the last transaction. It implements
@@ -69,6 +71,19 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 	s.reserved.end = end
 	s.reserved.count.Add(1)
 	return storage.Reservation{Rejected: rejected, Last: last, Release: func() { s.reserved.count.Add(-1) }}, nil
+}
+
+// pathCheckValidity is how long the votes of prepared transactions rely on an earlier checkPath.
+// It is about one fsync, during which the file can be removed unnoticed in any case.
+const pathCheckValidity = time.Millisecond
+
+// checkBeforeVote is checkFileIntact, except that prepared transactions share a recent check of the
+// path. The caller holds the commit lock.
+func (s *Storage) checkBeforeVote() error {
+	if s.reserved.count.Load() > 0 && time.Since(s.reserved.pathChecked) < pathCheckValidity {
+		return s.checkTail()
+	}
+	return s.checkFileIntact()
 }
 
 // allocate allocates at least the bytes between from and to. It always asks the file system, which
