@@ -3,6 +3,7 @@ package filestorage
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -107,6 +108,7 @@ func parseTxnHeader(b []byte, pos, fileEnd int64) (txnHeader, *defect) {
 
 // appendTxnHeader appends the header and the metadata of a transaction.
 func appendTxnHeader(b []byte, status storage.TxnStatus, length int64, meta *storage.Meta) []byte {
+	b = slices.Grow(b, txnHeaderLen+len(meta.User)+len(meta.Description)+len(meta.Extension))
 	b = binary.BigEndian.AppendUint64(b, uint64(meta.TID))
 	b = binary.BigEndian.AppendUint64(b, uint64(length))
 	b = append(b, byte(status))
