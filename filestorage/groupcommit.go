@@ -420,6 +420,7 @@ func (s *Storage) delayRound() {
 	select {
 	case <-reached:
 		s.delay.awaited = want
+		runtime.Gosched() // goroutines that are queued on this processor would wait behind the fsync
 	case <-timer.C:
 		clear(s.delay.counts[:]) // the committers may have left
 		s.delay.backOff()
