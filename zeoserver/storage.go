@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/relay"
@@ -192,10 +193,10 @@ func (st *servedStorage) sizeWithin(ctx context.Context, limit time.Duration) (o
 	if err != nil {
 		return 0, 0
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
+	lazy := &deadline.LazyContext{Context: ctx, Timeout: limit} // a timer would delay the commit's reply
+	defer lazy.Release()
 	start := time.Now()
-	objects, bytes, err = sizer.Size(ctx)
+	objects, bytes, err = sizer.Size(lazy)
 	end := time.Now()
 	s := &st.sizes
 	s.mu.Lock()
