@@ -457,7 +457,7 @@ func (r *recentPublications) changedLocked(mark uint64, oid storage.OID, serial 
 // does that in rounds. The first publication after an idle period is sent immediately. Later rounds
 // contain pauses, which leave CPU time for commits and batch each client's invalidations. The
 // flusher exits after a round without new publications. A reply also flushes the publications that
-// are queued before it, so the later rounds skip a client that is about to get one. They never skip
+// are queued before it, so the rounds skip a client that is about to get one. They never skip
 // a gateway, which passes the publications on to other clients.
 
 const (
@@ -491,15 +491,12 @@ func (o *publisher) scheduleFlushLocked() {
 
 func (o *publisher) flushRounds() {
 	conns := o.nextRound(nil, false)
-	for _, c := range conns {
-		c.flushDirect()
-	}
-	for len(conns) > 0 {
+	for first := true; len(conns) > 0; first = false {
 		skipped := false
 		pauses := min(max(len(conns)/clientsPerFlush, 1), maxFlushesPerRound)
 		perFlush := (len(conns) + pauses - 1) / pauses
 		for i, c := range conns {
-			if i%perFlush == 0 {
+			if !first && i%perFlush == 0 {
 				<-time.After(flushInterval)
 			}
 			if c.peer == nil && c.committing.Load() > 0 && c.out.canWait(maxReplyWait) {
@@ -509,16 +506,16 @@ func (o *publisher) flushRounds() {
 			}
 		}
 		clear(conns)
-		conns = o.nextRound(conns[:0], skipped)
+		conns = o.nextRound(conns[:0], first || skipped)
 	}
 }
 
 // nextRound appends the connections of the next round to conns, or none if nothing was published
-// and the last round skipped none. Their order is stable, so that no client waits longer than one round.
-func (o *publisher) nextRound(conns []*conn, skipped bool) []*conn {
+// and again is false. Their order is stable, so that no client waits longer than one round.
+func (o *publisher) nextRound(conns []*conn, again bool) []*conn {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.flusher.dirty || skipped {
+	if o.flusher.dirty || again {
 		conns = append(conns, o.conns...)
 	}
 	o.flusher.dirty, o.flusher.running = false, len(conns) > 0
