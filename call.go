@@ -109,7 +109,7 @@ func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions [
 	fn func(context.Context, int, *session) (T, error), late func(T)) []result[T] {
 	work := t.work()
 	r := newRound(ctx, sessions, timeout+work, fn, late)
-	r.grace, r.need, r.behind = t.grace(timeout, work), t.m.tunables().WriteQuorum, t.m.pipeline.newest()
+	r.grace, r.need = t.grace(timeout, work), t.m.tunables().WriteQuorum
 	return r.run(ctx, t.m, op)
 }
 
@@ -132,10 +132,14 @@ func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn f
 
 // run sends the calls to the workers and waits for the results.
 func (r *roundOf[T]) run(ctx context.Context, m *Mirror, op string) []result[T] {
+	timeout := r.ctx.Timeout
+	if r.behind = m.pipeline.newest(); r.behind != nil {
+		r.ctx.Timeout = 0 // it would start with the fastest backend's call; wait expires it instead
+	}
 	for i, s := range r.sessions {
 		r.send(i, s.calls)
 	}
-	r.wait(ctx, m, r.ctx.Timeout)
+	r.wait(ctx, m, timeout)
 	return r.results(op)
 }
 
@@ -319,6 +323,7 @@ func (r *roundOf[T]) results(op string) []result[T] {
 		}
 		if err := results[i].err; err != nil {
 			results[i].err = &BackendError{Backend: r.sessions[i].b.cfg.Name, Op: op, Err: err}
+			r.ctx.Expire() // the call may still be queued
 		}
 	}
 	r.ctx.Release()

@@ -632,7 +632,7 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 	r := newRound(ctx, view.sessions, timeout+work, func(ctx context.Context, _ int, s *session) (Reservation, error) {
 		return s.storage.(Reserver).Reserve(ctx, s.storage, plans, size)
 	}, func(late Reservation) { late.Release() })
-	r.grace, r.need, r.behind = silenceOf(timeout)+work, m.tunables().WriteQuorum, before
+	r.grace, r.need = silenceOf(timeout)+work, m.tunables().WriteQuorum
 	late := ballot{m: m}
 	for _, r := range r.run(ctx, m, "vote") {
 		switch {

@@ -437,9 +437,7 @@ func (p *pipeline) awaitFinish(ctx context.Context, f *flight, ended func(error)
 	f.waits.wait(ctx, m, timeout+work)
 	f.errs = make([]error, len(f.sessions))
 	for i, r := range f.waits.results("finish") {
-		if f.errs[i] = r.err; r.err != nil {
-			f.waits.ctx.Expire() // the call may still be queued
-		}
+		f.errs[i] = r.err
 	}
 	if f.t.prepared != nil {
 		p.prepared.Leave(f.t.prepared)
