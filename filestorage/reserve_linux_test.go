@@ -8,6 +8,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -98,7 +100,8 @@ func TestReserveRejectsWhatAStartedFinishChanges(t *testing.T) {
 	if err != nil || txn.Store(t.Context(), 1, first, []byte("two")) != nil {
 		t.Fatal(err)
 	}
-	if _, err := txn.Vote(t.Context()); err != nil {
+	vote, err := txn.Vote(t.Context())
+	if err != nil {
 		t.Fatal(err)
 	}
 	wait, err := txn.(storage.FinishStarter).StartFinish(t.Context())
@@ -106,7 +109,29 @@ func TestReserveRejectsWhatAStartedFinishChanges(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, err := s.Reserve(t.Context(), s, []storage.Plan{{OID: 1, Serial: first}, {OID: 2}}, 1)
-	if err = errors.Join(err, wait(t.Context())); err != nil || len(r.Rejected) != 1 || r.Rejected[0] != 1 {
-		t.Errorf("rejected %v, %v", r.Rejected, err)
+	if err = errors.Join(err, wait(t.Context())); err != nil || len(r.Rejected) != 1 || r.Rejected[0] != 1 || r.Last != vote.TID {
+		t.Errorf("rejected %v after %v, %v", r.Rejected, r.Last, err)
 	}
+}
+
+func TestAReservationDoesNotHideARemovedFileForLong(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "Data.fs")
+		s := openFor(t, path, filestorage.Options{})
+		r, err := s.Reserve(t.Context(), s, nil, 1)
+		if err = errors.Join(err, os.Remove(path)); err != nil {
+			t.Fatal(err)
+		}
+		defer r.Release()
+		time.Sleep(time.Millisecond) // simulated time
+		txn, err := s.Begin(t.Context(), storage.Meta{})
+		if err == nil {
+			_, err = txn.Vote(t.Context())
+			defer txn.Abort(t.Context())
+		}
+		if _, refused := errors.AsType[*storage.ReadOnlyError](err); !refused {
+			t.Errorf("a vote in a deleted file returned %v", err)
+		}
+	})
 }

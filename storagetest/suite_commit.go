@@ -457,6 +457,9 @@ func prevalidationRules() []rule {
 func (e *env) prevalidates(voter storage.Storage, plans []storage.Plan) bool {
 	if r, err := storage.Can[storage.Reserver](e.s); err == nil {
 		if got, err := r.Reserve(e.ctx, voter, plans, 1000); err == nil {
+			if last, err := e.s.LastTID(e.ctx); err != nil || got.Last != last {
+				e.Errorf("Reserve reported the last tid %v, want %v (%v)", got.Last, last, err)
+			}
 			if got.Release(); len(got.Rejected) == 0 {
 				return true
 			}

@@ -21,7 +21,9 @@ type reserver struct {
 	*memstorage.Storage
 	full, hangs, lies, damaged atomic.Bool
 	forgets, unreadable, gone  atomic.Bool
+	ahead                      atomic.Bool  // reservations report a later end of the log
 	held                       atomic.Int32 // reservations that have not been released
+	wrap                       atomic.Pointer[func(raidstorage.Txn) raidstorage.Txn]
 }
 
 func (r *reserver) Reserve(ctx context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
@@ -36,6 +38,9 @@ func (r *reserver) Reserve(ctx context.Context, _ raidstorage.Storage, plans []r
 		r.held.Add(1)
 		got.Release = func() { r.held.Add(-1) }
 	}
+	if r.ahead.Load() {
+		got.Last++
+	}
 	return got, err
 }
 
@@ -43,7 +48,11 @@ func (r *reserver) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorag
 	if r.lies.Load() {
 		return nil, &raidstorage.ConflictError{OID: 2, Committed: 99}
 	}
-	return r.Storage.Begin(ctx, meta)
+	txn, err := r.Storage.Begin(ctx, meta)
+	if wrap := r.wrap.Load(); err == nil && wrap != nil {
+		txn = (*wrap)(txn)
+	}
+	return txn, err
 }
 
 func (r *reserver) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
@@ -80,17 +89,26 @@ type preparing struct {
 	tid   raidstorage.TID
 }
 
+func newPreparing(t *testing.T, n int) *preparing {
+	p := &preparing{World: mirrortest.NewWorld(t, n)}
+	for i, disk := range p.Disks {
+		r := &reserver{Storage: disk.Another(disk.Name())}
+		p.disks = append(p.disks, r)
+		p.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) { return r, nil }
+	}
+	return p
+}
+
+func (p *preparing) start() {
+	p.m = p.Start()
+	p.tid = p.finish(p.stage(store(1), store(2), store(3)))
+}
+
 func withPreparing(t *testing.T, n int, run func(*testing.T, *preparing)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := &preparing{World: mirrortest.NewWorld(t, n)}
-		for i, disk := range p.Disks {
-			r := &reserver{Storage: disk.Another(disk.Name())}
-			p.disks = append(p.disks, r)
-			p.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) { return r, nil }
-		}
-		p.m = p.Start()
-		p.tid = p.finish(p.stage(store(1), store(2), store(3)))
+		p := newPreparing(t, n)
+		p.start()
 		run(t, p)
 		for _, r := range p.disks {
 			if n := r.held.Load(); n != 0 {
@@ -365,14 +383,11 @@ func (remoteReserver) Server() string   { return "a test" }
 func TestAPreparedTransactionFailsAtOnceIfAllBackendsAreLost(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		p := &preparing{World: mirrortest.NewWorld(t, 2)}
-		for i, disk := range p.Disks {
-			r := &reserver{Storage: disk.Another(disk.Name())}
-			p.disks = append(p.disks, r)
+		p := newPreparing(t, 2)
+		for i, r := range p.disks {
 			p.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) { return remoteReserver{r}, nil }
 		}
-		p.m = p.Start()
-		p.tid = p.finish(p.stage(store(1)))
+		p.start()
 		txn := p.prepare(true, store(1))
 		p.disks[0].gone.Store(true)
 		p.disks[1].gone.Store(true)

@@ -47,8 +47,8 @@ func TestShutdownWaitsForReservations(t *testing.T) {
 		}
 		plans := []storage.Plan{{OID: 1, Serial: tid, Check: true}, {OID: 1, Serial: tid}, {OID: 9, Check: true}, {OID: 5}, {OID: 1, Serial: tid - 1}}
 		r, err := c.Reserve(t.Context(), c, plans, 100)
-		if slices.Sort(r.Rejected); err != nil || !slices.Equal(r.Rejected, []storage.OID{1, 9}) {
-			t.Fatalf("rejected %v, %v", r.Rejected, err)
+		if slices.Sort(r.Rejected); err != nil || !slices.Equal(r.Rejected, []storage.OID{1, 9}) || r.Last != tid {
+			t.Fatalf("rejected %v after %v, %v", r.Rejected, r.Last, err)
 		}
 		grace, expire := context.WithCancel(t.Context())
 		defer expire()
