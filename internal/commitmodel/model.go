@@ -1,7 +1,7 @@
-// Package commitmodel is an explicit-state model of a mirror's pipelined commits (rules C and L in
-// docs/rules.md). It visits every state that a few transactions, backends, crashes and lost replies
-// can lead to, and checks the guarantees in each. Only its tests use it. With any one rule left
-// out, it must find a history that violates a guarantee.
+// Package commitmodel is an explicit-state model of a mirror's pipelined commits (rules C, L and A
+// in docs/rules.md). It visits every state that a few transactions, backends, crashes and lost
+// replies can lead to, and checks the guarantees in each. Only its tests use it. With any one rule
+// left out, it must find a history that violates a guarantee.
 //
 // Transactions are numbered in the order of their votes. A backend's log is what it has appended,
 // and a prefix of that is durable. A vote sees the whole log. A finish starts on all backends in
@@ -10,6 +10,8 @@
 // A failed backend gets no more requests until a resolution or a join reopens it, with any prefix
 // of its log that includes the durable part. The membership store may refuse an update, or apply it
 // without replying, at once or at any time until the next resolution.
+//
+// That describes serial transactions. prepared.go adds those on which each backend votes by itself.
 package commitmodel
 
 import "github.com/zeoraid/raidstorage/internal/statespace"
@@ -32,11 +34,17 @@ type Rules struct {
 	DurableAnyhow  bool // L1: a transaction becomes durable without an earlier one
 	ShowEarly      bool // L2: shows what only one backend has made durable
 	VoteBesideTail bool // L7: votes against the visible state, not the end of the log
+
+	FinishOnAnyTail bool // A8: finishes a prepared transaction without its predecessor
+	FinishAbandoned bool // A8: finishes a prepared transaction that the server no longer awaits
+	ResolveUnlocked bool // S1: compares the tails without the backends' commit locks
 }
 
 // Config describes an exploration.
 type Config struct {
 	Members, Quorum, Txns, Depth int
+	// Prepared lets each transaction be either prepared or serial.
+	Prepared bool
 	// The maximum number of each kind of fault.
 	MemberCrashes, FrontCrashes, Faults, RegisterFaults int
 	Broken                                              Rules
@@ -91,11 +99,16 @@ type backend struct {
 	log     txnLog
 	durable uint8 // the length of the durable prefix
 	dead    bool  // the server has abandoned the connection
+	suspect bool  // the connection works, but gets only transactions that voted or were prepared on it
 }
+
+func (m *backend) abandon() { m.dead, m.suspect = true, false }
 
 // state must be comparable, because it is a map key.
 type state struct {
-	m [maxMembers]backend
+	m        [maxMembers]backend
+	workers  [maxMembers]worker
+	prepared uint8 // the number of prepared transactions that have no place in the log yet
 	// The in-sync set: as stored, as a delayed update would store it, and as the server believes
 	// it.
 	stored, delayed, believed                            uint8

@@ -12,6 +12,10 @@ var sound = []Config{
 	{Members: 2, Quorum: 2, Txns: 3, Depth: 2, MemberCrashes: 1, FrontCrashes: 1, Faults: 1, RegisterFaults: 1},
 	{Members: 2, Quorum: 1, Txns: 3, Depth: 3, FrontCrashes: 1, Faults: 2, RegisterFaults: 1},
 	{Members: 3, Quorum: 2, Txns: 3, Depth: 3, FrontCrashes: 1, Faults: 1, RegisterFaults: 1},
+	// Transactions are prepared only if Members exceeds Quorum (rule A5).
+	{Members: 2, Quorum: 1, Txns: 2, Depth: 2, Prepared: true, MemberCrashes: 1, FrontCrashes: 1, Faults: 2, RegisterFaults: 1},
+	{Members: 2, Quorum: 1, Txns: 3, Depth: 3, Prepared: true, Faults: 2, RegisterFaults: 1},
+	{Members: 3, Quorum: 2, Txns: 2, Depth: 2, Prepared: true, Faults: 2, RegisterFaults: 1},
 }
 
 var large = []Config{
@@ -20,6 +24,8 @@ var large = []Config{
 	{Members: 2, Quorum: 1, Txns: 3, Depth: 3, MemberCrashes: 2, FrontCrashes: 2, Faults: 2, RegisterFaults: 2},
 	{Members: 3, Quorum: 1, Txns: 3, Depth: 3, MemberCrashes: 1, FrontCrashes: 1, Faults: 1, RegisterFaults: 1},
 	{Members: 3, Quorum: 2, Txns: 3, Depth: 3, MemberCrashes: 1, FrontCrashes: 1, Faults: 2, RegisterFaults: 1},
+	{Members: 2, Quorum: 1, Txns: 3, Depth: 3, Prepared: true, MemberCrashes: 1, FrontCrashes: 1, Faults: 2, RegisterFaults: 1},
+	{Members: 3, Quorum: 2, Txns: 3, Depth: 3, Prepared: true, Faults: 2, RegisterFaults: 1},
 }
 
 func TestRulesKeepPromises(t *testing.T) {
@@ -48,6 +54,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 	t.Parallel()
 	two := Config{Members: 2, Quorum: 1, Txns: 3, Depth: 2, MemberCrashes: 1, FrontCrashes: 1, Faults: 1, RegisterFaults: 1}
 	three := Config{Members: 3, Quorum: 2, Txns: 3, Depth: 2, Faults: 2, RegisterFaults: 1}
+	prepared := Config{Members: 2, Quorum: 1, Txns: 2, Depth: 2, Prepared: true, Faults: 2}
 	for name, c := range map[string]struct {
 		cfg    Config
 		broken Rules
@@ -63,6 +70,10 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		"a later one durable without the earlier": {two, Rules{DurableAnyhow: true}, "P3: the logs of in-sync backends diverge"},
 		"shown when one member has it":            {two, Rules{ShowEarly: true}, "P1: an in-sync backend lacks a visible transaction"},
 		"checked against what is acknowledged":    {two, Rules{VoteBesideTail: true}, "a visible transaction voted on a different state"},
+
+		"finished without its predecessor":  {prepared, Rules{FinishOnAnyTail: true}, "P3: the logs of in-sync backends diverge"},
+		"finished by an abandoned call":     {prepared, Rules{FinishAbandoned: true}, "P3: the logs of in-sync backends diverge"},
+		"resolved without the commit locks": {prepared, Rules{ResolveUnlocked: true}, "P3: the logs of in-sync backends diverge"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

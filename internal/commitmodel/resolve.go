@@ -12,10 +12,13 @@ func (e *explorer) resolveSteps(s state) {
 	if e.holder(&s) != 0 || s.queue[0] != 0 || !s.inDoubt && e.alive(&s) == s.believed {
 		return
 	}
+	if s.prepared > 0 && !s.inDoubt {
+		return // a prepared transaction resolves only an unknown outcome, and keeps others out (rule A2)
+	}
 	n := s
 	n.delayed, n.pending, n.believed = 0, false, s.stored // rule S1 raises the epoch
 	for reached := uint8(1); reached < 1<<e.cfg.Members; reached++ {
-		if reached&^n.believed != 0 {
+		if reached&^n.believed != 0 || reached&s.locked() != 0 && !e.cfg.Broken.ResolveUnlocked {
 			continue
 		}
 		n := n
@@ -30,7 +33,7 @@ func (e *explorer) resolveSteps(s state) {
 // open tries every state in which the failed backends may be found.
 func (e *explorer) open(s, n state, reached uint8, from int) {
 	for i := from; i < e.cfg.Members; i++ {
-		if reached&(1<<i) == 0 || !n.m[i].dead {
+		if reached&(1<<i) == 0 || !n.m[i].dead && !n.m[i].suspect {
 			continue
 		}
 		for _, m := range e.reopened(n.m[i]) {
@@ -92,11 +95,11 @@ func (e *explorer) reconcile(s, n state, reached uint8) {
 // joinSteps is the last step of a recovery, which makes a backend equal to the others (rule V4).
 func (e *explorer) joinSteps(s state) {
 	undrained := e.cfg.Broken.JoinUndrained
-	if !undrained && (e.holder(&s) != 0 || s.queue[0] != 0) || s.inDoubt || e.alive(&s) != s.believed {
+	if !undrained && (e.holder(&s) != 0 || s.queue[0] != 0) || s.prepared > 0 || s.inDoubt || e.alive(&s) != s.believed {
 		return
 	}
 	for i := range e.cfg.Members {
-		if s.believed&(1<<i) != 0 {
+		if (s.believed|s.locked())&(1<<i) != 0 {
 			continue
 		}
 		n := s

@@ -13,6 +13,12 @@ func (e *explorer) steps(s state) {
 	e.crashSteps(s)
 	e.resolveSteps(s)
 	e.joinSteps(s)
+	if e.cfg.Prepared {
+		e.preparedSteps(s)
+		for i := range e.cfg.Members {
+			e.workerSteps(s, i)
+		}
+	}
 	if s.pending { // an abandoned update of the record (rule F3)
 		n := s
 		n.stored, n.pending, n.delayed = s.delayed, false, 0
@@ -29,21 +35,21 @@ func (e *explorer) holder(s *state) uint8 {
 	return 0
 }
 
-// alive returns the backends that the server considers in sync and is connected to.
+// alive returns the backends that the server considers in sync and has not faulted.
 func (e *explorer) alive(s *state) (mask uint8) {
 	for i := range e.cfg.Members {
-		if s.believed&(1<<i) != 0 && !s.m[i].dead {
+		if s.believed&(1<<i) != 0 && !s.m[i].dead && !s.m[i].suspect {
 			mask |= 1 << i
 		}
 	}
 	return mask
 }
 
-// commitSteps are a vote, an abort and the start of a finish.
+// commitSteps are the vote, the abort and the start of the finish of a serial transaction.
 func (e *explorer) commitSteps(s state) {
 	holder := e.holder(&s)
 	inDoubt := s.inDoubt && !e.cfg.Broken.StartInDoubt
-	if holder == 0 && int(s.next) <= e.cfg.Txns && !inDoubt && e.alive(&s) == s.believed &&
+	if holder == 0 && s.prepared == 0 && int(s.next) <= e.cfg.Txns && !inDoubt && e.alive(&s) == s.believed &&
 		int(s.queue.len()) < e.cfg.Depth && bits.OnesCount8(s.believed) >= e.cfg.Quorum {
 		n := s
 		t := s.next
@@ -53,11 +59,7 @@ func (e *explorer) commitSteps(s state) {
 		if e.cfg.Broken.VoteBesideTail {
 			n.base[t] = s.history.tail()
 		}
-		same := true
-		for i := range e.cfg.Members {
-			same = same && (s.believed&(1<<i) == 0 || s.m[i].log.tail() == s.m[first].log.tail())
-		}
-		if same || e.cfg.Broken.StartInDoubt {
+		if e.unanimous(&s) || e.cfg.Broken.StartInDoubt {
 			e.To(n, fmt.Sprintf("vote T%d", t))
 		}
 	}
@@ -71,23 +73,23 @@ func (e *explorer) commitSteps(s state) {
 		return
 	}
 	// Each live backend appends the transaction and replies, appends it without a reply, or fails.
-	alive := e.alive(&s)
 	for outcome := range 1 << (2 * e.cfg.Members) {
 		n := s
 		n.txn[holder] = inFlight
 		n.queue[n.queue.len()] = holder
 		lost, ok := 0, true
 		for i := range e.cfg.Members {
+			live := s.believed&(1<<i) != 0 && !s.m[i].dead // even if it has become a suspect
 			switch o := outcome >> (2 * i) & 3; {
-			case alive&(1<<i) == 0 && o != 0, o == 3:
+			case !live && o != 0, o == 3:
 				ok = false
-			case alive&(1<<i) == 0:
+			case !live:
 			default:
 				if o < 2 {
 					n.m[i].log[n.m[i].log.len()] = holder
 				}
 				if o > 0 {
-					n.m[i].dead = true
+					n.m[i].abandon()
 					lost++
 				}
 			}
@@ -117,23 +119,24 @@ func (e *explorer) completionSteps(s state) {
 }
 
 func (e *explorer) complete(s state, q int) {
-	t := s.queue[q]
+	n, t := s, s.queue[q]
 	var confirmed, waits uint8
 	for i := range e.cfg.Members {
 		m := &s.m[i]
 		at := m.log.index(t)
 		durable := at >= 0 && at < int(m.durable)
 		switch {
-		case !m.dead && at >= 0 && !durable:
+		case !m.dead && (at >= 0 && !durable || s.workers[i].has(t)):
 			waits |= 1 << i
 		case !m.dead && at >= 0, e.cfg.Broken.CountDropped && durable:
 			confirmed |= 1 << i
+		case s.believed&(1<<i) != 0: // it failed or was skipped, and fails the later calls too (rule L8)
+			n.m[i].abandon()
 		}
 	}
 	if !e.cfg.Broken.CountDropped {
 		confirmed &= s.believed
 	}
-	n := s
 	n.queue = txnLog{}
 	for i, x := range s.queue[:s.queue.len()] {
 		if i != q {
@@ -203,7 +206,7 @@ func (e *explorer) diskSteps(s state) {
 		}
 		if !m.dead && int(s.faults) < e.cfg.Faults {
 			n := s
-			n.m[i].dead = true
+			n.m[i].abandon()
 			n.faults++
 			e.To(n, fmt.Sprintf("B%d is abandoned", i))
 		}
@@ -232,7 +235,7 @@ func (e *explorer) crashSteps(s state) {
 			for _, m := range e.reopened(s.m[i]) {
 				n := s
 				n.m[i] = m
-				n.m[i].dead = true
+				n.m[i].dead, n.workers[i].locked = true, 0
 				n.memberCrashes++
 				e.To(n, fmt.Sprintf("B%d crashes and keeps %d", i, m.durable))
 			}
@@ -243,7 +246,7 @@ func (e *explorer) crashSteps(s state) {
 	}
 	n := s
 	n.serverCrashes++
-	n.inDoubt, n.queue = true, txnLog{}
+	n.inDoubt, n.queue, n.prepared = true, txnLog{}, 0
 	for t := range n.txn {
 		if n.txn[t] == inFlight || n.txn[t] == voted {
 			n.txn[t] = unknown
@@ -251,7 +254,8 @@ func (e *explorer) crashSteps(s state) {
 	}
 	n.believed = n.stored
 	for i := range e.cfg.Members {
-		n.m[i].dead = true
+		n.m[i].abandon()
+		n.workers[i].queued = 0 // it stays locked: a finish may be on its way to a remote backend
 	}
 	e.To(n, "the server crashes")
 }
