@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
-// Any call to a backend may hang, so every call has a deadline. Commits, and other calls that must
+// Any call to a backend may hang, so every call has a timeout. Commits, and other calls that must
 // be ordered with them, run in rounds. A round makes one call on several backends concurrently,
 // each on its session's worker, so the mirror can stop waiting for a backend that ignores its
 // context. Client loads run in the client's goroutine (see read). All other calls go through
@@ -120,7 +120,7 @@ func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn f
 	timeout := m.tunables().Timeouts.Vote
 	inside, p := deadline.WithProgress(ctx, timeout)
 	one := newRound(inside, []*session{s}, 0, func(ctx context.Context, _ int, _ *session) (T, error) { return fn(ctx) }, nil)
-	one.progress = p
+	one.progress, one.behind = p, m.pipeline.newest()
 	one.send(0, s.calls)
 	one.wait(ctx, m, timeout)
 	r := one.results(op)[0]

@@ -470,6 +470,9 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 			}
 			if inSync {
 				failed = append(failed, v.session)
+				if order, ok := errors.AsType[*TIDOrderError](errs[i]); ok && order.Last > t.after {
+					m.ledger.seen[v.session.b] = order.Last // another program wrote it, so no recovery may truncate it (rule V2)
+				}
 			}
 		case inSync:
 			finished = append(finished, v.session)

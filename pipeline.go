@@ -26,14 +26,14 @@ import (
 //	no lock           Wait for all voters, with a timeout per transaction (rules C7, L8).
 //	in tid order      Drop failed backends, and acknowledge or not (rule C8).
 //
-// With any other backend in sync, commits run one at a time. Each rule below ends with the history
-// that goes wrong without it; internal/commitmodel found those of L1 to L7. T1 and T2 are transactions, and B1
-// to B3 are backends.
+// With any other backend in sync, serial commits run one at a time. Each rule below ends with the
+// history that goes wrong without it. internal/commitmodel found those of L1 to L7, and of A8. T1
+// and T2 are transactions, and B1 to B3 are backends.
 //
 //   - L1: A backend's log has no gaps. A durable transaction implies that all which were started
 //     before it are durable. FinishStarter guarantees this, and since a vote holds the backend's
-//     commit lock, T2 can vote only after the finish of T1 has started. (B1 keeps only T2 and B2
-//     keeps both: the logs diverge.)
+//     commit lock, T2 can vote only after the finish of T1 has started. For a prepared transaction,
+//     rule A8 checks that. (B1 keeps only T2 and B2 keeps both: the logs diverge.)
 //   - L2: Transactions complete one at a time, in tid order, each once every listed backend has
 //     made it durable or has been dropped. Only then, and in that order, are they acknowledged,
 //     made visible and announced. (T2 is acknowledged, but T1, on which it is based, is lost. Or
@@ -74,6 +74,11 @@ import (
 //	2        1 3    3       2        2         2        2        761,238
 //	3        1 3    3       1        1         1        1        252,847
 //	3        2 3    3       1        1         2        1        855,096
+//
+// Nor did it with prepared and serial transactions mixed:
+//
+//	2        1 3    3       1        1         2        1        1,048,795
+//	3        2 3    3       0        0         2        1        1,133,155
 
 // pipeline orders commits.
 type pipeline struct {

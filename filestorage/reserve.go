@@ -73,12 +73,13 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 	return storage.Reservation{Rejected: rejected, Last: last, Release: func() { s.reserved.count.Add(-1) }}, nil
 }
 
-// pathCheckValidity is how long the votes of prepared transactions rely on an earlier checkPath.
+// pathCheckValidity is how long votes rely on an earlier checkPath while space is reserved.
 // It is about one fsync, during which the file can be removed unnoticed in any case.
 const pathCheckValidity = time.Millisecond
 
-// checkBeforeVote is checkFileIntact, except that prepared transactions share a recent check of the
-// path. The caller holds the commit lock.
+// checkBeforeVote is checkFileIntact, except that it shares a recent check of the path while space
+// is reserved: prepared transactions vote right after their Reserve. The caller holds the commit
+// lock.
 func (s *Storage) checkBeforeVote() error {
 	if s.reserved.count.Load() > 0 && time.Since(s.reserved.pathChecked) < pathCheckValidity {
 		return s.checkTail()

@@ -454,7 +454,7 @@ func (r *recentPublications) changedLocked(mark uint64, oid storage.OID, serial 
 
 // A publication is appended to all outboxes at once, so that every later reply follows it. But
 // writing to hundreds of sockets takes longer than a commit, so a single goroutine, the flusher,
-// does that in rounds. The first publication after an idle period is sent immediately. Later rounds
+// does that in rounds. The first round after an idle period starts immediately. Later rounds
 // contain pauses, which leave CPU time for commits and batch each client's invalidations. The
 // flusher exits after a round without new publications. A reply also flushes the publications that
 // are queued before it, so the rounds skip a client that is about to get one. They never skip

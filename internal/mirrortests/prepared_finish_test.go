@@ -131,6 +131,30 @@ func TestABacklogDoesNotRemoveASlowBackend(t *testing.T) {
 	})
 }
 
+// Rule L8: a failed recovery probes its source, on whose worker prepared transactions are queued.
+func TestAFailedRecoveryDoesNotFaultASourceForItsBacklog(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		p := newPreparing(t, 4)
+		p.Config.WriteQuorum, p.Config.StartQuorum = 2, 2
+		p.start()
+		target := p.disks[3]
+		target.beforeVotes(func() error { return syscall.EIO })
+		p.finish(p.stage(store(1)))
+		target.wrap.Store(nil)
+		target.unreadable.Store(true)
+		for _, r := range p.disks[:3] {
+			r.beforeVotes(delay(time.Second))
+		}
+		wait := p.startFinishes(20)
+		if err := p.m.Recover(t.Context(), "b4"); err == nil {
+			t.Error("an unreadable backend was recovered")
+		}
+		wait()
+		p.wantStates(raidstorage.StateInSync, raidstorage.StateInSync, raidstorage.StateInSync, raidstorage.StateFailed)
+	})
+}
+
 func TestAHungBackendDelaysAllPreparedTransactionsOnce(t *testing.T) {
 	withPreparing(t, 2, func(t *testing.T, p *preparing) {
 		resume := make(chan struct{})
@@ -164,6 +188,38 @@ func TestNothingIsPreparedOnUnequalLogs(t *testing.T) {
 	withPreparing(t, 2, func(t *testing.T, p *preparing) {
 		p.disks[1].ahead.Store(true)
 		p.prepare(false, store(1))
+	})
+}
+
+// Rule V2: a recovery does not truncate another program's transaction without an operator.
+func TestAForeignCommitAfterAPrepareIsNotTruncatedAutomatically(t *testing.T) {
+	withPreparing(t, 3, func(t *testing.T, p *preparing) {
+		txn := p.prepare(true, store(1))
+		time.Sleep(time.Second) // simulated time, for distinct tids
+		p.MustCommit(p.Disks[1].Another("another program"), 9, "foreign")
+		time.Sleep(time.Millisecond)
+		p.finish(txn)
+		p.WantInSync("b1", "b3")
+		mirrortest.WantErr[*raidstorage.DivergedError](t, "the recovery", p.m.Recover(t.Context(), "b2"))
+	})
+}
+
+func TestCommitsResumeAfterNoBackendCouldWriteAPreparedTransaction(t *testing.T) {
+	withPreparing(t, 3, func(t *testing.T, p *preparing) {
+		first, second := p.prepare(true, store(1)), p.prepare(true, store(2))
+		for _, r := range p.disks {
+			r.beforeVotes(func() error { return syscall.EIO })
+		}
+		for _, txn := range []raidstorage.Txn{first, second} {
+			if _, err := commitPrepared(t.Context(), txn); err == nil {
+				t.Error("a transaction was acknowledged without a replica")
+			}
+		}
+		for _, r := range p.disks {
+			r.wrap.Store(nil)
+		}
+		time.Sleep(10 * time.Minute) // simulated time, in which the backends are reopened and compared
+		p.finish(p.stage(store(1), store(2)))
 	})
 }
 
