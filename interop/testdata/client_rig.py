@@ -105,7 +105,9 @@ class Link:
         self.replacement = None  # if set, it is sent instead of the server's data
         if not held:
             self.flowing.set()
-        for pair in (client, server), (server, client):
+
+    def start(self):
+        for pair in self.sockets, self.sockets[::-1]:
             pair[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             threading.Thread(target=self.copy, args=pair, daemon=True).start()
 
@@ -164,7 +166,9 @@ class Relay:
                     self.refused += 1
                 else:
                     server = socket.create_connection(self.target)
-                    self.links.append(Link(client, server, self.hold_new, self.hold_after, self.defer))
+                    link = Link(client, server, self.hold_new, self.hold_after, self.defer)
+                    self.links.append(link)  # first, because a client that has connected expects it
+                    link.start()
 
     def close(self):
         self.listener.shutdown(socket.SHUT_RDWR)
