@@ -39,7 +39,7 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if err != nil {
 		return nil, err
 	}
-	return s.openBlobFile(path, oid, serial)
+	return s.openBlobFile(ctx, path, oid, serial)
 }
 
 // BlobFolder returns the directory for the blobs of oid, whether or not it exists. Programs
@@ -66,7 +66,7 @@ func (s *Storage) BlobPath(ctx context.Context, oid storage.OID, serial storage.
 	}
 	// Check the file first, which is cheaper than finding the revision.
 	path := s.blobs.file(oid, serial)
-	if _, err := os.Lstat(path); err != nil {
+	if err := s.findBlobFile(ctx, path); err != nil {
 		return "", s.blobError(err, oid, serial)
 	}
 	found, err := s.hasRevision(ctx, oid, serial)
@@ -97,7 +97,7 @@ func (s *Storage) hasRevision(ctx context.Context, oid storage.OID, serial stora
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	for {
-		pos, v, err := s.locate(oid, sc)
+		pos, v, err := s.locate(ctx, oid, sc)
 		if err != nil {
 			return false, err
 		}
@@ -122,10 +122,19 @@ func (v *view) hasRevision(ctx context.Context, oid storage.OID, pos int64, seri
 	return false, nil
 }
 
-func (s *Storage) openBlobFile(path string, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
-	f, err := os.Open(path)
+// findBlobFile returns the error of looking up path in the blob directory.
+func (s *Storage) findBlobFile(ctx context.Context, path string) error {
+	_, err := onBlobDisk(ctx, s, func() (os.FileInfo, error) { return os.Lstat(path) }, nil)
+	return err
+}
+
+func (s *Storage) openBlobFile(ctx context.Context, path string, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	f, err := onBlobDisk(ctx, s, func() (*os.File, error) { return os.Open(path) }, func(late *os.File) { _ = late.Close() })
 	if err != nil {
 		return nil, s.blobError(err, oid, serial)
+	}
+	if timeout := s.readTimeout(); timeout > 0 {
+		return s.blobDisk.Reader(context.Background(), timeout, f), nil // the reader outlives ctx
 	}
 	return f, nil
 }
@@ -140,18 +149,29 @@ func (s *Storage) blobError(err error, oid storage.OID, serial storage.TID) erro
 // attachBlob sets rec.OpenBlob if the record has a blob file or is of the blob class. In the second
 // case a missing file causes an error when it is opened, so that a copy cannot silently drop the
 // blob.
-func (s *Storage) attachBlob(rec *storage.Record, known *blobFilter) error {
+func (s *Storage) attachBlob(ctx context.Context, rec *storage.Record, known *blobFilter) error {
 	if s.blobs == nil || rec.Data == nil {
 		return nil
 	}
 	isBlob := pickleref.IsBlob(rec.Data)
-	if !isBlob && !known.mayHave(rec.OID) {
-		return nil
+	if !isBlob && known != nil {
+		if !known.covers(rec.OID) {
+			// The call may be abandoned, so it must not change the filter.
+			dir, oid := known.dir, rec.OID
+			r, err := onBlobDisk(ctx, s, func() (oidRange, error) { return dir.readRange(oid), nil }, nil)
+			if err != nil {
+				return s.ioError("list blobs", err)
+			}
+			known.remember(oid, r)
+		}
+		if known.excludes(rec.OID) {
+			return nil
+		}
 	}
 	oid, tid := rec.OID, rec.TID
 	path := s.blobs.file(oid, tid)
 	if !isBlob {
-		if _, err := os.Lstat(path); err != nil {
+		if err := s.findBlobFile(ctx, path); err != nil {
 			if isMissing(err) {
 				return nil
 			}
@@ -163,7 +183,7 @@ func (s *Storage) attachBlob(rec *storage.Record, known *blobFilter) error {
 			return nil, err
 		}
 		defer s.calls.Done()
-		return s.openBlobFile(path, oid, tid)
+		return s.openBlobFile(ctx, path, oid, tid)
 	}
 	return nil
 }
@@ -192,30 +212,58 @@ func (b *blobFilter) mayHave(oid storage.OID) bool {
 	if b == nil {
 		return true
 	}
-	bitmap, known := b.ranges[oid>>8]
-	if !known {
-		entries, err := os.ReadDir(filepath.Dir(filepath.Join(b.dir.path, b.dir.oidDir(oid))))
-		if ignoreMissing(err) != nil {
-			return true // the file lookup reports the error
-		}
-		if err != nil && !b.dir.isPresent() {
-			return true // not cached, because the directory may return
-		}
-		if len(entries) > 0 {
-			bitmap = new([256 / 8]byte)
-		}
-		for _, e := range entries {
-			if low, ok := parseShortHex(e.Name()); ok && low <= 0xff {
-				bitmap[low/8] |= 1 << (low % 8)
-			}
-		}
-		if len(b.ranges) >= maxFilterRanges {
-			clear(b.ranges)
-		}
-		b.ranges[oid>>8] = bitmap
+	if !b.covers(oid) {
+		b.remember(oid, b.dir.readRange(oid))
 	}
+	return !b.excludes(oid)
+}
+
+// covers reports whether the range of oid has been read.
+func (b *blobFilter) covers(oid storage.OID) bool {
+	_, known := b.ranges[oid>>8]
+	return known
+}
+
+// excludes reports whether oid is known to have no blobs.
+func (b *blobFilter) excludes(oid storage.OID) bool {
+	bitmap, known := b.ranges[oid>>8]
 	low := byte(oid)
-	return bitmap != nil && bitmap[low/8]&(1<<(low%8)) != 0
+	return known && (bitmap == nil || bitmap[low/8]&(1<<(low%8)) == 0)
+}
+
+// remember caches r, the range of oid, if it is valid.
+func (b *blobFilter) remember(oid storage.OID, r oidRange) {
+	if !r.valid {
+		return
+	}
+	if len(b.ranges) >= maxFilterRanges {
+		clear(b.ranges)
+	}
+	b.ranges[oid>>8] = r.bitmap
+}
+
+// oidRange lists which of 256 consecutive oids have a directory.
+type oidRange struct {
+	bitmap *[256 / 8]byte // nil if none has
+	valid  bool
+}
+
+// readRange reads the range of oid. If that fails, the lookup of a file reports the error.
+func (d *blobDir) readRange(oid storage.OID) oidRange {
+	entries, err := os.ReadDir(filepath.Dir(filepath.Join(d.path, d.oidDir(oid))))
+	if ignoreMissing(err) != nil || err != nil && !d.isPresent() { // the directory may return
+		return oidRange{}
+	}
+	r := oidRange{valid: true}
+	if len(entries) > 0 {
+		r.bitmap = new([256 / 8]byte)
+	}
+	for _, e := range entries {
+		if low, ok := parseShortHex(e.Name()); ok && low <= 0xff {
+			r.bitmap[low/8] |= 1 << (low % 8)
+		}
+	}
+	return r
 }
 
 // add records that oid is about to get a directory.

@@ -101,14 +101,12 @@ func (s *Storage) Prove(ctx context.Context, tid storage.TID, with *storage.Reco
 		return storage.ProofNone, err
 	}
 	defer r.close()
-	r.unmapped = true
 	pos, err := r.find(tid)
 	if err != nil || pos >= r.end {
 		return storage.ProofNone, err
 	}
 	proof := storage.ProofNone
 	err = r.step(func() (*defect, error) {
-		proof = storage.ProofNone
 		h, bad, err := r.w.header(pos)
 		if bad != nil || err != nil || h.tid != tid {
 			return bad, err

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
-	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -102,18 +101,6 @@ func (f *FailingFile) Sync() error {
 
 // SaveIndexNow saves the index as the background saver would.
 func SaveIndexNow(s *Storage) (int64, error) { return s.saveSnapshot() }
-
-// Mapped reports whether the storage reads through a mapping.
-func Mapped(s *Storage) bool { return s.f.mapped.Load() != nil }
-
-// ShortenMapping makes the mapping end at size.
-func ShortenMapping(s *Storage, size int) {
-	b, err := osfile.Map(s.f.file.(diskFile).File, int64(size))
-	if err == nil {
-		s.f.maps = append(s.f.maps, b)
-		s.f.mapped.Store(&b)
-	}
-}
 
 // Queued returns how many transactions wait for the disk.
 func Queued(s *Storage) int {

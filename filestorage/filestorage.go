@@ -33,6 +33,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
@@ -113,6 +114,10 @@ type Storage struct {
 	lock     *os.File // nil if read-only
 	blobs    *blobDir // nil if there is no blob directory
 	repaired *Repair
+
+	// For reads; see read_disk.go.
+	disk, blobDisk *diskguard.Guard
+	readTimeout    func() time.Duration // returns 0 if there is none
 
 	// commit is the commit lock, held from a transaction's vote to its finish or abort. Like the
 	// other locks that are held across I/O, it is a channel with one slot.
@@ -291,6 +296,9 @@ func (s *Storage) Close() error {
 	for src := range s.replaced {
 		src.wait()
 	}
+	// A mirror limits the storages that are still closing, and thereby the abandoned reads.
+	s.disk.Wait()
+	s.blobDisk.Wait()
 	// From here on, Close has exclusive access, because all calls are refused.
 	defer close(s.done)
 	s.closeErr = s.release()

@@ -95,7 +95,6 @@ func (s *Storage) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.f.extend(end)
 	s.f.setOrder(sc.order)
 	sc.index.Sort()
 	s.mu.Lock()

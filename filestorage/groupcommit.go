@@ -86,7 +86,6 @@ func (s *Storage) enqueue(p *pending) (wait *pending, err error) {
 	for i := range p.records {
 		p.records[i].body = payload{} // already written
 	}
-	s.f.extend(p.next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.writableLocked(); err != nil {
@@ -276,7 +275,6 @@ func (s *Storage) commitUnsynced(p *pending) error {
 		s.fail("transaction finish failed", err)
 		return err
 	}
-	s.f.extend(p.next)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.publishLocked(p)

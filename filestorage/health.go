@@ -65,10 +65,22 @@ func (s *Storage) Check(ctx context.Context) error {
 	if err := s.probeDisk(); err != nil {
 		return s.ioError("check", err)
 	}
-	if s.blobs != nil && !s.blobs.isPresent() {
+	if s.blobs != nil {
+		return s.probeBlobDisk()
+	}
+	return nil
+}
+
+// probeBlobDisk checks that the blob directory is present, and that its disk responds and is writable.
+func (s *Storage) probeBlobDisk() error {
+	if !s.blobs.isPresent() {
 		return fmt.Errorf("storage %s: the blob directory %s is missing or its disk is not mounted", s.path, s.blobs.path)
 	}
-	if s.blobs != nil && !s.readOnly && osfile.OnReadOnlyDisk(filepath.Join(s.blobs.path, blobdir.Marker)) {
+	marker := filepath.Join(s.blobs.path, blobdir.Marker)
+	if _, err := osfile.ReadUncached(marker, 1); errors.Is(err, syscall.EIO) { // an old directory has no marker
+		return s.ioError("check", err)
+	}
+	if !s.readOnly && osfile.OnReadOnlyDisk(marker) {
 		return s.ioError("check", &fs.PathError{Op: "write", Path: s.blobs.path, Err: syscall.EROFS})
 	}
 	return nil
@@ -118,10 +130,7 @@ func (s *Storage) tailIntact() (bool, error) {
 		src, truncations := s.pinLocked(), s.truncations.Load()
 		end, last := s.lastLocked()
 		s.mu.Unlock()
-		ends, err := endsWith(peeker{src}, end, last)
-		if !ends { // only system calls can prove that
-			ends, err = endsWith(src.file, end, last)
-		}
+		ends, err := endsWith(src.file, end, last)
 		s.mu.RLock()
 		moved := s.f != src || s.truncations.Load() != truncations // by a pack or TruncateAfter
 		s.mu.RUnlock()

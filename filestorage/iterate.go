@@ -8,8 +8,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -26,7 +24,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 			return
 		}
 		defer r.close()
-		r.verify, r.alias = seal.IsVerifying(ctx), s.readOnly && loadhint.IsMapped(ctx)
+		r.verify = seal.IsVerifying(ctx)
 		pos, err := r.find(from)
 		for err == nil && pos < r.end {
 			var txn *storage.Transaction
@@ -46,8 +44,6 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 // logReader reads the transactions that were published when it was created. It is not safe for
 // concurrent use. Storage.Close waits for its current step, but not for the reader itself.
 type logReader struct {
-	s   *Storage
-	ctx context.Context // of the single call that the reader serves
 	view
 	last     storage.TID
 	deferred []deferredStatus
@@ -56,9 +52,7 @@ type logReader struct {
 	batch    []storage.Record // reused by readBatch
 	slab     []byte           // memory for the data of the next small records
 	blobs    *blobFilter
-	unmapped bool // whether to bypass the memory mapping
 	verify   bool // whether to verify checksums
-	alias    bool // whether record data may be part of the mapping
 	seekGen  int  // generation for seekIndex.add
 	noted    [2]int64
 }
@@ -87,10 +81,10 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 		return nil, storage.ErrClosed
 	}
 	src := s.pinLocked()
-	v := s.viewLocked()
+	v, f := s.viewLocked(ctx), s.scanner(ctx, src)
 	return &logReader{
-		s: s, ctx: ctx, view: v, last: s.last, deferred: s.deferred,
-		w: window{r: src.file, end: v.end}, tail: window{r: src.file, end: v.end, back: true},
+		view: v, last: s.last, deferred: s.deferred,
+		w: window{r: f, end: v.end, grows: true}, tail: window{r: f, end: v.end, grows: true, back: true},
 		blobs: newBlobFilter(s.blobs), seekGen: src.seeks.generation(),
 	}, nil
 }
@@ -98,7 +92,7 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 func (r *logReader) close() { r.s.unpin(r.src) }
 
 // step runs read, a short operation on the file, unless the storage is closed or truncated or the
-// context is done. It may run read twice.
+// context is done.
 func (r *logReader) step(read func() (*defect, error)) error {
 	if err := r.ctx.Err(); err != nil {
 		return err
@@ -107,30 +101,13 @@ func (r *logReader) step(read func() (*defect, error)) error {
 		return err
 	}
 	defer r.s.calls.Done()
-	bad, err := r.mapped(read)
+	bad, err := read()
 	if r.s.truncations.Load() != r.truncations {
 		r.s.mu.RLock()
 		defer r.s.mu.RUnlock()
 		return &storage.TIDOrderError{TID: r.last, Last: r.s.last}
 	}
 	return r.s.readError(bad, err)
-}
-
-// mapped runs read on the memory mapping if there is one, which avoids a copy and saves a fifth of
-// the time. After any failure it runs read again with system calls, whose results are reliable.
-func (r *logReader) mapped(read func() (*defect, error)) (*defect, error) {
-	if m := r.src.mapped.Load(); m != nil && !r.unmapped {
-		r.w.m = (*m)[:min(int64(len(*m)), r.end)]
-		r.tail.m = r.w.m
-		var bad *defect
-		var err error
-		ok := osfile.GuardFaults(func() { bad, err = read() })
-		if r.w.m, r.tail.m = nil, nil; ok && bad == nil && err == nil {
-			return nil, nil
-		}
-		r.unmapped = true
-	}
-	return read()
 }
 
 // header reads the header of the transaction at pos.
@@ -215,7 +192,7 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 				return &defect{pos: pos, tid: h.tid, reason: "the transaction fails its checksum"}, nil
 			}
 		}
-		return r.checkMapped(h)
+		return nil, nil
 	})
 	if err != nil {
 		return nil, 0, err
@@ -240,7 +217,7 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 			var err error
 			batch, pos, err = r.readBatch(batch[:0], pos, h)
 			for i := range batch {
-				if err := r.s.attachBlob(&batch[i], r.blobs); err != nil {
+				if err := r.s.attachBlob(r.ctx, &batch[i], r.blobs); err != nil {
 					yield(storage.Record{}, err)
 					return
 				}
@@ -271,9 +248,7 @@ const (
 // readBatch appends some of the records from pos on to batch, and returns the position of the next
 // one. After an error, batch holds the records that precede it.
 func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([]storage.Record, int64, error) {
-	have, from := len(batch), pos
 	err := r.step(func() (*defect, error) {
-		batch, pos = batch[:have], from
 		for start := pos; pos < h.end() && pos-start < batchBytes && len(batch) < batchRecords; {
 			rec, bad, err := r.w.record(pos, h)
 			if bad != nil || err != nil {
@@ -285,7 +260,7 @@ func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([
 			}
 			batch, pos = append(batch, out), rec.next()
 		}
-		return r.checkMapped(h)
+		return nil, nil
 	})
 	if _, cut := errors.AsType[*storage.TIDOrderError](err); cut {
 		batch = batch[:0] // they may belong to a different transaction
@@ -293,25 +268,9 @@ func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([
 	return batch, pos, err
 }
 
-// checkMapped returns a defect if what was read from the mapping for the transaction h may be
-// wrong. After a truncation, the rest of the last page reads as zeros. The data is valid if the
-// trailer is still intact afterwards.
-func (r *logReader) checkMapped(h txnHeader) (*defect, error) {
-	if r.w.m == nil {
-		return nil, nil
-	}
-	return r.w.trailer(h)
-}
-
 // fill reads the data of rec into out.
 func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 	switch {
-	case r.alias && rec.size > 0 && rec.next() <= int64(len(r.w.m)):
-		out.Data = slices.Clip(r.w.m[rec.data():rec.next()])
-		return nil
-	case rec.size > slabSize/4 && rec.next() <= int64(len(r.w.m)):
-		out.Data = slices.Clip(append([]byte(nil), r.w.m[rec.data():rec.next()]...)) // avoids zeroing
-		return nil
 	case rec.size > slabSize/4:
 		out.Data = make([]byte, rec.size)
 		return r.w.read(out.Data, rec.data())
@@ -325,7 +284,7 @@ func (r *logReader) fill(out *storage.Record, rec recordHeader) error {
 	case rec.back != 0:
 		sc := r.s.scratch()
 		defer r.s.scratches.Put(sc)
-		return r.resolveBack(r.ctx, out, rec, r.bufferOf(sc))
+		return r.resolveBack(r.ctx, out, rec, sc.buf)
 	}
 	return nil
 }

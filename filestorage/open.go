@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
@@ -47,6 +48,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		}
 	}
 	s := newStorage(path, opts)
+	s.readTimeout = diskguard.TimeoutOf(ctx)
 	if !opts.ReadOnly {
 		if s.lock, err = lockFile(path+lockSuffix, path); err != nil {
 			return nil, err
@@ -98,6 +100,7 @@ func newStorage(path string, opts Options) *Storage {
 		saveAfter: opts.SaveIndexAfter, saveDue: make(chan struct{}, 1), renaming: make(chan struct{}, 1),
 		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[storage.OID]int64),
 		index: oidindex.New(), end: magicLen, tail: magicLen,
+		disk: diskguard.New(path), blobDisk: diskguard.New(opts.BlobDir), readTimeout: diskguard.NoTimeout,
 	}
 	if s.clock == nil {
 		s.clock = time.Now
@@ -231,7 +234,6 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	}
 	s.tail, s.tailTID = s.end, s.last
 	s.f.setOrder(sc.order)
-	s.f.extend(s.end)
 	if s.last > storage.MaxGivenTID {
 		s.log.Error("commits are impossible: the last transaction id is too large", "hint", `run "zeoraid fs recover" to write a copy that accepts commits`, "backend", s.path, "tid", s.last)
 	} else if now := storage.TIDFromTime(s.clock()); s.last > now {

@@ -110,7 +110,7 @@ type packer struct {
 	decided     bool
 	finding     bool        // whether the run only finds garbage
 	src         *source     // the file being packed
-	f           io.ReaderAt // reads src without the mapping
+	f           io.ReaderAt // reads src
 	truncations uint64      // Storage.truncations at the start
 	last        storage.TID
 	end         int64  // end of the known part of the file
@@ -174,7 +174,7 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 		s: s, ctx: ctx, through: opts.Through, gc: opts.GC && !opts.Decided, garbage: opts.Garbage, decided: opts.Decided, src: s.pinLocked(), truncations: s.truncations.Load(), last: s.last,
 		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx),
 	}
-	p.f = p.src.file // long reads are no faster through a mapping
+	p.f = p.src.file
 	p.w = window{r: p.f, buf: make([]byte, packBuffer)}
 	p.earlier = window{r: p.f}
 	p.grow(s.stableEndLocked())

@@ -2,7 +2,7 @@ package filestorage
 
 import (
 	"context"
-	"encoding/binary"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -23,16 +23,7 @@ type view struct {
 	src         *source
 	end         int64
 	truncations uint64
-	wait        loadhint.Wait
-}
-
-// peek is [source.peek], unless the read must avoid the mapping.
-func (v *view) peek(b []byte, off int64) (n int, certain bool, err error) {
-	if v.wait == loadhint.WaitInSyscall {
-		n, err = v.src.ReadAt(b, off)
-		return n, true, err
-	}
-	return v.src.peek(b, off)
+	ctx         context.Context // of the single read that the view serves; nil in a commit, which reads directly
 }
 
 // LoadBefore returns the last revision of oid written before the given tid. It implements
@@ -44,11 +35,10 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	for {
-		pos, v, err := s.locate(oid, sc)
+		pos, v, err := s.locate(ctx, oid, sc)
 		if err != nil {
 			return storage.Revision{}, err
 		}
-		v.wait = loadhint.WaitOf(ctx)
 		rev, err := v.revisionBefore(ctx, oid, pos, before, sc)
 		if !v.leave(sc) {
 			return rev, err
@@ -57,21 +47,21 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 }
 
 // locate begins a read and returns the position of oid's current record.
-func (s *Storage) locate(oid storage.OID, sc *scratch) (int64, view, error) {
+func (s *Storage) locate(ctx context.Context, oid storage.OID, sc *scratch) (int64, view, error) {
 	s.mu.RLock()
 	if s.closed {
 		s.mu.RUnlock()
 		return 0, view{}, storage.ErrClosed
 	}
-	v := s.viewLocked()
+	v := s.viewLocked(ctx)
 	v.src.calls[sc.shard].Add(1)
 	pos := s.index.Get(oid)
 	s.mu.RUnlock()
 	return pos, v, nil
 }
 
-func (s *Storage) viewLocked() view {
-	return view{s: s, src: s.f, end: s.end, truncations: s.truncations.Load()}
+func (s *Storage) viewLocked(ctx context.Context) view {
+	return view{s: s, src: s.f, end: s.end, truncations: s.truncations.Load(), ctx: ctx}
 }
 
 // leave ends a read. It returns true if the file was truncated meanwhile, in which case the read
@@ -87,7 +77,7 @@ func (v *view) revisionBefore(ctx context.Context, oid storage.OID, pos int64, b
 	if pos == 0 {
 		return storage.Revision{}, &storage.NotFoundError{OID: oid}
 	}
-	buf := v.bufferOf(sc)
+	buf := sc.buf
 	var next storage.TID
 	for {
 		h, b, err := v.recordAt(pos, v.end, oid, buf)
@@ -114,15 +104,6 @@ func (v *view) revisionBefore(ctx context.Context, oid storage.OID, pos int64, b
 	}
 }
 
-// bufferOf returns the part of sc.buf to read a record into. With a mapping, only the header is
-// read first, because the data can be copied directly.
-func (v *view) bufferOf(sc *scratch) []byte {
-	if v.src.mapped.Load() != nil {
-		return sc.buf[:maxRecordHeaderLen]
-	}
-	return sc.buf
-}
-
 // recordAt reads the record of oid at pos, which must end at or before end. It also returns as much
 // of the data as fits into buf.
 func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHeader, []byte, error) {
@@ -130,16 +111,9 @@ func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHead
 		return recordHeader{}, nil, v.s.corrupt(&defect{pos: pos, oid: oid, reason: "record pointer is beyond the end of the file"})
 	}
 	b := buf[:min(int64(len(buf)), end-pos)]
-	if err := v.mayRead(pos, int64(len(b))); err != nil {
-		return recordHeader{}, nil, err
-	}
-	n, certain, err := v.peek(b, pos)
-	if err == nil && !certain && getSize(b) == 0 {
-		// Rare: the record has no data, or the file was truncated before the size field.
-		n, err = v.src.ReadAt(b, pos)
-	}
+	n, err := v.ReadAt(b, pos)
 	if n < recordHeaderLen {
-		return recordHeader{}, nil, v.s.ioError("read", osfile.ShortRead(err))
+		return recordHeader{}, nil, v.readFailed(err)
 	}
 	h, bad := parseRecordHeader(b[:n], pos, end)
 	if bad == nil && h.oid != oid {
@@ -151,8 +125,6 @@ func (v *view) recordAt(pos, end int64, oid storage.OID, buf []byte) (recordHead
 	return h, b[recordHeaderLen:n], nil
 }
 
-func getSize(header []byte) uint64 { return binary.BigEndian.Uint64(header[recordHeaderLen-8:]) }
-
 // dataOf returns a copy of the data of the record h, or nil for a deletion. b is the start of the
 // data, as recordAt left it in buf.
 func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byte, error) {
@@ -160,26 +132,26 @@ func (v *view) dataOf(ctx context.Context, h recordHeader, b, buf []byte) ([]byt
 	if err != nil || h.size == 0 {
 		return nil, err
 	}
-	if err := v.mayRead(h.data(), h.size); err != nil {
-		return nil, err
-	}
-	var data []byte
 	if int64(len(b)) >= h.size {
-		data = slices.Clip(append([]byte(nil), b[:h.size]...)) // avoids zeroing
-	} else {
-		data = make([]byte, h.size)
-		n := copy(data, b)
-		if m, _, err := v.peek(data[n:], h.data()+int64(n)); n+m < len(data) {
-			return nil, v.s.ioError("read", osfile.ShortRead(err))
-		}
+		return slices.Clip(append([]byte(nil), b[:h.size]...)), nil // avoids zeroing
 	}
-	// No pickle ends with a zero, but the mapping of a truncated file does.
-	if data[len(data)-1] == 0 {
-		if err := osfile.ReadFull(v.src, data, h.data()); err != nil {
-			return nil, v.s.ioError("read", err)
-		}
+	if h.size > maxOptionalSize && loadhint.IsOptional(ctx) {
+		return nil, loadhint.ErrWouldWait
+	}
+	data := make([]byte, h.size)
+	n := copy(data, b)
+	if m, err := v.ReadAt(data[n:], h.data()+int64(n)); n+m < len(data) {
+		return nil, v.readFailed(err)
 	}
 	return data, nil
+}
+
+// readFailed returns the error for a read that returned too few bytes.
+func (v *view) readFailed(err error) error {
+	if errors.Is(err, loadhint.ErrWouldWait) {
+		return err // frequent, so it is not formatted
+	}
+	return v.s.ioError("read", osfile.ShortRead(err))
 }
 
 // bytesAt returns the data of the record h, or nil for a deletion.
@@ -227,7 +199,7 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 			for _, oid := range oids {
 				rec, err := s.current(ctx, oid)
 				if err == nil {
-					err = s.attachBlob(&rec, known.of(&rec))
+					err = s.attachBlob(ctx, &rec, known.of(&rec))
 				}
 				if err != nil {
 					yield(storage.Record{}, err)
@@ -306,7 +278,7 @@ func (s *Storage) current(ctx context.Context, oid storage.OID) (storage.Record,
 		if err := ctx.Err(); err != nil {
 			return storage.Record{}, err
 		}
-		pos, v, err := s.locate(oid, sc)
+		pos, v, err := s.locate(ctx, oid, sc)
 		if err != nil {
 			return storage.Record{}, err
 		}
@@ -323,7 +295,7 @@ func (v *view) export(ctx context.Context, oid storage.OID, pos int64, sc *scrat
 	if pos == 0 {
 		return rec, nil
 	}
-	buf := v.bufferOf(sc)
+	buf := sc.buf
 	h, b, err := v.recordAt(pos, v.end, oid, buf)
 	if err != nil {
 		return rec, err
@@ -362,7 +334,7 @@ func (s *Storage) History(ctx context.Context, oid storage.OID, limit int) ([]st
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	for {
-		pos, v, err := s.locate(oid, sc)
+		pos, v, err := s.locate(ctx, oid, sc)
 		if err != nil {
 			return nil, err
 		}
@@ -377,7 +349,7 @@ func (v *view) history(ctx context.Context, oid storage.OID, pos int64, limit in
 	if pos == 0 {
 		return nil, &storage.NotFoundError{OID: oid}
 	}
-	buf := v.bufferOf(sc)
+	buf := sc.buf
 	infos := make([]storage.TxnInfo, 0, min(limit, 16))
 	for pos != 0 && len(infos) < limit {
 		if err := ctx.Err(); err != nil {
@@ -413,7 +385,7 @@ func (v *view) metaAt(pos int64) (storage.Meta, error) {
 }
 
 func (v *view) rawMeta(pos int64) (storage.Meta, error) {
-	w := &window{r: v.src, end: v.end, buf: make([]byte, metaWindow)}
+	w := &window{r: v, end: v.end, buf: make([]byte, metaWindow)}
 	h, bad, err := w.header(pos)
 	if err := v.s.readError(bad, err); err != nil {
 		return storage.Meta{}, err

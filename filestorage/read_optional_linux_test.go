@@ -29,12 +29,11 @@ func TestOptionalLoadDoesNotWaitForTheDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	mapping, err := osfile.Map(f, 8<<20)
-	if err = errors.Join(err, f.Sync(), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)); err != nil {
+	if err = errors.Join(f.Sync(), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)); err != nil {
 		t.Fatal(err)
 	}
-	defer osfile.Unmap(mapping)
-	evicted := !osfile.Resident(mapping, 7<<20, 1) // a file system in memory evicts nothing
+	cached, err := osfile.NewCacheReader(f).Read(make([]byte, 1), 7<<20)
+	evicted := !cached && err == nil // a file system in memory evicts nothing
 	t.Log("evicted:", evicted)
 
 	optional := loadhint.Optional(t.Context())

@@ -136,14 +136,13 @@ func (s *Storage) beginRepair(ctx context.Context) (end func(), err error) {
 }
 
 // findRecord returns the last record of oid in transaction tid, or a *storage.NotFoundError. It
-// uses neither the index nor the mapping.
+// does not use the index.
 func (s *Storage) findRecord(ctx context.Context, oid storage.OID, tid storage.TID) (recordHeader, error) {
 	r, err := s.newLogReader(ctx)
 	if err != nil {
 		return recordHeader{}, err
 	}
 	defer r.close()
-	r.unmapped = true
 	found, err := r.findRecord(oid, tid)
 	if err == nil && found.pos == 0 {
 		err = &storage.NotFoundError{OID: oid, Serial: tid}

@@ -1,7 +1,6 @@
 package filestorage
 
 import (
-	"errors"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -11,22 +10,13 @@ import (
 
 // source is a data file that readers use: the current Data.fs, or a replaced one that a reader
 // still needs.
-//
-// Small reads copy from a memory mapping, which avoids a system call that takes two thirds of the
-// time of a load. The mapping extends beyond the end of the file, so that growth rarely requires a
-// new one; nothing beyond the end is read. If the platform cannot map files or a page is
-// unreadable, the read falls back to a system call, which also returns the real error.
 type source struct {
 	file
-	mapped    atomic.Pointer[[]byte] // newest element of maps
-	growing   sync.Mutex             // guards maps and mapFailed
-	maps      [][]byte               // kept until close, because readers may use old mappings
-	mapFailed bool
-	resident  atomic.Pointer[residentPages] // created by the first optional load
-	identity  atomic.Pointer[os.FileInfo]   // for os.SameFile; set by the first pathMatches
-	syncer    osfile.Syncer
-	seeks     seekIndex
-	order     atomic.Pointer[tidOrder] // nil if all tids increase
+	cache    *osfile.CacheReader         // nil unless file is a diskFile
+	identity atomic.Pointer[os.FileInfo] // for os.SameFile; set by the first pathMatches
+	syncer   osfile.Syncer
+	seeks    seekIndex
+	order    atomic.Pointer[tidOrder] // nil if all tids increase
 
 	// calls counts the reads in progress. It is sharded to avoid contention between processors.
 	calls [shards]shard
@@ -42,56 +32,6 @@ type shard struct {
 	_ [112]byte // prevents false sharing
 }
 
-// mapAhead is the minimum distance that a mapping extends beyond the end of the file. It uses
-// address space, not memory.
-const mapAhead = 1 << 30
-
-// extend makes the mapping cover the file up to end, if possible.
-func (src *source) extend(end int64) {
-	f, ok := src.file.(diskFile)
-	if m := src.mapped.Load(); !ok || m != nil && int64(len(*m)) >= end {
-		return
-	}
-	src.growing.Lock()
-	defer src.growing.Unlock()
-	if m := src.mapped.Load(); src.mapFailed || m != nil && int64(len(*m)) >= end {
-		return
-	}
-	b, err := osfile.Map(f.File, max(2*end, end+mapAhead))
-	if err != nil {
-		src.mapFailed = true
-		return
-	}
-	src.maps = append(src.maps, b)
-	src.mapped.Store(&b)
-}
-
-// peek is like ReadAt for data before the end of the last transaction. If certain is false, zero
-// bytes may be artifacts of a truncated mapping.
-func (src *source) peek(b []byte, off int64) (n int, certain bool, err error) {
-	m := src.mapped.Load()
-	if m != nil && off >= 0 && off <= int64(len(*m)-len(b)) && copyMapped(b, (*m)[off:]) {
-		return len(b), false, nil
-	}
-	n, err = src.ReadAt(b, off)
-	return n, true, err
-}
-
-// peeker reads with peek, for a caller that treats zero bytes as uncertain.
-type peeker struct{ src *source }
-
-func (p peeker) ReadAt(b []byte, off int64) (int, error) {
-	n, _, err := p.src.peek(b, off)
-	return n, err
-}
-
-// copyMapped fills dst from a mapping. It returns false if a page is unreadable because of a disk
-// error or a truncation. The remainder of a truncated file's last page reads as zeros without an
-// error.
-func copyMapped(dst, mapped []byte) (ok bool) {
-	return osfile.GuardFaults(func() { copy(dst, mapped[:len(dst)]) })
-}
-
 // syncAsync is like Sync, but leaves the thread to other goroutines while it waits.
 func (src *source) syncAsync() error {
 	if f, ok := src.file.(diskFile); ok {
@@ -100,16 +40,10 @@ func (src *source) syncAsync() error {
 	return src.Sync()
 }
 
-// close unmaps and closes the file, which must no longer be in use.
+// close closes the file, which must no longer be in use.
 func (src *source) close() error {
 	src.syncer.Close()
-	src.mapped.Store(nil)
-	var errs []error
-	for _, m := range src.maps {
-		errs = append(errs, osfile.Unmap(m))
-	}
-	src.maps = nil
-	return errors.Join(append(errs, src.file.Close())...)
+	return src.file.Close()
 }
 
 // wait waits for the reads in progress. No new read may begin.
@@ -167,7 +101,6 @@ func (s *Storage) replace(next *source, take func()) {
 	s.f, old.retired = next, true
 	s.writer = newOffsetWriter(next)
 	take()
-	s.f.extend(s.end)
 	unused := old.pins == 0
 	if !unused {
 		s.replaced[old] = struct{}{}
@@ -181,4 +114,10 @@ func (s *Storage) replace(next *source, take func()) {
 	}
 }
 
-func newSource(f file) *source { return &source{file: f} }
+func newSource(f file) *source {
+	src := &source{file: f}
+	if f, ok := f.(diskFile); ok {
+		src.cache = osfile.NewCacheReader(f.File)
+	}
+	return src
+}

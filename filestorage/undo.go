@@ -228,7 +228,7 @@ func (r *logReader) info(h txnHeader) (info storage.TxnInfo, err error) {
 			return nil, err
 		}
 		info.Status = h.status
-		return r.checkMapped(h)
+		return nil, nil
 	})
 	info.Size = h.length - int64(h.extLen-len(info.Extension)) // without the footer, to match other replicas
 	return info, err

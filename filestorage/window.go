@@ -11,22 +11,24 @@ import (
 
 // window reads a file through a sliding buffer. It is not safe for concurrent use.
 type window struct {
-	r    io.ReaderAt
-	end  int64 // limit of all reads
-	back bool  // whether to buffer the bytes before a read, for reading backwards
-	buf  []byte
-	off  int64 // file offset of buf[:n]
-	n    int
-	m    []byte // if not nil, a mapping of the file up to at most end, used instead of r
+	r     io.ReaderAt
+	end   int64 // limit of all reads
+	back  bool  // whether to buffer the bytes before a read, for reading backwards
+	buf   []byte
+	off   int64 // file offset of buf[:n]
+	n     int
+	grows bool // whether the buffer starts small, for a reader that may need only one transaction
 }
 
-const windowSize = 64 << 10
+const (
+	windowSize = 64 << 10
+	// The sizes of a window that grows.
+	minWindowSize = 4 << 10
+	maxWindowSize = 256 << 10
+)
 
 // at returns n bytes at off, valid until the next call.
 func (w *window) at(off int64, n int) ([]byte, error) {
-	if off >= 0 && off <= int64(len(w.m)-n) {
-		return w.m[off:][:n:n], nil
-	}
 	if off < w.off || off+int64(n) > w.off+int64(w.n) {
 		if err := w.fill(off, n); err != nil {
 			return nil, err
@@ -37,10 +39,6 @@ func (w *window) at(off int64, n int) ([]byte, error) {
 
 // read fills b from offset off. Large reads bypass the buffer.
 func (w *window) read(b []byte, off int64) error {
-	if off >= 0 && off <= int64(len(w.m)-len(b)) {
-		copy(b, w.m[off:])
-		return nil
-	}
 	if off >= w.off && off < w.off+int64(w.n) {
 		n := copy(b, w.buf[off-w.off:w.n])
 		b, off = b[n:], off+int64(n)
@@ -60,7 +58,9 @@ func (w *window) fill(off int64, n int) error {
 	if off < 0 || off+int64(n) > w.end {
 		return io.ErrUnexpectedEOF
 	}
-	if n > len(w.buf) {
+	if w.grows && len(w.buf) < maxWindowSize {
+		w.buf = make([]byte, max(n, minWindowSize, min(4*len(w.buf), maxWindowSize)))
+	} else if n > len(w.buf) {
 		w.buf = make([]byte, max(n, windowSize))
 	}
 	w.n = 0
@@ -69,8 +69,9 @@ func (w *window) fill(off int64, n int) error {
 		start = max(0, off+int64(n)-int64(len(w.buf)))
 	}
 	size := int(min(int64(len(w.buf)), w.end-start))
-	if err := osfile.ReadFull(w.r, w.buf[:size], start); err != nil {
-		return err
+	size, err := w.r.ReadAt(w.buf[:size], start)
+	if start+int64(size) < off+int64(n) { // a failure beyond the requested bytes is left to a later read
+		return osfile.ShortRead(err)
 	}
 	w.off, w.n = start, size
 	return nil

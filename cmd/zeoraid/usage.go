@@ -10,7 +10,6 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/usage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -186,7 +185,7 @@ func (e env) usageOfSource(ctx context.Context, q *usageQuery, at location.Locat
 	if oid, invalid := storage.ParseOID(r.OID); invalid == nil {
 		result.Path, err = usage.FindPath(ctx, s, oid, opts)
 	} else {
-		result.Usage, err = usage.Scan(loadhint.Mapped(ctx), s, opts)
+		result.Usage, err = usage.Scan(ctx, s, opts)
 	}
 	if err != nil {
 		return nil, err

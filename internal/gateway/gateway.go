@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -131,7 +132,7 @@ func newGateway(cfg Config) *Gateway {
 	g.disks = make(map[string][]*disk)
 	for name, replicas := range cfg.Replicas {
 		for _, r := range replicas {
-			d := &disk{timeout: cmp.Or(r.ReadTimeout, defaultReadTimeout), log: g.log.With("storage", name, "backend", r.Name)}
+			d := &disk{guard: diskguard.New("backend " + r.Name), timeout: cmp.Or(r.ReadTimeout, defaultReadTimeout), log: g.log.With("storage", name, "backend", r.Name)}
 			g.disks[name] = append(g.disks[name], d)
 		}
 	}

@@ -1,4 +1,4 @@
-// Package loadhint passes hints about a load or an iteration through its context, so that they reach
+// Package loadhint passes hints about a load through its context, so that they reach
 // the storage through any wrapper. A storage that ignores them remains correct.
 package loadhint
 
@@ -9,40 +9,18 @@ import (
 )
 
 type (
-	waitKey   struct{}
-	streamKey struct{}
-	mappedKey struct{}
+	optionalKey struct{}
+	streamKey   struct{}
 )
-
-// Wait says how a load may wait for a disk. The zero value sets no restriction.
-type Wait uint8
-
-// These values are set by [Optional] and [Abandonable].
-const (
-	WaitNever Wait = iota + 1
-	WaitInSyscall
-)
-
-// WaitOf returns the latest restriction in ctx.
-func WaitOf(ctx context.Context) Wait {
-	w, _ := ctx.Value(waitKey{}).(Wait)
-	return w
-}
-
-// Abandonable marks loads that the caller abandons if the disk hangs. A storage should not read them
-// from a memory mapping: a page fault that hangs blocks the garbage collector, and so the process.
-func Abandonable(ctx context.Context) context.Context {
-	return context.WithValue(ctx, waitKey{}, WaitInSyscall)
-}
 
 // Optional marks loads whose result the caller can do without. A storage should answer them from
 // memory, and return [ErrWouldWait] instead of waiting for a disk or a network.
 func Optional(ctx context.Context) context.Context {
-	return context.WithValue(ctx, waitKey{}, WaitNever)
+	return context.WithValue(ctx, optionalKey{}, true)
 }
 
 // IsOptional reports whether ctx descends from [Optional].
-func IsOptional(ctx context.Context) bool { return WaitOf(ctx) == WaitNever }
+func IsOptional(ctx context.Context) bool { return ctx.Value(optionalKey{}) != nil }
 
 // ErrWouldWait refuses an optional load. It is not a fault of the storage.
 const ErrWouldWait = refusal("optional load: the record is not in memory")
@@ -66,12 +44,3 @@ func Stream(ctx context.Context) int64 {
 	n, _ := ctx.Value(streamKey{}).(int64)
 	return n
 }
-
-// Mapped marks an iteration whose record data may be part of a memory mapping, which spares a caller
-// that looks at little of it the copy. The caller must access the data only inside osfile.GuardFaults,
-// and only until it closes the storage or lets it follow its file. If the file is truncated, the data
-// can turn into zeros, so the caller must not store it.
-func Mapped(ctx context.Context) context.Context { return context.WithValue(ctx, mappedKey{}, true) }
-
-// IsMapped reports whether [Mapped] has marked ctx.
-func IsMapped(ctx context.Context) bool { return ctx.Value(mappedKey{}) != nil }

@@ -1,5 +1,5 @@
 // Package osfile wraps the platform-specific file operations of filestorage: fsync, advisory locks,
-// memory mappings, ownership and disk probes. Where a platform lacks an operation, the function
+// cached reads, ownership and disk probes. Where a platform lacks an operation, the function
 // documents its fallback.
 package osfile
 

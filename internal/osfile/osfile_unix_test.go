@@ -44,25 +44,6 @@ func TestLockExcludesOtherDescriptors(t *testing.T) {
 	}
 }
 
-func TestMappingShowsLaterWrites(t *testing.T) {
-	t.Parallel()
-	f := create(t, "before")
-	m, err := Map(f, 1<<20)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := f.WriteString(", after"); err != nil {
-		t.Fatal(err)
-	}
-	const want = "before, after"
-	if got := string(m[:len(want)]); got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-	if err := Unmap(m); err != nil {
-		t.Error(err)
-	}
-}
-
 func TestReadUncached(t *testing.T) {
 	t.Parallel()
 	f := create(t, "FS30 and more")

@@ -22,7 +22,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/objgraph"
-	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -67,7 +66,6 @@ type scan struct {
 }
 
 // Scan analyzes s. A record that cannot be parsed and a missing blob are reported, and are not errors.
-// The caller may mark ctx with loadhint.Mapped.
 func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error) {
 	if opts.Clock == nil {
 		opts.Clock = time.Now
@@ -82,28 +80,18 @@ func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error)
 	}
 	sc.out.batches, sc.out.spare = make(chan []entry, maxBatches), make(chan []entry, maxBatches)
 	tracking, logCtx := errgroup.WithContext(ctx)
-	tracking.Go(guarded(func() error { return sc.run(logCtx, sc.out.batches, sc.out.spare) }))
-	err = guarded(func() error { return sc.readTransactions(logCtx, s, through) })()
+	tracking.Go(func() error { return sc.run(logCtx, sc.out.batches, sc.out.spare) })
+	err = sc.readTransactions(logCtx, s, through)
 	if err := cmp.Or(tracking.Wait(), err); err != nil {
 		return nil, err
 	}
 	sc.progress.Phase = PhaseObjects
 	sc.pacer.report()
-	if err := guarded(func() error { return sc.summarize(ctx, objgraph.LoaderAt(s, through)) })(); err != nil {
+	if err := sc.summarize(ctx, objgraph.LoaderAt(s, through)); err != nil {
 		return nil, err
 	}
 	sc.report.Through, sc.report.Ended = through.String(), opts.Clock().UTC()
 	return &sc.report, nil
-}
-
-// guarded returns f with a guard for record data that is part of a mapping.
-func guarded(f func() error) func() error {
-	return func() (err error) {
-		if !osfile.GuardFaults(func() { err = f() }) {
-			err = errors.New("read the data file: it was truncated during the scan, or its disk has failed")
-		}
-		return err
-	}
 }
 
 // start returns the last transaction of s, and reports the start of reading its log.

@@ -4,16 +4,13 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
-	"runtime"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Another program truncates the mapped file. Reading a page beyond the end raises SIGBUS, which
-// must fail only that load. The rest of the last page reads as zeros, which must not be taken for
-// data.
+// Another program truncates the open file. Only the loads of the lost records fail.
 func TestAFileCutByOthersGivesErrors(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -30,9 +27,6 @@ func TestAFileCutByOthersGivesErrors(t *testing.T) {
 	for _, cut := range []int{len(content) / 2, len(content)/2&^0xfff + 1, len(content)/2&^0xfff + 0xfff, 5000, 4} {
 		write(t, path, content)
 		s := openFor(t, path, filestorage.Options{ReadOnly: true})
-		if mapped := filestorage.Mapped(s); mapped != (runtime.GOOS == "linux" || runtime.GOOS == "darwin" || runtime.GOOS == "freebsd") {
-			t.Fatalf("mapped: %v", mapped)
-		}
 		want := bytes.Repeat([]byte{'x'}, size)
 		check := func() (wrong int) {
 			for oid := storage.OID(1); oid <= objects; oid++ {
@@ -89,22 +83,8 @@ func TestDataMayEndWithZero(t *testing.T) {
 	}
 }
 
-// The file outgrows its mapping, which the test shortens.
-func TestAMappingGrowsWithTheFile(t *testing.T) {
-	t.Parallel()
-	path := filepath.Join(t.TempDir(), "Data.fs")
-	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
-	filestorage.ShortenMapping(s, 5000)
-	fill(t, s, 100, 1, 1000)
-	for oid := storage.OID(1); oid <= 100; oid++ {
-		if got := current(t, s, oid); len(got) != 1000 {
-			t.Errorf("object %v has %d bytes", oid, len(got))
-		}
-	}
-}
-
-// Another program truncates the file during an iteration over the mapping. The iteration must yield
-// only correct data and then fail, rather than yield the rest of the page as zeros.
+// Another program truncates the file during an iteration. The iteration yields only correct data,
+// and then fails.
 func TestAFileCutDuringAnIterationGivesAnError(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -142,31 +122,6 @@ func TestAFileCutDuringAnIterationGivesAnError(t *testing.T) {
 		}
 		if most := cut / (size + 42); failed == nil || storage.Classify(failed) != storage.ClassFailure || n > most || n < cut/(size+100)-1 {
 			t.Errorf("cut at %d: %d records, %v", cut, n, failed)
-		}
-	}
-}
-
-// An iteration includes transactions committed after the file was mapped, even beyond the mapping.
-func TestIterationBeyondTheMapping(t *testing.T) {
-	t.Parallel()
-	s := temp(t)
-	filestorage.ShortenMapping(s, 5000)
-	fill(t, s, 100, 3, 1000)
-	for range 2 {
-		n := 0
-		for txn, err := range s.Iterate(t.Context(), 0, storage.MaxTID) {
-			if err != nil {
-				t.Fatal(err)
-			}
-			for rec, err := range txn.Records {
-				if err != nil || len(rec.Data) != 1000 {
-					t.Fatalf("object %v: %d bytes, %v", rec.OID, len(rec.Data), err)
-				}
-				n++
-			}
-		}
-		if n != 100 {
-			t.Errorf("%d records", n)
 		}
 	}
 }

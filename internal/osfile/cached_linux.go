@@ -1,0 +1,84 @@
+package osfile
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"sync/atomic"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// CacheReader reads a file from the page cache, without waiting for the disk.
+//
+// RWF_NOWAIT alone does not ensure that. Since Linux 6.13, a read of a missing page starts to fetch
+// it, which blocks on the file system's metadata or on the full queue of a hung device. The reader
+// therefore asks the kernel first whether the pages are present.
+type CacheReader struct {
+	fd          uintptr
+	ask         bool // whether to call cachestat before each read
+	unsupported atomic.Bool
+}
+
+// NewCacheReader returns a reader for f, which must stay open while the reader is in use. It also
+// stops reads from updating the access time of f, which can wait for the file system's journal.
+func NewCacheReader(f *os.File) *CacheReader {
+	r := &CacheReader{fd: f.Fd(), ask: nowaitStartsReads()}
+	if flags, err := unix.FcntlInt(r.fd, unix.F_GETFL, 0); err == nil {
+		_, _ = unix.FcntlInt(r.fd, unix.F_SETFL, flags|unix.O_NOATIME) // only the owner may
+	}
+	// An empty read would succeed on any file system.
+	_, _ = r.read(make([]byte, 1), 1<<62)
+	return r
+}
+
+func nowaitStartsReads() bool {
+	var name unix.Utsname
+	var major, minor int
+	if unix.Uname(&name) != nil {
+		return true
+	}
+	_, err := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor)
+	return err != nil || major > 6 || major == 6 && minor >= 13
+}
+
+// Read fills b, which must not be empty, from offset off. It returns false if that needs the disk or
+// fails. The error is [errors.ErrUnsupported] if the platform or the file system cannot read in this way.
+func (r *CacheReader) Read(b []byte, off int64) (bool, error) {
+	if r.unsupported.Load() {
+		return false, errors.ErrUnsupported
+	}
+	if r.ask {
+		var stat unix.Cachestat_t
+		if unix.Cachestat(uint(r.fd), &unix.CachestatRange{Off: uint64(off), Len: uint64(len(b))}, &stat, 0) != nil {
+			r.unsupported.Store(true)
+			return false, errors.ErrUnsupported
+		}
+		if size := int64(os.Getpagesize()); int64(stat.Cache) <= (off+int64(len(b))-1)/size-off/size {
+			return false, nil
+		}
+	}
+	return r.read(b, off)
+}
+
+func (r *CacheReader) read(b []byte, off int64) (bool, error) {
+	vector := unix.Iovec{Base: &b[0]}
+	vector.SetLen(len(b))
+	// The offset has two words, of which a 64-bit kernel ignores the high one.
+	n, _, errno := unix.Syscall6(unix.SYS_PREADV2, r.fd, uintptr(unsafe.Pointer(&vector)), 1, uintptr(off), uintptr(off>>32), unix.RWF_NOWAIT)
+	if errno == unix.EOPNOTSUPP || errno == unix.ENOSYS || errno == unix.EPERM {
+		r.unsupported.Store(true)
+		return false, errors.ErrUnsupported
+	}
+	return errno == 0 && int(n) == len(b), nil
+}
+
+// Prefetch makes the kernel read n bytes at off of f into the page cache. It may block.
+//
+// Unlike the kernel's own read-ahead, it marks no page at which a later read would start more I/O.
+func Prefetch(f *os.File, off, n int64) {
+	if conn, err := f.SyscallConn(); err == nil {
+		_ = conn.Control(func(fd uintptr) { _ = unix.Fadvise(int(fd), off, n, unix.FADV_WILLNEED) }) // only a hint
+	}
+}

@@ -1,0 +1,20 @@
+//go:build !linux
+
+package osfile
+
+import (
+	"errors"
+	"os"
+)
+
+// CacheReader reads from the page cache on Linux.
+type CacheReader struct{}
+
+// NewCacheReader returns a reader that supports no reads.
+func NewCacheReader(*os.File) *CacheReader { return &CacheReader{} }
+
+// Read returns [errors.ErrUnsupported].
+func (*CacheReader) Read([]byte, int64) (bool, error) { return false, errors.ErrUnsupported }
+
+// Prefetch does nothing.
+func Prefetch(*os.File, int64, int64) {}
