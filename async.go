@@ -408,12 +408,12 @@ func (b *pacedBlob) Read(buf []byte) (int, error) {
 
 // writeBatch appends the batch to the backend's log. A transaction counts as written only once it
 // is durable there.
-func (f *follower) writeBatch(ctx context.Context, batch []*spooled) error {
+func (f *follower) writeBatch(ctx context.Context, batch []*spooled) (err error) {
 	m := f.b.m
 	f.pace.Rate = f.b.snapshot().bandwidth
 	w := logcopy.NewWriter(f.session.storage, len(batch) > 1)
 	defer func() {
-		if w.Pending() > 0 {
+		if err != nil && (ctx.Err() != nil || isTimeout(err)) || w.Pending() > 0 { // an abandoned call still uses w
 			f.session = nil // the end of its log is unknown, so it must be compared again
 		}
 	}()
@@ -426,7 +426,7 @@ func (f *follower) writeBatch(ctx context.Context, batch []*spooled) error {
 		f.wrote(batch[written:durable])
 		end, written = one.meta.TID, durable
 	}
-	finish := deadline.Policy{Timeout: m.tunables().Timeouts.Finish}
+	finish := f.session.detached(m.tunables().Timeouts.Finish)
 	if err := deadline.Do(ctx, finish, w.Wait); err != nil {
 		return err
 	}
@@ -442,10 +442,15 @@ func (f *follower) writeBatch(ctx context.Context, batch []*spooled) error {
 func (f *follower) write(ctx context.Context, w *logcopy.Writer, one *spooled, last TID) error {
 	t := f.b.m.tunables().Timeouts
 	timeout := t.Vote + t.Finish + deadline.TransferTime(one.weight, minFollowerRate) + f.pace.Delay(one.weight)
-	return deadline.Do(ctx, deadline.Policy{Timeout: timeout}, func(ctx context.Context) error {
-		_, err := w.Append(ctx, &Transaction{Meta: one.meta, Records: one.records(ctx, &f.pace)}, last)
+	pace := f.pace // a copy, because the call may be abandoned
+	err := deadline.Do(ctx, f.session.detached(timeout), func(ctx context.Context) error {
+		_, err := w.Append(ctx, &Transaction{Meta: one.meta, Records: one.records(ctx, &pace)}, last)
 		return err
 	})
+	if err == nil {
+		f.pace = pace
+	}
+	return err
 }
 
 // wrote records that these transactions are durable on the backend.

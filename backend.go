@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/opening"
 )
@@ -65,10 +66,11 @@ type session struct {
 	idle     chan struct{}             // closed when the call worker has exited
 	waited   chan struct{}             // closed when the wait worker has exited
 	dead     atomic.Bool
-	lost     atomic.Bool // a health check has shown that it is no longer a replica
-	packs    atomic.Bool // a Pack call is running
-	reserves atomic.Bool // the storage is a Reserver, and has not refused for good
-	cancel   func()      // cancels the subscription, if any
+	faulted  chan struct{} // closed when a fault sets dead
+	lost     atomic.Bool   // a health check has shown that it is no longer a replica
+	packs    atomic.Bool   // a Pack call is running
+	reserves atomic.Bool   // the storage is a Reserver, and has not refused for good
+	cancel   func()        // cancels the subscription, if any
 
 	releases *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
 }
@@ -84,11 +86,12 @@ func (b *backend) newSession(storage Storage) *session {
 	m := b.m
 	s := &session{
 		m: m, b: b, storage: storage, timed: deadline.Wrap(storage, m.readTimeout),
-		calls:  make(chan job, callBuffer),
-		waits:  make(chan job, waitBuffer),
-		quit:   make(chan struct{}),
-		idle:   make(chan struct{}),
-		waited: make(chan struct{}),
+		calls:   make(chan job, callBuffer),
+		waits:   make(chan job, waitBuffer),
+		quit:    make(chan struct{}),
+		faulted: make(chan struct{}),
+		idle:    make(chan struct{}),
+		waited:  make(chan struct{}),
 	}
 	s.blobs = placeOf(storage)
 	s.releases = semaphore.NewWeighted(allReleases)
@@ -163,7 +166,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	if n := b.storages.Load(); n >= maxStorages {
 		return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: fmt.Errorf("%d earlier attempts are still hanging: %w", n, context.DeadlineExceeded)}
 	}
-	ctx, cancel := opening.WithIdleTimeout(parent, m.tunables().Timeouts.Open)
+	ctx, cancel := opening.WithIdleTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
 	defer cancel()
 	type opened struct {
 		storage Storage

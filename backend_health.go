@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
 )
@@ -24,6 +25,8 @@ import (
 // slow replica is better than none. And the last replica stays open unless it is a Remote: a
 // deleted file exists only while it is open, and its path now names a different one. The failure is
 // then reported, and the checks continue.
+//
+// A local backend that serves no reads, as during a resync, is checked only for a disk that hangs.
 
 const (
 	// healthCheckInterval is the time between two health checks of a backend.
@@ -47,6 +50,9 @@ func (s *session) healthCheckLoop() {
 			return
 		}
 		if !s.serves() {
+			if s.remote == nil {
+				_ = s.checkStorage() // only a timeout counts, which the probe reports itself
+			}
 			continue
 		}
 		before := commits
@@ -143,6 +149,22 @@ func (s *session) othersLive() bool {
 	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
 		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
 	})
+}
+
+// warningStateDir is the kind of the warning that the disk of the state directory hangs.
+const warningStateDir = "state-dir-hung"
+
+// watchStateDir keeps warningStateDir up to date until the mirror closes. An idle mirror does not use
+// the directory, and a commit reports it only after Timeouts.Register.
+func (m *Mirror) watchStateDir(r *FileRegister) {
+	for backoff.Sleep(m.ctx, healthCheckInterval) == nil {
+		err := deadline.Do(m.ctx, deadline.Policy{Timeout: limits.Silence}, r.probe)
+		if err == nil {
+			m.ClearWarning(warningStateDir, "")
+		} else if !m.closing() {
+			m.SetWarning(Warning{Kind: warningStateDir, Message: err.Error(), Hint: "commits stop until the disk responds; loads continue"})
+		}
+	}
 }
 
 // isTimeout reports whether err is a timeout.

@@ -325,6 +325,7 @@ func (s *session) faultLocked(reason error) {
 	if b.session != s || !s.dead.CompareAndSwap(false, true) {
 		return // the session is outdated, or its fault is already known
 	}
+	close(s.faulted)
 	if b.failLocked(reason) { // otherwise the supervisor is already retrying, with backoff
 		s.m.republishLocked()
 		b.wake()
@@ -347,7 +348,7 @@ func (s *session) isLastLocked() bool {
 	return len(all) == 1 && all[0] == s
 }
 
-// applyProbe applies the result of a health check, provided that s is serving. A failure is a
+// applyProbe applies the result of a health check. If s is serving, a failure is a
 // fault, unless keep is set, or keepIfLast is set and s is the last serving session. A backend
 // that is kept shows the failure as its reason until a check succeeds.
 func (s *session) applyProbe(err error, keep, keepIfLast bool) {
@@ -355,7 +356,11 @@ func (s *session) applyProbe(err error, keep, keepIfLast bool) {
 	s.m.mu.Lock()
 	defer s.m.mu.Unlock()
 	switch {
-	case b.session != s || !b.serving():
+	case b.session != s:
+	case !b.serving():
+		if s.remote == nil && isTimeout(err) {
+			s.faultLocked(err)
+		}
 	case err == nil:
 		b.reason = ""
 	case keep || keepIfLast && s.isLastLocked():

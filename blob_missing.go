@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
@@ -128,7 +129,7 @@ func (r *recovery) restoreBlobs(ctx context.Context) error {
 			if blob == nil {
 				return nil, cmp.Or(err, error(&NotFoundError{OID: b.OID, Serial: b.TID}))
 			}
-			return blob, nil
+			return deadline.ProgressReader(ctx, blob), nil
 		})
 		if err != nil {
 			return fmt.Errorf("restore blob of object %v, transaction %v: %w", b.OID, b.TID, err)

@@ -37,6 +37,14 @@ func (m *Mirror) detached(timeout time.Duration) deadline.Policy {
 	return deadline.Policy{Timeout: timeout, Start: m.run, Grace: m.readTimeout()}
 }
 
+// detached is like Mirror.detached for a call to s, which is also canceled when s is faulted. A pack
+// may take a day, but must not wait that long for a disk that hangs.
+func (s *session) detached(timeout time.Duration) deadline.Policy {
+	p := s.m.detached(timeout)
+	p.Abort = s.faulted
+	return p
+}
+
 // result is one backend's answer in a round.
 type result[T any] struct {
 	session *session
@@ -284,8 +292,7 @@ func (r *roundOf[T]) isPending(i int) bool {
 const pollInterval = time.Second
 
 // hangs reports whether the unanswered calls should be abandoned: enough backends have answered,
-// and nothing explains the silence. A pack explains it, as do other clients of a Remote. The health
-// check detects a dead Remote.
+// and nothing explains the silence.
 func (r *roundOf[T]) hangs() bool {
 	answers := 0
 	r.mu.Lock()
@@ -296,11 +303,31 @@ func (r *roundOf[T]) hangs() bool {
 			if err := r.slots[i].err; err == nil || Classify(err) == ClassAnswer {
 				answers++
 			}
-		} else if !s.dead.Load() && (s.remote != nil || s.packs.Load()) {
+		} else if !s.dead.Load() && s.mayBeBusy(r.waited-r.grace) {
 			return false
 		}
 	}
 	return answers >= max(r.need, 1)
+}
+
+// mayBeBusy reports whether other work can explain that s has been silent for overdue beyond the grace
+// period: a pack, the other clients of a ZEO server, or blobs that share the connection to a host.
+// The health check detects a ZEO server that is dead.
+func (s *session) mayBeBusy(overdue time.Duration) bool {
+	switch {
+	case s.packs.Load():
+		return true
+	case s.remote == nil:
+		return false
+	}
+	exported, ok := s.storage.(exportedDisk)
+	return !ok || !exported.IsDisk() || overdue < deadline.Allowance(0, s.m.stagingBytes.Load())
+}
+
+// exportedDisk is a backend on another host of a cluster.
+type exportedDisk interface {
+	// IsDisk reports whether that host holds the data itself, so that the mirror is its only writer.
+	IsDisk() bool
 }
 
 // results ends the round and returns its answers.

@@ -276,7 +276,7 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 		w.Arm() // commits are blocked now
 		return mayDecide(m.view.Load(), s)
 	}
-	found, err := deadline.CallWithCallback(m.exclusion.packMeter.Find(w.ctx), m.detached(m.tunables().Timeouts.Pack), decide,
+	found, err := deadline.CallWithCallback(m.exclusion.packMeter.Find(w.ctx), s.detached(m.tunables().Timeouts.Pack), decide,
 		func(ctx context.Context, ask func(context.Context) error) (garbageResult, error) {
 			return p.find(ctx, s, ask)
 		})
@@ -434,7 +434,7 @@ func (s *session) pack(ctx context.Context, opts PackOptions) error {
 	if !s.packs.CompareAndSwap(false, true) {
 		return fmt.Errorf("an earlier pack of this backend is still running")
 	}
-	return deadline.Do(ctx, s.m.detached(s.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
+	return deadline.Do(ctx, s.detached(s.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
 		defer s.packs.Store(false)
 		return packer.Pack(ctx, opts)
 	})
@@ -576,7 +576,7 @@ func (p *packRun) packedExternally(ctx context.Context, c *packComparison) map[*
 		if native(s) { // no other process can open it
 			continue
 		}
-		horizon, err := deadline.Call(ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (TID, error) {
+		horizon, err := deadline.Call(ctx, s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (TID, error) {
 			return compare.PackHorizon(ctx, s.storage)
 		})
 		if err != nil || horizon <= p.through {
@@ -749,7 +749,7 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	}
 	var errs *multierror.Error
 	for _, s := range compare.LargestFirst(ctx, m.env(), able) {
-		estimate, err := deadline.Call(ctx, m.detached(m.tunables().Timeouts.Pack), func(ctx context.Context) (PackEstimate, error) {
+		estimate, err := deadline.Call(ctx, s.detached(m.tunables().Timeouts.Pack), func(ctx context.Context) (PackEstimate, error) {
 			return estimateAt(ctx, s.storage, opts)
 		})
 		if m.closing() {

@@ -111,7 +111,7 @@ func (p *packRun) findOnly(ctx context.Context, s *session) error {
 	w := p.newCutWatchdog(ctx)
 	defer w.close()
 	last := TID(0)
-	found, err := deadline.CallWithCallback(p.m.exclusion.packMeter.Find(w.ctx), p.m.detached(p.m.tunables().Timeouts.Pack), func() error {
+	found, err := deadline.CallWithCallback(p.m.exclusion.packMeter.Find(w.ctx), s.detached(p.m.tunables().Timeouts.Pack), func() error {
 		v := p.m.view.Load()
 		last = v.last    // the backend has read at least this far
 		if !p.needKept { // finding the kept objects starts now, and may take as long again
@@ -185,7 +185,7 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 		if s.dead.Load() || p.failed[s] != nil {
 			continue
 		}
-		staged, err := deadline.Call(p.m.exclusion.packMeter.Rewrite(ctx, i), p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
+		staged, err := deadline.Call(p.m.exclusion.packMeter.Rewrite(ctx, i), s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
 			return stage(ctx, s, opts)
 		})
 		if err != nil {
@@ -247,7 +247,7 @@ func (p *packRun) endOne(ctx context.Context, s *session) {
 		})
 		return
 	}
-	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
+	err := deadline.Do(context.WithoutCancel(ctx), s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
 		return staged.End(ctx)
 	})
 	if err != nil && p.cut != 0 && p.failure(s) == nil {
@@ -262,7 +262,7 @@ func (p *packRun) endOne(ctx context.Context, s *session) {
 func (p *packRun) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
 	for _, s := range p.prepared() {
 		staged := p.staged[s]
-		err := deadline.Do(ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
+		err := deadline.Do(ctx, s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
 			return staged.CatchUp(ctx)
 		})
 		if err != nil {
@@ -312,7 +312,7 @@ func (p *packRun) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 		err = decide()
 	} else {
 		staged := p.staged[s]
-		linked, err = deadline.CallWithCallback(w.ctx, m.detached(m.tunables().Timeouts.Pack), decide,
+		linked, err = deadline.CallWithCallback(w.ctx, s.detached(m.tunables().Timeouts.Pack), decide,
 			func(ctx context.Context, ask func(context.Context) error) ([]OID, error) {
 				return staged.Relinked(ctx, p.found, ask)
 			})

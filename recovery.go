@@ -223,7 +223,7 @@ func (r *recovery) runFrom(ctx context.Context) error {
 		if err := r.announce(ctx, through); err != nil {
 			return err
 		}
-		n, err := r.copyThrough(ctx, through, r.m.tunables().Timeouts.Vote)
+		n, err := r.copyDetached(ctx, through)
 		if err != nil {
 			return err
 		}

@@ -282,7 +282,7 @@ func (r *recovery) truncate(ctx context.Context, tid, end TID) error {
 		return err
 	}
 	// The storage copies what it removes, which may be as much as a pack writes.
-	err = deadline.Do(ctx, r.m.detached(r.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
+	err = deadline.Do(ctx, r.target.detached(r.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
 		return truncater.TruncateAfter(ctx, tid, end)
 	})
 	return err

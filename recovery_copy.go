@@ -21,6 +21,16 @@ const (
 	chunkBytes        = 8 << 20
 )
 
+// copyDetached is copyThrough for a caller that does not hold the commit slot. A write to a disk that
+// hangs ignores its deadline, so the copy is abandoned if it stops making progress. Otherwise the
+// recovery would throttle commits, and exclude packs and reloads, for as long as the disk hangs.
+func (r *recovery) copyDetached(ctx context.Context, through TID) (int, error) {
+	t := r.m.tunables().Timeouts
+	p := r.target.detached(t.Vote + t.Read) // the deadlines of the single steps come first
+	p.SinceProgress, p.Hint = true, "the resync makes no progress"
+	return deadline.Call(ctx, p, func(ctx context.Context) (int, error) { return r.copyThrough(ctx, through, t.Vote) })
+}
+
 // copyThrough copies the transactions after r.last up to through, and returns their number. If a
 // source fails, another takes over. A Flusher may defer its fsyncs during the copy, but on success
 // everything is durable, because the record must not list a target that could lose it (rule V4).

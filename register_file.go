@@ -16,7 +16,11 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
@@ -99,14 +103,17 @@ func makeDir(dir string) error {
 	return nil
 }
 
-// Close releases the lock on the directory. The FileRegister must not be used afterwards.
-func (r *FileRegister) Close() error {
-	var err error
+// Close releases the lock on the directory. The FileRegister must not be used afterwards. If the disk
+// hangs, Close returns an error after a few seconds, and the directory stays locked until the last
+// write has ended.
+func (r *FileRegister) Close() (err error) {
 	r.once.Do(func() {
-		r.slot <- struct{}{} // waits for a running write
-		r.notes <- struct{}{}
-		// Unlock explicitly: a child process that is just starting may still share the descriptor.
-		err = errors.Join(portablefs.Unlock(r.lock), r.lock.Close())
+		err = diskguard.New(r.dir).Do(context.Background(), limits.Silence, func() error {
+			r.slot <- struct{}{} // waits for a running write
+			r.notes <- struct{}{}
+			// Unlock explicitly: a child process that is just starting may still share the descriptor.
+			return errors.Join(portablefs.Unlock(r.lock), r.lock.Close())
+		})
 	})
 	return err
 }
@@ -118,14 +125,13 @@ const (
 )
 
 // Load implements [Register].
-func (r *FileRegister) Load(ctx context.Context) (m Membership, err error) {
-	err = r.locked(ctx, func() error { return r.read(membershipFile, &m) })
-	return m, err
+func (r *FileRegister) Load(ctx context.Context) (Membership, error) {
+	return readLocked[Membership](ctx, r, r.slot, membershipFile)
 }
 
 // CompareAndSet implements [Register].
 func (r *FileRegister) CompareAndSet(ctx context.Context, next Membership) error {
-	return r.locked(ctx, func() error {
+	return r.locked(ctx, r.slot, func() error {
 		var have Membership
 		if err := r.read(membershipFile, &have); err != nil {
 			return err
@@ -139,26 +145,24 @@ func (r *FileRegister) CompareAndSet(ctx context.Context, next Membership) error
 
 // Reserve implements [Register].
 func (r *FileRegister) Reserve(ctx context.Context, floor, step Marks) (from Marks, err error) {
-	err = r.locked(ctx, func() error {
-		var have, raised Marks
+	return withLock(ctx, r, r.slot, func() (Marks, error) {
+		var have Marks
 		if err := r.read(marksFile, &have); err != nil {
-			return err
+			return Marks{}, err
 		}
-		from, raised = have.Reserve(floor, step)
-		return r.write(marksFile, raised)
+		from, raised := have.Reserve(floor, step)
+		return from, r.write(marksFile, raised)
 	})
-	return from, err
 }
 
 // Note implements [Noter].
 func (r *FileRegister) Note(ctx context.Context, n Note) error {
-	return locked(ctx, r.notes, func() error { return r.write(noteFile, n) })
+	return r.locked(ctx, r.notes, func() error { return r.write(noteFile, n) })
 }
 
 // Noted implements [Noter].
-func (r *FileRegister) Noted(ctx context.Context) (n Note, err error) {
-	err = locked(ctx, r.notes, func() error { return r.read(noteFile, &n) })
-	return n, err
+func (r *FileRegister) Noted(ctx context.Context) (Note, error) {
+	return readLocked[Note](ctx, r, r.notes, noteFile)
 }
 
 // WriteNote implements [Notebook]. Each note is stored in its own file, NAME.json.
@@ -167,7 +171,8 @@ func (r *FileRegister) WriteNote(ctx context.Context, name string, note json.Raw
 	if err != nil {
 		return err
 	}
-	return r.locked(ctx, func() error { return r.write(file, note) })
+	note = slices.Clone(note) // the write may outlive this call
+	return r.locked(ctx, r.slot, func() error { return r.write(file, note) })
 }
 
 // ReadNote implements [Notebook].
@@ -176,8 +181,7 @@ func (r *FileRegister) ReadNote(ctx context.Context, name string) (note json.Raw
 	if err != nil {
 		return nil, err
 	}
-	err = r.locked(ctx, func() error { return r.read(file, &note) })
-	return note, err
+	return readLocked[json.RawMessage](ctx, r, r.slot, file)
 }
 
 // notebookFile returns the file name for a note. It must not be one of the store's own files.
@@ -192,21 +196,75 @@ func notebookFile(name string) (string, error) {
 	return file, nil
 }
 
-func (r *FileRegister) locked(ctx context.Context, do func() error) error {
-	return locked(ctx, r.slot, do)
-}
-
-func locked(ctx context.Context, slot chan struct{}, do func() error) error {
+// withLock runs do with the mutex slot held. If ctx is done first, do continues in the background and keeps
+// the mutex, so that no later write can overtake it (rule M4).
+func withLock[T any](ctx context.Context, r *FileRegister, slot chan struct{}, do func() (T, error)) (none T, _ error) {
+	if err := ctx.Err(); err != nil {
+		return none, err
+	}
 	select {
 	case slot <- struct{}{}:
-		defer func() { <-slot }()
-		if err := ctx.Err(); err != nil { // select may have chosen the slot although ctx was done
-			return err
-		}
-		return do()
 	case <-ctx.Done():
-		return ctx.Err()
+		return none, r.explain(ctx.Err())
 	}
+	type outcome struct {
+		value T
+		err   error
+	}
+	done := make(chan outcome, 1)
+	go func() { // Close waits for it, through the mutex
+		defer func() { <-slot }()
+		value, err := do()
+		done <- outcome{value, err}
+	}()
+	select {
+	case o := <-done:
+		return o.value, o.err
+	case <-ctx.Done():
+	}
+	grace := time.NewTimer(cancelGrace)
+	defer grace.Stop()
+	select {
+	case o := <-done:
+		return o.value, o.err
+	case <-grace.C:
+		return none, r.explain(ctx.Err())
+	}
+}
+
+// cancelGrace is how long a file operation is awaited after its context is done. It usually suffices,
+// and an update with an unknown outcome blocks commits until the epoch has been raised.
+const cancelGrace = time.Second
+
+// probe returns an error if an operation is stuck, or if the disk does not respond before ctx is done.
+func (r *FileRegister) probe(ctx context.Context) error {
+	if err := r.locked(ctx, r.slot, func() error { return nil }); err != nil {
+		return err
+	}
+	return r.locked(ctx, r.notes, func() error {
+		_, _ = osfile.ReadUncached(filepath.Join(r.dir, membershipFile), 1) // the next write reports other faults
+		return nil
+	})
+}
+
+// explain names the directory if err, the error of a context, is a timeout.
+func (r *FileRegister) explain(err error) error {
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("state directory: %w", &diskguard.HungError{Path: r.dir})
+	}
+	return err
+}
+
+func (r *FileRegister) locked(ctx context.Context, slot chan struct{}, do func() error) error {
+	_, err := withLock(ctx, r, slot, func() (struct{}, error) { return struct{}{}, do() })
+	return err
+}
+
+func readLocked[T any](ctx context.Context, r *FileRegister, slot chan struct{}, name string) (T, error) {
+	return withLock(ctx, r, slot, func() (value T, err error) {
+		err = r.read(name, &value)
+		return value, err
+	})
 }
 
 // sealed is the format of every file: a record with its checksum.

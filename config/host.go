@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -114,6 +116,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 			if err != nil {
 				return nil, err
 			}
+			open = withReadTimeout(open, cmp.Or(m.Timeouts.Read, defaultReadTimeout))
 			dirs := tempDirs(b)
 			if i == 0 { // one backend also cleans the mirror's own directories
 				dirs = append(dirs, m.ownTempDirs()...)
@@ -122,6 +125,17 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 		}
 	}
 	return all, nil
+}
+
+// defaultReadTimeout is the default of raidstorage.Timeouts.Read.
+const defaultReadTimeout = 10 * time.Second
+
+// withReadTimeout wraps open so that the storage fails reads from a hung disk, as it does when a mirror
+// opens it directly.
+func withReadTimeout(open func(context.Context) (storage.Storage, error), timeout time.Duration) func(context.Context) (storage.Storage, error) {
+	return func(ctx context.Context) (storage.Storage, error) {
+		return open(diskguard.WithTimeout(ctx, func() time.Duration { return timeout }))
+	}
 }
 
 // withCleanup wraps open so that its first success removes the temporary files that a killed server

@@ -12,6 +12,7 @@ package deadline
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"time"
@@ -41,6 +42,8 @@ type Policy struct {
 	// running, and its result is discarded.
 	Start func(func()) bool
 	Grace time.Duration
+	// Abort, if set together with Start, cancels the call when it is closed.
+	Abort <-chan struct{}
 }
 
 // ReadPolicy returns the policy for a read from a backend. remote may be nil.
@@ -57,6 +60,8 @@ func (e *AbandonedError) Error() string {
 }
 
 func (e *AbandonedError) Unwrap() error { return context.DeadlineExceeded }
+
+var errAborted = errors.New("backend failed during the operation")
 
 // Call calls fn under policy p.
 func Call[T any](ctx context.Context, p Policy, fn func(context.Context) (T, error)) (T, error) {
@@ -115,6 +120,8 @@ func detach[T any](ctx, bounded context.Context, p Policy, callback func() error
 		err   error
 	}
 	var zero T
+	bounded, cancel := context.WithCancel(bounded)
+	defer cancel()
 	done, requests := make(chan result, 1), make(chan chan<- error)
 	request := func(ctx context.Context) error {
 		reply := make(chan error, 1)
@@ -133,25 +140,33 @@ func detach[T any](ctx, bounded context.Context, p Policy, callback func() error
 	}) {
 		return zero, storage.ErrClosed
 	}
-	canceled := bounded.Done()
+	canceled, abort, aborted := bounded.Done(), p.Abort, false
 	var grace <-chan struct{}
 	for {
 		select {
 		case r := <-done:
-			if r.err != nil && bounded.Err() != nil && ctx.Err() == nil {
+			if r.err != nil && aborted && ctx.Err() == nil {
+				r.err = errAborted
+			} else if r.err != nil && bounded.Err() != nil && ctx.Err() == nil {
 				r.err = fmt.Errorf("timed out after %v: %w", p.Timeout, r.err)
 			}
 			return r.value, r.err
 		case reply := <-requests:
 			reply <- callback()
+		case <-abort:
+			abort, aborted = nil, true
+			cancel()
 		case <-canceled:
-			canceled = nil
+			canceled, abort = nil, nil
 			timer := pausetimer.NewTimer(p.Grace)
 			defer timer.Stop()
 			grace = timer.C
 		case <-grace:
 			if err := ctx.Err(); err != nil {
 				return zero, err
+			}
+			if aborted {
+				return zero, fmt.Errorf("%w: %w", errAborted, &AbandonedError{After: p.Grace})
 			}
 			return zero, &AbandonedError{After: p.Timeout}
 		}

@@ -2,6 +2,7 @@ package deadline
 
 import (
 	"context"
+	"io"
 	"sync/atomic"
 	"time"
 
@@ -59,6 +60,26 @@ func (p *Progress) Report(allowance time.Duration) {
 			p.latest.Store(latest)
 		}
 	}
+}
+
+// ProgressReader returns a reader that reports each read of r to the Progress of ctx. It allows the
+// time to make all the bytes durable.
+func ProgressReader(ctx context.Context, r io.ReadCloser) io.ReadCloser {
+	return &progressReader{ReadCloser: r, progress: ProgressOf(ctx)}
+}
+
+type progressReader struct {
+	io.ReadCloser
+	progress *Progress
+	bytes    int64
+}
+
+// Read implements io.Reader.
+func (r *progressReader) Read(p []byte) (int, error) {
+	n, err := r.ReadCloser.Read(p)
+	r.bytes += int64(n)
+	r.progress.Report(Allowance(0, r.bytes))
+	return n, err
 }
 
 // Remaining postpones the deadline by paused, a time in which the process did not run, and returns

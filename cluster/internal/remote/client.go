@@ -251,6 +251,10 @@ func (c *client) Server() string { return c.zeo.Load().Server() }
 // Heard implements storage.Remote.
 func (c *client) Heard() time.Time { return c.zeo.Load().Heard() }
 
+// IsDisk reports whether the host holds the data itself. A mirror then treats silence as it does on a
+// local disk. Hosts before version 0.4 do not report it.
+func (c *client) IsDisk() bool { return c.offer.Load().has(capDisk) }
+
 // Python2 implements storage.Python2Holder.
 func (c *client) Python2() bool { return c.offer.Load().has(capPython2) || c.python2.Load() }
 

@@ -143,6 +143,7 @@ const (
 
 	capPython2    = "python2"       // the backend holds a Python 2 database
 	capPipelining = "FinishStarter" // see session_pipeline.go
+	capDisk       = "disk"          // the host holds the data itself; it does not forward to a ZEO server
 )
 
 // wireType is a Go type and its name on the wire.
@@ -179,6 +180,9 @@ func (g *grant) offer() string {
 	}
 	if g.session.pipelined {
 		line += " " + capPipelining
+	}
+	if !g.session.remote {
+		line += " " + capDisk
 	}
 	return line
 }
