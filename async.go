@@ -251,8 +251,8 @@ func (f *follower) read(ctx context.Context, through TID, write func([]*spooled)
 // sourceFailed handles the failure of a source like that of a read. The next step uses another
 // source.
 func (f *follower) sourceFailed(ctx context.Context, v *view, source *session, err error) error {
-	if spool, ok := errors.AsType[*spoolio.Error](err); ok || ctx.Err() != nil {
-		return errors.Join(spool, ctx.Err())
+	if spoolio.IsLocal(err) || ctx.Err() != nil {
+		return errors.Join(err, ctx.Err())
 	}
 	f.from.sources.exclude(source)
 	if failed := f.b.m.iterationFailed(ctx, &v, &iterationError{source, err}); failed != nil {
@@ -268,7 +268,7 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	if ctx.Err() != nil {
 		return nil // the follower's role or state has changed, or the mirror is closing
 	}
-	if isA[*UnavailableError](err) || isA[*BusyError](err) || errors.Is(err, errSourcesPackedDifferently) {
+	if isA[*UnavailableError](err) || isA[*BusyError](err) || spoolio.IsLocal(err) || errors.Is(err, errSourcesPackedDifferently) {
 		return f.postpone(ctx, err)
 	}
 	s.replicationFailed(err)

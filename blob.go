@@ -88,7 +88,7 @@ func (b *blobSpool) openFor(ctx context.Context, s *session) (io.ReadCloser, err
 			return blob, nil
 		}
 	}
-	return io.NopCloser(&spoolio.Reader{Bytes: b.bytes}), nil
+	return &spoolio.Retained{Reader: spoolio.Reader{Bytes: b.bytes}}, nil
 }
 
 var _ BlobTaker = (*Mirror)(nil)

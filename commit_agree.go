@@ -77,14 +77,14 @@ func withoutBackend(err error) error {
 }
 
 // localFailure returns an error if the vote failed through no fault of the backends: the caller
-// canceled it, or the mirror's spool failed.
+// canceled it, or this process could not pass the transaction on.
 func localFailure(ctx context.Context, results []result[voter]) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	for _, r := range results {
-		if spool, ok := errors.AsType[*spoolio.Error](r.err); ok {
-			return spool
+		if spoolio.IsLocal(r.err) {
+			return withoutBackend(r.err)
 		}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -71,7 +72,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 		d.syncLater(filepath.Dir(final))
 	} else if err := d.syncDir(filepath.Dir(final)); err != nil {
 		err = s.ioError("vote: move blob into place", err)
-		if !osfile.IsFull(err) { // a later fsync could falsely report success
+		if !osfile.IsFull(err) && !spoolio.IsLocal(err) { // a later fsync could falsely report success
 			s.fail("blob fsync failed", err)
 		}
 		return err

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // ErrClosed is returned by every method of a closed storage or mirror.
@@ -23,8 +25,9 @@ const (
 	ClassAnswer
 	// ClassRefusal is a request that was rejected, temporarily or permanently: the storage
 	// is read-only, the operation is unsupported, the arguments are invalid, the transaction
-	// is in the wrong state, or too few backends are available. The request had no effect,
-	// and may be retried when the cause is gone.
+	// is in the wrong state, too few backends are available, or the calling process lacks file
+	// descriptors or temporary space. The request had no effect, and may be retried when the
+	// cause is gone.
 	ClassRefusal
 	// ClassUnknown is a commit whose outcome is unknown. It must not be retried without
 	// checking whether it took effect.
@@ -36,7 +39,7 @@ func Classify(err error) Class {
 	switch {
 	case isA[*OutcomeUnknownError](err):
 		return ClassUnknown
-	case isA[*UnavailableError](err): // before the answers, which it may carry along
+	case isA[*UnavailableError](err), spoolio.IsLocal(err): // before the answers, which it may carry along
 		return ClassRefusal
 	case isA[*NotFoundError](err), isA[*ConflictError](err), isA[*ReadConflictError](err), isA[*UndoError](err):
 		return ClassAnswer

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/portablefs"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -54,13 +55,17 @@ func (d *download) release() {
 // stagedBlob is a blob that waits for the vote. It has no open file of its own, because a
 // transaction may have more blobs than the process has file descriptors.
 type stagedBlob struct {
-	path   string // of its file in the shared directory, or empty if it is in the transaction's spool
-	offset int64  // in the spool
-	size   int64
+	path  string            // of its file in the shared directory, or empty
+	bytes *io.SectionReader // the content, if path is empty
+	size  int64
 }
 
-// spoolBlob appends a blob to the transaction's spool.
+// spoolBlob appends a blob to the transaction's spool, unless the caller has spooled it. A mirror
+// would otherwise need the space once more for each remote backend.
 func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error) {
+	if r, ok := blob.(*spoolio.Retained); ok && r.Offset == 0 {
+		return &stagedBlob{bytes: r.Bytes, size: r.Bytes.Size()}, nil
+	}
 	if t.spool == nil {
 		file, err := portablefs.CreateTemp(t.s.opts.TempDir, "zeoclient-*.blob")
 		if err != nil {
@@ -80,7 +85,7 @@ func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error
 		}
 		return nil, tempFileError(err)
 	}
-	staged := &stagedBlob{offset: t.spoolSize, size: size}
+	staged := &stagedBlob{bytes: io.NewSectionReader(t.spool, t.spoolSize, size), size: size}
 	t.spoolSize += size
 	return staged, nil
 }
@@ -88,7 +93,7 @@ func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error
 // tempFileError wraps a failure of the local temporary directory. It is not the server's fault, so
 // a mirror must not degrade the backend for it.
 func tempFileError(err error) error {
-	return &storage.UnavailableError{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}
+	return &storage.UnavailableError{Err: &spoolio.Error{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}}
 }
 
 // contextReader is a reader that fails once its context is done.

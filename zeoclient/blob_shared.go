@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -25,7 +26,8 @@ import (
 // client requests it from the server, which alone knows whether it exists.
 
 // BlobDirError reports that the shared blob directory is unusable.
-// [storage.Classify] treats it as a storage failure.
+// [storage.Classify] treats it as a storage failure, unless this process has run out
+// of file descriptors.
 type BlobDirError struct {
 	Dir    string
 	Reason string // may be empty
@@ -43,10 +45,9 @@ func (e *BlobDirError) Error() string {
 	return text
 }
 
-// Unwrap returns the cause, unless the cause on its own would not be classified
-// as a storage failure.
+// Unwrap returns the cause if it is a failure of the storage or of this process.
 func (e *BlobDirError) Unwrap() error {
-	if e.Err == nil || storage.Classify(e.Err) != storage.ClassFailure {
+	if e.Err == nil || storage.Classify(e.Err) != storage.ClassFailure && !spoolio.IsLocal(e.Err) {
 		return nil
 	}
 	return e.Err

@@ -6,6 +6,7 @@ import (
 	"io"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -282,7 +283,7 @@ func (t *txn) uploadChunks(ctx context.Context, o *op) error {
 	if o.upload != nil {
 		content = o.upload.blob.Reader()
 	} else {
-		content = io.NewSectionReader(t.spool, o.blob.offset, o.blob.size)
+		content = &spoolio.Reader{Bytes: o.blob.bytes}
 	}
 	chunk := make([]byte, blobChunk)
 	for {

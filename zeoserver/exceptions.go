@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -101,7 +102,7 @@ func isExpected(err error) bool {
 	}
 	switch storage.Classify(err) {
 	case storage.ClassAnswer, storage.ClassRefusal:
-		return true
+		return !spoolio.IsLocal(err)
 	}
 	return errors.Is(err, context.Canceled)
 }

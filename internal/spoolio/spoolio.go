@@ -2,13 +2,32 @@
 // must not count against the backend that was consuming the data.
 package spoolio
 
-import "io"
+import (
+	"errors"
+	"io"
+	"syscall"
+)
 
 // Error reports a failure to write or read a spool. It is not the fault of any backend.
 type Error struct{ Err error }
 
 func (e *Error) Error() string { return "spool: " + e.Err.Error() }
 func (e *Error) Unwrap() error { return e.Err }
+
+// IsLocal reports whether err is a failure of this process rather than of the storage that returned
+// it: a spool has failed, or there are no file descriptors left. The errors of other hosts arrive
+// as text, and never match.
+func IsLocal(err error) bool {
+	_, spool := errors.AsType[*Error](err)
+	return spool || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
+}
+
+// Retained is a blob whose Bytes stay readable until the transaction that stores it has voted. A
+// storage that sends blobs with the vote needs no copy of it.
+type Retained struct{ Reader }
+
+// Close implements [io.Closer].
+func (*Retained) Close() error { return nil }
 
 // Reader reads Bytes from the start, independently of other readers. It returns an [*Error] if
 // the data ends prematurely, because a truncated blob must not be committed.
