@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
+	"syscall"
 
 	"github.com/hashicorp/go-multierror"
 
@@ -111,8 +113,8 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 		return b.voters, b.uneven
 	}
 	switch {
-	case len(b.voters) == 0 && b.answer == nil && b.allDisksFull():
-		return nil, &UnavailableError{Err: b.errs.ErrorOrNil()}
+	case len(b.voters) < m.tunables().WriteQuorum && b.answer == nil && b.allDisksFull():
+		return b.voters, &UnavailableError{Err: b.errs.ErrorOrNil()}
 	case len(b.voters) == 0 && b.answer == nil:
 		b.faultHanging()
 		return nil, &UnavailableError{InSync: 0, Need: m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
@@ -138,10 +140,13 @@ func (b *ballot) faultHanging() {
 	}
 }
 
-// allDisksFull reports whether every failure was a lack of space. The backends then stay in sync,
-// so that the site can still read, and commit what fits.
+// allDisksFull reports whether every failure was a lack of space. If too few backends have voted,
+// all then stay in sync, so that the site can still read, and commit what fits.
 func (b *ballot) allDisksFull() bool {
-	return !slices.ContainsFunc(b.failed, func(s *session) bool { return !isDiskFull(errorOf(s, b.errs)) })
+	return len(b.failed) > 0 && !slices.ContainsFunc(b.failed, func(s *session) bool {
+		err := errorOf(s, b.errs) // a remote backend reports only the text
+		return !isDiskFull(err) && !strings.Contains(strings.ToLower(err.Error()), syscall.ENOSPC.Error())
+	})
 }
 
 // unanimous reports whether all backends voted identically, which is the common case.

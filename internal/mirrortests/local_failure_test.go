@@ -139,3 +139,16 @@ func TestLackOfDescriptorsDropsNoBackend(t *testing.T) {
 		})
 	}
 }
+
+// A transaction that fits on too few backends is refused, and smaller ones commit meanwhile. Remote
+// backends report a full disk as text.
+func TestFullDisksBelowTheQuorumStayInSync(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallStoreBlob, Err: syscall.ENOSPC})
+		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallStoreBlob, Err: errors.New("OSError(28, 'No space left on device')")})
+		mirrortest.WantErr[*raidstorage.UnavailableError](t, "upload", commitBlobs(t.Context(), m))
+		w.MustCommit(m, 1, "small")
+		w.WantEqual("b1", "b2", "b3")
+	})
+}
