@@ -361,12 +361,13 @@ func (r *errorTrackingReader) Read(p []byte) (int, error) {
 // records yields the spooled records. p limits the rate, including that of reading their blobs.
 func (one *spooled) records(ctx context.Context, p *deadline.Limiter) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
+		spool := one.log.spooled()
 		for i := range one.log.ops {
 			o := &one.log.ops[i]
 			rec := Record{OID: o.oid, TID: one.meta.TID, DataTID: o.dataTID}
 			err := p.Wait(ctx, logcopy.RecordWeight(o.size, o.dataTID))
 			if err == nil {
-				rec.Data, err = one.log.read(o)
+				rec.Data, err = o.read(spool)
 			}
 			if o.blob != nil {
 				rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {

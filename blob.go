@@ -11,8 +11,8 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
 // This file stages blobs on the backends before their transaction acquires the commit slot, because
@@ -25,49 +25,53 @@ import (
 
 // blobSpool holds a blob in a temporary file, for several concurrent readers.
 type blobSpool struct {
-	file   *os.File // nil if the spool does not own the file
+	file   *tempdir.File // nil if the spool does not own the file
 	bytes  *io.SectionReader
 	copies *blobCopies // nil until the blob is staged
 }
 
-// spoolStep is how many bytes are copied between checks of the context. It is large because the
-// kernel copies between files directly.
-const spoolStep = 1 << 20
+// spoolStep is how many bytes are written to a temporary file at a time.
+const spoolStep = 256 << 10
 
-func newBlobSpool(ctx context.Context, dir string, blob io.Reader) (*blobSpool, error) {
-	f, err := tempFile(dir)
+// appendBlob appends blob to f, and returns its size.
+func appendBlob(ctx context.Context, f *tempdir.File, blob io.Reader) (size int64, err error) {
+	for buf := make([]byte, spoolStep); ; {
+		if err := ctx.Err(); err != nil {
+			return size, fmt.Errorf("spool blob: %w", err)
+		}
+		n, err := io.CopyBuffer(f, io.LimitReader(blob, spoolStep), buf)
+		if size += n; err != nil {
+			return size, fmt.Errorf("spool blob: %w", err)
+		} else if n < spoolStep {
+			return size, nil
+		}
+	}
+}
+
+func newBlobSpool(ctx context.Context, cfg *Config, blob io.Reader) (*blobSpool, error) {
+	f, err := cfg.tempFile()
 	if err != nil {
 		return nil, err
 	}
-	var n int64
-	for err == nil {
-		if err = ctx.Err(); err == nil {
-			var more int64
-			more, err = io.CopyN(f, blob, spoolStep)
-			n += more
-		}
+	size, err := appendBlob(ctx, f, blob)
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
 	}
-	if err != io.EOF {
-		return nil, errors.Join(fmt.Errorf("spool blob: %w", err), f.Close())
-	}
-	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, n)}, nil
+	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, size)}, nil
 }
 
 // openBlobSpool returns a spool that reads the file at path.
-func openBlobSpool(path string) (*blobSpool, error) {
-	info, err := os.Lstat(path)
+func openBlobSpool(disks *tempdir.Disks, path string) (*blobSpool, error) {
+	info, err := tempdir.Call(disks, path, func() (os.FileInfo, error) { return os.Lstat(path) }, nil)
 	if err != nil {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() { // opening other kinds of file may block
 		return nil, &InvalidError{Op: "move blob", Reason: path + " is not a regular file"}
 	}
-	f, err := portablefs.Open(path)
+	f, err := disks.Open(path)
 	if err != nil {
 		return nil, err
-	}
-	if info, err = f.Stat(); err != nil {
-		return nil, errors.Join(err, f.Close())
 	}
 	return &blobSpool{file: f, bytes: io.NewSectionReader(f, 0, info.Size())}, nil
 }

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/past"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
 var _ past.Mirror = healthMonitor{}
@@ -48,8 +48,8 @@ var errRewindLockWait = errors.New("rewind cancelled: another transaction did no
 // rewindTxn implements [past.Txn].
 type rewindTxn struct {
 	*mirrorTxn
-	blobs *os.File // spools all blobs, because a file for each could exhaust the descriptors
-	size  int64    // of blobs
+	blobs *tempdir.File // spools all blobs, because a file for each could exhaust the descriptors
+	size  int64         // of blobs
 }
 
 func (t *rewindTxn) close() {
@@ -64,20 +64,14 @@ func (t *rewindTxn) Stage(ctx context.Context, oid OID, data []byte, blob io.Rea
 		return t.log.add(op{kind: opStore, oid: oid, data: data})
 	}
 	if t.blobs == nil {
-		if t.blobs, err = tempFile(t.m.cfg.tempDir()); err != nil {
+		if t.blobs, err = t.m.cfg.tempFile(); err != nil {
 			return err
 		}
 	}
 	start := t.size
-	for err == nil {
-		var n int64
-		if n, err = io.CopyN(t.blobs, blob, spoolStep); err == nil {
-			err = ctx.Err()
-		}
-		t.size += n
-	}
-	if err != io.EOF {
-		return fmt.Errorf("spool blob: %w", err)
+	n, err := appendBlob(ctx, t.blobs, blob)
+	if t.size += n; err != nil {
+		return err
 	}
 	spool := &blobSpool{file: t.blobs, bytes: io.NewSectionReader(t.blobs, start, t.size-start)}
 	return t.log.addSpool(op{kind: opBlob, oid: oid, data: data}, spool)

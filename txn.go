@@ -1,22 +1,22 @@
 package raidstorage
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/catchup"
 	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/prepared"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
 // The states of a mirrorTxn.
@@ -195,14 +195,14 @@ func (t *mirrorTxn) MoveBlob(ctx context.Context, oid OID, serial TID, data []by
 	if err := t.storingBlob(ctx, "move blob", oid, serial, data); err != nil {
 		return err
 	}
-	spool, err := openBlobSpool(path)
+	spool, err := openBlobSpool(t.m.cfg.disks, path)
 	if err != nil {
 		return err
 	}
 	if err := t.log.addSpool(op{kind: opBlob, oid: oid, serial: serial, data: data}, spool); err != nil {
 		return err
 	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := t.m.cfg.disks.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.m.cfg.Logger.Warn("cannot remove blob file", "path", path, "err", err)
 	}
 	return nil
@@ -234,12 +234,11 @@ const (
 // op is one staged call.
 type op struct {
 	kind    opKind
-	spilled bool // data is in the spool file, at offset
+	spilled bool // data is in the spool
 	oid     OID
 	serial  TID // the revision read, the record to restore, or the transaction to undo
 	dataTID TID
 	data    []byte
-	offset  int64
 	size    int
 	blob    *blobSpool
 }
@@ -252,8 +251,9 @@ type opLog struct {
 	limit  int64   // maximum bytes in memory
 	memory int64
 	ops    []op
-	file   *os.File // nil until needed
-	end    int64
+	file   *tempdir.File // nil until needed
+	end    int64         // the size of the spooled data
+	tail   []byte        // the end of that data, which is not in the file yet
 	maxOID OID
 	blobs  bool
 	// users counts the transaction and the workers that replay it. A hung worker may resume long
@@ -279,17 +279,26 @@ func (l *opLog) add(o op) error {
 
 func (l *opLog) spill(o *op) error {
 	if l.file == nil {
-		f, err := tempFile(l.cfg.tempDir())
+		f, err := l.cfg.tempFile()
 		if err != nil {
 			return err
 		}
 		l.file = f
 	}
-	if _, err := l.file.WriteAt(o.data, l.end); err != nil {
-		return fmt.Errorf("spool transaction: %w", err)
+	if size := int64(len(l.tail) + o.size); size <= min(l.limit, spoolStep) { // a write costs more than a small record
+		l.tail = append(l.tail, o.data...)
+	} else {
+		_, err := l.file.WriteAt(l.tail, l.end-int64(len(l.tail)))
+		if err == nil {
+			_, err = l.file.WriteAt(o.data, l.end)
+		}
+		if err != nil {
+			return fmt.Errorf("spool transaction: %w", err)
+		}
+		l.tail = l.tail[:0]
 	}
 	l.memory -= int64(o.size)
-	o.spilled, o.offset, o.data = true, l.end, nil
+	o.spilled, o.data = true, nil
 	l.end += int64(o.size)
 	return nil
 }
@@ -298,7 +307,7 @@ func (l *opLog) addBlob(ctx context.Context, o op, blob io.Reader) error {
 	if r, ok := blob.(*takenReader); ok && r.taken.cfg == l.cfg {
 		return l.addSpool(o, &blobSpool{bytes: r.taken.spool.bytes, copies: r.taken.spool.copies})
 	}
-	spool, err := newBlobSpool(ctx, l.cfg.tempDir(), blob)
+	spool, err := newBlobSpool(ctx, l.cfg, blob)
 	if err != nil {
 		return err
 	}
@@ -316,9 +325,10 @@ func (l *opLog) addSpool(o op, spool *blobSpool) error {
 
 // replay stages all operations in txn, a transaction of s.
 func (l *opLog) replay(ctx context.Context, s *session, meta Meta, txn Txn) error {
+	spool := l.spooled()
 	for i := range l.ops {
 		o := &l.ops[i]
-		data, err := l.read(o)
+		data, err := o.read(spool)
 		if err != nil {
 			return err
 		}
@@ -347,16 +357,23 @@ func (l *opLog) replay(ctx context.Context, s *session, meta Meta, txn Txn) erro
 	return nil
 }
 
-// read returns the data of o.
-func (l *opLog) read(o *op) ([]byte, error) {
+// spooled returns a reader of the spooled data, or nil if there is none.
+func (l *opLog) spooled() io.Reader {
+	if l.file == nil {
+		return nil
+	}
+	written := io.NewSectionReader(l.file, 0, l.end-int64(len(l.tail)))
+	return bufio.NewReaderSize(io.MultiReader(&spoolio.Reader{Bytes: written}, bytes.NewReader(l.tail)), spoolStep)
+}
+
+// read returns the data of o. The caller reads all operations in order, with one result of opLog.spooled.
+func (o *op) read(spool io.Reader) ([]byte, error) {
 	if !o.spilled {
 		return o.data, nil
 	}
 	data := make([]byte, o.size)
-	if _, err := l.file.ReadAt(data, o.offset); err != nil {
-		return nil, &spoolio.Error{Err: err}
-	}
-	return data, nil
+	_, err := io.ReadFull(spool, data)
+	return data, err
 }
 
 func (o *op) storeBlob(ctx context.Context, s *session, txn Txn, data []byte) error {
@@ -394,27 +411,21 @@ func (l *opLog) release() {
 	}
 }
 
-// tempFile creates an unlinked file, so that a crash leaves nothing behind.
-func tempFile(dir string) (*os.File, error) {
-	f, err := portablefs.CreateTemp(dir, "raidstorage-*")
-	if err != nil {
-		return nil, fmt.Errorf("spool: %w", err)
+// tempFile creates a file in the first usable directory of TempDirs, or else in TempDir. It is unlinked,
+// so that a crash leaves nothing behind.
+func (c *Config) tempFile() (*tempdir.File, error) {
+	const pattern = "raidstorage-*"
+	f, err := c.disks.Create(c.TempDirs, pattern)
+	if f == nil {
+		f, err = c.disks.CreateIn(c.TempDir, pattern)
 	}
-	if err := os.Remove(f.Name()); err != nil {
-		return nil, errors.Join(fmt.Errorf("spool: %w", err), f.Close())
-	}
-	return f, nil
-}
-
-// tempDir returns the first usable directory of TempDirs, or else TempDir. It probes the disks, so
-// callers use it only when they need to spool.
-func (c *Config) tempDir() string {
-	if f, _ := c.disks.Create(c.TempDirs, "raidstorage-*"); f != nil {
-		if err := errors.Join(os.Remove(f.Name()), f.Close()); err == nil {
-			return filepath.Dir(f.Name())
+	if err == nil {
+		if err = f.Unlink(); err == nil {
+			return f, nil
 		}
+		f.Discard()
 	}
-	return c.TempDir
+	return nil, fmt.Errorf("spool: %w", err)
 }
 
 // work returns the extra time that t is allowed for its size.

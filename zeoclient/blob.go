@@ -2,14 +2,12 @@ package zeoclient
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"os"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -28,11 +26,11 @@ type blobKey struct {
 // download is a blob transfer from the server, shared by all callers that want the same blob. The
 // reader writes the file.
 type download struct {
-	file     *os.File // removed when users drops to 0
-	users    int      // the callers, plus the connection until done; guarded by conn.mu
-	started  bool     // used only by the reader
-	stopped  bool     // used only by the reader
-	writeErr error    // used only by the reader until done
+	file     *tempdir.File // removed when users drops to 0
+	users    int           // the callers, plus the connection until done; guarded by conn.mu
+	started  bool          // used only by the reader
+	stopped  bool          // used only by the reader
+	writeErr error         // used only by the reader until done
 
 	done chan struct{} // closed when err is set
 	err  error
@@ -48,7 +46,7 @@ func (d *download) end(err error) {
 // release drops a reference. The caller holds conn.mu.
 func (d *download) release() {
 	if d.users--; d.users == 0 {
-		_ = removeTemp(d.file)
+		d.file.Discard()
 	}
 }
 
@@ -67,12 +65,12 @@ func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error
 		return &stagedBlob{bytes: r.Bytes, size: r.Bytes.Size()}, nil
 	}
 	if t.spool == nil {
-		file, err := portablefs.CreateTemp(t.s.opts.TempDir, "zeoclient-*.blob")
+		file, err := t.s.temp.CreateIn(t.s.opts.TempDir, "zeoclient-*.blob")
 		if err != nil {
 			return nil, tempFileError(err)
 		}
-		if err := os.Remove(file.Name()); err != nil {
-			_ = file.Close()
+		if err := file.Unlink(); err != nil {
+			file.Discard()
 			return nil, tempFileError(err)
 		}
 		t.spool = file
@@ -145,16 +143,16 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if d.err != nil {
 		return nil, c.mapError(zeowire.SendBlob, d.err)
 	}
-	file, err := portablefs.Open(d.file.Name())
+	file, err := s.temp.Open(d.file.Name())
 	if err != nil {
 		return nil, tempFileError(err)
 	}
-	return file, nil
+	return file.Reader(), nil
 }
 
 // joinDownload returns the download of a blob, and starts it unless it is in progress.
 func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*download, error) {
-	file, err := portablefs.CreateTemp(s.opts.TempDir, "zeoclient-*.blob")
+	file, err := s.temp.CreateIn(s.opts.TempDir, "zeoclient-*.blob")
 	if err != nil {
 		return nil, tempFileError(err)
 	}
@@ -162,12 +160,14 @@ func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*down
 	if c.err != nil {
 		err := c.err
 		c.mu.Unlock()
-		return nil, errors.Join(err, removeTemp(file))
+		file.Discard()
+		return nil, err
 	}
 	if d := c.downloads[key]; d != nil {
 		d.users++
 		c.mu.Unlock()
-		return d, removeTemp(file)
+		file.Discard()
+		return d, nil
 	}
 	d := &download{file: file, users: 2, done: make(chan struct{})}
 	c.downloads[key] = d
@@ -225,11 +225,6 @@ func (c *conn) leaveDownload(d *download) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	d.release()
-}
-
-// removeTemp closes and removes a temporary file.
-func removeTemp(file *os.File) error {
-	return errors.Join(file.Close(), os.Remove(file.Name()))
 }
 
 // receiveBlob handles a message of a blob download. It runs in the reader.

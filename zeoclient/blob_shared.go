@@ -89,7 +89,7 @@ func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader)
 		err = file.Close()
 	}
 	if err != nil {
-		_ = removeTemp(file)
+		_ = errors.Join(file.Close(), os.Remove(file.Name()))
 		return nil, err
 	}
 	return &stagedBlob{path: file.Name(), size: size}, nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -23,6 +24,7 @@ type Storage struct {
 	opts       Options
 	cache      *cache     // nil if disabled
 	shared     *sharedDir // nil without SharedBlobDir
+	temp       tempdir.Disks
 	notifier   notifier
 	oids       allocator
 	recent     recentTIDs

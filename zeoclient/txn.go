@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -57,7 +58,7 @@ type txn struct {
 	ops       []op
 	changes   map[storage.OID]int // index in ops of each object's last change
 	state     txnState
-	spool     *os.File // an unlinked file with the staged blobs; nil until needed
+	spool     *tempdir.File // an unlinked file with the staged blobs; nil until needed
 	spoolSize int64
 
 	// The vote sets these fields.

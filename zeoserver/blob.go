@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -19,17 +20,16 @@ import (
 // upload is an incoming blob. A connection has one at a time. It belongs to no transaction until
 // storeBlobEnd names one, because package zeoclient sends a blob before its tpc_begin.
 type upload struct {
-	file   *os.File // nil after a failure
-	err    error    // the failure, which rejects the transaction that storeBlobEnd names
-	txn    *txn     // the transaction in progress when the upload began, if any
-	queued int      // further blobs that the client has announced
+	file   *tempdir.File // nil after a failure
+	err    error         // the failure, which rejects the transaction that storeBlobEnd names
+	txn    *txn          // the transaction in progress when the upload began, if any
+	queued int           // further blobs that the client has announced
 }
 
 // discard removes the file of an incomplete upload.
 func (u *upload) discard() {
 	if u != nil && u.file != nil {
-		u.file.Close()
-		os.Remove(u.file.Name())
+		u.file.Discard()
 		u.file = nil
 	}
 }
@@ -118,7 +118,7 @@ func (c *conn) storeBlobEnd(k call, args *arguments) error {
 	if u.err != nil {
 		return t.rejectCall(k, u.err)
 	}
-	if err := u.file.Close(); err != nil {
+	if err := u.file.Seal(); err != nil {
 		u.discard()
 		return t.rejectCall(k, bufferError(err))
 	}
@@ -343,12 +343,12 @@ func (l *opLog) newBlobs() (blobs []storage.NewBlob, indexes []int, err error) {
 	slices.SortFunc(stores, func(a, b storage.OID) int { return final[a].index - final[b].index })
 	for _, oid := range stores {
 		index := int(final[oid].blob - 1)
-		file := fileAt(l.blobs[index])
-		info, err := os.Lstat(string(file))
+		path := l.blobs[index]
+		info, err := tempdir.Call(l.temp.disks, path, func() (os.FileInfo, error) { return os.Lstat(path) }, nil)
 		if err != nil {
 			return nil, nil, err
 		}
-		blobs = append(blobs, storage.NewBlob{OID: oid, Bytes: io.NewSectionReader(file, 0, info.Size()), Path: string(file)})
+		blobs = append(blobs, storage.NewBlob{OID: oid, Bytes: io.NewSectionReader(guardedFileAt{l.temp.disks, path}, 0, info.Size()), Path: path})
 		indexes = append(indexes, index)
 	}
 	return blobs, indexes, nil
@@ -362,6 +362,17 @@ func (b *prestagedBlobs) release() {
 	if b.slot != nil {
 		<-b.slot
 	}
+}
+
+// guardedFileAt is a fileAt whose reads fail if its disk hangs.
+type guardedFileAt struct {
+	disks *tempdir.Disks
+	path  string
+}
+
+// ReadAt implements io.ReaderAt.
+func (f guardedFileAt) ReadAt(p []byte, off int64) (int, error) {
+	return f.disks.ReadAt(f.path, fileAt(f.path), p, off)
 }
 
 // fileAt is a path that is opened again for each read, because a transaction may have more blobs

@@ -8,8 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -49,7 +49,7 @@ type opLog struct {
 	blobs      []string // paths of the blob files, which the log owns
 	prestaged  prestagedBlobs
 
-	file    *os.File // the spilled operations, or nil
+	file    *tempdir.File // the spilled operations, or nil
 	writer  *bufio.Writer
 	spilled int
 }
@@ -101,7 +101,7 @@ func (l *opLog) spill(o *op) error {
 		if err != nil {
 			return err
 		}
-		os.Remove(f.Name()) // so that a crash leaves nothing behind; close tries again
+		_ = f.Unlink() // close tries again
 		l.file, l.writer = f, bufio.NewWriterSize(f, 64<<10)
 	}
 	b := make([]byte, 0, opHeader)
@@ -171,12 +171,11 @@ func readOp(r *bufio.Reader) (*op, error) {
 // close removes the log's files and releases its memory.
 func (l *opLog) close() {
 	l.prestaged.release()
-	for _, path := range l.blobs {
-		os.Remove(path)
+	if len(l.blobs) > 0 {
+		_ = l.temp.disks.Remove(l.blobs...) // the storage may have moved them
 	}
 	if l.file != nil {
-		l.file.Close()
-		os.Remove(l.file.Name())
+		l.file.Discard()
 	}
 	l.budget.charge(-l.charged)
 	*l = opLog{budget: l.budget}
@@ -263,16 +262,18 @@ func (l *opLog) stageBlob(ctx context.Context, tx storage.Txn, o *op, blob int) 
 		}
 	}
 	path := l.blobs[blob]
-	if err := checkRegularFile(path); err != nil { // a client may have replaced a shared file
+	// A client may have replaced a shared file.
+	if _, err := tempdir.Call(l.temp.disks, path, func() (any, error) { return nil, checkRegularFile(path) }, nil); err != nil {
 		return err
 	}
 	if mover, ok := tx.(blobMover); ok && !l.keepBlobs {
 		return mover.MoveBlob(ctx, o.oid, o.serial, o.data, path)
 	}
-	f, err := os.Open(path)
+	f, err := l.temp.disks.Open(path)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	return storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, f)
+	r := f.Reader()
+	defer r.Close()
+	return storage.StoreBlob(ctx, tx, o.oid, o.serial, o.data, r)
 }

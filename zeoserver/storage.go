@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"reflect"
 	"slices"
 	"sync"
@@ -238,7 +237,7 @@ type tempDirs struct {
 }
 
 // create creates a file in the first usable directory. If there is none, it returns all errors.
-func (t tempDirs) create(pattern string) (*os.File, error) {
+func (t tempDirs) create(pattern string) (*tempdir.File, error) {
 	if err := fdlimit.Check(fdlimit.ClientFile); err != nil {
 		return nil, err
 	}

@@ -3,18 +3,28 @@
 package tempdir
 
 import (
+	"cmp"
+	"context"
 	"errors"
-	"fmt"
+	"maps"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
 const (
-	// createTimeout bounds the time that a disk may take to create a file.
-	createTimeout = 5 * time.Second
+	// Timeout bounds each call other than a write. Backends read temporary files during their votes,
+	// so it must expire before a mirror drops a backend for its silence.
+	Timeout = limits.Silence - time.Second
+	// writeTimeout bounds a write, for which only one client waits. A busy disk delays writes more.
+	writeTimeout = 10 * time.Second
+	// maxDirs is the number of directories above which idle ones are forgotten.
+	maxDirs = 64
 	// ampleFree is the free space above which a disk is used without trying others. The size of the
 	// file is not known in advance.
 	ampleFree = 1 << 30
@@ -22,8 +32,25 @@ const (
 
 // Disks remembers which disks are hung. The zero value is ready to use.
 type Disks struct {
-	mu   sync.Mutex
-	hung map[string]int // number of timed-out calls still running, by directory
+	mu     sync.Mutex
+	guards map[string]*diskguard.Guard // by directory
+}
+
+func (d *Disks) guard(dir string) *diskguard.Guard {
+	dir = filepath.Clean(dir)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if g := d.guards[dir]; g != nil {
+		return g
+	}
+	if d.guards == nil {
+		d.guards = make(map[string]*diskguard.Guard)
+	}
+	if len(d.guards) >= maxDirs {
+		maps.DeleteFunc(d.guards, func(_ string, g *diskguard.Guard) bool { return g.Idle() })
+	}
+	d.guards[dir] = diskguard.New(dir)
+	return d.guards[dir]
 }
 
 // tempFile is a new file, or the result of a probe, with the free space and the size of its disk.
@@ -45,26 +72,47 @@ func (m tempFile) discard() {
 // nearly full, it uses the one with the most space. It creates the last element of a directory if
 // it is missing. A disk that does not respond within a few seconds is skipped until it has
 // responded.
-func (d *Disks) Create(dirs []string, pattern string) (*os.File, error) {
-	m, err := d.create(dirs, pattern, createIn)
-	return m.file, err
+func (d *Disks) Create(dirs []string, pattern string) (*File, error) {
+	return d.fileOf(d.create(dirs, pattern, createIn))
+}
+
+// CreateIn is like os.CreateTemp.
+func (d *Disks) CreateIn(dir, pattern string) (*File, error) {
+	return d.fileOf(d.create([]string{cmp.Or(dir, os.TempDir())}, pattern, func(dir, pattern string) (m tempFile, err error) {
+		m.file, err = portablefs.CreateTemp(dir, pattern)
+		return m, err
+	}))
+}
+
+func (d *Disks) fileOf(m tempFile, err error) (*File, error) {
+	if m.file == nil {
+		return nil, err
+	}
+	return &File{file: m.file, guard: d.guard(filepath.Dir(m.file.Name()))}, nil
+}
+
+// release discards a file that was not chosen.
+func (d *Disks) release(m tempFile) {
+	if f, _ := d.fileOf(m, nil); f != nil {
+		f.Discard()
+	}
 }
 
 func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern string) (tempFile, error)) (tempFile, error) {
 	var errs []error
 	var best *tempFile
 	for _, dir := range dirs {
-		m, err := d.withTimeout(dir, func() (tempFile, error) { return in(dir, pattern) })
+		m, err := diskguard.Call(context.Background(), d.guard(dir), Timeout, func() (tempFile, error) { return in(dir, pattern) }, tempFile.discard)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
 		if best != nil && m.free <= best.free {
-			m.discard()
+			d.release(m)
 			continue
 		}
 		if best != nil {
-			best.discard()
+			d.release(*best)
 		}
 		if best = &m; m.free >= ampleFree {
 			break
@@ -86,51 +134,4 @@ func createIn(dir, pattern string) (tempFile, error) {
 	}
 	free, size := space(f)
 	return tempFile{file: f, free: free, size: size}, nil
-}
-
-// withTimeout runs do, which accesses dir, and abandons it after createTimeout.
-func (d *Disks) withTimeout(dir string, do func() (tempFile, error)) (tempFile, error) {
-	notResponding := fmt.Errorf("the disk of %s is not responding", dir)
-	if d.addHung(dir, 0) {
-		return tempFile{}, notResponding
-	}
-	type result struct {
-		tempFile
-		err error
-	}
-	done, late := make(chan result), make(chan struct{})
-	go func() {
-		m, err := do()
-		select {
-		case done <- result{m, err}:
-		case <-late:
-			if err == nil {
-				m.discard()
-			}
-			d.addHung(dir, -1)
-		}
-	}()
-	timer := time.NewTimer(createTimeout)
-	defer timer.Stop()
-	select {
-	case r := <-done:
-		return r.tempFile, r.err
-	case <-timer.C:
-		d.addHung(dir, 1)
-		close(late)
-		return tempFile{}, notResponding
-	}
-}
-
-// addHung adds more to the number of timed-out calls in dir, and reports whether there are any.
-func (d *Disks) addHung(dir string, more int) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.hung == nil {
-		d.hung = make(map[string]int)
-	}
-	if d.hung[dir] += more; d.hung[dir] == 0 {
-		delete(d.hung, dir)
-	}
-	return d.hung[dir] > 0
 }

@@ -25,7 +25,7 @@ func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 				t.Errorf("%s was made", m.file.Name())
 			}
 		}
-		if took := time.Since(began); took != createTimeout {
+		if took := time.Since(began); took != Timeout {
 			t.Errorf("they waited for %v", took)
 		}
 		close(answers)
