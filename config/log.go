@@ -10,6 +10,8 @@ import (
 	"log/syslog"
 	"os"
 	"sync"
+
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 )
 
 // LogOutput holds the open destinations of a log.
@@ -40,6 +42,7 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 			out.files = append(out.files, file)
 			w = file
 		}
+		w = &logWriter{to: w}
 		opts := &slog.HandlerOptions{Level: max(l.Level, f.Level)}
 		if f.JSON {
 			handlers = append(handlers, slog.NewJSONHandler(w, opts))
@@ -62,7 +65,7 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 func (o *LogOutput) Reopen() error {
 	var errs []error
 	for _, f := range o.files {
-		errs = append(errs, f.reopen())
+		errs = append(errs, f.guard.Release(f.reopen))
 	}
 	return errors.Join(errs...)
 }
@@ -71,7 +74,7 @@ func (o *LogOutput) Reopen() error {
 func (o *LogOutput) Close() error {
 	var errs []error
 	for _, f := range o.files {
-		errs = append(errs, f.close())
+		errs = append(errs, f.guard.Release(f.close))
 	}
 	for _, c := range o.syslogs {
 		errs = append(errs, c.close())
@@ -81,14 +84,15 @@ func (o *LogOutput) Close() error {
 
 // rotatingFile is a log file that is rotated by size.
 type rotatingFile struct {
-	cfg  LogFile
-	slot chan struct{} // one slot, held across file operations; guards the fields below
-	file *os.File      // nil when closed
-	size int64
+	cfg   LogFile
+	guard *diskguard.Guard // for reopening and closing
+	slot  chan struct{}    // one slot, held across file operations; guards the fields below
+	file  *os.File         // nil when closed
+	size  int64
 }
 
 func openRotating(cfg LogFile) (*rotatingFile, error) {
-	f := &rotatingFile{cfg: cfg, slot: make(chan struct{}, 1)}
+	f := &rotatingFile{cfg: cfg, guard: diskguard.New(cfg.Path), slot: make(chan struct{}, 1)}
 	return f, f.openLocked()
 }
 
@@ -247,7 +251,7 @@ type syslogHandler struct {
 
 func newSyslogHandler(c *syslogConn, level slog.Level) syslogHandler {
 	text := func(send func(*syslog.Writer, string) error) slog.Handler {
-		return slog.NewTextHandler(io.Writer(severityWriter{c, send}), &slog.HandlerOptions{Level: level,
+		return slog.NewTextHandler(&logWriter{to: severityWriter{c, send}}, &slog.HandlerOptions{Level: level,
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) {
 					return slog.Attr{} // syslog records both itself
