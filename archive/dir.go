@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
@@ -22,16 +23,19 @@ import (
 const (
 	dirTemp       = ".tmp"         // holds incomplete files; not a valid key
 	dirTempMaxAge = 24 * time.Hour // an older incomplete file was left by a crash
+	// dirTimeout limits all calls but the writing of an object, whose fsync can take minutes.
+	dirTimeout = time.Minute
 )
 
 // Dir returns a [Store] that keeps each object as a file below the directory root. [Init]
 // creates the directory if necessary. Files are accessible only to the owner of root, and are
 // never overwritten.
-func Dir(root string) Store { return &dirStore{root: filepath.Clean(root)} }
+func Dir(root string) Store { return &dirStore{root: filepath.Clean(root), guard: diskguard.New(root)} }
 
 type dirStore struct {
 	root    string
-	mounted atomic.Bool // the header has been seen
+	guard   *diskguard.Guard // all calls return when their context is done, even if the disk hangs
+	mounted atomic.Bool      // the header has been seen
 	sweep   sync.Once
 	chunks  sync.Pool // of *chunk
 }
@@ -61,13 +65,19 @@ func validName(name string) bool {
 // directory, which would accept writes that are hidden once the disk is back.
 func (d *dirStore) check(ctx context.Context) error {
 	if d.mounted.Load() {
-		if _, err := os.Stat(filepath.Join(d.root, headerKey)); err != nil {
+		if _, err := d.stat(ctx, filepath.Join(d.root, headerKey)); err != nil && ctx.Err() == nil {
 			return fmt.Errorf("archive directory is unavailable or its disk is not mounted: %v", err)
 		}
 	}
 	return ctx.Err()
 }
 
+func (d *dirStore) stat(ctx context.Context, path string) (fs.FileInfo, error) {
+	return diskguard.Call(ctx, d.guard, dirTimeout, func() (fs.FileInfo, error) { return os.Stat(path) }, nil)
+}
+
+// Put implements [Store]. If it is abandoned, the object may still appear, as after a request that has
+// timed out.
 func (d *dirStore) Put(ctx context.Context, key string, body io.Reader, size int64) error {
 	file, err := d.file(key)
 	if err != nil {
@@ -76,6 +86,33 @@ func (d *dirStore) Put(ctx context.Context, key string, body io.Reader, size int
 	if err := d.check(ctx); err != nil {
 		return err
 	}
+	lent := &revocableReader{r: body}
+	defer lent.revoke()
+	return d.guard.Do(ctx, 0, func() error { return d.put(ctx, key, file, lent, size) })
+}
+
+// revocableReader keeps an abandoned Put from reading the caller's body.
+type revocableReader struct {
+	mu sync.Mutex // held during a read
+	r  io.Reader  // nil once it is revoked
+}
+
+func (r *revocableReader) Read(p []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.r == nil {
+		return 0, context.Canceled
+	}
+	return r.r.Read(p)
+}
+
+func (r *revocableReader) revoke() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.r = nil
+}
+
+func (d *dirStore) put(ctx context.Context, key, file string, body io.Reader, size int64) error {
 	if key == headerKey {
 		if err := os.MkdirAll(d.root, 0o700); err != nil {
 			return err
@@ -189,14 +226,16 @@ func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if err := d.check(ctx); err != nil {
 		return nil, err
 	}
-	f, err := portablefs.Open(file)
+	f, err := diskguard.Call(ctx, d.guard, dirTimeout, func() (*os.File, error) { return portablefs.Open(file) },
+		func(late *os.File) { _ = late.Close() })
 	if err != nil {
 		return nil, err
 	}
 	if key == headerKey {
 		d.mounted.Store(true)
 	}
-	return readCloser{contextReader{ctx, f}, f}, nil
+	body := d.guard.Reader(ctx, dirTimeout, f)
+	return readCloser{contextReader{ctx, body}, body}, nil
 }
 
 func (d *dirStore) List(ctx context.Context, prefix string) iter.Seq2[Object, error] {
@@ -216,9 +255,9 @@ func (d *dirStore) List(ctx context.Context, prefix string) iter.Seq2[Object, er
 // walk yields the files below prefix, and reports whether to continue. It follows symbolic
 // links, so that an operator can move a subdirectory to another disk.
 func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, error) bool) bool {
-	entries, err := os.ReadDir(filepath.Join(d.root, prefix))
+	entries, err := diskguard.Call(ctx, d.guard, dirTimeout, func() ([]fs.DirEntry, error) { return os.ReadDir(filepath.Join(d.root, prefix)) }, nil)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = danglingLink(filepath.Join(d.root, prefix)); err == nil {
+		if err = d.danglingLink(ctx, filepath.Join(d.root, prefix)); err == nil {
 			return true
 		}
 	}
@@ -231,9 +270,9 @@ func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, e
 			continue
 		}
 		key := prefix + e.Name()
-		info, err := os.Stat(filepath.Join(d.root, key))
+		info, err := d.stat(ctx, filepath.Join(d.root, key))
 		if errors.Is(err, fs.ErrNotExist) {
-			if err = danglingLink(filepath.Join(d.root, key)); err == nil {
+			if err = d.danglingLink(ctx, filepath.Join(d.root, key)); err == nil {
 				continue // deleted since
 			}
 		}
@@ -254,11 +293,13 @@ func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, e
 
 // danglingLink returns an error if file, which cannot be opened, is a symbolic link. Its disk may be
 // unmounted, and a listing without it would shorten a restore and let expiry delete blobs in use.
-func danglingLink(file string) error {
-	if target, err := os.Readlink(file); err == nil {
-		return fmt.Errorf("%s is a link to %s, which is missing or on a disk that is not mounted", file, target)
-	}
-	return nil
+func (d *dirStore) danglingLink(ctx context.Context, file string) error {
+	return d.guard.Do(ctx, dirTimeout, func() error {
+		if target, err := os.Readlink(file); err == nil {
+			return fmt.Errorf("%s is a link to %s, which is missing or on a disk that is not mounted", file, target)
+		}
+		return nil
+	})
 }
 
 func (d *dirStore) Delete(ctx context.Context, key string) error {
@@ -269,6 +310,10 @@ func (d *dirStore) Delete(ctx context.Context, key string) error {
 	if err := d.check(ctx); err != nil {
 		return err
 	}
+	return d.guard.Do(ctx, dirTimeout, func() error { return removeObject(key, file) })
+}
+
+func removeObject(key, file string) error {
 	if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
