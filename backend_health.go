@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
 )
@@ -149,22 +148,6 @@ func (s *session) othersLive() bool {
 	return slices.ContainsFunc(s.m.view.Load().sessions, func(o *session) bool {
 		return o != s && (o.remote == nil || time.Since(o.remote.Heard()) < limits.Silence)
 	})
-}
-
-// warningStateDir is the kind of the warning that the disk of the state directory hangs.
-const warningStateDir = "state-dir-hung"
-
-// watchStateDir keeps warningStateDir up to date until the mirror closes. An idle mirror does not use
-// the directory, and a commit reports it only after Timeouts.Register.
-func (m *Mirror) watchStateDir(r *FileRegister) {
-	for backoff.Sleep(m.ctx, healthCheckInterval) == nil {
-		err := deadline.Do(m.ctx, deadline.Policy{Timeout: limits.Silence}, r.probe)
-		if err == nil {
-			m.ClearWarning(warningStateDir, "")
-		} else if !m.closing() {
-			m.SetWarning(Warning{Kind: warningStateDir, Message: err.Error(), Hint: "commits stop until the disk responds; loads continue"})
-		}
-	}
 }
 
 // isTimeout reports whether err is a timeout.

@@ -145,9 +145,6 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 		m.run(b.supervised(m))
 	}
 	m.run(m.scrub)
-	if r, ok := m.ledger.register.(*FileRegister); ok {
-		m.run(func() { m.watchStateDir(r) })
-	}
 	m.updateBlobWarning()
 	m.logLostCapabilities()
 	m.run(func() { m.verifier.RetryMissingBlobs(m.ctx) })

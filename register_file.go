@@ -20,7 +20,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
@@ -235,17 +234,6 @@ func withLock[T any](ctx context.Context, r *FileRegister, slot chan struct{}, d
 // cancelGrace is how long a file operation is awaited after its context is done. It usually suffices,
 // and an update with an unknown outcome blocks commits until the epoch has been raised.
 const cancelGrace = time.Second
-
-// probe returns an error if an operation is stuck, or if the disk does not respond before ctx is done.
-func (r *FileRegister) probe(ctx context.Context) error {
-	if err := r.locked(ctx, r.slot, func() error { return nil }); err != nil {
-		return err
-	}
-	return r.locked(ctx, r.notes, func() error {
-		_, _ = osfile.ReadUncached(filepath.Join(r.dir, membershipFile), 1) // the next write reports other faults
-		return nil
-	})
-}
 
 // explain names the directory if err, the error of a context, is a timeout.
 func (r *FileRegister) explain(err error) error {

@@ -94,6 +94,9 @@ func (o *Opened) startMonitor(name string, k *Mirror, logger *slog.Logger) error
 	}
 	o.Mirrors[name], o.Monitors[name] = mirror, m
 	o.closers = append(o.closers, m)
+	if o.term == nil { // a cluster's membership store is etcd
+		o.closers = append(o.closers, watchStateDir(mirror, k.StateDir))
+	}
 	return nil
 }
 

@@ -11,11 +11,12 @@ import (
 // examples. The comment on each entry names the function that waits for the goroutine.
 func starters() []string {
 	return []string{
-		"raidstorage.go start",     // Mirror.run: Close waits
-		"raidstorage.go Close",     // waits itself
-		"pack_staged.go switchAll", // waits itself
-		"startup.go begin",         // open waits
-		"startup.go bootstrap",     // waits itself
+		"raidstorage.go start",      // Mirror.run: Close waits
+		"raidstorage.go Close",      // waits itself
+		"pack_staged.go switchAll",  // waits itself
+		"register_file.go withLock", // FileRegister.Close waits
+		"startup.go begin",          // open waits
+		"startup.go bootstrap",      // waits itself
 
 		"admin/jobs.go startJob",                                    // Server.Shutdown waits
 		"admin/page_history.go startRecording",                      // Server.Shutdown waits
@@ -42,7 +43,6 @@ func starters() []string {
 		"internal/gateway/follow.go findLeader",                     // waits itself
 		"internal/gateway/proxy.go RunProxy",                        // waits itself
 		"internal/gateway/link.go run",                              // waits itself
-		"internal/gateway/disk.go readDisk",                         // waits itself, unless a disk hangs
 		"cluster/runner.go Run",                                     // waits itself
 		"cluster/tenure.go lead",                                    // waits itself
 		"cluster/lease.go checkLiveness",                            // lead waits
@@ -75,7 +75,11 @@ func starters() []string {
 		"config/listen.go mergeListeners",                           // mergedListener.Close waits
 		"config/tempdir.go withDiskTimeout",                         // it ends when the disk answers
 		"internal/growth/growth.go Sync",                            // it ends when the disk answers
-		"internal/tempdir/tempdir.go withTimeout",                   // it ends when the disk answers
+		"internal/diskguard/diskguard.go Call",                      // waits itself, unless the disk hangs
+		"internal/diskguard/diskguard.go Release",                   // waits itself, unless the disk hangs
+		"internal/diskguard/diskguard.go Try",                       // Guard.Wait waits
+		"config/log_writer.go Write",                                // waits itself, unless the log hangs
+		"config/state_dir_watch.go watchStateDir",                   // stateDirWatch.Close waits
 		"internal/usage/scan.go Scan",                               // waits itself
 		"monitor/monitor.go newMonitor",                             // Monitor.Close waits
 		"internal/loadgen/drive_linux.go drive",                     // waits itself
