@@ -1,0 +1,48 @@
+//go:build interop && linux
+
+package filestorage_test
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disktest"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A read with RWF_NOWAIT can start I/O, and blocks once the queue of a hung device is full. There are
+// more objects than the queue has places, too far apart for one request to cover two.
+func TestColdLoadsNeverBlockOnAHungDevice(t *testing.T) {
+	const objects = 300
+	disk := disktest.NewBlock(t, 128<<20)
+	s := openFor(t, filepath.Join(disk.Dir, "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
+	fill(t, s, objects, 10, 200<<10)
+	disk.Evict()
+	disk.Hang()
+	done := make(chan error, 1)
+	go func() {
+		var unexpected error
+		for oid := storage.OID(1); oid <= objects; oid++ {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			_, optional := s.LoadBefore(loadhint.Optional(t.Context()), oid, storage.MaxTID)
+			_, err := s.LoadBefore(ctx, oid, storage.MaxTID)
+			if cancel(); !errors.Is(optional, loadhint.ErrWouldWait) || !errors.Is(err, context.DeadlineExceeded) {
+				unexpected = errors.Join(errors.New("object "+oid.String()), optional, err)
+			}
+		}
+		done <- unexpected
+	}()
+	select {
+	case err := <-done:
+		if err != nil {
+			t.Errorf("a load was not refused: %v", err)
+		}
+	case <-time.After(time.Minute):
+		t.Error("a load is blocked")
+	}
+}
