@@ -290,6 +290,12 @@ func (s *hungSite) expectIntact() {
 	if last, want := storage.TID(s.status().LastTID), storage.TID(s.acknowledged.Load()); last < want {
 		s.t.Fatalf("the last transaction is %v, but %v was acknowledged", last, want)
 	}
+	// Until the next commit, a leader may not have noticed the quick restart of a standby.
+	commits := s.traffic([]string{s.server.zeo}, []hungCall{commitCall()})
+	commits.begin()
+	commits.expectProgress()
+	commits.stop()
+	s.awaitOptimal()
 	s.leader().expect(s.ctx, s.t, 0, "", "verify", "-blobs")
 }
 
