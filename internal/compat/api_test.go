@@ -15,7 +15,7 @@ func TestAPI(t *testing.T) {
 	t.Parallel()
 	var now []string
 	for _, pkg := range checked(t) {
-		if !strings.Contains(pkg.Path(), "/internal/") && pkg.Name() != "main" {
+		if !internal(pkg) && pkg.Name() != "main" {
 			now = append(now, exported(pkg)...)
 		}
 	}
@@ -60,6 +60,7 @@ func describe(o *types.TypeName, add func(format string, args ...any)) {
 	// An alias of a type of the same name in this module is that type, moved to another package.
 	if o.IsAlias() && (named == nil || named.Obj().Name() != o.Name() || !ours(named.Obj().Pkg())) {
 		add("type %s = %s", o.Name(), word(types.Unalias(o.Type())))
+		internalFields(o.Name(), o.Type(), nil, add)
 		return
 	}
 	head := o.Name() + parameters(named.TypeParams())
@@ -105,6 +106,28 @@ func describe(o *types.TypeName, add func(format string, args ...any)) {
 		}
 	}
 }
+
+// internalFields lists the fields that programs reach through a type of an internal package, which
+// has no lines of its own. outer holds the enclosing types, and ends the descent into a recursive one.
+func internalFields(path string, t types.Type, outer []*types.Named, add func(format string, args ...any)) {
+	switch t := types.Unalias(t).(type) {
+	case interface{ Elem() types.Type }:
+		internalFields(path, t.Elem(), outer, add)
+	case *types.Named:
+		u, ok := t.Underlying().(*types.Struct)
+		if !ok || !ours(t.Obj().Pkg()) || !internal(t.Obj().Pkg()) || slices.Contains(outer, t) {
+			return
+		}
+		for i := range u.NumFields() {
+			if f := u.Field(i); f.Exported() {
+				add("%s", strings.TrimSpace(fmt.Sprintf("field %s.%s %s %s", path, f.Name(), word(f.Type()), u.Tag(i))))
+				internalFields(path+"."+f.Name(), f.Type(), append(slices.Clip(outer), t), add)
+			}
+		}
+	}
+}
+
+func internal(pkg *types.Package) bool { return strings.Contains(pkg.Path(), "/internal/") }
 
 func parameters(list *types.TypeParamList) string {
 	var all []string

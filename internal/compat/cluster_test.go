@@ -40,13 +40,7 @@ func TestClusterState(t *testing.T) {
 			if err := os.CopyFS(c.dir, os.DirFS(fixture)); err != nil {
 				t.Fatal(err)
 			}
-			var before map[string]etcdValue
-			readJSON(t, filepath.Join(fixture, "etcd.json"), &before)
-			for key, v := range before {
-				if !v.Leased { // the others expire with their hosts
-					c.etcd("kv/put", map[string][]byte{"key": []byte(key), "value": []byte(v.Value)}, new(any))
-				}
-			}
+			before := c.restoreKeys()
 			c.start()
 			c.awaitStatus(`^degraded: mirror main: 2 of 3 backends in sync, c disabled.*; led by \w+ for .* \(term \d+\), standing by: \w+ \w+ \| 'main_in_sync'=2;;;0;3`)
 			s := c.connect()
@@ -108,6 +102,14 @@ func (c *testCluster) checkAdminAPI(leader string) {
 				t.Errorf("GET %s on host %s: status %d, want %d: %s", route, host, got, want, body)
 			}
 		}
+		eventually(t, "host "+host+" to serve clients", func() bool {
+			status, _ := c.request("GET", c.address["admin "+host], "/servingz", "")
+			return status == http.StatusOK
+		})
+		if host != leader {
+			_, text := c.request("GET", c.address["admin "+host], "/metrics", "")
+			keep(t, "standby-metrics", metrics(t, text))
+		}
 	}
 	admin := c.address["admin "+leader]
 	for route, want := range map[string]int{"/lead": http.StatusOK, "/lead/here": http.StatusConflict} {
@@ -142,6 +144,13 @@ func makeCluster(t *testing.T, path, to string) {
 	fill(t, s, func() { c.must("disable", "c") })
 	lines := contents(t, s)
 	eventually(t, "the note of acknowledged commits", func() bool { return c.keys()["/zeoraid/main/mirrors/main/acknowledged"].Value != "" })
+	c.save(to)
+	writeListing(t, filepath.Join(to, "contents.txt"), lines)
+}
+
+// save stops the hosts, and copies their directories and the keys of etcd.
+func (c *testCluster) save(to string) {
+	t := c.t
 	for _, host := range c.hosts { // all at once, so that none takes over
 		_ = syscall.Kill(-host.Process.Pid, syscall.SIGSTOP)
 	}
@@ -156,7 +165,17 @@ func makeCluster(t *testing.T, path, to string) {
 		t.Fatal(err)
 	}
 	writeListing(t, filepath.Join(to, "etcd.json"), []string{string(keys)})
-	writeListing(t, filepath.Join(to, "contents.txt"), lines)
+}
+
+// restoreKeys stores the keys that save wrote, which have been copied to c.dir, and returns them.
+func (c *testCluster) restoreKeys() (keys map[string]etcdValue) {
+	readJSON(c.t, filepath.Join(c.dir, "etcd.json"), &keys)
+	for key, v := range keys {
+		if !v.Leased { // the others expire with their hosts
+			c.etcd("kv/put", map[string][]byte{"key": []byte(key), "value": []byte(v.Value)}, new(any))
+		}
+	}
+	return keys
 }
 
 // testCluster is an etcd and three zeoraid processes.
@@ -166,6 +185,7 @@ type testCluster struct {
 	dir     string            // has a directory for each host
 	address map[string]string // by purpose, such as "etcd" or "admin one"
 	hosts   []*exec.Cmd
+	confDir string // has the configuration file of each host
 }
 
 // lastPort is the last port that was given out. The tests that use it are not parallel.
@@ -174,8 +194,8 @@ var lastPort = 20000
 // newCluster starts an empty etcd.
 func newCluster(t *testing.T, path string) *testCluster {
 	t.Helper()
-	c := &testCluster{t: t, path: path, dir: t.TempDir(), address: make(map[string]string)}
-	purposes := []string{"etcd", "peer"}
+	c := &testCluster{t: t, path: path, dir: t.TempDir(), confDir: t.TempDir(), address: make(map[string]string)}
+	purposes := []string{"etcd", "peer", "port four"}
 	for _, host := range hostNames {
 		purposes = append(purposes, "port "+host, "zeo "+host, "admin "+host)
 	}
@@ -224,26 +244,33 @@ func (c *testCluster) spawn(dir, program string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// start starts the hosts. A cluster identifies backends by absolute paths; /proc/self/cwd makes
-// these the same wherever the fixture is copied to.
+// start starts the hosts.
 func (c *testCluster) start() {
-	var hosts, backends string
+	c.configure("", "")
+	for _, host := range hostNames {
+		dir := filepath.Join(c.dir, host)
+		must(c.t, os.MkdirAll(dir, 0o755))
+		c.hosts = append(c.hosts, c.spawn(dir, c.path, "serve", "-config", filepath.Join(c.confDir, host), "-host", host))
+	}
+}
+
+// configure writes the configuration files, with further text for <cluster> and <raidstorage>. A cluster
+// identifies backends by absolute paths; /proc/self/cwd makes these the same wherever the fixture is copied to.
+func (c *testCluster) configure(hosts, mirror string) {
+	var backends string
 	for i, host := range hostNames {
 		hosts += fmt.Sprintf("<host %s>\naddress %s\n</host>\n", host, c.address["port "+host])
 		backends += fmt.Sprintf("<filestorage %c>\nhost %s\npath /proc/self/cwd/Data.fs\nblob-dir /proc/self/cwd/blobs\n</filestorage>\n", 'a'+i, host)
 	}
 	for _, host := range hostNames {
-		dir, conf := filepath.Join(c.dir, host), filepath.Join(c.t.TempDir(), "zeo.conf")
-		if err := os.MkdirAll(dir, 0o755); err != nil {
-			c.t.Fatal(err)
-		}
-		writeListing(c.t, conf, []string{
+		conf := filepath.Join(c.confDir, host)
+		writeListing(c.t, conf+".new", []string{
 			"<zeo>", "address " + c.address["zeo "+host], "</zeo>",
 			"<admin>", "address " + c.address["admin "+host], "</admin>",
-			"<cluster>", "etcd http://" + c.address["etcd"], "lease 20s", hosts, "</cluster>",
-			"<raidstorage main>", "state-dir /proc/self/cwd/state", "free-space-warning off", "open-timeout 30s", backends, "</raidstorage>",
+			"<cluster>", "etcd http://" + c.address["etcd"], "lease 20s", "standbys-serve true", hosts, "</cluster>",
+			"<raidstorage main>", "state-dir /proc/self/cwd/state", "free-space-warning off", "open-timeout 30s", mirror, backends, "</raidstorage>",
 		})
-		c.hosts = append(c.hosts, c.spawn(dir, c.path, "serve", "-config", conf, "-host", host))
+		must(c.t, os.Rename(conf+".new", conf)) // running hosts reread the file
 	}
 }
 

@@ -3,23 +3,69 @@ package compat
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"log"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 )
 
-// build builds the command and returns its path.
+// built is the command, which the first test that needs it builds for all.
+var built struct {
+	once sync.Once
+	path string
+	err  error
+}
+
+func TestMain(m *testing.M) {
+	dir, err := os.MkdirTemp("", "compat")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	built.path = filepath.Join(dir, "zeoraid")
+	m.Run()
+}
+
+// build returns the path of the command.
 func build(t *testing.T) string {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "zeoraid")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-o", path, "./cmd/zeoraid")
-	cmd.Dir = root
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
+	built.once.Do(func() {
+		cmd := exec.Command("go", "build", "-o", built.path, "./cmd/zeoraid")
+		cmd.Dir = root
+		if out, err := cmd.CombinedOutput(); err != nil {
+			built.err = fmt.Errorf("go build: %w\n%s", err, out)
+		}
+	})
+	if built.err != nil {
+		t.Fatal(built.err)
 	}
-	return path
+	return built.path
+}
+
+// mustRun runs the command and returns its output. The test ends unless it exits with 0.
+func mustRun(t *testing.T, args ...string) string {
+	t.Helper()
+	var stderr bytes.Buffer
+	cmd := exec.CommandContext(t.Context(), build(t), args...)
+	cmd.Dir, cmd.Stderr = t.TempDir(), &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("zeoraid %v: %v\n%s%s", args, err, out, &stderr)
+	}
+	return string(out)
+}
+
+// must ends the test if err is not nil.
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // program returns a function that runs the command at path.
@@ -58,6 +104,9 @@ func TestFlags(t *testing.T) {
 		}
 		verb := strings.Join(command, " ")
 		now = append(now, verb)
+		for _, m := range regexp.MustCompile(`(?m)^  (-\w)\t`).FindAllStringSubmatch(usage, -1) { // described on the same line
+			now = append(now, verb+" "+m[1])
+		}
 		for _, m := range regexp.MustCompile(`(?m)^  (-\S+)( \S+)?\n((?:    \t.*\n?)+)`).FindAllStringSubmatch(usage, -1) {
 			now = append(now, verb+" "+m[1]+m[2])
 			if value := regexp.MustCompile(`\(default (.*)\)\s*$`).FindStringSubmatch(m[3]); value != nil {

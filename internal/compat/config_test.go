@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/autopack"
 )
 
 // TestConfigurationFiles checks that released configuration files still load with the same meaning.
@@ -50,6 +51,15 @@ func TestConfigurationFiles(t *testing.T) {
 // flatten writes each value that v holds in one line.
 func flatten(path string, v reflect.Value, line func(string)) {
 	if v.Type() == reflect.TypeFor[config.Pos]() {
+		return
+	}
+	if v.Type() == reflect.TypeFor[autopack.Calendar]() { // its fields are free to change
+		calendar, at := v.Interface().(autopack.Calendar), time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
+		for i := 0; i < 4 && calendar.String() != ""; i++ {
+			at = calendar.Next(at).UTC()
+			line(fmt.Sprintf("%s includes %v", path, at))
+		}
+		line(fmt.Sprintf("%s = %q", path, calendar))
 		return
 	}
 	switch v.Kind() {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -108,6 +109,8 @@ func TestRoutes(t *testing.T) {
 			{"POST /mirrors/main/pack", `{"days": 1, "no_gc": true, "dry_run": true}`, ""},
 			{"POST /mirrors/main/pack", `{"days": 1, "no_gc": true, "bytes_per_second": 1000000}`, ""},
 			{"POST /mirrors/main/verify", `{"blobs": true, "repair": true, "keep_all": true, "bytes_per_second": 1000000}`, ""},
+			{"POST /mirrors/main/verify", `{"no_references": true}`, ""},
+			{"POST /mirrors/main/pack", `{"days": 1, "no_gc": true, "ignore_backup": true}`, ""},
 			{"POST /reload", `{"dry_run": true}`, ""},
 		} {
 			method, path, _ := strings.Cut(r.route, " ")
@@ -149,6 +152,7 @@ func TestMetrics(t *testing.T) {
 			storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Observe, Delay: time.Millisecond},
 			storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Observe, Delay: time.Second})
 		storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: "one"})
+		c.mirror.SetWarning(raidstorage.Warning{Kind: "blobs-missing", Backend: "b", Message: "a message"})
 		time.Sleep(2 * time.Hour) // simulated time, until the scrub has run
 		if err := c.mirror.Disable(t.Context(), "a", "so that it recovers"); err != nil {
 			t.Fatal(err)
@@ -187,7 +191,7 @@ func metrics(t *testing.T, text string) (lines []string) {
 			line := name + " " + strings.ToLower(family.GetType().String())
 			for _, l := range m.Label {
 				line += " " + l.GetName()
-				if l.GetName() == "condition" || l.GetName() == "state" || l.GetName() == "role" {
+				if slices.Contains([]string{"condition", "state", "role"}, l.GetName()) {
 					line += fmt.Sprintf("=%q", l.GetValue())
 				}
 			}

@@ -32,12 +32,12 @@ func TestJSON(t *testing.T) {
 // unexportedType matches type names that are free to change.
 var unexportedType = regexp.MustCompile(`\b\w+\.[a-z]\w*`)
 
-// objects lists the unexported types of a package that have JSON keys. The type names are free to
-// change.
+// objects lists the types of a package that have JSON keys and are not part of the Go API. The type
+// names are free to change.
 func objects(pkg *types.Package) (lines []string) {
 	for _, name := range pkg.Scope().Names() {
 		u, ok := pkg.Scope().Lookup(name).Type().Underlying().(*types.Struct)
-		if !ok || pkg.Scope().Lookup(name).Exported() {
+		if !ok || pkg.Scope().Lookup(name).Exported() && !internal(pkg) {
 			continue
 		}
 		var keys []string

@@ -55,6 +55,14 @@ func writeListing(t *testing.T, path string, lines []string) {
 	}
 }
 
+// prefixed returns the lines with prefix before each.
+func prefixed(prefix string, lines []string) (all []string) {
+	for _, line := range lines {
+		all = append(all, prefix+line)
+	}
+	return all
+}
+
 // eventually polls until done returns true.
 func eventually(t *testing.T, what string, done func() bool) {
 	t.Helper()
