@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net"
 	"reflect"
 	"regexp"
@@ -42,6 +43,52 @@ func (w *wiretap) dial(ctx context.Context, network, address string) (net.Conn, 
 	c := &tappedConn{Conn: nc, mu: &w.mu}
 	w.conns = append(w.conns, c)
 	return c, nil
+}
+
+// listen returns an address whose connections are recorded and forwarded to target until the test ends.
+func (w *wiretap) listen(t *testing.T, target string) string {
+	t.Helper()
+	l := listen(t)
+	var group sync.WaitGroup
+	group.Go(func() {
+		for near, err := l.Accept(); err == nil; near, err = l.Accept() {
+			far, err := w.dial(t.Context(), "tcp", target)
+			if err != nil {
+				near.Close()
+				continue
+			}
+			for to, from := range map[net.Conn]net.Conn{near: far, far: near} {
+				group.Go(func() {
+					_, _ = io.Copy(to, from) // until either side closes
+					to.Close()
+				})
+			}
+		}
+	})
+	t.Cleanup(func() {
+		l.Close()
+		w.cut()
+		group.Wait()
+	})
+	return l.Addr().String()
+}
+
+// cut closes all connections.
+func (w *wiretap) cut() {
+	w.mu.Lock()
+	conns := slices.Clone(w.conns)
+	w.mu.Unlock()
+	for _, c := range conns {
+		c.Close()
+	}
+}
+
+// listen listens on a free loopback port.
+func listen(t *testing.T) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	return l
 }
 
 func (c *tappedConn) Read(p []byte) (int, error) {
