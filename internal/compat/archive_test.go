@@ -1,0 +1,180 @@
+package compat
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// archivedID is the Source.ID of the archived database.
+const archivedID = "0123456789abcdef0123456789abcdef"
+
+// TestArchive verifies, restores, continues and expires the backup archives of a release. Each has a
+// verified base with a pack, an undo and a blob, and then two runs with segments and another blob.
+func TestArchive(t *testing.T) {
+	t.Parallel()
+	if dir := recording(); dir != "" {
+		makeArchives(t, filepath.Join(dir, "archive"))
+	}
+	for _, fixture := range slices.Concat(released(t, "archive/plain"), released(t, "archive/encrypted")) {
+		t.Run(strings.TrimPrefix(fixture, "testdata/"), func(t *testing.T) {
+			t.Parallel()
+			a := copyArchive(t, fixture)
+			want := listing(t, filepath.Join(filepath.Dir(fixture), "contents.txt"))
+			before := a.timeline()
+			if before.Bases != 1 || before.Source != archivedID || before.Verified.IsZero() {
+				t.Errorf("the release's timeline is %+v", before)
+			}
+			a.run("backup", "verify", a.dir, "-full")
+			source := a.restore(want)
+			for _, n := range transactionEnds(want)[4:] { // the first four transactions are packed
+				tid, _, _ := strings.Cut(want[n-1], ":")
+				a.restore(want[:n], "-at", tid)
+			}
+
+			// An archiver continues the timeline, without a new base.
+			tid := storagetest.Commit(t, source, map[raidstorage.OID]string{100: storagetest.Pickled("new")})
+			syncArchive(t, newArchiver(t, a.dir, a.opts), source)
+			after := a.timeline()
+			if after.Bases != 1 || !after.Started.Equal(before.Started) || len(after.Ranges) != 1 || after.Ranges[0] != (archive.Range{From: before.Ranges[0].From, Through: tid}) {
+				t.Errorf("the timeline %+v became %+v", before, after)
+			}
+			a.restore(contents(t, source))
+
+			// Expiry keeps the objects that are still needed, however old they are.
+			must(t, filepath.WalkDir(a.dir, func(path string, _ fs.DirEntry, _ error) error {
+				return os.Chtimes(path, time.Time{}, time.Now().AddDate(-1, 0, 0))
+			}))
+			a.run("backup", "expire", a.dir, "-retention", "1h")
+			a.run("backup", "verify", a.dir, "-full")
+			a.restore(contents(t, source))
+		})
+	}
+}
+
+// transactionEnds returns the number of lines up to the end of each transaction in the result of contents.
+func transactionEnds(lines []string) (ends []int) {
+	for i := range lines {
+		if i+1 == len(lines) || strings.Contains(lines[i+1], ": status ") {
+			ends = append(ends, i+1)
+		}
+	}
+	return ends
+}
+
+// testArchive is a copy of a release's archive.
+type testArchive struct {
+	t     *testing.T
+	dir   string
+	opts  archive.Options
+	flags []string // for the key
+}
+
+func copyArchive(t *testing.T, fixture string) *testArchive {
+	t.Helper()
+	a := &testArchive{t: t, dir: t.TempDir()}
+	must(t, os.CopyFS(a.dir, os.DirFS(fixture)))
+	if filepath.Base(fixture) == "encrypted" {
+		var err error
+		a.opts.Key, err = os.ReadFile(fixture + ".key")
+		must(t, err)
+		a.flags = []string{"-key-file", filepath.Join(t.TempDir(), "key")}
+		must(t, os.WriteFile(a.flags[1], a.opts.Key, 0o600))
+	}
+	return a
+}
+
+func (a *testArchive) run(args ...string) {
+	a.t.Helper()
+	mustRun(a.t, append(args, a.flags...)...)
+}
+
+// restore restores into a new file, which must have exactly the wanted contents, and returns it open.
+func (a *testArchive) restore(want []string, flags ...string) *filestorage.Storage {
+	a.t.Helper()
+	dir := a.t.TempDir()
+	a.run(append([]string{"restore", a.dir, filepath.Join(dir, "Data.fs"), "-blob-dir", filepath.Join(dir, "blobs")}, flags...)...)
+	s := openFile(a.t, dir)
+	if got := contents(a.t, s); !slices.Equal(got, want) {
+		a.t.Errorf("restore %v wrote\n%s\nwant\n%s", flags, strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+	return s
+}
+
+// timeline returns the only timeline.
+func (a *testArchive) timeline() archive.Timeline {
+	a.t.Helper()
+	opened, err := archive.Open(a.t.Context(), archive.Dir(a.dir), a.opts)
+	must(a.t, err)
+	all, err := opened.Timelines(a.t.Context())
+	if err != nil || len(all) != 1 || len(all[0].Ranges) == 0 {
+		a.t.Fatalf("timelines %+v, %v", all, err)
+	}
+	return all[0]
+}
+
+// openFile opens Data.fs and blobs in dir until the test ends.
+func openFile(t *testing.T, dir string) *filestorage.Storage {
+	t.Helper()
+	s, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+	must(t, err)
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+func newArchiver(t *testing.T, dir string, opts archive.Options) *archive.Archiver {
+	t.Helper()
+	ar, err := archive.NewArchiver(archive.Dir(dir), archive.Config{Options: opts})
+	must(t, err)
+	return ar
+}
+
+func syncArchive(t *testing.T, ar *archive.Archiver, s raidstorage.Storage) {
+	t.Helper()
+	must(t, ar.Sync(t.Context(), archive.Source{Storage: s, ID: archivedID, Host: "one"}))
+}
+
+// makeArchives writes a plain and an encrypted archive of one database.
+func makeArchives(t *testing.T, to string) {
+	t.Helper()
+	must(t, os.RemoveAll(to))
+	key, _, err := archive.GenerateKey()
+	must(t, err)
+	writeListing(t, filepath.Join(to, "encrypted.key"), []string{"# This key protects only test data.", strings.TrimSpace(string(key))})
+	all := map[string]archive.Options{filepath.Join(to, "plain"): {}, filepath.Join(to, "encrypted"): {Key: key}}
+	s := openFile(t, t.TempDir())
+	var first []*archive.Archiver
+	fill(t, s, func() {
+		for dir, opts := range all {
+			a, err := archive.Init(t.Context(), archive.Dir(dir), opts)
+			must(t, err)
+			first = append(first, newArchiver(t, dir, opts))
+			syncArchive(t, first[len(first)-1], s)
+			_, err = a.Verify(t.Context(), archive.VerifyOptions{})
+			must(t, err)
+		}
+	})
+	for _, ar := range first {
+		syncArchive(t, ar, s)
+	}
+	txn, err := s.Begin(t.Context(), raidstorage.Meta{User: []byte("\xff"), Description: []byte("second run: ü"), Extension: []byte("\x80\x03}X\x01\x00\x00\x00kK\x07s.")})
+	must(t, err)
+	must(t, txn.Store(t.Context(), 5, 0, []byte(storagetest.Pickled("five"))))
+	_, err = txn.Vote(t.Context())
+	must(t, err)
+	_, err = txn.Finish(t.Context())
+	must(t, err)
+	for dir, opts := range all {
+		syncArchive(t, newArchiver(t, dir, opts), s)
+	}
+	writeListing(t, filepath.Join(to, "contents.txt"), contents(t, s))
+}
