@@ -1,13 +1,19 @@
 // Package compat contains only tests. They check that everything a release offered still
-// works: the Go API, commands, flags, exit statuses, the status line, admin routes, JSON,
-// metrics, on-event calls, configuration keys, stored files, the state of a cluster and
-// the protocol between its hosts.
+// works: the Go and Python APIs, commands, flags, exit statuses, the status line, admin routes,
+// JSON, metrics, on-event calls, configuration keys, stored files, backup archives, the state of
+// a cluster, and the protocols between its hosts, for caching proxies and for read-ahead. The
+// tests of clusters and of Python need the build tag interop.
 //
 // Each directory in testdata is named after a release and was produced by that release.
-// It holds listings, with one promise per line, and stored state. Additions always pass. A
-// line that no longer holds fails a test. To break a promise deliberately, copy its line to
-// testdata/withdrawn.txt below a comment that gives the reason, and mention it in the
-// changelog. Never edit a release's directory, or a testdata/*.conf file that it lists.
+// It holds listings, with one promise per line, and stored state. Additions pass, except for
+// new calls that an older peer would reject. A line that no longer holds fails a test. To break
+// a promise deliberately, copy its line to testdata/withdrawn.txt below a comment that gives the
+// reason, and mention it in the changelog. Never edit a release's directory, or a testdata/*.conf
+// file that it lists.
+//
+//	caf7991  0.1.0
+//	9a3ea3e  0.2.0
+//	7f20e3d  0.3.0
 //
 // # Adding a release
 //
@@ -19,9 +25,10 @@
 //	src=$(mktemp -d)
 //	git archive "$REV" | tar -x -C "$src" --exclude internal/compat
 //	cp -r internal/compat "$src/internal/"
-//	export RAIDSTORAGE_ETCD=$(.ci/etcd)
+//	export RAIDSTORAGE_ETCD=$(.ci/etcd) RAIDSTORAGE_PYTHON=$PWD/.cache/venv/bin/python
 //	RAIDSTORAGE_RELEASE=$REV go test -C "$src" -count=1 -tags interop ./internal/compat
 //	cp -r "$src/internal/compat/testdata/$REV" internal/compat/testdata/
 //
+// ".ci/run quickstart" creates that Python environment.
 // Check that the new directory is small and contains no path of the machine that made it.
 package compat
