@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,14 +16,17 @@ import (
 // releasedCommit is the oldest version from which a cluster can be upgraded host by host.
 const releasedCommit = "9a3ea3e"
 
-func releasedProgram(ctx context.Context, t *testing.T) string {
+// gatewayCommit is the oldest version whose standbys serve clients, and whose proxy has a cache.
+const gatewayCommit = "7f20e3d"
+
+func releasedProgram(ctx context.Context, t *testing.T, commit string) string {
 	t.Helper()
 	var stderr bytes.Buffer
-	cmd := command(ctx, "../.ci/released", releasedCommit)
+	cmd := command(ctx, "../.ci/released", commit)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("build version %s: %v\n%s", releasedCommit, err, &stderr)
+		t.Fatalf("build version %s: %v\n%s", commit, err, &stderr)
 	}
 	return strings.TrimSpace(string(out))
 }
@@ -35,7 +39,7 @@ func TestRollingUpgrade(t *testing.T) {
 	defer cancel()
 	c := newCluster(ctx, t, "one", "two", "three")
 	one, two, three := c.hosts[0], c.hosts[1], c.hosts[2]
-	old, current := releasedProgram(ctx, t), c.program
+	old, current := releasedProgram(ctx, t, releasedCommit), c.program
 	restart := func(h *clusterHost, program string) {
 		if h.raid != nil {
 			(&raid{process: h.raid}).stop(ctx, t)
@@ -130,5 +134,47 @@ func TestRollingUpgrade(t *testing.T) {
 
 	f.stop(ctx, t, f.clients...)
 	f.compare(ctx, t, f.clients...)
+	f.files(ctx, t, c.stopAll(ctx)...)
+}
+
+// TestGatewaysOfDifferentVersions commits through a standby and a caching proxy of each version, with
+// a leader of each version. Every client has one address, so it cannot bypass its gateway.
+func TestGatewaysOfDifferentVersions(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
+	defer cancel()
+	c := newCluster(ctx, t, "old", "new")
+	old, current := releasedProgram(ctx, t, gatewayCommit), c.program
+	c.program = old
+	c.hosts[0].start(ctx)
+	c.program = current
+	c.hosts[1].start(ctx)
+	c.whole(ctx)
+
+	f := newFamily(ctx, t, c.addresses(), 4)
+	var proxies []*process
+	for i, program := range []string{old, current} {
+		proxy, address := startDoor(ctx, t, program, strings.Split(c.addresses(), ","), "-cache-size", "16MB")
+		proxies = append(proxies, proxy)
+		f.clients[i].address, f.clients[2+i].address = c.hosts[i].zeo, address
+	}
+	f.startAll(ctx, t)
+	f.allCommit(ctx, t, 5)
+	next := c.hosts[1-slices.Index(c.hosts, c.leader(ctx))]
+	within(t, time.Minute, "host "+next.name+" to lead", func() bool {
+		(&raid{process: next.raid, program: current, admin: next.admin}).run(ctx, t, "switchover", next.name)
+		return c.leader(ctx) == next
+	})
+	f.listen(t)
+	f.allCommit(ctx, t, 5)
+	c.whole(ctx)
+
+	f.stop(ctx, t, f.clients...)
+	f.compare(ctx, t, f.clients...)
+	for _, proxy := range proxies {
+		if log := proxy.output(); strings.Contains(log, "requires zeoraid") {
+			t.Errorf("a proxy could not use its cache:\n%s", log)
+		}
+	}
 	f.files(ctx, t, c.stopAll(ctx)...)
 }
