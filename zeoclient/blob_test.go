@@ -287,7 +287,7 @@ func TestNoRoomHereForABlobCostsNoCopy(t *testing.T) {
 	if _, err := m.OpenBlob(t.Context(), 1, tid); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("opening the blob: %v", err)
 	}
-	if _, err := store(10); !errors.Is(err, os.ErrNotExist) {
+	if _, err := store(10); err != nil { // the clients read the mirror's spool
 		t.Errorf("storing another one: %v", err)
 	}
 	if s := m.Status(); s.Condition != raidstorage.Optimal {

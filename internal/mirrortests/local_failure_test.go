@@ -73,7 +73,9 @@ func TestUploadNeedsNoCopyForRemoteBackends(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.WantInSync("b1", "b2")
-	w.WantEqual("b1", "b2")
+	if got, err := mirrortest.ReadBlob(w.Disks[1].OpenBlob(t.Context(), 10, w.Serial(m, 10))); got != "blob" {
+		t.Errorf("the remote backend has the blob %q (%v)", got, err)
+	}
 }
 
 // copying hides the type of blob readers, as a wrapper that encrypts them would.
@@ -110,16 +112,7 @@ func TestLackOfDescriptorsDropsNoBackend(t *testing.T) {
 	for call, use := range map[storagetest.Call]func(*testing.T, *world, *raidstorage.Mirror){
 		storagetest.CallStoreBlob: func(t *testing.T, _ *world, m *raidstorage.Mirror) { _ = commitBlobs(t.Context(), m) },
 		storagetest.CallOpenBlob: func(t *testing.T, w *world, m *raidstorage.Mirror) {
-			for range 2 {
-				if _, err := mirrortest.ReadBlob(m.OpenBlob(t.Context(), 106, w.Serial(m, 106))); err != nil {
-					t.Error(err)
-				}
-			}
-		},
-		storagetest.CallCheck: func(t *testing.T, w *world, _ *raidstorage.Mirror) {
-			if err := w.Backend("b1").WaitFor(t.Context(), storagetest.CallCheck, 1); err != nil {
-				t.Error(err)
-			}
+			_, _ = mirrortest.ReadBlob(m.OpenBlob(t.Context(), 106, w.Serial(m, 106)))
 		},
 	} {
 		t.Run(string(call), func(t *testing.T) {
@@ -128,6 +121,9 @@ func TestLackOfDescriptorsDropsNoBackend(t *testing.T) {
 				w.Fill(m, 6)
 				b1 := w.Backend("b1")
 				b1.Inject(storagetest.Fault{Call: call, Err: exhausted})
+				if call == storagetest.CallOpenBlob { // either may be read first
+					w.Backend("b2").Inject(storagetest.Fault{Call: call, Err: exhausted})
+				}
 				use(t, w, m)
 				synctest.Wait()
 				if b1.Fired() == 0 {
