@@ -61,7 +61,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 		return p.removeOrphan(ctx, r)
 	}
 	s.orphanFilter.add(r.oid)
-	if err := d.place(r.oid, place); err != nil {
+	if err := d.place(r.oid, p.t.meta.Deferred, place); err != nil {
 		return s.ioError("vote: move blob into place", err)
 	}
 	if r.blob != nil {

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/osfile"
@@ -57,8 +58,11 @@ type blobDir struct {
 	session string
 	// wrongMarker and mixed are the results of detectLayout.
 	wrongMarker, mixed bool
-	// mkdirLock is held while object directories are created. It guards syncedParents.
+	// mkdirLock is held while object directories are created.
 	mkdirLock chan struct{}
+	mu        sync.Mutex // guards creating and syncedParents; never held across I/O
+	// creating is the topmost directory that the holder of mkdirLock may have created, or "".
+	creating string
 	// syncedParents holds the paths of directories whose subdirectories are known to be durable, or to
 	// become so with the next syncDeferred. Elsewhere, a killed process may have left unsynced ones.
 	syncedParents map[string]bool
@@ -239,31 +243,61 @@ func (d *blobDir) mode() fs.FileMode {
 
 // makeOIDDir creates the directory for oid's blobs and returns its path. If deferred is set, it
 // leaves the fsyncs to syncDeferred.
-func (d *blobDir) makeOIDDir(oid storage.OID, deferred bool) (string, error) {
+func (d *blobDir) makeOIDDir(oid storage.OID, deferred bool) (path string, err error) {
 	d.mkdirLock <- struct{}{}
-	defer func() { <-d.mkdirLock }()
+	defer func() {
+		d.mu.Lock()
+		if d.creating = ""; err != nil { // a new directory may be left unsynced
+			clear(d.syncedParents)
+		}
+		d.mu.Unlock()
+		<-d.mkdirLock
+	}()
+	mkdir := func(path string) error {
+		d.mu.Lock()
+		if d.creating == "" || len(path) < len(d.creating) {
+			d.creating = path
+		}
+		d.mu.Unlock()
+		return os.Mkdir(path, 0o777)
+	}
 	dir := d.oidDir(oid)
-	path := filepath.Join(d.path, dir)
+	path = filepath.Join(d.path, dir)
 	if deferred {
 		defer d.syncParentsLater(dir)
-		return path, d.makeDirWith(path, 0o777, func(string) error { return nil })
+		return path, d.makeDirWith(path, mkdir, func(string) error { return nil })
 	}
-	err := d.makeDirWith(path, 0o777, d.syncParent)
+	err = d.makeDirWith(path, mkdir, d.syncParent)
 	for err == nil && dir != "." {
 		dir = filepath.Dir(dir)
-		if parent := filepath.Join(d.path, dir); !d.syncedParents[parent] {
+		if parent := filepath.Join(d.path, dir); !d.syncedParents[parent] { // only this goroutine writes it
 			err = ignoreMissing(d.syncParent(parent)) // a pack removes empty directories; see place
 		}
 	}
 	return path, err
 }
 
+// isDurable reports whether the existing directory of oid and its parents are known to be durable.
+// It does not wait for the creation of other directories.
+func (d *blobDir) isDurable(oid storage.OID) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for dir := d.oidDir(oid); dir != "."; dir = filepath.Dir(dir) {
+		if path := filepath.Join(d.path, dir); path == d.creating || !d.syncedParents[filepath.Dir(path)] {
+			return false
+		}
+	}
+	return true
+}
+
 // syncParent fsyncs the directory at path and updates syncedParents. The caller holds mkdirLock.
 func (d *blobDir) syncParent(path string) error {
+	err := d.syncDir(path)
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	if d.syncedParents == nil || len(d.syncedParents) >= maxSyncedParents {
 		d.syncedParents = make(map[string]bool)
 	}
-	err := d.syncDir(path)
 	d.syncedParents[path] = err == nil
 	return err
 }
@@ -271,17 +305,17 @@ func (d *blobDir) syncParent(path string) error {
 // makeDir durably creates path and its missing parents. Subdirectories can rely on the umask,
 // because the permissions of the blob directory control access.
 func (d *blobDir) makeDir(path string, mode fs.FileMode) error {
-	return d.makeDirWith(path, mode, d.syncDir)
+	return d.makeDirWith(path, func(path string) error { return os.Mkdir(path, mode) }, d.syncDir)
 }
 
-// makeDirWith is like makeDir, and calls syncDir for the parent of each new directory.
-func (d *blobDir) makeDirWith(path string, mode fs.FileMode, syncDir func(string) error) error {
-	err := os.Mkdir(path, mode)
+// makeDirWith is like makeDir, and calls syncDir for the parent of each directory that mkdir creates.
+func (d *blobDir) makeDirWith(path string, mkdir, syncDir func(string) error) error {
+	err := mkdir(path)
 	if isMissing(err) {
-		if err := d.makeDirWith(filepath.Dir(path), mode, syncDir); err != nil {
+		if err := d.makeDirWith(filepath.Dir(path), mkdir, syncDir); err != nil {
 			return err
 		}
-		err = os.Mkdir(path, mode)
+		err = mkdir(path)
 	}
 	if errors.Is(err, fs.ErrExist) {
 		return nil
@@ -411,14 +445,20 @@ func (d *blobDir) adopt(other *blobDir, name blobName) error {
 const placeAttempts = 10
 
 // place calls f, which puts a file into oid's directory. It creates the directory and retries if it
-// is missing, because a concurrent pack removes empty directories.
-func (d *blobDir) place(oid storage.OID, f func() error) error {
+// is missing, because a concurrent pack removes empty directories. A directory that exists may
+// have just been created by another transaction, so place also makes it durable; see makeOIDDir for
+// deferred.
+func (d *blobDir) place(oid storage.OID, deferred bool, f func() error) error {
 	var err error
 	for range placeAttempts {
-		if err = f(); !isMissing(err) {
+		if err = f(); err == nil && !d.isDurable(oid) {
+			_, err = d.makeOIDDir(oid, deferred)
 			return err
 		}
-		if _, err := d.makeOIDDir(oid, false); err != nil {
+		if !isMissing(err) {
+			return err
+		}
+		if _, err := d.makeOIDDir(oid, deferred); err != nil {
 			return err
 		}
 	}
@@ -428,7 +468,7 @@ func (d *blobDir) place(oid storage.OID, f func() error) error {
 // linkDurably makes the file at from the blob with the given name, and fsyncs its directory.
 func (d *blobDir) linkDurably(from string, name blobName) error {
 	to := d.file(name.oid, name.tid)
-	if err := d.place(name.oid, func() error { return d.link(from, to) }); err != nil {
+	if err := d.place(name.oid, false, func() error { return d.link(from, to) }); err != nil {
 		return err
 	}
 	return d.syncDir(filepath.Dir(to))

@@ -151,7 +151,7 @@ func (m *blobRepair) Place(ctx context.Context, damaged string) (kept string, er
 		}
 	}
 	s.orphanFilter.add(m.oid)
-	err = d.place(m.oid, func() error { return d.move(m.temp, final) })
+	err = d.place(m.oid, false, func() error { return d.move(m.temp, final) })
 	s.blobRepairs.Add(1)
 	if err == nil {
 		err = errors.Join(d.syncDir(filepath.Dir(final)), d.syncDeferred())
