@@ -124,7 +124,7 @@ func (v *view) hasRevision(ctx context.Context, oid storage.OID, pos int64, seri
 
 // findBlobFile returns the error of looking up path in the blob directory.
 func (s *Storage) findBlobFile(ctx context.Context, path string) error {
-	_, err := onBlobDisk(ctx, s, func() (os.FileInfo, error) { return os.Lstat(path) }, nil)
+	_, err := onBlobDisk(ctx, s, func() (os.FileInfo, error) { return os.Stat(path) }, nil)
 	return err
 }
 

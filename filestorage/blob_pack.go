@@ -76,6 +76,13 @@ func (p *packer) sweep(names []blobName, switched, keep bool) (n int, err error)
 		return 0, err
 	}
 	gone = append(gone, rolledBack...)
+	doomed := make([]blobName, len(gone))
+	for i, at := range gone {
+		doomed[i] = names[at]
+	}
+	if err := s.blobs.detachLinks(p.ctx, s.blobs, doomed); err != nil {
+		return 0, s.ioError("pack: replace links to removed blobs", err)
+	}
 	if keep && (switched || len(gone) > 0) {
 		if keep, err = s.makeOldBlobs(switched); err != nil {
 			return 0, err

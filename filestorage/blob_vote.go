@@ -91,7 +91,7 @@ func (p *pending) earlierBlob(ctx context.Context, r *pendingRecord) (string, er
 			return "", err
 		}
 		path := s.blobs.file(r.oid, state.tid)
-		if _, err = os.Lstat(path); err == nil {
+		if _, err = os.Stat(path); err == nil {
 			return path, nil
 		}
 		if !isMissing(err) {

@@ -58,6 +58,7 @@ type blobDir struct {
 	session string
 	// wrongMarker and mixed are the results of detectLayout.
 	wrongMarker, mixed bool
+	linksOnly          bool // whether all yields only symbolic links
 	// mkdirLock is held while object directories are created.
 	mkdirLock chan struct{}
 	mu        sync.Mutex // guards creating and syncedParents; never held across I/O
@@ -177,6 +178,13 @@ func parseShortHex(s string) (v uint64, ok bool) {
 	return uint64(id), err == nil && blobdir.ShortHex(id.Bytes()) == s
 }
 
+// parseBlobFile returns the tid in the name of a blob file.
+func parseBlobFile(name string) (tid storage.TID, ok bool) {
+	short, blob := strings.CutSuffix(name, blobdir.Suffix)
+	v, ok := parseShortHex(short)
+	return storage.TID(v), ok && blob
+}
+
 // blobName identifies a blob file.
 type blobName struct {
 	oid storage.OID
@@ -206,8 +214,7 @@ func (d *blobDir) walk(dir string, oid storage.OID, levels int, yield func(blobN
 		name := e.Name()
 		if levels == 0 {
 			d.removeIfStale(dir, e)
-			short, blob := strings.CutSuffix(name, blobdir.Suffix)
-			if tid, ok := parseShortHex(short); ok && blob && !yield(blobName{oid, storage.TID(tid)}, nil) {
+			if tid, ok := parseBlobFile(name); ok && (!d.linksOnly || e.Type() == fs.ModeSymlink) && !yield(blobName{oid, tid}, nil) {
 				return false
 			}
 			continue
@@ -412,6 +419,13 @@ func (s *Storage) unifyLayout(ctx context.Context) error {
 		return nil
 	}
 	other, moved := d.otherLayout(), 0
+	names, err := other.list(ctx)
+	if err == nil {
+		err = errors.Join(other.detachLinks(ctx, other, names), d.detachLinks(ctx, other, names))
+	}
+	if err != nil {
+		return fmt.Errorf("blob directory %s has files in both layouts: %w", d.path, err)
+	}
 	for name, err := range other.all() {
 		storage.StillOpening(ctx)
 		if err = errors.Join(err, ctx.Err()); err == nil && !exists(d.file(name.oid, name.tid)) {
@@ -523,7 +537,7 @@ func (d *blobDir) copyFile(from, to string) error {
 func (d *blobDir) list(ctx context.Context) ([]blobName, error) {
 	var names []blobName
 	for name, err := range d.all() {
-		if err == nil {
+		if storage.StillOpening(ctx); err == nil {
 			err = ctx.Err()
 		}
 		if err != nil {

@@ -31,9 +31,9 @@ func stampOf(info fs.FileInfo) string {
 }
 
 // stamp returns the stamp of the file at path, or "" if the file is missing but the blob directory
-// is present.
+// is present. A symbolic link has the stamp of its target, so links to one file count as one copy.
 func (d *blobDir) stamp(path string) (string, error) {
-	info, err := os.Lstat(path)
+	info, err := os.Stat(path)
 	switch {
 	case err == nil && !info.Mode().IsRegular():
 		return "", &storage.InvalidError{Op: "stat blob", Reason: path + " is not a regular file"}
@@ -187,11 +187,11 @@ func (d *blobDir) backUpDamaged(path string, oid storage.OID, tid storage.TID) (
 	}
 	for i := 0; len(entries) < maxBackups; i++ {
 		kept := filepath.Join(dir, fmt.Sprintf("%v-%v.%d", oid, tid, i))
-		err := os.Link(path, kept)
+		err := os.Link(osfile.RealPath(path), kept)
 		if exists(kept) && err != nil && i < maxBackups {
 			continue
 		}
-		if errors.Is(err, syscall.EXDEV) {
+		if errors.Is(err, syscall.EXDEV) || errors.Is(err, syscall.EPERM) { // the target of a symbolic link may have another owner
 			err = d.copyFile(path, kept)
 		}
 		if err != nil {

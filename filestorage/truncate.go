@@ -257,6 +257,10 @@ func (d *blobDir) backUpBlobs(ctx context.Context, path string, names []blobName
 // dropBlobs removes the blobs of truncated transactions. A failure is only logged, because orphaned
 // files are harmless.
 func (s *Storage) dropBlobs(names []blobName) {
+	if err := s.blobs.detachLinks(context.Background(), s.blobs, names); err != nil {
+		s.log.Warn("keeping the blobs of truncated transactions: other blobs may link to them", "backend", s.path, "err", err)
+		return
+	}
 	for _, name := range names {
 		if err := s.blobs.discard(name, false, false); err != nil {
 			s.log.Warn("failed to remove the blob of a truncated transaction", "backend", s.path, "oid", name.oid, "tid", name.tid, "err", err)

@@ -118,7 +118,7 @@ func (d *sharedDir) createFile(folder string) (file *os.File, err error) {
 // open opens a blob file. It returns nil, nil if the file does not exist.
 func (d *sharedDir) open(oid storage.OID, serial storage.TID) (*os.File, error) {
 	path := filepath.Join(d.path, blobdir.File(d.layout, oid, serial))
-	info, err := os.Lstat(path)
+	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		_, err := openShared(d.path)
 		return nil, err
