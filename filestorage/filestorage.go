@@ -137,6 +137,7 @@ type Storage struct {
 	delay       delayPolicy   // guarded by syncing
 
 	reserved reserved
+	spare    spareSpace
 
 	flushAfter int // the constant flushAfter; tests change it
 
@@ -313,7 +314,7 @@ func (s *Storage) release() error {
 	}
 	sound := !s.readOnly && s.broken == ""
 	if sound && s.voted != nil {
-		errs = append(errs, s.f.Truncate(s.tail))
+		errs = append(errs, s.spare.retry(func() error { return s.f.Truncate(s.tail) }))
 		s.voted.pending.removeInstalled()
 	}
 	// Complete deferred transactions and started finishes even if the storage has failed, because a
@@ -347,6 +348,9 @@ func (s *Storage) release() error {
 		errs = append(errs, src.close())
 	}
 	errs = append(errs, s.f.close())
+	if s.spare.f != nil {
+		_ = s.spare.f.Close() // it has no content
+	}
 	if s.lock != nil {
 		errs = append(errs, unlockFile(s.lock))
 	}

@@ -193,7 +193,7 @@ func (s *Storage) syncBatch(batch []*pending) error {
 		return s.ioError("finish: fsync blob directory", err)
 	}
 	for _, p := range batch {
-		if _, err := s.f.WriteAt([]byte{byte(p.status)}, p.pos+statusOffset); err != nil {
+		if err := s.writeStatus(p.pos, p.status); err != nil {
 			return s.ioError("finish", err)
 		}
 	}
@@ -270,7 +270,7 @@ func (s *Storage) Flush(ctx context.Context) error {
 // commitUnsynced finishes and publishes the voted transaction of a NoSync storage. The caller holds
 // the commit lock.
 func (s *Storage) commitUnsynced(p *pending) error {
-	if _, err := s.f.WriteAt([]byte{byte(p.status)}, p.pos+statusOffset); err != nil {
+	if err := s.writeStatus(p.pos, p.status); err != nil {
 		err = s.ioError("finish", err)
 		s.fail("transaction finish failed", err)
 		return err

@@ -312,7 +312,14 @@ func (p *pending) layOut() error {
 // writePending appends the transaction with status 'c'. It is fsynced after Finish; see
 // groupcommit.go. After an error, the partial write is truncated.
 func (s *Storage) writePending(ctx context.Context, p *pending) error {
-	err := s.write(ctx, p)
+	var err error
+	if s.reserved.count.Load() > 0 { // it may be prepared, and must not fail
+		err = s.spare.retry(func() error { return s.write(ctx, p) })
+	} else if err = s.holdSpare(); err != nil {
+		return err
+	} else {
+		err = s.write(ctx, p)
+	}
 	if err == nil {
 		if err = s.setVoted(p); err == nil {
 			return nil
@@ -388,7 +395,7 @@ func (s *Storage) rollBack() error {
 	s.mu.RLock()
 	end := s.tail
 	s.mu.RUnlock()
-	err := s.f.Truncate(end)
+	err := s.spare.retry(func() error { return s.f.Truncate(end) }) // it zeroes the rest of the last block
 	s.mu.Lock()
 	s.checksums.truncations++ // only now: an fsync that began earlier does not cover it
 	s.mu.Unlock()
