@@ -51,7 +51,7 @@ const maxSyncedParents = 1 << 14
 type blobDir struct {
 	path   string
 	layout string // blobdir.Bushy or blobdir.Lawn
-	id     string // content of blobIDFile; may be empty if read-only
+	id     string // content of blobIDFile; may be empty if read-only or the disk is full
 	isNew  bool   // whether the directory was unused before this open
 	sync   bool
 	// session distinguishes the temporary files of this open from older ones; empty if read-only.
@@ -98,25 +98,31 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 	if err := d.makeDir(path, privateDir); err != nil {
 		return nil, err
 	}
-	if !marked || d.wrongMarker { // first: unmarked, tmp would look like a lawn
-		if err := d.writeMarker(blobdir.Marker, d.layout); err != nil {
-			return nil, err
-		}
-	}
-	if d.id == "" {
-		id := rand.Text()
-		if err := d.writeMarker(blobIDFile, id); err != nil {
-			return nil, err
-		}
-		d.id = id
-	}
-	if err := d.makeDir(d.temp(), 0o777); err != nil {
+	if err := d.initialize(marked); err != nil && !(marked && osfile.IsFull(err)) {
 		return nil, err
 	}
 	if err := d.syncDir(filepath.Dir(path)); err != nil { // an earlier open may have crashed
 		return nil, err
 	}
 	return d, d.removeTemps()
+}
+
+// initialize creates the markers and tmp. On a full disk, a marked directory can do without: tmp is
+// created when it is needed, and the rest at the next open.
+func (d *blobDir) initialize(marked bool) error {
+	if !marked || d.wrongMarker { // first: unmarked, tmp would look like a lawn
+		if err := d.writeMarker(blobdir.Marker, d.layout); err != nil {
+			return err
+		}
+	}
+	if d.id == "" {
+		id := rand.Text()
+		if err := d.writeMarker(blobIDFile, id); err != nil {
+			return err
+		}
+		d.id = id
+	}
+	return d.makeDir(d.temp(), 0o777)
 }
 
 // writeMarker writes a hidden file atomically, because an empty marker would make Python fail.

@@ -18,9 +18,10 @@
 // fail their checksum. The next [Open] truncates them. Python's FileStorage has no checksums
 // and relies on the disk not writing the status before the data.
 //
-// When the disk is full, the transaction that does not fit fails and later transactions can
-// still succeed. When an fsync fails, or a write fails for any other reason, the storage
-// becomes read-only until it is reopened, because the page cache and the disk may then differ.
+// When the disk is full, the storage still opens and serves loads. The transaction that does
+// not fit fails, and later transactions can still succeed. When an fsync fails, or a write fails
+// for any other reason, the storage becomes read-only until it is reopened, because the page
+// cache and the disk may then differ.
 package filestorage
 
 import (
@@ -136,8 +137,9 @@ type Storage struct {
 	contended   bool          // whether other commits overlapped the last fsync; guarded by syncing
 	delay       delayPolicy   // guarded by syncing
 
-	reserved reserved
-	spare    spareSpace
+	reserved  reserved
+	spare     spareSpace
+	postponed postponed
 
 	flushAfter int // the constant flushAfter; tests change it
 
@@ -313,7 +315,7 @@ func (s *Storage) release() error {
 		errs = append(errs, sp.close())
 	}
 	sound := !s.readOnly && s.broken == ""
-	if sound && s.voted != nil {
+	if sound && s.voted != nil && !s.voted.pending.unwritten {
 		errs = append(errs, s.spare.retry(func() error { return s.f.Truncate(s.tail) }))
 		s.voted.pending.removeInstalled()
 	}
@@ -329,14 +331,18 @@ func (s *Storage) release() error {
 		// Sync before the index is saved. Open would reject an index that is ahead of the data, and
 		// scan the whole file.
 		errs = append(errs, s.f.Sync())
-		if s.savedEnd != s.end && errors.Join(errs...) == nil {
+		if s.savedEnd != s.end && !s.postponed.rewrite && errors.Join(errs...) == nil {
 			named, err := s.pathMatches()
 			if err == nil && named {
 				end, last := s.lastLocked()
 				named, err = endsWith(s.f.file, end, last)
 			}
 			if named || err != nil { // otherwise the index would be paired with another file
-				errs = append(errs, s.saveIndex())
+				if err := s.saveIndex(); osfile.IsFull(err) { // the next open is only slower
+					s.log.Warn("failed to save the index", "backend", s.path, "err", err)
+				} else {
+					errs = append(errs, err)
+				}
 			}
 		}
 	}

@@ -256,6 +256,9 @@ func (s *Storage) Flush(ctx context.Context) error {
 	}
 	defer func() { <-s.commit }()
 	err := s.writable()
+	if err == nil {
+		err = s.completePostponed()
+	}
 	if err != nil || s.sync {
 		return err
 	}

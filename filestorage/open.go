@@ -65,6 +65,10 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		s.blobs, err = openBlobDir(opts.BlobDir, s.readOnly, s.sync)
 		s.orphanFilter = newBlobFilter(s.blobs)
 		s.blobsMissed = err == nil && s.blobs.isNew && s.tail > magicLen
+		if err == nil && s.blobs.id == "" && !s.readOnly && storage.MustExist(ctx) {
+			// A mirror recognizes a replaced directory by its id (rule S12).
+			err = s.blobs.initialize(true)
+		}
 		if err == nil {
 			err = s.unifyLayout(ctx)
 		}
@@ -229,7 +233,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 			return err
 		}
 	}
-	if err := s.syncTail(sc.finished, durableEnd); err != nil {
+	if err := s.syncTailIfSpace(sc.finished, durableEnd); err != nil {
 		return err
 	}
 	s.tail, s.tailTID = s.end, s.last
@@ -239,7 +243,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	} else if now := storage.TIDFromTime(s.clock()); s.last > now {
 		s.log.Warn("last transaction id is in the future", "backend", s.path, "tid", s.last)
 	}
-	if !indexed && !s.readOnly && s.end > magicLen {
+	if !indexed && !s.readOnly && s.end > magicLen && !s.postponed.rewrite {
 		if err := s.saveIndex(); err != nil {
 			// The only consequence is a slower next open.
 			s.log.Warn("failed to save the index", "backend", s.path, "err", err)
@@ -279,8 +283,11 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 		return nil
 	}
 	w := &window{r: s.f.file, end: s.end, back: true, buf: make([]byte, rewriteWindow)}
+	s.mu.RLock()
+	savedEnd := s.savedEnd
+	s.mu.RUnlock()
 	var last []txnHeader
-	for pos := s.end; pos > magicLen && len(last) < maxBatch && (pos > s.savedEnd || len(last) < rewriteIndexed); {
+	for pos := s.end; pos > magicLen && len(last) < maxBatch && (pos > savedEnd || len(last) < rewriteIndexed); {
 		h, bad, err := w.before(pos)
 		if err != nil {
 			return s.ioError("open", err)
@@ -301,12 +308,14 @@ func (s *Storage) syncTail(finished []txnHeader, durableEnd int64) error {
 	}
 	for _, h := range append(finished, last...) {
 		if _, err := s.f.WriteAt([]byte{byte(h.status)}, h.pos+statusOffset); err != nil {
-			return s.ioError("open", err)
+			return s.ioError("rewrite the last transactions", err)
 		}
 	}
 	if err := s.f.Sync(); err != nil {
-		return s.ioError("open: fsync", err)
+		return s.ioError("open", fmt.Errorf("%w: %w", errSyncFailed, err))
 	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.checksums.durableEnd = s.end
 	return nil
 }
@@ -407,7 +416,9 @@ func lockFile(path, like string) (*os.File, error) {
 	if _, err = f.WriteAt([]byte(content), 0); err == nil {
 		err = f.Truncate(int64(len(content)))
 	}
-	if err != nil {
+	if osfile.IsFull(err) { // the pid only serves error messages
+		_ = f.Truncate(0)
+	} else if err != nil {
 		_ = f.Close() // report the first error
 		return nil, err
 	}

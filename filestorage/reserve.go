@@ -51,6 +51,9 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 	if err := s.checkFileIntact(); err != nil {
 		return none, err
 	}
+	if err := s.completePostponed(); err != nil {
+		return none, err
+	}
 	var rejected []storage.OID
 	for _, p := range plans {
 		cur, err := s.stateOf(ctx, p.OID)

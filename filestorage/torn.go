@@ -191,7 +191,7 @@ func (s *Storage) rewriteRange(from, to int64) error {
 			return s.ioError("open", err)
 		}
 		if _, err := s.f.WriteAt(b, from); err != nil {
-			return s.ioError("open", err)
+			return s.ioError("rewrite the last transactions", err)
 		}
 		from += int64(len(b))
 	}
@@ -214,21 +214,20 @@ func (s *Storage) truncateTorn(torn *defect, size int64) error {
 	if !s.readOnly {
 		var err error
 		r.Kept, err = s.backUpBytes(s.end, size)
-		if osfile.IsFull(err) {
-			// Skip the backup of an unacknowledged transaction, because the operator needs the
-			// storage to free space.
-			w := window{r: s.f.file, end: size}
-			if h, _, _ := w.header(s.end); h.status == statusCheckpoint {
-				err = nil
-			}
-		}
-		if err != nil {
+		// On a full disk, skip the backup of an unacknowledged transaction and postpone its
+		// truncation, because the operator needs the storage to free space.
+		w := window{r: s.f.file, end: size}
+		h, _, _ := w.header(s.end)
+		undecided := h.status == statusCheckpoint
+		if err != nil && !(undecided && osfile.IsFull(err)) {
 			return s.ioError("back up the torn tail", err)
 		}
-		if err := s.f.Truncate(s.end); err != nil {
-			return s.ioError("truncate the torn tail", err)
+		if err = s.f.Truncate(s.end); err == nil {
+			err = s.f.Sync()
+		} else if undecided && osfile.IsFull(err) {
+			s.postponed.truncate, err = true, nil
 		}
-		if err := s.f.Sync(); err != nil {
+		if err != nil {
 			return s.ioError("truncate the torn tail", err)
 		}
 	}

@@ -229,10 +229,13 @@ func (t *txn) Abort(context.Context) error {
 	}
 	defer t.s.calls.Done()
 	defer t.end()
-	if t.state != stateVoted {
+	if t.state != stateVoted || t.pending.unwritten {
 		return nil
 	}
-	return t.s.rollBack()
+	if err := t.s.rollBack(); !t.s.postponed.truncate {
+		return err
+	}
+	return nil
 }
 
 // end releases the transaction's resources, including the commit lock. The caller has called enter.
@@ -277,7 +280,7 @@ func (t *txn) Finish(ctx context.Context) (storage.TID, error) {
 }
 
 // StartFinish implements storage.FinishStarter. It queues the transaction.
-func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, err error) {
+func (t *txn) StartFinish(ctx context.Context) (wait func(context.Context) error, err error) {
 	if t.state != stateVoted {
 		return nil, &storage.TxnStateError{Op: "finish", State: t.state.String()}
 	}
@@ -286,6 +289,12 @@ func (t *txn) StartFinish(context.Context) (wait func(context.Context) error, er
 	}
 	defer t.s.calls.Done()
 	s, p, tid := t.s, t.pending, t.meta.TID
+	if p.unwritten {
+		if err := p.store(context.WithoutCancel(ctx)); err != nil {
+			t.end()
+			return nil, err
+		}
+	}
 	p.installed = nil // from here on, the transaction may commit
 	var last *pending // the transaction to wait for
 	if s.sync {

@@ -32,6 +32,7 @@ type pending struct {
 	extension   []byte        // as written, including any checksum footer
 	checksummed bool
 	footer      seal.Seal
+	unwritten   bool // the vote of a lock probe found the disk full
 	singleSync  bool // whether one fsync may cover both data and status (rule G1)
 }
 
@@ -73,11 +74,8 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	}
 	p, last, err := t.prepare(ctx)
 	if err == nil {
-		if err = p.installBlobs(ctx); err == nil {
-			err = s.adoptMagic(p)
-		}
-		if err == nil {
-			err = s.writePending(ctx, p)
+		if err = p.store(ctx); err != nil && osfile.IsFull(err) && t.isLockProbe() {
+			p.unwritten, err = true, s.setVoted(p)
 		}
 		if err != nil {
 			p.removeInstalled()
@@ -89,6 +87,25 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	}
 	t.state, t.pending = stateVoted, p
 	return storage.Vote{Changed: p.changed, Last: last, TID: p.tid}, nil
+}
+
+// store puts the transaction's blobs and records on disk.
+func (p *pending) store(ctx context.Context) error {
+	s := p.t.s
+	if s.postponed.truncate || p.unwritten { // a truncation follows addFooter (rule G1)
+		p.singleSync = false
+	}
+	err := s.completePostponed()
+	if err == nil {
+		err = p.installBlobs(ctx)
+	}
+	if err == nil {
+		err = s.adoptMagic(p)
+	}
+	if err == nil {
+		err = s.writePending(ctx, p)
+	}
+	return err
 }
 
 func (t *txn) has(is func(change) bool) bool { return slices.ContainsFunc(t.changes, is) }
@@ -399,9 +416,10 @@ func (s *Storage) rollBack() error {
 	s.mu.Lock()
 	s.checksums.truncations++ // only now: an fsync that began earlier does not cover it
 	s.mu.Unlock()
-	if err != nil {
-		err = s.ioError("abort", err)
-		s.fail("removing an aborted transaction failed", err)
+	if s.postponed.truncate = osfile.IsFull(err); err != nil {
+		if err = s.ioError("abort", err); !s.postponed.truncate {
+			s.fail("removing an aborted transaction failed", err)
+		}
 		return err
 	}
 	s.reserveAgain(end)

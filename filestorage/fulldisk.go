@@ -1,0 +1,65 @@
+package filestorage
+
+import (
+	"errors"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+)
+
+// A storage on a full disk must open and serve loads. On a copy-on-write file system, even
+// overwriting and truncating need space. Such writes are postponed, and every vote fails until they
+// have succeeded, so no commit builds on a state that they have yet to make durable.
+
+// postponed lists the writes that did not fit. It is guarded by Storage.commit.
+type postponed struct {
+	truncate   bool  // an undecided transaction follows Storage.tail in the file
+	rewrite    bool  // syncTail has failed, and nothing was queued since
+	durableEnd int64 // the argument of syncTail
+}
+
+// syncTailIfSpace is syncTail, but postpones the rewriting if the disk is full. Statuses that the
+// scan has finished cannot wait, because readers need them.
+func (s *Storage) syncTailIfSpace(finished []txnHeader, durableEnd int64) error {
+	err := s.syncTail(finished, durableEnd)
+	if !osfile.IsFull(err) || len(finished) > 0 {
+		return err
+	}
+	if s.savedEnd != s.end { // a killed process may have left data in the page cache
+		if errors.Is(err, errSyncFailed) { // a second fsync could falsely report success
+			return err
+		}
+		if err := s.f.Sync(); err != nil {
+			return s.ioError("open: fsync", err)
+		}
+	}
+	s.postponed.rewrite, s.postponed.durableEnd = true, durableEnd
+	s.log.Warn("disk is full; commits fail until there is space", "backend", s.path, "err", err)
+	return nil
+}
+
+// errSyncFailed marks a failure of syncTail's fsync, as opposed to one of its writes.
+var errSyncFailed = errors.New("fsync")
+
+// completePostponed makes the postponed writes. The caller holds the commit lock.
+func (s *Storage) completePostponed() error {
+	p := &s.postponed
+	var err error
+	if p.truncate {
+		err = s.rollBack()
+	}
+	if err == nil && p.rewrite {
+		// A pack or a truncation may have shortened the file. Rewriting changes no byte in any case.
+		if err = s.syncTail(nil, min(p.durableEnd, s.end)); err != nil && !osfile.IsFull(err) {
+			s.fail("rewriting the last transactions failed", err)
+		}
+		p.rewrite = err != nil
+	}
+	return err
+}
+
+// isLockProbe reports whether t has no content. A mirror votes and aborts such a transaction to lock
+// a backend and read its tail. That must work on a full disk, so the vote then leaves the writing to
+// the finish.
+func (t *txn) isLockProbe() bool {
+	return !t.explicitTID && len(t.changes)+len(t.meta.User)+len(t.meta.Description)+len(t.meta.Extension) == 0
+}
