@@ -451,6 +451,10 @@ type ledger struct {
 	preseeded bool
 	// forceApplied is set if this startup applied Config.Force.
 	forceApplied bool
+	full         fullStart
+	// unstored is set while the current record is newer than the stored one of the same epoch,
+	// because the state directory was full at startup.
+	unstored atomic.Bool
 }
 
 func (l *ledger) open(m *Mirror) error {
@@ -477,6 +481,11 @@ func (l *ledger) bumpEpoch(ctx context.Context, reason string) error {
 	record, err := l.load(ctx)
 	if err != nil {
 		return err
+	}
+	if l.unstored.Load() {
+		epoch := record.Epoch
+		record = *l.current()
+		record.Epoch, reason = epoch, record.Reason
 	}
 	next := record.next(m.now(), reason)
 	if next.Lock != nil && !l.packHasCut { // the reply to the pack's cut or end was lost
@@ -514,13 +523,17 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	defer cancel()
 	l.complete(&next) // landmarks and tails
 	l.recordBlobPlaces(&next)
-	if err := l.register.CompareAndSet(ctx, next); err != nil {
+	err := l.register.CompareAndSet(ctx, next)
+	if l.full.skips(err) {
+		next.Epoch--
+	} else if err != nil {
 		// The update may have been stored, or may still be stored later (rule M4).
 		l.epochLost = true
 		m.inDoubt.markUnresolved(fmt.Errorf("membership record: %w", err))
 		return m.inDoubt.unresolved
 	}
 	l.epochLost = false
+	l.unstored.Store(err != nil)
 	clear(l.doubtful)
 	maps.DeleteFunc(l.seen, func(b *backend, _ TID) bool { return slices.Contains(next.InSync, b.cfg.Name) }) // commits move their ends
 	m.publishRecord(&next)

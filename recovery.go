@@ -179,6 +179,11 @@ type recovery struct {
 // which terminates because each switch loses a source. It starts over once more if a full resync
 // turns out to be needed.
 func (r *recovery) run(ctx context.Context) error {
+	if r.m.ledger.unstored.Load() { // the stored record may still list the target
+		if err := r.m.resolveInDoubt(ctx); err != nil {
+			return err
+		}
+	}
 	for {
 		err := r.runFrom(ctx)
 		r.m.throttle.stops(r.b.cfg.Name)

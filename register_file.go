@@ -154,6 +154,13 @@ func (r *FileRegister) Reserve(ctx context.Context, floor, step Marks) (from Mar
 	})
 }
 
+// marks returns the stored marks, without writing.
+func (r *FileRegister) marks(ctx context.Context) (Marks, error) {
+	have, err := readLocked[Marks](ctx, r, r.slot, marksFile)
+	from, _ := have.Reserve(Marks{}, Marks{})
+	return from, err
+}
+
 // Note implements [Noter].
 func (r *FileRegister) Note(ctx context.Context, n Note) error {
 	return r.locked(ctx, r.notes, func() error { return r.write(noteFile, n) })
@@ -306,6 +313,11 @@ func (r *FileRegister) write(name string, value any) error {
 	}
 	path := filepath.Join(r.dir, name)
 	if err := writeSynced(path+".new", r.modeOf(path), append(data, '\n')); err != nil {
+		if isDiskFull(err) {
+			// A mirror may now serve loads from the stored record, which a killed predecessor may
+			// have left unsynced.
+			_ = portablefs.SyncDir(r.dir)
+		}
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	if err := os.Rename(path+".new", path); err != nil {

@@ -228,7 +228,7 @@ func (d *inDoubt) publish(ctx context.Context, tails []tail) error {
 		sessions[i] = t.voter.session
 		m.oids.raise(t.oid)
 	}
-	if err := m.tids.claim(ctx, last); err != nil {
+	if err := m.tids.claim(ctx, last); err != nil && !m.ledger.full.skips(err) {
 		return err
 	}
 	fresh, err := tails[0].voter.session.invalidationsThrough(ctx, last)

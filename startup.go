@@ -23,7 +23,8 @@ import (
 //  5. Make the tails equal (resolve.go), and serve.
 //
 // Invariant: nothing is served until the record is stored and the in-sync backends are equal. If no
-// log can be chosen safely, startup returns a *StartError and changes no backend.
+// log can be chosen safely, startup returns a *StartError and changes no backend. With a full
+// state directory, loads are served before the record is stored (startup_full.go).
 //
 // Crash points: before step 4, no backend and no in-sync set has changed. After it, the crash
 // points of resolve apply. Either way, the next startup begins again at step 1.
@@ -51,7 +52,8 @@ func (st *startup) run(ctx context.Context) error {
 	record = record.renamed(m.backends)
 	m.ledger.record.Store(&record)
 	m.assumeRoles(record.roleOf)
-	from, err := m.reserve(ctx, Marks{}, Marks{})
+	st.allowFullStart(record)
+	from, err := st.loadMarks(ctx)
 	if err != nil {
 		return fmt.Errorf("membership record: %w", err)
 	}
@@ -71,6 +73,9 @@ func (st *startup) run(ctx context.Context) error {
 		// The backends that opened are incomplete, so the slow ones are needed after all.
 		st.open(ctx, func() []*backend { return st.awaited(len(m.ledger.current().InSync)) })
 		err = st.restart(ctx)
+	}
+	if err == nil {
+		err = st.endFullStart(ctx)
 	}
 	if err != nil {
 		return err
