@@ -160,3 +160,6 @@ func OSDir() DirOps { return osDir{} }
 
 // SetDir replaces the storage's file system.
 func (s *Storage) SetDir(dir DirOps) { s.dir = dir }
+
+// LoseSpare frees the spare space, as if another process had taken it after its release.
+func LoseSpare(s *Storage) { _ = s.spare.f.Truncate(0) }
