@@ -1,8 +1,6 @@
 package mirrortests
 
 import (
-	"context"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -53,38 +51,20 @@ func TestPackEndsWhenItsBackendIsFoundHung(t *testing.T) {
 	})
 }
 
-// checked adds a health check, which hangs while lost is set.
-type checked struct {
-	raidstorage.Storage
-	lost *atomic.Bool
-}
-
-func (c checked) Check(ctx context.Context) error {
-	if c.lost.Load() {
-		<-ctx.Done()
-	}
-	return ctx.Err()
-}
-
 // A resync excludes packs and throttles commits, so it must not wait for its target's disk.
 func TestResyncEndsWhenItsTargetHangs(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		lost  bool // whether the health check hangs too
+		check time.Duration // of a health check
 		limit time.Duration
 	}{
-		"frozen": {false, 5 * time.Minute},
-		"lost":   {true, 90 * time.Second},
+		"frozen": {0, 5 * time.Minute},
+		"lost":   {time.Hour, 90 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
-				var lost atomic.Bool
 				w.Config.Timeouts.Vote = 2 * time.Minute
-				open := w.Config.Backends[1].Open
-				w.Config.Backends[1].Open = func(ctx context.Context) (raidstorage.Storage, error) {
-					s, err := open(ctx)
-					return checked{s, &lost}, err
-				}
+				files := w.checkable()
 				m := w.Start()
 				if err := m.Disable(t.Context(), "b2", "test"); err != nil {
 					t.Fatal(err)
@@ -93,7 +73,7 @@ func TestResyncEndsWhenItsTargetHangs(t *testing.T) {
 				w.OnOpen(func(_ string, s *storagetest.FaultyStorage) {
 					w.OnOpen(nil)
 					hangHard(t, s, storagetest.CallVote)
-					lost.Store(test.lost)
+					files["b2"].stall.Store(int64(test.check))
 				})
 				if err := wantEnd(t, test.limit, func() error { return m.Recover(t.Context(), "b2") }); err == nil {
 					t.Fatal("the resync succeeded")
