@@ -73,6 +73,7 @@ func TestTheLeaderAnswersWhileTheDiskOfAStandbyHangs(t *testing.T) {
 	}
 	load()
 	for _, first := range []func(){load, download} {
+		s.awaitLocalReads(c, standby, 1) // may have seen the abandoned read of the last round
 		s.awaitLocalReads(c, standby, 1)
 		hang := &stall{over: make(chan struct{})}
 		standby.stall.Store(hang)
