@@ -17,19 +17,27 @@ import (
 // therefore asks the kernel first whether the pages are present.
 type CacheReader struct {
 	fd          uintptr
-	ask         bool // whether to call cachestat before each read
+	ask         bool    // whether to call cachestat before each read
+	flags       uintptr // of preadv2
 	unsupported atomic.Bool
 }
 
 // NewCacheReader returns a reader for f, which must stay open while the reader is in use. It also
 // stops reads from updating the access time of f, which can wait for the file system's journal.
 func NewCacheReader(f *os.File) *CacheReader {
-	r := &CacheReader{fd: f.Fd(), ask: nowaitStartsReads()}
+	r := &CacheReader{fd: f.Fd()}
+	var fs unix.Statfs_t
+	_ = unix.Fstatfs(int(r.fd), &fs) // the type is then unknown
+	switch uint32(fs.Type) {
+	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC:
+		r.ask, r.flags = nowaitStartsReads(), unix.RWF_NOWAIT
+	case unix.TMPFS_MAGIC: // it has no disk
+	default: // it may contact a server, or keep its data outside this file's page cache
+		r.unsupported.Store(true)
+	}
 	if flags, err := unix.FcntlInt(r.fd, unix.F_GETFL, 0); err == nil {
 		_, _ = unix.FcntlInt(r.fd, unix.F_SETFL, flags|unix.O_NOATIME) // only the owner may
 	}
-	// An empty read would succeed on any file system.
-	_, _ = r.read(make([]byte, 1), 1<<62)
 	return r
 }
 
@@ -50,8 +58,9 @@ func (r *CacheReader) Read(b []byte, off int64) (bool, error) {
 		return false, errors.ErrUnsupported
 	}
 	if r.ask {
-		var stat unix.Cachestat_t
-		if unix.Cachestat(uint(r.fd), &unix.CachestatRange{Off: uint64(off), Len: uint64(len(b))}, &stat, 0) != nil {
+		// The call only counts pages in memory, so the scheduler need not know of it.
+		pages, stat := unix.CachestatRange{Off: uint64(off), Len: uint64(len(b))}, unix.Cachestat_t{}
+		if _, _, errno := unix.RawSyscall6(unix.SYS_CACHESTAT, r.fd, uintptr(unsafe.Pointer(&pages)), uintptr(unsafe.Pointer(&stat)), 0, 0, 0); errno != 0 {
 			r.unsupported.Store(true)
 			return false, errors.ErrUnsupported
 		}
@@ -59,14 +68,10 @@ func (r *CacheReader) Read(b []byte, off int64) (bool, error) {
 			return false, nil
 		}
 	}
-	return r.read(b, off)
-}
-
-func (r *CacheReader) read(b []byte, off int64) (bool, error) {
 	vector := unix.Iovec{Base: &b[0]}
 	vector.SetLen(len(b))
 	// The offset has two words, of which a 64-bit kernel ignores the high one.
-	n, _, errno := unix.Syscall6(unix.SYS_PREADV2, r.fd, uintptr(unsafe.Pointer(&vector)), 1, uintptr(off), uintptr(off>>32), unix.RWF_NOWAIT)
+	n, _, errno := unix.Syscall6(unix.SYS_PREADV2, r.fd, uintptr(unsafe.Pointer(&vector)), 1, uintptr(off), uintptr(off>>32), r.flags)
 	if errno == unix.EOPNOTSUPP || errno == unix.ENOSYS || errno == unix.EPERM {
 		r.unsupported.Store(true)
 		return false, errors.ErrUnsupported
