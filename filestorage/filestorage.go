@@ -124,6 +124,7 @@ type Storage struct {
 	// other locks that are held across I/O, it is a channel with one slot.
 	commit       chan struct{}
 	writer       *offsetWriter // guarded by commit
+	headers      window        // for stateOf; guarded by commit
 	orphanFilter *blobFilter   // for removeOrphan; guarded by commit
 	copying      bool          // see copyingSuffix; guarded by commit
 	packing      chan struct{} // lock held during a pack or a repair

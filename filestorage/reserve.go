@@ -54,6 +54,7 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 	if err := s.completePostponed(); err != nil {
 		return none, err
 	}
+	s.forgetHeaders()
 	var rejected []storage.OID
 	for _, p := range plans {
 		cur, err := s.stateOf(ctx, p.OID)

@@ -19,8 +19,19 @@ func (s *Storage) stateOf(ctx context.Context, oid storage.OID) (objectState, er
 	if pos == 0 {
 		return objectState{}, nil
 	}
-	return s.stateAt(ctx, oid, pos, end)
+	// Objects that change together were often last written together, so one read serves several.
+	w := &s.headers
+	w.r, w.end = s.f.file, min(end, max((pos/minWindowSize+1)*minWindowSize, pos+maxRecordHeaderLen))
+	if b, err := w.at(pos, int(max(0, min(maxRecordHeaderLen, end-pos)))); err == nil && len(b) >= recordHeaderLen {
+		if h, bad := parseRecordHeader(b, pos, end); bad == nil && h.oid == oid && h.size > 0 {
+			return objectState{h, h}, nil
+		}
+	}
+	return s.stateAt(ctx, oid, pos, end) // follows back pointers, and reports faults
 }
+
+// forgetHeaders makes stateOf read from the file again. Each vote and reservation starts with it.
+func (s *Storage) forgetHeaders() { s.headers.n = 0 }
 
 // positionOf returns the position of the record that stateOf reads, or 0, and the end of the log.
 func (s *Storage) positionOf(oid storage.OID) (pos, end int64) {

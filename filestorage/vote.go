@@ -72,6 +72,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 	if err := lock(ctx); err != nil {
 		return storage.Vote{}, err
 	}
+	s.forgetHeaders()
 	p, last, err := t.prepare(ctx)
 	if err == nil {
 		if err = p.store(ctx); err != nil && osfile.IsFull(err) && t.isLockProbe() {
