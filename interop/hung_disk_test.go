@@ -114,6 +114,8 @@ func TestHungDisk(t *testing.T) {
 		{name: "archive", fault: lostNetwork, setup: startBackup, calls: withBlobs, reports: expectBackupLag, resumed: awaitBackup},
 		{name: "state directory", fault: lostNetwork, layout: hungLayout{state: "$DISK"}, others: small,
 			reports: func(s *hungSite) { s.awaitOutput("status", regexp.QuoteMeta(s.expand("$DISK/state"))) }},
+		{name: "state directory without commits", layout: hungLayout{state: "$DISK"}, calls: readCalls(),
+			reports: func(s *hungSite) { s.awaitOutput("status", regexp.QuoteMeta(s.expand("$DISK/state"))) }},
 	} {
 		t.Run(sc.name, sc.run)
 	}

@@ -3,6 +3,7 @@ package rules
 import (
 	"go/ast"
 	"go/token"
+	"go/types"
 	"slices"
 	"strconv"
 	"strings"
@@ -274,6 +275,19 @@ func inBubbles() []string {
 		"histories/memory_end_test.go", "histories/memory_faults_test.go",
 		"histories/site_events_test.go", "histories/site_pack_test.go",
 		"zeoclient/reconnect_test.go"}
+}
+
+// TestNoFileMapping enforces rule D1: a page fault on a hung disk stops the whole process.
+func TestNoFileMapping(t *testing.T) {
+	t.Parallel()
+	for _, s := range sources(t) {
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			if c, ok := n.(*ast.CallExpr); ok && strings.HasSuffix(called(c), ".Mmap") && !s.test && types.ExprString(c.Args[0]) != "-1" {
+				t.Errorf("%s: a file is mapped into memory", s.at(n))
+			}
+			return true
+		})
+	}
 }
 
 // TestNoSleep forbids sleeping, which makes code slow, or flaky on a slow machine.
