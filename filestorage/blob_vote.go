@@ -62,6 +62,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	}
 	s.orphanFilter.add(r.oid)
 	if err := d.place(r.oid, p.t.meta.Deferred, place); err != nil {
+		_ = os.Remove(final) // it is there if only its directory could not be synced
 		return s.ioError("vote: move blob into place", err)
 	}
 	if r.blob != nil {

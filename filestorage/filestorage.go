@@ -291,6 +291,7 @@ func (s *Storage) Close() error {
 	s.closed = true
 	s.mu.Unlock()
 	close(s.closing)
+	s.disk.Stop() // a mirror that has dropped this backend repeats the reads elsewhere
 	s.calls.Wait()
 	if s.staged != nil {
 		s.staged.release()

@@ -46,3 +46,16 @@ func TestColdLoadsNeverBlockOnAHungDevice(t *testing.T) {
 		t.Error("a load is blocked")
 	}
 }
+
+// A verification that does not read blobs still looks at their files.
+func TestBlobStampReturnsWhileTheBlobDiskHangs(t *testing.T) {
+	disk := disktest.NewNetwork(t)
+	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{BlobDir: filepath.Join(disk.Dir, "blobs")})
+	disk.Hang()
+	defer time.AfterFunc(10*time.Second, disk.Resume).Stop() // a blocked call then succeeds
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if _, err := s.BlobStamp(ctx, 1, 1); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("got %v, want the context's error", err)
+	}
+}

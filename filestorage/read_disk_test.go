@@ -38,6 +38,31 @@ func firstError[T any](all func(func(T, error) bool)) error {
 	return nil
 }
 
+// A mirror closes a backend that it has dropped, and its loads must not wait for their timeout then.
+func TestCloseEndsLoadsThatWaitForTheDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &hangingFile{resume: make(chan struct{})}
+		s, err := filestorage.OpenWith(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{},
+			func(inner filestorage.File) filestorage.File { f.File = inner; return f })
+		if err != nil {
+			t.Fatal(err)
+		}
+		put(t, s, 1, "one")
+		f.hung.Store(true)
+		closed := make(chan error, 1)
+		time.AfterFunc(time.Second, func() { closed <- s.Close() })
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := s.LoadBefore(ctx, 1, storage.MaxTID); !errors.Is(err, storage.ErrClosed) {
+			t.Errorf("the load returned %v", err)
+		}
+		close(f.resume)
+		if err := <-closed; err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 func TestReadsReturnWhileTheDiskHangs(t *testing.T) {
 	t.Parallel()
 	for name, read := range map[string]func(context.Context, *filestorage.Storage) error{

@@ -59,7 +59,7 @@ func (s *Storage) BlobStamp(ctx context.Context, oid storage.OID, tid storage.TI
 	if s.blobs == nil {
 		return "", &storage.UnsupportedError{Storage: s.path, Capability: "BlobLoader"}
 	}
-	stamp, err := s.blobs.stamp(s.blobs.file(oid, tid))
+	stamp, err := onBlobDisk(ctx, s, func() (string, error) { return s.blobs.stamp(s.blobs.file(oid, tid)) }, nil)
 	if err != nil {
 		return "", s.ioError("stat blob", err)
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // LazyContext is a context with a timeout that costs nothing until its Done or Deadline method is
-// called, which storages in memory and on disk never do. The timeout starts at that moment. The
+// called, which a storage does only when it has to wait. The timeout starts at that moment. The
 // owner must call Release.
 type LazyContext struct {
 	context.Context               // the parent

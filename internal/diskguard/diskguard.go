@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // MaxCalls is the number of calls that a Guard runs at a time. Further ones wait for their turn.
@@ -22,11 +23,14 @@ type Guard struct {
 	path    string
 	slots   chan struct{} // a semaphore for running calls
 	overdue atomic.Int32  // calls that have timed out and are still running
+	stopped chan struct{} // closed by Stop
 	buffers buffers
 }
 
 // New returns a guard for the disk of path.
-func New(path string) *Guard { return &Guard{path: path, slots: make(chan struct{}, MaxCalls)} }
+func New(path string) *Guard {
+	return &Guard{path: path, slots: make(chan struct{}, MaxCalls), stopped: make(chan struct{})}
+}
 
 // HungError reports that a disk does not respond. It matches [context.DeadlineExceeded].
 type HungError struct{ Path string }
@@ -36,6 +40,9 @@ func (e *HungError) Unwrap() error { return context.DeadlineExceeded }
 
 // Hung reports whether a call has timed out and is still running.
 func (g *Guard) Hung() bool { return g.overdue.Load() > 0 }
+
+// Stop makes the calls that are waiting, and later ones, return [storage.ErrClosed]. It may be called once.
+func (g *Guard) Stop() { close(g.stopped) }
 
 // Idle reports whether no call is running.
 func (g *Guard) Idle() bool { return len(g.slots) == 0 }
@@ -77,6 +84,8 @@ func Call[T any](ctx context.Context, g *Guard, timeout time.Duration, fn func()
 	case g.slots <- struct{}{}:
 	case <-ctx.Done():
 		return none, ctx.Err()
+	case <-g.stopped:
+		return none, storage.ErrClosed
 	case <-expired:
 		return none, &HungError{g.path}
 	}
@@ -106,6 +115,9 @@ func Call[T any](ctx context.Context, g *Guard, timeout time.Duration, fn func()
 	case <-ctx.Done():
 		abandoned <- false
 		return none, ctx.Err()
+	case <-g.stopped:
+		abandoned <- false
+		return none, storage.ErrClosed
 	case <-expired:
 		g.overdue.Add(1)
 		abandoned <- true
