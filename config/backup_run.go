@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -174,12 +175,12 @@ func awaitRunners(all []*backupRunner) {
 
 // run archives until ctx is done. It retries a key file that is missing, malformed or wrong.
 func (s *backupSet) run(ctx context.Context, r *backupRunner, tempDirs []string) {
-	logger := s.logger.With("backup", r.cfg.Name)
+	logger, disks := s.logger.With("backup", r.cfg.Name), new(tempdir.Disks)
 	for {
 		var archiver *archive.Archiver
 		opts, err := r.cfg.Options()
 		if err == nil {
-			opts.TempDir = cmp.Or(opts.TempDir, firstWritable(tempDirs))
+			opts.TempDir = cmp.Or(opts.TempDir, firstResponsive(disks, tempDirs))
 			archiver, err = archive.NewArchiver(r.store, archive.Config{Options: opts, Interval: r.cfg.Interval, Retention: r.cfg.Retention,
 				NoExpire: r.cfg.NoExpire, FlushTimeout: backupFlushTimeout, Logger: logger})
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
 // storageTypes returns the section types of storages, including those that are rejected with an
@@ -100,8 +101,18 @@ func (b *builder) storagePath(s *section, key string, field *string) (Pos, bool)
 func (b *builder) optionalDirPath(s *section, key string, field *string) (Pos, bool) {
 	pos, ok := read(s, key, field, b.l.parsePlainPath)
 	if ok && !b.onOtherHost() {
-		if _, err := b.l.parsePath(*field); err != nil {
-			b.warnings.add(pos, fmt.Sprintf("%s: %v", key, err), "")
+		path := *field
+		problem, err := tempdir.Call(b.l.disks, path, func() (string, error) {
+			if _, err := b.l.parsePath(path); err != nil {
+				return err.Error(), nil // composing the text reads directories too
+			}
+			return "", nil
+		}, nil)
+		if err != nil {
+			problem = err.Error()
+		}
+		if problem != "" {
+			b.warnings.add(pos, key+": "+problem, "")
 		}
 	}
 	return pos, ok
@@ -181,6 +192,15 @@ func (b *builder) wrapped(n *node, scope string) Kind {
 	return v.Kind
 }
 
+// adviceFor is pathAdvice for a path of the current storage. It has none if the disk hangs.
+func (b *builder) adviceFor(path string) string {
+	if b.onOtherHost() {
+		return ""
+	}
+	advice, _ := tempdir.Call(b.l.disks, path, func() (string, error) { return pathAdvice(path), nil }, nil)
+	return advice
+}
+
 // claim registers the path of a storage, and reports it if it looks mistyped or another storage
 // uses it.
 func (b *builder) claim(pos Pos, path, what string) {
@@ -188,7 +208,7 @@ func (b *builder) claim(pos Pos, path, what string) {
 		return
 	}
 	b.relative = b.relative || !filepath.IsAbs(path)
-	if advice := pathAdvice(path); advice != "" && !b.onOtherHost() {
+	if advice := b.adviceFor(path); advice != "" {
 		text := suspiciousPathMessage(path, advice)
 		if !b.hasRun {
 			b.l.faults.add(pos, text, "")

@@ -29,7 +29,7 @@ type Report struct {
 //
 // Check returns an [*Error] only if the file at path cannot be read.
 func Check(path string, opts Options) (*Report, error) {
-	b, root, err := loadFile(path, opts)
+	b, root, err := newLoader(opts).loadFile(path)
 	if err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ func (g *generator) readSource() error {
 	if g.From == "" {
 		return nil
 	}
-	b, root, err := loadFile(g.From, Options{})
+	b, root, err := newLoader(Options{}).loadFile(g.From)
 	switch {
 	case err != nil:
 		return err

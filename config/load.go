@@ -5,6 +5,8 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
 // Options configures [Load].
@@ -22,8 +24,22 @@ type Options struct {
 // working directory; only %include paths and the default state-dir are relative to the file.
 //
 // Load returns an [*Error] that lists all problems. If the file cannot be read, the error wraps the cause.
-func Load(path string, opts Options) (*Config, error) {
-	b, _, err := loadFile(path, opts)
+func Load(path string, opts Options) (*Config, error) { return Loader(path, opts)() }
+
+// Loader returns a function that calls [Load], for a server that rereads its configuration. Load waits
+// briefly for a backend's disk that hangs, and leaves a thread behind. The function does that only once for
+// each path, until the disk responds. It is safe for concurrent use.
+func Loader(path string, opts Options) func() (*Config, error) {
+	disks := new(tempdir.Disks)
+	return func() (*Config, error) {
+		l := newLoader(opts)
+		l.disks = disks
+		return l.load(path)
+	}
+}
+
+func (l *loader) load(path string) (*Config, error) {
+	b, _, err := l.loadFile(path)
 	if err != nil {
 		return nil, err
 	}
@@ -35,8 +51,7 @@ func Load(path string, opts Options) (*Config, error) {
 }
 
 // loadFile builds as much of a configuration as it can. It fails only if the file cannot be read.
-func loadFile(path string, opts Options) (*builder, *node, error) {
-	l := newLoader(opts)
+func (l *loader) loadFile(path string) (*builder, *node, error) {
 	root, complete, err := l.parseFile(path)
 	if err != nil {
 		return nil, nil, err
@@ -50,7 +65,7 @@ func loadFile(path string, opts Options) (*builder, *node, error) {
 }
 
 func newLoader(opts Options) *loader {
-	l := &loader{getenv: opts.Getenv, host: opts.Host, defines: make(map[string]string), secrets: make(map[string]bool)}
+	l := &loader{getenv: opts.Getenv, host: opts.Host, disks: new(tempdir.Disks), defines: make(map[string]string), secrets: make(map[string]bool)}
 	l.faults.secret = make(map[Pos]bool)
 	if l.getenv == nil {
 		l.getenv = os.LookupEnv

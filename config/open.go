@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
@@ -176,8 +177,9 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 	case *TemporaryStorage:
 		return func(context.Context) (storage.Storage, error) { return openTemporary(v.Name, logger), nil }, nil
 	case *ZEOClient:
+		disks := new(tempdir.Disks)
 		return func(ctx context.Context) (storage.Storage, error) {
-			return k.open(ctx, in.clientOptions(firstWritable(temp), logger))
+			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger))
 		}, nil
 	case *Mirror:
 		return k.opener(v.Name, logger, nil)
@@ -202,7 +204,7 @@ func (m *Mirror) opener(name string, logger *slog.Logger, packLimit func() (stor
 		if err := m.recordNewBlobDirs(ctx, logger); err != nil {
 			return nil, m.explainCorruptRecord(err)
 		}
-		cfg.TempDir = firstWritable(m.ownTempDirs())
+		cfg.TempDir = firstResponsive(new(tempdir.Disks), m.ownTempDirs())
 		opened, err := raidstorage.Open(ctx, cfg)
 		if err != nil {
 			return nil, m.explainCorruptRecord(err) // avoid a typed nil

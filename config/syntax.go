@@ -12,6 +12,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
 // The line syntax follows cfgparser.py of ZConfig 4.3, and must not accept more: comments are whole
@@ -318,6 +320,7 @@ type loader struct {
 	bytes    int64             // read so far
 	files    int
 	faults   faults
+	disks    *tempdir.Disks // for looking at paths on disks that may hang
 }
 
 // include parses another file in place of the directive. As in ZConfig, the path is relative to the

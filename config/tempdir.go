@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
 // TempDirs returns the directories for spooling large transactions and blobs, by storage name, for the ZEO
@@ -72,6 +74,16 @@ func firstWritable(dirs []string) string {
 		_ = os.Mkdir(dir, 0o700) // if this fails, so does the access check
 		if syscall.Access(dir, write) == nil {
 			return dir
+		}
+	}
+	return ""
+}
+
+// firstResponsive is like firstWritable, but skips a directory whose disk hangs.
+func firstResponsive(disks *tempdir.Disks, dirs []string) string {
+	for _, dir := range dirs {
+		if found, _ := tempdir.Call(disks, dir+"/.", func() (string, error) { return firstWritable([]string{dir}), nil }, nil); found != "" {
+			return found
 		}
 	}
 	return ""

@@ -121,6 +121,33 @@ func TestHungDisk(t *testing.T) {
 	}
 }
 
+// TestHungDiskDuringStartAndReload starts a server whose backend's mount already hangs, and then replaces
+// that backend.
+func TestHungDiskDuringStartAndReload(t *testing.T) {
+	t.Parallel()
+	s := newHungSite(t, lostNetwork)
+	defer s.explain()
+	s.serveMirror(hungLayout{data: "$DISK", blobs: "$DISK", keys: "temp-dir $DISK/tmp"})
+	s.server.stop(s.ctx, t)
+	s.edit("$DIR/zeo.conf", "open-timeout 30s", "open-timeout 2s")
+	s.hang()
+	s.start()
+	defer s.disk.Resume() // before the cleanup that waits for the server
+	calls := s.traffic(s.serving, append(readCalls(), commitCall(), uploadCall()))
+	calls.begin()
+	calls.expectProgress()
+	s.expectDropped()
+	s.server.expect(s.ctx, t, 0, "", "reload")
+
+	s.edit("$DIR/zeo.conf", s.expand("$DISK/one.fs"), "$DIR/new.fs")
+	s.edit("$DIR/zeo.conf", s.expand("$DISK/one-blobs"), "$DIR/new-blobs")
+	s.server.expect(s.ctx, t, 0, "", "reload")
+	s.awaitOptimal()
+	calls.expectProgress()
+	calls.stop()
+	s.expectIntact()
+}
+
 // startJob starts an admin operation and waits until it has begun. The returned function waits for its
 // end. The operation may fail, because it loses a backend.
 func (s *hungSite) startJob(op admin.Op, request admin.Request) (awaitEnd func()) {

@@ -78,7 +78,8 @@ func (e env) serve(ctx context.Context, args []string) int {
 		return exitUnknown
 	}
 	set.Visit(func(g *flag.Flag) { f.given = append(f.given, g.Name) })
-	cfg, err := f.load()
+	load := f.loader()
+	cfg, err := load()
 	if err != nil {
 		for line := range strings.SplitSeq("zeoraid serve: "+err.Error(), "\n") { // one line per fault
 			printLine(e.stderr, "%s", line)
@@ -93,7 +94,7 @@ func (e env) serve(ctx context.Context, args []string) int {
 	}
 	f.force = "" // it applies to this start, not to reloads
 	return e.serveStatus(daemon.Run(ctx, daemon.Options{
-		Config: cfg, Load: f.load, Grace: f.grace, Adopt: f.adopt, Election: (*config.Cluster).Seat,
+		Config: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Election: (*config.Cluster).Seat,
 		Stdout: e.stdout, Stderr: e.stderr,
 	}))
 }
@@ -127,8 +128,13 @@ func (e env) watchdog(lease string) int {
 	return exitClean
 }
 
-// load builds the configuration from the flags and the configuration file.
-func (f serveFlags) load() (*config.Config, error) {
+// loader returns a function that builds the configuration from the flags and the configuration file.
+func (f serveFlags) loader() func() (*config.Config, error) {
+	loadFile := config.Loader(f.config, config.Options{Host: f.host})
+	return func() (*config.Config, error) { return f.load(loadFile) }
+}
+
+func (f serveFlags) load(loadFile func() (*config.Config, error)) (*config.Config, error) {
 	var cfg *config.Config
 	var err error
 	control := f.admin
@@ -147,7 +153,7 @@ func (f serveFlags) load() (*config.Config, error) {
 				return nil, fmt.Errorf("-%s cannot be combined with -config", name)
 			}
 		}
-		if cfg, err = config.Load(f.config, config.Options{Host: f.host}); err != nil {
+		if cfg, err = loadFile(); err != nil {
 			return nil, err
 		}
 		if len(cfg.Log.Files)+len(cfg.Log.Syslogs) == 0 {

@@ -32,7 +32,7 @@ func TestTheLogLevelOfTheFlagCountsBesideAFile(t *testing.T) {
 		if err := os.WriteFile(path, []byte("<zeo>\naddress 1\n</zeo>\n<mappingstorage/>\n"+test.eventlog), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		cfg, err := serveFlags{config: path, admin: adminDisabled, logLevel: test.flag}.load()
+		cfg, err := serveFlags{config: path, admin: adminDisabled, logLevel: test.flag}.loader()()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -190,7 +190,7 @@ func TestOnlyTheDefaultControlIsOptional(t *testing.T) {
 		"-admin of a client":  {serveFlags{admin: "http://localhost:8182/", given: []string{"admin"}}, false, "localhost:8182"},
 		"-admin of a socket":  {serveFlags{admin: "unix:ctl", given: []string{"admin"}}, false, "ctl"},
 	} {
-		cfg, err := test.flags.load()
+		cfg, err := test.flags.loader()()
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		} else if a := cfg.Admin; a.Optional != test.optional || a.Address.String() != test.address {

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,8 +12,10 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 )
 
 // UserError reports that the server cannot run as the user that <runner> names.
@@ -281,7 +284,8 @@ func foreignOwner(cfg *config.Config) (path, owner string) {
 		if !ok {
 			continue
 		}
-		info, err := os.Stat(f.Path)
+		// The server must start although a backend's disk hangs.
+		info, err := diskguard.Call(context.Background(), diskguard.New(f.Path), time.Second, func() (fs.FileInfo, error) { return os.Stat(f.Path) }, nil)
 		if err != nil {
 			continue
 		}
