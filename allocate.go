@@ -77,13 +77,28 @@ func (t *tidSource) next(ctx context.Context, last TID) (TID, error) {
 		if err != nil {
 			return 0, err
 		}
-		tid = max(tid, from.TID+tidGap)
+		tid = max(tid, t.taken(from, tid)+tidGap)
 		t.mark.Store(uint64(from.TID + step))
 	case runsOut(TID(t.mark.Load()), tid, now) && time.Since(t.prefetchFailed) > reserveRetryInterval:
 		t.prefetch(ctx, tid, stepAfter(tid, now))
 	}
 	t.last.Store(uint64(tid))
 	return tid, nil
+}
+
+// alone reports whether only this mirror reserves tids in its membership store (rule F1). A gap before a new
+// range is then a reservation of its own, which it abandoned while the disk stalled.
+func (t *tidSource) alone() bool {
+	_, ok := t.m.ledger.register.(*FileRegister)
+	return ok
+}
+
+// taken returns the last tid that must be skipped after a reservation above floor has returned from.
+func (t *tidSource) taken(from Marks, floor TID) TID {
+	if t.alone() {
+		return floor
+	}
+	return from.TID
 }
 
 // now returns the time from which reservations count: the clock, or seen if that is a later
@@ -125,7 +140,7 @@ func (t *tidSource) prefetch(ctx context.Context, tid, step TID) {
 	ctx, cancel := context.WithTimeout(ctx, reserveTimeout)
 	defer cancel()
 	from, err := t.m.reserve(ctx, Marks{TID: tid}, Marks{TID: step})
-	if err != nil || uint64(from.TID) != t.mark.Load() {
+	if err != nil || uint64(from.TID) != t.mark.Load() && !t.alone() {
 		t.prefetchFailed = time.Now() // the commit that needs the range reserves it, and sees any error
 		return
 	}
@@ -154,7 +169,7 @@ func (t *tidSource) ensureHeadroom(ctx context.Context, last TID) error {
 		return err
 	}
 	if uint64(from.TID) != t.mark.Load() {
-		t.last.Store(uint64(from.TID)) // another server may have reserved the tids in between (rule C2)
+		t.last.Store(uint64(t.taken(from, tid))) // another server may have reserved the tids in between (rule C2)
 	}
 	t.mark.Store(uint64(from.TID + step))
 	return nil

@@ -361,7 +361,7 @@ func (r *errorTrackingReader) Read(p []byte) (int, error) {
 // records yields the spooled records. p limits the rate, including that of reading their blobs.
 func (one *spooled) records(ctx context.Context, p *deadline.Limiter) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
-		spool := one.log.spooled()
+		spool := one.log.spooled(nil)
 		for i := range one.log.ops {
 			o := &one.log.ops[i]
 			rec := Record{OID: o.oid, TID: one.meta.TID, DataTID: o.dataTID}

@@ -72,7 +72,8 @@ type session struct {
 	reserves atomic.Bool   // the storage is a Reserver, and has not refused for good
 	cancel   func()        // cancels the subscription, if any
 
-	releases *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
+	spoolReads atomic.Int32        // reads of temporary files in progress for this backend
+	releases   *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
 }
 
 // callBuffer is the capacity of a session's call queue. Commits are serial, but canceled calls pile

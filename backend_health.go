@@ -50,13 +50,15 @@ func (s *session) healthCheckLoop() {
 		}
 		if !s.serves() {
 			if s.remote == nil {
-				_ = s.checkStorage() // only a timeout counts, which the probe reports itself
+				// Only a timeout counts, which the probe reports itself. A resync keeps the disk busy, so
+				// the check gets as long as one of its writes.
+				_ = s.checkStorage(s.m.tunables().Timeouts.Vote)
 			}
 			continue
 		}
 		before := commits
 		commits = s.b.commits.Load()
-		err := s.checkStorage()
+		err := s.checkStorage(0)
 		if err == nil && commits == before {
 			err = s.checkEnd()
 		}
@@ -97,14 +99,14 @@ func probe[T any](s *session, op string, timeout time.Duration, patient bool, fn
 	})
 }
 
-// checkStorage calls Check, if the storage is a Checker.
-func (s *session) checkStorage() error {
+// checkStorage calls Check, if the storage is a Checker. Its timeout is at least minimum.
+func (s *session) checkStorage(minimum time.Duration) error {
 	c, err := Can[Checker](s.storage)
 	if err != nil {
 		return nil
 	}
 	timeouts := s.m.tunables().Timeouts
-	within := max(healthCheckTimeout, silenceOf(max(timeouts.Vote, timeouts.Finish)))
+	within := max(minimum, healthCheckTimeout, silenceOf(max(timeouts.Vote, timeouts.Finish)))
 	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Check(ctx) })
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"reflect"
 	"sync"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
@@ -92,7 +93,28 @@ func (b *blobSpool) openFor(ctx context.Context, s *session) (io.ReadCloser, err
 			return blob, nil
 		}
 	}
-	return &spoolio.Retained{Reader: spoolio.Reader{Bytes: b.bytes}}, nil
+	return &spoolio.Retained{Reader: spoolio.Reader{Bytes: s.fromSpool(b.bytes)}}, nil
+}
+
+// fromSpool returns a reader of spooled bytes for s, which may be nil. The time that s waits for them does
+// not count as its silence.
+func (s *session) fromSpool(bytes *io.SectionReader) *io.SectionReader {
+	if s == nil {
+		return bytes
+	}
+	return io.NewSectionReader(countedReads{bytes, &s.spoolReads}, 0, bytes.Size())
+}
+
+type countedReads struct {
+	r       io.ReaderAt
+	running *atomic.Int32
+}
+
+// ReadAt implements io.ReaderAt.
+func (c countedReads) ReadAt(p []byte, off int64) (int, error) {
+	c.running.Add(1)
+	defer c.running.Add(-1)
+	return c.r.ReadAt(p, off)
 }
 
 var _ BlobTaker = (*Mirror)(nil)
@@ -180,7 +202,7 @@ func (m *Mirror) takeBlobs(ctx context.Context, blobs []NewBlob, spools []*blobS
 	r := newRound(ctx, takers, bound+work, func(ctx context.Context, _ int, s *session) ([]TakenBlob, error) {
 		return s.takeBlobs(ctx, blobs, s == takers[0])
 	}, releaseBlobs)
-	r.grace, r.need = silenceOf(bound)+work, 1
+	r.grace, r.need, r.spoolFailed = silenceOf(bound)+work, 1, make(chan struct{}, 1)
 	for i := range takers { // bypass the workers, which run other commits
 		if !m.run(func() { r.execute(i) }) {
 			r.answer(i, nil, ErrClosed)

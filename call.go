@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // Any call to a backend may hang, so every call has a timeout. Commits, and other calls that must
@@ -101,6 +102,9 @@ type roundOf[T any] struct {
 	// behind, if not nil, is the last transaction in flight whose calls are queued before this round's.
 	// The timeout starts when it has completed (rule L8).
 	behind *flight
+	// spoolFailed, if not nil, ends the round when a call cannot read the transaction. The vote then
+	// fails without blaming a backend, so the other answers do not matter. It has capacity 1.
+	spoolFailed chan struct{}
 }
 
 // round calls fn concurrently for each session, and waits until all have answered, the timeout
@@ -118,6 +122,9 @@ func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions [
 	work := t.work()
 	r := newRound(ctx, sessions, timeout+work, fn, late)
 	r.grace, r.need = t.grace(timeout, work), t.m.tunables().WriteQuorum
+	if op == "vote" && (t.log.file != nil || t.log.blobs) {
+		r.spoolFailed = make(chan struct{}, 1)
+	}
 	return r.run(ctx, t.m, op)
 }
 
@@ -217,6 +224,11 @@ func (r *roundOf[T]) answer(i int, value T, err error) bool {
 	}
 	if r.left.Add(-1) == 0 {
 		close(r.done)
+	} else if r.spoolFailed != nil && spoolio.IsLocal(err) {
+		select {
+		case r.spoolFailed <- struct{}{}:
+		default:
+		}
 	}
 	return true
 }
@@ -243,6 +255,8 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 	for waits := true; waits; {
 		select {
 		case <-r.done:
+			waits = false
+		case <-r.spoolFailed:
 			waits = false
 		case <-ctx.Done():
 			waits = false
@@ -311,11 +325,11 @@ func (r *roundOf[T]) hangs() bool {
 }
 
 // mayBeBusy reports whether other work can explain that s has been silent for overdue beyond the grace
-// period: a pack, the other clients of a ZEO server, or blobs that share the connection to a host.
-// The health check detects a ZEO server that is dead.
+// period: a pack, a wait for a temporary file (rule D4), the other clients of a ZEO server, or blobs
+// that share the connection to a host. The health check detects a ZEO server that is dead.
 func (s *session) mayBeBusy(overdue time.Duration) bool {
 	switch {
-	case s.packs.Load():
+	case s.packs.Load(), s.spoolReads.Load() > 0:
 		return true
 	case s.remote == nil:
 		return false
@@ -345,7 +359,7 @@ func (r *roundOf[T]) results(op string) []result[T] {
 			results[i].value, results[i].err = s.value, s.err
 		}
 		if err := results[i].err; r.waited != 0 && r.ctx.Context.Err() == nil &&
-			(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !isA[*LateError](err) {
+			(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !isA[*LateError](err) && !spoolio.IsLocal(err) {
 			results[i].err = &LateError{After: r.waited, Hint: hintFor(op, r.hung)}
 		}
 		if err := results[i].err; err != nil {

@@ -325,7 +325,7 @@ func (l *opLog) addSpool(o op, spool *blobSpool) error {
 
 // replay stages all operations in txn, a transaction of s.
 func (l *opLog) replay(ctx context.Context, s *session, meta Meta, txn Txn) error {
-	spool := l.spooled()
+	spool := l.spooled(s)
 	for i := range l.ops {
 		o := &l.ops[i]
 		data, err := o.read(spool)
@@ -357,13 +357,13 @@ func (l *opLog) replay(ctx context.Context, s *session, meta Meta, txn Txn) erro
 	return nil
 }
 
-// spooled returns a reader of the spooled data, or nil if there is none.
-func (l *opLog) spooled() io.Reader {
+// spooled returns a reader of the spooled data, or nil if there is none. s is as for fromSpool.
+func (l *opLog) spooled(s *session) io.Reader {
 	if l.file == nil {
 		return nil
 	}
 	written := io.NewSectionReader(l.file, 0, l.end-int64(len(l.tail)))
-	return bufio.NewReaderSize(io.MultiReader(&spoolio.Reader{Bytes: written}, bytes.NewReader(l.tail)), spoolStep)
+	return bufio.NewReaderSize(io.MultiReader(&spoolio.Reader{Bytes: s.fromSpool(written)}, bytes.NewReader(l.tail)), spoolStep)
 }
 
 // read returns the data of o. The caller reads all operations in order, with one result of opLog.spooled.

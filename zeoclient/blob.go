@@ -156,6 +156,10 @@ func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*down
 	if err != nil {
 		return nil, tempFileError(err)
 	}
+	if silence := s.opts.SilenceTimeout; silence > 0 {
+		// The connection's reader writes the file. A local disk must not make the server look silent.
+		file.WriteTimeout = min(file.WriteTimeout, silence/2)
+	}
 	c.mu.Lock()
 	if c.err != nil {
 		err := c.err

@@ -53,38 +53,39 @@ func TestPackEndsWhenItsBackendIsFoundHung(t *testing.T) {
 
 // A resync excludes packs and throttles commits, so it must not wait for its target's disk.
 func TestResyncEndsWhenItsTargetHangs(t *testing.T) {
-	t.Parallel()
-	for name, test := range map[string]struct {
-		check time.Duration // of a health check
-		limit time.Duration
-	}{
-		"frozen": {0, 5 * time.Minute},
-		"lost":   {time.Hour, 90 * time.Second},
-	} {
-		t.Run(name, func(t *testing.T) {
-			scenario(t, 2, func(t *testing.T, w *world) {
-				w.Config.Timeouts.Vote = 2 * time.Minute
-				files := w.checkable()
-				m := w.Start()
-				if err := m.Disable(t.Context(), "b2", "test"); err != nil {
-					t.Fatal(err)
-				}
-				through := w.tree(m)[2]
-				w.OnOpen(func(_ string, s *storagetest.FaultyStorage) {
-					w.OnOpen(nil)
-					hangHard(t, s, storagetest.CallVote)
-					files["b2"].stall.Store(int64(test.check))
-				})
-				if err := wantEnd(t, test.limit, func() error { return m.Recover(t.Context(), "b2") }); err == nil {
-					t.Fatal("the resync succeeded")
-				}
-				if err := wantEnd(t, time.Minute, func() error { return m.Pack(t.Context(), raidstorage.PackOptions{Through: through}) }); err != nil {
-					t.Errorf("pack after the resync: %v", err)
-				}
-				w.WantInSync("b1")
-			})
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		if err := m.Disable(t.Context(), "b2", "test"); err != nil {
+			t.Fatal(err)
+		}
+		through := w.tree(m)[2]
+		w.OnOpen(func(_ string, s *storagetest.FaultyStorage) {
+			w.OnOpen(nil)
+			hangHard(t, s, storagetest.CallVote)
 		})
-	}
+		if err := wantEnd(t, 2*time.Minute, func() error { return m.Recover(t.Context(), "b2") }); err == nil {
+			t.Fatal("the resync succeeded")
+		}
+		if err := wantEnd(t, time.Minute, func() error { return m.Pack(t.Context(), raidstorage.PackOptions{Through: through}) }); err != nil {
+			t.Errorf("pack after the resync: %v", err)
+		}
+		w.WantInSync("b1")
+	})
+}
+
+func TestHealthCheckFindsAnIdleAsyncBackendHung(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.Backends[1].Role = raidstorage.RoleAsync
+		files := w.checkable()
+		m := w.Start()
+		w.WaitState(m, "b2", raidstorage.StateFollowing)
+		w.SetDown(true, "b2")
+		files["b2"].stall.Store(int64(time.Hour))
+		<-time.After(time.Minute) // simulated time
+		if state, reason := mirrortest.State(m, "b2"); state != raidstorage.StateFailed {
+			t.Errorf("the backend is %v (%s)", state, reason)
+		}
+	})
 }
 
 func TestAsyncBackendThatHangsIsReportedAsFailed(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
@@ -14,9 +15,12 @@ import (
 // File is a temporary file whose calls fail with a [*diskguard.HungError] if its disk hangs. Its
 // contents are undefined after a failed write.
 type File struct {
-	file  *os.File
-	guard *diskguard.Guard
-	end   int64 // the offset of the next Write
+	// WriteTimeout bounds each write.
+	WriteTimeout time.Duration
+
+	file *os.File
+	disk *disk
+	end  int64 // the offset of the next Write
 }
 
 // Name returns the path that the file was opened with.
@@ -31,37 +35,41 @@ func (f *File) Write(p []byte) (int, error) {
 
 // WriteAt implements [io.WriterAt].
 func (f *File) WriteAt(p []byte, off int64) (int, error) {
-	return f.guard.WriteAt(context.Background(), writeTimeout, f.file, p, off)
+	return f.disk.writes.WriteAt(context.Background(), f.WriteTimeout, f.file, p, off)
 }
 
 // ReadAt implements [io.ReaderAt].
 func (f *File) ReadAt(p []byte, off int64) (int, error) {
-	return f.guard.ReadAt(context.Background(), Timeout, f.file, p, off)
+	return f.disk.reads.ReadAt(context.Background(), timeout, f.file, p, off)
 }
 
 // Reader returns a reader of the file, which closes the file when it is closed.
-func (f *File) Reader() io.ReadCloser { return f.guard.Reader(context.Background(), Timeout, f.file) }
+func (f *File) Reader() io.ReadCloser {
+	return f.disk.reads.Reader(context.Background(), timeout, f.file)
+}
 
 // Unlink removes the file's name, so that a crash leaves nothing behind.
 func (f *File) Unlink() error {
-	return f.guard.Do(context.Background(), Timeout, func() error { return os.Remove(f.Name()) })
+	return f.disk.names.Do(context.Background(), timeout, func() error { return os.Remove(f.Name()) })
 }
 
 // Seal closes a file that will be read by its name. Unlike Close, it waits for the result, which on a
 // network file system includes that of the writes. After an error, the caller must call Discard.
-func (f *File) Seal() error { return f.guard.Do(context.Background(), writeTimeout, f.file.Close) }
+func (f *File) Seal() error {
+	return f.disk.writes.Do(context.Background(), f.WriteTimeout, f.file.Close)
+}
 
 // Close closes the file, in the background if its disk hangs.
-func (f *File) Close() error { return f.guard.Release(f.file.Close) }
+func (f *File) Close() error { return f.disk.strictest().Release(f.file.Close) }
 
 // Discard closes and removes the file, in the background if its disk hangs.
 func (f *File) Discard() {
-	_ = f.guard.Release(func() error { return errors.Join(f.file.Close(), os.Remove(f.Name())) }) // either may have been done
+	_ = f.disk.strictest().Release(func() error { return errors.Join(f.file.Close(), os.Remove(f.Name())) }) // either may have been done
 }
 
 // Call runs fn, a brief operation on the file at path, as [diskguard.Call] does.
 func Call[T any](d *Disks, path string, fn func() (T, error), discard func(T)) (T, error) {
-	return diskguard.Call(context.Background(), d.guard(filepath.Dir(path)), Timeout, fn, discard)
+	return diskguard.Call(context.Background(), d.of(filepath.Dir(path)).reads, timeout, fn, discard)
 }
 
 // Open opens the file at path for reading.
@@ -70,12 +78,12 @@ func (d *Disks) Open(path string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &File{file: f, guard: d.guard(filepath.Dir(path))}, nil
+	return &File{file: f, disk: d.of(filepath.Dir(path))}, nil
 }
 
 // ReadAt calls r, which reads the file at path, like [File.ReadAt].
 func (d *Disks) ReadAt(path string, r io.ReaderAt, p []byte, off int64) (int, error) {
-	return d.guard(filepath.Dir(path)).ReadAt(context.Background(), Timeout, r, p, off)
+	return d.of(filepath.Dir(path)).reads.ReadAt(context.Background(), timeout, r, p, off)
 }
 
 // Remove removes files, in the background if their disk hangs. It waits once for each directory.
@@ -86,7 +94,7 @@ func (d *Disks) Remove(paths ...string) error {
 	}
 	var all error
 	for dir, paths := range byDir {
-		all = errors.Join(all, d.guard(dir).Release(func() (err error) {
+		all = errors.Join(all, d.of(dir).strictest().Release(func() (err error) {
 			for _, path := range paths {
 				err = errors.Join(err, os.Remove(path))
 			}

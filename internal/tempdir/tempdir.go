@@ -13,14 +13,13 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/diskguard"
-	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
 const (
-	// Timeout bounds each call other than a write. Backends read temporary files during their votes,
-	// so it must expire before a mirror drops a backend for its silence.
-	Timeout = limits.Silence - time.Second
+	// timeout bounds each call other than a write. Backends read temporary files during their votes, so
+	// all commits may be waiting.
+	timeout = 4 * time.Second
 	// writeTimeout bounds a write, for which only one client waits. A busy disk delays writes more.
 	writeTimeout = 10 * time.Second
 	// maxDirs is the number of directories above which idle ones are forgotten.
@@ -32,25 +31,40 @@ const (
 
 // Disks remembers which disks are hung. The zero value is ready to use.
 type Disks struct {
-	mu     sync.Mutex
-	guards map[string]*diskguard.Guard // by directory
+	mu   sync.Mutex
+	dirs map[string]*disk
 }
 
-func (d *Disks) guard(dir string) *diskguard.Guard {
+// disk guards the calls to one directory. Each kind of call has its own guard, because a disk that cannot
+// create files may still read and write those that it has.
+type disk struct{ names, reads, writes *diskguard.Guard }
+
+func (d *Disks) of(dir string) *disk {
 	dir = filepath.Clean(dir)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if g := d.guards[dir]; g != nil {
-		return g
+	if known := d.dirs[dir]; known != nil {
+		return known
 	}
-	if d.guards == nil {
-		d.guards = make(map[string]*diskguard.Guard)
+	if d.dirs == nil {
+		d.dirs = make(map[string]*disk)
 	}
-	if len(d.guards) >= maxDirs {
-		maps.DeleteFunc(d.guards, func(_ string, g *diskguard.Guard) bool { return g.Idle() })
+	if len(d.dirs) >= maxDirs {
+		maps.DeleteFunc(d.dirs, func(_ string, k *disk) bool { return k.names.Idle() && k.reads.Idle() && k.writes.Idle() })
 	}
-	d.guards[dir] = diskguard.New(dir)
-	return d.guards[dir]
+	d.dirs[dir] = &disk{diskguard.New(dir), diskguard.New(dir), diskguard.New(dir)}
+	return d.dirs[dir]
+}
+
+// strictest returns the guard for creating and removing files, or another one that has found the disk hung.
+func (k *disk) strictest() *diskguard.Guard {
+	switch {
+	case k.reads.Hung():
+		return k.reads
+	case k.writes.Hung():
+		return k.writes
+	}
+	return k.names
 }
 
 // tempFile is a new file, or the result of a probe, with the free space and the size of its disk.
@@ -88,7 +102,7 @@ func (d *Disks) fileOf(m tempFile, err error) (*File, error) {
 	if m.file == nil {
 		return nil, err
 	}
-	return &File{file: m.file, guard: d.guard(filepath.Dir(m.file.Name()))}, nil
+	return &File{file: m.file, disk: d.of(filepath.Dir(m.file.Name())), WriteTimeout: writeTimeout}, nil
 }
 
 // release discards a file that was not chosen.
@@ -102,7 +116,7 @@ func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern strin
 	var errs []error
 	var best *tempFile
 	for _, dir := range dirs {
-		m, err := diskguard.Call(context.Background(), d.guard(dir), Timeout, func() (tempFile, error) { return in(dir, pattern) }, tempFile.discard)
+		m, err := diskguard.Call(context.Background(), d.of(dir).strictest(), timeout, func() (tempFile, error) { return in(dir, pattern) }, tempFile.discard)
 		if err != nil {
 			errs = append(errs, err)
 			continue

@@ -25,7 +25,7 @@ func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 				t.Errorf("%s was made", m.file.Name())
 			}
 		}
-		if took := time.Since(began); took != Timeout {
+		if took := time.Since(began); took != timeout {
 			t.Errorf("they waited for %v", took)
 		}
 		close(answers)
@@ -37,6 +37,28 @@ func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
 		defer m.file.Close()
 		if files, err := os.ReadDir(dir); err != nil || len(files) != 1 {
 			t.Errorf("there are %v, %v", files, err)
+		}
+	})
+}
+
+func TestSlowCreationDoesNotFailOpenFiles(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		var disks Disks
+		f, err := disks.CreateIn(dir, "x-*")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Discard()
+		resume := make(chan struct{})
+		defer close(resume)
+		if _, err := disks.create([]string{dir}, "y-*", func(string, string) (tempFile, error) { <-resume; return tempFile{}, nil }); err == nil {
+			t.Fatal("the creation did not time out")
+		}
+		got := make([]byte, 4)
+		_, writeErr := f.Write([]byte("data"))
+		if _, err := f.ReadAt(got, 0); writeErr != nil || err != nil || string(got) != "data" {
+			t.Errorf("write: %v; read: %q, %v", writeErr, got, err)
 		}
 	})
 }
