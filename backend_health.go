@@ -107,7 +107,13 @@ func (s *session) checkStorage(minimum time.Duration) error {
 	}
 	timeouts := s.m.tunables().Timeouts
 	within := max(minimum, healthCheckTimeout, silenceOf(max(timeouts.Vote, timeouts.Finish)))
-	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) { return struct{}{}, c.Check(ctx) })
+	_, err = probe(s, "check", within, false, func(ctx context.Context) (struct{}, error) {
+		err := c.Check(ctx)
+		if exported, ok := s.storage.(exportedDisk); ok && err == nil && exported.IsDisk() {
+			_ = exported.AwaitDisk(ctx) // only its timeout counts, which probe notices
+		}
+		return struct{}{}, err
+	})
 	return err
 }
 

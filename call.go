@@ -342,6 +342,8 @@ func (s *session) mayBeBusy(overdue time.Duration) bool {
 type exportedDisk interface {
 	// IsDisk reports whether that host holds the data itself, so that the mirror is its only writer.
 	IsDisk() bool
+	// AwaitDisk returns when that host has read from its disk.
+	AwaitDisk(ctx context.Context) error
 }
 
 // results ends the round and returns its answers.

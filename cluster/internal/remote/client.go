@@ -255,6 +255,12 @@ func (c *client) Heard() time.Time { return c.zeo.Load().Heard() }
 // local disk. Hosts before version 0.4 do not report it.
 func (c *client) IsDisk() bool { return c.offer.Load().has(capDisk) }
 
+// AwaitDisk returns when the host has read from its disk. It requires IsDisk.
+func (c *client) AwaitDisk(ctx context.Context) error {
+	_, err := query[bool](ctx, c, opProbeDisk, recordArgs{}, nil)
+	return err
+}
+
 // Python2 implements storage.Python2Holder.
 func (c *client) Python2() bool { return c.offer.Load().has(capPython2) || c.python2.Load() }
 

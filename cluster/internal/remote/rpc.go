@@ -67,6 +67,7 @@ const (
 	opRelease    = "release"
 	opHasReserve = "keeps room" // from older leaders, which give no early votes if the result is false
 	opDiskUsage  = "disk usage"
+	opProbeDisk  = "probe disk" // only to hosts that offer capDisk
 )
 
 // Limits of a message: the bytes of its line, the oids in its lists, and the bytes of its payload.

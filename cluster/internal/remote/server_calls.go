@@ -142,6 +142,13 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 	case opDiskUsage:
 		with, err = h.session.Room(req.ctx, false)
 		return with, nil, err
+	case opProbeDisk:
+		// Other faults are left to the next vote. Reporting them would make the leader reopen even its last
+		// backend, whose file may exist only while it is open.
+		if checker, err := storage.Can[storage.Checker](h.session.storage); err == nil {
+			_ = checker.Check(req.ctx)
+		}
+		return true, nil, nil
 	case opReserve:
 		lists, err := h.reserve(req)
 		return nil, lists, err
