@@ -61,8 +61,11 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 		return p.removeOrphan(ctx, r)
 	}
 	s.orphanFilter.add(r.oid)
-	if err := d.place(r.oid, p.t.meta.Deferred, place); err != nil {
-		_ = os.Remove(final) // it is there if only its directory could not be synced
+	placed := false
+	if err := d.place(r.oid, p.t.meta.Deferred, func() error { err := place(); placed = err == nil; return err }); err != nil {
+		if placed { // only its directory could not be synced
+			_ = os.Remove(final)
+		}
 		return s.ioError("vote: move blob into place", err)
 	}
 	if r.blob != nil {
