@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/health"
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
@@ -189,7 +190,8 @@ func (m *Mirror) Close() error {
 			errs = multi.Append(errs, err)
 		}
 	}
-	if !m.routines.wait(m.tunables().Timeouts.Open) {
+	// What still runs now belongs to a backend that hangs. A successor is waiting for the state directory.
+	if !m.routines.wait(min(m.tunables().Timeouts.Open, limits.Silence)) {
 		errs = multi.Append(errs, fmt.Errorf("a backend call is hanging: %w", context.DeadlineExceeded))
 	}
 	m.events.watchers.close()

@@ -16,6 +16,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/diskguard"
@@ -31,8 +32,8 @@ import (
 type FileRegister struct {
 	dir   string
 	lock  *os.File
-	slot  chan struct{} // a mutex, held during file operations
-	notes chan struct{} // a separate mutex for notes, so that they never delay a commit
+	slot  *fileMutex // a mutex, held during file operations
+	notes *fileMutex // a separate mutex for notes, so that they never delay a commit
 	once  sync.Once
 }
 
@@ -64,7 +65,7 @@ func OpenFileRegister(dir string) (*FileRegister, error) {
 	if err := lock.Truncate(0); err == nil {
 		_, _ = lock.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0)
 	}
-	return &FileRegister{dir: dir, lock: lock, slot: make(chan struct{}, 1), notes: make(chan struct{}, 1)}, nil
+	return &FileRegister{dir: dir, lock: lock, slot: newFileMutex(), notes: newFileMutex()}, nil
 }
 
 // holderOf describes the process that has locked a state directory. It returns "" if the lock file
@@ -108,8 +109,8 @@ func makeDir(dir string) error {
 func (r *FileRegister) Close() (err error) {
 	r.once.Do(func() {
 		err = diskguard.New(r.dir).Do(context.Background(), limits.Silence, func() error {
-			r.slot <- struct{}{} // waits for a running write
-			r.notes <- struct{}{}
+			r.slot.held <- struct{}{} // waits for a running write
+			r.notes.held <- struct{}{}
 			// Unlock explicitly: a child process that is just starting may still share the descriptor.
 			return errors.Join(portablefs.Unlock(r.lock), r.lock.Close())
 		})
@@ -202,14 +203,36 @@ func notebookFile(name string) (string, error) {
 	return file, nil
 }
 
+// fileMutex is held during a file operation.
+type fileMutex struct {
+	held  chan struct{}             // capacity 1
+	since atomic.Pointer[time.Time] // when the current operation began, or nil
+}
+
+func newFileMutex() *fileMutex { return &fileMutex{held: make(chan struct{}, 1)} }
+
+// stuck reports whether the current operation has already taken longer than ctx allows. Commits would
+// otherwise wait for a hung disk one after another, each for the whole timeout.
+func (l *fileMutex) stuck(ctx context.Context) bool {
+	since := l.since.Load()
+	if since == nil {
+		return false
+	}
+	deadline, ok := ctx.Deadline()
+	return ok && time.Since(*since) > time.Until(deadline)
+}
+
 // withLock runs do with the mutex slot held. If ctx is done first, do continues in the background and keeps
 // the mutex, so that no later write can overtake it (rule M4).
-func withLock[T any](ctx context.Context, r *FileRegister, slot chan struct{}, do func() (T, error)) (none T, _ error) {
+func withLock[T any](ctx context.Context, r *FileRegister, slot *fileMutex, do func() (T, error)) (none T, _ error) {
 	if err := ctx.Err(); err != nil {
 		return none, err
 	}
+	if slot.stuck(ctx) {
+		return none, r.explain(context.DeadlineExceeded)
+	}
 	select {
-	case slot <- struct{}{}:
+	case slot.held <- struct{}{}:
 	case <-ctx.Done():
 		return none, r.explain(ctx.Err())
 	}
@@ -218,8 +241,12 @@ func withLock[T any](ctx context.Context, r *FileRegister, slot chan struct{}, d
 		err   error
 	}
 	done := make(chan outcome, 1)
+	slot.since.Store(new(time.Now()))
 	go func() { // Close waits for it, through the mutex
-		defer func() { <-slot }()
+		defer func() {
+			slot.since.Store(nil)
+			<-slot.held
+		}()
 		value, err := do()
 		done <- outcome{value, err}
 	}()
@@ -250,12 +277,12 @@ func (r *FileRegister) explain(err error) error {
 	return err
 }
 
-func (r *FileRegister) locked(ctx context.Context, slot chan struct{}, do func() error) error {
+func (r *FileRegister) locked(ctx context.Context, slot *fileMutex, do func() error) error {
 	_, err := withLock(ctx, r, slot, func() (struct{}, error) { return struct{}{}, do() })
 	return err
 }
 
-func readLocked[T any](ctx context.Context, r *FileRegister, slot chan struct{}, name string) (T, error) {
+func readLocked[T any](ctx context.Context, r *FileRegister, slot *fileMutex, name string) (T, error) {
 	return withLock(ctx, r, slot, func() (value T, err error) {
 		err = r.read(name, &value)
 		return value, err

@@ -93,7 +93,7 @@ type rotatingFile struct {
 
 func openRotating(cfg LogFile) (*rotatingFile, error) {
 	f := &rotatingFile{cfg: cfg, guard: diskguard.New(cfg.Path), slot: make(chan struct{}, 1)}
-	return f, f.openLocked()
+	return f, f.guard.Do(context.Background(), diskTimeout, f.openLocked) // a mirror can start without its log
 }
 
 func (f *rotatingFile) openLocked() error {

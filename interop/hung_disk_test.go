@@ -130,6 +130,7 @@ func TestHungDiskDuringStartAndReload(t *testing.T) {
 	s.serveMirror(hungLayout{data: "$DISK", blobs: "$DISK", keys: "temp-dir $DISK/tmp"})
 	s.server.stop(s.ctx, t)
 	s.edit("$DIR/zeo.conf", "open-timeout 30s", "open-timeout 2s")
+	s.edit("$DIR/zeo.conf", "<admin>", "<eventlog>\n<logfile>\n path $DISK/log\n</logfile>\n</eventlog>\n<admin>")
 	s.hang()
 	s.start()
 	defer s.disk.Resume() // before the cleanup that waits for the server
@@ -270,6 +271,7 @@ func TestHungDiskInCluster(t *testing.T) {
 	for _, sc := range []hungScenario{
 		{name: "frozen disk of a standby with its state directory", fault: frozenDisk, setup: startHungCluster("two", true), calls: calls, reports: dropped},
 		{name: "backend of a standby", setup: startHungCluster("two", false), calls: calls, reports: dropped},
+		{name: "backend of an idle standby", setup: startHungCluster("two", false), reports: dropped},
 		{name: "backend of the leader", fault: lostNetwork, setup: startHungCluster("one", false), calls: calls, reports: dropped},
 	} {
 		t.Run(sc.name, sc.run)

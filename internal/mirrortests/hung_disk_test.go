@@ -1,7 +1,10 @@
 package mirrortests
 
 import (
+	"context"
+	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -99,6 +102,20 @@ func TestAsyncBackendThatHangsIsReportedAsFailed(t *testing.T) {
 		<-time.After(2 * time.Minute) // simulated time
 		if state, reason := mirrortest.State(m, "b2"); state != raidstorage.StateFailed {
 			t.Errorf("the backend is %v (%s)", state, reason)
+		}
+	})
+}
+
+// The next server needs the state directory, and can start without the backend.
+func TestCloseDoesNotWaitLongForADroppedBackend(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.Config.Timeouts.Open = time.Minute
+		m := w.Start()
+		hangHard(t, w.Backend("b2"), storagetest.CallVote, storagetest.CallClose)
+		w.MustCommit(m, 1, "one")
+		synctest.Wait()
+		if err := wantEnd(t, 10*time.Second, m.Close); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("Close returned %v, want a report of the call that hangs", err)
 		}
 	})
 }

@@ -28,13 +28,16 @@ func TestFileRegisterTimesOutAndKeepsTheOrderOfItsCalls(t *testing.T) {
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil { // opening it blocks, as on a hung disk
 		t.Fatal(err)
 	}
-	for _, call := range []func(context.Context) error{
+	for i, call := range []func(context.Context) error{
 		func(ctx context.Context) error { return r.CompareAndSet(ctx, raidstorage.Membership{Epoch: 1}) },
 		func(ctx context.Context) error { _, err := r.Load(ctx); return err },
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		if err := call(ctx); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), dir) {
 			t.Errorf("got %v, want a timeout that names the directory", err)
+		}
+		if waited := ctx.Err() != nil; waited != (i == 0) {
+			t.Errorf("call %d waited for its deadline: %v; only the first should", i, waited)
 		}
 		cancel()
 	}
