@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -260,12 +261,11 @@ func TestWhatPythonLeavesOfAPackIsNoNewDatabase(t *testing.T) {
 // slowFile takes a second for each read that advances through the file.
 type slowFile struct {
 	filestorage.File
-	farthest int64
+	farthest atomic.Int64 // health checks read concurrently
 }
 
 func (f *slowFile) ReadAt(b []byte, off int64) (int, error) {
-	if off > f.farthest {
-		f.farthest = off
+	if far := f.farthest.Load(); off > far && f.farthest.CompareAndSwap(far, off) {
 		time.Sleep(time.Second)
 	}
 	return f.File.ReadAt(b, off)
