@@ -100,6 +100,7 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 			if schedule != nil && schedule.Last != nil && schedule.Last.Ended.After(scheduled) {
 				scheduled = schedule.Last.Ended
 				r.addScheduledPack(*schedule.Last)
+				now.Membership.PackHorizon = m.Status().Membership.PackHorizon // the run may have ended after now was read
 			}
 			if !s.isPacking(name) && (schedule == nil || schedule.Started.IsZero()) {
 				r.detectClientPack(before, now, at)
