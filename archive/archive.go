@@ -2,9 +2,11 @@ package archive
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 )
@@ -26,16 +28,17 @@ type Options struct {
 
 // Archive is an open archive. It is safe for concurrent use, and needs no closing.
 type Archive struct {
-	store   Store
-	keys    *keyring // nil if the archive is not encrypted
-	tempDir string
+	store  timedStore
+	opts   Options
+	header document
+	keys   *keyring // nil if the archive is not encrypted
 	// pipelined makes parts of a base compress and upload while the next is filled. Only Sync sets it,
 	// because Run shares its machine with the server.
 	pipelined bool
 
 	builders, decoders sync.Pool // of *builder and *zstd.Decoder, whose buffers are large
 	buffers            sync.Pool // of *bytes.Buffer
-	documents          *sync.Map // object key → *run or *manifest, which never change
+	documents          *sync.Map // the contents of runs, manifests and results, which never change
 }
 
 // header is the contents of archive.json.
@@ -56,11 +59,11 @@ func Init(ctx context.Context, store Store, opts Options) (*Archive, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{store: timedStore{store}}
-	switch err := a.getJSON(ctx, headerKey, new(header)); {
-	case err == nil || errors.Is(err, ErrDamaged):
+	a := &Archive{store: timedStore{store}, documents: new(sync.Map)}
+	switch err := a.loadHeader(ctx, new(header)); {
+	case err == nil || errors.Is(err, ErrDamaged) || errors.Is(err, ErrVersion):
 		return nil, newError(ErrExists, "", "create archive %s: an archive already exists there", store.Name())
-	case !errors.Is(err, fs.ErrNotExist):
+	case !errors.Is(err, ErrNotArchive):
 		return nil, fmt.Errorf("create archive %s: %w", store.Name(), err)
 	}
 	for o, err := range a.store.List(ctx, "") {
@@ -75,7 +78,7 @@ func Init(ctx context.Context, store Store, opts Options) (*Archive, error) {
 		h.Sealed, err = keys.seal()
 	}
 	if err == nil {
-		err = a.putJSON(ctx, headerKey, h)
+		err = a.putDocument(ctx, headerKey, h)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("create archive %s: %w", store.Name(), err)
@@ -90,21 +93,56 @@ func Open(ctx context.Context, store Store, opts Options) (*Archive, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{store: timedStore{store}, keys: keys, documents: new(sync.Map), tempDir: opts.TempDir}
+	a := &Archive{store: timedStore{store}, opts: opts, keys: keys, documents: new(sync.Map)}
 	if err := a.readHeader(ctx); err != nil {
 		return nil, fmt.Errorf("open archive %s: %w", store.Name(), err)
 	}
 	return a, nil
 }
 
-func (a *Archive) readHeader(ctx context.Context) error {
-	var h header
-	switch err := a.getJSON(ctx, headerKey, &h); {
-	case errors.Is(err, fs.ErrNotExist):
+// reopen opens the archive as another machine would, with nothing that has been read before.
+func (a *Archive) reopen(ctx context.Context) (*Archive, error) {
+	return Open(ctx, a.store.Store, a.opts)
+}
+
+// isNewerHeader reports whether data is the header of a later format, whose other fields may have
+// other types.
+func isNewerHeader(data []byte) bool {
+	var h struct{ Version int }
+	return json.Unmarshal(data, &h) == nil && h.Version > formatVersion
+}
+
+// loadHeader reads the header or its copy.
+func (a *Archive) loadHeader(ctx context.Context, h *header) error {
+	data, err := a.getBytes(ctx, headerKey)
+	if err != nil {
+		return err
+	}
+	if isNewerHeader(data) {
+		_ = json.Unmarshal(data, h) // for the version
+		return newError(ErrVersion, "upgrade zeoraid", "format version %d is newer than this release supports (%d)", h.Version, formatVersion)
+	}
+	objects, err := a.list(ctx, headerCopies)
+	if err != nil {
+		return err
+	}
+	a.header = document{key: headerKey, copies: slices.DeleteFunc(objects, func(o Object) bool { return !strings.HasSuffix(o.Key, copySuffix) })}
+	if data != nil {
+		a.header.original.Key = headerKey
+		a.documents.Store(documentVersion(a.header.original), data)
+	} else if len(a.header.copies) == 0 {
 		return newError(ErrNotArchive, `check the location and that its disk is mounted; "zeoraid backup init" creates a new archive`,
 			"not an archive: %s is missing", headerKey)
-	case h.Version > formatVersion: // its other fields may have other types
-		return newError(ErrVersion, "upgrade zeoraid", "format version %d is newer than this release supports (%d)", h.Version, formatVersion)
+	}
+	if err := a.readDocument(ctx, &a.header, h); err != nil || a.header.data != nil {
+		return err
+	}
+	return a.header.damage
+}
+
+func (a *Archive) readHeader(ctx context.Context) error {
+	var h header
+	switch err := a.loadHeader(ctx, &h); {
 	case err != nil:
 		return err
 	case h.Format != formatName || h.Version < 1:

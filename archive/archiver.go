@@ -54,14 +54,15 @@ type Source struct {
 }
 
 // Archiver copies the log of a storage into an archive. It treats the log as its backlog, and
-// never delays a commit. Status and PackLimit may be called at any time; calls of Run and Sync must
-// not overlap.
+// never delays a commit. Calls of Run and Sync must not overlap; the other methods may be called at
+// any time.
 type Archiver struct {
-	store Store
-	cfg   Config
-	log   *slog.Logger
-	state *state
-	hurry chan struct{} // a pack is waiting
+	store   Store
+	cfg     Config
+	log     *slog.Logger
+	state   *state
+	hurry   chan struct{} // a pack is waiting
+	recheck chan struct{} // the source has been repaired
 
 	documents sync.Map // see Archive.documents
 
@@ -82,7 +83,7 @@ func NewArchiver(store Store, cfg Config) (*Archiver, error) {
 	cfg.FlushTimeout = cmp.Or(cfg.FlushTimeout, DefaultFlushTimeout)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Archiver{store: store, cfg: cfg, log: log, state: &state{log: log, interval: cfg.Interval},
-		hurry: make(chan struct{}, 1), busy: make(chan struct{}, 1)}, nil
+		hurry: make(chan struct{}, 1), recheck: make(chan struct{}, 1), busy: make(chan struct{}, 1)}, nil
 }
 
 // PackLimit returns the last archived transaction, beyond which the source must not be packed, or
@@ -98,6 +99,15 @@ func (ar *Archiver) PackLimit() (storage.TID, error) {
 		return 0, fmt.Errorf("archive %s: %w", ar.store.Name(), err)
 	}
 	return tid, nil
+}
+
+// Recheck makes [Archiver.Run] look at once at the blobs that the source had lost or changed. Call it
+// after repairing the source. It does not block.
+func (ar *Archiver) Recheck() {
+	select {
+	case ar.recheck <- struct{}{}:
+	default:
+	}
 }
 
 // Sync archives what source has committed so far, with a base if the archive needs one to be
@@ -132,7 +142,7 @@ func (ar *Archiver) sync(ctx context.Context, source Source, s *session, brief b
 			}
 		}
 		if brief {
-			if err = s.flush(ctx); err == nil && s.run.Parent == "" && !s.upkeep.hasBase {
+			if err = s.flush(ctx); err == nil && !s.upkeep.hasBase {
 				_, err = s.ensureBase(ctx, false)
 			}
 		} else if err = s.checkArchive(ctx); err == nil {

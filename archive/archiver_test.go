@@ -50,7 +50,7 @@ func TestPackUploadsNothingAndIdleArchiverOnlyListsRuns(t *testing.T) {
 		s.ok(stop())
 		s.run()
 		s.count("timelines", len(s.timelines()), 1)
-		s.count("uploads", len(s.store.called("put")), 1) // the new run
+		s.count("uploads", len(s.store.called("put")), 2) // the new run and its copy
 		s.restores(archive.Target{}, unpacked)
 	})
 }
@@ -128,6 +128,9 @@ func TestLocationWithoutArchiveIsRefused(t *testing.T) {
 		_, err := archive.Init(s.Context(), s.store, archive.Options{})
 		s.fails(err, archive.ErrExists, "")
 		s.store.set("archive.json", nil)
+		_, err = archive.Init(s.Context(), s.store, archive.Options{})
+		s.fails(err, archive.ErrExists, "")
+		s.removeCopies()
 		s.commit(s.db, "a")
 		ar, _ := s.run()
 		s.alerts(ar, archive.AlertRefused)

@@ -9,15 +9,12 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"iter"
 	"strings"
-	"sync"
-	"time"
-
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
+	blobPrefix      = "blobs/"
+	tinyBlobBytes   = 1 << 20
 	smallBlobBytes  = 8 << 20 // a larger blob is streamed, not held in memory
 	missingBlobHint = "restore without the missing blobs with -allow-missing-blobs"
 )
@@ -49,31 +46,18 @@ func (r blobRef) name() blobName {
 	return n
 }
 
-// blobListing holds the stored blobs.
-type blobListing map[blobName]storedBlob
-
-type storedBlob struct {
-	size     int64
-	modified time.Time
-	hashed   bool // by a verification, which then no longer needs the other fields
+// at returns r with the key of another blob that has the same contents.
+func (r blobRef) at(name blobName) blobRef {
+	r.Key = name.key()
+	return r
 }
 
-func (l blobListing) has(ref blobRef) bool {
-	b, ok := l[ref.name()]
-	return ok && b.size >= ref.Size // encryption adds to the size
-}
-
-func (a *Archive) listBlobs(ctx context.Context) (blobListing, error) {
-	l := make(blobListing)
-	for o, err := range a.store.List(ctx, "blobs/") {
-		if err != nil {
-			return nil, fmt.Errorf("list blobs/: %w", err)
-		}
-		if name, ok := parseBlobKey(o.Key); ok {
-			l[name] = storedBlob{size: o.Size, modified: o.Modified}
-		}
+// requestWeight returns how many of the parallel requests the transfer of a blob counts as.
+func requestWeight(size int64) int64 {
+	if size > tinyBlobBytes {
+		return largeRequest
 	}
-	return l, nil
+	return 1
 }
 
 // errBlobChanged is the result of a blob that does not match its reference.
@@ -107,16 +91,22 @@ func (a *Archive) openBlob(ctx context.Context, ref blobRef) (io.ReadCloser, err
 	if err != nil {
 		return nil, err
 	}
+	explain := func(err error) error {
+		if err = body.explain(err); errors.Is(err, ErrDamaged) {
+			return &hintedError{kind: ErrDamaged, text: err.Error(), hint: missingBlobHint, key: ref.Key}
+		}
+		return err
+	}
 	plain, err := a.keys.decrypt(body)
 	if err != nil {
 		body.Close()
-		return nil, body.explain(err)
+		return nil, explain(err)
 	}
 	plain = a.checkedBlob(plain, ref)
 	return readCloser{readerFunc(func(p []byte) (int, error) {
 		n, err := plain.Read(p)
 		if err != nil && err != io.EOF {
-			err = body.explain(err)
+			err = explain(err)
 		}
 		return n, err
 	}), body}, nil
@@ -133,111 +123,13 @@ func (a *Archive) readBlob(ctx context.Context, ref blobRef) ([]byte, error) {
 	return data.Bytes(), err
 }
 
-// blobFetcher opens the blobs of one segment. Opening one starts the download of the next few
-// small ones, so a caller that opens none downloads none.
-type blobFetcher struct {
-	p       *Point
-	refs    []blobRef
-	ctx     context.Context // of the iteration
-	cancel  context.CancelFunc
-	readers sync.WaitGroup
-
-	mu      sync.Mutex // guards the fields below, and starting readers
-	fetches map[int]*blobFetch
-	next    int // the first blob that has not been considered
-}
-
-type blobFetch struct {
-	done chan struct{}
-	data []byte
-	err  error
-}
-
-// newBlobFetcher returns a fetcher for the transactions of c from the entry first on.
-func (p *Point) newBlobFetcher(ctx context.Context, c *contents, first *entry) *blobFetcher {
-	f := &blobFetcher{p: p, fetches: make(map[int]*blobFetch)}
-	f.ctx, f.cancel = context.WithCancel(ctx)
-	started := false
-	for i := range c.entries {
-		if started = started || &c.entries[i] == first; started {
-			f.refs = append(f.refs, c.entries[i].Blobs...)
-		}
+// checkBlob downloads a blob, and fails as openBlob does.
+func (a *Archive) checkBlob(ctx context.Context, ref blobRef) error {
+	blob, err := a.openBlob(ctx, ref)
+	if err != nil {
+		return err
 	}
-	return f
-}
-
-func (f *blobFetcher) close() {
-	if f != nil {
-		f.mu.Lock()
-		f.cancel()
-		f.fetches = nil
-		f.mu.Unlock()
-		f.readers.Wait()
-	}
-}
-
-// attach adds blobs to the records of e, whose first blob has the index first.
-func (f *blobFetcher) attach(records iter.Seq2[storage.Record, error], e *entry, first int) iter.Seq2[storage.Record, error] {
-	return func(yield func(storage.Record, error) bool) {
-		record, blob := 0, 0
-		for r, err := range records {
-			if blob < len(e.Blobs) && e.Blobs[blob].Record == record {
-				ref, index, lost := e.Blobs[blob], first+blob, &storage.NotFoundError{OID: r.OID, Serial: r.TID}
-				r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) { return f.open(ctx, ref, index, lost) }
-				blob++
-			}
-			if record++; !yield(r, err) {
-				return
-			}
-		}
-	}
-}
-
-func (f *blobFetcher) open(ctx context.Context, ref blobRef, index int, lost error) (io.ReadCloser, error) {
-	if ref.Key == "" {
-		return nil, lost
-	}
-	if fetch := f.advance(ref, index); fetch != nil {
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-fetch.done:
-		}
-		if fetch.err == nil {
-			return io.NopCloser(bytes.NewReader(fetch.data)), nil
-		}
-		if errors.Is(fetch.err, ErrDamaged) && f.p.allowMissing {
-			return nil, lost
-		}
-	}
-	blob, err := f.p.a.openBlob(ctx, ref)
-	if errors.Is(err, ErrMissingBlob) && f.p.allowMissing {
-		return nil, lost
-	}
-	return blob, err
-}
-
-// advance starts the downloads that follow the blob at index, and returns its own, if any.
-func (f *blobFetcher) advance(ref blobRef, index int) *blobFetch {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.ctx.Err() != nil || index >= len(f.refs) || f.refs[index] != ref {
-		return nil
-	}
-	for i := range f.fetches {
-		if i < index {
-			delete(f.fetches, i)
-		}
-	}
-	for f.next = max(f.next, index); f.next < min(len(f.refs), index+parallelRequests); f.next++ {
-		if ref := f.refs[f.next]; ref.Key != "" && ref.Size <= smallBlobBytes {
-			fetch := &blobFetch{done: make(chan struct{})}
-			f.fetches[f.next] = fetch
-			f.readers.Go(func() {
-				defer close(fetch.done)
-				fetch.data, fetch.err = f.p.a.readBlob(f.ctx, ref)
-			})
-		}
-	}
-	return f.fetches[index]
+	defer blob.Close()
+	_, err = io.Copy(io.Discard, blob)
+	return err
 }

@@ -3,9 +3,7 @@ package archive
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,7 +26,7 @@ type run struct {
 	After   hexTID    `json:"after"`            // the transaction after which its log starts
 
 	id       string
-	object   Object
+	document document
 	unknown  bool      // its document is missing or damaged
 	segments []segment // by after, then longest first
 	bases    []*base
@@ -36,6 +34,9 @@ type run struct {
 }
 
 func (r *run) root() string { return cmp.Or(r.Root, r.id) }
+
+// hasHistory reports whether r is a run, and not a change of owner or an empty run of which nothing is known.
+func (r *run) hasHistory() bool { return !r.Adopt && (!r.unknown || r.last != 0) }
 
 // runNumber returns the number in a run's id, or 0 if the id is malformed.
 func runNumber(id string) uint64 {
@@ -70,16 +71,49 @@ type part struct {
 type base struct {
 	*manifest // nil if the base is incomplete
 	prefix    string
+	through   storage.TID       // from the prefix
+	document  document          // the manifest
 	objects   map[string]Object // by name
 	completed time.Time
 	checked   storage.TID // the time of the latest verification
 	verified  bool        // it succeeded
+	marker    Object      // which records it
+	result    result      // the contents of the marker
+}
+
+// result is the contents of the object that records a verification.
+type result struct {
+	TID       hexTID    `json:"tid"`
+	Error     string    `json:"error,omitempty"`
+	Damaged   []string  `json:"damaged,omitempty"`   // the keys of the objects that caused the error
+	Differing []blobUse `json:"differing,omitempty"` // the source no longer has their contents
 }
 
 // from returns the first transaction that can be restored with b.
 func (b *base) from() storage.TID { return max(b.First, b.Horizon).tid() }
 
 func (b *base) failed() bool { return b.checked != 0 && !b.verified }
+
+// failure returns the recorded failure of the latest verification, or nil.
+func (b *base) failure() error {
+	if !b.failed() {
+		return nil
+	}
+	return fmt.Errorf("base %s failed its verification: %.500s", b.prefix, cmp.Or(b.result.Error, "the cause is unknown"))
+}
+
+// interrupted reports whether b has never been complete, as far as its objects show.
+func (b *base) interrupted() bool { return len(b.document.objects()) == 0 && b.checked == 0 }
+
+// lastWrite returns the time of the newest object of b.
+func (b *base) lastWrite() (at time.Time) {
+	for _, o := range b.objects {
+		if o.Modified.After(at) {
+			at = o.Modified
+		}
+	}
+	return at
+}
 
 // catalog is a snapshot of an archive, without its blobs.
 type catalog struct {
@@ -94,28 +128,10 @@ func (a *Archive) putRun(ctx context.Context, r *run, existing []*run) error {
 		number += runNumber(existing[len(existing)-1].id)
 	}
 	r.id, r.Started = fmt.Sprintf("%08d-%s", number, randomName()[:8]), time.Now().UTC()
-	return a.putJSON(ctx, "runs/"+r.id+".json", r)
+	return a.putDocument(ctx, runKey(r.id), r)
 }
 
-// document returns a run or a manifest, or nil if it is missing or damaged.
-func document[T any](ctx context.Context, a *Archive, o Object) (*T, error) {
-	type version struct {
-		key      string
-		modified int64 // an operator may put an object back
-	}
-	v := version{o.Key, o.Modified.UnixNano()}
-	if cached, ok := a.documents.Load(v); ok {
-		return cached.(*T), nil
-	}
-	doc := new(T)
-	if err := a.getJSON(ctx, o.Key, doc); errors.Is(err, fs.ErrNotExist) || errors.Is(err, ErrDamaged) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	a.documents.Store(v, doc)
-	return doc, nil
-}
+func runKey(id string) string { return "runs/" + id + ".json" }
 
 func (a *Archive) list(ctx context.Context, prefixes ...string) (objects []Object, err error) {
 	for _, prefix := range prefixes {
@@ -135,18 +151,22 @@ func (a *Archive) loadRuns(ctx context.Context) ([]*run, error) {
 	if err != nil {
 		return nil, err
 	}
-	var runs []*run
+	c := &catalog{byID: make(map[string]*run)}
 	for _, o := range objects {
-		if id, ok := strings.CutSuffix(strings.TrimPrefix(o.Key, "runs/"), ".json"); ok && runNumber(id) > 0 {
-			runs = append(runs, &run{id: id, object: o, unknown: true, Started: o.Modified})
+		id, ok := strings.CutSuffix(strings.TrimPrefix(o.Key, "runs/"), ".json")
+		if i := strings.LastIndexByte(id, '-'); !ok && i > 0 {
+			id, ok = id[:i], strings.HasSuffix(id, copySuffix)
+		}
+		if ok && runNumber(id) > 0 {
+			c.runOf(id, o).document.add(o)
 		}
 	}
+	runs := c.runs
 	err = parallel(ctx, runs, func(ctx context.Context, r *run) error {
-		doc, err := document[run](ctx, a, r.object)
-		if doc != nil {
-			id, object := r.id, r.object
-			*r = *doc
-			r.id, r.object, r.last = id, object, r.After.tid()
+		doc := run{id: r.id}
+		err := a.readDocument(ctx, &r.document, &doc)
+		if doc.document, doc.last = r.document, doc.After.tid(); r.document.data != nil {
+			*r = doc
 		}
 		return err
 	})
@@ -168,27 +188,52 @@ func (a *Archive) loadCatalog(ctx context.Context) (*catalog, error) {
 	for _, r := range c.runs {
 		c.byID[r.id] = r
 	}
-	var bases []*base
 	for _, o := range objects {
 		if path := strings.Split(o.Key, "/"); len(path) == 3 && path[0] == "log" {
 			c.addSegment(o, path[1], path[2])
 		} else if len(path) == 3 {
-			bases = append(bases, c.addToBase(o, path[1], path[2])...)
+			c.addToBase(o, path[1], path[2])
 		}
 	}
 	slices.SortFunc(c.runs, compareRuns)
-	for _, r := range c.runs {
+	var bases []*base
+	for i, r := range c.runs {
 		slices.SortFunc(r.segments, func(a, b segment) int {
 			return cmp.Or(cmp.Compare(a.after, b.after), cmp.Compare(b.through, a.through), cmp.Compare(a.Key, b.Key))
 		})
+		c.inferParent(r, c.runs[:i])
+		bases = append(bases, r.bases...)
 	}
-	return c, parallel(ctx, bases, func(ctx context.Context, b *base) error {
-		m, err := document[manifest](ctx, a, b.objects[manifestName])
-		if m != nil && len(m.Parts) > 0 && m.Parts[len(m.Parts)-1].Through == m.Through {
-			b.manifest, b.completed = m, b.objects[manifestName].Modified
-		}
+	return c, parallel(ctx, bases, a.readBase)
+}
+
+// readBase reads the manifest of b, and the result of its latest verification.
+func (a *Archive) readBase(ctx context.Context, b *base) error {
+	m := new(manifest)
+	if err := a.readDocument(ctx, &b.document, m); err != nil {
 		return err
-	})
+	}
+	if b.document.data != nil && len(m.Parts) > 0 && m.Parts[len(m.Parts)-1].Through == m.Through {
+		b.manifest, b.completed = m, b.document.stored()
+	}
+	return a.readDocument(ctx, &document{key: b.marker.Key, original: b.marker}, &b.result)
+}
+
+// inferParent bridges a run whose document is lost, which has no copy in an archive of release 0.3.0.
+// The earlier run that ends where r starts has the same history, because no tid is reused.
+func (c *catalog) inferParent(r *run, earlier []*run) {
+	if r.unknown && len(r.segments) > 0 {
+		r.After = hexTID(r.segments[0].after)
+	} else if parent := c.byID[r.Parent]; r.Parent == "" || parent != nil && parent.hasHistory() {
+		return
+	}
+	after := r.After.tid()
+	for _, parent := range slices.Backward(earlier) {
+		if parent.hasHistory() && (parent.last == after || slices.ContainsFunc(parent.segments, func(s segment) bool { return s.through == after })) {
+			r.Parent, r.Root = parent.id, cmp.Or(r.Root, parent.root())
+			return
+		}
+	}
 }
 
 // runOf returns the run that an object belongs to. It invents a run whose document is missing,
@@ -197,50 +242,55 @@ func (c *catalog) runOf(id string, o Object) *run {
 	r := c.byID[id]
 	if r == nil {
 		r = &run{id: id, unknown: true, Started: o.Modified}
+		r.document = document{key: runKey(id), damage: damaged(runKey(id), "it is missing")}
 		c.byID[id], c.runs = r, append(c.runs, r)
 	}
 	return r
 }
 
-func (c *catalog) addSegment(o Object, runID, name string) {
+// parseSegment parses a name of the form AFTER-THROUGH-CHECKSUM.tar.zst.
+func parseSegment(o Object, name string) (segment, bool) {
 	name, ok := strings.CutSuffix(name, segmentSuffix)
 	f := strings.Split(name, "-")
-	if !ok || runNumber(runID) == 0 || len(f) != 3 || !isHex(f[2], checksumLen) {
-		return
+	if !ok || len(f) != 3 || !isHex(f[2], checksumLen) {
+		return segment{}, false
 	}
 	after, err1 := storage.ParseTID(f[0])
 	through, err2 := storage.ParseTID(f[1])
-	if err1 != nil || err2 != nil || after >= through {
-		return
-	}
-	r := c.runOf(runID, o)
-	r.segments, r.last = append(r.segments, segment{o, after, through}), max(r.last, through)
+	return segment{o, after, through}, err1 == nil && err2 == nil
 }
 
-// addToBase files an object of base/RUN-THROUGH-RANDOM, and returns the base if it is the manifest.
-func (c *catalog) addToBase(o Object, dir, name string) []*base {
+func (c *catalog) addSegment(o Object, runID, name string) {
+	if s, ok := parseSegment(o, name); ok && runNumber(runID) != 0 && s.after < s.through {
+		r := c.runOf(runID, o)
+		r.segments, r.last = append(r.segments, s), max(r.last, s.through)
+	}
+}
+
+// addToBase files an object of base/RUN-THROUGH-RANDOM.
+func (c *catalog) addToBase(o Object, dir, name string) {
 	f := strings.Split(dir, "-")
 	if len(f) != 4 || runNumber(f[0]+"-"+f[1]) == 0 {
-		return nil
+		return
 	}
 	through, err := storage.ParseTID(f[2])
 	if err != nil {
-		return nil
+		return
 	}
 	r, prefix := c.runOf(f[0]+"-"+f[1], o), "base/"+dir+"/"
 	i := slices.IndexFunc(r.bases, func(b *base) bool { return b.prefix == prefix })
 	if i < 0 {
-		i, r.bases = len(r.bases), append(r.bases, &base{prefix: prefix, objects: make(map[string]Object)})
+		i, r.bases = len(r.bases), append(r.bases, &base{prefix: prefix, through: through, document: document{key: prefix + manifestName},
+			objects: make(map[string]Object)})
 	}
 	b := r.bases[i]
 	b.objects[name], r.last = o, max(r.last, through)
 	if f := strings.Split(name, "-"); len(f) == 3 && (f[0] == "verified" || f[0] == "failed") {
 		if at, err := storage.ParseTID(f[1]); err == nil && (at > b.checked || at == b.checked && f[0] == "failed") {
-			b.checked, b.verified = at, f[0] == "verified"
+			b.checked, b.verified, b.marker = at, f[0] == "verified", o
 		}
 	}
-	if name == manifestName {
-		return []*base{b}
+	if name == manifestName || strings.HasSuffix(name, copySuffix) {
+		b.document.add(o)
 	}
-	return nil
 }

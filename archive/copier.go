@@ -9,17 +9,21 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"sync"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// segmentBlobBytes ends a segment early, so that a backlog of blobs is archived in steps.
-const segmentBlobBytes = 1 << 30
+// These limits end a segment early, so that a backlog of blobs is archived in steps, and so that the
+// references in a segment take little memory.
+const (
+	segmentBlobBytes = 1 << 30
+	segmentBlobs     = 2048
+)
 
 // verifiedLog iterates over s and verifies the transaction checksums that s has. A mirror
 // replaces a damaged transaction with another backend's.
@@ -34,35 +38,6 @@ func verifiedLog(ctx context.Context, s storage.Storage, from, through storage.T
 	})
 }
 
-// reusable holds the stored blobs that a writer may name instead of uploading them again, because
-// expiry cannot be about to delete them (rule B6).
-type reusable struct {
-	mu       sync.Mutex
-	suffixes map[blobHash][8]byte
-}
-
-func (r *reusable) find(hash blobHash) (blobName, bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	suffix, ok := r.suffixes[hash]
-	return blobName{hash, suffix}, ok
-}
-
-func (r *reusable) add(name blobName) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.suffixes == nil {
-		r.suffixes = make(map[blobHash][8]byte)
-	}
-	r.suffixes[name.hash] = name.suffix
-}
-
-func (r *reusable) replace(suffixes map[blobHash][8]byte) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.suffixes = suffixes
-}
-
 // copier copies transactions of the source into one segment, and uploads their blobs.
 type copier struct {
 	*builder
@@ -71,10 +46,13 @@ type copier struct {
 	packedAway func(context.Context, storage.Record) (bool, error)
 
 	uploads   *errgroup.Group
+	slots     *semaphore.Weighted // of the uploads
 	uploadCtx context.Context
 	cancel    context.CancelFunc
 	pending   map[blobHash]blobName // uploads started for this segment
 	earlier   *partQueue            // the parts of a base that are stored before this one; may be nil
+	known     *Blobs                // the revisions that are archived already; may be nil
+	blobs     int
 	blobBytes int64
 	lost      int64
 }
@@ -88,7 +66,7 @@ func (s *session) newCopier(ctx context.Context, packedAway func(context.Context
 	c := &copier{builder: b, s: s, packedAway: packedAway, pending: make(map[blobHash]blobName)}
 	ctx, c.cancel = context.WithCancel(ctx)
 	c.uploads, c.uploadCtx = errgroup.WithContext(ctx)
-	c.uploads.SetLimit(parallelRequests)
+	c.slots = semaphore.NewWeighted(parallelRequests)
 	return c, nil
 }
 
@@ -100,13 +78,15 @@ func (c *copier) close() {
 	}
 }
 
-func (c *copier) full() bool { return c.builder.full() || c.blobBytes >= segmentBlobBytes }
+func (c *copier) full() bool {
+	return c.builder.full() || c.blobBytes >= segmentBlobBytes || c.blobs >= segmentBlobs
+}
 
 func (c *copier) add(ctx context.Context, txn *storage.Transaction) error {
 	e := newEntry(txn.Meta)
 	for r, err := range txn.Records {
 		omit := false
-		if err == nil && r.OpenBlob != nil {
+		if err == nil && (r.OpenBlob != nil || len(r.Data) > 0) {
 			omit, err = c.addBlob(ctx, &e, r)
 		}
 		if err == nil && !omit {
@@ -119,10 +99,21 @@ func (c *copier) add(ctx context.Context, txn *storage.Transaction) error {
 	return c.addEntry(&e)
 }
 
-// addBlob adds the blob of the next record to e. A lost blob does not stop the backup (rule V9).
+// addBlob adds the blob of the next record to e, if it has one. An archived revision keeps its blob,
+// whatever the source has now (rule B10). A lost blob does not stop the backup (rule V9).
 func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit bool, err error) {
+	known := c.known.find(r.OID, e.TID.tid())
+	if known == nil && r.OpenBlob == nil {
+		return false, nil
+	}
+	if r.OpenBlob == nil { // the source recognizes the blob of an encrypted record only by its file
+		r.OpenBlob = func(context.Context) (io.ReadCloser, error) { return nil, &storage.NotFoundError{OID: r.OID} }
+	}
+	c.blobs++
 	ref := blobRef{Record: e.Records, OID: r.OID.String()}
-	if err = c.startBlob(ctx, r, &ref); isA[*storage.NotFoundError](err) {
+	if known != nil && known.blob != nil {
+		ref.Key, ref.Size = known.blob.name.key(), known.size
+	} else if err = c.startBlob(ctx, r, &ref); isA[*storage.NotFoundError](err) {
 		if omit, err = c.packedAway(ctx, r); omit || err != nil {
 			return omit, err
 		}
@@ -139,6 +130,7 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 		return errors.Join(c.uploads.Wait(), ctx.Err())
 	}
 	data := take[bytes.Buffer](&c.a.buffers)
+	defer c.a.buffers.Put(data)
 	hash, size, err := c.a.hashBlob(ctx, r.OpenBlob, data)
 	if err != nil {
 		return err
@@ -148,28 +140,30 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 		name, stored = c.earlier.findBlob(hash)
 	}
 	if !stored {
-		name, stored = c.s.blobs.find(hash)
+		name, stored = c.s.blobs.find(hash, size)
 	}
 	if !stored {
 		rand.Read(name.suffix[:])
 	}
 	if ref.Key, ref.Size = name.key(), size; stored {
-		c.a.buffers.Put(data)
 		return nil
 	}
-	body, release := io.NopCloser(data), func() { c.a.buffers.Put(data) }
-	if size > smallBlobBytes { // read it again, while the record is valid
-		release()
-		release = func() {}
-		if body, err = r.OpenBlob(c.uploadCtx); err != nil {
-			return err
-		}
+	if c.slots.Acquire(c.uploadCtx, requestWeight(size)) != nil {
+		return errors.Join(c.uploads.Wait(), ctx.Err())
+	}
+	var body io.ReadCloser
+	if size <= smallBlobBytes { // a copy, because the buffer may be much larger
+		body = io.NopCloser(bytes.NewReader(bytes.Clone(data.Bytes())))
+	} else if body, err = r.OpenBlob(c.uploadCtx); err == nil { // read it again, while the record is valid
 		body = readCloser{c.a.checkedBlob(body, *ref), body}
+	} else {
+		c.slots.Release(requestWeight(size))
+		return err
 	}
 	c.pending[hash] = name
 	c.blobBytes += size
 	c.uploads.Go(func() error {
-		defer release()
+		defer c.slots.Release(requestWeight(size))
 		defer body.Close()
 		err := c.a.putBlob(c.uploadCtx, name.key(), body, size)
 		if err == nil {
@@ -181,20 +175,23 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	return nil
 }
 
-// hashBlob reads a blob of the source. If the blob is small, it leaves the contents in buf.
+// hashBlob reads a blob of the source. If the blob is small, it leaves the contents in buf,
+// which may be nil.
 func (a *Archive) hashBlob(ctx context.Context, open func(context.Context) (io.ReadCloser, error), buf *bytes.Buffer) (hash blobHash, size int64, err error) {
 	blob, err := open(ctx)
 	if err != nil {
 		return hash, 0, err
 	}
 	defer blob.Close()
-	buf.Reset()
-	if size, err = buf.ReadFrom(io.LimitReader(blob, smallBlobBytes+1)); err != nil {
-		return hash, 0, err
-	}
 	sum := sha256.New()
-	sum.Write(buf.Bytes())
-	if size > smallBlobBytes {
+	if buf != nil {
+		buf.Reset()
+		if size, err = buf.ReadFrom(io.LimitReader(blob, smallBlobBytes+1)); err != nil {
+			return hash, 0, err
+		}
+		sum.Write(buf.Bytes())
+	}
+	if buf == nil || size > smallBlobBytes {
 		var rest int64
 		rest, err = io.Copy(sum, contextReader{ctx, blob})
 		size += rest

@@ -52,14 +52,29 @@ func TestDamagedSegmentFailsTheRestoreAndCausesANewBase(t *testing.T) {
 	}
 }
 
-func TestMissingRunDoesNotMakeAnOldStateLookLatest(t *testing.T) {
+// removeCopies makes the archive look like one of release 0.3.0.
+func (s *site) removeCopies() {
+	for _, key := range s.store.keys(".copy") {
+		s.store.set(key, nil)
+	}
+}
+
+func TestRestoreBridgesALostRunThatHasNoCopy(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.threeSegments()
+		s.ok(s.sync(s.db, "site")) // a run without transactions
 		s.commit(s.db, "d")
 		s.ok(s.sync(s.db, "site"))
-		s.store.set(s.store.keys("runs/")[1], nil)
-		_, err := s.restore(archive.Target{})
-		s.fails(err, archive.ErrOutOfRange, "no complete base")
+		s.ok(s.sync(s.db, "site"))
+		s.removeCopies()
+		for _, key := range s.store.keys("runs/") {
+			intact := s.store.snapshot()[key].data
+			for _, data := range [][]byte{nil, intact[:10]} {
+				s.store.set(key, data)
+				s.restores(archive.Target{}, s.db)
+			}
+			s.store.set(key, intact)
+		}
 	})
 }
 
@@ -122,6 +137,7 @@ func TestMalformedObjectsAreIgnoredOrReported(t *testing.T) {
 			s.store.set(key, []byte("junk"))
 		}
 		s.restores(archive.Target{}, s.db)
+		s.removeCopies()
 		manifest := s.store.keys("manifest")[0]
 		s.store.set(manifest, bytes.Replace(s.store.snapshot()[manifest].data, []byte("000000-"), []byte("../../"), 1))
 		_, err := s.restore(archive.Target{})

@@ -61,11 +61,19 @@ func validName(name string) bool {
 	})
 }
 
-// check fails if the header has disappeared. The mount point of an unmounted disk is an empty
+// check fails if the archive has disappeared. The mount point of an unmounted disk is an empty
 // directory, which would accept writes that are hidden once the disk is back.
 func (d *dirStore) check(ctx context.Context) error {
 	if d.mounted.Load() {
-		if _, err := d.stat(ctx, filepath.Join(d.root, headerKey)); err != nil && ctx.Err() == nil {
+		_, err := d.stat(ctx, filepath.Join(d.root, headerKey))
+		for _, name := range []string{headerCopies, "runs"} { // only the header may be lost
+			if errors.Is(err, fs.ErrNotExist) {
+				if _, other := d.stat(ctx, filepath.Join(d.root, name)); other == nil {
+					err = nil
+				}
+			}
+		}
+		if err != nil && ctx.Err() == nil {
 			return fmt.Errorf("archive directory is unavailable or its disk is not mounted: %v", err)
 		}
 	}
@@ -231,7 +239,7 @@ func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, err
 	}
-	if key == headerKey {
+	if key == headerKey || strings.HasPrefix(key, headerCopies) {
 		d.mounted.Store(true)
 	}
 	body := d.guard.Reader(ctx, dirTimeout, f)

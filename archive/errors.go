@@ -8,7 +8,7 @@ import (
 // Errors of this package match these values with [errors.Is]. Any other error is a failure of the
 // store, the source or a temporary file, and may be transient.
 var (
-	ErrNotArchive  = errors.New("not an archive")              // the location has no archive.json
+	ErrNotArchive  = errors.New("not an archive")              // the location has neither archive.json nor its copy
 	ErrExists      = errors.New("archive exists")              // Init found an archive
 	ErrVersion     = errors.New("unsupported archive format")  // a newer release wrote the archive
 	ErrKey         = errors.New("wrong key")                   // the key is missing, malformed, wrong or not needed
@@ -28,6 +28,7 @@ type hintedError struct {
 	kind error
 	text string
 	hint string
+	key  string // of the damaged object, if there is one
 }
 
 func (e *hintedError) Error() string { return e.text }
@@ -38,7 +39,19 @@ func newError(kind error, hint, format string, args ...any) error {
 }
 
 func damaged(key string, cause any) error {
-	return newError(ErrDamaged, "", "object %s is damaged: %v", key, cause)
+	return &hintedError{kind: ErrDamaged, text: fmt.Sprintf("object %s is damaged: %v", key, cause), key: key}
+}
+
+func missingSegment(key string) error {
+	return &hintedError{kind: ErrDamaged, text: fmt.Sprintf("segment %s is missing", key), key: key}
+}
+
+// damagedKey returns the object that err reports as damaged, or "".
+func damagedKey(err error) string {
+	if e, ok := errors.AsType[*hintedError](err); ok {
+		return e.key
+	}
+	return ""
 }
 
 // Hint returns advice for the operator about an error of this package, or "" if there is none.

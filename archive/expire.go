@@ -2,12 +2,15 @@ package archive
 
 // Expiry keeps the anchor: the newest verified base of the current timeline that was completed
 // before the retention window began. It deletes only objects that are older than the anchor, and
-// that no restore from the anchor on needs. Without an anchor it deletes nothing (rule B8).
+// that no restore from the anchor on needs. Without an anchor it deletes only the parts of
+// abandoned bases (rule B8).
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"slices"
 	"strings"
@@ -51,12 +54,20 @@ func (a *Archive) Expire(ctx context.Context, opts ExpireOptions) (ExpireReport,
 	m := merger{a: a, uploaded: func(int64) {}}
 	sv, err := a.survey(ctx)
 	if err == nil && len(sv.timelines) > 0 {
-		err = m.merge(ctx, sv.timelines[0])
+		err = errors.Join(m.merge(ctx, sv.timelines[0]), a.repairDamaged(ctx, sv.timelines[0]))
 	}
 	if report.Merged, report.Replaced = m.merged, m.replaced; err != nil {
 		return report, fmt.Errorf("expire archive %s: %w", a.Name(), err)
 	}
 	return report, nil
+}
+
+// repairDamaged replaces the corrupt documents that an archiver may not delete.
+func (a *Archive) repairDamaged(ctx context.Context, h *history) error {
+	if !slices.ContainsFunc(a.documentsOf(h), func(d *document) bool { return d.damage != nil }) {
+		return nil
+	}
+	return a.repairDocuments(ctx, h, false, true, func(string) {})
 }
 
 // expire looks for unused blobs only if it deletes segments, or if collect is set.
@@ -73,19 +84,18 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	if err := sv.cloned(storage.MaxTID); err != nil {
 		return report, err
 	}
-	anchor := sv.timelines[0].anchor(time.Now().Add(-opts.Retention))
-	// Age is judged by the store's clock as well, so that one wrong clock deletes nothing.
-	if anchor != nil && !opts.DryRun && !sv.newestObject().After(anchor.completed.Add(opts.Retention)) {
-		if anchor, err = a.confirmAnchor(ctx, sv, anchor, opts.Retention, collect); err != nil {
+	anchor, err := a.chooseAnchor(ctx, sv, opts, collect)
+	if err != nil {
+		return report, err
+	}
+	plan := sv.planExpiry(anchor)
+	if len(plan.manifests) > 0 && !opts.DryRun {
+		if err := a.checkAnchor(ctx, anchor); err != nil {
 			return report, err
 		}
 	}
-	if anchor == nil {
-		return report, nil
-	}
-	plan := sv.planExpiry(anchor)
 	var blobs []Object
-	if collect || len(plan.manifests)+len(plan.segments) > 0 {
+	if anchor != nil && (collect || len(plan.manifests)+len(plan.segments) > 0) {
 		if blobs, err = a.unusedBlobs(ctx, plan.kept, anchor.completed); err != nil {
 			return report, err
 		}
@@ -108,17 +118,20 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	return report, nil
 }
 
-func (h *history) anchor(window time.Time) *base {
+// anchor returns the newest intact base from before window. If unchecked is set, it need not have been
+// verified.
+func (h *history) anchor(window time.Time, unchecked bool) *base {
 	for _, b := range slices.Backward(h.bases) {
-		if _, reach, _ := h.chain(b); b.verified && b.completed.Before(window) && reach >= max(b.from(), b.Through.tid()) {
+		if _, reach, _ := h.chain(b); (b.verified || unchecked && b.checked == 0) && b.completed.Before(window) && reach >= max(b.from(), b.Through.tid()) {
 			return b
 		}
 	}
 	return nil
 }
 
-// objects returns the segments and the objects of the bases of r.
-func (r *run) objects() (objects []Object) {
+// objects returns the document, the segments and the objects of the bases of r.
+func (r *run) objects() []Object {
+	objects := slices.Clone(r.document.objects())
 	for _, s := range r.segments {
 		objects = append(objects, s.Object)
 	}
@@ -130,7 +143,7 @@ func (r *run) objects() (objects []Object) {
 
 func (c *catalog) newestObject() (at time.Time) {
 	for _, r := range c.runs {
-		for _, o := range append(r.objects(), r.object) {
+		for _, o := range r.objects() {
 			if o.Modified.After(at) {
 				at = o.Modified
 			}
@@ -139,27 +152,74 @@ func (c *catalog) newestObject() (at time.Time) {
 	return at
 }
 
-// confirmAnchor reads the store's clock by writing an object, and returns the anchor by that clock.
-func (a *Archive) confirmAnchor(ctx context.Context, sv *survey, anchor *base, retention time.Duration, collect bool) (*base, error) {
-	if plan := sv.planExpiry(anchor); !collect && len(plan.manifests)+len(plan.segments)+len(plan.runs) == 0 {
-		return nil, nil
+// chooseAnchor returns the anchor, or nil. Age is judged by the store's clock as well, so that one
+// wrong clock deletes nothing. A store that is full cannot show its time, and must expire without it.
+func (a *Archive) chooseAnchor(ctx context.Context, sv *survey, opts ExpireOptions, collect bool) (*base, error) {
+	h, window := sv.timelines[0], time.Now().Add(-opts.Retention)
+	anchor, candidate := h.anchor(window, false), h.anchor(window, true)
+	if candidate != anchor && len(sv.planExpiry(candidate).manifests) == 0 {
+		candidate = anchor
 	}
-	key := "clock/" + randomName()
-	if err := a.put(ctx, key, strings.NewReader("\n"), 1); err != nil {
-		return nil, err
-	}
-	objects, err := a.list(ctx, "clock/")
-	if err = errors.Join(err, a.deleteAll(ctx, []string{key})); err != nil {
-		return nil, err
-	}
-	i := slices.IndexFunc(objects, func(o Object) bool { return o.Key == key })
-	if i < 0 {
-		return nil, fmt.Errorf("the store does not list the new object %s", key)
-	}
-	if objects[i].Modified.After(time.Now()) {
+	if opts.DryRun || candidate == nil {
 		return anchor, nil
 	}
-	return sv.timelines[0].anchor(objects[i].Modified.Add(-retention)), nil
+	if candidate == anchor && sv.newestObject().After(anchor.completed.Add(opts.Retention)) {
+		return anchor, nil
+	}
+	if plan := sv.planExpiry(candidate); !collect && len(plan.manifests)+len(plan.segments)+len(plan.runs) == 0 {
+		return nil, nil
+	}
+	now, writable, err := a.storeTime(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case writable && now.Before(time.Now()):
+		return h.anchor(now.Add(-opts.Retention), false), nil
+	case writable || candidate == anchor:
+		return anchor, nil
+	}
+	// Nor could a full store record a verification, so one is made now.
+	v := a.newVerifier(VerifyOptions{})
+	v.choose(h, candidate)
+	if err := v.restore(ctx); err == nil && len(v.badBlobs) == 0 {
+		return candidate, nil
+	} else if anchor == nil {
+		return nil, err
+	}
+	return anchor, nil
+}
+
+// storeTime reads the store's clock by writing an object. writable is false if the store responds,
+// but keeps refusing the object.
+func (a *Archive) storeTime(ctx context.Context) (now time.Time, writable bool, err error) {
+	key := "clock/" + randomName()
+	for range 3 {
+		putErr := a.putBytes(ctx, key, []byte("\n"))
+		objects, err := a.list(ctx, "clock/")
+		if err != nil {
+			return now, false, errors.Join(putErr, err)
+		}
+		if i := slices.IndexFunc(objects, func(o Object) bool { return o.Key == key }); i >= 0 {
+			return objects[i].Modified, true, a.deleteAll(ctx, []string{key})
+		} else if putErr == nil {
+			return now, false, fmt.Errorf("the store does not list the new object %s", key)
+		}
+	}
+	return now, false, nil
+}
+
+// checkAnchor reads the parts of the anchor before earlier bases are deleted, because its verification
+// may be weeks old.
+func (a *Archive) checkAnchor(ctx context.Context, anchor *base) error {
+	var damage error
+	err := a.scan(ctx, anchor.segments(), true, func(err error) { damage = cmp.Or(damage, err) }, func(*entry) error { return nil })
+	if key := damagedKey(damage); key != "" {
+		err = a.recordResult(ctx, anchor, result{TID: anchor.Through, Damaged: []string{key}}, damage)
+	}
+	if damage != nil {
+		return errors.Join(fmt.Errorf("the earlier bases are kept: %w", damage), err)
+	}
+	return err
 }
 
 // expiryPlan lists what to delete, and the remaining segments that a restore can use.
@@ -168,7 +228,25 @@ type expiryPlan struct {
 	kept                      []segment
 }
 
+// abandoned reports whether b was interrupted, and a base of the current timeline was completed later.
+func (sv *survey) abandoned(b *base) bool {
+	return b.interrupted() && slices.ContainsFunc(sv.timelines[0].bases, func(later *base) bool {
+		return later.verified && later.completed.After(b.lastWrite())
+	})
+}
+
+// planExpiry plans the expiry for an anchor, which may be nil.
 func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
+	if anchor == nil {
+		for _, r := range sv.runs {
+			for _, b := range r.bases {
+				if sv.abandoned(b) {
+					plan.segments = slices.AppendSeq(plan.segments, maps.Values(b.objects))
+				}
+			}
+		}
+		return plan
+	}
 	recent := func(o Object) bool { return !o.Modified.Before(anchor.completed) }
 	needed := make(map[string]bool)
 	current := sv.timelines[0]
@@ -178,7 +256,7 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 	whole := make(map[*run]bool) // another timeline is kept or deleted as a whole
 	active := make(map[*history]bool)
 	for r, h := range sv.of {
-		if h != current && !active[h] && slices.ContainsFunc(append(r.objects(), r.object), recent) {
+		if h != current && !active[h] && slices.ContainsFunc(r.objects(), recent) {
 			active[h] = true
 			for _, r := range h.runs {
 				whole[r] = true
@@ -187,7 +265,7 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 	}
 	expiring := true // runs are deleted from the oldest on, so that the others keep their ancestry
 	for _, r := range sv.runs {
-		kept := whole[r] || recent(r.object)
+		kept := whole[r] || !r.document.stored().Before(anchor.completed)
 		for _, s := range r.segments {
 			if whole[r] || needed[s.Key] || recent(s.Object) {
 				plan.kept, kept = append(plan.kept, s), true
@@ -198,21 +276,21 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 		for _, b := range r.bases {
 			objects := slices.Collect(maps.Values(b.objects))
 			// A late verification does not keep a base that the anchor has replaced.
-			if whole[r] || b == anchor || b.manifest == nil && slices.ContainsFunc(objects, recent) ||
+			if !sv.abandoned(b) && (whole[r] || b.manifest == nil && slices.ContainsFunc(objects, recent)) || b == anchor ||
 				b.manifest != nil && (b.completed.After(anchor.completed) || slices.Index(current.bases, b) > slices.Index(current.bases, anchor)) {
 				plan.kept, kept = append(plan.kept, b.segments()...), true
 				continue
 			}
 			for name, o := range b.objects {
-				if name == manifestName {
+				if name == manifestName || strings.HasSuffix(name, copySuffix) {
 					plan.manifests = append(plan.manifests, o)
 				} else {
 					plan.segments = append(plan.segments, o)
 				}
 			}
 		}
-		if expiring = expiring && !kept; expiring && r.object.Key != "" {
-			plan.runs = append(plan.runs, r.object)
+		if expiring = expiring && !kept; expiring {
+			plan.runs = append(plan.runs, r.document.objects()...)
 		}
 	}
 	return plan
@@ -232,31 +310,31 @@ func (b *base) segments() (segments []segment) {
 
 // unusedBlobs returns the blobs that are older than cutoff, and that no kept segment names.
 func (a *Archive) unusedBlobs(ctx context.Context, kept []segment, cutoff time.Time) ([]Object, error) {
-	stored, err := a.listBlobs(ctx)
+	stored, err := a.listBlobs(ctx, blobPrefix, cutoff)
 	if err != nil {
 		return nil, err
 	}
-	maps.DeleteFunc(stored, func(_ blobName, b storedBlob) bool { return !b.modified.Before(cutoff) })
-	pieces := make([]piece, len(kept))
-	for i, s := range kept {
-		pieces[i].segment = s
-	}
-	_, err = a.readAhead(ctx, pieces, false, func(_ piece, c *contents) bool {
-		for _, e := range c.entries {
-			for _, ref := range e.Blobs {
-				delete(stored, ref.name())
+	var damage error
+	err = a.scan(ctx, kept, false, func(err error) { damage = cmp.Or(damage, err) }, func(e *entry) error {
+		for _, ref := range e.Blobs {
+			for _, blob := range []*storedBlob{stored.find(ref.name()), stored.holder(ref)} {
+				if blob != nil {
+					blob.mark(blobNamed)
+				}
 			}
 		}
-		return len(stored) > 0
+		return nil
 	})
-	if errors.Is(err, ErrDamaged) { // it may name any blob; the rest can expire, and in time it too
-		return nil, nil
+	if err != nil || damage != nil { // the segment may name any blob; the rest can expire, and in time it too
+		return nil, cmp.Or(err, onlyIf(errors.Is(damage, fs.ErrNotExist), damage))
 	}
 	var unused []Object
-	for name, b := range stored {
-		unused = append(unused, Object{Key: name.key(), Size: b.size})
+	for blob := range stored.all() {
+		if !blob.is(blobRecent | blobNamed) {
+			unused = append(unused, Object{Key: blob.name.key(), Size: blob.size()})
+		}
 	}
-	return unused, err
+	return unused, nil
 }
 
 func (a *Archive) deleteAll(ctx context.Context, keys []string) error {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sort"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -19,20 +20,23 @@ type piece struct {
 	inBase         bool // used whole and in stored order, in which tids may step back
 }
 
+// isPart reports whether the segment of p belongs to a base.
+func (p piece) isPart() bool { return strings.HasPrefix(p.segment.Key, "base/") }
+
 // history is the log as one run saw it: its ancestors' logs, each up to the transaction from which
 // the next run continued, and its own.
 type history struct {
-	head  *run
-	runs  []*run  // oldest first
-	log   []piece // ascending and disjoint, with gaps where segments are missing
-	bases []*base // complete, oldest first
+	head   *run
+	runs   []*run        // oldest first
+	limits []storage.TID // for each run, its last transaction that belongs to the history
+	log    []piece       // ascending and disjoint, with gaps where segments are missing
+	bases  []*base       // complete, oldest first
 }
 
 func (c *catalog) history(head *run) *history {
 	h := &history{head: head}
-	var limits []storage.TID
 	for r, limit := head, storage.MaxTID; r != nil; {
-		h.runs, limits = append(h.runs, r), append(limits, limit)
+		h.runs, h.limits = append(h.runs, r), append(h.limits, limit)
 		parent := c.byID[r.Parent]
 		if parent != nil && compareRuns(parent, r) >= 0 { // a cycle
 			break
@@ -40,16 +44,11 @@ func (c *catalog) history(head *run) *history {
 		r, limit = parent, min(limit, r.After.tid())
 	}
 	slices.Reverse(h.runs)
-	slices.Reverse(limits)
-	var at storage.TID
+	slices.Reverse(h.limits)
+	h.log = h.logWithout(nil)
 	for i, r := range h.runs {
-		for _, s := range r.segments {
-			if p := (piece{segment: s, after: max(at, s.after), through: min(limits[i], s.through)}); p.after < p.through {
-				h.log, at = append(h.log, p), p.through
-			}
-		}
 		for _, b := range r.bases {
-			if b.manifest != nil && max(b.Through, b.Horizon).tid() <= limits[i] {
+			if b.manifest != nil && max(b.Through, b.Horizon).tid() <= h.limits[i] {
 				h.bases = append(h.bases, b)
 			}
 		}
@@ -60,9 +59,34 @@ func (c *catalog) history(head *run) *history {
 	return h
 }
 
+// logWithout returns the pieces of the log that remain without the given segments.
+func (h *history) logWithout(keys map[string]bool) (log []piece) {
+	var at storage.TID
+	for i, r := range h.runs {
+		for _, s := range r.segments {
+			if p := (piece{segment: s, after: max(at, s.after), through: min(h.limits[i], s.through)}); p.after < p.through && !keys[s.Key] {
+				log, at = append(log, p), p.through
+			}
+		}
+	}
+	return log
+}
+
+// piecesAfter returns those of ascending pieces that end after tid.
+func piecesAfter(pieces []piece, tid storage.TID) []piece {
+	return pieces[sort.Search(len(pieces), func(i int) bool { return pieces[i].through > tid }):]
+}
+
+func segmentsOf(pieces []piece) (segments []segment) {
+	for _, p := range pieces {
+		segments = append(segments, p.segment)
+	}
+	return segments
+}
+
 // logFrom returns the pieces of the log that follow after without a gap.
 func (h *history) logFrom(after storage.TID) (pieces []piece) {
-	for _, p := range h.log[sort.Search(len(h.log), func(i int) bool { return h.log[i].through > after }):] {
+	for _, p := range piecesAfter(h.log, after) {
 		if p.after > after {
 			break
 		}
@@ -78,7 +102,7 @@ func (h *history) chain(b *base) (pieces []piece, reach storage.TID, gap error) 
 	for _, p := range b.Parts {
 		o, ok := b.objects[p.Name]
 		if !ok {
-			return pieces, reach, fmt.Errorf("segment %s%.80s is missing", b.prefix, p.Name)
+			return pieces, reach, missingSegment(fmt.Sprintf("%s%.120s", b.prefix, p.Name))
 		}
 		s := segment{o, reach, p.Through.tid()}
 		pieces, reach = append(pieces, piece{s, s.after, s.through, true}), s.through
@@ -92,10 +116,63 @@ func (h *history) chain(b *base) (pieces []piece, reach storage.TID, gap error) 
 	return pieces, reach, gap
 }
 
+// reach returns the last transaction that can be restored from b, by the listing and by the damage
+// that has been recorded since b was last verified.
+func (h *history) reach(b *base) storage.TID {
+	if b.failed() && len(b.result.Damaged) == 0 {
+		return 0
+	}
+	damaged := make(map[string]bool)
+	for _, other := range h.bases {
+		if other.failed() && (other.checked >= b.checked || !b.verified) {
+			for _, key := range other.result.Damaged {
+				damaged[key] = true
+			}
+		}
+	}
+	pieces, reach, _ := h.chain(b)
+	if i := slices.IndexFunc(pieces, func(p piece) bool { return damaged[p.segment.Key] }); i >= 0 {
+		return pieces[i].after
+	}
+	return reach
+}
+
+// damage returns why the newest base does not restore the end of h, or nil.
+func (h *history) damage() error {
+	if len(h.bases) == 0 {
+		return nil
+	}
+	b := h.bases[len(h.bases)-1]
+	_, _, gap := h.chain(b)
+	return cmp.Or(b.failure(), gap)
+}
+
+// resumable returns the interrupted base that is worth completing, or nil, and the last transaction
+// of its run that belongs to h.
+func (h *history) resumable() (best *base, limit storage.TID) {
+	for i, r := range h.runs {
+		for _, b := range r.bases {
+			log := h.logFrom(b.through)
+			switch {
+			case !b.interrupted() || b.through > h.limits[i] || best != nil && b.lastWrite().Before(best.lastWrite()):
+			case slices.ContainsFunc(h.bases, b.supersededBy):
+			case b.through == h.head.last || len(log) > 0 && log[len(log)-1].through == h.head.last:
+				best, limit = b, h.limits[i]
+			}
+		}
+	}
+	return best, limit
+}
+
+// supersededBy reports whether the interrupted base b was abandoned before another was completed.
+func (b *base) supersededBy(complete *base) bool {
+	return complete.through > b.through || complete.completed.After(b.lastWrite())
+}
+
 // ranges returns the restorable ranges.
 func (h *history) ranges() (ranges []Range) {
 	for _, b := range h.bases {
-		if _, reach, _ := h.chain(b); reach >= b.from() {
+		if reach := h.reach(b); reach >= b.from() {
 			ranges = append(ranges, Range{b.from(), reach})
 		}
 	}

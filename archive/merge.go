@@ -37,6 +37,7 @@ func (m *merger) merge(ctx context.Context, h *history) error {
 	now := hour(storage.TIDFromTime(time.Now()))
 	var damage error
 	for _, r := range h.runs {
+		damage = errors.Join(damage, m.deleteReplaced(ctx, r)) // first, because the store may be full
 		var group []segment
 		at := m.through
 		flush := func() (err error) {
@@ -64,7 +65,6 @@ func (m *merger) merge(ctx context.Context, h *history) error {
 		if err := flush(); err != nil {
 			return fmt.Errorf("merge segments: %w", err)
 		}
-		damage = errors.Join(damage, m.deleteReplaced(ctx, r))
 	}
 	m.through = min(h.head.last, storage.TIDFromTime(now))
 	return damage

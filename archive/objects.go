@@ -1,11 +1,9 @@
 package archive
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,8 +21,10 @@ import (
 
 const (
 	storeTimeout     = 10 * time.Minute // without progress
-	maxDocumentBytes = 256 << 20        // the manifest of a base of about 40 TB
-	parallelRequests = 8
+	parallelRequests = 48
+	// largeRequest is how many of the parallel requests the transfer of a blob counts as, if it has
+	// more than tinyBlobBytes. That bounds the memory at 64 MB.
+	largeRequest = 6
 )
 
 // timedStore cancels a call to a store that makes no progress.
@@ -101,30 +101,6 @@ func (a *Archive) put(ctx context.Context, key string, body io.Reader, size int6
 	return err
 }
 
-func (a *Archive) putJSON(ctx context.Context, key string, v any) error {
-	data, err := json.MarshalIndent(v, "", " ")
-	if err != nil {
-		return err
-	}
-	return a.put(ctx, key, bytes.NewReader(append(data, '\n')), int64(len(data)+1))
-}
-
-func (a *Archive) getJSON(ctx context.Context, key string, v any) error {
-	body, err := a.store.Get(ctx, key)
-	if err != nil {
-		return fmt.Errorf("download %s: %w", key, err)
-	}
-	defer body.Close()
-	data, err := io.ReadAll(io.LimitReader(body, maxDocumentBytes))
-	if err != nil {
-		return fmt.Errorf("download %s: %w", key, err)
-	}
-	if err := json.Unmarshal(data, v); err != nil {
-		return damaged(key, err)
-	}
-	return nil
-}
-
 // download reads an object. It remembers a failure of the store, to tell it from damage when a
 // decoder reports it.
 type download struct {
@@ -174,6 +150,13 @@ func parallel[T any](ctx context.Context, items []T, f func(context.Context, T) 
 		return err
 	}
 	return ctx.Err()
+}
+
+func keysOf(objects []Object) (keys []string) {
+	for _, o := range objects {
+		keys = append(keys, o.Key)
+	}
+	return keys
 }
 
 // randomName returns 16 random hex digits.

@@ -82,6 +82,7 @@ func TestLinkToAnUnmountedDiskFailsTheListing(t *testing.T) {
 type bloblessLog struct {
 	storage.Storage
 	read int
+	all  bool // every record had a blob
 }
 
 func (l *bloblessLog) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
@@ -94,7 +95,9 @@ func (l *bloblessLog) Iterate(ctx context.Context, from, through storage.TID) it
 			out := *txn
 			out.Records = func(yield func(storage.Record, error) bool) {
 				for r, err := range txn.Records {
-					r.OpenBlob = func(context.Context) (io.ReadCloser, error) { return nil, &storage.NotFoundError{OID: r.OID} }
+					if r.OpenBlob != nil || l.all {
+						r.OpenBlob = func(context.Context) (io.ReadCloser, error) { return nil, &storage.NotFoundError{OID: r.OID} }
+					}
 					if !yield(r, err) {
 						return
 					}
@@ -116,7 +119,7 @@ func TestBaseDoesNotScanTheLogForEachMissingBlob(t *testing.T) {
 		}
 		s.ok(s.db.(storage.Packer).Pack(s.Context(), storage.PackOptions{Through: last}))
 		s.commit(s.db, "after the pack")
-		source := &bloblessLog{Storage: s.db}
+		source := &bloblessLog{Storage: s.db, all: true}
 		if s.ok(s.sync(source, "site")); source.read > 10*n {
 			s.Errorf("%d transactions were read for a base of %d", source.read, n)
 		}

@@ -14,11 +14,10 @@ const pipelinedParts = 2
 
 // partQueue compresses the parts of a base concurrently. It stores them in order, because a part may
 // name the blobs of earlier ones (rule B2). Its methods belong to one goroutine, which may read the
-// manifest's Parts and Bytes only while the queue is empty.
+// draft's Parts and Bytes only while the queue is empty.
 type partQueue struct {
-	prefix   string
-	manifest *manifest
-	parts    []*queuedPart // oldest first
+	draft *draft
+	parts []*queuedPart // oldest first
 }
 
 type queuedPart struct {
@@ -39,8 +38,9 @@ func (q *partQueue) add(ctx context.Context, c *copier) {
 		if err := cmp.Or(previous.store.Wait(), err); err != nil {
 			return err
 		}
-		m := q.manifest
-		seg, err := c.commit(func() (segment, error) { return c.upload(ctx, fmt.Sprintf("%s%06d", q.prefix, len(m.Parts)), 0) })
+		m := q.draft
+		prefix := fmt.Sprintf("%s%s-%v-%v", m.prefix, partIndex(len(m.Parts)), m.after(), c.through)
+		seg, err := c.commit(func() (segment, error) { return c.upload(ctx, prefix, m.after()) })
 		if err == nil {
 			m.Parts, m.Bytes = append(m.Parts, part{path.Base(seg.Key), hexTID(seg.through)}), m.Bytes+c.size
 		}

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"iter"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -25,10 +27,15 @@ type Point struct {
 	base         *base
 	pieces       []piece
 	allowMissing bool
+	detours      bool     // damaged segments are replaced; not so in a check of one base
+	listings     sync.Map // see blobsNear
+
+	mu     sync.Mutex // guards damage
+	damage []error
 }
 
-func (a *Archive) newPoint(h *history, b *base, pieces []piece, tid storage.TID, allowMissing bool) *Point {
-	return &Point{TID: tid, Run: h.head.id, Horizon: b.Horizon.tid(), a: a, history: h, base: b, pieces: pieces, allowMissing: allowMissing}
+func (a *Archive) newPoint(h *history, b *base, pieces []piece, tid storage.TID) *Point {
+	return &Point{TID: tid, Run: h.head.id, Horizon: b.Horizon.tid(), a: a, history: h, base: b, pieces: pieces}
 }
 
 // Summary describes what a [Point] holds.
@@ -45,13 +52,13 @@ type Summary struct {
 // blobs. Call it before writing anything. If blobs are missing and [Target.AllowMissingBlobs] is
 // not set, it returns the summary and an error that matches [ErrMissingBlob].
 func (p *Point) Check(ctx context.Context) (Summary, error) {
-	stored, err := p.a.listBlobs(ctx)
+	stored, err := p.a.listBlobs(ctx, blobPrefix, time.Time{})
 	if err != nil {
 		return Summary{}, err
 	}
 	var example string
 	sum, err := p.summarize(ctx, func(tid storage.TID, ref blobRef) bool {
-		present := stored.has(ref)
+		present := stored.holder(ref) != nil
 		if !present && example == "" {
 			example = fmt.Sprintf("%s of object %.16s at %s", ref.Key, ref.OID, when(tid))
 		}
@@ -125,8 +132,9 @@ func (p *Point) meta(e *entry) storage.Meta {
 // megabytes of memory at most, and yields nothing from a segment before its checksum is verified.
 // Reading a blob fails at its end if the hash is wrong.
 //
-// Opening a lost blob returns a [*storage.NotFoundError]. The error for a missing or corrupt
-// segment matches [ErrDamaged] and names the last reachable transaction.
+// Opening a lost blob returns a [*storage.NotFoundError]. A missing or corrupt segment is replaced
+// by others if possible; see [Point.Damage]. Otherwise the error
+// matches [ErrDamaged] and names the last reachable transaction.
 func (p *Point) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	return func(yield func(*storage.Transaction, error) bool) {
 		var current *contents
@@ -155,9 +163,13 @@ func (p *Point) walk(ctx context.Context, from, through storage.TID, records boo
 	pieces := slices.DeleteFunc(slices.Clone(p.pieces), func(x piece) bool {
 		return x.through < from && from > 1 || x.after >= through && through < p.TID || from > through
 	})
-	var stopped, complete bool
-	for {
+	var stopped, complete, unordered bool
+	for bad := make(map[string]bool); ; {
 		done, err := p.a.readAhead(ctx, pieces, records, func(x piece, c *contents) bool {
+			// A detour cannot cut a part by tid if its tids step back.
+			if unordered = !x.inBase && x.isPart() && slices.ContainsFunc(c.entries, func(e entry) bool { return e.StepsBack }); unordered {
+				return false
+			}
 			var end int64
 			for i := range c.entries {
 				e := &c.entries[i]
@@ -177,39 +189,41 @@ func (p *Point) walk(ctx context.Context, from, through storage.TID, records boo
 		switch {
 		case stopped || complete:
 			return nil
+		case unordered:
+			return fmt.Errorf("read archive %s: %w", p.a.Name(), unreachable(errors.Join(p.Damage()...), 0))
 		case err == nil && ctx.Err() == nil && through == p.TID && from <= through: // never end early in silence
 			return newError(ErrDamaged, "", "read archive %s: its segments lack transaction %v", p.a.Name(), p.TID)
 		case err == nil:
 			return ctx.Err()
 		}
-		if pieces, err = p.relist(ctx, pieces[done], through, err); err != nil {
+		if pieces, err = p.detour(ctx, pieces[done], through, err, bad); err != nil {
 			return fmt.Errorf("read archive %s: %w", p.a.Name(), err)
 		}
 	}
 }
 
-// relist handles the error of reading the piece x. If x has been merged into another segment, it
-// returns the remaining pieces.
-func (p *Point) relist(ctx context.Context, x piece, through storage.TID, cause error) ([]piece, error) {
-	if errors.Is(cause, fs.ErrNotExist) {
-		c, err := p.a.loadCatalog(ctx)
-		if err != nil {
-			return nil, err
-		}
-		if r := c.byID[p.Run]; r != nil && !x.inBase {
-			log := slices.DeleteFunc(c.history(r).logFrom(x.after), func(x piece) bool { return x.after >= through })
-			if len(log) > 0 && log[0].segment.Key != x.segment.Key && log[len(log)-1].through >= through {
-				return log, nil
+// scan reads segments, and calls visit for each transaction. It passes damage to skipped, and
+// continues. The error of a segment that is no longer stored matches fs.ErrNotExist.
+func (a *Archive) scan(ctx context.Context, segments []segment, records bool, skipped func(error), visit func(*entry) error) error {
+	pieces := make([]piece, len(segments))
+	for i, s := range segments {
+		pieces[i].segment = s
+	}
+	for len(pieces) > 0 {
+		var failed error
+		done, err := a.readAhead(ctx, pieces, records, func(_ piece, c *contents) bool {
+			for i := 0; i < len(c.entries) && failed == nil; i++ {
+				failed = visit(&c.entries[i])
 			}
+			return failed == nil
+		})
+		if !errors.Is(err, ErrDamaged) && !errors.Is(err, fs.ErrNotExist) {
+			return cmp.Or(err, failed)
 		}
-		cause = fmt.Errorf("segment %s is missing", x.segment.Key)
-	} else if !errors.Is(cause, ErrDamaged) {
-		return nil, cause
+		skipped(err)
+		pieces = pieces[done+1:]
 	}
-	if x.after < p.base.from() {
-		return nil, unreachable(cause, 0)
-	}
-	return nil, unreachable(cause, x.after)
+	return nil
 }
 
 // readAhead reads pieces in parallel, and calls use for each in order until it returns false. It

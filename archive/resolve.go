@@ -23,7 +23,7 @@ type Target struct {
 	// FullHistory starts from the oldest base instead of the newest, and so includes the
 	// revisions that later packs removed. Use it to search, and to resume a copy.
 	FullHistory bool
-	// AllowMissingBlobs treats blobs that are missing from the archive as lost, not as errors.
+	// AllowMissingBlobs treats blobs that are missing or corrupt in the archive as lost, not as errors.
 	AllowMissingBlobs bool
 }
 
@@ -57,7 +57,7 @@ func (a *Archive) resolve(ctx context.Context, s *survey, target Target) (p *Poi
 		}
 	}
 	switch r := s.byID[target.Run]; {
-	case target.Run != "" && (r == nil || r.Adopt):
+	case target.Run != "" && (r == nil || !r.hasHistory()):
 		return nil, newError(ErrOutOfRange, "", "there is no run %q; %s", target.Run, s.describe())
 	case target.Run != "":
 		p, err = a.resolveIn(ctx, s.history(r), target)
@@ -88,7 +88,7 @@ func (a *Archive) resolveTime(ctx context.Context, s *survey, target Target) (be
 	var activeSince, bestSince storage.TID
 	later := make(map[*history]bool)
 	for _, r := range slices.Backward(s.runs) {
-		if started := storage.TIDFromTime(r.Started); !r.Adopt && started <= target.At {
+		if started := storage.TIDFromTime(r.Started); r.hasHistory() && started <= target.At {
 			active, activeSince = s.of[r], started
 			break
 		}
@@ -135,30 +135,22 @@ func (a *Archive) resolveIn(ctx context.Context, h *history, target Target) (*Po
 	}
 	// A base that failed a verification is the last resort.
 	bases = append(slices.DeleteFunc(slices.Clone(bases), (*base).failed), slices.DeleteFunc(bases, func(b *base) bool { return !b.failed() })...)
+	bases = slices.DeleteFunc(bases, func(b *base) bool { return b.from() > want })
 	var gap error
 	var reached storage.TID
-	for _, b := range bases {
-		if b.from() > want {
-			continue
-		}
-		pieces, reach, err := h.chain(b)
-		if reach < want {
-			if gap = cmp.Or(gap, err); reach >= b.from() && reach > reached {
-				gap, reached = err, reach
+	for _, detours := range []bool{false, true} { // an intact chain is better than a patched one
+		for _, b := range bases {
+			pieces, reach, err := h.chain(b)
+			if gap = cmp.Or(gap, onlyIf(reach < want, err)); detours {
+				pieces, reach = h.route(b, 0, want, nil)
 			}
-			continue
+			if reach >= want {
+				return a.pointAt(ctx, h, b, pieces, want, target, gap)
+			}
+			if reach >= b.from() && reach > reached {
+				gap, reached = cmp.Or(err, gap), reach
+			}
 		}
-		if want < h.head.last {
-			pieces = pieces[:slices.IndexFunc(pieces, func(p piece) bool { return p.through >= want })+1]
-		}
-		tid, err := a.lastIn(ctx, pieces[len(pieces)-1], want)
-		if err != nil {
-			return nil, err
-		}
-		if n := len(pieces) - 1; tid == pieces[n].after {
-			pieces = pieces[:n]
-		}
-		return a.newPoint(h, b, pieces, tid, target.AllowMissingBlobs), nil
 	}
 	if gap != nil {
 		return nil, unreachable(gap, reached)
@@ -166,10 +158,52 @@ func (a *Archive) resolveIn(ctx context.Context, h *history, target Target) (*Po
 	return nil, nil
 }
 
+func onlyIf(condition bool, err error) error {
+	if condition {
+		return err
+	}
+	return nil
+}
+
+// pointAt returns the point of the last transaction up to want in pieces. gap is the damage for which
+// a better base was passed over, if any.
+func (a *Archive) pointAt(ctx context.Context, h *history, b *base, pieces []piece, want storage.TID, target Target, gap error) (*Point, error) {
+	p := a.newPoint(h, b, nil, want)
+	p.allowMissing, p.detours = target.AllowMissingBlobs, true
+	for _, d := range a.documentsOf(h) {
+		if d.damage != nil {
+			p.workedAround(d.damage)
+		}
+	}
+	if gap != nil {
+		p.workedAround(gap)
+	}
+	if want < h.head.last {
+		pieces = pieces[:slices.IndexFunc(pieces, func(p piece) bool { return p.through >= want })+1]
+	}
+	for bad := make(map[string]bool); ; {
+		n := len(pieces) - 1
+		tid, err := a.lastIn(ctx, pieces[n], want)
+		if err == nil {
+			if p.TID, p.pieces = max(tid, pieces[n].after), pieces; p.TID == pieces[n].after {
+				p.pieces = pieces[:n]
+			}
+			return p, nil
+		}
+		rest, err := p.detour(ctx, pieces[n], want, err, bad)
+		if err != nil {
+			return nil, err
+		}
+		pieces = append(pieces[:n], rest...)
+	}
+}
+
 // unreachable returns the error for a restore that cannot get past the transaction reached.
 func unreachable(cause error, reached storage.TID) error {
-	if reached == 0 {
-		return newError(ErrDamaged, `"zeoraid backup verify -full" lists the damage`, "%v; no transaction is reachable from this base", cause)
+	e := &hintedError{kind: ErrDamaged, key: damagedKey(cause), hint: `"zeoraid backup verify -full" lists the damage`,
+		text: fmt.Sprintf("%v; no transaction is reachable from this base", cause)}
+	if reached != 0 {
+		e.text, e.hint = fmt.Sprintf("%v; the last reachable time is %s", cause, when(reached)), fmt.Sprintf("restore up to the damage with -at %v", reached)
 	}
-	return newError(ErrDamaged, fmt.Sprintf("restore up to the damage with -at %v", reached), "%v; the last reachable time is %s", cause, when(reached))
+	return e
 }

@@ -35,7 +35,7 @@ func (a *Archive) readSegment(ctx context.Context, s segment, records bool) (*co
 		return nil, err
 	}
 	defer body.Close()
-	c := &contents{key: s.Key, records: spool{dir: a.tempDir}}
+	c := &contents{key: s.Key, records: spool{dir: a.opts.TempDir}}
 	sum := sha256.New()
 	stored := io.TeeReader(body, sum)
 	err = a.decode(stored, c, records)

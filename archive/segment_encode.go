@@ -32,7 +32,7 @@ type builder struct {
 
 func (a *Archive) newBuilder() (*builder, error) {
 	b := take[builder](&a.builders)
-	if b.a, b.compressed.dir = a, a.tempDir; b.encoder == nil {
+	if b.a, b.compressed.dir = a, a.opts.TempDir; b.encoder == nil {
 		var err error
 		b.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithWindowSize(zstdWindow), zstd.WithEncoderConcurrency(1))
 		if err != nil {
@@ -109,7 +109,7 @@ func (b *builder) upload(ctx context.Context, prefix string, after storage.TID) 
 	}
 	open, size := b.reader, int64(len(b.head))+b.compressed.size
 	if b.a.keys != nil { // the checksum covers the stored bytes, and encryption is not repeatable
-		stored := spool{dir: b.a.tempDir}
+		stored := spool{dir: b.a.opts.TempDir}
 		defer stored.close()
 		r, _, err := b.a.keys.encrypt(open(), size)
 		if err == nil {

@@ -15,7 +15,7 @@ import (
 )
 
 func TestBuilderReportsAFailedTemporaryFile(t *testing.T) {
-	b, err := (&Archive{tempDir: filepath.Join(t.TempDir(), "missing")}).newBuilder()
+	b, err := (&Archive{opts: Options{TempDir: filepath.Join(t.TempDir(), "missing")}}).newBuilder()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func TestSegmentKeepsTheOrderOfRecords(t *testing.T) {
 		"temporary file": {3, 0, 8, maxGroupBytes + 1, 5, maxGroupBytes - recordHeaderLen, 0, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := &Archive{tempDir: t.TempDir()}
+			a := &Archive{opts: Options{TempDir: t.TempDir()}}
 			b, err := a.newBuilder()
 			if err != nil {
 				t.Fatal(err)

@@ -31,13 +31,20 @@ type session struct {
 
 func (s *session) position() storage.TID { return storage.TID(s.archived.Load()) }
 
+func (ar *Archiver) open(ctx context.Context) (*Archive, error) {
+	a, err := Open(ctx, ar.store, ar.cfg.Options)
+	if err == nil {
+		a.documents = &ar.documents // or a refused archiver would download all runs at each attempt
+	}
+	return a, err
+}
+
 // connect opens the archive and starts a run. It returns nil while the source is empty.
 func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error) {
-	a, err := Open(ctx, ar.store, ar.cfg.Options)
+	a, err := ar.open(ctx)
 	if err != nil {
 		return nil, err
 	}
-	a.documents = &ar.documents // or a refused archiver would download all runs at each attempt
 	a.pipelined = source.pipelined
 	s := &session{Archiver: ar, a: a, source: source, writing: make(chan struct{}, 1)}
 	sv, err := s.a.survey(ctx)
@@ -58,10 +65,16 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	}
 	if parent != nil {
 		s.run.Root, s.run.Parent, s.run.After = parent.head.root(), parent.head.id, hexTID(parent.head.last)
+		if n := len(parent.bases); n > 0 {
+			s.upkeep.hasBase, s.upkeep.differing = true, parent.bases[n-1].result.Differing
+		}
 	} else if err := s.checkRelated(ctx, sv); err != nil {
 		return nil, err
 	}
 	if err := s.a.putRun(ctx, s.run, sv.runs); err != nil {
+		if !source.pipelined && !ar.cfg.NoExpire { // the store may be full
+			_, _ = s.expire(ctx, false)
+		}
 		return nil, err
 	}
 	s.seen = s.run.After.tid()
@@ -121,7 +134,7 @@ func describeOwner(id, host string) string {
 // findParent returns the newest timeline that the source continues, or nil.
 func (s *session) findParent(ctx context.Context, sv *survey) (*history, error) {
 	for _, h := range sv.timelines {
-		if len(h.bases) == 0 {
+		if b, _ := h.resumable(); len(h.bases) == 0 && (b == nil || h.head.Source != s.source.ID) {
 			continue
 		}
 		if ok, err := s.continues(ctx, h); err != nil || ok {
@@ -147,11 +160,14 @@ func (s *session) continues(ctx context.Context, h *history) (bool, error) {
 		}
 	}
 	p, ok := h.pieceOf(tid)
-	if live.TID != tid || !ok {
+	if live.TID != tid || !ok && len(h.bases) > 0 {
 		return false, nil
 	}
 	if _, overtaken, err := compare.FirstFrom(ctx, s.source.Storage, tid+1, storage.MaxTID); err != nil || overtaken {
 		return false, err
+	}
+	if !ok { // it is the end of an interrupted first base, so only its tid has been archived
+		return true, nil
 	}
 	stored, storedPacked, err := s.a.summarize(ctx, p.segment, tid)
 	if errors.Is(err, ErrDamaged) {
@@ -201,7 +217,7 @@ func (s *session) checkRelated(ctx context.Context, sv *survey) error {
 		return nil
 	}
 	h := sv.timelines[i]
-	if slices.ContainsFunc(sv.runs, func(r *run) bool { return r.Adopt && compareRuns(r, h.head) > 0 }) {
+	if !slices.Contains(sv.sinceAdoption(), h) {
 		return nil
 	}
 	first, _, err := compare.FirstFrom(ctx, s.source.Storage, 1, storage.MaxTID)

@@ -44,15 +44,16 @@ type Alert struct {
 
 // Kinds of [Alert].
 const (
-	AlertRefused   = "refused"        // the archive is missing, is another database's, or needs another key or release
-	AlertLag       = "lag"            // Lag exceeds a minute plus three intervals
-	AlertNoBase    = "no-base"        // the latest state is not restorable, and writing a base has failed
-	AlertCorrupt   = "source-corrupt" // the source has no intact copy of a transaction
-	AlertDamaged   = "damaged"        // the archive is damaged, and no new base has been verified yet
-	AlertLostBlobs = "lost-blobs"     // LostBlobs is not 0
-	AlertClones    = "clones"         // another server with the same ID uses the archive
-	AlertOverdue   = "verify-overdue" // a verification has been due for a day, or has no room
-	AlertUpkeep    = "upkeep"         // merging, expiry or another periodic task has been failing for a day
+	AlertRefused     = "refused"        // the archive is missing, is another database's, or needs another key or release
+	AlertLag         = "lag"            // Lag exceeds a minute plus three intervals
+	AlertNoBase      = "no-base"        // the latest state is not restorable, and writing a base has failed
+	AlertCorrupt     = "source-corrupt" // the source has no intact copy of a transaction
+	AlertDamaged     = "damaged"        // the archive is damaged, and no new base has been verified yet
+	AlertLostBlobs   = "lost-blobs"     // LostBlobs is not 0
+	AlertBlobsDiffer = "blobs-differ"   // the source has lost or changed blobs that the archive has
+	AlertClones      = "clones"         // another server with the same ID uses the archive
+	AlertOverdue     = "verify-overdue" // a verification has been due for a day, or has no room
+	AlertUpkeep      = "upkeep"         // merging, expiry or another periodic task has been failing for a day
 )
 
 var errCorruptSource = errors.New("the source is corrupt")
@@ -77,6 +78,7 @@ type state struct {
 	failures     [2]error  // by task
 	damage       error
 	clones       error
+	differing    error
 }
 
 func (st *state) update(f func(*state)) {
@@ -90,7 +92,7 @@ func (st *state) reset(active bool) {
 	st.update(func(st *state) {
 		st.isEmpty, st.Run, st.LostBlobs = false, "", 0
 		st.behindSince, st.verifyDue, st.failingSince = time.Time{}, time.Time{}, time.Time{}
-		st.failures, st.damage, st.clones = [2]error{}, nil, nil
+		st.failures, st.damage, st.clones, st.differing = [2]error{}, nil, nil, nil
 		if active {
 			st.behindSince = time.Now()
 		}
@@ -191,6 +193,13 @@ func (st *state) packLimit() (storage.TID, error) {
 	return 0, errors.New("the archiver has not read the archive yet")
 }
 
+// ownRun returns the open run, if any, or an error if the archive is another database's.
+func (st *state) ownRun() (string, error) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.Run, onlyIf(errors.Is(st.failures[taskLog], ErrForeign), st.failures[taskLog])
+}
+
 // Status returns the state of the archiver. It does not block.
 func (ar *Archiver) Status() Status {
 	st := ar.state
@@ -237,6 +246,7 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 	if s.LostBlobs > 0 {
 		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`, "%d blobs are not in the backup, because the database has lost them", s.LostBlobs))
 	}
+	add(AlertBlobsDiffer, st.differing)
 	add(AlertClones, st.clones)
 	if err := failure(errNoRoom); err != nil {
 		add(AlertOverdue, fmt.Errorf("verification is overdue: %w", err))

@@ -26,12 +26,15 @@ type Timeline struct {
 	Started time.Time   `json:"started"` // the start of its first retained run
 	Last    storage.TID `json:"last"`    // its last archived transaction
 	// Ranges is ascending. It is empty until the first base is complete, and has gaps or ends
-	// before Last if segments are missing.
+	// before Last if segments are missing, or a verification has found them corrupt.
 	Ranges   []Range   `json:"ranges"`
 	Bases    int       `json:"bases"`
 	Bytes    int64     `json:"bytes"`             // stored in bases and segments, without blobs
 	Verified time.Time `json:"verified,omitzero"` // the last successful verification
-	Clone    bool      `json:"clone,omitempty"`   // another server has been writing another timeline at the same time
+	// Damage is why the newest base does not restore Last: a missing segment, or the recorded failure of
+	// its latest verification. It is text from the archive. An earlier base may still cover Last.
+	Damage string `json:"damage,omitempty"`
+	Clone  bool   `json:"clone,omitempty"` // another server has been writing another timeline at the same time
 }
 
 // survey is a catalog whose runs have been grouped into timelines.
@@ -59,6 +62,9 @@ func (a *Archive) Timelines(ctx context.Context) ([]Timeline, error) {
 	for _, h := range s.timelines {
 		t := Timeline{Run: h.head.id, Source: h.head.Source, Host: h.head.Host, Started: h.runs[0].Started, Last: h.head.last,
 			Ranges: h.ranges(), Bases: len(h.bases), Verified: h.verified()}
+		if err := h.damage(); err != nil {
+			t.Damage = err.Error()
+		}
 		t.Clone = slices.ContainsFunc(s.clashes, func(c clash) bool { return c.until.IsZero() && (c.a == h || c.b == h) })
 		for _, p := range h.log {
 			t.Bytes += p.segment.Size
@@ -93,7 +99,7 @@ func (a *Archive) survey(ctx context.Context) (*survey, error) {
 	s := &survey{catalog: c, of: make(map[*run]*history)}
 	var heads []*history
 	for _, r := range slices.Backward(c.runs) {
-		if r.Adopt {
+		if !r.hasHistory() {
 			continue
 		}
 		if s.of[r] == nil {
@@ -128,6 +134,13 @@ func (a *Archive) survey(ctx context.Context) (*survey, error) {
 	}
 	s.findClashes()
 	return s, nil
+}
+
+// sinceAdoption returns the timelines that the present owner has written to.
+func (s *survey) sinceAdoption() []*history {
+	return slices.DeleteFunc(slices.Clone(s.timelines), func(h *history) bool {
+		return slices.ContainsFunc(s.runs, func(r *run) bool { return r.Adopt && compareRuns(r, h.head) > 0 })
+	})
 }
 
 // subsumes reports whether h has the last transaction of other, and so its whole history. Tids
@@ -184,7 +197,7 @@ func (s *survey) findClashes() {
 			}
 		}
 		for j, later := range s.runs[i+1:] {
-			if later.Adopt || r.unknown || !wrote.After(later.object.Modified) || !r.last.Time().After(later.Started) {
+			if later.Adopt || r.unknown || !wrote.After(later.document.stored()) || !r.last.Time().After(later.Started) {
 				break
 			}
 			if s.of[r] == s.of[later] || later.unknown {

@@ -1,12 +1,10 @@
 package archive
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -33,6 +31,15 @@ type upkeep struct {
 	newestRun  string      // at the last pass
 	repairs    int         // bases written because of damage, since the last successful verification
 	nextRepair time.Time
+
+	progress  bool      // the last attempt at a base has failed, but stored parts
+	stalls    int       // consecutive attempts that stored none
+	postponed error     // why a routine base was given up
+	nextBase  time.Time // when it is tried again
+	keepOld   bool      // only expiring segments name a blob that the next base needs
+
+	verification *verifier // one that an error has interrupted
+	differing    []blobUse // the source no longer has their archived contents
 }
 
 // verifyDue returns when b must be verified: after it is written, and then weekly.
@@ -65,13 +72,21 @@ func (s *session) maintainUntil(ctx context.Context) error {
 		}
 		s.state.report(taskUpkeep, err)
 		delay := next.Next()
-		if failed = err != nil; !failed {
+		if failed = err != nil; !failed || s.upkeep.progress {
 			retry.Reset()
-		} else if delay = retry.Next(); !s.upkeep.hasBase {
-			delay = max(min(delay, time.Minute), time.Since(started))
 		}
-		if backoff.Sleep(ctx, delay) != nil {
+		if failed {
+			if delay = retry.Next(); !s.upkeep.hasBase && !s.upkeep.progress {
+				delay = max(min(delay, time.Minute), time.Since(started))
+			}
+		}
+		s.upkeep.progress = false
+		select {
+		case <-ctx.Done():
 			return nil
+		case <-s.recheck:
+			s.upkeep.audited = time.Time{}
+		case <-time.After(delay):
 		}
 	}
 }
@@ -92,28 +107,46 @@ func (s *session) maintain(ctx context.Context, again bool) error {
 	if !again && time.Now().After(u.busyUntil) && time.Since(u.audited) < s.scaled(day) {
 		return nil
 	}
+	if time.Since(u.audited) >= s.scaled(day) {
+		if err := s.recheckBlobs(ctx); err != nil {
+			return err
+		}
+	}
+	// The other tasks continue without a new base, because they may make room for it.
 	sv, err := s.ensureBase(ctx, true)
-	if err != nil {
+	if sv == nil || errors.Is(err, errDiverged) || u.progress {
 		return err
 	}
-	err = s.verifyIfDue(ctx, sv)
+	err = errors.Join(err, s.verifyIfDue(ctx, sv))
 	if s.cfg.NoExpire {
 		return err
 	}
-	err = errors.Join(err, s.merge(ctx, sv.history(sv.byID[s.run.id])))
 	if s.clones(sv) == nil {
 		collect := time.Since(u.collected) >= s.scaled(day)
-		report, expireErr := s.a.expire(ctx, ExpireOptions{Retention: s.cfg.Retention}, collect)
-		if report.Objects > 0 {
-			s.log.Info("backup data expired", "objects", report.Objects, "bytes", report.Bytes)
-			_, surveyErr := s.survey(ctx)
-			expireErr = errors.Join(expireErr, surveyErr)
-		}
+		deleted, expireErr := s.expire(ctx, collect)
 		if err = errors.Join(err, expireErr); expireErr == nil && collect {
 			u.collected = time.Now()
 		}
+		if deleted {
+			if sv, expireErr = s.survey(ctx); expireErr != nil {
+				return errors.Join(err, expireErr)
+			}
+		}
 	}
-	return err
+	return errors.Join(err, s.merge(ctx, sv.history(sv.byID[s.run.id])))
+}
+
+// expire deletes old data, and reports whether there was any.
+func (s *session) expire(ctx context.Context, collect bool) (deleted bool, err error) {
+	if s.upkeep.keepOld {
+		return false, nil
+	}
+	report, err := s.a.expire(ctx, ExpireOptions{Retention: s.cfg.Retention}, collect)
+	if report.Objects > 0 {
+		s.log.Info("backup data expired", "objects", report.Objects, "bytes", report.Bytes)
+		s.upkeep.nextBase = time.Time{}
+	}
+	return report.Objects > 0, err
 }
 
 // checkRuns ends the run if it is no longer in the archive, or the archive has been adopted.
@@ -161,8 +194,8 @@ func (s *session) survey(ctx context.Context) (sv *survey, err error) {
 	return sv, nil
 }
 
-// ensureBase writes a base if the latest state cannot be restored or, if scheduled is set, when
-// one is due. It returns a current survey.
+// ensureBase repairs what it can, and writes a base if the latest state cannot be restored or, if
+// scheduled is set, when one is due. It returns a current survey, after an error too if it has one.
 func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, error) {
 	u := &s.upkeep
 	sv, err := s.survey(ctx)
@@ -170,35 +203,22 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 		return nil, err
 	}
 	h := sv.history(sv.byID[s.run.id])
-	b := h.newestBase()
-	var damage error
-	var recovered bool
-	if b == nil || h.bases[len(h.bases)-1].failed() || time.Since(u.audited) >= s.scaled(day) {
-		if damage, err = s.audit(ctx, sv, h); err != nil {
-			return nil, err
-		}
-		recovered = scheduled && b != nil && s.hasLostBlob(ctx, h, b)
+	repairErr := s.repairDocuments(ctx, s.a, h, false)
+	f, err := s.needBase(ctx, sv, h, scheduled)
+	if f == nil {
+		return sv, cmp.Or(err, repairErr)
 	}
-	switch {
-	case damage != nil:
-		s.damaged(damage)
-		if u.audited = (time.Time{}); time.Now().Before(u.nextRepair) {
-			return sv, damage
-		}
-	case b == nil:
-	case recovered: // segments never change, so only a base can add the blob
-		u.audited = time.Time{} // retry if the base fails
-	case !scheduled:
-		return sv, nil
-	default:
-		if due, err := s.baseDue(ctx, b); !due {
-			return sv, err
-		}
+	if scheduled && !s.cfg.NoExpire && s.clones(sv) == nil { // so that the store needs room for only two bases
+		_, _ = s.expire(ctx, false) // the caller tries again, and reports the error
 	}
-	if err := s.writeBase(ctx); err != nil {
-		return nil, err
+	u.audited = time.Time{} // if the base fails, the next pass must find the reason for it again
+	if time.Now().Before(u.nextBase) && h.newestBase() != nil && f.damage == nil {
+		return sv, u.postponed
 	}
-	if damage != nil { // a store that keeps damaging data must not receive a base every hour
+	if err := s.writeBase(ctx, sv, h, f.stored); err != nil {
+		return sv, err
+	}
+	if u.keepOld = false; f.damage != nil { // a store that keeps damaging data must not receive a base every hour
 		u.repairs++
 		u.nextRepair = time.Now().Add(backoff.Delay(s.scaled(time.Hour), day, u.repairs))
 	}
@@ -208,26 +228,40 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 	return sv, err
 }
 
-// hasLostBlob reports whether the source now has a blob that the chain of b records as lost.
-func (s *session) hasLostBlob(ctx context.Context, h *history, b *base) (found bool) {
-	loader, err := storage.Can[storage.BlobLoader](s.source.Storage)
-	if err != nil || s.Status().LostBlobs == 0 {
-		return false
+// needBase returns the findings of an audit if a base must be written now, and otherwise nil.
+func (s *session) needBase(ctx context.Context, sv *survey, h *history, scheduled bool) (f *findings, err error) {
+	u, b := &s.upkeep, h.newestBase()
+	due := b == nil
+	if !due && scheduled {
+		if due, err = s.baseDue(ctx, b); err != nil {
+			return nil, err
+		}
 	}
-	pieces, reach, _ := h.chain(b)
-	// The audit reports an unreadable chain, and the next one is followed by another search.
-	_ = s.a.newPoint(h, b, pieces, reach, false).walk(ctx, 0, reach, false, func(_ *contents, e *entry, _ int64) bool {
-		found = slices.ContainsFunc(e.Blobs, func(ref blobRef) bool {
-			oid, err := storage.ParseOID(ref.OID)
-			if ref.Key != "" || err != nil {
-				return false
-			}
-			blob, err := loader.OpenBlob(ctx, oid, e.TID.tid())
-			return err == nil && blob.Close() == nil
-		})
-		return !found
-	})
-	return found
+	if !due && h.damage() == nil && time.Since(u.audited) < s.scaled(day) {
+		return nil, nil
+	}
+	if f, err = s.audit(ctx, sv, h); err != nil {
+		return nil, err
+	}
+	var inSource bool
+	if u.keepOld, inSource, err = s.findLostBlob(ctx, sv, h, f); err != nil {
+		u.audited, u.keepOld = time.Time{}, true
+		return nil, err
+	}
+	if f.damage != nil {
+		s.damaged(f.damage)
+		if u.audited = (time.Time{}); time.Now().Before(u.nextRepair) {
+			return nil, f.damage
+		}
+	}
+	if due || f.damage != nil || scheduled && (u.keepOld || inSource) { // segments never change, so only a base can add a blob
+		return f, nil
+	}
+	return nil, nil
+}
+
+func (s *session) repairDocuments(ctx context.Context, a *Archive, h *history, all bool) error {
+	return a.repairDocuments(ctx, h, all, !s.cfg.NoExpire, func(key string) { s.log.Warn("backup document written again", "key", key) })
 }
 
 func (s *session) damaged(err error) {
@@ -258,147 +292,77 @@ func (s *session) baseDue(ctx context.Context, b *base) (bool, error) {
 	return err == nil && s.upkeep.chainBytes > 2*live, err
 }
 
-// audit checks that the segments and blobs of the latest state are present, uploads missing blobs
-// again, and determines which blobs writers may reuse. damage is what only a new base can repair.
-func (s *session) audit(ctx context.Context, sv *survey, h *history) (damage, err error) {
-	own := len(h.bases) > 0
-	if !own { // a new timeline can reuse the blobs of the previous one
-		i := slices.IndexFunc(sv.timelines, func(h *history) bool { return len(h.bases) > 0 })
-		if i >= 0 {
-			h = sv.timelines[i]
-		}
-	}
-	stored, err := s.a.listBlobs(ctx)
-	if err != nil {
-		return nil, err
-	}
-	known := make(map[blobHash][8]byte)
-	var sum Summary
-	var since time.Time
-	if n := len(h.bases); n > 0 {
-		b := h.bases[n-1]
-		if b.failed() { // the damage may be in any blob
-			s.blobs.replace(nil)
-			return onlyIf(own, fmt.Errorf("base %s failed its verification", b.prefix)), nil
-		}
-		since = b.completed
-		pieces, reach, gap := h.chain(b)
-		missing := make(map[blobName]blobUse)
-		sum, err = s.a.newPoint(h, b, pieces, reach, false).summarize(ctx, func(tid storage.TID, ref blobRef) bool {
-			if name := ref.name(); stored.has(ref) {
-				known[name.hash] = name.suffix
-			} else {
-				missing[name] = blobUse{ref, tid} // the latest use is the least likely to be packed
-				delete(stored, name)
-			}
-			return true
-		})
-		if err != nil && !errors.Is(err, ErrDamaged) {
-			return nil, err
-		}
-		if damage = onlyIf(own, cmp.Or(gap, err)); own {
-			lost, err := s.repairBlobs(ctx, missing)
-			if err != nil {
-				return nil, err
-			}
-			damage = cmp.Or(damage, lost)
-		}
-	}
-	for name, blob := range stored {
-		if _, ok := known[name.hash]; !ok && blob.modified.After(since) { // such as those of an interrupted base
-			known[name.hash] = name.suffix
-		}
-	}
-	s.blobs.replace(known)
-	if own {
-		s.upkeep.audited, s.upkeep.chainBytes = time.Now(), sum.Bytes
-		s.state.update(func(st *state) { st.LostBlobs = sum.LostBlobs })
-	}
-	return damage, nil
-}
-
-func onlyIf(condition bool, err error) error {
-	if condition {
-		return err
-	}
-	return nil
-}
-
-// blobUse is a blob and a transaction that stored it.
-type blobUse struct {
-	blobRef
-	tid storage.TID
-}
-
-// repairBlobs uploads missing or corrupt blobs again. damage names one that it could not replace.
-func (s *session) repairBlobs(ctx context.Context, blobs map[blobName]blobUse) (damage, err error) {
-	loader, unsupported := storage.Can[storage.BlobLoader](s.source.Storage)
-	for name, use := range blobs {
-		oid, err := storage.ParseOID(use.OID)
-		open := func(ctx context.Context) (io.ReadCloser, error) { return loader.OpenBlob(ctx, oid, use.tid) }
-		var hash blobHash
-		if err == nil && unsupported == nil {
-			if hash, _, err = s.a.hashBlob(ctx, open, new(bytes.Buffer)); err != nil && !isA[*storage.NotFoundError](err) {
-				return nil, err
-			}
-		}
-		// A damaged object is deleted only now that the source is known to have the contents.
-		if hash != name.hash || !s.removeBlob(ctx, use.Key) {
-			damage = fmt.Errorf("blob %s is missing or corrupt, and cannot be replaced", use.Key)
-			continue
-		}
-		blob, err := open(ctx)
-		if err != nil {
-			return nil, err
-		}
-		err = s.a.putBlob(ctx, use.Key, s.a.checkedBlob(blob, use.blobRef), use.Size)
-		if blob.Close(); err != nil {
-			return nil, err
-		}
-		s.log.Warn("backup blob uploaded again", "key", use.Key, "oid", oid, "tid", use.tid)
-	}
-	return damage, nil
-}
-
-// removeBlob reports whether key is free, after deleting its object if that is allowed.
-func (s *session) removeBlob(ctx context.Context, key string) bool {
-	body, err := s.a.store.Get(ctx, key)
-	if err != nil {
-		return true // if the store is failing, so does the upload
-	}
-	body.Close()
-	return !s.cfg.NoExpire && s.a.store.Delete(ctx, key) == nil
-}
-
-// verifyIfDue restores the latest state after each base, and weekly.
+// verifyIfDue restores the latest state after each base, and weekly. After an error that is not
+// damage, the next call continues where this one stopped.
 func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
-	h := sv.history(sv.byID[s.run.id])
+	u, h := &s.upkeep, sv.history(sv.byID[s.run.id])
 	b := h.newestBase()
 	if b == nil || b.checked != 0 && time.Now().Before(b.verifyDue()) {
+		u.verification = nil
 		return nil
 	}
-	pieces, reach, _ := h.chain(b)
-	v := s.a.newVerifier(VerifyOptions{Source: s.source.Storage})
-	p := s.a.newPoint(h, b, pieces, reach, false)
-	err := v.restore(ctx, p)
-	if err == nil {
-		var damage error
-		if damage, err = s.repairBlobs(ctx, v.badBlobs); damage != nil {
-			err = newError(ErrDamaged, "", "%v", damage)
+	if v := u.verification; v == nil || v.point.base.prefix != b.prefix || time.Since(v.started) > week {
+		var err error
+		if u.verification, err = s.newVerification(ctx); err != nil {
+			return fmt.Errorf("verify: %w", err)
 		}
+	}
+	v := u.verification
+	err := v.restore(ctx)
+	if err == nil {
+		err = s.repairBlobs(ctx, v.badBlobs)
+	}
+	if err == nil {
+		err = v.recheckBlobs(ctx)
+	}
+	if err == nil {
+		err = s.compareBlobs(ctx, v.point)
 	}
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return fmt.Errorf("verify: %w", err)
 	}
-	if err := s.a.recordVerification(ctx, p, err); err != nil {
-		return err
-	}
 	if err != nil {
 		s.damaged(err)
+	}
+	if err := v.record(ctx, err, u.differing); err != nil {
+		return err
+	}
+	if u.verification = nil; err != nil {
 		return fmt.Errorf("verify: %w", err)
 	}
-	s.log.Info("backup verified", "run", s.run.id, "tid", p.TID)
-	s.upkeep.repairs, s.upkeep.nextRepair = 0, time.Time{}
+	s.log.Info("backup verified", "run", s.run.id, "tid", v.point.TID)
+	u.repairs, u.nextRepair = 0, time.Time{}
 	s.state.update(func(st *state) { st.Verified, st.verifyDue, st.damage = time.Now(), time.Now().Add(week), nil })
 	return nil
+}
+
+// newVerification opens the archive as another machine would, and repairs the damaged documents that
+// the session's cache hides.
+func (s *session) newVerification(ctx context.Context) (*verifier, error) {
+	if _, err := s.a.repairDocument(ctx, &s.a.header, !s.cfg.NoExpire); err != nil {
+		return nil, err
+	}
+	a, err := s.a.reopen(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.documents.Clear() // so that the next pass sees what this one sees
+	c, err := a.loadCatalog(ctx)
+	if err == nil {
+		err = s.checkRuns(c.runs)
+	}
+	if err != nil {
+		return nil, err
+	}
+	h := c.history(c.byID[s.run.id])
+	if err := s.repairDocuments(ctx, a, h, true); err != nil {
+		s.log.Warn("backup document not repaired", "err", err) // a restore does not need the repair
+	}
+	b := h.newestBase()
+	if b == nil {
+		return nil, cmp.Or(h.damage(), errors.New("no base is complete"))
+	}
+	v := a.newVerifier(VerifyOptions{Source: s.source.Storage})
+	v.choose(h, b)
+	return v, nil
 }

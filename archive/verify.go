@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -24,7 +23,7 @@ import (
 
 // VerifyOptions configures [Archive.Verify].
 type VerifyOptions struct {
-	// Full also reads every other segment of every timeline, and hashes every blob.
+	// Full also reads the segments and blobs of all earlier states, in every timeline.
 	Full bool
 	// Run selects the history to restore, as [Target.Run] does.
 	Run string
@@ -47,30 +46,24 @@ type VerifyReport struct {
 }
 
 const (
-	maxProblems   = 100
-	maxDueBlobs   = 1024
-	scratchPrefix = "archive-verify-"
+	maxProblems     = 100
+	maxDueBlobs     = 1024
+	maxRecordedKeys = 100_000 // the verification of the next base finds the others
+	scratchPrefix   = "archive-verify-"
 )
 
 var errNoRoom = errors.New("not enough free space")
 
-// Verify restores the latest state into a temporary file in [Options.TempDir] and checks that file.
-// It checks that all its blobs are present, and hashes an eighth of them, which changes weekly. If
-// it finds damage, the error matches [ErrDamaged], and the report lists the problems.
+// Verify restores the latest state into a temporary file in [Options.TempDir], checks that file, and
+// hashes all its blobs. It reads everything from the store, including the header. If it finds damage,
+// the error matches [ErrDamaged], and the report lists the problems.
 func (a *Archive) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, error) {
-	v := a.newVerifier(opts)
-	p, err := a.Resolve(ctx, Target{Run: opts.Run})
-	if err == nil {
-		err = v.restore(ctx, p)
-		// An archiver replaces a missing blob, without the new base that a failure would cause.
-		switch {
-		case errors.Is(err, ErrDamaged), err == nil && len(v.badBlobs) == 0:
-			v.report.Recorded = a.recordVerification(ctx, p, err) == nil
-		case err == nil && v.corruptBlob:
-			v.report.Recorded = a.recordVerification(ctx, p, errors.New("a blob is corrupt")) == nil
-		}
+	fresh, err := a.reopen(ctx)
+	if err != nil {
+		return VerifyReport{}, err
 	}
-	if err = v.note(err); err == nil && opts.Full {
+	v := fresh.newVerifier(opts)
+	if err = v.note(v.verifyLatest(ctx)); err == nil && opts.Full {
 		err = v.readEverything(ctx)
 	}
 	if err == nil && v.problems > 0 {
@@ -82,41 +75,116 @@ func (a *Archive) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport,
 	return v.report, nil
 }
 
-// recordVerification stores the result of restoring p next to its base.
-func (a *Archive) recordVerification(ctx context.Context, p *Point, damage error) error {
-	result := struct {
-		TID   hexTID `json:"tid"`
-		Error string `json:"error,omitempty"`
-	}{TID: hexTID(p.TID)}
-	name := "verified"
-	if damage != nil {
-		name, result.Error = "failed", damage.Error()
-	}
-	at := max(storage.TIDFromTime(time.Now()), p.base.checked+1) // the latest result counts
-	return a.putJSON(ctx, fmt.Sprintf("%s%s-%v-%s.json", p.base.prefix, name, at, randomName()[:8]), result)
-}
-
 type verifier struct {
-	a      *Archive
-	opts   VerifyOptions
-	stored blobListing
-	due    map[blobName]blobUse // blobs to hash next
+	a        *Archive
+	opts     VerifyOptions
+	started  time.Time
+	point    *Point // the latest state, from one base
+	restored bool   // its file has been checked
+	stored   *blobListing
+	due      map[blobName]blobUse // blobs to hash next
 
-	mu          sync.Mutex // guards the fields below while blobs are hashed
-	report      VerifyReport
-	problems    int
-	badBlobs    map[blobName]blobUse
-	corruptBlob bool
+	mu       sync.Mutex // guards the fields below and the flags in stored while blobs are hashed
+	report   VerifyReport
+	problems int
+	badBlobs map[blobName]blobUse
+	damaged  map[string]bool // the keys of the problems
 }
 
 func (a *Archive) newVerifier(opts VerifyOptions) *verifier {
-	return &verifier{a: a, opts: opts, due: make(map[blobName]blobUse), badBlobs: make(map[blobName]blobUse)}
+	return &verifier{a: a, opts: opts, started: time.Now(), due: make(map[blobName]blobUse), badBlobs: make(map[blobName]blobUse),
+		damaged: make(map[string]bool)}
+}
+
+// choose selects the base from which to restore. Its chain must be complete.
+func (v *verifier) choose(h *history, b *base) {
+	pieces, reach, _ := h.chain(b)
+	v.point, v.report.Run = v.a.newPoint(h, b, pieces, reach), h.head.id
+}
+
+// verifyLatest verifies the documents and the newest complete base, even if it has failed before.
+func (v *verifier) verifyLatest(ctx context.Context) error {
+	p, err := v.a.Resolve(ctx, Target{Run: v.opts.Run})
+	if err != nil {
+		return err
+	}
+	if err := v.checkDocuments(ctx, p.history); err != nil {
+		return err
+	}
+	for _, b := range slices.Backward(p.history.bases) {
+		if _, reach, gap := p.history.chain(b); gap != nil {
+			_ = v.note(newError(ErrDamaged, "", "%s: %v", b.prefix, gap))
+		} else if reach >= b.from() {
+			v.choose(p.history, b)
+			break
+		}
+	}
+	if v.point == nil {
+		return nil
+	}
+	// An archiver replaces a missing blob, without the new base that a failure would cause.
+	switch err = v.restore(ctx); {
+	case errors.Is(err, ErrDamaged), err == nil && len(v.badBlobs) == 0:
+		v.report.Recorded = v.record(ctx, err, v.point.base.result.Differing) == nil
+	case err == nil && slices.ContainsFunc(slices.Collect(maps.Keys(v.badBlobs)), func(name blobName) bool { return v.damaged[name.key()] }):
+		v.report.Recorded = v.record(ctx, errors.New("a blob is corrupt"), nil) == nil
+	}
+	return err
+}
+
+// checkDocuments lists the damaged documents and copies of h. A missing copy is none, because
+// release 0.3.0 wrote no copies.
+func (v *verifier) checkDocuments(ctx context.Context, h *history) error {
+	return parallel(ctx, v.a.documentsOf(h), func(ctx context.Context, d *document) (err error) {
+		if err = d.damage; err == nil {
+			var corrupt []string
+			if _, corrupt, err = v.a.inspect(ctx, d); len(corrupt) > 0 {
+				err = damaged(corrupt[0], "checksum mismatch")
+			}
+		}
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		return v.note(err)
+	})
+}
+
+// record stores the result of the restore next to its base.
+func (v *verifier) record(ctx context.Context, damage error, differing []blobUse) error {
+	r := result{TID: hexTID(v.point.TID), Differing: differing}
+	if key := damagedKey(damage); key != "" {
+		r.Damaged = append(r.Damaged, key)
+	}
+	for name := range v.badBlobs {
+		if damage != nil && len(r.Damaged) < maxRecordedKeys {
+			r.Damaged = append(r.Damaged, name.key())
+		}
+	}
+	return v.a.recordResult(ctx, v.point.base, r, damage)
+}
+
+// recordResult stores the result of a verification of b, which has failed if damage is not nil.
+func (a *Archive) recordResult(ctx context.Context, b *base, r result, damage error) error {
+	name := "verified"
+	if damage != nil {
+		name, r.Error = "failed", damage.Error()
+	}
+	data, err := encodeJSON(r)
+	if err != nil {
+		return err
+	}
+	at := max(storage.TIDFromTime(time.Now()), b.checked+1) // the latest result counts
+	return a.putBytes(ctx, fmt.Sprintf("%s%s-%v-%s.json", b.prefix, name, at, randomName()[:8]), data)
 }
 
 // note lists err as a problem if it is damage, and otherwise returns it.
 func (v *verifier) note(err error) error {
-	if !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrMissingBlob) {
+	if !isDamage(err) {
 		return err
+	}
+	if key := damagedKey(err); v.damaged[key] {
+		return nil
+	} else if key != "" {
+		v.damaged[key] = true
 	}
 	if v.problems++; v.problems <= maxProblems {
 		v.report.Problems = append(v.report.Problems, err.Error())
@@ -124,9 +192,44 @@ func (v *verifier) note(err error) error {
 	return nil
 }
 
-// restore verifies p. It returns damage of segments, and collects that of blobs in badBlobs.
-func (v *verifier) restore(ctx context.Context, p *Point) (err error) {
-	v.report.Run = p.Run
+// restore verifies the point. It returns damage of segments, and collects that of blobs in badBlobs.
+// After another error, it can be called again, and skips what it has checked.
+func (v *verifier) restore(ctx context.Context) (err error) {
+	if !v.restored {
+		if err := v.checkFile(ctx); err != nil {
+			return err
+		}
+		if err := v.listBlobs(ctx); err != nil {
+			return err
+		}
+		v.restored = true
+	}
+	walkErr := v.point.walk(ctx, 0, v.point.TID, false, func(_ *contents, e *entry, _ int64) bool {
+		err = v.checkBlobs(ctx, e)
+		return err == nil
+	})
+	if err = cmp.Or(err, walkErr); err != nil {
+		return err
+	}
+	return v.hashDue(ctx)
+}
+
+// recheckBlobs reads back the bad blobs after they have been replaced.
+func (v *verifier) recheckBlobs(ctx context.Context) error {
+	err := parallel(ctx, slices.Collect(maps.Values(v.badBlobs)), func(ctx context.Context, use blobUse) error {
+		return v.a.checkBlob(ctx, use.blobRef)
+	})
+	if errors.Is(err, ErrMissingBlob) {
+		return newError(ErrDamaged, "", "%v", err)
+	} else if err == nil {
+		clear(v.badBlobs)
+	}
+	return err
+}
+
+// checkFile restores the point without its blobs, and checks the file.
+func (v *verifier) checkFile(ctx context.Context) error {
+	p := v.point
 	sum, err := p.summarize(ctx, func(storage.TID, blobRef) bool { return true })
 	if err != nil {
 		return err
@@ -147,27 +250,16 @@ func (v *verifier) restore(ctx context.Context, p *Point) (err error) {
 			finding = newError(ErrDamaged, "", "the restored file is damaged: %s", f.Text)
 		}
 	}})
-	if err = cmp.Or(err, finding); err != nil {
-		return err
+	if err = cmp.Or(err, finding); err == nil {
+		v.report.TID, v.report.Transactions, v.report.LostBlobs = p.TID, sum.Transactions, sum.LostBlobs
 	}
-	v.report.TID, v.report.Transactions, v.report.LostBlobs = p.TID, sum.Transactions, sum.LostBlobs
-	if err := v.listBlobs(ctx); err != nil || sum.Blobs == 0 {
-		return err
-	}
-	walkErr := p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
-		err = v.checkBlobs(ctx, e)
-		return err == nil
-	})
-	if err = cmp.Or(err, walkErr); err != nil {
-		return err
-	}
-	return v.hashDue(ctx)
+	return err
 }
 
 // makeScratch creates a directory with room for a file, without filling a disk that the database
 // may be using.
 func (a *Archive) makeScratch(bytes int64) (string, error) {
-	parent := cmp.Or(a.tempDir, os.TempDir())
+	parent := cmp.Or(a.opts.TempDir, os.TempDir())
 	entries, _ := os.ReadDir(parent)
 	for _, e := range entries { // left by a crash
 		if ok, _ := filepath.Match(scratchPrefix+"*", e.Name()); ok {
@@ -255,28 +347,26 @@ func compareLogs(ctx context.Context, restored, source storage.Storage, p *Point
 
 // listBlobs updates the listing, which is all that a verification holds for each intact blob.
 func (v *verifier) listBlobs(ctx context.Context) error {
-	stored, err := v.a.listBlobs(ctx)
+	stored, err := v.a.listBlobs(ctx, blobPrefix, time.Time{})
 	if err != nil {
 		return err
 	}
-	for name, blob := range v.stored {
-		if blob.hashed {
-			stored[name] = blob
+	for blob := range stored.all() {
+		if before := v.stored.find(blob.name); before != nil && before.is(blobHashed) {
+			blob.mark(blobHashed)
 		}
 	}
 	v.stored = stored
 	return nil
 }
 
-// checkBlobs schedules those blobs of e for hashing that are due or not listed. The caller must end
-// with hashDue.
+// checkBlobs schedules those blobs of e that have not been hashed. The caller must end with hashDue.
 func (v *verifier) checkBlobs(ctx context.Context, e *entry) error {
-	eighth := byte(time.Now().Unix() / int64(week/time.Second) % 8)
 	for _, ref := range e.Blobs {
-		name, use := ref.name(), blobUse{ref, e.TID.tid()}
+		name, use := ref.name(), blobUse{ref, e.TID}
 		if _, bad := v.badBlobs[name]; bad {
 			v.badBlobs[name] = use // the latest use is the least likely to be packed
-		} else if ref.Key != "" && !v.stored[name].hashed && (v.opts.Full || name.hash[1]%8 == eighth || !v.stored.has(ref)) {
+		} else if blob := v.stored.find(name); ref.Key != "" && (blob == nil || !blob.is(blobHashed)) {
 			v.due[name] = use
 		}
 	}
@@ -289,37 +379,36 @@ func (v *verifier) checkBlobs(ctx context.Context, e *entry) error {
 // hashDue hashes the scheduled blobs.
 func (v *verifier) hashDue(ctx context.Context) error {
 	defer clear(v.due)
-	for name := range v.due {
-		v.stored[name] = storedBlob{hashed: true}
-	}
 	return parallel(ctx, slices.Collect(maps.Values(v.due)), func(ctx context.Context, use blobUse) error {
-		blob, err := v.a.openBlob(ctx, use.blobRef)
-		if err == nil {
-			_, err = io.Copy(io.Discard, blob)
-			blob.Close()
+		err := v.a.checkBlob(ctx, use.blobRef)
+		if err != nil && !isDamage(err) {
+			return err
 		}
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		if v.report.Blobs++; err != nil {
-			v.badBlobs[use.name()], v.corruptBlob = use, v.corruptBlob || errors.Is(err, ErrDamaged)
+			v.badBlobs[use.name()] = use
+		} else if blob := v.stored.find(use.name()); blob != nil {
+			blob.mark(blobHashed)
 		}
 		return v.note(err)
 	})
 }
 
-// readEverything reads all segments and blobs of all timelines, and continues after damage.
+// readEverything reads all documents, segments and blobs of all timelines, and continues after damage.
 func (v *verifier) readEverything(ctx context.Context) error {
 	sv, err := v.a.survey(ctx)
 	if err != nil {
 		return err
 	}
-	segments := make(map[string]segment)
 	for _, r := range sv.runs {
-		if r.unknown {
-			_ = v.note(damaged("runs/"+r.id+".json", "it is missing or unreadable"))
-		}
+		_ = v.note(r.document.damage)
 	}
+	segments := make(map[string]segment)
 	for _, h := range sv.timelines {
+		if err := v.checkDocuments(ctx, h); err != nil {
+			return err
+		}
 		for _, p := range h.log {
 			segments[p.segment.Key] = p.segment
 		}
@@ -335,20 +424,25 @@ func (v *verifier) readEverything(ctx context.Context) error {
 	if err := v.listBlobs(ctx); err != nil {
 		return err
 	}
-	for _, key := range slices.Sorted(maps.Keys(segments)) {
-		c, err := v.a.readSegment(ctx, segments[key], true)
-		if err != nil {
-			if err := v.note(err); err != nil && !errors.Is(err, fs.ErrNotExist) { // merged or expired since the listing
-				return err
-			}
-			continue
-		}
-		c.close()
-		for i := range c.entries {
-			if err := v.checkBlobs(ctx, &c.entries[i]); err != nil {
-				return err
+	sorted := slices.SortedFunc(maps.Values(segments), func(a, b segment) int { return cmp.Compare(a.Key, b.Key) })
+	// A segment that no longer exists has been merged or has expired since the listing.
+	if err := v.a.scan(ctx, sorted, true, func(err error) { _ = v.note(err) }, func(e *entry) error { return v.checkBlobs(ctx, e) }); err != nil {
+		return err
+	}
+	v.recordEarlier(ctx, sv)
+	return v.hashDue(ctx)
+}
+
+// recordEarlier records the corrupt segments next to each base that needs one, if the store allows it.
+func (v *verifier) recordEarlier(ctx context.Context, sv *survey) {
+	for _, h := range sv.timelines {
+		for _, b := range h.bases {
+			pieces, reach, _ := h.chain(b)
+			i := slices.IndexFunc(pieces, func(p piece) bool { return v.damaged[p.segment.Key] })
+			if i >= 0 && !slices.Contains(b.result.Damaged, pieces[i].segment.Key) {
+				key := pieces[i].segment.Key
+				_ = v.a.recordResult(ctx, b, result{TID: hexTID(reach), Damaged: []string{key}}, damaged(key, "it is corrupt"))
 			}
 		}
 	}
-	return v.hashDue(ctx)
 }

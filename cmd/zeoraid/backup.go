@@ -182,10 +182,10 @@ func ensureKey(path string) (generated bool, err error) {
 
 func (e env) backupVerify(ctx context.Context, args []string) int {
 	var f archiveFlags
-	f.register(e.newFlagSet("zeoraid backup verify", "URL", "Restores the latest state into a temporary file, checks that file, and hashes an eighth of\n"+
-		"the blobs.\n"+archiveHelp+"Exit status: 0 intact, 2 damaged or failed, 3 usage error or interrupted."))
+	f.register(e.newFlagSet("zeoraid backup verify", "URL", "Restores the latest state into a temporary file, checks that file, and hashes all its\n"+
+		"blobs.\n"+archiveHelp+"Exit status: 0 intact, 2 damaged or failed, 3 usage error or interrupted."))
 	var opts archive.VerifyOptions
-	f.set.BoolVar(&opts.Full, "full", false, "read every segment and every blob")
+	f.set.BoolVar(&opts.Full, "full", false, "also read the segments and blobs of all earlier states")
 	f.set.StringVar(&opts.Run, "run", "", "verify the history that leads to `RUN`, if the archive holds several")
 	tempDir := f.set.String("temp-dir", "", "`DIR` with space for the restored Data.fs; by default $TMPDIR")
 	if status, ok := e.parseArchive(&f, args); !ok {

@@ -104,31 +104,69 @@ func (d details) verified(at time.Time) {
 	}
 }
 
+// archiveState is the verdict on an archive, with its exit status.
+type archiveState struct {
+	name, reason string
+	status       int
+}
+
+// judgeArchive calls an archive restorable only if everything that its latest state needs is present,
+// and no verification has found it damaged.
+func judgeArchive(ctx context.Context, a *archive.Archive, timelines []archive.Timeline) (archiveState, error) {
+	damaged := func(reason string) (archiveState, error) { return archiveState{"damaged", reason, exitFindings}, nil }
+	switch {
+	case len(timelines) > 0 && timelines[0].Damage != "":
+		return damaged(timelines[0].Damage)
+	case len(timelines) == 0 || len(timelines[0].Ranges) == 0:
+		return archiveState{"incomplete", "", exitRecovering}, nil
+	case timelines[0].Ranges[len(timelines[0].Ranges)-1].Through != timelines[0].Last:
+		return damaged("the last transaction cannot be restored")
+	}
+	var sum archive.Summary
+	p, err := a.Resolve(ctx, archive.Target{Run: timelines[0].Run})
+	if err == nil {
+		sum, err = p.Check(ctx)
+	}
+	switch {
+	case errors.Is(err, archive.ErrDamaged), errors.Is(err, archive.ErrMissingBlob):
+		return damaged(err.Error())
+	case err != nil:
+		return archiveState{}, err
+	case slices.ContainsFunc(timelines, func(t archive.Timeline) bool { return t.Clone }):
+		return archiveState{"shared by clones", "", exitRecovering}, nil
+	case sum.LostBlobs > 0:
+		return archiveState{"lacks blobs", "the database had lost " + plural(sum.LostBlobs, "blob", "blobs"), exitRecovering}, nil
+	case len(p.Damage()) > 0:
+		return archiveState{"restorable", p.Damage()[0].Error(), exitRecovering}, nil
+	}
+	return archiveState{"restorable", "", exitClean}, nil
+}
+
 func (e env) archiveStatus(ctx context.Context, f *archiveFlags) int {
 	var timelines []archive.Timeline
 	a, err := f.open(ctx, archive.Open)
 	if err == nil {
 		timelines, err = a.Timelines(ctx)
 	}
+	var state archiveState
+	if err == nil {
+		state, err = judgeArchive(ctx, a, timelines)
+	}
 	if err != nil {
 		return e.archiveResult(f, err, nil, "")
 	}
-	state, status := "restorable", exitClean
-	switch {
-	case len(timelines) == 0 || len(timelines[0].Ranges) == 0:
-		state, status = "incomplete", exitRecovering
-	case timelines[0].Ranges[len(timelines[0].Ranges)-1].Through != timelines[0].Last:
-		state, status = "damaged", exitFindings
-	case slices.ContainsFunc(timelines, func(t archive.Timeline) bool { return t.Clone }):
-		state, status = "shared by clones", exitRecovering
+	status, result := state.status, map[string]any{"url": a.Name(), "state": state.name, "encrypted": a.Encrypted(),
+		"timelines": append([]archive.Timeline{}, timelines...)}
+	if state.reason != "" {
+		result["reason"] = state.reason
 	}
-	e.archiveResult(f, nil, map[string]any{"url": a.Name(), "state": state, "encrypted": a.Encrypted(), "timelines": append([]archive.Timeline{}, timelines...)},
-		"archive %s: %s", a.Name(), state)
+	e.archiveResult(f, nil, result, "archive %s: %s", a.Name(), state.name)
 	if f.json {
 		return status
 	}
 	d := details{w: tabwriter.NewWriter(e.stdout, 0, 8, 2, ' ', 0)}
 	defer d.w.Flush()
+	d.field("reason", "%s", state.reason)
 	for _, t := range timelines {
 		d.heading("timeline of run %s, on host %s", t.Run, cmp.Or(t.Host, "unknown"))
 		d.field("last transaction", "%s", admin.TID(t.Last).Dated())

@@ -1,0 +1,250 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// maxStalls is how many attempts in a row may store nothing before a routine base is given up.
+const maxStalls = 10
+
+// draft is a base that is being written.
+type draft struct {
+	manifest
+	prefix string
+	// limit is the latest horizon with which the base belongs to the history. It matters for a base
+	// that an earlier run has started.
+	limit storage.TID
+	known *Blobs // the blobs that are not read again (rule B10)
+}
+
+// after returns the last transaction in the stored parts, or 0.
+func (d *draft) after() storage.TID {
+	if n := len(d.Parts); n > 0 {
+		return d.Parts[n-1].Through.tid()
+	}
+	return 0
+}
+
+// note adds a transaction to the manifest.
+func (d *draft) note(m storage.Meta) {
+	if d.First == 0 {
+		d.First = hexTID(m.TID)
+	}
+	if m.Status == storage.StatusPacked {
+		d.Horizon = max(d.Horizon, hexTID(m.TID))
+	}
+}
+
+// writeBase copies the source's log up to the end of h, or completes an interrupted base, while the
+// log of the run continues. Packs continue too: the base is valid from the pack horizon at its
+// completion. stored is the listing of an audit that followed sv.
+func (s *session) writeBase(ctx context.Context, sv *survey, h *history, stored *blobListing) error {
+	s.state.update(func(st *state) { st.BaseRunning = true })
+	defer s.state.update(func(st *state) { st.BaseRunning = false })
+	d, err := s.newDraft(ctx, h)
+	if err == nil {
+		d.known, err = s.a.indexBlobs(ctx, sv, h, stored)
+	}
+	if err != nil {
+		return fmt.Errorf("write base: %w", err)
+	}
+	s.log.Info("backup base started", "run", s.run.id, "tid", d.Through.tid(), "resumed_parts", len(d.Parts))
+	s.removeInterrupted(ctx, sv, d)
+	resumed := len(d.Parts)
+	if err := s.writeParts(ctx, d); err != nil {
+		err = fmt.Errorf("write base: %w", err)
+		s.interrupted(ctx, d, len(d.Parts) > resumed, h.newestBase() != nil, err)
+		return err
+	}
+	err = s.a.putDocument(ctx, d.prefix+manifestName, d.manifest)
+	// Even after an error the manifest may exist. Blobs that only earlier bases name can then
+	// expire, so no segment may start to name them (rule B6).
+	unlock, lockErr := s.lockLog(ctx)
+	if lockErr != nil {
+		return lockErr
+	}
+	s.blobs.replace(nil)
+	unlock()
+	s.upkeep.audited, s.upkeep.stalls = time.Time{}, 0
+	if err == nil {
+		s.log.Info("backup base complete", "run", s.run.id, "tid", d.Through.tid(), "bytes", d.Bytes)
+	}
+	return err
+}
+
+// interrupted handles a failed attempt. The parts stay for the next one, unless the archive is
+// restorable without them and the store seems to be full: the log then needs their space.
+func (s *session) interrupted(ctx context.Context, d *draft, progress, optional bool, cause error) {
+	u := &s.upkeep
+	if u.stalls++; progress {
+		u.stalls, u.progress = 0, true
+	}
+	if !optional || s.cfg.NoExpire || !osfile.IsFull(cause) && u.stalls < maxStalls {
+		return
+	}
+	objects, err := s.a.list(ctx, d.prefix) // also a part whose upload seemed to fail
+	if err == nil && s.a.deleteAll(ctx, keysOf(objects)) == nil {
+		u.stalls, u.progress, u.postponed, u.nextBase = 0, false, cause, time.Now().Add(s.scaled(day))
+	}
+}
+
+// newDraft returns the interrupted base of h with its usable parts, or else a new base.
+func (s *session) newDraft(ctx context.Context, h *history) (*draft, error) {
+	if b, limit := h.resumable(); b != nil {
+		if d, err := s.resume(ctx, b, limit); d != nil || err != nil {
+			return d, err
+		}
+	}
+	return &draft{manifest: manifest{Through: hexTID(h.head.last)}, limit: storage.MaxTID,
+		prefix: fmt.Sprintf("base/%s-%v-%s/", s.run.id, h.head.last, randomName()[:8])}, nil
+}
+
+// resume returns b as a draft, or nil if a pack has made it useless.
+func (s *session) resume(ctx context.Context, b *base, limit storage.TID) (*draft, error) {
+	inLog := func(tid storage.TID) (bool, error) {
+		found, _, err := compare.FirstFrom(ctx, s.source.Storage, tid, tid)
+		return found == tid, err
+	}
+	if ok, err := inLog(b.through); !ok || err != nil {
+		return nil, err
+	}
+	if limit != storage.MaxTID {
+		if _, packed, err := compare.FirstFrom(ctx, s.source.Storage, limit+1, storage.MaxTID); packed || err != nil {
+			return nil, err
+		}
+	}
+	parts := b.storedParts()
+	for ; len(parts) > 0; parts = parts[:len(parts)-1] { // writeParts must meet the last transaction
+		if ok, err := inLog(parts[len(parts)-1].through); err != nil {
+			return nil, err
+		} else if ok {
+			break
+		}
+	}
+	d := &draft{manifest: manifest{Through: hexTID(b.through)}, prefix: b.prefix, limit: limit}
+	_, err := s.a.readAhead(ctx, parts, false, func(p piece, c *contents) bool {
+		for i := range c.entries {
+			d.note(c.entries[i].meta())
+		}
+		d.Parts, d.Bytes = append(d.Parts, part{strings.TrimPrefix(p.segment.Key, b.prefix), hexTID(p.through)}), d.Bytes+c.size
+		return true
+	})
+	if errors.Is(err, ErrDamaged) { // a part with the same contents would get the same key
+		return nil, nil
+	}
+	return d, err
+}
+
+// storedParts returns the consecutive parts of an interrupted base, by their names.
+func (b *base) storedParts() (parts []piece) {
+	next := make(map[string]segment)
+	for _, name := range slices.Sorted(maps.Keys(b.objects)) {
+		if index, rest, _ := strings.Cut(name, "-"); len(index) == len(partIndex(0)) {
+			if s, ok := parseSegment(b.objects[name], rest); ok {
+				next[index+s.after.String()] = s
+			}
+		}
+	}
+	var after storage.TID
+	for after != b.through {
+		s, ok := next[partIndex(len(parts))+after.String()]
+		if !ok {
+			break
+		}
+		parts, after = append(parts, piece{s, s.after, s.through, true}), s.through
+	}
+	return parts
+}
+
+func partIndex(i int) string { return fmt.Sprintf("%06d", i) }
+
+// removeInterrupted deletes the parts of all interrupted bases, except those that d has taken over.
+// Expiry deletes what it leaves.
+func (s *session) removeInterrupted(ctx context.Context, sv *survey, d *draft) {
+	if s.cfg.NoExpire || s.clones(sv) != nil {
+		return
+	}
+	var keys []string
+	for _, r := range sv.runs {
+		for _, b := range r.bases {
+			for name, o := range b.objects {
+				if b.interrupted() && (b.prefix != d.prefix || !slices.ContainsFunc(d.Parts, func(p part) bool { return p.Name == name })) {
+					keys = append(keys, o.Key)
+				}
+			}
+		}
+	}
+	_ = s.a.deleteAll(ctx, keys)
+}
+
+// writeParts stores the parts that d lacks, and completes its manifest.
+func (s *session) writeParts(ctx context.Context, d *draft) error {
+	if d.after() != d.Through.tid() {
+		if err := s.copyParts(ctx, d); err != nil {
+			return err
+		}
+	}
+	horizon, err := compare.PackHorizon(ctx, s.source.Storage)
+	if d.Horizon = max(d.Horizon, hexTID(horizon)); d.Horizon.tid() > d.limit {
+		return fmt.Errorf("the source was packed beyond the run that started %s", d.prefix)
+	}
+	return err
+}
+
+func (s *session) copyParts(ctx context.Context, d *draft) error {
+	var c *copier
+	defer func() { c.close() }()
+	skip, through, packedAway := d.after(), d.Through.tid(), s.packedAway()
+	parts := &partQueue{draft: d}
+	defer parts.wait(0)
+	// A transaction whose tid steps back can follow later ones, so both ends are found here.
+	for txn, err := range verifiedLog(ctx, s.source.Storage, 0, storage.MaxTID) {
+		if err == nil && c == nil {
+			c, err = s.newCopier(ctx, packedAway)
+		}
+		if err != nil {
+			return err
+		}
+		if txn.TID > through && !txn.StepsBack {
+			break
+		}
+		if skip != 0 {
+			if txn.TID == skip {
+				skip = 0
+			}
+			continue
+		}
+		d.note(txn.Meta)
+		c.earlier, c.known = parts, d.known
+		if err := c.add(ctx, txn); err != nil {
+			return err
+		}
+		if !c.full() && txn.TID != through {
+			continue
+		}
+		if err := parts.wait(pipelinedParts - 1); err != nil {
+			return err
+		}
+		parts.add(ctx, c)
+		if c = nil; !s.a.pipelined || txn.TID == through {
+			if err := parts.wait(0); err != nil || txn.TID == through {
+				return err
+			}
+		}
+	}
+	if skip != 0 || through != s.position() { // a pack has dropped it, which the next attempt finds
+		return fmt.Errorf("transaction %v is no longer in the log", cmp.Or(skip, through))
+	}
+	return fmt.Errorf("%w: transaction %v is no longer in the log", errDiverged, through)
+}

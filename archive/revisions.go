@@ -1,0 +1,161 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Blobs is an index of the archived blobs by revision, for checking and repairing the source. It is
+// safe for concurrent use.
+type Blobs struct {
+	a         *Archive
+	stored    *blobListing
+	revisions []revision // sorted
+	recovered bool       // an earlier segment has a blob that the latest state lacks
+}
+
+// revision is a record with a blob.
+type revision struct {
+	tid  storage.TID
+	oid  storage.OID
+	size int64
+	blob *storedBlob // nil if the archive lacks it
+}
+
+func compareRevisions(a, b revision) int {
+	return cmp.Or(cmp.Compare(a.tid, b.tid), cmp.Compare(a.oid, b.oid))
+}
+
+// Blobs reads the index of the blobs in the latest state. It lists all blobs and downloads the
+// metadata of the segments, so keep the result for a while. It may be called at any time.
+func (ar *Archiver) Blobs(ctx context.Context) (_ *Blobs, err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("read archive %s: %w", ar.store.Name(), err)
+		}
+	}()
+	id, err := ar.state.ownRun()
+	if err != nil {
+		return nil, err
+	}
+	a, err := ar.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	sv, err := a.survey(ctx)
+	if err != nil || len(sv.timelines) == 0 {
+		return &Blobs{a: a}, err
+	}
+	stored, err := a.listBlobs(ctx, blobPrefix, time.Time{})
+	if err != nil {
+		return nil, err
+	}
+	return a.indexBlobs(ctx, sv, sv.history(cmp.Or(sv.byID[id], sv.timelines[0].head)), stored)
+}
+
+// OpenBlob streams the blob that a transaction stored, or returns a [*storage.NotFoundError]. If the
+// archived blob is corrupt, reading fails before its last bytes.
+func (b *Blobs) OpenBlob(ctx context.Context, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
+	r := b.find(oid, serial)
+	if r == nil || r.blob == nil {
+		return nil, &storage.NotFoundError{OID: oid, Serial: serial}
+	}
+	return b.a.openBlob(ctx, blobRef{OID: oid.String(), Key: r.blob.name.key(), Size: r.size})
+}
+
+// Compare reports whether the archive has the blob that a transaction stored, and whether its
+// SHA-256 is sum. It does not access the store.
+func (b *Blobs) Compare(oid storage.OID, serial storage.TID, sum [sha256.Size]byte) (archived, equal bool) {
+	r := b.find(oid, serial)
+	if r == nil || r.blob == nil {
+		return false, false
+	}
+	return true, r.blob.name.hash == b.a.keys.blobHash(sum[:])
+}
+
+// find returns a revision, or nil. b may be nil.
+func (b *Blobs) find(oid storage.OID, tid storage.TID) *revision {
+	if b != nil {
+		if i, ok := slices.BinarySearchFunc(b.revisions, revision{tid: tid, oid: oid}, compareRevisions); ok {
+			return &b.revisions[i]
+		}
+	}
+	return nil
+}
+
+// indexBlobs indexes the newest base of h and the log after it. If those are damaged or lack a blob,
+// it adds what earlier bases and other timelines of the same owner have.
+func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored *blobListing) (*Blobs, error) {
+	b := &Blobs{a: a, stored: stored}
+	read := make(map[string]bool)
+	add := func(segments []segment, extend bool) (bool, error) {
+		segments = slices.DeleteFunc(segments, func(s segment) bool { return read[s.Key] })
+		for _, s := range segments {
+			read[s.Key] = true
+		}
+		return b.add(ctx, segments, extend)
+	}
+	complete := false
+	if n := len(h.bases); n > 0 {
+		pieces, _, gap := h.chain(h.bases[n-1])
+		intact, err := add(segmentsOf(pieces), true)
+		if err != nil {
+			return nil, err
+		}
+		if complete = intact && gap == nil; complete && !slices.ContainsFunc(b.revisions, func(r revision) bool { return r.blob == nil }) {
+			return b, nil
+		}
+	}
+	for _, other := range append([]*history{h}, sv.sinceAdoption()...) {
+		for _, base := range slices.Backward(other.bases) {
+			if _, err := add(base.segments(), !complete); err != nil {
+				return nil, err
+			}
+		}
+		if _, err := add(segmentsOf(other.log), !complete); err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// add reads segments, and reports whether all were readable. It completes the known revisions that
+// lack a blob and, if extend is set, adds the unknown ones.
+func (b *Blobs) add(ctx context.Context, segments []segment, extend bool) (intact bool, err error) {
+	var added []revision
+	intact = true
+	err = b.a.scan(ctx, segments, false, func(error) { intact = false }, func(e *entry) error {
+		for _, ref := range e.Blobs {
+			oid, err := storage.ParseOID(ref.OID)
+			if err != nil {
+				continue
+			}
+			r := revision{e.TID.tid(), oid, ref.Size, b.stored.holder(ref)}
+			switch known := b.find(oid, r.tid); {
+			case known == nil && extend:
+				added = append(added, r)
+			case known != nil && known.blob == nil && r.blob != nil: // it may have been dropped as corrupt
+				if err := b.a.checkBlob(ctx, ref.at(r.blob.name)); err == nil {
+					*known, b.recovered = r, true
+				} else if !isDamage(err) {
+					return err
+				}
+			}
+		}
+		return nil
+	})
+	b.revisions = slices.Concat(b.revisions, added)
+	slices.SortStableFunc(b.revisions, compareRevisions)
+	return intact, err
+}
+
+// isDamage reports whether err shows that an object is missing or corrupt.
+func isDamage(err error) bool { return errors.Is(err, ErrDamaged) || errors.Is(err, ErrMissingBlob) }
