@@ -141,7 +141,8 @@ func (b *builder) server(n *node) Server {
 	} else {
 		s.path("pid-filename", &v.PIDFile)
 	}
-	s.bytes("max-message-size", &v.MaxMessageBytes, minMessageSize, math.MaxUint32)
+	s.bytes("max-message-size", &v.MaxMessageBytes, minMessageSize, 4<<30)
+	v.MaxMessageBytes = min(v.MaxMessageBytes, math.MaxUint32) // the protocol's limit is one byte less than 4 GiB
 	s.integer("max-connections", &v.MaxConnections, 1, math.MaxInt32)
 	s.bytes("client-memory", &v.ClientMemoryBytes, minMessageSize, math.MaxInt64)
 	readOnlyPack := true

@@ -38,7 +38,7 @@ func (b *builder) backup(n *node) Backup {
 	}
 	s.require("url")
 	urlPos, hasURL := read(s, "url", &v.URL, b.l.parsePlainPath)
-	s.duration("interval", &v.Interval, parseInterval, minBackupInterval, maxTimeout)
+	s.duration("interval", &v.Interval, parsePeriod, minBackupInterval, maxTimeout)
 	s.duration("retention", &v.Retention, ParseRetention, 0, maxDuration)
 	backupS3(s, &v)
 	expire := true
@@ -63,9 +63,10 @@ func (b *builder) backup(n *node) Backup {
 	return v
 }
 
-// ParseRetention parses a retention period in configuration file syntax, such as 30d.
+// ParseRetention parses a retention period in configuration file syntax, such as 30d. It refuses
+// the unit M, which can mean minutes or months.
 func ParseRetention(text string) (time.Duration, error) {
-	d, err := parseInterval(text)
+	d, err := parsePeriod(text)
 	if err == nil && d < minRetention {
 		err = fmt.Errorf("%v is too short; use at least 1h, or a value such as 30d", d)
 	}

@@ -67,12 +67,12 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	s.integer("start-quorum", &v.StartQuorum, 1, high)
 	read(s, "read-policy", &v.ReadPolicy, parseReadPolicy)
 	s.boolean("auto-recover", &v.AutoRecover)
-	s.duration("spare-after", &v.SpareAfter, parseInterval, minTimeout, maxSpareAfter)
+	s.duration("spare-after", &v.SpareAfter, parsePeriod, minTimeout, maxSpareAfter)
 	catchUp(s, &v.CatchUp)
 	scrub(s, &v.Scrub)
 	b.timeouts(s, &v.Timeouts)
 	s.duration("pack-timeout", &v.Timeouts.Pack, parseInterval, minTimeout, maxPackTimeout)
-	s.bytes("pack-compare-rate", &v.CompareBytesPerSecond, 0, math.MaxInt64)
+	s.rate("pack-compare-rate", &v.CompareBytesPerSecond, 0, math.MaxInt64)
 	b.alerts(s, v)
 	v.Backups, v.PackSchedule = b.backups(s), b.packSchedule(s)
 	var readOnly bool
@@ -147,7 +147,7 @@ func (b *builder) backendKeys(s *section) {
 		}
 		return role, err
 	})
-	s.bytes("bandwidth", &v.Bandwidth, 0, math.MaxInt64)
+	s.rate("bandwidth", &v.Bandwidth, 0, math.MaxInt64)
 	if v.Bandwidth > 0 && v.Role != storage.RoleAsync {
 		s.fault(s.pos, "bandwidth: applies only to backends with role async")
 	}
@@ -194,13 +194,13 @@ func scrub(s *section, v *raidstorage.Scrub) {
 		if lower(text) == "off" {
 			return 0, nil
 		}
-		d, err := parseInterval(text)
+		d, err := parsePeriod(text)
 		if err == nil && d < minScrubInterval {
 			err = fmt.Errorf("%v is too short; use at least %v, or off", d, minScrubInterval)
 		}
 		return d, err
 	}, 0, maxScrubInterval)
-	s.bytes("scrub-rate", &v.BytesPerSecond, minScrubRate, maxScrubRate)
+	s.rate("scrub-rate", &v.BytesPerSecond, minScrubRate, maxScrubRate)
 	s.boolean("scrub-repair", &v.Repair)
 }
 

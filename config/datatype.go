@@ -13,6 +13,8 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	"github.com/zeoraid/raidstorage/internal/units"
 )
 
 // The datatypes follow datatypes.py of ZConfig 4.3. Numbers have the syntax of Python's int and
@@ -74,8 +76,8 @@ func parseAge(s string) (time.Duration, error) {
 	case err == nil && f > maxDuration.Seconds():
 		return maxDuration, nil
 	}
-	if d, err := parseInterval(s); err == nil {
-		return d, nil
+	if d, err := parseInterval(s); err == nil || errors.Is(err, units.ErrAmbiguous) {
+		return d, err
 	}
 	return parseSeconds(s)
 }
@@ -114,23 +116,47 @@ func parseSuffixed(s string, suffixes map[string]int64) (int64, error) {
 	return n * factor, nil
 }
 
-// parseBytes parses ZConfig's byte-size: bytes, or KB, MB or GB in powers of 1024.
+// parseBytes parses ZConfig's byte-size (bytes, or KB, MB or GB in powers of 1024) and the forms of
+// [units.ParseSize].
 func parseBytes(s string) (int64, error) {
-	return parseSuffixed(s, map[string]int64{"kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30})
+	if n, err := parseSuffixed(s, map[string]int64{"kb": 1 << 10, "mb": 1 << 20, "gb": 1 << 30}); err == nil {
+		return n, nil
+	}
+	n, err := units.ParseSize(s)
+	if err != nil {
+		return 0, fmt.Errorf("%s is not a size, or is out of range; write bytes, or a value such as 500KB, 20MB or 1.5GiB", quote(s))
+	}
+	return n, nil
 }
 
-// parseInterval reads ZConfig's time-interval (seconds, or s, m, h, d), the same with the unit spelled out, and
-// Go's durations, such as 1h30m or 500ms.
+// parseRate parses a size per second, with or without "/s".
+func parseRate(s string) (int64, error) {
+	size, err := units.CutPerSecond(s)
+	if err != nil {
+		return 0, err
+	}
+	return parseBytes(size)
+}
+
+// parseInterval parses a timeout or another short time: ZConfig's time-interval (seconds, or s, m, h, d) and the
+// forms of [units.ParseDuration]. As in ZConfig, M means minutes, because no timeout lasts for months.
 func parseInterval(s string) (time.Duration, error) {
-	spelled := regexp.MustCompile(`^([\d.]+)\s*(?:(s)ec(?:ond)?|(m)in(?:ute)?|(h)(?:ou)?r|(d)ay)s?$`)
-	short := spelled.ReplaceAllString(lower(s), "$1$2$3$4$5")
-	if n, err := parseSuffixed(short, map[string]int64{"s": 1, "m": 60, "h": 3600, "d": 86400}); err == nil {
+	if n, err := parseSuffixed(s, map[string]int64{"s": 1, "m": 60, "h": 3600, "d": 86400}); err == nil {
 		return seconds(n)
 	}
-	if d, err := time.ParseDuration(short); err == nil && 0 <= d && d <= maxDuration {
-		return d, nil
+	d, err := units.ParseDuration(lower(s))
+	if errors.Is(err, units.ErrAmbiguous) || err == nil && d <= maxDuration {
+		return d, err
 	}
 	return 0, fmt.Errorf("%s is not a duration; write whole seconds, or a value such as 10s, 5m, 2h or 1d", quote(s))
+}
+
+// parsePeriod is like parseInterval for a time that an operator might give in months, so it refuses M.
+func parsePeriod(s string) (time.Duration, error) {
+	if _, err := units.ParseDuration(strings.ReplaceAll(s, "_", "")); errors.Is(err, units.ErrAmbiguous) {
+		return 0, err
+	}
+	return parseInterval(s)
 }
 
 func seconds(n int64) (time.Duration, error) {

@@ -161,7 +161,7 @@ func faultCases() []faultCase {
 				"zeo.conf:8: read-only-fallback: read-only is also on; choose one",
 				"zeo.conf:9: shared-blob-dir: blob-dir is missing; set it to the server's blob directory",
 				"zeo.conf:10: cache-size: -1 is not between 0 and 9223372036854775807",
-				`zeo.conf:11: blob-cache-size: "x" is not an integer`,
+				`zeo.conf:11: blob-cache-size: "x" is not a size, or is out of range; write bytes, or a value such as 500KB, 20MB or 1.5GiB`,
 				`zeo.conf:14: server: "localhost" has no port; write it as HOST:PORT, with the port that the server listens on`,
 			}},
 		{name: "mirror", template: atEnd, text: "<raidstorage a/b>\n<mappingstorage/>\n<filestorage x>\npath x\nread-only on\n</filestorage>\n" +

@@ -112,8 +112,17 @@ func (s *section) integer(key string, field *int, low, high int64) Pos {
 
 // bytes reads a size within bounds, both inclusive.
 func (s *section) bytes(key string, field *int64, low, high int64) {
+	s.quantity(key, field, parseBytes, low, high)
+}
+
+// rate reads a number of bytes per second within bounds, both inclusive.
+func (s *section) rate(key string, field *int64, low, high int64) {
+	s.quantity(key, field, parseRate, low, high)
+}
+
+func (s *section) quantity(key string, field *int64, parse func(string) (int64, error), low, high int64) {
 	read(s, key, field, func(text string) (int64, error) {
-		n, err := parseBytes(text)
+		n, err := parse(text)
 		if err != nil {
 			return 0, err
 		}
