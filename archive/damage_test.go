@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -36,7 +37,7 @@ func TestDamagedSegmentFailsTheRestoreAndCausesANewBase(t *testing.T) {
 				tids := s.threeSegments()
 				damage(s.store, s.store.keys("log/")[1])
 				_, err := s.restore(archive.Target{})
-				s.fails(err, archive.ErrDamaged, "last reachable time is "+tids[0].Time().Format(time.RFC3339))
+				s.fails(err, archive.ErrDamaged, "last reachable time is "+pointintime.Time(tids[0]).Format(time.RFC3339Nano))
 				s.restores(archive.Target{At: tids[0]}, s.clone(tids[0]))
 				ar, _ := s.run()
 				pass(time.Hour)

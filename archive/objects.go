@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -191,7 +192,7 @@ func (t *hexTID) UnmarshalText(text []byte) error {
 
 // when formats a tid for messages.
 func when(tid storage.TID) string {
-	return fmt.Sprintf("%s (tid %v)", tid.Time().Format(time.RFC3339), tid)
+	return fmt.Sprintf("%s (tid %v)", pointintime.Time(tid).Format(time.RFC3339Nano), tid)
 }
 
 // take returns a value from a pool of *T, or a new one.
