@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
 
 // This file validates that a backend is a complete replica (rule S8). A name in the membership
@@ -182,7 +183,7 @@ func (m Membership) droppedAsGarbage(ctx context.Context, s Storage, l *Landmark
 }
 
 // formatTime formats the time of a transaction for display.
-func formatTime(tid TID) string { return tid.Time().Format("2006-01-02 15:04:05 UTC") }
+func formatTime(tid TID) string { return pointintime.Format(tid, time.UTC) }
 
 // checkpoint is the last acknowledged transaction that is suitable as a landmark.
 type checkpoint struct {

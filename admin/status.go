@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/nearest"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -30,7 +31,7 @@ func (t TID) Dated() string {
 	if t == 0 {
 		return "none"
 	}
-	return t.String() + " (" + storage.TID(t).Time().UTC().Format("2006-01-02 15:04:05 MST") + ")"
+	return pointintime.Describe(storage.TID(t), time.UTC)
 }
 
 // MarshalText encodes t as 16 hex digits.

@@ -86,7 +86,7 @@ func (s *Server) warnOfFutureTIDs(st *servedStorage, through storage.TID) {
 	const slack = 5 * time.Minute // tids are reserved in advance
 	last, err := st.storage.LastTID(s.ctx)
 	if err == nil && last > max(through, storage.TIDFromTime(time.Now().Add(slack))) {
-		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time(),
+		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time().Format(time.RFC3339Nano),
 			"hint", "a clock was ahead in the past, and transaction ids never decrease; pack to last_time or later with zeoraid pack -to or a negative zeopack -d")
 	}
 }

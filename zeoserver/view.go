@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
@@ -61,7 +62,7 @@ func (c *conn) openView(name string, base *servedStorage, when string) (*servedS
 	queue := newInvalidationQueue(0)
 	queue.reset(last)
 	st.publisher.started(nil, last, queue)
-	c.logger().Info("historical view opened", "storage", name, "tid", last.String(), "time", last.Time())
+	c.logger().Info("historical view opened", "storage", name, "tid", last.String(), "time", last.Time().Format(time.RFC3339Nano))
 	return st, nil
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -171,7 +172,7 @@ func (r *runner) plan(due time.Time, last storage.TID) Run {
 	safe := r.state.Clock.discount(wanted)
 	run := Run{Due: due, Through: min(storage.TIDFromTime(safe), last), Result: ResultOK}
 	if wanted.Sub(safe) > largeJump && run.Through < last {
-		run.Result, run.Reason = ResultLimited, "kept the history since "+safe.Format(time.DateOnly)+", because the clock has jumped or the schedule was not running"
+		run.Result, run.Reason = ResultLimited, "kept the history since "+pointintime.Format(storage.TIDFromTime(safe), time.UTC)+", because the clock has jumped or the schedule was not running"
 	}
 	return run
 }
@@ -288,7 +289,7 @@ func (r *runner) problem() string {
 	case last != nil && last.Result == ResultMissed && !packed(st, last.Through):
 		return "the scheduled pack was missed: " + last.Reason
 	case st.LastTID > storage.TIDFromTime(r.Clock().Add(largeJump)):
-		return "scheduled packs keep all recent history: the last transaction is dated in the future, " + st.LastTID.Time().UTC().Format(time.DateOnly)
+		return "scheduled packs keep all recent history: the last transaction is dated in the future, " + pointintime.Format(st.LastTID, time.UTC)
 	}
 	return ""
 }

@@ -44,8 +44,8 @@ func TestRefusedStartSaysWhatToDo(t *testing.T) {
 		w.MustCommit(m, 1, "two")
 		m.Close()
 		w.SetDown(true, "b2")
-		w.wantLines("the whole one is away", "0 backends in sync, 1 needed", "b1 holds 1 transaction, the last from 2000-01-01 00:00:00 UTC", mirrortest.ErrDown.Error(),
-			"Clients have seen transactions up to at least 2000-01-01 00:00:00 UTC", "start once with -force b1", "saved in a file next to their storage")
+		w.wantLines("the whole one is away", "0 backends in sync, 1 needed", "b1 holds 1 transaction, the last from 2000-01-01 00:00:00.", mirrortest.ErrDown.Error(),
+			"Clients have seen transactions up to at least 2000-01-01 00:00:00.", "start once with -force b1", "saved in a file next to their storage")
 		// A start that follows the advice does not wait for the unreachable backend.
 		w.Config.Force = []string{"b1"}
 		begun := time.Now()
