@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/nearest"
+	"github.com/zeoraid/raidstorage/internal/units"
 )
 
 // parseFlags is set.Parse with error messages that suggest a correction.
@@ -106,7 +107,8 @@ func suggestFlag(set *flag.FlagSet, args []string) string {
 	return ""
 }
 
-// explainedValue wraps a flag value so that its errors describe the expected syntax.
+// explainedValue wraps a flag value so that its errors describe the expected syntax, and so that a
+// duration accepts the forms of [units.ParseDuration].
 type explainedValue struct{ flag.Value }
 
 // IsBoolFlag forwards the optional method of [flag.Value].
@@ -125,7 +127,11 @@ func (v explainedValue) Set(s string) error {
 	}
 	switch getter.Get().(type) {
 	case time.Duration:
-		return errors.New("expected a duration with a unit, such as 10s, 5m or 1h30m")
+		d, err := units.ParseDuration(s) // package flag knows neither days nor "30 s"
+		if err != nil {
+			return err
+		}
+		return v.Value.Set(d.String())
 	case int, int64:
 		return errors.New("expected an integer, such as 10")
 	case bool:
@@ -191,6 +197,8 @@ func (e env) parseMixed(set *flag.FlagSet, args []string, least, most int) (rest
 // maxRate is the highest rate that a flag accepts, in bytes per second.
 const maxRate = math.MaxInt64
 
+var errRate = errors.New("expected a rate of 0 or more, with a unit such as 500KB, 20MB or 1GB")
+
 // rateFlag returns a flag function that stores a rate, such as 20MB or 1.5GiB/s, in bytes per second. Units are
 // powers of 1024, as in the configuration file. A number without a unit is multiplied by bare.
 func rateFlag(into *int64, bare int64) func(string) error {
@@ -199,22 +207,21 @@ func rateFlag(into *int64, bare int64) func(string) error {
 			*into = n * bare
 			return nil
 		}
-		text = strings.TrimSuffix(strings.ToLower(text), "/s")
-		number := strings.TrimRight(text, "kmgtib")
-		unit := map[string]int64{
-			"": bare, "b": 1,
-			"k": 1 << 10, "kb": 1 << 10, "kib": 1 << 10,
-			"m": 1 << 20, "mb": 1 << 20, "mib": 1 << 20,
-			"g": 1 << 30, "gb": 1 << 30, "gib": 1 << 30,
-			"t": 1 << 40, "tb": 1 << 40, "tib": 1 << 40,
-		}[text[len(number):]]
-		n, err := strconv.ParseFloat(strings.TrimSpace(number), 64)
-		rate := n * float64(unit)
-		// A fraction of a byte must not be rounded to 0, which removes the limit.
-		if err != nil || unit == 0 || !(rate == 0 || 1 <= rate && rate < maxRate) {
-			return errors.New("expected a rate of 0 or more, with a unit such as 500KB, 20MB or 1GB")
+		size, err := units.CutPerSecond(text)
+		if err != nil {
+			return err
 		}
-		*into = int64(rate)
+		if count, err := strconv.ParseFloat(strings.TrimSpace(size), 64); err == nil {
+			size = strconv.FormatFloat(math.Floor(count*float64(bare)), 'f', 0, 64)
+			if size == "0" && count != 0 {
+				return errRate // 0 would remove the limit
+			}
+		}
+		n, err := units.ParseSize(size)
+		if err != nil {
+			return errRate
+		}
+		*into = n
 		return nil
 	}
 }

@@ -19,6 +19,7 @@ func TestRatesTakeUnits(t *testing.T) {
 		"0": {0, 0}, "20": {20, 20 << 20}, "0x10": {16, 16 << 20}, "0.5": {-1, 1 << 19}, "100B": {100, 100},
 		"500KB": {500 << 10, 500 << 10}, "20 MiB/s": {20 << 20, 20 << 20}, "1.5g": {3 << 29, 3 << 29},
 		"-1": {-1, -1}, "-1MB": {-1, -1}, "": {-1, -1}, "MB": {-1, -1}, "5Mbit": {-1, -1}, "NaN": {-1, -1}, "1e30": {-1, -1},
+		"950 bytes": {950, 950}, "100Mb/s": {-1, -1},
 	} {
 		for i, bare := range []int64{1, 1 << 20} {
 			got := int64(-1)
@@ -79,7 +80,7 @@ func TestFlagsMayStandAnywhere(t *testing.T) {
 func TestFlagErrorsSayWhatToType(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
-		"-timeout 10sec": "such as 10s, 5m or 1h30m", "-days 3d": "an integer, such as 10", "-wait=ja": "true or false",
+		"-timeout 10sek": "such as 10s, 5m, 1h30m or 7d", "-days 3d": "an integer, such as 10", "-wait=ja": "true or false",
 		"-wiat": "did you mean -wait?", "-day=3": "did you mean -days?", "-timeout": "needs an argument", "-something": "not defined: -something\n",
 	} {
 		set := flag.NewFlagSet("zeoraid x", flag.ContinueOnError)

@@ -56,6 +56,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
 
 // Exit statuses.
@@ -68,11 +69,25 @@ const (
 )
 
 func main() {
+	setLocalZone(os.Args[1:], os.Stderr)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal kills the process
 	status := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()
 	os.Exit(status)
+}
+
+// setLocalZone applies a POSIX rule in TZ, which package time reads as UTC. If TZ is unknown, the
+// commands that print local times warn. They still run, so that a typo does not stop a server.
+func setLocalZone(args []string, stderr io.Writer) {
+	zone, err := pointintime.Local()
+	switch {
+	case err == nil && zone != time.Local:
+		time.Local = zone
+	case err != nil && len(args) > 0 &&
+		slices.Contains([]string{"serve", "proxy", "door", "log", "usage", "undelete", "export", "restore", "copy"}, args[0]):
+		printLine(stderr, "zeoraid %s: warning: times are shown in UTC: %v", args[0], err)
+	}
 }
 
 // run runs the command with the arguments args and returns its exit status.

@@ -48,14 +48,14 @@ func (e env) pack(ctx context.Context, args []string) int {
 // packSummary describes a completed pack: its pack time, its duration, the space freed and the
 // backends that are not packed yet.
 func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admin.Message) string {
-	to := end.Time.Add(-end.Took - time.Duration(q.Days)*24*time.Hour)
-	if q.Through != 0 {
-		to = storage.TID(q.Through).Time()
+	to := storage.TIDFromTime(end.Time.Add(-end.Took - time.Duration(q.Days)*24*time.Hour))
+	if tid, err := storage.ParseTID(strings.TrimPrefix(end.Text, "packed to ")); err == nil {
+		to = tid // exact, unlike the estimate from the clock
 	}
 	if end.Pack != nil && end.Pack.Limited {
-		to = storage.TID(end.Pack.Through).Time()
+		to = storage.TID(end.Pack.Through)
 	}
-	text := fmt.Sprintf(" (%s), in %v", formatTime(to), end.Took.Round(time.Millisecond))
+	text := fmt.Sprintf(" (%s), in %v", pointintime.Format(to, time.UTC), end.Took.Round(time.Millisecond))
 	if end.Freed != nil {
 		text += fmt.Sprintf("; freed %s per backend", formatBytes(*end.Freed))
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/internal/usage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -161,7 +162,7 @@ func (e env) printUsageGrowth(r *admin.Usage, top int) {
 	growth("PATH", r.Paths)
 	t := newTable(number("SIZE"), number("RECORDS"), column{title: "TRANSACTION"}, column{title: "TIME", optional: true}, column{title: "DESCRIPTION", cutEnd: true})
 	for _, txn := range r.LargestTransactions[:min(top, len(r.LargestTransactions))] {
-		t.add(sizeOrDash(txn.Bytes+txn.BlobBytes), txn.Records, txn.TID, txn.Time.Local().Format(time.DateTime), describeTxn(txn.User, txn.Description))
+		t.add(sizeOrDash(txn.Bytes+txn.BlobBytes), txn.Records, txn.TID, pointintime.Format(storage.TIDFromTime(txn.Time), time.Local), describeTxn(txn.User, txn.Description))
 	}
 	e.printSection(t)
 }
