@@ -24,8 +24,9 @@ import (
 )
 
 const (
-	defaultTimeout = 30 * time.Second
-	attempts       = 5 // per request, within about three seconds; longer outages are left to the caller
+	defaultTimeout  = 30 * time.Second
+	attempts        = 5  // per request, within about three seconds; longer outages are left to the caller
+	idleConnections = 64 // more than the parallel requests of package archive, so that none needs a new handshake
 )
 
 // Config describes a store. It must name a bucket, and either it or the environment must provide
@@ -65,12 +66,13 @@ type Config struct {
 // methods, so that a configuration can be checked outside the server's environment.
 //
 // Put replaces an existing object. It buffers at most 16 MiB, or a ten-thousandth of a larger
-// object if that is more.
+// object if that is more. A multipart upload waits out an outage of up to the timeout. If it fails and
+// cannot be aborted, the next Put or Delete that reaches the server aborts it.
 func New(cfg Config) (archive.Store, error) {
 	if s3utils.CheckValidBucketName(cfg.Bucket) != nil {
 		return nil, fmt.Errorf("invalid S3 bucket name %q", cfg.Bucket)
 	}
-	s := &store{bucket: cfg.Bucket, timeout: cmp.Or(cfg.Timeout, defaultTimeout)}
+	s := &store{bucket: cfg.Bucket, timeout: cmp.Or(cfg.Timeout, defaultTimeout), abandoned: make(chan multipart, maxAbandoned)}
 	if prefix := strings.Trim(cfg.Prefix, "/"); prefix != "" {
 		if !validPath(prefix) {
 			return nil, fmt.Errorf("invalid S3 prefix %q", cfg.Prefix)
@@ -97,10 +99,11 @@ func New(cfg Config) (archive.Store, error) {
 		return nil, err
 	}
 	transport.ResponseHeaderTimeout = 0 // each request has a watchdog
+	transport.MaxIdleConnsPerHost = idleConnections
 	// With a region, the client does not ask the server for the bucket's location.
 	s.client, err = minio.NewCore(endpoint.Host, &minio.Options{
 		Creds: creds, Secure: secure, Region: region, MaxRetries: attempts,
-		Transport: pinnedTransport{endpoint.Hostname(), cfg.Bucket, transport},
+		Transport: pinnedTransport{endpoint.Hostname(), cfg.Bucket, replyChecker{transport}},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("invalid S3 endpoint %s: %w", endpoint, err)

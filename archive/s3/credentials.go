@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
 const maxCredentialsFile = 1 << 20
@@ -29,9 +31,7 @@ func newCredentials(cfg Config, timeout time.Duration) (*credentials.Credentials
 	case static:
 		return credentials.NewStaticV4(cfg.AccessKeyID, cfg.SecretAccessKey, ""), nil
 	case cfg.InstanceCredentials:
-		// This transport has no proxy: a proxy would answer with its own machine's role.
-		client := &http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
-		return credentials.New(&credentials.IAM{Client: client}), nil
+		return credentials.New(newInstanceRole(timeout)), nil
 	}
 	id, secret := os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY")
 	if !file && id != "" && secret != "" {
@@ -41,6 +41,28 @@ func newCredentials(cfg Config, timeout time.Duration) (*credentials.Credentials
 		path:    cmp.Or(cfg.CredentialsFile, os.Getenv("AWS_SHARED_CREDENTIALS_FILE")),
 		profile: cmp.Or(cfg.Profile, os.Getenv("AWS_PROFILE"), "default"),
 	}), nil
+}
+
+// instanceRole provides the temporary credentials of an instance, a task or a pod.
+type instanceRole struct{ *credentials.IAM }
+
+func newInstanceRole(timeout time.Duration) instanceRole {
+	// A metadata service is asked directly: a proxy would answer with its own machine's role. A web
+	// identity takes precedence over it, and goes to a public service.
+	transport := &http.Transport{DisableKeepAlives: true}
+	if os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" {
+		transport.Proxy = http.ProxyFromEnvironment
+	}
+	return instanceRole{&credentials.IAM{Client: &http.Client{Timeout: timeout, Transport: transport}}}
+}
+
+func (r instanceRole) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
+	v, err := r.IAM.RetrieveWithCredContext(cc)
+	if err != nil {
+		// Not wrapped: a missing token file must not look like a missing object.
+		return v, fmt.Errorf("obtain S3 instance credentials: %.500s", plaintext.Line(err.Error()))
+	}
+	return v, nil
 }
 
 // credentialsFile provides the keys of one profile. The client library's own reader may run a

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/http"
+	"strconv"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
@@ -17,7 +19,7 @@ func (s *store) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if err := s.check(ctx, key); err != nil {
 		return nil, err
 	}
-	d := &download{store: s, ctx: ctx, key: key}
+	d := &download{store: s, ctx: ctx, key: key, size: -1}
 	if err := d.open(); err != nil {
 		return nil, s.wrap("get", key, err)
 	}
@@ -32,11 +34,13 @@ type download struct {
 	key   string
 
 	etag   string
+	size   int64 // negative if unknown
 	offset int64 // of the next byte
 	err    error // final
 
 	// The current request.
 	start    int64
+	resumed  bool
 	body     io.ReadCloser
 	watchdog *deadline.Watchdog
 }
@@ -45,14 +49,15 @@ type download struct {
 func (d *download) open() error {
 	s := d.store
 	var opts minio.GetObjectOptions
-	if d.offset > 0 {
+	resuming := d.body != nil
+	if resuming {
 		opts.Set("Range", fmt.Sprintf("bytes=%d-", d.offset))
 	}
 	ctx, watchdog := deadline.NewWatchdog(d.ctx, s.timeout)
 	watchdog.Arm()
 	body, info, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+d.key, opts)
 	watchdog.Disarm()
-	if err == nil && d.offset > 0 && (info.ETag != d.etag || !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", d.offset))) {
+	if err == nil && resuming && (info.ETag != d.etag || !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", d.offset))) {
 		body.Close()
 		err = errors.New("cannot resume the download: the object has changed, or the server ignores ranges")
 	}
@@ -60,6 +65,14 @@ func (d *download) open() error {
 		defer watchdog.Stop()
 		return explain(err, watchdog, s.timeout)
 	}
+	if _, total, ok := strings.Cut(header.Get("Content-Range"), "/"); ok {
+		if size, err := strconv.ParseInt(total, 10, 64); err == nil {
+			d.size = size
+		}
+	} else {
+		d.size = info.Size
+	}
+	d.resumed = resuming
 	d.etag, d.start, d.body, d.watchdog = info.ETag, d.offset, body, watchdog
 	return nil
 }
@@ -70,22 +83,30 @@ func (d *download) Read(p []byte) (n int, err error) {
 		n, err = d.body.Read(p)
 		d.watchdog.Disarm()
 		d.offset += int64(n)
-		if err == nil || err == io.EOF {
-			d.err = err
-			break
+		switch {
+		case err == nil:
+		case d.offset == d.size, err == io.EOF && d.size < 0:
+			d.err = io.EOF
+		default:
+			d.err = d.resume(err)
 		}
-		err = explain(err, d.watchdog, d.store.timeout)
-		d.release()
-		if d.offset > d.start && d.ctx.Err() == nil {
-			err = d.open()
-		}
-		if errors.Is(err, io.ErrUnexpectedEOF) {
-			// Decoders take this error for a truncated object, which would count as corruption.
-			err = errors.New("the connection was closed during the download")
-		}
-		d.err = d.store.wrap("get", d.key, err)
 	}
 	return n, d.err
+}
+
+// resume continues after the current request has ended early with cause. It returns io.EOF if the
+// server confirms that nothing is missing.
+func (d *download) resume(cause error) error {
+	err := explain(cause, d.watchdog, d.store.timeout)
+	d.release()
+	unconfirmed := cause == errUnconfirmedEnd
+	if (d.offset > d.start || unconfirmed && !d.resumed) && d.ctx.Err() == nil {
+		err = d.open()
+	}
+	if unconfirmed && minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
+		return io.EOF
+	}
+	return d.store.wrap("get", d.key, err)
 }
 
 func (d *download) release() {

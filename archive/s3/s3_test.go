@@ -69,19 +69,34 @@ func list(ctx context.Context, s archive.Store, prefix string) (keys []string, _
 	return keys, nil
 }
 
+// try returns the result of one operation of the store.
+func try(ctx context.Context, s archive.Store, op string) (err error) {
+	switch op {
+	case "Put":
+		err = s.Put(ctx, "a", strings.NewReader("a"), 1)
+	case "Get":
+		_, err = get(ctx, s, "a")
+	case "List":
+		_, err = list(ctx, s, "")
+	case "Delete":
+		err = s.Delete(ctx, "a")
+	}
+	return err
+}
+
 // tryAll returns the result of each operation of the store.
 func tryAll(ctx context.Context, s archive.Store) map[string]error {
-	errs := map[string]error{"Put": s.Put(ctx, "a", strings.NewReader("a"), 1)}
-	_, errs["Get"] = get(ctx, s, "a")
-	_, errs["List"] = list(ctx, s, "")
-	errs["Delete"] = s.Delete(ctx, "a")
+	errs := map[string]error{}
+	for _, op := range []string{"Put", "Get", "List", "Delete"} {
+		errs[op] = try(ctx, s, op)
+	}
 	return errs
 }
 
-// expectFailure checks that err names its cause, reveals no secret and is not a missing object.
+// expectFailure checks that err names its cause, reveals no secret and is not a missing or truncated object.
 func expectFailure(t *testing.T, what string, err error, cause string) {
 	t.Helper()
-	if err == nil || !strings.Contains(err.Error(), cause) || strings.Contains(err.Error(), secretKey) || errors.Is(err, fs.ErrNotExist) {
+	if err == nil || !strings.Contains(err.Error(), cause) || strings.Contains(err.Error(), secretKey) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("%s: got error %v, want a failure with %q", what, err, cause)
 	}
 }
@@ -160,6 +175,12 @@ func TestInterruptedDownloads(t *testing.T) {
 		"resumed":       {serve, ""},
 		"range ignored": {func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, data) }, "cannot resume"},
 		"replaced":      {func(w http.ResponseWriter, r *http.Request) { w.Header().Set("ETag", `"new"`); serve(w, r) }, "cannot resume"},
+		"short ranges": {func(w http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Range") == "bytes=4-" {
+				r.Header.Set("Range", "bytes=4-6")
+			}
+			serve(w, r)
+		}, ""},
 		"broken again": {func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Range", "bytes 4-9/10")
 			w.Header().Set("Content-Length", "6")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"iter"
 	"net/http"
@@ -23,6 +24,8 @@ type store struct {
 	bucket  string
 	prefix  string // empty, or ends with a slash
 	timeout time.Duration
+
+	abandoned chan multipart // failed uploads that have not been aborted
 }
 
 func (s *store) Name() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.prefix, "/") }
@@ -38,18 +41,25 @@ func (s *store) check(ctx context.Context, key string) error {
 	return ctx.Err()
 }
 
+// request is a call of the client library.
+type request func(context.Context, *deadline.Watchdog) error
+
 // do makes a request, which fails after timeout unless it rearms the watchdog.
-func do(ctx context.Context, timeout time.Duration, request func(context.Context, *deadline.Watchdog) error) error {
+func do(ctx context.Context, timeout time.Duration, r request) error {
 	ctx, watchdog := deadline.NewWatchdog(ctx, timeout)
 	defer watchdog.Stop()
 	watchdog.Arm()
-	return explain(request(ctx, watchdog), watchdog, timeout)
+	return explain(r(ctx, watchdog), watchdog, timeout)
 }
 
-// explain replaces the "context canceled" that an expired watchdog causes.
+// explain replaces the misleading errors of a request: the "context canceled" that an expired watchdog
+// causes, and the end of file that decoders take for a truncated, and so corrupt, object.
 func explain(err error, watchdog *deadline.Watchdog, timeout time.Duration) error {
-	if err != nil && watchdog.Expired() {
+	switch {
+	case err != nil && watchdog.Expired():
 		return fmt.Errorf("no progress for %v: %w", timeout, context.DeadlineExceeded)
+	case errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, io.EOF):
+		return errors.New("the connection was closed before the end of the reply")
 	}
 	return err
 }
@@ -61,8 +71,8 @@ func (s *store) wrap(op, key string, err error) error {
 	}
 	if reply, ok := errors.AsType[minio.ErrorResponse](err); ok {
 		err = translate(reply, op)
-	} else if request, ok := errors.AsType[*url.Error](err); ok {
-		err = request.Err
+	} else if failed, ok := errors.AsType[*url.Error](err); ok {
+		err = failed.Err
 	}
 	return fmt.Errorf("%s %s/%s at %s: %w", op, s.Name(), key, s.client.EndpointURL().Host, err)
 }
@@ -120,6 +130,7 @@ func (s *store) Delete(ctx context.Context, key string) error {
 	if err := s.check(ctx, key); err != nil {
 		return err
 	}
+	s.abortAbandoned(ctx)
 	err := do(ctx, s.timeout, func(ctx context.Context, _ *deadline.Watchdog) error {
 		return s.client.RemoveObject(ctx, s.bucket, s.prefix+key, minio.RemoveObjectOptions{})
 	})
