@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"filippo.io/age"
+
+	"github.com/zeoraid/raidstorage/internal/secretfile"
 )
 
 // GenerateKey returns the contents of a new key file, in the format of age-keygen, and its public
@@ -48,10 +50,9 @@ func parseKeys(opts Options) (*keyring, error) {
 		}
 		return nil, nil
 	}
-	identities, err := age.ParseIdentities(bytes.NewReader(opts.Key))
+	identities, err := parseIdentities(secretfile.Trim(secretfile.Decode(opts.Key)))
 	if err != nil {
-		return nil, newError(ErrKey, "a key file has a line that starts with AGE-SECRET-KEY-, as age-keygen writes it",
-			"the key is not an age identity file")
+		return nil, err
 	}
 	k := &keyring{identities: identities}
 	for _, id := range identities {
@@ -63,12 +64,42 @@ func parseKeys(opts Options) (*keyring, error) {
 		}
 	}
 	for i, name := range opts.Recipients {
+		name = strings.TrimSpace(name)
 		if r, err := parseRecipients(name); err != nil || len(r) != 1 {
 			return nil, newError(ErrKey, "a public key starts with age1", "recipient %d is not an age public key", i+1)
 		}
-		k.escrow = append(k.escrow, strings.TrimSpace(name))
+		k.escrow = append(k.escrow, name)
 	}
 	return k, nil
+}
+
+// parseIdentities parses the text of a key file. Its error names the mistake without quoting the text.
+func parseIdentities(text string) ([]age.Identity, error) {
+	identities, err := age.ParseIdentities(strings.NewReader(text))
+	if err == nil {
+		return identities, nil
+	}
+	const prefix = "AGE-SECRET-KEY-"
+	refuse := func(hint, format string, args ...any) ([]age.Identity, error) {
+		return nil, newError(ErrKey, hint, "the key is not an age identity file: "+format, args...)
+	}
+	for i, line := range strings.Split(text, "\n") {
+		switch _, err := age.ParseIdentities(strings.NewReader(line)); {
+		case err == nil, line == "", line[0] == '#':
+		case strings.HasPrefix(strings.ToUpper(line), prefix):
+			return refuse("copy it again, in capitals and on one line", "the secret key in line %d is incomplete or mistyped", i+1)
+		case strings.HasPrefix(line, "age1"):
+			return refuse("the secret key starts with "+prefix, "line %d holds a public key", i+1)
+		case strings.HasPrefix(line, "age-encryption.org/"), strings.Contains(line, "BEGIN AGE ENCRYPTED FILE"):
+			return refuse("decrypt it first, with age -d", "it is encrypted")
+		default:
+			return refuse("a secret key starts with "+prefix+", and a comment with #", "line %d is neither a secret key nor a comment", i+1)
+		}
+	}
+	if strings.Contains(text, prefix) {
+		return refuse("put the secret key on a line of its own", "the secret key is inside a comment")
+	}
+	return refuse("a key file has a line that starts with "+prefix+", as age-keygen writes it", "it holds no secret key")
 }
 
 func parseRecipients(names ...string) ([]age.Recipient, error) {

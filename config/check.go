@@ -1,14 +1,17 @@
 package config
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
+	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -173,8 +176,11 @@ func (c checker) cluster() {
 		c.fail(pos, err)
 	}
 	if path := v.Etcd.PasswordFile; path != "" {
-		_, err := ReadPassword(path)
+		password, err := ReadPassword(path)
 		c.key(c.fail, pos, "etcd-password-file", err)
+		if password != strings.TrimSpace(password) {
+			c.key(c.warn, pos, "etcd-password-file", errors.New("the line starts or ends with a space, which is part of the password"))
+		}
 	}
 }
 
@@ -212,15 +218,46 @@ func (c checker) mirror(v Storage, m *Mirror, unavailable reporter) {
 		}
 	}
 	for _, backup := range m.Backups { // the server starts without its backups
-		_, err := backup.Options()
-		c.key(c.warn, backup.Pos, "key-file", err)
-		if path := backup.S3.CredentialsFile; path != "" {
-			c.key(c.warn, backup.Pos, "credentials-file", checkAccess(path, accessRead))
-		}
-		if dir, err := archiveurl.Dir(backup.URL); err == nil {
-			c.key(c.warn, backup.Pos, "url", checkDir(dir))
+		c.backup(backup)
+	}
+}
+
+func (c checker) backup(v Backup) {
+	opts, keyErr := v.Options()
+	store, err := v.Store()
+	if err != nil { // Load has reported it
+		c.key(c.warn, v.Pos, "key-file", keyErr)
+		return
+	}
+	if keyErr == nil {
+		_, keyErr = archive.NewArchiver(store, archive.Config{Options: opts})
+	}
+	if dir, _ := archiveurl.Dir(v.URL); dir != "" {
+		c.key(c.warn, v.Pos, "url", checkDir(dir))
+		if keyErr == nil {
+			keyErr = checkKeyFits(store, opts)
 		}
 	}
+	c.key(c.warn, v.Pos, "key-file", keyErr)
+	if s, ok := store.(interface{ CheckCredentials() error }); ok {
+		key := "credentials-file"
+		if v.S3.AccessKeyID != "" {
+			key = "access-key-id"
+		}
+		c.key(c.warn, v.Pos, key, s.CheckCredentials())
+	}
+}
+
+// checkKeyFits checks that the key, or its absence, suits the archive in a directory, if there is one.
+func checkKeyFits(store archive.Store, opts archive.Options) error {
+	err, _ := withDiskTimeout(func() error {
+		_, err := archive.Open(context.Background(), store, opts)
+		return err
+	})
+	if errors.Is(err, archive.ErrKey) {
+		return err
+	}
+	return nil
 }
 
 // Modes of access(2).

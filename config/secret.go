@@ -3,10 +3,10 @@ package config
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
-	"os"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/secretfile"
 )
 
 // Limits of a token's length. A random token of the minimum length cannot be guessed.
@@ -20,19 +20,14 @@ const (
 //
 //	(umask 077; head -c 24 /dev/urandom | base64 > FILE)
 func ReadToken(path string) (string, error) {
-	f, err := os.Open(path)
+	text, err := secretfile.Read(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return "", fmt.Errorf("%w; to create a token, run: (umask 077; head -c 24 /dev/urandom | base64 > %s)", err, path)
 	case err != nil:
 		return "", err
 	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, maxToken+2)) // allow for a line break
-	if err != nil {
-		return "", err
-	}
-	token := strings.TrimSpace(strings.TrimPrefix(string(text), "\ufeff"))
+	token := strings.TrimSpace(text)
 	switch {
 	case strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }):
 		return "", fmt.Errorf("%s: the token must be a single word of ASCII characters", path)
@@ -42,24 +37,16 @@ func ReadToken(path string) (string, error) {
 	return token, nil
 }
 
-// ReadPassword returns the first line of the file at path, which must not be empty.
+// ReadPassword returns the first line of the file at path, which must not be empty. Spaces are part
+// of the password.
 func ReadPassword(path string) (string, error) {
-	f, err := os.Open(path)
+	text, err := secretfile.ReadUntrimmed(path)
 	if err != nil {
 		return "", err
 	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, maxPassword))
-	if err != nil {
-		return "", err
-	}
-	password, _, _ := strings.Cut(string(text), "\n")
-	password = strings.TrimSuffix(password, "\r")
+	password, _, _ := strings.Cut(text, "\n")
 	if password == "" {
 		return "", fmt.Errorf("%s: the first line is empty; it must contain the password", path)
 	}
 	return password, nil
 }
-
-// maxPassword exceeds the length of any real password.
-const maxPassword = 4096

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/secretfile"
 )
 
 // ClientConfig returns the [tls.Config] for a client's <ssl> section. Without CheckHostname, the server's
@@ -116,12 +118,12 @@ func hashedCertFiles(dir string) ([]string, error) {
 }
 
 func addCertificates(pool *x509.CertPool, file string) error {
-	data, err := os.ReadFile(file)
+	text, err := secretfile.Read(file)
 	if err != nil {
 		return err
 	}
 	found := false
-	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
+	for block, rest := pem.Decode([]byte(text)); block != nil; block, rest = pem.Decode(rest) {
 		switch block.Type {
 		case "CERTIFICATE":
 			c, err := x509.ParseCertificate(block.Bytes)
@@ -232,7 +234,7 @@ func (c *credentials) certificate() (*tls.Certificate, error) {
 	if c.certFile == "" {
 		return new(tls.Certificate), nil
 	}
-	cert, err := tls.LoadX509KeyPair(c.certFile, cmp.Or(c.keyFile, c.certFile))
+	cert, err := loadKeyPair(c.certFile, cmp.Or(c.keyFile, c.certFile))
 	if err == nil {
 		c.lastCert.Store(&cert)
 		return &cert, nil
@@ -246,6 +248,18 @@ func (c *credentials) certificate() (*tls.Certificate, error) {
 		return nil, fmt.Errorf("reload expired certificate %s: %w", c.certFile, err)
 	}
 	return last, nil
+}
+
+func loadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, err := secretfile.Read(certFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := secretfile.Read(keyFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair([]byte(cert), []byte(key))
 }
 
 // authorities returns the current CAs, or nil for the system's.

@@ -86,6 +86,9 @@ func New(cfg Config) (archive.Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	if cfg.AccessKeyID != "" || cfg.CredentialsFile != "" {
+		s.namedCredentials = creds
+	}
 	endpoint, region, err := locate(cfg)
 	if err != nil {
 		return nil, err

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/http"
 	"os"
@@ -15,9 +14,8 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/secretfile"
 )
-
-const maxCredentialsFile = 1 << 20
 
 // newCredentials selects one source of credentials. There is no chain of fallbacks, which would
 // hide a mistake behind anonymous requests or a metadata lookup.
@@ -33,9 +31,11 @@ func newCredentials(cfg Config, timeout time.Duration) (*credentials.Credentials
 	case cfg.InstanceCredentials:
 		return credentials.New(newInstanceRole(timeout)), nil
 	}
-	id, secret := os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY")
+	// A variable that was filled from a file often ends with a line break.
+	getenv := func(name string) string { return strings.TrimSpace(os.Getenv(name)) }
+	id, secret := getenv("AWS_ACCESS_KEY_ID"), getenv("AWS_SECRET_ACCESS_KEY")
 	if !file && id != "" && secret != "" {
-		return credentials.NewStaticV4(id, secret, os.Getenv("AWS_SESSION_TOKEN")), nil
+		return credentials.NewStaticV4(id, secret, getenv("AWS_SESSION_TOKEN")), nil
 	}
 	return credentials.New(credentialsFile{
 		path:    cmp.Or(cfg.CredentialsFile, os.Getenv("AWS_SHARED_CREDENTIALS_FILE")),
@@ -97,25 +97,44 @@ func (c credentialsFile) Retrieve() (credentials.Value, error) {
 	if v.AccessKeyID == "" || v.SecretAccessKey == "" {
 		return credentials.Value{}, fmt.Errorf("read S3 credentials: %s needs a section [%s] with aws_access_key_id and aws_secret_access_key", path, c.profile)
 	}
+	if err := checkKeyID(v.AccessKeyID); err != nil {
+		return credentials.Value{}, fmt.Errorf("read S3 credentials: %s: %w", path, err)
+	}
 	return v, nil
+}
+
+// checkKeyID rejects an access key id that was saved with quotes or a comment.
+func checkKeyID(id string) error {
+	if strings.ContainsAny(id, "\"'“”‘’") || strings.Contains(id, " #") || strings.Contains(id, " ;") {
+		return errors.New("the access key id contains quotes or a comment; write both keys without them")
+	}
+	return nil
+}
+
+// CheckCredentials checks the access key or credentials file that the configuration names, without
+// a request. It ignores other sources, because the server may have another environment.
+func (s *store) CheckCredentials() error {
+	if s.namedCredentials == nil {
+		return nil
+	}
+	v, err := s.namedCredentials.GetWithContext(nil)
+	return cmp.Or(err, checkKeyID(v.AccessKeyID))
 }
 
 // readProfile returns the keys in one section of an INI file.
 func readProfile(path, profile string) (map[string]string, error) {
-	f, err := os.Open(path)
+	text, err := secretfile.Read(path)
 	if err != nil {
 		return nil, err
 	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, maxCredentialsFile))
 	keys, inProfile := map[string]string{}, false
-	for line := range strings.Lines(string(text)) {
-		if section, ok := strings.CutPrefix(strings.TrimSpace(line), "["); ok {
+	for line := range strings.Lines(text) {
+		if section, ok := strings.CutPrefix(line, "["); ok {
 			section, _, _ = strings.Cut(section, "]")
 			inProfile = strings.TrimSpace(section) == profile
 		} else if key, value, ok := strings.Cut(line, "="); ok && inProfile {
 			keys[strings.ToLower(strings.TrimSpace(key))] = strings.TrimSpace(value)
 		}
 	}
-	return keys, err
+	return keys, nil
 }

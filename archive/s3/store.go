@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/deadline"
@@ -25,7 +26,8 @@ type store struct {
 	prefix  string // empty, or ends with a slash
 	timeout time.Duration
 
-	abandoned chan multipart // failed uploads that have not been aborted
+	namedCredentials *credentials.Credentials // nil if the environment provides them
+	abandoned        chan multipart           // failed uploads that have not been aborted
 }
 
 func (s *store) Name() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.prefix, "/") }
