@@ -16,11 +16,12 @@ zeoraid-conf
 import logging
 import os
 import re
+import sys
 
 import zc.buildout
 from plone.recipe.zeoserver.recipe import Recipe as ZeoServer
 
-from zeoraid import program
+from zeoraid import _backup_parts, program
 
 RUNZEO = """\
 #!/bin/sh
@@ -86,6 +87,15 @@ class Recipe(ZeoServer):
             options["control"] = control_of(options["zeoraid-conf"])
         elif options.get("second-copy"):
             options["state-dir"] = self.state_dir()
+        _backup_parts.configure(buildout, name, options)
+
+    def install(self) -> str:
+        _backup_parts.refuse_caches(self.buildout, self.name, self.options)
+        return super().install()
+
+    def update(self) -> str:
+        _backup_parts.refuse_caches(self.buildout, self.name, self.options)
+        return super().update()
 
     def build_zeo_conf(self):
         """Writes zeo.conf, which the control script reads, and zeoraid.conf for the server."""
@@ -195,6 +205,13 @@ class Recipe(ZeoServer):
             f.write(text)
 
     def script(self, path, template):
+        try:
+            binary = program()
+        except FileNotFoundError:
+            raise zc.buildout.UserError(
+                f"[{self.name}] the zeoraid binary is missing, because buildout discards it when it unpacks the wheel; "
+                f"run: {sys.executable} -m pip install --force-reinstall zeoraid-*.whl"
+            ) from None
         with open(path, "w") as f:
-            f.write(template.format(program=program(), conf=self.zeoraid_conf, control=self.control))
+            f.write(template.format(program=binary, conf=self.zeoraid_conf, control=self.control))
         os.chmod(path, 0o755)
