@@ -217,6 +217,10 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	if err := supports[BlobLoader](m); err != nil {
 		return nil, err
 	}
+	if r := loadhint.ReplicaOf(ctx); r != nil && len(v.sessions) > 1 {
+		r.Count = len(v.sessions)
+		return openBlob(loadhint.WithReplica(ctx, nil), v.sessions[r.Index%r.Count], oid, serial)
+	}
 	var from *session
 	blob, err := read(ctx, m, v, "open blob", func(_ context.Context, s *session) (io.ReadCloser, error) {
 		from = s

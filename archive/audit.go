@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -133,17 +134,15 @@ func (s *session) repairBlobs(ctx context.Context, blobs map[blobName]blobUse) e
 }
 
 func (s *session) repairBlob(ctx context.Context, use blobUse) (repaired bool, err error) {
-	if equal, err := s.sourceHas(ctx, use); !equal {
-		if isA[*storage.NotFoundError](err) {
-			err = nil
-		}
+	intact, _, err := s.compareCopies(ctx, use)
+	if intact == nil {
 		return false, err
 	}
 	// A damaged object is deleted only now that the source is known to have the contents.
 	if !s.removeBlob(ctx, use.Key) {
 		return false, nil
 	}
-	blob, err := s.openSourceBlob(ctx, use)
+	blob, err := s.openSourceBlob(loadhint.WithReplica(ctx, intact), use)
 	if err != nil {
 		return false, err
 	}
@@ -174,10 +173,23 @@ func (s *session) openSourceBlob(ctx context.Context, use blobUse) (io.ReadClose
 	return loader.OpenBlob(ctx, oid, use.TID.tid())
 }
 
-// sourceHas reports whether the source's blob has the archived contents.
-func (s *session) sourceHas(ctx context.Context, use blobUse) (bool, error) {
-	hash, _, err := s.a.hashBlob(ctx, func(ctx context.Context) (io.ReadCloser, error) { return s.openSourceBlob(ctx, use) }, nil)
-	return err == nil && hash == use.name().hash, err
+// compareCopies compares a blob with its copy on each backend of the source. It returns one backend
+// that has the archived contents, whether any has others, and the error of one that it could not read.
+func (s *session) compareCopies(ctx context.Context, use blobUse) (intact *loadhint.Replica, changed bool, failure error) {
+	for i, count := 0, 1; i < count; i++ {
+		r := &loadhint.Replica{Index: i}
+		hash, _, err := s.a.hashBlob(loadhint.WithReplica(ctx, r), func(ctx context.Context) (io.ReadCloser, error) { return s.openSourceBlob(ctx, use) }, nil)
+		switch count = max(count, r.Count); {
+		case isA[*storage.NotFoundError](err):
+		case err != nil:
+			failure = err
+		case hash == use.name().hash:
+			intact = r
+		default:
+			changed = true
+		}
+	}
+	return intact, changed, failure
 }
 
 // findLostBlob looks for a blob that the latest state records as lost, in earlier segments and in the
@@ -199,10 +211,11 @@ func (s *session) findLostBlob(ctx context.Context, sv *survey, h *history, f *f
 	}), nil
 }
 
-// differs reports whether the source has the record of a blob, but not its archived contents.
+// differs reports whether the source has the record of a blob, but a backend has other contents or
+// none has the archived ones. The mirror itself reports a blob that only some backends lack.
 func (s *session) differs(ctx context.Context, use blobUse) (bool, error) {
 	oid, err := storage.ParseOID(use.OID)
-	if equal, _ := s.sourceHas(ctx, use); equal || err != nil { // an unreadable blob needs a repair too
+	if intact, changed, _ := s.compareCopies(ctx, use); intact != nil && !changed || err != nil { // an unreadable blob needs a repair too
 		return false, nil
 	}
 	rev, err := s.source.Storage.LoadBefore(ctx, oid, use.TID.tid()+1)
@@ -215,16 +228,17 @@ func (s *session) differs(ctx context.Context, use blobUse) (bool, error) {
 // compareBlobs compares blobs of p with the source: those that have differed before, the first few,
 // and an eighth of the others, which changes weekly.
 func (s *session) compareBlobs(ctx context.Context, p *Point) error {
-	if err := s.recheckBlobs(ctx); err != nil {
-		return err
+	var differing []blobUse
+	suspects := make(map[string]bool)
+	for _, use := range s.upkeep.differing {
+		suspects[use.Key] = true
 	}
-	differing := s.upkeep.differing
 	eighth, budget := byte(time.Now().Unix()/int64(week/time.Second)%8), int64(compareBytes)
 	var err error
 	walkErr := p.walk(ctx, 0, p.TID, false, func(_ *contents, e *entry, _ int64) bool {
 		for _, ref := range e.Blobs {
 			use := blobUse{ref, e.TID}
-			if budget -= max(ref.Size, 64<<10); ref.Key == "" || budget < 0 && ref.name().hash[1]%8 != eighth || slices.Contains(differing, use) {
+			if budget -= max(ref.Size, 64<<10); ref.Key == "" || budget < 0 && ref.name().hash[1]%8 != eighth && !suspects[ref.Key] {
 				continue
 			}
 			var differs bool
@@ -238,8 +252,10 @@ func (s *session) compareBlobs(ctx context.Context, p *Point) error {
 		}
 		return true
 	})
-	s.setDiffering(differing)
-	return cmp.Or(err, walkErr)
+	if err = cmp.Or(err, walkErr); err == nil {
+		s.setDiffering(differing)
+	}
+	return err
 }
 
 // recheckBlobs forgets the differing blobs that have been repaired or packed away.
@@ -259,7 +275,7 @@ func (s *session) recheckBlobs(ctx context.Context) error {
 func (s *session) setDiffering(blobs []blobUse) {
 	var alert error
 	if s.upkeep.differing = blobs; len(blobs) > 0 {
-		alert = newError(nil, `the archive keeps its copies; "zeoraid verify -repair" repairs the backends from them`,
+		alert = newError(nil, `the archive keeps its copies; "zeoraid verify -blobs -repair" repairs the backends from them`,
 			"the database has lost or changed archived blobs, such as that of object %.16s in transaction %v (%s); found %d",
 			blobs[0].OID, blobs[0].TID.tid(), blobs[0].Key, len(blobs))
 	}

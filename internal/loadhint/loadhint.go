@@ -11,6 +11,7 @@ import (
 type (
 	optionalKey struct{}
 	streamKey   struct{}
+	replicaKey  struct{}
 )
 
 // Optional marks loads whose result the caller can do without. A storage should answer them from
@@ -43,4 +44,21 @@ func (s *Streams) New(ctx context.Context) context.Context {
 func Stream(ctx context.Context) int64 {
 	n, _ := ctx.Value(streamKey{}).(int64)
 	return n
+}
+
+// Replica selects one backend of a mirror, so that a caller can compare their copies of a blob.
+type Replica struct {
+	Index int // among the in-sync backends
+	Count int // their number, which a mirror sets
+}
+
+// WithReplica makes a mirror open a blob only on the backend r. A nil r removes the hint.
+func WithReplica(ctx context.Context, r *Replica) context.Context {
+	return context.WithValue(ctx, replicaKey{}, r)
+}
+
+// ReplicaOf returns the backend that ctx selects, or nil.
+func ReplicaOf(ctx context.Context) *Replica {
+	r, _ := ctx.Value(replicaKey{}).(*Replica)
+	return r
 }
