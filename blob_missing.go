@@ -197,7 +197,7 @@ func (m *Mirror) updateBlobWarning() {
 	m.SetWarning(Warning{
 		Kind:    WarningBlobsMissing,
 		Message: fmt.Sprintf("%s missing on one or more backends (first: object %v, transaction %v)", what, all.First[0].OID, all.First[0].TID),
-		Hint:    "zeoraid verify lists them; restore lost files from a backup into a backend's blob directory",
+		Hint:    "zeoraid verify lists them; with -repair it restores those that a configured backup has; copy others into a backend's blob directory",
 	})
 }
 

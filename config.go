@@ -93,6 +93,10 @@ type Config struct {
 	// why that is unknown. It must not block. See [Mirror.Pack].
 	PackLimit func() (TID, error)
 
+	// Archives, if not nil, returns the archives of the mirror's backups, with which a
+	// verification compares and repairs blobs. It must not block. See [Mirror.Verify].
+	Archives func() []Archive
+
 	// SpoolBytes is how much of a transaction's data is buffered in memory until its vote.
 	// The rest is spooled to a temporary file. The default is 32 MiB.
 	SpoolBytes int64

@@ -184,7 +184,7 @@ func (s *scrubber) run() error {
 		return err
 	}
 	report.Ended = m.now()
-	if report.Findings == report.Repaired && len(report.Unread) == 0 {
+	if report.Findings == report.Repaired+report.Archives.Findings && len(report.Unread) == 0 {
 		m.recordBlobsRestored(report.Backends, s.state.Lacking)
 	}
 	s.seen = true

@@ -77,6 +77,7 @@ const (
 	FindingBlob        FindingKind = "blob missing"        // the record exists, but its blob file is missing
 	FindingObject      FindingKind = "object differs"      // the object's current revision differs
 	FindingUnreadable  FindingKind = "cannot be read"      // the backend is damaged; the comparison continued without it
+	FindingArchive     FindingKind = "backup differs"      // an archive's copy of the blob matches that of no backend
 )
 
 // Finding is one difference found on one backend.
@@ -120,6 +121,7 @@ type VerifyReport struct {
 	LostBlobs *LostBlobs `json:"lost_blobs,omitempty"`
 	// References is nil after a scrub, and with [VerifyOptions.NoReferences].
 	References *ReferenceReport `json:"references,omitempty"`
+	Archives   ArchiveReport    `json:"archives,omitzero"`
 }
 
 // ReferenceReport describes the strong references of the objects that were reachable from the
@@ -148,6 +150,10 @@ type DanglingReference struct {
 // Where backends differ, the majority is taken to be correct. Without a majority, a backend
 // that lacks data that others have is wrong. Wrong backends are degraded, provided that
 // enough backends stay in sync; see [VerifyOptions] for alternatives.
+//
+// The archives in [Config.Archives] together have one vote on a blob that differs, but never
+// overrule two backends that agree. With [VerifyOptions.Repair], a blob that all backends have
+// lost is restored from an archive.
 //
 // Differences are not errors. An error means that the verification did not complete, and the
 // report then shows how far it got.
@@ -203,11 +209,11 @@ func (m *Mirror) updateDamageWarning(r VerifyReport) {
 	})
 	switch {
 	case i >= 0:
-		m.SetWarning(Warning{
-			Kind:    WarningDamage,
-			Message: "verification found a problem that was not repaired: " + r.Listed[i].String(),
-			Hint:    "run zeoraid verify -repair, or disable and recover the damaged backend",
-		})
+		hint := "run zeoraid verify -repair, or disable and recover the damaged backend"
+		if r.Listed[i].Kind == FindingArchive {
+			hint = "restore the backup elsewhere, and check which copy of the blob is intact"
+		}
+		m.SetWarning(Warning{Kind: WarningDamage, Message: "verification found a problem that was not repaired: " + r.Listed[i].String(), Hint: hint})
 	case len(r.Unread) == 0:
 		m.ClearWarning(WarningDamage, "")
 	}
@@ -224,6 +230,7 @@ func (r VerifyReport) internal() verify.Report {
 		},
 		Started: r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, Finding.internal),
 		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: r.LostBlobs.internal(), References: r.References.internal(),
+		Archives: verify.ArchiveReport(r.Archives),
 	}
 }
 
@@ -232,6 +239,7 @@ func publicReport(r verify.Report) VerifyReport {
 		VerifyProgress: publicProgress(r.Progress),
 		Started:        r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut, Listed: convertAll(r.Listed, publicFinding),
 		Wrong: r.Wrong, Degraded: r.Degraded, Kept: r.Kept, Unread: r.Unread, LostBlobs: publicLostBlobs(r.LostBlobs), References: publicReferences(r.References),
+		Archives: ArchiveReport(r.Archives),
 	}
 }
 
@@ -289,6 +297,7 @@ var (
 func newVerifier(m *Mirror) *verify.Verifier {
 	return verify.New(m.env(), verify.Config{
 		Clock: m.now, ProgressInterval: progressInterval, RetryDelay: m.cfg.RetryMin, CopyBlobs: m.cfg.AutoRecover == AutoRecoverOn,
+		Archives: m.archives, TempFile: func() (verify.TempFile, error) { return m.cfg.tempFile() },
 	})
 }
 

@@ -31,6 +31,7 @@ func TestReportConstantsMatch(t *testing.T) {
 	kinds := map[FindingKind]verify.Kind{
 		FindingTransaction: verify.TransactionMissing, FindingMetadata: verify.MetadataDiffers, FindingMissing: verify.RecordMissing,
 		FindingRecord: verify.RecordDiffers, FindingBlob: verify.BlobMissing, FindingObject: verify.ObjectDiffers, FindingUnreadable: verify.Unreadable,
+		FindingArchive: verify.ArchiveDiffers,
 	}
 	for public, internal := range kinds {
 		if string(public) != string(internal) {

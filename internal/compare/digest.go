@@ -30,11 +30,17 @@ type Summary struct {
 	// the status, which a pack changes, and the extension: that is a pickled dictionary, which
 	// each ZEO server pickles again, so equal extensions can have different bytes.
 	Digest  Digest
-	Meta    Digest                 // covers only the tid, the user and the description
-	Records map[storage.OID]Digest // each covers the data, and the blob unless its file is lost
+	Meta    Digest                     // covers only the tid, the user and the description
+	Records map[storage.OID]Digest     // each covers the data, and the blob unless its file is lost
+	Blobs   map[storage.OID]BlobRecord // for the records whose digest covers a blob
 
-	dataOnly  map[storage.OID]Digest // for the records whose digest covers a blob
 	lostBlobs []storage.OID
+}
+
+// BlobRecord holds the separate digests of a record and its blob.
+type BlobRecord struct {
+	Data   Digest
+	SHA256 [sha256.Size]byte // of the blob
 }
 
 // Summarize reads the records and blobs of txn, and returns their digests.
@@ -83,10 +89,11 @@ func (s *Summary) add(ctx context.Context, r storage.Record) error {
 	if err != nil {
 		return err
 	}
-	if s.dataOnly == nil {
-		s.dataOnly = make(map[storage.OID]Digest)
+	if s.Blobs == nil {
+		s.Blobs = make(map[storage.OID]BlobRecord)
 	}
-	s.dataOnly[r.OID], s.Records[r.OID] = s.Records[r.OID], recordDigest(r.Data, blob)
+	s.Blobs[r.OID] = BlobRecord{Data: s.Records[r.OID], SHA256: [sha256.Size]byte(blob)}
+	s.Records[r.OID] = recordDigest(r.Data, blob)
 	return nil
 }
 
@@ -96,9 +103,9 @@ func (s Summary) sameRecord(other Summary, oid storage.OID) bool {
 	if s.Records[oid] == other.Records[oid] {
 		return true
 	}
-	a, hasA := s.dataOnly[oid]
-	b, hasB := other.dataOnly[oid]
-	return hasA && !hasB && a == other.Records[oid] || hasB && !hasA && b == s.Records[oid]
+	a, hasA := s.Blobs[oid]
+	b, hasB := other.Blobs[oid]
+	return hasA && !hasB && a.Data == other.Records[oid] || hasB && !hasA && b.Data == s.Records[oid]
 }
 
 // DataDigest returns the digest of a record without a blob. Nil data, which marks a deletion,

@@ -26,6 +26,8 @@
 // repair.go and repair_blob.go state which evidence counts. Missing blob files are restored even
 // without that option, because doing so overwrites nothing (rule V9).
 //
+// The archives of backups supply lost blobs, and have a vote on blobs that differ; see archive.go.
+//
 // # Missing blobs
 //
 // [Verifier.RetryMissingBlobs] periodically checks the blobs that are known or suspected to be

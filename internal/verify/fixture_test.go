@@ -49,6 +49,8 @@ type fakeMirror struct {
 	quorum int
 	last   storage.TID
 
+	archives []verify.Archive
+
 	commitLock sync.Mutex
 	damaged    []string
 	repaired   []string
@@ -59,7 +61,10 @@ type fakeMirror struct {
 func newMirror(t *testing.T, n int) *fakeMirror {
 	t.Helper()
 	m := &fakeMirror{t: t, quorum: 1, last: 0x03 << 56} // a tid whose blob file name has all 16 digits
-	m.Verifier = verify.New(m, verify.Config{Clock: time.Now, CopyBlobs: true})
+	m.Verifier = verify.New(m, verify.Config{Clock: time.Now, CopyBlobs: true,
+		Archives: func() []verify.Archive { return m.archives },
+		TempFile: func() (verify.TempFile, error) { return os.CreateTemp(t.TempDir(), "") },
+	})
 	for i := range n {
 		r := &fakeReplica{name: string(rune('a' + i)), dir: t.TempDir()}
 		// Only a storage that calls fsync writes checksums.

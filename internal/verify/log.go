@@ -71,6 +71,9 @@ func (v *verification) verifyTransaction(ctx context.Context, tid storage.TID) e
 
 // compareTransaction adds the differences in one transaction to v.found.
 func (v *verification) compareTransaction(ctx context.Context, tid storage.TID) error {
+	if err := v.compareArchives(ctx, tid); err != nil {
+		return err
+	}
 	sides := v.active()
 	first := slices.IndexFunc(sides, func(x *side) bool { return x.at(tid) })
 	if first < 0 || !slices.ContainsFunc(sides, func(x *side) bool {

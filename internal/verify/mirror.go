@@ -115,6 +115,10 @@ type Config struct {
 	RetryDelay time.Duration
 	// CopyBlobs allows [Verifier.RetryMissingBlobs] to copy blobs, not only to report them.
 	CopyBlobs bool
+	// Archives, if not nil, returns the archives of the mirror's backups.
+	Archives func() []Archive
+	// TempFile creates a file for a blob from an archive.
+	TempFile func() (TempFile, error)
 }
 
 // Verifier verifies and repairs the replicas of one mirror. It is safe for concurrent use.

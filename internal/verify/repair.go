@@ -37,17 +37,13 @@ const maxFutile = 100
 func (v *verification) repairs() bool { return v.opts.Repair && !v.opts.KeepAll }
 
 // repairTransaction repairs the records and blobs of transaction tid that have findings, and
-// replaces these findings with the outcome.
+// replaces these findings with the outcome. If it may not repair, it still consults the archives.
 func (v *verification) repairTransaction(ctx context.Context, tid storage.TID) error {
-	if v.opts.KeepAll {
-		return nil
-	}
 	found := v.found
 	v.found = nil
 	groups := make(map[storage.OID][]Finding)
 	for _, f := range found {
-		restorable := f.Kind == BlobMissing && f.Detail != detailLostEverywhere
-		if v.repairs() && (f.Kind == RecordDiffers || restorable) || restorable && f.Wrong {
+		if v.examines(ctx, f) {
 			groups[f.OID] = append(groups[f.OID], f)
 		} else {
 			v.found = append(v.found, f)
@@ -68,6 +64,15 @@ func (v *verification) repairTransaction(ctx context.Context, tid storage.TID) e
 	return nil
 }
 
+// examines reports whether repairRecord may repair or revise f.
+func (v *verification) examines(ctx context.Context, f Finding) bool {
+	if f.Kind != BlobMissing && f.Kind != RecordDiffers {
+		return false
+	}
+	restorable := f.Kind == BlobMissing && f.Wrong && !v.opts.KeepAll
+	return v.repairs() || restorable || f.lostEverywhere() || v.archivesCanJudge(ctx, compare.BlobID{OID: f.OID, TID: f.TID})
+}
+
 // abortRepairs reports the completed repairs and returns err. It discards the other pending
 // findings, which a resumed verification finds again.
 func (v *verification) abortRepairs(ctx context.Context, err error) error {
@@ -79,6 +84,9 @@ func (v *verification) abortRepairs(ctx context.Context, err error) error {
 // repairRecord repairs the wrong copies of a record whose data or blob differs. It returns the
 // findings that replace found.
 func (v *verification) repairRecord(ctx context.Context, oid storage.OID, tid storage.TID, found []Finding) ([]Finding, error) {
+	if found[0].lostEverywhere() {
+		return v.restoreLost(ctx, compare.BlobID{OID: oid, TID: tid}, found)
+	}
 	if !v.repairs() {
 		return v.repairBlob(ctx, oid, tid, found) // restores only missing files
 	}

@@ -53,7 +53,13 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 		}
 		copies = append(copies, c)
 	}
-	voters := electBlob(copies, len(v.sides))
+	voters, archive := v.addArchiveVote(ctx, compare.BlobID{OID: oid, TID: tid}, copies, electBlob(copies, len(v.sides)))
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	if len(voters) == 0 && archive != "" {
+		return tiedBlob(copies, Finding{OID: oid, TID: tid}, archive), nil
+	}
 	if len(voters) == 0 {
 		// If only the record's data was known to differ, the blobs have no findings yet.
 		if len(found) == 0 && slices.ContainsFunc(copies, func(c blobCopy) bool { return !c.matches(copies[0]) }) {
@@ -63,7 +69,10 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 		}
 		return withDetail(found, "no copy of the blob has a majority among the in-sync backends"), nil
 	}
-	correct := *voters[0].sum
+	correct, majority := *voters[0].sum, "the majority"
+	if archive != "" {
+		majority = fmt.Sprintf("backend %s and backup %s", voters[0].replica.Name(), archive)
+	}
 	decided := withDetail(except(found, func(f Finding) bool {
 		return slices.ContainsFunc(copies, func(c blobCopy) bool { return c.replica.Name() == f.Backend })
 	}), "blob could not be reread")
@@ -72,17 +81,33 @@ func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid stor
 		if c.sum == nil {
 			f.Kind, f.Detail = BlobMissing, fmt.Sprintf("the majority has the blob, SHA-256 %x", correct.SHA256)
 		} else {
-			f.Detail = fmt.Sprintf("blob differs from the majority; %d bytes, SHA-256 %x, instead of %d bytes, SHA-256 %x",
-				c.sum.Size, c.sum.SHA256, correct.Size, correct.SHA256)
+			f.Detail = fmt.Sprintf("blob differs from %s; %d bytes, SHA-256 %x, instead of %d bytes, SHA-256 %x",
+				majority, c.sum.Size, c.sum.SHA256, correct.Size, correct.SHA256)
 		}
-		if v.repairs() || c.sum == nil {
-			if err := v.replaceBlob(ctx, &f, c, voters); err != nil {
+		if archive != "" && !v.repairs() { // the replica stays in service, awaiting a repair
+			f.Wrong, f.Detail = false, f.Detail+detailOutvoted
+		} else if v.repairs() || c.sum == nil && !v.opts.KeepAll {
+			if err := v.replaceBlob(ctx, &f, c, voters, archive != ""); err != nil {
 				return decided, err
 			}
 		}
 		decided = append(decided, f)
 	}
 	return decided, nil
+}
+
+// tiedBlob returns the findings, based on template, about a blob for which an archive's vote has
+// canceled the majority of the replicas.
+func tiedBlob(copies []blobCopy, template Finding, archive string) (found []Finding) {
+	for _, c := range copies {
+		f := template
+		f.Backend, f.Kind, f.Detail = c.replica.Name(), BlobMissing, "backup "+archive+" agrees with a minority of the backends"
+		if c.sum != nil {
+			f.Kind, f.Detail = RecordDiffers, fmt.Sprintf("the blob has SHA-256 %x, and %s", c.sum.SHA256, f.Detail)
+		}
+		found = append(found, f)
+	}
+	return found
 }
 
 // electBlob returns the copies that vote for the correct contents, or nil if these are unknown. The
@@ -101,6 +126,11 @@ func electBlob(copies []blobCopy, compared int) (voters []blobCopy) {
 		}
 		voters = independent(existing)
 	}
+	return sourceFirst(voters)
+}
+
+// sourceFirst moves a voter with a stamp to the front, if there is one.
+func sourceFirst(voters []blobCopy) []blobCopy {
 	if i := slices.IndexFunc(voters, func(c blobCopy) bool { return c.repairer != nil }); i > 0 {
 		voters[0], voters[i] = voters[i], voters[0]
 	}
@@ -180,8 +210,9 @@ func readBlobCopy(ctx context.Context, r Replica, oid storage.OID, tid storage.T
 }
 
 // replaceBlob replaces a wrong copy with that of the first voter, and records the outcome in f. It
-// acquires the commit lock only after the replacement is staged.
-func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCopy, voters []blobCopy) error {
+// acquires the commit lock only after the replacement is staged. byArchive is set if the voters
+// are a majority only together with the archives.
+func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCopy, voters []blobCopy, byArchive bool) error {
 	var staged storage.BlobMend
 	repairer, repairErr := storage.Can[storage.Mender](wrong.replica.Storage())
 	if repairErr == nil {
@@ -202,7 +233,7 @@ func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCo
 	if repairErr != nil {
 		return v.recordRepair(ctx, locked, f, "", repairErr)
 	}
-	if reason := v.recount(ctx, locked, f, wrong, voters); reason != "" {
+	if reason := v.recount(ctx, locked, f, wrong, voters, byArchive); reason != "" {
 		staged.Discard()
 		f.Wrong, f.Detail = false, f.Detail+"; nothing was changed: "+reason
 		return nil
@@ -231,7 +262,7 @@ func (v *verification) stageBlob(ctx context.Context, f *Finding, repairer stora
 
 // recount counts the votes that are still valid. It returns an empty string if they justify
 // replacing the wrong copy, and otherwise the reason why they do not.
-func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, wrong blobCopy, voters []blobCopy) (objection string) {
+func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, wrong blobCopy, voters []blobCopy, byArchive bool) (objection string) {
 	live := locked.Live()
 	if !slices.Contains(live, wrong.replica) {
 		return "backend is no longer in sync"
@@ -265,6 +296,9 @@ func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, w
 	}
 	allPresent := len(live) == len(v.sides) && len(live) == v.mirror.Membership().FullBackends
 	enough := 2*votes > v.electorate() || wrong.sum == nil && votes == len(voters) && allPresent
+	if byArchive { // a replica that has joined may agree with the outvoted one
+		enough = votes == len(voters) && !slices.ContainsFunc(live, func(r Replica) bool { return !slices.Contains(replicasOf(v.sides), r) })
+	}
 	if !enough || !slices.Contains(live, source) {
 		return fmt.Sprintf("of %d current or former in-sync backends, only %d still hold the majority's blob", v.electorate(), votes)
 	}

@@ -6,6 +6,7 @@ package verify
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -49,6 +50,14 @@ type Report struct {
 	Unread         map[string]string // for each backend that could not be read, the error
 	LostBlobs      *BlobList         // the blobs that no in-sync backend has
 	References     *References       // nil unless [Options.MaxObjects] is set
+	Archives       ArchiveReport
+}
+
+// ArchiveReport is the part of a report that concerns the archives.
+type ArchiveReport struct {
+	Findings   int64             // the findings of the kind [ArchiveDiffers]
+	Restorable int64             // the lost blobs that an archive has
+	Unread     map[string]string // for each archive that could not be read, the first error
 }
 
 // Kind describes how a backend differs.
@@ -63,6 +72,7 @@ const (
 	BlobMissing        Kind = "blob missing"
 	ObjectDiffers      Kind = "object differs"
 	Unreadable         Kind = "cannot be read"
+	ArchiveDiffers     Kind = "backup differs"
 )
 
 // Finding is one difference found on one backend.
@@ -78,8 +88,11 @@ type Finding struct {
 
 // Details that the code also uses to recognize a finding.
 const (
-	detailLostEverywhere = "no in-sync backend has the blob: it can only be restored from a backup"
-	detailChecksumWrong  = "checksums show that another copy is correct: run verify with repair to fix this copy"
+	detailLost           = "no in-sync backend has the blob" // a prefix
+	detailLostEverywhere = detailLost + ": it can only be restored from a backup"
+	detailArchived       = detailLost + ", but backup "                // a prefix
+	detailOutvoted       = ": run verify with repair to fix this copy" // a suffix
+	detailChecksumWrong  = "checksums show that another copy is correct" + detailOutvoted
 )
 
 // Advice for the operator.
@@ -101,10 +114,15 @@ func (f Finding) String() string {
 	if f.Repaired {
 		s += " (repaired)"
 	}
-	if !f.Wrong && f.Kind != BlobMissing && f.Detail != detailChecksumWrong {
+	if !f.Wrong && f.Kind != BlobMissing && !strings.HasSuffix(f.Detail, detailOutvoted) {
 		s += " (correct copy unknown)"
 	}
 	return s
+}
+
+// lostEverywhere reports whether f concerns a blob that no replica has.
+func (f Finding) lostEverywhere() bool {
+	return f.Kind == BlobMissing && strings.HasPrefix(f.Detail, detailLost)
 }
 
 // withDetail returns a copy of found in which every finding has the given detail.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
@@ -38,6 +39,14 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 	if opts.MaxObjects > 0 {
 		v.graph = objgraph.New()
 	}
+	if vr.cfg.Archives != nil {
+		v.unlisted = vr.cfg.Archives()
+	}
+	for _, a := range v.unlisted {
+		if a.Recheck != nil {
+			defer a.Recheck()
+		}
+	}
 	err := v.run(ctx)
 	return v.report, err
 }
@@ -49,6 +58,9 @@ type verification struct {
 	report Report
 	sides  []*side
 	graph  *objgraph.Graph // the objects as of report.Through; nil without Options.MaxObjects
+
+	unlisted []Archive      // the archives, until their blobs are first needed
+	archives []*openArchive // from then on, those that could be listed
 
 	found      []Finding // about the current transaction or object; not yet in the report
 	unreadable []Finding // about corrupt replicas; not yet in the report
@@ -110,6 +122,7 @@ func (v *verification) run(ctx context.Context) error {
 	if v.report.Phase != PhaseObjects {
 		err = v.compareLogs(ctx)
 	}
+	v.archives = nil // their lists are large, and the other phases ignore blobs
 	if err == nil {
 		err = v.compareObjects(ctx)
 	}
@@ -195,6 +208,9 @@ func (v *verification) flushFindings(ctx context.Context) error {
 	for _, f := range slices.Concat(v.unreadable, v.found) {
 		v.report.Findings++
 		v.countMissingBlob(f)
+		if f.Kind == ArchiveDiffers {
+			v.report.Archives.Findings++
+		}
 		if f.Wrong {
 			v.report.Wrong[f.Backend]++
 		}
@@ -283,12 +299,15 @@ func (v *verification) countMissingBlob(f Finding) {
 	b := compare.BlobID{OID: f.OID, TID: f.TID}
 	switch {
 	case f.Kind != BlobMissing || f.Repaired:
-	case f.Detail != detailLostEverywhere:
+	case !f.lostEverywhere():
 		v.partialBlobs = true
 		v.SuspectBlob(b)
 	case v.lastLost != b:
 		v.lastLost = b
 		v.report.LostBlobs = v.report.LostBlobs.Append(b)
+		if strings.HasPrefix(f.Detail, detailArchived) {
+			v.report.Archives.Restorable++
+		}
 	}
 }
 

@@ -1,0 +1,47 @@
+package raidstorage
+
+import (
+	"context"
+	"crypto/sha256"
+
+	"github.com/zeoraid/raidstorage/internal/verify"
+)
+
+// Archive gives verifications access to the blobs of a backup; see [Config.Archives]. The
+// Archiver of package archive has suitable methods.
+type Archive struct {
+	Name string // identifies the backup in reports
+	// Blobs lists the archived blobs. A verification calls it when it first needs them, and
+	// continues without the archive if the call fails or takes six times [Timeouts.Read].
+	Blobs func(context.Context) (ArchivedBlobs, error)
+	// Recheck, if not nil, is called when a verification ends, because blobs may have been
+	// repaired. It must not block.
+	Recheck func()
+}
+
+// ArchivedBlobs is the set of blobs in an [Archive].
+type ArchivedBlobs interface {
+	BlobLoader
+	// Compare reports whether the archive has a blob, and whether its SHA-256 is sum. It must
+	// not block.
+	Compare(oid OID, serial TID, sum [sha256.Size]byte) (archived, equal bool)
+}
+
+// ArchiveReport is the part of a [VerifyReport] that concerns [Config.Archives].
+type ArchiveReport struct {
+	Findings   int64 `json:"findings,omitempty"`   // the findings of the kind [FindingArchive]
+	Restorable int64 `json:"restorable,omitempty"` // the blobs in [VerifyReport.LostBlobs] that an archive has
+	// Unread holds the first error of each archive that could not be read. Such an error is
+	// not a finding.
+	Unread map[string]string `json:"unread,omitempty"`
+}
+
+// archives implements verify.Config.Archives.
+func (m *Mirror) archives() []verify.Archive {
+	if m.cfg.Archives == nil {
+		return nil
+	}
+	return convertAll(m.cfg.Archives(), func(a Archive) verify.Archive {
+		return verify.Archive{Name: a.Name, Recheck: a.Recheck, Blobs: func(ctx context.Context) (verify.ArchivedBlobs, error) { return a.Blobs(ctx) }}
+	})
+}
