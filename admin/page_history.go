@@ -290,10 +290,10 @@ func (r *history) verdictFor(m Mirror) *Report {
 	return r.updateVerdict(m.Scrub.Last)
 }
 
-// foundDifferences reports whether the backends differ. Blobs that are missing on all backends do
-// not count: they are reported from the membership record.
+// foundDifferences reports whether the backends differ from each other or from a backup. Blobs that
+// are missing on all backends do not count: they are reported from the membership record.
 func (r *Report) foundDifferences() bool {
-	if r == nil || r.onlyLost() {
+	if r == nil || r.identical() && r.Archives.Findings == 0 {
 		return false
 	}
 	f := r.differences()

@@ -223,7 +223,9 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	if n := len(pageWarnings(m)); n > 0 {
 		caveats = append(caveats, fmt.Sprintf("there %s %s", are(n), plural(int64(n), "warning", "warnings")))
 	}
-	if vc.verdict.foundDifferences() {
+	if vc.verdict.foundDifferences() && vc.verdict.identical() {
+		caveats = append(caveats, "blobs differ from a backup")
+	} else if vc.verdict.foundDifferences() {
 		caveats = append(caveats, "the backends differ")
 	}
 	if len(caveats) > 0 && v.Tone == toneOK {

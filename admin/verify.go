@@ -50,6 +50,8 @@ type Report struct {
 	Unread map[string]string `json:"unread,omitempty"`
 	// References lists the dangling references, which are not findings. It is nil if they were not checked.
 	References *References `json:"references,omitempty"`
+	// Archives describes the use of the mirror's backups.
+	Archives raidstorage.ArchiveReport `json:"archives,omitzero"`
 }
 
 // Finding is one difference found on a backend, the JSON form of [raidstorage.Finding].
@@ -149,12 +151,42 @@ func (r *Report) verdict() string {
 	if r.Repaired > 0 {
 		text += fmt.Sprintf("; %d findings were repaired: check the disks", r.Repaired)
 	}
+	return text + r.unreadArchives()
+}
+
+// unreadArchives returns a clause for each backup that could not be read.
+func (r *Report) unreadArchives() (text string) {
+	for _, name := range slices.Sorted(maps.Keys(r.Archives.Unread)) {
+		text += fmt.Sprintf("; backup %s could not be read: %s", name, oneLine(r.Archives.Unread[name]))
+	}
 	return text
 }
 
-// onlyLost reports whether all findings are blobs that are missing on every backend.
-func (r *Report) onlyLost() bool {
-	return r.LostBlobs != nil && r.LostBlobs.Count*int64(len(r.Backends)) >= r.Findings
+// identical reports whether the backends are equal after the repairs: all other findings are blobs that are
+// missing on every backend, or that differ from a backup.
+func (r *Report) identical() bool {
+	left := r.Findings - r.Repaired - r.Archives.Findings
+	return left == 0 || r.LostBlobs != nil && r.LostBlobs.Count*int64(len(r.Backends)) >= left
+}
+
+// sharedDamage returns the failure of a verification whose backends are identical.
+func (r *Report) sharedDamage() *Failure {
+	var texts, hints []string
+	if lost := r.LostBlobs; lost != nil {
+		texts = append(texts, lost.Text)
+		if n := r.Archives.Restorable; n > 0 {
+			texts = append(texts, fmt.Sprintf("a backup has %d of %d", n, lost.Count))
+			hints = append(hints, "zeoraid verify -repair restores blobs from a backup to file backends")
+		} else {
+			hints = append(hints, "a backup may have the files: copy them to the same paths in the blob directory of every backend, then verify again")
+		}
+	}
+	if n := r.Archives.Findings; n > 0 {
+		texts = append(texts, fmt.Sprintf("their blobs differ from a backup: %d findings", n))
+		hints = append(hints, "restore the backup elsewhere and check which copy is intact; if it is the backup's, "+
+			"move the file out of every blob directory, then run: zeoraid verify -repair")
+	}
+	return &Failure{Kind: KindDifferent, Text: "the backends are identical, but " + strings.Join(texts, "; ") + r.unreadArchives(), Hint: strings.Join(hints, "; ")}
 }
 
 // differences returns a failure if the verification has left differences or was incomplete, and nil
@@ -170,8 +202,8 @@ func (r *Report) differences() *Failure {
 	if r.Findings == r.Repaired {
 		return nil
 	}
-	if r.onlyLost() {
-		return &Failure{Kind: KindDifferent, Text: "the backends are identical, but " + r.LostBlobs.Text, Hint: "a backup may have the files: copy them to the same paths in the blob directory of every backend, then verify again"}
+	if r.identical() {
+		return r.sharedDamage()
 	}
 	f := &Failure{Kind: KindDifferent, Text: fmt.Sprintf("the backends differ: %d findings", r.Findings)}
 	if r.Repaired > 0 {
@@ -184,6 +216,7 @@ func (r *Report) differences() *Failure {
 	if r.Kept != "" {
 		f.Text += "; the faulty backends were not degraded: " + r.Kept
 	}
+	f.Text += r.unreadArchives()
 	return f
 }
 
@@ -203,7 +236,7 @@ func reportOf(r raidstorage.VerifyReport) *Report {
 	report := &Report{
 		Verify: verifyOf(r.VerifyProgress), Started: r.Started, Ended: r.Ended, Backends: r.Backends, LeftOut: r.LeftOut,
 		Listed: []Finding{}, Wrong: r.Wrong, Degraded: r.Degraded, LostBlobs: lostBlobsOf(r.LostBlobs), Kept: oneLine(r.Kept),
-		References: referencesOf(r.References),
+		References: referencesOf(r.References), Archives: r.Archives,
 	}
 	size := 0
 	for _, f := range r.Listed {

@@ -132,6 +132,8 @@ func subjects(st raidstorage.Status, usage func(backend string) Room) (order []s
 		value, reason := last.Ended.Format(time.RFC3339Nano), fmt.Sprintf("backends differ: %d findings, %d repaired", last.Findings, last.Repaired)
 		if lost := last.LostBlobs; lost != nil && lost.Count*int64(len(last.Backends)) >= last.Findings {
 			value, reason = lost.String(), lost.String() // report once: all backends match, and there may be no remedy
+		} else if n := last.Archives.Findings; n == last.Findings {
+			reason = fmt.Sprintf("backends differ from a backup: %d findings", n)
 		}
 		add(subjectVerification, "", VerificationFound, value, reason)
 	}

@@ -114,6 +114,9 @@ func (d details) scrub(s *admin.Scrub) {
 		for _, name := range slices.Sorted(maps.Keys(r.Unread)) {
 			d.field("not compared", "%s: %s", name, r.Unread[name])
 		}
+		for _, name := range slices.Sorted(maps.Keys(r.Archives.Unread)) {
+			d.field("not compared", "backup %s: %s", name, r.Archives.Unread[name])
+		}
 		name := "found"
 		for _, f := range r.Listed[:min(len(r.Listed), historyShown)] {
 			d.field(name, "%s", findingText(f))
