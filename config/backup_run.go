@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -89,14 +90,21 @@ func newBackupRunners(backups []Backup) (all []*backupRunner, err error) {
 	return all, nil
 }
 
-// prepareBackups returns the pack limit for a mirror that is about to be opened.
-func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (func() (storage.TID, error), error) {
+// prepareBackups returns the backups of a mirror that is about to be opened.
+func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (*backupSet, error) {
 	runners, err := newBackupRunners(k.Backups)
 	if o.backups == nil {
 		o.backups = make(map[string]*backupSet)
 	}
 	o.backups[name] = &backupSet{logger: logger, runners: runners}
-	return o.backups[name].packLimit, err
+	return o.backups[name], err
+}
+
+// attach makes the mirror that cfg configures consult the backups. s may be nil.
+func (s *backupSet) attach(cfg *raidstorage.Config) {
+	if s != nil {
+		cfg.PackLimit, cfg.Archives = s.packLimit, s.archives
+	}
 }
 
 // startBackups starts the archivers of an open mirror. It does not wait for any archive.
@@ -233,6 +241,36 @@ func (s *backupSet) packLimit() (limit storage.TID, err error) {
 		}
 	}
 	return limit, err
+}
+
+// archives implements [raidstorage.Config.Archives]. It looks up each archiver when it is used, because
+// a scrub can begin before the archivers have started.
+func (s *backupSet) archives() (all []raidstorage.Archive) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range s.runners {
+		current := func() (*archive.Archiver, error) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			return r.archiver, cmp.Or(r.err, errors.New("the backup has not started"))
+		}
+		all = append(all, raidstorage.Archive{
+			Name: r.cfg.Name,
+			Blobs: func(ctx context.Context) (raidstorage.ArchivedBlobs, error) {
+				archiver, err := current()
+				if archiver == nil {
+					return nil, err
+				}
+				return archiver.Blobs(ctx)
+			},
+			Recheck: func() {
+				if archiver, _ := current(); archiver != nil {
+					archiver.Recheck()
+				}
+			},
+		})
+	}
+	return all
 }
 
 func (s *backupSet) status() (all []BackupStatus) {

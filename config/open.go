@@ -143,11 +143,11 @@ func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string) (func(con
 	if !ok {
 		return opener(v, nil, logger, temp)
 	}
-	packLimit, err := o.prepareBackups(v.Name, k, logger)
+	backups, err := o.prepareBackups(v.Name, k, logger)
 	if err != nil {
 		return nil, err
 	}
-	return k.opener(v.Name, logger, packLimit)
+	return k.opener(v.Name, logger, backups)
 }
 
 // Close closes all storages, monitors and backups in reverse order of opening, and returns their errors, joined.
@@ -187,13 +187,13 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 	return nil, &storage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
 }
 
-// opener returns a function that opens the mirror. packLimit may be nil.
-func (m *Mirror) opener(name string, logger *slog.Logger, packLimit func() (storage.TID, error)) (func(context.Context) (storage.Storage, error), error) {
+// opener returns a function that opens the mirror. backups may be nil.
+func (m *Mirror) opener(name string, logger *slog.Logger, backups *backupSet) (func(context.Context) (storage.Storage, error), error) {
 	cfg, err := m.config(name, logger)
 	if err != nil {
 		return nil, err
 	}
-	cfg.PackLimit = packLimit
+	backups.attach(&cfg)
 	return func(ctx context.Context) (storage.Storage, error) {
 		if err := m.makeStateDir(); err != nil {
 			return nil, fmt.Errorf("state-dir: %w", err)

@@ -57,12 +57,14 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 			return nil, errors.Join(&storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
 		}
 		cfg, err := c.termConfig(o, k, v.Name, term, logger.With("storage", v.Name))
+		var backups *backupSet
 		if err == nil {
-			cfg.PackLimit, err = o.prepareBackups(v.Name, k, logger.With("storage", v.Name))
+			backups, err = o.prepareBackups(v.Name, k, logger.With("storage", v.Name))
 		}
 		if err != nil {
 			return nil, errors.Join(err, o.Close())
 		}
+		backups.attach(&cfg)
 		m, err := raidstorage.Open(ctx, cfg)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("storage %s: %w", v.Name, err), o.Close())
