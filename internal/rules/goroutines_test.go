@@ -81,6 +81,7 @@ func starters() []string {
 		"config/log_writer.go Write",                                // waits itself, unless the log hangs
 		"config/state_dir_watch.go watchStateDir",                   // stateDirWatch.Close waits
 		"internal/usage/scan.go Scan",                               // waits itself
+		"internal/verify/archive.go listArchives",                   // waits itself
 		"monitor/monitor.go newMonitor",                             // Monitor.Close waits
 		"internal/loadgen/drive_linux.go drive",                     // waits itself
 		"internal/loadgen/drive_other.go drive",                     // waits itself
@@ -116,8 +117,9 @@ func starters() []string {
 // external programs.
 func bareStarters() []string {
 	return []string{
-		"cmd/zeoraid/confirm.go confirm", // it reads from the terminal
-		"archive/archiver.go Run",        // waits itself, unless a disk hangs
+		"cmd/zeoraid/confirm.go confirm",           // it reads from the terminal
+		"archive/archiver.go Run",                  // waits itself, unless a disk hangs
+		"internal/verify/archive.go archivePolicy", // deadline.Call waits, unless the archive hangs
 		"monitor/program.go await",
 		"monitor/disk.go query",
 		"storagetest/suite_lifecycle.go closeRules",
