@@ -12,7 +12,8 @@ import (
 type Archive struct {
 	Name string // identifies the backup in reports
 	// Blobs lists the archived blobs. A verification calls it when it first needs them, and
-	// continues without the archive if the call fails or takes six times [Timeouts.Read].
+	// continues without the archive if the call fails or takes six times [Timeouts.Read]. An
+	// Archiver may take longer while its store keeps responding.
 	Blobs func(context.Context) (ArchivedBlobs, error)
 	// Recheck, if not nil, is called when a verification ends, because blobs may have been
 	// repaired. It must not block.

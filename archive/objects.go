@@ -28,7 +28,8 @@ const (
 	largeRequest = 6
 )
 
-// timedStore cancels a call to a store that makes no progress.
+// timedStore cancels a call to a store that makes no progress. Reads also extend the deadline of a
+// caller that has one.
 type timedStore struct{ Store }
 
 func (s timedStore) Put(ctx context.Context, key string, body io.Reader, size int64) error {
@@ -50,6 +51,7 @@ func (s timedStore) Get(ctx context.Context, key string) (io.ReadCloser, error) 
 		return nil, timedOut(dog, err)
 	}
 	dog.Disarm()
+	deadline.ProgressOf(ctx).Report(0)
 	return readCloser{readerFunc(func(p []byte) (int, error) {
 		dog.Arm()
 		defer dog.Disarm()
@@ -62,9 +64,17 @@ func (s timedStore) Get(ctx context.Context, key string) (io.ReadCloser, error) 
 }
 
 func (s timedStore) List(ctx context.Context, prefix string) iter.Seq2[Object, error] {
-	return deadline.Iterate(ctx, deadline.Policy{Timeout: storeTimeout}, func(ctx context.Context) iter.Seq2[Object, error] {
+	objects := deadline.Iterate(ctx, deadline.Policy{Timeout: storeTimeout}, func(ctx context.Context) iter.Seq2[Object, error] {
 		return s.Store.List(ctx, prefix)
 	})
+	return func(yield func(Object, error) bool) {
+		progress := deadline.ProgressOf(ctx)
+		for o, err := range objects {
+			if progress.Report(0); !yield(o, err) {
+				return
+			}
+		}
+	}
 }
 
 func (s timedStore) Delete(ctx context.Context, key string) error {

@@ -81,10 +81,14 @@ func (s *session) maintainUntil(ctx context.Context) error {
 			}
 		}
 		s.upkeep.progress = false
+		recheck := s.recheck
+		if len(s.upkeep.differing) == 0 && s.Status().LostBlobs == 0 {
+			recheck = nil
+		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-s.recheck:
+		case <-recheck:
 			s.upkeep.audited = time.Time{}
 		case <-time.After(delay):
 		}

@@ -28,8 +28,8 @@ import (
 )
 
 const (
-	// archiveTimeoutFactor times the read timeout is how long an archive may take to list its
-	// blobs, or to deliver the next bytes.
+	// archiveTimeoutFactor times the read timeout is how long an archive may take to list
+	// more blobs, or to deliver the next bytes.
 	archiveTimeoutFactor = 6
 	// archiveGrace is how long a canceled call to an archive is waited for.
 	archiveGrace = time.Second
@@ -89,8 +89,10 @@ func (v *verification) archivesWith(ctx context.Context, b compare.BlobID) []*op
 func (v *verification) listArchives(ctx context.Context) {
 	lists, errs := make([]ArchivedBlobs, len(v.unlisted)), make([]error, len(v.unlisted))
 	var listing sync.WaitGroup
+	policy := archivePolicy(v.archiveTimeout())
+	policy.SinceProgress = true // millions of blobs take minutes
 	for i, a := range v.unlisted {
-		listing.Go(func() { lists[i], errs[i] = deadline.Call(ctx, archivePolicy(v.archiveTimeout()), a.Blobs) })
+		listing.Go(func() { lists[i], errs[i] = deadline.Call(ctx, policy, a.Blobs) })
 	}
 	listing.Wait()
 	for i, a := range v.unlisted {
