@@ -38,7 +38,7 @@ func (b *builder) backup(n *node) Backup {
 	}
 	s.require("url")
 	urlPos, hasURL := read(s, "url", &v.URL, b.l.parsePlainPath)
-	s.duration("interval", &v.Interval, parsePeriod, minBackupInterval, maxTimeout)
+	s.duration("interval", &v.Interval, parseInterval, minBackupInterval, maxTimeout)
 	s.duration("retention", &v.Retention, ParseRetention, 0, maxDuration)
 	backupS3(s, &v)
 	expire := true

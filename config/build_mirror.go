@@ -67,7 +67,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	s.integer("start-quorum", &v.StartQuorum, 1, high)
 	read(s, "read-policy", &v.ReadPolicy, parseReadPolicy)
 	s.boolean("auto-recover", &v.AutoRecover)
-	s.duration("spare-after", &v.SpareAfter, parsePeriod, minTimeout, maxSpareAfter)
+	s.duration("spare-after", &v.SpareAfter, parseInterval, minTimeout, maxSpareAfter)
 	catchUp(s, &v.CatchUp)
 	scrub(s, &v.Scrub)
 	b.timeouts(s, &v.Timeouts)

@@ -44,14 +44,15 @@ func TestDefaultsInTheManualAreAccepted(t *testing.T) {
 
 func TestMonthsAreNotReadAsMinutes(t *testing.T) {
 	t.Parallel()
-	for _, key := range []string{"retention", "pack-retention", "scrub-interval", "spare-after", "interval"} {
+	for _, key := range []string{"retention", "pack-retention", "scrub-interval"} {
 		for _, value := range []string{"120M", "120 M", "1_20M"} {
 			if err := loadKey(t, key+" "+value); err == nil || !strings.Contains(err.Error(), "write 120m or 120min for minutes, or 3600d") {
 				t.Errorf("%s %s: %v", key, value, err)
 			}
 		}
 	}
-	for _, line := range []string{"retention 120m", "retention 30D", "retention 2 weeks", "transaction-timeout 5M", "vote-timeout 5M", "scrub-rate 1.5 MiB/s"} {
+	for _, line := range []string{"retention 120m", "retention 30D", "retention 2 weeks", "transaction-timeout 5M", "vote-timeout 5M", "spare-after 10M", "interval 1M",
+		"scrub-rate 1.5 MiB/s"} {
 		if err := loadKey(t, line); err != nil {
 			t.Errorf("%s: %v", line, err)
 		}
