@@ -81,7 +81,7 @@ func (a *Archive) examine(ctx context.Context, h *history) (f *findings, err err
 			suspects[name] = blobUse{}
 		}
 	}
-	pieces, reach, gap := h.chain(b)
+	pieces, reach, _ := h.chain(b)
 	f.summary, err = a.newPoint(h, b, pieces, reach).summarize(ctx, func(tid storage.TID, ref blobRef) bool {
 		name, use := ref.name(), blobUse{ref, hexTID(tid)} // the latest use is the least likely to be packed
 		if blob := f.stored.find(name); blob.holds(ref) {
@@ -97,7 +97,7 @@ func (a *Archive) examine(ctx context.Context, h *history) (f *findings, err err
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return nil, err
 	}
-	f.damage = cmp.Or(b.failure(), gap, err)
+	f.damage = cmp.Or(h.damage(), err)
 	for name, use := range suspects { // they may have been replaced since
 		if blob := f.stored.find(name); blob != nil && use.Key != "" {
 			if err := a.checkBlob(ctx, use.blobRef); isDamage(err) {

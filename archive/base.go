@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -44,6 +45,14 @@ func (d *draft) note(m storage.Meta) {
 	if m.Status == storage.StatusPacked {
 		d.Horizon = max(d.Horizon, hexTID(m.TID))
 	}
+}
+
+// addPart adds a stored part to the manifest.
+func (d *draft) addPart(name string, c *contents) {
+	for i := range c.entries {
+		d.note(c.entries[i].meta())
+	}
+	d.Parts, d.Bytes = append(d.Parts, part{name, c.entries[len(c.entries)-1].TID}), d.Bytes+c.size
 }
 
 // writeBase copies the source's log up to the end of h, or completes an interrupted base, while the
@@ -134,10 +143,7 @@ func (s *session) resume(ctx context.Context, b *base, limit storage.TID) (*draf
 	}
 	d := &draft{manifest: manifest{Through: hexTID(b.through)}, prefix: b.prefix, limit: limit}
 	_, err := s.a.readAhead(ctx, parts, false, func(p piece, c *contents) bool {
-		for i := range c.entries {
-			d.note(c.entries[i].meta())
-		}
-		d.Parts, d.Bytes = append(d.Parts, part{strings.TrimPrefix(p.segment.Key, b.prefix), hexTID(p.through)}), d.Bytes+c.size
+		d.addPart(path.Base(p.segment.Key), c)
 		return true
 	})
 	if errors.Is(err, ErrDamaged) { // a part with the same contents would get the same key

@@ -192,11 +192,12 @@ func (a *Archive) documentsOf(h *history) []*document {
 	all := []*document{&a.header}
 	for _, r := range h.runs {
 		all = append(all, &r.document)
-		for _, b := range r.bases {
-			if !b.interrupted() {
-				all = append(all, &b.document)
-			}
-		}
+	}
+	for _, b := range h.bases {
+		all = append(all, &b.document)
+	}
+	if b := h.withoutManifest(); b != nil {
+		all = append(all, &b.document)
 	}
 	return all
 }

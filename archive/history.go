@@ -139,12 +139,29 @@ func (h *history) reach(b *base) storage.TID {
 
 // damage returns why the newest base does not restore the end of h, or nil.
 func (h *history) damage() error {
+	if b := h.withoutManifest(); b != nil {
+		return damaged(b.document.key, "it is missing or corrupt")
+	}
 	if len(h.bases) == 0 {
 		return nil
 	}
 	b := h.bases[len(h.bases)-1]
 	_, _, gap := h.chain(b)
 	return cmp.Or(b.failure(), gap)
+}
+
+// withoutManifest returns the newest base if it has lost its manifest and the copy, or nil. An older
+// one may be expiring.
+func (h *history) withoutManifest() (lost *base) {
+	for i, r := range h.runs {
+		for _, b := range r.bases {
+			if b.manifest == nil && !b.interrupted() && b.through <= h.limits[i] && !slices.ContainsFunc(h.bases, b.supersededBy) &&
+				(lost == nil || b.through > lost.through) {
+				lost = b
+			}
+		}
+	}
+	return lost
 }
 
 // resumable returns the interrupted base that is worth completing, or nil, and the last transaction
@@ -164,7 +181,7 @@ func (h *history) resumable() (best *base, limit storage.TID) {
 	return best, limit
 }
 
-// supersededBy reports whether the interrupted base b was abandoned before another was completed.
+// supersededBy reports whether another base was completed after the last write to b.
 func (b *base) supersededBy(complete *base) bool {
 	return complete.through > b.through || complete.completed.After(b.lastWrite())
 }

@@ -152,6 +152,15 @@ func (a *Archive) resolveIn(ctx context.Context, h *history, target Target) (*Po
 			}
 		}
 	}
+	if b, err := a.salvage(ctx, h, want); err != nil {
+		return nil, err
+	} else if b != nil {
+		if pieces, reach := h.route(b, 0, want, nil); reach >= want {
+			return a.pointAt(ctx, h, b, pieces, want, target, gap)
+		} else if reach >= b.through {
+			gap, reached = cmp.Or(gap, errors.New("a segment of the log is missing")), max(reach, reached)
+		}
+	}
 	if gap != nil {
 		return nil, unreachable(gap, reached)
 	}

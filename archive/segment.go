@@ -31,7 +31,7 @@ const (
 type segment struct {
 	Object
 	after   storage.TID // the transaction before the first one
-	through storage.TID // the last transaction
+	through storage.TID // the last transaction; 0 if it is unknown
 }
 
 // checksum returns the checksum in the segment's key.

@@ -44,7 +44,7 @@ func (a *Archive) readSegment(ctx context.Context, s segment, records bool) (*co
 			err = errors.New("checksum mismatch")
 		}
 	}
-	if err == nil && (len(c.entries) == 0 || c.entries[len(c.entries)-1].TID.tid() != s.through) {
+	if err == nil && (len(c.entries) == 0 || s.through != 0 && c.entries[len(c.entries)-1].TID.tid() != s.through) {
 		err = fmt.Errorf("it does not end with transaction %v", s.through)
 	}
 	if err != nil {
