@@ -41,3 +41,34 @@ func plain(record []byte, cut bool) ([]byte, error) {
 func Encoded(record []byte) bool {
 	return len(record) >= 2 && record[0] == '.' && record[1] >= 'a' && record[1] < 'z'
 }
+
+// MaxEncodedBlob exceeds the length of a blob's record after any usual wrapper has transformed it.
+// The pickles take about 30 bytes, to which encryption adds a nonce, padding and a tag.
+const MaxEncodedBlob = 256
+
+// MayBeEncodedBlob reports whether record is [Encoded], and short enough to be that of a blob.
+func MayBeEncodedBlob(record []byte) bool { return Encoded(record) && len(record) <= MaxEncodedBlob }
+
+// Opaque reports whether record does not show if it belongs to a blob, so that a negative result of
+// [IsBlob] means nothing. That applies to any data that does not start with a pickle, whether or not
+// a wrapper has marked it as [Encoded].
+func Opaque(record []byte) bool {
+	switch {
+	case len(record) == 0:
+		return false
+	case len(record) > 2 && record[0] == 0x80 && record[1] >= 2 && record[1] <= 5 && bytes.IndexByte([]byte("c(\x95"), record[2]) >= 0:
+		return false // PROTO, then GLOBAL, MARK or FRAME: nearly all records
+	case bytes.HasPrefix(record, []byte(compressed)):
+		if len(record) > MaxEncodedBlob {
+			return false
+		}
+		inner, err := Plain(record)
+		return err != nil || IsBlob(inner) || bytes.HasPrefix(inner, []byte(compressed)) || Opaque(inner)
+	}
+	var m machine
+	if m.init(record) != nil {
+		return true
+	}
+	v, err := m.run()
+	return err != nil || v.kind != kindGlobal && v.kind != kindTuple
+}
