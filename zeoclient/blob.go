@@ -26,7 +26,7 @@ type blobKey struct {
 // download is a blob transfer from the server, shared by all callers that want the same blob. The
 // reader writes the file.
 type download struct {
-	file     *tempdir.File // removed when users drops to 0
+	file     *tempdir.File // removed when users drops to 0; nil for a probe
 	users    int           // the callers, plus the connection until done; guarded by conn.mu
 	started  bool          // used only by the reader
 	stopped  bool          // used only by the reader
@@ -45,7 +45,7 @@ func (d *download) end(err error) {
 
 // release drops a reference. The caller holds conn.mu.
 func (d *download) release() {
-	if d.users--; d.users == 0 {
+	if d.users--; d.users == 0 && d.file != nil {
 		d.file.Discard()
 	}
 }
@@ -161,6 +161,14 @@ func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*down
 		file.WriteTimeout = min(file.WriteTimeout, silence/2)
 	}
 	c.mu.Lock()
+	for probe := c.downloads[key]; probe != nil && probe.file == nil; probe = c.downloads[key] {
+		c.mu.Unlock() // the messages of two transfers of one blob could not be told apart
+		if err := s.awaitProbe(ctx, c, probe); err != nil {
+			file.Discard()
+			return nil, err
+		}
+		c.mu.Lock()
+	}
 	if c.err != nil {
 		err := c.err
 		c.mu.Unlock()
@@ -176,15 +184,21 @@ func (s *Storage) joinDownload(ctx context.Context, c *conn, key blobKey) (*down
 	d := &download{file: file, users: 2, done: make(chan struct{})}
 	c.downloads[key] = d
 	c.mu.Unlock()
-	k := c.newCall(zeowire.SendBlob, nil)
-	k.persistent = true // the chunks will arrive even if every caller leaves
-	k.onReply = func(err error) { c.finishDownload(key, d, err) }
+	k := c.newDownloadCall(key, d)
 	if err := c.start(context.WithoutCancel(ctx), k, zeowire.OID(key.oid), zeowire.TID(key.serial)); err != nil {
 		c.finishDownload(key, d, err)
 	} else {
 		c.spawn(func() { c.watchDownload(d, k) })
 	}
 	return d, nil
+}
+
+// newDownloadCall returns the call whose reply completes d.
+func (c *conn) newDownloadCall(key blobKey, d *download) *call {
+	k := c.newCall(zeowire.SendBlob, nil)
+	k.persistent = true // the chunks will arrive even if every caller leaves
+	k.onReply = func(err error) { c.finishDownload(key, d, err) }
+	return k
 }
 
 // watchDownload fails the connection if the server goes silent during a download.
@@ -260,7 +274,7 @@ func (c *conn) receiveBlob(name string, args []zeowire.Value) error {
 		if !ok {
 			return violation("malformed blob chunk")
 		}
-		if d.writeErr == nil {
+		if c.blobChunks.Add(1); d.writeErr == nil && d.file != nil {
 			_, d.writeErr = d.file.Write(chunk)
 		}
 	}

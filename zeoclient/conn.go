@@ -73,7 +73,10 @@ type conn struct {
 	phantom      atomic.Uint64 // a reported last tid that is not in the log, or 0; see log_end.go
 	logEnd       atomic.Uint64 // the real end of the log; set before phantom
 
+	blobRecord atomic.Pointer[[]byte] // the encoded record for which a probe last found a blob
+
 	ids           atomic.Int64
+	blobChunks    atomic.Uint64 // counts the chunks of downloads
 	received      atomic.Uint64 // counts frames, and chunks of large frames
 	chunksWritten atomic.Uint64 // chunks of large writes that the socket has accepted
 	bytesQueued   atomic.Uint64

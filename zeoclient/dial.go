@@ -23,6 +23,7 @@ type serverInfo struct {
 	undo, records, blobs, iterate, delete bool
 	restore                               bool // it accepts explicit tids
 	readAhead                             bool
+	blobFlags                             bool // see [zeowire.BlobFlags]
 	python                                bool // it is the Python server; see recentTIDs and txn.begin
 }
 
@@ -194,7 +195,7 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 		}
 		info.objects, info.bytes = number("length"), number("size")
 		info.undo, info.records = yes("supportsUndo"), yes("supports_record_iternext")
-		info.readAhead = offersReadAhead(v)
+		info.readAhead, info.blobFlags = offersReadAhead(v), yes(zeowire.BlobFlags)
 		listed, _ := v.Get("interfaces")
 		items, _ := listed.Items()
 		for _, item := range items {

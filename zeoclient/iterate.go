@@ -5,6 +5,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -39,6 +40,8 @@ type pendingTxn struct {
 	id      int64 // the server's record iterator; valid if started
 	started bool
 	record  *future[*storage.Record] // the request in flight, or nil
+	held    *storage.Record          // the record after records, if only a probe can show whether it has a blob
+	probe   *download                // for held; nil until it is sent
 
 	records []storage.Record // records[0] is record number base
 	base    int
@@ -59,6 +62,9 @@ type iteration struct {
 	inFlight   int64         // record requests in flight
 	largest    int64         // decaying maximum of the record size
 	out        []queuedCall  // calls for the next flush
+	blobFlags  bool          // the server says which records have a blob
+	mayProbe   bool          // it does not, and the caller needs to know
+	probing    bool          // the caller has asked for records; some callers only read the metadata
 }
 
 // queuedCall is a call with its arguments.
@@ -103,6 +109,9 @@ func (f *future[T]) ready() bool {
 // concurrently, record by record, and buffers about 8 MiB of records. The
 // server's iterators are released if the caller stops early. Transaction.Size
 // is always 0.
+//
+// If a record is not a pickle, for example because a client has encrypted it, Iterate asks the
+// server whether it has a blob. A Python server answers by sending the blob.
 func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	return func(yield func(*storage.Transaction, error) bool) {
 		leave, c, err := s.enter(ctx)
@@ -119,6 +128,9 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 			return
 		}
 		it := &iteration{s: s, c: c}
+		if c.info.blobs && !loadhint.IgnoresBlobs(ctx) {
+			it.blobFlags, it.mayProbe = c.info.blobFlags, !c.info.blobFlags
+		}
 		defer it.release()
 		if err := it.begin(ctx, from, through); err != nil {
 			yield(nil, err)
@@ -160,7 +172,10 @@ func (it *iteration) begin(ctx context.Context, from, through storage.TID) error
 	if err := it.await(ctx, it.startScout.call); err != nil {
 		return err
 	}
-	return it.await(ctx, it.startMain.call)
+	if err := it.await(ctx, it.startMain.call); err != nil || !it.blobFlags {
+		return err
+	}
+	return it.c.send(ctx, asyncCall(zeowire.BlobFlags, zeowire.Int(it.startMain.value)))
 }
 
 func (it *iteration) run(ctx context.Context, yield func(*storage.Transaction, error) bool) {
@@ -215,6 +230,7 @@ func (it *iteration) first(ctx context.Context) (*pendingTxn, error) {
 // is valid.
 func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
+		it.probing = true
 		if p.base > 0 { // the first records have been dropped from the buffer
 			it.refetch(ctx, p.meta.TID, yield)
 			return
@@ -273,11 +289,16 @@ func (it *iteration) record(ctx context.Context, p *pendingTxn, i int) (*storage
 		if i-p.base < len(p.records) || p.ended {
 			continue
 		}
-		waitFor := p.start.call
-		if p.record != nil {
-			waitFor = p.record.call
+		var err error
+		switch {
+		case p.probe != nil:
+			err = it.s.awaitProbe(ctx, it.c, p.probe)
+		case p.record != nil:
+			err = it.await(ctx, p.record.call)
+		default:
+			err = it.await(ctx, p.start.call)
 		}
-		if err := it.await(ctx, waitFor); err != nil {
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -293,6 +314,9 @@ func (it *iteration) pump(ctx context.Context) error {
 			return err
 		}
 		it.requestRecord(p, i == 0)
+	}
+	if err := it.sendProbes(); err != nil {
+		return err
 	}
 	if it.scout == nil && !it.scoutEnded && len(it.window) < maxWindow {
 		it.scout = newFuture(it.c, zeowire.IteratorNext, decodeTxnHeader)
@@ -336,8 +360,14 @@ func (it *iteration) harvest(p *pendingTxn) error {
 		}
 		p.started, p.id = true, p.start.value
 	}
+	if p.probe != nil && p.probe.ready() {
+		if err := it.s.applyProbe(it.c, p.probe, p.held); err != nil {
+			return err
+		}
+		p.records, p.held, p.probe = append(p.records, *p.held), nil, nil
+	}
 	f := p.record
-	if f == nil || !f.ready() {
+	if f == nil || !f.ready() || p.held != nil {
 		return nil
 	}
 	p.record = nil
@@ -349,17 +379,41 @@ func (it *iteration) harvest(p *pendingTxn) error {
 		p.ended = true
 		return nil
 	}
-	r := *f.value
+	r := f.value
 	if r.TID != p.meta.TID {
 		return &ProtocolError{Server: it.c.server, Reason: "record belongs to a different transaction"}
 	}
-	r.OpenBlob = it.s.blobOf(r)
+	if it.s.attachBlob(it.c, r) && it.mayProbe {
+		p.held = r
+	} else {
+		p.records = append(p.records, *r)
+	}
 	size := int64(len(r.Data))
-	p.records = append(p.records, r)
 	p.bytes += size
 	it.buffered += size
 	it.largest = max(size, it.largest-it.largest/64)
 	return nil
+}
+
+// sendProbes probes the records that are held. Each probe shares its round trip with the request for
+// the next record. Likely blobs are not probed in advance, because the connection's other calls
+// would wait behind all their transfers.
+func (it *iteration) sendProbes() error {
+	var calls []queuedCall
+	for i, p := range it.window {
+		if p.held == nil || p.probe != nil || !it.probing {
+			continue
+		}
+		if i > 0 && it.c.resemblesBlob(p.held) {
+			continue
+		}
+		d, k, err := it.c.newProbe(p.held)
+		if err != nil {
+			return err
+		}
+		p.probe, calls = d, append(calls, k...)
+	}
+	return it.c.sendProbes(calls)
 }
 
 // requestRecord requests the next record of p if the buffer has space. The first transaction of the
@@ -385,21 +439,27 @@ func (it *iteration) flush(ctx context.Context) error {
 	if len(it.out) == 0 {
 		return nil
 	}
-	calls := make([]*call, len(it.out))
-	for i, r := range it.out {
+	fill, calls := it.c.batch(it.out)
+	err := it.c.send(ctx, fill, calls...)
+	it.out = it.out[:0]
+	return err
+}
+
+// batch returns the arguments with which send or post writes the queued calls at once.
+func (c *conn) batch(queued []queuedCall) (fill func(*zeowire.Writer) error, calls []*call) {
+	calls = make([]*call, len(queued))
+	for i, r := range queued {
 		calls[i] = r.call
-		r.call.received = it.c.received.Load()
+		r.call.received = c.received.Load()
 	}
-	err := it.c.send(ctx, func(w *zeowire.Writer) error {
-		for _, r := range it.out {
+	return func(w *zeowire.Writer) error {
+		for _, r := range queued {
 			if err := r.call.encode(w, r.args...); err != nil {
 				return err
 			}
 		}
 		return nil
-	}, calls...)
-	it.out = it.out[:0]
-	return err
+	}, calls
 }
 
 // await waits for k, and counts as a call in progress for Close.
@@ -408,6 +468,13 @@ func (it *iteration) await(ctx context.Context, k *call) error {
 	case <-k.done:
 		return it.c.mapError(k.name, k.err)
 	default:
+	}
+	for _, p := range it.window { // the reply may be behind a large blob, which must not time it out
+		if p.probe != nil {
+			if err := it.s.awaitProbe(ctx, it.c, p.probe); err != nil {
+				return err
+			}
+		}
 	}
 	if err := it.s.begin(ctx); err != nil {
 		return err
@@ -448,14 +515,17 @@ func decodeTxnHeader(v zeowire.Value) (txnHeader, error) {
 	return m, err
 }
 
-// decodeRecord decodes (oid, tid, data or None, data tid or None), or None at the end. It runs in
-// the reader.
+// decodeRecord decodes (oid, tid, data or None, data tid or None) with an optional blob flag,
+// or None at the end. It runs in the reader.
 func (it *iteration) decodeRecord(v zeowire.Value) (*storage.Record, error) {
 	if v.IsNone() {
 		return nil, nil
 	}
 	items, _ := v.Items()
-	if len(items) != 4 {
+	hasBlob := false
+	if it.blobFlags && len(items) == 5 {
+		hasBlob, _ = items[4].Bool()
+	} else if len(items) != 4 {
 		return nil, violation("expected a record")
 	}
 	r := &storage.Record{}
@@ -471,6 +541,9 @@ func (it *iteration) decodeRecord(v zeowire.Value) (*storage.Record, error) {
 		r.Data = it.c.retain(data)
 	} else {
 		r.DataTID = 0
+	}
+	if hasBlob && r.Data != nil {
+		r.OpenBlob = it.s.blobOpener(r)
 	}
 	return r, nil
 }

@@ -104,6 +104,17 @@ func TestPythonsLogHasNoErrors(t *testing.T) {
 	server.wantQuiet(t)
 }
 
+func TestPythonIsProbedForBlobsWithoutLoggingErrors(t *testing.T) {
+	t.Parallel()
+	server := startRunzeo(t, shortDir(t), 1, "")
+	s := open(t, server.options(t))
+	wantEncryptedBlobs(t, s)
+	if err := s.Close(); err != nil {
+		t.Error(err)
+	}
+	server.wantQuiet(t)
+}
+
 // readSome stops an iteration after a number of records.
 func readSome(t testing.TB, s *zeoclient.Storage, from, through storage.TID, stop int) {
 	t.Helper()

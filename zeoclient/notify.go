@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -195,7 +196,7 @@ func (s *Storage) deliverFromLog(ctx context.Context, next notification) {
 }
 
 func (s *Storage) deliverRange(ctx context.Context, through storage.TID) error {
-	for txn, err := range s.Iterate(ctx, s.notifier.lastDelivered()+1, through) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), s.notifier.lastDelivered()+1, through) {
 		if err != nil {
 			return err
 		}

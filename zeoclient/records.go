@@ -2,10 +2,10 @@ package zeoclient
 
 import (
 	"context"
-	"io"
 	"iter"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -84,6 +84,9 @@ func (s *Storage) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 			}
 			found := it.found
 			it.found = nil
+			if failed := it.attachBlobs(ctx, found); failed != nil {
+				found, err = nil, failed
+			}
 			if err == nil && more {
 				err = it.request(ctx) // overlaps with yielding these records
 			}
@@ -270,9 +273,19 @@ func (it *recordScan) add(r storage.Record) {
 	if r.Data == nil {
 		return
 	}
-	r.OpenBlob = it.s.blobOf(r)
 	it.largest = max(it.largest, len(r.Data))
 	it.found = append(it.found, r)
+}
+
+// attachBlobs sets OpenBlob for the records that have a blob.
+func (it *recordScan) attachBlobs(ctx context.Context, records []storage.Record) error {
+	var unknown []*storage.Record
+	for i := range records {
+		if r := &records[i]; it.s.attachBlob(it.c, r) && !loadhint.IgnoresBlobs(ctx) {
+			unknown = append(unknown, r)
+		}
+	}
+	return it.s.probeBlobs(ctx, it.c, unknown)
 }
 
 func (it *recordScan) await(ctx context.Context, k *call) error {
@@ -332,13 +345,4 @@ func (c *conn) decodeCurrent(v zeowire.Value) (r currentRecord, err error) {
 // RefersTo implements [storage.Referrer]. It does not contact the server.
 func (s *Storage) RefersTo(data []byte) ([]storage.OID, error) {
 	return pickleref.References(nil, data)
-}
-
-// blobOf returns the function that opens a record's blob, or nil if it has none.
-func (s *Storage) blobOf(r storage.Record) func(context.Context) (io.ReadCloser, error) {
-	if r.Data == nil || !s.capabilities().blobs || !pickleref.IsBlob(r.Data) {
-		return nil
-	}
-	oid, serial := r.OID, r.TID
-	return func(ctx context.Context) (io.ReadCloser, error) { return s.OpenBlob(ctx, oid, serial) }
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -92,7 +93,7 @@ func (s *Server) Conflicts(ctx context.Context, name string, limit int) Conflict
 			if e.OtherTID == 0 || ctx.Err() != nil {
 				continue
 			}
-			for txn, err := range st.storage.Iterate(ctx, e.OtherTID, e.OtherTID) {
+			for txn, err := range st.storage.Iterate(loadhint.IgnoreBlobs(ctx), e.OtherTID, e.OtherTID) {
 				if err == nil {
 					e.OtherUser, e.OtherDescription = truncated(txn.User), truncated(txn.Description)
 				}

@@ -200,6 +200,8 @@ func lookupRead(name string) (method, bool) {
 		return method{2, 2, (*conn).iteratorRecordStart}, true
 	case zeowire.IteratorRecordNext:
 		return method{1, 1, (*conn).iteratorRecordNext}, true
+	case zeowire.BlobFlags:
+		return method{1, 1, (*conn).flagBlobs}, true
 	case zeowire.IteratorGC:
 		return method{1, 1, (*conn).iteratorGC}, true
 	case zeowire.Pack:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -71,7 +72,7 @@ func (st *servedStorage) undoError(ctx context.Context, e *storage.UndoError) *z
 	if e.OID != 0 {
 		return undoError(e, true)
 	}
-	for txn, err := range st.storage.Iterate(ctx, e.TID, e.TID) {
+	for txn, err := range st.storage.Iterate(loadhint.IgnoreBlobs(ctx), e.TID, e.TID) {
 		if err != nil || txn.Status == storage.StatusPacked {
 			break
 		}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -114,7 +115,7 @@ func (q *invalidationQueue) refill(ctx context.Context, s storage.Storage, last 
 // read adds the transactions with from ≤ tid ≤ through, and reports whether they filled the
 // queue.
 func (q *invalidationQueue) read(ctx context.Context, s storage.Storage, from, through storage.TID) (full bool, err error) {
-	for txn, err := range s.Iterate(ctx, from, through) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), from, through) {
 		if err != nil {
 			return false, err
 		}
@@ -171,7 +172,7 @@ func (c *conn) invalidationsOfLog(tid, through storage.TID) (zeowire.Value, erro
 	seen := make(map[storage.OID]bool)
 	var oids []storage.OID
 	known := tid == 0
-	for txn, err := range c.store.storage.Iterate(c.ctx, tid, through) {
+	for txn, err := range c.store.storage.Iterate(loadhint.IgnoreBlobs(c.ctx), tid, through) {
 		if err != nil {
 			return zeowire.Value{}, err
 		}

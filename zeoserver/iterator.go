@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -71,6 +73,7 @@ func (it *iterators) add(i *iterator) (int64, error) {
 // iterator advances.
 type iterator struct {
 	records       bool
+	blobFlags     bool // see [zeowire.BlobFlags]
 	from, through storage.TID
 	last          storage.TID // the last transaction returned; valid if started
 	started       bool
@@ -115,7 +118,11 @@ func (c *conn) resume(i *iterator) {
 		if i.started {
 			from = i.last + 1
 		}
-		i.pull, i.stop = iter.Pull2(c.store.storage.Iterate(c.ctx, from, i.through))
+		ctx := c.ctx
+		if !i.records || !i.blobFlags {
+			ctx = loadhint.IgnoreBlobs(ctx)
+		}
+		i.pull, i.stop = iter.Pull2(c.store.storage.Iterate(ctx, from, i.through))
 	} else {
 		it.live = slices.DeleteFunc(it.live, func(other *iterator) bool { return other == i })
 	}
@@ -130,6 +137,20 @@ func (c *conn) iteratorStart(k call, args *arguments) error {
 	return c.slowLane.add(k.method, func() {
 		id, err := c.iterators.add(&iterator{from: from, through: through})
 		k.finish(zeowire.Int(id), err)
+	})
+}
+
+// flagBlobs implements [zeowire.BlobFlags]. It ignores an unknown id, on which the next call fails.
+func (c *conn) flagBlobs(k call, args *arguments) error {
+	id := args.int(0)
+	if args.err != nil {
+		return args.err
+	}
+	return c.slowLane.add(k.method, func() {
+		if it, ok := c.iterators.all[id]; ok {
+			it.blobFlags = true
+		}
+		k.finish(zeowire.None(), nil)
 	})
 }
 
@@ -186,7 +207,7 @@ func (c *conn) startRecords(id int64, tid storage.TID) (int64, error) {
 		return 0, zeowire.NewException(zeowire.ClassException,
 			zeowire.Text("Out-of-order request for record iterator for transaction "+tid.String()))
 	}
-	return c.iterators.add(&iterator{records: true, from: tid, through: tid})
+	return c.iterators.add(&iterator{records: true, blobFlags: it.blobFlags, from: tid, through: tid})
 }
 
 func (c *conn) iteratorRecordNext(k call, args *arguments) error {
@@ -213,6 +234,9 @@ func (c *conn) nextRecord(id int64) (zeowire.Value, error) {
 	}
 	if rec.DataTID != 0 {
 		dataTID = zeowire.TID(rec.DataTID)
+	}
+	if r.blobFlags && rec.OpenBlob != nil && !pickleref.IsBlob(rec.Data) {
+		return zeowire.Tuple(zeowire.OID(rec.OID), zeowire.TID(rec.TID), data, dataTID, zeowire.Bool(true)), nil
 	}
 	return zeowire.Tuple(zeowire.OID(rec.OID), zeowire.TID(rec.TID), data, dataTID), nil
 }
@@ -373,7 +397,7 @@ func (c *conn) newCursor(from storage.OID) (*recordCursor, error) {
 		return nil, err
 	}
 	cur := &recordCursor{created: c.srv.cfg.Clock(), last: c.store.publisher.lastTID()}
-	cur.pull, cur.stop = iter.Pull2(records.CurrentRecords(c.ctx, from))
+	cur.pull, cur.stop = iter.Pull2(records.CurrentRecords(loadhint.IgnoreBlobs(c.ctx), from))
 	rec, err, ok := cur.pull()
 	if err != nil || !ok {
 		cur.close()

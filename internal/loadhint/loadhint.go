@@ -12,6 +12,7 @@ type (
 	optionalKey struct{}
 	streamKey   struct{}
 	replicaKey  struct{}
+	noBlobsKey  struct{}
 )
 
 // Optional marks loads whose result the caller can do without. A storage should answer them from
@@ -22,6 +23,15 @@ func Optional(ctx context.Context) context.Context {
 
 // IsOptional reports whether ctx descends from [Optional].
 func IsOptional(ctx context.Context) bool { return ctx.Value(optionalKey{}) != nil }
+
+// IgnoreBlobs marks iterations whose caller does not use Record.OpenBlob. A storage may then leave
+// it nil where finding out whether a record has a blob is expensive.
+func IgnoreBlobs(ctx context.Context) context.Context {
+	return context.WithValue(ctx, noBlobsKey{}, true)
+}
+
+// IgnoresBlobs reports whether ctx descends from [IgnoreBlobs].
+func IgnoresBlobs(ctx context.Context) bool { return ctx.Value(noBlobsKey{}) != nil }
 
 // ErrWouldWait refuses an optional load. It is not a fault of the storage.
 const ErrWouldWait = refusal("optional load: the record is not in memory")

@@ -67,3 +67,8 @@ func methodName(name []byte) string {
 	}
 	return string(name)
 }
+
+// BlobFlags is a method of package zeoserver, which offers it under the same key in the reply to
+// get_info. Its argument is the id of a transaction iterator. Records of that iterator then have True
+// as a fifth item if they have a blob that their class does not show.
+const BlobFlags = "raidstorage_blob_flags"
