@@ -172,10 +172,15 @@ func (s *Storage) attachBlob(ctx context.Context, rec *storage.Record, known *bl
 	path := s.blobs.file(oid, tid)
 	if !isBlob {
 		if err := s.findBlobFile(ctx, path); err != nil {
+			if isMissing(err) && pickleref.MayBeEncodedBlob(rec.Data) {
+				err = s.findBlobFile(ctx, filepath.Dir(path)) // see needsBlob
+			}
 			if isMissing(err) {
 				return nil
 			}
-			return s.ioError("stat blob", err)
+			if err != nil {
+				return s.ioError("stat blob", err)
+			}
 		}
 	}
 	rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
@@ -186,6 +191,16 @@ func (s *Storage) attachBlob(ctx context.Context, rec *storage.Record, known *bl
 		return s.openBlobFile(ctx, path, oid, tid)
 	}
 	return nil
+}
+
+// needsBlob reports whether a record must have a blob file at path. An encoded record hides its
+// class, but only an object that is a blob has a directory.
+func needsBlob(data []byte, path string) bool {
+	if !pickleref.MayBeEncodedBlob(data) {
+		return pickleref.IsBlob(data)
+	}
+	_, err := os.Stat(filepath.Dir(path))
+	return err == nil
 }
 
 // blobFilter saves a log reader most lookups of files that do not exist. For each range of 256

@@ -118,7 +118,7 @@ func (p *pending) checkNotBlob(undone storage.TID, state objectState) error {
 	}
 	v := p.t.s.committerView(p.pos)
 	data, err := v.bytesAt(state.recordHeader)
-	if err == nil && pickleref.IsBlob(data) {
+	if err == nil && needsBlob(data, p.t.s.blobs.file(state.oid, state.tid)) {
 		return &storage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
 	}
 	return err
@@ -158,14 +158,14 @@ func (p *pending) removeOrphan(ctx context.Context, r *pendingRecord) error {
 	return nil
 }
 
-// isBlob reports whether the record is of the blob class.
+// isBlob reports whether the record is of the blob class, or is encoded and may be.
 func (p *pending) isBlob(ctx context.Context, r *pendingRecord) (bool, error) {
 	if r.size > maxBlobRecord {
 		return false, nil
 	}
 	if r.back == 0 {
 		data, err := p.t.bytes(r.body)
-		return err == nil && pickleref.IsBlob(data), err
+		return err == nil && (pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data)), err
 	}
 	state, err := p.t.s.stateAt(ctx, r.oid, r.back, p.pos)
 	if err != nil || state.source.size > maxBlobRecord {
@@ -173,5 +173,5 @@ func (p *pending) isBlob(ctx context.Context, r *pendingRecord) (bool, error) {
 	}
 	v := p.t.s.committerView(p.pos)
 	data, err := v.bytesAt(state.source)
-	return err == nil && pickleref.IsBlob(data), err
+	return err == nil && (pickleref.IsBlob(data) || pickleref.MayBeEncodedBlob(data)), err
 }

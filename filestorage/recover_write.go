@@ -383,7 +383,11 @@ func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
 	if err := s.load(source, source.size); err != nil {
 		return false, err
 	}
-	return pickleref.IsBlob(s.data), nil
+	if !pickleref.MayBeEncodedBlob(s.data) {
+		return pickleref.IsBlob(s.data), nil
+	}
+	path := s.blobs.file(it.oid, it.tid)
+	return path != "" && needsBlob(s.data, path), nil
 }
 
 // linkBlobs links the blobs of a completed transaction into the new directory.
