@@ -304,7 +304,7 @@ func (s *session) spool(ctx context.Context, txn *Transaction, room int64) (*spo
 	one.weight = logcopy.MetaWeight(txn.Meta)
 	for rec, err := range txn.Records {
 		if err == nil {
-			err = one.add(ctx, s.anyBlob(rec, nil))
+			err = one.add(ctx, s.anyBlob(ctx, rec, nil))
 		}
 		if err != nil {
 			one.log.release()

@@ -10,7 +10,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/verify"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Real sites have blobs whose files are lost: a disk was full, or a directory was not copied with
@@ -58,8 +60,16 @@ func publicLostBlobs(l *verify.BlobList) *LostBlobs {
 
 // anyBlob returns r, a record of s, with a blob that is opened on another backend if s lacks it. If
 // no backend has it, opening calls lost, unless that is nil, and returns a *NotFoundError.
-func (s *session) anyBlob(r Record, lost func()) Record {
+func (s *session) anyBlob(ctx context.Context, r Record, lost func()) Record {
 	open := r.OpenBlob
+	if class := s.m.hiddenBlobs.Class(r.Data); class != nil && !loadhint.IgnoresBlobs(ctx) {
+		if open == nil && s.othersHaveBlob(ctx, r, class) {
+			open = func(context.Context) (io.ReadCloser, error) { return nil, &NotFoundError{OID: r.OID, Serial: r.TID} }
+		}
+		if open != nil {
+			class.Found()
+		}
+	}
 	if open == nil {
 		return r
 	}
@@ -81,6 +91,21 @@ func (s *session) anyBlob(r Record, lost func()) Record {
 		return nil, err
 	}
 	return r
+}
+
+// othersHaveBlob reports whether another backend has a blob for r, a short encoded record. If s has
+// lost that blob, nothing in r shows it. A backend that fails is ignored, because s is in sync.
+func (s *session) othersHaveBlob(ctx context.Context, r Record, class *compare.LengthClass) bool {
+	for _, o := range s.m.view.Load().sessions {
+		if o == s || o.remote != nil && !class.WorthARoundTrip() {
+			continue
+		}
+		if blob, err := (storage.Forwarder{Inner: o.storage}).OpenBlob(ctx, r.OID, r.TID); err == nil {
+			_ = blob.Close() // it was not read
+			return true
+		}
+	}
+	return false
 }
 
 // blobElsewhere opens a blob on any session of v other than s, which may be nil. If it returns no

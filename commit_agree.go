@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
@@ -296,7 +297,7 @@ func (b *ballot) oidsOf(ctx context.Context, sessions []*session) []OID {
 
 // oidsAt lists the objects of transaction tid.
 func oidsAt(ctx context.Context, s Storage, tid TID) (oids []OID, err error) {
-	for txn, err := range s.Iterate(ctx, tid, tid) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 		if err != nil {
 			return nil, err
 		}
@@ -398,7 +399,7 @@ func (m *Mirror) damagedAt(ctx context.Context, oid OID, last TID, sessions []*s
 
 // lastLogged returns the last record of oid in the log between from and through.
 func lastLogged(ctx context.Context, s Storage, oid OID, from, through TID) (tid TID, data []byte, err error) {
-	for txn, err := range s.Iterate(ctx, max(from, 1), through) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), max(from, 1), through) {
 		if err != nil {
 			return 0, nil, err
 		}

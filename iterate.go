@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 )
 
 // Iterate implements [Storage]. It yields transactions up to the last acknowledged one. If a
@@ -119,7 +120,7 @@ func (m *Mirror) records(ctx context.Context, v *view, s *session, txn *Transact
 		defer func() { *spare = done }()
 		for r, err := range txn.Records {
 			if err == nil {
-				if !yield(s.anyBlob(r, nil), nil) {
+				if !yield(s.anyBlob(ctx, r, nil), nil) {
 					return
 				}
 				done = append(done, r.OID)
@@ -277,7 +278,7 @@ type unacknowledged struct {
 // look examines new transactions, and adds their oids that are at least from.
 func (u *unacknowledged) look(ctx context.Context, s *session, from OID) error {
 	known := len(u.oids)
-	for txn, err := range s.timed.Iterate(ctx, u.seen+1, MaxTID) {
+	for txn, err := range s.timed.Iterate(loadhint.IgnoreBlobs(ctx), u.seen+1, MaxTID) {
 		if err != nil {
 			return &iterationError{s, err}
 		}
@@ -361,7 +362,7 @@ func verifiedRecords(ctx context.Context, v *view, s *session, txn *Transaction)
 					return err
 				}
 				if i++; i > done {
-					if done++; !yield(s.anyBlob(r, nil), nil) {
+					if done++; !yield(s.anyBlob(ctx, r, nil), nil) {
 						break
 					}
 				}

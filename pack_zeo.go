@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
@@ -97,7 +98,7 @@ func (p *packRun) anchor(ctx context.Context) (*view, TID) {
 
 // writesRoot reports whether transaction tid contains a revision of the root object.
 func writesRoot(ctx context.Context, s Storage, tid TID) (bool, error) {
-	for txn, err := range s.Iterate(ctx, tid, tid) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 		if err != nil {
 			return false, err
 		}

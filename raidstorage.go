@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/multi"
@@ -67,6 +68,7 @@ type Mirror struct {
 
 	verifier      *verify.Verifier
 	blobWarningMu sync.Mutex // orders the updates of WarningBlobsMissing
+	hiddenBlobs   compare.HiddenBlobs
 
 	joined chan struct{} // signals that a backend has joined; capacity 1
 	ended  chan struct{} // closed when Close has completed

@@ -187,7 +187,7 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 				sourceErr = &iterationError{source, err}
 			}
 			size += int64(len(rec.Data))
-			if !yield(source.anyBlob(rec, func() { lost.Append(compare.BlobID{OID: rec.OID, TID: rec.TID}) }), err) {
+			if !yield(source.anyBlob(ctx, rec, func() { lost.Append(compare.BlobID{OID: rec.OID, TID: rec.TID}) }), err) {
 				return
 			}
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/multi"
 )
@@ -254,7 +255,7 @@ func (s *session) invalidationsThrough(ctx context.Context, last TID) ([]Invalid
 		return nil, nil // there are no subscribers during startup
 	}
 	return onWorker(ctx, s.m, "read", s, func(ctx context.Context) (fresh []Invalidation, err error) {
-		for txn, err := range s.timed.Iterate(ctx, old+1, last) {
+		for txn, err := range s.timed.Iterate(loadhint.IgnoreBlobs(ctx), old+1, last) {
 			if err != nil {
 				return nil, err
 			}

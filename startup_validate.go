@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
 
@@ -83,7 +84,7 @@ func landmarkAt(ctx context.Context, s Storage, tid TID) (*Landmark, error) {
 	if tid == 0 {
 		return nil, nil
 	}
-	for txn, err := range s.Iterate(ctx, tid, tid) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 		if err != nil {
 			return nil, err
 		}

@@ -10,6 +10,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,6 +37,7 @@ type Summary struct {
 	Blobs   map[storage.OID]BlobRecord // for the records whose digest covers a blob
 
 	lostBlobs []storage.OID
+	encoded   []storage.OID // the records that have no blob here, and would not show that it is lost
 }
 
 // BlobRecord holds the separate digests of a record and its blob.
@@ -79,6 +82,9 @@ func Summarize(ctx context.Context, txn *storage.Transaction) (Summary, error) {
 func (s *Summary) add(ctx context.Context, r storage.Record) error {
 	s.Records[r.OID] = DataDigest(r.Data)
 	if r.OpenBlob == nil {
+		if pickleref.MayBeEncodedBlob(r.Data) {
+			s.encoded = append(s.encoded, r.OID)
+		}
 		return nil
 	}
 	blob, err := blobDigest(ctx, r)
@@ -142,7 +148,7 @@ func DigestAt(ctx context.Context, s storage.Storage, tid storage.TID) (d Digest
 	if tid == 0 {
 		return Digest{}, true, nil
 	}
-	for txn, err := range s.Iterate(ctx, tid, tid) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 		if err != nil {
 			return Digest{}, false, err
 		}

@@ -120,6 +120,11 @@ func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err
 				for _, oid := range t.lostBlobs { // a third replica may have it even if the source does not
 					fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})
 				}
+				for _, oid := range t.encoded {
+					if _, hasBlob := s.dataOnly[oid]; hasBlob {
+						fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})
+					}
+				}
 			}
 		case inTarget && t.TID <= f.known:
 			if matches, err = f.source.mayHaveRemoved(ctx, t); matches {

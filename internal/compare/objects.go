@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -148,7 +149,9 @@ func (w *currentWalk) run(ctx context.Context, from storage.OID, visit func(stor
 		if err != nil {
 			return err
 		}
-		open := func(ctx context.Context) iter.Seq2[storage.Record, error] { return iterator.CurrentRecords(ctx, from) }
+		open := func(ctx context.Context) iter.Seq2[storage.Record, error] {
+			return iterator.CurrentRecords(loadhint.IgnoreBlobs(ctx), from)
+		}
 		var stop func()
 		s.next, stop = iter.Pull2(deadline.Iterate(ctx, deadline.ReadPolicy(w.env.ReadTimeout(), nil), open))
 		defer w.step(s, stop)

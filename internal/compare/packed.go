@@ -9,6 +9,7 @@ package compare
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -85,7 +86,7 @@ func SameAt(ctx context.Context, a, b storage.Storage, tid storage.TID) (bool, e
 	}
 	var sums [2]Summary
 	for i, s := range []storage.Storage{a, b} {
-		for txn, err := range s.Iterate(ctx, tid, tid) {
+		for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 			if err == nil {
 				sums[i], err = Summarize(ctx, WithoutBlobs(txn))
 			}

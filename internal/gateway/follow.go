@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/relay"
@@ -211,7 +212,7 @@ func (s *servedStorage) readGap(ctx context.Context, own storage.Storage, seen, 
 	defer cancel()
 	broken := &gapError{storage: s.name, last: seen}
 	found := seen == 0
-	for txn, err := range own.Iterate(ctx, seen, last) {
+	for txn, err := range own.Iterate(loadhint.IgnoreBlobs(ctx), seen, last) {
 		switch {
 		case err != nil:
 			return nil, errors.Join(broken, err)

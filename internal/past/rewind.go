@@ -22,6 +22,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -90,6 +91,7 @@ type rewinder struct {
 type object struct {
 	serial  storage.TID // as of Report.From
 	settled bool        // it is staged, or is not to be restored whatever is committed later
+	blob    bool        // a later revision has a blob, which an encoded record does not show
 }
 
 var errNothingToRewind = errors.New("nothing to rewind")
@@ -160,20 +162,20 @@ func (r *rewinder) catchUp(ctx context.Context) (int, error) {
 			if err != nil {
 				return 0, fmt.Errorf("read transaction %v: %w", txn.TID, err)
 			}
-			settled := r.objects[record.OID].settled
-			r.objects[record.OID] = object{txn.TID, settled}
-			if !settled {
+			o := r.objects[record.OID]
+			o.serial, o.blob = txn.TID, o.blob || record.OpenBlob != nil
+			if r.objects[record.OID] = o; !o.settled {
 				pending[record.OID] = true
 			}
 		}
 	}
 	r.report.From = last
 	for _, oid := range slices.Sorted(maps.Keys(pending)) {
-		settled, err := r.restore(ctx, oid)
-		if err != nil {
+		o := r.objects[oid]
+		if o.settled, err = r.restore(ctx, oid); err != nil {
 			return 0, fmt.Errorf("object %v: %w", oid, err)
 		}
-		r.objects[oid] = object{r.objects[oid].serial, settled}
+		r.objects[oid] = o
 	}
 	return len(pending), nil
 }
@@ -196,7 +198,7 @@ func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, 
 		return true, r.stage(ctx, oid, old.Data, blob)
 	case !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported):
 		return false, err
-	case isNotFound(err) && isBlobRecord(old.Data):
+	case isNotFound(err) && (isBlobRecord(old.Data) || r.objects[oid].blob && pickleref.Encoded(old.Data)):
 		r.report.MissingBlobs++
 		if !r.opts.DryRun && !r.opts.AllowMissingBlobs {
 			return false, fmt.Errorf("%w (transaction %v)", ErrMissingBlob, old.Serial)

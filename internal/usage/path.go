@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -107,7 +108,7 @@ func FindPath(ctx context.Context, s storage.Storage, target storage.OID, opts O
 // readLog sets every record of s in graph.
 func (p *pacer) readLog(ctx context.Context, s storage.Storage, through storage.TID, graph *objgraph.Graph) error {
 	p.progress.Phase = PhaseLog
-	for txn, err := range s.Iterate(ctx, 0, through) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), 0, through) {
 		if err != nil {
 			return err
 		}

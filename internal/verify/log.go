@@ -75,6 +75,7 @@ func (v *verification) compareTransaction(ctx context.Context, tid storage.TID) 
 		return err
 	}
 	sides := v.active()
+	inferMissingBlobs(sides, tid)
 	first := slices.IndexFunc(sides, func(x *side) bool { return x.at(tid) })
 	if first < 0 || !slices.ContainsFunc(sides, func(x *side) bool {
 		return !x.at(tid) || x.txn.Digest != sides[first].txn.Digest || len(x.missingBlob) > 0

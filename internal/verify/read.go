@@ -8,11 +8,13 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -95,10 +97,11 @@ func (v *verification) reread(ctx context.Context, x *side) {
 // x.missingBlob, and reads blobs only if they are to be compared.
 func (v *verification) openLog(ctx context.Context, x *side, from, through storage.TID) *compare.Cursor {
 	return compare.NewCursor(ctx, x.Timed().Iterate(ctx, from, through), func(txn *storage.Transaction) *storage.Transaction {
-		x.missingBlob = nil
+		x.missingBlob, x.encoded = nil, nil
 		out := *txn
 		out.Records = func(yield func(storage.Record, error) bool) {
 			for r, err := range txn.Records {
+				x.noteEncoded(r)
 				switch {
 				case r.OpenBlob == nil:
 				case v.opts.Blobs:
@@ -148,6 +151,31 @@ func (x *side) setMissingBlob(oid storage.OID) {
 		x.missingBlob = make(map[storage.OID]bool)
 	}
 	x.missingBlob[oid] = true
+}
+
+func (x *side) noteEncoded(r storage.Record) {
+	if !pickleref.MayBeEncodedBlob(r.Data) {
+		return
+	}
+	if x.encoded == nil {
+		x.encoded = make(map[storage.OID]bool)
+	}
+	x.encoded[r.OID] = r.OpenBlob != nil
+}
+
+// inferMissingBlobs marks the blobs of transaction tid that a side lacks without knowing it. An
+// encoded record does not show that it needs a blob, but another side has one for it.
+func inferMissingBlobs(sides []*side, tid storage.TID) {
+	for _, x := range sides {
+		if !x.at(tid) {
+			continue
+		}
+		for oid, hasBlob := range x.encoded {
+			if !hasBlob && slices.ContainsFunc(sides, func(o *side) bool { return o.at(tid) && o.encoded[oid] }) {
+				x.setMissingBlob(oid)
+			}
+		}
+	}
 }
 
 // blobOpener wraps r.OpenBlob. A missing blob is recorded and reads as empty, so that the iteration

@@ -96,6 +96,7 @@ type side struct {
 	txn         compare.Summary // the transaction at the cursor, if more is set
 	more        bool
 	missingBlob map[storage.OID]bool // the records of txn whose blob file is missing
+	encoded     map[storage.OID]bool // the records of txn that may hide a blob, and whether they have one here
 }
 
 // at reports whether the side's cursor is at transaction tid.

@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -36,7 +37,7 @@ func Search(ctx context.Context, s storage.Storage, f Filter) iter.Seq2[Entry, e
 			}
 			return
 		}
-		for txn, err := range s.Iterate(ctx, f.Since, f.Until) {
+		for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), f.Since, f.Until) {
 			if err != nil {
 				yield(Entry{}, err)
 				return

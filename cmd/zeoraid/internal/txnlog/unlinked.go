@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -66,7 +67,7 @@ func Unlinked(ctx context.Context, s storage.Storage, tid storage.TID) ([]Link, 
 // referencesWritten returns the references of each object that transaction tid wrote.
 func referencesWritten(ctx context.Context, s storage.Storage, tid storage.TID) (map[storage.OID]map[storage.OID]bool, error) {
 	written := make(map[storage.OID]map[storage.OID]bool)
-	for txn, err := range s.Iterate(ctx, tid, tid) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 		if err != nil {
 			return nil, err
 		}
@@ -124,7 +125,7 @@ func loadAll[V any](ctx context.Context, s storage.Storage, oids map[storage.OID
 // scanAll is loadAll for an archive, which has no index: it reads the log once.
 func scanAll[V any](ctx context.Context, s storage.Storage, oids map[storage.OID]V, before storage.TID, visit func(storage.OID, []byte) error) error {
 	latest := make(map[storage.OID][]byte)
-	for txn, err := range s.Iterate(ctx, 0, before-1) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), 0, before-1) {
 		if err != nil {
 			return err
 		}
