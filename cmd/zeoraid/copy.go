@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-const copyExitHelp = "Exit status: 0 complete, 1 complete except for missing blobs, 2 the copy differs from the\n" +
+const copyExitHelp = "Exit status: 0 complete, 1 blobs are or may be missing, 2 the copy differs from the\n" +
 	"source, 3 refused, failed or interrupted."
 
 // copyFlags are the flags that copy and restore share.
@@ -125,11 +125,12 @@ type jsonCopyTotals struct {
 	Transactions int64 `json:"transactions"`
 	Blobs        int64 `json:"blobs"`
 	MissingBlobs int64 `json:"missing_blobs"`
+	BlobsUnknown bool  `json:"blobs_unknown,omitempty"`
 	Bytes        int64 `json:"bytes"`
 }
 
 func newJSONCopy(kind string, r transfer.Result) jsonCopy {
-	return jsonCopy{Type: kind, TID: r.Last.String(), jsonCopyTotals: &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.Bytes}}
+	return jsonCopy{Type: kind, TID: r.Last.String(), jsonCopyTotals: &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.BlobsUnknown, r.Bytes}}
 }
 
 // runCopy runs the job, reports on it and returns the exit status.
@@ -159,7 +160,7 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	r, err := transfer.Run(ctx, job)
 	line := newJSONCopy("report", r)
 	if err == nil {
-		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 {
+		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 || r.BlobDirOmitted {
 			return exitRecovering
 		}
 		return exitClean
@@ -185,6 +186,9 @@ func describeCopy(job transfer.Job, r transfer.Result) string {
 	}
 	if r.MissingBlobs > 0 {
 		end += "; " + plural(r.MissingBlobs, "blob is", "blobs are") + " missing"
+	}
+	if r.BlobsUnknown {
+		end += "; it cannot be determined whether it has all blobs"
 	}
 	if r.Transactions == 0 {
 		return fmt.Sprintf("%v is up to date; %s", job.Dest, end)

@@ -124,6 +124,8 @@ func (c *copier) guardBlobs(txn *storage.Transaction, done *int64) *storage.Tran
 				err = c.errDestWithoutBlobs()
 			case rec.OpenBlob != nil:
 				rec.OpenBlob = c.guardBlob(rec)
+			case pickleref.Encoded(rec.Data):
+				c.warnEncoded()
 			case !pickleref.IsBlob(rec.Data):
 			case c.Source.Kind == location.Archive: // it was already lost when it was archived
 				c.reportMissing(rec)
@@ -136,6 +138,24 @@ func (c *copier) guardBlobs(txn *storage.Transaction, done *int64) *storage.Tran
 		}
 	}
 	return &out
+}
+
+// warnEncoded warns, once, that the copy may lack blobs because the records do not show which of
+// them need one.
+func (c *copier) warnEncoded() {
+	if c.result.BlobsUnknown {
+		return
+	}
+	c.result.BlobsUnknown = true
+	consequence := "the copy lacks, without notice, any blob that the source itself lacks"
+	if c.Source.Kind != location.Archive && !hasBlobs(c.source) {
+		consequence = "no blobs are copied, because it has no blob directory; if it should have one, " + c.sourceBlobDirHint() + " and start a new copy"
+		if c.Source.Kind == location.File && !c.AllowMissingBlobs { // a server without one accepts no blobs
+			c.result.BlobDirOmitted = true
+			consequence += "; otherwise add -allow-missing-blobs"
+		}
+	}
+	c.Warn(fmt.Sprintf("%v has encrypted or encoded records, which do not show whether they need a blob: %s", c.Source, consequence))
 }
 
 func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadCloser, error) {

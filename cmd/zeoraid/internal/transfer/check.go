@@ -284,11 +284,14 @@ func firstBlobRecord(ctx context.Context, s storage.Storage, after, through stor
 }
 
 func (c *copier) errSourceWithoutBlobs(rec storage.Record) error {
-	hint := "specify it with -blob-dir"
+	return location.Refuse(c.sourceBlobDirHint(), "%v has blobs, such as object %v, but no blob directory", c.Source, rec.OID)
+}
+
+func (c *copier) sourceBlobDirHint() string {
 	if c.Source.Kind == location.Server {
-		hint = "set blob-dir in the server's configuration"
+		return "set blob-dir in the server's configuration"
 	}
-	return location.Refuse(hint, "%v has blobs, such as object %v, but no blob directory", c.Source, rec.OID)
+	return "specify it with -blob-dir"
 }
 
 func (c *copier) errDestWithoutBlobs() error {

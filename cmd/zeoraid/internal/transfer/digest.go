@@ -64,8 +64,8 @@ func (d *digest) observe(txn *storage.Transaction) *storage.Transaction {
 
 func (d *digest) observeRecord(rec storage.Record) storage.Record {
 	sum := recordSum{data: maphash.Comparable(d.seed, [3]uint64{uint64(rec.TID), uint64(rec.OID), maphash.Bytes(d.seed, rec.Data)})}
-	// A ZEO client sees only the blobs of records that are of the blob class.
-	if open := rec.OpenBlob; open != nil && pickleref.IsBlob(rec.Data) {
+	// A client of runzeo does not see a blob whose record is evidently of another class.
+	if open := rec.OpenBlob; open != nil && (pickleref.IsBlob(rec.Data) || pickleref.Opaque(rec.Data)) {
 		h := new(blobSum)
 		h.hash.SetSeed(d.seed)
 		sum.blob = h
@@ -94,7 +94,7 @@ func (d *digest) commit(meta storage.Meta) (blobBytes int64) {
 		user, description string
 	}{meta.TID, string(meta.User), string(meta.Description)})
 	for _, sum := range d.records {
-		if sum.blob != nil {
+		if sum.blob != nil && sum.blob.opened { // only one side may know that an encoded record has lost its blob
 			sum.data = maphash.Comparable(d.seed, [2]uint64{sum.data, sum.blob.hash.Sum64()})
 			blobBytes += sum.blob.size
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -68,7 +69,7 @@ func hasLaterHorizon(ctx context.Context, a *archive.Archive, tid storage.TID) b
 }
 
 func countRecords(ctx context.Context, s storage.Storage, through storage.TID) (n int, _ error) {
-	log := compare.NewCursor(ctx, s.Iterate(ctx, 0, through), compare.WithoutBlobs)
+	log := compare.NewCursor(ctx, s.Iterate(loadhint.IgnoreBlobs(ctx), 0, through), compare.WithoutBlobs)
 	defer log.Close()
 	for {
 		txn, ok, err := log.Next()

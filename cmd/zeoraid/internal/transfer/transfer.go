@@ -42,10 +42,14 @@ type Result struct {
 	Transactions int64
 	Blobs        int64
 	MissingBlobs int64
-	Bytes        int64   // records and blobs
-	Done         float64 // the estimated fraction of the work, or 0 if it is unknown
-	Comparing    bool
-	Partial      string // the incomplete file that a failed copy has left, if any
+	BlobsUnknown bool // some records are encoded, so more blobs may be missing
+	// BlobDirOmitted means that, in addition, the source is a file that was given without a blob
+	// directory. The copy may then lack all blobs.
+	BlobDirOmitted bool
+	Bytes          int64   // records and blobs
+	Done           float64 // the estimated fraction of the work, or 0 if it is unknown
+	Comparing      bool
+	Partial        string // the incomplete file that a failed copy has left, if any
 }
 
 // Intervals at which a followed source is queried. Requests to an object store cost money.
