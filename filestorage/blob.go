@@ -193,14 +193,15 @@ func (s *Storage) attachBlob(ctx context.Context, rec *storage.Record, known *bl
 	return nil
 }
 
-// needsBlob reports whether a record must have a blob file at path. An encoded record hides its
-// class, but only an object that is a blob has a directory.
-func needsBlob(data []byte, path string) bool {
+// needsBlob reports whether a record must have a blob file, given the function that names such
+// files. An encoded record hides its class, but only an object that is a blob has its own directory.
+func needsBlob(data []byte, oid storage.OID, tid storage.TID, file func(storage.OID, storage.TID) string) bool {
 	if !pickleref.MayBeEncodedBlob(data) {
 		return pickleref.IsBlob(data)
 	}
-	_, err := os.Stat(filepath.Dir(path))
-	return err == nil
+	dir := filepath.Dir(file(oid, tid))
+	_, err := os.Stat(dir)
+	return err == nil && dir != filepath.Dir(file(oid+1, tid)) // a caller's layout may be flat
 }
 
 // blobFilter saves a log reader most lookups of files that do not exist. For each range of 256

@@ -118,7 +118,7 @@ func (p *pending) checkNotBlob(undone storage.TID, state objectState) error {
 	}
 	v := p.t.s.committerView(p.pos)
 	data, err := v.bytesAt(state.recordHeader)
-	if err == nil && needsBlob(data, p.t.s.blobs.file(state.oid, state.tid)) {
+	if err == nil && needsBlob(data, state.oid, state.tid, p.t.s.blobs.file) {
 		return &storage.UndoError{TID: undone, OID: state.oid, Reason: "the blob to restore is missing"}
 	}
 	return err

@@ -300,8 +300,8 @@ func (c *checker) checkContent(ctx context.Context, it *recordSpan, p *segment) 
 			c.reportSpan(it, p, kindPickle, err.Error())
 		}
 	}
-	if c.opts.BlobFile != nil && (pickleref.IsBlob(c.data) || pickleref.MayBeEncodedBlob(c.data)) {
-		if path := c.opts.BlobFile(it.oid, it.tid); path != "" && needsBlob(c.data, path) {
+	if c.opts.BlobFile != nil && needsBlob(c.data, it.oid, it.tid, c.opts.BlobFile) {
+		if path := c.opts.BlobFile(it.oid, it.tid); path != "" {
 			if _, err := os.Stat(path); err != nil {
 				c.reportSpan(it, p, kindBlob, "blob file is missing: "+err.Error())
 			}

@@ -383,11 +383,7 @@ func (s *salvager) isBlob(ctx context.Context, it *recordSpan) (bool, error) {
 	if err := s.load(source, source.size); err != nil {
 		return false, err
 	}
-	if !pickleref.MayBeEncodedBlob(s.data) {
-		return pickleref.IsBlob(s.data), nil
-	}
-	path := s.blobs.file(it.oid, it.tid)
-	return path != "" && needsBlob(s.data, path), nil
+	return needsBlob(s.data, it.oid, it.tid, s.blobs.file), nil
 }
 
 // linkBlobs links the blobs of a completed transaction into the new directory.
