@@ -104,20 +104,28 @@ func (m *merger) mergeSome(ctx context.Context, runID string, group []segment) (
 }
 
 // deleteReplaced deletes the segments of r that another segment covers, once that one is old enough
-// and has been read back (rule B7).
+// and has been read back (rule B7). If it is corrupt and the others are complete, it is deleted instead.
 func (m *merger) deleteReplaced(ctx context.Context, r *run) error {
 	for i := 0; i < len(r.segments); {
 		cover := r.segments[i]
 		var keys []string
+		reach := cover.after // of the others, without a gap
 		for i++; i < len(r.segments) && r.segments[i].through <= cover.through; i++ {
-			keys = append(keys, r.segments[i].Key)
+			if keys = append(keys, r.segments[i].Key); r.segments[i].after <= reach {
+				reach = max(reach, r.segments[i].through)
+			}
 		}
 		if len(keys) == 0 || time.Since(cover.Modified) < mergeGrace {
 			continue
 		}
 		err := m.a.checkSegment(ctx, cover)
-		if err == nil {
+		switch {
+		case err == nil:
 			err = m.a.deleteAll(ctx, keys)
+		case errors.Is(err, ErrDamaged) && reach == cover.through: // readers would prefer it to the originals
+			keys, err = nil, m.a.deleteAll(ctx, []string{cover.Key})
+		case errors.Is(err, ErrDamaged): // the verification handles it
+			continue
 		}
 		if err != nil {
 			return fmt.Errorf("delete merged segments: %w", err)
