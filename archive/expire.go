@@ -1,7 +1,7 @@
 package archive
 
 // Expiry keeps the anchor: the newest verified base of the current timeline that was completed
-// before the retention window began. It deletes only objects that are older than the anchor, and
+// before the retention window began. It deletes only data that is older than the anchor, and
 // that no restore from the anchor on needs. Without an anchor it deletes only the parts of
 // abandoned bases (rule B8).
 
@@ -267,7 +267,8 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 	for _, r := range sv.runs {
 		kept := whole[r] || !r.document.stored().Before(anchor.completed)
 		for _, s := range r.segments {
-			if whole[r] || needed[s.Key] || recent(s.Object) {
+			// A merge after the anchor does not make the transactions before it recent.
+			if need, inLog := needed[s.Key]; whole[r] || need || !inLog && recent(s.Object) {
 				plan.kept, kept = append(plan.kept, s), true
 			} else {
 				plan.segments = append(plan.segments, s.Object)
