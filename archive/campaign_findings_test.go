@@ -47,3 +47,16 @@ func TestSegmentsMergedAfterABaseExpireWithTheEarlierBase(t *testing.T) {
 		s.restores(archive.Target{}, s.db)
 	})
 }
+
+func TestExpireReplacesACorruptCopy(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.threeSegments()
+		for _, key := range s.store.keys(".copy") {
+			s.store.corrupt(key)
+		}
+		_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: day})
+		s.ok(err)
+		_, err = s.open().Verify(s.Context(), archive.VerifyOptions{})
+		s.ok(err)
+	})
+}

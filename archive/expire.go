@@ -62,12 +62,18 @@ func (a *Archive) Expire(ctx context.Context, opts ExpireOptions) (ExpireReport,
 	return report, nil
 }
 
-// repairDamaged replaces the corrupt documents that an archiver may not delete.
+// repairDamaged replaces the corrupt documents and copies that an archiver may not delete.
 func (a *Archive) repairDamaged(ctx context.Context, h *history) error {
-	if !slices.ContainsFunc(a.documentsOf(h), func(d *document) bool { return d.damage != nil }) {
-		return nil
-	}
-	return a.repairDocuments(ctx, h, false, true, func(string) {})
+	return parallel(ctx, a.documentsOf(h), func(ctx context.Context, d *document) error {
+		if d.data == nil {
+			return nil
+		}
+		_, corrupt, err := a.inspect(ctx, d)
+		if err == nil && (len(corrupt) > 0 || d.damage != nil) {
+			_, err = a.repairDocument(ctx, d, true)
+		}
+		return err
+	})
 }
 
 // expire looks for unused blobs only if it deletes segments, or if collect is set.
