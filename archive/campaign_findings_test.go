@@ -3,6 +3,7 @@ package archive_test
 // Faults that the damage campaign has found.
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -59,4 +60,29 @@ func TestExpireReplacesACorruptCopy(t *testing.T) {
 		_, err = s.open().Verify(s.Context(), archive.VerifyOptions{})
 		s.ok(err)
 	})
+}
+
+func TestRepairOfAPartReusesTheBlobsThatOnlyItNamed(t *testing.T) {
+	for name, damage := range map[string]func(*memStore, string){
+		"missing":   func(s *memStore, key string) { s.set(key, nil) },
+		"truncated": func(s *memStore, key string) { s.set(key, []byte{}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSite(t, func(s *site) {
+				s.commit(s.db, "a", "blob")
+				s.store.setHook(func(op, key string) error {
+					if op == "put" && strings.HasSuffix(key, "manifest.json") {
+						time.Sleep(time.Second) // the blob is older than the base
+					}
+					return nil
+				})
+				s.ok(s.sync(s.db, "site"))
+				damage(s.store, s.store.keys(".tar.zst")[0])
+				s.store.setHook(nil)
+				s.ok(s.sync(s.db, "site"))
+				s.count("uploads of blobs", len(s.store.called("put blobs/")), 0)
+				s.restores(archive.Target{}, s.db)
+			})
+		})
+	}
 }

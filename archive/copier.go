@@ -143,6 +143,9 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 		name, stored = c.s.blobs.find(hash, size)
 	}
 	if !stored {
+		name, stored = c.known.findOrphan(hash, size)
+	}
+	if !stored {
 		rand.Read(name.suffix[:])
 	}
 	if ref.Key, ref.Size = name.key(), size; stored {

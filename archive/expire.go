@@ -101,7 +101,8 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 		}
 	}
 	var blobs []Object
-	if anchor != nil && (collect || len(plan.manifests)+len(plan.segments) > 0) {
+	// A missing part may name any blob, and the base that replaces it reuses them.
+	if bases := sv.timelines[0].bases; anchor != nil && !bases[len(bases)-1].lacksParts() && (collect || len(plan.manifests)+len(plan.segments) > 0) {
 		if blobs, err = a.unusedBlobs(ctx, plan.kept, anchor.completed); err != nil {
 			return report, err
 		}
@@ -314,6 +315,9 @@ func (b *base) segments() (segments []segment) {
 	}
 	return segments
 }
+
+// lacksParts reports whether a part of a complete base is missing.
+func (b *base) lacksParts() bool { return len(b.segments()) < len(b.Parts) }
 
 // unusedBlobs returns the blobs that are older than cutoff, and that no kept segment names.
 func (a *Archive) unusedBlobs(ctx context.Context, kept []segment, cutoff time.Time) ([]Object, error) {

@@ -20,6 +20,7 @@ type Blobs struct {
 	stored    *blobListing
 	revisions []revision // sorted
 	recovered bool       // an earlier segment has a blob that the latest state lacks
+	partial   bool       // a part of the newest base is damaged, so its revisions may be unknown
 }
 
 // revision is a record with a blob.
@@ -91,6 +92,19 @@ func (b *Blobs) find(oid storage.OID, tid storage.TID) *revision {
 	return nil
 }
 
+// findOrphan returns the blob with the given contents if only a damaged part can have named it. Expiry
+// collects no blobs during such damage, but may have decided to delete a duplicate (rule B6). b may be nil.
+func (b *Blobs) findOrphan(hash blobHash, size int64) (blobName, bool) {
+	if b == nil || !b.partial {
+		return blobName{hash: hash}, false
+	}
+	blob := b.stored.search(hash, func(blob *storedBlob) bool { return blob.holds(blobRef{Size: size}) })
+	if blob == nil || b.stored.search(hash, func(other *storedBlob) bool { return other != blob }) != nil {
+		return blobName{hash: hash}, false
+	}
+	return blob.name, true
+}
+
 // indexBlobs indexes the newest base of h and the log after it. If those are damaged or lack a blob,
 // it adds what earlier bases and other timelines of the same owner have.
 func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored *blobListing) (*Blobs, error) {
@@ -103,6 +117,16 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 		}
 		return b.add(ctx, segments, extend)
 	}
+	// A new timeline may owe its start to the damage of the previous one.
+	histories := append([]*history{h}, sv.sinceAdoption()...)
+	if i := slices.IndexFunc(histories, func(h *history) bool { return len(h.bases) > 0 }); i >= 0 {
+		newest := histories[i].bases[len(histories[i].bases)-1]
+		intact, err := add(newest.segments(), true)
+		if err != nil {
+			return nil, err
+		}
+		b.partial = !intact || newest.lacksParts()
+	}
 	complete := false
 	if n := len(h.bases); n > 0 {
 		pieces, _, gap := h.chain(h.bases[n-1])
@@ -110,11 +134,11 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 		if err != nil {
 			return nil, err
 		}
-		if complete = intact && gap == nil; complete && !slices.ContainsFunc(b.revisions, func(r revision) bool { return r.blob == nil }) {
+		if complete = intact && !b.partial && gap == nil; complete && !slices.ContainsFunc(b.revisions, func(r revision) bool { return r.blob == nil }) {
 			return b, nil
 		}
 	}
-	for _, other := range append([]*history{h}, sv.sinceAdoption()...) {
+	for _, other := range histories {
 		for _, base := range slices.Backward(other.bases) {
 			if _, err := add(base.segments(), !complete); err != nil {
 				return nil, err
