@@ -1,6 +1,7 @@
 package archive_test
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"errors"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -151,6 +153,34 @@ func TestBlobThatOnlyAnEarlierBaseHasIsRescuedBeforeExpiry(t *testing.T) {
 		s.run()
 		pass(2 * s.cfg.Retention)
 		s.count("bases", len(s.store.keys("manifest")), 1)
+		s.restoresBlob(tid, "contract")
+	})
+}
+
+// Release 0.3.0 archived no blobs of encrypted records from a server.
+func TestOldBaseOfEncryptedRecordsIsReplaced(t *testing.T) {
+	withSite(t, func(s *site) {
+		tid := storagetest.Transact(s, s.db, storage.Meta{}, func(txn storage.Txn) error {
+			return storage.StoreBlob(s.Context(), txn, 0, 0, []byte(".e encrypted"), strings.NewReader("contract"))
+		})
+		blobless, err := s.copyOf(func(yield func(*storage.Transaction, error) bool) {
+			for txn, err := range s.db.Iterate(s.Context(), 0, tid) {
+				yield(compare.WithoutBlobs(txn), err)
+			}
+		})
+		s.ok(err)
+		s.ok(s.sync(blobless, "site"))
+		s.removeCopies()
+		part, manifest, objects := s.store.keys(".tar.zst")[0], s.store.keys("manifest")[0], s.store.snapshot()
+		tids := "-0000000000000000-" + tid.String()
+		s.store.set(part, nil)
+		s.store.set(strings.Replace(part, tids, "", 1), objects[part].data)
+		s.store.set(manifest, bytes.Replace(objects[manifest].data, []byte(tids), nil, 1))
+		for range 2 {
+			pass(time.Second)
+			s.ok(s.sync(s.db, "site"))
+			s.count("bases", len(s.store.keys("manifest")), 2)
+		}
 		s.restoresBlob(tid, "contract")
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -150,7 +151,7 @@ func (s *session) continues(ctx context.Context, h *history) (bool, error) {
 	tid := h.head.last
 	var live compare.Summary
 	var livePacked bool
-	for txn, err := range verifiedLog(ctx, s.source.Storage, tid, tid) {
+	for txn, err := range verifiedLog(loadhint.IgnoreBlobs(ctx), s.source.Storage, tid, tid) {
 		if err == nil {
 			livePacked = txn.Status == storage.StatusPacked
 			live, err = compare.Summarize(ctx, compare.WithoutBlobs(txn))

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -235,7 +237,7 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 // needBase returns the findings of an audit if a base must be written now, and otherwise nil.
 func (s *session) needBase(ctx context.Context, sv *survey, h *history, scheduled bool) (f *findings, err error) {
 	u, b := &s.upkeep, h.newestBase()
-	due := b == nil
+	due := b == nil || s.mayLackHiddenBlobs(ctx, b)
 	if !due && scheduled {
 		if due, err = s.baseDue(ctx, b); err != nil {
 			return nil, err
@@ -262,6 +264,16 @@ func (s *session) needBase(ctx context.Context, sv *survey, h *history, schedule
 		return f, nil
 	}
 	return nil, nil
+}
+
+// mayLackHiddenBlobs reports whether release 0.3.0, which named parts differently, wrote b for a database
+// with encrypted records. It did not find the blobs of such records on a server.
+func (s *session) mayLackHiddenBlobs(ctx context.Context, b *base) bool {
+	if strings.Count(b.Parts[len(b.Parts)-1].Name, "-") > 1 {
+		return false
+	}
+	root, err := s.source.Storage.LoadBefore(ctx, 0, storage.MaxTID)
+	return err == nil && len(root.Data) > 0 && pickleref.Opaque(root.Data)
 }
 
 func (s *session) repairDocuments(ctx context.Context, a *Archive, h *history, all bool) error {

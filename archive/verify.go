@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
@@ -324,7 +325,7 @@ func compareLogs(ctx context.Context, restored, source storage.Storage, p *Point
 	}
 	got := compare.NewCursor(ctx, restored.Iterate(ctx, from, p.TID), nil)
 	defer got.Close()
-	want := compare.NewCursor(ctx, verifiedLog(ctx, source, from, p.TID), compare.WithoutBlobs)
+	want := compare.NewCursor(ctx, verifiedLog(loadhint.IgnoreBlobs(ctx), source, from, p.TID), compare.WithoutBlobs)
 	defer want.Close()
 	for {
 		g, more, err1 := got.Next()
