@@ -121,7 +121,7 @@ func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err
 					fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})
 				}
 				for _, oid := range t.encoded {
-					if _, hasBlob := s.dataOnly[oid]; hasBlob {
+					if _, hasBlob := s.Blobs[oid]; hasBlob {
 						fork.LostBlobs = append(fork.LostBlobs, BlobID{oid, t.TID})
 					}
 				}
