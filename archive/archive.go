@@ -120,7 +120,8 @@ func (a *Archive) loadHeader(ctx context.Context, h *header) error {
 	}
 	if isNewerHeader(data) {
 		_ = json.Unmarshal(data, h) // for the version
-		return newError(ErrVersion, "upgrade zeoraid", "format version %d is newer than this release supports (%d)", h.Version, formatVersion)
+		return newError(ErrVersion, "upgrade zeoraid; if no newer release has used the archive, move the damaged "+headerKey+" away, and its copy is used",
+			"format version %d is newer than this release supports (%d)", h.Version, formatVersion)
 	}
 	objects, err := a.list(ctx, headerCopies)
 	if err != nil {

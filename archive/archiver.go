@@ -66,8 +66,9 @@ type Archiver struct {
 
 	documents sync.Map // see Archive.documents
 
-	busy   chan struct{} // one slot, held by Run and Sync; guards synced
-	synced *session      // the run that Sync continues
+	busy    chan struct{} // one slot, held by Run and Sync; guards the fields below
+	synced  *session      // the run that Sync continues
+	expired time.Time     // the last expiry without a run
 }
 
 // NewArchiver validates cfg and returns an archiver. It does not access the store, so that a server

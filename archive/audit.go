@@ -192,17 +192,17 @@ func (s *session) compareCopies(ctx context.Context, use blobUse) (intact *loadh
 	return intact, changed, failure
 }
 
-// findLostBlob looks for a blob that the latest state records as lost, in earlier segments and in the
-// source.
-func (s *session) findLostBlob(ctx context.Context, sv *survey, h *history, f *findings) (inArchive, inSource bool, err error) {
+// findLostBlob reports whether an earlier segment or the source has a blob that the latest state records
+// as lost.
+func (s *session) findLostBlob(ctx context.Context, sv *survey, h *history, f *findings) (bool, error) {
 	if f.summary.LostBlobs == 0 {
-		return false, false, nil
+		return false, nil
 	}
 	known, err := s.a.indexBlobs(ctx, sv, h, f.stored)
 	if err != nil {
-		return false, false, err
+		return false, err
 	}
-	return known.recovered, slices.ContainsFunc(known.revisions, func(r revision) bool {
+	return known.recovered || slices.ContainsFunc(known.revisions, func(r revision) bool {
 		if r.blob != nil {
 			return false
 		}

@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
@@ -51,6 +49,9 @@ func (d *draft) note(m storage.Meta) {
 func (d *draft) addPart(name string, c *contents) {
 	for i := range c.entries {
 		d.note(c.entries[i].meta())
+	}
+	if n, ok := parsePartName(name); ok {
+		d.Horizon = max(d.Horizon, hexTID(n.horizon))
 	}
 	d.Parts, d.Bytes = append(d.Parts, part{name, c.entries[len(c.entries)-1].TID}), d.Bytes+c.size
 }
@@ -103,9 +104,15 @@ func (s *session) interrupted(ctx context.Context, d *draft, progress, optional 
 		return
 	}
 	objects, err := s.a.list(ctx, d.prefix) // also a part whose upload seemed to fail
-	if err == nil && s.a.deleteAll(ctx, keysOf(objects)) == nil {
+	if err == nil && s.isNewestRun(ctx) && s.a.deleteAll(ctx, keysOf(objects)) == nil {
 		u.stalls, u.progress, u.postponed, u.nextBase = 0, false, cause, time.Now().Add(s.scaled(day))
 	}
+}
+
+// isNewestRun reports whether no successor has started, which may be writing or completing any base.
+func (s *session) isNewestRun(ctx context.Context) bool {
+	runs, err := s.a.loadRuns(ctx)
+	return err == nil && len(runs) > 0 && runs[len(runs)-1].id == s.run.id
 }
 
 // newDraft returns the interrupted base of h with its usable parts, or else a new base.
@@ -146,52 +153,29 @@ func (s *session) resume(ctx context.Context, b *base, limit storage.TID) (*draf
 		d.addPart(path.Base(p.segment.Key), c)
 		return true
 	})
-	if errors.Is(err, ErrDamaged) { // a part with the same contents would get the same key
+	if errors.Is(err, ErrDamaged) || d.Horizon.tid() > limit { // a part with the same contents would get the same key
 		return nil, nil
 	}
 	return d, err
 }
 
-// storedParts returns the consecutive parts of an interrupted base, by their names.
-func (b *base) storedParts() (parts []piece) {
-	next := make(map[string]segment)
-	for _, name := range slices.Sorted(maps.Keys(b.objects)) {
-		if index, rest, _ := strings.Cut(name, "-"); len(index) == len(partIndex(0)) {
-			if s, ok := parseSegment(b.objects[name], rest); ok {
-				next[index+s.after.String()] = s
-			}
-		}
-	}
-	var after storage.TID
-	for after != b.through {
-		s, ok := next[partIndex(len(parts))+after.String()]
-		if !ok {
-			break
-		}
-		parts, after = append(parts, piece{s, s.after, s.through, true}), s.through
-	}
-	return parts
-}
-
-func partIndex(i int) string { return fmt.Sprintf("%06d", i) }
-
 // removeInterrupted deletes the parts of all interrupted bases, except those that d has taken over.
-// Expiry deletes what it leaves.
+// Expiry deletes what it leaves, such as the parts of release 0.3.0, which may only lack their manifest.
 func (s *session) removeInterrupted(ctx context.Context, sv *survey, d *draft) {
-	if s.cfg.NoExpire || s.clones(sv) != nil {
-		return
-	}
 	var keys []string
 	for _, r := range sv.runs {
 		for _, b := range r.bases {
 			for name, o := range b.objects {
-				if b.interrupted() && (b.prefix != d.prefix || !slices.ContainsFunc(d.Parts, func(p part) bool { return p.Name == name })) {
+				if _, ok := parsePartName(name); ok && b.interrupted() &&
+					(b.prefix != d.prefix || !slices.ContainsFunc(d.Parts, func(p part) bool { return p.Name == name })) {
 					keys = append(keys, o.Key)
 				}
 			}
 		}
 	}
-	_ = s.a.deleteAll(ctx, keys)
+	if len(keys) > 0 && !s.cfg.NoExpire && s.clones(sv) == nil && s.isNewestRun(ctx) {
+		_ = s.a.deleteAll(ctx, keys)
+	}
 }
 
 // writeParts stores the parts that d lacks, and completes its manifest.
@@ -201,23 +185,23 @@ func (s *session) writeParts(ctx context.Context, d *draft) error {
 			return err
 		}
 	}
-	horizon, err := compare.PackHorizon(ctx, s.source.Storage)
-	if d.Horizon = max(d.Horizon, hexTID(horizon)); d.Horizon.tid() > d.limit {
+	if d.Horizon.tid() > d.limit {
 		return fmt.Errorf("the source was packed beyond the run that started %s", d.prefix)
 	}
-	return err
+	return nil
 }
 
 func (s *session) copyParts(ctx context.Context, d *draft) error {
 	var c *copier
 	defer func() { c.close() }()
-	skip, through, packedAway := d.after(), d.Through.tid(), s.packedAway()
+	horizon := &packHorizon{source: s.source.Storage}
+	skip, through := d.after(), d.Through.tid()
 	parts := &partQueue{draft: d}
 	defer parts.wait(0)
 	// A transaction whose tid steps back can follow later ones, so both ends are found here.
 	for txn, err := range verifiedLog(ctx, s.source.Storage, 0, storage.MaxTID) {
 		if err == nil && c == nil {
-			c, err = s.newCopier(ctx, packedAway)
+			c, err = s.newCopier(ctx, horizon.packedAway)
 		}
 		if err != nil {
 			return err
@@ -239,10 +223,11 @@ func (s *session) copyParts(ctx context.Context, d *draft) error {
 		if !c.full() && txn.TID != through {
 			continue
 		}
-		if err := parts.wait(pipelinedParts - 1); err != nil {
+		if err := cmp.Or(horizon.update(ctx), parts.wait(pipelinedParts-1)); err != nil {
 			return err
 		}
-		parts.add(ctx, c)
+		d.Horizon = max(d.Horizon, hexTID(horizon.tid))
+		parts.add(ctx, c, d.Horizon.tid())
 		if c = nil; !s.a.pipelined || txn.TID == through {
 			if err := parts.wait(0); err != nil || txn.TID == through {
 				return err

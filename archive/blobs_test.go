@@ -150,6 +150,9 @@ func TestBlobThatOnlyAnEarlierBaseHasIsRescuedBeforeExpiry(t *testing.T) {
 		}
 		s.store.mu.Unlock()
 		pass(2 * s.cfg.Retention)
+		if _, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: s.cfg.Retention}); err == nil {
+			s.Error("Expire does not report that it keeps the earlier base")
+		}
 		s.run()
 		pass(2 * s.cfg.Retention)
 		s.count("bases", len(s.store.keys("manifest")), 1)
@@ -171,11 +174,8 @@ func TestOldBaseOfEncryptedRecordsIsReplaced(t *testing.T) {
 		s.ok(err)
 		s.ok(s.sync(blobless, "site"))
 		s.removeCopies()
-		part, manifest, objects := s.store.keys(".tar.zst")[0], s.store.keys("manifest")[0], s.store.snapshot()
-		tids := "-0000000000000000-" + tid.String()
-		s.store.set(part, nil)
-		s.store.set(strings.Replace(part, tids, "", 1), objects[part].data)
-		s.store.set(manifest, bytes.Replace(objects[manifest].data, []byte(tids), nil, 1))
+		run := s.store.keys("runs/")[0]
+		s.store.set(run, bytes.Replace(s.store.snapshot()[run].data, []byte("all_blobs"), []byte("unknown"), 1))
 		for range 2 {
 			pass(time.Second)
 			s.ok(s.sync(s.db, "site"))

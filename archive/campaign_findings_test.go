@@ -72,7 +72,7 @@ func TestRepairOfAPartReusesTheBlobsThatOnlyItNamed(t *testing.T) {
 				s.commit(s.db, "a", "blob")
 				s.store.setHook(func(op, key string) error {
 					if op == "put" && strings.HasSuffix(key, "manifest.json") {
-						time.Sleep(time.Second) // the blob is older than the base
+						<-time.After(time.Second) // the blob is older than the base
 					}
 					return nil
 				})

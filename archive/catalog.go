@@ -24,6 +24,8 @@ type run struct {
 	Root    string    `json:"root,omitempty"`   // the first run of its ancestry, if it has a parent
 	Parent  string    `json:"parent,omitempty"` // the run that it continues
 	After   hexTID    `json:"after"`            // the transaction after which its log starts
+	// AllBlobs is false for release 0.3.0, which did not find the blobs of encrypted records on a server.
+	AllBlobs bool `json:"all_blobs,omitempty"`
 
 	id       string
 	document document
@@ -72,6 +74,7 @@ type base struct {
 	*manifest // nil if the base is incomplete
 	prefix    string
 	through   storage.TID       // from the prefix
+	run       uint64            // the number of the run that started it
 	document  document          // the manifest
 	objects   map[string]Object // by name
 	completed time.Time
@@ -105,9 +108,9 @@ func (b *base) failure() error {
 // interrupted reports whether b has never been complete, as far as its objects show.
 func (b *base) interrupted() bool { return len(b.document.objects()) == 0 && b.checked == 0 }
 
-// lastWrite returns the time of the newest object of b.
+// lastWrite returns the time of the newest part of b.
 func (b *base) lastWrite() (at time.Time) {
-	for _, o := range b.objects {
+	for _, o := range b.allParts() {
 		if o.Modified.After(at) {
 			at = o.Modified
 		}
@@ -197,7 +200,11 @@ func (a *Archive) loadCatalog(ctx context.Context) (*catalog, error) {
 	}
 	slices.SortFunc(c.runs, compareRuns)
 	var bases []*base
+	expired := true // release 0.3.0 expires a run without its copy
 	for i, r := range c.runs {
+		if expired = expired && r.document.original.Key == "" && len(r.segments)+len(r.bases) == 0; expired {
+			r.document.damage = nil
+		}
 		slices.SortFunc(r.segments, func(a, b segment) int {
 			return cmp.Or(cmp.Compare(a.after, b.after), cmp.Compare(b.through, a.through), cmp.Compare(a.Key, b.Key))
 		})
@@ -280,7 +287,7 @@ func (c *catalog) addToBase(o Object, dir, name string) {
 	r, prefix := c.runOf(f[0]+"-"+f[1], o), "base/"+dir+"/"
 	i := slices.IndexFunc(r.bases, func(b *base) bool { return b.prefix == prefix })
 	if i < 0 {
-		i, r.bases = len(r.bases), append(r.bases, &base{prefix: prefix, through: through, document: document{key: prefix + manifestName},
+		i, r.bases = len(r.bases), append(r.bases, &base{prefix: prefix, run: runNumber(r.id), through: through, document: document{key: prefix + manifestName},
 			objects: make(map[string]Object)})
 	}
 	b := r.bases[i]

@@ -53,55 +53,6 @@ func TestDamagedSegmentFailsTheRestoreAndCausesANewBase(t *testing.T) {
 	}
 }
 
-// removeCopies makes the archive look like one of release 0.3.0.
-func (s *site) removeCopies() {
-	for _, key := range s.store.keys(".copy") {
-		s.store.set(key, nil)
-	}
-}
-
-func TestRestoreBridgesALostRunThatHasNoCopy(t *testing.T) {
-	withSite(t, func(s *site) {
-		s.threeSegments()
-		s.ok(s.sync(s.db, "site")) // a run without transactions
-		s.commit(s.db, "d")
-		s.ok(s.sync(s.db, "site"))
-		s.ok(s.sync(s.db, "site"))
-		s.removeCopies()
-		for _, key := range s.store.keys("runs/") {
-			intact := s.store.snapshot()[key].data
-			for _, data := range [][]byte{nil, intact[:10]} {
-				s.store.set(key, data)
-				s.restores(archive.Target{}, s.db)
-			}
-			s.store.set(key, intact)
-		}
-	})
-}
-
-func TestRestoreRebuildsALostManifestThatHasNoCopy(t *testing.T) {
-	for name, data := range map[string][]byte{"missing": nil, "corrupt": []byte("{")} {
-		t.Run(name, func(t *testing.T) {
-			withSite(t, func(s *site) {
-				s.fillPart(0)
-				s.threeSegments()
-				_, err := s.open().Verify(s.Context(), archive.VerifyOptions{})
-				s.ok(err)
-				s.removeCopies()
-				s.store.set(s.store.keys("manifest")[0], data)
-				s.restores(archive.Target{}, s.db)
-				_, err = s.open().Verify(s.Context(), archive.VerifyOptions{})
-				s.fails(err, archive.ErrDamaged, "manifest.json")
-				ar, _ := s.run()
-				s.alerts(ar)
-				if damage := s.timelines()[0].Damage; damage != "" {
-					s.Errorf("after a new base, the damage is %q", damage)
-				}
-			})
-		})
-	}
-}
-
 func TestReaderListsAgainAfterAMerge(t *testing.T) {
 	withSite(t, func(s *site) {
 		tids := s.threeSegments()
@@ -253,7 +204,7 @@ func TestPackDuringABaseOmitsRemovedBlobs(t *testing.T) {
 	s := newSite(t, archive.Options{})
 	s.db = fileMirror(t, t.TempDir())
 	var last storage.TID
-	for i := range 12 { // more than are uploaded in parallel
+	for i := range 60 { // more than are uploaded in parallel
 		last = s.storeBlob(strings.Repeat("x", i+1))
 	}
 	pack := sync.OnceValue(func() error {

@@ -8,9 +8,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"maps"
 	"slices"
-	"strings"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -76,7 +74,7 @@ func (p *Point) detour(ctx context.Context, x piece, through storage.TID, cause 
 		}
 		if !x.isPart() { // it may have been merged into another segment
 			log := slices.DeleteFunc(h.logFrom(x.after), func(x piece) bool { return x.after >= through })
-			if len(log) > 0 && log[0].segment.Key != x.segment.Key && log[len(log)-1].through >= through {
+			if len(log) > 0 && log[0].segment.Key != x.segment.Key && !bad[log[0].segment.Key] && log[len(log)-1].through >= through {
 				return log, nil
 			}
 		}
@@ -96,33 +94,6 @@ func (p *Point) detour(ctx context.Context, x piece, through storage.TID, cause 
 		reach = 0
 	}
 	return nil, unreachable(cause, reach)
-}
-
-// salvage returns a base that has lost its manifest, with one that is rebuilt from its parts, or nil.
-// The parts do not show a pack during the base, so it serves only for the states that followed.
-func (a *Archive) salvage(ctx context.Context, h *history, want storage.TID) (*base, error) {
-	lost := h.withoutManifest()
-	if lost == nil || want < lost.through || want < h.head.last && want.Time().Before(lost.lastWrite()) {
-		return nil, nil
-	}
-	d := draft{manifest: manifest{Through: hexTID(lost.through)}}
-	for _, name := range slices.Sorted(maps.Keys(lost.objects)) {
-		if !strings.HasPrefix(name, partIndex(len(d.Parts))+"-") || !strings.HasSuffix(name, segmentSuffix) {
-			continue
-		}
-		c, err := a.readSegment(ctx, segment{Object: lost.objects[name]}, false)
-		if err != nil {
-			return nil, err
-		}
-		c.close()
-		d.addPart(name, c)
-	}
-	if d.after() != lost.through {
-		return nil, nil
-	}
-	b := *lost
-	b.manifest = &d.manifest
-	return &b, nil
 }
 
 func (p *Point) workedAround(damage error) {

@@ -96,7 +96,10 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	}
 	plan := sv.planExpiry(anchor)
 	if len(plan.manifests) > 0 && !opts.DryRun {
-		if err := a.checkAnchor(ctx, anchor); err != nil {
+		if err := a.daily("check "+anchor.prefix, func() error { return a.checkAnchor(ctx, anchor) }); err != nil {
+			return report, err
+		}
+		if err := a.checkLostBlobs(ctx, sv); err != nil {
 			return report, err
 		}
 	}
@@ -186,14 +189,49 @@ func (a *Archive) chooseAnchor(ctx context.Context, sv *survey, opts ExpireOptio
 		return anchor, nil
 	}
 	// Nor could a full store record a verification, so one is made now.
-	v := a.newVerifier(VerifyOptions{})
-	v.choose(h, candidate)
-	if err := v.restore(ctx); err == nil && len(v.badBlobs) == 0 {
+	err = a.daily("verify "+candidate.prefix, func() error {
+		v := a.newVerifier(VerifyOptions{})
+		v.choose(h, candidate)
+		if err := v.restore(ctx); err != nil || v.problems == 0 {
+			return err
+		}
+		return newError(ErrDamaged, "", "%s", v.report.Problems[0])
+	})
+	if err == nil {
 		return candidate, nil
-	} else if anchor == nil {
-		return nil, err
 	}
-	return anchor, nil
+	return anchor, onlyIf(anchor == nil, err)
+}
+
+// daily runs a check that downloads much, and repeats its result for a day unless the store has failed.
+// An expiry that cannot delete is retried often.
+func (a *Archive) daily(name string, check func() error) error {
+	type outcome struct {
+		at  time.Time
+		err error
+	}
+	if cached, ok := a.documents.Load(name); ok && time.Since(cached.(outcome).at) < day {
+		return cached.(outcome).err
+	}
+	err := check()
+	if err == nil || errors.Is(err, ErrDamaged) {
+		a.documents.Store(name, outcome{time.Now(), err})
+	}
+	return err
+}
+
+// checkLostBlobs fails if only an earlier base has a blob of the latest state, as release 0.3.0 may have
+// left it (rule B10).
+func (a *Archive) checkLostBlobs(ctx context.Context, sv *survey) error {
+	stored, err := a.listBlobs(ctx, blobPrefix, time.Time{})
+	if err != nil {
+		return err
+	}
+	known, err := a.indexBlobs(ctx, sv, sv.timelines[0], stored)
+	if err == nil && known.recovered {
+		err = newError(nil, "the server writes a new base with it within a day", "the earlier bases are kept: only they have a blob that is still in use")
+	}
+	return err
 }
 
 // storeTime reads the store's clock by writing an object. writable is false if the store responds,
@@ -238,7 +276,7 @@ type expiryPlan struct {
 // abandoned reports whether b was interrupted, and a base of the current timeline was completed later.
 func (sv *survey) abandoned(b *base) bool {
 	return b.interrupted() && slices.ContainsFunc(sv.timelines[0].bases, func(later *base) bool {
-		return later.verified && later.completed.After(b.lastWrite())
+		return later.verified && later.completed.After(b.lastWrite()) && later.run >= b.run // not that of a fenced leader
 	})
 }
 

@@ -150,20 +150,6 @@ func (h *history) damage() error {
 	return cmp.Or(b.failure(), gap)
 }
 
-// withoutManifest returns the newest base if it has lost its manifest and the copy, or nil. An older
-// one may be expiring.
-func (h *history) withoutManifest() (lost *base) {
-	for i, r := range h.runs {
-		for _, b := range r.bases {
-			if b.manifest == nil && !b.interrupted() && b.through <= h.limits[i] && !slices.ContainsFunc(h.bases, b.supersededBy) &&
-				(lost == nil || b.through > lost.through) {
-				lost = b
-			}
-		}
-	}
-	return lost
-}
-
 // resumable returns the interrupted base that is worth completing, or nil, and the last transaction
 // of its run that belongs to h.
 func (h *history) resumable() (best *base, limit storage.TID) {

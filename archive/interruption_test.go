@@ -243,3 +243,114 @@ func TestRestoreReplacesCorruptPartsFromAnotherBase(t *testing.T) {
 		}
 	})
 }
+
+func (s *site) verify() {
+	s.Helper()
+	_, err := s.open().Verify(s.Context(), archive.VerifyOptions{})
+	s.ok(err)
+}
+
+func (s *site) packNoGC(db storage.Storage, through storage.TID) {
+	s.ok(db.(storage.Packer).Pack(s.Context(), storage.PackOptions{Through: through}))
+}
+
+// rewrite stores the blobs of fillPart(n) again.
+func (s *site) rewrite(n int, serial storage.TID) storage.TID {
+	pass(time.Second)
+	return storagetest.Transact(s, s.db, storage.Meta{}, func(txn storage.Txn) error {
+		for i := range 2048 {
+			if err := storage.StoreBlob(s.Context(), txn, storage.OID(10+n*2048+i), serial, []byte(blobRecord), strings.NewReader("again")); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func TestBaseResumedOnALessPackedSourceKeepsItsHorizon(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "root 1")
+		s.fillPart(0)
+		pass(time.Second)
+		mid := storagetest.Commit(s, s.db, map[storage.OID]string{9: storagetest.Pickled("x")})
+		last := s.commit(s.db, "root 2")
+		unpacked := s.clone(last)
+		s.packNoGC(s.db, last)
+		s.failPart(1, errStore)
+		s.fails(s.sync(s.db, "site"), errStore, "")
+		s.store.setHook(nil)
+		s.ok(s.sync(unpacked, "site"))
+		_, err := s.restore(archive.Target{At: mid})
+		s.fails(err, archive.ErrOutOfRange, "")
+		_, err = s.restore(archive.Target{})
+		s.ok(err)
+	})
+}
+
+func TestFencedLeaderLeavesItsSuccessorsBaseAlone(t *testing.T) {
+	for _, how := range []string{"complete", "in progress"} {
+		t.Run(how, func(t *testing.T) {
+			withSite(t, func(s *site) {
+				s.cfg.Retention = 2 * time.Hour
+				s.fillPart(0)
+				last := s.commit(s.db, "second part")
+				s.ok(s.sync(s.db, "site"))
+				s.verify()
+				release := make(chan struct{})
+				var blocked atomic.Bool
+				hook := func(result error) {
+					s.store.setHook(func(op, key string) error {
+						if op == "put" && strings.Contains(key, "/000001-") && !blocked.Swap(true) {
+							<-release
+							return result
+						}
+						return nil
+					})
+				}
+				if how == "complete" {
+					pass(3 * time.Hour)
+					s.packNoGC(s.db, last)
+					hook(syscall.ENOSPC)
+					s.start(archive.Source{Storage: s.db, ID: "site", Term: 1})
+					s.start(archive.Source{Storage: s.db, ID: "site", Term: 2})
+					s.count("bases", len(s.store.keys("manifest")), 2)
+					pass(5 * time.Minute)
+					close(release)
+					pass(time.Millisecond)
+					s.count("bases", len(s.store.keys("manifest")), 2)
+					return
+				}
+				pass(3 * time.Hour)
+				s.start(archive.Source{Storage: s.db, ID: "site", Term: 1})
+				s.packNoGC(s.db, last)
+				hook(nil)
+				s.start(archive.Source{Storage: s.db, ID: "site", Term: 2})
+				pass(5 * time.Minute)
+				close(release)
+				pass(time.Millisecond)
+				_, err := s.open().Verify(s.Context(), archive.VerifyOptions{Full: true})
+				s.ok(err)
+			})
+		})
+	}
+}
+
+func TestRepairDoesNotFillAFullStoreRepeatedly(t *testing.T) {
+	withSite(t, func(s *site) {
+		_, newer := s.twoBases(true)
+		s.cfg.Retention = 30 * day
+		s.store.set(newer[0], nil)
+		s.failPart(1, syscall.ENOSPC)
+		s.run()
+		pass(12 * time.Hour)
+		n := 0
+		for _, c := range s.store.called("stored base/") {
+			if strings.Contains(c, "/000000-") {
+				n++
+			}
+		}
+		if n > 2 {
+			s.Errorf("the store was filled %d times in 12 hours", n)
+		}
+	})
+}

@@ -4,9 +4,15 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"path"
+	"slices"
+	"strconv"
+	"strings"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // pipelinedParts is how many parts of a base a pipelined archive compresses while the next is filled.
@@ -25,8 +31,8 @@ type queuedPart struct {
 	store errgroup.Group
 }
 
-// add starts to store c as the next part, and then closes it.
-func (q *partQueue) add(ctx context.Context, c *copier) {
+// add starts to store c as the next part, and then closes it. horizon is the source's, after c was filled.
+func (q *partQueue) add(ctx context.Context, c *copier, horizon storage.TID) {
 	p, previous := &queuedPart{blobs: c.pending}, new(queuedPart)
 	if n := len(q.parts); n > 0 {
 		previous = q.parts[n-1]
@@ -39,7 +45,7 @@ func (q *partQueue) add(ctx context.Context, c *copier) {
 			return err
 		}
 		m := q.draft
-		prefix := fmt.Sprintf("%s%s-%v-%v", m.prefix, partIndex(len(m.Parts)), m.after(), c.through)
+		prefix := fmt.Sprintf("%s%06d-%v-%v-%v", m.prefix, len(m.Parts), horizon, m.after(), c.through)
 		seg, err := c.commit(func() (segment, error) { return c.upload(ctx, prefix, m.after()) })
 		if err == nil {
 			m.Parts, m.Bytes = append(m.Parts, part{path.Base(seg.Key), hexTID(seg.through)}), m.Bytes+c.size
@@ -67,4 +73,47 @@ func (q *partQueue) findBlob(hash blobHash) (blobName, bool) {
 		}
 	}
 	return blobName{}, false
+}
+
+// partName is a name of the form INDEX-HORIZON-AFTER-THROUGH-CHECKSUM.tar.zst, with which a part can be
+// used without a manifest. Release 0.3.0 wrote only the index and the checksum.
+type partName struct {
+	index                   int
+	horizon, after, through storage.TID
+}
+
+func parsePartName(name string) (partName, bool) {
+	f := strings.SplitN(name, "-", 3)
+	if len(f) != 3 {
+		return partName{}, false
+	}
+	index, err1 := strconv.Atoi(f[0])
+	horizon, err2 := storage.ParseTID(f[1])
+	s, ok := parseSegment(Object{}, f[2])
+	return partName{index, horizon, s.after, s.through}, ok && err1 == nil && err2 == nil
+}
+
+// storedParts returns the longest sequence of consecutive parts of a base, by their names. Several
+// attempts may have stored different parts with one index.
+func (b *base) storedParts() (longest []piece) {
+	type end struct {
+		parts   int
+		through storage.TID
+	}
+	last, best := map[end]piece{{}: {}}, end{}
+	for _, name := range slices.Sorted(maps.Keys(b.objects)) {
+		n, ok := parsePartName(name)
+		if _, follows := last[end{n.index, n.after}]; !ok || !follows {
+			continue
+		}
+		e := end{n.index + 1, n.through}
+		if last[e] = (piece{segment{b.objects[name], n.after, n.through}, n.after, n.through, true}); best.through != b.through {
+			best = e
+		}
+	}
+	for ; best.parts > 0; best = (end{best.parts - 1, last[best].after}) {
+		longest = append(longest, last[best])
+	}
+	slices.Reverse(longest)
+	return longest
 }

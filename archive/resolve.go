@@ -156,8 +156,8 @@ func (a *Archive) resolveIn(ctx context.Context, h *history, target Target) (*Po
 		return nil, err
 	} else if b != nil {
 		if pieces, reach := h.route(b, 0, want, nil); reach >= want {
-			return a.pointAt(ctx, h, b, pieces, want, target, gap)
-		} else if reach >= b.through {
+			return a.pointAt(ctx, h, b, pieces, want, target, b.document.damage)
+		} else if reach >= b.from() {
 			gap, reached = cmp.Or(gap, errors.New("a segment of the log is missing")), max(reach, reached)
 		}
 	}

@@ -144,6 +144,11 @@ func (a *Archive) indexBlobs(ctx context.Context, sv *survey, h *history, stored
 				return nil, err
 			}
 		}
+		for _, base := range other.unlisted() {
+			if _, err := add(base.allParts(), !complete); err != nil {
+				return nil, err
+			}
+		}
 		if _, err := add(segmentsOf(other.log), !complete); err != nil {
 			return nil, err
 		}

@@ -11,6 +11,7 @@ import (
 	"io/fs"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
@@ -59,7 +60,7 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	if err != nil || last == 0 {
 		return nil, err
 	}
-	s.run = &run{Source: source.ID, Host: source.Host, Term: source.Term, After: hexTID(last)}
+	s.run = &run{Source: source.ID, Host: source.Host, Term: source.Term, After: hexTID(last), AllBlobs: true}
 	parent, err := s.findParent(ctx, sv)
 	if err != nil {
 		return nil, err
@@ -73,7 +74,8 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 		return nil, err
 	}
 	if err := s.a.putRun(ctx, s.run, sv.runs); err != nil {
-		if !source.pipelined && !ar.cfg.NoExpire { // the store may be full
+		if !source.pipelined && !ar.cfg.NoExpire && time.Since(ar.expired) > s.scaled(10*time.Minute) { // the store may be full
+			ar.expired = time.Now()
 			_, _ = s.expire(ctx, false)
 		}
 		return nil, err

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
@@ -38,7 +37,6 @@ type upkeep struct {
 	stalls    int       // consecutive attempts that stored none
 	postponed error     // why a routine base was given up
 	nextBase  time.Time // when it is tried again
-	keepOld   bool      // only expiring segments name a blob that the next base needs
 
 	verification *verifier // one that an error has interrupted
 	differing    []blobUse // the source no longer has their archived contents
@@ -113,6 +111,10 @@ func (s *session) maintain(ctx context.Context, again bool) error {
 	if !again && time.Now().After(u.busyUntil) && time.Since(u.audited) < s.scaled(day) {
 		return nil
 	}
+	if s.source.Term != 0 && runs[len(runs)-1].Term > s.source.Term { // fenced: the successor does the rest
+		_, err := s.survey(ctx)
+		return err
+	}
 	if time.Since(u.audited) >= s.scaled(day) {
 		if err := s.recheckBlobs(ctx); err != nil {
 			return err
@@ -144,9 +146,6 @@ func (s *session) maintain(ctx context.Context, again bool) error {
 
 // expire deletes old data, and reports whether there was any.
 func (s *session) expire(ctx context.Context, collect bool) (deleted bool, err error) {
-	if s.upkeep.keepOld {
-		return false, nil
-	}
 	report, err := s.a.expire(ctx, ExpireOptions{Retention: s.cfg.Retention}, collect)
 	if report.Objects > 0 {
 		s.log.Info("backup data expired", "objects", report.Objects, "bytes", report.Bytes)
@@ -218,13 +217,13 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 		_, _ = s.expire(ctx, false) // the caller tries again, and reports the error
 	}
 	u.audited = time.Time{} // if the base fails, the next pass must find the reason for it again
-	if time.Now().Before(u.nextBase) && h.newestBase() != nil && f.damage == nil {
+	if time.Now().Before(u.nextBase) && h.newestBase() != nil {
 		return sv, u.postponed
 	}
 	if err := s.writeBase(ctx, sv, h, f.stored); err != nil {
 		return sv, err
 	}
-	if u.keepOld = false; f.damage != nil { // a store that keeps damaging data must not receive a base every hour
+	if f.damage != nil { // a store that keeps damaging data must not receive a base every hour
 		u.repairs++
 		u.nextRepair = time.Now().Add(backoff.Delay(s.scaled(time.Hour), day, u.repairs))
 	}
@@ -237,7 +236,7 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 // needBase returns the findings of an audit if a base must be written now, and otherwise nil.
 func (s *session) needBase(ctx context.Context, sv *survey, h *history, scheduled bool) (f *findings, err error) {
 	u, b := &s.upkeep, h.newestBase()
-	due := b == nil || s.mayLackHiddenBlobs(ctx, b)
+	due := b == nil || s.mayLackHiddenBlobs(ctx, h, b)
 	if !due && scheduled {
 		if due, err = s.baseDue(ctx, b); err != nil {
 			return nil, err
@@ -249,9 +248,9 @@ func (s *session) needBase(ctx context.Context, sv *survey, h *history, schedule
 	if f, err = s.audit(ctx, sv, h); err != nil {
 		return nil, err
 	}
-	var inSource bool
-	if u.keepOld, inSource, err = s.findLostBlob(ctx, sv, h, f); err != nil {
-		u.audited, u.keepOld = time.Time{}, true
+	found, err := s.findLostBlob(ctx, sv, h, f)
+	if err != nil {
+		u.audited = time.Time{}
 		return nil, err
 	}
 	if f.damage != nil {
@@ -260,16 +259,18 @@ func (s *session) needBase(ctx context.Context, sv *survey, h *history, schedule
 			return nil, f.damage
 		}
 	}
-	if due || f.damage != nil || scheduled && (u.keepOld || inSource) { // segments never change, so only a base can add a blob
+	if due || f.damage != nil || scheduled && found { // segments never change, so only a base can add a blob
 		return f, nil
 	}
 	return nil, nil
 }
 
-// mayLackHiddenBlobs reports whether release 0.3.0, which named parts differently, wrote b for a database
-// with encrypted records. It did not find the blobs of such records on a server.
-func (s *session) mayLackHiddenBlobs(ctx context.Context, b *base) bool {
-	if strings.Count(b.Parts[len(b.Parts)-1].Name, "-") > 1 {
+// mayLackHiddenBlobs reports whether the database has encrypted records, and release 0.3.0 has written b
+// or a later segment.
+func (s *session) mayLackHiddenBlobs(ctx context.Context, h *history, b *base) bool {
+	if !slices.ContainsFunc(h.runs, func(r *run) bool {
+		return !r.AllBlobs && (slices.Contains(r.bases, b) || len(r.segments) > 0 && min(r.last, h.limits[slices.Index(h.runs, r)]) > b.through)
+	}) {
 		return false
 	}
 	root, err := s.source.Storage.LoadBefore(ctx, 0, storage.MaxTID)

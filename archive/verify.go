@@ -151,16 +151,21 @@ func (v *verifier) checkDocuments(ctx context.Context, h *history) error {
 
 // record stores the result of the restore next to its base.
 func (v *verifier) record(ctx context.Context, damage error, differing []blobUse) error {
-	r := result{TID: hexTID(v.point.TID), Differing: differing}
+	return v.a.recordResult(ctx, v.point.base, result{TID: hexTID(v.point.TID), Damaged: v.damagedKeys(damage), Differing: differing}, damage)
+}
+
+// damagedKeys returns the object that damage names and the bad blobs, or nothing if damage is nil.
+func (v *verifier) damagedKeys(damage error) (keys []string) {
 	if key := damagedKey(damage); key != "" {
-		r.Damaged = append(r.Damaged, key)
+		keys = append(keys, key)
 	}
 	for name := range v.badBlobs {
-		if damage != nil && len(r.Damaged) < maxRecordedKeys {
-			r.Damaged = append(r.Damaged, name.key())
+		if damage != nil && len(keys) < maxRecordedKeys {
+			keys = append(keys, name.key())
 		}
 	}
-	return v.a.recordResult(ctx, v.point.base, r, damage)
+	slices.Sort(keys)
+	return keys
 }
 
 // recordResult stores the result of a verification of b, which has failed if damage is not nil.
@@ -430,8 +435,11 @@ func (v *verifier) readEverything(ctx context.Context) error {
 	if err := v.a.scan(ctx, sorted, true, func(err error) { _ = v.note(err) }, func(e *entry) error { return v.checkBlobs(ctx, e) }); err != nil {
 		return err
 	}
+	if err := v.hashDue(ctx); err != nil {
+		return err
+	}
 	v.recordEarlier(ctx, sv)
-	return v.hashDue(ctx)
+	return nil
 }
 
 // recordEarlier records the corrupt segments next to each base that needs one, if the store allows it.
@@ -440,9 +448,12 @@ func (v *verifier) recordEarlier(ctx context.Context, sv *survey) {
 		for _, b := range h.bases {
 			pieces, reach, _ := h.chain(b)
 			i := slices.IndexFunc(pieces, func(p piece) bool { return v.damaged[p.segment.Key] })
-			if i >= 0 && !slices.Contains(b.result.Damaged, pieces[i].segment.Key) {
-				key := pieces[i].segment.Key
-				_ = v.a.recordResult(ctx, b, result{TID: hexTID(reach), Damaged: []string{key}}, damaged(key, "it is corrupt"))
+			if i < 0 {
+				continue
+			}
+			damage := damaged(pieces[i].segment.Key, "it is corrupt")
+			if keys := v.damagedKeys(damage); !slices.Equal(keys, b.result.Damaged) {
+				_ = v.a.recordResult(ctx, b, result{TID: hexTID(reach), Damaged: keys}, damage)
 			}
 		}
 	}

@@ -97,18 +97,25 @@ func (s *session) overtaken(ctx context.Context, r storage.Record) (bool, error)
 	return false, err
 }
 
-// packedAway returns a function that reports whether a pack has removed a record since the iterator
-// was opened. Finding the horizon scans the log, so it is repeated only after another pack.
-func (s *session) packedAway() func(context.Context, storage.Record) (bool, error) {
-	var horizon storage.TID
-	return func(ctx context.Context, r storage.Record) (bool, error) {
-		_, moved, err := compare.FirstFrom(ctx, s.source.Storage, horizon+1, storage.MaxTID)
-		if moved {
-			horizon, err = compare.PackHorizon(ctx, s.source.Storage)
-		}
-		if err != nil {
-			return false, err
-		}
-		return compare.Superseded(ctx, s.source.Storage, r.OID, r.TID, horizon)
+// packHorizon follows the last packed transaction of a source.
+type packHorizon struct {
+	source storage.Storage
+	tid    storage.TID
+}
+
+// update notices a pack. Finding the horizon scans the log, so that is repeated only after another one.
+func (h *packHorizon) update(ctx context.Context) error {
+	_, moved, err := compare.FirstFrom(ctx, h.source, h.tid+1, storage.MaxTID)
+	if moved {
+		h.tid, err = compare.PackHorizon(ctx, h.source)
 	}
+	return err
+}
+
+// packedAway reports whether a pack has removed a record since the iterator was opened.
+func (h *packHorizon) packedAway(ctx context.Context, r storage.Record) (bool, error) {
+	if err := h.update(ctx); err != nil {
+		return false, err
+	}
+	return compare.Superseded(ctx, h.source, r.OID, r.TID, h.tid)
 }

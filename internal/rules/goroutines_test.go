@@ -32,7 +32,7 @@ func starters() []string {
 		"archive/archiver.go follow",                                // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",   // pipeline.close waits
 		"archive/parts.go add",                                      // writeParts waits
-		"archive/blob_fetcher.go advance",                                   // blobFetcher.close waits
+		"archive/blob_fetcher.go advance",                           // blobFetcher.close waits
 		"archive/copier.go startBlob",                               // copier.close waits
 		"archive/objects.go parallel",                               // waits itself
 		"archive/point.go readAhead",                                // waits itself

@@ -1,0 +1,150 @@
+package archive_test
+
+import (
+	"errors"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// removeCopies makes the archive look like one of release 0.3.0.
+func (s *site) removeCopies() {
+	for _, key := range s.store.keys(".copy") {
+		s.store.set(key, nil)
+	}
+}
+
+func TestRestoreBridgesALostRunThatHasNoCopy(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.threeSegments()
+		s.ok(s.sync(s.db, "site")) // a run without transactions
+		s.commit(s.db, "d")
+		s.ok(s.sync(s.db, "site"))
+		s.ok(s.sync(s.db, "site"))
+		s.removeCopies()
+		for _, key := range s.store.keys("runs/") {
+			intact := s.store.snapshot()[key].data
+			for _, data := range [][]byte{nil, intact[:10]} {
+				s.store.set(key, data)
+				s.restores(archive.Target{}, s.db)
+			}
+			s.store.set(key, intact)
+		}
+	})
+}
+
+func TestRestoreRebuildsALostManifestThatHasNoCopy(t *testing.T) {
+	for name, data := range map[string][]byte{"missing": nil, "corrupt": []byte("{")} {
+		t.Run(name, func(t *testing.T) {
+			withSite(t, func(s *site) {
+				s.fillPart(0)
+				s.threeSegments()
+				_, err := s.open().Verify(s.Context(), archive.VerifyOptions{})
+				s.ok(err)
+				s.removeCopies()
+				s.store.set(s.store.keys("manifest")[0], data)
+				s.restores(archive.Target{}, s.db)
+				_, err = s.open().Verify(s.Context(), archive.VerifyOptions{})
+				s.fails(err, archive.ErrDamaged, "manifest.json")
+				ar, _ := s.run()
+				s.alerts(ar)
+				if damage := s.timelines()[0].Damage; damage != "" {
+					s.Errorf("after a new base, the damage is %q", damage)
+				}
+			})
+		})
+	}
+}
+
+func TestRebuiltManifestIgnoresThePartsOfAnEarlierAttempt(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.cfg.NoExpire = true
+		first := s.fillPart(0)
+		second := s.rewrite(0, first)
+		s.commit(s.db, "last")
+		s.failPart(1, errStore)
+		s.fails(s.sync(s.db, "site"), errStore, "")
+		s.packNoGC(s.db, second)
+		s.store.setHook(nil)
+		s.ok(s.sync(s.db, "site"))
+		s.verify()
+		for _, key := range s.store.keys("base/") {
+			if strings.HasSuffix(key, "manifest.json") || strings.HasSuffix(key, ".copy") {
+				s.store.set(key, nil)
+			}
+		}
+		db, err := s.restore(archive.Target{})
+		s.ok(err)
+		if rev, err := db.LoadBefore(s.Context(), 10, storage.MaxTID); rev.Serial != second {
+			s.Errorf("restored serial %v, %v; want %v", rev.Serial, err, second)
+		}
+	})
+}
+
+func TestRestoreEndsAtACorruptSegmentThatWasMergedMeanwhile(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.threeSegments()
+		p, err := s.open().Resolve(s.Context(), archive.Target{})
+		s.ok(err)
+		for range 2 {
+			pass(time.Hour + time.Minute)
+			_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: day})
+			s.ok(err)
+		}
+		s.count("segments", len(s.store.keys("log/")), 1)
+		s.store.corrupt(s.store.keys("log/")[0])
+		var listings atomic.Int64
+		s.store.setHook(func(op, key string) error {
+			if op == "list" && key == "log/" && listings.Add(1) > 200 {
+				return errors.New("stopped by the test after 200 listings")
+			}
+			return nil
+		})
+		_, err = s.copyOf(p.Iterate(s.Context(), 0, storage.MaxTID))
+		s.fails(err, archive.ErrDamaged, "")
+	})
+}
+
+func TestRepairOfASegmentDoesNotKeepAKnownCorruptBlob(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.threeSegments()
+		s.store.corrupt(s.store.keys("log/")[1])
+		s.store.corrupt(s.store.keys("blobs/")[0])
+		_, err := s.open().Verify(s.Context(), archive.VerifyOptions{Full: true})
+		s.fails(err, archive.ErrDamaged, "2 problems")
+		s.ok(s.sync(s.db, "site"))
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
+func TestRunThatAnOldReleaseHasExpiredIsNoDamage(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "a")
+		s.failPart(0, errStore)
+		s.fails(s.sync(s.db, "site"), errStore, "")
+		first := s.store.keys("runs/")[1]
+		s.store.setHook(nil)
+		s.ok(s.sync(s.db, "site"))
+		s.store.set(first, nil) // but not its copy
+		_, err := s.open().Verify(s.Context(), archive.VerifyOptions{Full: true})
+		s.ok(err)
+	})
+}
+
+func TestPartsOfAnOldReleaseRestoreWithoutAManifest(t *testing.T) {
+	withSite(t, func(s *site) {
+		tids := s.threeSegments()
+		s.removeCopies()
+		s.store.set(s.store.keys("manifest")[0], nil)
+		part := s.store.keys("base/")[0]
+		s.store.set(regexp.MustCompile(`(/000000)(-[0-9a-f]{16}){3}`).ReplaceAllString(part, "$1"), s.store.snapshot()[part].data)
+		s.store.set(part, nil)
+		s.restores(archive.Target{At: tids[0]}, s.clone(tids[0]))
+		s.restores(archive.Target{}, s.db)
+	})
+}
