@@ -96,8 +96,17 @@ func translate(reply minio.ErrorResponse, op string) error {
 	case reply.StatusCode == http.StatusForbidden:
 		text += " (check the credentials, their permissions and the clock)"
 	}
-	return errors.New(plaintext.Line(text[:min(len(text), 500)]))
+	if text = plaintext.Line(text[:min(len(text), 500)]); reply.StatusCode == http.StatusForbidden {
+		return forbiddenError(text)
+	}
+	return errors.New(text)
 }
+
+// forbiddenError is a refusal of the credentials, which a command does not wait out as an outage.
+type forbiddenError string
+
+func (e forbiddenError) Error() string   { return string(e) }
+func (e forbiddenError) Forbidden() bool { return true }
 
 func (s *store) List(ctx context.Context, prefix string) iter.Seq2[archive.Object, error] {
 	return func(yield func(archive.Object, error) bool) {
