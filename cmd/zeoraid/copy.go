@@ -26,7 +26,7 @@ type copyFlags struct {
 
 func (e env) newCopyFlags(set *flag.FlagSet) *copyFlags {
 	f := new(copyFlags)
-	set.Func("at", "omit the transactions after `TIME`, such as\n"+pointintime.Syntax, e.timeFlag(&f.job.At))
+	set.Func("at", "omit the transactions after `TIME`, such as\n"+pointintime.Syntax, e.momentFlag(&f.job.At))
 	set.BoolVar(&f.job.AllowMissingBlobs, "allow-missing-blobs", false, "report missing blobs and continue without them, instead of failing")
 	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
@@ -61,7 +61,7 @@ func (e env) copy(ctx context.Context, args []string) int {
 	err := errors.Join(errSource, errDest)
 	switch {
 	case err != nil:
-	case job.Follow && job.At != 0:
+	case job.Follow && job.At.TID != 0:
 		err = errors.New("-at and -follow exclude each other")
 	case opts.BlobDir != "" && job.Source.Kind != location.File && job.Dest.Kind != location.File,
 		*destBlobs != "" && job.Dest.Kind != location.File:
@@ -133,6 +133,13 @@ func newJSONCopy(kind string, r transfer.Result) jsonCopy {
 	return jsonCopy{Type: kind, TID: r.Last.String(), jsonCopyTotals: &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.BlobsUnknown, r.Bytes}}
 }
 
+// warn prints a warning of a command, unless message is empty.
+func (e env) warn(command, message string) {
+	if message != "" {
+		printLine(e.stderr, "%s: warning: %s", command, message)
+	}
+}
+
 // runCopy runs the job, reports on it and returns the exit status.
 func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	p, job := e.newProgress(command, f.quiet), f.job
@@ -155,7 +162,7 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	}
 	job.Warn = func(message string) {
 		p.clear()
-		printLine(e.stderr, "%s: warning: %s", command, message)
+		e.warn(command, message)
 	}
 	r, err := transfer.Run(ctx, job)
 	line := newJSONCopy("report", r)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"flag"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -40,6 +41,20 @@ func (e env) timeFlag(into *storage.TID) func(string) error {
 		*into, err = pointintime.ParsePast(text, e.now())
 		return err
 	}
+}
+
+// momentFlag is like timeFlag, for a moment that the source must reach.
+func (e env) momentFlag(into *location.Moment) func(string) error {
+	return func(text string) error {
+		err := e.timeFlag(&into.TID)(text)
+		into.Named = namesTID(text, into.TID)
+		return err
+	}
+}
+
+// namesTID reports whether text, which was parsed as tid, gives that tid and not only a time.
+func namesTID(text string, tid storage.TID) bool {
+	return strings.Contains(strings.ToLower(text), strings.TrimLeft(tid.String(), "0"))
 }
 
 // describeTID returns tid with its local time.

@@ -20,6 +20,7 @@ import (
 type logQuery struct {
 	source         location.Location
 	filter         txnlog.Filter
+	since, until   location.Moment // zero if not given
 	unlinked, json bool
 }
 
@@ -29,11 +30,12 @@ func (e env) log(ctx context.Context, args []string) int {
 		"TID selects one transaction. To see what it deleted, run:\n\n"+
 		"  zeoraid log SOURCE -unlinked TID\n\n"+
 		"Exit status: 0 success, even if nothing matches, 3 failure.")
-	q, opts := logQuery{filter: txnlog.Filter{Until: storage.MaxTID}}, locationFlags(set)
+	q, opts := logQuery{since: location.Moment{Before: true}}, locationFlags(set)
 	var tid string
-	set.Func("since", "list the transactions from `TIME` on, such as\n"+pointintime.Syntax, e.timeFlag(&q.filter.Since))
+	set.Func("since", "list the transactions from `TIME` on, such as\n"+pointintime.Syntax, e.momentFlag(&q.since))
 	set.Func("until", "list the transactions up to `TIME`", func(text string) (err error) {
-		q.filter.Until, err = pointintime.Parse(text, e.now())
+		q.until.TID, err = pointintime.Parse(text, e.now())
+		q.until.Named = namesTID(text, q.until.TID)
 		return err
 	})
 	set.StringVar(&q.filter.User, "user", "", "list the transactions of `USER`; the path of a Zope user folder may be left out")
@@ -58,9 +60,10 @@ func (e env) log(ctx context.Context, args []string) int {
 	var err error
 	q.source, err = location.Parse(rest[0], *opts)
 	if err == nil && tid != "" {
-		q.filter.Since, err = parseFullTID(tid)
-		q.filter.Until = q.filter.Since
+		q.since.TID, err = parseFullTID(tid)
+		q.until = location.Moment{TID: q.since.TID, Named: true}
 	}
+	q.filter.Since, q.filter.Until = q.since.TID, cmp.Or(q.until.TID, storage.MaxTID)
 	if err == nil && q.filter.Since > q.filter.Until {
 		err = errors.New("-since is later than -until")
 	}
@@ -97,6 +100,15 @@ func (e env) printLog(ctx context.Context, out *bufio.Writer, q logQuery) error 
 		return err
 	}
 	defer s.Close()
+	var warning string
+	for _, m := range []location.Moment{q.until, q.since} {
+		text, err := q.source.CheckReach(ctx, s, m)
+		if err != nil {
+			return err
+		}
+		warning = cmp.Or(warning, text)
+	}
+	e.warn("zeoraid log", warning)
 	if q.unlinked {
 		return printUnlinked(ctx, out, s, q)
 	}

@@ -28,6 +28,7 @@ type subtreeCommand struct {
 	env
 	set        *flag.FlagSet
 	selection  subtree.Selection
+	before     location.Moment
 	opts       *location.Options
 	source     location.Location
 	scratchDir string
@@ -43,7 +44,7 @@ func (e env) newSubtreeCommand(name, about string) *subtreeCommand {
 		c.hasOID = err == nil
 		return err
 	})
-	set.Func("before", "use the state just before `TIME` (required), such as\n"+pointintime.Syntax, e.timeFlag(&c.selection.Before))
+	set.Func("before", "use the state just before `TIME` (required), such as\n"+pointintime.Syntax, e.momentFlag(&c.before))
 	set.BoolVar(&c.selection.AllowMissingBlobs, "allow-missing-blobs", false, "substitute empty files for lost blobs, instead of failing")
 	set.StringVar(&c.scratchDir, "scratch-dir", "", "`DIR` with space for the database and its blobs, if SOURCE is an archive (default $TMPDIR)")
 	set.BoolVar(&c.progress.quiet, "quiet", false, "show no progress")
@@ -59,6 +60,7 @@ func (c *subtreeCommand) parse(args []string) (status int, ok bool) {
 	if !ok {
 		return status, false
 	}
+	c.before.Before, c.selection.Before = true, c.before.TID
 	var err error
 	switch c.source, err = location.Parse(rest[0], *c.opts); {
 	case err != nil:
@@ -86,12 +88,12 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 		defer os.RemoveAll(dir)
 		source = location.Location{Kind: location.File, Target: filepath.Join(dir, "Data.fs"), Options: location.Options{BlobDir: filepath.Join(dir, "blobs")}}
 		if _, err := transfer.Run(ctx, transfer.Job{
-			Source: c.source, Dest: source, At: max(sel.Before-1, 1), NewFile: true,
+			Source: c.source, Dest: source, At: c.before, NewFile: true,
 			AllowMissingBlobs: true, // only those of the subtree matter
 			Progress: func(r transfer.Result) {
 				c.progress.show(func() string { return describeCopyProgress(r, c.now().Sub(c.progress.start)) })
 			},
-			CaughtUp: func(transfer.Result) {}, MissingBlob: func(storage.OID, storage.TID) {}, Warn: func(string) {},
+			CaughtUp: func(transfer.Result) {}, MissingBlob: func(storage.OID, storage.TID) {}, Warn: c.warning,
 		}); err != nil {
 			return subtree.Report{}, fmt.Errorf("restore to a scratch file: %w", err)
 		}
@@ -100,7 +102,19 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 		return subtree.Report{}, fmt.Errorf("open %v: %w", source, err)
 	}
 	defer sel.Source.Close()
+	if c.source.Kind != location.Archive { // the restore has checked an archive
+		warning, err := source.CheckReach(ctx, sel.Source, c.before)
+		if err != nil {
+			return subtree.Report{}, err
+		}
+		c.warning(warning)
+	}
 	return use(sel)
+}
+
+func (c *subtreeCommand) warning(message string) {
+	c.progress.clear()
+	c.warn(c.set.Name(), message)
 }
 
 // fail reports err and returns the exit status.

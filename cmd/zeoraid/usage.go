@@ -18,6 +18,7 @@ import (
 type usageQuery struct {
 	adminFlags
 	request admin.Request
+	since   location.Moment
 	last    bool
 	top     int
 }
@@ -33,7 +34,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 	q.register(set)
 	source := locationFlags(set)
 	set.IntVar(&r.Days, "days", 0, "also estimate a pack that keeps the history of this many days")
-	set.Func("since", "count growth only from `TIME` on, such as 2026-03-31 or \"7 days ago\"", e.timeFlag((*storage.TID)(&r.Since)))
+	set.Func("since", "count growth only from `TIME` on, such as 2026-03-31 or \"7 days ago\"", e.momentFlag(&q.since))
 	set.BoolVar(&r.NoBlobs, "no-blobs", false, "do not measure blobs; those on another host or in an archive must be read for it")
 	set.Func("oid", "show the path to the object `OID`, in hex; it need not exist", func(text string) error {
 		oid, err := parseOID(text)
@@ -49,6 +50,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 	if !ok {
 		return status
 	}
+	r.Since, q.since.Before = admin.TID(q.since.TID), true
 	err := q.check(set, len(rest) > 0)
 	var at location.Location
 	if err == nil && len(rest) > 0 {
@@ -165,6 +167,11 @@ func (e env) usageOfSource(ctx context.Context, q *usageQuery, at location.Locat
 		return nil, err
 	}
 	defer s.Close()
+	warning, err := at.CheckReach(ctx, s, q.since)
+	if err != nil {
+		return nil, err
+	}
+	e.warn("zeoraid usage", warning)
 	horizon := func() (storage.TID, error) {
 		if at.Kind != location.Server { // a pack does not change a file that is open, or an archive
 			return 0, nil

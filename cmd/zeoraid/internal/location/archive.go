@@ -21,6 +21,9 @@ func (l Location) Store() (store archive.Store, opts archive.Options, err error)
 		}
 	}
 	store, err = archiveurl.Open(l.Target, archiveurl.Options{S3: l.S3})
+	if err == nil && l.StoreFailures != nil {
+		store = watchedStore{store, l.StoreFailures}
+	}
 	return store, opts, err
 }
 

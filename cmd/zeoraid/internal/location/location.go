@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/config"
@@ -48,6 +49,9 @@ type Location struct {
 	// Target is the path of a file, the address of a server, or the directory or URL of an archive.
 	Target string
 	Options
+	// StoreFailures, if set, counts the failed requests to the store of an archive that are worth
+	// repeating.
+	StoreFailures *atomic.Int64
 }
 
 // Parse interprets text, which has one of these forms:

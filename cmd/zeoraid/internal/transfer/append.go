@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/maphash"
 	"io"
 	"time"
 
@@ -18,34 +17,51 @@ import (
 )
 
 // appendRange appends the source's transactions in (after, through] to the destination, which ends
-// at after. It then makes them durable and compares them with what it has read.
+// at after. It then makes them durable and compares them with what it has read, together with those
+// of a failed attempt.
 func (c *copier) appendRange(ctx context.Context, after, through storage.TID) error {
-	if after >= through {
-		return nil
-	}
-	if c.Source.Kind == location.File && c.At == 0 {
-		through = storage.MaxTID // the view is fixed, and its greatest tid need not be its last
-	}
 	w := logcopy.NewWriter(c.dest, true)
 	defer awaitFinish(ctx, w)
+	if after < through {
+		if err := c.writeRange(ctx, w, after, through); err != nil {
+			return c.explain(ctx, err)
+		}
+	}
+	if c.written == nil {
+		return nil
+	}
+	if err := w.Flush(ctx); err != nil {
+		return err
+	}
+	return c.readBack(ctx, c.dest)
+}
+
+func (c *copier) writeRange(ctx context.Context, w *logcopy.Writer, after, through storage.TID) error {
+	if c.Source.Kind == location.File && c.at == 0 {
+		through = storage.MaxTID // the view is fixed, and its greatest tid need not be its last
+	}
 	depth := 1 // a connection to a server carries one transaction at a time
 	if c.Dest.Kind == location.File {
 		depth = maxStaged
 	}
-	p := startPipeline(ctx, w, after, depth, func(txn stagedTxn) { c.count(txn.TID, txn.Weight(), txn.progress) })
-	read := &digest{seed: maphash.MakeSeed()}
-	err := c.stageRange(ctx, after, through, read, w, p)
-	if err = cmp.Or(p.close(), err); err != nil {
-		return c.explain(ctx, err)
+	var digests *digestFile
+	if c.unfinished != nil {
+		digests = c.unfinished.digests
 	}
-	if err := w.Flush(ctx); err != nil || read.transactions == 0 {
-		return err
-	}
-	return c.readBack(ctx, c.dest, after, read)
+	p := startPipeline(ctx, w, digests, after, depth, func(txn stagedTxn) {
+		if c.written == nil {
+			c.written = &written{after: after}
+		}
+		c.written.add(txn.TID, txn.digest)
+		c.count(txn.TID, txn.Weight(), txn.progress)
+	})
+	err := c.stageRange(ctx, after, through, w, p)
+	return cmp.Or(p.close(), err)
 }
 
-// stageRange stages the source's transactions in (after, through], and adds them to read and p.
-func (c *copier) stageRange(ctx context.Context, after, through storage.TID, read *digest, w *logcopy.Writer, p *pipeline) error {
+// stageRange stages the source's transactions in (after, through], and adds them to p.
+func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *logcopy.Writer, p *pipeline) error {
+	d := c.newDigester()
 	var size, done int64
 	if sizer, err := storage.Can[storage.Sizer](c.source); err == nil && after == 0 {
 		_, size, _ = sizer.Size(ctx) // only for the progress
@@ -56,20 +72,22 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, rea
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
 		}
-		if after != 0 && read.transactions == 0 && txn.Status == storage.StatusPacked {
+		if after != 0 && done == 0 && txn.Status == storage.StatusPacked {
 			c.warnOvertaken(ctx, after)
 		}
 		done += logcopy.MetaWeight(txn.Meta)
-		staged, err := w.Stage(ctx, read.observe(c.guardBlobs(txn, &done)))
+		blobs := c.result.Blobs
+		staged, err := w.Stage(ctx, d.observe(c.guardBlobs(txn, &done)))
 		if err != nil {
+			c.result.Blobs = blobs // the next attempt counts them
 			return err
 		}
-		read.commit(txn.Meta)
+		digest, _ := d.finish(txn.Meta, nil)
 		fraction := 0.0
 		if size > 0 {
 			fraction = min(1, float64(done)/float64(size))
 		}
-		if err := p.add(stagedTxn{Staged: staged, progress: fraction}); err != nil {
+		if err := p.add(stagedTxn{Staged: staged, digest: digest, progress: fraction}); err != nil {
 			return err
 		}
 	}
@@ -176,9 +194,19 @@ func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadClo
 	}
 }
 
+// reportMissing reports the blob of rec as missing, once.
 func (c *copier) reportMissing(rec storage.Record) {
-	c.result.MissingBlobs++
-	c.MissingBlob(rec.OID, rec.TID)
+	if id := (compare.BlobID{OID: rec.OID, TID: rec.TID}); !c.missing[id] {
+		c.missing[id] = true
+		c.result.MissingBlobs++
+		c.MissingBlob(rec.OID, rec.TID)
+	}
+}
+
+func (c *copier) reportAllMissing(blobs []compare.BlobID) {
+	for _, blob := range blobs {
+		c.reportMissing(storage.Record{OID: blob.OID, TID: blob.TID})
+	}
 }
 
 // explain distinguishes a lost blob from one that a pack has removed, together with its revision,
@@ -197,31 +225,3 @@ func (c *copier) explain(ctx context.Context, err error) error {
 }
 
 const missingBlobHint = "if the blob directory is right and the blob is lost, -allow-missing-blobs copies everything else"
-
-// readBack compares the destination's transactions that follow after with the digest of what was
-// read from the source.
-func (c *copier) readBack(ctx context.Context, dest storage.Storage, after storage.TID, want *digest) error {
-	got := &digest{seed: want.seed}
-	progress := c.result
-	progress.Comparing = true
-	for txn, err := range dest.Iterate(ctx, after+1, storage.MaxTID) {
-		if err == nil {
-			err = got.add(ctx, txn)
-		}
-		if err != nil {
-			return fmt.Errorf("read back %v: %w", c.Dest, err)
-		}
-		progress.Done = float64(got.transactions) / float64(want.transactions)
-		if c.Progress(progress); got.transactions == want.transactions {
-			break
-		}
-	}
-	if got.sum != want.sum {
-		return location.Refuse("do not use it; "+newDestHint, "%w: %s does not return the %d transactions through %v as they were written",
-			ErrDiffers, dest.Name(), want.transactions, c.result.Last)
-	}
-	return nil
-}
-
-// ErrDiffers reports that the comparison after a copy has found a difference.
-var ErrDiffers = errors.New("the copy differs from the source")

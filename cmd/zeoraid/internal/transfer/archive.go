@@ -3,12 +3,12 @@ package transfer
 import (
 	"context"
 	"errors"
-	"hash/maphash"
 	"iter"
 	"os"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
@@ -17,19 +17,21 @@ import (
 // archiveRange brings a destination archive up to through. The archiver decides whether the source
 // continues the archive, and refuses it otherwise.
 func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
-	var a *archive.Archive // set in the first round
 	if c.archiver == nil {
 		var err error
-		if a, err = c.openArchiver(ctx, through); err != nil {
+		if c.archive, err = c.openArchiver(ctx, through); err != nil {
 			return err
 		}
 	}
-	source := &tap{Storage: c.source, c: c, through: storage.MaxTID, after: c.result.Last, read: &digest{seed: maphash.MakeSeed()}}
-	if c.At != 0 {
+	source := &tap{Storage: c.source, c: c, through: storage.MaxTID, after: c.result.Last, digester: c.newDigester()}
+	if c.at != 0 {
 		source.through = through
 	}
 	host, _ := os.Hostname() // it is only recorded
-	err := c.archiver.Sync(ctx, archive.Source{Storage: source, Host: host})
+	err := c.outlast(ctx, func() error {
+		source.counted = source.latest
+		return c.archiver.Sync(ctx, archive.Source{Storage: source, Host: host})
+	})
 	if errors.Is(err, archive.ErrForeign) {
 		return &location.Refusal{Err: err, Hint: archive.Hint(err)}
 	}
@@ -38,14 +40,17 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 	}
 	// Reading back needs a listing of the archive, which is too expensive for every round of a
 	// followed source.
-	if a == nil || source.read.transactions == 0 {
+	if c.following || c.written == nil {
+		c.written = nil
 		return nil
 	}
-	written := &location.Archived{Archive: a, Target: archive.Target{Run: c.archiver.Status().Run}}
-	if err := written.Refresh(ctx); err != nil {
-		return err
-	}
-	return c.readBack(ctx, written, source.after, source.read)
+	dest := &location.Archived{Archive: c.archive, Target: archive.Target{Run: c.archiver.Status().Run}}
+	return c.outlast(ctx, func() error {
+		if err := dest.Refresh(ctx); err != nil {
+			return err
+		}
+		return c.readBack(ctx, dest)
+	})
 }
 
 // openArchiver checks both sides, prepares the archiver and returns the destination.
@@ -78,8 +83,9 @@ type tap struct {
 	storage.Storage
 	c       *copier
 	through storage.TID
-	after   storage.TID // read covers the later transactions
-	read    *digest
+	after   storage.TID // the archiver copies only later transactions
+	*digester
+	latest, counted storage.TID // the greatest tid that has been counted, and that earlier attempts have
 }
 
 func (t *tap) LastTID(ctx context.Context) (storage.TID, error) {
@@ -109,12 +115,16 @@ func (t *tap) LoadBefore(ctx context.Context, oid storage.OID, before storage.TI
 
 func (t *tap) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
 	return func(yield func(*storage.Transaction, error) bool) {
-		if from == 0 { // a new base, which has the whole log
-			t.after, t.read = 0, &digest{seed: t.read.seed}
+		if from == 0 { // a base, which has the whole log
+			t.after, t.c.written = 0, new(written)
 		}
+		previous := max(from, 1) - 1
 		for txn, err := range t.Storage.Iterate(seal.Verifying(ctx), from, min(through, t.through)) {
-			if err == nil && txn.TID > t.after {
-				txn = t.observe(txn)
+			if err == nil {
+				if txn.TID > t.after {
+					txn = t.watch(txn, previous)
+				}
+				previous = txn.TID
 			}
 			if !yield(txn, err) {
 				return
@@ -123,18 +133,48 @@ func (t *tap) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[
 	}
 }
 
-// observe returns txn, which is counted once all its records have been read. The archiver reads
-// only the metadata of the transactions that it does not copy.
-func (t *tap) observe(txn *storage.Transaction) *storage.Transaction {
+// watch returns txn, which follows previous and is counted once all its records have been read. The
+// archiver reads only the metadata of the transactions that it does not copy.
+func (t *tap) watch(txn *storage.Transaction, previous storage.TID) *storage.Transaction {
 	out := *txn
 	out.Records = func(yield func(storage.Record, error) bool) {
-		size := logcopy.MetaWeight(txn.Meta)
-		for rec, err := range t.read.observe(t.c.guardBlobs(txn, &size)).Records {
+		c := t.c
+		size, blobs := logcopy.MetaWeight(txn.Meta), c.result.Blobs
+		for rec, err := range t.observe(c.guardBlobs(txn, &size)).Records {
 			if !yield(rec, err) || err != nil {
+				c.result.Blobs = blobs // the next attempt counts them
 				return
 			}
 		}
-		t.c.count(txn.TID, size+t.read.commit(txn.Meta), 0)
+		size += t.record(txn.Meta, previous)
+		if txn.TID <= t.counted {
+			c.result.Blobs = blobs
+			return
+		}
+		t.latest = max(t.latest, txn.TID)
+		c.count(txn.TID, size, 0)
 	}
 	return &out
+}
+
+// record notes the observed transaction for reading back, and returns the size of its blobs.
+func (t *tap) record(meta storage.Meta, previous storage.TID) int64 {
+	w := t.c.written
+	if w == nil {
+		w = &written{after: t.after}
+	} else if w.last != previous { // the archiver has resumed at another transaction
+		w = &written{after: w.after}
+	}
+	t.c.written = w
+	digest, blobBytes := t.finish(meta, nil)
+	w.add(meta.TID, digest)
+	for oid, sum := range t.records {
+		if sum.isBlob && !sum.opened { // the archive may have it already
+			if w.unread == nil {
+				w.unread = make(blobSet)
+			}
+			w.unread[compare.BlobID{OID: oid, TID: meta.TID}] = true
+		}
+	}
+	return blobBytes
 }

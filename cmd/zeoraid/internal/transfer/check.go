@@ -44,23 +44,45 @@ func checkDistinct(job Job) error {
 // end returns the tid through which to copy. It refuses a time whose state the source lacks.
 func (c *copier) end(ctx context.Context) (storage.TID, error) {
 	last, err := c.source.LastTID(ctx)
-	if err != nil || c.At == 0 || c.Source.Kind == location.Archive { // an archive was opened at that time
+	if err != nil || c.at == 0 {
 		return last, err
 	}
-	packed, err := packedAfter(ctx, c.source, c.At)
+	if c.Source.Kind != location.Archive { // an archive was opened at that time
+		if err := c.checkState(ctx); err != nil {
+			return 0, err
+		}
+	}
+	warning, err := c.Source.CheckReach(ctx, c.source, c.At)
+	if err == nil && c.At.Named && !c.At.Before {
+		// The transaction may be on another timeline, or may have been lost in a failover.
+		found := last
+		if c.Source.Kind != location.Archive {
+			found, _, err = compare.FirstFrom(ctx, c.source, c.at, c.at)
+		}
+		if err == nil && found != c.at {
+			warning = fmt.Sprintf("%v has no transaction %s; the copy ends with the last one before it", c.Source, describe(c.at))
+		}
+	}
+	c.warnOnce(warning)
+	return min(c.at, last), err
+}
+
+// checkState refuses a file or server whose history starts after At, or was packed beyond it.
+func (c *copier) checkState(ctx context.Context) error {
+	packed, err := packedAfter(ctx, c.source, c.at)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	if packed {
 		horizon, err := compare.PackHorizon(ctx, c.source)
-		return 0, cmp.Or(err, location.Refuse("restore an earlier state from an archive",
-			"%v does not have the state at %s: it was packed to %s", c.Source, describe(c.At), describe(horizon)))
+		return cmp.Or(err, location.Refuse("restore an earlier state from an archive",
+			"%v does not have the state at %s: it was packed to %s", c.Source, describe(c.at), describe(horizon)))
 	}
-	first, _, err := compare.FirstFrom(ctx, c.source, 1, c.At)
+	first, _, err := compare.FirstFrom(ctx, c.source, 1, c.at)
 	if err == nil && first == 0 {
-		err = location.Refuse(`"zeoraid log" lists the transactions`, "%v has no transaction at or before %s", c.Source, describe(c.At))
+		err = location.Refuse(`"zeoraid log" lists the transactions`, "%v has no transaction at or before %s", c.Source, describe(c.at))
 	}
-	return min(c.At, last), err
+	return err
 }
 
 // packedAfter reports whether s has been packed to a later transaction than tid.
@@ -100,8 +122,11 @@ func (c *copier) createFile(ctx context.Context, through storage.TID) (err error
 	if err := f.check(); err != nil {
 		return err
 	}
-	if err := c.checkBlobs(ctx, 0, through, f.blobDir != ""); err != nil {
-		return err
+	// Checking an archive again would open the segments that the partial file already holds.
+	if c.Source.Kind != location.Archive || !exists(f.partial()) {
+		if err := c.checkBlobs(ctx, 0, through, f.blobDir != ""); err != nil {
+			return err
+		}
 	}
 	s, err := f.open(ctx)
 	if err == nil {
@@ -178,7 +203,7 @@ func (c *copier) checkPrefix(ctx context.Context, dest storage.Storage, through 
 				name, c.Source, describe(fork.Last))
 		}
 	}
-	if last > through && c.At != 0 {
+	if last > through && c.at != 0 {
 		return 0, location.Refuse(hint, "%s already ends at %s, after the requested time", name, describe(last))
 	}
 	c.related = true

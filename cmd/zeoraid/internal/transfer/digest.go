@@ -2,51 +2,76 @@ package transfer
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
-	"hash/maphash"
 	"io"
 
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// digest summarizes a range of a log in constant memory. A copy computes it from what it reads
-// from the source, and again from the destination. The source is thus read once, which matters for
-// a remote one, and may be packed before the comparison.
+// digester computes the digests of transactions, one at a time. A copy computes them from what it
+// reads from the source, and again from the destination. The source is thus read once, which matters
+// for a remote one, and may be packed before the comparison. Digests are the same in every process,
+// because a [digestFile] stores them.
 //
-// The digest omits what a ZEO server need not preserve: the bytes of the extension, the order of
+// A digest omits what a ZEO server need not preserve: the bytes of the extension, the order of
 // records, and all but the last record of an object in a transaction.
-type digest struct {
-	seed         maphash.Seed
-	sum          uint64
-	transactions int64
-	records      map[storage.OID]recordSum // of the current transaction
-	buf          []byte                    // for drain
+type digester struct {
+	dest    location.Kind
+	records map[storage.OID]*recordSum // of the current transaction
+	buf     []byte                     // for drain
 }
 
 type recordSum struct {
-	data uint64
-	blob *blobSum // nil for other objects
+	data, blob uint64
+	blobBytes  int64
+	isBlob     bool // the record is of the blob class
+	opened     bool // blob and blobBytes describe what has been read
 }
 
-// blobSum hashes a blob.
-type blobSum struct {
-	hash   maphash.Hash
-	size   int64
-	opened bool
+func (c *copier) newDigester() *digester { return &digester{dest: c.Dest.Kind} }
+
+// coversBlob reports whether a digest includes the blob of a record that is not of the blob class.
+func (d *digester) coversBlob(data []byte) bool {
+	// A client of runzeo does not see a blob whose record is evidently of another class. An archive
+	// may keep the blob of an encrypted record that the source has lost, and has its own hashes.
+	return d.dest == location.File || d.dest == location.Server && pickleref.Opaque(data)
 }
 
-func (b *blobSum) Write(p []byte) (int, error) {
-	b.size += int64(len(p))
-	return b.hash.Write(p)
+// hashedBlob hashes a blob as it is read.
+type hashedBlob struct {
+	io.ReadCloser
+	hash *xxhash.Digest
+	sum  *recordSum
+}
+
+func (b hashedBlob) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	b.hash.Write(p[:n])
+	b.sum.blob = b.hash.Sum64()
+	b.sum.blobBytes += int64(n)
+	return n, err
+}
+
+func hashWords(a, b, c uint64) uint64 {
+	var buf [24]byte
+	binary.BigEndian.PutUint64(buf[0:], a)
+	binary.BigEndian.PutUint64(buf[8:], b)
+	binary.BigEndian.PutUint64(buf[16:], c)
+	return xxhash.Sum64(buf[:])
 }
 
 // observe returns txn with records and blobs that are hashed as they are read. The caller must
-// read them all, and then call commit.
-func (d *digest) observe(txn *storage.Transaction) *storage.Transaction {
+// read all records, and then call finish.
+func (d *digester) observe(txn *storage.Transaction) *storage.Transaction {
 	out := *txn
 	if d.records == nil || len(d.records) > 1<<10 { // clearing takes as long as the map's largest size
-		d.records = make(map[storage.OID]recordSum)
+		d.records = make(map[storage.OID]*recordSum)
 	}
 	clear(d.records)
 	out.Records = func(yield func(storage.Record, error) bool) {
@@ -62,75 +87,65 @@ func (d *digest) observe(txn *storage.Transaction) *storage.Transaction {
 	return &out
 }
 
-func (d *digest) observeRecord(rec storage.Record) storage.Record {
-	sum := recordSum{data: maphash.Comparable(d.seed, [3]uint64{uint64(rec.TID), uint64(rec.OID), maphash.Bytes(d.seed, rec.Data)})}
-	// A client of runzeo does not see a blob whose record is evidently of another class.
-	if open := rec.OpenBlob; open != nil && (pickleref.IsBlob(rec.Data) || pickleref.Opaque(rec.Data)) {
-		h := new(blobSum)
-		h.hash.SetSeed(d.seed)
-		sum.blob = h
+func (d *digester) observeRecord(rec storage.Record) storage.Record {
+	sum := &recordSum{data: hashWords(uint64(rec.TID), uint64(rec.OID), xxhash.Sum64(rec.Data)), isBlob: pickleref.IsBlob(rec.Data)}
+	if open := rec.OpenBlob; open != nil && (sum.isBlob || d.coversBlob(rec.Data)) {
 		rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
 			blob, err := open(ctx)
-			if err != nil || h.opened { // an archiver reads a large blob twice
+			if err != nil || sum.opened { // an archiver reads a large blob twice
 				return blob, err
 			}
-			h.opened = true
-			h.hash.WriteByte(1) // an empty blob differs from a missing one
-			return struct {
-				io.Reader
-				io.Closer
-			}{io.TeeReader(blob, h), blob}, nil
+			sum.opened, sum.blob = true, xxhash.Sum64(nil)
+			return hashedBlob{blob, xxhash.New(), sum}, nil
 		}
 	}
 	d.records[rec.OID] = sum
 	return rec
 }
 
-// commit adds the observed transaction to the digest, and returns the size of its blobs.
-func (d *digest) commit(meta storage.Meta) (blobBytes int64) {
-	d.transactions++
-	d.sum += maphash.Comparable(d.seed, struct {
-		tid               storage.TID
-		user, description string
-	}{meta.TID, string(meta.User), string(meta.Description)})
-	for _, sum := range d.records {
-		if sum.blob != nil && sum.blob.opened { // only one side may know that an encoded record has lost its blob
-			sum.data = maphash.Comparable(d.seed, [2]uint64{sum.data, sum.blob.hash.Sum64()})
-			blobBytes += sum.blob.size
-		}
-		d.sum += sum.data
-	}
-	return blobBytes
-}
-
-// add reads txn and adds it to the digest.
-func (d *digest) add(ctx context.Context, txn *storage.Transaction) error {
-	for rec, err := range d.observe(txn).Records {
-		if err != nil {
-			return err
-		}
-		if rec.OpenBlob == nil {
+// finish returns the digest of the observed transaction, and the size of its blobs. The digest
+// covers the blobs that were opened, except those in omit.
+func (d *digester) finish(meta storage.Meta, omit blobSet) (digest uint64, blobBytes int64) {
+	digest = hashWords(uint64(meta.TID), xxhash.Sum64(meta.User), xxhash.Sum64(meta.Description))
+	for oid, sum := range d.records {
+		if !sum.opened || omit[compare.BlobID{OID: oid, TID: meta.TID}] {
+			digest += sum.data
 			continue
 		}
-		blob, err := rec.OpenBlob(ctx)
-		if err == nil {
-			_, err = d.drain(blob)
-			err = errors.Join(err, blob.Close())
-		}
-		if err != nil && !is[*storage.NotFoundError](err) {
-			return err
-		}
+		digest += hashWords(sum.data, sum.blob, uint64(sum.blobBytes))
+		blobBytes += sum.blobBytes
 	}
-	d.commit(txn.Meta)
-	return nil
+	return digest, blobBytes
 }
 
-// drain reads r to its end, with fewer system calls than a copy to [io.Discard].
-func (d *digest) drain(r io.Reader) (int64, error) {
+type blobSet map[compare.BlobID]bool
+
+// read observes txn, and reads its records and blobs. It returns the blobs that are missing.
+func (d *digester) read(ctx context.Context, txn *storage.Transaction) (missing []compare.BlobID, _ error) {
+	for rec, err := range d.observe(txn).Records {
+		if err == nil && rec.OpenBlob != nil {
+			err = d.drain(ctx, rec)
+		}
+		if is[*storage.NotFoundError](err) || err == nil && rec.OpenBlob == nil && d.records[rec.OID].isBlob {
+			missing = append(missing, compare.BlobID{OID: rec.OID, TID: rec.TID})
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return missing, nil
+}
+
+// drain reads the blob of rec, with fewer system calls than a copy to [io.Discard].
+func (d *digester) drain(ctx context.Context, rec storage.Record) error {
+	blob, err := rec.OpenBlob(ctx)
+	if err != nil {
+		return err
+	}
 	if d.buf == nil {
 		d.buf = make([]byte, 128<<10)
 	}
-	return io.CopyBuffer(struct{ io.Writer }{io.Discard}, r, d.buf)
+	_, err = io.CopyBuffer(struct{ io.Writer }{io.Discard}, struct{ io.Reader }{blob}, d.buf)
+	return errors.Join(err, blob.Close())
 }
 
 // is reports whether err wraps an error of type E.

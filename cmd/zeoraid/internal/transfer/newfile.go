@@ -21,7 +21,8 @@ import (
 // which may be a mount point and therefore cannot be renamed.
 type newFile struct {
 	path    string
-	blobDir string // absolute, or empty
+	blobDir string      // absolute, or empty
+	digests *digestFile // set by open; closed with the partial file
 }
 
 func (f newFile) partial() string { return f.path + ".partial" }
@@ -35,6 +36,9 @@ func (f newFile) horizonNote() string { return f.partial() + ".horizon" }
 
 // differsNote is the file that marks a partial file whose comparison has failed. It is never resumed.
 func (f newFile) differsNote() string { return f.partial() + ".differs" }
+
+// digestsPath is the path of the [digestFile].
+func (f newFile) digestsPath() string { return f.partial() + ".digests" }
 
 // check returns an error if the file cannot be created or resumed without harm to existing data.
 func (f newFile) check() error {
@@ -64,7 +68,7 @@ func (f newFile) check() error {
 }
 
 // open creates or reopens the partial file.
-func (f newFile) open(ctx context.Context) (*filestorage.Storage, error) {
+func (f *newFile) open(ctx context.Context) (*filestorage.Storage, error) {
 	fresh := !exists(f.partial())
 	s, err := filestorage.Open(ctx, f.partial(), filestorage.Options{BlobDir: f.blobDir})
 	if err != nil {
@@ -77,7 +81,11 @@ func (f newFile) open(ctx context.Context) (*filestorage.Storage, error) {
 		err = remove(f.blobNote())
 	}
 	if fresh {
-		err = errors.Join(err, remove(f.horizonNote()), remove(f.differsNote()))
+		err = errors.Join(err, remove(f.horizonNote()), remove(f.differsNote()), remove(f.digestsPath()))
+	}
+	if err == nil {
+		f.digests = new(digestFile)
+		f.digests.file, err = os.OpenFile(f.digestsPath(), os.O_RDWR|os.O_CREATE, 0o600)
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -112,7 +120,7 @@ func (f newFile) publish() error {
 
 // discard removes the closed partial file and the files that accompany it.
 func (f newFile) discard() (err error) {
-	for _, suffix := range []string{"", ".index", ".blob-dir", ".horizon", ".lock"} {
+	for _, suffix := range []string{"", ".index", ".blob-dir", ".horizon", ".digests", ".lock"} {
 		err = errors.Join(err, remove(f.partial()+suffix))
 	}
 	// Each crash can leave a torn tail, which has since been copied again.

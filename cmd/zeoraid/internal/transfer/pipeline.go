@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
@@ -14,6 +15,10 @@ const (
 	maxStaged      = 256
 	maxStagedBytes = 16 << 20
 )
+
+// flushDelay bounds how long a transaction in a partial file is not durable, and so how much a killed
+// copy must read again. The file itself flushes by the size of the records, which omits the blobs.
+const flushDelay = 250 * time.Millisecond
 
 // pipeline commits staged transactions in order in another goroutine, so that reading the source and
 // making blobs durable overlap with writing the log. Its methods belong to one goroutine, on which
@@ -26,28 +31,46 @@ type pipeline struct {
 	count      int   // transactions in flight
 	bytes      int64 // their weight
 	err        error // of the first failed commit
+	failed     error // the first error of the writer, which owns the field until it ends
 }
 
 type stagedTxn struct {
 	*logcopy.Staged
+	digest   uint64
 	progress float64 // for Result.Done
 	err      error
 }
 
 // startPipeline returns a pipeline that appends to a log that ends at last, with at most depth
 // transactions in flight. The caller must not commit through w until it has called close.
-func startPipeline(ctx context.Context, w *logcopy.Writer, last storage.TID, depth int, committed func(stagedTxn)) *pipeline {
+// digests is nil unless the log is a partial file.
+func startPipeline(ctx context.Context, w *logcopy.Writer, digests *digestFile, last storage.TID, depth int, committed func(stagedTxn)) *pipeline {
 	p := &pipeline{todo: make(chan stagedTxn, depth), done: make(chan stagedTxn, depth), committed: committed, window: 1}
 	p.writer.Go(func() {
-		var err error
-		for txn := range p.todo {
-			if err == nil {
-				err, last = w.Commit(ctx, txn.Staged, last), txn.TID
-			} else {
-				_ = txn.Abort(ctx) // the first error counts
+		var flush <-chan time.Time
+		for {
+			select {
+			case <-flush:
+				if flush = nil; p.failed == nil {
+					p.failed = cmp.Or(digests.file.Sync(), w.Flush(ctx))
+				}
+			case txn, ok := <-p.todo:
+				if !ok {
+					return
+				}
+				if p.failed == nil && digests != nil {
+					if p.failed = digests.add(txn.digest); flush == nil {
+						flush = time.After(flushDelay)
+					}
+				}
+				if p.failed == nil {
+					p.failed, last = w.Commit(ctx, txn.Staged, last), txn.TID
+				} else {
+					_ = txn.Abort(ctx) // the first error counts
+				}
+				txn.err = p.failed
+				p.done <- txn
 			}
-			txn.err = err
-			p.done <- txn
 		}
 	})
 	return p
@@ -78,5 +101,5 @@ func (p *pipeline) close() error {
 	for p.count > 0 {
 		p.collect(<-p.done)
 	}
-	return p.err
+	return p.failed
 }

@@ -83,53 +83,78 @@ func countRecords(ctx context.Context, s storage.Storage, through storage.TID) (
 // compareEarlier compares what the destination already holds, up to last, with the source, and
 // reports the blobs that it lacks. The copy that wrote it may have ended before its comparison.
 func (c *copier) compareEarlier(ctx context.Context, last storage.TID) error {
-	dest, errDest := newSide(ctx, c.dest, func(tid storage.TID) { c.Progress(Result{Last: tid, Comparing: true}) })
-	source, errSource := newSide(ctx, lenient{c.source}, func(storage.TID) {})
+	missing, err := c.compareRange(ctx, wholeLog(), last)
+	c.reportAllMissing(missing)
+	return err
+}
+
+// span is a range of a log, including both ends.
+type span struct{ from, through storage.TID }
+
+func wholeLog() span { return span{0, storage.MaxTID} }
+
+// compareRange compares a range of the destination, which ends at last, with the source, and returns
+// the blobs that it lacks.
+func (c *copier) compareRange(ctx context.Context, r span, last storage.TID) ([]compare.BlobID, error) {
+	dest, errDest := newSide(ctx, c.dest, r, func(tid storage.TID) { c.Progress(Result{Last: tid, Comparing: true}) })
+	source, errSource := newSide(ctx, c.source, r, func(storage.TID) {})
 	var fork compare.Fork
 	err := errors.Join(errDest, errSource)
 	if err == nil {
-		fork, err = compare.LastCommon(ctx, dest, source, storage.MaxTID, true)
+		fork, err = compare.LastCommon(ctx, dest, lenient{source}, storage.MaxTID, true)
 	}
 	if err != nil {
-		return fmt.Errorf("compare %v with %v: %w", c.Dest, c.Source, err)
+		return nil, fmt.Errorf("compare %v with %v: %w", c.Dest, c.Source, err)
 	}
 	if fork.Extra > 0 || len(fork.LostBlobs) > 0 { // a pack of either side may have interfered
-		if packed, err := packedAfter(ctx, c.source, source.horizon); packed || err != nil {
-			return cmp.Or(err, errPacked)
+		if c.Source.Kind != location.Archive {
+			if packed, err := packedAfter(ctx, c.source, source.horizon); packed || err != nil {
+				return nil, cmp.Or(err, errPacked)
+			}
 		}
 		if packed, err := packedAfter(ctx, c.dest, dest.horizon); packed || err != nil {
-			return cmp.Or(err, fmt.Errorf("%v was packed during the comparison", c.Dest))
+			return nil, cmp.Or(err, fmt.Errorf("%v was packed during the comparison", c.Dest))
 		}
 	}
 	if fork.Extra > 0 {
-		return location.Refuse("do not use it; "+newDestHint, "%w: transaction %v is not the same in %s, which ends at %v",
+		return nil, location.Refuse("do not use it; "+newDestHint, "%w: transaction %v is not the same in %s, which ends at %v",
 			ErrDiffers, fork.First, c.dest.Name(), last)
 	}
-	for _, blob := range fork.LostBlobs {
-		c.reportMissing(storage.Record{OID: blob.OID, TID: blob.TID})
-	}
-	return nil
+	return fork.LostBlobs, nil
 }
 
-// side is a log that is being compared. A pack can drop the transactions that follow the last one
-// that it marks as packed, so a side presents the next one as packed too.
+// side is a range of a log that is being compared. A pack can drop the transactions that follow the
+// last one that it marks as packed, so a side presents the next one as packed too.
 type side struct {
 	storage.Storage
+	span
 	horizon, next storage.TID
 	progress      func(storage.TID)
 }
 
-func newSide(ctx context.Context, s storage.Storage, progress func(storage.TID)) (d side, err error) {
-	d = side{Storage: s, progress: progress}
-	if d.horizon, err = compare.PackHorizon(ctx, s); d.horizon != 0 && err == nil {
+func newSide(ctx context.Context, s storage.Storage, r span, progress func(storage.TID)) (d side, err error) {
+	d = side{Storage: s, span: r, progress: progress}
+	if a, ok := s.(*location.Archived); ok { // without downloading records
+		if d.horizon = a.Point.Horizon; d.horizon != 0 {
+			for info, err := range a.Point.Metadata(ctx, d.horizon+1, storage.MaxTID) {
+				d.next = info.TID
+				return d, err
+			}
+		}
+	} else if d.horizon, err = compare.PackHorizon(ctx, s); d.horizon != 0 && err == nil {
 		d.next, _, err = compare.FirstFrom(ctx, s, d.horizon+1, storage.MaxTID)
 	}
 	return d, err
 }
 
+// Iterate yields nothing before the range. Only an iteration without an end stops with the range,
+// because the search for the pack horizon must look beyond it.
 func (d side) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	if through == storage.MaxTID {
+		through = d.through
+	}
 	return func(yield func(*storage.Transaction, error) bool) {
-		for txn, err := range d.Storage.Iterate(ctx, from, through) {
+		for txn, err := range d.Storage.Iterate(ctx, max(from, d.from), through) {
 			if err == nil {
 				if d.progress(txn.TID); txn.TID == d.next {
 					marked := *txn

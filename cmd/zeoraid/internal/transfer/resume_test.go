@@ -101,7 +101,7 @@ func TestInterruptedCopyToAServerIsNotContinuedFromAnotherBase(t *testing.T) {
 	latest := newJob(source, serve(t, dest))
 	interrupt(t, latest)
 	past := latest
-	past.At = earlier
+	past.At.TID = earlier
 	if r, err := Run(t.Context(), past); !is[*location.Refusal](err) || !strings.Contains(err.Error(), "lacks revisions") || r.Transactions != 0 {
 		t.Fatalf("the copy to an earlier time returned %+v, %v", r, err)
 	}
@@ -157,7 +157,7 @@ func TestInterruptedRestoreIsNotContinuedFromAnotherBase(t *testing.T) {
 		t.Fatalf("the interrupted restore returned %+v", r)
 	}
 	past := latest
-	past.At = earlier
+	past.At.TID = earlier
 	wantRefused(t, past, "was packed to")
 	_, err := Run(t.Context(), latest)
 	check(t, err)

@@ -3,7 +3,8 @@
 //
 // A copy proceeds in rounds. Each checks that the destination is a prefix of the source, appends
 // what it lacks, makes that durable and reads it back. The destination is therefore a prefix of the
-// source at all times, and is the only state that a later copy needs to resume.
+// source at all times, and is the only state that a later copy needs to resume. A [digestFile] saves
+// that copy from reading the prefix from the source again.
 package transfer
 
 import (
@@ -12,6 +13,7 @@ import (
 	"errors"
 	"os"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
@@ -24,9 +26,9 @@ import (
 // Job describes a copy. Its callbacks must not be nil, and are called one at a time.
 type Job struct {
 	Source, Dest location.Location
-	At           storage.TID // omit later transactions; 0 means no limit
-	Follow       bool        // keep copying new transactions until the context is done
-	NewFile      bool        // refuse a destination that exists
+	At           location.Moment // omit later transactions; the zero value means no limit
+	Follow       bool            // keep copying new transactions until the context is done
+	NewFile      bool            // refuse a destination that exists
 	// AllowMissingBlobs copies a record whose blob is missing without the blob, instead of failing.
 	AllowMissingBlobs bool
 
@@ -73,6 +75,7 @@ var errPacked = errors.New("the source was packed during the copy")
 // copier holds the state of one copy.
 type copier struct {
 	Job
+	at           storage.TID // the last tid that At includes, or 0
 	result       Result
 	source, dest storage.Storage   // nil while closed
 	archiver     *archive.Archiver // instead of dest
@@ -81,13 +84,23 @@ type copier struct {
 	size         int64             // of the records in an archive
 	related      bool              // the destination has been shown to be a copy of the source
 	compared     bool              // what it held at the start needs no further comparison
+	written      *written          // nil if everything has been read back
+	archive      *archive.Archive  // of the archiver
+	missing      blobSet           // the blobs that have been reported
+	warned       map[string]bool   // see warnOnce
+
+	// For outlast:
+	storeFailures atomic.Int64
+	readFurthest  int64 // the most transactions that an attempt has read back
+	following     bool  // follow retries by itself
 }
 
 // Run performs a copy. With Follow, it returns nil when ctx is done, provided that it has caught up
 // once. A [*location.Refusal] from the first round means that nothing was written, unless the result
 // counts transactions.
 func Run(ctx context.Context, job Job) (Result, error) {
-	c := &copier{Job: job}
+	c := &copier{Job: job, at: job.At.Last(), missing: make(blobSet), warned: make(map[string]bool)}
+	c.Source.StoreFailures, c.Dest.StoreFailures = &c.storeFailures, &c.storeFailures
 	if err := checkDistinct(job); err != nil {
 		return c.result, err
 	}
@@ -126,6 +139,7 @@ func (c *copier) follow(ctx context.Context) error {
 	if c.Source.Kind == location.Archive || c.Dest.Kind == location.Archive {
 		interval = archivePollInterval
 	}
+	c.following = true
 	c.CaughtUp(c.result)
 	retry := backoff.Backoff{Min: interval, Max: maxRetryDelay}
 	failure := ""
@@ -171,7 +185,7 @@ func (c *copier) round(ctx context.Context) error {
 	if c.Dest.Kind == location.Archive {
 		err = c.archiveRange(ctx, through)
 	} else {
-		err = c.extend(ctx, through)
+		err = c.outlast(ctx, func() error { return c.extend(ctx, through) })
 	}
 	if err != nil {
 		return err
@@ -203,7 +217,11 @@ func (c *copier) extend(ctx context.Context, through storage.TID) error {
 	}
 	c.result.Last = after
 	// A follower that restarts must catch up at once, so it compares only a file that it will publish.
-	if after != 0 && !c.compared && (!c.Follow || c.unfinished != nil) {
+	switch {
+	case after == 0 || c.compared:
+	case c.unfinished != nil:
+		err = c.checkPartial(ctx, after)
+	case !c.Follow:
 		err = c.compareEarlier(ctx, after)
 	}
 	if err == nil {
@@ -220,7 +238,7 @@ func (c *copier) extend(ctx context.Context, through storage.TID) error {
 func (c *copier) refreshSource(ctx context.Context) (err error) {
 	switch s := c.source.(type) {
 	case nil:
-		c.source, err = c.Source.Read(ctx, archive.Target{At: c.At, AllowMissingBlobs: c.AllowMissingBlobs})
+		c.source, err = c.Source.Read(ctx, archive.Target{At: c.at, AllowMissingBlobs: c.AllowMissingBlobs})
 	case *filestorage.Storage:
 		err = s.Follow(ctx)
 	case *location.Archived:
@@ -229,11 +247,19 @@ func (c *copier) refreshSource(ctx context.Context) (err error) {
 	return err
 }
 
+// warnOnce gives a warning, unless an earlier round or attempt has given it.
+func (c *copier) warnOnce(message string) {
+	if message != "" && !c.warned[message] {
+		c.warned[message] = true
+		c.Warn(message)
+	}
+}
+
 // publish gives a new file its final name.
 func (c *copier) publish() error {
 	f, dest := c.unfinished, c.dest
 	c.unfinished, c.dest = nil, nil
-	if err := dest.Close(); err != nil {
+	if err := errors.Join(dest.Close(), f.digests.file.Close()); err != nil {
 		return err
 	}
 	c.verified = false // so that the next round opens and locks the file
@@ -252,13 +278,15 @@ func (c *copier) close() (err error) {
 			used, _ := holdsBlobs(c.unfinished.blobDir) // even an aborted transaction leaves directories
 			empty = last == 0 && err == nil && !used
 		}
-		err = c.dest.Close()
+		if err = c.dest.Close(); c.unfinished != nil {
+			err = errors.Join(err, c.unfinished.digests.file.Close())
+		}
 		if f := c.unfinished; empty {
 			err = errors.Join(err, f.discard())
 		} else if f != nil {
 			c.result.Partial = f.partial()
 		}
 	}
-	c.source, c.dest, c.unfinished, c.verified = nil, nil, nil, false
+	c.source, c.dest, c.unfinished, c.written, c.verified = nil, nil, nil, nil, false
 	return err
 }
