@@ -188,13 +188,18 @@ func ratios(a, b cost) string {
 	return fmt.Sprintf("ratio %.2f, of CPU %.2f", a.elapsed.Seconds()/b.elapsed.Seconds(), a.cpu.Seconds()/b.cpu.Seconds())
 }
 
-// TestSpeedOfBackups measures backup, restore and copy beside ZODB's tools. RAIDSTORAGE_SCALE
-// multiplies the size of the database.
-func TestSpeedOfBackups(t *testing.T) {
+func backupScale(t *testing.T) float64 {
 	scale, err := strconv.ParseFloat(cmp.Or(os.Getenv("RAIDSTORAGE_SCALE"), "1"), 64)
 	if err != nil || scale <= 0 {
 		t.Fatal("RAIDSTORAGE_SCALE must be a positive number")
 	}
+	return scale
+}
+
+// TestSpeedOfBackups measures backup, restore and copy beside ZODB's tools. RAIDSTORAGE_SCALE
+// multiplies the size of the database.
+func TestSpeedOfBackups(t *testing.T) {
+	scale := backupScale(t)
 	b, small := newBackupBench(t, scale), newBackupBench(t, scale/10)
 	backup := b.compare("backup", 3, b.backup, b.peerBackup)
 	ours, peer := b.size("archive"), b.size("repozo")
