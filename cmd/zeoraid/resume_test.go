@@ -258,3 +258,67 @@ func TestCopyDoesNotWaitForPermissions(t *testing.T) {
 		}
 	}
 }
+
+func TestInterruptedFirstBackupResumes(t *testing.T) {
+	t.Parallel()
+	for _, refused := range []string{"/000001-", "/manifest"} {
+		t.Run(refused, func(t *testing.T) {
+			t.Parallel()
+			d, bucket := t.TempDir(), newUnsteadyBucket(t)
+			site := newsSite(t, d+"/a.fs", d+"/a")
+			commitRecords(t, site, 51, "", "", map[storage.OID]string{7: strings.Repeat("ends the first part ", 1<<20)})
+			commitRecords(t, site, 52, "", "", map[storage.OID]string{6: blobClassRecord})
+			if err := os.Remove(filepath.Join(d, "a", blobdir.File(blobdir.Bushy, 2, minuteTID(35)))); err != nil {
+				t.Fatal(err)
+			}
+			refuse := func(parts ...string) {
+				bucket.failWith(func(r *http.Request, object string) int {
+					if r.Method == http.MethodPut && slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(object, part) }) {
+						return http.StatusForbidden
+					}
+					return 0
+				})
+			}
+			args := []string{"copy", d + "/a.fs", bucket.url, "-blob-dir", d + "/a", "-allow-missing-blobs"}
+			refuse(refused)
+			runExpecting(t, 3, "AccessDenied", args...)
+			refuse("/000000-", "/blobs/")
+			runExpecting(t, 1, "missing blob: oid 0000000000000002", args...)
+			if !slices.Contains(bucket.downloads(), "blob 0") {
+				t.Error("the first part was never read back")
+			}
+			runExpecting(t, 1, "6 transactions and 3 blobs", "restore", bucket.url, d+"/b.fs", "-blob-dir", d+"/b")
+		})
+	}
+}
+
+// A pack overtakes the archive. Its new base keeps the blobs that it has, without reading the source's.
+func TestCopyAcceptsBlobsThatTheArchiveAlreadyHas(t *testing.T) {
+	t.Parallel()
+	d := t.TempDir()
+	site, bucket := archivedSite(t, d, 0)
+	commitRecords(t, site, 6, "", "", map[storage.OID]string{0: linkedRecord("Site")})
+	commitRecords(t, site, 7, "", "", map[storage.OID]string{6: blobClassRecord})
+	if err := errors.Join(site.Pack(t.Context(), storage.PackOptions{Through: minuteTID(7)}), os.Remove(blobOfMinute(d+"/a", 2))); err != nil {
+		t.Fatal(err)
+	}
+	runExpecting(t, 0, " and 1 blob ", "copy", d+"/a.fs", bucket.url, "-blob-dir", d+"/a")
+	runExpecting(t, 0, " and 6 blobs ", "restore", bucket.url, d+"/b.fs", "-blob-dir", d+"/b")
+}
+
+func TestRestoreWarnsOnceAboutDamageThatItWorksAround(t *testing.T) {
+	t.Parallel()
+	d := t.TempDir()
+	site, backup := newsSite(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
+	runExpecting(t, 0, "", "copy", d+"/a.fs", backup, "-blob-dir", d+"/a")
+	manifests, _ := filepath.Glob(backup + "/base/*/manifest.json")
+	if err := errors.Join(os.Remove(manifests[0]), os.WriteFile(manifests[0], []byte("{broken"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for _, command := range []string{"restore", "copy"} {
+		out := runExpecting(t, 0, "manifest.json", command, backup, d+"/"+command+".fs", "-blob-dir", d+"/"+command)
+		if wantCopyOf(t, site, 50, d+"/"+command+".fs", d+"/"+command); strings.Count(out, "warning: ") != 1 {
+			t.Errorf("want one warning:\n%s", out)
+		}
+	}
+}

@@ -38,6 +38,9 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 	if c.result.Last = c.archiver.Status().Archived; err != nil {
 		return c.explain(ctx, err)
 	}
+	if c.written == nil && c.result.Last != source.after { // an interrupted base lacked only its manifest
+		c.written = &written{after: source.after}
+	}
 	// Reading back needs a listing of the archive, which is too expensive for every round of a
 	// followed source.
 	if c.following || c.written == nil {
@@ -45,6 +48,7 @@ func (c *copier) archiveRange(ctx context.Context, through storage.TID) error {
 		return nil
 	}
 	dest := &location.Archived{Archive: c.archive, Target: archive.Target{Run: c.archiver.Status().Run}}
+	defer c.warnDamage(dest)
 	return c.outlast(ctx, func() error {
 		if err := dest.Refresh(ctx); err != nil {
 			return err

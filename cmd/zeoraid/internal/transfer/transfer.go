@@ -11,6 +11,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"runtime"
 	"sync/atomic"
@@ -175,6 +176,7 @@ func (c *copier) round(ctx context.Context) error {
 	if err := c.refreshSource(ctx); err != nil {
 		return err
 	}
+	defer c.warnDamage(c.source)
 	through, err := c.end(ctx)
 	if err != nil {
 		return err
@@ -252,6 +254,15 @@ func (c *copier) warnOnce(message string) {
 	if message != "" && !c.warned[message] {
 		c.warned[message] = true
 		c.Warn(message)
+	}
+}
+
+// warnDamage warns about the damaged objects that reading s has worked around, if it is an archive.
+func (c *copier) warnDamage(s storage.Storage) {
+	if a, ok := s.(*location.Archived); ok && a.Point != nil {
+		for _, err := range a.Point.Damage() {
+			c.warnOnce(fmt.Sprintf("%s: %v; intact objects were read instead", a.Name(), err))
+		}
 	}
 }
 
