@@ -120,12 +120,16 @@ const maxEmptyReads = 100
 // copyBlob copies blob to f. Storage.Close does not wait for the reader, which belongs to the
 // caller and may block.
 func (t *txn) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) error {
-	buf := make([]byte, windowSize)
+	buf, ok := t.s.blobs.buffers.Get().(*[windowSize]byte)
+	if !ok {
+		buf = new([windowSize]byte)
+	}
+	defer t.s.blobs.buffers.Put(buf)
 	for empty := 0; ; {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n, readErr := blob.Read(buf)
+		n, readErr := blob.Read(buf[:])
 		if err := t.writeBlob(f, buf[:n]); err != nil {
 			return err
 		}

@@ -70,6 +70,7 @@ type blobDir struct {
 	deferred      deferredDirs
 	// syncSlots has an element for each staged blob that is being fsynced in the background.
 	syncSlots chan struct{}
+	buffers   sync.Pool // of *[windowSize]byte, for copyBlob
 	// syncFile fsyncs a file or directory. Tests replace it.
 	syncFile func(*os.File) error
 }
