@@ -67,6 +67,9 @@ func mayImportModule(from, path string) bool {
 	if strings.HasPrefix(path, "github.com/minio/minio-go/") {
 		return from == "archive/s3"
 	}
+	if path == "github.com/cespare/xxhash/v2" { // the metrics link it anyway
+		return from == "cmd/zeoraid/internal/transfer"
+	}
 	if strings.HasPrefix(path, "github.com/coreos/go-systemd/") {
 		return strings.HasPrefix(from, "cmd/zeoraid")
 	}
