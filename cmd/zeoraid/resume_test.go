@@ -199,11 +199,11 @@ func TestResumedRestoreNoticesDamageAndMissingBlobs(t *testing.T) {
 	}
 }
 
-// outageAt fails the first request that matches, and the next few of any kind.
+// outageAt fails the first two requests that match, because a failed prefetch is repeated at once.
 func outageAt(method, part string) func(*http.Request, string) int {
 	var failures atomic.Int64
 	return func(r *http.Request, object string) int {
-		if (failures.Load() > 0 || r.Method == method && strings.Contains(object, part)) && failures.Add(1) <= 3 {
+		if r.Method == method && strings.Contains(object, part) && failures.Add(1) <= 2 {
 			return statusDown
 		}
 		return 0

@@ -186,7 +186,9 @@ func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadClo
 			c.result.Blobs++
 		case !is[*storage.NotFoundError](err):
 		case c.AllowMissingBlobs || c.Source.Kind == location.Archive: // which knows that the blob was lost
-			c.reportMissing(rec)
+			if c.reportMissing(rec); !pickleref.IsBlob(rec.Data) {
+				err = cmp.Or(c.unfinished.noteMissing(compare.BlobID{OID: rec.OID, TID: rec.TID}), err)
+			}
 		default:
 			err = &missingBlobError{rec.OID, rec.TID}
 		}

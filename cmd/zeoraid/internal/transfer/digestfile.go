@@ -4,16 +4,23 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"math"
 	"os"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-const digestLen = 8
+const (
+	digestLen      = 8
+	missingLineLen = 16 + 1 + 16 // an oid and a tid
+)
 
 // digestFile accompanies a partial file. Its nth entry is the digest of the nth transaction as it
 // was read from the source, so a resumed copy can check the partial file without the source.
@@ -83,13 +90,55 @@ func (c *copier) checkPartial(ctx context.Context, last storage.TID) error {
 		if !ordered { // tids cannot delimit a part of such a log
 			doubtful = wholeLog()
 		}
-		if _, err := c.compareRange(ctx, doubtful, last); err != nil {
-			return err
+		lost, err := c.compareRange(ctx, doubtful, last)
+		if err == nil {
+			err = c.unfinished.noteMissing(lost...)
 		}
-		if err := f.set(first, digests...); err != nil {
+		if err == nil {
+			err = f.set(first, digests...)
+		}
+		if err != nil {
 			return err
 		}
 	}
 	c.reportAllMissing(missing)
+	return c.reportNotedMissing(ctx, last)
+}
+
+// noteMissing durably adds blobs to the list of missing ones. f may be nil.
+func (f *newFile) noteMissing(blobs ...compare.BlobID) error {
+	if f == nil || len(blobs) == 0 {
+		return nil
+	}
+	var text []byte
+	for _, blob := range blobs {
+		text = fmt.Appendf(text, "\n%v %v", blob.OID, blob.TID) // a torn line does not affect the next
+	}
+	note, err := os.OpenFile(f.missingNote(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = note.Write(text)
+	return errors.Join(err, note.Sync(), note.Close(), osfile.SyncParent(note.Name()))
+}
+
+// reportNotedMissing reports the listed blobs that the partial file, which ends at last, still lacks.
+func (c *copier) reportNotedMissing(ctx context.Context, last storage.TID) error {
+	text, err := os.ReadFile(c.unfinished.missingNote())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for line := range strings.Lines(string(text)) {
+		var oid, tid uint64
+		if _, err := fmt.Sscanf(line, "%x %x", &oid, &tid); err != nil || len(line) < missingLineLen || storage.TID(tid) > last {
+			continue
+		}
+		rec := storage.Record{OID: storage.OID(oid), TID: storage.TID(tid)}
+		if blob, err := (storage.Forwarder{Inner: c.dest}).OpenBlob(ctx, rec.OID, rec.TID); err == nil {
+			blob.Close()
+		} else {
+			c.reportMissing(rec)
+		}
+	}
 	return nil
 }

@@ -37,6 +37,9 @@ func (f newFile) horizonNote() string { return f.partial() + ".horizon" }
 // differsNote is the file that marks a partial file whose comparison has failed. It is never resumed.
 func (f newFile) differsNote() string { return f.partial() + ".differs" }
 
+// missingNote is the file that lists missing blobs, for records that do not show that they need one.
+func (f newFile) missingNote() string { return f.partial() + ".missing" }
+
 // digestsPath is the path of the [digestFile].
 func (f newFile) digestsPath() string { return f.partial() + ".digests" }
 
@@ -81,7 +84,7 @@ func (f *newFile) open(ctx context.Context) (*filestorage.Storage, error) {
 		err = remove(f.blobNote())
 	}
 	if fresh {
-		err = errors.Join(err, remove(f.horizonNote()), remove(f.differsNote()), remove(f.digestsPath()))
+		err = errors.Join(err, remove(f.horizonNote()), remove(f.differsNote()), remove(f.digestsPath()), remove(f.missingNote()))
 	}
 	if err == nil {
 		f.digests = new(digestFile)
@@ -120,7 +123,7 @@ func (f newFile) publish() error {
 
 // discard removes the closed partial file and the files that accompany it.
 func (f newFile) discard() (err error) {
-	for _, suffix := range []string{"", ".index", ".blob-dir", ".horizon", ".digests", ".lock"} {
+	for _, suffix := range []string{"", ".index", ".blob-dir", ".horizon", ".digests", ".missing", ".lock"} {
 		err = errors.Join(err, remove(f.partial()+suffix))
 	}
 	// Each crash can leave a torn tail, which has since been copied again.

@@ -212,3 +212,29 @@ func TestRepeatedCopyAcceptsAPackOfEitherSide(t *testing.T) {
 		})
 	}
 }
+
+// Nothing in the partial file shows that such a record needs a blob.
+func TestResumedCopyListsTheMissingBlobOfAnEncryptedRecord(t *testing.T) {
+	for _, side := range []string{"db", "copy"} {
+		t.Run("lost in "+side, func(t *testing.T) {
+			dir := t.TempDir()
+			job := newJob(file(dir, "db"), file(dir, "copy"))
+			job.AllowMissingBlobs, job.MissingBlob = true, func(storage.OID, storage.TID) {}
+			db := create(t, job.Source)
+			tid := storagetest.Transact(t, db, storage.Meta{}, func(txn storage.Txn) error {
+				return storage.StoreBlob(t.Context(), txn, 1, 0, []byte(".esecret"), strings.NewReader("a contract"))
+			})
+			storagetest.Commit(t, db, map[storage.OID]string{0: ".eroot"})
+			blob := filepath.Join(dir, side, blobdir.File(blobdir.Bushy, 1, tid))
+			if side == "db" {
+				check(t, os.Remove(blob))
+			}
+			if interrupt(t, job); side == "copy" {
+				check(t, os.RemoveAll(filepath.Dir(blob)))
+			}
+			if r, err := Run(t.Context(), job); err != nil || r.MissingBlobs != 1 {
+				t.Errorf("the resumed copy returned %+v, %v", r, err)
+			}
+		})
+	}
+}
