@@ -3,6 +3,7 @@ package archive_test
 // Faults that the damage campaign has found.
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -85,4 +86,21 @@ func TestRepairOfAPartReusesTheBlobsThatOnlyItNamed(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestDetourKeepsABlobThatOnlyTheCorruptPartNames(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.cfg.NoExpire, s.cfg.Retention = true, 2*time.Hour // the audit is hourly, and all bases stay
+		s.commit(s.db, "a", "blob")
+		source := &repairable{Storage: s.db}
+		_, stop := s.start(archive.Source{Storage: source, ID: "site"})
+		first := s.store.keys(".tar.zst")[0]
+		source.repaired.Store(true)
+		pass(2 * time.Hour)
+		s.ok(stop())
+		parts := s.store.keys(".tar.zst")
+		s.count("parts", len(parts), 2)
+		s.store.corrupt(parts[1-slices.Index(parts, first)]) // its records, so that only reading them finds it
+		s.restores(archive.Target{}, s.db)
+	})
 }

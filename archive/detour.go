@@ -96,6 +96,37 @@ func (p *Point) detour(ctx context.Context, x piece, through storage.TID, cause 
 	return nil, unreachable(cause, reach)
 }
 
+// salvagedBlobs holds the blob references of segments whose records are corrupt, but whose metadata is
+// intact. [Point.Check] has counted on them, and the segments of a detour may record those blobs as lost.
+type salvagedBlobs map[salvagedRevision]blobRef
+
+type salvagedRevision struct {
+	tid hexTID
+	oid string
+}
+
+func (s salvagedBlobs) add(ctx context.Context, a *Archive, seg segment) error {
+	return a.scan(ctx, []segment{seg}, false, func(error) {}, func(e *entry) error {
+		for _, ref := range e.Blobs {
+			if ref.Key != "" {
+				s[salvagedRevision{e.TID, ref.OID}] = ref
+			}
+		}
+		return nil
+	})
+}
+
+// apply replaces the references in c.
+func (s salvagedBlobs) apply(c *contents) {
+	for _, e := range c.entries {
+		for i, ref := range e.Blobs {
+			if better, ok := s[salvagedRevision{e.TID, ref.OID}]; ok {
+				e.Blobs[i].Key, e.Blobs[i].Size = better.Key, better.Size
+			}
+		}
+	}
+}
+
 func (p *Point) workedAround(damage error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -164,12 +164,14 @@ func (p *Point) walk(ctx context.Context, from, through storage.TID, records boo
 		return x.through < from && from > 1 || x.after >= through && through < p.TID || from > through
 	})
 	var stopped, complete, unordered bool
+	salvaged := make(salvagedBlobs)
 	for bad := make(map[string]bool); ; {
 		done, err := p.a.readAhead(ctx, pieces, records, func(x piece, c *contents) bool {
 			// A detour cannot cut a part by tid if its tids step back.
 			if unordered = !x.inBase && x.isPart() && slices.ContainsFunc(c.entries, func(e entry) bool { return e.StepsBack }); unordered {
 				return false
 			}
+			salvaged.apply(c)
 			var end int64
 			for i := range c.entries {
 				e := &c.entries[i]
@@ -196,7 +198,11 @@ func (p *Point) walk(ctx context.Context, from, through storage.TID, records boo
 		case err == nil:
 			return ctx.Err()
 		}
-		if pieces, err = p.detour(ctx, pieces[done], through, err, bad); err != nil {
+		failed := pieces[done]
+		if pieces, err = p.detour(ctx, failed, through, err, bad); err == nil && records && bad[failed.segment.Key] {
+			err = salvaged.add(ctx, p.a, failed.segment)
+		}
+		if err != nil {
 			return fmt.Errorf("read archive %s: %w", p.a.Name(), err)
 		}
 	}
