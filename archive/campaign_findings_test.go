@@ -4,7 +4,6 @@ package archive_test
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -71,13 +70,9 @@ func TestRepairOfAPartReusesTheBlobsThatOnlyItNamed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withSite(t, func(s *site) {
 				s.commit(s.db, "a", "blob")
-				s.store.setHook(func(op, key string) error {
-					if op == "put" && strings.HasSuffix(key, "manifest.json") {
-						<-time.After(time.Second) // the blob is older than the base
-					}
-					return nil
-				})
 				s.ok(s.sync(s.db, "site"))
+				blob := s.store.keys("blobs/")[0]
+				s.store.objects[blob] = memObject{s.store.objects[blob].data, time.Now().Add(-time.Second)} // older than the base
 				damage(s.store, s.store.keys(".tar.zst")[0])
 				s.store.setHook(nil)
 				s.ok(s.sync(s.db, "site"))

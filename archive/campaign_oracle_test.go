@@ -403,8 +403,9 @@ func (c *campaign) ailment() (outcome, error) {
 	}
 	// A blob that neither side has intact may be missing, and may keep an alert raised.
 	beyondRepair := c.beyondRepair(s)
+	mayDiffer := len(c.source.spoiled) > 0 || slices.ContainsFunc(c.journal, func(j journalTxn) bool { return j.blob != nil && len(j.blob.rotted) > 0 })
 	for _, alert := range status.Alerts {
-		if alert.Kind != archive.AlertLostBlobs && !beyondRepair && (alert.Kind != archive.AlertBlobsDiffer || len(c.source.spoiled) == 0) {
+		if alert.Kind != archive.AlertLostBlobs && !beyondRepair && (alert.Kind != archive.AlertBlobsDiffer || !mayDiffer) {
 			return outcome{}, fmt.Errorf("alert %+v", alert)
 		}
 	}

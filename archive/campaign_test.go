@@ -8,7 +8,6 @@ import (
 	"io"
 	"maps"
 	"math/rand/v2"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -595,17 +594,24 @@ func (c *campaign) interruptBase(cause func()) {
 	if crash {
 		c.restart(true)
 	}
-	b := c.awaitBase()
-	var uploaded []string
-	c.faulty.with(func() { uploaded = slices.Clone(c.faulty.parts[before:]) })
-	if len(uploaded) > len(b.parts)+spare {
-		c.breaks(checkResumes, "a base of %d parts took the uploads %v", len(b.parts), uploaded)
+	c.awaitBase()
+	var wasted []string // the uploads that no complete base needed; a repair may have added a second base
+	c.faulty.with(func() { wasted = slices.Clone(c.faulty.parts[before:]) })
+	for _, b := range c.faulty.state().bases() {
+		for _, p := range b.parts {
+			if i := slices.Index(wasted, p.key); i >= 0 {
+				wasted = slices.Delete(wasted, i, i+1)
+			}
+		}
+	}
+	if len(wasted) > spare {
+		c.breaks(checkResumes, "these parts were uploaded in vain: %v", wasted)
 	}
 	c.wait(day + time.Hour)
 	s := c.faulty.state()
-	for _, key := range uploaded {
-		if s.intact(key) && !c.cfg.NoExpire && !slices.ContainsFunc(b.parts, func(p span) bool { return p.key == key }) {
-			c.breaks(checkNoLitter, "%s is not a part of %s", key, path.Base(b.dir))
+	for _, key := range wasted {
+		if s.intact(key) && !c.cfg.NoExpire {
+			c.breaks(checkNoLitter, "%s is still stored", key)
 		}
 	}
 }
