@@ -1,10 +1,12 @@
 package archive
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math/bits"
 	"slices"
 	"strings"
 	"sync"
@@ -106,10 +108,14 @@ func (a *Archive) reopen(ctx context.Context) (*Archive, error) {
 }
 
 // isNewerHeader reports whether data is the header of a later format, whose other fields may have
-// other types.
-func isNewerHeader(data []byte) bool {
-	var h struct{ Version int }
-	return json.Unmarshal(data, &h) == nil && h.Version > formatVersion
+// other types, and not one whose version has a flipped bit.
+func (a *Archive) isNewerHeader(data []byte) bool {
+	var h struct{ Version uint }
+	if json.Unmarshal(data, &h) != nil || h.Version <= formatVersion {
+		return false
+	}
+	field := func(version uint) []byte { return fmt.Appendf(nil, `"version": %d`, version) }
+	return bits.OnesCount(h.Version^formatVersion) != 1 || !a.header.hasCopy(bytes.Replace(data, field(h.Version), field(formatVersion), 1))
 }
 
 // loadHeader reads the header or its copy.
@@ -118,16 +124,15 @@ func (a *Archive) loadHeader(ctx context.Context, h *header) error {
 	if err != nil {
 		return err
 	}
-	if isNewerHeader(data) {
-		_ = json.Unmarshal(data, h) // for the version
-		return newError(ErrVersion, "upgrade zeoraid; if no newer release has used the archive, move the damaged "+headerKey+" away, and its copy is used",
-			"format version %d is newer than this release supports (%d)", h.Version, formatVersion)
-	}
 	objects, err := a.list(ctx, headerCopies)
 	if err != nil {
 		return err
 	}
 	a.header = document{key: headerKey, copies: slices.DeleteFunc(objects, func(o Object) bool { return !strings.HasSuffix(o.Key, copySuffix) })}
+	if a.isNewerHeader(data) {
+		_ = json.Unmarshal(data, h) // for the version
+		return newError(ErrVersion, "upgrade zeoraid", "format version %d is newer than this release supports (%d)", h.Version, formatVersion)
+	}
 	if data != nil {
 		a.header.original.Key = headerKey
 		a.documents.Store(documentVersion(a.header.original), data)

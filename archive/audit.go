@@ -134,8 +134,11 @@ func (s *session) repairBlobs(ctx context.Context, blobs map[blobName]blobUse) e
 }
 
 func (s *session) repairBlob(ctx context.Context, use blobUse) (repaired bool, err error) {
-	intact, _, err := s.compareCopies(ctx, use)
+	intact, changed, err := s.compareCopies(ctx, use)
 	if intact == nil {
+		if changed && err == nil {
+			s.log.Error("blob has no intact copy in the archive or the database; the next base stores the database's", "key", use.Key, "oid", use.OID, "tid", use.TID.tid())
+		}
 		return false, err
 	}
 	// A damaged object is deleted only now that the source is known to have the contents.

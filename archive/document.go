@@ -154,7 +154,7 @@ func (a *Archive) inspect(ctx context.Context, d *document) (missing, corrupt []
 			return nil, nil, err
 		case data == nil:
 			missing = append(missing, key)
-		case d.key == headerKey && isNewerHeader(data):
+		case d.key == headerKey && a.isNewerHeader(data):
 			return nil, nil, newError(ErrVersion, "upgrade zeoraid", "a newer release has changed the format")
 		case !bytes.Equal(data, d.data):
 			corrupt = append(corrupt, key)

@@ -133,8 +133,9 @@ func (a *Archive) resolveIn(ctx context.Context, h *history, target Target) (*Po
 	if !target.FullHistory {
 		slices.Reverse(bases)
 	}
-	// A base that failed a verification is the last resort.
-	bases = append(slices.DeleteFunc(slices.Clone(bases), (*base).failed), slices.DeleteFunc(bases, func(b *base) bool { return !b.failed() })...)
+	// A base whose segments have failed a verification is the last resort.
+	suspect := func(b *base) bool { return b.failed() && h.reach(b) < want }
+	bases = append(slices.DeleteFunc(slices.Clone(bases), suspect), slices.DeleteFunc(bases, func(b *base) bool { return !suspect(b) })...)
 	bases = slices.DeleteFunc(bases, func(b *base) bool { return b.from() > want })
 	var gap error
 	var reached storage.TID

@@ -122,6 +122,17 @@ func TestRepairOfASegmentDoesNotKeepAKnownCorruptBlob(t *testing.T) {
 	})
 }
 
+func TestFlippedBitInTheVersionIsNotANewerFormat(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.threeSegments()
+		intact := string(s.store.snapshot()["archive.json"].data)
+		s.store.set("archive.json", []byte(strings.Replace(intact, `"version": 1`, `"version": 3`, 1)))
+		s.restores(archive.Target{}, s.db)
+		s.store.set("archive.json", []byte(strings.Replace(intact, `"version": 1`, `"version": 2`, 1)))
+		s.fails(s.sync(s.db, "site"), archive.ErrVersion, "version 2")
+	})
+}
+
 func TestRunThatAnOldReleaseHasExpiredIsNoDamage(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.commit(s.db, "a")

@@ -1,7 +1,5 @@
 package archive_test
 
-// Faults that the damage campaign has found.
-
 import (
 	"slices"
 	"testing"
