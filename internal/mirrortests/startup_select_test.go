@@ -146,7 +146,7 @@ func TestCopiesThatPartAreAPersonsChoice(t *testing.T) {
 					w.alone(1, 3)
 				}
 				e := w.refused(what)
-				for _, want := range []string{"b1 holds 3 transactions, the last from 2000-01-01 00:01:00 UTC", "2 of them, starting", "-force b1 or -force b2", "saved in a file"} {
+				for _, want := range []string{"b1 holds 3 transactions, the last from 2000-01-01 00:01:00.000000014 UTC", "2 of them, starting", "-force b1 or -force b2", "saved in a file"} {
 					if !strings.Contains(e.Error(), want) {
 						t.Errorf("it does not say %q: %v", want, e)
 					}
