@@ -33,7 +33,7 @@ const maxSkew = time.Minute
 //	10:42, 10:42:07, yesterday 10:42       likewise, on the current or the previous day
 //	2026-03-31-10, 2026-03-31-10-42-07     UTC, as in repozo
 //	15m ago, 2 days ago, -1h30m, 15m, now  relative to now
-//	TID (TIME), TIME (TID), TIME (tid TID) the tid, as messages print it
+//	TID (TIME), TIME (TID), TIME (tid TID) the tid, as messages print it; also TID TIME
 //
 // Parse rejects an ambiguous unit, a local time that a change of the zone's offset repeats or skips,
 // and any local time if [Local] fails.
@@ -54,6 +54,12 @@ func parse(text string, now time.Time) (tid storage.TID, exact bool, err error) 
 	}
 	if tid, ok := parseTID(text); ok {
 		return tid, true, nil
+	}
+	if id, when, _ := strings.Cut(text, " "); len(id) == 16 { // two columns of "zeoraid log"
+		if _, ok := parseTID(id); ok {
+			tid, err = parsePair(id, when, now)
+			return tid, true, err
+		}
 	}
 	t, err := parseRelative(text, now)
 	if errors.Is(err, errSyntax) {

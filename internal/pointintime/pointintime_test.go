@@ -80,7 +80,7 @@ func TestEveryPrintedTimeSelectsItsTransaction(t *testing.T) {
 		rfc := Time(tid).Format(time.RFC3339Nano)
 		for _, text := range []string{
 			Format(tid, zone), Describe(tid, zone), "(" + Format(tid, zone) + ")", fmt.Sprintf("%s (%v)", Format(tid, zone), tid),
-			rfc, fmt.Sprintf("%s (tid %v)", rfc, tid), tid.Time().Format(time.RFC3339Nano), fmt.Sprint(uint64(tid)),
+			rfc, fmt.Sprintf("%s (tid %v)", rfc, tid), tid.Time().Format(time.RFC3339Nano), fmt.Sprint(uint64(tid)), fmt.Sprint(tid, "  ", Format(tid, zone)),
 			fmt.Sprintf("%v (%s UTC)", tid, tid.Time().Format(time.DateTime)), // as earlier releases print it
 		} {
 			for _, parse := range []func(string, time.Time) (storage.TID, error){ParsePast, ParseHorizon} {
