@@ -180,7 +180,7 @@ func TestResumedRestoreNoticesDamageAndMissingBlobs(t *testing.T) {
 	}{
 		"changed record":  {0, func(d string) error { return replace(d+"/b.fs.partial", "Site2", "Kite2") }, 2, minuteTID(2).String() + " is not the same"},
 		"changed blob":    {0, func(d string) error { return replace(blobOfMinute(d+"/b", 2), "blob", "blub") }, 2, minuteTID(2).String() + " is not the same"},
-		"deleted blob":    {0, func(d string) error { return os.Remove(blobOfMinute(d+"/b", 2)) }, 1, "missing blob: oid 0000000000000002"},
+		"deleted blob":    {0, func(d string) error { return os.Remove(blobOfMinute(d+"/b", 2)) }, 0, "copied and compared"},
 		"unarchived blob": {2, func(string) error { return nil }, 1, "missing blob: oid 0000000000000002"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -192,6 +192,9 @@ func TestResumedRestoreNoticesDamageAndMissingBlobs(t *testing.T) {
 				t.Fatal(err)
 			}
 			runExpecting(t, c.status, c.text, args...)
+			if _, err := os.Stat(blobOfMinute(d+"/b", 2)); err != nil && c.lost == 0 {
+				t.Error(err)
+			}
 			if got := bucket.downloads(); slices.Contains(got, "blob 1") || slices.Contains(got, "blob 3") {
 				t.Errorf("intact blobs were downloaded again: %q", got)
 			}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/verify"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -91,6 +92,12 @@ func (c *copier) checkPartial(ctx context.Context, last storage.TID) error {
 			doubtful = wholeLog()
 		}
 		lost, err := c.compareRange(ctx, doubtful, last)
+		if err == nil && len(lost) > 0 {
+			var restored bool
+			if restored, err = c.restoreBlobs(ctx, doubtful, lost); restored && err == nil {
+				return c.checkPartial(ctx, last)
+			}
+		}
 		if err == nil {
 			err = c.unfinished.noteMissing(lost...)
 		}
@@ -103,6 +110,35 @@ func (c *copier) checkPartial(ctx context.Context, last storage.TID) error {
 	}
 	c.reportAllMissing(missing)
 	return c.reportNotedMissing(ctx, last)
+}
+
+// restoreBlobs copies blobs again that a range of the partial file has lost, and reports whether the
+// source had any of them.
+func (c *copier) restoreBlobs(ctx context.Context, r span, lost []compare.BlobID) (found bool, _ error) {
+	dest, err := storage.Can[storage.Mender](c.dest)
+	if err != nil {
+		return false, err
+	}
+	wanted := make(blobSet)
+	for _, id := range lost {
+		wanted[id] = true
+	}
+	for txn, err := range c.source.Iterate(ctx, r.from, r.through) {
+		if err != nil {
+			return false, fmt.Errorf("read %v: %w", c.Source, err)
+		}
+		for rec, err := range txn.Records {
+			restored := false
+			if id := (compare.BlobID{OID: rec.OID, TID: rec.TID}); err == nil && wanted[id] && rec.OpenBlob != nil {
+				delete(wanted, id)
+				restored, err = verify.RestoreBlob(ctx, dest, id, func() (io.ReadCloser, error) { return rec.OpenBlob(ctx) })
+			}
+			if found = found || restored; err != nil {
+				return false, fmt.Errorf("copy the blobs of transaction %v again: %w", txn.TID, err)
+			}
+		}
+	}
+	return found, nil
 }
 
 // noteMissing durably adds blobs to the list of missing ones. f may be nil.

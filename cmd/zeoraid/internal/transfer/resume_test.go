@@ -140,9 +140,15 @@ func TestResumedCopyComparesWhatWasCopiedEarlier(t *testing.T) {
 				check(t, os.WriteFile(blob, []byte("broken"), 0o600))
 				want, missing = ErrDiffers, 0
 			}
+			if name == "file lost" { // it is copied again
+				missing = 0
+			}
 			job.MissingBlob = func(storage.OID, storage.TID) {}
 			if r, err := Run(t.Context(), job); !errors.Is(err, want) || r.MissingBlobs != missing {
 				t.Errorf("the resumed copy returned %+v, %v; want %d missing blobs and %v", r, err, missing, want)
+			}
+			if got, err := os.ReadFile(blob); name == "file lost" && string(got) != "intact" {
+				t.Errorf("the blob is %q, %v", got, err)
 			}
 		})
 	}
@@ -214,7 +220,7 @@ func TestRepeatedCopyAcceptsAPackOfEitherSide(t *testing.T) {
 }
 
 // Nothing in the partial file shows that such a record needs a blob.
-func TestResumedCopyListsTheMissingBlobOfAnEncryptedRecord(t *testing.T) {
+func TestResumedCopyNoticesTheMissingBlobOfAnEncryptedRecord(t *testing.T) {
 	for _, side := range []string{"db", "copy"} {
 		t.Run("lost in "+side, func(t *testing.T) {
 			dir := t.TempDir()
@@ -232,8 +238,9 @@ func TestResumedCopyListsTheMissingBlobOfAnEncryptedRecord(t *testing.T) {
 			if interrupt(t, job); side == "copy" {
 				check(t, os.RemoveAll(filepath.Dir(blob)))
 			}
-			if r, err := Run(t.Context(), job); err != nil || r.MissingBlobs != 1 {
-				t.Errorf("the resumed copy returned %+v, %v", r, err)
+			r, err := Run(t.Context(), job)
+			if _, lost := os.Stat(blob); err != nil || (r.MissingBlobs == 1) != (side == "db") || (lost != nil) != (side == "db") {
+				t.Errorf("the resumed copy returned %+v, %v; the blob: %v", r, err, lost)
 			}
 		})
 	}
