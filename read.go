@@ -217,8 +217,10 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 	if err := supports[BlobLoader](m); err != nil {
 		return nil, err
 	}
-	if r := loadhint.ReplicaOf(ctx); r != nil && len(v.sessions) > 1 {
-		r.Count = len(v.sessions)
+	if r := loadhint.ReplicaOf(ctx); r != nil && len(v.sessions) > 0 {
+		if r.Count = len(v.sessions); r.Index < 0 {
+			return nil, &NotFoundError{OID: oid, Serial: serial}
+		}
 		return openBlob(loadhint.WithReplica(ctx, nil), v.sessions[r.Index%r.Count], oid, serial)
 	}
 	var from *session

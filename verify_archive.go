@@ -26,6 +26,9 @@ type ArchivedBlobs interface {
 	// Compare reports whether the archive has a blob, and whether its SHA-256 is sum. It must
 	// not block.
 	Compare(oid OID, serial TID, sum [sha256.Size]byte) (archived, equal bool)
+	// Confirmed reports whether the archived blob is known to be what all backends had when it was
+	// archived. Any other may be a damaged copy, and has no vote. It must not block.
+	Confirmed(oid OID, serial TID) bool
 }
 
 // ArchiveReport is the part of a [VerifyReport] that concerns [Config.Archives].

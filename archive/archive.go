@@ -148,7 +148,11 @@ func (a *Archive) loadHeader(ctx context.Context, h *header) error {
 
 func (a *Archive) readHeader(ctx context.Context) error {
 	var h header
-	switch err := a.loadHeader(ctx, &h); {
+	err := a.loadHeader(ctx, &h)
+	if errors.Is(err, ErrNotArchive) || errors.Is(err, ErrDamaged) {
+		err = a.inferHeader(ctx, &h, err)
+	}
+	switch {
 	case err != nil:
 		return err
 	case h.Format != formatName || h.Version < 1:
@@ -161,6 +165,8 @@ func (a *Archive) readHeader(ctx context.Context) error {
 		return newError(ErrVersion, "upgrade zeoraid", "unknown encryption %q", h.Encryption)
 	case a.keys == nil:
 		return newError(ErrKey, "name the archive's key file with key-file", "the archive is encrypted, and no key was given")
+	case a.header.data == nil:
+		return nil
 	}
 	return a.keys.unseal(h.Sealed)
 }

@@ -179,10 +179,10 @@ func (s *session) openSourceBlob(ctx context.Context, use blobUse) (io.ReadClose
 // compareCopies compares a blob with its copy on each backend of the source. It returns one backend
 // that has the archived contents, whether any has others, and the error of one that it could not read.
 func (s *session) compareCopies(ctx context.Context, use blobUse) (intact *loadhint.Replica, changed bool, failure error) {
-	for i, count := 0, 1; i < count; i++ {
+	for i, n := 0, 1; i < n; i++ {
 		r := &loadhint.Replica{Index: i}
 		hash, _, err := s.a.hashBlob(loadhint.WithReplica(ctx, r), func(ctx context.Context) (io.ReadCloser, error) { return s.openSourceBlob(ctx, use) }, nil)
-		switch count = max(count, r.Count); {
+		switch n = max(n, r.Count); {
 		case isA[*storage.NotFoundError](err):
 		case err != nil:
 			failure = err
@@ -278,7 +278,7 @@ func (s *session) recheckBlobs(ctx context.Context) error {
 func (s *session) setDiffering(blobs []blobUse) {
 	var alert error
 	if s.upkeep.differing = blobs; len(blobs) > 0 {
-		alert = newError(nil, `the archive keeps its copies; "zeoraid verify -blobs -repair" repairs the backends from them`,
+		alert = newError(nil, `the archive keeps its copies; "zeoraid verify -blobs -repair" on this mirror repairs the backends`,
 			"the database has lost or changed archived blobs, such as that of object %.16s in transaction %v (%s); found %d",
 			blobs[0].OID, blobs[0].TID.tid(), blobs[0].Key, len(blobs))
 	}

@@ -46,14 +46,15 @@ func (d *draft) note(m storage.Meta) {
 }
 
 // addPart adds a stored part to the manifest.
-func (d *draft) addPart(name string, c *contents) {
+func (d *draft) addPart(o Object, c *contents) {
+	name := path.Base(o.Key)
 	for i := range c.entries {
 		d.note(c.entries[i].meta())
 	}
 	if n, ok := parsePartName(name); ok {
 		d.Horizon = max(d.Horizon, hexTID(n.horizon))
 	}
-	d.Parts, d.Bytes = append(d.Parts, part{name, c.entries[len(c.entries)-1].TID}), d.Bytes+c.size
+	d.Parts, d.Bytes = append(d.Parts, part{name, c.entries[len(c.entries)-1].TID, o.Size}), d.Bytes+c.size
 }
 
 // writeBase copies the source's log up to the end of h, or completes an interrupted base, while the
@@ -150,7 +151,7 @@ func (s *session) resume(ctx context.Context, b *base, limit storage.TID) (*draf
 	}
 	d := &draft{manifest: manifest{Through: hexTID(b.through)}, prefix: b.prefix, limit: limit}
 	_, err := s.a.readAhead(ctx, parts, false, func(p piece, c *contents) bool {
-		d.addPart(path.Base(p.segment.Key), c)
+		d.addPart(p.segment.Object, c)
 		return true
 	})
 	if errors.Is(err, ErrDamaged) || d.Horizon.tid() > limit { // a part with the same contents would get the same key

@@ -100,6 +100,37 @@ func TestRoutineBaseKeepsABlobThatTheMirrorHasDamaged(t *testing.T) {
 	}
 }
 
+func TestBlobOnWhichTheBackendsDisagreedCannotDecideBetweenThem(t *testing.T) {
+	blobSite(t, func(s *site, tid storage.TID, files []string) {
+		confirmed := func(want bool) {
+			s.Helper()
+			blobs, err := s.archiver().Blobs(s.Context())
+			if s.ok(err); blobs.Confirmed(0, tid) != want {
+				s.Fatalf("confirmed = %v", !want)
+			}
+		}
+		confirmed(true)
+		s.overwrite(files[0], "contrXct")
+		s.store = newSite(s.T, archive.Options{}).store
+		s.run()
+		confirmed(false)
+		s.packAndWait()
+		confirmed(false)
+		db, err := s.restore(archive.Target{})
+		s.ok(err)
+		blob, err := db.(storage.BlobLoader).OpenBlob(s.Context(), 0, tid)
+		s.ok(err)
+		defer blob.Close()
+		archived, err := io.ReadAll(blob)
+		s.ok(err)
+		for _, file := range files {
+			s.overwrite(file, string(archived))
+		}
+		s.packAndWait()
+		confirmed(true)
+	})
+}
+
 func TestBlobLostInTheArchiveIsReplacedFromTheIntactBackend(t *testing.T) {
 	for rotted := range 2 {
 		t.Run([]string{"first", "second"}[rotted], func(t *testing.T) {

@@ -3,6 +3,7 @@ package archive
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strconv"
@@ -67,6 +68,7 @@ type manifest struct {
 type part struct {
 	Name    string `json:"name"`
 	Through hexTID `json:"through"`
+	Size    int64  `json:"size,omitempty"` // as stored
 }
 
 // base is the objects below one base/ prefix.
@@ -86,6 +88,7 @@ type base struct {
 
 // result is the contents of the object that records a verification.
 type result struct {
+	Run       string    `json:"run,omitempty"` // whose history ended with TID
 	TID       hexTID    `json:"tid"`
 	Error     string    `json:"error,omitempty"`
 	Damaged   []string  `json:"damaged,omitempty"`   // the keys of the objects that caused the error
@@ -211,7 +214,15 @@ func (a *Archive) loadCatalog(ctx context.Context) (*catalog, error) {
 		c.inferParent(r, c.runs[:i])
 		bases = append(bases, r.bases...)
 	}
-	return c, parallel(ctx, bases, a.readBase)
+	if err := parallel(ctx, bases, a.readBase); err != nil {
+		return nil, err
+	}
+	for _, b := range bases { // nothing else shows the loss of the last segments
+		if r := c.byID[b.result.Run]; r != nil {
+			r.last = max(r.last, b.result.TID.tid())
+		}
+	}
+	return c, nil
 }
 
 // readBase reads the manifest of b, and the result of its latest verification.
@@ -223,7 +234,18 @@ func (a *Archive) readBase(ctx context.Context, b *base) error {
 	if b.document.data != nil && len(m.Parts) > 0 && m.Parts[len(m.Parts)-1].Through == m.Through {
 		b.manifest, b.completed = m, b.document.stored()
 	}
-	return a.readDocument(ctx, &document{key: b.marker.Key, original: b.marker}, &b.result)
+	marker := document{key: b.marker.Key, original: b.marker}
+	err := a.readDocument(ctx, &marker, &b.result)
+	if !strings.HasSuffix(marker.key, markerSuffix(marker.data)) {
+		b.result.Run = "" // a corrupt tid would look like a gap
+	}
+	return err
+}
+
+// markerSuffix returns the end of the key of a result, which is a checksum.
+func markerSuffix(data []byte) string {
+	sum := sha256.Sum256(data)
+	return fmt.Sprintf("-%x.json", sum[:4])
 }
 
 // inferParent bridges a run whose document is lost, which has no copy in an archive of release 0.3.0.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -25,12 +26,15 @@ const (
 	segmentBlobs     = 2048
 )
 
+// mirror is a source with several backends.
+type mirror interface {
+	IterateVerified(context.Context, storage.TID, storage.TID) iter.Seq2[*storage.Transaction, error]
+}
+
 // verifiedLog iterates over s and verifies the transaction checksums that s has. A mirror
 // replaces a damaged transaction with another backend's.
 func verifiedLog(ctx context.Context, s storage.Storage, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
-	if v, ok := s.(interface {
-		IterateVerified(context.Context, storage.TID, storage.TID) iter.Seq2[*storage.Transaction, error]
-	}); ok {
+	if v, ok := s.(mirror); ok {
 		return v.IterateVerified(ctx, from, through)
 	}
 	return compare.Verified(ctx, s, deadline.Policy{}, func(ctx context.Context) iter.Seq2[*storage.Transaction, error] {
@@ -112,16 +116,37 @@ func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit 
 	c.blobs++
 	ref := blobRef{Record: e.Records, OID: r.OID.String()}
 	if known != nil && known.blob != nil {
-		ref.Key, ref.Size = known.blob.name.key(), known.size
-	} else if err = c.startBlob(ctx, r, &ref); isA[*storage.NotFoundError](err) {
+		ref.Key, ref.Size, ref.Unconfirmed = known.blob.name.key(), known.size, known.unconfirmed
+	} else if err = c.startBlob(ctx, r, &ref); err == nil {
+		ref.Unconfirmed = c.known != nil // the log has a blob before it can rot, but a base does not
+	} else if isA[*storage.NotFoundError](err) {
 		if omit, err = c.packedAway(ctx, r); omit || err != nil {
 			return omit, err
 		}
 		ref.Key, ref.Size = "", 0
 		c.lost++
 	}
+	if ref.Unconfirmed {
+		ref.Unconfirmed = !c.s.backendsAgree(ctx, blobUse{ref, e.TID})
+	}
 	e.Blobs = append(e.Blobs, ref)
 	return false, err
+}
+
+// backendsAgree reports whether the source has several backends, and none has other contents for a blob.
+func (s *session) backendsAgree(ctx context.Context, use blobUse) bool {
+	if _, ok := s.source.Storage.(mirror); !ok {
+		return false
+	}
+	backends := &loadhint.Replica{Index: -1}
+	if blob, err := s.openSourceBlob(loadhint.WithReplica(ctx, backends), use); err == nil {
+		blob.Close()
+	}
+	if backends.Count < 2 {
+		return false
+	}
+	intact, changed, err := s.compareCopies(ctx, use)
+	return intact != nil && !changed && err == nil
 }
 
 // startBlob completes ref, and starts to upload the blob unless the archive has it.

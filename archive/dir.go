@@ -239,7 +239,7 @@ func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, err
 	}
-	if key == headerKey || strings.HasPrefix(key, headerCopies) {
+	if key == headerKey || strings.HasPrefix(key, headerCopies) || strings.HasPrefix(key, "runs/") {
 		d.mounted.Store(true)
 	}
 	body := d.guard.Reader(ctx, dirTimeout, f)

@@ -147,6 +147,11 @@ func (h *history) damage() error {
 	}
 	b := h.bases[len(h.bases)-1]
 	_, _, gap := h.chain(b)
+	for _, p := range b.Parts {
+		if o, ok := b.objects[p.Name]; ok && p.Size != 0 && o.Size != p.Size {
+			gap = damaged(o.Key, "it has the wrong size")
+		}
+	}
 	return cmp.Or(b.failure(), gap)
 }
 

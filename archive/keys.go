@@ -124,11 +124,19 @@ func (k *keyring) seal() (sealed []byte, err error) {
 	return io.ReadAll(r)
 }
 
+func errWrongKey() error {
+	return newError(ErrKey, "use the key file with which the archive was created, or that of a recipient", "wrong key: it does not decrypt the archive")
+}
+
+// lacksSecrets reports whether the header of an encrypted archive is lost. Encryption still detects a
+// corrupt blob, but its hash cannot be checked.
+func (k *keyring) lacksSecrets() bool { return k != nil && k.hashKey == nil }
+
 func (k *keyring) unseal(sealed []byte) error {
 	var s secrets
 	r, err := k.decrypt(bytes.NewReader(sealed))
 	if isA[*age.NoIdentityMatchError](err) {
-		return newError(ErrKey, "use the key file with which the archive was created, or that of a recipient", "wrong key: it does not decrypt the archive")
+		return errWrongKey()
 	}
 	if err == nil {
 		err = json.NewDecoder(r).Decode(&s)

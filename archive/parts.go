@@ -48,7 +48,7 @@ func (q *partQueue) add(ctx context.Context, c *copier, horizon storage.TID) {
 		prefix := fmt.Sprintf("%s%06d-%v-%v-%v", m.prefix, len(m.Parts), horizon, m.after(), c.through)
 		seg, err := c.commit(func() (segment, error) { return c.upload(ctx, prefix, m.after()) })
 		if err == nil {
-			m.Parts, m.Bytes = append(m.Parts, part{path.Base(seg.Key), hexTID(seg.through)}), m.Bytes+c.size
+			m.Parts, m.Bytes = append(m.Parts, part{path.Base(seg.Key), hexTID(seg.through), seg.Size}), m.Bytes+c.size
 		}
 		return err
 	})

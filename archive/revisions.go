@@ -25,10 +25,11 @@ type Blobs struct {
 
 // revision is a record with a blob.
 type revision struct {
-	tid  storage.TID
-	oid  storage.OID
-	size int64
-	blob *storedBlob // nil if the archive lacks it
+	tid         storage.TID
+	oid         storage.OID
+	size        int64
+	blob        *storedBlob // nil if the archive lacks it
+	unconfirmed bool        // see blobRef
 }
 
 func compareRevisions(a, b revision) int {
@@ -80,6 +81,13 @@ func (b *Blobs) Compare(oid storage.OID, serial storage.TID, sum [sha256.Size]by
 		return false, false
 	}
 	return true, r.blob.name.hash == b.a.keys.blobHash(sum[:])
+}
+
+// Confirmed reports whether the archived blob is known to be what all backends had when it was
+// archived. Only then can it decide between backends that differ now.
+func (b *Blobs) Confirmed(oid storage.OID, serial storage.TID) bool {
+	r := b.find(oid, serial)
+	return r != nil && r.blob != nil && !r.unconfirmed
 }
 
 // find returns a revision, or nil. b may be nil.
@@ -167,7 +175,7 @@ func (b *Blobs) add(ctx context.Context, segments []segment, extend bool) (intac
 			if err != nil {
 				continue
 			}
-			r := revision{e.TID.tid(), oid, ref.Size, b.stored.holder(ref)}
+			r := revision{e.TID.tid(), oid, ref.Size, b.stored.holder(ref), ref.Unconfirmed}
 			switch known := b.find(oid, r.tid); {
 			case known == nil && extend:
 				added = append(added, r)

@@ -5,9 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"path"
 	"slices"
 	"strings"
+	"time"
+
+	"filippo.io/age"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -64,7 +68,7 @@ func (a *Archive) salvage(ctx context.Context, h *history, want storage.TID) (*b
 		}
 		d := draft{manifest: manifest{Through: hexTID(b.through)}}
 		_, err := a.readAhead(ctx, parts, false, func(p piece, c *contents) bool {
-			d.addPart(path.Base(p.segment.Key), c)
+			d.addPart(p.segment.Object, c)
 			return true
 		})
 		if err != nil && !errors.Is(err, ErrDamaged) {
@@ -77,4 +81,51 @@ func (a *Archive) salvage(ctx context.Context, h *history, want storage.TID) (*b
 		}
 	}
 	return nil, nil
+}
+
+// inferHeader replaces a header that is lost together with its copy, or returns cause if the store has no
+// part of a base. An encrypted archive can then only be read, because its recipients and its hash key are lost.
+func (a *Archive) inferHeader(ctx context.Context, h *header, cause error) error {
+	objects, err := a.list(ctx, "base/")
+	if err != nil {
+		return err
+	}
+	for _, o := range objects {
+		if !strings.HasSuffix(o.Key, segmentSuffix) {
+			continue
+		}
+		body, err := a.download(ctx, o.Key)
+		if err != nil {
+			return err
+		}
+		var magic [4]byte
+		_, _ = io.ReadFull(body, magic[:]) // a failure of the store is in body.failed
+		body.Close()
+		*h = header{Format: formatName, Version: formatVersion, Created: time.Now().UTC(), Encryption: "age"}
+		a.header.damage = damaged(headerKey, "it is missing or corrupt")
+		switch {
+		case body.failed != nil:
+			return body.explain(nil)
+		case string(magic[:]) == "age-":
+			return a.checkKey(ctx, o.Key)
+		case string(magic[:]) == "\x28\xb5\x2f\xfd": // zstd
+			h.Encryption = "none"
+			a.header.data, err = encodeJSON(h)
+			return err
+		}
+	}
+	return cause
+}
+
+// checkKey fails if a key was given that does not decrypt an object.
+func (a *Archive) checkKey(ctx context.Context, key string) error {
+	body, err := a.download(ctx, key)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	if _, err := a.keys.decrypt(body); isA[*age.NoIdentityMatchError](err) {
+		return errWrongKey()
+	}
+	return nil
 }

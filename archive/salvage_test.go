@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
@@ -130,6 +131,63 @@ func TestFlippedBitInTheVersionIsNotANewerFormat(t *testing.T) {
 		s.restores(archive.Target{}, s.db)
 		s.store.set("archive.json", []byte(strings.Replace(intact, `"version": 1`, `"version": 2`, 1)))
 		s.fails(s.sync(s.db, "site"), archive.ErrVersion, "version 2")
+	})
+}
+
+func TestArchiveWithoutAnyHeaderRestores(t *testing.T) {
+	t.Parallel()
+	key, _, _ := archive.GenerateKey()
+	wrong, _, _ := archive.GenerateKey()
+	for name, key := range map[string][]byte{"plain": nil, "encrypted": key} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newSite(t, archive.Options{Key: key})
+				s.threeSegments()
+				s.removeCopies()
+				for _, header := range [][]byte{[]byte("{"), nil} {
+					s.store.set("archive.json", header)
+					s.restores(archive.Target{}, s.db)
+				}
+				_, err := archive.Open(t.Context(), s.store, archive.Options{Key: wrong})
+				s.fails(err, archive.ErrKey, "")
+				_, err = s.open().Verify(t.Context(), archive.VerifyOptions{})
+				s.fails(err, archive.ErrDamaged, "archive.json")
+				if key == nil {
+					s.ok(s.sync(s.db, "site"))
+					s.verify()
+					return
+				}
+				s.fails(s.sync(s.db, "site"), archive.ErrNotArchive, "can only be read")
+				s.store.corrupt(s.store.keys("blobs/")[0])
+				_, err = s.restore(archive.Target{})
+				s.fails(err, archive.ErrDamaged, "blobs/")
+			})
+		})
+	}
+}
+
+func TestLossOfTheLastVerifiedSegmentIsNoticed(t *testing.T) {
+	withSite(t, func(s *site) {
+		tids := s.threeSegments()
+		s.verify()
+		s.store.set(s.store.keys("log/")[2], nil)
+		_, err := s.restore(archive.Target{})
+		s.fails(err, archive.ErrDamaged, tids[1].String())
+		ar, _ := s.run()
+		s.alerts(ar)
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
+func TestTruncatedPartShowsInTheListing(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.threeSegments()
+		part := s.store.keys(".tar.zst")[0]
+		data := s.store.snapshot()[part].data
+		s.store.set(part, data[:len(data)-1])
+		if damage := s.timelines()[0].Damage; !strings.Contains(damage, part) {
+			s.Errorf("damage = %q", damage)
+		}
 	})
 }
 

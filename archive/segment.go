@@ -63,6 +63,9 @@ type blobRef struct {
 	OID    string `json:"oid"`
 	Key    string `json:"key,omitempty"` // empty if the source had lost the blob
 	Size   int64  `json:"size"`
+	// Unconfirmed is set if a base has read it, but has not found two backends in agreement. The archive
+	// may then have a damaged copy.
+	Unconfirmed bool `json:"unconfirmed,omitempty"`
 }
 
 func newEntry(m storage.Meta) entry {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"path"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -51,6 +52,13 @@ func (a *Archive) readSegment(ctx context.Context, s segment, records bool) (*co
 		c.close()
 		return nil, body.explain(err)
 	}
+	if _, current := parsePartName(path.Base(s.Key)); !current && (piece{segment: s}).isPart() { // release 0.3.0 read one backend
+		for _, e := range c.entries {
+			for i := range e.Blobs {
+				e.Blobs[i].Unconfirmed = true
+			}
+		}
+	}
 	return c, nil
 }
 
@@ -82,7 +90,7 @@ func (c *contents) parse(file io.Reader, records bool) error {
 	} else if size > maxMetadataBytes {
 		return fmt.Errorf("%s is too large", metadataEntry)
 	}
-	count := 0 // of the records
+	total := 0 // records
 	for lines := json.NewDecoder(r); ; {
 		var e entry
 		err := lines.Decode(&e)
@@ -98,7 +106,7 @@ func (c *contents) parse(file io.Reader, records bool) error {
 		if err != nil {
 			return err
 		}
-		c.entries, count = append(c.entries, e), count+e.Records
+		c.entries, total = append(c.entries, e), total+e.Records
 	}
 	if size, err := nextEntry(r, recordsEntry); err != nil {
 		return err
@@ -108,7 +116,7 @@ func (c *contents) parse(file io.Reader, records bool) error {
 	if !records {
 		return nil
 	}
-	return ungroup(r, c.size, count, &c.records)
+	return ungroup(r, c.size, total, &c.records)
 }
 
 func nextEntry(r *tar.Reader, name string) (size int64, err error) {

@@ -35,10 +35,15 @@ func (s *session) position() storage.TID { return storage.TID(s.archived.Load())
 
 func (ar *Archiver) open(ctx context.Context) (*Archive, error) {
 	a, err := Open(ctx, ar.store, ar.cfg.Options)
-	if err == nil {
-		a.documents = &ar.documents // or a refused archiver would download all runs at each attempt
+	if err != nil {
+		return nil, err
 	}
-	return a, err
+	if a.keys.lacksSecrets() {
+		return nil, newError(ErrNotArchive, "put the file back, or create a new archive and keep this one for restores",
+			"archive %s is encrypted and has lost %s, so it can only be read", a.Name(), headerKey)
+	}
+	a.documents = &ar.documents // or a refused archiver would download all runs at each attempt
+	return a, nil
 }
 
 // connect opens the archive and starts a run. It returns nil while the source is empty.

@@ -244,7 +244,7 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 	add(AlertCorrupt, failure(errCorruptSource))
 	add(AlertDamaged, st.damage)
 	if s.LostBlobs > 0 {
-		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`, "%d blobs are not in the backup, because the database has lost them", s.LostBlobs))
+		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`, "the backup lacks %s that the database has lost", count(s.LostBlobs, "blob")))
 	}
 	add(AlertBlobsDiffer, st.differing)
 	add(AlertClones, st.clones)

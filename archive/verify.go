@@ -68,7 +68,7 @@ func (a *Archive) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport,
 		err = v.readEverything(ctx)
 	}
 	if err == nil && v.problems > 0 {
-		err = newError(ErrDamaged, "", "found %d problems, the first: %s", v.problems, v.report.Problems[0])
+		err = newError(ErrDamaged, "", "found %s, the first: %s", count(int64(v.problems), "problem"), v.report.Problems[0])
 	}
 	if err != nil {
 		return v.report, fmt.Errorf("verify archive %s: %w", a.Name(), err)
@@ -114,7 +114,7 @@ func (v *verifier) verifyLatest(ctx context.Context) error {
 	}
 	for _, b := range slices.Backward(p.history.bases) {
 		if _, reach, gap := p.history.chain(b); gap != nil {
-			_ = v.note(newError(ErrDamaged, "", "%s: %v", b.prefix, gap))
+			_ = v.note(describeGap(b, reach, gap))
 		} else if reach >= b.from() {
 			v.choose(p.history, b)
 			break
@@ -131,6 +131,14 @@ func (v *verifier) verifyLatest(ctx context.Context) error {
 		v.report.Recorded = v.record(ctx, errors.New("a blob is corrupt"), nil) == nil
 	}
 	return err
+}
+
+// describeGap returns the problem of a base whose chain ends at reach.
+func describeGap(b *base, reach storage.TID, gap error) error {
+	if errors.Is(gap, ErrDamaged) { // it names a part
+		return gap
+	}
+	return newError(ErrDamaged, "", "%s: %v after %s", b.prefix, gap, when(reach))
 }
 
 // checkDocuments lists the damaged documents and copies of h. A missing copy is none, because
@@ -151,7 +159,7 @@ func (v *verifier) checkDocuments(ctx context.Context, h *history) error {
 
 // record stores the result of the restore next to its base.
 func (v *verifier) record(ctx context.Context, damage error, differing []blobUse) error {
-	return v.a.recordResult(ctx, v.point.base, result{TID: hexTID(v.point.TID), Damaged: v.damagedKeys(damage), Differing: differing}, damage)
+	return v.a.recordResult(ctx, v.point.base, result{Run: v.point.Run, TID: hexTID(v.point.TID), Damaged: v.damagedKeys(damage), Differing: differing}, damage)
 }
 
 // damagedKeys returns the object that damage names and the bad blobs, or nothing if damage is nil.
@@ -179,7 +187,7 @@ func (a *Archive) recordResult(ctx context.Context, b *base, r result, damage er
 		return err
 	}
 	at := max(storage.TIDFromTime(time.Now()), b.checked+1) // the latest result counts
-	return a.putBytes(ctx, fmt.Sprintf("%s%s-%v-%s.json", b.prefix, name, at, randomName()[:8]), data)
+	return a.putBytes(ctx, fmt.Sprintf("%s%s-%v%s", b.prefix, name, at, markerSuffix(data)), data)
 }
 
 // note lists err as a problem if it is damage, and otherwise returns it.
@@ -420,7 +428,7 @@ func (v *verifier) readEverything(ctx context.Context) error {
 		}
 		for _, b := range h.bases {
 			if _, reach, gap := h.chain(b); gap != nil {
-				_ = v.note(newError(ErrDamaged, "", "%s: %v after %s", b.prefix, gap, when(reach)))
+				_ = v.note(describeGap(b, reach, gap))
 			}
 			for _, s := range b.segments() {
 				segments[s.Key] = s

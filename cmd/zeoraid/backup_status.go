@@ -128,7 +128,10 @@ func judgeArchive(ctx context.Context, a *archive.Archive, timelines []archive.T
 		sum, err = p.Check(ctx)
 	}
 	switch {
-	case errors.Is(err, archive.ErrDamaged), errors.Is(err, archive.ErrMissingBlob):
+	case errors.Is(err, archive.ErrDamaged):
+		timelines[0].Ranges = []archive.Range{} // the listing suggests too much; the error has the last reachable time
+		return damaged(err.Error())
+	case errors.Is(err, archive.ErrMissingBlob):
 		return damaged(err.Error())
 	case err != nil:
 		return archiveState{}, err

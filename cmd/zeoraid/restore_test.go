@@ -58,6 +58,33 @@ func TestRestoreAtEveryTransaction(t *testing.T) {
 	runExpecting(t, 1, `"missing_blobs":1`, restore("new", "-allow-missing-blobs", "-json")...)
 }
 
+func TestStatusOfAnArchiveSaysRestorableOnlyIfItIs(t *testing.T) {
+	t.Parallel()
+	d := t.TempDir()
+	newsSite(t, d+"/a.fs", d+"/a")
+	backup := emptyArchive(t, d+"/archive", nil)
+	runExpecting(t, 0, "3 blobs", "copy", d+"/a.fs", backup, "-blob-dir", d+"/a")
+	for _, pattern := range []string{"/blobs/*/*", "/base/*/*.tar.zst"} {
+		files, _ := filepath.Glob(backup + pattern)
+		intact, err := os.ReadFile(files[0])
+		if err := errors.Join(err, os.Remove(files[0])); err != nil {
+			t.Fatal(err)
+		}
+		runExpecting(t, exitFindings, "missing", "backup", "status", backup)
+		write := func(data []byte) {
+			if err := os.WriteFile(files[0], data, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		write(append(slices.Clone(intact[:len(intact)-1]), ^intact[len(intact)-1]))
+		runExpecting(t, exitFindings, filepath.Base(files[0]), "backup", "verify", backup)
+		runExpecting(t, exitFindings, "failed its verification", "backup", "status", backup)
+		write(intact)
+		runExpecting(t, exitClean, "verified", "backup", "verify", backup)
+		runExpecting(t, exitClean, ": restorable", "backup", "status", backup)
+	}
+}
+
 func TestRestoreRefusesAnAmbiguousTime(t *testing.T) {
 	t.Parallel()
 	berlin, err := time.LoadLocation("Europe/Berlin")

@@ -4,6 +4,7 @@ package verify
 // replica, and may have read a damaged copy, so it counts for less than a replica:
 //
 //   - All archives together have one vote, and abstain if they disagree.
+//   - A blob on which the replicas disagreed when it was archived has none.
 //   - That vote never overrules two replicas that agree, and without [Options.Repair] it degrades
 //     no replica.
 //   - An archived blob that matches no replica is only reported.
@@ -46,6 +47,7 @@ type Archive struct {
 type ArchivedBlobs interface {
 	storage.BlobLoader
 	Compare(oid storage.OID, serial storage.TID, sum [sha256.Size]byte) (archived, equal bool)
+	Confirmed(oid storage.OID, serial storage.TID) bool
 }
 
 // TempFile is a file that disappears when it is closed.
@@ -84,6 +86,11 @@ func (v *verification) archivesWith(ctx context.Context, b compare.BlobID) []*op
 		archived, _ := a.Compare(b.OID, b.TID, [sha256.Size]byte{})
 		return !archived
 	})
+}
+
+// votingArchives returns the archives whose copy of blob b is more than a copy of one replica.
+func (v *verification) votingArchives(ctx context.Context, b compare.BlobID) []*openArchive {
+	return except(v.archivesWith(ctx, b), func(a *openArchive) bool { return !a.Confirmed(b.OID, b.TID) })
 }
 
 func (v *verification) listArchives(ctx context.Context) {
@@ -175,7 +182,7 @@ func (v *verification) archivesCanJudge(ctx context.Context, b compare.BlobID) b
 	if len(holders) == 0 || slices.ContainsFunc(holders, func(x *side) bool { return x.txn.Blobs[b.OID].Data != holders[0].txn.Blobs[b.OID].Data }) {
 		return false
 	}
-	archives := v.archivesWith(ctx, b)
+	archives := v.votingArchives(ctx, b)
 	return slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return allHold(archives, b, sum) })
 }
 
@@ -186,7 +193,7 @@ func (v *verification) addArchiveVote(ctx context.Context, b compare.BlobID, cop
 	if !slices.ContainsFunc(existing, func(c blobCopy) bool { return !c.matches(existing[0]) }) {
 		return voters, ""
 	}
-	archives := v.archivesWith(ctx, b)
+	archives := v.votingArchives(ctx, b)
 	backed := independent(except(existing, func(c blobCopy) bool { return !allHold(archives, b, c.sum.SHA256) }))
 	if len(backed) == 0 {
 		return voters, ""

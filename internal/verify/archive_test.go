@@ -24,6 +24,7 @@ import (
 // fakeArchive has the same contents for every blob.
 type fakeArchive struct {
 	content         string
+	unconfirmed     bool
 	list            func() error              // if set, called when the blobs are listed
 	open            func() (io.Reader, error) // if set, replaces the contents
 	lists, rechecks atomic.Int32
@@ -32,6 +33,8 @@ type fakeArchive struct {
 func (a *fakeArchive) Compare(_ storage.OID, _ storage.TID, sum [sha256.Size]byte) (archived, equal bool) {
 	return a.content != "", a.content != "" && sum == sha256.Sum256([]byte(a.content))
 }
+
+func (a *fakeArchive) Confirmed(storage.OID, storage.TID) bool { return !a.unconfirmed }
 
 func (a *fakeArchive) OpenBlob(context.Context, storage.OID, storage.TID) (io.ReadCloser, error) {
 	if a.open != nil {
@@ -145,6 +148,15 @@ func TestCopyThatTheArchiveOutvotesIsKept(t *testing.T) {
 	if content, err := os.ReadFile(saved[0]); string(content) != "good" {
 		t.Errorf("the saved file holds %q (%v)", content, err)
 	}
+}
+
+func TestUnconfirmedArchivedBlobHasNoVote(t *testing.T) {
+	t.Parallel()
+	m := newMirror(t, 2)
+	m.addArchive("evil").unconfirmed = true
+	tid := m.commitBlobs(1, "evil", "good")
+	m.run(verify.Options{Blobs: true, Repair: true})
+	m.wantBlobs(1, tid, "evil", "good")
 }
 
 func TestArchiveAloneOverwritesNothing(t *testing.T) {
