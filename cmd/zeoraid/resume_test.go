@@ -105,11 +105,15 @@ func blobOfMinute(dir string, minute int) string {
 // stopRestore interrupts a restore to b.fs in d while it waits for the last blob. With kill, the file
 // is as it was before the signal.
 func stopRestore(t *testing.T, d string, bucket *unsteadyBucket, kill bool) (args []string) {
+	waiting := make(chan struct{})
+	arrived := sync.OnceFunc(func() { close(waiting) })
 	bucket.failWith(func(r *http.Request, object string) int {
-		if object == "blob 5" {
-			<-r.Context().Done()
+		if object != "blob 5" {
+			return 0
 		}
-		return 0
+		arrived()
+		<-r.Context().Done()
+		return statusDown // or it could count as a download of the next restore
 	})
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
@@ -117,6 +121,11 @@ func stopRestore(t *testing.T, d string, bucket *unsteadyBucket, kill bool) (arg
 	args = []string{"restore", bucket.url, d + "/b.fs", "-blob-dir", d + "/b"}
 	go func() { ended <- run(ctx, args, io.Discard, io.Discard) }()
 	awaitMinute(t, partial, 4, ended)
+	select {
+	case <-waiting:
+	case status := <-ended:
+		t.Fatalf("the restore ended with status %d before it requested the last blob", status)
+	}
 	durable, err := os.ReadFile(partial)
 	interrupt()
 	<-ended
