@@ -55,7 +55,11 @@ func TestClientsConflictsAndDisconnect(t *testing.T) {
 	if err := write(0x2a, "/first"); err != nil || write(0x2a, "/second\x1b[2J\nforged") == nil {
 		t.Fatalf("no conflict (%v)", err)
 	}
-	expect(exitClean, `(?s)1 commit and 1 conflict.*RESOLVED +LAST\n0x2a +shop.Counter +1 +0 +0 +0 .*failed +/second\\x1b\[2J forged.*against +/first`, "conflicts", "-token-file", token)
+	// The server counts the conflict when the client's abort arrives, which precedes the next vote.
+	if err := write(0x2b, "/third"); err != nil {
+		t.Fatal(err)
+	}
+	expect(exitClean, `(?s)2 commits and 1 conflict.*RESOLVED +LAST\n0x2a +shop.Counter +1 +0 +0 +0 .*failed +/second\\x1b\[2J forged.*against +/first`, "conflicts", "-token-file", token)
 	expect(exitUnknown, "limit must be 1 to 500", "conflicts", "-token-file", token, "-n", "501")
 	expect(exitUnknown, `unknown mirror "2" \(available: 1\)`, "conflicts", "-token-file", token, "-mirror", "2")
 
