@@ -168,6 +168,7 @@ func (c *conn) disconnectUnlessFinishing() {
 		}
 	}
 	c.closeAfterFlush(errDisconnected)
+	c.dropVote()
 	time.AfterFunc(flushTimeout, c.closeSocket) // a hung client does not read
 }
 

@@ -18,7 +18,8 @@ import (
 //	            staging -> voting -> prepared (see prepare.go)
 //	tpc_finish  waits for a vote in progress; voted | prepared -> finishing -> ended
 //	tpc_abort   cancels a vote in progress and waits for it; -> ended
-//	disconnect  like tpc_abort, unless the transaction is finishing
+//	disconnect  like tpc_abort, unless the transaction is finishing, or its vote is kept for a
+//	            gateway (see followers_votes.go)
 //
 // A failed vote ends the transaction. With ClientConflictResolution, a vote that finds conflicts
 // which the server cannot merge keeps the commit lock, so that other clients cannot starve the one
@@ -55,6 +56,7 @@ func (c *conn) vote(k call, args *arguments) error {
 	first := t.state == staging // otherwise it already holds the commit lock
 	if first {
 		c.committing.Add(1)
+		t.joinSession()
 		t.entry = t.newQueueEntry()
 		if t.admitNow() {
 			c.store.commits.join(t.entry)
@@ -104,6 +106,9 @@ func (t *txn) runVote(ctx context.Context, k call, first bool) {
 	}
 	t.awaitClientLocked(now)
 	t.mu.Unlock()
+	if now != resolving {
+		t.keepVote()
+	}
 	if t.c.legacy != "" {
 		t.replyLegacyVote(ctx, k)
 		return
@@ -119,6 +124,7 @@ func (t *txn) timeout(of int) {
 	t.mu.Unlock()
 	if late {
 		t.c.close(errTimeout)
+		t.c.dropVote()
 	}
 }
 
@@ -266,44 +272,48 @@ func (c *conn) tpcFinish(k call, args *arguments) error {
 	c.txn = nil // the next transaction may begin
 	c.finisher.add(k.method, func() {
 		defer func() { <-c.endSlots }()
-		defer t.settle() // these two matter only after a panic
-		defer t.release()
-		<-t.done
-		t.mu.Lock()
-		t.stopTimerLocked()
-		state := t.state
-		if state == voted || state == prepared {
-			t.state = finishing
-		}
-		t.mu.Unlock()
-		if state == prepared && t.route.txn != nil {
-			t.finishForwarded(k)
-			return
-		}
-		switch state {
-		case prepared:
-			if t.votePrepared() {
-				t.finish(k)
-			}
-		case voted:
-			t.finish(k)
-		case resolving:
-			t.release()
-			k.fail(assertionError("finished called wo lock"))
-			t.settle()
-		default:
-			k.reply(zeowire.None())
-		}
+		t.runFinish(k)
 	})
 	return nil
+}
+
+// runFinish waits for a vote in progress, and then finishes and ends the transaction.
+func (t *txn) runFinish(k call) {
+	defer t.settle()
+	defer t.release()
+	<-t.done
+	if state := t.currentState(); (state == voted || state == prepared) && !t.admitFinish() {
+		t.c.close(errLinkEnded)
+		return
+	}
+	t.mu.Lock()
+	t.stopTimerLocked()
+	state := t.state
+	if state == voted || state == prepared {
+		t.state = finishing
+	}
+	t.mu.Unlock()
+	switch {
+	case state == prepared && t.route.txn != nil:
+		t.finishForwarded(k)
+	case state == prepared:
+		if t.votePrepared() {
+			t.finish(k)
+		}
+	case state == voted:
+		t.finish(k)
+	case state == resolving:
+		t.release()
+		k.fail(assertionError("finished called wo lock"))
+	default:
+		k.reply(zeowire.None())
+	}
 }
 
 // finish commits the transaction. Neither a disconnect nor a shutdown can interrupt it.
 func (t *txn) finish(k call) {
 	c, st := t.c, t.c.store
-	if !t.announceFinish() {
-		return
-	}
+	t.announceFinish()
 	oids := slices.Concat(t.changed, t.vote.Changed)
 	st.commits.remove(t.entry) // the next transaction may vote
 	ctx := context.WithoutCancel(c.ctx)
@@ -410,6 +420,7 @@ func (t *txn) release() {
 		return
 	}
 	c, st := t.c, t.c.store
+	t.forgetVote()
 	if t.tx != nil && state != finishing {
 		if err := abort(t.tx); err != nil {
 			c.logger().Warn("cannot abort transaction", "storage", st.name, "err", err)
@@ -440,8 +451,13 @@ func (t *txn) settle() {
 	}
 	t.leaveRoute()
 	t.noteSettled()
-	if t.c.committing.Add(-1) == 0 && t.c.srv.isStopping() {
-		t.c.closeGracefully()
+	t.c.committing.Add(-1)
+	feed := t.leaveSession()
+	if t.c.srv.isStopping() {
+		t.c.closeIfIdle()
+		if feed != nil {
+			feed.closeIfIdle()
+		}
 	}
 }
 
@@ -452,6 +468,10 @@ func (c *conn) endTransaction() {
 		return
 	}
 	c.txn = nil
+	if t.outliveConnection() {
+		c.runJob(job{zeowire.TPCFinish, func() { t.runFinish(call{c: c, method: zeowire.TPCFinish, async: true}) }})
+		return
+	}
 	if t.currentState() != ended {
 		c.store.stats.aborts.Add(1)
 		t.abort()

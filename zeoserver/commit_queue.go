@@ -25,6 +25,9 @@ import (
 //
 // A transaction that is prestaging blobs keeps its position, but transactions of other connections
 // may pass it.
+//
+// After a failover, reservations stand for the votes that held the lock at the lost leader. While
+// there is one, only those votes get the lock (rule W13).
 type commitQueue struct {
 	clock func() time.Time
 	watch lockWatch
@@ -34,6 +37,9 @@ type commitQueue struct {
 	waiting []*queueEntry
 	shared  map[*conn]*queueEntry // holders of the shared lock
 	joined  uint64
+
+	reservations []*queueEntry // the oldest first
+	overtaken    bool          // a vote without a reservation has had the lock in this term
 }
 
 // queueEntry represents a transaction in the queue, from its vote until its finish begins. After
@@ -43,6 +49,7 @@ type queueEntry struct {
 	granted   chan struct{} // closed when the lock is granted
 	shared    bool          // the mode of the lock; changed only by the voting goroutine
 	ready     bool
+	reserved  bool        // it repeats a vote that has a reservation
 	preparing atomic.Bool // it is waiting for the storage to prepare it
 	number    uint64      // position in the order of arrival
 	since     time.Time   // when the lock was granted; zero before
@@ -118,13 +125,38 @@ func (q *commitQueue) remove(p *queueEntry) {
 	q.admitLocked()
 }
 
+// reserve adds a reservation on behalf of c, which may be nil. It fails if it comes too late.
+func (q *commitQueue) reserve(c *conn) (release func(), ok bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.overtaken {
+		return func() {}, false
+	}
+	p := &queueEntry{conn: c, since: q.clock()}
+	q.reservations = append(q.reservations, p)
+	return func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		q.reservations = slices.DeleteFunc(q.reservations, func(other *queueEntry) bool { return other == p })
+		q.admitLocked()
+	}, true
+}
+
+// endTerm allows reservations again. The queue is empty.
+func (q *commitQueue) endTerm() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.overtaken = false
+}
+
 // admitLocked grants the lock in queue order, up to the first entry that needs it exclusively. It
-// skips entries that are not ready, and those behind another entry of the same connection.
+// skips entries that are not ready, and those behind a reservation or another entry of the same
+// connection.
 func (q *commitQueue) admitLocked() {
 	for i := 0; q.holder == nil && i < len(q.waiting); {
 		p := q.waiting[i]
 		switch {
-		case !p.ready || p.shared && q.shared[p.conn] != nil ||
+		case !p.ready || !p.reserved && len(q.reservations) > 0 || p.shared && q.shared[p.conn] != nil ||
 			slices.ContainsFunc(q.waiting[:i], func(before *queueEntry) bool { return before.conn == p.conn }):
 			i++
 			continue
@@ -136,7 +168,7 @@ func (q *commitQueue) admitLocked() {
 			q.holder = p
 		}
 		q.waiting = slices.Delete(q.waiting, i, i+1)
-		p.since = q.clock()
+		p.since, q.overtaken = q.clock(), q.overtaken || !p.reserved
 		close(p.granted)
 	}
 }
@@ -155,6 +187,9 @@ func (q *commitQueue) state() (waiting int, holder *conn, since time.Time) {
 	defer q.mu.Unlock()
 	waiting = len(q.waiting)
 	p := q.holder
+	if len(q.reservations) > 0 {
+		p = q.reservations[0]
+	}
 	for _, s := range q.shared {
 		if p == nil || s.since.Before(p.since) {
 			p = s

@@ -61,6 +61,8 @@ type conn struct {
 	ahead      clientState
 
 	rejection error // why the client may not register; set before serve
+	overLimit bool  // only MaxConnections stands in its way; see admitOverLimit
+	exempt    bool  // it does not count against MaxConnections; guarded by Server.mu
 
 	// The reader sets these fields before the connection joins the publisher. They are immutable
 	// afterwards.
@@ -77,11 +79,12 @@ type conn struct {
 	exclusive  bool          // the client needs the exclusive commit lock, not the shared one
 	lastRouted chan struct{} // route.settled of the latest transaction that has one
 
-	iterators   iterators    // used only by the slow lane
-	label       atomic.Value // string
-	committing  atomic.Int32 // transactions between vote and end
-	admitted    atomic.Int32 // transactions with route.admitted
-	sendingBlob atomic.Bool  // a blob download is in progress
+	iterators   iterators                 // used only by the slow lane
+	label       atomic.Value              // string
+	committing  atomic.Int32              // transactions between vote and end
+	admitted    atomic.Int32              // transactions with route.admitted
+	admittedAt  atomic.Pointer[time.Time] // of the latest one
+	sendingBlob atomic.Bool               // a blob download is in progress
 }
 
 func newConn(s *Server, nc net.Conn) *conn {
@@ -130,8 +133,16 @@ func (c *conn) closeGracefully() {
 // blobSent ends a blob download, and closes the connection if a shutdown was waiting for it.
 func (c *conn) blobSent() {
 	c.sendingBlob.Store(false)
-	if c.srv.isStopping() && c.committing.Load() == 0 {
-		c.closeGracefully()
+	if c.srv.isStopping() {
+		c.closeIfIdle()
+	}
+}
+
+// closeIfIdle closes the connection for a shutdown, unless a transaction still needs it.
+func (c *conn) closeIfIdle() {
+	if c.committing.Load() == 0 && !c.sessionIsCommitting() {
+		c.closeGracefully() // the reply to a commit may still be queued
+		time.AfterFunc(flushTimeout, c.closeSocket)
 	}
 }
 

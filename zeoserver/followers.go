@@ -25,11 +25,12 @@ import (
 // Lock order: publisher.mu, then followers.mu, then outbox.mu.
 
 const (
-	// followerSilence is how long a gateway may be silent before its link is closed, which frees the
-	// locks of its transactions.
+	// followerSilence is how long a gateway may be silent before its link is closed.
 	followerSilence = 5 * time.Second
 	// maxIdleSessions limits the sessions without a link, which wait for their gateways to return.
 	maxIdleSessions = 256
+	// maxLinkConns limits the connections of a link: one for each slot, and some that are closing.
+	maxLinkConns = 2 * relay.Slots
 )
 
 var (
@@ -46,11 +47,13 @@ type followers struct {
 }
 
 type gatewaySession struct {
-	id       string
-	link     *gatewayLink
-	finishes [relay.Slots]relay.Finish
-	running  int           // finishes in progress
-	idle     chan struct{} // if not nil, closed when running drops to 0
+	id         string
+	link       *gatewayLink
+	finishes   [relay.Slots]relay.Finish
+	running    int                  // finishes in progress
+	idle       chan struct{}        // if not nil, closed when running drops to 0
+	votes      map[uint64]*keptVote // by token
+	committing atomic.Int32         // transactions between vote and end; not guarded
 }
 
 type gatewayLink struct {
@@ -58,6 +61,7 @@ type gatewayLink struct {
 	session  *gatewaySession
 	feed     *conn
 	replicas []string
+	claims   bool            // see relay.Follow
 	ctx      context.Context // cancelled when the link ends; changes only with followers.mu held
 	end      context.CancelCauseFunc
 	silence  *pausetimer.Timer
@@ -71,6 +75,38 @@ type peer struct {
 	store  *servedStorage
 	link   atomic.Pointer[gatewayLink]  // nil until the connection follows or joins
 	origin atomic.Pointer[relay.Origin] // of the latest transaction
+}
+
+// link returns the link of a gateway's connection, or nil. Any goroutine may call it.
+func (c *conn) link() *gatewayLink {
+	if !c.activity.registered.Load() || c.peer == nil {
+		return nil
+	}
+	return c.peer.link.Load()
+}
+
+// joinSession makes a shutdown keep the link of a forwarded transaction, on which its outcome travels.
+func (t *txn) joinSession() {
+	if l := t.c.link(); l != nil {
+		t.route.session = l.session
+		l.session.committing.Add(1)
+	}
+}
+
+// leaveSession undoes joinSession. It returns the session's feed if t was its last transaction.
+func (t *txn) leaveSession() (feed *conn) {
+	s, f := t.route.session, &t.c.store.followers
+	if s == nil || s.committing.Add(-1) > 0 {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return s.link.feed
+}
+
+func (c *conn) sessionIsCommitting() bool {
+	l := c.link()
+	return l != nil && l.session.committing.Load() > 0
 }
 
 // term returns the term in which the storage commits by itself. ok is false on a standby, which
@@ -125,6 +161,11 @@ func (f *followers) endLocked(l *gatewayLink, reason error) {
 	}
 	l.end(reason)
 	l.silence.Stop()
+	if errors.Is(context.Cause(l.feed.ctx), errLinkSilent) {
+		f.expireVotesLocked(l, keepAfterSilence)
+	} else {
+		f.expireVotesLocked(l, keepAfterClose)
+	}
 	for c := range f.conns {
 		if c.peer.link.Load() == l && (c != l.feed || c.ctx.Err() == nil) { // a closing feed may be flushing
 			c.close(reason)
@@ -141,6 +182,8 @@ func (c *conn) lookupPeer(name string) (method, bool) {
 	switch name {
 	case relay.MethodOrigin:
 		return method{1, 1, (*conn).setOrigin}, linked
+	case relay.MethodEnd:
+		return method{2, 2, (*conn).endKeptVote}, linked
 	case relay.MethodSync:
 		return method{1, 1, (*conn).syncFollower}, linked
 	case relay.MethodReport:
@@ -168,7 +211,14 @@ func (c *conn) follow(k call, args *arguments) error {
 	if !leads || term < request.Term {
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(errNotFollowable.Error()))
 	}
-	l, idle := st.followers.link(c, request)
+	if len(request.Votes) > 2*relay.Slots { // a vote and its repetition share a slot
+		return zeowire.ValueError("too many votes")
+	}
+	if c.rejection != nil && !st.followers.knows(request.Session) {
+		return storageError(c.rejection)
+	}
+	c.exemptFromLimit()
+	l, idle := st.followers.link(c, request, !st.health.Failed())
 	select {
 	case <-idle:
 	case <-c.ctx.Done():
@@ -177,8 +227,10 @@ func (c *conn) follow(k call, args *arguments) error {
 	if !c.confirmLeader() {
 		return context.Cause(c.ctx)
 	}
-	reply := relay.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id, Finishes: st.followers.finishesOf(l.session)}
-	reply.Settings = c.srv.settings()
+	reply := relay.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id, Settings: c.srv.settings()}
+	st.followers.mu.Lock()
+	l.session.describeLocked(&reply)
+	st.followers.mu.Unlock()
 	state := st.fullState()
 	st.publisher.withLock(func(o *publisher) {
 		var missed []storage.Invalidation
@@ -193,10 +245,10 @@ func (c *conn) follow(k call, args *arguments) error {
 
 // link fences the previous link of the gateway and returns a new one. idle is closed when the
 // finishes of earlier links have ended.
-func (f *followers) link(feed *conn, request relay.Follow) (l *gatewayLink, idle <-chan struct{}) {
+func (f *followers) link(feed *conn, request relay.Follow, canCommit bool) (l *gatewayLink, idle <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	session := &gatewaySession{id: rand.Text()}
+	session := &gatewaySession{id: rand.Text(), votes: make(map[uint64]*keptVote)}
 	if i := slices.IndexFunc(f.sessions, func(s *gatewaySession) bool { return s.id == request.Session }); i >= 0 {
 		session = f.sessions[i]
 		f.endLocked(session.link, errLinkEnded)
@@ -210,11 +262,12 @@ func (f *followers) link(feed *conn, request relay.Follow) (l *gatewayLink, idle
 			}
 		}
 	}
-	l = &gatewayLink{id: rand.Text(), session: session, feed: feed, replicas: request.Replicas}
+	l = &gatewayLink{id: rand.Text(), session: session, feed: feed, replicas: request.Replicas, claims: request.Claims}
 	l.ctx, l.end = context.WithCancelCause(context.Background())
 	l.silence = pausetimer.AfterFunc(followerSilence, func() { feed.close(errLinkSilent) })
 	session.link, f.sessions = l, append(f.sessions, session)
 	feed.peer.link.Store(l)
+	l.claimVotesLocked(request.Votes, canCommit)
 	if feed.ctx.Err() != nil { // remove has missed the link
 		f.endLocked(l, errLinkEnded)
 	}
@@ -233,10 +286,37 @@ func (s *gatewaySession) signalIdleLocked() {
 	}
 }
 
-func (f *followers) finishesOf(s *gatewaySession) []relay.Finish {
+func (f *followers) knows(session string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(s.finishes[:]), func(finish relay.Finish) bool { return finish.Token == 0 })
+	return slices.ContainsFunc(f.sessions, func(s *gatewaySession) bool { return s.id == session })
+}
+
+// admitOverLimit reports whether a connection beyond MaxConnections may register for name all the same.
+// A gateway's clients are connected already, so it may replace its link and add to it. The connection is
+// closed unless it does so in time.
+func (c *conn) admitOverLimit(name string) bool {
+	if !c.overLimit || !strings.HasPrefix(name, relay.Prefix) {
+		return false
+	}
+	timer := pausetimer.AfterFunc(followerSilence, func() {
+		if c.link() == nil {
+			c.close(c.rejection)
+		}
+	})
+	context.AfterFunc(c.ctx, func() { timer.Stop() })
+	return true
+}
+
+// exemptFromLimit accepts a connection of admitOverLimit for good.
+func (c *conn) exemptFromLimit() {
+	s := c.srv
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.overLimit && !c.exempt {
+		c.exempt = true
+		s.exempt++
+	}
 }
 
 // after returns the transactions after tid. It returns false if the queue does not have all of them
@@ -254,16 +334,31 @@ func (q *invalidationQueue) after(tid storage.TID) ([]storage.Invalidation, bool
 
 // joinLink adds the connection to a link.
 func (c *conn) joinLink(k call, args *arguments) error {
-	id := args.text(0)
-	f := &c.store.followers
+	if err := c.store.followers.join(c, args.text(0)); err != nil {
+		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(err.Error()))
+	}
+	c.exemptFromLimit()
+	k.reply(zeowire.None())
+	return nil
+}
+
+func (f *followers) join(c *conn, id string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	i := slices.IndexFunc(f.sessions, func(s *gatewaySession) bool { return s.link.id == id && s.link.ctx.Err() == nil })
 	if i < 0 {
-		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(errLinkEnded.Error()))
+		return errLinkEnded
 	}
-	c.peer.link.Store(f.sessions[i].link)
-	k.reply(zeowire.None())
+	l, joined := f.sessions[i].link, 0
+	for other := range f.conns {
+		if other.peer.link.Load() == l {
+			joined++
+		}
+	}
+	if joined >= maxLinkConns {
+		return errTooManyConns
+	}
+	c.peer.link.Store(l)
 	return nil
 }
 
@@ -365,50 +460,38 @@ func (c *conn) origin() *relay.Origin {
 	return c.peer.origin.Load()
 }
 
-// announceFinish registers the finish of a forwarded transaction, and sends the tid to its gateway
-// before any backend can commit it (rule W8). It returns false if the link has been fenced. The
-// transaction has then ended.
-func (t *txn) announceFinish() bool {
-	if t.route.origin == nil {
-		return true
-	}
-	l, f := t.c.peer.link.Load(), &t.c.store.followers
-	f.mu.Lock()
-	if t.route.announced = l.ctx.Err() == nil; t.route.announced {
-		l.session.running++
-		l.session.finishes[t.route.origin.Token%relay.Slots] = relay.Finish{Token: t.route.origin.Token}
-	}
-	f.mu.Unlock()
-	if !t.route.announced {
-		t.abandon(errLinkEnded)
-		return false
-	}
+// announceFinish sends the tid of a forwarded transaction to its gateway before any backend can commit
+// it (rule W8).
+func (t *txn) announceFinish() {
+	l := t.route.finishOn
 	// Only the tids that a mirror chooses are certain never to belong to another transaction.
-	if t.meta.TID == 0 && t.vote.TID != 0 && past.MirrorOf(t.c.store.storage) != nil {
+	if l != nil && t.meta.TID == 0 && t.vote.TID != 0 && past.MirrorOf(t.c.store.storage) != nil {
 		l.queue(zeowire.AsyncCall(relay.MethodFinish, zeowire.Int(int64(t.route.origin.Token)), zeowire.TID(t.vote.TID), zeowire.None(), zeowire.None()))
 		l.feed.flushDirect()
 	}
-	return true
 }
 
 // announceCommit records that a forwarded transaction was committed. It precedes the publication.
 func (t *txn) announceCommit(tid storage.TID, objects, bytes int64) {
-	if !t.route.announced {
+	if t.route.finishOn == nil {
 		return
 	}
-	l, f, token := t.c.peer.link.Load(), &t.c.store.followers, t.route.origin.Token
+	l, f, token := t.route.finishOn, &t.c.store.followers, t.route.origin.Token
 	f.mu.Lock()
 	l.session.finishes[token%relay.Slots] = relay.Finish{Token: token, TID: tid}
 	f.mu.Unlock()
 	l.queue(zeowire.AsyncCall(relay.MethodFinish, zeowire.Int(int64(token)), zeowire.TID(tid), zeowire.Int(objects), zeowire.Int(bytes)))
 }
 
-// announceEnd follows the publication or the failure of an announced finish.
+// announceEnd follows the publication or the failure of a forwarded finish.
 func (t *txn) announceEnd() {
-	l, f := t.c.peer.link.Load(), &t.c.store.followers
+	l, f := t.route.finishOn, &t.c.store.followers
 	l.feed.flushDirect() // the gateway's client is waiting
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if l != t.c.link() && l.session.finishes[t.route.origin.Token%relay.Slots].TID == 0 {
+		f.endLocked(l, errLinkEnded) // a kept vote has no connection whose end would report the failure
+	}
 	l.session.running--
 	l.session.signalIdleLocked()
 }
@@ -431,6 +514,7 @@ func (st *servedStorage) closeFollowers(drained bool) {
 		for _, s := range f.sessions {
 			s.link.end(errServerClosed)
 			s.link.silence.Stop()
+			s.abortVotesLocked(everyVote)
 		}
 		f.sessions = nil
 	})

@@ -21,6 +21,9 @@ func (s *Server) settings() relay.Settings {
 }
 
 func (c *conn) sendSettings(k call, _ *arguments) error {
+	if c.rejection != nil { // a proxy that is starting has no link to replace
+		return storageError(c.rejection)
+	}
 	k.reply(relay.Encode(c.srv.settings()))
 	return nil
 }

@@ -20,17 +20,20 @@ import (
 // leader's order.
 //
 // The operation log stays here until the outcome is known. If the leader is lost before the vote has
-// been answered, the transaction is simply sent to the next one, which may be this host. If it is
-// lost later, and the transaction was certainly not committed, the vote is repeated. The client has
-// acted on the first answer, so the second must promise no less (rule W6). Otherwise the client is
-// disconnected, as it would be if the leader were its own server.
+// been answered, the transaction is simply sent to the next one, which may be this host. An answered
+// vote outlives its link. If the next leader does not have it, and the transaction was certainly not
+// committed, the vote is repeated at the finish. The client has acted on the first answer, so the second
+// must promise no less (rule W6). Otherwise the client is disconnected, as it would be if the leader
+// were its own server.
 
 const (
 	// maxForwards limits how often one vote or one finish is sent.
 	maxForwards = 8
-	// revoteTimeout limits a repeated vote. Its client may have voted in another storage since, so it
-	// takes the locks out of order and can deadlock.
+	// revoteTimeout limits a repeated vote without a reservation. Its client may have voted at another
+	// server since, so it takes the locks out of order and can deadlock.
 	revoteTimeout = 10 * time.Second
+	// reservedRevoteTimeout limits one with a reservation, which waits only for uploads.
+	reservedRevoteTimeout = 2 * time.Minute
 )
 
 // route is the way on which a transaction commits. It is used by the goroutine that votes, and then
@@ -38,17 +41,19 @@ const (
 type route struct {
 	admitted  bool          // to commit directly; the admission must be released
 	exclusive bool          // the client relies on the last tid at the vote
-	repeated  bool          // the client has had an answer to this vote
 	previous  chan struct{} // settled of the connection's preceding transaction, or nil
 	settled   chan struct{} // nil if the transaction was admitted at once
 
-	txn       relay.Txn // nil unless it is open at a leader
-	sent      int       // the operations that txn has
-	unwatch   func() bool
+	txn       relay.Txn   // nil unless it is open at a leader
+	sent      int         // the operations that txn has
+	lost      relay.Txn   // set while its vote is being repeated
 	forwarded atomic.Bool // txn is set; for Server.Clients
 
-	origin    *relay.Origin // set if another gateway has forwarded the transaction to this server
-	announced bool          // see announceFinish
+	// These fields are set if another gateway has forwarded the transaction to this server.
+	origin   *relay.Origin
+	session  *gatewaySession
+	kept     *keptVote    // see keepVote
+	finishOn *gatewayLink // the link that has requested the finish, and is sent the outcome
 }
 
 // admitNow prepares the first vote of t, and reports whether it may join the commit queue. Otherwise
@@ -68,7 +73,8 @@ func (t *txn) admitNow() bool {
 	default:
 	}
 	if c.lastRouted == nil {
-		if link, err := gateway.Admit(c.srv.expiredCtx, c.peer != nil); link == nil && err == nil {
+		t.entry.reserved = t.isReserved()
+		if link, err := gateway.Admit(c.srv.expiredCtx, t.entry.reserved); link == nil && err == nil {
 			t.setAdmitted()
 			return true
 		}
@@ -81,6 +87,7 @@ func (t *txn) admitNow() bool {
 
 func (t *txn) setAdmitted() {
 	t.route.admitted = true
+	t.c.admittedAt.Store(new(time.Now()))
 	t.c.admitted.Add(1)
 }
 
@@ -93,6 +100,7 @@ func (t *txn) findRoute(ctx context.Context) (conflicts []zeowire.Value, err err
 	for attempt := 1; ; attempt++ {
 		if t.route.txn == nil {
 			if err = t.admit(ctx); err == nil && t.route.admitted {
+				t.entry.reserved = t.isReserved() // this host may have become the leader only now
 				t.c.store.commits.join(t.entry)
 				return nil, nil
 			}
@@ -133,10 +141,10 @@ func (t *txn) admit(ctx context.Context) error {
 		}
 	}
 	stop := func() bool { return true }
-	if !r.repeated { // a shutdown waits only for votes that have begun
+	if r.lost == nil { // a shutdown waits only for votes that have begun
 		stop = context.AfterFunc(c.srv.ctx, func() { c.closeAfterFlush(errServerClosed) })
 	}
-	link, err := c.store.gateway.Admit(ctx, r.repeated || c.peer != nil)
+	link, err := c.store.gateway.Admit(ctx, t.isReserved())
 	stop()
 	switch {
 	case err != nil:
@@ -149,18 +157,10 @@ func (t *txn) admit(ctx context.Context) error {
 		return context.Canceled
 	}
 	origin := relay.Origin{Client: c.shortName(), Python2: t.meta.Python2, Exclusive: r.exclusive, Legacy: c.legacy != ""}
-	if r.txn, err = link.Begin(ctx, t.meta, origin); err != nil {
+	if r.txn, err = link.Begin(ctx, t.meta, origin, voter{c}, r.lost); err != nil {
 		return err
 	}
 	r.forwarded.Store(true)
-	if c.legacy != "" {
-		// Such a client deadlocks if another transaction is published between its vote and its finish.
-		r.unwatch = link.AfterLoss(func() {
-			if t.currentState() != voting {
-				c.close(relay.ErrInterrupted)
-			}
-		})
-	}
 	t.votes++
 	t.changed, err = t.log.replay(ctx, r.txn, t.votes > 1)
 	r.sent = len(t.log.ops) + t.log.spilled
@@ -187,8 +187,22 @@ func (t *txn) forward(ctx context.Context) ([]zeowire.Value, error) {
 	}
 	vote, err := r.txn.Forward(ctx)
 	t.vote = storage.Vote{Changed: vote.Changed, Last: vote.Last}
+	if err == nil && len(vote.Conflicts) == 0 {
+		err = r.txn.Keep(slices.Concat(t.changed, vote.Changed))
+	}
 	return vote.Conflicts, err
 }
+
+// voter implements [relay.Voter].
+type voter struct{ c *conn }
+
+// CanRepeat is false for a legacy client, which deadlocks if another transaction is published between
+// its vote and its finish.
+func (v voter) CanRepeat() bool { return v.c.legacy == "" }
+
+func (v voter) Disconnect() { v.c.close(relay.ErrInterrupted) }
+
+func (v voter) Reserve() (release func(), ok bool) { return v.c.reserve() }
 
 // shortName returns the client's label, or else its address.
 func (c *conn) shortName() string {
@@ -201,13 +215,10 @@ func (c *conn) shortName() string {
 // endForward ends the transaction at the leader, if it is open there.
 func (t *txn) endForward() {
 	r := &t.route
-	if r.unwatch != nil {
-		r.unwatch()
-	}
 	if r.txn != nil {
 		_ = abort(r.txn) // it does not wait for the leader
 	}
-	r.txn, r.unwatch = nil, nil
+	r.txn = nil
 	r.forwarded.Store(false)
 }
 
@@ -215,9 +226,6 @@ func (t *txn) endForward() {
 func (t *txn) finishForwarded(k call) {
 	c, st := t.c, t.c.store
 	publish := func(inv storage.Invalidation, size relay.Size) {
-		if t.route.unwatch != nil { // the link may now be lost without harm
-			t.route.unwatch()
-		}
 		st.stats.forwarded.Add(1)
 		c.activity.commits.Add(1)
 		st.publisher.relayed(c, inv, func(w *zeowire.Writer) error {
@@ -234,7 +242,7 @@ func (t *txn) finishForwarded(k call) {
 		c.flushDirect()
 	}
 	for attempt := 1; t.route.txn != nil; attempt++ {
-		err := t.route.txn.Commit(slices.Concat(t.changed, t.vote.Changed), publish)
+		err := t.route.txn.Commit(publish)
 		if err == nil {
 			return
 		}
@@ -254,14 +262,24 @@ func (t *txn) finishForwarded(k call) {
 
 // voteAgain repeats a vote that the lost leader had answered.
 func (t *txn) voteAgain() error {
-	t.endForward()
+	r := &t.route
+	r.lost, r.txn = r.txn, nil
+	r.forwarded.Store(false)
+	defer func() { // its reservation must last until the repeated vote has the lock
+		_ = abort(r.lost)
+		r.lost = nil
+	}()
 	if !t.c.confirmLeader() {
 		return context.Cause(t.c.ctx)
 	}
-	ctx, cancel := context.WithTimeout(t.c.ctx, revoteTimeout)
+	timeout := revoteTimeout
+	if r.lost.Reserved() {
+		timeout = reservedRevoteTimeout
+	}
+	ctx, cancel := context.WithTimeout(t.c.ctx, timeout)
 	defer cancel()
 	first := t.vote
-	t.route.repeated, t.vote = true, storage.Vote{}
+	t.vote = storage.Vote{}
 	conflicts, err := t.tryVote(ctx, false)
 	merged := slices.ContainsFunc(t.vote.Changed, func(oid storage.OID) bool {
 		_, known := slices.BinarySearch(first.Changed, oid)
@@ -289,7 +307,7 @@ func (t *txn) abandon(reason error) {
 // leaveRoute releases what the route holds, after the final reply of t has been queued.
 func (t *txn) leaveRoute() {
 	r := &t.route
-	if r.announced {
+	if r.finishOn != nil {
 		t.announceEnd()
 	}
 	if r.admitted {
@@ -322,14 +340,24 @@ func (f front) Published() storage.TID { return f.st.publisher.lastTID() }
 
 func (f front) Packed(size relay.Size) { f.st.sendSize(size.Objects, size.Bytes) }
 
-func (f front) CloseFollowers(drained bool) { f.st.closeFollowers(drained) }
+func (f front) CloseFollowers(drained bool) {
+	f.st.closeFollowers(drained)
+	f.st.commits.endTerm()
+}
 
-func (f front) CloseAdmitted() {
+func (f front) HoldVotes() (release func()) {
+	release, _ = f.st.commits.reserve(nil)
+	return release
+}
+
+func (f front) CloseAdmitted(before time.Time) {
 	for _, c := range f.srv.connections() {
-		if c.admitted.Load() > 0 {
+		if c.admitted.Load() > 0 && !c.admittedAt.Load().After(before) {
 			c.close(errors.New("the transaction has outlasted the grace period of a switchover"))
+			c.dropVote()
 		}
 	}
+	f.st.followers.abortVotes(func(_ uint64, v *keptVote) bool { return v.conn == nil })
 }
 
 func (f front) ServePeer(nc net.Conn) { <-f.srv.admit(nc, nil, true) }

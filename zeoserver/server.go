@@ -162,7 +162,7 @@ func (s *Server) admit(nc net.Conn, fdErr error, exempt bool) (ended chan struct
 	s.mu.Lock()
 	if n := len(s.conns) - s.exempt; n >= s.cfg.MaxConnections && !exempt || fdErr != nil {
 		c.rejection = fmt.Errorf("%w: max-connections allows %d", errTooManyConns, s.cfg.MaxConnections)
-		if fdErr != nil {
+		if c.overLimit = fdErr == nil; fdErr != nil {
 			c.rejection = fmt.Errorf("%w: %w", errTooManyConns, fdErr)
 		}
 		if closeNow || n-maxRejecting >= s.cfg.MaxConnections || s.stopping {
@@ -180,7 +180,7 @@ func (s *Server) admit(nc net.Conn, fdErr error, exempt bool) (ended chan struct
 		return ended
 	}
 	s.conns[c] = true
-	if exempt {
+	if c.exempt = exempt; exempt {
 		s.exempt++
 	}
 	s.group.Go(func() {
@@ -189,7 +189,7 @@ func (s *Server) admit(nc net.Conn, fdErr error, exempt bool) (ended chan struct
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.conns, c)
-		if exempt {
+		if c.exempt {
 			s.exempt--
 		}
 	})
@@ -264,12 +264,15 @@ func (s *Server) stop(wait bool) {
 		l.Close()
 	}
 	for c := range s.conns {
-		switch {
-		case !wait:
+		if wait {
+			c.closeIfIdle()
+		} else {
 			c.close(errServerClosed)
-		case c.committing.Load() == 0:
-			c.closeGracefully() // the reply to a commit may still be queued
-			time.AfterFunc(flushTimeout, c.closeSocket)
+		}
+	}
+	for _, st := range s.served {
+		if !wait {
+			st.followers.abortVotes(everyVote)
 		}
 	}
 }

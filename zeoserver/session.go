@@ -26,7 +26,7 @@ func (c *conn) register(k call, args *arguments) error {
 	if !c.confirmLeader() { // may block the reader, since the client is waiting anyway
 		return context.Cause(c.ctx)
 	}
-	if c.rejection != nil {
+	if c.rejection != nil && !c.admitOverLimit(name) {
 		k.send(k.exception(storageError(c.rejection)), c.out.send)
 		c.closeAfterFlush(c.rejection)
 		return nil

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 
@@ -34,6 +35,7 @@ type slots struct {
 
 	mu     sync.Mutex // guards the fields below
 	free   []uint64   // a stack, so that few connections stay in use
+	users  [relay.Slots]uint8
 	issued uint64
 }
 
@@ -53,36 +55,59 @@ func (p *slots) take(ctx context.Context) (token uint64, err error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	slot := p.free[len(p.free)-1]
+	p.free = p.free[:len(p.free)-1]
+	return p.issueLocked(slot), nil
+}
+
+// share returns a new token in the slot of a lost vote. Its repetition must not wait for a free slot,
+// because new votes may have them all, and wait for it.
+func (p *slots) share(lost uint64) (token uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.issueLocked(lost % relay.Slots)
+}
+
+func (p *slots) issueLocked(slot uint64) (token uint64) {
 	p.issued++
-	token, p.free = p.issued*relay.Slots+p.free[len(p.free)-1], p.free[:len(p.free)-1]
-	return token, nil
+	p.users[slot]++
+	return p.issued*relay.Slots + slot
 }
 
 func (p *slots) release(token uint64) {
 	p.mu.Lock()
-	p.free = append(p.free, token%relay.Slots)
-	p.mu.Unlock()
-	<-p.taken
+	defer p.mu.Unlock()
+	slot := token % relay.Slots
+	if p.users[slot]--; p.users[slot] == 0 {
+		p.free = append(p.free, slot)
+		<-p.taken
+	}
 }
 
 // forwardedTxn implements [relay.Txn].
 type forwardedTxn struct {
 	relay.LeaderTxn
-	link  *link
-	conn  *connection
-	token uint64 // 0 once the slot is released
+	vote
+	link    *link // on which it began
+	conn    *connection
+	voter   relay.Voter
+	token   uint64
+	aborted bool
 }
 
 // Begin implements [relay.Link].
-func (l *link) Begin(ctx context.Context, meta storage.Meta, origin relay.Origin) (_ relay.Txn, err error) {
-	t := &forwardedTxn{link: l}
-	if t.token, err = l.s.slots.take(ctx); err != nil {
+func (l *link) Begin(ctx context.Context, meta storage.Meta, origin relay.Origin, voter relay.Voter, lost relay.Txn) (_ relay.Txn, err error) {
+	t := &forwardedTxn{link: l, voter: voter}
+	if lost, ok := lost.(*forwardedTxn); ok {
+		t.token, origin.Repeats = l.s.slots.share(lost.token), lost.token
+	} else if t.token, err = l.s.slots.take(ctx); err != nil {
 		return nil, err
 	}
 	origin.Token = t.token
 	if t.conn, err = l.connectionOf(ctx, t.token%relay.Slots); err != nil && ctx.Err() == nil {
-		l.failAfterFeed(err)
-		err = relay.ErrInterrupted
+		l.awaitFeed() // the link stays: if the leader only refuses connections, a new one would fail too
+		l.checkConnections()
+		err = fmt.Errorf("%w: %v", relay.ErrInterrupted, err)
 	}
 	if err == nil {
 		t.LeaderTxn, err = t.conn.conn.Begin(ctx, meta, origin)
@@ -137,9 +162,10 @@ func (t *forwardedTxn) Forward(ctx context.Context) (relay.Vote, error) {
 // Abort implements [storage.Txn].
 func (t *forwardedTxn) Abort(ctx context.Context) error {
 	err := t.LeaderTxn.Abort(ctx)
-	if t.token != 0 {
+	if !t.aborted {
+		t.aborted = true
+		t.dropVote()
 		t.link.s.slots.release(t.token)
-		t.token = 0
 	}
 	return err
 }
@@ -154,11 +180,31 @@ type finish struct {
 }
 
 // Commit implements [relay.Txn].
-func (t *forwardedTxn) Commit(oids []storage.OID, publish func(storage.Invalidation, relay.Size)) error {
-	l, s := t.link, t.link.s
-	f := &finish{oids: oids, publish: publish, outcome: make(chan error, 1)}
+func (t *forwardedTxn) Commit(publish func(storage.Invalidation, relay.Size)) error {
+	err := t.finishAs(fateOpen, publish)
+	for attempt := 1; errors.Is(err, relay.ErrInterrupted); attempt++ {
+		switch fate, err := t.awaitFate(); {
+		case err != nil:
+			return err
+		case fate != fateKept:
+			return relay.ErrInterrupted
+		case attempt == maxAttempts:
+			return errors.New("the link to the leader keeps breaking")
+		}
+		err = t.finishAs(fateKept, publish)
+	}
+	return err
+}
+
+// finishAs requests the finish if the vote still has the expected fate, and waits for the outcome.
+func (t *forwardedTxn) finishAs(expected fate, publish func(storage.Invalidation, relay.Size)) error {
+	s := t.link.s
+	if err := t.conn.conn.Err(); err != nil && expected == fateOpen {
+		t.link.failAfterFeed(err) // the next link claims the vote
+	}
 	s.mu.Lock()
-	lost := l.ctx.Err() != nil || t.conn.conn.Err() != nil // under mu, so that the next link sees f
+	l, f := t.holder, &finish{oids: t.oids, publish: publish, outcome: make(chan error, 1)}
+	lost := t.fate != expected || l.ctx.Err() != nil // under mu, so that the next link sees f
 	if !lost {
 		s.finishes[t.token] = f
 	}
@@ -166,7 +212,7 @@ func (t *forwardedTxn) Commit(oids []storage.OID, publish func(storage.Invalidat
 	if lost {
 		return relay.ErrInterrupted
 	}
-	if _, err := t.Finish(l.ctx); err != nil {
+	if err := t.requestFinish(l); err != nil {
 		l.failAfterFeed(err)
 	}
 	select {
@@ -181,6 +227,23 @@ func (t *forwardedTxn) Commit(oids []storage.OID, publish func(storage.Invalidat
 	}
 	delete(s.finishes, t.token)
 	return errors.New("no leader has reported the outcome of the finish")
+}
+
+// requestFinish requests the finish on l, which has the vote.
+func (t *forwardedTxn) requestFinish(l *link) error {
+	if l == t.link {
+		_, err := t.Finish(l.ctx)
+		return err
+	}
+	return l.feed.conn.Call(l.ctx, relay.MethodEnd, func(v zeowire.Value) error {
+		l.s.mu.Lock()
+		defer l.s.mu.Unlock()
+		if !v.Equal(zeowire.Bool(true)) && l.s.finishes[t.token] != nil { // the leader has aborted it since
+			t.fate, t.holder = fateLost, nil
+			l.s.endLocked(t.token, relay.ErrInterrupted)
+		}
+		return nil
+	}, zeowire.Int(int64(t.token)), zeowire.Bool(true))
 }
 
 // announceLocked records the tid that the leader has given to a transaction.
@@ -203,6 +266,12 @@ func (s *servedStorage) publishOwnLocked(inv storage.Invalidation) bool {
 }
 
 func (s *servedStorage) endLocked(token uint64, outcome error) {
+	if t := s.votes[token]; t != nil && !errors.Is(outcome, relay.ErrInterrupted) {
+		t.ended = true
+		if t.fate == fateKept {
+			t.holder = nil // the finish has consumed it
+		}
+	}
 	s.finishes[token].outcome <- outcome
 	delete(s.finishes, token)
 }

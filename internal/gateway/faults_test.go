@@ -112,17 +112,30 @@ func (g gracePeriod) Deadline() (time.Time, bool) {
 	return g.Context.Deadline()
 }
 
+// startSwitchover returns when the leader has begun to drain. The channel receives the result.
+func (s *site) startSwitchover(grace context.Context, next *host) <-chan error {
+	begun, result := make(chan struct{}), make(chan error, 1)
+	go func() { result <- s.switchOver(gracePeriod{grace, sync.OnceFunc(func() { close(begun) })}, next) }()
+	<-begun
+	return result
+}
+
 func TestAHungClientDoesNotFailFinishesInAnotherStorageAtASwitchover(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, func(cfg *gateway.Config) { cfg.Storages = []string{"1", "2"} })
 	hung, c := s.client(s.hosts[0]), s.clientOf(s.hosts[0], "2")
 	s.voted(hung, 1, "hung")
 	c.stage("", 1, 0, "late")
-	grace, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond) // the first stall is in its second half
+	grace, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	_ = s.switchOver(gracePeriod{grace, sync.OnceFunc(c.sendVote)}, s.hosts[1])
-	_, err := c.receive()
-	s.check(err)
+	switched := s.startSwitchover(grace, s.hosts[1])
+	s.check(c.vote()) // it might belong to the hung transaction
+	cancel()
+	_, err := hung.receive()
+	s.wantDisconnected(err)
 	_, err = c.finish()
 	s.check(err)
+	if <-switched == nil {
+		t.Error("the step-down reports no aborted transaction")
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
@@ -22,9 +23,6 @@ const (
 	// idleSearchInterval while there are none.
 	searchInterval     = 20 * time.Millisecond
 	idleSearchInterval = 250 * time.Millisecond
-	// headStart is how long after a failover new votes wait, so that the votes that were lost can be
-	// repeated before another transaction takes their objects.
-	headStart = 150 * time.Millisecond
 	// gapTimeout limits how long a new leader reads its log for the sake of its clients.
 	gapTimeout = 2 * time.Second
 )
@@ -39,6 +37,7 @@ func (s *servedStorage) follow(ctx context.Context) error {
 			return err
 		}
 		log.Info("following the leader", "leader", l.address, "term", s.newestTerm())
+		s.service.leaveOlderLeaders(s.newestTerm())
 		err = l.run(ctx)
 		if _, broken := errors.AsType[*gapError](err); broken {
 			return err
@@ -47,6 +46,16 @@ func (s *servedStorage) follow(ctx context.Context) error {
 			return ctx.Err()
 		}
 		log.Info("lost the leader", "leader", l.address, "reason", err)
+	}
+}
+
+// leaveOlderLeaders fails the links to leaders before the given term. A silent leader would otherwise
+// keep them, and their votes would come too late for a reservation.
+func (v *service) leaveOlderLeaders(term uint64) {
+	for _, s := range v.storages {
+		if from := s.view.Load().source; from.link != nil && from.term < term {
+			from.link.fail(errors.New("another host has become the leader"))
+		}
 	}
 }
 
@@ -135,21 +144,14 @@ func (s *servedStorage) newestTerm() uint64 {
 // resumeLocked continues with another link or leader. missed lists the transactions after the last
 // relayed one (rule W5).
 func (s *servedStorage) resumeLocked(from *source, leader relay.Followed, state relay.State, missed []storage.Invalidation) {
-	old := s.view.Load()
-	lostVotes := old.storage != nil && !old.state.Drained && (leader.Term != s.leader.Term || leader.Server != s.leader.Server)
+	from.term, from.afterFailover = leader.Term, !s.view.Load().state.Drained
 	s.decideLocked(leader, state.Horizon, missed)
+	s.settleVotesLocked(from.link, leader, !state.Failed, missed)
 	s.updateLocked(func(v *view) { v.local, v.state = nil, state }) // rule W2
 	for _, inv := range missed {
 		s.relayLocked(inv)
 	}
 	s.leader = leader
-	if lostVotes {
-		from.headStart.Store(true)
-		time.AfterFunc(headStart, func() {
-			from.headStart.Store(false)
-			s.service.wake()
-		})
-	}
 	s.updateLocked(func(v *view) { v.source, v.last = from, leader.Last })
 	s.service.wake()
 }
@@ -240,6 +242,9 @@ func (s *servedStorage) readGap(ctx context.Context, own storage.Storage, seen, 
 // stateOf returns the state that a follower would receive for the storage of this host's term.
 func stateOf(own storage.Storage) relay.State {
 	state := relay.State{Python2: storage.HoldsPython2(own), KnowsPython: storage.Supports(own, reflect.TypeFor[storage.Python2Holder]())}
+	if monitor := health.Of(own); monitor != nil {
+		state.Failed = monitor.Failed()
+	}
 	if m := past.MirrorOf(own); m != nil {
 		state.Mirror, state.Horizon = true, m.PackHorizon()
 	}
@@ -252,7 +257,7 @@ func (s *servedStorage) stepDown(drained bool) {
 	s.front.CloseFollowers(drained)
 	old := s.view.Load()
 	state := stateOf(old.storage)
-	state.Drained = drained
+	state.Drained, state.Failed = drained, false // the mirror is about to be closed
 	s.leaderReads.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -3,16 +3,18 @@
 // A [Gateway] owns the listeners and one ZEO server, which outlive changes of the leader. While its
 // host leads, the server uses the leader's storages directly. Otherwise each storage follows the
 // leader over a link: commits are forwarded, invalidations are relayed in order, and loads come from
-// a local backend whenever that provably holds the snapshot. Rules W1 to W11 in docs/rules.md
+// a local backend whenever that provably holds the snapshot. Rules W1 to W15 in docs/rules.md
 // describe what keeps this safe; internal/gatewaymodel is their model.
 //
 //	gateway.go   changes of role
-//	service.go   one ZEO server with its listeners, and the admission of commits
+//	service.go   one ZEO server with its listeners
+//	admit.go     the admission of commits at the leader, and the drain of a switchover
 //	storage.go   the state of one storage; reads.go has its reads
 //	disk.go      the timeout of reads from a local backend
 //	follow.go    finding the leader, and resuming after a gap
 //	link.go      the connections to one leader
 //	commit.go    forwarded transactions and their outcomes
+//	votes.go     votes that outlive their link
 //	proxy.go     a gateway on an application host, with a cache instead of a backend
 package gateway
 
@@ -29,6 +31,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -91,6 +94,9 @@ type Leader struct {
 const (
 	defaultTimeout = 10 * time.Second
 	defaultSilence = 3 * time.Second
+	// claimPeriod is how long a new leader holds back new votes, so that standbys and proxies can claim
+	// those of its predecessor. It cannot wait for them by name, because it does not know the proxies.
+	claimPeriod = 300 * time.Millisecond
 	// restartDelay follows a service that could not start. It grows to maxRestartDelay while the
 	// service cannot listen, which may last as long as the host is a standby.
 	restartDelay    = 2 * time.Second
@@ -201,6 +207,11 @@ func (g *Gateway) open(v *service, leader *Leader) error {
 		if err := leader.Ready(v.server, v.listeners); err != nil {
 			g.closeService(v, err)
 			return err
+		}
+	}
+	for _, s := range v.storages {
+		if s.view.Load().afterFailover {
+			pausetimer.AfterFunc(claimPeriod, s.front.HoldVotes())
 		}
 	}
 	v.leading.Store(leader)

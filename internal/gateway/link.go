@@ -28,7 +28,7 @@ const (
 	// upload may keep the leader from answering.
 	sideSilence = 10
 	// maxJoining limits the connections that are being opened. After a failover every waiting vote needs
-	// one, and the leader's cluster port refuses too many handshakes at once, which would fail the link.
+	// one, and the leader's cluster port refuses too many handshakes at once.
 	maxJoining = 4
 )
 
@@ -170,7 +170,7 @@ func (l *link) close(reason error) {
 func (l *link) follow(ctx context.Context) error {
 	s := l.s
 	s.mu.Lock()
-	request := relay.Follow{Session: s.leader.Session, Term: s.leader.Term, After: storage.MaxTID}
+	request := relay.Follow{Session: s.leader.Session, Term: s.leader.Term, After: storage.MaxTID, Votes: s.claimsLocked(), Claims: true}
 	if v := s.view.Load(); v.storage != nil {
 		request.After = v.last
 	}
@@ -359,9 +359,6 @@ func (l *link) applyStateLocked() {
 		}
 	})
 }
-
-// AfterLoss implements [relay.Link].
-func (l *link) AfterLoss(f func()) (stop func() bool) { return context.AfterFunc(l.ctx, f) }
 
 // Connected implements [relay.Tap].
 func (c *connection) Connected(conn relay.Conn) { c.conn = conn }

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -35,6 +34,7 @@ type service struct {
 	mu       sync.Mutex    // guards the fields below, and the admissions of the storages
 	changed  chan struct{} // closed and replaced when a waiting call may be able to proceed
 	draining bool          // the leader is stepping down
+	expired  bool          // its drain admits nothing more
 	group    sync.WaitGroup
 }
 
@@ -67,6 +67,13 @@ func (v *service) wake() {
 func (v *service) wakeLocked() {
 	close(v.changed)
 	v.changed = make(chan struct{})
+}
+
+// nextChange returns a channel that the next wake closes.
+func (v *service) nextChange() <-chan struct{} {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.changed
 }
 
 // noLeader returns the error that ends the calls of a closing service. The server withholds an error
@@ -293,7 +300,7 @@ func (v *service) startWhenFollowing(ctx context.Context) error {
 // lead switches all storages to those of the leader. After an error the service must be closed.
 func (v *service) lead(ctx context.Context, leader *Leader) error {
 	v.mu.Lock()
-	v.draining = false
+	v.draining, v.expired = false, false
 	v.mu.Unlock()
 	for _, s := range v.storages {
 		if err := s.lead(ctx, leader); err != nil {
@@ -301,125 +308,4 @@ func (v *service) lead(ctx context.Context, leader *Leader) error {
 		}
 	}
 	return nil
-}
-
-// stepDown waits for the admitted transactions, and leaves the storages without a leader.
-func (v *service) stepDown(ctx context.Context) error {
-	err := v.drain(ctx)
-	if err != nil {
-		for _, s := range v.storages {
-			s.front.CloseAdmitted()
-		}
-		_ = v.waitUntil(v.ctx, v.idleLocked) // the storages' timeouts bound the finishes
-	}
-	v.leading.Store(nil)
-	for _, s := range v.storages {
-		s.stepDown(err == nil)
-	}
-	return err
-}
-
-// drainStall is how long a drain waits before it suspects a transaction of needing a second storage.
-const drainStall = 50 * time.Millisecond
-
-// drain stops admitting transactions, and waits for those that were admitted. A transaction that has
-// voted in one storage may be waiting to vote in another. Whenever the drain stalls, it therefore
-// admits the votes that wait for an idle storage, but leaves them half of the grace period to finish.
-func (v *service) drain(ctx context.Context) error {
-	v.mu.Lock()
-	v.draining = true
-	v.mu.Unlock()
-	deadline, limited := ctx.Deadline()
-	reserve := time.Until(deadline) / 2
-	for {
-		round, cancel := context.WithTimeout(ctx, drainStall)
-		err := v.waitUntil(round, v.idleLocked)
-		cancel()
-		stalled := err != nil && ctx.Err() == nil && (!limited || time.Until(deadline) > reserve)
-		v.mu.Lock()
-		for _, s := range v.storages {
-			if s.passes = 0; stalled && s.admitted == 0 {
-				s.passes = s.waiting
-			}
-		}
-		v.wakeLocked()
-		v.mu.Unlock()
-		if err == nil {
-			return nil
-		}
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-	}
-}
-
-// idleLocked reports whether no transaction is admitted. In that case none is admitted any more.
-func (v *service) idleLocked() bool {
-	for _, s := range v.storages {
-		if s.admitted > 0 {
-			return false
-		}
-	}
-	for _, s := range v.storages {
-		s.passes = 0
-	}
-	return true
-}
-
-// admissions counts the transactions that commit directly. It is guarded by service.mu.
-type admissions struct {
-	admitted int
-	waiting  int
-	passes   int // admissions that a drain still allows
-}
-
-// Admit implements [relay.Gateway].
-func (s *servedStorage) Admit(ctx context.Context, urgent bool) (link relay.Link, err error) {
-	v := s.service
-	try := func() bool {
-		from := s.view.Load().source
-		switch {
-		case !from.usable(), !urgent && from.headStart.Load():
-			return false
-		case from.link != nil:
-			link = from.link
-			return true
-		case v.leading.Load() == nil, v.draining && s.passes == 0:
-			return false
-		case v.draining:
-			s.passes--
-		}
-		s.admitted++
-		return true
-	}
-	v.mu.Lock()
-	if try() {
-		v.mu.Unlock()
-		return link, nil
-	}
-	s.waiting++
-	v.mu.Unlock()
-	err = v.waitUntil(ctx, try)
-	v.mu.Lock()
-	s.waiting--
-	v.mu.Unlock()
-	return link, err
-}
-
-// Release implements [relay.Gateway].
-func (s *servedStorage) Release() {
-	v := s.service
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if s.admitted--; s.admitted == 0 && v.draining {
-		v.wakeLocked()
-	}
-}
-
-// Term implements [relay.Gateway].
-func (s *servedStorage) Term() (uint64, bool) {
-	if leader := s.service.leading.Load(); leader != nil {
-		return leader.Term, true
-	}
-	return 0, false
 }

@@ -38,6 +38,7 @@ type servedStorage struct {
 	unsubscribe func()                     // from the storage of this host's term, or nil
 	leader      relay.Followed             // the last leader
 	finishes    map[uint64]*finish         // by token
+	votes       map[uint64]*forwardedTxn   // answered and not aborted, by token
 }
 
 // view is an immutable snapshot for reads.
@@ -56,8 +57,9 @@ type source struct {
 	link    *link               // nil if this host leads
 	fresh   func(context.Context) error
 	retired atomic.Bool // the term of this host has ended
-	// headStart is set briefly after a failover, while only urgent votes are admitted.
-	headStart atomic.Bool
+	term    uint64
+	// afterFailover is set unless the previous leader is known to have left no votes behind.
+	afterFailover bool
 }
 
 // replica is a local backend between two truncations or packs.
@@ -84,7 +86,7 @@ var _ interface {
 } = (*servedStorage)(nil)
 
 func newServedStorage(v *service, name string) *servedStorage {
-	s := &servedStorage{service: v, name: name, finishes: make(map[uint64]*finish)}
+	s := &servedStorage{service: v, name: name, finishes: make(map[uint64]*finish), votes: make(map[uint64]*forwardedTxn)}
 	s.slots.init()
 	s.view.Store(&view{source: &source{}})
 	return s

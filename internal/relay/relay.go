@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -23,10 +24,12 @@ type Gateway interface {
 	Attach(Front)
 	// Admit waits until there is a leader, and returns the link to it. A nil link means that this
 	// host leads: the caller commits to the storage as usual, and calls Release when the transaction
-	// has ended. After a failover, urgent transactions are admitted first. If ctx is already done,
-	// Admit still succeeds unless it would have to wait.
-	Admit(ctx context.Context, urgent bool) (Link, error)
-	// Release ends an admission that returned a nil link.
+	// has ended. A switchover does not hold back a transaction that is reserved. If ctx is already
+	// done, Admit still succeeds unless it would have to wait.
+	Admit(ctx context.Context, reserved bool) (Link, error)
+	// Reserve admits a reservation, unless this host is stepping down. It does not block.
+	Reserve() bool
+	// Release ends a reservation, or an admission that returned a nil link.
 	Release()
 	// Term returns the term in which this host leads. ok is false if it does not.
 	Term() (term uint64, ok bool)
@@ -38,8 +41,11 @@ type Front interface {
 	Published() storage.TID
 	// Packed reports the size after a pack to the clients.
 	Packed(Size)
-	// CloseAdmitted disconnects the clients with transactions that were admitted and not released.
-	CloseAdmitted()
+	// HoldVotes makes new votes wait until release is called, so that lost ones can be reserved.
+	HoldVotes() (release func())
+	// CloseAdmitted disconnects the clients with transactions that were admitted before the given
+	// time and not released, and cancels the reservations of other gateways.
+	CloseAdmitted(before time.Time)
 	// CloseFollowers disconnects the gateways of other hosts. drained reports that no vote was lost.
 	CloseFollowers(drained bool)
 	// Report returns the encoded clients. If disconnect is not empty, it disconnects the client with
@@ -58,10 +64,19 @@ type Size struct {
 
 // Link is a connection to one leader.
 type Link interface {
-	// Begin starts a transaction. The link chooses origin.Token.
-	Begin(ctx context.Context, meta storage.Meta, origin Origin) (Txn, error)
-	// AfterLoss calls f in its own goroutine when the link is lost, unless stop is called first.
-	AfterLoss(f func()) (stop func() bool)
+	// Begin starts a transaction. lost is the transaction whose vote it repeats, or nil. The link
+	// chooses origin.Token and origin.Repeats.
+	Begin(ctx context.Context, meta storage.Meta, origin Origin, voter Voter, lost Txn) (Txn, error)
+}
+
+// Voter is the client of a forwarded transaction. The gateway calls it when the next leader does not
+// have the transaction's vote. No method may block.
+type Voter interface {
+	// CanRepeat reports whether the client tolerates other commits between its vote and its finish.
+	CanRepeat() bool
+	Disconnect()
+	// Reserve makes new votes at this host, which has become the leader, wait until release is called.
+	Reserve() (release func(), ok bool)
 }
 
 // Vote is the leader's answer to a vote.
@@ -87,10 +102,16 @@ type LeaderTxn interface {
 // replaces Finish, and Abort must be called in any case.
 type Txn interface {
 	LeaderTxn
-	// Commit finishes the transaction, which changes oids, and waits for the outcome, if necessary
-	// until there is a new leader. If it was committed, publish is called instead of the gateway's
-	// subscriber, and Commit returns nil. After any error but [ErrInterrupted] the outcome is unknown.
-	Commit(oids []storage.OID, publish func(storage.Invalidation, Size)) error
+	// Keep makes the vote, which changes oids, outlive its link. It must succeed before the client is
+	// sent the answer. Its only error is [ErrInterrupted].
+	Keep(oids []storage.OID) error
+	// Commit finishes the transaction and waits for the outcome, if necessary until there is a new
+	// leader. If it was committed, publish is called instead of the gateway's subscriber, and Commit
+	// returns nil. After [ErrInterrupted] the vote must be repeated, and Abort must wait until it has
+	// been. After any other error the client must be disconnected.
+	Commit(publish func(storage.Invalidation, Size)) error
+	// Reserved reports whether the leader holds back new votes until this one has been repeated.
+	Reserved() bool
 }
 
 // Replicas is implemented by the health monitor of a mirror.

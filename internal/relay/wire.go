@@ -20,6 +20,7 @@ import (
 //	gateway  gateway_join(link)                            no invalidations; closed with the feed
 //	gateway  gateway_sync(full)                            answered after every earlier invalidation
 //	gateway  gateway_origin(Origin)                        describes the transaction that follows
+//	gateway  gateway_end(token, finish) -> kept            on the feed; ends a vote of Follow.Votes
 //	leader   gateway_state(State)                          on the feed, whenever it has changed
 //	leader   gateway_finish(token, tid, objects, bytes)    on the feed, before that invalidation
 //	leader   gateway_clients(number, disconnect)           on the feed; requests a gateway_report
@@ -36,6 +37,7 @@ const (
 	MethodJoin     = "gateway_join"
 	MethodSync     = "gateway_sync"
 	MethodOrigin   = "gateway_origin"
+	MethodEnd      = "gateway_end"
 	MethodState    = "gateway_state"
 	MethodFinish   = "gateway_finish"
 	MethodClients  = "gateway_clients"
@@ -53,6 +55,10 @@ type Follow struct {
 	Term     uint64      `json:"term"`     // the latest term that the gateway knows
 	After    storage.TID `json:"after"`    // the last relayed tid, or storage.MaxTID at the start
 	Replicas []string    `json:"replicas"` // the backends on the gateway's host
+	// Votes lists the tokens of the votes that were answered and have not ended. The leader aborts the
+	// session's others. Claims is false for a gateway of 0.3.0, whose votes end with their connections.
+	Votes  []uint64 `json:"votes,omitempty"`
+	Claims bool     `json:"claims,omitempty"`
 }
 
 // Followed is the reply to Follow.
@@ -66,6 +72,10 @@ type Followed struct {
 	Continuous bool     `json:"continuous"`
 	Finishes   []Finish `json:"finishes"` // the last of each slot of the session
 	Settings   Settings `json:"settings"`
+	// Of Follow.Votes, the leader still has those in Kept, and admits no new vote until those in
+	// Reserved have ended. Both end with MethodEnd.
+	Kept     []uint64 `json:"kept,omitempty"`
+	Reserved []uint64 `json:"reserved,omitempty"`
 }
 
 // Finish is the outcome of a forwarded transaction that began to finish.
@@ -95,6 +105,7 @@ type Origin struct {
 	Python2   bool   `json:"python2,omitempty"`
 	Exclusive bool   `json:"exclusive,omitempty"` // nothing may commit between its vote and finish
 	Legacy    bool   `json:"legacy,omitempty"`    // the client cannot resolve conflicts
+	Repeats   uint64 `json:"repeats,omitempty"`   // the token of the lost vote that it repeats
 }
 
 // Encode returns a structure as an argument or a result.

@@ -1,0 +1,179 @@
+package gateway
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/relay"
+)
+
+// lateGrace is how long the transactions that a drain has admitted may outlast it. A hung client in
+// one storage keeps the drain admitting votes in later ones until the end.
+const lateGrace = time.Second
+
+// stepDown waits for the admitted transactions, and leaves the storages without a leader.
+func (v *service) stepDown(ctx context.Context) error {
+	began := time.Now()
+	err := v.drain(ctx)
+	if err != nil {
+		v.closeAdmitted(began)
+		late, cancel := context.WithTimeout(v.ctx, lateGrace)
+		_ = v.waitUntil(late, v.idleLocked)
+		cancel()
+		v.mu.Lock()
+		v.expired = true
+		v.mu.Unlock()
+		for { // the storages' timeouts bound the finishes
+			v.closeAdmitted(time.Now()) // repeatedly, because the server records an admission after it is granted
+			round, cancel := context.WithTimeout(v.ctx, drainStall)
+			busy := v.waitUntil(round, v.idleLocked)
+			cancel()
+			if busy == nil || v.ctx.Err() != nil {
+				break
+			}
+		}
+	}
+	v.leading.Store(nil)
+	for _, s := range v.storages {
+		s.stepDown(err == nil)
+	}
+	return err
+}
+
+func (v *service) closeAdmitted(before time.Time) {
+	for _, s := range v.storages {
+		s.front.CloseAdmitted(before)
+		s.cancelReservations()
+	}
+}
+
+// drainStall is how long a drain waits before it suspects a transaction of voting out of order.
+const drainStall = 50 * time.Millisecond
+
+// drain stops admitting new transactions, and waits for those that were admitted. One that has voted in
+// one storage may still have to vote in another. ZODB votes in the order of the storages' names, so
+// they are drained in that order (rule W15). For clients with another order, a drain that stalls also
+// admits the votes that wait for an idle storage, but leaves them half of the grace period to finish.
+func (v *service) drain(ctx context.Context) error {
+	v.mu.Lock()
+	v.draining = true
+	v.mu.Unlock()
+	deadline, limited := ctx.Deadline()
+	reserve := time.Until(deadline) / 2
+	for {
+		round, cancel := context.WithTimeout(ctx, drainStall)
+		err := v.waitUntil(round, v.idleLocked)
+		cancel()
+		stalled := err != nil && ctx.Err() == nil && (!limited || time.Until(deadline) > reserve)
+		v.mu.Lock()
+		for _, s := range v.storages {
+			if s.passes = 0; stalled && s.admitted == 0 {
+				s.passes = s.waiting
+			}
+		}
+		v.wakeLocked()
+		v.mu.Unlock()
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+}
+
+// idleLocked reports whether no transaction is admitted. In that case none is admitted any more.
+func (v *service) idleLocked() bool {
+	for _, s := range v.storages {
+		if s.admitted > 0 {
+			return false
+		}
+	}
+	for _, s := range v.storages {
+		s.passes = 0
+	}
+	return true
+}
+
+// admissions counts the transactions that commit directly. It is guarded by service.mu.
+type admissions struct {
+	admitted int
+	waiting  int
+	passes   int // admissions that a drain still allows
+}
+
+// Admit implements [relay.Gateway].
+func (s *servedStorage) Admit(ctx context.Context, reserved bool) (link relay.Link, err error) {
+	v := s.service
+	try := func() bool {
+		from := s.view.Load().source
+		switch {
+		case !from.usable():
+			return false
+		case from.link != nil:
+			link = from.link
+			return true
+		case v.leading.Load() == nil, v.expired:
+			return false
+		case !v.draining, reserved && s.admitted > 0, s.followsAdmittedLocked():
+		case s.passes == 0:
+			return false
+		default:
+			s.passes--
+		}
+		if s.admitted++; v.draining {
+			v.wakeLocked() // later storages may admit votes now
+		}
+		return true
+	}
+	v.mu.Lock()
+	if try() {
+		v.mu.Unlock()
+		return link, nil
+	}
+	s.waiting++
+	v.mu.Unlock()
+	err = v.waitUntil(ctx, try)
+	v.mu.Lock()
+	s.waiting--
+	v.mu.Unlock()
+	return link, err
+}
+
+// followsAdmittedLocked reports whether a storage in which ZODB votes before s has a transaction.
+// The colon follows the name in the sort key of ZEO's client.
+func (s *servedStorage) followsAdmittedLocked() bool {
+	return slices.ContainsFunc(s.service.storages, func(other *servedStorage) bool {
+		return other.admitted > 0 && other.name+":" < s.name+":"
+	})
+}
+
+// Reserve implements [relay.Gateway].
+func (s *servedStorage) Reserve() bool {
+	v := s.service
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if !v.draining {
+		s.admitted++
+	}
+	return !v.draining
+}
+
+// Release implements [relay.Gateway].
+func (s *servedStorage) Release() {
+	v := s.service
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if s.admitted--; s.admitted == 0 && v.draining {
+		v.wakeLocked()
+	}
+}
+
+// Term implements [relay.Gateway].
+func (s *servedStorage) Term() (uint64, bool) {
+	if leader := s.service.leading.Load(); leader != nil {
+		return leader.Term, true
+	}
+	return 0, false
+}
