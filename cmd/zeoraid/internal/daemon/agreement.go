@@ -21,39 +21,48 @@ const warningConfigFile = "config-file"
 
 // follow implements [cluster.Config.Follow].
 func (h *host) follow(a *cluster.Agreed) {
-	for {
-		have := h.cfg.Load()
-		base := have
-		if a != nil && !a.InForce() && have.Cluster.Agreed.InForce() { // dissolved by a forced takeover
-			base = h.Config
-		}
-		cfg, err := base.Following(a)
-		if err != nil {
-			h.logger.Error("cannot follow the agreed configuration", "err", err)
-			return
-		}
-		if !h.cfg.CompareAndSwap(have, cfg) {
-			continue
-		}
-		if a.InForce() {
-			h.logger.Info("following the agreed configuration", "version", a.Version)
-		}
-		if err := h.checkMember(cfg); err != nil {
-			h.logger.Warn("this host cannot lead", "reason", err)
-		}
+	h.fileMu.Lock()
+	defer h.fileMu.Unlock()
+	base := h.cfg.Load()
+	switch {
+	case a.InForce(): // the previous version may have omitted this host or its backends, with their settings
+		base = h.file
+	case a != nil && base.Cluster.Agreed.InForce(): // dissolved by a forced takeover
+		base, h.file = h.Config, h.Config
+	}
+	cfg, err := base.Following(a)
+	if err != nil {
+		h.logger.Error("cannot follow the agreed configuration", "err", err)
 		return
+	}
+	h.cfg.Store(cfg)
+	if a.InForce() {
+		h.logger.Info("following the agreed configuration", "version", a.Version)
+	}
+	if err := h.checkMember(cfg); err != nil {
+		h.logger.Warn("this host cannot lead", "reason", err)
 	}
 }
 
 // useFile puts the settings of file into effect, other than the agreed ones.
 func (h *host) useFile(file *config.Config) {
-	for {
-		have := h.cfg.Load()
-		if cfg, err := file.Following(have.Cluster.Agreed); err != nil || h.cfg.CompareAndSwap(have, cfg) {
-			return
-		}
+	h.fileMu.Lock()
+	defer h.fileMu.Unlock()
+	if cfg, err := file.Following(h.cfg.Load().Cluster.Agreed); err == nil {
+		h.file = file
+		h.cfg.Store(cfg)
 	}
 }
+
+// forgetForce removes -force from the configuration, because it applies to one start.
+func (h *host) forgetForce() {
+	h.fileMu.Lock()
+	defer h.fileMu.Unlock()
+	h.file = h.file.Trusting(noBackends)
+	h.cfg.Store(h.cfg.Load().Trusting(noBackends))
+}
+
+func noBackends(*config.Mirror) []string { return nil }
 
 // checkMember returns an error unless cfg describes this host as it runs.
 func (h *host) checkMember(cfg *config.Config) error {

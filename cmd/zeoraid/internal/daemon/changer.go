@@ -209,7 +209,9 @@ func (c *changer) change(ctx context.Context, have, file *config.Config, next *c
 		return nil
 	})
 	if applied {
-		c.useFile(file)
+		if file != have {
+			c.useFile(file)
+		}
 		for _, v := range c.runner.Status().Hosts { // their addresses may have changed
 			for _, backend := range v.Lends {
 				c.opened.Retry(backend)

@@ -32,6 +32,9 @@ type host struct {
 	api       *admin.Server // nil if the admin API is disabled
 	token     string        // of the admin API
 
+	fileMu sync.Mutex     // guards file, and is held while cfg is replaced
+	file   *config.Config // the last file that was applied, without the agreed configuration
+
 	cfg      atomic.Pointer[config.Config] // in effect now; Config is the one from startup
 	service  atomic.Pointer[service]       // nil unless this host leads
 	fault    atomic.Value                  // a string; see cluster.Host.Fault
@@ -56,7 +59,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	}
 	removePID := func() {}
 	defer func() { removePID() }()
-	h := &host{daemon: d, name: self.Name}
+	h := &host{daemon: d, name: self.Name, file: cfg}
 	h.cfg.Store(cfg)
 	if h.exporters, err = cfg.Lend(d.logger); err != nil {
 		return err

@@ -84,15 +84,18 @@ func (h *host) followLeaderConfig() {
 	if st.Leader.Name == "" || st.Leader.Name == h.name || eligible && sameJobs(have) {
 		return
 	}
-	cfg, err := h.Load()
-	if err != nil || cfg.Cluster == nil {
+	file, err := h.Load()
+	if err != nil || file.Cluster == nil {
 		return
 	}
-	cfg, err = cfg.Following(have.Cluster.Agreed)
+	cfg, err := file.Following(have.Cluster.Agreed)
 	if err != nil || cfg.Digest() != st.Leader.Config || eligible && !sameJobs(cfg) || len(config.Diff(have, cfg).Fixed) > 0 {
 		return
 	}
+	h.fileMu.Lock()
+	defer h.fileMu.Unlock()
 	if h.cfg.CompareAndSwap(have, cfg) {
+		h.file = file
 		h.logger.Info("applied the leader's configuration", "leader", st.Leader.Name)
 	}
 }

@@ -86,9 +86,9 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	if err := h.loadAgreed(ctx, t); err != nil {
 		return nil, err
 	}
-	cfg, none := h.cfg.Load(), func(*config.Mirror) []string { return nil }
+	cfg := h.cfg.Load()
 	if !t.ForcedAtStart() { // another host has led since, or -force is left over from an earlier start
-		cfg = cfg.Trusting(none)
+		cfg = cfg.Trusting(noBackends)
 	}
 	opened, err := cfg.OpenTerm(ctx, t, h.exporters, h.logger)
 	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && t.ForcedAnew() {
@@ -99,7 +99,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	if err != nil {
 		return nil, err
 	}
-	h.useFile(cfg.Trusting(none)) // -force applies to one start
+	h.forgetForce()
 	return opened, nil
 }
 

@@ -1,0 +1,60 @@
+package daemon
+
+import (
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+)
+
+// loadCluster loads the file of a cluster with the given hosts, as the first of them.
+func loadCluster(t *testing.T, dir string, hosts ...int) *config.Config {
+	t.Helper()
+	var sections, backends string
+	for _, n := range hosts {
+		sections += fmt.Sprintf("<host h%d>\naddress 127.0.0.1:820%[1]d\nzeo 127.0.0.1:810%[1]d\npriority %[1]d\n</host>\n", n)
+		backends += fmt.Sprintf("<filestorage b%d>\nhost h%[1]d\npath %s/%[1]d.fs\n</filestorage>\n", n, dir)
+	}
+	path := filepath.Join(dir, "zeo.conf")
+	text := "<zeo>\naddress 127.0.0.1:8100\n</zeo>\n<cluster>\netcd http://127.0.0.1:2379\n" + sections + "</cluster>\n<raidstorage 1>\n" + backends + "</raidstorage>\n"
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cfg, err := config.Load(path, config.Options{Host: fmt.Sprint("h", hosts[0])})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return cfg
+}
+
+// A new host first follows an agreed configuration that omits it.
+func TestAddedHostKeepsTheSettingsOfItsFile(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	file := loadCluster(t, dir, 3, 1, 2)
+	h := &host{daemon: &daemon{logger: slog.New(slog.DiscardHandler)}, name: "h3", file: file}
+	h.Config = file
+	h.cfg.Store(file)
+	var agreed *cluster.Agreed
+	for _, hosts := range [][]int{{1, 2}, {1, 2, 3}} {
+		leader := loadCluster(t, dir, hosts...)
+		next, err := leader.Propose(leader, func(string) int { return len(hosts) })
+		if err != nil {
+			t.Fatal(err)
+		}
+		agreed = agreed.Next(next.Config, next.Data)
+		h.follow(agreed)
+		h.forgetForce()
+	}
+	reloaded, err := file.Following(agreed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d := config.Diff(h.cfg.Load(), reloaded); !d.Empty() {
+		t.Errorf("a reload of the unchanged file finds %+v", d)
+	}
+}
