@@ -34,6 +34,11 @@ func (f Forwarder) Supports(capability reflect.Type) bool {
 	return capability == reflect.TypeFor[Wrapper]() || Supports(f.Inner, capability)
 }
 
+// Unwrap returns Inner. A ZEO server follows it to a mirror, whose pack time, rewinds and health it
+// must know. No data is read through it. A wrapper that does not embed a Forwarder should have the
+// same method.
+func (f Forwarder) Unwrap() Storage { return f.Inner }
+
 // Name implements [Storage].
 func (f Forwarder) Name() string { return f.Inner.Name() }
 

@@ -13,6 +13,9 @@ import (
 // Name returns the wrapped storage's name.
 func (f *FaultyStorage) Name() string { return f.inner.Name() }
 
+// Unwrap returns the wrapped storage, like [storage.Forwarder.Unwrap].
+func (f *FaultyStorage) Unwrap() storage.Storage { return f.inner }
+
 // LoadBefore calls the wrapped storage, subject to faults for [CallLoad].
 func (f *FaultyStorage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	return do(ctx, f.enter(CallLoad, oid, before, nil), func(ctx context.Context) (storage.Revision, error) {

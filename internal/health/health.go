@@ -2,7 +2,11 @@
 // without linking the mirror's package and without adding to the mirror's public API.
 package health
 
-import "time"
+import (
+	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
 
 // Monitor is the health of a mirror.
 type Monitor interface {
@@ -23,10 +27,13 @@ func LinkTo(m Monitor) Link { return Link{m} }
 
 func (l *Link) monitor() Monitor { return l.m }
 
-// Of returns the monitor of a storage that embeds a [Link], or nil.
-func Of(storage any) Monitor {
-	if s, ok := storage.(interface{ monitor() Monitor }); ok {
+// Of returns the monitor of a storage that embeds a [Link] or wraps such a storage, or nil.
+func Of(s any) Monitor {
+	switch s := s.(type) {
+	case interface{ monitor() Monitor }:
 		return s.monitor()
+	case interface{ Unwrap() storage.Storage }:
+		return Of(s.Unwrap())
 	}
 	return nil
 }
