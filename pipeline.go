@@ -106,6 +106,8 @@ type pipeline struct {
 	noUndo atomic.Bool
 	// lastRewind is the tid of the last rewind that voted. It is written with the commit slot held.
 	lastRewind atomic.Uint64
+	// startedAt is the last tid at startup. It does not change afterwards.
+	startedAt TID
 }
 
 // flight is a transaction in flight.

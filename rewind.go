@@ -18,6 +18,19 @@ func (h healthMonitor) PackHorizon() TID { return h.m.ledger.current().PackHoriz
 
 func (h healthMonitor) LastRewind() TID { return TID(h.m.pipeline.lastRewind.Load()) }
 
+// SpansRewind consults the log for the rewinds that the mirror does not remember: those before the
+// last one, and those of an earlier run or another leader.
+func (h healthMonitor) SpansRewind(ctx context.Context, c *ConflictError) (bool, error) {
+	last := TID(h.m.pipeline.lastRewind.Load())
+	switch {
+	case c.Read == 0, c.Read >= max(last, h.m.pipeline.startedAt):
+		return false, nil
+	case c.Read < last && last <= c.Committed: // it may not be visible yet
+		return true, nil
+	}
+	return past.RestoredSince(ctx, h.m, c.OID, c.Read)
+}
+
 func (h healthMonitor) Rewind(ctx context.Context, opts past.RewindOptions) (past.Report, error) {
 	m := h.m
 	shared, err := m.exclusion.share(ctx, "rewind", operation{what: "rewind"}, true)

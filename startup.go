@@ -81,7 +81,7 @@ func (st *startup) run(ctx context.Context) error {
 		return err
 	}
 	m.setInitialStates()
-	m.started = true
+	m.started, m.pipeline.startedAt = true, m.view.Load().last
 	m.oids.prepare()
 	m.ledger.initCheckpoint()
 	return nil

@@ -237,6 +237,43 @@ const (
 	descriptionPrefix = "zeoraid rewind to "
 )
 
+// targetOf returns the target of the rewind that meta describes, or false for another transaction.
+func targetOf(meta storage.Meta) (storage.TID, bool) {
+	rest, ok := strings.CutPrefix(string(meta.Description), descriptionPrefix)
+	if !ok || string(meta.User) != rewindUser {
+		return 0, false
+	}
+	target, _, _ := strings.Cut(rest, " ")
+	to, err := storage.ParseTID(target)
+	return to, err == nil
+}
+
+// maxHistory limits the revisions that RestoredSince examines. The commit lock may be held meanwhile.
+const maxHistory = 1024
+
+// RestoredSince reports whether a rewind has written oid after its revision read. It also returns
+// true if the object's history does not reach back that far.
+func RestoredSince(ctx context.Context, s storage.Historian, oid storage.OID, read storage.TID) (bool, error) {
+	for limit := 4; limit <= maxHistory; limit *= 16 {
+		history, err := s.History(ctx, oid, limit)
+		if err != nil && !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported) {
+			return false, err
+		}
+		for _, txn := range history {
+			if txn.TID <= read {
+				return false, nil
+			}
+			if _, ok := targetOf(txn.Meta); ok {
+				return true, nil
+			}
+		}
+		if len(history) < limit {
+			break
+		}
+	}
+	return true, nil
+}
+
 // CheckPackTime returns a [*storage.InvalidError] if a rewind after through returned to a state
 // before through. Python's FileStorage would remove the objects that the rewind made reachable
 // again, because they were garbage at the pack time (rule E6).
@@ -245,12 +282,7 @@ func CheckPackTime(ctx context.Context, s storage.Storage, through storage.TID) 
 		if err != nil {
 			return err
 		}
-		rest, ok := strings.CutPrefix(string(txn.Description), descriptionPrefix)
-		target, _, _ := strings.Cut(rest, " ")
-		if !ok || string(txn.User) != rewindUser {
-			continue
-		}
-		if to, err := storage.ParseTID(target); err == nil && to < through {
+		if to, ok := targetOf(txn.Meta); ok && to < through {
 			return &storage.InvalidError{Op: "pack", Reason: fmt.Sprintf("ZEO servers would remove objects that a rewind has restored; "+
 				"pack to %s or later, or to %s or earlier", describe(txn.TID), describe(to))}
 		}
