@@ -16,8 +16,6 @@ var _ past.Mirror = healthMonitor{}
 
 func (h healthMonitor) PackHorizon() TID { return h.m.ledger.current().PackHorizon }
 
-func (h healthMonitor) LastRewind() TID { return TID(h.m.pipeline.lastRewind.Load()) }
-
 // SpansRewind consults the log for the rewinds that the mirror does not remember: those before the
 // last one, and those of an earlier run or another leader.
 func (h healthMonitor) SpansRewind(ctx context.Context, c *ConflictError) (bool, error) {

@@ -65,7 +65,9 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 			}
 			conflict = storage.ConflictError{OID: o.oid, Committed: rev.Serial, Read: o.serial}
 		}
-		if t.c.store.spansRewind(&conflict) {
+		if spans, err := t.c.store.spansRewind(ctx, &conflict); err != nil {
+			return err
+		} else if spans {
 			return t.failConflict(&conflict, o.data)
 		}
 		if rev.Serial == conflict.Committed {

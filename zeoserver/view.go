@@ -66,9 +66,10 @@ func (c *conn) openView(name string, base *servedStorage, when string) (*servedS
 	return st, nil
 }
 
-// spansRewind reports whether a rewind was committed after the revision that a client read, up to
-// the one that it conflicts with. Such a conflict must not be resolved (rule E5).
-func (st *servedStorage) spansRewind(conflict *storage.ConflictError) bool {
-	m := past.MirrorOf(st.storage)
-	return m != nil && conflict.Read < m.LastRewind() && m.LastRewind() <= conflict.Committed
+// spansRewind reports whether a conflict must not be resolved because of a rewind (rule E5).
+func (st *servedStorage) spansRewind(ctx context.Context, conflict *storage.ConflictError) (bool, error) {
+	if m := past.MirrorOf(st.storage); m != nil {
+		return m.SpansRewind(ctx, conflict)
+	}
+	return false, nil
 }

@@ -306,11 +306,11 @@ func (m mirrorMonitor) PackHorizon() storage.TID {
 	return s.view.Load().state.Horizon
 }
 
-func (m mirrorMonitor) LastRewind() storage.TID {
+func (m mirrorMonitor) SpansRewind(ctx context.Context, conflict *storage.ConflictError) (bool, error) {
 	if own, ok := m.own().(past.Mirror); ok {
-		return own.LastRewind()
+		return own.SpansRewind(ctx, conflict)
 	}
-	return 0 // only the leader resolves conflicts
+	return true, nil // only the leader resolves conflicts
 }
 
 func (m mirrorMonitor) Rewind(ctx context.Context, opts past.RewindOptions) (past.Report, error) {

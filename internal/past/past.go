@@ -19,12 +19,12 @@ type Mirror interface {
 	PackHorizon() storage.TID
 	// Rewind runs [Rewind] while no pack can start. It returns a [*storage.BusyError] during a pack.
 	Rewind(ctx context.Context, opts RewindOptions) (Report, error)
-	// LastRewind returns the tid of the latest rewind since the mirror was opened, or 0. It is set
-	// before that transaction becomes visible.
-	LastRewind() storage.TID
+	// SpansRewind reports whether a rewind may have restored the object of a conflict since the
+	// revision that the client read. Such a conflict must not be resolved (rule E5).
+	SpansRewind(ctx context.Context, conflict *storage.ConflictError) (bool, error)
 }
 
-// MirrorOf returns the mirror that s is, or nil if s is another storage.
+// MirrorOf returns the mirror that s is or wraps, or nil if s is another storage.
 func MirrorOf(s storage.Storage) Mirror {
 	m, _ := health.Of(s).(Mirror)
 	return m
