@@ -57,12 +57,8 @@ func (st *startup) run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("membership record: %w", err)
 	}
-	m.tids.reserved = from.TID
-	m.tids.mark.Store(uint64(from.TID))
-	m.tids.last.Store(uint64(from.TID))
 	m.tids.term, m.oids.termed = termOf(m.ledger.register)
-	m.tids.ahead = tidReserver{m: m, mark: from.TID}
-	m.oids.raise(from.OID)
+	st.allocateAbove(from)
 	left := st.open(ctx, func() []*backend { return st.awaited(st.floor(record.InSync)) })
 	if record.Epoch == 0 {
 		err = st.bootstrap(ctx)
@@ -85,6 +81,16 @@ func (st *startup) run(ctx context.Context) error {
 	m.oids.prepare()
 	m.ledger.initCheckpoint()
 	return nil
+}
+
+// allocateAbove makes the mirror allocate only ids above the given marks.
+func (st *startup) allocateAbove(from Marks) {
+	m := st.m
+	m.tids.reserved = from.TID
+	m.tids.mark.Store(uint64(from.TID))
+	m.tids.last.Store(uint64(from.TID))
+	m.tids.ahead = tidReserver{m: m, mark: from.TID}
+	m.oids.raise(from.OID)
 }
 
 // activate stores next, makes its in-sync backends equal and serves them.
@@ -381,6 +387,9 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	if log.last, err = lastOf(ctx, source); err == nil {
 		next.Last = log.last // all in-sync backends are equal to the source
 		err = st.recordLandmarks(ctx, &next, nil, log)
+	}
+	if err == nil && len(next.Forced) > 0 && log.last != nil {
+		err = st.skipLostIDs(ctx, &next, log)
 	}
 	if err != nil {
 		return err

@@ -266,6 +266,33 @@ func (st *startup) overruleReplicas(ctx context.Context, next *Membership, sourc
 	return nil
 }
 
+// lostTIDs is how far a lost predecessor's tids can have been ahead of the clock (see tidStep), and
+// lostOIDs is the gap for its oids, enough for 64 of its starts after the last restored object.
+const (
+	lostTIDs = 2 * tidStep
+	lostOIDs = 64 * OIDGap
+)
+
+// skipLostIDs prepares a forced first start for clients of a predecessor whose membership record and
+// marks were lost. They may know later transactions than log, and hold oids that it does not show.
+func (st *startup) skipLostIDs(ctx context.Context, next *Membership, log candidate) error {
+	oids, err := log.s.timed.NewOIDs(ctx, 1)
+	if err != nil {
+		return &BackendError{Backend: log.name(), Op: "new oids", Err: err}
+	}
+	floor := Marks{TID: max(TIDFromTime(st.m.now())+lostTIDs, log.end()+tidGap)}
+	if oids[0] < MaxGivenOID-2*lostOIDs {
+		floor.OID = oids[0] + lostOIDs
+	}
+	from, err := st.m.reserve(ctx, floor, Marks{})
+	if err != nil {
+		return fmt.Errorf("membership record: %w", err)
+	}
+	st.allocateAbove(from)
+	next.GivenUp = &Tail{After: log.end(), Through: from.TID}
+	return nil
+}
+
 // forcedDescription identifies the transaction that follows a forced start.
 //
 // Clients may have seen transactions that Force discarded. A ZEO client rejects a server whose last
@@ -278,6 +305,9 @@ const forcedDescription = "after a forced start: the root object is written agai
 // needsPostForceCommit reports whether that transaction is still missing after an earlier forced
 // start.
 func (m *Mirror) needsPostForceCommit() bool {
+	if given := m.ledger.current().GivenUp; given != nil && given.After == m.view.Load().last {
+		return true
+	}
 	for _, given := range m.ledger.current().Overruled {
 		if given >= m.view.Load().last {
 			return true

@@ -335,3 +335,47 @@ func TestClientsAreLetInAfterTheStartThatFollowsAForcedOne(t *testing.T) {
 		}
 	})
 }
+
+// A ZEO client refuses a server whose last tid is before its own.
+func TestClientsAreLetInAfterATotalLoss(t *testing.T) {
+	t.Parallel()
+	for _, interrupted := range []bool{false, true} {
+		scenarioIn(t, 2, func(t *testing.T, w *world) {
+			w.Config.AutoRecover, w.Config.WriteQuorum, w.Config.StartQuorum = raidstorage.AutoRecoverOn, 2, 1
+			m := w.Start()
+			w.MustCommit(m, 0, "root")
+			backup := w.snapshot(0)
+			m.Close()
+			m = w.Start() // its tids are ahead of the clock
+			seen := w.MustCommit(m, 0, "lost")
+			held, err := m.NewOIDs(t.Context(), 100)
+			if err != nil {
+				t.Fatal(err)
+			}
+			m.Close()
+
+			w.Disks[0], w.Disks[1] = backup, memstorage.New("b2")
+			w.Config.Membership, w.Config.Force = &raidstorage.MemoryRegister{}, []string{"b1"}
+			if interrupted { // before a write quorum is in sync
+				w.SetDown(true, "b2")
+				w.Start().Close()
+				w.SetDown(false, "b2")
+				w.Config.Force = nil
+			}
+			m = w.Start()
+			<-time.After(5 * time.Second)
+			last := m.Status().LastTID
+			if last <= seen {
+				t.Errorf("the mirror ends at %v, so a client that has seen %v is locked out", last, seen)
+			}
+			mirrortest.WantData(t, m, 0, "root")
+			if oids, err := m.NewOIDs(t.Context(), 1); err != nil || oids[0] <= held[99] {
+				t.Errorf("new oids %v (%v), but a client holds those up to %v", oids, err, held[99])
+			}
+			m.Close()
+			if again := w.Start().Status().LastTID; again != last {
+				t.Errorf("the next start committed %v", again)
+			}
+		})
+	}
+}
