@@ -56,10 +56,11 @@ func (q *invalidationQueue) has(tid storage.TID) bool {
 }
 
 // since returns the objects that changed after tid. It returns false if the queue does not reach
-// back that far, or if there is no transaction tid. In the second case the client has seen a
-// transaction that an operator or a restore has since discarded, so its cache is unusable.
+// back that far, or if there is no transaction tid. In the second case the client may have seen a
+// transaction that an operator or a restore has since discarded, so its cache is unusable. Such a
+// transaction cannot be distinguished from one that a pack has removed.
 func (q *invalidationQueue) since(tid storage.TID) (oids []storage.OID, ok bool) {
-	if !q.known || tid < q.base || tid > max(q.base, q.packed) && !q.has(tid) {
+	if !q.known || tid < q.base || tid > q.base && !q.has(tid) {
 		return nil, false
 	}
 	for i := len(q.entries) - 1; i >= 0 && q.entries[i].TID > tid; i-- {
@@ -176,7 +177,7 @@ func (c *conn) invalidationsOfLog(tid, through storage.TID) (zeowire.Value, erro
 		if err != nil {
 			return zeowire.Value{}, err
 		}
-		if known = known || txn.TID == tid || txn.Status == storage.StatusPacked; !known {
+		if known = known || txn.TID == tid; !known {
 			return zeowire.None(), nil // see invalidationQueue.since
 		}
 		if txn.TID == tid {

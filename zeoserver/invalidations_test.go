@@ -43,8 +43,7 @@ func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
 	}
 }
 
-// A client whose last tid is not in the log has seen a discarded transaction, unless a pack may
-// have dropped that tid.
+// A client whose last tid is not in the log may have seen a discarded transaction.
 func TestNothingIsKnownSinceWhatTheLogHasNot(t *testing.T) {
 	t.Parallel()
 	q := newInvalidationQueue(100)
@@ -56,10 +55,6 @@ func TestNothingIsKnownSinceWhatTheLogHasNot(t *testing.T) {
 		if got := len(oids); ok && got != want || !ok && want != -1 {
 			t.Errorf("since %d: %v, %v", tid, oids, ok)
 		}
-	}
-	q.packed = 20
-	if oids, ok := q.since(15); !ok || len(oids) != 2 {
-		t.Errorf("since one that a pack may have dropped: %v, %v", oids, ok)
 	}
 }
 
