@@ -16,6 +16,7 @@ import (
 	"net/url"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -199,6 +200,34 @@ func TestOneNodeHangs(t *testing.T) {
 	w.step(t)
 	if took := time.Since(from); took < 2*time.Second || took > 8*time.Second || asked.Load() != 1 {
 		t.Errorf("it took %v, and the node that hangs was asked %d times", took, asked.Load())
+	}
+}
+
+// A paused etcd expires the leader's lease as soon as it continues.
+func TestPauseOfEtcdLeavesTheLockToTheLeader(t *testing.T) {
+	t.Parallel()
+	nodes := startNodes(t, 1)
+	o := etcd.Options{Endpoints: urls(nodes), Cluster: "main", Lease: 2 * time.Second}
+	term, standby := take(t, open(t, o)), open(t, o)
+	signal := func(s syscall.Signal) {
+		if err := nodes[0].cmd.Process.Signal(s); err != nil {
+			t.Fatal(err)
+		}
+	}
+	signal(syscall.SIGSTOP)
+	if err := standby.Wait(t.Context()); err == nil { // it fails after a lease period
+		t.Fatal("the paused etcd has answered")
+	}
+	continued := time.Now()
+	signal(syscall.SIGCONT)
+	if err := standby.Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if took := time.Since(continued); took < time.Second {
+		t.Errorf("the standby campaigns after %v, before the leader may have retried", took)
+	}
+	if _, err := term.Renew(t.Context()); err != nil {
+		t.Errorf("the leader cannot reacquire the lock: %v", err)
 	}
 }
 

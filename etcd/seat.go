@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -27,6 +28,7 @@ type Seat struct {
 	// requests.
 	heartbeat chan announcement
 	unlisted  *unlistedMembers // a pointer, so that Seat stays comparable
+	outages   *outages
 }
 
 // announcement is a host's key, its value, and the lease that keeps it alive.
@@ -45,6 +47,7 @@ func New(o Options) (*Seat, error) {
 		return nil, err
 	}
 	s := &Seat{client: newClient(o), prefix: "/zeoraid/" + url.PathEscape(o.Cluster) + "/", heartbeat: make(chan announcement, 1), unlisted: new(unlistedMembers)}
+	s.outages = &outages{lease: s.client.opts.Lease, answered: time.Now()}
 	s.heartbeat <- announcement{}
 	return s, nil
 }
@@ -82,6 +85,7 @@ func (s *Seat) state(ctx context.Context) (state, error) {
 	if err != nil {
 		return state{}, err
 	}
+	s.outages.recordAnswer()
 	return s.decodeState(o, 0)
 }
 
@@ -193,13 +197,26 @@ func (s *Seat) Free(ctx context.Context, died cluster.Host) error {
 }
 
 // Wait implements [cluster.Seat]. It watches the leader's key, and also polls three times per lease
-// period, because the etcd server that it watches may be partitioned.
+// period, because the etcd server that it watches may be partitioned. Just after an outage of etcd, it
+// gives the last leader a moment to reacquire a lock that has expired.
 func (s *Seat) Wait(ctx context.Context) error {
-	for early := false; ; {
+	for early, deferred := false, false; ; {
 		st, err := s.state(ctx)
-		if err != nil || st.leader.ModRevision == 0 {
+		if err != nil {
 			return err
 		}
+		if st.leader.ModRevision == 0 {
+			grace := s.outages.graceLeft()
+			if grace <= 0 || st.term == 0 || deferred { // only once, in case every answer is late
+				return nil
+			}
+			if err := backoff.Sleep(ctx, grace); err != nil {
+				return err
+			}
+			deferred = true
+			continue
+		}
+		deferred = false
 		soon, cancel := context.WithTimeout(ctx, s.client.opts.Lease/3)
 		if !s.watchLeader(soon, st.revision+1) && early {
 			<-soon.Done() // watches keep failing, so only poll
