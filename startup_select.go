@@ -308,7 +308,7 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		}
 		st.exclude(next, c, fmt.Sprintf("needs a resync: missing transactions written to %s while the mirror was down", keep.name()))
 	}
-	if len(behind) > 0 || uint64(keep.end()) > st.m.tids.mark.Load() {
+	if len(behind) > 0 || !st.mayBeOwn(keep.end()) {
 		st.m.cfg.Logger.Warn("backend has transactions written outside the mirror; adopting its log",
 			"backend", keep.name(), "storage", keep.s.storage.Name(), "last", formatTime(keep.end()), "behind", behind)
 		next.Reason += fmt.Sprintf("; adopted transactions written to %s outside the mirror, up to %s", keep.name(), formatTime(keep.end()))
@@ -317,6 +317,20 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		next.GivenUp = nil
 	}
 	return st.recordLandmarks(ctx, next, intact, keep)
+}
+
+// recentTerms is how many preceding terms mayBeOwn considers, because takeovers can fail.
+const recentTerms = 8
+
+// mayBeOwn reports whether this mirror may have committed tid, the end of a log. A leader exceeds its
+// reservation while the membership store is unavailable (rule H15). Unless it has shut down cleanly
+// since, only the term in the tid shows that.
+func (st *startup) mayBeOwn(tid TID) bool {
+	m := st.m
+	if tid <= max(TID(m.tids.mark.Load()), m.ledger.closedAt) {
+		return true
+	}
+	return m.tids.term != nil && m.ledger.closedAt == 0 && (m.tids.term.Term()-1-uint64(tid))%(1<<termBits) < recentTerms
 }
 
 // recordLandmarks sets next.First and next.Last. Last must be a transaction that all in-sync

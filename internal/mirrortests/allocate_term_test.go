@@ -208,3 +208,40 @@ func TestTIDsOfAFasterClockRarelyWriteTheRegister(t *testing.T) {
 		}
 	})
 }
+
+// notingTermRegister also stores checkpoints, as etcd does.
+type notingTermRegister struct {
+	termRegister
+	raidstorage.Noter
+}
+
+func TestCommitsDuringAnOutageAreNotReportedAsForeign(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ crash, foreign bool }{{true, false}, {false, false}, {false, true}} {
+		scenarioIn(t, 2, func(t *testing.T, w *world) {
+			var out atomic.Bool
+			notes := &raidstorage.MemoryRegister{}
+			w.Config.Membership = notingTermRegister{termRegister{Register: w.Register, term: 1, out: out.Load}, notes}
+			m := w.Start()
+			w.MustCommit(m, 1, "reserved")
+			out.Store(true)
+			<-time.After(time.Minute)
+			w.MustCommit(m, 1, "not reserved")
+			<-time.After(time.Minute)
+			out.Store(false)
+			if test.crash {
+				w.Crash(m)
+				notes = &raidstorage.MemoryRegister{} // without the checkpoint of a clean shutdown
+			}
+			m.Close()
+			if test.foreign {
+				w.alone(0, 1)
+			}
+			w.Config.Membership = notingTermRegister{termRegister{Register: w.Register, term: 2, out: out.Load}, notes}
+			w.Start()
+			if reason := w.Record().Reason; strings.Contains(reason, "outside the mirror") != test.foreign {
+				t.Errorf("%+v: the record's reason is %q", test, reason)
+			}
+		})
+	}
+}
