@@ -400,6 +400,9 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	if err := m.inDoubt.resolve(ctx); err != nil {
 		return st.refuse(ctx, err)
 	}
+	if len(next.Forced) > 0 {
+		m.cfg.Logger.Warn("forced start", "trusted", next.Forced, "epoch", next.Epoch)
+	}
 	m.ledger.preseeded = len(next.InSync) > 1 && log.last != nil
 	return nil
 }

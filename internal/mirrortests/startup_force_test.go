@@ -2,6 +2,7 @@ package mirrortests
 
 import (
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
@@ -354,6 +355,8 @@ func TestClientsAreLetInAfterATotalLoss(t *testing.T) {
 			}
 			m.Close()
 
+			var log strings.Builder
+			w.Config.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			w.Disks[0], w.Disks[1] = backup, memstorage.New("b2")
 			w.Config.Membership, w.Config.Force = &raidstorage.MemoryRegister{}, []string{"b1"}
 			if interrupted { // before a write quorum is in sync
@@ -373,6 +376,9 @@ func TestClientsAreLetInAfterATotalLoss(t *testing.T) {
 				t.Errorf("new oids %v (%v), but a client holds those up to %v", oids, err, held[99])
 			}
 			m.Close()
+			if !strings.Contains(log.String(), `msg="forced start"`) { // an operator waits for it to start the other hosts
+				t.Errorf("the forced start was not logged:\n%s", &log)
+			}
 			if again := w.Start().Status().LastTID; again != last {
 				t.Errorf("the next start committed %v", again)
 			}
