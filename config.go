@@ -51,7 +51,9 @@ type Config struct {
 	// Force names the backends to trust. They become the in-sync set with their current
 	// contents, even if [Open] would otherwise have succeeded, so a backup restored to one
 	// of them can be made authoritative. Transactions that only other backends hold are
-	// discarded: they are rolled back when those backends are resynced.
+	// discarded: they are rolled back when those backends are resynced. The mirror then
+	// commits the root object again, even at a first start, because ZEO clients refuse a
+	// server whose last transaction is older than one that they have seen.
 	//
 	// A forced start is logged and stored in the membership record, and applies only once.
 	// The same names have no further effect until the mirror has been opened without Force.
