@@ -182,6 +182,11 @@ func (c *client) vote() error {
 	return err
 }
 
+func (c *client) abort() error {
+	_, err := c.call(zeowire.TPCAbort, zeowire.Int(1))
+	return err
+}
+
 func (c *client) sendFinish() { c.send(zeowire.TPCFinish, zeowire.Int(1)) }
 
 func (c *client) finished() (storage.TID, error) {

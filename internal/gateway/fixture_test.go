@@ -45,6 +45,8 @@ type site struct {
 	logger   *slog.Logger
 	leader   atomic.Pointer[term]
 
+	paused sync.RWMutex // while it is locked, no wire carries anything
+
 	mu    sync.Mutex
 	wires []*wire
 	pumps sync.WaitGroup
@@ -270,8 +272,9 @@ func (s *site) isolate(h *host) {
 	s.cut(func(w *wire) bool { return w.from == h || w.to == h })
 }
 
-// wire is a connection from a standby's gateway to the leader.
+// wire is a connection from a gateway or a client to the leader.
 type wire struct {
+	site     *site
 	from, to *host
 	ends     [2]net.Conn
 	// While a direction is lost, its bytes vanish. loseAfter loses the replies that follow a text.
@@ -288,18 +291,23 @@ func (s *site) connect(from, to *host) (net.Conn, error) {
 	}
 	client, near := net.Pipe()
 	far, server := net.Pipe()
-	w := &wire{from: from, to: to, ends: [2]net.Conn{near, far}}
-	s.wires = append(s.wires, w)
 	s.pumps.Go(func() { serve(server) })
+	s.addWireLocked(from, to, near, far)
+	return client, nil
+}
+
+func (s *site) addWireLocked(from, to *host, near, far net.Conn) {
+	w := &wire{site: s, from: from, to: to, ends: [2]net.Conn{near, far}}
+	s.wires = append(s.wires, w)
 	s.pumps.Go(func() { w.pump(near, far, &w.requestsLost) })
 	s.pumps.Go(func() { w.pump(far, near, &w.repliesLost) })
-	return client, nil
 }
 
 // pump copies one direction. A lost direction does not even carry the end of the connection.
 func (w *wire) pump(from, to net.Conn, lost *atomic.Bool) {
 	for buffer := make([]byte, 32<<10); ; {
 		n, err := from.Read(buffer)
+		w.site.awaitResume()
 		if lost.Load() && err == nil {
 			continue
 		}
@@ -316,6 +324,11 @@ func (w *wire) pump(from, to net.Conn, lost *atomic.Bool) {
 			return
 		}
 	}
+}
+
+func (s *site) awaitResume() {
+	s.paused.RLock()
+	defer s.paused.RUnlock()
 }
 
 func (s *site) eachWire(f func(*wire)) {

@@ -24,7 +24,7 @@ import (
 )
 
 // Clients on all hosts and behind two caching proxies increment a few counters, so that different clients often commit identical
-// data. Meanwhile leaders die or step down, wires lose bytes and break, and backends are dropped.
+// data. Half of them write to a second storage in the same transaction. Meanwhile leaders die or step down, wires lose bytes and break, and backends are dropped.
 // Everything that the clients saw is then compared with the final log. RAIDSTORAGE_GATEWAY_HISTORIES
 // sets the number of histories.
 func TestRandomHistories(t *testing.T) {
@@ -33,7 +33,7 @@ func TestRandomHistories(t *testing.T) {
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			h := &history{site: newSite(t, nil)}
+			h := &history{site: newSite(t, twoStorages)}
 			h.run(seed)
 			h.verify()
 		})
@@ -50,9 +50,10 @@ type history struct {
 	clock   atomic.Int64
 	commits atomic.Int64
 
-	mu       sync.Mutex
-	attempts []attempt
-	streams  [][]storage.TID
+	mu        sync.Mutex
+	attempts  []attempt
+	streams   [][]storage.TID
+	failovers [][2]int64 // when each began and ended
 }
 
 // attempt is one transaction of a client: a sync, a load and an increment.
@@ -63,14 +64,17 @@ type attempt struct {
 	read           storage.Revision
 	tid            storage.TID // if it was acknowledged
 	unknown        bool        // the client was disconnected during the finish
+	both           bool        // it also writes to the second storage
+	failed         bool        // one of its finishes failed
 	began, loaded  int64
 	finishing, end int64
 }
 
 func (h *history) run(seed uint64) {
-	setup := h.client(h.hosts[0])
+	setup, second := h.client(h.hosts[0]), h.clientOf(h.hosts[0], "2")
 	for oid := range storage.OID(counters) {
 		h.commit(setup, oid, "0")
+		h.commit(second, oid, length(0))
 	}
 	ctx, stop := context.WithCancel(h.Context())
 	var clients sync.WaitGroup
@@ -78,7 +82,9 @@ func (h *history) run(seed uint64) {
 	defer stop()
 	fronts := append(slices.Clone(h.hosts), h.startProxy("proxy a"), h.startProxy("proxy b"))
 	for i := range 2 * len(fronts) {
-		clients.Go(func() { h.work(ctx, fronts[i/2], fmt.Sprint("client ", i), rand.New(rand.NewPCG(seed, uint64(i)))) })
+		clients.Go(func() {
+			h.work(ctx, fronts[i/2], fmt.Sprint("client ", i), i%2 == 1, rand.New(rand.NewPCG(seed, uint64(i))))
+		})
 	}
 	random := rand.New(rand.NewPCG(seed, 100))
 	for range faultsPerHistory {
@@ -104,8 +110,10 @@ func (h *history) fault(random *rand.Rand) {
 	}
 	switch random.IntN(6) {
 	case 0, 1:
+		began := h.clock.Add(1)
 		lose()
 		h.failOver(other, nil)
+		h.failovers = append(h.failovers, [2]int64{began, h.clock.Add(1)})
 	case 2:
 		h.check(h.switchOver(h.Context(), other))
 	case 3:
@@ -123,13 +131,21 @@ func (h *history) fault(random *rand.Rand) {
 	}
 }
 
-func (h *history) work(ctx context.Context, at *host, name string, random *rand.Rand) {
+func (h *history) work(ctx context.Context, at *host, name string, both bool, random *rand.Rand) {
 	for n := 0; ctx.Err() == nil; {
 		address := at.address.Load().(string)
 		c, err := dial(address, "1", false)
+		var second *client
+		if both && err == nil {
+			second, err = dial(address, "2", false)
+		}
+		think := func() { _ = backoff.Sleep(ctx, time.Duration(random.IntN(2000))*time.Microsecond) }
 		for ; err == nil && ctx.Err() == nil; n++ {
-			err = h.increment(c, attempt{name: fmt.Sprint(name, " #", n), oid: storage.OID(random.IntN(counters))})
-			_ = backoff.Sleep(ctx, time.Duration(random.IntN(2000))*time.Microsecond)
+			err = h.increment(c, second, think, attempt{name: fmt.Sprint(name, " #", n), oid: storage.OID(random.IntN(counters)), both: both})
+			think()
+		}
+		if second != nil {
+			second.close()
 		}
 		if c != nil {
 			c.close()
@@ -145,7 +161,7 @@ func (h *history) work(ctx context.Context, at *host, name string, random *rand.
 	}
 }
 
-func (h *history) increment(c *client, a attempt) (err error) {
+func (h *history) increment(c, second *client, think func(), a attempt) (err error) {
 	a.began = h.clock.Add(1)
 	if err = c.sync(); err != nil {
 		return err
@@ -168,12 +184,58 @@ func (h *history) increment(c *client, a attempt) (err error) {
 		}
 		return err
 	}
+	if a.both {
+		think()
+		if err = h.voteInSecond(second, a); err != nil {
+			return err
+		}
+		think()
+	}
 	a.finishing = h.clock.Add(1)
 	a.tid, err = c.finish()
-	if a.unknown, a.end = err != nil, h.clock.Add(1); err == nil {
+	if a.unknown = err != nil; a.both && err == nil {
+		think()
+		_, err = second.finish()
+	}
+	if a.failed, a.end = err != nil, h.clock.Add(1); err == nil {
 		h.commits.Add(1)
 	}
 	return err
+}
+
+// voteInSecond stores a Length that the transactions of other counters store too, so that they merge.
+func (h *history) voteInSecond(c *client, a attempt) error {
+	rev, err := c.load(a.oid % 2)
+	if err != nil {
+		return err
+	}
+	c.stage(a.name, a.oid%2, rev.Serial, length(0))
+	return c.vote()
+}
+
+// failedOver reports whether a failover was in progress at some time in the interval.
+func (h *history) failedOver(from, to int64) bool {
+	return slices.ContainsFunc(h.failovers, func(f [2]int64) bool { return f[0] < to && from < f[1] })
+}
+
+// verifyVotes checks that transactions end as they could over a direct connection. Only a failover
+// fails a finish, and only one during the finishes leaves a transaction in one storage.
+func (h *history) verifyVotes(inFirst map[string][]storage.TID) {
+	log, err := storagetest.Log(h.Context(), h.leader.Load().mirrors["2"])
+	h.check(err)
+	inSecond := make(map[string]int)
+	for _, txn := range log {
+		inSecond[string(txn.Description)]++
+	}
+	for _, a := range h.attempts {
+		first, second := len(inFirst[a.name]), inSecond[a.name]
+		switch {
+		case a.failed && !h.failedOver(a.loaded, a.end):
+			h.Errorf("%+v failed to finish without a failover", a)
+		case a.both && second != first && (second > first || !a.failed || !h.failedOver(a.finishing, a.end)):
+			h.Errorf("%+v is %d times in the first storage, and %d times in the second", a, first, second)
+		}
+	}
 }
 
 func (h *history) verify() {
@@ -191,6 +253,7 @@ func (h *history) verify() {
 			h.Errorf("a client was sent the tids\n%v, but the log has\n%v", stream, want)
 		}
 	}
+	h.verifyVotes(byName)
 	var ops []porcupine.Operation
 	unknown := 0
 	for _, a := range h.attempts {

@@ -1,0 +1,375 @@
+package gateway_test
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/door"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/gateway"
+	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+func twoStorages(cfg *gateway.Config) { cfg.Storages = []string{"1", "2"} }
+
+// stored returns the storages that have the transaction with the given description.
+func (s *site) stored(description string) (names string) {
+	s.Helper()
+	for _, name := range s.storages {
+		log, err := storagetest.Log(s.Context(), s.leader.Load().mirrors[name])
+		s.check(err)
+		for _, txn := range log {
+			if string(txn.Description) == description {
+				names += name
+			}
+		}
+	}
+	return names
+}
+
+// expose returns a host whose address leads to h over wires.
+func (s *site) expose(h *host) *host {
+	front := &host{name: "wire to " + h.name}
+	listeners, err := front.listen(s.Context())
+	s.check(err)
+	s.Cleanup(func() { _ = listeners[0].Close() })
+	s.pumps.Go(func() {
+		for {
+			near, err := listeners[0].Accept()
+			if err != nil {
+				return
+			}
+			far, err := net.Dial("tcp", h.address.Load().(string))
+			if err != nil {
+				_ = near.Close()
+				continue
+			}
+			s.mu.Lock()
+			s.addWireLocked(front, h, near, far)
+			s.mu.Unlock()
+		}
+	})
+	return front
+}
+
+// startRelay runs a relaying proxy of h until the test ends.
+func (s *site) startRelay(h *host) *host {
+	p := &host{name: "relay"}
+	listeners, err := p.listen(s.Context())
+	s.check(err)
+	opts := door.Options{Servers: []string{h.address.Load().(string)}, Logger: s.logger.With("host", p.name)}
+	var running sync.WaitGroup
+	running.Go(func() { _ = door.Serve(s.Context(), listeners[0], opts) })
+	s.Cleanup(running.Wait)
+	return p
+}
+
+// pause holds up all wires for longer than any side waits for a silent peer.
+func (s *site) pause() {
+	s.paused.Lock()
+	defer s.paused.Unlock()
+	_ = backoff.Sleep(s.Context(), 6*time.Second)
+}
+
+// The steps of a transaction over two storages, before which a fault can occur.
+const (
+	secondVote = iota + 1
+	firstFinish
+	secondFinish
+)
+
+// Transaction T increments a counter in two storages, and another client waits to increment the second
+// one. The server would merge the two changes, which a vote that has been answered must not be.
+func TestATransactionOverTwoStoragesOnEveryPath(t *testing.T) {
+	t.Parallel()
+	paths := map[string]func(*site) *host{
+		"direct":         func(s *site) *host { return s.expose(s.hosts[0]) },
+		"relaying proxy": func(s *site) *host { return s.startRelay(s.expose(s.hosts[0])) },
+		"standby":        func(s *site) *host { return s.hosts[1] },
+		"caching proxy":  func(s *site) *host { return s.startProxy("proxy") },
+	}
+	faults := []struct {
+		name        string
+		steps       []int
+		disconnects bool // a direct client
+		inject      func(*site) (wait func())
+	}{
+		{"pause", []int{firstFinish, secondFinish}, false, func(s *site) func() { s.pause(); return func() {} }},
+		{"switchover", []int{secondVote, firstFinish, secondFinish}, false, func(s *site) func() {
+			switched := s.startSwitchover(s.Context(), s.hosts[2])
+			return func() { s.check(<-switched) }
+		}},
+		{"cut", []int{secondVote, firstFinish, secondFinish}, true, func(s *site) func() {
+			s.cut(func(*wire) bool { return true })
+			return func() {}
+		}},
+		{"crash", []int{secondVote, firstFinish, secondFinish}, true, func(s *site) func() { s.failOver(s.hosts[2], nil); return func() {} }},
+		{"crash, second host leads", []int{firstFinish}, true, func(s *site) func() { s.failOver(s.hosts[1], nil); return func() {} }},
+	}
+	for path, open := range paths {
+		for _, fault := range faults {
+			for _, step := range fault.steps {
+				t.Run(fmt.Sprintf("%s/%s/before step %d", path, fault.name, step), func(t *testing.T) {
+					t.Parallel()
+					s := newSite(t, twoStorages)
+					want := "12"
+					if fault.disconnects && (path == "direct" || path == "relaying proxy") {
+						want = map[int]string{secondFinish: "1"}[step]
+					}
+					err := s.commitInBoth(open(s), step, fault.inject)
+					if got := s.stored("T"); got != want || (err == nil) != (want == "12") {
+						t.Fatalf("T returned %v and is in the storages %q; want %q", err, got, want)
+					}
+				})
+			}
+		}
+	}
+}
+
+// commitInBoth runs T at the given address, and injects a fault before one step.
+func (s *site) commitInBoth(at *host, faultBefore int, inject func(*site) (wait func())) (err error) {
+	a, b, other := s.clientOf(at, "1"), s.clientOf(at, "2"), s.clientOf(s.hosts[2], "2")
+	a.stage("T", 1, s.commit(a, 1, length(0)), length(1))
+	serial := s.commit(b, 1, length(0))
+	b.stage("T", 1, serial, length(1))
+	wait, competed := func() {}, make(chan error, 1)
+	compete := sync.OnceFunc(func() {
+		other.stage("U", 1, serial, length(1))
+		go func() {
+			err := other.vote()
+			if err == nil {
+				_, err = other.finish()
+			}
+			competed <- err
+		}()
+	})
+	finish := func(c *client) func() error {
+		return func() error { _, err := c.finish(); return err }
+	}
+	for step, run := range []func() error{a.vote, b.vote, finish(a), finish(b)} {
+		if step == firstFinish {
+			compete()
+			s.await("the other vote waits", func() bool {
+				return faultBefore == secondVote || s.leader.Load().host.Server().Status()["2"].Waiting == 1
+			})
+		}
+		if step == faultBefore {
+			wait = inject(s)
+		}
+		if err = run(); err != nil {
+			break
+		}
+	}
+	a.close()
+	b.close()
+	compete()
+	wait()
+	s.check(<-competed)
+	return err
+}
+
+// votedInBoth returns the connections of a transaction that has voted in the storages 1 and 2.
+func (s *site) votedInBoth(h *host, oid storage.OID, data string) (a, b *client) {
+	s.Helper()
+	a, b = s.clientOf(h, "1"), s.clientOf(h, "2")
+	s.voted(a, oid, data)
+	s.voted(b, oid, data)
+	return a, b
+}
+
+func (s *site) finish(clients ...*client) {
+	s.Helper()
+	for _, c := range clients {
+		_, err := c.finish()
+		s.check(err)
+	}
+}
+
+func TestVotesThatWerePreparedTogetherFinishAtALeaderThatVotesSerially(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	s.finish(s.votedInBoth(s.hosts[1], 0, "root"))
+	a, b := s.votedInBoth(s.hosts[1], 1, "T")
+	c, d := s.votedInBoth(s.hosts[2], 2, "U")
+	s.failOver(s.hosts[2], func(m *raidstorage.Mirror) {
+		s.check(errors.Join(m.Disable(t.Context(), "one", "test"), m.Disable(t.Context(), "two", "test")))
+	})
+	s.finish(c, a, b, d)
+}
+
+// The second transaction would take the first storage at the new leader, and wait for the second.
+func TestANewVoteDoesNotDeadlockWithATransactionBetweenItsVotes(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	a, b, other := s.clientOf(s.hosts[1], "1"), s.clientOf(s.hosts[1], "2"), s.clientOf(s.hosts[2], "1")
+	s.voted(a, 1, "T")
+	other.stage("U", 2, 0, "U")
+	other.sendVote()
+	s.failOver(s.hosts[2], nil)
+	s.voted(b, 1, "T") // after the claim period
+	if status := s.hosts[2].Server().Status()["1"]; status.Waiting != 1 || status.LockHolder == "" {
+		t.Fatalf("the new leader reports %+v; want a vote that waits for the reservation", status)
+	}
+	s.finish(a, b)
+	_, err := other.receive()
+	s.check(err)
+	s.finish(other)
+}
+
+func TestAStandbyThatComesTooLateForItsVotesFinishesNone(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	late := s.hosts[1]
+	a, _ := s.votedInBoth(late, 1, "T")
+	s.isolate(late)
+	s.failOver(s.hosts[2], nil)
+	s.commit(s.clientOf(s.hosts[2], "2"), 1, "U")
+	late.isolated.Store(false)
+	_, err := a.finish()
+	s.wantDisconnected(err)
+	if got := s.stored("T"); got != "" {
+		t.Fatalf("T is in the storages %q", got)
+	}
+}
+
+func TestAStandbyThatComesTooLateRepeatsAVoteInASingleStorage(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	late := s.hosts[1]
+	c := s.client(late)
+	s.voted(c, 1, "T")
+	s.isolate(late)
+	s.failOver(s.hosts[2], nil)
+	s.commit(s.client(s.hosts[2]), 2, "U")
+	late.isolated.Store(false)
+	s.finish(c)
+}
+
+// The first leader has aborted the vote in the second storage, and committed U. The next one has no
+// reason to refuse a reservation.
+func TestAVoteThatWasOvertakenBeforeAFailoverFinishesNowhere(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	late := s.hosts[1]
+	a, _ := s.votedInBoth(late, 1, "T")
+	s.isolate(late)
+	s.commit(s.clientOf(s.hosts[0], "2"), 1, "U")
+	s.failOver(s.hosts[2], func(*raidstorage.Mirror) { s.isolate(s.hosts[2]); late.isolated.Store(false) })
+	s.hosts[2].isolated.Store(false)
+	_, err := a.finish()
+	s.wantDisconnected(err)
+}
+
+func TestAnAbortFreesAVoteThatHasOutlivedItsLink(t *testing.T) {
+	t.Parallel()
+	for name, fault := range map[string]func(*site){
+		"kept":                   func(s *site) { s.cut(func(*wire) bool { return true }) },
+		"reserved":               func(s *site) { s.failOver(s.hosts[2], nil) },
+		"reserved on their host": func(s *site) { s.failOver(s.hosts[1], nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newSite(t, nil)
+			c := s.client(s.hosts[1])
+			s.voted(c, 1, "aborted")
+			fault(s)
+			s.check(errors.Join(c.sync(), c.abort()))
+			s.commit(s.client(s.hosts[2]), 1, "other")
+		})
+	}
+}
+
+func TestASwitchoverWaitsForAReservation(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	a, b := s.votedInBoth(s.hosts[1], 1, "T")
+	s.failOver(s.hosts[2], nil)
+	s.check(a.sync())
+	switched := s.startSwitchover(t.Context(), s.hosts[0])
+	s.finish(a, b)
+	s.check(<-switched)
+}
+
+func TestASwitchoverAdmitsASecondVoteWhileThatStorageIsBusy(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	old := s.hosts[0]
+	a, b, slow := s.clientOf(old, "1"), s.clientOf(old, "2"), s.clientOf(old, "2")
+	s.commit(slow, 0, "root")
+	s.voted(slow, 2, "slow")
+	s.voted(a, 1, "T")
+	switched := s.startSwitchover(t.Context(), s.hosts[1])
+	s.voted(b, 1, "T")
+	s.finish(a, b, slow)
+	s.check(<-switched)
+}
+
+func TestALegacyClientKeepsItsVoteOverANewLink(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	s.commit(s.client(s.hosts[0]), 1, "created")
+	c, err := dialAs("Z4", s.hosts[1].address.Load().(string), "1", false)
+	s.check(err)
+	defer c.close()
+	s.voted(c, 1, "T")
+	s.cut(func(*wire) bool { return true })
+	s.finish(c)
+}
+
+func TestTheTransactionTimeoutEndsAKeptVote(t *testing.T) {
+	t.Parallel()
+	var once sync.Once
+	s := newSite(t, func(cfg *gateway.Config) { once.Do(func() { cfg.ZEO.TransactionTimeout = time.Second }) }) // only at the leader
+	c := s.client(s.hosts[1])
+	s.voted(c, 1, "hung")
+	s.cut(func(*wire) bool { return true })
+	s.commit(s.client(s.hosts[0]), 1, "other")
+	_, err := c.finish()
+	s.wantDisconnected(err)
+}
+
+func TestAVoteSurvivesWhenTheLeaderRefusesAConnectionForAnotherOne(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	standby := s.hosts[1]
+	a, b := s.votedInBoth(standby, 1, "T")
+	refused := s.clientOf(standby, "2")
+	standby.isolated.Store(true)
+	refused.stage("U", 2, 0, "U")
+	s.wantDisconnected(refused.vote())
+	s.finish(a, b)
+}
+
+// A gateway of 0.3.0 does not claim its votes. It would wait for its own lock if they were kept.
+func TestTheVoteOfAnOlderGatewayEndsWithItsConnection(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	connect := func() *client {
+		c, err := dial(s.hosts[0].address.Load().(string), relay.Prefix+"1", false)
+		s.check(err)
+		t.Cleanup(c.close)
+		return c
+	}
+	feed, joined := connect(), connect()
+	reply, err := feed.call(relay.MethodFollow, relay.Encode(map[string]any{"after": storage.MaxTID}))
+	s.check(err)
+	var followed relay.Followed
+	items, _ := reply.Items()
+	s.check(relay.Decode(items[0], &followed))
+	_, err = joined.call(relay.MethodJoin, zeowire.Text(followed.Link))
+	s.check(err)
+	joined.write(zeowire.AsyncCall(relay.MethodOrigin, relay.Encode(relay.Origin{Token: relay.Slots})))
+	joined.stage("T", 1, 0, "T")
+	s.check(joined.vote())
+	joined.close()
+	s.commit(s.client(s.hosts[0]), 1, "other")
+	s.check(feed.sync()) // its link has not been ended
+}
