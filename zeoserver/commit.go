@@ -56,7 +56,10 @@ func (c *conn) vote(k call, args *arguments) error {
 	first := t.state == staging // otherwise it already holds the commit lock
 	if first {
 		c.committing.Add(1)
-		t.joinSession()
+		if l := c.link(); l != nil { // a shutdown keeps the link, on which the outcome travels
+			t.route.session = l.session
+			l.session.committing.Add(1)
+		}
 		t.entry = t.newQueueEntry()
 		if t.admitNow() {
 			c.store.commits.join(t.entry)
@@ -452,12 +455,11 @@ func (t *txn) settle() {
 	t.leaveRoute()
 	t.noteSettled()
 	t.c.committing.Add(-1)
-	feed := t.leaveSession()
+	if s := t.route.session; s != nil {
+		s.committing.Add(-1)
+	}
 	if t.c.srv.isStopping() {
 		t.c.closeIfIdle()
-		if feed != nil {
-			feed.closeIfIdle()
-		}
 	}
 }
 

@@ -85,30 +85,6 @@ func (c *conn) link() *gatewayLink {
 	return c.peer.link.Load()
 }
 
-// joinSession makes a shutdown keep the link of a forwarded transaction, on which its outcome travels.
-func (t *txn) joinSession() {
-	if l := t.c.link(); l != nil {
-		t.route.session = l.session
-		l.session.committing.Add(1)
-	}
-}
-
-// leaveSession undoes joinSession. It returns the session's feed if t was its last transaction.
-func (t *txn) leaveSession() (feed *conn) {
-	s, f := t.route.session, &t.c.store.followers
-	if s == nil || s.committing.Add(-1) > 0 {
-		return nil
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return s.link.feed
-}
-
-func (c *conn) sessionIsCommitting() bool {
-	l := c.link()
-	return l != nil && l.session.committing.Load() > 0
-}
-
 // term returns the term in which the storage commits by itself. ok is false on a standby, which
 // cannot be followed: its own forwarded finishes could outlive any fence.
 func (st *servedStorage) term() (term uint64, ok bool) {
@@ -502,20 +478,49 @@ func (st *servedStorage) closeFollowers(drained bool) {
 	st.publisher.withLock(func(*publisher) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		for c := range f.conns {
-			if l := c.peer.link.Load(); l != nil && l.feed == c {
+		for _, s := range f.sessions {
+			if l := s.link; l.ctx.Err() == nil {
 				state := l.state
 				state.Drained = drained
 				l.sendStateLocked(state, false)
+				f.dismissLocked(l)
 			}
-			c.closeAfterFlush(errServerClosed)
-			time.AfterFunc(flushTimeout, c.closeSocket)
-		}
-		for _, s := range f.sessions {
-			s.link.end(errServerClosed)
-			s.link.silence.Stop()
 			s.abortVotesLocked(everyVote)
 		}
 		f.sessions = nil
+		for c := range f.conns {
+			if c.peer.link.Load() == nil {
+				c.close(errServerClosed)
+			}
+		}
 	})
+}
+
+// dismissIfIdle ends the link of a session for a shutdown, unless a transaction still needs it.
+func (f *followers) dismissIfIdle(s *gatewaySession) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if s.committing.Load() == 0 && s.link.ctx.Err() == nil {
+		f.dismissLocked(s.link)
+	}
+}
+
+// dismissLocked fences a link, and lets its gateway close it. If the server closed it, a failing write
+// could make the gateway discard the end of the feed, which has the outcomes of the last finishes.
+func (f *followers) dismissLocked(l *gatewayLink) {
+	l.end(errServerClosed)
+	l.silence.Stop()
+	if l.claims {
+		l.queue(zeowire.AsyncCall(relay.MethodLeave))
+		l.feed.flushDirect()
+	}
+	for c := range f.conns {
+		if c.peer.link.Load() != l {
+			continue
+		}
+		if !l.claims {
+			c.closeAfterFlush(errServerClosed)
+		}
+		time.AfterFunc(flushTimeout, func() { c.close(errServerClosed) })
+	}
 }

@@ -163,10 +163,9 @@ func (t *txn) keepVote() {
 	l, f := t.c.link(), &t.c.store.followers
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if l.feed.ctx.Err() != nil { // as by a shutdown that found the session idle; the answer must not leave
-		f.endLocked(l, errLinkEnded)
-	}
-	if l.claims && l.ctx.Err() == nil && t.c.ctx.Err() == nil && l.session.votes[r.origin.Token] == nil {
+	if l.ctx.Err() != nil {
+		t.c.close(errLinkEnded) // the vote could never finish, so its answer must not leave
+	} else if l.claims && t.c.ctx.Err() == nil && l.session.votes[r.origin.Token] == nil {
 		r.kept = &keptVote{conn: t.c, verdict: make(chan *gatewayLink, 1)}
 		l.session.votes[r.origin.Token] = r.kept
 	}

@@ -37,7 +37,9 @@ func (s *servedStorage) follow(ctx context.Context) error {
 			return err
 		}
 		log.Info("following the leader", "leader", l.address, "term", s.newestTerm())
-		s.service.leaveOlderLeaders(s.newestTerm())
+		if from := s.view.Load().source; from.afterFailover {
+			s.service.leaveOlderLeaders(from.term)
+		}
 		err = l.run(ctx)
 		if _, broken := errors.AsType[*gapError](err); broken {
 			return err

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -246,8 +247,12 @@ func (l *link) run(ctx context.Context) error {
 	return context.Cause(l.ctx)
 }
 
-// feedGrace is how long the feed may outlive another connection of its link.
-const feedGrace = 100 * time.Millisecond
+const (
+	// feedGrace is how long the feed may outlive another connection of its link.
+	feedGrace = 100 * time.Millisecond
+	// outcomeGrace replaces it while finishes await their outcomes.
+	outcomeGrace = time.Second
+)
 
 // failAfterFeed fails the link because another connection than the feed has failed. A leader that
 // has died or stepped down closes all of them in any order, and the end of the feed may still hold
@@ -258,7 +263,13 @@ func (l *link) failAfterFeed(reason error) {
 }
 
 func (l *link) awaitFeed() {
-	timer := time.NewTimer(feedGrace)
+	grace := feedGrace
+	l.s.mu.Lock()
+	if len(l.s.finishes) > 0 {
+		grace = outcomeGrace
+	}
+	l.s.mu.Unlock()
+	timer := pausetimer.NewTimer(grace)
 	defer timer.Stop()
 	select {
 	case <-l.feed.conn.Done():
@@ -405,6 +416,8 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 		}
 		l.state = state
 		l.applyStateLocked()
+	case method == relay.MethodLeave:
+		return errors.New("the leader is stepping down or shutting down")
 	case method == zeowire.Info && len(args) == 1:
 		objects, _ := args[0].Get("length")
 		bytes, _ := args[0].Get("size")

@@ -23,6 +23,7 @@ import (
 //	gateway  gateway_end(token, finish) -> kept            on the feed; ends a vote of Follow.Votes
 //	leader   gateway_state(State)                          on the feed, whenever it has changed
 //	leader   gateway_finish(token, tid, objects, bytes)    on the feed, before that invalidation
+//	leader   gateway_leave()                               on the feed; asks the gateway to close the link
 //	leader   gateway_clients(number, disconnect)           on the feed; requests a gateway_report
 //	gateway  gateway_report(number, clients)               the gateway's clients, for operators
 //
@@ -40,6 +41,7 @@ const (
 	MethodEnd      = "gateway_end"
 	MethodState    = "gateway_state"
 	MethodFinish   = "gateway_finish"
+	MethodLeave    = "gateway_leave"
 	MethodClients  = "gateway_clients"
 	MethodReport   = "gateway_report"
 )
@@ -56,7 +58,8 @@ type Follow struct {
 	After    storage.TID `json:"after"`    // the last relayed tid, or storage.MaxTID at the start
 	Replicas []string    `json:"replicas"` // the backends on the gateway's host
 	// Votes lists the tokens of the votes that were answered and have not ended. The leader aborts the
-	// session's others. Claims is false for a gateway of 0.3.0, whose votes end with their connections.
+	// session's others. Claims is false for a gateway of 0.3.0: its votes end with their connections, and
+	// it does not know MethodLeave.
 	Votes  []uint64 `json:"votes,omitempty"`
 	Claims bool     `json:"claims,omitempty"`
 }
