@@ -84,7 +84,7 @@ func (s commitState) leaderSteps(x *statespace.Space[commitState]) {
 	}
 	if n := s; !s.linked && s.current.locked && !s.current.running {
 		n.current = attempt{}
-		x.To(n, "the leader notices the cut and aborts T")
+		x.To(n, "the kept vote of T expires")
 	}
 }
 
@@ -135,10 +135,13 @@ func (s commitState) gatewaySteps(x *statespace.Space[commitState], without Rule
 func (s commitState) relink(x *statespace.Space[commitState], without Rule) {
 	n := s
 	n.linked, n.sameLeader, n.current, n.packed = true, true, attempt{}, false
-	if without == FenceLink && (s.current.requested || s.current.running) {
+	switch {
+	case without == FenceLink && (s.current.requested || s.current.running):
 		n.old = s.current
-	} else if s.current.running {
+	case s.current.running:
 		return // the leader waits for it
+	default:
+		n.current.locked = s.current.locked // the new link claims the vote (rule W12)
 	}
 	listed := s.done && !s.packed
 	resembles := listed || s.twin && !s.packed
@@ -147,7 +150,7 @@ func (s commitState) relink(x *statespace.Space[commitState], without Rule) {
 	case s.sameLeader && s.done, s.announced && listed, without == ProveByTID && resembles:
 		n.phase = acknowledged
 	case s.sameLeader:
-		n.phase = unvoted
+		n.phase = voted // the gateway requests the finish again, or finds the vote lost
 	case s.packed && without != PackedEvidence, !s.announced && resembles && without != NoAnnouncement:
 		n.phase = disconnected
 	default:
