@@ -6,30 +6,52 @@ import (
 	"github.com/zeoraid/raidstorage/internal/statespace"
 )
 
-func explore(t *testing.T, without Rule) *statespace.Violation {
-	found, states := Commits(without, 4)
-	if found == nil {
-		t.Logf("commits: %d states", states)
-		found, states = Reads(without, 3, 3)
-		t.Logf("reads: %d states", states)
-	}
-	return found
+// models lists each model with the rules that it shows to be needed.
+var models = []struct {
+	name    string
+	explore func(without Rule) (*statespace.Violation, int)
+	rules   []Rule
+}{
+	{"reads", func(without Rule) (*statespace.Violation, int) { return Reads(without, 3, 3) },
+		[]Rule{Clip, InSyncFlag, Unchanged, LongEnough, AskLeader, FillGap, SameHistory}},
+	{"commits", func(without Rule) (*statespace.Violation, int) { return Commits(without, 4) },
+		[]Rule{SameAnswer, FenceLink, ProveByTID, NoAnnouncement, PackedEvidence}},
+	{"votes", func(without Rule) (*statespace.Violation, int) { return Votes(without, 2) },
+		[]Rule{KeepVote, Expire, AbortUnclaimed, ClaimPeriod, Reserve, RepeatAtFinish, TooLate, VoidIfChanged, AwaitFates, AsNew, NoneIfLost, DrainInOrder, DrainReserved}},
 }
 
 func TestTheRulesAreSufficient(t *testing.T) {
 	t.Parallel()
-	if found := explore(t, AllRules); found != nil {
-		t.Fatal(found)
+	for _, model := range models {
+		found, states := model.explore(AllRules)
+		if t.Logf("%s: %d states", model.name, states); found != nil {
+			t.Error(found)
+		}
 	}
 }
 
 func TestEachRuleIsNeeded(t *testing.T) {
 	t.Parallel()
-	for _, rule := range []Rule{Clip, InSyncFlag, Unchanged, LongEnough, AskLeader, FillGap, SameHistory, SameAnswer, FenceLink, ProveByTID, NoAnnouncement, PackedEvidence} {
-		t.Run(string(rule), func(t *testing.T) {
-			found := explore(t, rule)
+	for _, model := range models {
+		for _, rule := range model.rules {
+			t.Run(string(rule), func(t *testing.T) {
+				found, _ := model.explore(rule)
+				if found == nil {
+					t.Fatal("nothing goes wrong without this rule")
+				}
+				t.Log(found)
+			})
+		}
+	}
+}
+
+func TestEachKnownLimitHasACounterexample(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []Rule{Revived, StaleFates, LostRepeat, Rivals, Bystander} {
+		t.Run(string(limit), func(t *testing.T) {
+			found, _ := Votes(limit, 2)
 			if found == nil {
-				t.Fatal("nothing goes wrong without this rule")
+				t.Fatal("the model need not leave this out")
 			}
 			t.Log(found)
 		})

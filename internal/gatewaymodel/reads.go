@@ -1,7 +1,7 @@
-// Package gatewaymodel checks the rules of a gateway (W1 to W9 in docs/rules.md) by exploring every
-// state of two small models: one of its reads and invalidations, and one of a forwarded commit. Both
-// assume what internal/leadmodel shows: a new leader has fenced its predecessor, and has every
-// acknowledged transaction unless it was forced.
+// Package gatewaymodel checks the rules of a gateway (W1 to W9 and W12 to W15 in docs/rules.md) by
+// exploring every state of three small models: of its reads and invalidations, of a forwarded commit,
+// and of votes in two mirrors. All assume what internal/leadmodel shows: a new leader has fenced its
+// predecessor, and has every acknowledged transaction unless it was forced.
 package gatewaymodel
 
 import (
@@ -28,6 +28,30 @@ const (
 	ProveByTID     Rule = "W8: only an announced tid proves a commit"
 	NoAnnouncement Rule = "W8: a missing announcement does not disprove a commit"
 	PackedEvidence Rule = "W9: a packed gap proves nothing"
+	KeepVote       Rule = "W12: an answered vote outlives its link"
+	Expire         Rule = "W12: a vote outlives its link for a bounded time"
+	AbortUnclaimed Rule = "W12: the leader aborts the votes that the next link does not claim"
+	ClaimPeriod    Rule = "W13: a new leader holds back new votes briefly"
+	Reserve        Rule = "W13: a reservation holds back new votes"
+	RepeatAtFinish Rule = "W13: a vote is repeated only at its finish"
+	TooLate        Rule = "W13: a reservation is refused once a new vote has had the lock"
+	VoidIfChanged  Rule = "W13: a reservation is void if a missed transaction has changed its objects"
+	AwaitFates     Rule = "W14: a finish waits for the fates of the votes in all storages"
+	AsNew          Rule = "W14: those fates come from a leader that is at least as new"
+	NoneIfLost     Rule = "W14: a lost vote fails the finish if another storage has votes"
+	DrainInOrder   Rule = "W15: a drain admits votes while an earlier storage has a transaction"
+	DrainReserved  Rule = "W15: a drain admits the repetition of a reserved vote"
+)
+
+// The known limits of the rules. Each takes two faults, and ends in a transaction that is committed in
+// one mirror only or, for LostRepeat, in a deadlock that lasts until a timeout. [Votes] leaves out the
+// histories that meet a limit, except for the limit that it is given in place of a rule.
+const (
+	Revived    Rule = "a vote that is known to be lost gets a reservation at a later leader"
+	StaleFates Rule = "the fates come from a leader that is already gone"
+	LostRepeat Rule = "a vote loses its reservation while it is being repeated"
+	Rivals     Rule = "a lost vote and the conflicting vote that replaced it both get reservations"
+	Bystander  Rule = "the lost vote of another transaction fails a second finish"
 )
 
 // tids is a set of transactions, all of which write the same object. Bit n stands for tid n+1.
