@@ -34,6 +34,9 @@ var (
 	errStandby    = errors.New("the server is a standby or a proxy, and the leader is not listed or not reachable")
 )
 
+// errLeaderFound ends the relaying to a standby.
+var errLeaderFound = errors.New("the leader is reachable")
+
 // candidate is a server that can take clients.
 type candidate struct {
 	server   string
@@ -120,7 +123,7 @@ func (d *proxy) monitorCandidate(ctx context.Context, c candidate) error {
 		searching.Go(func() {
 			for backoff.Sleep(ctx, standbyDelay) == nil {
 				if found, err := d.examine(ctx, server); err == nil && found.settings != nil {
-					cancel(fmt.Errorf("%s is now the leader", server))
+					cancel(fmt.Errorf("%w at %s", errLeaderFound, server))
 				}
 			}
 		})

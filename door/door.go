@@ -6,7 +6,9 @@
 // partitioned server returns only when the operating system gives up, after about 15 minutes or never. The
 // proxy therefore pings the leader continuously on a connection of its own. When the leader stops
 // responding, the proxy closes the client connections. The clients reconnect immediately and reach the next
-// leader.
+// leader. A client that has voted stays connected until its transaction ends or the server has been silent
+// for 15 s, because it may already have committed in another database. The proxy cannot see votes in a TLS
+// connection that passes through it.
 //
 // While there is no leader, the proxy accepts connections and delays the handshake. The ZEO client waits
 // for the handshake and proceeds as soon as it arrives, whereas it would back off from an address that
@@ -90,16 +92,16 @@ type proxy struct {
 
 // leader is a server that is, or just was, the leader.
 type leader struct {
-	server     string
-	lost       context.Context // canceled, with the reason, to disconnect its clients
-	disconnect context.CancelCauseFunc
+	clients *clientSet
+	lost    context.Context // done when it gets no new clients
 
 	gateway *zeoserver.Server // if not nil, it serves the clients, and the other fields are unset
 }
 
 // Serve accepts clients on l and relays them to the leader until ctx is done. It then closes l and all
 // connections, waits for them to finish, and returns nil. It returns an error if the options are invalid or
-// l fails. A caching proxy first gives transactions that have voted up to 10 s to finish.
+// l fails. After closing l, it gives transactions that have voted up to 10 s to finish. A TLS connection
+// that passes through the proxy gets all of that time.
 func Serve(ctx context.Context, l net.Listener, o Options) error {
 	if err := o.Validate(); err != nil {
 		return errors.Join(err, l.Close())
@@ -117,9 +119,10 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 		o.dial, o.TLS = (&tls.Dialer{Config: o.TLS}).DialContext, nil
 	}
 	d := &proxy{Options: o, changed: make(chan struct{})}
-	ctx, cancel := context.WithCancel(ctx)
+	// The listener closes first, so that disconnected clients do not return to it.
+	serving, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var running sync.WaitGroup
-	running.Go(func() { d.trackLeader(ctx) })
+	running.Go(func() { d.trackLeader(serving) })
 	defer running.Wait()
 	defer cancel()
 	closing := context.AfterFunc(ctx, func() { l.Close() })
@@ -128,12 +131,12 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 			l.Close()
 		}
 	}()
-	return d.accept(ctx, l, &running)
+	return d.accept(ctx, l, &running, func(client net.Conn) { d.serve(serving, client) })
 }
 
 // accept accepts clients. Above the limit they wait in the listen queue, because a client that is
 // accepted and then dropped treats that as a refusal.
-func (d *proxy) accept(ctx context.Context, l net.Listener, running *sync.WaitGroup) error {
+func (d *proxy) accept(ctx context.Context, l net.Listener, running *sync.WaitGroup, serve func(net.Conn)) error {
 	slots := make(chan struct{}, d.MaxClients)
 	for {
 		select {
@@ -150,7 +153,7 @@ func (d *proxy) accept(ctx context.Context, l net.Listener, running *sync.WaitGr
 		if err == nil {
 			running.Go(func() {
 				defer func() { <-slots }()
-				d.serve(ctx, client)
+				serve(client)
 			})
 			continue
 		}

@@ -129,7 +129,7 @@ func TestAServerThatAcceptsAndSaysNothing(t *testing.T) {
 	})
 }
 
-// greeter is a server that greets but rejects every registration. Idle connections stay open.
+// greeter is a server that greets but rejects every registration. Idle and encrypted connections stay open.
 func (w *town) greeter(address string) *house {
 	h := w.listen(address)
 	var running sync.WaitGroup
@@ -142,7 +142,10 @@ func (w *town) greeter(address string) *house {
 			running.Go(func() {
 				defer nc.Close()
 				if _, err := nc.Write([]byte("\x00\x00\x00\x02Z5")); err == nil {
-					nc.Read(make([]byte, 1))
+					first := make([]byte, 1)
+					if nc.Read(first); first[0] != 0 { // not the length of a ZEO handshake
+						io.Copy(io.Discard, nc)
+					}
 				}
 			})
 		}

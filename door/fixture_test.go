@@ -30,6 +30,7 @@ type house struct {
 	queue  chan net.Conn
 	closed chan struct{}
 	close  func()
+	server *zeoserver.Server // set by serve
 
 	mu    sync.Mutex
 	awake chan struct{} // closed while the house is awake
@@ -128,6 +129,7 @@ func (w *town) serve(address string, cfg zeoserver.Config) (h *house, end func()
 		w.t.Fatal(err)
 	}
 	h = w.listen(address)
+	h.server = server
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(h) }()
 	end = sync.OnceFunc(func() {
@@ -140,21 +142,26 @@ func (w *town) serve(address string, cfg zeoserver.Config) (h *house, end func()
 	return h, end
 }
 
-// open runs a proxy at the address "door" until the test ends.
-func (w *town) open(o Options) {
-	w.t.Helper()
-	l := w.listen("door")
+// open runs a proxy at the address "door" until the test ends or stop is called.
+func (w *town) open(o Options) (stop func(), stopped <-chan struct{}) { return w.openAt("door", o) }
+
+func (w *town) openAt(address string, o Options) (stop func(), stopped <-chan struct{}) {
+	l := w.listen(address)
 	o.dial = w.dial
 	o.Logger = slog.New(slog.NewTextHandler(w.t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 	ctx, cancel := context.WithCancel(context.Background())
-	served := make(chan error, 1)
-	go func() { served <- Serve(ctx, l, o) }()
-	w.t.Cleanup(func() {
-		cancel()
-		if err := <-served; err != nil {
+	served := make(chan struct{})
+	go func() {
+		defer close(served)
+		if err := Serve(ctx, l, o); err != nil {
 			w.t.Error(err)
 		}
+	}()
+	w.t.Cleanup(func() {
+		cancel()
+		<-served
 	})
+	return cancel, served
 }
 
 // bubble runs a test with simulated time.

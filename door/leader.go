@@ -3,7 +3,6 @@ package door
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -27,7 +26,10 @@ var errUnresponsive = errors.New("the server does not respond")
 
 // trackLeader finds and monitors one leader after another until ctx is done.
 func (d *proxy) trackLeader(ctx context.Context) {
-	var last *leader // may still have clients
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	var last *clientSet     // of the previous leader
+	var stopWatching func() // ends watchRemaining for last
 	for {
 		found := d.findLeader(ctx)
 		server := found.server
@@ -35,7 +37,7 @@ func (d *proxy) trackLeader(ctx context.Context) {
 			return
 		}
 		if last != nil && (last.server != server || found.settings != nil) {
-			last.disconnect(fmt.Errorf("%s is now the leader", server))
+			last.replace()
 			last = nil
 		}
 		if found.settings != nil {
@@ -43,33 +45,52 @@ func (d *proxy) trackLeader(ctx context.Context) {
 			continue
 		}
 		if last == nil {
-			last = &leader{server: server}
-			last.lost, last.disconnect = context.WithCancelCause(ctx)
+			last = &clientSet{server: server, tunnels: make(map[*tunnel]struct{})}
+		} else {
+			stopWatching()
 		}
-		d.setLeader(last)
-		d.Logger.Info("leader found", "server", server)
-		err := d.monitorCandidate(ctx, found)
-		d.setLeader(nil)
+		err := d.relayTo(ctx, found, last)
 		if ctx.Err() != nil {
-			last.disconnect(nil)
 			return
 		}
-		if closedByPeer(err) {
+		var silent, delay time.Duration
+		switch {
+		case errors.Is(err, errLeaderFound):
+			d.Logger.Info("leaving the standby", "server", server, "reason", err)
+		case closedByPeer(err):
 			// The server closes its clients' connections itself, once their commits have ended.
 			d.Logger.Info("server closed the connection", "server", server, "reason", err)
-			backoff.Sleep(ctx, retryInterval)
-			continue
+			delay = retryInterval
+		default:
+			d.Logger.Warn("leader lost; disconnecting its clients", "server", server, "reason", err)
+			last.dropUnvoted()
+			silent = responseTimeout
 		}
-		d.Logger.Warn("leader lost; disconnecting its clients", "server", server, "reason", err)
-		last.disconnect(err)
-		last = nil
+		watch, cancel := context.WithCancel(ctx)
+		remaining := last
+		stopWatching = cancel
+		watching.Go(func() {
+			defer cancel()
+			d.watchRemaining(watch, remaining, silent)
+		})
+		_ = backoff.Sleep(ctx, delay)
 	}
+}
+
+// relayTo directs new clients to a server for as long as it is suitable, and returns why it no longer is.
+func (d *proxy) relayTo(ctx context.Context, c candidate, clients *clientSet) error {
+	lost, cancel := context.WithCancel(ctx)
+	defer cancel()
+	d.setLeader(&leader{clients: clients, lost: lost})
+	defer d.setLeader(nil)
+	d.Logger.Info("leader found", "server", c.server)
+	return d.monitorCandidate(ctx, c)
 }
 
 // closedByPeer reports whether err came from the server's kernel, in which case the clients notice
 // the loss without the proxy's help.
 func closedByPeer(err error) bool {
-	for _, want := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.EPIPE} {
+	for _, want := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.EPIPE, syscall.ENOENT} {
 		if errors.Is(err, want) {
 			return true
 		}

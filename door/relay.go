@@ -11,12 +11,8 @@ import (
 	"time"
 )
 
-const (
-	// halfCloseTimeout is how long one side may continue after the other has closed.
-	halfCloseTimeout = 10 * time.Second
-	// maxReadAhead limits what is buffered before both sides are connected.
-	maxReadAhead = 4 << 10
-)
+// maxReadAhead limits what is buffered before both sides are connected.
+const maxReadAhead = 4 << 10
 
 // serve waits for a leader and relays a client to it until their connection ends. In ZEO the server
 // sends first, so until it has, a failed attempt is invisible to the client and can be repeated
@@ -33,7 +29,7 @@ func (d *proxy) serve(ctx context.Context, client net.Conn) {
 			return
 		}
 		if l != nil {
-			if d.relay(c, l) {
+			if d.relay(ctx, c, l) {
 				return
 			}
 			retry = time.After(retryInterval)
@@ -49,11 +45,11 @@ func (d *proxy) serve(ctx context.Context, client net.Conn) {
 	}
 }
 
-// relay connects a client to l until either side closes or the leader is lost. It returns false if
-// the client can still be relayed to another server.
-func (d *proxy) relay(c *readAhead, l *leader) bool {
+// relay connects a client to l until either side closes or the proxy disconnects the client. It returns
+// false if the client can still be relayed to another server.
+func (d *proxy) relay(ctx context.Context, c *readAhead, l *leader) bool {
 	dialing, cancel := context.WithTimeout(l.lost, responseTimeout)
-	server, err := d.dial(dialing, network(l.server), l.server)
+	server, err := d.dial(dialing, network(l.clients.server), l.clients.server)
 	cancel()
 	if err != nil {
 		return false
@@ -70,37 +66,28 @@ func (d *proxy) relay(c *readAhead, l *leader) bool {
 		}
 	case <-c.active:
 	}
-	both := context.AfterFunc(l.lost, func() { c.nc.Close() })
-	defer both()
-	var back sync.WaitGroup
-	back.Go(func() { pipe(s, c.nc) })
-	pipe(c, server)
-	back.Wait()
-	return true
-}
-
-// pipe copies one direction of a connection until EOF. On Linux the kernel splices the data, and
-// the bounded socket buffers hold back a fast sender.
-func pipe(from *readAhead, to net.Conn) {
-	data, err := from.stop()
-	if len(data) > 0 {
-		if _, failed := to.Write(data); failed != nil {
-			err = failed
+	closed, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	t := &tunnel{client: c.nc, server: server, cancel: cancel}
+	if !closing() || !l.clients.add(l.lost, t) {
+		return false // nothing has been relayed
+	}
+	defer l.clients.remove(t)
+	var directions, ending sync.WaitGroup
+	ending.Go(func() {
+		select {
+		case <-closed.Done():
+		case <-ctx.Done():
+			d.stopTunnel(closed, t)
 		}
-	}
-	if err == nil {
-		_, err = io.Copy(to, from.nc)
-	}
-	half, ok := to.(interface{ CloseWrite() error })
-	if err != nil && !errors.Is(err, io.EOF) || !ok || half.CloseWrite() != nil {
-		from.nc.Close()
-		to.Close()
-		return
-	}
-	end := time.Now().Add(halfCloseTimeout)
-	if errors.Join(from.nc.SetDeadline(end), to.SetDeadline(end)) != nil {
-		to.Close()
-	}
+		t.hangUp()
+	})
+	directions.Go(func() { t.relayReplies(s) })
+	t.relayCalls(c)
+	directions.Wait()
+	t.close()
+	ending.Wait()
+	return true
 }
 
 // readAhead buffers the input of one side, and detects its disconnect, while the other side is not

@@ -31,8 +31,9 @@ func (e env) proxy(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid proxy", "LISTEN SERVER...", "Runs a failover proxy on an application host. ZEO clients connect to LISTEN, and the\n"+
 		"proxy forwards them to the first SERVER that answers, or holds them while there is none.\n"+
 		"If that server does not respond for 3 s, which ZEO clients cannot detect, the proxy\n"+
-		"closes their connections so that they reconnect to another one. An address is\n"+
-		"HOST:PORT, a local PORT or a Unix socket path:\n\n"+
+		"closes their connections so that they reconnect to another one. A transaction that has\n"+
+		"voted gets 15 s, and 10 s when the proxy stops. An address is HOST:PORT, a local PORT\n"+
+		"or a Unix socket path:\n\n"+
 		"  zeoraid proxy 127.0.0.1:8100 one:8100 two:8100 three:8100\n\n"+
 		"TLS passes through: clients and servers verify each other's certificates. The proxy\n"+
 		"needs -ssl-certificate and -ssl-authenticate for its own health checks.\n\n"+
