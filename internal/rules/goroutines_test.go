@@ -62,6 +62,7 @@ func starters() []string {
 		"door/cache.go monitorCandidate",                            // waits itself
 		"door/door.go Serve",                                        // waits itself
 		"door/door.go accept",                                       // Serve waits
+		"door/leader.go trackLeader",                                // waits itself
 		"door/leader.go findLeader",                                 // waits itself
 		"door/leader.go monitor",                                    // waits itself
 		"door/relay.go relay",                                       // waits itself
