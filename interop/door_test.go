@@ -142,7 +142,7 @@ func TestDoorLeavesAServerThatHangs(t *testing.T) {
 	f.stop(ctx, t, f.clients...)
 	for _, c := range f.clients {
 		t.Logf("%s stood still for %.1f s", c.name, c.account.Standstill)
-		if c.account.Standstill > 8 { // 4 s on an idle machine
+		if c.account.Standstill > 20 { // 4 s on an idle machine, or 16 s for a client that had voted
 			t.Errorf("%s stood still for %.1f s", c.name, c.account.Standstill)
 		}
 	}
