@@ -225,18 +225,61 @@ func TestACachingProxyRelaysToAStandbyUntilItReachesTheLeader(t *testing.T) {
 func TestAStoppingProxyLetsAVotedTransactionFinish(t *testing.T) {
 	o := newOrigin(t, zeoserver.Config{})
 	stop := o.proxy("proxy", "server")
-	txn, err := o.client("proxy", zeoclient.Options{}).Begin(t.Context(), storage.Meta{})
-	o.check(err)
-	o.check(txn.Store(t.Context(), 0, 0, []byte("data")))
-	_, err = txn.Vote(t.Context())
-	o.check(err)
+	txn := o.voted("proxy", "1")
 	go stop()
 	o.await("the socket is removed", func() bool {
 		_, err := os.Stat(o.path("proxy"))
 		return err != nil
 	})
-	_, err = txn.Finish(t.Context())
+	o.finish(txn)
+}
+
+// voted returns a transaction that has voted through the socket name.
+func (o *origin) voted(name, storageName string) storage.Txn {
+	o.Helper()
+	txn, err := o.client(name, zeoclient.Options{Storage: storageName}).Begin(o.Context(), storage.Meta{})
 	o.check(err)
+	o.check(txn.Store(o.Context(), 0, 0, []byte("data")))
+	_, err = txn.Vote(o.Context())
+	o.check(err)
+	return txn
+}
+
+func (o *origin) finish(txns ...storage.Txn) {
+	o.Helper()
+	for _, txn := range txns {
+		_, err := txn.Finish(o.Context())
+		o.check(err)
+	}
+}
+
+func TestAStoppingServerWaitsForTheVotesOfACachingProxy(t *testing.T) {
+	o := newOrigin(t, zeoserver.Config{})
+	o.proxy("proxy", "server")
+	first, second := o.voted("proxy", "1"), o.voted("proxy", "other")
+	stopped := make(chan error, 1)
+	go func() { stopped <- o.server.Shutdown(t.Context()) }()
+	o.await("the socket is removed", func() bool {
+		_, err := os.Stat(o.path("server"))
+		return err != nil
+	})
+	o.finish(first, second)
+	o.check(<-stopped)
+}
+
+func TestAFullServerAcceptsTheVotesOfAConnectedProxy(t *testing.T) {
+	const limit = 8
+	o := newOrigin(t, zeoserver.Config{MaxConnections: limit})
+	o.proxy("proxy", "server")
+	first := o.voted("proxy", "1")
+	o.await("direct clients fill the server", func() bool {
+		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{o.path("server")}})
+		if err == nil {
+			t.Cleanup(func() { c.Close() })
+		}
+		return err != nil
+	})
+	o.finish(first, o.voted("proxy", "other"))
 }
 
 const historyObjects = 12

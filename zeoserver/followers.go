@@ -190,7 +190,7 @@ func (c *conn) follow(k call, args *arguments) error {
 	if len(request.Votes) > 2*relay.Slots { // a vote and its repetition share a slot
 		return zeowire.ValueError("too many votes")
 	}
-	if c.rejection != nil && !st.followers.knows(request.Session) {
+	if c.rejection != nil && request.Session == "" {
 		return storageError(c.rejection)
 	}
 	c.exemptFromLimit()
@@ -260,12 +260,6 @@ func (s *gatewaySession) signalIdleLocked() {
 		close(s.idle)
 		s.idle = nil
 	}
-}
-
-func (f *followers) knows(session string) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return slices.ContainsFunc(f.sessions, func(s *gatewaySession) bool { return s.id == session })
 }
 
 // admitOverLimit reports whether a connection beyond MaxConnections may register for name all the same.

@@ -272,12 +272,11 @@ func (t *txn) voteAgain() error {
 	if !t.c.confirmLeader() {
 		return context.Cause(t.c.ctx)
 	}
-	timeout := revoteTimeout
-	if r.lost.Reserved() {
-		timeout = reservedRevoteTimeout
-	}
-	ctx, cancel := context.WithTimeout(t.c.ctx, timeout)
+	ctx, cancel := context.WithTimeout(t.c.ctx, reservedRevoteTimeout)
 	defer cancel()
+	if !r.lost.AfterLoss(cancel) {
+		defer time.AfterFunc(revoteTimeout, cancel).Stop()
+	}
 	first := t.vote
 	t.vote = storage.Vote{}
 	conflicts, err := t.tryVote(ctx, false)

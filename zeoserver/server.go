@@ -151,6 +151,9 @@ func (s *Server) isStopping() bool {
 // are refused.
 const maxRejecting = 16
 
+// maxExempt is the number of exempt connections from which gateways are refused at the limit too.
+const maxExempt = 4096
+
 // admit starts a connection, or refuses it if there are too many or fdErr reports a shortage of
 // file descriptors. Where possible the registration fails with the reason, so that the client logs
 // it. An exempt connection does not count. ended is closed when the connection has ended.
@@ -162,7 +165,7 @@ func (s *Server) admit(nc net.Conn, fdErr error, exempt bool) (ended chan struct
 	s.mu.Lock()
 	if n := len(s.conns) - s.exempt; n >= s.cfg.MaxConnections && !exempt || fdErr != nil {
 		c.rejection = fmt.Errorf("%w: max-connections allows %d", errTooManyConns, s.cfg.MaxConnections)
-		if c.overLimit = fdErr == nil; fdErr != nil {
+		if c.overLimit = fdErr == nil && s.exempt < maxExempt; fdErr != nil {
 			c.rejection = fmt.Errorf("%w: %w", errTooManyConns, fdErr)
 		}
 		if closeNow || n-maxRejecting >= s.cfg.MaxConnections || s.stopping {

@@ -44,7 +44,9 @@ func (v *service) stepDown(ctx context.Context) error {
 func (v *service) closeAdmitted(before time.Time) {
 	for _, s := range v.storages {
 		s.front.CloseAdmitted(before)
-		s.cancelReservations()
+		s.mu.Lock()
+		s.loseVotesLocked()
+		s.mu.Unlock()
 	}
 }
 
@@ -141,12 +143,13 @@ func (s *servedStorage) Admit(ctx context.Context, reserved bool) (link relay.Li
 	return link, err
 }
 
-// followsAdmittedLocked reports whether a storage in which ZODB votes before s has a transaction.
-// The colon follows the name in the sort key of ZEO's client.
+// precedes reports whether ZODB votes and finishes in s before other. A colon follows the name in the
+// sort key of ZEO's client.
+func (s *servedStorage) precedes(other *servedStorage) bool { return s.name+":" < other.name+":" }
+
+// followsAdmittedLocked reports whether a storage that precedes s has a transaction.
 func (s *servedStorage) followsAdmittedLocked() bool {
-	return slices.ContainsFunc(s.service.storages, func(other *servedStorage) bool {
-		return other.admitted > 0 && other.name+":" < s.name+":"
-	})
+	return slices.ContainsFunc(s.service.storages, func(other *servedStorage) bool { return other.admitted > 0 && other.precedes(s) })
 }
 
 // Reserve implements [relay.Gateway].

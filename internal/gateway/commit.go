@@ -92,6 +92,7 @@ type forwardedTxn struct {
 	conn    *connection
 	voter   relay.Voter
 	token   uint64
+	repeats bool // a lost vote
 	aborted bool
 }
 
@@ -99,7 +100,7 @@ type forwardedTxn struct {
 func (l *link) Begin(ctx context.Context, meta storage.Meta, origin relay.Origin, voter relay.Voter, lost relay.Txn) (_ relay.Txn, err error) {
 	t := &forwardedTxn{link: l, voter: voter}
 	if lost, ok := lost.(*forwardedTxn); ok {
-		t.token, origin.Repeats = l.s.slots.share(lost.token), lost.token
+		t.token, t.repeats, origin.Repeats = l.s.slots.share(lost.token), true, lost.token
 	} else if t.token, err = l.s.slots.take(ctx); err != nil {
 		return nil, err
 	}
@@ -181,6 +182,15 @@ type finish struct {
 
 // Commit implements [relay.Txn].
 func (t *forwardedTxn) Commit(publish func(storage.Invalidation, relay.Size)) error {
+	s := t.link.s
+	s.mu.Lock()
+	t.requested = true
+	s.mu.Unlock()
+	if t.repeats { // the leader may have changed again since the fates were examined
+		if _, err := t.awaitFate(); err != nil {
+			return err
+		}
+	}
 	err := t.finishAs(fateOpen, publish)
 	for attempt := 1; errors.Is(err, relay.ErrInterrupted); attempt++ {
 		switch fate, err := t.awaitFate(); {

@@ -417,7 +417,8 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 		l.state = state
 		l.applyStateLocked()
 	case method == relay.MethodLeave:
-		return errors.New("the leader is stepping down or shutting down")
+		l.fail(errors.New("the leader is stepping down or shutting down"))
+		s.loseVotesLocked()
 	case method == zeowire.Info && len(args) == 1:
 		objects, _ := args[0].Get("length")
 		bytes, _ := args[0].Get("size")

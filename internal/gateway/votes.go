@@ -3,7 +3,9 @@ package gateway
 import (
 	"errors"
 	"slices"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -23,19 +25,25 @@ const (
 	fateOpen     fate = iota // the vote, on its first link
 	fateKept                 // the vote, which has outlived its link
 	fateReserved             // a reservation: only repeated votes can pass, and none of them conflicts
-	fateLost                 // nothing; if the vote is repeated, it may fail
+	fateLost                 // nothing; a repetition may fail, and no later leader can change that
 )
+
+// reservationTimeout is how long a client may hold up all commits before it requests its finish. It has
+// no other limit unless transaction-timeout is set.
+const reservationTimeout = 10 * time.Second
 
 var errVoteLost = errors.New("the leader has lost a vote of this host, and the transaction may span several storages")
 
 // vote is the state of a forwarded transaction from the answer to its vote until its abort. It is
 // guarded by servedStorage.mu.
 type vote struct {
-	oids    []storage.OID // that it changes
-	fate    fate
-	holder  *link  // whose leader has the vote or the reservation; nil if there is none, or this host leads
-	release func() // ends a reservation at this host, or nil
-	ended   bool   // it has an outcome, or its client is being disconnected
+	oids      []storage.OID // that it changes
+	fate      fate
+	holder    *link  // whose leader has the vote or the reservation; nil if there is none, or this host leads
+	release   func() // ends a reservation at this host, or nil
+	onLoss    func() // set while a reserved vote is being repeated
+	requested bool   // its client has requested the finish
+	ended     bool   // it has an outcome, or its client is being disconnected
 }
 
 // Keep implements [relay.Txn].
@@ -56,6 +64,17 @@ func (t *forwardedTxn) Reserved() bool {
 	s := t.link.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	return t.fate == fateReserved
+}
+
+// AfterLoss implements [relay.Txn].
+func (t *forwardedTxn) AfterLoss(f func()) (reserved bool) {
+	s := t.link.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t.fate == fateReserved {
+		t.onLoss = f
+	}
 	return t.fate == fateReserved
 }
 
@@ -84,7 +103,21 @@ func (t *forwardedTxn) loseLocked() {
 	} else if t.holder != nil && t.fate != fateOpen {
 		t.holder.disown(t.token)
 	}
-	t.fate, t.holder, t.release = fateLost, nil, nil
+	if t.onLoss != nil {
+		t.onLoss()
+	}
+	t.fate, t.holder, t.release, t.onLoss = fateLost, nil, nil, nil
+}
+
+// expireReservation gives up a reservation whose client has not requested the finish.
+func (t *forwardedTxn) expireReservation() {
+	s := t.link.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if t.fate == fateReserved && !t.requested {
+		s.service.g.log.Warn("a client has not finished since the failover; other commits no longer wait for it", "storage", s.name, "after", reservationTimeout)
+		t.loseLocked()
+	}
 }
 
 // disown aborts a vote or a reservation that the link has claimed. If that fails, the link has ended,
@@ -98,7 +131,7 @@ func (l *link) disown(token uint64) {
 // claimsLocked returns the tokens of the votes that a new link claims.
 func (s *servedStorage) claimsLocked() (tokens []uint64) {
 	for token, t := range s.votes {
-		if !t.ended {
+		if !t.ended && t.fate != fateLost {
 			tokens = append(tokens, token)
 		}
 	}
@@ -114,6 +147,7 @@ func (s *servedStorage) settleVotesLocked(l *link, leader relay.Followed, canCom
 		}
 	}
 	for token, t := range s.votes {
+		before := t.fate
 		t.fate, t.holder = fateLost, nil
 		t.ended = t.ended || s.finishes[token] != nil // it is in missed
 		switch {
@@ -122,7 +156,7 @@ func (s *servedStorage) settleVotesLocked(l *link, leader relay.Followed, canCom
 			continue
 		case slices.Contains(leader.Reserved, token):
 			t.fate, t.holder = fateReserved, l
-		case l == nil && canCommit && !t.ended:
+		case l == nil && canCommit && !t.ended && before != fateLost:
 			if release, ok := t.voter.Reserve(); ok {
 				t.fate, t.release = fateReserved, release
 			}
@@ -131,8 +165,10 @@ func (s *servedStorage) settleVotesLocked(l *link, leader relay.Followed, canCom
 			t.ended = true
 			t.voter.Disconnect()
 		}
-		if t.ended || t.overtakenBy(missed) {
+		if t.ended || before == fateLost || t.fate == fateLost || t.overtakenBy(missed) {
 			t.loseLocked()
+		} else if before != fateReserved {
+			pausetimer.AfterFunc(reservationTimeout, t.expireReservation)
 		}
 	}
 }
@@ -149,10 +185,9 @@ func (v *vote) overtakenBy(missed []storage.Invalidation) bool {
 	})
 }
 
-// cancelReservations ends the reservations at this host, which is stepping down.
-func (s *servedStorage) cancelReservations() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// loseVotesLocked gives up the votes and reservations that have outlasted the grace period of a leader.
+// A hung client would otherwise hold up its successor too.
+func (s *servedStorage) loseVotesLocked() {
 	for _, t := range s.votes {
 		t.loseLocked()
 	}
@@ -162,7 +197,8 @@ func (s *servedStorage) cancelReservations() {
 //
 // A direct client would have lost its connections to all storages at once, so its first finish would
 // fail and abort the rest. Here the first finish must not succeed if a later one can fail. The gateway
-// does not know which votes belong to one transaction, so it considers all of them (rule W14).
+// does not know which votes belong to one transaction, so it considers all that ZODB would finish later
+// (rule W14).
 func (t *forwardedTxn) awaitFate() (fate, error) {
 	s := t.link.s
 	for {
@@ -172,7 +208,7 @@ func (t *forwardedTxn) awaitFate() (fate, error) {
 		s.mu.Unlock()
 		shared, lost := false, own == fateLost
 		for _, other := range s.service.storages {
-			if other != s {
+			if s.precedes(other) {
 				voted, anyLost, current := other.summarizeVotes(term)
 				shared, lost, known = shared || voted, lost || anyLost, known && (current || !voted)
 			}

@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -266,6 +267,56 @@ func TestAVoteThatWasOvertakenBeforeAFailoverFinishesNowhere(t *testing.T) {
 	s.hosts[2].isolated.Store(false)
 	_, err := a.finish()
 	s.wantDisconnected(err)
+}
+
+func TestALostVoteGetsNoReservationAtALaterLeader(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	late := s.hosts[1]
+	a, b := s.votedInBoth(late, 1, "T")
+	s.isolate(late)
+	s.commit(s.clientOf(s.hosts[0], "2"), 1, "U")
+	late.isolated.Store(false)
+	s.check(errors.Join(b.sync(), s.switchOver(t.Context(), late)))
+	_, err := a.finish()
+	s.wantDisconnected(err)
+}
+
+func TestTheLostVoteOfAnotherClientFailsNoSecondFinish(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	standby := s.hosts[1]
+	s.voted(s.client(standby), 2, "hung")
+	s.isolate(standby)
+	s.commit(s.client(s.hosts[0]), 2, "U")
+	standby.isolated.Store(false)
+	a, b := s.votedInBoth(standby, 1, "T")
+	s.cut(func(*wire) bool { return true })
+	s.finish(a, b)
+}
+
+func TestAHungClientOfAStandbyDoesNotBlockTheNextLeaderForever(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	s.voted(s.client(s.hosts[1]), 1, "hung")
+	s.failOver(s.hosts[2], nil)
+	s.commit(s.client(s.hosts[2]), 1, "other")
+}
+
+func TestAVoteThatOutlastsASwitchoverGetsNoReservation(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	hung := s.client(s.hosts[1])
+	s.voted(hung, 1, "hung")
+	grace, cancel := context.WithCancel(t.Context())
+	cancel()
+	if s.switchOver(grace, s.hosts[2]) == nil {
+		t.Fatal("the step-down reports no aborted transaction")
+	}
+	s.check(hung.sync())
+	if holder := s.hosts[2].Server().Status()["1"].LockHolder; holder != "" {
+		t.Fatalf("%s holds the commit lock of the next leader", holder)
+	}
 }
 
 func TestAnAbortFreesAVoteThatHasOutlivedItsLink(t *testing.T) {

@@ -17,7 +17,8 @@ var models = []struct {
 	{"commits", func(without Rule) (*statespace.Violation, int) { return Commits(without, 4) },
 		[]Rule{SameAnswer, FenceLink, ProveByTID, NoAnnouncement, PackedEvidence}},
 	{"votes", func(without Rule) (*statespace.Violation, int) { return Votes(without, 2) },
-		[]Rule{KeepVote, Expire, AbortUnclaimed, ClaimPeriod, Reserve, RepeatAtFinish, TooLate, VoidIfChanged, AwaitFates, AsNew, NoneIfLost, DrainInOrder, DrainReserved}},
+		[]Rule{KeepVote, Expire, AbortUnclaimed, ClaimPeriod, Reserve, RepeatAtFinish, TooLate, VoidIfChanged, StaysLost, CancelRepeat,
+			AwaitAgain, OnlyLater, AwaitFates, AsNew, NoneIfLost, DrainInOrder, DrainReserved}},
 }
 
 func TestTheRulesAreSufficient(t *testing.T) {
@@ -45,15 +46,11 @@ func TestEachRuleIsNeeded(t *testing.T) {
 	}
 }
 
-func TestEachKnownLimitHasACounterexample(t *testing.T) {
+func TestTheKnownLimitHasACounterexample(t *testing.T) {
 	t.Parallel()
-	for _, limit := range []Rule{Revived, StaleFates, LostRepeat, Rivals, Bystander} {
-		t.Run(string(limit), func(t *testing.T) {
-			found, _ := Votes(limit, 2)
-			if found == nil {
-				t.Fatal("the model need not leave this out")
-			}
-			t.Log(found)
-		})
+	found, _ := Votes(Rivals, 2)
+	if found == nil {
+		t.Fatal("the model need not leave this out")
 	}
+	t.Log(found)
 }

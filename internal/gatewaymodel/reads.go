@@ -36,23 +36,20 @@ const (
 	RepeatAtFinish Rule = "W13: a vote is repeated only at its finish"
 	TooLate        Rule = "W13: a reservation is refused once a new vote has had the lock"
 	VoidIfChanged  Rule = "W13: a reservation is void if a missed transaction has changed its objects"
-	AwaitFates     Rule = "W14: a finish waits for the fates of the votes in all storages"
+	StaysLost      Rule = "W13: a vote that is known to be lost gets no reservation"
+	CancelRepeat   Rule = "W13: a repetition that loses its reservation fails"
+	AwaitAgain     Rule = "W14: a repeated vote examines the fates again"
+	OnlyLater      Rule = "W14: only the storages that finish later count"
+	AwaitFates     Rule = "W14: a finish waits for the fates of the votes in other storages"
 	AsNew          Rule = "W14: those fates come from a leader that is at least as new"
 	NoneIfLost     Rule = "W14: a lost vote fails the finish if another storage has votes"
 	DrainInOrder   Rule = "W15: a drain admits votes while an earlier storage has a transaction"
 	DrainReserved  Rule = "W15: a drain admits the repetition of a reserved vote"
 )
 
-// The known limits of the rules. Each takes two faults, and ends in a transaction that is committed in
-// one mirror only or, for LostRepeat, in a deadlock that lasts until a timeout. [Votes] leaves out the
-// histories that meet a limit, except for the limit that it is given in place of a rule.
-const (
-	Revived    Rule = "a vote that is known to be lost gets a reservation at a later leader"
-	StaleFates Rule = "the fates come from a leader that is already gone"
-	LostRepeat Rule = "a vote loses its reservation while it is being repeated"
-	Rivals     Rule = "a lost vote and the conflicting vote that replaced it both get reservations"
-	Bystander  Rule = "the lost vote of another transaction fails a second finish"
-)
+// Rivals is the known limit of the rules. It takes two faults, and ends in a transaction that is committed
+// in one mirror only. [Votes] leaves out the histories that meet it, unless it is given in place of a rule.
+const Rivals Rule = "a lost vote and the conflicting vote that replaced it both get reservations"
 
 // tids is a set of transactions, all of which write the same object. Bit n stands for tid n+1.
 type tids uint8

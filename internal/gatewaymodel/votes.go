@@ -79,7 +79,7 @@ type voteState struct {
 
 	faults  uint8 // left
 	late    bool  // a vote has expired, or was still unclaimed when the claim period ended or a drain began
-	excused bool  // the history has met a known limit, and is not explored further
+	excused bool  // the history has met Rivals, and is not explored further
 }
 
 // Votes explores two transactions over two mirrors without one rule, with the given number of faults
@@ -225,6 +225,8 @@ func (m *voteModel) vote(s voteState, i, k uint8) {
 		s.overtaken[k] = s.overtaken[k] || !p.reservation
 		if *p = (part{fate: open, locked: true}); !t.repeating {
 			t.at, t.voted = 1-k, k == 1
+		} else if m.without != AwaitAgain {
+			p.fate = kept // its finish examines the fates again
 		}
 		t.repeating = false
 		m.to(s, "T%d votes in mirror %d", i+1, k+1)
@@ -240,15 +242,14 @@ func (m *voteModel) finish(s voteState, i, k uint8) {
 		f := client.parts[1-k].fate
 		voted, anyLost = voted || f != absent, anyLost || f == lost
 	}
+	voted = voted && (k == 0 || m.without == OnlyLater)
 	known := there.up && (there.term >= here.term || m.without == AsNew) || m.without == AwaitFates
 	switch {
 	case !here.up, own != open && voted && !known:
 	case own != open && voted && anyLost && m.without != NoneIfLost:
-		m.meet(&s, Bystander, k == 1)
 		s.end(i, true)
 		m.to(s, "the gateway refuses the finish of T%d in mirror %d", i+1, k+1)
 	case own == reserved || own == lost:
-		m.meet(&s, StaleFates, !s.reaches(i, k))
 		t.repeating = true
 		m.to(s, "the gateway decides to repeat the vote of T%d in mirror %d", i+1, k+1)
 	case s.reaches(i, k):
@@ -260,11 +261,6 @@ func (m *voteModel) finish(s voteState, i, k uint8) {
 		}
 		m.to(s, "T%d is committed in mirror %d", i+1, k+1)
 	}
-}
-
-// meet excuses a history that meets a known limit, unless that limit is being demonstrated.
-func (m *voteModel) meet(s *voteState, limit Rule, met bool) {
-	s.excused = s.excused || met && m.without != limit
 }
 
 func (m *voteModel) linkSteps(s voteState, g, k uint8) {
@@ -292,7 +288,7 @@ func (m *voteModel) relink(s voteState, g, k uint8) {
 	s.links[g][k] = link{true, s.term}
 	for i := range uint8(2) {
 		p := &s.txns[i].parts[k]
-		granted := p.reservation || !s.draining && (!s.overtaken[k] || m.without == TooLate)
+		granted := p.reservation || (p.fate != lost || m.without == StaysLost) && !s.draining && (!s.overtaken[k] || m.without == TooLate)
 		switch {
 		case s.gatewayOf(i) != g:
 		case p.fate == absent:
@@ -302,12 +298,13 @@ func (m *voteModel) relink(s voteState, g, k uint8) {
 		case p.locked:
 			p.fate = kept
 		case granted && (!p.missed || m.without == VoidIfChanged):
-			m.meet(&s, Revived, p.fate == lost)
-			m.meet(&s, Rivals, s.conflicts[k] && s.txns[1-i].parts[k].admitted())
+			s.excused = s.excused || m.without != Rivals && s.conflicts[k] && s.txns[1-i].parts[k].admitted()
 			*p = part{fate: reserved, reservation: true}
 		default:
-			m.meet(&s, LostRepeat, k == 0 && s.txns[i].repeating)
-			*p = part{fate: lost}
+			t, wasReserved := &s.txns[i], p.fate == reserved
+			if *p = (part{fate: lost}); wasReserved && t.repeating && t.at == k && m.without != CancelRepeat {
+				s.end(i, true)
+			}
 		}
 	}
 	m.to(s, "gateway %d follows mirror %d again, and claims its votes", g+1, k+1)

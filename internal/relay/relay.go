@@ -112,6 +112,8 @@ type Txn interface {
 	Commit(publish func(storage.Invalidation, Size)) error
 	// Reserved reports whether the leader holds back new votes until this one has been repeated.
 	Reserved() bool
+	// AfterLoss is like Reserved, and calls f when the reservation ends. f must not block.
+	AfterLoss(f func()) (reserved bool)
 }
 
 // Replicas is implemented by the health monitor of a mirror.
