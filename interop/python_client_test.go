@@ -29,7 +29,8 @@ func TestPythonClient(t *testing.T) {
 	}{
 		{"ZEO 6", "RAIDSTORAGE_PYTHON", []string{"Consistency", "Caches", "Connections", "Integration"}},
 		{"ZEO 6, timeouts", "RAIDSTORAGE_PYTHON", []string{"Failures", "NoFalseAlarms"}},
-		{"ZEO 5", "RAIDSTORAGE_PYTHON5", []string{"Consistency", "Connections", "Failures"}},
+		{"ZEO 6, interrupts", "RAIDSTORAGE_PYTHON", []string{"Interrupts", "Gevent"}},
+		{"ZEO 5", "RAIDSTORAGE_PYTHON5", []string{"Consistency", "Connections", "Failures", "Interrupts"}},
 	} {
 		t.Run(run.name, func(t *testing.T) {
 			t.Parallel()

@@ -4,6 +4,7 @@ import contextlib
 import ctypes
 import functools
 import os
+import signal
 import socket
 import struct
 import subprocess
@@ -81,14 +82,31 @@ class Server:
             backend = f"<filestorage 1>\n path {data}/Data.fs\n</filestorage>\n"
             conf.write(f"<raidstorage 1>\n{backend}</raidstorage>\n" if mirror else backend)
         self.process = subprocess.Popen(["zeoraid", "serve", "-C", data + ".conf"], stdout=subprocess.PIPE, text=True)
+        self.await_ready()
+
+    def await_ready(self) -> None:
         listening = self.process.stdout.readline().split()[3].rstrip(",")
         host, _, port = listening.rpartition(":")
         self.address = (host, int(port)) if host else listening
+
+    def hang(self) -> None:
+        self.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)
 
     def stop(self):
         self.process.kill()
         self.process.wait()
         self.process.stdout.close()
+
+
+class Proxy(Server):
+    """A zeoraid proxy. It relays unless it has a cache."""
+
+    def __init__(self, servers: list[tuple[str, int]], cache: bool, port: int = 0) -> None:
+        options = ["-cache-size", "16MB"] if cache else []
+        command = ["zeoraid", "proxy", *options, f"127.0.0.1:{port}", *(f"{host}:{port}" for host, port in servers)]
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+        self.await_ready()
 
 
 class Link:
@@ -171,7 +189,8 @@ class Relay:
                     link.start()
 
     def close(self):
-        self.listener.shutdown(socket.SHUT_RDWR)
+        with contextlib.suppress(OSError):  # the test has closed it
+            self.listener.shutdown(socket.SHUT_RDWR)
         self.listener.close()
         for link in self.links:
             link.close()
@@ -190,6 +209,11 @@ class Case(unittest.TestCase):
         server = Server(**options)
         self.addCleanup(server.stop)
         return server
+
+    def proxy(self, *servers: tuple[str, int], cache: bool, port: int = 0) -> Proxy:
+        proxy = Proxy(list(servers), cache, port)
+        self.addCleanup(proxy.stop)
+        return proxy
 
     def relay(self, target):
         relay = Relay(target)

@@ -2,6 +2,8 @@
 
 import concurrent.futures
 import ctypes
+import errno
+import itertools
 import os
 import pickle
 import random
@@ -15,6 +17,8 @@ import threading
 import time
 import tracemalloc
 import unittest
+from collections.abc import Callable, Iterator
+from typing import Any
 
 import ZEO
 import ZEO.ClientStorage
@@ -32,6 +36,7 @@ from client_rig import (
 )
 from ZEO.Exceptions import ClientDisconnected
 from zeoraid.client import ClientStorage
+from zeoraid.client.cache import ENTRY_OVERHEAD
 from zeoraid.client.channel import INTERVALS_PER_TIMEOUT
 from ZODB.Connection import TransactionMetaData
 from ZODB.POSException import ConflictError, POSKeyError
@@ -436,10 +441,19 @@ class Failures(Case):
         wait_until(lambda: standby.links)
         standby.hold_new = False
         db.storage._cache.clear()
-        first.process.send_signal(signal.SIGSTOP)
-        os.waitpid(first.process.pid, os.WUNTRACED)
+        first.hang()
         self.assertEqual(in_background(values, db).result(DEADLINE), [0] * 20)
-        self.assertIn(str(standby.address[1]), db.storage.sortKey())
+        self.assertIn(str(standby.address[1]), db.storage._server_addr)
+
+    def test_prefetch_does_not_hide_a_hung_server(self) -> None:
+        server = self.serve()
+        self.fill(server.address, count=200)
+        storage = self.open(server.address, server_timeout=TIMEOUT)
+        server.hang()
+        with self.assertLogs("ZEO.asyncio.client"):
+            storage.prefetch(self.oids, snapshot(storage))
+            load = in_background(storage.loadBefore, self.oids[-1], snapshot(storage))
+            self.assertRaises(ClientDisconnected, load.result, DEADLINE)
 
     def test_server_hangs_during_registration(self):
         """The waits overlap, to save time."""
@@ -455,7 +469,7 @@ class Failures(Case):
             cases.append((opening, other))
         for opening, other in cases:
             storage = opening.result(DEADLINE)
-            self.assertIn(str(other.address[1]), storage.sortKey())
+            self.assertIn(str(other.address[1]), storage._server_addr)
             self.assertEqual(values(ZODB.DB(storage)), [0] * 20)
 
     def test_retry_before_registration(self) -> None:
@@ -548,6 +562,22 @@ class NoFalseAlarms(Case):
         for db in slow_main, slow_load, slow_runzeo, slow_vote, slow_pack:
             self.assertEqual(db.storage._connection_generation, 1)
 
+    def test_prefetch_while_the_proxy_waits_for_its_server(self) -> None:
+        """One client has an idle channel, and the other cannot open any."""
+        server = self.serve()
+        self.fill(server.address, count=1000)
+        proxy = self.proxy(server.address, cache=True)
+        storages = [self.open(proxy.address, server_timeout=TIMEOUT) for _ in range(2)]
+        self.assertRaises(POSKeyError, storages[0].loadBefore, p64(1 << 40), snapshot(storages[0]))
+        server.hang()
+        for storage in storages:
+            storage.prefetch(self.oids, snapshot(storage))
+        time.sleep(SILENCE)
+        server.process.send_signal(signal.SIGCONT)
+        for storage in storages:
+            wait_until(lambda storage=storage: len(storage._cache) == 1000 or storage._connection_generation > 1)
+            self.assertEqual(storage._connection_generation, 1)
+
     def test_busy_interpreter(self):
         server = self.serve()
         self.fill(server.address)
@@ -564,6 +594,197 @@ class NoFalseAlarms(Case):
         self.assertEqual(load.result(DEADLINE), [0] * 20)
         db.storage.ping()
         self.assertEqual((db.storage._connection_generation, db.storage.read_ahead_stats()["failures"]), (1, 0))
+
+
+class TimeLimit(Exception):
+    pass
+
+
+def interrupts() -> list[BaseException]:
+    """Returns exceptions that resemble those that the client handles."""
+    timed_out = TimeoutError(errno.ETIMEDOUT, "time limit")
+    return [timed_out, TimeLimit("time limit"), ValueError("time limit"), IndexError("time limit"), KeyboardInterrupt()]
+
+
+class Interrupts(Case):
+    """Exceptions that a signal handler or another thread raises."""
+
+    def at_every_point(self, action: Callable[[], object], error: BaseException, skip: tuple[str, ...] = ()) -> Iterator[None]:
+        """Repeats action, and raises error one step later each time. It yields after each attempt.
+
+        Python runs signal handlers when a function begins, and after calls. The functions in skip are not entered.
+        """
+        for point in itertools.count(1):
+            left, raised_in = point, []
+
+            def profile(frame: Any, event: str, _: object) -> None:
+                nonlocal left, raised_in
+                if event in ("call", "c_return") and not any(name in skip for name in callers(frame)):
+                    left -= 1
+                    if left == 0:
+                        raised_in = list(callers(frame))
+                        raise error.with_traceback(None)
+
+            try:
+                sys.setprofile(profile)
+                action()
+                sys.setprofile(None)
+            except BaseException as raised:
+                if raised is not error:
+                    raise
+            else:
+                self.assertFalse(raised_in, f"{error!r} was lost")
+                return
+            finally:
+                sys.setprofile(None)
+            yield
+
+    def assert_intact(self, storage: ClientStorage) -> None:
+        cache, pool = storage._cache, storage._pool
+        len(cache)  # as the I/O thread does, which completes an interrupted change
+        self.assertEqual(cache.size, sum(len(data) + ENTRY_OVERHEAD for data, _, _ in cache._memory.values()))
+        self.assertLessEqual(cache._unused, cache._memory.keys())
+        self.assertFalse(cache._in_flight)
+        self.assertLessEqual(set(pool._idle), pool._channels)
+        index = dict(cache._file.current.items())
+        cache._file._initfile(cache._file.maxsize)
+        self.assertEqual(index, dict(cache._file.current.items()))
+        self.assertEqual(storage.read_ahead_stats()["failures"], 0)
+
+    def test_at_every_point_of_a_load(self) -> None:
+        server = self.serve()
+        writer = self.fill(server.address, count=40, padding=500)
+        storage = self.open(server.address, cache_size=3000, server_timeout=TIMEOUT)  # each load evicts from both tiers
+        oids, before = itertools.cycle(self.oids), snapshot(storage)
+        for error in interrupts():
+            for _ in self.at_every_point(lambda: storage.loadBefore(next(oids), before), error):
+                self.assert_intact(storage)
+                for oid in itertools.islice(oids, 6):
+                    self.assertEqual(storage.loadBefore(oid, before), writer.storage.loadBefore(oid, before))
+        wait_until(lambda: len(storage._pool._channels) == 1)
+
+    def test_at_every_point_of_opening_a_channel(self) -> None:
+        server = self.serve(zeo=TLS_SECTION)
+        self.fill(server.address, count=0, ssl=tls_context())
+        storage = self.open(server.address, cache_size=0, ssl=tls_context())
+        before = snapshot(storage)
+        for _ in self.at_every_point(lambda: storage.loadBefore(z64, before), interrupts()[0]):
+            self.assert_intact(storage)
+            storage._pool._close_all(storage._pool._idle)
+
+    def test_at_every_point_of_a_call_on_the_main_connection(self) -> None:
+        storage = self.open(self.serve().address)
+        for error in interrupts():
+            for _ in self.at_every_point(storage.ping, error):
+                in_background(storage.ping).result(DEADLINE)
+
+    def test_at_every_point_of_a_commit(self) -> None:
+        server = self.serve()
+        writer = self.fill(server.address, count=1)
+        storage, oid = self.open(server.address), self.oids[0]
+        data = writer.storage.load(oid)[0]
+
+        def commit() -> None:
+            storage.tpc_begin(txn)
+            storage.store(oid, storage.getTid(oid), data, "", txn)
+            storage.tpc_vote(txn)
+            storage.tpc_finish(txn)
+
+        txn = TransactionMetaData()
+        # tempfile handles some exceptions itself.
+        for _ in self.at_every_point(commit, interrupts()[0], skip=("TemporaryFile",)):
+            storage.tpc_abort(txn)
+            txn = TransactionMetaData()
+            wait_until(lambda: not getattr(storage._server.client.protocol, "futures", True))  # the finish may be in flight
+            self.assert_cache_is_current(storage, writer)
+            self.assertFalse(storage._commit_lock.locked())
+
+    def test_at_every_point_of_an_abort(self) -> None:
+        server = self.serve()
+        storage, other = self.open(server.address), self.open(server.address)
+
+        def vote(client: ClientStorage) -> TransactionMetaData:
+            txn = TransactionMetaData()
+            client.tpc_begin(txn)
+            client.tpc_vote(txn)
+            return txn
+
+        def abort() -> None:
+            storage.tpc_abort(txn)
+
+        txn = vote(storage)
+        for attempt, _ in enumerate(self.at_every_point(abort, interrupts()[0])):
+            if attempt < 2:  # the method has not begun
+                abort()
+            other.tpc_finish(in_background(vote, other).result(DEADLINE))
+            txn = in_background(vote, storage).result(DEADLINE)
+
+    def test_abort_while_waiting_for_another_commit(self) -> None:
+        storage = self.open(self.serve().address)
+        first, second = TransactionMetaData(), TransactionMetaData()
+        storage.tpc_begin(first)
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, raiser(TimeLimit())))
+        main = threading.get_ident()
+
+        def interrupt() -> None:
+            wait_until(lambda: getattr(second, "_data", None))
+            signal.pthread_kill(main, signal.SIGUSR1)
+
+        with self.assertRaises(TimeLimit):
+            in_background(interrupt)
+            storage.tpc_begin(second)
+        storage.tpc_abort(second)
+        self.assertTrue(storage._commit_lock.locked())
+        storage.tpc_vote(first)
+        storage.tpc_finish(first)
+
+    def test_signal_while_a_load_waits(self) -> None:
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.getsignal(signal.SIGUSR1))
+        main = threading.get_ident()
+        for context in None, tls_context():
+            server = self.serve(zeo=TLS_SECTION if context else "", data=f"tls-{bool(context)}")
+            self.fill(server.address, count=0, ssl=context)
+            relay = self.relay(server.address)
+            storage = self.open(relay.address, cache_size=0, ssl=context)
+            for error in *interrupts(), TimeoutError("timed out"), BlockingIOError(errno.EAGAIN, "time limit"):
+                signal.signal(signal.SIGUSR1, raiser(error))
+                self.assertIsNotNone(storage.loadBefore(z64, snapshot(storage)))
+                link = relay.links[-1]
+                link.flowing.clear()
+                with self.assertRaises(type(error)):
+                    in_background(lambda link=link: link.waiting.wait(DEADLINE) and signal.pthread_kill(main, signal.SIGUSR1))
+                    storage.loadBefore(z64, snapshot(storage))
+            self.assert_intact(storage)
+
+    def test_opening_releases_the_cache_file(self) -> None:
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, raiser(KeyboardInterrupt())))
+        server, main = self.serve(), threading.get_ident()
+        relay = self.relay(server.address)
+        relay.hold_after = b"get_info"
+        with self.assertRaises(KeyboardInterrupt):
+            waiting = in_background(wait_until, lambda: relay.links and relay.links[0].waiting.is_set())
+            waiting.add_done_callback(lambda _: signal.pthread_kill(main, signal.SIGUSR1))
+            self.open(relay.address, cache="cache.zec")
+        self.open(server.address, cache="cache.zec")
+
+
+def callers(frame: Any) -> Iterator[str]:
+    while frame is not None:
+        yield frame.f_code.co_name
+        frame = frame.f_back
+
+
+def raiser(error: BaseException) -> Callable[..., None]:
+    def handler(*_: object) -> None:
+        raise error
+
+    return handler
+
+
+class Gevent(unittest.TestCase):
+    def test_monkey_patched(self) -> None:
+        script = os.path.join(os.path.dirname(__file__), "client_gevent.py")
+        subprocess.run([sys.executable, script], check=True, timeout=4 * DEADLINE)
 
 
 class Integration(Case):

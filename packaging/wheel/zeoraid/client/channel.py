@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
+import _socket
 import contextlib
 import io
 import logging
 import pickle
 import socket
 import ssl
-import struct
 import threading
 import time
-from typing import Any, Callable, NoReturn, TypeVar
+from typing import Any, NoReturn, cast
 
 from zeoraid.client.cache import Revisions, TieredCache
+from zeoraid.client.interrupt import is_interrupt
 
 logger = logging.getLogger("zeoraid.client")
-
-T = TypeVar("T")
 
 MAX_CHANNELS = 32
 MAX_READ_AHEAD = 1 << 20  # bytes in one reply
@@ -28,7 +27,7 @@ MIN_BACKOFF, MAX_BACKOFF = 1.0, 60.0  # seconds
 INTERVALS_PER_TIMEOUT = 5
 OPEN_INTERVALS = 2
 # A load outlasts the detection of a hung server, so that it continues on the next server.
-LOAD_INTERVALS = 8
+LOAD_INTERVALS = 9
 
 
 class ChannelError(Exception):
@@ -42,25 +41,17 @@ class _DataUnpickler(pickle.Unpickler):
 
 def set_tcp_timeouts(sock: Any, interval: float, timeout: float) -> None:
     """Makes the kernel close a TCP connection whose peer acknowledges nothing for timeout seconds."""
-    if sock.family not in (socket.AF_INET, socket.AF_INET6):
-        return
+    if sock.family in (socket.AF_INET, socket.AF_INET6):
+        _set_tcp_options(sock, interval, timeout)
+
+
+def _set_tcp_options(sock: Any, interval: float, timeout: float) -> None:
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     seconds = max(1, round(interval))
     options = {"TCP_KEEPIDLE": seconds, "TCP_KEEPINTVL": seconds, "TCP_USER_TIMEOUT": int(timeout * 1000)}
     for name, value in options.items():
         if hasattr(socket, name):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-
-
-def _set_io_timeout(sock: socket.socket, seconds: float) -> None:
-    if isinstance(sock, ssl.SSLSocket):
-        sock.settimeout(seconds)
-        return
-    # Python's timeout adds a poll to each call, and the thread competes for the GIL after both.
-    sock.settimeout(None)
-    timeval = struct.pack("ll", *divmod(int(seconds * 1e6), 1_000_000))
-    for option in socket.SO_RCVTIMEO, socket.SO_SNDTIMEO:
-        sock.setsockopt(socket.SOL_SOCKET, option, timeval)
 
 
 def _frame(body: bytes) -> bytes:
@@ -71,36 +62,52 @@ def _message(method: str, *args: object, one_way: bool = False) -> bytes:
     return _frame(pickle.dumps((0, one_way, method, args), 3))
 
 
-def _retry(intervals: int, operation: Callable[..., T], *args: object) -> T:
-    for _ in range(intervals):
-        try:
-            return operation(*args)
-        except (socket.timeout, BlockingIOError):
-            pass
-    raise ChannelError("no reply from the server")
+class _Channel:
+    """A socket without a timeout. ChannelPool.tick ends a wait that lasts too long.
 
+    Python's timeout would add a poll to each call, and raise an exception that an application can
+    raise as well. The kernel's timeout has no effect under gevent.
+    """
 
-def _receive(sock: socket.socket, intervals: int) -> bytes:
-    """Returns the body of the next frame. The server sends one frame for each request."""
-    data = bytearray()
-    missing = 4
-    while missing > 0:
-        chunk = _retry(intervals, sock.recv, min(max(missing, 1 << 16), MAX_READ_AHEAD))
-        if not chunk:
-            raise ChannelError("connection closed by the server")
-        data += chunk
-        missing = 4 - len(data) + (int.from_bytes(data[:4], "big") if len(data) >= 4 else 0)
-    return bytes(memoryview(data)[4:])
+    def __init__(self, sock: socket.socket) -> None:
+        self.sock = sock
+        self.limit = OPEN_INTERVALS  # the value of silent at which the current call fails
+        self.silent = 0  # ticks since the call began or last received data
+        self.failure = ""  # why shut_down was called
 
+    def receive(self) -> bytes:
+        """Returns the body of the next frame. The server sends one frame for each request."""
+        data = bytearray()
+        missing = 4
+        while missing > 0:
+            chunk = self.sock.recv(min(max(missing, 1 << 16), MAX_READ_AHEAD))
+            if not chunk:
+                raise ChannelError(self.failure or "connection closed by the server")
+            self.silent = 0
+            data += chunk
+            missing = 4 - len(data) + (int.from_bytes(data[:4], "big") if len(data) >= 4 else 0)
+        return bytes(memoryview(data)[4:])
 
-def _call(sock: socket.socket, request: bytes, intervals: int) -> Any:
-    sock.sendall(request)
-    # Without peek, which BytesIO lacks, the unpickler calls read for every opcode.
-    reply = io.BufferedReader(io.BytesIO(_receive(sock, intervals)), 1 << 16)
-    _, failed, name, result = _DataUnpickler(reply).load()
-    if failed or name != ".reply":
-        raise ChannelError(f"server replied {result!r:.200}")
-    return result
+    def call(self, request: bytes, limit: int) -> Any:
+        self.silent, self.limit = 0, limit
+        self.sock.sendall(request)
+        # Without peek, which BytesIO lacks, the unpickler calls read for every opcode.
+        reply = io.BufferedReader(io.BytesIO(self.receive()), 1 << 16)
+        _, failed, name, result = _DataUnpickler(reply).load()
+        if failed or name != ".reply":
+            raise ChannelError(f"server replied {result!r:.200}")
+        return result
+
+    def shut_down(self, reason: str) -> None:
+        """Wakes the thread that waits on the socket. The I/O thread calls it, with the pool's lock held."""
+        self.failure = reason
+        # The socket's own method would remove the TLS layer under that thread, or make gevent throw into it.
+        with contextlib.suppress(OSError, ValueError):  # it is closed, or not connected
+            raw = _socket.socket(fileno=self.sock.fileno())
+            try:
+                raw.shutdown(socket.SHUT_RDWR)
+            finally:
+                raw.detach()
 
 
 class ChannelPool:
@@ -120,38 +127,42 @@ class ChannelPool:
         self._address = main.get_peername() if isinstance(main.addr, tuple) else main.addr
         self._family = main.sm_protocol.transport.get_extra_info("socket").family
         self._report_at = 0  # the value of cache.released at which to send the cache's contents
-        self._idle: list[socket.socket] = []
 
         self._lock = threading.RLock()  # guards the attributes below, and the closing of sockets
-        self._sockets: set[socket.socket] = set()  # idle, in use, or being opened
+        self._channels: set[_Channel] = set()  # idle, reserved, in use, or being opened
+        self._idle: list[_Channel] = []
+        self._reserved: list[_Channel] = []  # at most one, which only probes use
         self._closed = False
         self._backoff = 0.0
         self._retry_at = 0.0
 
     def load(self, oid: bytes, before: bytes) -> Revisions | None:
         """Returns the requested revision and those read ahead, or None if ZEO's client must load it."""
-        sock = None
+        channel = None
         try:
-            try:
-                sock = self._idle.pop()
-            except IndexError:
-                if len(self._sockets) >= MAX_CHANNELS or time.monotonic() < self._retry_at:
+            with self._lock:
+                channel = self._idle.pop() if self._idle else None
+            if channel is None:
+                if len(self._channels) >= MAX_CHANNELS or time.monotonic() < self._retry_at:
                     return None
-                sock = self._open()
-            revisions = self._load(sock, oid, before)
-            done, sock = sock, None
-            self._release(done)
+                channel = self._open(OPEN_INTERVALS + 1)  # the first interval has already begun
+            revisions = self._load(channel, oid, before)
+            done, channel = channel, None
+            self._release(done, self._idle)
             return revisions
-        except Exception as error:  # noqa: BLE001 - unpickling can raise anything
-            if sock is not None:  # the idle channels have probably failed too
-                self._close_idle()
+        except Exception as error:  # unpickling can raise anything
+            if is_interrupt(error):
+                raise
+            if channel is not None:  # the idle channels have probably failed too
+                self._close_all(self._idle)
             self._back_off(error)
             return None
         finally:
-            if sock is not None:  # also after an interrupt, which leaves a reply unread
-                self._discard(sock)
+            if channel is not None:  # also after an interrupt, which leaves a reply unread
+                self._report_at = 0
+                self._discard(channel)
 
-    def _load(self, sock: socket.socket, oid: bytes, before: bytes) -> Revisions | None:
+    def _load(self, channel: _Channel, oid: bytes, before: bytes) -> Revisions | None:
         cache = self._cache
         used = cache.used_by_thread.oids
         budget = min(cache.limit // 4, MAX_READ_AHEAD)
@@ -161,7 +172,7 @@ class ChannelPool:
         if cache.released >= self._report_at:
             self._report_at = cache.released + cache.limit // 2 + 1
             request = _message("set_held", cache.held(), one_way=True) + request
-        result = _call(sock, request, LOAD_INTERVALS)
+        result = channel.call(request, LOAD_INTERVALS)
         self._backoff = 0.0
         self._stats["requests"] += 1
         if result is None:
@@ -173,47 +184,80 @@ class ChannelPool:
         return revisions
 
     def probe(self) -> bool:
-        """Reports whether the server responds on a channel and still knows the main connection."""
-        sock = None
+        """Reports whether the server responds on a channel and still knows the main connection.
+
+        If so, that channel is reserved for further probes until end_reservation.
+        """
+        with self._lock:
+            # The server opens none during a failover or at its connection limit.
+            unused = self._reserved or self._idle
+            channel = unused.pop() if unused else None
         try:
-            try:
-                sock = self._idle.pop()  # the server opens none during a failover or at its connection limit
-            except IndexError:
-                sock = self._open()
-            _call(sock, _message("alive"), OPEN_INTERVALS)
-        except Exception:  # noqa: BLE001 - as in load
-            if sock is not None:
-                self._discard(sock)
+            channel = channel or self._open(OPEN_INTERVALS)
+            channel.call(_message("alive"), OPEN_INTERVALS)
+        except Exception:  # noqa: BLE001 - as in load, but this is no application thread
+            if channel is not None:
+                self._discard(channel)
             return False
-        self._release(sock)
+        self._release(channel, self._reserved)
         return True
 
-    def _open(self) -> socket.socket:
-        sock = socket.socket(self._family, socket.SOCK_STREAM)
+    def end_reservation(self) -> None:
+        with self._lock:
+            self._idle += self._reserved
+            self._reserved.clear()
+
+    def tick(self) -> None:
+        """Ends the calls that have waited too long. It must be called once in each interval."""
+        with self._lock:
+            for channel in self._channels.difference(self._idle, self._reserved):
+                channel.silent += 1
+                if channel.silent >= channel.limit:
+                    channel.shut_down("no reply from the server")
+                    self._channels.discard(channel)  # after an interrupt, it may have no thread to do so
+
+    def _open(self, limit: int) -> _Channel:
+        channel = _Channel(socket.socket(self._family, socket.SOCK_STREAM))
+        channel.limit = limit
         try:
+            tcp = self._family in (socket.AF_INET, socket.AF_INET6)
+            if tcp:
+                channel.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                _set_tcp_options(channel.sock, self._interval, self._interval * LOAD_INTERVALS)
             context: ssl.SSLContext | None = self.main.ssl
             if context is not None:
                 host = self.main.addr[0] or "127.0.0.1" if isinstance(self.main.addr, tuple) else None
                 name = host if self.main.ssl_server_hostname is None else self.main.ssl_server_hostname
-                sock = context.wrap_socket(sock, server_hostname=name or None, do_handshake_on_connect=False)
+                try:
+                    channel.sock = context.wrap_socket(channel.sock, server_hostname=name or None, do_handshake_on_connect=False)
+                except BaseException:
+                    channel.sock.detach()  # both sockets may own the descriptor, and a leak is better than closing it twice
+                    raise
             with self._lock:
                 if self._closed:
                     raise ChannelError("main connection closed")
-                self._sockets.add(sock)
-            set_tcp_timeouts(sock, self._interval, self._interval * LOAD_INTERVALS)
-            if self._family in (socket.AF_INET, socket.AF_INET6):
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            sock.settimeout(self._interval * OPEN_INTERVALS)
-            sock.connect(self._address)
-            _set_io_timeout(sock, self._interval)
-            if isinstance(sock, ssl.SSLSocket):
-                _retry(OPEN_INTERVALS, sock.do_handshake)
-            _receive(sock, OPEN_INTERVALS)  # the server accepts pickles whichever encoding it announces
-            _call(sock, _frame(b"Z5") + _message("attach_loads", self._token), OPEN_INTERVALS)
+                self._channels.add(channel)
+            self._connect(channel.sock, tcp)
+            if channel.failure:  # a shutdown before the connect has no effect
+                raise ChannelError(channel.failure)
+            if context is not None:
+                cast(ssl.SSLSocket, channel.sock).do_handshake()
+            channel.receive()  # the server accepts pickles whichever encoding it announces
+            channel.call(_frame(b"Z5") + _message("attach_loads", self._token), limit)
         except BaseException:
-            self._discard(sock)
+            self._discard(channel)
             raise
-        return sock
+        return channel
+
+    def _connect(self, sock: socket.socket, tcp: bool) -> None:
+        if not tcp:
+            sock.settimeout(0)  # it waits only if the backlog is full, and a shutdown would not end that
+        elif isinstance(sock, _socket.socket):  # not gevent's, whose timeout looks like an interrupt
+            sock.settimeout(self._interval * OPEN_INTERVALS)  # only on Linux does a shutdown end a connect
+        else:
+            sock.settimeout(None)
+        sock.connect(self._address)
+        sock.settimeout(None)
 
     def _back_off(self, error: Exception) -> None:
         with self._lock:
@@ -223,29 +267,36 @@ class ChannelPool:
             self._stats["failures"] += 1
             backoff = self._backoff = min(max(2 * self._backoff, MIN_BACKOFF), MAX_BACKOFF)
             self._retry_at = now + backoff
-        logger.warning("side channel to %s failed, opening no other for %g s: %r", self._address, backoff, error)
+        message = "side channel to %s failed, opening no other for %g s: %s"
+        try:
+            self.main.loop.call_soon_threadsafe(logger.warning, message, self._address, backoff, repr(error))
+        except RuntimeError as closed:  # the storage is closed
+            if is_interrupt(closed):
+                raise
 
-    def _release(self, sock: socket.socket) -> None:
-        self._idle.append(sock)
-        if self._closed:
-            self._close_idle()
-
-    def _discard(self, sock: socket.socket) -> None:
+    def _release(self, channel: _Channel, unused: list[_Channel]) -> None:
         with self._lock:
-            self._sockets.discard(sock)
-            sock.close()
+            if channel.failure:
+                self._discard(channel)
+            else:
+                channel.silent = 0
+                unused.append(channel)
 
-    def _close_idle(self) -> None:
-        with contextlib.suppress(IndexError):
-            while True:
-                self._discard(self._idle.pop())
+    def _discard(self, channel: _Channel) -> None:
+        with self._lock:
+            self._channels.discard(channel)
+            channel.sock.close()
+
+    def _close_all(self, unused: list[_Channel]) -> None:
+        with self._lock:
+            while unused:
+                self._discard(unused.pop())
 
     def close(self) -> None:
-        """Closes the idle channels, and wakes the threads that wait on the others."""
+        """Closes the unused channels, and wakes the threads that wait on the others. It runs on the I/O thread."""
         with self._lock:
             self._closed = True
-            for sock in self._sockets:
-                with contextlib.suppress(OSError):
-                    # SSLSocket.shutdown would remove the TLS layer under the waiting thread.
-                    socket.socket.shutdown(sock, socket.SHUT_RDWR)
-        self._close_idle()
+            self._close_all(self._idle)
+            self._close_all(self._reserved)
+            for channel in self._channels:
+                channel.shut_down("main connection closed")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import functools
 import logging
@@ -21,6 +22,9 @@ logger = logging.getLogger("zeoraid.client")
 # therefore longer while the client may be sending more than the socket buffers hold.
 BULK_FACTOR = 12
 BULK_CALLS = 256
+
+# A server reads nothing more from a connection, not even "alive", while 64 of its calls are running.
+MAX_UNANSWERED = 48
 
 
 def _transport(protocol: Any) -> Any:
@@ -51,6 +55,9 @@ class Monitor:
     The server answers the call "alive" during slow loads, votes, packs and failovers. The call can
     still queue behind an upload or many loads, so silence is not enough: a side channel must fail as
     well. ZEO's own server answers nothing during a long vote, and is not monitored in this way.
+
+    A proxy or a standby that waits for its server opens no side channel. Loads that could block
+    "alive" are therefore held back until a channel is reserved for probes.
     """
 
     def __init__(self, pool: ChannelPool) -> None:
@@ -60,26 +67,58 @@ class Monitor:
         self._unsent = 0
         self._ping: Any = None
         self._probing = False
+        self._reserved = False  # the pool has a channel for probes
+        self._held: collections.deque[tuple[Any, ...]] = collections.deque()  # arguments of call_sync
+        self._send = self._main.call_sync
+        self._main.call_sync = self._call
         receive = self._main.data_received
 
         def data_received(data: bytes) -> None:
             self._silent = 0
             receive(data)
+            if self._held:
+                self._send_held()
 
         self._main.data_received = data_received
+
+    def _call(self, method: str, args: Any, message_id: Any = None, future: Any = None) -> Any:
+        """Replaces call_sync of the main connection. Only ZEO's loads come with a future."""
+        futures = self._main.futures
+        if future is None or self._reserved or (len(futures) < MAX_UNANSWERED and not self._held):
+            return self._send(method, args, message_id, future)
+        futures[message_id] = future  # so that ZEO does not repeat the load, and fails it at a disconnect
+        if not self._held:
+            self._start_probe()
+        self._held.append((method, args, message_id, future))
+        return future
+
+    def _send_held(self) -> None:
+        main, held = self._main, self._held
+        while held and not main.closed and (self._reserved or len(main.futures) - len(held) < MAX_UNANSWERED):
+            self._send(*held.popleft())
 
     def tick(self) -> None:
         """Must be called once in each interval."""
         if self._main.closed:
             return
+        self._pool.tick()
         unsent = _transport(self._main).get_write_buffer_size()
         if self._unsent and unsent != self._unsent:
             self._silent = 0
         self._unsent = unsent
         self._silent += 1
+        if self._reserved and not self._probing and len(self._main.futures) < MAX_UNANSWERED:
+            self._reserved = False
+            self._pool.end_reservation()
+        if self._held and self._silent == 1:  # the server responds, and may open a channel by now
+            self._start_probe()
         if self._ping is None or self._ping.done():
             self._ping = _ping(self._main, "alive")
-        elif self._silent > INTERVALS_PER_TIMEOUT - OPEN_INTERVALS and not self._probing:
+        elif self._silent > INTERVALS_PER_TIMEOUT - OPEN_INTERVALS:
+            self._start_probe()
+
+    def _start_probe(self) -> None:
+        if not self._probing:
             # The thread ends after a few intervals, or when the pool is closed.
             threading.Thread(target=self._probe, name="zeoraid server probe", daemon=True).start()
             self._probing = True
@@ -90,9 +129,10 @@ class Monitor:
             self._main.loop.call_soon_threadsafe(self._probed, alive)
 
     def _probed(self, alive: bool) -> None:
-        self._probing = False
+        self._probing, self._reserved = False, alive
         if alive:
             self._silent = 0
+            self._send_held()
         elif self._silent > INTERVALS_PER_TIMEOUT - OPEN_INTERVALS and not self._main.closed:
             logger.error("server %s does not respond, disconnecting", self._main.addr)
             _transport(self._main).abort()

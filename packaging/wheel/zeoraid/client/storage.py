@@ -6,16 +6,14 @@ import functools
 import os
 from typing import Any
 
-import ZEO.asyncio.client
 import ZEO.ClientStorage
 from ZEO.Exceptions import ClientDisconnected
 
 from zeoraid.client.cache import Revision, TieredCache
 from zeoraid.client.channel import INTERVALS_PER_TIMEOUT, ChannelPool
+from zeoraid.client.interrupt import CommitLock
 from zeoraid.client.monitor import Monitor, RegistrationMonitor, watch_network
-
-if not hasattr(ZEO.asyncio.client, "ClientIO"):
-    raise ImportError("zeoraid.client requires ZEO 5.4 or later")
+from zeoraid.client.thread import ClientThread
 
 TIMEOUT_VARIABLE = "ZEORAID_SERVER_TIMEOUT"
 DEFAULT_TIMEOUT, MIN_TIMEOUT, MAX_TIMEOUT = 10, 1, 3600
@@ -33,21 +31,6 @@ def _parse_timeout(value: float | str | None) -> float:
     except ValueError:
         pass
     raise ValueError(f"{name}: {value!r} is not a number of seconds from {MIN_TIMEOUT} to {MAX_TIMEOUT}")
-
-
-class _ClientThread(ZEO.asyncio.client.ClientThread):  # type: ignore[misc]
-    """ZEO's I/O thread with a timeout for TLS handshakes, which RegistrationMonitor cannot observe."""
-
-    def __init__(self, handshake_timeout: float, *args: Any, **options: Any) -> None:
-        self._handshake_timeout = handshake_timeout if options.get("ssl") else None
-        super().__init__(*args, **options)
-
-    def setup_delegation(self, loop: Any) -> None:
-        if self._handshake_timeout is not None:
-            for name in "create_connection", "create_unix_connection":
-                connect = functools.partial(getattr(loop, name), ssl_handshake_timeout=self._handshake_timeout)
-                setattr(loop, name, connect)
-        super().setup_delegation(loop)
 
 
 class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
@@ -68,16 +51,24 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         self._interval = timeout / INTERVALS_PER_TIMEOUT
         self._pid = os.getpid()
         self._stats = {"requests": 0, "received": 0, "failures": 0}
-        factory = options.pop("_client_factory", functools.partial(_ClientThread, timeout))
+        factory = options.pop("_client_factory", functools.partial(ClientThread, timeout))
+        started: list[Any] = []
 
         def start_io_thread(addresses: Any, storage: Any, cache: Any, *args: Any, **options: Any) -> Any:
-            self._cache = TieredCache(cache)
+            self._cache = TieredCache(cache, self._close_pool)
             runner = factory(addresses, storage, self._cache, *args, **options)
+            started.append(runner)
             self._registration = RegistrationMonitor(runner.client, self._interval)
             runner.loop.call_soon_threadsafe(runner.loop.call_later, self._interval, self._tick, runner.client)
             return runner
 
-        super().__init__(*args, _client_factory=start_io_thread, **options)
+        try:
+            super().__init__(*args, _client_factory=start_io_thread, **options)
+        except BaseException:  # ZEO closes the thread and the cache file only after an Exception
+            for runner in started:
+                runner.close()
+            raise
+        self._commit_lock = CommitLock()
         self._call = self._call_unless_forked
 
     def loadBefore(self, oid: bytes, tid: bytes) -> Revision | None:
@@ -99,10 +90,28 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         """Returns counters since the storage was opened, and the size of the memory tier."""
         return dict(self._stats, used=self._cache.used, memory_bytes=self._cache.size)
 
-    def tpc_begin(self, *args: Any, **options: Any) -> None:
+    def tpc_begin(self, txn: Any, *args: Any, **options: Any) -> None:
         if os.getpid() != self._pid:
             raise self._forked()
-        super().tpc_begin(*args, **options)
+        self._commit_lock.caller.transaction = txn
+        super().tpc_begin(txn, *args, **options)
+
+    def tpc_abort(self, txn: Any, *args: Any, **options: Any) -> None:
+        try:
+            super().tpc_abort(txn, *args, **options)
+        except BaseException:  # an interrupt may have come before the call, or before tpc_end
+            if os.getpid() == self._pid and self.is_connected():
+                self._async("tpc_abort", id(txn))
+            raise
+        finally:
+            self._commit_lock.release(txn)
+
+    def tpc_end(self, txn: Any) -> None:
+        buffer = txn.data(self)
+        if buffer is not None:
+            buffer.close()  # if a finish is still in flight, ZEO then reconnects and verifies its cache
+            txn.set_data(self, None)
+        self._commit_lock.release(txn)
 
     def restore(self, oid: bytes, serial: bytes, data: Any, version: Any, prev_txn: Any, transaction: Any) -> None:
         super().restore(oid, serial, data, version, prev_txn, transaction)
@@ -123,10 +132,7 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
 
     def close(self) -> None:
         if os.getpid() == self._pid:
-            try:
-                super().close()
-            finally:
-                self._close_pool()
+            super().close()
 
     def notify_connected(self, conn: Any, info: dict[str, Any]) -> None:
         self._close_pool()  # ZEO reports no disconnect when it leaves a read-only fallback
@@ -156,5 +162,4 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         self._registration.tick()
         if self._monitor is not None:
             self._monitor.tick()
-        if self._cache.persistent:  # many processes exit without closing their storage
-            self._cache.write_back(WRITE_BACK_SECONDS)
+        self._cache.tick(WRITE_BACK_SECONDS)

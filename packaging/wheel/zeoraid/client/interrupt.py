@@ -1,0 +1,78 @@
+"""Interrupts: exceptions that a signal handler, gevent or another thread raises in the caller's thread.
+
+An interrupt can have any class, and can arrive after any call. Code that runs on an application's
+thread therefore follows three rules:
+
+- It handles no exception for which is_interrupt is true.
+- It calls nothing that does so, such as logging.
+- It guards shared state with plain locks in with statements. Condition and Event are written in
+  Python, and an interrupt can leave them locked.
+"""
+
+from __future__ import annotations
+
+import threading
+
+# The modules that define the errors of sockets, of the cache file and of unpickling.
+_ERROR_MODULES = frozenset({"builtins", "socket", "ssl", "_pickle", "greenlet", "zeoraid.client.channel"})
+# The modules whose code raises them. The event loops of gevent and eventlet are absent, because
+# an exception that passes through them was thrown into the waiting greenlet.
+_RAISING_MODULES = (
+    "zeoraid.client.",
+    "ZEO.cache.",
+    "asyncio.base_events.",
+    "encodings.",
+    "socket.",
+    "ssl.",
+    "gevent._socket",
+    "gevent._ssl",
+    "gevent.ssl.",
+    "eventlet.greenio.",
+    "eventlet.green.ssl.",
+)
+
+
+def is_interrupt(error: Exception) -> bool:
+    """Reports whether error came from outside the client's own I/O. The class alone cannot show that."""
+    # PyThreadState_SetAsyncExc leaves no frame, but it takes only a class.
+    if not error.args or type(error).__module__ not in _ERROR_MODULES:
+        return True
+    if type(error).__module__ == "greenlet":  # a green socket was used by a second thread
+        return False
+    traceback = error.__traceback__
+    while traceback is not None:
+        if not f"{traceback.tb_frame.f_globals.get('__name__')}.".startswith(_RAISING_MODULES):
+            return True
+        traceback = traceback.tb_next
+    return False
+
+
+class CommitLock:
+    """A lock that belongs to a transaction, so that an interrupted commit can always be aborted.
+
+    ZEO's abort releases a plain lock even if the transaction was still waiting for it.
+    """
+
+    _RECHECK_SECONDS = 0.1  # an interrupted waiter may have consumed the wake-up
+
+    def __init__(self) -> None:
+        self.caller = threading.local()  # its attribute "transaction" is the argument that ZEO's acquire lacks
+        self._holder: dict[None, object] = {}  # setdefault takes the lock and records the holder in one step
+        self._releasing = threading.Lock()
+        self._wake_up = threading.Lock()
+
+    def acquire(self) -> None:
+        transaction = vars(self.caller).pop("transaction")
+        while self._holder.setdefault(None, transaction) is not transaction:
+            self._wake_up.acquire(timeout=self._RECHECK_SECONDS)
+
+    def release(self, transaction: object) -> None:
+        """Does nothing unless transaction holds the lock."""
+        with self._releasing:
+            if self._holder.get(None) is transaction:
+                self._holder.clear()
+            if self._wake_up.locked():
+                self._wake_up.release()
+
+    def locked(self) -> bool:
+        return bool(self._holder)
