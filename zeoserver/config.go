@@ -43,6 +43,11 @@ type Config struct {
 	// DisableReadAhead stops the server from adding likely next objects to the
 	// loads of clients that ask for them, and from learning the order of loads.
 	DisableReadAhead bool
+	// Addresses returns the addresses of all servers that serve these storages at
+	// the same time, as HOST:PORT. Each of them must return the same set. Clients
+	// derive from it the order in which they vote in several databases. If it is
+	// nil, the server reports the address at which it accepted the connection.
+	Addresses func() []string
 	// Msgpack makes MessagePack the preferred encoding. The client still makes
 	// the final choice.
 	Msgpack bool

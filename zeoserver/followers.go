@@ -203,7 +203,8 @@ func (c *conn) follow(k call, args *arguments) error {
 	if !c.confirmLeader() {
 		return context.Cause(c.ctx)
 	}
-	reply := relay.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id, Settings: c.srv.settings()}
+	reply := relay.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id}
+	reply.Settings, reply.Addresses = c.srv.settings(), c.addresses()
 	st.followers.mu.Lock()
 	l.session.describeLocked(&reply)
 	st.followers.mu.Unlock()

@@ -132,7 +132,7 @@ func (c *conn) getInfo(k call, args *arguments) error {
 		if c.legacy != "" {
 			info = append(info, zeowire.Entry("supportsVersions", zeowire.Bool(false)), zeowire.Entry("extensionMethods", zeowire.Dict()))
 		} else {
-			info = append(info, c.readAheadOffer(), zeowire.Entry(zeowire.BlobFlags, zeowire.Bool(true)))
+			info = append(info, c.readAheadOffer(), zeowire.Entry(zeowire.BlobFlags, zeowire.Bool(true)), c.addressesEntry())
 		}
 		return zeowire.Dict(info...), nil
 	}

@@ -34,6 +34,7 @@ func RunProxy(ctx context.Context, cfg Config, leader relay.Settings, use func(*
 	g.adopt(leader)
 	v := newService(g)
 	defer v.close()
+	g.cfg.ZEO.Addresses = v.storages[0].leaderAddresses
 	defer use(nil)
 	group, following := errgroup.WithContext(context.WithoutCancel(ctx)) // a shutdown needs the links
 	for _, s := range v.storages {
@@ -72,6 +73,18 @@ func (g *Gateway) adopt(leader relay.Settings) {
 	zeo.ClientConflictResolution, zeo.Msgpack = leader.ClientConflictResolution, leader.Msgpack
 	zeo.RefuseReadOnlyPack, zeo.AllowPython2 = leader.RefuseReadOnlyPack, leader.AllowPython2
 	zeo.DisableReadAhead = leader.DisableReadAhead
+}
+
+// leaderAddresses returns the addresses that the leader reports. For a version that reports none, it
+// returns those that a client would list instead of the proxy.
+func (s *servedStorage) leaderAddresses() []string {
+	s.mu.Lock()
+	addresses := s.leader.Addresses
+	s.mu.Unlock()
+	if len(addresses) == 0 {
+		addresses, _ = s.service.g.cfg.Leaders() // a proxy's list is constant
+	}
+	return addresses
 }
 
 // cannotContinueLocked returns why the clients must be disconnected although the next leader has

@@ -79,6 +79,8 @@ type Followed struct {
 	// Reserved have ended. Both end with MethodEnd.
 	Kept     []uint64 `json:"kept,omitempty"`
 	Reserved []uint64 `json:"reserved,omitempty"`
+	// Addresses is what the leader reports to its clients as its addresses.
+	Addresses []string `json:"addresses,omitempty"`
 }
 
 // Finish is the outcome of a forwarded transaction that began to finish.

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -23,7 +24,7 @@ func (h *host) newGateway() *gateway.Gateway {
 		h.logger.Info("only the leader serves clients, because hosts share a ZEO address", "address", cfg.SharedAddress,
 			"hint", "if each host has its own address, set standbys-serve true in <cluster>")
 	} else if !cfg.Cluster.LeaderOnly {
-		settings.Leaders = h.possibleLeaders
+		settings.Leaders, settings.ZEO.Addresses = h.possibleLeaders, h.clusterAddresses
 	}
 	for _, s := range cfg.Here() {
 		settings.Storages = append(settings.Storages, s.Name)
@@ -55,6 +56,15 @@ func (h *host) possibleLeaders() (addresses []string, err error) {
 		}
 	}
 	return addresses, nil
+}
+
+// clusterAddresses returns one address for each host. Without an advertised ZEO address it is the
+// cluster port, because <zeo> can differ between hosts and the result must not.
+func (h *host) clusterAddresses() (addresses []string) {
+	for _, v := range h.cfg.Load().Cluster.Hosts {
+		addresses = append(addresses, cmp.Or(v.ZEO, &v.Address).String())
+	}
+	return addresses
 }
 
 // checkOwnAddress finds a shared ZEO address that the configuration did not show, because it comes from
