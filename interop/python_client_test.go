@@ -6,6 +6,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 )
@@ -27,7 +28,7 @@ func TestPythonClient(t *testing.T) {
 		name, python string
 		classes      []string
 	}{
-		{"ZEO 6", "RAIDSTORAGE_PYTHON", []string{"Consistency", "Caches", "Connections", "Integration"}},
+		{"ZEO 6", "RAIDSTORAGE_PYTHON", []string{"Consistency", "Caches", "Connections", "Integration", "SortKeys"}},
 		{"ZEO 6, timeouts", "RAIDSTORAGE_PYTHON", []string{"Failures", "NoFalseAlarms"}},
 		{"ZEO 6, interrupts", "RAIDSTORAGE_PYTHON", []string{"Interrupts", "Gevent"}},
 		{"ZEO 5", "RAIDSTORAGE_PYTHON5", []string{"Consistency", "Connections", "Failures", "Interrupts"}},
@@ -42,6 +43,26 @@ func TestPythonClient(t *testing.T) {
 				t.Fatalf("%v:\n%s", err, out)
 			}
 		})
+	}
+}
+
+// The address of runzeo sorts between those of two hosts, so ZEO's clients would vote in opposite orders.
+func TestPythonClientsVoteInOneOrder(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	c := newCluster(ctx, t, "one", "two")
+	addresses := []string{c.hosts[0].zeo, c.hosts[1].zeo, freeAddress(t)}
+	slices.Sort(addresses)
+	c.hosts[0].zeo, c.hosts[1].zeo = addresses[0], addresses[2]
+	for _, h := range c.hosts {
+		h.start(ctx)
+	}
+	c.serving(ctx)
+	cmd := command(ctx, interpreter(t, "RAIDSTORAGE_PYTHON"), append([]string{"testdata/vote_order.py"}, addresses...)...)
+	cmd.Env = append(withPythonClient(t), "PATH="+filepath.Dir(c.program)+":"+os.Getenv("PATH"))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v:\n%s", err, out)
 	}
 }
 

@@ -102,9 +102,9 @@ class Server:
 class Proxy(Server):
     """A zeoraid proxy. It relays unless it has a cache."""
 
-    def __init__(self, servers: list[tuple[str, int]], cache: bool, port: int = 0) -> None:
+    def __init__(self, servers: list[tuple[str, int]], cache: bool) -> None:
         options = ["-cache-size", "16MB"] if cache else []
-        command = ["zeoraid", "proxy", *options, f"127.0.0.1:{port}", *(f"{host}:{port}" for host, port in servers)]
+        command = ["zeoraid", "proxy", *options, "127.0.0.1:0", *(f"{host}:{port}" for host, port in servers)]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         self.await_ready()
 
@@ -210,8 +210,8 @@ class Case(unittest.TestCase):
         self.addCleanup(server.stop)
         return server
 
-    def proxy(self, *servers: tuple[str, int], cache: bool, port: int = 0) -> Proxy:
-        proxy = Proxy(list(servers), cache, port)
+    def proxy(self, *servers: tuple[str, int], cache: bool) -> Proxy:
+        proxy = Proxy(list(servers), cache)
         self.addCleanup(proxy.stop)
         return proxy
 

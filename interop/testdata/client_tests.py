@@ -596,6 +596,36 @@ class NoFalseAlarms(Case):
         self.assertEqual((db.storage._connection_generation, db.storage.read_ahead_stats()["failures"]), (1, 0))
 
 
+class SortKeys(Case):
+    """vote_order.py has the tests with a cluster."""
+
+    def test_single_server_sorts_as_with_zeos_client(self) -> None:
+        runzeo, stop = ZEO.server(port=("127.0.0.1", 0))
+        self.addCleanup(stop)
+        for address in runzeo, self.serve().address, self.serve(address=os.path.abspath("zeo.sock"), data="unix").address:
+            self.assertEqual(self.open(address).sortKey(), self.open(address, ZEO.ClientStorage.ClientStorage).sortKey())
+
+    def test_proxies_sort_as_their_server(self) -> None:
+        server = self.serve()
+        direct = self.open(server.address).sortKey()
+        for cache in False, True:
+            self.assertEqual(self.open(self.proxy(server.address, cache=cache).address).sortKey()[: len(direct)], direct)
+
+    def test_server_that_reports_no_addresses_sorts_by_the_lowest_listed(self) -> None:
+        runzeo, stop = ZEO.server(port=("127.0.0.1", 0))
+        self.addCleanup(stop)
+        low, high = sorted((self.relay(runzeo) for _ in range(2)), key=lambda relay: str(relay.address))
+        want = self.open(low.address).sortKey()
+        low.hold_new = True
+        self.assertEqual(self.open([high.address, low.address]).sortKey()[: len(want)], want)
+
+    def test_connected_client_follows_a_change_of_addresses(self) -> None:
+        storage = self.open(self.serve().address, server_timeout=1)
+        key = storage.sortKey()
+        storage._order.update({"raidstorage.addresses": ("127.0.0.1:1",)})
+        wait_until(lambda: storage.sortKey() == key)
+
+
 class TimeLimit(Exception):
     pass
 

@@ -13,6 +13,7 @@ from zeoraid.client.cache import Revision, TieredCache
 from zeoraid.client.channel import INTERVALS_PER_TIMEOUT, ChannelPool
 from zeoraid.client.interrupt import CommitLock
 from zeoraid.client.monitor import Monitor, RegistrationMonitor, watch_network
+from zeoraid.client.order import INFO_KEY, Order
 from zeoraid.client.thread import ClientThread
 
 TIMEOUT_VARIABLE = "ZEORAID_SERVER_TIMEOUT"
@@ -50,6 +51,8 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         timeout = _parse_timeout(server_timeout)
         self._interval = timeout / INTERVALS_PER_TIMEOUT
         self._pid = os.getpid()
+        self._order = Order()
+        self._ticks_to_refresh = 0  # until the next get_info; 0 if none is due
         self._stats = {"requests": 0, "received": 0, "failures": 0}
         factory = options.pop("_client_factory", functools.partial(ClientThread, timeout))
         started: list[Any] = []
@@ -89,6 +92,13 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
     def read_ahead_stats(self) -> dict[str, int]:
         """Returns counters since the storage was opened, and the size of the memory tier."""
         return dict(self._stats, used=self._cache.used, memory_bytes=self._cache.size)
+
+    def sortKey(self) -> str:
+        """Returns a key whose order does not depend on the host or proxy that the client has reached."""
+        address = self._order.address
+        if address is None:
+            raise ClientDisconnected
+        return f"{self._storage}:{address}"
 
     def tpc_begin(self, txn: Any, *args: Any, **options: Any) -> None:
         if os.getpid() != self._pid:
@@ -142,6 +152,8 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
             pool = self._pool = ChannelPool(conn.protocol, offer[1], self._cache, self._interval, self._stats)
             self._monitor = Monitor(pool)
         super().notify_connected(conn, info)
+        self._order.connected(info, conn.addrs, conn.get_peername(), self._server_addr)
+        self._ticks_to_refresh = INTERVALS_PER_TIMEOUT if INFO_KEY in info else 0
 
     def notify_disconnected(self) -> None:
         self._close_pool()
@@ -162,4 +174,13 @@ class ClientStorage(ZEO.ClientStorage.ClientStorage):  # type: ignore[misc]
         self._registration.tick()
         if self._monitor is not None:
             self._monitor.tick()
+        if self._ticks_to_refresh and io.operational:
+            self._ticks_to_refresh -= 1
+            if not self._ticks_to_refresh:
+                io.protocol.call_sync("get_info", ()).add_done_callback(self._refresh)
         self._cache.tick(WRITE_BACK_SECONDS)
+
+    def _refresh(self, reply: Any) -> None:
+        self._ticks_to_refresh = INTERVALS_PER_TIMEOUT
+        if reply.exception() is None:
+            self._order.update(reply.result())
