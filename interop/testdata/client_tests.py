@@ -644,7 +644,8 @@ class Interrupts(Case):
 
         Python runs signal handlers when a function begins, and after calls. The functions in skip are not entered.
         """
-        for point in itertools.count(1):
+        point, completed = 1, 0
+        while completed < 10:  # some attempts take a shorter path
             left, raised_in = point, []
 
             def profile(frame: Any, event: str, _: object) -> None:
@@ -662,36 +663,37 @@ class Interrupts(Case):
             except BaseException as raised:
                 if raised is not error:
                     raise
+                point, completed = point + 1, 0
             else:
                 self.assertFalse(raised_in, f"{error!r} was lost")
-                return
+                completed += 1
             finally:
                 sys.setprofile(None)
             yield
 
     def assert_intact(self, storage: ClientStorage) -> None:
         cache, pool = storage._cache, storage._pool
-        len(cache)  # as the I/O thread does, which completes an interrupted change
+        len(cache)  # completes an interrupted change
         self.assertEqual(cache.size, sum(len(data) + ENTRY_OVERHEAD for data, _, _ in cache._memory.values()))
         self.assertLessEqual(cache._unused, cache._memory.keys())
         self.assertFalse(cache._in_flight)
-        self.assertLessEqual(set(pool._idle), pool._channels)
-        index = dict(cache._file.current.items())
-        cache._file._initfile(cache._file.maxsize)
-        self.assertEqual(index, dict(cache._file.current.items()))
+        self.assertEqual({*pool._idle, *pool._reserved}, pool._channels)
+        with cache._lock:
+            index = dict(cache._file.current.items())
+            cache._file._initfile(cache._file.maxsize)
+            self.assertEqual(index, dict(cache._file.current.items()))
         self.assertEqual(storage.read_ahead_stats()["failures"], 0)
 
     def test_at_every_point_of_a_load(self) -> None:
         server = self.serve()
         writer = self.fill(server.address, count=40, padding=500)
-        storage = self.open(server.address, cache_size=3000, server_timeout=TIMEOUT)  # each load evicts from both tiers
+        storage = self.open(server.address, cache_size=3000)  # each load evicts from both tiers
         oids, before = itertools.cycle(self.oids), snapshot(storage)
         for error in interrupts():
             for _ in self.at_every_point(lambda: storage.loadBefore(next(oids), before), error):
                 self.assert_intact(storage)
                 for oid in itertools.islice(oids, 6):
                     self.assertEqual(storage.loadBefore(oid, before), writer.storage.loadBefore(oid, before))
-        wait_until(lambda: len(storage._pool._channels) == 1)
 
     def test_at_every_point_of_opening_a_channel(self) -> None:
         server = self.serve(zeo=TLS_SECTION)

@@ -69,16 +69,19 @@ class _Channel:
     raise as well. The kernel's timeout has no effect under gevent.
     """
 
-    def __init__(self, sock: socket.socket) -> None:
-        self.sock = sock
+    def __init__(self, family: int) -> None:
+        self.sock = socket.socket(family, socket.SOCK_STREAM)
         self.limit = OPEN_INTERVALS  # the value of silent at which the current call fails
         self.silent = 0  # ticks since the call began or last received data
         self.failure = ""  # why shut_down was called
 
     def receive(self) -> bytes:
         """Returns the body of the next frame. The server sends one frame for each request."""
-        data = bytearray()
-        missing = 4
+        chunk = self.sock.recv(1 << 16)
+        missing = 4 - len(chunk) + (int.from_bytes(chunk[:4], "big") if len(chunk) >= 4 else 0)
+        if missing == 0:
+            return chunk[4:]
+        data, self.silent = bytearray(chunk), 0
         while missing > 0:
             chunk = self.sock.recv(min(max(missing, 1 << 16), MAX_READ_AHEAD))
             if not chunk:
@@ -91,8 +94,9 @@ class _Channel:
     def call(self, request: bytes, limit: int) -> Any:
         self.silent, self.limit = 0, limit
         self.sock.sendall(request)
+        body = self.receive()
         # Without peek, which BytesIO lacks, the unpickler calls read for every opcode.
-        reply = io.BufferedReader(io.BytesIO(self.receive()), 1 << 16)
+        reply = io.BufferedReader(io.BytesIO(body), min(len(body) + 1, 1 << 16))
         _, failed, name, result = _DataUnpickler(reply).load()
         if failed or name != ".reply":
             raise ChannelError(f"server replied {result!r:.200}")
@@ -139,21 +143,29 @@ class ChannelPool:
     def load(self, oid: bytes, before: bytes) -> Revisions | None:
         """Returns the requested revision and those read ahead, or None if ZEO's client must load it."""
         channel = None
+        opened = False
         try:
+            # No call, and so no interrupt, comes between a change of _idle and that of channel.
             with self._lock:
-                channel = self._idle.pop() if self._idle else None
+                if self._idle:
+                    channel = self._idle[-1]
+                    del self._idle[-1]
             if channel is None:
                 if len(self._channels) >= MAX_CHANNELS or time.monotonic() < self._retry_at:
                     return None
-                channel = self._open(OPEN_INTERVALS + 1)  # the first interval has already begun
+                channel = _Channel(self._family)
+                self._open(channel, OPEN_INTERVALS + 1)  # the first interval has already begun
+            opened = True
             revisions = self._load(channel, oid, before)
-            done, channel = channel, None
-            self._release(done, self._idle)
+            with self._lock:
+                if not channel.failure:
+                    done, channel = channel, None
+                    self._idle.append(done)
             return revisions
         except Exception as error:  # unpickling can raise anything
             if is_interrupt(error):
                 raise
-            if channel is not None:  # the idle channels have probably failed too
+            if opened:  # the idle channels have probably failed too
                 self._close_all(self._idle)
             self._back_off(error)
             return None
@@ -193,13 +205,19 @@ class ChannelPool:
             unused = self._reserved or self._idle
             channel = unused.pop() if unused else None
         try:
-            channel = channel or self._open(OPEN_INTERVALS)
+            if channel is None:
+                channel = _Channel(self._family)
+                self._open(channel, OPEN_INTERVALS)
             channel.call(_message("alive"), OPEN_INTERVALS)
         except Exception:  # noqa: BLE001 - as in load, but this is no application thread
             if channel is not None:
                 self._discard(channel)
             return False
-        self._release(channel, self._reserved)
+        with self._lock:
+            if channel.failure:
+                self._discard(channel)
+                return False
+            self._reserved.append(channel)
         return True
 
     def end_reservation(self) -> None:
@@ -214,40 +232,34 @@ class ChannelPool:
                 channel.silent += 1
                 if channel.silent >= channel.limit:
                     channel.shut_down("no reply from the server")
-                    self._channels.discard(channel)  # after an interrupt, it may have no thread to do so
+                    self._channels.discard(channel)  # a second interrupt may have kept its thread from doing so
 
-    def _open(self, limit: int) -> _Channel:
-        channel = _Channel(socket.socket(self._family, socket.SOCK_STREAM))
+    def _open(self, channel: _Channel, limit: int) -> None:
         channel.limit = limit
-        try:
-            tcp = self._family in (socket.AF_INET, socket.AF_INET6)
-            if tcp:
-                channel.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                _set_tcp_options(channel.sock, self._interval, self._interval * LOAD_INTERVALS)
-            context: ssl.SSLContext | None = self.main.ssl
-            if context is not None:
-                host = self.main.addr[0] or "127.0.0.1" if isinstance(self.main.addr, tuple) else None
-                name = host if self.main.ssl_server_hostname is None else self.main.ssl_server_hostname
-                try:
-                    channel.sock = context.wrap_socket(channel.sock, server_hostname=name or None, do_handshake_on_connect=False)
-                except BaseException:
-                    channel.sock.detach()  # both sockets may own the descriptor, and a leak is better than closing it twice
-                    raise
-            with self._lock:
-                if self._closed:
-                    raise ChannelError("main connection closed")
-                self._channels.add(channel)
-            self._connect(channel.sock, tcp)
-            if channel.failure:  # a shutdown before the connect has no effect
-                raise ChannelError(channel.failure)
-            if context is not None:
-                cast(ssl.SSLSocket, channel.sock).do_handshake()
-            channel.receive()  # the server accepts pickles whichever encoding it announces
-            channel.call(_frame(b"Z5") + _message("attach_loads", self._token), limit)
-        except BaseException:
-            self._discard(channel)
-            raise
-        return channel
+        tcp = self._family in (socket.AF_INET, socket.AF_INET6)
+        if tcp:
+            channel.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            _set_tcp_options(channel.sock, self._interval, self._interval * LOAD_INTERVALS)
+        context: ssl.SSLContext | None = self.main.ssl
+        if context is not None:
+            host = self.main.addr[0] or "127.0.0.1" if isinstance(self.main.addr, tuple) else None
+            name = host if self.main.ssl_server_hostname is None else self.main.ssl_server_hostname
+            try:
+                channel.sock = context.wrap_socket(channel.sock, server_hostname=name or None, do_handshake_on_connect=False)
+            except BaseException:
+                channel.sock.detach()  # both sockets may own the descriptor, and a leak is better than closing it twice
+                raise
+        with self._lock:
+            if self._closed:
+                raise ChannelError("main connection closed")
+            self._channels.add(channel)
+        self._connect(channel.sock, tcp)
+        if channel.failure:  # a shutdown before the connect has no effect
+            raise ChannelError(channel.failure)
+        if context is not None:
+            cast(ssl.SSLSocket, channel.sock).do_handshake()
+        channel.receive()  # the server accepts pickles whichever encoding it announces
+        channel.call(_frame(b"Z5") + _message("attach_loads", self._token), limit)
 
     def _connect(self, sock: socket.socket, tcp: bool) -> None:
         if not tcp:
@@ -273,14 +285,6 @@ class ChannelPool:
         except RuntimeError as closed:  # the storage is closed
             if is_interrupt(closed):
                 raise
-
-    def _release(self, channel: _Channel, unused: list[_Channel]) -> None:
-        with self._lock:
-            if channel.failure:
-                self._discard(channel)
-            else:
-                channel.silent = 0
-                unused.append(channel)
 
     def _discard(self, channel: _Channel) -> None:
         with self._lock:
