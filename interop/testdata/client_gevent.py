@@ -3,6 +3,8 @@
 Under gevent, asyncio allows only one ZEO client at a time.
 """
 
+from __future__ import annotations
+
 from gevent import monkey
 
 monkey.patch_all()

@@ -1,5 +1,7 @@
 """Servers, a network and a database for the tests in client_tests.py."""
 
+from __future__ import annotations
+
 import contextlib
 import ctypes
 import functools

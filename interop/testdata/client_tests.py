@@ -1,5 +1,7 @@
 """Tests of zeoraid.client. They need zeoraid on PATH, and the wheel's source on PYTHONPATH."""
 
+from __future__ import annotations
+
 import concurrent.futures
 import ctypes
 import errno
@@ -778,7 +780,7 @@ class Interrupts(Case):
             self.fill(server.address, count=0, ssl=context)
             relay = self.relay(server.address)
             storage = self.open(relay.address, cache_size=0, ssl=context)
-            for error in *interrupts(), TimeoutError("timed out"), BlockingIOError(errno.EAGAIN, "time limit"):
+            for error in (*interrupts(), TimeoutError("timed out"), BlockingIOError(errno.EAGAIN, "time limit")):
                 signal.signal(signal.SIGUSR1, raiser(error))
                 self.assertIsNotNone(storage.loadBefore(z64, snapshot(storage)))
                 link = relay.links[-1]

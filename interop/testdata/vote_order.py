@@ -3,6 +3,8 @@
 The arguments are the addresses of one host, of runzeo, and of another host, in ascending order.
 """
 
+from __future__ import annotations
+
 import concurrent.futures
 import contextlib
 import sys
