@@ -250,6 +250,20 @@ func TestArrivingHostEndsTheElectionBackoff(t *testing.T) {
 	})
 }
 
+func TestAnotherLeaderEndsTheElectionBackoff(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		var fixed atomic.Bool
+		one := t.host("one", failingUntil(&fixed))
+		t.advance(5 * time.Minute)
+		two := t.host("two", func(c *cluster.Config) { c.StartDelay = 5 * time.Second }) // its arrival restarts the backoff
+		two.awaitRole(cluster.Leads, 10*time.Second)
+		fixed.Store(true)
+		t.advance(lease)
+		two.crash()
+		one.awaitRole(cluster.Leads, 2*lease)
+	})
+}
+
 func TestDelayedForceLapsesWhenALaterTermServed(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")

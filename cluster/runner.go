@@ -95,14 +95,15 @@ type Runner struct {
 	cfg     Config
 	since   time.Time
 	history *hostHistory
-	wakeup  chan struct{} // cuts the backoff short: Force was called, or a host has arrived
+	wakeup  chan struct{} // cuts the backoff short: Force was called, a host has arrived, or another leads
 	// yields counts how often the host has handed over for lack of backends since it last could
 	// commit.
-	yields    atomic.Int32
-	stalled   atomic.Bool // the last takeover made no progress
-	hung      atomic.Bool // Config.Lead has not returned from a term that has ended
-	stepDowns stepDowns
-	following sync.Mutex // held while Config.Follow runs
+	yields     atomic.Int32
+	stalled    atomic.Bool // the last takeover made no progress
+	hung       atomic.Bool // Config.Lead has not returned from a term that has ended
+	backingOff atomic.Bool // the host waits after a failed attempt to lead
+	stepDowns  stepDowns
+	following  sync.Mutex // held while Config.Follow runs
 
 	mu         sync.Mutex // guards the fields below; never held across a callback or request
 	status     Status
@@ -274,7 +275,9 @@ func (r *Runner) poll(ctx context.Context) error {
 // campaign waits for this host's turn, and makes one attempt to lead.
 func (r *Runner) campaign(ctx context.Context) {
 	if n := r.failureCount(); n > 0 {
+		r.backingOff.Store(true)
 		r.sleep(ctx, retryAfter(n))
+		r.backingOff.Store(false)
 	}
 	var free time.Time // since when the lock has been free after term
 	var term uint64

@@ -93,6 +93,8 @@ func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 	reason := ""
 	if leader.Failure != "" {
 		reason = "host " + leader.Name + " is taking over; before that, " + leader.Failure
+	} else if r.backingOff.Load() {
+		r.wake() // the cause has passed, and the leader may hand over to this host
 	}
 	r.setRoleLocked(StandsBy, reason)
 }
