@@ -267,6 +267,25 @@ func TestAStoppingServerWaitsForTheVotesOfACachingProxy(t *testing.T) {
 	o.check(<-stopped)
 }
 
+func TestAStoppingServerFailsAVoteThatWouldHaveNoTimeToFinish(t *testing.T) {
+	o := newOrigin(t, zeoserver.Config{})
+	slow := o.voted("server", "1")
+	queued, err := o.client("server", zeoclient.Options{}).Begin(t.Context(), storage.Meta{})
+	o.check(err)
+	o.check(queued.Store(t.Context(), 1, 0, []byte("data")))
+	voted, stopped := make(chan error, 1), make(chan error, 1)
+	go func() { _, err := queued.Vote(t.Context()); voted <- err }()
+	o.await("the vote waits", func() bool { return o.server.Status()["1"].Waiting == 1 })
+	grace, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	defer cancel()
+	go func() { stopped <- o.server.Shutdown(grace) }()
+	if <-voted == nil {
+		t.Fatal("the vote has succeeded")
+	}
+	o.finish(slow)
+	o.check(<-stopped)
+}
+
 func TestAFullServerAcceptsTheVotesOfAConnectedProxy(t *testing.T) {
 	const limit = 8
 	o := newOrigin(t, zeoserver.Config{MaxConnections: limit})

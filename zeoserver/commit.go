@@ -77,7 +77,7 @@ func (c *conn) vote(k call, args *arguments) error {
 
 // awaitClientLocked enters a state that waits for the client, and starts the transaction timeout.
 func (t *txn) awaitClientLocked(now txnState) {
-	t.state = now
+	t.state, t.answered = now, time.Now()
 	if limit := t.c.srv.cfg.TransactionTimeout; limit > 0 {
 		of := t.timerGen
 		t.timer = time.AfterFunc(limit, func() { t.timeout(of) })
@@ -462,6 +462,24 @@ func (t *txn) settle() {
 		t.c.closeIfIdle()
 	}
 }
+
+// closeCommitting closes the connection if which returns true for one of its transactions. It holds the
+// transaction's lock meanwhile, so that a vote in progress is not answered.
+func (c *conn) closeCommitting(reason error, which func(*txn) bool) {
+	for _, t := range c.activity.transactions() {
+		t.mu.Lock()
+		closing := which(t)
+		if closing {
+			c.close(reason)
+		}
+		t.mu.Unlock()
+		if closing {
+			c.dropVote()
+		}
+	}
+}
+
+func isVoting(t *txn) bool { return t.state == voting }
 
 // endTransaction aborts the transaction of a closing connection, unless it is finishing.
 func (c *conn) endTransaction() {

@@ -79,12 +79,11 @@ type conn struct {
 	exclusive  bool          // the client needs the exclusive commit lock, not the shared one
 	lastRouted chan struct{} // route.settled of the latest transaction that has one
 
-	iterators   iterators                 // used only by the slow lane
-	label       atomic.Value              // string
-	committing  atomic.Int32              // transactions between vote and end
-	admitted    atomic.Int32              // transactions with route.admitted
-	admittedAt  atomic.Pointer[time.Time] // of the latest one
-	sendingBlob atomic.Bool               // a blob download is in progress
+	iterators   iterators    // used only by the slow lane
+	label       atomic.Value // string
+	committing  atomic.Int32 // transactions between vote and end
+	admitted    atomic.Int32 // transactions with route.admitted
+	sendingBlob atomic.Bool  // a blob download is in progress
 }
 
 func newConn(s *Server, nc net.Conn) *conn {

@@ -87,7 +87,6 @@ func (t *txn) admitNow() bool {
 
 func (t *txn) setAdmitted() {
 	t.route.admitted = true
-	t.c.admittedAt.Store(new(time.Now()))
 	t.c.admitted.Add(1)
 }
 
@@ -351,12 +350,21 @@ func (f front) HoldVotes() (release func()) {
 
 func (f front) CloseAdmitted(before time.Time) {
 	for _, c := range f.srv.connections() {
-		if c.admitted.Load() > 0 && !c.admittedAt.Load().After(before) {
-			c.close(errors.New("the transaction has outlasted the grace period of a switchover"))
-			c.dropVote()
+		if c.admitted.Load() > 0 {
+			c.closeCommitting(errors.New("the transaction has outlasted the grace period of a switchover"), func(t *txn) bool {
+				return t.state == voting || !t.answered.After(before)
+			})
 		}
 	}
 	f.st.followers.abortVotes(func(_ uint64, v *keptVote) bool { return v.conn == nil })
+}
+
+func (f front) CloseVoting() {
+	for _, c := range f.srv.connections() {
+		if c.activity.registered.Load() && c.store == f.st {
+			c.closeCommitting(errors.New("an earlier vote of the transaction may have outlasted a switchover"), isVoting)
+		}
+	}
 }
 
 func (f front) ServePeer(nc net.Conn) { <-f.srv.admit(nc, nil, true) }

@@ -217,11 +217,19 @@ func (s *Server) announcement() zeowire.Encoding {
 }
 
 // Shutdown stops the server gracefully. It stops accepting connections and
-// waits, until ctx is done, for transactions that have voted or are voting. It
+// waits, until ctx is done, for transactions that have voted or are voting. Votes
+// that are unanswered after half of that time fail, so that no finish does. It
 // then closes all connections and waits for the server's goroutines to exit. It
 // returns the context's error if transactions had to be aborted.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop(true)
+	if end, limited := ctx.Deadline(); limited {
+		defer time.AfterFunc(time.Until(end)/2, func() {
+			for _, c := range s.connections() {
+				c.closeCommitting(errServerClosed, isVoting)
+			}
+		}).Stop()
+	}
 	done := make(chan struct{})
 	var wait sync.WaitGroup
 	wait.Go(func() {

@@ -45,6 +45,7 @@ type txn struct {
 	awaited  bool               // lastTransaction is waiting for done or previous
 	timer    *time.Timer        // the transaction timeout
 	timerGen int                // incremented when the timer is stopped, because it may already be firing
+	answered time.Time          // when its latest vote was answered
 	settled  bool
 
 	// The voting goroutine uses these fields, and then the one that ends the transaction.

@@ -8,9 +8,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/relay"
 )
 
-// lateGrace is how long the transactions that a drain has admitted may outlast it. A hung client in
-// one storage keeps the drain admitting votes in later ones until the end.
-const lateGrace = time.Second
+// minLateGrace is the least time by which a vote that was answered during a drain may outlast it. It
+// gets half of the grace period if that is longer, because it may have waited in a queue until the end.
+const minLateGrace = time.Second
 
 // stepDown waits for the admitted transactions, and leaves the storages without a leader.
 func (v *service) stepDown(ctx context.Context) error {
@@ -18,20 +18,14 @@ func (v *service) stepDown(ctx context.Context) error {
 	err := v.drain(ctx)
 	if err != nil {
 		v.closeAdmitted(began)
-		late, cancel := context.WithTimeout(v.ctx, lateGrace)
-		_ = v.waitUntil(late, v.idleLocked)
-		cancel()
+		v.awaitIdle(max(minLateGrace, time.Since(began)/2))
 		v.mu.Lock()
 		v.expired = true
 		v.mu.Unlock()
-		for { // the storages' timeouts bound the finishes
-			v.closeAdmitted(time.Now()) // repeatedly, because the server records an admission after it is granted
-			round, cancel := context.WithTimeout(v.ctx, drainStall)
-			busy := v.waitUntil(round, v.idleLocked)
-			cancel()
-			if busy == nil || v.ctx.Err() != nil {
-				break
-			}
+		// The server records an admission after it is granted, so one round can miss a transaction. The
+		// storages' timeouts bound the finishes.
+		for idle := false; !idle && v.ctx.Err() == nil; idle = v.awaitIdle(drainStall) {
+			v.closeAdmitted(time.Now())
 		}
 	}
 	v.leading.Store(nil)
@@ -39,6 +33,12 @@ func (v *service) stepDown(ctx context.Context) error {
 		s.stepDown(err == nil)
 	}
 	return err
+}
+
+func (v *service) awaitIdle(timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(v.ctx, timeout)
+	defer cancel()
+	return v.waitUntil(ctx, v.idleLocked) == nil
 }
 
 func (v *service) closeAdmitted(before time.Time) {

@@ -418,6 +418,7 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 		l.applyStateLocked()
 	case method == relay.MethodLeave:
 		l.fail(errors.New("the leader is stepping down or shutting down"))
+		s.failLaterVotesLocked()
 		s.loseVotesLocked()
 	case method == zeowire.Info && len(args) == 1:
 		objects, _ := args[0].Get("length")

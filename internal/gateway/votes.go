@@ -193,6 +193,19 @@ func (s *servedStorage) loseVotesLocked() {
 	}
 }
 
+// failLaterVotesLocked precedes the loss of all votes of s. Their transactions may be waiting to vote in
+// later storages, and should fail there, before any participant has finished.
+func (s *servedStorage) failLaterVotesLocked() {
+	if len(s.claimsLocked()) == 0 {
+		return
+	}
+	for _, other := range s.service.storages {
+		if s.precedes(other) {
+			other.front.CloseVoting()
+		}
+	}
+}
+
 // awaitFate waits until a vote that has lost its link may finish, and returns its fate.
 //
 // A direct client would have lost its connections to all storages at once, so its first finish would

@@ -141,12 +141,12 @@ func (s *site) commitInBoth(at *host, faultBefore int, inject func(*site) (wait 
 	a.stage("T", 1, s.commit(a, 1, length(0)), length(1))
 	serial := s.commit(b, 1, length(0))
 	b.stage("T", 1, serial, length(1))
-	wait, competed := func() {}, make(chan error, 1)
+	wait, injected, competed := func() {}, make(chan struct{}), make(chan error, 1)
 	compete := sync.OnceFunc(func() {
 		other.stage("U", 1, serial, length(1))
 		go func() {
 			err := other.vote()
-			if err == nil {
+			if <-injected; err == nil { // a crash during its own finish could leave the outcome unknown
 				_, err = other.finish()
 			}
 			competed <- err
@@ -158,14 +158,17 @@ func (s *site) commitInBoth(at *host, faultBefore int, inject func(*site) (wait 
 	for step, run := range []func() error{a.vote, b.vote, finish(a), finish(b)} {
 		if step == firstFinish {
 			compete()
-			s.await("the other vote waits", func() bool {
-				return faultBefore == secondVote || s.leader.Load().host.Server().Status()["2"].Waiting == 1
-			})
+			if faultBefore != secondVote { // the leader may have changed since
+				s.awaitWaiting("2", 1)
+			}
 		}
 		if step == faultBefore {
 			wait = inject(s)
+			close(injected)
 		}
-		if err = run(); err != nil {
+		if err = run(); step < faultBefore {
+			s.check(err)
+		} else if err != nil {
 			break
 		}
 	}
@@ -361,6 +364,55 @@ func TestASwitchoverAdmitsASecondVoteWhileThatStorageIsBusy(t *testing.T) {
 	s.voted(b, 1, "T")
 	s.finish(a, b, slow)
 	s.check(<-switched)
+}
+
+// T has voted in the first storage, and waits in the second for a client that hangs.
+func TestASwitchoverThatRunsOutOfTimeFailsAWaitingVoteInsteadOfItsFinish(t *testing.T) {
+	t.Parallel()
+	for at := range 2 {
+		t.Run(fmt.Sprint("client of host ", at+1), func(t *testing.T) {
+			t.Parallel()
+			s := newSite(t, twoStorages)
+			a, b := s.clientOf(s.hosts[at], "1"), s.clientOf(s.hosts[at], "2")
+			s.voted(s.clientOf(s.hosts[0], "2"), 1, "hung")
+			s.voted(a, 1, "T")
+			b.stage("T", 1, 0, "T")
+			b.sendVote()
+			s.awaitWaiting("2", 1)
+			grace, cancel := context.WithCancel(t.Context())
+			cancel()
+			_ = s.switchOver(grace, s.hosts[2])
+			_, err := b.receive()
+			s.wantDisconnected(err)
+		})
+	}
+}
+
+func (s *site) awaitWaiting(name string, votes int) {
+	s.Helper()
+	s.await("votes wait", func() bool { return s.leader.Load().host.Server().Status()[name].Waiting == votes })
+}
+
+func TestAVoteThatLeavesTheQueueAtTheEndOfTheGracePeriodCanFinish(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, twoStorages)
+	slow, hung, queued := s.client(s.hosts[0]), s.clientOf(s.hosts[0], "2"), s.client(s.hosts[0])
+	s.voted(hung, 1, "hung")
+	s.voted(slow, 1, "slow")
+	queued.stage("T", 1, 0, "T")
+	queued.sendVote()
+	s.awaitWaiting("1", 1)
+	grace, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	switched := s.startSwitchover(grace, s.hosts[1])
+	s.check(slow.abort())
+	_, err := queued.receive()
+	s.check(err)
+	cancel()
+	_, err = hung.receive()
+	s.wantDisconnected(err)
+	s.finish(queued)
+	<-switched
 }
 
 func TestALegacyClientKeepsItsVoteOverANewLink(t *testing.T) {

@@ -43,9 +43,11 @@ type Front interface {
 	Packed(Size)
 	// HoldVotes makes new votes wait until release is called, so that lost ones can be reserved.
 	HoldVotes() (release func())
-	// CloseAdmitted disconnects the clients with transactions that were admitted before the given
-	// time and not released, and cancels the reservations of other gateways.
+	// CloseAdmitted disconnects the clients with admitted transactions, except those that were answered
+	// their votes after the given time. It cancels the reservations of other gateways.
 	CloseAdmitted(before time.Time)
+	// CloseVoting disconnects the clients that wait for the answer to a vote.
+	CloseVoting()
 	// CloseFollowers disconnects the gateways of other hosts. drained reports that no vote was lost.
 	CloseFollowers(drained bool)
 	// Report returns the encoded clients. If disconnect is not empty, it disconnects the client with
