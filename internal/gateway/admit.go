@@ -19,9 +19,6 @@ func (v *service) stepDown(ctx context.Context) error {
 	if err != nil {
 		v.closeAdmitted(began)
 		v.awaitIdle(max(minLateGrace, time.Since(began)/2))
-		v.mu.Lock()
-		v.expired = true
-		v.mu.Unlock()
 		// The server records an admission after it is granted, so one round can miss a transaction. The
 		// storages' timeouts bound the finishes.
 		for idle := false; !idle && v.ctx.Err() == nil; idle = v.awaitIdle(drainStall) {
@@ -41,7 +38,16 @@ func (v *service) awaitIdle(timeout time.Duration) bool {
 	return v.waitUntil(ctx, v.idleLocked) == nil
 }
 
+// closeAdmitted ends the admissions, and the transactions that had their votes before the given time.
+// A client that may be one of them fails in its next vote, before any participant has finished.
 func (v *service) closeAdmitted(before time.Time) {
+	v.mu.Lock()
+	v.expired = true
+	later := slices.DeleteFunc(slices.Clone(v.storages), func(s *servedStorage) bool { return !s.followsAdmittedLocked() })
+	v.mu.Unlock()
+	for _, s := range later {
+		s.front.CloseVoting()
+	}
 	for _, s := range v.storages {
 		s.front.CloseAdmitted(before)
 		s.mu.Lock()
