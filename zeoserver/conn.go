@@ -140,7 +140,7 @@ func (c *conn) blobSent() {
 // closeIfIdle closes the connection for a shutdown, unless a transaction still needs it.
 func (c *conn) closeIfIdle() {
 	if l := c.link(); l != nil {
-		c.store.followers.dismissIfIdle(l.session)
+		c.store.dismissIfIdle(l.session)
 	} else if c.committing.Load() == 0 {
 		c.closeGracefully() // the reply to a commit may still be queued
 		time.AfterFunc(flushTimeout, c.closeSocket)

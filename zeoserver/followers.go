@@ -474,12 +474,7 @@ func (st *servedStorage) closeFollowers(drained bool) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for _, s := range f.sessions {
-			if l := s.link; l.ctx.Err() == nil {
-				state := l.state
-				state.Drained = drained
-				l.sendStateLocked(state, false)
-				f.dismissLocked(l)
-			}
+			f.dismissLocked(s.link, drained)
 			s.abortVotesLocked(everyVote)
 		}
 		f.sessions = nil
@@ -492,23 +487,30 @@ func (st *servedStorage) closeFollowers(drained bool) {
 }
 
 // dismissIfIdle ends the link of a session for a shutdown, unless a transaction still needs it.
-func (f *followers) dismissIfIdle(s *gatewaySession) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if s.committing.Load() == 0 && s.link.ctx.Err() == nil {
-		f.dismissLocked(s.link)
-	}
+func (st *servedStorage) dismissIfIdle(s *gatewaySession) {
+	f := &st.followers
+	st.publisher.withLock(func(*publisher) {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if s.committing.Load() == 0 {
+			f.dismissLocked(s.link, false)
+		}
+	})
 }
 
 // dismissLocked fences a link, and lets its gateway close it. If the server closed it, a failing write
-// could make the gateway discard the end of the feed, which has the outcomes of the last finishes.
-func (f *followers) dismissLocked(l *gatewayLink) {
+// could make the gateway discard the end of the feed, which has the outcomes of the last finishes. The
+// caller also holds publisher.mu.
+func (f *followers) dismissLocked(l *gatewayLink, drained bool) {
+	if l.ctx.Err() != nil {
+		return
+	}
 	l.end(errServerClosed)
 	l.silence.Stop()
-	if l.claims {
-		l.queue(zeowire.AsyncCall(relay.MethodLeave))
-		l.feed.flushDirect()
-	}
+	state := l.state
+	state.Drained, state.Leave = drained, true
+	l.sendStateLocked(state, false)
+	l.feed.out.wake()
 	for c := range f.conns {
 		if c.peer.link.Load() != l {
 			continue

@@ -56,7 +56,7 @@ func TestClientsConflictsAndDisconnect(t *testing.T) {
 		t.Fatalf("no conflict (%v)", err)
 	}
 	// The server counts the conflict when the client's abort arrives, which precedes the next vote.
-	if err := write(0x2b, "/third"); err != nil {
+	if err := write(0x3b, "/third"); err != nil {
 		t.Fatal(err)
 	}
 	expect(exitClean, `(?s)2 commits and 1 conflict.*RESOLVED +LAST\n0x2a +shop.Counter +1 +0 +0 +0 .*failed +/second\\x1b\[2J forged.*against +/first`, "conflicts", "-token-file", token)

@@ -406,6 +406,7 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 		token, _ := args[0].Int()
 		tid, _ := args[1].TID()
 		s.announceLocked(uint64(token), tid, sizeOf(args[2], args[3]))
+	case method == relay.MethodState && l.state.Leave: // its sender no longer leads
 	case method == relay.MethodState && len(args) == 1:
 		var state relay.State
 		if err := relay.Decode(args[0], &state); err != nil {
@@ -416,10 +417,11 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 		}
 		l.state = state
 		l.applyStateLocked()
-	case method == relay.MethodLeave:
-		l.fail(errors.New("the leader is stepping down or shutting down"))
-		s.failLaterVotesLocked()
-		s.loseVotesLocked()
+		if state.Leave {
+			l.fail(errors.New("the leader is stepping down or shutting down"))
+			s.failLaterVotesLocked()
+			s.loseVotesLocked()
+		}
 	case method == zeowire.Info && len(args) == 1:
 		objects, _ := args[0].Get("length")
 		bytes, _ := args[0].Get("size")

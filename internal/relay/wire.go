@@ -23,7 +23,6 @@ import (
 //	gateway  gateway_end(token, finish) -> kept            on the feed; ends a vote of Follow.Votes
 //	leader   gateway_state(State)                          on the feed, whenever it has changed
 //	leader   gateway_finish(token, tid, objects, bytes)    on the feed, before that invalidation
-//	leader   gateway_leave()                               on the feed; asks the gateway to close the link
 //	leader   gateway_clients(number, disconnect)           on the feed; requests a gateway_report
 //	gateway  gateway_report(number, clients)               the gateway's clients, for operators
 //
@@ -41,7 +40,6 @@ const (
 	MethodEnd      = "gateway_end"
 	MethodState    = "gateway_state"
 	MethodFinish   = "gateway_finish"
-	MethodLeave    = "gateway_leave"
 	MethodClients  = "gateway_clients"
 	MethodReport   = "gateway_report"
 )
@@ -59,7 +57,7 @@ type Follow struct {
 	Replicas []string    `json:"replicas"` // the backends on the gateway's host
 	// Votes lists the tokens of the votes that were answered and have not ended. The leader aborts the
 	// session's others. Claims is false for a gateway of 0.3.0: its votes end with their connections, and
-	// it does not know MethodLeave.
+	// it ignores State.Leave.
 	Votes  []uint64 `json:"votes,omitempty"`
 	Claims bool     `json:"claims,omitempty"`
 }
@@ -101,6 +99,8 @@ type State struct {
 	Failed  bool        `json:"failed"`
 	// Drained announces the end of the feed at a switchover that has lost no vote.
 	Drained bool `json:"drained"`
+	// Leave asks the gateway to close the link. Its outstanding votes have been aborted.
+	Leave bool `json:"leave,omitempty"`
 }
 
 // Origin describes a forwarded transaction.
