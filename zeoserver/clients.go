@@ -260,7 +260,6 @@ func (t *txn) noteVote() {
 
 // noteSettled records that the final reply of t has been queued.
 func (t *txn) noteSettled() {
-	t.noteUnresolved()
 	a := &t.c.activity
 	a.mu.Lock()
 	a.txns = slices.DeleteFunc(a.txns, func(other *txn) bool { return other == t })

@@ -424,6 +424,7 @@ func (t *txn) release() {
 	}
 	c, st := t.c, t.c.store
 	t.forgetVote()
+	t.noteUnresolved() // before the lock is released and the abort is answered
 	if t.tx != nil && state != finishing {
 		if err := abort(t.tx); err != nil {
 			c.logger().Warn("cannot abort transaction", "storage", st.name, "err", err)
