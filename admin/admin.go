@@ -19,7 +19,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/growth"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -242,42 +241,4 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("POST "+forceLeadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.forceLead) })
 	s.mux = mux
 	return s.guard(s.route(mux))
-}
-
-func (s *Server) serveHealthz(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "ok") }
-
-// serveServingz responds with 200 if this host serves ZEO clients, as the leader or through it. That
-// includes a failover which its clients may outlast, so that a load balancer does not disconnect them.
-func (s *Server) serveServingz(w http.ResponseWriter, r *http.Request) {
-	why := s.notReadyReason()
-	if host, ok := s.cfg.Cluster.(interface{ Serving() bool }); ok && host.Serving() {
-		why = ""
-	}
-	if why != "" {
-		http.Error(w, plaintext.Line("not serving clients: "+why), http.StatusServiceUnavailable)
-		return
-	}
-	fmt.Fprintln(w, "ok")
-}
-
-// serveReadyz responds with 200 if this host is serving and every mirror accepts commits.
-func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
-	s.mu.Lock()
-	closing := s.closing
-	s.mu.Unlock()
-	if closing {
-		http.Error(w, "the server is shutting down", http.StatusServiceUnavailable)
-		return
-	}
-	if why := s.notReadyReason(); why != "" {
-		http.Error(w, plaintext.Line(why), http.StatusServiceUnavailable)
-		return
-	}
-	for _, name := range s.mirrorNames() {
-		if st := s.cfg.Mirrors[name].Status(); st.Condition == raidstorage.Failed {
-			http.Error(w, fmt.Sprintf("mirror %s: failed: %s", name, plaintext.Line(st.Reason)), http.StatusServiceUnavailable)
-			return
-		}
-	}
-	fmt.Fprintln(w, "ok")
 }

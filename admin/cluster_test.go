@@ -107,6 +107,23 @@ func (h *hosts) server(name string, mirrors map[string]*raidstorage.Mirror) *adm
 	return s
 }
 
+// The container's health check relies on the header.
+func TestAStandbyIdentifiesItselfToAProbe(t *testing.T) {
+	t.Parallel()
+	h := newHosts(t)
+	h.leads("one", "")
+	r, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+h.at["two"]+"/readyz", nil)
+	r.Close = true
+	answer, err := http.DefaultClient.Do(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer answer.Body.Close()
+	if host := answer.Header.Get("Zeoraid-Cluster-Host"); answer.StatusCode != http.StatusServiceUnavailable || host != "two" {
+		t.Errorf("the standby answers %d as host %q", answer.StatusCode, host)
+	}
+}
+
 // leads makes a host the leader, with a mirror of one backend, and the other host a standby. admin
 // is the leader's admin address as the standby sees it.
 func (h *hosts) leads(name, admin string) {

@@ -6,7 +6,8 @@
 //	GET  /status      the status as JSON (see Status)
 //	GET  /healthz     200 while the process is serving
 //	GET  /readyz      200 while every mirror accepts commits, otherwise 503 with the reason
-//	GET  /servingz    200 while this host serves ZEO clients, as the leader or as a standby
+//	GET  /servingz    200 while this host serves ZEO clients, as the leader or as a standby;
+//	                  with ?synced, only while its synchronous backends are in sync
 //	GET  /metrics     Prometheus metrics
 //	GET  /clients     the connected ZEO clients (see Clients); ?mirror=NAME selects a mirror
 //	GET  /conflicts   the objects with the most conflicts (see Conflicts); takes mirror and limit

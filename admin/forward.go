@@ -31,6 +31,9 @@ func (s *Server) route(own http.Handler) http.Handler {
 		return own
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isMonitoring(r) {
+			w.Header().Set(clusterHostHeader, s.cfg.Host)
+		}
 		term := s.termServer.Load()
 		switch {
 		case r.URL.Path == forceLeadPath, term != nil && r.URL.Path == leadPath: // a leadership transfer shuts the term's server down

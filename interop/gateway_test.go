@@ -164,3 +164,30 @@ func TestClientsOutlastChangesOfTheLeader(t *testing.T) {
 	c.whole(ctx)
 	f.files(ctx, t, c.stopAll(ctx)...)
 }
+
+func TestTheProbesOfARollingUpdate(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	c, hosts := newServingCluster(ctx, t)
+	stale := hosts[1]
+	awaitSynced := func(except *clusterHost) {
+		t.Helper()
+		for _, h := range hosts {
+			within(t, time.Minute, "the probe of host "+h.name, func() bool { return (h.probe(ctx, "/servingz?synced") == http.StatusOK) == (h != except) })
+		}
+	}
+	awaitSynced(nil)
+	if code, text := hosts[0].asks(ctx, "disable", "of-"+stale.name); code != 0 {
+		t.Fatalf("disable: %d, %s", code, text)
+	}
+	awaitSynced(stale)
+	if got := stale.probe(ctx, "/servingz"); got != http.StatusOK {
+		t.Errorf("a standby with a stale backend answers %d at /servingz", got)
+	}
+	if code, text := hosts[0].asks(ctx, "recover", "of-"+stale.name); code != 0 {
+		t.Fatalf("recover: %d, %s", code, text)
+	}
+	awaitSynced(nil)
+	c.stopAll(ctx)
+}

@@ -1,0 +1,92 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+// clusterHostHeader marks the responses of a cluster's host to monitoring requests. The container's
+// health check needs it, because /readyz fails on a healthy standby.
+const clusterHostHeader = "Zeoraid-Cluster-Host"
+
+func (s *Server) serveHealthz(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "ok") }
+
+// serveServingz responds with 200 if this host serves ZEO clients, as the leader or through it. That
+// includes a failover which its clients may outlast, so that a load balancer does not disconnect them.
+// With the parameter synced, a rolling update can wait for it before it stops the next replica.
+func (s *Server) serveServingz(w http.ResponseWriter, r *http.Request) {
+	why := s.notReadyReason()
+	if host, ok := s.cfg.Cluster.(interface{ Serving() bool }); ok && host.Serving() {
+		why = ""
+	}
+	if why != "" {
+		http.Error(w, plaintext.Line("not serving clients: "+why), http.StatusServiceUnavailable)
+		return
+	}
+	if r.URL.Query().Has("synced") {
+		if why := s.notSyncedReason(r.Context()); why != "" {
+			http.Error(w, plaintext.Line("not in sync: "+why), http.StatusServiceUnavailable)
+			return
+		}
+	}
+	fmt.Fprintln(w, "ok")
+}
+
+// serveReadyz responds with 200 if this host is serving and every mirror accepts commits.
+func (s *Server) serveReadyz(w http.ResponseWriter, r *http.Request) {
+	s.mu.Lock()
+	closing := s.closing
+	s.mu.Unlock()
+	if closing {
+		http.Error(w, "the server is shutting down", http.StatusServiceUnavailable)
+		return
+	}
+	if why := s.notReadyReason(); why != "" {
+		http.Error(w, plaintext.Line(why), http.StatusServiceUnavailable)
+		return
+	}
+	for _, name := range s.mirrorNames() {
+		if st := s.cfg.Mirrors[name].Status(); st.Condition == raidstorage.Failed {
+			http.Error(w, fmt.Sprintf("mirror %s: failed: %s", name, plaintext.Line(st.Reason)), http.StatusServiceUnavailable)
+			return
+		}
+	}
+	fmt.Fprintln(w, "ok")
+}
+
+// notSyncedReason returns why a synchronous backend of this host is not known to be in sync, or "".
+func (s *Server) notSyncedReason(ctx context.Context) string {
+	local := func(mirror, backend string) bool { return true }
+	st := s.Status()
+	if s.cfg.Cluster != nil {
+		view := s.cfg.Cluster.Status()
+		self := slices.IndexFunc(view.Hosts, func(h cluster.Host) bool { return h.Name == s.cfg.Host })
+		if self < 0 {
+			return "this host has not joined the cluster yet"
+		}
+		local = func(mirror, backend string) bool { return slices.Contains(view.Hosts[self].Lends, mirror+"/"+backend) }
+		if len(st.Mirrors) == 0 && s.cfg.FetchStatus != nil && view.Leader.Name != "" {
+			var err error
+			if st, err = s.fetchStatus(ctx, view.Leader.Name); err != nil {
+				return "cannot get the status of the leader"
+			}
+		}
+		if len(st.Mirrors) == 0 {
+			return "no leader has reported the state of the backends"
+		}
+	}
+	for _, m := range st.Mirrors {
+		for _, b := range m.Backends {
+			if b.Configured == raidstorage.RoleFull.String() && b.State != raidstorage.StateInSync.String() && local(m.Name, b.Name) {
+				return fmt.Sprintf("mirror %s: backend %s is %s", m.Name, b.Name, b.State)
+			}
+		}
+	}
+	return ""
+}
