@@ -38,6 +38,12 @@ func (b *builder) cluster(n *node) *Cluster {
 	standbysServe := true
 	_, given := s.boolean("standbys-serve", &standbysServe)
 	v.LeaderOnly, v.AlwaysServe = !standbysServe, given && standbysServe
+	var listen Address
+	if pos, ok := read(s, "listen", &listen, func(text string) (Address, error) { return parseAddress(text, "") }); ok && listen.Path != "" {
+		s.fault(pos, "listen: other hosts cannot connect to a Unix socket; write an IP address, such as 0.0.0.0")
+	} else if ok {
+		v.ListenAddress = &listen
+	}
 	if n := s.only("ssl"); n != nil {
 		v.TLS = b.tls(n, true)
 	}

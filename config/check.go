@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -175,11 +176,30 @@ func (c checker) cluster() {
 		_, err := v.This()
 		c.fail(pos, err)
 	}
+	c.clusterExposure(v, pos)
 	if path := v.Etcd.PasswordFile; path != "" {
 		password, err := ReadPassword(path)
 		c.key(c.fail, pos, "etcd-password-file", err)
 		if password != strings.TrimSpace(password) {
 			c.key(c.warn, pos, "etcd-password-file", errors.New("the line starts or ends with a space, which is part of the password"))
+		}
+	}
+}
+
+// clusterExposure warns of the ports through which anyone on the network can change the databases.
+func (c checker) clusterExposure(v *Cluster, pos Pos) {
+	if self, err := v.This(); err == nil && v.TLS == nil && !isLocal(v.listenAddress(self).Host, nil) {
+		c.warn(pos, fmt.Errorf("anyone who can reach the cluster port %s can read and change the databases; add <ssl> to <cluster>, or restrict the port with a firewall",
+			v.listenAddress(self)))
+	}
+	if v.Etcd.User != "" || v.Etcd.Certificate != "" {
+		return
+	}
+	for _, text := range v.Etcd.URLs {
+		if u, err := url.Parse(text); err == nil && !isLocal(u.Hostname(), nil) {
+			c.key(c.warn, pos, "etcd", fmt.Errorf("anyone who can reach %s can change the leader and the membership record; "+
+				"set etcd-certificate or etcd-user and make etcd require it, or restrict its ports with a firewall", text))
+			return
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -28,6 +29,9 @@ type Cluster struct {
 	// LeaderOnly keeps standbys from serving clients, and AlwaysServe lets them serve even if hosts appear
 	// to share a ZEO address. Both are false unless standbys-serve is set. Neither is part of [Config.Digest].
 	LeaderOnly, AlwaysServe bool
+	// ListenAddress, if not nil, is where the cluster port listens instead of at this host's Address. A
+	// zero port stands for the port of that address.
+	ListenAddress *Address
 	// Self is the name of this host, or empty if it is unknown.
 	Self string
 	// Agreed is set by [Config.Following].
@@ -92,7 +96,7 @@ func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 			return nil, fmt.Errorf("<ssl> in <cluster>: %w", err)
 		}
 	}
-	l, err := h.Address.Listen(ctx)
+	l, err := c.listenAddress(h).Listen(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("cluster port of host %s: %w", h.Name, err)
 	}
@@ -100,6 +104,13 @@ func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 		l = tls.NewListener(l, tlsConfig)
 	}
 	return l, nil
+}
+
+func (c *Cluster) listenAddress(self Host) Address {
+	if c.ListenAddress == nil {
+		return self.Address
+	}
+	return Address{Host: c.ListenAddress.Host, Port: cmp.Or(c.ListenAddress.Port, self.Address.Port)}
 }
 
 // Seat returns the leader lock in the configured etcd, without contacting etcd.

@@ -1,6 +1,7 @@
 package config_test
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -178,6 +179,7 @@ func TestFaultsOfAClusterSayWhatToWrite(t *testing.T) {
 		{"a mirror in a mirror", []string{"%MEMBER%", "<raidstorage c>\n</raidstorage>"}, "one", "<raidstorage> cannot be a backend in a <cluster>"},
 		{"no etcd", []string{"etcd http", "lease 3s\n#"}, "one", "<cluster main> needs the key etcd"},
 		{"an etcd without scheme", []string{"http://10.0.0.2:2379", "10.0.0.2:2379"}, "one", `etcd: "10.0.0.2:2379" is not a valid etcd URL; write it as http://HOST:2379`},
+		{"a socket as the listener", []string{"%KEYS%", "listen /run/cluster.sock"}, "one", "listen: other hosts cannot connect to a Unix socket"},
 		{"a short lease", []string{"%KEYS%", "lease 1s"}, "one", "lease: 1s is not between 2s and 1m0s"},
 		{"a user without password", []string{"%KEYS%", "etcd-user me"}, "one", "etcd-user: the key etcd-password-file is missing"},
 		{"an address that leads nowhere", []string{"10.99.0.1:8200", "0.0.0.0:8200"}, "one", `address: "0.0.0.0:8200" is not an address that other hosts can connect to; write it as HOST:PORT`},
@@ -249,6 +251,56 @@ func TestElectionSettings(t *testing.T) {
 		}
 		if c.Digest() != without.Digest() {
 			t.Errorf("%s: the keys change the digest", name)
+		}
+	}
+}
+
+func TestAHostListensElsewhereThanAtItsAdvertisedAddress(t *testing.T) {
+	t.Parallel()
+	free, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, port, _ := net.SplitHostPort(free.Addr().String())
+	free.Close()
+	cfg, err := loadHost(t, clusterText("%KEYS%", "listen 127.0.0.1", "10.99.0.1:8200", "10.99.0.1:"+port), "one")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := cfg.Cluster.Listen(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if got := l.Addr().String(); got != free.Addr().String() {
+		t.Errorf("the cluster port is at %s; want %s", got, free.Addr())
+	}
+}
+
+func TestCheckWarnsOfPortsThatAreOpenToTheNetwork(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		replace    []string
+		port, etcd bool
+	}{
+		"no protection":       {nil, true, true},
+		"loopback":            {[]string{"10.99.0.1", "127.0.0.1", "http://10.", "http://127."}, false, false},
+		"a wildcard listener": {[]string{"10.99.0.1", "127.0.0.1", "%KEYS%", "listen 0.0.0.0"}, true, true},
+		"a user of etcd":      {[]string{"%KEYS%", "etcd-user me\netcd-password-file /missing"}, true, false},
+	} {
+		file := filepath.Join(t.TempDir(), "zeo.conf")
+		if err := os.WriteFile(file, []byte(clusterText(c.replace...)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		opts := env(nil)
+		opts.Host = "one"
+		report, err := config.Check(file, opts)
+		if err != nil {
+			t.Fatal(err)
+		}
+		text := fmt.Sprint(report.Warnings)
+		if strings.Contains(text, "can reach the cluster port") != c.port || strings.Contains(text, "can reach http") != c.etcd {
+			t.Errorf("%s: the warnings are %s", name, text)
 		}
 	}
 }
