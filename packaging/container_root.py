@@ -52,7 +52,7 @@ def main(verb, context, root, what=None):
         elif name not in ("FROM", "ARG", "EXPOSE", "VOLUME"):
             sys.exit(f"what does {name} do?")
     if verb == "run":
-        environment.update((k, v) for k, v in os.environ.items() if k.startswith("ZEO_"))
+        environment.update((k, v) for k, v in os.environ.items() if k.startswith(("ZEO_", "ZEORAID_")))
         os.chroot(root)
         os.chdir(folder)
         os.setgroups([])

@@ -1,7 +1,7 @@
 // Command start is the entry point of the container, which has no shell. It creates the database
-// directories in empty volumes, sets defaults for the variables of the plone-zeo image, and executes
-// "zeoraid serve" with its own arguments. With -healthy, its exit status reports whether the server
-// accepts commits.
+// directories in empty volumes, sets defaults for the variables of zeo.conf, and runs "zeoraid serve"
+// with its own arguments. With -healthy, its exit status reports whether the server accepts commits or,
+// in a cluster, whether it responds.
 package main
 
 import (
@@ -13,27 +13,26 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 )
 
-func main() {
-	run := func() error { return start("/", os.Args[1:]) }
-	if len(os.Args) == 2 && os.Args[1] == "-healthy" {
-		run = func() error { return healthy("127.0.0.1:8180") }
-	}
-	if err := run(); err != nil {
-		fmt.Fprintln(os.Stderr, "start:", err)
-		os.Exit(1)
-	}
-}
+// confPath is relative to the root.
+const confPath = "app/etc/zeo.conf"
 
-func start(root string, flags []string) error {
-	if err := prepare(root); err != nil {
-		return err
+func main() { os.Exit(run("/", os.Args[1:])) }
+
+func run(root string, flags []string) (status int) {
+	var err error
+	if len(flags) == 1 && flags[0] == "-healthy" {
+		err = healthy("127.0.0.1:8180")
+	} else if err = errors.Join(selectOptions(root), prepare(root)); err == nil {
+		status, err = supervise(filepath.Join(root, "app/bin/zeoraid"), append([]string{"zeoraid", "serve", "-config", filepath.Join(root, confPath)}, flags...))
 	}
-	program := filepath.Join(root, "app/bin/zeoraid")
-	return syscall.Exec(program, append([]string{"zeoraid", "serve", "-config", filepath.Join(root, "app/etc/zeo.conf")}, flags...), os.Environ())
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "start:", err)
+		return 1
+	}
+	return status
 }
 
 // prepare creates missing directories in the volumes, and sets defaults for unset variables.
@@ -122,8 +121,9 @@ func isMount(path string) bool {
 	return false
 }
 
-// healthy checks /readyz of the admin API. It speaks HTTP directly, which keeps net/http out of the
-// binary.
+// healthy checks /readyz of the admin API. In a cluster any response counts: only the leader is ready,
+// and an orchestrator that replaced the others would destroy the quorum. It speaks HTTP directly, which
+// keeps net/http out of the binary.
 func healthy(control string) error {
 	conn, err := net.DialTimeout("tcp", control, 5*time.Second)
 	if err != nil {
@@ -141,7 +141,10 @@ func healthy(control string) error {
 		return fmt.Errorf("no response from the admin API: %w", answer.Err())
 	}
 	if fields := strings.Fields(answer.Text()); len(fields) < 2 || fields[1] != "200" {
-		for answer.Scan() && answer.Text() != "" { // skip the header
+		for answer.Scan() && answer.Text() != "" {
+			if strings.HasPrefix(answer.Text(), "Zeoraid-Cluster-Host:") {
+				return nil
+			}
 		}
 		answer.Scan()
 		return fmt.Errorf("not ready: %q", answer.Text())

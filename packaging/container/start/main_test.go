@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -107,25 +106,23 @@ func TestPlaceOfTheRecord(t *testing.T) {
 	}
 }
 
-// Who has to force a start has the server's flags in the container, too. The test is a process that becomes the server.
-func TestTheServerGetsTheFlags(t *testing.T) {
-	if root := os.Getenv("START_ROOT"); root != "" {
-		t.Fatal(start(root, []string{"-force", "data"}))
+func TestAPackScheduleNeedsARetention(t *testing.T) {
+	t.Setenv(packSchedule, "sun 03:00")
+	t.Setenv(packRetention, "")
+	if err := selectOptions(t.TempDir()); err == nil || !strings.Contains(err.Error(), packRetention) {
+		t.Errorf("the error is %v", err)
 	}
+}
+
+func TestAStandbyIsHealthy(t *testing.T) {
 	t.Parallel()
-	root := t.TempDir()
-	program := filepath.Join(root, "app/bin/zeoraid")
-	if err := os.MkdirAll(filepath.Dir(program), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(program, []byte("#!/bin/sh\necho \"$@\"\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$")
-	cmd.Env = append(os.Environ(), "START_ROOT="+root)
-	out, err := cmd.CombinedOutput()
-	if want := "serve -config " + filepath.Join(root, "app/etc/zeo.conf") + " -force data\n"; err != nil || string(out) != want {
-		t.Errorf("%v: %s, want %s", err, out, want)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Zeoraid-Cluster-Host", "two")
+		http.Error(w, "this host is a standby", http.StatusServiceUnavailable)
+	}))
+	defer server.Close()
+	if err := healthy(server.Listener.Addr().String()); err != nil {
+		t.Error(err)
 	}
 }
 

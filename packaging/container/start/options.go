@@ -1,0 +1,38 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+)
+
+// Variables for the settings that are off by default.
+const (
+	backupURL     = "ZEORAID_BACKUP_URL"
+	packSchedule  = "ZEORAID_PACK_SCHEDULE"
+	packRetention = "ZEORAID_PACK_RETENTION"
+)
+
+// selectOptions chooses the files that zeo.conf includes. Its syntax has no conditions, and the root file
+// system may be read-only.
+func selectOptions(root string) error {
+	if (os.Getenv(packSchedule) == "") != (os.Getenv(packRetention) == "") { // a pack cannot be undone, so there is no default
+		return fmt.Errorf("set both %s and %s, such as \"sun 03:00\" and \"7d\", or neither", packSchedule, packRetention)
+	}
+	conf, _ := os.ReadFile(filepath.Join(root, confPath)) // the server reports an error
+	for _, option := range []struct{ variable, selector, file string }{
+		{backupURL, "ZEORAID_INCLUDE_BACKUP", "backup.conf"},
+		{packSchedule, "ZEORAID_INCLUDE_PACK", "pack.conf"},
+	} {
+		if os.Getenv(option.variable) == "" {
+			option.file = "none.conf"
+		} else if !bytes.Contains(conf, []byte(option.selector)) && !bytes.Contains(conf, []byte(option.variable)) {
+			fmt.Fprintf(os.Stderr, "start: %s is set, but /%s has been replaced and does not use it\n", option.variable, confPath)
+		}
+		if err := os.Setenv(option.selector, option.file); err != nil {
+			return err
+		}
+	}
+	return nil
+}
