@@ -5,6 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import ctypes
 import errno
+import gc
 import itertools
 import os
 import pickle
@@ -647,6 +648,7 @@ class Interrupts(Case):
         Python runs signal handlers when a function begins, and after calls. The functions in skip are not entered.
         """
         point, completed = 1, 0
+        skip += ("__del__",)  # Python discards exceptions in finalizers, and in the callbacks that a collection runs
         while completed < 10:  # some attempts take a shorter path
             left, raised_in = point, []
 
@@ -659,6 +661,7 @@ class Interrupts(Case):
                         raise error.with_traceback(None)
 
             try:
+                gc.disable()
                 sys.setprofile(profile)
                 action()
                 sys.setprofile(None)
@@ -671,6 +674,7 @@ class Interrupts(Case):
                 completed += 1
             finally:
                 sys.setprofile(None)
+                gc.enable()
             yield
 
     def assert_intact(self, storage: ClientStorage) -> None:
