@@ -64,6 +64,10 @@ type Config struct {
 	Timeout time.Duration
 	// Silence is how long the leader may be unresponsive before it counts as lost. The default is 3 s.
 	Silence time.Duration
+	// ClaimPeriod is how long a new leader holds back new votes, so that standbys and proxies can claim
+	// those of its predecessor. It cannot wait for them by name, because it does not know the proxies.
+	// The default is 0.3 s.
+	ClaimPeriod time.Duration
 }
 
 // Replica is a local backend of the leader's mirror.
@@ -92,11 +96,9 @@ type Leader struct {
 }
 
 const (
-	defaultTimeout = 10 * time.Second
-	defaultSilence = 3 * time.Second
-	// claimPeriod is how long a new leader holds back new votes, so that standbys and proxies can claim
-	// those of its predecessor. It cannot wait for them by name, because it does not know the proxies.
-	claimPeriod = 300 * time.Millisecond
+	defaultTimeout     = 10 * time.Second
+	defaultSilence     = 3 * time.Second
+	defaultClaimPeriod = 300 * time.Millisecond
 	// restartDelay follows a service that could not start. It grows to maxRestartDelay while the
 	// service cannot listen, which may last as long as the host is a standby.
 	restartDelay    = 2 * time.Second
@@ -211,7 +213,7 @@ func (g *Gateway) open(v *service, leader *Leader) error {
 	}
 	for _, s := range v.storages {
 		if s.view.Load().afterFailover {
-			pausetimer.AfterFunc(claimPeriod, s.front.HoldVotes())
+			pausetimer.AfterFunc(cmp.Or(g.cfg.ClaimPeriod, defaultClaimPeriod), s.front.HoldVotes())
 		}
 	}
 	v.leading.Store(leader)

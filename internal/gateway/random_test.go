@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/gateway"
 	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -33,7 +34,7 @@ func TestRandomHistories(t *testing.T) {
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			h := &history{site: newSite(t, twoStorages)}
+			h := &history{site: newSite(t, func(cfg *gateway.Config) { cfg.Storages = []string{"1", "2"} })}
 			h.run(seed)
 			h.verify()
 		})

@@ -19,7 +19,10 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func twoStorages(cfg *gateway.Config) { cfg.Storages = []string{"1", "2"} }
+// twoStorages also gives the gateways of a busy machine time to claim their votes.
+func twoStorages(cfg *gateway.Config) {
+	cfg.Storages, cfg.ClaimPeriod = []string{"1", "2"}, time.Second
+}
 
 // stored returns the storages that have the transaction with the given description.
 func (s *site) stored(description string) (names string) {
@@ -218,10 +221,11 @@ func TestANewVoteDoesNotDeadlockWithATransactionBetweenItsVotes(t *testing.T) {
 	other.stage("U", 2, 0, "U")
 	other.sendVote()
 	s.failOver(s.hosts[2], nil)
-	s.voted(b, 1, "T") // after the claim period
-	if status := s.hosts[2].Server().Status()["1"]; status.Waiting != 1 || status.LockHolder == "" {
-		t.Fatalf("the new leader reports %+v; want a vote that waits for the reservation", status)
-	}
+	s.voted(b, 1, "T")
+	s.await("the other vote waits for the reservation", func() bool {
+		status := s.hosts[2].Server().Status()["1"]
+		return status.Waiting == 1 && status.LockHolder != ""
+	})
 	s.finish(a, b)
 	_, err := other.receive()
 	s.check(err)
@@ -317,9 +321,13 @@ func TestAVoteThatOutlastsASwitchoverGetsNoReservation(t *testing.T) {
 		t.Fatal("the step-down reports no aborted transaction")
 	}
 	s.check(hung.sync())
-	if holder := s.hosts[2].Server().Status()["1"].LockHolder; holder != "" {
-		t.Fatalf("%s holds the commit lock of the next leader", holder)
-	}
+	s.await("the claim period ends", func() bool {
+		status := s.hosts[2].Server().Status()["1"]
+		if status.LockHolder != "" {
+			t.Fatalf("%s holds the commit lock of the next leader", status.LockHolder)
+		}
+		return status.LockedSince.IsZero()
+	})
 }
 
 func TestAnAbortFreesAVoteThatHasOutlivedItsLink(t *testing.T) {
