@@ -44,6 +44,7 @@ func (b *builder) build(root *node) {
 		}
 		c.SharedAddress = b.sharedAddress()
 	}
+	b.clientCertificates(zeo)
 	storages := s.sections(storageTypes()...)
 	for _, n := range storages {
 		c.Storages = append(c.Storages, b.storage(n, c.Path))
@@ -163,6 +164,7 @@ func (b *builder) server(n *node) Server {
 	if n := s.only("ssl"); n != nil {
 		v.TLS = b.tls(n, true)
 	}
+	s.boolean(clientCertificatesKey, &v.ClientCertificates)
 	return v
 }
 

@@ -33,7 +33,8 @@ func (b *builder) cluster(n *node) *Cluster {
 	defer s.end()
 	v := &Cluster{Name: cmp.Or(n.name, "main"), Lease: defaultLease}
 	b.checkName(n.pos, "the name of <cluster>", v.Name)
-	b.etcd(s, &v.Etcd)
+	b.secretFile(s, v)
+	b.etcd(s, v)
 	s.duration("lease", &v.Lease, parseInterval, minLease, maxLease)
 	standbysServe := true
 	_, given := s.boolean("standbys-serve", &standbysServe)
@@ -45,7 +46,9 @@ func (b *builder) cluster(n *node) *Cluster {
 		v.ListenAddress = &listen
 	}
 	if n := s.only("ssl"); n != nil {
-		v.TLS = b.tls(n, true)
+		if v.TLS = b.tls(n, true); v.SecretFile != "" {
+			s.fault(n.pos, "<ssl>: secret-file already provides the certificates of the hosts; remove one of the two")
+		}
 	}
 	hosts := s.sections("host")
 	if len(hosts) == 0 {
@@ -57,12 +60,18 @@ func (b *builder) cluster(n *node) *Cluster {
 	if len(hosts) > 0 && !slices.ContainsFunc(v.Hosts, func(h Host) bool { return !h.NeverLead }) {
 		s.fault(n.pos, "%s: every host has never-lead, so no host could serve clients", s.title())
 	}
+	if v.Embedded() {
+		b.checkMembers(n.pos, v)
+	}
 	v.Self = b.localHost(n.pos, v)
 	return v
 }
 
-func (b *builder) etcd(s *section, v *Etcd) {
-	s.require("etcd")
+func (b *builder) etcd(s *section, c *Cluster) {
+	v := &c.Etcd
+	if c.SecretFile == "" {
+		s.require("etcd")
+	}
 	for _, e := range s.all("etcd") {
 		for text := range strings.FieldsSeq(e.value) {
 			u, err := url.Parse(text)
@@ -85,6 +94,8 @@ func (b *builder) etcd(s *section, v *Etcd) {
 	switch {
 	case user && !password:
 		s.fault(userPos, "etcd-user: the key etcd-password-file is missing; set it to the path of a file that contains the password")
+	case user && c.Embedded():
+		s.fault(userPos, "etcd-user: the key etcd is missing; the embedded etcd needs no user")
 	case password && !user:
 		s.fault(passwordPos, "etcd-password-file: the key etcd-user is missing")
 	}

@@ -188,8 +188,8 @@ func (c checker) cluster() {
 
 // clusterExposure warns of the ports through which anyone on the network can change the databases.
 func (c checker) clusterExposure(v *Cluster, pos Pos) {
-	if self, err := v.This(); err == nil && v.TLS == nil && !isLocal(v.listenAddress(self).Host, nil) {
-		c.warn(pos, fmt.Errorf("anyone who can reach the cluster port %s can read and change the databases; add <ssl> to <cluster>, or restrict the port with a firewall",
+	if self, err := v.This(); err == nil && v.TLS == nil && v.SecretFile == "" && !isLocal(v.listenAddress(self).Host, nil) {
+		c.warn(pos, fmt.Errorf("anyone who can reach the cluster port %s can read and change the databases; add secret-file or <ssl> to <cluster>, or restrict the port with a firewall",
 			v.listenAddress(self)))
 	}
 	if v.Etcd.User != "" || v.Etcd.Certificate != "" {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/etcd"
+	"github.com/zeoraid/raidstorage/internal/hostkey"
 )
 
 // Cluster is the <cluster> section. It lists the hosts that serve the same mirrors, with one leader at a
@@ -26,6 +27,12 @@ type Cluster struct {
 	// a certificate is verified, not its name.
 	TLS   *TLS
 	Hosts []Host // at least one; names and addresses are unique
+	// SecretFile names the file with the secret from which all hosts derive their certificates. It
+	// replaces TLS. See also [Cluster.Embedded].
+	SecretFile string
+	// Store, if not nil, returns the id of the embedded etcd store that this host belongs to, or "". The
+	// cluster port then rejects hosts of other stores. The server sets it.
+	Store func() string `json:"-"`
 	// LeaderOnly keeps standbys from serving clients, and AlwaysServe lets them serve even if hosts appear
 	// to share a ZEO address. Both are false unless standbys-serve is set. Neither is part of [Config.Digest].
 	LeaderOnly, AlwaysServe bool
@@ -36,11 +43,17 @@ type Cluster struct {
 	Self string
 	// Agreed is set by [Config.Following].
 	Agreed *cluster.Agreed
+
+	secrets hostkey.Secrets // the contents of SecretFile when it was loaded
 }
+
+// Embedded reports whether each host runs an etcd member, on the two ports after its cluster port. Only
+// "zeoraid serve" can start such members.
+func (c *Cluster) Embedded() bool { return c.SecretFile != "" && len(c.Etcd.URLs) == 0 }
 
 // Etcd holds the endpoints and credentials of etcd.
 type Etcd struct {
-	URLs         []string // at least one
+	URLs         []string // at least one, unless etcd is embedded
 	User         string   // empty means no authentication
 	PasswordFile string   // contains the password of User; see [ReadPassword]
 	CA           string   // PEM file with the CAs that verify etcd; empty means the system's CAs
@@ -90,11 +103,9 @@ func (c *Cluster) Listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	var tlsConfig *tls.Config
-	if c.TLS != nil {
-		if tlsConfig, err = c.TLS.config(true); err != nil {
-			return nil, fmt.Errorf("<ssl> in <cluster>: %w", err)
-		}
+	tlsConfig, err := c.portTLS(true)
+	if err != nil {
+		return nil, err
 	}
 	l, err := c.listenAddress(h).Listen(ctx)
 	if err != nil {
@@ -116,6 +127,9 @@ func (c *Cluster) listenAddress(self Host) Address {
 // Seat returns the leader lock in the configured etcd, without contacting etcd.
 func (c *Cluster) Seat() (cluster.Seat, error) {
 	opts := etcd.Options{Endpoints: c.Etcd.URLs, Cluster: c.Name, User: c.Etcd.User, Lease: c.Lease}
+	if c.Embedded() {
+		return c.embeddedSeat(opts)
+	}
 	if c.Etcd.PasswordFile != "" {
 		var err error
 		if opts.Password, err = ReadPassword(c.Etcd.PasswordFile); err != nil {
@@ -131,11 +145,17 @@ func (c *Cluster) Seat() (cluster.Seat, error) {
 }
 
 // clientTLS returns the TLS configuration for dialing cluster ports, or nil for plain TCP.
-func (c *Cluster) clientTLS() (*tls.Config, error) {
-	if c.TLS == nil {
+func (c *Cluster) clientTLS() (*tls.Config, error) { return c.portTLS(false) }
+
+// portTLS returns the TLS configuration for one end of a connection to a cluster port, or nil.
+func (c *Cluster) portTLS(server bool) (*tls.Config, error) {
+	switch {
+	case c.SecretFile != "":
+		return c.derivedTLS()
+	case c.TLS == nil:
 		return nil, nil
 	}
-	tlsConfig, err := c.TLS.config(false)
+	tlsConfig, err := c.TLS.config(server)
 	if err != nil {
 		return nil, fmt.Errorf("<ssl> in <cluster>: %w", err)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
+	"github.com/zeoraid/raidstorage/internal/hostkey"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -60,7 +61,11 @@ type Server struct {
 	DisableReadAhead   bool
 	AllowPython2Data   bool
 	EarlyVotes         bool // has no effect
-	TLS                *TLS // nil means no encryption
+	TLS                *TLS // nil means no encryption, unless ClientCertificates is set
+	// ClientCertificates requires TLS, with certificates that are derived from [Cluster.SecretFile].
+	ClientCertificates bool
+
+	secrets hostkey.Secrets // of the cluster, if ClientCertificates is set
 }
 
 // Address is an address to listen on or connect to: a TCP host and port, or the path of a Unix socket.

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/hostkey"
 	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -35,15 +36,19 @@ func (s Server) ZEO() zeoserver.Config {
 	}
 }
 
-// Listen opens a listener for each of Addresses, with TLS if there is an <ssl> section. On error, no
+// Listen opens a listener for each of Addresses, with TLS if that is configured. On error, no
 // listener is left open. The caller must close the listeners. A stale Unix socket is replaced; a socket
 // that is in use is an error.
 func (s Server) Listen(ctx context.Context) ([]net.Listener, error) {
 	var tlsConfig *tls.Config
+	var err error
 	if s.TLS != nil {
-		var err error
 		if tlsConfig, err = s.TLS.config(true); err != nil {
 			return nil, fmt.Errorf("ssl: %w", err)
+		}
+	} else if s.ClientCertificates {
+		if tlsConfig, err = s.secrets.TLS(hostkey.Client); err != nil {
+			return nil, fmt.Errorf("%s: %w", clientCertificatesKey, err)
 		}
 	}
 	var all []net.Listener

@@ -38,7 +38,7 @@ type client struct {
 	http *http.Client
 
 	mu        sync.Mutex // guards the fields below
-	preferred int        // the endpoint to try first
+	preferred string     // the endpoint to try first
 	token     string     // from the last login
 }
 
@@ -114,25 +114,28 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 	}
 	bounded, cancel := context.WithTimeout(ctx, c.opts.Lease)
 	defer cancel()
-	at, _ := c.current()
+	endpoints, at, _ := c.current()
+	if len(endpoints) == 0 {
+		return false, errNoEndpoint
+	}
 	var previous error // the error of the previous attempt
 	for tries := 1; ; tries++ {
-		response, err := c.attempt(bounded, at, path, body)
+		response, err := c.attempt(bounded, endpoints[at], len(endpoints) > 1, path, body)
 		answered := err == nil
 		if answered {
 			err = json.Unmarshal(response, out)
 		}
 		if err != nil {
-			err = fmt.Errorf("etcd %s: %w", c.opts.Endpoints[at], err)
+			err = fmt.Errorf("etcd %s: %w", endpoints[at], err)
 		}
 		if refused, ok := errors.AsType[*serverError](err); answered || ok && refused.final() {
-			c.prefer(at)
+			c.prefer(endpoints[at])
 			return tries > 1, err
 		}
 		if !errors.Is(ctx.Err(), context.Canceled) { // even if this call has no time left to try it
-			c.prefer((at + 1) % len(c.opts.Endpoints))
+			c.prefer(endpoints[(at+1)%len(endpoints)])
 		}
-		if at = (at + 1) % len(c.opts.Endpoints); tries%len(c.opts.Endpoints) == 0 {
+		if at = (at + 1) % len(endpoints); tries%len(endpoints) == 0 {
 			backoff.Sleep(bounded, retryDelay)
 		}
 		if bounded.Err() == nil {
@@ -147,34 +150,39 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 	}
 }
 
-// current returns the preferred endpoint and the token.
-func (c *client) current() (at int, token string) {
+var errNoEndpoint = errors.New("this host has not joined an etcd cluster yet")
+
+// current returns the endpoints, the index of the preferred one, and the token.
+func (c *client) current() (endpoints []string, at int, token string) {
+	if endpoints = c.opts.Endpoints; c.opts.GetEndpoints != nil {
+		endpoints = c.opts.GetEndpoints()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.preferred, c.token
+	return endpoints, max(slices.Index(endpoints, c.preferred), 0), c.token
 }
 
 // prefer makes later calls try an endpoint first.
-func (c *client) prefer(at int) {
+func (c *client) prefer(endpoint string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.preferred = at
+	c.preferred = endpoint
 }
 
 // attempt sends a request to one endpoint, with a timeout of a quarter of the lease if there are
 // others.
-func (c *client) attempt(ctx context.Context, at int, path string, body []byte) ([]byte, error) {
-	if len(c.opts.Endpoints) > 1 {
+func (c *client) attempt(ctx context.Context, endpoint string, others bool, path string, body []byte) ([]byte, error) {
+	if others {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.opts.Lease/4)
 		defer cancel()
 	}
-	return c.exchange(ctx, c.opts.Endpoints[at], path, body)
+	return c.exchange(ctx, endpoint, path, body)
 }
 
 // exchange sends a request to one endpoint, and logs in if that is needed.
 func (c *client) exchange(ctx context.Context, endpoint, path string, body []byte) ([]byte, error) {
-	_, token := c.current()
+	_, _, token := c.current()
 	response, err := c.read(ctx, endpoint, path, token, body)
 	refused, ok := errors.AsType[*serverError](err)
 	if !ok || c.opts.User == "" || !refused.needsLogin() {

@@ -57,7 +57,7 @@ type probe struct {
 // need not be reachable from this host, so the member is reported only if an earlier call reached
 // it.
 func (s *Seat) Warning(ctx context.Context) (string, error) {
-	endpoints := s.client.opts.Endpoints
+	endpoints, _, _ := s.client.current()
 	bounded, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	probes := make([]probe, len(endpoints))

@@ -20,6 +20,10 @@ type Options struct {
 	// Endpoints lists the client URLs of the etcd servers, such as http://10.0.0.1:2379. If an
 	// endpoint does not respond, the client switches to the next one and keeps using it.
 	Endpoints []string
+	// GetEndpoints, if not nil, replaces Endpoints, for members that change at run time. It is called for
+	// each request, possibly concurrently. Its URLs have no trailing slash. Requests fail while it
+	// returns none.
+	GetEndpoints func() []string
 	// Cluster is the name that distinguishes this cluster from others in the same etcd.
 	Cluster string
 	// User and Password are the etcd credentials. If they are empty, the client does not log in.
@@ -42,7 +46,7 @@ func (o *Options) validate() error {
 	wrong := func(format string, args ...any) {
 		errs = append(errs, &storage.InvalidError{Op: "etcd", Reason: fmt.Sprintf(format, args...)})
 	}
-	if len(o.Endpoints) == 0 {
+	if len(o.Endpoints) == 0 && o.GetEndpoints == nil {
 		wrong("no endpoint; specify at least one, as http://HOST:2379")
 	}
 	o.Endpoints = slices.Clone(o.Endpoints)

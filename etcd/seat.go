@@ -239,8 +239,11 @@ func (s *Seat) watchLeader(ctx context.Context, from number) bool {
 	if err != nil {
 		return false
 	}
-	at, token := s.client.current()
-	response, err := s.client.post(ctx, s.client.opts.Endpoints[at], "watch", token, body)
+	endpoints, at, token := s.client.current()
+	if len(endpoints) == 0 {
+		return false
+	}
+	response, err := s.client.post(ctx, endpoints[at], "watch", token, body)
 	if err != nil {
 		return false
 	}

@@ -227,7 +227,7 @@ func sharedFiles(cfg *config.Config) []string {
 	all = append(all, cfg.Admin.TokenFile)
 	if c := cfg.Cluster; c != nil {
 		addTLS(c.TLS)
-		all = append(all, c.Etcd.PasswordFile, c.Etcd.CA, c.Etcd.Certificate, c.Etcd.Key)
+		all = append(all, c.SecretFile, c.Etcd.PasswordFile, c.Etcd.CA, c.Etcd.Certificate, c.Etcd.Key)
 	}
 	for _, kind := range localStorages(cfg) {
 		switch k := kind.(type) {
