@@ -3,6 +3,7 @@
 //
 //	zeoraid init DIR...               write a configuration file
 //	zeoraid check -config FILE        validate a configuration file
+//	zeoraid certificate NAME          issue a certificate for a ZEO client of a cluster
 //	zeoraid serve                     serve a mirror to ZEO clients
 //	zeoraid status                    show mirror health
 //	zeoraid details                   show the state of each backend in detail
@@ -56,6 +57,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
 
@@ -107,9 +109,13 @@ func (e env) execute(ctx context.Context, args []string) int {
 	if len(args) == 2 && args[0] == daemon.WatchdogCommand && e.helpOnly == nil {
 		return e.watchdog(args[1])
 	}
+	if len(args) == 1 && args[0] == member.Command && e.helpOnly == nil {
+		return e.member()
+	}
 	return e.dispatch(ctx, "zeoraid", args, []subcommand{
 		{"init", "write a configuration file", e.initialize},
 		{"check", "validate a configuration file", e.check},
+		{"certificate", "issue a certificate for a ZEO client of a cluster", e.certificate},
 		{"serve", "serve a mirror to ZEO clients", e.serve},
 		{"status", "show mirror health", e.status},
 		{"details", "show the state of each backend in detail", e.details},
@@ -199,7 +205,7 @@ func (e env) dispatch(ctx context.Context, command string, args []string, comman
 	}
 	fmt.Fprintf(out, "usage: %s COMMAND ...\n", command)
 	for _, v := range commands {
-		fmt.Fprintf(out, "  %-10s %s\n", v.name, v.summary)
+		fmt.Fprintf(out, "  %-11s %s\n", v.name, v.summary)
 	}
 	fmt.Fprintf(out, "run \"%s help COMMAND\" for the details of a command\n", command)
 	return status

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
 )
 
@@ -32,7 +33,7 @@ type serveFlags struct {
 	force                                string
 	grace                                time.Duration
 	host                                 string
-	adopt, yes                           bool
+	adopt, refound, yes                  bool
 	given                                []string // the flags that were set explicitly
 }
 
@@ -52,6 +53,9 @@ func (f *serveFlags) register(set *flag.FlagSet) {
 		"address of this machine")
 	set.BoolVar(&f.adopt, "adopt", false, "move the membership records of this standalone server to etcd, so that the <cluster>\n"+
 		"takes over its mirrors; needed only once")
+	set.BoolVar(&f.refound, "refound", false, "replace the embedded etcd after most hosts have lost its data for good. Start all surviving\n"+
+		"hosts with it, and then run switchover -force. It takes effect again only after a start\n"+
+		"without it")
 	set.DurationVar(&f.grace, "grace", defaultGrace, "time allowed at shutdown for voted transactions to finish")
 	registerYes(set, &f.yes)
 }
@@ -94,7 +98,7 @@ func (e env) serve(ctx context.Context, args []string) int {
 	}
 	f.force = "" // it applies to this start, not to reloads
 	return e.serveStatus(daemon.Run(ctx, daemon.Options{
-		Config: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Election: (*config.Cluster).Seat,
+		Config: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, Election: (*config.Cluster).Seat,
 		Stdout: e.stdout, Stderr: e.stderr,
 	}))
 }
@@ -123,6 +127,15 @@ func (e env) serveStatus(err error) int {
 func (e env) watchdog(lease string) int {
 	if err := daemon.RunWatchdog(lease); err != nil {
 		printLine(e.stderr, "zeoraid %s: %v", daemon.WatchdogCommand, err)
+		return exitFindings
+	}
+	return exitClean
+}
+
+// member is the hidden command that a cluster host runs as its embedded etcd. The server logs the error.
+func (e env) member() int {
+	if err := member.Run(os.Stdin, e.stdout); err != nil {
+		printLine(e.stderr, "%v", err)
 		return exitFindings
 	}
 	return exitClean
@@ -171,6 +184,9 @@ func (f serveFlags) load(loadFile func() (*config.Config, error)) (*config.Confi
 	}
 	if cfg.Cluster == nil && (f.host != "" || f.adopt) {
 		return nil, errors.New("-host and -adopt require a configuration file with a <cluster> section")
+	}
+	if f.refound && (cfg.Cluster == nil || !cfg.Cluster.Embedded()) {
+		return nil, errors.New("-refound requires an embedded etcd: a <cluster> with secret-file and without the key etcd")
 	}
 	return cfg, f.applyForce(cfg)
 }

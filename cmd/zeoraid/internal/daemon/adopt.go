@@ -30,10 +30,16 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Seat, self s
 	case !d.Adopt:
 		return &config.RecordHereError{Mirror: standalone[0].Name, Dir: standalone[0].Kind.(*config.Mirror).StateDir}
 	}
+	unbounded := ctx
 	ctx, cancel := context.WithTimeout(ctx, adoptTimeout)
 	defer cancel()
 	term, err := acquireLeaderLock(ctx, election, cluster.Host{Name: self, Config: d.Config.Digest()})
 	if err != nil {
+		if warner, ok := election.(cluster.Warner); ok {
+			if cause, _ := warner.Warning(unbounded); cause != "" {
+				err = fmt.Errorf("%w; %s", err, cause)
+			}
+		}
 		return fmt.Errorf("-adopt: %w", err)
 	}
 	var errs []error

@@ -32,7 +32,9 @@ type Options struct {
 	Grace time.Duration
 	// Adopt moves the membership records of a standalone server into the cluster.
 	Adopt bool
-	// Election returns the leader lock. It is called only if Config has a cluster.
+	// Refound replaces the store of an embedded etcd that has lost most of its members.
+	Refound bool
+	// Election returns the leader lock. It is called only if Config has a cluster with an external etcd.
 	Election func(*config.Cluster) (cluster.Seat, error)
 	// Stdout receives the lines that announce readiness. Stderr receives the log, unless Config
 	// sends it elsewhere.

@@ -37,6 +37,7 @@ type host struct {
 
 	cfg      atomic.Pointer[config.Config] // in effect now; Config is the one from startup
 	service  atomic.Pointer[service]       // nil unless this host leads
+	started  atomic.Bool                   // runner is set
 	fault    atomic.Value                  // a string; see cluster.Host.Fault
 	outdated atomic.Pointer[string]        // see cluster.Host.Outdated
 }
@@ -48,13 +49,6 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	cfg := d.Config
 	self, err := cfg.Cluster.This()
 	if err != nil {
-		return err
-	}
-	election, err := d.Election(cfg.Cluster)
-	if err != nil {
-		return err
-	}
-	if err := d.adoptRecords(ctx, election, self.Name); err != nil {
 		return err
 	}
 	removePID := func() {}
@@ -70,6 +64,14 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		}
 	}()
 	h.exports = slices.Sorted(maps.Keys(h.exporters))
+	election, stopMember, err := h.openElection(self)
+	if err != nil {
+		return err
+	}
+	defer stopMember()
+	if err := d.adoptRecords(ctx, election, self.Name); err != nil {
+		return err
+	}
 	h.runner, err = cluster.New(cluster.Config{
 		Seat: election, Host: h.announcement, Lead: h.lead, Follow: h.follow, Logger: d.logger,
 		Patience: cfg.TakeOverPatience(), StateDir: cfg.HostStateDir(), StartDelay: cfg.StartDelay(self),
@@ -78,6 +80,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	h.started.Store(true)
 	portListener, err := cfg.Cluster.Listen(ctx)
 	if err != nil {
 		return err

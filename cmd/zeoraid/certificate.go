@@ -1,0 +1,78 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+func (e env) certificate(_ context.Context, args []string) int {
+	set := e.newFlagSet("zeoraid certificate", "NAME", "Issues a certificate for a ZEO client of a cluster that has client-certificates in <zeo>.\n"+
+		"It writes the certificate and its key to NAME.pem, and the authority of the servers to\n"+
+		"NAME-ca.pem, and prints the client's configuration. It never overwrites a file.\n"+
+		"Exit status: 0 written, 2 refused or failed, 3 usage error.")
+	path := set.String("config", "zeoraid.conf", "configuration `FILE` of the cluster")
+	rest, status, ok := e.parseMixed(set, args, 1, 1)
+	if !ok {
+		return status
+	}
+	var w setupWriter
+	cfg, err := w.issue(*path, rest[0])
+	if err != nil {
+		for _, path := range w.Created {
+			os.Remove(path)
+		}
+		for _, f := range faultsOf(err) {
+			printLine(e.stderr, "zeoraid certificate: %s", f)
+		}
+		return exitFindings
+	}
+	if !cfg.Server.ClientCertificates {
+		printLine(e.stderr, "warning: the servers use no TLS until <zeo> has client-certificates true")
+	}
+	fmt.Fprintln(e.stdout, "Copy both files to the client, and add this to its <zeoclient> section:\n\n<ssl>")
+	printLine(e.stdout, "  certificate %s", strings.ReplaceAll(w.Created[0], "$", "$$"))
+	printLine(e.stdout, "  authenticate %s", strings.ReplaceAll(w.Created[1], "$", "$$"))
+	fmt.Fprintf(e.stdout, "  server-hostname %s\n</ssl>\n", hostkey.ServerName)
+	return exitClean
+}
+
+// issue creates the two files of a client. After an error, the caller removes w.Created.
+func (w *setupWriter) issue(path, name string) (*config.Config, error) {
+	cfg, err := config.Load(path, config.Options{Getenv: func(name string) (string, bool) {
+		if name == "HOST" { // this machine need not be one of the hosts
+			return "", true
+		}
+		return os.LookupEnv(name)
+	}})
+	if err != nil {
+		return nil, err
+	}
+	if cfg.Cluster == nil || cfg.Cluster.SecretFile == "" {
+		return nil, fmt.Errorf("%s has no secret-file in <cluster> to derive a certificate from", path)
+	}
+	if name == "" || plaintext.Line(name) != name {
+		return nil, fmt.Errorf("%q is not a usable name", name)
+	}
+	secrets, err := hostkey.Read(cfg.Cluster.SecretFile)
+	if err != nil {
+		return nil, err
+	}
+	base, pathErr := filepath.Abs(name)
+	own, ownErr := secrets.Issue(hostkey.Client, filepath.Base(base))
+	trusted, trustedErr := secrets.Authorities(hostkey.Host)
+	if err := errors.Join(pathErr, ownErr, trustedErr); err != nil {
+		return nil, err
+	}
+	if err := w.create(base+".pem", string(own), 0o600); err != nil {
+		return nil, err
+	}
+	return cfg, w.create(base+"-ca.pem", string(trusted), 0o644)
+}

@@ -1,0 +1,76 @@
+package daemon
+
+import (
+	"context"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hostkey"
+)
+
+// openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs
+// until stop is called.
+func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(), err error) {
+	c := h.Config.Cluster
+	if !c.Embedded() {
+		election, err = h.Election(c)
+		return election, func() {}, err
+	}
+	spec := member.Spec{Name: self.Name, Address: self.Address.String(), Listen: self.Address.String(), StateDir: h.Config.HostStateDir(), Refound: h.Refound}
+	if a := c.ListenAddress; a != nil {
+		listen := *a
+		if listen.Port == 0 {
+			listen.Port = self.Address.Port
+		}
+		spec.Listen = listen.String()
+	}
+	if spec.Secrets, err = hostkey.Read(c.SecretFile); err != nil {
+		return nil, nil, err
+	}
+	supervisor, err := member.NewSupervisor(spec, h.logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	if election, err = supervisor.Seat(c.Name, c.Lease); err != nil {
+		return nil, nil, err
+	}
+	load := h.Load
+	c.Store, h.Load = supervisor.Store, func() (*config.Config, error) {
+		file, err := load()
+		if err == nil && file.Cluster != nil {
+			file.Cluster.Store = supervisor.Store
+		}
+		return file, err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	running.Go(func() { supervisor.Run(ctx, h.memberState) })
+	return election, func() {
+		cancel()
+		running.Wait()
+	}, nil
+}
+
+// memberState returns what the etcd member needs to know about the cluster.
+func (h *host) memberState() member.Cluster {
+	var st cluster.Status
+	if h.started.Load() {
+		st = h.runner.Status() // first, so that a leader's hosts are those of its term
+	}
+	c := h.cfg.Load().Cluster
+	return member.Cluster{
+		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(),
+		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
+		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
+	}
+}
+
+func hostAddresses(c *config.Cluster) map[string]string {
+	all := make(map[string]string)
+	for _, v := range c.Hosts {
+		all[v.Name] = v.Address.String()
+	}
+	return all
+}

@@ -1,0 +1,112 @@
+package member
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"go.etcd.io/etcd/server/v3/storage/datadir"
+	"go.etcd.io/etcd/server/v3/storage/wal"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+)
+
+// Names in the state directory.
+const (
+	dataName     = "etcd" // etcd's data directory, which also holds the identity and the certificates
+	identityName = "identity.json"
+	lockName     = "etcd.lock"
+	refoundName  = "etcd.refound" // exists from a use of -refound until a start without it
+)
+
+// identity describes the member data. It is written after etcd has created its log, and before any
+// other host relies on the member. Data without an identity is therefore never used (rule J2).
+type identity struct {
+	Store  store  `json:"store"`
+	Member uint64 `json:"member"`
+	host
+}
+
+// stateDir is the state directory of a host.
+type stateDir string
+
+func (d stateDir) path(names ...string) string {
+	return filepath.Join(append([]string{string(d)}, names...)...)
+}
+
+// identity returns the identity of the member data, or the zero value if there is none.
+func (d stateDir) identity() (id identity, err error) {
+	path := d.path(dataName, identityName)
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return id, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &id)
+	}
+	if err == nil && (id.Store.ID == "" || id.Member == 0) {
+		err = errors.New("the file is incomplete")
+	}
+	if err != nil {
+		return identity{}, fmt.Errorf("read %s: %w", path, err)
+	}
+	return id, nil
+}
+
+func (d stateDir) hasLog() bool { return wal.Exist(datadir.ToWALDir(d.path(dataName))) }
+
+func (d stateDir) setIdentity(id identity) error {
+	text, err := json.Marshal(id)
+	if err != nil {
+		return err
+	}
+	return writeFile(d.path(dataName, identityName), text)
+}
+
+// reset replaces the member data by an empty directory. It renames data that has a log, and returns the
+// new path (rule J4).
+func (d stateDir) reset() (kept string, err error) {
+	dir := d.path(dataName)
+	if d.hasLog() {
+		kept = dir + ".old-" + time.Now().UTC().Format("20060102T150405.000")
+		err = os.Rename(dir, kept)
+	} else {
+		err = os.RemoveAll(dir)
+	}
+	if err == nil {
+		err = os.Mkdir(dir, 0o700)
+	}
+	return kept, errors.Join(err, osfile.SyncParent(dir))
+}
+
+// refoundPending reports whether -refound is to take effect, given whether the flag is set.
+func (d stateDir) refoundPending(flag bool) (bool, error) {
+	path := d.path(refoundName)
+	_, err := os.Stat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return flag, nil
+	case err != nil || flag:
+		return false, err
+	}
+	return false, errors.Join(os.Remove(path), osfile.SyncParent(path))
+}
+
+func (d stateDir) endRefound() error { return writeFile(d.path(refoundName), nil) }
+
+// writeFile replaces a file atomically and durably.
+func writeFile(path string, data []byte) error {
+	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	return errors.Join(err, osfile.SyncParent(path))
+}

@@ -1,0 +1,253 @@
+package member
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/etcd"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/hostkey"
+)
+
+const (
+	messageInterval = 250 * time.Millisecond
+	// The delay between restarts of the member process doubles within these bounds.
+	minRestartDelay, maxRestartDelay = 250 * time.Millisecond, 30 * time.Second
+)
+
+// Spec describes the member of a host.
+type Spec struct {
+	Name            string
+	Address, Listen string // of the cluster port
+	StateDir        string
+	Secrets         hostkey.Secrets
+	Refound         bool
+	// Attached is set by the [Supervisor] once the server has used a store. A server never changes stores,
+	// because a leader could mistake a term of the new one for its own (rule J8).
+	Attached store
+}
+
+func (s Spec) host() host { return host{s.Name, s.Address} }
+
+// Cluster is the server's current view of its cluster.
+type Cluster struct {
+	// Hosts holds the addresses of the hosts in effect, by name. File holds those of the configuration
+	// file, which differ if all hosts have moved.
+	Hosts, File map[string]string
+	Agreed      bool // Hosts is the result of a reload
+	Leads       bool // this host is the leader, and its lease is valid
+	HasLeader   bool
+}
+
+// message is a line from the server, after the first, which is a Spec.
+type message struct {
+	Cluster Cluster
+	Stop    bool
+}
+
+// report is a line from the member process: an entry for the log if Info or Warn is set, or else its state.
+type report struct {
+	Info, Warn string
+	Attrs      []string // alternating keys and values
+
+	Store     store
+	Endpoints []string // empty while the server must not use the store
+	Warning   string
+}
+
+// Supervisor runs the member process of a server. It is safe for concurrent use.
+type Supervisor struct {
+	logger *slog.Logger
+	tls    *tls.Config
+
+	mu        sync.Mutex // guards the fields below
+	spec      Spec
+	store     store
+	endpoints []string
+	warning   string
+}
+
+// NewSupervisor returns a supervisor that has not started its process yet.
+func NewSupervisor(spec Spec, logger *slog.Logger) (*Supervisor, error) {
+	config, err := spec.Secrets.TLS(hostkey.Host)
+	id, _ := stateDir(spec.StateDir).identity() // the process reports a damaged file
+	return &Supervisor{logger: logger, tls: config, spec: spec, store: id.Store}, err
+}
+
+// Store returns the id of the store that this host belongs to, or "".
+func (s *Supervisor) Store() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.store.ID
+}
+
+// Seat returns the leader lock in that store. Its requests fail until the host may use the store, and its
+// warnings include those of the member.
+func (s *Supervisor) Seat(name string, lease time.Duration) (cluster.Seat, error) {
+	inner, err := etcd.New(etcd.Options{Cluster: name, Lease: lease, GetEndpoints: s.currentEndpoints, GetTLS: func() *tls.Config {
+		config := s.tls.Clone()
+		config.ServerName = hostkey.NameFor(s.Store())
+		return config
+	}})
+	return seat{inner, s}, err
+}
+
+func (s *Supervisor) currentEndpoints() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.endpoints
+}
+
+type seat struct {
+	*etcd.Seat
+	s *Supervisor
+}
+
+// Warning implements [cluster.Warner].
+func (s seat) Warning(ctx context.Context) (string, error) {
+	s.s.mu.Lock()
+	own, attached := s.s.warning, len(s.s.endpoints) > 0
+	s.s.mu.Unlock()
+	if !attached {
+		return own, nil
+	}
+	text, err := s.Seat.Warning(ctx)
+	if own != "" && text != "" {
+		return text + "; " + own, nil
+	}
+	return cmp.Or(text, own), err
+}
+
+// Run keeps the member process running until ctx is done, and then stops it. state must not block.
+func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
+	retry := backoff.Backoff{Min: minRestartDelay, Max: maxRestartDelay}
+	for {
+		began := time.Now()
+		err := s.runOnce(ctx, state)
+		if ctx.Err() != nil {
+			return
+		}
+		if time.Since(began) > maxRestartDelay {
+			retry.Reset()
+		}
+		delay := retry.Next()
+		hint := "if its data is damaged, stop this host, rename " + stateDir(s.spec.StateDir).path(dataName) + ", and start the host"
+		s.logger.Warn("etcd member process has exited", "err", err, "next_attempt_in", delay, "hint", hint)
+		s.mu.Lock()
+		s.warning = fmt.Sprintf("the etcd member of host %s is not running: %v; %s", s.spec.Name, err, hint)
+		s.mu.Unlock()
+		if backoff.Sleep(ctx, delay) != nil {
+			return
+		}
+	}
+}
+
+// runOnce runs one process, and returns why it has ended.
+func (s *Supervisor) runOnce(ctx context.Context, state func() Cluster) (err error) {
+	cmd := &exec.Cmd{Path: "/proc/self/exe", Args: []string{os.Args[0], Command}} // the same version, even after an upgrade
+	if runtime.GOOS != "linux" {
+		if cmd.Path, err = os.Executable(); err != nil {
+			return err
+		}
+	}
+	in, inErr := cmd.StdinPipe()
+	out, outErr := cmd.StdoutPipe()
+	failures, failuresErr := cmd.StderrPipe()
+	if err := errors.Join(inErr, outErr, failuresErr); err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	running, exited := context.WithCancel(context.Background())
+	var cause string
+	var group sync.WaitGroup
+	group.Go(func() { s.feed(ctx, running, in, state) })
+	group.Go(func() { cause = firstLine(failures) })
+	group.Go(func() {
+		select {
+		case <-ctx.Done():
+			if backoff.Sleep(running, stopTimeout+messageInterval) == nil {
+				cmd.Process.Kill()
+			}
+		case <-running.Done():
+		}
+	})
+	for reports := json.NewDecoder(out); ; {
+		var r report
+		if reports.Decode(&r) != nil {
+			break
+		}
+		s.receive(r)
+	}
+	exited()
+	cmd.Process.Kill() // in case its output was invalid
+	group.Wait()
+	if err = cmd.Wait(); cause != "" {
+		return errors.New(cause)
+	}
+	return err
+}
+
+// feed sends the process its Spec, and then the state until ctx is done or it has exited.
+func (s *Supervisor) feed(ctx, running context.Context, in io.Writer, state func() Cluster) {
+	s.mu.Lock()
+	spec := s.spec
+	s.mu.Unlock()
+	messages := json.NewEncoder(in)
+	for err := messages.Encode(spec); err == nil; {
+		err = messages.Encode(message{Cluster: state()})
+		select {
+		case <-time.After(messageInterval):
+		case <-ctx.Done():
+			_ = messages.Encode(message{Stop: true}) // it is killed otherwise
+			return
+		case <-running.Done():
+			return
+		}
+	}
+}
+
+func (s *Supervisor) receive(r report) {
+	var attrs []any
+	for _, v := range r.Attrs {
+		attrs = append(attrs, v)
+	}
+	switch {
+	case r.Info != "":
+		s.logger.Info(r.Info, attrs...)
+		return
+	case r.Warn != "":
+		s.logger.Warn(r.Warn, attrs...)
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.store, s.warning = r.Store, r.Warning
+	if len(r.Endpoints) > 0 { // otherwise the server keeps using the other members
+		s.endpoints, s.spec.Attached = r.Endpoints, r.Store
+	}
+}
+
+// firstLine reads r to its end, and returns the first line with text. That is the cause of a panic.
+func firstLine(r io.Reader) (line string) {
+	for lines := bufio.NewScanner(r); line == "" && lines.Scan(); {
+		line = strings.TrimSpace(lines.Text())
+	}
+	_, _ = io.Copy(io.Discard, r)
+	return fmt.Sprintf("%.500s", line)
+}
