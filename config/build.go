@@ -21,6 +21,7 @@ type builder struct {
 	mirrorDepth int            // number of <raidstorage> sections around the current section
 	relative    bool           // whether a claimed path is relative to the working directory
 	current     *Storage       // the storage that is being read
+	enclosing   *Mirror        // the mirror whose backends are being read
 	hasRun      bool           // whether the enclosing <raidstorage> has a membership record
 
 	variableAddresses []Address // those in <zeo> that refer to the environment

@@ -37,9 +37,9 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	b.stateDir(s, v, scope)
 	read(s, "temp-dir", &v.TempDir, b.l.parsePlainPath)
 	backends := s.sections(storageTypes()...)
-	known := b.hasRun
-	b.mirrorDepth, b.hasRun = b.mirrorDepth+1, hasRecord(v.StateDir)
-	defer func() { b.mirrorDepth, b.hasRun = b.mirrorDepth-1, known }()
+	known, outer := b.hasRun, b.enclosing
+	b.mirrorDepth, b.hasRun, b.enclosing = b.mirrorDepth+1, hasRecord(v.StateDir), v
+	defer func() { b.mirrorDepth, b.hasRun, b.enclosing = b.mirrorDepth-1, known, outer }()
 	for _, m := range backends {
 		if m.name == "" {
 			s.fault(m.pos, "a backend of a <raidstorage> must have a name, as in <%s 1>", m.typ)

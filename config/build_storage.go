@@ -62,14 +62,20 @@ func (b *builder) fileStorage(n *node, blobDir string) *FileStorage {
 	v := &FileStorage{BlobDir: blobDir, PackGC: true, PackKeepOld: true}
 	b.backendKeys(s)
 	s.require("path")
-	if pos, ok := b.storagePath(s, "path", &v.Path); ok {
+	readPath := b.storagePath
+	if b.createDir(s, v) {
+		readPath = func(s *section, key string, field *string) (Pos, bool) {
+			return read(s, key, field, b.l.parsePlainPath)
+		}
+	}
+	if pos, ok := readPath(s, "path", &v.Path); ok {
 		if v.Path == "" {
 			s.fault(pos, "path: the value is empty")
 		}
 		b.requireAbsolute(s, "path")
 		b.claim(pos, v.Path, "the file")
 	}
-	if pos, ok := b.storagePath(s, "blob-dir", &v.BlobDir); ok {
+	if pos, ok := readPath(s, "blob-dir", &v.BlobDir); ok {
 		if blobDir != "" {
 			s.fault(pos, "blob-dir: the enclosing <blobstorage> already sets it")
 		}

@@ -231,6 +231,8 @@ func (c checker) mirror(v Storage, m *Mirror, unavailable reporter) {
 	for _, backend := range m.Members {
 		switch {
 		case cluster != nil && backend.Host != cluster.Self:
+		case m.dirToCreate(backend) != "":
+			c.key(c.fail, backend.Pos, "path", checkDir(m.dirToCreate(backend)))
 		case cluster == nil && backend.Role == storage.RoleFull && !hasRecord(m.StateDir): // a first start needs all backends
 			c.storage(backend, unavailable)
 		default:

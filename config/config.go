@@ -115,6 +115,9 @@ type FileStorage struct {
 	PackKeepOld bool
 	// MakeDirs makes opening create the directories of Path and BlobDir.
 	MakeDirs bool
+	// CreateDir makes the backend's host in a [Cluster] create the directory of Path once, at its first
+	// start with this backend.
+	CreateDir bool
 	// UseUmask lets the process's umask decide the permissions of a new data file and blob
 	// directory. Load sets it if <runner> has a umask; otherwise only their owner has access.
 	UseUmask bool

@@ -111,6 +111,9 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 			return nil, fmt.Errorf("state-dir: %w", err)
 		}
 		for i, b := range m.Members {
+			if err := m.createBackendDir(b); err != nil {
+				return nil, err
+			}
 			logger := logger.With("storage", v.Name, "backend", b.Name)
 			open, err := opener(b, m, logger, m.ownTempDirs())
 			if err != nil {

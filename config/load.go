@@ -84,7 +84,7 @@ func (l *loader) parseFile(path string) (root *node, complete bool, err error) {
 		}
 		return nil, false, &Error{Faults: []Fault{{Pos: Pos{File: path}, Message: message}}, Err: err}
 	}
-	root = &node{pos: Pos{File: path, Line: 1}}
+	root, l.dir = &node{pos: Pos{File: path, Line: 1}}, filepath.Dir(absolute(path))
 	p := &parser{loader: l, file: path, chain: []string{absolute(path)}, stack: []*node{root}}
 	p.parse(text)
 	return root, !p.stop, nil

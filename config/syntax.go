@@ -313,6 +313,7 @@ const (
 type loader struct {
 	getenv   func(string) (string, bool)
 	host     string            // Options.Host
+	dir      string            // the value of dirVariable
 	defines  map[string]string // by name in lower case
 	secrets  map[string]bool   // the defines whose values come from the environment
 	secret   bool              // whether the last substitution used the environment
@@ -431,6 +432,10 @@ func (l *loader) read(path string) (string, error) {
 	return string(text), nil
 }
 
+// dirVariable stands for the directory of the main file, unless the file defines that name. It lets a
+// file name its neighbors wherever they are copied.
+const dirVariable = "CONFIG_DIR"
+
 // Limits of substitution. Without them, each %define could double the size of a value.
 const (
 	maxValue    = 64 << 10 // bytes of one substituted value
@@ -503,6 +508,9 @@ func (l *loader) reference(s string) (value, rest string, err error) {
 		return value, rest, nil
 	}
 	value, ok := l.defines[lower(name)]
+	if !ok && lower(name) == lower(dirVariable) {
+		value, ok = l.dir, true
+	}
 	if !ok {
 		return "", "", fmt.Errorf("$%s is not defined", quoteName(name))
 	}
