@@ -35,6 +35,12 @@ func (b *builder) stateDir(s *section, v *Mirror, scope string) {
 	b.claim(pos, v.StateDir, "the state directory")
 }
 
+// Directories of the Debian package's service.
+const (
+	serviceConfigDir = "/etc/zeoraid"
+	serviceStateDir  = "/var/lib/zeoraid"
+)
+
 // defaultStateDir returns a directory next to the configuration file. That disk is available
 // whenever the server starts, whereas a backend's disk may be missing just when the record is
 // needed.
@@ -42,8 +48,14 @@ func (b *builder) stateDir(s *section, v *Mirror, scope string) {
 // The exception is a buildout part: buildout deletes its directory whenever a package or an option
 // changes, and the next start would treat all backends as new. The default is then in buildout's
 // var directory, unless a record already exists in the part.
+//
+// A host with an embedded etcd member keeps no state in the Debian package's configuration directory,
+// which the service cannot write.
 func (b *builder) defaultStateDir(s *section, scope, name string) string {
 	beside := filepath.Join(filepath.Dir(scope), name+"-state")
+	if c := b.config.Cluster; c != nil && c.Embedded() && filepath.Dir(absolute(scope)) == serviceConfigDir && !pathExists(beside) {
+		return filepath.Join(serviceStateDir, name+"-state")
+	}
 	root, part := buildoutPart(scope)
 	if part == "" {
 		return beside
