@@ -15,7 +15,7 @@ import (
 
 // Setup describes the configuration that [Generate] writes.
 type Setup struct {
-	// Path is where the file will be saved. The state directory and the token are next to it.
+	// Path is where the file will be saved. The state directory, the token and the secret are next to it.
 	Path string
 	// Dirs has a directory for each new backend. In a cluster, a single one applies to all hosts.
 	Dirs []string
@@ -26,8 +26,11 @@ type Setup struct {
 	// address in From, or a default.
 	Listen, Admin string
 	// Hosts lists the hosts of a cluster as NAME=ADDRESS, where the port is optional. Etcd lists the
-	// URLs of etcd. Both are empty for a standalone server.
+	// URLs of an external etcd; without them, the hosts run their own. Both are empty for a standalone server.
 	Hosts, Etcd []string
+	// Witnesses lists further hosts in the same form. They have no backend, and only take part in the
+	// quorum of the hosts' own etcd.
+	Witnesses []string
 }
 
 // Generated is a new configuration, with what must exist before a server can use it.
@@ -35,12 +38,16 @@ type Generated struct {
 	Text string
 	// Private reports that Text holds values from the environment, which may be secrets.
 	Private bool
-	// Dirs lists the directories of the new backends by host. A standalone server is the host "".
+	// Dirs lists the directories of the new backends by host. A standalone server is the host "". With a
+	// SecretFile, each host creates its own.
 	Dirs map[string][]string
-	// Hosts lists the names of the cluster's hosts.
+	// Hosts lists the names of the cluster's hosts, with the witnesses last.
 	Hosts []string
 	// TokenFile is the admin API token to create, or empty.
 	TokenFile string
+	// SecretFile is the cluster secret to create, or empty. If it is set, Text works in any directory that
+	// also holds the secret and the token.
+	SecretFile string
 	// LowQuorum reports that Text sets write-quorum 1, which is needed only until the backends are in sync.
 	LowQuorum bool
 }
@@ -77,30 +84,13 @@ type generator struct {
 	out       Generated
 	dir       string          // of the new file
 	addresses []Address       // of the hosts
+	listeners []string        // the new addresses in <zeo> and <admin>
 	old       *node           // the source, or an empty node
 	files     map[Pos]Storage // its storages that become mirrors
 
 	text  strings.Builder
 	depth int
 	err   error
-}
-
-const defaultClusterPort = 8200
-
-func (g *generator) parseHosts() error {
-	if (len(g.Hosts) == 0) != (len(g.Etcd) == 0) || len(g.Hosts) == 1 {
-		return errors.New("a cluster needs at least two hosts and the URL of etcd")
-	}
-	for _, h := range g.Hosts {
-		name, text, _ := strings.Cut(h, "=")
-		a, err := parseAddress(text, "")
-		if err != nil || name == "" || a.Host == "" {
-			return fmt.Errorf("invalid host %s; write it as NAME=ADDRESS, as in one=10.0.0.1", quote(h))
-		}
-		a.Port = cmp.Or(a.Port, defaultClusterPort)
-		g.out.Hosts, g.addresses = append(g.out.Hosts, lower(name)), append(g.addresses, a)
-	}
-	return nil
 }
 
 // assignDirs makes Dirs absolute, with one entry for each new backend.
@@ -136,7 +126,7 @@ func (g *generator) servers() {
 	g.comment("Where ZEO clients connect. 127.0.0.1 accepts only this machine, and 0.0.0.0 every machine.")
 	zeo := g.take("zeo", g.Listen != "")
 	if g.From == "" || g.Listen != "" {
-		g.key("address", cmp.Or(g.Listen, host+":8100"))
+		g.listener(cmp.Or(g.Listen, host+":8100"))
 	}
 	g.copyBody(zeo)
 	g.close("zeo")
@@ -146,31 +136,35 @@ func (g *generator) servers() {
 	g.open("admin", "")
 	g.comment("The status page, and the API that \"zeoraid status\" and the other commands use.")
 	if address := cmp.Or(g.Admin, host+":8180"); admin.typ == "" || g.Admin != "" {
-		g.key("address", address)
+		g.listener(address)
 		a, err := parseAdminAddress(address)
 		ip, _ := netip.ParseAddr(a.Host)
 		if err == nil && a.Path == "" && a.Host != "localhost" && !ip.IsLoopback() && admin.position("token-file") == admin.pos {
-			g.out.TokenFile = strings.TrimSuffix(absolute(g.Path), ".conf") + ".token"
 			g.comment("Commands that change anything need this token: -token-file FILE.")
-			g.key("token-file", g.out.TokenFile)
+			g.out.TokenFile = g.neighbor("token-file", ".token")
 		}
 	}
 	g.copyBody(admin)
 	g.close("admin")
-	if len(g.Hosts) == 0 {
-		return
+	if len(g.Hosts) > 0 {
+		g.cluster()
 	}
-	g.line("")
-	g.comment("All hosts use this file. Anyone who can reach etcd or the ports below can modify the database:")
-	g.comment("restrict them with a firewall, or add <ssl>.")
-	g.open("cluster", "")
-	g.key("etcd", strings.Join(g.Etcd, " "))
-	for i, name := range g.out.Hosts {
-		g.open("host", name)
-		g.key("address", g.addresses[i].String())
-		g.close("host")
+}
+
+func (g *generator) listener(address string) {
+	g.listeners = append(g.listeners, address)
+	g.key("address", address)
+}
+
+// neighbor writes a key that names a new file next to the configuration, and returns the file's path.
+func (g *generator) neighbor(key, extension string) string {
+	path := strings.TrimSuffix(absolute(g.Path), ".conf") + extension
+	if g.embedded() {
+		g.key(key, envMark+dirVariable+"/"+filepath.Base(path))
+	} else {
+		g.key(key, path)
 	}
-	g.close("cluster")
+	return path
 }
 
 // mirror writes a <raidstorage>. first is its existing database, or nil.
@@ -182,8 +176,13 @@ func (g *generator) mirror(name string, first *FileStorage) {
 	g.line("")
 	g.comment("Clients use this mirror as storage " + name + ". Every commit is written to all its backends.")
 	g.open("raidstorage", name)
-	g.comment("Records which backends are in sync. It belongs on a disk without a backend, such as the system disk.")
-	g.key("state-dir", stateDir)
+	if g.embedded() {
+		g.comment("Each host keeps its state in " + filepath.Base(stateDir) + " next to this file, or in " + serviceStateDir + " if this file is in")
+		g.comment(serviceConfigDir + ". The key state-dir selects another place.")
+	} else {
+		g.comment("Records which backends are in sync. It belongs on a disk without a backend, such as the system disk.")
+		g.key("state-dir", stateDir)
+	}
 	n, settings := 0, FileStorage{BlobDir: "blobs", PackGC: true, PackKeepOld: true}
 	if first != nil {
 		if g.out.LowQuorum = len(g.Dirs) > 1; g.out.LowQuorum {
@@ -206,6 +205,7 @@ func (g *generator) mirror(name string, first *FileStorage) {
 		if pathExists(f.Path) && (first == nil || len(g.Hosts) == 0) {
 			g.fail(fmt.Errorf("%s exists; new backends must be empty, and an existing database is taken from its server's configuration file", quote(f.Path)))
 		}
+		f.CreateDir = g.embedded()
 		host := g.backend(n+i, f)
 		g.out.Dirs[host] = append(g.out.Dirs[host], dir)
 	}
@@ -234,6 +234,10 @@ func (g *generator) backend(i int, f FileStorage) (host string) {
 	g.key("path", absolute(f.Path))
 	if f.BlobDir != "" {
 		g.key("blob-dir", absolute(f.BlobDir))
+	}
+	if f.CreateDir {
+		g.comment("The host creates the directory at its first start. Mount the disk before that.")
+		g.key("create-dir", "true")
 	}
 	options := map[string]bool{"pack-gc": f.PackGC, "pack-keep-old": f.PackKeepOld}
 	for _, key := range slices.Sorted(maps.Keys(options)) {

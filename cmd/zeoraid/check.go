@@ -13,7 +13,8 @@ import (
 func (e env) check(_ context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid check", "", "Validates a configuration file, and the files and directories that it names. It starts,\n"+
 		"creates and locks nothing and opens no connection, so the server may be running. Run it as\n"+
-		"the user who starts the server. Errors prevent a start; warnings do not.\n"+
+		"the user who starts the server. Errors prevent a start; warnings do not. It also lists\n"+
+		"the server's ports, and who can use each.\n"+
 		"To check a database instead, use \"zeoraid verify\" or \"zeoraid fs check\".\n"+
 		"Exit status: 0 valid, 1 warnings with -strict, 2 errors, 3 unreadable file or usage error.")
 	var path string
@@ -45,10 +46,12 @@ func (e env) check(_ context.Context, args []string) int {
 			Valid    bool        `json:"valid"`
 			Errors   []faultJSON `json:"errors"`
 			Warnings []faultJSON `json:"warnings"`
-		}{path, len(r.Errors) == 0, faultsJSON(r.Errors), faultsJSON(r.Warnings)})
+			Ports    []port      `json:"ports"`
+		}{path, len(r.Errors) == 0, faultsJSON(r.Errors), faultsJSON(r.Warnings), portsOf(r.Config)})
 	case err != nil:
 		printLine(e.stderr, "zeoraid check: %v", err)
 	default:
+		printPorts(e.stdout, portsOf(r.Config))
 		printFaults(e.stdout, "error", r.Errors)
 		printFaults(e.stdout, "warning", r.Warnings)
 		verdict := "valid"

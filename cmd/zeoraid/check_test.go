@@ -149,3 +149,24 @@ func TestCheckWhileServing(t *testing.T) {
 	runExpecting(t, exitUnknown, "no such file", "check", "-config", path+".missing")
 	runExpecting(t, exitUnknown, "zeoraid fs check", "check", "Data.fs")
 }
+
+func TestCheckListsOpenPortsWithoutAWarning(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := writeCheckedConfig(t, dir, "<zeo>", "<zeo>\naddress 0.0.0.0:8100\naddress DIR/socket", "token-file DIR/token", "")
+	runExpecting(t, exitClean, "zeo at 0.0.0.0:8100: anyone who can reach it can read and change the databases", "check", "-strict", "-config", path)
+	runExpecting(t, exitClean, "admin at 127.0.0.1:0: every user of this machine can control the server", "check", "-strict", "-config", path)
+	_, out, _ := runCommand(t, "check", "-json", "-config", path)
+	var got struct{ Ports []map[string]string }
+	if err := json.Unmarshal([]byte(out), &got); err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff([]map[string]string{
+		{"address": "0.0.0.0:8100", "purpose": "zeo", "reach": "network", "requires": "nothing"},
+		{"address": filepath.Join(dir, "socket"), "purpose": "zeo", "reach": "socket", "requires": "nothing"},
+		{"address": "127.0.0.1:0", "purpose": "zeo", "reach": "machine", "requires": "nothing"},
+		{"address": "127.0.0.1:0", "purpose": "admin", "reach": "machine", "requires": "nothing"},
+	}, got.Ports); diff != "" {
+		t.Error(diff)
+	}
+}

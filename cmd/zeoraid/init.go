@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,8 +23,9 @@ func (e env) initialize(_ context.Context, args []string) int {
 		"the next steps. It creates missing directories, and never overwrites a file.\n\n"+
 		"  zeoraid init /mnt/disk1/zodb /mnt/disk2/zodb\n"+
 		"  zeoraid init -from zeo.conf /mnt/disk2/zodb\n"+
-		"  zeoraid init -hosts one=10.0.0.1,two=10.0.0.2 -etcd http://10.0.0.3:2379 /srv/zodb\n\n"+
-		"In a cluster, give one DIR for all hosts, or one for each new backend.\n"+
+		"  zeoraid init -hosts one=10.0.0.1,two=10.0.0.2 -witness three=10.0.0.3 /srv/zodb\n\n"+
+		"In a cluster, give one DIR for all hosts, or one for each new backend. Unless -etcd is\n"+
+		"given, the hosts run their own etcd, and a generated secret secures their connections.\n"+
 		"Exit status: 0 written, 2 refused or failed, 3 usage error.")
 	var s config.Setup
 	list := func(into *[]string) func(string) error {
@@ -37,7 +39,8 @@ func (e env) initialize(_ context.Context, args []string) int {
 	set.StringVar(&s.Listen, "listen", "", "`ADDRESS` for ZEO clients; by default that in -from, or port 8100")
 	set.StringVar(&s.Admin, "admin", "", "`ADDRESS` of the admin API, by default port 8180. A token is generated if other\nmachines can reach it")
 	set.Func("hosts", "comma-separated `HOSTS` of a cluster, each as NAME=ADDRESS or NAME=ADDRESS:PORT", list(&s.Hosts))
-	set.Func("etcd", "comma-separated `URLS` of the cluster's etcd", list(&s.Etcd))
+	set.Func("witness", "comma-separated `HOSTS` without a backend, in the form of -hosts. Two hosts need a\nwitness to agree on a failover", list(&s.Witnesses))
+	set.Func("etcd", "comma-separated `URLS` of an external etcd", list(&s.Etcd))
 	asJSON := set.Bool("json", false, "print the result as JSON")
 	var status int
 	var ok bool
@@ -64,6 +67,8 @@ func (e env) initialize(_ context.Context, args []string) int {
 	for _, text := range w.Warnings {
 		printLine(e.stderr, "warning: %s", text)
 	}
+	fmt.Fprintln(e.stdout)
+	printPorts(e.stdout, w.Ports)
 	fmt.Fprintln(e.stdout, "\nNext steps:")
 	for i, step := range w.Steps {
 		printLine(e.stdout, "%d. %s", i+1, step)
@@ -76,6 +81,7 @@ type setupWriter struct {
 	Config   string   `json:"config"`
 	Created  []string `json:"created"` // files and directories, in order
 	Warnings []string `json:"warnings"`
+	Ports    []port   `json:"ports"`
 	Steps    []string `json:"next_steps"`
 }
 
@@ -103,8 +109,8 @@ func (w *setupWriter) write(s config.Setup) (err error) {
 			return err
 		}
 	}
-	if g.TokenFile != "" {
-		if err := w.create(g.TokenFile, rand.Text()+"\n", 0o600); err != nil {
+	for _, path := range secretFiles(g) { // independent values, because the token crosses the network in clear text
+		if err := w.create(path, rand.Text()+"\n", 0o600); err != nil {
 			return err
 		}
 	}
@@ -115,9 +121,18 @@ func (w *setupWriter) write(s config.Setup) (err error) {
 	if err != nil {
 		return err
 	}
+	if cfg.Cluster != nil {
+		cfg.Cluster.Self = "" // the result is for all hosts
+	}
+	w.Ports = portsOf(cfg)
 	w.review(cfg)
 	w.plan(s, g, cfg)
 	return nil
+}
+
+// secretFiles returns the files that g needs with a random value in each.
+func secretFiles(g *config.Generated) []string {
+	return slices.DeleteFunc([]string{g.TokenFile, g.SecretFile}, func(path string) bool { return path == "" })
 }
 
 // mkdir creates dir and its missing parents. The server restricts access to the files in them.
@@ -171,9 +186,7 @@ func (w *setupWriter) validate(g *config.Generated) (cfg *config.Config, err err
 func (w *setupWriter) review(cfg *config.Config) {
 	w.Warnings = []string{}
 	if cfg.Cluster != nil {
-		if a := cfg.Server.Addresses[0]; a.Path != "" || !slices.Contains([]string{"", "0.0.0.0", "::"}, a.Host) {
-			w.Warnings = append(w.Warnings, "the address in <zeo> may not work on every host; 0.0.0.0:PORT does")
-		}
+		w.reviewCluster(cfg)
 		return
 	}
 	for _, v := range cfg.Storages {
@@ -196,29 +209,70 @@ func (w *setupWriter) review(cfg *config.Config) {
 	}
 }
 
+func (w *setupWriter) reviewCluster(cfg *config.Config) {
+	if a := cfg.Server.Addresses[0]; a.Path != "" || !slices.Contains([]string{"", "0.0.0.0", "::"}, a.Host) {
+		w.Warnings = append(w.Warnings, "the address in <zeo> may not work on every host; 0.0.0.0:PORT does")
+	}
+	if !cfg.Cluster.Embedded() {
+		return
+	}
+	hosts := cfg.Cluster.Hosts
+	if n := len(hosts); n%2 == 0 {
+		w.Warnings = append(w.Warnings, fmt.Sprintf("%d hosts survive no more failures than %d, because a failover needs a majority; add or remove a witness", n, n-1))
+	}
+	for i, h := range hosts {
+		if j := slices.IndexFunc(hosts[:i], func(other config.Host) bool { return other.Address.Host == h.Address.Host }); j >= 0 {
+			w.Warnings = append(w.Warnings, "hosts "+hosts[j].Name+" and "+h.Name+" share a machine, so one failure can stop both; "+
+				"each needs its own copy of the files, its own directory for a backend, and its own addresses in <zeo> and <admin>")
+			return
+		}
+	}
+}
+
+// detectable reports whether every host can tell from its machine's addresses which one it is.
+func detectable(hosts []config.Host) bool {
+	seen := make(map[netip.Addr]bool)
+	for _, h := range hosts {
+		ip, err := netip.ParseAddr(h.Address.Host)
+		if err != nil || !ip.IsGlobalUnicast() || seen[ip] {
+			return false
+		}
+		seen[ip] = true
+	}
+	return true
+}
+
 // plan lists the next steps.
 func (w *setupWriter) plan(s config.Setup, g *config.Generated, cfg *config.Config) {
 	step := func(format string, args ...any) { w.Steps = append(w.Steps, fmt.Sprintf(format, args...)) }
 	file, host := plaintext.Typed(w.Config), ""
-	if len(g.Hosts) > 0 {
+	files := file
+	for _, path := range secretFiles(g) {
+		files += " " + plaintext.Typed(path)
+	}
+	if len(g.Hosts) > 0 && (g.SecretFile == "" || !detectable(cfg.Cluster.Hosts)) {
 		host = " -host NAME"
-		step("Start etcd at %s.", strings.Join(s.Etcd, " "))
-		files := file
-		if g.TokenFile != "" {
-			files += " " + plaintext.Typed(g.TokenFile)
-		}
-		step("Copy to the same place on every host, keeping the permissions: %s", files)
 	}
-	for _, name := range g.Hosts {
-		for _, dir := range g.Dirs[name] {
-			step("On host %s, as the server's user: mkdir -p %s", name, plaintext.Typed(dir))
+	start := "Start the server"
+	if g.SecretFile != "" {
+		step("Copy into one directory on every host, for the server's user only (Debian package: into /etc/zeoraid, for the user zeoraid): %s", files)
+		file, start = plaintext.Typed(filepath.Base(w.Config)), "In that directory on every host, start the server, which waits for the others"
+	} else {
+		if len(g.Hosts) > 0 {
+			step("Start etcd at %s.", strings.Join(s.Etcd, " "))
+			step("Copy to the same place on every host, keeping the permissions: %s", files)
 		}
+		for _, name := range g.Hosts {
+			for _, dir := range g.Dirs[name] {
+				step("On host %s, as the server's user: mkdir -p %s", name, plaintext.Typed(dir))
+			}
+		}
+		step("Review the file, and validate it as the server's user: zeoraid check -config %s%s", file, host)
 	}
-	step("Review the file, and validate it as the server's user: zeoraid check -config %s%s", file, host)
 	if s.From != "" {
 		step("Make a backup, set shared-blob-dir off in all clients, and stop the old server.")
 	}
-	step("Start the server: zeoraid serve -config %s%s", file, host)
+	step("%s: zeoraid serve -config %s%s", start, file, host)
 	admin := *cfg.Admin.Address
 	if admin.Host == "0.0.0.0" {
 		admin.Host = "127.0.0.1"
@@ -227,6 +281,9 @@ func (w *setupWriter) plan(s config.Setup, g *config.Generated, cfg *config.Conf
 	if g.LowQuorum {
 		flags, where := " -admin "+plaintext.Typed(admin.String()), ""
 		if token := cfg.Admin.TokenFile; token != "" {
+			if token == g.TokenFile && g.SecretFile != "" {
+				token = filepath.Base(token)
+			}
 			flags += " -token-file " + plaintext.Typed(token)
 		}
 		if len(g.Hosts) > 0 {

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/config"
 )
 
 func readText(t *testing.T, path string) string {
@@ -109,9 +111,83 @@ func TestInitCluster(t *testing.T) {
 	wantOne(t, s.ports[standby+" zeo"], 1, tid)
 }
 
+func TestInitWritesASecuredClusterThatWorksInAnyDirectory(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	source, disk := filepath.Join(dir, "laptop/zeoraid.conf"), filepath.Join(dir, "srv/zodb")
+	status, out, errs := runCommand(t, "init", "-config", source, "-hosts", "one=192.0.2.1,two=192.0.2.2", "-witness", "three=192.0.2.3", disk)
+	if status != exitClean || errs != "" || strings.Contains(out, "mkdir") || strings.Contains(out, "-host") {
+		t.Fatalf("status %d: %s%s", status, out, errs)
+	}
+	for _, want := range []string{
+		"zeo at 0.0.0.0:8100: anyone who can reach it can read and change the databases",
+		"admin at 0.0.0.0:8180: anyone who can reach it can read the status; changes need the token",
+		"cluster at 192.0.2.1:8200 192.0.2.2:8200 192.0.2.3:8200: encrypted, and needs a host certificate",
+		"192.0.2.3:8201 192.0.2.3:8202: encrypted, and needs a host certificate",
+	} {
+		if !strings.Contains(out, want) {
+			t.Errorf("%q is missing in:\n%s", want, out)
+		}
+	}
+	host := filepath.Join(dir, "my $host")
+	if err := os.Rename(filepath.Dir(source), host); err != nil {
+		t.Fatal(err)
+	}
+	token, secret := filepath.Join(host, "zeoraid.token"), filepath.Join(host, "zeoraid.secret")
+	for _, path := range []string{token, secret} {
+		if info, err := os.Stat(path); err != nil || info.Mode() != 0o600 {
+			t.Errorf("%s has the wrong mode: %v, %v", path, info, err)
+		}
+	}
+	if readText(t, token) == readText(t, secret) {
+		t.Error("the token reveals the secret")
+	}
+	path := filepath.Join(host, "zeoraid.conf")
+	for name, backends := range map[string]int{"one": 1, "two": 1, "three": 0} {
+		runExpecting(t, exitClean, "0 errors, 0 warnings", "check", "-strict", "-config", path, "-host", name)
+		cfg, err := config.Load(path, config.Options{Host: name})
+		if err != nil {
+			t.Fatal(err)
+		}
+		self, _ := cfg.Cluster.This()
+		m := cfg.Here()[0].Kind.(*config.Mirror)
+		if !cfg.Cluster.Embedded() || len(m.Members) != backends || self.NeverLead != (backends == 0) || m.StateDir != filepath.Join(host, "1-state") {
+			t.Errorf("host %+v has %+v", self, m)
+		}
+	}
+}
+
+// If the disk of the existing database were not mounted, its host would offer an empty one.
+func TestInitLetsNoHostCreateTheDirectoryOfAnExistingDatabase(t *testing.T) {
+	t.Chdir(t.TempDir())
+	writeText(t, "old/Data.fs", "FS21")
+	writeText(t, "zeo.conf", "<zeo>\naddress 0.0.0.0:8100\n</zeo>\n<filestorage 1>\npath old/Data.fs\n</filestorage>\n")
+	runExpecting(t, exitClean, "-host NAME", "init", "-from", "zeo.conf", "-hosts", "a=h1,b=h2,c=h3", "new")
+	cfg, err := config.Load("zeoraid.conf", config.Options{Host: "a"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, b := range cfg.Storages[0].Kind.(*config.Mirror).Members {
+		if got := b.Kind.(*config.FileStorage).CreateDir; got != (b.Host != "a") {
+			t.Errorf("create-dir is %v on host %s", got, b.Host)
+		}
+	}
+}
+
+func TestInitWarnsOfFragileClusters(t *testing.T) {
+	t.Parallel()
+	for hosts, want := range map[string]string{
+		"a=h1,b=h2,c=h3,d=h4": "4 hosts survive no more failures than 3",
+		"a=h1,b=h2,c=h1:8203": "hosts a and c share a machine",
+	} {
+		dir := t.TempDir()
+		runExpecting(t, exitClean, want, "init", "-config", filepath.Join(dir, "z.conf"), "-hosts", hosts, dir)
+	}
+}
+
 func TestInitRefusesAndLeavesNothing(t *testing.T) {
 	t.Chdir(t.TempDir())
-	for _, name := range []string{"taken.conf", "secret.token", "full/Data.fs", "used/1-state/membership.json"} {
+	for _, name := range []string{"taken.conf", "secret.token", "kept.secret", "full/Data.fs", "used/1-state/membership.json"} {
 		writeText(t, name, "precious")
 	}
 	names := func() string {
@@ -120,18 +196,27 @@ func TestInitRefusesAndLeavesNothing(t *testing.T) {
 	}
 	before := names()
 	for args, want := range map[string]string{
-		"-config taken.conf a b":                         "taken.conf exists",
-		"-config secret.conf -admin 0.0.0.0:1 a b":       "secret.token: file exists",
-		"-config used/z.conf a b":                        "may belong to another mirror",
-		"a":                                              "needs two backends",
-		"a full":                                         "new backends must be empty",
-		"-config etc/z.conf a/b a/b":                     "already used",
-		"a b\n</filestorage>":                            "line break",
-		"-listen 127.0.0.1:99999 a b":                    "port 99999",
-		"-from taken.conf a":                             "taken.conf:1: ",
-		"-hosts one=10.0.0.1,two=10.0.0.2 a":             "etcd",
-		"-hosts one,two -etcd http://127.0.0.1:1 a":      "NAME=ADDRESS",
-		"-hosts a=10.0.0.1,b=10.0.0.2 -etcd 127.0.0.1 a": "not a valid etcd URL",
+		"-config taken.conf a b":                   "taken.conf exists",
+		"-config secret.conf -admin 0.0.0.0:1 a b": "secret.token: file exists",
+		"-config used/z.conf a b":                  "may belong to another mirror",
+		"a":                                        "needs two backends",
+		"a full":                                   "new backends must be empty",
+		"-config etc/z.conf a/b a/b":               "already used",
+		"a b\n</filestorage>":                      "line break",
+		"-listen 127.0.0.1:99999 a b":              "port 99999",
+		"-from taken.conf a":                       "taken.conf:1: ",
+		"-hosts one=10.0.0.1,two=10.0.0.2 a":       "-witness NAME=ADDRESS",
+		"-hosts a=h1 -witness b=h2,c=h3 a":         "two hosts with a backend",
+		"-witness c=h3 a b":                        "two hosts with a backend",
+		"-hosts a=h1,b=h2 -witness c=h3 -etcd http://h4:1 a": "omit -witness",
+		"-hosts a=h1,b=h2 -witness a=h3 a":                   "two sections are named",
+		"-hosts a=h1,b=h2 -witness c=h1:8202 a":              "differ by at least 3",
+		"-hosts a=h1,b=h1:8198,c=h3 a":                       "differ by at least 3",
+		"-hosts a=h1,b=h2,c=h3:8099 a":                       "0.0.0.0:8100 has one of them",
+		"-hosts a=h1,b=h2,c=h3:65534 a":                      "choose a lower one",
+		"-config kept.conf -hosts a=h1,b=h2,c=h3 a":          "kept.secret: file exists",
+		"-hosts one,two -etcd http://127.0.0.1:1 a":          "NAME=ADDRESS",
+		"-hosts a=10.0.0.1,b=10.0.0.2 -etcd 127.0.0.1 a":     "not a valid etcd URL",
 	} {
 		runExpecting(t, exitFindings, want, append([]string{"init"}, strings.Split(args, " ")...)...)
 		if after := names(); after != before || readText(t, "taken.conf")+readText(t, "secret.token") != "preciousprecious" {
