@@ -115,8 +115,10 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 	bounded, cancel := context.WithTimeout(ctx, c.opts.Lease)
 	defer cancel()
 	endpoints, at, _ := c.current()
-	if len(endpoints) == 0 {
-		return false, errNoEndpoint
+	for ; len(endpoints) == 0; endpoints, at, _ = c.current() {
+		if backoff.Sleep(bounded, retryDelay) != nil {
+			return false, cmp.Or(ctx.Err(), errNoEndpoint)
+		}
 	}
 	var previous error // the error of the previous attempt
 	for tries := 1; ; tries++ {

@@ -21,8 +21,8 @@ type Options struct {
 	// endpoint does not respond, the client switches to the next one and keeps using it.
 	Endpoints []string
 	// GetEndpoints, if not nil, replaces Endpoints, for members that change at run time. It is called for
-	// each request, possibly concurrently. Its URLs have no trailing slash. Requests fail while it
-	// returns none.
+	// each request, possibly concurrently. Its URLs have no trailing slash. While it returns none,
+	// requests wait until their timeout.
 	GetEndpoints func() []string
 	// Cluster is the name that distinguishes this cluster from others in the same etcd.
 	Cluster string

@@ -39,8 +39,6 @@ type decision struct {
 	store  store    // for adopt, and the generation for found
 	via    []string // for join: the addresses of members that list this host
 	reason string   // for wait and refuse: the cause and the way out
-	// attach lets the server use the store although this host has no member.
-	attach bool
 }
 
 func waiting(format string, args ...any) decision {
@@ -92,7 +90,7 @@ func (v view) decide() decision {
 	if v.me.Member != 0 && (len(quorate) == 0 || quorate[0].lists(v.me.Member)) {
 		return decision{action: start}
 	}
-	d := decision{action: join, attach: true}
+	d := decision{action: join}
 	for _, r := range quorate {
 		if r.Hosts[v.me.Name] == v.address {
 			d.via = append(d.via, r.Address)

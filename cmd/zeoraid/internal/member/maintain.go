@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -22,12 +21,24 @@ var errStopped = errors.New("etcd has stopped, as it does when its member is rem
 
 // maintain keeps the members in line with the hosts, until ctx is done or m stops.
 func (p *process) maintain(ctx context.Context, m *member) error {
-	for {
+	for attached := len(p.reported.Endpoints) > 0; ; {
+		pending := p.promote(ctx, m)
 		v := p.look(ctx)
 		members := m.members(ctx)
-		p.report(v, true, strings.Join(append(v.faults(), p.reconcile(ctx, m, v, members)...), "; "))
+		// A new host takes part once it votes, so a host that stands by also counts towards the quorum. The
+		// first store is used only when all hosts vote, so that it never depends on the founder alone.
+		unused := v.me.Store.Generation == 0 && m.Server.KV().Rev() == 1
+		if !attached && members != nil && unused && voters(members) < len(v.me.Hosts) {
+			pending = strings.TrimSuffix("the first start waits for all hosts to join: "+v.silent(), ": ")
+		}
+		attached = attached || members != nil && pending == ""
+		faults := append(v.faults(), p.reconcile(ctx, m, members)...)
+		if pending != "" {
+			faults = append(faults, pending)
+		}
+		p.report(v, attached, strings.Join(faults, "; "))
 		interval := idleInterval
-		if len(members) > 0 && (len(members) < len(v.me.Hosts) || slices.ContainsFunc(members, func(v *membership.Member) bool { return v.IsLearner })) {
+		if !attached || pending != "" {
 			interval = busyInterval
 		}
 		select {
@@ -40,6 +51,30 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 			return nil
 		}
 	}
+}
+
+func voters(members []*membership.Member) (n int) {
+	for _, v := range members {
+		if !v.IsLearner {
+			n++
+		}
+	}
+	return n
+}
+
+// promote makes m a voter if it is a learner, and returns why that has failed. Only the learner itself
+// asks for this, because it must first have stored its identity (rule J2).
+func (p *process) promote(ctx context.Context, m *member) (fault string) {
+	if self := m.Server.Cluster().Member(m.Server.MemberID()); self != nil && !self.IsLearner {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	if _, err := m.Server.PromoteMember(ctx, m.id()); err != nil {
+		return "the etcd member of this host is catching up, and does not vote yet"
+	}
+	p.step("promote")
+	return ""
 }
 
 // faults returns what an operator must correct. The server itself reports members that are down.
@@ -60,25 +95,22 @@ func (v view) faults() (all []string) {
 	return all
 }
 
-// reconcile promotes learners and removes former hosts, one at a time (rule J3), and returns what it
-// cannot correct. members is nil without a quorum.
-func (p *process) reconcile(ctx context.Context, m *member, v view, members []*membership.Member) (faults []string) {
+// reconcile does the leading host's work: it removes the members of former hosts (rule J3), and hands
+// over the Raft leadership. It returns what it cannot correct. members is nil without a quorum.
+func (p *process) reconcile(ctx context.Context, m *member, members []*membership.Member) (faults []string) {
 	p.mu.Lock()
 	c, current := p.cluster, time.Since(p.heard) < staleAfter
 	p.mu.Unlock()
+	if !c.Leads || !current {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	for _, other := range members {
 		id := uint64(other.ID)
 		_, listed := c.Hosts[other.Name]
 		switch {
-		case id == m.id():
-		case listed && other.IsLearner && m.leadsRaft() && len(v.peers(func(a answer) bool { return a.Member == id })) > 0:
-			if _, err := m.Server.PromoteMember(ctx, id); err == nil { // it fails until the learner has caught up
-				p.send(report{Info: "etcd member promoted", Attrs: []string{"host", other.Name}})
-				p.step("promote")
-			}
-		case listed || !c.Leads || !current:
+		case listed || id == m.id():
 		case !c.Agreed:
 			faults = append(faults, "host "+other.Name+" was removed without a reload, and still counts towards the quorum; "+
 				"restart the leader with a file that lists it, remove it from the file, and run zeoraid reload")
@@ -91,7 +123,7 @@ func (p *process) reconcile(ctx context.Context, m *member, v view, members []*m
 		}
 	}
 	// If the leading host's machine is lost, a Raft election would precede the expiry of its lease.
-	if c.Leads && current && len(members) > 2 && m.leadsRaft() && time.Since(p.movedAt) > moveInterval {
+	if voters(members) > 2 && m.leadsRaft() && time.Since(p.movedAt) > moveInterval {
 		p.movedAt = time.Now()
 		_ = m.Server.TryTransferLeadershipOnShutdown() // to the member that has been connected longest
 	}

@@ -245,7 +245,7 @@ func (p *process) becomeMember(ctx context.Context) (*member, error) {
 		} else if d.action != found {
 			p.update(func(a *answer) { a.Claims = false })
 		}
-		if d.attach || d.action == start {
+		if d.action == start { // the server can use the other members even if this one fails
 			p.report(v, true, p.reported.Warning)
 		}
 		m, err := p.act(ctx, &d)
@@ -253,7 +253,7 @@ func (p *process) becomeMember(ctx context.Context) (*member, error) {
 			return m, err
 		}
 		if d.action != adopt && d.action != refuse {
-			p.report(v, d.attach, d.reason)
+			p.report(v, false, d.reason)
 			backoff.Sleep(ctx, busyInterval)
 		}
 	}
