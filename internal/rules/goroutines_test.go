@@ -29,6 +29,12 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/host.go serve",                 // waits itself
 		"cmd/zeoraid/internal/daemon/leader.go serveTerm",           // waits itself
 		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",      // done waits
+		"cmd/zeoraid/internal/daemon/member.go openElection",        // stop waits
+		"cmd/zeoraid/internal/member/supervisor.go runOnce",         // waits itself
+		"cmd/zeoraid/internal/member/process.go run",                // the process ends
+		"cmd/zeoraid/internal/member/process.go serve",              // the process ends
+		"cmd/zeoraid/internal/member/process.go look",               // waits itself
+		"cmd/zeoraid/internal/member/etcd.go serveAPI",              // the process ends
 		"archive/archiver.go follow",                                // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",   // pipeline.close waits
 		"archive/parts.go add",                                      // writeParts waits

@@ -20,6 +20,7 @@ type view struct {
 	address string
 	own     result   // the probe of its own address
 	others  []result // of every other address in its configuration
+	claimed string   // the result of processes when this host began to claim
 }
 
 // action is the next step of a process that runs no member.
@@ -29,7 +30,8 @@ const (
 	wait   action = iota
 	start         // the member whose data it has
 	join          // the store of decision.via, as a new member
-	found         // a new store, if the next probes confirm it
+	claim         // announce that it is about to found a store
+	found         // a new store
 	adopt         // decision.store as its own, and decide again
 	refuse        // -refound, and decide again
 )
@@ -86,6 +88,9 @@ func (v view) decide() decision {
 	if later := v.successors(); len(later) > 0 && len(quorate) == 0 {
 		return waiting("host %s has replaced this host's store with -refound; to join the new store, restart this host with -refound too, "+
 			"which discards commits that the new leader lacks", later[0].host.Name)
+	}
+	if claiming := v.peers(func(a answer) bool { return a.Claims }); len(claiming) > 0 && len(quorate) == 0 {
+		return waiting("host %s is about to replace this host's store with -refound", claiming[0].host.Name)
 	}
 	if v.me.Member != 0 && (len(quorate) == 0 || quorate[0].lists(v.me.Member)) {
 		return decision{action: start}
@@ -144,7 +149,7 @@ func (v view) decideEmpty() decision {
 	if founder := slices.Min(slices.Collect(maps.Keys(v.me.Hosts))); founder != v.me.Name {
 		return waiting("waiting for host %s to found the store", founder)
 	}
-	return decision{action: found}
+	return v.confirm(store{})
 }
 
 // decideRefound decides for a host that was started with -refound (rule J4).
@@ -152,7 +157,8 @@ func (v view) decideRefound() decision {
 	if quorate := v.quorate(); len(quorate) > 0 {
 		return decision{action: refuse, reason: "host " + quorate[0].host.Name + " has a quorum"}
 	}
-	if later := v.successors(); len(later) > 0 {
+	rivals := v.peers(func(a answer) bool { return a.hasQuorum() && a.Store.Generation == v.me.Store.Generation })
+	if later := append(v.successors(), rivals...); len(later) > 0 {
 		newest := slices.MaxFunc(later, func(a, b result) int { return a.Store.Generation - b.Store.Generation })
 		return decision{action: adopt, store: newest.Store}
 	}
@@ -175,11 +181,19 @@ func (v view) decideRefound() decision {
 		}
 		next.Generation = max(next.Generation, r.Store.Generation+1)
 	}
-	return decision{action: found, store: next}
+	return v.confirm(next)
 }
 
-// processes identifies the processes that have answered. No process loses its store, so hosts that
-// give the same answers twice were all in that state at one moment.
+// confirm founds s only if the same processes have led to that decision before. No process loses its
+// store, so all were then in that state at one moment, and have since been able to see the claim.
+func (v view) confirm(s store) decision {
+	if v.me.Claims && v.claimed == v.processes() {
+		return decision{action: found, store: s}
+	}
+	return decision{action: claim}
+}
+
+// processes identifies the processes that have answered.
 func (v view) processes() string {
 	var all []string
 	for _, r := range v.others {

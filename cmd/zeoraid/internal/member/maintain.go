@@ -66,6 +66,7 @@ func voters(members []*membership.Member) (n int) {
 // asks for this, because it must first have stored its identity (rule J2).
 func (p *process) promote(ctx context.Context, m *member) (fault string) {
 	if self := m.Server.Cluster().Member(m.Server.MemberID()); self != nil && !self.IsLearner {
+		p.step("promote")
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
@@ -73,7 +74,6 @@ func (p *process) promote(ctx context.Context, m *member) (fault string) {
 	if _, err := m.Server.PromoteMember(ctx, m.id()); err != nil {
 		return "the etcd member of this host is catching up, and does not vote yet"
 	}
-	p.step("promote")
 	return ""
 }
 

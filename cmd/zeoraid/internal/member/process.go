@@ -47,10 +47,10 @@ type process struct {
 	step   func(string) // called after each step of founding and joining, so that tests can interrupt it
 
 	// These fields belong to the goroutine of serve.
-	out       *json.Encoder
-	reported  report
-	confirmed string    // view.processes of the round in which this host began to claim
-	movedAt   time.Time // of the last attempt to hand over the Raft leadership
+	out      *json.Encoder
+	reported report
+	claimed  string    // see view
+	movedAt  time.Time // of the last attempt to hand over the Raft leadership
 
 	mu      sync.Mutex // guards the fields below
 	me      answer     // without Members; its maps are replaced, not modified
@@ -62,12 +62,13 @@ type process struct {
 
 // Run is the member process. It returns when its server has stopped, or with the error that ends it.
 // The process must then exit, because etcd may still be running.
-func Run(in io.Reader, out io.Writer) error { return run(in, out, func(string) {}) }
+func Run(in io.Reader, out io.Writer) error { return run(in, out, func(stateDir, string) {}) }
 
-func run(in io.Reader, out io.Writer, step func(string)) error {
+func run(in io.Reader, out io.Writer, step func(stateDir, string)) error {
 	// These signals are meant for the server, which needs its member until it has handed over.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
-	p := &process{step: step, out: json.NewEncoder(out)}
+	p := &process{out: json.NewEncoder(out)}
+	p.step = func(name string) { step(p.dir, name) }
 	messages := json.NewDecoder(in)
 	var first message
 	if err := errors.Join(messages.Decode(&p.spec), messages.Decode(&first)); err != nil {
@@ -226,25 +227,24 @@ func (p *process) look(ctx context.Context) view {
 	p.update(func(a *answer) { a.Sees = sees })
 	me, _ := p.snapshot()
 	me.Hosts = c.Hosts
-	return view{me: me, address: p.spec.Address, own: results[0], others: results[1:]}
+	return view{me: me, address: p.spec.Address, own: results[0], others: results[1:], claimed: p.claimed}
 }
 
 // becomeMember follows the decisions of [view.decide] until a member runs.
 func (p *process) becomeMember(ctx context.Context) (*member, error) {
-	for began := time.Now(); ; {
+	for claimedAt := (time.Time{}); ; {
 		v := p.look(ctx)
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
 		d := v.decide()
-		if d.action == found && !(v.me.Claims && p.confirmed == v.processes() && (!v.me.Refound || time.Since(began) > refoundDelay)) {
-			p.confirmed = v.processes()
-			p.update(func(a *answer) { a.Claims = true })
-			p.step("claim")
-			d = decision{}
-		} else if d.action != found {
-			p.update(func(a *answer) { a.Claims = false })
+		switch {
+		case d.action == claim:
+			p.claimed, claimedAt = v.processes(), time.Now()
+		case d.action == found && v.me.Refound && time.Since(claimedAt) < refoundDelay:
+			d.action = claim
 		}
+		p.update(func(a *answer) { a.Claims = d.action == claim || d.action == found })
 		if d.action == start { // the server can use the other members even if this one fails
 			p.report(v, true, p.reported.Warning)
 		}
@@ -273,6 +273,8 @@ func (p *process) act(ctx context.Context, d *decision) (*member, error) {
 		}
 		p.publish(m, me.Store)
 		return m, nil
+	case claim:
+		p.step("claim")
 	case found:
 		d.store.ID = strings.ToLower(rand.Text()) // it becomes part of a server name
 		return p.create(d.store, map[string]string{p.spec.Name: urlOf(p.spec.Address, peerPort)})

@@ -1,0 +1,331 @@
+package member
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// TestMain makes the test binary a member process if a supervisor starts it. That process kills itself
+// after a step if its state directory has a file that names the step.
+func TestMain(m *testing.M) {
+	if len(os.Args) != 2 || os.Args[1] != Command {
+		os.Exit(m.Run())
+	}
+	err := run(os.Stdin, os.Stdout, func(dir stateDir, step string) {
+		if os.Remove(dir.path("kill-after-"+step)) == nil {
+			syscall.Kill(os.Getpid(), syscall.SIGKILL)
+			select {}
+		}
+	})
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(2)
+	}
+}
+
+// site is a set of hosts with real member processes, but without servers.
+type site struct {
+	t     *testing.T
+	state atomic.Pointer[Cluster]
+	hosts map[string]*siteHost
+}
+
+type siteHost struct {
+	*Supervisor
+	spec  Spec
+	leads atomic.Bool
+	stop  func()
+}
+
+func newSite(t *testing.T, names ...string) *site {
+	s, addresses := &site{t: t, hosts: make(map[string]*siteHost)}, make(map[string]string)
+	for _, name := range names {
+		address := reservePorts(t)
+		addresses[name] = address
+		s.hosts[name] = &siteHost{spec: Spec{Name: name, Address: address, Listen: address, StateDir: t.TempDir(), Secrets: hostkey.Secrets{"the-secret-of-the-test-cluster"}}}
+	}
+	s.state.Store(&Cluster{Hosts: addresses})
+	return s
+}
+
+// reservePorts holds a cluster port, so that no other test takes the two after it. They are below the
+// ports that the kernel hands out.
+func reservePorts(t *testing.T) string {
+	for port := 21000; port < 24000; port += 3 {
+		if l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+			t.Cleanup(func() { l.Close() })
+			return l.Addr().String()
+		}
+	}
+	t.Fatal("no free port")
+	return ""
+}
+
+func (s *site) start(names ...string) {
+	for _, name := range names {
+		h := s.hosts[name]
+		supervisor, err := NewSupervisor(h.spec, slog.New(slog.NewTextHandler(s.t.Output(), nil)).With("host", name))
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(context.Background())
+		var running sync.WaitGroup
+		running.Go(func() {
+			supervisor.Run(ctx, func() Cluster {
+				c := *s.state.Load()
+				c.Leads = h.leads.Load()
+				return c
+			})
+		})
+		h.Supervisor, h.stop = supervisor, func() { cancel(); running.Wait() }
+		s.t.Cleanup(h.stop)
+	}
+}
+
+func (s *site) await(what string, done func() bool) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.t.Context(), 3*time.Minute)
+	defer cancel()
+	for !done() {
+		if backoff.Sleep(ctx, 100*time.Millisecond) != nil {
+			s.t.Fatal("timed out waiting until", what)
+		}
+	}
+}
+
+func (s *site) prober() *process {
+	p := &process{spec: s.hosts["a"].spec}
+	_, client, err := p.newHTTP()
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	p.client = client
+	return p
+}
+
+// awaitVoters waits until the named hosts are the members of one store, and returns their answers.
+func (s *site) awaitVoters(names ...string) (answers map[string]answer) {
+	s.t.Helper()
+	p := s.prober()
+	defer p.client.CloseIdleConnections()
+	s.await("the members are "+strings.Join(names, ", "), func() bool {
+		answers = make(map[string]answer)
+		for _, name := range names {
+			r := p.probe(s.t.Context(), s.hosts[name].spec.host())
+			answers[name] = r.answer
+			if len(r.Members) != len(names) || r.Store != answers[names[0]].Store || len(s.hosts[name].currentEndpoints()) == 0 {
+				return false
+			}
+		}
+		return true
+	})
+	return answers
+}
+
+func (s *site) awaitWarning(name, text string) {
+	s.t.Helper()
+	h := s.hosts[name]
+	s.await(name+" warns: "+text, func() bool {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		return strings.Contains(h.warning, text)
+	})
+}
+
+func (s *site) seat(name, clusterName string, lease time.Duration) cluster.Seat {
+	seat, err := s.hosts[name].Seat(clusterName, lease)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return seat
+}
+
+// lastLeader returns the host that the store of the named host remembers as its last leader.
+func (s *site) lastLeader(name string) (leader string) {
+	s.t.Helper()
+	seat := s.seat(name, "main", 2*time.Second)
+	s.await("the store answers", func() bool {
+		last, err := seat.Last(s.t.Context())
+		leader = last.Name
+		return err == nil
+	})
+	return leader
+}
+
+func (s *site) lead(name string) {
+	s.t.Helper()
+	seat := s.seat(name, "main", 2*time.Second)
+	s.await(name+" leads", func() bool {
+		_, err := seat.Take(s.t.Context(), cluster.Host{Name: name}, cluster.AnyTerm)
+		return err == nil
+	})
+}
+
+// killAfter makes the member process of a host die once after each step. The returned function checks that.
+func (s *site) killAfter(name string, steps ...string) (check func()) {
+	dir := stateDir(s.hosts[name].spec.StateDir)
+	for _, step := range steps {
+		if err := os.WriteFile(dir.path("kill-after-"+step), nil, 0o600); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	return func() {
+		s.t.Helper()
+		if left, _ := filepath.Glob(dir.path("kill-after-*")); left != nil {
+			s.t.Errorf("host %s was not interrupted at %v", name, left)
+		}
+	}
+}
+
+func (s *site) wipe(names ...string) {
+	for _, name := range names {
+		s.hosts[name].stop()
+		if err := os.RemoveAll(stateDir(s.hosts[name].spec.StateDir).path(dataName)); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+}
+
+func TestFoundingAndJoiningSurviveAKillAtEveryStep(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a", "b", "c")
+	founder := s.killAfter("a", "claim", "reset", "start", "identify")
+	second := s.killAfter("b", "admit", "reset", "start", "identify", "promote")
+	third := s.killAfter("c", "publish")
+	s.start("a", "b", "c")
+	before := s.awaitVoters("a", "b", "c")
+	founder()
+	second()
+	third()
+
+	s.lead("b")
+	s.wipe("a") // the founder must now join like any other host
+	rejoined := s.killAfter("a", "admit", "start", "identify")
+	s.start("a")
+	after := s.awaitVoters("a", "b", "c")
+	rejoined()
+	if after["a"].Store != before["a"].Store || after["a"].Member == before["a"].Member {
+		t.Errorf("the wiped host has %+v, and had %+v; want the same store and a new id", after["a"], before["a"])
+	}
+	if leader := s.lastLeader("a"); leader != "b" {
+		t.Errorf("the store remembers %q as its leader", leader)
+	}
+}
+
+func TestRefoundingSurvivesAKillAndAppliesOnce(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a", "b", "c")
+	s.start("a", "b", "c")
+	before := s.awaitVoters("a", "b", "c")
+	s.wipe("a", "b")
+	s.start("a", "b")
+	s.awaitWarning("a", "restart the survivors with -refound")
+
+	c := s.hosts["c"]
+	c.stop()
+	c.spec.Refound = true
+	interrupted := s.killAfter("c", "publish")
+	s.start("c")
+	s.awaitWarning("a", "run zeoraid switchover -force")
+	s.lead("c")
+	interrupted()
+	s.state.Store(&Cluster{Hosts: s.state.Load().Hosts, HasLeader: true})
+	after := s.awaitVoters("a", "b", "c")
+	if after["c"].Store.ID == before["c"].Store.ID {
+		t.Error("the store was not replaced")
+	}
+	if kept, _ := filepath.Glob(stateDir(c.spec.StateDir).path(dataName+".old-*", identityName)); len(kept) != 1 {
+		t.Errorf("former member data: %v", kept)
+	}
+
+	// The flag is left over, and no other host answers.
+	for _, h := range s.hosts {
+		h.stop()
+	}
+	s.start("c")
+	s.await("c has started its member", func() bool { return len(c.currentEndpoints()) > 0 })
+	s.start("a", "b")
+	if now := s.awaitVoters("a", "b", "c"); now["c"].Store != after["c"].Store || s.lastLeader("a") != "c" {
+		t.Errorf("a leftover flag has replaced the store %v by %v", after["c"].Store, now["c"].Store)
+	}
+}
+
+func TestOnlyAReloadRemovesAMember(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a", "b", "c")
+	s.start("a", "b", "c")
+	s.awaitVoters("a", "b", "c")
+	s.hosts["c"].stop()
+	remaining := maps.Clone(s.state.Load().Hosts)
+	delete(remaining, "c")
+	s.state.Store(&Cluster{Hosts: remaining})
+	s.hosts["a"].leads.Store(true)
+	s.awaitWarning("a", "host c was removed without a reload")
+	s.state.Store(&Cluster{Hosts: remaining, Agreed: true})
+	s.awaitVoters("a", "b")
+	s.start("c")
+	s.awaitWarning("c", "the cluster does not list this host")
+}
+
+func TestMemberConformsAsLeaderLockAndMembershipStore(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a")
+	s.start("a")
+	s.awaitVoters("a")
+	t.Run("lock", func(t *testing.T) {
+		clustertest.Run(t, clustertest.Fixture{Open: func(t testing.TB, n int) (seats []cluster.Seat) {
+			for range n {
+				seats = append(seats, s.seat("a", t.Name(), 2*time.Second))
+			}
+			return seats
+		}})
+	})
+	t.Run("store", func(t *testing.T) {
+		storagetest.RunRegister(t, func(t testing.TB) raidstorage.Register {
+			term, err := s.seat("a", t.Name(), time.Minute).Take(t.Context(), cluster.Host{Name: "a"}, cluster.AnyTerm)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return term.Register("main")
+		})
+	})
+}
+
+func TestServerDoesNotUseAnotherStore(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a")
+	s.start("a")
+	s.awaitVoters("a")
+	a := s.hosts["a"]
+	stranger := &Supervisor{tls: a.tls, store: store{ID: "another"}, endpoints: slices.Clone(a.currentEndpoints())}
+	seat, err := stranger.Seat("main", 2*time.Second)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.await("the request is refused", func() bool {
+		_, err := seat.Last(t.Context())
+		if err == nil {
+			t.Fatal("the member has answered a host of another store")
+		}
+		return strings.Contains(err.Error(), "belongs to another store")
+	})
+}
