@@ -13,7 +13,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/etcd"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
 )
 
 // Cluster is the <cluster> section. It lists the hosts that serve the same mirrors, with one leader at a
@@ -30,6 +29,8 @@ type Cluster struct {
 	// SecretFile names the file with the secret from which all hosts derive their certificates. It
 	// replaces TLS. See also [Cluster.Embedded].
 	SecretFile string
+	// Secrets holds the lines of SecretFile, as [Load] read them, so that a failover needs no disk.
+	Secrets []string
 	// Store, if not nil, returns the id of the embedded etcd store that this host belongs to, or "". The
 	// cluster port then rejects hosts of other stores. The server sets it.
 	Store func() string `json:"-"`
@@ -43,8 +44,6 @@ type Cluster struct {
 	Self string
 	// Agreed is set by [Config.Following].
 	Agreed *cluster.Agreed
-
-	secrets hostkey.Secrets // the contents of SecretFile when it was loaded
 }
 
 // Embedded reports whether each host runs an etcd member, on the two ports after its cluster port. Only

@@ -18,14 +18,14 @@ const clientCertificatesKey = "client-certificates"
 // one serves its clients.
 const memberPorts = 2
 
-// secretFile reads the key secret-file. The secrets are kept, so that a failover needs no disk.
+// secretFile reads the key secret-file.
 func (b *builder) secretFile(s *section, v *Cluster) {
 	pos, given := s.path("secret-file", &v.SecretFile)
 	if !given {
 		return
 	}
 	var err error
-	if v.secrets, err = hostkey.Read(v.SecretFile); err != nil {
+	if v.Secrets, err = hostkey.Read(v.SecretFile); err != nil {
 		s.fault(pos, "secret-file: %v; all hosts need the same file, which zeoraid init creates", err)
 	} else if worldReadable(v.SecretFile) {
 		b.warnings.add(pos, fmt.Sprintf("secret-file: the file is world-readable; run: chmod o= %s", v.SecretFile), "")
@@ -62,19 +62,13 @@ func (b *builder) clientCertificates(zeo *node) {
 	case c.Cluster == nil || c.Cluster.SecretFile == "":
 		b.l.faults.add(pos, clientCertificatesKey+": this key requires secret-file in <cluster>; without one, use <ssl>", "")
 	default:
-		c.Server.secrets = c.Cluster.secrets
+		c.Server.Secrets = c.Cluster.Secrets
 	}
 }
 
 // derivedTLS returns the configuration for both ends of a connection between hosts.
-func (c *Cluster) derivedTLS() (_ *tls.Config, err error) {
-	secrets := c.secrets
-	if secrets == nil { // c does not come from Load
-		if secrets, err = hostkey.Read(c.SecretFile); err != nil {
-			return nil, fmt.Errorf("secret-file: %w", err)
-		}
-	}
-	config, err := secrets.TLS(hostkey.Host)
+func (c *Cluster) derivedTLS() (*tls.Config, error) {
+	config, err := hostkey.Secrets(c.Secrets).TLS(hostkey.Host)
 	if err != nil || c.Store == nil {
 		return config, err
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -62,10 +61,10 @@ type Server struct {
 	AllowPython2Data   bool
 	EarlyVotes         bool // has no effect
 	TLS                *TLS // nil means no encryption, unless ClientCertificates is set
-	// ClientCertificates requires TLS, with certificates that are derived from [Cluster.SecretFile].
+	// ClientCertificates requires TLS, with certificates that are derived from Secrets. [Load] then
+	// copies those from [Cluster.Secrets].
 	ClientCertificates bool
-
-	secrets hostkey.Secrets // of the cluster, if ClientCertificates is set
+	Secrets            []string
 }
 
 // Address is an address to listen on or connect to: a TCP host and port, or the path of a Unix socket.

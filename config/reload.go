@@ -49,6 +49,9 @@ func Diff(old, new *Config) Difference {
 	fixed("admin", old.Admin, new.Admin, restart)
 	fixed("runner", old.Runner, new.Runner, restart)
 	oldCluster, newCluster := d.compareHosts(old, new)
+	if oldCluster != nil && newCluster != nil && !slices.Equal(oldCluster.Secrets, newCluster.Secrets) {
+		restart = "a changed secret file requires a restart"
+	}
 	fixed("cluster", oldCluster, newCluster, restart)
 	for _, v := range old.Storages {
 		if i := indexOf(new.Storages, v.Name); i < 0 {

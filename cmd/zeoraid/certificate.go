@@ -61,10 +61,7 @@ func (w *setupWriter) issue(path, name string) (*config.Config, error) {
 	if name == "" || plaintext.Line(name) != name {
 		return nil, fmt.Errorf("%q is not a usable name", name)
 	}
-	secrets, err := hostkey.Read(cfg.Cluster.SecretFile)
-	if err != nil {
-		return nil, err
-	}
+	secrets := hostkey.Secrets(cfg.Cluster.Secrets)
 	base, pathErr := filepath.Abs(name)
 	own, ownErr := secrets.Issue(hostkey.Client, filepath.Base(base))
 	trusted, trustedErr := secrets.Authorities(hostkey.Host)

@@ -7,7 +7,6 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
 )
 
 // openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs
@@ -18,16 +17,16 @@ func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(
 		election, err = h.Election(c)
 		return election, func() {}, err
 	}
-	spec := member.Spec{Name: self.Name, Address: self.Address.String(), Listen: self.Address.String(), StateDir: h.Config.HostStateDir(), Refound: h.Refound}
+	spec := member.Spec{
+		Name: self.Name, Address: self.Address.String(), Listen: self.Address.String(),
+		StateDir: h.Config.HostStateDir(), Secrets: c.Secrets, Refound: h.Refound,
+	}
 	if a := c.ListenAddress; a != nil {
 		listen := *a
 		if listen.Port == 0 {
 			listen.Port = self.Address.Port
 		}
 		spec.Listen = listen.String()
-	}
-	if spec.Secrets, err = hostkey.Read(c.SecretFile); err != nil {
-		return nil, nil, err
 	}
 	supervisor, err := member.NewSupervisor(spec, h.logger)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 
 // result is the outcome of probing one host.
 type result struct {
-	host
+	host   host
 	answer       // valid if err is nil
 	err    error // why the host did not answer
 }
@@ -98,7 +98,7 @@ func (v view) decide() decision {
 	d := decision{action: join}
 	for _, r := range quorate {
 		if r.Hosts[v.me.Name] == v.address {
-			d.via = append(d.via, r.Address)
+			d.via = append(d.via, r.host.Address)
 		}
 	}
 	switch {

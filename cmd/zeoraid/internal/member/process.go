@@ -222,7 +222,7 @@ func (p *process) look(ctx context.Context) view {
 	group.Wait()
 	sees := make(map[string]string)
 	for _, r := range results {
-		sees[r.Address] = r.Process
+		sees[r.host.Address] = r.Process
 	}
 	p.update(func(a *answer) { a.Sees = sees })
 	me, _ := p.snapshot()
@@ -357,7 +357,7 @@ func (p *process) report(v view, attach bool, warning string) {
 	if attach {
 		addresses := maps.Clone(v.me.Hosts)
 		for _, peer := range v.peers(func(a answer) bool { return a.Store == me.Store && a.Member != 0 }) {
-			addresses[peer.host.Name] = peer.Address // the configuration in effect may be about to change
+			addresses[peer.host.Name] = peer.host.Address // the configuration in effect may be about to change
 		}
 		if _, listed := addresses[me.Name]; listed {
 			r.Endpoints = []string{urlOf(p.ownAddress(v), clientPort)}
