@@ -1,6 +1,7 @@
 package memstorage
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -56,7 +57,7 @@ func (h *handle) alive(ctx context.Context) error {
 
 // export returns the record as callers see it.
 func (rec *record) export() storage.Record {
-	out := storage.Record{OID: rec.oid, TID: rec.tid, Data: rec.data}
+	out := storage.Record{OID: rec.oid, TID: rec.tid, Data: bytes.Clone(rec.data)}
 	if rec.data != nil {
 		out.DataTID = rec.dataTID
 	}

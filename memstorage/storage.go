@@ -10,6 +10,7 @@
 package memstorage
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"sync"
@@ -23,9 +24,8 @@ import (
 // database that is ready to use. A Storage must not be copied, and its fields
 // must not be changed after the first method call.
 //
-// As the storage contract permits, it retains data slices indefinitely:
-// LoadBefore and Iterate return the slices that were passed to Store, StoreBlob
-// and Restore.
+// Like a file, it shares no record data with its callers: it copies what it
+// stores and what it returns.
 type Storage struct {
 	// Clock returns the time of each transaction. The default is [time.Now].
 	Clock func() time.Time
@@ -170,7 +170,7 @@ func (s *Storage) Name() string {
 	return s.name
 }
 
-// LoadBefore implements [storage.Storage]. It does not allocate.
+// LoadBefore implements [storage.Storage].
 func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
 	h := s.handle()
 	if err := h.rlock(ctx); err != nil {
@@ -182,7 +182,7 @@ func (s *Storage) LoadBefore(ctx context.Context, oid storage.OID, before storag
 	if rec == nil || rec.data == nil {
 		return storage.Revision{}, &storage.NotFoundError{OID: oid, Later: obj != nil && rec == nil}
 	}
-	return storage.Revision{Data: rec.data, Serial: rec.tid, Next: next}, nil
+	return storage.Revision{Data: bytes.Clone(rec.data), Serial: rec.tid, Next: next}, nil
 }
 
 // before returns the latest revision earlier than before and the tid of its

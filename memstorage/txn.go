@@ -54,8 +54,7 @@ type check struct {
 
 // Begin implements [storage.Storage]. It copies the slices in meta. The
 // returned transaction implements [storage.UndoTxn] and
-// [storage.BlobTxn], and retains the data slices passed to it; see
-// [Storage].
+// [storage.BlobTxn].
 func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -131,12 +130,12 @@ func (t *txn) stage(rec record) {
 	t.records = append(t.records, rec)
 }
 
-// Store implements storage.Txn. It retains data.
+// Store implements storage.Txn.
 func (t *txn) Store(ctx context.Context, oid storage.OID, serial storage.TID, data []byte) error {
 	return t.store(ctx, "store", oid, serial, data, nil)
 }
 
-// StoreBlob implements storage.BlobTxn. It retains data, and holds the blob in memory.
+// StoreBlob implements storage.BlobTxn. It holds the blob in memory.
 func (t *txn) StoreBlob(ctx context.Context, oid storage.OID, serial storage.TID, data []byte, blob io.Reader) error {
 	if err := t.usable(ctx, "store blob"); err != nil {
 		return err
@@ -158,7 +157,7 @@ func (t *txn) store(ctx context.Context, op string, oid storage.OID, serial stor
 	if err := storage.CheckStoredOID(oid, serial); err != nil {
 		return err
 	}
-	t.stage(record{oid: oid, tid: serial, data: data, blob: blob})
+	t.stage(record{oid: oid, tid: serial, data: bytes.Clone(data), blob: blob})
 	return nil
 }
 
@@ -180,7 +179,7 @@ func (t *txn) CheckCurrent(ctx context.Context, oid storage.OID, serial storage.
 	return nil
 }
 
-// Restore implements storage.Txn. It retains rec.Data.
+// Restore implements storage.Txn.
 func (t *txn) Restore(ctx context.Context, rec storage.Record) error {
 	if err := t.usable(ctx, "restore"); err != nil {
 		return err
@@ -189,7 +188,7 @@ func (t *txn) Restore(ctx context.Context, rec storage.Record) error {
 		return &storage.InvalidError{Op: "restore",
 			Reason: fmt.Sprintf("record of transaction %v does not belong to transaction %v", rec.TID, t.TID)}
 	}
-	staged := record{oid: rec.OID, tid: rec.TID, data: rec.Data, dataTID: rec.DataTID, kind: kindRestore}
+	staged := record{oid: rec.OID, tid: rec.TID, data: bytes.Clone(rec.Data), dataTID: rec.DataTID, kind: kindRestore}
 	if rec.Data != nil && len(rec.Data) == 0 {
 		return &storage.InvalidError{Op: "restore", Reason: fmt.Sprintf("no data for object %v", rec.OID)}
 	}
