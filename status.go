@@ -72,7 +72,7 @@ type Counters struct {
 	Repairs    int64 `json:"repairs"` // records and blobs repaired by verifications
 }
 
-// Status returns the state of the mirror and its backends.
+// Status returns the state of the mirror and its backends. A closed mirror is [Failed].
 func (m *Mirror) Status() Status {
 	packing, catchUp := m.exclusion.packProgress(), m.throttle.status()
 	m.mu.Lock()
@@ -106,6 +106,9 @@ func (m *Mirror) Status() Status {
 			s.Reason += b.cfg.Name + ": " + bs.Reason
 		}
 		s.Backends = append(s.Backends, bs)
+	}
+	if m.view.Load().closed { // not in conditionLocked, because the events of a shutdown are no alarms
+		s.Condition, s.Reason = Failed, "the mirror is closed"
 	}
 	return s
 }
