@@ -190,6 +190,9 @@ func (c Config) Validate() error {
 		if b.Open == nil {
 			fault("backend %q has no Open function", b.Name)
 		}
+		if b.Err != nil {
+			fault("backend %q: %s", b.Name, strings.ReplaceAll(b.Err.Error(), "\n", "; "))
+		}
 		if b.Role < RoleFull || b.Role > RoleSpare {
 			fault("backend %q has unknown %v", b.Name, b.Role)
 		}

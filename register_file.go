@@ -46,6 +46,9 @@ var (
 // OpenFileRegister opens the membership store in dir, and creates dir if it is missing. It
 // returns an [*InvalidError] if another process has the store open.
 func OpenFileRegister(dir string) (*FileRegister, error) {
+	if dir == "" {
+		return nil, &InvalidError{Op: "open state directory", Reason: "the path is empty"}
+	}
 	if err := makeDir(dir); err != nil {
 		return nil, fmt.Errorf("state directory: %w", err)
 	}

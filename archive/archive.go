@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const formatVersion = 1
@@ -54,10 +56,18 @@ type header struct {
 
 const formatName = "raidstorage-archive"
 
+// checkOptions validates the arguments of a constructor, and returns the keys in opts.
+func checkOptions(store Store, opts Options) (*keyring, error) {
+	if store == nil {
+		return nil, &storage.InvalidError{Op: "configure archive", Reason: "the store is nil"}
+	}
+	return parseKeys(opts)
+}
+
 // Init creates an archive in store, which must be empty. It returns [ErrExists] if store holds an
 // archive already. The first source that is archived becomes the owner.
 func Init(ctx context.Context, store Store, opts Options) (*Archive, error) {
-	keys, err := parseKeys(opts)
+	keys, err := checkOptions(store, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +101,7 @@ func Init(ctx context.Context, store Store, opts Options) (*Archive, error) {
 // Open opens the archive in store, and writes nothing. It returns [ErrNotArchive], [ErrVersion] or
 // [ErrKey] if it cannot use the archive.
 func Open(ctx context.Context, store Store, opts Options) (*Archive, error) {
-	keys, err := parseKeys(opts)
+	keys, err := checkOptions(store, opts)
 	if err != nil {
 		return nil, err
 	}

@@ -53,6 +53,13 @@ type Source struct {
 	pipelined bool // see Archive.pipelined
 }
 
+func (s Source) validate() error {
+	if s.Storage == nil {
+		return &storage.InvalidError{Op: "archive", Reason: "Source.Storage is nil"}
+	}
+	return nil
+}
+
 // Archiver copies the log of a storage into an archive. It treats the log as its backlog, and
 // never delays a commit. Calls of Run and Sync must not overlap; the other methods may be called at
 // any time.
@@ -77,7 +84,7 @@ func NewArchiver(store Store, cfg Config) (*Archiver, error) {
 	if min(cfg.Interval, cfg.Retention, cfg.FlushTimeout) < 0 {
 		return nil, &storage.InvalidError{Op: "configure archiver", Reason: "a duration is negative"}
 	}
-	if _, err := parseKeys(cfg.Options); err != nil {
+	if _, err := checkOptions(store, cfg.Options); err != nil {
 		return nil, err
 	}
 	cfg.Interval, cfg.Retention = cmp.Or(cfg.Interval, DefaultInterval), cmp.Or(cfg.Retention, DefaultRetention)
@@ -115,6 +122,9 @@ func (ar *Archiver) Recheck() {
 // restorable, and returns the first error. It neither verifies, merges nor expires. Consecutive
 // calls for one source continue one run, and check its segments once an hour.
 func (ar *Archiver) Sync(ctx context.Context, source Source) error {
+	if err := source.validate(); err != nil {
+		return err
+	}
 	select {
 	case ar.busy <- struct{}{}:
 		defer func() { <-ar.busy }()
@@ -176,11 +186,14 @@ func (s *session) checkArchive(ctx context.Context) error {
 
 // Run archives source until ctx is done. It retries after every error, and reports errors only
 // through [Archiver.Status] and the log. It also merges segments, writes new bases, verifies the
-// archive and expires old data.
+// archive and expires old data. Only a source without a Storage makes it return at once.
 //
 // When ctx is done, Run uploads the remaining transactions within [Config.FlushTimeout], and returns
 // an error if it could not. Close the source after Run has returned. Run may be called again.
 func (ar *Archiver) Run(ctx context.Context, source Source) error {
+	if err := source.validate(); err != nil {
+		return err
+	}
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	done := make(chan error, 1)

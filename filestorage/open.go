@@ -29,10 +29,21 @@ func Open(ctx context.Context, path string, opts Options) (*Storage, error) {
 	return openWith(ctx, path, opts, func(f file) file { return f })
 }
 
+// validate rejects what no state of the disk could make usable.
+func (o Options) validate(path string) error {
+	switch {
+	case path == "":
+		return &storage.InvalidError{Op: "open", Reason: "the path is empty"}
+	case o.Durability != Sync && o.Durability != NoSync:
+		return &storage.InvalidError{Op: "open", Reason: fmt.Sprintf("unknown durability %d", o.Durability)}
+	}
+	return nil
+}
+
 // openWith is like Open, but lets tests wrap the file.
 func openWith(ctx context.Context, path string, opts Options, wrap func(file) file) (*Storage, error) {
-	if opts.Durability != Sync && opts.Durability != NoSync {
-		return nil, &storage.InvalidError{Op: "open", Reason: fmt.Sprintf("unknown durability %d", opts.Durability)}
+	if err := opts.validate(path); err != nil {
+		return nil, err
 	}
 	// Check before locking, so that a mistyped path leaves no lock file.
 	_, err := os.Stat(path)

@@ -35,6 +35,9 @@ type Backend struct {
 	// Bandwidth limits the write rate of a [RoleAsync] backend, in bytes per second. A value
 	// of 0 means no limit.
 	Bandwidth int64
+	// Err is the reason why the backend can never be opened, such as invalid options, or nil. A
+	// mirror rejects such a backend at once, whereas it retries after an error from Open.
+	Err error
 }
 
 // MustExist reports, given the context passed to [Backend.Open], whether the storage must

@@ -10,7 +10,8 @@ import (
 )
 
 // Backend returns a mirror backend that connects to the server with opts. A client never creates
-// a storage, so the backend always satisfies [storage.MustExist].
+// a storage, so the backend always satisfies [storage.MustExist]. A mirror rejects the backend if
+// [Options.Validate] fails.
 //
 // The backend's Identity consists of opts.Storage and opts.Addresses, and a mirror does not trust
 // a backend whose identity has changed. If the mirror's timeouts exceed 30 s, raise
@@ -29,5 +30,5 @@ func Backend(name string, opts Options) storage.Backend {
 		}
 		return s, nil
 	}
-	return storage.Backend{Name: name, Open: open, Identity: "storage " + served + " at " + servers, Place: place}
+	return storage.Backend{Name: name, Open: open, Identity: "storage " + served + " at " + servers, Place: place, Err: opts.Validate()}
 }
