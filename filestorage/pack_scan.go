@@ -3,7 +3,6 @@ package filestorage
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"runtime"
 	"slices"
 	"sync"
@@ -338,10 +337,11 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	} else if data, err = v.read(source); err != nil {
 		return v.p.s.ioError("read", err)
 	}
-	if pickleref.Encoded(data) {
-		return &encodedError{storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid, Reason: "the record is encrypted or encoded"}}
+	v.refs, err = v.scan.References(v.refs[:0], data)
+	if pickleref.Encoded(data) || err != nil && pickleref.Opaque(data) {
+		return &pickleref.OpaqueError{Cause: storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid, Reason: "the record is not a pickle"}}
 	}
-	if v.refs, err = v.scan.References(v.refs[:0], data); err != nil {
+	if err != nil {
 		return v.p.s.corrupt(&defect{pos: e.Pos, oid: rec.oid, tid: rec.tid, reason: "cannot read the record's references: " + err.Error()})
 	}
 	for _, oid := range v.refs {
@@ -349,17 +349,6 @@ func (v *tracer) references(e oidindex.Entry, b []byte) error {
 	}
 	return nil
 }
-
-// encodedError reports a record that the client has encrypted. It wraps the error that
-// storage.Packer specifies for unreadable references, without calling the storage damaged.
-type encodedError struct{ cause storage.CorruptError }
-
-func (e *encodedError) Error() string {
-	return fmt.Sprintf("storage %s: cannot collect garbage: the client has encrypted or encoded the record of object %v; "+
-		"set pack-gc false to pack without garbage collection", e.cause.Storage, e.cause.OID)
-}
-
-func (e *encodedError) Unwrap() error { return &e.cause }
 
 // read reads the data of a record that is not in v.buf. The result is valid until the next call.
 func (v *tracer) read(rec recordHeader) ([]byte, error) {

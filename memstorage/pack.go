@@ -182,8 +182,12 @@ func (p *packer) follow(ctx context.Context, rec *record) ([]storage.OID, error)
 	}
 	refs, err := p.references(rec.data)
 	if err != nil {
-		return nil, &storage.CorruptError{Storage: p.s.Name(), Offset: -1, OID: rec.oid, TID: rec.tid,
+		cause := storage.CorruptError{Storage: p.s.Name(), Offset: -1, OID: rec.oid, TID: rec.tid,
 			Reason: "cannot read object references: " + err.Error()}
+		if p.s.References == nil && pickleref.Opaque(rec.data) {
+			return nil, &pickleref.OpaqueError{Cause: cause}
+		}
+		return nil, &cause
 	}
 	return refs, nil
 }

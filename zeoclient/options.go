@@ -72,6 +72,10 @@ type Options struct {
 	// preceding finish on the same connection. Cluster hosts do so for the files
 	// that they export; the Python ZEO server does not.
 	Overlap bool
+	// NoPackGC declares that the server packs this storage without garbage
+	// collection (pack-gc false), which the protocol does not reveal. It lets
+	// [Storage.Pack] accept a pack that only removes old revisions.
+	NoPackGC bool
 	// Label, if set, identifies the client in the server's log.
 	Label string
 	// Name is returned by [Storage.Name]. The default consists of the addresses

@@ -14,8 +14,8 @@ import (
 // Pack implements [storage.Packer] by running the server's own pack.
 // Garbage collection is a server setting that a client cannot control. Pack
 // therefore returns a [*storage.UnsupportedError] if opts.GC is false,
-// because the server would collect garbage anyway, and also if opts.Decided is
-// set.
+// because the server would collect garbage anyway, unless [Options.NoPackGC] is
+// set. It returns the same error if opts.Decided is set.
 //
 // The server takes a time, which is slightly less precise than a tid.
 // Transactions up to half a microsecond after opts.Through may be treated as
@@ -32,7 +32,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	switch {
 	case opts.Decided:
 		return &storage.UnsupportedError{Storage: s.Name(), Capability: "GarbageFinder"}
-	case !opts.GC:
+	case !opts.GC && !s.opts.NoPackGC:
 		return &storage.UnsupportedError{Storage: s.Name(), Capability: "Packer without garbage collection"}
 	}
 	k := c.newCall(zeowire.Pack, nil)

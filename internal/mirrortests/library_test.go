@@ -1,0 +1,115 @@
+package mirrortests
+
+import (
+	"errors"
+	"net"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+func TestClosedMirrorIsFailed(t *testing.T) {
+	t.Parallel()
+	m := storagetest.NewMirror(t, "a", "b")
+	if err := m.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if s := m.Status(); s.Condition != raidstorage.Failed || !strings.Contains(s.Reason, "closed") {
+		t.Errorf("a closed mirror is %v (%s)", s.Condition, s.Reason)
+	}
+}
+
+func TestReusedBuffersDoNotChangeTheTestMirror(t *testing.T) {
+	t.Parallel()
+	ctx, m, buffer := t.Context(), storagetest.NewMirror(t, "a"), []byte("data")
+	storagetest.Transact(t, m, storage.Meta{}, func(txn storage.Txn) error { return txn.Store(ctx, 1, 0, buffer) })
+	clear(buffer)
+	for range 2 {
+		rev, err := storage.Load(ctx, m, 1)
+		if string(rev.Data) != "data" || err != nil {
+			t.Fatalf("Load returned %q, %v", rev.Data, err)
+		}
+		clear(rev.Data)
+		for rec := range m.CurrentRecords(ctx, 0) {
+			clear(rec.Data)
+		}
+	}
+}
+
+func TestBackendWithUnusableOptionsIsRejected(t *testing.T) {
+	t.Parallel()
+	for want, b := range map[string]storage.Backend{
+		"no address":         zeoclient.Backend("bad", zeoclient.Options{}),
+		"the path is empty":  filestorage.Backend("bad", "", filestorage.Options{}),
+		"unknown durability": filestorage.Backend("bad", filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: 9}),
+	} {
+		_, errOpen := raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, Backends: []storage.Backend{b}})
+		for _, err := range []error{errOpen, storagetest.NewMirror(t, "a").Add(t.Context(), b)} {
+			if invalid, ok := errors.AsType[*storage.InvalidError](err); !ok || !strings.Contains(invalid.Reason, `backend "bad"`) || !strings.Contains(invalid.Reason, want) {
+				t.Errorf("got %v, want a rejection with %q", err, want)
+			}
+		}
+	}
+	if _, err := raidstorage.OpenFileRegister(""); err == nil || !strings.Contains(err.Error(), "the path is empty") {
+		t.Errorf("OpenFileRegister without a directory returned %v", err)
+	}
+}
+
+func TestGarbageCollectionDoesNotCallOpaqueRecordsDamaged(t *testing.T) {
+	t.Parallel()
+	for _, b := range []storage.Backend{memstorage.Backend("mem"), filestorage.Backend("file", filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})} {
+		m := openMirrorOf(t, b)
+		tid := storagetest.Commit(t, m, map[storage.OID]string{0: `{"count": 1}`})
+		err := m.Pack(t.Context(), storage.PackOptions{Through: tid, GC: true})
+		if err == nil || !strings.Contains(err.Error(), "not a ZODB pickle") || strings.Contains(err.Error(), "damaged") {
+			t.Errorf("%s: Pack returned %v", b.Name, err)
+		}
+	}
+}
+
+func TestOpaqueRecordsArePackedOnAServerThatCollectsNoGarbage(t *testing.T) {
+	t.Parallel()
+	local, remote := memstorage.Backend("local"), memstorage.New("remote")
+	remote.References = func([]byte) ([]storage.OID, error) { return nil, nil } // the only object is the root
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": remote}, TempDir: t.TempDir()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var serving sync.WaitGroup
+	serving.Go(func() { server.Serve(l) })
+	t.Cleanup(func() { server.Close(); serving.Wait() })
+	m := openMirrorOf(t, local, zeoclient.Backend("remote", zeoclient.Options{Addresses: []string{l.Addr().String()}, NoPackGC: true}))
+	old := storagetest.Commit(t, m, map[storage.OID]string{0: "old"})
+	storagetest.Commit(t, m, map[storage.OID]string{0: "new"})
+	if err := m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID}); err != nil {
+		t.Fatal(err)
+	}
+	if data, err := storage.LoadSerial(t.Context(), m, 0, old); err == nil {
+		t.Errorf("a backend still has the revision %q", data)
+	}
+}
+
+func openMirrorOf(t *testing.T, backends ...storage.Backend) *raidstorage.Mirror {
+	t.Helper()
+	m, err := raidstorage.Open(t.Context(), raidstorage.Config{
+		Membership: &raidstorage.MemoryRegister{}, Backends: backends, Timeouts: raidstorage.Timeouts{PackSettle: 1},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { m.Close() })
+	return m
+}
