@@ -5,9 +5,10 @@
 // # Using a storage
 //
 // A storage keeps every revision of every object. An object is opaque data with an [OID], and each
-// revision is identified by the [TID] of the transaction that wrote it. [Load] reads the current
-// revision, and [Update] commits a transaction and retries it after conflicts. [Storage.Begin]
-// gives full control over the two-phase commit. [Classify] tells how to handle an error.
+// revision is identified by the [TID] of the transaction that wrote it. [View] reads from a snapshot,
+// [Transact] commits a serializable transaction, and [Follow] yields every commit. [Load] and [Update]
+// work with explicit serials, and [Storage.Begin] gives full control over the two-phase commit.
+// [Classify] tells how to handle an error.
 //
 // # Optional interfaces
 //
@@ -44,6 +45,35 @@
 //   - [Prover], [Mender]: verify checksums, and repair damage in place.
 //   - [BlobsBeside]: detect a replaced or unmounted blob directory.
 //   - [Python2Holder]: keep Python 3 clients away from a Python 2 database.
+//
+// # ZODB equivalents
+//
+//	Load                   load
+//	Storage.LoadBefore     loadBefore
+//	LoadSerial             loadSerial
+//	Storage.LastTID        lastTransaction
+//	Storage.NewOIDs        new_oid
+//	Storage.Begin          tpc_begin
+//	Txn.Store              store
+//	Txn.Delete             deleteObject
+//	Txn.CheckCurrent       checkCurrentSerialInTransaction
+//	Txn.Restore            restore, restoreBlob
+//	Txn.Vote               tpc_vote
+//	Txn.Finish             tpc_finish
+//	Txn.Abort              tpc_abort
+//	UndoTxn.Undo           undo
+//	BlobTxn.StoreBlob      storeBlob
+//	Storage.Iterate        iterator
+//	Undoer.UndoLog         undoLog, undoInfo
+//	Historian.History      history
+//	Packer.Pack            pack
+//	BlobLoader.OpenBlob    loadBlob
+//	RecordIterator         record_iternext
+//	Notifier.Subscribe     registerDB, invalidate
+//	Sizer.Size             __len__, getSize
+//
+// Unlike in ZODB, no lock is taken before [Txn.Vote], and a storage never resolves
+// conflicts.
 //
 // # Writing a backend
 //

@@ -31,7 +31,10 @@ func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
 
 // Update runs fn in a new transaction, commits the changes that fn has staged, and returns the
 // tid. If fn returns an error or panics, Update aborts the transaction and passes the error or
-// panic on. fn must not vote, finish, abort or retain the transaction.
+// panic on. fn must not vote, finish, abort or retain the transaction. [Transact] is simpler, unless
+// the transaction needs blobs, undo or explicit serials.
+//
+// fn stores an object that does not exist with serial 0, even if the object has been deleted.
 //
 // After a [*ConflictError] or [*ReadConflictError], Update runs fn again in a new transaction,
 // with randomized backoff. fn must therefore load the objects that it changes each time, and
@@ -50,9 +53,20 @@ func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
 // proves that the transaction was not committed. The outcome stays unknown if ctx is done, if
 // meta.TID is set, or if the storage cannot resolve it, as when a ZEO client loses its connection.
 func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID, error) {
+	return retry(ctx, s, meta, func(txn Txn) (Vote, error) {
+		if err := fn(txn); err != nil {
+			return Vote{}, err
+		}
+		return txn.Vote(ctx)
+	})
+}
+
+// retry is the loop of [Update] and [Transact]. attempt stages the changes and votes.
+func retry(ctx context.Context, s Storage, meta Meta, attempt func(Txn) (Vote, error)) (TID, error) {
 	delays := backoff.Backoff{Min: minConflictDelay, Max: maxConflictDelay}
+	deleted := deletions{s: s}
 	for conflicts, lost := 0, 0; ; {
-		tid, err := commit(ctx, s, meta, fn)
+		tid, err := commit(ctx, s, meta, func(txn Txn) (Vote, error) { return attempt(deleted.wrap(txn)) })
 		if notCommitted, ok := err.(*lostCommitError); ok {
 			if lost++; lost == maxLostCommits {
 				return 0, &UnavailableError{Err: notCommitted}
@@ -61,6 +75,9 @@ func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID,
 		}
 		if !isConflict(err) {
 			return tid, err
+		}
+		if deleted.learn(ctx, err) { // no other writer was involved
+			continue
 		}
 		if conflicts++; conflicts == maxConflicts {
 			return 0, fmt.Errorf("update failed after %d conflicts: %w", conflicts, err)
@@ -90,17 +107,14 @@ func (e *lostCommitError) Error() string {
 	return fmt.Sprintf("transaction %v was not committed: %v", e.unknown.TID, e.unknown.Err)
 }
 
-// commit makes one attempt of [Update].
-func commit(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID, error) {
+// commit makes one attempt of [retry].
+func commit(ctx context.Context, s Storage, meta Meta, attempt func(Txn) (Vote, error)) (TID, error) {
 	txn, err := s.Begin(ctx, meta)
 	if err != nil {
 		return 0, err
 	}
 	defer txn.Abort(ctx) // releases the lock even if ctx is done; has no effect after Finish
-	if err := fn(txn); err != nil {
-		return 0, err
-	}
-	vote, err := txn.Vote(ctx)
+	vote, err := attempt(txn)
 	if err != nil {
 		return 0, err
 	}

@@ -1,0 +1,84 @@
+package storage_test
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"strconv"
+	"testing"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+func TestFollowYieldsEveryCommitOnceAndInOrder(t *testing.T) {
+	t.Parallel()
+	onEachStorage(t, func(t *testing.T, s storage.Storage) {
+		const writers, each = 3, 8
+		start := write(t, s, objects{2: "before the feed"})
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var g errgroup.Group
+		g.Go(func() error { incrementConcurrently(t, s, writers, each); return nil })
+		defer g.Wait()
+		seen := 0
+		for txn, err := range storage.Follow(ctx, s, start) {
+			if err != nil {
+				if seen != writers*each || !errors.Is(err, context.Canceled) {
+					t.Errorf("the feed ended after %d transactions: %v", seen, err)
+				}
+				return
+			}
+			seen++
+			for rec, err := range txn.Records {
+				if must(t, err); string(rec.Data) != strconv.Itoa(seen) {
+					t.Errorf("transaction %d of the feed stores %q", seen, rec.Data)
+				}
+			}
+			if seen == writers*each {
+				cancel()
+			}
+		}
+		t.Error("the feed ended without an error")
+	})
+}
+
+func TestFollowReportsChangesThatAPackHasRemoved(t *testing.T) {
+	t.Parallel()
+	s := openFile(t)
+	write(t, s, objects{1: "a"})
+	packed := write(t, s, objects{1: "b"})
+	pack(t, s, packed)
+	next, stop := iter.Pull2(storage.Follow(t.Context(), s, 0))
+	defer stop()
+	if txn, err, _ := next(); err != nil || txn.TID != packed {
+		t.Fatalf("a feed from the beginning of a packed log yields %v, %v", txn, err)
+	}
+	write(t, s, objects{1: "c"})
+	pack(t, s, write(t, s, objects{1: "d"}))
+	if txn, err, _ := next(); !is[*storage.InvalidError](err) {
+		t.Errorf("a feed that a pack has overtaken yields %v, %v", txn, err)
+	}
+	handled := write(t, s, objects{1: "e"})
+	pack(t, s, write(t, s, objects{1: ""}))
+	for txn, err := range storage.Follow(t.Context(), s, handled) {
+		if !is[*storage.InvalidError](err) {
+			t.Fatalf("a feed that has missed a deletion yields %v, %v", txn, err)
+		}
+	}
+}
+
+func TestFollowEndsWhenTheStorageCloses(t *testing.T) {
+	t.Parallel()
+	s := memstorage.New("mem")
+	write(t, s, objects{1: "a"})
+	var last error
+	for _, last = range storage.Follow(t.Context(), s, 0) {
+		s.Close()
+	}
+	if !errors.Is(last, storage.ErrClosed) {
+		t.Errorf("the feed ended with %v", last)
+	}
+}
