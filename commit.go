@@ -376,8 +376,12 @@ func (t *mirrorTxn) Finish(ctx context.Context) (TID, error) {
 	var reported atomic.Bool // set by the side that decides the caller's result
 	run := func() {
 		err := t.m.finish(proceed, t, f, func(err error) {
-			if !reported.CompareAndSwap(false, true) && err == nil {
-				t.m.notify(t.invalidation()) // the caller received an unknown outcome
+			switch waiting := reported.CompareAndSwap(false, true); {
+			case err != nil:
+			case waiting:
+				t.m.notifyDirect(ctx, t)
+			default: // the caller received an unknown outcome
+				t.m.notify(t.invalidation())
 			}
 		})
 		t.m.throttle.settle(t, true)

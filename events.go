@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/direct"
 )
 
 // EventKind is the type of an [Event].
@@ -259,14 +261,24 @@ type subscribers struct {
 type subscriber struct {
 	mu     sync.Mutex // held while notify runs, so that no call is running after cancel returns
 	notify func(Invalidation)
+	// committer is nil unless the subscription is to the commits of the mirror's other users.
+	committer any
 }
 
 // Subscribe implements [Notifier]. It calls notify for each transaction that becomes visible
 // without a successful [Txn.Finish] on this mirror: transactions whose outcome was unknown,
 // and transactions of other clients of the backends.
 func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
-	s := &subscriber{notify: notify}
-	subs := &m.subscribers
+	return m.subscribers.add(&subscriber{notify: notify})
+}
+
+var _ direct.Mirror = healthMonitor{}
+
+func (h healthMonitor) SubscribeDirect(committer any, notify func(Invalidation)) (cancel func()) {
+	return h.m.subscribers.add(&subscriber{notify: notify, committer: committer})
+}
+
+func (subs *subscribers) add(s *subscriber) (cancel func()) {
 	subs.mu.Lock()
 	defer subs.mu.Unlock()
 	subs.all = append(slices.Clip(subs.all), s)
@@ -280,18 +292,37 @@ func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
 	}
 }
 
-// notify calls the subscribers. The caller holds the commit slot or is the oldest transaction in
-// flight, which keeps the calls in tid order.
+func (subs *subscribers) list() []*subscriber {
+	subs.mu.Lock()
+	defer subs.mu.Unlock()
+	return subs.all
+}
+
+func (s *subscriber) call(inv Invalidation) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.notify != nil {
+		s.notify(inv)
+	}
+}
+
+// notify calls the subscribers of Subscribe. The caller holds the commit slot or is the oldest
+// transaction in flight, which keeps the calls in tid order.
 func (m *Mirror) notify(inv Invalidation) {
-	m.subscribers.mu.Lock()
-	all := m.subscribers.all
-	m.subscribers.mu.Unlock()
-	for _, s := range all {
-		s.mu.Lock()
-		if s.notify != nil {
-			s.notify(inv)
+	for _, s := range m.subscribers.list() {
+		if s.committer == nil {
+			s.call(inv)
 		}
-		s.mu.Unlock()
+	}
+}
+
+// notifyDirect is like notify, for a transaction whose Finish with ctx is about to succeed. It calls
+// the servers of the mirror, except the one that made the commit (rule R3).
+func (m *Mirror) notifyDirect(ctx context.Context, t *mirrorTxn) {
+	for _, s := range m.subscribers.list() {
+		if s.committer != nil && s.committer != direct.CommitterOf(ctx) {
+			s.call(t.invalidation())
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/direct"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -320,7 +321,7 @@ func (t *txn) finish(k call) {
 	oids := slices.Concat(t.changed, t.vote.Changed)
 	st.commits.remove(t.entry) // the next transaction may vote
 	ctx := context.WithoutCancel(c.ctx)
-	tid, err := t.tx.Finish(ctx)
+	tid, err := t.tx.Finish(direct.WithCommitter(ctx, st))
 	if err != nil {
 		c.logger().Error("commit outcome is unknown", "storage", st.name, "err", err)
 		t.publishIfCommitted(ctx)

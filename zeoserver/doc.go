@@ -19,9 +19,9 @@
 // # Other writers
 //
 // If a storage is a [storage.Notifier], the server sends its clients
-// invalidations for the commits of the storage's other users. A program must
-// not commit directly to the same Storage value that it serves, because a
-// Notifier does not report those commits.
+// invalidations for the commits of the storage's other users. A program may
+// also commit directly to a mirror that it serves. It must not do so with any
+// other Storage value, because a Notifier does not report its own commits.
 //
 // The server acknowledges a commit once it has been notified of all earlier
 // commits, or after three seconds. A notification that arrives later than that

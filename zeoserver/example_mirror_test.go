@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// This example serves a mirror, and commits to it through a client.
+// This example serves a mirror, and commits to it both through a client and directly.
 func Example_mirror() {
 	ctx := context.Background()
 	mirror, err := raidstorage.Open(ctx, raidstorage.Config{
@@ -36,7 +36,7 @@ func Example_mirror() {
 	}
 	go server.Serve(listener)
 
-	client, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{listener.Addr().String()}})
+	client, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{listener.Addr().String()}, CacheBytes: 1 << 20})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -47,7 +47,23 @@ func Example_mirror() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	rev, err := storage.Load(ctx, mirror, 1)
-	fmt.Println(string(rev.Data), err)
-	// Output: hello <nil>
+	_, err = storage.Transact(ctx, mirror, storage.Meta{}, func(tx *storage.Tx) error {
+		data, err := tx.Get(1)
+		if err != nil {
+			return err
+		}
+		return tx.Put(1, append(data, ", client"...))
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	err = storage.View(ctx, client, func(tx *storage.Tx) error {
+		data, err := tx.Get(1)
+		fmt.Println(string(data))
+		return err
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Output: hello, client
 }

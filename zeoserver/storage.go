@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/direct"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/relay"
@@ -37,7 +38,7 @@ type servedStorage struct {
 	sizes         sizeCache
 	temp          tempDirs
 	watchdog      watchdog
-	unsubscribe   func() // nil if the storage is not a Notifier
+	unsubscribe   []func()
 }
 
 // stats holds the counters since the server started.
@@ -66,7 +67,10 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	st.publisher.pending = append(st.publisher.pending, early)
 	if n, err := storage.Can[storage.Notifier](s); err == nil {
 		st.publisher.subscribed = true
-		st.unsubscribe = n.Subscribe(st.publisher.foreign)
+		st.unsubscribe = append(st.unsubscribe, n.Subscribe(st.publisher.foreign))
+	}
+	if m, ok := st.health.(direct.Mirror); ok {
+		st.unsubscribe = append(st.unsubscribe, m.SubscribeDirect(st, st.publisher.foreign))
 	}
 	last, err := s.LastTID(ctx)
 	if err != nil {
@@ -121,8 +125,8 @@ func python2Refusal(name string) string {
 
 func (st *servedStorage) stop() {
 	st.commits.watch.stop()
-	if st.unsubscribe != nil {
-		st.unsubscribe()
+	for _, cancel := range st.unsubscribe {
+		cancel()
 	}
 	st.publisher.flusher.group.Wait()
 }

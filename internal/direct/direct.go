@@ -1,0 +1,27 @@
+// Package direct lets a ZEO server learn of the commits that its program makes directly on a served
+// mirror, without adding to the mirror's public API.
+package direct
+
+import (
+	"context"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Mirror is implemented by the health.Monitor of a mirror in this process.
+type Mirror interface {
+	// SubscribeDirect is like [storage.Notifier.Subscribe], but reports the transactions that
+	// Subscribe omits: those whose Finish succeeds on the mirror itself. It skips a transaction that
+	// was finished with a context from [WithCommitter] for the same committer, which must not be nil.
+	SubscribeDirect(committer any, notify func(storage.Invalidation)) (cancel func())
+}
+
+type committerKey struct{}
+
+// WithCommitter returns a context for a Finish whose commit the given committer announces itself.
+func WithCommitter(ctx context.Context, committer any) context.Context {
+	return context.WithValue(ctx, committerKey{}, committer)
+}
+
+// CommitterOf returns the committer of ctx, or nil.
+func CommitterOf(ctx context.Context) any { return ctx.Value(committerKey{}) }
