@@ -2,8 +2,8 @@
 // object store, and restores it to any archived transaction.
 //
 // [Init] creates an archive in a [Store], and an [Archiver] copies a storage's log into it. To
-// restore, [Open] the archive, choose a transaction with [Archive.Resolve], call [Point.Check],
-// and append what [Point.Iterate] yields to an empty storage.
+// restore, [Open] the archive and call [Archive.Restore]. To read the history without restoring it,
+// choose a transaction with [Archive.Resolve] and call [Point.Iterate].
 //
 // # Terms
 //

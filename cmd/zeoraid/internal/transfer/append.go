@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/compare"
@@ -21,7 +20,7 @@ import (
 // of a failed attempt.
 func (c *copier) appendRange(ctx context.Context, after, through storage.TID) error {
 	w := logcopy.NewWriter(c.dest, true)
-	defer awaitFinish(ctx, w)
+	defer w.Abandon(ctx)
 	if after < through {
 		if err := c.writeRange(ctx, w, after, through); err != nil {
 			return c.explain(ctx, err)
@@ -94,14 +93,6 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 	return nil
 }
 
-// awaitFinish waits briefly for a finish that an interrupted copy has left in flight. Otherwise the
-// server could append that transaction after the next copy has examined the end of its log.
-func awaitFinish(ctx context.Context, w *logcopy.Writer) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
-	defer cancel()
-	_ = w.Wait(ctx) // the copy has failed already, or has flushed
-}
-
 // warnOvertaken warns that packed transactions will follow the destination's last one, unless that
 // is packed too, as when a copy of a packed source is resumed.
 func (c *copier) warnOvertaken(ctx context.Context, last storage.TID) {
@@ -116,17 +107,6 @@ func (c *copier) count(tid storage.TID, bytes int64, done float64) {
 	c.result.Transactions++
 	c.result.Bytes += bytes
 	c.Progress(c.result)
-}
-
-// missingBlobError reports that the source lacks a blob. It does not wrap the
-// [*storage.NotFoundError], for which a [logcopy.Writer] would drop the blob.
-type missingBlobError struct {
-	oid storage.OID
-	tid storage.TID
-}
-
-func (e *missingBlobError) Error() string {
-	return fmt.Sprintf("the blob of object %v in transaction %v is missing", e.oid, e.tid)
 }
 
 // guardBlobs returns txn with records whose blobs cannot get lost unnoticed. It adds the size of the
@@ -190,7 +170,7 @@ func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadClo
 				err = cmp.Or(c.unfinished.noteMissing(compare.BlobID{OID: rec.OID, TID: rec.TID}), err)
 			}
 		default:
-			err = &missingBlobError{rec.OID, rec.TID}
+			err = &logcopy.MissingBlobError{OID: rec.OID, TID: rec.TID}
 		}
 		return blob, err
 	}
@@ -214,12 +194,12 @@ func (c *copier) reportAllMissing(blobs []compare.BlobID) {
 // explain distinguishes a lost blob from one that a pack has removed, together with its revision,
 // since the source was opened.
 func (c *copier) explain(ctx context.Context, err error) error {
-	missing, ok := errors.AsType[*missingBlobError](err)
+	missing, ok := errors.AsType[*logcopy.MissingBlobError](err)
 	if !ok {
 		return err
 	}
 	if c.refreshSource(ctx) == nil {
-		if _, err := storage.LoadSerial(ctx, c.source, missing.oid, missing.tid); is[*storage.NotFoundError](err) {
+		if _, err := storage.LoadSerial(ctx, c.source, missing.OID, missing.TID); is[*storage.NotFoundError](err) {
 			return errPacked
 		}
 	}

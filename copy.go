@@ -1,0 +1,25 @@
+package raidstorage
+
+import (
+	"context"
+
+	"github.com/zeoraid/raidstorage/internal/logcopy"
+)
+
+// CopyOptions configures [Copy].
+type CopyOptions struct {
+	// AllowMissingBlobs copies a record whose blob the source lacks without the blob, instead of
+	// failing.
+	AllowMissingBlobs bool
+}
+
+// Copy copies the transactions of src to dst, with their tids, metadata and blobs, makes them
+// durable, and returns the last tid of dst. src may be in use: the copy is consistent, and has
+// every commit that completed before the call. Nothing else may write to dst.
+//
+// dst must be empty, or an earlier copy of src, which Copy extends. After an error, dst holds a
+// prefix of the log, so Copy can be called again. It returns an [*InvalidError] if dst has other
+// transactions, or if src has been packed beyond the end of dst.
+func Copy(ctx context.Context, dst, src Storage, opts CopyOptions) (TID, error) {
+	return logcopy.Copy(ctx, dst, src, opts.AllowMissingBlobs)
+}
