@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -191,7 +192,7 @@ func TestAStorageWithoutGCRefusesWhatAnotherOneFound(t *testing.T) {
 	}}
 	s := open(t, c).Storages["1"]
 	commitAt(t, s, 0, "N.N.")
-	packer, err := raidstorage.Can[raidstorage.GarbageFinder](s)
+	packer, err := raidstorage.Can[storage.GarbageFinder](s)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +219,7 @@ func TestAStorageWithoutGCKeepsNothingFromBeingGarbage(t *testing.T) {
 	s := open(t, c).Storages["1"]
 	commitAt(t, s, 0, "N.N.")
 	commitAt(t, s, 1, "N.N.")
-	finder, err := raidstorage.Can[raidstorage.KeptFinder](s)
+	finder, err := raidstorage.Can[storage.KeptFinder](s)
 	if err != nil {
 		t.Fatal(err)
 	}

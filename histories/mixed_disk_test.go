@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -122,8 +123,8 @@ type reservingHandle struct {
 	inner raidstorage.Storage
 }
 
-func (h reservingHandle) Reserve(ctx context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
-	return h.inner.(raidstorage.Reserver).Reserve(ctx, h.inner, plans, size) // Supports hides it otherwise
+func (h reservingHandle) Reserve(ctx context.Context, _ raidstorage.Storage, plans []storage.Plan, size int64) (storage.Reservation, error) {
+	return h.inner.(storage.Reserver).Reserve(ctx, h.inner, plans, size) // Supports hides it otherwise
 }
 
 // direct opens the database, bypassing the mirror. If it is a file, the mirror must have closed it.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -294,7 +295,7 @@ func (r *mixedRun) vote(ctx context.Context, changes []propChange, id string) (r
 	var v raidstorage.Vote
 	prepared := false
 	if len(r.model.all)%2 == 0 {
-		prepared, err = txn.(raidstorage.PrepareTxn).Prepare(ctx)
+		prepared, err = txn.(storage.PrepareTxn).Prepare(ctx)
 	}
 	if err == nil {
 		v, err = txn.Vote(ctx)

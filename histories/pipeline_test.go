@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // These histories have concurrent committers, disks with fsync latency (mirrortest.Disk), failing
@@ -156,7 +157,7 @@ func (r *pipeRun) commitOne(m *raidstorage.Mirror, rng *rand.Rand, t *pipeTxn) {
 		}
 	}
 	if rng.IntN(3) > 0 {
-		if _, err := txn.(raidstorage.PrepareTxn).Prepare(ctx); err != nil {
+		if _, err := txn.(storage.PrepareTxn).Prepare(ctx); err != nil {
 			return
 		}
 		time.Sleep(time.Duration(rng.IntN(2000)) * time.Microsecond)

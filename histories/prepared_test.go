@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // In these histories, clients commit to two mirrors in one transaction, with a pause between the
@@ -31,11 +32,11 @@ type preparedMirror struct {
 	disks []*mirrortest.Disk // nil if the backends can pack instead
 
 	mu        sync.Mutex // guards committed
-	committed map[raidstorage.TID][]raidstorage.Plan
+	committed map[raidstorage.TID][]storage.Plan
 }
 
 func newPreparedMirror(t *testing.T, seed uint64, pipelined bool) *preparedMirror {
-	p := &preparedMirror{World: mirrortest.NewWorld(t, 3), committed: make(map[raidstorage.TID][]raidstorage.Plan)}
+	p := &preparedMirror{World: mirrortest.NewWorld(t, 3), committed: make(map[raidstorage.TID][]storage.Plan)}
 	for i, disk := range p.Disks {
 		p.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) { return disk.Another(disk.Name()), nil }
 		if pipelined {
@@ -45,16 +46,16 @@ func newPreparedMirror(t *testing.T, seed uint64, pipelined bool) *preparedMirro
 	}
 	p.m = p.Start()
 	for oid := range raidstorage.OID(preparedObjects) {
-		p.committed[p.MustCommit(p.m, oid, "first")] = []raidstorage.Plan{{OID: oid}}
+		p.committed[p.MustCommit(p.m, oid, "first")] = []storage.Plan{{OID: oid}}
 	}
 	return p
 }
 
 // participant is a transaction of one mirror, after the first phase.
 type participant struct {
-	raidstorage.PrepareTxn
+	storage.PrepareTxn
 	p        *preparedMirror
-	plans    []raidstorage.Plan
+	plans    []storage.Plan
 	prepared bool
 }
 
@@ -63,11 +64,11 @@ func (p *preparedMirror) firstPhase(ctx context.Context, rng *rand.Rand) (partic
 	if err != nil {
 		p.T.Fatal(err)
 	}
-	x := participant{PrepareTxn: txn.(raidstorage.PrepareTxn), p: p}
+	x := participant{PrepareTxn: txn.(storage.PrepareTxn), p: p}
 	for i, n := range rng.Perm(preparedObjects)[:1+rng.IntN(3)] {
 		oid := raidstorage.OID(n)
 		rev, err := p.m.LoadBefore(ctx, oid, raidstorage.MaxTID)
-		switch x.plans = append(x.plans, raidstorage.Plan{OID: oid, Serial: rev.Serial, Check: i > 0}); {
+		switch x.plans = append(x.plans, storage.Plan{OID: oid, Serial: rev.Serial, Check: i > 0}); {
 		case err != nil:
 		case i > 0:
 			err = x.CheckCurrent(ctx, oid, rev.Serial)

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/examples/wrap"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -151,7 +152,7 @@ func TestALostDiskIsNoticedThroughTheWrapper(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	checker, err := raidstorage.Can[raidstorage.Checker](wrap.Compress(file))
+	checker, err := raidstorage.Can[storage.Checker](wrap.Compress(file))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,5 +1,7 @@
 package compat
 
+//lint:file-ignore SA1019 This file is also compiled in earlier releases.
+
 import (
 	"context"
 	"errors"

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 var errDisk = errors.New("injected disk failure")
@@ -121,11 +122,11 @@ type diskStorage struct {
 }
 
 func (s diskStorage) TruncateAfter(ctx context.Context, tid, last raidstorage.TID) error {
-	return s.Storage.(raidstorage.Truncater).TruncateAfter(ctx, tid, last)
+	return s.Storage.(storage.Truncater).TruncateAfter(ctx, tid, last)
 }
 
-func (s diskStorage) Reserve(ctx context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
-	return s.Storage.(raidstorage.Reserver).Reserve(ctx, s.Storage, plans, size)
+func (s diskStorage) Reserve(ctx context.Context, _ raidstorage.Storage, plans []storage.Plan, size int64) (storage.Reservation, error) {
+	return s.Storage.(storage.Reserver).Reserve(ctx, s.Storage, plans, size)
 }
 
 func (s diskStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
@@ -136,7 +137,7 @@ func (s diskStorage) Begin(ctx context.Context, meta raidstorage.Meta) (raidstor
 	return &diskTxn{Txn: txn, s: s}, nil
 }
 
-// diskTxn is a raidstorage.FinishStarter.
+// diskTxn is a storage.FinishStarter.
 type diskTxn struct {
 	raidstorage.Txn
 	s diskStorage

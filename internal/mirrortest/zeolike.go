@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -15,7 +16,7 @@ type ZEOLike struct{ *storagetest.FaultyStorage }
 
 // Supports hides the capabilities that the ZEO protocol lacks.
 func (s ZEOLike) Supports(capability reflect.Type) bool {
-	return !hides[raidstorage.GarbageFinder](capability) && s.FaultyStorage.Supports(capability)
+	return !hides[storage.GarbageFinder](capability) && s.FaultyStorage.Supports(capability)
 }
 
 // Pack rejects the options that the ZEO protocol lacks. Like Python, it also drops objects that

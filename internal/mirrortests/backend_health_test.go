@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -155,7 +156,7 @@ func (c *checked) Check(ctx context.Context) error {
 }
 
 func (c *checked) Supports(capability reflect.Type) bool {
-	return capability == reflect.TypeFor[raidstorage.Checker]() || c.FaultyStorage.Supports(capability)
+	return capability == reflect.TypeFor[storage.Checker]() || c.FaultyStorage.Supports(capability)
 }
 
 // checkable wraps each backend in a checked storage, and returns the wrappers by name.

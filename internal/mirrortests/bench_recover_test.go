@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -142,7 +143,7 @@ func (d *recoverDisk) truncate(b *testing.B, after raidstorage.TID) {
 		return
 	}
 	d.use(b, func(s raidstorage.Storage) {
-		truncater, err := raidstorage.Can[raidstorage.Truncater](s)
+		truncater, err := raidstorage.Can[storage.Truncater](s)
 		if err == nil {
 			err = truncater.TruncateAfter(b.Context(), after, end)
 		}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // Backends on the same file system must not share the file of a blob that is passed by path,
@@ -21,7 +22,7 @@ func TestEachMemberHasABlobFileOfItsOwn(t *testing.T) {
 	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	tid := d.commitTaken(m, raidstorage.NewBlob{OID: 70, Bytes: io.NewSectionReader(strings.NewReader(content), 0, int64(len(content))), Path: path})
+	tid := d.commitTaken(m, storage.NewBlob{OID: 70, Bytes: io.NewSectionReader(strings.NewReader(content), 0, int64(len(content))), Path: path})
 	var files []os.FileInfo
 	for _, name := range []string{"b1", "b2"} {
 		file, err := d.storage(name).BlobPath(t.Context(), 70, tid)
@@ -43,9 +44,9 @@ func TestEachMemberHasABlobFileOfItsOwn(t *testing.T) {
 }
 
 // commitTaken stages a blob with TakeBlobs, and commits it.
-func (d *disks) commitTaken(m *raidstorage.Mirror, b raidstorage.NewBlob) raidstorage.TID {
+func (d *disks) commitTaken(m *raidstorage.Mirror, b storage.NewBlob) raidstorage.TID {
 	d.t.Helper()
-	taken, err := m.TakeBlobs(d.t.Context(), []raidstorage.NewBlob{b})
+	taken, err := m.TakeBlobs(d.t.Context(), []storage.NewBlob{b})
 	if err != nil {
 		d.t.Fatal(err)
 	}
@@ -75,7 +76,7 @@ func TestABlobThatIsCutShortIsNotCommitted(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()
-	taken, err := m.TakeBlobs(t.Context(), []raidstorage.NewBlob{{OID: 70, Bytes: io.NewSectionReader(strings.NewReader("cut"), 0, 7)}})
+	taken, err := m.TakeBlobs(t.Context(), []storage.NewBlob{{OID: 70, Bytes: io.NewSectionReader(strings.NewReader("cut"), 0, 7)}})
 	if err != nil {
 		t.Fatal(err)
 	}

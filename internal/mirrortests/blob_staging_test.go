@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -93,7 +94,7 @@ func TestABlobIsTakenOnceForSeveralVotes(t *testing.T) {
 	m := d.fill()
 	const oid = 20
 	content := "blob " + raidstorage.OID(oid).String()
-	all, err := m.TakeBlobs(t.Context(), []raidstorage.NewBlob{{OID: oid, Bytes: io.NewSectionReader(strings.NewReader(content), 0, int64(len(content)))}})
+	all, err := m.TakeBlobs(t.Context(), []storage.NewBlob{{OID: oid, Bytes: io.NewSectionReader(strings.NewReader(content), 0, int64(len(content)))}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -32,7 +33,7 @@ func (s hangingSpool) ReadAt(p []byte, _ int64) (int, error) {
 type withoutStaging struct{ *storagetest.FaultyStorage }
 
 func (s withoutStaging) Supports(capability reflect.Type) bool {
-	return capability != reflect.TypeFor[raidstorage.BlobTaker]() && s.FaultyStorage.Supports(capability)
+	return capability != reflect.TypeFor[storage.BlobTaker]() && s.FaultyStorage.Supports(capability)
 }
 
 // voteOnSpool votes on an upload whose disk hangs a second later, and returns how long that took.
@@ -53,7 +54,7 @@ func voteOnSpool(t *testing.T, w *world, faults map[string]storagetest.Fault) ti
 		t.Cleanup(w.Backend(name).Release)
 	}
 	began := time.Now()
-	taken, err := m.TakeBlobs(ctx, []raidstorage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(hangingSpool{began.Add(time.Second)}, 0, 4)}})
+	taken, err := m.TakeBlobs(ctx, []storage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(hangingSpool{began.Add(time.Second)}, 0, 4)}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -208,7 +209,7 @@ func TestMirrorOfAPython2Database(t *testing.T) {
 // One backend that knows which Python wrote the database is enough. A ZEO server does not know.
 func TestOneMemberTellsWhichPythonItIs(t *testing.T) {
 	t.Parallel()
-	capability := reflect.TypeFor[raidstorage.Python2Holder]()
+	capability := reflect.TypeFor[storage.Python2Holder]()
 	memory := func(context.Context) (raidstorage.Storage, error) { return memstorage.New("cannot tell"), nil }
 	for want, other := range map[bool]func(context.Context) (raidstorage.Storage, error){
 		true: fileOpener(filepath.Join(t.TempDir(), "Data.fs")), false: memory,

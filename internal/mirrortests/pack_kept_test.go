@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -194,7 +195,7 @@ func TestAPackOfBothKindsEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
 type withoutKept struct{ *storagetest.FaultyStorage }
 
 func (s withoutKept) Supports(capability reflect.Type) bool {
-	return capability != reflect.TypeFor[raidstorage.KeptFinder]() && s.FaultyStorage.Supports(capability)
+	return capability != reflect.TypeFor[storage.KeptFinder]() && s.FaultyStorage.Supports(capability)
 }
 
 // Nothing is packed unless a native backend can predict what the ZEO servers would remove.

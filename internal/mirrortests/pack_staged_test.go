@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -55,13 +56,13 @@ type lastMoment struct {
 	meanwhile func()
 }
 
-func (s lastMoment) StagePack(ctx context.Context, opts raidstorage.PackOptions) (raidstorage.StagedPack, error) {
+func (s lastMoment) StagePack(ctx context.Context, opts raidstorage.PackOptions) (storage.StagedPack, error) {
 	staged, err := s.FaultyStorage.StagePack(ctx, opts)
 	return lastMomentPack{staged, s.meanwhile}, err
 }
 
 type lastMomentPack struct {
-	raidstorage.StagedPack
+	storage.StagedPack
 	meanwhile func()
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -48,7 +49,7 @@ func mustPack(t *testing.T, m *raidstorage.Mirror, through raidstorage.TID) {
 type oneStep struct{ *storagetest.FaultyStorage }
 
 func (s oneStep) Supports(capability reflect.Type) bool {
-	return capability != reflect.TypeFor[raidstorage.StagedPacker]() && s.FaultyStorage.Supports(capability)
+	return capability != reflect.TypeFor[storage.StagedPacker]() && s.FaultyStorage.Supports(capability)
 }
 
 // packsInOneStep disables staged packs on all backends.

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // reserver is a backend whose reservations can fail or hang, whose votes can report false
@@ -26,9 +27,9 @@ type reserver struct {
 	wrap                       atomic.Pointer[func(raidstorage.Txn) raidstorage.Txn]
 }
 
-func (r *reserver) Reserve(ctx context.Context, _ raidstorage.Storage, plans []raidstorage.Plan, size int64) (raidstorage.Reservation, error) {
+func (r *reserver) Reserve(ctx context.Context, _ raidstorage.Storage, plans []storage.Plan, size int64) (storage.Reservation, error) {
 	if r.full.Load() {
-		return raidstorage.Reservation{}, syscall.ENOSPC
+		return storage.Reservation{}, syscall.ENOSPC
 	}
 	if r.hangs.Load() {
 		<-ctx.Done()
@@ -118,11 +119,11 @@ func withPreparing(t *testing.T, n int, run func(*testing.T, *preparing)) {
 	})
 }
 
-func store(oid raidstorage.OID) raidstorage.Plan { return raidstorage.Plan{OID: oid} }
+func store(oid raidstorage.OID) storage.Plan { return storage.Plan{OID: oid} }
 
-func readCheck(oid raidstorage.OID) raidstorage.Plan { return raidstorage.Plan{OID: oid, Check: true} }
+func readCheck(oid raidstorage.OID) storage.Plan { return storage.Plan{OID: oid, Check: true} }
 
-func (p *preparing) stage(plans ...raidstorage.Plan) raidstorage.PrepareTxn {
+func (p *preparing) stage(plans ...storage.Plan) storage.PrepareTxn {
 	p.T.Helper()
 	txn, err := p.m.Begin(p.T.Context(), raidstorage.Meta{})
 	for _, plan := range plans {
@@ -135,10 +136,10 @@ func (p *preparing) stage(plans ...raidstorage.Plan) raidstorage.PrepareTxn {
 	if err != nil {
 		p.T.Fatal(err)
 	}
-	return txn.(raidstorage.PrepareTxn)
+	return txn.(storage.PrepareTxn)
 }
 
-func (p *preparing) prepare(want bool, plans ...raidstorage.Plan) raidstorage.PrepareTxn {
+func (p *preparing) prepare(want bool, plans ...storage.Plan) storage.PrepareTxn {
 	p.T.Helper()
 	txn := p.stage(plans...)
 	if ok, err := txn.Prepare(p.T.Context()); ok != want || err != nil {

@@ -11,11 +11,12 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // hookedTxn runs a function before its vote. Like a file's transaction, it ignores cancellation.
 type hookedTxn struct {
-	raidstorage.FinishStarter
+	storage.FinishStarter
 	beforeVote func() error
 }
 
@@ -32,7 +33,7 @@ func (t hookedTxn) StartFinish(ctx context.Context) (func(context.Context) error
 
 // beforeVotes makes the later transactions of r call f before they vote.
 func (r *reserver) beforeVotes(f func() error) {
-	wrap := func(txn raidstorage.Txn) raidstorage.Txn { return hookedTxn{txn.(raidstorage.FinishStarter), f} }
+	wrap := func(txn raidstorage.Txn) raidstorage.Txn { return hookedTxn{txn.(storage.FinishStarter), f} }
 	r.wrap.Store(&wrap)
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -25,10 +26,10 @@ type laterStorage struct {
 }
 
 func (s *laterStorage) Supports(capability reflect.Type) bool {
-	return capability == reflect.TypeFor[raidstorage.LoadStarter]() || s.FaultyStorage.Supports(capability)
+	return capability == reflect.TypeFor[storage.LoadStarter]() || s.FaultyStorage.Supports(capability)
 }
 
-func (s *laterStorage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
+func (s *laterStorage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.held = append(s.held, func() {
@@ -266,10 +267,10 @@ type embedding struct {
 }
 
 func (e embedding) Supports(capability reflect.Type) bool {
-	return capability != reflect.TypeFor[raidstorage.LoadStarter]() && e.laterStorage.Supports(capability)
+	return capability != reflect.TypeFor[storage.LoadStarter]() && e.laterStorage.Supports(capability)
 }
 
-func (e embedding) StartLoad(raidstorage.OID, raidstorage.TID, raidstorage.LoadAnswer) (raidstorage.LoadSender, bool) {
+func (e embedding) StartLoad(raidstorage.OID, raidstorage.TID, storage.LoadAnswer) (storage.LoadSender, bool) {
 	e.asked()
 	return nil, false
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -197,7 +198,7 @@ func TestALostBlobComesBackBehindManyDifferences(t *testing.T) {
 // waits for the release.
 type releasesLate struct{ *filestorage.Storage }
 
-func (s releasesLate) TakeBlobs(ctx context.Context, blobs []raidstorage.NewBlob) ([]raidstorage.TakenBlob, error) {
+func (s releasesLate) TakeBlobs(ctx context.Context, blobs []storage.NewBlob) ([]storage.TakenBlob, error) {
 	all, err := s.Storage.TakeBlobs(ctx, blobs)
 	for i := range all {
 		all[i] = releasedLate{all[i]}
@@ -210,7 +211,7 @@ func (s releasesLate) BlobStamp(ctx context.Context, oid raidstorage.OID, tid ra
 	return s.Storage.BlobStamp(ctx, oid, tid)
 }
 
-type releasedLate struct{ raidstorage.TakenBlob }
+type releasedLate struct{ storage.TakenBlob }
 
 func (b releasedLate) Release() {
 	time.Sleep(100 * time.Millisecond)

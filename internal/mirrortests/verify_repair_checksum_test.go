@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -97,7 +98,7 @@ func TestChecksumsThatDoNotTell(t *testing.T) {
 	}
 	d.wantUnchanged()
 	s := d.storage("b1")
-	for tid, want := range map[raidstorage.TID]raidstorage.Proof{d.tids[0]: raidstorage.ProofRight, 1: raidstorage.ProofNone} {
+	for tid, want := range map[raidstorage.TID]storage.Proof{d.tids[0]: raidstorage.ProofRight, 1: raidstorage.ProofNone} {
 		if proof, err := s.Prove(t.Context(), tid, nil); err != nil || proof != want {
 			t.Errorf("the proof of %v is %v (%v), want %v", tid, proof, err, want)
 		}

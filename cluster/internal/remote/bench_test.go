@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -72,7 +73,7 @@ func (s *benchmarked) commit(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	wait, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
+	wait, err := txn.(storage.FinishStarter).StartFinish(ctx)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -95,7 +96,7 @@ func (s *benchmarked) load(b *testing.B) {
 // local file and a ZEO server, and with a mirror of two local files, all with fsync. They
 // alternate. It reports the median commits per second of one small object, and the ratios.
 func BenchmarkCommitsOverTwoHosts(b *testing.B) {
-	files := filestorage.Options{SyncEarly: true}
+	files := filestorage.Options{}
 	mirrors := []*raidstorage.Mirror{
 		mirrorOf(b, inFile(b.TempDir(), files), exportedFile(b, files)),
 		mirrorOf(b, inFile(b.TempDir(), files), servedFile(b, files)),

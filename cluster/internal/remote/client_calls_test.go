@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -49,7 +50,7 @@ func newTruncation(t *testing.T) *truncation {
 
 func (c *truncation) truncate(ctx context.Context, s raidstorage.Storage) error {
 	c.t.Helper()
-	truncater, err := raidstorage.Can[raidstorage.Truncater](s)
+	truncater, err := raidstorage.Can[storage.Truncater](s)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -122,7 +123,7 @@ type garbageBackend struct {
 	packed  chan []raidstorage.OID
 }
 
-// FindGarbage implements raidstorage.GarbageFinder.
+// FindGarbage implements storage.GarbageFinder.
 func (r garbageBackend) FindGarbage(ctx context.Context, _ raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	return r.garbage, decide(ctx)
 }
@@ -142,7 +143,7 @@ func TestLargeGarbageList(t *testing.T) {
 	}
 	r.garbage = append(r.garbage, 1<<63, 1<<64-1)
 	l := newExporter(t, func(context.Context) (raidstorage.Storage, error) { return r, nil })
-	s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": l}), 1)).(raidstorage.GarbageFinder)
+	s := dial(t, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": l}), 1)).(storage.GarbageFinder)
 	no := errors.New("not now")
 	if _, err := s.FindGarbage(t.Context(), 1, func(context.Context) error { return no }); !errors.Is(err, no) {
 		t.Errorf("the leader has not decided, and gets %v", err)

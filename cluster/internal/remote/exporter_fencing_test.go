@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -133,14 +134,14 @@ func TestANewTermWaitsForFinishes(t *testing.T) {
 			return err
 		}},
 		"started and awaited": {storagetest.CallAwait, func(ctx context.Context, txn raidstorage.Txn) error {
-			wait, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
+			wait, err := txn.(storage.FinishStarter).StartFinish(ctx)
 			if err != nil {
 				return err
 			}
 			return wait(ctx)
 		}},
 		"started and forgotten": {storagetest.CallAwait, func(ctx context.Context, txn raidstorage.Txn) error {
-			_, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
+			_, err := txn.(storage.FinishStarter).StartFinish(ctx)
 			return err
 		}},
 	} {
@@ -167,7 +168,7 @@ func TestAbandonedFinishReopensTheBackend(t *testing.T) {
 	withExportedDisk(t, func(d *exportedDisk) {
 		txn := d.voted(d.export(1), 1, "old")
 		d.now.Inject(storagetest.Fault{Call: storagetest.CallAwait, Kind: storagetest.Hang})
-		wait, err := txn.(raidstorage.FinishStarter).StartFinish(d.Context())
+		wait, err := txn.(storage.FinishStarter).StartFinish(d.Context())
 		if err != nil {
 			d.Fatal(err)
 		}
@@ -220,7 +221,7 @@ func TestAStagedPackEndsWithItsTerm(t *testing.T) {
 			d.Fatal(err)
 		}
 		opts := raidstorage.PackOptions{Through: tid, Decided: true}
-		staged, err := old.(raidstorage.StagedPacker).StagePack(d.Context(), opts)
+		staged, err := old.(storage.StagedPacker).StagePack(d.Context(), opts)
 		if err != nil {
 			d.Fatal(err)
 		}
@@ -229,7 +230,7 @@ func TestAStagedPackEndsWithItsTerm(t *testing.T) {
 		if err := staged.End(d.Context()); err != nil {
 			d.Error(err)
 		}
-		again, err := next.(raidstorage.StagedPacker).StagePack(d.Context(), opts)
+		again, err := next.(storage.StagedPacker).StagePack(d.Context(), opts)
 		if err != nil {
 			d.Fatal(err)
 		}
@@ -396,7 +397,7 @@ type flushed struct {
 	times atomic.Int32
 }
 
-// Flush implements raidstorage.Flusher.
+// Flush implements storage.Flusher.
 func (f *flushed) Flush(context.Context) error {
 	f.times.Add(1)
 	return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -235,7 +236,7 @@ func (s *schedule) commit(ctx context.Context, member raidstorage.Storage, w wri
 	if s.intN(20) == 0 { // the leader pauses for a long time
 		s.pause(200)
 	}
-	wait, err := txn.(raidstorage.FinishStarter).StartFinish(ctx)
+	wait, err := txn.(storage.FinishStarter).StartFinish(ctx)
 	if err != nil {
 		return err
 	}

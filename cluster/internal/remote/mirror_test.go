@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -52,7 +53,7 @@ func newPair(t *testing.T) *pair {
 // start makes a host export the file in dir.
 func (p *pair) start(host, dir string) {
 	p.Helper()
-	p.exporters[host] = newExporter(p, inFile(dir, filestorage.Options{SyncEarly: true, BlobDir: filepath.Join(dir, "blobs")}))
+	p.exporters[host] = newExporter(p, inFile(dir, filestorage.Options{BlobDir: filepath.Join(dir, "blobs")}))
 	p.links[host] = &connTracker{}
 	address := serve(p, p.links[host].wrap, map[string]*remote.Exporter{"main/" + host: p.exporters[host]})
 	p.mu.Lock()
@@ -271,7 +272,7 @@ func TestALostHostComesBackByItself(t *testing.T) {
 	var own *storagetest.FaultyStorage
 	m := p.lead("one", func(s raidstorage.Storage) raidstorage.Storage {
 		f := storagetest.Faulty(s)
-		if _, err := raidstorage.Can[raidstorage.Remote](s); err != nil {
+		if _, err := raidstorage.Can[storage.Remote](s); err != nil {
 			own = f
 		}
 		return f
@@ -566,11 +567,11 @@ func TestC1RemoteBlobUploadDoesNotBlockCommits(t *testing.T) {
 	storagetest.Commit(t, m, map[raidstorage.OID]string{0: storagetest.Pickled("root")})
 	content := strings.Repeat("0123456789", 200_000)
 	bytes := &blockingReader{content, make(chan struct{}, 100), make(chan struct{})}
-	var taken []raidstorage.TakenBlob
+	var taken []storage.TakenBlob
 	var failed error
 	var upload sync.WaitGroup
 	upload.Go(func() {
-		taken, failed = m.TakeBlobs(t.Context(), []raidstorage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(bytes, 0, int64(len(content)))}})
+		taken, failed = m.TakeBlobs(t.Context(), []storage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(bytes, 0, int64(len(content)))}})
 	})
 	<-bytes.readers
 	<-bytes.readers
@@ -612,7 +613,7 @@ func TestPrepareOverTwoHosts(t *testing.T) {
 		if err != nil || txn.Store(t.Context(), oid, serial, []byte("x")) != nil {
 			t.Fatal(err)
 		}
-		if ok, err := txn.(raidstorage.PrepareTxn).Prepare(t.Context()); ok != want || err != nil {
+		if ok, err := txn.(storage.PrepareTxn).Prepare(t.Context()); ok != want || err != nil {
 			t.Fatalf("Prepare: %v, %v; want %v", ok, err, want)
 		}
 		return txn

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -245,7 +246,7 @@ func TestAnotherConnectionIsGrantedAndConfirmed(t *testing.T) {
 	if n := asked.Load(); n != 2 {
 		t.Errorf("the term was confirmed %d times, want 2", n)
 	}
-	if err := s.(raidstorage.Checker).Check(t.Context()); err == nil {
+	if err := s.(storage.Checker).Check(t.Context()); err == nil {
 		t.Error("the mirror does not learn that the connection was lost")
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -43,7 +44,7 @@ func (f slowFile) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage
 	if err != nil {
 		return nil, err
 	}
-	return slowTxn{txn.(raidstorage.FinishStarter), f.d}, nil
+	return slowTxn{txn.(storage.FinishStarter), f.d}, nil
 }
 
 // LastTID blocks after a failed finish, which delays a server that checks the outcome.
@@ -55,7 +56,7 @@ func (f slowFile) LastTID(ctx context.Context) (raidstorage.TID, error) {
 }
 
 type slowTxn struct {
-	raidstorage.FinishStarter
+	storage.FinishStarter
 	d *slowDisk
 }
 
@@ -83,7 +84,7 @@ func startCommit(t *testing.T, s raidstorage.Storage, tid raidstorage.TID) (wait
 	if err != nil {
 		return nil, 0, err
 	}
-	wait, err = txn.(raidstorage.FinishStarter).StartFinish(t.Context())
+	wait, err = txn.(storage.FinishStarter).StartFinish(t.Context())
 	return wait, vote.Last, err
 }
 
@@ -231,7 +232,7 @@ func TestNoPipeliningWithOtherWriters(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer txn.Abort(t.Context())
-	if _, ok := txn.(raidstorage.FinishStarter); ok {
+	if _, ok := txn.(storage.FinishStarter); ok {
 		t.Error("its finish can be started")
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // An optional interface of package storage that sessions do not forward would be lost when a leader
@@ -25,17 +26,17 @@ func TestSessionForwardsEveryOptionalInterface(t *testing.T) {
 	}
 	storages := of(
 		reflect.TypeFor[raidstorage.Storage](), reflect.TypeFor[raidstorage.Undoer](), reflect.TypeFor[raidstorage.BlobLoader](),
-		reflect.TypeFor[raidstorage.BlobsBeside](), reflect.TypeFor[raidstorage.Historian](), reflect.TypeFor[raidstorage.RecordIterator](), reflect.TypeFor[raidstorage.Referrer](),
-		reflect.TypeFor[raidstorage.LoadStarter](), reflect.TypeFor[raidstorage.Notifier](), reflect.TypeFor[raidstorage.Truncater](),
-		reflect.TypeFor[raidstorage.Flusher](), reflect.TypeFor[raidstorage.Sizer](), reflect.TypeFor[raidstorage.RoomTeller](),
-		reflect.TypeFor[raidstorage.Checker](), reflect.TypeFor[raidstorage.Remote](), reflect.TypeFor[raidstorage.Python2Holder](),
-		reflect.TypeFor[raidstorage.Wrapper](), reflect.TypeFor[raidstorage.Mender](), reflect.TypeFor[raidstorage.Prover](), reflect.TypeFor[raidstorage.Packer](),
-		reflect.TypeFor[raidstorage.GarbageFinder](), reflect.TypeFor[raidstorage.KeptFinder](), reflect.TypeFor[raidstorage.StagedPacker](),
-		reflect.TypeFor[raidstorage.PackEstimator](), reflect.TypeFor[raidstorage.BlobTaker](), reflect.TypeFor[raidstorage.Reserver](),
+		reflect.TypeFor[storage.BlobsBeside](), reflect.TypeFor[raidstorage.Historian](), reflect.TypeFor[raidstorage.RecordIterator](), reflect.TypeFor[storage.Referrer](),
+		reflect.TypeFor[storage.LoadStarter](), reflect.TypeFor[raidstorage.Notifier](), reflect.TypeFor[storage.Truncater](),
+		reflect.TypeFor[storage.Flusher](), reflect.TypeFor[raidstorage.Sizer](), reflect.TypeFor[raidstorage.RoomTeller](),
+		reflect.TypeFor[storage.Checker](), reflect.TypeFor[storage.Remote](), reflect.TypeFor[storage.Python2Holder](),
+		reflect.TypeFor[storage.Wrapper](), reflect.TypeFor[storage.Mender](), reflect.TypeFor[storage.Prover](), reflect.TypeFor[raidstorage.Packer](),
+		reflect.TypeFor[storage.GarbageFinder](), reflect.TypeFor[storage.KeptFinder](), reflect.TypeFor[storage.StagedPacker](),
+		reflect.TypeFor[raidstorage.PackEstimator](), reflect.TypeFor[storage.BlobTaker](), reflect.TypeFor[storage.Reserver](),
 	)
 	txns := of(
 		reflect.TypeFor[raidstorage.Txn](), reflect.TypeFor[raidstorage.UndoTxn](), reflect.TypeFor[raidstorage.BlobTxn](),
-		reflect.TypeFor[raidstorage.FinishStarter](), reflect.TypeFor[raidstorage.FinishSender](),
+		reflect.TypeFor[storage.FinishStarter](), reflect.TypeFor[storage.FinishSender](),
 	)
 	type whole struct {
 		*txn
