@@ -243,7 +243,7 @@ func releaseBlobs(blobs []TakenBlob) {
 	}
 }
 
-// TakeBlobs implements [BlobTaker]. Every in-sync backend stages the blobs that it can.
+// TakeBlobs implements [storage.BlobTaker]. Every in-sync backend stages the blobs that it can.
 func (m *Mirror) TakeBlobs(ctx context.Context, blobs []NewBlob) ([]TakenBlob, error) {
 	if err := supports[BlobLoader](m); err != nil {
 		return nil, err

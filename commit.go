@@ -536,7 +536,7 @@ const (
 	maxPreparedBytes = 4 << 20
 )
 
-// CanPrepare implements [Preparer]. A mirror prepares transactions if all in-sync backends are
+// CanPrepare implements [storage.Preparer]. A mirror prepares transactions if all in-sync backends are
 // Reservers, one of them could fail without stopping commits, and no recovery is copying.
 func (m *Mirror) CanPrepare() bool {
 	sessions := m.view.Load().sessions
@@ -545,7 +545,7 @@ func (m *Mirror) CanPrepare() bool {
 		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.packs.Load() })
 }
 
-// Prepare implements [PrepareTxn].
+// Prepare implements [storage.PrepareTxn].
 func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 	if state := t.state.Load(); state != txnOpen {
 		return false, &TxnStateError{Op: "prepare", State: txnStateNames[state]}
@@ -665,7 +665,7 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 
 // Foretell always returns false.
 //
-// Deprecated: Use [PrepareTxn.Prepare].
+// Deprecated: Use [storage.PrepareTxn.Prepare].
 func (m *Mirror) Foretell(Storage, []Plan, int64) bool { return false }
 
 // Packs always returns 0.

@@ -11,12 +11,34 @@
 //		},
 //	})
 //
-// A Mirror implements [Storage], so an application that works with a single backend
-// also works with a mirror. [Load] reads an object, and [Update] commits a transaction.
+// The database maps an [OID] to opaque bytes, and keeps earlier revisions until a pack.
+// Transactions are serializable:
 //
-// Package [storage] defines and documents the contract: [storage.Storage], [storage.Txn],
-// identifiers, errors and the optional interfaces. This package has aliases for them, so that
-// an application needs only one import. docs/library.md is a guide with code.
+//	_, err = raidstorage.Transact(ctx, mirror, raidstorage.Meta{}, func(tx *raidstorage.Tx) error {
+//		data, err := tx.Get(1)
+//		if err != nil {
+//			return err
+//		}
+//		return tx.Put(2, data)
+//	})
+//
+// # Where to start
+//
+// Most programs need only ten types. docs/library.md is a guide with code.
+//
+//   - [Config] lists each [Backend], and [Open] returns the [Mirror].
+//   - [Storage] is the interface of a mirror and of a single backend, so code works with either.
+//   - [Tx] reads and writes objects, in [View] or [Transact]. [Meta] describes a commit.
+//   - [OID] identifies an object, and [TID] a transaction.
+//   - [NotFoundError] reports a missing object.
+//   - [Status] reports the health of the mirror.
+//
+// [Follow] is a change feed, [Copy] copies a database, and [Mirror.Pack] frees space. [Load] and
+// [Update] work with explicit serials, blobs and undo. Package archive makes continuous backups,
+// and package zeoserver serves a mirror to Python.
+//
+// The other types serve operations, such as [Mirror.Verify] and [Mirror.Change], or are aliases
+// for the contract, which package [storage] defines and documents.
 //
 // # Guarantees
 //
@@ -50,35 +72,6 @@
 //	membership store   where the membership record is kept (Register)
 //	resync             bringing a backend back in sync; "recovery" in identifiers
 //	condition          a mirror's overall health: optimal, degraded, recovering or failed
-//
-// # ZODB equivalents
-//
-//	Load                   load
-//	Storage.LoadBefore     loadBefore
-//	LoadSerial             loadSerial
-//	Storage.LastTID        lastTransaction
-//	Storage.NewOIDs        new_oid
-//	Storage.Begin          tpc_begin
-//	Txn.Store              store
-//	Txn.Delete             deleteObject
-//	Txn.CheckCurrent       checkCurrentSerialInTransaction
-//	Txn.Restore            restore, restoreBlob
-//	Txn.Vote               tpc_vote
-//	Txn.Finish             tpc_finish
-//	Txn.Abort              tpc_abort
-//	UndoTxn.Undo           undo
-//	BlobTxn.StoreBlob      storeBlob
-//	Storage.Iterate        iterator
-//	Undoer.UndoLog         undoLog, undoInfo
-//	Historian.History      history
-//	Packer.Pack            pack
-//	BlobLoader.OpenBlob    loadBlob
-//	RecordIterator         record_iternext
-//	Notifier.Subscribe     registerDB, invalidate
-//	Sizer.Size             __len__, getSize
-//
-// Unlike in ZODB, no lock is taken before [Txn.Vote], and a storage never resolves
-// conflicts.
 //
 // # Backends
 //

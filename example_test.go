@@ -7,49 +7,150 @@ import (
 	"log"
 	"os"
 	"strconv"
+	"sync"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// This example opens a mirror of two files, stores an object and loads it.
-func Example() {
+// This example creates an object, and deletes it in a second transaction.
+func ExampleTransact() {
 	ctx := context.Background()
-	dir, err := os.MkdirTemp("", "example") // in production, each file has its own disk
+	s := memstorage.New("example") // or a mirror, a file or a ZEO client
+	defer s.Close()
+
+	var oid raidstorage.OID
+	_, err := raidstorage.Transact(ctx, s, raidstorage.Meta{}, func(tx *raidstorage.Tx) (err error) {
+		oid, err = tx.Create([]byte("hello"))
+		return err
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = raidstorage.Transact(ctx, s, raidstorage.Meta{Description: []byte("clean up")}, func(tx *raidstorage.Tx) error {
+		if err := tx.Delete(oid); err != nil {
+			return err
+		}
+		_, err := tx.Get(oid) // the transaction sees its own changes
+		_, missing := errors.AsType[*raidstorage.NotFoundError](err)
+		fmt.Println("missing:", missing)
+		return nil
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Output: missing: true
+}
+
+// put commits one object.
+func put(s raidstorage.Storage, oid raidstorage.OID, data string) {
+	_, err := raidstorage.Transact(context.Background(), s, raidstorage.Meta{}, func(tx *raidstorage.Tx) error {
+		return tx.Put(oid, []byte(data))
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// This example shows that a view does not see a concurrent commit.
+func ExampleView() {
+	s := memstorage.New("example")
+	defer s.Close()
+	put(s, 1, "before")
+
+	err := raidstorage.View(context.Background(), s, func(tx *raidstorage.Tx) error {
+		put(s, 1, "during")
+		data, err := tx.Get(1)
+		fmt.Println(string(data))
+		return err
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Output: before
+}
+
+// This example prints the changes of another goroutine.
+func ExampleFollow() {
+	ctx := context.Background()
+	s := memstorage.New("example")
+	defer s.Close()
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	writer.Go(func() {
+		put(s, 1, "first")
+		put(s, 2, "last")
+	})
+
+	for txn, err := range raidstorage.Follow(ctx, s, 0) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		for record, err := range txn.Records {
+			if err != nil {
+				log.Fatal(err)
+			}
+			fmt.Printf("object %d is now %q\n", record.OID, record.Data) // Data is nil for a deletion
+			if string(record.Data) == "last" {
+				return
+			}
+		}
+	}
+	// Output:
+	// object 1 is now "first"
+	// object 2 is now "last"
+}
+
+// This example copies a storage into a file, and later adds what has been committed since.
+func ExampleCopy() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "example")
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(dir)
+	s := memstorage.New("example")
+	defer s.Close()
+	file, err := filestorage.Open(ctx, dir+"/copy.fs", filestorage.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer file.Close()
 
+	for _, data := range []string{"Monday", "Tuesday"} {
+		put(s, 1, data)
+		if _, err := raidstorage.Copy(ctx, file, s, raidstorage.CopyOptions{}); err != nil {
+			log.Fatal(err)
+		}
+		rev, err := raidstorage.Load(ctx, file, 1)
+		fmt.Println(string(rev.Data), err)
+	}
+	// Output:
+	// Monday <nil>
+	// Tuesday <nil>
+}
+
+// This example removes the old revisions of records that are not pickles.
+func ExampleMirror_Pack() {
+	ctx := context.Background()
 	mirror, err := raidstorage.Open(ctx, raidstorage.Config{
-		StateDir: dir + "/state",
-		Backends: []raidstorage.Backend{
-			filestorage.Backend("one", dir+"/one.fs", filestorage.Options{}),
-			filestorage.Backend("two", dir+"/two.fs", filestorage.Options{}),
-		},
+		Membership: &raidstorage.MemoryRegister{},
+		Backends:   []raidstorage.Backend{memstorage.Backend("one"), memstorage.Backend("two")},
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer mirror.Close()
+	put(mirror, 1, "old")
+	put(mirror, 1, "new")
 
-	oids, err := mirror.NewOIDs(ctx, 1)
-	if err != nil {
+	if err := mirror.Pack(ctx, raidstorage.PackOptions{Through: raidstorage.MaxTID}); err != nil {
 		log.Fatal(err)
 	}
-	_, err = raidstorage.Update(ctx, mirror, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return txn.Store(ctx, oids[0], 0, []byte("hello"))
-	})
-	if err != nil {
-		log.Fatal(err)
-	}
-	revision, err := raidstorage.Load(ctx, mirror, oids[0])
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Printf("%s from a mirror that is %v\n", revision.Data, mirror.Status().Condition)
-	// Output: hello from a mirror that is optimal
+	revisions, err := mirror.History(ctx, 1, 10)
+	fmt.Println(len(revisions), err)
+	// Output: 1 <nil>
 }
 
 // This example increments a counter. Any number of goroutines can do so concurrently.

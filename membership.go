@@ -59,7 +59,7 @@ type Membership struct {
 	Roles map[string]MemberRole `json:"roles,omitempty"`
 	// Identities holds the [Backend.Identity] of each backend that has one.
 	Identities map[string]string `json:"identities,omitempty"`
-	// BlobPlaces holds, for each backend that implements [BlobsBeside], the location in
+	// BlobPlaces holds, for each backend that implements [storage.BlobsBeside], the location in
 	// which it had all its blobs. The map is never modified in place.
 	BlobPlaces map[string]string `json:"blob_places,omitempty"`
 	// First and Last are fingerprints of transactions that every complete replica holds: the

@@ -51,7 +51,7 @@ import (
 
 var _ GarbageFinder = (*Mirror)(nil)
 
-// FindGarbage implements [GarbageFinder] by delegating to one backend. It allows a mirror to
+// FindGarbage implements [storage.GarbageFinder] by delegating to one backend. It allows a mirror to
 // be a backend of another mirror.
 func (m *Mirror) FindGarbage(ctx context.Context, through TID, decide func(context.Context) error) (garbage []OID, err error) {
 	if err := supports[GarbageFinder](m); err != nil {
@@ -121,9 +121,9 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 // transaction entirely. If that transaction does not contain the root object, Pack may
 // therefore commit the root object again, unchanged.
 //
-// Such backends may also remove more than a [GarbageFinder] does: objects that were
+// Such backends may also remove more than a [storage.GarbageFinder] does: objects that were
 // unreachable at the pack time and that a later transaction references again (see
-// [KeptFinder]). If a mirror has both kinds of backend and such objects exist, Pack first
+// [storage.KeptFinder]). If a mirror has both kinds of backend and such objects exist, Pack first
 // tries some later pack times, as far as opts.Through allows. If that does not help, it
 // changes nothing and returns an [*InvalidError] that names the first such object.
 func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {

@@ -163,7 +163,7 @@ func (t *mirrorTxn) finishOwn(ctx context.Context) (TID, error) {
 
 var _ KeptFinder = (*Mirror)(nil)
 
-// FindKept implements [KeptFinder] by delegating to one backend, like [Mirror.FindGarbage].
+// FindKept implements [storage.KeptFinder] by delegating to one backend, like [Mirror.FindGarbage].
 func (m *Mirror) FindKept(ctx context.Context, through TID, decide func(context.Context) error) (garbage, kept []OID, err error) {
 	if err := supports[KeptFinder](m); err != nil {
 		return nil, nil, err

@@ -228,8 +228,8 @@ func (m *Mirror) publishRecord(record *Membership) {
 // Name returns [Config.Name].
 func (m *Mirror) Name() string { return m.cfg.Name }
 
-// Supports implements [Wrapper]. A mirror supports an optional interface if all its in-sync
-// backends do. For [PackEstimator] and [Python2Holder], one in-sync backend is enough.
+// Supports implements [storage.Wrapper]. A mirror supports an optional interface if all its in-sync
+// backends do. For [PackEstimator] and [storage.Python2Holder], one in-sync backend is enough.
 func (m *Mirror) Supports(capability reflect.Type) bool {
 	switch capability {
 	case reflect.TypeFor[Notifier](), reflect.TypeFor[Wrapper](), reflect.TypeFor[LoadStarter](), reflect.TypeFor[Preparer](): // the last two can decline each call

@@ -39,7 +39,7 @@ type RecoverOptions struct {
 	// transaction.
 	Full bool
 	// Rollback truncates the transactions that only the target backend holds, and saves them
-	// next to its storage, which must be a [Truncater]. Without Rollback, the resync of such
+	// next to its storage, which must be a [storage.Truncater]. Without Rollback, the resync of such
 	// a backend fails with a [*DivergedError]. If truncation is not enough, for example
 	// because the target was packed further than the other backends, its entire log is saved
 	// in the same way and copied again.

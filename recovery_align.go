@@ -209,7 +209,7 @@ func (r *recovery) sameCount(ctx context.Context) (bool, error) {
 }
 
 // A recovery removes transactions from its target in four cases only. The storage keeps
-// them in a file next to its own (see [Truncater]).
+// them in a file next to its own (see [storage.Truncater]).
 //
 //	unacknowledged  commits that were in flight when the target left (V12)
 //	packed away     the whole log of a known replica, if a pack has replaced all of it

@@ -8,26 +8,33 @@ package raidstorage
 import (
 	"context"
 	"io"
+	"iter"
 	"reflect"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Storages, transactions and records. See package [storage].
+// Storage is a transactional store of objects: a mirror, or a single backend. See [storage.Storage].
+type Storage = storage.Storage
+
+// Tx reads and writes objects in [View] and [Transact], with the methods Get, Put, Create and Delete.
+// See [storage.Tx].
+type Tx = storage.Tx
+
+// Meta holds the user and description of a transaction. It may be empty. See [storage.Meta].
+type Meta = storage.Meta
+
+// Low-level transactions and records. See package [storage].
 type (
-	Storage       = storage.Storage
-	Txn           = storage.Txn
-	FinishStarter = storage.FinishStarter
-	FinishSender  = storage.FinishSender
-	TxnStatus     = storage.TxnStatus
-	Meta          = storage.Meta
-	Vote          = storage.Vote
-	Revision      = storage.Revision
-	Transaction   = storage.Transaction
-	Record        = storage.Record
-	Invalidation  = storage.Invalidation
-	TxnInfo       = storage.TxnInfo
+	Txn          = storage.Txn
+	TxnStatus    = storage.TxnStatus
+	Vote         = storage.Vote
+	Revision     = storage.Revision
+	Transaction  = storage.Transaction
+	Record       = storage.Record
+	Invalidation = storage.Invalidation
+	TxnInfo      = storage.TxnInfo
 )
 
 // Identifiers. See package [storage].
@@ -69,59 +76,66 @@ type (
 	UndoTxn        = storage.UndoTxn
 	BlobTxn        = storage.BlobTxn
 	BlobLoader     = storage.BlobLoader
-	BlobTaker      = storage.BlobTaker
-	NewBlob        = storage.NewBlob
-	TakenBlob      = storage.TakenBlob
-	BlobsBeside    = storage.BlobsBeside
-	BlobPlace      = storage.BlobPlace
 	Historian      = storage.Historian
 	RecordIterator = storage.RecordIterator
-	Referrer       = storage.Referrer
-	LoadStarter    = storage.LoadStarter
-	LoadSender     = storage.LoadSender
-	LoadAnswer     = storage.LoadAnswer
 	Notifier       = storage.Notifier
-	Truncater      = storage.Truncater
-	Flusher        = storage.Flusher
 	Sizer          = storage.Sizer
 	RoomTeller     = storage.RoomTeller
 	Room           = storage.Room
-	Checker        = storage.Checker
-	Remote         = storage.Remote
-	Python2Holder  = storage.Python2Holder
-	Wrapper        = storage.Wrapper
-	Preparer       = storage.Preparer
-	PrepareTxn     = storage.PrepareTxn
-	Reserver       = storage.Reserver
-	Reservation    = storage.Reservation
-	Plan           = storage.Plan
 )
 
 // Foreteller is an alias of [storage.Foreteller].
 //
-// Deprecated: Use [Preparer] and [Reserver].
+// Deprecated: Use [storage.Preparer] and [storage.Reserver].
 type Foreteller = storage.Foreteller
 
 // Optional interfaces for packing. See package [storage].
 type (
 	Packer        = storage.Packer
 	PackOptions   = storage.PackOptions
-	GarbageFinder = storage.GarbageFinder
-	KeptFinder    = storage.KeptFinder
-	StagedPacker  = storage.StagedPacker
-	StagedPack    = storage.StagedPack
 	PackEstimator = storage.PackEstimator
 	PackEstimate  = storage.PackEstimate
 	PackClass     = storage.PackClass
 )
 
-// Optional interfaces for verification and repair. See package [storage].
+// BlobSum identifies the contents of a blob. See [storage.BlobSum].
+type BlobSum = storage.BlobSum
+
+// Interfaces between a mirror and its backends, and their values.
+//
+// Deprecated: Applications do not need these aliases. A backend or wrapper uses the types of the
+// same names in package [storage].
 type (
-	Mender   = storage.Mender
-	Prover   = storage.Prover
-	Proof    = storage.Proof
-	BlobMend = storage.BlobMend
-	BlobSum  = storage.BlobSum
+	FinishStarter = storage.FinishStarter
+	FinishSender  = storage.FinishSender
+	BlobTaker     = storage.BlobTaker
+	NewBlob       = storage.NewBlob
+	TakenBlob     = storage.TakenBlob
+	BlobsBeside   = storage.BlobsBeside
+	BlobPlace     = storage.BlobPlace
+	Referrer      = storage.Referrer
+	LoadStarter   = storage.LoadStarter
+	LoadSender    = storage.LoadSender
+	LoadAnswer    = storage.LoadAnswer
+	Truncater     = storage.Truncater
+	Flusher       = storage.Flusher
+	Checker       = storage.Checker
+	Remote        = storage.Remote
+	Python2Holder = storage.Python2Holder
+	Wrapper       = storage.Wrapper
+	Preparer      = storage.Preparer
+	PrepareTxn    = storage.PrepareTxn
+	Reserver      = storage.Reserver
+	Reservation   = storage.Reservation
+	Plan          = storage.Plan
+	GarbageFinder = storage.GarbageFinder
+	KeptFinder    = storage.KeptFinder
+	StagedPacker  = storage.StagedPacker
+	StagedPack    = storage.StagedPack
+	Mender        = storage.Mender
+	Prover        = storage.Prover
+	Proof         = storage.Proof
+	BlobMend      = storage.BlobMend
 )
 
 // Constants of the contract. See package [storage].
@@ -209,6 +223,23 @@ func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
 // conflict. See [storage.Update] for the rules that fn must follow, and for the errors.
 func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID, error) {
 	return storage.Update(ctx, s, meta, fn)
+}
+
+// View runs fn in a read-only transaction, on one snapshot of s. See [storage.View].
+func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
+	return storage.View(ctx, s, fn)
+}
+
+// Transact runs fn in a serializable read-write transaction and commits it. It aborts if fn fails,
+// and runs fn again after a conflict. See [storage.Transact] for the errors.
+func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TID, error) {
+	return storage.Transact(ctx, s, meta, fn)
+}
+
+// Follow is a change feed: it yields every transaction of s that is later than after, and waits for
+// more. See [storage.Follow].
+func Follow(ctx context.Context, s Storage, after TID) iter.Seq2[*Transaction, error] {
+	return storage.Follow(ctx, s, after)
 }
 
 // LoadSerial calls [storage.LoadSerial].

@@ -22,7 +22,7 @@ type VerifyOptions struct {
 	// of 0 means no limit.
 	BytesPerSecond int64
 	// Repair repairs data that is known to be wrong in place, on backends that implement
-	// [Mender]. The old contents are saved. The correct replica is determined by transaction
+	// [storage.Mender]. The old contents are saved. The correct replica is determined by transaction
 	// checksums, by majority or, with two full backends, by which record is a valid pickle.
 	// If none of these decides, nothing is changed.
 	Repair bool
