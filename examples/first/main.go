@@ -32,22 +32,20 @@ func run(ctx context.Context, dir string) error {
 	}
 	defer mirror.Close()
 
-	oids, err := mirror.NewOIDs(ctx, 1)
-	if err != nil {
+	var oid raidstorage.OID
+	tid, err := raidstorage.Transact(ctx, mirror, raidstorage.Meta{}, func(tx *raidstorage.Tx) (err error) {
+		oid, err = tx.Create([]byte("hello"))
 		return err
-	}
-	tid, err := raidstorage.Update(ctx, mirror, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
-		return txn.Store(ctx, oids[0], 0, []byte("hello"))
 	})
 	if err != nil {
 		return err
 	}
 
-	revision, err := raidstorage.Load(ctx, mirror, oids[0])
+	revision, err := raidstorage.Load(ctx, mirror, oid)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("object %v is %q since transaction %v\n", oids[0], revision.Data, tid)
+	fmt.Printf("object %v is %q since transaction %v\n", oid, revision.Data, tid)
 	status := mirror.Status()
 	fmt.Printf("the mirror is %v, in sync: %v\n", status.Condition, status.Membership.InSync)
 	return nil
