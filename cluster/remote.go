@@ -26,6 +26,11 @@ type Lender struct {
 // [storage.Backend.Open], and is first called when a leader requests the backend. The caller
 // must close the Lender.
 func NewLender(open func(context.Context) (storage.Storage, error)) *Lender {
+	if open == nil { // or the first leader's request would crash this host
+		open = func(context.Context) (storage.Storage, error) {
+			return nil, &storage.InvalidError{Op: "export backend", Reason: "NewLender was given no open function"}
+		}
+	}
 	return &Lender{remote.NewExporter(open)}
 }
 
@@ -71,7 +76,8 @@ func (e *TwoLeadersError) Error() string { return (*remote.TwoLeadersError)(e).E
 // PortConfig configures a [Port].
 type PortConfig struct {
 	// Lender returns the exporter of the backend named MIRROR/BACKEND, or nil if this host has no
-	// such backend. It is called for each connection, so its results may change.
+	// such backend. It is called for each connection, so its results may change. If Lender
+	// itself is nil, the host exports no backend.
 	Lender func(member string) *Lender
 	// Server configures how backends are served: the memory limits, the temporary directories by
 	// backend name, and the logger. Its Storages field is replaced by the exported backend.
@@ -94,6 +100,9 @@ type Port struct {
 // NewPort returns a new Port. The caller must close it before closing its Lenders.
 func NewPort(cfg PortConfig) *Port {
 	exporter := func(backend string) *remote.Exporter {
+		if cfg.Lender == nil {
+			return nil
+		}
 		if l := cfg.Lender(backend); l != nil {
 			return l.exporter
 		}

@@ -95,3 +95,25 @@ func (p pipeListener) Close() error { return nil }
 
 // Addr implements net.Listener.
 func (p pipeListener) Addr() net.Addr { return &net.UnixAddr{Name: "pipe", Net: "unix"} }
+
+func TestMissingCallbacksCauseErrorsInsteadOfCrashes(t *testing.T) {
+	t.Parallel()
+	lender := cluster.NewLender(nil)
+	defer lender.Close()
+	if _, err := lender.Lend(t.Context(), 1); err == nil || !strings.Contains(err.Error(), "no open function") {
+		t.Errorf("Lend returned %v", err)
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	port, served := cluster.NewPort(cluster.PortConfig{}), make(chan error, 1)
+	go func() { served <- port.Serve(l) }()
+	defer func() { port.Close(); <-served }()
+	_, err = cluster.Borrow(t.Context(), cluster.BorrowOptions{
+		Address: l.Addr().String(), Member: "main/a", Host: "leader", Term: 1, Confirm: func(context.Context) error { return nil },
+	})
+	if err == nil || !strings.Contains(err.Error(), "has no backend main/a") {
+		t.Errorf("Borrow returned %v", err)
+	}
+}
