@@ -60,6 +60,37 @@ func TestConflictsOfBTreesAreMerged(t *testing.T) {
 	}
 }
 
+// wordsOf is the record of an IOBucket of a text index. Word i maps to a dict that holds the
+// document docs[i].
+func wordsOf(docs ...byte) string {
+	items := ""
+	for i, doc := range docs {
+		items += string([]byte{'K', byte(i), '}', 'q', byte(i + 1), '(', 'K', doc, 'K', 1, 'u'})
+	}
+	return "\x80\x03cBTrees.IOBTree\nIOBucket\nq\x00.\x80\x03(" + items + "t\x85."
+}
+
+func TestChangesToDifferentWordsOfATextIndexAreMergedAndUndone(t *testing.T) {
+	t.Parallel()
+	c := serve(t, zeoserver.Config{}).connect(t)
+	first := c.commit(write{1, 0, wordsOf(1, 1, 1)})
+	second := c.commit(write{1, first, wordsOf(2, 1, 1)})
+	c.commit(write{1, first, wordsOf(1, 1, 3)})
+	if got, _, _ := c.load(1, storage.MaxTID); got != wordsOf(2, 1, 3) {
+		t.Errorf("merged to %q", got)
+	}
+	c.stage(1, write{1, first, wordsOf(4, 1, 1)})
+	c.fails(zeowire.ClassConflict, "vote", number(1))
+
+	c.tpcBegin(2)
+	c.queue("undoa", undoIDOf(second), number(2))
+	c.must("vote", number(2))
+	c.must("tpc_finish", number(2))
+	if got, _, _ := c.load(1, storage.MaxTID); got != wordsOf(1, 1, 3) {
+		t.Errorf("after the undo it is %q", got)
+	}
+}
+
 func TestOnlyWhatIsNotMergedGoesToTheClient(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{ClientConflictResolution: true})

@@ -3,9 +3,14 @@
 // ZODB applications.
 //
 // It follows the classes' own _p_resolveConflict (MergeTemplate.c, BTreeTemplate.c and Length.py in
-// BTrees 6): it produces the same state or fails. A wrong merge would silently destroy data, so it
-// refuses anything that it does not fully understand, even if Python could merge it: other classes,
-// instances as values, and keys whose order is uncertain.
+// BTrees 6). Like the pure-Python classes, and unlike the C code, it needs only equality of values,
+// so they may be dicts, sets or instances. Two values are equal if their pickles have the same
+// structure. A value is atomic: two changes to the same key conflict. As in Python, and as after a
+// bucket split, two keys may stop sharing a mutable value.
+//
+// A wrong merge would silently destroy data, so it refuses anything that it does not fully
+// understand, even if Python could merge it: other classes, values that contain themselves, and keys
+// whose order is uncertain.
 //
 // Records are pickles of protocols 1 to 3. They are read only as data, and nothing is looked up or
 // called. The result is never compressed, which clients that compress can read too.
@@ -80,6 +85,12 @@ func Merge(old, committed, updated []byte) ([]byte, error) {
 	}
 	// Keep the protocol of Python 2 records, unless one of them needs a newer one.
 	protocol := max(records[0].protocol, records[1].protocol, records[2].protocol)
+	for _, r := range records[1:] {
+		// Python 3 translates names such as __builtin__.set only in the older protocols.
+		if protocol == 3 && r.protocol < 3 && r.state.global {
+			return nil, errors.New("the records mix the class names of Python 2 and 3")
+		}
+	}
 	return write(protocol, records[2].meta, state), nil
 }
 

@@ -42,10 +42,11 @@ func TestMerges(t *testing.T) {
 		{"a tree has grown", trees, "N.", next + "\x85" + next + "\x86.", "N.", "(BTrees reason 11)"},
 		{"one list twice", buckets, "K\x01N\x86\x85.", "(K\x01NK\x02]q\x01(K\x07eK\x03h\x01t\x85.", "K\x01N\x86\x85.",
 			"(K\x01NK\x02]q\x01(K\x07eK\x03h\x01t\x85."},
-		{"an instance", buckets, "K\x01N\x86\x85.", "(K\x01NK\x02cdatetime\ndate\nC\x04\x07\xd0\x01\x01\x85Rt\x85.", "K\x01N\x86\x85.", "not plain data: opcode 0x52"},
+		{"an instance", buckets, "K\x01N\x86\x85.", "(K\x01NK\x02cdatetime\ndate\nC\x04\x07\xd0\x01\x01\x85Rt\x85.", "K\x01N\x86\x85.",
+			"(K\x01NK\x02cdatetime\ndate\nq\x01C\x04\x07\xd0\x01\x01q\x02\x85Rq\x03t\x85."},
 		{"an object was exchanged", buckets, "K\x01" + next + "\x86\x85.", "K\x01" + other + "\x86\x85.", "K\x01" + next + "\x86\x85.", "cannot be compared reliably"},
 		{"a text is no number", sets, "K\x05\x85\x85.", "K\x05K\x06\x86\x85.", "K\x05X\x01\x00\x00\x00a\x86\x85.", "type does not match the bucket"},
-		{"a list in itself", buckets, "K\x01N\x86\x85.", "(K\x01NK\x02]q\x01(h\x01et\x85.", "K\x01N\x86\x85.", "no list to append to"},
+		{"a list in itself", buckets, "K\x01N\x86\x85.", "(K\x01NK\x02]q\x01(h\x01et\x85.", "K\x01N\x86\x85.", "contains itself"},
 		{"keys out of order", sets, "K\x05K\x04\x86\x85.", "K\x05K\x04\x86\x85.", "K\x05K\x04\x86\x85.", "out of order"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -1,12 +1,16 @@
 package btrees
 
-import "errors"
+import (
+	"errors"
+	"hash/maphash"
+)
 
 // merger walks three buckets in key order, like bucket_merge in MergeTemplate.c, which explains the
 // rules.
 type merger struct {
 	set                     bool
 	old, committed, updated *bucket
+	seed                    maphash.Seed
 	out                     []*value
 }
 
@@ -24,7 +28,7 @@ func mergeBuckets(c class, old, committed, updated *bucket) (*value, error) {
 	if len(committed.keys) == 0 || len(updated.keys) == 0 {
 		return nil, conflictEmptied
 	}
-	m := &merger{set: c.isSet(), old: old, committed: committed, updated: updated}
+	m := &merger{set: c.isSet(), old: old, committed: committed, updated: updated, seed: maphash.MakeSeed()}
 	for !old.done() && !committed.done() && !updated.done() {
 		if err := m.step(); err != nil {
 			return nil, err
@@ -90,18 +94,20 @@ func (m *merger) step() error {
 // value.
 func (m *merger) inAll() error {
 	from := m.updated
-	same, err := m.sameValue(m.committed)
+	committed, err := m.change(m.committed)
 	if err != nil {
 		return err
 	}
-	if !same {
-		if same, err = m.sameValue(m.updated); err != nil {
+	if committed != unchanged {
+		updated, err := m.change(m.updated)
+		switch {
+		case committed == changed && err != nil:
 			return err
-		}
-		if !same {
+		case committed == changed && updated == changed:
 			return conflictValues
+		case committed > updated: // a new order of a dict is kept too, if nothing competes with it
+			from = m.committed
 		}
-		from = m.committed
 	}
 	for _, b := range [3]*bucket{m.old, m.committed, m.updated} {
 		if b == from {
@@ -114,13 +120,13 @@ func (m *merger) inAll() error {
 }
 
 // deleted skips an old key that is still in the bucket has, but not in the bucket gone.
-func (m *merger) deleted(has, gone *bucket, changed Conflict) error {
+func (m *merger) deleted(has, gone *bucket, conflict Conflict) error {
 	same, err := m.sameValue(has)
 	switch {
 	case err != nil:
 		return err
 	case !same:
-		return changed
+		return conflict
 	case gone.at == 0:
 		return conflictFirstGone
 	}
@@ -131,11 +137,16 @@ func (m *merger) deleted(has, gone *bucket, changed Conflict) error {
 
 // sameValue reports whether b has kept the value of the current old key.
 func (m *merger) sameValue(b *bucket) (bool, error) {
+	c, err := m.change(b)
+	return c != changed, err
+}
+
+// change returns what b has done to the value of the current old key.
+func (m *merger) change(b *bucket) (change, error) {
 	if m.set {
-		return true, nil
+		return unchanged, nil
 	}
-	order, err := compare(m.old.values[m.old.at], b.values[b.at])
-	return order == 0, err
+	return changeOf(m.seed, m.old.values[m.old.at], b.values[b.at])
 }
 
 func (m *merger) take(b *bucket) {

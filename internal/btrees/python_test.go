@@ -17,7 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// TestMergesAreThoseOfPython compares random merges of all classes with Python's BTrees.
+// TestMergesAreThoseOfPython compares random merges of all classes with Python's BTrees: with
+// the C code, and with the pure-Python classes for values that have no order.
 // RAIDSTORAGE_MERGES sets their number.
 func TestMergesAreThoseOfPython(t *testing.T) {
 	t.Parallel()
@@ -60,8 +61,10 @@ func TestMergesAreThoseOfPython(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("%d differences; %s", wrong, outcomes)
-	if !strings.Contains(outcomes, " merged:") || !strings.Contains(outcomes, " conflict:") {
-		t.Errorf("the cases prove little: %q", outcomes)
+	for _, judge := range []string{" ", " pure_", " exact_"} {
+		if !strings.Contains(outcomes, judge+"merged:") || !strings.Contains(outcomes, judge+"conflict:") {
+			t.Errorf("the cases prove little: %q", outcomes)
+		}
 	}
 }
 

@@ -22,6 +22,8 @@ const (
 	maxInt    = 1 << 10 // size of an int, in bytes
 )
 
+var errTooMany = errors.New("the record has too many values")
+
 // record is an object record: two pickles that share a memo.
 type record struct {
 	protocol int // 0 for protocols 0 and 1, which have no header
@@ -100,7 +102,7 @@ func (m *reader) run() (protocol int, v *value, err error) {
 	for {
 		in, err := pickle.Scan(m.data, 0)
 		if errors.Is(err, pickle.ErrUnknownOpcode) {
-			return 0, nil, notPlain(m.data[0])
+			return 0, nil, unsupported(m.data[0])
 		} else if err != nil {
 			return 0, nil, errors.New("the record is truncated")
 		}
@@ -131,8 +133,24 @@ func (m *reader) step(op byte, arg, raw []byte) error {
 		return m.push(&value{kind: kindTuple})
 	case pickle.EmptyList:
 		return m.push(&value{kind: kindList})
-	case pickle.Tuple, pickle.Tuple1, pickle.Tuple2, pickle.Tuple3, pickle.BinPersID, pickle.Append, pickle.Appends:
-		return m.gather(op)
+	case pickle.EmptyDict:
+		return m.push(&value{kind: kindDict})
+	case pickle.Tuple:
+		return m.gather(&value{kind: kindTuple}, toMark)
+	case pickle.Tuple1, pickle.Tuple2, pickle.Tuple3:
+		return m.gather(&value{kind: kindTuple}, int(op)-pickle.Tuple1+1)
+	case pickle.BinPersID:
+		return m.gather(&value{kind: kindReference}, 1)
+	case pickle.Reduce, pickle.NewObj:
+		return m.gather(&value{kind: kindInstance, op: op}, 2)
+	case pickle.Obj: // an instance of an old-style class
+		return m.gather(&value{kind: kindInstance, op: op}, toMark)
+	case pickle.Append, pickle.Build:
+		return m.update(op, 1)
+	case pickle.SetItem:
+		return m.update(op, 2)
+	case pickle.Appends, pickle.SetItems:
+		return m.update(op, toMark)
 	}
 	v, err := scalar(op, arg, raw)
 	if err != nil {
@@ -143,20 +161,23 @@ func (m *reader) step(op byte, arg, raw []byte) error {
 
 func (m *reader) push(v *value) error {
 	if m.pushed++; m.pushed > maxValues {
-		return errors.New("too many values")
+		return errTooMany
 	}
 	m.stack = append(m.stack, v)
 	return nil
 }
 
-// pop takes n values from the stack, or all above the innermost mark if n is negative.
+// toMark stands for the number of values above the innermost mark.
+const toMark = -1
+
+// pop takes n values from the stack.
 func (m *reader) pop(n int) ([]*value, error) {
 	floor := 0
 	if len(m.marks) > 0 {
 		floor = m.marks[len(m.marks)-1]
 	}
 	at := len(m.stack) - n
-	if n < 0 {
+	if n == toMark {
 		if len(m.marks) == 0 {
 			return nil, errors.New("no mark on the stack")
 		}
@@ -171,53 +192,56 @@ func (m *reader) pop(n int) ([]*value, error) {
 	return items, nil
 }
 
-// gather builds a tuple or a reference from the stack, or appends to a list.
-func (m *reader) gather(op byte) error {
-	n := -1
-	switch op {
-	case pickle.Tuple1, pickle.Tuple2, pickle.Tuple3:
-		n = int(op) - pickle.Tuple1 + 1
-	case pickle.BinPersID, pickle.Append:
-		n = 1
-	}
+// gather pushes v with the top n values as its items.
+func (m *reader) gather(v *value, n int) error {
 	items, err := m.pop(n)
 	if err != nil {
 		return err
 	}
-	switch op {
-	case pickle.BinPersID:
-		v := &value{kind: kindReference}
-		if err := v.extend(items); err != nil {
-			return err
-		}
-		return m.push(v)
-	case pickle.Append, pickle.Appends:
-		list, err := m.pop(1)
-		if err != nil {
-			return err
-		}
-		// Appending to a list that is already in a container would change that too, or create a
-		// cycle.
-		if list[0].kind != kindList || list[0].closed {
-			return errors.New("no list to append to")
-		}
-		if err := list[0].extend(items); err != nil {
-			return err
-		}
-		m.stack = append(m.stack, list[0])
-		return nil
-	}
-	v := &value{kind: kindTuple}
 	if err := v.extend(items); err != nil {
 		return err
 	}
 	return m.push(v)
 }
 
+// update adds the top n values to the list, dict or instance below them.
+func (m *reader) update(op byte, n int) error {
+	items, err := m.pop(n)
+	if err != nil {
+		return err
+	}
+	top, err := m.pop(1)
+	if err != nil {
+		return err
+	}
+	v := top[0]
+	pairs := op == pickle.SetItem || op == pickle.SetItems
+	switch {
+	case v.closed: // a change would also affect the containers of v, or create a cycle
+		return errors.New("a value contains itself")
+	case pairs && len(items)%2 != 0:
+		return errors.New("key has no value")
+	case v.kind == kindInstance:
+		if m.pushed++; m.pushed > maxValues {
+			return errTooMany
+		}
+		u := &value{kind: kindUpdate, op: op}
+		if err := u.extend(items); err != nil {
+			return err
+		}
+		items = []*value{u}
+	case op == pickle.Build, pairs && v.kind != kindDict, !pairs && v.kind != kindList:
+		return fmt.Errorf("pickle opcode %#x does not apply to its value", op)
+	}
+	m.stack = append(m.stack, v)
+	return v.extend(items)
+}
+
 // extend adds items to a value that is not in a container yet.
 func (v *value) extend(items []*value) error {
 	for _, item := range items {
 		item.closed = true
+		v.global = v.global || item.global && v.kind != kindReference
 		v.size += item.size + len(item.raw) + 1
 		v.depth = max(v.depth, item.depth+1)
 		if v.size > maxBytes || v.depth > maxDepth {
@@ -234,7 +258,7 @@ func (m *reader) memoize(op byte, index uint32) error {
 		if !ok {
 			return errors.New("unknown memo index")
 		}
-		v.closed = true
+		v.closed, v.shared = true, true
 		return m.push(v)
 	}
 	top, err := m.pop(1)
@@ -246,7 +270,7 @@ func (m *reader) memoize(op byte, index uint32) error {
 	return nil
 }
 
-func notPlain(op byte) error { return fmt.Errorf("value is not plain data: opcode %#x", op) }
+func unsupported(op byte) error { return fmt.Errorf("unsupported pickle opcode %#x", op) }
 
 // scalar decodes a value that contains no others. The value keeps its encoding, raw, so that it is
 // written back unchanged.
@@ -276,9 +300,9 @@ func scalar(op byte, arg, raw []byte) (*value, error) {
 		}
 		v.kind, v.text = kindText, arg
 	case pickle.Global:
-		v.kind, v.text = kindGlobal, arg
+		v.kind, v.text, v.global = kindGlobal, arg, true
 	default:
-		return nil, notPlain(op)
+		return nil, unsupported(op)
 	}
 	return v, nil
 }

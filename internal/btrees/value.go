@@ -26,14 +26,21 @@ const (
 	kindList           // items
 	kindGlobal         // a class: text is module and name, with a newline between
 	kindReference      // a persistent reference: items holds the id
+	kindDict           // items alternates between keys and values
+	kindInstance       // items: the operands of op, which creates it, and then its updates
+	kindUpdate         // items: the operands of op, which adds state or items to an instance
 )
 
-// value is plain data from a pickle.
+// value is a value in a pickle. Values form no cycles.
 type value struct {
 	kind   kind
-	closed bool  // a list that is in use and must not change
-	depth  int16 // depth of nesting
-	size   int   // bytes with shared values expanded
+	op     byte
+	closed bool   // it is in use and must not change
+	shared bool   // the pickle refers to it again
+	global bool   // it contains a global, other than in a reference
+	hash   uint64 // cached by a comparison, or 0
+	depth  int16  // depth of nesting
+	size   int    // bytes with shared values expanded
 	raw    []byte
 	text   []byte
 	int    int64
@@ -70,7 +77,30 @@ func (v *value) number() *big.Int {
 	return big.NewInt(v.int)
 }
 
-// compare orders two keys or values as the C code of BTrees does, with None first. It returns
+// members returns the list of members if v is a set or a frozenset, and otherwise nil.
+func (v *value) members() *value {
+	if v.kind != kindInstance || v.op != pickle.Reduce || len(v.items) != 2 || v.items[0].kind != kindGlobal {
+		return nil
+	}
+	switch string(v.items[0].text) {
+	case "builtins\nset", "builtins\nfrozenset", "__builtin__\nset", "__builtin__\nfrozenset":
+		if args := v.items[1]; args.kind == kindTuple && len(args.items) == 1 && args.items[0].kind == kindList && !args.items[0].shared {
+			return args.items[0]
+		}
+	}
+	return nil
+}
+
+// attributes returns the dict if v is an update that sets an instance's state to a dict of its own,
+// and otherwise nil.
+func (v *value) attributes() *value {
+	if v.op == pickle.Build && v.items[0].kind == kindDict && !v.items[0].shared {
+		return v.items[0]
+	}
+	return nil
+}
+
+// compare orders two keys as the C code of BTrees does, with None first. It returns
 // errIncomparable if the order is uncertain.
 func compare(a, b *value) (int, error) {
 	if a.kind == kindNone || b.kind == kindNone {
@@ -172,7 +202,7 @@ func sameReference(a, b *value) bool {
 }
 
 func identical(a, b *value) bool {
-	if a.kind != b.kind || len(a.items) != len(b.items) || !bytes.Equal(a.raw, b.raw) {
+	if a.kind != b.kind || a.op != b.op || len(a.items) != len(b.items) || !bytes.Equal(a.raw, b.raw) {
 		return false
 	}
 	for i := range a.items {

@@ -2,6 +2,7 @@ package btrees
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/pickle"
 )
@@ -11,12 +12,12 @@ type writer struct {
 	protocol int
 	out      []byte
 	texts    map[string]uint32 // memo indexes of strings and classes, by encoding
-	lists    map[*value]uint32 // memo indexes of lists, which must keep their identity
+	mutables map[*value]uint32 // memo indexes of lists, dicts and instances, which must keep their identity
 	memoized uint32
 }
 
 func write(protocol int, meta, state *value) []byte {
-	w := &writer{protocol: protocol, texts: make(map[string]uint32), lists: make(map[*value]uint32)}
+	w := &writer{protocol: protocol, texts: make(map[string]uint32), mutables: make(map[*value]uint32)}
 	for _, v := range [2]*value{meta, state} {
 		if protocol > 0 {
 			w.out = append(w.out, pickle.Proto, byte(protocol))
@@ -32,20 +33,13 @@ func (w *writer) value(v *value) {
 	case kindTuple:
 		w.tuple(v.items)
 	case kindReference:
-		w.value(v.items[0])
-		w.out = append(w.out, pickle.BinPersID)
-	case kindList:
-		if index, again := w.lists[v]; again {
+		w.apply(pickle.BinPersID, v.items)
+	case kindList, kindDict, kindInstance:
+		if index, again := w.mutables[v]; again {
 			w.get(index)
 			return
 		}
-		w.out = append(w.out, pickle.EmptyList)
-		w.lists[v] = w.put()
-		if len(v.items) > 0 {
-			w.out = append(w.out, pickle.Mark)
-			w.values(v.items)
-			w.out = append(w.out, pickle.Appends)
-		}
+		w.mutable(v)
 	case kindText, kindBytes, kindString, kindGlobal:
 		if index, again := w.texts[string(v.raw)]; again {
 			w.get(index)
@@ -60,6 +54,40 @@ func (w *writer) value(v *value) {
 	}
 }
 
+// mutable writes a list, a dict or an instance.
+func (w *writer) mutable(v *value) {
+	if v.kind != kindInstance {
+		empty, fill := byte(pickle.EmptyList), byte(pickle.Appends)
+		if v.kind == kindDict {
+			empty, fill = pickle.EmptyDict, pickle.SetItems
+		}
+		w.out = append(w.out, empty)
+		w.mutables[v] = w.put()
+		if len(v.items) > 0 {
+			w.apply(fill, v.items)
+		}
+		return
+	}
+	n := slices.IndexFunc(v.items, func(item *value) bool { return item.kind == kindUpdate })
+	if n < 0 {
+		n = len(v.items)
+	}
+	w.apply(v.op, v.items[:n])
+	w.mutables[v] = w.put()
+	for _, u := range v.items[n:] {
+		w.apply(u.op, u.items)
+	}
+}
+
+// apply writes an instruction after its operands.
+func (w *writer) apply(op byte, operands []*value) {
+	if op == pickle.Appends || op == pickle.SetItems || op == pickle.Obj || op == pickle.Tuple {
+		w.out = append(w.out, pickle.Mark)
+	}
+	w.values(operands)
+	w.out = append(w.out, op)
+}
+
 func (w *writer) values(items []*value) {
 	for _, item := range items {
 		w.value(item)
@@ -71,12 +99,9 @@ func (w *writer) tuple(items []*value) {
 	case n == 0:
 		w.out = append(w.out, pickle.EmptyTuple)
 	case n <= 3 && w.protocol >= 2:
-		w.values(items)
-		w.out = append(w.out, pickle.Tuple1+byte(n)-1)
+		w.apply(pickle.Tuple1+byte(n)-1, items)
 	default:
-		w.out = append(w.out, pickle.Mark)
-		w.values(items)
-		w.out = append(w.out, pickle.Tuple)
+		w.apply(pickle.Tuple, items)
 	}
 }
 

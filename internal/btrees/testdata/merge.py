@@ -12,13 +12,17 @@ Needs ZODB and BTrees.
 """
 import collections
 import datetime
+import decimal
 import io
 import logging
 import random
 import struct
 import sys
+import typing
 
-import BTrees
+import BTrees.IOBTree
+import BTrees.LOBTree
+import BTrees.OOBTree
 from BTrees.Length import Length
 from ZODB import ConflictResolution
 from ZODB._compat import PersistentPickler, PersistentUnpickler
@@ -36,6 +40,30 @@ class Global:
 
     def __init__(self, module, name):
         self.args = module, name
+
+
+class Thing:
+    """An instance that is equal to its copies."""
+
+    def __init__(self, **attributes: object) -> None:
+        self.__dict__.update(attributes)
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is type(self) and vars(other) == vars(self)
+
+
+class Row(list):
+    """Is pickled as an instance, with its items appended."""
+
+
+class Exact:
+    """Makes Python compare a value by its type and repr, so that 1 is not True, and NaN is NaN."""
+
+    def __init__(self, value: object) -> None:
+        self.value = value
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Exact) and type(other.value) is type(self.value) and repr(other.value) == repr(self.value)
 
 
 def reference(data):
@@ -78,6 +106,43 @@ def object_keys(r, n, plain):
     return texts(r, n), True
 
 
+# Python's == takes some of these for others, and NaN not even for itself.
+LOOKALIKES = [0, False, 0.0, -0.0, 1, True, 1.0, float("nan"), (1,), (True,), [1], [1.0], {1: 0}, {True: 0}, {0: 1}, {0: True},
+              {1}, frozenset([1]), {}, collections.OrderedDict(), [], Row()]
+
+
+def unordered_value(r: random.Random, depth: int = 2) -> object:
+    """Returns one of few values, so that equal ones are frequent. Equal sets differ in order."""
+    kind = r.randrange(12 if depth else 3)
+    if kind < 3:
+        return r.choice([None, 2, 2.5, "a", b"a", 2**70, datetime.date(2000, 1, 1), decimal.Decimal("1.5"), Thing])
+    keys = r.sample([0, 8, 16, "a", (0, "a"), frozenset(r.sample([0, 8], 2))], r.randrange(4))
+    if kind < 5:
+        return set(keys) if kind == 3 else frozenset(keys + ["frozen"])
+    items = [(key, unordered_value(r, depth - 1)) for key in keys]
+    if kind < 8:
+        return dict(items)
+    if kind == 8:
+        return collections.OrderedDict(items + [("ordered", None)])
+    if kind == 9:
+        return Thing(**{"a%d" % i: v for i, (_, v) in enumerate(items)})
+    sequence = r.choice([list, tuple, Row, collections.deque])
+    return sequence([v for _, v in items] + [sequence.__name__])
+
+
+def restate(r: random.Random, value: object) -> object:
+    """Returns an equal value whose sets, dicts and attributes are in another order."""
+    if type(value) is dict:
+        return {k: restate(r, value[k]) for k in r.sample(list(value), len(value))}
+    if type(value) is Thing:
+        return Thing(**dict(r.sample(list(vars(value).items()), len(vars(value)))))
+    if isinstance(value, (set, frozenset)):
+        return type(value)(r.sample(sorted(value, key=repr), len(value)))
+    if type(value) is list or type(value) is tuple:
+        return type(value)(restate(r, v) for v in value)
+    return value
+
+
 def object_values(r, n, plain):
     kind = r.randrange(10)
     refs = [reference((p64(i + 1), BTrees.OOBTree.OOBTree)) for i in range(n)]
@@ -98,9 +163,9 @@ def object_values(r, n, plain):
         shared = ["shared", 1]
         return [r.choice([shared, [], [t], [t, t, "x"], [shared, t]]) for t in texts(r, n)], True
     if kind == 7:
-        return r.sample([None, True, False, 0, 1, 2, 3, -5, 70000, 2**40, 2**70, -2**31, 255, 256, 65535, 65536], n), True
-    if kind == 8 and not plain:  # Python may merge these
-        return [r.choice([{"a": 1}, datetime.date(2000, 1, 1 + i), frozenset([i]), 1.0, 1, "x", (1, "x")]) for i in range(n)], False
+        return r.sample([None, True, False, -1, 4, 2, 3, -5, 70000, 2**40, 2**70, -2**31, 255, 256, 65535, 65536], n), True
+    if kind == 8:
+        return [{j: r.choice([2.5, refs[0]]) for j in range(i % 4)} for i in range(n)], False
     return integers(r, "L", n), True
 
 
@@ -158,9 +223,27 @@ def states(r, module, prefix, plain):
     return cls, out, certain and also
 
 
+def unordered_states(r: random.Random, exact: bool) -> tuple:
+    """Returns a class and three states of it, whose values only the pure-Python classes compare."""
+    cls = r.choice([BTrees.IOBTree.IOBucket, BTrees.OOBTree.OOBucket, BTrees.LOBTree.LOBTree])
+    keys = list(range(12))
+    values = LOOKALIKES if exact else [unordered_value(r) for _ in range(6)]
+    old = {k: r.choice(values) for k in r.sample(keys, r.choice([1, 2, 5, 8]))}
+    out = []
+    for state in old, change(r, old, keys, values), change(r, old, keys, values):
+        if not exact and r.random() < 0.5:
+            state = {k: restate(r, v) for k, v in state.items()}
+        out.append(cls(state).__getstate__())
+    return cls, out
+
+
 def case(seed):
-    """Returns the records of a case, and whether Go has to know all that is in it."""
+    """Returns the records of a case, whether Go has to know all that is in it, and its judge."""
     r = random.Random(seed)
+    if r.random() < 0.35:
+        exact = r.random() < 0.2
+        cls, triple = unordered_states(r, exact)
+        return [dump3(cls, state) for state in triple], True, "exact" if exact else "pure"
     plain = r.random() < 0.3  # as Python 2 writes it
     if r.random() < 0.05:
         base = r.choice([0, 5, 2**31 - 3, 2**63 - 2, 2**70])
@@ -171,7 +254,7 @@ def case(seed):
         cls, triple, certain = states(r, getattr(BTrees, prefix + "BTree"), prefix, plain)
     meta = r.choice([cls, cls, (cls, None)])
     dump = Python2(r.choice([1, 2])).dump if plain else dump3
-    return [dump(meta, state) for state in triple], certain
+    return [dump(meta, state) for state in triple], certain, "C"
 
 
 # Records.
@@ -225,6 +308,8 @@ class Python2:
             return self.put(obj, b"(" + b"".join(map(self.one, obj)) + b"t")
         if isinstance(obj, list):
             return self.put(obj, b"]") + (b"(" + b"".join(map(self.one, obj)) + b"e" if obj else b"")
+        if isinstance(obj, dict):
+            return self.put(obj, b"}") + b"".join(self.one(k) + self.one(v) + b"s" for k, v in obj.items())
         if isinstance(obj, ConflictResolution.PersistentReference):
             return self.one(obj.data) + b"Q"
         if isinstance(obj, type):
@@ -259,35 +344,72 @@ def resolve(reasons, old, committed, new):
         return None, reasons.why and reasons.why.partition(": ")[2]  # behind the positions
 
 
+def resolve_pure(exact: bool, *records: bytes) -> tuple:
+    """Is like resolve, with the pure-Python class, which compares values with ==."""
+    def each(state: object, f: typing.Callable) -> object:
+        """Applies f to the values of a tree that has one bucket, or of a bucket without a neighbour."""
+        if not exact or not isinstance(state, tuple):
+            return state
+        if len(state) == 1:
+            return (each(state[0], f),)
+        return tuple(f(v) if i % 2 else v for i, v in enumerate(state))
+
+    factory = ConflictResolution.PersistentReferenceFactory()
+    loaded = [unpickle(record, factory) for record in records]
+    meta = loaded[2][0]
+    cls = meta[0] if isinstance(meta, tuple) else meta
+    pure = getattr(sys.modules[cls.__module__], cls.__name__ + "Py")
+    try:
+        state = pure()._p_resolveConflict(*(each(state, Exact) for _, state in loaded))
+    except BTreesConflictError as e:
+        return None, BTreesConflictError.msgs[e.reason]
+    except (TypeError, ValueError) as e:
+        return None, str(e)
+    return dump3(meta, each(state, lambda v: v.value)), None
+
+
 def canonical(value, lists):
     """Returns something that is equal only for equal values of the same types, shared alike."""
     if isinstance(value, ConflictResolution.PersistentReference):
         return "ref", canonical(value.data, lists)
-    if isinstance(value, list):
+    if isinstance(value, (list, dict, set, Thing, collections.deque)) and lists is not None:
         if id(value) in lists:
             return "again", lists[id(value)]
         lists[id(value)] = len(lists)
-    if isinstance(value, (list, tuple)):
+    if isinstance(value, Thing):
+        return "Thing", canonical(dict(vars(value)), None)
+    if isinstance(value, (set, frozenset)):
+        return type(value).__name__, sorted(repr(canonical(v, None)) for v in value)
+    if isinstance(value, dict):
+        keys = sorted(value, key=lambda k: repr(canonical(k, None))) if type(value) is dict else value
+        return type(value).__name__, [(canonical(k, None), canonical(value[k], lists)) for k in keys]
+    if isinstance(value, (list, tuple, collections.deque)):
         return type(value).__name__, tuple(canonical(v, lists) for v in value)
     if isinstance(value, type):
         return "tuple", (("str", repr(value.__module__)), ("str", repr(value.__name__)))
     return type(value).__name__, repr(value)
 
 
-def load(record):
-    factory, file = ConflictResolution.PersistentReferenceFactory(), io.BytesIO(record)
+def unpickle(record: bytes, factory: ConflictResolution.PersistentReferenceFactory) -> tuple:
+    file = io.BytesIO(record)
     unpickler = PersistentUnpickler(ConflictResolution.find_global, factory.persistent_load, file)
     meta, state = unpickler.load(), unpickler.load()
     assert not file.read(), "something follows the record"
-    return canonical(meta, {}), canonical(state, {}), state
+    return meta, state
 
 
-def judge(merged, reason, certain, word, rest):
+def load(record, sharing):
+    """Without sharing, it does not matter from which record an unchanged value was taken."""
+    meta, state = unpickle(record, ConflictResolution.PersistentReferenceFactory())
+    return canonical(meta, {}), canonical(state, {} if sharing else None), state
+
+
+def judge(merged, reason, certain, word, rest, sharing=True):
     """Returns the name of the outcome, and what is wrong with it, if anything."""
     if word == "ok":
         if merged is None:
             return "merged", "Python finds a conflict, reason %s" % reason
-        ours, theirs = load(bytes.fromhex(rest)), load(merged)
+        ours, theirs = load(bytes.fromhex(rest), sharing), load(merged, sharing)
         if ours[:2] != theirs[:2]:
             return "merged", "Python makes %r, not %r" % (theirs[2], ours[2])
         return "merged", None
@@ -307,10 +429,14 @@ def main():
     logger.propagate = False
     outcomes = collections.Counter()
     for seed in range(first, first + count):
-        records, certain = case(seed)
+        records, certain, oracle = case(seed)
         print(*(r.hex() for r in records), flush=True)
         word, _, rest = sys.stdin.readline().strip().partition(" ")
-        name, wrong = judge(*resolve(reasons, *records), certain, word, rest)
+        if oracle == "C":
+            name, wrong = judge(*resolve(reasons, *records), certain, word, rest)
+        if oracle != "C" or wrong and name != "more careful":  # the C code may have failed to order two values
+            name, wrong = judge(*resolve_pure(oracle == "exact", *records), certain, word, rest, oracle != "pure")
+            name = "%s %s" % ("exact" if oracle == "exact" else "pure", name)
         outcomes[name] += 1
         if wrong:
             print("! RAIDSTORAGE_FIRST=%d: %s, but %s %s; records %r" % (seed, wrong, word, rest, records), flush=True)
