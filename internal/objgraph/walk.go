@@ -59,22 +59,39 @@ func (w *Walk) Reached(id ID) bool { return w.parent[id] != 0 }
 
 // From reaches start, if it exists, and everything that it refers to directly or indirectly.
 func (w *Walk) From(ctx context.Context, start storage.OID) error {
-	_, _, err := w.search(ctx, start, func(storage.OID) bool { return false })
-	return err
+	return w.search(ctx, start, func(ID, storage.OID) bool { return false })
 }
 
 // Find returns a shortest path from the root object to target, which need not exist. The path
 // includes both, and is nil if no reachable object refers to target. The Walk must be new, and cannot
 // be continued.
 func (w *Walk) Find(ctx context.Context, target storage.OID) ([]storage.OID, error) {
-	if target == 0 {
-		return []storage.OID{0}, nil
+	var path []storage.OID
+	err := w.FindAll(ctx, []storage.OID{target}, func(found []storage.OID) { path = found })
+	return path, err
+}
+
+// FindAll is like [Walk.Find] for several targets, in one search. It calls found with each path as soon
+// as that is known.
+func (w *Walk) FindAll(ctx context.Context, targets []storage.OID, found func(path []storage.OID)) error {
+	left := make(map[storage.OID]bool)
+	for _, oid := range targets {
+		left[oid] = true
 	}
-	referrer, found, err := w.search(ctx, 0, func(oid storage.OID) bool { return oid == target })
-	if !found {
-		return nil, err
+	if left[0] {
+		found([]storage.OID{0})
+		delete(left, 0)
 	}
-	return append(w.Path(referrer), target), nil
+	if len(left) == 0 {
+		return nil
+	}
+	return w.search(ctx, 0, func(from ID, oid storage.OID) bool {
+		if left[oid] {
+			found(append(w.Path(from), oid))
+			delete(left, oid)
+		}
+		return len(left) == 0
+	})
 }
 
 // Path returns the objects through which the search has reached id, from its start to id itself.
@@ -105,17 +122,17 @@ func (w *Walk) Resolve(ctx context.Context, oid storage.OID) (id ID, exists bool
 	return w.g.Set(oid, data), data != nil, nil
 }
 
-// search returns the first object that has a reference for which stop returns true.
-func (w *Walk) search(ctx context.Context, start storage.OID, stop func(storage.OID) bool) (referrer ID, found bool, err error) {
+// search follows references until stop returns true for one.
+func (w *Walk) search(ctx context.Context, start storage.OID, stop func(from ID, to storage.OID) bool) error {
 	id, exists, err := w.Resolve(ctx, start)
 	if !exists || w.Reached(id) {
-		return 0, false, err
+		return err
 	}
 	w.parent[id], w.queue = id+1, append(w.queue[:0], id)
 	var missing []storage.OID
 	for i := 0; i < len(w.queue); i++ {
 		if i%1024 == 0 && ctx.Err() != nil {
-			return 0, false, ctx.Err()
+			return ctx.Err()
 		}
 		from := w.queue[i]
 		if w.g.nodes[from].state == pending {
@@ -123,12 +140,12 @@ func (w *Walk) search(ctx context.Context, start storage.OID, stop func(storage.
 		}
 		missing = missing[:0]
 		for oid := range w.g.references(from) {
-			if stop(oid) {
-				return from, true, nil
+			if stop(from, oid) {
+				return nil
 			}
 			switch id, exists, err := w.Resolve(ctx, oid); {
 			case err != nil:
-				return 0, false, err
+				return err
 			case !exists:
 				missing = append(missing, oid)
 			case !w.Reached(id):
@@ -137,7 +154,7 @@ func (w *Walk) search(ctx context.Context, start storage.OID, stop func(storage.
 		}
 		w.recordDefects(w.g.nodes[from], missing)
 	}
-	return 0, false, nil
+	return nil
 }
 
 func (w *Walk) recordDefects(from node, missing []storage.OID) {

@@ -66,15 +66,7 @@ func FindPath(ctx context.Context, s storage.Storage, target storage.OID, opts O
 		return nil, err
 	}
 	p, graph, load := &pacer{opts: opts, progress: Progress{Phase: PhaseObjects}}, objgraph.New(), objgraph.LoaderAt(s, through)
-	paced := objgraph.Loader(func(ctx context.Context, oid storage.OID) ([]byte, error) {
-		data, err := load(ctx, oid)
-		if err != nil {
-			return nil, err
-		}
-		p.progress.Objects++
-		p.progress.Bytes += int64(len(data))
-		return data, p.read(ctx, int64(recordHeader+len(data)))
-	})
+	paced := p.paced(load)
 	if _, err := load(ctx, 0); errors.Is(err, errors.ErrUnsupported) {
 		if err := p.readLog(ctx, s, through, graph); err != nil {
 			return nil, err
@@ -103,6 +95,35 @@ func FindPath(ctx context.Context, s storage.Storage, target storage.OID, opts O
 		return nil, err
 	}
 	return path, nil
+}
+
+// FindNames searches for several targets at once, and calls found with [Path.Names] for each as soon
+// as the search reaches it.
+func FindNames(ctx context.Context, s storage.Storage, targets []storage.OID, opts Options, found func(storage.OID, string)) error {
+	through, err := s.LastTID(ctx)
+	if err != nil {
+		return err
+	}
+	p, graph, load := &pacer{opts: opts, progress: Progress{Phase: PhaseObjects}}, objgraph.New(), objgraph.LoaderAt(s, through)
+	return graph.Walk(p.paced(load)).FindAll(ctx, targets, func(oids []storage.OID) {
+		var path Path
+		if path.describe(ctx, graph, oids, load) == nil {
+			found(oids[len(oids)-1], path.Names())
+		}
+	})
+}
+
+// paced returns load, with the limits and the progress of p.
+func (p *pacer) paced(load objgraph.Loader) objgraph.Loader {
+	return func(ctx context.Context, oid storage.OID) ([]byte, error) {
+		data, err := load(ctx, oid)
+		if err != nil {
+			return nil, err
+		}
+		p.progress.Objects++
+		p.progress.Bytes += int64(len(data))
+		return data, p.read(ctx, int64(recordHeader+len(data)))
+	}
 }
 
 // readLog sets every record of s in graph.

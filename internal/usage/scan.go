@@ -25,7 +25,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Options configures [Scan]. Only the last three fields apply to [FindPath].
+// Options configures [Scan]. Only the last three fields apply to [FindPath] and [FindNames].
 type Options struct {
 	// Days, if positive, adds an estimate for a pack that keeps the history of this many days.
 	Days int
