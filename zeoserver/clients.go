@@ -202,8 +202,8 @@ type counterSample struct {
 
 // txnTrace is what a transaction records for [Server.Clients] and [Server.Conflicts].
 type txnTrace struct {
-	voted    time.Time // the first vote; immutable afterwards
-	referred []conflictEvent
+	voted     time.Time // the first vote; immutable afterwards
+	conflicts conflictTrace
 }
 
 func (a *activity) init(now time.Time) {

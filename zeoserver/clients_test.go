@@ -137,11 +137,12 @@ func (c *client) describedAs(txn int64, description string, writes ...write) {
 func TestConflictsAreCountedByObjectAndOutcome(t *testing.T) {
 	t.Parallel()
 	const counter = "\x80\x03cshop\nCounter\nq\x00.\x80\x03K\x01."
+	const other = "\x80\x03cshop\nQueue\nq\x00.\x80\x03K\x01."
 	for _, clientResolves := range []bool{false, true} {
 		srv := serve(t, zeoserver.Config{ClientConflictResolution: clientResolves})
 		c := srv.connectAs(t, "instance1")
 		first := c.commit(write{1, 0, setOf(5)}, write{2, 0, counter}, write{3, 0, counter}, write{4, 0, counter})
-		c.describedAs(1, "/winner", write{1, first, setOf(5, 7)}, write{2, first, counter}, write{3, first, counter}, write{4, first, counter})
+		c.describedAs(1, "/winner", write{1, first, setOf(5, 7)}, write{2, first, counter}, write{3, first, other}, write{4, first, counter})
 		c.must("vote", number(1))
 		second, _ := c.must("tpc_finish", number(1)).TID()
 
@@ -152,17 +153,16 @@ func TestConflictsAreCountedByObjectAndOutcome(t *testing.T) {
 		c.queue("checkCurrentSerialInTransaction", oid(2), tid(first), number(3))
 		c.call("vote", number(3))
 		c.must("tpc_abort", number(3))
-		want := map[storage.OID]zeoserver.ConflictCounts{1: {Merged: 1}, 2: {Read: 1, Failed: 3}}
+		want := map[storage.OID]zeoserver.ConflictCounts{1: {Merged: 1}, 2: {Read: 1, Failed: 3}, 4: {Failed: 3}}
 		for txn := range int64(3) {
-			writes := []write{{2, first, counter}, {4, first, counter}} // the client never gets to object 4
+			writes := []write{{1, first, setOf(2, 5)}, {2, first, counter}, {4, first, counter}}
 			if clientResolves {
-				writes = append([]write{{3, first, counter}}, writes...)
+				writes = append([]write{{3, first, other}}, writes...)
 			}
 			c.describedAs(10+txn, "/loser"+strings.Repeat("ä", 1000), writes...)
 			c.call("vote", number(10+txn))
 			if clientResolves {
-				c.queue("storea", oid(3), tid(second), data(counter), number(10+txn))
-				want[3] = zeoserver.ConflictCounts{Resolved: 3}
+				c.queue("storea", oid(3), tid(second), data(other), number(10+txn))
 			}
 			c.must("tpc_abort", number(10+txn))
 		}
@@ -173,11 +173,7 @@ func TestConflictsAreCountedByObjectAndOutcome(t *testing.T) {
 			report = srv.Conflicts(t.Context(), "1", 10)
 			return report.Total.Failed == 3
 		})
-		got := make(map[storage.OID]zeoserver.ConflictCounts)
-		for _, o := range report.Objects {
-			got[o.OID] = o.Counts
-		}
-		if diff := cmp.Diff(got, want); diff != "" {
+		if diff := cmp.Diff(countsOf(report), want); diff != "" {
 			t.Fatalf("client resolves: %v (-got +want):\n%s", clientResolves, diff)
 		}
 		hot := report.Objects[0]

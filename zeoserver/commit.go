@@ -89,6 +89,7 @@ func (t *txn) awaitClientLocked(now txnState) {
 func (t *txn) runVote(ctx context.Context, k call, first bool) {
 	conflicts, err := t.tryVote(ctx, first)
 	if err != nil {
+		t.surveyObstacles(ctx)
 		t.release()
 		if !t.c.replyLegacyConflict(ctx, k, err) {
 			k.fail(err)
@@ -235,7 +236,7 @@ func (t *txn) handleVoteError(ctx context.Context, err error) ([]zeowire.Value, 
 		return nil, err
 	}
 	if read, ok := errors.AsType[*storage.ReadConflictError](err); ok {
-		t.noteConflict(read.OID, read.Committed, ConflictRead)
+		t.trace.conflicts.refuse(readConflict(read.OID, read.Committed))
 		t.c.store.stats.conflicts.Add(1)
 	}
 	if undo, ok := errors.AsType[*storage.UndoError](err); ok {
@@ -332,6 +333,7 @@ func (t *txn) finish(k call) {
 	}
 	st.stats.commits.Add(1)
 	c.activity.commits.Add(1)
+	t.noteCommitted()
 	objects, bytes, stale := st.recentSize(ctx)
 	info := sizeInfo(objects, bytes)
 	t.announceCommit(tid, objects, bytes)
@@ -425,7 +427,7 @@ func (t *txn) release() {
 	}
 	c, st := t.c, t.c.store
 	t.forgetVote()
-	t.noteUnresolved() // before the lock is released and the abort is answered
+	t.noteFailure() // before the lock is released and the abort is answered
 	if t.tx != nil && state != finishing {
 		if err := abort(t.tx); err != nil {
 			c.logger().Warn("cannot abort transaction", "storage", st.name, "err", err)

@@ -40,7 +40,7 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 		return nil, err
 	}
 	if _, ok := final[first.OID]; !ok { // a deletion
-		return nil, t.failConflict(first, nil)
+		return nil, t.failConflict(first, nil, errors.New("the transaction deletes an object that another one changed"))
 	}
 	if err := t.c.store.publisher.awaitPending(ctx); err != nil {
 		return nil, err
@@ -68,17 +68,18 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 		if spans, err := t.c.store.spansRewind(ctx, &conflict); err != nil {
 			return err
 		} else if spans {
-			return t.failConflict(&conflict, o.data)
+			return t.failConflict(&conflict, o.data, errors.New("the transaction spans a rewind"))
 		}
+		reason := errors.New("the object was deleted, or has changed again")
 		if rev.Serial == conflict.Committed {
-			if merged, err := t.merge(ctx, o, rev); merged || err != nil {
+			if reason, err = t.merge(ctx, o, rev); reason == nil {
 				return err
 			}
 		}
 		if !t.c.resolvesConflicts() {
-			return t.failConflict(&conflict, o.data)
+			return t.failConflict(&conflict, o.data, reason)
 		}
-		t.noteReferred(&conflict)
+		t.trace.conflicts.addObstacle(unmerged(o, conflict.Committed, reason))
 		size += len(o.data)
 		left = append(left, zeowire.Dict(
 			zeowire.Entry("oid", zeowire.OID(o.oid)),
@@ -108,35 +109,46 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 }
 
 // failConflict records a conflict that ends the transaction, and returns the error for the client.
-func (t *txn) failConflict(conflict *storage.ConflictError, data []byte) error {
-	t.noteConflict(conflict.OID, conflict.Committed, ConflictFailed)
+func (t *txn) failConflict(conflict *storage.ConflictError, data []byte, reason error) error {
+	t.trace.conflicts.refuse(conflictEvent{oid: conflict.OID, other: conflict.Committed, outcome: ConflictFailed, reason: reason})
 	return conflictOf(conflict, data)
 }
 
-// merge merges a store with the current revision of its object, and reports whether it could.
-func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (bool, error) {
-	if t.meta.TID != 0 || len(t.log.blobs) > 0 && !t.log.keepBlobs { // the first vote consumed the blob files
-		return false, nil
+// merge merges a store with the current revision of its object, or returns the reason why it cannot.
+func (t *txn) merge(ctx context.Context, o *op, current storage.Revision) (reason, err error) {
+	data, reason, err := t.mergedRecord(ctx, o, current)
+	if reason != nil {
+		t.c.logger().Debug("cannot merge conflict", "storage", t.c.store.name, "oid", o.oid.String(), "reason", reason)
 	}
-	old, err := storage.LoadSerial(ctx, t.c.store.storage, o.oid, o.serial)
-	if _, packed := errors.AsType[*storage.NotFoundError](err); packed {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	data, err := btrees.Merge(old, current.Data, o.data)
-	if err != nil {
-		t.c.logger().Debug("cannot merge conflict", "storage", t.c.store.name, "oid", o.oid.String(), "reason", err)
-		return false, nil
+	if reason != nil || err != nil {
+		return reason, err
 	}
 	if err := t.log.add(op{kind: opStore, oid: o.oid, serial: current.Serial}, data); err != nil {
-		return false, bufferError(err)
+		return nil, bufferError(err)
 	}
 	t.merged = append(t.merged, o.oid)
 	t.c.store.stats.resolved.Add(1)
-	t.noteConflict(o.oid, current.Serial, ConflictMerged)
-	return true, nil
+	t.trace.conflicts.merges = append(t.trace.conflicts.merges, conflictEvent{oid: o.oid, other: current.Serial, outcome: ConflictMerged})
+	return nil, nil
+}
+
+// mergedRecord returns the merged record, or the reason why there is none, or the storage's error.
+func (t *txn) mergedRecord(ctx context.Context, o *op, current storage.Revision) (data []byte, reason, err error) {
+	switch {
+	case t.meta.TID != 0:
+		return nil, errors.New("the client supplies the transaction id"), nil
+	case len(t.log.blobs) > 0 && !t.log.keepBlobs: // the first vote consumed the blob files
+		return nil, errors.New("a transaction with blobs is merged only with client-conflict-resolution"), nil
+	}
+	old, err := storage.LoadSerial(ctx, t.c.store.storage, o.oid, o.serial)
+	if _, packed := errors.AsType[*storage.NotFoundError](err); packed {
+		return nil, errors.New("the revision that the transaction read does not exist"), nil
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	data, reason = btrees.Merge(old, current.Data, o.data)
+	return data, reason, nil
 }
 
 // withMerged adds the merged objects to those that the storage changed itself.

@@ -24,7 +24,10 @@ const (
 	ConflictResolved ConflictOutcome = "resolved" // the client merged both changes
 )
 
-// ConflictCounts counts conflicts by their outcome.
+// failed reports whether the conflict has ended its transaction.
+func (o ConflictOutcome) failed() bool { return o == ConflictFailed || o == ConflictRead }
+
+// ConflictCounts counts conflicts by their outcome. Merges count only if their transaction commits.
 type ConflictCounts struct{ Failed, Read, Merged, Resolved int64 }
 
 func (n *ConflictCounts) add(outcome ConflictOutcome) {
@@ -42,21 +45,25 @@ func (n *ConflictCounts) add(outcome ConflictOutcome) {
 
 // Conflicts describes the conflicts of one storage since the server started.
 type Conflicts struct {
-	Total   ConflictCounts // exact, and includes objects that are not listed
-	Objects []HotObject    // in descending order of Score
+	// Total is exact, and includes objects that are not listed. A transaction that fails counts once
+	// here, and once for each object that stood in its way.
+	Total ConflictCounts
+	// Objects is in descending order of Score. Objects that were always merged come last, those with
+	// the most recent merges first.
+	Objects []HotObject
 }
 
 // HotObject is an object that had conflicts.
 type HotObject struct {
 	OID   storage.OID
 	Class string // empty if the object cannot be loaded or its pickle names no class
-	// Score is the number of conflicts, each weighted by its age with a half-life of one hour.
+	// Score is the number of failed and read conflicts, each weighted by its age with a half-life of one hour.
 	Score float64
-	// Counts is exact from First on. The server tracks a limited number of objects, so an object
-	// with few conflicts may have had others before First.
+	// The server tracks a limited number of objects, so Counts may omit conflicts of an object that
+	// has had few.
 	Counts      ConflictCounts
 	First, Last time.Time
-	Examples    []ConflictExample // the most recent first
+	Examples    []ConflictExample // failures before merges, and of each the most recent first
 }
 
 // ConflictExample is the latest conflict with a given outcome and description. The users and
@@ -64,6 +71,7 @@ type HotObject struct {
 type ConflictExample struct {
 	Time    time.Time
 	Outcome ConflictOutcome
+	Reason  string // of a failure: why the server could not merge the changes
 	// Client, User and Description belong to the transaction whose vote found the conflict.
 	Client, User, Description string
 	// OtherTID is the transaction that changed the object first. Its user and description are empty
@@ -105,22 +113,88 @@ func (s *Server) Conflicts(ctx context.Context, name string, limit int) Conflict
 }
 
 const (
-	// maxHotObjects is the size of the sketch. It holds every object with more than 1/512 of the
+	// maxHotObjects is the size of a sketch. It holds every object with more than 1/512 of its
 	// recent conflicts.
 	maxHotObjects    = 512
 	maxExamples      = 4 // for each object
 	conflictHalfLife = time.Hour
-	// maxReferred limits the conflicts of a transaction whose resolution by the client is followed.
-	maxReferred = 1000
 )
+
+// conflictStats holds the conflicts of a storage. Failures have a sketch of their own, because merges
+// are far more frequent and would displace them. The zero value is empty.
+type conflictStats struct {
+	mu               sync.Mutex // guards the fields below
+	total            ConflictCounts
+	failures, merges conflictSketch
+	resolvable       map[conflictKind]bool
+}
+
+// add records a conflict on oid, and also in the totals if inTotal is set.
+func (s *conflictStats) add(oid storage.OID, e ConflictExample, inTotal bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if inTotal {
+		s.total.add(e.Outcome)
+	}
+	if e.Outcome.failed() {
+		s.failures.add(oid, e)
+	} else {
+		s.merges.add(oid, e)
+	}
+}
+
+// addResolvable records that a client has resolved a conflict of the given kind.
+func (s *conflictStats) addResolvable(kind conflictKind) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.resolvable == nil || len(s.resolvable) >= maxHotObjects {
+		s.resolvable = make(map[conflictKind]bool)
+	}
+	s.resolvable[kind] = true
+}
+
+func (s *conflictStats) isResolvable(kind conflictKind) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.resolvable[kind]
+}
+
+func (s *conflictStats) top(now time.Time, limit int) Conflicts {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if limit <= 0 {
+		return Conflicts{Total: s.total}
+	}
+	objects := s.failures.ranked(now)
+	at := make(map[storage.OID]int, len(objects))
+	for i, o := range objects {
+		at[o.OID] = i
+	}
+	for _, merged := range s.merges.ranked(now) {
+		i, failed := at[merged.OID]
+		if !failed {
+			merged.Score = 0
+			objects = append(objects, merged)
+			continue
+		}
+		o := &objects[i]
+		o.Counts.Merged, o.Counts.Resolved = merged.Counts.Merged, merged.Counts.Resolved
+		o.First = slices.MinFunc([]time.Time{o.First, merged.First}, time.Time.Compare)
+		o.Last = slices.MaxFunc([]time.Time{o.Last, merged.Last}, time.Time.Compare)
+		o.Examples = slices.Concat(o.Examples, merged.Examples[:1])
+	}
+	objects = objects[:min(limit, len(objects))]
+	for i := range objects {
+		objects[i].Examples = slices.Clone(objects[i].Examples)
+	}
+	return Conflicts{Total: s.total, Objects: objects}
+}
 
 // conflictSketch finds the objects with the most conflicts in bounded memory. It is the
 // Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005) with exponentially decaying counts:
 // a new object replaces the one with the lowest count and inherits that count, so a stream of
 // single conflicts cannot displace a hot object. The zero value is empty.
 type conflictSketch struct {
-	mu      sync.Mutex // guards the fields below
-	total   ConflictCounts
 	origin  time.Time // of the first conflict
 	index   map[storage.OID]int
 	objects []HotObject // Score is as of Last, and excludes the inherited count
@@ -129,20 +203,11 @@ type conflictSketch struct {
 	ranks []float64
 }
 
-// conflictEvent is a conflict of a vote with the committed transaction other.
-type conflictEvent struct {
-	oid   storage.OID
-	other storage.TID
-}
-
 func halfLives(from, to time.Time) float64 {
 	return float64(max(to.Sub(from), 0)) / float64(conflictHalfLife)
 }
 
 func (s *conflictSketch) add(oid storage.OID, e ConflictExample) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.total.add(e.Outcome)
 	if s.index == nil {
 		s.index, s.origin = make(map[storage.OID]int), e.Time
 	}
@@ -165,11 +230,11 @@ func (s *conflictSketch) add(oid storage.OID, e ConflictExample) {
 }
 
 // withExample puts e first. It replaces an equal example or, if there is no space, the oldest with
-// a repeated outcome, so that frequent merges do not displace the only failure.
+// a repeated outcome, so that each outcome keeps one.
 func withExample(examples []ConflictExample, e ConflictExample) []ConflictExample {
 	examples = slices.DeleteFunc(examples, func(x ConflictExample) bool { return x.Outcome == e.Outcome && x.Description == e.Description })
 	examples = slices.Insert(examples, 0, e)
-	for i := len(examples) - 1; len(examples) > maxExamples; i-- { // there are only four outcomes
+	for i := len(examples) - 1; len(examples) > maxExamples; i-- { // a sketch has only two outcomes
 		if slices.ContainsFunc(examples[:i], func(x ConflictExample) bool { return x.Outcome == examples[i].Outcome }) {
 			examples = slices.Delete(examples, i, i+1)
 		}
@@ -177,60 +242,13 @@ func withExample(examples []ConflictExample, e ConflictExample) []ConflictExampl
 	return examples
 }
 
-func (s *conflictSketch) top(now time.Time, limit int) Conflicts {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if limit <= 0 {
-		return Conflicts{Total: s.total}
-	}
+// ranked returns the objects in descending order of their score at now. They share their examples
+// with s.
+func (s *conflictSketch) ranked(now time.Time) []HotObject {
 	objects := slices.Clone(s.objects)
 	for i := range objects {
 		objects[i].Score *= math.Exp2(-halfLives(objects[i].Last, now))
 	}
 	slices.SortFunc(objects, func(a, b HotObject) int { return cmp.Or(cmp.Compare(b.Score, a.Score), cmp.Compare(a.OID, b.OID)) })
-	objects = objects[:min(limit, len(objects))]
-	for i := range objects {
-		objects[i].Examples = slices.Clone(objects[i].Examples)
-	}
-	return Conflicts{Total: s.total, Objects: objects}
-}
-
-// noteConflict records a conflict of t on oid with the committed transaction other.
-func (t *txn) noteConflict(oid storage.OID, other storage.TID, outcome ConflictOutcome) {
-	c := t.c
-	if outcome == ConflictFailed || outcome == ConflictRead {
-		c.activity.conflicts.Add(1)
-	}
-	client, _ := c.label.Load().(string)
-	if client == "" {
-		client = c.nc.RemoteAddr().String()
-	}
-	c.store.conflicts.add(oid, ConflictExample{
-		Time: c.srv.cfg.Clock(), Outcome: outcome, Client: client,
-		User: truncated(t.meta.User), Description: truncated(t.meta.Description), OtherTID: other,
-	})
-}
-
-// noteReferred records that a conflict goes to the client. Its outcome is known when the client
-// stores the object again, or gives up.
-func (t *txn) noteReferred(conflict *storage.ConflictError) {
-	if len(t.trace.referred) < maxReferred {
-		t.trace.referred = append(t.trace.referred, conflictEvent{conflict.OID, conflict.Committed})
-	}
-}
-
-// noteStore records that the client has resolved a conflict on oid, if there was one.
-func (t *txn) noteStore(oid storage.OID) {
-	if i := slices.IndexFunc(t.trace.referred, func(e conflictEvent) bool { return e.oid == oid }); i >= 0 {
-		t.noteConflict(oid, t.trace.referred[i].other, ConflictResolved)
-		t.trace.referred = slices.Delete(t.trace.referred, i, i+1)
-	}
-}
-
-// noteUnresolved records the failure of a transaction that ended with conflicts left. A client
-// resolves them in order and stops at the first that it cannot, so the others are not to blame.
-func (t *txn) noteUnresolved() {
-	if left := t.trace.referred; len(left) > 0 {
-		t.noteConflict(left[0].oid, left[0].other, ConflictFailed)
-	}
+	return objects
 }

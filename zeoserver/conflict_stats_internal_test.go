@@ -10,11 +10,11 @@ import (
 
 func TestAHotObjectSurvivesManyColdOnesAndThenAges(t *testing.T) {
 	t.Parallel()
-	var s conflictSketch
+	var s conflictStats
 	now := time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
 	add := func(oid storage.OID, outcome ConflictOutcome) {
 		now = now.Add(time.Millisecond)
-		s.add(oid, ConflictExample{Time: now, Outcome: outcome, Description: fmt.Sprint(now)})
+		s.add(oid, ConflictExample{Time: now, Outcome: outcome, Description: fmt.Sprint(now)}, true)
 	}
 	for i := range storage.OID(20 * maxHotObjects) { // object 1 appears late, and has 1% of the conflicts from then on
 		add(1000+i, ConflictMerged)
@@ -25,11 +25,11 @@ func TestAHotObjectSurvivesManyColdOnesAndThenAges(t *testing.T) {
 		}
 	}
 	hot := s.top(now, 1).Objects[0]
-	if hot.OID != 1 || hot.Counts != (ConflictCounts{Failed: 1, Merged: 82}) || len(s.index) != maxHotObjects {
-		t.Errorf("%d objects are tracked, and the hottest is %+v", len(s.index), hot)
+	if hot.OID != 1 || hot.Counts != (ConflictCounts{Failed: 1, Merged: 82}) || len(s.merges.index) != maxHotObjects {
+		t.Errorf("%d objects are tracked, and the hottest is %+v", len(s.merges.index), hot)
 	}
-	if n := len(hot.Examples); n != maxExamples || hot.Examples[n-1].Outcome != ConflictFailed {
-		t.Errorf("the only failure is not among the examples: %+v", hot.Examples)
+	if n := len(hot.Examples); n != 2 || hot.Examples[0].Outcome != ConflictFailed {
+		t.Errorf("the only failure is not the first example: %+v", hot.Examples)
 	}
 
 	now = now.Add(365 * 24 * time.Hour)
@@ -66,7 +66,7 @@ func BenchmarkDiagnostics(b *testing.B) {
 	})
 	b.Run("conflict that evicts an object", func(b *testing.B) {
 		for oid := storage.OID(0); b.Loop(); oid++ {
-			t.noteConflict(oid, 1, ConflictFailed)
+			c.store.conflicts.add(oid, t.exampleOf(readConflict(oid, 1)), true)
 		}
 	})
 }

@@ -74,7 +74,8 @@
 //	commit_queue.go  the commit lock
 //	prepare.go       votes that do not hold the commit lock
 //	conflict.go      merging conflicts and blocked undos
-//	clients.go       the list of clients; conflict_stats.go counts their conflicts
+//	conflict_*.go    what makes transactions fail, and the statistics of conflicts
+//	clients.go       the list of clients
 //	failover.go      protection against stale reads after a failover
 //	forward.go       committing through a gateway
 //	followers.go     serving the gateways of standbys and caching proxies

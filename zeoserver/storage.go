@@ -34,7 +34,7 @@ type servedStorage struct {
 	prestageSlots chan struct{} // semaphore; see maxPrestaged
 	stats         stats
 	readAhead     *readAhead
-	conflicts     conflictSketch
+	conflicts     conflictStats
 	sizes         sizeCache
 	temp          tempDirs
 	watchdog      watchdog

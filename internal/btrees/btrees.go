@@ -45,11 +45,11 @@ const (
 )
 
 var conflictNames = [numberOfConflicts]string{
-	conflictNext: "the next-bucket pointers differ", conflictValues: "both transactions changed the same value",
+	conflictNext: "one transaction split the bucket or removed the next one", conflictValues: "both transactions changed the same value",
 	conflictDelChange: "one transaction changed a value and the other deleted its key", conflictChangeDel: "one transaction deleted a key and the other changed its value",
 	conflictInserts: "both transactions inserted or deleted the same key", conflictDeletes: "both transactions deleted the same key", conflictAppends: "both transactions inserted the same key",
 	conflictNewCut: "one transaction changed the last keys and the other deleted them", conflictCommitCut: "one transaction deleted the last keys and the other changed them",
-	conflictCuts: "both transactions deleted the last keys", conflictTree: "the tree has several buckets",
+	conflictCuts: "both transactions deleted the last keys", conflictTree: "one transaction split or removed a bucket of the tree",
 	conflictEmptied: "one transaction emptied the bucket", conflictFirstGone: "the first key was deleted",
 }
 
@@ -58,11 +58,11 @@ func (c Conflict) Error() string {
 	if c >= 0 && int(c) < len(conflictNames) && conflictNames[c] != "" {
 		name = conflictNames[c]
 	}
-	return fmt.Sprintf("cannot merge changes: %s (BTrees reason %d)", name, int(c))
+	return fmt.Sprintf("%s (BTrees reason %d)", name, int(c))
 }
 
-// errIncomparable is returned for values whose order or equality in Python is uncertain.
-var errIncomparable = errors.New("values cannot be compared reliably")
+// errIncomparable is returned for keys whose order in Python is uncertain.
+var errIncomparable = errors.New("keys cannot be compared reliably")
 
 // Merge returns the merged record of an object that a transaction read as old and changed to
 // updated, while another transaction stored committed. The error is a [Conflict], or describes what

@@ -2,6 +2,7 @@ package btrees
 
 import (
 	"bytes"
+	"errors"
 	"hash/maphash"
 	"math"
 	"math/big"
@@ -45,7 +46,7 @@ func changeOf(seed maphash.Seed, a, b *value) (change, error) {
 		}
 		return unchanged, nil
 	case c.unsure:
-		return changed, errIncomparable
+		return changed, errors.New("a reference was replaced, and persistent objects cannot be compared reliably")
 	}
 	return changed, nil
 }
