@@ -100,6 +100,7 @@ type Server struct {
 	sampleInterval time.Duration
 	verifier       verifier
 	scans          usageScans
+	paths          map[string]*pathFinder // by mirror name
 	conns          *connections
 	postSlots      chan struct{} // semaphore for POST requests, which may take long
 	readSlots      chan struct{} // semaphore for all other requests
@@ -111,7 +112,7 @@ type Server struct {
 	closing   bool
 	recording bool // startRecording has run
 	jobs      map[jobKey]*job
-	running   sync.WaitGroup // jobs and recorders; added to only with mu held and closing false
+	running   sync.WaitGroup // jobs, recorders and path searches; added to only with mu held and closing false
 }
 
 // New returns a Server that is not serving yet; call [Server.Serve] or use [Server.Handler]. It
@@ -145,11 +146,13 @@ func New(cfg Config) (*Server, error) {
 		jobs:           make(map[jobKey]*job),
 		histories:      make(map[string]*history),
 		growth:         newGrowthLogs(cfg),
+		paths:          make(map[string]*pathFinder),
 		started:        cfg.Clock(),
 		sampleInterval: defaultSampleInterval,
 	}
 	for name := range cfg.Mirrors {
 		s.histories[name] = new(history)
+		s.paths[name] = &pathFinder{known: make(map[storage.OID]knownPath)}
 	}
 	s.host, _ = os.Hostname() // the page works without it
 	s.ctx, s.stop = context.WithCancel(context.Background())

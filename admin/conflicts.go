@@ -24,7 +24,9 @@ type StorageConflicts struct {
 	Since   time.Time `json:"since"`   // when the ZEO server started; in a cluster, the last change of leader
 	Commits int64     `json:"commits"` // since then
 	ConflictCounts
-	Objects []HotObject `json:"objects"` // the hottest first
+	Objects []HotObject `json:"objects"` // those with the most failures first
+	// PathsPending is true while the server searches for the paths of some objects. Ask again later.
+	PathsPending bool `json:"paths_pending,omitempty"`
 }
 
 // ConflictCounts is the JSON form of [zeoserver.ConflictCounts].
@@ -39,6 +41,7 @@ type ConflictCounts struct {
 type HotObject struct {
 	OID   OID     `json:"oid"`
 	Class string  `json:"class"`
+	Path  string  `json:"path"` // the names along a shortest path from the root; empty if none is known
 	Score float64 `json:"score"`
 	ConflictCounts
 	First    time.Time         `json:"first"`
@@ -50,6 +53,7 @@ type HotObject struct {
 type ConflictExample struct {
 	Time             time.Time                 `json:"time"`
 	Outcome          zeoserver.ConflictOutcome `json:"outcome"`
+	Reason           string                    `json:"reason,omitempty"`
 	Client           string                    `json:"client"`
 	User             string                    `json:"user"`
 	Description      string                    `json:"description"`
@@ -61,7 +65,7 @@ type ConflictExample struct {
 const (
 	defaultHotObjects = 20
 	maxHotObjects     = 500
-	// lookupTimeout bounds the reading of classes and descriptions, so that the counts are
+	// lookupTimeout bounds the reading of classes, descriptions and paths, so that the counts are
 	// reported even if the storage hangs.
 	lookupTimeout = 3 * time.Second
 )
@@ -71,10 +75,11 @@ func (s *Server) listConflicts(r *http.Request) (any, *Failure) {
 	if f != nil {
 		return nil, f
 	}
-	return s.conflicts(r.Context(), r.URL.Query().Get("mirror"), limit)
+	return s.conflicts(r.Context(), r.URL.Query().Get("mirror"), limit, lookupTimeout)
 }
 
-func (s *Server) conflicts(ctx context.Context, mirror string, limit int) (*Conflicts, *Failure) {
+// conflicts returns the report, after waiting at most pathWait for the paths of its objects.
+func (s *Server) conflicts(ctx context.Context, mirror string, limit int, pathWait time.Duration) (*Conflicts, *Failure) {
 	storages, f := s.storages(mirror)
 	if f != nil {
 		return nil, f
@@ -90,6 +95,12 @@ func (s *Server) conflicts(ctx context.Context, mirror string, limit int) (*Conf
 		}
 		all.Storages = append(all.Storages, v)
 	}
+	ctx, cancel = context.WithTimeout(ctx, pathWait)
+	defer cancel()
+	for i := range all.Storages {
+		v := &all.Storages[i]
+		v.PathsPending = s.addPaths(ctx, v.Name, v.Objects)
+	}
 	return all, nil
 }
 
@@ -97,14 +108,14 @@ func hotObjectOf(o zeoserver.HotObject) HotObject {
 	v := HotObject{OID: OID(o.OID), Class: o.Class, Score: hundredths(o.Score), ConflictCounts: ConflictCounts(o.Counts), First: o.First.UTC(), Last: o.Last.UTC()}
 	for _, e := range o.Examples {
 		v.Examples = append(v.Examples, ConflictExample{
-			Time: e.Time.UTC(), Outcome: e.Outcome, Client: e.Client, User: e.User, Description: e.Description,
+			Time: e.Time.UTC(), Outcome: e.Outcome, Reason: e.Reason, Client: e.Client, User: e.User, Description: e.Description,
 			OtherTID: TID(e.OtherTID), OtherUser: e.OtherUser, OtherDescription: e.OtherDescription,
 		})
 	}
 	return v
 }
 
-// Conflicts returns the objects with the most recent conflicts in the named mirror or, if mirror is
+// Conflicts returns the objects with the most recent failures in the named mirror or, if mirror is
 // empty, in each storage. limit is the number of objects, at most 500; zero selects 20. Errors are
 // as for [Client.Clients].
 func (c Client) Conflicts(ctx context.Context, mirror string, limit int) (*Conflicts, error) {

@@ -37,7 +37,7 @@ func (z fakeZEO) Disconnect(context.Context, string) (zeoserver.Client, error) {
 }
 
 func (fakeZEO) Conflicts(context.Context, string, int) zeoserver.Conflicts {
-	return zeoserver.Conflicts{Objects: []zeoserver.HotObject{{Class: secret, Examples: []zeoserver.ConflictExample{{Description: secret, OtherUser: secret}}}}}
+	return zeoserver.Conflicts{Objects: []zeoserver.HotObject{{Class: secret, Examples: []zeoserver.ConflictExample{{Reason: secret, Description: secret, OtherUser: secret}}}}}
 }
 
 // commitAs commits one object with a user and a description.
@@ -106,6 +106,68 @@ func TestPersonalDataNeedsTheTokenAndStaysText(t *testing.T) {
 		if a, body := r.ask("GET", path, ""); a.StatusCode != http.StatusOK || strings.Contains(body, "secret") {
 			t.Errorf("%s: %s\n%s", path, a.Status, body)
 		}
+	}
+}
+
+// conflictingZEO reports a conflict on each of its objects.
+type conflictingZEO struct {
+	fakeZEO
+	oids []storage.OID
+}
+
+func (z conflictingZEO) Conflicts(_ context.Context, _ string, limit int) (report zeoserver.Conflicts) {
+	for _, oid := range z.oids[:min(limit, len(z.oids))] {
+		report.Objects = append(report.Objects, zeoserver.HotObject{OID: oid, Examples: []zeoserver.ConflictExample{
+			{Outcome: zeoserver.ConflictFailed, Reason: "the reason", Description: "/failed"},
+			{Outcome: zeoserver.ConflictMerged, Description: "/merged"},
+		}})
+	}
+	return report
+}
+
+// folder returns a pickled object with one attribute, which refers to oid.
+func folder(name string, oid byte) string {
+	return fmt.Sprintf("cshop\nFolder\n.}U%c%sC\x08\x00\x00\x00\x00\x00\x00\x00%cQs.", len(name), name, oid)
+}
+
+func TestConflictsShowPathsAndReasons(t *testing.T) {
+	t.Parallel()
+	zeo := conflictingZEO{oids: []storage.OID{2, 1}}
+	for oid := range storage.OID(13) {
+		zeo.oids = append(zeo.oids, 100+oid) // unreachable
+	}
+	r := newRig(t, func(cfg *admin.Config) { cfg.ZEO = zeo })
+	for oid, data := range []string{folder("shop", 1), folder(secret, 2), record("shop\nCounter", 1)} {
+		if err := commitAs(t, r.mirror, "", "", storage.OID(oid), data); err != nil {
+			t.Fatal(err)
+		}
+	}
+	paths := func() string {
+		t.Helper()
+		for { // each request waits for the search
+			all, err := r.client.Conflicts(t.Context(), "", 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if s := all.Storages[0]; !s.PathsPending {
+				return strings.Join([]string{s.Objects[0].Path, s.Objects[1].Path, s.Objects[2].Path, s.Objects[0].Examples[0].Reason}, ", ")
+			}
+		}
+	}
+	const want = "shop/" + secret + ", shop, , the reason"
+	if got := paths(); got != want {
+		t.Errorf("got %q", got)
+	}
+	// A second request must not read the database again, not even for the unreachable objects.
+	if err := commitAs(t, r.mirror, "", "", 0, folder("renamed", 1)); err != nil {
+		t.Fatal(err)
+	}
+	if got := paths(); got != want {
+		t.Errorf("the second time: %q", got)
+	}
+	_, page := r.ask("GET", "/?view=conflicts", "")
+	if strings.Count(page, "the reason") != 10 || !strings.Contains(page, "secret") || strings.Contains(page, "<b>secret") || strings.Contains(page, ">merged<") {
+		t.Errorf("the page does not show ten failures with their paths:\n%s", page)
 	}
 }
 

@@ -10,7 +10,7 @@
 //	                  with ?synced, only while its synchronous backends are in sync
 //	GET  /metrics     Prometheus metrics
 //	GET  /clients     the connected ZEO clients (see Clients); ?mirror=NAME selects a mirror
-//	GET  /conflicts   the objects with the most conflicts (see Conflicts); takes mirror and limit
+//	GET  /conflicts   the objects that make transactions fail (see Conflicts); takes mirror and limit
 //	GET  /mirrors/NAME/transactions  search the latest transactions (see Transactions)
 //	POST /disconnect  close the connection of a ZEO client
 //	POST /mirrors/NAME/recover, disable, promote, demote, pack, rewind, verify, usage, path

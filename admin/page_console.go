@@ -27,7 +27,7 @@ func consoleTabs() []consoleTab {
 	return []consoleTab{
 		{Name: "overview", Label: "Overview"},
 		{"clients", "Clients", "A client that holds the commit lock comes first. Rates cover the last minute.", false, (*Server).fillClients},
-		{"conflicts", "Conflicts", "The objects with the most conflicts. Recent conflicts weigh most.", false, (*Server).fillConflicts},
+		{"conflicts", "Conflicts", "The objects that make the most transactions fail. Recent failures weigh most.", false, (*Server).fillConflicts},
 		{"usage", "Usage", "What occupies the space, what adds to it, and what a pack would free.", true, (*Server).fillUsage},
 		{"transactions", "Transactions", "Newest first. Zope puts the request path into the description.", true, (*Server).fillTransactions},
 		{"verification", "Verification", "Whether the backends agree, and whether every reference leads to an object.", true, (*Server).fillVerification},
@@ -165,8 +165,13 @@ func clientRowOf(c ZEOClient, now time.Time) clientRow {
 	return row
 }
 
+const (
+	conflictRows = 10                     // they fit on two screens
+	pagePathWait = 300 * time.Millisecond // a later refresh shows the other paths
+)
+
 func (s *Server) fillConflicts(r *http.Request, v *consoleView) (f *Failure) {
-	v.Conflicts, f = s.conflicts(r.Context(), "", defaultHotObjects)
+	v.Conflicts, f = s.conflicts(r.Context(), "", conflictRows, pagePathWait)
 	return f
 }
 

@@ -38,13 +38,14 @@ func TestClientsConflictsAndDisconnect(t *testing.T) {
 	expect(exitClean, "no client is connected", "clients", "-token-file", token)
 
 	writer := client(t, s.zeo)
+	serials := make(map[storage.OID]storage.TID) // an object that is not listed is written as if it were new
 	write := func(oid storage.OID, description string) error {
 		txn, err := writer.Begin(t.Context(), storage.Meta{Description: []byte(description)})
 		if err != nil {
 			return err
 		}
 		defer txn.Abort(t.Context())
-		if err = txn.Store(t.Context(), oid, 0, []byte("cshop\nCounter\n.N.")); err == nil {
+		if err = txn.Store(t.Context(), oid, serials[oid], []byte("cshop\nCounter\n.}U\x06visitsC\x08\x00\x00\x00\x00\x00\x00\x00\x2bQs.")); err == nil {
 			_, err = txn.Vote(t.Context())
 		}
 		if err == nil {
@@ -59,7 +60,8 @@ func TestClientsConflictsAndDisconnect(t *testing.T) {
 	if err := write(0x3b, "/third"); err != nil {
 		t.Fatal(err)
 	}
-	expect(exitClean, `(?s)2 commits and 1 conflict.*RESOLVED +LAST\n0x2a +shop.Counter +1 +0 +0 +0 .*failed +/second\\x1b\[2J forged.*against +/first`, "conflicts", "-token-file", token)
+	expect(exitClean, `(?s)2 commits and 1 conflict.*1 transaction failed.*RESOLVED +LAST\n0x2a +shop.Counter +1 +0 +0 +0 .*`+
+		`0x2a shop.Counter\n +reason +the .*failed +/second\\x1b\[2J forged.*against +/first`, "conflicts", "-token-file", token)
 	expect(exitUnknown, "limit must be 1 to 500", "conflicts", "-token-file", token, "-n", "501")
 	expect(exitUnknown, `unknown mirror "2" \(available: 1\)`, "conflicts", "-token-file", token, "-mirror", "2")
 
@@ -81,6 +83,18 @@ func TestClientsConflictsAndDisconnect(t *testing.T) {
 	expect(exitUnknown, "no client with the id", "disconnect", hung, "-token-file", token)
 	if err := write(0x2b, "/third"); err != nil {
 		t.Errorf("commit after the disconnect: %v", err)
+	}
+
+	root, err := writer.LoadBefore(t.Context(), 0, storage.MaxTID)
+	if serials[0] = root.Serial; err != nil || write(0x2b, "/fourth") == nil || write(0, "/root") != nil {
+		t.Fatalf("no conflict, or no root (%v)", err)
+	}
+	out := "still searching"
+	for strings.Contains(out, "still searching") { // each request waits for the search
+		out = expect(exitClean, "", "conflicts", "-token-file", token)
+	}
+	if !strings.Contains(out, "\n0x2b visits\n") {
+		t.Errorf("the path is missing:\n%s", out)
 	}
 }
 

@@ -14,9 +14,10 @@ const objectsExplained = 3
 
 func (e env) conflicts(ctx context.Context, args []string) int {
 	var f adminFlags
-	set := e.newFlagSet("zeoraid conflicts", "", "Lists the objects with the most conflicts, and the transactions involved. Recent conflicts\n"+
-		"weigh most in the order. The counts start with the server. In a cluster, they cover the\n"+
-		"commits of all hosts while the current leader has led:\n\n"+
+	set := e.newFlagSet("zeoraid conflicts", "", "Lists the objects that make the most transactions fail, with their paths, the reasons and the\n"+
+		"transactions involved. Recent failures weigh most. Objects that were always merged come last.\n"+
+		"The counts start with the server. In a cluster, they cover the commits of all hosts while the\n"+
+		"current leader has led:\n\n"+
 		"  FAILED    the client got a ConflictError\n"+
 		"  READ      the client got a ReadConflictError\n"+
 		"  MERGED    the server merged both changes\n"+
@@ -54,6 +55,7 @@ func (e env) printConflicts(s admin.StorageConflicts, now time.Time, verbose boo
 	if len(s.Objects) == 0 {
 		return
 	}
+	printLine(e.stdout, "%s failed", plural(s.Failed+s.Read, "transaction", "transactions"))
 	t := newTable(column{title: "OID"}, column{title: "CLASS", cutStart: true}, column{title: "FAILED", right: true}, column{title: "READ", right: true},
 		column{title: "MERGED", right: true}, column{title: "RESOLVED", right: true}, column{title: "LAST", right: true, optional: true})
 	for _, o := range s.Objects {
@@ -62,14 +64,28 @@ func (e env) printConflicts(s admin.StorageConflicts, now time.Time, verbose boo
 	fmt.Fprintln(e.stdout)
 	t.print(e.stdout, terminalWidth(e.stdout))
 	for i, o := range s.Objects {
-		if i == objectsExplained && !verbose {
+		fmt.Fprintln(e.stdout)
+		e.printHotObject(o, now, verbose || i < objectsExplained)
+	}
+	if s.PathsPending {
+		fmt.Fprintln(e.stdout, "\nthe server is still searching for paths; run the command again later")
+	}
+}
+
+// printHotObject prints the path of an object and the reason of its latest failure. If explain is set,
+// it prints the transactions too.
+func (e env) printHotObject(o admin.HotObject, now time.Time, explain bool) {
+	printLine(e.stdout, "%#x %s", uint64(o.OID), cmp.Or(o.Path, o.Class))
+	reason := "" // printed when it differs from that of the previous example
+	for _, x := range o.Examples {
+		if x.Reason != "" && x.Reason != reason {
+			reason = x.Reason
+			printLine(e.stdout, "  %-8s  %s", "reason", reason)
+		}
+		if !explain {
 			break
 		}
-		fmt.Fprintln(e.stdout)
-		printLine(e.stdout, "%#x %s", uint64(o.OID), o.Class)
-		for _, x := range o.Examples {
-			printLine(e.stdout, "  %-8s  %s, %s ago from %s", x.Outcome, describeTxn(x.User, x.Description), formatDuration(now.Sub(x.Time)), x.Client)
-			printLine(e.stdout, "  %8s  %s, transaction %v", "against", describeTxn(x.OtherUser, x.OtherDescription), x.OtherTID)
-		}
+		printLine(e.stdout, "  %-8s  %s, %s ago from %s", x.Outcome, describeTxn(x.User, x.Description), formatDuration(now.Sub(x.Time)), x.Client)
+		printLine(e.stdout, "  %8s  %s, transaction %v", "against", describeTxn(x.OtherUser, x.OtherDescription), x.OtherTID)
 	}
 }

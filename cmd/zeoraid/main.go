@@ -9,7 +9,7 @@
 //	zeoraid details                   show the state of each backend in detail
 //	zeoraid clients                   list the ZEO clients, and show which blocks commits
 //	zeoraid disconnect ID             close the connection of a ZEO client
-//	zeoraid conflicts                 list the objects with the most conflicts
+//	zeoraid conflicts                 list the objects that make transactions fail
 //	zeoraid usage [SOURCE]            show what occupies the space of a database
 //	zeoraid recover NAME              resync a backend and return it to service
 //	zeoraid disable NAME              take a backend out of service
@@ -121,7 +121,7 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"details", "show the state of each backend in detail", e.details},
 		{"clients", "list the ZEO clients, and show which blocks commits", e.clients},
 		{"disconnect", "close the connection of a ZEO client", e.disconnect},
-		{"conflicts", "list the objects with the most conflicts", e.conflicts},
+		{"conflicts", "list the objects that make transactions fail", e.conflicts},
 		{"usage", "show what occupies the space of a database", e.usage},
 		{"recover", "resync a backend and return it to service", e.recover},
 		{"disable", "take a backend out of service", e.disable},

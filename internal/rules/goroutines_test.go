@@ -18,6 +18,7 @@ func starters() []string {
 		"startup.go begin",          // open waits
 		"startup.go bootstrap",      // waits itself
 
+		"admin/conflict_paths.go startPathSearch",                   // Server.Shutdown waits
 		"admin/jobs.go startJob",                                    // Server.Shutdown waits
 		"admin/page_history.go startRecording",                      // Server.Shutdown waits
 		"cmd/zeoraid/internal/subtree/walk.go loadAll",              // waits itself
