@@ -1,7 +1,8 @@
 // Command start is the entry point of the container, which has no shell. It creates the database
 // directories in empty volumes, sets defaults for the variables of zeo.conf, and runs "zeoraid serve"
-// with its own arguments. With -healthy, its exit status reports whether the server accepts commits or,
-// in a cluster, whether it responds.
+// with its own arguments. If ZEORAID_HOSTS is set, it generates the configuration of a cluster instead of
+// using zeo.conf. With -reload, it generates that file again, and has the running server apply it. With
+// -healthy, its exit status reports whether the server accepts commits or, in a cluster, whether it responds.
 package main
 
 import (
@@ -16,17 +17,23 @@ import (
 	"time"
 )
 
-// confPath is relative to the root.
-const confPath = "app/etc/zeo.conf"
+// These paths are relative to the root.
+const (
+	confPath    = "app/etc/zeo.conf"
+	programPath = "app/bin/zeoraid"
+)
 
 func main() { os.Exit(run("/", os.Args[1:])) }
 
 func run(root string, flags []string) (status int) {
+	var conf string
 	var err error
 	if len(flags) == 1 && flags[0] == "-healthy" {
 		err = healthy("127.0.0.1:8180")
-	} else if err = errors.Join(selectOptions(root), prepare(root)); err == nil {
-		status, err = supervise(filepath.Join(root, "app/bin/zeoraid"), append([]string{"zeoraid", "serve", "-config", filepath.Join(root, confPath)}, flags...))
+	} else if len(flags) == 1 && flags[0] == "-reload" {
+		status, err = reload(root)
+	} else if conf, err = setUp(root); err == nil {
+		status, err = supervise(filepath.Join(root, programPath), append([]string{"zeoraid", "serve", "-config", conf}, flags...))
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "start:", err)
@@ -35,8 +42,16 @@ func run(root string, flags []string) (status int) {
 	return status
 }
 
+// setUp prepares the files and the environment of the server, and returns the path of its configuration.
+func setUp(root string) (conf string, err error) {
+	if conf, err = configure(root); err != nil {
+		return "", err
+	}
+	return conf, errors.Join(selectOptions(conf), prepare(root, hasCluster(conf)))
+}
+
 // prepare creates missing directories in the volumes, and sets defaults for unset variables.
-func prepare(root string) error {
+func prepare(root string, cluster bool) error {
 	// data/log is for the zeo.conf of plone-zeo.
 	dirs := []string{"data/filestorage", "data/blobstorage", "data/log", "copy/filestorage", "copy/blobstorage"}
 	if _, ok := os.LookupEnv(stateVariable); !ok {
@@ -51,19 +66,24 @@ func prepare(root string) error {
 	}
 	for _, dir := range dirs {
 		err := os.MkdirAll(filepath.Join(root, dir), 0o700)
+		volume, _, _ := strings.Cut(dir, "/")
 		if errors.Is(err, fs.ErrPermission) {
-			volume, _, _ := strings.Cut(dir, "/")
 			err = fmt.Errorf("%w; the volume /%s must belong to user %d: run chown -R %[3]d:%d on its directory on the host", err, volume, os.Getuid(), os.Getgid())
 		}
 		switch {
+		case cluster && volume == "copy": // the other replicas are usually on other hosts
 		case err != nil && hasRecord(os.Getenv(stateVariable)): // the mirror decides whether it can start without that disk
 			fmt.Fprintln(os.Stderr, "start:", err)
 		case err != nil:
 			return err
 		}
 	}
+	queueSize := "100"
+	if cluster { // as without the key, so that clients keep their caches after a failover
+		queueSize = "10000"
+	}
 	for _, v := range [][2]string{
-		{"ZEO_PORT", "8100"}, {"ZEO_READ_ONLY", "false"}, {"ZEO_INVALIDATION_QUEUE_SIZE", "100"}, {"ZEO_PACK_KEEP_OLD", "true"},
+		{"ZEO_PORT", "8100"}, {"ZEO_READ_ONLY", "false"}, {"ZEO_INVALIDATION_QUEUE_SIZE", queueSize}, {"ZEO_PACK_KEEP_OLD", "true"},
 	} {
 		if _, ok := os.LookupEnv(v[0]); !ok {
 			if err := os.Setenv(v[0], v[1]); err != nil {

@@ -23,7 +23,7 @@ func TestPrepare(t *testing.T) {
 		}
 	}
 	for range 2 { // a restart finds what is there
-		if err := prepare(root); err != nil {
+		if err := prepare(root, false); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -50,7 +50,7 @@ func TestPrepareGoesOnWithoutADisk(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(root, "copy"), nil, 0o600); err != nil { // no directory can be made in it
 		t.Fatal(err)
 	}
-	if err := prepare(root); err == nil {
+	if err := prepare(root, false); err == nil {
 		t.Error("a first start goes on with one copy")
 	}
 	if err := os.Mkdir(state, 0o700); err != nil {
@@ -59,7 +59,7 @@ func TestPrepareGoesOnWithoutADisk(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(state, "membership.json"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := prepare(root); err != nil {
+	if err := prepare(root, false); err != nil {
 		t.Error(err)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"os"
-	"path/filepath"
 )
 
 // Variables for the settings that are off by default.
@@ -14,13 +13,13 @@ const (
 	packRetention = "ZEORAID_PACK_RETENTION"
 )
 
-// selectOptions chooses the files that zeo.conf includes. Its syntax has no conditions, and the root file
-// system may be read-only.
-func selectOptions(root string) error {
+// selectOptions chooses the files that the configuration at path includes. Its syntax has no conditions,
+// and the root file system may be read-only.
+func selectOptions(path string) error {
 	if (os.Getenv(packSchedule) == "") != (os.Getenv(packRetention) == "") { // a pack cannot be undone, so there is no default
 		return fmt.Errorf("set both %s and %s, such as \"sun 03:00\" and \"7d\", or neither", packSchedule, packRetention)
 	}
-	conf, _ := os.ReadFile(filepath.Join(root, confPath)) // the server reports an error
+	conf, _ := os.ReadFile(path) // the server reports an error
 	for _, option := range []struct{ variable, selector, file string }{
 		{backupURL, "ZEORAID_INCLUDE_BACKUP", "backup.conf"},
 		{packSchedule, "ZEORAID_INCLUDE_PACK", "pack.conf"},
