@@ -1,0 +1,44 @@
+# The image that you have built and pushed, with its tag. Required.
+image: ""
+imagePullSecrets: []
+
+# An existing Secret with the keys "secret" and "token". Required.
+existingSecret: ""
+
+# The number of hosts, each with a replica and an etcd member. At least 3.
+replicas: 3
+
+# The volume of each host. Kubernetes does not let an upgrade change these two.
+storage: 10Gi
+storageClass: ""
+
+# Further lines for <zeo> and <raidstorage>, such as pack-schedule or a <backup> section.
+zeoConfig: ""
+mirrorConfig: ""
+
+# Flags for "zeoraid serve" during a recovery, such as -refound.
+serveFlags: []
+
+networkPolicy:
+  enabled: true
+  # Peers that may read and change the database, in addition to the pods of this namespace with the
+  # label NAME-client=true. NAME is the name of the Service.
+  clients: []
+  # Peers that may reach the admin API, such as Prometheus.
+  admins: []
+
+# Keeps the hosts on different nodes. Turn it off only for a trial on one node.
+antiAffinity: true
+clusterDomain: cluster.local
+
+# These are passed to the pod or its container unchanged.
+resources:
+  requests:
+    cpu: 100m
+    memory: 256Mi
+env: []
+volumes: []
+volumeMounts: []
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
