@@ -18,7 +18,7 @@ check:
 campaigns:
 	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_KILLS=1000 \
 	RAIDSTORAGE_CRASH_STATES=50000 RAIDSTORAGE_SOAK=1h RAIDSTORAGE_FUZZTIME=5m \
-	.ci/run -k histories crashes kills soak fuzz
+	.ci/run -k histories crashes kills soak fuzz containers
 
 dist:
 	go run ./packaging
