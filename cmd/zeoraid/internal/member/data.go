@@ -29,6 +29,8 @@ type identity struct {
 	Store  store  `json:"store"`
 	Member uint64 `json:"member"`
 	host
+	// Retired is set once the host has seen a leader in a store that has replaced Store (rule J4).
+	Retired bool `json:"retired,omitempty"`
 }
 
 // stateDir is the state directory of a host.
@@ -65,6 +67,15 @@ func (d stateDir) setIdentity(id identity) error {
 		return err
 	}
 	return writeFile(d.path(dataName, identityName), text)
+}
+
+func (d stateDir) retire() error {
+	id, err := d.identity()
+	if err != nil {
+		return err
+	}
+	id.Retired = true
+	return d.setIdentity(id)
 }
 
 // reset replaces the member data by an empty directory. It renames data that has a log, and returns the

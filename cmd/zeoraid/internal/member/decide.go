@@ -41,6 +41,7 @@ type decision struct {
 	store  store    // for adopt, and the generation for found
 	via    []string // for join: the addresses of members that list this host
 	reason string   // for wait and refuse: the cause and the way out
+	retire bool     // for wait: the member must never start again
 }
 
 func waiting(format string, args ...any) decision {
@@ -86,8 +87,11 @@ func (v view) decide() decision {
 		return v.decideEmpty()
 	}
 	if later := v.successors(); len(later) > 0 && len(quorate) == 0 {
-		return waiting("host %s has replaced this host's store with -refound; to join the new store, restart this host with -refound too, "+
+		d := waiting("host %s has replaced this host's store with -refound; to join the new store, restart this host with -refound too, "+
 			"which discards commits that the new leader lacks", later[0].host.Name)
+		// The new store has a leader. The hosts of the old one must not elect another once it misses a probe.
+		d.retire = v.me.Member != 0 && slices.ContainsFunc(later, func(r result) bool { return !r.Closed })
+		return d
 	}
 	if claiming := v.peers(func(a answer) bool { return a.Claims }); len(claiming) > 0 && len(quorate) == 0 {
 		return waiting("host %s is about to replace this host's store with -refound", claiming[0].host.Name)

@@ -191,7 +191,7 @@ func (p *process) load() error {
 	}
 	p.update(func(a *answer) {
 		a.Store, a.Refound = cmp.Or(p.spec.Attached, id.Store), pending && p.spec.Attached.ID == ""
-		if id.Store == a.Store && id.host == p.spec.host() && p.dir.hasLog() {
+		if id.Store == a.Store && id.host == p.spec.host() && !id.Retired && p.dir.hasLog() {
 			a.Member = id.Member
 		}
 	})
@@ -273,6 +273,12 @@ func (p *process) act(ctx context.Context, d *decision) (*member, error) {
 		}
 		p.publish(m, me.Store)
 		return m, nil
+	case wait:
+		if d.retire {
+			err := p.dir.retire()
+			p.update(func(a *answer) { a.Member = 0 })
+			return nil, err
+		}
 	case claim:
 		p.step("claim")
 	case found:
@@ -328,7 +334,7 @@ func (p *process) create(s store, peers map[string]string) (*member, error) {
 		return nil, err
 	}
 	p.step("start")
-	if err := p.dir.setIdentity(identity{s, m.id(), p.spec.host()}); err != nil {
+	if err := p.dir.setIdentity(identity{Store: s, Member: m.id(), host: p.spec.host()}); err != nil {
 		return nil, err
 	}
 	p.step("identify")
@@ -339,6 +345,9 @@ func (p *process) create(s store, peers map[string]string) (*member, error) {
 	}
 	p.publish(m, s)
 	p.send(report{Info: "etcd member created", Attrs: []string{"store", s.ID, "founder", fmt.Sprint(len(peers) == 1)}})
+	if len(peers) == 1 && s.Generation > 0 {
+		p.log("-refound has replaced the store", "hint", "run zeoraid switchover -force on the surviving host with the latest data")
+	}
 	p.step("publish")
 	return m, nil
 }

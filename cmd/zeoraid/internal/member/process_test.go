@@ -269,6 +269,34 @@ func TestRefoundingSurvivesAKillAndAppliesOnce(t *testing.T) {
 	}
 }
 
+// Hosts that were given up return with their data, and would have a quorum in their store.
+func TestAReplacedStoreDoesNotReturnWhileItsSuccessorIsAway(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a", "b", "c")
+	s.start("a", "b", "c")
+	s.awaitVoters("a", "b", "c")
+	for _, h := range s.hosts {
+		h.stop()
+	}
+	s.hosts["c"].spec.Refound = true
+	s.state.Store(&Cluster{Hosts: s.state.Load().Hosts, HasLeader: true})
+	s.start("c")
+	s.awaitVoters("c")
+	for _, name := range []string{"a", "b"} {
+		h := s.hosts[name]
+		s.await(name+" has heard of the new store before starting its member", func() bool {
+			s.start(name)
+			defer h.stop()
+			s.awaitWarning(name, "has replaced this host's store")
+			return len(h.currentEndpoints()) == 0
+		})
+	}
+	s.hosts["c"].stop()
+	s.start("a", "b")
+	s.awaitWarning("a", "no quorum to admit it")
+	s.awaitWarning("b", "no quorum to admit it")
+}
+
 func TestOnlyAReloadRemovesAMember(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "a", "b", "c")
