@@ -314,6 +314,8 @@ def check_chart(machine: Machine, etcd: str) -> None:
     chart.install(3, "-refound")
     for name in chart.pods:
         chart.start(name)
+    survivor = chart.hosts["db-zeoraid-2"]
+    retry(lambda: survivor.execute("zeoraid", "switchover", "-force", "-token-file", "/run/secrets/zeoraid/token"))
     chart.await_ready()
     chart.commit()
     for host in chart.hosts.values():

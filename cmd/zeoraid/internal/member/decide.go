@@ -141,7 +141,7 @@ func (v view) decideEmpty() decision {
 		}
 		return decision{action: adopt, store: first.Store}
 	}
-	if len(v.peers(func(a answer) bool { return a.Store.ID != "" || a.Refound })) > 0 {
+	if len(v.peers(func(a answer) bool { return a.Store.ID != "" })) > 0 {
 		return waiting("%s", v.noQuorum())
 	}
 	if silent := v.silent(); silent != "" {
@@ -161,6 +161,9 @@ func (v view) decideRefound() decision {
 	if quorate := v.quorate(); len(quorate) > 0 {
 		return decision{action: refuse, reason: "host " + quorate[0].host.Name + " has a quorum"}
 	}
+	if v.me.Store.ID == "" { // it would lead without being forced, in terms that the survivors have seen (rule J5)
+		return decision{action: refuse, reason: "this host has no store to replace; the flag is for hosts that have kept their state directory"}
+	}
 	rivals := v.peers(func(a answer) bool { return a.hasQuorum() && a.Store.Generation == v.me.Store.Generation })
 	if later := append(v.successors(), rivals...); len(later) > 0 {
 		newest := slices.MaxFunc(later, func(a, b result) int { return a.Store.Generation - b.Store.Generation })
@@ -179,7 +182,7 @@ func (v view) decideRefound() decision {
 		return waiting("-refound: host %s still uses the old store; restart it with -refound too", old[0].host.Name)
 	}
 	next := store{Generation: v.me.Store.Generation + 1}
-	for _, r := range v.peers(func(a answer) bool { return a.Refound }) {
+	for _, r := range v.peers(func(a answer) bool { return a.Refound && a.Store.ID != "" }) {
 		if r.host.Name < v.me.Name || r.Claims {
 			return waiting("-refound: waiting for host %s to found the store", r.host.Name)
 		}

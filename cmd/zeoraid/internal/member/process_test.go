@@ -237,6 +237,7 @@ func TestRefoundingSurvivesAKillAndAppliesOnce(t *testing.T) {
 	s.start("a", "b", "c")
 	before := s.awaitVoters("a", "b", "c")
 	s.wipe("a", "b")
+	s.hosts["a"].spec.Refound = true // as in a StatefulSet; only a survivor may found the new store
 	s.start("a", "b")
 	s.awaitWarning("a", "restart the survivors with -refound")
 
