@@ -1,6 +1,9 @@
 package main
 
-import "os"
+import (
+	"os"
+	"path/filepath"
+)
 
 // container builds the context for docker build or podman build.
 func (b *build) container() (string, error) {
@@ -14,6 +17,16 @@ func (b *build) container() (string, error) {
 			return "", err
 		}
 		files = append(files, file{path, data, 0o644})
+	}
+	licence, err := os.ReadFile(filepath.Join(b.root, "LICENSE"))
+	if err != nil {
+		return "", err
+	}
+	files = append(files, file{"rootfs/app/LICENSE", licence, 0o644})
+	for _, f := range b.text {
+		if f.path == documentPath+licencesOfDeps {
+			files = append(files, file{"rootfs/app/" + licencesOfDeps, f.data, f.mode})
+		}
 	}
 	for _, arch := range architectures() {
 		for _, program := range []string{"zeoraid", "start"} {
