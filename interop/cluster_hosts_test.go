@@ -14,13 +14,14 @@ import (
 )
 
 // TestTheManualChangesHosts follows "Add a host", "Replace a host" and "Remove a host" of
-// docs/cluster.md while a client commits, and kills the leader after each change.
-// In the end none of the original backends is left, and the new ones hold every acknowledged commit.
+// docs/cluster-operations.md on an external etcd while a client commits, and kills the leader after
+// each change. In the end none of the original backends is left, and the new ones hold every
+// acknowledged commit.
 func TestTheManualChangesHosts(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	commands, allHosts := blocksOf(t, "cluster.md", "sh"), blocksOf(t, "cluster.md", "xml")[0]
+	commands, allHosts := blocksOf(t, "cluster-etcd.md", "sh"), blocksOf(t, "cluster-etcd.md", "xml")[0]
 	_, serve, _ := strings.Cut(commands[1], "\n")
 	s := newManualSite(ctx, t, "127.0.76.")
 
@@ -47,7 +48,7 @@ func TestTheManualChangesHosts(t *testing.T) {
 	}
 	switchOver := func(n int) {
 		within(t, time.Minute, "host "+hostNames[n-1]+" to lead", func() bool { // it may not be a standby yet
-			p := s.types(ctx, n, strings.Replace(commands[3], " two ", " "+hostNames[n-1]+" ", 1))
+			p := s.types(ctx, n, strings.Replace(blocksOf(t, "cluster-operations.md", "sh")[0], " two ", " "+hostNames[n-1]+" ", 1))
 			go io.Copy(io.Discard, p.stdout)
 			<-p.ended
 			return p.err == nil

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -18,7 +19,7 @@ import (
 	"time"
 )
 
-// manualSite simulates the three machines of docs/cluster.md. Each has its own address and
+// manualSite simulates the three machines of docs/cluster-etcd.md. Each has its own address and
 // directories.
 type manualSite struct {
 	t       *testing.T
@@ -55,6 +56,8 @@ var hostNames = [...]string{"one", "two", "three"}
 // on adapts text from the page to machine n, counted from 1.
 func (s *manualSite) on(n int, text string) string {
 	own := s.path(n)
+	// The procedures have the paths of the Debian package.
+	text = strings.NewReplacer("/etc/zeoraid/zeoraid.conf", "/srv/zeo/zeo.conf", "/etc/zeoraid/", "/etc/").Replace(text)
 	for i, name := range hostNames { // the page uses the same paths on every machine
 		const paths = "path /srv/zeo/Data.fs\n    blob-dir /srv/zeo/blobs"
 		text = strings.Replace(text, "host "+name+"\n    "+paths, "host "+name+"\n    "+strings.ReplaceAll(paths, "/srv/zeo", s.path(i+1)), 1)
@@ -123,17 +126,18 @@ func (s *manualSite) tells(ctx context.Context, n int, text string) {
 	})
 }
 
-// TestTheManualMakesACluster follows docs/cluster.md to turn a single server into a cluster of
-// three, while a client commits.
+// TestTheManualMakesACluster follows the manual to turn a single server into a cluster of three on an
+// external etcd, while a client commits.
 func TestTheManualMakesACluster(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	commands, xml := blocksOf(t, "cluster.md", "sh"), blocksOf(t, "cluster.md", "xml")
-	if len(commands) != 5 || len(xml) != 2 {
-		t.Fatalf("the page has %d blocks of commands and %d configurations; this test knows 5 and 2", len(commands), len(xml))
+	commands, procedures := blocksOf(t, "cluster-etcd.md", "sh"), blocksOf(t, "cluster-operations.md", "sh")
+	xml := slices.Concat(blocksOf(t, "cluster-etcd.md", "xml"), blocksOf(t, "cluster.md", "xml"))
+	if len(commands) != 3 || len(procedures) != 2 || len(xml) != 2 {
+		t.Fatalf("the pages have %d and %d blocks of commands and %d configurations; this test knows 3, 2 and 2", len(commands), len(procedures), len(xml))
 	}
-	etcd, serve, adopt, lead, full := commands[0], commands[1], commands[2], commands[3], commands[4]
+	etcd, serve, full, lead, adopt := commands[0], commands[1], commands[2], procedures[0], procedures[1]
 	s := newManualSite(ctx, t, "127.0.77.")
 	// The single server uses the cluster's first backend, at the same path.
 	alone := regexp.MustCompile(`(?s)<cluster>.*</cluster>\n|    host \w+\n|  <filestorage [bc]>.*?</filestorage>\n|  token-file \S+\n`).ReplaceAllString(xml[0], "")
@@ -204,7 +208,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	s.goesOnAlone(ctx, machines[0][0], etcd, func() { s.configure(1, early) })
 }
 
-// goesOnAlone follows the page's section "When most hosts are lost" on the first machine.
+// goesOnAlone follows "When most hosts are lost", with an external etcd, on the first machine.
 func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command string, lowerQuorum func()) {
 	s.t.Helper()
 	if err := etcd.cmd.Process.Signal(os.Interrupt); err != nil {
@@ -212,7 +216,7 @@ func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command str
 	}
 	<-etcd.ended
 	go io.Copy(io.Discard, s.types(ctx, 1, strings.Replace(command, "--name", "--force-new-cluster --name", 1)).stdout)
-	_, section, _ := strings.Cut(string(read(s.t, "../docs/cluster.md")), "\n## When most hosts are lost\n")
+	_, section, _ := strings.Cut(string(read(s.t, "../docs/cluster-operations.md")), "\n## When most hosts are lost\n")
 	typed := regexp.MustCompile("`(zeoraid [^`]+)`").FindAllStringSubmatch(section, 2)
 	s.tells(ctx, 1, "this host could not lead")
 	for i, says := range []string{"failed: mirror 1: 1 of 3", "degraded: mirror 1: 1 of 3"} { // a degraded mirror accepts commits
@@ -226,35 +230,35 @@ func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command str
 	}
 }
 
-// TestTheExampleCluster starts examples/cluster, waits until its hosts agree, and stops all of it
-// with one signal.
+// TestTheExampleCluster runs examples/cluster through its failover, and then stops all of it with one
+// signal.
 func TestTheExampleCluster(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	dir := t.TempDir()
-	cmd := command(ctx, "../examples/cluster/start.sh")
-	cmd.Env = append(os.Environ(), "DIR="+dir, "RAIDSTORAGE_ETCD="+etcdProgram(t))
+	program, temporary := filepath.Join(t.TempDir(), "cluster"), t.TempDir()
+	if out, err := command(ctx, "go", "build", "-o", program, "../examples/cluster").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	cmd := command(ctx, program, "-keep", "-address", "127.0.75.250")
+	cmd.Env = append(os.Environ(), "TMPDIR="+temporary)
 	p := start(t, cmd)
-	lines := bufio.NewScanner(p.stdout)
-	for lines.Scan() && lines.Text() != "Press Ctrl-C to stop the cluster." {
+	var out string
+	for lines := bufio.NewScanner(p.stdout); !strings.Contains(out, "Press Ctrl-C") && lines.Scan(); {
+		out += lines.Text() + "\n"
 	}
-	go io.Copy(io.Discard, p.stdout)
-	within(t, time.Minute, "three copies to be in sync", func() bool {
-		out, _ := command(ctx, filepath.Join(dir, "zeoraid"), "status", "-admin", "127.0.0.13:8180").Output()
-		return strings.HasPrefix(string(out), "optimal: mirror 1: 3 of 3 backends in sync; led by ")
-	})
-	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
+	if !strings.Contains(out, "2 of 3 backends in sync") || !strings.Contains(out, "VERDICT: OK.") {
+		t.Fatalf("there was no failover:\n%s%s", out, p.output())
 	}
-	select {
-	case <-p.ended:
-	case <-ctx.Done():
-		t.Fatal("it does not end")
+	signalProcess(t, p, syscall.SIGTERM)
+	p.wait(ctx, t)
+	if left, err := os.ReadDir(temporary); err != nil || len(left) > 0 {
+		t.Errorf("files are left: %v, %v", left, err)
 	}
-	for _, name := range hostNames {
-		if _, err := os.Stat(filepath.Join(dir, name, "zeoraid.pid")); !os.IsNotExist(err) {
-			t.Errorf("host %s has not ended in order: %v\n%s", name, err, read(t, filepath.Join(dir, name, "log")))
+	for _, port := range []string{"18111", "18121", "18131"} {
+		if conn, err := net.Dial("tcp", "127.0.75.250:"+port); err == nil {
+			conn.Close()
+			t.Errorf("the host with port %s still runs", port)
 		}
 	}
 }
