@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -37,7 +38,8 @@ func (e env) certificate(_ context.Context, args []string) int {
 	if !cfg.Server.ClientCertificates {
 		printLine(e.stderr, "warning: the servers use no TLS until <zeo> has client-certificates true")
 	}
-	fmt.Fprintln(e.stdout, "Copy both files to the client, and add this to its <zeoclient> section:\n\n<ssl>")
+	io.WriteString(e.stdout, "Copy both files to the client, and add this to its <clientstorage> section, which needs\n"+
+		"\"%import ZEO\". ZODB's zeoclient section has no TLS settings.\n\n<ssl>\n")
 	printLine(e.stdout, "  certificate %s", strings.ReplaceAll(w.Created[0], "$", "$$"))
 	printLine(e.stdout, "  authenticate %s", strings.ReplaceAll(w.Created[1], "$", "$$"))
 	fmt.Fprintf(e.stdout, "  server-hostname %s\n</ssl>\n", hostkey.ServerName)
