@@ -39,7 +39,7 @@ func one(s string) []string { return []string{s} }
 func faultCases() []faultCase {
 	const keys = "valid choices: address, read-only, invalidation-queue-size, invalidation-age, transaction-timeout, " +
 		"client-conflict-resolution, msgpack, pid-filename, max-message-size, max-connections, client-memory, read-only-pack, read-ahead, allow-python2-data, early-votes, monitor-address, authentication-protocol, " +
-		"authentication-database, authentication-realm"
+		"authentication-database, authentication-realm, client-certificates"
 	return []faultCase{
 		{name: "key misspelled", template: inServer, text: "read-onyl true",
 			want: one(`zeo.conf:3: unknown key "read-onyl" in <zeo>; did you mean read-only?`)},
