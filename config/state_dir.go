@@ -50,11 +50,14 @@ const (
 // var directory, unless a record already exists in the part.
 //
 // A host with an embedded etcd member keeps no state in the Debian package's configuration directory,
-// which the service cannot write.
+// which the service cannot write. It keeps its directory if it later drops the member or the cluster.
 func (b *builder) defaultStateDir(s *section, scope, name string) string {
 	beside := filepath.Join(filepath.Dir(scope), name+"-state")
-	if c := b.config.Cluster; c != nil && c.Embedded() && filepath.Dir(absolute(scope)) == serviceConfigDir && !pathExists(beside) {
-		return filepath.Join(serviceStateDir, name+"-state")
+	if filepath.Dir(absolute(scope)) == serviceConfigDir && !pathExists(beside) {
+		moved := filepath.Join(serviceStateDir, name+"-state")
+		if c := b.config.Cluster; c != nil && c.Embedded() || pathExists(filepath.Join(moved, "etcd.lock")) {
+			return moved
+		}
 	}
 	root, part := buildoutPart(scope)
 	if part == "" {
