@@ -11,6 +11,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -142,6 +143,33 @@ func TestClientsShareTheCacheAndTheServerReadsAhead(t *testing.T) {
 		if n := o.loads() - before; n > limit {
 			t.Errorf("%d of 200 loads reached the server; want at most %d", n, limit)
 		}
+	}
+}
+
+// Only the credit for its clients' commits pays for this many bytes.
+func TestACachingProxyReloadsChangedObjectsTogether(t *testing.T) {
+	now := time.Now()
+	o := newOrigin(t, zeoserver.Config{Clock: func() time.Time { return now }}) // a busy machine must omit no extras
+	o.proxy("proxy", "server")
+	c, direct := o.client("proxy", zeoclient.Options{}), o.client("server", zeoclient.Options{})
+	rewriteAndRead := func(version string) (roundTrips int64) {
+		objects := make(map[storage.OID]string)
+		for oid := range storage.OID(100) {
+			objects[oid] = storagetest.Pickled(strings.Repeat(version, 8000))
+		}
+		storagetest.Commit(o, direct, objects)
+		last := storagetest.Commit(o, c, map[storage.OID]string{storage.OID(1000 + int(version[0])): "own"})
+		before := o.loads()
+		for oid, want := range objects { // in a new order each time, which cannot be learned
+			if rev, err := c.LoadBefore(t.Context(), oid, last+1); err != nil || string(rev.Data) != want {
+				t.Fatalf("object %v is not of version %s: %v", oid, version, err)
+			}
+		}
+		return o.loads() - before
+	}
+	rewriteAndRead("a")
+	if n := rewriteAndRead("b"); n > 3 {
+		t.Errorf("100 changed objects took %d round trips", n)
 	}
 }
 

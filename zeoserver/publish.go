@@ -58,7 +58,8 @@ type ticket struct {
 // publisher publishes the transactions of one storage to its connections.
 type publisher struct {
 	onOutOfOrder func(tid, last storage.TID)
-	subscribed   bool // the storage reports foreign transactions
+	onPublish    func(tid storage.TID, oids []storage.OID, committer *conn) // called under mu, before any client is notified
+	subscribed   bool                                                       // the storage reports foreign transactions
 
 	unpublished atomic.Int64 // length of pending
 
@@ -272,6 +273,9 @@ func (o *publisher) publishLocked(t *ticket) {
 	}
 	o.last = t.tid
 	o.queue.add(t.tid, t.oids)
+	if o.onPublish != nil {
+		o.onPublish(t.tid, t.oids, t.conn)
+	}
 	o.invalidateLocked(t.tid, t.oids, t.conn)
 	if t.conn != nil {
 		t.conn.out.publish(t.tid, t.oids, t.reply)

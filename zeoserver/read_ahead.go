@@ -2,7 +2,6 @@ package zeoserver
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,15 +23,36 @@ const (
 
 // readAhead is the state that the clients of a storage and of its historical views share.
 type readAhead struct {
-	once  sync.Once
-	model *readahead.Model // created for the first client that reads ahead
+	model atomic.Pointer[readahead.Model] // created for the first client that reads ahead
 
 	sent, sentBytes, used, usedBytes atomic.Int64
 }
 
 func (r *readAhead) newClient() *readahead.Client {
-	r.once.Do(func() { r.model = readahead.NewModel() })
-	return r.model.NewClient()
+	if r.model.Load() == nil {
+		r.model.CompareAndSwap(nil, readahead.NewModel())
+	}
+	return r.model.Load().NewClient()
+}
+
+// published reports a transaction to the predictor. committer is nil for a foreign one.
+func (r *readAhead) published(tid storage.TID, oids []storage.OID, committer *conn) {
+	model := r.model.Load()
+	if model == nil {
+		return
+	}
+	var holder, writer *readahead.Client
+	if committer != nil {
+		holder = committer.ahead.predictor.Load()
+		writer = holder
+		if l := committer.link(); l != nil { // a caching proxy loads on its feed, and does not cache its commits
+			holder, writer = nil, l.feed.ahead.predictor.Load()
+		}
+	}
+	model.Changed(tid, oids, holder)
+	if writer != nil {
+		writer.Committed()
+	}
 }
 
 func (r *readAhead) status() ReadAheadStatus {
@@ -45,8 +65,10 @@ func (c *conn) predictor() *readahead.Client {
 		return nil
 	}
 	s := &c.client().ahead
-	s.once.Do(func() { s.predictor = c.store.readAhead.newClient() })
-	return s.predictor
+	if s.predictor.Load() == nil {
+		s.predictor.CompareAndSwap(nil, c.store.readAhead.newClient())
+	}
+	return s.predictor.Load()
 }
 
 // oids returns at most the last limit oids of argument i, a packed list.
@@ -148,6 +170,7 @@ func (c *conn) fill(b *batch, miss readahead.Miss) {
 	defer cancel()
 	b.ctx, b.clock = loadhint.Optional(ctx), c.srv.cfg.Clock
 	b.deadline = b.clock().Add(maxReadAheadTime)
+	miss.Before = b.before
 	used := p.Answer(miss, b)
 	bytes := 0
 	for _, o := range b.objects[1:] {

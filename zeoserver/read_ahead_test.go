@@ -200,6 +200,32 @@ func TestSlowOptionalLoadEndsTheReply(t *testing.T) {
 	c.expectAhead(c.beginAhead(100, tid(t1+1)), t1, span(0, t1, 0), span(200, t1, 0))
 }
 
+func TestMissBringsTheObjectsThatOthersHaveChanged(t *testing.T) {
+	s := serveOne(t, memstorage.New("m"), zeoserver.Config{})
+	main, other := s.connect(t), s.connect(t)
+	t1 := other.commit(write{1, 0, linked("a")}, write{2, 0, linked("b")}, write{3, 0, linked("c")}, write{4, 0, linked("d")})
+	side := s.sideChannel(t, main, zeowire.Pickle)
+	side.must("set_held", data(string(readahead.AppendOID(readahead.AppendOID(nil, 1), 2))))
+	t2 := other.commit(write{1, t1, linked("a2")}, write{5, 0, linked("never loaded")})
+	t3 := main.commit(write{2, t1, linked("its own")})
+	side.expectAhead(side.beginAhead(3, tid(t2)), t3, span(0, t1, 0)) // the snapshot precedes the change
+	side.expectAhead(side.beginAhead(4, tid(t3+1)), t3, span(0, t1, 0), span(1, t2, 0))
+}
+
+func TestImportSendsNoRecordsToAnIdleClient(t *testing.T) {
+	s := serveOne(t, memstorage.New("m"), zeoserver.Config{})
+	idle, importer := s.connect(t), s.connect(t)
+	last := family(idle)
+	idle.expectAhead(idle.beginAhead(100, zeowire.None()), last, span(0, last, 0), span(200, last, 0), span(300, last, 0))
+	for i := range uint64(20) {
+		last = importer.commit(write{100, last, linked("imported", 1000+i)}, write{1000 + i, 0, linked("imported")})
+	}
+	idle.must("ping")
+	if got := fmt.Sprint(idle.async); strings.Contains(got, "imported") || s.Status()["1"].ReadAhead.Sent != 2 {
+		t.Errorf("the idle client received %s; the status is %+v", got, s.Status()["1"].ReadAhead)
+	}
+}
+
 func TestSideChannelOfHistoricalView(t *testing.T) {
 	later := time.Now().Add(time.Hour)
 	s := serveOne(t, memstorage.New("m"), zeoserver.Config{Clock: func() time.Time { return later }})

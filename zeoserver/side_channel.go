@@ -5,7 +5,6 @@ import (
 	"crypto/subtle"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/readahead"
@@ -29,8 +28,7 @@ type clientState struct {
 	token    atomic.Pointer[channelToken] // set by the first get_info
 	channels atomic.Int32                 // open side channels
 
-	once      sync.Once
-	predictor *readahead.Client // created by the first call that needs it
+	predictor atomic.Pointer[readahead.Client] // created by the first call that needs it
 }
 
 // client returns the main connection of a side channel, and otherwise c.

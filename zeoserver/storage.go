@@ -51,6 +51,7 @@ type stats struct {
 func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Config) (*servedStorage, error) {
 	st := &servedStorage{name: name, storage: s, publisher: newPublisher(cfg.InvalidationQueueSize), commits: commitQueue{clock: cfg.Clock, shared: make(map[*conn]*queueEntry)}, prestageSlots: make(chan struct{}, maxPrestaged)}
 	st.readAhead = new(readAhead)
+	st.publisher.onPublish = st.readAhead.published
 	st.preparer, _ = storage.Can[storage.Preparer](s)
 	st.gateway, _ = s.(relay.Gateway)
 	st.starter, _ = storage.Can[storage.LoadStarter](s)

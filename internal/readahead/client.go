@@ -2,6 +2,7 @@ package readahead
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -14,6 +15,15 @@ const (
 	initialCredit  = 48 << 10
 	maxCredit      = 256 << 10
 	overhead       = 40 // bytes of protocol for each object
+)
+
+// Commits earn further credit, because other transactions can conflict with a writer while it waits
+// for loads, and because it looks up scattered keys in indexes, which only many guesses can cover. A
+// client counts as a writer while its credit exceeds maxCredit.
+const (
+	commitCredit    = 2 << 20
+	maxWriterCredit = 8 << 20
+	writerMinP      = 0.008 // replaces minP; the estimate for references that are never used is just below
 )
 
 // These values were tuned on recorded Plone pages.
@@ -38,10 +48,15 @@ const (
 // Client is the state of one client, which its connections share. It grows to about 1.5 MB, and is
 // safe for concurrent use.
 type Client struct {
-	model *Model
+	model   *Model
+	id      uint32
+	commits atomic.Int64 // not yet added to the credit
 
 	mu       sync.Mutex // guards the fields below
 	credit   float32
+	writer   bool   // as of the beginning of the reply
+	position uint64 // in the model's log of changes
+	stale    []link // to the objects that have changed since the client got them
 	objects  table[object]
 	heldAsOf storage.TID // of the last SetHeld
 	expected table[expectation]
@@ -65,7 +80,12 @@ type object struct {
 	serial  uint32 // the low bits; 0 if unknown
 	size    int32
 	used    bool
+	changes uint8 // since the client last used it
+	noticed bool  // by the running noticeChanges
 }
+
+// outdated reports whether the object has changed since the client got it.
+func (o object) outdated() bool { return o.reply == 0 && o.changes > 0 }
 
 // expectation holds the links from used objects to one that has not been used yet.
 type expectation struct {
@@ -81,7 +101,7 @@ type stream struct {
 
 // NewClient returns the state of a client that has nothing.
 func (m *Model) NewClient() *Client {
-	c := &Client{model: m, credit: initialCredit}
+	c := &Client{model: m, id: m.clients.Add(1), position: m.changes.position(), credit: initialCredit}
 	c.objects.limit, c.expected.limit, c.streams.limit = MaxHeld, maxExpected, maxStreams
 	return c
 }
@@ -91,6 +111,7 @@ type Miss struct {
 	Stream   int64         // the sequence of loads, such as a thread, that it belongs to
 	Used     []storage.OID // the extra objects that the stream has used since its last miss, in order
 	OID      storage.OID
+	Before   storage.TID // the snapshot
 	Revision storage.Revision
 	MaxBytes int // limits the records of the extra objects
 }
@@ -111,8 +132,12 @@ type Usage struct{ Objects, Bytes int64 }
 func (c *Client) SetHeld(oids []storage.OID, asOf storage.TID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.noticeChanges(asOf + 1) // oids lacks the invalidated objects
 	c.objects.sets, c.heldAsOf = nil, asOf
 	c.tick()
+	for _, l := range c.stale {
+		c.objects.entry(l.to).changes = 1
+	}
 	for _, oid := range oids {
 		*c.objects.entry(oid) = object{reply: c.reply, used: true}
 	}
@@ -135,6 +160,9 @@ func (c *Client) Answer(miss Miss, src Source) (used Usage) {
 	}
 	c.noticeEviction(miss)
 	c.queue = c.queue[:0]
+	c.credit = min(c.credit+float32(c.commits.Swap(0))*commitCredit, maxWriterCredit)
+	c.writer = c.credit > maxCredit
+	limit := max(c.credit, maxCredit)
 	s := c.streams.entry(storage.OID(miss.Stream))
 	for i, oid := range miss.Used {
 		o := c.objects.entry(oid)
@@ -143,9 +171,11 @@ func (c *Client) Answer(miss Miss, src Source) (used Usage) {
 			used.Bytes += int64(o.size)
 			c.credit += bytesPerNeeded * float32(o.size+overhead)
 		}
-		o.used, o.reply = true, c.reply
+		if !o.outdated() { // otherwise the report is about an earlier revision
+			o.used, o.reply, o.changes = true, c.reply, 0
+		}
 		var record []byte
-		if !c.model.predictable(oid) {
+		if c.mustScan(oid) {
 			record = src.Load(oid).Data
 		}
 		var weight float32
@@ -154,10 +184,15 @@ func (c *Client) Answer(miss Miss, src Source) (used Usage) {
 		}
 		c.learn(s, oid, record, weight)
 	}
-	c.credit = min(c.credit+(bytesPerNeeded-1)*float32(len(miss.Revision.Data)+overhead), maxCredit)
+	c.credit = min(c.credit+(bytesPerNeeded-1)*float32(len(miss.Revision.Data)+overhead), limit)
+	c.noticeChanges(miss.Before)
 	*c.objects.entry(miss.OID) = object{reply: c.reply, visited: c.reply, serial: uint32(miss.Revision.Serial), used: true}
 	c.learn(s, miss.OID, miss.Revision.Data, 1)
+	for _, l := range c.stale {
+		c.enqueue(l)
+	}
 	c.search(min(miss.MaxBytes, MaxBytes), src)
+	c.ageStale()
 	return used
 }
 
@@ -166,7 +201,8 @@ func (c *Client) Answer(miss Miss, src Source) (used Usage) {
 func (c *Client) noticeEviction(miss Miss) {
 	o := c.objects.get(miss.OID)
 	unchanged := o.serial == uint32(miss.Revision.Serial) || o.serial == 0 && miss.Revision.Serial <= c.heldAsOf
-	if unchanged && (o.reply >= c.switched || c.reply-o.reply > maxInFlight) {
+	current := miss.Revision.Next == 0 // a client discards a revision whose invalidation overtakes it
+	if unchanged && current && (o.reply >= c.switched || c.reply-o.reply > maxInFlight) {
 		c.evicted = max(c.evicted, o.reply)
 	}
 }
@@ -204,8 +240,14 @@ func (c *Client) learn(s *stream, oid storage.OID, record []byte, weight float32
 	c.model.recordUse(fulfilled.kinds[:fulfilled.n], trials)
 }
 
+// mustScan reports whether the references of an object are needed besides its history. A writer
+// takes another path through an index each time.
+func (c *Client) mustScan(oid storage.OID) bool { return c.writer || !c.model.predictable(oid) }
+
+func (c *Client) probable(l link) bool { return l.p >= minP || c.writer && l.p >= writerMinP }
+
 func (c *Client) enqueue(l link) {
-	if l.p >= minP && len(c.queue) < maxQueue {
+	if c.probable(l) && len(c.queue) < maxQueue {
 		c.queue.push(l)
 	}
 }
@@ -226,7 +268,7 @@ func (c *Client) search(room int, src Source) {
 			continue
 		}
 		o.visited = c.reply
-		scan := !c.model.predictable(l.to)
+		scan := c.mustScan(l.to)
 		var rev storage.Revision
 		switch {
 		case o.reply <= c.evicted:
@@ -240,7 +282,7 @@ func (c *Client) search(room int, src Source) {
 			src.Send(l.to, rev)
 			sent, room = sent+1, room-size
 			c.credit -= float32(size + overhead)
-			*o = object{reply: c.reply, visited: c.reply, serial: uint32(rev.Serial), size: int32(size)}
+			*o = object{reply: c.reply, visited: c.reply, serial: uint32(rev.Serial), size: int32(size), changes: o.changes}
 		case scan && !o.used && l.p >= rescanP:
 			rev = src.Load(l.to)
 		default:

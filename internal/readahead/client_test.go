@@ -64,6 +64,8 @@ type application struct {
 	maxBytes int
 	cache    map[storage.OID]bool // whether the object has been used
 	used     map[int64][]storage.OID
+	changed  map[storage.OID]storage.TID
+	last     storage.TID
 	reply    Usage
 	totals
 }
@@ -74,11 +76,12 @@ type totals struct {
 }
 
 func newApplication(t *testing.T, m *Model, db database) *application {
-	return &application{t: t, client: m.NewClient(), db: db, maxBytes: math.MaxInt, cache: map[storage.OID]bool{}, used: map[int64][]storage.OID{}}
+	return &application{t: t, client: m.NewClient(), db: db, maxBytes: math.MaxInt, cache: map[storage.OID]bool{}, used: map[int64][]storage.OID{},
+		changed: map[storage.OID]storage.TID{}, last: 1}
 }
 
 func (a *application) Load(oid storage.OID) storage.Revision {
-	return storage.Revision{Data: a.db(oid), Serial: 1}
+	return storage.Revision{Data: a.db(oid), Serial: max(a.changed[oid], 1)}
 }
 
 func (a *application) Send(oid storage.OID, rev storage.Revision) {
@@ -104,7 +107,7 @@ func (a *application) load(stream int64, oid storage.OID) {
 	}
 	a.misses++
 	a.reply = Usage{}
-	reported := a.client.Answer(Miss{Stream: stream, Used: a.used[stream], OID: oid, Revision: rev, MaxBytes: a.maxBytes}, a)
+	reported := a.client.Answer(Miss{Stream: stream, Used: a.used[stream], OID: oid, Before: a.last + 1, Revision: rev, MaxBytes: a.maxBytes}, a)
 	delete(a.used, stream)
 	if a.reply.Objects > MaxObjects || a.reply.Bytes > int64(min(a.maxBytes, MaxBytes)) {
 		a.t.Fatalf("a reply has %+v", a.reply)
@@ -277,7 +280,9 @@ func TestMemoryIsBounded(t *testing.T) {
 	r := rand.New(rand.NewPCG(seeded.Seed(t), 0))
 	for stream := range int64(10000) {
 		rev := storage.Revision{Data: []byte(storagetest.Pickled("", randomPage(r, 8)...))}
-		a.client.Answer(Miss{Stream: stream, Used: randomPage(r, 40), Revision: rev}, a)
+		used := randomPage(r, 40)
+		m.Changed(storage.TID(stream), used, nil)
+		a.client.Answer(Miss{Stream: stream, Used: used, Before: storage.MaxTID, Revision: rev}, a)
 	}
 	both := heap()
 	a.client = nil

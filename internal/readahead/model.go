@@ -3,14 +3,16 @@
 //
 // Links lead from an object to those that may follow it: the objects that clients have loaded
 // directly after it, its references, and its siblings, which are its neighbors among the references
-// of its parent. Each link has a kind, such as "second of three references of a Document". The
-// [Model] counts for each kind how often a client that used the source went on to use the target.
+// of its parent. Further links lead to the objects that have changed since the client got them.
+// Each link has a kind, such as "second of three references of a Document". The [Model] counts for
+// each kind how often a client that used the source went on to use the target.
 // A [Client] follows links from a miss, the most probable first, while its credit lasts.
 package readahead
 
 import (
 	"math/bits"
 	"sync"
+	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -31,6 +33,9 @@ const (
 // Model is what the clients of one storage have taught. It grows to about 7 MB, and is safe for
 // concurrent use.
 type Model struct {
+	clients atomic.Uint32 // the last id
+	changes changeLog
+
 	mu        sync.Mutex // guards the fields below; never held during a load
 	histories table[history]
 	siblings  table[[2]storage.OID] // the following and the preceding one; 0, the root, means none
@@ -82,6 +87,7 @@ const (
 	successorLink = iota
 	referenceLink
 	siblingLink
+	changeLink
 )
 
 func kindOf(features ...uint32) kind {

@@ -30,6 +30,7 @@ import ZODB
 from client_rig import (
     DEADLINE,
     Case,
+    NoReadAhead,
     assign,
     begin,
     needs_read_ahead,
@@ -329,6 +330,22 @@ class Caches(Case):
         first = db.storage.read_ahead_stats()["used"]
         values(db)
         self.assertGreater(db.storage.read_ahead_stats()["used"] - first, 200)
+
+    @needs_read_ahead
+    def test_changed_objects_are_reloaded_together(self) -> None:
+        server = self.serve()
+        writer = self.fill(server.address)
+        storage = self.open(server.address)
+        storage.prefetch(self.oids, snapshot(storage))  # teaches the server no order
+        wait_until(lambda: len(storage._cache) == 20)
+        storage.loadBefore(z64, snapshot(storage))
+        assign(writer, 1)
+        storage.ping()
+        before = storage.read_ahead_stats()["requests"]
+        for oid in self.oids[::2] + self.oids[1::2]:
+            self.assertEqual(storage.loadBefore(oid, snapshot(storage))[1], writer.lastTransaction())
+        if storage.read_ahead_stats()["requests"] - before > 5:
+            raise NoReadAhead(storage.read_ahead_stats())
 
     def test_prefetch(self):
         server = self.serve()
