@@ -9,7 +9,7 @@
 // Environment variables name the interpreters: RAIDSTORAGE_PYTHON has the packages of
 // .ci/requirements.txt, RAIDSTORAGE_PYTHON5 those of .ci/requirements-zeo5.txt, and
 // RAIDSTORAGE_ZOPE those of .ci/requirements-zope.txt. A test fails if its interpreter is missing.
-// RAIDSTORAGE_LOG=1 shows the servers' logs. The benchmark of Plone pages also needs PostgreSQL, and
+// RAIDSTORAGE_LOG=1 shows the servers' logs. The benchmarks of Plone also need PostgreSQL, and
 // RAIDSTORAGE_PLONE with .ci/requirements-plone.txt.
 //
 // A selection of the storage tests runs through the wheel's client, a standby and the caching proxy.

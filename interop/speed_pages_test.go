@@ -35,10 +35,11 @@ type pageSample struct {
 	bytes          float64 // sent by the server, if it is behind a slowLink
 }
 
-// ploneBench times cold pages in one Plone process.
+// ploneBench is a Plone site, and the process that measures it.
 type ploneBench struct {
 	t        *testing.T
 	ctx      context.Context
+	name     string // of the script in testdata
 	instance string
 	program  string
 	plone    *process
@@ -64,7 +65,7 @@ func TestSpeedOfPlonePages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := newPloneBench(t)
+	b := newPloneBench(t, "plone_pages")
 	peer := newRunzeo(t, t.TempDir())
 	b.copyDatabase(peer.dir)
 	peer.start(b.ctx, t)
@@ -114,13 +115,13 @@ func TestSpeedOfPlonePages(t *testing.T) {
 	b.report(pages)
 }
 
-// newPloneBench creates the site, unless RAIDSTORAGE_SITES names a directory that has it from an
-// earlier run, and starts Plone.
-func newPloneBench(t *testing.T) *ploneBench {
+// newPloneBench creates the site of a script, unless RAIDSTORAGE_SITES names a directory that has it
+// from an earlier run.
+func newPloneBench(t *testing.T, name string) *ploneBench {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Minute)
 	t.Cleanup(cancel)
-	b := &ploneBench{t: t, ctx: ctx, program: build(ctx, t), samples: make(map[[2]string][]pageSample)}
-	b.instance = filepath.Join(cmp.Or(os.Getenv("RAIDSTORAGE_SITES"), t.TempDir()), "plone")
+	b := &ploneBench{t: t, ctx: ctx, name: name, program: build(ctx, t), samples: make(map[[2]string][]pageSample)}
+	b.instance = filepath.Join(cmp.Or(os.Getenv("RAIDSTORAGE_SITES"), t.TempDir()), name)
 	complete := filepath.Join(b.instance, "complete")
 	if _, err := os.Stat(complete); err != nil {
 		b.run(exec.Command("rm", "-rf", b.instance))
@@ -131,7 +132,7 @@ func newPloneBench(t *testing.T) *ploneBench {
 }
 
 func (b *ploneBench) script(args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(b.ctx, interpreter(b.t, "RAIDSTORAGE_PLONE"), append([]string{"testdata/plone_pages.py"}, args...)...)
+	cmd := exec.CommandContext(b.ctx, interpreter(b.t, "RAIDSTORAGE_PLONE"), append([]string{"testdata/" + b.name + ".py"}, args...)...)
 	cmd.Env = append(os.Environ(), "PYTHONPATH=../packaging/wheel", "PYTHONDONTWRITEBYTECODE=1")
 	return cmd
 }

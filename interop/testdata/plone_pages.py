@@ -18,6 +18,8 @@ import random
 import subprocess
 import sys
 import time
+from collections.abc import Callable
+from typing import Any
 
 import transaction
 import ZODB
@@ -34,7 +36,7 @@ def start_zope(instance):
     make_wsgi_app({}, os.path.join(instance, "etc", "zope.conf"))
 
 
-def make(instance):
+def make(instance: str, extend: Callable[[Any], None] = lambda site: None) -> None:
     script = os.path.join(os.path.dirname(sys.executable), "mkwsgiinstance")
     subprocess.run([script, "-d", instance, "-u", "admin:admin"], check=True)
     start_zope(instance)
@@ -68,24 +70,30 @@ def make(instance):
         text = RichTextValue(f"<p>{' '.join(words(150))} common</p>", "text/html", "text/x-html-safe")
         title = " ".join(words(4))
         api.content.create(site[name], "Document", id=f"page-{position}", title=title, subject=words(2, 40), text=text)
+    extend(site)
     transaction.commit()
     Zope2.DB.pack()
     Zope2.DB.close()
 
 
-def open_storage(client, address):
-    """Opens a file's path, a PostgreSQL DSN, or host:port with ZEO's client or with ours."""
+def open_storage(client: str, address: str, blobs: str = "") -> Any:
+    """Opens a file's path, a PostgreSQL DSN, or host:port with ZEO's client or with ours.
+
+    A writer names a directory for its blob cache, and also gets a cache of 128 MB.
+    """
     if client == "file":
         return ZODB.config.storageFromString(f"<filestorage>\npath {address}\n</filestorage>")
     if client == "relstorage":
-        section = f"<relstorage>\nkeep-history false\n<postgresql>\ndsn {address}\n</postgresql>\n</relstorage>"
+        cache = f"shared-blob-dir false\nblob-dir {blobs}\ncache-local-mb 128\n" if blobs else ""
+        section = f"<relstorage>\nkeep-history false\n{cache}<postgresql>\ndsn {address}\n</postgresql>\n</relstorage>"
         return ZODB.config.storageFromString("%import relstorage\n" + section)
     if client == "zeoraid":
         from zeoraid.client import ClientStorage
     else:
         from ZEO.ClientStorage import ClientStorage
     host, port = address.rsplit(":", 1)
-    return ClientStorage((host, int(port)))
+    options = {"blob_dir": blobs, "cache_size": 128 << 20} if blobs else {}
+    return ClientStorage((host, int(port)), **options)
 
 
 def convert(instance, dsn):
@@ -96,10 +104,10 @@ def convert(instance, dsn):
     source.close()
 
 
-def render(page):
+def environment(page: str) -> dict[str, Any]:
     path, _, query = page.partition("?")
     rest = "/@" in path and "/@@" not in path
-    environ = {
+    return {
         "REQUEST_METHOD": "GET",
         "SCRIPT_NAME": "",
         "PATH_INFO": path,
@@ -112,8 +120,11 @@ def render(page):
         "wsgi.input": io.BytesIO(),
         "wsgi.url_scheme": "http",
     }
+
+
+def render(page):
     statuses = []
-    b"".join(publish_module(environ, lambda status, headers, error=None: statuses.append(status)))
+    b"".join(publish_module(environment(page), lambda status, headers, error=None: statuses.append(status)))
     if statuses != ["200 OK"]:
         raise AssertionError(f"{page}: {statuses}")
 
