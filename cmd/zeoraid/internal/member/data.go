@@ -29,7 +29,8 @@ type identity struct {
 	Store  store  `json:"store"`
 	Member uint64 `json:"member"`
 	host
-	// Retired is set once the host has seen a leader in a store that has replaced Store (rule J4).
+	// Retired is set once the member must not start again: it is being replaced, or the host has seen a
+	// leader in a store that has replaced Store (rule J4). The host still belongs to Store.
 	Retired bool `json:"retired,omitempty"`
 }
 
@@ -71,27 +72,28 @@ func (d stateDir) setIdentity(id identity) error {
 
 func (d stateDir) retire() error {
 	id, err := d.identity()
-	if err != nil {
+	if err != nil || id.Store.ID == "" || id.Retired {
 		return err
 	}
 	id.Retired = true
 	return d.setIdentity(id)
 }
 
-// reset replaces the member data by an empty directory. It renames data that has a log, and returns the
-// new path (rule J4).
+// reset removes etcd's files from the data directory. If they include a log, it renames them, and returns
+// the new path (rule J4). The retired identity stays, so that a failure does not make this host look new.
 func (d stateDir) reset() (kept string, err error) {
 	dir := d.path(dataName)
+	if err := errors.Join(os.MkdirAll(dir, 0o700), d.retire()); err != nil {
+		return "", err
+	}
+	files := datadir.ToMemberDir(dir)
 	if d.hasLog() {
 		kept = dir + ".old-" + time.Now().UTC().Format("20060102T150405.000")
-		err = os.Rename(dir, kept)
+		err = os.Rename(files, kept)
 	} else {
-		err = os.RemoveAll(dir)
+		err = os.RemoveAll(files)
 	}
-	if err == nil {
-		err = os.Mkdir(dir, 0o700)
-	}
-	return kept, errors.Join(err, osfile.SyncParent(dir))
+	return kept, errors.Join(err, osfile.SyncParent(files), osfile.SyncParent(dir))
 }
 
 // refoundPending reports whether -refound is to take effect, given whether the flag is set.

@@ -68,6 +68,12 @@ func (v view) successors() []result {
 	return v.peers(func(a answer) bool { return v.me.Store.ID != "" && a.Store.Generation > v.me.Store.Generation })
 }
 
+// superseded reports whether a later store has a leader, while no other host has a quorum in this one. Its
+// members must then retire, or they would elect another leader once the later store misses a probe.
+func (v view) superseded() bool {
+	return len(v.quorate()) == 0 && slices.ContainsFunc(v.successors(), func(r result) bool { return !r.Closed })
+}
+
 // decide returns the next step. It has no side effects.
 func (v view) decide() decision {
 	if reason := v.misplaced(); reason != "" {
@@ -89,8 +95,7 @@ func (v view) decide() decision {
 	if later := v.successors(); len(later) > 0 && len(quorate) == 0 {
 		d := waiting("host %s has replaced this host's store with -refound; to join the new store, restart this host with -refound too, "+
 			"which discards commits that the new leader lacks", later[0].host.Name)
-		// The new store has a leader. The hosts of the old one must not elect another once it misses a probe.
-		d.retire = v.me.Member != 0 && slices.ContainsFunc(later, func(r result) bool { return !r.Closed })
+		d.retire = v.me.Member != 0 && v.superseded()
 		return d
 	}
 	if claiming := v.peers(func(a answer) bool { return a.Claims }); len(claiming) > 0 && len(quorate) == 0 {

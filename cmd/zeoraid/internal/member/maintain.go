@@ -17,7 +17,10 @@ const (
 	moveInterval = 5 * time.Second
 )
 
-var errStopped = errors.New("etcd has stopped, as it does when its member is removed")
+var (
+	errStopped    = errors.New("etcd has stopped, as it does when its member is removed")
+	errSuperseded = errors.New("another host has replaced the store with -refound")
+)
 
 // maintain keeps the members in line with the hosts, until ctx is done or m stops.
 func (p *process) maintain(ctx context.Context, m *member) error {
@@ -25,13 +28,16 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 		pending := p.promote(ctx, m)
 		v := p.look(ctx)
 		members := m.members(ctx)
+		if members == nil && v.superseded() {
+			return errors.Join(errSuperseded, p.dir.retire())
+		}
 		// A new host takes part once it votes, so a host that stands by also counts towards the quorum. The
 		// first store is used only when all hosts vote, so that it never depends on the founder alone.
 		unused := v.me.Store.Generation == 0 && m.Server.KV().Rev() == 1
 		if !attached && members != nil && unused && voters(members) < len(v.me.Hosts) {
 			pending = strings.TrimSuffix("the first start waits for all hosts to join: "+v.silent(), ": ")
 		}
-		attached = attached || members != nil && pending == ""
+		attached = attached || members != nil && pending == "" || p.restarted && !unused
 		faults := append(v.faults(), p.reconcile(ctx, m, members)...)
 		if pending != "" {
 			faults = append(faults, pending)

@@ -144,7 +144,7 @@ func (w *world) act(i int, d decision, seen [2]observed) {
 	case start:
 		p.stage = running
 	case adopt:
-		p.store, p.member, p.refound = d.store.ID[0]-'0', 0, false
+		p.store, p.member, p.refound, w.hosts[i].diskMember = d.store.ID[0]-'0', 0, false, 0
 	case refuse:
 		p.refound = false
 	case found:
@@ -164,7 +164,7 @@ func (w *world) advance(i int) string {
 	p := &h.process
 	switch s := &w.stores[p.store]; {
 	case p.stage == resetting:
-		h.diskStore, h.diskMember, p.member, p.stage = 0, 0, 0, identifying
+		h.diskMember, p.member, p.stage = 0, 0, identifying
 		return "host %d sets its data aside"
 	case p.stage == identifying:
 		if p.newStore == 0 {
@@ -209,6 +209,9 @@ func (m *model) steps(x *statespace.Space[world], w world) {
 			}
 			if w.wipes > 0 && h.diskStore != 0 {
 				to("host %d is wiped", func(n *world) { n.wipes--; n.wiped = true; n.hosts[i].diskStore, n.hosts[i].diskMember = 0, 0 })
+			}
+			if w.wipes > 0 && h.diskMember != 0 {
+				to("host %d loses its log", func(n *world) { n.wipes--; n.wiped = true; n.hosts[i].diskMember = 0 })
 			}
 			continue
 		case p.stage == deciding:

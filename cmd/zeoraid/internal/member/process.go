@@ -47,10 +47,11 @@ type process struct {
 	step   func(string) // called after each step of founding and joining, so that tests can interrupt it
 
 	// These fields belong to the goroutine of serve.
-	out      *json.Encoder
-	reported report
-	claimed  string    // see view
-	movedAt  time.Time // of the last attempt to hand over the Raft leadership
+	out       *json.Encoder
+	reported  report
+	claimed   string    // see view
+	restarted bool      // the member had run before
+	movedAt   time.Time // of the last attempt to hand over the Raft leadership
 
 	mu      sync.Mutex // guards the fields below
 	me      answer     // without Members; its maps are replaced, not modified
@@ -245,7 +246,7 @@ func (p *process) becomeMember(ctx context.Context) (*member, error) {
 			d.action = claim
 		}
 		p.update(func(a *answer) { a.Claims = d.action == claim || d.action == found })
-		if d.action == start { // the server can use the other members even if this one fails
+		if d.action == start && len(v.quorate()) > 0 { // the server can use the other members even if this one fails
 			p.report(v, true, p.reported.Warning)
 		}
 		m, err := p.act(ctx, &d)
@@ -272,6 +273,7 @@ func (p *process) act(ctx context.Context, d *decision) (*member, error) {
 			return nil, fmt.Errorf("the log belongs to member %x, but %s names %x", m.id(), identityName, me.Member)
 		}
 		p.publish(m, me.Store)
+		p.restarted = true
 		return m, nil
 	case wait:
 		if d.retire {
@@ -288,6 +290,7 @@ func (p *process) act(ctx context.Context, d *decision) (*member, error) {
 		return p.join(ctx, me.Store, d)
 	case adopt:
 		p.update(func(a *answer) { a.Store, a.Member, a.Refound = d.store, 0, false })
+		return nil, p.dir.retire()
 	case refuse:
 		p.log("-refound refused", "reason", d.reason, "hint", "remove the flag; if a member cannot start, rename its data directory and restart its host")
 		p.update(func(a *answer) { a.Refound = false })

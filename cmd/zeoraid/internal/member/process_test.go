@@ -53,6 +53,7 @@ type siteHost struct {
 	*Supervisor
 	spec  Spec
 	leads atomic.Bool
+	hosts map[string]string // if not nil, the only hosts that it sees
 	stop  func()
 }
 
@@ -92,7 +93,9 @@ func (s *site) start(names ...string) {
 		running.Go(func() {
 			supervisor.Run(ctx, func() Cluster {
 				c := *s.state.Load()
-				c.Leads = h.leads.Load()
+				if c.Leads = h.leads.Load(); h.hosts != nil {
+					c.Hosts = h.hosts
+				}
 				return c
 			})
 		})
@@ -190,9 +193,10 @@ func (s *site) killAfter(name string, steps ...string) (check func()) {
 	}
 	return func() {
 		s.t.Helper()
-		if left, _ := filepath.Glob(dir.path("kill-after-*")); left != nil {
-			s.t.Errorf("host %s was not interrupted at %v", name, left)
-		}
+		s.await("host "+name+" has been interrupted at every step", func() bool {
+			left, _ := filepath.Glob(dir.path("kill-after-*"))
+			return left == nil
+		})
 	}
 }
 
@@ -216,6 +220,7 @@ func TestFoundingAndJoiningSurviveAKillAtEveryStep(t *testing.T) {
 	founder()
 	second()
 	third()
+	s.awaitVoters("a", "b", "c")
 
 	s.lead("b")
 	s.wipe("a") // the founder must now join like any other host
@@ -244,7 +249,7 @@ func TestRefoundingSurvivesAKillAndAppliesOnce(t *testing.T) {
 	c := s.hosts["c"]
 	c.stop()
 	c.spec.Refound = true
-	interrupted := s.killAfter("c", "publish")
+	interrupted := s.killAfter("c", "reset", "publish")
 	s.start("c")
 	s.awaitWarning("a", "run zeoraid switchover -force")
 	s.lead("c")
@@ -254,7 +259,7 @@ func TestRefoundingSurvivesAKillAndAppliesOnce(t *testing.T) {
 	if after["c"].Store.ID == before["c"].Store.ID {
 		t.Error("the store was not replaced")
 	}
-	if kept, _ := filepath.Glob(stateDir(c.spec.StateDir).path(dataName+".old-*", identityName)); len(kept) != 1 {
+	if kept, _ := filepath.Glob(stateDir(c.spec.StateDir).path(dataName+".old-*", "wal")); len(kept) != 1 {
 		t.Errorf("former member data: %v", kept)
 	}
 
@@ -296,6 +301,25 @@ func TestAReplacedStoreDoesNotReturnWhileItsSuccessorIsAway(t *testing.T) {
 	s.start("a", "b")
 	s.awaitWarning("a", "no quorum to admit it")
 	s.awaitWarning("b", "no quorum to admit it")
+}
+
+// The host was cut off during the use of -refound, and its member has kept running.
+func TestARunningMemberRetiresWhenItSeesALaterStore(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a", "b", "c")
+	s.start("a", "b", "c")
+	s.awaitVoters("a", "b", "c")
+	s.hosts["a"].stop()
+	c := s.hosts["c"]
+	c.stop()
+	s.state.Store(&Cluster{Hosts: s.state.Load().Hosts, HasLeader: true})
+	c.spec.Refound, c.hosts = true, map[string]string{"a": s.hosts["a"].spec.Address, "c": c.spec.Address}
+	s.start("c")
+	s.await("b has retired its member", func() bool {
+		id, err := stateDir(s.hosts["b"].spec.StateDir).identity()
+		return err == nil && id.Retired
+	})
+	s.awaitWarning("b", "restart this host with -refound too")
 }
 
 func TestOnlyAReloadRemovesAMember(t *testing.T) {
