@@ -9,7 +9,7 @@ import (
 // CopyOptions configures [Copy].
 type CopyOptions struct {
 	// AllowMissingBlobs copies a record whose blob the source lacks without the blob, instead of
-	// failing.
+	// failing. A file can notice such a loss only for a record that is a ZODB Blob pickle.
 	AllowMissingBlobs bool
 }
 
@@ -19,7 +19,11 @@ type CopyOptions struct {
 //
 // dst must be empty, or an earlier copy of src, which Copy extends. After an error, dst holds a
 // prefix of the log, so Copy can be called again. It returns an [*InvalidError] if dst has other
-// transactions, or if src has been packed beyond the end of dst.
+// transactions, or if src has been packed beyond the end of dst. A first copy that has stopped within
+// the packed part of src must therefore start again with an empty dst.
+//
+// A single file or a ZEO server, unlike a mirror, can hide such a pack, as [View] describes. dst then
+// keeps objects that src has deleted, so extend a copy of such a source before each pack.
 func Copy(ctx context.Context, dst, src Storage, opts CopyOptions) (TID, error) {
 	return logcopy.Copy(ctx, dst, src, opts.AllowMissingBlobs)
 }

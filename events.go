@@ -274,6 +274,10 @@ func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
 
 var _ direct.Mirror = healthMonitor{}
 
+func (h healthMonitor) Subscribe(notify func(Invalidation)) (cancel func()) {
+	return h.m.Subscribe(notify)
+}
+
 func (h healthMonitor) SubscribeDirect(committer any, notify func(Invalidation)) (cancel func()) {
 	return h.m.subscribers.add(&subscriber{notify: notify, committer: committer})
 }

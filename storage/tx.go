@@ -108,15 +108,17 @@ func (tx *Tx) Put(oid OID, data []byte) error {
 
 // Create is like [Tx.Put], but allocates a new oid and returns it.
 func (tx *Tx) Create(data []byte) (OID, error) {
-	var oids []OID
-	if tx.writable() {
-		oids, tx.err = tx.s.NewOIDs(tx.ctx, 1)
+	for tx.writable() {
+		var oids []OID
+		if oids, tx.err = tx.s.NewOIDs(tx.ctx, 1); tx.err != nil {
+			break
+		}
+		if _, taken := tx.serials[oids[0]]; !taken { // the storage does not know of this transaction's objects
+			tx.serials[oids[0]] = 0
+			return oids[0], tx.Put(oids[0], data)
+		}
 	}
-	if tx.err != nil {
-		return 0, tx.err
-	}
-	tx.serials[oids[0]] = 0
-	return oids[0], tx.Put(oids[0], data)
+	return 0, tx.err
 }
 
 // Delete deletes oid. It does nothing if the object does not exist.

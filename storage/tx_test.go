@@ -162,6 +162,19 @@ func TestTransactSeesItsOwnChangesAndSharesNoBuffers(t *testing.T) {
 	wantObjects(t, s, want)
 }
 
+func TestCreateSkipsTheOIDsThatTheTransactionHasChosen(t *testing.T) {
+	t.Parallel()
+	_, err := storage.Transact(t.Context(), memstorage.New("m"), storage.Meta{}, func(tx *storage.Tx) error {
+		must(t, errors.Join(tx.Put(1, []byte("one")), tx.Put(2, []byte("two"))))
+		oid, err := tx.Create([]byte("new"))
+		if oid <= 2 {
+			t.Errorf("Create has overwritten object %v", oid)
+		}
+		return err
+	})
+	must(t, err)
+}
+
 func TestTransactRunsAgainIfWhatItReadHasChanged(t *testing.T) {
 	t.Parallel()
 	onEachStorage(t, func(t *testing.T, s storage.Storage) {

@@ -48,3 +48,24 @@ func TestDirectCommitsOnAServedMirrorReachItsClientsInOrder(t *testing.T) {
 		}
 	}
 }
+
+// minimalWrapper has no optional interface, and in particular is no Notifier.
+type minimalWrapper struct{ storage.Storage }
+
+func (w minimalWrapper) Unwrap() storage.Storage { return w.Storage }
+
+func TestAnInDoubtDirectCommitReachesClientsThroughAWrapper(t *testing.T) {
+	t.Parallel()
+	m := storagetest.NewMirror(t, "a", "b")
+	watcher := serve(t, serving(minimalWrapper{m})).connect(t)
+	for _, name := range []string{"a", "b"} {
+		m.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.LoseReply, Times: 1})
+	}
+	want, err := storage.Transact(t.Context(), m, storage.Meta{}, func(tx *storage.Tx) error { return tx.Put(1, []byte("direct")) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	if tid, oids := watcher.invalidated(); tid != want || !slices.Equal(oids, []uint64{1}) {
+		t.Errorf("invalidation of %v by %v, want [1] by %v", oids, tid, want)
+	}
+}

@@ -66,11 +66,16 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	early := &ticket{} // holds back notifications during startup
 	st.publisher.pending = append(st.publisher.pending, early)
-	if n, err := storage.Can[storage.Notifier](s); err == nil {
+	m, mirrored := st.health.(direct.Mirror)
+	n, err := storage.Can[storage.Notifier](s)
+	if err != nil && mirrored { // it also reports the direct commits whose outcome was unknown at first
+		n, err = m, nil
+	}
+	if err == nil {
 		st.publisher.subscribed = true
 		st.unsubscribe = append(st.unsubscribe, n.Subscribe(st.publisher.foreign))
 	}
-	if m, ok := st.health.(direct.Mirror); ok {
+	if mirrored {
 		st.unsubscribe = append(st.unsubscribe, m.SubscribeDirect(st, st.publisher.foreign))
 	}
 	last, err := s.LastTID(ctx)

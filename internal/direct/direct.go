@@ -10,6 +10,7 @@ import (
 
 // Mirror is implemented by the health.Monitor of a mirror in this process.
 type Mirror interface {
+	storage.Notifier // for a mirror behind a wrapper that is not one
 	// SubscribeDirect is like [storage.Notifier.Subscribe], but reports the transactions that
 	// Subscribe omits: those whose Finish succeeds on the mirror itself. It skips a transaction that
 	// was finished with a context from [WithCommitter] for the same committer, which must not be nil.
