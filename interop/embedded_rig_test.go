@@ -38,7 +38,7 @@ const (
 	embeddedPoll    = 250 * time.Millisecond
 )
 
-func embeddedDatabases() []string { return []string{"main", "catalog"} }
+func embeddedDatabases() []string { return []string{"1", "catalog"} }
 
 // embeddedRig is a cluster with embedded etcd and two databases. Each machine has its own loopback
 // address, directory, configuration file and secret file.
@@ -127,7 +127,7 @@ func (m *machine) path(names ...string) string {
 }
 
 // memberData is in the state directory of the first mirror.
-func (m *machine) memberData() string { return m.path("disk", "state", "main", "etcd") }
+func (m *machine) memberData() string { return m.path("disk", "state", "1", "etcd") }
 
 func (m *machine) configuration() string {
 	r := m.rig
@@ -152,7 +152,7 @@ func (m *machine) configuration() string {
 			if h.name == m.name { // m may be a copy
 				h = m
 			}
-			fmt.Fprintf(&b, " <filestorage %s>\n  path %s\n", h.name, h.path("disk", db+".fs"))
+			fmt.Fprintf(&b, " <filestorage %s>\n  path %s\n  blob-dir %s\n", h.name, h.path("disk", db+".fs"), h.path("disk", db+"-blobs"))
 			if clustered {
 				fmt.Fprintf(&b, "  host %s\n", h.name)
 			}

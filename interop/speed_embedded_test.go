@@ -28,7 +28,7 @@ func TestSpeedOfEmbeddedCommits(t *testing.T) {
 		}
 		r.start(r.hosts...)
 		leader := r.settle()
-		targets[i] = loadgen.Target{Address: leader.ip + embeddedZEO, Storage: "main", PID: leader.cmd.Process.Pid}
+		targets[i] = loadgen.Target{Address: leader.ip + embeddedZEO, Storage: "1", PID: leader.cmd.Process.Pid}
 		var err error
 		objects[i], err = loadgen.Populate(ctx, targets[i], 10000, 500)
 		r.check(err)

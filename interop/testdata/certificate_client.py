@@ -12,7 +12,7 @@ import ZODB.config
 def append(section: str, address: str, module: str) -> list[str]:
     """Adds the module of the client to a list in the database, and returns the list."""
     db = ZODB.config.databaseFromString(
-        f"<zodb>\n<zeoclient>\nserver {address}\nstorage main\n{section}</zeoclient>\n</zodb>")
+        f"%import ZEO\n<zodb>\n<clientstorage>\nserver {address}\n{section}</clientstorage>\n</zodb>")
     try:
         assert type(db.storage).__module__.startswith(module), type(db.storage)
         with db.transaction() as connection:
