@@ -51,7 +51,8 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 		backends: termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
 		term:     term,
 	}
-	for _, v := range c.Storages {
+	configs := make([]raidstorage.Config, len(c.Storages))
+	for i, v := range c.Storages {
 		k, ok := v.Kind.(*Mirror)
 		if !ok {
 			return nil, errors.Join(&storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
@@ -65,12 +66,13 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 			return nil, errors.Join(err, o.Close())
 		}
 		backups.attach(&cfg)
-		m, err := raidstorage.Open(ctx, cfg)
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("storage %s: %w", v.Name, err), o.Close())
-		}
-		o.Storages[v.Name] = m
-		o.closers = append(o.closers, m)
+		configs[i] = cfg
+	}
+	if err := o.openMirrors(ctx, c.Storages, configs); err != nil {
+		return nil, errors.Join(err, o.Close())
+	}
+	for _, v := range c.Storages {
+		k := v.Kind.(*Mirror)
 		if err := o.startMonitor(v.Name, k, logger); err != nil {
 			return nil, errors.Join(err, o.Close())
 		}
@@ -80,6 +82,26 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 		}
 	}
 	return o, nil
+}
+
+// openMirrors opens the mirrors concurrently, because after the loss of a host each waits for its backend
+// there. It returns the error of the first mirror that has one.
+func (o *Opened) openMirrors(ctx context.Context, all []Storage, configs []raidstorage.Config) (first error) {
+	mirrors, errs := make([]*raidstorage.Mirror, len(all)), make([]error, len(all))
+	var group sync.WaitGroup
+	for i := range all {
+		group.Go(func() { mirrors[i], errs[i] = raidstorage.Open(ctx, configs[i]) })
+	}
+	group.Wait()
+	for i, v := range all {
+		if errs[i] == nil {
+			o.Storages[v.Name] = mirrors[i]
+			o.closers = append(o.closers, mirrors[i])
+		} else if first == nil {
+			first = fmt.Errorf("storage %s: %w", v.Name, errs[i])
+		}
+	}
+	return first
 }
 
 // termConfig returns the configuration of a mirror for a term.

@@ -55,6 +55,7 @@ type embeddedRig struct {
 	secrets                          hostkey.Secrets
 	etcd                             string // the URLs of an external etcd, which replace the secret
 	zeoKeys, clusterKeys, mirrorKeys string
+	timeouts                         string // longer than the defaults, for a busy machine
 }
 
 // machine is a computer of an embeddedRig.
@@ -70,6 +71,7 @@ type machine struct {
 func newEmbeddedRig(t *testing.T, names ...string) *embeddedRig {
 	t.Helper()
 	r := &embeddedRig{t: t, ctx: t.Context(), dir: t.TempDir(), program: build(t.Context(), t), subnet: reserveSubnet(t), secrets: hostkey.Secrets{rand.Text()}}
+	r.timeouts = "open-timeout 20s"
 	for _, name := range names {
 		r.hosts = append(r.hosts, r.newMachine(name))
 	}
@@ -147,7 +149,7 @@ func (m *machine) configuration() string {
 		b.WriteString("</cluster>\n")
 	}
 	for _, db := range embeddedDatabases() {
-		fmt.Fprintf(&b, "<raidstorage %s>\n state-dir %s\n open-timeout 20s\n %s\n", db, m.path("disk", "state", db), r.mirrorKeys)
+		fmt.Fprintf(&b, "<raidstorage %s>\n state-dir %s\n %s\n %s\n", db, m.path("disk", "state", db), r.timeouts, r.mirrorKeys)
 		for _, h := range r.replicas() {
 			if h.name == m.name { // m may be a copy
 				h = m

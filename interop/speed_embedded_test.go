@@ -52,11 +52,12 @@ func TestSpeedOfEmbeddedCommits(t *testing.T) {
 }
 
 // TestSpeedOfEmbeddedFailover measures how long commits pause for Python clients of a host that
-// survives, with the default lease, and counts the errors that they see.
+// survives, with the default lease and timeouts, and counts the errors that they see.
 func TestSpeedOfEmbeddedFailover(t *testing.T) {
 	const rounds = 5
 	ctx := speedContext(t)
 	r := newEmbeddedRig(t, "one", "two", "three")
+	r.timeouts = ""
 	r.start(r.hosts...)
 	r.settle()
 	home := r.hosts[2] // never fails

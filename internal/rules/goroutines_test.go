@@ -36,6 +36,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/member/process.go serve",              // the process ends
 		"cmd/zeoraid/internal/member/process.go look",               // waits itself
 		"cmd/zeoraid/internal/member/etcd.go serveAPI",              // the process ends
+		"config/term.go openMirrors",                                // waits itself
 		"archive/archiver.go follow",                                // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",   // pipeline.close waits
 		"archive/parts.go add",                                      // writeParts waits
