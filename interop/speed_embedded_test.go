@@ -13,10 +13,15 @@ import (
 	"github.com/zeoraid/raidstorage/internal/loadgen"
 )
 
-// TestSpeedOfEmbeddedCommits compares the commit throughput of three hosts with embedded etcd and TLS
-// with that of three hosts with an external etcd and no TLS. The clusters take turns, so the idle
-// processes of both weigh on each.
+// TestSpeedOfEmbeddedCommits compares the commit throughput of three hosts with embedded etcd with that of
+// three hosts with an external etcd, with and without TLS between them.
 func TestSpeedOfEmbeddedCommits(t *testing.T) {
+	t.Run("external etcd with TLS", func(t *testing.T) { compareEmbeddedCommits(t, true) })
+	t.Run("external etcd without TLS", func(t *testing.T) { compareEmbeddedCommits(t, false) })
+}
+
+// compareEmbeddedCommits lets two clusters take turns, so the idle processes of both weigh on each.
+func compareEmbeddedCommits(t *testing.T, tls bool) {
 	const rounds = 9
 	ctx := speedContext(t)
 	var targets [2]loadgen.Target
@@ -24,7 +29,9 @@ func TestSpeedOfEmbeddedCommits(t *testing.T) {
 	for i := range targets {
 		r := newEmbeddedRig(t, "one", "two", "three")
 		if i == 1 {
-			r.useExternalEtcd(3)
+			if r.useExternalEtcd(3); tls {
+				r.clusterKeys = "secret-file $CONFIG_DIR/secret"
+			}
 		}
 		r.start(r.hosts...)
 		leader := r.settle()

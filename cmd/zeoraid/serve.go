@@ -48,6 +48,7 @@ func (f *serveFlags) register(set *flag.FlagSet) {
 	set.BoolVar(&f.logJSON, "log-json", false, "log as JSON; only without <eventlog>")
 	set.StringVar(&f.force, "force", "", "comma-separated `NAMES` of the backends whose data is authoritative. Transactions that\n"+
 		"only other backends have are rolled back at their resync and saved next to their files.\n"+
+		"A name applies to every mirror that has such a backend; MIRROR/NAME applies to one.\n"+
 		"The same names take effect again only after a start without them")
 	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>; by default $HOST, or the host that has an\n"+
 		"address of this machine")
@@ -96,9 +97,10 @@ func (e env) serve(ctx context.Context, args []string) int {
 	if f.force != "" && !e.confirm(ctx, f.yes, "This serves the data of backend "+f.force+". Transactions that only other backends have are rolled back.") {
 		return exitUnknown
 	}
+	exact := strings.Contains(f.force, "/")
 	f.force = "" // it applies to this start, not to reloads
 	return e.serveStatus(daemon.Run(ctx, daemon.Options{
-		Config: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, Election: (*config.Cluster).Seat,
+		Config: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, ForceExact: exact, Election: (*config.Cluster).Seat,
 		Stdout: e.stdout, Stderr: e.stderr,
 	}))
 }
@@ -211,9 +213,11 @@ func (f serveFlags) applyForce(cfg *config.Config) error {
 		found := false
 		for _, s := range cfg.Storages {
 			m, ok := s.Kind.(*config.Mirror)
-			if ok && slices.ContainsFunc(m.Members, func(v config.Storage) bool { return v.Name == name }) {
-				m.Force = append(m.Force, name)
-				found = true
+			for i := 0; ok && i < len(m.Members); i++ {
+				if backend := m.Members[i].Name; name == backend || name == config.MemberName(s.Name, backend) {
+					m.Force = append(m.Force, backend)
+					found = true
+				}
 			}
 		}
 		if !found {

@@ -58,3 +58,25 @@ func TestAddedHostKeepsTheSettingsOfItsFile(t *testing.T) {
 		t.Errorf("a reload of the unchanged file finds %+v", d)
 	}
 }
+
+// The leader has applied the changes in two reloads, and the standby reads its file only afterwards.
+func TestStandbyFollowsChangesToTwoMirrors(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	twoMirrors := func(change func(*config.Mirror)) *config.Config {
+		c := loadCluster(t, dir, 1, 2)
+		c.Storages = append(c.Storages, loadCluster(t, dir, 1, 2).Storages[0])
+		c.Storages[1].Name = "2"
+		for _, s := range c.Storages {
+			change(s.Kind.(*config.Mirror))
+		}
+		return c
+	}
+	have := twoMirrors(func(*config.Mirror) {})
+	if needsRestart(have, twoMirrors(func(m *config.Mirror) { m.Backups = []config.Backup{{Name: "main"}} })) {
+		t.Error("a backup of each mirror needs a restart")
+	}
+	if !needsRestart(have, twoMirrors(func(m *config.Mirror) { m.TempDir = dir })) || !needsRestart(have, loadCluster(t, dir, 1, 2)) {
+		t.Error("another temp-dir, or the removal of a mirror, needs no restart")
+	}
+}

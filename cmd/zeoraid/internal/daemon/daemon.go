@@ -32,6 +32,8 @@ type Options struct {
 	Grace time.Duration
 	// Adopt moves the membership records of a standalone server into the cluster.
 	Adopt bool
+	// ForceExact keeps a forced start of a cluster host from extending to mirrors that it does not name.
+	ForceExact bool
 	// Refound replaces the store of an embedded etcd that has lost most of its members.
 	Refound bool
 	// Election returns the leader lock. It is called only if Config has a cluster with an external etcd.

@@ -91,7 +91,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 		cfg = cfg.Trusting(noBackends)
 	}
 	opened, err := cfg.OpenTerm(ctx, t, h.exporters, h.logger)
-	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && t.ForcedAnew() {
+	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart()) {
 		h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "err", err)
 		cfg = cfg.Trusting(h.localBackends)
 		opened, err = cfg.OpenTerm(ctx, t, h.exporters, h.logger)

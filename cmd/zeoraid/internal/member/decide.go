@@ -93,8 +93,7 @@ func (v view) decide() decision {
 		return v.decideEmpty()
 	}
 	if later := v.successors(); len(later) > 0 && len(quorate) == 0 {
-		d := waiting("host %s has replaced this host's store with -refound; to join the new store, restart this host with -refound too, "+
-			"which discards commits that the new leader lacks", later[0].host.Name)
+		d := waiting("%s", replacedBy(later[0].host.Name))
 		d.retire = v.me.Member != 0 && v.superseded()
 		return d
 	}
@@ -233,7 +232,21 @@ func (v view) noQuorum() string {
 	return text + "; start the missing hosts or, if most have lost their data for good, restart the survivors with -refound"
 }
 
+func replacedBy(name string) string {
+	return "host " + name + " has replaced this host's store with -refound; if that was a mistake and it has not led, stop it and rename the directory " + dataName +
+		" in its state directory; to join the new store, restart this host with -refound too, which discards commits that the new leader lacks"
+}
+
+// rival returns why this host must not become the leader, or "": a store that is in use has a quorum
+// next to its own, which only an operator can resolve (rule J8).
+func (v view) rival() string {
+	if all := v.peers(func(a answer) bool { return a.hasQuorum() && !a.Closed && a.Store != v.me.Store }); len(all) > 0 {
+		return twoStores(v.me.Name, all[0].host.Name)
+	}
+	return ""
+}
+
 func twoStores(a, b string) string {
 	return fmt.Sprintf("hosts %s and %s belong to different stores, and may each have a leader; "+
-		"stop the hosts whose commits are to be discarded, rename the directory %s in their state directories, and start them", a, b, dataName)
+		"stop the hosts that used -refound by mistake or whose commits are to be discarded, rename the directory %s in their state directories, and start them", a, b, dataName)
 }

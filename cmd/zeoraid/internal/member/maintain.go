@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"time"
 
@@ -27,6 +28,7 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 	for attached := len(p.reported.Endpoints) > 0; ; {
 		pending := p.promote(ctx, m)
 		v := p.look(ctx)
+		v.me.Unreachable = p.checkPeerPorts(ctx, v)
 		members := m.members(ctx)
 		if members == nil && v.superseded() {
 			return errors.Join(errSuperseded, p.dir.retire())
@@ -39,6 +41,9 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 		}
 		attached = attached || members != nil && pending == "" || p.restarted && !unused
 		faults := append(v.faults(), p.reconcile(ctx, m, members)...)
+		if v.me.Closed && !p.restarted && v.rival() == "" {
+			pending = "-refound has replaced the store; run zeoraid switchover -force on the surviving host with the latest data"
+		}
 		if pending != "" {
 			faults = append(faults, pending)
 		}
@@ -57,6 +62,21 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 			return nil
 		}
 	}
+}
+
+// checkPeerPorts returns and publishes the peer ports that do not accept a connection. etcd works while
+// each member can dial the Raft leader, so a blocked port would otherwise show only at a failover.
+func (p *process) checkPeerPorts(ctx context.Context, v view) (unreachable []string) {
+	for _, r := range v.peers(func(a answer) bool { return a.Running }) {
+		address := offsetPort(r.host.Address, peerPort)
+		if c, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address); err != nil {
+			unreachable = append(unreachable, address)
+		} else {
+			c.Close()
+		}
+	}
+	p.update(func(a *answer) { a.Unreachable = unreachable })
+	return unreachable
 }
 
 func voters(members []*membership.Member) (n int) {
@@ -85,13 +105,18 @@ func (p *process) promote(ctx context.Context, m *member) (fault string) {
 
 // faults returns what an operator must correct. The server itself reports members that are down.
 func (v view) faults() (all []string) {
+	for _, a := range append(v.peers(func(a answer) bool { return a.Running }), result{answer: v.me}) {
+		if len(a.Unreachable) > 0 {
+			all = append(all, fmt.Sprintf("host %.64s cannot connect to etcd at %.200s, so a failover may fail; open that port", a.Name, strings.Join(a.Unreachable, " ")))
+		}
+	}
 	for _, r := range v.others {
 		switch {
 		case errors.Is(r.err, errOtherSecret):
 			all = append(all, fmt.Sprintf("host %s: %v", r.host.Name, r.err))
 		case r.err != nil || r.Store.ID == "" || r.Store == v.me.Store || r.Refound:
 		case r.hasQuorum() && r.Store.Generation > v.me.Store.Generation && len(v.quorate()) == 0:
-			all = append(all, "host "+r.host.Name+" has replaced this host's store with -refound; restart this host with -refound too")
+			all = append(all, replacedBy(r.host.Name))
 		case r.hasQuorum():
 			all = append(all, twoStores(v.me.Name, r.host.Name))
 		default:

@@ -118,6 +118,7 @@ func (p *process) snapshot() (answer, *member) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	a := p.me
+	a.Running = p.member != nil
 	a.Hosts, a.Closed = p.cluster.Hosts, a.Store.Generation > 0 && !p.led
 	return a, p.member
 }
@@ -292,7 +293,8 @@ func (p *process) act(ctx context.Context, d *decision) (*member, error) {
 		p.update(func(a *answer) { a.Store, a.Member, a.Refound = d.store, 0, false })
 		return nil, p.dir.retire()
 	case refuse:
-		p.log("-refound refused", "reason", d.reason, "hint", "remove the flag; if a member cannot start, rename its data directory and restart its host")
+		p.log("-refound refused", "reason", d.reason, "hint",
+			"remove the flag; if a member cannot start, rename its data directory and restart its host; to try -refound again, first start this host once without it")
 		p.update(func(a *answer) { a.Refound = false })
 		return nil, p.dir.endRefound()
 	}
@@ -365,7 +367,7 @@ func (p *process) publish(m *member, s store) {
 // report sends the state to the server, if it has changed. With attach, the server may use the store.
 func (p *process) report(v view, attach bool, warning string) {
 	me, _ := p.snapshot()
-	r := report{Store: me.Store, Warning: warning}
+	r := report{Store: me.Store, Warning: warning, Rival: v.rival()}
 	if attach {
 		addresses := maps.Clone(v.me.Hosts)
 		for _, peer := range v.peers(func(a answer) bool { return a.Store == me.Store && a.Member != 0 }) {
@@ -379,7 +381,7 @@ func (p *process) report(v view, attach bool, warning string) {
 			r.Endpoints = append(r.Endpoints, urlOf(addresses[name], clientPort))
 		}
 	}
-	if r.Store != p.reported.Store || r.Warning != p.reported.Warning || !slices.Equal(r.Endpoints, p.reported.Endpoints) {
+	if r.Store != p.reported.Store || r.Warning != p.reported.Warning || r.Rival != p.reported.Rival || !slices.Equal(r.Endpoints, p.reported.Endpoints) {
 		p.reported = r
 		p.send(r)
 	}

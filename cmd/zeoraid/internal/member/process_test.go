@@ -322,6 +322,42 @@ func TestARunningMemberRetiresWhenItSeesALaterStore(t *testing.T) {
 	s.awaitWarning("b", "restart this host with -refound too")
 }
 
+func TestANeedlessRefoundCannotLeadNextToTheOldStore(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "a", "b", "c")
+	s.start("a", "b", "c")
+	s.awaitVoters("a", "b", "c")
+	for _, h := range s.hosts {
+		h.stop()
+	}
+	c := s.hosts["c"]
+	c.spec.Refound = true
+	s.start("c")
+	s.awaitVoters("c")
+	c.stop()
+	s.start("a", "b")
+	s.lead("a")
+	s.start("c")
+	s.awaitWarning("c", "belong to different stores")
+	if _, err := s.seat("c", "main", 2*time.Second).Take(t.Context(), cluster.Host{Name: "c"}, cluster.AnyTerm); err == nil {
+		t.Error("both stores have a leader")
+	}
+	s.awaitWarning("b", "belong to different stores")
+	s.lead("b") // the unused store does not prevent a failover
+}
+
+func TestABlockedPeerPortIsReportedToAllHosts(t *testing.T) {
+	t.Parallel()
+	blocked := result{host: host{"b", reservePorts(t)}, answer: answer{Name: "b", Running: true}}
+	p := &process{me: answer{Name: "a"}}
+	p.checkPeerPorts(t.Context(), view{others: []result{blocked}})
+	p.me.Running = true
+	want := "host a cannot connect to etcd at " + offsetPort(blocked.host.Address, peerPort)
+	if got := (view{others: []result{{answer: p.me}}}).faults(); len(got) != 1 || !strings.Contains(got[0], want) {
+		t.Errorf("a third host reports %q, want %q", got, want)
+	}
+}
+
 func TestOnlyAReloadRemovesAMember(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "a", "b", "c")

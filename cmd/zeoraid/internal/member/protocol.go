@@ -45,6 +45,9 @@ type answer struct {
 	Refound bool `json:"refound,omitempty"`
 	// Claims is set while the host is about to found a store.
 	Claims bool `json:"claims,omitempty"`
+	// Running is set while etcd runs, and Unreachable then lists the peer ports that it cannot connect to.
+	Running     bool     `json:"running,omitempty"`
+	Unreachable []string `json:"unreachable,omitempty"`
 	// Sees holds the processes that have answered the last probes, by address.
 	Sees map[string]string `json:"sees,omitempty"`
 }

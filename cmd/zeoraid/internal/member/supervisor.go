@@ -67,6 +67,7 @@ type report struct {
 	Store     store
 	Endpoints []string // empty while the server must not use the store
 	Warning   string
+	Rival     string // see view.rival
 }
 
 // Supervisor runs the member process of a server. It is safe for concurrent use.
@@ -74,11 +75,11 @@ type Supervisor struct {
 	logger *slog.Logger
 	tls    *tls.Config
 
-	mu        sync.Mutex // guards the fields below
-	spec      Spec
-	store     store
-	endpoints []string
-	warning   string
+	mu             sync.Mutex // guards the fields below
+	spec           Spec
+	store          store
+	endpoints      []string
+	warning, rival string
 }
 
 // NewSupervisor returns a supervisor that has not started its process yet.
@@ -117,6 +118,17 @@ type seat struct {
 	s *Supervisor
 }
 
+// Take implements [cluster.Seat]. It fails while another store may have a leader, even for a forced takeover.
+func (s seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+	s.s.mu.Lock()
+	rival := s.s.rival
+	s.s.mu.Unlock()
+	if rival != "" {
+		return nil, errors.New(rival)
+	}
+	return s.Seat.Take(ctx, host, after)
+}
+
 // Warning implements [cluster.Warner].
 func (s seat) Warning(ctx context.Context) (string, error) {
 	s.s.mu.Lock()
@@ -135,7 +147,7 @@ func (s seat) Warning(ctx context.Context) (string, error) {
 // Run keeps the member process running until ctx is done, and then stops it. state must not block.
 func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
 	retry := backoff.Backoff{Min: minRestartDelay, Max: maxRestartDelay}
-	for {
+	for ctx.Err() == nil {
 		began := time.Now()
 		err := s.runOnce(ctx, state)
 		if ctx.Err() != nil {
@@ -145,14 +157,17 @@ func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
 			retry.Reset()
 		}
 		delay := retry.Next()
-		hint := "if its data is damaged, stop this host, rename " + stateDir(s.spec.StateDir).path(dataName) + ", and start the host"
+		if err != nil && (err.Error() == errStopped.Error() || err.Error() == errSuperseded.Error()) { // the next process says what follows
+			s.logger.Info("etcd member has stopped", "reason", err)
+			backoff.Sleep(ctx, delay)
+			continue
+		}
+		hint := "check the free space; if its data is damaged, stop this host, rename " + stateDir(s.spec.StateDir).path(dataName) + ", and start the host"
 		s.logger.Warn("etcd member process has exited", "err", err, "next_attempt_in", delay, "hint", hint)
 		s.mu.Lock()
 		s.warning = fmt.Sprintf("the etcd member of host %s is not running: %v; %s", s.spec.Name, err, hint)
 		s.mu.Unlock()
-		if backoff.Sleep(ctx, delay) != nil {
-			return
-		}
+		backoff.Sleep(ctx, delay)
 	}
 }
 
@@ -237,7 +252,7 @@ func (s *Supervisor) receive(r report) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.store, s.warning = r.Store, r.Warning
+	s.store, s.warning, s.rival = r.Store, r.Warning, r.Rival
 	if len(r.Endpoints) > 0 { // otherwise the server keeps using the other members
 		s.endpoints, s.spec.Attached = r.Endpoints, r.Store
 	}
