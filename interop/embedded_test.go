@@ -26,9 +26,9 @@ import (
 // lead at once, and each refusal must name its cause and the way out.
 func TestEmbeddedCluster(t *testing.T) {
 	t.Parallel()
-	// The scenarios mostly wait for timers, so two at a time share one of the slots that -parallel grants.
+	// The scenarios mostly wait for timers, so three at a time share one of the slots that -parallel grants.
 	var group errgroup.Group
-	group.SetLimit(2)
+	group.SetLimit(3)
 	for _, s := range []struct {
 		name string
 		run  func(*testing.T)

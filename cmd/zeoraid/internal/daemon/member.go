@@ -45,7 +45,8 @@ func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
-	running.Go(func() { supervisor.Run(ctx, h.memberState) })
+	adopts := len(h.Config.Alone()) > 0
+	running.Go(func() { supervisor.Run(ctx, func() member.Cluster { return h.memberState(adopts) }) })
 	return election, func() {
 		cancel()
 		running.Wait()
@@ -53,14 +54,15 @@ func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(
 }
 
 // memberState returns what the etcd member needs to know about the cluster.
-func (h *host) memberState() member.Cluster {
+func (h *host) memberState(adopts bool) member.Cluster {
 	var st cluster.Status
-	if h.started.Load() {
+	started := h.started.Load()
+	if started {
 		st = h.runner.Status() // first, so that a leader's hosts are those of its term
 	}
 	c := h.cfg.Load().Cluster
 	return member.Cluster{
-		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(),
+		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started,
 		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
 		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
 	}

@@ -238,8 +238,12 @@ func replacedBy(name string) string {
 }
 
 // rival returns why this host must not become the leader, or "": a store that is in use has a quorum
-// next to its own, which only an operator can resolve (rule J8).
+// next to its own, which only an operator can resolve (rule J8). A host with -adopt also comes first, because
+// the others would hold the lock in turn while they wait for its backend.
 func (v view) rival() string {
+	if all := v.peers(func(a answer) bool { return a.Adopting }); len(all) > 0 {
+		return "waiting for host " + all[0].host.Name + " to adopt its mirrors"
+	}
 	if all := v.peers(func(a answer) bool { return a.hasQuorum() && !a.Closed && a.Store != v.me.Store }); len(all) > 0 {
 		return twoStores(v.me.Name, all[0].host.Name)
 	}

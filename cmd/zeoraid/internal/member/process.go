@@ -118,7 +118,7 @@ func (p *process) snapshot() (answer, *member) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	a := p.me
-	a.Running = p.member != nil
+	a.Running, a.Adopting = p.member != nil, p.cluster.Adopting
 	a.Hosts, a.Closed = p.cluster.Hosts, a.Store.Generation > 0 && !p.led
 	return a, p.member
 }

@@ -45,6 +45,8 @@ type answer struct {
 	Refound bool `json:"refound,omitempty"`
 	// Claims is set while the host is about to found a store.
 	Claims bool `json:"claims,omitempty"`
+	// Adopting is set until the host has moved the records of its former single server into the store.
+	Adopting bool `json:"adopting,omitempty"`
 	// Running is set while etcd runs, and Unreachable then lists the peer ports that it cannot connect to.
 	Running     bool     `json:"running,omitempty"`
 	Unreachable []string `json:"unreachable,omitempty"`

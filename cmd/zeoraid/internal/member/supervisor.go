@@ -51,6 +51,7 @@ type Cluster struct {
 	Agreed      bool // Hosts is the result of a reload
 	Leads       bool // this host is the leader, and its lease is valid
 	HasLeader   bool
+	Adopting    bool // this host needs the leader lock for -adopt
 }
 
 // message is a line from the server, after the first, which is a Spec.
@@ -118,7 +119,7 @@ type seat struct {
 	s *Supervisor
 }
 
-// Take implements [cluster.Seat]. It fails while another store may have a leader, even for a forced takeover.
+// Take implements [cluster.Seat]. It fails while this host has a rival, even for a forced takeover.
 func (s seat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	s.s.mu.Lock()
 	rival := s.s.rival
