@@ -290,13 +290,19 @@ func (s *hungSite) expectIntact() {
 	if last, want := storage.TID(s.status().LastTID), storage.TID(s.acknowledged.Load()); last < want {
 		s.t.Fatalf("the last transaction is %v, but %v was acknowledged", last, want)
 	}
-	// Until the next commit, a leader may not have noticed the quick restart of a standby.
 	commits := s.traffic([]string{s.server.zeo}, []hungCall{commitCall()})
 	commits.begin()
 	commits.expectProgress()
 	commits.stop()
-	s.awaitOptimal()
-	s.leader().expect(s.ctx, s.t, 0, "", "verify", "-blobs")
+	// A leader notices the quick restart of a standby only at its next check, and then reopens the backend.
+	within(s.t, hungBound, "a verification of all backends", func() bool {
+		s.awaitOptimal()
+		code, text := s.leader().run(s.ctx, s.t, "verify", "-blobs")
+		if code != 0 && !strings.Contains(text, "not all backends could be compared") {
+			s.t.Fatalf("verify -blobs: code %d:\n%s", code, text)
+		}
+		return code == 0
+	})
 }
 
 // expectShutdown sends SIGTERM while the disk hangs. The server must stop serving clients, and must exit

@@ -63,6 +63,7 @@ func (s *changingSite) startPair(file string) {
 	s.awaitStatus("one", "2 of 2 backends in sync; led by one")
 	s.awaitStatus("one", "standing by: two")
 	s.awaitServing("two")
+	s.awaitStatus("two", "led by one") // it can serve before its next poll of the leader lock
 }
 
 // A forwarded commit is counted once in zeoraid_zeo_commits_total, also after a switchover.

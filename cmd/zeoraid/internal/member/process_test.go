@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -28,6 +29,9 @@ import (
 // after a step if its state directory has a file that names the step.
 func TestMain(m *testing.M) {
 	if len(os.Args) != 2 || os.Args[1] != Command {
+		if err := flag.Set("test.parallel", "4"); err != nil { // the tests mostly wait
+			panic(err)
+		}
 		os.Exit(m.Run())
 	}
 	err := run(os.Stdin, os.Stdout, func(dir stateDir, step string) {
