@@ -72,6 +72,7 @@ def make(instance: str, extend: Callable[[Any], None] = lambda site: None) -> No
         api.content.create(site[name], "Document", id=f"page-{position}", title=title, subject=words(2, 40), text=text)
     extend(site)
     transaction.commit()
+    render("/Plone/f7/page-31")  # the first view of a site writes, and the servers' copies need those objects
     Zope2.DB.pack()
     Zope2.DB.close()
 
