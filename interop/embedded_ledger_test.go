@@ -190,7 +190,7 @@ func (r *embeddedRig) inSync(f func()) {
 }
 
 // audit powers off the cluster, and checks that the files of every host hold each acknowledged commit.
-// The ledger then starts anew.
+// It then resets the ledger.
 func (r *embeddedRig) audit() {
 	r.t.Helper()
 	r.inSync(func() { r.powerOff(r.hosts...) })

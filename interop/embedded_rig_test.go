@@ -415,7 +415,7 @@ type memberIdentity struct {
 	Member uint64
 }
 
-// identity returns what the member process tells other hosts.
+// identity returns the store and the member id with which the member process answers probes.
 func (m *machine) identity() (id memberIdentity) {
 	m.rig.t.Helper()
 	m.rig.await("the member process of host "+m.name, func() error { return m.askMember(http.MethodGet, "/zeoraid/member", &id) })

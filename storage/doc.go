@@ -8,7 +8,7 @@
 // revision is identified by the [TID] of the transaction that wrote it. [View] reads from a snapshot,
 // [Transact] commits a serializable transaction, and [Follow] yields every commit. [Load] and [Update]
 // work with explicit serials, and [Storage.Begin] gives full control over the two-phase commit.
-// [Classify] tells how to handle an error.
+// [Classify] returns the class of an error, which determines how to handle it.
 //
 // # Optional interfaces
 //

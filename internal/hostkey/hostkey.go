@@ -1,8 +1,8 @@
 // Package hostkey derives the certificates of a cluster from the secret that its hosts share.
 //
-// Each secret yields two certificate authorities: one for hosts and one for ZEO clients. Whoever
-// knows the secret can issue certificates, so they neither expire nor name an address. Replacing the
-// secret revokes them.
+// Each secret yields two certificate authorities: one for hosts and one for ZEO clients. The
+// secret alone suffices to issue a certificate, so certificates neither expire nor name an address.
+// Replacing the secret revokes them.
 package hostkey
 
 import (
