@@ -50,9 +50,10 @@ func (s *session) healthCheckLoop() {
 		}
 		if !s.serves() {
 			if s.remote == nil {
-				// Only a timeout counts, which the probe reports itself. A resync keeps the disk busy, so
-				// the check gets as long as one of its writes.
-				_ = s.checkStorage(s.m.tunables().Timeouts.Vote)
+				// A resync keeps the disk busy, so the check gets as long as one of its writes.
+				if err := s.checkStorage(s.m.tunables().Timeouts.Vote); isTimeout(err) {
+					s.handleProbe(err)
+				}
 			}
 			continue
 		}
