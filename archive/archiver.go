@@ -31,6 +31,10 @@ type Config struct {
 	// NoExpire keeps the archiver from deleting anything, and so from merging segments. Call
 	// [Archive.Expire] elsewhere.
 	NoExpire bool
+	// Replaceable lets a server that has lost everything replace the source with a [Claim]. To prevent
+	// that while the source lives, [Archiver.Run] looks for claims every 10 seconds, or every two intervals
+	// if that is sooner.
+	Replaceable bool
 	// FlushTimeout limits the final upload of [Archiver.Run].
 	FlushTimeout time.Duration
 	// Logger receives the log messages. If it is nil, nothing is logged.
@@ -49,6 +53,8 @@ type Source struct {
 	Host string
 	// Term is the term of a cluster's leader, or 0. A leader cannot start a run after a later one.
 	Term uint64
+	// Mounts lists the mount points of the source's disks. It is recorded for [Claim.Mounts].
+	Mounts []string
 
 	pipelined bool // see Archive.pipelined
 }
@@ -231,6 +237,11 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 	ar.synced = nil
 	ar.state.reset(true)
 	defer ar.state.reset(false)
+	if ar.cfg.Replaceable {
+		var watcher sync.WaitGroup
+		defer watcher.Wait()
+		watcher.Go(func() { ar.watchClaims(stop, source) })
+	}
 	retry := ar.newBackoff()
 	var s *session
 	for stop.Err() == nil {

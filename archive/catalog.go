@@ -27,6 +27,9 @@ type run struct {
 	After   hexTID    `json:"after"`            // the transaction after which its log starts
 	// AllBlobs is false for release 0.3.0, which did not find the blobs of encrypted records on a server.
 	AllBlobs bool `json:"all_blobs,omitempty"`
+	// ClaimPoll is how often its server looks for claims, or 0 if it does not.
+	ClaimPoll time.Duration `json:"claim_poll_ns,omitempty"`
+	Mounts    []string      `json:"mounts,omitempty"`
 
 	id       string
 	document document

@@ -110,8 +110,14 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 			return report, err
 		}
 	}
+	var claims []Object
+	if collect {
+		if claims, err = a.staleClaims(ctx); err != nil {
+			return report, err
+		}
+	}
 	// In this order, an interruption leaves no base that looks complete and is not.
-	for _, objects := range [][]Object{plan.manifests, plan.segments, blobs, plan.runs} {
+	for _, objects := range [][]Object{plan.manifests, plan.segments, blobs, plan.runs, claims} {
 		var keys []string
 		var bytes int64
 		for _, o := range objects {

@@ -78,7 +78,7 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	} else if err := s.checkRelated(ctx, sv); err != nil {
 		return nil, err
 	}
-	if err := s.a.putRun(ctx, s.run, sv.runs); err != nil {
+	if err := s.putRun(ctx, sv); err != nil {
 		if !source.pipelined && !ar.cfg.NoExpire && time.Since(ar.expired) > s.scaled(10*time.Minute) { // the store may be full
 			ar.expired = time.Now()
 			_, _ = s.expire(ctx, false)
@@ -90,6 +90,17 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	ar.state.started(s.run, parent)
 	ar.log.Info("backup run started", "run", s.run.id, "tid", s.seen, "new_timeline", parent == nil)
 	return s, nil
+}
+
+// putRun stores the document of the run. Sync looks for no claims, so its runs do not promise that.
+func (s *session) putRun(ctx context.Context, sv *survey) error {
+	if s.cfg.Replaceable && !s.source.pipelined {
+		s.run.ClaimPoll, s.run.Mounts = claimPoll(s.cfg.Interval), s.source.Mounts
+		if err := s.a.putBytes(ctx, claimsMarker, []byte("\n")); err != nil {
+			return err
+		}
+	}
+	return s.a.putRun(ctx, s.run, sv.runs)
 }
 
 // lastInLog returns the last transaction that s can iterate over. LastTID may name one that a pack

@@ -1,0 +1,200 @@
+package archive
+
+// A server that has lost all its state cannot know whether it replaces the archive's owner or is a
+// copy of it. An idle owner writes nothing, so the server asks: it stores a claim, and the owner
+// stores an objection next to it. No clocks are compared, and nothing has to be deleted (rule B14).
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	claimPrefix     = "claims/"
+	claimSuffix     = ".claim"
+	objectionSuffix = ".objection"
+	// claimsMarker keeps the directory in existence, because NFS caches a failed lookup for a minute.
+	claimsMarker = claimPrefix + "watched"
+
+	maxClaimPoll = 10 * time.Second
+	// maxClaimWait outlasts two polls, and a restart or a failover of the owner.
+	maxClaimWait = 30 * time.Second
+)
+
+const lostOwnerHint = `if that server is lost for good, run "zeoraid backup adopt" and start again`
+
+// claimPoll returns how often an archiver with the given interval looks for claims.
+func claimPoll(interval time.Duration) time.Duration { return min(2*interval, maxClaimPoll) }
+
+// Claim is a request to replace the owner of an archive.
+type Claim struct {
+	// Mounts is [Source.Mounts] of the owner's last run. It is nil after [Archive.Adopt].
+	Mounts []string
+
+	a     *Archive
+	key   string // without a suffix
+	owner *run
+	wait  time.Duration
+	runs  []string    // the ids at the time of the claim
+	last  storage.TID // the end of the current timeline at that time
+}
+
+// NewClaim prepares the replacement of a lost owner, and writes nothing. It returns nil if nothing has
+// been archived. It returns [ErrForeign] if the owner's last run lacked [Config.Replaceable], unless
+// [Archive.Adopt] has been called since.
+//
+// Call [Claim.Ask], restore the latest state, and call [Claim.Adopt] before serving it.
+func (a *Archive) NewClaim(ctx context.Context) (*Claim, error) {
+	sv, err := a.survey(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("read archive %s: %w", a.Name(), err)
+	}
+	if len(sv.timelines) == 0 {
+		return nil, nil
+	}
+	c := &Claim{a: a, key: claimPrefix + randomName(), last: sv.timelines[0].head.last}
+	for _, r := range sv.runs {
+		if c.runs = append(c.runs, r.id); !r.Adopt {
+			c.owner = r
+		}
+	}
+	c.wait = min(100*min(c.owner.ClaimPoll, maxClaimPoll), maxClaimWait)
+	if newest := sv.runs[len(sv.runs)-1]; !newest.Adopt || newest.Source != "" {
+		if c.Mounts = c.owner.Mounts; c.wait <= 0 {
+			return nil, newError(ErrForeign, lostOwnerHint, "archive %s was last written by %s, without restore-if-missing, so it cannot show whether that server still runs",
+				a.Name(), describeOwner(c.owner.Source, c.owner.Host))
+		}
+	}
+	return c, nil
+}
+
+// Ask stores the claim, and waits up to 30 seconds for the owner. It returns [ErrForeign] as soon as
+// the owner objects or the archive changes. An owner that cannot reach the store goes unnoticed.
+func (c *Claim) Ask(ctx context.Context) error {
+	if err := c.a.putBytes(ctx, c.key+claimSuffix, []byte("\n")); err != nil {
+		return err
+	}
+	for until := time.Now().Add(c.wait); ; {
+		over := !time.Now().Before(until) // the last look starts after the wait
+		if err := c.checkObjection(ctx); err != nil {
+			return err
+		}
+		if over {
+			return c.checkUnchanged(ctx, "")
+		}
+		if err := backoff.Sleep(ctx, min(c.owner.ClaimPoll, time.Second)); err != nil {
+			return err
+		}
+	}
+}
+
+// Adopt is like [Archive.Adopt] with an empty id. It returns [ErrForeign] if the owner has objected
+// since [Claim.Ask], or if any server has added to the archive since [Archive.NewClaim].
+func (c *Claim) Adopt(ctx context.Context) error {
+	if err := cmp.Or(c.checkObjection(ctx), c.checkUnchanged(ctx, "")); err != nil {
+		return err
+	}
+	runs, err := c.a.loadRuns(ctx)
+	if err != nil {
+		return err
+	}
+	adoption := &run{Adopt: true}
+	if err := c.a.putRun(ctx, adoption, runs); err != nil {
+		return err
+	}
+	return c.checkUnchanged(ctx, adoption.id) // of two concurrent claimants, at least one sees the other
+}
+
+// Withdraw deletes the claim. Expiry removes what it cannot delete.
+func (c *Claim) Withdraw(ctx context.Context) {
+	_ = c.a.store.Delete(ctx, c.key+claimSuffix)
+	_ = c.a.store.Delete(ctx, c.key+objectionSuffix)
+}
+
+const runningHint = "stop that server first; a copy of a server must not have its <backup> section"
+
+func (c *Claim) checkObjection(ctx context.Context) error {
+	objects, err := c.a.list(ctx, claimPrefix)
+	if slices.ContainsFunc(objects, func(o Object) bool { return o.Key == c.key+objectionSuffix }) {
+		return newError(ErrForeign, runningHint, "archive %s belongs to a server that still runs: %s", c.a.Name(), describeOwner(c.owner.Source, c.owner.Host))
+	}
+	return err
+}
+
+// checkUnchanged fails if the archive has a new transaction, or a new run other than own.
+func (c *Claim) checkUnchanged(ctx context.Context, own string) error {
+	sv, err := c.a.survey(ctx)
+	if err != nil {
+		return fmt.Errorf("read archive %s: %w", c.a.Name(), err)
+	}
+	if len(sv.timelines) == 0 || sv.timelines[0].head.last != c.last ||
+		slices.ContainsFunc(sv.runs, func(r *run) bool { return r.id != own && !slices.Contains(c.runs, r.id) }) {
+		return newError(ErrForeign, runningHint, "another server has written to archive %s meanwhile", c.a.Name())
+	}
+	return nil
+}
+
+// watchClaims objects to claims until ctx is done. It is independent of the session, because a server
+// whose uploads fail still runs.
+func (ar *Archiver) watchClaims(ctx context.Context, source Source) {
+	poll := claimPoll(ar.cfg.Interval)
+	for failed := false; backoff.Sleep(ctx, poll) == nil; {
+		attempt, cancel := context.WithTimeout(ctx, maxClaimPoll)
+		err := ar.object(attempt, source)
+		cancel()
+		if err != nil && !failed && ctx.Err() == nil {
+			ar.log.Warn("backup cannot answer claims of other servers", "err", err)
+		}
+		failed = err != nil
+	}
+}
+
+// object stores an objection to each open claim, if source owns the archive.
+func (ar *Archiver) object(ctx context.Context, source Source) error {
+	a := &Archive{store: timedStore{ar.store}, documents: &ar.documents} // runs are not encrypted
+	objects, err := a.list(ctx, claimPrefix)
+	stored := make(map[string]bool)
+	for _, o := range objects {
+		stored[o.Key] = true
+	}
+	var open []string
+	for _, o := range objects {
+		if key, ok := strings.CutSuffix(o.Key, claimSuffix); ok && !stored[key+objectionSuffix] {
+			open = append(open, key)
+		}
+	}
+	if len(open) == 0 {
+		return err
+	}
+	runs, err := a.loadRuns(ctx)
+	if err != nil || !mayOwn(runs, source.ID) {
+		return err
+	}
+	return parallel(ctx, open, func(ctx context.Context, key string) error {
+		ar.log.Warn("backup objects to a claim of another server", "claim", key)
+		return a.putBytes(ctx, key+objectionSuffix, []byte("\n"))
+	})
+}
+
+// mayOwn reports whether the source with the given id wrote the last of runs, or may write the next.
+func mayOwn(runs []*run, id string) bool {
+	for _, r := range slices.Backward(runs) {
+		if !r.unknown {
+			return r.Source == id || r.Adopt && r.Source == ""
+		}
+	}
+	return true
+}
+
+// staleClaims returns the claims and objections that no restore can still be using.
+func (a *Archive) staleClaims(ctx context.Context) ([]Object, error) {
+	objects, err := a.list(ctx, claimPrefix)
+	return slices.DeleteFunc(objects, func(o Object) bool { return o.Key == claimsMarker || time.Since(o.Modified) < week }), err
+}

@@ -1,0 +1,203 @@
+package archive_test
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+)
+
+// runReplaceable archives one commit with an archiver that answers claims.
+func (s *site) runReplaceable() (*archive.Archiver, func() error) {
+	s.cfg.Replaceable = true
+	s.commit(s.db, "first", "blob")
+	return s.start(archive.Source{Storage: s.db, ID: "site", Mounts: []string{"/mnt/a"}})
+}
+
+func (s *site) claim() *archive.Claim {
+	s.Helper()
+	c, err := s.open().NewClaim(s.Context())
+	s.ok(err)
+	return c
+}
+
+func TestIdleOwnerObjectsToAClaim(t *testing.T) {
+	withSite(t, func(s *site) {
+		ar, _ := s.runReplaceable()
+		pass(5 * time.Hour) // upkeep has become idle too
+		s.fails(s.claim().Ask(s.Context()), archive.ErrForeign, "still runs")
+		s.alerts(ar)
+	})
+}
+
+func TestOwnerWhoseUploadsFailObjectsToAClaim(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.runReplaceable()
+		s.store.setHook(func(op, key string) error {
+			if op == "put" && !strings.HasPrefix(key, "claims/") {
+				return errStore
+			}
+			return nil
+		})
+		s.commit(s.db, "not archived")
+		s.fails(s.claim().Ask(s.Context()), archive.ErrForeign, "still runs")
+	})
+}
+
+func TestClaimReplacesALostOwnerAndContinuesItsTimeline(t *testing.T) {
+	withSite(t, func(s *site) {
+		_, stop := s.runReplaceable()
+		s.ok(stop())
+		c := s.claim()
+		if !slices.Equal(c.Mounts, []string{"/mnt/a"}) {
+			s.Errorf("the owner's mounts are %q", c.Mounts)
+		}
+		s.ok(c.Ask(s.Context()))
+		db, err := s.restore(archive.Target{})
+		s.ok(err)
+		s.ok(c.Adopt(s.Context()))
+		c.Withdraw(s.Context())
+		s.commit(db, "second")
+		_, stop = s.start(archive.Source{Storage: db, ID: "successor"})
+		s.ok(stop())
+		if all := s.timelines(); len(all) != 1 || all[0].Bases != 1 {
+			s.Errorf("the successor did not continue the timeline: %+v", all)
+		}
+		s.restores(archive.Target{}, db)
+		if left := s.store.keys(".claim"); len(left) > 0 {
+			s.Errorf("the claim was not withdrawn: %v", left)
+		}
+
+		// The former owner returns. It may neither write nor keep its successor from being replaced.
+		former, _ := s.run()
+		s.alerts(former, archive.AlertRefused)
+		s.ok(s.claim().Ask(s.Context()))
+	})
+}
+
+func TestOwnerThatReturnsDuringTheRestoreKeepsItsArchive(t *testing.T) {
+	for _, how := range []string{"restart", "end of a partition"} {
+		t.Run(how, func(t *testing.T) {
+			withSite(t, func(s *site) {
+				_, stop := s.runReplaceable()
+				c := s.claim()
+				if how == "restart" {
+					s.ok(stop())
+				} else {
+					s.store.setHook(func(op, key string) error {
+						if strings.HasSuffix(key, ".objection") {
+							return errStore
+						}
+						return nil
+					})
+				}
+				s.ok(c.Ask(s.Context()))
+				if s.store.setHook(nil); how == "restart" {
+					s.run()
+				} else {
+					pass(10 * time.Second)
+				}
+				s.fails(c.Adopt(s.Context()), archive.ErrForeign, "server")
+				s.fails(s.sync(s.clone(s.commit(s.db, "later")), "claimant"), archive.ErrForeign, "another database")
+			})
+		})
+	}
+}
+
+func TestOwnerThatCannotAnswerIsReplacedOnlyAfterAnAdoption(t *testing.T) {
+	withSite(t, func(s *site) {
+		if c := s.claim(); c != nil {
+			s.Fatal("a new archive has an owner")
+		}
+		s.commit(s.db, "first")
+		_, stop := s.run()
+		s.ok(stop())
+		_, err := s.open().NewClaim(s.Context())
+		s.fails(err, archive.ErrForeign, "without restore-if-missing")
+		s.ok(s.open().Adopt(s.Context(), ""))
+		c := s.claim()
+		s.ok(errors.Join(c.Ask(s.Context()), c.Adopt(s.Context())))
+	})
+}
+
+func TestAdoptionDoesNotSilenceARunningOwner(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.runReplaceable()
+		pass(time.Hour)
+		s.ok(s.open().Adopt(s.Context(), ""))
+		s.fails(s.claim().Ask(s.Context()), archive.ErrForeign, "still runs")
+	})
+}
+
+// Claimants with random delays and failures of the store race for an archive whose owner may be running.
+func TestRandomClaimantsNeverShareAnArchive(t *testing.T) {
+	t.Parallel()
+	successes := 0
+	for seed := range uint64(60) {
+		synctest.Test(t, func(t *testing.T) {
+			s, random := newSite(t, archive.Options{}), rand.New(rand.NewPCG(seed, 0))
+			_, stop := s.runReplaceable()
+			alive := seed%3 == 0
+			if !alive {
+				s.ok(stop())
+			}
+			claims := []*archive.Claim{s.claim(), s.claim(), s.claim()}
+			draws := make(chan *rand.Rand, 1)
+			draws <- random
+			s.store.setHook(func(op, key string) error {
+				r := <-draws
+				delay, fail := time.Duration(r.IntN(300))*time.Millisecond, !alive && r.IntN(200) == 0
+				draws <- r
+				if time.Sleep(delay); fail { // simulated time
+					return errStore
+				}
+				return nil
+			})
+			results := make(chan error)
+			for _, c := range claims {
+				go func() {
+					err := c.Ask(s.Context())
+					if err == nil {
+						err = c.Adopt(s.Context())
+					}
+					results <- err
+				}()
+			}
+			var outcomes []string
+			won := 0
+			for range claims {
+				err := <-results
+				if outcomes = append(outcomes, fmt.Sprint(err)); err == nil {
+					won++
+				}
+			}
+			if successes += won; won > 1 || alive && won > 0 {
+				t.Errorf("seed %d, owner running %t: %q", seed, alive, outcomes)
+			}
+		})
+	}
+	if successes == 0 {
+		t.Error("no claim ever succeeded")
+	}
+}
+
+func TestAbandonedClaimsExpire(t *testing.T) {
+	withSite(t, func(s *site) {
+		_, stop := s.runReplaceable()
+		s.fails(s.claim().Ask(s.Context()), archive.ErrForeign, "still runs")
+		s.ok(stop())
+		for _, want := range []int{3, 1} { // the marker stays
+			pass(4 * day)
+			_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: day})
+			if left := s.store.keys("claims/"); err != nil || len(left) != want {
+				s.Errorf("the archive holds %v (%v), want %d objects", left, err, want)
+			}
+		}
+	})
+}
