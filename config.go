@@ -83,6 +83,12 @@ type Config struct {
 	// CatchUp throttles commits as much as a resync needs to complete.
 	CatchUp CatchUp
 
+	// Restored declares that the backends may have been restored from the backup of a lost mirror. It
+	// applies only if there is no membership record. The mirror then skips the ids that its predecessor
+	// may have used, and commits the root object again, so that the predecessor's clients can connect.
+	// Force implies it.
+	Restored bool
+
 	// Scrub configures background verification of the backends.
 	Scrub Scrub
 

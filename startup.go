@@ -388,7 +388,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		next.Last = log.last // all in-sync backends are equal to the source
 		err = st.recordLandmarks(ctx, &next, nil, log)
 	}
-	if err == nil && len(next.Forced) > 0 && log.last != nil {
+	if err == nil && (len(next.Forced) > 0 || m.cfg.Restored) && log.last != nil {
 		err = st.skipLostIDs(ctx, &next, log)
 	}
 	if err != nil {

@@ -273,7 +273,7 @@ const (
 	lostOIDs = 64 * OIDGap
 )
 
-// skipLostIDs prepares a forced first start for clients of a predecessor whose membership record and
+// skipLostIDs prepares a first start on restored data for clients of a predecessor whose membership record and
 // marks were lost. They may know later transactions than log, and hold oids that it does not show.
 func (st *startup) skipLostIDs(ctx context.Context, next *Membership, log candidate) error {
 	oids, err := log.s.timed.NewOIDs(ctx, 1)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -27,6 +28,9 @@ type Backup struct {
 	// directory.
 	TempDir string
 	S3      s3.Config // URL supplies Bucket and Prefix
+	// RestoreIfMissing makes "zeoraid serve" restore the mirror from this backup if it has lost everything.
+	// [Config.Open] restores nothing, but lets such a server replace this one: see [archive.Config.Replaceable].
+	RestoreIfMissing bool
 }
 
 // Backups returns the backups of all mirrors.
@@ -37,6 +41,23 @@ func (c *Config) Backups() (all []Backup) {
 		}
 	}
 	return all
+}
+
+func (m *Mirror) restoresIfMissing() bool {
+	return slices.ContainsFunc(m.Backups, func(v Backup) bool { return v.RestoreIfMissing })
+}
+
+// Dirs returns the state directory and the directories of the file backends, as configured.
+func (m *Mirror) Dirs() []string {
+	dirs := []string{m.StateDir}
+	for _, v := range m.Members {
+		if f, ok := v.Kind.(*FileStorage); ok {
+			if dirs = append(dirs, filepath.Dir(f.Path)); f.BlobDir != "" {
+				dirs = append(dirs, f.BlobDir)
+			}
+		}
+	}
+	return dirs
 }
 
 // Store returns the store of the archive, without accessing it.

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -155,7 +156,7 @@ func (s *backupSet) replace(next []*backupRunner, k *Mirror) {
 		go func() { // Close waits, unless a disk hangs
 			defer close(r.done)
 			awaitRunners(predecessors) // one of them may be writing to the same archive
-			s.run(ctx, r, k.ownTempDirs())
+			s.run(ctx, r, k)
 		}()
 	}
 }
@@ -182,21 +183,28 @@ func awaitRunners(all []*backupRunner) {
 }
 
 // run archives until ctx is done. It retries a key file that is missing, malformed or wrong.
-func (s *backupSet) run(ctx context.Context, r *backupRunner, tempDirs []string) {
-	logger, disks := s.logger.With("backup", r.cfg.Name), new(tempdir.Disks)
+func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
+	logger, disks, source := s.logger.With("backup", r.cfg.Name), new(tempdir.Disks), s.source
+	if r.cfg.RestoreIfMissing {
+		for _, dir := range k.here(source.Host).Dirs() { // one disk may hang
+			if point, _ := withDiskTimeout(func() string { return mounts.Of(dir) }); point != "" && !slices.Contains(source.Mounts, point) {
+				source.Mounts = append(source.Mounts, point)
+			}
+		}
+	}
 	for {
 		var archiver *archive.Archiver
 		opts, err := r.cfg.Options()
 		if err == nil {
-			opts.TempDir = cmp.Or(opts.TempDir, firstResponsive(disks, tempDirs))
+			opts.TempDir = cmp.Or(opts.TempDir, firstResponsive(disks, k.ownTempDirs()))
 			archiver, err = archive.NewArchiver(r.store, archive.Config{Options: opts, Interval: r.cfg.Interval, Retention: r.cfg.Retention,
-				NoExpire: r.cfg.NoExpire, FlushTimeout: backupFlushTimeout, Logger: logger})
+				NoExpire: r.cfg.NoExpire, Replaceable: r.cfg.RestoreIfMissing, FlushTimeout: backupFlushTimeout, Logger: logger})
 		}
 		s.mu.Lock()
 		r.archiver, r.err = archiver, err
 		s.mu.Unlock()
 		if err == nil {
-			if err := s.runWithKey(ctx, archiver, r.cfg, opts.Key); err != nil && ctx.Err() != nil {
+			if err := runWithKey(ctx, archiver, source, r.cfg, opts.Key); err != nil && ctx.Err() != nil {
 				logger.Warn("backup stopped before it had caught up", "err", err)
 			}
 		}
@@ -208,7 +216,7 @@ func (s *backupSet) run(ctx context.Context, r *backupRunner, tempDirs []string)
 
 // runWithKey runs archiver until ctx is done, or until it is refused and the key file holds another
 // key. A reload would not notice that, because the configuration is unchanged.
-func (s *backupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, cfg Backup, key []byte) error {
+func runWithKey(ctx context.Context, archiver *archive.Archiver, source archive.Source, cfg Backup, key []byte) error {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	ctx, stop := context.WithCancel(ctx)
@@ -223,7 +231,7 @@ func (s *backupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, 
 			}
 		}
 	})
-	return archiver.Run(ctx, s.source)
+	return archiver.Run(ctx, source)
 }
 
 // packLimit implements [raidstorage.Config.PackLimit]: the slowest backup sets the limit.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/internal/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -24,7 +25,11 @@ func (b *builder) backups(mirror *section) (all []Backup) {
 			mirror.fault(n.pos, "<backup> belongs in the outermost <raidstorage>")
 			continue
 		}
-		all = append(all, b.backup(n))
+		v := b.backup(n)
+		if v.RestoreIfMissing && (&Mirror{Backups: all}).restoresIfMissing() {
+			mirror.fault(n.pos, "only one <backup> of a mirror can have restore-if-missing")
+		}
+		all = append(all, v)
 	}
 	return all
 }
@@ -44,6 +49,7 @@ func (b *builder) backup(n *node) Backup {
 	expire := true
 	s.boolean("expire", &expire)
 	v.NoExpire = !expire
+	s.boolean("restore-if-missing", &v.RestoreIfMissing)
 	read(s, "temp-dir", &v.TempDir, b.l.parsePlainPath)
 	if pos, ok := read(s, "key-file", &v.KeyFile, b.l.parsePlainPath); ok && v.KeyFile == "" {
 		s.fault(pos, "key-file: the value is empty")
@@ -109,27 +115,15 @@ func (c *Config) checkBackupLinks() error {
 		return nil
 	}
 	err, _ := withDiskTimeout(func() error {
-		used := c.storagePaths(c.Here(), "", resolveLinks)
+		used := c.storagePaths(c.Here(), "", mounts.Resolve)
 		for i, v := range all {
-			if problem := v.conflict(all[:i], used, resolveLinks); problem != "" {
+			if problem := v.conflict(all[:i], used, mounts.Resolve); problem != "" {
 				return &storage.InvalidError{Op: "backup " + v.Name, Reason: "with symbolic links resolved, " + problem}
 			}
 		}
 		return nil
 	})
 	return err
-}
-
-// resolveLinks returns the absolute path without symbolic links. Its end need not exist.
-func resolveLinks(path string) string {
-	path = absolute(path)
-	if resolved, err := filepath.EvalSymlinks(path); err == nil {
-		return resolved
-	}
-	if dir := filepath.Dir(path); dir != path {
-		return filepath.Join(resolveLinks(dir), filepath.Base(path))
-	}
-	return path
 }
 
 // conflict describes an overlap of the archive with those of others, its key file or one of the

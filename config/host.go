@@ -28,12 +28,17 @@ func (c *Config) Here() []Storage {
 	all := slices.Clone(c.Storages)
 	for i, v := range all {
 		if m, ok := v.Kind.(*Mirror); ok {
-			here := *m
-			here.Members = slices.DeleteFunc(slices.Clone(m.Members), func(v Storage) bool { return v.Host != c.Cluster.Self })
-			all[i].Kind = &here
+			all[i].Kind = m.here(c.Cluster.Self)
 		}
 	}
 	return all
+}
+
+// here returns m without the backends of other hosts than the named one.
+func (m *Mirror) here(host string) *Mirror {
+	here := *m
+	here.Members = slices.DeleteFunc(slices.Clone(m.Members), func(v Storage) bool { return v.Host != "" && v.Host != host })
+	return &here
 }
 
 // Trusting returns a copy of c in which [Mirror.Force] of each mirror is set to the backends that names

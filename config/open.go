@@ -428,6 +428,7 @@ func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, e
 	if err := m.checkBlobSettings(); err != nil {
 		return cfg, err
 	}
+	cfg.Restored = m.restoresIfMissing()
 	if !m.AutoRecover {
 		cfg.AutoRecover = raidstorage.AutoRecoverOff
 	}

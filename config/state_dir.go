@@ -9,9 +9,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -102,29 +102,11 @@ func (m *Mirror) Away() (paths []string) {
 	defer r.Close() // nothing was written
 	record, err := r.Load(context.Background())
 	for _, v := range m.Members {
-		if f, ok := v.Kind.(*FileStorage); ok && err == nil && record.Identities[v.Name] == identity(v, m.StateDir) && !pathExists(f.Path) && !isMountPoint(filepath.Dir(f.Path)) {
+		if f, ok := v.Kind.(*FileStorage); ok && err == nil && record.Identities[v.Name] == identity(v, m.StateDir) && !pathExists(f.Path) && !mounts.IsPoint(filepath.Dir(f.Path)) {
 			paths = append(paths, f.Path)
 		}
 	}
 	return paths
-}
-
-// isMountPoint reports whether a file system is mounted at dir. It may be a new, empty disk.
-func isMountPoint(dir string) bool {
-	device := func(path string) (any, bool) {
-		info, err := os.Stat(path)
-		if err != nil {
-			return nil, false
-		}
-		st, ok := info.Sys().(*syscall.Stat_t)
-		if !ok {
-			return nil, false
-		}
-		return st.Dev, true
-	}
-	here, ok := device(dir)
-	above, known := device(filepath.Dir(absolute(dir)))
-	return ok && known && here != above
 }
 
 // hasRecord reports whether dir has, or may have, a membership record.

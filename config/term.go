@@ -44,13 +44,7 @@ type reforcer interface{ ForcedAnew() bool }
 // local backends from exporters, the result of [Config.Lend], and remote backends from the cluster
 // ports of their hosts.
 func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
-	o := &Opened{
-		Storages: make(map[string]storage.Storage),
-		Mirrors:  make(map[string]*raidstorage.Mirror),
-		Monitors: make(map[string]*monitor.Monitor),
-		backends: termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
-		term:     term,
-	}
+	o := newTermOpened(term, exporters)
 	configs := make([]raidstorage.Config, len(c.Storages))
 	for i, v := range c.Storages {
 		k, ok := v.Kind.(*Mirror)
@@ -82,6 +76,33 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 		}
 	}
 	return o, nil
+}
+
+// Backends returns the backends of the named mirror, so that a server can examine them before it opens
+// the mirror. term and exporters are those of [Config.OpenTerm], or nil on a standalone server.
+func (c *Config) Backends(mirror string, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) ([]storage.Backend, error) {
+	var k *Mirror
+	if i := indexOf(c.Storages, mirror); i >= 0 {
+		k, _ = c.Storages[i].Kind.(*Mirror)
+	}
+	if k == nil {
+		return nil, &storage.InvalidError{Op: "configuration", Reason: "there is no mirror " + mirror}
+	}
+	cfg, err := k.config(mirror, logger)
+	if term != nil {
+		cfg, err = c.termConfig(newTermOpened(term, exporters), k, mirror, term, logger)
+	}
+	return cfg.Backends, err
+}
+
+func newTermOpened(term Term, exporters map[string]*cluster.Lender) *Opened {
+	return &Opened{
+		Storages: make(map[string]storage.Storage),
+		Mirrors:  make(map[string]*raidstorage.Mirror),
+		Monitors: make(map[string]*monitor.Monitor),
+		backends: termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
+		term:     term,
+	}
 }
 
 // openMirrors opens the mirrors concurrently, because after the loss of a host each waits for its backend

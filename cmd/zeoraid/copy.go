@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"runtime"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -17,6 +18,8 @@ import (
 
 const copyExitHelp = "Exit status: 0 complete, 1 blobs are or may be missing, 2 the copy differs from the\n" +
 	"source, 3 refused, failed or interrupted."
+
+const minCopyProcs = 4
 
 // copyFlags are the flags that copy and restore share.
 type copyFlags struct {
@@ -163,6 +166,11 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	job.Warn = func(message string) {
 		p.clear()
 		e.warn(command, message)
+	}
+	// A thread that waits for fsync keeps its Go processor for a while, which would leave a CPU of a
+	// small machine idle.
+	if os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) < minCopyProcs {
+		runtime.GOMAXPROCS(minCopyProcs)
 	}
 	r, err := transfer.Run(ctx, job)
 	line := newJSONCopy("report", r)

@@ -31,6 +31,9 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/leader.go serveTerm",           // waits itself
 		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",      // done waits
 		"cmd/zeoraid/internal/daemon/member.go openElection",        // stop waits
+		"cmd/zeoraid/internal/daemon/restore.go restoreMissing",     // waits itself
+		"cmd/zeoraid/internal/daemon/restore.go keepAlive",          // stop waits
+		"archive/archiver.go run",                                   // waits itself
 		"cmd/zeoraid/internal/member/supervisor.go runOnce",         // waits itself
 		"cmd/zeoraid/internal/member/process.go run",                // the process ends
 		"cmd/zeoraid/internal/member/process.go serve",              // the process ends

@@ -45,7 +45,11 @@ func backupDigests(cfg *config.Config) (all map[string]string) {
 		}
 		var lines []string
 		for _, b := range m.Backups {
-			lines = append(lines, fmt.Sprintf("%q %d %t", b.URL, b.Retention, b.NoExpire))
+			line := fmt.Sprintf("%q %d %t", b.URL, b.Retention, b.NoExpire)
+			if b.RestoreIfMissing { // the line is otherwise that of earlier versions
+				line += " restore"
+			}
+			lines = append(lines, line)
 		}
 		slices.Sort(lines)
 		if all == nil {

@@ -51,6 +51,9 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if err := d.checkConfiguredMounts(); err != nil {
+		return err
+	}
 	removePID := func() {}
 	defer func() { removePID() }()
 	h := &host{daemon: d, name: self.Name, file: cfg}

@@ -90,6 +90,9 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	if !t.ForcedAtStart() { // another host has led since, or -force is left over from an earlier start
 		cfg = cfg.Trusting(noBackends)
 	}
+	if err := h.restoreMissing(ctx, h.restoreEnv(ctx, cfg, t)); err != nil {
+		return nil, t.Notice(err)
+	}
 	opened, err := cfg.OpenTerm(ctx, t, h.exporters, h.logger)
 	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart()) {
 		h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "err", err)
@@ -101,6 +104,19 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	}
 	h.forgetForce()
 	return opened, nil
+}
+
+func (h *host) restoreEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenure) restoreEnv {
+	return restoreEnv{
+		cfg: cfg,
+		hasRecord: func(mirror string) (bool, error) {
+			ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+			defer cancel()
+			record, err := t.Register(mirror).Load(ctx)
+			return record.Epoch > 0, err
+		},
+		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, t, h.exporters, h.logger) },
+	}
 }
 
 func (h *host) localBackends(m *config.Mirror) (names []string) {

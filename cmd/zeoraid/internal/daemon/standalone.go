@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // runStandalone opens the storages, serves them until ctx is done, and closes everything in
@@ -20,7 +22,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	removePID := func() {}
 	defer func() { removePID() }()
 	started := systemd{d.logger}.extendStartup()
-	opened, err := d.Config.Open(ctx, d.logger)
+	opened, err := d.openStandalone(ctx)
 	started()
 	switch {
 	case err != nil && ctx.Err() != nil:
@@ -45,6 +47,21 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	}
 	removePID = d.writePID()
 	return s.serveStandalone(ctx, listeners, api, adminListener)
+}
+
+func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
+	cfg := d.Config
+	err := d.restoreMissing(ctx, restoreEnv{
+		cfg: cfg,
+		hasRecord: func(mirror string) (bool, error) {
+			return slices.ContainsFunc(cfg.Alone(), func(v config.Storage) bool { return v.Name == mirror }), nil
+		},
+		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, nil, nil, d.logger) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return cfg.Open(ctx, d.logger)
 }
 
 // checkAddressesFree fails early if the server could not listen. A process that holds the address,

@@ -70,6 +70,17 @@ func (f newFile) check() error {
 	return nil
 }
 
+// CheckUnused returns an error if blobDir, which may be empty, holds other blobs than those of an
+// interrupted copy to path.
+func CheckUnused(path, blobDir string) (err error) {
+	if blobDir != "" {
+		if blobDir, err = filepath.Abs(blobDir); err != nil {
+			return err
+		}
+	}
+	return newFile{path: path, blobDir: blobDir}.check()
+}
+
 // open creates or reopens the partial file.
 func (f *newFile) open(ctx context.Context) (*filestorage.Storage, error) {
 	fresh := !exists(f.partial())

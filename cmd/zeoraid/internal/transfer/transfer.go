@@ -12,7 +12,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"runtime"
 	"sync/atomic"
 	"time"
@@ -37,6 +36,9 @@ type Job struct {
 	CaughtUp    func(Result) // with Follow: called after the first round, and after an outage
 	MissingBlob func(storage.OID, storage.TID)
 	Warn        func(message string)
+	// BeforePublish, which may be nil, is called when a new file is complete. After an error, the file
+	// keeps its temporary name.
+	BeforePublish func() error
 }
 
 // Result describes what a copy has done so far.
@@ -65,10 +67,7 @@ const (
 // maxPacks bounds how often a copy starts another round because the source was packed.
 const maxPacks = 3
 
-const (
-	ballastBytes = 32 << 20
-	minProcs     = 4
-)
+const ballastBytes = 32 << 20
 
 // errPacked reports that a pack has removed data that the round needed.
 var errPacked = errors.New("the source was packed during the copy")
@@ -108,12 +107,10 @@ func Run(ctx context.Context, job Job) (Result, error) {
 	// A copy allocates all the data that it moves but retains little. Untouched memory raises the
 	// heap's target size, which saves a quarter of the CPU time in garbage collections.
 	defer runtime.KeepAlive(make([]byte, ballastBytes))
-	// A thread that waits for fsync keeps its Go processor for a while, which would leave a CPU of a
-	// small machine idle.
-	if os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) < minProcs {
-		runtime.GOMAXPROCS(minProcs)
-	}
 	err := c.catchUp(ctx)
+	if err == nil && c.unfinished != nil && job.BeforePublish != nil {
+		err = job.BeforePublish()
+	}
 	if err == nil && c.unfinished != nil {
 		err = c.publish()
 	}

@@ -1,0 +1,349 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
+)
+
+// A claim waits 200 intervals for the owner.
+const (
+	shortClaim = "interval 10ms"
+	longClaim  = "interval 200ms"
+)
+
+// restoringSection is a backup of the archive in dir with restore-if-missing.
+func restoringSection(dir, interval string) string {
+	return "<backup main>\nurl " + dir + "\nrestore-if-missing yes\n" + interval + "\n</backup>"
+}
+
+// emptyMachine returns a directory with zeo.conf for a mirror of the new disks a and b.
+func emptyMachine(t *testing.T, section string) string {
+	t.Helper()
+	dir := t.TempDir()
+	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n" + section + "\n"
+	for _, name := range []string{"a", "b"} {
+		text += fmt.Sprintf("<filestorage %s>\npath %s/%[1]s/Data.fs\nblob-dir %[2]s/%[1]s/blobs\n</filestorage>\n", name, dir)
+		must(t, os.Mkdir(filepath.Join(dir, name), 0o700))
+	}
+	must(t, os.WriteFile(dir+"/zeo.conf", []byte(text+"</raidstorage>\n"), 0o600))
+	return dir
+}
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func serveMachine(t *testing.T, dir string) (s *server, stop func()) {
+	t.Helper()
+	s, end := startServer(t, "serve", "-config", dir+"/zeo.conf", "-admin", "127.0.0.1:0")
+	return s, func() {
+		end()
+		if status := s.exitStatus(t); status != exitClean {
+			t.Fatalf("exit status %d:\n%s", status, s.log)
+		}
+	}
+}
+
+// wantRefusedStart checks that the server gives the reason, and creates neither a database nor a record.
+func wantRefusedStart(t *testing.T, dir, reason string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if status, out, errs := runContext(ctx, "serve", "-config", dir+"/zeo.conf", "-admin", "none"); status != exitFindings || !strings.Contains(errs, reason) {
+		t.Fatalf("status %d, want %d with %q\n%s%s", status, exitFindings, reason, out, errs)
+	}
+	for _, name := range []string{"a/Data.fs", "b/Data.fs", "1-state/membership.json"} {
+		if _, err := os.Stat(filepath.Join(dir, name)); err == nil {
+			t.Errorf("the refused start has created %s", name)
+		}
+	}
+}
+
+func awaitArchived(t *testing.T, address string, tid storage.TID) {
+	t.Helper()
+	awaitBackupStatus(t, address, func(b admin.Backup) bool { return storage.TID(b.RestorableThrough) >= tid })
+}
+
+const archivedOID = 10
+
+// lostServer returns an archive whose server has stopped, and the tid of the blob archivedOID.
+func lostServer(t *testing.T) (archiveDir string, tid storage.TID) {
+	t.Helper()
+	archiveDir = t.TempDir() + "/archive"
+	expectOutput(t, exitClean, "created", "backup", "init", archiveDir)
+	s, stop := serveMachine(t, emptyMachine(t, restoringSection(archiveDir, shortClaim)))
+	_, err := storage.Update(t.Context(), client(t, s.zeo), storage.Meta{}, func(txn storage.Txn) error {
+		return txn.Store(t.Context(), 0, 0, []byte(storagetest.Pickled("root", archivedOID)))
+	})
+	must(t, err)
+	tid = commitOne(t, s.zeo, archivedOID)
+	awaitArchived(t, s.admin, tid)
+	stop()
+	return archiveDir, tid
+}
+
+func wantOneTimeline(t *testing.T, archiveDir string) {
+	t.Helper()
+	a, err := archive.Open(t.Context(), archive.Dir(archiveDir), archive.Options{})
+	must(t, err)
+	if all, err := a.Timelines(t.Context()); err != nil || len(all) != 1 || all[0].Bases != 1 {
+		t.Errorf("the archive was not continued: %+v (%v)", all, err)
+	}
+}
+
+// awaitCommitAfter waits for the commit that lets the clients of a lost server back in.
+func awaitCommitAfter(t *testing.T, address string, lost storage.TID) {
+	t.Helper()
+	awaitCondition(t, "a commit after "+lost.String(), func() bool {
+		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}})
+		if err != nil {
+			return false // a standby listens only once it follows the leader
+		}
+		defer c.Close()
+		last, _ := c.LastTID(t.Context())
+		return last > lost
+	})
+}
+
+func awaitCondition(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for begun := time.Now(); !holds(); <-time.After(20 * time.Millisecond) {
+		if time.Since(begun) > time.Minute {
+			t.Fatalf("timeout waiting for %s", what)
+		}
+	}
+}
+
+func TestEmptyServerRestoresItselfAndContinuesTheArchive(t *testing.T) {
+	t.Parallel()
+	archiveDir, tid := lostServer(t)
+	lost := storage.TIDFromTime(time.Now())
+	for oid := range raidstorage.OID(2) { // the replacement is lost too
+		dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
+		s, stop := serveMachine(t, dir)
+		wantOne(t, s.zeo, archivedOID+oid, tid)
+		awaitCommitAfter(t, s.zeo, lost)
+		if oids, err := client(t, s.zeo).NewOIDs(t.Context(), 1); err != nil || oids[0] < raidstorage.OIDGap {
+			t.Errorf("new oids %v (%v) may be held by clients of the lost server", oids, err)
+		}
+		tid = commitOne(t, s.zeo, archivedOID+oid+1)
+		awaitArchived(t, s.admin, tid)
+		stop()
+		lost = tid
+	}
+	wantOneTimeline(t, archiveDir)
+}
+
+func TestRestoreIfMissingResumesAfterItsCopyWasComplete(t *testing.T) {
+	t.Parallel()
+	archiveDir, tid := lostServer(t)
+	dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
+	file := dir + "/a/Data.fs"
+	expectOutput(t, exitClean, "copied", "restore", "-blob-dir", dir+"/a/blobs", archiveDir, file)
+	must(t, os.Rename(file, file+".partial"), os.WriteFile(file+".partial.blob-dir", []byte(dir+"/a/blobs"), 0o600), os.WriteFile(file, []byte("FS30"), 0o600))
+	s, _ := serveMachine(t, dir)
+	wantOne(t, s.zeo, archivedOID, tid)
+}
+
+func TestRestoreIfMissingLeavesARunningServerItsArchive(t *testing.T) {
+	t.Parallel()
+	archiveDir := t.TempDir() + "/archive"
+	expectOutput(t, exitClean, "created", "backup", "init", archiveDir)
+	section := restoringSection(archiveDir, longClaim)
+	s, _ := serveMachine(t, emptyMachine(t, section))
+	awaitArchived(t, s.admin, commitOne(t, s.zeo, 0))
+	wantRefusedStart(t, emptyMachine(t, section), "still runs")
+	awaitArchived(t, s.admin, commitOne(t, s.zeo, 1))
+}
+
+func TestRestoreIfMissingNeverStartsEmpty(t *testing.T) {
+	t.Parallel()
+	for reason, harm := range map[string]func(archiveDir, dir string) error{
+		"the backup cannot be read": func(archiveDir, _ string) error { return os.Rename(archiveDir, archiveDir+".unmounted") },
+		"blobs are missing":         func(archiveDir, _ string) error { return os.RemoveAll(archiveDir + "/blobs") },
+		"no complete base":          func(archiveDir, _ string) error { return os.RemoveAll(archiveDir + "/base") },
+		"mount its disk":            func(_, dir string) error { return os.Remove(dir + "/b") },
+		"is not empty":              func(_, dir string) error { return os.MkdirAll(dir+"/b/blobs/0x00", 0o700) },
+	} {
+		t.Run(reason, func(t *testing.T) {
+			t.Parallel()
+			archiveDir, _ := lostServer(t)
+			dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
+			must(t, harm(archiveDir, dir))
+			wantRefusedStart(t, dir, reason)
+		})
+	}
+}
+
+func TestRestoreIfMissingDoesNotTakeAnUnmountedDiskForALoss(t *testing.T) {
+	t.Parallel()
+	archiveDir, tid := lostServer(t)
+	dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
+
+	// Repeat the last run as that of a server with a disk at dir/b.
+	expectOutput(t, exitClean, "copied", "restore", "-blob-dir", dir+"/former-blobs", archiveDir, dir+"/former.fs")
+	expectOutput(t, exitClean, "", "backup", "adopt", archiveDir)
+	former, err := filestorage.Open(t.Context(), dir+"/former.fs", filestorage.Options{BlobDir: dir + "/former-blobs"})
+	must(t, err)
+	archiver, err := archive.NewArchiver(archive.Dir(archiveDir), archive.Config{Interval: 10 * time.Millisecond, Replaceable: true, FlushTimeout: time.Minute})
+	must(t, err)
+	stopped, cancel := context.WithCancel(t.Context())
+	cancel()
+	must(t, archiver.Run(stopped, archive.Source{Storage: former, ID: "former", Mounts: []string{dir + "/b"}}), former.Close())
+
+	wantRefusedStart(t, dir, "nothing is mounted at")
+	expectOutput(t, exitClean, "", "backup", "adopt", archiveDir)
+	s, stop := serveMachine(t, dir)
+	wantOne(t, s.zeo, archivedOID, tid)
+	stop()
+
+	// With its membership record, the machine waits for its disks.
+	for _, disk := range []string{dir + "/a", dir + "/b"} {
+		must(t, os.Rename(disk, disk+".unmounted"), os.Mkdir(disk, 0o700))
+	}
+	addKey(t, dir+"/zeo.conf", "<raidstorage 1>", "open-timeout 1s")
+	expectOutput(t, exitFindings, "not restoring", "serve", "-config", dir+"/zeo.conf", "-admin", "none")
+	if files, _ := filepath.Glob(dir + "/[ab]/Data.fs*"); len(files) > 0 {
+		t.Errorf("the start has created %v", files)
+	}
+}
+
+// An operator has restored an earlier state into the second backend.
+func TestRestoreIfMissingKeepsExistingData(t *testing.T) {
+	t.Parallel()
+	archiveDir := t.TempDir() + "/archive"
+	expectOutput(t, exitClean, "created", "backup", "init", archiveDir)
+	section := restoringSection(archiveDir, shortClaim)
+	s, stop := serveMachine(t, emptyMachine(t, section))
+	kept := commitOne(t, s.zeo, 0)
+	awaitArchived(t, s.admin, kept)
+	awaitArchived(t, s.admin, commitOne(t, s.zeo, 1))
+	stop()
+	dir := emptyMachine(t, section)
+	expectOutput(t, exitClean, "copied", "restore", "-at", kept.String(), "-blob-dir", dir+"/b/blobs", archiveDir, dir+"/b/Data.fs")
+	s, _ = serveMachine(t, dir)
+	wantOne(t, s.zeo, 0, kept)
+	if _, err := client(t, s.zeo).LoadBefore(t.Context(), 1, storage.MaxTID); err == nil {
+		t.Error("the server has restored the later commit")
+	}
+}
+
+func TestOnlyOneBackupRestoresIfMissing(t *testing.T) {
+	t.Parallel()
+	archives := t.TempDir()
+	second := strings.Replace(restoringSection(archives+"/2", ""), "<backup main>", "<backup c>", 1)
+	dir := emptyMachine(t, restoringSection(archives+"/1", "")+"\n"+second)
+	expectOutput(t, exitUnknown, "only one <backup>", "serve", "-config", dir+"/zeo.conf")
+}
+
+// The runbook for a lost server, followed by a second forced restore.
+func TestManualReplacesALostServer(t *testing.T) {
+	runbook, again := restorePageCommands(t, "Replace a lost server"), restorePageCommands(t, "Restore")[1:]
+	archiveDir, tid := lostServer(t)
+	lost, dir := storage.TIDFromTime(time.Now()), t.TempDir()
+	t.Chdir(dir)
+	conf := fmt.Sprintf("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<backup offsite>\nurl %[2]s\ninterval 10ms\n</backup>\n"+
+		"<filestorage first>\npath %[1]s/var/filestorage/Data.fs\nblob-dir %[1]s/var/blobstorage\n</filestorage>\n"+
+		"<filestorage second>\npath %[1]s/var/second/Data.fs\nblob-dir %[1]s/var/second/blobs\n</filestorage>\n</raidstorage>\n", dir, archiveDir)
+	must(t, os.Mkdir("etc", 0o700), os.WriteFile("etc/zeoraid.conf", []byte(conf), 0o600))
+	serve := func(args []string, check func(*server)) {
+		s, end := startServer(t, append(args, "-admin", "127.0.0.1:0")...)
+		runExpecting(t, 0, "", "recover", "second", "-wait", "-admin", s.admin)
+		check(s)
+		end()
+		s.exitStatus(t)
+	}
+	typeAll := func(commands []string, check func(*server)) {
+		for _, command := range commands {
+			words := strings.Fields(strings.NewReplacer("/mnt/backup/plone", archiveDir, "10:41", tid.String()).Replace(command))
+			if words[0] != "zeoraid" {
+				must(t, exec.CommandContext(t.Context(), words[0], words[1:]...).Run())
+			} else if words[1] == "serve" {
+				serve(words[1:], check)
+			} else {
+				runExpecting(t, 0, "", words[1:]...)
+			}
+		}
+	}
+	typeAll(runbook, func(s *server) {
+		wantOne(t, s.zeo, archivedOID, tid)
+		awaitCommitAfter(t, s.zeo, lost)
+		awaitArchived(t, s.admin, commitOne(t, s.zeo, 1))
+	})
+	wantOneTimeline(t, archiveDir)
+	serve([]string{"serve", "-config", "etc/zeoraid.conf"}, func(*server) {})
+	typeAll(again, func(s *server) {
+		if _, err := client(t, s.zeo).LoadBefore(t.Context(), 1, storage.MaxTID); err == nil {
+			t.Error("the second restore was ignored")
+		}
+	})
+}
+
+// emptyCluster returns a new cluster of two hosts, of which one is preferred.
+func emptyCluster(t *testing.T, n int, archiveDir string) *site {
+	s := newSite(t, n)
+	addKey(t, s.conf, "<raidstorage 1>", restoringSection(archiveDir, shortClaim))
+	addKey(t, s.conf, "<host one>", "priority 2")
+	return s
+}
+
+func TestEmptyClusterRestoresItself(t *testing.T) {
+	t.Parallel()
+	archiveDir, tid := lostServer(t)
+	lost := storage.TIDFromTime(time.Now())
+	s := emptyCluster(t, 121, archiveDir)
+
+	awaitLog := func(text string, hosts ...*runningHost) {
+		logged := func(h *runningHost) bool { return strings.Contains(h.log.String(), text) }
+		awaitCondition(t, "the log message "+text, func() bool { return slices.ContainsFunc(hosts, logged) })
+	}
+
+	// An absent host may have the data. Without the archive, leaders then create empty files on each other.
+	must(t, os.Rename(archiveDir, archiveDir+".away"))
+	one := s.start("one", nil)
+	awaitLog("cannot determine whether backend of-two is empty", one)
+	two := s.start("two", nil)
+	awaitLog("the backup cannot be read", one, two)
+	must(t, os.Rename(archiveDir+".away", archiveDir))
+
+	s.awaitStatus("one", "2 of 2 backends in sync")
+	for _, host := range []string{"one", "two"} {
+		awaitCommitAfter(t, s.ports[host+" zeo"], lost)
+		wantOne(t, s.ports[host+" zeo"], archivedOID, tid)
+	}
+	awaitArchived(t, s.ports["one admin"], commitOne(t, s.ports["two zeo"], 1))
+	wantOneTimeline(t, archiveDir)
+}
+
+func TestLeaderWithAnEmptyDiskUsesTheDataOfAnotherHost(t *testing.T) {
+	t.Parallel()
+	archiveDir, tid := lostServer(t)
+	s := emptyCluster(t, 122, archiveDir)
+	expectOutput(t, exitClean, "copied", "restore", "-blob-dir", s.dir+"/two/blobs", archiveDir, s.dir+"/two/Data.fs")
+	addKey(t, s.conf, "<host two>", "never-lead true")
+	must(t, os.Rename(archiveDir, archiveDir+".away"))
+	s.start("two", nil)
+	s.start("one", nil)
+	s.awaitStatus("one", "2 of 2 backends in sync")
+	awaitCommitAfter(t, s.ports["one zeo"], tid)
+	wantOne(t, s.ports["one zeo"], archivedOID, tid)
+}
