@@ -114,6 +114,14 @@ func TestAPackScheduleNeedsARetention(t *testing.T) {
 	}
 }
 
+func TestRestoreIfMissingNeedsABackup(t *testing.T) {
+	t.Setenv(restoreIfMissing, "true")
+	t.Setenv(backupURL, "")
+	if err := selectOptions(t.TempDir()); err == nil || !strings.Contains(err.Error(), backupURL) {
+		t.Errorf("the error is %v", err)
+	}
+}
+
 func TestAStandbyIsHealthy(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

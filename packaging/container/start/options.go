@@ -4,13 +4,16 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"slices"
+	"strings"
 )
 
 // Variables for the settings that are off by default.
 const (
-	backupURL     = "ZEORAID_BACKUP_URL"
-	packSchedule  = "ZEORAID_PACK_SCHEDULE"
-	packRetention = "ZEORAID_PACK_RETENTION"
+	backupURL        = "ZEORAID_BACKUP_URL"
+	restoreIfMissing = "ZEORAID_RESTORE_IF_MISSING"
+	packSchedule     = "ZEORAID_PACK_SCHEDULE"
+	packRetention    = "ZEORAID_PACK_RETENTION"
 )
 
 // selectOptions chooses the files that the configuration at path includes. Its syntax has no conditions,
@@ -18,6 +21,13 @@ const (
 func selectOptions(path string) error {
 	if (os.Getenv(packSchedule) == "") != (os.Getenv(packRetention) == "") { // a pack cannot be undone, so there is no default
 		return fmt.Errorf("set both %s and %s, such as \"sun 03:00\" and \"7d\", or neither", packSchedule, packRetention)
+	}
+	if os.Getenv(restoreIfMissing) == "" {
+		if err := os.Setenv(restoreIfMissing, "false"); err != nil {
+			return err
+		}
+	} else if os.Getenv(backupURL) == "" && !slices.Contains([]string{"false", "no", "off"}, strings.ToLower(os.Getenv(restoreIfMissing))) {
+		return fmt.Errorf("%s needs %s; without it, the server would start empty", restoreIfMissing, backupURL)
 	}
 	conf, _ := os.ReadFile(path) // the server reports an error
 	for _, option := range []struct{ variable, selector, file string }{
