@@ -21,7 +21,7 @@ import (
 )
 
 // The client accepts every common spelling of an address, and rejects those that name no server.
-func TestClientTakesWhatPeopleType(t *testing.T) {
+func TestClientAcceptsCommonAddressForms(t *testing.T) {
 	t.Parallel()
 	address := serveNamed(t, "m", "b", admin.Config{})
 	_, port, err := net.SplitHostPort(address)
@@ -73,7 +73,7 @@ func TestClientOverAUnixSocket(t *testing.T) {
 }
 
 // If the address is not an admin API, the error says what responded.
-func TestClientSaysWhoAnswers(t *testing.T) {
+func TestClientErrorIdentifiesAServerThatIsNotTheAdminAPI(t *testing.T) {
 	t.Parallel()
 	zeo, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": memstorage.New("1")}})
 	if err != nil {
@@ -131,7 +131,7 @@ func TestClientSaysWhoAnswers(t *testing.T) {
 }
 
 // The client connects to servers that are not a Server.
-func TestClientOfOtherServers(t *testing.T) {
+func TestClientReportsInvalidResponses(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		handle http.HandlerFunc

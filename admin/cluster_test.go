@@ -20,8 +20,8 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// member is a fake cluster host that the test controls.
-type member struct {
+// fakeHost is a fake cluster host that the test controls.
+type fakeHost struct {
 	mu       sync.Mutex // guards the fields below
 	status   cluster.Status
 	handOver func(next string) error
@@ -29,40 +29,40 @@ type member struct {
 	warning  string
 }
 
-func (m *member) Status() cluster.Status {
+func (m *fakeHost) Status() cluster.Status {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.status
 }
 
-func (m *member) becomes(s cluster.Status) {
+func (m *fakeHost) setStatus(s cluster.Status) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.status = s
 }
 
 // Warning simulates cluster.Runner.Warning.
-func (m *member) Warning() string {
+func (m *fakeHost) Warning() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.warning
 }
 
-func (m *member) warns(text string) {
+func (m *fakeHost) warns(text string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.warning = text
 }
 
-func (m *member) HandOver(_ context.Context, next string) error { return m.handOver(next) }
+func (m *fakeHost) HandOver(_ context.Context, next string) error { return m.handOver(next) }
 
-func (m *member) Force() {
+func (m *fakeHost) Force() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.forced = true
 }
 
-func (m *member) wasForced() bool {
+func (m *fakeHost) wasForced() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.forced
@@ -71,16 +71,16 @@ func (m *member) wasForced() bool {
 // hosts holds the admin servers and fake cluster state of the hosts one and two, by name.
 type hosts struct {
 	t       *testing.T
-	members map[string]*member
+	members map[string]*fakeHost
 	servers map[string]*admin.Server
 	at      map[string]string // listening addresses
 }
 
 func newHosts(t *testing.T) *hosts {
 	t.Helper()
-	h := &hosts{t: t, members: map[string]*member{}, servers: map[string]*admin.Server{}, at: map[string]string{}}
+	h := &hosts{t: t, members: map[string]*fakeHost{}, servers: map[string]*admin.Server{}, at: map[string]string{}}
 	for _, name := range []string{"one", "two"} {
-		h.members[name] = &member{status: cluster.Status{Role: cluster.NoLeader, Reason: "nobody has taken over yet"}}
+		h.members[name] = &fakeHost{status: cluster.Status{Role: cluster.NoLeader, Reason: "nobody has taken over yet"}}
 		server := h.server(name, nil)
 		h.servers[name] = server
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -148,7 +148,7 @@ func (h *hosts) leads(name, admin string) {
 		if st.Role = cluster.StandsBy; other == name {
 			st.Role = cluster.Leads
 		}
-		m.becomes(st)
+		m.setStatus(st)
 	}
 }
 
@@ -175,7 +175,7 @@ func (h *hosts) get(name, path string) (status int, body string) {
 	return r.StatusCode, string(text)
 }
 
-func TestAHostThatStandsByPassesOn(t *testing.T) {
+func TestStandbyForwardsRequestsToTheLeader(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	h.leads("one", h.at["one"])
@@ -229,7 +229,7 @@ func TestOnlyTheLeaderIsReady(t *testing.T) {
 	check("one", "/metrics", http.StatusOK, "\nzeoraid_cluster_standbys 0\n") // host two has a different configuration
 }
 
-func TestALeaderWhoseControlCannotBeAskedIsNamed(t *testing.T) {
+func TestStandbyNamesALeaderWithAnUnreachableAdminAPI(t *testing.T) {
 	t.Parallel()
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -257,11 +257,11 @@ func TestALeaderWhoseControlCannotBeAskedIsNamed(t *testing.T) {
 }
 
 // Two hosts that each take the other for the leader do not forward a request forever.
-func TestWhatWasPassedOnGoesNoFurther(t *testing.T) {
+func TestForwardedRequestIsNotForwardedAgain(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	for name, other := range map[string]string{"one": "two", "two": "one"} {
-		h.members[name].becomes(cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: other, Admin: h.at[other]}}})
+		h.members[name].setStatus(cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: other, Admin: h.at[other]}}})
 	}
 	end, err := h.client("one").Do(t.Context(), "main", admin.OpPack, admin.Request{}, nil)
 	if err != nil || end.Failure == nil || end.Failure.Text != "host two is not the leader, but host one forwarded the request to it" {
@@ -269,7 +269,7 @@ func TestWhatWasPassedOnGoesNoFurther(t *testing.T) {
 	}
 }
 
-func TestAnOperatorHasAnotherHostLead(t *testing.T) {
+func TestLeadRequestCausesASwitchover(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	h.leads("one", h.at["one"])
@@ -277,7 +277,7 @@ func TestAnOperatorHasAnotherHostLead(t *testing.T) {
 		if next != "two" {
 			return &raidstorage.InvalidError{Op: "hand over", Reason: "host " + next + " is not there"}
 		}
-		h.members["one"].becomes(cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: "two"}}})
+		h.members["one"].setStatus(cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: "two"}}})
 		return nil
 	}
 	if end, err := h.client("two").ForceLead(t.Context(), "two", nil); err != nil || end.Failure == nil || end.Failure.Text != "host one is the leader" {
@@ -291,7 +291,7 @@ func TestAnOperatorHasAnotherHostLead(t *testing.T) {
 	}
 }
 
-func TestAHostIsForcedToLead(t *testing.T) {
+func TestForcedLeadRequestMakesTheHostLeader(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	if end, err := h.client("one").ForceLead(t.Context(), "two", nil); err != nil || end.Failure == nil || !strings.HasPrefix(end.Failure.Text, "this is host one") {
@@ -301,11 +301,11 @@ func TestAHostIsForcedToLead(t *testing.T) {
 		if m.Type == admin.TypeBegin {
 			// The leader lock still names this host for a while after its term has ended.
 			leader := cluster.Leader{Host: cluster.Host{Name: "one", Admin: h.at["one"]}}
-			h.members["one"].becomes(cluster.Status{Role: cluster.StandsBy, Leader: leader})
+			h.members["one"].setStatus(cluster.Status{Role: cluster.StandsBy, Leader: leader})
 			if st, err := h.client("one").Status(t.Context()); err != nil || st.Cluster.Reason != "this host's term has ended, and no other host has taken over yet" {
 				t.Errorf("%+v, %v", st, err)
 			}
-			h.members["one"].becomes(cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}})
+			h.members["one"].setStatus(cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}})
 		}
 	})
 	if err != nil || end.Failure != nil || !h.members["one"].wasForced() {
@@ -314,10 +314,10 @@ func TestAHostIsForcedToLead(t *testing.T) {
 }
 
 // A replica may have to be scanned in full before clients are served.
-func TestAForcedTakeOverMayTakeLong(t *testing.T) {
+func TestForcedLeadRequestWaitsForASlowTakeover(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		me := &member{status: cluster.Status{Role: cluster.NoLeader, Reason: "nobody has taken over yet"}}
+		me := &fakeHost{status: cluster.Status{Role: cluster.NoLeader, Reason: "nobody has taken over yet"}}
 		s, err := admin.New(admin.Config{Cluster: me, Host: "one", Hosts: []string{"one"}})
 		if err != nil {
 			t.Fatal(err)
@@ -325,7 +325,7 @@ func TestAForcedTakeOverMayTakeLong(t *testing.T) {
 		defer s.Shutdown(t.Context())
 		leader := cluster.Leader{Host: cluster.Host{Name: "one"}}
 		for after, role := range map[time.Duration]cluster.Role{10 * time.Second: cluster.TakingOver, 10 * time.Minute: cluster.Leads} {
-			time.AfterFunc(after, func() { me.becomes(cluster.Status{Role: role, Leader: leader}) })
+			time.AfterFunc(after, func() { me.setStatus(cluster.Status{Role: role, Leader: leader}) })
 		}
 		w := newRecorder()
 		q := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "http://localhost/lead/here", strings.NewReader("{}"))
@@ -338,10 +338,10 @@ func TestAForcedTakeOverMayTakeLong(t *testing.T) {
 }
 
 // The host has already closed its mirrors, and no other host leads yet.
-func TestAHostThatGivesUpTheLeadSaysSo(t *testing.T) {
+func TestHostReportsThatItIsSteppingDown(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
-	h.members["one"].becomes(cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}})
+	h.members["one"].setStatus(cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}})
 	end, err := h.client("one").Do(t.Context(), "main", admin.OpPack, admin.Request{}, nil)
 	if err != nil || end.Failure == nil || end.Failure.Text == "" {
 		t.Errorf("a command is told %+v, %v", end.Failure, err)
@@ -353,7 +353,7 @@ func TestAHostThatGivesUpTheLeadSaysSo(t *testing.T) {
 
 // The metrics and the status page warn that etcd is filling up, because a full etcd prevents
 // failover.
-func TestAnEtcdThatFillsUpIsTold(t *testing.T) {
+func TestPageAndMetricsWarnOfEtcdQuota(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	h.leads("one", h.at["one"])
@@ -370,13 +370,13 @@ func TestAnEtcdThatFillsUpIsTold(t *testing.T) {
 
 // After a power failure, one host is up and etcd is not. A force request made now must not take
 // effect if etcd returns before the hosts that have more data.
-func TestNobodyIsForcedToLeadWhileEtcdIsOut(t *testing.T) {
+func TestForceRequestedDuringAnEtcdOutageNeverTakesEffect(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	out := cluster.Status{Role: cluster.NoLeader, Reason: "it is not known who leads: connection refused", Err: "attend: connection refused"}
 	for _, previous := range []string{"", "two"} { // the previous leader
 		out.Leader.Name = previous
-		h.members["one"].becomes(out)
+		h.members["one"].setStatus(out)
 		end, err := h.client("one").ForceLead(t.Context(), "", nil)
 		if err != nil || end.Failure == nil || end.Failure.Text != "no leader: "+out.Reason || !strings.Contains(end.Failure.Hint, "requires etcd: restore it") {
 			t.Errorf("%+v, %v", end, err)
@@ -401,7 +401,7 @@ func TestStandbyReportsTheServingLeaderWhileEtcdHasNoQuorum(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			standby := &member{warning: "no quorum", status: cluster.Status{Role: cluster.NoLeader, Reason: "leader unknown", Err: "timeout"}}
+			standby := &fakeHost{warning: "no quorum", status: cluster.Status{Role: cluster.NoLeader, Reason: "leader unknown", Err: "timeout"}}
 			standby.status.Leader.Name = "one"
 			server, err := admin.New(admin.Config{Cluster: standby, Host: "two", Hosts: []string{"one", "two"},
 				FetchStatus: func(context.Context, string) ([]byte, error) {

@@ -75,7 +75,7 @@ func consoleFindsCulprits(t *testing.T, b *browser) {
 	if err := sizes.Sync(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	host := &member{status: cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}, Term: 7, Led: now.Add(-72 * time.Hour)},
+	host := &fakeHost{status: cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}, Term: 7, Led: now.Add(-72 * time.Hour)},
 		Hosts: []cluster.Host{{Name: "one", ZEO: "192.0.2.1:8100", Since: now.Add(-73 * time.Hour)}, {Name: "two", ZEO: "192.0.2.2:8100", Since: now.Add(-time.Hour)}}}}
 	var ahead atomic.Int64
 	s := newSite(t, admin.Config{
@@ -91,19 +91,19 @@ func consoleFindsCulprits(t *testing.T, b *browser) {
 	fillShop(t, busy)
 
 	b.open(s.address + "/?view=conflicts")
-	b.says(".unlock", "needs the admin token")
+	b.awaitText(".unlock", "needs the admin token")
 	b.run(nil, "document.querySelector('[name=key]').focus()")
 	b.keys("wrong\ue007")
-	b.says(".unlock", "Invalid admin token.")
-	b.seen("locked")
+	b.awaitText(".unlock", "Invalid admin token.")
+	b.checkLayouts("locked")
 	b.keys("correct horse battery\ue007")
-	b.says("tbody tr:first-child", "shop.counter.VisitCounter")
-	b.says("tbody tr:first-child", "against /shop/cart/checkout by customer")
-	b.says("tbody", markup)
-	b.seen("conflicts")
+	b.awaitText("tbody tr:first-child", "shop.counter.VisitCounter")
+	b.awaitText("tbody tr:first-child", "against /shop/cart/checkout by customer")
+	b.awaitText("tbody", markup)
+	b.checkLayouts("conflicts")
 	b.click("button", "0x1f3a")
-	b.says("dialog .steps", "OFS.Folder.Folder")
-	b.seen("path")
+	b.awaitText("dialog .steps", "OFS.Folder.Folder")
+	b.checkLayouts("path")
 	b.keys("\ue007") // Close has the focus
 
 	consoleShowsUsage(b, s)
@@ -122,18 +122,18 @@ func consoleFindsCulprits(t *testing.T, b *browser) {
 	t.Cleanup(blocked.Wait)
 	ahead.Store(int64(20 * time.Second))
 	b.click("nav a", "Overview")
-	b.says(".tiles .bad", "1 blocked")
-	b.says(".care", "1 dangling")
+	b.awaitText(".tiles .bad", "1 blocked")
+	b.awaitText(".care", "1 dangling")
 	b.await("document.querySelectorAll('.plot > svg').length === 5 && document.querySelectorAll('.gauge').length === 2")
-	b.seen("overview")
+	b.checkLayouts("overview")
 	b.click(".tiles a", "Clients")
-	b.says("tbody tr:first-child", "instance2")
-	b.says("tbody tr:first-child", "/shop/send-newsletter by editor")
-	b.seen("clients")
+	b.awaitText("tbody tr:first-child", "instance2")
+	b.awaitText("tbody tr:first-child", "/shop/send-newsletter by editor")
+	b.checkLayouts("clients")
 	b.click("button", "Disconnect")
-	b.says("dialog", "Disconnect instance2?")
+	b.awaitText("dialog", "Disconnect instance2?")
 	b.click("dialog button", "Disconnect")
-	b.says("#told", "was disconnected")
+	b.awaitText("#told", "was disconnected")
 	blocked.Wait()
 	b.wantQuiet(s.address)
 }
@@ -146,28 +146,28 @@ func consoleShowsUsage(b *browser, s *site) {
 	}
 	b.click("button", "Scan")
 	b.click("dialog button", "Scan")
-	b.says(".task", "Scanning")
-	b.says(".view-head", "Stop the scan")
+	b.awaitText(".task", "Scanning")
+	b.awaitText(".view-head", "Stop the scan")
 	for _, disk := range s.opened {
 		disk.Clear() // the scan reads only one disk; the fault of the other would block the verification
 		disk.Release()
 	}
-	b.says("tbody tr:first-child", "NewsItem")
-	b.says(".ranks li:first-child", "/shop/news/view")
+	b.awaitText("tbody tr:first-child", "NewsItem")
+	b.awaitText(".ranks li:first-child", "/shop/news/view")
 	b.await("!document.querySelector('dialog').open")
-	b.seen("usage")
+	b.checkLayouts("usage")
 	b.click("button", "Find an object")
 	b.keys("0xdead\ue007")
-	b.says("dialog", "the last reference dangles")
+	b.awaitText("dialog", "the last reference dangles")
 	b.keys("\ue007")
 
 	b.click("nav a", "Verification")
 	b.click("button", "Verify")
 	b.click("dialog button", "Verify")
-	b.says("h3", "identical")
-	b.says("tbody tr:first-child", "0xdead")
+	b.awaitText("h3", "identical")
+	b.awaitText("tbody tr:first-child", "0xdead")
 	b.await("!document.querySelector('dialog').open")
-	b.seen("verification")
+	b.checkLayouts("verification")
 }
 
 // consoleSearches pages through the transactions, and searches them.
@@ -177,12 +177,12 @@ func consoleSearches(b *browser) {
 	rows(50)
 	b.click("a", "Older transactions")
 	rows(14)
-	b.seen("transactions")
+	b.checkLayouts("transactions")
 	b.run(nil, "document.querySelector('[name=grep]').focus()")
 	b.keys("ADDFILE\ue007")
 	rows(2)
-	b.says("tbody tr:first-child", "/shop/old-catalog/manage_addFile")
+	b.awaitText("tbody tr:first-child", "/shop/old-catalog/manage_addFile")
 	b.run(nil, "document.querySelector('[name=since]').focus()")
 	b.keys("never\ue007")
-	b.says(".answer.bad", "Invalid since")
+	b.awaitText(".answer.bad", "Invalid since")
 }

@@ -231,7 +231,7 @@ func TestGrowthSurvivesARestartAndAFailover(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		dirs, start := map[string]string{"main": t.TempDir()}, time.Now()
-		host := &member{status: cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}}}
+		host := &fakeHost{status: cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}}}
 		standby := func() *rig {
 			return newRig(t, func(cfg *admin.Config) {
 				cfg.Mirrors, cfg.StateDirs, cfg.Cluster, cfg.Host = nil, dirs, host, "two"

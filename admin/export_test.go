@@ -41,8 +41,8 @@ func Buttons(m Mirror, backend string) map[Op]string {
 	return offered
 }
 
-// News returns the page's lines about a backend's state changes.
-func News(b Backend) (lines []string) {
+// BackendEvents returns the page's lines about a backend's state changes.
+func BackendEvents(b Backend) (lines []string) {
 	for _, n := range stateEvents(b) {
 		lines = append(lines, fmt.Sprintf("%d %s", n.Times, n.Text))
 	}

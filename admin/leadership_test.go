@@ -14,17 +14,17 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 )
 
-// delayedMember is an admin.DelayedForcer that leads as soon as it is forced.
-type delayedMember struct {
-	*member
+// delayedHost is an admin.DelayedForcer that leads as soon as it is forced.
+type delayedHost struct {
+	*fakeHost
 	forcedAfter atomic.Uint64
 }
 
-func (m *delayedMember) Lease() time.Duration { return 30 * time.Second }
+func (m *delayedHost) Lease() time.Duration { return 30 * time.Second }
 
-func (m *delayedMember) ForceAfter(term uint64) {
+func (m *delayedHost) ForceAfter(term uint64) {
 	m.forcedAfter.Store(term)
-	m.becomes(cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}, Term: term + 1}})
+	m.setStatus(cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}, Term: term + 1}})
 }
 
 func forceLead(ctx context.Context, t *testing.T, m admin.ClusterMember) (*admin.Server, string) {
@@ -52,8 +52,8 @@ func TestForceWaitsForTheLeaseOfADeadLeader(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				me := &delayedMember{member: &member{status: cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: "two"}, Term: 7}}}}
-				time.AfterFunc(test.expires, func() { me.becomes(cluster.Status{Role: cluster.NoLeader}) })
+				me := &delayedHost{fakeHost: &fakeHost{status: cluster.Status{Role: cluster.StandsBy, Leader: cluster.Leader{Host: cluster.Host{Name: "two"}, Term: 7}}}}
+				time.AfterFunc(test.expires, func() { me.setStatus(cluster.Status{Role: cluster.NoLeader}) })
 				ctx, cancel := context.WithTimeout(t.Context(), test.interrupted)
 				defer cancel()
 				s, answer := forceLead(ctx, t, me)
@@ -71,7 +71,7 @@ func TestForceIsRefusedWithoutWaitingWhileTheLeaderServes(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t)
 	h.leads("two", h.at["two"])
-	s, answer := forceLead(t.Context(), t, &delayedMember{member: h.members["one"]})
+	s, answer := forceLead(t.Context(), t, &delayedHost{fakeHost: h.members["one"]})
 	defer s.Shutdown(t.Context())
 	if !strings.Contains(answer, "omit -force to transfer leadership") {
 		t.Errorf("the answer is %s", answer)

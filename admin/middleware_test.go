@@ -19,7 +19,7 @@ import (
 
 // The server rejects foreign host names. With DNS rebinding, a browser would treat an attacker's
 // page and the admin API as one origin.
-func TestNamesThatLeadHere(t *testing.T) {
+func TestForeignHostNamesAreRejected(t *testing.T) {
 	t.Parallel()
 	address := serveNamed(t, "m", "b", admin.Config{})
 	_, port, err := net.SplitHostPort(address)
@@ -60,7 +60,7 @@ func TestNamesThatLeadHere(t *testing.T) {
 }
 
 // Host names are also checked on a Unix socket, which an SSH tunnel may expose.
-func TestNamesThatLeadToASocket(t *testing.T) {
+func TestUnixSocketChecksHostNames(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "control")
 	l, err := net.Listen("unix", path)
@@ -102,7 +102,7 @@ func TestNamesThatLeadToASocket(t *testing.T) {
 }
 
 // Any number of incomplete requests exhausts neither the request slots nor the connections.
-func TestHalfRequestsKeepNobodyOut(t *testing.T) {
+func TestIncompleteRequestsDoNotBlockOtherClients(t *testing.T) {
 	t.Parallel()
 	const limit = 4
 	address := serveNamed(t, "m", "b", admin.Config{MaxRequests: 1, MaxConnections: limit})

@@ -82,7 +82,7 @@ func demoteAndPromote(t *testing.T) {
 }
 
 // Refusals are reported even without Wait, if the operation fails within a second.
-func TestRefusalsSayWhatToDo(t *testing.T) {
+func TestRefusedOperationsIncludeAHint(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
@@ -171,7 +171,7 @@ func (r *rig) hang() *storagetest.FaultyStorage {
 	return f
 }
 
-func TestRecoveriesGoOnWithoutTheirClients(t *testing.T) {
+func TestRecoveryContinuesAfterItsClientDisconnects(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
@@ -209,7 +209,7 @@ func TestRecoveriesGoOnWithoutTheirClients(t *testing.T) {
 	})
 }
 
-func TestShutdownEndsRecoveries(t *testing.T) {
+func TestShutdownCancelsRecoveries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
@@ -239,7 +239,7 @@ func TestShutdownEndsRecoveries(t *testing.T) {
 	})
 }
 
-func TestVerificationTellsWhatDiffers(t *testing.T) {
+func TestVerificationReportsDifferences(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	report := &admin.Report{Verify: admin.Verify{Phase: "objects", Objects: 2, Findings: 1, OID: 7}, Backends: []string{"a", "b"},
@@ -270,7 +270,7 @@ func TestVerificationTellsWhatDiffers(t *testing.T) {
 }
 
 // A lost blob causes a finding for each backend, although the backends do not differ.
-func TestVerificationTellsOfLostBlobs(t *testing.T) {
+func TestVerificationReportsLostBlobs(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	lost := &admin.LostBlobs{Count: 1, Text: "a blob is lost: object 5"}
@@ -285,7 +285,7 @@ func TestVerificationTellsOfLostBlobs(t *testing.T) {
 	}
 }
 
-func TestVerificationsEndWithTheirClients(t *testing.T) {
+func TestVerificationStopsWhenItsClientDisconnects(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
@@ -371,7 +371,7 @@ func TestCommandsInHintsCanBeTyped(t *testing.T) {
 }
 
 // An interrupted operation reports the real cause, not a server shutdown.
-func TestWhoIsInterruptedHearsByWhat(t *testing.T) {
+func TestInterruptedOperationReportsTheCause(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
@@ -394,7 +394,7 @@ func TestWhoIsInterruptedHearsByWhat(t *testing.T) {
 }
 
 // If the membership store fails, a hint to recover a backend would not help.
-func TestARegisterThatFailsIsNoLackOfBackends(t *testing.T) {
+func TestMembershipStoreFailureDoesNotSuggestARecovery(t *testing.T) {
 	t.Parallel()
 	if hint := admin.HintOf(&raidstorage.UnavailableError{Err: errors.New("register: no space left on device")}); hint != "" {
 		t.Errorf("the hint is %s", hint)
@@ -411,7 +411,7 @@ func (r *rig) reload(dryRun bool) *admin.Message {
 	return end
 }
 
-func TestReloadTellsTheDifferenceAndTheReason(t *testing.T) {
+func TestReloadReportsChangesAndRefusalReasons(t *testing.T) {
 	t.Parallel()
 	var request []bool
 	difference := []string{"mirror main: add member 3"}
@@ -468,7 +468,7 @@ func TestReloadIsRefusedWhereThereIsNothingToReload(t *testing.T) {
 }
 
 // A slow reload reports progress, and Shutdown cancels it.
-func TestAReloadThatTakesLongIsFollowed(t *testing.T) {
+func TestSlowReloadReportsProgressAndStopsAtShutdown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, func(c *admin.Config) {

@@ -51,7 +51,7 @@ func TestDryRunOfAPack(t *testing.T) {
 }
 
 // No backend can estimate the pack, as in a mirror of ZEO servers.
-func TestDryRunWhereNobodyCanTell(t *testing.T) {
+func TestPackDryRunFailsIfNoBackendCanEstimate(t *testing.T) {
 	t.Parallel()
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{
 		Membership: &raidstorage.MemoryRegister{},

@@ -221,15 +221,15 @@ func (b *browser) wantReadable() {
 	}
 }
 
-// seen checks the page at phone width in dark mode and at desktop width in light mode, and takes
+// checkLayouts checks the page at phone width in dark mode and at desktop width in light mode, and takes
 // screenshots.
-func (b *browser) seen(name string) {
+func (b *browser) checkLayouts(name string) {
 	b.t.Helper()
 	for _, v := range []struct {
 		width  int
 		scheme string
 	}{{360, "dark"}, {1280, "light"}} {
-		b.looks(v.width, v.scheme)
+		b.setViewport(v.width, v.scheme)
 		b.wantReadable()
 		b.picture(fmt.Sprintf("%s-%d-%s", name, v.width, v.scheme))
 	}
@@ -242,59 +242,59 @@ func (b *browser) seen(name string) {
 func TestPageInABrowser(t *testing.T) {
 	b := newBrowser(t)
 	for name, test := range map[string]func(*testing.T, *browser){
-		"mends a mirror":          pageMends,
+		"mends a mirror":          pageRepairsMirror,
 		"packs and verifies":      pagePacks,
 		"needs no mouse":          pageByKeyboard,
 		"loses its server":        pageLosesServer,
 		"asks for the token once": pageAsksForToken,
 		"needs no script":         pageWithoutScript,
-		"takes orders back":       pageTakesOrdersBack,
+		"takes orders back":       pageCancelsQueuedCommands,
 		"finds the culprits":      consoleFindsCulprits,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, b.forTest(t)) })
 	}
 }
 
-// pageMends drives a mirror through its states, and repairs it from the page.
-func pageMends(t *testing.T, b *browser) {
+// pageRepairsMirror drives a mirror through its states, and repairs it from the page.
+func pageRepairsMirror(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2")
 	b.open(s.address)
 	s.work(300)
-	b.says("h1", "Healthy")
+	b.awaitText("h1", "Healthy")
 	b.await("document.querySelectorAll('.plot > svg').length === 4")
-	b.seen("well")
+	b.checkLayouts("well")
 
 	s.lose("disk2", "read /mnt/disk2/Data.fs: input/output error")
 	s.work(100)
-	b.says("h1", "disk2 is down")
-	b.says(".copy.bad", "read /mnt/disk2/Data.fs: input/output error")
-	b.seen("missing")
+	b.awaitText("h1", "disk2 is down")
+	b.awaitText(".copy.bad", "read /mnt/disk2/Data.fs: input/output error")
+	b.checkLayouts("missing")
 
 	b.click("button", "Recover")
 	b.click("dialog button", "Recover")
-	b.says("dialog .answer.bad", "input/output error")
-	b.seen("refused")
+	b.awaitText("dialog .answer.bad", "input/output error")
+	b.checkLayouts("refused")
 	b.keys("\ue007") // Close has the focus
 	b.await("!document.querySelector('dialog').open")
 
 	s.back("disk2", storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Hang, After: 200, Times: 1})
 	b.click("button", "Recover")
-	b.seen("question")
+	b.checkLayouts("question")
 	b.click("dialog button", "Recover")
-	b.says("h1", "disk2 is resyncing")
+	b.awaitText("h1", "disk2 is resyncing")
 	b.await("document.querySelector('.copy progress').position > .3 && !document.querySelector('dialog').open")
-	b.seen("recovering")
+	b.checkLayouts("recovering")
 	s.release("disk2")
-	b.says(".news", "disk2 has recovered")
-	b.says("h1", "Healthy")
+	b.awaitText(".news", "disk2 has recovered")
+	b.awaitText("h1", "Healthy")
 
 	s.lose("disk1", "no such device")
 	s.lose("disk2", "no such device")
 	if _, err := s.mirror.LoadBefore(t.Context(), 0, raidstorage.MaxTID); err == nil {
 		t.Error("a mirror without disks can be read")
 	}
-	b.says("h1", "Commits are failing")
-	b.seen("stopped")
+	b.awaitText("h1", "Commits are failing")
+	b.checkLayouts("stopped")
 	b.wantQuiet(s.address)
 }
 
@@ -305,31 +305,31 @@ func pagePacks(t *testing.T, b *browser) {
 	held := s.opened["disk2"]
 	b.open(s.address)
 	b.click("button", "Pack")
-	b.says("dialog", "Pack the database?")
+	b.awaitText("dialog", "Pack the database?")
 	b.run(nil, "document.querySelector('[name=days]').select()")
 	b.keys("0")
 	b.click("dialog button", "Estimate")
-	b.says("dialog .answer.well", "old revisions")
-	b.seen("estimate")
+	b.awaitText("dialog .answer.well", "old revisions")
+	b.checkLayouts("estimate")
 	held.Inject(storagetest.Fault{Call: storagetest.CallStagePack, Kind: storagetest.Hang, Times: 1})
 	b.click("dialog button", "Pack")
-	b.says(".task", "Packing")
+	b.awaitText(".task", "Packing")
 	b.await("!document.querySelector('dialog').open")
-	b.seen("packing")
+	b.checkLayouts("packing")
 	held.Clear()
 	held.Release()
-	b.says(".news", "Packed: freed")
+	b.awaitText(".news", "Packed: freed")
 
 	held.Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Hang, After: 1, Times: 1})
 	b.click("button", "Verify")
 	b.click("dialog button", "Verify")
-	b.says(".task", "Verifying")
+	b.awaitText(".task", "Verifying")
 	b.await("!document.querySelector('dialog').open")
-	b.seen("verifying")
+	b.checkLayouts("verifying")
 	held.Clear()
 	held.Release()
-	b.says("#told", "the backends are identical")
-	b.says(".news", "Verified: ")
+	b.awaitText("#told", "the backends are identical")
+	b.awaitText(".news", "Verified: ")
 	b.wantQuiet(s.address)
 }
 
@@ -347,18 +347,18 @@ func pageByKeyboard(t *testing.T, b *browser) {
 		}
 	}
 	b.await("document.activeElement.matches('button:focus-visible') && getComputedStyle(document.activeElement).outlineStyle === 'solid'")
-	b.seen("focus")
+	b.checkLayouts("focus")
 	b.keys(enter)
-	b.says("dialog", "Disable disk1?")
-	b.says("dialog", "disk2 will be the only in-sync backend")
-	b.seen("disable")
+	b.awaitText("dialog", "Disable disk1?")
+	b.awaitText("dialog", "disk2 will be the only in-sync backend")
+	b.checkLayouts("disable")
 	b.keys(escape)
 	b.await("!document.querySelector('dialog').open && document.activeElement.innerText === 'Disable'")
 	b.keys(enter)
 	b.await("document.activeElement.name === 'reason'")
 	b.keys("another <b>disk</b>" + enter)
-	b.says("h1", "disk1 is disabled")
-	b.says(".copy.warn", "another <b>disk</b>")
+	b.awaitText("h1", "disk1 is disabled")
+	b.awaitText(".copy.warn", "another <b>disk</b>")
 	b.await("!document.querySelector('dialog').open && document.activeElement.matches('.copy.warn')")
 	b.wantQuiet(s.address)
 }
@@ -370,11 +370,11 @@ func pageLosesServer(t *testing.T, b *browser) {
 	b.await("document.querySelector('.script main')")
 	b.run(nil, "window.same = true")
 	s.end()
-	b.says("#lost", "The server is not responding")
-	b.seen("lost")
+	b.awaitText("#lost", "The server is not responding")
+	b.checkLayouts("lost")
 	s.serve(strings.TrimPrefix(s.address, "http://"))
 	b.await("document.querySelector('#lost').hidden && window.same")
-	b.says("h1", "Healthy")
+	b.awaitText("h1", "Healthy")
 }
 
 // pageWithoutScript checks that the page shows the status and refreshes without JavaScript, and has
@@ -396,7 +396,7 @@ func pageWithoutScript(t *testing.T, b *browser) {
 	if strings.Contains(seen.Text, "Disable") || seen.Refresh != "10" {
 		t.Errorf("refresh %q, and\n%s", seen.Refresh, seen.Text)
 	}
-	b.seen("without-script")
+	b.checkLayouts("without-script")
 }
 
 // pageAsksForToken checks that the page asks for the token once, and again after a wrong one.
@@ -408,26 +408,26 @@ func pageAsksForToken(t *testing.T, b *browser) {
 	b.await("document.querySelector('[name=token]').checkVisibility()")
 	b.run(nil, "document.querySelector('[name=token]').focus()")
 	b.keys("wrong\ue007")
-	b.says("dialog", "Invalid admin token.")
-	b.seen("token")
+	b.awaitText("dialog", "Invalid admin token.")
+	b.checkLayouts("token")
 	b.keys("correct horse battery\ue007")
-	b.says("h1", `it's "<b>1</b>" & 100% is disabled`)
+	b.awaitText("h1", `it's "<b>1</b>" & 100% is disabled`)
 	b.await("!document.querySelector('dialog').open")
 	b.click("button", "Recover")
 	b.await("!document.querySelector('[name=token]').checkVisibility()")
 	b.click("dialog button", "Recover")
-	b.says("h1", "Healthy")
+	b.awaitText("h1", "Healthy")
 }
 
-// pageTakesOrdersBack checks that the page cancels a command that the browser has queued behind too
+// pageCancelsQueuedCommands checks that the page cancels a command that the browser has queued behind too
 // many open requests. Otherwise it would run long after the operator has forgotten it.
-func pageTakesOrdersBack(t *testing.T, b *browser) {
+func pageCancelsQueuedCommands(t *testing.T, b *browser) {
 	s := newSite(t, admin.Config{}, "disk1", "disk2")
 	s.lose("disk2", "no such device")
 	s.work(20)
 	s.back("disk2", storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Hang, Times: 1})
 	b.open(s.address)
-	b.says("h1", "disk2 is down")
+	b.awaitText("h1", "disk2 is down")
 	b.run(nil, `
 		const follow = () => fetch('mirrors/main/recover', {
 			method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify({ backend: 'disk2', wait: true }),
@@ -435,10 +435,10 @@ func pageTakesOrdersBack(t *testing.T, b *browser) {
 		return Promise.all([1, 2, 3, 4, 5, 6].map(follow)).then(() => null)`)
 	b.click("button", "Pack")
 	b.click("dialog button", "Pack")
-	b.says("dialog .answer.bad", "the request was canceled")
+	b.awaitText("dialog .answer.bad", "the request was canceled")
 	s.release("disk2")
 	b.keys("\ue007") // Close has the focus
-	b.says("h1", "Healthy")
+	b.awaitText("h1", "Healthy")
 	if horizon := s.mirror.Status().Membership.PackHorizon; horizon != 0 {
 		t.Errorf("it was packed all the same, to %v", horizon)
 	}

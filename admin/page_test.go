@@ -67,7 +67,7 @@ func TestHeadlines(t *testing.T) {
 }
 
 // The page does not offer what the mirror would refuse, and warns about actions that reduce safety.
-func TestButtonsAreThoseThatWork(t *testing.T) {
+func TestPageOffersOnlyPermittedActions(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	r.commit(r.mirror, "one")
@@ -108,7 +108,7 @@ func TestButtonsAreThoseThatWork(t *testing.T) {
 	}
 }
 
-func TestNewsTellNothingTwice(t *testing.T) {
+func TestPageEventListHasNoDuplicates(t *testing.T) {
 	t.Parallel()
 	b := admin.Backend{Name: "b"}
 	add := func(from, to, reason string) {
@@ -131,13 +131,13 @@ func TestNewsTellNothingTwice(t *testing.T) {
 		"1 b has recovered and is in sync",
 		`1 b was disabled: by \x1b[2J`,
 	}
-	if diff := cmp.Diff(admin.News(b), want); diff != "" {
+	if diff := cmp.Diff(admin.BackendEvents(b), want); diff != "" {
 		t.Errorf("(got, want):\n%s", diff)
 	}
 }
 
 // Without a token, the page offers no actions to other machines.
-func TestWhoMayActFromThePage(t *testing.T) {
+func TestPageWithoutATokenOffersNoRemoteActions(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name, token string
@@ -201,7 +201,7 @@ func TestCommandsOnThePageReachTheMirror(t *testing.T) {
 }
 
 // The server keeps exactly one hour of history for a page that is opened later.
-func TestTheLastHourIsKept(t *testing.T) {
+func TestServerKeepsOneHourOfSamples(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
@@ -240,7 +240,7 @@ func TestTheLastHourIsKept(t *testing.T) {
 }
 
 // The page's assets are served with their content types, and no other files are served.
-func TestFilesOfThePage(t *testing.T) {
+func TestOnlyPageAssetsAreServed(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	for name, kind := range map[string]string{"page.js": "text/javascript", "ask.js": "text/javascript", "page.css": "text/css", "bad.svg": "image/svg+xml"} {
@@ -365,7 +365,7 @@ func TestFoundDifferencesAreNotForgotten(t *testing.T) {
 }
 
 // The last replica's file was removed, and exists only while the server has it open.
-func TestTheLastCopyThatMayBeLostIsNamed(t *testing.T) {
+func TestPageWarnsOfALastReplicaAtRisk(t *testing.T) {
 	t.Parallel()
 	const reason = "kept in sync because no better copy exists: the file was removed"
 	for head, m := range map[string]admin.Mirror{

@@ -48,7 +48,7 @@ func (r *rig) ask(method, path, body string, header ...string) (*http.Response, 
 	return a, string(text)
 }
 
-func TestWhatIsRefused(t *testing.T) {
+func TestInvalidRequestsAreRefusedWithoutEffect(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	r.commit(r.mirror, "one")
@@ -121,7 +121,7 @@ func TestWhatIsRefused(t *testing.T) {
 
 // A client that never reads its response is disconnected, but the recovery that it requested
 // completes.
-func TestClientThatNeverReads(t *testing.T) {
+func TestRecoveryCompletesAfterANonReadingClientIsDropped(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, func(c *admin.Config) { c.MaxRequests = 1 })
@@ -186,7 +186,7 @@ func TestSlowClientMissesProgress(t *testing.T) {
 }
 
 // An incomplete request times out.
-func TestHalfRequests(t *testing.T) {
+func TestIncompleteRequestsTimeOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
@@ -220,7 +220,7 @@ func TestHalfRequests(t *testing.T) {
 	})
 }
 
-func TestAfterShutdown(t *testing.T) {
+func TestOperationsAreRefusedAfterShutdown(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	if err := r.server.Shutdown(t.Context()); err != nil {
@@ -289,7 +289,7 @@ func serveOn(t *testing.T, l net.Listener, mirror, backend string, cfg admin.Con
 
 // A client sends requests without reading until its buffers are full, and holds the only request
 // slot. It is disconnected, and other clients are served.
-func TestAClientThatNeverReads(t *testing.T) {
+func TestNonReadingClientReleasesItsRequestSlot(t *testing.T) {
 	t.Parallel()
 	address := serveNamed(t, "m", "b", admin.Config{WriteTimeout: 100 * time.Millisecond, MaxRequests: 1})
 	c, err := net.Dial("tcp", address)

@@ -44,7 +44,7 @@ func serving(c *admin.Config) {
 	c.Clock = func() time.Time { return time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC) }
 }
 
-func TestStatusIsTheMirrors(t *testing.T) {
+func TestStatusMatchesTheMirrorStatus(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, serving)
 	r.commit(r.mirror, "one")
@@ -152,7 +152,7 @@ func TestReadiness(t *testing.T) {
 	}
 }
 
-func TestPageOfARecovery(t *testing.T) {
+func TestPageShowsARunningRecovery(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, nil)
@@ -183,7 +183,7 @@ func TestPageEscapes(t *testing.T) {
 	}
 }
 
-func TestConfigurationsThatAreRefused(t *testing.T) {
+func TestInvalidConfigurationsAreRefused(t *testing.T) {
 	t.Parallel()
 	for name, cfg := range map[string]admin.Config{
 		"a mirror that is nil":   {Mirrors: map[string]*raidstorage.Mirror{"x": nil}},
@@ -210,7 +210,7 @@ func isA[E error](err error) bool {
 }
 
 // An empty asynchronous backend would otherwise appear to have almost no lag.
-func TestNoTimeIsToldWhereNoneIsKnown(t *testing.T) {
+func TestUnknownLagTimeIsOmitted(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	if err := r.mirror.Disable(t.Context(), "a", "test"); err != nil {
@@ -224,7 +224,7 @@ func TestNoTimeIsToldWhereNoneIsKnown(t *testing.T) {
 }
 
 // The status and the metrics report the size of each file and the free space on its disk.
-func TestPlacesAndSizes(t *testing.T) {
+func TestStatusReportsLocationsSizesAndFreeSpace(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	cfg, err := config.Default(dir, "127.0.0.1:0", "", "1")

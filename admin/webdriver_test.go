@@ -141,8 +141,8 @@ func (b *browser) await(expression string) {
 	}
 }
 
-// says waits until a visible element that matches selector contains text.
-func (b *browser) says(selector, text string) {
+// awaitText waits until a visible element that matches selector contains text.
+func (b *browser) awaitText(selector, text string) {
 	b.t.Helper()
 	b.await(fmt.Sprintf("[...document.querySelectorAll(%q)].some(e => e.checkVisibility() && e.innerText.includes(%q))", selector, text))
 }
@@ -174,9 +174,9 @@ func (b *browser) devtools(method string, params map[string]any, into any) {
 	b.call("POST", "/goog/cdp/execute", map[string]any{"cmd": method, "params": params}, into)
 }
 
-// looks sets the window's width and color scheme. It turns animations off, which are costly to draw
+// setViewport sets the window's width and color scheme. It turns animations off, which are costly to draw
 // without a GPU.
-func (b *browser) looks(width int, scheme string) {
+func (b *browser) setViewport(width int, scheme string) {
 	b.t.Helper()
 	b.devtools("Emulation.setDeviceMetricsOverride", map[string]any{"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": width < 600}, nil)
 	b.devtools("Emulation.setEmulatedMedia", map[string]any{"features": []map[string]string{

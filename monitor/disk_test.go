@@ -32,7 +32,7 @@ func (d *disk) set(room raidstorage.Room, hangs chan struct{}) {
 	d.room, d.hangs = room, hangs
 }
 
-func (d *disk) questions() int {
+func (d *disk) queryCount() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.asked
@@ -98,7 +98,7 @@ func newMonitor(t *testing.T, cfg monitor.Config) *monitor.Monitor {
 }
 
 // The monitor shows a hanging disk's last result, and has at most one query of each kind pending.
-func TestADiskThatHangsHoldsUpNobody(t *testing.T) {
+func TestHungDiskDoesNotBlockTheMonitor(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*disk{"a": {}, "b": {}}
@@ -113,9 +113,9 @@ func TestADiskThatHangsHoldsUpNobody(t *testing.T) {
 		hang := make(chan struct{})
 		disks["a"].set(raidstorage.Room{Data: 11, Blobs: 6, Free: 99, Disk: 1000}, hang)
 		disks["b"].set(raidstorage.Room{Data: 21, Blobs: 7, Free: 199, Disk: 2000}, nil)
-		before := disks["a"].questions()
+		before := disks["a"].queryCount()
 		time.Sleep(3 * time.Hour)
-		if n := disks["a"].questions() - before; n != 2 {
+		if n := disks["a"].queryCount() - before; n != 2 {
 			t.Errorf("a disk that hangs was asked %d times", n)
 		}
 		if a := m.Room("a"); a.Free != 100 || a.Size() != 15 {
@@ -133,7 +133,7 @@ func TestADiskThatHangsHoldsUpNobody(t *testing.T) {
 	})
 }
 
-func TestRoomOfWhatIsNotKnown(t *testing.T) {
+func TestNilMonitorReportsUnknownDiskUsage(t *testing.T) {
 	t.Parallel()
 	var none *monitor.Monitor
 	if r := none.Room("a"); r.Free != -1 || r.Size() != -1 || r.Disk != -1 {
@@ -146,7 +146,7 @@ func TestRoomOfWhatIsNotKnown(t *testing.T) {
 
 // The warning is repeated only after enough space was freed. A disk at the threshold must not cause
 // an alert each time that a file is created or removed.
-func TestItWarnsOnceBeforeADiskIsFull(t *testing.T) {
+func TestLowSpaceWarningIsRaisedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const gb = 1_000_000_000
@@ -199,7 +199,7 @@ func TestItWarnsOnceBeforeADiskIsFull(t *testing.T) {
 	})
 }
 
-func TestHowMuchMustBeFreeCanBeChosen(t *testing.T) {
+func TestLowSpaceThresholdIsConfigurable(t *testing.T) {
 	t.Parallel()
 	for threshold, want := range map[int64]bool{0: true, -1: false, 50: false, 100: true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -220,7 +220,7 @@ func TestHowMuchMustBeFreeCanBeChosen(t *testing.T) {
 }
 
 // A nested mirror reports its fullest disk, and wrappers forward the query.
-func TestRoomOfAMirrorInAMirror(t *testing.T) {
+func TestNestedMirrorReportsItsFullestDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*disk{"a": {}, "b": {}}
@@ -269,7 +269,7 @@ func TestADiskThatFillsUpWhileBlobsAreCountedStaysLow(t *testing.T) {
 }
 
 // A query to the old disk may never return.
-func TestANewDiskIsLookedAtThoughTheOldOneHangs(t *testing.T) {
+func TestNewDiskIsPolledWhileTheOldOneHangs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disks := map[string]*disk{"a": {}, "b": {}}

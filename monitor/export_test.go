@@ -20,8 +20,8 @@ func Verified(st raidstorage.Status) (value, text string) {
 	return v.value, v.alert.String()
 }
 
-// Member returns the alert text for a backend.
-func Member(st raidstorage.Status, name string) string {
+// BackendAlert returns the alert text for a backend.
+func BackendAlert(st raidstorage.Status, name string) string {
 	_, states := subjects(st, (*Monitor)(nil).Room)
 	return states[subject{subjectBackend, name}].alert.String()
 }

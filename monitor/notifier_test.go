@@ -89,7 +89,7 @@ func restore(t *testing.T, m *raidstorage.Mirror) {
 	}
 }
 
-func TestWhatHappensIsTold(t *testing.T) {
+func TestStateChangesRaiseAlerts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		mirror, disks, _, l := watched(t)
@@ -112,7 +112,7 @@ func TestWhatHappensIsTold(t *testing.T) {
 
 // A brief state change causes no alert, and a backend that flaps all night causes only a few. The
 // final state is always reported.
-func TestAFlappingMemberIsNoFlood(t *testing.T) {
+func TestFlappingBackendCausesFewAlerts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		mirror, _, _, l := watched(t)
@@ -164,7 +164,7 @@ func TestAProgramThatFailsIsCalledAgain(t *testing.T) {
 
 // While a program cannot be killed, no other is started, and that does not count as a failure of
 // the next call. Closing does not wait for the program.
-func TestNewsWaitsForAProgramThatHangs(t *testing.T) {
+func TestAlertsWaitForAHungProgram(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		mirror, _, m, l := watched(t)
@@ -188,7 +188,7 @@ func TestNewsWaitsForAProgramThatHangs(t *testing.T) {
 }
 
 // Close sends pending alerts, and waits for them.
-func TestTheLastNewsIsToldAtTheEnd(t *testing.T) {
+func TestCloseSendsPendingAlerts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		mirror, _, m, l := watched(t)
@@ -203,7 +203,7 @@ func TestTheLastNewsIsToldAtTheEnd(t *testing.T) {
 }
 
 // A newly configured program is notified of existing problems, and of nothing else.
-func TestAnotherProgramIsToldOfWhatIsWrongAlready(t *testing.T) {
+func TestNewProgramIsNotifiedOfExistingProblems(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		mirror, _, m, l := watched(t)
@@ -218,7 +218,7 @@ func TestAnotherProgramIsToldOfWhatIsWrongAlready(t *testing.T) {
 }
 
 // Commits stop although no backend has failed, because the backends contradict each other.
-func TestCommitsThatStopAreTold(t *testing.T) {
+func TestStoppedCommitsRaiseAnAlert(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := mirrortest.NewWorld(t, 2)
@@ -240,7 +240,7 @@ func TestCommitsThatStopAreTold(t *testing.T) {
 }
 
 // The mirror lacks a replica for as long as the recovery takes.
-func TestAMemberThatTakesLongToComeBackIsTold(t *testing.T) {
+func TestSlowRecoveryRaisesAnAlert(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := mirrortest.NewWorld(t, 2)
@@ -269,17 +269,17 @@ func TestAMemberThatTakesLongToComeBackIsTold(t *testing.T) {
 }
 
 // The last replica's file was removed, but it stays in sync because there is no better one.
-func TestTheLastCopyThatMayBeLostIsTold(t *testing.T) {
+func TestLastReplicaAtRiskRaisesAnAlert(t *testing.T) {
 	t.Parallel()
 	last := raidstorage.BackendStatus{Name: "a", State: raidstorage.StateInSync, Reason: "the file was removed"}
-	if text := monitor.Member(raidstorage.Status{Backends: []raidstorage.BackendStatus{last}}, "a"); text != "backend a has failed: the file was removed" {
+	if text := monitor.BackendAlert(raidstorage.Status{Backends: []raidstorage.BackendStatus{last}}, "a"); text != "backend a has failed: the file was removed" {
 		t.Errorf("it is told: %s", text)
 	}
 }
 
 // A lost blob is not reported again after each verification. The backends are equal, and there may
 // be no backup of the blob.
-func TestALostBlobIsToldOnce(t *testing.T) {
+func TestLostBlobRaisesOneAlert(t *testing.T) {
 	t.Parallel()
 	verified := func(findings int64, ended time.Time) (value, text string) {
 		return monitor.Verified(raidstorage.Status{Scrub: &raidstorage.ScrubStatus{Last: &raidstorage.VerifyReport{
@@ -299,7 +299,7 @@ func TestALostBlobIsToldOnce(t *testing.T) {
 
 // The alert is eventually delivered although retries are bounded, because the backend is still out
 // of sync.
-func TestNewsOutlivesAMailServerThatIsDown(t *testing.T) {
+func TestAlertIsDeliveredAfterAMailServerOutage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		mirror, _, _, l := watched(t)
@@ -319,7 +319,7 @@ func TestNewsOutlivesAMailServerThatIsDown(t *testing.T) {
 }
 
 // An operator's own action must not cause a failure alert.
-func TestADisabledMemberThatComesBackAfterARestartHasNotFailed(t *testing.T) {
+func TestDisabledBackendRaisesNoFailureAlertAfterARestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := mirrortest.NewWorld(t, 2)

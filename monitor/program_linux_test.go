@@ -13,7 +13,7 @@ import (
 
 // A file lease simulates the hanging disk. Opening a leased file blocks until the lease is
 // released, or for /proc/sys/fs/lease-break-time, 45 s. That blocks the program's process here.
-func TestAProgramOnADiskThatHangsStopsNobodyElse(t *testing.T) {
+func TestProgramOnAHungDiskDoesNotStallTheProcess(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "program")
 	if err := os.WriteFile(path, []byte("#!/bin/sh\n"), 0o700); err != nil {

@@ -107,7 +107,7 @@ func (l *lockedBuffer) String() string {
 
 // The program gets the alert in arguments and environment variables. Untrusted text is escaped, so
 // that it cannot add a mail header.
-func TestTheProgramIsTold(t *testing.T) {
+func TestProgramReceivesTheEscapedAlert(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "told")
 	log := calls(t, "writes "+path, "$(reboot); a disk\nBcc: everybody\x1b[2J", func(string) bool { _, err := os.Stat(path); return err == nil })
@@ -130,7 +130,7 @@ func TestTheProgramIsTold(t *testing.T) {
 	}
 }
 
-func TestTheLogSaysWhyTheProgramFailed(t *testing.T) {
+func TestProgramFailureIsLogged(t *testing.T) {
 	t.Parallel()
 	log := calls(t, "fails", "a test", func(log string) bool { return log != "" })
 	if strings.Count(log, "\n") != 1 || !strings.Contains(log, "exit status 3") || !strings.Contains(log, "no mail") || strings.Contains(log, "\x1b") {
@@ -161,7 +161,7 @@ func TestAProgramThatHangsIsKilledWithItsChildren(t *testing.T) {
 	}
 }
 
-func TestTheLogSaysThatThereIsNoProgram(t *testing.T) {
+func TestProgramThatCannotStartIsLogged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	locked := filepath.Join(dir, "locked")
@@ -180,7 +180,7 @@ func TestTheLogSaysThatThereIsNoProgram(t *testing.T) {
 }
 
 // An unkillable program blocks nothing, and no second instance is started.
-func TestAProgramThatCannotBeKilledHoldsUpNobody(t *testing.T) {
+func TestUnkillableProgramBlocksNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		m := newMonitor(t, monitor.Config{Mirror: newMirror(t, map[string]*disk{"a": {}, "b": {}})})
