@@ -91,7 +91,7 @@ func TestForceOutlivesTheAttemptsOfOthers(t *testing.T) {
 }
 
 // An operator force-starts a host that was down while others led.
-func TestForceOfAHostThatWasAway(t *testing.T) {
+func TestForceAppliesToAHostThatMissedTerms(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		for range 3 {
 			two := t.host("two")
@@ -109,7 +109,7 @@ func TestForceOfAHostThatWasAway(t *testing.T) {
 }
 
 // A Force that stays in a unit file applies once, until the host has been started without it.
-func TestForceAtEachStart(t *testing.T) {
+func TestRepeatedForceAppliesOnce(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		dir := t.TempDir()
 		for i, start := range []struct{ force, want string }{
@@ -142,7 +142,7 @@ func TestForceAtEachStart(t *testing.T) {
 
 // A Force that was not applied because another host led has expired. It must not take effect weeks
 // later.
-func TestForceThatCameTooLateIsOver(t *testing.T) {
+func TestForceExpiresOnceAnotherHostHasLed(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		two := t.host("two")
 		two.awaitRole(cluster.Leads, time.Second)

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestOneLeadsAndTheOtherStandsBy(t *testing.T) {
+func TestSecondHostBecomesAStandby(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
 		one.awaitRole(cluster.Leads, time.Second)
@@ -32,7 +32,7 @@ func TestOneLeadsAndTheOtherStandsBy(t *testing.T) {
 	})
 }
 
-func TestAnotherLeadsWhenTheLeaderDies(t *testing.T) {
+func TestLeaderCrashCausesAFailover(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		hosts := map[string]*host{"one": t.host("one"), "two": t.host("two")}
 		for range 6 {
@@ -173,7 +173,7 @@ func TestSlowLeaderKeepsTheLock(t *testing.T) {
 	})
 }
 
-func TestAnOperatorChoosesTheLeader(t *testing.T) {
+func TestSwitchoverPrefersTheChosenHost(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
 		one.awaitRole(cluster.Leads, time.Second)
@@ -254,7 +254,7 @@ func TestHostsWithTooFewBackendsDoNotFlap(t *testing.T) {
 	})
 }
 
-func TestFailingHostLetsOthersTry(t *testing.T) {
+func TestHostThatFailsToLeadYieldsTheLock(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one", func(c *cluster.Config) {
 			c.Lead = func(context.Context, *cluster.Tenure) error { return errors.New("port 8100 is taken") }
@@ -297,7 +297,7 @@ func configured(digest string) func(*cluster.Config) {
 	}
 }
 
-func TestConfigurations(t *testing.T) {
+func TestHostWithADifferentConfigurationLeadsOnlyByForce(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
 		one.awaitRole(cluster.Leads, time.Second)

@@ -22,7 +22,7 @@ type client struct {
 	greeted, ended chan struct{}
 }
 
-func (w *town) client() *client {
+func (w *fakeNetwork) client() *client {
 	w.t.Helper()
 	nc, err := w.dial(context.Background(), "tcp", "door")
 	if err != nil {
@@ -67,7 +67,7 @@ func notYet(t *testing.T, what string, happened <-chan struct{}) {
 }
 
 func TestClientsWaitUntilAServerLeads(t *testing.T) {
-	bubble(t, func(w *town) {
+	bubble(t, func(w *fakeNetwork) {
 		w.open(Options{Servers: []string{"one", "two"}})
 		c := w.client()
 		time.Sleep(time.Hour)
@@ -80,8 +80,8 @@ func TestClientsWaitUntilAServerLeads(t *testing.T) {
 	})
 }
 
-func TestClientsLeaveAServerThatIsSilent(t *testing.T) {
-	bubble(t, func(w *town) {
+func TestClientsFailOverFromASilentServer(t *testing.T) {
+	bubble(t, func(w *fakeNetwork) {
 		one, _ := w.serve("one", zeoserver.Config{})
 		w.open(Options{Servers: []string{"one", "two"}})
 		first := w.client()
@@ -99,8 +99,8 @@ func TestClientsLeaveAServerThatIsSilent(t *testing.T) {
 
 // A server may withhold its greeting until it has confirmed that it leads, while another one is the
 // leader.
-func TestAServerThatAcceptsAndSaysNothing(t *testing.T) {
-	bubble(t, func(w *town) {
+func TestClientsSkipAServerThatWithholdsItsGreeting(t *testing.T) {
+	bubble(t, func(w *fakeNetwork) {
 		var leads atomic.Bool
 		w.serve("one", zeoserver.Config{Fresh: func(context.Context) error {
 			if leads.Load() {
@@ -130,7 +130,7 @@ func TestAServerThatAcceptsAndSaysNothing(t *testing.T) {
 }
 
 // greeter is a server that greets but rejects every registration. Idle and encrypted connections stay open.
-func (w *town) greeter(address string) *house {
+func (w *fakeNetwork) greeter(address string) *pausableListener {
 	h := w.listen(address)
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -159,8 +159,8 @@ func (w *town) greeter(address string) *house {
 
 // A server that shuts down stops listening, and closes each connection once its commit has ended.
 // The proxy must not cut these connections before another server leads.
-func TestCommitsMayEndWithTheirServer(t *testing.T) {
-	bubble(t, func(w *town) {
+func TestCommitsCanFinishOnAServerThatShutsDown(t *testing.T) {
+	bubble(t, func(w *fakeNetwork) {
 		one := w.greeter("one")
 		w.open(Options{Servers: []string{"one", "two"}})
 		c := w.client()
@@ -174,8 +174,8 @@ func TestCommitsMayEndWithTheirServer(t *testing.T) {
 }
 
 // The proxy monitors the server even so.
-func TestAServerThatDoesNotRegisterTheDoor(t *testing.T) {
-	bubble(t, func(w *town) {
+func TestServerThatRefusesRegistrationIsStillMonitored(t *testing.T) {
+	bubble(t, func(w *fakeNetwork) {
 		one := w.greeter("one")
 		w.open(Options{Servers: []string{"one", "two"}})
 		c := w.client()
@@ -188,8 +188,8 @@ func TestAServerThatDoesNotRegisterTheDoor(t *testing.T) {
 	})
 }
 
-func TestTooManyClientsWait(t *testing.T) {
-	bubble(t, func(w *town) {
+func TestClientsAboveTheLimitWait(t *testing.T) {
+	bubble(t, func(w *fakeNetwork) {
 		w.greeter("one")
 		w.open(Options{Servers: []string{"one"}, MaxClients: 2})
 		first, second := w.client(), w.client()
@@ -204,8 +204,8 @@ func TestTooManyClientsWait(t *testing.T) {
 	})
 }
 
-func TestClientsThatGoWhileNobodyLeadsAreForgotten(t *testing.T) {
-	bubble(t, func(w *town) {
+func TestClientsThatDisconnectWithoutALeaderFreeTheirSlots(t *testing.T) {
+	bubble(t, func(w *fakeNetwork) {
 		w.open(Options{Servers: []string{"one"}, MaxClients: 1})
 		for range 10 {
 			w.client().Close()
@@ -218,7 +218,7 @@ func TestClientsThatGoWhileNobodyLeadsAreForgotten(t *testing.T) {
 }
 
 // After one side half-closes, the other side's data still arrives.
-func TestOneSideMayEndFirst(t *testing.T) {
+func TestHalfCloseKeepsTheOtherDirectionOpen(t *testing.T) {
 	t.Parallel()
 	server, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -277,7 +277,7 @@ func TestOneSideMayEndFirst(t *testing.T) {
 	}
 }
 
-func TestOptionsThatCannotWork(t *testing.T) {
+func TestInvalidOptionsAreRejected(t *testing.T) {
 	t.Parallel()
 	for _, o := range []Options{{}, {Servers: []string{""}}, {Servers: []string{"a:1"}, MaxClients: -1}} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")

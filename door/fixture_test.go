@@ -15,29 +15,31 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// town is an in-memory network for tests in a synctest bubble.
-type town struct {
+// fakeNetwork is an in-memory network for tests in a synctest bubble.
+type fakeNetwork struct {
 	t  *testing.T
 	mu sync.Mutex
-	at map[string]*house
+	at map[string]*pausableListener
 }
 
-func newTown(t *testing.T) *town { return &town{t: t, at: make(map[string]*house)} }
+func newFakeNetwork(t *testing.T) *fakeNetwork {
+	return &fakeNetwork{t: t, at: make(map[string]*pausableListener)}
+}
 
-// house is a listener in a town. While it is asleep, it accepts connections but neither reads nor
-// writes, like a stopped process or a partitioned host.
-type house struct {
+// pausableListener is a listener in a fakeNetwork. While it is asleep, it accepts connections but
+// neither reads nor writes, like a stopped process or a partitioned host.
+type pausableListener struct {
 	queue  chan net.Conn
 	closed chan struct{}
 	close  func()
 	server *zeoserver.Server // set by serve
 
 	mu    sync.Mutex
-	awake chan struct{} // closed while the house is awake
+	awake chan struct{} // closed while the listener is awake
 }
 
-func (w *town) listen(address string) *house {
-	h := &house{queue: make(chan net.Conn, 100), closed: make(chan struct{}), awake: make(chan struct{})}
+func (w *fakeNetwork) listen(address string) *pausableListener {
+	h := &pausableListener{queue: make(chan net.Conn, 100), closed: make(chan struct{}), awake: make(chan struct{})}
 	h.close = sync.OnceFunc(func() { close(h.closed) })
 	close(h.awake)
 	w.mu.Lock()
@@ -46,7 +48,7 @@ func (w *town) listen(address string) *house {
 	return h
 }
 
-func (w *town) dial(_ context.Context, network, address string) (net.Conn, error) {
+func (w *fakeNetwork) dial(_ context.Context, network, address string) (net.Conn, error) {
 	w.mu.Lock()
 	h := w.at[address]
 	w.mu.Unlock()
@@ -60,11 +62,11 @@ func (w *town) dial(_ context.Context, network, address string) (net.Conn, error
 	default:
 	}
 	ours, theirs := net.Pipe()
-	h.queue <- &sleeper{Conn: theirs, house: h}
+	h.queue <- &pausableConn{Conn: theirs, house: h}
 	return ours, nil
 }
 
-func (h *house) Accept() (net.Conn, error) {
+func (h *pausableListener) Accept() (net.Conn, error) {
 	select {
 	case nc := <-h.queue:
 		return nc, nil
@@ -73,52 +75,52 @@ func (h *house) Accept() (net.Conn, error) {
 	}
 }
 
-func (h *house) Close() error {
+func (h *pausableListener) Close() error {
 	h.close()
 	return nil
 }
 
-func (h *house) Addr() net.Addr { return &net.TCPAddr{} }
+func (h *pausableListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-func (h *house) sleep() {
+func (h *pausableListener) sleep() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.awake = make(chan struct{})
 }
 
-func (h *house) wake() {
+func (h *pausableListener) wake() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	close(h.awake)
 }
 
-func (h *house) up() {
+func (h *pausableListener) up() {
 	h.mu.Lock()
 	awake := h.awake
 	h.mu.Unlock()
 	<-awake
 }
 
-// sleeper is the house's end of a connection.
-type sleeper struct {
+// pausableConn is the listener's end of a connection.
+type pausableConn struct {
 	net.Conn
-	house *house
+	house *pausableListener
 }
 
-func (s *sleeper) Read(b []byte) (int, error) {
+func (s *pausableConn) Read(b []byte) (int, error) {
 	s.house.up()
 	n, err := s.Conn.Read(b)
 	s.house.up()
 	return n, err
 }
 
-func (s *sleeper) Write(b []byte) (int, error) {
+func (s *pausableConn) Write(b []byte) (int, error) {
 	s.house.up()
 	return s.Conn.Write(b)
 }
 
 // serve runs a server at address until the test ends or end is called.
-func (w *town) serve(address string, cfg zeoserver.Config) (h *house, end func()) {
+func (w *fakeNetwork) serve(address string, cfg zeoserver.Config) (h *pausableListener, end func()) {
 	w.t.Helper()
 	if cfg.Storages == nil {
 		cfg.Storages = map[string]storage.Storage{"main": &memstorage.Storage{}}
@@ -143,9 +145,11 @@ func (w *town) serve(address string, cfg zeoserver.Config) (h *house, end func()
 }
 
 // open runs a proxy at the address "door" until the test ends or stop is called.
-func (w *town) open(o Options) (stop func(), stopped <-chan struct{}) { return w.openAt("door", o) }
+func (w *fakeNetwork) open(o Options) (stop func(), stopped <-chan struct{}) {
+	return w.openAt("door", o)
+}
 
-func (w *town) openAt(address string, o Options) (stop func(), stopped <-chan struct{}) {
+func (w *fakeNetwork) openAt(address string, o Options) (stop func(), stopped <-chan struct{}) {
 	l := w.listen(address)
 	o.dial = w.dial
 	o.Logger = slog.New(slog.NewTextHandler(w.t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -165,7 +169,7 @@ func (w *town) openAt(address string, o Options) (stop func(), stopped <-chan st
 }
 
 // bubble runs a test with simulated time.
-func bubble(t *testing.T, test func(w *town)) {
+func bubble(t *testing.T, test func(w *fakeNetwork)) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { test(newTown(t)) })
+	synctest.Test(t, func(t *testing.T) { test(newFakeNetwork(t)) })
 }

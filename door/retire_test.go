@@ -23,7 +23,7 @@ type committer struct {
 	oid     storage.OID // of its last store, and the id of that transaction
 }
 
-func (w *town) committer(address, handshake string) *committer {
+func (w *fakeNetwork) committer(address, handshake string) *committer {
 	w.t.Helper()
 	nc, err := w.dial(w.t.Context(), "tcp", address)
 	if err != nil {
@@ -109,7 +109,7 @@ func (c *committer) committed() {
 }
 
 // encrypted returns a client that the proxy cannot parse.
-func (w *town) encrypted() *client {
+func (w *fakeNetwork) encrypted() *client {
 	c := w.client()
 	within(w.t, "greeted", c.greeted, time.Second)
 	go c.Write(append([]byte{0x16, 3, 1, 2}, make([]byte, 512)...))
@@ -120,7 +120,7 @@ func (w *town) encrypted() *client {
 func TestAStoppingRelayWaitsOnlyForTransactionsThatHaveVoted(t *testing.T) {
 	for _, handshake := range []string{"Z5", "M5", "Z4", "Z3101"} {
 		t.Run(handshake, func(t *testing.T) {
-			bubble(t, func(w *town) {
+			bubble(t, func(w *fakeNetwork) {
 				w.serve("one", zeoserver.Config{})
 				stop, stopped := w.open(Options{Servers: []string{"one"}})
 				done := w.committer("door", handshake).vote(1)
@@ -143,7 +143,7 @@ func TestAStoppingRelayWaitsOnlyForTransactionsThatHaveVoted(t *testing.T) {
 }
 
 func TestAStoppingRelayLetsAWaitingVoteProceedButDoesNotWaitForever(t *testing.T) {
-	bubble(t, func(w *town) {
+	bubble(t, func(w *fakeNetwork) {
 		w.serve("one", zeoserver.Config{})
 		stop, stopped := w.open(Options{Servers: []string{"one"}})
 		first, second, third := w.committer("door", "Z5").vote(1), w.committer("door", "Z5"), w.committer("door", "Z5")
@@ -161,7 +161,7 @@ func TestAStoppingRelayLetsAWaitingVoteProceedButDoesNotWaitForever(t *testing.T
 
 // Otherwise a client that pipelines its commits would always have voted, also when the time is up.
 func TestAStoppingRelayPassesOnNoNewVote(t *testing.T) {
-	bubble(t, func(w *town) {
+	bubble(t, func(w *fakeNetwork) {
 		w.serve("one", zeoserver.Config{})
 		stop, stopped := w.open(Options{Servers: []string{"one"}})
 		c := w.committer("door", "Z5").vote(1)
@@ -181,7 +181,7 @@ func TestAVoteSurvivesAPauseOfTheServer(t *testing.T) {
 	for name, servers := range map[string][]string{"alone": {"one"}, "replaced": {"one", "two"}} {
 		for when, early := range map[string]bool{"finish during the pause": true, "finish much later": false} {
 			t.Run(name+", "+when, func(t *testing.T) {
-				bubble(t, func(w *town) {
+				bubble(t, func(w *fakeNetwork) {
 					one, _ := w.serve("one", zeoserver.Config{})
 					w.open(Options{Servers: servers})
 					voted, waiting := w.committer("door", "Z5").vote(1), w.committer("door", "Z5")
@@ -218,7 +218,7 @@ func TestAVoteSurvivesAPauseOfTheServer(t *testing.T) {
 }
 
 func TestAClientThatHasVotedLeavesAServerThatStaysSilent(t *testing.T) {
-	bubble(t, func(w *town) {
+	bubble(t, func(w *fakeNetwork) {
 		one, _ := w.serve("one", zeoserver.Config{})
 		w.open(Options{Servers: []string{"one"}})
 		c := w.committer("door", "Z5").vote(1)
@@ -231,7 +231,7 @@ func TestAClientThatHasVotedLeavesAServerThatStaysSilent(t *testing.T) {
 func TestAVoteSurvivesTheShutdownOfAHostWhileAnotherAnswers(t *testing.T) {
 	for _, finishes := range []bool{true, false} {
 		t.Run(map[bool]string{true: "finish", false: "no finish"}[finishes], func(t *testing.T) {
-			bubble(t, func(w *town) {
+			bubble(t, func(w *fakeNetwork) {
 				one, _ := w.serve("one", zeoserver.Config{})
 				w.open(Options{Servers: []string{"one", "two"}})
 				c := w.committer("door", "Z5").vote(1)
@@ -250,7 +250,7 @@ func TestAVoteSurvivesTheShutdownOfAHostWhileAnotherAnswers(t *testing.T) {
 
 // Another caching proxy refuses a gateway, as a standby does.
 func TestAVoteSurvivesTheMoveFromAStandbyToTheLeader(t *testing.T) {
-	bubble(t, func(w *town) {
+	bubble(t, func(w *fakeNetwork) {
 		one, _ := w.serve("one", zeoserver.Config{})
 		w.openAt("standby", Options{Servers: []string{"one"}, CacheBytes: 1 << 20})
 		w.open(Options{Servers: []string{"standby", "leader"}, CacheBytes: 1 << 20})
@@ -265,8 +265,8 @@ func TestAVoteSurvivesTheMoveFromAStandbyToTheLeader(t *testing.T) {
 	})
 }
 
-func TestAnEncryptedConnectionGetsTheWholeGracePeriodUnlessTheServerIsSilent(t *testing.T) {
-	bubble(t, func(w *town) {
+func TestEncryptedConnectionGetsTheFullGracePeriodUnlessTheServerIsSilent(t *testing.T) {
+	bubble(t, func(w *fakeNetwork) {
 		one := w.greeter("one")
 		stop, stopped := w.open(Options{Servers: []string{"one"}})
 		c := w.encrypted()

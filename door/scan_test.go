@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-func TestTheRelayKnowsWhatAClientHasAtStake(t *testing.T) {
+func TestRelayTracksTheTransactionStateOfAClient(t *testing.T) {
 	t.Parallel()
 	id, long := zeowire.IntID, zeowire.Bytes(bytes.Repeat([]byte("vote.reply"), 1000))
 	call := func(n int64, method string, txn int64) zeowire.Message {

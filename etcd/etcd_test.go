@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestSeat(t *testing.T) {
+func TestLeaderLockConforms(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	clustertest.Run(t, clustertest.Fixture{Open: func(t testing.TB, n int) []cluster.Seat {
@@ -30,7 +30,7 @@ func TestSeat(t *testing.T) {
 	}})
 }
 
-func TestRegister(t *testing.T) {
+func TestMembershipStoreConforms(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	storagetest.RunRegister(t, func(t testing.TB) raidstorage.Register {

@@ -90,7 +90,7 @@ func (w *workload) step(t *testing.T) {
 }
 
 // A client whose response was lost retries, and learns that the request took effect.
-func TestLostAnswers(t *testing.T) {
+func TestLostRepliesAreRetried(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	var asked, lost atomic.Int64
@@ -121,7 +121,7 @@ func TestLostAnswers(t *testing.T) {
 }
 
 // If all responses are lost, the outcome is unknown, and the retries are bounded.
-func TestAllAnswersAreLost(t *testing.T) {
+func TestLossOfAllRepliesGivesAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	var lose atomic.Bool
@@ -163,7 +163,7 @@ func TestOneNodeOfThreeIsKilled(t *testing.T) {
 }
 
 // Stored state survives a restart of etcd, and terms only increase.
-func TestEtcdStartsAgain(t *testing.T) {
+func TestStateSurvivesAnEtcdRestart(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	s := open(t, etcd.Options{Endpoints: urls(nodes), Cluster: "main", Lease: 2 * time.Second})
@@ -185,7 +185,7 @@ func TestEtcdStartsAgain(t *testing.T) {
 }
 
 // A node that accepts requests but never responds costs a quarter of the lease, once.
-func TestOneNodeHangs(t *testing.T) {
+func TestHungNodeDelaysOnlyOneCall(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)
 	var asked atomic.Int64

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestSeat(t *testing.T) {
+func TestInMemoryLeaderLockConforms(t *testing.T) {
 	t.Parallel()
 	Run(t, Fixture{Around: synctest.Test, Open: func(_ testing.TB, n int) []cluster.Seat {
 		first := New(3 * time.Second)
@@ -24,7 +24,7 @@ func TestSeat(t *testing.T) {
 	}})
 }
 
-func TestRegister(t *testing.T) {
+func TestInMemoryMembershipStoreConforms(t *testing.T) {
 	t.Parallel()
 	storagetest.RunRegister(t, func(t testing.TB) raidstorage.Register {
 		term, err := New(time.Hour).Take(t.Context(), cluster.Host{Name: "one"}, cluster.AnyTerm)
@@ -36,7 +36,7 @@ func TestRegister(t *testing.T) {
 }
 
 // A partitioned host loses its lease, and the other hosts are not affected.
-func TestFaultsAreThoseOfOneHost(t *testing.T) {
+func TestPartitionAffectsOnlyOneHost(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
@@ -66,7 +66,7 @@ func TestFaultsAreThoseOfOneHost(t *testing.T) {
 	})
 }
 
-func TestAnswersAreLostAndCallsAreLate(t *testing.T) {
+func TestFaultsLoseRepliesAndDelayCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()

@@ -404,7 +404,7 @@ func (f *flushed) Flush(context.Context) error {
 }
 
 // A recovery defers fsync, and may have stopped with its leader.
-func TestANewTermFindsWhatIsDurable(t *testing.T) {
+func TestNewTermFlushesDeferredTransactions(t *testing.T) {
 	t.Parallel()
 	f := &flushed{Storage: memstorage.New("a")}
 	l := newExporter(t, func(context.Context) (raidstorage.Storage, error) { return f, nil })

@@ -205,7 +205,7 @@ func TestMirrorOfALocalAndARemoteFile(t *testing.T) {
 
 // While the first leader is paused, the other host takes over and commits to the same object. Then
 // the first leader resumes.
-func TestALeaderThatWasStoppedBetweenVoteAndFinish(t *testing.T) {
+func TestLeaderPausedBetweenVoteAndFinishIsFenced(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
 	resume := make(chan struct{})
@@ -266,7 +266,7 @@ func TestALeaderThatWasStoppedBetweenVoteAndFinish(t *testing.T) {
 
 // A host crashes together with the leader, during a commit that reached only its file. The
 // unacknowledged transaction is truncated and saved.
-func TestALostHostComesBackByItself(t *testing.T) {
+func TestCrashedHostRejoinsWithoutItsUnacknowledgedCommit(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
 	var own *storagetest.FaultyStorage
@@ -369,7 +369,7 @@ func TestAMirrorOfSeveralHostsPacksExactly(t *testing.T) {
 }
 
 // A host that fails during a pack returns, and is packed like the other one.
-func TestAHostThatIsLostInAPack(t *testing.T) {
+func TestHostThatFailsDuringAPackRejoinsPacked(t *testing.T) {
 	t.Parallel()
 	p := newPair(t)
 	m := p.lead("one", nil)
