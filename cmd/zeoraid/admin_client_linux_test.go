@@ -37,7 +37,7 @@ func newFlags(t *testing.T, args ...string) (f *adminFlags, standard, service st
 
 // On a terminal, a status request without -admin falls back to the service. Monitoring and
 // modifying commands never use another server than before.
-func TestOnlyPeopleAreToldOfTheService(t *testing.T) {
+func TestOnlyInteractiveStatusFallsBackToTheService(t *testing.T) {
 	t.Parallel()
 	var out, errs bytes.Buffer
 	f, standard, service := newFlags(t)
@@ -68,7 +68,7 @@ func TestOnlyPeopleAreToldOfTheService(t *testing.T) {
 }
 
 // An explicit address is used as given, even if it is the default.
-func TestANamedControlIsNotReplaced(t *testing.T) {
+func TestExplicitAdminAddressIsUsedAsGiven(t *testing.T) {
 	f, standard, _ := newFlags(t, "-admin", admin.DefaultURL)
 	t.Setenv(adminEnvVar, standard)
 	if address, named := f.address(); address != admin.DefaultURL || !named {

@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 )
 
-func TestControlOfTheEnvironment(t *testing.T) {
+func TestAdminAddressFromTheEnvironment(t *testing.T) {
 	t.Setenv(adminEnvVar, serveAdmin(t, map[string]*raidstorage.Mirror{"main": newMirror(t, 1).mirror}))
 	if status, out, err := runCommand(t, "status"); status != exitClean || !strings.Contains(out, "mirror main") {
 		t.Errorf("status %d\n%s%s", status, out, err)
@@ -24,7 +24,7 @@ func TestControlOfTheEnvironment(t *testing.T) {
 }
 
 // Commands send the token if the configuration has one. Read-only commands do not need it.
-func TestVerbsSendTheToken(t *testing.T) {
+func TestCommandsSendTheToken(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path, token, other := filepath.Join(dir, "zeo.conf"), filepath.Join(dir, "token"), filepath.Join(dir, "other")

@@ -62,7 +62,7 @@ func TestBackupAndRestoreOverHTTPS(t *testing.T) {
 	runExpecting(t, exitFindings, "certificate", "backup", "init", url)
 
 	t.Setenv("SSL_CERT_FILE", d+"/ca.pem")
-	site := newsSite(t, d+"/a.fs", d+"/a")
+	site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	runExpecting(t, exitClean, "created archive s3://bucket/site", "backup", "init", "-config", conf, "offsite")
 	runExpecting(t, exitClean, "4 transactions and 3 blobs", "copy", d+"/a.fs", url, "-blob-dir", d+"/a", "-key-file", d+"/key")
 	runExpecting(t, exitClean, "hashed 3 blobs", "backup", "verify", "-full", url, "-key-file", d+"/key", "-temp-dir", d)

@@ -25,7 +25,7 @@ func backdate(t *testing.T, pattern string, age time.Duration) {
 func TestBackupExpireMergesAndDeletes(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	site, backup := newsSite(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
+	site, backup := siteWithDeletedFolder(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
 	commitAndCopy := func(minute int) {
 		commitRecords(t, site, minute, "", "", map[storage.OID]string{6: blobClassRecord})
 		runExpecting(t, 0, "", "copy", d+"/a.fs", "-blob-dir", d+"/a", backup)
@@ -75,7 +75,7 @@ func TestBackupExpireMergesAndDeletes(t *testing.T) {
 func TestBackupAdoptHandsTheArchiveToTheNextMirror(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	site, backup := newsSite(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
+	site, backup := siteWithDeletedFolder(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
 	wantSync := func(id string, want error) {
 		t.Helper()
 		ar, err := archive.NewArchiver(archive.Dir(backup), archive.Config{})

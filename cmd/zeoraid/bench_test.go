@@ -96,7 +96,7 @@ func TestBenchWithManyClients(t *testing.T) {
 	}
 }
 
-func TestBenchSaysWhatIsWrong(t *testing.T) {
+func TestBenchExplainsInvalidArguments(t *testing.T) {
 	t.Parallel()
 	port := closingPort(t)
 	for _, args := range [][]string{
@@ -116,8 +116,8 @@ func TestBenchSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// TestBenchAsTheManualSays runs the commands in docs/performance.md.
-func TestBenchAsTheManualSays(t *testing.T) {
+// TestBenchCommandsInTheManualWork runs the commands in docs/performance.md.
+func TestBenchCommandsInTheManualWork(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "performance.md"))
 	if err != nil {

@@ -123,7 +123,7 @@ func TestManualPage(t *testing.T) {
 }
 
 // Completion and the manual page inspect the commands, which must have no side effects.
-func TestLookingAtVerbsDoesNothing(t *testing.T) {
+func TestInspectingCommandsHasNoSideEffects(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
 	var look func(commands []subcommand, before ...string)

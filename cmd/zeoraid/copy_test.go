@@ -56,9 +56,9 @@ func commitRecords(t *testing.T, s storage.Storage, minute int, user, descriptio
 	}
 }
 
-// newsSite creates a database in which the folder 1, with the blob 2, is deleted at 10:42. The
+// siteWithDeletedFolder creates a database in which the folder 1, with the blob 2, is deleted at 10:42. The
 // storage stays open, as in a server.
-func newsSite(t *testing.T, file, blobDir string) *filestorage.Storage {
+func siteWithDeletedFolder(t *testing.T, file, blobDir string) *filestorage.Storage {
 	t.Helper()
 	s, err := filestorage.Open(t.Context(), file, filestorage.Options{BlobDir: blobDir})
 	if err != nil {
@@ -153,7 +153,7 @@ func emptyArchive(t *testing.T, dir string, key []byte) string {
 func TestCopyInEveryDirection(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	site := newsSite(t, d+"/a.fs", d+"/a")
+	site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	one, _ := startServer(t, serveArgs(d+"/one")...)
 	two, _ := startServer(t, serveArgs(d+"/two")...)
 	first, second := emptyArchive(t, d+"/first", nil), emptyArchive(t, d+"/second", nil)
@@ -194,8 +194,8 @@ func TestCopyInEveryDirection(t *testing.T) {
 func TestCopyRefusesBeforeWriting(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	site := newsSite(t, d+"/a.fs", d+"/a")
-	diverged := newsSite(t, d+"/b.fs", d+"/b")
+	site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
+	diverged := siteWithDeletedFolder(t, d+"/b.fs", d+"/b")
 	commitRecords(t, site, 55, "", "", map[storage.OID]string{4: linkedRecord("Left")})
 	commitRecords(t, diverged, 55, "", "", map[storage.OID]string{4: linkedRecord("Right")})
 	diverged.Close()
@@ -233,7 +233,7 @@ func TestCopyRefusesBeforeWriting(t *testing.T) {
 func TestCopyResumesAfterAMissingBlob(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	newsSite(t, d+"/a.fs", d+"/a")
+	siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	if err := os.Remove(filepath.Join(d, "a", blobdir.File(blobdir.Bushy, 6, minuteTID(50)))); err != nil {
 		t.Fatal(err)
 	}
@@ -255,7 +255,7 @@ func TestCopyResumesAfterAMissingBlob(t *testing.T) {
 func TestCopyDoesNotHideCorruption(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	newsSite(t, d+"/a.fs", d+"/a").Close()
+	siteWithDeletedFolder(t, d+"/a.fs", d+"/a").Close()
 	data, _ := os.ReadFile(d + "/a.fs")
 	if err := os.WriteFile(d+"/a.fs", []byte(strings.Replace(string(data), "Bucket", "Rocket", 1)), 0o600); err != nil {
 		t.Fatal(err)
@@ -289,7 +289,7 @@ func TestCopyFollowsThroughRestartAndPack(t *testing.T) {
 	}
 	defer os.RemoveAll(sockets)
 	conf := fmt.Sprintf("<zeo>\naddress %s/s\n</zeo>\n<filestorage 1>\npath %s/a.fs\nblob-dir %[2]s/a\n</filestorage>\n", sockets, d)
-	if err := errors.Join(os.WriteFile(d+"/zeo.conf", []byte(conf), 0o600), newsSite(t, d+"/a.fs", d+"/a").Close()); err != nil {
+	if err := errors.Join(os.WriteFile(d+"/zeo.conf", []byte(conf), 0o600), siteWithDeletedFolder(t, d+"/a.fs", d+"/a").Close()); err != nil {
 		t.Fatal(err)
 	}
 	server, stop := startServer(t, "serve", "-config", d+"/zeo.conf", "-admin", "127.0.0.1:0")

@@ -77,7 +77,7 @@ func TestFlagsMayStandAnywhere(t *testing.T) {
 	}
 }
 
-func TestFlagErrorsSayWhatToType(t *testing.T) {
+func TestFlagErrorsShowTheExpectedSyntax(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"-timeout 10sek": "such as 10s, 5m, 1h30m or 7d", "-days 3d": "an integer, such as 10", "-wait=ja": "true or false",

@@ -18,7 +18,7 @@ import (
 )
 
 // Opening a pipe would block until it has a writer.
-func TestWhatIsNoFile(t *testing.T) {
+func TestFSCommandsRejectPathsThatAreNotRegularFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	pipe := filepath.Join(dir, "pipe")
@@ -36,8 +36,8 @@ func TestWhatIsNoFile(t *testing.T) {
 	}
 }
 
-// TestCheckOfAFileThatIsWritten checks, without -live, a file that is being written.
-func TestCheckOfAFileThatIsWritten(t *testing.T) {
+// TestCheckOfAFileInUseNeedsTheLiveFlag checks, without -live, a file that is being written.
+func TestCheckOfAFileInUseNeedsTheLiveFlag(t *testing.T) {
 	t.Parallel()
 	file := intactFile(t)
 	info, err := os.Stat(file)
@@ -199,7 +199,7 @@ func TestCheckLooksForBlobs(t *testing.T) {
 	}
 }
 
-func TestStatusOfSeveralFiles(t *testing.T) {
+func TestExitStatusCoversAllFiles(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		files []string
@@ -347,7 +347,7 @@ func TestCheckShowsWarnings(t *testing.T) {
 	}
 }
 
-func TestRecoverTakesBlobs(t *testing.T) {
+func TestRecoverCopiesBlobs(t *testing.T) {
 	t.Parallel()
 	file, dir := blobs(t)
 	fresh := filepath.Join(t.TempDir(), "Fresh.fs")
@@ -362,7 +362,7 @@ func TestRecoverTakesBlobs(t *testing.T) {
 }
 
 // With -blob-dir, only one file can be checked. Its blobs would look like orphans to another.
-func TestABlobDirectoryIsOfOneFile(t *testing.T) {
+func TestBlobDirFlagAllowsOnlyOneFile(t *testing.T) {
 	t.Parallel()
 	file, dir := blobs(t)
 	if status, out, err := runCommand(t, "fs", "check", "-blob-dir", dir, file, file); status != 3 || out != "" || !strings.Contains(err, "usage: zeoraid") {

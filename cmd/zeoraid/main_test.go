@@ -59,7 +59,7 @@ func TestWrongUsage(t *testing.T) {
 }
 
 // The first line explains the mistake, and little follows it.
-func TestWrongUsageSaysWhatIsWrong(t *testing.T) {
+func TestUsageErrorsExplainTheMistake(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"recover": "zeoraid recover: NAME is missing", "fs recover a": "zeoraid fs recover: FRESH is missing", "fs dump": "zeoraid fs dump: FILE is missing",

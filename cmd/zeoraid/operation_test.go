@@ -132,7 +132,7 @@ func (c *testMirror) startRecovery() *storagetest.FaultyStorage {
 }
 
 // Each modifying command is run in cases where it succeeds and where it fails.
-func TestVerbsAndTheirExitStatus(t *testing.T) {
+func TestExitStatusOfAdminCommands(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
 	storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: storagetest.Pickled("one")})
@@ -194,7 +194,7 @@ func TestVerbsAndTheirExitStatus(t *testing.T) {
 	}
 }
 
-func TestVerbsInJSON(t *testing.T) {
+func TestAdminCommandsPrintJSON(t *testing.T) {
 	t.Parallel()
 	c := newMirror(t, 0)
 	storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: storagetest.Pickled("one")})
@@ -288,7 +288,7 @@ func TestSeveralMirrors(t *testing.T) {
 	}
 }
 
-func TestWrongUsageOfControlVerbs(t *testing.T) {
+func TestUsageErrorsOfAdminCommands(t *testing.T) {
 	t.Parallel()
 	for _, args := range []string{
 		"status x", "details x", "recover", "recover a b", "recover -wait", "disable", "disable a b", "disable -reason", "pack 3", "pack -days x",

@@ -45,7 +45,7 @@ func poison(v reflect.Value) {
 
 // Every command escapes untrusted text, so that it can neither control the terminal nor forge a
 // line.
-func TestWhatOthersWroteIsOnlyText(t *testing.T) {
+func TestCommandsEscapeUntrustedText(t *testing.T) {
 	t.Parallel()
 	var status admin.Status
 	poison(reflect.ValueOf(&status))

@@ -13,7 +13,7 @@ import (
 )
 
 // The output gives the pack time, the duration, and the backends that are not packed yet.
-func TestPackSaysWhatItDid(t *testing.T) {
+func TestPackPrintsASummary(t *testing.T) {
 	t.Parallel()
 	for absent, rest := range map[string]string{"": "", "a": "; not packed yet: a"} {
 		c := newMirror(t, 0)

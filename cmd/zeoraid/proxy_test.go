@@ -46,7 +46,7 @@ func startProxy(t *testing.T, args ...string) string {
 
 // A transaction with a large record makes a round trip through the proxy, over TCP, Unix sockets
 // and TLS.
-func TestDoorPassesEverythingOn(t *testing.T) {
+func TestProxyRelaysLargeTransactions(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	key, certificate := filepath.Join(dir, "key.pem"), filepath.Join(dir, "certificate.pem")
@@ -111,7 +111,7 @@ func TestDoorPassesEverythingOn(t *testing.T) {
 	}
 }
 
-func TestDoorSaysWhatIsWrong(t *testing.T) {
+func TestProxyExplainsInvalidArguments(t *testing.T) {
 	t.Parallel()
 	for args, want := range map[string]string{
 		"8100":                          "SERVER is missing",

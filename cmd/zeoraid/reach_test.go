@@ -7,10 +7,10 @@ import (
 )
 
 // The operator takes a tid from the live database, and gives it to a copy that is out of date.
-func TestCommandsSayWhenTheSourceEndsTooEarly(t *testing.T) {
+func TestCommandsReportASourceThatEndsTooEarly(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	newsSite(t, d+"/a.fs", d+"/a")
+	siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	backup := emptyArchive(t, d+"/archive", nil)
 	server, _ := startServer(t, serveArgs(t.TempDir())...)
 	for _, dest := range []string{backup, server.zeo} {

@@ -22,7 +22,7 @@ func TestRestoreAtEveryTransaction(t *testing.T) {
 	if err := errors.Join(err, os.WriteFile(d+"/key", key, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	site, backup := newsSite(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", key)
+	site, backup := siteWithDeletedFolder(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", key)
 	runExpecting(t, 0, "4 transactions and 3 blobs", "copy", d+"/a.fs", backup, "-blob-dir", d+"/a", "-key-file", d+"/key")
 	restore := func(name string, flags ...string) []string {
 		return append([]string{"restore", backup, d + "/" + name + ".fs", "-blob-dir", d + "/" + name, "-key-file", d + "/key"}, flags...)
@@ -58,10 +58,10 @@ func TestRestoreAtEveryTransaction(t *testing.T) {
 	runExpecting(t, 1, `"missing_blobs":1`, restore("new", "-allow-missing-blobs", "-json")...)
 }
 
-func TestStatusOfAnArchiveSaysRestorableOnlyIfItIs(t *testing.T) {
+func TestBackupStatusReportsRestorableOnlyIfItIs(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	newsSite(t, d+"/a.fs", d+"/a")
+	siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	backup := emptyArchive(t, d+"/archive", nil)
 	runExpecting(t, 0, "3 blobs", "copy", d+"/a.fs", backup, "-blob-dir", d+"/a")
 	for _, pattern := range []string{"/blobs/*/*", "/base/*/*.tar.zst"} {
@@ -104,7 +104,7 @@ func TestRestoreRefusesAnAmbiguousTime(t *testing.T) {
 func TestLogOfEveryKindOfSource(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	site, backup := newsSite(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
+	site, backup := siteWithDeletedFolder(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
 	server, _ := startServer(t, serveArgs(d+"/server")...)
 	for _, dest := range []string{backup, server.zeo} {
 		runExpecting(t, 0, "", "copy", "-blob-dir", d+"/a", d+"/a.fs", dest)
@@ -165,7 +165,7 @@ func TestManualFindsCopiesAndRestores(t *testing.T) {
 	conf := fmt.Sprintf("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage first>\npath %s/var/filestorage/Data.fs\nblob-dir %[1]s/var/blobstorage\n"+
 		"</filestorage>\n<filestorage second>\npath %[1]s/second.fs\nblob-dir %[1]s/second\n</filestorage>\n</raidstorage>\n", d)
 	err := errors.Join(os.MkdirAll("var/filestorage", 0o700), os.Mkdir("etc", 0o700), os.WriteFile("etc/zeoraid.conf", []byte(conf), 0o600))
-	if err := errors.Join(err, newsSite(t, "var/filestorage/Data.fs", "var/blobstorage").Close()); err != nil {
+	if err := errors.Join(err, siteWithDeletedFolder(t, "var/filestorage/Data.fs", "var/blobstorage").Close()); err != nil {
 		t.Fatal(err)
 	}
 	emptyArchive(t, "archive", nil)
@@ -201,7 +201,7 @@ func TestManualFindsCopiesAndRestores(t *testing.T) {
 	runExpecting(t, 0, "", "recover", "second", "-wait", "-admin", mirror.admin)
 	stop()
 	mirror.exitStatus(t)
-	original := newsSite(t, "original.fs", "original")
+	original := siteWithDeletedFolder(t, "original.fs", "original")
 	wantCopyOf(t, original, 35, "var/filestorage/Data.fs", "var/blobstorage")
 	wantCopyOf(t, original, 35, "second.fs", "second")
 }

@@ -242,7 +242,7 @@ func TestCopyIntoAnArchiveOutlastsAnOutage(t *testing.T) {
 		t.Run(request[0]+" "+request[1], func(t *testing.T) {
 			t.Parallel()
 			d, bucket := t.TempDir(), newUnsteadyBucket(t)
-			site := newsSite(t, d+"/a.fs", d+"/a")
+			site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 			bucket.failWith(outageAt(request[0], request[1]))
 			if out := runExpecting(t, 0, "4 transactions and 3 blobs", "copy", d+"/a.fs", bucket.url, "-blob-dir", d+"/a"); !strings.Contains(out, "retrying") {
 				t.Errorf("there is no warning:\n%s", out)
@@ -277,7 +277,7 @@ func TestInterruptedFirstBackupResumes(t *testing.T) {
 		t.Run(refused, func(t *testing.T) {
 			t.Parallel()
 			d, bucket := t.TempDir(), newUnsteadyBucket(t)
-			site := newsSite(t, d+"/a.fs", d+"/a")
+			site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 			commitRecords(t, site, 51, "", "", map[storage.OID]string{7: strings.Repeat("ends the first part ", 1<<20)})
 			commitRecords(t, site, 52, "", "", map[storage.OID]string{6: blobClassRecord})
 			if err := os.Remove(filepath.Join(d, "a", blobdir.File(blobdir.Bushy, 2, minuteTID(35)))); err != nil {
@@ -321,7 +321,7 @@ func TestCopyAcceptsBlobsThatTheArchiveAlreadyHas(t *testing.T) {
 func TestRestoreWarnsOnceAboutDamageThatItWorksAround(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	site, backup := newsSite(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
+	site, backup := siteWithDeletedFolder(t, d+"/a.fs", d+"/a"), emptyArchive(t, d+"/archive", nil)
 	runExpecting(t, 0, "", "copy", d+"/a.fs", backup, "-blob-dir", d+"/a")
 	manifests, _ := filepath.Glob(backup + "/base/*/manifest.json")
 	if err := errors.Join(os.Remove(manifests[0]), os.WriteFile(manifests[0], []byte("{broken"), 0o600)); err != nil {

@@ -199,7 +199,7 @@ func (s *site) awaitStatus(name, text string) int {
 
 // A leader that shuts down hands over, and the other host serves its commits.
 // With standbys-serve false, a standby does not listen.
-func TestHostsServeByTurns(t *testing.T) {
+func TestLeaderShutdownHandsOverToTheStandby(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 1)
 	text, err := os.ReadFile(s.conf)
@@ -328,18 +328,18 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 
 // If the only up-to-date replica is lost with its host, no host leads until an operator accepts the
 // loss.
-func TestALossIsAcceptedByAnOperator(t *testing.T) {
+func TestLossOfTheOnlyInSyncHostNeedsAnOperator(t *testing.T) {
 	t.Parallel()
 	for n, how := range []string{"zeoraid lead -force", "zeoraid serve -force of-one"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
-			testALoss(t, newSite(t, 3+n), n > 0)
+			testAcceptedLoss(t, newSite(t, 3+n), n > 0)
 		})
 	}
 }
 
-// testALoss has an operator accept the loss, either when the host starts or through the admin API.
-func testALoss(t *testing.T, s *site, atStart bool) {
+// testAcceptedLoss has an operator accept the loss, either when the host starts or through the admin API.
+func testAcceptedLoss(t *testing.T, s *site, atStart bool) {
 	one, two := s.start("one", nil), s.start("two", nil)
 	s.awaitStatus("one", "2 of 2 backends in sync")
 	s.awaitStatus("two", "standing by") // each host knows the other

@@ -16,7 +16,7 @@ import (
 )
 
 // Without <eventlog> in the file, the flag sets the log level.
-func TestTheLogLevelOfTheFlagCountsBesideAFile(t *testing.T) {
+func TestLogLevelFlagAppliesWithAConfigurationFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "zeo.conf")
 	for _, test := range []struct {
@@ -51,7 +51,7 @@ func TestTheLogLevelOfTheFlagCountsBesideAFile(t *testing.T) {
 
 // Scripts wait until the pid file is gone, because runzeo removes it last, and then start another
 // server with the same files.
-func TestThePidFileGoesWhenTheDatabaseIsFree(t *testing.T) {
+func TestPidFileIsRemovedAfterTheStoragesClose(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	pid, path := filepath.Join(dir, "zeo.pid"), filepath.Join(dir, "zeo.conf")
@@ -78,7 +78,7 @@ func TestThePidFileGoesWhenTheDatabaseIsFree(t *testing.T) {
 }
 
 // After a reboot, a disk may be mounted late. Exit status 3 would tell systemd never to retry.
-func TestServeIsStartedAgainWhenTheDiskOfItsStorageComesLate(t *testing.T) {
+func TestMissingDiskGivesARetryableExitStatus(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{"path", "blob-dir"} {
 		dir := t.TempDir()
@@ -99,7 +99,7 @@ func TestServeIsStartedAgainWhenTheDiskOfItsStorageComesLate(t *testing.T) {
 // A site's old server was started at boot, and holds the address and the first replica. The mirror
 // does not start. Once the old server has stopped, the mirror continues from what that server
 // wrote.
-func TestServeLeavesTheMirrorAloneWhileTheOldServerRuns(t *testing.T) {
+func TestServeRefusesToStartWhileTheOldServerRuns(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s, end := startServer(t, serveArgs(dir)...)
@@ -142,7 +142,7 @@ func TestServeLeavesTheMirrorAloneWhileTheOldServerRuns(t *testing.T) {
 
 // A site's disk is lost, with the first replica, the log, the pid file and the event program. The
 // mirror must still start from the second replica.
-func TestServeGoesOnWithoutTheDiskThatHasTheLogToo(t *testing.T) {
+func TestServeStartsWithoutTheDiskOfItsLogAndFirstBackend(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	site, path, tell := filepath.Join(dir, "site"), filepath.Join(dir, "zeo.conf"), filepath.Join(dir, "site", "tell")
@@ -169,7 +169,7 @@ func TestServeGoesOnWithoutTheDiskThatHasTheLogToo(t *testing.T) {
 	}
 }
 
-func TestOnlyTheDefaultControlIsOptional(t *testing.T) {
+func TestOnlyTheDefaultAdminAddressIsOptional(t *testing.T) {
 	t.Parallel()
 	text := "<zeo>\naddress 1\n</zeo>\n<mappingstorage 1/>\n"
 	silent, says := filepath.Join(t.TempDir(), "silent.conf"), filepath.Join(t.TempDir(), "says.conf")
@@ -200,7 +200,7 @@ func TestOnlyTheDefaultControlIsOptional(t *testing.T) {
 }
 
 // Any client of the admin API can disable backends, so its socket is private to its owner.
-func TestTheControlsSocketIsPrivate(t *testing.T) {
+func TestAdminSocketIsPrivate(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "control")

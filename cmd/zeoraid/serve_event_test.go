@@ -11,7 +11,7 @@ import (
 )
 
 // The manual's mail example works with a real server process.
-func TestAMailTellsWhatHappened(t *testing.T) {
+func TestMailExampleReportsEvents(t *testing.T) {
 	program := executable(t)
 	dir := t.TempDir()
 	script, err := filepath.Abs("../../monitoring/mail.sh")
@@ -57,7 +57,7 @@ func TestAMailTellsWhatHappened(t *testing.T) {
 }
 
 // Mail servers reject lines of more than 998 bytes.
-func TestMailsHaveNoEndlessLines(t *testing.T) {
+func TestMailLinesAreBounded(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "sendmail"), []byte("#!/bin/sh\ncat\n"), 0o700); err != nil {

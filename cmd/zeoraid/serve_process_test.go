@@ -64,7 +64,7 @@ func signalAndWait(t *testing.T, cmd *exec.Cmd, signal syscall.Signal) *os.Proce
 }
 
 // A client that has voted and never finishes must not prevent a graceful shutdown.
-func TestServeEndsAtSignalsAsRunzeoDoes(t *testing.T) {
+func TestServeShutsDownOnTheSameSignalsAsRunzeo(t *testing.T) {
 	program := executable(t)
 	// Under nohup, the server would otherwise inherit an ignored SIGHUP.
 	hangups := make(chan os.Signal, 1)
@@ -99,7 +99,7 @@ func TestServeEndsAtSignalsAsRunzeoDoes(t *testing.T) {
 }
 
 // Log rotation may happen at any time, even while startup waits for a backend's server.
-func TestServeHeedsSignalsWhileItStarts(t *testing.T) {
+func TestServeHandlesSignalsDuringStartup(t *testing.T) {
 	program, dir := executable(t), t.TempDir()
 	absent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -187,7 +187,7 @@ func (l notifySocket) next(skip string) string {
 }
 
 // The server notifies systemd when it is ready, reloads and stops, and sends it heartbeats.
-func TestServeTellsSystemd(t *testing.T) {
+func TestServeNotifiesSystemd(t *testing.T) {
 	program, manager := executable(t), listen(t)
 	path := filepath.Join(t.TempDir(), "zeo.conf")
 	conf := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage main>\n<mappingstorage a/>\n<mappingstorage b/>\n</raidstorage>\n"

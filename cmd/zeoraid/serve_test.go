@@ -136,7 +136,7 @@ func wantIntact(t *testing.T, dir string) {
 	}
 }
 
-func TestServeMakesADatabaseAndFindsItAgain(t *testing.T) {
+func TestServeCreatesAndReopensADatabase(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	first, end := startServer(t, serveArgs(dir)...)
@@ -159,7 +159,7 @@ func TestServeMakesADatabaseAndFindsItAgain(t *testing.T) {
 }
 
 // A server process is killed, restarted, and shut down by signals.
-func TestServeSurvivesKillsAndEndsWhenTold(t *testing.T) {
+func TestServeSurvivesKillsAndStopsOnSignals(t *testing.T) {
 	program, dir := executable(t), t.TempDir()
 	tids := make(map[raidstorage.OID]raidstorage.TID)
 	for oid, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGKILL, syscall.SIGTERM, syscall.SIGINT} {
@@ -183,7 +183,7 @@ func TestServeSurvivesKillsAndEndsWhenTold(t *testing.T) {
 	wantIntact(t, dir)
 }
 
-func TestServeServesWhatAFileSays(t *testing.T) {
+func TestServeAppliesTheConfigurationFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	pid := filepath.Join(dir, "zeo.pid")
@@ -212,7 +212,7 @@ func TestServeServesWhatAFileSays(t *testing.T) {
 	}
 }
 
-func TestServeSaysWhyItDoesNotStart(t *testing.T) {
+func TestServeExplainsStartupFailures(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -302,7 +302,7 @@ func TestServeTakesBlobsWithoutATemporaryDirectory(t *testing.T) {
 
 // A client that votes and never finishes uses up the grace period. An admin operation that waits
 // for it still returns, and the server exits with the status of a clean shutdown.
-func TestServeEndsWithAVoteAndAnOperationUnderWay(t *testing.T) {
+func TestServeShutsDownDespiteAPendingVoteAndOperation(t *testing.T) {
 	t.Parallel()
 	for _, command := range [][]string{{"disable", "2"}, {"pack"}} {
 		t.Run(command[0], func(t *testing.T) {

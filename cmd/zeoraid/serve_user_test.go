@@ -44,7 +44,7 @@ func runnerFile(t *testing.T, dir, keys string) string {
 
 // A server that root starts runs as the user of <runner>, so that runzeo can serve the same files
 // as that user. Other users cannot switch, and get an error.
-func TestServeObeysTheUserOfTheRunner(t *testing.T) {
+func TestServeRunsAsTheConfiguredUser(t *testing.T) {
 	nobody, err := user.Lookup("nobody")
 	if err != nil {
 		t.Fatal(err)
@@ -138,7 +138,7 @@ func rootOwns(path string) bool {
 
 // After a reboot, a disk is not mounted yet. Its mount point belongs to root, so that no replica is
 // created in it. That must not change when root starts the server for another user.
-func TestServeGivesNoMountPointAway(t *testing.T) {
+func TestServeDoesNotChownMountPoints(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can start a server as another user")
 	}
@@ -203,7 +203,7 @@ func writeKey(t *testing.T, key, certificate string) {
 // Some files must be readable by the user but keep their owner. A key that only root can read is
 // reported before anything changes, with the command to fix it. A read-only storage may remain
 // owned by root.
-func TestServeAsAUserWhoMustReadFilesOfRoot(t *testing.T) {
+func TestServeChecksButDoesNotChownKeysAndReadOnlyStorages(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can start a server as another user")
 	}

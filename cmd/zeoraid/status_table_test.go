@@ -32,7 +32,7 @@ func renderTable(width int, m admin.Mirror, now time.Time) string {
 	return out.String()
 }
 
-func TestTableOfMembers(t *testing.T) {
+func TestBackendTableFitsTheTerminal(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	want := `mirror main is degraded: 1 of 2 backends in sync
@@ -62,7 +62,7 @@ make room on its disk; then:
 }
 
 // If the table does not fit, names are not truncated, because operators must type them.
-func TestListOfMembers(t *testing.T) {
+func TestBackendListKeepsFullNamesOnANarrowTerminal(t *testing.T) {
 	t.Parallel()
 	m := admin.Mirror{Name: "main", Condition: "optimal", Backends: []admin.Backend{
 		{Name: strings.Repeat("long", 20), Place: "/a", Role: "full", State: "in sync", SizeBytes: 4, FreeBytes: 1, DiskBytes: 2},
@@ -92,7 +92,7 @@ b
 }
 
 // Untrusted text is escaped at any width.
-func TestTheTableShowsTextOfOthersAsText(t *testing.T) {
+func TestTableEscapesUntrustedText(t *testing.T) {
 	t.Parallel()
 	var m admin.Mirror
 	poison(reflect.ValueOf(&m))
@@ -110,7 +110,7 @@ func TestTheTableShowsTextOfOthersAsText(t *testing.T) {
 }
 
 // The reason is shown even if a backend has another problem.
-func TestTheTableSaysWhyCommitsHaveStopped(t *testing.T) {
+func TestTableShowsWhyCommitsHaveStopped(t *testing.T) {
 	t.Parallel()
 	m := admin.Mirror{Name: "main", Condition: "failed", Reason: "backends contradict each other", WriteQuorum: 1, Backends: []admin.Backend{
 		{Name: "a", Role: "full", State: "in sync"}, {Name: "b", Role: "full", State: "in sync"}, {Name: "c", Role: "full", State: "disabled", Reason: "a new disk"},
@@ -123,7 +123,7 @@ func TestTheTableSaysWhyCommitsHaveStopped(t *testing.T) {
 }
 
 // The last replica stays in sync, but its problem is shown.
-func TestTheTableSaysWhatIsWrongWithTheLastCopy(t *testing.T) {
+func TestTableShowsTheProblemOfTheLastReplica(t *testing.T) {
 	t.Parallel()
 	m := admin.Mirror{Name: "main", Condition: "degraded", WriteQuorum: 1, Backends: []admin.Backend{
 		{Name: "a", Role: "full", State: "in sync", Reason: "the file was removed", Hint: "bring another one back"}, {Name: "b", Role: "full", State: "disabled", Reason: "a new disk"},

@@ -94,7 +94,7 @@ func TestVerifyRepairsBlobsFromTheBackup(t *testing.T) {
 	verify(exitClean, "backup offsite could not be read", "-blobs", "-repair")
 }
 
-func TestVerifyRestoresABlobBesideAZEOBackend(t *testing.T) {
+func TestVerifyRestoresABlobInAMirrorWithAZEOBackend(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	backend, _ := startServer(t, serveArgs(dir+"/zeo")...)

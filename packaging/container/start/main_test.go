@@ -12,7 +12,7 @@ import (
 )
 
 // An empty volume gets its directories; variables that are set stay, also if they are empty.
-func TestPrepare(t *testing.T) {
+func TestPrepareCreatesDirectoriesAndKeepsSetVariables(t *testing.T) {
 	root := t.TempDir()
 	t.Setenv("ZEO_PORT", "8200")
 	t.Setenv("ZEO_READ_ONLY", "")
@@ -40,7 +40,7 @@ func TestPrepare(t *testing.T) {
 }
 
 // The disk of one copy is gone. Only a first start needs both.
-func TestPrepareGoesOnWithoutADisk(t *testing.T) {
+func TestOnlyTheFirstStartNeedsBothDisks(t *testing.T) {
 	root := t.TempDir()
 	state := filepath.Join(root, "state")
 	for _, name := range []string{"ZEO_PORT", "ZEO_READ_ONLY", "ZEO_INVALIDATION_QUEUE_SIZE", "ZEO_PACK_KEEP_OLD"} {
@@ -65,7 +65,7 @@ func TestPrepareGoesOnWithoutADisk(t *testing.T) {
 }
 
 // The record is on a disk of its own if there is a volume for it, but never lost.
-func TestPlaceOfTheRecord(t *testing.T) {
+func TestMembershipRecordUsesItsOwnVolumeAndIsNeverLost(t *testing.T) {
 	t.Parallel()
 	const beside, apart = "data/zeoraid-state", "state/zeoraid-state"
 	for _, test := range []struct {
@@ -134,7 +134,7 @@ func TestAStandbyIsHealthy(t *testing.T) {
 	}
 }
 
-func TestHealthy(t *testing.T) {
+func TestHealthCheckPassesOnlyForAReadyServer(t *testing.T) {
 	t.Parallel()
 	reason := ""
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

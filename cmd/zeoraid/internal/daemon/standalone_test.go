@@ -14,7 +14,7 @@ import (
 
 // Two sites on one machine have the same default admin address. The second one still serves its
 // database.
-func TestServeGoesOnWithoutTheDefaultControl(t *testing.T) {
+func TestServeContinuesIfTheDefaultAdminAddressIsInUse(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

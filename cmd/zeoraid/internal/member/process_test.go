@@ -158,7 +158,7 @@ func (s *site) awaitWarning(name, text string) {
 	})
 }
 
-func (s *site) seat(name, clusterName string, lease time.Duration) cluster.Seat {
+func (s *site) leaderLock(name, clusterName string, lease time.Duration) cluster.Seat {
 	seat, err := s.hosts[name].Seat(clusterName, lease)
 	if err != nil {
 		s.t.Fatal(err)
@@ -169,7 +169,7 @@ func (s *site) seat(name, clusterName string, lease time.Duration) cluster.Seat 
 // lastLeader returns the host that the store of the named host remembers as its last leader.
 func (s *site) lastLeader(name string) (leader string) {
 	s.t.Helper()
-	seat := s.seat(name, "main", 2*time.Second)
+	seat := s.leaderLock(name, "main", 2*time.Second)
 	s.await("the store answers", func() bool {
 		last, err := seat.Last(s.t.Context())
 		leader = last.Name
@@ -180,7 +180,7 @@ func (s *site) lastLeader(name string) (leader string) {
 
 func (s *site) lead(name string) {
 	s.t.Helper()
-	seat := s.seat(name, "main", 2*time.Second)
+	seat := s.leaderLock(name, "main", 2*time.Second)
 	s.await(name+" leads", func() bool {
 		_, err := seat.Take(s.t.Context(), cluster.Host{Name: name}, cluster.AnyTerm)
 		return err == nil
@@ -343,7 +343,7 @@ func TestANeedlessRefoundCannotLeadNextToTheOldStore(t *testing.T) {
 	s.lead("a")
 	s.start("c")
 	s.awaitWarning("c", "belong to different stores")
-	if _, err := s.seat("c", "main", 2*time.Second).Take(t.Context(), cluster.Host{Name: "c"}, cluster.AnyTerm); err == nil {
+	if _, err := s.leaderLock("c", "main", 2*time.Second).Take(t.Context(), cluster.Host{Name: "c"}, cluster.AnyTerm); err == nil {
 		t.Error("both stores have a leader")
 	}
 	s.awaitWarning("b", "belong to different stores")
@@ -387,14 +387,14 @@ func TestMemberConformsAsLeaderLockAndMembershipStore(t *testing.T) {
 	t.Run("lock", func(t *testing.T) {
 		clustertest.Run(t, clustertest.Fixture{Open: func(t testing.TB, n int) (seats []cluster.Seat) {
 			for range n {
-				seats = append(seats, s.seat("a", t.Name(), 2*time.Second))
+				seats = append(seats, s.leaderLock("a", t.Name(), 2*time.Second))
 			}
 			return seats
 		}})
 	})
 	t.Run("store", func(t *testing.T) {
 		storagetest.RunRegister(t, func(t testing.TB) raidstorage.Register {
-			term, err := s.seat("a", t.Name(), time.Minute).Take(t.Context(), cluster.Host{Name: "a"}, cluster.AnyTerm)
+			term, err := s.leaderLock("a", t.Name(), time.Minute).Take(t.Context(), cluster.Host{Name: "a"}, cluster.AnyTerm)
 			if err != nil {
 				t.Fatal(err)
 			}
