@@ -64,7 +64,7 @@ func recordOf(t *testing.T, r raidstorage.Register) raidstorage.Membership {
 
 // No host could lead with a record whose backends have all moved. The server can then continue
 // standalone.
-func TestNothingIsAdoptedWhereTheWholeCopyIsElsewhere(t *testing.T) {
+func TestAdoptionIsRefusedIfAllInSyncBackendsHaveMoved(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	before := alone(t, dir, file(dir, "a", ""))
@@ -82,7 +82,7 @@ func TestNothingIsAdoptedWhereTheWholeCopyIsElsewhere(t *testing.T) {
 }
 
 // The cluster's configuration may add blob directories that a server without blobs did not need.
-func TestAMemberMayGetItsBlobDirectoryWithTheCluster(t *testing.T) {
+func TestAdoptionAllowsANewBlobDirectory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	serveAlone(t, alone(t, dir, file(dir, "a", "")))
@@ -98,7 +98,7 @@ func TestAMemberMayGetItsBlobDirectoryWithTheCluster(t *testing.T) {
 
 // The record may have been stored although the adoption reported an error. If the server then
 // continues standalone, its later record wins at the next adoption.
-func TestTheLatestRecordIsAdoptedAfterAttemptsThatFailed(t *testing.T) {
+func TestAdoptionUsesTheLatestRecordAfterFailedAttempts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	before := alone(t, dir, file(dir, "a", "")+file(dir, "b", ""))
@@ -131,7 +131,7 @@ func TestTheLatestRecordIsAdoptedAfterAttemptsThatFailed(t *testing.T) {
 }
 
 // An old unit file must not make a host accept commits outside its cluster.
-func TestAHostOfAClusterIsNotServedAlone(t *testing.T) {
+func TestClusterHostCannotServeStandalone(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	before := alone(t, dir, file(dir, "a", ""))

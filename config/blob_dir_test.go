@@ -45,7 +45,7 @@ func mixedBlobs(t *testing.T, dir string, with ...string) (file string) {
 }
 
 // After adding the lines that the error names, the mirror starts with all backends.
-func TestTheNamedBlobDirsAreAllThatIsMissing(t *testing.T) {
+func TestAddingTheSuggestedBlobDirsFixesStartup(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	text := mixedBlobs(t, dir, "a")
@@ -73,7 +73,7 @@ func TestTheNamedBlobDirsAreAllThatIsMissing(t *testing.T) {
 	}
 }
 
-func TestAllMembersGetTheirFirstBlobDir(t *testing.T) {
+func TestAllBackendsCanGetTheirFirstBlobDir(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	text := mixedBlobs(t, dir)
@@ -85,7 +85,7 @@ func TestAllMembersGetTheirFirstBlobDir(t *testing.T) {
 }
 
 // If another backend has blobs, a backend with a newly configured blob directory lacks them.
-func TestABlobDirBesideOneWithBlobs(t *testing.T) {
+func TestBackendWithANewBlobDirIsNotInSyncIfOthersHaveBlobs(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	text := mixedBlobs(t, dir, "a", "b")

@@ -66,7 +66,7 @@ func loadHost(t *testing.T, text, host string) (*config.Config, error) {
 	return config.Load(file, opts)
 }
 
-func TestACluster(t *testing.T) {
+func TestClusterSectionIsParsed(t *testing.T) {
 	t.Parallel()
 	c, err := loadHost(t, clusterText(), "ONE")
 	if err != nil {
@@ -93,7 +93,7 @@ func TestACluster(t *testing.T) {
 	}
 }
 
-func TestWhereOthersReachAHost(t *testing.T) {
+func TestAdvertisedAddressesOfHosts(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ admin, wantOne, wantTwo string }{
 		{"0.0.0.0:8180", "10.99.0.1:8180", "two.example:8180"},
@@ -113,7 +113,7 @@ func TestWhereOthersReachAHost(t *testing.T) {
 	}
 }
 
-func TestAHostFindsOutWhichItIs(t *testing.T) {
+func TestHostIsDetectedByItsAddress(t *testing.T) {
 	t.Parallel()
 	own, err := net.InterfaceAddrs()
 	if err != nil {
@@ -146,7 +146,7 @@ func TestAHostFindsOutWhichItIs(t *testing.T) {
 	}
 }
 
-func TestTheEnvironmentSaysWhichHostItIs(t *testing.T) {
+func TestHostNameFromTheEnvironment(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "zeo.conf")
 	if err := os.WriteFile(file, []byte(clusterText()), 0o600); err != nil {
@@ -162,7 +162,7 @@ func TestTheEnvironmentSaysWhichHostItIs(t *testing.T) {
 }
 
 // Each error is reported once, and says what is wrong and what to write.
-func TestFaultsOfAClusterSayWhatToWrite(t *testing.T) {
+func TestClusterConfigurationErrorsSuggestAFix(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
@@ -196,7 +196,7 @@ func TestFaultsOfAClusterSayWhatToWrite(t *testing.T) {
 	}
 }
 
-func TestAHostNeedsACluster(t *testing.T) {
+func TestHostKeyRequiresAClusterSection(t *testing.T) {
 	t.Parallel()
 	_, err := loadHost(t, "<zeo>\naddress 1\n</zeo>\n<raidstorage>\n<mappingstorage a>\nhost one\n</mappingstorage>\n</raidstorage>\n", "")
 	if err == nil || !strings.HasSuffix(err.Error(), "zeo.conf:6: host: this key requires a <cluster> section") {
@@ -205,7 +205,7 @@ func TestAHostNeedsACluster(t *testing.T) {
 }
 
 // Without the leader lock, two hosts could serve a mirror at the same time.
-func TestAClusterIsNotServedByAServerAlone(t *testing.T) {
+func TestClusterConfigurationCannotBeOpenedStandalone(t *testing.T) {
 	t.Parallel()
 	c, err := loadHost(t, clusterText(), "one")
 	if err != nil {

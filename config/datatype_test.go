@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-func TestAddresses(t *testing.T) {
+func TestParseAddress(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]config.Address{
 		"8100":              {Port: 8100},
@@ -42,7 +42,7 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-func TestAddressesAsGoHasThem(t *testing.T) {
+func TestAddressNetworkAndString(t *testing.T) {
 	t.Parallel()
 	for want, a := range map[string]config.Address{
 		"tcp :8100":        {Port: 8100},

@@ -240,7 +240,7 @@ func t0(name string) string {
 	return abs
 }
 
-func TestFaultsAreToldWithTheirPlace(t *testing.T) {
+func TestErrorsIncludeTheirPosition(t *testing.T) {
 	t.Parallel()
 	for _, c := range faultCases() {
 		t.Run(c.name, func(t *testing.T) {
@@ -266,7 +266,7 @@ func TestManyFaultsAreCounted(t *testing.T) {
 	}
 }
 
-func TestAMissingFileSaysSo(t *testing.T) {
+func TestMissingFileIsReported(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "zeo.conf")
 	_, err := config.Load(path, env(nil))
@@ -278,7 +278,7 @@ func TestAMissingFileSaysSo(t *testing.T) {
 	}
 }
 
-func TestAMemberIsNeitherAnotherOneNorTheServer(t *testing.T) {
+func TestBackendMustNotDuplicateAnotherOrTheServer(t *testing.T) {
 	t.Parallel()
 	backend := func(name, server, more string) string {
 		return "<zeoclient " + name + ">\nserver " + server + "\n" + more + "\n</zeoclient>\n"

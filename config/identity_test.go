@@ -11,7 +11,7 @@ import (
 
 // The status shows a backend's location for operators, and the membership record uses a separate
 // identity.
-func TestPlacesOfMembers(t *testing.T) {
+func TestBackendLocationIsSeparateFromItsIdentity(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	text := `<zeo>

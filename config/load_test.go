@@ -74,7 +74,7 @@ func makeDirs(t testing.TB, names ...string) string {
 	return root
 }
 
-func TestTheTalksFileLoadsAsItIs(t *testing.T) {
+func TestConfigurationFromTheTalkLoadsUnchanged(t *testing.T) {
 	t.Parallel()
 	c, err := config.Load("testdata/talk.conf", env(nil))
 	if err != nil {
@@ -320,7 +320,7 @@ func acceptedCases() map[string]struct {
 	}
 }
 
-func TestWhatCanBeObeyedIsAccepted(t *testing.T) {
+func TestSupportedSettingsAreAccepted(t *testing.T) {
 	t.Parallel()
 	for name, c := range acceptedCases() {
 		text := "<zeo>\naddress 1\n" + c.server + "\n</zeo>\n" + strings.ReplaceAll(c.more, "DIR", t.TempDir()) + "\n"
@@ -337,7 +337,7 @@ func TestWhatCanBeObeyedIsAccepted(t *testing.T) {
 }
 
 // Some editors start a file with a byte order mark.
-func TestAByteOrderMarkIsNoMistake(t *testing.T) {
+func TestByteOrderMarkIsAccepted(t *testing.T) {
 	t.Parallel()
 	files := map[string]string{"zeo.conf": "\ufeff<zeo>\r\naddress 1\r\n</zeo>\r\n%include more.conf\r\n", "more.conf": "\ufeff<mappingstorage/>\r\n"}
 	cfg, err := config.Load(write(t, files), env(nil))

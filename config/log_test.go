@@ -25,7 +25,7 @@ func readLog(t testing.TB, path string) string {
 	return string(data)
 }
 
-func TestLogsGoWhereTheFileSays(t *testing.T) {
+func TestLogsUseTheConfiguredDestinations(t *testing.T) {
 	t.Parallel()
 	var stdout, stderr bytes.Buffer
 	path := filepath.Join(t.TempDir(), "log")
@@ -111,7 +111,7 @@ func TestLogsRotateAndReopen(t *testing.T) {
 
 // A server that has run out of file descriptors logs many errors, which must not rotate the
 // existing logs away. The test is not parallel, because it prevents the process from opening files.
-func TestALogThatCannotBeBegunAnewKeepsTheOldOnes(t *testing.T) {
+func TestFailedLogRotationKeepsTheOldLogs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	logger, out, err := config.Log{Files: []config.LogFile{{Path: path, MaxBytes: 1000, OldFiles: 2}}}.Logger(nil, nil)
 	if err != nil {

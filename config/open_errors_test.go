@@ -20,7 +20,7 @@ import (
 
 // A mirror must start when a backend's disk is missing. A storage without a mirror cannot be served
 // in that case.
-func TestMissingDirectoryOfAMember(t *testing.T) {
+func TestOnlyAMirrorStartsWithAMissingDirectory(t *testing.T) {
 	t.Parallel()
 	c := load(t, `<zeo>
 address 8100
@@ -45,7 +45,7 @@ address 8100
 
 // The only backend's blob disk is not mounted. Nothing is served without it, and the command in the
 // error works.
-func TestMissingBlobsOfTheOnlyMember(t *testing.T) {
+func TestOnlyBackendIsNotServedWithoutItsBlobs(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "the site's data")
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -104,7 +104,7 @@ func TestADatabaseWithANumberSignInItsName(t *testing.T) {
 // The blob disk of a storage without a mirror is not mounted. The storage may never have had blobs,
 // so it is served. A log message lets the operator mount the disk before many blobs are written to
 // the mount point.
-func TestANewBlobDirectoryOfAnOldDatabaseIsToldOf(t *testing.T) {
+func TestNewBlobDirectoryOfAnExistingDatabaseIsLogged(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<filestorage 1>\npath %[1]s/Data.fs\nblob-dir %[1]s/blobs\n</filestorage>\n", dir), nil)
@@ -131,7 +131,7 @@ func TestANewBlobDirectoryOfAnOldDatabaseIsToldOf(t *testing.T) {
 
 // The disk with the membership record has a bad sector. The command in the error works, and nothing
 // is lost.
-func TestADamagedRecord(t *testing.T) {
+func TestCorruptMembershipRecordErrorSuggestsAWorkingCommand(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "the site's data")
 	if err := os.Mkdir(dir, 0o700); err != nil {
@@ -175,7 +175,7 @@ address 8100
 
 // Root has created the directory on a new disk, as a message advised, and the server runs as
 // another user.
-func TestAMemberOfAnotherUser(t *testing.T) {
+func TestDirectoryOwnedByAnotherUserIsReported(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "new disk")
 	f := &config.FileStorage{Path: dir + "/Data.fs", BlobDir: "/mnt/blobs"}
@@ -200,7 +200,7 @@ func TestAMemberOfAnotherUser(t *testing.T) {
 
 // An earlier version took a comment for part of the path, and created such a file. Its disk may be
 // missing, which must not prevent the mirror from starting.
-func TestAMemberWithAnOddNameMayBeAway(t *testing.T) {
+func TestMissingBackendWithACommentInItsPathAllowsStartup(t *testing.T) {
 	t.Parallel()
 	dir := makeDirs(t, "state")
 	if err := os.WriteFile(filepath.Join(dir, "state", "membership.json"), nil, 0o600); err != nil {
@@ -233,7 +233,7 @@ func TestAnotherServersFileIsNamedWithItsProcess(t *testing.T) {
 	}
 }
 
-func TestAnUnknownStorageOfAServerSaysWhatToWrite(t *testing.T) {
+func TestUnknownRemoteStorageErrorSuggestsAFix(t *testing.T) {
 	t.Parallel()
 	server := serve(t, load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<mappingstorage main/>\n", nil))[0]
 	text := "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver " + server.Addr().String() + "\n</zeoclient>\n"

@@ -90,7 +90,7 @@ func TestTheDefaultOpensAndKeepsTheData(t *testing.T) {
 	checkData(t, open(t, c).Storages["main"], oid, "kept")
 }
 
-func TestAllKindsOpen(t *testing.T) {
+func TestEveryStorageTypeOpens(t *testing.T) {
 	t.Parallel()
 	dir := makeDirs(t, "db")
 	c := load(t, `%define d `+dir+`
@@ -140,7 +140,7 @@ func TestAllKindsOpen(t *testing.T) {
 	}
 }
 
-func TestPackWithoutGCKeepsWhatCannotBeReached(t *testing.T) {
+func TestPackWithoutGCKeepsUnreachableObjects(t *testing.T) {
 	t.Parallel()
 	for _, gc := range []bool{true, false} {
 		dir := t.TempDir()
@@ -185,7 +185,7 @@ func TestPackWithoutGCKeepsWhatCannotBeReached(t *testing.T) {
 	}
 }
 
-func TestAStorageWithoutGCRefusesWhatAnotherOneFound(t *testing.T) {
+func TestStorageWithoutGCRefusesAGarbageList(t *testing.T) {
 	t.Parallel()
 	c := &config.Config{Storages: []config.Storage{
 		{Name: "1", Kind: &config.FileStorage{Path: filepath.Join(t.TempDir(), "Data.fs")}},
@@ -211,7 +211,7 @@ func TestAStorageWithoutGCRefusesWhatAnotherOneFound(t *testing.T) {
 }
 
 // Alongside a server that also collects no garbage, nothing prevents a pack.
-func TestAStorageWithoutGCKeepsNothingFromBeingGarbage(t *testing.T) {
+func TestStorageWithoutGCReportsNoKeptObjects(t *testing.T) {
 	t.Parallel()
 	c := &config.Config{Storages: []config.Storage{
 		{Name: "1", Kind: &config.FileStorage{Path: filepath.Join(t.TempDir(), "Data.fs")}},
@@ -249,7 +249,7 @@ func TestOpenIsAllOrNothing(t *testing.T) {
 	}
 }
 
-func TestAClientIsWaitedForAsLongAsTheFileSays(t *testing.T) {
+func TestClientHonorsItsWaitSettings(t *testing.T) {
 	t.Parallel()
 	nobody := config.Address{Path: filepath.Join(t.TempDir(), "nobody")}
 	client := &config.ZEOClient{Servers: []config.Address{nobody}, Storage: "1", Wait: true, WaitTimeout: time.Hour}
@@ -304,7 +304,7 @@ func TestStaleSocketsAreReplacedAndOthersAreNot(t *testing.T) {
 	}
 }
 
-func TestTheServersSettingsReachIt(t *testing.T) {
+func TestServerSettingsReachTheZEOServer(t *testing.T) {
 	t.Parallel()
 	s := config.Server{
 		ReadOnly: true, InvalidationQueueSize: 7, InvalidationAge: 1, TransactionTimeout: 2,
@@ -322,7 +322,7 @@ func TestTheServersSettingsReachIt(t *testing.T) {
 }
 
 // The first blob would remove such a backend from the mirror, and cost a replica.
-func TestAMemberWithoutBlobsIsRefused(t *testing.T) {
+func TestBackendWithoutABlobDirIsRefused(t *testing.T) {
 	t.Parallel()
 	c, mirror := defaultMirror(t, t.TempDir())
 	second := &mirror.Members[1]
@@ -342,7 +342,7 @@ func TestAMemberWithoutBlobsIsRefused(t *testing.T) {
 }
 
 // The ZEO client must not time out before the mirror does.
-func TestAServerMayTakeAsLongAsTheMirrorWaits(t *testing.T) {
+func TestClientTimeoutCoversTheMirrorTimeouts(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		timeouts raidstorage.Timeouts
@@ -405,7 +405,7 @@ func serve(t testing.TB, c *config.Config) []net.Listener {
 	return listeners
 }
 
-func TestAMirrorOfClientsIsServedAsTheFilesSay(t *testing.T) {
+func TestMirrorOfZEOClientsIsServedAsConfigured(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	ca := newAuthority(t, dir, "ca")

@@ -36,7 +36,7 @@ func reloadFile(dir, mirror, more string) string {
 	return text + "</raidstorage>\n" + more
 }
 
-func TestDiffTellsWhatChangesAndWhatCannot(t *testing.T) {
+func TestDiffListsReloadableAndFixedChanges(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	old := "file 1 a; file 2 b"
@@ -171,7 +171,7 @@ func isInvalid(err error) bool {
 }
 
 // Changes to one mirror are not hidden by any changes to another.
-func TestDiffOfTwoMirrorsChangesOneAtATime(t *testing.T) {
+func TestDiffReportsTheChangesOfEachMirror(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	both := func(first, second string) *config.Config {
@@ -190,7 +190,7 @@ func TestDiffOfTwoMirrorsChangesOneAtATime(t *testing.T) {
 }
 
 // Moved lines, comments and other spellings of a path are not changes.
-func TestDiffIsNotOfPlaces(t *testing.T) {
+func TestDiffIgnoresMovedLinesAndComments(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	text := reloadFile(dir, "file 1 a; file 2 b", "<eventlog>\n level info\n</eventlog>\n")
@@ -203,7 +203,7 @@ func TestDiffIsNotOfPlaces(t *testing.T) {
 }
 
 // Another spelling of a path names the same files, so no backend is replaced for it.
-func TestDiffIsNotOfSpellings(t *testing.T) {
+func TestDiffIgnoresEquivalentPaths(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	text := reloadFile(dir, "file 1 a; file 2 b; temp-dir "+dir+"/temp", "")
@@ -265,7 +265,7 @@ func TestADatabaseMayMoveWithItsState(t *testing.T) {
 
 // A backend that gets another blob directory keeps its file. The file cannot be opened twice, so
 // the old storage is closed first.
-func TestReloadOfAMemberThatKeepsItsFile(t *testing.T) {
+func TestReloadChangesTheBlobDirOfAnOpenBackend(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file := func(blobs string) string {

@@ -37,7 +37,7 @@ func TestTokenFiles(t *testing.T) {
 }
 
 // A world-readable token file causes a warning.
-func TestTokenThatAllCanRead(t *testing.T) {
+func TestWorldReadableTokenFileCausesAWarning(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file, token := filepath.Join(dir, "zeo.conf"), filepath.Join(dir, "token")

@@ -52,7 +52,7 @@ func (b buildout) load(t *testing.T) *config.Config {
 func stateDirOf(c *config.Config) string { return c.Storages[0].Kind.(*config.Mirror).StateDir }
 
 // A disabled replica must not pass for an up-to-date one because buildout has run.
-func TestTheRecordOutlivesBuildout(t *testing.T) {
+func TestMembershipRecordSurvivesABuildoutRun(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
 	o := open(t, site.load(t))
@@ -82,7 +82,7 @@ func TestTheRecordOutlivesBuildout(t *testing.T) {
 
 // An earlier version kept the record in the part's directory. It remains valid there, and following
 // the warning moves it to a persistent location.
-func TestARecordInAPartGoesOn(t *testing.T) {
+func TestMembershipRecordInABuildoutPartStaysValid(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
 	old := filepath.Join(filepath.Dir(site.conf), "main-state")
@@ -132,7 +132,7 @@ func TestTwoRecordsAreRefused(t *testing.T) {
 
 // A directory named parts does not prove a buildout. An existing record counts, even if buildout's
 // own files are gone.
-func TestOnlyBuildoutsPartsHaveTheirStateElsewhere(t *testing.T) {
+func TestStateDirMovesOnlyForBuildoutParts(t *testing.T) {
 	t.Parallel()
 	site := newBuildout(t)
 	beside, persistent := filepath.Join(filepath.Dir(site.conf), "main-state"), stateDirOf(site.load(t))
@@ -176,7 +176,7 @@ func TestNewDirectoriesAreForTheirOwnerAlone(t *testing.T) {
 
 // The directory of an unmounted disk is empty or missing. A backend that was in sync is not
 // recreated in it.
-func TestAMemberThatWasThereIsNotMadeAnew(t *testing.T) {
+func TestMissingInSyncBackendIsNotRecreated(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c, _ := defaultMirror(t, dir)

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-func TestIncludedFilesStandWhereTheyAreIncluded(t *testing.T) {
+func TestIncludedFilesAreExpandedInPlace(t *testing.T) {
 	t.Parallel()
 	path := write(t, map[string]string{
 		"zeo.conf": "%define part parts\n%include ${PART}/zeo%20server.conf\n<raidstorage main>\n" +
@@ -105,7 +105,7 @@ func TestReadingIsBounded(t *testing.T) {
 	}
 }
 
-func TestALinkThatIncludesItselfEnds(t *testing.T) {
+func TestIncludeLoopThroughASymlinkIsRejected(t *testing.T) {
 	t.Parallel()
 	path := write(t, map[string]string{"zeo.conf": "%include d/zeo.conf\n"})
 	if err := os.Symlink(".", filepath.Join(filepath.Dir(path), "d")); err != nil {

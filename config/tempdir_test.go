@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-func TestFilesOnTheirWayAreOnTheBlobDisks(t *testing.T) {
+func TestTempDirsAreOnTheBlobDisks(t *testing.T) {
 	t.Parallel()
 	c := load(t, `
 <zeo>
@@ -52,7 +52,7 @@ func TestFilesOnTheirWayAreOnTheBlobDisks(t *testing.T) {
 	}
 }
 
-func TestWhatAKilledServerLeftIsRemoved(t *testing.T) {
+func TestStartupRemovesStaleTemporaryFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c, _ := defaultMirror(t, dir)
@@ -73,7 +73,7 @@ func TestWhatAKilledServerLeftIsRemoved(t *testing.T) {
 }
 
 // Blobs are spooled on the backends' disks. If one disk is lost, they must be spooled elsewhere.
-func TestBlobsGoOnWithoutTheDiskOfAMember(t *testing.T) {
+func TestBlobsAreSpooledElsewhereAfterADiskIsLost(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c, _ := defaultMirror(t, dir)
@@ -121,7 +121,7 @@ func TestAStartWaitsForNoFilesOnADiskThatHangs(t *testing.T) {
 }
 
 // Two sites may share a temp-dir. Starting one must not delete uploads to the other.
-func TestAStartLeavesTheUploadsOfOthers(t *testing.T) {
+func TestStartupKeepsTheUploadsOfOtherServers(t *testing.T) {
 	t.Parallel()
 	temp := filepath.Join(t.TempDir(), "temp")
 	site := func() *config.Opened {

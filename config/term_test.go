@@ -32,7 +32,7 @@ func (s *slowTerm) Notice(err error) error {
 	return err
 }
 
-func TestAHostWhoseDiskHangsLeavesTheSeatToOthers(t *testing.T) {
+func TestHostWithAHungDiskYieldsTheLeaderLock(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -65,7 +65,7 @@ func (*oneTerm) Notice(err error) error                 { return err }
 func (o *oneTerm) Sent(string) uint64                   { return o.sent }
 
 // Backends can confirm a term, but not while the in-sync set is in doubt (rule H9).
-func TestMembersProveNothingWhileTheRecordIsInDoubt(t *testing.T) {
+func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := hosted(t, dir, file(dir, "a", "host one\n")+file(dir, "b", "host one\n"))

@@ -187,7 +187,7 @@ func handshake(t testing.TB, l net.Listener, v *config.TLS) string {
 	return ""
 }
 
-func TestACertificateThatNobodySignedIsTrustedWhereItIsNamed(t *testing.T) {
+func TestConfiguredSelfSignedCertificateIsTrusted(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	own := func(name string) string {
@@ -360,7 +360,7 @@ func TestAServerMayBeNamedByItsCommonName(t *testing.T) {
 	}
 }
 
-func TestAKeyThatEverybodyReadsIsWarnedOf(t *testing.T) {
+func TestWorldReadableKeyCausesAWarning(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	ca := newAuthority(t, dir, "ca")
