@@ -90,7 +90,7 @@ func (d *blobDisk) surviveIn(dir, to string, random *rand.Rand) error {
 		if err != nil {
 			return err
 		}
-		if !d.isWhole(info) {
+		if !d.isComplete(info) {
 			content = content[:random.IntN(len(content)+1)]
 		}
 		if err := os.WriteFile(filepath.Join(to, name), content, 0o666); err != nil {
@@ -100,7 +100,7 @@ func (d *blobDisk) surviveIn(dir, to string, random *rand.Rand) error {
 	return nil
 }
 
-func (d *blobDisk) isWhole(info os.FileInfo) bool {
+func (d *blobDisk) isComplete(info os.FileInfo) bool {
 	for _, w := range d.whole {
 		if os.SameFile(w, info) {
 			return true

@@ -91,7 +91,7 @@ func changeBlobs(t testing.TB, path string) {
 	}
 }
 
-func TestPythonAndGoTakeTurnsAtBlobs(t *testing.T) {
+func TestPythonAndGoAlternateOnOneBlobDirectory(t *testing.T) {
 	t.Parallel()
 	for name, prepare := range map[string]func(testing.TB, string){"bushy": func(testing.TB, string) {}, "lawn": lawn} {
 		t.Run(name, func(t *testing.T) {
@@ -135,7 +135,7 @@ func TestPythonAndGoTakeTurnsAtBlobs(t *testing.T) {
 			}
 			wantSameBlobs(t, twin, "Go packs")
 			for _, suffix := range []string{".blobs", ".blobs.old"} {
-				if diff := cmp.Diff(finals(t, twin+suffix), finals(t, path+suffix)); diff != "" {
+				if diff := cmp.Diff(committedBlobFiles(t, twin+suffix), committedBlobFiles(t, path+suffix)); diff != "" {
 					t.Errorf("%s after Go's pack (-) and Python's (+):\n%s", suffix, diff)
 				}
 			}
@@ -147,8 +147,8 @@ func TestPythonAndGoTakeTurnsAtBlobs(t *testing.T) {
 	}
 }
 
-// finals returns the files in a blob directory, excluding temporary ones.
-func finals(t testing.TB, dir string) []string {
+// committedBlobFiles returns the files in a blob directory, excluding temporary ones.
+func committedBlobFiles(t testing.TB, dir string) []string {
 	t.Helper()
 	return slices.DeleteFunc(filesIn(t, dir), func(name string) bool { return strings.HasPrefix(name, "tmp/") })
 }

@@ -30,7 +30,7 @@ func TestOpenRemovesOnlyOurTemporaryBlobs(t *testing.T) {
 }
 
 // A transaction that ends in any way other than a commit leaves no file behind.
-func TestWhatIsNotCommittedLeavesNoBlob(t *testing.T) {
+func TestUncommittedTransactionsLeaveNoBlob(t *testing.T) {
 	t.Parallel()
 	vote := func(t *testing.T, txn storage.Txn) {
 		if _, err := txn.Vote(t.Context()); err != nil {
@@ -87,7 +87,7 @@ func mustAbort(t testing.TB, txn storage.Txn) {
 	}
 }
 
-func TestTheLastBlobOfAnObjectCounts(t *testing.T) {
+func TestLastStoreOfABlobWins(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	tid := commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
@@ -136,7 +136,7 @@ func opened(t testing.TB, rec storage.Record) string {
 	return content
 }
 
-func TestIterationOpensBlobsAndTellsOfMissingOnes(t *testing.T) {
+func TestIterationOpensBlobsAndReportsMissingOnes(t *testing.T) {
 	t.Parallel()
 	for name, prepare := range map[string]func(testing.TB, string){"bushy": func(testing.TB, string) {}, "lawn": lawn} {
 		t.Run(name, func(t *testing.T) {
@@ -185,7 +185,7 @@ func TestIterationOpensBlobsAndTellsOfMissingOnes(t *testing.T) {
 }
 
 // A blob file of an uncommitted transaction is invisible, even to a later transaction with its tid.
-func TestBlobsThatACrashLeftAreNotSeen(t *testing.T) {
+func TestOrphanBlobsFromACrashAreInvisible(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	first := putBlob(t, s, 1, "one")
@@ -210,7 +210,7 @@ func TestBlobsThatACrashLeftAreNotSeen(t *testing.T) {
 
 // The storage caches which objects have blob directories. The cache must include new blobs, must
 // not survive a reopen, and must not hide the blobs of a lawn.
-func TestOrphansOfObjectsThatGotABlobMeanwhileAreNotSeen(t *testing.T) {
+func TestOrphanBlobsAreInvisibleDespiteTheDirectoryCache(t *testing.T) {
 	t.Parallel()
 	for name, prepare := range map[string]func(testing.TB, string){"bushy": func(testing.TB, string) {}, "lawn": lawn} {
 		t.Run(name, func(t *testing.T) {
@@ -255,7 +255,7 @@ func TestOrphansOfObjectsThatGotABlobMeanwhileAreNotSeen(t *testing.T) {
 }
 
 // A blob directory that is briefly unmounted must not be cached as empty.
-func TestOrphansUnderAMountThatWasGoneAreNotSeen(t *testing.T) {
+func TestOrphanBlobsAreInvisibleAfterARemount(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	first := put(t, s, 1, "plain")
@@ -284,7 +284,7 @@ func TestOrphansUnderAMountThatWasGoneAreNotSeen(t *testing.T) {
 
 // CurrentRecords caches which objects have a directory, but sees blobs that are committed during
 // the iteration.
-func TestCurrentRecordsSeeBlobsThatComeMeanwhile(t *testing.T) {
+func TestCurrentRecordsSeeConcurrentlyCommittedBlobs(t *testing.T) {
 	t.Parallel()
 	s, _ := tempBlobs(t, filestorage.Options{})
 	const objects, at = 20, 15 // enough objects to make it scan the directory
@@ -311,7 +311,7 @@ func TestCurrentRecordsSeeBlobsThatComeMeanwhile(t *testing.T) {
 }
 
 // CurrentRecords also sees a blob that is repaired during the iteration, even in a new directory.
-func TestCurrentRecordsSeeBlobsThatAreMendedMeanwhile(t *testing.T) {
+func TestCurrentRecordsSeeConcurrentlyRepairedBlobs(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	const objects, at = 20, 15
@@ -352,7 +352,7 @@ func TestCurrentRecordsSeeBlobsThatAreMendedMeanwhile(t *testing.T) {
 	}
 }
 
-func TestTruncationKeepsTheBlobsBesideWhatItCuts(t *testing.T) {
+func TestTruncationSavesTheBlobsOfRemovedTransactions(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	first := putBlob(t, s, 1, "one")

@@ -121,7 +121,7 @@ func TestAPackThatWasInterruptedLeavesNoBlobs(t *testing.T) {
 
 // If the data file was replaced after an interrupted pack, the blobs that it does not reference and
 // the old file may be the only copies. They are removed only when the log is complete again.
-func TestAnInterruptedPackRemovesNothingBesideAnotherFile(t *testing.T) {
+func TestInterruptedPackKeepsBlobsIfTheDataFileWasReplaced(t *testing.T) {
 	t.Parallel()
 	for _, other := range []string{"a new one", "a backup"} {
 		for _, note := range []string{"of this version", "of an earlier one"} {
@@ -203,7 +203,7 @@ func TestPackWithBlobsOnAnotherVolume(t *testing.T) {
 }
 
 // A Data.fs is often a link to another disk.
-func TestASymbolicLinkStaysOne(t *testing.T) {
+func TestPackPreservesASymlinkedDataFile(t *testing.T) {
 	t.Parallel()
 	real, path := filepath.Join(t.TempDir(), "zodb.fs"), filepath.Join(t.TempDir(), "Data.fs")
 	if err := os.Symlink(real, path); err != nil {
@@ -233,7 +233,7 @@ func TestASymbolicLinkStaysOne(t *testing.T) {
 	}
 }
 
-func TestWhatIsNewBelongsToItsOwnerAlone(t *testing.T) {
+func TestNewFilesArePrivateAndPackKeepsPermissions(t *testing.T) {
 	t.Parallel()
 	perm := func(path string) fs.FileMode {
 		info, err := os.Stat(path)
@@ -291,19 +291,19 @@ func (f *interruptedFile) ReadAt(b []byte, off int64) (int, error) {
 // A recovery restores a transaction that the pack dropped, at each step of the sweep. When the
 // sweep reaches its blob, the transaction has either only voted, or has started a finish that is
 // not awaited yet.
-func TestASweepLeavesWhatARecoveryBringsBack(t *testing.T) {
+func TestSweepKeepsBlobsThatARecoveryRestores(t *testing.T) {
 	t.Parallel()
 	for _, durability := range []filestorage.Durability{filestorage.Sync, filestorage.NoSync} {
 		for _, pause := range []time.Duration{0, time.Minute} {
 			fired := true
 			for n := 0; fired; n++ {
-				synctest.Test(t, func(t *testing.T) { fired = sweepBesideARecovery(t, durability, n, pause) })
+				synctest.Test(t, func(t *testing.T) { fired = sweepDuringRecovery(t, durability, n, pause) })
 			}
 		}
 	}
 }
 
-func sweepBesideARecovery(t *testing.T, durability filestorage.Durability, reads int, pause time.Duration) (fired bool) {
+func sweepDuringRecovery(t *testing.T, durability filestorage.Durability, reads int, pause time.Duration) (fired bool) {
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	opts := filestorage.Options{BlobDir: path + ".blobs", Durability: durability}
 	s := openFor(t, path, opts)
@@ -332,7 +332,7 @@ func sweepBesideARecovery(t *testing.T, durability filestorage.Durability, reads
 		fired = true
 		go func() {
 			defer close(started)
-			wait, failed = bringBack(t.Context(), s, dropped, pause)
+			wait, failed = restoreWithPause(t.Context(), s, dropped, pause)
 		}()
 		synctest.Wait() // until the recovery has finished, is pausing, or waits for the sweep
 	}
@@ -355,8 +355,8 @@ func sweepBesideARecovery(t *testing.T, durability filestorage.Durability, reads
 	return true
 }
 
-// bringBack restores the transaction, and pauses between its vote and its finish.
-func bringBack(ctx context.Context, s *filestorage.Storage, tid storage.TID, pause time.Duration) (wait func(context.Context) error, err error) {
+// restoreWithPause restores the transaction, and pauses between its vote and its finish.
+func restoreWithPause(ctx context.Context, s *filestorage.Storage, tid storage.TID, pause time.Duration) (wait func(context.Context) error, err error) {
 	txn, err := s.Begin(ctx, storage.Meta{TID: tid})
 	if err != nil {
 		return nil, err

@@ -177,7 +177,7 @@ func TestAFileIsMovedIntoTheBlobDirectory(t *testing.T) {
 	}
 }
 
-func TestAFileThatIsNotStoredStaysWhereItWas(t *testing.T) {
+func TestRejectedBlobFileIsNotMoved(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	folder := t.TempDir()
@@ -268,7 +268,7 @@ func stat(t *testing.T, path string) os.FileInfo {
 }
 
 // A taken blob that is never stored is removed on release, or at the next start.
-func TestATakenBlobThatNobodyStores(t *testing.T) {
+func TestStagedBlobThatIsNeverStoredIsRemoved(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openBlobs(t, path, filestorage.Options{})

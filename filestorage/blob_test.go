@@ -248,7 +248,7 @@ const blobPickle = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
 
 // A pack keeps a revision that a later undo repeats. Its blob must stay loadable by oid and tid,
 // because a recovery from a server loads it that way.
-func TestBlobOfARepeatedRevision(t *testing.T) {
+func TestBlobOfABackPointerTargetSurvivesAPack(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	dir := t.TempDir()
@@ -301,7 +301,7 @@ func TestBlobOfARepeatedRevision(t *testing.T) {
 // A recovery into a new data file restores a record without its blob, because the other backends
 // have lost it. The copy in the blob directory must be kept. The same holds for a record that
 // repeats an earlier one.
-func TestTheLastCopyOfABlobStays(t *testing.T) {
+func TestRestoreWithoutABlobKeepsTheExistingBlobFile(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
 	first := put(t, s, 9, "plain")
@@ -436,7 +436,7 @@ func TestRecoverCopiesBlobsBehindLinks(t *testing.T) {
 
 // A blob was moved to another disk and replaced by a link. While that disk is unmounted, the link
 // is the only trace of it.
-func TestWhatIsCutOffKeepsALinkToADiskThatIsAway(t *testing.T) {
+func TestTruncationKeepsABlobLinkToAnUnmountedDisk(t *testing.T) {
 	t.Parallel()
 	s, _ := tempBlobs(t, filestorage.Options{})
 	first, last := putBlob(t, s, 1, "here"), putBlob(t, s, 2, "elsewhere")

@@ -17,13 +17,13 @@ import (
 // This file damages it. Of its transactions, counted from 1, number 4 undoes 3 with a back pointer,
 // 6 is empty, 7 creates an object and 8 undoes that.
 
-// places holds the offsets of the parts of a FileStorage.
-type places struct {
+// fileOffsets holds the offsets of the parts of a FileStorage.
+type fileOffsets struct {
 	txn     []int   // by transaction, from 1; the last entry is the end of the file
 	records [][]int // by transaction
 }
 
-func placesOf(b []byte) (p places) {
+func offsetsOf(b []byte) (p fileOffsets) {
 	p.txn, p.records = []int{0}, [][]int{nil}
 	for pos := 4; pos < len(b); {
 		length := int(binary.BigEndian.Uint64(b[pos+8:]))
@@ -65,16 +65,16 @@ const (
 type damage struct {
 	name  string
 	kinds []string // all of these must be found
-	do    func(b []byte, p places) []byte
-	index func(t testing.TB, b []byte, p places) []byte // nil: no index file
-	hit   []int                                         // the transactions that may be lost or changed
-	none  bool                                          // nothing can be recovered
+	do    func(b []byte, p fileOffsets) []byte
+	index func(t testing.TB, b []byte, p fileOffsets) []byte // nil: no index file
+	hit   []int                                              // the transactions that may be lost or changed
+	none  bool                                               // nothing can be recovered
 }
 
 func (d damage) place(t testing.TB) string {
 	t.Helper()
 	b := golden(t, "tree.fs")
-	p := placesOf(b)
+	p := offsetsOf(b)
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	if d.index != nil {
 		write(t, path+".index", d.index(t, bytes.Clone(b), p))
@@ -92,19 +92,19 @@ func put64(b []byte, at int, v uint64) []byte {
 }
 
 // inTxn changes the bytes at an offset within transaction n.
-func inTxn(n, at int, change func(field []byte)) func([]byte, places) []byte {
-	return func(b []byte, p places) []byte { change(b[p.txn[n]+at:]); return b }
+func inTxn(n, at int, change func(field []byte)) func([]byte, fileOffsets) []byte {
+	return func(b []byte, p fileOffsets) []byte { change(b[p.txn[n]+at:]); return b }
 }
 
-func inRec(n, i, at int, change func(field []byte)) func([]byte, places) []byte {
-	return func(b []byte, p places) []byte { change(b[p.records[n][i]+at:]); return b }
+func inRec(n, i, at int, change func(field []byte)) func([]byte, fileOffsets) []byte {
+	return func(b []byte, p fileOffsets) []byte { change(b[p.records[n][i]+at:]); return b }
 }
 
 func flip(i int, mask byte) func([]byte) { return func(b []byte) { b[i] ^= mask } }
 func zero(n int) func([]byte)            { return func(b []byte) { clear(b[:n]) } }
 
-func cutAt(n, at int) func([]byte, places) []byte {
-	return func(b []byte, p places) []byte { return b[:p.txn[n]+at] }
+func cutAt(n, at int) func([]byte, fileOffsets) []byte {
+	return func(b []byte, p fileOffsets) []byte { return b[:p.txn[n]+at] }
 }
 
 func from(n int) (all []int) {
@@ -120,37 +120,37 @@ func damages() []damage {
 
 func fileDamages() []damage {
 	return []damage{
-		{name: "magic", kinds: []string{"magic"}, do: func(b []byte, _ places) []byte { b[3] ^= 1; return b }},
-		{name: "empty file", kinds: []string{"magic"}, none: true, do: func(b []byte, _ places) []byte { return b[:0] }},
-		{name: "another file", kinds: []string{"magic"}, none: true, do: func([]byte, places) []byte { return bytes.Repeat([]byte("text "), 1000) }},
+		{name: "magic", kinds: []string{"magic"}, do: func(b []byte, _ fileOffsets) []byte { b[3] ^= 1; return b }},
+		{name: "empty file", kinds: []string{"magic"}, none: true, do: func(b []byte, _ fileOffsets) []byte { return b[:0] }},
+		{name: "another file", kinds: []string{"magic"}, none: true, do: func([]byte, fileOffsets) []byte { return bytes.Repeat([]byte("text "), 1000) }},
 		{name: "cut in a header", kinds: []string{"truncated"}, do: cutAt(15, 10), hit: from(15)},
 		{name: "cut in a record", kinds: []string{"truncated"}, do: cutAt(15, 100), hit: from(15)},
 		{name: "cut in the last length", kinds: []string{"truncated"}, do: cutAt(16, -3), hit: from(15)},
 		{name: "cut far before the end", kinds: []string{"truncated"}, do: cutAt(10, 50), hit: from(10)},
-		{name: "garbage at the end", kinds: []string{"truncated"}, do: func(b []byte, _ places) []byte { return append(b, bytes.Repeat([]byte("garbage "), 99)...) }},
-		{name: "zeros at the end", kinds: []string{"truncated"}, do: func(b []byte, _ places) []byte { return append(b, make([]byte, 100_000)...) }},
-		{name: "a few bytes at the end", kinds: []string{"truncated"}, do: func(b []byte, _ places) []byte { return append(b, 0, 1, 2) }},
-		{name: "a sector of zeros over two transactions", kinds: []string{"length"}, hit: []int{10, 11}, do: func(b []byte, p places) []byte {
+		{name: "garbage at the end", kinds: []string{"truncated"}, do: func(b []byte, _ fileOffsets) []byte { return append(b, bytes.Repeat([]byte("garbage "), 99)...) }},
+		{name: "zeros at the end", kinds: []string{"truncated"}, do: func(b []byte, _ fileOffsets) []byte { return append(b, make([]byte, 100_000)...) }},
+		{name: "a few bytes at the end", kinds: []string{"truncated"}, do: func(b []byte, _ fileOffsets) []byte { return append(b, 0, 1, 2) }},
+		{name: "a sector of zeros over two transactions", kinds: []string{"length"}, hit: []int{10, 11}, do: func(b []byte, p fileOffsets) []byte {
 			clear(b[p.txn[11]/512*512:][:512])
 			return b
 		}},
-		{name: "a sector of other data", kinds: []string{"length"}, hit: []int{13, 14}, do: func(b []byte, p places) []byte {
+		{name: "a sector of other data", kinds: []string{"length"}, hit: []int{13, 14}, do: func(b []byte, p fileOffsets) []byte {
 			copy(b[p.txn[14]/512*512:][:512], bytes.Repeat([]byte("other data "), 50))
 			return b
 		}},
-		{name: "two transactions of zeros", kinds: []string{"length"}, hit: []int{10, 11}, do: func(b []byte, p places) []byte { clear(b[p.txn[10]:p.txn[12]]); return b }},
-		{name: "a transaction of blanks", kinds: []string{"length"}, hit: []int{10}, do: func(b []byte, p places) []byte {
+		{name: "two transactions of zeros", kinds: []string{"length"}, hit: []int{10, 11}, do: func(b []byte, p fileOffsets) []byte { clear(b[p.txn[10]:p.txn[12]]); return b }},
+		{name: "a transaction of blanks", kinds: []string{"length"}, hit: []int{10}, do: func(b []byte, p fileOffsets) []byte {
 			copy(b[p.txn[10]:p.txn[11]], bytes.Repeat([]byte(" "), 10_000))
 			return b
 		}},
-		{name: "swapped transactions", kinds: []string{"tid", "record", "previous"}, hit: []int{10, 11}, do: func(b []byte, p places) []byte {
+		{name: "swapped transactions", kinds: []string{"tid", "record", "previous"}, hit: []int{10, 11}, do: func(b []byte, p fileOffsets) []byte {
 			return slices.Concat(b[:p.txn[10]], b[p.txn[11]:p.txn[12]], b[p.txn[10]:p.txn[11]], b[p.txn[12]:])
 		}},
-		{name: "a transaction twice", kinds: []string{"tid", "record", "previous"}, do: func(b []byte, p places) []byte {
+		{name: "a transaction twice", kinds: []string{"tid", "record", "previous"}, do: func(b []byte, p fileOffsets) []byte {
 			return slices.Concat(b[:p.txn[8]], b[p.txn[7]:p.txn[8]], b[p.txn[8]:])
 		}},
-		{name: "the last transaction twice", kinds: []string{"tid", "record"}, do: func(b []byte, p places) []byte { return append(b, b[p.txn[15]:]...) }},
-		{name: "a transaction taken out", kinds: []string{"record", "previous"}, hit: []int{6}, do: func(b []byte, p places) []byte {
+		{name: "the last transaction twice", kinds: []string{"tid", "record"}, do: func(b []byte, p fileOffsets) []byte { return append(b, b[p.txn[15]:]...) }},
+		{name: "a transaction taken out", kinds: []string{"record", "previous"}, hit: []int{6}, do: func(b []byte, p fileOffsets) []byte {
 			return slices.Concat(b[:p.txn[6]], b[p.txn[7]:])
 		}},
 	}
@@ -163,7 +163,7 @@ func txnDamages() []damage {
 		{name: "tid earlier", kinds: []string{"tid"}, do: inTxn(9, 0, flip(3, 8))},
 		{name: "tid earlier, of no record", kinds: []string{"tid"}, do: inTxn(6, 0, flip(2, 1)), hit: []int{6}},
 		{name: "tid 0", kinds: []string{"tid"}, do: inTxn(7, 0, zero(8))},
-		{name: "the tid of the one before", kinds: []string{"tid"}, hit: []int{6}, do: func(b []byte, p places) []byte {
+		{name: "the tid of the one before", kinds: []string{"tid"}, hit: []int{6}, do: func(b []byte, p fileOffsets) []byte {
 			copy(b[p.txn[6]:][:8], b[p.txn[5]:])
 			return b
 		}},
@@ -172,14 +172,14 @@ func txnDamages() []damage {
 		{name: "length beyond the end", kinds: []string{"length"}, do: inTxn(9, inTxnLength, flip(1, 9))},
 		{name: "length with the sign bit", kinds: []string{"length"}, do: inTxn(9, inTxnLength, flip(0, 0x80))},
 		{name: "length 0", kinds: []string{"length"}, do: inTxn(10, inTxnLength, zero(8))},
-		{name: "length to the end of the file", kinds: []string{"length"}, do: func(b []byte, p places) []byte {
+		{name: "length to the end of the file", kinds: []string{"length"}, do: func(b []byte, p fileOffsets) []byte {
 			return put64(b, p.txn[3]+inTxnLength, uint64(len(b)-8-p.txn[3]))
 		}},
 		{name: "trailing length", kinds: []string{"length"}, do: inTxn(6, -1, flip(0, 1))},
 		{name: "trailing length of an empty one", kinds: []string{"length"}, do: inTxn(7, -1, flip(0, 1))},
 		{name: "trailing length of the last", kinds: []string{"length"}, do: inTxn(16, -1, flip(0, 1))},
 		{name: "length of the last", kinds: []string{"length"}, do: inTxn(15, inTxnLength, flip(5, 1))},
-		{name: "both lengths", kinds: []string{"length"}, hit: []int{11}, do: func(b []byte, p places) []byte {
+		{name: "both lengths", kinds: []string{"length"}, hit: []int{11}, do: func(b []byte, p fileOffsets) []byte {
 			return put64(put64(b, p.txn[11]+inTxnLength, 1), p.txn[12]-8, 2)
 		}},
 		{name: "unknown status", kinds: []string{"status"}, do: inTxn(7, inTxnStatus, flip(0, 0x51))},
@@ -199,12 +199,12 @@ func recordDamages() []damage {
 		{name: "tid of a record", kinds: []string{"tid"}, do: inRec(9, 1, inRecTID, flip(7, 1))},
 		{name: "tid of the only record", kinds: []string{"tid"}, do: inRec(4, 0, inRecTID, flip(7, 1))},
 		{name: "previous record elsewhere", kinds: []string{"previous"}, do: inRec(10, 0, inRecPrev, flip(7, 1))},
-		{name: "previous record that of another object", kinds: []string{"previous"}, do: func(b []byte, p places) []byte {
+		{name: "previous record that of another object", kinds: []string{"previous"}, do: func(b []byte, p fileOffsets) []byte {
 			return put64(b, p.records[10][0]+inRecPrev, uint64(p.records[9][1]))
 		}},
 		{name: "previous record ahead", kinds: []string{"previous"}, do: inRec(10, 1, inRecPrev, flip(2, 1))},
 		{name: "previous record 0", kinds: []string{"previous"}, do: inRec(10, 1, inRecPrev, zero(8))},
-		{name: "an older previous record", kinds: []string{"previous"}, do: func(b []byte, p places) []byte {
+		{name: "an older previous record", kinds: []string{"previous"}, do: func(b []byte, p fileOffsets) []byte {
 			return put64(b, p.records[12][0]+inRecPrev, uint64(p.records[10][0]))
 		}},
 		{name: "transaction of a record", kinds: []string{"record"}, do: inRec(12, 1, inRecTxn, flip(7, 1))},
@@ -217,7 +217,7 @@ func recordDamages() []damage {
 		{name: "no data, by the length of the last", kinds: []string{"length"}, do: inRec(15, 2, inRecSize, zero(8))},
 		{name: "record header of zeros", kinds: []string{"record"}, hit: []int{13}, do: inRec(13, 1, 0, zero(42))},
 		{name: "first record header of zeros", kinds: []string{"length"}, hit: []int{13}, do: inRec(13, 0, 0, zero(42))},
-		{name: "back pointer to another object", kinds: []string{"back"}, hit: []int{4}, do: func(b []byte, p places) []byte {
+		{name: "back pointer to another object", kinds: []string{"back"}, hit: []int{4}, do: func(b []byte, p fileOffsets) []byte {
 			return put64(b, p.records[4][0]+inRecData, uint64(p.records[2][0]))
 		}},
 		{name: "back pointer ahead", kinds: []string{"back"}, hit: []int{4}, do: inRec(4, 0, inRecData, flip(2, 1))},
@@ -226,16 +226,16 @@ func recordDamages() []damage {
 		{name: "back pointer to what is damaged", kinds: []string{"back", "record"}, hit: []int{2, 4}, do: inRec(2, 2, 0, zero(42))},
 		{name: "pickle of zeros", kinds: []string{"pickle"}, hit: []int{10}, do: inRec(10, 1, inRecData, zero(16))},
 		{name: "pickle of an old revision", kinds: []string{"pickle"}, hit: []int{9}, do: inRec(9, 2, inRecData, flip(0, 0x7f))},
-		{name: "pickle without an end", kinds: []string{"pickle"}, hit: []int{15}, do: func(b []byte, _ places) []byte {
+		{name: "pickle without an end", kinds: []string{"pickle"}, hit: []int{15}, do: func(b []byte, _ fileOffsets) []byte {
 			b[len(b)-9] = 'x' // was STOP
 			return b
 		}},
-		{name: "reference to nothing", kinds: []string{"dangling"}, hit: []int{9}, do: func(b []byte, p places) []byte {
+		{name: "reference to nothing", kinds: []string{"dangling"}, hit: []int{9}, do: func(b []byte, p fileOffsets) []byte {
 			record := b[p.records[9][0]:p.records[9][1]]
 			record[bytes.LastIndex(record, []byte{0, 0, 0, 0, 0, 0, 0, 3})] = 0x77
 			return b
 		}},
-		{name: "reference to what was undone", kinds: []string{"dangling"}, hit: []int{9}, do: func(b []byte, p places) []byte {
+		{name: "reference to what was undone", kinds: []string{"dangling"}, hit: []int{9}, do: func(b []byte, p fileOffsets) []byte {
 			record := b[p.records[9][0]:p.records[9][1]]
 			record[bytes.LastIndex(record, []byte{0, 0, 0, 0, 0, 0, 0, 5})+7] = 4
 			return b
@@ -244,8 +244,8 @@ func recordDamages() []damage {
 }
 
 func indexDamages() []damage {
-	changed := func(change func(entries map[uint64]int64, p places) (end int)) func(testing.TB, []byte, places) []byte {
-		return func(t testing.TB, _ []byte, p places) []byte {
+	changed := func(change func(entries map[uint64]int64, p fileOffsets) (end int)) func(testing.TB, []byte, fileOffsets) []byte {
+		return func(t testing.TB, _ []byte, p fileOffsets) []byte {
 			b := golden(t, "tree.fs.index")
 			entries, _, err := filestorage.ReadIndex(bytes.NewReader(b), int64(len(b)))
 			if err != nil {
@@ -259,20 +259,20 @@ func indexDamages() []damage {
 		}
 	}
 	return []damage{
-		{name: "index of another file", kinds: []string{"index"}, index: func(t testing.TB, _ []byte, _ places) []byte { return golden(t, "undone.fs.index") }},
-		{name: "index of garbage", kinds: []string{"index"}, index: func(testing.TB, []byte, places) []byte { return []byte("garbage") }},
-		{name: "index that is cut", kinds: []string{"index"}, index: func(t testing.TB, _ []byte, _ places) []byte { return golden(t, "tree.fs.index")[:60] }},
-		{name: "index with an object elsewhere", kinds: []string{"index"}, index: changed(func(e map[uint64]int64, p places) int {
+		{name: "index of another file", kinds: []string{"index"}, index: func(t testing.TB, _ []byte, _ fileOffsets) []byte { return golden(t, "undone.fs.index") }},
+		{name: "index of garbage", kinds: []string{"index"}, index: func(testing.TB, []byte, fileOffsets) []byte { return []byte("garbage") }},
+		{name: "index that is cut", kinds: []string{"index"}, index: func(t testing.TB, _ []byte, _ fileOffsets) []byte { return golden(t, "tree.fs.index")[:60] }},
+		{name: "index with an object elsewhere", kinds: []string{"index"}, index: changed(func(e map[uint64]int64, p fileOffsets) int {
 			e[2] = int64(p.records[12][0])
 			return p.txn[16]
 		})},
-		{name: "index without an object", kinds: []string{"index"}, index: changed(func(e map[uint64]int64, p places) int { delete(e, 3); return p.txn[16] })},
-		{name: "index with one more object", kinds: []string{"index"}, index: changed(func(e map[uint64]int64, p places) int {
+		{name: "index without an object", kinds: []string{"index"}, index: changed(func(e map[uint64]int64, p fileOffsets) int { delete(e, 3); return p.txn[16] })},
+		{name: "index with one more object", kinds: []string{"index"}, index: changed(func(e map[uint64]int64, p fileOffsets) int {
 			e[99] = int64(p.records[12][0])
 			return p.txn[16]
 		})},
-		{name: "index of an earlier time that is not", kinds: []string{"index"}, index: changed(func(_ map[uint64]int64, p places) int { return p.txn[15] })},
-		{name: "index that ends within a transaction", kinds: []string{"index"}, index: changed(func(_ map[uint64]int64, p places) int { return p.txn[16] - 5 })},
-		{name: "index of a longer file", kinds: []string{"index"}, index: changed(func(_ map[uint64]int64, p places) int { return p.txn[16] + 100 })},
+		{name: "index of an earlier time that is not", kinds: []string{"index"}, index: changed(func(_ map[uint64]int64, p fileOffsets) int { return p.txn[15] })},
+		{name: "index that ends within a transaction", kinds: []string{"index"}, index: changed(func(_ map[uint64]int64, p fileOffsets) int { return p.txn[16] - 5 })},
+		{name: "index of a longer file", kinds: []string{"index"}, index: changed(func(_ map[uint64]int64, p fileOffsets) int { return p.txn[16] + 100 })},
 	}
 }

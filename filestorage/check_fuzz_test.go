@@ -31,7 +31,7 @@ func small(f *testing.F) []byte {
 func seeds(f *testing.F) {
 	f.Helper()
 	b := small(f)
-	p, sample := placesOf(b), sampler(f, 5)
+	p, sample := offsetsOf(b), sampler(f, 5)
 	seeded.Add(f, sized(200, 15), b)
 	f.Add(b[:len(b)-20])
 	f.Add(append(bytes.Clone(b), b[p.txn[2]:]...))
@@ -94,9 +94,9 @@ func FuzzRecover(f *testing.F) {
 	// An empty transaction has a wrong tid. The next transaction is damaged, so comparing with it
 	// alone would not detect that.
 	b := golden(f, "tree.fs")
-	empty := placesOf(b).txn[6]
+	empty := offsetsOf(b).txn[6]
 	b[empty+1] ^= 4
-	b[placesOf(b).txn[7]+inTxnLength] ^= 1
+	b[offsetsOf(b).txn[7]+inTxnLength] ^= 1
 	f.Add(b)
 	f.Fuzz(recoverAny)
 }
@@ -137,7 +137,7 @@ func TestRandomDamage(t *testing.T) {
 	t.Parallel()
 	r := rand.New(rand.NewPCG(seeded.Seed(t), 0))
 	whole := golden(t, "tree.fs")
-	txns := placesOf(whole).txn[1:]
+	txns := offsetsOf(whole).txn[1:]
 	for range sized(100, 15) {
 		b := bytes.Clone(whole)
 		for range r.IntN(4) {

@@ -36,7 +36,7 @@ func judge(t testing.TB, paths []string) []verdict {
 	return all
 }
 
-func TestWhateverPythonComplainsAboutCheckFindsToo(t *testing.T) {
+func TestCheckFindsAllDamageThatPythonFinds(t *testing.T) {
 	t.Parallel()
 	var paths []string
 	all := damages()

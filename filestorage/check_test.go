@@ -129,7 +129,7 @@ func TestCheckFindsEachDamage(t *testing.T) {
 }
 
 // One damaged byte must neither hide other damage nor cause findings throughout the file.
-func TestCheckSaysWhatIsWrongAndNoMore(t *testing.T) {
+func TestCheckReportsExactlyTheDamage(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]map[string]int{
 		"tid much later, of one record":  {"tid": 2}, // the transaction's tid, and its mismatch with the record
@@ -157,7 +157,7 @@ func TestCheckSaysWhatIsWrongAndNoMore(t *testing.T) {
 	}
 }
 
-func TestCheckAcceptsAnIndexOfAnEarlierTime(t *testing.T) {
+func TestCheckAcceptsAnOutdatedIndex(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})
@@ -201,7 +201,7 @@ func TestCheckFindsMissingBlobs(t *testing.T) {
 	}
 }
 
-func TestCheckThatCannotTellIsAnError(t *testing.T) {
+func TestCheckFailsIfItCannotReadTheFile(t *testing.T) {
 	t.Parallel()
 	if _, err := filestorage.Check(t.Context(), filepath.Join(t.TempDir(), "none"), filestorage.InspectOptions{}); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a missing file: %v", err)
@@ -234,7 +234,7 @@ func TestDumpShowsTransactionsRecordsAndDamage(t *testing.T) {
 	t.Parallel()
 	path := place(t, "tree.fs", "")
 	b := read(t, path)
-	b[placesOf(b).txn[7]+inTxnStatus] = 'x'
+	b[offsetsOf(b).txn[7]+inTxnStatus] = 'x'
 	write(t, path, b)
 	for _, c := range []struct {
 		json bool

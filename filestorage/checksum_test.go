@@ -27,7 +27,7 @@ func sealedFile(t *testing.T) (path string, content []byte) {
 
 // A checksum mismatch in the last transaction may be a torn write. An earlier transaction was
 // acknowledged, and must be kept for repair.
-func TestOnlyWhatMayBeTornIsCutOff(t *testing.T) {
+func TestOnlyAPossiblyTornTailIsTruncated(t *testing.T) {
 	t.Parallel()
 	for damaged, want := range map[string]int{"": 3, "the last": 2, "in the middle": 3, "the first": 3} {
 		path, content := sealedFile(t)
@@ -76,7 +76,7 @@ func TestPackedTransactionsAreNotTorn(t *testing.T) {
 }
 
 // A client's extension is returned unchanged, however often it is copied with its checksum.
-func TestExtensionsComeBackAsTheyWere(t *testing.T) {
+func TestExtensionsRoundTrip(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	var want []string
@@ -105,7 +105,7 @@ func TestExtensionsComeBackAsTheyWere(t *testing.T) {
 // A truncated voted transaction may reappear after a power failure, and after a transaction without
 // a checksum Open cannot detect torn writes. In both cases, the next transaction is synced before
 // its status is written.
-func TestWhenTheDataIsSyncedFirst(t *testing.T) {
+func TestDataIsSyncedBeforeStatusIfTornWritesAreUndetectable(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
 	g.open.Store(true)
@@ -173,7 +173,7 @@ func TestPackedTransactionsHaveChecksums(t *testing.T) {
 }
 
 // A repair that replaces data with a correct checksum voids that checksum.
-func TestAMendedRecordThatWasRightHasNoChecksum(t *testing.T) {
+func TestRepairOfAValidRecordVoidsItsChecksum(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	was, now := []byte(storagetest.Pickled("one text")), []byte(storagetest.Pickled("two text"))

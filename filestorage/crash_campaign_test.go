@@ -76,7 +76,7 @@ func record(t testing.TB, workload string, seed uint64) *crashTrial {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := p.whole().differs(left); diff != "" {
+	if diff := p.completeImage().differs(left); diff != "" {
 		t.Fatalf("workload %s, seed %d: the record misses something: %s", workload, seed, diff)
 	}
 	return tr
@@ -102,7 +102,7 @@ func (tr *crashTrial) switches(op fsOp) bool { return op.Kind == "rename" && op.
 
 func (tr *crashTrial) addLog(t testing.TB, p *powerFS) {
 	t.Helper()
-	if err := p.whole().place(tr.dir); err != nil {
+	if err := p.completeImage().place(tr.dir); err != nil {
 		t.Fatal(err)
 	}
 	log, err := tr.store().open()
@@ -120,7 +120,7 @@ func (tr *crashTrial) store() crashStore {
 // has one state for each prefix of the trace.
 func (tr *crashTrial) play(states int) error {
 	for pass := range maxPasses {
-		p, told := newPowerFS(tr.ops), &promises{logs: tr.logs, finishing: make(map[string]bool)}
+		p, told := newPowerFS(tr.ops), &acknowledgements{logs: tr.logs, finishing: make(map[string]bool)}
 		for i, op := range tr.ops {
 			p.apply(i)
 			if tr.switches(op) {
@@ -147,7 +147,7 @@ func (tr *crashTrial) play(states int) error {
 }
 
 // examine checks one crash state.
-func (tr *crashTrial) examine(im image, told *promises, more bool) error {
+func (tr *crashTrial) examine(im image, told *acknowledgements, more bool) error {
 	sum := im.sum()
 	log, known := tr.seen[sum]
 	if !known {
@@ -159,7 +159,7 @@ func (tr *crashTrial) examine(im image, told *promises, more bool) error {
 			return err
 		}
 		if more {
-			if err := tr.store().goesOn(); err != nil {
+			if err := tr.store().commitAndCheck(); err != nil {
 				return err
 			}
 		}

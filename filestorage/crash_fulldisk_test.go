@@ -97,7 +97,7 @@ func (f *fullFile) Sync() error {
 type fullRun struct {
 	s  *filestorage.Storage
 	mu sync.Mutex
-	promises
+	acknowledgements
 	errs []error
 }
 
@@ -210,7 +210,7 @@ func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, storage.TID)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &fullRun{s: s, promises: promises{finishing: make(map[string]bool)}}
+	r := &fullRun{s: s, acknowledgements: acknowledgements{finishing: make(map[string]bool)}}
 	through := packable(t, s)
 	s.SetDir(d)
 	d.start(n)
@@ -238,7 +238,7 @@ func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, storage.TID)
 		t.Errorf("%s: close: %v", name, err)
 	}
 	log, err := store.open()
-	if err = errors.Join(err, r.intact(log), store.goesOn()); err != nil {
+	if err = errors.Join(err, r.intact(log), store.commitAndCheck()); err != nil {
 		t.Errorf("%s: opened again: %v", name, err)
 	}
 	return true

@@ -101,7 +101,7 @@ type crashed struct {
 
 // Several goroutines commit and abort concurrently. After a power failure, the disk must hold an
 // intact prefix of the log that includes every acknowledged transaction.
-func TestNoPowerFailureLosesOrTearsSharedCommits(t *testing.T) {
+func TestNoPowerFailureLosesOrTearsGroupCommits(t *testing.T) {
 	t.Parallel()
 	seed := seeded.Seed(t) // does not determine goroutine scheduling
 	dir, n := t.TempDir(), 0
@@ -111,7 +111,7 @@ func TestNoPowerFailureLosesOrTearsSharedCommits(t *testing.T) {
 		n++
 		path := filepath.Join(dir, fmt.Sprintf("crash%d.fs", n))
 		write(t, path, image)
-		tids, err := wholeTIDs(path)
+		tids, err := intactTIDs(path)
 		if err != nil {
 			kept := filepath.Join(os.TempDir(), fmt.Sprintf("crash-%d.fs", seed))
 			write(t, kept, image)
@@ -138,7 +138,7 @@ func TestNoPowerFailureLosesOrTearsSharedCommits(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	final, err := wholeTIDs(filepath.Join(dir, "Data.fs"))
+	final, err := intactTIDs(filepath.Join(dir, "Data.fs"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -192,8 +192,8 @@ func commitAndAbort(t *testing.T, s *filestorage.Storage, d *powerDisk, committe
 	}
 }
 
-// wholeTIDs opens a file after a crash, checks that all records are intact, and returns the tids.
-func wholeTIDs(path string) ([]storage.TID, error) {
+// intactTIDs opens a file after a crash, checks that all records are intact, and returns the tids.
+func intactTIDs(path string) ([]storage.TID, error) {
 	ctx := context.Background()
 	s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
 	if err != nil {

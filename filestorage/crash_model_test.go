@@ -129,8 +129,8 @@ func (c nameChange) apply(names map[string]int) {
 // image is the content of a disk: the bytes of each file, or nil for a directory.
 type image map[string][]byte
 
-// whole returns the image with all operations applied.
-func (p *powerFS) whole() image {
+// completeImage returns the image with all operations applied.
+func (p *powerFS) completeImage() image {
 	return p.image(func(n int) bool { return true }, func(f *powerFile) []byte { return f.version(len(f.pending)) })
 }
 

@@ -104,8 +104,8 @@ func (c crashStore) clean() error {
 	return errors.Join(append(errs, err)...)
 }
 
-// goesOn commits one more transaction, closes, and checks.
-func (c crashStore) goesOn() error {
+// commitAndCheck commits one more transaction, closes, and checks.
+func (c crashStore) commitAndCheck() error {
 	ctx := context.Background()
 	s, err := c.openUnlocked()
 	if err != nil {
@@ -190,8 +190,8 @@ func loadsAgree(ctx context.Context, s *filestorage.Storage, current map[storage
 	return nil
 }
 
-// promises holds the acknowledgements that the workload received before the power failure.
-type promises struct {
+// acknowledgements holds the acknowledgements that the workload received before the power failure.
+type acknowledgements struct {
 	logs      [][]loggedTxn // the log before each pack, and the final log
 	epoch     int           // how many packs have switched
 	finishing map[string]bool
@@ -200,7 +200,7 @@ type promises struct {
 
 // kept returns an error unless the log is a prefix of an expected log, has every acknowledged
 // transaction, and has none whose finish was not requested.
-func (p *promises) kept(log []loggedTxn) error {
+func (p *acknowledgements) kept(log []loggedTxn) error {
 	for _, txn := range log {
 		if !p.finishing[txn.name] {
 			return fmt.Errorf("%s is in the log, but Finish was not called", txn.name)
@@ -219,7 +219,7 @@ func (p *promises) kept(log []loggedTxn) error {
 }
 
 // lacks returns an error if an acknowledged transaction is missing and no pack removed it.
-func (p *promises) lacks(log []loggedTxn, epoch int) error {
+func (p *acknowledgements) lacks(log []loggedTxn, epoch int) error {
 	in := func(log []loggedTxn, name string) bool {
 		return slices.ContainsFunc(log, func(txn loggedTxn) bool { return txn.name == name })
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 )
 
-func TestRoomReportsInodes(t *testing.T) {
+func TestDiskUsageReportsInodes(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	var st syscall.Statfs_t

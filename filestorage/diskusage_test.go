@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-func TestRoom(t *testing.T) {
+func TestDiskUsageReportsFileAndBlobSizes(t *testing.T) {
 	t.Parallel()
 	s, _ := tempBlobs(t, filestorage.Options{Durability: filestorage.NoSync})
 	defer s.Close()
@@ -80,13 +80,13 @@ func TestPackSpaceIncludesTheOldFile(t *testing.T) {
 }
 
 // The blobs may be on a different disk from the data file.
-func TestRoomIsThatOfTheFullestDisk(t *testing.T) {
+func TestDiskUsageReportsTheFullestDisk(t *testing.T) {
 	t.Parallel()
 	disks := map[string][2]int64{"data": {50, 100}, "blobs": {20, 1000}}
 	ask := func(path string) (free, disk int64, err error) { return disks[path][0], disks[path][1], nil }
 	for _, paths := range [][]string{{"data", "blobs"}, {"blobs", "data"}} {
 		got := storage.Room{Free: -1}
-		if err := filestorage.LeastRoom(&got, paths, ask); err != nil {
+		if err := filestorage.FullestDisk(&got, paths, ask); err != nil {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff(got, storage.Room{Free: 20, Disk: 1000, Path: "blobs"}); diff != "" {

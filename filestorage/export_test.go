@@ -18,8 +18,8 @@ func OpenWith(ctx context.Context, path string, opts Options, wrap func(File) Fi
 	return openWith(ctx, path, opts, wrap)
 }
 
-// LeastRoom sets room to the disk with the least free space.
-func LeastRoom(room *storage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
+// FullestDisk sets room to the disk with the least free space.
+func FullestDisk(room *storage.Room, paths []string, ask func(path string) (free, disk int64, err error)) error {
 	return leastFreeSpace(room, paths, ask)
 }
 
@@ -122,22 +122,22 @@ const (
 	MaxDeferred = maxDeferred
 )
 
-// Landmarks exposes a file's seek index.
-type Landmarks struct{ l seekIndex }
+// SeekIndex exposes a file's seek index.
+type SeekIndex struct{ l seekIndex }
 
 // Limits of the seek index.
 const (
-	MaxLandmarks   = maxSeekPoints
-	LandmarksApart = seekSpacing
+	MaxSeekPoints = maxSeekPoints
+	SeekSpacing   = seekSpacing
 )
 
-func (l *Landmarks) Reader() int { return l.l.generation() }
-func (l *Landmarks) Note(tid storage.TID, pos int64, truncations int) {
+func (l *SeekIndex) Reader() int { return l.l.generation() }
+func (l *SeekIndex) AddPoint(tid storage.TID, pos int64, truncations int) {
 	l.l.add(tid, pos, truncations)
 }
-func (l *Landmarks) Cut(pos int64) { l.l.truncate(pos) }
-func (l *Landmarks) Len() int      { return len(l.l.points) }
-func (l *Landmarks) Around(from storage.TID, start, end int64) (front, back int64) {
+func (l *SeekIndex) Cut(pos int64) { l.l.truncate(pos) }
+func (l *SeekIndex) Len() int      { return len(l.l.points) }
+func (l *SeekIndex) Around(from storage.TID, start, end int64) (front, back int64) {
 	return l.l.around(from, start, end)
 }
 

@@ -16,7 +16,7 @@ import (
 )
 
 // Python commits and packs in another process while Go follows the file.
-func TestFollowBesidePython(t *testing.T) {
+func TestFollowWhilePythonCommitsAndPacks(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "follow.py"), path)

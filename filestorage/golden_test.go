@@ -112,7 +112,7 @@ func TestRestoringEverythingGivesTheSameBytes(t *testing.T) {
 
 // In a packed file, an object's revisions do not form a chain. The transaction that a record
 // repeats must still be found.
-func TestRestoringAPackedFileKeepsWhatRecordsRepeat(t *testing.T) {
+func TestRestoringAPackedFileKeepsBackPointers(t *testing.T) {
 	t.Parallel()
 	from := openFor(t, place(t, "packed.fs", ""), filestorage.Options{})
 	to := openFor(t, filepath.Join(t.TempDir(), "Copy.fs"), filestorage.Options{})
@@ -167,7 +167,7 @@ func copyAll(t testing.TB, from, to storage.Storage) {
 	}
 }
 
-func TestUndoAndCommitGoOnInWhatPythonWrote(t *testing.T) {
+func TestUndoAndCommitWorkOnAPythonFile(t *testing.T) {
 	t.Parallel()
 	path := place(t, "packed.fs", "packed.fs.index")
 	s := openFor(t, path, filestorage.Options{})

@@ -188,7 +188,7 @@ func TestAQueuedTransactionIsCurrentForTheNextVote(t *testing.T) {
 
 // A failed fsync of data or status fails all queued transactions and the voted one. The file is
 // left with only the durable transactions.
-func TestAFailedSyncFailsAllThatWait(t *testing.T) {
+func TestFailedSyncFailsAllQueuedTransactions(t *testing.T) {
 	t.Parallel()
 	for rounds := range 2 {
 		s, g, first := gated(t)
@@ -352,7 +352,7 @@ func deferOne(t testing.TB, s storage.Storage, n int) {
 
 // A record can repeat data of an unsynced deferred transaction. Otherwise each undo that a recovery
 // copies would wait for the disk.
-func TestDeferredTransactionsAreRepeatedWithoutASync(t *testing.T) {
+func TestBackPointerToADeferredTransactionNeedsNoSync(t *testing.T) {
 	t.Parallel()
 	s, _, first := gated(t)
 	one, two := first+10, first+20
@@ -383,7 +383,7 @@ func TestDeferredTransactionsAreRepeatedWithoutASync(t *testing.T) {
 }
 
 // Deferred transactions are synced in the background. Commits wait only if too many are queued.
-func TestDeferredTransactionsAreSettledInTheBackground(t *testing.T) {
+func TestDeferredTransactionsAreSyncedInTheBackground(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
 	n := 0
@@ -419,7 +419,7 @@ func TestDeferredTransactionsAreSettledInTheBackground(t *testing.T) {
 }
 
 // A failed background fsync fails the next caller that waits, and all later ones.
-func TestASyncThatFailsInTheBackgroundIsTold(t *testing.T) {
+func TestFailedBackgroundSyncIsReported(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
 	for n := range filestorage.MaxDeferred / 2 {
@@ -434,7 +434,7 @@ func TestASyncThatFailsInTheBackgroundIsTold(t *testing.T) {
 
 // In the last round, a status byte that has decayed to 'c' looks unwritten and is repaired. In an
 // earlier round, it is reported as damage.
-func TestARottenStatusIsPartOfTheLastRoundOnly(t *testing.T) {
+func TestCorruptStatusIsRepairedOnlyInTheLastGroupCommit(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync, SaveIndexAfter: -1})
@@ -542,7 +542,7 @@ func TestStartedFinishesShareTheirSyncs(t *testing.T) {
 }
 
 // A failed fsync fails all started finishes, and no later vote builds on them.
-func TestAFailedSyncFailsAllThatWereStarted(t *testing.T) {
+func TestFailedSyncFailsAllStartedFinishes(t *testing.T) {
 	t.Parallel()
 	s, g, first := gated(t)
 	one, _ := started(t, s, 2, "a")
@@ -571,7 +571,7 @@ func TestAFailedSyncFailsAllThatWereStarted(t *testing.T) {
 }
 
 // Close makes started finishes durable, even if they are not awaited.
-func TestCloseEndsStartedFinishes(t *testing.T) {
+func TestCloseCompletesStartedFinishes(t *testing.T) {
 	t.Parallel()
 	s, g, _ := gated(t)
 	one, _ := started(t, s, 2, "a")
@@ -593,7 +593,7 @@ func TestCloseEndsStartedFinishes(t *testing.T) {
 
 // Close also completes a finish that started before another transaction hit a disk failure, so that
 // its waiter does not hang.
-func TestCloseEndsStartedFinishesOfAFailedStorage(t *testing.T) {
+func TestCloseCompletesStartedFinishesOfAFailedStorage(t *testing.T) {
 	t.Parallel()
 	failing := &filestorage.FailingFile{At: math.MaxInt64, Err: syscall.EIO, Once: true}
 	s, err := filestorage.OpenWith(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{}, func(f filestorage.File) filestorage.File {
@@ -679,8 +679,9 @@ func (d *pacedDisk) commit(t *testing.T) time.Duration {
 	return time.Since(began)
 }
 
-// crowd has eight goroutines commit n times each, with short pauses, and returns the elapsed time.
-func (d *pacedDisk) crowd(t *testing.T, n int) time.Duration {
+// commitConcurrently has eight goroutines commit n times each, with short pauses, and returns the
+// elapsed time.
+func (d *pacedDisk) commitConcurrently(t *testing.T, n int) time.Duration {
 	began := time.Now()
 	var all sync.WaitGroup
 	for i := range 8 {
@@ -696,17 +697,17 @@ func (d *pacedDisk) crowd(t *testing.T, n int) time.Duration {
 }
 
 // If the first committer to return started an fsync at once, each commit would take two.
-func TestThoseWhoComeBackTogetherShareOneSync(t *testing.T) {
+func TestCommittersThatReturnTogetherShareOneSync(t *testing.T) {
 	onPacedDisk(t, func(t *testing.T, d *pacedDisk) {
-		if each := d.crowd(t, 300) / 300; each > syncTime*5/4 {
+		if each := d.commitConcurrently(t, 300) / 300; each > syncTime*5/4 {
 			t.Errorf("a commit took %v, and a sync %v", each, syncTime)
 		}
 	})
 }
 
-func TestWhoIsLeftAloneWaitsForOthersOnce(t *testing.T) {
+func TestLoneCommitterWaitsForAGroupOnlyOnce(t *testing.T) {
 	onPacedDisk(t, func(t *testing.T, d *pacedDisk) {
-		d.crowd(t, 10)
+		d.commitConcurrently(t, 10)
 		var waited time.Duration
 		for range 20 {
 			waited += d.commit(t) - syncTime
@@ -719,7 +720,7 @@ func TestWhoIsLeftAloneWaitsForOthersOnce(t *testing.T) {
 
 // On average, a commit that arrives at a random time waits for half of the running fsync, and for
 // its own.
-func TestCommitsThatComeByChanceAreNotHeldUp(t *testing.T) {
+func TestGroupCommitDoesNotDelayRandomArrivals(t *testing.T) {
 	onPacedDisk(t, func(t *testing.T, d *pacedDisk) {
 		const commits = 3000
 		random := rand.New(rand.NewPCG(seeded.Seed(t), 0))

@@ -13,7 +13,7 @@ import (
 )
 
 // The lock on the data file does not conflict with Python's locks.
-func TestPythonsToolsWorkBesideALockedFile(t *testing.T) {
+func TestPythonToolsWorkOnALockedFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openFor(t, path, filestorage.Options{})

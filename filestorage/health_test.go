@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestCheckTellsThatTheFileLostItsName(t *testing.T) {
+func TestCheckReportsARemovedOrReplacedDataFile(t *testing.T) {
 	t.Parallel()
 	for name, lose := range map[string]func(path string) error{
 		"renamed": func(path string) error { return os.Rename(path, path+".away") },
@@ -103,7 +103,7 @@ func TestNothingIsWrittenToAFileThatWasOverwritten(t *testing.T) {
 	}
 }
 
-func TestCheckTellsThatTheBlobDirectoryIsGone(t *testing.T) {
+func TestCheckReportsAMissingBlobDirectory(t *testing.T) {
 	t.Parallel()
 	blobs := filepath.Join(t.TempDir(), "blobs")
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{BlobDir: blobs})
@@ -122,7 +122,7 @@ func TestCheckTellsThatTheBlobDirectoryIsGone(t *testing.T) {
 }
 
 // A pack replaces the file at the path, which must not be mistaken for a loss.
-func TestAPackIsNoLoss(t *testing.T) {
+func TestCheckPassesDuringAPack(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	done := make(chan struct{})
@@ -156,7 +156,7 @@ func TestAPackIsNoLoss(t *testing.T) {
 }
 
 // The last transaction is dropped because it wrote only garbage.
-func TestAPackThatDropsTheLastTransactionIsNoLoss(t *testing.T) {
+func TestCheckPassesAfterAPackDropsTheLastTransaction(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openFor(t, path, filestorage.Options{})

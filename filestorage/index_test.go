@@ -125,7 +125,7 @@ func TestAfterAKillOnlyTheTailIsScanned(t *testing.T) {
 
 // Regardless of concurrent commits, a saved index equals the one rebuilt from the log up to its
 // end, byte for byte.
-func TestSavedIndexesAreThoseOfOneMoment(t *testing.T) {
+func TestSavedIndexesAreConsistentSnapshots(t *testing.T) {
 	t.Parallel()
 	const seed, committers, each, wanted = 5, 4, 150, 5
 	t.Logf("seed %d", seed)
@@ -239,21 +239,21 @@ func TestAnIndexHasNoTransactionThatIsNotOnTheDisk(t *testing.T) {
 	wantIndexOf(t, s.Name(), end)
 }
 
-// meanwhileDir runs a function while the index is being written.
-type meanwhileDir struct {
+// indexHookDir runs a function while the index is being written.
+type indexHookDir struct {
 	filestorage.DirOps
 	once sync.Once
 	do   func()
 }
 
-func (d *meanwhileDir) Create(path string) (filestorage.File, error) {
+func (d *indexHookDir) Create(path string) (filestorage.File, error) {
 	if filepath.Ext(path) == ".index_tmp" {
 		d.once.Do(d.do)
 	}
 	return d.DirOps.Create(path)
 }
 
-func TestAnIndexOfWhatWasReplacedMeanwhileIsNotKept(t *testing.T) {
+func TestIndexSaveIsDiscardedIfTheLogWasRewritten(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(t *testing.T, s *filestorage.Storage, first, last storage.TID){
 		"cut": func(t *testing.T, s *filestorage.Storage, first, last storage.TID) {
@@ -280,7 +280,7 @@ func TestAnIndexOfWhatWasReplacedMeanwhileIsNotKept(t *testing.T) {
 			first := put(t, s, 1, "1")
 			put(t, s, 1, "one again")
 			last := put(t, s, 2, "2")
-			s.SetDir(&meanwhileDir{DirOps: filestorage.OSDir(), do: func() { change(t, s, first, last) }})
+			s.SetDir(&indexHookDir{DirOps: filestorage.OSDir(), do: func() { change(t, s, first, last) }})
 			if end, err := filestorage.SaveIndexNow(s); err == nil {
 				t.Errorf("the index up to %d was saved", end)
 			}
@@ -308,7 +308,7 @@ func TestAnIndexOfWhatWasReplacedMeanwhileIsNotKept(t *testing.T) {
 }
 
 // Each call of a save fails in turn. The previous index must remain, and commits must continue.
-func TestAFailedSaveHurtsNobody(t *testing.T) {
+func TestFailedIndexSaveKeepsTheOldIndexAndAllowsCommits(t *testing.T) {
 	t.Parallel()
 	for n := int64(0); ; n++ {
 		path := filepath.Join(t.TempDir(), "Data.fs")

@@ -88,7 +88,7 @@ func writeAllSorts(t testing.TB, path string) {
 	}
 }
 
-func TestPythonReadsAndGoesOnWithWhatGoWrote(t *testing.T) {
+func TestPythonReadsAndExtendsAGoFile(t *testing.T) {
 	t.Parallel()
 	for _, withIndex := range []bool{true, false} {
 		t.Run(fmt.Sprintf("index=%v", withIndex), func(t *testing.T) {
@@ -119,7 +119,7 @@ func TestPythonReadsAndGoesOnWithWhatGoWrote(t *testing.T) {
 	}
 }
 
-func TestGoReadsAndGoesOnWithWhatPythonWrote(t *testing.T) {
+func TestGoReadsAndExtendsAPythonFile(t *testing.T) {
 	t.Parallel()
 	for _, withIndex := range []bool{true, false} {
 		t.Run(fmt.Sprintf("index=%v", withIndex), func(t *testing.T) {

@@ -234,7 +234,7 @@ func TestOpenWarnsOfTransactionsInTheFuture(t *testing.T) {
 
 // Python renames a packed file in two steps. If it is killed between them, there is no Data.fs. A
 // new one would be an empty database, whose first pack would remove the real one.
-func TestWhatPythonLeavesOfAPackIsNoNewDatabase(t *testing.T) {
+func TestOpenCreatesNoDatabaseAfterAnInterruptedPythonPack(t *testing.T) {
 	t.Parallel()
 	path := place(t, "packed.fs", "")
 	want := dumpFile(t, path)
@@ -334,7 +334,7 @@ func TestALongFileIsOpenedHoweverLongItTakes(t *testing.T) {
 	}
 }
 
-func TestACopyOfADatabaseOfPython2IsOne(t *testing.T) {
+func TestCopyOfAPython2DatabaseKeepsItsVersion(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"python2.fs", "undone.fs"} {
 		source := openFor(t, place(t, name, ""), filestorage.Options{})
@@ -410,7 +410,7 @@ func TestTheIndexOfPython2OfALargeFileIsRead(t *testing.T) {
 
 // On Python 2, ZODB 4 and 5.1 write Python 3 bytes back as calls, after which the whole file would
 // have to be scanned.
-func TestThePythonOfAFileKnowsTheStringsOfItsIndex(t *testing.T) {
+func TestIndexUsesTheStringTypeOfTheFilesPythonVersion(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]string{"python2.fs": "U\x06\x00\x00\x00\x00\x00\x00U", "undone.fs": "C\x06\x00\x00\x00\x00\x00\x00C"} {
 		s := openFor(t, place(t, name, ""), filestorage.Options{})
@@ -427,7 +427,7 @@ func TestThePythonOfAFileKnowsTheStringsOfItsIndex(t *testing.T) {
 }
 
 // An index of ZODB 3.8 or 3.9, as in Zope 2.11 or Plone 4.0, is not reported as damage.
-func TestAnIndexOfZODB39IsNoDamage(t *testing.T) {
+func TestZODB39IndexIsNotReportedAsDamage(t *testing.T) {
 	t.Parallel()
 	for _, begin := range []string{"}q\x01(U\x05index", "ccopy_reg\n__newobj__\nq\x01("} {
 		path := place(t, "python2.fs", "")

@@ -38,7 +38,7 @@ func asUserOf(group int, f func() error) error {
 
 // A backup may read the database through its group. With the server's group instead, other users
 // could read the packed file and the backup could not.
-func TestWhatIsMadeHasTheGroupOfTheFile(t *testing.T) {
+func TestNewFilesInheritTheGroupOfTheDataFile(t *testing.T) {
 	t.Parallel()
 	path, group := place(t, "tree.fs", ""), 4321
 	if os.Geteuid() != 0 {

@@ -13,7 +13,7 @@ import (
 
 // A server or pack that ran as root must leave no file that keeps the database's owner from writing
 // and packing it with runzeo. The test is trivial unless it runs as root.
-func TestWhatRootMakesIsTheOwners(t *testing.T) {
+func TestFilesCreatedByRootBelongToTheDatabaseOwner(t *testing.T) {
 	t.Parallel()
 	owner := os.Geteuid()
 	if owner == 0 {

@@ -327,7 +327,7 @@ func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *
 		}
 	}
 	unpacked, oldIndex := len(read(t, path)), read(t, path+".index")
-	allowed := packedAndNot(t, read(t, path), through, "one", "two")
+	allowed := statesAroundPack(t, read(t, path), through, "one", "two")
 	sample := sampler(t, 3)
 	d.check = func(call string, names map[string][]byte) {
 		if sample() {
@@ -363,9 +363,9 @@ func losePowerWhilePacking(t *testing.T, opts filestorage.Options, pack func(s *
 	t.Logf("%d images", d.images)
 }
 
-// packedAndNot returns the database's contents after each prefix of the commits in texts, and
+// statesAroundPack returns the database's contents after each prefix of the commits in texts, and
 // finally after all of them and a pack.
-func packedAndNot(t *testing.T, data []byte, through storage.TID, texts ...string) []string {
+func statesAroundPack(t *testing.T, data []byte, through storage.TID, texts ...string) []string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	write(t, path, data)

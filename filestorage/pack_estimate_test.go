@@ -131,7 +131,7 @@ func randomHistory(t *testing.T, r *rand.Rand, all []estimated) (tids []storage.
 }
 
 // The estimate matches the next pack exactly, in records and bytes.
-func TestEstimateIsWhatThePackDrops(t *testing.T) {
+func TestEstimateMatchesTheNextPack(t *testing.T) {
 	t.Parallel()
 	var objects, revisions, grown int64
 	for seed := range uint64(60) {
@@ -197,7 +197,7 @@ func TestEstimateIsWhatThePackDrops(t *testing.T) {
 }
 
 // The estimate reports the classes of ZODB records, and does not trust other data.
-func TestEstimateTellsTheClasses(t *testing.T) {
+func TestEstimateReportsClasses(t *testing.T) {
 	t.Parallel()
 	const blob = "\x80\x03cZODB.blob\nBlob\n.\x80\x03N."
 	for _, s := range []estimated{memstorage.New("memory"), temp(t)} {

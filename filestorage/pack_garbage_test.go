@@ -61,7 +61,7 @@ func TestDecidedGarbageIsNotSparedByALaterLink(t *testing.T) {
 }
 
 // memstorage and filestorage find the same garbage, and produce the same log from it.
-func TestMemoryAndFileDecideAlike(t *testing.T) {
+func TestMemoryAndFileFindTheSameGarbage(t *testing.T) {
 	t.Parallel()
 	mem, file := memstorage.New("memory"), temp(t)
 	both := []storage.Storage{mem, file}
@@ -113,9 +113,9 @@ func TestMemoryAndFileDecideAlike(t *testing.T) {
 	}
 }
 
-// rottenFile returns a storage whose root references object 7, with one bit flipped at the offset
+// fileWithFlippedBit returns a storage whose root references object 7, with one bit flipped at the offset
 // that rot returns. The root was written after early. If long is set, it exceeds the read buffer.
-func rottenFile(t *testing.T, long bool, rot func(content []byte) int) (s *filestorage.Storage, early storage.TID) {
+func fileWithFlippedBit(t *testing.T, long bool, rot func(content []byte) int) (s *filestorage.Storage, early storage.TID) {
 	t.Helper()
 	s = openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	text := "root"
@@ -127,12 +127,12 @@ func rottenFile(t *testing.T, long bool, rot func(content []byte) int) (s *files
 	early = put(t, s, 9, storagetest.Pickled("garbage"))
 	put(t, s, 0, storagetest.Pickled(text, 7))
 	put(t, s, 8, storagetest.Pickled("the last one"))
-	rotAt(t, s.Name(), rot)
+	flipBitAt(t, s.Name(), rot)
 	return s, early
 }
 
-// rotAt flips one bit of a file, at the offset that place returns.
-func rotAt(t *testing.T, path string, place func(content []byte) int) {
+// flipBitAt flips one bit of a file, at the offset that place returns.
+func flipBitAt(t *testing.T, path string, place func(content []byte) int) {
 	t.Helper()
 	content := read(t, path)
 	at := place(content)
@@ -146,26 +146,26 @@ func rotAt(t *testing.T, path string, place func(content []byte) int) {
 	}
 }
 
-// aReference returns the offset of the last byte of the last root's reference, and anOID that of
+// referenceOffset returns the offset of the last byte of the last root's reference, and oidOffset that of
 // its own oid.
-func aReference(content []byte) int {
+func referenceOffset(content []byte) int {
 	return bytes.LastIndex(content, []byte("\x00\x00\x00\x00\x00\x00\x00\x07")) + 7
 }
 
-func anOID(content []byte) int {
+func oidOffset(content []byte) int {
 	return bytes.LastIndex(content, []byte(storagetest.Pickled("root", 7))) - 42 + 7
 }
 
 // A corrupted reference or oid must not make an object count as garbage.
-func TestWhatHasChangedDoesNotDecideWhatIsGarbage(t *testing.T) {
+func TestCorruptRecordsDoNotDetermineGarbage(t *testing.T) {
 	t.Parallel()
-	for what, rot := range map[string]func([]byte) int{"a reference": aReference, "an object id": anOID} {
+	for what, rot := range map[string]func([]byte) int{"a reference": referenceOffset, "an object id": oidOffset} {
 		for _, later := range []bool{false, true} { // whether the root was written after the pack time
 			for _, long := range []bool{false, true} {
 				if long && what != "a reference" {
 					continue
 				}
-				s, through := rottenFile(t, long, rot)
+				s, through := fileWithFlippedBit(t, long, rot)
 				if !later {
 					through = storage.MaxTID
 				}
@@ -185,7 +185,7 @@ func TestWhatHasChangedDoesNotDecideWhatIsGarbage(t *testing.T) {
 }
 
 // A commit during a staged pack may reference garbage again, so its checksum must be verified too.
-func TestRelinkedDoesNotGoByWhatHasChanged(t *testing.T) {
+func TestRelinkedVerifiesChecksums(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	put(t, s, 0, storagetest.Pickled("root"))
@@ -200,7 +200,7 @@ func TestRelinkedDoesNotGoByWhatHasChanged(t *testing.T) {
 		}
 	}()
 	put(t, s, 0, storagetest.Pickled("root", 7))
-	rotAt(t, s.Name(), aReference)
+	flipBitAt(t, s.Name(), referenceOffset)
 	linked, err := staged.Relinked(t.Context(), through, func(context.Context) error { return nil })
 	if _, ok := errors.AsType[*storage.CorruptError](err); !ok {
 		t.Errorf("linked again are %v, %v", linked, err)
@@ -210,10 +210,10 @@ func TestRelinkedDoesNotGoByWhatHasChanged(t *testing.T) {
 // A pack that does not determine garbage continues despite a wrong checksum, and must keep it
 // wrong. That also holds if an undo repeats the damaged record and its original transaction is
 // dropped.
-func TestAPackDoesNotMakeChecksumsRight(t *testing.T) {
+func TestPackPreservesChecksumMismatches(t *testing.T) {
 	t.Parallel()
 	for _, undone := range []bool{false, true} {
-		s, _ := rottenFile(t, false, aReference)
+		s, _ := fileWithFlippedBit(t, false, referenceOffset)
 		if undone {
 			tid := put(t, s, 0, storagetest.Pickled("a mistake"))
 			commit(t, s, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, tid) })

@@ -116,7 +116,7 @@ func packAsPython(t *testing.T, dir string, tally *packTally) {
 
 // In random histories with undos, FindKept must name exactly the objects whose revision at the pack
 // time survives our pack but not Python's.
-func TestKeptIsWhatPythonDropsBesides(t *testing.T) {
+func TestFindKeptListsTheObjectsThatOnlyPythonDrops(t *testing.T) {
 	t.Parallel()
 	histories, first := seeded.Number(t, "RAIDSTORAGE_KEPT_HISTORIES", 60), seeded.Seed(t)
 	dir := t.TempDir()
@@ -158,13 +158,13 @@ func keptAsPython(t *testing.T, dir string, tally *keptTally) {
 			return // Python fails
 		}
 		if gc == "1" {
-			keptInStep(t, fmt.Sprintf("%s: pack %d to %v", dir, i+1, through), before, after, through, tally)
+			checkKeptInStep(t, fmt.Sprintf("%s: pack %d to %v", dir, i+1, through), before, after, through, tally)
 		}
 		before = after
 	}
 }
 
-func keptInStep(t *testing.T, name, before, after string, through storage.TID, tally *keptTally) {
+func checkKeptInStep(t *testing.T, name, before, after string, through storage.TID, tally *keptTally) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	if err := os.WriteFile(path, read(t, before), 0o666); err != nil {

@@ -41,7 +41,7 @@ func pack(t *testing.T, s *filestorage.Storage, through storage.TID, gc bool) {
 }
 
 // An undo restores a reference to an object after the pack has determined that it is garbage.
-func TestGarbageLinkedAgainDuringAPackStays(t *testing.T) {
+func TestGarbageRelinkedDuringAPackIsKept(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	put(t, s, 0, storagetest.Pickled("root", 1))
@@ -78,7 +78,7 @@ func TestPointersCommittedDuringAPackStay(t *testing.T) {
 	}
 }
 
-func TestADroppedRevisionThatALaterRecordRepeatsIsCopied(t *testing.T) {
+func TestPackCopiesTheDroppedTargetOfABackPointer(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	put(t, s, 0, storagetest.Pickled("root", 1))
@@ -155,7 +155,7 @@ func TestASecondPackWaits(t *testing.T) {
 	}
 }
 
-func TestATruncationDuringAPackEndsIt(t *testing.T) {
+func TestTruncationAbortsARunningPack(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	through := packable(t, s)

@@ -11,7 +11,7 @@ import (
 )
 
 // Another program truncates the open file. Only the loads of the lost records fail.
-func TestAFileCutByOthersGivesErrors(t *testing.T) {
+func TestExternalTruncationFailsOnlyLoadsOfLostRecords(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s, err := filestorage.Open(t.Context(), path, filestorage.Options{Durability: filestorage.NoSync})

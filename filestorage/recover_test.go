@@ -50,7 +50,7 @@ func transactionsOf(t testing.TB, path string) (tids []storage.TID, all map[stor
 	return tids, all
 }
 
-func TestRecoverOfAWholeFileIsACopy(t *testing.T) {
+func TestRecoverCopiesAnIntactFileExactly(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"tree.fs", "undone.fs", "python2.fs"} {
 		fresh, all, report, err := salvage(t, place(t, name, ""), filestorage.InspectOptions{Opaque: name != "tree.fs"})
@@ -124,7 +124,7 @@ func TestRecoverKeepsAllTransactionsOutsideTheDamage(t *testing.T) {
 	}
 }
 
-func TestRecoverNamesWhatIsLost(t *testing.T) {
+func TestRecoverReportsLostBytesAndObjects(t *testing.T) {
 	t.Parallel()
 	lost := func(name string, opts filestorage.InspectOptions) (bytes int64, objects []string) {
 		i := slices.IndexFunc(damages(), func(d damage) bool { return d.name == name })
@@ -180,7 +180,7 @@ func TestRecoverMovesPointers(t *testing.T) {
 	put(t, s, 2, "two")
 	undoTxn(t, s, put(t, s, 2, "changed"))
 	b := read(t, path)
-	p := placesOf(b)
+	p := offsetsOf(b)
 	clear(b[p.txn[1]:p.txn[2]])            // all that follows moves
 	put64(b, p.txn[5], 0x03fb7b0000000000) // out of order in its header,
 	put64(b, p.records[5][0]+inRecTID, 5)  // and in its record: lost, but readable
@@ -226,7 +226,7 @@ func TestRecoverRefuses(t *testing.T) {
 
 // A changed byte in a string leaves a valid pickle, and the copy has no checksums, so Recover is
 // the last chance to report it.
-func TestRecoverTellsOfDamageThatOnlyAChecksumShows(t *testing.T) {
+func TestRecoverReportsChecksumMismatches(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	first, second := put(t, s, 1, storagetest.Pickled("salary: 1000")), put(t, s, 2, storagetest.Pickled("another"))
@@ -271,7 +271,7 @@ func blobDatabase(t testing.TB, prepare func(t testing.TB, dir string)) (path st
 	return path, tids
 }
 
-func TestRecoverTakesBlobsOver(t *testing.T) {
+func TestRecoverCopiesBlobs(t *testing.T) {
 	t.Parallel()
 	for name, prepare := range map[string]func(testing.TB, string){"bushy": nil, "lawn": lawn} {
 		t.Run(name, func(t *testing.T) {

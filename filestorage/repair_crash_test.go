@@ -18,8 +18,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// mends damages a record of several sectors and a blob, and repairs them.
-func (w *crashWork) mends() {
+// repairs damages a record of several sectors and a blob, and repairs them.
+func (w *crashWork) repairs() {
 	ctx := context.Background()
 	s := w.open()
 	c := w.committer(s, 0)
@@ -75,11 +75,11 @@ func (w *crashWork) overwrite(path, from, to string) {
 
 // After a power failure during a repair, Open must find the record and the blob either unchanged or
 // repaired. Once the repair has completed, they must be repaired.
-func TestCrashWhileMending(t *testing.T) {
+func TestRepairIsAtomicAcrossPowerFailures(t *testing.T) {
 	t.Parallel()
 	states, seed := int(seeded.Number(t, envStates, 150)), seeded.Number(t, envSeed, 1)
 	tr := record(t, "mend", seed)
-	mixed, err := tr.playMending(states)
+	mixed, err := tr.playRepair(states)
 	if err != nil {
 		tr.fail(t, err)
 	}
@@ -90,7 +90,7 @@ func TestCrashWhileMending(t *testing.T) {
 }
 
 // The campaign must detect a patch that is written without its journal entry.
-func TestCrashWhileMendingSeesAMissingNote(t *testing.T) {
+func TestRepairCrashCampaignDetectsAMissingJournalEntry(t *testing.T) {
 	t.Parallel()
 	tr := record(t, "mend", 1)
 	synced := false
@@ -99,14 +99,14 @@ func TestCrashWhileMendingSeesAMissingNote(t *testing.T) {
 		synced = synced || mine
 		return mine
 	})
-	if _, err := tr.playMending(400); err == nil || !synced {
+	if _, err := tr.playRepair(400); err == nil || !synced {
 		t.Errorf("nothing is wrong without the note (%v)", err)
 	}
 }
 
-// playMending examines crash states, and counts those in which the record was partly patched before
+// playRepair examines crash states, and counts those in which the record was partly patched before
 // Open.
-func (tr *crashTrial) playMending(states int) (mixed int, err error) {
+func (tr *crashTrial) playRepair(states int) (mixed int, err error) {
 	logs := make(map[string][]loggedTxn) // by mark
 	p := newPowerFS(tr.ops)
 	for i, op := range tr.ops {
@@ -114,7 +114,7 @@ func (tr *crashTrial) playMending(states int) (mixed int, err error) {
 		if op.Kind != "mark" {
 			continue
 		}
-		if err := p.whole().place(tr.dir); err != nil {
+		if err := p.completeImage().place(tr.dir); err != nil {
 			return 0, err
 		}
 		store := tr.store()
@@ -158,7 +158,7 @@ func (tr *crashTrial) playMending(states int) (mixed int, err error) {
 				err = errors.New("it is neither as it was nor as it is to be")
 			}
 			if err == nil {
-				err = store.goesOn()
+				err = store.commitAndCheck()
 			}
 			if err != nil {
 				return mixed, fmt.Errorf("pass %d, after operation %d: %w", pass, i, tr.explain(i, err))

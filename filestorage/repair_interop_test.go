@@ -10,12 +10,12 @@ import (
 )
 
 // Python reports the damaged record, and finds nothing after the repair.
-func TestPythonAcceptsWhatWasMended(t *testing.T) {
+func TestPythonAcceptsARepairedFile(t *testing.T) {
 	t.Parallel()
-	r := rot(t, func(b []byte) { clear(b[len(b)/2:]) })
+	r := newDamagedDatabase(t, func(b []byte) { clear(b[len(b)/2:]) })
 	before := judge(t, []string{r.path})[0]
 	s := openFor(t, r.path, filestorage.Options{})
-	if _, err := r.mend(s); err != nil {
+	if _, err := r.repairRecord(s); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {

@@ -40,24 +40,26 @@ func (f *badSector) WriteAt(b []byte, off int64) (int, error) {
 
 // A repair journal never prevents Open, even if it is unreadable, or its record cannot be read or
 // written.
-func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
+func TestRepairJournalNeverPreventsOpen(t *testing.T) {
 	t.Parallel()
 	for what, c := range map[string]struct {
-		f    func(r *rotten) *badSector
+		f    func(r *damagedDatabase) *badSector
 		note func(t *testing.T, path string)
 		kept string // where the journal ends up
 	}{
-		"the record cannot be read": {f: func(r *rotten) *badSector {
+		"the record cannot be read": {f: func(r *damagedDatabase) *badSector {
 			return &badSector{from: int64(r.at + 1000), to: int64(r.at + 1512)}
 		}, kept: ".mending"},
-		"the record cannot be written": {f: func(r *rotten) *badSector { return &badSector{from: int64(r.at), to: int64(r.at + 512), writes: true} }, kept: ".mending"},
-		"the note is a directory": {f: func(r *rotten) *badSector { return &badSector{} }, note: func(t *testing.T, path string) {
+		"the record cannot be written": {f: func(r *damagedDatabase) *badSector {
+			return &badSector{from: int64(r.at), to: int64(r.at + 512), writes: true}
+		}, kept: ".mending"},
+		"the note is a directory": {f: func(r *damagedDatabase) *badSector { return &badSector{} }, note: func(t *testing.T, path string) {
 			remove(t, path)
 			if err := os.Mkdir(path, 0o700); err != nil {
 				t.Fatal(err)
 			}
 		}, kept: ".damaged0"},
-		"there are too many": {f: func(r *rotten) *badSector { return &badSector{} }, note: func(t *testing.T, path string) {
+		"there are too many": {f: func(r *damagedDatabase) *badSector { return &badSector{} }, note: func(t *testing.T, path string) {
 			for i := range 100 {
 				write(t, fmt.Sprintf("%s.damaged%d", strings.TrimSuffix(path, ".mending"), i), nil)
 			}
@@ -65,9 +67,9 @@ func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
-			r := rot(t, func(b []byte) { clear(b[:600]) })
+			r := newDamagedDatabase(t, func(b []byte) { clear(b[:600]) })
 			s := openFor(t, r.path, filestorage.Options{Durability: filestorage.NoSync})
-			kept, err := r.mend(s)
+			kept, err := r.repairRecord(s)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -115,15 +117,15 @@ func TestNoNoteKeepsAFileFromBeingOpened(t *testing.T) {
 }
 
 // A repair saves the damaged data. When the limit of saved copies is reached, repairs are refused.
-func TestMendingEndsWhenTooMuchIsKept(t *testing.T) {
+func TestRepairIsRefusedAtTheLimitOfSavedCopies(t *testing.T) {
 	t.Parallel()
-	r := rot(t, rotBit(7))
+	r := newDamagedDatabase(t, flipBit(7))
 	for i := range 100 {
 		write(t, fmt.Sprintf("%s.damaged%d", r.path, i), nil)
 	}
 	before := read(t, r.path)
 	s := openFor(t, r.path, filestorage.Options{})
-	_, err := r.mend(s)
+	_, err := r.repairRecord(s)
 	if wantErr[*storage.InvalidError](t, err); !strings.Contains(err.Error(), "move or delete the backups") {
 		t.Error(err)
 	}
@@ -163,22 +165,22 @@ func TestMendingEndsWhenTooMuchIsKept(t *testing.T) {
 }
 
 // A repair and a pack, from its staging to its end, exclude each other.
-func TestMendRecordRefusesWhileThereIsAPack(t *testing.T) {
+func TestRecordRepairIsRefusedDuringAPack(t *testing.T) {
 	t.Parallel()
-	r := rot(t, rotBit(7))
+	r := newDamagedDatabase(t, flipBit(7))
 	before := read(t, r.path)
 	s := openFor(t, r.path, filestorage.Options{})
 	staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: r.tid, Decided: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = r.mend(s)
+	_, err = r.repairRecord(s)
 	wantErr[*storage.BusyError](t, err)
 	if !bytes.Equal(read(t, r.path), before) {
 		t.Error("it was mended")
 	}
 	_ = staged.End(t.Context())
-	if _, err := r.mend(s); err != nil {
+	if _, err := r.repairRecord(s); err != nil {
 		t.Error(err)
 	}
 }

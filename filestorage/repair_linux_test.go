@@ -8,14 +8,14 @@ import (
 )
 
 // No kind of file at the journal's path may block Open.
-func TestANoteThatIsAPipeDoesNotHoldUpOpen(t *testing.T) {
+func TestFIFOAtTheJournalPathDoesNotBlockOpen(t *testing.T) {
 	t.Parallel()
-	r := rot(t, rotBit(5))
+	r := newDamagedDatabase(t, flipBit(5))
 	if err := syscall.Mkfifo(r.path+".mending", 0o600); err != nil {
 		t.Fatal(err)
 	}
 	s := openFor(t, r.path, filestorage.Options{})
-	if _, err := r.mend(s); err != nil {
+	if _, err := r.repairRecord(s); err != nil {
 		t.Error(err)
 	}
 	if err := s.Close(); err != nil {

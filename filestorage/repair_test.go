@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// rotten is a database with one damaged record.
-type rotten struct {
+// damagedDatabase is a database with one damaged record.
+type damagedDatabase struct {
 	t             *testing.T
 	path          string
 	sound         []byte // the undamaged file
@@ -28,10 +28,10 @@ type rotten struct {
 	damaged, good []byte
 }
 
-// rot creates a database, and damages the data of a record in its middle.
-func rot(t *testing.T, change func(data []byte)) *rotten {
+// newDamagedDatabase creates a database, and damages the data of a record in its middle.
+func newDamagedDatabase(t *testing.T, change func(data []byte)) *damagedDatabase {
 	t.Helper()
-	r := &rotten{t: t, path: filepath.Join(t.TempDir(), "Data.fs"), oid: 2}
+	r := &damagedDatabase{t: t, path: filepath.Join(t.TempDir(), "Data.fs"), oid: 2}
 	s := openFor(t, r.path, filestorage.Options{Durability: filestorage.NoSync})
 	put(t, s, 1, storagetest.Pickled("before"))
 	r.good = []byte(storagetest.Pickled(strings.Repeat("the right data ", 200)))
@@ -51,14 +51,14 @@ func rot(t *testing.T, change func(data []byte)) *rotten {
 	return r
 }
 
-func rotBit(at int) func([]byte) { return func(b []byte) { b[(at+len(b))%len(b)] ^= 4 } }
+func flipBit(at int) func([]byte) { return func(b []byte) { b[(at+len(b))%len(b)] ^= 4 } }
 
-func (r *rotten) mend(s *filestorage.Storage) (string, error) {
+func (r *damagedDatabase) repairRecord(s *filestorage.Storage) (string, error) {
 	return s.MendRecord(r.t.Context(), r.oid, r.tid, r.damaged, r.good)
 }
 
 // wantFile checks all bytes of Data.fs, and that no journal is left.
-func (r *rotten) wantFile(want []byte) {
+func (r *damagedDatabase) wantFile(want []byte) {
 	r.t.Helper()
 	if !bytes.Equal(read(r.t, r.path), want) {
 		r.t.Error("the file is not what it must be")
@@ -68,26 +68,26 @@ func (r *rotten) wantFile(want []byte) {
 	}
 }
 
-func (r *rotten) with(data []byte) []byte {
+func (r *damagedDatabase) with(data []byte) []byte {
 	b := bytes.Clone(r.sound)
 	copy(b[r.at:], data)
 	return b
 }
 
-func TestMendRecordPutsTheBytesBackAndNoOthers(t *testing.T) {
+func TestRecordRepairChangesOnlyTheDamagedBytes(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func([]byte){
-		"a bit in the middle": rotBit(1500), "the first byte": rotBit(0), "the last byte": rotBit(-1),
+		"a bit in the middle": flipBit(1500), "the first byte": flipBit(0), "the last byte": flipBit(-1),
 		"all": func(b []byte) { clear(b) }, "both ends": func(b []byte) { b[0], b[len(b)-1] = 0, 0 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := rot(t, change)
+			r := newDamagedDatabase(t, change)
 			s := openFor(t, r.path, filestorage.Options{})
 			if rev, err := s.LoadBefore(t.Context(), 2, r.tid+1); err != nil || !bytes.Equal(rev.Data, r.damaged) {
 				t.Fatalf("before: %v", err)
 			}
-			kept, err := r.mend(s)
+			kept, err := r.repairRecord(s)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -115,9 +115,9 @@ func TestMendRecordPutsTheBytesBackAndNoOthers(t *testing.T) {
 }
 
 // A repair is refused unless the record holds exactly the damage that the caller saw.
-func TestMendRecordRefusesWhatIsNotAsItWas(t *testing.T) {
+func TestRecordRepairRefusesUnexpectedContents(t *testing.T) {
 	t.Parallel()
-	r := rot(t, rotBit(7))
+	r := newDamagedDatabase(t, flipBit(7))
 	s := openFor(t, r.path, filestorage.Options{})
 	undone := put(t, s, 3, storagetest.Pickled("to be undone"))
 	repeats := undoTxn(t, s, undone)
@@ -153,23 +153,23 @@ func TestMendRecordRefusesWhatIsNotAsItWas(t *testing.T) {
 		t.Errorf("an ended context: %v", err)
 	}
 	reader := openFor(t, r.path, filestorage.Options{ReadOnly: true})
-	_, err := r.mend(reader)
+	_, err := r.repairRecord(reader)
 	wantErr[*storage.ReadOnlyError](t, err)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.mend(s); !errors.Is(err, storage.ErrClosed) {
+	if _, err := r.repairRecord(s); !errors.Is(err, storage.ErrClosed) {
 		t.Errorf("a closed storage: %v", err)
 	}
 	r.wantFile(before)
 }
 
 // After a crash, each sector of the file and of the journal may be in its old or its new state.
-func TestOpenEndsWhatACrashInterrupted(t *testing.T) {
+func TestOpenCompletesAnInterruptedRepair(t *testing.T) {
 	t.Parallel()
-	r := rot(t, func(b []byte) { clear(b) })
+	r := newDamagedDatabase(t, func(b []byte) { clear(b) })
 	s := openFor(t, r.path, filestorage.Options{})
-	kept, err := r.mend(s)
+	kept, err := r.repairRecord(s)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -233,10 +233,10 @@ func TestOpenEndsWhatACrashInterrupted(t *testing.T) {
 
 // If the disk fails during a repair, the storage becomes read-only, and the next Open completes the
 // repair.
-func TestMendRecordOnAFailingDisk(t *testing.T) {
+func TestRecordRepairCompletesAtOpenAfterADiskFailure(t *testing.T) {
 	t.Parallel()
 	for n := 0; ; n++ {
-		r := rot(t, func(b []byte) { clear(b[10:2000]) })
+		r := newDamagedDatabase(t, func(b []byte) { clear(b[10:2000]) })
 		f := &filestorage.FailingFile{At: 1 << 40, Err: errors.New("broken disk"), Short: true}
 		s, err := filestorage.OpenWith(t.Context(), r.path, filestorage.Options{}, func(under filestorage.File) filestorage.File {
 			f.File = under
@@ -247,7 +247,7 @@ func TestMendRecordOnAFailingDisk(t *testing.T) {
 		}
 		f.FailNext()
 		f.At += int64(n)
-		_, err = r.mend(s)
+		_, err = r.repairRecord(s)
 		if !f.Fired() {
 			if err != nil {
 				t.Fatal(err)
@@ -284,7 +284,7 @@ func blobSum(t *testing.T, content string) storage.BlobSum {
 	return sum
 }
 
-func TestMendBlob(t *testing.T) {
+func TestBlobRepairValidatesItsSourceAndSavesTheOldFile(t *testing.T) {
 	t.Parallel()
 	const record = "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."
 	changed := func(t *testing.T, path string) { rewriteBlob(t, path, "bxob") }
@@ -373,7 +373,7 @@ func TestMendBlob(t *testing.T) {
 }
 
 // An unmounted blob directory lacks every blob, and nothing may be written to it.
-func TestMendBlobNeedsItsDirectory(t *testing.T) {
+func TestBlobRepairRefusesAnUnmountedDirectory(t *testing.T) {
 	t.Parallel()
 	path, dir := filepath.Join(t.TempDir(), "Data.fs"), filepath.Join(t.TempDir(), "blobs")
 	s := openFor(t, path, filestorage.Options{BlobDir: dir})
@@ -414,9 +414,9 @@ func remove(t *testing.T, path string) {
 }
 
 // Close waits for a running repair, and the file stays locked until then.
-func TestCloseWaitsForMending(t *testing.T) {
+func TestCloseWaitsForARepair(t *testing.T) {
 	t.Parallel()
-	r := rot(t, rotBit(100))
+	r := newDamagedDatabase(t, flipBit(100))
 	f := &slowSync{entered: make(chan struct{}), leave: make(chan struct{})}
 	s, err := filestorage.OpenWith(t.Context(), r.path, filestorage.Options{}, func(under filestorage.File) filestorage.File {
 		f.File = under
@@ -428,7 +428,7 @@ func TestCloseWaitsForMending(t *testing.T) {
 	f.armed.Store(true)
 	mended, closed := make(chan error, 1), make(chan error, 1)
 	go func() {
-		_, err := r.mend(s)
+		_, err := r.repairRecord(s)
 		mended <- err
 	}()
 	<-f.entered

@@ -171,7 +171,7 @@ func TestDamageIsNotCut(t *testing.T) {
 	}
 }
 
-func TestKeptEndsAreNeverOverwritten(t *testing.T) {
+func TestSavedTornTailsAreNeverOverwritten(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	write(t, path, []byte("FS30"))
@@ -203,7 +203,7 @@ func TestKeptEndsAreNeverOverwritten(t *testing.T) {
 }
 
 // Very old ZODB versions undid transactions in place. Such transactions are skipped.
-func TestTransactionsWithStatusUArePassedOver(t *testing.T) {
+func TestTransactionsWithStatusUAreSkipped(t *testing.T) {
 	t.Parallel()
 	content, ends, dumps := history(t)
 	content[ends[2]+16] = 'u'
@@ -225,7 +225,7 @@ func TestTransactionsWithStatusUArePassedOver(t *testing.T) {
 
 // The power failed while the statuses of a group commit were being written. The disk has some of
 // them, and no transaction was acknowledged. See rules G1 to G3.
-func TestOpenFinishesWhatSharedASync(t *testing.T) {
+func TestOpenCompletesAnInterruptedGroupCommit(t *testing.T) {
 	t.Parallel()
 	content, ends, dumps := history(t)
 	for name, c := range map[string]struct {
@@ -267,7 +267,7 @@ func TestOpenFinishesWhatSharedASync(t *testing.T) {
 }
 
 // More transactions follow than a group commit can hold, so this is damage.
-func TestAStatusThatChangedIsNotCut(t *testing.T) {
+func TestCorruptStatusIsNotTruncated(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openFor(t, path, filestorage.Options{Durability: filestorage.NoSync})

@@ -46,7 +46,7 @@ func firstFrom(t testing.TB, s storage.Storage, from storage.TID) storage.TID {
 }
 
 // Reading a log in parts must not scan the whole log for each part.
-func TestATransactionIsFoundFromOneThatWasPassedNearby(t *testing.T) {
+func TestIterationSeeksFromANearbyPosition(t *testing.T) {
 	t.Parallel()
 	f := &countedReads{}
 	opts := filestorage.Options{Durability: filestorage.NoSync, SaveIndexAfter: -1}
@@ -77,7 +77,7 @@ func TestATransactionIsFoundFromOneThatWasPassedNearby(t *testing.T) {
 }
 
 // After a truncation and further commits, transactions are at different positions.
-func TestTransactionsAreFoundInAFileThatWasCut(t *testing.T) {
+func TestTransactionsAreFoundAfterATruncation(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
 	random := rand.New(rand.NewPCG(1, 2))
@@ -112,16 +112,16 @@ func TestTransactionsAreFoundInAFileThatWasCut(t *testing.T) {
 }
 
 // The seek index is bounded, and never wrong.
-func TestLandmarksAreBounded(t *testing.T) {
+func TestSeekIndexIsBoundedAndCorrect(t *testing.T) {
 	t.Parallel()
-	var l filestorage.Landmarks
-	const apart, n = filestorage.LandmarksApart, 5 * filestorage.MaxLandmarks
+	var l filestorage.SeekIndex
+	const apart, n = filestorage.SeekSpacing, 5 * filestorage.MaxSeekPoints
 	random := rand.New(rand.NewPCG(3, 4))
 	order := random.Perm(n) // transaction i begins at i·apart
 	for _, i := range order {
-		l.Note(storage.TID(2*i+2), int64(i)*apart, 0)
+		l.AddPoint(storage.TID(2*i+2), int64(i)*apart, 0)
 	}
-	if l.Len() >= filestorage.MaxLandmarks || l.Len() < filestorage.MaxLandmarks/8 {
+	if l.Len() >= filestorage.MaxSeekPoints || l.Len() < filestorage.MaxSeekPoints/8 {
 		t.Errorf("there are %d", l.Len())
 	}
 	check := func(from storage.TID, count int) {
@@ -137,7 +137,7 @@ func TestLandmarksAreBounded(t *testing.T) {
 	}
 	before := l.Reader()
 	l.Cut(n / 2 * apart)
-	l.Note(storage.TID(2*n+2), int64(n)*apart, before) // from a reader that started before the truncation
+	l.AddPoint(storage.TID(2*n+2), int64(n)*apart, before) // from a reader that started before the truncation
 	if _, back := l.Around(2*n, 0, 1<<50); back != 1<<50 {
 		t.Errorf("there is a landmark at %d, in a file that was cut", back)
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// stepsInPython runs a command of steps.py and returns the lines that it prints.
-func stepsInPython(t *testing.T, command, path string) []string {
+// runStepsScript runs a command of steps.py and returns the lines that it prints.
+func runStepsScript(t *testing.T, command, path string) []string {
 	t.Helper()
 	out, err := exec.CommandContext(t.Context(), python(t), "testdata/steps.py", command, path).CombinedOutput()
 	if err != nil {
@@ -24,10 +24,10 @@ func stepsInPython(t *testing.T, command, path string) []string {
 }
 
 // Python can also serve the file that Recover produces.
-func TestAWayOutOfACopyThatPythonMadeOfStepsBack(t *testing.T) {
+func TestRecoverFixesAPythonCopyWithOutOfOrderTIDs(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	stepsInPython(t, "copy", path)
+	runStepsScript(t, "copy", path)
 	_, err := filestorage.Open(t.Context(), path+".copy", filestorage.Options{})
 	wantErr[*storage.CorruptError](t, err)
 	fresh, _, report, err := salvage(t, path+".copy", filestorage.InspectOptions{Opaque: true})
@@ -37,16 +37,16 @@ func TestAWayOutOfACopyThatPythonMadeOfStepsBack(t *testing.T) {
 	if err := openFor(t, fresh, filestorage.Options{}).Close(); err != nil {
 		t.Fatal(err)
 	}
-	if lines := stepsInPython(t, "show", fresh); !strings.HasPrefix(lines[len(lines)-1], "6 ") {
+	if lines := runStepsScript(t, "show", fresh); !strings.HasPrefix(lines[len(lines)-1], "6 ") {
 		t.Errorf("Python shows %q", lines)
 	}
 }
 
 // The file passes from Python to this package and back.
-func TestPythonAndWeServeTheSameFileWhoseTIDsStepBack(t *testing.T) {
+func TestPythonAndGoServeAFileWithOutOfOrderTIDsAlike(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	ask := func(command string) []string { return stepsInPython(t, command, path) }
+	ask := func(command string) []string { return runStepsScript(t, command, path) }
 	lines := ask("make")
 	s := openFor(t, path, filestorage.Options{})
 	last, err := s.LastTID(t.Context())

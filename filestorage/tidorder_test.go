@@ -21,11 +21,11 @@ import (
 
 const day = 24 * time.Hour
 
-// steppingFile writes a file in which a clock was a year ahead for one transaction, and
+// outOfOrderFile writes a file in which a clock was a year ahead for one transaction, and
 // returns its path and the tids in the order of the file.
-func steppingFile(t testing.TB) (string, []storage.TID) {
+func outOfOrderFile(t testing.TB) (string, []storage.TID) {
 	t.Helper()
-	s, tids := steppingCopy(t, 0, 0, 365*day, 0, 0, 0)
+	s, tids := outOfOrderCopy(t, 0, 0, 365*day, 0, 0, 0)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -34,10 +34,10 @@ func steppingFile(t testing.TB) (string, []storage.TID) {
 	return path, tids
 }
 
-// steppingCopy returns a copied log with one transaction per minute, and its tids. ahead gives the
+// outOfOrderCopy returns a copied log with one transaction per minute, and its tids. ahead gives the
 // clock's offset at each transaction. Each changes object 0 and creates a new object, numbered from
 // 1.
-func steppingCopy(t testing.TB, ahead ...time.Duration) (*filestorage.Storage, []storage.TID) {
+func outOfOrderCopy(t testing.TB, ahead ...time.Duration) (*filestorage.Storage, []storage.TID) {
 	t.Helper()
 	now := time.Now().Add(-time.Hour)
 	s := temp(t)
@@ -58,8 +58,8 @@ func steppingCopy(t testing.TB, ahead ...time.Duration) (*filestorage.Storage, [
 	return s, tids
 }
 
-// wantSteps checks that s has all the transactions, and returns the last tid.
-func wantSteps(t testing.TB, s storage.Storage, tids []storage.TID) storage.TID {
+// wantAllTransactions checks that s has all the transactions, and returns the last tid.
+func wantAllTransactions(t testing.TB, s storage.Storage, tids []storage.TID) storage.TID {
 	t.Helper()
 	last, err := s.LastTID(t.Context())
 	if err != nil {
@@ -91,12 +91,12 @@ func wantSteps(t testing.TB, s storage.Storage, tids []storage.TID) storage.TID 
 	return last
 }
 
-func TestAFileWhoseTIDsStepBackIsServedAsItIs(t *testing.T) {
+func TestFileWithOutOfOrderTIDsIsServedUnchanged(t *testing.T) {
 	t.Parallel()
 	for _, index := range []bool{false, true} {
 		t.Run(fmt.Sprint("index=", index), func(t *testing.T) {
 			t.Parallel()
-			path, tids := steppingFile(t)
+			path, tids := outOfOrderFile(t)
 			before := read(t, path)
 			if index { // Python's index does not record that tids step back
 				s := openFor(t, path, filestorage.Options{})
@@ -115,7 +115,7 @@ func TestAFileWhoseTIDsStepBackIsServedAsItIs(t *testing.T) {
 			greatest := tids[2]
 			for range 3 {
 				s := openFor(t, path, filestorage.Options{})
-				last := wantSteps(t, s, tids)
+				last := wantAllTransactions(t, s, tids)
 				if last < greatest {
 					t.Errorf("LastTID %v is not later than %v", last, greatest)
 				}
@@ -131,24 +131,24 @@ func TestAFileWhoseTIDsStepBackIsServedAsItIs(t *testing.T) {
 				t.Error("the transactions of the file have changed")
 			}
 			ro := openFor(t, path, filestorage.Options{ReadOnly: true})
-			wantSteps(t, ro, tids)
+			wantAllTransactions(t, ro, tids)
 		})
 	}
 }
 
-func TestAReadOnlyFileWhoseTIDsStepBackShowsAll(t *testing.T) {
+func TestReadOnlyFileWithOutOfOrderTIDsShowsAllTransactions(t *testing.T) {
 	t.Parallel()
-	path, tids := steppingFile(t)
-	wantSteps(t, openFor(t, path, filestorage.Options{ReadOnly: true}), tids)
+	path, tids := outOfOrderFile(t)
+	wantAllTransactions(t, openFor(t, path, filestorage.Options{ReadOnly: true}), tids)
 }
 
 // A recovery knows only the target's last tid. The resumed copy must equal the original.
-func TestACopyOfALogThatStepsBackGoesOnWhereItStopped(t *testing.T) {
+func TestCopyOfALogWithOutOfOrderTIDsResumes(t *testing.T) {
 	t.Parallel()
-	path, tids := steppingFile(t)
+	path, tids := outOfOrderFile(t)
 	plain := filestorage.Options{Durability: filestorage.NoSync} // without checksums
 	source := openFor(t, path, plain)
-	end := wantSteps(t, source, tids)
+	end := wantAllTransactions(t, source, tids)
 	to := filepath.Join(t.TempDir(), "Data.fs")
 	for n := 0; ; n++ {
 		target := openFor(t, to, plain)
@@ -157,7 +157,7 @@ func TestACopyOfALogThatStepsBackGoesOnWhereItStopped(t *testing.T) {
 			t.Fatal(err)
 		}
 		if last == end {
-			wantSteps(t, target, tids)
+			wantAllTransactions(t, target, tids)
 			if err := target.Close(); err != nil {
 				t.Fatal(err)
 			}
@@ -187,7 +187,7 @@ func TestACopyOfALogThatStepsBackGoesOnWhereItStopped(t *testing.T) {
 	if string(read(t, to)) != string(read(t, path)) {
 		t.Error("the copy differs from the file")
 	}
-	if s := openFor(t, to, filestorage.Options{}); wantSteps(t, s, tids) != end {
+	if s := openFor(t, to, filestorage.Options{}); wantAllTransactions(t, s, tids) != end {
 		t.Error("opening the whole copy has changed it")
 	}
 	if _, err := os.Lstat(to + ".copying"); err == nil {
@@ -196,9 +196,9 @@ func TestACopyOfALogThatStepsBackGoesOnWhereItStopped(t *testing.T) {
 }
 
 // A recovery from the copy requests the transactions after a given one.
-func TestACopyKnowsEachPeakOfItsLog(t *testing.T) {
+func TestCopyWithOutOfOrderTIDsIteratesFromAnyTransaction(t *testing.T) {
 	t.Parallel()
-	s, tids := steppingCopy(t, 0, 365*day, 0, 0, 400*day, 0, 0)
+	s, tids := outOfOrderCopy(t, 0, 365*day, 0, 0, 400*day, 0, 0)
 	for _, when := range []string{"copied", "opened again"} {
 		for i, tid := range tids {
 			var got []storage.TID
@@ -234,9 +234,9 @@ func withOldMark(t testing.TB, index []byte, least, peak, greatest storage.TID) 
 }
 
 // An earlier version's index of such a copy records only the first peak.
-func TestAPeakThatAnEarlierVersionMissedIsFound(t *testing.T) {
+func TestTIDPeakMissingFromAnOldIndexIsFound(t *testing.T) {
 	t.Parallel()
-	made, tids := steppingCopy(t, 0, 365*day, 0, 0, 400*day, 0, 0)
+	made, tids := outOfOrderCopy(t, 0, 365*day, 0, 0, 400*day, 0, 0)
 	if err := made.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -244,7 +244,7 @@ func TestAPeakThatAnEarlierVersionMissedIsFound(t *testing.T) {
 	write(t, path, read(t, made.Name()))
 	write(t, path+".index", withOldMark(t, read(t, made.Name()+".index"), tids[2], tids[1], tids[1]))
 	s := openFor(t, path, filestorage.Options{})
-	wantSteps(t, s, tids)
+	wantAllTransactions(t, s, tids)
 	if tid := put(t, s, 100, "new"); tid <= tids[4] {
 		t.Errorf("the new tid %v is not later than %v", tid, tids[4])
 	}
@@ -265,9 +265,9 @@ func TestTheIndexOfAnEarlierVersionIsUsedWhereTIDsRise(t *testing.T) {
 	}
 }
 
-func TestStepsBackAreNoDamage(t *testing.T) {
+func TestOutOfOrderTIDsAreNotDamage(t *testing.T) {
 	t.Parallel()
-	path, tids := steppingFile(t)
+	path, tids := outOfOrderFile(t)
 	report, err := filestorage.Check(t.Context(), path, filestorage.InspectOptions{})
 	if err != nil || report.Findings != 0 || report.Warnings != 1 {
 		t.Errorf("Check: %+v (%v), want one warning", report, err)
@@ -280,7 +280,7 @@ func TestStepsBackAreNoDamage(t *testing.T) {
 		t.Error("the recovered file differs")
 	}
 	s := openFor(t, fresh, filestorage.Options{})
-	last := wantSteps(t, s, tids)
+	last := wantAllTransactions(t, s, tids)
 	if err := s.Pack(t.Context(), storage.PackOptions{Through: tids[4], GC: true}); err != nil {
 		t.Fatal(err)
 	}
@@ -298,7 +298,7 @@ func TestStepsBackAreNoDamage(t *testing.T) {
 }
 
 // A faulty script may have committed such a tid with Python, or with an earlier version.
-func TestATIDThatLeavesNoLaterOnesHasAWayBack(t *testing.T) {
+func TestRecoverFixesATIDAtTheEndOfTheRange(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	first := put(t, s, 1, storagetest.Pickled("one"))
@@ -332,7 +332,7 @@ func TestATIDThatLeavesNoLaterOnesHasAWayBack(t *testing.T) {
 // The index looks valid.
 func copiedByZODB(t testing.TB) (path string, objects int) {
 	t.Helper()
-	s, tids := steppingCopy(t, 0, day, 0, 2*day)
+	s, tids := outOfOrderCopy(t, 0, day, 0, 2*day)
 	objects = 300
 	commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
 		for i := range objects {
@@ -379,7 +379,7 @@ func TestAFileThatZODBHasRenumberedIsRefusedAtOnce(t *testing.T) {
 }
 
 // Python's index does not record that tids step back.
-func TestStepsBackInALongFileAreFound(t *testing.T) {
+func TestOutOfOrderTIDsInALongFileAreFound(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	now := time.Now().Add(-time.Hour)
@@ -431,11 +431,11 @@ func TestStepsBackInALongFileAreFound(t *testing.T) {
 }
 
 // Truncated transactions must not constrain the tids of their replacements.
-func TestACopyWhoseTIDsStepBackCanBeRolledBack(t *testing.T) {
+func TestCopyWithOutOfOrderTIDsCanBeRolledBack(t *testing.T) {
 	t.Parallel()
-	path, tids := steppingFile(t)
+	path, tids := outOfOrderFile(t)
 	s := openFor(t, path, filestorage.Options{})
-	common := wantSteps(t, s, tids)
+	common := wantAllTransactions(t, s, tids)
 	put(t, s, 100, "only here")
 	put(t, s, 100, "only here, again")
 	if err := s.Close(); err != nil {
@@ -455,5 +455,5 @@ func TestACopyWhoseTIDsStepBackCanBeRolledBack(t *testing.T) {
 	if got := current(t, s, 100); got != "of the others" {
 		t.Errorf("the object is %q", got)
 	}
-	wantSteps(t, s, tids)
+	wantAllTransactions(t, s, tids)
 }

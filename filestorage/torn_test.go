@@ -35,7 +35,7 @@ func repairedAs(t *testing.T, content []byte) *filestorage.Repair {
 
 // A copy reaches the end of the file while a transaction has voted. By its next read, that
 // transaction has finished and another has voted.
-func TestAFileThatWasCopiedMeanwhileOpens(t *testing.T) {
+func TestFileCopiedDuringCommitsOpens(t *testing.T) {
 	t.Parallel()
 	s := unindexed(t)
 	put(t, s, 1, "one")
@@ -58,7 +58,7 @@ func TestAFileThatWasCopiedMeanwhileOpens(t *testing.T) {
 
 // Transactions wait for the next fsync while one is running. Check must accept a file in that
 // state.
-func TestALiveCheckBetweenSyncs(t *testing.T) {
+func TestLiveCheckAcceptsQueuedTransactions(t *testing.T) {
 	t.Parallel()
 	s, g, first := gated(t)
 	var ends []<-chan finished
@@ -81,7 +81,7 @@ func TestALiveCheckBetweenSyncs(t *testing.T) {
 }
 
 // A record is repaired with the majority's data, which does not match its checksum.
-func TestATransactionThatWasMendedIsNotTorn(t *testing.T) {
+func TestRepairedTransactionIsNotTreatedAsTorn(t *testing.T) {
 	t.Parallel()
 	s := unindexed(t)
 	put(t, s, 1, "one")
@@ -108,7 +108,7 @@ func TestATransactionThatWasMendedIsNotTorn(t *testing.T) {
 }
 
 // The end of a file is durable after a truncation or a pack, so a later change to it is damage.
-func TestWhatWasCutOrPackedIsNotTorn(t *testing.T) {
+func TestTailIsNotTreatedAsTornAfterATruncationOrPack(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(context.Context, *filestorage.Storage, []storage.TID) error{
 		"cut": func(ctx context.Context, s *filestorage.Storage, tids []storage.TID) error {
@@ -132,13 +132,13 @@ func TestWhatWasCutOrPackedIsNotTorn(t *testing.T) {
 	}
 }
 
-// noRoomForCopies simulates a disk without space for a copy of the truncated bytes.
-type noRoomForCopies struct {
+// noSpaceForCopies simulates a disk without space for a copy of the truncated bytes.
+type noSpaceForCopies struct {
 	filestorage.File
 	path string
 }
 
-func (f noRoomForCopies) ReadAt(b []byte, off int64) (int, error) {
+func (f noSpaceForCopies) ReadAt(b []byte, off int64) (int, error) {
 	if _, err := os.Lstat(f.path + ".torn0"); err == nil { // the copy is being written
 		return 0, syscall.ENOSPC
 	}
@@ -147,7 +147,7 @@ func (f noRoomForCopies) ReadAt(b []byte, off int64) (int, error) {
 
 // A server that was killed on a full disk must start again, because only a pack can free space.
 // Committed data is kept in any case.
-func TestAFullDiskStartsWithoutACopyOfWhatNeverEnded(t *testing.T) {
+func TestOpenOnAFullDiskDropsAnUnfinishedTransactionWithoutSavingIt(t *testing.T) {
 	t.Parallel()
 	s := unindexed(t)
 	put(t, s, 1, "one")
@@ -163,7 +163,7 @@ func TestAFullDiskStartsWithoutACopyOfWhatNeverEnded(t *testing.T) {
 	}{{unfinished, true}, {unfinished[:len(unfinished)-20], true}, {committed, false}} {
 		path := filepath.Join(t.TempDir(), "Data.fs")
 		write(t, path, c.content)
-		s, err := filestorage.OpenWith(t.Context(), path, filestorage.Options{}, func(f filestorage.File) filestorage.File { return noRoomForCopies{f, path} })
+		s, err := filestorage.OpenWith(t.Context(), path, filestorage.Options{}, func(f filestorage.File) filestorage.File { return noSpaceForCopies{f, path} })
 		if (err == nil) != c.starts {
 			t.Fatalf("Open of %d bytes: %v", len(c.content), err)
 		}
@@ -237,7 +237,7 @@ func wantRefused(t *testing.T, path, advice string) {
 	}
 }
 
-func TestAReorderedFileIsServedWhole(t *testing.T) {
+func TestFileWithReorderedRecordsIsServedCompletely(t *testing.T) {
 	t.Parallel()
 	for _, sizes := range [][]int{{1, 3, 3, 3}, {20, 20, 20}, {1, 1, 7}, {3, 3, 1}, {2}} {
 		content := roundTripped(t, "", sizes...)

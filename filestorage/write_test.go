@@ -67,7 +67,7 @@ func TestLargeTransactionsGoThroughATemporaryFile(t *testing.T) {
 	}
 }
 
-func TestIterateFindsEachBeginning(t *testing.T) {
+func TestIterateStartsAtAnyTID(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	var tids []storage.TID
@@ -94,7 +94,7 @@ func TestIterateFindsEachBeginning(t *testing.T) {
 	}
 }
 
-func TestTransactionsCutOffAreKeptAsAStorage(t *testing.T) {
+func TestTruncatedTransactionsAreSavedAsAStorage(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
 	first := put(t, s, 1, "one")
@@ -271,7 +271,7 @@ func TestAVotedTransactionDoesNotSurviveACrash(t *testing.T) {
 }
 
 // A file with an object at the end of the oid range stays usable.
-func TestGreatestOIDIsNoEnd(t *testing.T) {
+func TestMaximumOIDLeavesTheStorageUsable(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s := openFor(t, path, filestorage.Options{})
@@ -335,7 +335,7 @@ func TestOIDsInAnyOrderAreListedInOrder(t *testing.T) {
 
 // Python packed the file, so the revisions of object 4 do not form a chain. The revision that a
 // restored record repeats must be found by a scan.
-func TestRestoreIntoAPackedFileFindsWhatTheRecordRepeats(t *testing.T) {
+func TestRestoreIntoAPackedFileResolvesBackPointers(t *testing.T) {
 	t.Parallel()
 	s := openFor(t, place(t, "packed.fs", "packed.fs.index"), filestorage.Options{})
 	last, err := s.LastTID(t.Context())

@@ -34,7 +34,7 @@ func wantCurrent(t testing.TB, s storage.Storage, oid storage.OID, want string) 
 
 // Undoing a change restores the object's initial data, so its creation can be undone too, and so
 // can that undo.
-func TestACreationCanBeUndoneAfterItsChanges(t *testing.T) {
+func TestCreationCanBeUndoneAfterUndoingItsChanges(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	created := put(t, s, 1, "eleven")
@@ -69,7 +69,7 @@ func TestAnUndoneCreationIsIteratedWithoutData(t *testing.T) {
 	}
 }
 
-func TestUndoingTheLastUndoAgainAndAgainAndPackingToEachTime(t *testing.T) {
+func TestRepeatedUndosSurviveAPackToEachTime(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	put(t, s, 0, storagetest.Pickled("root", 1, 2))
@@ -90,7 +90,7 @@ func TestUndoingTheLastUndoAgainAndAgainAndPackingToEachTime(t *testing.T) {
 }
 
 // An object that is unreachable at the pack time is kept if an undo links it again.
-func TestPackingToTimesAroundAnUndoneDeletion(t *testing.T) {
+func TestPackKeepsAnObjectThatAnUndoRelinks(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	all := func() {
@@ -179,7 +179,7 @@ func TestAnUndoOfAChangeAfterAnUndoOfSeveralIsCopied(t *testing.T) {
 	wantCurrent(t, to, 2, "zero")
 }
 
-func TestTIDsThatFollowEachOtherDirectly(t *testing.T) {
+func TestLoadBeforeDistinguishesConsecutiveTIDs(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	const first = 1 << 58
@@ -201,7 +201,7 @@ func TestTIDsThatFollowEachOtherDirectly(t *testing.T) {
 }
 
 // The next transaction overwrites the aborted one, whose stale bytes must not be read.
-func TestAnAbortedTransactionIsNotReadInPlaceOfTheNext(t *testing.T) {
+func TestAbortedTransactionLeavesNoStaleReads(t *testing.T) {
 	t.Parallel()
 	s := temp(t)
 	serial := put(t, s, 0, "new")

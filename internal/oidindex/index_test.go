@@ -66,7 +66,7 @@ func genEntries(t *rapid.T) map[uint64]int64 {
 	return entries
 }
 
-func TestIndexFilesComeBackAsTheyWere(t *testing.T) {
+func TestIndexFilesRoundTrip(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		want, end := genEntries(t), rapid.Int64Range(1<<40+1, 1<<48-1).Draw(t, "end")
