@@ -14,17 +14,17 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-// termRegister is a membership store that successive leaders share, and that can have an outage.
-type termRegister struct {
+// termStore is a membership store that successive leaders share, and that can have an outage.
+type termStore struct {
 	*mirrortest.Register
 	term uint64
 	out  func() bool
 	n    *atomic.Int64 // if not nil, counts tid reservations
 }
 
-func (r termRegister) Term() uint64 { return r.term }
+func (r termStore) Term() uint64 { return r.term }
 
-func (r termRegister) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
+func (r termStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
 	if r.n != nil && step.TID > 0 {
 		r.n.Add(1)
 	}
@@ -37,7 +37,7 @@ func (r termRegister) Reserve(ctx context.Context, floor, step raidstorage.Marks
 
 // The membership store is down for ten minutes under load. Commits and oid allocation continue, and
 // the next leader reuses none of the ids, although its clock is behind (rule H15).
-func TestH15CommitsGoOnWithoutTheRegister(t *testing.T) {
+func TestH15CommitsContinueDuringAMembershipStoreOutage(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		var out atomic.Bool
 		late := time.Duration(0)
@@ -66,7 +66,7 @@ func TestH15CommitsGoOnWithoutTheRegister(t *testing.T) {
 			}
 		}
 		for term := range uint64(3) {
-			w.Config.Membership = termRegister{Register: w.Register, term: term, out: out.Load}
+			w.Config.Membership = termStore{Register: w.Register, term: term, out: out.Load}
 			m := w.Start()
 			for range 100 {
 				work(m, 0)
@@ -88,10 +88,10 @@ func TestH15CommitsGoOnWithoutTheRegister(t *testing.T) {
 }
 
 // The membership store goes down after a failover, before any client has requested oids.
-func TestH15OIDsBeforeTheRegisterGoesOut(t *testing.T) {
+func TestH15OIDsAreReservedBeforeAMembershipStoreOutage(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		var out atomic.Bool
-		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: out.Load}
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: out.Load}
 		m := w.Start()
 		<-time.After(time.Second) // simulated time
 		out.Store(true)
@@ -102,10 +102,10 @@ func TestH15OIDsBeforeTheRegisterGoesOut(t *testing.T) {
 }
 
 // An imported database brings its own transactions, whose tids span a long period.
-func TestALoadOfOldTransactionsDoesNotWaitForTheRegister(t *testing.T) {
+func TestImportOfOldTransactionsRarelyReservesTIDs(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
 		var n atomic.Int64
-		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
 		m := w.Start()
 		at, last := time.Now().Add(-10_000*time.Hour), raidstorage.TID(0)
 		for range 100 {
@@ -130,12 +130,12 @@ func TestALoadOfOldTransactionsDoesNotWaitForTheRegister(t *testing.T) {
 	})
 }
 
-func TestARegisterThatIsOutIsTold(t *testing.T) {
+func TestMembershipStoreOutageIsLoggedOnce(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
 		var log bytes.Buffer
 		var out atomic.Bool
 		w.Config.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: out.Load}
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: out.Load}
 		m := w.Start()
 		out.Store(true)
 		for range 10 {
@@ -158,7 +158,7 @@ func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
 				var last raidstorage.TID
 				for i := range 30 {
 					if cluster {
-						w.Config.Membership = termRegister{Register: w.Register, term: uint64(i + 1), out: func() bool { return false }}
+						w.Config.Membership = termStore{Register: w.Register, term: uint64(i + 1), out: func() bool { return false }}
 					}
 					reserved := func() raidstorage.TID {
 						marks, err := w.Register.Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{})
@@ -188,10 +188,10 @@ func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
 }
 
 // Tids that follow another clock, as under another mirror, are reserved in full steps.
-func TestTIDsOfAFasterClockRarelyWriteTheRegister(t *testing.T) {
+func TestTIDsOfAFasterClockRarelyWriteTheMembershipStore(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
 		var n atomic.Int64
-		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
 		m := w.Start()
 		for i := range raidstorage.OID(20) {
 			txn := begin(t, m, raidstorage.Meta{TID: raidstorage.TIDFromTime(time.Now().Add(time.Minute))}, i, 0)
@@ -209,9 +209,9 @@ func TestTIDsOfAFasterClockRarelyWriteTheRegister(t *testing.T) {
 	})
 }
 
-// notingTermRegister also stores checkpoints, as etcd does.
-type notingTermRegister struct {
-	termRegister
+// checkpointingTermStore also stores checkpoints, as etcd does.
+type checkpointingTermStore struct {
+	termStore
 	raidstorage.Noter
 }
 
@@ -221,7 +221,7 @@ func TestCommitsDuringAnOutageAreNotReportedAsForeign(t *testing.T) {
 		scenarioIn(t, 2, func(t *testing.T, w *world) {
 			var out atomic.Bool
 			notes := &raidstorage.MemoryRegister{}
-			w.Config.Membership = notingTermRegister{termRegister{Register: w.Register, term: 1, out: out.Load}, notes}
+			w.Config.Membership = checkpointingTermStore{termStore{Register: w.Register, term: 1, out: out.Load}, notes}
 			m := w.Start()
 			w.MustCommit(m, 1, "reserved")
 			out.Store(true)
@@ -235,9 +235,9 @@ func TestCommitsDuringAnOutageAreNotReportedAsForeign(t *testing.T) {
 			}
 			m.Close()
 			if test.foreign {
-				w.alone(0, 1)
+				w.commitStandalone(0, 1)
 			}
-			w.Config.Membership = notingTermRegister{termRegister{Register: w.Register, term: 2, out: out.Load}, notes}
+			w.Config.Membership = checkpointingTermStore{termStore{Register: w.Register, term: 2, out: out.Load}, notes}
 			w.Start()
 			if reason := w.Record().Reason; strings.Contains(reason, "outside the mirror") != test.foreign {
 				t.Errorf("%+v: the record's reason is %q", test, reason)

@@ -52,7 +52,7 @@ func TestOIDsAreNeverHandedOutTwice(t *testing.T) {
 // This is the counterexample of rule C2. An in-doubt transaction survives on an unreachable
 // backend, and the mirror continues without it. The next tid must differ, although the clock stands
 // still and no remaining log contains the transaction.
-func TestTidOfALostAttemptIsNotGivenAgain(t *testing.T) {
+func TestTIDOfAnInDoubtTransactionIsNotReused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 		w.Config.Clock = func() time.Time { return at }
@@ -75,7 +75,7 @@ func TestTidOfALostAttemptIsNotGivenAgain(t *testing.T) {
 
 // Tids are never reused, regardless of the clock and of the outcome of a commit. Tails with equal
 // tids are compared by content (rules C2 and V8).
-func TestTidsAreNeverGivenTwice(t *testing.T) {
+func TestTIDsAreNeverReused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)

@@ -15,7 +15,7 @@ import (
 
 // An asynchronous backend ends up with the same objects as the others, however far it lagged during
 // the pack and whatever is referenced again after the cut (rule K1).
-func TestAFollowerIsPackedAtTheCut(t *testing.T) {
+func TestAsyncBackendIsPackedAtTheCut(t *testing.T) {
 	t.Parallel()
 	const (
 		inTime  = "it has everything"
@@ -128,7 +128,7 @@ func (w *world) wantObjectsAlike(names ...string) {
 
 // An asynchronous backend receives nothing after the cut until it is packed. Otherwise its own
 // garbage collection would keep objects that were referenced again later.
-func TestAFollowerIsHeldAtTheCut(t *testing.T) {
+func TestAsyncBackendPausesAtTheCutUntilPacked(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		w.MakeZEOLike(async)
 		m := w.Start()
@@ -154,7 +154,7 @@ func TestAFollowerIsHeldAtTheCut(t *testing.T) {
 }
 
 // A comparison or the next pack makes up for a failed pack of an asynchronous backend.
-func TestAFollowerWhosePackFails(t *testing.T) {
+func TestFailedPackOfAnAsyncBackendIsRepeated(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		through := w.tree(m)[2]
@@ -170,7 +170,7 @@ func TestAFollowerWhosePackFails(t *testing.T) {
 
 // A comparison cannot restore an object that only the others have, so the backend is refused and
 // the missing object is reported.
-func TestAFollowerThatLacksAnObjectIsRefused(t *testing.T) {
+func TestAsyncBackendThatLacksAnObjectIsRefused(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		through := w.tree(m)[2]
@@ -179,7 +179,7 @@ func TestAFollowerThatLacksAnObjectIsRefused(t *testing.T) {
 		w.SetDown(true, async)
 		w.Backend(async).CutOff()
 		time.Sleep(20 * time.Second)
-		w.packAside(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{1}})
+		w.packExternally(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{1}})
 		mustPack(t, m, through)
 		m.Close()
 		w.SetDown(false, async)
@@ -195,7 +195,7 @@ func TestAFollowerThatLacksAnObjectIsRefused(t *testing.T) {
 }
 
 // Promoting an asynchronous backend that has not been packed yet packs it.
-func TestAPromotionPacks(t *testing.T) {
+func TestPromotionPacksAnUnpackedAsyncBackend(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		through := w.tree(m)[2]
@@ -215,7 +215,7 @@ func TestAPromotionPacks(t *testing.T) {
 
 // A backend is asynchronous for a while, and is down while the others are packed. After a restart
 // it resumes replication or becomes a full backend, as configured.
-func TestAFollowerThatMissesAPackIsNotTakenForAnother(t *testing.T) {
+func TestAsyncBackendThatMissedAPackRejoins(t *testing.T) {
 	t.Parallel()
 	for _, role := range []raidstorage.Role{raidstorage.RoleAsync, raidstorage.RoleFull} {
 		t.Run(role.String(), func(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestStaleReads(t *testing.T) {
+func TestStaleReadsAreServedByAnAsyncBackend(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "first")

@@ -37,9 +37,9 @@ func status(t *testing.T, m *raidstorage.Mirror, name string) raidstorage.Backen
 	return all[i]
 }
 
-// wantBeginning checks that the log of short is a prefix of the log of long, and returns the
+// wantPrefix checks that the log of short is a prefix of the log of long, and returns the
 // difference in length.
-func (w *world) wantBeginning(short, long string) int {
+func (w *world) wantPrefix(short, long string) int {
 	w.T.Helper()
 	a, b := w.Log(short), w.Log(long)
 	for i := range a {
@@ -50,7 +50,7 @@ func (w *world) wantBeginning(short, long string) int {
 	return len(b) - len(a)
 }
 
-func TestAnAsyncBackendFollowsAndCountsForNothing(t *testing.T) {
+func TestAsyncBackendReplicatesButCountsForNoQuorum(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		if q := m.Settings().WriteQuorum; q != 1 {
@@ -78,13 +78,13 @@ func TestAnAsyncBackendFollowsAndCountsForNothing(t *testing.T) {
 		if _, err := mirrortest.Commit(m, 1, "on the asynchronous one alone"); err == nil {
 			t.Error("a commit was acknowledged without a full backend")
 		}
-		w.wantBeginning(async, "b1")
+		w.wantPrefix(async, "b1")
 	})
 }
 
 // Commits, Verify, Pack, Change and Close do not wait for an asynchronous backend, whichever call
 // it hangs in.
-func TestNobodyWaitsForAnAsyncBackendThatHangs(t *testing.T) {
+func TestHungAsyncBackendBlocksNoOperation(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{
 		storagetest.CallBegin, storagetest.CallRestore, storagetest.CallVote, storagetest.CallFinish,
@@ -126,7 +126,7 @@ func TestNobodyWaitsForAnAsyncBackendThatHangs(t *testing.T) {
 				if took := time.Since(began); took > 3*w.Config.Timeouts.Open {
 					t.Errorf("taking it out took %v", took)
 				}
-				members(t, m, "b1", "b2")
+				wantBackends(t, m, "b1", "b2")
 				began = time.Now()
 				err = m.Close()
 				if took := time.Since(began); took > 3*w.Config.Timeouts.Open {
@@ -174,7 +174,7 @@ func TestAMirrorStartsWithoutItsAsyncBackend(t *testing.T) {
 }
 
 // Replication resumes after a long outage and after a restart, without resending any transaction.
-func TestFollowingIsResumed(t *testing.T) {
+func TestAsyncReplicationResumesWithoutResending(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		w.Fill(m, 20)
@@ -194,7 +194,7 @@ func TestFollowingIsResumed(t *testing.T) {
 			}
 		})
 		time.Sleep(time.Minute)
-		if left := w.wantBeginning(async, "b1"); left == 0 || left >= 200 {
+		if left := w.wantPrefix(async, "b1"); left == 0 || left >= 200 {
 			t.Errorf("%d transactions behind after a short connection", left)
 		}
 		w.Crash(m)
@@ -219,7 +219,7 @@ func TestFollowingIsResumed(t *testing.T) {
 
 // Only visible transactions are replicated, so an asynchronous backend never receives an in-doubt
 // transaction that may be rolled back.
-func TestAnAsyncBackendIsNeverSentWhatMayBeDropped(t *testing.T) {
+func TestAsyncBackendReceivesNoInDoubtTransaction(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 1
 		m := w.Start()
@@ -282,7 +282,7 @@ func TestAnAsyncBackendThatDivergedIsRefused(t *testing.T) {
 
 // A source that fails is removed as after any failed read, and another source takes over. A full
 // temporary directory is not blamed on any backend.
-func TestAFollowerIsReadFromAnotherSource(t *testing.T) {
+func TestAsyncReplicationSwitchesSourcesAfterAFailure(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		w.Fill(m, 5)
@@ -300,7 +300,7 @@ func TestAFollowerIsReadFromAnotherSource(t *testing.T) {
 	})
 }
 
-func TestASpoolThatFailsIsNoFaultOfASource(t *testing.T) {
+func TestSpoolFailureIsNotBlamedOnTheSource(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		w.Config.TempDir, w.Config.SpoolBytes = t.TempDir()+"/missing", 10
 		m := w.Start()
@@ -336,7 +336,7 @@ func TestASpoolThatFailsIsNoFaultOfASource(t *testing.T) {
 }
 
 // The bandwidth limit applies across transactions and within a single one.
-func TestBandwidth(t *testing.T) {
+func TestAsyncReplicationHonorsTheBandwidthLimit(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		w.Config.Backends[2].Bandwidth = 10_000
 		m := w.Start()
@@ -380,7 +380,7 @@ func TestBandwidth(t *testing.T) {
 }
 
 // A disabled asynchronous backend stays disabled, even across a restart, until it is recovered.
-func TestADisabledAsyncBackendDoesNotFollow(t *testing.T) {
+func TestDisabledAsyncBackendDoesNotReplicate(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		w.Fill(m, 5)
@@ -392,7 +392,7 @@ func TestADisabledAsyncBackendDoesNotFollow(t *testing.T) {
 		m.Close()
 		m = w.Start()
 		time.Sleep(time.Hour)
-		if left := w.wantBeginning(async, "b1"); left != 1 {
+		if left := w.wantPrefix(async, "b1"); left != 1 {
 			t.Errorf("it lacks %d transactions, want 1", left)
 		}
 		if s, _ := mirrortest.State(m, async); s != raidstorage.StateDisabled {

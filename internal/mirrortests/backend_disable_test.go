@@ -78,7 +78,7 @@ func TestRecoveryOfADisabledBackendOutlivesARestart(t *testing.T) {
 }
 
 // A backend stays disabled if Disable is called while an earlier recovery request waits to start.
-func TestWhoDisablesLastIsObeyed(t *testing.T) {
+func TestDisableOverridesAPendingRecover(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		if err := m.Disable(t.Context(), "b1", "maintenance"); err != nil {
@@ -110,7 +110,7 @@ func TestWhoDisablesLastIsObeyed(t *testing.T) {
 }
 
 // Disable overrides a pending Recover for every role, when both wait for the same commit.
-func TestWhoDisablesLastIsObeyedInEachRole(t *testing.T) {
+func TestDisableOverridesAPendingRecoverInEveryRole(t *testing.T) {
 	t.Parallel()
 	for _, role := range []raidstorage.Role{raidstorage.RoleFull, raidstorage.RoleAsync, raidstorage.RoleSpare} {
 		t.Run(role.String(), func(t *testing.T) {
@@ -152,7 +152,7 @@ func TestWhoDisablesLastIsObeyedInEachRole(t *testing.T) {
 }
 
 // An operator disables a backend while its supervisor waits for it to open.
-func TestDisableOutlivesARecoveryThatIsAboutToBegin(t *testing.T) {
+func TestDisableOverridesAnAutomaticRecoveryThatIsOpening(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		opening, goOn := make(chan struct{}), make(chan struct{})
@@ -189,7 +189,7 @@ func TestDisableOutlivesARecoveryThatIsAboutToBegin(t *testing.T) {
 }
 
 // Disable fails for a backend that is being removed, and the record does not list that backend.
-func TestDisableOfABackendThatIsBeingTakenOut(t *testing.T) {
+func TestDisableFailsForABackendBeingRemoved(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Fill(m, 5)

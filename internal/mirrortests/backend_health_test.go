@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// noticed is the time within which an idle mirror must detect a lost backend.
-const noticed = 10 * time.Second
+// detectionTime is the time within which an idle mirror must detect a lost backend.
+const detectionTime = 10 * time.Second
 
 // idle lets d pass without any request to the mirror.
 func idle(d time.Duration) {
@@ -37,18 +37,18 @@ func (w *world) wantOut(m *raidstorage.Mirror, name, text string) {
 	}
 }
 
-func TestALostMemberIsNoticedInIdleTime(t *testing.T) {
+func TestHealthCheckDetectsALostBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
 		w.Backend("b2").CutOff()
-		idle(noticed)
+		idle(detectionTime)
 		w.wantOut(m, "b2", "the connection is cut")
 		w.WantInSync("b1")
 	})
 }
 
-func TestAMemberThatLostTransactionsIsNoticedInIdleTime(t *testing.T) {
+func TestHealthCheckDetectsLostTransactions(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "x")
@@ -56,27 +56,27 @@ func TestAMemberThatLostTransactionsIsNoticedInIdleTime(t *testing.T) {
 		if err := w.Disks[1].Another("by hand").TruncateAfter(t.Context(), first, last); err != nil {
 			t.Fatal(err)
 		}
-		idle(noticed)
+		idle(detectionTime)
 		w.wantOut(m, "b2", "before the last acknowledged transaction")
 		w.WantInSync("b1")
 	})
 }
 
 // The backend sends no notifications, as if they were lost.
-func TestAForeignCommitIsNoticedInIdleTime(t *testing.T) {
+func TestHealthCheckDetectsAForeignCommit(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallNotify})
 		w.MustCommit(w.Disks[1].Another("an old client"), 1, "foreign")
-		idle(noticed)
+		idle(detectionTime)
 		w.wantOut(m, "b2", "last transaction")
 		mirrortest.WantData(t, m, 1, "x")
 	})
 }
 
 // All backends hang at once, as they would on a shared disk. The last one is kept and reported.
-func TestTheLastCopyIsNotDroppedForASlowAnswer(t *testing.T) {
+func TestLastReplicaIsNotDroppedForASlowReply(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
@@ -101,14 +101,14 @@ func TestTheLastCopyIsNotDroppedForASlowAnswer(t *testing.T) {
 			w.Backend(b).Clear()
 			w.Backend(b).Release()
 		}
-		idle(noticed)
+		idle(detectionTime)
 		if got, reason := mirrortest.State(m, left); got != raidstorage.StateInSync || reason != "" {
 			t.Errorf("%s answers again, and is %v (%s)", left, got, reason)
 		}
 	})
 }
 
-func TestNobodyIsAskedThatHasJustCommitted(t *testing.T) {
+func TestHealthCheckSkipsABackendThatJustCommitted(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		asked := func() (n int) {
@@ -127,7 +127,7 @@ func TestNobodyIsAskedThatHasJustCommitted(t *testing.T) {
 		if asked() != before {
 			t.Error("the last tid was asked for, which each commit tells")
 		}
-		idle(noticed)
+		idle(detectionTime)
 		if asked() == before {
 			t.Error("nobody looks at an idle member")
 		}
@@ -190,7 +190,7 @@ func TestAReplacedFileIsNoticed(t *testing.T) {
 
 		// The open file is all that remains of the last replica, so it is kept.
 		files["b1"].lost.Store(true)
-		idle(noticed)
+		idle(detectionTime)
 		if got, reason := mirrortest.State(m, "b1"); got != raidstorage.StateInSync || !strings.Contains(reason, errReplaced.Error()) {
 			t.Errorf("the last copy is %v (%s)", got, reason)
 		}

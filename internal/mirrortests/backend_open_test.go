@@ -15,9 +15,9 @@ import (
 // readFor is how long a slow Open takes to scan its file.
 const readFor = 50 * time.Minute
 
-// readsLong makes each Open of backend i scan a long file and report progress while slow is set.
+// opensSlowly makes each Open of backend i scan a long file and report progress while slow is set.
 // opening receives a value whenever a scan starts.
-func (w *world) readsLong(i int) (slow *atomic.Bool, opening chan struct{}) {
+func (w *world) opensSlowly(i int) (slow *atomic.Bool, opening chan struct{}) {
 	slow, opening = new(atomic.Bool), make(chan struct{}, 100)
 	open := w.Config.Backends[i].Open
 	w.Config.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
@@ -39,7 +39,7 @@ func (w *world) readsLong(i int) (slow *atomic.Bool, opening chan struct{}) {
 }
 
 // Disable, Remove and Replace cancel a slow Open instead of waiting for it.
-func TestAnOpeningEndsWithItsMember(t *testing.T) {
+func TestDisableRemoveAndReplaceCancelASlowOpen(t *testing.T) {
 	t.Parallel()
 	for what, takeOut := range map[string]func(*world, *raidstorage.Mirror) error{
 		"disable": func(w *world, m *raidstorage.Mirror) error {
@@ -59,7 +59,7 @@ func TestAnOpeningEndsWithItsMember(t *testing.T) {
 			t.Run(fmt.Sprintf("%s, disabled before: %v", what, disabled), func(t *testing.T) {
 				scenario(t, 2, func(t *testing.T, w *world) {
 					w.Config.AutoRecover = raidstorage.AutoRecoverOn
-					slow, opening := w.readsLong(1)
+					slow, opening := w.opensSlowly(1)
 					m := w.Start()
 					w.MustCommit(m, 1, "x")
 					slow.Store(true)
@@ -94,7 +94,7 @@ func TestAnOpeningEndsWithItsMember(t *testing.T) {
 }
 
 // One backend scans its whole file when it is opened. Startup waits for it only if it is needed.
-func TestAStartDoesNotWaitForWhomItCanDoWithout(t *testing.T) {
+func TestStartupWaitsOnlyForRequiredBackends(t *testing.T) {
 	const timeout = 30 * time.Second // the default
 	t.Parallel()
 	for _, test := range []struct {
@@ -146,7 +146,7 @@ func TestAStartDoesNotWaitForWhomItCanDoWithout(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			scenario(t, 3, func(t *testing.T, w *world) {
 				w.Config.StartQuorum, w.Config.AutoRecover = test.quorum, raidstorage.AutoRecoverOn
-				slow, _ := w.readsLong(2)
+				slow, _ := w.opensSlowly(2)
 				m := w.Start()
 				w.MustCommit(m, 1, "one")
 				w.MustCommit(m, 1, "two")
@@ -179,7 +179,7 @@ func TestAStartDoesNotWaitForWhomItCanDoWithout(t *testing.T) {
 
 // Code that opens a backend for a remote mirror uses ForOpening to forward the mirror's
 // requirements and the opener's progress.
-func TestForOpening(t *testing.T) {
+func TestForOpeningForwardsRequirementsAndProgress(t *testing.T) {
 	t.Parallel()
 	var inner, outer int
 	ctx := raidstorage.ForOpening(t.Context(), true, func() { outer++ })
@@ -222,7 +222,7 @@ func TestOpenersThatHangDoNotPileUp(t *testing.T) {
 }
 
 // An opener that panics, or returns neither a storage nor an error, does not crash the process.
-func TestAnOpenerWithABugIsAFailure(t *testing.T) {
+func TestPanickingOpenerFailsOnlyItsBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")

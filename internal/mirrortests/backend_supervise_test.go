@@ -10,7 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-func TestOneBackendAloneIsOpenedAgainAfterAFault(t *testing.T) {
+func TestSingleBackendIsReopenedAfterAFault(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")

@@ -13,7 +13,7 @@ import (
 
 // Backends on the same file system must not share the file of a blob that is passed by path,
 // because damage to that file would affect both replicas.
-func TestEachMemberHasABlobFileOfItsOwn(t *testing.T) {
+func TestBackendsDoNotShareBlobFiles(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()

@@ -41,7 +41,7 @@ func wantStates(t *testing.T, m *raidstorage.Mirror, want ...string) {
 
 // A backend's blob disk is not mounted at startup, but its data file is intact. The backend is not
 // in sync, even at the next start when the directory looks used. A recovery restores all blobs.
-func TestTheDiskWithTheBlobsIsNotMounted(t *testing.T) {
+func TestBackendWithAnUnmountedBlobDiskNeedsARecovery(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()
@@ -77,17 +77,17 @@ func (d *disks) blobsOf(i int) int {
 
 // The blob disk is unmounted while the mirror runs, and returns after the blobs were copied to its
 // mount point. It lacks the blobs that were committed in between.
-func TestTheDiskWithTheBlobsComesBack(t *testing.T) {
+func TestRemountedBlobDiskReceivesTheMissedBlobs(t *testing.T) {
 	t.Parallel()
 	for what, running := range map[string]bool{"between two starts": false, "under the running mirror": true} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) { comesBack(t, running) })
+			synctest.Test(t, func(t *testing.T) { testRemountedBlobDisk(t, running) })
 		})
 	}
 }
 
-func comesBack(t *testing.T, running bool) {
+func testRemountedBlobDisk(t *testing.T, running bool) {
 	d := newDisks(t, 2)
 	m := d.fill()
 	d.blobs(m, 20)
@@ -125,7 +125,7 @@ func comesBack(t *testing.T, running bool) {
 
 // A refused start has already opened the new directory. The next start must still detect that the
 // blobs are missing.
-func TestARefusedStartDoesNotForgetThatBlobsAreGone(t *testing.T) {
+func TestMissingBlobsAreDetectedAfterARefusedStart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 2)
@@ -153,7 +153,7 @@ func TestARefusedStartDoesNotForgetThatBlobsAreGone(t *testing.T) {
 
 // An operator makes the only in-sync backend continue without its blobs. The disk with the old
 // blobs returns, and lacks the blobs that were committed in between.
-func TestTheDiskWithTheOldBlobsComesBack(t *testing.T) {
+func TestOldBlobDiskReceivesBlobsCommittedWithoutIt(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 2)
@@ -188,7 +188,7 @@ func TestTheDiskWithTheOldBlobsComesBack(t *testing.T) {
 
 // A recovery that fails while it restores blobs does not count, and its partly filled directory is
 // not mistaken for the complete one.
-func TestBlobsAreGivenBackByASecondRecovery(t *testing.T) {
+func TestSecondRecoveryRestoresTheRemainingBlobs(t *testing.T) {
 	t.Parallel()
 	for _, released := range []bool{false, true} {
 		t.Run(fmt.Sprint("record of the first version=", released), func(t *testing.T) {
@@ -237,7 +237,7 @@ func secondRecovery(t *testing.T, released bool) {
 
 // The blob disk returns after an interrupted recovery, and hides the blobs that were copied to its
 // mount point.
-func TestTheDiskWithTheBlobsComesBackAfterAnInterruptedRecovery(t *testing.T) {
+func TestBlobDiskRemountedAfterAnInterruptedRecoveryGetsAllBlobs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 2)
@@ -277,7 +277,7 @@ func TestTheDiskWithTheBlobsComesBackAfterAnInterruptedRecovery(t *testing.T) {
 }
 
 // Two backends have each lost a different blob. The third backend receives both blobs.
-func TestARecoveryGetsBlobsFromWhoeverHasThem(t *testing.T) {
+func TestRecoveryCollectsBlobsFromAllSources(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	m := d.fill()
@@ -298,7 +298,7 @@ func TestARecoveryGetsBlobsFromWhoeverHasThem(t *testing.T) {
 
 // The mirror had to start with a backend that lacks its blobs. When another backend returns with
 // them, the first one receives them and stays in sync.
-func TestWhoServedWithoutBlobsGetsThemFromWhoComesBack(t *testing.T) {
+func TestBackendServingWithoutBlobsGetsThemFromAReturningBackend(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 2)
@@ -334,7 +334,7 @@ func TestWhoServedWithoutBlobsGetsThemFromWhoComesBack(t *testing.T) {
 
 // Replicas created outside the mirror are compared in full after the first start, even if one of
 // them is temporarily down.
-func TestTheFirstComparisonWaitsForWhoIsAway(t *testing.T) {
+func TestInitialComparisonWaitsForAnUnavailableBackend(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 2)
@@ -367,7 +367,7 @@ func TestTheFirstComparisonWaitsForWhoIsAway(t *testing.T) {
 
 // The server crashes during a commit that reached only one backend, and that backend's blob disk is
 // then not mounted. The mirror must start without an operator.
-func TestADiskIsNotMountedAfterACrashInACommit(t *testing.T) {
+func TestMirrorStartsWithAnUnmountedBlobDiskAfterACrashInACommit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 2)
@@ -399,7 +399,7 @@ func TestADiskIsNotMountedAfterACrashInACommit(t *testing.T) {
 }
 
 // The blobs of an asynchronous backend are restored too.
-func TestTheDiskWithTheBlobsOfAFollowerIsNotMounted(t *testing.T) {
+func TestBlobsOfAnAsyncBackendAreRestored(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 3)
@@ -418,7 +418,7 @@ func TestTheDiskWithTheBlobsOfAFollowerIsNotMounted(t *testing.T) {
 
 // At the first start, the replica that has its blobs is the reference for the comparison, even if
 // it is not the first backend.
-func TestFirstStartWhereOneCopyLacksAllBlobs(t *testing.T) {
+func TestFirstStartPrefersTheReplicaThatHasItsBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()
@@ -437,7 +437,7 @@ func TestFirstStartWhereOneCopyLacksAllBlobs(t *testing.T) {
 
 // A file that never had blobs is mirrored to an empty second backend. No blobs are reported
 // missing.
-func TestAFileWithoutBlobsBecomesAMember(t *testing.T) {
+func TestFileWithoutBlobsIsMirroredWithoutMissingBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	s, err := filestorage.Open(t.Context(), d.file(0), filestorage.Options{})
@@ -463,7 +463,7 @@ func TestAFileWithoutBlobsBecomesAMember(t *testing.T) {
 }
 
 // If no replica has blobs, the mirror does not wait for them: there may never have been any.
-func TestNoCopyHasBlobs(t *testing.T) {
+func TestMirrorStartsIfNoReplicaHasBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	d.fill().Close()
@@ -475,7 +475,7 @@ func TestNoCopyHasBlobs(t *testing.T) {
 
 // A storage without blob support cannot join backends that have blobs, and the reason tells the
 // operator what to do.
-func TestARecoveryOfAStorageWithoutBlobsSaysWhatToDo(t *testing.T) {
+func TestRecoveryOfAStorageWithoutBlobSupportFailsWithAHint(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()

@@ -119,7 +119,7 @@ func TestV9ARecoveryCopiesRecordsWhoseBlobsAreLost(t *testing.T) {
 
 // A blob that one backend has lost is read from another, whichever is tried first. It is included
 // in copies of the log, and is restored on the backend that lost it (rule V9).
-func TestV9ABlobThatOneHasLostComesBackThere(t *testing.T) {
+func TestV9BlobLostOnOneBackendIsReadElsewhereAndRestored(t *testing.T) {
 	t.Parallel()
 	for _, members := range []int{2, 3} {
 		d := newDisks(t, members)
@@ -157,7 +157,7 @@ func TestV9ABlobThatOneHasLostComesBackThere(t *testing.T) {
 }
 
 // A recovery with a full comparison restores the blobs that the target has lost (rule V9).
-func TestV9ARecoveryGivesLostBlobsBack(t *testing.T) {
+func TestV9FullRecoveryRestoresLostBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()
@@ -179,7 +179,7 @@ func TestV9ARecoveryGivesLostBlobsBack(t *testing.T) {
 
 // The mirror first starts with replicas that were copied by hand. Their tails match, but one lacks
 // the blobs. They are copied automatically, and only once.
-func TestACopyMadeByHandGetsTheBlobsThatItLacks(t *testing.T) {
+func TestManuallyCopiedReplicaGetsItsMissingBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()

@@ -40,7 +40,7 @@ func (d *disks) upload(m *raidstorage.Mirror, oid raidstorage.OID) (finished cha
 
 // While a backend copies a blob, other transactions commit, including those with blobs. The blob is
 // copied only once (rule C1).
-func TestC1TheCopyOfABlobHoldsUpNobody(t *testing.T) {
+func TestC1BlobUploadDoesNotBlockCommits(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()
@@ -72,7 +72,7 @@ func TestC1TheCopyOfABlobHoldsUpNobody(t *testing.T) {
 }
 
 // A backend that fails to stage a blob receives it with the vote.
-func TestABlobThatWasNotTakenComesWithTheVote(t *testing.T) {
+func TestBlobThatFailedToStageIsSentWithTheVote(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()
@@ -88,7 +88,7 @@ func TestABlobThatWasNotTakenComesWithTheVote(t *testing.T) {
 }
 
 // A staged blob can be stored by several transactions, and remains readable after it is released.
-func TestABlobIsTakenOnceForSeveralVotes(t *testing.T) {
+func TestStagedBlobServesSeveralTransactions(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()

@@ -12,12 +12,12 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// aWhile is the longest delay that a hanging backend may cause.
-const aWhile = 6 * time.Second
+// maxHangDelay is the longest delay that a hanging backend may cause.
+const maxHangDelay = 6 * time.Second
 
 // A hanging backend is removed after a few seconds, regardless of the configured timeouts. Those
 // are meant for backends that other clients keep waiting.
-func TestAMemberThatHangsIsOutAfterAFewSeconds(t *testing.T) {
+func TestHungBackendIsDroppedWithinSeconds(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallBegin, storagetest.CallStore, storagetest.CallVote, storagetest.CallFinish} {
 		for _, kind := range []storagetest.Kind{storagetest.Hang, storagetest.HangHard} {
@@ -28,7 +28,7 @@ func TestAMemberThatHangsIsOutAfterAFewSeconds(t *testing.T) {
 					w.Backend("b2").Inject(storagetest.Fault{Call: call, Kind: kind})
 					start := time.Now()
 					w.MustCommit(m, 1, "x")
-					if took := time.Since(start); took > aWhile {
+					if took := time.Since(start); took > maxHangDelay {
 						t.Errorf("the commit took %v", took)
 					}
 					w.WantInSync("b1")
@@ -40,7 +40,7 @@ func TestAMemberThatHangsIsOutAfterAFewSeconds(t *testing.T) {
 }
 
 // The short timeout does not apply if all backends are equally slow.
-func TestASlowDiskOfAllDropsNobody(t *testing.T) {
+func TestEquallySlowBackendsAreNotDropped(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.Timeouts = raidstorage.Timeouts{}
 		m := w.Start()
@@ -73,7 +73,7 @@ func TestALargeTransactionMayTakeLonger(t *testing.T) {
 }
 
 // An operator who knows that a disk stalls can configure longer timeouts.
-func TestALongerTimeoutMakesMoreOfAStall(t *testing.T) {
+func TestLongerTimeoutToleratesAStalledCommit(t *testing.T) {
 	t.Parallel()
 	const timeout = 10 * time.Minute
 	for _, call := range []storagetest.Call{storagetest.CallVote, storagetest.CallFinish, storagetest.CallAbort} {
@@ -102,7 +102,7 @@ func TestALongerTimeoutMakesMoreOfAStall(t *testing.T) {
 }
 
 // A health check does not remove a backend for a stall that a commit would have tolerated.
-func TestALongerTimeoutMakesMoreOfAStalledCheck(t *testing.T) {
+func TestLongerTimeoutToleratesAStalledHealthCheck(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		const timeout = 10 * time.Minute
 		w.Config.Timeouts = raidstorage.Timeouts{Finish: timeout}
@@ -119,7 +119,7 @@ func TestALongerTimeoutMakesMoreOfAStalledCheck(t *testing.T) {
 
 // The mirror does not wait again for a server that was silent during a read, but does for one that
 // was only busy.
-func TestAServerThatGaveNoSignDuringAReadIsNotWaitedForAgain(t *testing.T) {
+func TestServerThatWasSilentDuringAReadIsNotAwaitedAgain(t *testing.T) {
 	t.Parallel()
 	for name, silent := range map[string]bool{"hangs": true, "busy": false} {
 		t.Run(name, func(t *testing.T) {
@@ -163,7 +163,7 @@ func (s server) Heard() time.Time {
 
 // A recovery target that ignores its context delays commits by at most one timeout, and does not
 // block Close forever (rule P6).
-func TestRecoveringTargetThatHangsCostsOneDeadline(t *testing.T) {
+func TestHungRecoveryTargetDelaysCommitsByOneTimeout(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallLastTID, storagetest.CallIterate, storagetest.CallNext, storagetest.CallBegin,
 		storagetest.CallRestore, storagetest.CallVote, storagetest.CallFinish, storagetest.CallNewOIDs, storagetest.CallAbort} {
@@ -203,7 +203,7 @@ func TestRecoveringTargetThatHangsCostsOneDeadline(t *testing.T) {
 				if took := time.Since(start); took != 0 {
 					t.Errorf("the next commit took %v", took)
 				}
-				wantCloseSaysThatABackendHangs(t, m, b2, 3*openTimeout)
+				wantCloseReportsHungBackend(t, m, b2, 3*openTimeout)
 				<-recovered
 			})
 		})

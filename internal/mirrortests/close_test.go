@@ -88,9 +88,9 @@ func TestCloseDoesNotWaitForAnOpenerThatHangs(t *testing.T) {
 	})
 }
 
-// wantCloseSaysThatABackendHangs closes m while its backend f hangs, checks the error, and releases
+// wantCloseReportsHungBackend closes m while its backend f hangs, checks the error, and releases
 // f.
-func wantCloseSaysThatABackendHangs(t *testing.T, m *raidstorage.Mirror, f *storagetest.FaultyStorage, limit time.Duration) {
+func wantCloseReportsHungBackend(t *testing.T, m *raidstorage.Mirror, f *storagetest.FaultyStorage, limit time.Duration) {
 	t.Helper()
 	start := time.Now()
 	closed := make(chan error, 1)
@@ -113,7 +113,7 @@ func wantCloseSaysThatABackendHangs(t *testing.T, m *raidstorage.Mirror, f *stor
 
 // If the mirror closes while a change updates the record, it also closes the removed storages,
 // although their supervisors have exited.
-func TestCloseDuringAChangeClosesWhatLeaves(t *testing.T) {
+func TestCloseDuringAChangeClosesRemovedBackends(t *testing.T) {
 	changing(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		removed, replaced := w.Backend("b2"), w.Backend("b3")
 		closed := make(chan error, 1)

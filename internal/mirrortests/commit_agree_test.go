@@ -36,7 +36,7 @@ func TestContradictingMinorityIsDropped(t *testing.T) {
 	})
 }
 
-func TestAgreedRefusalsArePassedOnAndHurtNobody(t *testing.T) {
+func TestUnanimousRejectionIsReturnedAndDropsNoBackend(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "x")
@@ -54,7 +54,7 @@ func TestAgreedRefusalsArePassedOnAndHurtNobody(t *testing.T) {
 }
 
 // Rejections of a transaction agree even if they differ in wording or in timing (rule C3).
-func TestRefusalsAgreeInWhateverWords(t *testing.T) {
+func TestRejectionsAgreeDespiteDifferentWording(t *testing.T) {
 	t.Parallel()
 	conflict := &raidstorage.ConflictError{OID: 1, Committed: 20, Read: 10}
 	for what, c := range map[string]struct {
@@ -88,7 +88,7 @@ func TestRefusalsAgreeInWhateverWords(t *testing.T) {
 
 // A backend that refuses to take part while the others vote leaves the in-sync set (rules C3 and
 // C4).
-func TestBackendThatRefusesWhatOthersAcceptIsLeftOut(t *testing.T) {
+func TestBackendThatRefusesWhatOthersAcceptIsDropped(t *testing.T) {
 	t.Parallel()
 	for what, refusal := range map[string]error{
 		"read-only":   &raidstorage.ReadOnlyError{Storage: "b2", Reason: "a write failed"},
@@ -100,7 +100,7 @@ func TestBackendThatRefusesWhatOthersAcceptIsLeftOut(t *testing.T) {
 				m := w.Start()
 				w.MustCommit(m, 1, "one")
 				w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallBegin, Err: refusal})
-				w.wantOnRecord(w.MustCommit(m, 2, "two"))
+				w.wantInSyncLogsEndAt(w.MustCommit(m, 2, "two"))
 				w.WantInSync("b1")
 				if err := m.Recover(t.Context(), "b2"); err != nil {
 					t.Errorf("Recover: %v", err)
@@ -113,7 +113,7 @@ func TestBackendThatRefusesWhatOthersAcceptIsLeftOut(t *testing.T) {
 }
 
 // When two backends disagree, their logs show which one is wrong (rule C4).
-func TestContradictionOfTwoIsDecidedByTheLog(t *testing.T) {
+func TestContradictionOfTwoBackendsIsDecidedByTheLog(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
@@ -140,7 +140,7 @@ func TestContradictionOfTwoIsDecidedByTheLog(t *testing.T) {
 
 // When two backends disagree about an undo, the objects of the undone transaction show which one is
 // wrong (rule C4).
-func TestUndoThatOneRefusesIsDecidedByTheLog(t *testing.T) {
+func TestUndoThatOneBackendRefusesIsDecidedByTheLog(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
@@ -213,7 +213,7 @@ func TestOperatorSettlesAContradictionAlsoWhereEveryCopyIsNeeded(t *testing.T) {
 }
 
 // The operator must disable one of the backends that contradict each other.
-func TestDisableOfAnotherSettlesNoContradiction(t *testing.T) {
+func TestDisablingAnUninvolvedBackendSettlesNoContradiction(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 1
 		m := w.Start()

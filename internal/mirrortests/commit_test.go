@@ -31,7 +31,7 @@ func begin(t *testing.T, m raidstorage.Storage, meta raidstorage.Meta, oid raids
 }
 
 // With a write quorum of one, one backend finishes and the other hangs (rules C5 and C7).
-func TestNoAcknowledgementBeforeTheHangingBackendLeftTheRecord(t *testing.T) {
+func TestNoAcknowledgementWhileAHungBackendIsInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.HangHard})
@@ -71,7 +71,7 @@ func TestNoAcknowledgementBeforeTheHangingBackendLeftTheRecord(t *testing.T) {
 }
 
 // The update of the record fails in each possible way (rule C8).
-func TestNoAcknowledgementWithoutTheRecord(t *testing.T) {
+func TestNoAcknowledgementIfTheMembershipUpdateFails(t *testing.T) {
 	t.Parallel()
 	for what, fault := range map[string]mirrortest.RegisterFault{
 		"refuses": mirrortest.RegisterFails, "loses the reply": mirrortest.RegisterLosesReply, "is late": mirrortest.RegisterIsLate,
@@ -105,7 +105,7 @@ func TestNoAcknowledgementWithoutTheRecord(t *testing.T) {
 }
 
 // The in-sync set never shrinks below the write quorum, and never becomes empty (rules C4 and M3).
-func TestACommitNeverShrinksTheRecordBelowTheQuorum(t *testing.T) {
+func TestCommitNeverShrinksTheInSyncSetBelowTheQuorum(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
@@ -129,7 +129,7 @@ func TestACommitNeverShrinksTheRecordBelowTheQuorum(t *testing.T) {
 }
 
 // A vote fails when the write quorum needs every backend (rule C4).
-func TestAFailedVoteThatLeavesTooFewAbortsAndChangesNothing(t *testing.T) {
+func TestFailedVoteBelowTheQuorumAbortsAndChangesNothing(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
 		m := w.Start()
@@ -146,7 +146,7 @@ func TestAFailedVoteThatLeavesTooFewAbortsAndChangesNothing(t *testing.T) {
 	})
 }
 
-func TestHangingBackendCostsOneDeadlineOnce(t *testing.T) {
+func TestHungBackendDelaysOnlyOneCommit(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []storagetest.Kind{storagetest.Hang, storagetest.HangHard} {
 		for _, call := range []storagetest.Call{storagetest.CallBegin, storagetest.CallStore, storagetest.CallVote, storagetest.CallFinish} {
@@ -179,7 +179,7 @@ func TestHangingBackendCostsOneDeadlineOnce(t *testing.T) {
 }
 
 // A transaction that times out on all backends is too large. No backend is at fault.
-func TestVoteThatNobodyAnswersInTimeDropsNobody(t *testing.T) {
+func TestVoteTimeoutOnAllBackendsDropsNone(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
@@ -197,7 +197,7 @@ func TestVoteThatNobodyAnswersInTimeDropsNobody(t *testing.T) {
 }
 
 // A mirror with full disks serves reads while clients keep retrying, and commits what fits.
-func TestFullDisksCanBeRead(t *testing.T) {
+func TestMirrorWithFullDisksServesReads(t *testing.T) {
 	t.Parallel()
 	for members, all := range map[int][]string{1: {"b1"}, 2: {"b1", "b2"}} {
 		t.Run(fmt.Sprint(members), func(t *testing.T) {
@@ -289,13 +289,13 @@ func TestCancelledCallsReturnAtOnce(t *testing.T) {
 	}
 }
 
-func TestCallerThatGivesUpHurtsNoBackend(t *testing.T) {
+func TestCanceledCallDropsNoBackend(t *testing.T) {
 	t.Parallel()
 	t.Run("while the tails are compared before its vote", func(t *testing.T) {
 		scenario(t, 2, func(t *testing.T, w *world) {
 			m := w.Start()
 			w.MustCommit(m, 1, "before")
-			w.inLockStep(7, "both")
+			w.commitToAllDisks(7, "both")
 			ctx, cancel := context.WithCancel(t.Context())
 			w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNewOIDs, Kind: storagetest.Observe, Times: 1, Hook: cancel})
 			_, err := begin(t, m, raidstorage.Meta{}, 9, 0).Vote(ctx)
@@ -330,7 +330,7 @@ func TestCallerThatGivesUpHurtsNoBackend(t *testing.T) {
 }
 
 // A backend that stalls briefly is not removed because many callers canceled in the meantime.
-func TestManyCallersThatGiveUpHurtNoBackend(t *testing.T) {
+func TestManyCanceledCallsDropNoBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "before")
@@ -355,7 +355,7 @@ func TestManyCallersThatGiveUpHurtNoBackend(t *testing.T) {
 
 // A backend that panics is removed like any other failed backend. The application could not recover
 // from a panic in one of the mirror's goroutines.
-func TestABackendThatPanicsIsOut(t *testing.T) {
+func TestPanickingBackendIsDropped(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallBegin, storagetest.CallStore, storagetest.CallVote, storagetest.CallFinish, storagetest.CallAwait} {
 		t.Run(string(call), func(t *testing.T) {
@@ -383,7 +383,7 @@ func TestABackendThatPanicsIsOut(t *testing.T) {
 }
 
 // The next commit arrives while the disk is still stalled, and waits only until the stall is over.
-func TestACommitBehindManyThatWereGivenUp(t *testing.T) {
+func TestCommitAfterManyCanceledVotesWaitsOnlyForTheStall(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "before")

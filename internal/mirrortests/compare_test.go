@@ -11,7 +11,7 @@ import (
 
 // A ZEO server pickles the extension again, so its bytes may differ between equal logs. Neither the
 // first start nor a recovery treats that as divergence.
-func TestExtensionPickledAnewIsNoDivergence(t *testing.T) {
+func TestRepickledExtensionIsNotADivergence(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		for i, pickle := range []string{"}q\x00.", "\x80\x03}q\x00."} {
 			for n, data := range []string{"one", "two"} {

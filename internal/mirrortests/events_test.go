@@ -14,13 +14,13 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// sticking is a log writer whose disk can hang.
-type sticking struct {
+// hangingLog is a log writer whose disk can hang.
+type hangingLog struct {
 	hangs atomic.Bool
 	works chan struct{} // closed when the disk works again
 }
 
-func (s *sticking) Write(b []byte) (int, error) {
+func (s *hangingLog) Write(b []byte) (int, error) {
 	if s.hangs.Load() {
 		<-s.works
 	}
@@ -28,9 +28,9 @@ func (s *sticking) Write(b []byte) (int, error) {
 }
 
 // The log may be on the very disk whose failure the watchers must learn about.
-func TestALogThatHangsKeepsNoNewsFromWatchers(t *testing.T) {
+func TestHungLogDoesNotBlockEvents(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		log := &sticking{works: make(chan struct{})}
+		log := &hangingLog{works: make(chan struct{})}
 		w.Config.Logger = slog.New(slog.NewTextHandler(log, nil))
 		m := w.Start()
 		defer close(log.works)

@@ -99,12 +99,12 @@ func TestChangeAndPackExcludeEachOther(t *testing.T) {
 		changed := make(chan error, 1)
 		go func() { changed <- m.Remove(t.Context(), "b2") }()
 		<-time.After(time.Minute)
-		members(t, m, "b1", "b2", "b3")
+		wantBackends(t, m, "b1", "b2", "b3")
 		w.Backend("b1").Release()
 		if err := errors.Join(<-packed, <-changed); err != nil {
 			t.Fatal(err)
 		}
-		members(t, m, "b1", "b3")
+		wantBackends(t, m, "b1", "b3")
 		w.MustCommit(m, 1, "x")
 	})
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestIterationGoesOnAtAnotherBackend(t *testing.T) {
+func TestIterationContinuesOnAnotherBackend(t *testing.T) {
 	t.Parallel()
 	for _, after := range []int{0, 1, 3, 5, 8} {
 		t.Run(fmt.Sprint("a failure after ", after, " steps"), func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestLogsAreReadFromANearBackend(t *testing.T) {
 
 // A single failure of the last backend is returned to the reader, even if the iteration started
 // with two backends. The mirror keeps working.
-func TestAnOldIterationDoesNotTakeTheLastBackendOut(t *testing.T) {
+func TestFailedIterationDoesNotDropTheLastBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
@@ -95,7 +95,7 @@ func TestAnOldIterationDoesNotTakeTheLastBackendOut(t *testing.T) {
 
 // The read timeout applies to each backend call, not to the whole log or to the caller's processing
 // of each transaction.
-func TestUndoLogWithASlowMatchDropsNobody(t *testing.T) {
+func TestSlowUndoLogFilterDropsNoBackend(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		for range 3 {
@@ -115,7 +115,7 @@ func TestUndoLogWithASlowMatchDropsNobody(t *testing.T) {
 	})
 }
 
-func TestHistoryWithTheGreatestLimitIsWhole(t *testing.T) {
+func TestHistoryWithTheMaximumLimitIsComplete(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
@@ -129,7 +129,7 @@ func TestHistoryWithTheGreatestLimitIsWhole(t *testing.T) {
 
 // A history is not shortened because one backend already shows transactions that are in flight
 // (rule R1).
-func TestAHistoryIsWholeWhileOthersAreInFlight(t *testing.T) {
+func TestHistoryIsCompleteWithTransactionsInFlight(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		m := w.Start()
@@ -137,7 +137,7 @@ func TestAHistoryIsWholeWhileOthersAreInFlight(t *testing.T) {
 		second := w.MustCommit(m, 1, "b")
 		w.Backend("b2").Inject(once(hang(storagetest.CallAwait)))
 		t1 := finishing(voteFor(t, m, 1, second, "c"))
-		var later []*flying
+		var later []*inFlightTxn
 		for range 3 {
 			last := w.Log("b1")
 			later = append(later, finishing(voteFor(t, m, 1, last[len(last)-1].TID, "later")))
@@ -236,7 +236,7 @@ func TestCurrentRecordsHaveTheirBlobsUnderAnUnacknowledgedTransaction(t *testing
 
 // While a transaction is being finished, the previous records remain current, including their blobs
 // (rule R1).
-func TestCurrentRecordsStayWholeWhileATransactionFinishes(t *testing.T) {
+func TestCurrentRecordsStayCompleteWhileATransactionFinishes(t *testing.T) {
 	t.Parallel()
 	for _, what := range []string{"replaced", "deleted"} {
 		t.Run(what, func(t *testing.T) {
@@ -287,7 +287,7 @@ func TestCurrentRecordsStayWholeWhileATransactionFinishes(t *testing.T) {
 
 // CurrentRecords yields every object that existed when it started, even if the object is deleted
 // after the call to the backend or after the first record.
-func TestCurrentRecordsStayWholeWhileObjectsAreDeleted(t *testing.T) {
+func TestCurrentRecordsStayCompleteWhileObjectsAreDeleted(t *testing.T) {
 	t.Parallel()
 	for _, gone := range [][]raidstorage.OID{{1}, {3}, {5}, {2, 3}, {4, 5}, {1, 2, 3, 4, 5}} {
 		for _, first := range []bool{true, false} {
@@ -365,7 +365,7 @@ func TestCurrentRecordsOfOneSnapshotFromTwoBackends(t *testing.T) {
 
 // A live server that is late with one reply stays in sync, and the iteration continues on another
 // backend.
-func TestAnIterationGoesOnElsewhereWhileAServerIsBusy(t *testing.T) {
+func TestIterationContinuesElsewhereWhileAServerIsBusy(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		open := w.Config.Backends[0].Open
@@ -422,7 +422,7 @@ func (s *torn) tear(records iter.Seq2[raidstorage.Record, error]) iter.Seq2[raid
 }
 
 // Another backend resumes at the same record, although a pack has removed earlier records.
-func TestRecordsGoOnAtABackendThatWasPackedMeanwhile(t *testing.T) {
+func TestRecordsResumeOnABackendThatWasPackedMeanwhile(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		b1 := &torn{}

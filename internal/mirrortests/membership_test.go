@@ -12,7 +12,7 @@ import (
 
 // With a write quorum of one, the only surviving in-sync backend serves after a crash, because it
 // has every acknowledged transaction (rule P1). A stale backend does not serve.
-func TestOnlyBackendsOfTheRecordServe(t *testing.T) {
+func TestOnlyInSyncBackendsServeAfterACrash(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "before")
@@ -38,7 +38,7 @@ func TestOnlyBackendsOfTheRecordServe(t *testing.T) {
 
 // The process crashes while it adds a recovered backend to the record, and the update arrives after
 // the restart (rules F3 and M4).
-func TestLateChangeOfADeadProcessHasNoEffect(t *testing.T) {
+func TestLateMembershipUpdateOfADeadProcessHasNoEffect(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Backend("b2").CutOff()
@@ -68,7 +68,7 @@ func TestLateChangeOfADeadProcessHasNoEffect(t *testing.T) {
 
 // The update that adds b2 is delayed within a live process, and a commit proceeds without b2 (rule
 // M4).
-func TestLateChangeOfALiveProcessHasNoEffect(t *testing.T) {
+func TestLateMembershipUpdateOfALiveProcessHasNoEffect(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Backend("b2").CutOff()

@@ -20,10 +20,10 @@ import (
 
 // The tids of a file go backwards because a clock was once wrong. The second replica becomes an
 // identical file, and the mirror works normally.
-func TestSecondCopyOfAFileWhoseTIDsStepBack(t *testing.T) {
+func TestFileWithOutOfOrderTIDsIsCopiedToASecondBackend(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	a, b := steppingFile(t), filepath.Join(t.TempDir(), "Data.fs")
+	a, b := outOfOrderFile(t), filepath.Join(t.TempDir(), "Data.fs")
 	var register raidstorage.MemoryRegister
 	for again := range 2 {
 		m, err := raidstorage.Open(ctx, raidstorage.Config{Membership: &register, Backends: []raidstorage.Backend{
@@ -59,10 +59,10 @@ func TestSecondCopyOfAFileWhoseTIDsStepBack(t *testing.T) {
 
 // An operator copied the file to both disks. Each copy is adjusted independently when it is opened,
 // and they are in sync at this start and all later ones.
-func TestTwoEqualCopiesWhoseTIDsStepBackStayEqual(t *testing.T) {
+func TestEqualReplicasWithOutOfOrderTIDsStayEqual(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	path := steppingFile(t)
+	path := outOfOrderFile(t)
 	data, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -92,9 +92,9 @@ func TestTwoEqualCopiesWhoseTIDsStepBackStayEqual(t *testing.T) {
 
 // A ZEO server looks up transactions by tid, so it cannot find the last one in such a file. Only a
 // file storage accepts a copy of it. Both errors advise the operator.
-func TestWhoCannotMirrorSteppingTIDsIsTold(t *testing.T) {
+func TestBackendThatCannotMirrorOutOfOrderTIDsFailsWithAHint(t *testing.T) {
 	t.Parallel()
-	path, want := steppingFile(t), "use the Data.fs itself as the backend"
+	path, want := outOfOrderFile(t), "use the Data.fs itself as the backend"
 	memory := raidstorage.Backend{Name: "memory", Open: func(context.Context) (raidstorage.Storage, error) { return memstorage.New("memory"), nil }}
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff,
 		Backends: []raidstorage.Backend{{Name: "file", Open: fileOpener(path)}, memory}})
@@ -109,7 +109,7 @@ func TestWhoCannotMirrorSteppingTIDsIsTold(t *testing.T) {
 	}
 	server := raidstorage.Backend{Name: "server", Open: func(ctx context.Context) (raidstorage.Storage, error) {
 		s, err := fileOpener(path)(ctx)
-		return steppingServer{s}, err
+		return outOfOrderServer{s}, err
 	}}
 	_, err = raidstorage.Open(t.Context(), raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, Backends: []raidstorage.Backend{server}})
 	if err == nil || !strings.Contains(err.Error(), want) {
@@ -117,14 +117,14 @@ func TestWhoCannotMirrorSteppingTIDsIsTold(t *testing.T) {
 	}
 }
 
-// steppingServer is a ZEO server whose file has tids that go backwards.
-type steppingServer struct{ raidstorage.Storage }
+// outOfOrderServer is a ZEO server whose file has tids that go backwards.
+type outOfOrderServer struct{ raidstorage.Storage }
 
-func (steppingServer) Server() string              { return "server" }
-func (steppingServer) Heard() time.Time            { return time.Now() }
-func (steppingServer) Check(context.Context) error { return nil }
+func (outOfOrderServer) Server() string              { return "server" }
+func (outOfOrderServer) Heard() time.Time            { return time.Now() }
+func (outOfOrderServer) Check(context.Context) error { return nil }
 
-func (steppingServer) Iterate(context.Context, raidstorage.TID, raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
+func (outOfOrderServer) Iterate(context.Context, raidstorage.TID, raidstorage.TID) iter.Seq2[*raidstorage.Transaction, error] {
 	return func(func(*raidstorage.Transaction, error) bool) {}
 }
 
@@ -148,8 +148,8 @@ func wantSameFile(t *testing.T, a, b string) {
 	}
 }
 
-// steppingFile writes a file in which a clock was two hours ahead for one transaction.
-func steppingFile(t *testing.T) string {
+// outOfOrderFile writes a file in which a clock was two hours ahead for one transaction.
+func outOfOrderFile(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	s, err := fileOpener(path)(t.Context())
@@ -207,7 +207,7 @@ func TestMirrorOfAPython2Database(t *testing.T) {
 }
 
 // One backend that knows which Python wrote the database is enough. A ZEO server does not know.
-func TestOneMemberTellsWhichPythonItIs(t *testing.T) {
+func TestOneBackendSufficesToReportThePythonVersion(t *testing.T) {
 	t.Parallel()
 	capability := reflect.TypeFor[storage.Python2Holder]()
 	memory := func(context.Context) (raidstorage.Storage, error) { return memstorage.New("cannot tell"), nil }

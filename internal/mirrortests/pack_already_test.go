@@ -13,7 +13,7 @@ import (
 
 // As in Python, a pack to a time before the last pack does nothing, even if the references that led
 // to an object at that time are gone.
-func TestPackOfBothKindsToBeforeTheLastOne(t *testing.T) {
+func TestMixedPackToBeforeTheLastPackDoesNothing(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -33,9 +33,9 @@ func TestPackOfBothKindsToBeforeTheLastOne(t *testing.T) {
 	})
 }
 
-// wantUntold checks that a pack was refused because the garbage of b2 cannot be predicted, and that
-// nothing has changed.
-func (w *world) wantUntold(err error, before raidstorage.Membership) {
+// wantGarbageUnpredictable checks that a pack was refused because the garbage of b2 cannot be
+// predicted, and that nothing has changed.
+func (w *world) wantGarbageUnpredictable(err error, before raidstorage.Membership) {
 	w.T.Helper()
 	if invalid := mirrortest.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "the garbage of backend b2") {
 		w.T.Errorf("the refusal does not tell of b2: %v", err)
@@ -48,7 +48,7 @@ func (w *world) wantUntold(err error, before raidstorage.Membership) {
 
 // A packed backend no longer knows what was reachable before its pack time. An unpacked backend
 // that finds its own garbage is therefore not packed to such a time.
-func TestPackToBeforeTheLastOneThatHasFailedElsewhere(t *testing.T) {
+func TestUnpackedZEOBackendIsNotPackedToBeforeTheLastPack(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -61,7 +61,7 @@ func TestPackToBeforeTheLastOneThatHasFailedElsewhere(t *testing.T) {
 		}
 		synctest.Wait()
 		before := w.Record()
-		w.wantUntold(m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[0], GC: true}), before)
+		w.wantGarbageUnpredictable(m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[0], GC: true}), before)
 		mustPack(t, m, before.PackHorizon)
 		w.wantPacked(before.PackHorizon)
 		w.WantEqual("b1", "b2")
@@ -70,7 +70,7 @@ func TestPackToBeforeTheLastOneThatHasFailedElsewhere(t *testing.T) {
 
 // An external pack counts too: an object that was referenced again before b1 alone was packed stays
 // on b2.
-func TestPackToBeforeOneBehindTheMirror(t *testing.T) {
+func TestPackToBeforeAnExternalPackKeepsRelinkedObjects(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -78,9 +78,9 @@ func TestPackToBeforeOneBehindTheMirror(t *testing.T) {
 		w.wait(m)
 		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
 		linked := w.wait(m)
-		w.packAside(0, raidstorage.PackOptions{Through: linked})
+		w.packExternally(0, raidstorage.PackOptions{Through: linked})
 		last := w.wait(m)
-		w.wantUntold(m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}), w.Record())
+		w.wantGarbageUnpredictable(m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}), w.Record())
 		for _, oid := range []raidstorage.OID{10, 11} {
 			if _, err := w.Backend("b2").LoadBefore(t.Context(), oid, raidstorage.MaxTID); err != nil {
 				t.Errorf("object %v at b2: %v", oid, err)
@@ -93,13 +93,13 @@ func TestPackToBeforeOneBehindTheMirror(t *testing.T) {
 
 // The files of an idle mirror were packed externally to the last transaction. A pack to the current
 // time packs the ZEO servers just as far.
-func TestPackToNowOfWhoWasPackedToTheLastTransaction(t *testing.T) {
+func TestPackToNowPacksZEOBackendsAsFarAsExternallyPackedFiles(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.tree(m)
 		last := w.wait(m)
-		w.packAside(0, raidstorage.PackOptions{Through: last})
+		w.packExternally(0, raidstorage.PackOptions{Through: last})
 		mustPack(t, m, raidstorage.MaxTID)
 		if horizon := w.Record().PackHorizon; horizon < last {
 			t.Errorf("it was packed to %v, before the last transaction %v", horizon, last)
@@ -110,12 +110,12 @@ func TestPackToNowOfWhoWasPackedToTheLastTransaction(t *testing.T) {
 }
 
 // Of two native backends, the one that was not packed determines the garbage.
-func TestPackOfWhomOneWasPackedLater(t *testing.T) {
+func TestUnpackedBackendDeterminesTheGarbage(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		tids := w.tree(m)
 		w.MustCommit(m, 0, storagetest.Pickled("root again", 1))
-		w.packAside(0, raidstorage.PackOptions{Through: w.wait(m)})
+		w.packExternally(0, raidstorage.PackOptions{Through: w.wait(m)})
 		w.wait(m)
 		estimate, err := m.EstimatePack(t.Context(), raidstorage.PackOptions{Through: tids[0], GC: true})
 		if err != nil || estimate.Objects != 2 {
@@ -132,7 +132,7 @@ func TestPackOfWhomOneWasPackedLater(t *testing.T) {
 
 // Two backends that missed a pack hold different revisions of an object that it removed. That is
 // not damage, whichever other backends are available.
-func TestVerifyOfGarbageThatAPackHasLeftBehind(t *testing.T) {
+func TestVerifyIgnoresGarbageOnBackendsThatMissedAPack(t *testing.T) {
 	t.Parallel()
 	for what, c := range map[string]struct {
 		before func(w *world, m *raidstorage.Mirror)
@@ -160,7 +160,7 @@ func TestVerifyOfGarbageThatAPackHasLeftBehind(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			scenario(t, 4, func(t *testing.T, w *world) {
-				m := w.leftBehind()
+				m := w.withMissedPack()
 				c.before(w, m)
 				report := verify(t, m, raidstorage.VerifyOptions{})
 				if len(report.Wrong) > 0 || len(report.Degraded) > 0 || c.known != (report.Findings == 0) {
@@ -174,9 +174,9 @@ func TestVerifyOfGarbageThatAPackHasLeftBehind(t *testing.T) {
 	}
 }
 
-// leftBehind returns a mirror of four backends. A pack has removed an object from b1, and b3 holds
+// withMissedPack returns a mirror of four backends. A pack has removed an object from b1, and b3 holds
 // a different revision of it than b2 and b4.
-func (w *world) leftBehind() *raidstorage.Mirror {
+func (w *world) withMissedPack() *raidstorage.Mirror {
 	w.T.Helper()
 	w.MakeZEOLike("b2", "b3", "b4")
 	w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
@@ -207,9 +207,9 @@ func (w *world) leftBehind() *raidstorage.Mirror {
 }
 
 // The next pack makes the backends equal.
-func TestThePackAfterOneThatHasLeftSomeBehind(t *testing.T) {
+func TestNextPackEqualizesBackendsThatMissedAPack(t *testing.T) {
 	scenario(t, 4, func(t *testing.T, w *world) {
-		m := w.leftBehind()
+		m := w.withMissedPack()
 		w.wait(m)
 		mustPack(t, m, raidstorage.MaxTID)
 		w.wantPacked(w.Record().PackHorizon)
@@ -218,7 +218,7 @@ func TestThePackAfterOneThatHasLeftSomeBehind(t *testing.T) {
 }
 
 // Losing data that the others still hold is damage, even on a backend that missed a pack.
-func TestVerifyFindsWhatOneThatWasLeftOutHasLost(t *testing.T) {
+func TestVerifyFindsLossOnABackendThatMissedAPack(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		tids := w.tree(m)
@@ -240,13 +240,13 @@ func TestVerifyFindsWhatOneThatWasLeftOutHasLost(t *testing.T) {
 // Only the backend that found the garbage knows which references revive it. If that backend fails,
 // the garbage is determined again: a backend that was packed earlier lacks part of it, and would
 // let the others remove live objects.
-func TestWhoFoundTheGarbageFailsToPrepare(t *testing.T) {
+func TestGarbageIsRedeterminedIfItsFinderFailsToPrepare(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 1
 		m := w.Start()
 		through := w.tree(m)[2] // 10 and 11 are garbage
 		last := w.wait(m)
-		w.packAside(0, raidstorage.PackOptions{Through: last, GC: true})
+		w.packExternally(0, raidstorage.PackOptions{Through: last, GC: true})
 		w.wait(m)
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallStagePack, Times: 1})
 		w.observe("b3", storagetest.CallStagePack, func() {
@@ -268,7 +268,7 @@ func TestWhoFoundTheGarbageFailsToPrepare(t *testing.T) {
 
 // A later external pack of a file makes up for a failed pack. The backends are compared, although
 // nothing is left to remove.
-func TestWhoWasPackedLaterIsComparedAfterAFailedPack(t *testing.T) {
+func TestExternallyPackedBackendIsComparedAfterAFailedPack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		through := w.tree(m)[1]
@@ -278,7 +278,7 @@ func TestWhoWasPackedLaterIsComparedAfterAFailedPack(t *testing.T) {
 		}
 		last := w.wait(m)
 		for i := range 2 {
-			w.packAside(i, raidstorage.PackOptions{Through: last, GC: true})
+			w.packExternally(i, raidstorage.PackOptions{Through: last, GC: true})
 		}
 		w.wait(m)
 		mustPack(t, m, through)

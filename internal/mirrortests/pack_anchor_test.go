@@ -11,7 +11,7 @@ import (
 // A pack to the current time removes what the last transaction made unreachable, even on backends
 // that find their own garbage. Their logs still end with the last acknowledged transaction (rule
 // K6).
-func TestK6APackDropsWhatTheLastTransactionHasDropped(t *testing.T) {
+func TestK6PackToNowRemovesWhatTheLastTransactionUnlinked(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name    string

@@ -14,12 +14,12 @@ import (
 
 // An object that was garbage at the pack time but was rewritten before the cut is kept. A backend
 // that lacks it is wrong, not the backends that have it.
-func TestK4GarbageWrittenAgainIsNoGarbage(t *testing.T) {
+func TestK4ObjectRewrittenBeforeTheCutIsNotGarbage(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		through := w.tree(m)[2]
 		again := w.MustCommit(m, 10, storagetest.Pickled("written again"))
-		w.packAside(2, raidstorage.PackOptions{Through: again, Decided: true, Garbage: []raidstorage.OID{10}})
+		w.packExternally(2, raidstorage.PackOptions{Through: again, Decided: true, Garbage: []raidstorage.OID{10}})
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
 		if d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b3" || d.OID != 10 || d.Serial != 0 || d.Others != again {
 			t.Errorf("the difference is %v", d)
@@ -30,7 +30,7 @@ func TestK4GarbageWrittenAgainIsNoGarbage(t *testing.T) {
 }
 
 // The comparison uses the state at the cut, regardless of concurrent commits (rule K4).
-func TestK4ComparesAsOfTheCut(t *testing.T) {
+func TestK4PackComparisonUsesTheStateAtTheCut(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		m := w.Start()
@@ -108,7 +108,7 @@ func TestK2NoCommitWhileTheCutIsMade(t *testing.T) {
 
 // A backend that hangs while it decides blocks commits only until a timeout. The pack then uses
 // another backend.
-func TestPackHoldsCommitsUpForADeadlineOnly(t *testing.T) {
+func TestHungGarbageFinderBlocksCommitsForOneTimeout(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		open := w.Config.Backends[0].Open
 		w.Config.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {

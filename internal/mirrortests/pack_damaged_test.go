@@ -52,7 +52,7 @@ func TestDamageOfOneBackendBlocksNoPack(t *testing.T) {
 
 // One bit of a reference has flipped on one disk. Objects that the intact replicas reference
 // survive this pack and the next one, when the damaged backend has also been packed.
-func TestARottenReferenceDropsNothing(t *testing.T) {
+func TestCorruptReferenceLosesNoObjects(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{2, 3} {
 		d := newDisks(t, n)
@@ -67,7 +67,7 @@ func TestARottenReferenceDropsNothing(t *testing.T) {
 		commit(7, storagetest.Pickled("in use"))
 		commit(9, storagetest.Pickled("garbage"))
 		commit(0, root)
-		d.rot(0, root, strings.Index(root, "\x00\x00\x07")+2, "\x47")
+		d.corruptFile(0, root, strings.Index(root, "\x00\x00\x07")+2, "\x47")
 		for k := range 2 {
 			commit(8, storagetest.Pickled(fmt.Sprint("garbage ", k)))
 			mustPack(t, m, raidstorage.MaxTID)

@@ -117,7 +117,7 @@ func (s lateFinder) FindGarbage(ctx context.Context, _ raidstorage.TID, decide f
 
 // A backend that hangs while it searches for garbage is abandoned for another one. When it resumes,
 // it can neither decide anything nor block commits.
-func TestFinderThatIgnoresItsContextDecidesNothingLater(t *testing.T) {
+func TestAbandonedGarbageFinderHasNoLaterEffect(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.Timeouts.Pack = time.Minute
 		late := lateFinder{release: make(chan struct{}), said: make(chan error, 1)}
@@ -151,7 +151,7 @@ func TestComparisonLeavesABackendThatIgnoresItsContext(t *testing.T) {
 			scenario(t, 3, func(t *testing.T, w *world) {
 				m := w.Start()
 				through := w.tree(m)[2]
-				w.packAside(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{0}})
+				w.packExternally(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{0}})
 				b2 := w.Backend("b2") // the current connection, which is replaced later
 				var comparing atomic.Bool
 				w.observe("b1", storagetest.CallCurrentRecords, func() { comparing.Store(true) })
@@ -176,7 +176,7 @@ func TestComparisonLeavesABackendThatIgnoresItsContext(t *testing.T) {
 	}
 }
 
-func TestComparisonKeepsToItsRate(t *testing.T) {
+func TestComparisonHonorsItsRateLimit(t *testing.T) {
 	for _, rate := range []int64{0, 100 << 10} {
 		for _, own := range []bool{true, false} {
 			t.Run(fmt.Sprint(rate, own), func(t *testing.T) {
@@ -212,7 +212,7 @@ func TestComparisonKeepsToItsRate(t *testing.T) {
 }
 
 // A backend that was refused because it alone had been packed rejoins once the others are packed.
-func TestBackendThatAloneHadPackedComesBackAfterTheNextPack(t *testing.T) {
+func TestBackendThatAloneWasPackedRejoinsAfterTheNextPack(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.MakeZEOLike("b3")

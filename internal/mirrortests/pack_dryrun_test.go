@@ -15,7 +15,7 @@ import (
 
 // The estimate of one backend matches what the pack removes from each backend. A dry run does not
 // change the record.
-func TestDryRunTellsWhatThePackDrops(t *testing.T) {
+func TestDryRunMatchesThePack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		through := w.tree(m)[2]
@@ -58,7 +58,7 @@ func TestDryRunWithoutGC(t *testing.T) {
 }
 
 // Commits continue during an estimate. A backend that hangs times out and stays in sync.
-func TestDryRunHoldsUpNobodyAndEnds(t *testing.T) {
+func TestDryRunAllowsCommitsAndTimesOut(t *testing.T) {
 	for _, call := range []storagetest.Call{storagetest.CallFindGarbage, storagetest.CallEstimatePack} {
 		t.Run(string(call), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
@@ -111,7 +111,7 @@ func TestDryRunNeedsANativeBackend(t *testing.T) {
 }
 
 // If one backend fails, another provides the estimate.
-func TestDryRunGoesOnAtAnotherBackend(t *testing.T) {
+func TestDryRunFailsOverToAnotherBackend(t *testing.T) {
 	for _, call := range []storagetest.Call{storagetest.CallFindGarbage, storagetest.CallEstimatePack} {
 		for _, fails := range []string{"b1", "b2"} {
 			t.Run(string(call)+" of "+fails, func(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 )
 
 // The mirror's pack waits while another client packs a backend's server.
-func TestAPackWaitsForOneThatSomebodyElseHasBegun(t *testing.T) {
+func TestPackWaitsForAnExternalPack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")
 		m := w.Start()
@@ -29,7 +29,7 @@ func TestAPackWaitsForOneThatSomebodyElseHasBegun(t *testing.T) {
 
 // A backend that was packed separately to a later time lacks objects that the others have. It stays
 // in sync, and the next pack makes the backends equal (rule K7).
-func TestK7WhoWasPackedAloneStaysInSync(t *testing.T) {
+func TestK7ExternallyPackedBackendStaysInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")
 		m := w.Start()

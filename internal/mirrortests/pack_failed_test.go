@@ -26,7 +26,7 @@ func TestFailedPackIsReportedAndTheBackendStaysInSync(t *testing.T) {
 		if r := w.Record(); !slices.Equal(r.Unpacked, []string{"b2"}) || r.Lock != nil {
 			t.Errorf("unpacked are %v, lock %v", r.Unpacked, r.Lock)
 		}
-		w.unevenIsNoFault(m, tids[0])
+		w.readPartlyPackedData(m, tids[0])
 		mustPack(t, m, tids[2])
 		w.wantPacked(tids[2])
 		w.WantEqual("b1", "b2", "b3")
@@ -35,7 +35,7 @@ func TestFailedPackIsReportedAndTheBackendStaysInSync(t *testing.T) {
 
 // Garbage that a backend kept because its pack failed does not count as missing from the others,
 // even if only they know what they removed (rule K4).
-func TestK4FailedPackOfOwnCollectorsDegradesNobody(t *testing.T) {
+func TestK4FailedPackOfAZEOBackendDegradesNoBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")
 		m := w.Start()
@@ -56,7 +56,7 @@ func TestK4FailedPackOfOwnCollectorsDegradesNobody(t *testing.T) {
 }
 
 // A pack to an earlier time does not make up for a failed one.
-func TestEarlierPackDoesNotMakeUpForAFailedOne(t *testing.T) {
+func TestPackToAnEarlierTimeDoesNotCompleteAFailedPack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		tids := w.tree(m)
@@ -77,7 +77,7 @@ func TestEarlierPackDoesNotMakeUpForAFailedOne(t *testing.T) {
 
 // A backend that collects its own garbage returns after the pack time was chosen. It could remove
 // the last transaction, so the pack is refused.
-func TestOwnCollectorComesBackWhileGarbageIsFound(t *testing.T) {
+func TestPackIsRefusedIfAZEOBackendRejoinsDuringTheSearch(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.StartQuorum, w.Config.WriteQuorum = 2, 2
 		w.Config.RetryMin, w.Config.RetryMax = time.Second, time.Second
@@ -104,7 +104,7 @@ func TestOwnCollectorComesBackWhileGarbageIsFound(t *testing.T) {
 
 // A pack without garbage collection keeps the garbage that a failed pack left behind. A backend
 // that has removed that garbage is not considered incomplete.
-func TestPackWithoutCollectionLeavesWhatAFailedOneLeft(t *testing.T) {
+func TestPackWithoutGCKeepsTheGarbageOfAFailedPack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		tids := w.tree(m)

@@ -34,7 +34,7 @@ func (w *world) interruptPack() {
 
 // An interrupted pack that keeps failing is retried only a few times a day, because each attempt
 // fills the disk. The operator gets one warning. The pack completes once the cause is gone.
-func TestAnInterruptedPackIsNotTriedAllDay(t *testing.T) {
+func TestRetriesOfAnInterruptedPackBackOff(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name string

@@ -16,7 +16,7 @@ import (
 
 // After a crash at any step, the next start succeeds and reports the interrupted pack. Another pack
 // makes the backends equal.
-func TestPackSurvivesDeathAtEachStep(t *testing.T) {
+func TestPackSurvivesACrashAtEachStep(t *testing.T) {
 	t.Parallel()
 	type step struct {
 		backend string
@@ -53,7 +53,7 @@ func TestPackSurvivesDeathAtEachStep(t *testing.T) {
 					if r := w.Record(); r.Lock != nil {
 						t.Errorf("the lock is still there: %v", r.Lock)
 					}
-					w.unevenOrNot(m)
+					w.readGarbage(m)
 					w.MustCommit(m, 1, storagetest.Pickled("goes on"))
 					mustPack(t, m, through)
 					w.wantPacked(through)
@@ -65,8 +65,8 @@ func TestPackSurvivesDeathAtEachStep(t *testing.T) {
 	}
 }
 
-// unevenOrNot reads garbage, which may be gone on some backends.
-func (w *world) unevenOrNot(m *raidstorage.Mirror) {
+// readGarbage reads garbage, which may be gone on some backends.
+func (w *world) readGarbage(m *raidstorage.Mirror) {
 	w.T.Helper()
 	for range 4 {
 		if _, err := m.LoadBefore(w.T.Context(), 10, raidstorage.MaxTID); err != nil {
@@ -78,7 +78,7 @@ func (w *world) unevenOrNot(m *raidstorage.Mirror) {
 }
 
 // The membership store fails when the cut or the completion is recorded.
-func TestPackWithAFailingRegister(t *testing.T) {
+func TestPackHandlesMembershipStoreFailures(t *testing.T) {
 	t.Parallel()
 	for nth := range 2 {
 		for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply} {
@@ -174,7 +174,7 @@ func TestRollForwardAfterAPackedTail(t *testing.T) {
 }
 
 // An unconfirmed update of the record during a pack leaves the pack's lock in the record.
-func TestLockStaysWhileThePackRuns(t *testing.T) {
+func TestPackLockSurvivesAnUnconfirmedMembershipUpdate(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.packsInOneStep()
 		m := w.Start()
@@ -207,12 +207,12 @@ func TestLockStaysWhileThePackRuns(t *testing.T) {
 
 // If the process crashes before the backends are compared, the next start repeats the pack and
 // finds the difference.
-func TestPackIsComparedAfterTheProcessDied(t *testing.T) {
+func TestPackIsComparedAfterACrash(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
 		through := w.tree(m)[2]
-		w.packAside(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{0}})
+		w.packExternally(2, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{0}})
 		w.observe("b1", storagetest.CallCurrentRecords, func() {
 			w.Register.Cut()
 			for _, b := range []string{"b1", "b2", "b3"} {
@@ -239,7 +239,7 @@ func TestPackIsComparedAfterTheProcessDied(t *testing.T) {
 
 // A backend completed its pack as the process crashed, and then missed a commit. It rejoins without
 // an operator (rule P6).
-func TestBackendThatPackedWhenTheProcessDiedComesBack(t *testing.T) {
+func TestBackendThatPackedDuringACrashRejoins(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.MakeZEOLike("b3")

@@ -24,7 +24,7 @@ func mixed(t *testing.T, f func(t *testing.T, w *world)) {
 			scenario(t, 2, func(t *testing.T, w *world) {
 				if one {
 					w.packsInOneStep()
-					w.makeOneStepSelfish("b2")
+					w.makeOneStepZEOLike("b2")
 				} else {
 					w.MakeZEOLike("b2")
 				}
@@ -35,8 +35,8 @@ func mixed(t *testing.T, f func(t *testing.T, w *world)) {
 	}
 }
 
-// makeOneStepSelfish is like MakeZEOLike, for backends that pack in one step.
-func (w *world) makeOneStepSelfish(names ...string) {
+// makeOneStepZEOLike is like MakeZEOLike, for backends that pack in one step.
+func (w *world) makeOneStepZEOLike(names ...string) {
 	for i := range w.Config.Backends {
 		for _, n := range names {
 			if b := &w.Config.Backends[i]; b.Name == n {
@@ -79,7 +79,7 @@ func (w *world) wait(m *raidstorage.Mirror) raidstorage.TID {
 
 // A ZEO server would remove an object that was unreachable at the pack time and referenced later,
 // but the other backends would keep it. That pack is refused, and a pack to another time succeeds.
-func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
+func TestMixedPackIsRefusedIfBackendsWouldDiffer(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		what  string
@@ -128,7 +128,7 @@ func TestAPackThatOthersDecideOtherwiseIsRefused(t *testing.T) {
 
 // If garbage is referenced again during a pack, a pack to the current time moves to a later time,
 // and a pack to a fixed time is refused.
-func TestGarbageLinkedAgainWhileBothKindsArePacked(t *testing.T) {
+func TestMixedPackMovesOrIsRefusedIfGarbageIsRelinked(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallFindGarbage, storagetest.CallStagePack, storagetest.CallCatchUp, storagetest.CallRelinked} {
 		for _, now := range []bool{false, true} {
@@ -164,7 +164,7 @@ func TestGarbageLinkedAgainWhileBothKindsArePacked(t *testing.T) {
 }
 
 // If garbage is referenced again during every attempt, the pack fails and changes nothing.
-func TestAPackOfBothKindsEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
+func TestMixedPackFailsIfGarbageIsRelinkedInEveryAttempt(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -199,7 +199,7 @@ func (s withoutKept) Supports(capability reflect.Type) bool {
 }
 
 // Nothing is packed unless a native backend can predict what the ZEO servers would remove.
-func TestAPackOfBothKindsNeedsOneThatCanTell(t *testing.T) {
+func TestMixedPackNeedsABackendThatPredictsZEOsGarbage(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b3")
 		open := w.Config.Backends[1].Open
@@ -231,7 +231,7 @@ func TestAPackOfBothKindsNeedsOneThatCanTell(t *testing.T) {
 
 // An asynchronous backend that collects its own garbage is not packed if it would remove objects
 // that the others keep. The next pack makes up for it.
-func TestAFollowerThatWouldDropMoreIsNotPacked(t *testing.T) {
+func TestAsyncBackendThatWouldDropMoreIsNotPacked(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{"", storagetest.CallStagePack} {
 		t.Run(string(call), func(t *testing.T) {
@@ -310,10 +310,10 @@ func TestAnInterruptedPackThatIsRefusedIsLeftToTheOperator(t *testing.T) {
 	})
 }
 
-// slowToTell is slow, after it has called decide, to predict what ZEO servers would remove.
-type slowToTell struct{ *storagetest.FaultyStorage }
+// slowKeptFinder is slow, after it has called decide, to predict what ZEO servers would remove.
+type slowKeptFinder struct{ *storagetest.FaultyStorage }
 
-func (s slowToTell) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
+func (s slowKeptFinder) FindKept(ctx context.Context, through raidstorage.TID, decide func(context.Context) error) (garbage, kept []raidstorage.OID, err error) {
 	garbage, kept, err = s.FaultyStorage.FindKept(ctx, through, decide)
 	select {
 	case <-time.After(time.Hour): // simulated time
@@ -325,7 +325,7 @@ func (s slowToTell) FindKept(ctx context.Context, through raidstorage.TID, decid
 
 // Predicting what a ZEO server would remove can be slow if an undo has revived many objects.
 // Commits do not wait for that search.
-func TestAPackOfBothKindsWaitsForOneThatIsSlowToTell(t *testing.T) {
+func TestSlowGarbagePredictionDoesNotBlockCommits(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")
 		open := w.Config.Backends[0].Open
@@ -334,7 +334,7 @@ func TestAPackOfBothKindsWaitsForOneThatIsSlowToTell(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			return slowToTell{s.(*storagetest.FaultyStorage)}, nil
+			return slowKeptFinder{s.(*storagetest.FaultyStorage)}, nil
 		}
 		m := w.Start()
 		through := w.tree(m)[2]
@@ -347,7 +347,7 @@ func TestAPackOfBothKindsWaitsForOneThatIsSlowToTell(t *testing.T) {
 
 // An interrupted pack may have completed on only one backend. If an object that it removed is
 // referenced again, that backend is no longer in sync, and the pack is repeated without it.
-func TestAnInterruptedPackThatOneHasMadeAndIsRefused(t *testing.T) {
+func TestInterruptedPackDropsABackendThatLostARelinkedObject(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b3")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2

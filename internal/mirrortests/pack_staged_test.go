@@ -21,7 +21,7 @@ import (
 
 // An object that is referenced again at any step before the switch is kept on all backends (rule
 // K2).
-func TestK2GarbageLinkedAgainBeforeTheSwitchStaysEverywhere(t *testing.T) {
+func TestK2GarbageRelinkedBeforeTheSwitchIsKeptEverywhere(t *testing.T) {
 	t.Parallel()
 	for _, at := range []struct {
 		backend string
@@ -49,24 +49,24 @@ func TestK2GarbageLinkedAgainBeforeTheSwitchStaysEverywhere(t *testing.T) {
 	}
 }
 
-// lastMoment calls meanwhile under the commit slot, before the rest of the log is read and before
+// switchHook calls meanwhile under the commit slot, before the rest of the log is read and before
 // the switch.
-type lastMoment struct {
+type switchHook struct {
 	*storagetest.FaultyStorage
 	meanwhile func()
 }
 
-func (s lastMoment) StagePack(ctx context.Context, opts raidstorage.PackOptions) (storage.StagedPack, error) {
+func (s switchHook) StagePack(ctx context.Context, opts raidstorage.PackOptions) (storage.StagedPack, error) {
 	staged, err := s.FaultyStorage.StagePack(ctx, opts)
-	return lastMomentPack{staged, s.meanwhile}, err
+	return switchHookPack{staged, s.meanwhile}, err
 }
 
-type lastMomentPack struct {
+type switchHookPack struct {
 	storage.StagedPack
 	meanwhile func()
 }
 
-func (s lastMomentPack) Relinked(ctx context.Context, after raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
+func (s switchHookPack) Relinked(ctx context.Context, after raidstorage.TID, decide func(context.Context) error) ([]raidstorage.OID, error) {
 	return s.StagedPack.Relinked(ctx, after, func(ctx context.Context) error {
 		defer s.meanwhile()
 		return decide(ctx)
@@ -86,7 +86,7 @@ func TestK2NoCommitBetweenTheDecisionAndTheSwitch(t *testing.T) {
 				if err != nil {
 					return nil, err
 				}
-				return lastMoment{s.(*storagetest.FaultyStorage), func() {
+				return switchHook{s.(*storagetest.FaultyStorage), func() {
 					go func() { committed <- w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) }()
 					synctest.Wait()
 				}}, nil
@@ -116,7 +116,7 @@ func TestK2NoCommitBetweenTheDecisionAndTheSwitch(t *testing.T) {
 
 // If garbage is referenced again each time the backends have prepared, the pack fails and changes
 // nothing.
-func TestPackEndsWhenGarbageIsLinkedAgainAndAgain(t *testing.T) {
+func TestPackFailsIfGarbageIsRelinkedInEveryAttempt(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		var refs []raidstorage.OID

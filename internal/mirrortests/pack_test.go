@@ -73,7 +73,7 @@ func (w *world) observe(name string, call storagetest.Call, hook func()) {
 
 // When backends cannot switch together, an object that is referenced again after the cut is removed
 // from all of them, even from one that packs later (rule K1).
-func TestK1GarbageLinkedAgainAfterTheCutIsGoneEverywhere(t *testing.T) {
+func TestK1GarbageRelinkedAfterTheCutIsRemovedEverywhere(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.packsInOneStep()
 		m := w.Start()
@@ -93,7 +93,7 @@ func TestK1GarbageLinkedAgainAfterTheCutIsGoneEverywhere(t *testing.T) {
 
 // An object that is referenced again before the cut is kept on all backends, whichever one finds
 // the garbage (rule K1).
-func TestK1GarbageLinkedAgainBeforeTheCutStaysEverywhere(t *testing.T) {
+func TestK1GarbageRelinkedBeforeTheCutIsKeptEverywhere(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		through := w.tree(m)[2]
@@ -109,7 +109,7 @@ func TestK1GarbageLinkedAgainBeforeTheCutStaysEverywhere(t *testing.T) {
 }
 
 // One backend determines the garbage, and the others remove the same objects (rule K2).
-func TestK2NativeBackendsAreGivenTheSameSet(t *testing.T) {
+func TestK2NativeBackendsRemoveTheSameGarbage(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		tids := w.tree(m)
@@ -132,7 +132,7 @@ func TestK2NativeBackendsAreGivenTheSameSet(t *testing.T) {
 }
 
 // The last transaction may lose all its records, but LastTID does not go back.
-func TestPackDoesNotTakeLastTIDBack(t *testing.T) {
+func TestPackDoesNotDecreaseLastTID(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.tree(m)
@@ -152,7 +152,7 @@ func TestPackDoesNotTakeLastTIDBack(t *testing.T) {
 
 // Backends that collect their own garbage start their packs under the commit lock, which is held
 // until they must have started (rule K3).
-func TestK3OwnCollectorsStartUnderTheCommitLock(t *testing.T) {
+func TestK3ZEOBackendsStartPackingUnderTheCommitLock(t *testing.T) {
 	for _, names := range [][]string{{"b1", "b2"}, {"b2"}} {
 		t.Run(fmt.Sprint(names), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
@@ -216,9 +216,9 @@ func TestK4BackendThatLacksAnObjectIsDegraded(t *testing.T) {
 	})
 }
 
-// unevenIsNoFault reads data that only some backends have removed, in every way that could make
+// readPartlyPackedData reads data that only some backends have removed, in every way that could make
 // them look faulty.
-func (w *world) unevenIsNoFault(m *raidstorage.Mirror, old raidstorage.TID) {
+func (w *world) readPartlyPackedData(m *raidstorage.Mirror, old raidstorage.TID) {
 	w.T.Helper()
 	for range 4 { // each backend is tried first at least once
 		for oid, before := range map[raidstorage.OID]raidstorage.TID{10: raidstorage.MaxTID, 1: old + 1} {
@@ -251,7 +251,7 @@ func (w *world) unevenIsNoFault(m *raidstorage.Mirror, old raidstorage.TID) {
 }
 
 // Reads and commits continue while one backend is packed and another is not.
-func TestReadsAndCommitsGoOnWhileBackendsAreUneven(t *testing.T) {
+func TestReadsAndCommitsContinueWhileOnlySomeBackendsArePacked(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.packsInOneStep()
 		m := w.Start()
@@ -261,7 +261,7 @@ func TestReadsAndCommitsGoOnWhileBackendsAreUneven(t *testing.T) {
 		go func() { done <- m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true}) }()
 		w.Backend("b2").WaitFor(t.Context(), storagetest.CallPack, 1)
 		mirrortest.WantData(t, w.Disks[0], 10, "") // b1 is packed
-		w.unevenIsNoFault(m, tids[0])
+		w.readPartlyPackedData(m, tids[0])
 		w.MustCommit(m, 1, storagetest.Pickled("meanwhile"))
 		if p := m.Status().Pack; p == nil || p.Phase != raidstorage.PackPacking || !slices.Equal(p.Packed, []string{"b1"}) || p.Garbage != 2 {
 			t.Errorf("the progress is %v", p)

@@ -68,7 +68,7 @@ func undoTransaction(t *testing.T, m raidstorage.Storage, tid raidstorage.TID) {
 
 // ZEO servers follow an undo that references an object again, so such an undo does not prevent a
 // pack.
-func TestAPackFollowsUndosAsOthersDo(t *testing.T) {
+func TestUndoThatRelinksAnObjectDoesNotPreventAMixedPack(t *testing.T) {
 	t.Parallel()
 	mixed(t, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -93,7 +93,7 @@ func TestAPackFollowsUndosAsOthersDo(t *testing.T) {
 
 // An undo while the backends prepare may change which references a ZEO server follows, so the
 // garbage is determined again.
-func TestAnUndoWhileBothKindsArePrepared(t *testing.T) {
+func TestUndoDuringAMixedPackRedeterminesTheGarbage(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
@@ -121,7 +121,7 @@ func TestAnUndoWhileBothKindsArePrepared(t *testing.T) {
 }
 
 // Undos during every attempt do not make a pack fail, because the last attempt refuses them.
-func TestUndosInEachAttemptOfAPackOfBothKinds(t *testing.T) {
+func TestMixedPackSucceedsDespiteUndosInEveryAttempt(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
@@ -165,7 +165,7 @@ func TestUndosInEachAttemptOfAPackOfBothKinds(t *testing.T) {
 }
 
 // An undo that is aborted after its vote has changed nothing, and does not obstruct a pack.
-func TestAnUndoThatWasGivenUpIsInNoPacksWay(t *testing.T) {
+func TestAbortedUndoDoesNotObstructAPack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b2")
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2

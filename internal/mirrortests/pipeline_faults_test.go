@@ -16,7 +16,7 @@ import (
 
 // A transaction behind an in-doubt one is also in doubt if its finish has started, and is aborted
 // otherwise (rules L3 and C6).
-func TestWhatIsBehindAnUnknownOutcome(t *testing.T) {
+func TestTransactionBehindAnInDoubtOneIsInDoubtOrAborted(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
 		m := w.Start()
@@ -24,7 +24,7 @@ func TestWhatIsBehindAnUnknownOutcome(t *testing.T) {
 		m.Subscribe(func(inv raidstorage.Invalidation) { news = append(news, inv.TID) })
 		w.Backend("b2").Inject(once(storagetest.Fault{Call: storagetest.CallAwait, Delay: time.Second}))
 		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails })
-		t1, t2 := fly(t, m, 1, "a"), fly(t, m, 2, "b")
+		t1, t2 := finishInBackground(t, m, 1, "a"), finishInBackground(t, m, 2, "b")
 		txn3, vote3 := voteFor(t, m, 3, 0, "c")
 		<-t1.done
 		w.Register.On(nil)
@@ -50,7 +50,7 @@ func TestWhatIsBehindAnUnknownOutcome(t *testing.T) {
 }
 
 // A backend that was removed during one transaction does not count for the next (rule L4).
-func TestADroppedBackendDoesNotCountForTheNextOne(t *testing.T) {
+func TestDroppedBackendDoesNotCountForTheNextTransaction(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
 		m := w.Start()
@@ -58,7 +58,7 @@ func TestADroppedBackendDoesNotCountForTheNextOne(t *testing.T) {
 		w.Backend("b2").Inject(fail)
 		fail.After = 1
 		w.Backend("b3").Inject(fail)
-		one, two := fly(t, m, 1, "a"), fly(t, m, 2, "b")
+		one, two := finishInBackground(t, m, 1, "a"), finishInBackground(t, m, 2, "b")
 		<-one.done
 		<-two.done
 		if one.err != nil {
@@ -77,7 +77,7 @@ func TestAVoteDuringWhichABackendLeavesIsRepeated(t *testing.T) {
 		m := w.Start()
 		w.MustCommit(m, 1, "a")
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallAwait, Delay: time.Second, Times: 1})
-		t1 := fly(t, m, 2, "b")
+		t1 := finishInBackground(t, m, 2, "b")
 		slow := storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Observe, Delay: 2 * time.Second, Times: 1}
 		w.Backend("b1").Inject(slow)
 		w.Backend("b2").Inject(slow)
@@ -98,7 +98,7 @@ func TestAVoteDuringWhichABackendLeavesIsRepeated(t *testing.T) {
 
 // A backend that failed a read leaves the in-sync set before any transaction is acknowledged
 // without it, even one that votes behind others in flight (rule L4).
-func TestAVoteBehindOthersIsNotWithoutABackendOfTheRecord(t *testing.T) {
+func TestPipelinedVoteRemovesASuspectBeforeAcknowledging(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "a")
@@ -132,7 +132,7 @@ func TestAVoteBehindOthersIsNotWithoutABackendOfTheRecord(t *testing.T) {
 }
 
 // Resolution rolls all transactions that were in flight forward, in order (rule L5).
-func TestAllThatWasInFlightIsRolledForward(t *testing.T) {
+func TestAllTransactionsInFlightAreRolledForward(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cfg := raidstorage.Config{Membership: &mirrortest.Register{}, WriteQuorum: 2, StartQuorum: 2, RetryMin: time.Second}
@@ -149,7 +149,7 @@ func TestAllThatWasInFlightIsRolledForward(t *testing.T) {
 		disks[1].Inject(func(next *mirrortest.DiskFaults) {
 			next.SlowSync, next.FailSync, next.KeepNothing = time.Second, true, true
 		})
-		flights := []*flying{fly(t, m, 1, "a"), fly(t, m, 2, "b"), fly(t, m, 3, "c")}
+		flights := []*inFlightTxn{finishInBackground(t, m, 1, "a"), finishInBackground(t, m, 2, "b"), finishInBackground(t, m, 3, "c")}
 		for _, f := range flights {
 			if <-f.done; !isUnknown(f.err) {
 				t.Errorf("got %v, want an unknown outcome: b2 has lost it", f.err)
@@ -182,9 +182,9 @@ func TestTransactionsInFlightShareTheDeadline(t *testing.T) {
 		m := w.Start()
 		b2 := w.Backend("b2")
 		b2.Inject(storagetest.Fault{Call: storagetest.CallAwait, Kind: storagetest.HangHard})
-		t1, t2, t3 := fly(t, m, 1, "a"), fly(t, m, 2, "b"), fly(t, m, 3, "c")
+		t1, t2, t3 := finishInBackground(t, m, 1, "a"), finishInBackground(t, m, 2, "b"), finishInBackground(t, m, 3, "c")
 		txn4, vote4 := voteFor(t, m, 4, 0, "d")
-		for _, f := range []*flying{t1, t2, t3} {
+		for _, f := range []*inFlightTxn{t1, t2, t3} {
 			if <-f.done; f.err != nil || f.took.Round(time.Second) != limits.Silence {
 				t.Errorf("%v after %v, want an acknowledgement after %v", f.err, f.took, limits.Silence)
 			}

@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// flying is a transaction whose finish is in progress.
-type flying struct {
+// inFlightTxn is a transaction whose finish is in progress.
+type inFlightTxn struct {
 	vote raidstorage.Vote
 	tid  raidstorage.TID
 	err  error
@@ -25,7 +25,7 @@ type flying struct {
 }
 
 // ended reports whether Finish has returned.
-func (f *flying) ended() bool {
+func (f *inFlightTxn) ended() bool {
 	select {
 	case <-f.done:
 		return true
@@ -52,8 +52,8 @@ func voteFor(t *testing.T, m raidstorage.Storage, oid raidstorage.OID, serial ra
 }
 
 // finishing calls Finish in the background.
-func finishing(txn raidstorage.Txn, vote raidstorage.Vote) *flying {
-	f := &flying{vote: vote, done: make(chan struct{})}
+func finishing(txn raidstorage.Txn, vote raidstorage.Vote) *inFlightTxn {
+	f := &inFlightTxn{vote: vote, done: make(chan struct{})}
 	start := time.Now()
 	go func() {
 		f.tid, f.err = txn.Finish(context.Background())
@@ -64,8 +64,8 @@ func finishing(txn raidstorage.Txn, vote raidstorage.Vote) *flying {
 	return f
 }
 
-// fly votes on a transaction that creates oid, and finishes it in the background.
-func fly(t *testing.T, m raidstorage.Storage, oid raidstorage.OID, data string) *flying {
+// finishInBackground votes on a transaction that creates oid, and finishes it in the background.
+func finishInBackground(t *testing.T, m raidstorage.Storage, oid raidstorage.OID, data string) *inFlightTxn {
 	t.Helper()
 	return finishing(voteFor(t, m, oid, 0, data))
 }
@@ -92,7 +92,7 @@ func TestTheNextVoteDoesNotWaitForTheDisk(t *testing.T) {
 		first := w.MustCommit(m, 1, "a")
 		w.Backend("b2").Inject(once(hang(storagetest.CallAwait)))
 		t1 := finishing(voteFor(t, m, 1, first, "b")) // b2 has it, but does not confirm that it is durable
-		t2 := fly(t, m, 2, "c")
+		t2 := finishInBackground(t, m, 2, "c")
 		txn3, vote3 := voteFor(t, m, 3, 0, "d")
 		if t1.ended() || t2.ended() {
 			t.Fatal("acknowledged before a backend in sync has it on its disk, or before an earlier one")
@@ -135,7 +135,7 @@ func TestTheNextVoteDoesNotWaitForTheDisk(t *testing.T) {
 
 // A conflict with a transaction in flight is returned only when that transaction is visible (rule
 // L7).
-func TestAConflictWaitsForWhatItIsAbout(t *testing.T) {
+func TestConflictWaitsUntilTheConflictingTransactionIsVisible(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "a")
@@ -168,7 +168,7 @@ func TestAConflictWaitsForWhatItIsAbout(t *testing.T) {
 }
 
 // Other operations that need the commit slot wait until no transaction is in flight (rule L6).
-func TestOthersWaitUntilNothingIsInFlight(t *testing.T) {
+func TestCommitLockWaitsForTransactionsInFlight(t *testing.T) {
 	t.Parallel()
 	for what, f := range map[string]func(w *world, m *raidstorage.Mirror) error{
 		"Disable": func(_ *world, m *raidstorage.Mirror) error { return m.Disable(context.Background(), "b3", "test") },
@@ -198,7 +198,7 @@ func TestOthersWaitUntilNothingIsInFlight(t *testing.T) {
 				}
 				b2 := w.Backend("b2")
 				b2.Inject(once(hang(storagetest.CallAwait)))
-				t1, t2 := fly(t, m, 1, "a"), fly(t, m, 2, "b")
+				t1, t2 := finishInBackground(t, m, 1, "a"), finishInBackground(t, m, 2, "b")
 				done := make(chan error, 1)
 				go func() { done <- f(w, m) }()
 				synctest.Wait()
@@ -270,7 +270,7 @@ func TestCommitsGoOneAtATimeWithAnyOtherBackend(t *testing.T) {
 		m := w.Start()
 		b2 := w.Backend("b2")
 		b2.Inject(once(hang(storagetest.CallFinish)))
-		t1 := fly(t, m, 1, "a")
+		t1 := finishInBackground(t, m, 1, "a")
 		voted := make(chan struct{})
 		go func() {
 			defer close(voted)
@@ -300,7 +300,7 @@ func TestCommitsGoOneAtATimeWithAnyOtherBackend(t *testing.T) {
 
 // As documented, a caller that canceled a finish can learn its outcome after an empty vote, which
 // waits until no transaction is in flight.
-func TestAnEmptyVoteTellsHowAFinishHasEndedThatWasGivenUp(t *testing.T) {
+func TestEmptyVoteWaitsForACanceledFinish(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		txn, _ := voteFor(t, m, 1, 0, "a")

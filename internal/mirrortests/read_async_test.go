@@ -15,8 +15,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// laterStorage answers loads asynchronously, and holds them back until SendLoads is called.
-type laterStorage struct {
+// asyncLoadStorage answers loads asynchronously, and holds them back until SendLoads is called.
+type asyncLoadStorage struct {
 	*storagetest.FaultyStorage
 	ctx    context.Context // canceled when the storage closes
 	cancel context.CancelFunc
@@ -25,11 +25,11 @@ type laterStorage struct {
 	held   []func() // guarded by mu
 }
 
-func (s *laterStorage) Supports(capability reflect.Type) bool {
+func (s *asyncLoadStorage) Supports(capability reflect.Type) bool {
 	return capability == reflect.TypeFor[storage.LoadStarter]() || s.FaultyStorage.Supports(capability)
 }
 
-func (s *laterStorage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
+func (s *asyncLoadStorage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to storage.LoadAnswer) (storage.LoadSender, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.held = append(s.held, func() {
@@ -40,7 +40,7 @@ func (s *laterStorage) StartLoad(oid raidstorage.OID, before raidstorage.TID, to
 	return s, true
 }
 
-func (s *laterStorage) SendLoads() {
+func (s *asyncLoadStorage) SendLoads() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, load := range s.held {
@@ -49,15 +49,15 @@ func (s *laterStorage) SendLoads() {
 	s.held = nil
 }
 
-func (s *laterStorage) Close() error {
+func (s *asyncLoadStorage) Close() error {
 	s.cancel()
 	err := s.FaultyStorage.Close()
 	s.loads.Wait()
 	return err
 }
 
-// answersLater makes the named backends LoadStarters.
-func (w *world) answersLater(names ...string) {
+// loadsAsynchronously makes the named backends LoadStarters.
+func (w *world) loadsAsynchronously(names ...string) {
 	for i := range w.Config.Backends {
 		b := &w.Config.Backends[i]
 		for _, name := range names {
@@ -70,7 +70,7 @@ func (w *world) answersLater(names ...string) {
 				if err != nil {
 					return nil, err
 				}
-				later := &laterStorage{FaultyStorage: s.(*storagetest.FaultyStorage)}
+				later := &asyncLoadStorage{FaultyStorage: s.(*storagetest.FaultyStorage)}
 				later.ctx, later.cancel = context.WithCancel(context.Background())
 				return later, nil
 			}
@@ -112,8 +112,8 @@ func start(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, before raid
 	return l, flushed, begun
 }
 
-// laterLoad loads asynchronously, as a server does.
-func laterLoad(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+// asyncLoad loads asynchronously, as a server does.
+func asyncLoad(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	t.Helper()
 	l, flushed, ok := start(t, m, oid, before)
 	if !ok {
@@ -123,9 +123,9 @@ func laterLoad(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, before 
 	return l.rev, l.err
 }
 
-func wantLater(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, want string) {
+func wantAsyncLoad(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, want string) {
 	t.Helper()
-	rev, err := laterLoad(t, m, oid, raidstorage.MaxTID)
+	rev, err := asyncLoad(t, m, oid, raidstorage.MaxTID)
 	if err != nil || string(rev.Data) != want || rev.Next != 0 {
 		t.Errorf("%v is %+v, %v, want %q", oid, rev, err, want)
 	}
@@ -135,7 +135,7 @@ func wantLater(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, want st
 // of an earlier revision (rule R1).
 func TestStartedLoadsShowWhatIsAcknowledged(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.answersLater("b1", "b2")
+		w.loadsAsynchronously("b1", "b2")
 		m := w.Start()
 		first := w.MustCommit(m, 1, "one")
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Delay: 5 * time.Second, Times: 1})
@@ -146,27 +146,27 @@ func TestStartedLoadsShowWhatIsAcknowledged(t *testing.T) {
 		}()
 		synctest.Wait() // b1 has finished
 		for range 4 {
-			wantLater(t, m, 1, "one")
+			wantAsyncLoad(t, m, 1, "one")
 		}
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
 		for range 4 {
-			wantLater(t, m, 1, "two")
-			if rev, err := laterLoad(t, m, 1, first+1); err != nil || string(rev.Data) != "one" || rev.Next == 0 {
+			wantAsyncLoad(t, m, 1, "two")
+			if rev, err := asyncLoad(t, m, 1, first+1); err != nil || string(rev.Data) != "one" || rev.Next == 0 {
 				t.Errorf("the old revision is %+v, %v", rev, err)
 			}
 		}
 	})
 }
 
-func TestStartedLoadsThatFailAreAnsweredByAnother(t *testing.T) {
+func TestFailedStartedLoadFailsOverToAnotherBackend(t *testing.T) {
 	for what, fault := range map[string]storagetest.Fault{
 		"failing": {Call: storagetest.CallLoad}, "hanging": {Call: storagetest.CallLoad, Kind: storagetest.Hang},
 	} {
 		t.Run(what, func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
-				w.answersLater("b1", "b2")
+				w.loadsAsynchronously("b1", "b2")
 				w.Config.ReadPolicy = raidstorage.PrimaryFirst
 				m := w.Start()
 				w.MustCommit(m, 1, "x")
@@ -186,32 +186,32 @@ func TestStartedLoadsThatFailAreAnsweredByAnother(t *testing.T) {
 					}
 				}
 				w.WaitState(m, "b1", raidstorage.StateFailed)
-				wantLater(t, m, 1, "x")
+				wantAsyncLoad(t, m, 1, "x")
 				// The last backend is not removed for one failed read. The caller gets the error.
 				w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad, Times: 1})
-				_, err := laterLoad(t, m, 1, raidstorage.MaxTID)
+				_, err := asyncLoad(t, m, 1, raidstorage.MaxTID)
 				if _, ok := errors.AsType[*raidstorage.BackendError](err); !ok || !errors.Is(err, storagetest.ErrInjected) {
 					t.Errorf("got %v, want the backend's error", err)
 				}
-				wantLater(t, m, 1, "x")
+				wantAsyncLoad(t, m, 1, "x")
 			})
 		})
 	}
 }
 
 // An object that one backend lacks is requested from the others (rule R2).
-func TestStartedLoadsFindOutABackendThatLostAnObject(t *testing.T) {
+func TestStartedLoadsDetectABackendThatLostAnObject(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.answersLater("b1", "b2")
+		w.loadsAsynchronously("b1", "b2")
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
-		if _, err := laterLoad(t, m, 7, raidstorage.MaxTID); raidstorage.Classify(err) != raidstorage.ClassAnswer {
+		if _, err := asyncLoad(t, m, 7, raidstorage.MaxTID); raidstorage.Classify(err) != raidstorage.ClassAnswer {
 			t.Errorf("an object that is nowhere: %v", err)
 		}
 		w.WantInSync("b1", "b2")
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Err: &raidstorage.NotFoundError{OID: 1}})
-		wantLater(t, m, 1, "x")
+		wantAsyncLoad(t, m, 1, "x")
 		w.WaitState(m, "b1", raidstorage.StateFailed)
 	})
 }
@@ -219,7 +219,7 @@ func TestStartedLoadsFindOutABackendThatLostAnObject(t *testing.T) {
 // If the next backend cannot load asynchronously, LoadBefore uses that same backend.
 func TestLoadsAreSpreadOverBothKindsOfBackends(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		w.answersLater("b2")
+		w.loadsAsynchronously("b2")
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
 		before := loads(m)
@@ -239,7 +239,7 @@ func TestLoadsAreSpreadOverBothKindsOfBackends(t *testing.T) {
 
 func TestCloseAnswersStartedLoads(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
-		w.answersLater("b1")
+		w.loadsAsynchronously("b1")
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Hang})
@@ -262,12 +262,12 @@ func TestCloseAnswersStartedLoads(t *testing.T) {
 // embedding inherits StartLoad from the storage that it wraps, but denies being a LoadStarter,
 // because its own LoadBefore does more.
 type embedding struct {
-	*laterStorage
+	*asyncLoadStorage
 	asked func()
 }
 
 func (e embedding) Supports(capability reflect.Type) bool {
-	return capability != reflect.TypeFor[storage.LoadStarter]() && e.laterStorage.Supports(capability)
+	return capability != reflect.TypeFor[storage.LoadStarter]() && e.asyncLoadStorage.Supports(capability)
 }
 
 func (e embedding) StartLoad(raidstorage.OID, raidstorage.TID, storage.LoadAnswer) (storage.LoadSender, bool) {
@@ -275,13 +275,13 @@ func (e embedding) StartLoad(raidstorage.OID, raidstorage.TID, storage.LoadAnswe
 	return nil, false
 }
 
-func TestAWrapperThatSaysNoIsAskedForNoStartedLoad(t *testing.T) {
+func TestWrapperCanOptOutOfStartedLoads(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
-		w.answersLater("b1")
+		w.loadsAsynchronously("b1")
 		open := w.Config.Backends[0].Open
 		w.Config.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := open(ctx)
-			return embedding{s.(*laterStorage), func() { t.Error("its StartLoad was called") }}, err
+			return embedding{s.(*asyncLoadStorage), func() { t.Error("its StartLoad was called") }}, err
 		}
 		m := w.Start()
 		w.MustCommit(m, 1, "x")

@@ -28,7 +28,7 @@ func (s staleIndex) LoadBefore(ctx context.Context, oid raidstorage.OID, before 
 
 // Rule R2: when one backend lacks an object and another has a stale revision, the read returns
 // the revision of the intact backend, wherever that is listed.
-func TestAnObjectThatOneBackendLacksIsReadFromAnIntactOne(t *testing.T) {
+func TestObjectMissingOnOneBackendIsReadFromAnother(t *testing.T) {
 	t.Parallel()
 	for _, stale := range []int{1, 2} {
 		t.Run(mirrortest.Name(stale), func(t *testing.T) {

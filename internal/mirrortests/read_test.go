@@ -61,7 +61,7 @@ func TestReadPolicies(t *testing.T) {
 }
 
 // A commit does not change an earlier snapshot on any backend (rule R1).
-func TestOldSnapshotsStay(t *testing.T) {
+func TestCommitsDoNotChangeEarlierSnapshots(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "one")
@@ -81,7 +81,7 @@ func TestOldSnapshotsStay(t *testing.T) {
 
 // Readers are not affected by a backend that fails during its recovery, or that is disconnected at
 // any read of a workload.
-func TestEveryReadOfAWorkloadMayFail(t *testing.T) {
+func TestBackendFailureAtAnyReadIsInvisibleToReaders(t *testing.T) {
 	t.Parallel()
 	for step := 0; ; step++ {
 		fired := false
@@ -125,7 +125,7 @@ func TestEveryReadOfAWorkloadMayFail(t *testing.T) {
 	}
 }
 
-func TestHangingReadIsAnsweredByAnother(t *testing.T) {
+func TestHungReadFailsOverToAnotherBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
@@ -138,7 +138,7 @@ func TestHangingReadIsAnsweredByAnother(t *testing.T) {
 }
 
 // A failed read is retried on another backend (rule R2).
-func TestFailedReadIsAnsweredByAnotherAndDegrades(t *testing.T) {
+func TestFailedReadFailsOverAndDegradesTheBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
@@ -162,7 +162,7 @@ func TestFailedReadIsAnsweredByAnotherAndDegrades(t *testing.T) {
 }
 
 // A refusal is not a fault of the backend, and is returned only if all backends refuse (rule R2).
-func TestReadThatOneRefusesIsAnsweredByAnother(t *testing.T) {
+func TestRefusedReadFailsOverWithoutDegrading(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		m := w.Start()
@@ -183,7 +183,7 @@ func TestReadThatOneRefusesIsAnsweredByAnother(t *testing.T) {
 	})
 }
 
-func TestBackendThatLostAnObjectIsFoundOut(t *testing.T) {
+func TestReadDetectsABackendThatLostAnObject(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		m := w.Start()

@@ -32,7 +32,7 @@ func replaced(t *testing.T, d *disks, path string, auto raidstorage.AutoRecover)
 }
 
 // A file cannot be opened twice, even under a new identity, so the old storage is closed first.
-func TestReplaceByTheSameFile(t *testing.T) {
+func TestReplacementWithTheSameFileClosesTheOldStorageFirst(t *testing.T) {
 	t.Parallel()
 	for link, auto := range []raidstorage.AutoRecover{raidstorage.AutoRecoverOn, raidstorage.AutoRecoverOff} {
 		d := newDisks(t, 2)
@@ -57,7 +57,7 @@ func TestReplaceByTheSameFile(t *testing.T) {
 }
 
 // If another owner has the new file open, the current storage is kept.
-func TestReplaceByAFileThatAnotherOneHas(t *testing.T) {
+func TestReplacementWithALockedFileKeepsTheOldStorage(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	path := filepath.Join(t.TempDir(), "Data.fs")
@@ -81,7 +81,7 @@ func TestReplaceByAFileThatAnotherOneHas(t *testing.T) {
 
 // Once a replaced backend no longer counts as in sync, its old storage is not kept until the new
 // one is ready. Recovery or replication targets the new storage.
-func TestReplacedAndThenTakenOut(t *testing.T) {
+func TestReplacedBackendThatLeavesTheInSyncSetSwitchesStorage(t *testing.T) {
 	t.Parallel()
 	for what, takeOut := range map[string]func(t *testing.T, m *raidstorage.Mirror) error{
 		"disabled": func(t *testing.T, m *raidstorage.Mirror) error { return m.Disable(t.Context(), "b2", "maintenance") },

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 )
 
-func TestAChangeThatWouldLeaveTooFewIsRefusedWhole(t *testing.T) {
+func TestChangeThatBreaksTheQuorumIsRefusedAtomically(t *testing.T) {
 	t.Parallel()
 	for what, test := range map[string]struct {
 		quorum int
@@ -73,7 +73,7 @@ func TestAChangeThatWouldLeaveTooFewIsRefusedWhole(t *testing.T) {
 	}
 }
 
-func TestQuorumHoldsFromTheNextCommitOn(t *testing.T) {
+func TestNewQuorumAppliesFromTheNextCommit(t *testing.T) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		if err := m.SetQuorum(t.Context(), 3, 1); err != nil {
 			t.Fatal(err)
@@ -92,7 +92,7 @@ func TestQuorumHoldsFromTheNextCommitOn(t *testing.T) {
 }
 
 // Lowering StartQuorum stops a mirror from waiting for a dead backend.
-func TestALowerStartQuorumIsAWayOut(t *testing.T) {
+func TestLoweringTheStartQuorumEndsTheWaitForADeadBackend(t *testing.T) {
 	changing(t, 2, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		if err := m.SetQuorum(t.Context(), 2, 2); err != nil {
 			t.Fatal(err)
@@ -114,7 +114,7 @@ func TestALowerStartQuorumIsAWayOut(t *testing.T) {
 }
 
 // A dead backend can be removed although too few remain already, because that makes nothing worse.
-func TestWhatTakesNoneOutIsNotRefusedForTooFew(t *testing.T) {
+func TestDeadBackendCanBeRemovedBelowTheQuorum(t *testing.T) {
 	changing(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.SetDown(true, "b2", "b3")
 		if err := m.SetQuorum(t.Context(), 2, 1); err != nil {

@@ -13,9 +13,9 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// succeeding runs f with a mirror of two backends that have distinct identities, and a third
+// withReplacement runs f with a mirror of two backends that have distinct identities, and a third
 // storage to replace b2.
-func succeeding(t *testing.T, auto raidstorage.AutoRecover, f func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend)) {
+func withReplacement(t *testing.T, auto raidstorage.AutoRecover, f func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend)) {
 	t.Helper()
 	scenarioIn(t, 3, func(t *testing.T, w *world) {
 		all := w.Config.Backends
@@ -43,7 +43,7 @@ func (w *world) wantLogs(names ...string) {
 func TestV10AHealthyBackendServesUntilTheNewStorageDoes(t *testing.T) {
 	t.Parallel()
 	for _, auto := range []raidstorage.AutoRecover{raidstorage.AutoRecoverOn, raidstorage.AutoRecoverOff} {
-		succeeding(t, auto, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
+		withReplacement(t, auto, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
 			copied := 0
 			w.OnOpen(func(name string, s *storagetest.FaultyStorage) {
 				w.OnOpen(nil)
@@ -86,7 +86,7 @@ func TestV10AHealthyBackendServesUntilTheNewStorageDoes(t *testing.T) {
 
 // A pack, another change or a failure of the new storage interrupts the copy, and the old storage
 // keeps serving.
-func TestV10WhatComesBetweenAReplacement(t *testing.T) {
+func TestV10InterruptedReplacementKeepsTheOldStorageServing(t *testing.T) {
 	t.Parallel()
 	for what, between := range map[string]func(t *testing.T, w *world, m *raidstorage.Mirror){
 		"a pack": func(t *testing.T, w *world, m *raidstorage.Mirror) { mustPack(t, m, raidstorage.MaxTID) },
@@ -100,7 +100,7 @@ func TestV10WhatComesBetweenAReplacement(t *testing.T) {
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
-			succeeding(t, raidstorage.AutoRecoverOn, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
+			withReplacement(t, raidstorage.AutoRecoverOn, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
 				w.MustCommit(m, 0, storagetest.Pickled("root", 1))
 				w.MustCommit(m, 1, storagetest.Pickled("child"))
 				ended := make(chan struct{})
@@ -135,7 +135,7 @@ func TestV10WhatComesBetweenAReplacement(t *testing.T) {
 func TestV10AReplacementThatWasInterruptedByARestart(t *testing.T) {
 	t.Parallel()
 	for _, back := range []bool{false, true} {
-		succeeding(t, raidstorage.AutoRecoverOn, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
+		withReplacement(t, raidstorage.AutoRecoverOn, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
 			ctx, ends := context.WithCancel(t.Context())
 			w.OnOpen(func(name string, s *storagetest.FaultyStorage) {
 				w.OnOpen(nil)
@@ -167,7 +167,7 @@ func TestV10AReplacementThatWasInterruptedByARestart(t *testing.T) {
 // A resync that waits for a change must not use a storage that this change has superseded.
 func TestV10ASupersededReplacementIsNotUsed(t *testing.T) {
 	t.Parallel()
-	succeeding(t, raidstorage.AutoRecoverOff, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
+	withReplacement(t, raidstorage.AutoRecoverOff, func(t *testing.T, w *world, m *raidstorage.Mirror, next raidstorage.Backend) {
 		ctx := t.Context()
 		if err := m.Replace(ctx, "b2", next); err != nil {
 			t.Fatal(err)

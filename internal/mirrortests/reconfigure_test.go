@@ -45,8 +45,8 @@ func copyLog(t *testing.T, from, to raidstorage.Storage) {
 	}
 }
 
-// members checks the configured backends, in order.
-func members(t *testing.T, m *raidstorage.Mirror, names ...string) {
+// wantBackends checks the configured backends, in order.
+func wantBackends(t *testing.T, m *raidstorage.Mirror, names ...string) {
 	t.Helper()
 	var got []string
 	for _, b := range m.Status().Backends {
@@ -62,7 +62,7 @@ func TestAnAddedBackendCountsOnlyWhenItWasRecovered(t *testing.T) {
 		if err := m.Add(t.Context(), w.All[2]); err != nil {
 			t.Fatal(err)
 		}
-		members(t, m, "b1", "b2", "b3")
+		wantBackends(t, m, "b1", "b2", "b3")
 		w.WantInSync("b1", "b2")
 		if s, _ := mirrortest.State(m, "b3"); s != raidstorage.StateFailed {
 			t.Errorf("b3 is %v", s)
@@ -99,7 +99,7 @@ func TestAnAddedBackendIsRecoveredByItself(t *testing.T) {
 }
 
 // A storage with a matching tail and a different earlier transaction must not join.
-func TestAnAddedBackendIsComparedAsAWhole(t *testing.T) {
+func TestAddedBackendIsComparedInFull(t *testing.T) {
 	for _, how := range []string{"added", "configured before a start"} {
 		t.Run(how, func(t *testing.T) {
 			changing(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
@@ -121,7 +121,7 @@ func TestAnAddedBackendIsComparedAsAWhole(t *testing.T) {
 	}
 }
 
-func TestARemovedBackendLeavesTheRecordFirstAndIsClosed(t *testing.T) {
+func TestRemovedBackendLeavesTheInSyncSetBeforeItIsClosed(t *testing.T) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		gone := w.Backend("b2")
 		inRecord := true
@@ -135,7 +135,7 @@ func TestARemovedBackendLeavesTheRecordFirstAndIsClosed(t *testing.T) {
 		if _, err := gone.LastTID(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
 			t.Errorf("the storage says %v", err)
 		}
-		members(t, m, "b1", "b3")
+		wantBackends(t, m, "b1", "b3")
 		w.WantInSync("b1", "b3")
 		w.MustCommit(m, 1, "x")
 		if s := m.Status(); s.Condition != raidstorage.Optimal {
@@ -148,13 +148,13 @@ func TestARemovedBackendLeavesTheRecordFirstAndIsClosed(t *testing.T) {
 }
 
 // A backend that does not respond does not count, whatever its last known state.
-func TestThoseThatStayAreAskedUnderTheirLocks(t *testing.T) {
+func TestChangeCountsOnlyBackendsThatRespond(t *testing.T) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		c := w.Only(m, "b1", "b2")
 		c.WriteQuorum, c.StartQuorum = 2, 2
 		w.Backend("b2").CutOff()
 		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
-		members(t, m, "b1", "b2", "b3")
+		wantBackends(t, m, "b1", "b2", "b3")
 		w.MustCommit(m, 1, "x")
 		w.WantEqual("b1", "b3")
 	})
@@ -186,7 +186,7 @@ func TestAnInvalidChangeIsRefusedAtOnce(t *testing.T) {
 }
 
 // Plan and the events describe the same change, and the new settings take effect.
-func TestADifferenceIsToldBeforeAndAfter(t *testing.T) {
+func TestPlanAndEventsDescribeTheSameChange(t *testing.T) {
 	changing(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		c := w.Only(m, "b4", "b3", "b1")
 		c.ReadPolicy, c.StartQuorum, c.Timeouts.Vote = raidstorage.PrimaryFirst, 1, time.Second
@@ -199,7 +199,7 @@ func TestADifferenceIsToldBeforeAndAfter(t *testing.T) {
 		if d.String() != want {
 			t.Errorf("the difference is %q, want %q", d, want)
 		}
-		members(t, m, "b1", "b2", "b3")
+		wantBackends(t, m, "b1", "b2", "b3")
 		events := m.Watch(t.Context())
 		if err := m.Change(t.Context(), c); err != nil {
 			t.Fatal(err)
@@ -246,14 +246,14 @@ func (w *world) mustLoad(m raidstorage.Storage, oid raidstorage.OID) []byte {
 }
 
 // Remove cancels the recovery of the removed backend instead of waiting for it.
-func TestRemovingEndsTheRecoveryOfThatBackend(t *testing.T) {
+func TestRemovingABackendCancelsItsRecovery(t *testing.T) {
 	t.Parallel()
 	for _, noWait := range []bool{false, true} {
-		t.Run(fmt.Sprint("no wait ", noWait), func(t *testing.T) { removingEndsTheRecovery(t, noWait) })
+		t.Run(fmt.Sprint("no wait ", noWait), func(t *testing.T) { testRemoveCancelsRecovery(t, noWait) })
 	}
 }
 
-func removingEndsTheRecovery(t *testing.T, noWait bool) {
+func testRemoveCancelsRecovery(t *testing.T, noWait bool) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		if err := m.Disable(t.Context(), "b3", "x"); err != nil {
 			t.Fatal(err)
@@ -278,7 +278,7 @@ func removingEndsTheRecovery(t *testing.T, noWait bool) {
 		if err := <-recovered; err == nil {
 			t.Error("the recovery says that it succeeded")
 		}
-		members(t, m, "b1", "b2")
+		wantBackends(t, m, "b1", "b2")
 		w.WantInSync("b1", "b2")
 	})
 }

@@ -37,7 +37,7 @@ func TestAReplacedBackendIsNotTrusted(t *testing.T) {
 					t.Fatal(err)
 				}
 				w.WantInSync("b1")
-				members(t, m, "b1", name)
+				wantBackends(t, m, "b1", name)
 				w.MustCommit(m, 1, "one copy")
 				if err := m.Recover(t.Context(), name); err != nil {
 					t.Fatal(err)
@@ -58,7 +58,7 @@ func TestAReplacedBackendIsNotTrusted(t *testing.T) {
 
 // The update that recovered a backend was stored but not confirmed. That backend is to be removed,
 // but turns out to be the only reachable one that the record lists as in sync.
-func TestWhoTurnsOutToBeTheOnlyOneInSyncDoesNotLeave(t *testing.T) {
+func TestLastReachableInSyncBackendIsNotRemoved(t *testing.T) {
 	changing(t, 2, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		if err := m.Disable(t.Context(), "b2", "x"); err != nil {
 			t.Fatal(err)
@@ -99,7 +99,7 @@ func TestWhoTurnsOutToBeTheOnlyOneInSyncDoesNotLeave(t *testing.T) {
 
 // A storage is not trusted just because it has the name of the only in-sync backend. The cases are
 // swapped names, a reverted configuration, and a storage that was never a backend.
-func TestTheNameOfTheOnlyOneInSyncIsNotEnough(t *testing.T) {
+func TestStorageIsNotTrustedByItsNameAlone(t *testing.T) {
 	for what, after := range map[string][]int{"exchanged": {1, 0}, "back from before": {0, 1}, "empty": {3, 1}} {
 		t.Run(what, func(t *testing.T) {
 			scenario(t, 4, func(t *testing.T, w *world) {
@@ -144,7 +144,7 @@ func TestTheNameOfTheOnlyOneInSyncIsNotEnough(t *testing.T) {
 }
 
 // A stale backend whose storage was swapped is compared in full.
-func TestAnExchangedStorageOutOfSyncIsComparedAsAWhole(t *testing.T) {
+func TestReplacedStorageOfAStaleBackendIsComparedInFull(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		for i := range w.Config.Backends {
 			w.Config.Backends[i].Identity = "disk " + mirrortest.Name(i)

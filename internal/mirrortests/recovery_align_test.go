@@ -13,16 +13,16 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// packAside packs a backend's disk without the mirror's knowledge, as zeopack does.
-func (w *world) packAside(i int, opts raidstorage.PackOptions) {
+// packExternally packs a backend's disk without the mirror's knowledge, as zeopack does.
+func (w *world) packExternally(i int, opts raidstorage.PackOptions) {
 	w.T.Helper()
 	if err := w.Disks[i].Another("operator").Pack(w.T.Context(), opts); err != nil {
 		w.T.Fatal(err)
 	}
 }
 
-// apart starts a mirror of two backends, commits the tree, and disables b2.
-func (w *world) apart() (m *raidstorage.Mirror, tids []raidstorage.TID) {
+// withDisabledBackend starts a mirror of two backends, commits the tree, and disables b2.
+func (w *world) withDisabledBackend() (m *raidstorage.Mirror, tids []raidstorage.TID) {
 	w.T.Helper()
 	m = w.Start()
 	tids = w.tree(m)
@@ -45,7 +45,7 @@ func (w *world) wantSameObjects(oids ...raidstorage.OID) {
 }
 
 // If the source was packed to a later time, the target is packed to match, wherever its log ends.
-func TestV1SourcePackedLater(t *testing.T) {
+func TestV1TargetIsPackedToMatchItsSource(t *testing.T) {
 	t.Parallel()
 	for name, through := range map[string]func(tids []raidstorage.TID, later raidstorage.TID) raidstorage.TID{
 		"before the target's end": func(tids []raidstorage.TID, _ raidstorage.TID) raidstorage.TID { return tids[1] },
@@ -58,7 +58,7 @@ func TestV1SourcePackedLater(t *testing.T) {
 					if own {
 						w.MakeZEOLike("b2")
 					}
-					m, tids := w.apart()
+					m, tids := w.withDisabledBackend()
 					later := w.MustCommit(m, 1, storagetest.Pickled("child, missed"))
 					<-time.After(time.Minute) // simulated time
 					w.MustCommit(m, 2, storagetest.Pickled("no more garbage"))
@@ -72,7 +72,7 @@ func TestV1SourcePackedLater(t *testing.T) {
 						if r := w.Record(); !slices.Equal(r.Unpacked, []string{"b2"}) {
 							t.Errorf("unpacked are %v", r.Unpacked)
 						}
-						w.unevenIsNoFault(m, tids[0])
+						w.readPartlyPackedData(m, tids[0])
 						mustPack(t, m, through(tids, later))
 					}
 					w.wantSameObjects(0, 1, 2, 10, 11)
@@ -87,10 +87,10 @@ func TestV1SourcePackedLater(t *testing.T) {
 
 // A target that was packed to a later time and lost only old revisions rejoins. Undos that it
 // cannot perform are refused.
-func TestV1TargetPackedLater(t *testing.T) {
+func TestV1TargetPackedLaterRejoins(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		m, tids := w.apart()
-		w.packAside(1, raidstorage.PackOptions{Through: tids[2]})
+		m, tids := w.withDisabledBackend()
+		w.packExternally(1, raidstorage.PackOptions{Through: tids[2]})
 		w.MustCommit(m, 1, storagetest.Pickled("missed"))
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
@@ -112,10 +112,10 @@ func TestV1TargetPackedLater(t *testing.T) {
 
 // A target that was packed to a later time and lost garbage rejoins, and is equal after the next
 // pack.
-func TestV1TargetPackedLaterWithCollection(t *testing.T) {
+func TestV1TargetPackedLaterWithGCRejoins(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		m, tids := w.apart()
-		w.packAside(1, raidstorage.PackOptions{Through: tids[2], GC: true})
+		m, tids := w.withDisabledBackend()
+		w.packExternally(1, raidstorage.PackOptions{Through: tids[2], GC: true})
 		w.MustCommit(m, 1, storagetest.Pickled("missed"))
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
@@ -129,14 +129,14 @@ func TestV1TargetPackedLaterWithCollection(t *testing.T) {
 }
 
 // Both backends were packed to the same time, but only one with garbage collection.
-func TestV1CollectedOnOneSideOnly(t *testing.T) {
+func TestV1BackendsPackedWithAndWithoutGCBecomeEqual(t *testing.T) {
 	t.Parallel()
 	for collected := range 2 {
 		t.Run(fmt.Sprintf("b%d collected", collected+1), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
-				m, tids := w.apart()
+				m, tids := w.withDisabledBackend()
 				for i := range 2 {
-					w.packAside(i, raidstorage.PackOptions{Through: tids[2], GC: i == collected})
+					w.packExternally(i, raidstorage.PackOptions{Through: tids[2], GC: i == collected})
 				}
 				w.MustCommit(m, 1, storagetest.Pickled("missed"))
 				if err := m.Recover(t.Context(), "b2"); err != nil {
@@ -175,7 +175,7 @@ func TestV1BackendThatMissedAPackDropsItsGarbage(t *testing.T) {
 // A transaction that only the target has is detected, even if the others were packed past its tid.
 func TestV1DivergenceBelowThePackHorizonIsFound(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		m, _ := w.apart()
+		m, _ := w.withDisabledBackend()
 		intruder := w.MustCommit(w.Disks[1].Another("intruder"), 0, storagetest.Pickled("intruder", 1))
 		<-time.After(time.Minute) // simulated time
 		later := w.MustCommit(m, 1, storagetest.Pickled("later"))
@@ -197,7 +197,7 @@ func TestV1AnotherDatabaseBelowThePackHorizonIsRefused(t *testing.T) {
 		foreign := w.Disks[1]
 		w.Disks[1] = memstorage.New("b2")
 		<-time.After(time.Minute) // simulated time
-		m, tids := w.apart()
+		m, tids := w.withDisabledBackend()
 		w.Disks[1] = foreign
 		mustPack(t, m, tids[2])
 		d := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}))
@@ -218,7 +218,7 @@ func TestV1TargetMissedADeletionThatWasPackedAndUndone(t *testing.T) {
 				if own {
 					w.MakeZEOLike("b2")
 				}
-				m, tids := w.apart()
+				m, tids := w.withDisabledBackend()
 				deleted := storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 					return txn.Delete(t.Context(), 1, tids[2])
 				})

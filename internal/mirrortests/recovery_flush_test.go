@@ -59,7 +59,7 @@ func (w *world) deferring(i int) *deferring {
 
 // Copied data is durable before the record lists the backend as in sync, and a recovery flushes no
 // more often than that requires (rule V4).
-func TestV4WhatWasCopiedIsDurableBeforeTheRecordNamesTheBackend(t *testing.T) {
+func TestV4CopiedDataIsDurableBeforeTheBackendIsInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		target := w.deferring(1)
 		m := w.Start()
@@ -90,7 +90,7 @@ func TestV4WhatWasCopiedIsDurableBeforeTheRecordNamesTheBackend(t *testing.T) {
 	})
 }
 
-func TestV4ABackendThatCannotFlushIsNotTakenIn(t *testing.T) {
+func TestV4BackendThatCannotFlushDoesNotJoin(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		target := w.deferring(1)
 		m := w.Start()

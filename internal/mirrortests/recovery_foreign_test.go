@@ -19,7 +19,7 @@ import (
 // Transactions that another program wrote to a backend while the mirror was down are not mistaken
 // for ones that a pack removed from the others, even if the others have later revisions of the same
 // objects. Only an operator can have them truncated (rule V11).
-func TestV11APackDoesNotMakeForeignTransactionsVanish(t *testing.T) {
+func TestV11PackDoesNotHideForeignTransactions(t *testing.T) {
 	for _, interrupted := range []bool{false, true} {
 		scenarioIn(t, 3, func(t *testing.T, w *world) {
 			m := w.Start()
@@ -69,19 +69,19 @@ func TestV11APackDoesNotMakeForeignTransactionsVanish(t *testing.T) {
 }
 
 // A foreign transaction arrives between the comparison and the first copy (rule V7).
-func TestNothingIsCopiedBehindAForeignTransaction(t *testing.T) {
-	recoverBesideAnother(t, 2)
+func TestNothingIsCopiedAfterAForeignTransaction(t *testing.T) {
+	recoverDuringForeignCommits(t, 2)
 }
 
 // The target is up to date, but receives a foreign transaction before its commit lock is acquired
 // (rule V8).
-func TestATargetThatEndsElsewhereDoesNotJoin(t *testing.T) {
-	recoverBesideAnother(t, 0)
+func TestTargetWithALateForeignTransactionDoesNotJoin(t *testing.T) {
+	recoverDuringForeignCommits(t, 0)
 }
 
-// recoverBesideAnother recovers b2, which has missed the given number of commits, while another
+// recoverDuringForeignCommits recovers b2, which has missed the given number of commits, while another
 // writer commits to it.
-func recoverBesideAnother(t *testing.T, lacks int) {
+func recoverDuringForeignCommits(t *testing.T, lacks int) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Fill(m, 3)
@@ -121,7 +121,7 @@ func recoverBesideAnother(t *testing.T, lacks int) {
 
 // A disabled backend was served alone. Its first recovery fails before any comparison, and the
 // others are then packed past its new transactions. Those still count as foreign (rule V11).
-func TestARecoveryThatHasComparedNothingKnowsNothing(t *testing.T) {
+func TestForeignTransactionsAreDetectedAfterAFailedComparisonAndAPack(t *testing.T) {
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.tree(m)
@@ -129,7 +129,7 @@ func TestARecoveryThatHasComparedNothingKnowsNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		<-time.After(time.Minute) // simulated time
-		w.alone(1, 2)
+		w.commitStandalone(1, 2)
 		<-time.After(time.Minute) // simulated time
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNext, Kind: storagetest.Fail, Times: 1})
 		if err := m.Recover(t.Context(), "b2"); err == nil || errors.As(err, new(*raidstorage.DivergedError)) {

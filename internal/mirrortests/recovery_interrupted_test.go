@@ -13,7 +13,7 @@ import (
 
 // A recovery is interrupted, and the others are packed before the next attempt. The transactions
 // already copied do not count as foreign, with or without a restart (rule V11).
-func TestWhatAnInterruptedRecoveryCopiedIsOurs(t *testing.T) {
+func TestTransactionsCopiedByAnInterruptedRecoveryAreNotForeign(t *testing.T) {
 	t.Parallel()
 	for _, dies := range []bool{false, true} { // whether the server or only the connection fails
 		for _, restart := range []bool{false, true} {
@@ -76,12 +76,12 @@ func TestWhatAnInterruptedRecoveryCopiedIsOurs(t *testing.T) {
 
 // A cluster's membership store is down, and commits continue without it. A recovery that fails
 // repeatedly does not try to update the record during the outage.
-func TestARecoveryThatFailsStopsNoCommitsWhileTheRegisterIsOut(t *testing.T) {
+func TestFailingRecoveryBlocksNoCommitsDuringAMembershipStoreOutage(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
 		var out atomic.Bool
-		w.Config.Membership = termRegister{Register: w.Register, term: 1, out: out.Load}
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: out.Load}
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {

@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// losesInUse starts a mirror in which b2 was packed separately and has lost the live object 2.
-func (w *world) losesInUse() *raidstorage.Mirror {
+// withLostLiveObject starts a mirror in which b2 was packed separately and has lost the live object 2.
+func (w *world) withLostLiveObject() *raidstorage.Mirror {
 	w.T.Helper()
 	w.Config.AutoRecover = raidstorage.AutoRecoverOn
 	m := w.Start()
@@ -22,7 +22,7 @@ func (w *world) losesInUse() *raidstorage.Mirror {
 	w.MustCommit(m, 1, storagetest.Pickled("child", 2))
 	through := w.MustCommit(m, 0, storagetest.Pickled("root again", 1))
 	m.Close()
-	w.packAside(1, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{2, 10, 11}})
+	w.packExternally(1, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{2, 10, 11}})
 	return w.Start()
 }
 
@@ -30,7 +30,7 @@ func (w *world) losesInUse() *raidstorage.Mirror {
 // finds the faulty one (rule K9).
 func TestARecoveryDoesNotSpreadALoss(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
-		m := w.losesInUse()
+		m := w.withLostLiveObject()
 		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b3", 2))
 		w.WantInSync("b1", "b2")
@@ -51,7 +51,7 @@ func TestARecoveryDoesNotSpreadALoss(t *testing.T) {
 func TestARecoveryKeepsTheLastCopyOfAnObject(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
-		m := w.losesInUse()
+		m := w.withLostLiveObject()
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b1", 2))
 		<-time.After(time.Hour) // simulated time
@@ -66,7 +66,7 @@ func TestARecoveryKeepsTheLastCopyOfAnObject(t *testing.T) {
 
 // An asynchronous replica missed a pack in which the others lost a live object. It keeps that
 // object (rule K9).
-func TestAFollowerKeepsTheLastCopyOfAnObject(t *testing.T) {
+func TestAsyncBackendKeepsTheLastCopyOfAnObject(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		w.tree(m)
@@ -79,7 +79,7 @@ func TestAFollowerKeepsTheLastCopyOfAnObject(t *testing.T) {
 		mustPack(t, m, through)
 		m.Close()
 		for i := range 2 {
-			w.packAside(i, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{2}})
+			w.packExternally(i, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{2}})
 		}
 		w.SetDown(false, async)
 		m = w.Start()
@@ -93,7 +93,7 @@ func TestAFollowerKeepsTheLastCopyOfAnObject(t *testing.T) {
 
 // A backend that missed a pack and has a corrupted disk cannot determine the garbage. It rejoins
 // with all its objects, and no other backend is blamed (rule K9).
-func TestADamagedOneComesBackWithItsGarbage(t *testing.T) {
+func TestCorruptBackendThatMissedAPackRejoinsWithItsGarbage(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	d.durability = filestorage.Sync // with checksums
@@ -110,7 +110,7 @@ func TestADamagedOneComesBackWithItsGarbage(t *testing.T) {
 	if err := m.Disable(t.Context(), "b2", "test"); err != nil {
 		t.Fatal(err)
 	}
-	d.rot(1, storagetest.Pickled("garbage"), strings.Index(storagetest.Pickled("garbage"), "garbage"), "G")
+	d.corruptFile(1, storagetest.Pickled("garbage"), strings.Index(storagetest.Pickled("garbage"), "garbage"), "G")
 	mustPack(t, m, raidstorage.MaxTID)
 	commit(7, storagetest.Pickled("in use again"))
 	if err := m.Recover(t.Context(), "b2"); err != nil {

@@ -61,9 +61,9 @@ func TestALargeTransactionIsRolledForward(t *testing.T) {
 	})
 }
 
-// begins counts the iterations started on the named backends. Each start takes a second, as when a
+// countIterations counts the iterations started on the named backends. Each start takes a second, as when a
 // Python server scans its file.
-func (w *world) begins(names ...string) (began func() int) {
+func (w *world) countIterations(names ...string) (began func() int) {
 	var n atomic.Int64
 	for _, name := range names {
 		w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallIterate, Kind: storagetest.Observe, Delay: time.Second, Hook: func() { n.Add(1) }})
@@ -71,49 +71,49 @@ func (w *world) begins(names ...string) (began func() int) {
 	return func() int { return int(n.Load()) }
 }
 
-// fewBegins is more iterations than a recovery needs, but fewer than one per chunk.
-const fewBegins = 12
+// fewIterations is more iterations than a recovery needs, but fewer than one per chunk.
+const fewIterations = 12
 
-func TestARecoveryDoesNotBeginAnewWithEachChunk(t *testing.T) {
+func TestRecoveryDoesNotRestartIterationForEachChunk(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
-		for range 256 * 2 * fewBegins {
+		for range 256 * 2 * fewIterations {
 			w.MustCommit(m, 1, "x")
 		}
 		w.replace(m, "b3")
-		began := w.begins("b1", "b2")
+		began := w.countIterations("b1", "b2")
 		if err := m.Recover(t.Context(), "b3"); err != nil {
 			t.Fatal(err)
 		}
 		w.WantEqual("b1", "b2", "b3")
-		if n := began(); n > fewBegins {
+		if n := began(); n > fewIterations {
 			t.Errorf("logs were begun %d times", n)
 		}
 	})
 }
 
-func TestAFollowerDoesNotBeginAnewWithEachBatch(t *testing.T) {
+func TestAsyncReplicationDoesNotRestartIterationForEachBatch(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, async string) {
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
 		synctest.Wait()
 		w.SetDown(true, async)
 		w.Backend(async).CutOff()
-		for range 64 * 2 * fewBegins {
+		for range 64 * 2 * fewIterations {
 			w.MustCommit(m, 1, "x")
 		}
-		began := w.begins("b1", "b2")
+		began := w.countIterations("b1", "b2")
 		w.SetDown(false, async)
 		time.Sleep(time.Minute)
 		w.WantEqual("b1", "b2", async)
-		if n := began(); n > fewBegins {
+		if n := began(); n > fewIterations {
 			t.Errorf("logs were begun %d times", n)
 		}
 	})
 }
 
 // Startup reports progress to its caller while it copies a large transaction.
-func TestALargeTransactionIsAStartThatGoesOn(t *testing.T) {
+func TestStartupReportsProgressWhileCopyingALargeTransaction(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "before")

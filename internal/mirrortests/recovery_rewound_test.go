@@ -71,7 +71,7 @@ func TestOrdinaryRecoveriesRaiseNoWarning(t *testing.T) {
 		recoverQuietly("a backend that fell behind")
 
 		m.Close()
-		w.empties(1)
+		w.swapInEmptyDisk(1)
 		m = w.Start()
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, After: 5})
 		if err := m.Recover(t.Context(), "b2"); err == nil || len(w.Log("b2")) == 0 || len(m.Status().Warnings) > 0 {
@@ -128,7 +128,7 @@ func TestPackedTailIsNotCutAutomatically(t *testing.T) {
 		w.MustCommit(w.Disks[1].Another("in flight"), 1, storagetest.Pickled("only on b2"))
 		w.SetDown(true, "b2")
 		m = w.Start()
-		w.packAside(1, raidstorage.PackOptions{Through: raidstorage.MaxTID})
+		w.packExternally(1, raidstorage.PackOptions{Through: raidstorage.MaxTID})
 		w.SetDown(false, "b2")
 		mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 		mirrortest.WantData(t, w.Disks[1], 1, storagetest.Pickled("only on b2"))

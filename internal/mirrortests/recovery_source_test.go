@@ -57,7 +57,7 @@ func (w *world) wantNotFound(i int, oid raidstorage.OID) {
 
 // A recovery does not copy one part of the log from a packed backend and another from an unpacked
 // one. It could miss the deletion of an object that it has already copied.
-func TestARecoveryDoesNotMixSourcesThatWerePackedApart(t *testing.T) {
+func TestRecoveryDoesNotMixDifferentlyPackedSources(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.unevenSources()
 		if err := m.Recover(t.Context(), "b3"); err != nil {
@@ -71,7 +71,7 @@ func TestARecoveryDoesNotMixSourcesThatWerePackedApart(t *testing.T) {
 }
 
 // If the source fails and its replacement was packed differently, the target is compared again.
-func TestARecoveryThatLosesItsSourceComparesAnewWithOneThatWasPackedApart(t *testing.T) {
+func TestRecoveryComparesAgainWithADifferentlyPackedSource(t *testing.T) {
 	t.Parallel()
 	t.Run("the packed one fails", func(t *testing.T) {
 		scenario(t, 3, func(t *testing.T, w *world) {
@@ -127,7 +127,7 @@ func (w *world) losesSource(m *raidstorage.Mirror, hook func()) {
 // The only in-sync backend stops responding. With a write quorum of two, commits are refused before
 // they reach it, and nothing is read. The recovery must detect the failure itself instead of
 // failing forever.
-func TestRecoveryFindsOutThatItsSourceFails(t *testing.T) {
+func TestRecoveryDetectsAFailedSource(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 1

@@ -241,7 +241,7 @@ func restoreAll(ctx context.Context, to raidstorage.Txn, w *world, i int) error 
 	return nil
 }
 
-func TestRecoveryCopiesWhileCommitsGoOn(t *testing.T) {
+func TestCommitsContinueDuringARecovery(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Fill(m, 300)

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestRegisters(t *testing.T) {
+func TestMembershipStoresConform(t *testing.T) {
 	t.Parallel()
 	t.Run("memory", func(t *testing.T) {
 		t.Parallel()
@@ -36,7 +36,7 @@ func TestRegisters(t *testing.T) {
 }
 
 // A note must not overwrite the files that determine which backends are in sync.
-func TestNoteIsNoOtherFileOfTheStateDirectory(t *testing.T) {
+func TestMetadataCannotOverwriteMembershipFiles(t *testing.T) {
 	t.Parallel()
 	r, err := raidstorage.OpenFileRegister(t.TempDir())
 	if err != nil {

@@ -211,9 +211,9 @@ func TestEqualTidsWithDifferentContentAreNotEqual(t *testing.T) {
 	})
 }
 
-// inLockStep commits the same transaction to all disks, as another mirror would. No notification is
+// commitToAllDisks commits the same transaction to all disks, as another mirror would. No notification is
 // sent, so the next vote must detect it.
-func (w *world) inLockStep(oid raidstorage.OID, data string) {
+func (w *world) commitToAllDisks(oid raidstorage.OID, data string) {
 	w.T.Helper()
 	for _, b := range w.Config.Backends {
 		w.Backend(b.Name).Inject(storagetest.Fault{Call: storagetest.CallNotify})
@@ -223,8 +223,8 @@ func (w *world) inLockStep(oid raidstorage.OID, data string) {
 	})
 }
 
-// wantOnRecord checks that the log of every in-sync backend in the record ends with tid.
-func (w *world) wantOnRecord(tid raidstorage.TID) {
+// wantInSyncLogsEndAt checks that the log of every in-sync backend in the record ends with tid.
+func (w *world) wantInSyncLogsEndAt(tid raidstorage.TID) {
 	w.T.Helper()
 	for _, name := range w.Record().InSync {
 		log := w.Log(name)
@@ -239,7 +239,7 @@ func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 	t.Parallel()
 	for cause, unsettle := range map[string]func(t *testing.T, w *world, m *raidstorage.Mirror){
 		"after a commit of another front-end": func(_ *testing.T, w *world, _ *raidstorage.Mirror) {
-			w.inLockStep(7, "both")
+			w.commitToAllDisks(7, "both")
 		},
 		"after a change of the record that was not confirmed": func(t *testing.T, w *world, m *raidstorage.Mirror) {
 			w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails })
@@ -260,7 +260,7 @@ func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 					}
 				}})
 				unsettle(t, w, m)
-				w.wantOnRecord(w.MustCommit(m, 1, "acknowledged"))
+				w.wantInSyncLogsEndAt(w.MustCommit(m, 1, "acknowledged"))
 				w.Crash(m)
 				w.SetDown(true, "b1")
 				m, err := raidstorage.Open(t.Context(), w.Config)
@@ -276,7 +276,7 @@ func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 }
 
 // This test runs the previous scenario as a race between goroutines, in real time.
-func TestReadsThatFailBesideCommitsLeaveNobodyInTheRecordThatLacksOne(t *testing.T) {
+func TestFailedReadsDuringCommitsLeaveNoStaleBackendInSync(t *testing.T) {
 	t.Parallel()
 	for round := range 300 {
 		w := newWorld(t, 2)
@@ -297,7 +297,7 @@ func TestReadsThatFailBesideCommitsLeaveNobodyInTheRecordThatLacksOne(t *testing
 				continue // a refusal is fine; losing an acknowledged commit is not
 			}
 			if tid, err := txn.Finish(t.Context()); err == nil {
-				w.wantOnRecord(tid)
+				w.wantInSyncLogsEndAt(tid)
 			}
 		}
 		<-done
@@ -310,7 +310,7 @@ func TestReadsThatFailBesideCommitsLeaveNobodyInTheRecordThatLacksOne(t *testing
 
 // The disk of b2 loses a finished transaction. Before that is detected, b1, which has it, goes down
 // (rule P2).
-func TestLastHolderOfATransactionStaysInTheRecord(t *testing.T) {
+func TestLastHolderOfATransactionStaysInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "one")

@@ -229,7 +229,7 @@ func TestE3RewindIncludesACommitThatHoldsTheLock(t *testing.T) {
 	})
 }
 
-func TestRewindGivesUpBehindAHungClient(t *testing.T) {
+func TestRewindTimesOutBehindAHungClient(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		tids := w.tree(m)

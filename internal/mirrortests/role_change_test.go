@@ -71,7 +71,7 @@ func TestPromote(t *testing.T) {
 }
 
 // A promoted backend counts as in sync from the update of the record, and not earlier.
-func TestAPromotionIsOneChangeOfTheRecord(t *testing.T) {
+func TestPromotionIsOneMembershipUpdate(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, name string) {
 		m := w.Start()
 		w.Fill(m, 20)
@@ -93,7 +93,7 @@ func TestAPromotionIsOneChangeOfTheRecord(t *testing.T) {
 
 // An unconfirmed role change has no effect, however the membership store failed and even if the
 // update arrives late.
-func TestAChangeOfRoleThatIsNotConfirmed(t *testing.T) {
+func TestUnconfirmedRoleChangeHasNoEffect(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
 		for _, promote := range []bool{true, false} {
@@ -143,7 +143,7 @@ func TestAChangeOfRoleThatIsNotConfirmed(t *testing.T) {
 
 // If the process crashes during the change, or the record cannot be reverted, the mirror is
 // consistent with either role.
-func TestAProcessThatDiesOverAChangeOfRole(t *testing.T) {
+func TestCrashDuringARoleChangeLeavesAConsistentMirror(t *testing.T) {
 	t.Parallel()
 	for _, promote := range []bool{true, false} {
 		scenarioIn(t, 3, func(t *testing.T, w *world) {
@@ -182,7 +182,7 @@ func TestAProcessThatDiesOverAChangeOfRole(t *testing.T) {
 }
 
 // The promotion of a hanging backend times out and changes nothing.
-func TestPromotionOfABackendThatHangs(t *testing.T) {
+func TestPromotionOfAHungBackendTimesOut(t *testing.T) {
 	following(t, 2, func(t *testing.T, w *world, name string) {
 		m := w.Start()
 		w.Fill(m, 5)
@@ -204,7 +204,7 @@ func TestPromotionOfABackendThatHangs(t *testing.T) {
 
 // A backend that becomes full during its comparison as an asynchronous one is recovered. It must
 // not resume asynchronous replication, which nothing would ever stop.
-func TestAComparisonEndsAfterTheRoleHasChanged(t *testing.T) {
+func TestBackendPromotedDuringItsComparisonIsRecovered(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.Config.RetryMin, w.Config.RetryMax = time.Second, 10*time.Second
@@ -226,7 +226,7 @@ func TestAComparisonEndsAfterTheRoleHasChanged(t *testing.T) {
 	})
 }
 
-func TestDemoteIsRefusedThatWouldLeaveTooFew(t *testing.T) {
+func TestDemotionThatBreaksTheQuorumIsRefused(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
 		m := w.Start()
@@ -272,7 +272,7 @@ func TestDemoteIsRefusedThatWouldLeaveTooFew(t *testing.T) {
 
 // Replication state is discarded when the role changes, although the storage stays open. After
 // another demotion, replication starts with a comparison.
-func TestAFollowerForgetsWhatOthersHaveOvertaken(t *testing.T) {
+func TestRoleChangeDiscardsReplicationState(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.Config.RetryMin, w.Config.RetryMax = time.Second, 10*time.Second
@@ -299,7 +299,7 @@ func TestAFollowerForgetsWhatOthersHaveOvertaken(t *testing.T) {
 
 // The backend that determines the garbage must have every committed transaction. One that is
 // demoted during the search may miss a commit that references garbage again (rules K1 and K2).
-func TestK2WhoIsDemotedMeanwhileDoesNotDecideWhatIsGarbage(t *testing.T) {
+func TestK2BackendDemotedDuringTheSearchDoesNotDetermineGarbage(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		call    storagetest.Call
@@ -343,7 +343,7 @@ func TestK2WhoIsDemotedMeanwhileDoesNotDecideWhatIsGarbage(t *testing.T) {
 
 // A backend that is demoted just before its recovery starts becomes asynchronous. The recovery must
 // not add it to the in-sync set, where it would count toward the quorum.
-func TestADemotionBeatsARecoveryThatBegins(t *testing.T) {
+func TestDemotionOverridesAStartingRecovery(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.Config.RetryMin, w.Config.RetryMax = time.Second, 10*time.Second

@@ -52,7 +52,7 @@ func (w *world) untouched(names ...string) {
 	}
 }
 
-func TestASpareTakesThePlaceOfABackendThatStaysOut(t *testing.T) {
+func TestSpareReplacesABackendThatStaysDown(t *testing.T) {
 	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.lose(m, "b1")
 		time.Sleep(spareAfter - time.Minute)
@@ -100,7 +100,7 @@ func TestASpareTakesThePlaceOfABackendThatStaysOut(t *testing.T) {
 		}
 		w.MustCommit(m, 1, "on b1 and b2")
 		w.WantEqual("b1", "b2")
-		if n := w.wantBeginning("b3", "b1"); n != 1 {
+		if n := w.wantPrefix("b3", "b1"); n != 1 {
 			t.Errorf("the spare lacks %d transactions, want 1", n)
 		}
 	})
@@ -158,7 +158,7 @@ func TestABackendThatIsBackIsNotReplaced(t *testing.T) {
 }
 
 // Two spares never replace the same backend, and one spare never replaces two.
-func TestNoSpareAndNoPlaceIsTakenTwice(t *testing.T) {
+func TestSparesReplaceBackendsOneToOne(t *testing.T) {
 	withSparesIn(t, 3, 2, "one is out, and there are two spares", func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.lose(m, "b1")
 		time.Sleep(3 * spareAfter)
@@ -216,7 +216,7 @@ func withSparesIn(t *testing.T, full, spares int, what string, f func(t *testing
 }
 
 // An unavailable spare is retried, and another spare is used in the meantime.
-func TestASpareThatFails(t *testing.T) {
+func TestAnotherSpareIsUsedIfOneIsUnavailable(t *testing.T) {
 	withSpares(t, 2, 2, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.SetDown(true, "b3")
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
@@ -252,7 +252,7 @@ func TestASpareWithAnotherDatabaseIsRefused(t *testing.T) {
 
 // The process crashes during the spare's resync. The next process waits for SpareAfter again, and
 // then resumes the resync.
-func TestARestartWhileASpareIsRecovered(t *testing.T) {
+func TestSpareResyncResumesAfterARestart(t *testing.T) {
 	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
 			if name == "b3" {
@@ -281,7 +281,7 @@ func TestARestartWhileASpareIsRecovered(t *testing.T) {
 }
 
 // An unconfirmed swap leaves the roles unchanged, and is retried later.
-func TestASwapThatIsNotConfirmed(t *testing.T) {
+func TestUnconfirmedSpareSwapIsRetried(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
 		t.Run(fmt.Sprint(fault), func(t *testing.T) {
@@ -317,7 +317,7 @@ func TestASwapThatIsNotConfirmed(t *testing.T) {
 
 // A spare does not replace a backend that an operator has disabled, or any backend when AutoRecover
 // is off.
-func TestNoSpareWhereAnOperatorDecides(t *testing.T) {
+func TestNoSpareIsUsedForADisabledBackendOrWithoutAutoRecover(t *testing.T) {
 	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		if err := m.Disable(t.Context(), "b1", "new disk"); err != nil {
 			t.Fatal(err)
@@ -345,7 +345,7 @@ func TestNoSpareWhereAnOperatorDecides(t *testing.T) {
 
 // Configuration changes remove a spare that has replaced a backend, the replaced backend, and a
 // spare that is being resynced.
-func TestChangesAroundASpare(t *testing.T) {
+func TestSparesAndReplacedBackendsCanBeRemoved(t *testing.T) {
 	withSpares(t, 2, 2, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.lose(m, "b1")
 		time.Sleep(spareAfter + time.Minute)
@@ -383,7 +383,7 @@ func TestChangesAroundASpare(t *testing.T) {
 
 // The backend that a spare is about to replace is removed from the configuration, so the spare is
 // not needed.
-func TestTheReplacedOneIsTakenOut(t *testing.T) {
+func TestSpareIsNotUsedIfTheFailedBackendIsRemoved(t *testing.T) {
 	withSpares(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
 			if name == "b4" {
@@ -410,7 +410,7 @@ func TestTheReplacedOneIsTakenOut(t *testing.T) {
 }
 
 // A spare that is made asynchronous while it is being opened does not replace the failed backend.
-func TestASpareThatGetsAnotherRoleIsNotPutInPlace(t *testing.T) {
+func TestSpareWhoseRoleChangesReplacesNoBackend(t *testing.T) {
 	withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		var once sync.Once
 		w.OnOpen(func(name string, _ *storagetest.FaultyStorage) {

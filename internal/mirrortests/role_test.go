@@ -87,7 +87,7 @@ func TestQuorumsCountFullBackendsOnly(t *testing.T) {
 
 // The role in the record applies until the configured role differs from the one at the time of
 // recording.
-func TestRolesOfTheRecordAndOfTheConfiguration(t *testing.T) {
+func TestRecordedRoleAppliesUntilTheConfiguredRoleChanges(t *testing.T) {
 	t.Parallel()
 	const none = raidstorage.Role(9)
 	for _, c := range []struct {
@@ -154,7 +154,7 @@ func TestRolesOfTheRecordAndOfTheConfiguration(t *testing.T) {
 
 // A start is refused if new roles would leave no backend in sync. Force lets the mirror continue
 // from an asynchronous replica.
-func TestAStartWithoutAnyFullOneInSyncIsRefused(t *testing.T) {
+func TestStartWithoutAFullBackendInSyncIsRefused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.Backends[1].Role = async
 		m := w.Start()
@@ -290,14 +290,14 @@ func TestChangeOfRoles(t *testing.T) {
 		if err := m.Remove(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
 		}
-		members(t, m, "b1", "b3")
+		wantBackends(t, m, "b1", "b3")
 		w.MustCommit(m, 1, "in the end")
 		w.WantEqual("b1", "b3")
 	})
 }
 
 // A change that demotes the last in-sync backend is refused.
-func TestAChangeOfRolesThatLeavesTooFewIsRefused(t *testing.T) {
+func TestDemotingTheLastInSyncBackendIsRefused(t *testing.T) {
 	changing(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		w.SetDown(true, "b2")
 		w.Backend("b2").CutOff()
@@ -314,7 +314,7 @@ func TestAChangeOfRolesThatLeavesTooFewIsRefused(t *testing.T) {
 }
 
 // An unconfirmed configuration change leaves the roles unchanged.
-func TestAChangeOfRolesThatIsNotConfirmed(t *testing.T) {
+func TestUnconfirmedReconfigurationKeepsTheRoles(t *testing.T) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
 			hit := false

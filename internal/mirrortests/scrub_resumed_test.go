@@ -18,7 +18,7 @@ import (
 
 // The server stops when a scrub is past the blobs, and the scrub later resumes there. In between,
 // one backend has lost its blobs, and must serve without them until the other returns.
-func TestAScrubThatGoesOnDoesNotSayThatBlobsAreBack(t *testing.T) {
+func TestResumedScrubDoesNotClearMissingBlobs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 2)
@@ -59,7 +59,7 @@ func TestAScrubThatGoesOnDoesNotSayThatBlobsAreBack(t *testing.T) {
 	})
 }
 
-func TestAScrubThatWasSwitchedOffDoesNotGoOn(t *testing.T) {
+func TestDisabledScrubDoesNotResume(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.scrubbed(time.Minute, 1000)
 		m := w.Start()
@@ -81,7 +81,7 @@ func TestAScrubThatWasSwitchedOffDoesNotGoOn(t *testing.T) {
 
 // After a first start, one replica has a bad sector in the middle. It leaves and rejoins, and the
 // initial comparison does not repeat forever.
-func TestAFirstComparisonEnds(t *testing.T) {
+func TestInitialComparisonDoesNotRepeatForever(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisks(t, 2)

@@ -52,7 +52,7 @@ func (w *world) large(m *raidstorage.Mirror, n int) {
 	}
 }
 
-func TestScrubComparesAgainAndAgain(t *testing.T) {
+func TestScrubRunsPeriodically(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		const interval = 10 * time.Minute
 		w.scrubbed(interval, 0)
@@ -123,7 +123,7 @@ func TestScrubDegradesTheMinorityAtOnce(t *testing.T) {
 
 // Packs, changes and recoveries preempt the scrub, even with NoWait. The scrub resumes afterwards,
 // and compares nothing twice.
-func TestScrubGivesWay(t *testing.T) {
+func TestScrubYieldsToOtherOperationsAndResumes(t *testing.T) {
 	t.Parallel()
 	for what, do := range map[string]func(t *testing.T, w *world, m *raidstorage.Mirror) error{
 		"pack": func(t *testing.T, w *world, m *raidstorage.Mirror) error {
@@ -180,7 +180,7 @@ func TestScrubGivesWay(t *testing.T) {
 	}
 }
 
-func TestScrubGoesOnAfterARestart(t *testing.T) {
+func TestScrubResumesAfterARestart(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.scrubbed(time.Hour, 1000)
 		m := w.Start()
@@ -340,7 +340,7 @@ func TestScrubKeepsItsFindingsOverARestart(t *testing.T) {
 
 // Replicas that were copied by hand are compared once. The findings are reported although no
 // periodic scrub is configured, because it may be impossible to decide which replica is right.
-func TestWhatTheFirstComparisonFindsIsTold(t *testing.T) {
+func TestInitialComparisonReportsItsFindings(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.large(m, 50)

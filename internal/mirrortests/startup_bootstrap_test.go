@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestFirstStart checks which combinations of logs a first start accepts (rule S3).
-func TestFirstStart(t *testing.T) {
+// TestFirstStartAcceptsOnlyCompatibleLogs checks which combinations of logs a first start accepts (rule S3).
+func TestFirstStartAcceptsOnlyCompatibleLogs(t *testing.T) {
 	t.Parallel()
 	seed := func(t *testing.T, s raidstorage.Storage, from, n int) {
 		for i := from; i < n; i++ {
@@ -60,7 +60,7 @@ func TestFirstStart(t *testing.T) {
 }
 
 // A mirror starts for the first time with an existing database (rule S3).
-func TestFirstStartAroundAnOldDatabase(t *testing.T) {
+func TestFirstStartWithAnExistingDatabase(t *testing.T) {
 	t.Parallel()
 	for what, force := range map[string][]string{"all are there": nil, "the empty ones are away": {"b1"}} {
 		t.Run(what, func(t *testing.T) {
@@ -82,7 +82,7 @@ func TestFirstStartAroundAnOldDatabase(t *testing.T) {
 }
 
 // Unrelated databases are not mixed, and choosing one does not modify the other (rule S3).
-func TestFirstStartWithCopiesThatAreNotOfOneLog(t *testing.T) {
+func TestFirstStartDoesNotMixUnrelatedDatabases(t *testing.T) {
 	t.Parallel()
 	for what, packed := range map[string]bool{"two databases": false, "one was packed beyond the other": true} {
 		t.Run(what, func(t *testing.T) {
@@ -104,7 +104,7 @@ func TestFirstStartWithCopiesThatAreNotOfOneLog(t *testing.T) {
 					storagetest.Transact(t, s, raidstorage.Meta{TID: 4 << 32}, func(txn raidstorage.Txn) error {
 						return txn.Store(t.Context(), 1, 3<<32, []byte(storagetest.Pickled("later")))
 					})
-					w.packAside(0, raidstorage.PackOptions{Through: 4 << 32})
+					w.packExternally(0, raidstorage.PackOptions{Through: 4 << 32})
 				}
 				w.wantLines("first start", "an operator must choose", "it has nothing in common with b2", "b2 holds 3 transactions", "-force b1 or -force b2", "The other backends lose nothing")
 				w.Config.Force = []string{"b1"}
@@ -120,18 +120,18 @@ func TestFirstStartWithCopiesThatAreNotOfOneLog(t *testing.T) {
 }
 
 // At the first start, backends that were packed differently are not considered equal (rule S3).
-func TestFirstStartWithBackendsPackedApart(t *testing.T) {
+func TestFirstStartDetectsDifferentlyPackedBackends(t *testing.T) {
 	t.Parallel()
 	for _, opts := range []raidstorage.PackOptions{{}, {GC: true}} {
 		t.Run(fmt.Sprintf("%+v", opts), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
-				m, tids := w.apart()
+				m, tids := w.withDisabledBackend()
 				if err := m.Recover(t.Context(), "b2"); err != nil {
 					t.Fatal(err)
 				}
 				m.Close()
 				opts.Through = tids[2]
-				w.packAside(0, opts)
+				w.packExternally(0, opts)
 				w.Register = &mirrortest.Register{}
 				w.Config.Membership = w.Register
 				m = w.Start()

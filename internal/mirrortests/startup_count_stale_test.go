@@ -65,7 +65,7 @@ func TestStartWithOneCurrentAndOneStaleBackend(t *testing.T) {
 func TestStartWithOneCurrentAndOneEmptyBackend(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.startWithStaleB3().Close()
-		w.empties(0)
+		w.swapInEmptyDisk(0)
 		w.SetDown(false, "b1")
 		m := w.Start()
 		w.WaitState(m, "b1", raidstorage.StateInSync)

@@ -127,10 +127,10 @@ func TestRollbackResyncsABackendThatLacksObjects(t *testing.T) {
 	for name, later := range map[string]bool{"packed further": true, "packed as far": false} {
 		t.Run(name, func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
-				m, tids := w.apart()
-				w.packAside(1, raidstorage.PackOptions{Through: tids[2], Decided: true, Garbage: []raidstorage.OID{1}})
+				m, tids := w.withDisabledBackend()
+				w.packExternally(1, raidstorage.PackOptions{Through: tids[2], Decided: true, Garbage: []raidstorage.OID{1}})
 				if !later {
-					w.packAside(0, raidstorage.PackOptions{Through: tids[2]})
+					w.packExternally(0, raidstorage.PackOptions{Through: tids[2]})
 				}
 				d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
 				if !strings.Contains(d.Hint, "rollback") || strings.Contains(d.Hint, "pack the mirror") {
@@ -226,7 +226,7 @@ func TestForceForgetsLostBlobsOfDiscardedTransactions(t *testing.T) {
 	})
 }
 
-func TestClientsAreLetInAsSoonAsTheResyncRestoresTheQuorum(t *testing.T) {
+func TestClientsAreAcceptedOnceTheResyncRestoresTheQuorum(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.tree(m)

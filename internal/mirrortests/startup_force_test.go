@@ -18,7 +18,7 @@ import (
 // Force makes a backup that was restored on one backend authoritative, even though the start would
 // not be refused. The other backends are rolled back to it. If the flag stays in a unit file, it
 // has no further effect.
-func TestForceMakesARestoredBackupTheTruth(t *testing.T) {
+func TestForceMakesARestoredBackupAuthoritative(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
@@ -75,7 +75,7 @@ func TestForceThatIsNotNeededChangesNothing(t *testing.T) {
 
 // An operator forces another backend by hand in between. The Force in the unit file still counts as
 // applied.
-func TestForceCountsOnceThoughOthersAreForcedMeanwhile(t *testing.T) {
+func TestForceAppliesOnceDespiteAnotherForcedStart(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
@@ -96,7 +96,7 @@ func TestForceCountsOnceThoughOthersAreForcedMeanwhile(t *testing.T) {
 
 // Leadership moves between hosts, and only one has Force in its unit file. Starts of the others do
 // not rearm it, even if backends are renamed. Only an operator can.
-func TestForceCountsOnceThoughOtherHostsLead(t *testing.T) {
+func TestForceAppliesOnceAcrossLeaderChanges(t *testing.T) {
 	t.Parallel()
 	for what, b1 := range map[string]string{"same names": "b1", "a member is renamed": "z1"} {
 		t.Run(what, func(t *testing.T) {
@@ -108,7 +108,7 @@ func TestForceCountsOnceThoughOtherHostsLead(t *testing.T) {
 				term := uint64(0)
 				next := func(force ...string) {
 					term++
-					w.Config.Membership = termRegister{Register: w.Register, term: term, out: func() bool { return false }}
+					w.Config.Membership = termStore{Register: w.Register, term: term, out: func() bool { return false }}
 					w.Config.Force = force
 				}
 				next("b1", "b2")
@@ -140,7 +140,7 @@ func TestForceCountsOnceThoughOtherHostsLead(t *testing.T) {
 }
 
 // Force discards what the other backends hold at that moment, not what they receive later.
-func TestForceGivesUpNothingThatComesLater(t *testing.T) {
+func TestForceDoesNotDiscardLaterTransactions(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
@@ -152,7 +152,7 @@ func TestForceGivesUpNothingThatComesLater(t *testing.T) {
 		w.Config.Force = nil
 		w.SetDown(false, "b1")
 		time.Sleep(time.Minute) // simulated time
-		w.alone(0, 3)
+		w.commitStandalone(0, 3)
 		w.refused("b1 was written after it had been given up")
 		if n := len(w.Log("b1")); n != 4 {
 			t.Errorf("b1 holds %d transactions", n)
@@ -198,7 +198,7 @@ func TestForcedStartServesFewerThanTheQuorum(t *testing.T) {
 }
 
 // A forced start that fails must not discard what the other backends hold.
-func TestForceOfABackendThatIsAwayLeavesTheRecord(t *testing.T) {
+func TestFailedForcedStartKeepsTheMembershipRecord(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
@@ -216,7 +216,7 @@ func TestForceOfABackendThatIsAwayLeavesTheRecord(t *testing.T) {
 	})
 }
 
-func TestForceOfADisabledBackendEndsThat(t *testing.T) {
+func TestForceEnablesADisabledBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
@@ -241,7 +241,7 @@ func TestForceOfADisabledBackendEndsThat(t *testing.T) {
 
 // Force discards transactions of one particular storage, not those of another storage that later
 // gets its name.
-func TestForceGivesUpNothingOfAnotherStorage(t *testing.T) {
+func TestForceDiscardsNothingFromAReplacedStorage(t *testing.T) {
 	t.Parallel()
 	for _, running := range []bool{false, true} {
 		t.Run(fmt.Sprint("exchanged while it runs=", running), func(t *testing.T) {
@@ -285,14 +285,14 @@ func TestForceGivesUpNothingOfAnotherStorage(t *testing.T) {
 }
 
 // Discarded transactions are saved first, however long that takes.
-func TestMuchThatWasGivenUpIsCutOff(t *testing.T) {
+func TestSlowTruncationOfDiscardedTransactionsCompletes(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.tree(m)
 		m.Close()
 		time.Sleep(time.Minute) // simulated time
-		w.alone(1, 3)
+		w.commitStandalone(1, 3)
 		w.OnOpen(func(name string, s *storagetest.FaultyStorage) {
 			if name == "b2" {
 				s.Inject(storagetest.Fault{Call: storagetest.CallTruncate, Kind: storagetest.Observe, Delay: 20 * time.Minute})
@@ -309,7 +309,7 @@ func TestMuchThatWasGivenUpIsCutOff(t *testing.T) {
 
 // A forced start with too few replicas to commit cannot advance the log past the discarded tids.
 // The next start does.
-func TestClientsAreLetInAfterTheStartThatFollowsAForcedOne(t *testing.T) {
+func TestClientsAreAcceptedAfterTheStartThatFollowsAForcedOne(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 1
@@ -338,7 +338,7 @@ func TestClientsAreLetInAfterTheStartThatFollowsAForcedOne(t *testing.T) {
 }
 
 // A ZEO client refuses a server whose last tid is before its own.
-func TestClientsAreLetInAfterATotalLoss(t *testing.T) {
+func TestClientsAreAcceptedAfterATotalLoss(t *testing.T) {
 	t.Parallel()
 	for _, interrupted := range []bool{false, true} {
 		scenarioIn(t, 2, func(t *testing.T, w *world) {

@@ -34,7 +34,7 @@ func (w *world) wantLines(what string, want ...string) {
 	}
 }
 
-func TestRefusedStartSaysWhatToDo(t *testing.T) {
+func TestRefusedStartIncludesAHint(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")

@@ -33,7 +33,7 @@ func TestK7StartWithACopyThatDroppedAPartOfTheLastTransaction(t *testing.T) {
 		t.Run(mirrortest.Name(packed), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
 				last := w.emptied()
-				w.packAside(packed, raidstorage.PackOptions{Through: last, GC: true})
+				w.packExternally(packed, raidstorage.PackOptions{Through: last, GC: true})
 				for range 2 { // the second start uses the record that the first one wrote
 					m := w.Start()
 					w.WantInSync("b1", "b2")
@@ -55,7 +55,7 @@ func TestK7StartWithACopyThatDroppedAPartOfTheLastTransaction(t *testing.T) {
 
 // A separately packed replica whose last transaction has different content has diverged, so an
 // operator must choose.
-func TestStartWithAPackedCopyWhoseLastTransactionIsAnotherOne(t *testing.T) {
+func TestPackedReplicaWithADifferentLastTransactionRefusesTheStart(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		last := w.emptied()
 		w.forge(1, 2, func(txn *storagetest.LogTransaction) {
@@ -65,7 +65,7 @@ func TestStartWithAPackedCopyWhoseLastTransactionIsAnotherOne(t *testing.T) {
 				}
 			}
 		})
-		w.packAside(1, raidstorage.PackOptions{Through: last, GC: true})
+		w.packExternally(1, raidstorage.PackOptions{Through: last, GC: true})
 		w.refused("a start with two different ends")
 	})
 }

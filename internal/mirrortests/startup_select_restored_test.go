@@ -13,7 +13,7 @@ import (
 // A pack has removed the backup's last transaction from the other backends, so the mirror cannot
 // determine whether another program wrote it. An operator must allow the truncation, but the other
 // backends are served in the meantime.
-func TestACopyRestoredFromBeforeAPackKeepsNobodyWaiting(t *testing.T) {
+func TestReplicaRestoredFromBeforeAPackDoesNotBlockStartup(t *testing.T) {
 	t.Parallel()
 	for _, disabled := range []bool{false, true} {
 		t.Run(fmt.Sprintf("disabled %v", disabled), func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestACopyRestoredFromBeforeAPackKeepsNobodyWaiting(t *testing.T) {
 }
 
 // The other backends can prove that they never had the foreign transaction.
-func TestWhatOthersWroteToARestoredCopyIsNotHiddenByAPack(t *testing.T) {
+func TestPackDoesNotHideForeignWritesToARestoredReplica(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -66,7 +66,7 @@ func TestWhatOthersWroteToARestoredCopyIsNotHiddenByAPack(t *testing.T) {
 		time.Sleep(time.Hour)
 		working := w.Disks[1]
 		w.Disks[1] = backup
-		w.alone(1, 3)
+		w.commitStandalone(1, 3)
 		w.Disks[1] = working
 		time.Sleep(time.Hour)
 		w.MustCommit(m, 0, storagetest.Pickled("root again", 1))
@@ -80,7 +80,7 @@ func TestWhatOthersWroteToARestoredCopyIsNotHiddenByAPack(t *testing.T) {
 // A disk is not mounted, and its mount point holds an older state. When the disk returns, the
 // others have been packed again and no longer have its last transaction. That must not block the
 // mirror.
-func TestTheRightDiskReturnsAfterAnOlderOne(t *testing.T) {
+func TestRemountedDiskDoesNotBlockTheMirrorAfterAPack(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -127,7 +127,7 @@ func (w *world) forceWhileUnmounted() (mount func()) {
 		w.T.Fatal(err)
 	}
 	m.Close()
-	mount = w.empties(1)
+	mount = w.swapInEmptyDisk(1)
 	w.Config.Force, w.Config.WriteQuorum, w.Config.StartQuorum = []string{"b1"}, 2, 1
 	m = w.Start()
 	if err := m.Recover(ctx, "b2"); err != nil {
@@ -139,7 +139,7 @@ func (w *world) forceWhileUnmounted() (mount func()) {
 	return mount
 }
 
-func TestAPackedLogThatWasGivenUpDoesNotReplaceTheChosenOne(t *testing.T) {
+func TestDiscardedPackedLogDoesNotReplaceTheForcedLog(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		mount := w.forceWhileUnmounted()
@@ -154,7 +154,7 @@ func TestAPackedLogThatWasGivenUpDoesNotReplaceTheChosenOne(t *testing.T) {
 	})
 }
 
-func TestAChosenLogMayBeServedAndPackedAlone(t *testing.T) {
+func TestForcedLogMayBeServedAndPackedStandalone(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {
 		w.forceWhileUnmounted()

@@ -17,8 +17,8 @@ import (
 // These tests change storages while their mirror is down, and check the next start. A replica is
 // never chosen over one that holds more, unless an operator forces it.
 
-// empties gives a backend an empty disk, and returns a function that restores the old one.
-func (w *world) empties(i int) (back func()) {
+// swapInEmptyDisk gives a backend an empty disk, and returns a function that restores the old one.
+func (w *world) swapInEmptyDisk(i int) (back func()) {
 	old := w.Disks[i]
 	w.Disks[i] = memstorage.New(mirrortest.Name(i))
 	return func() { w.Disks[i] = old }
@@ -32,8 +32,8 @@ func (w *world) snapshot(i int) *memstorage.Storage {
 	return s
 }
 
-// alone commits n transactions to one replica, bypassing the mirror.
-func (w *world) alone(i, n int) {
+// commitStandalone commits n transactions to one replica, bypassing the mirror.
+func (w *world) commitStandalone(i, n int) {
 	w.T.Helper()
 	s := w.Disks[i].Another("alone")
 	defer s.Close()
@@ -57,19 +57,19 @@ func (w *world) refused(what string) *raidstorage.StartError {
 	return e
 }
 
-func TestOnlyWholeCopyIsMissing(t *testing.T) {
+func TestStartIsRefusedWithoutTheOnlyInSyncReplica(t *testing.T) {
 	t.Parallel()
 	for what, replace := range map[string]func(w *world, old *memstorage.Storage) func(){
-		"its disk is empty": func(w *world, _ *memstorage.Storage) func() { return w.empties(1) },
+		"its disk is empty": func(w *world, _ *memstorage.Storage) func() { return w.swapInEmptyDisk(1) },
 		"its disk is an old copy": func(w *world, old *memstorage.Storage) func() {
-			back := w.empties(1)
+			back := w.swapInEmptyDisk(1)
 			w.Disks[1] = old
 			return back
 		},
 		"an old copy was served for a while": func(w *world, old *memstorage.Storage) func() {
-			back := w.empties(1)
+			back := w.swapInEmptyDisk(1)
 			w.Disks[1] = old
-			w.alone(1, 3)
+			w.commitStandalone(1, 3)
 			return back
 		},
 	} {
@@ -96,7 +96,7 @@ func TestOnlyWholeCopyIsMissing(t *testing.T) {
 
 // This is the documented fallback: one replica is served alone, and then the mirror is started
 // again.
-func TestCopyThatWasServedAloneIsTaken(t *testing.T) {
+func TestReplicaThatWasServedStandaloneIsSelected(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 3, limits.PipelineDepth + 1, 100} {
 		for what, pause := range map[string]time.Duration{"at once": 0, "later": time.Hour} {
@@ -108,9 +108,9 @@ func TestCopyThatWasServedAloneIsTaken(t *testing.T) {
 						w.MustCommit(m, 1, "one")
 						m.Close()
 						time.Sleep(pause) // simulated time
-						w.alone(0, n)
+						w.commitStandalone(0, n)
 						if emptied {
-							w.empties(1)
+							w.swapInEmptyDisk(1)
 						}
 						m = w.Start()
 						mirrortest.WantData(t, m, 1, fmt.Sprint("alone ", n-1))
@@ -124,7 +124,7 @@ func TestCopyThatWasServedAloneIsTaken(t *testing.T) {
 	}
 }
 
-func TestCopiesThatPartAreAPersonsChoice(t *testing.T) {
+func TestDivergedReplicasNeedAnOperator(t *testing.T) {
 	t.Parallel()
 	for what, disabled := range map[string]bool{"both in sync": false, "one disabled": true} {
 		t.Run(what, func(t *testing.T) {
@@ -140,10 +140,10 @@ func TestCopiesThatPartAreAPersonsChoice(t *testing.T) {
 				}
 				m.Close()
 				time.Sleep(time.Minute) // simulated time
-				w.alone(0, 2)
+				w.commitStandalone(0, 2)
 				time.Sleep(time.Minute) // simulated time
 				if !disabled {
-					w.alone(1, 3)
+					w.commitStandalone(1, 3)
 				}
 				e := w.refused(what)
 				for _, want := range []string{"b1 holds 3 transactions, the last from 2000-01-01 00:01:00.000000014 UTC", "2 of them, starting", "-force b1 or -force b2", "saved in a file"} {
@@ -169,7 +169,7 @@ func TestCopiesThatPartAreAPersonsChoice(t *testing.T) {
 
 // A disabled replica that holds additional transactions must not be hidden by one with a shorter
 // log.
-func TestDisabledCopyThatHoldsMoreIsNotHidden(t *testing.T) {
+func TestDisabledReplicaWithMoreTransactionsIsNotHidden(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
@@ -177,7 +177,7 @@ func TestDisabledCopyThatHoldsMoreIsNotHidden(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.Close()
-		w.alone(0, 2) // immediately, within the reserved tids
+		w.commitStandalone(0, 2) // immediately, within the reserved tids
 		e := w.refused("a disabled copy was served")
 		for _, b := range []string{"b1", "b2", "b3"} {
 			if e.Backends[b] == "" {
@@ -196,7 +196,7 @@ func TestDisabledCopyThatHoldsMoreIsNotHidden(t *testing.T) {
 }
 
 // A replica that was packed while it was served alone is not considered incomplete.
-func TestCopyThatWasPackedAloneIsWhole(t *testing.T) {
+func TestExternallyPackedReplicaIsInSyncAtStartup(t *testing.T) {
 	t.Parallel()
 	for what, last := range map[string]func(w *world, m *raidstorage.Mirror) raidstorage.TID{
 		"the last transaction is current": func(w *world, m *raidstorage.Mirror) raidstorage.TID {
@@ -233,7 +233,7 @@ func TestCopyThatWasPackedAloneIsWhole(t *testing.T) {
 }
 
 // A record from an earlier version has no fingerprints, so the first start adds them.
-func TestRecordOfAnEarlierVersionGetsLandmarks(t *testing.T) {
+func TestOldMembershipRecordGetsFingerprints(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
@@ -248,20 +248,20 @@ func TestRecordOfAnEarlierVersionGetsLandmarks(t *testing.T) {
 		if r := w.Record(); r.First == nil || r.Last == nil {
 			t.Fatalf("first %v, last %v", r.First, r.Last)
 		}
-		w.empties(0)
-		w.empties(1)
+		w.swapInEmptyDisk(0)
+		w.swapInEmptyDisk(1)
 		w.refused("both are empty")
 	})
 }
 
 // A backend that returns while the mirror runs may have a different disk.
-func TestOnlyBackendThatComesBackEmptyIsNotServed(t *testing.T) {
+func TestOnlyBackendIsNotServedIfItReturnsEmpty(t *testing.T) {
 	scenario(t, 1, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
-		back := w.empties(0)
-		w.alone(0, 5) // a different database with a later last tid
+		back := w.swapInEmptyDisk(0)
+		w.commitStandalone(0, 5) // a different database with a later last tid
 		w.Backend("b1").CutOff()
 		time.Sleep(time.Minute) // simulated time
 		if _, err := mirrortest.Commit(m, 2, "on the wrong disk"); err == nil {
@@ -309,7 +309,7 @@ func TestStartWaitsForTheBackendsThatItNeeds(t *testing.T) {
 
 // A replica that was served and packed alone may have no transaction left in common with the
 // others. They are still recovered from it, because they hold nothing of their own.
-func TestOthersAreRecoveredFromACopyThatWasPackedAlone(t *testing.T) {
+func TestBackendsAreRecoveredFromAnExternallyPackedReplica(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
@@ -333,13 +333,13 @@ func TestOthersAreRecoveredFromACopyThatWasPackedAlone(t *testing.T) {
 }
 
 // A replica that was renamed holds transactions that the log to be served lacks.
-func TestRenamedCopyThatHoldsMoreIsNotHidden(t *testing.T) {
+func TestRenamedReplicaWithMoreTransactionsIsNotHidden(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 1, "one")
 		m.Close()
 		time.Sleep(time.Minute) // simulated time
-		w.alone(2, 3)
+		w.commitStandalone(2, 3)
 		w.Config.Backends[2].Name = "renamed"
 		w.refused("b3 has another name")
 	})
@@ -347,7 +347,7 @@ func TestRenamedCopyThatHoldsMoreIsNotHidden(t *testing.T) {
 
 // While a backend was down, all its objects were changed and the old revisions were packed away. It
 // is still a replica of the same database, and nothing that it holds is missing from the others.
-func TestMemberWhoseContentWasPackedAwayIsRecovered(t *testing.T) {
+func TestBackendWhoseContentWasPackedAwayIsRecovered(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("root"))
@@ -366,7 +366,7 @@ func TestMemberWhoseContentWasPackedAwayIsRecovered(t *testing.T) {
 
 // An older state that was packed externally is not up to date, although a pack could have removed
 // the fingerprinted transaction.
-func TestOlderStateThatWasPackedIsNotWhole(t *testing.T) {
+func TestOutdatedPackedReplicaIsNotInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("root"))
@@ -388,7 +388,7 @@ func TestOlderStateThatWasPackedIsNotWhole(t *testing.T) {
 
 // Other programs wrote to both replicas, and the one with the later tail was packed. It cannot
 // prove that it includes the other's transactions.
-func TestPackDoesNotHideThatCopiesPart(t *testing.T) {
+func TestPackDoesNotHideDivergence(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("root"))
@@ -406,7 +406,7 @@ func TestPackDoesNotHideThatCopiesPart(t *testing.T) {
 }
 
 // An operator tries out a mirror, and then configures the real database file.
-func TestADatabaseIsNotLeftOutForAnEmptyOne(t *testing.T) {
+func TestDatabaseIsNotExcludedInFavorOfAnEmptyOne(t *testing.T) {
 	t.Parallel()
 	for _, commits := range []int{0, 1, 2} {
 		t.Run(fmt.Sprint(commits, " commits before"), func(t *testing.T) {
@@ -440,7 +440,7 @@ func TestADatabaseIsNotLeftOutForAnEmptyOne(t *testing.T) {
 }
 
 // A foreign database that was already reported while the mirror ran does not prevent a start.
-func TestAForeignDatabaseThatWasToldOfRefusesNoStart(t *testing.T) {
+func TestAlreadyReportedForeignDatabaseDoesNotPreventStartup(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		foreign := w.Disks[2].Another("foreign")
 		for i := range 5 {

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestStatusAndWatchTellTheSame(t *testing.T) {
+func TestStatusAndWatchAgree(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m := w.Start()
@@ -65,7 +65,7 @@ func TestStatusAndWatchTellTheSame(t *testing.T) {
 
 // If a backend's disk was emptied while it was down, its lag is what remains to be copied, not what
 // was committed since it left. No lag is reported while it is unknown.
-func TestLagIsWhatIsStillToBeCopied(t *testing.T) {
+func TestLagCountsOnlyUncopiedTransactions(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Fill(m, 20)
@@ -102,7 +102,7 @@ func TestLagIsWhatIsStillToBeCopied(t *testing.T) {
 
 // The status shows that commits are refused although enough backends are in sync, for example
 // because the record's disk is full or read-only. The status recovers without a commit.
-func TestAMirrorThatTakesNoCommitsSaysSo(t *testing.T) {
+func TestStatusShowsThatCommitsAreRefused(t *testing.T) {
 	t.Parallel()
 	refused := func(t *testing.T, m *raidstorage.Mirror, why string) {
 		t.Helper()

@@ -71,7 +71,7 @@ func TestV5NothingWaitsWhileTheTargetIsCompared(t *testing.T) {
 // Commits are not throttled while the target is packed, however long that takes (rule V5).
 func TestV5NothingWaitsWhileTheTargetIsPacked(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
-		m, tids := w.apart()
+		m, tids := w.withDisabledBackend()
 		w.MustCommit(m, 1, storagetest.Pickled("child, missed"))
 		<-time.After(time.Minute) // simulated time
 		mustPack(t, m, tids[2])

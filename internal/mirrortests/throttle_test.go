@@ -89,7 +89,7 @@ func (w *world) writers(m *raidstorage.Mirror, n int, pause time.Duration) (stop
 
 // A recovery completes within L/(r·(1-1/k)) plus its final phase, however fast the writers are. L
 // is the lag, r the copy rate and k the ratio. Slow writers are not delayed (rule V5).
-func TestV5RecoveryEndsWhateverTheWritersDo(t *testing.T) {
+func TestV5RecoveryCompletesAtAnyWriteRate(t *testing.T) {
 	t.Parallel()
 	for _, ratio := range []float64{1.25, 2, 4} {
 		for _, speed := range []float64{0.1, 0.2, 0.5, 1, 2, 10, 50} {
@@ -133,7 +133,7 @@ func recoverAgainst(t *testing.T, w *world, ratio, speed float64, writers int) {
 }
 
 // Without throttling, a recovery never catches up with fast writers (rule V5).
-func TestV5OffARecoveryMayNeverEnd(t *testing.T) {
+func TestV5UnthrottledRecoveryNeverCatchesUpWithFastWriters(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.CatchUp.Off = true
 		m := w.lagging(30, "b2")
@@ -171,7 +171,7 @@ func (w *world) hung() (*raidstorage.Mirror, chan error) {
 
 // A stalled recovery delays each commit by MaxDelay until the recovery fails. Commits that proceed
 // without credit count as debt (rule V5).
-func TestV5ARecoveryThatStandsStillDelaysByMaxDelay(t *testing.T) {
+func TestV5StalledRecoveryDelaysCommitsByMaxDelay(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		const maxDelay = 700 * time.Millisecond
 		w.Config.CatchUp.MaxDelay = maxDelay
@@ -241,7 +241,7 @@ func TestV5NoCommitOfManyWaitsLongerThanMaxDelay(t *testing.T) {
 }
 
 // A throttled commit holds no lock, and returns when its context is canceled or the mirror closes.
-func TestV5ACommitThatWaitsHoldsNothing(t *testing.T) {
+func TestV5ThrottledCommitHoldsNoLock(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.CatchUp.MaxDelay = time.Hour
 		w.Config.Timeouts.Vote = 2 * time.Hour
@@ -292,7 +292,7 @@ func TestV5ACommitThatWaitsHoldsNothing(t *testing.T) {
 }
 
 // Conflicts, aborts and canceled waits change nothing, so their credit is refunded.
-func TestV5WhatIsNotCommittedIsPaidBack(t *testing.T) {
+func TestV5CreditOfUncommittedTransactionsIsRefunded(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.CatchUp.MaxDelay = time.Second
 		m, done := w.hung()
@@ -336,7 +336,7 @@ func isConflict(err error) bool {
 }
 
 // With several recoveries, the slowest sets the pace, and all complete in time.
-func TestV5TheSlowestOfSeveralRecoveriesCounts(t *testing.T) {
+func TestV5SlowestRecoverySetsTheThrottleRate(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		const lag = 40
 		w.Config.WriteQuorum = 1
@@ -376,7 +376,7 @@ func TestV5TheSlowestOfSeveralRecoveriesCounts(t *testing.T) {
 }
 
 // Events report when throttling starts, for which backend, and when it stops.
-func TestV5WaitingIsAnEvent(t *testing.T) {
+func TestV5ThrottlingEmitsEvents(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.lagging(20, "b2")
 		events := m.Watch(t.Context())

@@ -14,7 +14,7 @@ import (
 
 // Records, metadata, blobs and undos weigh the same when copied and when committed. Copied data
 // pays for exactly half as much of the same kind.
-func TestV5BothSidesAreMeasuredAlike(t *testing.T) {
+func TestV5CopiesAndCommitsHaveTheSameWeight(t *testing.T) {
 	t.Parallel()
 	for what, like := range map[string]func(t *testing.T, m raidstorage.Storage){
 		"small records": func(t *testing.T, m raidstorage.Storage) {

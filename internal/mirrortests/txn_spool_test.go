@@ -114,7 +114,7 @@ func TestSpooledBlobThatIsCutShortIsNotCommitted(t *testing.T) {
 
 // A file that is moved into a transaction becomes each backend's blob. A rejected file stays in
 // place.
-func TestMovedBlob(t *testing.T) {
+func TestMovedBlobFileReachesEveryBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		path := filepath.Join(t.TempDir(), "upload")
@@ -176,7 +176,7 @@ func TestMovedBlob(t *testing.T) {
 }
 
 // Like its backends, a mirror stops reading a long blob when the context is canceled.
-func TestABlobIsNotReadOnWhenItsContextHasEnded(t *testing.T) {
+func TestBlobReadStopsWhenItsContextIsCanceled(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.TempDir = t.TempDir()
 		m := w.Start()

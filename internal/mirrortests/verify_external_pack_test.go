@@ -33,9 +33,9 @@ func eachKind(t *testing.T, f func(t *testing.T, w *world)) {
 	}
 }
 
-// packedAlone starts a mirror whose b2 was packed externally while the mirror was down. That pack
+// withExternalPack starts a mirror whose b2 was packed externally while the mirror was down. That pack
 // removes the garbage, objects 10 and 11, and also the objects in lost.
-func (w *world) packedAlone(lost ...raidstorage.OID) *raidstorage.Mirror {
+func (w *world) withExternalPack(lost ...raidstorage.OID) *raidstorage.Mirror {
 	w.T.Helper()
 	m := w.Start()
 	w.tree(m)
@@ -43,16 +43,16 @@ func (w *world) packedAlone(lost ...raidstorage.OID) *raidstorage.Mirror {
 	w.MustCommit(m, 1, storagetest.Pickled("child", 2))
 	through := w.MustCommit(m, 0, storagetest.Pickled("root again", 1))
 	m.Close()
-	w.packAside(1, raidstorage.PackOptions{Through: through, Decided: true, Garbage: append(lost, 10, 11)})
+	w.packExternally(1, raidstorage.PackOptions{Through: through, Decided: true, Garbage: append(lost, 10, 11)})
 	m = w.Start()
 	w.WantInSync([]string{"b1", "b2", "b3"}[:len(w.Disks)]...)
 	return m
 }
 
 // What a separate pack removed from one replica is not damage (rule K7).
-func TestK7VerifyAfterOneCopyWasPackedAlone(t *testing.T) {
+func TestK7VerifyAcceptsAnExternallyPackedReplica(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
-		m := w.packedAlone()
+		m := w.withExternalPack()
 		if report := verify(t, m, raidstorage.VerifyOptions{}); report.Findings != 0 || len(report.Unread) > 0 {
 			t.Errorf("the report is %+v", report)
 		}
@@ -62,9 +62,9 @@ func TestK7VerifyAfterOneCopyWasPackedAlone(t *testing.T) {
 
 // A live object that the separately packed replica has lost is still detected, and a recovery does
 // not hide the loss.
-func TestVerifyFindsWhatACopyPackedAloneHasLost(t *testing.T) {
+func TestVerifyFindsLossOnAnExternallyPackedReplica(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
-		m := w.packedAlone(2)
+		m := w.withExternalPack(2)
 		report := verify(t, m, raidstorage.VerifyOptions{})
 		if len(report.Listed) != 1 || report.Listed[0].OID != 2 || !slices.Equal(report.Degraded, []string{"b2"}) {
 			t.Errorf("the report is %+v", report)
@@ -79,9 +79,9 @@ func TestVerifyFindsWhatACopyPackedAloneHasLost(t *testing.T) {
 
 // A separately packed replica rejoins after each failure, even before the next pack makes the
 // replicas equal (rule K7).
-func TestK7WhoWasPackedAloneIsRecovered(t *testing.T) {
+func TestK7ExternallyPackedReplicaIsRecovered(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
-		m := w.packedAlone()
+		m := w.withExternalPack()
 		for range 2 {
 			w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 			w.MustCommit(m, 1, storagetest.Pickled("missed by b2", 2))
@@ -114,7 +114,7 @@ func (w *world) wantLost(m *raidstorage.Mirror) {
 
 // A lost object is also detected after a start that accepted a replica without part of its last
 // transaction (rule K7).
-func TestVerifyFindsWhatACopyThatEndsApartHasLost(t *testing.T) {
+func TestVerifyFindsLossOnAReplicaWithAPackedLastTransaction(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.MustCommit(m, 2, storagetest.Pickled("in use"))
@@ -127,7 +127,7 @@ func TestVerifyFindsWhatACopyThatEndsApartHasLost(t *testing.T) {
 			return txn.Store(t.Context(), 0, root, []byte(storagetest.Pickled("root without it", 2)))
 		})
 		m.Close()
-		w.packAside(1, raidstorage.PackOptions{Through: last, Decided: true, Garbage: []raidstorage.OID{1, 2}})
+		w.packExternally(1, raidstorage.PackOptions{Through: last, Decided: true, Garbage: []raidstorage.OID{1, 2}})
 		m = w.Start()
 		w.WantInSync("b1", "b2")
 		w.wantLost(m)
@@ -136,9 +136,9 @@ func TestVerifyFindsWhatACopyThatEndsApartHasLost(t *testing.T) {
 
 // A lost object is also detected after the recovery of a replica that lacked only garbage (rule
 // K7).
-func TestVerifyFindsWhatIsLostAfterTheRecoveryOfACopyPackedAlone(t *testing.T) {
+func TestVerifyFindsLossAfterAnExternallyPackedReplicaIsRecovered(t *testing.T) {
 	eachKind(t, func(t *testing.T, w *world) {
-		m := w.packedAlone()
+		m := w.withExternalPack()
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, Times: 1})
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b2", 2))
 		<-time.After(time.Hour) // simulated time
@@ -147,17 +147,17 @@ func TestVerifyFindsWhatIsLostAfterTheRecoveryOfACopyPackedAlone(t *testing.T) {
 			t.Errorf("the report is %+v", report)
 		}
 		m.Close()
-		w.packAside(1, raidstorage.PackOptions{Through: w.Record().PackHorizon, Decided: true, Garbage: []raidstorage.OID{2}})
+		w.packExternally(1, raidstorage.PackOptions{Through: w.Record().PackHorizon, Decided: true, Garbage: []raidstorage.OID{2}})
 		w.wantLost(w.Start())
 	})
 }
 
 // The first backend that searches for garbage has a damaged disk, so another one does the search
 // (rule K7).
-func TestK7AnotherOneTellsWhatIsGarbage(t *testing.T) {
+func TestK7GarbageSearchFailsOverFromADamagedBackend(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
-		m := w.packedAlone()
+		m := w.withExternalPack()
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallFindGarbage, Err: &raidstorage.CorruptError{}})
 		if report := verify(t, m, raidstorage.VerifyOptions{}); report.Findings != 0 {
 			t.Errorf("the report is %+v", report)
@@ -171,7 +171,7 @@ func TestK7AnotherOneTellsWhatIsGarbage(t *testing.T) {
 }
 
 // Two separately packed backends are down at the same time. Both rejoin, in either order (rule K7).
-func TestK7TwoThatWerePackedAloneAreRecovered(t *testing.T) {
+func TestK7TwoExternallyPackedReplicasAreRecovered(t *testing.T) {
 	t.Parallel()
 	for _, zeo := range []bool{false, true} {
 		t.Run(fmt.Sprintf("ZEO servers %v", zeo), func(t *testing.T) {
@@ -186,7 +186,7 @@ func TestK7TwoThatWerePackedAloneAreRecovered(t *testing.T) {
 				through := w.MustCommit(m, 0, storagetest.Pickled("root again", 1))
 				m.Close()
 				for _, i := range []int{0, 2} {
-					w.packAside(i, raidstorage.PackOptions{Through: through, GC: true})
+					w.packExternally(i, raidstorage.PackOptions{Through: through, GC: true})
 				}
 				m = w.Start()
 				w.WantInSync("b1", "b2", "b3")

@@ -29,7 +29,7 @@ func TestUnreadableBlobsAreNotReplaced(t *testing.T) {
 			d.fill()
 			d.rewriteBlob(0, "what the blob hXlds") // undecidable, because b2 is unreadable
 			d.good[0] = d.all(0)
-			d.hurtBlobs("b2", func(ctx context.Context) error { return syscall.EIO })
+			d.failBlobs("b2", func(ctx context.Context) error { return syscall.EIO })
 			report := d.repair()
 			if report.Repaired != 0 || report.Unread["b2"] == "" || len(report.Wrong) > 0 || len(report.Degraded) > 0 {
 				t.Errorf("the report is %+v", report)
@@ -42,7 +42,7 @@ func TestUnreadableBlobsAreNotReplaced(t *testing.T) {
 		d := newDisks(t, 2)
 		d.fill()
 		failed := false
-		d.hurtBlobs("b2", func(ctx context.Context) (err error) {
+		d.failBlobs("b2", func(ctx context.Context) (err error) {
 			if !failed {
 				failed, err = true, syscall.EIO
 			}
@@ -57,27 +57,27 @@ func TestUnreadableBlobsAreNotReplaced(t *testing.T) {
 }
 
 // A repaired record still counts as repaired if its blob cannot be judged.
-func TestRepairOfARecordWhoseBlobCannotBeJudged(t *testing.T) {
+func TestRecordCountsAsRepairedIfItsBlobIsUndecidable(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	m := d.fill()
-	d.rot(1, blobRecord, 3, "#")
-	d.hurtBlobs("b3", func(context.Context) error { return syscall.EIO })
+	d.corruptFile(1, blobRecord, 3, "#")
+	d.failBlobs("b3", func(context.Context) error { return syscall.EIO })
 	report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{Repair: true})
 	if err != nil || report.Repaired != 1 || report.Findings != 1 || len(report.Degraded) > 0 {
 		t.Errorf("the report is %+v, %v", report, err)
 	}
-	d.hurtBlobs("b3", func(context.Context) error { return nil })
+	d.failBlobs("b3", func(context.Context) error { return nil })
 	d.wantAsBefore()
 	d.wantInSync("b1", "b2", "b3")
 }
 
 // After a record is repaired, a blob that differs with no majority is still reported.
-func TestRepairOfARecordTellsOfItsBlob(t *testing.T) {
+func TestRecordRepairReportsAnUndecidableBlob(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	m := d.fill()
-	d.rot(1, blobRecord, 3, "#")
+	d.corruptFile(1, blobRecord, 3, "#")
 	d.rewriteBlob(1, "what the blob hXlds")
 	d.rewriteBlob(2, "what the blob hYlds")
 	report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{Repair: true})
@@ -94,7 +94,7 @@ func TestRepairOfARecordTellsOfItsBlob(t *testing.T) {
 }
 
 // If all full backends are available, a missing blob is copied from those that have it (rule V9).
-func TestRepairOfABlobThatMostHaveLost(t *testing.T) {
+func TestRepairRestoresABlobThatMostBackendsLost(t *testing.T) {
 	t.Parallel()
 	for members, gone := range map[int][]int{2: {1}, 3: {1, 2}} {
 		d := newDisks(t, members)
@@ -118,7 +118,7 @@ func TestRepairOfAMissingBlobNeedsAMajorityWhileOneIsAway(t *testing.T) {
 	d := newDisks(t, 3)
 	d.fill()
 	d.disable("b3")
-	d.hurtBy(func() {
+	d.corruptWith(func() {
 		if err := os.Remove(d.blob(1)); err != nil {
 			t.Fatal(err)
 		}
@@ -139,9 +139,9 @@ func TestRepairOfBlobsHasADeadline(t *testing.T) {
 		d := newDisks(t, 3)
 		d.cfg.Timeouts.Read = 2 * time.Second
 		m := d.fill()
-		d.hurtBy(func() { d.rewriteBlob(1, "what the blob hXlds") })
+		d.corruptWith(func() { d.rewriteBlob(1, "what the blob hXlds") })
 		n := 0
-		d.hurtBlobs("b1", func(ctx context.Context) error {
+		d.failBlobs("b1", func(ctx context.Context) error {
 			if n++; n != 4 { // the fourth read makes the copy
 				return nil
 			}
@@ -164,7 +164,7 @@ func TestRepairOfBlobsHasADeadline(t *testing.T) {
 
 // A verification stops repairing records after many undecidable differences, but still restores
 // lost blobs.
-func TestALostBlobComesBackBehindManyDifferences(t *testing.T) {
+func TestLostBlobIsRestoredDespiteManyDifferences(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := mirrortest.Open(t, d.cfg)
@@ -173,7 +173,7 @@ func TestALostBlobComesBackBehindManyDifferences(t *testing.T) {
 		if _, err := mirrortest.Commit(m, oid, storagetest.Pickled(text)); err != nil {
 			t.Fatal(err)
 		}
-		d.rot(1, text, 1, "#")
+		d.corruptFile(1, text, 1, "#")
 	}
 	const content = "what the blob holds"
 	storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {

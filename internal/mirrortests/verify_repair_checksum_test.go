@@ -17,22 +17,22 @@ import (
 
 // Checksums identify the correct replica in a mirror of two, and in a mirror of three with two
 // corrupted replicas.
-func TestChecksumsTellWhichCopyIsRight(t *testing.T) {
+func TestChecksumsIdentifyTheCorrectReplica(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		hurt
+		corruption
 		members int
 		repairs int64
 	}{
-		{hurt{"an old revision", func(d *disks) { d.rot(1, "first revision", 3, "#") }}, 2, 1},
-		{hurt{"a current revision", func(d *disks) { d.rot(0, "another object", 3, "#") }}, 2, 1},
-		{hurt{"each of two, at different places", func(d *disks) {
-			d.rot(0, "another object", 3, "#")
-			d.rot(1, "first revision", 3, "#")
+		{corruption{"an old revision", func(d *disks) { d.corruptFile(1, "first revision", 3, "#") }}, 2, 1},
+		{corruption{"a current revision", func(d *disks) { d.corruptFile(0, "another object", 3, "#") }}, 2, 1},
+		{corruption{"each of two, at different places", func(d *disks) {
+			d.corruptFile(0, "another object", 3, "#")
+			d.corruptFile(1, "first revision", 3, "#")
 		}}, 2, 2},
-		{hurt{"two of three, in the same way", func(d *disks) {
-			d.rot(0, "another object", 3, "#")
-			d.rot(1, "another object", 3, "#")
+		{corruption{"two of three, in the same way", func(d *disks) {
+			d.corruptFile(0, "another object", 3, "#")
+			d.corruptFile(1, "another object", 3, "#")
 		}}, 3, 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestChecksumsTellWhichCopyIsRight(t *testing.T) {
 
 // A verification without repair also names the damaged replica, because the operator might
 // otherwise keep that one. The intact replica is not degraded because others share the same damage.
-func TestChecksumsTellWhoOnlyLooks(t *testing.T) {
+func TestChecksumsIdentifyTheDamagedReplicaWithoutRepair(t *testing.T) {
 	t.Parallel()
 	for _, revision := range []string{"first revision", "another object"} { // an old revision and a current one
 		for _, members := range []int{2, 3} {
@@ -62,7 +62,7 @@ func TestChecksumsTellWhoOnlyLooks(t *testing.T) {
 				d.fill()
 				damaged, all := []string{"b2", "b3"}[:members-1], []string{"b1", "b2", "b3"}[:members]
 				for i := range damaged {
-					d.rot(i+1, revision, 3, "#")
+					d.corruptFile(i+1, revision, 3, "#")
 				}
 				report := verify(t, d.m, raidstorage.VerifyOptions{})
 				for _, f := range report.Listed {
@@ -84,14 +84,14 @@ func TestChecksumsTellWhoOnlyLooks(t *testing.T) {
 }
 
 // If the same transaction is corrupted on both replicas, checksums cannot decide.
-func TestChecksumsThatDoNotTell(t *testing.T) {
+func TestChecksumsCannotDecideIfBothReplicasAreCorrupt(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	d.durability = filestorage.Sync
 	d.fill()
-	d.hurtBy(func() {
-		d.rot(0, "another object", 3, "#")
-		d.rot(1, "another object", 4, "#")
+	d.corruptWith(func() {
+		d.corruptFile(0, "another object", 3, "#")
+		d.corruptFile(1, "another object", 4, "#")
 	})
 	if report := d.repair(); report.Repaired != 0 || report.Findings == 0 || !strings.Contains(report.Listed[0].Detail, "no copy has a majority") {
 		t.Errorf("the report is %+v", report)
@@ -107,14 +107,14 @@ func TestChecksumsThatDoNotTell(t *testing.T) {
 
 // A backend that was recovered from a damaged one has the same damage. Together they do not outvote
 // the replica that holds the committed data.
-func TestCopiesOfDamageOutvoteNobody(t *testing.T) {
+func TestCopiedDamageDoesNotOutvoteAnIntactReplica(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.durability, d.cfg.WriteQuorum = filestorage.Sync, 1
 	d.fill()
 	d.disable("b1")
 	d.disable("b3")
-	d.rot(1, "another object", 3, "#")
+	d.corruptFile(1, "another object", 3, "#")
 	if err := errors.Join(os.RemoveAll(d.file(2)), os.RemoveAll(d.file(2)+".index")); err != nil {
 		t.Fatal(err)
 	}
@@ -134,7 +134,7 @@ func TestCopiesOfDamageOutvoteNobody(t *testing.T) {
 
 // A pack copies the data that an undo points to into the undo's transaction. If that data was
 // corrupted, the new checksum must not validate it.
-func TestAPackDoesNotProveWhatHasRotted(t *testing.T) {
+func TestPackDoesNotGiveCorruptDataAValidChecksum(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.durability, d.cfg.WriteQuorum = filestorage.Sync, 1
@@ -155,7 +155,7 @@ func TestAPackDoesNotProveWhatHasRotted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	d.rot(0, "another object", 3, "#")
+	d.corruptFile(0, "another object", 3, "#")
 	if err := d.m.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true}); err != nil {
 		t.Fatal(err)
 	}
@@ -170,7 +170,7 @@ func TestAPackDoesNotProveWhatHasRotted(t *testing.T) {
 
 // Two records of one transaction are corrupted, one on each disk, and b2 has no checksums. The
 // intact record on b1 is kept, and the checksum on b1 confirms b2's version of the other record.
-func TestAChecksumIsAboutAllRecordsOfATransaction(t *testing.T) {
+func TestChecksumCoversAllRecordsOfATransaction(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	d.durability = filestorage.Sync
@@ -180,8 +180,8 @@ func TestAChecksumIsAboutAllRecordsOfATransaction(t *testing.T) {
 		return errors.Join(txn.Store(t.Context(), 70, 0, []byte(storagetest.Pickled("seventy"))),
 			txn.Store(t.Context(), 71, 0, []byte(storagetest.Pickled("one more"))))
 	})
-	d.rot(1, "seventy", 3, "#")
-	d.rot(0, "one more", 3, "#")
+	d.corruptFile(1, "seventy", 3, "#")
+	d.corruptFile(0, "one more", 3, "#")
 	d.repair()
 	b, err := os.ReadFile(d.file(0))
 	if err != nil || !bytes.Contains(b, []byte("seventy")) || !bytes.Contains(b, []byte("one more")) {

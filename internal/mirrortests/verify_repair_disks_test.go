@@ -152,8 +152,8 @@ func (d *disks) wantUnchanged() {
 	}
 }
 
-// rot overwrites bytes of Data.fs, at offset from the last occurrence of find.
-func (d *disks) rot(i int, find string, offset int, to string) {
+// corruptFile overwrites bytes of Data.fs, at offset from the last occurrence of find.
+func (d *disks) corruptFile(i int, find string, offset int, to string) {
 	d.t.Helper()
 	b, err := os.ReadFile(d.file(i))
 	if err != nil {
@@ -181,7 +181,7 @@ func (d *disks) header(i int, data string, place int) {
 		d.t.Fatal(err)
 	}
 	at := bytes.LastIndex(b, []byte(data)) - 42 + place
-	d.rot(i, string(b[at-20:at+21]), 20, string([]byte{b[at] ^ 0x10}))
+	d.corruptFile(i, string(b[at-20:at+21]), 20, string([]byte{b[at] ^ 0x10}))
 }
 
 func (d *disks) blob(i int) string {
@@ -214,8 +214,8 @@ func (d *disks) wantInSync(names ...string) {
 	}
 }
 
-// hurtBy runs do to corrupt the disks, and remembers their new contents.
-func (d *disks) hurtBy(do func()) {
+// corruptWith runs do to corrupt the disks, and remembers their new contents.
+func (d *disks) corruptWith(do func()) {
 	do()
 	for i := range d.dirs {
 		d.good[i] = d.all(i)

@@ -20,15 +20,15 @@ import (
 )
 
 // A record that changes again before the repair is not overwritten.
-func TestRepairWritesOverNothingElse(t *testing.T) {
+func TestRepairDoesNotOverwriteARecordThatChangedAgain(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.fill()
-	d.rot(1, "another object", 3, "#")
+	d.corruptFile(1, "another object", 3, "#")
 	n := 0
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallMend, Kind: storagetest.Observe, Hook: func() {
 		n++
-		d.rot(1, "ano#h", 5, string(rune('0'+n)))
+		d.corruptFile(1, "ano#h", 5, string(rune('0'+n)))
 	}})
 	report := d.repair()
 	if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{"b2"}) || !strings.Contains(report.Listed[0].Detail, "repair failed") {
@@ -45,7 +45,7 @@ func TestRepairExcludesCommitsAndPacks(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	m := d.fill()
-	d.rot(1, "another object", 3, "#")
+	d.corruptFile(1, "another object", 3, "#")
 	d.rewriteBlob(2, "another blob")
 	committed := make(chan error, 1)
 	pack := func() {
@@ -77,15 +77,15 @@ func TestRepairExcludesCommitsAndPacks(t *testing.T) {
 	d.wantAsBefore()
 }
 
-// hurtBlobs makes the named backend return the result of err when a blob is opened.
-func (d *disks) hurtBlobs(name string, err func(context.Context) error) {
+// failBlobs makes the named backend return the result of err when a blob is opened.
+func (d *disks) failBlobs(name string, err func(context.Context) error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.blobErrors[name] = err
 }
 
 // A backend that does not support repair is degraded, with a reason.
-func TestRepairOfOtherStoragesDegrades(t *testing.T) {
+func TestBackendWithoutRepairSupportIsDegraded(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Fill(m, 10)
@@ -105,11 +105,11 @@ func TestRepairOfOtherStoragesDegrades(t *testing.T) {
 }
 
 // With KeepAll, a verification only reports.
-func TestRepairIsNotForReportsOnly(t *testing.T) {
+func TestKeepAllPreventsRepair(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.fill()
-	d.rot(1, "another object", 3, "#")
+	d.corruptFile(1, "another object", 3, "#")
 	report := verify(t, d.m, raidstorage.VerifyOptions{Blobs: true, Repair: true, KeepAll: true})
 	if report.Repaired != 0 || report.Wrong["b2"] == 0 || len(report.Degraded) > 0 || len(d.faulty("b2").Calls()) == 0 {
 		t.Errorf("the report is %+v", report)
@@ -130,7 +130,7 @@ func TestRepairOfAnOldSessionWritesNothing(t *testing.T) {
 		d := newDisks(t, 3)
 		d.cfg.Timeouts.Vote, d.cfg.Timeouts.Open = 3*time.Second, 5*time.Second
 		m := d.fill()
-		d.rot(1, "another object", 3, "#")
+		d.corruptFile(1, "another object", 3, "#")
 		old := d.faulty("b2")
 		old.Inject(storagetest.Fault{Call: storagetest.CallMend, Kind: storagetest.HangHard})
 		report := d.repair()
@@ -219,7 +219,7 @@ func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 	}
 	words := []string{"another object", "a third object", "the second revision"}
 	for i, word := range words {
-		d.rot(i, word, 2, "#")
+		d.corruptFile(i, word, 2, "#")
 		repaired()
 	}
 	stop()
@@ -254,7 +254,7 @@ func TestRepairOfALargeDamagedTransactionEnds(t *testing.T) {
 		}
 		return nil
 	})
-	d.hurtBy(func() {
+	d.corruptWith(func() {
 		b, err := os.ReadFile(d.file(1))
 		if err != nil {
 			t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 
 // A backend leaves during the repair of its blob, and its recovery starts before the repair has
 // failed. It stays marked as damaged, because that recovery did not compare it in full.
-func TestARecoveryUnderWayDoesNotTakeTheMarkAway(t *testing.T) {
+func TestRunningRecoveryDoesNotClearTheDamageMark(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.cfg.WriteQuorum = 1
@@ -48,7 +48,7 @@ func TestARecoveryUnderWayDoesNotTakeTheMarkAway(t *testing.T) {
 
 // A failed repair leaves the backend marked as damaged, so that it is not considered intact after
 // it is reopened.
-func TestFailedRepairsLeaveTheirMark(t *testing.T) {
+func TestFailedRepairMarksTheBackendAsDamaged(t *testing.T) {
 	t.Parallel()
 	for kind, fault := range map[string]storagetest.Fault{
 		"fails":             {Kind: storagetest.Fail},
@@ -58,7 +58,7 @@ func TestFailedRepairsLeaveTheirMark(t *testing.T) {
 	} {
 		fault.Call = storagetest.CallMend
 		for what, do := range map[string]func(d *disks){
-			"record": func(d *disks) { d.rot(1, "another object", 3, "#") },
+			"record": func(d *disks) { d.corruptFile(1, "another object", 3, "#") },
 			"blob":   func(d *disks) { d.rewriteBlob(1, "what the blob hXlds") },
 		} {
 			t.Run(what+" "+kind, func(t *testing.T) {
@@ -102,7 +102,7 @@ func TestRepairOfABusyStorageLeavesNoMark(t *testing.T) {
 	d := newDisks(t, 3)
 	d.cfg.WriteQuorum = 3
 	d.fill()
-	d.rot(1, "another object", 3, "#")
+	d.corruptFile(1, "another object", 3, "#")
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallMend, Kind: storagetest.Fail, Err: &raidstorage.BusyError{Op: "mend", Holder: "pack"}, Times: 2})
 	report := d.repair()
 	if report.Repaired != 0 || report.Kept == "" || report.Wrong["b2"] == 0 {

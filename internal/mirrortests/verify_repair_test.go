@@ -19,8 +19,8 @@ import (
 
 const blobRecord = "\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."
 
-// hurt is a named way to corrupt disks.
-type hurt struct {
+// corruption is a named way to corrupt disks.
+type corruption struct {
 	name string
 	do   func(d *disks)
 }
@@ -29,38 +29,38 @@ type hurt struct {
 func TestRepair(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		hurt
+		corruption
 		members int
 		repairs int64
 		of      []string
 	}{
-		{hurt{"a bit of an old revision", func(d *disks) { d.rot(1, "first revision", 3, "#") }}, 3, 1, []string{"b2"}},
-		{hurt{"a bit of a current revision", func(d *disks) { d.rot(0, "another object", 3, "#") }}, 3, 1, []string{"b1"}},
-		{hurt{"many bytes", func(d *disks) { d.rot(2, "a third object, of", 0, strings.Repeat("\x00", 40)) }}, 3, 1, []string{"b3"}},
-		{hurt{"two members at different places", func(d *disks) {
-			d.rot(0, "another object", 3, "#")
-			d.rot(2, "second revision", 3, "#")
+		{corruption{"a bit of an old revision", func(d *disks) { d.corruptFile(1, "first revision", 3, "#") }}, 3, 1, []string{"b2"}},
+		{corruption{"a bit of a current revision", func(d *disks) { d.corruptFile(0, "another object", 3, "#") }}, 3, 1, []string{"b1"}},
+		{corruption{"many bytes", func(d *disks) { d.corruptFile(2, "a third object, of", 0, strings.Repeat("\x00", 40)) }}, 3, 1, []string{"b3"}},
+		{corruption{"two members at different places", func(d *disks) {
+			d.corruptFile(0, "another object", 3, "#")
+			d.corruptFile(2, "second revision", 3, "#")
 		}}, 3, 2, []string{"b1", "b3"}},
-		{hurt{"two members, two records of one object", func(d *disks) {
-			d.rot(0, "first revision", 3, "#")
-			d.rot(1, "second revision", 3, "#")
+		{corruption{"two members, two records of one object", func(d *disks) {
+			d.corruptFile(0, "first revision", 3, "#")
+			d.corruptFile(1, "second revision", 3, "#")
 		}}, 3, 2, []string{"b1", "b2"}},
-		{hurt{"a blob", func(d *disks) { d.rewriteBlob(1, "what the blob hXlds") }}, 3, 1, []string{"b2"}},
-		{hurt{"a blob that is shorter", func(d *disks) { d.rewriteBlob(0, "what") }}, 3, 1, []string{"b1"}},
-		{hurt{"a record and its blob", func(d *disks) {
-			d.rot(1, blobRecord, 3, "#")
+		{corruption{"a blob", func(d *disks) { d.rewriteBlob(1, "what the blob hXlds") }}, 3, 1, []string{"b2"}},
+		{corruption{"a blob that is shorter", func(d *disks) { d.rewriteBlob(0, "what") }}, 3, 1, []string{"b1"}},
+		{corruption{"a record and its blob", func(d *disks) {
+			d.corruptFile(1, blobRecord, 3, "#")
 			d.rewriteBlob(1, "what the blob hXlds")
 		}}, 3, 2, []string{"b2", "b2"}},
-		{hurt{"a record of one, and its blob of another", func(d *disks) {
-			d.rot(1, blobRecord, 3, "#")
+		{corruption{"a record of one, and its blob of another", func(d *disks) {
+			d.corruptFile(1, blobRecord, 3, "#")
 			os.Remove(d.blob(2))
 		}}, 3, 2, []string{"b2", "b3"}},
-		{hurt{"an empty blob", func(d *disks) { d.rewriteBlob(0, "") }}, 3, 1, []string{"b1"}},
-		{hurt{"a blob that is gone", func(d *disks) { os.Remove(d.blob(2)) }}, 3, 1, []string{"b3"}},
-		{hurt{"a pickle that is none, of two members", func(d *disks) {
-			d.rot(1, "\x80\x03}X\x04\x00\x00\x00data}X\x04\x00\x00\x00textX\x0e\x00\x00\x00another", 2, "\xff")
+		{corruption{"an empty blob", func(d *disks) { d.rewriteBlob(0, "") }}, 3, 1, []string{"b1"}},
+		{corruption{"a blob that is gone", func(d *disks) { os.Remove(d.blob(2)) }}, 3, 1, []string{"b3"}},
+		{corruption{"a pickle that is none, of two members", func(d *disks) {
+			d.corruptFile(1, "\x80\x03}X\x04\x00\x00\x00data}X\x04\x00\x00\x00textX\x0e\x00\x00\x00another", 2, "\xff")
 		}}, 2, 1, []string{"b2"}},
-		{hurt{"the same in the first of two members", func(d *disks) { d.rot(0, "textX\x12\x00\x00\x00the first revision", 4, "\xff") }}, 2, 1, []string{"b1"}},
+		{corruption{"the same in the first of two members", func(d *disks) { d.corruptFile(0, "textX\x12\x00\x00\x00the first revision", 4, "\xff") }}, 2, 1, []string{"b1"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -102,26 +102,26 @@ func TestRepair(t *testing.T) {
 }
 
 // An undecidable difference is reported for both replicas, and no backend is degraded or modified.
-func TestRepairOfWhatCannotBeToldChangesNothing(t *testing.T) {
+func TestRepairOfAnUndecidableDifferenceChangesNothing(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		hurt
+		corruption
 		members  int
 		findings int64
 	}{
-		{hurt{"a bit of text, of two members", func(d *disks) { d.rot(1, "another object", 3, "#") }}, 2, 4}, // also found as a current object
-		{hurt{"three different ones", func(d *disks) {
-			d.rot(1, "first revision", 3, "#")
-			d.rot(2, "first revision", 2, "#")
+		{corruption{"a bit of text, of two members", func(d *disks) { d.corruptFile(1, "another object", 3, "#") }}, 2, 4}, // also found as a current object
+		{corruption{"three different ones", func(d *disks) {
+			d.corruptFile(1, "first revision", 3, "#")
+			d.corruptFile(2, "first revision", 2, "#")
 		}}, 3, 3},
-		{hurt{"a blob, of two members", func(d *disks) { d.rewriteBlob(1, "what the blob hXlds") }}, 2, 2},
-		{hurt{"a reference of an old revision, of two members", func(d *disks) {
-			d.rot(1, "first revisionsX\x01\x00\x00\x00aC\x08\x00\x00\x00\x00\x00\x00\x00\x02", 24, "\x40")
+		{corruption{"a blob, of two members", func(d *disks) { d.rewriteBlob(1, "what the blob hXlds") }}, 2, 2},
+		{corruption{"a reference of an old revision, of two members", func(d *disks) {
+			d.corruptFile(1, "first revisionsX\x01\x00\x00\x00aC\x08\x00\x00\x00\x00\x00\x00\x00\x02", 24, "\x40")
 		}}, 2, 2},
-		{hurt{"a reference to nothing, of two members", func(d *disks) { d.rot(1, "C\x08\x00\x00\x00\x00\x00\x00\x00\x02Q", 4, "\x40") }}, 2, 4},
-		{hurt{"both pickles are none", func(d *disks) {
-			d.rot(0, "textX\x12\x00\x00\x00the first", 4, "\xff")
-			d.rot(1, "textX\x12\x00\x00\x00the first", 5, "\xff\xff\xff\xff")
+		{corruption{"a reference to nothing, of two members", func(d *disks) { d.corruptFile(1, "C\x08\x00\x00\x00\x00\x00\x00\x00\x02Q", 4, "\x40") }}, 2, 4},
+		{corruption{"both pickles are none", func(d *disks) {
+			d.corruptFile(0, "textX\x12\x00\x00\x00the first", 4, "\xff")
+			d.corruptFile(1, "textX\x12\x00\x00\x00the first", 5, "\xff\xff\xff\xff")
 		}}, 2, 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -183,7 +183,7 @@ func TestDamagedHeadersAreDegradedNotRepaired(t *testing.T) {
 
 // A wrong index does not discredit the data on any backend, and is neither repaired nor used for a
 // repair. Its backend is degraded, with advice for the operator.
-func TestDamagedIndexesAreDegradedNotMadeAnew(t *testing.T) {
+func TestBackendWithADamagedIndexIsDegradedNotRepaired(t *testing.T) {
 	t.Parallel()
 	for what, other := range map[string]raidstorage.OID{"an older revision": 0, "another object": 1} {
 		t.Run(what, func(t *testing.T) {
@@ -306,7 +306,7 @@ func TestRepairOfCurrentObjects(t *testing.T) {
 	d.fill()
 	var once sync.Once
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallCurrentRecords, Kind: storagetest.Observe, Hook: func() {
-		once.Do(func() { d.rot(1, "another object", 3, "#") })
+		once.Do(func() { d.corruptFile(1, "another object", 3, "#") })
 	}})
 	if report := d.repair(); report.Repaired != 1 || report.Findings != 1 || report.Listed[0].Kind != raidstorage.FindingRecord || report.Listed[0].TID != d.tids[3] {
 		t.Errorf("the report is %+v", report)

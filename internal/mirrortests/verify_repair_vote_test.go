@@ -17,15 +17,15 @@ import (
 
 // If an intact backend leaves between the comparison and the repair, the damaged replicas must not
 // become the majority and overwrite the intact one.
-func TestRepairCountsThoseWhoDropOutMeanwhile(t *testing.T) {
+func TestRepairCountsBackendsThatLeftAfterTheComparison(t *testing.T) {
 	t.Parallel()
 	t.Run("record", func(t *testing.T) {
 		t.Parallel()
 		d := newDisks(t, 4)
 		d.fill()
-		d.hurtBy(func() {
-			d.rot(2, "another object", 3, "#")
-			d.rot(3, "another object", 3, "#")
+		d.corruptWith(func() {
+			d.corruptFile(2, "another object", 3, "#")
+			d.corruptFile(3, "another object", 3, "#")
 		})
 		dropped := false
 		d.onIterate("b4", d.tids[3], 1, func() { dropped = true; d.disable("b1") })
@@ -42,12 +42,12 @@ func TestRepairCountsThoseWhoDropOutMeanwhile(t *testing.T) {
 		t.Parallel()
 		d := newDisks(t, 4)
 		d.fill()
-		d.hurtBy(func() {
+		d.corruptWith(func() {
 			d.rewriteBlob(2, "what the blob hXlds")
 			d.rewriteBlob(3, "what the blob hXlds")
 		})
 		n := 0
-		d.hurtBlobs("b4", func(context.Context) error {
+		d.failBlobs("b4", func(context.Context) error {
 			if n++; n == 3 { // the others have been read and counted
 				d.disable("b1")
 			}
@@ -72,7 +72,7 @@ func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 		d := newDisks(t, 3)
 		d.cfg.WriteQuorum = 1
 		d.fill()
-		d.hurtBy(func() { d.rot(1, "another object", 3, "#") })
+		d.corruptWith(func() { d.corruptFile(1, "another object", 3, "#") })
 		d.onIterate("b3", d.tids[3], 1, func() { d.disable("b1") })
 		if report := d.repair(); report.Repaired != 0 || report.Findings == 0 {
 			t.Errorf("the report is %+v", report)
@@ -85,7 +85,7 @@ func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 			d := newDisks(t, 3)
 			d.cfg.WriteQuorum = 1
 			d.fill()
-			d.hurtBy(func() { d.rewriteBlob(1, "what the blob hXlds") })
+			d.corruptWith(func() { d.rewriteBlob(1, "what the blob hXlds") })
 			d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallStageBlob, Kind: storagetest.Observe, Hook: func() { d.disable(gone) }})
 			report := d.repair()
 			if report.Repaired != 0 || report.Findings != 1 || len(report.Degraded) > 0 || !strings.Contains(report.Listed[0].Detail, "nothing was changed") {
@@ -102,7 +102,7 @@ func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 			d.fill()
 			d.rewriteBlob(1, "what the blob hXlds")
 			d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallStageBlob, Kind: storagetest.Observe, Hook: func() {
-				d.hurtBy(func() { d.rewriteBlob(voter, "what the blob hZlds") })
+				d.corruptWith(func() { d.rewriteBlob(voter, "what the blob hZlds") })
 			}})
 			report := d.repair()
 			if report.Repaired != 0 || report.Findings != 1 {
@@ -114,17 +114,17 @@ func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 }
 
 // If some backends cannot be read again, nothing is repaired and the finding remains.
-func TestFindingsStayWhenNotAllAnswerAgain(t *testing.T) {
+func TestFindingsRemainIfABackendCannotBeReread(t *testing.T) {
 	t.Parallel()
 	for what, hurt := range map[string]func(d *disks){
-		"record": func(d *disks) { d.rot(1, "first revision", 3, "#") },
+		"record": func(d *disks) { d.corruptFile(1, "first revision", 3, "#") },
 		"blob":   func(d *disks) { d.rewriteBlob(1, "what the blob hXlds") },
 	} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
 			d := newDisks(t, 3)
 			d.fill()
-			d.hurtBy(func() { hurt(d) })
+			d.corruptWith(func() { hurt(d) })
 			tid := d.tids[1]
 			if what == "blob" {
 				tid = d.tids[5]
@@ -143,13 +143,13 @@ func TestFindingsStayWhenNotAllAnswerAgain(t *testing.T) {
 
 // The validity of a pickle decides only in a mirror of two. A third backend may have better
 // evidence.
-func TestRepairOfTwoWaitsForTheThird(t *testing.T) {
+func TestRepairWaitsForAnUnavailableThirdBackend(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.cfg.WriteQuorum = 1
 	d.fill()
 	d.disable("b3")
-	d.hurtBy(func() { d.rot(1, "textX\x0e\x00\x00\x00another object", 4, "\xff") })
+	d.corruptWith(func() { d.corruptFile(1, "textX\x0e\x00\x00\x00another object", 4, "\xff") })
 	if report := d.repair(); report.Repaired != 0 || report.Findings == 0 || len(report.Degraded) > 0 {
 		t.Errorf("the report is %+v", report)
 	}
@@ -158,14 +158,14 @@ func TestRepairOfTwoWaitsForTheThird(t *testing.T) {
 }
 
 // A majority with the same copied damage does not overrule an intact replica.
-func TestRepairOfASoundCopyByBrokenOnesChangesNothing(t *testing.T) {
+func TestDamagedMajorityDoesNotOverwriteAnIntactReplica(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.cfg.WriteQuorum = 1
 	d.fill()
-	d.hurtBy(func() {
+	d.corruptWith(func() {
 		for i := range 2 {
-			d.rot(i, "textX\x12\x00\x00\x00the first", 4, "\xff")
+			d.corruptFile(i, "textX\x12\x00\x00\x00the first", 4, "\xff")
 		}
 	})
 	if report := d.repair(); report.Repaired != 0 || report.Findings == 0 || len(report.Degraded) > 0 {
@@ -177,13 +177,13 @@ func TestRepairOfASoundCopyByBrokenOnesChangesNothing(t *testing.T) {
 
 // A header is damaged after the logs were compared. A correct index is not reverted, and the intact
 // backend is not degraded.
-func TestDamageAfterTheComparisonOfLogs(t *testing.T) {
+func TestDamageAfterTheLogComparisonDegradesNoIntactBackend(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	d.fill()
 	var once sync.Once
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallCurrentRecords, Kind: storagetest.Observe, Hook: func() {
-		once.Do(func() { d.hurtBy(func() { d.header(1, storagetest.Pickled("the second revision", 3), 5) }) })
+		once.Do(func() { d.corruptWith(func() { d.header(1, storagetest.Pickled("the second revision", 3), 5) }) })
 	}})
 	report := d.repair()
 	if report.Repaired != 0 || report.Findings == 0 || slices.Contains(report.Degraded, "b1") {
@@ -196,14 +196,14 @@ func TestDamageAfterTheComparisonOfLogs(t *testing.T) {
 }
 
 // The scrub and Verify repair only on request.
-func TestWhoRepairs(t *testing.T) {
+func TestScrubAndVerifyRepairOnlyOnRequest(t *testing.T) {
 	t.Parallel()
 	for _, off := range []bool{false, true} {
 		d := newDisks(t, 3)
 		d.cfg.Scrub = raidstorage.Scrub{Interval: time.Hour, Repair: !off}
 		d.cfg.Scrub.Interval = time.Millisecond
 		d.fill()
-		d.rot(1, "another object", 3, "#")
+		d.corruptFile(1, "another object", 3, "#")
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		for e := range d.m.Watch(ctx) {
@@ -225,7 +225,7 @@ func TestWhoRepairs(t *testing.T) {
 	}
 	d := newDisks(t, 3)
 	d.fill()
-	d.hurtBy(func() { d.rot(1, "another object", 3, "#") })
+	d.corruptWith(func() { d.corruptFile(1, "another object", 3, "#") })
 	if report := verify(t, d.m, raidstorage.VerifyOptions{Blobs: true}); report.Repaired != 0 || !slices.Equal(report.Degraded, []string{"b2"}) {
 		t.Errorf("Verify: %+v", report)
 	}
@@ -233,12 +233,12 @@ func TestWhoRepairs(t *testing.T) {
 }
 
 // A ZEO server counts toward the majority, but is degraded instead of repaired.
-func TestRepairWithAZEOMember(t *testing.T) {
+func TestZEOBackendVotesButIsNotRepaired(t *testing.T) {
 	t.Parallel()
 	for what, hurt := range map[string]func(d *disks, i int){
-		"record":                func(d *disks, i int) { d.rot(i, "another object", 3, "#") },
+		"record":                func(d *disks, i int) { d.corruptFile(i, "another object", 3, "#") },
 		"blob":                  func(d *disks, i int) { d.rewriteBlob(i, "what the blob hXlds") },
-		"a pickle that is none": func(d *disks, i int) { d.rot(i, "textX\x0e\x00\x00\x00another object", 4, "\xff") },
+		"a pickle that is none": func(d *disks, i int) { d.corruptFile(i, "textX\x0e\x00\x00\x00another object", 4, "\xff") },
 	} {
 		for _, members := range []int{2, 3} {
 			if members == 2 && !strings.Contains(what, "pickle") {
@@ -262,7 +262,7 @@ func TestRepairWithAZEOMember(t *testing.T) {
 					d := newDisks(t, members)
 					d.served(members - 1)
 					d.fill()
-					d.hurtBy(func() { hurt(d, members-1) })
+					d.corruptWith(func() { hurt(d, members-1) })
 					report := d.repair()
 					if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{mirrortest.Name(members - 1)}) || !strings.Contains(report.Listed[0].Detail, "replace it with an empty storage") {
 						t.Errorf("the report is %+v", report)
@@ -278,15 +278,15 @@ func TestRepairWithAZEOMember(t *testing.T) {
 
 // A backend that joins between the comparison and the repair was not compared, and may have copied
 // the damage. It must not give the damaged version a majority.
-func TestRepairDoesNotCountWhoWasNotCompared(t *testing.T) {
+func TestRepairIgnoresBackendsThatWereNotCompared(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.cfg.WriteQuorum = 1
 	d.fill()
 	d.disable("b3")
-	d.hurtBy(func() {
-		d.rot(0, "another object", 3, "#")
-		d.rot(2, "another object", 3, "#")
+	d.corruptWith(func() {
+		d.corruptFile(0, "another object", 3, "#")
+		d.corruptFile(2, "another object", 3, "#")
 	})
 	joined := false
 	d.onIterate("b2", d.tids[3], 1, func() {
@@ -310,7 +310,7 @@ func TestRepairCountsALinkedBlobOnce(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
 	d.fill()
-	d.hurtBy(func() {
+	d.corruptWith(func() {
 		d.rewriteBlob(0, "what the blob hXlds")
 		path := d.blob(1)
 		if err := os.Remove(path); err != nil {

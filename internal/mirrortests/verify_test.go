@@ -126,7 +126,7 @@ func TestVerifyDegradesTheMinority(t *testing.T) {
 }
 
 // Two backends that differ have no majority. Both are reported, and both stay in sync.
-func TestVerifyWithoutAMajority(t *testing.T) {
+func TestVerifyWithoutAMajorityDegradesNoBackend(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.Fill(m, 5)
@@ -158,7 +158,7 @@ func TestVerifyComparesCurrentObjects(t *testing.T) {
 
 // An unreadable backend is degraded as after any failed read, not for its contents. The others are
 // still compared.
-func TestVerifyGoesOnWithoutTheUnreadable(t *testing.T) {
+func TestVerifyContinuesWithoutAnUnreadableBackend(t *testing.T) {
 	t.Parallel()
 	for _, call := range []storagetest.Call{storagetest.CallIterate, storagetest.CallNext, storagetest.CallCurrentRecords} {
 		t.Run(string(call), func(t *testing.T) {
@@ -181,7 +181,7 @@ func TestVerifyGoesOnWithoutTheUnreadable(t *testing.T) {
 }
 
 // Data that a pack removed from some or all backends is not a difference.
-func TestVerifyAfterPacks(t *testing.T) {
+func TestVerifyIgnoresDataThatAPackRemoved(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()
 		tids := w.tree(m)
@@ -202,7 +202,7 @@ func TestVerifyAfterPacks(t *testing.T) {
 
 // During a verification, commits continue and a pack waits. The verification obeys its rate limit
 // and its context.
-func TestVerifyIsSlowAndInNobodysWay(t *testing.T) {
+func TestVerifyHonorsItsRateLimitAndAllowsCommits(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		for range 50 {
