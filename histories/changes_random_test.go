@@ -16,17 +16,17 @@ import (
 
 // Reconfigurations, recoveries, packs, commits, disabled backends and Close run concurrently.
 // Nothing may hang or be lost, and every opened storage must be closed.
-func TestChangesAmongEverythingElse(t *testing.T) {
+func TestReconfigurationDuringOtherOperationsLosesNothing(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) { changesAmongEverythingElse(t, w, seed) })
+			scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) { reconfigureDuringOtherOperations(t, w, seed) })
 		})
 	}
 }
 
-func changesAmongEverythingElse(t *testing.T, w *mirrortest.World, seed uint64) {
+func reconfigureDuringOtherOperations(t *testing.T, w *mirrortest.World, seed uint64) {
 	w.All = w.Config.Backends
 	var mu sync.Mutex // guards opened, acknowledged and commits
 	var opened []*storagetest.FaultyStorage

@@ -18,7 +18,7 @@ import (
 
 // If the membership store fails during a reconfiguration, the old configuration and in-sync set
 // stay in force, and no delayed update takes effect.
-func TestAfterAnErrorTheOldConfigurationIsInForce(t *testing.T) {
+func TestFailedReconfigurationKeepsTheOldConfiguration(t *testing.T) {
 	t.Parallel()
 	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
 		for _, times := range []int{1, 2, 3} {
@@ -153,7 +153,7 @@ func TestAfterACrashEitherConfigurationOpens(t *testing.T) {
 
 // The record holds each storage's identity, so a replaced storage is not trusted because of its
 // name.
-func TestAnExchangedStorageIsNotTrustedAtAStart(t *testing.T) {
+func TestReplacedStorageIsNotTrustedAtStartup(t *testing.T) {
 	t.Parallel()
 	for _, moved := range []int{1, 2} {
 		t.Run(fmt.Sprint(moved, " of 2"), func(t *testing.T) {
@@ -194,7 +194,7 @@ func TestAnExchangedStorageIsNotTrustedAtAStart(t *testing.T) {
 }
 
 // A reconfiguration may delay commits and reads, but must not fail them.
-func TestCommitsAndReadsGoOnDuringChanges(t *testing.T) {
+func TestCommitsAndReadsContinueDuringReconfiguration(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) {
 		w.All = w.Config.Backends
@@ -256,7 +256,7 @@ func TestCommitsAndReadsGoOnDuringChanges(t *testing.T) {
 }
 
 // Concurrent reconfigurations are serialized, and each is atomic.
-func TestChangesComeOneAfterTheOther(t *testing.T) {
+func TestConcurrentReconfigurationsAreSerialized(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) {
 		m := w.StartOn(2)

@@ -13,7 +13,7 @@ import (
 
 // The process crashes at each backend call of a workload in turn. All acknowledged transactions
 // must survive the restart.
-func TestDeathAtEveryStep(t *testing.T) {
+func TestCrashAtEveryStepLosesNoCommit(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 2, 3} {
 		for at := range n + 1 {

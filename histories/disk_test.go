@@ -228,8 +228,8 @@ func cmpOrAny(call string) string {
 	return call
 }
 
-// propRegister is a membership store that outlives the mirrors, together with its faults.
-type propRegister struct {
+// propMembershipStore is a membership store that outlives the mirrors, together with its faults.
+type propMembershipStore struct {
 	inner raidstorage.MemoryRegister
 
 	mu     sync.Mutex // guards the fields below
@@ -247,13 +247,13 @@ type propLate struct {
 }
 
 // record returns the stored record, without faults.
-func (r *propRegister) record() raidstorage.Membership {
+func (r *propMembershipStore) record() raidstorage.Membership {
 	m, _ := r.inner.Load(context.Background()) // a background context is never canceled
 	return m
 }
 
 // heal removes the faults and delivers the delayed updates.
-func (r *propRegister) heal() {
+func (r *propMembershipStore) heal() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.faults, r.down = nil, false
@@ -263,14 +263,14 @@ func (r *propRegister) heal() {
 	r.late = nil
 }
 
-func (r *propRegister) waiting() bool {
+func (r *propMembershipStore) waiting() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.late) > 0
 }
 
 // hit consumes the fault for a call, and delivers the delayed updates that are due.
-func (r *propRegister) hit(call string) *propRegFault {
+func (r *propMembershipStore) hit(call string) *propRegFault {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var still []propLate
@@ -296,7 +296,7 @@ func (r *propRegister) hit(call string) *propRegFault {
 
 // propLink is one mirror's connection to the membership store.
 type propLink struct {
-	r *propRegister
+	r *propMembershipStore
 	g *propGen
 }
 

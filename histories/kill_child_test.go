@@ -150,19 +150,19 @@ func killChild(order string) int {
 		return err
 	}}
 	if err := json.Unmarshal([]byte(order), &c.order); err != nil {
-		c.say("fail %v", err)
+		c.writeLine("fail %v", err)
 		return 1
 	}
 	go func() { // the parent holds the other end, so the child exits with it
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		os.Exit(2)
 	}()
-	c.say("fail %v", c.run(ctx))
+	c.writeLine("fail %v", c.run(ctx))
 	return 1
 }
 
-// say writes a line to the parent, and stops the workload if that fails.
-func (c *child) say(format string, args ...any) {
+// writeLine writes a line to the parent, and stops the workload if that fails.
+func (c *child) writeLine(format string, args ...any) {
 	line := strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", " ") + "\n"
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -173,7 +173,7 @@ func (c *child) say(format string, args ...any) {
 
 // run works until ctx is done, and returns the cause.
 func (c *child) run(ctx context.Context) (err error) {
-	c.say("start")
+	c.writeLine("start")
 	if c.m, err = raidstorage.Open(ctx, killConfig(c.order)); err != nil {
 		return err
 	}
@@ -182,20 +182,20 @@ func (c *child) run(ctx context.Context) (err error) {
 	defer work.Wait()
 	work.Go(func() {
 		for e := range c.m.Watch(ctx) {
-			c.say("event %v", e)
+			c.writeLine("event %v", e)
 		}
 	})
 	last, err := c.m.LastTID(ctx)
 	if err != nil {
 		return err
 	}
-	c.say("open %v", last)
+	c.writeLine("open %v", last)
 	old, err := c.list(ctx, last)
 	if err != nil {
 		c.stop(err)
 		return err
 	}
-	c.say("ready %v", last)
+	c.writeLine("ready %v", last)
 	if err := c.makeCounters(ctx); err != nil {
 		c.stop(err)
 		return err
@@ -247,7 +247,7 @@ func (c *child) list(ctx context.Context, last raidstorage.TID) ([]raidstorage.O
 		if err != nil {
 			return nil, err
 		}
-		c.say("log %v %s %v", txn.TID, txn.Description, content)
+		c.writeLine("log %v %s %v", txn.TID, txn.Description, content)
 		for oid := range content {
 			if !isKillCounter(oid) && len(oids) < keep && !slices.Contains(oids, oid) {
 				oids = append(oids, oid)

@@ -64,7 +64,7 @@ print(transactions, records, len(oids), h.hexdigest())
 fs.close()
 `
 
-// TestKilledMirrorsFilesOpenInPython kills as TestKilledMirror does, then has Python
+// TestKilledMirrorsFilesOpenInPython kills as TestKillDuringCommitsLosesNoCommit does, then has Python
 // read the three files, with the index and without it.
 func TestKilledMirrorsFilesOpenInPython(t *testing.T) {
 	t.Parallel()

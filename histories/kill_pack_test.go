@@ -40,10 +40,10 @@ const killPackEnv = "RAIDSTORAGE_KILLPACK"
 
 const packWriters = 4
 
-// TestKilledInPacks kills processes at random moments during packs. No acknowledged commit may be
-// lost, every restart must succeed, and the files must end up equal. RAIDSTORAGE_KILLS sets the
-// number of kills (default 8), and RAIDSTORAGE_SEED their moments.
-func TestKilledInPacks(t *testing.T) {
+// TestKillDuringAPackLosesNoCommit kills processes at random moments during packs. No acknowledged
+// commit may be lost, every restart must succeed, and the files must end up equal.
+// RAIDSTORAGE_KILLS sets the number of kills (default 8), and RAIDSTORAGE_SEED their moments.
+func TestKillDuringAPackLosesNoCommit(t *testing.T) {
 	t.Parallel()
 	killPackRounds(t)
 }
@@ -235,9 +235,9 @@ func killPackChild(dir string) int {
 	}()
 	c := &packChild{}
 	ctx, stop := context.WithCancelCause(context.Background())
-	c.fail = func(err error) { c.say("fail %v", err); stop(err) }
+	c.fail = func(err error) { c.writeLine("fail %v", err); stop(err) }
 	if err := c.run(ctx, dir); err != nil {
-		c.say("fail %v", err)
+		c.writeLine("fail %v", err)
 	}
 	return 1
 }
@@ -248,7 +248,7 @@ type packChild struct {
 	mu   sync.Mutex // keeps lines intact
 }
 
-func (c *packChild) say(format string, args ...any) {
+func (c *packChild) writeLine(format string, args ...any) {
 	line := strings.ReplaceAll(fmt.Sprintf(format, args...), "\n", " ") + "\n"
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -264,7 +264,7 @@ func (c *packChild) run(ctx context.Context, dir string) (err error) {
 	defer work.Wait()
 	work.Go(func() {
 		for e := range c.m.Watch(ctx) {
-			c.say("event %v", e)
+			c.writeLine("event %v", e)
 		}
 	})
 	if _, err := c.m.LoadBefore(ctx, 0, raidstorage.MaxTID); err != nil {
@@ -277,7 +277,7 @@ func (c *packChild) run(ctx context.Context, dir string) (err error) {
 		if err != nil {
 			return err
 		}
-		c.say("have %d %d", child, count)
+		c.writeLine("have %d %d", child, count)
 	}
 	for child := 1; child <= packWriters; child++ {
 		work.Go(func() {
@@ -333,7 +333,7 @@ func (c *packChild) count(ctx context.Context, child int) error {
 		oids[0]:                storagetest.Pickled("below", raidstorage.OID(child)),
 	}, serial)
 	if err == nil {
-		c.say("ack %d %d", child, count+1)
+		c.writeLine("ack %d %d", child, count+1)
 	}
 	return err
 }

@@ -28,13 +28,13 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// TestKilledMirror repeatedly sends SIGKILL, at random moments, to a process that commits through a
-// mirror of three files. Every acknowledged transaction must survive each restart, and the files
-// must end up equal.
+// TestKillDuringCommitsLosesNoCommit repeatedly sends SIGKILL, at random moments, to a process that
+// commits through a mirror of three files. Every acknowledged transaction must survive each
+// restart, and the files must end up equal.
 //
 // RAIDSTORAGE_KILLS sets the number of kills (default 8). RAIDSTORAGE_SEED repeats a run, except
 // for process scheduling.
-func TestKilledMirror(t *testing.T) {
+func TestKillDuringCommitsLosesNoCommit(t *testing.T) {
 	t.Parallel()
 	killRounds(t).checkEnd()
 }

@@ -45,7 +45,7 @@ func (w *killWriter) step(ctx context.Context) error {
 		for i, oid := range created {
 			names[i] = oid.String()
 		}
-		w.say("oids %s", strings.Join(names, ","))
+		w.writeLine("oids %s", strings.Join(names, ","))
 	}
 	w.n++
 	for try := 0; ; try++ {
@@ -83,12 +83,12 @@ func (w *killWriter) attempt(ctx context.Context, kind, name string, created []r
 	if kind == "undo" && !slices.Equal(vote.Changed, slices.Sorted(maps.Keys(s.content))) {
 		return fmt.Errorf("undo of %v changed %v, not %v", w.last, vote.Changed, s.content)
 	}
-	w.say("try %s %v", name, s.content)
+	w.writeLine("try %s %v", name, s.content)
 	tid, err := txn.Finish(ctx)
 	if err != nil {
 		return err
 	}
-	w.say("ack %v %s", tid, name)
+	w.writeLine("ack %v %s", tid, name)
 	w.last, w.before = 0, nil
 	if kind != "undo" && !s.shared {
 		w.last, w.before = tid, s.before
@@ -101,11 +101,11 @@ func (w *killWriter) attempt(ctx context.Context, kind, name string, created []r
 			}
 		}
 	}
-	return w.look(ctx, tid, s.content)
+	return w.readBack(ctx, tid, s.content)
 }
 
-// look reads back an acknowledged transaction, from whichever backend the mirror chooses.
-func (w *killWriter) look(ctx context.Context, tid raidstorage.TID, content killContent) error {
+// readBack reads back an acknowledged transaction, from whichever backend the mirror chooses.
+func (w *killWriter) readBack(ctx context.Context, tid raidstorage.TID, content killContent) error {
 	if last, err := w.m.LastTID(ctx); err != nil || last < tid {
 		return fmt.Errorf("after commit %v the last tid is %v (%w)", tid, last, err)
 	}

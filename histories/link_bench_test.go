@@ -33,7 +33,7 @@ func BenchmarkFollowingOverALink(b *testing.B) {
 				took := time.Since(began)
 				b.StopTimer()
 				b.ReportMetric(float64(b.N)/took.Seconds(), "txn/s")
-				if missing := w.wantBeginning(); missing != 0 {
+				if missing := w.wantPrefix(); missing != 0 {
 					b.Errorf("it lacks %d transactions", missing)
 				}
 			})

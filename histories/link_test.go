@@ -137,9 +137,9 @@ func sameLogged(t testing.TB, a, b propLogged) bool {
 	})
 }
 
-// wantBeginning checks that the replica's log is a prefix of the mirror's, and returns how many
+// wantPrefix checks that the replica's log is a prefix of the mirror's, and returns how many
 // transactions it lacks.
-func (w *linkWorld) wantBeginning() (missing int) {
+func (w *linkWorld) wantPrefix() (missing int) {
 	w.t.Helper()
 	far := w.far() // read first, because the mirror's log may grow
 	near := w.logOf(w.m, false)
@@ -210,7 +210,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 			if b := w.status(); b.LagTransactions != 9 || b.LagBytes < 8*size || b.LagBytes > 12*size || b.Lag <= 0 {
 				t.Errorf("9 transactions behind, it tells %d transactions, %d bytes, %v", b.LagTransactions, b.LagBytes, b.Lag)
 			}
-			if missing := w.wantBeginning(); missing != 9 {
+			if missing := w.wantPrefix(); missing != 9 {
 				t.Errorf("it lacks %d transactions while nothing passes", missing)
 			}
 
@@ -223,13 +223,13 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 			}
 			seen, lacked := map[int]bool{}, 13
 			w.await("caught up", caughtUp, func() {
-				missing := w.wantBeginning()
+				missing := w.wantPrefix()
 				if missing > lacked {
 					t.Errorf("it lacks %d transactions, and %d before that", missing, lacked)
 				}
 				seen[missing], lacked = true, missing
 			})
-			if missing := w.wantBeginning(); missing != 0 || len(seen) < 2 {
+			if missing := w.wantPrefix(); missing != 0 || len(seen) < 2 {
 				t.Errorf("it lacks %d transactions in the end; on the way there, %v", missing, seen)
 			}
 			if _, _, cuts := w.link.counts(); cuts != 1 {
@@ -248,8 +248,8 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 				t.Errorf("without the link the mirror is %v: %s", s.Condition, s.Reason)
 			}
 			w.link.freeze(false)
-			w.await("caught up after a restart", caughtUp, func() { w.wantBeginning() })
-			if missing := w.wantBeginning(); missing != 0 {
+			w.await("caught up after a restart", caughtUp, func() { w.wantPrefix() })
+			if missing := w.wantPrefix(); missing != 0 {
 				t.Errorf("it lacks %d transactions after a restart", missing)
 			}
 
@@ -263,7 +263,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 			}
 			for range 2 {
 				w.commit(size)
-				if missing := w.wantBeginning(); missing != 0 {
+				if missing := w.wantPrefix(); missing != 0 {
 					t.Errorf("it is full, and lacks %d acknowledged transactions", missing)
 				}
 			}

@@ -110,7 +110,7 @@ func (r *propRun) reconfigure(rng *rand.Rand) {
 	}
 	c.WriteQuorum, c.StartQuorum, c.ReadPolicy, c.NoWait = s.write, s.start, s.policy, rng.IntN(2) == 0
 	if rng.IntN(4) == 0 { // the membership store fails, possibly during the change
-		r.registerFault(rng)
+		r.membershipStoreFault(rng)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
@@ -176,7 +176,7 @@ func isChange(next raidstorage.Membership) bool { return strings.HasPrefix(next.
 
 func TestPropertyChanges(t *testing.T) {
 	t.Parallel()
-	lies := propLies{changes: true}
+	lies := propViolations{changes: true}
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_SEED"); ok {
 		lies.logs, lies.alone = true, true
 		trace, err := propPlay(t, seed, propPlan(seed), lies)

@@ -123,12 +123,12 @@ func (r *propRun) vote(rng *rand.Rand, changes []propChange, id string) (raidsto
 		return nil, nil
 	}
 	before := r.model.last()
-	r.hasty(rng)
+	r.readUnchecked(rng)
 	v, err := txn.Vote(ctx)
 	if err != nil || len(r.model.unsettled()) > 0 || rng.IntN(2) == 0 {
-		r.look()
+		r.checkInvariants()
 	} else {
-		r.hasty(rng) // then finishes without waiting for background work
+		r.readUnchecked(rng) // then finishes without waiting for background work
 	}
 	if r.gen.killed() && err != nil || r.err != nil {
 		return nil, nil
@@ -153,8 +153,8 @@ func (r *propRun) vote(rng *rand.Rand, changes []propChange, id string) (raidsto
 	return txn, t
 }
 
-// hasty reads and ignores the result, so that faults are detected during a commit.
-func (r *propRun) hasty(rng *rand.Rand) {
+// readUnchecked reads and ignores the result, so that faults are detected during a commit.
+func (r *propRun) readUnchecked(rng *rand.Rand) {
 	for range max(rng.IntN(8)-4, 0) {
 		_, err := r.m.LoadBefore(context.Background(), r.pickOID(rng), raidstorage.MaxTID)
 		if err != nil && raidstorage.Classify(err) != raidstorage.ClassAnswer {
@@ -171,7 +171,7 @@ func (r *propRun) refused(before raidstorage.TID, changes []propChange, err erro
 		return
 	}
 	for _, last := range r.between(before) {
-		if _, refusals := r.model.vote(changes, last); rightAnswer(err, refusals) {
+		if _, refusals := r.model.vote(changes, last); isAcceptableError(err, refusals) {
 			return
 		}
 	}
@@ -204,27 +204,27 @@ func (r *propRun) finished(t *propTxn, tid raidstorage.TID, err error) {
 	}
 	r.model.greatest = max(r.model.greatest, t.tid)
 	if err == nil {
-		r.landed(t.after)
+		r.markCommitted(t.after)
 		if err := r.model.settleIn(t); err != nil {
 			r.failf("%w", err)
 		}
 	}
 }
 
-// landed records that a successor of tid was acknowledged. If tid was in flight with an unknown
+// markCommitted records that a successor of tid was acknowledged. If tid was in flight with an unknown
 // outcome, it is therefore committed, and so are its predecessors (rule L2).
-func (r *propRun) landed(tid raidstorage.TID) {
+func (r *propRun) markCommitted(tid raidstorage.TID) {
 	t := r.model.inFlight(tid, r.gen.n)
 	if t == nil {
 		return
 	}
-	r.landed(t.after)
+	r.markCommitted(t.after)
 	if err := r.model.settleIn(t); err != nil {
 		r.failf("%w", err)
 		return
 	}
 	r.note("      %s (%s) is in", t.id, shortTID(t.tid))
-	r.wantNews(t)
+	r.wantInvalidation(t)
 }
 
 // commit runs one transaction and ends it in a random way.
@@ -307,7 +307,7 @@ func (r *propRun) finishSlowly(rng *rand.Rand, txn raidstorage.Txn, t *propTxn) 
 	propSettle()
 	gen := r.gen
 	if len(done) == 0 && !gen.killed() {
-		r.look()
+		r.checkInvariants()
 		r.read(rng)
 		r.lists(rng)
 	}

@@ -50,9 +50,9 @@ func (r *propRun) quiet(rng *rand.Rand) {
 			r.failf("%s is %v although nothing has been wrong for a minute: %s", b.Name, b.State, b.Reason)
 			return
 		}
-		r.bringBack(b.Name, diverged)
+		r.recoverByAnyMeans(b.Name, diverged)
 	}
-	r.look()
+	r.checkInvariants()
 	if r.err != nil || r.disabled() > len(r.disks)-r.cfg.WriteQuorum {
 		return
 	}
@@ -88,8 +88,8 @@ func (r *propRun) diverged(name string) bool {
 	return false
 }
 
-// bringBack recovers a backend, using any means that an operator has.
-func (r *propRun) bringBack(name string, diverged bool) {
+// recoverByAnyMeans recovers a backend, using any means that an operator has.
+func (r *propRun) recoverByAnyMeans(name string, diverged bool) {
 	err := r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{Rollback: true})
 	r.note("bring back %s: %v", name, propShort(err))
 	different, ok := errors.AsType[*raidstorage.DivergedError](err)
@@ -116,8 +116,8 @@ func (r *propRun) bringBack(name string, diverged bool) {
 	}
 }
 
-// finale recovers all backends and compares them with the model.
-func (r *propRun) finale() {
+// finalCheck recovers all backends and compares them with the model.
+func (r *propRun) finalCheck() {
 	r.note("finale")
 	r.quiet(rand.New(rand.NewPCG(1, 1)))
 	if r.err == nil && r.gen.killed() {
@@ -129,10 +129,10 @@ func (r *propRun) finale() {
 	}
 	for _, b := range r.m.Status().Backends {
 		if b.State != raidstorage.StateInSync {
-			r.bringBack(b.Name, r.diverged(b.Name))
+			r.recoverByAnyMeans(b.Name, r.diverged(b.Name))
 		}
 	}
-	r.look()
+	r.checkInvariants()
 	if record := r.reg.record(); r.err == nil && len(record.InSync) != len(r.disks) {
 		r.failf("only %v are in the record after all was recovered", record.InSync)
 	}
@@ -141,7 +141,7 @@ func (r *propRun) finale() {
 	}
 	r.calm = true
 	r.commit(rand.New(rand.NewPCG(1, 3)))
-	r.look()
+	r.checkInvariants()
 	if r.err != nil {
 		return
 	}

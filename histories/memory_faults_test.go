@@ -31,7 +31,7 @@ var propSteps = []struct {
 	{14, (*propRun).fault},
 	{4, (*propRun).cutOff},
 	{4, (*propRun).reconnect},
-	{5, (*propRun).registerFault},
+	{5, (*propRun).membershipStoreFault},
 	{4, (*propRun).crashNow},
 	{4, (*propRun).crashSoon},
 	{3, (*propRun).disable},
@@ -58,7 +58,7 @@ func (r *propRun) play(steps []propStep) {
 		if r.lies.changes && rng.IntN(5) == 0 {
 			r.note("%d:", step.n)
 			propChangeSteps[rng.IntN(len(propChangeSteps))](r, rng)
-			r.look()
+			r.checkInvariants()
 			continue
 		}
 		pick := rng.IntN(total)
@@ -73,10 +73,10 @@ func (r *propRun) play(steps []propStep) {
 			r.note("      the mirror crashed")
 			r.crash()
 		}
-		r.look()
+		r.checkInvariants()
 	}
 	if r.err == nil {
-		r.finale()
+		r.finalCheck()
 	}
 	r.endAll()
 }
@@ -147,8 +147,8 @@ func (r *propRun) reconnect(rng *rand.Rand) {
 	r.gen.heal(d)
 }
 
-// registerFault makes the membership store fail.
-func (r *propRun) registerFault(rng *rand.Rand) {
+// membershipStoreFault makes the membership store fail.
+func (r *propRun) membershipStoreFault(rng *rand.Rand) {
 	r.calm = false
 	r.reg.mu.Lock()
 	defer r.reg.mu.Unlock()

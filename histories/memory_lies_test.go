@@ -12,8 +12,8 @@ import (
 // These tests check the checker. Each faulty component occasionally and silently violates one
 // guarantee, and the histories must detect it.
 
-// propLiar is a mirror that violates one guarantee.
-type propLiar struct {
+// propBrokenMirror is a mirror that violates one guarantee.
+type propBrokenMirror struct {
 	propMirror
 	lie string
 
@@ -24,16 +24,16 @@ type propLiar struct {
 	last   raidstorage.TID
 }
 
-// turn reports whether this call misbehaves, which every third one does.
-func (l *propLiar) turn() bool {
+// misbehaves reports whether this call misbehaves, which every third one does.
+func (l *propBrokenMirror) misbehaves() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.n++
 	return l.n%3 == 0
 }
 
-func (l *propLiar) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
-	if l.lie == "gives oids twice" && n == len(l.oids) && l.turn() {
+func (l *propBrokenMirror) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
+	if l.lie == "gives oids twice" && n == len(l.oids) && l.misbehaves() {
 		return l.oids, nil
 	}
 	oids, err := l.propMirror.NewOIDs(ctx, n)
@@ -41,16 +41,16 @@ func (l *propLiar) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error
 	return oids, err
 }
 
-func (l *propLiar) LastTID(ctx context.Context) (raidstorage.TID, error) {
+func (l *propBrokenMirror) LastTID(ctx context.Context) (raidstorage.TID, error) {
 	last, err := l.propMirror.LastTID(ctx)
-	if l.lie == "forgets what it has shown" && err == nil && l.turn() {
+	if l.lie == "forgets what it has shown" && err == nil && l.misbehaves() {
 		return l.last, nil
 	}
 	l.last = last
 	return last, err
 }
 
-func (l *propLiar) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
+func (l *propBrokenMirror) LoadBefore(ctx context.Context, oid raidstorage.OID, before raidstorage.TID) (raidstorage.Revision, error) {
 	rev, err := l.propMirror.LoadBefore(ctx, oid, before)
 	switch l.lie {
 	case "reads the snapshot before":
@@ -66,14 +66,14 @@ func (l *propLiar) LoadBefore(ctx context.Context, oid raidstorage.OID, before r
 	case "calls old revisions current":
 		rev.Next = 0
 	case "does not find objects":
-		if err == nil && l.turn() {
+		if err == nil && l.misbehaves() {
 			return raidstorage.Revision{}, &raidstorage.NotFoundError{OID: oid}
 		}
 	}
 	return rev, err
 }
 
-func (l *propLiar) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
+func (l *propBrokenMirror) History(ctx context.Context, oid raidstorage.OID, limit int) ([]raidstorage.TxnInfo, error) {
 	infos, err := l.propMirror.History(ctx, oid, limit)
 	if l.lie == "leaves revisions out of histories" && len(infos) > 1 {
 		infos = infos[1:]
@@ -81,14 +81,14 @@ func (l *propLiar) History(ctx context.Context, oid raidstorage.OID, limit int) 
 	return infos, err
 }
 
-func (l *propLiar) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
+func (l *propBrokenMirror) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
 	if l.lie == "tells no subscriber" {
 		return func() {}
 	}
 	return l.propMirror.Subscribe(notify)
 }
 
-func (l *propLiar) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (l *propBrokenMirror) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
 	txn, err := l.propMirror.Begin(ctx, meta)
 	if err != nil {
 		return nil, err
@@ -97,16 +97,16 @@ func (l *propLiar) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorag
 	if !ok {
 		return nil, errors.New("the mirror's transactions cannot undo")
 	}
-	return &propLiarTxn{UndoTxn: u, l: l}, nil
+	return &propBrokenMirrorTxn{UndoTxn: u, l: l}, nil
 }
 
-type propLiarTxn struct {
+type propBrokenMirrorTxn struct {
 	raidstorage.UndoTxn
-	l   *propLiar
+	l   *propBrokenMirror
 	tid raidstorage.TID
 }
 
-func (t *propLiarTxn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
+func (t *propBrokenMirrorTxn) Store(ctx context.Context, oid raidstorage.OID, serial raidstorage.TID, data []byte) error {
 	t.l.mu.Lock()
 	if t.l.staged == nil {
 		t.l.staged = make(map[raidstorage.OID][]byte)
@@ -121,17 +121,17 @@ func (t *propLiarTxn) Store(ctx context.Context, oid raidstorage.OID, serial rai
 	return t.UndoTxn.Store(ctx, oid, serial, data)
 }
 
-func (t *propLiarTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
+func (t *propBrokenMirrorTxn) Vote(ctx context.Context) (raidstorage.Vote, error) {
 	v, err := t.UndoTxn.Vote(ctx)
 	t.tid = v.Last + 1
-	if t.l.lie == "sees conflicts everywhere" && err == nil && t.l.turn() {
+	if t.l.lie == "sees conflicts everywhere" && err == nil && t.l.misbehaves() {
 		return raidstorage.Vote{}, errors.Join(&raidstorage.ConflictError{OID: 1}, t.UndoTxn.Abort(ctx))
 	}
 	return v, err
 }
 
-func (t *propLiarTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
-	if t.l.lie == "acknowledges and aborts" && t.l.turn() {
+func (t *propBrokenMirrorTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
+	if t.l.lie == "acknowledges and aborts" && t.l.misbehaves() {
 		return t.tid, t.UndoTxn.Abort(ctx)
 	}
 	tid, err := t.UndoTxn.Finish(ctx)
@@ -139,13 +139,13 @@ func (t *propLiarTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	switch {
 	case t.l.lie == "acknowledges what is unknown" && isUnknown:
 		return unknown.TID, nil
-	case t.l.lie == "denies what it committed" && err == nil && t.l.turn():
+	case t.l.lie == "denies what it committed" && err == nil && t.l.misbehaves():
 		return 0, errors.New("refused")
 	}
 	return tid, err
 }
 
-func (t *propLiarTxn) Abort(ctx context.Context) error {
+func (t *propBrokenMirrorTxn) Abort(ctx context.Context) error {
 	if t.l.lie == "commits what was aborted" {
 		if _, err := t.UndoTxn.Finish(ctx); err == nil {
 			return nil
@@ -154,63 +154,63 @@ func (t *propLiarTxn) Abort(ctx context.Context) error {
 	return t.UndoTxn.Abort(ctx)
 }
 
-// propLyingRegister violates the contract of a membership store.
-type propLyingRegister struct {
+// propBrokenStore violates the contract of a membership store.
+type propBrokenStore struct {
 	raidstorage.Register
 	lie string
 }
 
-func (r propLyingRegister) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
+func (r propBrokenStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
 	if r.lie == "keeps no marks" {
 		return floor, ctx.Err()
 	}
 	return r.Register.Reserve(ctx, floor, step)
 }
 
-func (r propLyingRegister) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
+func (r propBrokenStore) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
 	if r.lie == "stores no change" && next.Epoch > 2 {
 		return ctx.Err()
 	}
 	return r.Register.CompareAndSet(ctx, next)
 }
 
-// propLyingBackend loses about every fifth finished transaction.
-type propLyingBackend struct {
+// propLossyBackend loses about every fifth finished transaction.
+type propLossyBackend struct {
 	raidstorage.Storage
 	n int
 }
 
-func (b *propLyingBackend) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
+func (b *propLossyBackend) Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error) {
 	txn, err := b.Storage.Begin(ctx, meta)
 	b.n++
-	return &propLyingBackendTxn{Txn: txn, lose: b.n%5 == 0, tid: meta.TID}, err
+	return &propLossyBackendTxn{Txn: txn, lose: b.n%5 == 0, tid: meta.TID}, err
 }
 
-type propLyingBackendTxn struct {
+type propLossyBackendTxn struct {
 	raidstorage.Txn
 	lose bool
 	tid  raidstorage.TID
 }
 
-func (t *propLyingBackendTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
+func (t *propLossyBackendTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
 	if t.lose {
 		return t.tid, t.Abort(ctx)
 	}
 	return t.Txn.Finish(ctx)
 }
 
-// TestPropertyNoticesLies plays histories with mirrors, membership stores and backends that violate
-// a guarantee. Each violation must be found within a few hundred histories.
-func TestPropertyNoticesLies(t *testing.T) {
+// TestPropertyTestDetectsViolatedGuarantees plays histories with mirrors, membership stores and
+// backends that violate a guarantee. Each violation must be found within a few hundred histories.
+func TestPropertyTestDetectsViolatedGuarantees(t *testing.T) {
 	t.Parallel()
-	worlds := map[string]propLies{
+	worlds := map[string]propViolations{
 		"a backend loses what it has finished": {backend: func(s raidstorage.Storage) raidstorage.Storage {
-			return &propLyingBackend{Storage: s}
+			return &propLossyBackend{Storage: s}
 		}},
 	}
 	for _, lie := range []string{"keeps no marks", "stores no change"} {
-		worlds["the register "+lie] = propLies{register: func(r raidstorage.Register) raidstorage.Register {
-			return propLyingRegister{r, lie}
+		worlds["the register "+lie] = propViolations{register: func(r raidstorage.Register) raidstorage.Register {
+			return propBrokenStore{r, lie}
 		}}
 	}
 	for _, lie := range []string{"gives oids twice", "forgets what it has shown", "reads the snapshot before",
@@ -218,7 +218,7 @@ func TestPropertyNoticesLies(t *testing.T) {
 		"leaves revisions out of histories", "tells no subscriber", "overwrites without a conflict",
 		"sees conflicts everywhere", "acknowledges and aborts", "acknowledges what is unknown",
 		"denies what it committed", "commits what was aborted"} {
-		worlds["the mirror "+lie] = propLies{mirror: func(m propMirror) propMirror { return &propLiar{propMirror: m, lie: lie} }}
+		worlds["the mirror "+lie] = propViolations{mirror: func(m propMirror) propMirror { return &propBrokenMirror{propMirror: m, lie: lie} }}
 	}
 	for what, lies := range worlds {
 		t.Run(what, func(t *testing.T) {

@@ -34,7 +34,7 @@ func (r *propRun) read(rng *rand.Rand) {
 	defer cancel()
 	rev, err := r.m.LoadBefore(ctx, oid, before)
 	r.note("read %x before %s: %s %v", uint64(oid), shortTID(before), shortTID(rev.Serial), propShort(err))
-	r.look()
+	r.checkInvariants()
 	if r.gen.killed() || r.err != nil {
 		return
 	}
@@ -77,7 +77,7 @@ func (r *propRun) lists(rng *rand.Rand) {
 	l := list(ctx, rng)
 	what, got, err := l.what, l.got, l.err
 	r.note("%s: %d, %v", what, len(got), propShort(err))
-	r.look()
+	r.checkInvariants()
 	if r.gen.killed() || r.err != nil {
 		return
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
-// propMirror is the part of a mirror that histories use, so that propLiar can stand in for it.
+// propMirror is the part of a mirror that histories use, so that propBrokenMirror can stand in for it.
 type propMirror interface {
 	NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error)
 	Begin(ctx context.Context, meta raidstorage.Meta) (raidstorage.Txn, error)
@@ -31,8 +31,8 @@ type propMirror interface {
 	Close() error
 }
 
-// propLies holds the hooks that inject violations, and the options of a run.
-type propLies struct {
+// propViolations holds the hooks that inject violations, and the options of a run.
+type propViolations struct {
 	mirror   func(propMirror) propMirror
 	register func(raidstorage.Register) raidstorage.Register
 	backend  func(raidstorage.Storage) raidstorage.Storage
@@ -50,9 +50,9 @@ type propRun struct {
 	other    *propSetup         // the configuration that a crash has interrupted
 	past     []*propDisk        // replaced by another disk of the same name
 	versions int                // the number of disk versions so far
-	reg      *propRegister
+	reg      *propMembershipStore
 	model    *propModel
-	lies     propLies
+	lies     propViolations
 
 	gen  *propGen
 	gens []*propGen
@@ -66,24 +66,24 @@ type propRun struct {
 	started int // the number of incarnations so far
 	later   sync.WaitGroup
 	poll    func() // collects the result of a running Finish, if it is available
-	news    propNews
+	news    propInvalidations
 
 	propTrace
 }
 
-// propNews collects the invalidations of one mirror.
-type propNews struct {
+// propInvalidations collects the invalidations of one mirror.
+type propInvalidations struct {
 	mu   sync.Mutex // guards told
 	told []raidstorage.Invalidation
 }
 
-func (n *propNews) add(inv raidstorage.Invalidation) {
+func (n *propInvalidations) add(inv raidstorage.Invalidation) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.told = append(n.told, inv)
 }
 
-func (n *propNews) take() []raidstorage.Invalidation {
+func (n *propInvalidations) take() []raidstorage.Invalidation {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	told := n.told
@@ -91,10 +91,10 @@ func (n *propNews) take() []raidstorage.Invalidation {
 	return told
 }
 
-func newPropRun(seed uint64, lies propLies) *propRun {
+func newPropRun(seed uint64, lies propViolations) *propRun {
 	rng := rand.New(rand.NewPCG(seed, 0xc0f16))
 	n := 2 + rng.IntN(4)
-	r := &propRun{seed: seed, model: newPropModel(), reg: &propRegister{}, lies: lies}
+	r := &propRun{seed: seed, model: newPropModel(), reg: &propMembershipStore{}, lies: lies}
 	for i := range n {
 		r.disks = append(r.disks, &propDisk{name: mirrortest.Name(i), store: memstorage.New(mirrortest.Name(i))})
 	}
@@ -177,7 +177,7 @@ func (r *propRun) start() bool {
 	}
 	r.news.take()
 	r.m.Subscribe(r.news.add)
-	r.look()
+	r.checkInvariants()
 	return true
 }
 
@@ -243,8 +243,8 @@ func (r *propRun) crash() {
 	r.later.Go(func() { _ = m.Close() }) // its backends fail, so an error is expected
 }
 
-// look waits until all goroutines are blocked, and checks the invariants.
-func (r *propRun) look() {
+// checkInvariants waits until all goroutines are blocked, and checks the invariants.
+func (r *propRun) checkInvariants() {
 	propSettle()
 	if r.poll != nil {
 		r.poll()
@@ -282,7 +282,7 @@ func (r *propRun) look() {
 		if r.err == nil && last != r.model.last() {
 			r.failf("the visible tid is %v, the last acknowledged transaction %v", last, r.model.last())
 		}
-		r.checkNews()
+		r.checkInvalidations()
 	}
 	for name, log := range logs {
 		r.checkLog(name, log)
@@ -307,7 +307,7 @@ func (r *propRun) settle(last raidstorage.TID, log []propLogged) {
 		}
 		r.note("      %s (%s) is in", t.id, shortTID(t.tid))
 		if t.gen == r.gen.n {
-			r.wantNews(t)
+			r.wantInvalidation(t)
 		}
 	}
 	for _, t := range r.model.unsettled() {
@@ -318,8 +318,8 @@ func (r *propRun) settle(last raidstorage.TID, log []propLogged) {
 	}
 }
 
-// wantNews checks that the subscriber was notified of t, which was not acknowledged.
-func (r *propRun) wantNews(t *propTxn) {
+// wantInvalidation checks that the subscriber was notified of t, which was not acknowledged.
+func (r *propRun) wantInvalidation(t *propTxn) {
 	r.news.mu.Lock()
 	defer r.news.mu.Unlock()
 	i := slices.IndexFunc(r.news.told, func(inv raidstorage.Invalidation) bool { return inv.TID == t.tid })
@@ -339,8 +339,8 @@ func (r *propRun) wantNews(t *propTxn) {
 	r.news.told = slices.Delete(r.news.told, i, i+1)
 }
 
-// checkNews checks that no unexpected invalidation remains.
-func (r *propRun) checkNews() {
+// checkInvalidations checks that no unexpected invalidation remains.
+func (r *propRun) checkInvalidations() {
 	if told := r.news.take(); len(told) > 0 && r.err == nil {
 		r.failf("a subscriber was told of %v, which was acknowledged, told before, or is not visible", told[0].TID)
 	}

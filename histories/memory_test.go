@@ -29,8 +29,8 @@ import (
 // propDefault is the default number of histories, starting at seed 1.
 const propDefault = 100
 
-// propPatience is the time limit for a history, which normally takes milliseconds.
-const propPatience = 30 * time.Second
+// propHistoryTimeout is the time limit for a history, which normally takes milliseconds.
+const propHistoryTimeout = 30 * time.Second
 
 // propHead truncates a long trace.
 func propHead(trace []string) []string { return trace[:min(len(trace), 300)] }
@@ -46,7 +46,7 @@ func propPlan(seed uint64) []propStep {
 }
 
 // propPlay plays a history and returns its trace and the first violation.
-func propPlay(t *testing.T, seed uint64, steps []propStep, lies propLies) (trace []string, err error) {
+func propPlay(t *testing.T, seed uint64, steps []propStep, lies propViolations) (trace []string, err error) {
 	r := newPropRun(seed, lies)
 	defer func() {
 		if p := recover(); p != nil { // synctest detected a deadlock
@@ -57,7 +57,7 @@ func propPlay(t *testing.T, seed uint64, steps []propStep, lies propLies) (trace
 		}
 	}()
 	// Simulated time stands still while a history loops or waits for a mutex.
-	dog := time.AfterFunc(propPatience, func() {
+	dog := time.AfterFunc(propHistoryTimeout, func() {
 		panic(fmt.Sprintf("RAIDSTORAGE_SEED=%d hangs after\n%s", seed, strings.Join(propHead(r.soFar()), "\n")))
 	})
 	defer dog.Stop()
@@ -107,11 +107,11 @@ func propShrink(steps []propStep, tries int, fails func([]propStep) bool) []prop
 func propReport(t *testing.T, seed uint64, trace []string, err error) {
 	t.Helper()
 	steps := propShrink(propPlan(seed), 400, func(fewer []propStep) bool {
-		_, err := propPlay(t, seed, fewer, propLies{})
+		_, err := propPlay(t, seed, fewer, propViolations{})
 		return err != nil
 	})
 	for range 20 {
-		if shorter, e := propPlay(t, seed, steps, propLies{logs: true}); e != nil {
+		if shorter, e := propPlay(t, seed, steps, propViolations{logs: true}); e != nil {
 			trace, err = shorter, e
 			break
 		}
@@ -123,7 +123,7 @@ func propReport(t *testing.T, seed uint64, trace []string, err error) {
 func TestPropertyHistories(t *testing.T) {
 	t.Parallel()
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_SEED"); ok {
-		trace, err := propPlay(t, seed, propPlan(seed), propLies{logs: true, alone: true})
+		trace, err := propPlay(t, seed, propPlan(seed), propViolations{logs: true, alone: true})
 		if err != nil {
 			propReport(t, seed, trace, err)
 		}
@@ -142,7 +142,7 @@ func TestPropertyHistories(t *testing.T) {
 					return
 				}
 				seed := first + n
-				trace, err := propPlay(t, seed, propPlan(seed), propLies{})
+				trace, err := propPlay(t, seed, propPlan(seed), propViolations{})
 				if err != nil {
 					propReport(t, seed, trace, err)
 				}

@@ -65,15 +65,15 @@ func (r *mixedRun) quiet(rng *rand.Rand) {
 			return
 		}
 		for _, b := range r.m.Status().Backends {
-			if !well(b) && (b.State != raidstorage.StateDisabled || rng == nil) {
-				r.bringBack(b.Name)
+			if !isHealthy(b) && (b.State != raidstorage.StateDisabled || rng == nil) {
+				r.recoverByAnyMeans(b.Name)
 			}
 		}
 		if r.failed() || r.gen.killed() {
 			return
 		}
 		s := r.m.Status()
-		all := !slices.ContainsFunc(s.Backends, func(b raidstorage.BackendStatus) bool { return !well(b) })
+		all := !slices.ContainsFunc(s.Backends, func(b raidstorage.BackendStatus) bool { return !isHealthy(b) })
 		if rng != nil && len(s.Membership.InSync) < r.m.Settings().WriteQuorum {
 			return // too many backends are disabled
 		}
@@ -100,12 +100,12 @@ func (r *mixedRun) touch() bool {
 	}
 	r.note("      touch: %v", propShort(err))
 	return err == nil && !slices.ContainsFunc(r.m.Status().Backends, func(b raidstorage.BackendStatus) bool {
-		return !well(b) && b.State != raidstorage.StateDisabled
+		return !isHealthy(b) && b.State != raidstorage.StateDisabled
 	})
 }
 
-// bringBack recovers a backend, using any means that an operator has.
-func (r *mixedRun) bringBack(name string) {
+// recoverByAnyMeans recovers a backend, using any means that an operator has.
+func (r *mixedRun) recoverByAnyMeans(name string) {
 	d := r.disks[slices.IndexFunc(r.disks, func(d *mixedDisk) bool { return d.name == name })]
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -161,8 +161,8 @@ func (r *mixedRun) endAll() {
 	}
 }
 
-// finale recovers all backends and compares them with the model.
-func (r *mixedRun) finale() {
+// finalCheck recovers all backends and compares them with the model.
+func (r *mixedRun) finalCheck() {
 	r.note("finale")
 	if r.m == nil {
 		r.start()
@@ -212,14 +212,14 @@ func (r *mixedRun) compareDirect(ctx context.Context, when string) {
 		return
 	}
 	for _, d := range whole {
-		if err := r.rightWhole(ctx, d); err != nil {
+		if err := r.checkCompleteDisk(ctx, d); err != nil {
 			r.failf("%s %v: %w", when, d, err)
 		}
 	}
 }
 
-// rightDisk compares one disk with the model.
-func (r *mixedRun) rightDisk(ctx context.Context, d *mixedDisk) error {
+// checkDiskContents compares one disk with the model.
+func (r *mixedRun) checkDiskContents(ctx context.Context, d *mixedDisk) error {
 	s, err := d.direct(ctx)
 	if err != nil {
 		return err
@@ -227,7 +227,7 @@ func (r *mixedRun) rightDisk(ctx context.Context, d *mixedDisk) error {
 	defer s.Close()
 	log, err := propLogRange(ctx, s, 1, raidstorage.MaxTID)
 	if err == nil {
-		err = r.rightLog(log)
+		err = r.compareLog(log)
 	}
 	if err == nil {
 		err = r.listRecords(ctx, s, nil)
@@ -242,7 +242,7 @@ func (r *mixedRun) rightDisk(ctx context.Context, d *mixedDisk) error {
 		if err != nil && raidstorage.Classify(err) != raidstorage.ClassAnswer {
 			return err
 		}
-		if err := r.rightRevision(oid, raidstorage.MaxTID, rev, err, horizon, kept); err != nil {
+		if err := r.checkRevision(oid, raidstorage.MaxTID, rev, err, horizon, kept); err != nil {
 			return err
 		}
 	}

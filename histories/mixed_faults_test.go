@@ -14,8 +14,8 @@ import (
 
 // This file holds the steps for operator commands and faults.
 
-// beside runs call, either synchronously or concurrently with later steps.
-func (r *mixedRun) beside(rng *rand.Rand, call func()) {
+// maybeConcurrently runs call, either synchronously or concurrently with later steps.
+func (r *mixedRun) maybeConcurrently(rng *rand.Rand, call func()) {
 	if rng.IntN(2) == 0 {
 		call()
 	} else {
@@ -49,7 +49,7 @@ func (r *mixedRun) pack(rng *rand.Rand) {
 		pack()
 		return
 	}
-	r.beside(rng, pack)
+	r.maybeConcurrently(rng, pack)
 }
 
 func (r *mixedRun) recover(rng *rand.Rand) {
@@ -59,7 +59,7 @@ func (r *mixedRun) recover(rng *rand.Rand) {
 	m, d := r.m, r.pickDisk(rng)
 	opts := raidstorage.RecoverOptions{Rollback: rng.IntN(2) == 0, Full: rng.IntN(4) == 0, NoWait: rng.IntN(3) == 0}
 	r.note("recover %s %+v", d.name, opts)
-	r.beside(rng, func() {
+	r.maybeConcurrently(rng, func() {
 		ctx, cancel := r.bounded()
 		defer cancel()
 		r.note("      recover %s: %v", d.name, propShort(m.RecoverWith(ctx, d.name, opts)))
@@ -84,7 +84,7 @@ func (r *mixedRun) verify(rng *rand.Rand) {
 	m := r.m
 	opts := raidstorage.VerifyOptions{Blobs: rng.IntN(2) == 0, NoWait: rng.IntN(2) == 0}
 	r.note("verify %+v", opts)
-	r.beside(rng, func() {
+	r.maybeConcurrently(rng, func() {
 		ctx, cancel := r.bounded()
 		defer cancel()
 		report, err := m.Verify(ctx, opts)
@@ -97,8 +97,8 @@ func (r *mixedRun) verify(rng *rand.Rand) {
 	})
 }
 
-// away returns a disk that is not in sync, and that no mirror has open.
-func (r *mixedRun) away(rng *rand.Rand) *mixedDisk {
+// offlineDisk returns a disk that is not in sync, and that no mirror has open.
+func (r *mixedRun) offlineDisk(rng *rand.Rand) *mixedDisk {
 	record := r.reg.record()
 	d := r.pickDisk(rng)
 	if record.Epoch == 0 || slices.Contains(record.InSync, d.name) {
@@ -109,7 +109,7 @@ func (r *mixedRun) away(rng *rand.Rand) *mixedDisk {
 
 // diverge commits directly to a disk that is not in sync, as another program would.
 func (r *mixedRun) diverge(rng *rand.Rand) {
-	d := r.away(rng)
+	d := r.offlineDisk(rng)
 	if d == nil {
 		return
 	}

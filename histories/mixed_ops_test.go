@@ -50,8 +50,8 @@ func (r *mixedRun) reachable() []raidstorage.OID {
 	return slices.DeleteFunc(slices.Clone(r.model.oids), func(oid raidstorage.OID) bool { return !seen[oid] })
 }
 
-// loose returns the unreachable objects that no pack can have dropped.
-func (r *mixedRun) loose() []raidstorage.OID {
+// unpackedGarbage returns the unreachable objects that no pack can have dropped.
+func (r *mixedRun) unpackedGarbage() []raidstorage.OID {
 	now, kept := r.reach(raidstorage.MaxTID-1), r.reach(r.horizon())
 	return slices.DeleteFunc(slices.Clone(r.model.oids), func(oid raidstorage.OID) bool {
 		cur, _ := r.model.at(oid, raidstorage.MaxTID, raidstorage.MaxTID)
@@ -127,7 +127,7 @@ func (r *mixedRun) changes(rng *rand.Rand, id string) (all []propChange) {
 			return []propChange{c}
 		}
 	}
-	if loose := r.loose(); len(loose) > 0 && rng.IntN(4) == 0 {
+	if loose := r.unpackedGarbage(); len(loose) > 0 && rng.IntN(4) == 0 {
 		c := propChange{kind: []string{"delete", "store"}[rng.IntN(2)], oid: loose[rng.IntN(len(loose))]}
 		if hasBlob(c.oid) {
 			c.kind = "delete"
@@ -339,7 +339,7 @@ func (r *mixedRun) refused(changes []propChange, refusals []error, err error, bu
 		}
 	}
 	undo, isUndo := errors.AsType[*raidstorage.UndoError](err)
-	if isUndo && (undo.TID <= r.horizon() || busy || r.noUndo()) || rightAnswer(err, refusals) {
+	if isUndo && (undo.TID <= r.horizon() || busy || r.noUndo()) || isAcceptableError(err, refusals) {
 		return
 	}
 	if isUndo && len(refusals) > 0 { // the error may name any of the changed objects

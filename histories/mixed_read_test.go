@@ -37,7 +37,7 @@ func (r *mixedRun) read(rng *rand.Rand) {
 		return
 	}
 	horizon := r.horizon()
-	if err := r.rightRevision(oid, before, rev, err, horizon, r.reach(horizon)); err != nil {
+	if err := r.checkRevision(oid, before, rev, err, horizon, r.reach(horizon)); err != nil {
 		r.failf("load %v before %v: %w", oid, before, err)
 	}
 	if _, has := r.blobs[string(rev.Data)]; err != nil || !has {
@@ -59,8 +59,8 @@ func (r *mixedRun) read(rng *rand.Rand) {
 	}
 }
 
-// rightRevision compares the result of a load with the model, after a pack to horizon.
-func (r *mixedRun) rightRevision(oid raidstorage.OID, before raidstorage.TID, got raidstorage.Revision, err error, horizon raidstorage.TID, kept map[raidstorage.OID]bool) error {
+// checkRevision compares the result of a load with the model, after a pack to horizon.
+func (r *mixedRun) checkRevision(oid raidstorage.OID, before raidstorage.TID, got raidstorage.Revision, err error, horizon raidstorage.TID, kept map[raidstorage.OID]bool) error {
 	last := r.model.last()
 	want, wantErr := r.model.load(oid, before, last)
 	switch {
@@ -110,17 +110,17 @@ func (r *mixedRun) listLog(ctx context.Context, s raidstorage.Storage, _ *rand.R
 	if err != nil {
 		return err
 	}
-	return r.rightLog(log)
+	return r.compareLog(log)
 }
 
-// rightLog compares a log with the model. Every transaction after the pack horizon must be present,
+// compareLog compares a log with the model. Every transaction after the pack horizon must be present,
 // and everything present must be correct.
-func (r *mixedRun) rightLog(log []propLogged) error {
-	return r.rightLogThrough(log, r.model.last())
+func (r *mixedRun) compareLog(log []propLogged) error {
+	return r.compareLogThrough(log, r.model.last())
 }
 
-// rightLogThrough is like rightLog for a prefix of the log.
-func (r *mixedRun) rightLogThrough(log []propLogged, through raidstorage.TID) error {
+// compareLogThrough is like compareLog for a prefix of the log.
+func (r *mixedRun) compareLogThrough(log []propLogged, through raidstorage.TID) error {
 	horizon := r.horizon()
 	kept := r.reach(horizon)
 	log = slices.DeleteFunc(log, func(l propLogged) bool { return r.foreign[l.id] && l.tid <= horizon })

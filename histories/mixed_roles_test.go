@@ -60,8 +60,8 @@ func (r *mixedRun) ofRole(rng *rand.Rand, role raidstorage.Role, is bool) *mixed
 	return fit[rng.IntN(len(fit))]
 }
 
-// well reports whether a backend is in the healthy state for its role.
-func well(b raidstorage.BackendStatus) bool {
+// isHealthy reports whether a backend is in the healthy state for its role.
+func isHealthy(b raidstorage.BackendStatus) bool {
 	if b.Successor != "" {
 		return false
 	}
@@ -83,7 +83,7 @@ func (r *mixedRun) promote(rng *rand.Rand) {
 		return
 	}
 	r.note("promote %s", d.name)
-	r.beside(rng, func() {
+	r.maybeConcurrently(rng, func() {
 		ctx, cancel := r.bounded()
 		defer cancel()
 		err := m.Promote(ctx, d.name)
@@ -185,7 +185,7 @@ func (r *mixedRun) staleLog(ctx context.Context, s raidstorage.Storage) (last ra
 	if err != nil {
 		return last, err
 	}
-	return last, r.rightLogThrough(log, last)
+	return last, r.compareLogThrough(log, last)
 }
 
 func (r *mixedRun) staleLoad(ctx context.Context, s raidstorage.Storage, last raidstorage.TID, oid raidstorage.OID) error {
@@ -208,8 +208,8 @@ func (r *mixedRun) staleLoad(ctx context.Context, s raidstorage.Storage, last ra
 	return nil
 }
 
-// lookAtRoles checks the invariants of roles.
-func (r *mixedRun) lookAtRoles() {
+// checkRoles checks the invariants of roles.
+func (r *mixedRun) checkRoles() {
 	record := r.reg.record()
 	for _, n := range record.InSync {
 		if !fullIn(record, n) {
@@ -263,7 +263,7 @@ func (r *mixedRun) awaitFollowers() bool {
 	for {
 		last, _ := r.m.LastTID(ctx)
 		behind := slices.DeleteFunc(r.m.Status().Backends, func(b raidstorage.BackendStatus) bool {
-			return b.Role != raidstorage.RoleAsync || well(b) && b.LastTID == last && b.LagTransactions == 0 && b.LagBytes == 0 && b.Lag == 0
+			return b.Role != raidstorage.RoleAsync || isHealthy(b) && b.LastTID == last && b.LagTransactions == 0 && b.LagBytes == 0 && b.Lag == 0
 		})
 		if len(behind) == 0 {
 			return true
@@ -272,7 +272,7 @@ func (r *mixedRun) awaitFollowers() bool {
 			i := slices.IndexFunc(r.disks, func(d *mixedDisk) bool { return d.name == b.Name })
 			if b.State == raidstorage.StateFailed && strings.Contains(b.Reason, "has diverged") &&
 				(r.disks[i].written || strings.Contains(b.Reason, "a pack of the others has left nothing")) {
-				r.bringBack(b.Name)
+				r.recoverByAnyMeans(b.Name)
 			}
 		}
 		select {
@@ -305,13 +305,13 @@ func (r *mixedRun) settledRoles() (whole []*mixedDisk) {
 	return whole
 }
 
-// rightWhole compares a disk that must hold everything with the model. An asynchronous backend that
+// checkCompleteDisk compares a disk that must hold everything with the model. An asynchronous backend that
 // the record marks as unpacked may also hold records that were dropped elsewhere.
-func (r *mixedRun) rightWhole(ctx context.Context, d *mixedDisk) error {
+func (r *mixedRun) checkCompleteDisk(ctx context.Context, d *mixedDisk) error {
 	record := r.reg.record()
 	r.unpacked = !fullIn(record, d.name) && slices.Contains(record.Unpacked, d.name)
 	defer func() { r.unpacked = false }()
-	if err := r.rightDisk(ctx, d); err != nil {
+	if err := r.checkDiskContents(ctx, d); err != nil {
 		return fmt.Errorf("%v: %w", record.Roles[d.name].Actual, err)
 	}
 	return nil

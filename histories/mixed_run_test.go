@@ -28,7 +28,7 @@ type mixedRun struct {
 	spares   []*mixedDisk
 	past     []*mixedDisk // replaced by another disk
 	versions int
-	reg      *propRegister
+	reg      *propMembershipStore
 	model    *propModel
 	refs     map[string][]raidstorage.OID // references, by data
 	blobs    map[string]string            // blob content, by data
@@ -49,7 +49,7 @@ type mixedRun struct {
 func newMixedRun(t *testing.T, seed uint64, logs bool) *mixedRun {
 	rng := rand.New(rand.NewPCG(seed, 0x313ed))
 	n := 2 + rng.IntN(4)
-	r := &mixedRun{t: t, seed: seed, dir: t.TempDir(), kinds: mixedKinds(), reg: &propRegister{}, model: newPropModel(),
+	r := &mixedRun{t: t, seed: seed, dir: t.TempDir(), kinds: mixedKinds(), reg: &propMembershipStore{}, model: newPropModel(),
 		refs: map[string][]raidstorage.OID{}, blobs: map[string]string{}, foreign: map[string]bool{}}
 	for i := range n + 1 {
 		d := r.newDisk(rng, mirrortest.Name(i))
@@ -113,7 +113,7 @@ func (r *mixedRun) start() {
 		r.healAll()
 		// The crashed mirror may still hold locks, or have delayed updates of the record.
 		for deadline := time.Now().Add(20 * time.Second); err != nil && time.Now().Before(deadline); {
-			if err = r.startOnce(); err != nil && r.unreplaced() {
+			if err = r.startOnce(); err != nil && r.revertReplacements() {
 				err = r.startOnce()
 			}
 			if _, refused := errors.AsType[*raidstorage.StartError](err); refused && slices.ContainsFunc(r.disks, func(d *mixedDisk) bool { return d.written }) {
@@ -126,9 +126,9 @@ func (r *mixedRun) start() {
 	}
 }
 
-// unreplaced reverts to the disks that the record knows, as an operator would if the mirror crashed
+// revertReplacements reverts to the disks that the record knows, as an operator would if the mirror crashed
 // before their replacements were filled. It reports whether there were any.
-func (r *mixedRun) unreplaced() (any bool) {
+func (r *mixedRun) revertReplacements() (any bool) {
 	for name, identity := range r.reg.record().Identities {
 		i := slices.IndexFunc(r.disks, func(d *mixedDisk) bool { return d.name == name && d.identity() != identity })
 		k := slices.IndexFunc(r.past, func(d *mixedDisk) bool { return d.identity() == identity })
@@ -161,7 +161,7 @@ func (r *mixedRun) startOnce(force ...string) error {
 	}
 	r.m = m
 	r.keptRoles(before)
-	r.look()
+	r.checkInvariants()
 	return nil
 }
 

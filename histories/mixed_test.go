@@ -35,8 +35,8 @@ const (
 // mixedTimeout is the timeout of all backend calls.
 const mixedTimeout = 2 * time.Second
 
-// mixedPatience is the time limit for a history, which normally takes seconds.
-const mixedPatience = 3 * time.Minute
+// mixedHistoryTimeout is the time limit for a history, which normally takes seconds.
+const mixedHistoryTimeout = 3 * time.Minute
 
 func TestPropertyMixed(t *testing.T) {
 	t.Parallel()
@@ -71,7 +71,7 @@ func TestPropertyMixed(t *testing.T) {
 // mixedPlay plays a history and returns its trace and the first violation.
 func mixedPlay(t *testing.T, seed uint64, steps []propStep, logs bool) (trace []string, err error) {
 	r := newMixedRun(t, seed, logs)
-	dog := time.AfterFunc(mixedPatience, func() {
+	dog := time.AfterFunc(mixedHistoryTimeout, func() {
 		panic(fmt.Sprintf("RAIDSTORAGE_SEED=%d hangs after\n%s", seed, strings.Join(r.soFar(), "\n")))
 	})
 	defer dog.Stop()
@@ -148,15 +148,15 @@ func (r *mixedRun) play(steps []propStep) {
 			r.crash()
 		}
 		r.adopt()
-		r.look()
+		r.checkInvariants()
 	}
 	if !r.failed() {
-		r.finale()
+		r.finalCheck()
 	}
 }
 
-// look checks that no visible transaction was rolled back.
-func (r *mixedRun) look() {
+// checkInvariants checks that no visible transaction was rolled back.
+func (r *mixedRun) checkInvariants() {
 	if r.m == nil || r.failed() {
 		return
 	}
@@ -170,7 +170,7 @@ func (r *mixedRun) look() {
 		r.failf("the visible tid is %v, and %v was acknowledged", last, r.model.last())
 	}
 	r.shown = max(r.shown, last)
-	r.lookAtRoles()
+	r.checkRoles()
 }
 
 // bounded returns a context for one call.

@@ -13,17 +13,17 @@ import (
 // This file holds the model with which histories are compared: a list of transactions and their
 // outcomes.
 
-// propFate is the known outcome of a transaction.
-type propFate int
+// propOutcome is the known outcome of a transaction.
+type propOutcome int
 
 const (
-	propPending propFate = iota // neither acknowledged nor aborted yet
-	propUnknown                 // OutcomeUnknownError, or the mirror crashed during the commit
-	propIn                      // acknowledged or seen, and therefore permanent
-	propOut                     // aborted, rejected or resolved as absent; must never be seen
+	propPending propOutcome = iota // neither acknowledged nor aborted yet
+	propUnknown                    // OutcomeUnknownError, or the mirror crashed during the commit
+	propIn                         // acknowledged or seen, and therefore permanent
+	propOut                        // aborted, rejected or resolved as absent; must never be seen
 )
 
-func (f propFate) String() string { return [...]string{"pending", "unknown", "in", "out"}[f] }
+func (f propOutcome) String() string { return [...]string{"pending", "unknown", "in", "out"}[f] }
 
 // propRec is one object's part of a transaction; nil data is a deletion or an
 // undone creation.
@@ -37,7 +37,7 @@ type propRec struct {
 // of its tid.
 type propTxn struct {
 	id   string
-	fate propFate
+	fate propOutcome
 	tid  raidstorage.TID // 0 while unknown
 	gen  int             // the incarnation of the mirror that committed it
 	recs []propRec
@@ -259,8 +259,8 @@ func propRefusal(err error) string {
 	return err.Error()
 }
 
-// rightAnswer reports whether got is one of the acceptable errors.
-func rightAnswer(got error, refusals []error) bool {
+// isAcceptableError reports whether got is one of the acceptable errors.
+func isAcceptableError(got error, refusals []error) bool {
 	return slices.ContainsFunc(refusals, func(want error) bool { return propRefusal(want) == propRefusal(got) })
 }
 

@@ -13,7 +13,7 @@ import (
 // A ZEO server receives the pack time as a float. It must pack the transaction at that time and not
 // the next one, even if the clock stands still, or if tids lie in the future after a restart of the
 // mirror.
-func TestPackTimesTellTransactionsApart(t *testing.T) {
+func TestPackTimesDistinguishAdjacentTransactions(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	rng := rand.New(rand.NewPCG(1, 0x71d))

@@ -283,7 +283,7 @@ func (p *packRun) check() {
 		if _, unavailable := errors.AsType[*raidstorage.UnavailableError](err); unavailable {
 			return
 		}
-		if errors.Is(err, storagetest.ErrInjected) && p.alone() {
+		if errors.Is(err, storagetest.ErrInjected) && p.lacksRedundancy() {
 			return // the only remaining backend was cut off
 		}
 		if err != nil || string(rev.Data) != p.data[oid] {
@@ -292,8 +292,8 @@ func (p *packRun) check() {
 	}
 }
 
-// alone reports whether fewer than two backends are in sync.
-func (p *packRun) alone() bool {
+// lacksRedundancy reports whether fewer than two backends are in sync.
+func (p *packRun) lacksRedundancy() bool {
 	n := 0
 	for i := range 3 {
 		if s, _ := mirrortest.State(p.m, mirrortest.Name(i)); s == raidstorage.StateInSync {

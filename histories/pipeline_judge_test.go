@@ -10,9 +10,9 @@ import (
 
 // This file holds the final checks, which compare the clients' results with the logs.
 
-// judgeNews checks that subscribers were notified of exactly the transactions that became visible
+// checkInvalidations checks that subscribers were notified of exactly the transactions that became visible
 // without an acknowledgement (rule R3).
-func (r *pipeRun) judgeNews(told []pipeTxn, news []raidstorage.TID) {
+func (r *pipeRun) checkInvalidations(told []pipeTxn, news []raidstorage.TID) {
 	last, err := r.m.LastTID(context.Background())
 	if err != nil {
 		r.failf("LastTID: %w", err)

@@ -50,7 +50,7 @@ type pipeTxn struct {
 	id   string
 	tid  raidstorage.TID // 0 if it is not known
 	read map[raidstorage.OID]raidstorage.TID
-	fate propFate
+	fate propOutcome
 }
 
 func (r *pipeRun) failf(format string, args ...any) {
@@ -299,7 +299,7 @@ func (r *pipeRun) play() {
 			newsMu.Lock()
 			told := slices.Clone(news)
 			newsMu.Unlock()
-			r.judgeNews(r.told[earlier:], told)
+			r.checkInvalidations(r.told[earlier:], told)
 			if err := m.Close(); err != nil {
 				r.note("close: %v", err)
 			}
@@ -353,7 +353,7 @@ func TestPipelineHistories(t *testing.T) {
 
 // pipePlay plays one history, in a bubble.
 func pipePlay(t *testing.T, r *pipeRun, seed uint64) {
-	dog := time.AfterFunc(propPatience, func() {
+	dog := time.AfterFunc(propHistoryTimeout, func() {
 		panic(fmt.Sprintf("RAIDSTORAGE_SEED=%d hangs\n%s", seed, propStacks()))
 	})
 	defer dog.Stop() // also if the bubble fails

@@ -38,8 +38,8 @@ var (
 		{2, (*siteRun).empty},
 		{2, (*siteRun).swap},
 		{3, (*siteRun).restore},
-		{4, (*siteRun).alone},
-		{2, (*siteRun).packAlone},
+		{4, (*siteRun).serveStandalone},
+		{2, (*siteRun).packExternally},
 		{2, (*siteRun).newName},
 		{2, (*siteRun).sleep},
 		{12, (*siteRun).begin},
@@ -68,10 +68,10 @@ func (r *siteRun) play(steps []propStep) {
 				break
 			}
 		}
-		r.look()
+		r.checkInvariants()
 	}
 	if r.err == nil {
-		r.finale()
+		r.finalCheck()
 	}
 	r.end(true)
 }
@@ -127,7 +127,7 @@ func (r *siteRun) cut(rng *rand.Rand) {
 // exchangeIdle fails a backend while the mirror is idle, and brings it back empty or with an older
 // state.
 func (r *siteRun) exchangeIdle(rng *rand.Rand) {
-	if r.packedAlone { // see packAlone
+	if r.packedAlone { // see packExternally
 		return
 	}
 	d := r.pick(rng)
@@ -137,7 +137,7 @@ func (r *siteRun) exchangeIdle(rng *rand.Rand) {
 	time.Sleep(time.Duration(rng.IntN(3)) * time.Second)
 	d.setDown(false)
 	time.Sleep(time.Minute)
-	r.look()
+	r.checkInvariants()
 	r.trueSync()
 }
 
@@ -197,10 +197,10 @@ func (r *siteRun) empty(rng *rand.Rand) {
 	r.lose("the disk was emptied")
 }
 
-// allNoted reports whether the record covers all transactions. After a crash, the last ones may not
+// allCheckpointed reports whether the record covers all transactions. After a crash, the last ones may not
 // be checkpointed, so an outdated disk is indistinguishable from one that lacks in-flight
 // transactions.
-func (r *siteRun) allNoted() bool {
+func (r *siteRun) allCheckpointed() bool {
 	for _, t := range r.txns {
 		if !t.noted && !t.gone {
 			return false
@@ -211,7 +211,7 @@ func (r *siteRun) allNoted() bool {
 
 // swap exchanges two disks.
 func (r *siteRun) swap(rng *rand.Rand) {
-	if !r.allNoted() || r.packedAlone {
+	if !r.allCheckpointed() || r.packedAlone {
 		return
 	}
 	a, b := r.pick(rng), r.pick(rng)
@@ -221,7 +221,7 @@ func (r *siteRun) swap(rng *rand.Rand) {
 }
 
 func (r *siteRun) restore(rng *rand.Rand) {
-	if !r.allNoted() || r.packedAlone {
+	if !r.allCheckpointed() || r.packedAlone {
 		return
 	}
 	r.older(r.pick(rng), rng)
@@ -271,14 +271,14 @@ func siteCopy(from, to raidstorage.Storage, through raidstorage.TID) error {
 	return nil
 }
 
-// alone serves one backend without the mirror for a while.
-func (r *siteRun) alone(rng *rand.Rand) {
+// serveStandalone serves one backend without the mirror for a while.
+func (r *siteRun) serveStandalone(rng *rand.Rand) {
 	d := r.pick(rng)
 	if d.down || len(r.on(d)) == 0 {
 		return
 	}
 	time.Sleep(time.Duration(1+rng.IntN(20)) * time.Second) // a server takes a while to start
-	if !r.allNoted() || r.lives > 1 {
+	if !r.allCheckpointed() || r.lives > 1 {
 		// Each crash or quick restart reserves a few more seconds of tids for the mirror.
 		time.Sleep(time.Duration(r.lives) * 20 * time.Second)
 	}
@@ -300,9 +300,9 @@ func (r *siteRun) newName(rng *rand.Rand) {
 	r.note("%s is called %s now", old, d.name)
 }
 
-// finale mounts all disks, makes the decisions that need an operator, and checks that all backends
+// finalCheck mounts all disks, makes the decisions that need an operator, and checks that all backends
 // are complete and equal.
-func (r *siteRun) finale() {
+func (r *siteRun) finalCheck() {
 	r.note("finale")
 	rng := rand.New(rand.NewPCG(1, 1))
 	if r.m != nil {
@@ -318,11 +318,11 @@ func (r *siteRun) finale() {
 		return
 	}
 	time.Sleep(time.Minute)
-	r.look()
+	r.checkInvariants()
 	r.trueSync()
 	for _, b := range r.m.Status().Backends {
 		if b.State != raidstorage.StateInSync && r.err == nil {
-			r.bringBack(b.Name)
+			r.recoverByAnyMeans(b.Name)
 		}
 	}
 	if r.err != nil {
@@ -345,8 +345,8 @@ func (r *siteRun) finale() {
 	}
 }
 
-// bringBack recovers a backend, using any means that an operator has.
-func (r *siteRun) bringBack(name string) {
+// recoverByAnyMeans recovers a backend, using any means that an operator has.
+func (r *siteRun) recoverByAnyMeans(name string) {
 	err := r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{Rollback: true})
 	r.note("bring back %s: %v", name, propShort(err))
 	diverged, ok := errors.AsType[*raidstorage.DivergedError](err)

@@ -18,9 +18,9 @@ func (r *siteRun) pack(*rand.Rand) {
 	r.note("pack: %v", propShort(r.m.Pack(context.Background(), raidstorage.PackOptions{Through: raidstorage.MaxTID})))
 }
 
-// packAlone packs one backend outside the mirror. It is not combined with older states, because a
+// packExternally packs one backend outside the mirror. It is not combined with older states, because a
 // transaction that a packed log lacks may have been garbage, so the mirror cannot detect its loss.
-func (r *siteRun) packAlone(rng *rand.Rand) {
+func (r *siteRun) packExternally(rng *rand.Rand) {
 	d := r.pick(rng)
 	log := r.on(d)
 	for id, t := range r.txns {

@@ -24,7 +24,7 @@ func (r *siteRun) begin(rng *rand.Rand) {
 	err := r.start()
 	r.note("start: %v", propShort(err))
 	if err == nil {
-		r.look() // records which backends were reported as diverged
+		r.checkInvariants() // records which backends were reported as diverged
 		r.complete(logs)
 		return
 	}

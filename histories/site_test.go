@@ -63,7 +63,7 @@ type siteRun struct {
 	propTrace
 	cfg   raidstorage.Config
 	disks []*siteDisk
-	reg   *propRegister
+	reg   *propMembershipStore
 	gen   *propGen
 	lives int
 	m     *raidstorage.Mirror // nil while the mirror is down
@@ -71,7 +71,7 @@ type siteRun struct {
 	ids   int
 	names int
 	packs bool // a pack has run, so old transactions may be gone
-	// packedAlone is set once a backend was packed outside the mirror; see packAlone.
+	// packedAlone is set once a backend was packed outside the mirror; see packExternally.
 	packedAlone bool
 	// unclear is set once two disks were swapped or a start was forced. After a pack has dropped a
 	// transaction elsewhere, the copy on such a disk looks like the work of another program.
@@ -80,7 +80,7 @@ type siteRun struct {
 
 func newSiteRun(seed uint64, logs bool) *siteRun {
 	rng := rand.New(rand.NewPCG(seed, 0x517e))
-	r := &siteRun{reg: &propRegister{}, txns: make(map[string]*siteTxn)}
+	r := &siteRun{reg: &propMembershipStore{}, txns: make(map[string]*siteTxn)}
 	for range 2 + rng.IntN(2) {
 		r.disks = append(r.disks, &siteDisk{path: fmt.Sprintf("/disk%d", len(r.disks)+1)})
 		r.rename(r.disks[len(r.disks)-1])
@@ -209,8 +209,8 @@ func (r *siteRun) lose(by string) {
 	}
 }
 
-// look checks the invariants.
-func (r *siteRun) look() {
+// checkInvariants checks the invariants.
+func (r *siteRun) checkInvariants() {
 	propSettle()
 	r.outdated()
 	r.lose("")
@@ -259,7 +259,7 @@ func sitePlay(t *testing.T, seed uint64, steps []propStep, logs bool) (trace []s
 			trace, err = r.soFar(), fmt.Errorf("%v", p)
 		}
 	}()
-	dog := time.AfterFunc(propPatience, func() {
+	dog := time.AfterFunc(propHistoryTimeout, func() {
 		panic(fmt.Sprintf("RAIDSTORAGE_SEED=%d hangs after\n%s", seed, strings.Join(propHead(r.soFar()), "\n")))
 	})
 	defer dog.Stop()
@@ -280,9 +280,9 @@ func siteReport(t *testing.T, seed uint64, err error) {
 	t.Errorf("RAIDSTORAGE_SEED=%d: %v\nthe history, without what is not needed:\n%s", seed, err, strings.Join(trace, "\n"))
 }
 
-// TestRareSites plays histories of a kind that occurs once in tens of thousands: a forced start,
-// and a pack while a disk is unavailable.
-func TestRareSites(t *testing.T) {
+// TestForcedStartAndPackWithAnUnavailableDisk plays histories of a kind that occurs once in tens of
+// thousands: a forced start, and a pack while a disk is unavailable.
+func TestForcedStartAndPackWithAnUnavailableDisk(t *testing.T) {
 	t.Parallel()
 	for _, seed := range []uint64{23237, 35281, 37432} {
 		if _, err := sitePlay(t, seed, propPlan(seed), false); err != nil {
