@@ -34,7 +34,7 @@ func TestClusterBackupContinuesAfterFailover(t *testing.T) {
 	for _, h := range c.hosts {
 		h.start(ctx)
 	}
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	commitAndAwait := func(oid storage.OID) (b admin.Backup) {
 		s, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{c.leader(ctx).zeo}})
 		if err != nil {

@@ -23,14 +23,14 @@ import (
 type chaos struct {
 	*clusterRig
 	random *rand.Rand
-	family *family
-	alert  []*familyClient            // clients that leave a hung leader: through the proxy, or as a zeoraid.client
-	mobile []*familyClient            // clients that can change the host
+	family *clientGroup
+	alert  []*groupClient             // clients that leave a hung leader: through the proxy, or as a zeoraid.client
+	mobile []*groupClient             // clients that can change the host
 	stood  map[string][]time.Duration // commit outages by kind of fault
 }
 
-// faultPatience is the timeout for one fault and the recovery from it.
-const faultPatience = 2 * time.Minute
+// faultTimeout is the timeout for one fault and the recovery from it.
+const faultTimeout = 2 * time.Minute
 
 // TestClusterUnderFaults injects each fault of clusterFaults in turn into a cluster of two or three
 // hosts. The cluster must recover without an operator each time. No acknowledged commit may be
@@ -44,7 +44,7 @@ func TestClusterUnderFaults(t *testing.T) {
 	}
 	chosen := regexp.MustCompile(os.Getenv("RAIDSTORAGE_FAULT"))
 	kinds = slices.DeleteFunc(kinds, func(f clusterFault) bool { return !chosen.MatchString(f.kind) })
-	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(2+int(rounds)*len(kinds))*faultPatience)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(2+int(rounds)*len(kinds))*faultTimeout)
 	defer cancel()
 	c := newChaos(ctx, t, writers, readers, think)
 	f := c.family
@@ -74,9 +74,9 @@ func newChaos(ctx context.Context, t *testing.T, writers, readers int, think tim
 		servers = append(servers, c.wire("door", h.name, h.zeo))
 	}
 	c.leader(ctx)
-	_, door := startDoor(ctx, t, c.program, servers)
-	_, caching := startDoor(ctx, t, c.program, servers, "-cache-size", "16MB")
-	c.family = newSeededFamily(ctx, t, c.addresses(), writers+readers, seed)
+	_, door := startFailoverProxy(ctx, t, c.program, servers)
+	_, caching := startFailoverProxy(ctx, t, c.program, servers, "-cache-size", "16MB")
+	c.family = newSeededClientGroup(ctx, t, c.addresses(), writers+readers, seed)
 	c.family.think = think
 	c.family.mixClients()
 	for i, client := range c.family.clients {
@@ -96,14 +96,14 @@ func newChaos(ctx context.Context, t *testing.T, writers, readers int, think tim
 		}
 	}
 	c.family.startAll(ctx, t)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	return c
 }
 
 // act injects a fault, clears it, and waits until the cluster has recovered.
 func (c *chaos) act(ctx context.Context, fault clusterFault) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, faultPatience)
+	ctx, cancel := context.WithTimeout(ctx, faultTimeout)
 	defer cancel()
 	f, leader := c.family, c.leader(ctx)
 	f.moment(ctx, c.t, 25)
@@ -115,11 +115,11 @@ func (c *chaos) act(ctx context.Context, fault clusterFault) {
 		notice = c.alert
 	}
 	f.listen(c.t) // earlier commits do not count
-	f.theseCommit(ctx, c.t, 3, notice...)
+	f.awaitCommitsOf(ctx, c.t, 3, notice...)
 	end()
 	ended := time.Now()
 	f.allCommit(ctx, c.t, 3)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	f.listen(c.t)
 	c.stood[fault.kind] = append(c.stood[fault.kind], f.longest)
 	c.t.Logf("no commit for %.1f s, and whole again %.1f s after the fault was over", f.longest.Seconds(), time.Since(ended).Seconds())
@@ -164,8 +164,8 @@ func (c *chaos) isolate(h *clusterHost) (join func()) {
 	return c.cut(func(from, to string) bool { return from == h.name || to == h.name })
 }
 
-// asks runs a zeoraid command against the host's admin API.
-func (h *clusterHost) asks(ctx context.Context, verb string, args ...string) (code int, text string) {
+// adminCommand runs a zeoraid command against the host's admin API.
+func (h *clusterHost) adminCommand(ctx context.Context, verb string, args ...string) (code int, text string) {
 	h.rig.t.Helper()
 	return (&raid{process: h.raid, program: h.rig.program, admin: h.admin}).run(ctx, h.rig.t, verb, args...)
 }

@@ -27,16 +27,16 @@ func clusterFaults() []clusterFault {
 	const s = time.Second
 	return []clusterFault{
 		{"killed", 3 * s, false, killed},
-		{"told to end", 2 * s, false, toldToEnd},
+		{"told to end", 2 * s, false, shutDown},
 		{"handed over", 2 * s, false, handedOver},
 		{"stopped for a while", 6 * s, true, stopped},
 		{"cut off from etcd", 6 * s, false, withoutEtcd},
-		{"cut off from the members", 10 * s, false, withoutMembers},
+		{"cut off from the members", 10 * s, false, withoutBackends},
 		{"lost with its copy", 9 * s, true, lost},
 		{"etcd loses a server", s, false, fewerEtcds},
-		{"stopped for ever", 6 * s, true, stoppedForEver},
-		{"cut off from all", 9 * s, true, withoutAll},
-		{"another host is cut off", 4 * s, false, otherWithoutAll},
+		{"stopped for ever", 6 * s, true, stoppedPermanently},
+		{"cut off from all", 9 * s, true, leaderIsolated},
+		{"another host is cut off", 4 * s, false, standbyIsolated},
 		{"another host is stopped", 4 * s, true, otherStopped},
 		{"etcd is out", s, false, noEtcd},
 	}
@@ -49,7 +49,7 @@ func killed(ctx context.Context, _ *chaos, leader *clusterHost) func() {
 	return func() { leader.start(ctx) }
 }
 
-func toldToEnd(ctx context.Context, c *chaos, leader *clusterHost) func() {
+func shutDown(ctx context.Context, c *chaos, leader *clusterHost) func() {
 	(&raid{process: leader.raid}).stop(ctx, c.t)
 	leader.raid = nil
 	return func() { leader.start(ctx) }
@@ -57,7 +57,7 @@ func toldToEnd(ctx context.Context, c *chaos, leader *clusterHost) func() {
 
 func handedOver(ctx context.Context, c *chaos, leader *clusterHost) func() {
 	next := c.another(leader)
-	if code, text := leader.asks(ctx, "lead", next.name); code != 0 {
+	if code, text := leader.adminCommand(ctx, "lead", next.name); code != 0 {
 		c.t.Errorf("lead %s: %d, %s", next.name, code, text)
 	}
 	return func() {}
@@ -72,7 +72,7 @@ func stopped(_ context.Context, _ *chaos, leader *clusterHost) func() {
 	}
 }
 
-func stoppedForEver(ctx context.Context, _ *chaos, leader *clusterHost) func() {
+func stoppedPermanently(ctx context.Context, _ *chaos, leader *clusterHost) func() {
 	leader.signal(syscall.SIGSTOP)
 	leader.away = true
 	return func() {
@@ -93,11 +93,11 @@ func withoutEtcd(ctx context.Context, c *chaos, leader *clusterHost) func() {
 	}
 }
 
-func withoutMembers(_ context.Context, c *chaos, leader *clusterHost) func() {
+func withoutBackends(_ context.Context, c *chaos, leader *clusterHost) func() {
 	return c.cut(func(from, to string) bool { return from == leader.name && !strings.HasPrefix(to, "ETCD") })
 }
 
-func withoutAll(_ context.Context, c *chaos, leader *clusterHost) func() {
+func leaderIsolated(_ context.Context, c *chaos, leader *clusterHost) func() {
 	join := c.isolate(leader)
 	leader.away = true
 	return func() {
@@ -116,8 +116,8 @@ func lost(ctx context.Context, c *chaos, leader *clusterHost) func() {
 	}
 }
 
-func otherWithoutAll(ctx context.Context, c *chaos, leader *clusterHost) func() {
-	return withoutAll(ctx, c, c.another(leader))
+func standbyIsolated(ctx context.Context, c *chaos, leader *clusterHost) func() {
+	return leaderIsolated(ctx, c, c.another(leader))
 }
 
 func otherStopped(ctx context.Context, c *chaos, leader *clusterHost) func() {
@@ -137,7 +137,7 @@ func noEtcd(ctx context.Context, c *chaos, leader *clusterHost) func() {
 		if h != leader {
 			return false
 		}
-		_, text := h.asks(ctx, "details")
+		_, text := h.adminCommand(ctx, "details")
 		return over.MatchString(text)
 	})
 	return func() { c.startEtcd(ctx) }

@@ -59,13 +59,13 @@ func TestTheManualChangesHosts(t *testing.T) {
 	go io.Copy(io.Discard, s.types(ctx, 1, otherMembers.ReplaceAllString(commands[0], "")).stdout)
 	startHost(1)
 	startHost(2)
-	f := newFamily(ctx, t, s.on(1, "10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100"), 1)
+	f := newClientGroup(ctx, t, s.on(1, "10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100"), 1)
 	f.startAll(ctx, t)
 	optimal := func(n int, backends string) {
 		t.Helper()
 		f.listen(t)
 		f.allCommit(ctx, t, 3) // first, so that the leader notices a quick restart
-		s.tells(ctx, n, "optimal: mirror 1: "+backends+" backends in sync")
+		s.awaitStatusText(ctx, n, "optimal: mirror 1: "+backends+" backends in sync")
 	}
 	switchOver(1)
 	optimal(1, "2 of 2")
@@ -108,14 +108,14 @@ func TestTheManualChangesHosts(t *testing.T) {
 	f.end(ctx, t, f.clients[0])
 	f.startAll(ctx, t)
 	failOver(1)
-	s.tells(ctx, 1, "the file of host two differs")
+	s.awaitStatusText(ctx, 1, "the file of host two differs")
 	install(allHosts, 2)
 	optimal(1, "3 of 3")
 
 	t.Log("replace host two with a machine at another address")
 	switchOver(1)
 	kill(2)
-	s.tells(ctx, 1, "2 of 3 backends in sync")
+	s.awaitStatusText(ctx, 1, "2 of 3 backends in sync")
 	if err := os.RemoveAll(s.path(2)); err != nil {
 		t.Fatal(err)
 	}
@@ -132,7 +132,7 @@ func TestTheManualChangesHosts(t *testing.T) {
 	reload(3, "remove host one")
 	failOver(2)
 	optimal(2, "2 of 2")
-	s.tells(ctx, 2, "never leads: one")
+	s.awaitStatusText(ctx, 2, "never leads: one")
 	stopHost(1)
 
 	f.stop(ctx, t, f.clients...)

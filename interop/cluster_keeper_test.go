@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// TestClusterEndsALeaderThatHangs suspends the leader. Directly connected clients notice only when
+// TestClusterWatchdogKillsASuspendedLeader suspends the leader. Directly connected clients notice only when
 // its watchdog kills it.
-func TestClusterEndsALeaderThatHangs(t *testing.T) {
+func TestClusterWatchdogKillsASuspendedLeader(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
@@ -21,9 +21,9 @@ func TestClusterEndsALeaderThatHangs(t *testing.T) {
 	for _, h := range c.hosts {
 		h.start(ctx)
 	}
-	f := newFamily(ctx, t, c.addresses(), 2)
+	f := newClientGroup(ctx, t, c.addresses(), 2)
 	f.startAll(ctx, t)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	f.moment(ctx, t, 25)
 	stopped := c.leader(ctx)
 	if err := stopped.raid.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
@@ -42,7 +42,7 @@ func TestClusterEndsALeaderThatHangs(t *testing.T) {
 	f.allCommit(ctx, t, 3)
 	t.Logf("host %s was stopped, and no client could commit for %v", stopped.name, f.longest.Round(10*time.Millisecond))
 	stopped.start(ctx)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	f.stop(ctx, t, f.clients...)
 	f.compare(ctx, t, f.clients...)
 	for _, client := range f.clients {
@@ -68,7 +68,7 @@ func TestClusterReplacesADeadLeaderAtOnce(t *testing.T) {
 		h.start(ctx)
 	}
 	for range 2 { // the second failover goes to a restarted host
-		c.whole(ctx)
+		c.awaitHealthy(ctx)
 		killed := c.leader(ctx)
 		killed.kill(ctx)
 		soon, cancel := context.WithTimeout(ctx, 45*time.Second)
@@ -76,6 +76,6 @@ func TestClusterReplacesADeadLeaderAtOnce(t *testing.T) {
 		cancel()
 		killed.start(ctx)
 	}
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	c.stopAll(ctx)
 }

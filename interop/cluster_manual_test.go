@@ -110,8 +110,8 @@ func (s *manualSite) serves(p *process) *process {
 	return p
 }
 
-// tells waits until the output of zeoraid status on machine n contains text.
-func (s *manualSite) tells(ctx context.Context, n int, text string) {
+// awaitStatusText waits until the output of zeoraid status on machine n contains text.
+func (s *manualSite) awaitStatusText(ctx context.Context, n int, text string) {
 	s.t.Helper()
 	last := ""
 	within(s.t, time.Minute, "the status to say "+text, func() bool {
@@ -143,7 +143,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	alone := regexp.MustCompile(`(?s)<cluster>.*</cluster>\n|    host \w+\n|  <filestorage [bc]>.*?</filestorage>\n|  token-file \S+\n`).ReplaceAllString(xml[0], "")
 	s.configure(1, alone)
 	before := s.serves(s.types(ctx, 1, "zeoraid serve -config /srv/zeo/zeo.conf"))
-	f := newFamily(ctx, t, "127.0.77.1:8100,127.0.77.2:8100,127.0.77.3:8100", 1)
+	f := newClientGroup(ctx, t, "127.0.77.1:8100,127.0.77.2:8100,127.0.77.3:8100", 1)
 	f.startAll(ctx, t)
 
 	var machines [len(hostNames)][]*process // etcd and zeoraid on each machine
@@ -161,7 +161,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 	p := s.types(ctx, 1, token)
 	p.wait(ctx, t)
 	machines[0] = append(machines[0], s.serves(s.types(ctx, 1, adopt)))
-	s.tells(ctx, 1, "led by one")
+	s.awaitStatusText(ctx, 1, "led by one")
 	f.allCommit(ctx, t, 3)
 	for n := 2; n <= 3; n++ {
 		if err := os.WriteFile(s.on(n, "/etc/zeoraid.token"), read(t, s.on(1, "/etc/zeoraid.token")), 0o600); err != nil {
@@ -170,7 +170,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 		_, command, _ := strings.Cut(serve, "\n")
 		machines[n-1] = append(machines[n-1], s.serves(s.types(ctx, n, command)))
 	}
-	s.tells(ctx, 3, "optimal: mirror 1: 3 of 3 backends in sync; led by one")
+	s.awaitStatusText(ctx, 3, "optimal: mirror 1: 3 of 3 backends in sync; led by one")
 	for n := range hostNames {
 		s.configure(n+1, xml[0])
 	}
@@ -183,7 +183,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 		<-moved.ended
 		return moved.err == nil
 	})
-	s.tells(ctx, 1, "led by two")
+	s.awaitStatusText(ctx, 1, "led by two")
 	room := s.types(ctx, 1, "("+full+")")
 	go io.Copy(io.Discard, room.stdout)
 	room.wait(ctx, t)
@@ -205,11 +205,11 @@ func TestTheManualMakesACluster(t *testing.T) {
 		syscall.Kill(-burns.cmd.Process.Pid, syscall.SIGKILL)
 		<-burns.ended
 	}
-	s.goesOnAlone(ctx, machines[0][0], etcd, func() { s.configure(1, early) })
+	s.continueOnOneHost(ctx, machines[0][0], etcd, func() { s.configure(1, early) })
 }
 
-// goesOnAlone follows "When most hosts are lost", with an external etcd, on the first machine.
-func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command string, lowerQuorum func()) {
+// continueOnOneHost follows "When most hosts are lost", with an external etcd, on the first machine.
+func (s *manualSite) continueOnOneHost(ctx context.Context, etcd *process, command string, lowerQuorum func()) {
 	s.t.Helper()
 	if err := etcd.cmd.Process.Signal(os.Interrupt); err != nil {
 		s.t.Fatal(err)
@@ -218,7 +218,7 @@ func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command str
 	go io.Copy(io.Discard, s.types(ctx, 1, strings.Replace(command, "--name", "--force-new-cluster --name", 1)).stdout)
 	_, section, _ := strings.Cut(string(read(s.t, "../docs/cluster-operations.md")), "\n## When most hosts are lost\n")
 	typed := regexp.MustCompile("`(zeoraid [^`]+)`").FindAllStringSubmatch(section, 2)
-	s.tells(ctx, 1, "this host could not lead")
+	s.awaitStatusText(ctx, 1, "this host could not lead")
 	for i, says := range []string{"failed: mirror 1: 1 of 3", "degraded: mirror 1: 1 of 3"} { // a degraded mirror accepts commits
 		if i == 1 {
 			lowerQuorum()
@@ -226,7 +226,7 @@ func (s *manualSite) goesOnAlone(ctx context.Context, etcd *process, command str
 		p := s.types(ctx, 1, typed[i][1])
 		go io.Copy(io.Discard, p.stdout)
 		p.wait(ctx, s.t)
-		s.tells(ctx, 1, says)
+		s.awaitStatusText(ctx, 1, says)
 	}
 }
 

@@ -214,8 +214,8 @@ func (c *clusterRig) leader(ctx context.Context) *clusterHost {
 	return found
 }
 
-// whole waits until all replicas are in sync, and all hosts agree on the leader and the standbys.
-func (c *clusterRig) whole(ctx context.Context) {
+// awaitHealthy waits until all replicas are in sync, and all hosts agree on the leader and the standbys.
+func (c *clusterRig) awaitHealthy(ctx context.Context) {
 	c.t.Helper()
 	led := regexp.MustCompile(`; led by (\S+) for .* (\(term \d+\)), standing by: ([^|]*)`)
 	says := make(map[*clusterHost]string)
@@ -276,7 +276,7 @@ func (c *clusterRig) stopAll(ctx context.Context) (directories []string) {
 }
 
 // listen drains the clients' pending events, so that a later wait sees only new ones.
-func (f *family) listen(t *testing.T) {
+func (f *clientGroup) listen(t *testing.T) {
 	t.Helper()
 	for len(f.events) > 0 {
 		f.take(t, <-f.events)
@@ -284,7 +284,7 @@ func (f *family) listen(t *testing.T) {
 }
 
 // forget resets the measurement of the longest commit outage.
-func (f *family) forget(t *testing.T) {
+func (f *clientGroup) forget(t *testing.T) {
 	t.Helper()
 	f.listen(t)
 	f.longest, f.last = 0, time.Now()
@@ -301,9 +301,9 @@ func TestClusterServesWithoutEtcd(t *testing.T) {
 	for _, h := range c.hosts {
 		h.start(ctx)
 	}
-	f := newFamily(ctx, t, c.addresses(), 2)
+	f := newClientGroup(ctx, t, c.addresses(), 2)
 	f.startAll(ctx, t)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	leader := c.leader(ctx)
 
 	c.killEtcd(ctx, c.etcds...)

@@ -54,7 +54,7 @@ func TestRollingUpgrade(t *testing.T) {
 	for _, h := range c.hosts {
 		restart(h, old)
 	}
-	f := newFamily(ctx, t, c.addresses(), 2)
+	f := newClientGroup(ctx, t, c.addresses(), 2)
 	f.startAll(ctx, t)
 	commits := func() {
 		t.Helper()
@@ -64,7 +64,7 @@ func TestRollingUpgrade(t *testing.T) {
 	settled := func() {
 		t.Helper()
 		commits() // first, so that the leader notices a quick restart
-		c.whole(ctx)
+		c.awaitHealthy(ctx)
 	}
 	switchOver := func(to *clusterHost) {
 		t.Helper()
@@ -80,7 +80,7 @@ func TestRollingUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	switchOver(one)
 
 	t.Log("an old leader with new standbys")
@@ -149,12 +149,12 @@ func TestGatewaysOfDifferentVersions(t *testing.T) {
 	c.hosts[0].start(ctx)
 	c.program = current
 	c.hosts[1].start(ctx)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 
-	f := newFamily(ctx, t, c.addresses(), 4)
+	f := newClientGroup(ctx, t, c.addresses(), 4)
 	var proxies []*process
 	for i, program := range []string{old, current} {
-		proxy, address := startDoor(ctx, t, program, strings.Split(c.addresses(), ","), "-cache-size", "16MB")
+		proxy, address := startFailoverProxy(ctx, t, program, strings.Split(c.addresses(), ","), "-cache-size", "16MB")
 		proxies = append(proxies, proxy)
 		f.clients[i].address, f.clients[2+i].address = c.hosts[i].zeo, address
 	}
@@ -167,7 +167,7 @@ func TestGatewaysOfDifferentVersions(t *testing.T) {
 	})
 	f.listen(t)
 	f.allCommit(ctx, t, 5)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 
 	f.stop(ctx, t, f.clients...)
 	f.compare(ctx, t, f.clients...)

@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// control starts and stops servers for testdata/suite.py, which uses one connection per request.
+// suiteController starts and stops servers for testdata/suite.py, which uses one connection per request.
 // All servers are stopped at the end of the test.
-type control struct {
+type suiteController struct {
 	kind    kind
 	msgpack bool   // announce MessagePack in all servers
 	resolve bool   // let clients resolve conflicts
@@ -48,15 +48,15 @@ type answer struct {
 	Error   string `json:"error,omitempty"`
 }
 
-// startControl serves requests until the test ends.
-func startControl(t *testing.T, s suite) *control {
+// startSuiteController serves requests until the test ends.
+func startSuiteController(t *testing.T, s suite) *suiteController {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
-	c := &control{kind: s.kind, msgpack: s.msgpack, resolve: !s.serverMerges, standby: s.standby, proxied: s.proxied,
+	c := &suiteController{kind: s.kind, msgpack: s.msgpack, resolve: !s.serverMerges, standby: s.standby, proxied: s.proxied,
 		dir: t.TempDir(), ctx: ctx, listener: l,
 		servers: make(map[int]*server), memory: make(memory)}
 	c.wg.Go(c.accept)
@@ -73,9 +73,9 @@ func startControl(t *testing.T, s suite) *control {
 	return c
 }
 
-func (c *control) port() int { return c.listener.Addr().(*net.TCPAddr).Port }
+func (c *suiteController) port() int { return c.listener.Addr().(*net.TCPAddr).Port }
 
-func (c *control) accept() {
+func (c *suiteController) accept() {
 	for {
 		conn, err := c.listener.Accept()
 		if err != nil {
@@ -89,7 +89,7 @@ func (c *control) accept() {
 	}
 }
 
-func (c *control) serve(conn net.Conn) {
+func (c *suiteController) serve(conn net.Conn) {
 	var r request
 	line, err := bufio.NewReader(conn).ReadBytes('\n')
 	if err == nil {
@@ -105,7 +105,7 @@ func (c *control) serve(conn net.Conn) {
 	json.NewEncoder(conn).Encode(a) // the waiting Python test notices a failure
 }
 
-func (c *control) do(r request) (answer, error) {
+func (c *suiteController) do(r request) (answer, error) {
 	switch r.Op {
 	case "start":
 		r.Server.standby, r.Server.proxied = c.standby, c.proxied && r.Server.TLS == nil

@@ -16,10 +16,11 @@ import (
 	"time"
 )
 
-// TestDemonstration repeats the talk's demonstration with real processes. An application commits
-// continuously through our server, which mirrors to two runzeo servers. Each of them in turn is
-// stopped and returns with an empty database. In the talk, this failed for the second server.
-func TestDemonstration(t *testing.T) {
+// TestDemonstrationSurvivesTheLossOfEitherServer repeats the talk's demonstration with real
+// processes. An application commits continuously through our server, which mirrors to two runzeo
+// servers. Each of them in turn is stopped and returns with an empty database. In the talk, this
+// failed for the second server.
+func TestDemonstrationSurvivesTheLossOfEitherServer(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()

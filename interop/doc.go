@@ -4,7 +4,7 @@
 // The storage tests of ZODB and ZEO run through ZEO's ClientStorage against our server, with
 // memory, a file and a mirror, in both encodings (TestZODBSuites, TestZEO5Client). Operators' tools
 // and Zope are tested too. The conflict and undo tests, and those of BTrees, run again with
-// client-side conflict resolution disabled (TestConflictsWithoutClients).
+// client-side conflict resolution disabled (TestConflictSuitesWithoutClientResolution).
 //
 // Environment variables name the interpreters: RAIDSTORAGE_PYTHON has the packages of
 // .ci/requirements.txt, RAIDSTORAGE_PYTHON5 those of .ci/requirements-zeo5.txt, and

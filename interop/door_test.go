@@ -17,9 +17,9 @@ import (
 	"time"
 )
 
-// doored is a database behind several front-ends, of which one serves at a time, and a failover
+// proxiedSite is a database behind several front-ends, of which one serves at a time, and a failover
 // proxy for clients. Each front-end is `zeoraid serve` with another server as its backend.
-type doored struct {
+type proxiedSite struct {
 	program string
 	store   *raid
 	fronts  []string // their addresses
@@ -27,9 +27,9 @@ type doored struct {
 	address string
 }
 
-func newDoored(ctx context.Context, t *testing.T) *doored {
+func newProxiedSite(ctx context.Context, t *testing.T) *proxiedSite {
 	t.Helper()
-	d := &doored{program: build(ctx, t), fronts: []string{freeAddress(t), freeAddress(t), freeAddress(t)}}
+	d := &proxiedSite{program: build(ctx, t), fronts: []string{freeAddress(t), freeAddress(t), freeAddress(t)}}
 	dir := t.TempDir()
 	// A suspended front-end may hold a vote in the shared server, which would block all others.
 	d.store = d.serve(ctx, t, fmt.Sprintf(`
@@ -45,12 +45,12 @@ func newDoored(ctx context.Context, t *testing.T) *doored {
 		  blob-dir %[1]s/blobs
 		</filestorage>
 	`, dir))
-	d.door, d.address = startDoor(ctx, t, d.program, d.fronts)
+	d.door, d.address = startFailoverProxy(ctx, t, d.program, d.fronts)
 	return d
 }
 
-// startDoor starts `zeoraid proxy` and returns its address.
-func startDoor(ctx context.Context, t *testing.T, program string, servers []string, flags ...string) (door *process, address string) {
+// startFailoverProxy starts `zeoraid proxy` and returns its address.
+func startFailoverProxy(ctx context.Context, t *testing.T, program string, servers []string, flags ...string) (door *process, address string) {
 	t.Helper()
 	door = start(t, exec.CommandContext(ctx, program, slices.Concat([]string{"proxy", "127.0.0.1:0"}, flags, servers)...))
 	lines := bufio.NewReader(door.stdout)
@@ -62,7 +62,7 @@ func startDoor(ctx context.Context, t *testing.T, program string, servers []stri
 	return door, strings.TrimSuffix(address, ",")
 }
 
-func (d *doored) serve(ctx context.Context, t *testing.T, conf string) *raid {
+func (d *proxiedSite) serve(ctx context.Context, t *testing.T, conf string) *raid {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "zeoraid.conf")
 	if err := os.WriteFile(path, []byte(conf), 0o666); err != nil {
@@ -72,7 +72,7 @@ func (d *doored) serve(ctx context.Context, t *testing.T, conf string) *raid {
 }
 
 // lead starts a front-end.
-func (d *doored) lead(ctx context.Context, t *testing.T, n int) *raid {
+func (d *proxiedSite) lead(ctx context.Context, t *testing.T, n int) *raid {
 	t.Helper()
 	return d.serve(ctx, t, fmt.Sprintf(`
 		<zeo>
@@ -88,15 +88,17 @@ func (d *doored) lead(ctx context.Context, t *testing.T, n int) *raid {
 	`, d.fronts[n], d.store.zeo))
 }
 
-// nobody returns how often the proxy has logged that there is no leader.
-func (d *doored) nobody() int { return strings.Count(d.door.output(), "clients are waiting") }
+// leaderlessCount returns how often the proxy has logged that there is no leader.
+func (d *proxiedSite) leaderlessCount() int {
+	return strings.Count(d.door.output(), "clients are waiting")
+}
 
-// awaitNobody waits until the proxy has logged n times that there is no leader.
-func (d *doored) awaitNobody(ctx context.Context, t *testing.T, n int) {
+// awaitLeaderless waits until the proxy has logged n times that there is no leader.
+func (d *proxiedSite) awaitLeaderless(ctx context.Context, t *testing.T, n int) {
 	t.Helper()
 	again := time.NewTicker(20 * time.Millisecond)
 	defer again.Stop()
-	for d.nobody() < n {
+	for d.leaderlessCount() < n {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
@@ -120,16 +122,16 @@ func (m *many) all(t *testing.T) {
 
 // The leader is suspended while clients commit, so its kernel still acknowledges what they send.
 // Another server takes over, and the clients continue there.
-func TestDoorLeavesAServerThatHangs(t *testing.T) {
+func TestProxyFailsOverFromASuspendedServer(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	d := newDoored(ctx, t)
+	d := newProxiedSite(ctx, t)
 	one := d.lead(ctx, t, 0)
 	others := &many{process: startPython(ctx, t, "testdata/many.py", d.address, "100")}
 	others.lines = bufio.NewReader(others.stdout)
 	others.all(t)
-	f := newFamily(ctx, t, d.address, 3)
+	f := newClientGroup(ctx, t, d.address, 3)
 	f.startAll(ctx, t)
 	f.moment(ctx, t, 25)
 	if err := one.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
@@ -150,13 +152,13 @@ func TestDoorLeavesAServerThatHangs(t *testing.T) {
 }
 
 // One server shuts down gracefully, another is killed, and for a while there is none.
-func TestDoorHasClientsWait(t *testing.T) {
+func TestProxyHoldsClientsUntilAServerIsAvailable(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	d := newDoored(ctx, t)
+	d := newProxiedSite(ctx, t)
 	leader := d.lead(ctx, t, 0)
-	f := newFamily(ctx, t, d.address, 3)
+	f := newClientGroup(ctx, t, d.address, 3)
 	f.startAll(ctx, t)
 	for round := range 3 {
 		f.moment(ctx, t, 25)
@@ -164,9 +166,9 @@ func TestDoorHasClientsWait(t *testing.T) {
 		leader = d.lead(ctx, t, 1+round%2)
 		f.allCommit(ctx, t, 3)
 		f.moment(ctx, t, 25)
-		said := d.nobody()
+		said := d.leaderlessCount()
 		leader.kill(ctx, t)
-		d.awaitNobody(ctx, t, said+1)
+		d.awaitLeaderless(ctx, t, said+1)
 		leader = d.lead(ctx, t, 0)
 		f.allCommit(ctx, t, 3)
 	}
@@ -176,7 +178,7 @@ func TestDoorHasClientsWait(t *testing.T) {
 
 // Twice, the leader is suspended and then resumed after a failover. Each transaction that it had in
 // flight ends up on all replicas or on none.
-func TestDoorToACluster(t *testing.T) {
+func TestProxyFollowsClusterFailovers(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
@@ -184,11 +186,11 @@ func TestDoorToACluster(t *testing.T) {
 	for _, h := range c.hosts {
 		h.start(ctx)
 	}
-	_, address := startDoor(ctx, t, c.program, strings.Split(c.addresses(), ","))
-	f := newFamily(ctx, t, address, 3)
+	_, address := startFailoverProxy(ctx, t, c.program, strings.Split(c.addresses(), ","))
+	f := newClientGroup(ctx, t, address, 3)
 	f.startAll(ctx, t)
 	for range 2 {
-		c.whole(ctx)
+		c.awaitHealthy(ctx)
 		stopped := c.leader(ctx)
 		f.moment(ctx, t, 25)
 		process := stopped.raid
@@ -206,7 +208,7 @@ func TestDoorToACluster(t *testing.T) {
 		stopped.raid = process
 		f.allCommit(ctx, t, 3)
 	}
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	f.stop(ctx, t, f.clients...)
 	f.compare(ctx, t, f.clients...)
 	for _, client := range f.clients {

@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-// TestStoppedClientsComeBack stops clients with persistent caches while others continue. Their
+// TestRestartedClientsHaveValidCaches stops clients with persistent caches while others continue. Their
 // caches are updated if the server's invalidation queue covers the gap, and are dropped otherwise.
 // The same holds across a server restart, even with one backend down. The clients read correct data
 // each time.
-func TestStoppedClientsComeBack(t *testing.T) {
+func TestRestartedClientsHaveValidCaches(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	m := newNativeMirror(ctx, t)
 	m.start(ctx, t)
-	f := newFamily(ctx, t, m.address, 3)
+	f := newClientGroup(ctx, t, m.address, 3)
 	f.startAll(ctx, t)
 	away, busy := f.clients[:2], f.clients[2:]
 	const queue = 100 // the default size, in transactions
@@ -70,14 +70,14 @@ func TestStoppedClientsComeBack(t *testing.T) {
 	// The server starts without one backend. The record lists both as in sync.
 	rest(queue / 4)
 	m.raid.kill(ctx, t)
-	aside := m.member("1") + "-aside"
-	if err := os.Rename(m.member("1"), aside); err != nil {
+	aside := m.backendDir("1") + "-aside"
+	if err := os.Rename(m.backendDir("1"), aside); err != nil {
 		t.Fatal(err)
 	}
 	m.start(ctx, t)
 	back("quick verification")
 	f.status(ctx, t, m.raid, 2)
-	if err := os.Rename(aside, m.member("1")); err != nil {
+	if err := os.Rename(aside, m.backendDir("1")); err != nil {
 		t.Fatal(err)
 	}
 	m.raid.run(ctx, t, "recover", "1", "-wait") // it may already have recovered automatically
@@ -87,6 +87,6 @@ func TestStoppedClientsComeBack(t *testing.T) {
 	f.compare(ctx, t, f.clients...)
 	f.noFailures(t)
 	m.raid.stop(ctx, t)
-	f.files(ctx, t, m.member("1"), m.member("2"))
+	f.files(ctx, t, m.backendDir("1"), m.backendDir("2"))
 	m.check(ctx, t)
 }

@@ -22,12 +22,12 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// family is a group of clients, each a process of testdata/failover.py with a persistent cache,
+// clientGroup is a group of clients, each a process of testdata/failover.py with a persistent cache,
 // that commit continuously through one server. Only the test's goroutine uses it.
-type family struct {
+type clientGroup struct {
 	dir, address string
-	events       chan familyEvent
-	clients      []*familyClient
+	events       chan groupEvent
+	clients      []*groupClient
 	commits      int           // total of all clients
 	last         time.Time     // time of the last commit
 	longest      time.Duration // longest gap between commits
@@ -35,36 +35,36 @@ type family struct {
 	think        time.Duration // a client's pause between transactions
 }
 
-// familyClient is one client of a family. Even-numbered clients sync with the server at the start
+// groupClient is one client of a clientGroup. Even-numbered clients sync with the server at the start
 // of each transaction (server_sync), and odd-numbered ones use the default.
-type familyClient struct {
+type groupClient struct {
 	*process
 	name     string
 	index    int
 	python   string // the interpreter; "" for the one with ZEO 6
-	address  string // "" for the family's address
+	address  string // "" for the group's address
 	reads    bool   // a read-only client
 	ahead    bool   // a zeoraid.client
 	commits  int    // or reads, for a read-only client
 	voted    bool   // paused after its vote
 	compared int    // objects found in its cache; -1 before the comparison
-	account  *familyAccount
+	account  *groupAccount
 }
 
-// familyEvent is a line that a client printed. An empty event means that the process has exited.
-type familyEvent struct {
-	client   *familyClient
+// groupEvent is a line that a client printed. An empty event means that the process has exited.
+type groupEvent struct {
+	client   *groupClient
 	process  *process
 	at       time.Time
 	Commit   int
 	Looked   bool
 	Voted    bool
 	Compared *int
-	Account  *familyAccount
+	Account  *groupAccount
 }
 
-// familyAccount is a client's final report.
-type familyAccount struct {
+// groupAccount is a client's final report.
+type groupAccount struct {
 	Name       string         `json:"name"`
 	Acked      int            `json:"acked"` // acknowledged commits
 	Keys       []int          `json:"keys"`
@@ -79,18 +79,18 @@ type familyAccount struct {
 	ReadAhead  map[string]int `json:"read_ahead"` // the counters of a zeoraid.client
 }
 
-// newFamily creates the clients' objects on the server, and n clients that are not running yet.
-func newFamily(ctx context.Context, t *testing.T, address string, n int) *family {
+// newClientGroup creates the clients' objects on the server, and n clients that are not running yet.
+func newClientGroup(ctx context.Context, t *testing.T, address string, n int) *clientGroup {
 	t.Helper()
-	return newSeededFamily(ctx, t, address, n, seeded.Seed(t))
+	return newSeededClientGroup(ctx, t, address, n, seeded.Seed(t))
 }
 
-func newSeededFamily(ctx context.Context, t *testing.T, address string, n int, seed uint64) *family {
+func newSeededClientGroup(ctx context.Context, t *testing.T, address string, n int, seed uint64) *clientGroup {
 	t.Helper()
-	f := &family{dir: t.TempDir(), address: address, events: make(chan familyEvent, 10000), random: rand.New(rand.NewPCG(seed, 0))}
+	f := &clientGroup{dir: t.TempDir(), address: address, events: make(chan groupEvent, 10000), random: rand.New(rand.NewPCG(seed, 0))}
 	var names []string
 	for i := range n {
-		f.clients = append(f.clients, &familyClient{name: "client" + strconv.Itoa(i), index: i})
+		f.clients = append(f.clients, &groupClient{name: "client" + strconv.Itoa(i), index: i})
 		names = append(names, f.clients[i].name)
 	}
 	if err := os.WriteFile(f.acks(), make([]byte, 8*n*(1+n)), 0o666); err != nil {
@@ -102,16 +102,16 @@ func newSeededFamily(ctx context.Context, t *testing.T, address string, n int, s
 
 // mixClients makes half of the clients use zeoraid.client, independently of the settings that
 // alternate by index.
-func (f *family) mixClients() {
+func (f *clientGroup) mixClients() {
 	for i, c := range f.clients {
 		c.ahead = bits.OnesCount(uint(i))%2 == 1
 	}
 }
 
-func (f *family) acks() string { return filepath.Join(f.dir, "acks") }
+func (f *clientGroup) acks() string { return filepath.Join(f.dir, "acks") }
 
 // start starts a client that is not running.
-func (f *family) start(ctx context.Context, t *testing.T, c *familyClient) {
+func (f *clientGroup) start(ctx context.Context, t *testing.T, c *groupClient) {
 	t.Helper()
 	c.compared, c.account, c.voted = -1, nil, false
 	writes := "1"
@@ -127,7 +127,7 @@ func (f *family) start(ctx context.Context, t *testing.T, c *familyClient) {
 		lines := bufio.NewScanner(out.stdout)
 		lines.Buffer(nil, 64<<20)
 		for lines.Scan() {
-			e := familyEvent{client: c, process: out, at: time.Now()}
+			e := groupEvent{client: c, process: out, at: time.Now()}
 			if json.Unmarshal(lines.Bytes(), &e) != nil {
 				continue
 			}
@@ -138,13 +138,13 @@ func (f *family) start(ctx context.Context, t *testing.T, c *familyClient) {
 			}
 		}
 		select {
-		case f.events <- familyEvent{client: c, process: out}:
+		case f.events <- groupEvent{client: c, process: out}:
 		case <-ctx.Done():
 		}
 	}(c.process)
 }
 
-func (f *family) startAll(ctx context.Context, t *testing.T) {
+func (f *clientGroup) startAll(ctx context.Context, t *testing.T) {
 	t.Helper()
 	for _, c := range f.clients {
 		f.start(ctx, t, c)
@@ -153,7 +153,7 @@ func (f *family) startAll(ctx context.Context, t *testing.T) {
 }
 
 // await processes the clients' events until the condition holds.
-func (f *family) await(ctx context.Context, t *testing.T, what string, condition func() bool) {
+func (f *clientGroup) await(ctx context.Context, t *testing.T, what string, condition func() bool) {
 	t.Helper()
 	for !condition() {
 		select {
@@ -168,7 +168,7 @@ func (f *family) await(ctx context.Context, t *testing.T, what string, condition
 	}
 }
 
-func (f *family) take(t *testing.T, e familyEvent) {
+func (f *clientGroup) take(t *testing.T, e groupEvent) {
 	t.Helper()
 	switch c := e.client; {
 	case e.Commit > 0:
@@ -191,22 +191,22 @@ func (f *family) take(t *testing.T, e familyEvent) {
 }
 
 // moreCommits waits for n commits of any clients.
-func (f *family) moreCommits(ctx context.Context, t *testing.T, n int) {
+func (f *clientGroup) moreCommits(ctx context.Context, t *testing.T, n int) {
 	t.Helper()
 	goal := f.commits + n
 	f.await(ctx, t, fmt.Sprintf("%d commits more are made", n), func() bool { return f.commits >= goal })
 }
 
 // allCommit waits for n commits of each client.
-func (f *family) allCommit(ctx context.Context, t *testing.T, n int) {
+func (f *clientGroup) allCommit(ctx context.Context, t *testing.T, n int) {
 	t.Helper()
-	f.theseCommit(ctx, t, n, f.clients...)
+	f.awaitCommitsOf(ctx, t, n, f.clients...)
 }
 
-// theseCommit waits for n commits of each of these clients.
-func (f *family) theseCommit(ctx context.Context, t *testing.T, n int, clients ...*familyClient) {
+// awaitCommitsOf waits for n commits of each of these clients.
+func (f *clientGroup) awaitCommitsOf(ctx context.Context, t *testing.T, n int, clients ...*groupClient) {
 	t.Helper()
-	goals := make(map[*familyClient]int)
+	goals := make(map[*groupClient]int)
 	for _, c := range clients {
 		goals[c] = c.commits + n
 	}
@@ -221,7 +221,7 @@ func (f *family) theseCommit(ctx context.Context, t *testing.T, n int, clients .
 }
 
 // moment waits for a random moment while the clients are committing.
-func (f *family) moment(ctx context.Context, t *testing.T, commits int) {
+func (f *clientGroup) moment(ctx context.Context, t *testing.T, commits int) {
 	t.Helper()
 	f.moreCommits(ctx, t, 1+f.random.IntN(commits))
 	timer := time.NewTimer(time.Duration(f.random.IntN(8000)) * time.Microsecond)
@@ -232,7 +232,7 @@ func (f *family) moment(ctx context.Context, t *testing.T, commits int) {
 	}
 }
 
-func (c *familyClient) order(t *testing.T, text string) {
+func (c *groupClient) order(t *testing.T, text string) {
 	t.Helper()
 	if _, err := c.stdin.Write([]byte(text + "\n")); err != nil {
 		t.Fatalf("%s: %v: %s", c.name, err, c.output())
@@ -240,18 +240,18 @@ func (c *familyClient) order(t *testing.T, text string) {
 }
 
 // stop makes clients stop committing, and waits for their reports. The processes keep running.
-func (f *family) stop(ctx context.Context, t *testing.T, clients ...*familyClient) {
+func (f *clientGroup) stop(ctx context.Context, t *testing.T, clients ...*groupClient) {
 	t.Helper()
 	for _, c := range clients {
 		c.order(t, "stop")
 	}
 	f.await(ctx, t, "the clients stop", func() bool {
-		return !slices.ContainsFunc(clients, func(c *familyClient) bool { return c.account == nil })
+		return !slices.ContainsFunc(clients, func(c *groupClient) bool { return c.account == nil })
 	})
 }
 
 // end makes a stopped client exit. Its cache remains.
-func (f *family) end(ctx context.Context, t *testing.T, c *familyClient) {
+func (f *clientGroup) end(ctx context.Context, t *testing.T, c *groupClient) {
 	t.Helper()
 	c.order(t, "end")
 	c.wait(ctx, t)
@@ -260,7 +260,7 @@ func (f *family) end(ctx context.Context, t *testing.T, c *familyClient) {
 
 // compare compares the clients' caches with the server's data, and checks their reports for errors.
 // The clients must have stopped.
-func (f *family) compare(ctx context.Context, t *testing.T, clients ...*familyClient) {
+func (f *clientGroup) compare(ctx context.Context, t *testing.T, clients ...*groupClient) {
 	t.Helper()
 	all := filepath.Join(f.dir, "objects.json")
 	pythonOutput(ctx, t, "failover.py", "dump", f.address, all)
@@ -269,7 +269,7 @@ func (f *family) compare(ctx context.Context, t *testing.T, clients ...*familyCl
 		c.order(t, "compare "+all)
 	}
 	f.await(ctx, t, "the clients have compared", func() bool {
-		return !slices.ContainsFunc(clients, func(c *familyClient) bool { return c.account == nil })
+		return !slices.ContainsFunc(clients, func(c *groupClient) bool { return c.account == nil })
 	})
 	for _, c := range clients {
 		a := c.account
@@ -291,7 +291,7 @@ func (f *family) compare(ctx context.Context, t *testing.T, clients ...*familyCl
 }
 
 // noFailures checks that the clients saw no errors other than conflicts.
-func (f *family) noFailures(t *testing.T) {
+func (f *clientGroup) noFailures(t *testing.T) {
 	t.Helper()
 	for _, c := range f.clients {
 		if len(c.account.Failures) > 0 {
@@ -302,9 +302,9 @@ func (f *family) noFailures(t *testing.T) {
 
 // files makes the clients exit, and compares the backends' files with each other and with the
 // clients' reports. The files must not be open.
-func (f *family) files(ctx context.Context, t *testing.T, directories ...string) {
+func (f *clientGroup) files(ctx context.Context, t *testing.T, directories ...string) {
 	t.Helper()
-	var accounts []*familyAccount
+	var accounts []*groupAccount
 	for _, c := range f.clients {
 		accounts = append(accounts, c.account)
 		if c.process != nil {
@@ -324,7 +324,7 @@ func (f *family) files(ctx context.Context, t *testing.T, directories ...string)
 
 // status waits until `zeoraid status` exits with the code want: 0 for optimal, 2 for degraded. The
 // clients continue in the meantime.
-func (f *family) status(ctx context.Context, t *testing.T, r *raid, want int) {
+func (f *clientGroup) status(ctx context.Context, t *testing.T, r *raid, want int) {
 	t.Helper()
 	again := time.NewTicker(100 * time.Millisecond)
 	defer again.Stop()

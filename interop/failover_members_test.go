@@ -63,7 +63,7 @@ func (m *zeoMirror) start(ctx context.Context, t *testing.T) {
 }
 
 // end stops the clients and all servers, and compares everything.
-func (m *zeoMirror) end(ctx context.Context, t *testing.T, f *family) {
+func (m *zeoMirror) end(ctx context.Context, t *testing.T, f *clientGroup) {
 	t.Helper()
 	f.allCommit(ctx, t, 3)
 	f.stop(ctx, t, f.clients...)
@@ -79,15 +79,15 @@ func (m *zeoMirror) end(ctx context.Context, t *testing.T, f *family) {
 // betweenCommits leaves CPU time for a recovery, which is slow if commits saturate both cores.
 const betweenCommits = 40 * time.Millisecond
 
-// TestClientsDoNotSeeMembersDie kills and restarts the backend servers in turn, at random moments
+// TestBackendKillsAreInvisibleToClients kills and restarts the backend servers in turn, at random moments
 // under load. Clients see no errors other than conflicts. The backends recover automatically, and
 // are equal in the end.
-func TestClientsDoNotSeeMembersDie(t *testing.T) {
+func TestBackendKillsAreInvisibleToClients(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	m := newZEOMirror(ctx, t, "")
-	f := newFamily(ctx, t, m.address, 3)
+	f := newClientGroup(ctx, t, m.address, 3)
 	f.think = betweenCommits
 	f.startAll(ctx, t)
 	for kill := range 5 {
@@ -106,14 +106,14 @@ func TestClientsDoNotSeeMembersDie(t *testing.T) {
 	f.noFailures(t)
 }
 
-// TestClientsSurviveServerAndMember kills the server while a backend is down, and a backend while
+// TestClientsSurviveServerAndBackendKills kills the server while a backend is down, and a backend while
 // the server is down. These are single failures, one after the other.
-func TestClientsSurviveServerAndMember(t *testing.T) {
+func TestClientsSurviveServerAndBackendKills(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	m := newZEOMirror(ctx, t, "")
-	f := newFamily(ctx, t, m.address, 3)
+	f := newClientGroup(ctx, t, m.address, 3)
 	f.think = betweenCommits
 	f.startAll(ctx, t)
 	for i, s := range m.members {
@@ -145,7 +145,7 @@ func TestClientsSurviveServerAndMember(t *testing.T) {
 // maybeDiverged waits until a returning backend is in sync or has diverged. It diverges if it alone
 // holds a transaction that the server was finishing when it was killed. In that case it is rebuilt,
 // as an operator would do.
-func (m *zeoMirror) maybeDiverged(ctx context.Context, t *testing.T, f *family, s *runzeo) {
+func (m *zeoMirror) maybeDiverged(ctx context.Context, t *testing.T, f *clientGroup, s *runzeo) {
 	t.Helper()
 	again := time.NewTicker(100 * time.Millisecond)
 	defer again.Stop()
@@ -173,16 +173,16 @@ func (m *zeoMirror) maybeDiverged(ctx context.Context, t *testing.T, f *family, 
 	m.raid.expect(ctx, t, 0, "in sync", "recover", fmt.Sprint(slices.Index(m.members, s)+1), "-wait")
 }
 
-// TestStoppedMemberCostsOneDeadline suspends a backend's server, which keeps its connections open
+// TestSuspendedBackendDelaysCommitsByOneTimeout suspends a backend's server, which keeps its connections open
 // but does not respond. Commits pause once, for at most one timeout.
-func TestStoppedMemberCostsOneDeadline(t *testing.T) {
+func TestSuspendedBackendDelaysCommitsByOneTimeout(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	const deadline = 3 * time.Second
 	seconds := int(deadline / time.Second)
 	m := newZEOMirror(ctx, t, fmt.Sprintf("vote-timeout %ds\nfinish-timeout %ds\nread-timeout %ds\nopen-timeout %ds", seconds, seconds, seconds, seconds))
-	f := newFamily(ctx, t, m.address, 3)
+	f := newClientGroup(ctx, t, m.address, 3)
 	f.startAll(ctx, t)
 	for _, s := range m.members {
 		f.moment(ctx, t, 10)
@@ -204,7 +204,7 @@ func TestStoppedMemberCostsOneDeadline(t *testing.T) {
 }
 
 // standstill returns the longest gap between commits while do runs. do must wait for commits.
-func (f *family) standstill(ctx context.Context, t *testing.T, do func()) time.Duration {
+func (f *clientGroup) standstill(ctx context.Context, t *testing.T, do func()) time.Duration {
 	t.Helper()
 	f.longest, f.last = 0, time.Now()
 	do()

@@ -25,14 +25,14 @@ func newNativeMirror(ctx context.Context, t *testing.T) *nativeMirror {
 	t.Helper()
 	m := &nativeMirror{dir: t.TempDir(), program: build(ctx, t), address: freeAddress(t)}
 	for _, name := range []string{"1", "2"} {
-		if err := os.Mkdir(m.member(name), 0o777); err != nil {
+		if err := os.Mkdir(m.backendDir(name), 0o777); err != nil {
 			t.Fatal(err)
 		}
 	}
 	return m
 }
 
-func (m *nativeMirror) member(name string) string { return filepath.Join(m.dir, name) }
+func (m *nativeMirror) backendDir(name string) string { return filepath.Join(m.dir, name) }
 
 // start starts the server, varying the encoding and client-side conflict resolution with each
 // start.
@@ -71,7 +71,7 @@ func (m *nativeMirror) start(ctx context.Context, t *testing.T) {
 func (m *nativeMirror) check(ctx context.Context, t *testing.T) {
 	t.Helper()
 	for _, name := range []string{"1", "2"} {
-		path := filepath.Join(m.member(name), "Data.fs")
+		path := filepath.Join(m.backendDir(name), "Data.fs")
 		if out, err := exec.CommandContext(ctx, m.program, "fs", "check", path).CombinedOutput(); err != nil {
 			t.Errorf("fs check %s: %v\n%s", path, err, out)
 		}
@@ -87,7 +87,7 @@ func TestClientsSurviveKills(t *testing.T) {
 	defer cancel()
 	m := newNativeMirror(ctx, t)
 	m.start(ctx, t)
-	f := newFamily(ctx, t, m.address, 4)
+	f := newClientGroup(ctx, t, m.address, 4)
 	f.startAll(ctx, t)
 	const kills = 18
 	for kill := range kills {
@@ -104,13 +104,13 @@ func TestClientsSurviveKills(t *testing.T) {
 	f.status(ctx, t, m.raid, 0)
 	f.compare(ctx, t, f.clients...)
 	m.raid.stop(ctx, t)
-	f.files(ctx, t, m.member("1"), m.member("2"))
+	f.files(ctx, t, m.backendDir("1"), m.backendDir("2"))
 	m.check(ctx, t)
 }
 
 // killBetweenVoteAndFinish kills a server when one client has voted and has not sent its
 // finish.
-func (f *family) killBetweenVoteAndFinish(ctx context.Context, t *testing.T, server *process) {
+func (f *clientGroup) killBetweenVoteAndFinish(ctx context.Context, t *testing.T, server *process) {
 	t.Helper()
 	c := f.clients[f.random.IntN(len(f.clients))]
 	c.order(t, "pause")

@@ -13,7 +13,7 @@ import (
 
 // A backup is restored on one backend, which is then forced. The only client has cached later
 // transactions.
-func TestACacheForgetsWhatAForcedStartGaveUp(t *testing.T) {
+func TestCacheDropsTransactionsThatAForcedStartDiscarded(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()

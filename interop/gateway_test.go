@@ -114,7 +114,7 @@ func newServingCluster(ctx context.Context, t *testing.T) (*clusterRig, []*clust
 
 func (c *clusterRig) serving(ctx context.Context) []*clusterHost {
 	c.t.Helper()
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	hosts := []*clusterHost{c.leader(ctx)}
 	for _, h := range c.hosts {
 		within(c.t, time.Minute, "host "+h.name+" to serve", func() bool { return h.probe(ctx, "/servingz") == http.StatusOK })
@@ -135,7 +135,7 @@ func TestClientsOutlastChangesOfTheLeader(t *testing.T) {
 	if got := hosts[1].probe(ctx, "/readyz"); got != http.StatusServiceUnavailable {
 		t.Errorf("a standby answers %d at /readyz", got)
 	}
-	f := newFamily(ctx, t, hosts[2].zeo, 3)
+	f := newClientGroup(ctx, t, hosts[2].zeo, 3)
 	f.think = 10 * time.Millisecond
 	f.mixClients()
 	for i, client := range f.clients {
@@ -143,7 +143,7 @@ func TestClientsOutlastChangesOfTheLeader(t *testing.T) {
 	}
 	f.startAll(ctx, t)
 	f.allCommit(ctx, t, 5)
-	if code, text := hosts[0].asks(ctx, "switchover", hosts[1].name); code != 0 {
+	if code, text := hosts[0].adminCommand(ctx, "switchover", hosts[1].name); code != 0 {
 		t.Fatalf("switchover: %d, %s", code, text)
 	}
 	f.listen(t)
@@ -154,18 +154,18 @@ func TestClientsOutlastChangesOfTheLeader(t *testing.T) {
 	f.end(ctx, t, f.clients[1])
 	hosts[1].kill(ctx)
 	f.listen(t)
-	f.theseCommit(ctx, t, 5, f.clients[2])
+	f.awaitCommitsOf(ctx, t, 5, f.clients[2])
 	f.stop(ctx, t, f.clients[2])
 	f.compare(ctx, t, f.clients[0], f.clients[2])
 	f.end(ctx, t, f.clients[0])
 	f.end(ctx, t, f.clients[2])
 	f.noFailures(t)
 	hosts[1].start(ctx)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	f.files(ctx, t, c.stopAll(ctx)...)
 }
 
-func TestTheProbesOfARollingUpdate(t *testing.T) {
+func TestProbesSupportARollingUpdate(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
@@ -178,14 +178,14 @@ func TestTheProbesOfARollingUpdate(t *testing.T) {
 		}
 	}
 	awaitSynced(nil)
-	if code, text := hosts[0].asks(ctx, "disable", "of-"+stale.name); code != 0 {
+	if code, text := hosts[0].adminCommand(ctx, "disable", "of-"+stale.name); code != 0 {
 		t.Fatalf("disable: %d, %s", code, text)
 	}
 	awaitSynced(stale)
 	if got := stale.probe(ctx, "/servingz"); got != http.StatusOK {
 		t.Errorf("a standby with a stale backend answers %d at /servingz", got)
 	}
-	if code, text := hosts[0].asks(ctx, "recover", "of-"+stale.name); code != 0 {
+	if code, text := hosts[0].adminCommand(ctx, "recover", "of-"+stale.name); code != 0 {
 		t.Fatalf("recover: %d, %s", code, text)
 	}
 	awaitSynced(nil)

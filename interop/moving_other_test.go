@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// TestTwoServersGetAMirror uses the configuration of docs/moving.md for two ZEO servers, one with
+// TestMigrationMirrorsTwoZEOServers uses the configuration of docs/moving.md for two ZEO servers, one with
 // data and one empty.
-func TestTwoServersGetAMirror(t *testing.T) {
+func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
@@ -34,9 +34,9 @@ func TestTwoServersGetAMirror(t *testing.T) {
 	client(t, "check", second.address, "20")
 }
 
-// TestWhatGoesWrongInAMove makes each mistake in the table of docs/moving.md, in order. The table
-// must contain the resulting message.
-func TestWhatGoesWrongInAMove(t *testing.T) {
+// TestMigrationMistakesProduceTheDocumentedMessages makes each mistake in the table of
+// docs/moving.md, in order. The table must contain the resulting message.
+func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()

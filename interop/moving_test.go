@@ -26,8 +26,8 @@ type site struct {
 	raid    *process          // nil if it is not running
 }
 
-// asTheRecipeWritesIt is the zeo.conf of plone.recipe.zeoserver 4.0.1 with its defaults.
-const asTheRecipeWritesIt = `%%define INSTANCE %[1]s/parts/zeoserver
+// recipeConfig is the zeo.conf of plone.recipe.zeoserver 4.0.1 with its defaults.
+const recipeConfig = `%%define INSTANCE %[1]s/parts/zeoserver
 
 <zeo>
   address %[2]s
@@ -81,7 +81,7 @@ func newSite(ctx context.Context, t *testing.T) *site {
 	conf := filepath.Join(s.root, "parts/zeoserver/etc/zeo.conf")
 	python := func(name string) string { return tool(t, "RAIDSTORAGE_PYTHON", name) }
 	for path, text := range map[string]string{
-		conf: fmt.Sprintf(asTheRecipeWritesIt, s.root, s.address),
+		conf: fmt.Sprintf(recipeConfig, s.root, s.address),
 		filepath.Join(s.root, "parts/zeoserver/bin/runzeo"): "#!/bin/sh\nexec " + python("runzeo") + " -C " + conf + "\n",
 		filepath.Join(s.root, "bin/zeoserver"):              "#!/bin/sh\nexec " + python("zeoctl") + " -C " + conf + " \"$@\"\n",
 		filepath.Join(s.root, "bin/repozo"):                 "#!/bin/sh\nexec " + python("repozo") + " \"$@\"\n",
@@ -158,8 +158,8 @@ func (s *site) end(ctx context.Context, t *testing.T) {
 	s.raid.wait(ctx, t)
 }
 
-// whole waits until both replicas are in sync.
-func (s *site) whole(ctx context.Context, t *testing.T) {
+// awaitBothInSync waits until both replicas are in sync.
+func (s *site) awaitBothInSync(ctx context.Context, t *testing.T) {
 	t.Helper()
 	within(t, time.Minute, "both copies to be whole", func() bool { return s.shell(ctx, "zeoraid status").Run() == nil })
 }
@@ -238,7 +238,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	if gap := v.waited(t, "moving in"); gap > most {
 		t.Errorf("visitors waited %v", gap)
 	}
-	s.whole(ctx, t)
+	s.awaitBothInSync(ctx, t)
 	s.types(ctx, t, check)
 	v.waited(t, "in the mirror")
 
@@ -251,7 +251,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	if gap := v.waited(t, "moving in again"); gap > most {
 		t.Errorf("visitors waited %v", gap)
 	}
-	s.whole(ctx, t)
+	s.awaitBothInSync(ctx, t)
 	s.types(ctx, t, check)
 	s.types(ctx, t, backup)
 	saved := s.count(ctx, t)
@@ -262,7 +262,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 
 	s.end(ctx, t)
 	s.types(ctx, t, restore)
-	s.whole(ctx, t)
+	s.awaitBothInSync(ctx, t)
 	s.types(ctx, t, check)
 	restored := s.count(ctx, t)
 	if restored == 0 || restored > saved || saved >= written {

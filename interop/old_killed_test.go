@@ -89,11 +89,11 @@ func (m *python2Mirror) files() []string {
 	return []string{filepath.Join(m.dir, "file.fs"), filepath.Join(m.dir, "server1.fs"), filepath.Join(m.dir, "server2.fs")}
 }
 
-// TestClientsOfAllAgesDoNotSeeMembersDie has clients from ZODB3 3.8 to ZEO 6 commit to one database
+// TestBackendKillsAreInvisibleToOldClients has clients from ZODB3 3.8 to ZEO 6 commit to one database
 // while the backend servers are killed in turn. The clients see each other's commits, and no errors
 // other than conflicts. In the end their caches match the backends' files, even for clients that
 // were stopped for a while.
-func TestClientsOfAllAgesDoNotSeeMembersDie(t *testing.T) {
+func TestBackendKillsAreInvisibleToOldClients(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
@@ -105,7 +105,7 @@ func TestClientsOfAllAgesDoNotSeeMembersDie(t *testing.T) {
 	pythons := maps.Clone(old)
 	maps.Copy(pythons, recent)
 
-	f := newMixedFamily(t, m.raid.zeo, pythons)
+	f := newMixedClientGroup(t, m.raid.zeo, pythons)
 	for _, c := range f.clients {
 		f.start(ctx, t, c, betweenCommits)
 	}
@@ -125,7 +125,7 @@ func TestClientsOfAllAgesDoNotSeeMembersDie(t *testing.T) {
 	f.allCommit(ctx, t, 3)
 
 	// Every other client is stopped while the rest continue. Its cache is then brought up to date.
-	var away, busy []*familyClient
+	var away, busy []*groupClient
 	for i, c := range f.clients {
 		if i%2 == 0 {
 			away = append(away, c)
@@ -143,7 +143,7 @@ func TestClientsOfAllAgesDoNotSeeMembersDie(t *testing.T) {
 		f.start(ctx, t, c, -1)
 	}
 	f.await(ctx, t, "the clients are back", func() bool {
-		return !slices.ContainsFunc(away, func(c *familyClient) bool { return c.account == nil })
+		return !slices.ContainsFunc(away, func(c *groupClient) bool { return c.account == nil })
 	})
 	for _, c := range away {
 		if got := c.account.Verified[0]; got != "quick verification" {
@@ -178,27 +178,27 @@ func killedScript(t *testing.T) string {
 	return script
 }
 
-// mixedFamily is a family whose clients use different interpreters.
-type mixedFamily struct {
-	*family
+// mixedClientGroup is a clientGroup whose clients use different interpreters.
+type mixedClientGroup struct {
+	*clientGroup
 	pythons map[string]string // by client name
 }
 
-func newMixedFamily(t *testing.T, address string, pythons map[string]string) *mixedFamily {
+func newMixedClientGroup(t *testing.T, address string, pythons map[string]string) *mixedClientGroup {
 	t.Helper()
-	f := &mixedFamily{pythons: pythons, family: &family{
-		dir: t.TempDir(), address: address, events: make(chan familyEvent, 10000),
+	f := &mixedClientGroup{pythons: pythons, clientGroup: &clientGroup{
+		dir: t.TempDir(), address: address, events: make(chan groupEvent, 10000),
 		random: rand.New(rand.NewPCG(seeded.Seed(t), 0)),
 	}}
 	for i, name := range slices.Sorted(maps.Keys(pythons)) {
-		f.clients = append(f.clients, &familyClient{name: name, index: i})
+		f.clients = append(f.clients, &groupClient{name: name, index: i})
 	}
 	return f
 }
 
 // start starts a client that is not running, with a pause between its commits. With a negative
 // pause, the client only connects.
-func (f *mixedFamily) start(ctx context.Context, t *testing.T, c *familyClient, pause time.Duration) {
+func (f *mixedClientGroup) start(ctx context.Context, t *testing.T, c *groupClient, pause time.Duration) {
 	t.Helper()
 	c.account, c.compared = nil, -1
 	p := start(t, exec.CommandContext(ctx, f.pythons[c.name], killedScript(t), "client", f.address, c.name, f.dir,
@@ -208,7 +208,7 @@ func (f *mixedFamily) start(ctx context.Context, t *testing.T, c *familyClient, 
 		// The last event reports that the process has exited.
 		for lines, more := bufio.NewScanner(p.stdout), true; more; {
 			more = lines.Scan()
-			e := familyEvent{client: c, process: p}
+			e := groupEvent{client: c, process: p}
 			if more && json.Unmarshal(lines.Bytes(), &e) != nil {
 				continue
 			}
@@ -223,7 +223,7 @@ func (f *mixedFamily) start(ctx context.Context, t *testing.T, c *familyClient, 
 
 // compare compares the backends' files with each other, with the acknowledged commits, and with the
 // clients' caches. The clients must have stopped.
-func (f *mixedFamily) compare(ctx context.Context, t *testing.T, files []string) {
+func (f *mixedClientGroup) compare(ctx context.Context, t *testing.T, files []string) {
 	t.Helper()
 	objects := filepath.Join(f.dir, "objects.json")
 	// This is the only client that can read every client's records and open a Python 2 file.
@@ -240,7 +240,7 @@ func (f *mixedFamily) compare(ctx context.Context, t *testing.T, files []string)
 		c.order(t, "compare "+objects)
 	}
 	f.await(ctx, t, "the clients have compared", func() bool {
-		return !slices.ContainsFunc(f.clients, func(c *familyClient) bool { return c.account == nil })
+		return !slices.ContainsFunc(f.clients, func(c *groupClient) bool { return c.account == nil })
 	})
 	for _, c := range f.clients {
 		t.Logf("%s: %d commits, %d objects in its cache", c.name, c.commits, c.compared)

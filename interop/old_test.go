@@ -108,7 +108,7 @@ func TestOldClientOnPython3(t *testing.T) {
 	}
 }
 
-func TestOldClientsAreKeptFromDataOfPython3(t *testing.T) {
+func TestOldClientsRefuseAPython3Database(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -123,7 +123,7 @@ func TestOldClientsAreKeptFromDataOfPython3(t *testing.T) {
 
 // All versions increment one counter while a backend leaves and returns. The newest version is left
 // out, because earlier ones cannot read its pickles.
-func TestOldClientsTogether(t *testing.T) {
+func TestOldClientsShareADatabaseWhileABackendFails(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()

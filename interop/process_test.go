@@ -37,13 +37,13 @@ type lockedBuffer struct {
 	buf bytes.Buffer
 }
 
-const maxSaid = 1 << 20
+const maxOutput = 1 << 20
 
 func (b *lockedBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.buf.Len() > maxSaid {
-		b.buf.Next(maxSaid / 2)
+	if b.buf.Len() > maxOutput {
+		b.buf.Next(maxOutput / 2)
 	}
 	return b.buf.Write(p)
 }

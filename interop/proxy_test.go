@@ -58,7 +58,7 @@ func TestOldClientsBehindACachingProxy(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
 			dir := t.TempDir()
-			proxy, address := startDoor(ctx, t, build(ctx, t), []string{serveTwoFiles(ctx, t, dir).zeo}, "-cache-size", "16MB")
+			proxy, address := startFailoverProxy(ctx, t, build(ctx, t), []string{serveTwoFiles(ctx, t, dir).zeo}, "-cache-size", "16MB")
 			if out := must(t, dir, oldPython(t, client), oldScript(t), address, t.TempDir()); !strings.HasSuffix(out, "done\n") {
 				t.Fatalf("it ends with %q", out)
 			}
@@ -78,7 +78,7 @@ func TestACachingProxyRelaysToRunzeo(t *testing.T) {
 	defer cancel()
 	server := newRunzeo(t, t.TempDir())
 	server.start(ctx, t)
-	proxy, address := startDoor(ctx, t, build(ctx, t), []string{server.address}, "-cache-size", "16MB")
+	proxy, address := startFailoverProxy(ctx, t, build(ctx, t), []string{server.address}, "-cache-size", "16MB")
 	within(t, time.Minute, "the warning", func() bool { return strings.Contains(proxy.output(), "caching requires zeoraid") })
 	must(t, t.TempDir(), python(t), "-c", connectOnce, address)
 }

@@ -30,7 +30,7 @@ func TestViewAndRewindInACluster(t *testing.T) {
 	for _, h := range c.hosts {
 		h.start(ctx)
 	}
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	standby := c.hosts[0]
 	if standby == c.leader(ctx) {
 		standby = c.hosts[1]
@@ -43,7 +43,7 @@ func TestViewAndRewindInACluster(t *testing.T) {
 // a proxy for the ZEO addresses.
 func viewAndRewind(ctx context.Context, t *testing.T, server *raid, addresses ...string) {
 	t.Helper()
-	_, address := startDoor(ctx, t, server.program, addresses)
+	_, address := startFailoverProxy(ctx, t, server.program, addresses)
 	script, err := filepath.Abs("testdata/rewind.py")
 	if err != nil {
 		t.Fatal(err)

@@ -25,19 +25,19 @@ type soakAction struct {
 // soakActions returns all kinds of actions.
 func soakActions() []soakAction {
 	return append(soakEvents(),
-		soakAction{"runzeo killed", natives, (*soak).memberKilled},
-		soakAction{"runzeo stopped", natives, (*soak).memberStopped},
-		soakAction{"network cut", natives, (*soak).memberCut},
-		soakAction{"network half-open", natives, (*soak).memberHalfOpen},
-		soakAction{"runzeo's disk full", natives, (*soak).memberFull},
-		soakAction{"native disk full", members, (*soak).nativeFull},
-		soakAction{"native emptied", members, (*soak).nativeEmptied},
-		soakAction{"runzeo emptied", members, (*soak).memberEmptied},
-		soakAction{"serve killed in pack", members, func(s *soak) { s.pack(s.serveKilled) }},
-		soakAction{"runzeo killed in pack", members, func(s *soak) { s.pack(s.memberRestarted) }},
-		soakAction{"disabled", members, (*soak).disabled},
-		soakAction{"last copy", members, (*soak).lastCopy},
-		soakAction{"stale copy", members, (*soak).staleCopy},
+		soakAction{"runzeo killed", natives, (*soak).backendKilled},
+		soakAction{"runzeo stopped", natives, (*soak).backendStopped},
+		soakAction{"network cut", natives, (*soak).backendCut},
+		soakAction{"network half-open", natives, (*soak).backendHalfOpen},
+		soakAction{"runzeo's disk full", natives, (*soak).backendFull},
+		soakAction{"native disk full", soakBackends, (*soak).nativeFull},
+		soakAction{"native emptied", soakBackends, (*soak).nativeEmptied},
+		soakAction{"runzeo emptied", soakBackends, (*soak).backendEmptied},
+		soakAction{"serve killed in pack", soakBackends, func(s *soak) { s.pack(s.serveKilled) }},
+		soakAction{"runzeo killed in pack", soakBackends, func(s *soak) { s.pack(s.backendRestarted) }},
+		soakAction{"disabled", soakBackends, (*soak).disabled},
+		soakAction{"last copy", soakBackends, (*soak).lastCopy},
+		soakAction{"stale copy", soakBackends, (*soak).staleCopy},
 	)
 }
 
@@ -53,14 +53,14 @@ func soakEvents() []soakAction {
 	}
 }
 
-func (s *soak) memberKilled() {
+func (s *soak) backendKilled() {
 	s.runzeo.stop(s.ctx, s.t)
 	s.hold(200*time.Millisecond, 3*time.Second, soakEvents()...)
 	s.startRunzeo()
 	s.help("z")
 }
 
-func (s *soak) memberRestarted() {
+func (s *soak) backendRestarted() {
 	s.runzeo.stop(s.ctx, s.t)
 	s.startRunzeo()
 }
@@ -69,13 +69,13 @@ func (s *soak) memberRestarted() {
 // retry.
 func (s *soak) help(name string) {
 	if s.random.IntN(2) == 0 {
-		s.verb([]int{0, 2}, "recover", name)
+		s.retryCommand([]int{0, 2}, "recover", name)
 	}
 }
 
-// memberStopped suspends runzeo. The first time it does so for longer than commits may stall, and
+// backendStopped suspends runzeo. The first time it does so for longer than commits may stall, and
 // later for about one timeout.
-func (s *soak) memberStopped() {
+func (s *soak) backendStopped() {
 	signalProcess(s.t, s.runzeo.process, syscall.SIGSTOP)
 	if s.faults["runzeo stopped"] == 1 && s.length >= soakAll {
 		s.hold(soakStandstill+2*time.Second, soakStandstill+2*time.Second)
@@ -86,16 +86,16 @@ func (s *soak) memberStopped() {
 	s.help("z")
 }
 
-func (s *soak) memberCut() {
+func (s *soak) backendCut() {
 	s.proxy.set(false, true)
 	s.hold(50*time.Millisecond, 3*time.Second, soakEvents()...)
 	s.proxy.set(false, false)
 	s.help("z")
 }
 
-// memberHalfOpen makes the network go silent. It then either delivers everything that was sent, or
+// backendHalfOpen makes the network go silent. It then either delivers everything that was sent, or
 // resets the connections.
-func (s *soak) memberHalfOpen() {
+func (s *soak) backendHalfOpen() {
 	s.proxy.set(true, false)
 	s.hold(100*time.Millisecond, 2*soakDeadline, soakEvents()...)
 	if s.random.IntN(2) == 0 {
@@ -105,11 +105,11 @@ func (s *soak) memberHalfOpen() {
 	s.help("z")
 }
 
-// soakRoom is the free space on a nearly full disk, enough for a few transactions.
-const soakRoom = 5000
+// soakFreeSpace is the free space on a nearly full disk, enough for a few transactions.
+const soakFreeSpace = 5000
 
-func (s *soak) memberFull() {
-	s.limitFiles(s.runzeo.process, sizeOf(filepath.Join(s.runzeo.dir, "Data.fs"))+soakRoom)
+func (s *soak) backendFull() {
+	s.limitFiles(s.runzeo.process, sizeOf(filepath.Join(s.runzeo.dir, "Data.fs"))+soakFreeSpace)
 	s.hold(time.Second, 4*time.Second, soakEvents()...)
 	s.limitFiles(s.runzeo.process, -1)
 	s.help("z")
@@ -121,49 +121,49 @@ func (s *soak) nativeFull() {
 	out := ""
 	if s.random.IntN(2) == 0 {
 		out = natives[s.random.IntN(2)]
-		s.verb([]int{0}, "disable", out)
+		s.retryCommand([]int{0}, "disable", out)
 		s.awaitCommits(20) // the disabled backend's file is now the smaller one
 	}
-	full := sizeOf(filepath.Join(s.member("1"), "Data.fs"))
-	full = max(full, sizeOf(filepath.Join(s.member("2"), "Data.fs")))
-	s.limitFiles(s.serve, full+soakRoom)
+	full := sizeOf(filepath.Join(s.backendDir("1"), "Data.fs"))
+	full = max(full, sizeOf(filepath.Join(s.backendDir("2"), "Data.fs")))
+	s.limitFiles(s.serve, full+soakFreeSpace)
 	s.await("the disk is full", func() bool { in := s.inSync(); return !in["1"] && !in["2"] })
 	s.hold(500*time.Millisecond, 3*time.Second)
 	s.limitFiles(s.serve, -1)
 	s.help("1")
 	s.help("2")
 	if out != "" {
-		s.verb([]int{0}, "recover", out)
+		s.retryCommand([]int{0}, "recover", out)
 	}
 }
 
 // nativeEmptied gives a native backend an empty disk.
 func (s *soak) nativeEmptied() {
 	name := natives[s.random.IntN(2)]
-	s.verb([]int{0}, "disable", name)
+	s.retryCommand([]int{0}, "disable", name)
 	s.wipe(name)
 	s.hold(0, time.Second, soakEvents()...)
-	s.verb([]int{0}, "recover", name, "-wait")
+	s.retryCommand([]int{0}, "recover", name, "-wait")
 }
 
-// memberEmptied gives runzeo an empty disk, with or without disabling it first.
-func (s *soak) memberEmptied() {
+// backendEmptied gives runzeo an empty disk, with or without disabling it first.
+func (s *soak) backendEmptied() {
 	told := s.random.IntN(2) == 0
 	if told {
-		s.verb([]int{0}, "disable", "z")
+		s.retryCommand([]int{0}, "disable", "z")
 	}
 	s.runzeo.stop(s.ctx, s.t)
 	s.runzeo.clear(s.t)
 	s.hold(0, time.Second, soakEvents()...)
 	s.startRunzeo()
-	s.verb([]int{0}, "recover", "z", "-wait")
+	s.retryCommand([]int{0}, "recover", "z", "-wait")
 }
 
 func (s *soak) disabled() {
-	name := members[s.random.IntN(len(members))]
-	s.verb([]int{0}, "disable", name)
+	name := soakBackends[s.random.IntN(len(soakBackends))]
+	s.retryCommand([]int{0}, "disable", name)
 	s.hold(0, 2*time.Second, soakEvents()...)
-	s.verb([]int{0}, "recover", name)
+	s.retryCommand([]int{0}, "recover", name)
 }
 
 func (s *soak) serveKilled() {
@@ -221,7 +221,7 @@ func (s *soak) verified() {
 	if s.random.IntN(2) == 0 {
 		args = append(args, "-blobs")
 	}
-	if code, out := s.verb([]int{0, 2}, "verify", args...); code == 2 && strings.Contains(out, "differ") {
+	if code, out := s.retryCommand([]int{0, 2}, "verify", args...); code == 2 && strings.Contains(out, "differ") {
 		s.fault("verify: %s", out)
 	}
 }
@@ -232,11 +232,11 @@ func (s *soak) reloaded() {
 	s.settings.readPolicy = policies[s.random.IntN(len(policies))]
 	s.settings.quorum = 2
 	s.configure()
-	s.verb([]int{0, 2}, "reload") // refused if only one replica is in sync
+	s.retryCommand([]int{0, 2}, "reload") // refused if only one replica is in sync
 	s.hold(0, time.Second)
 	s.settings.quorum = 1
 	s.configure()
-	s.verb([]int{0}, "reload")
+	s.retryCommand([]int{0}, "reload")
 }
 
 // soakStandstill is the longest commit outage that a backend fault may cause: a vote timeout plus a

@@ -27,11 +27,11 @@ func (s *soak) end() {
 		}
 		return err == nil
 	})
-	s.verb([]int{0}, "verify", "-blobs", "-quiet")
-	s.awaitInSync(members...)
+	s.retryCommand([]int{0}, "verify", "-blobs", "-quiet")
+	s.awaitInSync(soakBackends...)
 	s.terminateServe()
 	s.runzeo.stop(s.ctx, t)
-	var accounts []*familyAccount
+	var accounts []*groupAccount
 	for _, c := range f.clients {
 		accounts = append(accounts, c.account)
 		f.end(s.ctx, t, c)
@@ -48,7 +48,7 @@ func (s *soak) end() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Log(strings.TrimSpace(pythonOutput(s.ctx, t, "soak.py", "files", path, s.member("1"), s.member("2"), s.runzeo.dir)))
+	t.Log(strings.TrimSpace(pythonOutput(s.ctx, t, "soak.py", "files", path, s.backendDir("1"), s.backendDir("2"), s.runzeo.dir)))
 }
 
 // checkKinds checks that a sufficiently long run included every kind of fault.
@@ -71,15 +71,15 @@ func (s *soak) checkKinds() {
 // checkFiles compares the backends' files with the ledger and with each other.
 func (s *soak) checkFiles() {
 	logs := make(map[string]*soakLog)
-	for _, name := range members {
-		dir := s.member(name)
+	for _, name := range soakBackends {
+		dir := s.backendDir(name)
 		if name == "z" {
 			dir = s.runzeo.dir
 		}
 		logs[name] = s.readFile(name, dir)
 		logs[name].check(s)
 	}
-	for _, name := range members[1:] {
+	for _, name := range soakBackends[1:] {
 		s.compareLogs(logs["1"], logs[name])
 	}
 }

@@ -20,8 +20,8 @@ import (
 
 // The backends are two native files, and runzeo behind the proxy.
 var (
-	natives = []string{"1", "2"}
-	members = []string{"1", "2", "z"}
+	natives      = []string{"1", "2"}
+	soakBackends = []string{"1", "2", "z"}
 )
 
 // soakSettings are the configuration of the server.
@@ -33,7 +33,7 @@ type soakSettings struct {
 	quorum     int
 }
 
-func (s *soak) member(name string) string { return filepath.Join(s.dir, name) }
+func (s *soak) backendDir(name string) string { return filepath.Join(s.dir, name) }
 
 func (s *soak) conf() string { return filepath.Join(s.dir, "zeoraid.conf") }
 
@@ -118,8 +118,8 @@ func (s *soak) tryServe(patience time.Duration) error {
 func (s *soak) serveInTime() error {
 	s.t.Helper()
 	for begun := time.Now(); ; {
-		err := s.tryServe(soakPatience)
-		if err == nil || !strings.Contains(err.Error(), context.DeadlineExceeded.Error()) || time.Since(begun) > soakPatience {
+		err := s.tryServe(soakWaitTimeout)
+		if err == nil || !strings.Contains(err.Error(), context.DeadlineExceeded.Error()) || time.Since(begun) > soakWaitTimeout {
 			return err
 		}
 		s.record.note("serve", "again, as %v", err)
@@ -161,8 +161,8 @@ func (s *soak) terminateServe() {
 	s.serve.wait(s.ctx, s.t)
 }
 
-// verb repeats a zeoraid command until it exits with one of codes, because the server may be down.
-func (s *soak) verb(codes []int, verb string, args ...string) (int, string) {
+// retryCommand repeats a zeoraid command until it exits with one of codes, because the server may be down.
+func (s *soak) retryCommand(codes []int, verb string, args ...string) (int, string) {
 	s.t.Helper()
 	var code int
 	var out string
@@ -188,8 +188,8 @@ func (s *soak) operate(reason string) bool {
 	case strings.Contains(reason, "closed file"):
 		s.record.count("runzeo started again")
 		s.record.note("runzeo started again", "%s", reason)
-		s.memberRestarted()
-		s.verb([]int{0, 2}, "recover", "z")
+		s.backendRestarted()
+		s.retryCommand([]int{0, 2}, "recover", "z")
 	default:
 		return false
 	}
@@ -226,9 +226,9 @@ func (s *soak) limitFiles(p *process, bytes int64) {
 // wipe empties the disk of a native backend.
 func (s *soak) wipe(name string) {
 	s.t.Helper()
-	entries, err := os.ReadDir(s.member(name))
+	entries, err := os.ReadDir(s.backendDir(name))
 	for _, e := range entries {
-		err = errors.Join(err, os.RemoveAll(filepath.Join(s.member(name), e.Name())))
+		err = errors.Join(err, os.RemoveAll(filepath.Join(s.backendDir(name), e.Name())))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		s.t.Fatal(err)
@@ -238,7 +238,7 @@ func (s *soak) wipe(name string) {
 // hide removes or restores the disk of a native backend.
 func (s *soak) hide(name string, away bool) {
 	s.t.Helper()
-	from, to := s.member(name), s.member(name)+"-away"
+	from, to := s.backendDir(name), s.backendDir(name)+"-away"
 	if !away {
 		from, to = to, from
 	}
@@ -253,7 +253,7 @@ const soakFile = 4 << 20
 
 // tidy packs, and removes the files that servers save for operators.
 func (s *soak) tidy() {
-	if sizeOf(filepath.Join(s.member("1"), "Data.fs")) > soakFile || sizeOf(filepath.Join(s.member("2"), "Data.fs")) > soakFile {
+	if sizeOf(filepath.Join(s.backendDir("1"), "Data.fs")) > soakFile || sizeOf(filepath.Join(s.backendDir("2"), "Data.fs")) > soakFile {
 		s.faults["pack"]++
 		window := s.record.open("pack")
 		s.packed()
@@ -261,7 +261,7 @@ func (s *soak) tidy() {
 	}
 	for _, name := range natives {
 		for _, pattern := range []string{"Data.fs.tr*", "Data.fs.torn*"} {
-			found, err := filepath.Glob(filepath.Join(s.member(name), pattern))
+			found, err := filepath.Glob(filepath.Join(s.backendDir(name), pattern))
 			for _, path := range found {
 				err = errors.Join(err, os.RemoveAll(path))
 			}

@@ -9,7 +9,7 @@ import (
 // lastCopy starts the server with only one of the in-sync backends. Whichever backend that is, it
 // must have every acknowledged commit.
 func (s *soak) lastCopy() {
-	survivor := members[s.random.IntN(len(members))]
+	survivor := soakBackends[s.random.IntN(len(soakBackends))]
 	slow := s.random.IntN(2) == 0 && survivor == "z"
 	if slow { // z misses the last commits, so they are not acknowledged
 		s.proxy.set(true, false)
@@ -30,7 +30,7 @@ func (s *soak) lastCopy() {
 	}
 	start := s.serveInTime
 	if slow { // the start may be refused, because z timed out earlier
-		start = func() error { return s.tryServe(soakPatience) }
+		start = func() error { return s.tryServe(soakWaitTimeout) }
 	}
 	err := start()
 	if err != nil && (!slow || !strings.Contains(err.Error(), "cannot start")) {
@@ -44,19 +44,19 @@ func (s *soak) lastCopy() {
 	if err != nil { // the survivor had been removed before the kill
 		s.mustServe()
 	}
-	s.bringBack(survivor)
+	s.recoverBackends(survivor)
 }
 
-// bringBack recovers the backends that were down. They may have an unacknowledged transaction that
+// recoverBackends recovers the backends that were down. They may have an unacknowledged transaction that
 // the survivor lacks, which an operator must then discard.
-func (s *soak) bringBack(survivor string) {
-	for _, name := range members {
+func (s *soak) recoverBackends(survivor string) {
+	for _, name := range soakBackends {
 		if name == survivor {
 			continue
 		}
 		diverged := false
 		s.await("a recovery of "+name+" ends", func() bool { // a step may time out on a busy machine
-			code, out := s.verb([]int{0, 2}, "recover", name, "-wait", "-quiet")
+			code, out := s.retryCommand([]int{0, 2}, "recover", name, "-wait", "-quiet")
 			diverged = strings.Contains(out, "diverged")
 			return code == 0 || diverged
 		})
@@ -68,9 +68,9 @@ func (s *soak) bringBack(survivor string) {
 			s.runzeo.stop(s.ctx, s.t)
 			s.runzeo.clear(s.t)
 			s.startRunzeo()
-			s.verb([]int{0}, "recover", name, "-wait", "-quiet")
+			s.retryCommand([]int{0}, "recover", name, "-wait", "-quiet")
 		} else {
-			s.verb([]int{0}, "recover", name, "-rollback", "-wait", "-quiet")
+			s.retryCommand([]int{0}, "recover", name, "-rollback", "-wait", "-quiet")
 		}
 	}
 }

@@ -40,10 +40,10 @@ const (
 
 	// soakDeadline is the mirror's timeout for votes, finishes and reads.
 	soakDeadline = 2 * time.Second
-	// soakPatience is the timeout for every wait in the test.
-	soakPatience = 90 * time.Second
-	// soakGlance is the default duration, which is too short for all kinds of faults.
-	soakGlance = 12 * time.Second
+	// soakWaitTimeout is the timeout for every wait in the test.
+	soakWaitTimeout = 90 * time.Second
+	// soakDefaultDuration is the default duration, which is too short for all kinds of faults.
+	soakDefaultDuration = 12 * time.Second
 	// soakAll is the minimum duration at which every kind of fault must occur.
 	soakAll = time.Minute
 )
@@ -60,7 +60,7 @@ type soak struct {
 	runzeo       *runzeo
 	proxy        *proxy
 	serve        *process // the latest `zeoraid serve`, which may have exited
-	family       *family
+	family       *clientGroup
 	watchdog     *watchdog
 	operator     *zeoclient.Storage
 	faults       map[string]int // counts by kind
@@ -77,7 +77,7 @@ type soak struct {
 // RAIDSTORAGE_SOAK_DIR names a new directory, all files are kept there.
 func TestSoak(t *testing.T) {
 	t.Parallel()
-	length := soakGlance
+	length := soakDefaultDuration
 	if text := os.Getenv("RAIDSTORAGE_SOAK"); text != "" {
 		var err error
 		if length, err = time.ParseDuration(text); err != nil {
@@ -124,13 +124,13 @@ func newSoak(ctx context.Context, t *testing.T, length time.Duration) *soak {
 	s.proxy.target = s.runzeo.address
 	s.settings = soakSettings{zeo: freeAddress(t), admin: freeAddress(t), readPolicy: "round-robin", quorum: 1}
 	for _, name := range natives {
-		if err := os.MkdirAll(s.member(name), 0o777); err != nil {
+		if err := os.MkdirAll(s.backendDir(name), 0o777); err != nil {
 			t.Fatal(err)
 		}
 	}
 	s.startRunzeo()
 	s.mustServe()
-	s.family = newSeededFamily(ctx, t, s.settings.zeo, soakPythons, seed)
+	s.family = newSeededClientGroup(ctx, t, s.settings.zeo, soakPythons, seed)
 	s.family.mixClients()
 	s.family.think = 150 * time.Millisecond
 	return s
@@ -213,7 +213,7 @@ func (s *soak) act(a soakAction) {
 	s.check()
 	needs := a.needs
 	if s.faults[a.kind] == 0 && len(needs) > 0 {
-		needs = members // otherwise the fault may have no effect
+		needs = soakBackends // otherwise the fault may have no effect
 	}
 	s.awaitInSync(needs...)
 	s.faults[a.kind]++
@@ -254,7 +254,7 @@ func (s *soak) hold(from, through time.Duration, others ...soakAction) {
 // settle waits until the mirror has recovered without intervention.
 func (s *soak) settle() {
 	window := s.record.open("settle")
-	s.awaitInSync(members...)
+	s.awaitInSync(soakBackends...)
 	s.awaitCommits(20)
 	window.close()
 	s.check()

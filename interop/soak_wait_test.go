@@ -16,7 +16,7 @@ import (
 func (s *soak) pause(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
-	var events chan familyEvent
+	var events chan groupEvent
 	if s.family != nil {
 		events = s.family.events
 	}
@@ -38,9 +38,9 @@ func (s *soak) await(what string, condition func() bool) {
 	s.t.Helper()
 	begun := time.Now()
 	for !condition() {
-		if time.Since(begun) > soakPatience {
+		if time.Since(begun) > soakWaitTimeout {
 			st, err := s.status()
-			s.t.Fatalf("waited %v in vain until %s; status: %s %v", soakPatience, what, statusText(st), err)
+			s.t.Fatalf("waited %v in vain until %s; status: %s %v", soakWaitTimeout, what, statusText(st), err)
 		}
 		s.pause(50 * time.Millisecond)
 	}

@@ -118,7 +118,7 @@ func is[E error](err error) bool {
 // step runs one transaction. After an error, it first reloads the writer's objects.
 func (w *soakWriter) step() error {
 	if w.lost {
-		if err := w.look(); err != nil {
+		if err := w.reloadObjects(); err != nil {
 			return err
 		}
 	}
@@ -134,8 +134,8 @@ func (w *soakWriter) step() error {
 	return w.change()
 }
 
-// look reloads the writer's objects.
-func (w *soakWriter) look() error {
+// reloadObjects reloads the writer's objects.
+func (w *soakWriter) reloadObjects() error {
 	clear(w.now)
 	w.undoable = 0
 	for _, oid := range append([]raidstorage.OID{w.parent}, w.group...) {

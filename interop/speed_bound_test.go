@@ -27,7 +27,7 @@ func answerOnly(ctx context.Context, t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	disk := newLeast(t)
+	disk := newMinimalLog(t)
 	var clients sync.WaitGroup
 	clients.Go(func() {
 		for {
@@ -48,7 +48,7 @@ func answerOnly(ctx context.Context, t *testing.T) string {
 	return l.Addr().String()
 }
 
-func answerClient(nc net.Conn, disk *least) error {
+func answerClient(nc net.Conn, disk *minimalLog) error {
 	in := bufio.NewReaderSize(nc, 16<<10)
 	frames := zeowire.NewFrameReader(in, 1<<20)
 	out := zeowire.Writer{Encoding: zeowire.Msgpack}
@@ -104,25 +104,25 @@ func answerClient(nc net.Conn, disk *least) error {
 	return err
 }
 
-// least makes commits durable in two files with minimal work. It appends the waiting transactions,
+// minimalLog makes commits durable in two files with minimal work. It appends the waiting transactions,
 // and fsyncs both files concurrently.
-type least struct {
+type minimalLog struct {
 	t     *testing.T
 	files [2]*os.File
 	vote  sync.Mutex // held from vote to finish
 	turn  sync.Mutex // held during fsync
 
 	mu      sync.Mutex // guards waiting
-	waiting *leastRound
+	waiting *minimalRound
 	end     int64 // guarded by turn
 }
 
-// leastRound is one group commit.
-type leastRound struct{ commits int }
+// minimalRound is one group commit.
+type minimalRound struct{ commits int }
 
-func newLeast(t *testing.T) *least {
+func newMinimalLog(t *testing.T) *minimalLog {
 	t.Helper()
-	l := &least{t: t, waiting: &leastRound{}}
+	l := &minimalLog{t: t, waiting: &minimalRound{}}
 	for i := range l.files {
 		f, err := os.Create(filepath.Join(t.TempDir(), "least"))
 		if err != nil {
@@ -134,10 +134,10 @@ func newLeast(t *testing.T) *least {
 	return l
 }
 
-// leastBytes is the size of a transaction with one object.
-const leastBytes = 400
+// minimalTxnBytes is the size of a transaction with one object.
+const minimalTxnBytes = 400
 
-func (l *least) commit() {
+func (l *minimalLog) commit() {
 	l.mu.Lock()
 	mine := l.waiting
 	mine.commits++
@@ -149,9 +149,9 @@ func (l *least) commit() {
 		l.mu.Unlock()
 		return
 	}
-	l.waiting = &leastRound{}
+	l.waiting = &minimalRound{}
 	l.mu.Unlock()
-	data := make([]byte, mine.commits*leastBytes)
+	data := make([]byte, mine.commits*minimalTxnBytes)
 	var errs [2]error
 	var both sync.WaitGroup
 	for i, f := range l.files {

@@ -68,7 +68,7 @@ func TestSpeedOfEmbeddedFailover(t *testing.T) {
 	r.start(r.hosts...)
 	r.settle()
 	home := r.hosts[2] // never fails
-	f := newFamily(ctx, t, home.ip+embeddedZEO, 3)
+	f := newClientGroup(ctx, t, home.ip+embeddedZEO, 3)
 	f.think = 5 * time.Millisecond
 	f.startAll(ctx, t)
 	for _, fault := range []struct {

@@ -59,7 +59,7 @@ func TestSpeedOfFailover(t *testing.T) {
 	c, hosts := newServingCluster(ctx, t)
 	defer c.stopAll(ctx)
 	home := hosts[2] // never killed
-	f := newFamily(ctx, t, home.zeo, 3)
+	f := newClientGroup(ctx, t, home.zeo, 3)
 	f.think = 5 * time.Millisecond
 	f.startAll(ctx, t)
 	pauses := make(map[string][]time.Duration)
@@ -77,7 +77,7 @@ func TestSpeedOfFailover(t *testing.T) {
 			next = hosts[1-round%2]
 		}
 		measure("switchover", func() {
-			if code, text := leader.asks(ctx, "switchover", next.name); code != 0 {
+			if code, text := leader.adminCommand(ctx, "switchover", next.name); code != 0 {
 				t.Fatalf("switchover: %d, %s", code, text)
 			}
 		})

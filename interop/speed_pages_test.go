@@ -202,7 +202,7 @@ func (b *ploneBench) sample(setup pageSetup, page string, replay bool) (s pageSa
 		setup.address = postgresDSN(setup.address)
 	}
 	if setup.proxied {
-		proxy, address := startDoor(b.ctx, b.t, b.program, []string{setup.address}, "-cache-size", "256MB")
+		proxy, address := startFailoverProxy(b.ctx, b.t, b.program, []string{setup.address}, "-cache-size", "256MB")
 		defer proxy.cmd.Process.Kill()
 		within(b.t, time.Minute, "the proxy", func() bool { return strings.Contains(proxy.output(), "serving clients") })
 		setup.link.received.Store(0) // count only the page

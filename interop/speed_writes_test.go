@@ -95,7 +95,7 @@ func (b *ploneBench) writerGroups(mix string) []*writerGroup {
 	second, _ := mirror()
 	third, admin := mirror()
 	proxied := group("ZEO's client, proxy", "zeo", third)
-	proxy, address := startDoor(b.ctx, t, b.program, []string{proxied.link.address}, "-cache-size", "256MB")
+	proxy, address := startFailoverProxy(b.ctx, t, b.program, []string{proxied.link.address}, "-cache-size", "256MB")
 	within(t, time.Minute, "the proxy", func() bool { return strings.Contains(proxy.output(), "serving clients") })
 	proxied.request["address"], proxied.admin = address, admin
 	return []*writerGroup{

@@ -46,7 +46,7 @@ type exported struct{ *cluster.Lender }
 type memory map[string]*memstorage.Storage
 
 // open opens the storage that the section stands for in a test of this kind.
-func (c *control) open(ctx context.Context, name string, spec storageSpec) (raidstorage.Storage, error) {
+func (c *suiteController) open(ctx context.Context, name string, spec storageSpec) (raidstorage.Storage, error) {
 	switch {
 	case spec.Type == "zeoclient":
 		return zeoclient.Open(ctx, zeoclient.Options{Addresses: spec.Servers, Storage: spec.Storage})
@@ -103,7 +103,7 @@ func openFileMirror(ctx context.Context, spec storageSpec) (raidstorage.Storage,
 }
 
 // openMemoryMirror opens an empty mirror of two in-memory backends.
-func (c *control) openMemoryMirror(ctx context.Context, name string) (raidstorage.Storage, error) {
+func (c *suiteController) openMemoryMirror(ctx context.Context, name string) (raidstorage.Storage, error) {
 	state, err := os.MkdirTemp(c.dir, "state")
 	if err != nil {
 		return nil, err
@@ -129,7 +129,7 @@ func openFile(ctx context.Context, path, blobDir string, readOnly bool) (raidsto
 }
 
 // remembered returns a handle on the data that was served for the path before.
-func (c *control) remembered(path string) raidstorage.Storage {
+func (c *suiteController) remembered(path string) raidstorage.Storage {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.memory[path] == nil {

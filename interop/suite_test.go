@@ -99,10 +99,10 @@ func TestZEO5Client(t *testing.T) {
 	}
 }
 
-// TestConflictsWithoutClients runs the conflict and undo tests of ZODB, ZEO and BTrees with
+// TestConflictSuitesWithoutClientResolution runs the conflict and undo tests of ZODB, ZEO and BTrees with
 // client-side conflict resolution disabled. It leaves out ZODB.tests.testconflictresolution, which
 // calls Python's storages in its own process.
-func TestConflictsWithoutClients(t *testing.T) {
+func TestConflictSuitesWithoutClientResolution(t *testing.T) {
 	t.Parallel()
 	const (
 		resolving = `ConflictResolution|Resolve|Unresolvable`
@@ -138,7 +138,7 @@ func (s suite) run(t *testing.T) {
 	defer cancel()
 	outcomes := make(chan outcome)
 	ended := make(chan error)
-	c := startControl(t, s)
+	c := startSuiteController(t, s)
 	for shard := range s.shards {
 		go func() { ended <- s.shard(ctx, t, c.port(), shard, outcomes) }()
 	}

@@ -26,7 +26,7 @@ func serveMirror(t *testing.T) served {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	spec := storageSpec{Type: "file", Path: path, BlobDir: path + "-blobs", GC: true}
-	c := &control{kind: inMirror}
+	c := &suiteController{kind: inMirror}
 	s, err := startServer(t.Context(), serverSpec{
 		Address: "127.0.0.1:0", Storages: map[string]storageSpec{"1": spec}, TransactionTimeout: 30,
 	}, c.open)

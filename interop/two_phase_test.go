@@ -235,7 +235,7 @@ func twoMirrorCluster(ctx context.Context, t *testing.T) *clusterRig {
 	for _, h := range c.hosts {
 		h.start(ctx)
 	}
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	return c
 }
 
@@ -256,7 +256,7 @@ func faultsAtTheVote(ctx context.Context, t *testing.T, c clusterRoles, app *two
 	for _, h := range c.standbys {
 		h.raid.limitFileSize(t, unix.RLIM_INFINITY)
 	}
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 	app.commits(nothing)
 	for _, h := range c.standbys {
 		h.kill(ctx)
@@ -264,7 +264,7 @@ func faultsAtTheVote(ctx context.Context, t *testing.T, c clusterRoles, app *two
 	app.refused(10)
 	c.standbys[0].start(ctx)
 	c.standbys[1].start(ctx)
-	c.whole(ctx)
+	c.awaitHealthy(ctx)
 }
 
 func TestVotesAreBindingInACluster(t *testing.T) {
@@ -273,7 +273,7 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 	maintenance := func(ctx context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
 		app.commits(admin(c.leader).later(ctx, "pack", "-mirror", "main"))
 		app.commits(admin(c.leader).later(ctx, "lead", c.standbys[0].name))
-		c.whole(ctx)
+		c.awaitHealthy(ctx)
 		app.reconnect()
 		app.commits(c.clusterRig.leader(ctx).raid.terminate)
 	}
@@ -283,7 +283,7 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 		app.commits(c.standbys[1].raid.terminate) // the quorum needs its backend
 		c.standbys[0].start(ctx)
 		c.standbys[1].start(ctx)
-		c.whole(ctx)
+		c.awaitHealthy(ctx)
 	}
 	standbysShutDown := func(ctx context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
 		app.commits(func() error {
@@ -294,7 +294,7 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 		})
 		c.standbys[0].start(ctx)
 		c.standbys[1].start(ctx)
-		c.whole(ctx)
+		c.awaitHealthy(ctx)
 	}
 	etcdFails := func(_ context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
 		app.commits(c.etcds[0].cmd.Process.Kill)

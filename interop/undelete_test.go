@@ -92,7 +92,7 @@ func (r *folderRunbook) startEditor(ctx context.Context) func(commands ...string
 	}
 }
 
-func TestGetAFolderBack(t *testing.T) {
+func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
