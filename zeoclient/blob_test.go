@@ -241,7 +241,7 @@ func TestDirectoriesThatCannotBeShared(t *testing.T) {
 
 // Blobs for ZEO servers are spooled in a local temporary directory. If that is full or missing, the
 // servers must not be degraded.
-func TestNoRoomHereForABlobCostsNoCopy(t *testing.T) {
+func TestLocalSpoolFailureDegradesNoServer(t *testing.T) {
 	t.Parallel()
 	temp := filepath.Join(t.TempDir(), "temp")
 	if err := os.Mkdir(temp, 0o700); err != nil {

@@ -59,7 +59,7 @@ func (f readerAt) ReadAt(p []byte, off int64) (int, error) { return f(p, off) }
 
 // Other goroutines use the connection before the client has learned that the server discards blobs.
 // The connection must survive, even if the upload is abandoned.
-func TestOthersBesideTheFirstBlobToAnOldServer(t *testing.T) {
+func TestFirstBlobUploadToAnOldServerAllowsConcurrentCalls(t *testing.T) {
 	t.Parallel()
 	for _, givesUp := range []bool{false, true} {
 		f := startFake(t)

@@ -12,14 +12,14 @@ import (
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// heldBack is a blob whose second half blocks until a channel is closed.
-type heldBack struct {
+// stallingBlob is a blob whose second half blocks until a channel is closed.
+type stallingBlob struct {
 	content string
 	reached func() // called when the second half is requested
 	goOn    chan struct{}
 }
 
-func (h *heldBack) ReadAt(p []byte, off int64) (int, error) {
+func (h *stallingBlob) ReadAt(p []byte, off int64) (int, error) {
 	if off >= int64(len(h.content)/2) {
 		h.reached()
 		<-h.goOn
@@ -89,7 +89,7 @@ func testBlobsBeforeVotes(t *testing.T, s *zeoclient.Storage) {
 
 	// Other transactions commit during the upload.
 	reached := make(chan struct{})
-	held := &heldBack{content: large, reached: sync.OnceFunc(func() { close(reached) }), goOn: make(chan struct{})}
+	held := &stallingBlob{content: large, reached: sync.OnceFunc(func() { close(reached) }), goOn: make(chan struct{})}
 	answer := make(chan []storage.TakenBlob)
 	go func() {
 		taken, err := s.TakeBlobs(context.Background(), []storage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(held, 0, int64(len(large)))}})
@@ -120,7 +120,7 @@ func testBlobsBeforeVotes(t *testing.T, s *zeoclient.Storage) {
 
 	// A vote does not wait for an upload in progress.
 	reached = make(chan struct{})
-	held = &heldBack{content: large, reached: sync.OnceFunc(func() { close(reached) }), goOn: make(chan struct{})}
+	held = &stallingBlob{content: large, reached: sync.OnceFunc(func() { close(reached) }), goOn: make(chan struct{})}
 	refused := make(chan error)
 	go func() {
 		_, err := s.TakeBlobs(context.Background(), []storage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(held, 0, int64(len(large)))}})

@@ -23,7 +23,7 @@ func wantData(t testing.TB, s *Storage, oid storage.OID, before storage.TID, dat
 	}
 }
 
-func TestCacheSparesTheServer(t *testing.T) {
+func TestCacheAvoidsRepeatedLoads(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
 	for range 5 {
@@ -55,7 +55,7 @@ func TestCacheSparesTheServer(t *testing.T) {
 	}
 }
 
-func TestCacheKnowsOwnCommits(t *testing.T) {
+func TestCacheContainsOwnCommits(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
 	wantData(t, s, 1, storage.MaxTID, "one", 0)
@@ -107,7 +107,7 @@ func TestInvalidationDuringALoad(t *testing.T) {
 
 // Python's server may reveal a transaction in a reply before its invalidation. Until that arrives,
 // the cache must not answer loads of current revisions.
-func TestReplyThatKnowsMore(t *testing.T) {
+func TestCacheIsBypassedWhileAnInvalidationIsOutstanding(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
 	wantData(t, s, 1, storage.MaxTID, "one", 0)

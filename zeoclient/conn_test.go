@@ -362,7 +362,7 @@ func TestLateRepliesAreDropped(t *testing.T) {
 	}
 }
 
-func TestWholeTransactionIsOneWrite(t *testing.T) {
+func TestTransactionIsSentInOneWrite(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	s := connectTo(t, f, nil)
@@ -396,7 +396,7 @@ func TestWholeTransactionIsOneWrite(t *testing.T) {
 }
 
 // A server accepts records of up to 4 GiB.
-func TestWhatCouldBeStoredCanBeRead(t *testing.T) {
+func TestClientAcceptsTheLargestStorableRecord(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	s := connectTo(t, f, nil)
@@ -413,10 +413,10 @@ func TestWhatCouldBeStoredCanBeRead(t *testing.T) {
 	}
 }
 
-// TestCloseHearsTheServerOut closes a storage while the server has much to send. The server must
+// TestCloseDrainsTheServersOutput closes a storage while the server has much to send. The server must
 // see EOF, none of its writes may fail, and Close must wait for it to finish. A voting transaction
 // and a call in progress fail at once.
-func TestCloseHearsTheServerOut(t *testing.T) {
+func TestCloseDrainsTheServersOutput(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	type parting struct{ read, write error }
@@ -467,8 +467,8 @@ func TestCloseHearsTheServerOut(t *testing.T) {
 	}
 }
 
-// TestCloseDoesNotWaitForEver closes a storage whose server does not close its end.
-func TestCloseDoesNotWaitForEver(t *testing.T) {
+// TestCloseTimesOutIfTheServerStaysConnected closes a storage whose server does not close its end.
+func TestCloseTimesOutIfTheServerStaysConnected(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	left := make(chan struct{})

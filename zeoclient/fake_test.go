@@ -224,12 +224,12 @@ func (f *fake) lastLocked() storage.TID {
 	return f.log[len(f.log)-1].tid
 }
 
-// turnReader counts how often a read has to wait.
-type turnReader struct {
+// waitCountingReader counts how often a read has to wait.
+type waitCountingReader struct {
 	c *fakeConn
 }
 
-func (r turnReader) Read(p []byte) (int, error) {
+func (r waitCountingReader) Read(p []byte) (int, error) {
 	r.c.f.mu.Lock()
 	r.c.f.turns++
 	r.c.f.mu.Unlock()
@@ -251,7 +251,7 @@ func (c *fakeConn) serve() {
 	_ = c.w.Raw(encoding.Handshake())
 	c.flushLocked()
 	c.mu.Unlock()
-	frames := zeowire.NewFrameReader(bufio.NewReaderSize(turnReader{c}, 1<<20), 0)
+	frames := zeowire.NewFrameReader(bufio.NewReaderSize(waitCountingReader{c}, 1<<20), 0)
 	if body, err := frames.Next(); err != nil || string(body) != string(encoding.Handshake()) {
 		return
 	}

@@ -53,10 +53,10 @@ from ZEO.runzeo import main
 main(sys.argv[1:])
 `
 
-// TestFinishesThatAreSentToPython sends finishes without waiting. If Python's server rejects a
+// TestPipelinedFinishesWithPython sends finishes without waiting. If Python's server rejects a
 // finish or never receives it, the next transaction must not be applied, and the commit lock must
 // be released.
-func TestFinishesThatAreSentToPython(t *testing.T) {
+func TestPipelinedFinishesWithPython(t *testing.T) {
 	t.Parallel()
 	for _, encoding := range []string{"msgpack false", "msgpack true"} {
 		t.Run(encoding, func(t *testing.T) {

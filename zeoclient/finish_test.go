@@ -27,7 +27,7 @@ func restoring(t *testing.T, s *Storage, tid storage.TID) (storage.FinishSender,
 
 // The server answers a finish only after the next vote has arrived. That vote must be sent without
 // waiting for the reply, but must return after it.
-func TestTheNextVoteGoesBehindAFinish(t *testing.T) {
+func TestNextVoteIsPipelinedBehindAFinish(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	var mu sync.Mutex // guards order and finish
@@ -99,7 +99,7 @@ func TestTheNextVoteGoesBehindAFinish(t *testing.T) {
 
 // The server rejects a finish that was sent. The next vote must fail regardless of its reply, and
 // the connection must close.
-func TestNothingFinishesBehindAFinishThatFailed(t *testing.T) {
+func TestFailedFinishFailsThePipelinedVote(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]func(*fakeConn, zeowire.Message){
 		"an exception": func(c *fakeConn, m zeowire.Message) { c.raise(m, zeowire.ValueError("no")) },
@@ -168,7 +168,7 @@ func TestTheVoteAfterALostFinishFails(t *testing.T) {
 }
 
 // A vote that fails by itself has not waited for the previous finish, so the next vote must.
-func TestAVoteThatFailsLeavesTheFinishBeforeItToTheNext(t *testing.T) {
+func TestVoteAfterAFailedVoteAwaitsThePendingFinish(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	var mu sync.Mutex // guards finish and votes

@@ -11,7 +11,7 @@ import (
 
 // Python's FileStorage lets a transaction's extension override the undo log's own keys, with values
 // of any type.
-func TestMetadataMayHaveTheNamesOfTheUndoLog(t *testing.T) {
+func TestExtensionMayOverrideUndoLogKeys(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	s := connectTo(t, f, nil)
@@ -87,7 +87,7 @@ func TestASearchInALongUndoLogEnds(t *testing.T) {
 
 // For each object of a copied undo, Python's server scans its file backward for the original data,
 // and serves no client meanwhile. Old data is therefore sent in full.
-func TestACopyOfAnUndoDoesNotSendTheServerThroughItsLog(t *testing.T) {
+func TestCopyOfAnOldUndoIsSentInFull(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	f.log = []fakeTxn{{10, []fakeRecord{{1, []byte("old")}, {2, []byte("old")}}}}

@@ -76,7 +76,7 @@ func someLoads(t testing.TB, change func(*Options)) (*fake, *Storage) {
 	return f, connectTo(t, f, change)
 }
 
-func TestStartedLoadsAnswerAsOthersDo(t *testing.T) {
+func TestStartedLoadsMatchLoadBefore(t *testing.T) {
 	t.Parallel()
 	_, s := someLoads(t, nil)
 	for _, oid := range []storage.OID{1, 2} {
@@ -91,7 +91,7 @@ func TestStartedLoadsAnswerAsOthersDo(t *testing.T) {
 }
 
 // Held loads are sent together: with the next message, or when there are many.
-func TestHeldLoads(t *testing.T) {
+func TestHeldLoadsAreSentTogether(t *testing.T) {
 	t.Parallel()
 	f, s := someLoads(t, nil)
 	queued := func() int {
@@ -148,7 +148,7 @@ func TestHeldLoads(t *testing.T) {
 	held.SendLoads() // no effect on a closed connection
 }
 
-func TestLoadsThatAreNotStarted(t *testing.T) {
+func TestLoadIsNotStartedIfCachedOrDisconnected(t *testing.T) {
 	t.Parallel()
 	f, s := someLoads(t, func(o *Options) { o.CacheBytes = 1 << 20 })
 	if rev, err := startLoad(t, s, 1, storage.MaxTID).wait(); err != nil || string(rev.Data) != "two" {
@@ -205,7 +205,7 @@ func TestStartedLoadsEndWithTheConnection(t *testing.T) {
 
 // Other loads are answered meanwhile, so the connection stays open and the late reply is dropped.
 // Then the server goes silent.
-func TestStartedLoadsThatTakeTooLong(t *testing.T) {
+func TestStartedLoadsTimeOut(t *testing.T) {
 	t.Parallel()
 	inBubble(t, fastLine, func(o *Options) { o.CallTimeout = 2 * time.Second }, func(t *testing.T, f *fake, s *Storage) {
 		f.commit(10, fakeRecord{1, []byte("one")})

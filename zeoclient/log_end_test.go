@@ -9,7 +9,7 @@ import (
 
 // After a kill between vote and finish, ZODB's FileStorage reports a last tid that its log lacks.
 // The server must still accept a transaction with that tid.
-func TestServerThatTellsOfACutTransaction(t *testing.T) {
+func TestServerThatReportsATruncatedTIDAcceptsIt(t *testing.T) {
 	t.Parallel()
 	const phantom = storage.TID(30)
 	f := startFake(t)

@@ -232,7 +232,7 @@ func waitState(t testing.TB, m *raidstorage.Mirror, name string, want raidstorag
 }
 
 // The outage is so short that no call fails.
-func TestAServerThatComesBackEmptyInIdleTime(t *testing.T) {
+func TestIdleMirrorDetectsAServerThatReturnsEmpty(t *testing.T) {
 	t.Parallel()
 	dirs := map[string]string{"1": shortDir(t), "2": shortDir(t)}
 	servers := map[string]*runzeo{"1": startRunzeo(t, dirs["1"], 1, ""), "2": startRunzeo(t, dirs["2"], 1, "")}
@@ -251,7 +251,7 @@ func TestAServerThatComesBackEmptyInIdleTime(t *testing.T) {
 }
 
 // This happens in a migration, if some clients still have the old server's address.
-func TestAnOldClientWritesToOneServerInIdleTime(t *testing.T) {
+func TestIdleMirrorDetectsADirectWriteToAServer(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
 	m := mirrorOf(t, servers, nil)
@@ -290,7 +290,7 @@ func TestALargeCommitMayTakeLongerThanTheTimeouts(t *testing.T) {
 }
 
 // The connection stays open, but the server does not respond.
-func TestAServerThatHangsIsOutAfterAFewSeconds(t *testing.T) {
+func TestHungServerIsDroppedWithinSeconds(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
 	m := mirrorOf(t, servers, nil)

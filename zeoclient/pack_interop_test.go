@@ -86,7 +86,7 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 		}
 		// Before this commit, the root may reference objects that an earlier pack dropped, because
 		// they were linked after its cut. Python refuses to pack to such a time.
-		g.goOn(ctx)
+		g.advancePastPackTime(ctx)
 		through := g.linked // the relinked objects were still linked then
 		if n%2 == 1 {
 			through = storage.MaxTID
@@ -99,8 +99,8 @@ func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 			if status := mirror.Status(); status.Condition != raidstorage.Optimal || status.Membership.Epoch != epoch || status.Membership.Lock != nil {
 				t.Errorf("after a refused pack the mirror is %v, the record %+v", status.Condition, status.Membership)
 			}
-			g.linkNoMore()
-			g.goOn(ctx)
+			g.stopRelinking()
+			g.advancePastPackTime(ctx)
 			err = pack(storage.MaxTID)
 		}
 		if err != nil {
@@ -223,15 +223,15 @@ func (g *packGraph) relink(ctx context.Context, phase string) {
 	g.relinked++
 }
 
-// linkNoMore stops relinking the current garbage.
-func (g *packGraph) linkNoMore() {
+// stopRelinking stops relinking the current garbage.
+func (g *packGraph) stopRelinking() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.garbage = nil
 }
 
-// goOn commits until a pack time chosen now is later than all earlier transactions.
-func (g *packGraph) goOn(ctx context.Context) {
+// advancePastPackTime commits until a pack time chosen now is later than all earlier transactions.
+func (g *packGraph) advancePastPackTime(ctx context.Context) {
 	const margin = 20 * time.Millisecond
 	before := g.touch(ctx)
 	for ctx.Err() == nil && g.touch(ctx).Time().Sub(before.Time()) < margin {

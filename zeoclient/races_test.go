@@ -51,7 +51,7 @@ func TestSendersDoNotOutliveTheConnection(t *testing.T) {
 
 // A server may send an invalidation before its reply to register. That must not hide the
 // transactions that the client missed earlier.
-func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
+func TestInvalidationBeforeTheRegistrationReplyHidesNoTransactions(t *testing.T) {
 	t.Parallel()
 	f, s := cached(t)
 	f.commit(10, fakeRecord{1, []byte("old")}, fakeRecord{2, []byte("other")})
@@ -88,7 +88,7 @@ func TestInvalidationBeforeTheAnswerToRegister(t *testing.T) {
 }
 
 // A reply reveals a transaction before its invalidation, and then the connection is lost.
-func TestWhatRepliesShowIsNotTakenBack(t *testing.T) {
+func TestServerThatLostATransactionSeenInAReplyIsRefused(t *testing.T) {
 	t.Parallel()
 	for name, look := range map[string]func(context.Context, *Storage) error{
 		"LastTID":    func(ctx context.Context, s *Storage) error { _, err := s.LastTID(ctx); return err },
@@ -157,7 +157,7 @@ func TestAbortThatIsNotAnsweredEndsTheConnection(t *testing.T) {
 }
 
 // The read-only server still answers its pending calls after a writable one has been found.
-func TestFallbackEndsWithoutFailures(t *testing.T) {
+func TestLeavingTheReadOnlyFallbackFailsNoCall(t *testing.T) {
 	t.Parallel()
 	readOnly, writable := startFake(t), startFake(t)
 	readOnly.readOnly = true

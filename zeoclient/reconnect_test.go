@@ -49,7 +49,7 @@ func TestCallsFailFastWhileDisconnected(t *testing.T) {
 	until(t, "reconnection", func() bool { return workload(bounded(t), s) == nil })
 }
 
-func TestServerThatComesBackBehindIsRefused(t *testing.T) {
+func TestServerThatReturnsWithAnOlderTIDIsRefused(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	f.log = []fakeTxn{{tid: 10}, {tid: 20}}
@@ -300,7 +300,7 @@ func TestAnotherDatabaseBehindTheAddressIsNotRead(t *testing.T) {
 }
 
 // Reconnection uses backoff.
-func TestAServerThatDropsEachConnectionIsNotStormed(t *testing.T) {
+func TestReconnectionBacksOff(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(nc net.Conn) net.Conn { return nc }, nil, func(t *testing.T, f *fake, s *Storage) {
 		f.setHook(func(c *fakeConn, m zeowire.Message) bool {
@@ -322,7 +322,7 @@ func TestAServerThatDropsEachConnectionIsNotStormed(t *testing.T) {
 
 // Check reports a disconnect even after a reconnection, because the server may have been emptied in
 // between.
-func TestCheckTellsOfALostConnection(t *testing.T) {
+func TestCheckReportsALostConnection(t *testing.T) {
 	t.Parallel()
 	f := startFake(t)
 	s := connectTo(t, f, nil)
@@ -389,7 +389,7 @@ func TestDial(t *testing.T) {
 }
 
 // An operator who raises the commit timeout expects disk stalls, so Check must wait as long.
-func TestCheckIsAsPatientAsCalls(t *testing.T) {
+func TestCheckWaitsAsLongAsOtherCalls(t *testing.T) {
 	t.Parallel()
 	patient := func(o *Options) { o.CallTimeout = 2 * time.Minute }
 	inBubble(t, func(nc net.Conn) net.Conn { return nc }, patient, func(t *testing.T, f *fake, s *Storage) {

@@ -74,7 +74,7 @@ func TestCurrentRecordsReadAhead(t *testing.T) {
 
 // Python's FileStorage closes its file when the disk is full, and then raises the same error as at
 // the end of an iteration. So does a reply that cannot be encoded.
-func TestAClosedStorageDoesNotPassForAnEmptyOne(t *testing.T) {
+func TestClosedStorageIsNotMistakenForAnEmptyOne(t *testing.T) {
 	t.Parallel()
 	for _, text := range []string{"closed", "seek of closed file", "I/O operation on closed file", "Couldn't pickle response"} {
 		f := startFake(t)

@@ -152,7 +152,7 @@ func (a answerTo) Loaded(rev storage.Revision, err error) { a <- answered{rev, e
 func (a answerTo) Flush()                                 {}
 
 // A server that keeps sending blob data may still hang on a load.
-func TestPartsOfABlobAreNoAnswerToALoad(t *testing.T) {
+func TestBlobChunksDoNotExtendALoadTimeout(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(nc net.Conn) net.Conn { return slowLine{nc} }, nil, func(t *testing.T, f *fake, s *Storage) {
 		f.setHook(func(c *fakeConn, m zeowire.Message) bool {

@@ -44,7 +44,7 @@ func writingTo(t *testing.T, timeout time.Duration) (*conn, net.Conn) {
 
 // Callers send frames of all sizes, more than the socket buffers hold, to a peer that reads
 // intermittently.
-func TestFramesOfManyCallersArriveWhole(t *testing.T) {
+func TestConcurrentFramesArriveIntact(t *testing.T) {
 	t.Parallel()
 	c, peer := writingTo(t, time.Minute)
 	c.wg.Go(c.write)
@@ -81,7 +81,7 @@ func TestFramesOfManyCallersArriveWhole(t *testing.T) {
 
 // Non-blocking senders never wait. Others wait until there is space, or until the deadline closes
 // the connection.
-func TestAPeerThatDoesNotReadHoldsUpNobodyForEver(t *testing.T) {
+func TestNonReadingPeerBlocksSendersOnlyUntilTheDeadline(t *testing.T) {
 	t.Parallel()
 	c, _ := writingTo(t, 100*time.Millisecond)
 	body := make([]byte, 1<<20)

@@ -49,7 +49,7 @@ func TestSeveralLargeBlobsOfOneTransaction(t *testing.T) {
 }
 
 // ZEO's client keeps a partial download, and appends the whole blob to it when it retries.
-func TestABlobOnItsWayIsSentBeforeTheServerEnds(t *testing.T) {
+func TestShutdownCompletesABlobDownload(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
 		const size = 4 << 20
 		c, _ := b.connect(zeowire.Pickle, "Z5")
@@ -86,7 +86,7 @@ func (brokenBlobs) OpenBlob(context.Context, storage.OID, storage.TID) (io.ReadC
 	return io.NopCloser(io.MultiReader(strings.NewReader("half"), iotest.ErrReader(io.ErrUnexpectedEOF))), nil
 }
 
-func TestHalfABlobIsNotTakenForAllOfIt(t *testing.T) {
+func TestUnreadableBlobIsNotSentPartially(t *testing.T) {
 	t.Parallel()
 	c := serve(t, serving(brokenBlobs{memstorage.New("mem")})).connect(t)
 	c.fails(zeowire.ClassStorage, "sendBlob", oid(1), tid(1))
@@ -97,7 +97,7 @@ func TestHalfABlobIsNotTakenForAllOfIt(t *testing.T) {
 
 // A partial blob would stay in the client's cache, so a blob of this size is sent completely or not
 // at all.
-func TestABlobOfAMegabyteComesAsAWhole(t *testing.T) {
+func TestMegabyteBlobIsSentAtomically(t *testing.T) {
 	t.Parallel()
 	c := serve(t, zeoserver.Config{}).connect(t)
 	c.tpcBegin(1)
@@ -117,7 +117,7 @@ func TestABlobOfAMegabyteComesAsAWhole(t *testing.T) {
 
 // A client that fails to read its file starts the next blob without ending the current one. The
 // partial data must not end up in the next blob.
-func TestABlobThatBreaksOffIsNotPutBeforeTheNext(t *testing.T) {
+func TestAbortedUploadDoesNotCorruptTheNextBlob(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c := srv.connect(t)
@@ -134,7 +134,7 @@ func TestABlobThatBreaksOffIsNotPutBeforeTheNext(t *testing.T) {
 
 // Other clients commit while the storage copies an upload. The uploading client's later
 // transactions stay in order.
-func TestAnUploadHoldsUpNobody(t *testing.T) {
+func TestUploadDoesNotBlockOtherClients(t *testing.T) {
 	t.Parallel()
 	for name, resolve := range map[string]bool{"clients resolve conflicts": true, "they do not": false} {
 		t.Run(name, func(t *testing.T) {
@@ -274,7 +274,7 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 }
 
 // An upload must not create a directory on an unmounted disk.
-func TestUploadsUseTheFirstDirectoryThatThereIs(t *testing.T) {
+func TestUploadsUseTheFirstExistingDirectory(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	lost, inReader := filepath.Join(root, "lost", "tmp"), filepath.Join(root, "tmp")
@@ -301,7 +301,7 @@ func TestUploadsUseTheFirstDirectoryThatThereIs(t *testing.T) {
 	}
 }
 
-func TestReadOnlyClientsPackUnlessTheyAreKeptFromIt(t *testing.T) {
+func TestReadOnlyClientsMayPackUnlessRefused(t *testing.T) {
 	t.Parallel()
 	for _, refuse := range []bool{false, true} {
 		srv := serve(t, zeoserver.Config{RefuseReadOnlyPack: refuse})

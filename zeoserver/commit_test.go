@@ -88,7 +88,7 @@ func TestConflictsNameTheSerials(t *testing.T) {
 	}
 }
 
-func TestTransactionsOutOfOrder(t *testing.T) {
+func TestTransactionCallsOutOfSequenceAreRejected(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c := srv.connect(t)
@@ -420,7 +420,7 @@ func TestUndo(t *testing.T) {
 	}
 }
 
-func TestShutdownLetsVotesEnd(t *testing.T) {
+func TestShutdownLetsVotedTransactionsFinish(t *testing.T) {
 	t.Parallel()
 	s := memstorage.New("mem")
 	srv := serve(t, serving(s))
@@ -494,7 +494,7 @@ func TestNothingIsLeftBehindByADisconnect(t *testing.T) {
 
 // Ids at the end of their range fail their transaction with an explanation, and later transactions
 // succeed.
-func TestIDsThatLeaveNoRoom(t *testing.T) {
+func TestIDsAtTheEndOfTheirRangeFailOneTransaction(t *testing.T) {
 	t.Parallel()
 	c := serve(t, zeoserver.Config{}).connect(t)
 	c.commit(write{1, 0, "x"})
@@ -552,7 +552,7 @@ func TestASecondVoteDoesNotReviveAFailedTransaction(t *testing.T) {
 
 // A lastTransaction after a vote is answered after it, with the last tid under its lock. A vote
 // that has to wait delays that answer only briefly.
-func TestTheLastTransactionBehindAVote(t *testing.T) {
+func TestLastTransactionIsAnsweredAfterAPendingVote(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	holder, c := srv.connect(t), srv.connect(t)
@@ -612,7 +612,7 @@ func (s slowHistory) History(ctx context.Context, oid storage.OID, limit int) ([
 
 // A committer holds the lock until it gets the last tid, so that reply must not queue behind a slow
 // call such as history.
-func TestTheLastTransactionBehindAVoteDoesNotWaitForSlowAnswers(t *testing.T) {
+func TestLastTransactionAfterAVoteDoesNotWaitForSlowCalls(t *testing.T) {
 	t.Parallel()
 	g := newGate(t)
 	srv := serve(t, serving(slowHistory{memstorage.New("slow"), g}))
@@ -675,7 +675,7 @@ func TestPipelinedTransactionsAreBounded(t *testing.T) {
 	if n := srv.Status()["1"].ActiveTxns; n > 20 {
 		t.Errorf("%d transactions are kept", n)
 	}
-	c.nc.SetReadDeadline(time.Now().Add(patience))
+	c.nc.SetReadDeadline(time.Now().Add(eventTimeout))
 	holder.must("tpc_finish", number(1))
 	left := map[zeowire.ID]bool{ping: true}
 	for _, id := range finishes {
@@ -695,7 +695,7 @@ func TestPipelinedTransactionsAreBounded(t *testing.T) {
 	}
 }
 
-func TestAnUploadThatWasGivenUpDoesNotDisturbTheNext(t *testing.T) {
+func TestAbortedTransactionDiscardsItsPartialUpload(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c := srv.connect(t)

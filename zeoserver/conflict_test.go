@@ -234,9 +234,9 @@ func TestUndosThatCannotAllBeMergedChangeNothing(t *testing.T) {
 	}
 }
 
-// TestMembersGetTheSameMergedRecord serves a mirror with one backend that would merge conflicts
+// TestBackendsGetTheSameMergedRecord serves a mirror with one backend that would merge conflicts
 // itself.
-func TestMembersGetTheSameMergedRecord(t *testing.T) {
+func TestBackendsGetTheSameMergedRecord(t *testing.T) {
 	t.Parallel()
 	world := mirrortest.NewWorld(t, 2)
 	behind := serve(t, zeoserver.Config{ClientConflictResolution: true})

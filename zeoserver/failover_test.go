@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// lead simulates the check of whether a server is still the leader.
-type lead struct {
+// leadershipCheck simulates the check of whether a server is still the leader.
+type leadershipCheck struct {
 	mu      sync.Mutex // guards the fields below
 	err     error
 	answers chan struct{} // if not nil, checks block until it is closed
@@ -28,7 +28,7 @@ type lead struct {
 	looked  int           // checks that must not block, since set
 }
 
-func (l *lead) fresh(ctx context.Context) error {
+func (l *leadershipCheck) fresh(ctx context.Context) error {
 	l.mu.Lock()
 	answers := l.answers
 	if ctx.Err() == nil {
@@ -49,14 +49,14 @@ func (l *lead) fresh(ctx context.Context) error {
 	return l.err
 }
 
-func (l *lead) set(err error, answers chan struct{}) {
+func (l *leadershipCheck) set(err error, answers chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.err, l.answers, l.asked, l.looked = err, answers, 0, 0
 }
 
 // waits returns after n blocking checks since set.
-func (l *lead) waits(t *testing.T, srv *server, n int) {
+func (l *leadershipCheck) waits(t *testing.T, srv *server, n int) {
 	t.Helper()
 	srv.until(t, "a question whether it is the right server", func(zeoserver.Status) bool {
 		l.mu.Lock()
@@ -65,20 +65,20 @@ func (l *lead) waits(t *testing.T, srv *server, n int) {
 	})
 }
 
-var errDeposed = errors.New("two leads")
+var errFenced = errors.New("two leads")
 
-// newestQuestions are the calls that return the latest state.
-var newestQuestions = map[string][]zeowire.Value{"ping": nil, "lastTransaction": nil, "getInvalidations": {tid(0)}}
+// latestStateCalls are the calls that return the latest state.
+var latestStateCalls = map[string][]zeowire.Value{"ping": nil, "lastTransaction": nil, "getInvalidations": {tid(0)}}
 
-func TestNothingNewIsToldByAServerThatMayHaveASuccessor(t *testing.T) {
+func TestUnconfirmedLeaderDoesNotReportTheLatestState(t *testing.T) {
 	t.Parallel()
-	for question, args := range newestQuestions {
-		var l lead
+	for question, args := range latestStateCalls {
+		var l leadershipCheck
 		srv := serve(t, zeoserver.Config{Fresh: l.fresh})
 		c, other := srv.connect(t), srv.connect(t)
 		c.commit(write{1, 0, "x"})
 		c.must(question, args...)
-		l.set(errDeposed, nil)
+		l.set(errFenced, nil)
 		if got, _, _ := c.load(1, storage.MaxTID); got != "x" {
 			t.Errorf("loaded %q", got)
 		}
@@ -95,10 +95,10 @@ func TestNothingNewIsToldByAServerThatMayHaveASuccessor(t *testing.T) {
 	}
 }
 
-func TestAQuestionOfOneClientDelaysNothingElse(t *testing.T) {
+func TestPendingLeadershipCheckDelaysNoOtherCall(t *testing.T) {
 	t.Parallel()
-	for question, args := range newestQuestions {
-		var l lead
+	for question, args := range latestStateCalls {
+		var l leadershipCheck
 		srv := serve(t, zeoserver.Config{Fresh: l.fresh})
 		c := srv.connect(t)
 		first := c.commit(write{1, 0, "x"})
@@ -119,9 +119,9 @@ func TestAQuestionOfOneClientDelaysNothingElse(t *testing.T) {
 	}
 }
 
-func TestAnswersAreAsNewAsTheProof(t *testing.T) {
+func TestReplyIncludesCommitsMadeDuringTheLeadershipCheck(t *testing.T) {
 	t.Parallel()
-	var l lead
+	var l leadershipCheck
 	srv := serve(t, zeoserver.Config{Fresh: l.fresh})
 	c, other := srv.connect(t), srv.connect(t)
 	answers := make(chan struct{})
@@ -136,10 +136,10 @@ func TestAnswersAreAsNewAsTheProof(t *testing.T) {
 }
 
 // A ZEO client that is accepted and then refused does not reconnect.
-func TestNewClientsWaitForTheirGreeting(t *testing.T) {
+func TestGreetingWaitsForTheLeadershipCheck(t *testing.T) {
 	t.Parallel()
-	l := lead{err: errDeposed}
-	srv := serve(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: patience})
+	l := leadershipCheck{err: errFenced}
+	srv := serve(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: eventTimeout})
 	nc := rawDial(t, srv)
 	l.waits(t, srv, 3)
 
@@ -163,21 +163,21 @@ func TestNewClientsWaitForTheirGreeting(t *testing.T) {
 	c.commit(write{1, 0, "x"})
 }
 
-func TestNobodyRegistersWithAServerThatMayHaveASuccessor(t *testing.T) {
+func TestUnconfirmedLeaderRefusesRegistration(t *testing.T) {
 	t.Parallel()
-	var l lead
+	var l leadershipCheck
 	srv := serve(t, zeoserver.Config{Fresh: l.fresh})
 	c := srv.dial(t, zeowire.Pickle)
-	l.set(errDeposed, nil)
+	l.set(errFenced, nil)
 	c.begin("register", text("1"), zeowire.Bool(false))
 	if m, err := c.receive(); err == nil {
 		t.Errorf("it is answered with %v", m)
 	}
 }
 
-func TestAServerEndsWhileClientsWaitForTheirGreeting(t *testing.T) {
+func TestCloseDisconnectsClientsThatAwaitAGreeting(t *testing.T) {
 	t.Parallel()
-	l := lead{answers: make(chan struct{})}
+	l := leadershipCheck{answers: make(chan struct{})}
 	srv := serve(t, zeoserver.Config{Fresh: l.fresh})
 	nc := rawDial(t, srv)
 	l.waits(t, srv, 1)
@@ -202,7 +202,7 @@ func (s failing) LoadBefore(context.Context, storage.OID, storage.TID) (storage.
 func (s failing) Begin(context.Context, storage.Meta) (storage.Txn, error) { return nil, s.err }
 
 // ZEO's client retries after a disconnect, but treats an error as final.
-func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
+func TestFencedServerDisconnectsClientsInsteadOfReturningErrors(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		for name, c := range map[string]struct {
@@ -211,11 +211,11 @@ func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
 			answers    bool
 		}{
 			"its member says so":           {err: &storage.BackendError{Backend: "a", Op: "load", Err: &storage.DeposedError{Term: 1, Newest: 2}}},
-			"it has lost its members":      {err: &storage.UnavailableError{Need: 1}, fresh: errDeposed},
-			"it did not know for a moment": {err: &storage.UnavailableError{Need: 1}, fresh: errDeposed, again: true, answers: true},
+			"it has lost its members":      {err: &storage.UnavailableError{Need: 1}, fresh: errFenced},
+			"it did not know for a moment": {err: &storage.UnavailableError{Need: 1}, fresh: errFenced, again: true, answers: true},
 			"it leads, and has no copy":    {err: &storage.UnavailableError{Need: 1}, answers: true},
 		} {
-			var l lead
+			var l leadershipCheck
 			srv := serveOnPipes(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: 2 * time.Second, Storages: map[string]storage.Storage{"1": failing{memstorage.New("mem"), c.err}}})
 			loads, commits := srv.connect(t), srv.connect(t)
 			l.set(c.fresh, nil)
@@ -249,11 +249,11 @@ func TestClientsOfADeposedServerAreToFindTheNextOne(t *testing.T) {
 }
 
 // A client that was disconnected at once would reconnect too early.
-func TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer(t *testing.T) {
+func TestFencedFinishKeepsTheConnectionUntilTheServerCloses(t *testing.T) {
 	t.Parallel()
 	prepared, voted := audited{inMemory(t), new(atomic.Pointer[error]), true}, storagetest.Faulty(memstorage.New("mem"))
 	for _, s := range []storage.Storage{prepared, voted} {
-		var l lead
+		var l leadershipCheck
 		srv := serve(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: time.Hour, Storages: map[string]storage.Storage{"1": s}})
 		c := srv.connect(t)
 		c.commit(write{1, 0, "x"})
@@ -265,7 +265,7 @@ func TestAFinishThatFailsUnderTheNextLeaderEndsWithTheServer(t *testing.T) {
 			voted.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Fail, Err: &storage.DeposedError{Term: 1, Newest: 2}})
 		}
 		prepared.err.Store(new(error(&storage.DeposedError{Term: 1, Newest: 2})))
-		l.set(errDeposed, nil)
+		l.set(errFenced, nil)
 		c.begin("tpc_finish", number(5))
 		srv.logged(t, says)
 		if got, _, _ := c.load(1, storage.MaxTID); got != "x" { // the connection is still open

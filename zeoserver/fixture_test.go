@@ -21,8 +21,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// patience is the timeout for expected events.
-const patience = time.Minute
+// eventTimeout is the timeout for expected events.
+const eventTimeout = time.Minute
 
 // server is a server under test.
 type server struct {
@@ -140,7 +140,7 @@ func (s *server) dial(t testing.TB, enc zeowire.Encoding) *client {
 func shakeHands(t testing.TB, nc net.Conn, enc zeowire.Encoding) *client {
 	t.Helper()
 	t.Cleanup(func() { nc.Close() })
-	nc.SetDeadline(time.Now().Add(patience))
+	nc.SetDeadline(time.Now().Add(eventTimeout))
 	c := &client{t: t, nc: nc, enc: enc, frames: zeowire.NewFrameReader(bufio.NewReader(nc), 0)}
 	c.w.Encoding, c.dec.Encoding = enc, enc
 	body, err := c.frames.Next()
@@ -391,7 +391,7 @@ func oidsOf(t testing.TB, v zeowire.Value) (oids []uint64) {
 // until waits until the status satisfies is.
 func (s *server) until(t testing.TB, what string, is func(zeoserver.Status) bool) {
 	t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(eventTimeout)
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for !is(s.Status()["1"]) {

@@ -56,7 +56,7 @@ func FuzzConnection(f *testing.F) {
 			t.Fatal(err)
 		}
 		defer nc.Close()
-		nc.SetDeadline(time.Now().Add(patience))
+		nc.SetDeadline(time.Now().Add(eventTimeout))
 		w := zeowire.Writer{Encoding: enc}
 		w.Raw(enc.Handshake())
 		w.Message(zeowire.Call(zeowire.IntID(1), "register", text("1"), zeowire.Bool(false)))
@@ -161,7 +161,7 @@ func TestRandomCalls(t *testing.T) {
 	random := rand.New(rand.NewPCG(seeded.Seed(t), 1))
 	dir := t.TempDir()
 	srv := serve(t, zeoserver.Config{TempDir: dir, StageMemoryBytes: 1 << 10, ClientConflictResolution: true,
-		InvalidationAge: time.Hour, TransactionTimeout: patience / 2})
+		InvalidationAge: time.Hour, TransactionTimeout: eventTimeout / 2})
 	names := make([]string, 0, 40)
 	methods := someMethods()
 	for name := range methods {

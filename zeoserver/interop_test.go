@@ -145,7 +145,7 @@ func TestPythonClientWaitsForAServerThatDoesNotKnow(t *testing.T) {
 	cfg := serving(memstorage.New("mem"))
 	sure := serve(t, cfg)
 	scenario(t, sure, "cache_fill", t.TempDir()) // otherwise the client would start with a commit
-	l := lead{err: errDeposed}
+	l := leadershipCheck{err: errFenced}
 	cfg.Fresh = l.fresh
 	unsure := serve(t, cfg)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -207,7 +207,7 @@ db.close()
 // During a failover, a standby answers no ping and greets no new connection.
 func TestReadAheadClientWaitsForTheNextLeader(t *testing.T) {
 	t.Parallel()
-	var l lead
+	var l leadershipCheck
 	srv := serve(t, zeoserver.Config{Fresh: l.fresh})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -44,7 +44,7 @@ func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
 }
 
 // A client whose last tid is not in the log may have seen a discarded transaction.
-func TestNothingIsKnownSinceWhatTheLogHasNot(t *testing.T) {
+func TestNoInvalidationsAreReturnedForAnUnknownTID(t *testing.T) {
 	t.Parallel()
 	q := newInvalidationQueue(100)
 	q.reset(10)
@@ -135,7 +135,7 @@ func (s farLog) Iterate(ctx context.Context, from, through storage.TID) iter.Seq
 }
 
 // Clients wait during a failover, so the new server limits the time that it spends reading the log.
-func TestTakingOverDoesNotWaitForALongLog(t *testing.T) {
+func TestTakeoverDoesNotWaitForALongLog(t *testing.T) {
 	t.Parallel()
 	for _, takesOver := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {

@@ -27,9 +27,9 @@ func (c *client) commitMany(txns, objects int) {
 	}
 }
 
-// TestTheFirstRecordOfEachTransaction abandons a record iterator for each transaction, as Python's
-// client does.
-func TestTheFirstRecordOfEachTransaction(t *testing.T) {
+// TestAbandonedRecordIteratorsDoNotBreakIteration abandons a record iterator for each transaction,
+// as Python's client does.
+func TestAbandonedRecordIteratorsDoNotBreakIteration(t *testing.T) {
 	t.Parallel()
 	const txns = 3000
 	c := serve(t, zeoserver.Config{}).connect(t)
@@ -48,7 +48,7 @@ func TestTheFirstRecordOfEachTransaction(t *testing.T) {
 }
 
 // Any number of interleaved iterators keep their positions.
-func TestIteratorsThatTakeTurns(t *testing.T) {
+func TestInterleavedIteratorsKeepTheirPositions(t *testing.T) {
 	t.Parallel()
 	const iterators, objects = 50, 7
 	c := serve(t, zeoserver.Config{}).connect(t)
@@ -120,7 +120,7 @@ func TestInterleavedRecordIteratorsDoNotRestartForEachRecord(t *testing.T) {
 	}
 }
 
-func TestIteratorsThatNeedTooMuchMemory(t *testing.T) {
+func TestIteratorsAboveTheMemoryLimitAreRefused(t *testing.T) {
 	t.Parallel()
 	c := serve(t, zeoserver.Config{MemoryBytes: 1 << 10}).connect(t)
 	var ids []zeowire.Value

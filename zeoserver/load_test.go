@@ -70,7 +70,7 @@ func (s *startingStorage) SendLoads() {
 
 // The loads of one client packet are sent as a batch. The batch is sent early before anything that
 // may wait for it: another call, a synchronous load, or the last free slot.
-func TestLoadsThatComeTogetherLeaveTogether(t *testing.T) {
+func TestLoadsOfOnePacketAreSentAsABatch(t *testing.T) {
 	t.Parallel()
 	s := &startingStorage{stallStorage: newStall()}
 	t.Cleanup(s.started.Wait)
@@ -115,7 +115,7 @@ func TestLoadsThatComeTogetherLeaveTogether(t *testing.T) {
 
 // A disconnected client must leave no unsent load, which the storage would take for an unresponsive
 // server.
-func TestLoadsOfAClientThatLeavesAreSent(t *testing.T) {
+func TestDisconnectLeavesNoUnsentLoads(t *testing.T) {
 	t.Parallel()
 	s, srv := starting(t)
 	c := srv.connect(t)
@@ -159,8 +159,8 @@ func TestSendLoadsThatPanicsEndsOneConnection(t *testing.T) {
 	srv.connect(t).must("lastTransaction")
 }
 
-// eachWay runs a test with a synchronous and with an asynchronous storage.
-func eachWay(t *testing.T, test func(t *testing.T, s *stallStorage, srv *server)) {
+// withSyncAndAsyncLoads runs a test with a synchronous and with an asynchronous storage.
+func withSyncAndAsyncLoads(t *testing.T, test func(t *testing.T, s *stallStorage, srv *server)) {
 	t.Run("waiting", func(t *testing.T) {
 		t.Parallel()
 		s := newStall()
@@ -180,7 +180,7 @@ func starting(t *testing.T) (*startingStorage, *server) {
 	return s, serve(t, serving(s))
 }
 
-func TestLoadsThatAreStarted(t *testing.T) {
+func TestStartedLoadsReturnRevisionsAndErrors(t *testing.T) {
 	t.Parallel()
 	_, srv := starting(t)
 	c := srv.connect(t)
@@ -210,7 +210,7 @@ func TestLoadsThatAreStarted(t *testing.T) {
 }
 
 // Unanswered loads occupy their slots but block nothing else, including shutdown.
-func TestStartedLoadsThatAreNeverAnswered(t *testing.T) {
+func TestUnansweredStartedLoadsBlockNothingElse(t *testing.T) {
 	t.Parallel()
 	_, srv := starting(t)
 	c := srv.connect(t)
@@ -225,7 +225,7 @@ func TestStartedLoadsThatAreNeverAnswered(t *testing.T) {
 
 // Loads pause while the client's output buffer is full. No reply is lost or mixed up when the
 // client reads again, and other clients are unaffected.
-func TestStartedLoadsOfAClientThatDoesNotRead(t *testing.T) {
+func TestStartedLoadsPauseForANonReadingClient(t *testing.T) {
 	t.Parallel()
 	s := &startingStorage{stallStorage: newStall()}
 	t.Cleanup(s.started.Wait)
@@ -363,7 +363,7 @@ func TestRepliesAreNotOlderThanInvalidations(t *testing.T) {
 			for i := range c.commits {
 				select {
 				case <-g.arrived:
-				case <-time.After(patience):
+				case <-time.After(eventTimeout):
 					t.Fatalf("there was no read number %d", i+1)
 				}
 				last = writer.commit(write{1, last, "next"})

@@ -8,7 +8,7 @@ import (
 )
 
 // Other readers wait until that reader is done or memory is available.
-func TestOneReaderAtATimeExceedsTheMemory(t *testing.T) {
+func TestOnlyOneReaderAtATimeExceedsTheMemoryBudget(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		m := &memoryBudget{limit: 10}

@@ -15,7 +15,7 @@ import (
 )
 
 // Messages above the memory budget are read one at a time, and do not delay small ones.
-func TestMessagesAboveTheMemoryGetThrough(t *testing.T) {
+func TestMessagesAboveTheMemoryBudgetAreRead(t *testing.T) {
 	t.Parallel()
 	const clients, size = 8, 4 << 20
 	srv := serve(t, zeoserver.Config{MemoryBytes: 1 << 20, StageMemoryBytes: 64 << 20})
@@ -36,7 +36,7 @@ func TestMessagesAboveTheMemoryGetThrough(t *testing.T) {
 
 // One client exceeds the memory budget and stalls. The next client's message waits only until the
 // first client is dropped.
-func TestHalfAMessageKeepsNobodyOut(t *testing.T) {
+func TestStalledLargeMessageDoesNotBlockOthersForever(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		srv := serveOnPipes(t, zeoserver.Config{MemoryBytes: 1 << 20, WriteTimeout: 2e9})

@@ -26,7 +26,7 @@ func (s *server) connectUnix(t *testing.T) *client {
 	return shakeHands(t, nc, zeowire.Pickle).registered()
 }
 
-func TestARecordLargerThanTheSendBufferIsSentBesideCommitsAndPings(t *testing.T) {
+func TestRecordLargerThanTheSendBufferIsSentDespiteCommitsAndPings(t *testing.T) {
 	t.Parallel()
 	const size, commits = 4 << 20, 50
 	s := memstorage.New("mem")
@@ -59,7 +59,7 @@ func TestARecordLargerThanTheSendBufferIsSentBesideCommitsAndPings(t *testing.T)
 }
 
 // Unread replies apply backpressure to their client, which is not disconnected for them.
-func TestShortAnswersThatAreNotReadHoldUpTheirReader(t *testing.T) {
+func TestUnreadRepliesApplyBackpressure(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{SendBufferBytes: 4 << 10})
 	c := srv.connectUnix(t)
@@ -87,7 +87,7 @@ func TestShortAnswersThatAreNotReadHoldUpTheirReader(t *testing.T) {
 }
 
 // Transactions that finish concurrently with the large one are published at the same moment.
-func TestALargeTransactionIsNoReasonToDropItsReaders(t *testing.T) {
+func TestLargeTransactionDoesNotDisconnectReaders(t *testing.T) {
 	t.Parallel()
 	const objects = 20_000
 	s := newStall()

@@ -51,7 +51,7 @@ func (c *client) waits(call zeowire.ID) {
 
 // Other commits overtake a client between its vote and its finish. A transaction that changes an
 // object that the client stored or checked waits, and so do all later ones.
-func TestCommitsPassAClientThatTakesItsTime(t *testing.T) {
+func TestCommitsOvertakeASlowClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, testCommitsPassASlowClient)
 }
@@ -334,7 +334,7 @@ func TestPreparedTransactionsTimeOut(t *testing.T) {
 }
 
 // Pipelined transactions commit in order, and do not starve other clients.
-func TestTransactionsThatWereSentAhead(t *testing.T) {
+func TestPipelinedTransactionsCommitInOrderWithoutStarvingOthers(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, serving(inMemory(t)))
 	ahead, alone := srv.connect(t), srv.connect(t)

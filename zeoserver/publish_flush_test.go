@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// soonEnough is the maximum delay of an invalidation, with a hundred clients.
-const soonEnough = 5 * time.Millisecond
+// maxInvalidationDelay is the maximum delay of an invalidation, with a hundred clients.
+const maxInvalidationDelay = 5 * time.Millisecond
 
 // bubble is a server on pipes, in a synctest bubble.
 type bubble struct {
@@ -86,15 +86,15 @@ func (c *countedReads) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// heard is an invalidation and its arrival time.
-type heard struct {
+// timedInvalidation is an invalidation and its arrival time.
+type timedInvalidation struct {
 	tid  storage.TID
 	oids []uint64
 	at   time.Time
 }
 
 // listen returns the invalidations that an idle client receives until its connection closes.
-func (c *client) listen() (all []heard) {
+func (c *client) listen() (all []timedInvalidation) {
 	for {
 		m, err := c.receive()
 		if err != nil {
@@ -108,7 +108,7 @@ func (c *client) listen() (all []heard) {
 			c.t.Errorf("got %v", m)
 			return all
 		}
-		h := heard{at: time.Now()}
+		h := timedInvalidation{at: time.Now()}
 		h.tid, _ = args[0].TID()
 		items, _ := args[1].Items()
 		for _, i := range items {
@@ -124,7 +124,7 @@ func (c *client) listen() (all []heard) {
 
 // In every protocol version, invalidations of a burst are batched, a commit after a pause is sent
 // at once, and the last commit of a burst is not delayed further.
-func TestManyClientsHearOfEachCommitOnceAndSoon(t *testing.T) {
+func TestManyClientsReceiveEachInvalidationOnceAndPromptly(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
 		const clients, thick = 100, 200
 		kinds := []struct {
@@ -132,7 +132,7 @@ func TestManyClientsHearOfEachCommitOnceAndSoon(t *testing.T) {
 			hello string
 		}{{zeowire.Pickle, "Z5"}, {zeowire.Msgpack, "M5"}, {zeowire.Pickle2, "Z5"}, {zeowire.Pickle2, "Z308"}, {zeowire.Pickle2, "Z310"}}
 		writer, _ := b.connect(zeowire.Pickle, "Z5")
-		var all [clients][]heard
+		var all [clients][]timedInvalidation
 		var conns [clients]*countedReads
 		var before [clients]int
 		for i := range all {
@@ -142,11 +142,11 @@ func TestManyClientsHearOfEachCommitOnceAndSoon(t *testing.T) {
 			before[i] = conns[i].count
 			b.all.Go(func() { all[i] = c.listen() })
 		}
-		var commits []heard
+		var commits []timedInvalidation
 		commit := func() {
 			n := uint64(len(commits) + 1)
 			tid := writer.commit(write{n, 0, "x"}, write{n + 1000, 0, "y"})
-			commits = append(commits, heard{tid, []uint64{n, n + 1000}, time.Now()})
+			commits = append(commits, timedInvalidation{tid, []uint64{n, n + 1000}, time.Now()})
 		}
 		commit()
 		time.Sleep(time.Second)
@@ -166,7 +166,7 @@ func TestManyClientsHearOfEachCommitOnceAndSoon(t *testing.T) {
 			for j, h := range got {
 				want := commits[j]
 				late := h.at.Sub(want.at)
-				if h.tid != want.tid || !slices.Equal(h.oids, want.oids) || late > soonEnough {
+				if h.tid != want.tid || !slices.Equal(h.oids, want.oids) || late > maxInvalidationDelay {
 					t.Fatalf("client %d heard of %v %v after %v, want %v %v", i, h.tid, h.oids, late, want.tid, want.oids)
 				}
 				if alone := j == 0 || j == 1 || j == len(commits)-1; alone && late != 0 {
@@ -181,7 +181,7 @@ func TestManyClientsHearOfEachCommitOnceAndSoon(t *testing.T) {
 }
 
 // A reply flushes the pending invalidations before it, without waiting for the batch timer.
-func TestAnAnswerBringsWhatWaitsBeforeIt(t *testing.T) {
+func TestReplyFlushesPendingInvalidations(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
 		writer, _ := b.connect(zeowire.Pickle, "Z5")
 		reader, _ := b.connect(zeowire.Pickle, "Z5")
@@ -223,11 +223,11 @@ func TestAnAnswerBringsWhatWaitsBeforeIt(t *testing.T) {
 }
 
 // A batch must not grow so large that a reading client is dropped as unresponsive.
-func TestMuchNewsIsNotGathered(t *testing.T) {
+func TestInvalidationBatchesAreBounded(t *testing.T) {
 	const limit, objects, commits = 64 << 10, 1000, 20 // 10 KB each
 	inBubble(t, limit, func(b *bubble) {
 		writer, _ := b.connect(zeowire.Pickle, "Z5")
-		var all [40][]heard // with fewer clients, invalidations would not be delayed
+		var all [40][]timedInvalidation // with fewer clients, invalidations would not be delayed
 		for i := range all {
 			c, _ := b.connect(zeowire.Pickle, "Z5")
 			b.all.Go(func() { all[i] = c.listen() })
@@ -252,13 +252,13 @@ func TestMuchNewsIsNotGathered(t *testing.T) {
 }
 
 // Bursts are batched for few clients too, because writing to each costs more than a commit.
-func TestFewClientsHearOfThickCommitsTogether(t *testing.T) {
+func TestInvalidationBurstsAreBatchedForFewClients(t *testing.T) {
 	inBubble(t, 0, func(b *bubble) {
 		const commits = 100
 		writer, _ := b.connect(zeowire.Pickle, "Z5")
 		reader, conn := b.connect(zeowire.Msgpack, "M5")
 		before := conn.count
-		var got []heard
+		var got []timedInvalidation
 		b.all.Go(func() { got = reader.listen() })
 		var last []time.Time
 		for n := range uint64(commits) {
@@ -301,7 +301,7 @@ func TestInvalidationsWaitBrieflyForTheReplyToACommit(t *testing.T) {
 		writer.commit(write{4, 0, "in a burst"})
 		committed := time.Now()
 		m, err := voter.receive()
-		if late := time.Since(committed); err != nil || m.Name != "invalidateTransaction" || late < soonEnough || late > 11*time.Millisecond {
+		if late := time.Since(committed); err != nil || m.Name != "invalidateTransaction" || late < maxInvalidationDelay || late > 11*time.Millisecond {
 			t.Errorf("received %v, %v after %v, want an invalidation after about 10 ms", m.Name, err, late)
 		}
 	})

@@ -23,9 +23,9 @@ func serving(s storage.Storage) zeoserver.Config {
 	return zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}
 }
 
-func TestALoadThatACommitOvertookIsNotCalledCurrent(t *testing.T) {
+func TestLoadOvertakenByACommitIsNotReportedAsCurrent(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		writer, reader := srv.connect(t), srv.connect(t)
 		first := writer.commit(write{1, 0, "one"})
 		reader.invalidated()
@@ -51,9 +51,9 @@ func TestALoadThatACommitOvertookIsNotCalledCurrent(t *testing.T) {
 	})
 }
 
-func TestALoadOfTheCurrentRevisionIsDoneAgainAfterACommit(t *testing.T) {
+func TestLoadOfTheCurrentRevisionIsRepeatedAfterACommit(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		writer, reader := srv.connect(t), srv.connect(t)
 		first := writer.commit(write{1, 0, "one"})
 
@@ -81,9 +81,9 @@ func TestALoadOfTheCurrentRevisionIsDoneAgainAfterACommit(t *testing.T) {
 	})
 }
 
-func TestALoadOfTheCommittersOwnIsOrderedByItsFinish(t *testing.T) {
+func TestLoadReflectsAConcurrentCommitOfItsOwnClient(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		c := srv.connect(t)
 		first := c.commit(write{1, 0, "one"})
 		g := newGate(t)
@@ -105,7 +105,7 @@ func TestALoadOfTheCommittersOwnIsOrderedByItsFinish(t *testing.T) {
 
 func TestAnObjectCreatedWhileItIsLoadedIsFound(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		writer, reader := srv.connect(t), srv.connect(t)
 		g := newGate(t)
 		hold := func(storage.OID) { g.pass() }
@@ -127,7 +127,7 @@ func TestAnObjectCreatedWhileItIsLoadedIsFound(t *testing.T) {
 
 // A lastTransaction under the commit lock must return a transaction whose finish is in progress,
 // and only after it is published.
-func TestTheLastTransactionUnderTheLockCountsFinishesUnderWay(t *testing.T) {
+func TestLastTransactionUnderTheLockIncludesFinishesInProgress(t *testing.T) {
 	t.Parallel()
 	s := newStall()
 	srv := serve(t, serving(s))
@@ -231,7 +231,7 @@ func TestRandomOrder(t *testing.T) {
 	t.Parallel()
 	const seed, objects, writers, commits = 20261125, 5, 3, 60
 	t.Logf("seed %d", seed)
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		setup := srv.connect(t)
 		var all []write
 		for o := range uint64(objects) {
@@ -386,9 +386,9 @@ func TestInvalidationAgeLooksIntoTheLog(t *testing.T) {
 
 // A commit is already in the storage, but its invalidation has not been sent. ZEO's client cache
 // fails if two loads report different revisions of an object as current.
-func TestLoadsShowNothingThatTheClientWasNotTold(t *testing.T) {
+func TestLoadsHideCommitsUntilTheirInvalidationIsSent(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		writer, reader := srv.connect(t), srv.connect(t)
 		first := writer.commit(write{1, 0, "one"})
 		reader.invalidated()
@@ -453,7 +453,7 @@ func TestACommitWaitsForTheNotificationOfAnEarlierOne(t *testing.T) {
 
 // A client whose last tid equals the storage's skips cache verification when it reconnects, so it
 // must get the missed invalidation first.
-func TestALateNotificationIsToldBeforeTheConnectionEnds(t *testing.T) {
+func TestLateInvalidationIsSentBeforeTheConnectionCloses(t *testing.T) {
 	t.Parallel()
 	for _, queueSize := range []int{1, 100} {
 		s := &lateNotifier{Storage: memstorage.New("mem")}
@@ -494,7 +494,7 @@ func (b *busyNotifier) Subscribe(notify func(storage.Invalidation)) (cancel func
 	return b.group.Wait
 }
 
-func (b *busyNotifier) tell(n int) {
+func (b *busyNotifier) notifyInBackground(n int) {
 	b.group.Go(func() {
 		for i := range n {
 			b.notify(storage.Invalidation{TID: storage.TID(i + 1), OIDs: []storage.OID{1}})
@@ -503,12 +503,12 @@ func (b *busyNotifier) tell(n int) {
 }
 
 func (b *busyNotifier) LastTID(ctx context.Context) (storage.TID, error) {
-	b.tell(50)
+	b.notifyInBackground(50)
 	return b.Storage.LastTID(ctx)
 }
 
 func (b *busyNotifier) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
-	b.tell(50)
+	b.notifyInBackground(50)
 	return b.Storage.Iterate(ctx, from, through)
 }
 

@@ -27,8 +27,8 @@ func linked(version string, refs ...uint64) string {
 	return record + "t."
 }
 
-// family commits object 100, which references 200 and 300.
-func family(c *client) storage.TID {
+// commitParentAndChildren commits object 100, which references 200 and 300.
+func commitParentAndChildren(c *client) storage.TID {
 	return c.commit(write{100, 0, linked("a", 200, 300)}, write{200, 0, linked("b")}, write{300, 0, linked("c")})
 }
 
@@ -96,7 +96,7 @@ func TestSideChannelLoadsAhead(t *testing.T) {
 	for _, enc := range []zeowire.Encoding{zeowire.Pickle, zeowire.Msgpack} {
 		s := serveOne(t, memstorage.New("m"), zeoserver.Config{})
 		main := s.connect(t)
-		t1 := family(main)
+		t1 := commitParentAndChildren(main)
 		side := s.sideChannel(t, main, enc)
 		t2 := s.connect(t).commit(write{200, t1, linked("b2")}, write{400, 0, linked("d", 300)})
 		side.expectAhead(side.beginAhead(100, tid(t1+1)), t2, span(0, t1, 0), span(200, t1, t2), span(300, t1, 0))
@@ -124,7 +124,7 @@ func TestCommitDuringLoadAhead(t *testing.T) {
 		stall := newStall()
 		s := serveOne(t, stall, zeoserver.Config{})
 		main, other := s.connect(t), s.connect(t)
-		t1 := family(other)
+		t1 := commitParentAndChildren(other)
 		c := main
 		if !onMain {
 			c = s.sideChannel(t, main, zeowire.Pickle)
@@ -152,7 +152,7 @@ func TestLoadAheadHidesUnpublishedCommit(t *testing.T) {
 	stall := newStall()
 	s := serveOne(t, stall, zeoserver.Config{})
 	main := s.connect(t)
-	t1 := family(main)
+	t1 := commitParentAndChildren(main)
 	side := s.sideChannel(t, main, zeowire.Pickle)
 	g := newGate(t)
 	hook := func(storage.TID) { g.pass() }
@@ -177,13 +177,13 @@ func (s optionalFault) LoadBefore(ctx context.Context, o storage.OID, before sto
 func TestLoadAheadOmitsExtras(t *testing.T) {
 	s := serveOne(t, optionalFault{memstorage.New("m")}, zeoserver.Config{})
 	c := s.connect(t)
-	t1 := family(c)
+	t1 := commitParentAndChildren(c)
 	c.expectAhead(c.begin("load_ahead", oid(100), tid(t1+1), number(0), data(""), number(0)), t1, span(0, t1, 0))
 	c.expectAhead(c.beginAhead(100, tid(t1+1)), t1, span(0, t1, 0), span(300, t1, 0))
 
 	s = serveOne(t, memstorage.New("m"), zeoserver.Config{DisableReadAhead: true})
 	c = s.connect(t)
-	t1 = family(c)
+	t1 = commitParentAndChildren(c)
 	side := s.sideChannel(t, c, zeowire.Pickle)
 	side.must("set_held", data(""))
 	side.expectAhead(side.beginAhead(100, tid(t1+1)), t1, span(0, t1, 0))
@@ -194,7 +194,7 @@ func TestSlowOptionalLoadEndsTheReply(t *testing.T) {
 	stall := newStall()
 	s := serveOne(t, stall, zeoserver.Config{Clock: func() time.Time { return time.Unix(seconds.Load(), 0) }})
 	c := s.connect(t)
-	t1 := family(c)
+	t1 := commitParentAndChildren(c)
 	hook := func(storage.OID) { seconds.Add(1) }
 	stall.loaded.Store(&hook)
 	c.expectAhead(c.beginAhead(100, tid(t1+1)), t1, span(0, t1, 0), span(200, t1, 0))
@@ -215,7 +215,7 @@ func TestMissBringsTheObjectsThatOthersHaveChanged(t *testing.T) {
 func TestImportSendsNoRecordsToAnIdleClient(t *testing.T) {
 	s := serveOne(t, memstorage.New("m"), zeoserver.Config{})
 	idle, importer := s.connect(t), s.connect(t)
-	last := family(idle)
+	last := commitParentAndChildren(idle)
 	idle.expectAhead(idle.beginAhead(100, zeowire.None()), last, span(0, last, 0), span(200, last, 0), span(300, last, 0))
 	for i := range uint64(20) {
 		last = importer.commit(write{100, last, linked("imported", 1000+i)}, write{1000 + i, 0, linked("imported")})
@@ -230,7 +230,7 @@ func TestSideChannelOfHistoricalView(t *testing.T) {
 	later := time.Now().Add(time.Hour)
 	s := serveOne(t, memstorage.New("m"), zeoserver.Config{Clock: func() time.Time { return later }})
 	c := s.connect(t)
-	t1 := family(c)
+	t1 := commitParentAndChildren(c)
 	t2 := c.commit(write{200, t1, linked("b2")})
 	view := s.dial(t, zeowire.Pickle)
 	view.must("register", text("1@"+t1.String()), zeowire.Bool(true))
@@ -281,7 +281,7 @@ func TestSideChannelLimits(t *testing.T) {
 func TestLoadAheadRejectsMalformedArguments(t *testing.T) {
 	s := serveOne(t, memstorage.New("m"), zeoserver.Config{})
 	main := s.connect(t)
-	t1 := family(main)
+	t1 := commitParentAndChildren(main)
 	side := s.sideChannel(t, main, zeowire.Pickle)
 	for i := range 5 {
 		for _, bad := range []zeowire.Value{data("odd"), zeowire.List(), zeowire.Float(1)} {
@@ -299,7 +299,7 @@ func TestLoadAheadRejectsMalformedArguments(t *testing.T) {
 
 // A standby waits for the next leader, and its clients must not take it for hung.
 func TestAliveIsAnsweredWithoutALeader(t *testing.T) {
-	var l lead
+	var l leadershipCheck
 	s := serveOne(t, memstorage.New("m"), zeoserver.Config{Fresh: l.fresh})
 	main := s.connect(t)
 	side := s.sideChannel(t, main, zeowire.Pickle)

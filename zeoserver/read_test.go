@@ -104,7 +104,7 @@ func TestRecordIternext(t *testing.T) {
 }
 
 // The announced next object may be deleted before it is requested, and objects may be added.
-func TestRecordIternextBesideCommits(t *testing.T) {
+func TestRecordIternextToleratesConcurrentCommits(t *testing.T) {
 	t.Parallel()
 	var elapsed atomic.Int64
 	start := time.Now()
@@ -205,7 +205,7 @@ func TestUndoInfoAndHistory(t *testing.T) {
 	c.fails(zeowire.ClassPOSKey, "history", oid(99))
 }
 
-func TestPackTellsEverybodyTheSize(t *testing.T) {
+func TestPackSendsTheNewSizeToAllClients(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c, other := srv.connect(t), srv.connect(t)

@@ -27,7 +27,7 @@ func TestACallThatADisconnectCancelsIsNotAnswered(t *testing.T) {
 	}
 }
 
-func TestLoadsRunBesideTheReaderIfTheStorageIsSlow(t *testing.T) {
+func TestLoadsRunConcurrentlyIfTheStorageIsSlow(t *testing.T) {
 	t.Parallel()
 	const quick, slow, long = slowLoad / 10, 2 * slowLoad, 10 * slowLoadTotal
 	for _, c := range []struct {
@@ -51,7 +51,7 @@ func TestLoadsRunBesideTheReaderIfTheStorageIsSlow(t *testing.T) {
 	}
 }
 
-func TestLoadsRunBesideTheReaderOnlyIfThereAreOthers(t *testing.T) {
+func TestLoadsRunConcurrentlyOnlyIfSeveralArePending(t *testing.T) {
 	t.Parallel()
 	beside := func(r *reader, loads int, alone bool) (n int) {
 		for range loads {
@@ -107,7 +107,7 @@ func quick(t *testing.T, d *watchdog, w *readerWatch, length time.Duration) {
 	}
 }
 
-func TestWhoIsLateIsFoundSoon(t *testing.T) {
+func TestWatchdogDetectsAStalledReaderPromptly(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var d watchdog
@@ -133,7 +133,7 @@ func TestWhoIsLateIsFoundSoon(t *testing.T) {
 	})
 }
 
-func TestTheWatchdogRestsWithItsReaders(t *testing.T) {
+func TestWatchdogSleepsWhileReadersAreIdle(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var d watchdog

@@ -21,9 +21,9 @@ func (s *stallStorage) holdLoads(t *testing.T, o storage.OID) (arrived chan stru
 	return arrived, g.release
 }
 
-func TestLoadsThatHangHoldUpNothingBehindThem(t *testing.T) {
+func TestHungLoadsDoNotBlockLaterCalls(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		c := srv.connect(t)
 		first := c.commit(write{1, 0, "one"}, write{2, 0, "two"})
 		arrived, release := s.holdLoads(t, 2)
@@ -54,9 +54,9 @@ func TestLoadsThatHangHoldUpNothingBehindThem(t *testing.T) {
 	})
 }
 
-func TestLoadsOfASlowStorageAreUnderWayTogether(t *testing.T) {
+func TestLoadsOfASlowStorageOverlap(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		c := srv.connect(t)
 		first := c.commit(write{1, 0, "one"})
 		arrived, release := s.holdLoads(t, 1)
@@ -108,7 +108,7 @@ func TestAReplyDoesNotWaitForALoadBehindIt(t *testing.T) {
 
 func TestAClientThatGoesAwayDuringALoadGivesBackItsLock(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		leaving, other := srv.connect(t), srv.connect(t)
 		first := other.commit(write{1, 0, "one"})
 		leaving.stage(1, write{2, 0, "two"})
@@ -124,7 +124,7 @@ func TestAClientThatGoesAwayDuringALoadGivesBackItsLock(t *testing.T) {
 
 func TestShutdownWhileALoadHangs(t *testing.T) {
 	t.Parallel()
-	eachWay(t, func(t *testing.T, s *stallStorage, srv *server) {
+	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {
 		c := srv.connect(t)
 		first := c.commit(write{1, 0, "one"})
 		arrived, release := s.holdLoads(t, 1)

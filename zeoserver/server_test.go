@@ -103,7 +103,7 @@ func TestASilentClientOfATLSListenerIsDropped(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silent.Close()
-	silent.SetDeadline(time.Now().Add(patience))
+	silent.SetDeadline(time.Now().Add(eventTimeout))
 	if _, err := silent.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the client was not dropped: %v", err)
 	}
@@ -142,7 +142,7 @@ func (l *lateNotifier) Subscribe(notify func(storage.Invalidation)) (cancel func
 	return func() {}
 }
 
-func TestANotificationThatComesTooLateHasClientsVerify(t *testing.T) {
+func TestLateNotificationForcesCacheVerification(t *testing.T) {
 	t.Parallel()
 	s := &lateNotifier{Storage: memstorage.New("mem")}
 	srv := serve(t, serving(s))
@@ -168,7 +168,7 @@ func TestANotificationThatComesTooLateHasClientsVerify(t *testing.T) {
 	}
 }
 
-func TestConfigurationFaultsAreToldAtOnce(t *testing.T) {
+func TestAllConfigurationErrorsAreReportedTogether(t *testing.T) {
 	t.Parallel()
 	_, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": nil}, MaxConnections: -1, WriteTimeout: -1})
 	if err == nil {
@@ -183,7 +183,7 @@ func TestConfigurationFaultsAreToldAtOnce(t *testing.T) {
 
 // Shutdown delivers the reply to a finish before it closes the connection, even if the write blocks
 // briefly, as it always does with TLS.
-func TestShutdownSendsTheAnswerOfACommitBefore(t *testing.T) {
+func TestShutdownDeliversTheReplyToAFinish(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := memstorage.New("mem")

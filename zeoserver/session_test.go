@@ -22,7 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-func TestBothEncodingsWhateverIsAnnounced(t *testing.T) {
+func TestBothEncodingsWorkWhicheverIsAnnounced(t *testing.T) {
 	t.Parallel()
 	for _, msgpack := range []bool{false, true} {
 		srv := serve(t, zeoserver.Config{Msgpack: msgpack})
@@ -82,7 +82,7 @@ func rawDial(t testing.TB, srv *server) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { nc.Close() })
-	nc.SetDeadline(time.Now().Add(patience))
+	nc.SetDeadline(time.Now().Add(eventTimeout))
 	return nc
 }
 
@@ -165,7 +165,7 @@ func TestInfoAndStatusOverTheWire(t *testing.T) {
 	srv.until(t, "no connection", func(st zeoserver.Status) bool { return st.Connections == 0 })
 }
 
-func TestWrongCalls(t *testing.T) {
+func TestInvalidCallsAreRejected(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{MaxFrameBytes: 1 << 20})
 	c := srv.connect(t)
@@ -285,7 +285,7 @@ func TestTooManyConnections(t *testing.T) {
 	a.must("ping")
 }
 
-func TestAClientThatDoesNotReadIsDroppedAndDelaysNobody(t *testing.T) {
+func TestNonReadingClientIsDroppedWithoutDelayingOthers(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{SendBufferBytes: 4 << 10})
 	stuck, other := srv.connectUnix(t), srv.connect(t)
@@ -309,7 +309,7 @@ func TestAClientThatDoesNotReadIsDroppedAndDelaysNobody(t *testing.T) {
 	stuck.closed()
 }
 
-func TestAClientThatDoesNotReadItsLoadsWaits(t *testing.T) {
+func TestUnreadLoadsApplyBackpressure(t *testing.T) {
 	t.Parallel()
 	s := memstorage.New("mem")
 	fill(t, s, 1, 1<<20)
@@ -371,7 +371,7 @@ func TestLabelsCannotForgeLines(t *testing.T) {
 	}
 }
 
-func TestAnUnknownStorageIsToldWithTheKnownOnes(t *testing.T) {
+func TestUnknownStorageErrorListsTheKnownStorages(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New("a"), "temp": memstorage.New("b")}})
 	c := srv.dial(t, zeowire.Pickle)

@@ -26,7 +26,7 @@ func (c *client) refused(class string, txn int64) string {
 	return e.Error()
 }
 
-func TestADiskThatTakesNothingFailsOneTransaction(t *testing.T) {
+func TestUnwritableTempDirFailsOnlyItsTransaction(t *testing.T) {
 	t.Parallel()
 	none := filepath.Join(t.TempDir(), "none", "none")
 	srv := serve(t, zeoserver.Config{TempDir: none, StageMemoryBytes: 1 << 10})
@@ -59,7 +59,7 @@ func TestARecordAboveTheLimitFailsOneTransaction(t *testing.T) {
 	srv.logged(t, "max-message-size")
 }
 
-func TestSharedBlobsOfAStorageThatSharesNone(t *testing.T) {
+func TestSharedBlobIsRefusedWithoutASharedDirectory(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
 	c := srv.connect(t)
@@ -121,7 +121,7 @@ func TestASharedBlobIsARegularFile(t *testing.T) {
 }
 
 // Metadata is stored byte for byte, and clients get it in a form that they can read.
-func TestMetadataThatPythonTakes(t *testing.T) {
+func TestMetadataIsStoredVerbatimAndReadableByClients(t *testing.T) {
 	t.Parallel()
 	// {"n": 2**70, "s": {1}} and {"n": datetime.date(2026, 12, 18)}, by zodbpickle
 	for _, pickled := range []string{

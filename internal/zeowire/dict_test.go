@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
-// TestDictsThatACallMakes decodes Python's pickles of the class
+// TestPickledDictCallsAreDecoded decodes Python's pickles of the class
 //
 //	class ext(dict):
 //	    def __reduce__(self): return dict, (tuple(self.items()),)
@@ -15,7 +15,7 @@ import (
 // and of variants with a list, without an argument, and with additional items. ZODB's own tests use
 // such an extension. The first pickle of each case is from ZEO's encoder('Z5'), and the others are
 // from pickle.dumps with protocols 0, 2 and 4.
-func TestDictsThatACallMakes(t *testing.T) {
+func TestPickledDictCallsAreDecoded(t *testing.T) {
 	t.Parallel()
 	foo := zeowire.Entry("foo", zeowire.Int(1))
 	a, b := zeowire.Entry("a", zeowire.Int(1)), zeowire.Entry("b", zeowire.Tuple(zeowire.Int(2), zeowire.None()))
@@ -44,9 +44,9 @@ func TestDictsThatACallMakes(t *testing.T) {
 	}
 }
 
-// TestCallsOfDictThatAreRefused covers calls that only Python could evaluate, and calls whose cost
+// TestUnsafeDictCallsAreRefused covers calls that only Python could evaluate, and calls whose cost
 // exceeds the size of their pickle.
-func TestCallsOfDictThatAreRefused(t *testing.T) {
+func TestUnsafeDictCallsAreRefused(t *testing.T) {
 	t.Parallel()
 	dict := "cbuiltins\ndict\n"
 	pairs := "(" + strings.Repeat("h\x00", 1000) + "tq\x010"

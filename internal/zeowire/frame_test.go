@@ -22,7 +22,7 @@ func wantError[E error](t testing.TB, err error) E {
 	return e
 }
 
-func TestFramesArriveInPiecesAndInOne(t *testing.T) {
+func TestFramesAreReadRegardlessOfFragmentation(t *testing.T) {
 	t.Parallel()
 	bodies := [][]byte{[]byte("Z5"), {}, bytes.Repeat([]byte("x"), 3<<20), []byte("y"), bytes.Repeat([]byte("z"), 70000)}
 	var w zeowire.Writer
@@ -61,7 +61,7 @@ func TestKeptFramesAreNotOverwritten(t *testing.T) {
 	}
 }
 
-func TestAFrameThatIsCutOffIsNoEndOfTheStream(t *testing.T) {
+func TestTruncatedFrameIsAnUnexpectedEOF(t *testing.T) {
 	t.Parallel()
 	whole := []byte("\x00\x00\x00\x03abc")
 	for n := 1; n < len(whole); n++ {
@@ -71,7 +71,7 @@ func TestAFrameThatIsCutOffIsNoEndOfTheStream(t *testing.T) {
 	}
 }
 
-func TestALongFrameIsRefusedBeforeItCostsAnything(t *testing.T) {
+func TestOversizedFrameIsRefusedBeforeAllocation(t *testing.T) {
 	t.Parallel()
 	header := []byte("\x40\x00\x00\x00") // 1 GiB
 	f := zeowire.NewFrameReader(bytes.NewReader(header), 1<<20)
@@ -139,7 +139,7 @@ func TestHandshakes(t *testing.T) {
 	}
 }
 
-func TestABufferedFrameIsAWholeOne(t *testing.T) {
+func TestOnlyCompleteFramesCountAsBuffered(t *testing.T) {
 	t.Parallel()
 	var w zeowire.Writer
 	w.Raw([]byte("abc"))

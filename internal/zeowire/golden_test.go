@@ -127,7 +127,7 @@ func writePython(b *strings.Builder, v zeowire.Value) {
 	}
 }
 
-func TestGoldenMessagesMeanWhatZEOMeant(t *testing.T) {
+func TestGoldenMessagesDecodeAsInZEO(t *testing.T) {
 	t.Parallel()
 	decoders := map[zeowire.Encoding]*zeowire.Decoder{
 		zeowire.Pickle: {Encoding: zeowire.Pickle}, zeowire.Msgpack: {Encoding: zeowire.Msgpack},

@@ -144,7 +144,7 @@ func encode(t testing.TB, enc zeowire.Encoding, v zeowire.Value) []byte {
 }
 
 // A pickle may name no classes other than exceptions and prefixes.
-func TestPicklesThatAreNoData(t *testing.T) {
+func TestPicklesWithForbiddenClassesAreRejected(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{
 		"cos\nsystem\nX\x02\x00\x00\x00ls\x85R.",
@@ -185,7 +185,7 @@ func TestPicklesThatAreNoData(t *testing.T) {
 	}
 }
 
-func TestMsgpackThatIsNoData(t *testing.T) {
+func TestInvalidMsgpackIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, body := range []string{
 		"", "\xc1", "\xc7\x01\x01x", "\xd4\x01x", "\xd6\xff\x00\x00\x00\x00", "\xc9\x00\x00\x00\x01\x01x", "\xa1\xff",
@@ -200,7 +200,7 @@ func TestMsgpackThatIsNoData(t *testing.T) {
 	}
 }
 
-func TestValuesThatAreNoMessages(t *testing.T) {
+func TestMalformedMessagesAreRejected(t *testing.T) {
 	t.Parallel()
 	n, name, args := zeowire.Int(1), zeowire.Text("vote"), zeowire.Tuple()
 	no := zeowire.Bool(false)
@@ -225,7 +225,7 @@ func TestValuesThatAreNoMessages(t *testing.T) {
 }
 
 // A declared count must not cause an allocation.
-func TestAGigabyteHeaderWithinAMessage(t *testing.T) {
+func TestHugeDeclaredLengthIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, code := range []byte{0xc6, 0xdb, 0xdd, 0xdf} {
 		body := binary.BigEndian.AppendUint32([]byte{0x94, 1, 0xc2, 0xa1, 'x', code}, 1<<30)

@@ -9,7 +9,7 @@ import (
 
 // The fast path and the general decoder must agree on every call that differs from a usual one in
 // one byte or in its length.
-func TestLoadsAreDecodedAsAllOthers(t *testing.T) {
+func TestLoadFastPathMatchesTheGeneralDecoder(t *testing.T) {
 	t.Parallel()
 	for _, enc := range []zeowire.Encoding{zeowire.Pickle, zeowire.Msgpack} {
 		w := zeowire.Writer{Encoding: enc}

@@ -10,7 +10,7 @@ import (
 
 // The pickles are zodbpickle's output for the Python expressions, with protocol 3 and fast set, as
 // in ZEO's client.
-func TestValuesOfMetadataAreWrittenAsTheyWere(t *testing.T) {
+func TestMetadataValuesRoundTrip(t *testing.T) {
 	t.Parallel()
 	const none, server, both = 0, 1, 2 // which of Python's peers read it as a pickle
 	for _, c := range []struct {

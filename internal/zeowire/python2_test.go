@@ -61,7 +61,7 @@ func TestMessagesOfPython2(t *testing.T) {
 }
 
 // A Python 3 client may be decoded as Python 2 until its first message identifies it.
-func TestMessagesOfPython3AreTold(t *testing.T) {
+func TestPython3MessagesAreDetected(t *testing.T) {
 	t.Parallel()
 	for _, g := range goldens(t) {
 		if g.encoding != zeowire.Pickle {

@@ -47,7 +47,7 @@ func hots(data []byte, oids []storage.OID) []hot {
 	}
 }
 
-func TestHotMessagesAreWrittenAsAllOthers(t *testing.T) {
+func TestHotMessagesMatchTheGeneralEncoder(t *testing.T) {
 	t.Parallel()
 	for _, enc := range encodings() {
 		for _, n := range []int{0, 1, 2, 15, 16, 255, 256, 1000, 1001, 65535, 65536} {
