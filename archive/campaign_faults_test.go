@@ -111,8 +111,8 @@ func (s storeState) intact(key string) bool {
 	return present && s.injuries[key].how == ""
 }
 
-// twinOf returns the key of the other copy of a document, if that is present or damaged.
-func (s storeState) twinOf(key string) string {
+// otherCopyOf returns the key of the other copy of a document, if that is present or damaged.
+func (s storeState) otherCopyOf(key string) string {
 	if original := originalOf(key); original != key {
 		return original
 	}

@@ -22,20 +22,20 @@ import (
 
 // The checks, by the name that a failure reports.
 const (
-	checkExact      = "a restore is exact"
-	checkBlobKept   = "an archived blob is never replaced by a worse one"
-	checkWarns      = "the server warns if the source differs from the archive"
-	checkVerified   = "verified means that a restore succeeds"
-	checkRestorable = "restorable means that a restore succeeds"
-	checkDelivers   = "a restore delivers what the intact objects allow"
-	checkNames      = "a restore names what is missing"
-	checkRetention  = "the retention period stays restorable"
-	checkHeals      = "the archiver heals the archive"
-	checkResumes    = "an interrupted base is continued"
-	checkNoLitter   = "an interrupted base leaves no parts behind"
-	checkUploadOnce = "an intact blob is not uploaded again"
-	checkFullStore  = "a full store recovers"
-	checkTwoBases   = "expiry precedes a third base"
+	checkExact           = "a restore is exact"
+	checkBlobKept        = "an archived blob is never replaced by a worse one"
+	checkWarns           = "the server warns if the source differs from the archive"
+	checkVerified        = "verified means that a restore succeeds"
+	checkRestorable      = "restorable means that a restore succeeds"
+	checkDelivers        = "a restore delivers what the intact objects allow"
+	checkNames           = "a restore names what is missing"
+	checkRetention       = "the retention period stays restorable"
+	checkHeals           = "the archiver heals the archive"
+	checkResumes         = "an interrupted base is continued"
+	checkNoLeftoverParts = "an interrupted base leaves no parts behind"
+	checkUploadOnce      = "an intact blob is not uploaded again"
+	checkFullStore       = "a full store recovers"
+	checkTwoBases        = "expiry precedes a third base"
 )
 
 // journalTxn is a committed transaction.
@@ -111,7 +111,7 @@ func (s storeState) bases() (bases []modelBase) {
 		s.decode(key, &m)
 		b := modelBase{dir: path.Dir(key), root: s.rootOf(path.Base(path.Dir(key))), from: max(mustTID(m.First), mustTID(m.Horizon)),
 			completed: s.objects[key].at}
-		if at := s.objects[s.twinOf(key)].at; b.completed.IsZero() || !at.IsZero() && at.Before(b.completed) {
+		if at := s.objects[s.otherCopyOf(key)].at; b.completed.IsZero() || !at.IsZero() && at.Before(b.completed) {
 			b.completed = at
 		}
 		var after storage.TID
@@ -389,15 +389,15 @@ func (c *campaign) checkBaseStart(s storeState) {
 	}
 }
 
-// ailment returns why the archive is not healthy, or nil and the restore of the latest state.
-func (c *campaign) ailment() (outcome, error) {
+// healthProblem returns why the archive is not healthy, or nil and the restore of the latest state.
+func (c *campaign) healthProblem() (outcome, error) {
 	s, status := c.faulty.state(), c.server.Status()
 	if status.Archived != c.last() || status.Restorable.Through != c.last() {
 		return outcome{}, fmt.Errorf("the last transaction is %v, and the status is %+v", c.last(), status)
 	}
 	for key, in := range s.injuries {
 		// A write to a replaced timeline would postpone its expiry.
-		if s.intact(s.twinOf(key)) && (objectKind(key) == "header" || s.rootOf(strings.Split(originalOf(key), "/")[1]) == s.rootOf(status.Run)) {
+		if s.intact(s.otherCopyOf(key)) && (objectKind(key) == "header" || s.rootOf(strings.Split(originalOf(key), "/")[1]) == s.rootOf(status.Run)) {
 			return outcome{}, fmt.Errorf("only one copy is left: %s", in)
 		}
 	}

@@ -299,7 +299,7 @@ func (c *campaign) settle(check string, limit time.Duration) {
 	c.Helper()
 	var out outcome
 	c.await(check, limit, func() (err error) {
-		out, err = c.ailment()
+		out, err = c.healthProblem()
 		return err
 	})
 	for b := range out.lacking {
@@ -433,7 +433,7 @@ func (c *campaign) repairSource() {
 func (c *campaign) chooseInjury(s storeState) (injury, []byte) {
 	byKind := make(map[string][]string)
 	for key, o := range s.objects {
-		if s.intact(key) && s.injuries[s.twinOf(key)].how == "" && len(o.data) > 0 {
+		if s.intact(key) && s.injuries[s.otherCopyOf(key)].how == "" && len(o.data) > 0 {
 			byKind[objectKind(key)] = append(byKind[objectKind(key)], key)
 		}
 	}
@@ -611,7 +611,7 @@ func (c *campaign) interruptBase(cause func()) {
 	s := c.faulty.state()
 	for _, key := range wasted {
 		if s.intact(key) && !c.cfg.NoExpire {
-			c.breaks(checkNoLitter, "%s is still stored", key)
+			c.breaks(checkNoLeftoverParts, "%s is still stored", key)
 		}
 	}
 }

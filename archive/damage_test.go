@@ -90,7 +90,7 @@ func TestBlobLostInTheArchiveIsUploadedAgain(t *testing.T) {
 	})
 }
 
-func TestVerificationWithoutRoomIsOverdue(t *testing.T) {
+func TestVerificationWithoutATempDirRaisesAnOverdueAlert(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.cfg.TempDir = filepath.Join(s.cfg.TempDir, "missing")
 		s.commit(s.db, "a")

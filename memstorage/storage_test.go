@@ -116,7 +116,7 @@ func TestUndoFollowsFileStorage(t *testing.T) {
 	}
 }
 
-func TestVoteWaitsItsTurnAndItsContextEndsTheWait(t *testing.T) {
+func TestVoteWaitsForTheCommitLockUntilCanceled(t *testing.T) {
 	t.Parallel()
 	s := New("a")
 	first, _ := s.Begin(t.Context(), storage.Meta{})
@@ -220,7 +220,7 @@ func byteRefs(record []byte) ([]storage.OID, error) {
 	return oids, nil
 }
 
-func TestPackKeepsWhatIsReachableThenOrLater(t *testing.T) {
+func TestPackKeepsObjectsReachableAtOrAfterThePackTime(t *testing.T) {
 	t.Parallel()
 	s := New("")
 	s.References = byteRefs
@@ -340,7 +340,7 @@ func TestPackDisturbsNeitherCommitsNorReads(t *testing.T) {
 }
 
 // If a transaction has several errors, the first one in staging order is reported.
-func TestTheFirstConflictIsTold(t *testing.T) {
+func TestFirstConflictIsReported(t *testing.T) {
 	t.Parallel()
 	s := New("")
 	serial := commit(t, s, func(txn *txn) error {
@@ -361,7 +361,7 @@ func TestTheFirstConflictIsTold(t *testing.T) {
 }
 
 // The Deferred flag is not part of the log, so copying the log to a file yields a durable copy.
-func TestTheLogDoesNotAskForDeferredCopies(t *testing.T) {
+func TestLogOmitsTheDeferredFlag(t *testing.T) {
 	t.Parallel()
 	s := New("")
 	begun, err := s.Begin(t.Context(), storage.Meta{Deferred: true, StepsBack: true})

@@ -154,7 +154,7 @@ func TestUpdateRetriesReadConflicts(t *testing.T) {
 	wantCount(t, s, 7)
 }
 
-func TestUpdateGivesUp(t *testing.T) {
+func TestUpdateStopsRetryingAtItsLimit(t *testing.T) {
 	t.Parallel()
 	conflicting := func(t *testing.T, ctx context.Context) (runs int, err error) {
 		s := memstorage.New("mem")

@@ -124,7 +124,7 @@ func plainFixture() storagetest.Fixture {
 	}
 }
 
-func TestAFaultHitsTheCallsThatItNames(t *testing.T) {
+func TestFaultAffectsOnlyTheSelectedCalls(t *testing.T) {
 	t.Parallel()
 	f, _ := openFaulty(t)
 	mine := errors.New("mine")
@@ -208,7 +208,7 @@ func TestEachCallOfAWorkloadCanFail(t *testing.T) {
 	}
 }
 
-func TestLostRepliesLeaveTheEffect(t *testing.T) {
+func TestCallWithALostReplyTakesEffect(t *testing.T) {
 	t.Parallel()
 	f, inner := openFaulty(t)
 	var at []int
@@ -302,7 +302,7 @@ func TestACutConnectionAbortsVotedTransactions(t *testing.T) {
 	storagetest.Commit(t, f, map[storage.OID]string{2: "after"})
 }
 
-func TestACutConnectionInterruptsCallsUnderWay(t *testing.T) {
+func TestCutConnectionInterruptsCallsInProgress(t *testing.T) {
 	t.Parallel()
 	f, inner := openFaulty(t)
 	holder := voted(t, storagetest.Faulty(inner))
@@ -324,7 +324,7 @@ func TestACutConnectionInterruptsCallsUnderWay(t *testing.T) {
 	}
 }
 
-func TestHangsEndAsTheyShould(t *testing.T) {
+func TestHangEndsOnReleaseOrCancellationDependingOnItsKind(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
@@ -368,7 +368,7 @@ func TestHangsEndAsTheyShould(t *testing.T) {
 	}
 }
 
-func TestADelayTakesItsTime(t *testing.T) {
+func TestDelayLastsItsDurationUnlessCanceled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := openFaulty(t)
@@ -387,7 +387,7 @@ func TestADelayTakesItsTime(t *testing.T) {
 	})
 }
 
-func TestLostInvalidationsAreNotTold(t *testing.T) {
+func TestLostInvalidationsAreNotDelivered(t *testing.T) {
 	t.Parallel()
 	f, inner := openFaulty(t)
 	told := make(chan storage.TID, 10)

@@ -345,7 +345,7 @@ func TestTheSuiteNoticesDefects(t *testing.T) {
 	}
 }
 
-func TestTheSuitePassesAWholeStorageInTheWrapper(t *testing.T) {
+func TestSuitePassesAWrapperWithoutDefects(t *testing.T) {
 	t.Parallel()
 	failed := failedSubjects(t, brokenFixture(func() *broken { return &broken{} }, 0))
 	for subject, failures := range failed {

@@ -9,41 +9,41 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// brokenRegister is an in-memory membership store that violates a rule.
-type brokenRegister struct {
+// brokenMembershipStore is an in-memory membership store that violates a rule.
+type brokenMembershipStore struct {
 	raidstorage.MemoryRegister
 	set     func(r *raidstorage.MemoryRegister, ctx context.Context, next raidstorage.Membership) error
 	reserve func(r *raidstorage.MemoryRegister, ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error)
 	note    func(r *raidstorage.MemoryRegister, name string, note json.RawMessage) error
 }
 
-func (b *brokenRegister) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
+func (b *brokenMembershipStore) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
 	if b.set != nil {
 		return b.set(&b.MemoryRegister, ctx, next)
 	}
 	return b.MemoryRegister.CompareAndSet(ctx, next)
 }
 
-func (b *brokenRegister) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
+func (b *brokenMembershipStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
 	if b.reserve != nil {
 		return b.reserve(&b.MemoryRegister, ctx, floor, step)
 	}
 	return b.MemoryRegister.Reserve(ctx, floor, step)
 }
 
-func (b *brokenRegister) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
+func (b *brokenMembershipStore) WriteNote(ctx context.Context, name string, note json.RawMessage) error {
 	if b.note != nil {
 		return b.note(&b.MemoryRegister, name, note)
 	}
 	return b.MemoryRegister.WriteNote(ctx, name, note)
 }
 
-// TestBrokenRegistersFail checks that the suite rejects each broken membership store.
-func TestBrokenRegistersFail(t *testing.T) {
+// TestSuiteRejectsBrokenMembershipStores checks that the suite rejects each broken membership store.
+func TestSuiteRejectsBrokenMembershipStores(t *testing.T) {
 	t.Parallel()
 	type memory = raidstorage.MemoryRegister
 	type marks = raidstorage.Marks
-	for name, broken := range map[string]*brokenRegister{
+	for name, broken := range map[string]*brokenMembershipStore{
 		"it stores any epoch": {set: func(r *memory, ctx context.Context, next raidstorage.Membership) error {
 			have, err := r.Load(ctx)
 			if err != nil || have.Epoch >= next.Epoch {
@@ -75,7 +75,7 @@ func TestBrokenRegistersFail(t *testing.T) {
 			t.Parallel()
 			failed := 0
 			for _, c := range storagetest.RegisterCases(func(testing.TB) raidstorage.Register {
-				return &brokenRegister{set: broken.set, reserve: broken.reserve, note: broken.note}
+				return &brokenMembershipStore{set: broken.set, reserve: broken.reserve, note: broken.note}
 			}) {
 				failed += len(runCase(t, c))
 			}

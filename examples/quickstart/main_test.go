@@ -53,8 +53,8 @@ func TestAnExistingFileIsLoaded(t *testing.T) {
 	}
 }
 
-// TestLossIsSeen truncates a commit, to show that the final check can fail.
-func TestLossIsSeen(t *testing.T) {
+// TestFinalCheckDetectsALostCommit truncates a commit, to show that the final check can fail.
+func TestFinalCheckDetectsALostCommit(t *testing.T) {
 	t.Parallel()
 	tests := map[string]struct {
 		harm func(t *testing.T, paths []string)

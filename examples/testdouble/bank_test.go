@@ -77,9 +77,9 @@ func TestABackendFails(t *testing.T) {
 	}
 }
 
-// TestAnotherCommitComesBetween uses the hook of a fault to commit during the transfer's read, so
+// TestTransferIsRetriedAfterAConflict uses the hook of a fault to commit during the transfer's read, so
 // that the transfer is retried after a conflict.
-func TestAnotherCommitComesBetween(t *testing.T) {
+func TestTransferIsRetriedAfterAConflict(t *testing.T) {
 	t.Parallel()
 	b := newBank(t, "a")
 	faulty := b.Backend("a")

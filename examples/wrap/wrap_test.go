@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// passedOn is the set of optional interfaces that a Compressed forwards from its inner storage.
-const passedOn = storagetest.Undoer | storagetest.Historian | storagetest.BlobLoader | storagetest.Notifier | storagetest.Truncater
+// forwardedCapabilities is the set of optional interfaces that a Compressed forwards from its inner storage.
+const forwardedCapabilities = storagetest.Undoer | storagetest.Historian | storagetest.BlobLoader | storagetest.Notifier | storagetest.Truncater
 
 // TestCompressedConforms runs the conformance suite on the wrapper. Your own storage needs only the
 // same few lines.
@@ -42,15 +42,15 @@ func TestCompressedConforms(t *testing.T) {
 		Second: func(_ testing.TB, s raidstorage.Storage) raidstorage.Storage {
 			return over(s.(*pair).memory.Another("second"))
 		},
-		Capabilities: passedOn,
+		Capabilities: forwardedCapabilities,
 	})
 }
 
-func TestCompressedOffersWhatIsBelow(t *testing.T) {
+func TestCompressedHasTheCapabilitiesOfTheInnerStorage(t *testing.T) {
 	t.Parallel()
 	// A mirror can neither pack nor truncate here, and supports undo only if its backends do.
 	mirror := open(t, memstorage.New("a"), memstorage.New("b"))
-	if got, want := storagetest.CapabilitiesOf(wrap.Compress(mirror)), passedOn&^storagetest.Truncater; got != want {
+	if got, want := storagetest.CapabilitiesOf(wrap.Compress(mirror)), forwardedCapabilities&^storagetest.Truncater; got != want {
 		t.Errorf("over a mirror: %v, want %v", got, want)
 	}
 	if _, err := raidstorage.Can[raidstorage.Packer](wrap.Compress(memstorage.New("c"))); !errors.Is(err, errors.ErrUnsupported) {

@@ -25,7 +25,7 @@ func TestFilesAreWherePythonPutsThem(t *testing.T) {
 }
 
 // The marker is a hidden file: a copy made with "cp blobs/*" has none.
-func TestLayoutWithoutItsMarker(t *testing.T) {
+func TestLayoutIsDetectedWithoutItsMarker(t *testing.T) {
 	t.Parallel()
 	for _, layout := range []string{blobdir.Bushy, blobdir.Lawn} {
 		dir := t.TempDir()

@@ -17,10 +17,10 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-// TestMergesAreThoseOfPython compares random merges of all classes with Python's BTrees: with
+// TestMergesMatchPython compares random merges of all classes with Python's BTrees: with
 // the C code, and with the pure-Python classes for values that have no order.
 // RAIDSTORAGE_MERGES sets their number.
-func TestMergesAreThoseOfPython(t *testing.T) {
+func TestMergesMatchPython(t *testing.T) {
 	t.Parallel()
 	python := os.Getenv("RAIDSTORAGE_PYTHON")
 	if python == "" {

@@ -12,7 +12,7 @@ import (
 )
 
 // Each line of a script has an event and the commits that it admits.
-func TestController(t *testing.T) {
+func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{
 		"without a recovery nothing waits": `
@@ -211,7 +211,7 @@ func play(t *testing.T, c *numbered, event string) string {
 
 // For any sequence of events, each admitted commit has expired or has credit from every recovery,
 // no commit with credit waits, the order is preserved, and no commit is lost.
-func TestControllerNeverLetsThroughWhatIsNotPaid(t *testing.T) {
+func TestControllerAdmitsOnlyCommitsWithCreditOrExpiredWaits(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		ratio := rapid.Float64Range(1.01, 10).Draw(t, "ratio")

@@ -28,7 +28,7 @@ var large = []Config{
 	{Members: 3, Quorum: 2, Txns: 3, Depth: 3, Prepared: true, Faults: 2, RegisterFaults: 1},
 }
 
-func TestRulesKeepPromises(t *testing.T) {
+func TestRulesPreserveTheInvariants(t *testing.T) {
 	t.Parallel()
 	configs := sound
 	if os.Getenv("RAIDSTORAGE_MODEL") == "large" {

@@ -2,7 +2,7 @@ package commitmodel
 
 import "testing"
 
-func TestStartHidesNothing(t *testing.T) {
+func TestStartupHidesNoTransactions(t *testing.T) {
 	t.Parallel()
 	for _, cfg := range []SiteConfig{{Members: 2, Changes: 3}, {Members: 3, Changes: 2}} {
 		states, violation := ExploreSite(cfg)

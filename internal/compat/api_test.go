@@ -58,7 +58,7 @@ func short(pkg *types.Package) string {
 func describe(o *types.TypeName, add func(format string, args ...any)) {
 	named, _ := types.Unalias(o.Type()).(*types.Named)
 	// An alias of a type of the same name in this module is that type, moved to another package.
-	if o.IsAlias() && (named == nil || named.Obj().Name() != o.Name() || !ours(named.Obj().Pkg())) {
+	if o.IsAlias() && (named == nil || named.Obj().Name() != o.Name() || !inModule(named.Obj().Pkg())) {
 		add("type %s = %s", o.Name(), word(types.Unalias(o.Type())))
 		internalFields(o.Name(), o.Type(), nil, add)
 		return
@@ -115,7 +115,7 @@ func internalFields(path string, t types.Type, outer []*types.Named, add func(fo
 		internalFields(path, t.Elem(), outer, add)
 	case *types.Named:
 		u, ok := t.Underlying().(*types.Struct)
-		if !ok || !ours(t.Obj().Pkg()) || !internal(t.Obj().Pkg()) || slices.Contains(outer, t) {
+		if !ok || !inModule(t.Obj().Pkg()) || !internal(t.Obj().Pkg()) || slices.Contains(outer, t) {
 			return
 		}
 		for i := range u.NumFields() {
@@ -146,14 +146,14 @@ func word(t types.Type) string {
 		switch {
 		case p.Path() == modulePath+"/storage": // released as part of the root, which has aliases
 			return "raidstorage"
-		case ours(p):
+		case inModule(p):
 			return p.Name()
 		}
 		return p.Path()
 	})
 }
 
-func ours(p *types.Package) bool { return p != nil && strings.HasPrefix(p.Path(), modulePath) }
+func inModule(p *types.Package) bool { return p != nil && strings.HasPrefix(p.Path(), modulePath) }
 
 func nameless(t types.Type) types.Type {
 	switch t := t.(type) {
@@ -190,8 +190,8 @@ func namelessAll(vars *types.Tuple) *types.Tuple {
 	return types.NewTuple(all...)
 }
 
-// TestTheListingSeesWhatBreaksPrograms tests the listing itself, on changes to small packages.
-func TestTheListingSeesWhatBreaksPrograms(t *testing.T) {
+// TestAPIListingDetectsBreakingChanges tests the listing itself, on changes to small packages.
+func TestAPIListingDetectsBreakingChanges(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name, old, new string

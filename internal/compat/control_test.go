@@ -22,19 +22,19 @@ import (
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// controlled is a mirror of the full backends a and b and the asynchronous backend c, with its
+// adminFixture is a mirror of the full backends a and b and the asynchronous backend c, with its
 // admin API.
-type controlled struct {
+type adminFixture struct {
 	mirror *raidstorage.Mirror
 	server *admin.Server
 	opened func(*storagetest.FaultyStorage) // called for each new connection to backend a
 }
 
-// newControlled opens the mirror and its admin API until the test ends. It injects the faults into
+// newAdminFixture opens the mirror and its admin API until the test ends. It injects the faults into
 // each new connection to a backend.
-func newControlled(t *testing.T, faults ...storagetest.Fault) *controlled {
+func newAdminFixture(t *testing.T, faults ...storagetest.Fault) *adminFixture {
 	t.Helper()
-	c := &controlled{}
+	c := &adminFixture{}
 	cfg := raidstorage.Config{
 		Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff,
 		Scrub: raidstorage.Scrub{Interval: time.Hour},
@@ -79,7 +79,7 @@ func newControlled(t *testing.T, faults ...storagetest.Fault) *controlled {
 }
 
 // ask makes an HTTP request to the admin API.
-func (c *controlled) ask(t *testing.T, method, path, body string) *httptest.ResponseRecorder {
+func (c *adminFixture) ask(t *testing.T, method, path, body string) *httptest.ResponseRecorder {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), method, "http://127.0.0.1:8180"+path, strings.NewReader(body))
 	if body != "" {
@@ -94,7 +94,7 @@ func (c *controlled) ask(t *testing.T, method, path, body string) *httptest.Resp
 func TestRoutes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newControlled(t)
+		c := newAdminFixture(t)
 		storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: "one"})
 		for _, r := range []struct{ route, body, kind string }{
 			{"GET /", "", "text/html"},
@@ -119,7 +119,7 @@ func TestRoutes(t *testing.T) {
 				t.Errorf("%s %s: status %d, %v\n%s", r.route, r.body, w.Code, w.Header(), w.Body)
 			}
 			if method == "POST" {
-				if err := wellEnded(w.Body.String()); err != nil {
+				if err := checkSucceeded(w.Body.String()); err != nil {
 					t.Errorf("%s %s: %v\n%s", r.route, r.body, err, w.Body)
 				}
 			}
@@ -127,8 +127,8 @@ func TestRoutes(t *testing.T) {
 	})
 }
 
-// wellEnded returns an error unless text is the JSON stream of a successful operation.
-func wellEnded(text string) error {
+// checkSucceeded returns an error unless text is the JSON stream of a successful operation.
+func checkSucceeded(text string) error {
 	var last struct {
 		Type    string
 		Failure any
@@ -148,7 +148,7 @@ func wellEnded(text string) error {
 func TestMetrics(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newControlled(t,
+		c := newAdminFixture(t,
 			storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Observe, Delay: time.Millisecond},
 			storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Observe, Delay: time.Second})
 		storagetest.Commit(t, c.mirror, map[raidstorage.OID]string{0: "one"})

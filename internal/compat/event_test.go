@@ -23,7 +23,7 @@ func testOnEvent(t *testing.T) {
 { echo "arguments: $*"; env | grep '^ZEORAID_'; } >"$0.tmp" && mv "$0.tmp" "$0.$1.$3"
 `
 	must(t, os.WriteFile(script, []byte(text), 0o700))
-	c := newControlled(t)
+	c := newAdminFixture(t)
 	must(t, c.mirror.Disable(t.Context(), "a", "maintenance"))
 	m, err := monitor.New(monitor.Config{Mirror: c.mirror, Name: "main", Program: script})
 	must(t, err)

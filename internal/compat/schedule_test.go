@@ -75,7 +75,7 @@ func makeSchedule(t *testing.T, to string) {
 }
 
 // openScheduled opens the mirror whose files are in dir, and its admin API, until the test ends.
-func openScheduled(t *testing.T, dir string) *controlled {
+func openScheduled(t *testing.T, dir string) *adminFixture {
 	t.Helper()
 	cfg, err := config.Load("testdata/schedule.conf", config.Options{Getenv: func(name string) (string, bool) { return dir, name == "DIR" }})
 	must(t, err)
@@ -88,13 +88,13 @@ func openScheduled(t *testing.T, dir string) *controlled {
 	})
 	must(t, err)
 	t.Cleanup(func() { must(t, server.Shutdown(context.Background())) })
-	c := &controlled{mirror: opened.Mirrors["main"], server: server}
+	c := &adminFixture{mirror: opened.Mirrors["main"], server: server}
 	c.ask(t, "GET", "/", "") // the first request for the page starts the history
 	return c
 }
 
 // growth returns the times and sizes of the web page's growth chart.
-func (c *controlled) growth(t *testing.T) (lines []string) {
+func (c *adminFixture) growth(t *testing.T) (lines []string) {
 	t.Helper()
 	var all map[string]struct {
 		Growth struct{ Times, Sizes []json.Number }

@@ -146,7 +146,7 @@ func (s *testServer) request(route, body string) string {
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	if err == nil && method == "POST" {
-		err = wellEnded(string(text))
+		err = checkSucceeded(string(text))
 	}
 	if err != nil || response.StatusCode != http.StatusOK {
 		s.t.Errorf("%s %s: status %d, %v\n%s", route, body, response.StatusCode, err, text)

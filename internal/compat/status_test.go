@@ -37,13 +37,13 @@ func TestExitStatuses(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	url := func(c *controlled) string {
+	url := func(c *adminFixture) string {
 		web := httptest.NewServer(c.server.Handler())
 		t.Cleanup(web.Close)
 		return web.URL
 	}
-	optimal, degraded, recovering := newControlled(t), newControlled(t), newControlled(t)
-	for _, c := range []*controlled{degraded, recovering} {
+	optimal, degraded, recovering := newAdminFixture(t), newAdminFixture(t), newAdminFixture(t)
+	for _, c := range []*adminFixture{degraded, recovering} {
 		if err := c.mirror.Disable(t.Context(), "a", ""); err != nil {
 			t.Fatal(err)
 		}
@@ -79,10 +79,10 @@ func TestExitStatuses(t *testing.T) {
 
 	// Monitoring parses the status line. More performance data may follow.
 	for url, want := range map[string]string{
-		url(newControlled(t)): `^optimal: mirror main: 2 of 2 backends in sync, c .* \| 'main_in_sync'=2;;;0;2 'main_c_lag'=(U|[\d.]+s)\s`,
-		bad:                   `^degraded: mirror main: 1 of 2 backends in sync, a disabled, c .* \| 'main_in_sync'=1;;;0;2 `,
-		soon:                  `^recovering: mirror main: 1 of 2 backends in sync, a recovering, c .* \| 'main_in_sync'=1;;;0;2 `,
-		gone.URL:              `^unknown: `,
+		url(newAdminFixture(t)): `^optimal: mirror main: 2 of 2 backends in sync, c .* \| 'main_in_sync'=2;;;0;2 'main_c_lag'=(U|[\d.]+s)\s`,
+		bad:                     `^degraded: mirror main: 1 of 2 backends in sync, a disabled, c .* \| 'main_in_sync'=1;;;0;2 `,
+		soon:                    `^recovering: mirror main: 1 of 2 backends in sync, a recovering, c .* \| 'main_in_sync'=1;;;0;2 `,
+		gone.URL:                `^unknown: `,
 	} {
 		if _, out := run("status", "-admin", url); !regexp.MustCompile(want).MatchString(out) || strings.Count(out, "\n") != 1 {
 			t.Errorf("the status line is %q, want %s", out, want)
@@ -91,7 +91,7 @@ func TestExitStatuses(t *testing.T) {
 }
 
 // startRecovery starts a recovery of backend a that runs until the test ends.
-func (c *controlled) startRecovery(t *testing.T) {
+func (c *adminFixture) startRecovery(t *testing.T) {
 	t.Helper()
 	hang := make(chan *storagetest.FaultyStorage, 1)
 	c.opened = func(f *storagetest.FaultyStorage) {

@@ -57,7 +57,7 @@ func TestStored(t *testing.T) {
 				t.Errorf("after a second start there is no more: %q", missing)
 			}
 			for _, name := range []string{"a", "b", "c"} {
-				s, err := member(t, dir, name).Open(t.Context(), nil)
+				s, err := standaloneConfig(t, dir, name).Open(t.Context(), nil)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -87,8 +87,8 @@ func settings(t *testing.T, dir string) *config.Config {
 	return c
 }
 
-// member returns the configuration that serves one backend alone.
-func member(t *testing.T, dir, name string) *config.Config {
+// standaloneConfig returns the configuration that serves one backend alone.
+func standaloneConfig(t *testing.T, dir, name string) *config.Config {
 	t.Helper()
 	c := settings(t, dir)
 	members := c.Storages[0].Kind.(*config.Mirror).Members

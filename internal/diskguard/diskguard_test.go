@@ -106,7 +106,7 @@ func TestAbandonedCallsDoNotUseTheCallersMemory(t *testing.T) {
 	})
 }
 
-func TestLargeReadsArriveWhole(t *testing.T) {
+func TestLargeReadsAreComplete(t *testing.T) {
 	t.Parallel()
 	want := bytes.Repeat([]byte("0123456"), 500_000)
 	got := make([]byte, len(want))

@@ -347,7 +347,7 @@ func TestASilentStandbyLosesItsLocks(t *testing.T) {
 	s.commit(s.client(s.hosts[0]), 1, "other")
 }
 
-func TestAStandbyWithAFaultGivesUpItsClientsAfterTheirFinishes(t *testing.T) {
+func TestFaultyStandbyDisconnectsItsClientsAfterTheirFinishes(t *testing.T) {
 	t.Parallel()
 	var faulty atomic.Bool
 	s := newSite(t, func(cfg *gateway.Config) {

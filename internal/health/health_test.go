@@ -6,7 +6,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/health"
 )
 
-func TestOfSeesThroughEmbedding(t *testing.T) {
+func TestOfFindsTheMonitorOfAnEmbeddedStorage(t *testing.T) {
 	t.Parallel()
 	type mirror struct{ health.Link }
 	type wrapper struct{ *mirror }

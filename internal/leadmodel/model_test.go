@@ -112,8 +112,8 @@ func TestEachRuleIsNeeded(t *testing.T) {
 	}
 }
 
-// TestWithoutTheseNobodyCommits omits the rules that are needed for liveness but not for safety.
-func TestWithoutTheseNobodyCommits(t *testing.T) {
+// TestEachLivenessRuleIsNeeded omits the rules that are needed for liveness but not for safety.
+func TestEachLivenessRuleIsNeeded(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		cfg    Config
@@ -140,10 +140,10 @@ func TestWithoutTheseNobodyCommits(t *testing.T) {
 	}
 }
 
-// TestTermsAreEnough shows that safety does not depend on two rules. A start writes the record only
+// TestTermsAloneEnsureSafety shows that safety does not depend on two rules. A start writes the record only
 // for membership stores without terms. Backends reject lower terms only so that a fenced leader
 // cannot keep closing its successor's sessions.
-func TestTermsAreEnough(t *testing.T) {
+func TestTermsAloneEnsureSafety(t *testing.T) {
 	t.Parallel()
 	for _, broken := range []Rules{{KeepEpoch: true}, {Obey: true}} {
 		c := common

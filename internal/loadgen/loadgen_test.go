@@ -46,7 +46,7 @@ func serveStorage(t *testing.T, network, address string, s storage.Storage) (*ze
 	return server, l.Addr().String()
 }
 
-func TestTheServerHasDoneWhatIsCounted(t *testing.T) {
+func TestCountedOperationsMatchTheServer(t *testing.T) {
 	t.Parallel()
 	for _, encoding := range []zeowire.Encoding{0, zeowire.Pickle, zeowire.Msgpack} {
 		server, s, address := serve(t, "tcp", "127.0.0.1:0")
@@ -84,7 +84,7 @@ func TestTheServerHasDoneWhatIsCounted(t *testing.T) {
 }
 
 // One operation runs even if the time is up before it starts.
-func TestNoTimeAtAll(t *testing.T) {
+func TestOneOperationRunsEvenIfTheDurationHasExpired(t *testing.T) {
 	t.Parallel()
 	_, _, address := serve(t, "tcp", "127.0.0.1:0")
 	target := loadgen.Target{Address: address, Storage: "1"}
@@ -108,7 +108,7 @@ func TestUnixSockets(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeMeasured(t *testing.T) {
+func TestInvalidWorkloadsAreRejected(t *testing.T) {
 	t.Parallel()
 	_, _, address := serve(t, "tcp", "127.0.0.1:0")
 	target := loadgen.Target{Address: address, Storage: "1"}

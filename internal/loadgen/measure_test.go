@@ -51,7 +51,7 @@ func (s *one) LoadBefore(ctx context.Context, oid storage.OID, before storage.TI
 }
 
 // A client that times out does not affect the results of the others.
-func TestOneOfTwoWaits(t *testing.T) {
+func TestClientTimeoutDoesNotAffectOtherResults(t *testing.T) {
 	t.Parallel()
 	s := &one{Storage: memstorage.New("1"), released: make(chan struct{})}
 	_, address := serveStorage(t, "tcp", "127.0.0.1:0", s)
@@ -99,7 +99,7 @@ func TestSlowAndSilentServers(t *testing.T) {
 	}
 }
 
-func TestAnInterruptionEndsIt(t *testing.T) {
+func TestCancellationStopsTheRun(t *testing.T) {
 	t.Parallel()
 	_, _, address := serve(t, "tcp", "127.0.0.1:0")
 	target := loadgen.Target{Address: address, Storage: "1"}

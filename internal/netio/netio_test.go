@@ -47,7 +47,7 @@ func pair(t *testing.T, network string) (net.Conn, net.Conn) {
 
 // Writes never block, and accepted bytes arrive in order. The rest can be written through the
 // connection, after which direct writes work again.
-func TestAPeerThatDoesNotRead(t *testing.T) {
+func TestTryWriteNeverBlocksOnANonReadingPeer(t *testing.T) {
 	t.Parallel()
 	for _, network := range []string{"tcp", "unix"} {
 		a, b := pair(t, network)
@@ -104,7 +104,7 @@ func TestAPeerThatDoesNotRead(t *testing.T) {
 	}
 }
 
-func TestAPeerThatIsGone(t *testing.T) {
+func TestTryWriteFailsOnAClosedPeerOrExpiredDeadline(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t, "unix")
 	d := netio.New(a)
@@ -156,7 +156,7 @@ func TestReader(t *testing.T) {
 	}
 }
 
-func TestReadersWaitNoLongerThanTheyMay(t *testing.T) {
+func TestReaderHonorsTheDeadline(t *testing.T) {
 	t.Parallel()
 	_, b := pair(t, "tcp")
 	if err := b.SetReadDeadline(time.Now().Add(10 * time.Millisecond)); err != nil {
@@ -167,7 +167,7 @@ func TestReadersWaitNoLongerThanTheyMay(t *testing.T) {
 	}
 }
 
-func TestAReaderWhosePeerBreaksOff(t *testing.T) {
+func TestReaderReportsAConnectionReset(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t, "tcp")
 	if err := a.(*net.TCPConn).SetLinger(0); err != nil {
@@ -179,7 +179,7 @@ func TestAReaderWhosePeerBreaksOff(t *testing.T) {
 	}
 }
 
-func TestWhatHasNoDirectWay(t *testing.T) {
+func TestPipesAndTLSConnectionsHaveNoDirectIO(t *testing.T) {
 	t.Parallel()
 	a, b := net.Pipe()
 	defer b.Close()

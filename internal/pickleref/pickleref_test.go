@@ -102,7 +102,7 @@ func TestOidsInOldSpellings(t *testing.T) {
 	}
 }
 
-func TestMalformedRecordsAreErrorsThatSayWhere(t *testing.T) {
+func TestMalformedRecordErrorsIncludeTheOffset(t *testing.T) {
 	t.Parallel()
 	for record, offset := range map[string]int{
 		"":                      0,

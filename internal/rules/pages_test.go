@@ -181,8 +181,8 @@ func TestTestsOfThePages(t *testing.T) {
 	}
 }
 
-// TestVerbsOfThePages checks that the manual names every subcommand, and no others.
-func TestVerbsOfThePages(t *testing.T) {
+// TestManualNamesExactlyTheExistingCommands checks that the manual names every subcommand, and no others.
+func TestManualNamesExactlyTheExistingCommands(t *testing.T) {
 	t.Parallel()
 	verbs := make(map[string]bool)
 	for _, m := range regexp.MustCompile(`(?m)^//\tzeoraid (\w+)`).FindAllStringSubmatch(read(t, "cmd/zeoraid/main.go"), -1) {

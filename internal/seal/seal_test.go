@@ -9,7 +9,7 @@ import (
 
 // Any extension is returned unchanged, and the footer shares a sector with the data that follows
 // it.
-func TestSealedExtensions(t *testing.T) {
+func TestExtensionsWithChecksumsRoundTrip(t *testing.T) {
 	t.Parallel()
 	given := [][]byte{nil, []byte("}."), []byte("}q\x00U\x01aK\x01s."), bytes.Repeat([]byte("x"), 700), {0, 0, 0}, {0x80}}
 	for _, ext := range given {
@@ -35,7 +35,7 @@ func TestSealedExtensions(t *testing.T) {
 	}
 }
 
-func TestOtherExtensionsStayAsTheyAre(t *testing.T) {
+func TestStripKeepsExtensionsWithoutAChecksum(t *testing.T) {
 	t.Parallel()
 	sealed := seal.Extend([]byte("}q."), 100, seal.Seal{})
 	for _, ext := range [][]byte{nil, {}, []byte("."), []byte("}."), append(bytes.Clone(sealed), '.'), sealed[:len(sealed)-1], sealed[len(sealed)-seal.Len+1:]} {

@@ -8,7 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
-func TestChangedIsTheSameEachTime(t *testing.T) {
+func TestChangedIsDeterministic(t *testing.T) {
 	for _, b := range []string{"", "x", "some longer text"} {
 		all := slices.Collect(seeded.Changed(t, 100, []byte(b)))
 		again := slices.Collect(seeded.Changed(t, 100, []byte(b)))
@@ -22,7 +22,7 @@ func TestChangedIsTheSameEachTime(t *testing.T) {
 	}
 }
 
-func TestAnotherSeedChoosesSomethingElse(t *testing.T) {
+func TestSeedVariableChangesTheSequence(t *testing.T) {
 	first, before := seeded.Seed(t), slices.Collect(seeded.Changed(t, 10, []byte("text")))
 	t.Setenv("RAIDSTORAGE_SEED", "77")
 	if seed := seeded.Seed(t); seed != 77 || seed == first {

@@ -7,8 +7,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/statespace"
 )
 
-// TestTheShortestHistoryIsTold searches for the path from 1 to 11, by doubling and adding.
-func TestTheShortestHistoryIsTold(t *testing.T) {
+// TestSearchReturnsTheShortestHistory searches for the path from 1 to 11, by doubling and adding.
+func TestSearchReturnsTheShortestHistory(t *testing.T) {
 	t.Parallel()
 	steps := func(x *statespace.Space[uint8], s uint8) {
 		if s == 10 {

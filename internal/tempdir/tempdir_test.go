@@ -10,7 +10,7 @@ import (
 
 // Only the first calls wait for a hung disk. Once it responds, it is used again, and the files of
 // the abandoned calls are removed.
-func TestADiskThatHangsIsWaitedForOnce(t *testing.T) {
+func TestOnlyTheFirstCallsWaitForAHungDisk(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "tmp")
 	synctest.Test(t, func(t *testing.T) {
 		var disks Disks
@@ -64,7 +64,7 @@ func TestSlowCreationDoesNotFailOpenFiles(t *testing.T) {
 }
 
 // A nearly full disk is used only if no other has more space.
-func TestADiskThatIsFullIsPassedOver(t *testing.T) {
+func TestNearlyFullDiskIsUsedLast(t *testing.T) {
 	t.Parallel()
 	root := t.TempDir()
 	for _, test := range []struct {
