@@ -40,7 +40,7 @@ func (b *builder) build(root *node) {
 	cluster := s.only("cluster")
 	if cluster != nil {
 		c.Cluster = b.cluster(cluster)
-		if zeo != nil && !slices.ContainsFunc(zeo.keys, func(e entry) bool { return e.key == queueKey }) {
+		if zeo != nil && zeo.first(queueKey).key == "" {
 			c.Server.InvalidationQueueSize = clusterQueueSize
 		}
 		c.SharedAddress = b.sharedAddress()

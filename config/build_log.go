@@ -127,8 +127,8 @@ func parseLevel(text string) (slog.Level, error) {
 			words := []string{"critical", "error", "warning", "info", "blather", "debug", "trace", "all"}
 			return 0, fmt.Errorf("%s is not a log level; %s", quote(text), suggest(text, words))
 		}
-		if err := checkRange(n, 0, 50); err != nil {
-			return 0, err
+		if n < 0 || n > 50 {
+			return 0, fmt.Errorf("%d is not between 0 and 50", n)
 		}
 	}
 	// Python has info at 20 with steps of 10; slog has it at 0 with steps of 4.

@@ -18,15 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Bounds of a mirror's timeouts.
-const (
-	minTimeout = time.Second
-	maxTimeout = 24 * time.Hour
-
-	maxSpareAfter = 100 * 24 * time.Hour
-	// maxPackTimeout is larger, because packing a backend can take very long.
-	maxPackTimeout = 30 * 24 * time.Hour
-)
+const maxTimeout = 24 * time.Hour
 
 // mirror reads a <raidstorage>. Its default state directory is next to the path scope.
 func (b *builder) mirror(n *node, scope string) *Mirror {
@@ -34,8 +26,9 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	defer s.end()
 	v := &Mirror{AutoRecover: true}
 	b.backendKeys(s)
+	keys := v.keys(new(raidstorage.Config))
+	keys[0].read(s) // state-dir: the backends depend on it, and the other keys on them
 	b.stateDir(s, v, scope)
-	read(s, "temp-dir", &v.TempDir, b.l.parsePlainPath)
 	backends := s.sections(storageTypes()...)
 	known, outer := b.hasRun, b.enclosing
 	b.mirrorDepth, b.hasRun, b.enclosing = b.mirrorDepth+1, hasRecord(v.StateDir), v
@@ -49,32 +42,20 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 		}
 		v.Members = append(v.Members, b.storage(m, v.StateDir))
 	}
-	full := 0
-	for _, m := range v.Members {
-		if m.Role == storage.RoleFull {
-			full++
-		}
-	}
 	b.checkBackends(v)
 	if len(backends) == 0 {
 		s.fault(n.pos, "%s has no backends; add sections such as <filestorage 1>", s.title())
 	}
-	if len(v.Members) > 0 && full == 0 {
+	if len(v.Members) > 0 && countFull(v.Members) == 0 {
 		s.fault(n.pos, "%s has no backend with the role full", s.title())
 	}
-	high := int64(max(full, 1))
-	s.integer("write-quorum", &v.WriteQuorum, 1, high)
-	s.integer("start-quorum", &v.StartQuorum, 1, high)
-	read(s, "read-policy", &v.ReadPolicy, parseReadPolicy)
-	s.boolean("auto-recover", &v.AutoRecover)
-	s.duration("spare-after", &v.SpareAfter, parseInterval, minTimeout, maxSpareAfter)
-	catchUp(s, &v.CatchUp)
-	scrub(s, &v.Scrub)
-	b.timeouts(s, &v.Timeouts)
-	s.duration("pack-timeout", &v.Timeouts.Pack, parseInterval, minTimeout, maxPackTimeout)
-	s.rate("pack-compare-rate", &v.CompareBytesPerSecond, 0, math.MaxInt64)
-	b.alerts(s, v)
-	v.Backups, v.PackSchedule = b.backups(s), b.packSchedule(s)
+	for _, k := range keys[1:] {
+		k.read(s)
+	}
+	if b.config.Cluster != nil {
+		v.Timeouts.Open = cmp.Or(v.Timeouts.Open, leaderOpenTimeout)
+	}
+	v.Backups, v.PackSchedule = b.backups(s), b.checkSchedule(s, v.PackSchedule)
 	var readOnly bool
 	if pos, _ := s.boolean("read-only", &readOnly); readOnly {
 		s.fault(pos, "read-only: a mirror is always writable; put read-only into <zeo>")
@@ -86,38 +67,60 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	return v
 }
 
-// alerts reads the settings of the mirror's monitor.
-func (b *builder) alerts(s *section, v *Mirror) {
-	if b.mirrorDepth > 1 {
-		for _, key := range []string{"free-space-warning", "on-event"} {
+// countFull counts the backends that quorums refer to.
+func countFull(backends []Storage) int {
+	return len(slices.DeleteFunc(slices.Clone(backends), func(v Storage) bool { return v.Role != storage.RoleFull }))
+}
+
+func (m *Mirror) readQuorum(s *section, key string, field *int) {
+	s.integer(key, field, 1, int64(max(countFull(m.Members), 1)))
+}
+
+// readAllTimeouts reads gocept.zeoraid's key, which is the default for four timeouts.
+func (m *Mirror) readAllTimeouts(s *section, key string, all *time.Duration) {
+	s.duration(key, all, parseInterval, time.Second, maxTimeout)
+	m.Timeouts = raidstorage.Timeouts{Open: *all, Vote: *all, Finish: *all, Read: *all}
+}
+
+func readPlainPath(s *section, key string, field *string) { read(s, key, field, s.l.parsePlainPath) }
+
+// monitorKey ignores a key in a nested mirror, which has no monitor.
+func monitorKey[T any](read reader[T]) reader[T] {
+	return func(s *section, key string, field *T) {
+		if s.b.mirrorDepth > 1 {
 			s.ignore(key, "it applies only to the outermost mirror", nil)
+		} else {
+			read(s, key, field)
 		}
-		return
 	}
+}
+
+func readProgram(s *section, key string, field *string) {
 	var missingDir error // the program may be on the disk of a backend that is not mounted yet
-	pos, _ := read(s, "on-event", &v.OnEvent, func(text string) (string, error) {
-		path, err := b.l.parseProgram(text)
+	pos, _ := read(s, key, field, func(text string) (string, error) {
+		path, err := s.l.parseProgram(text)
 		if err != nil {
-			if path, missingDir = b.l.parsePath(text); missingDir != nil {
-				return b.l.expandHome(text), nil
+			if path, missingDir = s.l.parsePath(text); missingDir != nil {
+				return s.l.expandHome(text), nil
 			}
 		}
 		return path, err
 	})
 	if missingDir != nil {
-		b.warnings.add(pos, fmt.Sprintf("on-event: %v", missingDir), "")
+		s.b.warnings.add(pos, fmt.Sprintf("%s: %v", key, missingDir), "")
 	}
-	const off = -1
-	read(s, "free-space-warning", &v.LeastFree, func(text string) (int64, error) {
-		if lower(text) == "off" {
-			return off, nil
-		}
-		n, err := parseBytes(text)
-		if err != nil || n <= 0 {
-			return 0, fmt.Errorf("%s is neither a size, such as 10GB, nor off", quote(text))
-		}
-		return n, nil
-	})
+}
+
+// parseThreshold parses a size, or off as -1.
+func parseThreshold(text string) (int64, error) {
+	if lower(text) == "off" {
+		return -1, nil
+	}
+	n, err := parseBytes(text)
+	if err != nil || n <= 0 {
+		return 0, fmt.Errorf("%s is neither a size, such as 10GB, nor off", quote(text))
+	}
+	return n, nil
 }
 
 // parseProgram returns the absolute path of a program that is given by path or found in $PATH.
@@ -147,80 +150,34 @@ func (b *builder) backendKeys(s *section) {
 		}
 		return role, err
 	})
-	s.rate("bandwidth", &v.Bandwidth, 0, math.MaxInt64)
+	read(s, "bandwidth", &v.Bandwidth, between(parseRate, 0, math.MaxInt64))
 	if v.Bandwidth > 0 && v.Role != storage.RoleAsync {
 		s.fault(s.pos, "bandwidth: applies only to backends with role async")
 	}
 }
 
-// Limits of the catch-up settings. With a ratio near 1, a resync hardly ever completes; with a very
-// large one, commits stall.
-const (
-	minCatchUpRatio = 1.01
-	maxCatchUpRatio = 1000
-	minCatchUpDelay = time.Millisecond
-)
-
-// catchUp reads how commits are throttled during a resync.
-func catchUp(s *section, v *raidstorage.CatchUp) {
-	read(s, "catch-up-ratio", &v.Ratio, func(text string) (float64, error) {
-		if lower(text) == "off" {
-			v.Off = true
-			return 0, nil
-		}
-		ratio, err := strconv.ParseFloat(text, 64)
-		if err != nil {
-			return 0, fmt.Errorf("%s is neither a number nor off", quote(text))
-		}
-		if !(ratio >= minCatchUpRatio && ratio <= maxCatchUpRatio) {
-			return 0, fmt.Errorf("%v is not between %v and %v", ratio, minCatchUpRatio, maxCatchUpRatio)
-		}
-		return ratio, nil
-	})
-	s.duration("catch-up-max-delay", &v.MaxDelay, parseInterval, minCatchUpDelay, maxTimeout)
+// parseCatchUpRatio parses a ratio, or sets CatchUp.Off. With a ratio near 1, a resync hardly ever
+// completes; with a very large one, commits stall.
+func (m *Mirror) parseCatchUpRatio(text string) (float64, error) {
+	if m.CatchUp.Off = lower(text) == "off"; m.CatchUp.Off {
+		return 0, nil
+	}
+	ratio, err := between(func(s string) (float64, error) { return strconv.ParseFloat(s, 64) }, 1.01, 1000)(text)
+	if _, malformed := errors.AsType[*strconv.NumError](err); malformed {
+		err = fmt.Errorf("%s is neither a number nor off", quote(text))
+	}
+	return ratio, err
 }
 
-// Bounds of the scrub.
-const (
-	minScrubInterval = time.Minute
-	maxScrubInterval = 3650 * 24 * time.Hour
-	minScrubRate     = 1 << 10
-	maxScrubRate     = 1 << 40
-)
-
-// scrub reads the settings of the background verification, which is off without an interval.
-func scrub(s *section, v *raidstorage.Scrub) {
-	s.duration("scrub-interval", &v.Interval, func(text string) (time.Duration, error) {
-		if lower(text) == "off" {
-			return 0, nil
-		}
-		d, err := parsePeriod(text)
-		if err == nil && d < minScrubInterval {
-			err = fmt.Errorf("%v is too short; use at least %v, or off", d, minScrubInterval)
-		}
-		return d, err
-	}, 0, maxScrubInterval)
-	s.rate("scrub-rate", &v.BytesPerSecond, minScrubRate, maxScrubRate)
-	s.boolean("scrub-repair", &v.Repair)
-}
-
-// timeouts reads the individual timeouts. gocept.zeoraid's key timeout is the default for all of
-// them.
-func (b *builder) timeouts(s *section, v *raidstorage.Timeouts) {
-	var all time.Duration
-	s.duration("timeout", &all, parseInterval, minTimeout, maxTimeout)
-	*v = raidstorage.Timeouts{Open: all, Vote: all, Finish: all, Read: all}
-	for _, k := range []struct {
-		key   string
-		field *time.Duration
-	}{
-		{"open-timeout", &v.Open}, {"vote-timeout", &v.Vote}, {"finish-timeout", &v.Finish}, {"read-timeout", &v.Read},
-	} {
-		s.duration(k.key, k.field, parseInterval, minTimeout, maxTimeout)
+func parseScrubInterval(text string) (time.Duration, error) {
+	if lower(text) == "off" {
+		return 0, nil
 	}
-	if v.Open == 0 && b.config.Cluster != nil {
-		v.Open = leaderOpenTimeout
+	d, err := parsePeriod(text)
+	if err == nil && d < time.Minute {
+		err = fmt.Errorf("%v is too short; use at least %v, or off", d, time.Minute)
 	}
+	return d, err
 }
 
 // checkBackends rejects read-only backends, and backends that differ in pack-gc.

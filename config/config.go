@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -139,43 +137,6 @@ type ZEOClient struct {
 	// SharedBlobDir is the server's blob directory. If it is empty, blobs are sent over the connection.
 	SharedBlobDir string
 	TLS           *TLS // nil means no encryption
-}
-
-// Mirror is a <raidstorage> section. Zero numbers and durations select the defaults of
-// [raidstorage.Config].
-type Mirror struct {
-	Members []Storage // the backends: at least one, with unique names
-	// StateDir holds the membership record. In a [Cluster], the record is in etcd instead.
-	StateDir string
-	// UseUmask lets the process's umask decide the permissions of a new StateDir and its files.
-	// Load sets it if <runner> has a umask; otherwise only their owner has access.
-	UseUmask bool
-	// TempDir is the preferred directory for spooling large transactions and blobs. If it is empty, the
-	// backends' own disks are used.
-	TempDir     string
-	WriteQuorum int
-	StartQuorum int
-	ReadPolicy  raidstorage.ReadPolicy
-	AutoRecover bool
-	// SpareAfter sets [raidstorage.Config.SpareAfter]. Zero selects the default.
-	SpareAfter time.Duration
-	CatchUp    raidstorage.CatchUp
-	Scrub      raidstorage.Scrub
-	Timeouts   raidstorage.Timeouts
-	// CompareBytesPerSecond sets [raidstorage.Config.CompareBytesPerSecond].
-	CompareBytesPerSecond int64
-	// LeastFree is the free space threshold of the mirror's monitor (monitor.Config.LeastFree). Zero
-	// selects the default.
-	LeastFree int64
-	// OnEvent is the path of the program that the monitor runs for each event, or empty for none.
-	OnEvent string
-	// Backups lists the continuous backups. Only a served mirror can have any.
-	Backups []Backup
-	// PackSchedule configures scheduled packs. Only a served mirror can have them.
-	PackSchedule autopack.Schedule
-	// Force names backends to trust even though others may hold later commits. See
-	// [raidstorage.Config.Force]. It applies to a single start and cannot be set in a file.
-	Force []string
 }
 
 // Log is the <eventlog> section. The default is level info. Without Files and

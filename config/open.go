@@ -420,10 +420,9 @@ func isPermanent(err error) bool {
 }
 
 func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, error) {
-	cfg := raidstorage.Config{
-		Name: name, StateDir: m.StateDir, WriteQuorum: m.WriteQuorum, StartQuorum: m.StartQuorum,
-		ReadPolicy: m.ReadPolicy, Timeouts: m.Timeouts, CatchUp: m.CatchUp, SpareAfter: m.SpareAfter, Scrub: m.Scrub, Force: m.Force, Logger: logger,
-		CompareBytesPerSecond: m.CompareBytesPerSecond, TempDirs: tempDirs(Storage{Kind: m}),
+	cfg := raidstorage.Config{Name: name, Force: m.Force, Logger: logger, TempDirs: tempDirs(Storage{Kind: m})}
+	for _, k := range m.keys(&cfg) {
+		k.pass()
 	}
 	if err := m.checkBlobSettings(); err != nil {
 		return cfg, err

@@ -2,28 +2,41 @@ package config
 
 import (
 	"log/slog"
-	"time"
 
 	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// packSchedule reads the settings of scheduled packs, which are off without pack-schedule.
-func (b *builder) packSchedule(s *section) (v autopack.Schedule) {
-	if b.mirrorDepth > 1 {
-		for _, key := range []string{"pack-schedule", "pack-retention", "pack-window"} {
+// The types of scheduled packs.
+type (
+	// PackSchedule says when a mirror is packed (Calendar), how much history is kept (Retention), and how
+	// late a pack may start (Window). The zero value turns scheduled packs off.
+	PackSchedule = autopack.Schedule
+	// PackScheduler runs the scheduled packs of one mirror. Its method Status describes them.
+	PackScheduler = autopack.Scheduler
+)
+
+// scheduleKey returns the reader for a key of scheduled packs, which a nested mirror cannot have.
+func scheduleKey[T any](parse func(string) (T, error)) reader[T] {
+	return func(s *section, key string, field *T) {
+		if s.b.mirrorDepth > 1 {
 			s.reject(key, "this key belongs in the outermost <raidstorage>")
+		} else {
+			read(s, key, field, parse)
 		}
-		return v
 	}
-	schedulePos, _ := read(s, "pack-schedule", &v.Calendar, func(text string) (autopack.Calendar, error) {
-		if lower(text) == "off" {
-			return autopack.Calendar{}, nil
-		}
-		return autopack.ParseCalendar(text)
-	})
-	retentionPos, _ := s.duration("pack-retention", &v.Retention, ParseRetention, autopack.MinRetention, maxDuration)
-	s.duration("pack-window", &v.Window, parseInterval, 10*time.Minute, autopack.MaxWindow)
+}
+
+func parseCalendar(text string) (autopack.Calendar, error) {
+	if lower(text) == "off" {
+		return autopack.Calendar{}, nil
+	}
+	return autopack.ParseCalendar(text)
+}
+
+// checkSchedule returns v if it is complete and turned on, and otherwise no schedule.
+func (b *builder) checkSchedule(s *section, v autopack.Schedule) autopack.Schedule {
+	schedulePos, retentionPos := s.first("pack-schedule").pos, s.first("pack-retention").pos
 	switch on := v.Calendar.String() != ""; {
 	case on && retentionPos.Line == 0: // a pack cannot be undone, so there is no default
 		s.fault(schedulePos, "pack-schedule: the key pack-retention is missing; set it to the history to keep, such as 7d")
@@ -31,7 +44,7 @@ func (b *builder) packSchedule(s *section) (v autopack.Schedule) {
 		s.fault(schedulePos, "pack-schedule: a pack changes the database, but <zeo> has read-only")
 	case on:
 		return v
-	case schedulePos.Line == 0 && retentionPos.Line != 0:
+	case schedulePos.Line == 0 && retentionPos.Line != 0 && b.mirrorDepth == 1:
 		b.warnings.add(retentionPos, "pack-retention has no effect without pack-schedule", "")
 	}
 	return autopack.Schedule{}

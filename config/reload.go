@@ -1,18 +1,14 @@
 package config
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -43,16 +39,20 @@ func Diff(old, new *Config) Difference {
 			d.Fixed = append(d.Fixed, what+": "+why)
 		}
 	}
-	restart := "changes require a restart"
+	why := "changes require a restart"
 	fixed("zeo", old.Server, new.Server, "changes to addresses, TLS and other server settings require a restart")
-	fixed("eventlog", old.Log, new.Log, restart)
-	fixed("admin", old.Admin, new.Admin, restart)
-	fixed("runner", old.Runner, new.Runner, restart)
+	fixed("eventlog", old.Log, new.Log, why)
+	fixed("admin", old.Admin, new.Admin, why)
+	fixed("runner", old.Runner, new.Runner, why)
 	oldCluster, newCluster := d.compareHosts(old, new)
 	if oldCluster != nil && newCluster != nil && !slices.Equal(oldCluster.Secrets, newCluster.Secrets) {
-		restart = "a changed secret file requires a restart"
+		why = "a changed secret file requires a restart"
 	}
-	fixed("cluster", oldCluster, newCluster, restart)
+	fixed("cluster", oldCluster, newCluster, why)
+	for _, field := range unexplained(old, new, &new.Server, &new.Log, &new.Admin, &new.Runner, &new.Cluster, &new.Storages,
+		&new.Path, &new.Warnings, &new.SharedAddress) { // the last three are not settings
+		d.Fixed = append(d.Fixed, field+": changes require a restart")
+	}
 	for _, v := range old.Storages {
 		if i := indexOf(new.Storages, v.Name); i < 0 {
 			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: removing a storage requires a restart", v.Name))
@@ -67,6 +67,31 @@ func Diff(old, new *Config) Difference {
 		}
 	}
 	return d
+}
+
+// unexplained returns the names of the fields in which two structs differ, except those that the caller
+// has compared itself and passes as pointers into to. A reload refuses such a difference, so a new field
+// cannot be ignored by mistake.
+func unexplained(from, to any, compared ...any) (names []string) {
+	if reflect.DeepEqual(from, to) {
+		return nil
+	}
+	a, b := reflect.ValueOf(from).Elem(), reflect.ValueOf(to).Elem()
+	for f, value := range b.Fields() {
+		if !f.IsExported() { // such a struct can only be compared as a whole
+			return []string{b.Type().Name()}
+		}
+		switch x, y := a.FieldByIndex(f.Index).Addr().Interface(), value.Addr().Interface(); {
+		case slices.Contains(compared, y), reflect.DeepEqual(x, y):
+		case f.Type.Kind() == reflect.Struct:
+			for _, name := range unexplained(x, y, compared...) {
+				names = append(names, f.Name+"."+name)
+			}
+		default:
+			names = append(names, f.Name)
+		}
+	}
+	return names
 }
 
 // compareExports rejects changes that need a backend that its host does not export yet. For an agreed
@@ -92,34 +117,17 @@ func indexOf(all []Storage, name string) int {
 
 // compareStorage compares two versions of a served storage.
 func (d *Difference) compareStorage(old, new Storage) {
-	if sameStorage(old, new) {
-		return
-	}
 	from, ok := old.Kind.(*Mirror)
 	to, both := new.Kind.(*Mirror)
 	if !ok || !both {
-		d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: only a <raidstorage> can change while it is served", new.Name))
+		if !sameStorage(old, new) {
+			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: only a <raidstorage> can change while it is served", new.Name))
+		}
 		return
 	}
-	before := len(d.Fixed)
-	fixed := func(key string, differs bool) {
-		if differs {
-			d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: changing %s requires a restart", new.Name, key))
-		}
-	}
-	fixed("state-dir", absoluteOrEmpty(from.StateDir) != absoluteOrEmpty(to.StateDir))
-	fixed("temp-dir", absoluteOrEmpty(from.TempDir) != absoluteOrEmpty(to.TempDir))
-	fixed("auto-recover", from.AutoRecover != to.AutoRecover)
-	fixed("spare-after", from.SpareAfter != to.SpareAfter)
-	fixed("catch-up-ratio", from.CatchUp.Ratio != to.CatchUp.Ratio || from.CatchUp.Off != to.CatchUp.Off)
-	fixed("catch-up-max-delay", from.CatchUp.MaxDelay != to.CatchUp.MaxDelay)
-	fixed("scrub-interval", from.Scrub.Interval != to.Scrub.Interval)
-	fixed("scrub-repair", from.Scrub.Repair != to.Scrub.Repair)
-	fixed("scrub-rate", from.Scrub.BytesPerSecond != to.Scrub.BytesPerSecond)
-	fixed("pack-compare-rate", from.CompareBytesPerSecond != to.CompareBytesPerSecond)
-	changes := mirrorChanges(from, to)
-	if len(changes) == 0 && len(d.Fixed) == before {
-		changes = []string{"order of backends"}
+	changes, fixed := compareMirrors(from, to, (*Mirror).keys)
+	for _, key := range append(fixed, otherFields(old, new)...) {
+		d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: changing %s requires a restart", new.Name, key))
 	}
 	switch {
 	case len(changes) == 0:
@@ -130,25 +138,47 @@ func (d *Difference) compareStorage(old, new Storage) {
 	}
 }
 
-// mirrorChanges lists the differences that can be applied to a running mirror.
-func mirrorChanges(from, to *Mirror) []string {
+// compareMirrors describes the differences that can be applied to a running mirror, and names the keys and
+// fields of the others.
+func compareMirrors(from, to *Mirror, keys func(*Mirror, *raidstorage.Config) []mirrorKey) (changes, fixed []string) {
+	changes = sectionChanges(from, to)
+	// UseUmask is reported as a change of <runner>, and Force applies only to a start.
+	compared := []any{&to.Members, &to.Backups, &to.UseUmask, &to.Force}
+	before := keys(from, new(raidstorage.Config))
+	for i, k := range keys(to, new(raidstorage.Config)) {
+		compared = append(compared, k.field)
+		switch {
+		case k.text == before[i].text:
+		case k.live:
+			changes = append(changes, fmt.Sprintf("%s: %s instead of %s", k.name, k.text, before[i].text))
+		default:
+			fixed = append(fixed, k.name)
+		}
+	}
+	if len(changes) == 0 && !slices.EqualFunc(from.Members, to.Members, func(a, b Storage) bool { return a.Name == b.Name }) {
+		changes = []string{"order of backends"}
+	}
+	return changes, append(slices.Compact(fixed), unexplained(from, to, compared...)...)
+}
+
+// sectionChanges describes the differences in the backups and backends of a mirror.
+func sectionChanges(from, to *Mirror) []string {
 	all := backupChanges(from.Backups, to.Backups)
 	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	for _, v := range to.Members {
 		i := indexOf(from.Members, v.Name)
-		switch {
-		case i < 0:
-			add("add backend %s: %s", v.Name, describe(v))
-		case !sameStorage(from.Members[i], v):
-			add("replace backend %s: %s instead of %s", v.Name, describe(v), describe(from.Members[i]))
-		}
 		if i < 0 {
+			add("add backend %s: %s", v.Name, describe(v))
 			continue
 		}
-		if was := from.Members[i]; was.Role != v.Role {
+		was := from.Members[i]
+		if !sameStorage(was, v) {
+			add("replace backend %s: %s instead of %s", v.Name, describe(v), describe(was))
+		}
+		if was.Role != v.Role {
 			add("role of backend %s: %v instead of %v", v.Name, v.Role, was.Role)
 		}
-		if was := from.Members[i]; was.Bandwidth != v.Bandwidth {
+		if was.Bandwidth != v.Bandwidth {
 			add("bandwidth of backend %s: %d instead of %d bytes per second (0 is unlimited)", v.Name, v.Bandwidth, was.Bandwidth)
 		}
 	}
@@ -156,34 +186,6 @@ func mirrorChanges(from, to *Mirror) []string {
 		if indexOf(to.Members, v.Name) < 0 {
 			add("remove backend %s: %s", v.Name, describe(v))
 		}
-	}
-	setting := func(key, from, to string) {
-		if from != to {
-			add("%s: %s instead of %s", key, to, from)
-		}
-	}
-	quorum := func(n int) string {
-		if n == 0 {
-			return "the default"
-		}
-		return strconv.Itoa(n)
-	}
-	setting("write-quorum", quorum(from.WriteQuorum), quorum(to.WriteQuorum))
-	setting("start-quorum", quorum(from.StartQuorum), quorum(to.StartQuorum))
-	setting("read-policy", from.ReadPolicy.String(), to.ReadPolicy.String())
-	duration := func(d time.Duration) string {
-		if d == 0 {
-			return "the default"
-		}
-		return d.String()
-	}
-	setting("free-space-warning", formatThreshold(from.LeastFree), formatThreshold(to.LeastFree))
-	setting("on-event", cmp.Or(from.OnEvent, "none"), cmp.Or(to.OnEvent, "none"))
-	setting("pack-schedule", from.PackSchedule.String(), to.PackSchedule.String())
-	setting("pack-timeout", duration(from.Timeouts.Pack), duration(to.Timeouts.Pack))
-	others := from.Timeouts
-	if others.Pack = to.Timeouts.Pack; others != to.Timeouts {
-		add("timeouts: open %v, vote %v, finish %v, read %v; 0s is the default", to.Timeouts.Open, to.Timeouts.Vote, to.Timeouts.Finish, to.Timeouts.Read)
 	}
 	return all
 }
@@ -199,25 +201,23 @@ func formatThreshold(bytes int64) string {
 }
 
 // sameStorage reports whether two storages have the same settings. It ignores their positions in
-// the file, the spelling of paths, and Force.
+// the file, their roles and bandwidths, the spelling of paths, and Force.
 func sameStorage(a, b Storage) bool {
+	if len(otherFields(a, b)) > 0 {
+		return false
+	}
 	x, ok := a.Kind.(*Mirror)
 	y, both := b.Kind.(*Mirror)
 	if !ok || !both {
-		return a.Name == b.Name && a.Host == b.Host && reflect.DeepEqual(withAbsolutePaths(a.Kind), withAbsolutePaths(b.Kind))
+		return reflect.DeepEqual(withAbsolutePaths(a.Kind), withAbsolutePaths(b.Kind))
 	}
-	p, q := *x, *y
-	p.StateDir, q.StateDir, p.TempDir, q.TempDir = absoluteOrEmpty(x.StateDir), absoluteOrEmpty(y.StateDir), absoluteOrEmpty(x.TempDir), absoluteOrEmpty(y.TempDir)
-	p.UseUmask = q.UseUmask // reported as a change of <runner>
-	p.Force, q.Force, p.Members, q.Members = nil, nil, nil, nil
-	p.Backups, q.Backups = nil, nil
-	p.PackSchedule, q.PackSchedule = autopack.Schedule{}, autopack.Schedule{} // time zones have caches
-	if len(backupChanges(x.Backups, y.Backups)) > 0 || x.PackSchedule.String() != y.PackSchedule.String() {
-		return false
-	}
-	return a.Name == b.Name && reflect.DeepEqual(p, q) && slices.EqualFunc(x.Members, y.Members, func(a, b Storage) bool {
-		return sameStorage(a, b) && a.Role == b.Role && a.Bandwidth == b.Bandwidth
-	})
+	changes, fixed := compareMirrors(x, y, (*Mirror).keys)
+	return len(changes)+len(fixed) == 0
+}
+
+// otherFields names the differing fields of two storages that have no comparison of their own.
+func otherFields(a, b Storage) []string {
+	return unexplained(&a, &b, &b.Kind, &b.Pos, &b.Role, &b.Bandwidth)
 }
 
 // withAbsolutePaths returns k with absolute file paths, for comparison.

@@ -52,7 +52,7 @@ func TestDiffListsReloadableAndFixedChanges(t *testing.T) {
 		"order":              {mirror: "file 2 b; file 1 a", changes: []string{"order of backends"}},
 		"quorum":             {mirror: old + "; write-quorum 2", changes: []string{"write-quorum: 2 instead of the default"}},
 		"policy":             {mirror: old + "; read-policy primary-first", changes: []string{"read-policy: primary first instead of round robin"}},
-		"timeouts":           {mirror: old + "; timeout 5s", changes: []string{"timeouts: open 5s, vote 5s, finish 5s, read 5s; 0s is the default"}},
+		"timeouts":           {mirror: old + "; vote-timeout 5s", changes: []string{"vote-timeout: 5s instead of the default"}},
 		"pack-timeout":       {mirror: old + "; pack-timeout 2h", changes: []string{"pack-timeout: 2h0m0s instead of the default"}},
 		"pack-compare-rate":  {mirror: old + "; pack-compare-rate 1MB", fixed: "storage main: changing pack-compare-rate requires a restart"},
 		"role":               {mirror: "file 1 a; role 2 async", changes: []string{"role of backend 2: async instead of full"}},

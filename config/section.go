@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -12,14 +13,14 @@ import (
 type section struct {
 	*node
 	l     *loader
-	warn  *faults
+	b     *builder
 	known []string // keys that were requested
 	types []string // section types that were requested
 	taken map[*node]bool
 }
 
 func (b *builder) section(n *node) *section {
-	return &section{node: n, l: b.l, warn: &b.warnings, taken: make(map[*node]bool)}
+	return &section{node: n, l: b.l, b: b, taken: make(map[*node]bool)}
 }
 
 // title returns the name of the section for messages.
@@ -61,9 +62,17 @@ func (s *section) one(key string) (entry, bool) {
 	return found[0], !found[0].bad
 }
 
+// first returns the first entry of a key, whose position is zero if the key is missing.
+func (n *node) first(key string) entry {
+	if i := slices.IndexFunc(n.keys, func(e entry) bool { return e.key == key }); i >= 0 {
+		return n.keys[i]
+	}
+	return entry{}
+}
+
 // require reports a missing key.
 func (s *section) require(key string) {
-	if !slices.ContainsFunc(s.keys, func(e entry) bool { return e.key == key }) {
+	if s.first(key).key == "" {
 		s.fault(s.pos, "%s needs the key %s", s.title(), key)
 	}
 }
@@ -101,51 +110,31 @@ func (s *section) boolean(key string, field *bool) (Pos, bool) {
 // integer reads an integer within bounds, both inclusive.
 func (s *section) integer(key string, field *int, low, high int64) Pos {
 	pos, _ := read(s, key, field, func(text string) (int, error) {
-		n, err := parseInt(text)
-		if err != nil {
-			return 0, err
-		}
-		return int(n), checkRange(n, low, high)
+		n, err := between(parseInt, low, high)(text)
+		return int(n), err
 	})
 	return pos
 }
 
 // bytes reads a size within bounds, both inclusive.
 func (s *section) bytes(key string, field *int64, low, high int64) {
-	s.quantity(key, field, parseBytes, low, high)
-}
-
-// rate reads a number of bytes per second within bounds, both inclusive.
-func (s *section) rate(key string, field *int64, low, high int64) {
-	s.quantity(key, field, parseRate, low, high)
-}
-
-func (s *section) quantity(key string, field *int64, parse func(string) (int64, error), low, high int64) {
-	read(s, key, field, func(text string) (int64, error) {
-		n, err := parse(text)
-		if err != nil {
-			return 0, err
-		}
-		return n, checkRange(n, low, high)
-	})
+	read(s, key, field, between(parseBytes, low, high))
 }
 
 // duration reads a duration within bounds, both inclusive.
 func (s *section) duration(key string, field *time.Duration, parse func(string) (time.Duration, error), low, high time.Duration) (Pos, bool) {
-	return read(s, key, field, func(text string) (time.Duration, error) {
-		d, err := parse(text)
-		if err == nil && (d < low || d > high) {
-			err = fmt.Errorf("%v is not between %v and %v", d, low, high)
-		}
-		return d, err
-	})
+	return read(s, key, field, between(parse, low, high))
 }
 
-func checkRange(n, low, high int64) error {
-	if n < low || n > high {
-		return fmt.Errorf("%d is not between %d and %d", n, low, high)
+// between restricts a parser to values within bounds, both inclusive.
+func between[T cmp.Ordered](parse func(string) (T, error), low, high T) func(string) (T, error) {
+	return func(text string) (T, error) {
+		v, err := parse(text)
+		if err == nil && !(v >= low && v <= high) { // NaN is out of bounds too
+			err = fmt.Errorf("%v is not between %v and %v", v, low, high)
+		}
+		return v, err
 	}
-	return nil
 }
 
 // reject reports a ZEO key that this server does not support.
@@ -167,7 +156,7 @@ func (s *section) ignore(key, why string, check func(string) error) {
 			return
 		}
 	}
-	s.warn.add(e.pos, key+" has no effect: "+why, "")
+	s.b.warnings.add(e.pos, key+" has no effect: "+why, "")
 }
 
 func isBool(text string) error              { _, err := parseBool(text); return err }

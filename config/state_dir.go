@@ -16,10 +16,11 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// stateDir reads the directory of a mirror's membership record. The default is next to the path
-// scope.
+// stateDir checks the directory of a mirror's membership record, or sets its default, which is next to
+// the path scope.
 func (b *builder) stateDir(s *section, v *Mirror, scope string) {
-	pos, given := read(s, "state-dir", &v.StateDir, b.l.parsePlainPath)
+	e := s.first("state-dir")
+	pos, given := e.pos, e.key != "" && !e.bad
 	switch {
 	case given && v.StateDir == "":
 		s.fault(pos, "state-dir: the value is empty")

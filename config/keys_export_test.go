@@ -1,0 +1,29 @@
+package config
+
+import (
+	"log/slog"
+	"slices"
+
+	"github.com/zeoraid/raidstorage"
+)
+
+// MirrorConfig returns the configuration with which the mirror is opened.
+func (m *Mirror) MirrorConfig() (raidstorage.Config, error) {
+	return m.config("main", slog.New(slog.DiscardHandler))
+}
+
+// TableKeys returns the keys that a file can set through [Mirror.keys].
+func TableKeys() []string {
+	s := (&builder{}).section(&node{})
+	for _, k := range new(Mirror).keys(new(raidstorage.Config)) {
+		k.read(s)
+	}
+	return s.known
+}
+
+// CompareWithout compares two mirrors as if the table had no row for a key.
+func CompareWithout(key string, from, to *Mirror) (changes, fixed []string) {
+	return compareMirrors(from, to, func(m *Mirror, cfg *raidstorage.Config) []mirrorKey {
+		return slices.DeleteFunc(m.keys(cfg), func(k mirrorKey) bool { return k.name == key })
+	})
+}

@@ -1,0 +1,133 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/autopack"
+)
+
+// Mirror is a <raidstorage> section. Zero numbers and durations select the defaults of
+// [raidstorage.Config].
+type Mirror struct {
+	Members []Storage // the backends: at least one, with unique names
+	// StateDir holds the membership record. In a [Cluster], the record is in etcd instead.
+	StateDir string
+	// UseUmask lets the process's umask decide the permissions of a new StateDir and its files.
+	// Load sets it if <runner> has a umask; otherwise only their owner has access.
+	UseUmask bool
+	// TempDir is the preferred directory for spooling large transactions and blobs. If it is empty, the
+	// backends' own disks are used.
+	TempDir     string
+	WriteQuorum int
+	StartQuorum int
+	ReadPolicy  raidstorage.ReadPolicy
+	AutoRecover bool
+	// SpareAfter sets [raidstorage.Config.SpareAfter]. Zero selects the default.
+	SpareAfter time.Duration
+	CatchUp    raidstorage.CatchUp
+	Scrub      raidstorage.Scrub
+	Timeouts   raidstorage.Timeouts
+	// CompareBytesPerSecond sets [raidstorage.Config.CompareBytesPerSecond].
+	CompareBytesPerSecond int64
+	// LeastFree is the free space threshold of the mirror's monitor (monitor.Config.LeastFree). Zero
+	// selects the default.
+	LeastFree int64
+	// OnEvent is the path of the program that the monitor runs for each event, or empty for none.
+	OnEvent string
+	// Backups lists the continuous backups. Only a served mirror can have any.
+	Backups []Backup
+	// PackSchedule is a [PackSchedule]. Only a served mirror can have scheduled packs.
+	PackSchedule autopack.Schedule
+	// Force names backends to trust even though others may hold later commits. See
+	// [raidstorage.Config.Force]. It applies to a single start and cannot be set in a file.
+	Force []string
+}
+
+// keys declares the keys of a <raidstorage>, in the order in which they are read. Loading, opening and
+// reloading all use this table. CONTRIBUTING.md has the recipe for adding a key.
+func (m *Mirror) keys(cfg *raidstorage.Config) []mirrorKey {
+	const day = 24 * time.Hour
+	timeout := parsed(between(parseInterval, time.Second, maxTimeout))
+	return []mirrorKey{
+		key("state-dir", readPlainPath, &m.StateDir, &cfg.StateDir, restart).shownAs(absoluteOrEmpty(m.StateDir)),
+		key("temp-dir", readPlainPath, &m.TempDir, nil, restart).shownAs(absoluteOrEmpty(m.TempDir)), // see tempDirs
+		key("write-quorum", m.readQuorum, &m.WriteQuorum, &cfg.WriteQuorum, live),
+		key("start-quorum", m.readQuorum, &m.StartQuorum, &cfg.StartQuorum, live),
+		key("read-policy", parsed(parseReadPolicy), &m.ReadPolicy, &cfg.ReadPolicy, live).shownAs(m.ReadPolicy.String()),
+		key("auto-recover", parsed(parseBool), &m.AutoRecover, nil, restart), // see Mirror.config
+		key("spare-after", parsed(between(parseInterval, time.Second, 100*day)), &m.SpareAfter, &cfg.SpareAfter, restart),
+		key("catch-up-ratio", parsed(m.parseCatchUpRatio), &m.CatchUp.Ratio, &cfg.CatchUp.Ratio, restart),
+		key("catch-up-ratio", nil, &m.CatchUp.Off, &cfg.CatchUp.Off, restart),
+		key("catch-up-max-delay", parsed(between(parseInterval, time.Millisecond, day)), &m.CatchUp.MaxDelay, &cfg.CatchUp.MaxDelay, restart),
+		key("scrub-interval", parsed(between(parseScrubInterval, 0, 3650*day)), &m.Scrub.Interval, &cfg.Scrub.Interval, restart),
+		key("scrub-rate", parsed(between(parseRate, 1<<10, 1<<40)), &m.Scrub.BytesPerSecond, &cfg.Scrub.BytesPerSecond, restart),
+		key("scrub-repair", parsed(parseBool), &m.Scrub.Repair, &cfg.Scrub.Repair, restart),
+		key("timeout", m.readAllTimeouts, new(time.Duration), nil, live),
+		key("open-timeout", timeout, &m.Timeouts.Open, &cfg.Timeouts.Open, live),
+		key("vote-timeout", timeout, &m.Timeouts.Vote, &cfg.Timeouts.Vote, live),
+		key("finish-timeout", timeout, &m.Timeouts.Finish, &cfg.Timeouts.Finish, live),
+		key("read-timeout", timeout, &m.Timeouts.Read, &cfg.Timeouts.Read, live),
+		key("pack-timeout", parsed(between(parseInterval, time.Second, 30*day)), &m.Timeouts.Pack, &cfg.Timeouts.Pack, live),
+		key("pack-compare-rate", parsed(between(parseRate, 0, math.MaxInt64)), &m.CompareBytesPerSecond, &cfg.CompareBytesPerSecond, restart),
+		// The monitor and the pack scheduler take these.
+		key("on-event", monitorKey(readProgram), &m.OnEvent, nil, live).shownAs(cmp.Or(m.OnEvent, "none")),
+		key("free-space-warning", monitorKey(parsed(parseThreshold)), &m.LeastFree, nil, live).shownAs(formatThreshold(m.LeastFree)),
+		key("pack-schedule", scheduleKey(parseCalendar), &m.PackSchedule.Calendar, nil, live).shownAs(m.PackSchedule.String()),
+		key("pack-retention", scheduleKey(between(ParseRetention, autopack.MinRetention, maxDuration)), &m.PackSchedule.Retention, nil, live).shownAs(inSchedule),
+		key("pack-window", scheduleKey(between(parseInterval, 10*time.Minute, autopack.MaxWindow)), &m.PackSchedule.Window, nil, live).shownAs(inSchedule),
+		// Only a program can set these.
+		key("Timeouts.Register", nil, &m.Timeouts.Register, &cfg.Timeouts.Register, live),
+		key("Timeouts.PackSettle", nil, &m.Timeouts.PackSettle, &cfg.Timeouts.PackSettle, live),
+	}
+}
+
+// Reload policies.
+const (
+	live    = true  // reloadMirror applies the new value
+	restart = false // a reload refuses the new value
+)
+
+const inSchedule = "part of the text of pack-schedule"
+
+// mirrorKey is a row of [Mirror.keys].
+type mirrorKey struct {
+	name  string
+	field any    // points into the Mirror
+	text  string // the value that a reload compares and reports
+	live  bool
+	read  func(*section)
+	pass  func() // copies the field to its target
+}
+
+// A reader reads the value of a key into field.
+type reader[T any] = func(s *section, key string, field *T)
+
+// key returns a row of [Mirror.keys]. read is nil if no key of that name sets only this field, and target
+// is nil if the value is not copied to [raidstorage.Config].
+func key[T comparable](name string, read reader[T], field, target *T, policy bool) mirrorKey {
+	k := mirrorKey{name: name, field: field, text: "the default", live: policy, read: func(*section) {}, pass: func() {}}
+	if _, isBool := any(field).(*bool); isBool || *field != *new(T) {
+		k.text = fmt.Sprint(*field)
+	}
+	if read != nil {
+		k.read = func(s *section) { read(s, name, field) }
+	}
+	if target != nil {
+		k.pass = func() { *target = *field }
+	}
+	return k
+}
+
+func (k mirrorKey) shownAs(text string) mirrorKey {
+	k.text = text
+	return k
+}
+
+// parsed returns the reader for a key that needs nothing but its own value.
+func parsed[T any](parse func(string) (T, error)) reader[T] {
+	return func(s *section, key string, field *T) { read(s, key, field, parse) }
+}
