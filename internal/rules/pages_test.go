@@ -143,9 +143,9 @@ func TestKeysOfThePages(t *testing.T) {
 	t.Parallel()
 	reference := read(t, "docs/configuration.md")
 	key := regexp.MustCompile(`\b(\w+)\((?:s, )?"([a-z][a-z0-9-]+)"`)
-	readers := []string{"boolean", "bytes", "duration", "integer", "optionalDirPath", "path", "read", "storagePath", "text"}
+	readers := []string{"boolean", "bytes", "duration", "integer", "key", "optionalDirPath", "path", "read", "storagePath", "text"}
 	n := 0
-	for _, file := range []string{"build.go", "build_storage.go", "build_mirror.go", "build_backup.go", "build_cluster.go", "cluster_secret.go"} {
+	for _, file := range []string{"build.go", "build_storage.go", "build_mirror.go", "build_backup.go", "build_cluster.go", "cluster_secret.go", "mirror.go"} {
 		for _, m := range key.FindAllStringSubmatch(read(t, "config/"+file), -1) {
 			if !slices.Contains(readers, m[1]) {
 				continue
