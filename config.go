@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
@@ -256,10 +257,7 @@ func (c Config) withDefaults() Config {
 			n++
 		}
 	}
-	if n <= 2 {
-		setDefault(&c.WriteQuorum, 1)
-	}
-	setDefault(&c.WriteQuorum, n/2+1)
+	setDefault(&c.WriteQuorum, limits.DefaultWriteQuorum(n))
 	setDefault(&c.StartQuorum, c.WriteQuorum)
 	setDefault(&c.Timeouts.Open, 30*time.Second)
 	setDefault(&c.Timeouts.Vote, 30*time.Second)

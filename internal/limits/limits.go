@@ -1,4 +1,4 @@
-// Package limits holds the fixed limits of the mirror that its black-box tests depend on.
+// Package limits holds the fixed limits of the mirror that other packages and its black-box tests depend on.
 package limits
 
 import "time"
@@ -13,3 +13,11 @@ const (
 	// Silence is how long a backend may show no progress after the others have responded.
 	Silence = 5 * time.Second
 )
+
+// DefaultWriteQuorum returns the write quorum for a number of full backends: a majority, or 1 of two.
+func DefaultWriteQuorum(full int) int {
+	if full <= 2 {
+		return 1
+	}
+	return full/2 + 1
+}
