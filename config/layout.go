@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -10,14 +11,16 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // layout is the part of a configuration that the hosts of a cluster agree on. It is stored in etcd,
-// so it has no TLS settings and no backups.
+// so it has no TLS settings and no backups. Hosts of different versions read it, so it has types of its
+// own: a new field of the configuration must not change it.
 type layout struct {
-	Hosts   map[string]Address      `json:"hosts"`
-	Mirrors map[string]mirrorLayout `json:"mirrors"`
+	Hosts   map[string]addressLayout `json:"hosts"`
+	Mirrors map[string]mirrorLayout  `json:"mirrors"`
 }
 
 type mirrorLayout struct {
@@ -33,17 +36,51 @@ type backendLayout struct {
 	Host      string       `json:"host"`
 	Role      storage.Role `json:"role"`
 	Bandwidth int64        `json:"bandwidth,omitempty"`
-	File      *FileStorage `json:"file,omitempty"`
-	ZEO       *ZEOClient   `json:"zeo,omitempty"`
+	File      *fileLayout  `json:"file,omitempty"`
+	ZEO       *zeoLayout   `json:"zeo,omitempty"`
+}
+
+type addressLayout struct {
+	Host string `json:"Host"`
+	Port int    `json:"Port"`
+	Path string `json:"Path"`
+}
+
+type fileLayout struct {
+	Path        string `json:"Path"`
+	BlobDir     string `json:"BlobDir"`
+	ReadOnly    bool   `json:"ReadOnly"`
+	PackGC      bool   `json:"PackGC"`
+	PackKeepOld bool   `json:"PackKeepOld"`
+	MakeDirs    bool   `json:"MakeDirs"`
+	UseUmask    bool   `json:"UseUmask"`
+}
+
+// zeoLayout is a ZEO server. Only Servers, Storage and SharedBlobDir are ever set.
+type zeoLayout struct {
+	Servers          []addressLayout `json:"Servers"`
+	Storage          string          `json:"Storage"`
+	ReadOnly         bool            `json:"ReadOnly"`
+	ReadOnlyFallback bool            `json:"ReadOnlyFallback"`
+	Wait             bool            `json:"Wait"`
+	WaitTimeout      int64           `json:"WaitTimeout"`
+	CacheBytes       int64           `json:"CacheBytes"`
+	Label            string          `json:"Label"`
+	SharedBlobDir    string          `json:"SharedBlobDir"`
+	TLS              *struct{}       `json:"TLS"`
 }
 
 func (b backendLayout) storage(name string) Storage {
 	v := Storage{Name: name, Host: b.Host, Role: b.Role, Bandwidth: b.Bandwidth, Kind: &MemStorage{}}
-	switch {
-	case b.File != nil:
-		v.Kind = b.File
-	case b.ZEO != nil:
-		v.Kind = b.ZEO
+	if f := b.File; f != nil {
+		v.Kind = &FileStorage{Path: f.Path, BlobDir: f.BlobDir, ReadOnly: f.ReadOnly, PackGC: f.PackGC, PackKeepOld: f.PackKeepOld,
+			MakeDirs: f.MakeDirs, UseUmask: f.UseUmask}
+	} else if b.ZEO != nil {
+		z := &ZEOClient{Storage: b.ZEO.Storage, SharedBlobDir: b.ZEO.SharedBlobDir}
+		for _, a := range b.ZEO.Servers {
+			z.Servers = append(z.Servers, Address(a))
+		}
+		v.Kind = z
 	}
 	return v
 }
@@ -55,7 +92,7 @@ func (b backendLayout) String() string {
 	return fmt.Sprint(b.identity(), " ", b.Role, " ", b.Bandwidth)
 }
 
-// writeQuorum returns the quorum in effect, with the default of [raidstorage.Config.WriteQuorum].
+// writeQuorum returns the quorum in effect. At most one of WriteQuorum and Interim is set.
 func (m mirrorLayout) writeQuorum() int {
 	full := 0
 	for _, b := range m.Backends {
@@ -63,13 +100,7 @@ func (m mirrorLayout) writeQuorum() int {
 			full++
 		}
 	}
-	switch {
-	case m.WriteQuorum+m.Interim > 0: // at most one is set
-		return m.WriteQuorum + m.Interim
-	case full <= 2:
-		return 1
-	}
-	return full/2 + 1
+	return cmp.Or(m.WriteQuorum, m.Interim, limits.DefaultWriteQuorum(full))
 }
 
 func decodeLayout(a *cluster.Agreed) (l layout, err error) {
@@ -84,9 +115,9 @@ func (c *Config) layout() layout {
 	if c.Cluster.Agreed.InForce() {
 		agreed, _ = decodeLayout(c.Cluster.Agreed) // Following has checked it
 	}
-	l := layout{Hosts: make(map[string]Address), Mirrors: make(map[string]mirrorLayout)}
+	l := layout{Hosts: make(map[string]addressLayout), Mirrors: make(map[string]mirrorLayout)}
 	for _, h := range c.Cluster.Hosts {
-		l.Hosts[h.Name] = h.Address
+		l.Hosts[h.Name] = addressLayout(h.Address)
 	}
 	for _, s := range c.Storages {
 		m, ok := s.Kind.(*Mirror)
@@ -105,9 +136,12 @@ func (m *Mirror) layout() mirrorLayout {
 		b := backendLayout{Host: v.Host, Role: v.Role, Bandwidth: v.Bandwidth}
 		switch k := v.Kind.(type) {
 		case *FileStorage:
-			b.File = k
+			b.File = &fileLayout{k.Path, k.BlobDir, k.ReadOnly, k.PackGC, k.PackKeepOld, k.MakeDirs, k.UseUmask}
 		case *ZEOClient:
-			b.ZEO = &ZEOClient{Servers: k.Servers, Storage: k.Storage, SharedBlobDir: k.SharedBlobDir}
+			b.ZEO = &zeoLayout{Storage: k.Storage, SharedBlobDir: k.SharedBlobDir}
+			for _, a := range k.Servers {
+				b.ZEO.Servers = append(b.ZEO.Servers, addressLayout(a))
+			}
 		}
 		l.Backends[v.Name] = b
 	}
@@ -132,7 +166,7 @@ func (c *Config) Following(a *cluster.Agreed) (*Config, error) {
 		if i := slices.Index(c.Cluster.names(), name); i >= 0 {
 			h = c.Cluster.Hosts[i]
 		}
-		h.Address = l.Hosts[name]
+		h.Address = Address(l.Hosts[name])
 		section.Hosts = append(section.Hosts, h)
 	}
 	other.Storages = slices.Clone(c.Storages)
@@ -170,7 +204,7 @@ func (m *Mirror) following(l mirrorLayout, self string) *Mirror {
 func (c *Config) Shared() map[string]string {
 	l, all := c.layout(), make(map[string]string)
 	for name, address := range l.Hosts {
-		all["host "+name] = address.String()
+		all["host "+name] = Address(address).String()
 	}
 	for mirror, m := range l.Mirrors {
 		all["write-quorum of mirror "+mirror] = fmt.Sprint(m.WriteQuorum)
@@ -323,8 +357,8 @@ func (d *Difference) compareHosts(old, new *Config) (from, to *Cluster) {
 		for _, h := range new.Cluster.Hosts {
 			if address, ok := was[h.Name]; !ok {
 				d.Hosts = append(d.Hosts, fmt.Sprintf("add host %s at %v", h.Name, h.Address))
-			} else if address != h.Address {
-				d.Hosts = append(d.Hosts, fmt.Sprintf("address of host %s: %v instead of %v", h.Name, h.Address, address))
+			} else if Address(address) != h.Address {
+				d.Hosts = append(d.Hosts, fmt.Sprintf("address of host %s: %v instead of %v", h.Name, h.Address, Address(address)))
 			}
 		}
 		for _, h := range old.Cluster.Hosts {
