@@ -90,7 +90,7 @@ func mirrorWith(t *testing.T, dir, lines string) *config.Config {
 	return load(t, "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage main>\n"+lines+"\n</raidstorage>\n", nil)
 }
 
-// mirrorKeyNames returns the keys that a <raidstorage> accepts. TestFaultsAreToldWithTheirPlace compares
+// mirrorKeyNames returns the keys that a <raidstorage> accepts. A case in faultCases compares
 // them with the parser's list, so no key can bypass the table.
 func mirrorKeyNames() []string {
 	return append(config.TableKeys(), "read-only", "cluster-mode", "fail-mode", "blob-dir", "shared-blob-dir")
@@ -146,6 +146,30 @@ func TestReloadRefusesAChangedFieldThatHasNoKey(t *testing.T) {
 	changes, fixed := config.CompareWithout("scrub-rate", from, to)
 	if len(changes) != 1 || !slices.Equal(fixed, []string{"Scrub.BytesPerSecond"}) {
 		t.Errorf("the changes are %q, and %q are refused", changes, fixed)
+	}
+}
+
+func TestReloadSaysWhenALongerTimeoutNeedsARestart(t *testing.T) {
+	t.Parallel()
+	const client = "<zeoclient c>; server 127.0.0.1:8101; </zeoclient>"
+	dir := t.TempDir()
+	for _, c := range []struct {
+		backend, host, line string
+		want                bool
+	}{
+		{client, "", "vote-timeout 1h", true},
+		{client, "", "vote-timeout 5s", false},
+		{client, "", "read-timeout 20s", false},
+		{"", "", "vote-timeout 1h", false},
+		{"", "one", "vote-timeout 1h", true},
+		{"", "one", "read-timeout 20s", true},
+		{"", "one", "read-timeout 5s", false},
+	} {
+		from, to := mirrorWith(t, dir, c.backend), mirrorWith(t, dir, c.backend+";"+c.line)
+		mirrorOf(from).Members[0].Host, mirrorOf(to).Members[0].Host = c.host, c.host
+		if d := config.Diff(from, to); strings.HasSuffix(d.Changes[len(d.Changes)-1], "only after a restart") != c.want {
+			t.Errorf("%+v: the changes are %q", c, d.Changes)
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -155,10 +156,24 @@ func compareMirrors(from, to *Mirror, keys func(*Mirror, *raidstorage.Config) []
 			fixed = append(fixed, k.name)
 		}
 	}
+	if to.outgrowsOpenBackends(from) {
+		changes = append(changes, "a longer timeout applies fully to ZEO backends and to the hosts of a cluster only after a restart")
+	}
 	if len(changes) == 0 && !slices.EqualFunc(from.Members, to.Members, func(a, b Storage) bool { return a.Name == b.Name }) {
 		changes = []string{"order of backends"}
 	}
 	return changes, append(slices.Compact(fixed), unexplained(from, to, compared...)...)
+}
+
+// outgrowsOpenBackends reports whether a timeout exceeds the limit that a backend got when it was opened
+// or exported: see clientOptions and withReadTimeout.
+func (m *Mirror) outgrowsOpenBackends(from *Mirror) bool {
+	calls := m.clientOptions("", nil).CallTimeout > from.clientOptions("", nil).CallTimeout
+	reads := cmp.Or(m.Timeouts.Read, defaultReadTimeout) > cmp.Or(from.Timeouts.Read, defaultReadTimeout)
+	return slices.ContainsFunc(from.Members, func(v Storage) bool {
+		_, isClient := v.Kind.(*ZEOClient)
+		return isClient && calls || v.Host != "" && (calls || reads)
+	})
 }
 
 // sectionChanges describes the differences in the backups and backends of a mirror.
