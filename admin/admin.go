@@ -32,7 +32,8 @@ type Config struct {
 	// Monitors maps mirror names to their monitors, which supply the disk usage of the backends. The
 	// caller closes them too.
 	Monitors map[string]*monitor.Monitor
-	// Schedulers is config.Opened.Schedulers, or nil. The caller closes them too.
+	// Schedulers is config.Opened.Schedulers, with a config.PackScheduler for each mirror, or nil.
+	// The caller closes them too.
 	Schedulers map[string]*autopack.Scheduler
 	// Server returns the ZEO server's status for each storage. It is nil if there is no ZEO server.
 	Server func() map[string]zeoserver.Status

@@ -27,6 +27,14 @@ type (
 	ObjectPath = usage.Path
 	// References lists the dangling references of a database.
 	References = usage.References
+
+	UsageClass        = usage.Class       // the total of a [Usage], or one of its classes
+	UsageGrowth       = usage.Growth      // the growth of one day, user or path
+	UsageObject       = usage.Object      // one of the largest objects
+	UsageTransaction  = usage.Transaction // one of the largest transactions
+	UsagePack         = usage.Pack        // what a pack would free
+	PathStep          = usage.Step        // one step of an [ObjectPath]
+	DanglingReference = usage.Dangling    // one of the [References]
 )
 
 // UsageState is the response to GET /mirrors/NAME/usage.

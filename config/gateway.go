@@ -29,7 +29,7 @@ func (c *Cluster) LeaderClient() zeoclient.Options {
 }
 
 // TransitDirs returns, by mirror, a writable directory for the blobs that a standby exchanges with the
-// leader. It is empty where the system's temporary directory must do.
+// leader. It is empty where the system's temporary directory must do. Only the zeoraid server needs it.
 func (c *Config) TransitDirs() map[string]string {
 	dirs := make(map[string]string)
 	for _, v := range c.Storages {

@@ -201,6 +201,7 @@ func (m *Mirror) following(l mirrorLayout, self string) *Mirror {
 }
 
 // Shared returns the settings that the hosts of a cluster agree on, by a name for messages.
+// Only the zeoraid server needs it.
 func (c *Config) Shared() map[string]string {
 	l, all := c.layout(), make(map[string]string)
 	for name, address := range l.Hosts {
@@ -217,7 +218,7 @@ func (c *Config) Shared() map[string]string {
 }
 
 // Requires describes what the named host must have been started with: its address and its backends.
-// It returns nil if c does not list the host.
+// It returns nil if c does not list the host. Only the zeoraid server needs it.
 func (c *Config) Requires(host string) []string {
 	i := slices.Index(c.Cluster.names(), host)
 	if i < 0 {
@@ -240,7 +241,7 @@ func (c *Config) Requires(host string) []string {
 // of file. c is the configuration in effect, and inSync counts the in-sync backends of a mirror.
 //
 // A default write quorum does not rise until the mirror can lose a backend and still meet it, because
-// a failover would otherwise stop commits until the added backends are filled.
+// a failover would otherwise stop commits until the added backends are filled. Only the zeoraid server needs it.
 func (c *Config) Propose(file *Config, inSync func(mirror string) int) (*cluster.Agreed, error) {
 	from, to := c.layout(), file.layout()
 	for name, m := range to.Mirrors {
@@ -275,7 +276,7 @@ func (c *Config) Propose(file *Config, inSync func(mirror string) int) (*cluster
 	return c.Cluster.Agreed.Next(next.Digest(), data), nil
 }
 
-// ChangedMirrors returns the mirrors of c whose backends or quorums differ in file.
+// ChangedMirrors returns the mirrors of c whose backends or quorums differ in file. Only the zeoraid server needs it.
 func (c *Config) ChangedMirrors(file *Config) (names []string) {
 	now, wanted := c.layout().Mirrors, file.layout().Mirrors
 	for _, name := range slices.Sorted(maps.Keys(now)) {
@@ -289,6 +290,7 @@ func (c *Config) ChangedMirrors(file *Config) (names []string) {
 
 // Postponing returns a copy of file in which the named mirrors are still as in c, and which therefore
 // still has the hosts that file removes. It returns file itself if there are no such mirrors.
+// Only the zeoraid server needs it.
 func (c *Config) Postponing(file *Config, mirrors []string) *Config {
 	if len(mirrors) == 0 {
 		return file
@@ -308,7 +310,7 @@ func (c *Config) Postponing(file *Config, mirrors []string) *Config {
 }
 
 // Applied reports whether the membership records of term have the backends of proposed, and not
-// those of current. See [cluster.Tenure.LoadAgreed].
+// those of current. See [cluster.Tenure.LoadAgreed]. Only the zeoraid server needs it.
 func Applied(ctx context.Context, term Term, current, proposed *cluster.Agreed) (bool, error) {
 	from, err := decodeLayout(current)
 	if err != nil {

@@ -33,7 +33,7 @@ type Opened struct {
 	Mirrors map[string]*raidstorage.Mirror
 	// Monitors holds the monitor of each mirror, by name.
 	Monitors map[string]*monitor.Monitor
-	// Schedulers holds the pack scheduler of each mirror, for admin.Config.Schedulers.
+	// Schedulers holds the [PackScheduler] of each mirror, for admin.Config.Schedulers.
 	Schedulers map[string]*autopack.Scheduler
 
 	closers []io.Closer
