@@ -11,19 +11,14 @@ import (
 // ParseAddress parses a listen address like ZConfig's socket-binding-address: "host:port", ":port", "port",
 // "[IPv6]:port", an IPv6 address or host name without a port, or the path of a Unix socket, which must
 // contain a slash. It returns an [*Error] if s is invalid.
-func ParseAddress(s string) (Address, error) {
-	a, err := parseAddress(strip(s), "")
-	if err != nil {
-		return Address{}, &Error{Faults: []Fault{{Message: err.Error()}}}
-	}
-	return a, nil
-}
+func ParseAddress(s string) (Address, error) { return asError(parseAddress(strip(s), "")) }
 
 // ParseAdminAddress parses the address of the admin API. It works like [ParseAddress], except that the
 // default host is 127.0.0.1. It also accepts the forms that admin clients use: "unix:PATH" and
 // "http://HOST:PORT".
-func ParseAdminAddress(s string) (Address, error) {
-	a, err := parseAdminAddress(strip(s))
+func ParseAdminAddress(s string) (Address, error) { return asError(parseAdminAddress(strip(s))) }
+
+func asError(a Address, err error) (Address, error) {
 	if err != nil {
 		return Address{}, &Error{Faults: []Fault{{Message: err.Error()}}}
 	}

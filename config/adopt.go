@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -48,14 +49,11 @@ func (c *Config) Alone() (all []Storage) {
 // state directories are not those of the standalone server.
 func (c *Config) WasAdopted() error {
 	var dirs []string
-	for _, v := range c.Storages {
-		m, ok := v.Kind.(*Mirror)
-		if ok && m.wasHost() {
+	for _, m := range mirrors(c.Storages) {
+		if m.wasHost() {
 			return nil
 		}
-		if ok {
-			dirs = append(dirs, plaintext.Line(absolute(m.StateDir)))
-		}
+		dirs = append(dirs, plaintext.Line(absolute(m.StateDir)))
 	}
 	return &storage.InvalidError{Op: "adopt", Reason: fmt.Sprintf("no membership record of a standalone server in %s; set state-dir in <raidstorage> to the directory that server used, or omit -adopt on a new host", strings.Join(dirs, ", "))}
 }
@@ -189,11 +187,7 @@ func (m *Mirror) retireRecord() error {
 			return err
 		}
 	}
-	dir, err := os.Open(m.StateDir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return portablefs.SyncDir(m.StateDir)
 }
 
 // checkStandalone refuses to serve a mirror standalone on a machine that was a cluster host. With

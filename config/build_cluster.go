@@ -260,20 +260,18 @@ func (b *builder) checkCluster(n *node) {
 	if n == nil {
 		return
 	}
-	mirrors := 0
 	for _, v := range b.config.Storages {
 		m, ok := v.Kind.(*Mirror)
 		if !ok {
 			b.l.faults.add(v.Pos, fmt.Sprintf("storage %s: only a <raidstorage> can be served by a <cluster>; use a separate server for other storages", quote(v.Name)), "")
 			continue
 		}
-		mirrors++
 		b.checkName(v.Pos, "the name of a <raidstorage> in a cluster", v.Name)
 		for _, backend := range m.Members {
 			b.checkName(backend.Pos, "the name of a backend in a cluster", backend.Name)
 		}
 	}
-	if mirrors == 0 && len(b.config.Storages) == 0 {
+	if len(b.config.Storages) == 0 {
 		b.l.faults.add(n.pos, "<cluster> has nothing to serve; add a top-level <raidstorage> whose backends name the cluster's hosts", "")
 	}
 }

@@ -306,14 +306,9 @@ func (b *builder) clientIgnored(s *section) {
 
 // parseReadPolicy parses the names that the log and the documentation use.
 func parseReadPolicy(text string) (raidstorage.ReadPolicy, error) {
-	policies := map[string]raidstorage.ReadPolicy{
-		"round-robin":   raidstorage.RoundRobin,
-		"least-latency": raidstorage.LeastLatency,
-		"primary-first": raidstorage.PrimaryFirst,
+	words := []string{raidstorage.RoundRobin: "round-robin", raidstorage.LeastLatency: "least-latency", raidstorage.PrimaryFirst: "primary-first"}
+	if i := slices.Index(words, lower(text)); i >= 0 {
+		return raidstorage.ReadPolicy(i), nil
 	}
-	if p, ok := policies[lower(text)]; ok {
-		return p, nil
-	}
-	words := []string{"round-robin", "least-latency", "primary-first"}
 	return 0, fmt.Errorf("%s is not a read policy; %s", quote(text), suggest(text, words))
 }

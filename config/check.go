@@ -70,8 +70,8 @@ func (r *Report) Position(section, key string) Pos {
 
 // position returns where key is set in n or in a section that n wraps, or else the position of n.
 func (n *node) position(key string) Pos {
-	if i := slices.IndexFunc(n.keys, func(e entry) bool { return e.key == key }); i >= 0 {
-		return n.keys[i].pos
+	if e := n.first(key); e.key != "" {
+		return e.pos
 	}
 	if len(n.subs) == 1 && n.typ != "raidstorage" {
 		if pos := n.subs[0].position(key); pos != n.subs[0].pos {

@@ -55,7 +55,7 @@ func (b *builder) clientCertificates(zeo *node) {
 	if !c.Server.ClientCertificates {
 		return
 	}
-	pos := zeo.keys[slices.IndexFunc(zeo.keys, func(e entry) bool { return e.key == clientCertificatesKey })].pos
+	pos := zeo.first(clientCertificatesKey).pos
 	switch {
 	case c.Server.TLS != nil:
 		b.l.faults.add(pos, clientCertificatesKey+": <ssl> in <zeo> already requires certificates; remove one of the two", "")

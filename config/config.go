@@ -2,7 +2,9 @@ package config
 
 import (
 	"io/fs"
+	"iter"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
@@ -189,3 +191,26 @@ func (*FileStorage) kind() {}
 func (*MemStorage) kind()  {}
 func (*ZEOClient) kind()   {}
 func (*Mirror) kind()      {}
+
+// mirrors yields the mirrors among storages, with their names.
+func mirrors(storages []Storage) iter.Seq2[string, *Mirror] {
+	return func(yield func(string, *Mirror) bool) {
+		for _, v := range storages {
+			if m, ok := v.Kind.(*Mirror); ok && !yield(v.Name, m) {
+				return
+			}
+		}
+	}
+}
+
+// withMirrors returns a copy of storages in which change has modified a copy of each mirror.
+func withMirrors(storages []Storage, change func(name string, m *Mirror)) []Storage {
+	all := slices.Clone(storages)
+	for i, v := range all {
+		if m, ok := v.Kind.(*Mirror); ok {
+			all[i].Kind = new(*m)
+			change(v.Name, all[i].Kind.(*Mirror))
+		}
+	}
+	return all
+}

@@ -32,10 +32,8 @@ func (c *Cluster) LeaderClient() zeoclient.Options {
 // leader. It is empty where the system's temporary directory must do. Only the zeoraid server needs it.
 func (c *Config) TransitDirs() map[string]string {
 	dirs := make(map[string]string)
-	for _, v := range c.Storages {
-		if m, ok := v.Kind.(*Mirror); ok {
-			dirs[v.Name], _ = withDiskTimeout(func() string { return firstWritable(m.ownTempDirs()) })
-		}
+	for name, m := range mirrors(c.Storages) {
+		dirs[name], _ = withDiskTimeout(func() string { return firstWritable(m.ownTempDirs()) })
 	}
 	return dirs
 }

@@ -25,13 +25,7 @@ func (c *Config) Here() []Storage {
 	if c.Cluster == nil {
 		return c.Storages
 	}
-	all := slices.Clone(c.Storages)
-	for i, v := range all {
-		if m, ok := v.Kind.(*Mirror); ok {
-			all[i].Kind = m.here(c.Cluster.Self)
-		}
-	}
-	return all
+	return withMirrors(c.Storages, func(_ string, m *Mirror) { *m = *m.here(c.Cluster.Self) })
 }
 
 // here returns m without the backends of other hosts than the named one.
@@ -45,14 +39,7 @@ func (m *Mirror) here(host string) *Mirror {
 // returns.
 func (c *Config) Trusting(names func(*Mirror) []string) *Config {
 	other := *c
-	other.Storages = slices.Clone(c.Storages)
-	for i, v := range other.Storages {
-		if m, ok := v.Kind.(*Mirror); ok {
-			changed := *m
-			changed.Force = names(m)
-			other.Storages[i].Kind = &changed
-		}
-	}
+	other.Storages = withMirrors(c.Storages, func(_ string, m *Mirror) { m.Force = names(m) })
 	return &other
 }
 
@@ -63,11 +50,9 @@ func (c *Config) Trusts() bool { return len(c.Trusted()) > 0 }
 // without duplicates.
 func (c *Config) Trusted() []string {
 	var names []string
-	for _, v := range c.Storages {
-		if m, ok := v.Kind.(*Mirror); ok {
-			for _, name := range m.Force {
-				names = append(names, MemberName(v.Name, name))
-			}
+	for mirror, m := range mirrors(c.Storages) {
+		for _, name := range m.Force {
+			names = append(names, MemberName(mirror, name))
 		}
 	}
 	slices.Sort(names)
@@ -81,12 +66,8 @@ func MemberName(mirror, backend string) string { return mirror + "/" + backend }
 // another host takes over only if it has the same digest.
 func (c *Config) Digest() string {
 	sum := sha256.New()
-	for _, v := range c.Storages {
-		m, ok := v.Kind.(*Mirror)
-		if !ok {
-			continue
-		}
-		fmt.Fprintf(sum, "mirror %q %d %d\n", v.Name, m.WriteQuorum, m.StartQuorum)
+	for name, m := range mirrors(c.Storages) {
+		fmt.Fprintf(sum, "mirror %q %d %d\n", name, m.WriteQuorum, m.StartQuorum)
 		var backends []string
 		for _, b := range m.Members {
 			backends = append(backends, fmt.Sprintf("member %q %v %q\n", b.Name, b.Role, identity(b, "")))
@@ -167,11 +148,9 @@ func withCleanup(open func(context.Context) (storage.Storage, error), dirs []str
 // PortConfig returns the configuration of the cluster port that exports this host's backends.
 func (c *Config) PortConfig(exporters map[string]*cluster.Lender, logger *slog.Logger) cluster.PortConfig {
 	dirs := make(map[string][]string)
-	for _, v := range c.Here() {
-		if m, ok := v.Kind.(*Mirror); ok {
-			for _, b := range m.Members {
-				dirs[MemberName(v.Name, b.Name)] = append(tempDirs(b), m.ownTempDirs()...)
-			}
+	for name, m := range mirrors(c.Here()) {
+		for _, b := range m.Members {
+			dirs[MemberName(name, b.Name)] = append(tempDirs(b), m.ownTempDirs()...)
 		}
 	}
 	return cluster.PortConfig{
@@ -247,10 +226,8 @@ const defaultCallTimeout = 30 * time.Second
 // backend timeout.
 func (c *Config) TakeOverPatience() time.Duration {
 	longest := defaultCallTimeout
-	for _, v := range c.Storages {
-		if m, ok := v.Kind.(*Mirror); ok {
-			longest = max(longest, m.Timeouts.Open, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read)
-		}
+	for _, m := range mirrors(c.Storages) {
+		longest = max(longest, m.Timeouts.Open, m.Timeouts.Vote, m.Timeouts.Finish, m.Timeouts.Read)
 	}
 	return time.Minute + 4*longest
 }

@@ -169,35 +169,33 @@ func (c *Config) Following(a *cluster.Agreed) (*Config, error) {
 		h.Address = Address(l.Hosts[name])
 		section.Hosts = append(section.Hosts, h)
 	}
-	other.Storages = slices.Clone(c.Storages)
-	for i, s := range other.Storages {
-		m, ok := s.Kind.(*Mirror)
-		if agreed, known := l.Mirrors[s.Name]; ok && known {
-			other.Storages[i].Kind = m.following(agreed, section.Self)
+	other.Storages = withMirrors(c.Storages, func(name string, m *Mirror) {
+		if agreed, known := l.Mirrors[name]; known {
+			m.follow(agreed, section.Self)
 		}
-	}
+	})
 	return &other, nil
 }
 
-// following keeps the order of m's backends, and the settings of those on the host self.
-func (m *Mirror) following(l mirrorLayout, self string) *Mirror {
-	other := *m
-	other.WriteQuorum, other.StartQuorum, other.Members = l.WriteQuorum+l.Interim, l.StartQuorum, nil
-	for _, own := range m.Members {
+// follow gives m the backends and quorums of l. It keeps the order of m's backends, and the settings of
+// those on the host self.
+func (m *Mirror) follow(l mirrorLayout, self string) {
+	before := m.Members
+	m.WriteQuorum, m.StartQuorum, m.Members = l.WriteQuorum+l.Interim, l.StartQuorum, nil
+	for _, own := range before {
 		if b, ok := l.Backends[own.Name]; ok {
 			v := b.storage(own.Name)
 			if own.Host == self && identity(own, "") == b.identity() {
 				v.Kind, v.Pos = own.Kind, own.Pos
 			}
-			other.Members = append(other.Members, v)
+			m.Members = append(m.Members, v)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.Backends)) {
-		if indexOf(m.Members, name) < 0 {
-			other.Members = append(other.Members, l.Backends[name].storage(name))
+		if indexOf(before, name) < 0 {
+			m.Members = append(m.Members, l.Backends[name].storage(name))
 		}
 	}
-	return &other
 }
 
 // Shared returns the settings that the hosts of a cluster agree on, by a name for messages.
@@ -225,12 +223,10 @@ func (c *Config) Requires(host string) []string {
 		return nil
 	}
 	all := []string{"address " + c.Cluster.Hosts[i].Address.String()}
-	for _, s := range c.Storages {
-		if m, ok := s.Kind.(*Mirror); ok {
-			for _, b := range m.Members {
-				if b.Host == host {
-					all = append(all, "backend "+MemberName(s.Name, b.Name)+" as "+identity(b, ""))
-				}
+	for name, m := range mirrors(c.Storages) {
+		for _, b := range m.Members {
+			if b.Host == host {
+				all = append(all, "backend "+MemberName(name, b.Name)+" as "+identity(b, ""))
 			}
 		}
 	}

@@ -71,11 +71,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 		o.Storages[v.Name] = s
 		o.closers = append(o.closers, s)
 		if k, ok := v.Kind.(*Mirror); ok {
-			if err := o.startMonitor(v.Name, k, logger); err != nil {
-				return nil, errors.Join(err, o.Close())
-			}
-			o.startBackups(v.Name, k, "")
-			if err := o.startScheduler(v.Name, k, logger); err != nil {
+			if err := o.startJobs(v.Name, k, "", logger); err != nil {
 				return nil, errors.Join(err, o.Close())
 			}
 		}
@@ -83,12 +79,9 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 	return o, nil
 }
 
-// startMonitor starts the monitor of a storage that is a mirror.
-func (o *Opened) startMonitor(name string, k *Mirror, logger *slog.Logger) error {
-	mirror, ok := o.Storages[name].(*raidstorage.Mirror)
-	if !ok {
-		return nil
-	}
+// startJobs starts the monitor, the backups and the pack scheduler of an open mirror.
+func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Logger) error {
+	mirror := o.Storages[name].(*raidstorage.Mirror)
 	m, err := monitor.New(monitor.Config{Mirror: mirror, Name: name, LeastFree: k.LeastFree, Program: k.OnEvent, Logger: logger.With("storage", name)})
 	if err != nil {
 		return err
@@ -98,7 +91,8 @@ func (o *Opened) startMonitor(name string, k *Mirror, logger *slog.Logger) error
 	if o.term == nil { // a cluster's membership store is etcd
 		o.closers = append(o.closers, watchStateDir(mirror, k.StateDir))
 	}
-	return nil
+	o.startBackups(name, k, host)
+	return o.startScheduler(name, k, logger)
 }
 
 func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (storage.Storage, error) {

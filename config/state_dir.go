@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -111,10 +112,7 @@ func (m *Mirror) Away() (paths []string) {
 }
 
 // hasRecord reports whether dir has, or may have, a membership record.
-func hasRecord(dir string) bool {
-	_, err := os.Stat(filepath.Join(dir, "membership.json"))
-	return !errors.Is(err, fs.ErrNotExist)
-}
+func hasRecord(dir string) bool { return pathExists(filepath.Join(dir, "membership.json")) }
 
 // explainCorruptRecord adds a remedy to an error about a corrupt membership record: a mirror can
 // start without one.
@@ -162,9 +160,5 @@ func makeDir(path string, mode fs.FileMode) error {
 	if err != nil {
 		return err
 	}
-	parent, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(parent.Sync(), parent.Close())
+	return portablefs.SyncDir(filepath.Dir(path))
 }

@@ -65,13 +65,8 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 	if err := o.openMirrors(ctx, c.Storages, configs); err != nil {
 		return nil, errors.Join(err, o.Close())
 	}
-	for _, v := range c.Storages {
-		k := v.Kind.(*Mirror)
-		if err := o.startMonitor(v.Name, k, logger); err != nil {
-			return nil, errors.Join(err, o.Close())
-		}
-		o.startBackups(v.Name, k, c.Cluster.Self)
-		if err := o.startScheduler(v.Name, k, logger); err != nil {
+	for name, k := range mirrors(c.Storages) {
+		if err := o.startJobs(name, k, c.Cluster.Self, logger); err != nil {
 			return nil, errors.Join(err, o.Close())
 		}
 	}
