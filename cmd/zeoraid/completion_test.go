@@ -35,8 +35,8 @@ func TestCompletion(t *testing.T) {
 		line, want string
 		files      bool
 	}{
-		{"re", "recover rewind restore reload", false},
-		{"help re", "recover rewind restore reload", false},
+		{"re", "reload recover rewind restore", false},
+		{"help re", "reload recover rewind restore", false},
 		{"nonsense ", "", false},
 		{"fs ", "check dump recover rechecksum", false},
 		{"fs check ", "", true},

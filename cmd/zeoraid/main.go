@@ -1,42 +1,5 @@
 // Command zeoraid serves mirrors to ZEO clients, administers running servers, and
-// checks FileStorage files.
-//
-//	zeoraid init DIR...               write a configuration file
-//	zeoraid check -config FILE        validate a configuration file
-//	zeoraid certificate NAME          issue a certificate for a ZEO client of a cluster
-//	zeoraid serve                     serve a mirror to ZEO clients
-//	zeoraid status                    show mirror health
-//	zeoraid details                   show the state of each backend in detail
-//	zeoraid clients                   list the ZEO clients, and show which blocks commits
-//	zeoraid disconnect ID             close the connection of a ZEO client
-//	zeoraid conflicts                 list the objects that make transactions fail
-//	zeoraid usage [SOURCE]            show what occupies the space of a database
-//	zeoraid recover NAME              resync a backend and return it to service
-//	zeoraid disable NAME              take a backend out of service
-//	zeoraid promote NAME              make an asynchronous or spare backend synchronous
-//	zeoraid demote NAME               make a synchronous backend asynchronous
-//	zeoraid pack                      remove old revisions and unreachable objects
-//	zeoraid log SOURCE                list and search transactions
-//	zeoraid undelete SOURCE           write a deleted object back to a server
-//	zeoraid export SOURCE             write an earlier state of an object to a .zexp file
-//	zeoraid rewind -to TIME           return the database to an earlier state
-//	zeoraid verify                    compare the backends of a mirror
-//	zeoraid backup COMMAND            create, inspect, verify, adopt and expire archives
-//	zeoraid restore ARCHIVE FILE      restore a database from an archive
-//	zeoraid copy SOURCE DEST          copy a database between files, servers and archives
-//	zeoraid reload                    apply changes to the configuration file
-//	zeoraid switchover [HOST]         transfer cluster leadership to another host
-//	zeoraid proxy LISTEN SERVER...    run a local failover proxy for ZEO clients
-//	zeoraid bench ADDRESS [PEER]      benchmark a ZEO server
-//	zeoraid fs check FILE...          check FileStorage files for corruption
-//	zeoraid fs dump FILE...           print their transactions and records
-//	zeoraid fs recover DAMAGED FRESH  copy the readable data to a new file
-//	zeoraid fs rechecksum FILE FRESH  copy a file with recomputed checksums
-//	zeoraid version                   print the version
-//	zeoraid completion SHELL          print a shell completion script
-//	zeoraid man                       print the manual page
-//
-// The commands lead and door are aliases of switchover and proxy.
+// checks FileStorage files. Run "zeoraid help" for its commands.
 //
 // Results go to standard output, as text or, with -json, as one JSON object per line.
 // Progress and errors go to standard error. Exit statuses follow the convention of
@@ -113,34 +76,40 @@ func (e env) execute(ctx context.Context, args []string) int {
 		return e.member()
 	}
 	return e.dispatch(ctx, "zeoraid", args, []subcommand{
+		{summary: "Set up and serve"},
 		{"init", "write a configuration file", e.initialize},
 		{"check", "validate a configuration file", e.check},
 		{"certificate", "issue a certificate for a ZEO client of a cluster", e.certificate},
 		{"serve", "serve a mirror to ZEO clients", e.serve},
+		{"proxy", "run a local failover proxy for ZEO clients", e.proxy},
+		{"reload", "apply changes to the configuration file", e.reload},
+		{summary: "Monitor and diagnose"},
 		{"status", "show mirror health", e.status},
 		{"details", "show the state of each backend in detail", e.details},
 		{"clients", "list the ZEO clients, and show which blocks commits", e.clients},
 		{"disconnect", "close the connection of a ZEO client", e.disconnect},
 		{"conflicts", "list the objects that make transactions fail", e.conflicts},
 		{"usage", "show what occupies the space of a database", e.usage},
+		{"bench", "benchmark a ZEO server", e.bench},
+		{summary: "Manage backends and hosts"},
 		{"recover", "resync a backend and return it to service", e.recover},
 		{"disable", "take a backend out of service", e.disable},
 		{"promote", "make an asynchronous or spare backend synchronous", e.promote},
 		{"demote", "make a synchronous backend asynchronous", e.demote},
+		{"switchover", "transfer cluster leadership to another host", e.switchover},
+		{summary: "Maintain and back up"},
 		{"pack", "remove old revisions and unreachable objects", e.pack},
+		{"verify", "compare the backends of a mirror", e.verify},
+		{"fs", "check, dump and recover FileStorage files", e.fs},
+		{"backup", "create, inspect, verify, adopt and expire archives", e.backup},
+		{"copy", "copy a database between files, servers and archives", e.copy},
+		{summary: "Recover data"},
 		{"log", "list and search transactions", e.log},
 		{"undelete", "write a deleted object back to a server", e.undelete},
 		{"export", "write an earlier state of an object to a .zexp file", e.export},
 		{"rewind", "return the database to an earlier state", e.rewind},
-		{"verify", "compare the backends of a mirror", e.verify},
-		{"backup", "create, inspect, verify, adopt and expire archives", e.backup},
 		{"restore", "restore a database from an archive", e.restore},
-		{"copy", "copy a database between files, servers and archives", e.copy},
-		{"reload", "apply changes to the configuration file", e.reload},
-		{"switchover", "transfer cluster leadership to another host", e.switchover},
-		{"proxy", "run a local failover proxy for ZEO clients", e.proxy},
-		{"bench", "benchmark a ZEO server", e.bench},
-		{"fs", "check, dump and recover FileStorage files", e.fs},
+		{summary: "Other"},
 		{"version", "print the version", e.version},
 		{"completion", "print a shell completion script", e.completion},
 		{"man", "print the manual page", e.man},
@@ -158,7 +127,7 @@ type env struct {
 	helpOnly       *helpSpec // if not nil, a command only stores its help here
 }
 
-// subcommand is an entry in a command table.
+// subcommand is an entry in a command table. One without a name is the heading of a group.
 type subcommand struct {
 	name, summary string
 	run           func(ctx context.Context, args []string) int
@@ -171,7 +140,8 @@ const aliasOf = "alias of "
 func (v subcommand) isAlias() bool { return strings.HasPrefix(v.summary, aliasOf) }
 
 // dispatch runs the subcommand that args[0] names, or prints help.
-func (e env) dispatch(ctx context.Context, command string, args []string, commands []subcommand) int {
+func (e env) dispatch(ctx context.Context, command string, args []string, table []subcommand) int {
+	commands := slices.DeleteFunc(slices.Clone(table), func(v subcommand) bool { return v.name == "" })
 	if len(args) > 0 {
 		if i := slices.IndexFunc(commands, func(v subcommand) bool { return v.name == args[0] }); i >= 0 {
 			return commands[i].run(ctx, args[1:])
@@ -204,9 +174,13 @@ func (e env) dispatch(ctx context.Context, command string, args []string, comman
 		out, status = e.stderr, exitUnknown
 	}
 	fmt.Fprintf(out, "usage: %s COMMAND ...\n", command)
-	for _, v := range commands {
-		fmt.Fprintf(out, "  %-11s %s\n", v.name, v.summary)
+	for _, v := range table {
+		if v.name == "" {
+			fmt.Fprintf(out, "\n%s:\n", v.summary)
+		} else {
+			fmt.Fprintf(out, "  %-11s %s\n", v.name, v.summary)
+		}
 	}
-	fmt.Fprintf(out, "run \"%s help COMMAND\" for the details of a command\n", command)
+	fmt.Fprintf(out, "\nrun \"%s help COMMAND\" for the details of a command\n", command)
 	return status
 }

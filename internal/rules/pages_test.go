@@ -184,8 +184,8 @@ func TestTestsOfThePages(t *testing.T) {
 // TestManualNamesExactlyTheExistingCommands checks that the manual names every subcommand, and no others.
 func TestManualNamesExactlyTheExistingCommands(t *testing.T) {
 	t.Parallel()
-	verbs := make(map[string]bool)
-	for _, m := range regexp.MustCompile(`(?m)^//\tzeoraid (\w+)`).FindAllStringSubmatch(read(t, "cmd/zeoraid/main.go"), -1) {
+	verbs := map[string]bool{"help": true}
+	for _, m := range regexp.MustCompile(`(?m)^\t\t\{"(\w+)", "`).FindAllStringSubmatch(read(t, "cmd/zeoraid/main.go"), -1) {
 		verbs[m[1]] = false
 	}
 	named := regexp.MustCompile("`zeoraid ([a-z]+)")
