@@ -28,7 +28,7 @@ func (b *build) container() (string, error) {
 			files = append(files, file{"rootfs/app/" + licencesOfDeps, f.data, f.mode})
 		}
 	}
-	for _, arch := range architectures() {
+	for _, arch := range b.architectures {
 		for _, program := range []string{"zeoraid", "start"} {
 			data, err := os.ReadFile(b.program("linux-"+arch, program))
 			if err != nil {

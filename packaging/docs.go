@@ -124,7 +124,7 @@ func manual(page, version string) string {
 
 // licences collects the licence texts of the modules that are linked into the binary.
 func (b *build) licences() ([]byte, error) {
-	info, err := buildinfo.ReadFile(b.program("linux-"+architectures()[0], "zeoraid"))
+	info, err := buildinfo.ReadFile(b.program("linux-"+b.architectures[0], "zeoraid"))
 	if err != nil {
 		return nil, err
 	}

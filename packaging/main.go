@@ -3,7 +3,8 @@
 //	go run ./packaging
 //
 // It writes binary archives, Debian packages and wheels for Linux on amd64 and arm64, a container
-// build context, and their checksums to dist. Uncommitted changes are left out.
+// build context, and their checksums to dist. Uncommitted changes are left out. The flag -only selects
+// some of them, as in -only wheel, -only arm64 or -only wheel,amd64.
 //
 // The build is reproducible: with the same versions of Go and dpkg-deb, a commit yields the same
 // bytes on every machine, because all timestamps are the commit time and local paths are omitted.
@@ -36,15 +37,32 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	out := flag.String("o", "dist", "output `DIR`; existing files are replaced")
+	only := flag.String("only", "", "build only these comma-separated kinds and architectures, such as wheel,amd64")
 	flag.Parse()
-	if err := run(ctx, *out); err != nil {
+	if err := run(ctx, *out, *only); err != nil {
 		fmt.Fprintln(os.Stderr, "packaging:", err)
 		os.Exit(1)
 	}
 }
 
-// architectures returns the Linux targets. Go and Debian use the same names for them.
-func architectures() []string { return []string{"amd64", "arm64"} }
+// selectTargets returns the kinds of artifacts and the architectures that only names. Either defaults to
+// all. Go and Debian use the same names for the architectures.
+func selectTargets(only string) (kinds, architectures []string, err error) {
+	kinds, architectures = []string{"archive", "deb", "wheel", "container"}, []string{"amd64", "arm64"}
+	words := strings.FieldsFunc(only, func(r rune) bool { return r == ',' })
+	for _, word := range words {
+		if all := slices.Concat(kinds, architectures); !slices.Contains(all, word) {
+			return nil, nil, fmt.Errorf("-only: %q is not one of %s", word, strings.Join(all, ", "))
+		}
+	}
+	named := func(all []string) []string {
+		if some := slices.DeleteFunc(slices.Clone(all), func(v string) bool { return !slices.Contains(words, v) }); len(some) > 0 {
+			return some
+		}
+		return all
+	}
+	return named(kinds), named(architectures), nil
+}
 
 // build is the state of one run.
 type build struct {
@@ -55,6 +73,8 @@ type build struct {
 	time    time.Time
 	version release.Version
 	text    []file // documentation and completion scripts
+
+	kinds, architectures []string // see selectTargets
 }
 
 // file is a file of a package.
@@ -64,8 +84,11 @@ type file struct {
 	mode os.FileMode
 }
 
-func run(ctx context.Context, out string) (err error) {
+func run(ctx context.Context, out, only string) (err error) {
 	b := &build{ctx: ctx}
+	if b.kinds, b.architectures, err = selectTargets(only); err != nil {
+		return err
+	}
 	if b.out, err = filepath.Abs(out); err != nil {
 		return err
 	}
@@ -94,21 +117,21 @@ func run(ctx context.Context, out string) (err error) {
 	if err := os.MkdirAll(b.out, 0o777); err != nil {
 		return err
 	}
+	packers := map[string]func(arch string) (string, error){"archive": b.archive, "deb": b.debian, "wheel": b.wheel,
+		"container": func(string) (string, error) { return b.container() }}
 	var made []string
-	for _, arch := range architectures() {
-		for _, pack := range []func(arch string) (string, error){b.archive, b.debian, b.wheel} {
-			name, err := pack(arch)
+	for _, kind := range b.kinds {
+		for _, arch := range b.architectures {
+			name, err := packers[kind](arch)
 			if err != nil {
 				return err
 			}
-			made = append(made, name)
+			if made = append(made, name); kind == "container" { // one context has all architectures
+				break
+			}
 		}
 	}
-	name, err := b.container()
-	if err != nil {
-		return err
-	}
-	return b.checksums(append(made, name))
+	return b.checksums(made)
 }
 
 // clone clones the current checkout. That keeps uncommitted changes out of a release, and lets Go
@@ -151,7 +174,7 @@ func host() string { return runtime.GOOS + "-" + runtime.GOARCH }
 // that Go has recorded in them.
 func (b *build) programs() error {
 	platforms := []string{host()}
-	for _, arch := range architectures() {
+	for _, arch := range b.architectures {
 		platforms = append(platforms, "linux-"+arch)
 	}
 	slices.Sort(platforms)
