@@ -76,17 +76,22 @@ func (t *txn) copyToTemp(ctx context.Context, op string, oid storage.OID, blob i
 	if err != nil {
 		return nil, err
 	}
+	sync := t.syncBlob
+	link, err := t.fillBlob(ctx, oid, f, blob)
+	if link != nil {
+		f, sync = link, t.syncContents
+	}
 	staged := &stagedBlob{temp: f.Name()}
 	complete := func(err error) error {
 		if err == nil {
-			err = t.syncBlob(oid, f)
+			err = sync(oid, f)
 		}
 		if closed := f.Close(); err == nil && closed != nil {
 			err = t.s.ioError(op, closed)
 		}
 		return err
 	}
-	if err = t.copyBlob(ctx, oid, f, blob); err == nil && t.meta.Deferred && t.s.enter() == nil {
+	if err == nil && t.meta.Deferred && t.s.enter() == nil {
 		defer t.s.calls.Done()
 		synced := make(chan error, 1)
 		staged.synced = synced
@@ -158,9 +163,32 @@ func (t *txn) writeBlob(f *os.File, b []byte) error {
 	return nil
 }
 
-// syncBlob fsyncs f and gives it the permissions that Python uses for blobs: the read permissions
-// of its directory, and no write permission.
+// syncBlob gives f its permissions and fsyncs it.
 func (t *txn) syncBlob(oid storage.OID, f *os.File) error {
+	if err := t.protectBlob(oid, f); err != nil {
+		return err
+	}
+	return t.syncContents(oid, f)
+}
+
+// syncContents fsyncs f, and changes nothing.
+func (t *txn) syncContents(oid storage.OID, f *os.File) error {
+	if err := t.s.enter(); err != nil {
+		return err
+	}
+	defer t.s.calls.Done()
+	if !t.s.blobs.sync {
+		return nil
+	}
+	if err := t.s.blobs.syncFile(f); err != nil {
+		return t.s.ioError(fmt.Sprintf("stage the blob of object %v", oid), err)
+	}
+	return nil
+}
+
+// protectBlob gives f the owner of the blob directory and the permissions that Python uses for
+// blobs: the read permissions of its directory, and no write permission.
+func (t *txn) protectBlob(oid storage.OID, f *os.File) error {
 	if err := t.s.enter(); err != nil {
 		return err
 	}
@@ -178,9 +206,6 @@ func (t *txn) syncBlob(oid storage.OID, f *os.File) error {
 	}
 	if err == nil {
 		err = t.s.blobs.chown(f.Name())
-	}
-	if err == nil && t.s.blobs.sync {
-		err = t.s.blobs.syncFile(f)
 	}
 	if err != nil {
 		return t.s.ioError(fmt.Sprintf("stage the blob of object %v", oid), err)

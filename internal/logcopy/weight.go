@@ -5,6 +5,7 @@ import (
 	"io"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -50,6 +51,10 @@ func (m *meter) record(rec storage.Record) storage.Record {
 			blob, err := open(ctx)
 			if err != nil {
 				return nil, err
+			}
+			if existing, ok := blob.(*blobdir.Existing); ok { // the target may not read it
+				m.add(0, existing.Size)
+				return blob, nil
 			}
 			return &meteredBlob{blob, m}, nil
 		}

@@ -23,6 +23,9 @@ func CopiesOnWrite(f *os.File) bool {
 	return kind == unix.XFS_SUPER_MAGIC || kind == unix.BTRFS_SUPER_MAGIC
 }
 
+// Reflink makes the empty file dst a copy of src that shares its blocks until either is written.
+func Reflink(dst, src *os.File) error { return unix.IoctlFileClone(int(dst.Fd()), int(src.Fd())) }
+
 // fileSystemOf returns the magic number of the file system of f, or 0.
 func fileSystemOf(f *os.File) uint32 {
 	var st unix.Statfs_t

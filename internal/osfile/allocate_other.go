@@ -7,6 +7,9 @@ import (
 	"os"
 )
 
+// Reflink always fails on this platform.
+func Reflink(_, _ *os.File) error { return errors.ErrUnsupported }
+
 // Preallocates always reports false on this platform.
 func Preallocates(*os.File) bool { return false }
 

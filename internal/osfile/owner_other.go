@@ -4,6 +4,9 @@ package osfile
 
 import "io/fs"
 
+// SameOwner always reports false on this platform.
+func SameOwner(_, _ fs.FileInfo) bool { return false }
+
 // ChownLike does nothing on this platform.
 func ChownLike(string, fs.FileInfo) error { return nil }
 

@@ -26,6 +26,13 @@ func ChownLike(path string, like fs.FileInfo) error {
 	return nil
 }
 
+// SameOwner reports whether two files have one owner and one group.
+func SameOwner(a, b fs.FileInfo) bool {
+	x, okX := a.Sys().(*syscall.Stat_t)
+	y, okY := b.Sys().(*syscall.Stat_t)
+	return okX && okY && x.Uid == y.Uid && x.Gid == y.Gid
+}
+
 // SameDevice reports whether two files are on one file system.
 func SameDevice(a, b fs.FileInfo) bool {
 	x, okX := a.Sys().(*syscall.Stat_t)

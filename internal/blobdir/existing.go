@@ -1,0 +1,90 @@
+package blobdir
+
+import (
+	"context"
+	"hash"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Reusable is the blob directory of another database, which may have some of the blobs that a copy
+// needs. Its files may be wrong, and a server may add and remove them at any time. It is only read.
+type Reusable struct {
+	Path    string
+	NewHash func() hash.Hash64 // for Existing.Hash
+}
+
+type reusableKey struct{}
+
+// WithReusable marks iterations whose blobs may be taken from dir. A source that can prove a file
+// right without reading its own blob then opens that blob as an [*Existing].
+func WithReusable(ctx context.Context, dir *Reusable) context.Context {
+	return context.WithValue(ctx, reusableKey{}, dir)
+}
+
+// ReusableOf returns the directory that [WithReusable] has set, or nil.
+func ReusableOf(ctx context.Context) *Reusable {
+	dir, _ := ctx.Value(reusableKey{}).(*Reusable)
+	return dir
+}
+
+// Existing is an open blob of a [Reusable] directory. A storage may share the file instead of
+// copying it, so code that passes blobs on should not wrap it.
+type Existing struct {
+	*os.File
+	Size int64
+	Hash uint64 // of the contents that were checked
+}
+
+// find returns the regular file of a revision, or nil. It tries both layouts, because the marker may
+// be lost or wrong.
+func (d *Reusable) find(oid storage.OID, tid storage.TID) (path string, _ fs.FileInfo) {
+	if d == nil {
+		return "", nil
+	}
+	for _, layout := range []string{Bushy, Lawn} {
+		path := filepath.Join(d.Path, File(layout, oid, tid))
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
+			return path, info
+		}
+	}
+	return "", nil
+}
+
+// Has reports whether d, which may be nil, has a file of the given size for a revision.
+func (d *Reusable) Has(oid storage.OID, tid storage.TID, size int64) bool {
+	_, info := d.find(oid, tid)
+	return info != nil && info.Size() == size
+}
+
+// Open writes the contents of a revision's file to check, and then asks isRight about it. It returns
+// the file at its beginning, or nil if it is absent, unreadable or rejected by either.
+func (d *Reusable) Open(ctx context.Context, oid storage.OID, tid storage.TID, check io.Writer, isRight func(*Existing) bool) *Existing {
+	path, info := d.find(oid, tid)
+	if info == nil {
+		return nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil
+	}
+	e, sum := &Existing{File: f}, d.NewHash()
+	both, buf := io.MultiWriter(sum, check), make([]byte, min(info.Size()+1, 128<<10))
+	for err == nil && ctx.Err() == nil {
+		var n int
+		n, err = f.ReadAt(buf, e.Size)
+		if _, rejected := both.Write(buf[:n]); rejected != nil {
+			err = rejected
+		}
+		e.Size += int64(n)
+	}
+	if e.Hash = sum.Sum64(); err != io.EOF || !isRight(e) {
+		_ = f.Close() // it was only read
+		return nil
+	}
+	return e
+}
