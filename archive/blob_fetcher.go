@@ -3,12 +3,15 @@ package archive
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"iter"
+	"strconv"
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -16,13 +19,16 @@ import (
 const bufferedBlobBytes = 64 << 20
 
 // blobFetcher opens the blobs of one segment. Opening one starts the download of the next few
-// small ones, so a caller that opens none downloads none.
+// small ones, so a caller that opens none downloads none. A blob that a reusable directory has is
+// read from there.
 type blobFetcher struct {
-	p       *Point
-	refs    []blobRef
-	ctx     context.Context // of the iteration
-	cancel  context.CancelFunc
-	readers sync.WaitGroup
+	p        *Point
+	refs     []blobRef
+	tids     []storage.TID     // of refs
+	reusable *blobdir.Reusable // may be nil
+	ctx      context.Context   // of the iteration
+	cancel   context.CancelFunc
+	readers  sync.WaitGroup
 
 	mu      sync.Mutex // guards the fields below, and starting readers
 	fetches map[int]*blobFetch
@@ -37,12 +43,14 @@ type blobFetch struct {
 
 // newBlobFetcher returns a fetcher for the transactions of c from the entry first on.
 func (p *Point) newBlobFetcher(ctx context.Context, c *contents, first *entry) *blobFetcher {
-	f := &blobFetcher{p: p, fetches: make(map[int]*blobFetch)}
+	f := &blobFetcher{p: p, reusable: blobdir.ReusableOf(ctx), fetches: make(map[int]*blobFetch)}
 	f.ctx, f.cancel = context.WithCancel(ctx)
 	started := false
 	for i := range c.entries {
 		if started = started || &c.entries[i] == first; started {
-			f.refs = append(f.refs, c.entries[i].Blobs...)
+			for _, ref := range c.entries[i].Blobs {
+				f.refs, f.tids = append(f.refs, ref), append(f.tids, c.entries[i].TID.tid())
+			}
 		}
 	}
 	return f
@@ -89,6 +97,9 @@ func (f *blobFetcher) open(ctx context.Context, ref blobRef, index int, lost err
 			return io.NopCloser(bytes.NewReader(fetch.data)), nil
 		}
 	}
+	if existing := f.reuse(ctx, ref, f.tids[index]); existing != nil {
+		return existing, nil
+	}
 	blob, err := f.p.a.openChecked(ctx, ref, f.p.allowMissing)
 	if isDamage(err) {
 		blob, err = f.p.openTwin(ctx, ref, err)
@@ -97,6 +108,26 @@ func (f *blobFetcher) open(ctx context.Context, ref blobRef, index int, lost err
 		return nil, lost
 	}
 	return blob, err
+}
+
+// mayReuse reports whether the reusable directory has a file that is worth hashing, for a blob that
+// has a key.
+func (f *blobFetcher) mayReuse(ref blobRef, tid storage.TID) (storage.OID, bool) {
+	if f.reusable == nil || f.p.a.keys.lacksSecrets() {
+		return 0, false
+	}
+	oid, err := strconv.ParseUint(ref.OID, 16, 64)
+	return storage.OID(oid), err == nil && f.reusable.Has(storage.OID(oid), tid, ref.Size)
+}
+
+// reuse returns the file of the reusable directory that has the archived hash of a blob, or nil.
+func (f *blobFetcher) reuse(ctx context.Context, ref blobRef, tid storage.TID) *blobdir.Existing {
+	oid, ok := f.mayReuse(ref, tid)
+	if !ok {
+		return nil
+	}
+	sum := sha256.New()
+	return f.reusable.Open(ctx, oid, tid, sum, func(*blobdir.Existing) bool { return f.p.a.keys.blobHash(sum.Sum(nil)) == ref.name().hash })
 }
 
 // openChecked opens a blob, and finds corruption before the caller has used any of it. A large blob
@@ -169,6 +200,9 @@ func (f *blobFetcher) advance(ref blobRef, index int) *blobFetch {
 	for ; f.next < len(f.refs) && ahead < parallelRequests; f.next++ {
 		ahead += requestWeight(f.refs[f.next].Size)
 		if ref := f.refs[f.next]; ref.Key != "" && ref.Size <= smallBlobBytes {
+			if _, ok := f.mayReuse(ref, f.tids[f.next]); ok {
+				continue
+			}
 			fetch := &blobFetch{done: make(chan struct{})}
 			f.fetches[f.next] = fetch
 			f.readers.Go(func() {
