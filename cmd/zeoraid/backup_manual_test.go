@@ -37,7 +37,7 @@ func TestBackupManual(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text := strings.NewReplacer("/mnt/backup", dir, "/etc/zeoraid", dir, "/srv/staging", dir).Replace(string(page))
+	text := strings.NewReplacer("/mnt/backup", dir, "/etc/zeoraid", dir, "/srv/staging", dir, "/srv/next", t.TempDir(), "/srv/dev", t.TempDir()).Replace(string(page))
 	commands := regexp.MustCompile(`(?m)^zeoraid .*`).FindAllString(text, -1)
 	section := regexp.MustCompile(`(?s)<backup offsite>.*?</backup>`).FindString(text)
 	conf := filepath.Join(dir, "zeo.conf")

@@ -31,6 +31,8 @@ func (e env) newCopyFlags(set *flag.FlagSet) *copyFlags {
 	f := new(copyFlags)
 	set.Func("at", "omit the transactions after `TIME`, such as\n"+pointintime.Syntax, e.momentFlag(&f.job.At))
 	set.BoolVar(&f.job.AllowMissingBlobs, "allow-missing-blobs", false, "report missing blobs and continue without them, instead of failing")
+	set.BoolVar(&f.job.NoBlobs, "no-blobs", false, "leave out the blobs of a new file, for staging or development; reading one then fails")
+	set.StringVar(&f.job.ReuseBlobs, "reuse-blobs", "", "take the blobs of a new file from the blob directory `DIR` of an earlier copy where they\nare shown to be the same; DIR is not changed")
 	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
 	set.BoolVar(&f.quiet, "quiet", false, "show no progress")
 	return f
@@ -125,15 +127,29 @@ type jsonCopy struct {
 }
 
 type jsonCopyTotals struct {
-	Transactions int64 `json:"transactions"`
-	Blobs        int64 `json:"blobs"`
-	MissingBlobs int64 `json:"missing_blobs"`
-	BlobsUnknown bool  `json:"blobs_unknown,omitempty"`
-	Bytes        int64 `json:"bytes"`
+	Transactions int64      `json:"transactions"`
+	Blobs        int64      `json:"blobs"`
+	MissingBlobs int64      `json:"missing_blobs"`
+	BlobsUnknown bool       `json:"blobs_unknown,omitempty"`
+	Bytes        int64      `json:"bytes"`
+	NoBlobs      bool       `json:"no_blobs,omitempty"`
+	Reuse        *jsonReuse `json:"reuse,omitempty"`
 }
 
-func newJSONCopy(kind string, r transfer.Result) jsonCopy {
-	return jsonCopy{Type: kind, TID: r.Last.String(), jsonCopyTotals: &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.BlobsUnknown, r.Bytes}}
+// jsonReuse divides the blobs of a copy with -reuse-blobs.
+type jsonReuse struct {
+	ReusedBlobs      int64 `json:"reused_blobs"`
+	ReusedBytes      int64 `json:"reused_bytes"`
+	TransferredBlobs int64 `json:"transferred_blobs"`
+	TransferredBytes int64 `json:"transferred_bytes"`
+}
+
+func newJSONCopy(kind string, job transfer.Job, r transfer.Result) jsonCopy {
+	totals := &jsonCopyTotals{r.Transactions, r.Blobs, r.MissingBlobs, r.BlobsUnknown, r.Bytes, job.NoBlobs, nil}
+	if job.ReuseBlobs != "" {
+		totals.Reuse = &jsonReuse{r.ReusedBlobs, r.ReusedBytes, r.Blobs - r.ReusedBlobs, r.TransferredBytes}
+	}
+	return jsonCopy{Type: kind, TID: r.Last.String(), jsonCopyTotals: totals}
 }
 
 // warn prints a warning of a command, unless message is empty.
@@ -158,7 +174,7 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 	}
 	job.CaughtUp = func(r transfer.Result) {
 		p.quiet = p.quiet || !e.terminal // a log would grow forever
-		report(newJSONCopy("following", r), "%s; following %v", describeCopy(job, r), job.Source)
+		report(newJSONCopy("following", job, r), "%s; following %v", describeCopy(job, r), job.Source)
 	}
 	job.MissingBlob = func(oid storage.OID, tid storage.TID) {
 		report(jsonCopy{Type: "missing-blob", OID: oid.String(), TID: tid.String()}, "missing blob: oid %v, tid %v", oid, tid)
@@ -173,7 +189,7 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 		runtime.GOMAXPROCS(minCopyProcs)
 	}
 	r, err := transfer.Run(ctx, job)
-	line := newJSONCopy("report", r)
+	line := newJSONCopy("report", job, r)
 	if err == nil {
 		if report(line, "%s", describeCopy(job, r)); r.MissingBlobs > 0 || r.BlobDirOmitted {
 			return exitRecovering
@@ -204,6 +220,13 @@ func describeCopy(job transfer.Job, r transfer.Result) string {
 	}
 	if r.BlobsUnknown {
 		end += "; it cannot be determined whether it has all blobs"
+	}
+	if job.NoBlobs {
+		end += "; its blobs were left out"
+	}
+	if job.ReuseBlobs != "" {
+		end += fmt.Sprintf("; reused %s (%s), transferred %s (%s)", plural(r.ReusedBlobs, "blob", "blobs"), formatBytes(r.ReusedBytes),
+			plural(r.Blobs-r.ReusedBlobs, "blob", "blobs"), formatBytes(r.TransferredBytes))
 	}
 	if r.Transactions == 0 {
 		return fmt.Sprintf("%v is up to date; %s", job.Dest, end)

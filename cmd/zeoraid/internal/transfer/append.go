@@ -8,6 +8,7 @@ import (
 	"io"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
@@ -67,7 +68,7 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 	} else if after == 0 {
 		size = c.size
 	}
-	for txn, err := range c.source.Iterate(seal.Verifying(ctx), after+1, through) {
+	for txn, err := range c.source.Iterate(blobdir.WithReusable(seal.Verifying(ctx), c.reusable), after+1, through) {
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
 		}
@@ -80,6 +81,9 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 		if err != nil {
 			c.result.Blobs = blobs // the next attempt counts them
 			return err
+		}
+		if err := c.noteBlobs(txn.Meta, d); err != nil {
+			return errors.Join(err, staged.Abort(ctx))
 		}
 		digest, _ := d.finish(txn.Meta, nil)
 		fraction := 0.0
@@ -118,9 +122,12 @@ func (c *copier) guardBlobs(txn *storage.Transaction, done *int64) *storage.Tran
 			*done += logcopy.RecordWeight(len(rec.Data), rec.DataTID)
 			switch {
 			case err != nil:
+			case c.NoBlobs:
+				rec.OpenBlob = nil
 			case rec.OpenBlob != nil && c.Dest.Kind != location.Archive && !hasBlobs(c.dest):
 				err = c.errDestWithoutBlobs()
 			case rec.OpenBlob != nil:
+				rec.OpenBlob = c.reuse(txn.Meta, rec)
 				rec.OpenBlob = c.guardBlob(rec)
 			case pickleref.Encoded(rec.Data):
 				c.warnEncoded()
@@ -176,9 +183,9 @@ func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadClo
 	}
 }
 
-// reportMissing reports the blob of rec as missing, once.
+// reportMissing reports the blob of rec as missing, once, unless no blobs are wanted.
 func (c *copier) reportMissing(rec storage.Record) {
-	if id := (compare.BlobID{OID: rec.OID, TID: rec.TID}); !c.missing[id] {
+	if id := (compare.BlobID{OID: rec.OID, TID: rec.TID}); !c.NoBlobs && !c.missing[id] {
 		c.missing[id] = true
 		c.result.MissingBlobs++
 		c.MissingBlob(rec.OID, rec.TID)

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/osfile"
@@ -138,6 +139,9 @@ func (c *copier) createFile(ctx context.Context, through storage.TID) (err error
 // checkExisting checks an existing destination through a read-only handle, because opening a file
 // for writing can already change it.
 func (c *copier) checkExisting(ctx context.Context, through storage.TID) error {
+	if err := checkHasBlobs(c.Dest, "it cannot be continued: copy to a new file"); err != nil {
+		return err
+	}
 	probe := c.Dest
 	probe.BlobDir = "" // it need not exist yet
 	dest, err := probe.Open(ctx, false)
@@ -261,7 +265,7 @@ func (c *copier) checkBlobs(ctx context.Context, after, through storage.TID, des
 	if archived, ok := c.source.(*location.Archived); ok {
 		return c.checkArchive(ctx, archived, destHasBlobs)
 	}
-	if c.Source.Kind != location.File || hasBlobs(c.source) && destHasBlobs {
+	if c.NoBlobs || c.Source.Kind != location.File || hasBlobs(c.source) && destHasBlobs {
 		return nil
 	}
 	rec, found, err := firstBlobRecord(ctx, c.source, after, through)
@@ -275,8 +279,13 @@ func (c *copier) checkBlobs(ctx context.Context, after, through storage.TID, des
 }
 
 // checkArchive verifies that the archive has every segment and blob that the copy needs.
-func (c *copier) checkArchive(ctx context.Context, source *location.Archived, destHasBlobs bool) error {
-	sum, err := source.Point.Check(ctx)
+func (c *copier) checkArchive(ctx context.Context, source *location.Archived, destHasBlobs bool) (err error) {
+	var sum archive.Summary
+	if c.NoBlobs {
+		sum, err = checkSegments(ctx, source)
+	} else {
+		sum, err = source.Point.Check(ctx)
+	}
 	if err != nil {
 		return err
 	}
@@ -320,11 +329,15 @@ func (c *copier) sourceBlobDirHint() string {
 }
 
 func (c *copier) errDestWithoutBlobs() error {
-	hint := "specify one with -blob-dir"
-	if c.Dest.Kind == location.Server {
-		hint = "set blob-dir in the server's configuration"
-	} else if c.Source.Kind == location.File {
-		hint = "specify one with -dest-blob-dir"
+	return location.Refuse(destBlobDirHint(c.Job), "%v has blobs, but %v has no blob directory", c.Source, c.Dest)
+}
+
+func destBlobDirHint(job Job) string {
+	switch {
+	case job.Dest.Kind == location.Server:
+		return "set blob-dir in the server's configuration"
+	case job.Source.Kind == location.File:
+		return "specify one with -dest-blob-dir"
 	}
-	return location.Refuse(hint, "%v has blobs, but %v has no blob directory", c.Source, c.Dest)
+	return "specify one with -blob-dir"
 }

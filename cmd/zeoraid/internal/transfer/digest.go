@@ -9,6 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -32,6 +33,7 @@ type recordSum struct {
 	blobBytes  int64
 	isBlob     bool // the record is of the blob class
 	opened     bool // blob and blobBytes describe what has been read
+	reused     bool // from another blob directory
 }
 
 func (c *copier) newDigester() *digester { return &digester{dest: c.Dest.Kind} }
@@ -66,6 +68,10 @@ func hashWords(a, b, c uint64) uint64 {
 	return xxhash.Sum64(buf[:])
 }
 
+func hashRecord(rec storage.Record) uint64 {
+	return hashWords(uint64(rec.TID), uint64(rec.OID), xxhash.Sum64(rec.Data))
+}
+
 // observe returns txn with records and blobs that are hashed as they are read. The caller must
 // read all records, and then call finish.
 func (d *digester) observe(txn *storage.Transaction) *storage.Transaction {
@@ -88,12 +94,16 @@ func (d *digester) observe(txn *storage.Transaction) *storage.Transaction {
 }
 
 func (d *digester) observeRecord(rec storage.Record) storage.Record {
-	sum := &recordSum{data: hashWords(uint64(rec.TID), uint64(rec.OID), xxhash.Sum64(rec.Data)), isBlob: pickleref.IsBlob(rec.Data)}
+	sum := &recordSum{data: hashRecord(rec), isBlob: pickleref.IsBlob(rec.Data)}
 	if open := rec.OpenBlob; open != nil && (sum.isBlob || d.coversBlob(rec.Data)) {
 		rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
 			blob, err := open(ctx)
 			if err != nil || sum.opened { // an archiver reads a large blob twice
 				return blob, err
+			}
+			if existing, ok := blob.(*blobdir.Existing); ok {
+				sum.opened, sum.reused, sum.blob, sum.blobBytes = true, true, existing.Hash, existing.Size
+				return blob, nil
 			}
 			sum.opened, sum.blob = true, xxhash.Sum64(nil)
 			return hashedBlob{blob, xxhash.New(), sum}, nil

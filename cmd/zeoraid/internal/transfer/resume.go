@@ -98,6 +98,7 @@ func wholeLog() span { return span{0, storage.MaxTID} }
 func (c *copier) compareRange(ctx context.Context, r span, last storage.TID) ([]compare.BlobID, error) {
 	dest, errDest := newSide(ctx, c.dest, r, func(tid storage.TID) { c.Progress(Result{Last: tid, Comparing: true}) })
 	source, errSource := newSide(ctx, c.source, r, func(storage.TID) {})
+	source.noBlobs = c.NoBlobs
 	var fork compare.Fork
 	err := errors.Join(errDest, errSource)
 	if err == nil {
@@ -120,6 +121,9 @@ func (c *copier) compareRange(ctx context.Context, r span, last storage.TID) ([]
 		return nil, location.Refuse("do not use it; "+newDestHint, "%w: transaction %v is not the same in %s, which ends at %v",
 			ErrDiffers, fork.First, c.dest.Name(), last)
 	}
+	if c.NoBlobs {
+		return nil, nil
+	}
 	return fork.LostBlobs, nil
 }
 
@@ -130,6 +134,7 @@ type side struct {
 	span
 	horizon, next storage.TID
 	progress      func(storage.TID)
+	noBlobs       bool
 }
 
 func newSide(ctx context.Context, s storage.Storage, r span, progress func(storage.TID)) (d side, err error) {
@@ -156,6 +161,9 @@ func (d side) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[
 	return func(yield func(*storage.Transaction, error) bool) {
 		for txn, err := range d.Storage.Iterate(ctx, max(from, d.from), through) {
 			if err == nil {
+				if d.noBlobs {
+					txn = compare.WithoutBlobs(txn)
+				}
 				if d.progress(txn.TID); txn.TID == d.next {
 					marked := *txn
 					marked.Status, txn = storage.StatusPacked, &marked

@@ -20,6 +20,8 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -31,6 +33,12 @@ type Job struct {
 	NewFile      bool            // refuse a destination that exists
 	// AllowMissingBlobs copies a record whose blob is missing without the blob, instead of failing.
 	AllowMissingBlobs bool
+	// NoBlobs copies only the records. Like ReuseBlobs, it requires a new file with a blob directory,
+	// and excludes Follow.
+	NoBlobs bool
+	// ReuseBlobs is a blob directory whose files are used instead of the source's where they are shown
+	// to be the same. It is only read.
+	ReuseBlobs string
 
 	Progress    func(Result)
 	CaughtUp    func(Result) // with Follow: called after the first round, and after an outage
@@ -46,8 +54,11 @@ type Result struct {
 	Last         storage.TID // the destination's last transaction
 	Transactions int64
 	Blobs        int64
-	MissingBlobs int64
-	BlobsUnknown bool // some records are encoded, so more blobs may be missing
+	ReusedBlobs  int64 // among Blobs
+	// ReusedBytes and TransferredBytes divide the size of Blobs, unless the destination is an archive.
+	ReusedBytes, TransferredBytes int64
+	MissingBlobs                  int64
+	BlobsUnknown                  bool // some records are encoded, so more blobs may be missing
 	// BlobDirOmitted means that, in addition, the source is a file that was given without a blob
 	// directory. The copy may then lack all blobs.
 	BlobDirOmitted bool
@@ -88,6 +99,8 @@ type copier struct {
 	archive      *archive.Archive  // of the archiver
 	missing      blobSet           // the blobs that have been reported
 	warned       map[string]bool   // see warnOnce
+	reusable     *blobdir.Reusable // nil without ReuseBlobs
+	origins      []uint64          // see readOrigins
 
 	// For outlast:
 	storeFailures atomic.Int64
@@ -101,8 +114,11 @@ type copier struct {
 func Run(ctx context.Context, job Job) (Result, error) {
 	c := &copier{Job: job, at: job.At.Last(), missing: make(blobSet), warned: make(map[string]bool)}
 	c.Source.StoreFailures, c.Dest.StoreFailures = &c.storeFailures, &c.storeFailures
-	if err := checkDistinct(job); err != nil {
+	if err := c.prepare(); err != nil {
 		return c.result, err
+	}
+	if c.NoBlobs {
+		ctx, c.Source.BlobDir = loadhint.IgnoreBlobs(ctx), "" // it need not exist
 	}
 	// A copy allocates all the data that it moves but retains little. Untouched memory raises the
 	// heap's target size, which saves a quarter of the CPU time in garbage collections.
@@ -119,6 +135,19 @@ func Run(ctx context.Context, job Job) (Result, error) {
 	}
 	err = errors.Join(err, c.close())
 	return c.result, err
+}
+
+// prepare makes the checks for which neither side must be open.
+func (c *copier) prepare() error {
+	err := cmp.Or(checkDistinct(c.Job), checkBlobOptions(c.Job))
+	if err == nil && !c.NoBlobs && !c.AllowMissingBlobs {
+		err = checkHasBlobs(c.Source, "copy the original instead, or add -no-blobs or -allow-missing-blobs")
+	}
+	if err != nil {
+		return err
+	}
+	c.NewFile = c.NewFile || c.NoBlobs || c.ReuseBlobs != ""
+	return c.openReusable()
 }
 
 // catchUp runs a round, and another if a pack of the source interferes.
@@ -208,6 +237,9 @@ func (c *copier) extend(ctx context.Context, through storage.TID) error {
 		}
 	}
 	after, err := c.checkPrefix(ctx, c.dest, through)
+	if err == nil && c.unfinished != nil {
+		err = c.checkSameOmission(after)
+	}
 	if err == nil && c.unfinished != nil {
 		err = c.checkHorizon(ctx, after)
 	}

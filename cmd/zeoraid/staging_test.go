@@ -1,0 +1,124 @@
+package main
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+func TestRefreshDownloadsOnlyTheBlobsThatTheOldCopyLacks(t *testing.T) {
+	t.Parallel()
+	d := t.TempDir()
+	site, bucket := archivedSite(t, d, 0)
+	wantDownloads := func(want ...string) {
+		t.Helper()
+		got := slices.DeleteFunc(bucket.downloads(), func(object string) bool { return !strings.HasPrefix(object, "blob ") })
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("downloaded %q, want %q", got, want)
+		}
+	}
+	runExpecting(t, 0, "", "restore", bucket.url, d+"/old.fs", "-blob-dir", d+"/old", "-at", minuteTID(4).String())
+	if err := errors.Join(os.Remove(blobOfMinute(d+"/old", 2)), os.WriteFile(blobOfMinute(d+"/old", 2), []byte("blob X"), 0o444)); err != nil {
+		t.Fatal(err)
+	}
+	bucket.downloads()
+	runExpecting(t, 0, "reused 3 blobs (18 bytes), transferred 2 blobs (12 bytes)", "restore", bucket.url, d+"/new.fs", "-blob-dir", d+"/new", "-reuse-blobs", d+"/old")
+	wantDownloads("blob 2", "blob 5")
+	wantCopyOf(t, site, 5, d+"/new.fs", d+"/new")
+
+	// One segment now has all blobs, so that opening one could prefetch the others.
+	single := newUnsteadyBucket(t)
+	runExpecting(t, 0, "", "copy", d+"/a.fs", single.url, "-blob-dir", d+"/a")
+	bucket = single
+	bucket.downloads()
+	runExpecting(t, 0, `"reuse":{"reused_blobs":3,"reused_bytes":18,"transferred_blobs":2,"transferred_bytes":12}`,
+		"copy", bucket.url, d+"/newer.fs", "-blob-dir", d+"/newer", "-reuse-blobs", d+"/old", "-json")
+	wantDownloads("blob 2", "blob 5")
+	runExpecting(t, 0, `"no_blobs":true`, "restore", bucket.url, d+"/bare.fs", "-blob-dir", d+"/bare", "-no-blobs", "-json")
+	wantDownloads()
+}
+
+func TestOmittingOrReusingBlobsNeedsANewFileBesideTheOldCopy(t *testing.T) {
+	t.Parallel()
+	d := t.TempDir()
+	newsSite(t, d+"/a.fs", d+"/a")
+	source, backup := []string{"copy", d + "/a.fs", "-blob-dir", d + "/a"}, emptyArchive(t, d+"/backup", nil)
+	runExpecting(t, 0, "", append(source, d+"/old.fs", "-dest-blob-dir", d+"/old")...)
+	if err := os.Symlink(d+"/old/tmp", d+"/link"); err != nil {
+		t.Fatal(err)
+	}
+	refused := func(text string, args ...string) {
+		t.Helper()
+		wantRefusal(t, d, text, slices.Concat(source, args)...)
+	}
+	for _, flag := range []string{"-no-blobs", "-reuse-blobs=" + d + "/old"} {
+		refused("needs a new file", flag, backup)
+		refused("needs a new file", flag, "zeo://"+d+"/zeo.sock")
+		refused("needs a new file", flag, d+"/old.fs", "-dest-blob-dir", d+"/old")
+		refused("-follow exclude", flag, d+"/b.fs", "-dest-blob-dir", d+"/b", "-follow")
+		refused("-dest-blob-dir", flag, d+"/b.fs")
+	}
+	refused("exclude each other", d+"/b.fs", "-dest-blob-dir", d+"/b", "-no-blobs", "-reuse-blobs", d+"/old")
+	refused("is not empty", d+"/b.fs", "-dest-blob-dir", d+"/old", "-no-blobs")
+	refused("read the blobs to reuse", d+"/b.fs", "-dest-blob-dir", d+"/b", "-reuse-blobs", d+"/typo")
+	refused("overlaps", d+"/old/b.fs", "-dest-blob-dir", d+"/b", "-reuse-blobs", d+"/old")
+	for _, dir := range []string{d + "/old", d + "/old/x/y", d + "/link/x", d} {
+		refused("overlaps", d+"/b.fs", "-dest-blob-dir", dir, "-reuse-blobs", d+"/old")
+	}
+}
+
+func TestManualRefreshesAStagingCopy(t *testing.T) {
+	program, d := executable(t), t.TempDir()
+	page, err := os.ReadFile("../../docs/backup.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(page), "## Staging copies")
+	_, refresh, _ := strings.Cut(section, "### Refresh a copy")
+	block := regexp.MustCompile("(?s)```sh\n(.*?)```")
+	blocks := append(block.FindAllStringSubmatch(section, 1), block.FindAllStringSubmatch(refresh, -1)...)
+	paths := strings.NewReplacer("/mnt/backup", d, "/etc/zeoraid", d, "/srv", d, "zeoraid ", program+" ")
+	shell := func(script, want string) {
+		t.Helper()
+		if out, err := exec.CommandContext(t.Context(), "sh", "-ec", paths.Replace(script)).CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
+			t.Fatalf("%s: %v, want %q:\n%s", script, err, want, out)
+		}
+	}
+	open := func(name string) *filestorage.Storage {
+		s, err := filestorage.Open(t.Context(), filepath.Join(d, name, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(d, name, "blobs")})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { s.Close() })
+		return s
+	}
+	site := newsSite(t, d+"/a.fs", d+"/a")
+	const backUp = "zeoraid copy /srv/a.fs -blob-dir /srv/a /mnt/backup/site -key-file /etc/zeoraid/backup.key"
+	shell("mkdir /srv/staging /srv/dev; zeoraid backup init /mnt/backup/site -key-file /etc/zeoraid/backup.key; "+backUp, "")
+	shell(blocks[0][1], "3 blobs")
+	for i, want := range []string{"reused 3 blobs (20 bytes), transferred 1 blob (7 bytes)", "reused 4 blobs (27 bytes), transferred 1 blob (7 bytes)"} {
+		staging := open("staging")
+		commitRecords(t, staging, 51+2*i, "", "", map[storage.OID]string{2: blobClassRecord})
+		commitRecords(t, site, 52+2*i, "", "", map[storage.OID]string{2: blobClassRecord})
+		shell(backUp, "")
+		shell(blocks[1][1], want)
+		staging.Close()
+		shell(blocks[2][1], "")
+		wantCopyOf(t, site, 59, d+"/staging/Data.fs", d+"/staging/blobs")
+	}
+
+	shell(blocks[3][1], "its blobs were left out")
+	dev := open("dev")
+	if _, err := dev.OpenBlob(t.Context(), 6, minuteTID(50)); !errors.As(err, new(*storage.NotFoundError)) {
+		t.Errorf("opening a blob that was left out: %v", err)
+	}
+	commitRecords(t, dev, 59, "", "", map[storage.OID]string{6: blobClassRecord})
+}
