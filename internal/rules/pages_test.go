@@ -167,7 +167,7 @@ func TestTestsOfThePages(t *testing.T) {
 	for _, s := range sources(t) {
 		s.functions(func(f *ast.FuncDecl) { all[f.Name.Name] = true })
 	}
-	run := regexp.MustCompile(`-run (Test\w+)`)
+	run := regexp.MustCompile("(?:-run |`)(Test[A-Z]\\w+)")
 	n := 0
 	for _, name := range pages(t) {
 		for _, m := range run.FindAllStringSubmatch(read(t, name), -1) {
