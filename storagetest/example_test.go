@@ -35,7 +35,7 @@ func ExampleNewMirror() {
 	// written during the outage <nil>
 }
 
-// TestOutage is quoted in docs/library.md.
+// TestOutage shows how to test an application against the failure of a backend.
 func TestOutage(t *testing.T) {
 	m := storagetest.NewMirror(t, "a", "b")
 	m.Fail("b")
