@@ -149,7 +149,7 @@ func TestReloadRefusesAChangedFieldThatHasNoKey(t *testing.T) {
 	}
 }
 
-func TestReloadSaysWhenALongerTimeoutNeedsARestart(t *testing.T) {
+func TestReloadReportsWhenALongerTimeoutNeedsARestart(t *testing.T) {
 	t.Parallel()
 	const client = "<zeoclient c>; server 127.0.0.1:8101; </zeoclient>"
 	dir := t.TempDir()

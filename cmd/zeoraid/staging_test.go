@@ -49,7 +49,7 @@ func TestRefreshDownloadsOnlyTheBlobsThatTheOldCopyLacks(t *testing.T) {
 func TestOmittingOrReusingBlobsNeedsANewFileBesideTheOldCopy(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	newsSite(t, d+"/a.fs", d+"/a")
+	siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	source, backup := []string{"copy", d + "/a.fs", "-blob-dir", d + "/a"}, emptyArchive(t, d+"/backup", nil)
 	runExpecting(t, 0, "", append(source, d+"/old.fs", "-dest-blob-dir", d+"/old")...)
 	if err := os.Symlink(d+"/old/tmp", d+"/link"); err != nil {
@@ -100,7 +100,7 @@ func TestManualRefreshesAStagingCopy(t *testing.T) {
 		t.Cleanup(func() { s.Close() })
 		return s
 	}
-	site := newsSite(t, d+"/a.fs", d+"/a")
+	site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	const backUp = "zeoraid copy /srv/a.fs -blob-dir /srv/a /mnt/backup/site -key-file /etc/zeoraid/backup.key"
 	shell("mkdir /srv/staging /srv/dev; zeoraid backup init /mnt/backup/site -key-file /etc/zeoraid/backup.key; "+backUp, "")
 	shell(blocks[0][1], "3 blobs")
