@@ -240,7 +240,7 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 	if ar.cfg.Replaceable {
 		var watcher sync.WaitGroup
 		defer watcher.Wait()
-		watcher.Go(func() { ar.watchClaims(stop, source) })
+		watcher.Go(func() { ar.WatchClaims(stop, source) })
 	}
 	retry := ar.newBackoff()
 	var s *session

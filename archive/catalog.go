@@ -21,10 +21,11 @@ type run struct {
 	Host    string    `json:"host,omitempty"`
 	Term    uint64    `json:"term,omitempty"`
 	Started time.Time `json:"started"`
-	Adopt   bool      `json:"adopt,omitempty"`  // not a run, but a change of owner
-	Root    string    `json:"root,omitempty"`   // the first run of its ancestry, if it has a parent
-	Parent  string    `json:"parent,omitempty"` // the run that it continues
-	After   hexTID    `json:"after"`            // the transaction after which its log starts
+	Adopt   bool      `json:"adopt,omitempty"`   // not a run, but a change of owner
+	Claimed bool      `json:"claimed,omitempty"` // that change was not made by an operator
+	Root    string    `json:"root,omitempty"`    // the first run of its ancestry, if it has a parent
+	Parent  string    `json:"parent,omitempty"`  // the run that it continues
+	After   hexTID    `json:"after"`             // the transaction after which its log starts
 	// AllBlobs is false for release 0.3.0, which did not find the blobs of encrypted records on a server.
 	AllBlobs bool `json:"all_blobs,omitempty"`
 	// ClaimPoll is how often its server looks for claims, or 0 if it does not.

@@ -66,7 +66,7 @@ func (a *Archive) NewClaim(ctx context.Context) (*Claim, error) {
 		}
 	}
 	c.wait = min(100*min(c.owner.ClaimPoll, maxClaimPoll), maxClaimWait)
-	if newest := sv.runs[len(sv.runs)-1]; !newest.Adopt || newest.Source != "" {
+	if newest := sv.runs[len(sv.runs)-1]; !newest.Adopt || newest.Claimed || newest.Source != "" {
 		if c.Mounts = c.owner.Mounts; c.wait <= 0 {
 			return nil, newError(ErrForeign, lostOwnerHint, "archive %s was last written by %s, without restore-if-missing, so it cannot show whether that server still runs",
 				a.Name(), describeOwner(c.owner.Source, c.owner.Host))
@@ -105,7 +105,7 @@ func (c *Claim) Adopt(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	adoption := &run{Adopt: true}
+	adoption := &run{Adopt: true, Claimed: true}
 	if err := c.a.putRun(ctx, adoption, runs); err != nil {
 		return err
 	}
@@ -141,11 +141,10 @@ func (c *Claim) checkUnchanged(ctx context.Context, own string) error {
 	return nil
 }
 
-// watchClaims objects to claims until ctx is done. It is independent of the session, because a server
-// whose uploads fail still runs.
-func (ar *Archiver) watchClaims(ctx context.Context, source Source) {
-	poll := claimPoll(ar.cfg.Interval)
-	for failed := false; backoff.Sleep(ctx, poll) == nil; {
+// WatchClaims objects to each [Claim] until ctx is done, and needs no key. [Archiver.Run] does this
+// itself with [Config.Replaceable]. Call it while the source is in use but cannot be archived.
+func (ar *Archiver) WatchClaims(ctx context.Context, source Source) {
+	for failed := false; ctx.Err() == nil; _ = backoff.Sleep(ctx, claimPoll(ar.cfg.Interval)) {
 		attempt, cancel := context.WithTimeout(ctx, maxClaimPoll)
 		err := ar.object(attempt, source)
 		cancel()

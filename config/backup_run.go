@@ -207,10 +207,21 @@ func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
 			if err := runWithKey(ctx, archiver, source, r.cfg, opts.Key); err != nil && ctx.Err() != nil {
 				logger.Warn("backup stopped before it had caught up", "err", err)
 			}
+		} else if r.cfg.RestoreIfMissing {
+			r.watchClaims(ctx, source, logger)
 		}
 		if backoff.Sleep(ctx, backupPoll) != nil {
 			return
 		}
+	}
+}
+
+// watchClaims shows for a while that this server runs, although it cannot read its key.
+func (r *backupRunner) watchClaims(ctx context.Context, source archive.Source, logger *slog.Logger) {
+	ctx, cancel := context.WithTimeout(ctx, 10*backupPoll)
+	defer cancel()
+	if keyless, err := archive.NewArchiver(r.store, archive.Config{Interval: r.cfg.Interval, Logger: logger}); err == nil {
+		keyless.WatchClaims(ctx, source)
 	}
 }
 

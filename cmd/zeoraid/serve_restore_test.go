@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -52,9 +53,9 @@ func must(t *testing.T, errs ...error) {
 	}
 }
 
-func serveMachine(t *testing.T, dir string) (s *server, stop func()) {
+func serveMachine(t *testing.T, dir string, flags ...string) (s *server, stop func()) {
 	t.Helper()
-	s, end := startServer(t, "serve", "-config", dir+"/zeo.conf", "-admin", "127.0.0.1:0")
+	s, end := startServer(t, append([]string{"serve", "-config", dir + "/zeo.conf", "-admin", "127.0.0.1:0"}, flags...)...)
 	return s, func() {
 		end()
 		if status := s.exitStatus(t); status != exitClean {
@@ -169,10 +170,51 @@ func TestRestoreIfMissingLeavesARunningServerItsArchive(t *testing.T) {
 	archiveDir := t.TempDir() + "/archive"
 	expectOutput(t, exitClean, "created", "backup", "init", archiveDir)
 	section := restoringSection(archiveDir, longClaim)
-	s, _ := serveMachine(t, emptyMachine(t, section))
+	s, stop := serveMachine(t, emptyMachine(t, section))
 	awaitArchived(t, s.admin, commitOne(t, s.zeo, 0))
-	wantRefusedStart(t, emptyMachine(t, section), "still runs")
+	staging := emptyMachine(t, section)
+	wantRefusedStart(t, staging, "still runs")
 	awaitArchived(t, s.admin, commitOne(t, s.zeo, 1))
+	stop()
+	wantRefusedStart(t, staging, "at an earlier start") // its supervisor restarts it during an outage
+}
+
+func TestServerWithoutItsKeyFileKeepsItsArchive(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	expectOutput(t, exitClean, "created", "backup", "init", dir+"/archive", "-key-file", dir+"/key")
+	owner := emptyMachine(t, restoringSection(dir+"/archive", longClaim+"\nkey-file "+dir+"/key"))
+	s, stop := serveMachine(t, owner)
+	awaitArchived(t, s.admin, commitOne(t, s.zeo, 0))
+	stop()
+	must(t, os.Rename(dir+"/key", dir+"/copied"))
+	serveMachine(t, owner)
+	wantRefusedStart(t, emptyMachine(t, restoringSection(dir+"/archive", "key-file "+dir+"/copied")), "still runs")
+}
+
+func TestRefusalForOneMirrorLeavesTheOtherArchiveAlone(t *testing.T) {
+	t.Parallel()
+	archiveDir, _ := lostServer(t)
+	dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
+	addKey(t, dir+"/zeo.conf", "</raidstorage>", "<raidstorage 2>\n"+restoringSection(archiveDir+".unmounted", "")+
+		"\n<filestorage a>\npath "+t.TempDir()+"/Data.fs\n</filestorage>\n</raidstorage>")
+	wantRefusedStart(t, dir, "storage 2: restore-if-missing")
+}
+
+func TestRestoredBackendFollowsTheUmask(t *testing.T) {
+	t.Parallel()
+	archiveDir, _ := lostServer(t)
+	dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
+	addKey(t, dir+"/zeo.conf", "</raidstorage>", "<runner>\numask 007\n</runner>")
+	cmd, out, log := start(t, executable(t), "serve", "-config", dir+"/zeo.conf", "-admin", "127.0.0.1:0")
+	(&server{log: log, exit: make(chan int, 1)}).await(t, out)
+	defer signalAndWait(t, cmd, syscall.SIGTERM)
+	for path, want := range map[string]os.FileMode{"/a/Data.fs": 0o660, "/a/blobs": 0o770} {
+		info, err := os.Stat(dir + path)
+		if must(t, err); info.Mode().Perm() != want {
+			t.Errorf("%s has mode %v, want %v", path, info.Mode().Perm(), want)
+		}
+	}
 }
 
 func TestRestoreIfMissingNeverStartsEmpty(t *testing.T) {
@@ -227,8 +269,8 @@ func TestRestoreIfMissingDoesNotTakeAnUnmountedDiskForALoss(t *testing.T) {
 	}
 }
 
-// An operator has restored an earlier state into the second backend.
-func TestRestoreIfMissingKeepsExistingData(t *testing.T) {
+// The second backend is stale, or an operator has restored an earlier state into it.
+func TestSurvivingBackendIsNeitherOverwrittenNorServedUnasked(t *testing.T) {
 	t.Parallel()
 	archiveDir := t.TempDir() + "/archive"
 	expectOutput(t, exitClean, "created", "backup", "init", archiveDir)
@@ -240,7 +282,12 @@ func TestRestoreIfMissingKeepsExistingData(t *testing.T) {
 	stop()
 	dir := emptyMachine(t, section)
 	expectOutput(t, exitClean, "copied", "restore", "-at", kept.String(), "-blob-dir", dir+"/b/blobs", archiveDir, dir+"/b/Data.fs")
-	s, _ = serveMachine(t, dir)
+	serve := []string{"serve", "-config", dir + "/zeo.conf", "-admin", "none"}
+	expectOutput(t, exitFindings, "backend b ends at "+kept.String(), serve...)
+	expectOutput(t, exitFindings, "only backend b has data", append(serve, "-force", "a")...)
+	addKey(t, dir+"/zeo.conf", "<filestorage b>", "role async")
+	expectOutput(t, exitFindings, "only backend b has data", serve...)
+	s, _ = serveMachine(t, dir, "-force", "b")
 	wantOne(t, s.zeo, 0, kept)
 	if _, err := client(t, s.zeo).LoadBefore(t.Context(), 1, storage.MaxTID); err == nil {
 		t.Error("the server has restored the later commit")
@@ -340,10 +387,29 @@ func TestLeaderWithAnEmptyDiskUsesTheDataOfAnotherHost(t *testing.T) {
 	s := emptyCluster(t, 122, archiveDir)
 	expectOutput(t, exitClean, "copied", "restore", "-blob-dir", s.dir+"/two/blobs", archiveDir, s.dir+"/two/Data.fs")
 	addKey(t, s.conf, "<host two>", "never-lead true")
-	must(t, os.Rename(archiveDir, archiveDir+".away"))
 	s.start("two", nil)
-	s.start("one", nil)
+	one := s.start("one", nil)
 	s.awaitStatus("one", "2 of 2 backends in sync")
 	awaitCommitAfter(t, s.ports["one zeo"], tid)
 	wantOne(t, s.ports["one zeo"], archivedOID, tid)
+	if strings.Contains(one.log.String(), "restoring from") {
+		t.Error("the leader has restored the backup")
+	}
+}
+
+func TestHostWithoutRestoreIfMissingDoesNotStartTheClusterEmpty(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 123)
+	text, err := os.ReadFile(s.conf)
+	stale := *s
+	stale.conf = s.dir + "/two.conf"
+	must(t, err, os.WriteFile(stale.conf, text, 0o600))
+	addKey(t, s.conf, "<raidstorage 1>", restoringSection(t.TempDir()+"/unmounted", shortClaim))
+	one := s.start("one", nil)
+	awaitCondition(t, "the first attempt to lead", func() bool { return strings.Contains(one.log.String(), "cannot determine") })
+	two := stale.start("two", nil)
+	awaitCondition(t, "the refusal", func() bool { return strings.Contains(two.log.String(), "host one has restore-if-missing") })
+	if strings.Contains(two.log.String(), "first start") {
+		t.Error("the cluster has started empty")
+	}
 }

@@ -120,6 +120,10 @@ func TestRestoreIfMissingNeedsABackup(t *testing.T) {
 	if err := selectOptions(t.TempDir()); err == nil || !strings.Contains(err.Error(), backupURL) {
 		t.Errorf("the error is %v", err)
 	}
+	t.Setenv(backupURL, "/backup")
+	if err := checkRestore([]byte("<backup own>\nurl $(ZEORAID_BACKUP_URL)\n</backup>")); err == nil {
+		t.Error("the variable is accepted with a file that ignores it")
+	}
 }
 
 func TestAStandbyIsHealthy(t *testing.T) {

@@ -22,14 +22,10 @@ func selectOptions(path string) error {
 	if (os.Getenv(packSchedule) == "") != (os.Getenv(packRetention) == "") { // a pack cannot be undone, so there is no default
 		return fmt.Errorf("set both %s and %s, such as \"sun 03:00\" and \"7d\", or neither", packSchedule, packRetention)
 	}
-	if os.Getenv(restoreIfMissing) == "" {
-		if err := os.Setenv(restoreIfMissing, "false"); err != nil {
-			return err
-		}
-	} else if os.Getenv(backupURL) == "" && !slices.Contains([]string{"false", "no", "off"}, strings.ToLower(os.Getenv(restoreIfMissing))) {
-		return fmt.Errorf("%s needs %s; without it, the server would start empty", restoreIfMissing, backupURL)
-	}
 	conf, _ := os.ReadFile(path) // the server reports an error
+	if err := checkRestore(conf); err != nil {
+		return err
+	}
 	for _, option := range []struct{ variable, selector, file string }{
 		{backupURL, "ZEORAID_INCLUDE_BACKUP", "backup.conf"},
 		{packSchedule, "ZEORAID_INCLUDE_PACK", "pack.conf"},
@@ -42,6 +38,21 @@ func selectOptions(path string) error {
 		if err := os.Setenv(option.selector, option.file); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+// checkRestore gives restoreIfMissing its default. It refuses a setting that would have no effect,
+// because the server would then start empty after a loss.
+func checkRestore(conf []byte) error {
+	switch value := strings.ToLower(os.Getenv(restoreIfMissing)); {
+	case slices.Contains([]string{"", "false", "no", "off"}, value):
+		return os.Setenv(restoreIfMissing, "false")
+	case bytes.Contains(conf, []byte("restore-if-missing")):
+	case os.Getenv(backupURL) == "":
+		return fmt.Errorf("%s needs %s", restoreIfMissing, backupURL)
+	case !bytes.Contains(conf, []byte("ZEORAID_INCLUDE_BACKUP")):
+		return fmt.Errorf("%s is set, but /%s has been replaced; add restore-if-missing to its <backup> section", restoreIfMissing, confPath)
 	}
 	return nil
 }

@@ -35,6 +35,9 @@ func (s *service) backups(mirror string) (all []admin.Backup) {
 	return all
 }
 
+// restoreMark ends the digest of backups that have restore-if-missing.
+const restoreMark = "+restore"
+
 // backupDigests returns [cluster.Host.Backups]. It covers the settings in which a difference would
 // go unnoticed after a failover. A wrong key or wrong credentials raise a warning by themselves.
 func backupDigests(cfg *config.Config) (all map[string]string) {
@@ -44,19 +47,19 @@ func backupDigests(cfg *config.Config) (all map[string]string) {
 			continue
 		}
 		var lines []string
+		mark := ""
 		for _, b := range m.Backups {
-			line := fmt.Sprintf("%q %d %t", b.URL, b.Retention, b.NoExpire)
-			if b.RestoreIfMissing { // the line is otherwise that of earlier versions
-				line += " restore"
+			lines = append(lines, fmt.Sprintf("%q %d %t", b.URL, b.Retention, b.NoExpire))
+			if b.RestoreIfMissing {
+				mark = restoreMark
 			}
-			lines = append(lines, line)
 		}
 		slices.Sort(lines)
 		if all == nil {
 			all = make(map[string]string)
 		}
 		sum := sha256.Sum256([]byte(strings.Join(lines, "\n")))
-		all[s.Name] = fmt.Sprintf("%x", sum[:8])
+		all[s.Name] = fmt.Sprintf("%x%s", sum[:8], mark)
 	}
 	return all
 }

@@ -27,6 +27,7 @@ type host struct {
 	name      string
 	exporters map[string]*cluster.Lender // by MIRROR/BACKEND
 	exports   []string                   // the sorted keys of exporters
+	election  cluster.Seat
 	runner    *cluster.Runner
 	gateway   *gateway.Gateway
 	api       *admin.Server // nil if the admin API is disabled
@@ -72,6 +73,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		return err
 	}
 	defer stopMember()
+	h.election = election
 	if err := d.adoptRecords(ctx, election, self.Name); err != nil {
 		return err
 	}

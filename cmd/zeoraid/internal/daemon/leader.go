@@ -1,9 +1,12 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
+	"strings"
 
 	"golang.org/x/sync/errgroup"
 
@@ -90,7 +93,11 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	if !t.ForcedAtStart() { // another host has led since, or -force is left over from an earlier start
 		cfg = cfg.Trusting(noBackends)
 	}
-	if err := h.restoreMissing(ctx, h.restoreEnv(ctx, cfg, t)); err != nil {
+	env := h.restoreEnv(ctx, cfg, t)
+	if err := h.yieldToRestorer(ctx, env); err != nil {
+		return nil, t.Notice(err)
+	}
+	if err := h.restoreMissing(ctx, env); err != nil {
 		return nil, t.Notice(err)
 	}
 	opened, err := cfg.OpenTerm(ctx, t, h.exporters, h.logger)
@@ -100,6 +107,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 		opened, err = cfg.OpenTerm(ctx, t, h.exporters, h.logger)
 	}
 	if err != nil {
+		h.explainNoRestore(err)
 		return nil, err
 	}
 	h.forgetForce()
@@ -108,7 +116,7 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 
 func (h *host) restoreEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenure) restoreEnv {
 	return restoreEnv{
-		cfg: cfg,
+		cfg: cfg, forcedTakeover: t.ForcedAnew() && !t.ForcedAtStart(),
 		hasRecord: func(mirror string) (bool, error) {
 			ctx, cancel := context.WithTimeout(ctx, examineTimeout)
 			defer cancel()
@@ -117,6 +125,29 @@ func (h *host) restoreEnv(ctx context.Context, cfg *config.Config, t *cluster.Te
 		},
 		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, t, h.exporters, h.logger) },
 	}
+}
+
+// yieldToRestorer keeps a host without restore-if-missing from starting a mirror empty that another
+// host would restore.
+func (h *host) yieldToRestorer(ctx context.Context, env restoreEnv) error {
+	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	hosts, err := h.election.Hosts(ctx) // the runner may not have polled them yet
+	if err != nil {
+		return err
+	}
+	own := backupDigests(env.cfg)
+	for _, other := range hosts {
+		for mirror, digest := range other.Backups {
+			if !strings.HasSuffix(digest, restoreMark) || strings.HasSuffix(own[mirror], restoreMark) || env.forcedTakeover || env.cfg.Trusts() {
+				continue
+			}
+			if recorded, err := env.hasRecord(mirror); !recorded {
+				return cmp.Or(err, fmt.Errorf("storage %s: host %s has restore-if-missing, but this host does not; %s", mirror, other.Name, hintSameFile))
+			}
+		}
+	}
+	return nil
 }
 
 func (h *host) localBackends(m *config.Mirror) (names []string) {

@@ -18,13 +18,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/mounts"
-	"github.com/zeoraid/raidstorage/internal/opening"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -37,8 +36,6 @@ const (
 	// withdrawTimeout is short, because a shutdown waits for it.
 	withdrawTimeout    = 3 * time.Second
 	restoreLogInterval = 30 * time.Second
-	// emptyFileBytes is the size of a Data.fs without transactions.
-	emptyFileBytes = 4
 )
 
 // restoreEnv is what a standalone server and a leader do differently for a restore.
@@ -46,6 +43,8 @@ type restoreEnv struct {
 	cfg       *config.Config
 	hasRecord func(mirror string) (bool, error)
 	backends  func(mirror string) ([]storage.Backend, error)
+	// forcedTakeover means that an operator has asked this host to lead with its own data.
+	forcedTakeover bool
 }
 
 // restorer restores one mirror.
@@ -56,6 +55,9 @@ type restorer struct {
 	backup   config.Backup
 	logger   *slog.Logger
 	progress atomic.Pointer[time.Time]
+
+	claim  *archive.Claim // nil unless the mirror is to be restored
+	target storage.Backend
 }
 
 // restorers returns a restorer for each mirror that has restore-if-missing.
@@ -71,17 +73,35 @@ func (d *daemon) restorers(env restoreEnv) (all []*restorer) {
 	return all
 }
 
-// restoreMissing restores the mirrors that have lost everything. They run concurrently, because each
-// waits for the owner of its archive.
+// restoreMissing restores the mirrors that have lost everything. Each step is complete for all of them
+// before the next begins, so that a refusal for one leaves the archives of the others to their owner.
 func (d *daemon) restoreMissing(ctx context.Context, env restoreEnv) error {
 	all := d.restorers(env)
-	errs := make([]error, len(all))
-	var group sync.WaitGroup
-	for i, r := range all {
-		group.Go(func() { errs[i] = r.explain(r.run(ctx)) })
+	for _, r := range all {
+		defer r.keepAlive(ctx)()
+		defer r.withdraw(ctx)
 	}
-	group.Wait()
-	return cmp.Or(errs...)
+	for _, step := range []func(*restorer, context.Context) error{(*restorer).plan, (*restorer).ask, (*restorer).restore} {
+		errs := make([]error, len(all))
+		var group sync.WaitGroup
+		for i, r := range all {
+			group.Go(func() { errs[i] = r.explain(step(r, ctx)) })
+		}
+		group.Wait()
+		if err := cmp.Or(errs...); err != nil {
+			return err
+		}
+		all = slices.DeleteFunc(all, func(r *restorer) bool { return r.claim == nil })
+	}
+	return nil
+}
+
+// explainNoRestore logs why restore-if-missing has not prevented err, if that is a refused start.
+func (d *daemon) explainNoRestore(err error) {
+	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && d.restorers(restoreEnv{cfg: d.Config}) != nil {
+		d.logger.Warn("not restoring: a mirror that has a membership record or data is never restored automatically",
+			"hint", "mount its disks; only if all are lost for good, move the state directories aside, and with an external etcd also rename the <cluster>")
+	}
 }
 
 // checkConfiguredMounts keeps a host from offering an unmounted disk to a leader that looks for data.
@@ -106,171 +126,48 @@ func (r *restorer) explain(err error) error {
 	return fmt.Errorf("storage %s: restore-if-missing: %w", r.name, err)
 }
 
-func (r *restorer) run(ctx context.Context) error {
-	switch recorded, err := r.hasRecord(r.name); {
-	case err != nil:
-		return err
-	case recorded: // the mirror decides whether it can start
-		if r.cfg.Cluster == nil && r.filesMissing() {
-			dir := plaintext.Typed(mounts.Resolve(r.local.StateDir))
-			r.logger.Warn("not restoring: the membership record shows that this machine had the database",
-				"hint", fmt.Sprintf("mount its disks; only if all of them are lost for good, run: mv %s %[1]s.lost", dir))
-		}
-		return nil
-	}
-	if found, err := r.hasLocalData(); found || err != nil {
-		return err
-	}
-	defer r.keepAlive(ctx)()
-	backends, err := r.backends(r.name)
-	if err != nil {
+func (r *restorer) source() location.Location {
+	return location.Location{Kind: location.Archive, Target: r.backup.URL, Options: location.Options{KeyFile: r.backup.KeyFile, S3: r.backup.S3}}
+}
+
+// ask waits for an objection of the archive's owner.
+func (r *restorer) ask(ctx context.Context) error {
+	r.logger.Warn("all backends are empty; checking that the archive's server no longer runs")
+	return r.rememberRefusal(r.claim.Ask(ctx))
+}
+
+func (r *restorer) refusedMarker() string { return filepath.Join(r.local.StateDir, "restore-refused") }
+
+// rememberRefusal returns err, and records it if the archive has a running owner. A supervisor restarts
+// a refused copy of a server, which would otherwise get the archive at the owner's next outage.
+func (r *restorer) rememberRefusal(err error) error {
+	if !errors.Is(err, archive.ErrForeign) {
 		return err
 	}
-	if found, err := r.hasRemoteData(ctx, backends); found || err != nil {
-		return err
+	mode := fs.FileMode(0o700)
+	if r.local.UseUmask {
+		mode = 0o777
 	}
-	return r.restore(ctx, backends)
+	return errors.Join(err, os.MkdirAll(r.local.StateDir, mode), os.WriteFile(r.refusedMarker(), nil, 0o600), osfile.SyncParent(r.refusedMarker()))
 }
 
-// files returns the local file backends, by name.
-func (r *restorer) files() map[string]*config.FileStorage {
-	all := make(map[string]*config.FileStorage)
-	for _, v := range r.local.Members {
-		if f, ok := v.Kind.(*config.FileStorage); ok {
-			all[v.Name] = f
-		}
-	}
-	return all
-}
-
-func (r *restorer) filesMissing() bool {
-	for _, f := range r.files() {
-		if _, err := os.Stat(f.Path); !errors.Is(err, fs.ErrNotExist) {
-			return false
-		}
-	}
-	return len(r.files()) > 0
-}
-
-// hasLocalData examines the local files without opening them, which would create them.
-func (r *restorer) hasLocalData() (found bool, err error) {
-	for _, f := range r.files() {
-		switch info, statErr := os.Stat(f.Path); {
-		case statErr == nil && info.Size() > emptyFileBytes:
-			return true, nil
-		case statErr != nil && !errors.Is(statErr, fs.ErrNotExist):
-			err = statErr
-		}
-	}
-	return false, err
-}
-
-// hasRemoteData examines the other backends, of every role. One that does not respond may hold the
-// database, so that is an error unless another has data.
-func (r *restorer) hasRemoteData(ctx context.Context, backends []storage.Backend) (found bool, err error) {
-	for _, b := range backends {
-		if r.files()[b.Name] != nil {
-			continue
-		}
-		last, failed := withEmptyBackend(ctx, b, func() error { return nil })
-		if last != 0 {
-			return true, nil
-		}
-		if failed != nil {
-			err = fmt.Errorf("cannot determine whether backend %s is empty: %w", b.Name, failed)
-		}
-	}
-	return false, err
-}
-
-// withEmptyBackend returns the last tid of b. If there is none, it calls do while b is open.
-func withEmptyBackend(ctx context.Context, b storage.Backend, do func() error) (storage.TID, error) {
-	ctx, cancel := opening.WithIdleTimeout(ctx, examineTimeout)
-	defer cancel()
-	s, err := b.Open(ctx)
-	if err != nil {
-		return 0, err
-	}
-	defer s.Close() // nothing was written
-	last, err := s.LastTID(ctx)
-	if last == 0 && err == nil {
-		err = do()
-	}
-	return last, err
-}
-
-// checkMounts fails if the directories of the mirror may be empty only because a disk is not mounted.
-// former lists the mount points of the archive's last owner.
-func (r *restorer) checkMounts(former []string) error {
-	if point := mounts.Missing(mounts.Configured(), r.local.Dirs()); point != "" {
-		return location.Refuse("mount it, or remove it from that file", "nothing is mounted at %s, which /etc/fstab lists", point)
-	}
-	if point := mounts.Missing(former, r.local.Dirs()); point != "" {
-		return location.Refuse(`mount it; if the database is to stay on this file system, run "zeoraid backup adopt" and start again`,
-			"nothing is mounted at %q, where the archive's last server had a disk", point)
-	}
-	return nil
-}
-
-// checkDirs fails unless all local backends are ready to be filled, and show no trace of a database.
-func (r *restorer) checkDirs() error {
-	for name, f := range r.files() {
-		dir := filepath.Dir(f.Path)
-		if _, err := os.Stat(dir); err != nil {
-			return location.Refuse("mount its disk or, if the disk is new, run: mkdir -p "+plaintext.Typed(dir), "backend %s: %v", name, err)
-		}
-		if err := transfer.CheckUnused(f.Path, f.BlobDir); err != nil {
-			return fmt.Errorf("backend %s: %w", name, err)
-		}
-	}
-	return nil
-}
-
-// target returns the backend to restore into. The mirror fills the others from it.
-func (r *restorer) target(backends []storage.Backend) (storage.Backend, *config.FileStorage, error) {
-	for _, b := range backends {
-		f := r.files()[b.Name]
-		if f != nil && !f.ReadOnly && b.Role == storage.RoleFull && (len(r.local.Force) == 0 || slices.Contains(r.local.Force, b.Name)) {
-			return b, f, nil
-		}
-	}
-	return storage.Backend{}, nil, errors.New("this machine has no <filestorage> backend with the role full to restore into")
-}
-
-// restore replaces the archive's owner, if it has one. All backends are empty.
-func (r *restorer) restore(ctx context.Context, backends []storage.Backend) error {
-	source := location.Location{Kind: location.Archive, Target: r.backup.URL, Options: location.Options{KeyFile: r.backup.KeyFile, S3: r.backup.S3}}
-	a, err := source.OpenArchive(ctx)
-	if err != nil {
-		return fmt.Errorf("all backends are empty, and the backup cannot be read: %w", err)
-	}
-	claim, err := a.NewClaim(ctx)
-	if err != nil {
-		return err
-	}
-	if claim == nil {
-		r.logger.Info("nothing to restore: the archive is new")
-		return r.checkMounts(nil)
-	}
-	backend, file, err := r.target(backends)
-	if err := cmp.Or(err, r.checkMounts(claim.Mounts), r.checkDirs()); err != nil {
-		return err
-	}
-	r.logger.Warn("all backends are empty; checking that the archive's server no longer runs", "archive", a.Name())
-	defer func() {
+func (r *restorer) withdraw(ctx context.Context) {
+	if r.claim != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
 		defer cancel()
-		claim.Withdraw(ctx)
-	}()
-	if err := claim.Ask(ctx); err != nil {
+		r.claim.Withdraw(ctx)
+	}
+}
+
+// restore copies the latest state into the target, and adopts the archive.
+func (r *restorer) restore(ctx context.Context) error {
+	file := r.files()[r.target.Name]
+	if err := removeEmptyFile(ctx, r.target, file.Path); err != nil {
 		return err
 	}
-	if err := removeEmptyFile(ctx, backend, file.Path); err != nil {
-		return err
-	}
-	r.logger.Warn("restoring from the backup", "backend", backend.Name)
-	job := r.job(source, file)
-	job.BeforePublish = func() error { return claim.Adopt(ctx) }
+	r.logger.Warn("restoring from the backup", "backend", r.target.Name)
+	job := r.job(file)
+	job.BeforePublish = func() error { return r.rememberRefusal(r.claim.Adopt(ctx)) }
 	result, err := transfer.Run(ctx, job)
 	if slices.ContainsFunc([]error{archive.ErrMissingBlob, archive.ErrDamaged, archive.ErrOutOfRange, archive.ErrClones},
 		func(kind error) bool { return errors.Is(err, kind) }) {
@@ -279,8 +176,8 @@ func (r *restorer) restore(ctx context.Context, backends []storage.Backend) erro
 	if err != nil {
 		return err
 	}
-	r.logger.Warn("restored from the backup; later commits of the lost server are gone", "backend", backend.Name, "tid", result.Last,
-		"time", result.Last.Time(), "transactions", result.Transactions, "blobs", result.Blobs, "missing_blobs", result.MissingBlobs)
+	r.logger.Warn("restored from the backup; later commits of the lost server are gone", "backend", r.target.Name, "tid", result.Last,
+		"last_commit", result.Last.Time(), "transactions", result.Transactions, "blobs", result.Blobs, "missing_blobs", result.MissingBlobs)
 	return nil
 }
 
@@ -294,10 +191,10 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 	return err // the copy refuses a file that remains
 }
 
-func (r *restorer) job(source location.Location, file *config.FileStorage) transfer.Job {
+func (r *restorer) job(file *config.FileStorage) transfer.Job {
 	logged := time.Now()
 	return transfer.Job{
-		Source: source, NewFile: true,
+		Source: r.source(), NewFile: true, UseUmask: file.UseUmask,
 		Dest: location.Location{Kind: location.File, Target: file.Path, Options: location.Options{BlobDir: file.BlobDir}},
 		Progress: func(p transfer.Result) {
 			now := time.Now()

@@ -61,7 +61,9 @@ func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 	if err != nil {
 		return nil, err
 	}
-	return cfg.Open(ctx, d.logger)
+	opened, err := cfg.Open(ctx, d.logger)
+	d.explainNoRestore(err)
+	return opened, err
 }
 
 // checkAddressesFree fails early if the server could not listen. A process that holds the address,

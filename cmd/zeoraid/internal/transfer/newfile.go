@@ -20,9 +20,10 @@ import (
 // no server mistakes a part of a database for the whole. Its blobs go directly to their directory,
 // which may be a mount point and therefore cannot be renamed.
 type newFile struct {
-	path    string
-	blobDir string      // absolute, or empty
-	digests *digestFile // set by open; closed with the partial file
+	path     string
+	blobDir  string // absolute, or empty
+	useUmask bool
+	digests  *digestFile // set by open; closed with the partial file
 }
 
 func (f newFile) partial() string { return f.path + ".partial" }
@@ -84,7 +85,7 @@ func CheckUnused(path, blobDir string) (err error) {
 // open creates or reopens the partial file.
 func (f *newFile) open(ctx context.Context) (*filestorage.Storage, error) {
 	fresh := !exists(f.partial())
-	s, err := filestorage.Open(ctx, f.partial(), filestorage.Options{BlobDir: f.blobDir})
+	s, err := filestorage.Open(ctx, f.partial(), filestorage.Options{BlobDir: f.blobDir, UseUmask: f.useUmask})
 	if err != nil {
 		return nil, err
 	}

@@ -31,6 +31,7 @@ type Job struct {
 	At           location.Moment // omit later transactions; the zero value means no limit
 	Follow       bool            // keep copying new transactions until the context is done
 	NewFile      bool            // refuse a destination that exists
+	UseUmask     bool            // a new file gets its permissions from the umask
 	// AllowMissingBlobs copies a record whose blob is missing without the blob, instead of failing.
 	AllowMissingBlobs bool
 	// NoBlobs copies only the records. Like ReuseBlobs, it requires a new file with a blob directory,

@@ -1,0 +1,182 @@
+package daemon
+
+// The decision whether a mirror with restore-if-missing has lost everything (rule B14).
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/mounts"
+	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// emptyFileBytes is the size of a Data.fs without transactions.
+const emptyFileBytes = 4
+
+// plan sets r.claim if the mirror is to be restored, and fails if it may neither be restored nor start.
+// It leaves the archive unchanged.
+func (r *restorer) plan(ctx context.Context) error {
+	if recorded, err := r.hasRecord(r.name); recorded || err != nil {
+		return err // the mirror decides whether it can start
+	}
+	backends, err := r.backends(r.name)
+	if err != nil {
+		return err
+	}
+	found, err := r.findData(ctx, backends)
+	switch {
+	case found.forced:
+		return nil
+	case err != nil:
+		return err
+	case found.last == 0 && found.unused != "":
+		return location.Refuse("to serve its data, start with -force "+config.MemberName(r.name, found.unused)+"; to restore the backup, move its files aside",
+			"only backend %s has data, but its role or -force excludes it", found.unused)
+	}
+	a, err := r.source().OpenArchive(ctx)
+	var timelines []archive.Timeline
+	if err == nil {
+		timelines, err = a.Timelines(ctx)
+	}
+	switch {
+	case err != nil:
+		return fmt.Errorf("there is no membership record, and the backup cannot be read: %w", err)
+	case len(timelines) == 0:
+		return r.checkMounts(nil)
+	case found.last == 0:
+		return r.prepare(ctx, a, backends)
+	case found.last < timelines[0].Last: // starting would let clients back in, onto a stale replica
+		return location.Refuse("mount any missing disk; if none has more, move its files aside to restore the backup, or start with -force "+
+			config.MemberName(r.name, found.name)+" to give up the rest",
+			"backend %s ends at %v, but the backup reaches %v", found.name, found.last, timelines[0].Last)
+	}
+	return r.checkMounts(nil)
+}
+
+// survivors describes the backends that have data.
+type survivors struct {
+	name   string      // the one from which the mirror would start
+	last   storage.TID // its last transaction, or 0
+	unused string      // one from which it would not start
+	forced bool        // an operator has chosen one
+}
+
+// findData examines the backends of every role. One that does not respond may hold the database, so
+// that is an error.
+func (r *restorer) findData(ctx context.Context, backends []storage.Backend) (found survivors, err error) {
+	for _, b := range backends {
+		last, failed := r.lastTID(ctx, b)
+		switch isLocal := slices.ContainsFunc(r.local.Members, func(v config.Storage) bool { return v.Name == b.Name }); {
+		case failed != nil:
+			err = fmt.Errorf("cannot determine whether backend %s is empty: %w", b.Name, failed)
+		case last == 0:
+		case slices.Contains(r.local.Force, b.Name) || r.forcedTakeover && isLocal:
+			return survivors{forced: true}, nil
+		case b.Role != storage.RoleFull || len(r.local.Force) > 0:
+			found.unused = b.Name
+		case last > found.last:
+			found.name, found.last = b.Name, last
+		}
+	}
+	return found, err
+}
+
+// lastTID does not open a local file that is empty or missing, which would create it.
+func (r *restorer) lastTID(ctx context.Context, b storage.Backend) (storage.TID, error) {
+	if f := r.files()[b.Name]; f != nil {
+		if info, err := os.Stat(f.Path); errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() <= emptyFileBytes {
+			return 0, nil
+		}
+	}
+	return withEmptyBackend(ctx, b, func() error { return nil })
+}
+
+// withEmptyBackend returns the last tid of b. If there is none, it calls do while b is open.
+func withEmptyBackend(ctx context.Context, b storage.Backend, do func() error) (storage.TID, error) {
+	ctx, cancel := opening.WithIdleTimeout(ctx, examineTimeout)
+	defer cancel()
+	s, err := b.Open(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer s.Close() // nothing was written
+	last, err := s.LastTID(ctx)
+	if last == 0 && err == nil {
+		err = do()
+	}
+	return last, err
+}
+
+// files returns the local file backends, by name.
+func (r *restorer) files() map[string]*config.FileStorage {
+	all := make(map[string]*config.FileStorage)
+	for _, v := range r.local.Members {
+		if f, ok := v.Kind.(*config.FileStorage); ok {
+			all[v.Name] = f
+		}
+	}
+	return all
+}
+
+// prepare makes the checks for a restore into empty backends.
+func (r *restorer) prepare(ctx context.Context, a *archive.Archive, backends []storage.Backend) error {
+	if _, err := os.Stat(r.refusedMarker()); !errors.Is(err, fs.ErrNotExist) {
+		return location.Refuse("a copy of a server must not have its <backup> section; if this server replaces one that is now lost, run: rm "+
+			plaintext.Typed(r.refusedMarker()), "at an earlier start, archive %s belonged to a server that still ran", a.Name())
+	}
+	claim, err := a.NewClaim(ctx)
+	if claim == nil {
+		return cmp.Or(err, errors.New("the archive has been emptied meanwhile"))
+	}
+	i := slices.IndexFunc(backends, func(b storage.Backend) bool {
+		f := r.files()[b.Name]
+		return f != nil && !f.ReadOnly && b.Role == storage.RoleFull && (len(r.local.Force) == 0 || slices.Contains(r.local.Force, b.Name))
+	})
+	if i < 0 {
+		return errors.New("this machine has no <filestorage> backend with the role full to restore into")
+	}
+	if err := cmp.Or(r.checkMounts(claim.Mounts), r.checkDirs()); err != nil {
+		return err
+	}
+	r.claim, r.target = claim, backends[i] // the mirror fills the others from it
+	return nil
+}
+
+// checkMounts fails if the directories of the mirror may be empty only because a disk is not mounted.
+// former lists the mount points of the archive's last owner.
+func (r *restorer) checkMounts(former []string) error {
+	if point := mounts.Missing(mounts.Configured(), r.local.Dirs()); point != "" {
+		return location.Refuse("mount it, or remove it from that file", "nothing is mounted at %s, which /etc/fstab lists", point)
+	}
+	if point := mounts.Missing(former, r.local.Dirs()); point != "" {
+		return location.Refuse(`mount it; if the database is to stay on this file system, run "zeoraid backup adopt" and start again`,
+			"nothing is mounted at %q, where the archive's last server had a disk", point)
+	}
+	return nil
+}
+
+// checkDirs fails unless all local backends are ready to be filled, and show no trace of a database.
+func (r *restorer) checkDirs() error {
+	for name, f := range r.files() {
+		dir := filepath.Dir(f.Path)
+		if _, err := os.Stat(dir); err != nil {
+			return location.Refuse("mount its disk or, if the disk is new, run: mkdir -p "+plaintext.Typed(dir), "backend %s: %v", name, err)
+		}
+		if err := transfer.CheckUnused(f.Path, f.BlobDir); err != nil {
+			return fmt.Errorf("backend %s: %w", name, err)
+		}
+	}
+	return nil
+}
