@@ -24,6 +24,7 @@ type serverInfo struct {
 	restore                               bool // it accepts explicit tids
 	readAhead                             bool
 	blobFlags                             bool // see [zeowire.BlobFlags]
+	search                                bool // see [zeowire.SearchStart]
 	python                                bool // it is the Python server; see recentTIDs and txn.begin
 }
 
@@ -195,7 +196,7 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 		}
 		info.objects, info.bytes = number("length"), number("size")
 		info.undo, info.records = yes("supportsUndo"), yes("supports_record_iternext")
-		info.readAhead, info.blobFlags = offersReadAhead(v), yes(zeowire.BlobFlags)
+		info.readAhead, info.blobFlags, info.search = offersReadAhead(v), yes(zeowire.BlobFlags), yes(zeowire.SearchStart)
 		listed, _ := v.Get("interfaces")
 		items, _ := listed.Items()
 		for _, item := range items {

@@ -202,6 +202,8 @@ func lookupRead(name string) (method, bool) {
 		return method{1, 1, (*conn).iteratorRecordNext}, true
 	case zeowire.BlobFlags:
 		return method{1, 1, (*conn).flagBlobs}, true
+	case zeowire.SearchStart:
+		return method{4, 4, (*conn).searchStart}, true
 	case zeowire.IteratorGC:
 		return method{1, 1, (*conn).iteratorGC}, true
 	case zeowire.Pack:

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/txnsearch"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -54,12 +55,12 @@ func (it *iterators) drop(id int64) {
 	if i, ok := it.all[id]; ok {
 		it.park(i)
 		delete(it.all, id)
-		it.memory.charge(-iteratorCost)
+		it.memory.charge(-i.cost())
 	}
 }
 
 func (it *iterators) add(i *iterator) (int64, error) {
-	if !it.memory.tryCharge(iteratorCost) {
+	if !it.memory.tryCharge(i.cost()) {
 		return 0, storageError(fmt.Errorf("cannot open more than %d iterators: client-memory allows %d bytes", len(it.all), it.memory.limit))
 	}
 	id := it.next
@@ -73,18 +74,28 @@ func (it *iterators) add(i *iterator) (int64, error) {
 // iterator advances.
 type iterator struct {
 	records       bool
-	blobFlags     bool // see [zeowire.BlobFlags]
+	blobFlags     bool              // see [zeowire.BlobFlags]
+	search        *txnsearch.Filter // if set, it yields batches; see [zeowire.SearchStart]
 	from, through storage.TID
 	last          storage.TID // the last transaction returned; valid if started
 	started       bool
 	returned      int // number of records returned
 
-	// These are nil while the iterator is parked. The second pair is also nil before the first
-	// record.
+	// These are nil while the iterator is parked. A search has pullBatch instead of pull. The last
+	// pair is also nil before the first record.
+	pullBatch  func() (txnsearch.Batch, error, bool)
 	pull       func() (*storage.Transaction, error, bool)
 	stop       func()
 	pullRecord func() (storage.Record, error, bool)
 	stopRecord func()
+}
+
+// cost returns the bytes that are charged for i.
+func (i *iterator) cost() int64 {
+	if i.search != nil {
+		return iteratorCost + zeowire.MaxSearchText
+	}
+	return iteratorCost
 }
 
 // park releases the storage resources of i.
@@ -96,7 +107,7 @@ func (it *iterators) park(i *iterator) {
 		i.stop()
 		it.live = slices.DeleteFunc(it.live, func(other *iterator) bool { return other == i })
 	}
-	i.pull, i.stop, i.pullRecord, i.stopRecord = nil, nil, nil, nil
+	i.pullBatch, i.pull, i.stop, i.pullRecord, i.stopRecord = nil, nil, nil, nil, nil
 }
 
 // makeSpace parks the least recently used iterator of a kind that has reached its limit.
@@ -112,7 +123,7 @@ func (it *iterators) makeSpace() {
 // resume unparks i and marks it as most recently used.
 func (c *conn) resume(i *iterator) {
 	it := &c.iterators
-	if i.pull == nil {
+	if i.stop == nil {
 		it.makeSpace()
 		from := i.from
 		if i.started {
@@ -122,7 +133,12 @@ func (c *conn) resume(i *iterator) {
 		if !i.records || !i.blobFlags {
 			ctx = loadhint.IgnoreBlobs(ctx)
 		}
-		i.pull, i.stop = iter.Pull2(c.store.storage.Iterate(ctx, from, i.through))
+		if i.search != nil {
+			i.search.Since, i.search.Until = from, i.through
+			i.pullBatch, i.stop = iter.Pull2(txnsearch.Search(ctx, c.store.storage, *i.search))
+		} else {
+			i.pull, i.stop = iter.Pull2(c.store.storage.Iterate(ctx, from, i.through))
+		}
 	} else {
 		it.live = slices.DeleteFunc(it.live, func(other *iterator) bool { return other == i })
 	}
@@ -175,6 +191,9 @@ func (c *conn) nextTransaction(id int64) (zeowire.Value, error) {
 		return zeowire.None(), nil
 	}
 	c.resume(it)
+	if it.search != nil {
+		return c.nextBatch(id, it)
+	}
 	txn, err, ok := it.pull()
 	if err != nil || !ok {
 		c.iterators.drop(id)

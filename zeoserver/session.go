@@ -132,7 +132,8 @@ func (c *conn) getInfo(k call, args *arguments) error {
 		if c.legacy != "" {
 			info = append(info, zeowire.Entry("supportsVersions", zeowire.Bool(false)), zeowire.Entry("extensionMethods", zeowire.Dict()))
 		} else {
-			info = append(info, c.readAheadOffer(), zeowire.Entry(zeowire.BlobFlags, zeowire.Bool(true)), c.addressesEntry())
+			info = append(info, c.readAheadOffer(), zeowire.Entry(zeowire.BlobFlags, zeowire.Bool(true)), c.addressesEntry(),
+				zeowire.Entry(zeowire.SearchStart, zeowire.Bool(true)))
 		}
 		return zeowire.Dict(info...), nil
 	}

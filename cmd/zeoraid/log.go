@@ -113,13 +113,15 @@ func (e env) printLog(ctx context.Context, out *bufio.Writer, q logQuery) error 
 		return printUnlinked(ctx, out, s, q)
 	}
 	found := false
-	for entry, err := range txnlog.Search(ctx, s, q.filter) {
+	for batch, err := range txnlog.Search(ctx, s, q.filter) {
 		if err != nil {
 			return err
 		}
-		found = true
-		printLogEntry(out, entry, q.json)
-		if _, err := out.Write(nil); err != nil { // the reader has gone
+		for _, entry := range batch.Entries {
+			found = true
+			printLogEntry(out, entry, q.json)
+		}
+		if out.Flush() != nil { // the reader has gone
 			return nil
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -190,6 +191,28 @@ func (s *servedStorage) Iterate(ctx context.Context, from, through storage.TID) 
 		})
 		if err != nil {
 			yield(nil, err)
+		}
+	}
+}
+
+// SearchLog implements [txnsearch.Searcher].
+func (s *servedStorage) SearchLog(ctx context.Context, f txnsearch.Filter) iter.Seq2[txnsearch.Batch, error] {
+	return func(yield func(txnsearch.Batch, error) bool) {
+		rest := f
+		if v := s.view.Load(); !v.direct() {
+			rest.Until = min(rest.Until, v.last) // rule W1
+		}
+		_, err := atLeader(ctx, s, bulkChannel, func(leader storage.Storage) (none struct{}, err error) {
+			for batch, err := range txnsearch.Search(ctx, leader, rest) {
+				if err != nil || !yield(batch, nil) {
+					return none, err
+				}
+				rest.Since = batch.Through + 1
+			}
+			return none, nil
+		})
+		if err != nil {
+			yield(txnsearch.Batch{}, err)
 		}
 	}
 }

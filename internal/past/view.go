@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -125,18 +126,30 @@ func (v *View) History(ctx context.Context, oid storage.OID, limit int) ([]stora
 
 // Iterate implements [storage.Storage].
 func (v *View) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
-	return func(yield func(*storage.Transaction, error) bool) {
+	return probed(ctx, v, v.base.Iterate(ctx, from, min(through, v.tid)))
+}
+
+// SearchLog implements [txnsearch.Searcher].
+func (v *View) SearchLog(ctx context.Context, f txnsearch.Filter) iter.Seq2[txnsearch.Batch, error] {
+	f.Until = min(f.Until, v.tid)
+	return probed(ctx, v, txnsearch.Search(ctx, v.base, f))
+}
+
+// probed yields log, and an error if a pack has passed the view before or meanwhile.
+func probed[T any](ctx context.Context, v *View, log iter.Seq2[T, error]) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		var none T
 		if err := v.probe(ctx); err != nil {
-			yield(nil, err)
+			yield(none, err)
 			return
 		}
-		for txn, err := range v.base.Iterate(ctx, from, min(through, v.tid)) {
-			if !yield(txn, err) || err != nil {
+		for item, err := range log {
+			if !yield(item, err) || err != nil {
 				return
 			}
 		}
 		if err := v.probe(ctx); err != nil {
-			yield(nil, err)
+			yield(none, err)
 		}
 	}
 }

@@ -72,3 +72,12 @@ func methodName(name []byte) string {
 // get_info. Its argument is the id of a transaction iterator. Records of that iterator then have True
 // as a fifth item if they have a blob that their class does not show.
 const BlobFlags = "raidstorage_blob_flags"
+
+// SearchStart is a method of package zeoserver, which offers it under the same key in the reply to
+// get_info. It takes the bounds of iterator_start and the user and text of a txnsearch.Filter, and
+// returns the id of an iterator. For that, iterator_next returns None at the end, and otherwise the
+// last tid examined and a list of matches: (tid, user, description, packed, number of records).
+const SearchStart = "raidstorage_search_start"
+
+// MaxSearchText limits the bytes of the user and the text of [SearchStart] together.
+const MaxSearchText = 4 << 10
