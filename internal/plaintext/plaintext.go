@@ -13,7 +13,8 @@ import (
 )
 
 // Line returns s as one line of printable text. A line break or tab and the spaces after it become
-// one space. Other unprintable characters are escaped as in a Go string, such as \x1b.
+// one space. Other unprintable characters are escaped as in a Go string, such as \x1b, unless
+// they are part of the spelling of a word or an emoji.
 func Line(s string) string {
 	if !strings.ContainsFunc(s, odd) {
 		return s
@@ -21,9 +22,13 @@ func Line(s string) string {
 	var b strings.Builder
 	blank := true // whitespace here would be redundant
 	broken := false
+	var previous rune
 	for len(s) > 0 {
 		r, n := utf8.DecodeRuneInString(s)
-		switch {
+		switch joined := spelling(previous, s); {
+		case joined > 0:
+			n = joined
+			b.WriteString(s[:n])
 		case r == utf8.RuneError && n == 1:
 			fmt.Fprintf(&b, `\x%02x`, s[0])
 		case r == ' ':
@@ -42,12 +47,49 @@ func Line(s string) string {
 		}
 		blank = r == ' ' || unicode.IsSpace(r)
 		broken = broken && blank
-		s = s[n:]
+		previous, s = r, s[n:]
 	}
 	return strings.TrimRight(b.String(), " ")
 }
 
-// odd reports whether Line changes r. Invalid UTF-8 arrives as RuneError.
+const (
+	nonJoiner, joiner = '\u200c', '\u200d'
+	blackFlag         = '\U0001f3f4'
+	// regionTags follow blackFlag in the flags of England, Scotland and Wales. Other tags stay escaped,
+	// because they can hide any text.
+	regionTags = "\U000e0067\U000e0062\U000e0065\U000e006e\U000e0067\U000e007f " +
+		"\U000e0067\U000e0062\U000e0073\U000e0063\U000e0074\U000e007f " +
+		"\U000e0067\U000e0062\U000e0077\U000e006c\U000e0073\U000e007f"
+)
+
+// spelling returns the number of bytes at the start of s that are invisible but affect how their
+// neighbors are drawn. previous is the character before s.
+func spelling(previous rune, s string) int {
+	r, n := utf8.DecodeRuneInString(s)
+	if r == nonJoiner || r == joiner {
+		if next, _ := utf8.DecodeRuneInString(s[n:]); joins(previous) || joins(next) {
+			return n
+		}
+	}
+	if previous == blackFlag {
+		for tags := range strings.SplitSeq(regionTags, " ") {
+			if strings.HasPrefix(s, tags) {
+				return len(tags)
+			}
+		}
+	}
+	return 0
+}
+
+// joins reports whether r is an emoji, or belongs to a script that is spelled with joiners. Elsewhere a
+// joiner only makes different names look alike.
+func joins(r rune) bool {
+	return r != utf8.RuneError && r > unicode.MaxLatin1 && unicode.In(r, unicode.So, unicode.Arabic, unicode.Syriac, unicode.Nko, unicode.Mongolian,
+		unicode.Devanagari, unicode.Bengali, unicode.Gurmukhi, unicode.Gujarati, unicode.Oriya, unicode.Tamil, unicode.Telugu,
+		unicode.Kannada, unicode.Malayalam, unicode.Sinhala, unicode.Myanmar, unicode.Khmer, unicode.Tibetan) && unicode.IsPrint(r)
+}
+
+// odd reports whether Line may change r. Invalid UTF-8 arrives as RuneError.
 func odd(r rune) bool { return r == utf8.RuneError || r != ' ' && !unicode.IsPrint(r) }
 
 // JSON escapes the non-ASCII control characters that encoding/json leaves in encoded, so that it is

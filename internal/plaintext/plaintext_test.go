@@ -39,7 +39,8 @@ func FuzzLine(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, s string) {
 		got := plaintext.Line(s)
-		if strings.ContainsFunc(got, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		spelling := func(r rune) bool { return r == '\u200c' || r == '\u200d' || r >= 0xe0061 && r <= 0xe007f }
+		if strings.ContainsFunc(got, func(r rune) bool { return !unicode.IsPrint(r) && !spelling(r) }) {
 			t.Errorf("%q: %q", s, got)
 		}
 		if again := plaintext.Line(got); again != got {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -18,10 +19,16 @@ type Filter struct {
 	Grep string // part of the description, in any case
 }
 
-// Matches reports whether the user and the description of m match f. It ignores the bounds.
+// Matches reports whether the user and the description of m match f, as they are stored or as they
+// are displayed, so that any pasted text is found. It ignores the bounds.
 func (f Filter) Matches(m storage.Meta) bool {
-	return (f.User == "" || strings.HasSuffix(" "+string(m.User), " "+f.User)) &&
-		(f.Grep == "" || strings.Contains(strings.ToLower(string(m.Description)), strings.ToLower(f.Grep)))
+	return (f.User == "" || matches(m.User, f.User, func(user string) bool { return strings.HasSuffix(" "+user, " "+f.User) })) &&
+		(f.Grep == "" || matches(m.Description, f.Grep, func(text string) bool { return strings.Contains(strings.ToLower(text), strings.ToLower(f.Grep)) }))
+}
+
+// matches applies match to text, and to its displayed form if pattern has a space or an escape.
+func matches(text []byte, pattern string, match func(string) bool) bool {
+	return match(string(text)) || strings.ContainsAny(pattern, ` \`) && match(plaintext.Line(string(text)))
 }
 
 // Match describes a transaction that [Latest] has found.
