@@ -39,6 +39,8 @@ type Config struct {
 	Server func() map[string]zeoserver.Status
 	// ZEO supplies the clients and conflicts. If it is nil, those routes are not supported.
 	ZEO ZEOServer
+	// ZEOAddress is an address of the ZEO server, for the commands that the page suggests. It may be empty.
+	ZEOAddress string
 	// StateDirs maps mirror names to existing directories, in which the Server keeps the history of their
 	// sizes. Without one, that history is lost at Shutdown. In a cluster, set it for the permanent Server.
 	StateDirs map[string]string
@@ -105,6 +107,7 @@ type Server struct {
 	conns          *connections
 	postSlots      chan struct{} // semaphore for POST requests, which may take long
 	readSlots      chan struct{} // semaphore for all other requests
+	deletionSlot   chan struct{} // one transaction is examined at a time, to bound the memory
 
 	ctx  context.Context // parent of all operations; cancelled by Shutdown
 	stop context.CancelFunc
@@ -144,6 +147,7 @@ func New(cfg Config) (*Server, error) {
 		conns:          newConnections(cfg.MaxConnections),
 		postSlots:      make(chan struct{}, cfg.MaxRequests),
 		readSlots:      make(chan struct{}, cfg.MaxRequests),
+		deletionSlot:   make(chan struct{}, 1),
 		jobs:           make(map[jobKey]*job),
 		histories:      make(map[string]*history),
 		growth:         newGrowthLogs(cfg),

@@ -29,7 +29,7 @@ func consoleTabs() []consoleTab {
 		{"clients", "Clients", "A client that holds the commit lock comes first. Rates cover the last minute.", false, (*Server).fillClients},
 		{"conflicts", "Conflicts", "The objects that make the most transactions fail. Recent failures weigh most.", false, (*Server).fillConflicts},
 		{"usage", "Usage", "What occupies the space, what adds to it, and what a pack would free.", true, (*Server).fillUsage},
-		{"transactions", "Transactions", "Newest first. Zope puts the request path into the description.", true, (*Server).fillTransactions},
+		{"transactions", "Transactions", "Newest first. Zope puts the request path into the description. Click an id to see what the transaction deleted.", true, (*Server).fillTransactions},
 		{"verification", "Verification", "Whether the backends agree, and whether every reference leads to an object.", true, (*Server).fillVerification},
 	}
 }
@@ -52,6 +52,7 @@ type consoleView struct {
 	Conflicts    *Conflicts
 	Usage        *usageView
 	Transactions *Transactions
+	Deletion     *deletionView
 	Verification *verificationView
 	References   *referencesView
 	Tasks        []taskView
@@ -176,7 +177,11 @@ func (s *Server) fillConflicts(r *http.Request, v *consoleView) (f *Failure) {
 }
 
 func (s *Server) fillTransactions(r *http.Request, v *consoleView) (f *Failure) {
-	if !v.Kept {
+	switch tid := v.Query.Get("tid"); {
+	case v.Kept:
+	case tid != "":
+		v.Deletion, f = s.describeDeletion(r.Context(), v.Mirror, tid)
+	default:
 		v.Transactions, f = s.searchTransactions(r, v.Mirror)
 	}
 	return f

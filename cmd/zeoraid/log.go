@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"math"
 	"strings"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/txnlog"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/unlinked"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -168,7 +170,10 @@ func printUnlinked(ctx context.Context, out io.Writer, s storage.Storage, q logQ
 	if err != nil {
 		return err
 	}
-	links, err := txnlog.Unlinked(ctx, s, entry.TID)
+	links, err := unlinked.Links(ctx, s, entry.TID, math.MaxInt)
+	if errors.Is(err, unlinked.ErrPacked) {
+		return location.Refuse("use an archive, or the Data.fs.old that the pack left, as SOURCE", "%v", err)
+	}
 	if err != nil {
 		return err
 	}

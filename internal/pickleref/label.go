@@ -3,10 +3,61 @@ package pickleref
 import (
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/pickle"
 	"github.com/zeoraid/raidstorage/storage"
 )
+
+// Name returns the attribute or key under which record refers to target, or "". Nested keys are
+// joined by dots.
+func Name(record []byte, target storage.OID) string {
+	class := ClassName(record)
+	keys := Keys(record, target, strings.HasSuffix(class, "Bucket") || strings.HasSuffix(class, "BTree"))
+	if len(keys) > 1 && (keys[0] == "data" || keys[0] == "_container") && strings.HasSuffix(class, ".PersistentMapping") {
+		keys = keys[1:] // the attribute that holds the items
+	}
+	return strings.Join(keys, ".")
+}
+
+// Texts returns the attributes of an object whose values are strings. It returns nil if the record is
+// malformed.
+func Texts(record []byte) map[string]string {
+	var m machine
+	if m.startState(record) != nil {
+		return nil
+	}
+	texts := make(map[string]string)
+	for {
+		in, err := pickle.Scan(m.record, m.pos)
+		if err != nil {
+			return nil
+		}
+		if m.pos = in.Next; in.Op == pickle.Stop {
+			return texts
+		}
+		if first, keyed := m.items(in.Op, false); keyed && first == 1 { // only the state's dictionary is below
+			for i := first; i+1 < len(m.stack); i += 2 {
+				if m.stack[i].isText() && m.stack[i+1].isText() {
+					texts[string(m.text(m.stack[i]))] = string(m.text(m.stack[i+1]))
+				}
+			}
+		}
+		if m.step(in) != nil {
+			return nil
+		}
+	}
+}
+
+// startState runs the class pickle of record, and leaves the machine at the start of the state.
+func (m *machine) startState(record []byte) error {
+	if err := m.init(record); err != nil {
+		return err
+	}
+	_, err := m.run()
+	m.stack, m.marks, m.refs = m.stack[:0], m.marks[:0], nil
+	return err
+}
 
 // Keys returns the dictionary keys under which record holds its first reference to target,
 // outermost first. The first key is normally an attribute name. If pairs is set, the innermost tuple
@@ -14,13 +65,9 @@ import (
 // 32-bit integers, and returns nil if the record is malformed or has no such reference.
 func Keys(record []byte, target storage.OID, pairs bool) (keys []string) {
 	var m machine
-	if m.init(record) != nil {
+	if m.startState(record) != nil {
 		return nil
 	}
-	if _, err := m.run(); err != nil { // the class
-		return nil
-	}
-	m.stack, m.marks, m.refs = m.stack[:0], m.marks[:0], nil
 	holder := -1 // the position on the stack of the value that contains the reference
 	for {
 		in, err := pickle.Scan(m.record, m.pos)

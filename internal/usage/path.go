@@ -161,20 +161,10 @@ func (p *Path) describe(ctx context.Context, graph *objgraph.Graph, oids []stora
 		}
 		if i > 0 {
 			if referrer, err := load(ctx, oids[i-1]); err == nil {
-				step.Name = nameIn(referrer, oid)
+				step.Name = string(shorten([]byte(pickleref.Name(referrer, oid))))
 			}
 		}
 		p.Steps = append(p.Steps, step)
 	}
 	return ctx.Err()
-}
-
-// nameIn returns the attribute or key under which a record refers to oid. Nested keys are joined by dots.
-func nameIn(record []byte, oid storage.OID) string {
-	class := pickleref.ClassName(record)
-	keys := pickleref.Keys(record, oid, strings.HasSuffix(class, "Bucket") || strings.HasSuffix(class, "BTree"))
-	if len(keys) > 1 && (keys[0] == "data" || keys[0] == "_container") && strings.HasSuffix(class, ".PersistentMapping") {
-		keys = keys[1:] // the attribute that holds the items
-	}
-	return string(shorten([]byte(strings.Join(keys, "."))))
 }

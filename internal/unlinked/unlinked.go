@@ -1,4 +1,6 @@
-package txnlog
+// Package unlinked finds what a transaction has deleted. ZODB deletes an object by removing the
+// references to it.
+package unlinked
 
 import (
 	"cmp"
@@ -7,7 +9,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -19,20 +20,33 @@ type Link struct {
 	Class, FromClass string
 }
 
-// Unlinked returns the references that transaction tid removed, ordered by their targets. It omits
+// The errors of [Links].
+var (
+	ErrPacked   = errors.New("the revisions that it replaced are gone")
+	ErrTooLarge = errors.New("the transaction changes too many references")
+)
+
+// Links returns the references that transaction tid removed, ordered by their targets. It omits
 // a reference that the transaction only moved to another object, as a split of a BTree bucket does.
 // The targets may still be reachable through objects that the transaction did not change.
-func Unlinked(ctx context.Context, s storage.Storage, tid storage.TID) ([]Link, error) {
-	after, err := referencesWritten(ctx, s, tid)
+//
+// It returns [ErrPacked] for a packed transaction, and [ErrTooLarge] if it would have to keep more
+// than limit references in memory.
+func Links(ctx context.Context, s storage.Storage, tid storage.TID, limit int) ([]Link, error) {
+	after, err := referencesWritten(ctx, s, tid, &limit)
 	if err != nil {
 		return nil, err
 	}
 	var links []Link
 	err = loadAll(ctx, s, after, tid, func(oid storage.OID, data []byte) error {
 		before, err := references(oid, data)
+		class := pickleref.ClassName(data)
 		for target := range before {
 			if !after[oid][target] {
-				links = append(links, Link{OID: target, From: oid, FromClass: pickleref.ClassName(data)})
+				if limit--; limit < 0 {
+					return ErrTooLarge
+				}
+				links = append(links, Link{OID: target, From: oid, FromClass: class})
 			}
 			delete(after[oid], target)
 		}
@@ -64,16 +78,16 @@ func Unlinked(ctx context.Context, s storage.Storage, tid storage.TID) ([]Link, 
 	return links, err
 }
 
-// referencesWritten returns the references of each object that transaction tid wrote.
-func referencesWritten(ctx context.Context, s storage.Storage, tid storage.TID) (map[storage.OID]map[storage.OID]bool, error) {
+// referencesWritten returns the references of each object that transaction tid wrote. It
+// subtracts their number and that of the objects from limit.
+func referencesWritten(ctx context.Context, s storage.Storage, tid storage.TID, limit *int) (map[storage.OID]map[storage.OID]bool, error) {
 	written := make(map[storage.OID]map[storage.OID]bool)
 	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
 		if err != nil {
 			return nil, err
 		}
 		if txn.Status == storage.StatusPacked {
-			return nil, location.Refuse("use an archive, or the Data.fs.old that the pack left, as SOURCE",
-				"transaction %v has been packed: the revisions that it replaced are gone", tid)
+			return nil, fmt.Errorf("transaction %v has been packed: %w", tid, ErrPacked)
 		}
 		for rec, err := range txn.Records {
 			if err == nil {
@@ -81,6 +95,9 @@ func referencesWritten(ctx context.Context, s storage.Storage, tid storage.TID) 
 			}
 			if err != nil {
 				return nil, err
+			}
+			if *limit -= 1 + len(written[rec.OID]); *limit < 0 {
+				return nil, ErrTooLarge
 			}
 		}
 	}
