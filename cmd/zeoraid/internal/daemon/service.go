@@ -77,7 +77,11 @@ func (s *service) shutdown(ctx context.Context, group *errgroup.Group, stop func
 // adminConfig returns the part of the admin API's configuration that refers to the service.
 func (s *service) adminConfig(apply applyFunc) admin.Config {
 	r := &reloader{load: s.Load, logger: s.logger, apply: apply, slot: make(chan struct{}, 1)}
-	return admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Schedulers: s.opened.Schedulers, Server: s.server.Status, ZEO: s.server, Backups: s.backups, Reload: r.reload, Logger: s.logger}
+	cfg := admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Schedulers: s.opened.Schedulers, Server: s.server.Status, ZEO: s.server, Backups: s.backups, Reload: r.reload, Logger: s.logger}
+	if addresses := s.Config.Server.Addresses; len(addresses) > 0 {
+		cfg.ZEOAddress = addresses[0].String()
+	}
+	return cfg
 }
 
 // goServe runs serve in group, and passes its error to fail at once.
