@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"sync"
@@ -336,10 +337,11 @@ func (s *Storage) awaitQueued(ctx context.Context, p *pending) error {
 // spill is a temporary file for the data of a large transaction. It is unlinked, so it does not
 // outlive the process.
 type spill struct {
-	f    *os.File
-	size int64
-	once sync.Once
-	err  error
+	f       *os.File
+	size    int64
+	section io.SectionReader // reused by copyTo, which would allocate one for each record
+	once    sync.Once
+	err     error
 }
 
 func newSpill(path string) (*spill, error) {

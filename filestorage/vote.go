@@ -2,6 +2,7 @@ package filestorage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -16,14 +17,15 @@ import (
 // pending is a transaction between vote and commit. It belongs first to the holder of the commit
 // lock, and then to the goroutine that processes the queue.
 type pending struct {
-	t       *txn
-	status  storage.TxnStatus
-	pos     int64 // start of the transaction
-	next    int64 // end of the transaction
-	tid     storage.TID
-	records []pendingRecord
-	byOID   map[storage.OID]int // indexes in records; nil while there are few
-	changed []storage.OID
+	t         *txn
+	status    storage.TxnStatus
+	pos       int64 // start of the transaction
+	next      int64 // end of the transaction
+	tid       storage.TID
+	records   []pendingRecord
+	byOID     map[storage.OID]int // indexes in records; nil while those are few or in the order of their oids
+	unordered bool                // records is not in the order of the oids
+	changed   []storage.OID
 	// installed lists the blobs that Vote has renamed into place and that an abort removes.
 	installed   []blobName
 	published   bool          // whether readers see it while it is still queued
@@ -73,9 +75,11 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 		return storage.Vote{}, err
 	}
 	s.forgetHeaders()
+	probe := t.isLockProbe()
 	p, last, err := t.prepare(ctx)
 	if err == nil {
-		if err = p.store(ctx); err != nil && osfile.IsFull(err) && t.isLockProbe() {
+		t.changes, p.byOID = nil, nil // the records have all that is still needed
+		if err = p.store(ctx); err != nil && osfile.IsFull(err) && probe {
 			p.unwritten, err = true, s.setVoted(p)
 		}
 		if err != nil {
@@ -247,7 +251,8 @@ func (p *pending) put(r pendingRecord) {
 		p.records[i] = r
 		return
 	}
-	if p.byOID == nil && len(p.records) == maxScannedRecords {
+	p.unordered = p.unordered || len(p.records) > 0 && r.oid < p.records[len(p.records)-1].oid
+	if p.byOID == nil && p.unordered && len(p.records) >= maxScannedRecords {
 		p.byOID = make(map[storage.OID]int, cap(p.records))
 		for i := range p.records {
 			p.byOID[p.records[i].oid] = i
@@ -267,6 +272,9 @@ func (p *pending) find(oid storage.OID) (i int, ok bool) {
 	if p.byOID != nil {
 		i, ok = p.byOID[oid]
 		return i, ok
+	}
+	if !p.unordered {
+		return slices.BinarySearchFunc(p.records, oid, func(r pendingRecord, oid storage.OID) int { return cmp.Compare(r.oid, oid) })
 	}
 	for i := range p.records {
 		if p.records[i].oid == oid {
@@ -402,7 +410,8 @@ func (t *txn) copyTo(w io.Writer, p payload) error {
 		_, err := w.Write(p.data)
 		return err
 	}
-	_, err := io.Copy(w, io.NewSectionReader(t.spill.f, p.at, p.size))
+	t.spill.section = *io.NewSectionReader(t.spill.f, p.at, p.size)
+	_, err := io.Copy(w, &t.spill.section)
 	return err
 }
 
