@@ -67,7 +67,7 @@ type Txn interface {
 	// Stage stages a new revision of oid, with a blob unless that is nil. It does not keep the data
 	// of a large transaction in memory.
 	Stage(ctx context.Context, oid storage.OID, data []byte, blob io.Reader) error
-	// Commit takes the commit lock and calls locked, which may stage more. locked returns the last
+	// Commit takes the commit lock and calls locked once, which may stage more. locked returns the last
 	// transaction that it has seen, and a function that returns the serial of a staged object as of
 	// that transaction. Commit fails if that is not the end of the log.
 	Commit(ctx context.Context, meta storage.Meta, locked Locked) (storage.TID, error)
@@ -139,7 +139,9 @@ func (r *rewinder) locked(ctx context.Context) (storage.TID, func(storage.OID) s
 	if err == nil && r.report.Objects == 0 {
 		err = errNothingToRewind
 	}
-	return r.report.From, func(oid storage.OID) storage.TID { return r.objects[oid].serial }, err
+	objects := r.objects
+	r.objects = nil // the vote needs the memory
+	return r.report.From, func(oid storage.OID) storage.TID { return objects[oid].serial }, err
 }
 
 // catchUp reads the transactions that it has not seen yet, and stages their objects. It returns the
