@@ -29,7 +29,10 @@ Description-Content-Type: text/markdown
 
 `
 
-const wheelEntryPoints = `[zc.buildout]
+const wheelEntryPoints = `[console_scripts]
+zeoraid-undelete = zeoraid.undelete:main
+
+[zc.buildout]
 default = zeoraid.recipe:Recipe
 
 [zodburi.resolvers]
@@ -43,7 +46,8 @@ func wheelTags(arch string) []string {
 	return []string{"manylinux_2_17_" + machine, "manylinux2014_" + machine, "musllinux_1_1_" + machine}
 }
 
-// wheel builds the package for pip, with the binary as a script, the buildout recipe and the client.
+// wheel builds the package for pip, with the binary as a script, the buildout recipe, the client
+// and zeoraid-undelete.
 func (b *build) wheel(arch string) (string, error) {
 	version := pythonVersion(b.version)
 	info, data := "zeoraid-"+version+".dist-info/", "zeoraid-"+version+".data/"

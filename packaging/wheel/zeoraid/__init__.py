@@ -6,7 +6,7 @@ import sys
 import sysconfig
 
 
-def program():
+def program() -> str:
     """The path of the program, which came with this package."""
     folder = os.path.dirname(os.path.abspath(__file__))
     for place in (

@@ -1,0 +1,29 @@
+"""Lists deleted Zope and Plone content, and brings it back. This is the command zeoraid-undelete.
+
+The modules import Zope only when they are used, so that the command's help works without it.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ._command import main
+from ._text import Refused
+
+__all__ = ["Refused", "main", "undelete"]
+
+
+def undelete(app: Any, path: str | None = None, *, oid: str | None = None, name: str | None = None) -> list[str]:
+    """Bring back the newest deletion of a path or of a hexadecimal oid, and list what could not return.
+
+    app is Zope's root object. With name, the object returns under that name. The function aborts the
+    current transaction and commits its own. It raises Refused if it has changed nothing.
+    """
+    from ._history import databases, select
+    from ._restore import restore
+    from ._text import parse_id
+
+    if path is None and oid is None:
+        raise TypeError("undelete needs a path or an oid")
+    (deletion,) = select(databases(app), path, None, parse_id(oid) if oid else None)
+    return restore(app, deletion, name, commit=True).losses

@@ -1,0 +1,196 @@
+"""The command line of zeoraid-undelete."""
+
+from __future__ import annotations
+
+import argparse
+import heapq
+import json
+import os
+import sys
+import traceback
+from collections.abc import Sequence
+from contextlib import ExitStack
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from ._text import Refused, format_time, parse_id, parse_time, plural, printable
+
+if TYPE_CHECKING:
+    from ._history import Database, Deletion
+
+NAME = "zeoraid-undelete"
+LISTED, SEARCHED = 20, 50_000  # the deletions and the records after which a list without -since ends
+ABOUT = """Without PATH, -tid or -oid, lists recent deletions in a Zope or Plone site, newest first.
+Otherwise brings the newest deletion of each PATH back, while the site runs. Without -yes, it is a dry run."""
+STATUS = "Exit status: 0 success, 1 success except for what is listed, 3 refused or failed."
+
+
+class Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        raise Refused(message, f"see {NAME} -h")
+
+
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
+    def time(text: str) -> bytes:
+        return parse_time(text, datetime.now())
+
+    parser = Parser(prog=NAME, description=ABOUT, epilog=STATUS, allow_abbrev=False)
+
+    def flag(name: str, metavar: str | None, text: str, **more: Any) -> None:
+        more.update({"metavar": metavar} if metavar else {"action": "store_true"})
+        parser.add_argument(f"-{name}", f"--{name}", help=text, **more)
+
+    parser.add_argument("paths", nargs="*", metavar="PATH", help="the path from Zope's root, such as /Plone/news")
+    flag("config", "FILE", "start Zope with this zope.conf; not needed under zconsole or bin/instance")
+    flag("yes", None, "commit; without this flag nothing is changed")
+    flag("as", "NAME", "bring the item back under another name", dest="name")
+    flag("tid", "TID", "select the deletions of this transaction", type=parse_id)
+    flag("oid", "OID", "select the deletion of this object", type=parse_id)
+    flag("since", "TIME", 'list all deletions from this time on, such as 10:42 or "2 days ago"', type=time)
+    flag("until", "TIME", "list the deletions up to this time", type=time)
+    flag("json", None, "list one JSON object per line")
+    flag("source", "SOURCE", "read the past from this archive or Data.fs, as is necessary after a pack")
+    flag("blob-dir", "DIR", "the blobs of a Data.fs")
+    flag("key-file", "FILE", "the key of an archive")
+    flag("run", "RUN", "the history in an archive that several servers wrote to")
+    flag("scratch-dir", "DIR", "space for the database and its blobs, if SOURCE is an archive (default $TMPDIR)")
+    flag("allow-missing-blobs", None, "substitute empty files for lost blobs, instead of failing")
+    options = parser.parse_intermixed_args(arguments)
+    options.selects = bool(options.paths or options.tid or options.oid)
+    if not options.selects and (options.yes or options.name is not None):
+        parser.error("-yes and -as need a PATH, -tid or -oid")
+    if options.selects and (options.json or options.until or (options.since and not options.source)):
+        parser.error("-since, -until and -json apply to the list; select an earlier deletion with -tid")
+    if not options.source and (options.blob_dir or options.key_file or options.run or options.scratch_dir):
+        parser.error("-blob-dir, -key-file, -run and -scratch-dir need -source")
+    return options
+
+
+def own_arguments(argv: list[str]) -> list[str]:
+    """Return the arguments without those of a program that runs this one as a script."""
+    if argv[1:2] == ["run"] and "Zope2" in sys.modules:  # zconsole run CONFIG SCRIPT
+        return argv[4:]
+    if "-c" in argv[:2] and "Zope2" in sys.modules:  # bin/instance run: [INTERPRETER] -c SCRIPT
+        return argv[argv.index("-c") + 2 :]
+    return argv[1:]
+
+
+def start_zope(config: str | None) -> Any:
+    """Return Zope's root object, with a request and all permissions."""
+    try:
+        import Zope2
+    except ImportError:
+        raise Refused("this Python has no Zope", "install the zeoraid wheel where Zope is installed") from None
+    from AccessControl.SecurityManagement import newSecurityManager
+    from AccessControl.users import system
+    from Testing.makerequest import makerequest
+    from zope.globalrequest import setRequest
+    from Zope2.Startup.run import make_wsgi_app
+
+    if Zope2.bobo_application is None:
+        if config is None:
+            raise Refused("-config is required", "give the zope.conf of one of the site's instances")
+        if not os.path.isfile(config):
+            raise Refused(f"{config} is not a file")
+        make_wsgi_app({}, config)
+    app = makerequest(Zope2.app())
+    app.REQUEST["PARENTS"] = [app]
+    setRequest(app.REQUEST)
+    newSecurityManager(None, system)
+    return app
+
+
+def say(text: str, file: Any = None) -> None:
+    print(printable(text), file=file or sys.stdout, flush=True)
+
+
+def show(deletion: Deletion, as_json: bool = False) -> None:
+    time, path = format_time(deletion.tid), "/".join(deletion.path)
+    back = deletion.database.now().holds(deletion.path, deletion.oid)
+    if as_json:
+        entry = {"type": "deletion", "tid": deletion.tid.hex(), "oid": deletion.oid.hex()}
+        entry["time"] = time.replace(" ", "T", 1).replace(" ", "")
+        more = {"user": deletion.user, "path": path, "title": deletion.title, "items": deletion.items, "back": back}
+        print(json.dumps({**entry, **more}), flush=True)
+        return
+    size = plural(deletion.items, "item")
+    say(f'{deletion.tid.hex()}  {time}  {deletion.user or "-":12} {size:>11}  {path}  "{deletion.title}"{"  (back)" * back}')
+
+
+def list_deletions(sources: list[Database], options: argparse.Namespace) -> int:
+    from ._history import Search
+
+    budget = float("inf") if options.since else SEARCHED
+    searches = [Search(database, options.since or bytes(8), options.until, budget) for database in sources]
+    count, last, stopped = 0, None, None
+    for deletion in heapq.merge(*searches, key=lambda deletion: deletion.tid, reverse=True):
+        if count >= LISTED and not options.since and deletion.tid != last:
+            stopped = last
+            break
+        show(deletion, options.json)
+        count, last = count + 1, deletion.tid
+    if not count:
+        say(f"{NAME}: found no deletion", sys.stderr)
+    if stopped := stopped or max((search.stopped for search in searches if search.stopped), default=None):
+        say(f"{NAME}: searched back to {format_time(stopped)}; -since TIME searches further", sys.stderr)
+    elif any(search.packed for search in searches) and not options.source:
+        say(f"{NAME}: a pack has removed the earlier history; -source ARCHIVE searches that", sys.stderr)
+    return 0
+
+
+def bring_back(app: Any, sources: list[Database], options: argparse.Namespace) -> int:
+    from ._history import select
+    from ._restore import restore
+
+    chosen = [found for path in options.paths or [None] for found in select(sources, path, options.tid, options.oid)]
+    if options.name is not None and len(chosen) > 1:
+        raise Refused(f"-as needs one deletion, but {len(chosen)} are selected", "give one PATH")
+    status = 0
+    for deletion in chosen:
+        show(deletion)
+        deletion.together = [other.path for other in chosen if other.tid == deletion.tid]
+        try:
+            outcome = restore(app, deletion, options.name, options.yes, options.allow_missing_blobs)
+        except Refused as refusal:
+            status = complain(refusal)
+            continue
+        say(f"{plural(outcome.items, 'item')} {'returned' if options.yes else 'would return'} to {'/'.join(outcome.path)}")
+        for loss in outcome.losses:
+            say(f"  not as it was: {loss}")
+        status = max(status, int(bool(outcome.losses)))
+    if not options.yes and status != 3:
+        say("dry run: nothing was changed; add -yes to commit")
+    return status
+
+
+def complain(refusal: Refused) -> int:
+    say(f"{NAME}: {refusal}", sys.stderr)
+    if refusal.hint:
+        say(f"hint: {refusal.hint}", sys.stderr)
+    return 3
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command, and return its exit status. It starts Zope, unless that has been done."""
+    try:
+        options = parse(own_arguments(sys.argv) if arguments is None else arguments)
+        app = start_zope(options.config)
+        import transaction
+
+        from ._history import databases
+        from ._source import open_source
+
+        with ExitStack() as stack:
+            stack.callback(app._p_jar.close)
+            stack.callback(transaction.abort)
+            sources = databases(app)
+            if options.source:
+                sources = [stack.enter_context(open_source(options, sources))]
+            return bring_back(app, sources, options) if options.selects else list_deletions(sources, options)
+    except Refused as refusal:
+        return complain(refusal)
+    except BrokenPipeError:
+        return 3
+    except (Exception, KeyboardInterrupt):  # noqa: BLE001  # Python's own exit status would mean success here
+        traceback.print_exc()
+        return complain(Refused("failed", "each item has returned completely or not at all; repeating is harmless"))

@@ -1,0 +1,233 @@
+"""Brings a deleted item back, in one transaction.
+
+No events are sent. Their subscribers would treat the content as new: they set dates, start
+workflows, save versions and run content rules. Instead, what the deletion removed elsewhere is
+read from the state before it, and added to the present state.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+import transaction
+from Acquisition import aq_base, aq_chain
+from BTrees.LLBTree import LLTreeSet
+from OFS.ObjectManager import checkValidId
+from zExceptions import BadRequest
+from ZODB.POSException import ConflictError
+from ZODB.serialize import referencesf
+from ZODB.utils import u64
+from zope.component.hooks import site as current_site
+from zope.component.interfaces import ISite
+
+from ._history import Deletion, following
+from ._records import DESCRIPTION, EXPORT_HINT, Records, describe
+from ._site import Site
+from ._text import Refused
+from ._tree import BTREE_FOLDERS, Path, Tree, attribute, child, join, walk
+
+ATTEMPTS = 10
+
+
+@dataclass
+class Outcome:
+    path: Path
+    items: int
+    losses: list[str]  # what cannot return
+
+
+class Survey:
+    """Where the items of a deletion and their container are now.
+
+    This reads every container, so it precedes the transaction, which would otherwise be long
+    enough to conflict with every editor.
+    """
+
+    def __init__(self, deletion: Deletion, wanted: set[bytes]) -> None:
+        transaction.begin()
+        self.tid = deletion.database.live.db().lastTransaction()
+        transaction.begin()  # the state that is read now includes self.tid
+        self.placed = LLTreeSet()  # the oids of all items
+        self.paths: dict[bytes, Path] = {}
+        for path, item in deletion.database.now().walk():
+            self.placed.add(u64(item._p_oid))
+            if item._p_oid in wanted:
+                self.paths.setdefault(item._p_oid, path)
+
+
+class Outdated(Exception):
+    """Items were moved or brought back after the survey."""
+
+
+def restore(app: Any, deletion: Deletion, name: str | None, commit: bool, allow_missing_blobs: bool = False) -> Outcome:
+    """Restore a deletion. Without commit, do the same work and abort it."""
+    database = deletion.database
+    transaction.abort()
+    with database.before(deletion.tid) as before, database.before(following(deletion.tid)) as after:
+        chain = before.chain(deletion.path)
+        members = {path: item._p_oid for path, item in walk(deletion.path, chain[-1])}
+        survey = None
+        for number in range(ATTEMPTS):
+            try:
+                survey = survey or Survey(deletion, {chain[-2]._p_oid, *members.values()})
+                transaction.begin()
+                attempt = Attempt(deletion, before, after, survey, allow_missing_blobs)
+                outcome = attempt.run(app, members, deletion.path[-1] if name is None else name)
+                if commit:
+                    transaction.get().setUser("zeoraid", "")
+                    transaction.get().note(f"{DESCRIPTION}{join(outcome.path)} from before {deletion.tid.hex()}")
+                    transaction.commit()
+                return outcome
+            except Outdated:
+                survey = None
+            except ConflictError:
+                time.sleep(random.uniform(0, 0.1 * number))
+            finally:
+                transaction.abort()
+    raise Refused(f"other transactions conflicted with all {ATTEMPTS} attempts", "repeat the command")
+
+
+class Attempt:
+    def __init__(self, deletion: Deletion, before: Tree, after: Tree, survey: Survey, allow_missing_blobs: bool) -> None:
+        self.deletion, self.before, self.after, self.survey = deletion, before, after, survey
+        self.now = deletion.database.now()
+        self.records = Records(deletion, self.in_use, allow_missing_blobs)
+        self.losses = self.records.losses
+        self.ancestors = before.chain(deletion.path[:-1])
+        self.shared: set[bytes] = set()
+
+    def run(self, app: Any, members: dict[Path, bytes], name: str) -> Outcome:
+        self.shared = self.surroundings(set(members.values()))
+        self.check_item()
+        container = app.unrestrictedTraverse(self.find_container())
+        path = (*container.getPhysicalPath(), name)
+        self.check_name(container, path)
+        kept, left_out = self.divide(members)
+        with current_site(next(filter(ISite.providedBy, aq_chain(container)), None)):
+            site = Site(self.deletion, self.before, self.after, self.records, container, path, kept)
+            site.check()
+            self.records.restore(kept.values())
+            site.restore_records()
+            for old_path in left_out:
+                detach(self.now.get(members[old_path[:-1]]), old_path[-1])
+            self.attach(container, name)
+            site.register()
+        return Outcome(path, len(kept), self.losses)
+
+    def surroundings(self, members: set[bytes]) -> set[bytes]:
+        """Return the objects that belong to the containers above, although the item may reference them."""
+
+        def references(oids: Iterable[bytes]) -> set[bytes]:
+            return {found for oid in oids for found in referencesf(self.records.old(oid)[0])} - members
+
+        shared = references(obj._p_oid for obj in self.ancestors)
+        # A subsite references the registries of the site managers above it, and they their utilities.
+        managers = (attribute(obj, "_components") for obj in self.ancestors)
+        level = {manager._p_oid for manager in managers if getattr(manager, "_p_jar", None) is self.before.connection}
+        for _ in range(2):
+            level = references(level) - shared
+            shared |= level
+        return shared
+
+    def check_item(self) -> None:
+        oid, path = self.deletion.oid, join(self.deletion.path)
+        if self.records.current(oid)[1] > self.survey.tid:
+            raise Outdated
+        if oid in self.survey.paths and self.is_same_item(oid):
+            raise Refused(f"{path} is already back, at {join(self.survey.paths[oid])}")
+        if self.records.changed_since(oid) and self.records.has_same_origin(oid):
+            raise Refused(f"{path} has been changed after this deletion", "select a later deletion of it from the list")
+
+    def is_same_item(self, oid: bytes) -> bool:
+        """Report whether an item that is in use is the one that had its oid before the deletion."""
+        if oid in self.deletion.database.mounts.values() or self.records.has_same_origin(oid):
+            return True
+        old, new = self.before.get(oid), self.now.get(oid)
+        return type(old) is type(new) and any(
+            attribute(old, key) is not None and attribute(old, key) == attribute(new, key)
+            for key in ("_plone.uuid", "id", "__name__")
+        )
+
+    def in_use(self, oid: bytes) -> bool:
+        if u64(oid) not in self.survey.placed:
+            return oid in self.shared
+        if not self.is_same_item(oid):
+            old = describe(oid, self.records.old(oid)[0])
+            raise Refused(f"the oid of {old} may belong to another object now", EXPORT_HINT)
+        return True
+
+    def find_container(self) -> Path:
+        oid, old_path = self.ancestors[-1]._p_oid, self.deletion.path[:-1]
+        path = self.survey.paths.get(oid)
+        if path is None or not (path == old_path or self.is_same_item(oid)):
+            raise Refused(f"its container {join(old_path)} has been deleted too", "bring the container back first")
+        if not self.now.holds(path, oid):
+            raise Outdated
+        # The commit must fail if one of the containers is moved or deleted meanwhile.
+        for container in self.now.chain(path):
+            for obj in container, attribute(container, "_count"):
+                if hasattr(obj, "_p_oid"):
+                    obj._p_activate()
+                    self.now.connection.readCurrent(obj)
+        return path
+
+    def check_name(self, container: Any, path: Path) -> None:
+        hint = "choose another name with -as NAME"
+        if child(aq_base(container), path[-1]) is not None:
+            raise Refused(f"the name {join(path)} is taken", hint)
+        # Plone reserves the names of some of its own objects, so only a new name must pass its rules.
+        if path[-1] != self.deletion.path[-1] or hasattr(aq_base(container), path[-1]):
+            try:
+                checkValidId(container, path[-1])
+                container._checkId(path[-1])
+            except (BadRequest, ValueError) as error:
+                raise Refused(f"the name {join(path)} is not allowed: {error}", hint) from None
+        if path != self.deletion.path and ISite.providedBy(self.before.get(self.deletion.oid)):
+            raise Refused("a site can return only to its own path, which its catalogs contain", "free that path first")
+
+    def divide(self, members: dict[Path, bytes]) -> tuple[dict[Path, bytes], list[Path]]:
+        """Return the members that can return, and the paths of those that have had a life of their own since."""
+        kept: dict[Path, bytes] = {}
+        left_out = []
+        for path, oid in members.items():
+            if kept and path[:-1] not in kept:
+                continue
+            if self.records.current(oid)[1] > self.survey.tid and oid not in self.survey.paths:
+                raise Outdated
+            if oid in self.survey.paths and self.is_same_item(oid):
+                self.losses.append(f"{join(path)} is at {join(self.survey.paths[oid])} now, and stays there")
+            elif self.records.changed_since(oid) and self.records.has_same_origin(oid):
+                self.losses.append(f"{join(path)} was used elsewhere and deleted again; bring it back from there")
+            else:
+                kept[path] = oid
+                continue
+            left_out.append(path)
+        return kept, left_out
+
+    def attach(self, container: Any, name: str) -> None:
+        """Put the item into its container, after the nearest of the items that preceded it."""
+        item, old_name = self.now.get(self.deletion.oid), self.deletion.path[-1]
+        if name != old_name:
+            item._setId(name)
+        item._p_changed = True
+        order = list(self.ancestors[-1].objectIds())
+        preceding = order[: order.index(old_name)] if old_name in order else order
+        positions = {key: index for index, key in enumerate(container.objectIds())}
+        position = next((positions[key] + 1 for key in reversed(preceding) if key in positions), 0)
+        container._setOb(name, item)
+        if not isinstance(aq_base(container), BTREE_FOLDERS):
+            entries, entry = container._objects, {"id": name, "meta_type": getattr(item, "meta_type", None)}
+            container._objects = (*entries[:position], entry, *entries[position:])
+        elif old_name in order and hasattr(aq_base(container), "getOrdering"):
+            container.moveObjectToPosition(name, position, suppress_events=True)
+
+
+def detach(container: Any, name: str) -> None:
+    """Remove an item from a container without changing the item."""
+    container._delOb(name)
+    if not isinstance(container, BTREE_FOLDERS):
+        container._objects = tuple(entry for entry in container._objects if entry["id"] != name)

@@ -1,0 +1,124 @@
+"""Reads Zope's tree of containers, in the present or the past.
+
+Items do not know their container, so a path can only be found from the top. Nothing here uses
+acquisition, which could return an object from elsewhere or open a mounted database.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any, Tuple
+
+from OFS.ObjectManager import ObjectManager
+from ZODB.POSException import POSKeyError, ReadConflictError
+
+Path = Tuple[str, ...]  # as from getPhysicalPath: the root is ("",)
+
+
+def optional(module: str, name: str) -> Any:
+    """Return a name from a package that Zope does not require, or None."""
+    try:
+        return getattr(import_module(module), name)
+    except ImportError:
+        return None
+
+
+BTREE_FOLDERS = tuple(filter(None, [optional("Products.BTreeFolder2.BTreeFolder2", "BTreeFolder2Base")]))
+CONTAINERS = (ObjectManager, *BTREE_FOLDERS)
+
+
+def join(path: Path) -> str:
+    return "/".join(path) or "/"
+
+
+def split(path: str) -> Path:
+    return ("", *filter(None, path.split("/")))
+
+
+def attribute(obj: Any, name: str, default: Any = None) -> Any:
+    """Return an attribute that is stored in the object itself."""
+    obj._p_activate()
+    return obj.__dict__.get(name, default)
+
+
+def is_container(obj: Any) -> bool:
+    return issubclass(type(obj), CONTAINERS)  # isinstance can load the object
+
+
+def children(container: Any) -> Iterator[tuple[str, Any]]:
+    if not is_container(container):
+        return
+    if isinstance(container, BTREE_FOLDERS):
+        items = (attribute(container, "_tree") or {}).items()
+    else:
+        items = [(entry["id"], attribute(container, entry["id"])) for entry in container._objects]
+    for name, item in items:
+        if getattr(item, "_p_jar", None) is container._p_jar:
+            yield name, item
+
+
+def child(container: Any, name: str) -> Any:
+    """Return the item with that name, or None."""
+    if not is_container(container):
+        return None
+    if isinstance(container, BTREE_FOLDERS):
+        item = (attribute(container, "_tree") or {}).get(name)
+    else:
+        item = attribute(container, name) if any(entry["id"] == name for entry in container._objects) else None
+    return item if hasattr(item, "_p_oid") else None
+
+
+def walk(path: Path, top: Any) -> Iterator[tuple[Path, Any]]:
+    """Yield top and everything in it, each container before its contents. Only containers are loaded."""
+    yield path, top
+    queue, seen = deque([(path, top)]), {top._p_oid}
+    while queue:
+        path, container = queue.popleft()
+        for name, item in children(container):
+            yield (*path, name), item
+            if is_container(item) and item._p_oid not in seen:
+                seen.add(item._p_oid)
+                queue.append(((*path, name), item))
+        top._p_jar.cacheGC()
+
+
+class Tree:
+    """The part of the tree that one connection holds."""
+
+    def __init__(self, connection: Any, mounts: dict[Path, bytes]) -> None:
+        self.connection = connection
+        self.tops = {path: top for path, oid in mounts.items() if (top := self.get(oid)) is not None}
+
+    def get(self, oid: bytes) -> Any:
+        """Return an object, or None if it does not exist at this time."""
+        try:
+            obj = self.connection.get(oid)
+            if obj._p_changed is None:
+                self.connection._storage.load(oid)  # unlike an activation, this logs no error
+                obj._p_activate()
+        except (POSKeyError, ReadConflictError):
+            return None
+        return obj
+
+    def chain(self, path: Path) -> list[Any]:
+        """Return the objects from the top down to path, or nothing if the path does not exist."""
+        for start, top in self.tops.items():
+            if path[: len(start)] == start:
+                found = [top]
+                for name in path[len(start) :]:
+                    found.append(child(found[-1], name))
+                if found[-1] is not None:
+                    return found
+        return []
+
+    def holds(self, path: Path, oid: bytes) -> bool:
+        return any(obj._p_oid == oid for obj in self.chain(path)[-1:])
+
+    def walk(self) -> Iterator[tuple[Path, Any]]:
+        for path, top in self.tops.items():
+            yield from walk(path, top)
+
+    def search(self, oid: bytes) -> Path | None:
+        return next((path for path, item in self.walk() if item._p_oid == oid), None)
