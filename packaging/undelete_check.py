@@ -1,0 +1,711 @@
+"""Tests zeoraid-undelete on Plone. The step plone of .ci/run runs this, with zeoraid on the PATH.
+
+All tests share one server and one site. Each works in a folder of its own, and most compare what
+the REST API, the catalog and Plone's tools show before a deletion and after the return.
+"""
+
+from __future__ import annotations
+
+import base64
+import difflib
+import io
+import json
+import logging
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import threading
+import unittest
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import PIL.Image
+import transaction
+import webtest
+import Zope2
+from AccessControl.SecurityManagement import newSecurityManager, noSecurityManager
+from DateTime import DateTime
+from persistent.mapping import PersistentMapping
+from persistent.timestamp import TimeStamp
+from Testing.makerequest import makerequest
+from zeoraid.undelete import Refused, main, undelete
+from zeoraid.undelete._text import parse_time, tid_at
+from ZODB.Connection import TransactionMetaData
+from ZODB.serialize import ObjectWriter
+from zope.component import getUtility
+from zope.component.hooks import site as current_site
+from zope.globalrequest import clearRequest, setRequest
+from zope.lifecycleevent.interfaces import IObjectAddedEvent
+from Zope2.Startup.run import make_wsgi_app
+
+SERVER = """
+<zeo>
+  address {dir}/zeo.sock
+</zeo>
+<filestorage 1>
+  path {dir}/Data.fs
+  blob-dir {dir}/blobs
+</filestorage>
+<filestorage mounted>
+  path {dir}/Mounted.fs
+</filestorage>
+<admin>
+  address 127.0.0.1:0
+</admin>
+"""
+ZOPE = """
+instancehome {dir}
+clienthome {dir}
+<zodb_db main>
+  cache-size 50000
+  mount-point /
+  <zeoclient>
+    server {dir}/zeo.sock
+    blob-dir {dir}/cache
+  </zeoclient>
+</zodb_db>
+<zodb_db mounted>
+  mount-point /mounted
+  mount-point /Plone/mounted
+  container-class OFS.Folder.Folder
+  <zeoclient>
+    server {dir}/zeo.sock
+    storage mounted
+  </zeoclient>
+</zodb_db>
+"""
+DIR = Path(tempfile.mkdtemp(prefix="undelete-"))
+WEB: Any = None
+
+
+def setUpModule() -> None:
+    global WEB
+    stack = ExitStack()
+    unittest.addModuleCleanup(stack.close)
+    stack.callback(shutil.rmtree, DIR, ignore_errors=True)
+    (DIR / "zeo.conf").write_text(SERVER.format(dir=DIR))
+    (DIR / "zope.conf").write_text(ZOPE.format(dir=DIR))
+    (DIR / "inituser").write_text("admin:admin")
+    serve = ["zeoraid", "serve", "-config", str(DIR / "zeo.conf")]
+    log = stack.enter_context((DIR / "log").open("w"))
+    server = stack.enter_context(subprocess.Popen(serve, stdout=subprocess.PIPE, stderr=log))
+    stack.callback(server.terminate)
+    assert server.stdout and server.stdout.readline(), (DIR / "log").read_text()
+    warnings.simplefilter("ignore")
+    WEB = webtest.TestApp(make_wsgi_app({}, str(DIR / "zope.conf")))
+    logging.disable(logging.WARNING)
+    from plone import api
+    from Products.CMFPlone.factory import addPloneSite
+
+    with script() as app:
+        profiles = ["plone.app.contenttypes", "plone.restapi", "plone.app.discussion", "plone.app.iterate"]
+        addPloneSite(app, "Plone", extension_ids=[f"{name}:default" for name in profiles])
+    with script() as app:
+        api.portal.set_registry_record("plone.app.discussion.interfaces.IDiscussionSettings.globally_enabled", True)
+        app.Plone.portal_types.Document.behaviors += ("plone.allowdiscussion",)
+        app.Plone.acl_users.userFolderAddUser("editor", "editor", ["Manager"], [])
+
+
+@contextmanager
+def script() -> Iterator[Any]:
+    """Yield the root object in a transaction without a user or a description, and commit that."""
+    transaction.begin()
+    app = makerequest(Zope2.app())
+    app.REQUEST["PARENTS"] = [app]
+    setRequest(app.REQUEST)
+    newSecurityManager(None, app.acl_users.getUser("admin").__of__(app.acl_users))
+    try:
+        with current_site(app.get("Plone")):
+            yield app
+            transaction.commit()
+    finally:
+        transaction.abort()
+        noSecurityManager()
+        clearRequest()
+        app._p_jar.close()
+
+
+def request(method: str, path: str, user: str = "admin", accept: str = "application/json", **more: Any) -> Any:
+    login = base64.b64encode(f"{user}:{user}".encode()).decode()
+    return WEB.request(path, method=method, headers={"Accept": accept, "Authorization": f"Basic {login}"}, **more)
+
+
+def rest(method: str, path: str, body: Any = None, user: str = "admin") -> Any:
+    more: dict[str, Any] = {} if body is None else {"body": json.dumps(body).encode(), "content_type": "application/json"}
+    response = request(method, path, user, **more)
+    return json.loads(response.body) if response.body else None
+
+
+def add(path: str, kind: str = "Document", user: str = "admin", **fields: Any) -> Any:
+    container, _, name = path.rpartition("/")
+    return rest("POST", container, {"@type": kind, "id": name, "title": name.title(), **fields}, user)
+
+
+def link(target: Any) -> dict[str, str]:
+    return {"content-type": "text/html", "data": f'<p>Findable <a href="resolveuid/{target["UID"]}">link</a></p>'}
+
+
+def command(*arguments: str) -> tuple[int, str]:
+    out = io.StringIO()
+    with redirect_stdout(out), redirect_stderr(out):
+        status = main(arguments)
+    noSecurityManager()
+    return status, out.getvalue()
+
+
+def last_tid() -> str:
+    return str(Zope2.DB.lastTransaction().hex())
+
+
+def pack() -> None:
+    """Pack, and empty the caches, which would stand in for what the pack has removed."""
+    Zope2.DB.pack()
+    Zope2.DB.storage._cache.clear()
+    Zope2.DB.cacheMinimize()
+    Zope2.DB.historical_pool.clear()
+    for file in (DIR / "cache").rglob("*.blob"):
+        file.unlink()
+
+
+def tool_state(top: str) -> dict[str, Any]:
+    """Return the entries of the catalog and of Plone's tools for everything under top."""
+    from plone.app.contentrules.rule import get_assignments
+    from plone.contentrules.engine.interfaces import IRuleStorage
+    from zc.relation.interfaces import ICatalog
+    from zope.intid.interfaces import IIntIds
+
+    state: dict[str, Any] = {}
+    with script() as app:
+        catalog, intids, relations = app.Plone.portal_catalog, getUtility(IIntIds), getUtility(ICatalog)
+        for brain in catalog.unrestrictedSearchResults(path=top):
+            obj, rid = brain.getObject(), brain.getRID()
+            indexes = {k: sorted(v) if isinstance(v, list) else v for k, v in catalog.getIndexDataForRID(rid).items()}
+            entry = state[brain.getPath()] = {"indexes": repr(indexes), "metadata": repr(catalog.getMetadataForRID(rid))}
+            if brain.portal_type == "Discussion Item":
+                continue
+            intid = intids.getId(obj)
+            entry["intid"] = f"{intid} {intids.getObject(intid).getPhysicalPath()}"
+            entry["owner"] = repr((obj.getOwnerTuple(), obj.get_local_roles()))
+            entry["versions"] = repr([(v.version_id, v.object.title) for v in app.Plone.portal_repository.getHistory(obj)])
+            for end in "from_id", "to_id":
+                found = relations.findRelations({end: intid})
+                entry[end] = repr(sorted((r.from_attribute, r.from_path, r.to_path, r.isBroken()) for r in found))
+        state["rules"] = {name: list(get_assignments(rule)) for name, rule in getUtility(IRuleStorage).items()}
+    return state
+
+
+def state(top: str) -> dict[str, Any]:
+    """Return everything that the REST API and the tools show under top."""
+    found = {"search": rest("GET", f"{top}/@search?SearchableText=findable&sort_on=path&metadata_fields=_all")}
+    for path, entry in tool_state(top).items():
+        found.update({f"{path} {key}": value for key, value in entry.items()})
+        if "intid" not in entry:
+            continue
+        item = found[path] = rest("GET", f"{path}?expand=workflow,breadcrumbs")
+        for service in "@sharing", "@history", "@aliases", "@comments":
+            found[f"{path}/{service}"] = rest("GET", f"{path}/{service}")
+        if image := item.get("image"):
+            for url in image["download"], image["scales"]["thumb"]["download"]:
+                found[url] = request("GET", url, accept="*/*").body
+    return found
+
+
+def difference(key: str, old: Any, new: Any) -> str:
+    lines = difflib.unified_diff(repr(old).split(", "), repr(new).split(", "), lineterm="", n=0)
+    return " ".join([key, *(line for line in list(lines)[2:] if not line.startswith("@@"))])
+
+
+class Case(unittest.TestCase):
+    def setUp(self) -> None:
+        self.top = "/Plone/" + self.id().rpartition(".test_")[2]
+        self.news = f"{self.top}/news"
+        add(self.top, "Folder")
+        self.start = last_tid()
+
+    def expect(self, status: int, pattern: str, *arguments: str) -> str:
+        got, out = command(*arguments)
+        self.assertEqual(got, status, out)
+        self.assertRegex(out, pattern)
+        return out
+
+    def refused(self, pattern: str, *arguments: str) -> None:
+        tid = last_tid()
+        self.expect(3, pattern, *arguments, "-yes")
+        self.assertEqual(last_tid(), tid)
+
+    def listed(self, *arguments: str) -> list[Any]:
+        out = self.expect(0, ".", "-json", "-since", self.start, *arguments)
+        return [json.loads(line) for line in out.splitlines() if line.startswith("{")]
+
+    def assert_state(self, expected: dict[str, Any]) -> None:
+        got = state(self.top)
+        differing = [key for key in {*got, *expected} if got.get(key) != expected.get(key)]
+        if differing:
+            self.fail("\n".join(difference(key, expected.get(key), got.get(key)) for key in sorted(differing)))
+
+    def small_folder(self) -> None:
+        add(self.news, "Folder")
+        add(f"{self.news}/page")
+
+    def full_folder(self) -> None:
+        """Create news, with every kind of data that a deletion removes, between two pages."""
+        from plone.app.contentrules.api import assign_rule
+        from plone.app.contentrules.rule import Rule
+        from plone.contentrules.engine.interfaces import IRuleStorage
+
+        first = add(f"{self.top}/first")
+        add(self.news, "Folder", "editor")
+        add(f"{self.news}/inner", "Folder")
+        two = add(f"{self.news}/inner/old-name", text=link(first), relatedItems=[first["UID"]])
+        rest("PATCH", f"{self.news}/inner/old-name", {"id": "two"})
+        one = add(f"{self.news}/one", user="editor", text=link(two), relatedItems=[two["UID"]], allow_discussion=True)
+        rest("PATCH", f"{self.news}/one", {"title": "Second version"})
+        rest("POST", f"{self.news}/one/@workflow/publish")
+        rest("POST", f"{self.news}/one/@comments", {"text": "A findable comment"})
+        rest("POST", f"{self.news}/@aliases", {"items": [{"path": f"/alias-of-{first['UID']}"}]})
+        rest("POST", f"{self.news}/@sharing", {"entries": [{"id": "editor", "type": "user", "roles": {"Reader": True}}]})
+        picture = io.BytesIO()
+        PIL.Image.linear_gradient("L").save(picture, "PNG")
+        data = base64.b64encode(picture.getvalue()).decode()
+        add(f"{self.news}/photo", "Image", image={"data": data, "encoding": "base64", "content-type": "image/png"})
+        add(f"{self.top}/last", text=link(one), relatedItems=[one["UID"], first["UID"]])
+        with script() as app:
+            news = app.unrestrictedTraverse(self.news)
+            news.setDefaultPage("one")
+            news.moveObjectsToTop(["photo"])
+            rule = getUtility(IRuleStorage)[first["UID"]] = Rule()
+            rule.event = IObjectAddedEvent
+            assign_rule(news, first["UID"])
+        self.age()
+        rest("GET", f"{self.news}/photo")  # creates the scales
+
+    def age(self) -> None:
+        """Set the modification dates to the past. This also updates what Plone has left stale in its catalog."""
+        with script() as app:
+            for brain in app.Plone.portal_catalog(path=self.top, portal_type=["Folder", "Document", "Image"]):
+                obj = brain.getObject()
+                obj.modification_date = DateTime("2019/05/01 12:00 UTC")
+                app.Plone.portal_catalog.catalog_object(obj)
+
+
+class Returning(Case):
+    def test_folder_is_as_it_was(self) -> None:
+        self.full_folder()
+        before = state(self.top)
+        rest("DELETE", self.news, user="editor")
+        deleted = last_tid()
+        add("/Plone/later-work")
+        tid = last_tid()
+        self.expect(0, f'{deleted} .* editor +5 items  {self.news}  "News"\n5 items would return.*\ndry run', self.news)
+        self.assertEqual(last_tid(), tid)
+        self.expect(0, f"5 items returned to {self.news}\n$", self.news, "-yes")
+        self.assert_state(before)
+        rest("GET", "/Plone/later-work")
+        self.refused("already back", self.news)
+        # The content must also work as before.
+        rest("PATCH", f"{self.news}/one/@history", {"version": 0})
+        self.assertEqual(rest("GET", f"{self.news}/one")["title"], "One")
+        rest("DELETE", self.news)
+        self.expect(0, "5 items returned", self.news, "-yes")
+
+    def test_default_page_is_as_it_was(self) -> None:
+        self.full_folder()
+        before = state(self.top)
+        rest("DELETE", f"{self.news}/one")
+        (entry,) = self.listed()
+        self.expect(0, "1 item returned", "-tid", entry["tid"], "-oid", entry["oid"], "-yes")
+        self.assert_state(before)
+        with script() as app:
+            self.assertEqual(app.unrestrictedTraverse(self.news).getDefaultPage(), "one")
+
+    def test_items_of_one_transaction_return_together(self) -> None:
+        first = add(f"{self.top}/a")
+        second = add(f"{self.top}/b", relatedItems=[first["UID"]], text=link(first))
+        rest("PATCH", f"{self.top}/a", {"relatedItems": [second["UID"]]})
+        add(f"{self.top}/c")
+        self.age()
+        before = state(self.top)
+        with script() as app:
+            app.unrestrictedTraverse(self.top).manage_delObjects(["a", "b"])
+        self.expect(0, "(?s)returned.*returned", "-tid", last_tid(), "-yes")
+        self.assert_state(before)
+
+    def test_taken_name(self) -> None:
+        self.small_folder()
+        uid = rest("GET", f"{self.news}/page")["UID"]
+        rest("DELETE", self.news)
+        add(self.news, title="Newer")
+        self.refused("is taken\n.*-as NAME", self.news)
+        for name in "a/b", "_a", "", "portal_catalog":
+            self.refused("is not allowed", self.news, "-as", name)
+        self.expect(0, f"returned to {self.top}/old", self.news, "-as", "old", "-yes")
+        self.assertEqual(rest("GET", self.news)["title"], "Newer")
+        self.assertEqual(rest("GET", f"{self.top}/old")["id"], "old")
+        (found,) = rest("GET", f"/Plone/@search?UID={uid}")["items"]
+        self.assertRegex(found["@id"], f"{self.top}/old/page$")
+        self.refused(f"already back, at {self.top}/old", self.news, "-as", "again")
+
+    def test_moved_container(self) -> None:
+        self.small_folder()
+        rest("DELETE", f"{self.news}/page")
+        rest("PATCH", self.news, {"id": "renamed"})
+        add(self.news, "Folder")
+        self.expect(0, f"return to {self.top}/renamed/page", f"{self.top}/renamed/page")
+        self.expect(0, f"returned to {self.top}/renamed/page", f"{self.news}/page", "-yes")
+        self.assertEqual(rest("GET", f"{self.top}/renamed")["items_total"], 1)
+
+    def test_deleted_container(self) -> None:
+        self.small_folder()
+        rest("DELETE", f"{self.news}/page")
+        rest("DELETE", self.news)
+        self.refused(f"its container {self.news} has been deleted too", f"{self.news}/page")
+        self.expect(0, "(?s)1 item returned.*1 item returned", self.news, f"{self.news}/page", "-yes")
+
+    def test_child_that_was_moved_out_stays(self) -> None:
+        from plone import api
+
+        self.small_folder()
+        add(f"{self.news}/other")
+        add(f"{self.top}/stray")
+        with script() as app:
+            top = app.unrestrictedTraverse(self.top)
+            api.content.move(top.news.page, top)
+            api.content.move(top.stray, top.news)
+            top.news.manage_delObjects(["other"])
+            top.manage_delObjects(["news"])
+        self.assertEqual([entry["path"] for entry in self.listed()], [self.news, f"{self.top}/stray"])
+        rest("PATCH", f"{self.top}/page", {"title": "Edited"})
+        page = rest("GET", f"{self.top}/page")
+        self.expect(1, f"2 items returned.*\n.*{self.news}/page is at {self.top}/page now", self.news, "-yes")
+        self.assertEqual(rest("GET", f"{self.top}/page"), page)
+        self.assertEqual([item["title"] for item in rest("GET", self.news)["items"]], ["Other"])
+        with script() as app:
+            self.assertEqual(app.unrestrictedTraverse(self.news).objectIds(), ["other"])
+
+    def test_imported_copy(self) -> None:
+        self.small_folder()
+        rest("PATCH", f"{self.news}/page", {"title": "Second version"})
+        history = rest("GET", f"{self.news}/page/@history")
+        with script() as app:
+            exported = app._p_jar.exportFile(app.unrestrictedTraverse(self.news)._p_oid)
+        rest("DELETE", self.news)
+        deleted = last_tid()
+        with script() as app, exported:
+            exported.seek(0)
+            copy = app._p_jar.importFile(exported)
+            copy._setId("copy")
+            app.unrestrictedTraverse(self.top)._setObject("copy", copy)
+        self.refused(f"{self.top}/copy has the UID of {self.news}", self.news)
+        rest("DELETE", f"{self.top}/copy")
+        self.expect(0, "2 items returned", "-tid", deleted, "-yes")
+        self.assertEqual(rest("GET", f"{self.news}/page/@history"), history)
+
+    def test_later_work_is_kept_and_losses_are_listed(self) -> None:
+        from plone.app.redirector.interfaces import IRedirectionStorage
+        from zope.intid.interfaces import IIntIds
+        from zope.keyreference.interfaces import IKeyReference
+
+        self.full_folder()
+        with script() as app:
+            intid = getUtility(IIntIds).getId(app.unrestrictedTraverse(f"{self.news}/inner/two"))
+            (alias,) = getUtility(IRedirectionStorage).redirects(self.news)
+        rest("DELETE", self.news)
+        rest("PATCH", f"{self.top}/last", {"relatedItems": [], "title": "Edited"})
+        rest("DELETE", f"{self.top}/first")
+        add(f"{self.top}/newer")
+        with script() as app:
+            getUtility(IRedirectionStorage).add(alias, f"{self.top}/last")
+            intids, key = getUtility(IIntIds), IKeyReference(app.unrestrictedTraverse(f"{self.top}/newer"))
+            del intids.refs[intids.ids[key]]
+            intids.refs[intid], intids.ids[key] = key, intid
+        last = rest("GET", f"{self.top}/last")
+        out = self.expect(1, "5 items returned", self.news, "-yes")
+        self.assertIn(f"relatedItems from {self.top}/last to {self.news}/one is gone", out)
+        self.assertIn(f"relatedItems from {self.news}/inner/two to {self.top}/first is broken", out)
+        self.assertIn(f"the redirect from {alias}", out)
+        for field in "title", "modified", "relatedItems":
+            self.assertEqual(rest("GET", f"{self.top}/last")[field], last[field])
+        self.assertEqual([item["title"] for item in rest("GET", f"{self.news}/one")["relatedItems"]], ["Old-Name"])
+        with script() as app:
+            self.assertEqual(getUtility(IIntIds).getObject(intid).id, "newer")
+            self.assertEqual(getUtility(IRedirectionStorage).get(alias), f"{self.top}/last")
+        self.expect(0, "1 item returned", f"{self.top}/first", "-yes")
+        self.assertEqual([item["title"] for item in rest("GET", f"{self.news}/inner/two")["relatedItems"]], ["First"])
+
+    def test_earlier_deletion_of_an_item_that_was_edited_since(self) -> None:
+        add(self.news)
+        rest("DELETE", self.news)
+        first = last_tid()
+        with script() as app:
+            self.assertEqual(undelete(app, self.news), [])
+        rest("PATCH", self.news, {"title": "Edited"})
+        rest("DELETE", self.news)
+        self.refused("has been changed after this deletion", "-tid", first)
+        self.expect(0, '"Edited"', self.news, "-yes")
+
+    def test_subsite_leaves_the_utilities_of_its_site_alone(self) -> None:
+        from five.localsitemanager import make_objectmanager_site
+
+        self.small_folder()
+        with script() as app:
+            make_objectmanager_site(app.unrestrictedTraverse(self.news))
+        rest("DELETE", self.news)
+        add(f"{self.top}/later")
+        self.expect(0, "2 items returned", self.news, "-yes")
+        written = [record.data for txn in Zope2.DB.storage.iterator(Zope2.DB.lastTransaction()) for record in txn]
+        self.assertFalse([data for data in written if b"RedirectionStorage" in data[:80]])
+
+    def test_catalog_of_plain_zope(self) -> None:
+        from Products.ZCatalog.ZCatalog import ZCatalog
+
+        with script() as app:
+            app.manage_addFolder("plain")
+            app.plain._setObject("Catalog", ZCatalog("Catalog"))
+            app.plain.Catalog.addIndex("title", "FieldIndex")
+            app.plain.manage_addFolder("a")
+            app.plain.a.manage_addFolder("indexed", "Title")
+            app.plain.Catalog.catalog_object(app.plain.a.indexed)
+        with script() as app:
+            app.plain.Catalog.uncatalog_object("/plain/a/indexed")
+            app.plain.manage_delObjects(["a"])
+        self.expect(0, "2 items returned", "/plain/a", "-as", "b", "-yes")
+        with script() as app:
+            self.assertEqual([brain.getPath() for brain in app.plain.Catalog.getAllBrains()], ["/plain/b/indexed"])
+
+    def test_catalog_whose_past_is_unknown(self) -> None:
+        """This is the case if the catalog is in a database of its own."""
+        from zeoraid.undelete._site import Site
+
+        add(self.news, allow_discussion=True)
+        rest("POST", f"{self.news}/@comments", {"text": "A comment"})
+        self.age()
+        before, old = tool_state(self.top), Site.old
+        rest("DELETE", self.news)
+        with mock.patch.object(Site, "old", lambda site, obj: None if obj == site.catalog else old(site, obj)):
+            self.expect(0, "1 item returned", self.news, "-yes")
+        self.assertEqual(tool_state(self.top), before)
+
+    def test_working_copy_is_listed(self) -> None:
+        add(self.news)
+        rest("POST", f"{self.news}/@workingcopy")
+        rest("DELETE", f"{self.top}/copy_of_news")
+        self.expect(1, "is a working copy", f"{self.top}/copy_of_news")
+
+    @contextmanager
+    def racing(self, action: Callable[[], object]) -> Iterator[None]:
+        """Let another thread act when the command has done everything but its first commit."""
+        from zeoraid.undelete._site import Site
+
+        register, pending = Site.register, [threading.Thread(target=action)]
+
+        def interrupted(site: Site) -> None:
+            register(site)
+            while pending:
+                thread = pending.pop()
+                thread.start()
+                thread.join()
+
+        with mock.patch.object(Site, "register", interrupted):
+            yield
+
+    def test_conflict_is_retried_and_nothing_shows_early(self) -> None:
+        self.small_folder()
+        rest("DELETE", self.news)
+        seen = []
+
+        def edit() -> None:
+            seen.append(request("GET", self.news, status="*").status_int)
+            add(f"{self.top}/meanwhile")
+
+        with self.racing(edit):
+            self.expect(0, "2 items returned", self.news, "-yes")
+        self.assertEqual(seen, [404])
+        self.assertEqual([item["title"] for item in rest("GET", self.top)["items"]], ["News", "Meanwhile"])
+
+    def test_container_that_is_deleted_meanwhile(self) -> None:
+        with script() as app:
+            app.manage_addFolder("outer")
+            app.outer.manage_addFolder("inner")
+            app.outer.inner.manage_addFolder("item")
+        with script() as app:
+            app.outer.inner.manage_delObjects(["item"])
+
+        def delete() -> None:
+            with script() as app:
+                app.manage_delObjects(["outer"])
+
+        with self.racing(delete):
+            self.expect(3, "has been deleted too", "/outer/inner/item", "-yes")
+
+
+class Listing(Case):
+    def test_every_way_to_delete_and_no_move(self) -> None:
+        for name in "classic", "zmi", "rest", "script", "moved", "renamed":
+            add(f"{self.top}/{name}")
+        add(self.news, "Folder", title="Line\u202e\x1b[2J می\u200cشود")
+        rest("POST", f"{self.news}/@move", {"source": f"{self.top}/moved"})
+        rest("PATCH", f"{self.top}/renamed", {"id": "other"})
+        page = request("GET", f"{self.top}/classic/delete_confirmation", "editor", "text/html").text
+        token = re.findall(r'name="_authenticator" value="(\w+)"', page)[0]
+        for view, form in {
+            "classic/delete_confirmation": {"form.buttons.Delete": "Delete"},
+            "manage_delObjects": {"ids:list": "zmi"},
+        }.items():
+            request("POST", f"{self.top}/{view}", "editor", "text/html", POST={**form, "_authenticator": token})
+        rest("DELETE", f"{self.top}/rest")
+        with script() as app:
+            app.unrestrictedTraverse(self.top)._delObject("script", suppress_events=True)
+        rest("DELETE", self.news)
+        self.assertEqual(
+            [(entry["user"], entry["path"].rpartition("/")[2], entry["items"]) for entry in self.listed()],
+            [("admin", "news", 2), ("", "script", 1), ("admin", "rest", 1), ("editor", "zmi", 1), ("editor", "classic", 1)],
+        )
+        self.assertIn('"Line\\u202e\\x1b[2J می\u200cشود"', self.expect(0, ".", "-since", self.start))
+        self.refused("found no deletion", f"{self.top}/renamed")
+        self.expect(0, "1 item returned", f"{self.top}/script", "-yes")
+        self.assertEqual([entry["path"] for entry in self.listed() if entry["back"]], [f"{self.top}/script"])
+
+    def test_list_ends_but_a_path_is_still_found(self) -> None:
+        add(self.news)
+        rest("DELETE", self.news)
+        for count in range(150):
+            with script() as app:
+                app.counter = count
+        with mock.patch("zeoraid.undelete._command.SEARCHED", 100):
+            self.assertNotIn(self.news, self.expect(0, "searched back to .*-since"))
+            self.expect(0, self.news, "-since", self.start)
+            self.expect(0, "would return", self.news)
+
+    def test_large_folder(self) -> None:
+        from OFS.Folder import Folder
+        from Products.BTreeFolder2.BTreeFolder2 import BTreeFolder2
+
+        names = [f"{n:03}" for n in range(100)]
+        with script() as app:
+            app._setObject("large", BTreeFolder2("large"))
+        for name in names:  # buckets split
+            with script() as app:
+                app.large._setObject(name, Folder(name))
+        for name in names:  # and become empty
+            with script() as app:
+                app.large._delObject(name)
+        self.assertEqual([entry["path"] for entry in self.listed()], [f"/large/{name}" for name in reversed(names)])
+        self.assertEqual(self.expect(0, "searched back to").count("/large/"), 20)
+        self.expect(0, "1 item returned", "/large/000", "-yes")
+
+    def test_wrong_arguments(self) -> None:
+        self.refused("need a PATH")
+        self.refused("found no deletion in transaction", "-tid", last_tid())
+        self.refused("found no deletion in transaction", "-tid", "7000000000000000")
+        self.refused("not an id", "-oid", "x")
+        self.refused("found no deletion of /", "/")
+        self.refused("not a database file", self.news, "-source", str(DIR / "zope.conf"))
+        self.expect(3, "is not a time", "-since", "soon")
+        with script() as app, self.assertRaises(Refused):
+            undelete(app, self.news)
+
+    def test_class_name_after_bytes_that_look_like_one(self) -> None:
+        from zeoraid.undelete._history import mentions_items
+
+        self.assertTrue(mentions_items(b"\x00cqccOFS.Folder\nFolder\nq"))
+        self.assertFalse(mentions_items(b"cBTrees.IIBTree\nIITreeSet\n"))
+
+    def test_arguments_under_bin_instance(self) -> None:
+        with mock.patch("sys.argv", ["bin/interpreter", "-c", "bin/zeoraid-undelete", "/nothing"]):
+            out = io.StringIO()
+            with redirect_stderr(out):
+                self.assertEqual(main(), 3)
+        self.assertIn("found no deletion of /nothing", out.getvalue())
+
+    def test_times(self) -> None:
+        now = datetime(2026, 3, 31, 12, 0)
+        for text, expected in {
+            "10:42": now.replace(hour=10, minute=42),
+            "yesterday 17:30": now - timedelta(hours=18.5),
+            "2026-03-31": now.replace(hour=0),
+            "2026-03-31 10:42:00 +02:00": datetime(2026, 3, 31, 8, 42, tzinfo=UTC),
+            "2026-03-31T10:42:00Z": datetime(2026, 3, 31, 10, 42, tzinfo=UTC),
+            "2 hours ago": now - timedelta(hours=2),
+            "1h30m": now - timedelta(minutes=90),
+        }.items():
+            self.assertEqual(parse_time(text, now), tid_at(expected.timestamp()), text)
+        self.assertEqual(tid_at(1774953720), TimeStamp(2026, 3, 31, 10, 42, 0).raw())
+
+
+class Mounted(Case):
+    def test_mounted_database(self) -> None:
+        from Products.ZODBMountPoint.MountedObject import (
+            MountedObject,
+            manage_addMounts,
+        )
+
+        with script() as app:
+            manage_addMounts(app, ["/mounted"])
+            app.Plone._setOb("mounted", MountedObject("/Plone/mounted"))
+        with script() as app:
+            for folder in app.mounted, app.Plone.mounted:
+                folder.manage_addFolder("item")
+        with script() as app:
+            for folder in app.mounted, app.Plone.mounted:
+                folder.manage_delObjects(["item"])
+        self.assertEqual([entry["path"] for entry in self.listed()], ["/Plone/mounted/item", "/mounted/item"])
+        self.expect(0, "1 item returned", "/mounted/item", "-yes")
+        self.refused("in another database than its Plone site", "/Plone/mounted/item")
+        with script() as app:
+            self.assertEqual(app.mounted.objectIds(), ["item"])
+            app.Plone._delObject("mounted", suppress_events=True)
+
+
+class WholeSite(Case):
+    def test_site_is_as_it_was(self) -> None:
+        self.full_folder()
+        before = state(self.top)
+        with script() as app, current_site(None):
+            app.manage_delObjects(["Plone"])
+        self.refused("only to its own path", "/Plone", "-as", "other")
+        self.expect(0, "returned to /Plone\n$", "/Plone", "-yes")
+        self.assert_state(before)
+
+
+class AfterAPack(Case):
+    def test_folder_returns_from_the_archive(self) -> None:
+        self.full_folder()
+        before = state(self.top)
+        with script() as app:
+            photo = app.unrestrictedTraverse(f"{self.news}/photo")._p_oid
+        rest("DELETE", self.news)
+        deleted, archive, key = last_tid(), str(DIR / "archive"), ["-key-file", str(DIR / "key")]
+        os.mkdir(archive)
+        for arguments in ["backup", "init", archive], ["copy", str(DIR / "zeo.sock"), archive]:
+            subprocess.run(["zeoraid", *arguments, *key], check=True, capture_output=True)
+        add("/Plone/work-after-the-backup")
+        pack()
+        self.refused("found no deletion.*\n.*-source", self.news)
+        self.expect(0, "a pack has removed the earlier history")
+        self.refused("is not a backup|found no deletion", self.news, "-source", str(DIR / "Mounted.fs"))
+        self.refused("lacks the blob", self.news, "-source", str(DIR / "Data.fs.old"))
+        self.expect(1, "replaced by an empty file", self.news, "-source", str(DIR / "Data.fs.old"), "-allow-missing-blobs")
+        self.assertEqual([entry["tid"] for entry in self.listed("-source", archive, *key)], [deleted])
+        # Python's FileStorage can give the oid of a removed object to a new one.
+        storage, txn = Zope2.DB.storage, TransactionMetaData()
+        storage.tpc_begin(txn)
+        storage.store(photo, bytes(8), ObjectWriter().serialize(PersistentMapping()), "", txn)
+        storage.tpc_vote(txn)
+        storage.tpc_finish(txn)
+        self.refused("may belong to another object", self.news, "-source", archive, *key)
+        pack()
+        self.expect(0, "5 items returned", self.news, "-source", archive, *key, "-yes")
+        pack()
+        self.assert_state(before)
+        rest("GET", "/Plone/work-after-the-backup")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)
