@@ -20,8 +20,10 @@ import (
 type folderRunbook struct {
 	*testing.T
 	dir, path string // the working directory, and PATH
+	wheel     string // the source of the Python package
 	server    string
-	tid, oid  string // of the last deletion
+	folder    string // the last deletion
+	tid, oid  string
 }
 
 func (r *folderRunbook) blocks(language string) (all []string) {
@@ -41,13 +43,14 @@ func (r *folderRunbook) command(pattern string) string {
 	if line == "" {
 		r.Fatalf("the runbook has no command with %q", pattern)
 	}
-	return strings.NewReplacer("127.0.0.1:8100", r.server, "/srv/backup", "backup", "040c5ea0b1d2e3f4", r.tid, "0000000000001a2b", r.oid).Replace(line)
+	return strings.NewReplacer("127.0.0.1:8100", r.server, "/srv/backup", "backup", "040c5ea0b1d2e3f4", r.tid, "0000000000001a2b", r.oid,
+		"/Plone/news", "/site/"+r.folder).Replace(line)
 }
 
 // expect runs a command line and returns the last match of pattern in its output.
 func (r *folderRunbook) expect(line string, status int, pattern string) []string {
 	r.Helper()
-	out, errs, got := output(r.T, r.dir, "env", "PATH="+r.path, "sh", "-c", line)
+	out, errs, got := output(r.T, r.dir, "env", "PATH="+r.path, "PYTHONPATH="+r.wheel, "PYTHONDONTWRITEBYTECODE=1", "sh", "-c", line)
 	r.Logf("$ %s\n%s%s", line, out, errs)
 	found := regexp.MustCompile(pattern).FindAllStringSubmatch(out+errs, -1)
 	if got != status || found == nil {
@@ -56,11 +59,12 @@ func (r *folderRunbook) expect(line string, status int, pattern string) []string
 	return found[len(found)-1]
 }
 
-// find follows step 1 for the last deletion.
-func (r *folderRunbook) find(source string) {
+// find looks up the last deletion, which removed folder.
+func (r *folderRunbook) find(folder string) {
 	r.Helper()
-	r.tid = r.expect(strings.Replace(r.command("-grep"), r.server, source, 1), 0, `(?m)^([0-9a-f]{16}) `)[1]
-	r.oid = r.expect(strings.Replace(r.command("-unlinked"), r.server, source, 1), 0, `unlinked (\w+) OFS.Folder.Folder`)[1]
+	r.folder = folder
+	r.tid = r.expect("zeoraid log "+r.server+" -grep manage_delObjects", 0, `(?m)^([0-9a-f]{16}) `)[1]
+	r.oid = r.expect(r.command("-unlinked"), 0, `unlinked (\w+) OFS.Folder.Folder`)[1]
 }
 
 // startEditor starts testdata/folders.py in Zope, and returns a function that gives it commands.
@@ -73,9 +77,11 @@ func (r *folderRunbook) startEditor(ctx context.Context) func(commands ...string
 	for name, text := range map[string]string{
 		"zope.conf":   fmt.Sprintf(conf, filepath.Join(r.dir, "blobs")),
 		"editor.conf": fmt.Sprintf(conf, filepath.Join(r.dir, "editor-blobs")),
-		"attach.py":   r.blocks("python")[0],
+		"script.py":   r.blocks("python")[0],
+		// As pip writes it.
+		"bin/zeoraid-undelete": "#!/usr/bin/env python\nimport sys\nfrom zeoraid.undelete import main\nif __name__ == '__main__':\n    sys.exit(main())\n",
 	} {
-		if err := os.WriteFile(filepath.Join(r.dir, name), []byte(text), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(r.dir, name), []byte(text), 0o700); err != nil {
 			r.Fatal(err)
 		}
 	}
@@ -97,7 +103,7 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Minute)
 	defer cancel()
 	dir := t.TempDir()
-	for _, name := range []string{"var", "backup"} {
+	for _, name := range []string{"var", "backup", "bin"} {
 		if err := os.Mkdir(filepath.Join(dir, name), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -106,37 +112,50 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	raid := serve(ctx, t, "-data", filepath.Join(dir, "data"), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0")
-	r := &folderRunbook{T: t, dir: dir, server: raid.zeo,
-		path: filepath.Dir(raid.program) + ":" + filepath.Dir(interpreter(t, "RAIDSTORAGE_ZOPE")) + ":" + os.Getenv("PATH")}
+	wheel, err := filepath.Abs("../packaging/wheel")
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := &folderRunbook{T: t, dir: dir, server: raid.zeo, wheel: wheel,
+		path: filepath.Join(dir, "bin") + ":" + filepath.Dir(raid.program) + ":" + filepath.Dir(interpreter(t, "RAIDSTORAGE_ZOPE")) + ":" + os.Getenv("PATH")}
 	edit := r.startEditor(ctx)
 	pack := func() { raid.expect(ctx, t, 0, "", "pack") }
 
-	t.Log("undelete before a pack")
+	t.Log("before a pack")
 	edit("create news parents", "create events parents", "create plain", "delete news", "create later")
-	r.find(r.server)
+	r.find("news")
 	r.expect(r.command("zeoraid export"), 3, "zeoraid undelete")
-	r.expect(r.command("zeoraid undelete 127"), 0, "(?s)with 1 blob.*still in use.*dry run")
-	r.expect(r.command("zeoraid undelete 127.*-yes"), 0, "attach.py /PATH/OF/CONTAINER "+r.oid)
-	r.expect(r.command("zconsole"), 0, "")
+	r.expect(r.command("-config zope.conf$"), 0, r.tid+" .* 3 items  /site/news")
+	r.expect(r.command("zope.conf /Plone/news$"), 0, "3 items would return to /site/news")
+	r.expect(r.command("zconsole"), 0, "3 items would return to /site/news")
+	r.expect(r.command("/Plone/news -yes"), 0, "3 items returned to /site/news")
+	edit("check news events plain later", "ordered news events plain later")
+
+	t.Log("without Zope")
+	edit("delete news")
+	r.find("news")
+	r.expect(strings.TrimSuffix(r.command("zeoraid undelete 127"), "-yes"), 0, "(?s)with 1 blob.*still in use.*dry run")
+	r.expect(r.command("zeoraid undelete 127"), 0, "zeoraid-undelete -config zope.conf -oid "+r.oid)
+	r.expect("zconsole run zope.conf script.py "+r.oid, 0, `\[\]`)
 	edit("check news events plain later")
-	r.expect(r.command("zeoraid undelete 127.*-yes"), 3, "still reachable")
+	r.expect(r.command("zeoraid undelete 127"), 3, "still reachable")
 
 	t.Log("export and import")
 	edit("delete plain")
-	r.find(r.server)
+	r.find("plain")
 	r.expect(r.command("zeoraid export"), 0, "with 1 blob")
 	edit("load "+filepath.Join(dir, "folder.zexp"), "check news events plain later")
 
-	t.Log("undelete from the archive after a pack")
+	t.Log("from the archive after a pack")
 	edit("delete events", "create latest", "check news plain later latest")
+	r.find("events")
 	r.expect("zeoraid copy "+r.server+" backup", 0, "")
 	pack()
-	r.find("backup")
-	r.expect(r.command("zeoraid undelete 127.*-yes"), 3, "use an archive")
+	r.expect(r.command("zeoraid undelete 127"), 3, "use an archive")
 	r.expect(r.command("-dest"), 0, "with 1 blob")
 	pack() // too early: it removes the folder again
 	r.expect(r.command("-dest"), 0, "with 1 blob")
-	r.expect(r.command("zconsole"), 0, "")
+	r.expect(r.command("-source"), 0, "3 items returned to /site/events")
 	pack()
 	edit("check news events plain later latest")
 

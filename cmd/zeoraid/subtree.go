@@ -182,7 +182,7 @@ func (e env) undelete(ctx context.Context, args []string) int {
 	c := e.newSubtreeCommand("zeoraid undelete", "Commits an earlier state of a deleted object, with the objects and blobs that it references,\n"+
 		"to a running server, in one transaction and under the original oids. Objects that are still\n"+
 		"reachable are never changed. The application must then attach the object to a container,\n"+
-		"before the next pack; see \"Get a folder back\" in docs/restore.md.\n"+
+		"before the next pack; see docs/restore.md. For Zope and Plone, use zeoraid-undelete instead.\n"+
 		"Without -yes, it is a dry run.\n")
 	address := c.set.String("dest", "", "commit to the ZEO server at `ADDRESS`; required unless SOURCE is that server")
 	yes := c.set.Bool("yes", false, "commit the objects; without this flag nothing is changed")
@@ -211,7 +211,7 @@ func (e env) undelete(ctx context.Context, args []string) int {
 	}
 	status := c.printReport(r, fmt.Sprintf("written to %v in transaction %s", dest, describeTID(r.TID)))
 	printLine(e.stdout, "next: attach the object to a container before the next pack, which would remove it again")
-	printLine(e.stdout, "  in Zope, with the script from docs/restore.md: zconsole run zope.conf attach.py /PATH/OF/CONTAINER %v", c.selection.OID)
+	printLine(e.stdout, "  in Zope, with -source after a pack: zeoraid-undelete -config zope.conf -oid %v -yes", c.selection.OID)
 	printLine(e.stdout, "  in other applications: container[name] = connection.get(ZODB.utils.p64(%#x))", uint64(c.selection.OID))
 	return status
 }

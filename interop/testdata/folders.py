@@ -50,9 +50,13 @@ def check(*names: str) -> None:
         folder.inner.title += "edited"
 
 
+def ordered(*names: str) -> None:
+    assert list(root.site.objectIds()) == list(names), root.site.objectIds()
+
+
 for line in sys.stdin:
     command, *args = line.split()
     transaction.begin()
-    {"create": create, "delete": delete, "load": load, "check": check}[command](*args)
+    {"create": create, "delete": delete, "load": load, "check": check, "ordered": ordered}[command](*args)
     transaction.commit()
     print("done", flush=True)
