@@ -49,7 +49,7 @@ func viewAndRewind(ctx context.Context, t *testing.T, server *raid, addresses ..
 		t.Fatal(err)
 	}
 	example := func(language, part string) string {
-		blocks := blocksOf(t, "restore.md", language)
+		blocks := append(blocksOf(t, "restore.md", language), blocksOf(t, "restore-reference.md", language)...)
 		i := slices.IndexFunc(blocks, func(block string) bool { return strings.Contains(block, part) })
 		if i < 0 {
 			t.Fatalf("docs/restore.md has no example with %q", part)

@@ -29,6 +29,9 @@ type folderRunbook struct {
 func (r *folderRunbook) blocks(language string) (all []string) {
 	_, section, _ := strings.Cut(string(read(r.T, "../docs/restore.md")), "\n## Get a folder back\n")
 	section, _, _ = strings.Cut(section, "\n## ")
+	_, more, _ := strings.Cut(string(read(r.T, "../docs/restore-reference.md")), "\n## Undelete\n")
+	more, _, _ = strings.Cut(more, "\n## ")
+	section += more
 	for _, part := range strings.Split(section, "\n```"+language+"\n")[1:] {
 		block, _, _ := strings.Cut(part, "\n```")
 		all = append(all, block)

@@ -138,14 +138,13 @@ func TestLogOfEveryKindOfSource(t *testing.T) {
 	runExpecting(t, 3, "-since is later than -until", "log", d+"/a.fs", "-since", "1h", "-until", "2h")
 }
 
-// restorePageCommands returns the commands in one section of docs/restore.md.
+// restorePageCommands returns the commands in one section of docs/restore.md or its reference.
 func restorePageCommands(t *testing.T, heading string) (commands []string) {
 	t.Helper()
 	page, err := os.ReadFile("../../docs/restore.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
+	reference, errReference := os.ReadFile("../../docs/restore-reference.md")
+	must(t, err, errReference)
+	_, section, _ := strings.Cut(string(page)+string(reference), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n```").FindAllStringSubmatch(section, -1) {
 		commands = append(commands, strings.Split(block[1], "\n")...)
