@@ -5,7 +5,7 @@ import (
 	"hash/crc32"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -19,7 +19,7 @@ func addSum(sum uint32, b []byte) uint32 {
 }
 
 // checksumState is the state on which the next transaction's checksum footer depends; see package
-// seal.
+// checksum.
 type checksumState struct {
 	durableEnd  int64 // end of the prefix known to be finished and durable; 0 if unknown
 	last        bool  // whether the last transaction in the queue or file has a checksum
@@ -47,8 +47,8 @@ func (p *pending) addFooter(now checksumPolicy) {
 	}
 	copied := p.t.has(func(c change) bool { return c.kind == kindRestore })
 	packed := p.status == storage.StatusPacked
-	p.footer = seal.Seal{Pos: p.pos, DurableEnd: now.durableEnd, Packed: packed, Copied: copied || packed}
-	p.extension = seal.Extend(meta.Extension, p.pos+txnHeaderLen+int64(at), p.footer)
+	p.footer = checksum.Footer{Pos: p.pos, DurableEnd: now.durableEnd, Packed: packed, Copied: copied || packed}
+	p.extension = checksum.Extend(meta.Extension, p.pos+txnHeaderLen+int64(at), p.footer)
 	p.checksummed = true
 	p.singleSync = now.last && now.truncations == now.synced && !packed
 }
@@ -76,17 +76,17 @@ func (p *pending) header() []byte {
 
 // writeFooter writes s and the final checksum at the end of header. sum covers the bytes that
 // follow the header.
-func writeFooter(header []byte, s seal.Seal, sum uint32) {
-	seal.Set(header, s)
+func writeFooter(header []byte, s checksum.Footer, sum uint32) {
+	checksum.Set(header, s)
 	s.Sum = sumOfHeader(sum, header)
-	seal.Set(header, s)
+	checksum.Set(header, s)
 }
 
 // sumOfHeader adds a header that ends with a footer to sum. It skips the status, which changes
 // later, and the checksum field itself.
 func sumOfHeader(sum uint32, header []byte) uint32 {
 	sum = addSum(sum, header[:statusOffset])
-	sum = addSum(sum, header[statusOffset+1:len(header)-seal.SumFromEnd])
+	sum = addSum(sum, header[statusOffset+1:len(header)-checksum.SumFromEnd])
 	return addSum(sum, header[len(header)-1:])
 }
 
@@ -130,22 +130,22 @@ func (s *Storage) Prove(ctx context.Context, tid storage.TID, with *storage.Reco
 
 // footer returns the checksum footer of the transaction h and reports whether it applies. It does
 // not apply after another program has moved or packed the transaction.
-func (w *window) footer(h txnHeader) (seal.Seal, bool, error) {
-	if h.extLen < seal.Len || h.status == statusUndone || h.records() > w.end {
-		return seal.Seal{}, false, nil
+func (w *window) footer(h txnHeader) (checksum.Footer, bool, error) {
+	if h.extLen < checksum.Len || h.status == statusUndone || h.records() > w.end {
+		return checksum.Footer{}, false, nil
 	}
-	b, err := w.at(h.records()-seal.Len, seal.Len)
+	b, err := w.at(h.records()-checksum.Len, checksum.Len)
 	if err != nil {
-		return seal.Seal{}, false, err
+		return checksum.Footer{}, false, err
 	}
-	found, ok := seal.Read(b)
+	found, ok := checksum.Read(b)
 	packed := h.status == storage.StatusPacked || h.status == statusCheckpoint && found.Packed
 	return found, ok && found.Pos == h.pos && found.Length == uint32(h.length) && found.Packed == packed, nil
 }
 
 // verifyChecksum returns the footer of the transaction h, whether it applies, and whether the
 // checksum matches.
-func (w *window) verifyChecksum(h txnHeader) (found seal.Seal, hasSum, matches bool, err error) {
+func (w *window) verifyChecksum(h txnHeader) (found checksum.Footer, hasSum, matches bool, err error) {
 	if found, hasSum, err = w.footer(h); err == nil && hasSum {
 		matches, err = w.checksumMatches(h, found)
 	}
@@ -153,12 +153,12 @@ func (w *window) verifyChecksum(h txnHeader) (found seal.Seal, hasSum, matches b
 }
 
 // checksumMatches reports whether the transaction h matches the checksum in its footer.
-func (w *window) checksumMatches(h txnHeader, found seal.Seal) (bool, error) {
+func (w *window) checksumMatches(h txnHeader, found checksum.Footer) (bool, error) {
 	return w.checksumMatchesWith(h, found, nil)
 }
 
 // checksumMatchesWith is like checksumMatches, but substitutes the data of one record.
-func (w *window) checksumMatchesWith(h txnHeader, found seal.Seal, with *storage.Record) (bool, error) {
+func (w *window) checksumMatchesWith(h txnHeader, found checksum.Footer, with *storage.Record) (bool, error) {
 	sum, ok, err := w.sumOfRecords(h, with)
 	if !ok || err != nil {
 		return false, err

@@ -23,7 +23,7 @@ import (
 //      Finish return.
 //
 // The disk may write the sector with the status before a sector with record data. Transactions
-// therefore carry a checksum (package seal), with which Open detects torn writes; see torn.go. If a
+// therefore carry a checksum (package checksum), with which Open detects torn writes; see torn.go. If a
 // transaction has no checksum, or rule G1 forbids relying on it, its status is written in the round
 // after the one that made its data durable.
 //

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -24,7 +24,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 			return
 		}
 		defer r.close()
-		r.verify = seal.IsVerifying(ctx)
+		r.verify = checksum.IsVerifying(ctx)
 		pos, err := r.find(from)
 		for err == nil && pos < r.end {
 			var txn *storage.Transaction

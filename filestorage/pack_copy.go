@@ -8,9 +8,9 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -106,7 +106,7 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 		p.out.patch(pos+statusOffset, []byte{byte(status)})
 	}
 	p.header = p.header[:0]
-	if _, ok := seal.Read(b[len(b)-h.extLen:]); ok {
+	if _, ok := checksum.Read(b[len(b)-h.extLen:]); ok {
 		p.header = append(p.header, b...)
 		p.header[statusOffset] = byte(status)
 		found, hasSum, matches, err := p.checksumWindow().verifyChecksum(h)
@@ -137,8 +137,8 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 			sum = ^sum // damaged data must not get a valid checksum
 		}
 		// Everything before pos is durable by the time that the file is renamed.
-		writeFooter(p.header, seal.Seal{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.copied, DurableEnd: pos}, sum)
-		p.out.patch(pos+int64(n-seal.Len), p.header[n-seal.Len:])
+		writeFooter(p.header, checksum.Footer{Pos: pos, Length: uint32(length), Packed: packed, Copied: p.copied, DurableEnd: pos}, sum)
+		p.out.patch(pos+int64(n-checksum.Len), p.header[n-checksum.Len:])
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 	"io"
 	"os"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -112,7 +112,7 @@ func copyWithChecksums(ctx context.Context, out, in *os.File, size int64, offset
 		if err != nil {
 			return err
 		}
-		found, _ := seal.Read(header)
+		found, _ := checksum.Read(header)
 		found.Copied = true
 		writeFooter(header, found, sum)
 		if _, err := out.WriteAt(header, pos); err != nil {

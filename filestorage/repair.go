@@ -11,9 +11,9 @@ import (
 	"os"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -195,7 +195,7 @@ func (s *Storage) voidChecksum(n *repairJournal) error {
 	s.mu.Lock()
 	s.checksums.last = false // rule G1
 	s.mu.Unlock()
-	if _, err := s.f.WriteAt(make([]byte, seal.PosLen), h.records()-seal.Len+seal.PosOffset); err != nil {
+	if _, err := s.f.WriteAt(make([]byte, checksum.PosLen), h.records()-checksum.Len+checksum.PosOffset); err != nil {
 		return err
 	}
 	return s.f.Sync()

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -86,7 +86,7 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	if meta.Status == 0 {
 		meta.Status = storage.StatusNormal
 	}
-	meta.Extension = seal.Strip(meta.Extension) // Python copies the checksum footer with the extension
+	meta.Extension = checksum.Strip(meta.Extension) // Python copies the checksum footer with the extension
 	if reason := invalidMeta(&meta); reason != "" {
 		return nil, &storage.InvalidError{Op: "begin", Reason: reason}
 	}

@@ -8,9 +8,9 @@ import (
 	"io"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -33,7 +33,7 @@ type pending struct {
 	err         error         // the outcome; set before done is closed
 	extension   []byte        // as written, including any checksum footer
 	checksummed bool
-	footer      seal.Seal
+	footer      checksum.Footer
 	unwritten   bool // the vote of a lock probe found the disk full
 	singleSync  bool // whether one fsync may cover both data and status (rule G1)
 }

@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 	"io"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -99,7 +99,7 @@ func (w *window) meta(h txnHeader) (storage.Meta, error) {
 	m := storage.Meta{TID: h.tid, Status: h.status}
 	if rest := append([]byte(nil), b[txnHeaderLen:]...); len(rest) > 0 {
 		u, d := h.userLen, h.userLen+h.descLen
-		m.User, m.Description, m.Extension = clip(rest[:u]), clip(rest[u:d]), seal.Strip(clip(rest[d:]))
+		m.User, m.Description, m.Extension = clip(rest[:u]), clip(rest[u:d]), checksum.Strip(clip(rest[d:]))
 	}
 	return m, nil
 }

@@ -3,7 +3,7 @@ package zeoclient
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/seal"
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -142,7 +142,7 @@ func storedExtension(v zeowire.Value) ([]byte, error) {
 		return nil, nil
 	}
 	if pickled, ok := v.Bytes(); ok {
-		return append([]byte{}, seal.Strip(pickled)...), nil
+		return append([]byte{}, checksum.Strip(pickled)...), nil
 	}
 	pairs, ok := v.Pairs()
 	if !ok {
@@ -150,7 +150,7 @@ func storedExtension(v zeowire.Value) ([]byte, error) {
 	}
 	whole, _ := v.Get(zeowire.WholeExtension) // the original pickle, added by zeoserver or by this client
 	if pickled, ok := whole.Bytes(); ok {
-		return append([]byte{}, seal.Strip(pickled)...), nil // older servers include the checksum
+		return append([]byte{}, checksum.Strip(pickled)...), nil // older servers include the checksum
 	}
 	if len(pairs) == 0 {
 		return nil, nil

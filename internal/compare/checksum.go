@@ -4,8 +4,8 @@ import (
 	"context"
 	"iter"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -33,9 +33,9 @@ func Verified(ctx context.Context, s storage.Storage, policy deadline.Policy,
 		return deadline.Do(ctx, policy, func(ctx context.Context) error { return prove(ctx, tid) })
 	}
 	return func(yield func(*storage.Transaction, error) bool) {
-		ctx := seal.Verifying(ctx)
+		ctx := checksum.Verifying(ctx)
 		for txn, err := range open(ctx) {
-			if err == nil && !seal.Honored(ctx) {
+			if err == nil && !checksum.Honored(ctx) {
 				err = verify(txn.TID)
 			}
 			if err != nil {

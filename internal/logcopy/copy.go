@@ -9,9 +9,9 @@ import (
 	"iter"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,7 +35,7 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 	}
 	packed := refuse("the source was packed beyond the end of the destination; copy to an empty storage")
 	last, err = AppendAll(ctx, target, last, func(yield func(*storage.Transaction, error) bool) {
-		for txn, err := range source.Iterate(seal.Verifying(ctx), last+1, storage.MaxTID) {
+		for txn, err := range source.Iterate(checksum.Verifying(ctx), last+1, storage.MaxTID) {
 			switch {
 			case err != nil:
 			case txn.Status == storage.StatusPacked && txn.TID > horizon:

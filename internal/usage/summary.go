@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/objgraph"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -17,7 +17,7 @@ const blobClass = "ZODB.blob.Blob"
 func (sc *scan) summarize(ctx context.Context, load objgraph.Loader) error {
 	r, now := &sc.report, sc.now
 	// An iteration does not show the checksums of transactions, but the size of the storage includes them.
-	checksums := max(0, min(sc.progress.TotalBytes-fileHeader-now.bytes, int64(seal.MaxGrowth)*now.transactions))
+	checksums := max(0, min(sc.progress.TotalBytes-fileHeader-now.bytes, int64(checksum.MaxGrowth)*now.transactions))
 	r.Transactions, r.Bytes = now.transactions, fileHeader+now.bytes+checksums
 	r.MetadataBytes += fileHeader + checksums
 	perTransaction := float64(checksums) / float64(max(1, now.transactions))

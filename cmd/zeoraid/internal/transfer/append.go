@@ -9,10 +9,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -68,7 +68,7 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 	} else if after == 0 {
 		size = c.size
 	}
-	for txn, err := range c.source.Iterate(blobdir.WithReusable(seal.Verifying(ctx), c.reusable), after+1, through) {
+	for txn, err := range c.source.Iterate(blobdir.WithReusable(checksum.Verifying(ctx), c.reusable), after+1, through) {
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
 		}

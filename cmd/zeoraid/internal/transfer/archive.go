@@ -8,9 +8,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
-	"github.com/zeoraid/raidstorage/internal/seal"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -123,7 +123,7 @@ func (t *tap) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[
 			t.after, t.c.written = 0, new(written)
 		}
 		previous := max(from, 1) - 1
-		for txn, err := range t.Storage.Iterate(seal.Verifying(ctx), from, min(through, t.through)) {
+		for txn, err := range t.Storage.Iterate(checksum.Verifying(ctx), from, min(through, t.through)) {
 			if err == nil {
 				if txn.TID > t.after {
 					txn = t.watch(txn, previous)

@@ -1,4 +1,4 @@
-// Package seal encodes the checksum footer of a FileStorage transaction. The file format has no
+// Package checksum encodes the checksum footer of a FileStorage transaction. The file format has no
 // field for a checksum. But a transaction's extension is a pickled dictionary, and both Python 2
 // and Python 3 ignore bytes after the end of a pickle. On disk, the extension therefore consists
 // of:
@@ -8,7 +8,7 @@
 //	the footer               mark 4, position 6, length 4, durable end 6, sum 4, flags 1
 //
 // The footer exists only in the file: [Strip] removes it wherever an extension is passed on.
-package seal
+package checksum
 
 import (
 	"bytes"
@@ -41,9 +41,9 @@ const (
 	flagZeros = 0x3f // mask for the length of the padding
 )
 
-// Seal is a decoded checksum footer. If the transaction's position, length or packed status differs
+// Footer is a decoded checksum footer. If the transaction's position, length or packed status differs
 // from the footer's, Python has packed the file and the footer no longer applies.
-type Seal struct {
+type Footer struct {
 	Pos    int64  // position of the transaction
 	Length uint32 // low 32 bits of the length in the transaction's header
 	Packed bool
@@ -57,7 +57,7 @@ type Seal struct {
 // Extend returns the extension with the footer s appended; [Set] fills in the sum later. at is the
 // extension's offset in the file. Padding keeps the footer in one sector with the start of the
 // following data, so that if the sector is lost, the transaction is recognizably torn.
-func Extend(extension []byte, at int64, s Seal) []byte {
+func Extend(extension []byte, at int64, s Footer) []byte {
 	flags := byte(flagSeal)
 	b := make([]byte, 0, len(extension)+MaxGrowth)
 	b = append(b, extension...)
@@ -77,7 +77,7 @@ func Extend(extension []byte, at int64, s Seal) []byte {
 }
 
 // Set replaces the footer at the end of b.
-func Set(b []byte, s Seal) {
+func Set(b []byte, s Footer) {
 	to := b[len(b)-Len : len(b)-1 : len(b)-1]
 	status := byte(statusPlain)
 	if s.Packed {
@@ -96,12 +96,12 @@ func Set(b []byte, s Seal) {
 func uint48(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n))[2:] }
 
 // Read returns the footer at the end of an extension, and whether there is one.
-func Read(extension []byte) (Seal, bool) {
+func Read(extension []byte) (Footer, bool) {
 	b := extension[max(0, len(extension)-Len):]
 	if len(b) < Len || b[Len-1]&flagSeal == 0 {
-		return Seal{}, false
+		return Footer{}, false
 	}
-	s := Seal{
+	s := Footer{
 		Pos:        int64(binary.BigEndian.Uint64(b[2:]) & (1<<48 - 1)),
 		Length:     binary.BigEndian.Uint32(b[10:]),
 		DurableEnd: int64(binary.BigEndian.Uint64(b[12:]) & (1<<48 - 1)),
