@@ -330,7 +330,7 @@ type healthMonitor struct{ m *Mirror }
 
 func (h healthMonitor) Failed() bool { return h.m.Status().Condition == Failed }
 
-// Readable reports whether reads may go to the named backend. See package internal/relay.
+// Readable reports whether reads may go to the named backend. See package internal/gatewayproto.
 func (h healthMonitor) Readable(backend string) bool {
 	return slices.ContainsFunc(h.m.view.Load().sessions, func(s *session) bool { return s.b.cfg.Name == backend && !s.dead.Load() })
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -40,8 +40,8 @@ var errLeaderFound = errors.New("the leader is reachable")
 // candidate is a server that can take clients.
 type candidate struct {
 	server   string
-	settings *relay.Settings // nil unless it accepts a gateway
-	refusal  error           // why it does not, if the proxy has a cache
+	settings *gatewayproto.Settings // nil unless it accepts a gateway
+	refusal  error                  // why it does not, if the proxy has a cache
 }
 
 // examine connects to a server to find out how it can take clients.
@@ -54,7 +54,7 @@ func (d *proxy) examine(ctx context.Context, server string) (candidate, error) {
 		}
 		return c, err
 	}
-	l, err := d.register(ctx, server, relay.Prefix)
+	l, err := d.register(ctx, server, gatewayproto.Prefix)
 	if refusal, ok := errors.AsType[*zeowire.Exception](err); ok {
 		switch refusal.Class {
 		case zeowire.ClassValueError: // no storage has the gateway's name
@@ -68,15 +68,15 @@ func (d *proxy) examine(ctx context.Context, server string) (candidate, error) {
 		return c, err
 	}
 	defer l.close()
-	c.settings = new(relay.Settings)
+	c.settings = new(gatewayproto.Settings)
 	return c, l.readSettings(c.settings)
 }
 
-func (l *probeConn) readSettings(settings *relay.Settings) error {
+func (l *probeConn) readSettings(settings *gatewayproto.Settings) error {
 	if err := l.nc.SetDeadline(time.Now().Add(responseTimeout)); err != nil {
 		return err
 	}
-	if err := l.send(l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), relay.MethodSettings))); err != nil {
+	if err := l.send(l.out.Message(zeowire.Call(zeowire.IntID(l.nextID()), gatewayproto.MethodSettings))); err != nil {
 		return err
 	}
 	l.frames.SetLimit(maxStatus)
@@ -84,11 +84,11 @@ func (l *probeConn) readSettings(settings *relay.Settings) error {
 	if err != nil {
 		return err
 	}
-	return relay.Decode(reply, settings)
+	return gatewayproto.Decode(reply, settings)
 }
 
 // runGateway serves the clients from a gateway until that has to disconnect them, or ctx is done.
-func (d *proxy) runGateway(ctx context.Context, settings relay.Settings) {
+func (d *proxy) runGateway(ctx context.Context, settings gatewayproto.Settings) {
 	cfg := gateway.Config{
 		Leaders: func() ([]string, error) { return d.Servers, nil },
 		Timeout: failoverTimeout,

@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -61,12 +61,12 @@ type conn struct {
 	nc           net.Conn
 	raw          net.Conn // nc without TLS; closing it does not block
 	encoding     zeowire.Encoding
-	timeout      time.Duration // for calls and writes
-	closeTimeout time.Duration // how long close waits for the server
-	events       eventSink     // called by the reader
-	tap          relay.Tap     // nil unless a gateway uses the connection; see relay.go
-	readOnly     bool          // immutable once connected
-	info         serverInfo    // immutable once connected
+	timeout      time.Duration    // for calls and writes
+	closeTimeout time.Duration    // how long close waits for the server
+	events       eventSink        // called by the reader
+	tap          gatewayproto.Tap // nil unless a gateway uses the connection; see gateway.go
+	readOnly     bool             // immutable once connected
+	info         serverInfo       // immutable once connected
 
 	reportedLast storage.TID   // the reply to register; immutable once connected
 	priorLast    storage.TID   // the last tid seen on earlier connections; immutable once connected

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -84,10 +84,10 @@ type Options struct {
 	// Logger records connects and disconnects. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
-	tap              relay.Tap     // see relay.go
-	writableRetry    time.Duration // how often a read-only fallback looks for a writable server
-	closeTimeout     time.Duration // how long the server may take to close its side
-	heartbeatTimeout time.Duration // how long Check waits for any message
+	tap              gatewayproto.Tap // see gateway.go
+	writableRetry    time.Duration    // how often a read-only fallback looks for a writable server
+	closeTimeout     time.Duration    // how long the server may take to close its side
+	heartbeatTimeout time.Duration    // how long Check waits for any message
 }
 
 const (

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -82,7 +82,7 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 		opts: opts.withDefaults(), commit: make(chan struct{}, 1), stop: stop, closed: running.Done(),
 		reconnectNow: make(chan struct{}, 1), attempt: make(chan struct{}),
 	}
-	s.opts.tap = relay.TapOf(ctx)
+	s.opts.tap = gatewayproto.TapOf(ctx)
 	s.notifier.init()
 	s.oids.slot = make(chan struct{}, 1)
 	if s.opts.CacheBytes > 0 {

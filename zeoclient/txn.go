@@ -6,7 +6,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -67,8 +67,8 @@ type txn struct {
 	hasUndo bool
 	undone  []storage.OID // the objects that the undos changed
 
-	origin *relay.Origin // set if a gateway forwards the transaction; see relay.go
-	begun  bool          // its tpc_begin has been sent
+	origin *gatewayproto.Origin // set if a gateway forwards the transaction; see gateway.go
+	begun  bool                 // its tpc_begin has been sent
 }
 
 // These types expose fewer methods, for servers without undo or blobs.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -47,7 +47,7 @@ func (s *Server) askFollowers(disconnect string) (reports []clientReport) {
 	for _, l := range links {
 		l.asked.Store(number, answers)
 		defer l.asked.Delete(number)
-		l.queue(zeowire.AsyncCall(relay.MethodClients, zeowire.Int(number), zeowire.Text(disconnect)))
+		l.queue(zeowire.AsyncCall(gatewayproto.MethodClients, zeowire.Int(number), zeowire.Text(disconnect)))
 		l.feed.flushDirect()
 	}
 	timer := time.NewTimer(reportTimeout)
@@ -66,7 +66,7 @@ func (s *Server) askFollowers(disconnect string) (reports []clientReport) {
 // receiveReport takes a gateway's answer to askFollowers.
 func (c *conn) receiveReport(k call, args *arguments) error {
 	report := clientReport{link: c.peer.link.Load()}
-	if len(args.bytes(1)) > maxReportBytes || relay.Decode(args.at(1), &report.clients) != nil {
+	if len(args.bytes(1)) > maxReportBytes || gatewayproto.Decode(args.at(1), &report.clients) != nil {
 		return zeowire.ValueError("the list of clients is too long or malformed")
 	}
 	for i := range report.clients {
@@ -110,7 +110,7 @@ func (t *txn) forwardedState() (ClientState, time.Time) {
 	return ClientVoted, t.trace.voted
 }
 
-// Report implements [relay.Front].
+// Report implements [gatewayproto.Front].
 func (f front) Report(ctx context.Context, disconnect string) zeowire.Value {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout/2)
 	defer cancel()
@@ -120,5 +120,5 @@ func (f front) Report(ctx context.Context, disconnect string) zeowire.Value {
 	if disconnect != "" && len(clients) > 0 {
 		_, _ = f.srv.Disconnect(ctx, disconnect) // it takes place even if ctx ends first
 	}
-	return relay.Encode(clients)
+	return gatewayproto.Encode(clients)
 }

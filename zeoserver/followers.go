@@ -10,14 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// This file serves the gateways of other hosts, which follow this server; internal/relay has the
+// This file serves the gateways of other hosts, which follow this server; internal/gatewayproto has the
 // protocol. A gateway has a session here, and the session has one link at a time: a feed and the
 // connections that have joined it. A new link fences the previous one, and waits for the finishes that
 // it had begun, so that their outcomes are final when they are reported to the gateway (rule W7).
@@ -30,7 +30,7 @@ const (
 	// maxIdleSessions limits the sessions without a link, which wait for their gateways to return.
 	maxIdleSessions = 256
 	// maxLinkConns limits the connections of a link: one for each slot, and some that are closing.
-	maxLinkConns = 2 * relay.Slots
+	maxLinkConns = 2 * gatewayproto.Slots
 )
 
 var (
@@ -49,7 +49,7 @@ type followers struct {
 type gatewaySession struct {
 	id         string
 	link       *gatewayLink
-	finishes   [relay.Slots]relay.Finish
+	finishes   [gatewayproto.Slots]gatewayproto.Finish
 	running    int                  // finishes in progress
 	idle       chan struct{}        // if not nil, closed when running drops to 0
 	votes      map[uint64]*keptVote // by token
@@ -61,20 +61,20 @@ type gatewayLink struct {
 	session  *gatewaySession
 	feed     *conn
 	replicas []string
-	claims   bool            // see relay.Follow
+	claims   bool            // see gatewayproto.Follow
 	ctx      context.Context // cancelled when the link ends; changes only with followers.mu held
 	end      context.CancelCauseFunc
 	silence  *pausetimer.Timer
 	asked    sync.Map // the number of a request for the clients, and the channel for its answer
 
-	state relay.State // as last sent; guarded by publisher.mu
+	state gatewayproto.State // as last sent; guarded by publisher.mu
 }
 
 // peer is the state of a connection from a gateway.
 type peer struct {
 	store  *servedStorage
-	link   atomic.Pointer[gatewayLink]  // nil until the connection follows or joins
-	origin atomic.Pointer[relay.Origin] // of the latest transaction
+	link   atomic.Pointer[gatewayLink]         // nil until the connection follows or joins
+	origin atomic.Pointer[gatewayproto.Origin] // of the latest transaction
 }
 
 // link returns the link of a gateway's connection, or nil. Any goroutine may call it.
@@ -96,7 +96,7 @@ func (st *servedStorage) term() (term uint64, ok bool) {
 
 // findFollowed returns the storage that a gateway registers for, or nil if name is not a gateway's.
 func (c *conn) findFollowed(name string) (*servedStorage, error) {
-	name, ok := strings.CutPrefix(name, relay.Prefix)
+	name, ok := strings.CutPrefix(name, gatewayproto.Prefix)
 	if !ok && c.peer == nil {
 		return nil, nil
 	}
@@ -156,21 +156,21 @@ func (c *conn) lookupPeer(name string) (method, bool) {
 	}
 	linked := c.peer.link.Load() != nil
 	switch name {
-	case relay.MethodOrigin:
+	case gatewayproto.MethodOrigin:
 		return method{1, 1, (*conn).setOrigin}, linked
-	case relay.MethodEnd:
+	case gatewayproto.MethodEnd:
 		return method{2, 2, (*conn).endKeptVote}, linked
-	case relay.MethodSync:
+	case gatewayproto.MethodSync:
 		return method{1, 1, (*conn).syncFollower}, linked
-	case relay.MethodReport:
+	case gatewayproto.MethodReport:
 		return method{2, 2, (*conn).receiveReport}, linked
-	case relay.MethodSettings:
+	case gatewayproto.MethodSettings:
 		return method{0, 0, (*conn).sendSettings}, true
-	case relay.MethodRecent:
+	case gatewayproto.MethodRecent:
 		return method{1, 1, (*conn).sendRecent}, linked
-	case relay.MethodFollow:
+	case gatewayproto.MethodFollow:
 		return method{1, 1, (*conn).follow}, !linked
-	case relay.MethodJoin:
+	case gatewayproto.MethodJoin:
 		return method{1, 1, (*conn).joinLink}, !linked
 	}
 	return method{}, false
@@ -178,8 +178,8 @@ func (c *conn) lookupPeer(name string) (method, bool) {
 
 // follow makes the connection the feed of a new link. It blocks the reader, since the gateway waits.
 func (c *conn) follow(k call, args *arguments) error {
-	var request relay.Follow
-	if err := relay.Decode(args.at(0), &request); err != nil {
+	var request gatewayproto.Follow
+	if err := gatewayproto.Decode(args.at(0), &request); err != nil {
 		return zeowire.ValueError(err.Error())
 	}
 	st := c.store
@@ -187,7 +187,7 @@ func (c *conn) follow(k call, args *arguments) error {
 	if !leads || term < request.Term {
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(errNotFollowable.Error()))
 	}
-	if len(request.Votes) > 2*relay.Slots { // a vote and its repetition share a slot
+	if len(request.Votes) > 2*gatewayproto.Slots { // a vote and its repetition share a slot
 		return zeowire.ValueError("too many votes")
 	}
 	if c.rejection != nil && request.Session == "" {
@@ -203,7 +203,7 @@ func (c *conn) follow(k call, args *arguments) error {
 	if !c.confirmLeader() {
 		return context.Cause(c.ctx)
 	}
-	reply := relay.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id}
+	reply := gatewayproto.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id}
 	reply.Settings, reply.Addresses = c.srv.settings(), c.addresses()
 	st.followers.mu.Lock()
 	l.session.describeLocked(&reply)
@@ -215,14 +215,14 @@ func (c *conn) follow(k call, args *arguments) error {
 			missed, reply.Continuous = o.queue.after(request.After)
 		}
 		l.sendStateLocked(state, true)
-		k.reply(zeowire.Tuple(relay.Encode(reply), relay.EncodeLog(missed)))
+		k.reply(zeowire.Tuple(gatewayproto.Encode(reply), gatewayproto.EncodeLog(missed)))
 	})
 	return nil
 }
 
 // link fences the previous link of the gateway and returns a new one. idle is closed when the
 // finishes of earlier links have ended.
-func (f *followers) link(feed *conn, request relay.Follow, canCommit bool) (l *gatewayLink, idle <-chan struct{}) {
+func (f *followers) link(feed *conn, request gatewayproto.Follow, canCommit bool) (l *gatewayLink, idle <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	session := &gatewaySession{id: rand.Text(), votes: make(map[uint64]*keptVote)}
@@ -267,7 +267,7 @@ func (s *gatewaySession) signalIdleLocked() {
 // A gateway's clients are connected already, so it may replace its link and add to it. The connection is
 // closed unless it does so in time.
 func (c *conn) admitOverLimit(name string) bool {
-	if !c.overLimit || !strings.HasPrefix(name, relay.Prefix) {
+	if !c.overLimit || !strings.HasPrefix(name, gatewayproto.Prefix) {
 		return false
 	}
 	timer := pausetimer.AfterFunc(followerSilence, func() {
@@ -338,7 +338,7 @@ func (c *conn) syncFollower(k call, args *arguments) error {
 	full := args.bool(0)
 	c.heardFromFollower()
 	return c.replyAsLeader(k, func() (rest func()) {
-		var state relay.State
+		var state gatewayproto.State
 		if full {
 			state = c.store.fullState()
 		}
@@ -363,8 +363,8 @@ func (c *conn) heardFromFollower() {
 }
 
 // fullState returns the part of the state that is too expensive to compute for each transaction.
-func (st *servedStorage) fullState() relay.State {
-	state := relay.State{Failed: st.health.Failed(), KnowsPython: st.reportsPython()}
+func (st *servedStorage) fullState() gatewayproto.State {
+	state := gatewayproto.State{Failed: st.health.Failed(), KnowsPython: st.reportsPython()}
 	if m := past.MirrorOf(st.storage); m != nil {
 		state.Mirror, state.Horizon = true, m.PackHorizon()
 	}
@@ -373,16 +373,16 @@ func (st *servedStorage) fullState() relay.State {
 
 // sendStateLocked completes state, and queues it if it has changed or always is set. It runs after
 // the last published transaction became visible, so a backend that is in sync now has it (rule W2).
-func (l *gatewayLink) sendStateLocked(state relay.State, always bool) {
+func (l *gatewayLink) sendStateLocked(state gatewayproto.State, always bool) {
 	st := l.feed.store
 	state.Horizon = max(state.Horizon, l.state.Horizon) // another sync may have overtaken this one
 	state.Python2, state.Replica = st.holdsPython2(), -1
-	if replicas, ok := st.health.(relay.Replicas); ok {
+	if replicas, ok := st.health.(gatewayproto.Replicas); ok {
 		state.Replica = slices.IndexFunc(l.replicas, replicas.Readable)
 	}
 	if always || state != l.state {
 		l.state = state
-		l.queue(zeowire.AsyncCall(relay.MethodState, relay.Encode(state)))
+		l.queue(zeowire.AsyncCall(gatewayproto.MethodState, gatewayproto.Encode(state)))
 	}
 }
 
@@ -412,8 +412,8 @@ func (c *conn) wantsInvalidationLocked(tid storage.TID, oids []storage.OID) bool
 
 // setOrigin describes the client of the next transaction.
 func (c *conn) setOrigin(k call, args *arguments) error {
-	origin := new(relay.Origin)
-	if err := relay.Decode(args.at(0), origin); err != nil {
+	origin := new(gatewayproto.Origin)
+	if err := gatewayproto.Decode(args.at(0), origin); err != nil {
 		return zeowire.ValueError(err.Error())
 	}
 	c.peer.origin.Store(origin)
@@ -424,7 +424,7 @@ func (c *conn) setOrigin(k call, args *arguments) error {
 }
 
 // origin returns the origin of the latest transaction of a gateway's connection, or nil.
-func (c *conn) origin() *relay.Origin {
+func (c *conn) origin() *gatewayproto.Origin {
 	if c.peer == nil {
 		return nil
 	}
@@ -437,7 +437,7 @@ func (t *txn) announceFinish() {
 	l := t.route.finishOn
 	// Only the tids that a mirror chooses are certain never to belong to another transaction.
 	if l != nil && t.meta.TID == 0 && t.vote.TID != 0 && past.MirrorOf(t.c.store.storage) != nil {
-		l.queue(zeowire.AsyncCall(relay.MethodFinish, zeowire.Int(int64(t.route.origin.Token)), zeowire.TID(t.vote.TID), zeowire.None(), zeowire.None()))
+		l.queue(zeowire.AsyncCall(gatewayproto.MethodFinish, zeowire.Int(int64(t.route.origin.Token)), zeowire.TID(t.vote.TID), zeowire.None(), zeowire.None()))
 		l.feed.flushDirect()
 	}
 }
@@ -449,9 +449,9 @@ func (t *txn) announceCommit(tid storage.TID, objects, bytes int64) {
 	}
 	l, f, token := t.route.finishOn, &t.c.store.followers, t.route.origin.Token
 	f.mu.Lock()
-	l.session.finishes[token%relay.Slots] = relay.Finish{Token: token, TID: tid}
+	l.session.finishes[token%gatewayproto.Slots] = gatewayproto.Finish{Token: token, TID: tid}
 	f.mu.Unlock()
-	l.queue(zeowire.AsyncCall(relay.MethodFinish, zeowire.Int(int64(token)), zeowire.TID(tid), zeowire.Int(objects), zeowire.Int(bytes)))
+	l.queue(zeowire.AsyncCall(gatewayproto.MethodFinish, zeowire.Int(int64(token)), zeowire.TID(tid), zeowire.Int(objects), zeowire.Int(bytes)))
 }
 
 // announceEnd follows the publication or the failure of a forwarded finish.
@@ -460,7 +460,7 @@ func (t *txn) announceEnd() {
 	l.feed.flushDirect() // the gateway's client is waiting
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if l != t.c.link() && l.session.finishes[t.route.origin.Token%relay.Slots].TID == 0 {
+	if l != t.c.link() && l.session.finishes[t.route.origin.Token%gatewayproto.Slots].TID == 0 {
 		f.endLocked(l, errLinkEnded) // a kept vote has no connection whose end would report the failure
 	}
 	l.session.running--

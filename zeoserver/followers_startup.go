@@ -4,16 +4,16 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
 // This file has what a gateway copies from the leader before it serves clients.
 
 // settings returns the configuration that a proxy adopts.
-func (s *Server) settings() relay.Settings {
+func (s *Server) settings() gatewayproto.Settings {
 	cfg := &s.cfg
-	return relay.Settings{
+	return gatewayproto.Settings{
 		Storages: slices.Sorted(maps.Keys(s.served)), InvalidationQueueSize: cfg.InvalidationQueueSize, InvalidationAge: cfg.InvalidationAge,
 		TransactionTimeout: cfg.TransactionTimeout, MaxFrameBytes: cfg.MaxFrameBytes, ClientConflictResolution: cfg.ClientConflictResolution,
 		Msgpack: cfg.Msgpack, RefuseReadOnlyPack: cfg.RefuseReadOnlyPack, AllowPython2: cfg.AllowPython2, DisableReadAhead: cfg.DisableReadAhead,
@@ -24,7 +24,7 @@ func (c *conn) sendSettings(k call, _ *arguments) error {
 	if c.rejection != nil { // a proxy that is starting has no link to replace
 		return storageError(c.rejection)
 	}
-	k.reply(relay.Encode(c.srv.settings()))
+	k.reply(gatewayproto.Encode(c.srv.settings()))
 	return nil
 }
 
@@ -45,7 +45,7 @@ func (c *conn) sendRecent(k call, args *arguments) error {
 		for n > 0 && q.entries[n-1].TID > through {
 			n--
 		}
-		k.reply(zeowire.Tuple(zeowire.TID(q.base), zeowire.TID(q.packed), relay.EncodeLog(q.entries[:n])))
+		k.reply(zeowire.Tuple(zeowire.TID(q.base), zeowire.TID(q.packed), gatewayproto.EncodeLog(q.entries[:n])))
 	})
 	return nil
 }
@@ -58,7 +58,7 @@ func (q *invalidationQueue) adopt(reply zeowire.Value) bool {
 	}
 	base, hasBase := items[0].TID()
 	packed, hasPacked := items[1].TID()
-	log, err := relay.DecodeLog(items[2])
+	log, err := gatewayproto.DecodeLog(items[2])
 	if !hasBase || !hasPacked || err != nil {
 		return false
 	}

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -51,7 +51,7 @@ func (s *gatewaySession) endVoteLocked(token uint64, finishOn *gatewayLink) {
 
 func (s *gatewaySession) beginFinishLocked(token uint64) {
 	s.running++
-	s.finishes[token%relay.Slots] = relay.Finish{Token: token}
+	s.finishes[token%gatewayproto.Slots] = gatewayproto.Finish{Token: token}
 }
 
 // abortVotesLocked aborts the votes for which which returns true.
@@ -112,8 +112,8 @@ func (l *gatewayLink) claimVotesLocked(tokens []uint64, mayReserve bool) {
 }
 
 // describeLocked fills in what became of the transactions of earlier links.
-func (s *gatewaySession) describeLocked(reply *relay.Followed) {
-	reply.Finishes = slices.DeleteFunc(slices.Clone(s.finishes[:]), func(finish relay.Finish) bool { return finish.Token == 0 })
+func (s *gatewaySession) describeLocked(reply *gatewayproto.Followed) {
+	reply.Finishes = slices.DeleteFunc(slices.Clone(s.finishes[:]), func(finish gatewayproto.Finish) bool { return finish.Token == 0 })
 	for _, token := range slices.Sorted(maps.Keys(s.votes)) {
 		if s.votes[token].conn != nil {
 			reply.Kept = append(reply.Kept, token)

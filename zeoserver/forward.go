@@ -9,12 +9,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// This file commits to a storage that is a relay.Gateway. Before its vote, a transaction must be
+// This file commits to a storage that is a gatewayproto.Gateway. Before its vote, a transaction must be
 // admitted. While this host leads, it then takes the usual path. Otherwise it is forwarded: it takes
 // no lock and no ticket here, the leader checks and merges it, and the gateway publishes it in the
 // leader's order.
@@ -44,13 +44,13 @@ type route struct {
 	previous  chan struct{} // settled of the connection's preceding transaction, or nil
 	settled   chan struct{} // nil if the transaction was admitted at once
 
-	txn       relay.Txn   // nil unless it is open at a leader
-	sent      int         // the operations that txn has
-	lost      relay.Txn   // set while its vote is being repeated
-	forwarded atomic.Bool // txn is set; for Server.Clients
+	txn       gatewayproto.Txn // nil unless it is open at a leader
+	sent      int              // the operations that txn has
+	lost      gatewayproto.Txn // set while its vote is being repeated
+	forwarded atomic.Bool      // txn is set; for Server.Clients
 
 	// These fields are set if another gateway has forwarded the transaction to this server.
-	origin   *relay.Origin
+	origin   *gatewayproto.Origin
 	session  *gatewaySession
 	kept     *keptVote    // see keepVote
 	finishOn *gatewayLink // the link that has requested the finish, and is sent the outcome
@@ -119,7 +119,7 @@ func (t *txn) findRoute(ctx context.Context) (conflicts []zeowire.Value, err err
 				t.c.activity.conflicts.Add(1)
 			}
 			return nil, err
-		case !errors.Is(err, relay.ErrInterrupted) && !errors.Is(err, storage.ErrClosed): // staging on a lost link returns the latter
+		case !errors.Is(err, gatewayproto.ErrInterrupted) && !errors.Is(err, storage.ErrClosed): // staging on a lost link returns the latter
 			return nil, err
 		case attempt == maxForwards:
 			t.c.close(err) // applications retry after a disconnect
@@ -155,7 +155,7 @@ func (t *txn) admit(ctx context.Context) error {
 		c.close(errNotFollowable)
 		return context.Canceled
 	}
-	origin := relay.Origin{Client: c.shortName(), Python2: t.meta.Python2, Exclusive: r.exclusive, Legacy: c.legacy != ""}
+	origin := gatewayproto.Origin{Client: c.shortName(), Python2: t.meta.Python2, Exclusive: r.exclusive, Legacy: c.legacy != ""}
 	if r.txn, err = link.Begin(ctx, t.meta, origin, voter{c}, r.lost); err != nil {
 		return err
 	}
@@ -192,14 +192,14 @@ func (t *txn) forward(ctx context.Context) ([]zeowire.Value, error) {
 	return vote.Conflicts, err
 }
 
-// voter implements [relay.Voter].
+// voter implements [gatewayproto.Voter].
 type voter struct{ c *conn }
 
 // CanRepeat is false for a legacy client, which deadlocks if another transaction is published between
 // its vote and its finish.
 func (v voter) CanRepeat() bool { return v.c.legacy == "" }
 
-func (v voter) Disconnect() { v.c.close(relay.ErrInterrupted) }
+func (v voter) Disconnect() { v.c.close(gatewayproto.ErrInterrupted) }
 
 func (v voter) Reserve() (release func(), ok bool) { return v.c.reserve() }
 
@@ -224,7 +224,7 @@ func (t *txn) endForward() {
 // finishForwarded commits a transaction that has voted at another host.
 func (t *txn) finishForwarded(k call) {
 	c, st := t.c, t.c.store
-	publish := func(inv storage.Invalidation, size relay.Size) {
+	publish := func(inv storage.Invalidation, size gatewayproto.Size) {
 		st.stats.forwarded.Add(1)
 		c.activity.commits.Add(1)
 		st.publisher.relayed(c, inv, func(w *zeowire.Writer) error {
@@ -245,7 +245,7 @@ func (t *txn) finishForwarded(k call) {
 		if err == nil {
 			return
 		}
-		if errors.Is(err, relay.ErrInterrupted) && c.legacy == "" && attempt < maxForwards {
+		if errors.Is(err, gatewayproto.ErrInterrupted) && c.legacy == "" && attempt < maxForwards {
 			err = t.voteAgain()
 		}
 		if err != nil {
@@ -328,7 +328,7 @@ func (o *publisher) relayed(c *conn, inv storage.Invalidation, reply func(*zeowi
 	o.publishReadyLocked()
 }
 
-// front implements [relay.Front].
+// front implements [gatewayproto.Front].
 type front struct {
 	srv *Server
 	st  *servedStorage
@@ -336,7 +336,7 @@ type front struct {
 
 func (f front) Published() storage.TID { return f.st.publisher.lastTID() }
 
-func (f front) Packed(size relay.Size) { f.st.sendSize(size.Objects, size.Bytes) }
+func (f front) Packed(size gatewayproto.Size) { f.st.sendSize(size.Objects, size.Bytes) }
 
 func (f front) CloseFollowers(drained bool) {
 	f.st.closeFollowers(drained)

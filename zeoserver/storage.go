@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/direct"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/health"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -24,9 +24,9 @@ import (
 type servedStorage struct {
 	name          string
 	storage       storage.Storage
-	starter       storage.LoadStarter // nil if the storage has no asynchronous loads
-	preparer      storage.Preparer    // nil if the storage cannot prepare transactions
-	gateway       relay.Gateway       // nil unless the storage is one; see forward.go
+	starter       storage.LoadStarter  // nil if the storage has no asynchronous loads
+	preparer      storage.Preparer     // nil if the storage cannot prepare transactions
+	gateway       gatewayproto.Gateway // nil unless the storage is one; see forward.go
 	followers     followers
 	health        health.Monitor
 	publisher     *publisher
@@ -53,7 +53,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	st.readAhead = new(readAhead)
 	st.publisher.onPublish = st.readAhead.published
 	st.preparer, _ = storage.Can[storage.Preparer](s)
-	st.gateway, _ = s.(relay.Gateway)
+	st.gateway, _ = s.(gatewayproto.Gateway)
 	st.starter, _ = storage.Can[storage.LoadStarter](s)
 	st.temp = tempDirs{append(slices.Clone(cfg.TempDirs[name]), cfg.TempDir), new(tempdir.Disks)}
 	logger := cfg.Logger.With("storage", name)
@@ -90,7 +90,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	refillCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if leader, ok := s.(relay.QueueSource); !ok || !queue.adopt(leader.Recent(refillCtx, last)) {
+	if leader, ok := s.(gatewayproto.QueueSource); !ok || !queue.adopt(leader.Recent(refillCtx, last)) {
 		err = queue.refill(refillCtx, s, last)
 	}
 	if err != nil {

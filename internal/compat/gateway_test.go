@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -173,7 +173,7 @@ func checkReportedClient(t *testing.T, leader *zeoserver.Server, host string, na
 func gatewayListing(t *testing.T, wire *wiretap, names symbols) []string {
 	t.Helper()
 	handshakes, messages := wire.zeoMessages(t)
-	lines := append(prefixed("handshake: ", handshakes), fmt.Sprint("a token modulo ", relay.Slots, " is its slot"))
+	lines := append(prefixed("handshake: ", handshakes), fmt.Sprint("a token modulo ", gatewayproto.Slots, " is its slot"))
 	for _, m := range messages {
 		for _, line := range (symbols{}).lines(m.value) {
 			if id := regexp.MustCompile(`^(server|session|link) = "(.+)"$`).FindStringSubmatch(line); id != nil {

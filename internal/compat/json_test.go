@@ -48,7 +48,8 @@ func objects(pkg *types.Package) (lines []string) {
 		}
 		if len(keys) > 0 {
 			owner, _, _ := strings.Cut(short(pkg), "/internal/") // a type may move below its package
-			lines = append(lines, owner+": "+strings.Join(keys, "; "))
+			line := owner + ": " + strings.Join(keys, "; ")
+			lines = append(lines, strings.ReplaceAll(line, "gatewayproto", "relay")) // its name in the recorded releases
 		}
 	}
 	return lines

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 )
 
 // minLateGrace is the least time by which a vote that was answered during a drain may outlast it. It
@@ -111,8 +111,8 @@ type admissions struct {
 	passes   int // admissions that a drain still allows
 }
 
-// Admit implements [relay.Gateway].
-func (s *servedStorage) Admit(ctx context.Context, reserved bool) (link relay.Link, err error) {
+// Admit implements [gatewayproto.Gateway].
+func (s *servedStorage) Admit(ctx context.Context, reserved bool) (link gatewayproto.Link, err error) {
 	v := s.service
 	try := func() bool {
 		from := s.view.Load().source
@@ -158,7 +158,7 @@ func (s *servedStorage) followsAdmittedLocked() bool {
 	return slices.ContainsFunc(s.service.storages, func(other *servedStorage) bool { return other.admitted > 0 && other.precedes(s) })
 }
 
-// Reserve implements [relay.Gateway].
+// Reserve implements [gatewayproto.Gateway].
 func (s *servedStorage) Reserve() bool {
 	v := s.service
 	v.mu.Lock()
@@ -169,7 +169,7 @@ func (s *servedStorage) Reserve() bool {
 	return !v.draining
 }
 
-// Release implements [relay.Gateway].
+// Release implements [gatewayproto.Gateway].
 func (s *servedStorage) Release() {
 	v := s.service
 	v.mu.Lock()
@@ -179,7 +179,7 @@ func (s *servedStorage) Release() {
 	}
 }
 
-// Term implements [relay.Gateway].
+// Term implements [gatewayproto.Gateway].
 func (s *servedStorage) Term() (uint64, bool) {
 	if leader := s.service.leading.Load(); leader != nil {
 		return leader.Term, true

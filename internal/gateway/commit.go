@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -35,13 +35,13 @@ type slots struct {
 
 	mu     sync.Mutex // guards the fields below
 	free   []uint64   // a stack, so that few connections stay in use
-	users  [relay.Slots]uint8
+	users  [gatewayproto.Slots]uint8
 	issued uint64
 }
 
 func (p *slots) init() {
-	p.taken = make(chan struct{}, relay.Slots)
-	for slot := range uint64(relay.Slots) {
+	p.taken = make(chan struct{}, gatewayproto.Slots)
+	for slot := range uint64(gatewayproto.Slots) {
 		p.free = append(p.free, slot)
 	}
 }
@@ -65,39 +65,39 @@ func (p *slots) take(ctx context.Context) (token uint64, err error) {
 func (p *slots) share(lost uint64) (token uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.issueLocked(lost % relay.Slots)
+	return p.issueLocked(lost % gatewayproto.Slots)
 }
 
 func (p *slots) issueLocked(slot uint64) (token uint64) {
 	p.issued++
 	p.users[slot]++
-	return p.issued*relay.Slots + slot
+	return p.issued*gatewayproto.Slots + slot
 }
 
 func (p *slots) release(token uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	slot := token % relay.Slots
+	slot := token % gatewayproto.Slots
 	if p.users[slot]--; p.users[slot] == 0 {
 		p.free = append(p.free, slot)
 		<-p.taken
 	}
 }
 
-// forwardedTxn implements [relay.Txn].
+// forwardedTxn implements [gatewayproto.Txn].
 type forwardedTxn struct {
-	relay.LeaderTxn
+	gatewayproto.LeaderTxn
 	vote
 	link    *link // on which it began
 	conn    *connection
-	voter   relay.Voter
+	voter   gatewayproto.Voter
 	token   uint64
 	repeats bool // a lost vote
 	aborted bool
 }
 
-// Begin implements [relay.Link].
-func (l *link) Begin(ctx context.Context, meta storage.Meta, origin relay.Origin, voter relay.Voter, lost relay.Txn) (_ relay.Txn, err error) {
+// Begin implements [gatewayproto.Link].
+func (l *link) Begin(ctx context.Context, meta storage.Meta, origin gatewayproto.Origin, voter gatewayproto.Voter, lost gatewayproto.Txn) (_ gatewayproto.Txn, err error) {
 	t := &forwardedTxn{link: l, voter: voter}
 	if lost, ok := lost.(*forwardedTxn); ok {
 		t.token, t.repeats, origin.Repeats = l.s.slots.share(lost.token), true, lost.token
@@ -105,10 +105,10 @@ func (l *link) Begin(ctx context.Context, meta storage.Meta, origin relay.Origin
 		return nil, err
 	}
 	origin.Token = t.token
-	if t.conn, err = l.connectionOf(ctx, t.token%relay.Slots); err != nil && ctx.Err() == nil {
+	if t.conn, err = l.connectionOf(ctx, t.token%gatewayproto.Slots); err != nil && ctx.Err() == nil {
 		l.awaitFeed() // the link stays: if the leader only refuses connections, a new one would fail too
 		l.checkConnections()
-		err = fmt.Errorf("%w: %v", relay.ErrInterrupted, err)
+		err = fmt.Errorf("%w: %v", gatewayproto.ErrInterrupted, err)
 	}
 	if err == nil {
 		t.LeaderTxn, err = t.conn.conn.Begin(ctx, meta, origin)
@@ -142,19 +142,19 @@ func (l *link) connectionOf(ctx context.Context, slot uint64) (c *connection, er
 // explain replaces an error that a lost connection has caused before the finish.
 func (t *forwardedTxn) explain(err error) error {
 	if _, answered := errors.AsType[*zeowire.Exception](err); err != nil && !answered && t.conn.conn.Err() != nil {
-		return relay.ErrInterrupted
+		return gatewayproto.ErrInterrupted
 	}
 	return err
 }
 
-// Forward implements [relay.LeaderTxn]. Like the leader's own server, it answers only when the client
+// Forward implements [gatewayproto.LeaderTxn]. Like the leader's own server, it answers only when the client
 // has been sent the transactions that the answer refers to.
-func (t *forwardedTxn) Forward(ctx context.Context) (relay.Vote, error) {
+func (t *forwardedTxn) Forward(ctx context.Context) (gatewayproto.Vote, error) {
 	vote, err := t.LeaderTxn.Forward(ctx)
 	_, refused := errors.AsType[*zeowire.Exception](err)
 	if refused || len(vote.Conflicts) > 0 || vote.Last > t.link.s.view.Load().last {
 		if _, syncErr := t.link.sync(ctx, false); syncErr != nil && !refused {
-			return relay.Vote{}, relay.ErrInterrupted
+			return gatewayproto.Vote{}, gatewayproto.ErrInterrupted
 		}
 	}
 	return vote, t.explain(err)
@@ -174,14 +174,14 @@ func (t *forwardedTxn) Abort(ctx context.Context) error {
 // finish is a forwarded transaction that awaits its outcome. It is guarded by servedStorage.mu.
 type finish struct {
 	oids    []storage.OID
-	publish func(storage.Invalidation, relay.Size)
+	publish func(storage.Invalidation, gatewayproto.Size)
 	tid     storage.TID // 0 until the leader has announced it
-	size    relay.Size
+	size    gatewayproto.Size
 	outcome chan error // capacity 1
 }
 
-// Commit implements [relay.Txn].
-func (t *forwardedTxn) Commit(publish func(storage.Invalidation, relay.Size)) error {
+// Commit implements [gatewayproto.Txn].
+func (t *forwardedTxn) Commit(publish func(storage.Invalidation, gatewayproto.Size)) error {
 	s := t.link.s
 	s.mu.Lock()
 	t.requested = true
@@ -192,12 +192,12 @@ func (t *forwardedTxn) Commit(publish func(storage.Invalidation, relay.Size)) er
 		}
 	}
 	err := t.finishAs(fateOpen, publish)
-	for attempt := 1; errors.Is(err, relay.ErrInterrupted); attempt++ {
+	for attempt := 1; errors.Is(err, gatewayproto.ErrInterrupted); attempt++ {
 		switch fate, err := t.awaitFate(); {
 		case err != nil:
 			return err
 		case fate != fateKept:
-			return relay.ErrInterrupted
+			return gatewayproto.ErrInterrupted
 		case attempt == maxAttempts:
 			return errors.New("the link to the leader keeps breaking")
 		}
@@ -207,7 +207,7 @@ func (t *forwardedTxn) Commit(publish func(storage.Invalidation, relay.Size)) er
 }
 
 // finishAs requests the finish if the vote still has the expected fate, and waits for the outcome.
-func (t *forwardedTxn) finishAs(expected fate, publish func(storage.Invalidation, relay.Size)) error {
+func (t *forwardedTxn) finishAs(expected fate, publish func(storage.Invalidation, gatewayproto.Size)) error {
 	s := t.link.s
 	if err := t.conn.conn.Err(); err != nil && expected == fateOpen {
 		t.link.failAfterFeed(err) // the next link claims the vote
@@ -220,7 +220,7 @@ func (t *forwardedTxn) finishAs(expected fate, publish func(storage.Invalidation
 	}
 	s.mu.Unlock()
 	if lost {
-		return relay.ErrInterrupted
+		return gatewayproto.ErrInterrupted
 	}
 	if err := t.requestFinish(l); err != nil {
 		l.failAfterFeed(err)
@@ -245,19 +245,19 @@ func (t *forwardedTxn) requestFinish(l *link) error {
 		_, err := t.Finish(l.ctx)
 		return err
 	}
-	return l.feed.conn.Call(l.ctx, relay.MethodEnd, func(v zeowire.Value) error {
+	return l.feed.conn.Call(l.ctx, gatewayproto.MethodEnd, func(v zeowire.Value) error {
 		l.s.mu.Lock()
 		defer l.s.mu.Unlock()
 		if !v.Equal(zeowire.Bool(true)) && l.s.finishes[t.token] != nil { // the leader has aborted it since
 			t.fate, t.holder = fateLost, nil
-			l.s.endLocked(t.token, relay.ErrInterrupted)
+			l.s.endLocked(t.token, gatewayproto.ErrInterrupted)
 		}
 		return nil
 	}, zeowire.Int(int64(t.token)), zeowire.Bool(true))
 }
 
 // announceLocked records the tid that the leader has given to a transaction.
-func (s *servedStorage) announceLocked(token uint64, tid storage.TID, size relay.Size) {
+func (s *servedStorage) announceLocked(token uint64, tid storage.TID, size gatewayproto.Size) {
 	if f := s.finishes[token]; f != nil {
 		f.tid, f.size = tid, size
 	}
@@ -276,7 +276,7 @@ func (s *servedStorage) publishOwnLocked(inv storage.Invalidation) bool {
 }
 
 func (s *servedStorage) endLocked(token uint64, outcome error) {
-	if t := s.votes[token]; t != nil && !errors.Is(outcome, relay.ErrInterrupted) {
+	if t := s.votes[token]; t != nil && !errors.Is(outcome, gatewayproto.ErrInterrupted) {
 		t.ended = true
 		if t.fate == fateKept {
 			t.holder = nil // the finish has consumed it
@@ -288,12 +288,12 @@ func (s *servedStorage) endLocked(token uint64, outcome error) {
 
 // decideLocked ends the finishes of the previous link, except those that are in missed. horizon is
 // the new leader's latest pack time.
-func (s *servedStorage) decideLocked(leader relay.Followed, horizon storage.TID, missed []storage.Invalidation) {
+func (s *servedStorage) decideLocked(leader gatewayproto.Followed, horizon storage.TID, missed []storage.Invalidation) {
 	for token, f := range s.finishes {
 		var certain bool // that f was not committed, unless its tid is in missed
 		switch {
 		case leader.Session != "" && leader.Session == s.leader.Session:
-			i := slices.IndexFunc(leader.Finishes, func(known relay.Finish) bool { return known.Token == token })
+			i := slices.IndexFunc(leader.Finishes, func(known gatewayproto.Finish) bool { return known.Token == token })
 			if certain = i < 0; i >= 0 && leader.Finishes[i].TID != 0 {
 				f.tid = leader.Finishes[i].TID
 			}
@@ -306,7 +306,7 @@ func (s *servedStorage) decideLocked(leader relay.Followed, horizon storage.TID,
 		switch {
 		case slices.ContainsFunc(missed, func(inv storage.Invalidation) bool { return inv.TID == f.tid }):
 		case certain:
-			s.endLocked(token, relay.ErrInterrupted)
+			s.endLocked(token, gatewayproto.ErrInterrupted)
 		default:
 			s.endLocked(token, errOutcomeUnknown)
 		}

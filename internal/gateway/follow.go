@@ -10,11 +10,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -145,7 +145,7 @@ func (s *servedStorage) newestTerm() uint64 {
 
 // resumeLocked continues with another link or leader. missed lists the transactions after the last
 // relayed one (rule W5).
-func (s *servedStorage) resumeLocked(from *source, leader relay.Followed, state relay.State, missed []storage.Invalidation) {
+func (s *servedStorage) resumeLocked(from *source, leader gatewayproto.Followed, state gatewayproto.State, missed []storage.Invalidation) {
 	from.term, from.afterFailover = leader.Term, !s.view.Load().state.Drained
 	s.decideLocked(leader, state.Horizon, missed)
 	s.settleVotesLocked(from.link, leader, !state.Failed, missed)
@@ -202,7 +202,7 @@ func (s *servedStorage) lead(ctx context.Context, leader *Leader) error {
 		}
 	}
 	s.unsubscribe = unsubscribe
-	s.resumeLocked(from, relay.Followed{Term: leader.Term, Last: last}, state, missed)
+	s.resumeLocked(from, gatewayproto.Followed{Term: leader.Term, Last: last}, state, missed)
 	return nil
 }
 
@@ -242,8 +242,8 @@ func (s *servedStorage) readGap(ctx context.Context, own storage.Storage, seen, 
 }
 
 // stateOf returns the state that a follower would receive for the storage of this host's term.
-func stateOf(own storage.Storage) relay.State {
-	state := relay.State{Python2: storage.HoldsPython2(own), KnowsPython: storage.Supports(own, reflect.TypeFor[storage.Python2Holder]())}
+func stateOf(own storage.Storage) gatewayproto.State {
+	state := gatewayproto.State{Python2: storage.HoldsPython2(own), KnowsPython: storage.Supports(own, reflect.TypeFor[storage.Python2Holder]())}
 	if monitor := health.Of(own); monitor != nil {
 		state.Failed = monitor.Failed()
 	}

@@ -31,8 +31,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -110,7 +110,7 @@ const (
 type Gateway struct {
 	cfg     Config
 	log     *slog.Logger
-	adopted *relay.Settings         // nil unless the gateway is a proxy
+	adopted *gatewayproto.Settings  // nil unless the gateway is a proxy
 	disks   map[string][]*disk      // like Config.Replicas
 	current atomic.Pointer[service] // nil unless clients are served
 	// held passes accepted connections to the server once it can answer. ZEO clients abandon an

@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -121,7 +121,7 @@ func TestAnInterruptedCommitHappensOnce(t *testing.T) {
 		},
 		"the reply is lost": func(s *site, c *client) {
 			s.check(c.vote())
-			s.eachWire(func(w *wire) { w.loseAfter.Store(relay.MethodFinish) })
+			s.eachWire(func(w *wire) { w.loseAfter.Store(gatewayproto.MethodFinish) })
 			committed(s, c)
 			s.await("the announcement has arrived", func() (arrived bool) {
 				s.eachWire(func(w *wire) { arrived = arrived || w.repliesLost.Load() })
@@ -405,7 +405,7 @@ func TestALegacyClientCommitsThroughAStandbyAndIsDisconnectedWithItsVote(t *test
 func TestAStandbyCannotBeFollowed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, nil)
-	if _, err := dial(s.hosts[1].address.Load().(string), relay.Prefix+"1", false); err == nil || !strings.Contains(err.Error(), "not the leader") {
+	if _, err := dial(s.hosts[1].address.Load().(string), gatewayproto.Prefix+"1", false); err == nil || !strings.Contains(err.Error(), "not the leader") {
 		t.Fatalf("the registration returned %v", err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -49,18 +49,18 @@ type link struct {
 
 	// These fields are guarded by servedStorage.mu.
 	following bool
-	state     relay.State
+	state     gatewayproto.State
 	replicas  []*replica // by the index in Config.Replicas; nil unless confirmed
 
 	mu     sync.Mutex // guards the fields below
 	all    []*connection
-	bySlot [relay.Slots]*connection
+	bySlot [gatewayproto.Slots]*connection
 }
 
-// connection is a ZEO client that never reconnects. It implements [relay.Tap].
+// connection is a ZEO client that never reconnects. It implements [gatewayproto.Tap].
 type connection struct {
 	*zeoclient.Storage
-	conn relay.Conn
+	conn gatewayproto.Conn
 	link *link // nil unless this is the feed
 }
 
@@ -79,7 +79,7 @@ func openLink(ctx context.Context, s *servedStorage, address string) (l *link, e
 func (l *link) connect(ctx context.Context, feed *link) (*connection, error) {
 	cfg := &l.s.service.g.cfg
 	opts := cfg.Client
-	opts.Addresses, opts.Storage, opts.Logger = []string{l.address}, relay.Prefix+l.s.name, nil
+	opts.Addresses, opts.Storage, opts.Logger = []string{l.address}, gatewayproto.Prefix+l.s.name, nil
 	opts.ReadOnly, opts.ReadOnlyFallback = false, true // the server in front enforces its own setting
 	opts.DialTimeout, opts.CallTimeout, opts.SilenceTimeout = cfg.Silence, callTimeout, cfg.Silence
 	if feed == nil {
@@ -93,7 +93,7 @@ func (l *link) connect(ctx context.Context, feed *link) (*connection, error) {
 	var opened atomic.Bool
 	opts.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 		if opened.Load() {
-			return nil, relay.ErrInterrupted
+			return nil, gatewayproto.ErrInterrupted
 		}
 		return dial(ctx, network, address)
 	}
@@ -101,7 +101,7 @@ func (l *link) connect(ctx context.Context, feed *link) (*connection, error) {
 	defer cancel()
 	c := &connection{link: feed}
 	var err error
-	c.Storage, err = zeoclient.Open(relay.WithTap(ctx, c), opts)
+	c.Storage, err = zeoclient.Open(gatewayproto.WithTap(ctx, c), opts)
 	if opened.Store(true); err != nil {
 		return nil, err
 	}
@@ -132,7 +132,7 @@ func (l *link) join(ctx context.Context) (*connection, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.conn.Call(ctx, relay.MethodJoin, nil, zeowire.Text(l.id)); err != nil {
+	if err := c.conn.Call(ctx, gatewayproto.MethodJoin, nil, zeowire.Text(l.id)); err != nil {
 		l.discard(c, err)
 		return nil, err
 	}
@@ -171,7 +171,7 @@ func (l *link) close(reason error) {
 func (l *link) follow(ctx context.Context) error {
 	s := l.s
 	s.mu.Lock()
-	request := relay.Follow{Session: s.leader.Session, Term: s.leader.Term, After: storage.MaxTID, Votes: s.claimsLocked(), Claims: true}
+	request := gatewayproto.Follow{Session: s.leader.Session, Term: s.leader.Term, After: storage.MaxTID, Votes: s.claimsLocked(), Claims: true}
 	if v := s.view.Load(); v.storage != nil {
 		request.After = v.last
 	}
@@ -181,7 +181,7 @@ func (l *link) follow(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.service.g.cfg.Timeout)
 	defer cancel()
-	err := l.feed.conn.Call(ctx, relay.MethodFollow, func(v zeowire.Value) error { return l.followed(request, v) }, relay.Encode(request))
+	err := l.feed.conn.Call(ctx, gatewayproto.MethodFollow, func(v zeowire.Value) error { return l.followed(request, v) }, gatewayproto.Encode(request))
 	if err == nil {
 		return nil
 	}
@@ -190,14 +190,14 @@ func (l *link) follow(ctx context.Context) error {
 }
 
 // followed processes the reply to a follow request, before any later message of the feed.
-func (l *link) followed(request relay.Follow, reply zeowire.Value) error {
+func (l *link) followed(request gatewayproto.Follow, reply zeowire.Value) error {
 	items, _ := reply.Items()
 	if len(items) != 2 {
 		return errors.New("decode gateway message: expected a pair")
 	}
-	var leader relay.Followed
-	missed, err := relay.DecodeLog(items[1])
-	if err = errors.Join(err, relay.Decode(items[0], &leader)); err != nil {
+	var leader gatewayproto.Followed
+	missed, err := gatewayproto.DecodeLog(items[1])
+	if err = errors.Join(err, gatewayproto.Decode(items[0], &leader)); err != nil {
 		return err
 	}
 	s := l.s
@@ -306,7 +306,7 @@ func (l *link) awaitBulk(ctx context.Context) (storage.Storage, error) {
 // sync makes a round trip on the feed, and returns the leader's last tid.
 func (l *link) sync(ctx context.Context, full bool) (storage.TID, error) {
 	reads := l.s.leaderReads.Load()
-	err := l.feed.conn.Call(ctx, relay.MethodSync, nil, zeowire.Bool(full))
+	err := l.feed.conn.Call(ctx, gatewayproto.MethodSync, nil, zeowire.Bool(full))
 	switch {
 	case err != nil && ctx.Err() == nil:
 		l.fail(err)
@@ -371,10 +371,10 @@ func (l *link) applyStateLocked() {
 	})
 }
 
-// Connected implements [relay.Tap].
-func (c *connection) Connected(conn relay.Conn) { c.conn = conn }
+// Connected implements [gatewayproto.Tap].
+func (c *connection) Connected(conn gatewayproto.Conn) { c.conn = conn }
 
-// Invalidated implements [relay.Tap]. The reply to the follow request covers those that precede it.
+// Invalidated implements [gatewayproto.Tap]. The reply to the follow request covers those that precede it.
 func (c *connection) Invalidated(inv storage.Invalidation) error {
 	l := c.link
 	if l == nil {
@@ -392,7 +392,7 @@ func (c *connection) Invalidated(inv storage.Invalidation) error {
 	return nil
 }
 
-// Called implements [relay.Tap].
+// Called implements [gatewayproto.Tap].
 func (c *connection) Called(method string, args []zeowire.Value) error {
 	l := c.link
 	if l == nil {
@@ -402,14 +402,14 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case method == relay.MethodFinish && len(args) == 4:
+	case method == gatewayproto.MethodFinish && len(args) == 4:
 		token, _ := args[0].Int()
 		tid, _ := args[1].TID()
 		s.announceLocked(uint64(token), tid, sizeOf(args[2], args[3]))
-	case method == relay.MethodState && l.state.Leave: // its sender no longer leads
-	case method == relay.MethodState && len(args) == 1:
-		var state relay.State
-		if err := relay.Decode(args[0], &state); err != nil {
+	case method == gatewayproto.MethodState && l.state.Leave: // its sender no longer leads
+	case method == gatewayproto.MethodState && len(args) == 1:
+		var state gatewayproto.State
+		if err := gatewayproto.Decode(args[0], &state); err != nil {
 			return err
 		}
 		if l.following && state.Horizon > l.state.Horizon {
@@ -428,7 +428,7 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 		if s.front != nil {
 			s.front.Packed(sizeOf(objects, bytes))
 		}
-	case method == relay.MethodClients && len(args) == 2:
+	case method == gatewayproto.MethodClients && len(args) == 2:
 		number, _ := args[0].Int()
 		disconnect, _ := args[1].Text()
 		s.service.spawn(func() { l.reportClients(number, disconnect) })
@@ -440,14 +440,14 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 
 // reportClients answers the leader's request for this host's clients.
 func (l *link) reportClients(number int64, disconnect string) {
-	clients := relay.Encode(nil)
+	clients := gatewayproto.Encode(nil)
 	if v := l.s.service; v.g.current.Load() == v {
 		clients = l.s.front.Report(l.ctx, disconnect)
 	}
-	_ = l.feed.conn.Call(l.ctx, relay.MethodReport, nil, zeowire.Int(number), clients) // the leader stops waiting by itself
+	_ = l.feed.conn.Call(l.ctx, gatewayproto.MethodReport, nil, zeowire.Int(number), clients) // the leader stops waiting by itself
 }
 
-func sizeOf(objects, bytes zeowire.Value) (size relay.Size) {
+func sizeOf(objects, bytes zeowire.Value) (size gatewayproto.Size) {
 	size.Objects, _ = objects.Int()
 	size.Bytes, size.Known = bytes.Int()
 	return size

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -26,7 +26,7 @@ const proxyGrace = 10 * time.Second
 //
 // The cache of cfg.Client is divided among the storages. It belongs to a link, so no revision outlives
 // the connection that delivers its invalidations.
-func RunProxy(ctx context.Context, cfg Config, leader relay.Settings, use func(*zeoserver.Server)) error {
+func RunProxy(ctx context.Context, cfg Config, leader gatewayproto.Settings, use func(*zeoserver.Server)) error {
 	if len(leader.Storages) == 0 {
 		return errors.New("the server has no storage")
 	}
@@ -61,7 +61,7 @@ func RunProxy(ctx context.Context, cfg Config, leader relay.Settings, use func(*
 }
 
 // adopt configures a proxy.
-func (g *Gateway) adopt(leader relay.Settings) {
+func (g *Gateway) adopt(leader gatewayproto.Settings) {
 	g.adopted = &leader
 	g.cfg.Storages = leader.Storages
 	g.cfg.Listen = func(context.Context) ([]net.Listener, error) { return nil, nil }
@@ -89,7 +89,7 @@ func (s *servedStorage) leaderAddresses() []string {
 
 // cannotContinueLocked returns why the clients must be disconnected although the next leader has
 // listed the missed transactions, or "".
-func (s *servedStorage) cannotContinueLocked(next relay.Followed) string {
+func (s *servedStorage) cannotContinueLocked(next gatewayproto.Followed) string {
 	switch adopted := s.service.g.adopted; {
 	case s.leader.Term == 0 && s.leader.Server != "" && s.leader.Server != next.Server:
 		// Outside a cluster nothing fences the previous server, and the next one may allocate the
@@ -101,7 +101,7 @@ func (s *servedStorage) cannotContinueLocked(next relay.Followed) string {
 	return ""
 }
 
-// Recent implements [relay.QueueSource].
+// Recent implements [gatewayproto.QueueSource].
 func (s *servedStorage) Recent(ctx context.Context, through storage.TID) zeowire.Value {
 	l := s.view.Load().link
 	if l == nil {
@@ -112,7 +112,7 @@ func (s *servedStorage) Recent(ctx context.Context, through storage.TID) zeowire
 		reply = v.Clone()
 		return nil
 	}
-	if l.feed.conn.Call(ctx, relay.MethodRecent, keep, zeowire.TID(through)) != nil { // the reader may still be writing reply
+	if l.feed.conn.Call(ctx, gatewayproto.MethodRecent, keep, zeowire.TID(through)) != nil { // the reader may still be writing reply
 		return zeowire.None()
 	}
 	return reply

@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -31,13 +31,13 @@ func (s *site) startProxy(name string) *host {
 			return s.connect(p, s.hosts[slices.IndexFunc(s.hosts, func(h *host) bool { return h.name == to })])
 		}},
 	}
-	c, err := dial(s.leader.Load().host.address.Load().(string), relay.Prefix+"1", true)
+	c, err := dial(s.leader.Load().host.address.Load().(string), gatewayproto.Prefix+"1", true)
 	s.check(err)
 	defer c.close()
-	reply, err := c.call(relay.MethodSettings)
+	reply, err := c.call(gatewayproto.MethodSettings)
 	s.check(err)
-	var settings relay.Settings
-	s.check(relay.Decode(reply, &settings))
+	var settings gatewayproto.Settings
+	s.check(gatewayproto.Decode(reply, &settings))
 	listeners, err := p.listen(s.Context())
 	s.check(err)
 	var server atomic.Pointer[zeoserver.Server]

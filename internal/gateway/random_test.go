@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -105,7 +105,7 @@ func (h *history) fault(random *rand.Rand) {
 		case 1:
 			h.eachWire(func(w *wire) { w.repliesLost.Store(random.IntN(2) == 0) })
 		case 2:
-			h.eachWire(func(w *wire) { w.loseAfter.Store(relay.MethodFinish) })
+			h.eachWire(func(w *wire) { w.loseAfter.Store(gatewayproto.MethodFinish) })
 		}
 		_ = backoff.Sleep(h.Context(), time.Duration(random.IntN(10))*time.Millisecond)
 	}

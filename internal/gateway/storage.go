@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/past"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,7 +21,7 @@ type servedStorage struct {
 
 	service *service
 	name    string
-	front   relay.Front // set before the service becomes the current one
+	front   gatewayproto.Front // set before the service becomes the current one
 	view    atomic.Pointer[view]
 	slots   slots
 
@@ -36,7 +36,7 @@ type servedStorage struct {
 	mu          sync.Mutex
 	notify      func(storage.Invalidation) // nil without a subscriber
 	unsubscribe func()                     // from the storage of this host's term, or nil
-	leader      relay.Followed             // the last leader
+	leader      gatewayproto.Followed      // the last leader
 	finishes    map[uint64]*finish         // by token
 	votes       map[uint64]*forwardedTxn   // answered and not aborted, by token
 }
@@ -46,7 +46,7 @@ type view struct {
 	*source
 	last  storage.TID // the last relayed tid; not maintained while this host leads
 	local *replica    // holds every transaction through last (rules W2, W3), or nil
-	state relay.State
+	state gatewayproto.State
 }
 
 // source is the leader's storage during one link, or during a term of this host. The zero value
@@ -82,7 +82,7 @@ var _ interface {
 	storage.Storage
 	storage.Wrapper
 	storage.Notifier
-	relay.Gateway
+	gatewayproto.Gateway
 } = (*servedStorage)(nil)
 
 func newServedStorage(v *service, name string) *servedStorage {
@@ -145,8 +145,8 @@ func (s *servedStorage) sync(ctx context.Context, full bool) error {
 	}
 }
 
-// Attach implements [relay.Gateway].
-func (s *servedStorage) Attach(front relay.Front) {
+// Attach implements [gatewayproto.Gateway].
+func (s *servedStorage) Attach(front gatewayproto.Front) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.front = front
@@ -284,9 +284,9 @@ func (m monitor) Clear(kind string) {
 	}
 }
 
-// Readable implements [relay.Replicas].
+// Readable implements [gatewayproto.Replicas].
 func (m monitor) Readable(backend string) bool {
-	own, ok := m.own().(relay.Replicas)
+	own, ok := m.own().(gatewayproto.Replicas)
 	return ok && own.Readable(backend)
 }
 

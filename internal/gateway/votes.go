@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/relay"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -46,20 +46,20 @@ type vote struct {
 	ended     bool   // it has an outcome, or its client is being disconnected
 }
 
-// Keep implements [relay.Txn].
+// Keep implements [gatewayproto.Txn].
 func (t *forwardedTxn) Keep(oids []storage.OID) error {
 	s := t.link.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t.link.ctx.Err() != nil { // under mu, so that the next link claims the vote
-		return relay.ErrInterrupted
+		return gatewayproto.ErrInterrupted
 	}
 	t.vote = vote{oids: oids, holder: t.link}
 	s.votes[t.token] = t
 	return nil
 }
 
-// Reserved implements [relay.Txn].
+// Reserved implements [gatewayproto.Txn].
 func (t *forwardedTxn) Reserved() bool {
 	s := t.link.s
 	s.mu.Lock()
@@ -67,7 +67,7 @@ func (t *forwardedTxn) Reserved() bool {
 	return t.fate == fateReserved
 }
 
-// AfterLoss implements [relay.Txn].
+// AfterLoss implements [gatewayproto.Txn].
 func (t *forwardedTxn) AfterLoss(f func()) (reserved bool) {
 	s := t.link.s
 	s.mu.Lock()
@@ -124,7 +124,7 @@ func (t *forwardedTxn) expireReservation() {
 // and the next one does not claim it.
 func (l *link) disown(token uint64) {
 	l.s.service.spawn(func() {
-		_ = l.feed.conn.Call(l.ctx, relay.MethodEnd, nil, zeowire.Int(int64(token)), zeowire.Bool(false))
+		_ = l.feed.conn.Call(l.ctx, gatewayproto.MethodEnd, nil, zeowire.Int(int64(token)), zeowire.Bool(false))
 	})
 }
 
@@ -140,7 +140,7 @@ func (s *servedStorage) claimsLocked() (tokens []uint64) {
 
 // settleVotesLocked records the fates of the votes at the next leader, which is this host if l is nil.
 // It follows decideLocked, and precedes the publication of missed.
-func (s *servedStorage) settleVotesLocked(l *link, leader relay.Followed, canCommit bool, missed []storage.Invalidation) {
+func (s *servedStorage) settleVotesLocked(l *link, leader gatewayproto.Followed, canCommit bool, missed []storage.Invalidation) {
 	for _, token := range slices.Concat(leader.Kept, leader.Reserved) {
 		if s.votes[token] == nil { // aborted since it was claimed
 			l.disown(token)

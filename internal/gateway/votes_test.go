@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -464,20 +464,20 @@ func TestTheVoteOfAnOlderGatewayEndsWithItsConnection(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, nil)
 	connect := func() *client {
-		c, err := dial(s.hosts[0].address.Load().(string), relay.Prefix+"1", false)
+		c, err := dial(s.hosts[0].address.Load().(string), gatewayproto.Prefix+"1", false)
 		s.check(err)
 		t.Cleanup(c.close)
 		return c
 	}
 	feed, joined := connect(), connect()
-	reply, err := feed.call(relay.MethodFollow, relay.Encode(map[string]any{"after": storage.MaxTID}))
+	reply, err := feed.call(gatewayproto.MethodFollow, gatewayproto.Encode(map[string]any{"after": storage.MaxTID}))
 	s.check(err)
-	var followed relay.Followed
+	var followed gatewayproto.Followed
 	items, _ := reply.Items()
-	s.check(relay.Decode(items[0], &followed))
-	_, err = joined.call(relay.MethodJoin, zeowire.Text(followed.Link))
+	s.check(gatewayproto.Decode(items[0], &followed))
+	_, err = joined.call(gatewayproto.MethodJoin, zeowire.Text(followed.Link))
 	s.check(err)
-	joined.write(zeowire.AsyncCall(relay.MethodOrigin, relay.Encode(relay.Origin{Token: relay.Slots})))
+	joined.write(zeowire.AsyncCall(gatewayproto.MethodOrigin, gatewayproto.Encode(gatewayproto.Origin{Token: gatewayproto.Slots})))
 	joined.stage("T", 1, 0, "T")
 	s.check(joined.vote())
 	joined.close()

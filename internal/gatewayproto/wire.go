@@ -1,4 +1,4 @@
-package relay
+package gatewayproto
 
 import (
 	"encoding/binary"

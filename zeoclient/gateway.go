@@ -4,15 +4,15 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/relay"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A gateway opens a storage with a relay.Tap. It then acts for another client, so the server's
+// A gateway opens a storage with a gatewayproto.Tap. It then acts for another client, so the server's
 // exceptions and merges are passed on as they are, not converted to the storage contract.
 
-// tapped implements [relay.Conn].
+// tapped implements [gatewayproto.Conn].
 type tapped struct {
 	s *Storage
 	c *conn
@@ -31,7 +31,7 @@ func (t tapped) Fail(err error)        { t.c.fail(err) }
 func (t tapped) Done() <-chan struct{} { return t.c.done }
 func (t tapped) Err() error            { return t.c.failure() }
 
-func (t tapped) Begin(_ context.Context, meta storage.Meta, origin relay.Origin) (relay.LeaderTxn, error) {
+func (t tapped) Begin(_ context.Context, meta storage.Meta, origin gatewayproto.Origin) (gatewayproto.LeaderTxn, error) {
 	if err := checkMeta(meta); err != nil {
 		return nil, err
 	}
@@ -41,7 +41,7 @@ func (t tapped) Begin(_ context.Context, meta storage.Meta, origin relay.Origin)
 	return &forwardedTxn{txn: &txn{s: t.s, c: t.c, meta: meta, changes: map[storage.OID]int{}, origin: &origin}}, nil
 }
 
-// forwardedTxn implements [relay.LeaderTxn].
+// forwardedTxn implements [gatewayproto.LeaderTxn].
 type forwardedTxn struct {
 	*txn
 	locked   bool // it holds the commit slot, and is open at the server
@@ -93,7 +93,7 @@ func (t *forwardedTxn) limitBuffer(ctx context.Context, n int) error {
 		})
 	}
 	if err != nil && t.c.failure() != nil {
-		return relay.ErrInterrupted
+		return gatewayproto.ErrInterrupted
 	} else if err != nil {
 		return t.c.mapError(zeowire.Vote, err)
 	}
@@ -115,14 +115,14 @@ func (t *txn) beginForwarded(w *zeowire.Writer) error {
 	if t.meta.TID != 0 {
 		tid = zeowire.TID(t.meta.TID)
 	}
-	if err := w.Message(zeowire.AsyncCall(relay.MethodOrigin, relay.Encode(t.origin))); err != nil {
+	if err := w.Message(zeowire.AsyncCall(gatewayproto.MethodOrigin, gatewayproto.Encode(t.origin))); err != nil {
 		return err
 	}
 	return w.Message(zeowire.AsyncCall(zeowire.TPCBegin, zeowire.Int(t.id), zeowire.Bytes(t.meta.User), zeowire.Bytes(t.meta.Description),
 		zeowire.Bytes(t.meta.Extension), tid, zeowire.Text(string(rune(t.meta.Status)))))
 }
 
-func (t *forwardedTxn) Forward(ctx context.Context) (vote relay.Vote, err error) {
+func (t *forwardedTxn) Forward(ctx context.Context) (vote gatewayproto.Vote, err error) {
 	if err := t.checkOpen(ctx, "vote"); err != nil {
 		return vote, err
 	}
@@ -131,7 +131,7 @@ func (t *forwardedTxn) Forward(ctx context.Context) (vote relay.Vote, err error)
 	}
 	if vote, err = t.forward(ctx); err != nil {
 		t.rollback()
-		return relay.Vote{}, t.c.mapError(zeowire.Vote, err)
+		return gatewayproto.Vote{}, t.c.mapError(zeowire.Vote, err)
 	}
 	if len(vote.Conflicts) == 0 {
 		t.state = stateVoted
@@ -142,11 +142,11 @@ func (t *forwardedTxn) Forward(ctx context.Context) (vote relay.Vote, err error)
 	return vote, nil
 }
 
-func (t *forwardedTxn) forward(ctx context.Context) (relay.Vote, error) {
+func (t *forwardedTxn) forward(ctx context.Context) (gatewayproto.Vote, error) {
 	if err := t.prepare(ctx); err != nil {
-		return relay.Vote{}, err
+		return gatewayproto.Vote{}, err
 	}
-	var vote relay.Vote
+	var vote gatewayproto.Vote
 	voted := t.c.newCall(zeowire.Vote, func(v zeowire.Value) error {
 		changed, conflicts, _, err := decodeVote(v)
 		if vote.Changed = slices.Compact(slices.Sorted(slices.Values(changed))); len(conflicts) > 0 {
@@ -164,7 +164,7 @@ func (t *forwardedTxn) forward(ctx context.Context) (relay.Vote, error) {
 		err = t.c.wait(ctx, voted)
 	}
 	if err != nil { // the reader may still be writing vote
-		return relay.Vote{}, err
+		return gatewayproto.Vote{}, err
 	}
 	if query != nil && len(vote.Conflicts) == 0 {
 		vote.Last, err = t.lastUnderLock(ctx, query)

@@ -1,7 +1,7 @@
-// Package relay is the contract between a gateway (internal/gateway), the ZEO server in front of
-// it, and the ZEO clients with which it reaches the leader. It keeps that contract out of the public
-// API of packages zeoserver and zeoclient. wire.go has the messages between a gateway and the leader.
-package relay
+// Package gatewayproto is the contract between a gateway (internal/gateway), the ZEO server in
+// front of it, and the ZEO clients with which it reaches the leader. It keeps that contract out of the
+// public API of packages zeoserver and zeoclient. wire.go has the messages between a gateway and the leader.
+package gatewayproto
 
 import (
 	"context"
