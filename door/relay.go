@@ -11,15 +11,15 @@ import (
 	"time"
 )
 
-// maxReadAhead limits what is buffered before both sides are connected.
-const maxReadAhead = 4 << 10
+// maxEarlyInput limits what is buffered before both sides are connected.
+const maxEarlyInput = 4 << 10
 
 // serve waits for a leader and relays a client to it until their connection ends. In ZEO the server
 // sends first, so until it has, a failed attempt is invisible to the client and can be repeated
 // with another server. With TLS the client sends first, which ties it to one server.
 func (d *proxy) serve(ctx context.Context, client net.Conn) {
 	defer client.Close()
-	c := startReadAhead(client)
+	c := readEarlyInput(client)
 	defer c.stop()
 	for {
 		l, changed := d.currentLeader()
@@ -47,7 +47,7 @@ func (d *proxy) serve(ctx context.Context, client net.Conn) {
 
 // relay connects a client to l until either side closes or the proxy disconnects the client. It returns
 // false if the client can still be relayed to another server.
-func (d *proxy) relay(ctx context.Context, c *readAhead, l *leader) bool {
+func (d *proxy) relay(ctx context.Context, c *earlyInput, l *leader) bool {
 	dialing, cancel := context.WithTimeout(l.lost, responseTimeout)
 	server, err := d.dial(dialing, network(l.clients.server), l.clients.server)
 	cancel()
@@ -57,7 +57,7 @@ func (d *proxy) relay(ctx context.Context, c *readAhead, l *leader) bool {
 	defer server.Close()
 	closing := context.AfterFunc(l.lost, func() { server.Close() })
 	defer closing()
-	s := startReadAhead(server)
+	s := readEarlyInput(server)
 	defer s.stop()
 	select {
 	case <-s.active:
@@ -90,9 +90,9 @@ func (d *proxy) relay(ctx context.Context, c *readAhead, l *leader) bool {
 	return true
 }
 
-// readAhead buffers the input of one side, and detects its disconnect, while the other side is not
+// earlyInput buffers the input of one side, and detects its disconnect, while the other side is not
 // connected yet.
-type readAhead struct {
+type earlyInput struct {
 	nc      net.Conn
 	reading sync.WaitGroup
 	active  chan struct{} // closed at the first data or error
@@ -101,13 +101,13 @@ type readAhead struct {
 	err     error
 }
 
-func startReadAhead(nc net.Conn) *readAhead {
-	e := &readAhead{nc: nc, active: make(chan struct{}), done: make(chan struct{})}
+func readEarlyInput(nc net.Conn) *earlyInput {
+	e := &earlyInput{nc: nc, active: make(chan struct{}), done: make(chan struct{})}
 	e.reading.Go(func() {
 		defer close(e.done)
 		first := sync.OnceFunc(func() { close(e.active) })
 		defer first()
-		buf := make([]byte, maxReadAhead)
+		buf := make([]byte, maxEarlyInput)
 		for e.err == nil && len(e.data) < len(buf) {
 			n, err := nc.Read(buf[len(e.data):])
 			e.data, e.err = buf[:len(e.data)+n], err
@@ -120,7 +120,7 @@ func startReadAhead(nc net.Conn) *readAhead {
 }
 
 // stop stops reading. It returns the buffered data and the read error, if any.
-func (e *readAhead) stop() ([]byte, error) {
+func (e *earlyInput) stop() ([]byte, error) {
 	deadlineErr := e.nc.SetReadDeadline(time.Unix(1, 0))
 	e.reading.Wait()
 	if e.err != nil && !errors.Is(e.err, os.ErrDeadlineExceeded) {
@@ -131,7 +131,7 @@ func (e *readAhead) stop() ([]byte, error) {
 
 // rewind stops reading, and returns a connection that begins with the buffered data. Monitoring
 // tools send their query without waiting for the handshake.
-func (e *readAhead) rewind() net.Conn {
+func (e *earlyInput) rewind() net.Conn {
 	data, _ := e.stop() // the next read fails too
 	if len(data) == 0 {
 		return e.nc

@@ -94,8 +94,8 @@ func FuzzTheRelayPassesAnyBytesUnchanged(f *testing.F) {
 		defer running.Wait()
 		defer server.Close()
 		defer client.Close()
-		running.Go(func() { tn.relayCalls(startReadAhead(front)) })
-		running.Go(func() { tn.relayReplies(startReadAhead(back)) })
+		running.Go(func() { tn.relayCalls(readEarlyInput(front)) })
+		running.Go(func() { tn.relayReplies(readEarlyInput(back)) })
 		running.Go(func() { io.Copy(server, server) })
 		running.Go(func() {
 			random := rand.New(rand.NewPCG(seed, 0))

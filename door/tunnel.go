@@ -69,7 +69,7 @@ func closeWrite(nc net.Conn) bool {
 }
 
 // relayCalls relays from the client until its side ends.
-func (t *tunnel) relayCalls(from *readAhead) {
+func (t *tunnel) relayCalls(from *earlyInput) {
 	buf := make([]byte, bufferBytes)
 	data, err := from.stop()
 	for relaying := true; ; {
@@ -103,7 +103,7 @@ func (t *tunnel) sendCalls(data, buf []byte) bool {
 }
 
 // relayReplies relays from the server until its side ends.
-func (t *tunnel) relayReplies(from *readAhead) {
+func (t *tunnel) relayReplies(from *earlyInput) {
 	buf := make([]byte, bufferBytes)
 	data, err := from.stop()
 	for t.sendReplies(data, buf) {

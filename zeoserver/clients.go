@@ -79,7 +79,7 @@ var errDisconnected = errors.New("disconnected by an operator")
 func (s *Server) Clients() []Client {
 	now := s.cfg.Clock()
 	var clients []Client
-	reports := s.askFollowers("")
+	reports := s.askGateways("")
 	for _, r := range reports {
 		clients = append(clients, r.clients...)
 	}
@@ -144,7 +144,7 @@ func (s *Server) Disconnect(ctx context.Context, id string) (Client, error) {
 		}
 	}
 	if id != "" && len(id) <= maxLabel {
-		for _, r := range s.askFollowers(printable(id)) {
+		for _, r := range s.askGateways(printable(id)) {
 			if len(r.clients) > 0 {
 				return r.clients[0], nil
 			}

@@ -26,19 +26,19 @@ type clientReport struct {
 	clients []Client
 }
 
-// askFollowers returns the reports of the gateways that answer in time. If disconnect is not empty,
+// askGateways returns the reports of the gateways that answer in time. If disconnect is not empty,
 // they disconnect the client with that ID, and report only that one.
-func (s *Server) askFollowers(disconnect string) (reports []clientReport) {
+func (s *Server) askGateways(disconnect string) (reports []clientReport) {
 	number := s.reports.Add(1)
 	var links []*gatewayLink
 	for _, st := range s.served {
-		st.followers.mu.Lock()
-		for _, session := range st.followers.sessions {
+		st.gateways.mu.Lock()
+		for _, session := range st.gateways.sessions {
 			if session.link.ctx.Err() == nil {
 				links = append(links, session.link)
 			}
 		}
-		st.followers.mu.Unlock()
+		st.gateways.mu.Unlock()
 	}
 	if len(links) == 0 {
 		return nil
@@ -63,7 +63,7 @@ func (s *Server) askFollowers(disconnect string) (reports []clientReport) {
 	return reports
 }
 
-// receiveReport takes a gateway's answer to askFollowers.
+// receiveReport takes a gateway's answer to askGateways.
 func (c *conn) receiveReport(k call, args *arguments) error {
 	report := clientReport{link: c.peer.link.Load()}
 	if len(args.bytes(1)) > maxReportBytes || gatewayproto.Decode(args.at(1), &report.clients) != nil {

@@ -20,7 +20,7 @@ import (
 //	tpc_finish  waits for a vote in progress; voted | prepared -> finishing -> ended
 //	tpc_abort   cancels a vote in progress and waits for it; -> ended
 //	disconnect  like tpc_abort, unless the transaction is finishing, or its vote is kept for a
-//	            gateway (see followers_votes.go)
+//	            gateway (see gateways_votes.go)
 //
 // A failed vote ends the transaction. With ClientConflictResolution, a vote that finds conflicts
 // which the server cannot merge keeps the commit lock, so that other clients cannot starve the one

@@ -70,7 +70,7 @@ type conn struct {
 	legacy   string // the protocol version of a client older than ZEO 5; see legacy.go
 	store    *servedStorage
 	readOnly bool
-	peer     *peer // nil unless the client is a gateway; see followers.go
+	peer     *peer // nil unless the client is a gateway; see gateways.go
 
 	// Only the reader uses these fields.
 	r          reader

@@ -78,7 +78,7 @@
 //	clients.go       the list of clients
 //	failover.go      protection against stale reads after a failover
 //	forward.go       committing through a gateway
-//	followers.go     serving the gateways of standbys and caching proxies
+//	gateways.go      serving the gateways of standbys and caching proxies
 //	legacy.go        clients older than ZEO 5
 //	exceptions.go    the mapping from errors to Python exceptions
 package zeoserver

@@ -338,8 +338,8 @@ func (f front) Published() storage.TID { return f.st.publisher.lastTID() }
 
 func (f front) Packed(size gatewayproto.Size) { f.st.sendSize(size.Objects, size.Bytes) }
 
-func (f front) CloseFollowers(drained bool) {
-	f.st.closeFollowers(drained)
+func (f front) CloseGateways(drained bool) {
+	f.st.closeGateways(drained)
 	f.st.commits.endTerm()
 }
 
@@ -356,7 +356,7 @@ func (f front) CloseAdmitted(before time.Time) {
 			})
 		}
 	}
-	f.st.followers.abortVotes(func(_ uint64, v *keptVote) bool { return v.conn == nil })
+	f.st.gateways.abortVotes(func(_ uint64, v *keptVote) bool { return v.conn == nil })
 }
 
 func (f front) CloseVoting() {

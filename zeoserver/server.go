@@ -29,7 +29,7 @@ type Server struct {
 	start       time.Time
 	runID       string // distinguishes this server from all others
 	memory      memoryBudget
-	reports     atomic.Int64     // numbers the requests of askFollowers
+	reports     atomic.Int64     // numbers the requests of askGateways
 	streams     loadhint.Streams // one for each connection, in case the storage itself reads ahead
 	expiredCtx  context.Context  // always done; for Fresh calls that must not block
 	ctx         context.Context  // canceled when the server begins to stop; for packs
@@ -283,7 +283,7 @@ func (s *Server) stop(wait bool) {
 	}
 	for _, st := range s.served {
 		if !wait {
-			st.followers.abortVotes(everyVote)
+			st.gateways.abortVotes(everyVote)
 		}
 	}
 }

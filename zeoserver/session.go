@@ -252,7 +252,7 @@ func printable(s string) string {
 }
 
 func (c *conn) ping(k call, args *arguments) error {
-	c.heardFromFollower()
+	c.heardFromGateway()
 	return c.replyAsLeader(k, func() (rest func()) {
 		k.reply(zeowire.None())
 		return nil

@@ -27,7 +27,7 @@ type servedStorage struct {
 	starter       storage.LoadStarter  // nil if the storage has no asynchronous loads
 	preparer      storage.Preparer     // nil if the storage cannot prepare transactions
 	gateway       gatewayproto.Gateway // nil unless the storage is one; see forward.go
-	followers     followers
+	gateways      gateways
 	health        health.Monitor
 	publisher     *publisher
 	commits       commitQueue

@@ -68,7 +68,7 @@ type attempt struct {
 	err     error
 }
 
-// findLeader tries all addresses concurrently until one accepts the storage as a follower. If
+// findLeader tries all addresses concurrently until one accepts the storage's link. If
 // clients are waiting, it gives up after the timeout (rule W10).
 func (s *servedStorage) findLeader(ctx context.Context) (*link, error) {
 	g := s.service.g
@@ -241,7 +241,7 @@ func (s *servedStorage) readGap(ctx context.Context, own storage.Storage, seen, 
 	return missed, nil
 }
 
-// stateOf returns the state that a follower would receive for the storage of this host's term.
+// stateOf returns the state that a gateway would receive for the storage of this host's term.
 func stateOf(own storage.Storage) gatewayproto.State {
 	state := gatewayproto.State{Python2: storage.HoldsPython2(own), KnowsPython: storage.Supports(own, reflect.TypeFor[storage.Python2Holder]())}
 	if monitor := health.Of(own); monitor != nil {
@@ -256,7 +256,7 @@ func stateOf(own storage.Storage) gatewayproto.State {
 // stepDown stops using the storage of this host's term. No transaction is admitted.
 func (s *servedStorage) stepDown(drained bool) {
 	s.unsubscribeFromLeader()
-	s.front.CloseFollowers(drained)
+	s.front.CloseGateways(drained)
 	old := s.view.Load()
 	state := stateOf(old.storage)
 	state.Drained, state.Failed = drained, false // the mirror is about to be closed

@@ -203,7 +203,7 @@ func (g *Gateway) Lead(ctx context.Context, leader Leader) (err error) {
 	return g.open(v, &leader)
 }
 
-// open begins to admit commits and followers.
+// open begins to admit commits and gateways.
 func (g *Gateway) open(v *service, leader *Leader) error {
 	if leader.Ready != nil {
 		if err := leader.Ready(v.server, v.listeners); err != nil {

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// pollInterval is how often a follower asks for the leader's state. Changes that matter for a
+	// pollInterval is how often a gateway asks for the leader's state. Changes that matter for a
 	// transaction are sent with it; the poll finds a backend that was dropped in between.
 	pollInterval = 500 * time.Millisecond
 	// callTimeout is practically unlimited: a vote may wait for the commit lock, and the heartbeats

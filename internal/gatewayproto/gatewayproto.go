@@ -48,8 +48,8 @@ type Front interface {
 	CloseAdmitted(before time.Time)
 	// CloseVoting disconnects the clients that wait for the answer to a vote.
 	CloseVoting()
-	// CloseFollowers disconnects the gateways of other hosts. drained reports that no vote was lost.
-	CloseFollowers(drained bool)
+	// CloseGateways disconnects the gateways of other hosts. drained reports that no vote was lost.
+	CloseGateways(drained bool)
 	// Report returns the encoded clients. If disconnect is not empty, it disconnects the client with
 	// that ID, and returns only that one.
 	Report(ctx context.Context, disconnect string) zeowire.Value

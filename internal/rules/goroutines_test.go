@@ -77,7 +77,7 @@ func starters() []string {
 		"door/leader.go findLeader",                                 // waits itself
 		"door/leader.go monitor",                                    // waits itself
 		"door/relay.go relay",                                       // waits itself
-		"door/relay.go startReadAhead",                              // readAhead.stop waits
+		"door/relay.go readEarlyInput",                              // earlyInput.stop waits
 		"config/blob_dir.go recordNewBlobDirs",                      // waits itself
 		"config/backup_run.go startBackups",                         // backupSet.Close waits
 		"config/backup_run.go replace",                              // backupSet.Close waits, unless a disk hangs

@@ -22,11 +22,11 @@ import (
 // connections that have joined it. A new link fences the previous one, and waits for the finishes that
 // it had begun, so that their outcomes are final when they are reported to the gateway (rule W7).
 //
-// Lock order: publisher.mu, then followers.mu, then outbox.mu.
+// Lock order: publisher.mu, then gateways.mu, then outbox.mu.
 
 const (
-	// followerSilence is how long a gateway may be silent before its link is closed.
-	followerSilence = 5 * time.Second
+	// gatewaySilence is how long a gateway may be silent before its link is closed.
+	gatewaySilence = 5 * time.Second
 	// maxIdleSessions limits the sessions without a link, which wait for their gateways to return.
 	maxIdleSessions = 256
 	// maxLinkConns limits the connections of a link: one for each slot, and some that are closing.
@@ -39,8 +39,8 @@ var (
 	errLinkSilent    = errors.New("the gateway is silent")
 )
 
-// followers is the state of the gateways that follow one storage.
-type followers struct {
+// gateways is the state of the gateways that follow one storage.
+type gateways struct {
 	mu       sync.Mutex // guards the fields below, and those of the sessions and links
 	conns    map[*conn]bool
 	sessions []*gatewaySession // the most recently linked one last
@@ -62,7 +62,7 @@ type gatewayLink struct {
 	feed     *conn
 	replicas []string
 	claims   bool            // see gatewayproto.Follow
-	ctx      context.Context // cancelled when the link ends; changes only with followers.mu held
+	ctx      context.Context // cancelled when the link ends; changes only with gateways.mu held
 	end      context.CancelCauseFunc
 	silence  *pausetimer.Timer
 	asked    sync.Map // the number of a request for the clients, and the channel for its answer
@@ -104,10 +104,10 @@ func (c *conn) findFollowed(name string) (*servedStorage, error) {
 	if st == nil || c.peer != nil && c.peer.store != st {
 		return nil, zeowire.ValueError(c.srv.unknownStorage(name)) // not logged, because the gateway retries
 	}
-	f := &st.followers
+	f := &st.gateways
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if _, leads := st.term(); !leads { // under mu, so that closeFollowers misses nothing
+	if _, leads := st.term(); !leads { // under mu, so that closeGateways misses nothing
 		return nil, zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(errNotFollowable.Error()))
 	}
 	if c.peer == nil {
@@ -121,7 +121,7 @@ func (c *conn) findFollowed(name string) (*servedStorage, error) {
 	return st, nil
 }
 
-func (f *followers) remove(c *conn) {
+func (f *gateways) remove(c *conn) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.conns, c)
@@ -131,7 +131,7 @@ func (f *followers) remove(c *conn) {
 }
 
 // endLocked fences a link: none of its transactions begins to finish any more.
-func (f *followers) endLocked(l *gatewayLink, reason error) {
+func (f *gateways) endLocked(l *gatewayLink, reason error) {
 	if l.ctx.Err() != nil {
 		return
 	}
@@ -161,7 +161,7 @@ func (c *conn) lookupPeer(name string) (method, bool) {
 	case gatewayproto.MethodEnd:
 		return method{2, 2, (*conn).endKeptVote}, linked
 	case gatewayproto.MethodSync:
-		return method{1, 1, (*conn).syncFollower}, linked
+		return method{1, 1, (*conn).syncGateway}, linked
 	case gatewayproto.MethodReport:
 		return method{2, 2, (*conn).receiveReport}, linked
 	case gatewayproto.MethodSettings:
@@ -194,7 +194,7 @@ func (c *conn) follow(k call, args *arguments) error {
 		return storageError(c.rejection)
 	}
 	c.exemptFromLimit()
-	l, idle := st.followers.link(c, request, !st.health.Failed())
+	l, idle := st.gateways.link(c, request, !st.health.Failed())
 	select {
 	case <-idle:
 	case <-c.ctx.Done():
@@ -205,9 +205,9 @@ func (c *conn) follow(k call, args *arguments) error {
 	}
 	reply := gatewayproto.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id}
 	reply.Settings, reply.Addresses = c.srv.settings(), c.addresses()
-	st.followers.mu.Lock()
+	st.gateways.mu.Lock()
 	l.session.describeLocked(&reply)
-	st.followers.mu.Unlock()
+	st.gateways.mu.Unlock()
 	state := st.fullState()
 	st.publisher.withLock(func(o *publisher) {
 		var missed []storage.Invalidation
@@ -222,7 +222,7 @@ func (c *conn) follow(k call, args *arguments) error {
 
 // link fences the previous link of the gateway and returns a new one. idle is closed when the
 // finishes of earlier links have ended.
-func (f *followers) link(feed *conn, request gatewayproto.Follow, canCommit bool) (l *gatewayLink, idle <-chan struct{}) {
+func (f *gateways) link(feed *conn, request gatewayproto.Follow, canCommit bool) (l *gatewayLink, idle <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	session := &gatewaySession{id: rand.Text(), votes: make(map[uint64]*keptVote)}
@@ -241,7 +241,7 @@ func (f *followers) link(feed *conn, request gatewayproto.Follow, canCommit bool
 	}
 	l = &gatewayLink{id: rand.Text(), session: session, feed: feed, replicas: request.Replicas, claims: request.Claims}
 	l.ctx, l.end = context.WithCancelCause(context.Background())
-	l.silence = pausetimer.AfterFunc(followerSilence, func() { feed.close(errLinkSilent) })
+	l.silence = pausetimer.AfterFunc(gatewaySilence, func() { feed.close(errLinkSilent) })
 	session.link, f.sessions = l, append(f.sessions, session)
 	feed.peer.link.Store(l)
 	l.claimVotesLocked(request.Votes, canCommit)
@@ -270,7 +270,7 @@ func (c *conn) admitOverLimit(name string) bool {
 	if !c.overLimit || !strings.HasPrefix(name, gatewayproto.Prefix) {
 		return false
 	}
-	timer := pausetimer.AfterFunc(followerSilence, func() {
+	timer := pausetimer.AfterFunc(gatewaySilence, func() {
 		if c.link() == nil {
 			c.close(c.rejection)
 		}
@@ -305,7 +305,7 @@ func (q *invalidationQueue) after(tid storage.TID) ([]storage.Invalidation, bool
 
 // joinLink adds the connection to a link.
 func (c *conn) joinLink(k call, args *arguments) error {
-	if err := c.store.followers.join(c, args.text(0)); err != nil {
+	if err := c.store.gateways.join(c, args.text(0)); err != nil {
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(err.Error()))
 	}
 	c.exemptFromLimit()
@@ -313,7 +313,7 @@ func (c *conn) joinLink(k call, args *arguments) error {
 	return nil
 }
 
-func (f *followers) join(c *conn, id string) error {
+func (f *gateways) join(c *conn, id string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	i := slices.IndexFunc(f.sessions, func(s *gatewaySession) bool { return s.link.id == id && s.link.ctx.Err() == nil })
@@ -333,10 +333,10 @@ func (f *followers) join(c *conn, id string) error {
 	return nil
 }
 
-// syncFollower replies after the invalidations of all transactions that any client has been sent.
-func (c *conn) syncFollower(k call, args *arguments) error {
+// syncGateway replies after the invalidations of all transactions that any client has been sent.
+func (c *conn) syncGateway(k call, args *arguments) error {
 	full := args.bool(0)
-	c.heardFromFollower()
+	c.heardFromGateway()
 	return c.replyAsLeader(k, func() (rest func()) {
 		var state gatewayproto.State
 		if full {
@@ -352,13 +352,13 @@ func (c *conn) syncFollower(k call, args *arguments) error {
 	})
 }
 
-// heardFromFollower restarts the silence timer if the connection is a feed.
-func (c *conn) heardFromFollower() {
+// heardFromGateway restarts the silence timer if the connection is a feed.
+func (c *conn) heardFromGateway() {
 	if c.peer == nil {
 		return
 	}
 	if l := c.peer.link.Load(); l != nil && l.feed == c && l.ctx.Err() == nil {
-		l.silence.Reset(followerSilence)
+		l.silence.Reset(gatewaySilence)
 	}
 }
 
@@ -447,7 +447,7 @@ func (t *txn) announceCommit(tid storage.TID, objects, bytes int64) {
 	if t.route.finishOn == nil {
 		return
 	}
-	l, f, token := t.route.finishOn, &t.c.store.followers, t.route.origin.Token
+	l, f, token := t.route.finishOn, &t.c.store.gateways, t.route.origin.Token
 	f.mu.Lock()
 	l.session.finishes[token%gatewayproto.Slots] = gatewayproto.Finish{Token: token, TID: tid}
 	f.mu.Unlock()
@@ -456,7 +456,7 @@ func (t *txn) announceCommit(tid storage.TID, objects, bytes int64) {
 
 // announceEnd follows the publication or the failure of a forwarded finish.
 func (t *txn) announceEnd() {
-	l, f := t.route.finishOn, &t.c.store.followers
+	l, f := t.route.finishOn, &t.c.store.gateways
 	l.feed.flushDirect() // the gateway's client is waiting
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -467,9 +467,9 @@ func (t *txn) announceEnd() {
 	l.session.signalIdleLocked()
 }
 
-// closeFollowers disconnects all gateways, after they have been sent what is queued.
-func (st *servedStorage) closeFollowers(drained bool) {
-	f := &st.followers
+// closeGateways disconnects all gateways, after they have been sent what is queued.
+func (st *servedStorage) closeGateways(drained bool) {
+	f := &st.gateways
 	st.publisher.withLock(func(*publisher) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -488,7 +488,7 @@ func (st *servedStorage) closeFollowers(drained bool) {
 
 // dismissIfIdle ends the link of a session for a shutdown, unless a transaction still needs it.
 func (st *servedStorage) dismissIfIdle(s *gatewaySession) {
-	f := &st.followers
+	f := &st.gateways
 	st.publisher.withLock(func(*publisher) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
@@ -501,7 +501,7 @@ func (st *servedStorage) dismissIfIdle(s *gatewaySession) {
 // dismissLocked fences a link, and lets its gateway close it. If the server closed it, a failing write
 // could make the gateway discard the end of the feed, which has the outcomes of the last finishes. The
 // caller also holds publisher.mu.
-func (f *followers) dismissLocked(l *gatewayLink, drained bool) {
+func (f *gateways) dismissLocked(l *gatewayLink, drained bool) {
 	if l.ctx.Err() != nil {
 		return
 	}

@@ -67,7 +67,7 @@ func everyVote(uint64, *keptVote) bool { return true }
 
 // abortVotes aborts the votes of all sessions for which which returns true. The caller has closed
 // their connections, so that they cannot be kept again.
-func (f *followers) abortVotes(which func(token uint64, v *keptVote) bool) {
+func (f *gateways) abortVotes(which func(token uint64, v *keptVote) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, s := range f.sessions {
@@ -78,12 +78,12 @@ func (f *followers) abortVotes(which func(token uint64, v *keptVote) bool) {
 // dropVote aborts the kept vote of a connection that the server has closed on purpose.
 func (c *conn) dropVote() {
 	if c.link() != nil {
-		c.store.followers.abortVotes(func(_ uint64, v *keptVote) bool { return v.conn == c })
+		c.store.gateways.abortVotes(func(_ uint64, v *keptVote) bool { return v.conn == c })
 	}
 }
 
 // expireVotesLocked aborts the votes of a link that has ended, unless another link replaces it in time.
-func (f *followers) expireVotesLocked(l *gatewayLink, after time.Duration) {
+func (f *gateways) expireVotesLocked(l *gatewayLink, after time.Duration) {
 	if len(l.session.votes) == 0 {
 		return
 	}
@@ -147,7 +147,7 @@ func (t *txn) isReserved() bool {
 	if r.origin == nil || r.origin.Repeats == 0 {
 		return r.lost != nil && r.lost.Reserved()
 	}
-	f := &t.c.store.followers
+	f := &t.c.store.gateways
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	v := t.c.link().session.votes[r.origin.Repeats]
@@ -160,7 +160,7 @@ func (t *txn) keepVote() {
 	if r.origin == nil {
 		return
 	}
-	l, f := t.c.link(), &t.c.store.followers
+	l, f := t.c.link(), &t.c.store.gateways
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if l.ctx.Err() != nil {
@@ -177,7 +177,7 @@ func (t *txn) forgetVote() {
 	if r.kept == nil || r.finishOn != nil {
 		return
 	}
-	s, f := t.c.link().session, &t.c.store.followers
+	s, f := t.c.link().session, &t.c.store.gateways
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if s.votes[r.origin.Token] == r.kept {
@@ -192,7 +192,7 @@ func (t *txn) admitFinish() bool {
 	if r.origin == nil || r.finishOn != nil {
 		return true
 	}
-	l, f := t.c.link(), &t.c.store.followers
+	l, f := t.c.link(), &t.c.store.gateways
 	f.mu.Lock()
 	switch {
 	case l.ctx.Err() != nil:
@@ -216,7 +216,7 @@ func (t *txn) outliveConnection() bool {
 		return false
 	}
 	<-t.done
-	r, l, f := &t.route, t.c.link(), &t.c.store.followers
+	r, l, f := &t.route, t.c.link(), &t.c.store.gateways
 	if r.kept == nil {
 		return false
 	}
@@ -236,7 +236,7 @@ func (c *conn) endKeptVote(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	l, f := c.link(), &c.store.followers
+	l, f := c.link(), &c.store.gateways
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if l.ctx.Err() != nil {
