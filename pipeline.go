@@ -379,29 +379,6 @@ func (f *flight) execute(i int) {
 	f.waits.send(i, f.sessions[i].waits)
 }
 
-// votePrepared votes for a prepared transaction on session i. It returns the backend's transaction
-// only if that may be finished without regard to the other backends (rule A8).
-func (f *flight) votePrepared(i int) (Txn, error) {
-	t, ctx := f.t, &f.waits.ctx
-	if !f.waits.isPending(i) {
-		return nil, context.Canceled
-	}
-	v, err := t.voteAt(ctx, f.sessions[i], t.meta)
-	switch {
-	case err != nil:
-		return nil, err
-	case v.vote.Last != t.after:
-		err = &TIDOrderError{TID: t.after, Last: v.vote.Last}
-	case len(v.vote.Changed) > 0:
-		err = fmt.Errorf("the vote of a prepared transaction changed the objects %v", v.vote.Changed)
-	case !f.waits.isPending(i): // checked under the backend's commit lock, which resolve needs
-		err = context.Canceled
-	default:
-		return v.txn, nil
-	}
-	return nil, errors.Join(err, v.txn.Abort(context.WithoutCancel(ctx)))
-}
-
 // fail implements task.
 func (f *flight) fail(i int, err error) { f.waits.fail(i, err) }
 

@@ -1,0 +1,237 @@
+package raidstorage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/multi"
+	"github.com/zeoraid/raidstorage/internal/prepared"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Prepared transactions (rules A1-A8). Prepare replaces steps 5 to 7 of commit.go, and Vote then
+// only takes the commit slot and chooses the tid. Finish queues the whole transaction on each backend,
+// which votes and finishes without waiting for the others; see [flight.votePrepared]. That vote
+// validates the objects again, so a mistake in Prepare can fail a finish, but cannot commit a conflict.
+//
+//  1. Take a share of the gate, which keeps out every other user of the commit slot (rule A2).
+//  2. Take the commit slot, unless another caller decides this request first. Then, for all
+//     waiting requests together:
+//  3. Lock their objects (rule A1).
+//  4. Reserve tids (rule A6).
+//  5. On all of I in parallel: validate the objects, compare the last tids and reserve space
+//     (rule A3).
+//
+// Any result but unanimous success declines the request. The caller then votes as usual, which
+// finds the same conflict or fault and handles it.
+
+const (
+	// maxPrepared is the number of shares of the gate. Further requests wait.
+	maxPrepared = 1024
+	// maxPreparedBytes limits a prepared transaction to what a remote host buffers in memory.
+	maxPreparedBytes = 4 << 20
+)
+
+// CanPrepare implements [storage.Preparer]. A mirror prepares transactions if all in-sync backends are
+// Reservers, one of them could fail without stopping commits, and no recovery is copying.
+func (m *Mirror) CanPrepare() bool {
+	sessions := m.view.Load().sessions
+	return len(sessions) > m.commitQuorum() && // rule A5
+		!m.throttle.active.Load() && !m.packing.Load() &&
+		!slices.ContainsFunc(sessions, func(s *session) bool { return !s.reserves.Load() || s.packs.Load() })
+}
+
+// Prepare implements [storage.PrepareTxn].
+func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
+	if state := t.state.Load(); state != txnOpen {
+		return false, &TxnStateError{Op: "prepare", State: txnStateNames[state]}
+	}
+	m, p := t.m, &t.m.pipeline
+	request := t.plan()
+	if request == nil || !m.CanPrepare() || !t.acceptsExtension(ctx) {
+		return false, nil
+	}
+	if err := p.enterGate(ctx, 1); err != nil {
+		t.end()
+		return false, err
+	}
+	t.preparedAt = TIDFromTime(m.cfg.Clock())
+	p.prepared.Request(request)
+	runtime.Gosched() // lets the votes that have already arrived join the batch
+	select {
+	case p.slot <- struct{}{}:
+		p.prepared.Decide(func(plans []Plan, size int64) ([]Reservation, bool, error) { return m.reserveAll(ctx, plans, size) })
+		<-p.slot
+		ok, err = request.Result()
+	case <-request.Decided():
+		ok, err = request.Result()
+	case <-ctx.Done():
+	case <-m.ctx.Done():
+		err = ErrClosed
+	}
+	if err = cmp.Or(ctx.Err(), err); err != nil || !ok {
+		p.leave(request)
+		if err != nil {
+			t.end()
+		}
+		return false, err
+	}
+	t.prepared = request
+	t.state.Store(txnPrepared)
+	return true, nil
+}
+
+// plan returns the request to prepare t, or nil if t needs more than Reserve guarantees. A blob,
+// for example, needs directory entries whose names depend on the tid.
+func (t *mirrorTxn) plan() *prepared.Txn {
+	size := int64(len(t.meta.User) + len(t.meta.Description) + len(t.meta.Extension) + (len(t.log.ops)+4)*storage.RecordOverhead)
+	if size += t.log.memory; size > maxPreparedBytes || t.explicit || t.meta.Status != StatusNormal || t.log.file != nil || len(t.log.ops) == 0 {
+		return nil
+	}
+	plans := make([]Plan, len(t.log.ops))
+	for i, o := range t.log.ops {
+		if o.kind != opStore && o.kind != opCheck {
+			return nil
+		}
+		plans[i] = Plan{OID: o.oid, Serial: o.serial, Check: o.kind == opCheck}
+	}
+	return &prepared.Txn{Plans: plans, Size: size}
+}
+
+// acceptsExtension reports whether the remote backends can send the extension of t, which they
+// check in Begin.
+func (t *mirrorTxn) acceptsExtension(ctx context.Context) bool {
+	return len(t.meta.Extension) == 0 || !slices.ContainsFunc(t.m.view.Load().sessions, func(s *session) bool {
+		if s.remote == nil {
+			return false
+		}
+		txn, err := s.storage.Begin(ctx, t.meta)
+		return err != nil || txn.Abort(ctx) != nil
+	})
+}
+
+// reserveAll is the [prepared.Reserve] of the mirror. The caller holds the commit slot. It returns
+// an error only after a timeout, for which the caller should not wait again in a vote.
+func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all []Reservation, ok bool, err error) {
+	before := m.pipeline.newest() // first, because a flight advances the view before it ends
+	view, d := m.view.Load(), &m.inDoubt
+	last := view.last
+	if before != nil {
+		last = before.tid
+	}
+	// While transactions are in flight, the oldest owns d.unresolved.
+	if before == nil && d.unresolved != nil || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil ||
+		view.last == 0 || !m.covers(view) || !m.CanPrepare() {
+		return nil, false, nil
+	}
+	m.pipeline.reserved = view.sessions
+	if err := m.tids.ensureHeadroom(ctx, view.last); err != nil {
+		if ctx.Err() == nil && isTimeout(err) {
+			return nil, false, unavailable(err)
+		}
+		return nil, false, nil
+	}
+	timeout, work := m.tunables().Timeouts.Vote, deadline.Allowance(len(plans), 0)
+	r := newRound(ctx, view.sessions, timeout+work, func(ctx context.Context, _ int, s *session) (Reservation, error) {
+		return s.storage.(Reserver).Reserve(ctx, s.storage, plans, size)
+	}, func(late Reservation) { late.Release() })
+	r.grace, r.need = silenceOf(timeout)+work, m.tunables().WriteQuorum
+	late := ballot{m: m}
+	for _, r := range r.run(ctx, m, "vote") {
+		switch {
+		case r.err == nil:
+			all = append(all, r.value)
+		case errors.Is(r.err, errors.ErrUnsupported):
+			r.session.reserves.Store(false)
+		case ctx.Err() == nil && isTimeout(r.err):
+			late.failed, late.errs = append(late.failed, r.session), multi.Append(late.errs, r.err)
+		}
+	}
+	if len(late.failed) == len(view.sessions) {
+		late.faultHanging()
+		return nil, false, &UnavailableError{Need: m.tunables().WriteQuorum, Err: late.errs.ErrorOrNil()}
+	}
+	late.faultFailed()
+	if len(all) < len(view.sessions) || slices.ContainsFunc(all, func(r Reservation) bool { return r.Last != last }) {
+		return all, false, nil
+	}
+	// A transaction in flight, or a read, may have found a fault meanwhile.
+	return all, !d.pending.Load() && slices.Equal(m.view.Load().sessions, view.sessions), nil
+}
+
+// suspects returns the sessions on which t was prepared and that the record still lists, but that
+// have left v after a fault. It returns nil unless t is prepared and they complete v to all of I.
+// They are normally still open, because their supervisors wait for the gate. The caller holds the
+// commit slot.
+func (t *mirrorTxn) suspects(v *view) []*session {
+	if t.prepared == nil {
+		return nil
+	}
+	suspects := slices.DeleteFunc(slices.Clone(t.m.pipeline.reserved), func(s *session) bool {
+		return !slices.Contains(t.m.ledger.current().InSync, s.b.cfg.Name) ||
+			slices.ContainsFunc(v.sessions, func(o *session) bool { return o.b == s.b })
+	})
+	if !t.m.covers(&view{sessions: slices.Concat(v.sessions, suspects)}) {
+		return nil
+	}
+	return suspects
+}
+
+// expectedVoters returns the voters of a prepared transaction, and how many of them will write it.
+// Suspects do if fewer than quorum backends serve, just as a serial transaction finishes on a
+// backend that was faulted after its vote (rule A5). The others have already failed.
+func expectedVoters(serving, suspects []*session, quorum int) (voters []voter, usable int) {
+	voters = make([]voter, 0, len(serving)+len(suspects))
+	for _, s := range serving {
+		voters = append(voters, voter{session: s})
+	}
+	usable = len(serving)
+	for _, s := range suspects {
+		v := voter{session: s}
+		if len(serving) < quorum && !s.lost.Load() {
+			usable++
+		} else {
+			v.failed = errors.New(s.b.bareReason())
+		}
+		voters = append(voters, v)
+	}
+	return voters, usable
+}
+
+// votePrepared votes for a prepared transaction on session i. It returns the backend's transaction
+// only if that may be finished without regard to the other backends (rule A8).
+func (f *flight) votePrepared(i int) (Txn, error) {
+	t, ctx := f.t, &f.waits.ctx
+	if !f.waits.isPending(i) {
+		return nil, context.Canceled
+	}
+	v, err := t.voteAt(ctx, f.sessions[i], t.meta)
+	switch {
+	case err != nil:
+		return nil, err
+	case v.vote.Last != t.after:
+		err = &TIDOrderError{TID: t.after, Last: v.vote.Last}
+	case len(v.vote.Changed) > 0:
+		err = fmt.Errorf("the vote of a prepared transaction changed the objects %v", v.vote.Changed)
+	case !f.waits.isPending(i): // checked under the backend's commit lock, which resolve needs
+		err = context.Canceled
+	default:
+		return v.txn, nil
+	}
+	return nil, errors.Join(err, v.txn.Abort(context.WithoutCancel(ctx)))
+}
+
+// Foretell always returns false.
+//
+// Deprecated: Use [storage.PrepareTxn.Prepare].
+func (m *Mirror) Foretell(Storage, []Plan, int64) bool { return false }
+
+// Packs always returns 0.
+//
+// Deprecated: Only callers of Foretell needed it.
+func (m *Mirror) Packs() uint64 { return 0 }
