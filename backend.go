@@ -680,7 +680,7 @@ func (m *Mirror) disable(ctx context.Context, b *backend, reason string) error {
 		return &InvalidError{Op: "disable", Reason: fmt.Sprintf("backend %q was removed", name)}
 	}
 	stopped := m.inDoubt.stopped.Load()
-	if m.inDoubt.unresolved != nil && stopped == nil {
+	if m.inDoubt.needsResolve() && stopped == nil {
 		if err := m.inDoubt.resolve(ctx); err != nil {
 			return err
 		}

@@ -110,7 +110,7 @@ func (t *mirrorTxn) vote(ctx context.Context) (Vote, error) {
 		// A listed backend that cannot take part must first leave the membership record (rule C4),
 		// regardless of which operation noticed its failure. A prepared transaction may need the
 		// backend, and decides that in its vote (rule A5).
-		if before == nil && (t.m.inDoubt.unresolved != nil || t.prepared == nil && !t.m.covers(t.m.view.Load())) {
+		if before == nil && (t.m.inDoubt.needsResolve() || t.prepared == nil && !t.m.covers(t.m.view.Load())) {
 			if err := t.m.inDoubt.resolve(ctx); err != nil {
 				return Vote{}, err
 			}
@@ -141,8 +141,7 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 		after = before.tid // rule L7
 	} else if !m.covers(view) { // a read has just found a failed backend
 		if suspects = t.suspects(view); len(suspects) == 0 {
-			m.inDoubt.unresolved = errors.New("an in-sync backend is not participating in the commit")
-			return Vote{}, true, m.inDoubt.unresolved
+			return Vote{}, true, m.inDoubt.retryVote(errors.New("an in-sync backend is not participating in the commit"))
 		}
 	}
 	var voters []voter
@@ -189,7 +188,7 @@ func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, v *view, before *f
 	}
 	if voters, err = m.arbitrate(ctx, &t.log, after, results); err != nil {
 		m.abortAll(ctx, voters)
-		return nil, m.inDoubt.unresolved != nil, err // nothing is in flight
+		return nil, m.inDoubt.needsResolve(), err // nothing is in flight
 	}
 	if t.explicit {
 		if err := m.tids.claim(ctx, meta.TID); err != nil {
@@ -439,9 +438,9 @@ func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error
 			finished = append(finished, v.session)
 		}
 	}
-	if m.inDoubt.unresolved != nil { // rule L3
+	if earlier := m.inDoubt.reason(); earlier != nil { // rule L3
 		m.inDoubt.tids[tid] = true
-		return &OutcomeUnknownError{TID: tid, Err: fmt.Errorf("the outcome of an earlier transaction is also unknown: %v", m.inDoubt.unresolved)}
+		return &OutcomeUnknownError{TID: tid, Err: fmt.Errorf("the outcome of an earlier transaction is also unknown: %v", earlier)}
 	}
 	// Rule C8: do not acknowledge with fewer than W replicas, or unless the record lists exactly
 	// the backends that hold them, even though the transaction may turn out to be committed.

@@ -95,7 +95,7 @@ func localFailure(ctx context.Context, results []result[voter]) error {
 
 // arbitrate evaluates the answers to a vote. It returns the voters to finish with, or an error and
 // the voters to abort. A backend leaves the membership record before the commit continues without
-// it. If inDoubt.unresolved is set after an error, the vote may be retried.
+// it. After an error, the vote may be retried if [inDoubt.retryVote] was called.
 func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []result[voter]) ([]voter, error) {
 	if unanimous(last, results) {
 		voters := make([]voter, len(results))
@@ -109,9 +109,9 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 		return b.voters, err
 	}
 	if b.uneven != nil {
-		m.inDoubt.unresolved = b.uneven
+		err := m.inDoubt.retryVote(b.uneven)
 		b.faultFailed()
-		return b.voters, b.uneven
+		return b.voters, err
 	}
 	switch {
 	case len(b.voters) < m.tunables().WriteQuorum && b.answer == nil && b.allDisksFull():
@@ -172,8 +172,7 @@ func (b *ballot) dropFailed(ctx context.Context) error {
 	}
 	// Rule M2: a backend that has died since its vote must not become the only one listed.
 	if err := b.recheckVoters(ctx); err != nil {
-		m.inDoubt.unresolved = err
-		return err
+		return m.inDoubt.retryVote(err)
 	}
 	return m.ledger.dropSessions(context.WithoutCancel(ctx), b.failed, b.errs.Error())
 }
@@ -312,7 +311,7 @@ func oidsAt(ctx context.Context, s Storage, tid TID) (oids []OID, err error) {
 }
 
 // adjudicate faults the sessions that contradict their own log or the others' logs on one of the
-// transaction's objects. If that settles the matter, it sets inDoubt.unresolved, so that the vote
+// transaction's objects. If that settles the matter, it calls [inDoubt.retryVote], so that the vote
 // is retried. Otherwise it stops commits. It returns the error for the caller.
 func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *ContradictionError) error {
 	m := b.m
@@ -324,8 +323,7 @@ func (b *ballot) adjudicate(ctx context.Context, sessions []*session, err *Contr
 		for _, s := range damaged {
 			s.fault(fmt.Errorf("object %v: records are inconsistent with the log: %w", oid, err))
 		}
-		m.inDoubt.unresolved = err
-		return err
+		return m.inDoubt.retryVote(err)
 	}
 	if refusal, ok := errors.AsType[*UndoError](b.answer); ok {
 		// A recovered backend may be unable to distinguish an undone deletion from another

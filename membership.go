@@ -529,8 +529,9 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	} else if err != nil {
 		// The update may have been stored, or may still be stored later (rule M4).
 		l.epochLost = true
-		m.inDoubt.markUnresolved(fmt.Errorf("membership record: %w", err))
-		return m.inDoubt.unresolved
+		err = fmt.Errorf("membership record: %w", err)
+		m.inDoubt.markUnresolved(err)
+		return err
 	}
 	l.epochLost = false
 	l.unstored.Store(err != nil)
@@ -636,7 +637,7 @@ func (s *session) recordLogEnd(ctx context.Context, diverged bool) {
 		}
 		return
 	}
-	if m.inDoubt.unresolved != nil || m.ledger.current().Told[name] >= end {
+	if m.inDoubt.needsResolve() || m.ledger.current().Told[name] >= end {
 		return
 	}
 	next := m.ledger.current().next(m.now(), name+" has diverged")

@@ -295,7 +295,7 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 
 // settle resolves any difference between the backends' tails. The caller holds the commit slot.
 func (m *Mirror) settle(ctx context.Context) error {
-	if m.inDoubt.unresolved != nil || !m.covers(m.view.Load()) {
+	if m.inDoubt.needsResolve() || !m.covers(m.view.Load()) {
 		return m.inDoubt.resolve(ctx)
 	}
 	return nil

@@ -202,11 +202,9 @@ func (p *pipeline) lockResolved(ctx context.Context) error {
 	if err := p.lock(ctx); err != nil {
 		return err
 	}
-	if p.m.inDoubt.unresolved != nil {
-		if err := p.m.inDoubt.resolve(ctx); err != nil {
-			p.unlock()
-			return err
-		}
+	if err := p.m.inDoubt.resolveIfNeeded(ctx); err != nil {
+		p.unlock()
+		return err
 	}
 	return nil
 }
@@ -305,7 +303,7 @@ var errVoteAgain = errors.New("an earlier transaction failed")
 // returns an error, it has aborted the voters.
 func (p *pipeline) drainBeforeArbitration(ctx context.Context, v *view, results []result[voter]) error {
 	err := p.drain(ctx)
-	if err == nil && p.m.inDoubt.unresolved == nil && p.m.covers(v) {
+	if err == nil && !p.m.inDoubt.needsResolve() && p.m.covers(v) {
 		return nil
 	}
 	var voters []voter
@@ -401,8 +399,8 @@ func (p *pipeline) enqueue(f *flight) bool {
 // doubt, it aborts t (rule L3). The caller holds the commit slot.
 func (p *pipeline) drainBeforeFinish(ctx context.Context, t *mirrorTxn) error {
 	err := p.drain(ctx)
-	if err == nil && p.m.inDoubt.unresolved != nil {
-		err = &UnavailableError{Err: fmt.Errorf("aborted because the outcome of an earlier transaction is unknown: %v", p.m.inDoubt.unresolved)}
+	if err == nil && p.m.inDoubt.needsResolve() {
+		err = &UnavailableError{Err: fmt.Errorf("aborted because the outcome of an earlier transaction is unknown: %v", p.m.inDoubt.reason())}
 	}
 	if err != nil {
 		p.m.abortAll(ctx, t.voters)

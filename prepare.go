@@ -124,8 +124,8 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 	if before != nil {
 		last = before.tid
 	}
-	// While transactions are in flight, the oldest owns d.unresolved.
-	if before == nil && d.unresolved != nil || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil ||
+	// While transactions are in flight, only the oldest may call needsResolve.
+	if before == nil && d.needsResolve() || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil ||
 		view.last == 0 || !m.covers(view) || !m.CanPrepare() {
 		return nil, false, nil
 	}

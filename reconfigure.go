@@ -260,7 +260,7 @@ func (p *changePlan) decide(ctx context.Context) error {
 	m := p.m
 	old := m.tunables()
 	need, _ := p.need(old)
-	if m.inDoubt.unresolved != nil || !m.covers(m.view.Load()) {
+	if m.inDoubt.needsResolve() || !m.covers(m.view.Load()) {
 		// Lowering StartQuorum is the remedy for too few backends, so resolve must already use it.
 		if p.tuning.StartQuorum < old.StartQuorum && p.liveStaying() >= need {
 			lower := *old

@@ -307,10 +307,7 @@ func (m *Mirror) resolveInDoubt(ctx context.Context) error {
 		return err
 	}
 	defer m.pipeline.unlock()
-	if m.inDoubt.unresolved == nil {
-		return nil
-	}
-	return m.inDoubt.resolve(ctx)
+	return m.inDoubt.resolveIfNeeded(ctx)
 }
 
 // measureTimeout limits the time spent on measuring the remaining work.

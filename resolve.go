@@ -45,7 +45,7 @@ const resolveAttempts = 16
 // inDoubt holds what must be resolved before the next commit.
 type inDoubt struct {
 	m *Mirror
-	// Guarded by the commit slot:
+	// Guarded by the commit slot. Only this file accesses unresolved.
 	unresolved error        // why the tails must be compared (rule C6)
 	tids       map[TID]bool // transactions whose finish was sent but not confirmed
 
@@ -57,6 +57,29 @@ type inDoubt struct {
 	// held, and are cleared by the transition that repairs the backends' states.
 	stopped atomic.Pointer[ContradictionError]
 	failing atomicError
+}
+
+// needsResolve reports whether resolve must succeed before the next commit. Like the other methods
+// that use d.unresolved, it requires the commit slot with nothing in flight, or a caller that is the
+// oldest transaction in flight.
+func (d *inDoubt) needsResolve() bool { return d.unresolved != nil }
+
+// reason returns why a resolve is needed, or nil.
+func (d *inDoubt) reason() error { return d.unresolved }
+
+// retryVote makes the current vote resolve and start over. It returns reason. Unlike markUnresolved,
+// it leaves the supervisors alone.
+func (d *inDoubt) retryVote(reason error) error {
+	d.unresolved = reason
+	return reason
+}
+
+// resolveIfNeeded calls resolve if needsResolve is true.
+func (d *inDoubt) resolveIfNeeded(ctx context.Context) error {
+	if !d.needsResolve() {
+		return nil
+	}
+	return d.resolve(ctx)
 }
 
 // resolve makes the in-sync backends equal. After an error, d.unresolved stays set and nothing may

@@ -93,10 +93,8 @@ func (m *Mirror) Demote(ctx context.Context, name string) error {
 	case stopped != nil:
 		return stopped
 	}
-	if m.inDoubt.unresolved != nil {
-		if err := m.inDoubt.resolve(ctx); err != nil {
-			return err
-		}
+	if err := m.inDoubt.resolveIfNeeded(ctx); err != nil {
+		return err
 	}
 	quorum := max(1, m.tunables().WriteQuorum)
 	if n := len(m.full()) - 1; n < quorum {

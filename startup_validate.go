@@ -300,7 +300,7 @@ func (l *ledger) saveCheckpoint(ctx context.Context, noter Noter, end TID) {
 func (l *ledger) saveFinalCheckpoint() {
 	m := l.m
 	last := l.checkpoint.latest()
-	if last == nil || m.inDoubt.unresolved != nil || l.epochLost || !m.started {
+	if last == nil || m.inDoubt.needsResolve() || l.epochLost || !m.started {
 		return
 	}
 	if noter, ok := l.register.(Noter); ok {
