@@ -37,6 +37,28 @@ import (
 
 // Membership is the membership record, which lists the backends that are in sync. It refers
 // to backends by their names in [Config.Backends].
+//
+// Seven fields decide what happens to a backend that returns with a log that differs from the
+// mirror's. Four describe its log. They are recorded when it leaves InSync:
+//
+//   - Held identifies the replica. If the storage lacks that transaction, a start does not trust Left.
+//   - Reached is a lower bound. A log that ends earlier was restored from a backup, and the resync
+//     that overwrites it raises a warning.
+//   - Tails is the range that may have been in flight. A resync truncates extra transactions within
+//     it without an operator, because none of them was acknowledged.
+//   - Left is an upper bound, which a resync raises before it copies. Later transactions that only
+//     this backend holds came from another writer, and prevent a start.
+//
+// Three record what was done about a difference:
+//
+//   - Told raises that upper bound to the end of a divergence that has been reported. The mirror then
+//     starts, but only an operator can have the extra transactions truncated.
+//   - Overruled raises it too, for the transactions that [Config.Force] has discarded. A resync may
+//     truncate them, and Reached no longer applies.
+//   - GivenUp describes the same decision for the mirror as a whole. It tells a discarded log from a
+//     packed copy of the chosen log, until the chosen log grows.
+//
+// A backend's entries are removed when it rejoins InSync, or when its [Backend.Identity] changes.
 type Membership struct {
 	Epoch       uint64   `json:"epoch"`  // incremented by each update; 0 if there is no record yet
 	Mirror      string   `json:"mirror"` // identifies the mirror; chosen at its first start
