@@ -1,6 +1,7 @@
 package config
 
 import (
+	"context"
 	"errors"
 	"io/fs"
 	"os"
@@ -8,8 +9,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 )
 
@@ -139,16 +140,9 @@ func removeAll(paths []string) error {
 }
 
 // withDiskTimeout returns the result of do, or false if do takes longer than diskTimeout. A mirror
-// starts without a backend whose disk hangs, so no other step may wait for that disk.
+// starts without a backend whose disk hangs, so no other step may wait for that disk. The calls go to
+// various disks, so they share no guard.
 func withDiskTimeout[T any](do func() T) (result T, ended bool) {
-	done := make(chan T, 1)
-	go func() { done <- do() }()
-	timer := time.NewTimer(diskTimeout)
-	defer timer.Stop()
-	select {
-	case result = <-done:
-		return result, true
-	case <-timer.C:
-		return result, false
-	}
+	result, err := diskguard.Call(context.Background(), diskguard.New(""), diskTimeout, func() (T, error) { return do(), nil }, nil)
+	return result, err == nil
 }

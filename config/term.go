@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -218,7 +219,7 @@ const diskTimeout = 5 * time.Second
 // hung disk cannot be cancelled. Abandoning it instead, and retrying in every term, would leak a
 // thread each time.
 func resignIfDiskHangs(term Term, dirs []string) (done func() bool) {
-	return time.AfterFunc(diskTimeout, func() {
+	return pausetimer.AfterFunc(diskTimeout, func() {
 		_ = term.Notice(&cluster.StalledError{Reason: "no response from the disk that holds " + strings.Join(dirs, " or ")})
 	}).Stop
 }

@@ -85,7 +85,6 @@ func starters() []string {
 		"config/term.go Stands",                                     // waits itself
 		"config/temporary_storage.go openTemporary",                 // selfPacking.Close waits
 		"config/listen.go mergeListeners",                           // mergedListener.Close waits
-		"config/tempdir.go withDiskTimeout",                         // it ends when the disk answers
 		"internal/growth/growth.go Sync",                            // it ends when the disk answers
 		"internal/diskguard/diskguard.go Call",                      // waits itself, unless the disk hangs
 		"internal/diskguard/diskguard.go Release",                   // waits itself, unless the disk hangs
