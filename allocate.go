@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
@@ -415,7 +416,7 @@ func (k *tidReserver) recordFailure(ended chan struct{}, err error) {
 		k.failed = time.Now()
 	}
 	k.mu.Unlock()
-	if fresh && !isA[*DeposedError](err) && !k.m.closing() {
+	if fresh && !errtype.Is[*DeposedError](err) && !k.m.closing() {
 		k.m.cfg.Logger.Warn("membership store is not responding; commits continue", "err", err)
 	}
 }

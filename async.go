@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
@@ -268,7 +269,7 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	if ctx.Err() != nil {
 		return nil // the follower's role or state has changed, or the mirror is closing
 	}
-	if isA[*UnavailableError](err) || isA[*BusyError](err) || spoolio.IsLocal(err) || errors.Is(err, errSourcesPackedDifferently) {
+	if errtype.Is[*UnavailableError](err) || errtype.Is[*BusyError](err) || spoolio.IsLocal(err) || errors.Is(err, errSourcesPackedDifferently) {
 		return f.postpone(ctx, err)
 	}
 	s.replicationFailed(err)
@@ -322,7 +323,7 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 	if rec.OpenBlob != nil {
 		blob, err = rec.OpenBlob(ctx)
 	}
-	if rec.OpenBlob == nil || isA[*NotFoundError](err) { // a blob that every backend has lost is left out
+	if rec.OpenBlob == nil || errtype.Is[*NotFoundError](err) { // a blob that every backend has lost is left out
 		if err := one.log.add(o); err != nil {
 			return &spoolio.Error{Err: err}
 		}
@@ -605,7 +606,7 @@ func (f *follower) align(ctx context.Context, s *session) (more bool, err error)
 		return false, nil // the sources are not packed either
 	}
 	if err := f.alignWith(ctx, r, source, horizon); err != nil {
-		if isA[*BusyError](err) {
+		if errtype.Is[*BusyError](err) {
 			return true, nil
 		}
 		return false, f.failed(ctx, s, fmt.Errorf("compare after pack: %w", err))

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // historyLength is how many of a backend's events Status shows.
@@ -583,11 +584,13 @@ func (b *backend) endRecovery(err error) {
 }
 
 // needsOperator reports whether a comparison that failed with err would fail again on a retry.
-func needsOperator(err error) bool { return isA[*DivergedError](err) || isA[*DifferenceError](err) }
+func needsOperator(err error) bool {
+	return errtype.Is[*DivergedError](err) || errtype.Is[*DifferenceError](err)
+}
 
 // parkLocked suspends automatic retries if err needs an operator, and resumes them otherwise.
 func (b *backend) parkLocked(err error) {
-	b.parked, b.apart = needsOperator(err), isA[*DifferenceError](err)
+	b.parked, b.apart = needsOperator(err), errtype.Is[*DifferenceError](err)
 }
 
 // unpark resumes automatic retries at an operator's request.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/verify"
 	"github.com/zeoraid/raidstorage/storage"
@@ -75,7 +76,7 @@ func (s *session) anyBlob(ctx context.Context, r Record, lost func()) Record {
 	}
 	r.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
 		blob, err := open(ctx)
-		if !isA[*NotFoundError](err) {
+		if !errtype.Is[*NotFoundError](err) {
 			return blob, err
 		}
 		s.m.verifier.SuspectBlob(compare.BlobID{OID: r.OID, TID: r.TID})
@@ -123,7 +124,7 @@ func (m *Mirror) blobElsewhere(ctx context.Context, v *view, s *session, oid OID
 		if failed == nil {
 			return blob, true, nil
 		}
-		if !isA[*NotFoundError](failed) {
+		if !errtype.Is[*NotFoundError](failed) {
 			err = &BackendError{Backend: o.b.cfg.Name, Op: "open blob", Err: failed}
 		}
 	}

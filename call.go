@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
@@ -139,7 +140,7 @@ func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn f
 	one.send(0, s.calls)
 	one.wait(ctx, m, timeout)
 	r := one.results(op)[0]
-	if r.err != nil && ctx.Err() == nil && Classify(r.err) == ClassFailure && !isA[*iterationError](r.err) {
+	if r.err != nil && ctx.Err() == nil && Classify(r.err) == ClassFailure && !errtype.Is[*iterationError](r.err) {
 		s.fault(r.err)
 	}
 	return r.value, r.err
@@ -361,7 +362,7 @@ func (r *roundOf[T]) results(op string) []result[T] {
 			results[i].value, results[i].err = s.value, s.err
 		}
 		if err := results[i].err; r.waited != 0 && r.ctx.Context.Err() == nil &&
-			(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !isA[*LateError](err) && !spoolio.IsLocal(err) {
+			(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !errtype.Is[*LateError](err) && !spoolio.IsLocal(err) {
 			results[i].err = &LateError{After: r.waited, Hint: hintFor(op, r.hung)}
 		}
 		if err := results[i].err; err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
@@ -361,7 +362,7 @@ func (m *Mirror) damagedAt(ctx context.Context, oid OID, last TID, sessions []*s
 	loaded := round(ctx, m, "load", sessions, m.tunables().Timeouts.Read,
 		func(ctx context.Context, _ int, s *session) (e evidence, err error) {
 			e.rev, err = s.storage.LoadBefore(ctx, oid, last+1)
-			if e.missing = isA[*NotFoundError](err); e.missing {
+			if e.missing = errtype.Is[*NotFoundError](err); e.missing {
 				err = nil
 			}
 			return e, err
@@ -385,7 +386,7 @@ func (m *Mirror) damagedAt(ctx context.Context, oid OID, last TID, sessions []*s
 	}
 	var damaged []*session
 	for _, r := range found {
-		if isA[*CorruptError](r.err) || r.err == nil && (!r.value.agrees(from) || r.value.tid < newest) {
+		if errtype.Is[*CorruptError](r.err) || r.err == nil && (!r.value.agrees(from) || r.value.tid < newest) {
 			damaged = append(damaged, r.session)
 		}
 	}

@@ -1,7 +1,6 @@
 package raidstorage
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -119,10 +118,4 @@ type ContradictionError struct {
 
 func (e *ContradictionError) Error() string {
 	return fmt.Sprintf("backends returned contradictory results for %s: %v", e.Op, e.Answers)
-}
-
-// isA reports whether err wraps an error of type E.
-func isA[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }

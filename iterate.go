@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 )
 
@@ -199,7 +200,7 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 			oid := hidden.oids[0]
 			hidden.oids = hidden.oids[1:]
 			rev, err := m.LoadBefore(ctx, oid, v.last+1)
-			if isA[*NotFoundError](err) {
+			if errtype.Is[*NotFoundError](err) {
 				continue
 			}
 			if err != nil {
@@ -229,7 +230,7 @@ func (m *Mirror) currentFromOne(ctx context.Context, v *view, from OID, yield fu
 		found := true
 		if r.TID > v.last { // unacknowledged, or later than the snapshot
 			rev, err := m.LoadBefore(ctx, r.OID, v.last+1)
-			if found = !isA[*NotFoundError](err); found && err != nil {
+			if found = !errtype.Is[*NotFoundError](err); found && err != nil {
 				return next, err
 			}
 			if found {
@@ -332,7 +333,7 @@ func (m *Mirror) IterateVerified(ctx context.Context, from, through TID) iter.Se
 			if failure == nil {
 				return
 			}
-			if isA[*CorruptError](failure) {
+			if errtype.Is[*CorruptError](failure) {
 				m.cfg.Logger.Warn("backend has a damaged transaction", "backend", s.b.cfg.Name, "err", failure,
 					"hint", `run "zeoraid verify -repair"`)
 			}

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/past"
 )
@@ -554,7 +555,7 @@ func (s *session) packWhenFree(ctx context.Context, opts PackOptions) error {
 	attempts, until := m.newBackoff(), time.Now().Add(m.tunables().Timeouts.Pack)
 	for {
 		err := s.pack(ctx, opts)
-		if !isA[*BusyError](err) || s.dead.Load() || time.Now().After(until) {
+		if !errtype.Is[*BusyError](err) || s.dead.Load() || time.Now().After(until) {
 			return err
 		}
 		m.cfg.Logger.Info("backend pack postponed", "backend", s.b.cfg.Name, "reason", err.Error())
@@ -615,7 +616,7 @@ func (m *Mirror) finishPack() {
 		case m.unfinished() == nil:
 			m.cfg.Logger.Info("interrupted pack was rerun", "tid", u.Through, "err", err)
 			return
-		case err == nil, isA[*gcMismatchError](err), errors.Is(err, errors.ErrUnsupported):
+		case err == nil, errtype.Is[*gcMismatchError](err), errors.Is(err, errors.ErrUnsupported):
 			m.cfg.Logger.Warn("cannot rerun interrupted pack; run pack manually", "tid", u.Through, "err", err)
 			return
 		}
@@ -635,9 +636,9 @@ func (m *Mirror) finishPack() {
 func (m *Mirror) packBackoff(attempts *backoff.Backoff, err error) time.Duration {
 	attempts.Min, attempts.Max = m.cfg.RetryMin, max(m.cfg.RetryMax, maxPackBackoff)
 	switch {
-	case isDiskFull(err), isA[*CorruptError](err):
+	case isDiskFull(err), errtype.Is[*CorruptError](err):
 		attempts.Min = minFullDiskBackoff
-	case isA[*UnavailableError](err), isA[*BusyError](err): // the pack did not start
+	case errtype.Is[*UnavailableError](err), errtype.Is[*BusyError](err): // the pack did not start
 		attempts.Max = m.cfg.RetryMax
 	}
 	return attempts.Next()

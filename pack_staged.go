@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
@@ -359,7 +360,7 @@ func (p *packRun) switchOne(ctx context.Context, s *session, staged *serialPack)
 	err := deadline.Do(context.WithoutCancel(ctx), p.m.detached(p.m.tunables().Timeouts.Finish), func(ctx context.Context) error {
 		return staged.Switch(ctx)
 	})
-	if isA[*deadline.AbandonedError](err) {
+	if errtype.Is[*deadline.AbandonedError](err) {
 		s.fault(fmt.Errorf("switch to the packed storage: %w", err))
 	}
 	p.recordResult(s, err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/verify"
@@ -121,7 +122,7 @@ func (m *Mirror) writeRootAgain(ctx context.Context, description string) (tid TI
 		if root, err = m.LoadBefore(ctx, 0, MaxTID); err != nil {
 			return 0, err
 		}
-		if tid, err = m.commitOwn(ctx, Meta{Description: []byte(description)}, 0, root); !isA[*ConflictError](err) {
+		if tid, err = m.commitOwn(ctx, Meta{Description: []byte(description)}, 0, root); !errtype.Is[*ConflictError](err) {
 			return tid, err
 		}
 	}

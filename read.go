@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
@@ -63,7 +64,7 @@ func (m *Mirror) LoadBefore(ctx context.Context, oid OID, before TID) (Revision,
 	if rev.Next > v.last {
 		rev.Next = 0 // finished on that backend, but not acknowledged yet
 	}
-	if err != nil && len(v.sessions) > 1 && isA[*NotFoundError](err) {
+	if err != nil && len(v.sessions) > 1 && errtype.Is[*NotFoundError](err) {
 		return m.confirmMissing(ctx, v, oid, before, err)
 	}
 	return rev, err
@@ -228,7 +229,7 @@ func (m *Mirror) OpenBlob(ctx context.Context, oid OID, serial TID) (io.ReadClos
 		from = s
 		return openBlob(ctx, s, oid, serial) // the caller's context, because reading continues after this returns
 	})
-	if isA[*NotFoundError](err) && len(v.sessions) > 1 { // only one backend may have lost it
+	if errtype.Is[*NotFoundError](err) && len(v.sessions) > 1 { // only one backend may have lost it
 		if other, all, failed := m.blobElsewhere(ctx, v, nil, oid, serial); other != nil {
 			m.verifier.SuspectBlob(compare.BlobID{OID: oid, TID: serial})
 			return other, nil
@@ -514,7 +515,7 @@ func (l *startedLoad) answer(rev Revision, err error) {
 // followUp continues a load after err, as read and LoadBefore would.
 func (m *Mirror) followUp(l *startedLoad, err error) (Revision, error) {
 	if Classify(err) == ClassAnswer {
-		if len(l.v.sessions) > 1 && isA[*NotFoundError](err) {
+		if len(l.v.sessions) > 1 && errtype.Is[*NotFoundError](err) {
 			return m.confirmMissing(m.ctx, l.v, l.oid, l.before, err)
 		}
 		return Revision{}, err

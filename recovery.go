@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/progress"
@@ -86,7 +87,7 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 	}
 	for {
 		err := b.requestRecovery(ctx, r)
-		if !isA[*BusyError](err) || r.opts.NoWait {
+		if !errtype.Is[*BusyError](err) || r.opts.NoWait {
 			return err
 		}
 		// Wait here, so that the supervisor stays free for other work.
@@ -135,7 +136,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode)
 	if err = r.run(ctx); r.confirmed() {
 		err = nil
 	}
-	if diverged := isA[*DivergedError](err); diverged || err != nil && r.compared {
+	if diverged := errtype.Is[*DivergedError](err); diverged || err != nil && r.compared {
 		s.recordLogEnd(ctx, diverged)
 	}
 	b.endRecovery(err)
@@ -190,7 +191,7 @@ func (r *recovery) run(ctx context.Context) error {
 		switch {
 		case errors.Is(err, errSourcesPackedDifferently):
 			r.m.cfg.Logger.Warn("resyncing from a backend that was packed at a different time", "backend", r.b.cfg.Name, "tid", r.last)
-		case isA[*DifferenceError](err) && r.mayResync() && !r.differed && !r.resynced:
+		case errtype.Is[*DifferenceError](err) && r.mayResync() && !r.differed && !r.resynced:
 			r.m.cfg.Logger.Warn("backend needs a full resync", "backend", r.b.cfg.Name, "err", err)
 			r.differed = true
 		default:
@@ -295,7 +296,7 @@ func (r *recovery) lastCommon(ctx context.Context) (compare.Fork, error) {
 		return c, nil
 	}
 	r.probeSource(ctx, source)
-	if isA[*compare.TargetError](err) {
+	if errtype.Is[*compare.TargetError](err) {
 		return c, &BackendError{Backend: r.b.cfg.Name, Op: "compare", Err: err}
 	}
 	return c, fmt.Errorf("compare with %s: %w", source.b.cfg.Name, err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
@@ -410,7 +411,7 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 		return false, nil
 	}
 	garbage, err := compare.Garbage(ctx, r.m.env(), []*session{r.target}, max(horizon, r.found.TargetHorizon))
-	if isA[*CorruptError](err) {
+	if errtype.Is[*CorruptError](err) {
 		r.m.cfg.Logger.Warn("garbage detection failed on backend; no objects removed", "backend", r.b.cfg.Name, "err", err,
 			"hint", "run zeoraid verify")
 		return true, nil
@@ -436,7 +437,7 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 // refuseSource switches the recovery to another source, if there is one, when err shows that source
 // has lost a live object.
 func (r *recovery) refuseSource(source *session, err error) error {
-	if !isA[*DifferenceError](err) {
+	if !errtype.Is[*DifferenceError](err) {
 		return err
 	}
 	r.sources.exclude(source)

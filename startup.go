@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // Startup decides which log the mirror serves (rules S1-S4), holding the commit slot throughout:
@@ -65,7 +66,7 @@ func (st *startup) run(ctx context.Context) error {
 	} else {
 		err = st.restart(ctx)
 	}
-	if isA[*UnavailableError](err) && slices.ContainsFunc(left, (*backend).namedInSync) {
+	if errtype.Is[*UnavailableError](err) && slices.ContainsFunc(left, (*backend).namedInSync) {
 		// The backends that opened are incomplete, so the slow ones are needed after all.
 		st.open(ctx, func() []*backend { return st.awaited(len(m.ledger.current().InSync)) })
 		err = st.restart(ctx)
@@ -370,7 +371,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 			})
 		}
 	}
-	if err := group.Wait(); isA[*DivergedError](err) {
+	if err := group.Wait(); errtype.Is[*DivergedError](err) {
 		return st.refuseFirst(ctx, "the backends do not share one transaction log; an operator must choose one", err)
 	} else if err != nil {
 		return err

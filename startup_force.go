@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // Config.Force lets an operator choose the authoritative log. It applies even if startup would
@@ -45,7 +46,7 @@ func (st *startup) restart(ctx context.Context) error {
 		refused.Hint += fmt.Sprintf("\nForce was ignored because it was already applied to %s at an earlier start: to apply it again, "+
 			"first start once without it", strings.Join(force, ", "))
 	}
-	if !isA[*StartError](err) || len(force) == 0 || again {
+	if !errtype.Is[*StartError](err) || len(force) == 0 || again {
 		return err
 	}
 	return st.byForce(ctx, force, err)
@@ -106,7 +107,7 @@ func (st *startup) byRecord(ctx context.Context, force []string) error {
 		if err == nil {
 			return st.activate(ctx, next)
 		}
-		if isA[*StartError](err) || ctx.Err() != nil {
+		if errtype.Is[*StartError](err) || ctx.Err() != nil {
 			return err
 		}
 	}
@@ -346,7 +347,7 @@ func (m *Mirror) renewRoot() bool {
 		return true
 	}
 	_, err := m.writeRootAgain(m.ctx, forcedDescription)
-	if err != nil && !isA[*NotFoundError](err) && !m.closing() {
+	if err != nil && !errtype.Is[*NotFoundError](err) && !m.closing() {
 		m.cfg.Logger.Warn("clients that saw discarded transactions cannot connect until the next commit", "err", err)
 		return false
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
@@ -144,7 +145,7 @@ func holdsOlder(ctx context.Context, s Storage, l *Landmark) (bool, error) {
 	for _, oid := range l.OIDs {
 		rev, err := s.LoadBefore(ctx, oid, MaxTID)
 		switch {
-		case isA[*NotFoundError](err): // garbage or deleted
+		case errtype.Is[*NotFoundError](err): // garbage or deleted
 		case err != nil:
 			return false, err
 		case rev.Serial < l.TID:
@@ -176,7 +177,7 @@ func (m Membership) droppedAsGarbage(ctx context.Context, s Storage, l *Landmark
 		switch _, err := s.LoadBefore(ctx, oid, l.TID+1); {
 		case err == nil:
 			return false, nil
-		case !isA[*NotFoundError](err):
+		case !errtype.Is[*NotFoundError](err):
 			return false, err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -183,7 +184,7 @@ func (s *session) compareCopies(ctx context.Context, use blobUse) (intact *loadh
 		r := &loadhint.Replica{Index: i}
 		hash, _, err := s.a.hashBlob(loadhint.WithReplica(ctx, r), func(ctx context.Context) (io.ReadCloser, error) { return s.openSourceBlob(ctx, use) }, nil)
 		switch n = max(n, r.Count); {
-		case isA[*storage.NotFoundError](err):
+		case errtype.Is[*storage.NotFoundError](err):
 		case err != nil:
 			failure = err
 		case hash == use.name().hash:
@@ -222,7 +223,7 @@ func (s *session) differs(ctx context.Context, use blobUse) (bool, error) {
 		return false, nil
 	}
 	rev, err := s.source.Storage.LoadBefore(ctx, oid, use.TID.tid()+1)
-	if isA[*storage.NotFoundError](err) { // a pack has removed it
+	if errtype.Is[*storage.NotFoundError](err) { // a pack has removed it
 		return false, nil
 	}
 	return err == nil && rev.Serial == use.TID.tid(), cmp.Or(err, ctx.Err())

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -119,7 +120,7 @@ func (c *copier) addBlob(ctx context.Context, e *entry, r storage.Record) (omit 
 		ref.Key, ref.Size, ref.Unconfirmed = known.blob.name.key(), known.size, known.unconfirmed
 	} else if err = c.startBlob(ctx, r, &ref); err == nil {
 		ref.Unconfirmed = c.known != nil // the log has a blob before it can rot, but a base does not
-	} else if isA[*storage.NotFoundError](err) {
+	} else if errtype.Is[*storage.NotFoundError](err) {
 		if omit, err = c.packedAway(ctx, r); omit || err != nil {
 			return omit, err
 		}

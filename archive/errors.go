@@ -3,6 +3,8 @@ package archive
 import (
 	"errors"
 	"fmt"
+
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // Errors of this package match these values with [errors.Is]. Any other error is a failure of the
@@ -59,13 +61,8 @@ func Hint(err error) string {
 	if e, ok := errors.AsType[*hintedError](err); ok {
 		return e.hint
 	}
-	if isA[*spoolError](err) {
+	if errtype.Is[*spoolError](err) {
 		return "very large transactions pass through the temporary directory (temp-dir, or $TMPDIR); check that it exists and has free space"
 	}
 	return ""
-}
-
-func isA[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }

@@ -13,6 +13,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/secretfile"
 )
 
@@ -135,7 +136,7 @@ func (k *keyring) lacksSecrets() bool { return k != nil && k.hashKey == nil }
 func (k *keyring) unseal(sealed []byte) error {
 	var s secrets
 	r, err := k.decrypt(bytes.NewReader(sealed))
-	if isA[*age.NoIdentityMatchError](err) {
+	if errtype.Is[*age.NoIdentityMatchError](err) {
 		return errWrongKey()
 	}
 	if err == nil {

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -141,7 +142,7 @@ func (d *download) explain(err error) error {
 	switch {
 	case d.failed != nil:
 		return fmt.Errorf("download %s: %w", d.key, d.failed)
-	case isA[*spoolError](err):
+	case errtype.Is[*spoolError](err):
 		return err
 	}
 	return damaged(d.key, err)

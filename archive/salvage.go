@@ -13,6 +13,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -124,7 +125,7 @@ func (a *Archive) checkKey(ctx context.Context, key string) error {
 		return err
 	}
 	defer body.Close()
-	if _, err := a.keys.decrypt(body); isA[*age.NoIdentityMatchError](err) {
+	if _, err := a.keys.decrypt(body); errtype.Is[*age.NoIdentityMatchError](err) {
 		return errWrongKey()
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -24,7 +25,7 @@ func TestBuilderReportsAFailedTemporaryFile(t *testing.T) {
 	if err = b.addRecord(new(entry), storage.Record{Data: make([]byte, 1<<20)}); err == nil {
 		err = b.finish()
 	}
-	if !isA[*spoolError](err) {
+	if !errtype.Is[*spoolError](err) {
 		t.Errorf("error = %v, want one about the temporary file", err)
 	}
 }

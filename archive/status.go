@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -158,7 +159,7 @@ func (st *state) advanced(tid storage.TID, lostBlobs int64) {
 
 // report records the result of an attempt, and logs the first of consecutive failures.
 func (st *state) report(task int, err error) {
-	if isA[*storage.CorruptError](err) {
+	if errtype.Is[*storage.CorruptError](err) {
 		err = &hintedError{kind: errors.Join(err, errCorruptSource), text: err.Error(),
 			hint: `repair the database with "zeoraid verify -repair"; if another tool has rewritten the file, see "zeoraid fs rechecksum"`}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
@@ -37,22 +38,17 @@ const (
 // Classify returns the class of a non-nil error returned by a storage method.
 func Classify(err error) Class {
 	switch {
-	case isA[*OutcomeUnknownError](err):
+	case errtype.Is[*OutcomeUnknownError](err):
 		return ClassUnknown
-	case isA[*UnavailableError](err), spoolio.IsLocal(err): // before the answers, which it may carry along
+	case errtype.Is[*UnavailableError](err), spoolio.IsLocal(err): // before the answers, which it may carry along
 		return ClassRefusal
-	case isA[*NotFoundError](err), isA[*ConflictError](err), isA[*ReadConflictError](err), isA[*UndoError](err):
+	case errtype.Is[*NotFoundError](err), errtype.Is[*ConflictError](err), errtype.Is[*ReadConflictError](err), errtype.Is[*UndoError](err):
 		return ClassAnswer
-	case isA[*ReadOnlyError](err), errors.Is(err, errors.ErrUnsupported), isA[*InvalidError](err),
-		isA[*TxnStateError](err), isA[*TIDOrderError](err), isA[*BusyError](err):
+	case errtype.Is[*ReadOnlyError](err), errors.Is(err, errors.ErrUnsupported), errtype.Is[*InvalidError](err),
+		errtype.Is[*TxnStateError](err), errtype.Is[*TIDOrderError](err), errtype.Is[*BusyError](err):
 		return ClassRefusal
 	}
 	return ClassFailure
-}
-
-func isA[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }
 
 // Answers: valid results that follow from the stored data.

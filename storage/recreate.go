@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"io"
+
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // deletions lets [Update] store an object that has been deleted. The serial of such an object is
@@ -76,4 +78,6 @@ func (t recreatingTxn) StoreBlob(ctx context.Context, oid OID, serial TID, data 
 
 // isNotFound reports whether err says that an object is missing, and is not another error that
 // wraps such an answer.
-func isNotFound(err error) bool { return isA[*NotFoundError](err) && Classify(err) == ClassAnswer }
+func isNotFound(err error) bool {
+	return errtype.Is[*NotFoundError](err) && Classify(err) == ClassAnswer
+}

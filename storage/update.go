@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // Limits of [Update]. Its doc comment states their effect.
@@ -96,7 +97,7 @@ func retry(ctx context.Context, s Storage, meta Meta, attempt func(Txn) (Vote, e
 
 // isConflict reports whether err is a conflict, and not another error that wraps one.
 func isConflict(err error) bool {
-	return (isA[*ConflictError](err) || isA[*ReadConflictError](err)) && Classify(err) == ClassAnswer
+	return (errtype.Is[*ConflictError](err) || errtype.Is[*ReadConflictError](err)) && Classify(err) == ClassAnswer
 }
 
 // lostCommitError reports that a transaction whose outcome was unknown turned out not to be
@@ -150,7 +151,7 @@ func resolve(ctx context.Context, s Storage, previous, tid TID) (committed bool,
 	delays := backoff.Backoff{Min: minResolveDelay, Max: maxResolveDelay}
 	for attempt := 1; ; attempt++ {
 		committed, err = findOutcome(ctx, s, previous, tid)
-		if !isA[*UnavailableError](err) || attempt == maxResolveAttempts {
+		if !errtype.Is[*UnavailableError](err) || attempt == maxResolveAttempts {
 			return committed, err
 		}
 		if err := delays.Wait(ctx); err != nil {

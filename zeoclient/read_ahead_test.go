@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -92,7 +93,7 @@ func TestReadAheadSavesRoundTrips(t *testing.T) {
 	if got := server.Status()["1"].ReadAhead; got.Used < n/2 || got.Used > got.Sent || got.UsedBytes != got.Used*int64(len(ringNode("first", 0, n))) {
 		t.Errorf("the server counts %+v", got)
 	}
-	if _, err := storage.Load(t.Context(), s, n); !isA[*storage.NotFoundError](err) {
+	if _, err := storage.Load(t.Context(), s, n); !errtype.Is[*storage.NotFoundError](err) {
 		t.Errorf("a load of a missing object returned %v", err)
 	}
 
@@ -105,7 +106,7 @@ func TestReadAheadSavesRoundTrips(t *testing.T) {
 		t.Errorf("without read-ahead, %d loads took %d round trips", n, got)
 	}
 	opts.ReadAhead, opts.CacheBytes = true, 0
-	if err := opts.Validate(); !isA[*storage.InvalidError](err) {
+	if err := opts.Validate(); !errtype.Is[*storage.InvalidError](err) {
 		t.Errorf("ReadAhead without a cache: %v", err)
 	}
 }
@@ -126,11 +127,6 @@ func TestOptionalLoadOfAMirror(t *testing.T) {
 	if status := mirror.Status(); status.Backends[0].State != raidstorage.StateInSync {
 		t.Errorf("the status is %+v", status)
 	}
-}
-
-func isA[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }
 
 // observation is the result of a load by a client that knew of the transactions up to known.
@@ -296,7 +292,7 @@ func (h *aheadHistory) read(ctx context.Context, r *rand.Rand) (seen []observati
 			switch {
 			case err == nil:
 				seen = append(seen, observation{oid, before, known, rev})
-			case ctx.Err() == nil && !isA[*zeoclient.DisconnectedError](err) && !(packed && isA[*storage.NotFoundError](err)):
+			case ctx.Err() == nil && !errtype.Is[*zeoclient.DisconnectedError](err) && !(packed && errtype.Is[*storage.NotFoundError](err)):
 				h.t.Errorf("load %v before %v: %v", oid, before, err)
 			}
 			select {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -68,17 +69,11 @@ func (c *conn) confirmLeader() bool {
 // call is answered by closing the connection: applications retry after a disconnect, but not after
 // a storage error.
 func (c *conn) mayHaveFailedOver(err error) bool {
-	if isFenced(err) {
+	if errtype.Is[*storage.DeposedError](err) {
 		return true
 	}
 	// A mirror becomes unavailable when the next leader takes its backends.
-	_, unavailable := errors.AsType[*storage.UnavailableError](err)
-	return unavailable && c.srv.cfg.Fresh != nil && c.srv.cfg.Fresh(c.srv.expiredCtx) != nil
-}
-
-func isFenced(err error) bool {
-	_, fenced := errors.AsType[*storage.DeposedError](err)
-	return fenced
+	return errtype.Is[*storage.UnavailableError](err) && c.srv.cfg.Fresh != nil && c.srv.cfg.Fresh(c.srv.expiredCtx) != nil
 }
 
 // ifStillLeader calls then once this server turns out to be the leader despite err. Otherwise it
@@ -92,7 +87,7 @@ func (c *conn) ifStillLeader(err error, since time.Time, then func()) {
 		defer cancel()
 		switch {
 		case c.ctx.Err() != nil:
-		case !isFenced(err) && c.srv.cfg.Fresh(ctx) == nil:
+		case !errtype.Is[*storage.DeposedError](err) && c.srv.cfg.Fresh(ctx) == nil:
 			then()
 		case time.Since(since) > c.srv.cfg.HandshakeTimeout:
 			c.close(err)
@@ -104,7 +99,7 @@ func (c *conn) ifStillLeader(err error, since time.Time, then func()) {
 
 // closeInDoubt disconnects a client whose finish failed, so that it treats the outcome as unknown.
 func (c *conn) closeInDoubt(err error) {
-	if c.srv.cfg.Fresh == nil || !isFenced(err) && c.srv.cfg.Fresh(c.srv.expiredCtx) == nil {
+	if c.srv.cfg.Fresh == nil || !errtype.Is[*storage.DeposedError](err) && c.srv.cfg.Fresh(c.srv.expiredCtx) == nil {
 		c.close(err)
 		return
 	}

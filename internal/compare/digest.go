@@ -4,12 +4,12 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"io"
 	"iter"
 	"maps"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -88,7 +88,7 @@ func (s *Summary) add(ctx context.Context, r storage.Record) error {
 		return nil
 	}
 	blob, err := blobDigest(ctx, r)
-	if isNotFound(err) {
+	if errtype.Is[*storage.NotFoundError](err) {
 		s.lostBlobs = append(s.lostBlobs, r.OID)
 		return nil
 	}
@@ -208,8 +208,3 @@ func (c *Cursor) Next() (s Summary, ok bool, err error) {
 
 // Close releases the iterator of the log.
 func (c *Cursor) Close() { c.stop() }
-
-func isNotFound(err error) bool {
-	_, ok := errors.AsType[*storage.NotFoundError](err)
-	return ok
-}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -68,7 +69,7 @@ func SerialsAt[R Replica](ctx context.Context, env Env, replicas []R, oid storag
 		rev, err := deadline.Call(ctx, env.Detached(env.ReadTimeout()), func(ctx context.Context) (storage.Revision, error) {
 			return r.Storage().LoadBefore(ctx, oid, before)
 		})
-		if err != nil && !isNotFound(err) {
+		if err != nil && !errtype.Is[*storage.NotFoundError](err) {
 			return nil, &storage.BackendError{Backend: r.Name(), Op: "load", Err: err}
 		}
 		serials[i] = rev.Serial

@@ -9,6 +9,7 @@ package compare
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -71,7 +72,7 @@ func Superseded(ctx context.Context, s storage.Storage, oid storage.OID, tid, ho
 		return false, nil
 	}
 	rev, err := s.LoadBefore(ctx, oid, horizon+1)
-	if isNotFound(err) {
+	if errtype.Is[*storage.NotFoundError](err) {
 		return true, nil
 	}
 	return rev.Serial > tid, err

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -87,7 +88,7 @@ func lacksBlob(ctx context.Context, r Replica, b compare.BlobID) (bool, error) {
 		return true, nil
 	}
 	blob, err := loader.OpenBlob(ctx, b.OID, b.TID)
-	if isA[*storage.NotFoundError](err) {
+	if errtype.Is[*storage.NotFoundError](err) {
 		return true, nil
 	}
 	if err != nil {
@@ -146,7 +147,7 @@ func RestoreBlob(ctx context.Context, target storage.Mender, b compare.BlobID, o
 		sum, err = storage.SumBlob(ctx, blob)
 		blob.Close()
 	}
-	if isA[*storage.NotFoundError](err) {
+	if errtype.Is[*storage.NotFoundError](err) {
 		return false, nil
 	}
 	if err == nil {

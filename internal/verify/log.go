@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -175,7 +176,7 @@ func (v *verification) survivedPack(ctx context.Context, oid storage.OID, tid st
 		switch {
 		case err == nil:
 			return true, true
-		case isA[*storage.NotFoundError](err):
+		case errtype.Is[*storage.NotFoundError](err):
 			known = true
 		default:
 			v.readFailed(ctx, x, err)

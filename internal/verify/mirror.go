@@ -2,7 +2,6 @@ package verify
 
 import (
 	"context"
-	"errors"
 	"iter"
 	"sync"
 	"time"
@@ -140,9 +139,4 @@ func New(mirror Mirror, cfg Config) *Verifier { return &Verifier{mirror: mirror,
 func repairerOf(r Replica) storage.Mender {
 	repairer, _ := storage.Can[storage.Mender](r.Storage())
 	return repairer
-}
-
-func isA[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }

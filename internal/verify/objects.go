@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -93,7 +94,7 @@ func (v *verification) verifyObject(ctx context.Context, sides []*side, oid stor
 	for _, x := range sides {
 		rev, err := retry(ctx, v, x, func() (storage.Revision, error) { return x.Timed().LoadBefore(ctx, oid, v.report.Through+1) })
 		switch {
-		case isA[*storage.NotFoundError](err):
+		case errtype.Is[*storage.NotFoundError](err):
 			garbage := uneven && !x.unpacked // the mirror's pack removed it here
 			if !garbage {
 				if garbage, err = v.collectedAlone(ctx, sides, x, oid); err != nil {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -183,7 +184,7 @@ func inferMissingBlobs(sides []*side, tid storage.TID) {
 func (v *verification) blobOpener(x *side, r storage.Record) func(context.Context) (io.ReadCloser, error) {
 	return func(ctx context.Context) (io.ReadCloser, error) {
 		blob, err := r.OpenBlob(ctx)
-		if isA[*storage.NotFoundError](err) {
+		if errtype.Is[*storage.NotFoundError](err) {
 			x.setMissingBlob(r.OID)
 			return io.NopCloser(strings.NewReader("")), nil
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -59,7 +60,7 @@ func (v *verification) loadObject(ctx context.Context, oid storage.OID) ([]byte,
 		case err == nil:
 			v.bytesRead += int64(len(rev.Data) * len(v.sides)) // the limit is per replica
 			return rev.Data, v.throttle(ctx)
-		case isA[*storage.NotFoundError](err):
+		case errtype.Is[*storage.NotFoundError](err):
 			missing = err
 		default:
 			failed = &storage.BackendError{Backend: x.Name(), Op: "load", Err: err}

@@ -26,6 +26,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -212,7 +213,7 @@ func (v *verification) electorate() int { return max(len(v.mirror.Membership().I
 func (v *verification) recordRepair(ctx context.Context, locked Locked, f *Finding, saved string, err error) error {
 	if err != nil {
 		f.Detail += fmt.Sprintf("; repair failed (%v): %s", err, repairFailedHint)
-		if isA[*storage.BusyError](err) || errors.Is(err, errors.ErrUnsupported) {
+		if errtype.Is[*storage.BusyError](err) || errors.Is(err, errors.ErrUnsupported) {
 			return nil // the storage did not attempt the repair
 		}
 		v.repairFailed[f.Backend] = true

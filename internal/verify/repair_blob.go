@@ -22,6 +22,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -187,7 +188,7 @@ func readBlobCopy(ctx context.Context, r Replica, oid storage.OID, tid storage.T
 		return c, nil
 	}
 	blob, err := deadline.Step(ctx, c.open)
-	if isA[*storage.NotFoundError](err) {
+	if errtype.Is[*storage.NotFoundError](err) {
 		return c, nil
 	}
 	if err != nil {
