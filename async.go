@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/readers"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
@@ -333,30 +334,15 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 		return err
 	}
 	defer blob.Close()
-	source := &errorTrackingReader{Reader: blob}
+	source := &readers.Tracked{Reader: blob}
 	if err := one.log.addBlob(ctx, o, source); err != nil {
-		if source.err != nil {
-			return source.err
+		if source.Err != nil {
+			return source.Err
 		}
 		return &spoolio.Error{Err: err} // not the source's fault
 	}
 	one.weight += one.log.ops[len(one.log.ops)-1].blob.bytes.Size()
 	return nil
-}
-
-// errorTrackingReader remembers its read error, to distinguish it from a write error in a copy.
-type errorTrackingReader struct {
-	io.Reader
-	err error
-}
-
-// Read implements io.Reader.
-func (r *errorTrackingReader) Read(p []byte) (int, error) {
-	n, err := r.Reader.Read(p)
-	if err != nil && err != io.EOF {
-		r.err = err
-	}
-	return n, err
 }
 
 // records yields the spooled records. p limits the rate, including that of reading their blobs.

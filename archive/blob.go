@@ -10,6 +10,8 @@ import (
 	"io"
 	"io/fs"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/readers"
 )
 
 const (
@@ -103,13 +105,13 @@ func (a *Archive) openBlob(ctx context.Context, ref blobRef) (io.ReadCloser, err
 		return nil, explain(err)
 	}
 	plain = a.checkedBlob(plain, ref)
-	return readCloser{readerFunc(func(p []byte) (int, error) {
+	return readers.WithCloser(readerFunc(func(p []byte) (int, error) {
 		n, err := plain.Read(p)
 		if err != nil && err != io.EOF {
 			err = explain(err)
 		}
 		return n, err
-	}), body}, nil
+	}), body), nil
 }
 
 func (a *Archive) readBlob(ctx context.Context, ref blobRef) ([]byte, error) {

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/readers"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -184,7 +185,7 @@ func (c *copier) startBlob(ctx context.Context, r storage.Record, ref *blobRef) 
 	if size <= smallBlobBytes { // a copy, because the buffer may be much larger
 		body = io.NopCloser(bytes.NewReader(bytes.Clone(data.Bytes())))
 	} else if body, err = r.OpenBlob(c.uploadCtx); err == nil { // read it again, while the record is valid
-		body = readCloser{c.a.checkedBlob(body, *ref), body}
+		body = readers.WithCloser(c.a.checkedBlob(body, *ref), body)
 	} else {
 		c.slots.Release(requestWeight(size))
 		return err
@@ -222,7 +223,7 @@ func (a *Archive) hashBlob(ctx context.Context, open func(context.Context) (io.R
 	}
 	if buf == nil || size > smallBlobBytes {
 		var rest int64
-		rest, err = io.Copy(sum, contextReader{ctx, blob})
+		rest, err = io.Copy(sum, readers.WithContext(ctx, blob))
 		size += rest
 	}
 	return a.keys.blobHash(sum.Sum(nil)), size, err

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
+	"github.com/zeoraid/raidstorage/internal/readers"
 )
 
 const (
@@ -175,7 +176,7 @@ func (d *dirStore) writeTemp(ctx context.Context, owner fs.FileInfo, body io.Rea
 	buf := take[chunk](&d.chunks)
 	defer d.chunks.Put(buf)
 	// The wrapper hides ReadFrom, which would allocate a small buffer.
-	n, err := io.CopyBuffer(struct{ io.Writer }{f}, contextReader{ctx, io.LimitReader(body, size)}, buf[:])
+	n, err := io.CopyBuffer(struct{ io.Writer }{f}, readers.WithContext(ctx, io.LimitReader(body, size)), buf[:])
 	if err == nil && n != size {
 		err = io.ErrUnexpectedEOF
 	}
@@ -243,7 +244,7 @@ func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 		d.mounted.Store(true)
 	}
 	body := d.guard.Reader(ctx, dirTimeout, f)
-	return readCloser{contextReader{ctx, body}, body}, nil
+	return readers.WithCloser(readers.WithContext(ctx, body), body), nil
 }
 
 func (d *dirStore) List(ctx context.Context, prefix string) iter.Seq2[Object, error] {
@@ -331,22 +332,4 @@ func removeObject(key, file string) error {
 		}
 	}
 	return nil
-}
-
-// contextReader is a reader that fails once its context is done.
-type contextReader struct {
-	ctx context.Context
-	r   io.Reader
-}
-
-func (r contextReader) Read(p []byte) (int, error) {
-	if err := r.ctx.Err(); err != nil {
-		return 0, err
-	}
-	return r.r.Read(p)
-}
-
-type readCloser struct {
-	io.Reader
-	io.Closer
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/readers"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -53,7 +54,7 @@ func (s timedStore) Get(ctx context.Context, key string) (io.ReadCloser, error) 
 	}
 	dog.Disarm()
 	deadline.ProgressOf(ctx).Report(0)
-	return readCloser{readerFunc(func(p []byte) (int, error) {
+	return readers.WithCloser(readerFunc(func(p []byte) (int, error) {
 		dog.Arm()
 		defer dog.Disarm()
 		n, err := body.Read(p)
@@ -61,7 +62,7 @@ func (s timedStore) Get(ctx context.Context, key string) (io.ReadCloser, error) 
 	}), closerFunc(func() error {
 		defer dog.Stop()
 		return body.Close()
-	})}, nil
+	})), nil
 }
 
 func (s timedStore) List(ctx context.Context, prefix string) iter.Seq2[Object, error] {
@@ -116,9 +117,9 @@ func (a *Archive) put(ctx context.Context, key string, body io.Reader, size int6
 // download reads an object. It remembers a failure of the store, to tell it from damage when a
 // decoder reports it.
 type download struct {
-	io.ReadCloser
-	key    string
-	failed error
+	readers.Tracked
+	io.Closer
+	key string
 }
 
 func (a *Archive) download(ctx context.Context, key string) (*download, error) {
@@ -126,22 +127,14 @@ func (a *Archive) download(ctx context.Context, key string) (*download, error) {
 	if err != nil {
 		return nil, fmt.Errorf("download %s: %w", key, err)
 	}
-	return &download{ReadCloser: body, key: key}, nil
-}
-
-func (d *download) Read(p []byte) (int, error) {
-	n, err := d.ReadCloser.Read(p)
-	if err != nil && err != io.EOF {
-		d.failed = err
-	}
-	return n, err
+	return &download{readers.Tracked{Reader: body}, body, key}, nil
 }
 
 // explain converts an error of decoding the object.
 func (d *download) explain(err error) error {
 	switch {
-	case d.failed != nil:
-		return fmt.Errorf("download %s: %w", d.key, d.failed)
+	case d.Err != nil:
+		return fmt.Errorf("download %s: %w", d.key, d.Err)
 	case errtype.Is[*spoolError](err):
 		return err
 	}

@@ -100,12 +100,12 @@ func (a *Archive) inferHeader(ctx context.Context, h *header, cause error) error
 			return err
 		}
 		var magic [4]byte
-		_, _ = io.ReadFull(body, magic[:]) // a failure of the store is in body.failed
+		_, _ = io.ReadFull(body, magic[:]) // a failure of the store is in body.Err
 		body.Close()
 		*h = header{Format: formatName, Version: formatVersion, Created: time.Now().UTC(), Encryption: "age"}
 		a.header.damage = damaged(headerKey, "it is missing or corrupt")
 		switch {
-		case body.failed != nil:
+		case body.Err != nil:
 			return body.explain(nil)
 		case string(magic[:]) == "age-":
 			return a.checkKey(ctx, o.Key)

@@ -9,6 +9,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/readers"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -329,21 +330,8 @@ func (t *transaction) size() int64 {
 	return int64(n)
 }
 
-// ctxReader fails reads once ctx is done.
-type ctxReader struct {
-	ctx context.Context
-	r   io.Reader
-}
-
-func (r ctxReader) Read(p []byte) (int, error) {
-	if err := r.ctx.Err(); err != nil {
-		return 0, err
-	}
-	return r.r.Read(p)
-}
-
 func readBlob(ctx context.Context, r io.Reader) (*[]byte, error) {
-	content, err := io.ReadAll(ctxReader{ctx, r})
+	content, err := io.ReadAll(readers.WithContext(ctx, r))
 	return &content, err
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"io"
+
+	"github.com/zeoraid/raidstorage/internal/readers"
 )
 
 // Mender is a storage that can repair corrupted data in place, from a replica that is known
@@ -74,20 +76,6 @@ type BlobSum struct {
 // SumBlob reads blob to its end and returns its size and SHA-256 digest.
 func SumBlob(ctx context.Context, blob io.Reader) (BlobSum, error) {
 	h := sha256.New()
-	n, err := io.Copy(h, contextReader{ctx, blob})
+	n, err := io.Copy(h, readers.WithContext(ctx, blob))
 	return BlobSum{Size: n, SHA256: [sha256.Size]byte(h.Sum(nil))}, err
-}
-
-// contextReader is a reader that ends with a context.
-type contextReader struct {
-	ctx context.Context
-	io.Reader
-}
-
-// Read implements io.Reader.
-func (r contextReader) Read(p []byte) (int, error) {
-	if err := r.ctx.Err(); err != nil {
-		return 0, err
-	}
-	return r.Reader.Read(p)
 }

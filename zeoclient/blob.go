@@ -6,6 +6,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/readers"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -75,11 +76,11 @@ func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error
 		}
 		t.spool = file
 	}
-	from := &contextReader{ctx: ctx, r: blob}
+	from := &readers.Tracked{Reader: readers.WithContext(ctx, blob)}
 	size, err := io.Copy(io.NewOffsetWriter(t.spool, t.spoolSize), from)
 	if err != nil {
-		if from.err != nil {
-			return nil, from.err
+		if from.Err != nil {
+			return nil, from.Err
 		}
 		return nil, tempFileError(err)
 	}
@@ -92,23 +93,6 @@ func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error
 // a mirror must not degrade the backend for it.
 func tempFileError(err error) error {
 	return &storage.UnavailableError{Err: &spoolio.Error{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}}
-}
-
-// contextReader is a reader that fails once its context is done.
-type contextReader struct {
-	ctx context.Context
-	r   io.Reader
-	err error // the last error other than io.EOF
-}
-
-func (r *contextReader) Read(p []byte) (n int, err error) {
-	if err = r.ctx.Err(); err == nil {
-		n, err = r.r.Read(p)
-	}
-	if err != io.EOF {
-		r.err = err
-	}
-	return n, err
 }
 
 // OpenBlob implements [storage.BlobLoader]. With a shared blob directory it

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
+	"github.com/zeoraid/raidstorage/internal/readers"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -81,7 +82,7 @@ func (d *sharedDir) create(ctx context.Context, oid storage.OID, blob io.Reader)
 	if err != nil {
 		return nil, &BlobDirError{Dir: d.path, Err: err}
 	}
-	size, err := io.Copy(file, &contextReader{ctx: ctx, r: blob})
+	size, err := io.Copy(file, readers.WithContext(ctx, blob))
 	if err == nil {
 		err = file.Sync() // the server only renames it
 	}

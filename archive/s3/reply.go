@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/readers"
 )
 
 // errUnconfirmedEnd replaces the end of a reply that has neither a length nor chunks, and so looks
@@ -31,7 +32,7 @@ func (c replyChecker) RoundTrip(r *http.Request) (*http.Response, error) {
 		return nil, fmt.Errorf("unexpected HTTP status %.60s in a reply that is not from S3 (check the endpoint and any proxy)", plaintext.Line(reply.Status))
 	}
 	if isDownload(r) && reply.StatusCode < 300 && reply.ContentLength < 0 && len(reply.TransferEncoding) == 0 && reply.ProtoMajor == 1 {
-		reply.Body = readCloser{io.MultiReader(reply.Body, unconfirmedEnd{}), reply.Body}
+		reply.Body = readers.WithCloser(io.MultiReader(reply.Body, unconfirmedEnd{}), reply.Body)
 	}
 	return reply, nil
 }
@@ -65,7 +66,7 @@ func fromS3(r *http.Request, reply *http.Response) bool {
 // peek returns the start of the reply's body without consuming it. The body repeats a read error.
 func peek(reply *http.Response) []byte {
 	start, _ := io.ReadAll(io.LimitReader(reply.Body, 16<<10))
-	reply.Body = readCloser{io.MultiReader(bytes.NewReader(start), reply.Body), reply.Body}
+	reply.Body = readers.WithCloser(io.MultiReader(bytes.NewReader(start), reply.Body), reply.Body)
 	return start
 }
 
@@ -80,11 +81,6 @@ func rootElement(doc []byte) string {
 			return element.Name.Local
 		}
 	}
-}
-
-type readCloser struct {
-	io.Reader
-	io.Closer
 }
 
 type unconfirmedEnd struct{}

@@ -1,0 +1,46 @@
+// Package readers has the small adapters for [io.Reader] that several packages need.
+package readers
+
+import (
+	"context"
+	"io"
+)
+
+// WithContext returns a reader of r that fails once ctx is done. It does not interrupt a Read.
+func WithContext(ctx context.Context, r io.Reader) io.Reader { return contextReader{ctx, r} }
+
+type contextReader struct {
+	ctx context.Context
+	r   io.Reader
+}
+
+func (r contextReader) Read(p []byte) (int, error) {
+	if err := r.ctx.Err(); err != nil {
+		return 0, err
+	}
+	return r.r.Read(p)
+}
+
+// Tracked remembers the failure of its Reader, so that the caller of a copy or a decoder can tell
+// which side has failed.
+type Tracked struct {
+	io.Reader
+	Err error // the last error other than io.EOF
+}
+
+// Read implements [io.Reader].
+func (r *Tracked) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if err != nil && err != io.EOF {
+		r.Err = err
+	}
+	return n, err
+}
+
+// WithCloser returns r with the Close method of c.
+func WithCloser(r io.Reader, c io.Closer) io.ReadCloser {
+	return struct {
+		io.Reader
+		io.Closer
+	}{r, c}
+}
