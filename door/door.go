@@ -30,6 +30,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -138,6 +139,7 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 // accepted and then dropped treats that as a refusal.
 func (d *proxy) accept(ctx context.Context, l net.Listener, running *sync.WaitGroup, serve func(net.Conn)) error {
 	slots := make(chan struct{}, d.MaxClients)
+	warn := func(err error) { d.Logger.Warn("cannot accept a client", "err", err) }
 	for {
 		select {
 		case slots <- struct{}{}:
@@ -149,25 +151,16 @@ func (d *proxy) accept(ctx context.Context, l net.Listener, running *sync.WaitGr
 				return nil
 			}
 		}
-		client, err := l.Accept()
-		if err == nil {
+		switch client, err := netio.Accept(ctx, l, backoff.Backoff{Min: time.Second, Max: time.Second}, warn); {
+		case err == nil:
 			running.Go(func() {
 				defer func() { <-slots }()
 				serve(client)
 			})
-			continue
-		}
-		<-slots
-		if ctx.Err() != nil {
+		case ctx.Err() != nil:
 			return nil
-		}
-		var temporary interface{ Temporary() bool }
-		if !errors.As(err, &temporary) || !temporary.Temporary() {
+		default:
 			return err
-		}
-		d.Logger.Warn("cannot accept a client", "err", err) // usually a shortage of file descriptors
-		if backoff.Sleep(ctx, time.Second) != nil {
-			return nil
 		}
 	}
 }

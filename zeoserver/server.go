@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -98,24 +99,15 @@ func (s *Server) Serve(l net.Listener) error {
 	}
 	defer s.removeListener(l)
 	retry := backoff.Backoff{Min: 5 * time.Millisecond, Max: time.Second}
+	warn := func(err error) { s.cfg.Logger.Warn("cannot accept a connection", "err", err) }
 	for {
-		nc, err := l.Accept()
-		if err == nil {
-			retry.Reset()
+		switch nc, err := netio.Accept(s.ctx, l, retry, warn); {
+		case err == nil:
 			s.admit(nc, fdlimit.Check(fdlimit.Connection), false)
-			continue
-		}
-		if s.isStopping() {
+		case s.ctx.Err() != nil:
 			return nil
-		}
-		var temporary interface{ Temporary() bool }
-		if !errors.As(err, &temporary) || !temporary.Temporary() {
+		default:
 			return err
-		}
-		// Usually the process is out of file descriptors until connections close.
-		s.cfg.Logger.Warn("cannot accept a connection", "err", err)
-		if retry.Wait(s.ctx) != nil {
-			return nil
 		}
 	}
 }

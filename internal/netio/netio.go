@@ -1,7 +1,8 @@
-// Package netio provides nonblocking socket I/O. Handing data to a writer goroutine costs more than
-// writing it, but a goroutine with other work must not block on a peer that does not read. It can
-// instead write what the socket accepts immediately, and leave only the rest to a goroutine that
-// may block.
+// Package netio accepts connections, and provides nonblocking socket I/O.
+//
+// Handing data to a writer goroutine costs more than writing it, but a goroutine with other work must
+// not block on a peer that does not read. It can instead write what the socket accepts immediately, and
+// leave only the rest to a goroutine that may block.
 package netio
 
 import (

@@ -13,7 +13,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
+	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -86,23 +88,16 @@ func (s *Server) Serve(l net.Listener) error {
 		defer s.mu.Unlock()
 		delete(s.listeners, l)
 	}()
+	retry := backoff.Backoff{Min: acceptRetryDelay, Max: acceptRetryDelay}
+	warn := func(err error) { s.log.Warn("cannot accept connection on cluster port", "err", err) }
 	for !closed {
-		nc, err := l.Accept()
-		if err == nil {
+		switch nc, err := netio.Accept(s.ctx, l, retry, warn); {
+		case err == nil:
 			s.admit(nc)
-			continue
-		}
-		if s.ctx.Err() != nil {
+		case s.ctx.Err() != nil:
 			return nil
-		}
-		var temporary interface{ Temporary() bool }
-		if !errors.As(err, &temporary) || !temporary.Temporary() {
+		default:
 			return err
-		}
-		s.log.Warn("cannot accept connection on cluster port", "err", err)
-		select {
-		case <-time.After(acceptRetryDelay):
-		case <-s.ctx.Done():
 		}
 	}
 	return nil
