@@ -23,12 +23,9 @@ import (
 // context. Client loads run in the client's goroutine (see read). All other calls go through
 // package deadline, directly or by way of session.timed.
 
-// minSilence is the least time that a backend may stay silent after the others have answered.
-const minSilence = 5 * time.Second
-
 // silenceOf returns the silence tolerated in a call with this timeout. It grows with the timeout,
 // because a long timeout indicates disks that are known to stall.
-func silenceOf(timeout time.Duration) time.Duration { return max(minSilence, timeout/6) }
+func silenceOf(timeout time.Duration) time.Duration { return max(limits.Silence, timeout/6) }
 
 // readTimeout returns the current Timeouts.Read.
 func (m *Mirror) readTimeout() time.Duration { return m.tunables().Timeouts.Read }

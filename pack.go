@@ -373,14 +373,8 @@ func (p *packRun) startNonNative(ctx context.Context) (started bool) {
 
 // awaitNonNativeStart gives the non-native packs, if any, time to begin (rule K3).
 func (p *packRun) awaitNonNativeStart(ctx context.Context, started bool) {
-	if !started {
-		return
-	}
-	timer := time.NewTimer(p.m.tunables().Timeouts.PackSettle)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done(): // the comparison detects any resulting difference
+	if started {
+		_ = backoff.Sleep(ctx, p.m.tunables().Timeouts.PackSettle) // if cut short, the comparison detects any difference
 	}
 }
 

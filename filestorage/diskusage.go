@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -117,10 +118,7 @@ func (d *blobDir) totalSize(ctx context.Context) (total int64, err error) {
 			return 0, err
 		}
 		if took := time.Since(start); took > countSlice {
-			select {
-			case <-time.After(countPause * took):
-			case <-ctx.Done():
-			}
+			_ = backoff.Sleep(ctx, countPause*took) // the next round checks ctx
 			start = time.Now()
 		}
 		info, err := os.Lstat(d.file(name.oid, name.tid))

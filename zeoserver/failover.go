@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -39,9 +40,7 @@ func (c *conn) sendHandshake() error {
 // handshakeWhenLeader calls handshake as soon as this server is confirmed as the leader.
 func (c *conn) handshakeWhenLeader(handshake func() error) {
 	for c.srv.cfg.Fresh(c.ctx) != nil {
-		select {
-		case <-time.After(leaderPollInterval):
-		case <-c.ctx.Done():
+		if backoff.Sleep(c.ctx, leaderPollInterval) != nil {
 			return
 		}
 	}
