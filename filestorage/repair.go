@@ -211,16 +211,8 @@ func (s *Storage) writeJournal(n *repairJournal) error {
 	if err != nil {
 		return err
 	}
-	if _, err = f.Write(n.bytes()); err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = osfile.SyncParent(s.path)
-	}
-	if err != nil { // nothing was patched
-		return errors.Join(err, os.Remove(f.Name()))
-	}
-	return nil
+	_, err = f.Write(n.bytes())
+	return keepOrRemove(f, err) // nothing was patched yet
 }
 
 // checkNoJournal refuses a repair while the journal of an earlier one awaits the next open.

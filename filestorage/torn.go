@@ -244,16 +244,25 @@ func (s *Storage) backUpBytes(off, end int64) (string, error) {
 		return "", err
 	}
 	_, err = io.Copy(f, io.NewSectionReader(s.f, off, end-off))
+	if err := keepOrRemove(f, err); err != nil {
+		return "", err
+	}
+	return f.Name(), nil
+}
+
+// keepOrRemove closes a new file and makes it durable. If that fails, or if err reports that writing
+// the file has failed, it removes the file and returns the error.
+func keepOrRemove(f *os.File, err error) error {
 	if err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = osfile.SyncParent(s.path)
+		err = osfile.SyncParent(f.Name())
 	}
 	if err != nil {
-		return "", errors.Join(err, os.Remove(f.Name()))
+		return errors.Join(err, os.Remove(f.Name()))
 	}
-	return f.Name(), nil
+	return nil
 }
 
 // A checksum mismatch at the end of a file is not always a torn write. A tool that copies

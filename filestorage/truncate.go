@@ -180,14 +180,8 @@ func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID) (str
 	if err == nil && len(blobs) > 0 {
 		err = s.blobs.backUpBlobs(ctx, f.Name()+backupBlobsSuffix, blobs)
 	}
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = osfile.SyncParent(s.path)
-	}
-	if err != nil {
-		return "", nil, s.ioError("back up the truncated transactions", errors.Join(err, os.Remove(f.Name())))
+	if err := keepOrRemove(f, err); err != nil {
+		return "", nil, s.ioError("back up the truncated transactions", err)
 	}
 	return f.Name(), blobs, nil
 }
