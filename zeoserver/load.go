@@ -20,16 +20,21 @@ func (c *conn) acquireSlot() error {
 	return c.acquire(c.slots)
 }
 
-// concurrently runs f in its own goroutine and replies with the result.
-func (c *conn) concurrently(k call, f func(ctx context.Context) (zeowire.Value, error)) error {
+// spawnInSlot waits for a slot, and then runs f, which answers k, in its own goroutine.
+func (c *conn) spawnInSlot(k call, f func()) error {
 	if err := c.acquireSlot(); err != nil {
 		return err
 	}
 	c.spawn(k.method, func() {
 		defer func() { <-c.slots }()
-		k.finish(f(c.ctx))
+		f()
 	})
 	return nil
+}
+
+// concurrently runs f in its own goroutine and replies with the result.
+func (c *conn) concurrently(k call, f func(ctx context.Context) (zeowire.Value, error)) error {
+	return c.spawnInSlot(k, func() { k.finish(f(c.ctx)) })
 }
 
 // loadBefore is the hot path.
@@ -178,17 +183,12 @@ func (c *conn) getTID(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	if err := c.acquireSlot(); err != nil {
-		return err
-	}
-	c.spawn(k.method, func() {
-		defer func() { <-c.slots }()
+	return c.spawnInSlot(k, func() {
 		k.replyLatest(func() (latestReply, error) {
 			rev, err := c.store.storage.LoadBefore(c.ctx, oid, storage.MaxTID)
 			return latestReply{zeowire.TID(rev.Serial), oid, rev.Serial}, err
 		})
 	})
-	return nil
 }
 
 // startedLoad is a load that a storage.LoadStarter completes asynchronously, so that no goroutine

@@ -27,18 +27,13 @@ func (c *conn) pack(k call, args *arguments) error {
 	}
 	through := storage.TIDFromTime(timeOf(seconds))
 	if wait {
-		if err := c.acquireSlot(); err != nil {
-			return err
-		}
-		c.spawn(k.method, func() {
-			defer func() { <-c.slots }()
+		return c.spawnInSlot(k, func() {
 			if err := c.srv.pack(c.store, through); err != nil {
 				k.fail(err)
 				return
 			}
 			k.reply(zeowire.None())
 		})
-		return nil
 	}
 	if err := c.srv.packInBackground(c, through); err != nil {
 		return err

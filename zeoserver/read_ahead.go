@@ -107,11 +107,7 @@ func (c *conn) loadAhead(k call, args *arguments) error {
 		k.replyFromReader(b.value())
 		return nil
 	}
-	if err := c.acquireSlot(); err != nil {
-		return err
-	}
-	c.spawn(k.method, func() {
-		defer func() { <-c.slots }()
+	return c.spawnInSlot(k, func() {
 		mark := c.out.beginLoad()
 		c.fill(b, miss)
 		var reply zeowire.Message
@@ -121,7 +117,6 @@ func (c *conn) loadAhead(k call, args *arguments) error {
 			return false
 		})
 	})
-	return nil
 }
 
 // batch is the reply to load_ahead. It implements [readahead.Source].
