@@ -111,15 +111,10 @@ func (t *txn) beginForwarded(w *zeowire.Writer) error {
 		return nil
 	}
 	t.begun = true
-	tid := zeowire.None()
-	if t.meta.TID != 0 {
-		tid = zeowire.TID(t.meta.TID)
-	}
 	if err := w.Message(zeowire.AsyncCall(gatewayproto.MethodOrigin, gatewayproto.Encode(t.origin))); err != nil {
 		return err
 	}
-	return w.Message(zeowire.AsyncCall(zeowire.TPCBegin, zeowire.Int(t.id), zeowire.Bytes(t.meta.User), zeowire.Bytes(t.meta.Description),
-		zeowire.Bytes(t.meta.Extension), tid, zeowire.Text(string(rune(t.meta.Status)))))
+	return w.Message(t.beginCall(zeowire.Bytes(t.meta.Extension)))
 }
 
 func (t *forwardedTxn) Forward(ctx context.Context) (vote gatewayproto.Vote, err error) {

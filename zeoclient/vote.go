@@ -297,13 +297,19 @@ func (t *txn) blobs() []*op {
 	return blobs
 }
 
-func (t *txn) begin(w *zeowire.Writer) error {
-	if t.origin != nil {
-		return t.beginForwarded(w)
-	}
+// beginCall returns the tpc_begin call of t.
+func (t *txn) beginCall(extension zeowire.Value) zeowire.Message {
 	tid := zeowire.None()
 	if t.meta.TID != 0 {
 		tid = zeowire.TID(t.meta.TID)
+	}
+	return zeowire.AsyncCall(zeowire.TPCBegin, zeowire.Int(t.id), zeowire.Bytes(t.meta.User), zeowire.Bytes(t.meta.Description),
+		extension, tid, zeowire.Text(string(rune(t.meta.Status))))
+}
+
+func (t *txn) begin(w *zeowire.Writer) error {
+	if t.origin != nil {
+		return t.beginForwarded(w)
 	}
 	extension, pickled := t.extension, zeowire.Bytes(t.meta.Extension)
 	known := extension.Kind() == zeowire.KindDict
@@ -314,8 +320,7 @@ func (t *txn) begin(w *zeowire.Writer) error {
 	default:
 		extension = pickled
 	}
-	err := w.Message(zeowire.AsyncCall(zeowire.TPCBegin, zeowire.Int(t.id), zeowire.Bytes(t.meta.User), zeowire.Bytes(t.meta.Description),
-		extension, tid, zeowire.Text(string(rune(t.meta.Status)))))
+	err := w.Message(t.beginCall(extension))
 	if err != nil || t.meta.TID != 0 {
 		return err
 	}
