@@ -377,11 +377,9 @@ func (k *tidReserver) extend(ctx context.Context, tid, now TID) (mark TID) {
 	if ended == nil || !wait {
 		return mark
 	}
-	timer := time.NewTimer(reserveTimeout)
-	defer timer.Stop()
 	select {
 	case <-ended:
-	case <-timer.C:
+	case <-time.After(reserveTimeout):
 		k.recordFailure(ended, fmt.Errorf("no answer after %v", reserveTimeout)) // so that the next commit does not wait
 	case <-ctx.Done():
 	}

@@ -257,15 +257,13 @@ func (s *session) close() error {
 	if !s.m.run(end) {
 		end()
 	}
-	timer := time.NewTimer(s.m.tunables().Timeouts.Open)
-	defer timer.Stop()
 	select {
 	case err := <-done:
 		if err != nil && !errors.Is(err, ErrClosed) {
 			return &BackendError{Backend: s.b.cfg.Name, Op: "close", Err: err}
 		}
 		return nil
-	case <-timer.C:
+	case <-time.After(s.m.tunables().Timeouts.Open):
 		return &BackendError{Backend: s.b.cfg.Name, Op: "close", Err: context.DeadlineExceeded}
 	}
 }
@@ -563,9 +561,7 @@ func (b *backend) idle(f *follower, pause time.Duration, more bool) {
 	}
 	var after <-chan time.Time
 	if pause > 0 {
-		timer := time.NewTimer(pause)
-		defer timer.Stop()
-		after = timer.C
+		after = time.After(pause)
 	}
 	select {
 	case <-b.kick:

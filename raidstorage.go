@@ -360,12 +360,10 @@ func (r *routines) wait(timeout time.Duration) bool {
 	}
 	idle := r.idle
 	r.mu.Unlock()
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
 	select {
 	case <-idle:
 		return true
-	case <-timer.C:
+	case <-time.After(timeout):
 		return false
 	}
 }

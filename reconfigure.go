@@ -719,13 +719,11 @@ func (s *successor) run() {
 		if needsOperator(err) {
 			return // Recover retries
 		}
-		timer := time.NewTimer(attempts.Next())
 		select {
-		case <-timer.C:
+		case <-time.After(attempts.Next()):
 		case <-s.done:
 		case <-m.ctx.Done():
 		}
-		timer.Stop()
 	}
 }
 

@@ -258,12 +258,10 @@ func withLock[T any](ctx context.Context, r *FileRegister, slot *fileMutex, do f
 		return o.value, o.err
 	case <-ctx.Done():
 	}
-	grace := time.NewTimer(cancelGrace)
-	defer grace.Stop()
 	select {
 	case o := <-done:
 		return o.value, o.err
-	case <-grace.C:
+	case <-time.After(cancelGrace):
 		return none, r.explain(ctx.Err())
 	}
 }

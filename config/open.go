@@ -393,14 +393,11 @@ func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (stora
 			return s, err
 		}
 		logger.Warn("waiting for the server", "err", err)
-		pause := time.NewTimer(redialInterval)
 		select {
-		case <-pause.C:
+		case <-time.After(redialInterval):
 		case <-wait.C:
-			pause.Stop()
 			return nil, err
 		case <-ctx.Done():
-			pause.Stop()
 			return nil, errors.Join(ctx.Err(), err)
 		}
 	}

@@ -67,12 +67,10 @@ func (m *Monitor) await(ctx context.Context, call func() error) error {
 		return err
 	case <-ctx.Done():
 	}
-	late := time.NewTimer(killTimeout)
-	defer late.Stop()
 	select {
 	case err := <-ended:
 		return err
-	case <-late.C:
+	case <-time.After(killTimeout):
 		return errors.New("the program timed out and cannot be killed: it is blocked on disk I/O")
 	}
 }

@@ -58,11 +58,9 @@ func (s *Storage) supervise(ctx context.Context) {
 
 // pause waits for d, or until a caller needs a connection.
 func (s *Storage) pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	select {
 	case <-ctx.Done():
-	case <-timer.C:
+	case <-time.After(d):
 	case <-s.reconnectNow:
 	}
 }
