@@ -35,6 +35,8 @@ type Config struct {
 	// that while the source lives, [Archiver.Run] looks for claims every 10 seconds, or every two intervals
 	// if that is sooner.
 	Replaceable bool
+	// Mounts lists the mount points of the source's disks. With Replaceable, it is recorded for [Claim.Mounts].
+	Mounts []string
 	// FlushTimeout limits the final upload of [Archiver.Run].
 	FlushTimeout time.Duration
 	// Logger receives the log messages. If it is nil, nothing is logged.
@@ -53,8 +55,6 @@ type Source struct {
 	Host string
 	// Term is the term of a cluster's leader, or 0. A leader cannot start a run after a later one.
 	Term uint64
-	// Mounts lists the mount points of the source's disks. It is recorded for [Claim.Mounts].
-	Mounts []string
 
 	pipelined bool // see Archive.pipelined
 }

@@ -35,7 +35,7 @@ func claimPoll(interval time.Duration) time.Duration { return min(2*interval, ma
 
 // Claim is a request to replace the owner of an archive.
 type Claim struct {
-	// Mounts is [Source.Mounts] of the owner's last run. It is nil after [Archive.Adopt].
+	// Mounts is [Config.Mounts] of the owner's last run. It is nil after [Archive.Adopt].
 	Mounts []string
 
 	a     *Archive

@@ -15,9 +15,9 @@ import (
 
 // runReplaceable archives one commit with an archiver that answers claims.
 func (s *site) runReplaceable() (*archive.Archiver, func() error) {
-	s.cfg.Replaceable = true
+	s.cfg.Replaceable, s.cfg.Mounts = true, []string{"/mnt/a"}
 	s.commit(s.db, "first", "blob")
-	return s.start(archive.Source{Storage: s.db, ID: "site", Mounts: []string{"/mnt/a"}})
+	return s.start(archive.Source{Storage: s.db, ID: "site"})
 }
 
 func (s *site) claim() *archive.Claim {

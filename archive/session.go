@@ -95,7 +95,7 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 // putRun stores the document of the run. Sync looks for no claims, so its runs do not promise that.
 func (s *session) putRun(ctx context.Context, sv *survey) error {
 	if s.cfg.Replaceable && !s.source.pipelined {
-		s.run.ClaimPoll, s.run.Mounts = claimPoll(s.cfg.Interval), s.source.Mounts
+		s.run.ClaimPoll, s.run.Mounts = claimPoll(s.cfg.Interval), s.cfg.Mounts
 		if err := s.a.putBytes(ctx, claimsMarker, []byte("\n")); err != nil {
 			return err
 		}

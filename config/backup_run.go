@@ -184,11 +184,12 @@ func awaitRunners(all []*backupRunner) {
 
 // run archives until ctx is done. It retries a key file that is missing, malformed or wrong.
 func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
-	logger, disks, source := s.logger.With("backup", r.cfg.Name), new(tempdir.Disks), s.source
+	logger, disks := s.logger.With("backup", r.cfg.Name), new(tempdir.Disks)
+	var points []string
 	if r.cfg.RestoreIfMissing {
-		for _, dir := range k.here(source.Host).Dirs() { // one disk may hang
-			if point, _ := withDiskTimeout(func() string { return mounts.Of(dir) }); point != "" && !slices.Contains(source.Mounts, point) {
-				source.Mounts = append(source.Mounts, point)
+		for _, dir := range k.here(s.source.Host).Dirs() { // one disk may hang
+			if point, _ := withDiskTimeout(func() string { return mounts.Of(dir) }); point != "" && !slices.Contains(points, point) {
+				points = append(points, point)
 			}
 		}
 	}
@@ -198,17 +199,17 @@ func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
 		if err == nil {
 			opts.TempDir = cmp.Or(opts.TempDir, firstResponsive(disks, k.ownTempDirs()))
 			archiver, err = archive.NewArchiver(r.store, archive.Config{Options: opts, Interval: r.cfg.Interval, Retention: r.cfg.Retention,
-				NoExpire: r.cfg.NoExpire, Replaceable: r.cfg.RestoreIfMissing, FlushTimeout: backupFlushTimeout, Logger: logger})
+				NoExpire: r.cfg.NoExpire, Replaceable: r.cfg.RestoreIfMissing, Mounts: points, FlushTimeout: backupFlushTimeout, Logger: logger})
 		}
 		s.mu.Lock()
 		r.archiver, r.err = archiver, err
 		s.mu.Unlock()
 		if err == nil {
-			if err := runWithKey(ctx, archiver, source, r.cfg, opts.Key); err != nil && ctx.Err() != nil {
+			if err := s.runWithKey(ctx, archiver, r.cfg, opts.Key); err != nil && ctx.Err() != nil {
 				logger.Warn("backup stopped before it had caught up", "err", err)
 			}
 		} else if r.cfg.RestoreIfMissing {
-			r.watchClaims(ctx, source, logger)
+			r.watchClaims(ctx, s.source, logger)
 		}
 		if backoff.Sleep(ctx, backupPoll) != nil {
 			return
@@ -227,7 +228,7 @@ func (r *backupRunner) watchClaims(ctx context.Context, source archive.Source, l
 
 // runWithKey runs archiver until ctx is done, or until it is refused and the key file holds another
 // key. A reload would not notice that, because the configuration is unchanged.
-func runWithKey(ctx context.Context, archiver *archive.Archiver, source archive.Source, cfg Backup, key []byte) error {
+func (s *backupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, cfg Backup, key []byte) error {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	ctx, stop := context.WithCancel(ctx)
@@ -242,7 +243,7 @@ func runWithKey(ctx context.Context, archiver *archive.Archiver, source archive.
 			}
 		}
 	})
-	return archiver.Run(ctx, source)
+	return archiver.Run(ctx, s.source)
 }
 
 // packLimit implements [raidstorage.Config.PackLimit]: the slowest backup sets the limit.

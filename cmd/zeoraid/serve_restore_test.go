@@ -246,11 +246,12 @@ func TestRestoreIfMissingDoesNotTakeAnUnmountedDiskForALoss(t *testing.T) {
 	expectOutput(t, exitClean, "", "backup", "adopt", archiveDir)
 	former, err := filestorage.Open(t.Context(), dir+"/former.fs", filestorage.Options{BlobDir: dir + "/former-blobs"})
 	must(t, err)
-	archiver, err := archive.NewArchiver(archive.Dir(archiveDir), archive.Config{Interval: 10 * time.Millisecond, Replaceable: true, FlushTimeout: time.Minute})
+	archiver, err := archive.NewArchiver(archive.Dir(archiveDir), archive.Config{Interval: 10 * time.Millisecond, Replaceable: true,
+		Mounts: []string{dir + "/b"}, FlushTimeout: time.Minute})
 	must(t, err)
 	stopped, cancel := context.WithCancel(t.Context())
 	cancel()
-	must(t, archiver.Run(stopped, archive.Source{Storage: former, ID: "former", Mounts: []string{dir + "/b"}}), former.Close())
+	must(t, archiver.Run(stopped, archive.Source{Storage: former, ID: "former"}), former.Close())
 
 	wantRefusedStart(t, dir, "nothing is mounted at")
 	expectOutput(t, exitClean, "", "backup", "adopt", archiveDir)
