@@ -3,10 +3,8 @@
 package archive_test
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -15,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -50,7 +49,7 @@ func TestPythonAcceptsRestoresOfRandomHistories(t *testing.T) {
 			}
 		})
 	}
-	python := cmp.Or(os.Getenv("RAIDSTORAGE_PYTHON"), filepath.Join("..", ".cache", "venv", "bin", "python"))
+	python := testutil.Python(t)
 	out, err := exec.CommandContext(t.Context(), python, append([]string{"-W", "ignore", "-c", checkFiles}, files...)...).CombinedOutput()
 	if err != nil || len(out) > 0 {
 		t.Errorf("fstest and fsrefs on %d files: %v\n%s", len(files), err, out)

@@ -22,23 +22,14 @@ import (
 
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
-
-// python is the interpreter with the real ZConfig and ZEO.
-func python(t testing.TB) string {
-	t.Helper()
-	p := os.Getenv("RAIDSTORAGE_PYTHON")
-	if p == "" {
-		t.Fatal("RAIDSTORAGE_PYTHON must name a Python with ZEO")
-	}
-	return p
-}
 
 // zeoLoad has ZEO load the files. It returns the result for each, nil if ZEO rejected it, and the
 // error messages.
 func zeoLoad(t testing.TB, paths []string, vars map[string]string) ([]map[string]any, string) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "zeoconf.py"))
+	cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "zeoconf.py"))
 	cmd.Stdin = strings.NewReader(strings.Join(paths, "\n") + "\n")
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "PYTHONDONTWRITEBYTECODE=1"}
 	for name, value := range vars {
@@ -331,7 +322,7 @@ var refusedKeys = map[string]string{
 // Every key of ZEO's schema is either accepted or listed in refusedKeys.
 func TestEveryKeyOfZEOIsKnown(t *testing.T) {
 	t.Parallel()
-	out, err := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "zeokeys.py")).Output()
+	out, err := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "zeokeys.py")).Output()
 	if err != nil {
 		t.Fatal(err)
 	}

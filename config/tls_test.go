@@ -1,13 +1,10 @@
 package config_test
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
 	"io"
 	"log"
 	"math/big"
@@ -22,82 +19,46 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // authority signs certificates.
 type authority struct {
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
+	*testutil.Certificate
 	file string // the path of its certificate
 }
 
-func newKey(t testing.TB) *ecdsa.PrivateKey {
+func template(name string) x509.Certificate {
+	return x509.Certificate{Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}}
+}
+
+// issue writes name.pem with a certificate and its key, and returns the path. A nil issuer makes it
+// self-signed. The key has the SEC 1 format; the tests of other packages use PKCS #8.
+func issue(t testing.TB, dir, name string, tmpl x509.Certificate, issuer *testutil.Certificate) string {
 	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	c, path := testutil.NewCertificate(t, tmpl, issuer), filepath.Join(dir, name+".pem")
+	key, err := x509.MarshalECPrivateKey(c.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return key
-}
-
-func template(name string) *x509.Certificate {
-	return &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()),
-		Subject:      pkix.Name{CommonName: name},
-		NotBefore:    time.Now().Add(-time.Hour),
-		NotAfter:     time.Now().Add(time.Hour),
-		DNSNames:     []string{name},
-	}
-}
-
-func writePEM(t testing.TB, path, kind string, der []byte) {
-	t.Helper()
-	f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer f.Close()
-	if err := pem.Encode(f, &pem.Block{Type: kind, Bytes: der}); err != nil {
-		t.Fatal(err)
-	}
+	testutil.AppendPEM(t, path, "CERTIFICATE", c.Leaf.Raw)
+	testutil.AppendPEM(t, path, "EC PRIVATE KEY", key)
+	return path
 }
 
 func newAuthority(t testing.TB, dir, name string) *authority {
 	t.Helper()
-	a := &authority{key: newKey(t), file: filepath.Join(dir, name+".pem")}
 	tmpl := template(name)
 	tmpl.IsCA, tmpl.BasicConstraintsValid, tmpl.KeyUsage = true, true, x509.KeyUsageCertSign
-	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, &a.key.PublicKey, a.key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if a.cert, err = x509.ParseCertificate(der); err != nil {
-		t.Fatal(err)
-	}
-	writePEM(t, a.file, "CERTIFICATE", der)
+	a := &authority{testutil.NewCertificate(t, tmpl, nil), filepath.Join(dir, name+".pem")}
+	testutil.AppendPEM(t, a.file, "CERTIFICATE", a.Leaf.Raw)
 	return a
 }
 
 // sign makes name.pem with the certificate and the key.
 func (a *authority) sign(t testing.TB, dir, name string) string {
 	t.Helper()
-	return a.signWith(t, dir, name, newKey(t))
-}
-
-func (a *authority) signWith(t testing.TB, dir, name string, key *ecdsa.PrivateKey) string {
-	t.Helper()
-	der, err := x509.CreateCertificate(rand.Reader, template(name), a.cert, &key.PublicKey, a.key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	keyDER, err := x509.MarshalECPrivateKey(key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	path := filepath.Join(dir, name+".pem")
-	writePEM(t, path, "CERTIFICATE", der)
-	writePEM(t, path, "EC PRIVATE KEY", keyDER)
-	return path
+	return issue(t, dir, name, template(name), a.Certificate)
 }
 
 // clientTLS parses the lines of a client's <ssl> section.
@@ -190,10 +151,7 @@ func handshake(t testing.TB, l net.Listener, v *config.TLS) string {
 func TestConfiguredSelfSignedCertificateIsTrusted(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	own := func(name string) string {
-		a := &authority{cert: template(name), key: newKey(t)}
-		return a.signWith(t, dir, name, a.key)
-	}
+	own := func(name string) string { return issue(t, dir, name, template(name), nil) }
 	server, client, other := own("db.example"), own("app.example"), own("other.example")
 	c := load(t, "<zeo>\naddress 127.0.0.1:0\n<ssl>\ncertificate "+server+"\nauthenticate "+client+
 		"\n</ssl>\n</zeo>\n<mappingstorage/>\n", nil)
@@ -221,15 +179,15 @@ func TestCertificatesAreCheckedWhenTheFileIsRead(t *testing.T) {
 	own := ca.sign(t, dir, "own")
 	crl, err := x509.CreateRevocationList(rand.Reader, &x509.RevocationList{
 		Number: big.NewInt(1), ThisUpdate: time.Now(), NextUpdate: time.Now().Add(time.Hour),
-	}, withCRLSign(ca.cert), ca.key)
+	}, withCRLSign(ca.Leaf), ca.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
 	revoking := filepath.Join(dir, "revoking.pem")
-	writePEM(t, revoking, "CERTIFICATE", ca.cert.Raw)
-	writePEM(t, revoking, "X509 CRL", crl)
-	writePEM(t, filepath.Join(dir, "bad", "00000000.0"), "CERTIFICATE", []byte("x"))
-	writePEM(t, filepath.Join(dir, "nothing"), "X", nil)
+	testutil.AppendPEM(t, revoking, "CERTIFICATE", ca.Leaf.Raw)
+	testutil.AppendPEM(t, revoking, "X509 CRL", crl)
+	testutil.AppendPEM(t, filepath.Join(dir, "bad", "00000000.0"), "CERTIFICATE", []byte("x"))
+	testutil.AppendPEM(t, filepath.Join(dir, "nothing"), "X", nil)
 	for what, lines := range map[string]string{
 		"no such file":                 "certificate " + own + "\nauthenticate " + dir + "/none",
 		"hashed names":                 "certificate " + own + "\nauthenticate " + dir + "/empty",
@@ -316,20 +274,10 @@ func TestARenewedCertificateIsUsedAtOnce(t *testing.T) {
 func TestAServerMayBeNamedByItsCommonName(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	ca, key := newAuthority(t, dir, "ca"), newKey(t)
+	ca := newAuthority(t, dir, "ca")
 	old := template("localhost")
 	old.DNSNames = nil
-	der, err := x509.CreateCertificate(rand.Reader, old, ca.cert, &key.PublicKey, ca.key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	keyDER, err := x509.MarshalECPrivateKey(key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	server := filepath.Join(dir, "server.pem")
-	writePEM(t, server, "CERTIFICATE", der)
-	writePEM(t, server, "EC PRIVATE KEY", keyDER)
+	server := issue(t, dir, "server", old, ca.Certificate)
 	modern := ca.sign(t, dir, "db.example")
 
 	port := func(certificate string) string {
@@ -405,7 +353,7 @@ func (r *renewal) renew(t *testing.T) {
 		t.Fatal(err)
 	}
 	pool := x509.NewCertPool()
-	pool.AddCert(ca.cert)
+	pool.AddCert(ca.Leaf)
 	r.server.Store(&tls.Config{Certificates: []tls.Certificate{own}, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert})
 }
 

@@ -19,8 +19,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -97,13 +97,7 @@ func (o *origin) proxy(name string, servers ...string) (stop func()) {
 
 func (o *origin) await(what string, done func() bool) {
 	o.Helper()
-	ctx, cancel := context.WithTimeout(o.Context(), 30*time.Second)
-	defer cancel()
-	for !done() {
-		if backoff.Sleep(ctx, 5*time.Millisecond) != nil {
-			o.Fatalf("timed out: %s", what)
-		}
-	}
+	testutil.Eventually(o, 30*time.Second, 5*time.Millisecond, what, done)
 }
 
 // client connects to the socket name. It retries, because a proxy may be about to drop its clients.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/etcd"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // eventually polls until check returns true, and otherwise fails with the text that it returned last.
@@ -19,18 +20,9 @@ func eventually(t *testing.T, check func() (string, bool)) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	ticker := time.NewTicker(100 * time.Millisecond)
-	defer ticker.Stop()
-	for {
-		text, ok := check()
-		if ok {
-			return
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			t.Fatalf("timed out with %q", text)
-		}
+	var text string
+	if !testutil.Poll(ctx, 100*time.Millisecond, func() (ok bool) { text, ok = check(); return ok }) {
+		t.Fatalf("timed out with %q", text)
 	}
 }
 

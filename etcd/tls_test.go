@@ -3,14 +3,9 @@
 package etcd_test
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
-	"encoding/pem"
-	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -19,30 +14,19 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/etcd"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // selfSigned writes a certificate for both servers and clients, and its key.
 func selfSigned(t *testing.T, address string) (certFile, keyFile string) {
 	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
 	host, _, _ := net.SplitHostPort(address)
-	template := &x509.Certificate{
-		Subject: pkix.Name{Organization: []string{"site"}}, IPAddresses: []net.IP{net.ParseIP(host)},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}
-	cert, certErr := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	keyDER, keyErr := x509.MarshalECPrivateKey(key)
 	dir := t.TempDir()
 	certFile, keyFile = filepath.Join(dir, "site.crt"), filepath.Join(dir, "site.key")
-	if err := errors.Join(certErr, keyErr,
-		os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), 0o600),
-		os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: keyDER}), 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	testutil.NewCertificate(t, x509.Certificate{
+		Subject: pkix.Name{Organization: []string{"site"}}, IPAddresses: []net.IP{net.ParseIP(host)},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}, nil).Write(t, certFile, keyFile)
 	return certFile, keyFile
 }
 

@@ -14,13 +14,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // blobScript runs testdata/blob.py and returns what it printed.
 func blobScript(t testing.TB, command, path string) string {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "blob.py"), command, path)
+	cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "blob.py"), command, path)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

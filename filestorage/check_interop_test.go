@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // verdict is the result of testdata/check.py for a file.
@@ -21,7 +22,7 @@ type verdict struct {
 // judge checks the files with Python's tools.
 func judge(t testing.TB, paths []string) []verdict {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "check.py"), "judge")
+	cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "check.py"), "judge")
 	cmd.Stdin = strings.NewReader(strings.Join(paths, "\n"))
 	var stderr strings.Builder
 	cmd.Stderr = &stderr

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -48,7 +49,7 @@ func startPeer(t *testing.T, path string) *peer {
 	t.Helper()
 	// The test's context is canceled before the cleanup, so it is not used. The process exits when
 	// its input is closed.
-	cmd := exec.Command(python(t), filepath.Join("testdata", "compare.py"), "serve", path)
+	cmd := exec.Command(testutil.Python(t), filepath.Join("testdata", "compare.py"), "serve", path)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
@@ -102,7 +103,7 @@ func TestComparison(t *testing.T) {
 	}
 	path := filepath.Join(dir, "compare.fs")
 	if _, err := os.Stat(path + ".index"); err != nil {
-		cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "compare.py"), "build", path)
+		cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "compare.py"), "build", path)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}

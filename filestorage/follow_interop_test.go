@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -19,7 +20,7 @@ import (
 func TestFollowWhilePythonCommitsAndPacks(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "follow.py"), path)
+	cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "follow.py"), path)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -21,7 +22,7 @@ func TestPythonToolsWorkOnALockedFile(t *testing.T) {
 	last := put(t, s, 0, storagetest.Pickled("root"))
 	run := func(args ...string) {
 		t.Helper()
-		if out, err := exec.CommandContext(t.Context(), python(t), args...).CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(t.Context(), testutil.Python(t), args...).CombinedOutput(); err != nil {
 			t.Errorf("%q: %v\n%s", args, err, out)
 		}
 	}

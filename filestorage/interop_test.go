@@ -15,13 +15,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // script runs testdata/fs.py and returns what it printed.
 func script(t testing.TB, command, path string) string {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "fs.py"), command, path)
+	cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "fs.py"), command, path)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -201,7 +202,7 @@ func TestPythonCannotOpenWhatGoHasOpen(t *testing.T) {
 func TestGoCannotOpenWhatPythonHasOpen(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "Data.fs")
-	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "fs.py"), "hold", path)
+	cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "fs.py"), "hold", path)
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)

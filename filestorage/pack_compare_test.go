@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -38,7 +39,7 @@ func TestPackComparison(t *testing.T) {
 	var theirs, ours []packed
 	for range rounds {
 		path := filepath.Join(dir, "python.fs")
-		theirs = append(theirs, timePack(t, original, path, exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "pack.py"), "time", path)))
+		theirs = append(theirs, timePack(t, original, path, exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "pack.py"), "time", path)))
 		path = filepath.Join(dir, "go.fs")
 		cmd := exec.CommandContext(t.Context(), self, "-test.run=^TestPackForComparison$")
 		cmd.Env = append(os.Environ(), packEnv+"="+path)

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -34,7 +35,7 @@ func TestPackMakesTheFileThatPythonMakes(t *testing.T) {
 	var tally packTally
 	// The second seed is a regression case: an undone creation of the root, repeated later.
 	for _, r := range []struct{ first, n uint64 }{{first, histories}, {979583045, 1}} {
-		cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "pack.py"), dir,
+		cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "pack.py"), dir,
 			fmt.Sprint(r.first), fmt.Sprint(r.n))
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("python: %v\n%s", err, out)
@@ -120,7 +121,7 @@ func TestFindKeptListsTheObjectsThatOnlyPythonDrops(t *testing.T) {
 	t.Parallel()
 	histories, first := seeded.Number(t, "RAIDSTORAGE_KEPT_HISTORIES", 60), seeded.Seed(t)
 	dir := t.TempDir()
-	cmd := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "pack.py"), dir, fmt.Sprint(first), fmt.Sprint(histories))
+	cmd := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "pack.py"), dir, fmt.Sprint(first), fmt.Sprint(histories))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("python: %v\n%s", err, out)
 	}

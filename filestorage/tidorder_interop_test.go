@@ -10,13 +10,14 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // runStepsScript runs a command of steps.py and returns the lines that it prints.
 func runStepsScript(t *testing.T, command, path string) []string {
 	t.Helper()
-	out, err := exec.CommandContext(t.Context(), python(t), "testdata/steps.py", command, path).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), testutil.Python(t), "testdata/steps.py", command, path).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", command, err, out)
 	}

@@ -7,12 +7,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // This test fails if a new release of ZODB adds or removes a case.
 func TestTheInstalledZODBHasTheseCases(t *testing.T) {
 	t.Parallel()
-	out, err := exec.CommandContext(t.Context(), python(t), filepath.Join("testdata", "zodbtests.py")).Output()
+	out, err := exec.CommandContext(t.Context(), testutil.Python(t), filepath.Join("testdata", "zodbtests.py")).Output()
 	if err != nil {
 		t.Fatal(err)
 	}

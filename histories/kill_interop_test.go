@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // pythonDigest is a Python program that checks a file as fstest does and reads it with FileStorage.
@@ -155,7 +156,7 @@ func runPython(t *testing.T, program string, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), killDeadline)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, python(t), append([]string{"-"}, args...)...)
+	cmd := exec.CommandContext(ctx, testutil.Python(t), append([]string{"-"}, args...)...)
 	cmd.Stdin = strings.NewReader(program)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr

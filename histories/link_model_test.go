@@ -1,12 +1,15 @@
 package histories_test
 
 import (
+	"context"
 	"math/rand/v2"
 	"net"
-	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // The model of a long-distance TCP link: every byte arrives in order, half a round trip later. A
@@ -22,17 +25,13 @@ const (
 
 // farLink is a proxy that simulates such a link between clients and a server.
 type farLink struct {
-	listener  net.Listener
+	*testutil.Proxy
 	roundTrip time.Duration
-	group     sync.WaitGroup
-	ended     chan struct{} // closed by close
 
 	mu       sync.Mutex // guards the fields below
 	rng      *rand.Rand
-	target   string
 	left     int           // bytes to the server until all connections are cut, or -1
 	frozen   chan struct{} // closed when traffic resumes; nil unless frozen
-	conns    map[net.Conn]bool
 	segments int
 	lost     int
 	cuts     int
@@ -40,62 +39,14 @@ type farLink struct {
 
 func newFarLink(t testing.TB, seed uint64, target string) *farLink {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &farLink{listener: l, roundTrip: farRoundTrip, ended: make(chan struct{}), rng: rand.New(rand.NewPCG(seed, 0xfa2)),
-		target: target, left: -1, conns: map[net.Conn]bool{}}
-	p.group.Go(p.accept)
-	t.Cleanup(p.close)
-	return p
-}
-
-func (p *farLink) address() string { return p.listener.Addr().String() }
-
-func (p *farLink) accept() {
-	for {
-		client, err := p.listener.Accept()
-		if err != nil {
-			return
+	p := &farLink{roundTrip: farRoundTrip, rng: rand.New(rand.NewPCG(seed, 0xfa2)), left: -1}
+	p.Proxy = testutil.NewProxy(t, func(ctx context.Context) (net.Conn, error) {
+		if err := backoff.Sleep(ctx, p.roundTrip); err != nil { // connecting takes a round trip
+			return nil, err
 		}
-		p.group.Go(func() { p.serve(client) })
-	}
-}
-
-func (p *farLink) serve(client net.Conn) {
-	if !p.add(client) || !p.sleep(p.roundTrip) { // connecting takes a round trip
-		client.Close()
-		return
-	}
-	network := "tcp"
-	if strings.Contains(p.target, "/") {
-		network = "unix"
-	}
-	server, err := net.DialTimeout(network, p.target, 5*time.Second)
-	if err != nil {
-		client.Close()
-		return
-	}
-	if !p.add(server) {
-		client.Close()
-		server.Close()
-		return
-	}
-	p.group.Go(func() { p.carry(client, server, true) })
-	p.carry(server, client, false)
-}
-
-func (p *farLink) add(c net.Conn) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	select {
-	case <-p.ended:
-		return false
-	default:
-	}
-	p.conns[c] = true
-	return true
+		return testutil.Dial(ctx, target)
+	}, p.carry)
+	return p
 }
 
 // segment is a chunk of data and its arrival time.
@@ -106,20 +57,19 @@ type segment struct {
 
 // carry relays one direction of a connection until either side closes. Data in flight is lost if
 // the connection is cut, and delivered after an orderly close.
-func (p *farLink) carry(from, to net.Conn, toServer bool) {
+func (p *farLink) carry(ctx context.Context, from, to net.Conn, toServer bool) {
 	way := make(chan segment, farWindow)
-	p.group.Go(func() {
+	var delivery sync.WaitGroup
+	defer delivery.Wait()
+	delivery.Go(func() {
 		defer func() {
-			p.mu.Lock()
-			delete(p.conns, to)
-			p.mu.Unlock()
 			to.Close()
 			from.Close()
 			for range way { // the sender may be blocked on the channel
 			}
 		}()
 		for s := range way {
-			if !p.sleep(time.Until(s.due)) || !p.thawed() || !p.passes(len(s.data), toServer) {
+			if backoff.Sleep(ctx, time.Until(s.due)) != nil || !p.thawed(ctx) || !p.passes(len(s.data), toServer) {
 				return
 			}
 			if _, err := to.Write(s.data); err != nil {
@@ -156,19 +106,8 @@ func (p *farLink) delay() (late time.Duration) {
 	return late
 }
 
-func (p *farLink) sleep(d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-p.ended:
-		return false
-	}
-}
-
 // thawed waits while the link is frozen. It returns false if the link is closed.
-func (p *farLink) thawed() bool {
+func (p *farLink) thawed(ctx context.Context) bool {
 	p.mu.Lock()
 	frozen := p.frozen
 	p.mu.Unlock()
@@ -178,7 +117,7 @@ func (p *farLink) thawed() bool {
 	select {
 	case <-frozen:
 		return true
-	case <-p.ended:
+	case <-ctx.Done():
 		return false
 	}
 }
@@ -194,16 +133,9 @@ func (p *farLink) passes(n int, toServer bool) bool {
 		return true
 	}
 	p.left = -1
-	p.cutLocked()
-	return false
-}
-
-func (p *farLink) cutLocked() {
 	p.cuts++
-	for c := range p.conns {
-		c.Close()
-	}
-	clear(p.conns)
+	p.Cut()
+	return false
 }
 
 // cutAfter cuts all connections after the given number of further bytes have reached the server.
@@ -232,13 +164,4 @@ func (p *farLink) counts() (segments, lost, cuts int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.segments, p.lost, p.cuts
-}
-
-func (p *farLink) close() {
-	p.listener.Close()
-	p.mu.Lock()
-	close(p.ended)
-	p.cutLocked()
-	p.mu.Unlock()
-	p.group.Wait()
 }

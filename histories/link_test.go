@@ -50,7 +50,7 @@ func newLinkWorld(t testing.TB, kind mixedKind) *linkWorld {
 		}})
 	}
 	w.cfg.Backends = append(w.cfg.Backends, raidstorage.Backend{Name: "far", Role: raidstorage.RoleAsync, Open: func(ctx context.Context) (raidstorage.Storage, error) {
-		return zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{w.link.address()}, TempDir: dir, CallTimeout: 5 * time.Second})
+		return zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{w.link.Address()}, TempDir: dir, CallTimeout: 5 * time.Second})
 	}})
 	return w
 }

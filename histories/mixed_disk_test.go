@@ -100,7 +100,7 @@ func (d *mixedDisk) open(ctx context.Context, g *propGen) (raidstorage.Storage, 
 	var err error
 	switch {
 	case d.server != nil:
-		s, err = zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{d.proxy.address()}, TempDir: d.dir,
+		s, err = zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{d.proxy.Address()}, TempDir: d.dir,
 			DialTimeout: mixedTimeout, CallTimeout: mixedTimeout, CacheBytes: 1 << 20})
 	case d.mem != nil:
 		s = d.mem.Another(d.name)
@@ -153,7 +153,7 @@ func (d *mixedDisk) cutOff() {
 	}
 	if d.proxy != nil {
 		d.proxy.stick(false)
-		d.proxy.cut()
+		d.proxy.Cut()
 	}
 }
 
@@ -234,7 +234,7 @@ func (d *mixedDisk) end() {
 	d.mu.Lock()
 	down := d.down
 	d.mu.Unlock()
-	d.proxy.close()
+	d.proxy.Close()
 	if !down {
 		d.server.kill()
 	}

@@ -288,7 +288,7 @@ func (r *mixedRun) badLine(rng *rand.Rand) {
 		d.proxy.cutAfter(n)
 	case 2:
 		r.note("%v: the line is cut", d)
-		d.proxy.cut()
+		d.proxy.Cut()
 	case 3:
 		delay := time.Duration(rng.IntN(5000)) * time.Microsecond
 		r.note("%v: the line is slow by %v", d, delay)

@@ -12,12 +12,14 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // foreignKinds returns the kinds for Python's ZEO servers.
 func foreignKinds() []mixedKind {
 	return []mixedKind{{name: "runzeo", server: func(t testing.TB, dir string) mixedServer {
-		return &pythonServer{python: python(t), dir: dir}
+		return &pythonServer{python: testutil.Python(t), dir: dir}
 	}}}
 }
 

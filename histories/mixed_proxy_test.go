@@ -1,20 +1,21 @@
 package histories_test
 
 import (
+	"context"
+	"errors"
 	"math/rand/v2"
 	"net"
-	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // badProxy relays bytes between a client and a server in chunks of random size. On request, it
 // delays them, stalls, or disconnects in the middle of a frame.
 type badProxy struct {
-	listener net.Listener
-	group    sync.WaitGroup
-	ended    chan struct{} // closed by close
+	*testutil.Proxy
 
 	mu     sync.Mutex // guards the fields below
 	rng    *rand.Rand
@@ -22,68 +23,32 @@ type badProxy struct {
 	delay  time.Duration
 	left   int           // bytes until all connections are cut, or -1
 	stuck  chan struct{} // closed when traffic resumes; nil unless stalled
-	conns  map[net.Conn]bool
 }
 
 func newBadProxy(t testing.TB, seed uint64) *badProxy {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &badProxy{listener: l, ended: make(chan struct{}), rng: rand.New(rand.NewPCG(seed, 0xbad)), left: -1, conns: map[net.Conn]bool{}}
-	p.group.Go(p.accept)
+	p := &badProxy{rng: rand.New(rand.NewPCG(seed, 0xbad)), left: -1}
+	p.Proxy = testutil.NewProxy(t, p.dial, p.pump)
 	return p
 }
 
-func (p *badProxy) address() string { return p.listener.Addr().String() }
-
-func (p *badProxy) accept() {
-	for {
-		client, err := p.listener.Accept()
-		if err != nil {
-			return
-		}
-		p.mu.Lock()
-		target := p.target
-		p.mu.Unlock()
-		if target == "" {
-			client.Close()
-			continue
-		}
-		p.group.Go(func() {
-			network := "tcp"
-			if strings.Contains(target, "/") {
-				network = "unix"
-			}
-			server, err := net.DialTimeout(network, target, 5*time.Second)
-			if err != nil {
-				client.Close()
-				return
-			}
-			p.mu.Lock()
-			p.conns[client], p.conns[server] = true, true
-			p.mu.Unlock()
-			p.group.Go(func() { p.pump(server, client) })
-			p.pump(client, server)
-		})
+func (p *badProxy) dial(ctx context.Context) (net.Conn, error) {
+	p.mu.Lock()
+	target := p.target
+	p.mu.Unlock()
+	if target == "" {
+		return nil, errors.New("the server is down")
 	}
+	return testutil.Dial(ctx, target)
 }
 
 // pump relays one direction until either side closes.
-func (p *badProxy) pump(from, to net.Conn) {
-	defer func() {
-		p.mu.Lock()
-		delete(p.conns, from)
-		p.mu.Unlock()
-		from.Close()
-		to.Close()
-	}()
+func (p *badProxy) pump(ctx context.Context, from, to net.Conn, _ bool) {
 	buf := make([]byte, 16<<10)
 	for {
 		n, err := from.Read(buf)
 		for data := buf[:n]; len(data) > 0; {
-			piece, pass := p.piece(len(data))
+			piece, pass := p.piece(ctx, len(data))
 			if !pass {
 				return
 			}
@@ -99,21 +64,21 @@ func (p *badProxy) pump(from, to net.Conn) {
 }
 
 // piece waits for any delay or stall, and returns how many of n bytes to relay now.
-func (p *badProxy) piece(n int) (piece int, pass bool) {
+func (p *badProxy) piece(ctx context.Context, n int) (piece int, pass bool) {
 	p.mu.Lock()
 	delay, stuck := p.delay, p.stuck
 	p.mu.Unlock()
 	if stuck != nil {
 		select {
 		case <-stuck:
-		case <-p.ended:
+		case <-ctx.Done():
 			return 0, false
 		}
 	}
 	if delay > 0 {
 		select {
 		case <-time.After(delay):
-		case <-p.ended:
+		case <-ctx.Done():
 			return 0, false
 		}
 	}
@@ -127,25 +92,12 @@ func (p *badProxy) piece(n int) (piece int, pass bool) {
 	}
 	if p.left == 0 {
 		p.left = -1
-		p.cutLocked()
+		p.Cut()
 		return 0, false
 	}
 	n = min(n, p.left)
 	p.left -= n
 	return n, true
-}
-
-func (p *badProxy) cutLocked() {
-	for c := range p.conns {
-		c.Close()
-	}
-}
-
-// cut ends all connections.
-func (p *badProxy) cut() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.cutLocked()
 }
 
 // cutAfter ends all connections when some more bytes have passed.
@@ -181,7 +133,7 @@ func (p *badProxy) to(target string) {
 	defer p.mu.Unlock()
 	p.target = target
 	if target == "" {
-		p.cutLocked()
+		p.Cut()
 	}
 }
 
@@ -190,11 +142,4 @@ func (p *badProxy) heal() {
 	p.stick(false)
 	p.slow(0)
 	p.cutAfter(-1)
-}
-
-func (p *badProxy) close() {
-	p.listener.Close()
-	close(p.ended)
-	p.cut()
-	p.group.Wait()
 }

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 func TestZODBAcceptsTheSectionThatCertificatePrints(t *testing.T) {
@@ -22,7 +24,7 @@ func TestZODBAcceptsTheSectionThatCertificatePrints(t *testing.T) {
 	}
 	text := "%import ZEO\n<" + printed[1] + ">\nserver 127.0.0.1:8100\n" + printed[2] + "\n</" + printed[1] + ">\n"
 	const parse = "import io, sys, ZConfig, ZODB.config; ZConfig.loadConfigFile(ZODB.config.getStorageSchema(), io.StringIO(sys.argv[1]))"
-	if out, err := command(ctx, python(t), "-c", parse, text).CombinedOutput(); err != nil {
+	if out, err := command(ctx, testutil.Python(t), "-c", parse, text).CombinedOutput(); err != nil {
 		t.Errorf("%v: %s\n%s", err, out, text)
 	}
 }

@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // manualSite simulates the three machines of docs/cluster-etcd.md. Each has its own address and
@@ -196,7 +198,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	client := s.on(1, xml[1])
-	out, err := command(ctx, python(t), "-c", "import sys, ZODB.config; s = ZODB.config.storageFromString('%import ZEO\\n' + sys.argv[1]); assert len(s) > 0; s.close()", client).CombinedOutput()
+	out, err := command(ctx, testutil.Python(t), "-c", "import sys, ZODB.config; s = ZODB.config.storageFromString('%import ZEO\\n' + sys.argv[1]); assert len(s) > 0; s.close()", client).CombinedOutput()
 	if err != nil {
 		t.Errorf("%v: %s\n%s", err, out, client)
 	}

@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // clientGroup is a group of clients, each a process of testdata/failover.py with a persistent cache,
@@ -118,7 +119,7 @@ func (f *clientGroup) start(ctx context.Context, t *testing.T, c *groupClient) {
 	if c.reads {
 		writes = "0"
 	}
-	cmd := exec.CommandContext(ctx, cmp.Or(c.python, python(t)), filepath.Join("testdata", "failover.py"), "client",
+	cmd := exec.CommandContext(ctx, cmp.Or(c.python, testutil.Python(t)), filepath.Join("testdata", "failover.py"), "client",
 		cmp.Or(c.address, f.address), c.name, f.dir, f.acks(), strconv.Itoa(f.random.IntN(1<<30)), strconv.Itoa(1-c.index%2),
 		strconv.FormatFloat(f.think.Seconds(), 'f', -1, 64), writes, strconv.FormatBool(c.ahead))
 	cmd.Env = append(withPythonClient(t), "ZEORAID_SERVER_TIMEOUT=4")

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // TestGettingStarted follows the tutorial in docs/getting-started.md, on free ports.
@@ -27,7 +29,7 @@ func TestGettingStarted(t *testing.T) {
 
 	dir := t.TempDir()
 	server := serve(ctx, t, "-data", filepath.Join(dir, "zeoraid-data"), "-listen", freeAddress(t), "-admin", freeAddress(t))
-	interpreter, err := filepath.Abs(python(t))
+	interpreter, err := filepath.Abs(testutil.Python(t))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // mixedClients returns the interpreters for clients of all versions, which run
@@ -33,7 +34,7 @@ func mixedClients(t *testing.T) (old, recent map[string]string) {
 	delete(old, "zeo52")
 	recent["zeo43-python3"] = oldPython(t, "zeo43-python3")
 	recent["zeo5"] = interpreter(t, "RAIDSTORAGE_PYTHON5")
-	recent["zeo6"] = python(t)
+	recent["zeo6"] = testutil.Python(t)
 	return old, recent
 }
 

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // oldPython returns the interpreter that has an old client; see .ci/old.
@@ -67,7 +69,7 @@ func TestOldClients(t *testing.T) {
 
 			// Python 3 would read Python 2 strings as bytes, so its client is refused and changes
 			// nothing.
-			_, errs, status := output(t, dir, python(t), "-c", connectOnce, server.zeo)
+			_, errs, status := output(t, dir, testutil.Python(t), "-c", connectOnce, server.zeo)
 			if status == 0 || !strings.Contains(errs, "is a Python 2 database") {
 				t.Errorf("a client of Python 3: status %d, %s", status, errs)
 			}
@@ -99,7 +101,7 @@ func TestOldClientOnPython3(t *testing.T) {
 	if out := must(t, dir, client, oldScript(t), server.zeo, t.TempDir()); !strings.HasSuffix(out, "done\n") {
 		t.Fatalf("it ends with %q", out)
 	}
-	must(t, dir, python(t), "-c", connectOnce, server.zeo) // a current client works too
+	must(t, dir, testutil.Python(t), "-c", connectOnce, server.zeo) // a current client works too
 	server.stop(ctx, t)
 	for _, name := range []string{"left", "right"} {
 		if got := must(t, dir, client, "-c", readFile, filepath.Join(dir, name+".fs"), "counter"); got != "100\n" {
@@ -114,7 +116,7 @@ func TestOldClientsRefuseAPython3Database(t *testing.T) {
 	defer cancel()
 	dir := t.TempDir()
 	server := serveTwoFiles(ctx, t, dir)
-	must(t, dir, python(t), "-c", connectOnce, server.zeo)
+	must(t, dir, testutil.Python(t), "-c", connectOnce, server.zeo)
 	_, errs, status := output(t, dir, oldPython(t, "zeo52"), "-c", connectOnce, server.zeo)
 	if status == 0 || !strings.Contains(errs, "is a Python 3 database") {
 		t.Errorf("status %d, %s", status, errs)

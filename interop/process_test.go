@@ -4,7 +4,6 @@ package interop_test
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -14,11 +13,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // process is a child process that is killed at the end of the test.
@@ -26,38 +26,18 @@ type process struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
 	stdout io.Reader
-	errors lockedBuffer // its standard error
+	errors testutil.Buffer // its standard error
 	ended  chan struct{}
 	err    error // the result of Wait; valid once ended is closed
 }
 
-// lockedBuffer collects the output of a process. If the output is long, only its end is kept.
-type lockedBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
+// maxOutput bounds how much of the standard error of a process is kept.
 const maxOutput = 1 << 20
-
-func (b *lockedBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.buf.Len() > maxOutput {
-		b.buf.Next(maxOutput / 2)
-	}
-	return b.buf.Write(p)
-}
-
-func (b *lockedBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
-}
 
 // start starts a process. What it writes to standard output must be read from stdout.
 func start(t *testing.T, cmd *exec.Cmd) *process {
 	t.Helper()
-	p := &process{cmd: cmd, ended: make(chan struct{})}
+	p := &process{cmd: cmd, errors: testutil.Buffer{Limit: maxOutput}, ended: make(chan struct{})}
 	cmd.Stderr = &p.errors
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	var err error
@@ -114,25 +94,15 @@ func (p *process) wait(ctx context.Context, t *testing.T) {
 	}
 }
 
-// python returns the interpreter with ZEO 6.
-func python(t *testing.T) string {
-	t.Helper()
-	path := os.Getenv("RAIDSTORAGE_PYTHON")
-	if path == "" {
-		path = filepath.Join("..", ".cache", "venv", "bin", "python")
-	}
-	return path
-}
-
 func startPython(ctx context.Context, t *testing.T, args ...string) *process {
 	t.Helper()
-	return start(t, exec.CommandContext(ctx, python(t), args...))
+	return start(t, exec.CommandContext(ctx, testutil.Python(t), args...))
 }
 
 // pythonOutput runs a script in testdata and returns its output.
 func pythonOutput(ctx context.Context, t *testing.T, script string, args ...string) string {
 	t.Helper()
-	cmd := exec.CommandContext(ctx, python(t), append([]string{filepath.Join("testdata", script)}, args...)...)
+	cmd := exec.CommandContext(ctx, testutil.Python(t), append([]string{filepath.Join("testdata", script)}, args...)...)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", script, err, out)

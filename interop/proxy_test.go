@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/door"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // TestZODBSuitesThroughACachingProxy runs ZODB's and ZEO's tests through the proxy.
@@ -62,7 +63,7 @@ func TestOldClientsBehindACachingProxy(t *testing.T) {
 			if out := must(t, dir, oldPython(t, client), oldScript(t), address, t.TempDir()); !strings.HasSuffix(out, "done\n") {
 				t.Fatalf("it ends with %q", out)
 			}
-			if _, errs, status := output(t, dir, python(t), "-c", connectOnce, address); status == 0 || !strings.Contains(errs, "is a Python 2 database") {
+			if _, errs, status := output(t, dir, testutil.Python(t), "-c", connectOnce, address); status == 0 || !strings.Contains(errs, "is a Python 2 database") {
 				t.Errorf("a Python 3 client: status %d, %s", status, errs)
 			}
 			if log := proxy.output(); strings.Contains(log, "relaying") {
@@ -80,5 +81,5 @@ func TestACachingProxyRelaysToRunzeo(t *testing.T) {
 	server.start(ctx, t)
 	proxy, address := startFailoverProxy(ctx, t, build(ctx, t), []string{server.address}, "-cache-size", "16MB")
 	within(t, time.Minute, "the warning", func() bool { return strings.Contains(proxy.output(), "caching requires zeoraid") })
-	must(t, t.TempDir(), python(t), "-c", connectOnce, address)
+	must(t, t.TempDir(), testutil.Python(t), "-c", connectOnce, address)
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 func TestViewAndRewind(t *testing.T) {
@@ -56,7 +58,7 @@ func viewAndRewind(ctx context.Context, t *testing.T, server *raid, addresses ..
 		}
 		return blocks[i]
 	}
-	cmd := command(ctx, python(t), script, address, example("python", "1@2026"), example("xml", "1@2026"),
+	cmd := command(ctx, testutil.Python(t), script, address, example("python", "1@2026"), example("xml", "1@2026"),
 		example("sh", "rewind -to 10:41"), example("sh", "rewind -to 040c"))
 	cmd.Dir = t.TempDir()
 	cmd.Env = append(cmd.Environ(), "ZEORAID_ADMIN="+server.admin, "PATH="+filepath.Dir(server.program)+":"+os.Getenv("PATH"))

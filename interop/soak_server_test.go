@@ -16,6 +16,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // The backends are two native files, and runzeo behind the proxy.
@@ -217,7 +219,7 @@ func (s *soak) logEnd(n int) string {
 func (s *soak) limitFiles(p *process, bytes int64) {
 	s.t.Helper()
 	const script = "import resource, sys; resource.prlimit(int(sys.argv[1]), resource.RLIMIT_FSIZE, (int(sys.argv[2]), -1))"
-	cmd := exec.CommandContext(s.ctx, python(s.t), "-I", "-S", "-c", script, fmt.Sprint(p.cmd.Process.Pid), fmt.Sprint(bytes))
+	cmd := exec.CommandContext(s.ctx, testutil.Python(s.t), "-I", "-S", "-c", script, fmt.Sprint(p.cmd.Process.Pid), fmt.Sprint(bytes))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		s.t.Fatalf("prlimit: %v\n%s", err, out)
 	}

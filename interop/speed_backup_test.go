@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // cost is what one or more commands consumed.
@@ -49,7 +50,7 @@ func newBackupBench(t *testing.T, scale float64) *backupBench {
 	b.site = filepath.Join(cmp.Or(os.Getenv("RAIDSTORAGE_SITES"), t.TempDir()), fmt.Sprint("site-", scale))
 	if _, err := os.Stat(b.site); err != nil {
 		b.run([]string{"rm", "-rf", b.site + ".new"},
-			[]string{python(t), "testdata/site_database.py", "make", b.site + ".new", fmt.Sprint(scale)},
+			[]string{testutil.Python(t), "testdata/site_database.py", "make", b.site + ".new", fmt.Sprint(scale)},
 			[]string{"mv", b.site + ".new", b.site})
 	}
 	return b
@@ -120,7 +121,7 @@ func (b *backupBench) newArchive() string {
 }
 
 func (b *backupBench) repozo(args ...string) []string {
-	return append([]string{python(b.t), "-m", "ZODB.scripts.repozo", "--repository", b.work + "/repozo/records"}, args...)
+	return append([]string{testutil.Python(b.t), "-m", "ZODB.scripts.repozo", "--repository", b.work + "/repozo/records"}, args...)
 }
 
 // backup also measures when the manifest completed the archive. The command then reads the archive
@@ -164,7 +165,7 @@ func (b *backupBench) copy() cost {
 }
 
 func (b *backupBench) peerCopy() cost {
-	return b.run([]string{python(b.t), "testdata/site_database.py", "copy", b.site, b.fresh("copy")})
+	return b.run([]string{testutil.Python(b.t), "testdata/site_database.py", "copy", b.site, b.fresh("copy")})
 }
 
 // compare runs ours and the peer by turns, logs the medians by elapsed time, and returns ours.

@@ -2,14 +2,18 @@
 
 package interop_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
+)
 
 // TestSpeedOfUsage measures zeoraid usage against ZODB's analyze script, which only sums up the
 // records by class.
 func TestSpeedOfUsage(t *testing.T) {
 	b := newBackupBench(t, 1)
 	file := b.site + "/Data.fs"
-	analyze := func() cost { return b.run([]string{python(t), "-m", "ZODB.scripts.analyze", file}) }
+	analyze := func() cost { return b.run([]string{testutil.Python(t), "-m", "ZODB.scripts.analyze", file}) }
 	usage := func(flags ...string) func() cost {
 		return func() cost { return b.run(append([]string{b.program, "usage", file}, flags...)) }
 	}

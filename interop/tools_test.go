@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // served is a server over a mirror of two files with blobs.
@@ -184,16 +186,7 @@ func until(t *testing.T, what string, condition func() bool) {
 // within is like until, with the given timeout.
 func within(t *testing.T, bound time.Duration, what string, condition func() bool) {
 	t.Helper()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	end := time.After(bound)
-	for !condition() {
-		select {
-		case <-tick.C:
-		case <-end:
-			t.Fatalf("waited %v for %s", bound, what)
-		}
-	}
+	testutil.Eventually(t, bound, 10*time.Millisecond, what, condition)
 }
 
 func size(t *testing.T, path string) int64 {

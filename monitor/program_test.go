@@ -3,7 +3,6 @@
 package monitor_test
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"io"
@@ -13,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -23,6 +21,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/monitor"
 )
 
@@ -76,7 +75,7 @@ func callsProgram(t *testing.T, program, does, reason string, done func(log stri
 	if err := mirror.Disable(t.Context(), "b", reason); err != nil {
 		t.Fatal(err)
 	}
-	var log lockedBuffer
+	var log testutil.Buffer
 	m := newMonitor(t, monitor.Config{Mirror: mirror, Name: does, Program: program, Settle: time.Nanosecond, ProgramTimeout: 4 * time.Second,
 		Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	for !done(log.String()) {
@@ -86,23 +85,6 @@ func callsProgram(t *testing.T, program, does, reason string, done func(log stri
 		t.Fatal(err)
 	}
 	return log.String()
-}
-
-type lockedBuffer struct {
-	mu sync.Mutex
-	b  bytes.Buffer
-}
-
-func (l *lockedBuffer) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.Write(b)
-}
-
-func (l *lockedBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.b.String()
 }
 
 // The program gets the alert in arguments and environment variables. Untrusted text is escaped, so

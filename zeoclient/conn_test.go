@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -49,16 +50,7 @@ func connectTo(t testing.TB, f *fake, change func(*Options)) *Storage {
 // until polls until ok returns true. Each call may wait for a connection attempt.
 func until(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	ctx := bounded(t)
-	ticker := time.NewTicker(2 * time.Millisecond)
-	defer ticker.Stop()
-	for !ok() {
-		select {
-		case <-ctx.Done():
-			t.Fatalf("%s did not happen", what)
-		case <-ticker.C:
-		}
-	}
+	testutil.Eventually(t, 30*time.Second, 2*time.Millisecond, what, ok)
 }
 
 func wantError[E error](t testing.TB, what string, err error) E {

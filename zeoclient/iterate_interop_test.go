@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -18,7 +19,7 @@ import (
 // iteratePython runs testdata/iterate.py and returns what it prints.
 func iteratePython(t testing.TB, args ...string) string {
 	t.Helper()
-	out, err := exec.CommandContext(t.Context(), python(t), append([]string{"testdata/iterate.py"}, args...)...).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), testutil.Python(t), append([]string{"testdata/iterate.py"}, args...)...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("iterate.py %v: %v\n%s", args, err, out)
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -96,7 +97,7 @@ func TestServerWhoseDiskWasFullCanBeOpened(t *testing.T) {
 func (r *runzeo) limitFiles(t testing.TB, bytes int64) {
 	t.Helper()
 	const script = "import resource, sys; resource.prlimit(int(sys.argv[1]), resource.RLIMIT_FSIZE, (int(sys.argv[2]), -1))"
-	out, err := exec.Command(python(t), "-I", "-S", "-c", script, fmt.Sprint(r.cmd.Process.Pid), fmt.Sprint(bytes)).CombinedOutput()
+	out, err := exec.Command(testutil.Python(t), "-I", "-S", "-c", script, fmt.Sprint(r.cmd.Process.Pid), fmt.Sprint(bytes)).CombinedOutput()
 	if err != nil {
 		t.Fatalf("prlimit: %v\n%s", err, out)
 	}

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -26,16 +27,6 @@ type runzeo struct {
 	count   int64
 	log     strings.Builder
 	ended   chan struct{} // closed when log is complete
-}
-
-// python returns the interpreter of an environment with ZEO.
-func python(t testing.TB) string {
-	t.Helper()
-	python := os.Getenv("RAIDSTORAGE_PYTHON")
-	if python == "" {
-		t.Fatal("RAIDSTORAGE_PYTHON names no Python with ZEO")
-	}
-	return python
 }
 
 // startRunzeo starts a server on the existing files in dir, and stops it when the test ends.
@@ -59,7 +50,7 @@ func startRunzeoAs(t testing.TB, dir string, storages int, options string, scrip
 		t.Fatal(err)
 	}
 	r := &runzeo{address: socket, dir: dir, count: int64(storages), ended: make(chan struct{})}
-	r.cmd = exec.Command(python(t), append(script, "-C", path)...)
+	r.cmd = exec.Command(testutil.Python(t), append(script, "-C", path)...)
 	r.cmd.Stderr = os.Stderr
 	r.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := r.cmd.StdoutPipe()

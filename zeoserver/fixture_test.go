@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -28,26 +29,8 @@ const eventTimeout = time.Minute
 type server struct {
 	*zeoserver.Server
 	addr string
-	log  *logBuffer
+	log  *testutil.Buffer
 	open func() (net.Conn, error)
-}
-
-// logBuffer holds the log.
-type logBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (l *logBuffer) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.Write(p)
-}
-
-func (l *logBuffer) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.buf.String()
 }
 
 // serve starts a server with cfg. If cfg has no storages, it serves an in-memory storage named "1".
@@ -88,7 +71,7 @@ func serveOn(t testing.TB, cfg zeoserver.Config, l net.Listener, open func() (ne
 	if cfg.Storages == nil {
 		cfg.Storages = map[string]storage.Storage{"1": memstorage.New("mem")}
 	}
-	log := new(logBuffer)
+	log := new(testutil.Buffer)
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -26,10 +27,7 @@ import (
 // RAIDSTORAGE_PYTHON names.
 func scenario(t *testing.T, srv *server, name, dir string) {
 	t.Helper()
-	python := os.Getenv("RAIDSTORAGE_PYTHON")
-	if python == "" {
-		t.Fatal("RAIDSTORAGE_PYTHON is not set: it names a Python with ZEO")
-	}
+	python := testutil.Python(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	_, port, err := net.SplitHostPort(srv.addr)
@@ -150,7 +148,7 @@ func TestPythonClientWaitsForAServerThatDoesNotKnow(t *testing.T) {
 	unsure := serve(t, cfg)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, os.Getenv("RAIDSTORAGE_PYTHON"), "-c", `
+	cmd := exec.CommandContext(ctx, testutil.Python(t), "-c", `
 import sys, time, ZEO
 addresses = [("127.0.0.1", int(a.rsplit(":", 1)[1])) for a in sys.argv[1:]]
 db = ZEO.DB(addresses, wait_timeout=50)
@@ -211,7 +209,7 @@ func TestReadAheadClientWaitsForTheNextLeader(t *testing.T) {
 	srv := serve(t, zeoserver.Config{Fresh: l.fresh})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, os.Getenv("RAIDSTORAGE_PYTHON"), "-c", `
+	cmd := exec.CommandContext(ctx, testutil.Python(t), "-c", `
 import sys, threading, zeoraid.client
 storage = zeoraid.client.ClientStorage(("127.0.0.1", int(sys.argv[1].rsplit(":", 1)[1])), server_timeout=2)
 print(flush=True)

@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/archivetest"
 	"github.com/zeoraid/raidstorage/archive/s3"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // server is a real S3 server on loopback, which keeps each bucket as a directory below dir.
@@ -111,12 +112,7 @@ func (s *server) config() s3.Config { return configFor("http://" + s.address) }
 
 func eventually(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	poll := time.Tick(20 * time.Millisecond)
-	for limit := time.Now().Add(2 * time.Minute); !done(); <-poll {
-		if time.Now().After(limit) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
+	testutil.Eventually(t, 2*time.Minute, 20*time.Millisecond, what, done)
 }
 
 func TestS3Servers(t *testing.T) {

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -22,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -83,27 +83,9 @@ type runningHost struct {
 	t     *testing.T
 	name  string
 	lines chan string // its standard output
-	log   *syncLog
+	log   *testutil.Buffer
 	end   context.CancelFunc
 	ended chan error
-}
-
-// syncLog is the log of a host and its watchdog.
-type syncLog struct {
-	mu   sync.Mutex // guards text
-	text bytes.Buffer
-}
-
-func (l *syncLog) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
-
-func (l *syncLog) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
 }
 
 func (s *site) start(name string, edit func(*daemon.Options)) *runningHost {
@@ -114,7 +96,7 @@ func (s *site) start(name string, edit func(*daemon.Options)) *runningHost {
 	}
 	ctx, cancel := context.WithCancel(s.t.Context())
 	r, w := io.Pipe()
-	h := &runningHost{t: s.t, name: name, lines: make(chan string, 100), log: new(syncLog), end: cancel, ended: make(chan error, 1)}
+	h := &runningHost{t: s.t, name: name, lines: make(chan string, 100), log: new(testutil.Buffer), end: cancel, ended: make(chan error, 1)}
 	opts := daemon.Options{
 		Config: cfg, Grace: time.Second, Stdout: w, Stderr: h.log,
 		Load:     func() (*config.Config, error) { return s.load(name) },

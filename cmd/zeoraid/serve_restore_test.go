@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -127,11 +128,7 @@ func awaitCommitAfter(t *testing.T, address string, lost storage.TID) {
 
 func awaitCondition(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for begun := time.Now(); !holds(); <-time.After(20 * time.Millisecond) {
-		if time.Since(begun) > time.Minute {
-			t.Fatalf("timeout waiting for %s", what)
-		}
-	}
+	testutil.Eventually(t, time.Minute, 20*time.Millisecond, what, holds)
 }
 
 func TestEmptyServerRestoresItselfAndContinuesTheArchive(t *testing.T) {

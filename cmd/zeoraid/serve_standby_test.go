@@ -20,13 +20,7 @@ import (
 
 func (s *site) await(what string, done func() bool) {
 	s.t.Helper()
-	for again, timeout := time.Tick(20*time.Millisecond), time.After(time.Minute); !done(); {
-		select {
-		case <-again:
-		case <-timeout:
-			s.t.Fatalf("timed out waiting for %s", what)
-		}
-	}
+	awaitCondition(s.t, what, done)
 }
 
 // metric returns the value of a host's metric, or "" if it is absent.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/btrees"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // TestMergesMatchPython compares random merges of all classes with Python's BTrees: with
@@ -22,10 +23,7 @@ import (
 // RAIDSTORAGE_MERGES sets their number.
 func TestMergesMatchPython(t *testing.T) {
 	t.Parallel()
-	python := os.Getenv("RAIDSTORAGE_PYTHON")
-	if python == "" {
-		t.Fatal("RAIDSTORAGE_PYTHON is not set: it names a Python with ZODB and BTrees")
-	}
+	python := testutil.Python(t)
 	count, first := seeded.Histories(t, "RAIDSTORAGE_MERGES", 5000)
 	cmd := exec.CommandContext(t.Context(), python, "testdata/merge.py", strconv.FormatUint(first, 10), strconv.FormatUint(count, 10))
 	cmd.Stderr = os.Stderr

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // recording returns the directory of the release that this run records, or "" in a normal
@@ -66,12 +68,7 @@ func prefixed(prefix string, lines []string) (all []string) {
 // eventually polls until done returns true.
 func eventually(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	deadline, tick := time.Now().Add(time.Minute), time.Tick(50*time.Millisecond)
-	for !done() {
-		if now := <-tick; now.After(deadline) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
+	testutil.Eventually(t, time.Minute, 50*time.Millisecond, what, done)
 }
 
 // gone returns the lines of released that are neither in now nor withdrawn.

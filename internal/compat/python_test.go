@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -102,10 +103,7 @@ func readAheadListing(t *testing.T, wire *wiretap, names symbols) (lines []strin
 // python returns the command that runs testdata/wheel_api.py with the wheel's package, and its standard error.
 func python(t *testing.T, args ...string) (*exec.Cmd, *bytes.Buffer) {
 	t.Helper()
-	interpreter := os.Getenv("RAIDSTORAGE_PYTHON")
-	if interpreter == "" {
-		t.Fatal("RAIDSTORAGE_PYTHON is not set: it is a Python with .ci/requirements.txt installed")
-	}
+	interpreter := testutil.Python(t)
 	// The files are copied, so that go test notices their changes and Python writes no cache next to them.
 	dir := t.TempDir()
 	must(t, os.CopyFS(dir, os.DirFS(root+"/packaging/wheel")))

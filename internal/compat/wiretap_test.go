@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -48,29 +49,10 @@ func (w *wiretap) dial(ctx context.Context, network, address string) (net.Conn, 
 // listen returns an address whose connections are recorded and forwarded to target until the test ends.
 func (w *wiretap) listen(t *testing.T, target string) string {
 	t.Helper()
-	l := listen(t)
-	var group sync.WaitGroup
-	group.Go(func() {
-		for near, err := l.Accept(); err == nil; near, err = l.Accept() {
-			far, err := w.dial(t.Context(), "tcp", target)
-			if err != nil {
-				near.Close()
-				continue
-			}
-			for to, from := range map[net.Conn]net.Conn{near: far, far: near} {
-				group.Go(func() {
-					_, _ = io.Copy(to, from) // until either side closes
-					to.Close()
-				})
-			}
-		}
-	})
-	t.Cleanup(func() {
-		l.Close()
-		w.cut()
-		group.Wait()
-	})
-	return l.Addr().String()
+	dial := func(ctx context.Context) (net.Conn, error) { return w.dial(ctx, "tcp", target) }
+	return testutil.NewProxy(t, dial, func(_ context.Context, from, to net.Conn, _ bool) {
+		_, _ = io.Copy(to, from) // until either side closes
+	}).Address()
 }
 
 // cut closes all connections.

@@ -22,9 +22,9 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/gateway"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -183,13 +183,7 @@ func (s *site) check(err error) {
 // await polls until done returns true.
 func (s *site) await(what string, done func() bool) {
 	s.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
-	defer cancel()
-	for !done() {
-		if backoff.Sleep(ctx, 2*time.Millisecond) != nil {
-			s.Fatalf("timed out: %s", what)
-		}
-	}
+	testutil.Eventually(s, 30*time.Second, 2*time.Millisecond, what, done)
 }
 
 func (s *site) awaitServing() {

@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -118,7 +119,7 @@ func fillCompared(t *testing.T, path string, l comparedLog, first int) {
 func pythonCopies(t *testing.T, from, to string, start ...string) float64 {
 	t.Helper()
 	args := append([]string{filepath.Join("testdata", "recover_compare.py"), from, to}, start...)
-	cmd := exec.CommandContext(t.Context(), python(t), args...)
+	cmd := exec.CommandContext(t.Context(), testutil.Python(t), args...)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
@@ -227,17 +228,4 @@ func mustBeEqual(t *testing.T, want, got string) {
 			return
 		}
 	}
-}
-
-// python returns the interpreter that has ZODB.
-func python(t testing.TB) string {
-	t.Helper()
-	python := os.Getenv("RAIDSTORAGE_PYTHON")
-	if python == "" {
-		python = filepath.Join("..", "..", ".cache", "venv", "bin", "python")
-		if _, err := os.Stat(python); err != nil {
-			t.Fatalf("%v: .ci/run makes it; or set RAIDSTORAGE_PYTHON to an interpreter with ZODB", err)
-		}
-	}
-	return python
 }

@@ -146,7 +146,7 @@ func TestGoroutinesHaveOwners(t *testing.T) {
 		if s.test {
 			continue
 		}
-		free := strings.HasPrefix(s.pkg, "examples/") || strings.HasSuffix(s.pkg, "test")
+		free := strings.HasPrefix(s.pkg, "examples/") || strings.HasSuffix(s.pkg, "test") || s.pkg == "internal/testutil"
 		s.functions(func(f *ast.FuncDecl) {
 			where := s.name + " " + f.Name.Name
 			ast.Inspect(f, func(n ast.Node) bool {

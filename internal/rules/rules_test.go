@@ -21,7 +21,9 @@ func mayImport(from, to string) bool {
 	switch {
 	case in(to, "examples", "cmd"): // programs are not libraries
 		return in(from, "cmd") && in(to, "cmd")
-	case in(to, "internal/mirrortest", "internal/mirrortests", "internal/lineartest", "histories"): // for tests only
+	case in(to, "internal/mirrortest", "internal/mirrortests", "internal/lineartest", "internal/testutil", "histories"): // for tests only
+		return false
+	case from == "internal/testutil": // the tests of any package can import it without a cycle
 		return false
 	case in(from, "config", "admin", "cmd", "examples", "internal/archiveurl"): // these compose the other packages
 		return true
@@ -99,6 +101,9 @@ func TestImportTable(t *testing.T) {
 		"internal/zeowire memstorage":      false,
 		"config internal/mirrortest":       false,
 		"internal/mirrortest memstorage":   true,
+		"config internal/testutil":         false,
+		"storagetest internal/testutil":    false,
+		"internal/testutil storage":        false,
 		"zeoserver examples/wrap":          false,
 		"config filestorage":               true,
 		"cmd/zeoraid config":               true,

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -18,10 +19,7 @@ import (
 // and ZopeUndo.
 func TestZEOReadsWhatWeWrite(t *testing.T) {
 	t.Parallel()
-	python := os.Getenv("RAIDSTORAGE_PYTHON")
-	if python == "" {
-		python = filepath.Join("..", "..", ".cache", "venv", "bin", "python")
-	}
+	python := testutil.Python(t)
 	all := goldens(t)
 	var in strings.Builder
 	for _, g := range all {

@@ -2,14 +2,9 @@ package remote_test
 
 import (
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
 	"io"
 	"log/slog"
-	"math/big"
 	"net"
 	"os"
 	"strings"
@@ -21,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -62,7 +58,7 @@ func (c mutedConn) Write(p []byte) (int, error) {
 // A partition is detected quickly during any call, however long the call's timeout is.
 func TestPartitionIsDetected(t *testing.T) {
 	t.Parallel()
-	cert, pool := certificate(t)
+	cert, pool := testutil.LoopbackCertificate(t)
 	for name, config := range map[string]*tls.Config{"plain": nil, "TLS": {RootCAs: pool}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -198,7 +194,7 @@ func TestHandshakeTimesOut(t *testing.T) {
 // Both sides present a certificate.
 func TestHostsWithCertificates(t *testing.T) {
 	t.Parallel()
-	cert, pool := certificate(t)
+	cert, pool := testutil.LoopbackCertificate(t)
 	exporters := map[string]*remote.Exporter{"main/a": newExporter(t, inMemory(memstorage.New("a")))}
 	address := serve(t, func(l net.Listener) net.Listener {
 		return tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{cert}, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert})
@@ -217,31 +213,6 @@ func TestHostsWithCertificates(t *testing.T) {
 	}
 	next := export(t, exporters["main/a"], 2)
 	mirrortest.WantData(t, next, 1, "a")
-}
-
-// certificate returns a client and server certificate for 127.0.0.1, and a pool that trusts it.
-func certificate(t testing.TB) (tls.Certificate, *x509.CertPool) {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	leaf, err := x509.ParseCertificate(der)
-	if err != nil {
-		t.Fatal(err)
-	}
-	pool := x509.NewCertPool()
-	pool.AddCert(leaf)
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, pool
 }
 
 // logLines sends log output to a channel.

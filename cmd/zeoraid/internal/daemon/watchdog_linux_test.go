@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // awaitWatchdog waits for a child process other than except that is a watchdog with the given
@@ -52,7 +53,7 @@ func TestKilledWatchdogIsRestarted(t *testing.T) {
 	t.Parallel()
 	const lease = 2345 * time.Millisecond // distinguishes the watchdogs of this test
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	log := new(syncBuffer)
+	log := new(testutil.Buffer)
 	var supervising sync.WaitGroup
 	defer supervising.Wait()
 	defer cancel()

@@ -1,20 +1,19 @@
 package daemon
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // TestMain makes the test binary a watchdog process when a test starts it as one.
@@ -34,30 +33,12 @@ func withLease(lease time.Duration, log io.Writer) *daemon {
 	return &daemon{Options{Config: cfg, Stderr: log}, slog.New(slog.NewTextHandler(log, nil))}
 }
 
-// syncBuffer is a log that several goroutines can write.
-type syncBuffer struct {
-	mu   sync.Mutex // guards text
-	text bytes.Buffer
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.text.String()
-}
-
 // The watchdog runs for longer than its timeout, and exits with the server.
 func TestWatchdogSparesAResponsiveServer(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	log := new(syncBuffer)
+	log := new(testutil.Buffer)
 	heartbeats := 0
 	withLease(2*time.Second, log).superviseWatchdog(ctx, cluster.Host{}, func() bool {
 		if heartbeats++; heartbeats == 15 {

@@ -20,8 +20,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
-	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -110,13 +110,7 @@ func (s *site) start(names ...string) {
 
 func (s *site) await(what string, done func() bool) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 3*time.Minute)
-	defer cancel()
-	for !done() {
-		if backoff.Sleep(ctx, 100*time.Millisecond) != nil {
-			s.t.Fatal("timed out waiting until", what)
-		}
-	}
+	testutil.Eventually(s.t, 3*time.Minute, 100*time.Millisecond, what, done)
 }
 
 func (s *site) prober() *process {
