@@ -12,8 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 )
 
-// alone returns the configuration of a standalone server, with its databases and state in dir.
-func alone(t *testing.T, dir, backends string) *config.Config {
+// standalone returns the configuration of a standalone server, with its databases and state in dir.
+func standalone(t *testing.T, dir, backends string) *config.Config {
 	t.Helper()
 	return load(t, fmt.Sprintf("<zeo>\naddress 1\n</zeo>\n<raidstorage main>\nstate-dir %s/state\n%s</raidstorage>\n", dir, backends), nil)
 }
@@ -33,8 +33,8 @@ func file(dir, name, more string) string {
 	return fmt.Sprintf("<filestorage %s>\npath %s/%[1]s.fs\n%[3]s</filestorage>\n", name, dir, more)
 }
 
-// serveAlone opens the mirror, and commits to it.
-func serveAlone(t *testing.T, c *config.Config) raidstorage.Membership {
+// serveStandalone opens the mirror, and commits to it.
+func serveStandalone(t *testing.T, c *config.Config) raidstorage.Membership {
 	t.Helper()
 	o, err := c.Open(t.Context(), nil)
 	if err != nil {
@@ -67,8 +67,8 @@ func recordOf(t *testing.T, r raidstorage.Register) raidstorage.Membership {
 func TestAdoptionIsRefusedIfAllInSyncBackendsHaveMoved(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	before := alone(t, dir, file(dir, "a", ""))
-	serveAlone(t, before)
+	before := standalone(t, dir, file(dir, "a", ""))
+	serveStandalone(t, before)
 	to := new(raidstorage.MemoryRegister)
 	err := adopt(t, hosted(t, dir, file(dir+"/new", "a", "host one\n")), to)
 	const want = "a was file ../a.fs, and is file ../new/a.fs now; configure one of them with its previous name and paths"
@@ -78,14 +78,14 @@ func TestAdoptionIsRefusedIfAllInSyncBackendsHaveMoved(t *testing.T) {
 	if got := recordOf(t, to); got.Epoch != 0 {
 		t.Errorf("the cluster has the record %+v", got)
 	}
-	serveAlone(t, before)
+	serveStandalone(t, before)
 }
 
 // The cluster's configuration may add blob directories that a server without blobs did not need.
 func TestAdoptionAllowsANewBlobDirectory(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	serveAlone(t, alone(t, dir, file(dir, "a", "")))
+	serveStandalone(t, standalone(t, dir, file(dir, "a", "")))
 	to := new(raidstorage.MemoryRegister)
 	blobs := "blob-dir " + dir + "/blobs\n"
 	if err := adopt(t, hosted(t, dir, file(dir, "a", "host one\n"+blobs)), to); err != nil {
@@ -101,8 +101,8 @@ func TestAdoptionAllowsANewBlobDirectory(t *testing.T) {
 func TestAdoptionUsesTheLatestRecordAfterFailedAttempts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	before := alone(t, dir, file(dir, "a", "")+file(dir, "b", ""))
-	serveAlone(t, before)
+	before := standalone(t, dir, file(dir, "a", "")+file(dir, "b", ""))
+	serveStandalone(t, before)
 	state := filepath.Join(dir, "state")
 	kept := filepath.Join(dir, "kept")
 	if err := os.CopyFS(kept, os.DirFS(state)); err != nil {
@@ -121,7 +121,7 @@ func TestAdoptionUsesTheLatestRecordAfterFailedAttempts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	last := serveAlone(t, alone(t, dir, file(dir, "a", ""))) // without backend b
+	last := serveStandalone(t, standalone(t, dir, file(dir, "a", ""))) // without backend b
 	if err := adopt(t, after, to); err != nil {
 		t.Fatal(err)
 	}
@@ -134,8 +134,8 @@ func TestAdoptionUsesTheLatestRecordAfterFailedAttempts(t *testing.T) {
 func TestClusterHostCannotServeStandalone(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	before := alone(t, dir, file(dir, "a", ""))
-	serveAlone(t, before)
+	before := standalone(t, dir, file(dir, "a", ""))
+	serveStandalone(t, before)
 	after := hosted(t, dir, file(dir, "a", "host one\n"))
 	if err := adopt(t, after, new(raidstorage.MemoryRegister)); err != nil {
 		t.Fatal(err)
@@ -153,5 +153,5 @@ func TestClusterHostCannotServeStandalone(t *testing.T) {
 	if err := os.Rename(state, state+".cluster"); err != nil {
 		t.Fatal(err)
 	}
-	serveAlone(t, before)
+	serveStandalone(t, before)
 }

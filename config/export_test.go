@@ -2,21 +2,21 @@ package config
 
 import "time"
 
-// PlaceOf returns the location of a backend as the status shows it.
-func PlaceOf(v Storage) string { return location(v) }
+// Location returns the location of a backend as the status shows it.
+func Location(v Storage) string { return location(v) }
 
 // CallTimeout returns the call timeout for a backend that is a ZEO server.
 func (m *Mirror) CallTimeout() time.Duration { return m.clientOptions("", nil).CallTimeout }
 
-// InTime runs do with the timeout that startup uses for directories, and reports whether it
+// WithDiskTimeout runs do with the timeout that startup uses for directories, and reports whether it
 // returned.
-func InTime(do func()) (ended bool) {
+func WithDiskTimeout(do func()) (ended bool) {
 	_, ended = withDiskTimeout(func() struct{} { do(); return struct{}{} })
 	return ended
 }
 
-// NotOurs returns the explained error for a storage that could not be opened.
-func NotOurs(f *FileStorage, err error) error { return f.explainPermission(err) }
+// ExplainPermission returns the explained error for a storage that could not be opened.
+func ExplainPermission(f *FileStorage, err error) error { return f.explainPermission(err) }
 
 // The TLS configurations with which a leader and a ZEO client backend connect.
 var (

@@ -34,7 +34,7 @@ func TestBackendLocationIsSeparateFromItsIdentity(t *testing.T) {
 	}
 	servers := []config.Address{{Host: "db1", Port: 8100}, {Path: "/run/zeo.sock"}}
 	for storage, want := range map[string]string{"1": "db1:8100, /run/zeo.sock", "site": "db1:8100, /run/zeo.sock storage site"} {
-		if got := config.PlaceOf(config.Storage{Kind: &config.ZEOClient{Servers: servers, Storage: storage}}); got != want {
+		if got := config.Location(config.Storage{Kind: &config.ZEOClient{Servers: servers, Storage: storage}}); got != want {
 			t.Errorf("a server's storage %q is at %q, want %q", storage, got, want)
 		}
 	}

@@ -185,7 +185,7 @@ func TestDirectoryOwnedByAnotherUserIsReported(t *testing.T) {
 		`mount its disk\..* as root, run: chown \S+ ` + quoted + `'$`,
 		`as root, run: chown (\S+) ` + quoted + `'; chown -R \S+ ` + quoted + `/Data\.fs'\* /mnt/blobs$`,
 	} {
-		err := config.NotOurs(f, denied)
+		err := config.ExplainPermission(f, denied)
 		if !errors.Is(err, denied) || !regexp.MustCompile(want).MatchString(err.Error()) {
 			t.Errorf("%v, want %s", err, want)
 		}
@@ -193,7 +193,7 @@ func TestDirectoryOwnedByAnotherUserIsReported(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if other := errors.New("no space"); config.NotOurs(f, other) != other {
+	if other := errors.New("no space"); config.ExplainPermission(f, other) != other {
 		t.Error("any error is taken for one of the owner")
 	}
 }

@@ -110,11 +110,11 @@ func TestAStartWaitsForNoFilesOnADiskThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answers := make(chan struct{})
 		began := time.Now()
-		if config.InTime(func() { <-answers }) || time.Since(began) > time.Minute {
+		if config.WithDiskTimeout(func() { <-answers }) || time.Since(began) > time.Minute {
 			t.Errorf("it was waited for, for %v", time.Since(began))
 		}
 		close(answers)
-		if !config.InTime(func() {}) {
+		if !config.WithDiskTimeout(func() {}) {
 			t.Error("a disk that answers passes for one that hangs")
 		}
 	})
