@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 func TestMain(m *testing.M) {
@@ -46,16 +47,6 @@ func simulate(t *testing.T, test func(w *simulation)) {
 	synctest.Test(t, func(t *testing.T) {
 		test(&simulation{T: t, lock: clustertest.New(lease), start: time.Now()})
 	})
-}
-
-// memoryDir returns a directory in which fsync is free, if the system has one.
-func (w *simulation) memoryDir() string {
-	dir, err := os.MkdirTemp("/dev/shm", "raidstorage")
-	if err != nil {
-		return w.TempDir()
-	}
-	w.Cleanup(func() { os.RemoveAll(dir) })
-	return dir
 }
 
 // advance lets simulated time pass.
@@ -174,7 +165,7 @@ func (w *simulation) host(name string, change ...func(*cluster.Config)) *host {
 	}
 	if w.quiet {
 		cfg.Logger = nil
-		cfg.StateDir = w.memoryDir()
+		cfg.StateDir = testutil.MemoryDir(w)
 	}
 	for _, f := range change {
 		f(&cfg)

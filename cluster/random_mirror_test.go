@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/internal/mirrortest"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -31,7 +32,7 @@ func TestPropertyMirrors(t *testing.T) {
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			w := &simulation{T: t, lock: clustertest.New(lease), start: time.Now(), quiet: true}
-			s := &site{simulation: w, random: rand.New(rand.NewPCG(seed, 1)), dir: w.memoryDir()}
+			s := &site{simulation: w, random: rand.New(rand.NewPCG(seed, 1)), dir: testutil.MemoryDir(w)}
 			s.play()
 			acknowledged += len(s.acknowledged)
 			shared = max(shared, s.shared)

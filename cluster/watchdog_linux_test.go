@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // watchedServer is a process with a watchdog.
@@ -93,7 +94,7 @@ func TestHeartbeatHasNoDeadline(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	heartbeats := 0
-	err := cluster.Keep(ctx, exec.Command("sh", "-c", "cat <&3 >/dev/null"), time.Nanosecond, func() bool {
+	err := cluster.Keep(ctx, exec.Command("/bin/sh", "-c", testutil.Script("cat <&3 >/dev/null")), time.Nanosecond, func() bool {
 		if heartbeats++; heartbeats == 100 {
 			cancel()
 		}

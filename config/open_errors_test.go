@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // A mirror must start when a backend's disk is missing. A storage without a mirror cannot be served
@@ -83,9 +83,7 @@ address 8100
 		t.Fatalf("the error is %v", err)
 	}
 	_, command, _ := strings.Cut(lines[i], "run: ")
-	if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v: %s", command, err, out)
-	}
+	testutil.Shell(t, command)
 	checkData(t, open(t, c).Storages["1"], oid, "kept")
 }
 
@@ -162,9 +160,7 @@ address 8100
 			t.Fatalf("%s is rubbish, and the mirror starts", name)
 		}
 		_, command, _ := strings.Cut(err.Error(), "run: ")
-		if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v: %s", command, err, out)
-		}
+		testutil.Shell(t, command)
 		if err := os.RemoveAll(filepath.Join(dir, "state.damaged")); err != nil {
 			t.Fatal(err)
 		}

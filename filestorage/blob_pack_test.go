@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -177,11 +178,7 @@ func TestInterruptedPackKeepsBlobsIfTheDataFileWasReplaced(t *testing.T) {
 // This layout is typical of containers.
 func TestPackWithBlobsOnAnotherVolume(t *testing.T) {
 	t.Parallel()
-	volume, err := os.MkdirTemp("/dev/shm", "blobs-")
-	if err != nil {
-		volume = t.TempDir() // with only one volume, the old blobs are kept
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(volume) })
+	volume := testutil.MemoryDir(t) // with only one volume, the old blobs are kept
 	dir := t.TempDir()
 	opts := filestorage.Options{BlobDir: filepath.Join(dir, "blobs")}
 	if err := os.Symlink(volume, opts.BlobDir); err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -291,21 +292,10 @@ func TestStagedBlobThatIsNeverStoredIsRemoved(t *testing.T) {
 	}
 }
 
-// otherFileSystem returns a directory on a different file system from t.TempDir, if there is one.
-func otherFileSystem(t *testing.T) string {
-	t.Helper()
-	dir, err := os.MkdirTemp("/dev/shm", "blobs-")
-	if err != nil {
-		return t.TempDir()
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	return dir
-}
-
 func TestBlobsBehindALinkToAnotherFileSystem(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
-	other := otherFileSystem(t)
+	other := testutil.MemoryDir(t)
 	if err := os.Symlink(other, filepath.Join(dir, "0x00")); err != nil {
 		t.Fatal(err)
 	}

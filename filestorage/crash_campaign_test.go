@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 const (
@@ -38,21 +39,10 @@ type crashTrial struct {
 	sample   func() bool // selects the states that play examines; nil selects all
 }
 
-// memoryDir returns a directory on an in-memory file system, if there is one.
-func memoryDir(t testing.TB) string {
-	t.Helper()
-	dir, err := os.MkdirTemp("/dev/shm", "crash")
-	if err != nil {
-		return t.TempDir()
-	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	return dir
-}
-
 // record runs a workload and returns its trace.
 func record(t testing.TB, workload string, seed uint64) *crashTrial {
 	t.Helper()
-	base := memoryDir(t)
+	base := testutil.MemoryDir(t)
 	dir, file := filepath.Join(base, "work"), filepath.Join(base, "record")
 	if err := os.Mkdir(dir, 0o777); err != nil {
 		t.Fatal(err)
@@ -235,7 +225,7 @@ func replay(t *testing.T, kept string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tr := newTrial(t, os.Getenv(envWorkload), seeded.Number(t, envSeed, 0), ops, filepath.Join(memoryDir(t), "state"))
+	tr := newTrial(t, os.Getenv(envWorkload), seeded.Number(t, envSeed, 0), ops, filepath.Join(testutil.MemoryDir(t), "state"))
 	if err := tr.play(statesPerRecord); err != nil {
 		t.Error(err)
 	}

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -201,7 +202,7 @@ func (r *fullRun) four() {
 
 // failCall fails call n of the workload. It returns false if the workload has fewer calls.
 func failCall(t *testing.T, d *fullDisk, n int, load func(*fullRun, storage.TID)) bool {
-	dir := memoryDir(t)
+	dir := testutil.MemoryDir(t)
 	defer os.RemoveAll(dir)
 	store := crashStore{dir: dir}
 	s, err := filestorage.OpenWith(t.Context(), store.path(), store.opts, func(f filestorage.File) filestorage.File {

@@ -12,13 +12,14 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 func TestReserveAllocatesWithoutChangingTheFile(t *testing.T) {
 	t.Parallel()
 	const size = 3 << 20
-	path := filepath.Join(t.TempDir(), "Data.fs")
+	path := filepath.Join(testutil.PreallocatingDir(t), "Data.fs")
 	s := openFor(t, path, filestorage.Options{})
 	put(t, s, 1, "one")
 	before, err := os.ReadFile(path)
@@ -38,7 +39,7 @@ func TestReserveAllocatesWithoutChangingTheFile(t *testing.T) {
 	}
 	r, err := s.Reserve(t.Context(), s, nil, size)
 	if err != nil {
-		t.Fatalf("the temporary directory must be on ext4, XFS or tmpfs: %v", err)
+		t.Fatal(err)
 	}
 	want("reserved", true)
 	abortVote(t, s)
@@ -56,11 +57,30 @@ func TestReserveAllocatesWithoutChangingTheFile(t *testing.T) {
 	}
 }
 
+// On other file systems, such as btrfs and overlayfs, allocated space does not guarantee a write.
+func TestReserveIsSupportedOnlyWhereTheFileSystemPreallocates(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := openFor(t, filepath.Join(dir, "Data.fs"), filestorage.Options{})
+	r, err := s.Reserve(t.Context(), s, nil, 1)
+	if err == nil {
+		r.Release()
+	}
+	var want error
+	if !testutil.Preallocates(t, dir) {
+		want = errors.ErrUnsupported
+	}
+	if !errors.Is(err, want) {
+		t.Errorf("Reserve returned %v, want %v", err, want)
+	}
+	put(t, s, 1, "one")
+}
+
 // The host of a remote backend can still hold a reservation when a pack has shrunk the file.
 func TestReservationsDoNotRegrowAPackedFile(t *testing.T) {
 	t.Parallel()
 	const size = 2 << 20
-	path := filepath.Join(t.TempDir(), "Data.fs")
+	path := filepath.Join(testutil.PreallocatingDir(t), "Data.fs")
 	s := openFor(t, path, filestorage.Options{})
 	put(t, s, 1, strings.Repeat("x", size))
 	last := put(t, s, 1, "small")
@@ -94,7 +114,7 @@ func abortVote(t *testing.T, s storage.Storage) {
 // Reserve must see a transaction that is waiting for its fsync.
 func TestReserveRejectsWhatAStartedFinishChanges(t *testing.T) {
 	t.Parallel()
-	s := openFor(t, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	s := openFor(t, filepath.Join(testutil.PreallocatingDir(t), "Data.fs"), filestorage.Options{})
 	first := put(t, s, 1, "one")
 	txn, err := s.Begin(t.Context(), storage.Meta{})
 	if err != nil || txn.Store(t.Context(), 1, first, []byte("two")) != nil {
@@ -117,7 +137,7 @@ func TestReserveRejectsWhatAStartedFinishChanges(t *testing.T) {
 func TestAReservationDoesNotHideARemovedFileForLong(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		path := filepath.Join(t.TempDir(), "Data.fs")
+		path := filepath.Join(testutil.PreallocatingDir(t), "Data.fs")
 		s := openFor(t, path, filestorage.Options{})
 		r, err := s.Reserve(t.Context(), s, nil, 1)
 		if err = errors.Join(err, os.Remove(path)); err != nil {

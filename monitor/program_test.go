@@ -51,7 +51,7 @@ func TestMain(m *testing.M) {
 	case "hangs": // with a child that keeps the pipe open while it lives
 		pipe, _ := os.OpenFile(path, os.O_WRONLY, 0)
 		io.WriteString(pipe, "begun")
-		child := exec.Command("sleep", "1000")
+		child := exec.Command("/bin/sh", "-c", testutil.Script("exec sleep 1000"))
 		child.Stdout = pipe
 		child.Run()
 	}

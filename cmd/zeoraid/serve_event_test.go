@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // The manual's mail example works with a real server process.
@@ -28,7 +30,7 @@ func TestMailExampleReportsEvents(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	cmd, out, log := start(t, "/usr/bin/env", "PATH="+dir+":"+os.Getenv("PATH"), "ZEORAID_MAILTO=operators@example.org",
+	cmd, out, log := start(t, "/usr/bin/env", "PATH="+dir+":"+testutil.Path(), "ZEORAID_MAILTO=operators@example.org",
 		program, "serve", "-config", conf, "-admin", "127.0.0.1:0")
 	var s server
 	s.await(t, out)
@@ -64,7 +66,7 @@ func TestMailLinesAreBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(t.Context(), "../../monitoring/mail.sh", "mirror-failed", "main")
-	cmd.Env = append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"), "ZEORAID_TEXT="+strings.Repeat("a broken disk; ", 140))
+	cmd.Env = append(os.Environ(), "PATH="+dir+":"+testutil.Path(), "ZEORAID_TEXT="+strings.Repeat("a broken disk; ", 140))
 	mail, err := cmd.CombinedOutput()
 	if err != nil || strings.Count(string(mail), "broken") != 140 {
 		t.Errorf("%v: the mail is\n%s", err, mail)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/monitor"
 )
 
@@ -19,9 +20,7 @@ func TestOnEvent(t *testing.T) { synctest.Test(t, testOnEvent) }
 
 func testOnEvent(t *testing.T) {
 	script := filepath.Join(t.TempDir(), "on-event")
-	const text = `#!/bin/sh
-{ echo "arguments: $*"; env | grep '^ZEORAID_'; } >"$0.tmp" && mv "$0.tmp" "$0.$1.$3"
-`
+	text := testutil.Script(`{ echo "arguments: $*"; env | grep '^ZEORAID_'; } >"$0.tmp" && mv "$0.tmp" "$0.$1.$3"`)
 	must(t, os.WriteFile(script, []byte(text), 0o700))
 	c := newAdminFixture(t)
 	must(t, c.mirror.Disable(t.Context(), "a", "maintenance"))

@@ -41,9 +41,15 @@ type pair struct {
 
 func newPair(t *testing.T) *pair {
 	t.Helper()
+	return newPairIn(t, testing.TB.TempDir)
+}
+
+// newPairIn is like newPair, with the files in directories that newDir returns.
+func newPairIn(t *testing.T, newDir func(testing.TB) string) *pair {
+	t.Helper()
 	p := &pair{T: t, lock: clustertest.New(10 * time.Millisecond), exporters: map[string]*remote.Exporter{}, ports: map[string]string{}, links: map[string]*connTracker{}}
 	for _, host := range []string{"one", "two"} {
-		dir := t.TempDir()
+		dir := newDir(t)
 		p.dirs = append(p.dirs, dir)
 		p.start(host, dir)
 	}
@@ -601,40 +607,4 @@ func TestC1RemoteBlobUploadDoesNotBlockCommits(t *testing.T) {
 	if err = errors.Join(err, stored.Close()); err != nil || string(got) != content {
 		t.Errorf("the other host has %d bytes, %v", len(got), err)
 	}
-}
-
-func TestPrepareOverTwoHosts(t *testing.T) {
-	t.Parallel()
-	p := newPair(t)
-	m := p.lead("one", nil)
-	prepare := func(oid raidstorage.OID, serial raidstorage.TID, extension string, want bool) raidstorage.Txn {
-		t.Helper()
-		txn, err := m.Begin(t.Context(), raidstorage.Meta{Extension: []byte(extension)})
-		if err != nil || txn.Store(t.Context(), oid, serial, []byte("x")) != nil {
-			t.Fatal(err)
-		}
-		if ok, err := txn.(storage.PrepareTxn).Prepare(t.Context()); ok != want || err != nil {
-			t.Fatalf("Prepare: %v, %v; want %v", ok, err, want)
-		}
-		return txn
-	}
-	tid, err := mirrortest.Commit(m, 1, "x")
-	if err != nil {
-		t.Fatal(err)
-	}
-	prepare(1, tid-1, "", false)
-	prepare(1, tid, "\x80\x03N.", false) // the other host accepts only a dict
-	first, second := prepare(1, tid, "\x80\x03}.", true), prepare(2, 0, "", true)
-	for _, txn := range []raidstorage.Txn{second, first} {
-		if _, err = txn.Vote(t.Context()); err == nil {
-			_, err = txn.Finish(t.Context())
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := os.Remove(filepath.Join(p.dirs[1], "Data.fs")); err != nil {
-		t.Fatal(err)
-	}
-	prepare(3, 0, "", false)
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // TestMain becomes the entry point in the processes that launch starts.
@@ -34,7 +36,7 @@ func launch(t *testing.T, script string, flags ...string) (cmd *exec.Cmd, root s
 		t.Fatal(err)
 	}
 	cmd = exec.CommandContext(t.Context(), os.Args[0], flags...)
-	cmd.Env, cmd.Stderr = []string{"START_ROOT=" + root, "PATH=" + os.Getenv("PATH")}, t.Output()
+	cmd.Env, cmd.Stderr = []string{"START_ROOT=" + root, "PATH=" + testutil.Path()}, t.Output()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	pipe, err := cmd.StdoutPipe()
 	if err == nil {
