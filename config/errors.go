@@ -126,8 +126,9 @@ func (fs *faults) sorted() []Fault {
 	return all
 }
 
-// maxQuoted bounds the bytes of the file that a message repeats.
-const maxQuoted = 80
+// maxQuoted bounds the bytes of the file that a message repeats. An absolute path gets more,
+// because its end tells which file is meant.
+const maxQuoted, maxQuotedPath = 80, 1024
 
 // quote makes text from the file safe to display.
 func quote(s string) string { return strconv.Quote(truncate(s)) }
@@ -139,10 +140,13 @@ func quoteName(s string) string {
 }
 
 func truncate(s string) string {
-	if len(s) <= maxQuoted {
+	n := maxQuoted
+	if strings.HasPrefix(s, "/") {
+		n = maxQuotedPath
+	}
+	if len(s) <= n {
 		return s
 	}
-	n := maxQuoted
 	for n > 0 && !utf8.RuneStart(s[n]) {
 		n--
 	}
