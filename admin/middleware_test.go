@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // The server rejects foreign host names. With DNS rebinding, a browser would treat an attacker's
@@ -62,7 +63,7 @@ func TestForeignHostNamesAreRejected(t *testing.T) {
 // Host names are also checked on a Unix socket, which an SSH tunnel may expose.
 func TestUnixSocketChecksHostNames(t *testing.T) {
 	t.Parallel()
-	path := filepath.Join(t.TempDir(), "control")
+	path := filepath.Join(testutil.ShortDir(t), "control")
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)

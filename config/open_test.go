@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -271,7 +272,7 @@ func TestClientHonorsItsWaitSettings(t *testing.T) {
 
 func TestStaleSocketsAreReplacedAndOthersAreNot(t *testing.T) {
 	t.Parallel()
-	path := filepath.Join(t.TempDir(), "socket")
+	path := filepath.Join(testutil.ShortDir(t), "socket")
 	server := config.Server{Addresses: []config.Address{{Host: "127.0.0.1"}, {Path: path}}}
 	stale, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
@@ -410,7 +411,7 @@ func TestMirrorOfZEOClientsIsServedAsConfigured(t *testing.T) {
 	dir := t.TempDir()
 	ca := newAuthority(t, dir, "ca")
 	server, client := ca.sign(t, dir, "localhost"), ca.sign(t, dir, "app.example")
-	socket := filepath.Join(dir, "socket")
+	socket := filepath.Join(testutil.ShortDir(t), "socket")
 	behind := load(t, fmt.Sprintf(`<zeo>
   address 127.0.0.1:0
   address %s
@@ -456,7 +457,7 @@ func TestMirrorOfZEOClientsIsServedAsConfigured(t *testing.T) {
 
 func TestAClientWaitsForItsServer(t *testing.T) {
 	t.Parallel()
-	socket := config.Address{Path: filepath.Join(t.TempDir(), "socket")}
+	socket := config.Address{Path: filepath.Join(testutil.ShortDir(t), "socket")}
 	c := &config.Config{Storages: []config.Storage{{Name: "1", Kind: &config.ZEOClient{
 		Servers: []config.Address{socket}, Storage: "1", Wait: true, WaitTimeout: time.Minute,
 	}}}}

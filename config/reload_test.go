@@ -17,6 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // reloadFile returns a configuration with the given backends and keys in its mirror, followed by
@@ -299,7 +300,7 @@ func TestReloadChangesTheBlobDirOfAnOpenBackend(t *testing.T) {
 
 // A new event program needs no restart, and is notified of existing problems.
 func TestReloadOfTheEventProgram(t *testing.T) {
-	t.Parallel()
+	t.Setenv("PATH", testutil.Path())             // for the program false
 	synctest.Test(t, testReloadOfTheEventProgram) // an alert is sent after 10 s
 }
 

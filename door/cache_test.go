@@ -38,10 +38,7 @@ type origin struct {
 
 func newOrigin(t *testing.T, cfg zeoserver.Config) *origin {
 	t.Parallel()
-	dir, err := os.MkdirTemp("", "door") // t.TempDir is too long for sockets
-	o := &origin{T: t, dir: dir}
-	o.check(err)
-	t.Cleanup(func() { os.RemoveAll(dir) })
+	o := &origin{T: t, dir: testutil.ShortDir(t)}
 	o.start(cfg)
 	t.Cleanup(func() { o.stop() })
 	return o

@@ -9,6 +9,7 @@ import (
 	"net"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -16,11 +17,11 @@ import (
 // These benchmarks use Python's server with a FileStorage.
 
 func BenchmarkPythonLoadBefore(b *testing.B) {
-	benchmarkLoads(b, startRunzeo(b, shortDir(b), 1, "msgpack true").options(b))
+	benchmarkLoads(b, startRunzeo(b, testutil.ShortDir(b), 1, "msgpack true").options(b))
 }
 
 func BenchmarkPythonCommit(b *testing.B) {
-	benchmarkCommits(b, startRunzeo(b, shortDir(b), 1, "msgpack true").options(b))
+	benchmarkCommits(b, startRunzeo(b, testutil.ShortDir(b), 1, "msgpack true").options(b))
 }
 
 // fillStep is the distance between tids.
@@ -32,7 +33,7 @@ func BenchmarkPythonFill(b *testing.B) {
 	record := make([]byte, 200)
 	copy(record, blobRecord)
 	b.Run("recovery", func(b *testing.B) {
-		s := open(b, startRunzeo(b, shortDir(b), 1, "").options(b))
+		s := open(b, startRunzeo(b, testutil.ShortDir(b), 1, "").options(b))
 		defer s.Close()
 		var wait func(context.Context) error
 		tid := storage.TID(0)
@@ -69,7 +70,7 @@ func BenchmarkPythonFill(b *testing.B) {
 // it sends the finish, or the server could finish a transaction that it has not written. The
 // variant that waits for votes is therefore the upper bound for a recovery.
 func sendOnly(b *testing.B, record []byte, votes bool) {
-	opts := startRunzeo(b, shortDir(b), 1, "").options(b)
+	opts := startRunzeo(b, testutil.ShortDir(b), 1, "").options(b)
 	nc, err := net.Dial("unix", opts.Addresses[0])
 	if err != nil {
 		b.Fatal(err)

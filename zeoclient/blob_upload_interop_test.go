@@ -2,11 +2,15 @@
 
 package zeoclient_test
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
+)
 
 func TestBlobsAreSentToPythonBeforeTheVote(t *testing.T) {
 	t.Parallel()
-	r := startRunzeo(t, shortDir(t), 1, "")
+	r := startRunzeo(t, testutil.ShortDir(t), 1, "")
 	testBlobsBeforeVotes(t, openClosing(t, r.options(t)))
 	r.wantQuiet(t)
 }

@@ -5,12 +5,12 @@ import (
 	"encoding/base64"
 	"maps"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -80,10 +80,7 @@ type fakeIterator struct {
 // startFake starts a server that runs until the test ends.
 func startFake(t testing.TB) *fake {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "zeo")
-	if err != nil {
-		t.Fatal(err)
-	}
+	dir := testutil.ShortDir(t)
 	f := &fake{
 		address: filepath.Join(dir, "s"), encoding: zeowire.Msgpack, conns: map[*fakeConn]bool{},
 		calls: map[string]int{}, blobs: map[blobKey]string{},
@@ -93,9 +90,6 @@ func startFake(t testing.TB) *fake {
 		f.stop()
 		if f.beyond > 0 && !f.hostile {
 			t.Errorf("%d calls asked for what is after the end", f.beyond)
-		}
-		if err := os.RemoveAll(dir); err != nil {
-			t.Error(err)
 		}
 	})
 	return f

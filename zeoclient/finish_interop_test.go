@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -62,7 +63,7 @@ func TestPipelinedFinishesWithPython(t *testing.T) {
 		t.Run(encoding, func(t *testing.T) {
 			t.Parallel()
 			const step = storage.TID(1 << 32)
-			server := startRunzeoAs(t, shortDir(t), 3, encoding, "-c", refusing)
+			server := startRunzeoAs(t, testutil.ShortDir(t), 3, encoding, "-c", refusing)
 			run := func(name string, f func(t *testing.T, opts zeoclient.Options, s *zeoclient.Storage)) {
 				t.Run(name, func(t *testing.T) {
 					opts := server.options(t)

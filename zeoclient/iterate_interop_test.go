@@ -48,7 +48,7 @@ func countRecords(t testing.TB, s *zeoclient.Storage) (transactions, records int
 // must log no error.
 func TestPythonsLogHasNoErrors(t *testing.T) {
 	t.Parallel()
-	dir := shortDir(t)
+	dir := testutil.ShortDir(t)
 	iteratePython(t, "make", filepath.Join(dir, "1.fs"), "300", "5")
 	server := startRunzeo(t, dir, 1, "msgpack true")
 	s := open(t, server.options(t))
@@ -107,7 +107,7 @@ func TestPythonsLogHasNoErrors(t *testing.T) {
 
 func TestPythonIsProbedForBlobsWithoutLoggingErrors(t *testing.T) {
 	t.Parallel()
-	server := startRunzeo(t, shortDir(t), 1, "")
+	server := startRunzeo(t, testutil.ShortDir(t), 1, "")
 	s := open(t, server.options(t))
 	wantEncryptedBlobs(t, s)
 	if err := s.Close(); err != nil {
@@ -159,7 +159,7 @@ func deleteObjects(t testing.TB, s *zeoclient.Storage, oids ...storage.OID) {
 // compares with ZEO's own client.
 func BenchmarkPythonIterate(b *testing.B) {
 	const transactions, records = 10000, 5
-	dir := shortDir(b)
+	dir := testutil.ShortDir(b)
 	iteratePython(b, "make", filepath.Join(dir, "1.fs"), fmt.Sprint(transactions), fmt.Sprint(records))
 	server := startRunzeo(b, dir, 1, "msgpack true")
 	s := open(b, server.options(b))

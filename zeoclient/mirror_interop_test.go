@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -39,7 +40,7 @@ func TestMirrorOverPythonServers(t *testing.T) {
 }
 
 func mirrorPythonServers(t *testing.T, shared bool) {
-	dirs := map[string]string{"1": shortDir(t), "2": shortDir(t)}
+	dirs := map[string]string{"1": testutil.ShortDir(t), "2": testutil.ShortDir(t)}
 	servers := map[string]*runzeo{
 		"1": startRunzeo(t, dirs["1"], 1, "msgpack false"), "2": startRunzeo(t, dirs["2"], 1, "msgpack true"),
 	}
@@ -234,7 +235,7 @@ func waitState(t testing.TB, m *raidstorage.Mirror, name string, want raidstorag
 // The outage is so short that no call fails.
 func TestIdleMirrorDetectsAServerThatReturnsEmpty(t *testing.T) {
 	t.Parallel()
-	dirs := map[string]string{"1": shortDir(t), "2": shortDir(t)}
+	dirs := map[string]string{"1": testutil.ShortDir(t), "2": testutil.ShortDir(t)}
 	servers := map[string]*runzeo{"1": startRunzeo(t, dirs["1"], 1, ""), "2": startRunzeo(t, dirs["2"], 1, "")}
 	m := mirrorOf(t, servers, func(cfg *raidstorage.Config) { cfg.AutoRecover = raidstorage.AutoRecoverOff })
 	for n := range 20 {
@@ -253,7 +254,7 @@ func TestIdleMirrorDetectsAServerThatReturnsEmpty(t *testing.T) {
 // This happens in a migration, if some clients still have the old server's address.
 func TestIdleMirrorDetectsADirectWriteToAServer(t *testing.T) {
 	t.Parallel()
-	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
+	servers := map[string]*runzeo{"1": startRunzeo(t, testutil.ShortDir(t), 1, ""), "2": startRunzeo(t, testutil.ShortDir(t), 1, "")}
 	m := mirrorOf(t, servers, nil)
 	storagetest.Commit(t, m, map[storage.OID]string{1: storagetest.Pickled("ours")})
 	old := open(t, zeoclient.Options{Addresses: []string{servers["2"].address}, TempDir: t.TempDir()})
@@ -267,7 +268,7 @@ func TestIdleMirrorDetectsADirectWriteToAServer(t *testing.T) {
 // A Python server answers nothing while it stores the objects of a transaction.
 func TestALargeCommitMayTakeLongerThanTheTimeouts(t *testing.T) {
 	t.Parallel()
-	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
+	servers := map[string]*runzeo{"1": startRunzeo(t, testutil.ShortDir(t), 1, ""), "2": startRunzeo(t, testutil.ShortDir(t), 1, "")}
 	const short = 300 * time.Millisecond // the server needs seconds for this many objects
 	m := mirrorOf(t, servers, func(cfg *raidstorage.Config) {
 		cfg.Timeouts = raidstorage.Timeouts{Vote: short, Finish: short}
@@ -292,7 +293,7 @@ func TestALargeCommitMayTakeLongerThanTheTimeouts(t *testing.T) {
 // The connection stays open, but the server does not respond.
 func TestHungServerIsDroppedWithinSeconds(t *testing.T) {
 	t.Parallel()
-	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
+	servers := map[string]*runzeo{"1": startRunzeo(t, testutil.ShortDir(t), 1, ""), "2": startRunzeo(t, testutil.ShortDir(t), 1, "")}
 	m := mirrorOf(t, servers, nil)
 	storagetest.Commit(t, m, map[storage.OID]string{1: storagetest.Pickled("before")})
 	if err := servers["2"].cmd.Process.Signal(syscall.SIGSTOP); err != nil {
@@ -311,7 +312,7 @@ func TestHungServerIsDroppedWithinSeconds(t *testing.T) {
 // Otherwise it would join, and fail every vote.
 func TestAServerOfAMappingStorageIsRefusedAtTheStart(t *testing.T) {
 	t.Parallel()
-	server := startRunzeoAs(t, shortDir(t), 1, "", "-c", `import sys
+	server := startRunzeoAs(t, testutil.ShortDir(t), 1, "", "-c", `import sys
 open(sys.argv[-1], "a").write("<mappingstorage mapping>\n</mappingstorage>\n<demostorage demo>\n</demostorage>\n")
 from ZEO.runzeo import main
 main()`)
@@ -342,7 +343,7 @@ main()`)
 // If all servers are silent, the likely cause is local load or the network.
 func TestServersThatAreAllSilentAreKept(t *testing.T) {
 	t.Parallel()
-	servers := map[string]*runzeo{"1": startRunzeo(t, shortDir(t), 1, ""), "2": startRunzeo(t, shortDir(t), 1, "")}
+	servers := map[string]*runzeo{"1": startRunzeo(t, testutil.ShortDir(t), 1, ""), "2": startRunzeo(t, testutil.ShortDir(t), 1, "")}
 	m := mirrorOf(t, servers, nil)
 	storagetest.Commit(t, m, map[storage.OID]string{1: storagetest.Pickled("before")})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

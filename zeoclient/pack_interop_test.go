@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -35,7 +36,7 @@ const packRounds = 8
 // server misses a pack.
 func TestPackOfMirrorOverPythonServersAndAFile(t *testing.T) {
 	t.Parallel()
-	dirs := map[string]string{"1": shortDir(t), "2": shortDir(t)}
+	dirs := map[string]string{"1": testutil.ShortDir(t), "2": testutil.ShortDir(t)}
 	servers := map[string]*runzeo{"1": startRunzeo(t, dirs["1"], 1, ""), "2": startRunzeo(t, dirs["2"], 1, "")}
 	cfg := raidstorage.Config{StateDir: t.TempDir(), TempDir: t.TempDir(), AutoRecover: raidstorage.AutoRecoverOff,
 		Timeouts: raidstorage.Timeouts{PackSettle: 500 * time.Millisecond}}
@@ -297,7 +298,7 @@ func (g *packGraph) compare(servers map[string]*runzeo, path string) {
 func TestPacksOfABusyMirrorOfAFileAndAPythonServer(t *testing.T) {
 	t.Parallel()
 	const packs = 15
-	server := startRunzeo(t, shortDir(t), 1, "")
+	server := startRunzeo(t, testutil.ShortDir(t), 1, "")
 	opts := zeoclient.Options{Addresses: []string{server.address}, TempDir: t.TempDir(), CacheBytes: 1 << 20}
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -32,7 +33,7 @@ func TestPythonServerConforms(t *testing.T) {
 	for name, options := range map[string]string{"pickle": "msgpack false", "msgpack": "msgpack true", "shared blobs": "msgpack false"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			server := startRunzeo(t, shortDir(t), 300, options)
+			server := startRunzeo(t, testutil.ShortDir(t), 300, options)
 			fresh := func(t testing.TB) zeoclient.Options {
 				opts := server.options(t)
 				switch name { // none of these options may change the results

@@ -2,13 +2,13 @@ package zeoclient_test
 
 import (
 	"net"
-	"os"
 	"path/filepath"
 	"sync"
 	"testing"
 
 	"go.uber.org/goleak"
 
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -27,21 +27,6 @@ func open(t testing.TB, opts zeoclient.Options) *zeoclient.Storage {
 		t.Fatal(err)
 	}
 	return s
-}
-
-// shortDir returns a temporary directory whose path is short enough for a Unix socket.
-func shortDir(t testing.TB) string {
-	t.Helper()
-	dir, err := os.MkdirTemp("", "zeo")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := os.RemoveAll(dir); err != nil {
-			t.Error(err)
-		}
-	})
-	return dir
 }
 
 // clients makes a fixture of clients; fresh returns the options for an empty storage.
@@ -91,7 +76,7 @@ func startZeoserver(t testing.TB, msgpack bool) zeoclient.Options {
 	if err != nil {
 		t.Fatal(err)
 	}
-	address := filepath.Join(shortDir(t), "zeo.sock")
+	address := filepath.Join(testutil.ShortDir(t), "zeo.sock")
 	listener, err := net.Listen("unix", address)
 	if err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -20,7 +21,7 @@ import (
 // disconnects on any unexpected message, which would fail the next commit.
 func TestCancelledVotesLeaveTheConnectionUsable(t *testing.T) {
 	t.Parallel()
-	server := startRunzeo(t, shortDir(t), 1, "msgpack true")
+	server := startRunzeo(t, testutil.ShortDir(t), 1, "msgpack true")
 	s := open(t, server.options(t))
 	defer s.Close()
 	blob := strings.Repeat("0123456789", 1<<20)
@@ -68,7 +69,7 @@ func TestConflictsThatTheServerWouldResolve(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			server := startRunzeo(t, shortDir(t), 1, options)
+			server := startRunzeo(t, testutil.ShortDir(t), 1, options)
 			s := open(t, server.options(t))
 			defer s.Close()
 			for _, record := range []func(byte) string{length, func(n byte) string { return storagetest.Pickled(string(rune(n))) }} {
@@ -100,7 +101,7 @@ func TestConflictsThatTheServerWouldResolve(t *testing.T) {
 func TestMetadataOfOtherTypesReachesAPythonServer(t *testing.T) {
 	t.Parallel()
 	for _, encoding := range []string{"msgpack false", "msgpack true"} {
-		server := startRunzeo(t, shortDir(t), 1, encoding)
+		server := startRunzeo(t, testutil.ShortDir(t), 1, encoding)
 		s := open(t, server.options(t))
 		for what, pickled := range map[string]string{
 			"set":     "\x80\x03}X\x01\x00\x00\x00scbuiltins\nset\n]K\x01a\x85Rs.",
@@ -153,7 +154,7 @@ func serialOf(t testing.TB, s storage.Storage, oid storage.OID) storage.TID {
 func TestAnUndoCanBeCopiedToAPythonServerWithALongLog(t *testing.T) {
 	t.Parallel()
 	const transactions, objects, step = 30_000, 400, storage.TID(1 << 32)
-	dir := shortDir(t)
+	dir := testutil.ShortDir(t)
 	s, err := filestorage.Open(t.Context(), filepath.Join(dir, "1.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs1")})
 	if err != nil {
 		t.Fatal(err)

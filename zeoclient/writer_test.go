@@ -11,13 +11,14 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/netio"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
 // writingTo returns a write-only connection and its peer.
 func writingTo(t *testing.T, timeout time.Duration) (*conn, net.Conn) {
 	t.Helper()
-	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "s"))
+	l, err := net.Listen("unix", filepath.Join(testutil.ShortDir(t), "s"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -21,7 +22,7 @@ import (
 // and must keep serving others.
 func FuzzConnection(f *testing.F) {
 	srv := serve(f, zeoserver.Config{MaxFrameBytes: 1 << 20, ClientConflictResolution: true, TransactionTimeout: time.Second})
-	l, err := net.Listen("unix", filepath.Join(f.TempDir(), "s")) // TCP would run out of ports
+	l, err := net.Listen("unix", filepath.Join(testutil.ShortDir(f), "s")) // TCP would run out of ports
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -42,7 +42,7 @@ func certificate(t *testing.T) tls.Certificate {
 func TestUnixSocketsAndTLS(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
-	unix, err := net.Listen("unix", filepath.Join(t.TempDir(), "zeo.sock"))
+	unix, err := net.Listen("unix", filepath.Join(testutil.ShortDir(t), "zeo.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // treeOf describes every file and directory below dir.
@@ -111,7 +113,7 @@ func TestCheckAgreesWithServe(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			dir := t.TempDir()
+			dir := testutil.ShortDir(t)
 			serve := func(path string) int {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
@@ -135,7 +137,7 @@ func TestCheckAgreesWithServe(t *testing.T) {
 
 func TestCheckWhileServing(t *testing.T) {
 	t.Parallel()
-	path := writeCheckedConfig(t, t.TempDir(), "open-timeout 1", "cluster-mode single")
+	path := writeCheckedConfig(t, testutil.ShortDir(t), "open-timeout 1", "cluster-mode single")
 	startServer(t, "serve", "-config", path)
 	runExpecting(t, exitClean, "is valid: 0 errors, 1 warning", "check", "-config", path)
 	status, out, _ := runCommand(t, "check", "-C", path, "-json", "-strict")
@@ -152,7 +154,7 @@ func TestCheckWhileServing(t *testing.T) {
 
 func TestCheckListsOpenPortsWithoutAWarning(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
+	dir := testutil.ShortDir(t)
 	path := writeCheckedConfig(t, dir, "<zeo>", "<zeo>\naddress 0.0.0.0:8100\naddress DIR/socket", "token-file DIR/token", "")
 	runExpecting(t, exitClean, "zeo at 0.0.0.0:8100: anyone who can reach it can read and change the databases", "check", "-strict", "-config", path)
 	runExpecting(t, exitClean, "admin at 127.0.0.1:0: every user of this machine can control the server", "check", "-strict", "-config", path)

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -283,11 +284,7 @@ func awaitMinute(t *testing.T, file string, minute int, ended chan int) {
 func TestCopyFollowsThroughRestartAndPack(t *testing.T) {
 	t.Parallel()
 	d := t.TempDir()
-	sockets, err := os.MkdirTemp("", "zeo") // the length of a socket's path is limited
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer os.RemoveAll(sockets)
+	sockets := testutil.ShortDir(t)
 	conf := fmt.Sprintf("<zeo>\naddress %s/s\n</zeo>\n<filestorage 1>\npath %s/a.fs\nblob-dir %[2]s/a\n</filestorage>\n", sockets, d)
 	if err := errors.Join(os.WriteFile(d+"/zeo.conf", []byte(conf), 0o600), siteWithDeletedFolder(t, d+"/a.fs", d+"/a").Close()); err != nil {
 		t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -48,7 +49,7 @@ func startProxy(t *testing.T, args ...string) string {
 // and TLS.
 func TestProxyRelaysLargeTransactions(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
+	dir := testutil.ShortDir(t)
 	key, certificate := filepath.Join(dir, "key.pem"), filepath.Join(dir, "certificate.pem")
 	writeKey(t, key, certificate)
 	section := config.TLS{Certificate: certificate, Key: key, Authenticate: certificate}
@@ -128,7 +129,7 @@ func TestProxyExplainsInvalidArguments(t *testing.T) {
 			t.Errorf("%s: exit status %d, %s", args, status, err)
 		}
 	}
-	if status, _, err := runCommand(t, "door", filepath.Join(t.TempDir(), "none", "socket"), "one:8100"); status != exitFindings || !strings.Contains(err, "listen") {
+	if status, _, err := runCommand(t, "door", filepath.Join(testutil.ShortDir(t), "none", "socket"), "one:8100"); status != exitFindings || !strings.Contains(err, "listen") {
 		t.Errorf("no such directory: exit status %d, %s", status, err)
 	}
 }

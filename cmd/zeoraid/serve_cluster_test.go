@@ -469,11 +469,7 @@ func testForceLeft(t *testing.T, s *site, lost, again bool) {
 func TestStandbyWithAUnixAdminSocketReportsTheLeadersStatus(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 87)
-	dir, err := os.MkdirTemp("", "admin") // t.TempDir is too long for a socket
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
+	dir := testutil.ShortDir(t)
 	names := []string{"one", "two"}
 	for _, name := range names {
 		s.ports[name+" admin"] = filepath.Join(dir, name)

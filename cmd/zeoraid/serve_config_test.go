@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // Without <eventlog> in the file, the flag sets the log level.
@@ -202,7 +203,7 @@ func TestOnlyTheDefaultAdminAddressIsOptional(t *testing.T) {
 // Any client of the admin API can disable backends, so its socket is private to its owner.
 func TestAdminSocketIsPrivate(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
+	dir := testutil.ShortDir(t)
 	socket := filepath.Join(dir, "control")
 	s, _ := startServer(t, "serve", "-data", dir, "-listen", "127.0.0.1:0", "-admin", "unix:"+socket)
 	if s.admin != "unix:"+socket {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // containerStopTimeout is how long container runtimes wait after SIGTERM by default.
@@ -158,7 +159,7 @@ type notifySocket struct {
 
 func listen(t *testing.T) notifySocket {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "notify")
+	path := filepath.Join(testutil.ShortDir(t), "notify")
 	conn, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)

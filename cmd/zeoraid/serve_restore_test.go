@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -321,7 +320,7 @@ func TestManualReplacesALostServer(t *testing.T) {
 		for _, command := range commands {
 			words := strings.Fields(strings.NewReplacer("/mnt/backup/plone", archiveDir, "10:41", tid.String()).Replace(command))
 			if words[0] != "zeoraid" {
-				must(t, exec.CommandContext(t.Context(), words[0], words[1:]...).Run())
+				testutil.Shell(t, strings.Join(words, " "))
 			} else if words[1] == "serve" {
 				serve(words[1:], check)
 			} else {

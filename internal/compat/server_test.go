@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -98,9 +99,7 @@ type testServer struct {
 // startServer serves the mirror main, with the backup local, until the test ends.
 func startServer(t *testing.T) *testServer {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "compat") // shorter than t.TempDir, because the path of a socket is limited
-	must(t, err)
-	t.Cleanup(func() { os.RemoveAll(dir) })
+	dir := testutil.ShortDir(t)
 	s := &testServer{t: t, dir: dir}
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", dir+"/admin")

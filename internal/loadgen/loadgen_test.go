@@ -10,6 +10,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/zeoraid/raidstorage/internal/loadgen"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -102,7 +103,7 @@ func TestOneOperationRunsEvenIfTheDurationHasExpired(t *testing.T) {
 
 func TestUnixSockets(t *testing.T) {
 	t.Parallel()
-	_, _, address := serve(t, "unix", filepath.Join(t.TempDir(), "zeo"))
+	_, _, address := serve(t, "unix", filepath.Join(testutil.ShortDir(t), "zeo"))
 	if _, err := loadgen.Populate(t.Context(), loadgen.Target{Address: address, Storage: "1"}, 1, 10); err != nil {
 		t.Error(err)
 	}

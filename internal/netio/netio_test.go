@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/netio"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // pair returns both ends of a connection.
@@ -21,7 +22,7 @@ func pair(t *testing.T, network string) (net.Conn, net.Conn) {
 	t.Helper()
 	address := "127.0.0.1:0"
 	if network == "unix" {
-		address = filepath.Join(t.TempDir(), "s")
+		address = filepath.Join(testutil.ShortDir(t), "s")
 	}
 	l, err := net.Listen(network, address)
 	if err != nil {

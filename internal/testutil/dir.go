@@ -16,3 +16,21 @@ func MemoryDir(t testing.TB) string {
 	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a leftover does not affect the result
 	return dir
 }
+
+// ShortDir returns a temporary directory whose path is short enough for Unix sockets, which allow
+// about 100 bytes. That of t.TempDir contains the test's name, and TMPDIR itself may be long.
+func ShortDir(t testing.TB) string {
+	t.Helper()
+	parent := os.TempDir()
+	if len(parent) > 50 {
+		parent = "/tmp"
+	}
+	dir, err := os.MkdirTemp(parent, "zeo")
+	check(t, err)
+	t.Cleanup(func() {
+		if err := os.RemoveAll(dir); err != nil {
+			t.Error(err)
+		}
+	})
+	return dir
+}

@@ -10,11 +10,13 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // A deadlocked server sends no heartbeat, so that systemd restarts it.
 func TestNoHeartbeatFromAServerThatHangs(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "notify")
+	path := filepath.Join(testutil.ShortDir(t), "notify")
 	manager, err := net.ListenPacket("unixgram", path)
 	if err != nil {
 		t.Fatal(err)
