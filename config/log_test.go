@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 func readLog(t testing.TB, path string) string {
@@ -166,7 +167,7 @@ func withoutFiles(t *testing.T, do func()) {
 
 func TestTheLogGoesToSyslog(t *testing.T) {
 	t.Parallel()
-	path := filepath.Join(t.TempDir(), "log")
+	path := filepath.Join(testutil.ShortDir(t), "log")
 	c := load(t, "<zeo>\naddress 1\n</zeo>\n<mappingstorage/>\n<eventlog>\nlevel debug\n<syslog>\naddress "+path+"\nfacility local3\nlevel info\n</syslog>\n</eventlog>\n", nil)
 	logger, out, err := c.Log.Logger(io.Discard, io.Discard)
 	if err != nil {

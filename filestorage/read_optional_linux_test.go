@@ -1,6 +1,7 @@
 package filestorage_test
 
 import (
+	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -52,5 +54,26 @@ func TestOptionalLoadDoesNotWaitForTheDisk(t *testing.T) {
 	}
 	if _, err := s.LoadBefore(optional, 2, storage.MaxTID); !errors.Is(err, loadhint.ErrWouldWait) {
 		t.Errorf("a load of a large record returned %v", err)
+	}
+}
+
+// A load that cannot ask the page cache, as on overlayfs, needs a worker and allocates more.
+func TestALoadAllocatesOnce(t *testing.T) {
+	dir := testutil.PreallocatingDir(t) // these file systems also allow reads from the page cache alone
+	if err := unix.Cachestat(^uint(0), &unix.CachestatRange{}, &unix.Cachestat_t{}, 0); !errors.Is(err, unix.EBADF) {
+		dir = testutil.MemoryDir(t) // the kernel or a sandbox lacks the call, which only tmpfs does not need
+	}
+	s := openFor(t, filepath.Join(dir, "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
+	for _, size := range []int{1, 300, 5000} {
+		put(t, s, 1, string(bytes.Repeat([]byte{'x'}, size)))
+		ctx := t.Context()
+		n := testing.AllocsPerRun(1000, func() {
+			if _, err := s.LoadBefore(ctx, 1, storage.MaxTID); err != nil {
+				t.Error(err)
+			}
+		})
+		if n > 1 && !raceEnabled {
+			t.Errorf("%d bytes: %v allocations", size, n)
+		}
 	}
 }

@@ -55,22 +55,6 @@ func TestExternalTruncationFailsOnlyLoadsOfLostRecords(t *testing.T) {
 	}
 }
 
-func TestALoadAllocatesOnce(t *testing.T) {
-	s := temp(t)
-	for _, size := range []int{1, 300, 5000} {
-		put(t, s, 1, string(bytes.Repeat([]byte{'x'}, size)))
-		ctx := t.Context()
-		n := testing.AllocsPerRun(1000, func() {
-			if _, err := s.LoadBefore(ctx, 1, storage.MaxTID); err != nil {
-				t.Error(err)
-			}
-		})
-		if n > 1 && !raceEnabled {
-			t.Errorf("%d bytes: %v allocations", size, n)
-		}
-	}
-}
-
 // Data that ends with zero bytes is not a pickle, but must still be read correctly.
 func TestDataMayEndWithZero(t *testing.T) {
 	t.Parallel()

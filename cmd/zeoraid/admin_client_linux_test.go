@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // newFlags returns a command's flags on a machine that runs the service, with no listener at the
@@ -23,7 +24,7 @@ func newFlags(t *testing.T, args ...string) (f *adminFlags, standard, service st
 	if err := free.Close(); err != nil {
 		t.Fatal(err)
 	}
-	standard, service = "http://"+free.Addr().String(), filepath.Join(t.TempDir(), "control")
+	standard, service = "http://"+free.Addr().String(), filepath.Join(testutil.ShortDir(t), "control")
 	startServer(t, "serve", "-data", t.TempDir(), "-listen", "127.0.0.1:0", "-admin", service)
 	f = new(adminFlags)
 	set := flag.NewFlagSet("", flag.ContinueOnError)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -88,7 +89,7 @@ func TestManualRefreshesAStagingCopy(t *testing.T) {
 	paths := strings.NewReplacer("/mnt/backup", d, "/etc/zeoraid", d, "/srv", d, "zeoraid ", program+" ")
 	shell := func(script, want string) {
 		t.Helper()
-		if out, err := exec.CommandContext(t.Context(), "sh", "-ec", paths.Replace(script)).CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
+		if out, err := exec.CommandContext(t.Context(), "/bin/sh", "-ec", testutil.Script(paths.Replace(script))).CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
 			t.Fatalf("%s: %v, want %q:\n%s", script, err, want, out)
 		}
 	}
