@@ -9,7 +9,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -22,22 +22,22 @@ func TestMirrorConforms(t *testing.T) {
 	for n := 1; n <= 3; n++ {
 		t.Run(fmt.Sprintf("%d backends", n), func(t *testing.T) {
 			t.Parallel()
-			under := make(map[raidstorage.Storage]*mirrortest.Memories)
+			under := make(map[raidstorage.Storage]*mirrorfixture.Memories)
 			var mu sync.Mutex
-			start := func(t testing.TB, mem *mirrortest.Memories) raidstorage.Storage {
-				m := mirrortest.Open(t, mem.Config())
+			start := func(t testing.TB, mem *mirrorfixture.Memories) raidstorage.Storage {
+				m := mirrorfixture.Open(t, mem.Config())
 				mu.Lock()
 				defer mu.Unlock()
 				under[m] = mem
 				return m
 			}
-			of := func(s raidstorage.Storage) *mirrortest.Memories {
+			of := func(s raidstorage.Storage) *mirrorfixture.Memories {
 				mu.Lock()
 				defer mu.Unlock()
 				return under[s]
 			}
 			storagetest.Run(t, storagetest.Fixture{
-				Open: func(t testing.TB) raidstorage.Storage { return start(t, mirrortest.NewMemories(n)) },
+				Open: func(t testing.TB) raidstorage.Storage { return start(t, mirrorfixture.NewMemories(n)) },
 				Reopen: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
 					if err := s.Close(); err != nil {
 						t.Errorf("Close: %v", err)
@@ -54,11 +54,11 @@ func TestMirrorConforms(t *testing.T) {
 func TestMirrorOfMirrorsConforms(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
-	under := make(map[raidstorage.Storage]*mirrortest.Memories)
+	under := make(map[raidstorage.Storage]*mirrorfixture.Memories)
 	storagetest.Run(t, storagetest.Fixture{
 		Open: func(t testing.TB) raidstorage.Storage {
-			inner := mirrortest.NewMemories(2)
-			s := mirrortest.Open(t, mirrorOf(inner))
+			inner := mirrorfixture.NewMemories(2)
+			s := mirrorfixture.Open(t, mirrorOf(inner))
 			mu.Lock()
 			defer mu.Unlock()
 			under[s] = inner
@@ -73,7 +73,7 @@ func TestMirrorOfMirrorsConforms(t *testing.T) {
 	})
 }
 
-func mirrorOf(inner *mirrortest.Memories) raidstorage.Config {
+func mirrorOf(inner *mirrorfixture.Memories) raidstorage.Config {
 	return raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, Backends: []raidstorage.Backend{{Name: "m1",
 		Open: func(ctx context.Context) (raidstorage.Storage, error) { return raidstorage.Open(ctx, inner.Config()) }}}}
 }
@@ -83,29 +83,29 @@ func mirrorOf(inner *mirrortest.Memories) raidstorage.Config {
 func TestMirrorOfPlainBackendsConforms(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
-	under := make(map[raidstorage.Storage]*mirrortest.Memories)
-	start := func(t testing.TB, mem *mirrortest.Memories) raidstorage.Storage {
+	under := make(map[raidstorage.Storage]*mirrorfixture.Memories)
+	start := func(t testing.TB, mem *mirrorfixture.Memories) raidstorage.Storage {
 		cfg := mem.Config()
 		for i := range cfg.Backends {
 			open := cfg.Backends[i].Open
 			cfg.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 				s, err := open(ctx)
-				return mirrortest.Plain{Storage: s}, err
+				return mirrorfixture.Plain{Storage: s}, err
 			}
 		}
-		m := mirrortest.Open(t, cfg)
+		m := mirrorfixture.Open(t, cfg)
 		mu.Lock()
 		defer mu.Unlock()
 		under[m] = mem
 		return m
 	}
-	of := func(s raidstorage.Storage) *mirrortest.Memories {
+	of := func(s raidstorage.Storage) *mirrorfixture.Memories {
 		mu.Lock()
 		defer mu.Unlock()
 		return under[s]
 	}
 	storagetest.Run(t, storagetest.Fixture{
-		Open: func(t testing.TB) raidstorage.Storage { return start(t, mirrortest.NewMemories(2)) },
+		Open: func(t testing.TB) raidstorage.Storage { return start(t, mirrorfixture.NewMemories(2)) },
 		Reopen: func(t testing.TB, s raidstorage.Storage) raidstorage.Storage {
 			if err := s.Close(); err != nil {
 				t.Errorf("Close: %v", err)

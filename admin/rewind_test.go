@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -50,7 +50,7 @@ func TestPackReportsThatTheBackupIsBehind(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var archived storage.TID
-		w := mirrortest.NewWorld(t, 2)
+		w := mirrorfixture.NewWorld(t, 2)
 		w.Config.PackLimit = func() (storage.TID, error) { return archived, nil }
 		m := w.Start()
 		archived = w.MustCommit(m, 0, storagetest.Pickled("archived"))

@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -51,7 +51,7 @@ type site struct {
 	*simulation
 	random *rand.Rand
 	dir    string
-	disks  []*mirrortest.Disk
+	disks  []*mirrorfixture.Disk
 	ports  []pipeListener // of the hosts that export the disks
 	hosts  []*host
 
@@ -72,7 +72,7 @@ type commit struct {
 func (s *site) play() {
 	var ports []func()
 	for i := range 2 {
-		s.disks = append(s.disks, mirrortest.NewDisk(fmt.Sprint("disk", i), s.random.Uint64()))
+		s.disks = append(s.disks, mirrorfixture.NewDisk(fmt.Sprint("disk", i), s.random.Uint64()))
 		s.exporters = append(s.exporters, cluster.NewLender(s.disks[i].Open))
 		s.ports = append(s.ports, make(pipeListener))
 		ports = append(ports, s.serve(i))
@@ -82,7 +82,7 @@ func (s *site) play() {
 	}
 	for range 15 {
 		slow := time.Duration(s.random.IntN(300)) * time.Millisecond
-		s.disks[s.random.IntN(len(s.disks))].Inject(func(t *mirrortest.DiskFaults) { t.SlowSync = slow })
+		s.disks[s.random.IntN(len(s.disks))].Inject(func(t *mirrorfixture.DiskFaults) { t.SlowSync = slow })
 		s.randomEvent()
 		s.advance(time.Duration(s.random.IntN(4000)) * time.Millisecond)
 	}
@@ -261,7 +261,7 @@ func (s *site) write(ctx context.Context, m *raidstorage.Mirror, t *cluster.Tenu
 // leads.
 func (s *site) commit(ctx context.Context, m *raidstorage.Mirror, c commit) (raidstorage.TID, error) {
 	if !c.slow {
-		return mirrortest.Commit(m, c.oid, c.data)
+		return mirrorfixture.Commit(m, c.oid, c.data)
 	}
 	serial := raidstorage.TID(0)
 	if rev, err := m.LoadBefore(ctx, c.oid, raidstorage.MaxTID); err == nil {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -50,7 +50,7 @@ func TestRemoteBackendAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if _, err := mirrortest.Commit(s, 1, "remote"); err != nil {
+	if _, err := mirrorfixture.Commit(s, 1, "remote"); err != nil {
 		t.Fatal(err)
 	}
 	o.Member = "main/b"
@@ -65,7 +65,7 @@ func TestRemoteBackendAPI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	mirrortest.WantData(t, local, 1, "remote")
+	mirrorfixture.WantData(t, local, 1, "remote")
 }
 
 // pipeListener is a listener in simulated time.

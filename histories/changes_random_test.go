@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -21,12 +21,12 @@ func TestReconfigurationDuringOtherOperationsLosesNothing(t *testing.T) {
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) { reconfigureDuringOtherOperations(t, w, seed) })
+			scenarioIn(t, 5, func(t *testing.T, w *mirrorfixture.World) { reconfigureDuringOtherOperations(t, w, seed) })
 		})
 	}
 }
 
-func reconfigureDuringOtherOperations(t *testing.T, w *mirrortest.World, seed uint64) {
+func reconfigureDuringOtherOperations(t *testing.T, w *mirrorfixture.World, seed uint64) {
 	w.All = w.Config.Backends
 	var mu sync.Mutex // guards opened, acknowledged and commits
 	var opened []*storagetest.FaultyStorage
@@ -60,7 +60,7 @@ func reconfigureDuringOtherOperations(t *testing.T, w *mirrortest.World, seed ui
 		n := 0
 		worker(id, func(*rand.Rand) {
 			n++
-			if _, err := mirrortest.Commit(m, raidstorage.OID(1000+id), fmt.Sprint(n)); err == nil {
+			if _, err := mirrorfixture.Commit(m, raidstorage.OID(1000+id), fmt.Sprint(n)); err == nil {
 				mu.Lock()
 				acknowledged[raidstorage.OID(1000+id)] = n
 				commits++
@@ -90,21 +90,21 @@ func reconfigureDuringOtherOperations(t *testing.T, w *mirrortest.World, seed ui
 		})
 	}
 	faults := rand.New(rand.NewPCG(seed, 99)) // guarded by the register's lock
-	w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+	w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 		if faults.IntN(8) > 0 {
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		}
-		return []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate}[faults.IntN(3)]
+		return []mirrorfixture.RegisterFault{mirrorfixture.RegisterFails, mirrorfixture.RegisterLosesReply, mirrorfixture.RegisterIsLate}[faults.IntN(3)]
 	})
 	worker(24, func(*rand.Rand) { w.Register.Deliver() })
 	worker(20, func(rng *rand.Rand) {
 		last, _ := m.LastTID(ctx)
 		m.Pack(ctx, raidstorage.PackOptions{Through: last - 1<<32})
 	})
-	worker(21, func(rng *rand.Rand) { m.Recover(ctx, mirrortest.Name(rng.IntN(5))) })
+	worker(21, func(rng *rand.Rand) { m.Recover(ctx, mirrorfixture.Name(rng.IntN(5))) })
 	worker(22, func(rng *rand.Rand) {
 		m.Verify(ctx, raidstorage.VerifyOptions{})
-		if f := w.Backend(mirrortest.Name(rng.IntN(5))); f != nil && rng.IntN(2) == 0 {
+		if f := w.Backend(mirrorfixture.Name(rng.IntN(5))); f != nil && rng.IntN(2) == 0 {
 			f.CutOff()
 		}
 	})

@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -20,29 +20,29 @@ import (
 // stay in force, and no delayed update takes effect.
 func TestFailedReconfigurationKeepsTheOldConfiguration(t *testing.T) {
 	t.Parallel()
-	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
+	for _, fault := range []mirrorfixture.RegisterFault{mirrorfixture.RegisterFails, mirrorfixture.RegisterLosesReply, mirrorfixture.RegisterIsLate} {
 		for _, times := range []int{1, 2, 3} {
 			t.Run(fmt.Sprintf("%d, %d times", fault, times), func(t *testing.T) {
 				t.Parallel()
-				scenarioIn(t, 4, func(t *testing.T, w *mirrortest.World) {
+				scenarioIn(t, 4, func(t *testing.T, w *mirrorfixture.World) {
 					m := w.StartOn(3)
 					before := m.Settings()
 					left := times
-					w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+					w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 						if left--; left >= 0 {
 							return fault
 						}
-						return mirrortest.RegisterWorks
+						return mirrorfixture.RegisterWorks
 					})
 					c := w.Only(m, "b4", "b1")
 					c.WriteQuorum, c.StartQuorum, c.ReadPolicy = 1, 1, raidstorage.PrimaryFirst
-					mirrortest.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
+					mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
 					if diff := cmp.Diff(before, m.Settings()); diff != "" {
 						t.Errorf("the settings changed:\n%s", diff)
 					}
 					<-time.After(time.Hour)
 					for _, err := range w.Register.Deliver() {
-						mirrortest.WantErr[*raidstorage.EpochError](t, "what is late", err)
+						mirrorfixture.WantErr[*raidstorage.EpochError](t, "what is late", err)
 					}
 					if times == 1 { // the store recovers at once, so no backend is removed
 						w.WantInSync("b1", "b2", "b3")
@@ -78,9 +78,9 @@ func TestAfterACrashEitherConfigurationOpens(t *testing.T) {
 			for _, config := range []string{"old", "new"} {
 				t.Run(fmt.Sprintf("%s, %s, %s", kind, when, config), func(t *testing.T) {
 					t.Parallel()
-					scenarioIn(t, 4, func(t *testing.T, w *mirrortest.World) {
+					scenarioIn(t, 4, func(t *testing.T, w *mirrorfixture.World) {
 						for i := range w.Config.Backends {
-							w.Config.Backends[i].Identity = "disk " + mirrortest.Name(i)
+							w.Config.Backends[i].Identity = "disk " + mirrorfixture.Name(i)
 						}
 						w.All = w.Config.Backends
 						w.Config.Backends = w.All[:3:3]
@@ -98,14 +98,14 @@ func TestAfterACrashEitherConfigurationOpens(t *testing.T) {
 							}
 							wanted = append(wanted, w.All[all])
 						}
-						w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+						w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 							if !strings.HasPrefix(next.Reason, "change: ") || when == "after" || when == "recovered" {
-								return mirrortest.RegisterWorks
+								return mirrorfixture.RegisterWorks
 							}
 							if when == "before" {
-								return mirrortest.RegisterIsGone
+								return mirrorfixture.RegisterIsGone
 							}
-							return mirrortest.RegisterDies
+							return mirrorfixture.RegisterDies
 						})
 						err := m.Change(t.Context(), c)
 						if (err == nil) != (when == "after" || when == "recovered") {
@@ -158,10 +158,10 @@ func TestReplacedStorageIsNotTrustedAtStartup(t *testing.T) {
 	for _, moved := range []int{1, 2} {
 		t.Run(fmt.Sprint(moved, " of 2"), func(t *testing.T) {
 			t.Parallel()
-			scenarioIn(t, 3, func(t *testing.T, w *mirrortest.World) {
+			scenarioIn(t, 3, func(t *testing.T, w *mirrorfixture.World) {
 				w.Config.Backends = w.Config.Backends[:2]
 				for i := range w.Config.Backends {
-					w.Config.Backends[i].Identity = "old place of " + mirrortest.Name(i)
+					w.Config.Backends[i].Identity = "old place of " + mirrorfixture.Name(i)
 				}
 				m := w.Start()
 				w.Fill(m, 20)
@@ -170,7 +170,7 @@ func TestReplacedStorageIsNotTrustedAtStartup(t *testing.T) {
 					w.Config.Backends[1].Open, w.Config.Backends[1].Identity = w.Opener(2), "new place"
 					w.SetDown(true, "b1")
 					_, err := raidstorage.Open(t.Context(), w.Config)
-					mirrortest.WantErr[*raidstorage.StartError](t, "Open with the exchanged one alone", err)
+					mirrorfixture.WantErr[*raidstorage.StartError](t, "Open with the exchanged one alone", err)
 					w.SetDown(false, "b1")
 					m = w.Start()
 					w.WantInSync("b1")
@@ -179,10 +179,10 @@ func TestReplacedStorageIsNotTrustedAtStartup(t *testing.T) {
 					}
 				} else { // the whole database has moved, which an operator must confirm
 					for i := range w.Config.Backends {
-						w.Config.Backends[i].Identity = "new place of " + mirrortest.Name(i)
+						w.Config.Backends[i].Identity = "new place of " + mirrorfixture.Name(i)
 					}
 					_, err := raidstorage.Open(t.Context(), w.Config)
-					mirrortest.WantErr[*raidstorage.StartError](t, "Open after a move", err)
+					mirrorfixture.WantErr[*raidstorage.StartError](t, "Open after a move", err)
 					w.Config.Force = []string{"b1", "b2"}
 					m = w.Start()
 				}
@@ -196,7 +196,7 @@ func TestReplacedStorageIsNotTrustedAtStartup(t *testing.T) {
 // A reconfiguration may delay commits and reads, but must not fail them.
 func TestCommitsAndReadsContinueDuringReconfiguration(t *testing.T) {
 	t.Parallel()
-	scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) {
+	scenarioIn(t, 5, func(t *testing.T, w *mirrorfixture.World) {
 		w.All = w.Config.Backends
 		w.Config.Backends = w.All[:3:3]
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -211,7 +211,7 @@ func TestCommitsAndReadsContinueDuringReconfiguration(t *testing.T) {
 				oid := raidstorage.OID(1000 + i)
 				for n := 0; ctx.Err() == nil; n++ {
 					data := fmt.Sprintf("%d of %d", n, i)
-					tid, err := mirrortest.Commit(m, oid, data)
+					tid, err := mirrorfixture.Commit(m, oid, data)
 					if err != nil {
 						t.Errorf("commit %s: %v", data, err)
 						return
@@ -219,7 +219,7 @@ func TestCommitsAndReadsContinueDuringReconfiguration(t *testing.T) {
 					mu.Lock()
 					acknowledged[tid] = data
 					mu.Unlock()
-					mirrortest.WantData(t, m, oid, data)
+					mirrorfixture.WantData(t, m, oid, data)
 					<-time.After(time.Millisecond)
 				}
 			})
@@ -258,7 +258,7 @@ func TestCommitsAndReadsContinueDuringReconfiguration(t *testing.T) {
 // Concurrent reconfigurations are serialized, and each is atomic.
 func TestConcurrentReconfigurationsAreSerialized(t *testing.T) {
 	t.Parallel()
-	scenarioIn(t, 5, func(t *testing.T, w *mirrortest.World) {
+	scenarioIn(t, 5, func(t *testing.T, w *mirrorfixture.World) {
 		m := w.StartOn(2)
 		var all sync.WaitGroup
 		for i := 2; i < 5; i++ {

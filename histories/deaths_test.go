@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -37,7 +37,7 @@ func TestCrashAtEveryStepLosesNoCommit(t *testing.T) {
 // dieAtStep crashes the process at call number step of backend at. If at is n, it crashes during
 // the recovery of the last backend. It reports whether the workload reached that call.
 func dieAtStep(t *testing.T, n, at, step int) bool {
-	w := mirrortest.NewWorld(t, n)
+	w := mirrorfixture.NewWorld(t, n)
 	m := w.Start()
 	died := make(chan struct{})
 	fault := storagetest.FailCall(step)
@@ -48,19 +48,19 @@ func dieAtStep(t *testing.T, n, at, step int) bool {
 	}
 	var victim *storagetest.FaultyStorage
 	if at < n {
-		victim = w.Backend(mirrortest.Name(at))
+		victim = w.Backend(mirrorfixture.Name(at))
 		victim.Inject(fault)
 	}
 	acknowledged := map[raidstorage.OID]string{}
 	for i := range 4 {
 		oid, data := raidstorage.OID(i%2+1), fmt.Sprint("data ", i)
-		if _, err := mirrortest.Commit(m, oid, data); err == nil {
+		if _, err := mirrorfixture.Commit(m, oid, data); err == nil {
 			acknowledged[oid] = data
 		}
 	}
 	if n > 1 {
-		m.Disable(t.Context(), mirrortest.Name(n-1), "test")
-		if _, err := mirrortest.Commit(m, 3, "while away"); err == nil {
+		m.Disable(t.Context(), mirrorfixture.Name(n-1), "test")
+		if _, err := mirrorfixture.Commit(m, 3, "while away"); err == nil {
 			acknowledged[3] = "while away"
 		}
 		if at == n {
@@ -70,7 +70,7 @@ func dieAtStep(t *testing.T, n, at, step int) bool {
 				s.Inject(fault)
 			})
 		}
-		m.Recover(t.Context(), mirrortest.Name(n-1))
+		m.Recover(t.Context(), mirrorfixture.Name(n-1))
 	}
 	fired := victim.Fired() > 0
 	if fired {

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -196,7 +196,7 @@ func propLogRange(ctx context.Context, s raidstorage.Storage, from, through raid
 				return log, err
 			}
 			if r.OpenBlob != nil { // valid only during the iteration
-				blob, err := mirrortest.ReadBlob(r.OpenBlob(ctx))
+				blob, err := mirrorfixture.ReadBlob(r.OpenBlob(ctx))
 				if err != nil {
 					return log, fmt.Errorf("blob of %v: %w", r.OID, err)
 				}

@@ -23,7 +23,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // killEnv makes this test binary run as the process to be killed. That process opens a mirror of
@@ -113,7 +113,7 @@ func isKillCounter(oid raidstorage.OID) bool {
 }
 
 // killFile is the file of the backend of index i.
-func killFile(dir string, i int) string { return filepath.Join(dir, mirrortest.Name(i), "Data.fs") }
+func killFile(dir string, i int) string { return filepath.Join(dir, mirrorfixture.Name(i), "Data.fs") }
 
 func killConfig(o killOrder) raidstorage.Config {
 	cfg := raidstorage.Config{StateDir: filepath.Join(o.Dir, "state"), RetryMin: 2 * time.Millisecond, RetryMax: 10 * time.Millisecond}
@@ -123,9 +123,9 @@ func killConfig(o killOrder) raidstorage.Config {
 	}
 	var opens atomic.Int32 // attempts to open the Away backend
 	for i := range 3 {
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrortest.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
-			if mirrortest.Name(i) == o.Away && opens.Add(1) <= o.AwayOpens {
-				return nil, mirrortest.ErrDown
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
+			if mirrorfixture.Name(i) == o.Away && opens.Add(1) <= o.AwayOpens {
+				return nil, mirrorfixture.ErrDown
 			}
 			return filestorage.Open(ctx, killFile(o.Dir, i), opts)
 		}})

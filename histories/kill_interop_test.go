@@ -17,7 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
@@ -85,7 +85,7 @@ func TestKilledMirrorsFilesOpenInPython(t *testing.T) {
 				t.Errorf("%s: Python reads\n%s, Go reads\n%s (index %s)", path, got, want, withIndex)
 			}
 		}
-		t.Logf("%s: %s", mirrortest.Name(i), want)
+		t.Logf("%s: %s", mirrorfixture.Name(i), want)
 	}
 }
 

@@ -22,7 +22,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -201,7 +201,7 @@ func (k *packKiller) check() {
 		if err := errors.Join(err, s.Close()); err != nil {
 			t.Fatal(err)
 		}
-		left, err := filepath.Glob(filepath.Join(k.dir, mirrortest.Name(i), "Data.fs.pack*"))
+		left, err := filepath.Glob(filepath.Join(k.dir, mirrorfixture.Name(i), "Data.fs.pack*"))
 		if err != nil || len(left) > 0 {
 			t.Errorf("left over: %v, %v", left, err)
 		}

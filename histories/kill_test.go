@@ -23,7 +23,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -43,7 +43,7 @@ func makeKillDir(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	for i := range 3 {
-		if err := os.Mkdir(filepath.Join(dir, mirrortest.Name(i)), 0o755); err != nil {
+		if err := os.Mkdir(filepath.Join(dir, mirrorfixture.Name(i)), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -106,7 +106,7 @@ func (k *killer) disturb(o *killOrder) {
 	}
 	var victims []string
 	for i := range 3 {
-		if b := mirrortest.Name(i); b == k.hurt || k.hurt == "" && (len(record.InSync) == 3 || !slices.Contains(record.InSync, b)) {
+		if b := mirrorfixture.Name(i); b == k.hurt || k.hurt == "" && (len(record.InSync) == 3 || !slices.Contains(record.InSync, b)) {
 			victims = append(victims, b)
 		}
 	}
@@ -351,7 +351,7 @@ func (k *killer) checkEnd() {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff(got, log); diff != "" {
-			t.Errorf("%s (-) is not what the mirror showed (+):\n%.10000s", mirrortest.Name(i), diff)
+			t.Errorf("%s (-) is not what the mirror showed (+):\n%.10000s", mirrorfixture.Name(i), diff)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -45,7 +45,7 @@ func newLinkWorld(t testing.TB, kind mixedKind) *linkWorld {
 	w.cfg = raidstorage.Config{StateDir: filepath.Join(t.TempDir(), "state"), RetryMin: 50 * time.Millisecond, RetryMax: time.Second, TempDir: dir}
 	for i := range 2 {
 		near := t.TempDir()
-		w.cfg.Backends = append(w.cfg.Backends, raidstorage.Backend{Name: mirrortest.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		w.cfg.Backends = append(w.cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
 			return filestorage.Open(ctx, filepath.Join(near, "Data.fs"), filestorage.Options{Durability: filestorage.NoSync, BlobDir: filepath.Join(near, "blobs")})
 		}})
 	}
@@ -131,8 +131,8 @@ func sameLogged(t testing.TB, a, b propLogged) bool {
 		if a.OpenBlob == nil {
 			return true
 		}
-		x, errX := mirrortest.ReadBlob(a.OpenBlob(t.Context()))
-		y, errY := mirrortest.ReadBlob(b.OpenBlob(t.Context()))
+		x, errX := mirrorfixture.ReadBlob(a.OpenBlob(t.Context()))
+		y, errY := mirrorfixture.ReadBlob(b.OpenBlob(t.Context()))
 		return errX == nil && errY == nil && x == y
 	})
 }
@@ -294,7 +294,7 @@ func (w *linkWorld) wantEqualFiles() {
 		}
 		near := w.logOf(s, true)
 		if !slices.EqualFunc(far, near, func(a, b propLogged) bool { return sameLogged(w.t, a, b) }) {
-			w.t.Errorf("the far one and %s differ:\n%s\n%s", mirrortest.Name(i), ids(far), ids(near))
+			w.t.Errorf("the far one and %s differ:\n%s\n%s", mirrorfixture.Name(i), ids(far), ids(near))
 		}
 	}
 }

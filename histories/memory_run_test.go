@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
@@ -96,11 +96,11 @@ func newPropRun(seed uint64, lies propViolations) *propRun {
 	n := 2 + rng.IntN(4)
 	r := &propRun{seed: seed, model: newPropModel(), reg: &propMembershipStore{}, lies: lies}
 	for i := range n {
-		r.disks = append(r.disks, &propDisk{name: mirrortest.Name(i), store: memstorage.New(mirrortest.Name(i))})
+		r.disks = append(r.disks, &propDisk{name: mirrorfixture.Name(i), store: memstorage.New(mirrorfixture.Name(i))})
 	}
 	if lies.changes {
 		for i := range 2 {
-			r.spares = append(r.spares, &propDisk{name: mirrortest.Name(n + i), store: memstorage.New(mirrortest.Name(n + i))})
+			r.spares = append(r.spares, &propDisk{name: mirrorfixture.Name(n + i), store: memstorage.New(mirrorfixture.Name(n + i))})
 		}
 	}
 	r.cfg = raidstorage.Config{

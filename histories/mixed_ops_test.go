@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -106,7 +106,7 @@ func (r *mixedRun) sameBlob(data string, open func(context.Context) (io.ReadClos
 		}
 		return nil
 	}
-	got, err := mirrortest.ReadBlob(open(context.Background()))
+	got, err := mirrorfixture.ReadBlob(open(context.Background()))
 	switch {
 	case err != nil:
 		return fmt.Errorf("blob: %w", err)

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // mixedRun plays one history. Its goroutine commits and reads, while packs, recoveries and other
@@ -52,7 +52,7 @@ func newMixedRun(t *testing.T, seed uint64, logs bool) *mixedRun {
 	r := &mixedRun{t: t, seed: seed, dir: t.TempDir(), kinds: mixedKinds(), reg: &propMembershipStore{}, model: newPropModel(),
 		refs: map[string][]raidstorage.OID{}, blobs: map[string]string{}, foreign: map[string]bool{}}
 	for i := range n + 1 {
-		d := r.newDisk(rng, mirrortest.Name(i))
+		d := r.newDisk(rng, mirrorfixture.Name(i))
 		if i < n {
 			r.disks = append(r.disks, d)
 		} else {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -39,7 +39,7 @@ func TestPropertyPacks(t *testing.T) {
 	}
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		dir := t.TempDir()
-		scenarioIn(t, 3, func(t *testing.T, w *mirrortest.World) {
+		scenarioIn(t, 3, func(t *testing.T, w *mirrorfixture.World) {
 			p := &packRun{World: w, seed: seed, rng: rand.New(rand.NewPCG(seed, 0x9ac)), dir: dir, aside: map[string]bool{}}
 			p.play()
 			if t.Failed() {
@@ -51,7 +51,7 @@ func TestPropertyPacks(t *testing.T) {
 
 // packRun is one history.
 type packRun struct {
-	*mirrortest.World
+	*mirrorfixture.World
 	seed  uint64
 	rng   *rand.Rand
 	dir   string
@@ -79,9 +79,9 @@ func (p *packRun) play() {
 		p.Config.Backends[p.file].Open = p.openFile
 	}
 	if i := p.rng.IntN(4); i < 3 && i != p.file {
-		p.own = mirrortest.Name(i)
+		p.own = mirrorfixture.Name(i)
 		p.MakeZEOLike(p.own)
-		p.note("%s collects its garbage itself", mirrortest.Name(i))
+		p.note("%s collects its garbage itself", mirrorfixture.Name(i))
 	}
 	p.note("on a file: %d", p.file)
 	p.refs, p.data, p.next = map[raidstorage.OID][]raidstorage.OID{}, map[raidstorage.OID]string{}, 1
@@ -124,7 +124,7 @@ func (p *packRun) play() {
 	p.end()
 }
 
-func (p *packRun) any() string { return mirrortest.Name(p.rng.IntN(3)) }
+func (p *packRun) any() string { return mirrorfixture.Name(p.rng.IntN(3)) }
 
 // openFile opens the disk that is a file.
 func (p *packRun) openFile(ctx context.Context) (raidstorage.Storage, error) {
@@ -133,7 +133,7 @@ func (p *packRun) openFile(ctx context.Context) (raidstorage.Storage, error) {
 		return nil, err
 	}
 	f := storagetest.Faulty(s)
-	p.Connected(mirrortest.Name(p.file), f)
+	p.Connected(mirrorfixture.Name(p.file), f)
 	return f, nil
 }
 
@@ -229,12 +229,12 @@ func (p *packRun) pack() {
 		}
 	case 5:
 		what = "register"
-		n, at, how := 0, p.rng.IntN(2), mirrortest.RegisterFault(1+p.rng.IntN(2))
-		p.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+		n, at, how := 0, p.rng.IntN(2), mirrorfixture.RegisterFault(1+p.rng.IntN(2))
+		p.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 			if n++; n == at+1 {
 				return how
 			}
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 	default:
 	}
@@ -258,7 +258,7 @@ func (p *packRun) pack() {
 		p.m = p.Start()
 	}
 	for i := range 3 {
-		if f := p.Backend(mirrortest.Name(i)); f != nil {
+		if f := p.Backend(mirrorfixture.Name(i)); f != nil {
 			f.Clear()
 		}
 	}
@@ -267,13 +267,13 @@ func (p *packRun) pack() {
 // packBehind packs a backend that is not in sync, as an operator might.
 func (p *packRun) packBehind() {
 	i := p.rng.IntN(3)
-	if s, _ := mirrortest.State(p.m, mirrortest.Name(i)); s != raidstorage.StateDisabled || i == p.file {
+	if s, _ := mirrorfixture.State(p.m, mirrorfixture.Name(i)); s != raidstorage.StateDisabled || i == p.file {
 		return
 	}
 	opts := raidstorage.PackOptions{Through: p.tids[p.rng.IntN(len(p.tids))], GC: p.rng.IntN(2) == 0}
 	err := p.Disks[i].Another("operator").Pack(context.Background(), opts)
-	p.note("%s is packed behind the mirror's back %+v: %v", mirrortest.Name(i), opts, err)
-	p.aside[mirrortest.Name(i)] = true
+	p.note("%s is packed behind the mirror's back %+v: %v", mirrorfixture.Name(i), opts, err)
+	p.aside[mirrorfixture.Name(i)] = true
 }
 
 // check reads all reachable objects.
@@ -296,7 +296,7 @@ func (p *packRun) check() {
 func (p *packRun) lacksRedundancy() bool {
 	n := 0
 	for i := range 3 {
-		if s, _ := mirrortest.State(p.m, mirrortest.Name(i)); s == raidstorage.StateInSync {
+		if s, _ := mirrorfixture.State(p.m, mirrorfixture.Name(i)); s == raidstorage.StateInSync {
 			n++
 		}
 	}
@@ -309,27 +309,27 @@ func (p *packRun) end() {
 	p.note("the end: all is made well")
 	<-time.After(10 * time.Minute) // simulated; failed backends rejoin if the mirror needs them
 	for i := range 3 {
-		err := p.m.Recover(ctx, mirrortest.Name(i))
-		p.note("recover %s: %v", mirrortest.Name(i), err)
+		err := p.m.Recover(ctx, mirrorfixture.Name(i))
+		p.note("recover %s: %v", mirrorfixture.Name(i), err)
 		_, differs := errors.AsType[*raidstorage.DifferenceError](err)
-		if differs && !p.aside[mirrortest.Name(i)] { // the last pack has not succeeded on the others
+		if differs && !p.aside[mirrorfixture.Name(i)] { // the last pack has not succeeded on the others
 			p.note("pack: %v", p.m.Pack(ctx, raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
-			err = p.m.Recover(ctx, mirrortest.Name(i))
+			err = p.m.Recover(ctx, mirrorfixture.Name(i))
 			_, differs = errors.AsType[*raidstorage.DifferenceError](err)
 		}
 		diverged, nothing := errors.AsType[*raidstorage.DivergedError](err)
 		// After packs, a backend that was absent may share no transaction with the others.
-		if differs && p.aside[mirrortest.Name(i)] || nothing && diverged.Common == 0 {
-			if err = p.m.Disable(ctx, mirrortest.Name(i), "new disk"); err == nil {
+		if differs && p.aside[mirrorfixture.Name(i)] || nothing && diverged.Common == 0 {
+			if err = p.m.Disable(ctx, mirrorfixture.Name(i), "new disk"); err == nil {
 				if i == p.file {
 					p.files++
 				}
-				p.Disks[i] = memstorage.New(mirrortest.Name(i))
-				err = p.m.Recover(ctx, mirrortest.Name(i))
+				p.Disks[i] = memstorage.New(mirrorfixture.Name(i))
+				err = p.m.Recover(ctx, mirrorfixture.Name(i))
 			}
 		}
 		if err != nil {
-			p.T.Errorf("recover %s: %v", mirrortest.Name(i), err)
+			p.T.Errorf("recover %s: %v", mirrorfixture.Name(i), err)
 			return
 		}
 	}
@@ -351,7 +351,7 @@ func (p *packRun) end() {
 	var first map[raidstorage.OID]string
 	for i := range 3 {
 		objects := map[raidstorage.OID]string{}
-		s := raidstorage.RecordIterator(p.Backend(mirrortest.Name(i)))
+		s := raidstorage.RecordIterator(p.Backend(mirrorfixture.Name(i)))
 		for rec, err := range s.CurrentRecords(ctx, 0) {
 			if err != nil {
 				p.T.Fatal(err)
@@ -361,7 +361,7 @@ func (p *packRun) end() {
 		if i == 0 {
 			first = objects
 		} else if diff := cmp.Diff(first, objects); diff != "" {
-			p.T.Errorf("b1 and %s hold different objects:\n%s", mirrortest.Name(i), diff)
+			p.T.Errorf("b1 and %s hold different objects:\n%s", mirrorfixture.Name(i), diff)
 		}
 	}
 }

@@ -14,12 +14,12 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// These histories have concurrent committers, disks with fsync latency (mirrortest.Disk), failing
+// These histories have concurrent committers, disks with fsync latency (mirrorfixture.Disk), failing
 // disks and membership stores, crashes and restarts. They are not checked step by step; the
 // clients' results are compared with the logs at the end. To play more histories, or to replay one:
 //
@@ -32,8 +32,8 @@ const pipelineObjects = 6
 type pipeRun struct {
 	rng   *rand.Rand // used only by the history's own goroutine
 	cfg   raidstorage.Config
-	disks []*mirrortest.Disk
-	reg   *mirrortest.Register
+	disks []*mirrorfixture.Disk
+	reg   *mirrorfixture.Register
 	m     *raidstorage.Mirror
 
 	mu    sync.Mutex // guards the fields below
@@ -70,7 +70,7 @@ func (r *pipeRun) note(format string, args ...any) {
 func newPipeRun(seed uint64) *pipeRun {
 	rng := rand.New(rand.NewPCG(seed, 0x919e))
 	n := 2 + rng.IntN(2)
-	r := &pipeRun{rng: rng, reg: &mirrortest.Register{}, seen: make(map[raidstorage.TID][]byte)}
+	r := &pipeRun{rng: rng, reg: &mirrorfixture.Register{}, seen: make(map[raidstorage.TID][]byte)}
 	r.cfg = raidstorage.Config{
 		Membership: r.reg, WriteQuorum: 1 + rng.IntN(2), RetryMin: 50 * time.Millisecond, RetryMax: time.Second,
 		Timeouts: raidstorage.Timeouts{Open: 2 * time.Second, Vote: 2 * time.Second, Finish: 2 * time.Second,
@@ -78,7 +78,7 @@ func newPipeRun(seed uint64) *pipeRun {
 	}
 	r.cfg.StartQuorum = 1 + rng.IntN(r.cfg.WriteQuorum)
 	for i := range n {
-		d := mirrortest.NewDisk(mirrortest.Name(i), seed+uint64(i)<<40)
+		d := mirrorfixture.NewDisk(mirrorfixture.Name(i), seed+uint64(i)<<40)
 		r.disks = append(r.disks, d)
 		r.cfg.Backends = append(r.cfg.Backends, raidstorage.Backend{Name: d.Name, Open: d.Open})
 	}
@@ -230,7 +230,7 @@ func (r *pipeRun) harm() {
 	d := r.disks[r.rng.IntN(len(r.disks))]
 	what := r.rng.IntN(10)
 	r.note("harm %d to %s", what, d.Name)
-	d.Inject(func(next *mirrortest.DiskFaults) {
+	d.Inject(func(next *mirrorfixture.DiskFaults) {
 		switch what {
 		case 0, 1:
 			next.FailSync = true
@@ -251,13 +251,13 @@ func (r *pipeRun) harm() {
 		}
 	})
 	if what == 9 {
-		fault := []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate}[r.rng.IntN(3)]
+		fault := []mirrorfixture.RegisterFault{mirrorfixture.RegisterFails, mirrorfixture.RegisterLosesReply, mirrorfixture.RegisterIsLate}[r.rng.IntN(3)]
 		var once atomic.Bool
-		r.reg.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+		r.reg.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 			if once.CompareAndSwap(false, true) {
 				return fault
 			}
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -27,20 +27,20 @@ const preparedObjects = 12
 
 // preparedMirror is one of the two mirrors.
 type preparedMirror struct {
-	*mirrortest.World
+	*mirrorfixture.World
 	m     *raidstorage.Mirror
-	disks []*mirrortest.Disk // nil if the backends can pack instead
+	disks []*mirrorfixture.Disk // nil if the backends can pack instead
 
 	mu        sync.Mutex // guards committed
 	committed map[raidstorage.TID][]storage.Plan
 }
 
 func newPreparedMirror(t *testing.T, seed uint64, pipelined bool) *preparedMirror {
-	p := &preparedMirror{World: mirrortest.NewWorld(t, 3), committed: make(map[raidstorage.TID][]storage.Plan)}
+	p := &preparedMirror{World: mirrorfixture.NewWorld(t, 3), committed: make(map[raidstorage.TID][]storage.Plan)}
 	for i, disk := range p.Disks {
 		p.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) { return disk.Another(disk.Name()), nil }
 		if pipelined {
-			p.disks = append(p.disks, mirrortest.NewDisk(disk.Name(), seed+uint64(i)))
+			p.disks = append(p.disks, mirrorfixture.NewDisk(disk.Name(), seed+uint64(i)))
 			p.Config.Backends[i].Open = p.disks[i].Open
 		}
 	}
@@ -144,7 +144,7 @@ func (p *preparedMirror) operate(ctx context.Context, rng *rand.Rand) {
 	}
 	for range 6 {
 		time.Sleep(time.Duration(rng.IntN(40)) * time.Millisecond)
-		switch name := mirrortest.Name(rng.IntN(3)); rng.IntN(4) {
+		switch name := mirrorfixture.Name(rng.IntN(3)); rng.IntN(4) {
 		case 0:
 			_ = p.m.Pack(ctx, raidstorage.PackOptions{Through: raidstorage.TIDFromTime(time.Now())})
 		case 1:

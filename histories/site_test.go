@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
@@ -99,7 +99,7 @@ func newSiteRun(seed uint64, logs bool) *siteRun {
 
 // rename gives a disk the next name, and a store if it has none.
 func (r *siteRun) rename(d *siteDisk) {
-	d.name = mirrortest.Name(r.names)
+	d.name = mirrorfixture.Name(r.names)
 	r.names++
 	if d.store == nil {
 		d.store = memstorage.New(d.path)

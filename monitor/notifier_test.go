@@ -14,7 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -221,7 +221,7 @@ func TestNewProgramIsNotifiedOfExistingProblems(t *testing.T) {
 func TestStoppedCommitsRaiseAnAlert(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := mirrortest.NewWorld(t, 2)
+		w := mirrorfixture.NewWorld(t, 2)
 		mirror := w.Start()
 		l := &listener{start: time.Now()}
 		m, err := monitor.NewWith(monitor.Config{Mirror: mirror, Program: "told"}, l.call)
@@ -232,8 +232,8 @@ func TestStoppedCommitsRaiseAnAlert(t *testing.T) {
 		w.MustCommit(mirror, 1, "one")
 		time.Sleep(time.Minute + time.Second)
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Err: &raidstorage.ConflictError{OID: 1, Committed: 99}})
-		_, err = mirrortest.Commit(mirror, 1, "two")
-		mirrortest.WantErr[*raidstorage.ContradictionError](t, "the commit", err)
+		_, err = mirrorfixture.Commit(mirror, 1, "two")
+		mirrorfixture.WantErr[*raidstorage.ContradictionError](t, "the commit", err)
 		time.Sleep(time.Hour)
 		l.want(t, "1m40s mirror-failed  failed")
 	})
@@ -243,7 +243,7 @@ func TestStoppedCommitsRaiseAnAlert(t *testing.T) {
 func TestSlowRecoveryRaisesAnAlert(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := mirrortest.NewWorld(t, 2)
+		w := mirrorfixture.NewWorld(t, 2)
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		mirror := w.Start()
 		l := &listener{start: time.Now()}
@@ -322,7 +322,7 @@ func TestAlertIsDeliveredAfterAMailServerOutage(t *testing.T) {
 func TestDisabledBackendRaisesNoFailureAlertAfterARestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := mirrortest.NewWorld(t, 2)
+		w := mirrorfixture.NewWorld(t, 2)
 		mirror := w.Start()
 		if err := mirror.Disable(t.Context(), "b2", "maintenance"); err != nil {
 			t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -238,7 +238,7 @@ func TestUndosThatCannotAllBeMergedChangeNothing(t *testing.T) {
 // itself.
 func TestBackendsGetTheSameMergedRecord(t *testing.T) {
 	t.Parallel()
-	world := mirrortest.NewWorld(t, 2)
+	world := mirrorfixture.NewWorld(t, 2)
 	behind := serve(t, zeoserver.Config{ClientConflictResolution: true})
 	world.Config.Backends = append(world.Config.Backends, storage.Backend{Name: "remote",
 		Open: func(ctx context.Context) (storage.Storage, error) {

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -27,7 +27,7 @@ import (
 // inMemory returns a mirror of two databases in memory.
 func inMemory(t *testing.T) *raidstorage.Mirror {
 	t.Helper()
-	cfg := mirrortest.NewWorld(t, 2).Config
+	cfg := mirrorfixture.NewWorld(t, 2).Config
 	for i := range cfg.Backends {
 		db := memstorage.New(cfg.Backends[i].Name)
 		cfg.Backends[i].Open = func(context.Context) (storage.Storage, error) { return db.Another(db.Name()), nil }

@@ -3,7 +3,7 @@ package zeoserver_test
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -21,7 +21,7 @@ func rewindTo(t *testing.T, s storage.Storage, to storage.TID) storage.TID {
 func TestWrappedMirrorDoesNotMergeAcrossARewind(t *testing.T) {
 	t.Parallel()
 	type wrapper struct{ storage.Forwarder }
-	m := mirrortest.NewWorld(t, 2).Start()
+	m := mirrorfixture.NewWorld(t, 2).Start()
 	c := serve(t, serving(&wrapper{storage.Forwarder{Inner: storage.Forwarder{Inner: m}}})).connect(t)
 	to := c.commit(write{1, 0, setOf(5)})
 	read := c.commit(write{1, to, setOf(5, 6)})
@@ -35,7 +35,7 @@ func TestWrappedMirrorDoesNotMergeAcrossARewind(t *testing.T) {
 func TestEarlierRewindsAreNotMergedEither(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct{ restart, byClient bool }{{true, false}, {true, true}, {false, false}} {
-		w := mirrortest.NewWorld(t, 2)
+		w := mirrorfixture.NewWorld(t, 2)
 		m := w.Start()
 		c := serve(t, serving(m)).connect(t)
 		to := c.commit(write{1, 0, setOf(5)}, write{2, 0, setOf(5)})

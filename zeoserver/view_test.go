@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -129,7 +129,7 @@ func TestE2ViewFailsAfterAPack(t *testing.T) {
 func TestE5ConflictsWithARewindAreNotResolved(t *testing.T) {
 	t.Parallel()
 	for _, byClient := range []bool{false, true} {
-		m := mirrortest.NewWorld(t, 2).Start()
+		m := mirrorfixture.NewWorld(t, 2).Start()
 		cfg := serving(m)
 		cfg.ClientConflictResolution = byClient
 		c := serve(t, cfg).connect(t)

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -44,13 +44,13 @@ func TestRewindCommand(t *testing.T) {
 		if status != step.status || !strings.Contains(out+errs, step.output) {
 			t.Errorf("rewind %s: status %d, want %d and %q:\n%s%s", step.args, status, step.status, step.output, out, errs)
 		}
-		mirrortest.WantData(t, m, 0, step.root)
+		mirrorfixture.WantData(t, m, 0, step.root)
 	}
 }
 
 func TestPackIgnoresTheBackupOnRequest(t *testing.T) {
 	t.Parallel()
-	w := mirrortest.NewWorld(t, 2)
+	w := mirrorfixture.NewWorld(t, 2)
 	w.Config.PackLimit = func() (storage.TID, error) { return 0, errors.New("store unreachable") }
 	m := w.Start()
 	last := w.MustCommit(m, 0, storagetest.Pickled("root"))

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // termStore is a membership store that successive leaders share, and that can have an outage.
 type termStore struct {
-	*mirrortest.Register
+	*mirrorfixture.Register
 	term uint64
 	out  func() bool
 	n    *atomic.Int64 // if not nil, counts tid reservations

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -112,9 +112,9 @@ func TestGreatestIDsAreRefused(t *testing.T) {
 		m := w.Start()
 		first := w.MustCommit(m, 1, "x")
 		_, err := m.Begin(t.Context(), raidstorage.Meta{TID: raidstorage.MaxTID})
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Begin with MaxTID", err)
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Begin with MaxTID", err)
 		_, err = begin(t, m, raidstorage.Meta{TID: raidstorage.MaxGivenTID}, 1, first+1).Vote(t.Context())
-		mirrortest.WantErr[*raidstorage.ConflictError](t, "Vote for the last tid", err)
+		mirrorfixture.WantErr[*raidstorage.ConflictError](t, "Vote for the last tid", err)
 		w.MustCommit(m, 2, "a refused transaction does not use up the tids")
 
 		txn, err := m.Begin(t.Context(), raidstorage.Meta{})
@@ -124,7 +124,7 @@ func TestGreatestIDsAreRefused(t *testing.T) {
 		if err == nil {
 			_, err = txn.Vote(t.Context())
 		}
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "storing the last oid", err)
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "storing the last oid", err)
 		if oids, err := m.NewOIDs(t.Context(), 3); err != nil || oids[2] > raidstorage.MaxGivenOID {
 			t.Errorf("NewOIDs after that: %v (%v)", oids, err)
 		}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -101,7 +101,7 @@ func (w *world) wantObjectsAlike(names ...string) {
 	w.T.Helper()
 	var first map[raidstorage.OID]raidstorage.TID
 	for i := range w.Disks {
-		if !slices.Contains(names, mirrortest.Name(i)) {
+		if !slices.Contains(names, mirrorfixture.Name(i)) {
 			continue
 		}
 		serials := make(map[raidstorage.OID]raidstorage.TID)
@@ -117,11 +117,11 @@ func (w *world) wantObjectsAlike(names ...string) {
 		}
 		for oid, serial := range serials {
 			if first[oid] != serial {
-				w.T.Errorf("%s has object %v of %v, %s has %v", mirrortest.Name(i), oid, serial, names[0], first[oid])
+				w.T.Errorf("%s has object %v of %v, %s has %v", mirrorfixture.Name(i), oid, serial, names[0], first[oid])
 			}
 		}
 		if len(first) != len(serials) {
-			w.T.Errorf("%s has %d objects, %s has %d", mirrortest.Name(i), len(serials), names[0], len(first))
+			w.T.Errorf("%s has %d objects, %s has %d", mirrorfixture.Name(i), len(serials), names[0], len(first))
 		}
 	}
 }
@@ -189,7 +189,7 @@ func TestAsyncBackendThatLacksAnObjectIsRefused(t *testing.T) {
 		if b.State != raidstorage.StateFailed {
 			t.Errorf("it is %v: %s", b.State, b.Reason)
 		}
-		mirrortest.WantErr[*raidstorage.DifferenceError](t, "Promote", m.Promote(t.Context(), async))
+		mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Promote", m.Promote(t.Context(), async))
 		w.WantInSync("b1", "b2")
 	})
 }

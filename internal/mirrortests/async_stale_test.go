@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -21,31 +21,31 @@ func TestStaleReadsAreServedByAnAsyncBackend(t *testing.T) {
 		w.Backend(async).Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Hang})
 		w.MustCommit(m, 1, "second")
 		synctest.Wait()
-		mirrortest.WantData(t, stale, 1, "first")
-		mirrortest.WantData(t, m, 1, "second")
+		mirrorfixture.WantData(t, stale, 1, "first")
+		mirrorfixture.WantData(t, m, 1, "second")
 		if last, err := stale.LastTID(t.Context()); last != first || err != nil {
 			t.Errorf("LastTID is %v, %v, want %v", last, err, first)
 		}
 		_, err = stale.Begin(t.Context(), raidstorage.Meta{})
-		mirrortest.WantErr[*raidstorage.ReadOnlyError](t, "Begin", err)
+		mirrorfixture.WantErr[*raidstorage.ReadOnlyError](t, "Begin", err)
 		w.Backend(async).Clear()
 		w.Backend(async).Release()
 		synctest.Wait()
-		mirrortest.WantData(t, stale, 1, "second")
+		mirrorfixture.WantData(t, stale, 1, "second")
 		w.SetDown(true, async)
 		w.Backend(async).CutOff()
 		w.MustCommit(m, 1, "third")
 		synctest.Wait()
 		_, err = stale.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "a read while it is cut off", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "a read while it is cut off", err)
 		w.SetDown(false, async)
 		w.WaitState(m, async, raidstorage.StateFollowing)
 		if err := m.Promote(t.Context(), async); err != nil {
 			t.Fatal(err)
 		}
 		_, err = stale.LastTID(t.Context())
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "a read when it is full", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "a read when it is full", err)
 		_, err = m.Stale("nobody")
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Stale", err)
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Stale", err)
 	})
 }

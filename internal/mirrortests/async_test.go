@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -22,7 +22,7 @@ func following(t *testing.T, full int, f func(t *testing.T, w *world, async stri
 	scenario(t, full+1, func(t *testing.T, w *world) {
 		w.Config.Backends[full].Role = raidstorage.RoleAsync
 		w.Config.RetryMin, w.Config.RetryMax = time.Second, 10*time.Second
-		f(t, w, mirrortest.Name(full))
+		f(t, w, mirrorfixture.Name(full))
 	})
 }
 
@@ -75,7 +75,7 @@ func TestAsyncBackendReplicatesButCountsForNoQuorum(t *testing.T) {
 		for _, name := range []string{"b1", "b2"} {
 			w.Backend(name).CutOff()
 		}
-		if _, err := mirrortest.Commit(m, 1, "on the asynchronous one alone"); err == nil {
+		if _, err := mirrorfixture.Commit(m, 1, "on the asynchronous one alone"); err == nil {
 			t.Error("a commit was acknowledged without a full backend")
 		}
 		w.wantPrefix(async, "b1")
@@ -227,7 +227,7 @@ func TestAsyncBackendReceivesNoInDoubtTransaction(t *testing.T) {
 		synctest.Wait()
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Times: 1})
 		w.SetDown(true, "b2")
-		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails }) // no backend can be removed yet
+		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault { return mirrorfixture.RegisterFails }) // no backend can be removed yet
 		w.WantUnknown(m, 1, "in doubt")
 		time.Sleep(time.Minute) // resolution and replication are retried
 		if got := w.Log("b1"); len(got) != 2 {
@@ -270,7 +270,7 @@ func TestAnAsyncBackendThatDivergedIsRefused(t *testing.T) {
 		if after := len(w.Backend(async).Calls()); after != before {
 			t.Errorf("it was asked %d times more, though only an operator can help", after-before)
 		}
-		mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), async))
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), async))
 		if err := m.RecoverWith(t.Context(), async, raidstorage.RecoverOptions{Rollback: true}); err != nil {
 			t.Fatal(err)
 		}
@@ -395,7 +395,7 @@ func TestDisabledAsyncBackendDoesNotReplicate(t *testing.T) {
 		if left := w.wantPrefix(async, "b1"); left != 1 {
 			t.Errorf("it lacks %d transactions, want 1", left)
 		}
-		if s, _ := mirrortest.State(m, async); s != raidstorage.StateDisabled {
+		if s, _ := mirrorfixture.State(m, async); s != raidstorage.StateDisabled {
 			t.Errorf("it is %v", s)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

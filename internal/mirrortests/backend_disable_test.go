@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -32,7 +32,7 @@ func TestDisableOutlivesARestart(t *testing.T) {
 		w.Crash(m)
 		m = w.Start()
 		<-time.After(time.Hour) // simulated time; there is no automatic recovery
-		if got, reason := mirrortest.State(m, "b1"); got != raidstorage.StateDisabled {
+		if got, reason := mirrorfixture.State(m, "b1"); got != raidstorage.StateDisabled {
 			t.Errorf("after a restart b1 is %v (%s)", got, reason)
 		}
 		if err := m.Recover(t.Context(), "b1"); err != nil {
@@ -57,7 +57,7 @@ func TestRecoveryOfADisabledBackendOutlivesARestart(t *testing.T) {
 		if err := m.Recover(t.Context(), "b1"); err == nil {
 			t.Error("a backend that is away was recovered")
 		}
-		if got, reason := mirrortest.State(m, "b1"); got != raidstorage.StateDisabled {
+		if got, reason := mirrorfixture.State(m, "b1"); got != raidstorage.StateDisabled {
 			t.Errorf("after a recovery that could not reach it b1 is %v (%s)", got, reason)
 		}
 		w.SetDown(false, "b1")
@@ -97,7 +97,7 @@ func TestDisableOverridesAPendingRecover(t *testing.T) {
 		}
 		w.OnOpen(nil)
 		close(opened)
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Recover", <-recovered)
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Recover", <-recovered)
 		w.WaitState(m, "b1", raidstorage.StateDisabled)
 		if r := w.Record(); !slices.Contains(r.Disabled, "b1") || slices.Contains(r.InSync, "b1") {
 			t.Errorf("the record is %+v", r)
@@ -135,7 +135,7 @@ func TestDisableOverridesAPendingRecoverInEveryRole(t *testing.T) {
 				if err := errors.Join(txn.Abort(t.Context()), <-disabled); err != nil {
 					t.Fatal(err)
 				}
-				mirrortest.WantErr[*raidstorage.InvalidError](t, "Recover", <-recovered)
+				mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Recover", <-recovered)
 				w.WaitState(m, "b3", raidstorage.StateDisabled)
 				if r := w.Record(); !slices.Contains(r.Disabled, "b3") {
 					t.Errorf("the record is %+v", r)
@@ -143,7 +143,7 @@ func TestDisableOverridesAPendingRecoverInEveryRole(t *testing.T) {
 				if err := m.Recover(t.Context(), "b3"); err != nil {
 					t.Fatal(err)
 				}
-				if got, reason := mirrortest.State(m, "b3"); got == raidstorage.StateDisabled || slices.Contains(w.Record().Disabled, "b3") {
+				if got, reason := mirrorfixture.State(m, "b3"); got == raidstorage.StateDisabled || slices.Contains(w.Record().Disabled, "b3") {
 					t.Errorf("b3 is %v (%s)", got, reason)
 				}
 			})
@@ -179,7 +179,7 @@ func TestDisableOverridesAnAutomaticRecoveryThatIsOpening(t *testing.T) {
 		close(goOn)
 		<-time.After(time.Hour) // simulated time
 		synctest.Wait()
-		got, reason := mirrortest.State(m, "b2")
+		got, reason := mirrorfixture.State(m, "b2")
 		if record := w.Record(); got != raidstorage.StateDisabled || !slices.Equal(record.Disabled, []string{"b2"}) {
 			t.Errorf("b2, which was disabled, is %v (%s); the record calls %v in sync and %v disabled",
 				got, reason, record.InSync, record.Disabled)
@@ -195,17 +195,17 @@ func TestDisableFailsForABackendBeingRemoved(t *testing.T) {
 		w.Fill(m, 5)
 		disabled := make(chan error, 1)
 		var once sync.Once
-		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 			once.Do(func() { // the commit slot is held
 				go func() { disabled <- m.Disable(context.Background(), "b3", "late") }()
 				synctest.Wait() // Disable waits for the commit slot
 			})
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 		if err := m.Remove(t.Context(), "b3"); err != nil {
 			t.Fatal(err)
 		}
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Disable", <-disabled)
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Disable", <-disabled)
 		if r := w.Record(); slices.Contains(r.Disabled, "b3") {
 			t.Errorf("the record says that b3 is disabled: %+v", r)
 		}

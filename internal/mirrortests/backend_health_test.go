@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -28,7 +28,7 @@ func idle(d time.Duration) {
 // wantOut checks that a backend is no longer in sync, and that the reason contains text.
 func (w *world) wantOut(m *raidstorage.Mirror, name, text string) {
 	w.T.Helper()
-	got, reason := mirrortest.State(m, name)
+	got, reason := mirrorfixture.State(m, name)
 	if got == raidstorage.StateInSync || !strings.Contains(reason, text) {
 		w.T.Errorf("%s is %v (%s), want it out with %q", name, got, reason, text)
 	}
@@ -71,7 +71,7 @@ func TestHealthCheckDetectsAForeignCommit(t *testing.T) {
 		w.MustCommit(w.Disks[1].Another("an old client"), 1, "foreign")
 		idle(detectionTime)
 		w.wantOut(m, "b2", "last transaction")
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 	})
 }
 
@@ -96,13 +96,13 @@ func TestLastReplicaIsNotDroppedForASlowReply(t *testing.T) {
 		if len(left) != 2 {
 			t.Fatalf("in sync are %q, want one", left)
 		}
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 		for _, b := range []string{"b1", "b2"} {
 			w.Backend(b).Clear()
 			w.Backend(b).Release()
 		}
 		idle(detectionTime)
-		if got, reason := mirrortest.State(m, left); got != raidstorage.StateInSync || reason != "" {
+		if got, reason := mirrorfixture.State(m, left); got != raidstorage.StateInSync || reason != "" {
 			t.Errorf("%s answers again, and is %v (%s)", left, got, reason)
 		}
 	})
@@ -191,7 +191,7 @@ func TestAReplacedFileIsNoticed(t *testing.T) {
 		// The open file is all that remains of the last replica, so it is kept.
 		files["b1"].lost.Store(true)
 		idle(detectionTime)
-		if got, reason := mirrortest.State(m, "b1"); got != raidstorage.StateInSync || !strings.Contains(reason, errReplaced.Error()) {
+		if got, reason := mirrorfixture.State(m, "b1"); got != raidstorage.StateInSync || !strings.Contains(reason, errReplaced.Error()) {
 			t.Errorf("the last copy is %v (%s)", got, reason)
 		}
 		w.MustCommit(m, 1, "z")

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // readFor is how long a slow Open takes to scan its file.
@@ -136,7 +136,7 @@ func TestStartupWaitsOnlyForRequiredBackends(t *testing.T) {
 		}, readFor},
 		{"the others turn out not to be whole", 1, nil, func(w *world) {
 			for i := range 2 {
-				log := w.Log(mirrortest.Name(i))
+				log := w.Log(mirrorfixture.Name(i))
 				if err := w.Disks[i].Another("by hand").TruncateAfter(w.T.Context(), log[0].TID, log[1].TID); err != nil {
 					w.T.Fatal(err)
 				}
@@ -163,12 +163,12 @@ func TestStartupWaitsOnlyForRequiredBackends(t *testing.T) {
 				if took := time.Since(began); took < test.want || took > test.want+time.Second {
 					t.Errorf("the start took %v, want %v", took, test.want)
 				}
-				mirrortest.WantData(t, m, 1, "two")
+				mirrorfixture.WantData(t, m, 1, "two")
 				if test.before != nil { // the backend is disabled
 					return
 				}
 				for i := range 3 {
-					w.WaitState(m, mirrortest.Name(i), raidstorage.StateInSync)
+					w.WaitState(m, mirrorfixture.Name(i), raidstorage.StateInSync)
 				}
 				w.MustCommit(m, 1, "three")
 				w.WantEqual("b1", "b2", "b3")
@@ -245,6 +245,6 @@ func TestPanickingOpenerFailsOnlyItsBackend(t *testing.T) {
 				t.Error("it was recovered")
 			}
 		}
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 	})
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 func TestSingleBackendIsReopenedAfterAFault(t *testing.T) {
@@ -16,12 +16,12 @@ func TestSingleBackendIsReopenedAfterAFault(t *testing.T) {
 		w.MustCommit(m, 1, "x")
 		w.SetDown(true, "b1")
 		w.Backend("b1").CutOff()
-		if _, err := mirrortest.Commit(m, 1, "y"); err == nil {
+		if _, err := mirrorfixture.Commit(m, 1, "y"); err == nil {
 			t.Error("committed without a backend")
 		}
 		w.SetDown(false, "b1")
 		w.WaitState(m, "b1", raidstorage.StateInSync)
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 		w.MustCommit(m, 1, "y")
 	})
 }

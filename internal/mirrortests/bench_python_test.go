@@ -20,7 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -142,7 +142,7 @@ func recovers(t *testing.T, source, target, what string) float64 {
 	}
 	m, err := raidstorage.Open(t.Context(), raidstorage.Config{
 		Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff,
-		Backends: []raidstorage.Backend{{Name: mirrortest.Name(0), Open: opener(source)}, {Name: mirrortest.Name(1), Open: opener(target)}},
+		Backends: []raidstorage.Backend{{Name: mirrorfixture.Name(0), Open: opener(source)}, {Name: mirrorfixture.Name(1), Open: opener(target)}},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -152,7 +152,7 @@ func recovers(t *testing.T, source, target, what string) float64 {
 	}
 	stop := profile(t, what)
 	begun := time.Now()
-	err = m.Recover(t.Context(), mirrortest.Name(1))
+	err = m.Recover(t.Context(), mirrorfixture.Name(1))
 	took := time.Since(begun).Seconds()
 	stop()
 	if state := m.Status().Backends[1].State; state != raidstorage.StateInSync {

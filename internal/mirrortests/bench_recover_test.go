@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -51,7 +51,7 @@ func benchRecover(b *testing.B, source *recoverDisk, missing int, next func() *r
 		target := next()
 		m, err := raidstorage.Open(b.Context(), raidstorage.Config{
 			Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff,
-			Backends: []raidstorage.Backend{{Name: mirrortest.Name(0), Open: source.open}, {Name: mirrortest.Name(1), Open: target.open}},
+			Backends: []raidstorage.Backend{{Name: mirrorfixture.Name(0), Open: source.open}, {Name: mirrorfixture.Name(1), Open: target.open}},
 		})
 		if err != nil {
 			b.Fatal(err)
@@ -60,7 +60,7 @@ func benchRecover(b *testing.B, source *recoverDisk, missing int, next func() *r
 			b.Fatalf("the target is %v before its recovery", state)
 		}
 		b.StartTimer()
-		err = m.Recover(b.Context(), mirrortest.Name(1))
+		err = m.Recover(b.Context(), mirrorfixture.Name(1))
 		b.StopTimer()
 		if err := errors.Join(err, m.Close()); err != nil {
 			b.Fatal(err)

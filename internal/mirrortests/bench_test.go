@@ -7,7 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -18,9 +18,9 @@ func benchBackends(b *testing.B, run func(b *testing.B, s raidstorage.Storage)) 
 		kind string
 		make func(b *testing.B, i int) raidstorage.Storage
 	}{
-		{"memory", func(b *testing.B, i int) raidstorage.Storage { return memstorage.New(mirrortest.Name(i)) }},
+		{"memory", func(b *testing.B, i int) raidstorage.Storage { return memstorage.New(mirrorfixture.Name(i)) }},
 		{"file", func(b *testing.B, i int) raidstorage.Storage {
-			s, err := filestorage.Open(b.Context(), fmt.Sprintf("%s/%s.fs", b.TempDir(), mirrortest.Name(i)), filestorage.Options{})
+			s, err := filestorage.Open(b.Context(), fmt.Sprintf("%s/%s.fs", b.TempDir(), mirrorfixture.Name(i)), filestorage.Options{})
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -37,7 +37,7 @@ func benchBackends(b *testing.B, run func(b *testing.B, s raidstorage.Storage)) 
 			b.Run(fmt.Sprintf("%s/mirror-%d", k.kind, n), func(b *testing.B) {
 				cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}}
 				for i := range n {
-					cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrortest.Name(i),
+					cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i),
 						Open: func(context.Context) (raidstorage.Storage, error) { return k.make(b, i), nil }})
 				}
 				m, err := raidstorage.Open(b.Context(), cfg)

@@ -15,7 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -51,7 +51,7 @@ func TestBackendWithAnUnmountedBlobDiskNeedsARecovery(t *testing.T) {
 		if d.blobsOf(1) > 0 {
 			d.loseAllBlobs(1)
 		}
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		wantStates(t, m, "b1")
 		wantBlob(t, m, 20, tids[0])
 	}
@@ -63,7 +63,7 @@ func TestBackendWithAnUnmountedBlobDiskNeedsARecovery(t *testing.T) {
 		wantBlob(t, d.storage("b2"), oid, tids[i])
 	}
 	m.Close()
-	wantStates(t, mirrortest.Open(t, d.cfg), "b1", "b2")
+	wantStates(t, mirrorfixture.Open(t, d.cfg), "b1", "b2")
 }
 
 func (d *disks) blobsOf(i int) int {
@@ -100,7 +100,7 @@ func testRemountedBlobDisk(t *testing.T, running bool) {
 		}
 	}
 	move(mount, disk)
-	m = mirrortest.Open(t, d.cfg)
+	m = mirrorfixture.Open(t, d.cfg)
 	if err := m.Recover(t.Context(), "b2"); err != nil {
 		t.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func testRemountedBlobDisk(t *testing.T, running bool) {
 	if running {
 		time.Sleep(time.Minute) // simulated time
 	} else {
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 	}
 	wantStates(t, m, "b1")
 	if err := m.Recover(t.Context(), "b2"); err != nil {
@@ -143,7 +143,7 @@ func TestMissingBlobsAreDetectedAfterARefusedStart(t *testing.T) {
 			t.Fatal("the start was not refused")
 		}
 		d.cfg.Backends[0].Open = first
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
 		}
@@ -167,7 +167,7 @@ func TestOldBlobDiskReceivesBlobsCommittedWithoutIt(t *testing.T) {
 		if err := os.Rename(mount, disk); err != nil {
 			t.Fatal(err)
 		}
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		tids := d.blobs(m, 21)
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
@@ -176,7 +176,7 @@ func TestOldBlobDiskReceivesBlobsCommittedWithoutIt(t *testing.T) {
 		if err := errors.Join(os.RemoveAll(mount), os.Rename(disk, mount)); err != nil {
 			t.Fatal(err)
 		}
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		wantStates(t, m, "b2")
 		wantBlob(t, m, 21, tids[0])
 		if err := m.Recover(t.Context(), "b1"); err != nil {
@@ -219,7 +219,7 @@ func secondRecovery(t *testing.T, released bool) {
 		}
 		return second(ctx)
 	}
-	m = mirrortest.Open(t, d.cfg)
+	m = mirrorfixture.Open(t, d.cfg)
 	wantStates(t, m, "b1")
 	broken := errors.New("a read error")
 	d.faulty("b1").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Kind: storagetest.Fail, Err: broken})
@@ -286,7 +286,7 @@ func TestRecoveryCollectsBlobsFromAllSources(t *testing.T) {
 	d.loseAllBlobs(2)
 	d.lose(0, 21, tids[1])
 	d.lose(1, 20, tids[0])
-	m = mirrortest.Open(t, d.cfg)
+	m = mirrorfixture.Open(t, d.cfg)
 	wantStates(t, m, "b1", "b2")
 	if err := m.Recover(t.Context(), "b3"); err != nil {
 		t.Fatal(err)
@@ -315,7 +315,7 @@ func TestBackendServingWithoutBlobsGetsThemFromAReturningBackend(t *testing.T) {
 			return second(ctx)
 		}
 		d.cfg.AutoRecover, d.cfg.RetryMin, d.cfg.RetryMax = raidstorage.AutoRecoverOn, time.Second, time.Minute
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		time.Sleep(5 * d.cfg.RetryMax) // simulated time
 		wantStates(t, m, "b1")
 		away.Store(false)
@@ -326,7 +326,7 @@ func TestBackendServingWithoutBlobsGetsThemFromAReturningBackend(t *testing.T) {
 				wantBlob(t, d.storage("b1"), raidstorage.OID(20+i), tid)
 			}
 			m.Close()
-			m = mirrortest.Open(t, d.cfg)
+			m = mirrorfixture.Open(t, d.cfg)
 			wantStates(t, m, "b1", "b2") // the record shows that the blobs are back
 		}
 	})
@@ -352,7 +352,7 @@ func TestInitialComparisonWaitsForAnUnavailableBackend(t *testing.T) {
 			return second(ctx)
 		}
 		d.cfg.Scrub.BytesPerSecond = 100
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		wantStates(t, m, "b1", "b2")
 		away.Store(true)
 		d.faulty("b2").CutOff()
@@ -389,7 +389,7 @@ func TestMirrorStartsWithAnUnmountedBlobDiskAfterACrashInACommit(t *testing.T) {
 			t.Fatal(err)
 		}
 		d.loseAllBlobs(1)
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		wantStates(t, m, "b1")
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Error(err)
@@ -411,7 +411,7 @@ func TestBlobsOfAnAsyncBackendAreRestored(t *testing.T) {
 			wantBlob(t, d.storage("b3"), 20, tids[0])
 			m.Close()
 			d.loseAllBlobs(2)
-			m = mirrortest.Open(t, d.cfg)
+			m = mirrorfixture.Open(t, d.cfg)
 		}
 	})
 }
@@ -426,7 +426,7 @@ func TestFirstStartPrefersTheReplicaThatHasItsBlobs(t *testing.T) {
 	m.Close()
 	d.loseAllBlobs(0)
 	d.cfg.Membership = &raidstorage.MemoryRegister{}
-	m = mirrortest.Open(t, d.cfg)
+	m = mirrorfixture.Open(t, d.cfg)
 	wantStates(t, m, "b2")
 	wantBlob(t, m, 20, tids[0])
 	if err := m.Recover(t.Context(), "b1"); err != nil {
@@ -450,14 +450,14 @@ func TestFileWithoutBlobsIsMirroredWithoutMissingBlobs(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	m := mirrortest.Open(t, d.cfg)
+	m := mirrorfixture.Open(t, d.cfg)
 	if err := m.Recover(t.Context(), "b2"); err != nil {
 		t.Fatal(err)
 	}
 	d.cfg.WriteQuorum = 2
 	for range 2 {
 		m.Close()
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		wantStates(t, m, "b1", "b2")
 	}
 }
@@ -470,7 +470,7 @@ func TestMirrorStartsIfNoReplicaHasBlobs(t *testing.T) {
 	for i := range 2 {
 		d.loseAllBlobs(i)
 	}
-	wantStates(t, mirrortest.Open(t, d.cfg), "b1", "b2")
+	wantStates(t, mirrorfixture.Open(t, d.cfg), "b1", "b2")
 }
 
 // A storage without blob support cannot join backends that have blobs, and the reason tells the
@@ -486,7 +486,7 @@ func TestRecoveryOfAStorageWithoutBlobSupportFailsWithAHint(t *testing.T) {
 		t.Fatal(err)
 	}
 	err = m.Recover(t.Context(), "b3")
-	mirrortest.WantErr[*raidstorage.UnsupportedError](t, "Recover", err)
+	mirrorfixture.WantErr[*raidstorage.UnsupportedError](t, "Recover", err)
 	if !strings.Contains(err.Error(), "blob-dir") {
 		t.Errorf("it says %v", err)
 	}

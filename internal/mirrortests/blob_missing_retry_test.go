@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -32,7 +32,7 @@ func withLateBlobs(t *testing.T, count int, roles []raidstorage.Role, test func(
 		for i := range count {
 			l.oids = append(l.oids, raidstorage.OID(20+i))
 		}
-		l.m = mirrortest.Open(t, l.cfg)
+		l.m = mirrorfixture.Open(t, l.cfg)
 		l.tids = l.blobs(l.m, l.oids...)
 		idle(5 * time.Second)
 		for i, oid := range l.oids {
@@ -64,7 +64,7 @@ func (l *lateBlobs) restart() {
 	if err := l.m.Close(); err != nil {
 		l.t.Fatal(err)
 	}
-	l.m = mirrortest.Open(l.t, l.cfg)
+	l.m = mirrorfixture.Open(l.t, l.cfg)
 }
 
 // wantMissing checks that the warning contains text. If text is empty, it expects no warning and no
@@ -171,7 +171,7 @@ func TestACopyOfAStalledBlobIsCompletedButNotDamaged(t *testing.T) {
 func TestAPackClearsTheWarningOfBlobsThatItRemoves(t *testing.T) {
 	t.Parallel()
 	withLateBlobs(t, 1, twoFull(), func(t *testing.T, l *lateBlobs) {
-		last, err := mirrortest.Commit(l.m, l.oids[0], storagetest.Pickled("no blob any more"))
+		last, err := mirrorfixture.Commit(l.m, l.oids[0], storagetest.Pickled("no blob any more"))
 		if err == nil {
 			err = l.m.Pack(t.Context(), raidstorage.PackOptions{Through: last})
 		}
@@ -189,7 +189,7 @@ func TestABlobThatAReadMissesIsRestoredOrReported(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			d := newDisks(t, 2)
 			d.cfg.AutoRecover = auto
-			d.m = mirrortest.Open(t, d.cfg)
+			d.m = mirrorfixture.Open(t, d.cfg)
 			tid := d.blobs(d.m, 20)[0]
 			idle(time.Second)
 			d.lose(0, 20, tid)

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -150,8 +150,8 @@ func TestV9BlobLostOnOneBackendIsReadElsewhereAndRestored(t *testing.T) {
 			t.Errorf("%d members: the report is %+v", members, report)
 		}
 		for i := range members {
-			wantBlob(t, d.storage(mirrortest.Name(i)), 20, tids[0])
-			wantBlob(t, d.storage(mirrortest.Name(i)), 21, tids[1])
+			wantBlob(t, d.storage(mirrorfixture.Name(i)), 20, tids[0])
+			wantBlob(t, d.storage(mirrorfixture.Name(i)), 21, tids[1])
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -50,7 +50,7 @@ func TestC1BlobUploadDoesNotBlockCommits(t *testing.T) {
 	if err := slow.WaitFor(t.Context(), storagetest.CallTakeBlobs, 2); err != nil { // including one call from fill
 		t.Fatal(err)
 	}
-	if _, err := mirrortest.Commit(m, 21, storagetest.Pickled("small")); err != nil {
+	if _, err := mirrorfixture.Commit(m, 21, storagetest.Pickled("small")); err != nil {
 		t.Fatal(err)
 	}
 	small := d.blobs(m, 22)[0]

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -93,7 +93,7 @@ func TestLongerTimeoutToleratesAStalledCommit(t *testing.T) {
 				}
 				w.MustCommit(m, 1, "x")
 				w.WantInSync("b1", "b2")
-				if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateInSync {
+				if got, reason := mirrorfixture.State(m, "b2"); got != raidstorage.StateInSync {
 					t.Errorf("b2 is %v (%s)", got, reason)
 				}
 			})
@@ -111,7 +111,7 @@ func TestLongerTimeoutToleratesAStalledHealthCheck(t *testing.T) {
 		w.MustCommit(m, 1, "x")
 		files["b2"].stall.Store(int64(timeout / 7))
 		idle(timeout)
-		if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateInSync {
+		if got, reason := mirrorfixture.State(m, "b2"); got != raidstorage.StateInSync {
 			t.Errorf("b2 is %v (%s)", got, reason)
 		}
 	})
@@ -136,8 +136,8 @@ func TestServerThatWasSilentDuringAReadIsNotAwaitedAgain(t *testing.T) {
 				w.MustCommit(m, 1, "x")
 				hangs = true
 				w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Hang, Times: 1})
-				mirrortest.WantData(t, m, 1, "x")
-				if got, reason := mirrortest.State(m, "b1"); (got == raidstorage.StateInSync) == silent {
+				mirrorfixture.WantData(t, m, 1, "x")
+				if got, reason := mirrorfixture.State(m, "b1"); (got == raidstorage.StateInSync) == silent {
 					t.Errorf("b1 is %v (%s)", got, reason)
 				}
 			})
@@ -187,10 +187,10 @@ func TestHungRecoveryTargetDelaysCommitsByOneTimeout(t *testing.T) {
 				}
 				start := time.Now()
 				done := make(chan error, 1)
-				go func() { _, err := mirrortest.Commit(m, 2, "three"); done <- err }()
+				go func() { _, err := mirrorfixture.Commit(m, 2, "three"); done <- err }()
 				select {
 				case err := <-done:
-					if took := time.Since(start); err != nil || took > max(mirrortest.VoteTimeout, mirrortest.FinishTimeout) {
+					if took := time.Since(start); err != nil || took > max(mirrorfixture.VoteTimeout, mirrorfixture.FinishTimeout) {
 						t.Errorf("the commit took %v, error %v", took, err)
 					}
 				case <-time.After(time.Hour): // simulated time

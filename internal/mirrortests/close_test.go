@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -60,14 +60,14 @@ func TestCloseDoesNotWaitForAnOpenerThatHangs(t *testing.T) {
 		goOn := make(chan struct{})
 		w.Config.Backends[1].Open = func(context.Context) (raidstorage.Storage, error) {
 			<-goOn
-			return nil, mirrortest.ErrDown
+			return nil, mirrorfixture.ErrDown
 		}
 		start := time.Now()
 		m = w.Start()
 		if took := time.Since(start); took > openTimeout {
 			t.Errorf("Open took %v, more than one deadline", took)
 		}
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 		closed := make(chan error, 1)
 		start = time.Now()
 		go func() { closed <- m.Close() }()
@@ -117,12 +117,12 @@ func TestCloseDuringAChangeClosesRemovedBackends(t *testing.T) {
 	changing(t, 3, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		removed, replaced := w.Backend("b2"), w.Backend("b3")
 		closed := make(chan error, 1)
-		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+		w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 			if strings.HasPrefix(next.Reason, "change: ") {
 				go func() { closed <- m.Close() }()
 				<-time.After(time.Second) // simulated time; Close waits for the commit slot
 			}
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 		c := w.Only(m, "b1", "b3")
 		c.Backends[1].Open = w.All[3].Open

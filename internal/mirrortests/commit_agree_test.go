@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -19,7 +19,7 @@ func TestContradictingMinorityIsDropped(t *testing.T) {
 		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallVote, Err: conflict, Times: 1})
 		w.MustCommit(m, 1, "y")
 		w.WantInSync("b1", "b2")
-		if _, reason := mirrortest.State(m, "b3"); !strings.Contains(reason, "contradict") {
+		if _, reason := mirrorfixture.State(m, "b3"); !strings.Contains(reason, "contradict") {
 			t.Errorf("b3 was dropped because of %q", reason)
 		}
 		// In the opposite case, one backend accepts what two reject.
@@ -29,10 +29,10 @@ func TestContradictingMinorityIsDropped(t *testing.T) {
 		for _, name := range []string{"b1", "b2"} {
 			w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallVote, Err: conflict, Times: 1})
 		}
-		_, err := mirrortest.Commit(m, 1, "z")
-		mirrortest.WantErr[*raidstorage.ConflictError](t, "commit", err)
+		_, err := mirrorfixture.Commit(m, 1, "z")
+		mirrorfixture.WantErr[*raidstorage.ConflictError](t, "commit", err)
 		w.WantEqual("b1", "b2", "b3")
-		mirrortest.WantData(t, m, 1, "y")
+		mirrorfixture.WantData(t, m, 1, "y")
 	})
 }
 
@@ -75,7 +75,7 @@ func TestRejectionsAgreeDespiteDifferentWording(t *testing.T) {
 				w.MustCommit(m, 1, "one")
 				w.Backend("b1").Inject(storagetest.Fault{Call: c.at1, Times: 1, Err: c.b1})
 				w.Backend("b2").Inject(storagetest.Fault{Call: c.at2, Times: 1, Err: c.b2})
-				if _, err := mirrortest.Commit(m, 2, "refused"); !errors.Is(err, c.b1) && !errors.Is(err, c.b2) {
+				if _, err := mirrorfixture.Commit(m, 2, "refused"); !errors.Is(err, c.b1) && !errors.Is(err, c.b2) {
 					t.Errorf("got %v, want what one of the backends said", err)
 				}
 				w.MustCommit(m, 2, "another")
@@ -134,7 +134,7 @@ func TestContradictionOfTwoBackendsIsDecidedByTheLog(t *testing.T) {
 			t.Fatalf("finish: %v", err)
 		}
 		w.WantInSync("b1")
-		mirrortest.WantData(t, m, 2, "y")
+		mirrorfixture.WantData(t, m, 2, "y")
 	})
 }
 
@@ -153,7 +153,7 @@ func TestUndoThatOneBackendRefusesIsDecidedByTheLog(t *testing.T) {
 			return raidstorage.Undo(t.Context(), txn, second)
 		})
 		w.WantInSync("b1")
-		mirrortest.WantData(t, m, 1, "one")
+		mirrorfixture.WantData(t, m, 1, "one")
 	})
 }
 
@@ -163,7 +163,7 @@ func TestUndecidableContradictionStopsCommitsUntilTheOperatorDecides(t *testing.
 		w.MustCommit(m, 1, "x")
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Err: &raidstorage.ConflictError{OID: 1, Committed: 99}})
 		for range 2 {
-			_, err := mirrortest.Commit(m, 1, "y")
+			_, err := mirrorfixture.Commit(m, 1, "y")
 			contradiction, ok := errors.AsType[*raidstorage.ContradictionError](err)
 			if !ok || len(contradiction.Answers) != 2 {
 				t.Fatalf("got %v, want a *ContradictionError with both answers", err)
@@ -172,7 +172,7 @@ func TestUndecidableContradictionStopsCommitsUntilTheOperatorDecides(t *testing.
 		if s := m.Status(); s.Condition != raidstorage.Failed || !strings.Contains(s.Reason, "contradict") {
 			t.Errorf("status is %v (%s)", s.Condition, s.Reason)
 		}
-		mirrortest.WantData(t, m, 1, "x") // reads continue
+		mirrorfixture.WantData(t, m, 1, "x") // reads continue
 		if err := m.Disable(t.Context(), "b2", "it lies"); err != nil {
 			t.Fatal(err)
 		}
@@ -193,14 +193,14 @@ func TestOperatorSettlesAContradictionAlsoWhereEveryCopyIsNeeded(t *testing.T) {
 				w.MustCommit(m, 1, "one")
 				w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Times: 1, Err: &raidstorage.ConflictError{OID: 2, Committed: 99}})
 				for range 2 {
-					_, err := mirrortest.Commit(m, 2, "x")
-					mirrortest.WantErr[*raidstorage.ContradictionError](t, "commit", err)
+					_, err := mirrorfixture.Commit(m, 2, "x")
+					mirrorfixture.WantErr[*raidstorage.ContradictionError](t, "commit", err)
 				}
 				if err := m.Disable(t.Context(), liar, "it lies"); err != nil {
 					t.Errorf("Disable: %v", err)
 				}
-				_, err := mirrortest.Commit(m, 2, "x")
-				mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit with one copy of two", err)
+				_, err := mirrorfixture.Commit(m, 2, "x")
+				mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "commit with one copy of two", err)
 				if err := m.Recover(t.Context(), liar); err != nil {
 					t.Errorf("Recover: %v", err)
 				}
@@ -221,13 +221,13 @@ func TestDisablingAnUninvolvedBackendSettlesNoContradiction(t *testing.T) {
 		w.Backend("b3").CutOff()
 		w.MustCommit(m, 1, "two")
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Times: 1, Err: &raidstorage.ConflictError{OID: 2, Committed: 99}})
-		_, err := mirrortest.Commit(m, 2, "x")
-		mirrortest.WantErr[*raidstorage.ContradictionError](t, "commit", err)
+		_, err := mirrorfixture.Commit(m, 2, "x")
+		mirrorfixture.WantErr[*raidstorage.ContradictionError](t, "commit", err)
 		if err := m.Disable(t.Context(), "b3", "it has no part in it"); err != nil {
 			t.Errorf("Disable b3: %v", err)
 		}
-		_, err = mirrortest.Commit(m, 2, "x")
-		mirrortest.WantErr[*raidstorage.ContradictionError](t, "commit with b3 disabled", err)
+		_, err = mirrorfixture.Commit(m, 2, "x")
+		mirrorfixture.WantErr[*raidstorage.ContradictionError](t, "commit with b3 disabled", err)
 		if err := m.Disable(t.Context(), "b2", "it lies"); err != nil {
 			t.Errorf("Disable b2: %v", err)
 		}

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -39,14 +39,14 @@ func TestNoAcknowledgementWhileAHungBackendIsInSync(t *testing.T) {
 		done := make(chan error)
 		start := time.Now()
 		go func() {
-			_, err := mirrortest.Commit(m, 1, "x")
+			_, err := mirrorfixture.Commit(m, 1, "x")
 			record, _ := w.Register.Stored.Load(t.Context())
 			inSyncAtAck = record.InSync
 			done <- err
 		}()
 		w.Backend("b2").WaitFor(t.Context(), storagetest.CallFinish, 1)
 		synctest.Wait()
-		mirrortest.WantData(t, m, 1, "") // finished on b1, but not visible yet
+		mirrorfixture.WantData(t, m, 1, "") // finished on b1, but not visible yet
 		select {
 		case err := <-done:
 			t.Fatalf("acknowledged (%v) while b2 is pending and in sync", err)
@@ -58,7 +58,7 @@ func TestNoAcknowledgementWhileAHungBackendIsInSync(t *testing.T) {
 		if !slices.Equal(inSyncAtAck, []string{"b1"}) {
 			t.Errorf("acknowledged with in sync = %v, want [b1]", inSyncAtAck)
 		}
-		if took := time.Since(start); took > mirrortest.FinishTimeout+time.Second {
+		if took := time.Since(start); took > mirrorfixture.FinishTimeout+time.Second {
 			t.Errorf("the commit took %v, more than one deadline", took)
 		}
 		start = time.Now()
@@ -73,23 +73,23 @@ func TestNoAcknowledgementWhileAHungBackendIsInSync(t *testing.T) {
 // The update of the record fails in each possible way (rule C8).
 func TestNoAcknowledgementIfTheMembershipUpdateFails(t *testing.T) {
 	t.Parallel()
-	for what, fault := range map[string]mirrortest.RegisterFault{
-		"refuses": mirrortest.RegisterFails, "loses the reply": mirrortest.RegisterLosesReply, "is late": mirrortest.RegisterIsLate,
+	for what, fault := range map[string]mirrorfixture.RegisterFault{
+		"refuses": mirrorfixture.RegisterFails, "loses the reply": mirrorfixture.RegisterLosesReply, "is late": mirrorfixture.RegisterIsLate,
 	} {
 		t.Run("the register "+what, func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
 				m := w.Start()
 				w.MustCommit(m, 1, "before")
 				w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.LoseReply})
-				w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return fault })
+				w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault { return fault })
 				w.WantUnknown(m, 1, "doubtful")
-				mirrortest.WantData(t, m, 1, "before")
-				if _, err := mirrortest.Commit(m, 2, "next"); err == nil {
+				mirrorfixture.WantData(t, m, 1, "before")
+				if _, err := mirrorfixture.Commit(m, 2, "next"); err == nil {
 					t.Error("the next commit went on with the outcome in doubt and the register away")
 				}
 				w.Register.On(nil)
 				w.MustCommit(m, 2, "next") // resolution runs first, and finds the transaction on both
-				mirrortest.WantData(t, m, 1, "doubtful")
+				mirrorfixture.WantData(t, m, 1, "doubtful")
 				for _, err := range w.Register.Deliver() {
 					if _, ok := errors.AsType[*raidstorage.EpochError](err); !ok {
 						t.Errorf("a change of the record that was late had effect: %v", err)
@@ -113,7 +113,7 @@ func TestCommitNeverShrinksTheInSyncSetBelowTheQuorum(t *testing.T) {
 		w.SetDown(true, "b2", "b3")
 		w.Backend("b2").CutOff()
 		w.Backend("b3").CutOff()
-		_, err := mirrortest.Commit(m, 1, "after")
+		_, err := mirrorfixture.Commit(m, 1, "after")
 		if !isUnavailable(err) {
 			t.Fatalf("commit with one of three: got %v, want *UnavailableError", err)
 		}
@@ -121,7 +121,7 @@ func TestCommitNeverShrinksTheInSyncSetBelowTheQuorum(t *testing.T) {
 		if len(record.InSync) < 2 {
 			t.Errorf("in sync are %v, fewer than W", record.InSync)
 		}
-		mirrortest.WantData(t, m, 1, "before")
+		mirrorfixture.WantData(t, m, 1, "before")
 		w.SetDown(false, "b2", "b3")
 		w.WaitState(m, "b2", raidstorage.StateInSync)
 		w.MustCommit(m, 1, "after")
@@ -135,11 +135,11 @@ func TestFailedVoteBelowTheQuorumAbortsAndChangesNothing(t *testing.T) {
 		m := w.Start()
 		w.MustCommit(m, 1, "before")
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Times: 1})
-		if _, err := mirrortest.Commit(m, 1, "after"); !isUnavailable(err) {
+		if _, err := mirrorfixture.Commit(m, 1, "after"); !isUnavailable(err) {
 			t.Fatalf("got %v, want *UnavailableError", err)
 		}
 		w.WantInSync("b1", "b2")
-		mirrortest.WantData(t, m, 1, "before")
+		mirrorfixture.WantData(t, m, 1, "before")
 		w.WaitState(m, "b2", raidstorage.StateInSync)
 		w.MustCommit(m, 1, "after")
 		w.WantEqual("b1", "b2")
@@ -156,18 +156,18 @@ func TestHungBackendDelaysOnlyOneCommit(t *testing.T) {
 					w.Backend("b2").Inject(storagetest.Fault{Call: call, Kind: kind})
 					start := time.Now()
 					w.MustCommit(m, 1, "x")
-					if took, limit := time.Since(start), max(mirrortest.VoteTimeout, mirrortest.FinishTimeout); took > limit {
+					if took, limit := time.Since(start), max(mirrorfixture.VoteTimeout, mirrorfixture.FinishTimeout); took > limit {
 						t.Errorf("the commit took %v, more than %v", took, limit)
 					}
 					start = time.Now()
 					for i := range 10 {
 						w.MustCommit(m, raidstorage.OID(i), "y")
-						mirrortest.WantData(t, m, raidstorage.OID(i), "y")
+						mirrorfixture.WantData(t, m, raidstorage.OID(i), "y")
 					}
 					if took := time.Since(start); took != 0 {
 						t.Errorf("afterwards ten commits took %v", took)
 					}
-					got, reason := mirrortest.State(m, "b2")
+					got, reason := mirrorfixture.State(m, "b2")
 					if got != raidstorage.StateFailed || !strings.Contains(reason, "b2") {
 						t.Errorf("b2 is %v (%s)", got, reason)
 					}
@@ -186,9 +186,9 @@ func TestVoteTimeoutOnAllBackendsDropsNone(t *testing.T) {
 		for _, b := range []string{"b1", "b2"} {
 			w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallStore, Kind: storagetest.Hang, Times: 1})
 		}
-		_, err := mirrortest.Commit(m, 2, "huge")
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit", err)
-		mirrortest.WantData(t, m, 1, "x")
+		_, err := mirrorfixture.Commit(m, 2, "huge")
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "commit", err)
+		mirrorfixture.WantData(t, m, 1, "x")
 		synctest.Wait()
 		w.WantInSync("b1", "b2")
 		w.MustCommit(m, 2, "small")
@@ -207,10 +207,10 @@ func TestMirrorWithFullDisksServesReads(t *testing.T) {
 				for _, b := range all {
 					w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallVote, Err: &fs.PathError{Op: "write", Path: b, Err: syscall.ENOSPC}, Times: 1})
 				}
-				if _, err := mirrortest.Commit(m, 2, "too much"); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "in sync") {
+				if _, err := mirrorfixture.Commit(m, 2, "too much"); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "in sync") {
 					t.Errorf("the client is told %v", err)
 				}
-				mirrortest.WantData(t, m, 1, "before")
+				mirrorfixture.WantData(t, m, 1, "before")
 				w.MustCommit(m, 2, "that fits")
 				w.WantInSync(all...)
 			})
@@ -305,7 +305,7 @@ func TestCanceledCallDropsNoBackend(t *testing.T) {
 			synctest.Wait()
 			w.WantInSync("b1", "b2")
 			w.MustCommit(m, 9, "the next one")
-			mirrortest.WantData(t, m, 7, "both")
+			mirrorfixture.WantData(t, m, 7, "both")
 			w.WantInSync("b1", "b2")
 		})
 	})
@@ -320,11 +320,11 @@ func TestCanceledCallDropsNoBackend(t *testing.T) {
 			_, _ = m.LoadBefore(ctx, 1, raidstorage.MaxTID) // the result of a canceled call is irrelevant
 			synctest.Wait()
 			for _, b := range []string{"b2", "b3"} {
-				if got, reason := mirrortest.State(m, b); got != raidstorage.StateInSync {
+				if got, reason := mirrorfixture.State(m, b); got != raidstorage.StateInSync {
 					t.Errorf("%s, which has the object, is %v (%s)", b, got, reason)
 				}
 			}
-			mirrortest.WantData(t, m, 1, "x")
+			mirrorfixture.WantData(t, m, 1, "x")
 		})
 	})
 }
@@ -369,10 +369,10 @@ func TestPanickingBackendIsDropped(t *testing.T) {
 					t.Errorf("the commit took %v", took)
 				}
 				w.WantInSync("b1")
-				if _, reason := mirrortest.State(m, "b2"); !strings.Contains(reason, "a bug") {
+				if _, reason := mirrorfixture.State(m, "b2"); !strings.Contains(reason, "a bug") {
 					t.Errorf("the reason is %q", reason)
 				}
-				mirrortest.WantData(t, m, 2, "y")
+				mirrorfixture.WantData(t, m, 2, "y")
 				if err := m.Recover(t.Context(), "b2"); err != nil {
 					t.Error(err)
 				}

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -38,7 +38,7 @@ func TestRepickledExtensionIsNotADivergence(t *testing.T) {
 func TestOtherDescriptionIsADivergence(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		for i, description := range []string{"this", "that"} {
-			w.Disks[i] = memstorage.New(mirrortest.Name(i))
+			w.Disks[i] = memstorage.New(mirrorfixture.Name(i))
 			storagetest.Transact(t, w.Disks[i], raidstorage.Meta{TID: 1 << 32, Description: []byte(description)},
 				func(txn raidstorage.Txn) error { return txn.Store(t.Context(), 1, 0, []byte("same")) })
 		}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -23,11 +23,11 @@ func TestV6RecoveryWaitsForThePack(t *testing.T) {
 		packed, recovered := make(chan error, 1), make(chan error, 1)
 		go func() { packed <- m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true}) }()
 		w.Backend("b1").WaitFor(t.Context(), storagetest.CallStagePack, 1)
-		busy := mirrortest.WantErr[*raidstorage.BusyError](t, "Recover", m.RecoverWith(t.Context(), "b3", raidstorage.RecoverOptions{NoWait: true}))
+		busy := mirrorfixture.WantErr[*raidstorage.BusyError](t, "Recover", m.RecoverWith(t.Context(), "b3", raidstorage.RecoverOptions{NoWait: true}))
 		if busy.Holder != "pack" || raidstorage.Classify(busy) != raidstorage.ClassRefusal {
 			t.Errorf("it says %v", busy)
 		}
-		mirrortest.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], NoWait: true}))
+		mirrorfixture.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], NoWait: true}))
 		go func() { recovered <- m.Recover(t.Context(), "b3") }()
 		synctest.Wait()
 		select {
@@ -63,7 +63,7 @@ func TestV6PackWaitsForTheRecovery(t *testing.T) {
 		packed, recovered := make(chan error, 1), make(chan error, 1)
 		go func() { recovered <- m.Recover(t.Context(), "b2") }()
 		synctest.Wait()
-		busy := mirrortest.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], NoWait: true}))
+		busy := mirrorfixture.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], NoWait: true}))
 		if busy.Holder != "recovery of b2" {
 			t.Errorf("it says %v", busy)
 		}
@@ -92,7 +92,7 @@ func TestChangeAndPackExcludeEachOther(t *testing.T) {
 		w.Backend("b1").WaitFor(t.Context(), storagetest.CallStagePack, 1)
 		c := w.Only(m, "b1", "b3")
 		c.NoWait = true
-		busy := mirrortest.WantErr[*raidstorage.BusyError](t, "Change", m.Change(t.Context(), c))
+		busy := mirrorfixture.WantErr[*raidstorage.BusyError](t, "Change", m.Change(t.Context(), c))
 		if busy.Holder != "pack" {
 			t.Errorf("it says %v", busy)
 		}
@@ -124,7 +124,7 @@ func TestChangeAndRecoveryExcludeEachOther(t *testing.T) {
 		w.Backend("b3").WaitFor(t.Context(), storagetest.CallRestore, 1)
 		c := w.Only(m, "b1", "b2", "b3", "b4")
 		c.NoWait = true
-		mirrortest.WantErr[*raidstorage.BusyError](t, "Change", m.Change(t.Context(), c))
+		mirrorfixture.WantErr[*raidstorage.BusyError](t, "Change", m.Change(t.Context(), c))
 		changed := make(chan error, 1)
 		go func() { changed <- m.Add(t.Context(), w.All[3]) }()
 		w.Backend("b3").Release()

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -46,7 +46,7 @@ func TestPackEndsWhenItsBackendIsFoundHung(t *testing.T) {
 		w.MustCommit(m, 1, storagetest.Pickled("last"))
 		hangHard(t, w.Backend("b2"), storagetest.CallPack, storagetest.CallLastTID)
 		err := wantEnd(t, time.Minute, func() error { return m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}) })
-		if failed := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); failed.Backend != "b2" {
+		if failed := mirrorfixture.WantErr[*raidstorage.BackendError](t, "Pack", err); failed.Backend != "b2" {
 			t.Errorf("the error blames %s: %v", failed.Backend, err)
 		}
 		w.MustCommit(m, 1, storagetest.Pickled("after the pack"))
@@ -85,7 +85,7 @@ func TestHealthCheckFindsAnIdleAsyncBackendHung(t *testing.T) {
 		w.SetDown(true, "b2")
 		files["b2"].stall.Store(int64(time.Hour))
 		<-time.After(time.Minute) // simulated time
-		if state, reason := mirrortest.State(m, "b2"); state != raidstorage.StateFailed {
+		if state, reason := mirrorfixture.State(m, "b2"); state != raidstorage.StateFailed {
 			t.Errorf("the backend is %v (%s)", state, reason)
 		}
 	})
@@ -100,7 +100,7 @@ func TestAsyncBackendThatHangsIsReportedAsFailed(t *testing.T) {
 		w.SetDown(true, "b2")
 		w.MustCommit(m, 1, "one")
 		<-time.After(2 * time.Minute) // simulated time
-		if state, reason := mirrortest.State(m, "b2"); state != raidstorage.StateFailed {
+		if state, reason := mirrorfixture.State(m, "b2"); state != raidstorage.StateFailed {
 			t.Errorf("the backend is %v (%s)", state, reason)
 		}
 	})

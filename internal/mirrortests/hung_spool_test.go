@@ -10,7 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/diskguard"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -68,7 +68,7 @@ func voteOnSpool(t *testing.T, w *world, faults map[string]storagetest.Fault) ti
 		t.Fatal(err)
 	}
 	_, err = txn.Vote(ctx)
-	mirrortest.WantErr[*diskguard.HungError](t, "Vote", err)
+	mirrorfixture.WantErr[*diskguard.HungError](t, "Vote", err)
 	w.WantInSync("b1", "b2")
 	return time.Since(began)
 }

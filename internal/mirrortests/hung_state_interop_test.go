@@ -9,7 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/disktest"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // A reservation of tids that was abandoned still takes effect. Skipping its range would date later
@@ -18,14 +18,14 @@ func TestStalledStateDirectoryLeavesTIDsOnTime(t *testing.T) {
 	disk := disktest.NewNetwork(t)
 	start := time.Now()
 	var elapsed atomic.Int64
-	cfg := mirrortest.NewMemories(2).Config()
+	cfg := mirrorfixture.NewMemories(2).Config()
 	cfg.Membership, cfg.StateDir = nil, disk.Dir
 	cfg.Clock = func() time.Time { return start.Add(time.Duration(elapsed.Load())) }
-	m := mirrortest.Open(t, cfg)
+	m := mirrorfixture.Open(t, cfg)
 	commitAt := func(at time.Duration) raidstorage.TID {
 		t.Helper()
 		elapsed.Store(int64(at))
-		tid, err := mirrortest.Commit(m, 1, "data")
+		tid, err := mirrorfixture.Commit(m, 1, "data")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -21,7 +21,7 @@ import (
 
 // remoteWithoutTempDir puts backend i behind a ZEO server, whose client cannot create temporary
 // files. wrap is applied to the client.
-func remoteWithoutTempDir(t *testing.T, w *mirrortest.World, i int, wrap func(raidstorage.Storage) raidstorage.Storage) {
+func remoteWithoutTempDir(t *testing.T, w *mirrorfixture.World, i int, wrap func(raidstorage.Storage) raidstorage.Storage) {
 	t.Helper()
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": w.Disks[i]}, TempDir: t.TempDir()})
 	if err != nil {
@@ -66,14 +66,14 @@ func commitBlobs(ctx context.Context, s raidstorage.Storage) error {
 }
 
 func TestUploadNeedsNoCopyForRemoteBackends(t *testing.T) {
-	w := mirrortest.NewWorld(t, 2)
+	w := mirrorfixture.NewWorld(t, 2)
 	remoteWithoutTempDir(t, w, 1, func(s raidstorage.Storage) raidstorage.Storage { return s })
 	m := w.Start()
 	if err := commitBlobs(t.Context(), m); err != nil {
 		t.Fatal(err)
 	}
 	w.WantInSync("b1", "b2")
-	if got, err := mirrortest.ReadBlob(w.Disks[1].OpenBlob(t.Context(), 10, w.Serial(m, 10))); got != "blob" {
+	if got, err := mirrorfixture.ReadBlob(w.Disks[1].OpenBlob(t.Context(), 10, w.Serial(m, 10))); got != "blob" {
 		t.Errorf("the remote backend has the blob %q (%v)", got, err)
 	}
 }
@@ -97,7 +97,7 @@ func (t copyingTxn) StoreBlob(ctx context.Context, oid raidstorage.OID, serial r
 }
 
 func TestFailedSpoolOfRemoteClientDropsNoBackend(t *testing.T) {
-	w := mirrortest.NewWorld(t, 2)
+	w := mirrorfixture.NewWorld(t, 2)
 	remoteWithoutTempDir(t, w, 1, func(s raidstorage.Storage) raidstorage.Storage { return copying{s} })
 	m := w.Start()
 	if err := commitBlobs(t.Context(), m); !errors.Is(err, fs.ErrNotExist) {
@@ -112,7 +112,7 @@ func TestLackOfDescriptorsDropsNoBackend(t *testing.T) {
 	for call, use := range map[storagetest.Call]func(*testing.T, *world, *raidstorage.Mirror){
 		storagetest.CallStoreBlob: func(t *testing.T, _ *world, m *raidstorage.Mirror) { _ = commitBlobs(t.Context(), m) },
 		storagetest.CallOpenBlob: func(t *testing.T, w *world, m *raidstorage.Mirror) {
-			_, _ = mirrortest.ReadBlob(m.OpenBlob(t.Context(), 106, w.Serial(m, 106)))
+			_, _ = mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 106, w.Serial(m, 106)))
 		},
 	} {
 		t.Run(string(call), func(t *testing.T) {
@@ -143,7 +143,7 @@ func TestFullDisksBelowTheQuorumStayInSync(t *testing.T) {
 		m := w.Start()
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallStoreBlob, Err: syscall.ENOSPC})
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallStoreBlob, Err: errors.New("OSError(28, 'No space left on device')")})
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "upload", commitBlobs(t.Context(), m))
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "upload", commitBlobs(t.Context(), m))
 		w.MustCommit(m, 1, "small")
 		w.WantEqual("b1", "b2", "b3")
 	})

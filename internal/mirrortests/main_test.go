@@ -6,16 +6,16 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // TestMain checks for leaked goroutines after all tests.
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // world holds the state that outlives a mirror, and adds this package's helpers to it.
-type world struct{ *mirrortest.World }
+type world struct{ *mirrorfixture.World }
 
-func newWorld(t *testing.T, n int) *world { return &world{mirrortest.NewWorld(t, n)} }
+func newWorld(t *testing.T, n int) *world { return &world{mirrorfixture.NewWorld(t, n)} }
 
 // scenario runs f in simulated time, with n backends.
 func scenario(t *testing.T, n int, f func(t *testing.T, w *world)) {

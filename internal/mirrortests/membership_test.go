@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -23,12 +23,12 @@ func TestOnlyInSyncBackendsServeAfterACrash(t *testing.T) {
 		w.SetDown(true, "b2")
 		_, err := raidstorage.Open(t.Context(), w.Config)
 		start, ok := errors.AsType[*raidstorage.StartError](err)
-		if !ok || !strings.Contains(start.Backends["b1"], "not in sync") || !strings.Contains(start.Backends["b2"], mirrortest.ErrDown.Error()) {
+		if !ok || !strings.Contains(start.Backends["b1"], "not in sync") || !strings.Contains(start.Backends["b2"], mirrorfixture.ErrDown.Error()) {
 			t.Fatalf("start with the stale one alone: got %v, want a *StartError that says so", err)
 		}
 		w.Config.Force = []string{"b1"} // the operator discards what only b2 holds
 		m = w.Start()
-		mirrortest.WantData(t, m, 1, "before")
+		mirrorfixture.WantData(t, m, 1, "before")
 		record, _ := w.Register.Stored.Load(t.Context())
 		if !strings.Contains(record.Reason, "forced") {
 			t.Errorf("the record's reason is %q, want one that says that the start was forced", record.Reason)
@@ -44,7 +44,7 @@ func TestLateMembershipUpdateOfADeadProcessHasNoEffect(t *testing.T) {
 		w.Backend("b2").CutOff()
 		w.MustCommit(m, 1, "a")
 		w.WantInSync("b1")
-		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterIsLate })
+		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault { return mirrorfixture.RegisterIsLate })
 		if err := m.Recover(t.Context(), "b2"); err == nil {
 			t.Fatal("recovered although the record did not say so")
 		}
@@ -73,11 +73,11 @@ func TestLateMembershipUpdateOfALiveProcessHasNoEffect(t *testing.T) {
 		m := w.Start()
 		w.Backend("b2").CutOff()
 		w.MustCommit(m, 1, "a")
-		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+		w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 			if len(next.InSync) == 2 {
-				return mirrortest.RegisterIsLate
+				return mirrorfixture.RegisterIsLate
 			}
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 		if err := m.Recover(t.Context(), "b2"); err == nil {
 			t.Fatal("recovered although the record did not say so")

@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -46,9 +46,9 @@ func TestNestedMirrorWithoutItsQuorumIsLeftOut(t *testing.T) {
 				for _, b := range lost {
 					inner.Backend(b).CutOff()
 				}
-				mirrortest.WantData(t, m, 1, "one")
+				mirrorfixture.WantData(t, m, 1, "one")
 				w.MustCommit(m, 1, "two")
-				mirrortest.WantData(t, m, 1, "two")
+				mirrorfixture.WantData(t, m, 1, "two")
 				w.WantInSync("b2")
 				w.MustCommit(m, 1, "three")
 				if s := m.Status(); s.Condition != raidstorage.Degraded {
@@ -77,12 +77,12 @@ func TestNestedMirrorThatServesNothingHidesNothing(t *testing.T) {
 		inner.SetDown(true, "b1", "b2")
 		inner.Backend("b1").CutOff()
 		inner.Backend("b2").CutOff()
-		_, err := mirrortest.Commit(nested(), 9, "somebody else's")
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit to the nested mirror", err)
+		_, err := mirrorfixture.Commit(nested(), 9, "somebody else's")
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "commit to the nested mirror", err)
 		_, err = nested().LoadBefore(t.Context(), 1, raidstorage.MaxTID)
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "load from the nested mirror", err)
-		mirrortest.WantData(t, m, 1, "one")
-		mirrortest.WantData(t, m, 7, "")
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "load from the nested mirror", err)
+		mirrorfixture.WantData(t, m, 1, "one")
+		mirrorfixture.WantData(t, m, 7, "")
 		w.MustCommit(m, 1, "two")
 		w.WantInSync("b2")
 	})
@@ -136,7 +136,7 @@ func TestEveryReadPassesOverANestedMirrorWithoutBackends(t *testing.T) {
 				inner.SetDown(true, "b1", "b2")
 				inner.Backend("b1").CutOff()
 				inner.Backend("b2").CutOff()
-				mirrortest.Commit(nested(), 9, "x")
+				mirrorfixture.Commit(nested(), 9, "x")
 				if err := ask(m); err != nil {
 					t.Errorf("%s: %T %v", what, err, err)
 				}

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -37,7 +37,7 @@ func TestMixedPackToBeforeTheLastPackDoesNothing(t *testing.T) {
 // predicted, and that nothing has changed.
 func (w *world) wantGarbageUnpredictable(err error, before raidstorage.Membership) {
 	w.T.Helper()
-	if invalid := mirrortest.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "the garbage of backend b2") {
+	if invalid := mirrorfixture.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "the garbage of backend b2") {
 		w.T.Errorf("the refusal does not tell of b2: %v", err)
 	}
 	synctest.Wait()

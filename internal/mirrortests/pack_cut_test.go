@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -21,11 +21,11 @@ func TestK4ObjectRewrittenBeforeTheCutIsNotGarbage(t *testing.T) {
 		again := w.MustCommit(m, 10, storagetest.Pickled("written again"))
 		w.packExternally(2, raidstorage.PackOptions{Through: again, Decided: true, Garbage: []raidstorage.OID{10}})
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b3" || d.OID != 10 || d.Serial != 0 || d.Others != again {
+		if d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b3" || d.OID != 10 || d.Serial != 0 || d.Others != again {
 			t.Errorf("the difference is %v", d)
 		}
 		w.WaitState(m, "b3", raidstorage.StateFailed)
-		mirrortest.WantData(t, m, 10, storagetest.Pickled("written again"))
+		mirrorfixture.WantData(t, m, 10, storagetest.Pickled("written again"))
 	})
 }
 
@@ -122,7 +122,7 @@ func TestHungGarbageFinderBlocksCommitsForOneTimeout(t *testing.T) {
 		through := w.tree(m)[2]
 		begun := time.Now()
 		mustPack(t, m, through)
-		if took := time.Since(begun); took > 2*mirrortest.VoteTimeout {
+		if took := time.Since(begun); took > 2*mirrorfixture.VoteTimeout {
 			t.Errorf("the pack took %v", took)
 		}
 		w.wantPacked(through)
@@ -139,7 +139,7 @@ func TestUnreadableRecordStopsThePackBeforeTheCut(t *testing.T) {
 		last := w.MustCommit(m, 0, "no pickle")
 		epoch := w.Record().Epoch
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true})
-		if c := mirrortest.WantErr[*raidstorage.CorruptError](t, "Pack", err); c.OID != 0 || c.TID != last {
+		if c := mirrorfixture.WantErr[*raidstorage.CorruptError](t, "Pack", err); c.OID != 0 || c.TID != last {
 			t.Errorf("it names %v at %v", c.OID, c.TID)
 		}
 		if r := w.Record(); r.Epoch != epoch {

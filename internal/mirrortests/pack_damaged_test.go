@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -39,12 +39,12 @@ func TestDamageOfOneBackendBlocksNoPack(t *testing.T) {
 						t.Fatalf("nested %v, %v damaged: %v", nested, damaged, err)
 					}
 					outer.wantPacked(through)
-					mirrortest.WantData(t, m, 10, "")
+					mirrorfixture.WantData(t, m, 10, "")
 					return
 				}
-				mirrortest.WantErr[*raidstorage.CorruptError](t, "EstimatePack", estimateErr)
-				mirrortest.WantErr[*raidstorage.CorruptError](t, "Pack", err)
-				mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
+				mirrorfixture.WantErr[*raidstorage.CorruptError](t, "EstimatePack", estimateErr)
+				mirrorfixture.WantErr[*raidstorage.CorruptError](t, "Pack", err)
+				mirrorfixture.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
 			})
 		}
 	}
@@ -57,9 +57,9 @@ func TestCorruptReferenceLosesNoObjects(t *testing.T) {
 	for _, n := range []int{2, 3} {
 		d := newDisks(t, n)
 		d.durability = filestorage.Sync // with checksums
-		m := mirrortest.Open(t, d.cfg)
+		m := mirrorfixture.Open(t, d.cfg)
 		commit := func(oid raidstorage.OID, data string) {
-			if _, err := mirrortest.Commit(m, oid, data); err != nil {
+			if _, err := mirrorfixture.Commit(m, oid, data); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -72,13 +72,13 @@ func TestCorruptReferenceLosesNoObjects(t *testing.T) {
 			commit(8, storagetest.Pickled(fmt.Sprint("garbage ", k)))
 			mustPack(t, m, raidstorage.MaxTID)
 			for i := range n {
-				mirrortest.WantData(t, d.storage(mirrortest.Name(i)), 7, storagetest.Pickled("in use"))
-				mirrortest.WantData(t, d.storage(mirrortest.Name(i)), 9, "")
+				mirrorfixture.WantData(t, d.storage(mirrorfixture.Name(i)), 7, storagetest.Pickled("in use"))
+				mirrorfixture.WantData(t, d.storage(mirrorfixture.Name(i)), 9, "")
 			}
 		}
 		if r := verify(t, m, raidstorage.VerifyOptions{Repair: true}); r.Repaired != 1 || r.Findings != 1 {
 			t.Errorf("the verification says %+v", r)
 		}
-		mirrortest.WantData(t, d.storage("b1"), 0, root)
+		mirrorfixture.WantData(t, d.storage("b1"), 0, root)
 	}
 }

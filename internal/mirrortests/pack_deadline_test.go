@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -35,7 +35,7 @@ func TestPackLeavesABackendThatIgnoresItsContext(t *testing.T) {
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: storagetest.HangHard, Times: 1})
 		begun := time.Now()
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if b := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" || b.Op != "pack" || !errors.Is(err, context.DeadlineExceeded) {
+		if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" || b.Op != "pack" || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the error is %v", err)
 		}
 		if took := time.Since(begun); took < time.Minute || took > 2*time.Minute {
@@ -47,7 +47,7 @@ func TestPackLeavesABackendThatIgnoresItsContext(t *testing.T) {
 			t.Errorf("unpacked are %v, lock %v", r.Unpacked, r.Lock)
 		}
 		err = m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if b := mirrortest.WantErr[*raidstorage.BackendError](t, "the next pack", err); b.Backend != "b2" || !strings.Contains(b.Error(), "an earlier pack") {
+		if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "the next pack", err); b.Backend != "b2" || !strings.Contains(b.Error(), "an earlier pack") {
 			t.Errorf("while the call hangs the next pack says %v", err)
 		}
 		if got := count(w.Backend("b2"), storagetest.CallPack); got != 1 {
@@ -161,10 +161,10 @@ func TestComparisonLeavesABackendThatIgnoresItsContext(t *testing.T) {
 				if took := time.Since(begun); took > time.Minute {
 					t.Errorf("it took %v", took)
 				}
-				if b := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" {
+				if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" {
 					t.Errorf("the error is %v", err)
 				}
-				if d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b3" || d.OID != 0 {
+				if d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b3" || d.OID != 0 {
 					t.Errorf("the others were not compared: %v", err)
 				}
 				b2.Release()
@@ -249,7 +249,7 @@ func (w *world) waitReason(m *raidstorage.Mirror, name, want string) {
 	defer cancel()
 	events := m.Watch(ctx)
 	for {
-		got, reason := mirrortest.State(m, name)
+		got, reason := mirrorfixture.State(m, name)
 		if got == raidstorage.StateFailed && strings.Contains(reason, want) {
 			return
 		}

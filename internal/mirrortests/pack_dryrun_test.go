@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -104,7 +104,7 @@ func TestDryRunNeedsANativeBackend(t *testing.T) {
 					}
 					return
 				}
-				mirrortest.WantErr[*raidstorage.UnsupportedError](t, "a dry run", err)
+				mirrorfixture.WantErr[*raidstorage.UnsupportedError](t, "a dry run", err)
 			})
 		})
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -43,7 +43,7 @@ func TestK7ExternallyPackedBackendStaysInSync(t *testing.T) {
 			t.Fatal(err)
 		}
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b2" {
+		if d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b2" {
 			t.Errorf("the difference is %v", d)
 		}
 		w.WantInSync("b1", "b2")

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -19,7 +19,7 @@ func TestFailedPackIsReportedAndTheBackendStaysInSync(t *testing.T) {
 		tids := w.tree(m)
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1})
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true})
-		if b := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" || b.Op != "pack" {
+		if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" || b.Op != "pack" {
 			t.Errorf("the error is %v", err)
 		}
 		w.WantInSync("b1", "b2", "b3")
@@ -44,10 +44,10 @@ func TestK4FailedPackOfAZEOBackendDegradesNoBackend(t *testing.T) {
 		w.MustCommit(m, 1, storagetest.Pickled("the last one"))
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallPack, Times: 1})
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if b := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b1" || b.Op != "pack" {
+		if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b1" || b.Op != "pack" {
 			t.Errorf("the error is %v", err)
 		}
-		mirrortest.WantData(t, w.Disks[1], 10, "")
+		mirrorfixture.WantData(t, w.Disks[1], 10, "")
 		synctest.Wait()
 		w.WantInSync("b1", "b2")
 		mustPack(t, m, through)
@@ -86,7 +86,7 @@ func TestPackIsRefusedIfAZEOBackendRejoinsDuringTheSearch(t *testing.T) {
 		w.tree(m)
 		w.SetDown(true, "b2")
 		w.Backend("b2").CutOff()
-		if _, err := mirrortest.Commit(m, 1, storagetest.Pickled("fails")); err == nil {
+		if _, err := mirrorfixture.Commit(m, 1, storagetest.Pickled("fails")); err == nil {
 			t.Fatal("a commit without b2")
 		}
 		w.observe("b1", storagetest.CallFindGarbage, func() {
@@ -94,7 +94,7 @@ func TestPackIsRefusedIfAZEOBackendRejoinsDuringTheSearch(t *testing.T) {
 			w.WaitState(m, "b2", raidstorage.StateInSync)
 		})
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true})
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Pack", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Pack", err)
 		if r := w.Record(); r.Lock != nil || r.PackHorizon != 0 {
 			t.Errorf("the record is %+v", r)
 		}

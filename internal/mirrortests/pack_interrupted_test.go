@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -70,7 +70,7 @@ func (w *world) readGarbage(m *raidstorage.Mirror) {
 	w.T.Helper()
 	for range 4 {
 		if _, err := m.LoadBefore(w.T.Context(), 10, raidstorage.MaxTID); err != nil {
-			mirrortest.WantErr[*raidstorage.NotFoundError](w.T, "LoadBefore", err)
+			mirrorfixture.WantErr[*raidstorage.NotFoundError](w.T, "LoadBefore", err)
 		}
 	}
 	synctest.Wait()
@@ -81,20 +81,20 @@ func (w *world) readGarbage(m *raidstorage.Mirror) {
 func TestPackHandlesMembershipStoreFailures(t *testing.T) {
 	t.Parallel()
 	for nth := range 2 {
-		for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply} {
+		for _, fault := range []mirrorfixture.RegisterFault{mirrorfixture.RegisterFails, mirrorfixture.RegisterLosesReply} {
 			t.Run(fmt.Sprintf("change %d, %d", nth, fault), func(t *testing.T) {
 				scenario(t, 2, func(t *testing.T, w *world) {
 					m := w.Start()
 					tids := w.tree(m)
 					n := 0
-					w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+					w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 						if n++; n == nth+1 {
 							return fault
 						}
-						return mirrortest.RegisterWorks
+						return mirrorfixture.RegisterWorks
 					})
 					err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true})
-					if !errors.Is(err, mirrortest.ErrRegister) {
+					if !errors.Is(err, mirrorfixture.ErrRegister) {
 						t.Errorf("Pack: got %v, want the register's error", err)
 					}
 					w.MustCommit(m, 1, storagetest.Pickled("goes on"))
@@ -131,27 +131,27 @@ func TestV1RecoveryAfterAnInterruptedPackDropsNothing(t *testing.T) {
 			t.Fatal("the pack of a dead process succeeded")
 		}
 		w.Crash(m)
-		mirrortest.WantData(t, w.Disks[0], 10, "") // b1 was packed
+		mirrorfixture.WantData(t, w.Disks[0], 10, "") // b1 was packed
 		m = w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) // b2 still serves it
 		if err := m.Recover(t.Context(), "b3"); err != nil {
 			t.Fatal(err)
 		}
 		for _, s := range w.Disks[1:] {
-			mirrortest.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
-			mirrortest.WantData(t, s, 11, storagetest.Pickled("below garbage"))
+			mirrorfixture.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
+			mirrorfixture.WantData(t, s, 11, storagetest.Pickled("below garbage"))
 		}
 		for range 4 {
-			mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
+			mirrorfixture.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
 		}
 		w.WantInSync("b1", "b2", "b3")
 		// The next pack shows that the object is live, and which backend lacks it (rule K4).
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b1" || d.OID != 10 || d.Serial != 0 {
+		if d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b1" || d.OID != 10 || d.Serial != 0 {
 			t.Errorf("the next pack says %v", err)
 		}
 		w.WaitState(m, "b1", raidstorage.StateFailed)
-		mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
+		mirrorfixture.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
 	})
 }
 
@@ -164,8 +164,8 @@ func TestRollForwardAfterAPackedTail(t *testing.T) {
 		w.MustCommit(m, 20, storagetest.Pickled("garbage at the end"))
 		mustPack(t, m, raidstorage.MaxTID)
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Times: 1})
-		_, err := mirrortest.Commit(m, 1, storagetest.Pickled("on b1 only"))
-		mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "commit", err)
+		_, err := mirrorfixture.Commit(m, 1, storagetest.Pickled("on b1 only"))
+		mirrorfixture.WantErr[*raidstorage.OutcomeUnknownError](t, "commit", err)
 		<-time.After(time.Minute) // simulated time
 		w.WantInSync("b1", "b2")
 		w.MustCommit(m, 1, storagetest.Pickled("goes on"))
@@ -181,11 +181,11 @@ func TestPackLockSurvivesAnUnconfirmedMembershipUpdate(t *testing.T) {
 		through := w.tree(m)[2]
 		w.observe("b2", storagetest.CallPack, func() {
 			n := 0
-			w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+			w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 				if n++; n == 1 {
-					return mirrortest.RegisterLosesReply
+					return mirrorfixture.RegisterLosesReply
 				}
-				return mirrortest.RegisterWorks
+				return mirrorfixture.RegisterWorks
 			})
 			if err := m.Disable(t.Context(), "b3", "test"); err == nil {
 				t.Error("the reply was not lost")
@@ -233,7 +233,7 @@ func TestPackIsComparedAfterACrash(t *testing.T) {
 		if r := w.Record(); slices.Contains(r.Unpacked, "b1") || slices.Contains(r.Unpacked, "b2") {
 			t.Errorf("unpacked are %v", r.Unpacked)
 		}
-		mirrortest.WantData(t, m, 0, storagetest.Pickled("root", 1))
+		mirrorfixture.WantData(t, m, 0, storagetest.Pickled("root", 1))
 	})
 }
 
@@ -257,7 +257,7 @@ func TestBackendThatPackedDuringACrashRejoins(t *testing.T) {
 			t.Fatal("the pack of a dead process succeeded")
 		}
 		w.Crash(m)
-		mirrortest.WantData(t, w.Disks[2], 10, "") // b3 has packed
+		mirrorfixture.WantData(t, w.Disks[2], 10, "") // b3 has packed
 		w.SetDown(true, "b3")
 		m = w.Start()
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b3"))
@@ -267,7 +267,7 @@ func TestBackendThatPackedDuringACrashRejoins(t *testing.T) {
 		w.WantInSync("b1", "b2", "b3")
 		for i, s := range w.Disks {
 			if i < 2 {
-				mirrortest.WantData(t, s, 10, "")
+				mirrorfixture.WantData(t, s, 10, "")
 			}
 		}
 	})

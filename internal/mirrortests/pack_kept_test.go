@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -46,7 +46,7 @@ func (w *world) makeOneStepZEOLike(names ...string) {
 					if err != nil {
 						return nil, err
 					}
-					return mirrortest.ZEOLike{FaultyStorage: s.(oneStep).FaultyStorage}, nil
+					return mirrorfixture.ZEOLike{FaultyStorage: s.(oneStep).FaultyStorage}, nil
 				}
 			}
 		}
@@ -56,7 +56,7 @@ func (w *world) makeOneStepZEOLike(names ...string) {
 // wantRefused checks that a pack was refused because of oid, and that nothing has changed.
 func (w *world) wantRefused(m *raidstorage.Mirror, err error, oid raidstorage.OID, epoch uint64) {
 	w.T.Helper()
-	if invalid := mirrortest.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "object "+oid.String()) {
+	if invalid := mirrorfixture.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "object "+oid.String()) {
 		w.T.Errorf("the refusal does not name %v: %v", oid, err)
 	}
 	synctest.Wait()
@@ -151,11 +151,11 @@ func TestMixedPackMovesOrIsRefusedIfGarbageIsRelinked(t *testing.T) {
 						mustPack(t, m, raidstorage.MaxTID)
 						w.wantPacked(w.Record().PackHorizon)
 						w.wantObjectsAlike("b1", "b2")
-						mirrortest.WantData(t, w.Disks[1], 40, "")
+						mirrorfixture.WantData(t, w.Disks[1], 40, "")
 					}
 					for _, s := range w.Disks {
-						mirrortest.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
-						mirrortest.WantData(t, s, 11, storagetest.Pickled("below garbage"))
+						mirrorfixture.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
+						mirrorfixture.WantData(t, s, 11, storagetest.Pickled("below garbage"))
 					}
 				})
 			})
@@ -218,7 +218,7 @@ func TestMixedPackNeedsABackendThatPredictsZEOsGarbage(t *testing.T) {
 		w.wait(m)
 		epoch := w.Record().Epoch
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if u := mirrortest.WantErr[*raidstorage.UnsupportedError](t, "Pack", err); u.Capability != "KeptFinder" || w.Record().Epoch != epoch {
+		if u := mirrorfixture.WantErr[*raidstorage.UnsupportedError](t, "Pack", err); u.Capability != "KeptFinder" || w.Record().Epoch != epoch {
 			t.Errorf("Pack: %v, at epoch %d, which was %d", err, w.Record().Epoch, epoch)
 		}
 		m.Close()
@@ -250,8 +250,8 @@ func TestAsyncBackendThatWouldDropMoreIsNotPacked(t *testing.T) {
 				<-time.After(time.Second) // simulated time
 				mustPack(t, m, through)
 				<-time.After(time.Minute)
-				mirrortest.WantData(t, w.Disks[2], 10, storagetest.Pickled("garbage", 11))
-				mirrortest.WantData(t, w.Disks[2], 11, storagetest.Pickled("below garbage"))
+				mirrorfixture.WantData(t, w.Disks[2], 10, storagetest.Pickled("garbage", 11))
+				mirrorfixture.WantData(t, w.Disks[2], 11, storagetest.Pickled("below garbage"))
 				if r := w.Record(); len(r.Unpacked) != 1 || r.Unpacked[0] != async {
 					t.Errorf("unpacked are %v", r.Unpacked)
 				}
@@ -306,7 +306,7 @@ func TestAnInterruptedPackThatIsRefusedIsLeftToTheOperator(t *testing.T) {
 		if r := w.Record(); r.Unfinished != nil {
 			t.Errorf("unfinished is still %+v", r.Unfinished)
 		}
-		mirrortest.WantData(t, m, 11, storagetest.Pickled("below garbage"))
+		mirrorfixture.WantData(t, m, 11, storagetest.Pickled("below garbage"))
 	})
 }
 
@@ -367,8 +367,8 @@ func TestInterruptedPackDropsABackendThatLostARelinkedObject(t *testing.T) {
 			t.Fatal("the pack of a dead process succeeded")
 		}
 		w.Crash(m)
-		mirrortest.WantData(t, w.Disks[0], 11, storagetest.Pickled("below garbage"))
-		mirrortest.WantData(t, w.Disks[2], 11, "")
+		mirrorfixture.WantData(t, w.Disks[0], 11, storagetest.Pickled("below garbage"))
+		mirrorfixture.WantData(t, w.Disks[2], 11, "")
 		m = w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10))
 		<-time.After(time.Minute) // tids are ahead of the clock after a restart
@@ -384,7 +384,7 @@ func TestInterruptedPackDropsABackendThatLostARelinkedObject(t *testing.T) {
 		if r := w.Record(); r.Unfinished != nil || len(r.Unpacked) != 1 || r.Lock != nil {
 			t.Errorf("the record is %+v", r)
 		}
-		mirrortest.WantData(t, m, 11, storagetest.Pickled("below garbage"))
+		mirrorfixture.WantData(t, m, 11, storagetest.Pickled("below garbage"))
 		w.WantEqual("b1", "b2")
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -67,7 +67,7 @@ func TestK11PackIsRefusedWhileTheBackupIsUnknown(t *testing.T) {
 		m := w.Start()
 		tids := w.tree(m)
 		opts := raidstorage.PackOptions{Through: tids[2], GC: true}
-		err := mirrortest.WantErr[*raidstorage.UnavailableError](t, "Pack", m.Pack(t.Context(), opts))
+		err := mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Pack", m.Pack(t.Context(), opts))
 		if text := err.Error(); !strings.Contains(text, "store unreachable") || !strings.Contains(text, "-ignore-backup") {
 			t.Errorf("the error lacks the cause or the override: %v", err)
 		}
@@ -90,7 +90,7 @@ func TestK11ZEOServersPackOnlyWhenEverythingIsArchived(t *testing.T) {
 		last := w.MustCommit(m, 1, storagetest.Pickled("not archived"))
 		archive(tids[2])
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[1], GC: true})
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Pack", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Pack", err)
 		archive(last)
 		mustPack(t, m, tids[1])
 		w.wantPacked(tids[1])

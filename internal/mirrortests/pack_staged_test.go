@@ -14,7 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -38,8 +38,8 @@ func TestK2GarbageRelinkedBeforeTheSwitchIsKeptEverywhere(t *testing.T) {
 				w.observe(at.backend, at.call, func() { w.MustCommit(m, 0, storagetest.Pickled("root", 1, 10)) })
 				mustPack(t, m, through)
 				for _, s := range w.Disks {
-					mirrortest.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
-					mirrortest.WantData(t, s, 11, storagetest.Pickled("below garbage"))
+					mirrorfixture.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
+					mirrorfixture.WantData(t, s, 11, storagetest.Pickled("below garbage"))
 				}
 				w.WantEqual("b1", "b2", "b3")
 				w.WantInSync("b1", "b2", "b3")
@@ -108,7 +108,7 @@ func TestK2NoCommitBetweenTheDecisionAndTheSwitch(t *testing.T) {
 			t.Errorf("commit %v is not later than the cut %v", tid, cut)
 		}
 		for _, s := range w.Disks {
-			mirrortest.WantData(t, s, 10, "")
+			mirrorfixture.WantData(t, s, 10, "")
 		}
 		w.WantEqual("b1", "b2")
 	})
@@ -130,18 +130,18 @@ func TestPackFailsIfGarbageIsRelinkedInEveryAttempt(t *testing.T) {
 		}})
 		epoch := w.Record().Epoch
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-		if i := mirrortest.WantErr[*raidstorage.InvalidError](t, "Pack", err); !strings.Contains(i.Reason, "repeatedly") {
+		if i := mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Pack", err); !strings.Contains(i.Reason, "repeatedly") {
 			t.Errorf("it says %v", err)
 		}
 		if r := w.Record(); r.Epoch != epoch {
 			t.Errorf("the record was changed: %s", r.Reason)
 		}
-		mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
+		mirrorfixture.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
 		w.Backend("b1").Clear()
 		mustPack(t, m, through)
-		mirrortest.WantData(t, m, 10, "")
+		mirrorfixture.WantData(t, m, 10, "")
 		for _, oid := range refs {
-			mirrortest.WantData(t, m, oid, storagetest.Pickled("garbage"))
+			mirrorfixture.WantData(t, m, oid, storagetest.Pickled("garbage"))
 		}
 		w.WantEqual("b1", "b2")
 	})
@@ -161,10 +161,10 @@ func TestBackendThatHangsInTheSwitchIsDropped(t *testing.T) {
 				begun, waited := time.Now(), time.Duration(0)
 				w.observe("b1", storagetest.CallEndPack, func() { waited = time.Since(begun) })
 				err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-				if b := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" {
+				if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" {
 					t.Errorf("the error is %v", err)
 				}
-				if waited > mirrortest.FinishTimeout+5*time.Second {
+				if waited > mirrorfixture.FinishTimeout+5*time.Second {
 					t.Errorf("commits waited %v", waited)
 				}
 				w.MustCommit(m, 1, storagetest.Pickled("goes on"))
@@ -197,16 +197,16 @@ func TestBackendThatCannotPrepareIsReported(t *testing.T) {
 				if !errors.Is(err, storagetest.ErrInjected) || w.Record().Epoch != epoch {
 					t.Errorf("none could prepare: %v, at epoch %d, which was %d", err, w.Record().Epoch, epoch)
 				}
-				mirrortest.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
+				mirrorfixture.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
 				w.Backend("b1").Inject(storagetest.Fault{Call: call, Times: 1})
 				err = m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
-				if b := mirrortest.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b1" || !errors.Is(err, storagetest.ErrInjected) {
+				if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b1" || !errors.Is(err, storagetest.ErrInjected) {
 					t.Errorf("b1 could not prepare: %v", err)
 				}
 				if r := w.Record(); len(r.Unpacked) != 1 || r.Unpacked[0] != "b1" || r.Lock != nil {
 					t.Errorf("unpacked are %v, lock %v", r.Unpacked, r.Lock)
 				}
-				mirrortest.WantData(t, w.Disks[1], 10, "")
+				mirrorfixture.WantData(t, w.Disks[1], 10, "")
 				mustPack(t, m, through)
 				w.wantPacked(through)
 				w.WantEqual("b1", "b2")

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -82,7 +82,7 @@ func TestK1GarbageRelinkedAfterTheCutIsRemovedEverywhere(t *testing.T) {
 		mustPack(t, m, through)
 		for _, oid := range []raidstorage.OID{10, 11} {
 			for _, s := range w.Disks {
-				mirrortest.WantData(t, s, oid, "")
+				mirrorfixture.WantData(t, s, oid, "")
 			}
 		}
 		w.WantEqual("b1", "b2", "b3")
@@ -102,7 +102,7 @@ func TestK1GarbageRelinkedBeforeTheCutIsKeptEverywhere(t *testing.T) {
 		}
 		mustPack(t, m, through)
 		for _, s := range w.Disks {
-			mirrortest.WantData(t, s, 11, storagetest.Pickled("below garbage"))
+			mirrorfixture.WantData(t, s, 11, storagetest.Pickled("below garbage"))
 		}
 		w.WantEqual("b1", "b2")
 	})
@@ -139,7 +139,7 @@ func TestPackDoesNotDecreaseLastTID(t *testing.T) {
 		last := w.MustCommit(m, 20, storagetest.Pickled("garbage at the end"))
 		mustPack(t, m, raidstorage.MaxTID)
 		w.wantPacked(last)
-		mirrortest.WantData(t, m, 20, "")
+		mirrorfixture.WantData(t, m, 20, "")
 		m.Close()
 		m = w.Start()
 		if got, err := m.LastTID(t.Context()); got != last || err != nil {
@@ -175,8 +175,8 @@ func TestK3ZEOBackendsStartPackingUnderTheCommitLock(t *testing.T) {
 					t.Errorf("a commit went through %v after the packs were started", waited)
 				}
 				for _, s := range w.Disks {
-					mirrortest.WantData(t, s, 11, "")
-					mirrortest.WantData(t, s, 20, "")
+					mirrorfixture.WantData(t, s, 11, "")
+					mirrorfixture.WantData(t, s, 20, "")
 				}
 				w.WantInSync("b1", "b2")
 				if r := w.Record(); r.PackHorizon != last || len(r.Unpacked) > 0 {
@@ -198,16 +198,16 @@ func TestK4BackendThatLacksAnObjectIsDegraded(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true})
-		if d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b2" || d.OID != 0 || d.Serial != 0 || d.Others == 0 {
+		if d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b2" || d.OID != 0 || d.Serial != 0 || d.Others == 0 {
 			t.Errorf("the difference is %v", d)
 		}
 		w.WaitState(m, "b2", raidstorage.StateFailed)
 		w.WantInSync("b1", "b3")
-		mirrortest.WantData(t, m, 0, storagetest.Pickled("root", 1))
+		mirrorfixture.WantData(t, m, 0, storagetest.Pickled("root", 1))
 		<-time.After(time.Hour) // simulated time; recoveries are attempted
 		w.WantInSync("b1", "b3")
 		w.MustCommit(m, 1, storagetest.Pickled("goes on"))
-		mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
+		mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
 		w.Disks[1] = memstorage.New("b2")
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
@@ -223,7 +223,7 @@ func (w *world) readPartlyPackedData(m *raidstorage.Mirror, old raidstorage.TID)
 	for range 4 { // each backend is tried first at least once
 		for oid, before := range map[raidstorage.OID]raidstorage.TID{10: raidstorage.MaxTID, 1: old + 1} {
 			if _, err := m.LoadBefore(w.T.Context(), oid, before); err != nil {
-				mirrortest.WantErr[*raidstorage.NotFoundError](w.T, "LoadBefore", err)
+				mirrorfixture.WantErr[*raidstorage.NotFoundError](w.T, "LoadBefore", err)
 			}
 		}
 	}
@@ -260,7 +260,7 @@ func TestReadsAndCommitsContinueWhileOnlySomeBackendsArePacked(t *testing.T) {
 		done := make(chan error)
 		go func() { done <- m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true}) }()
 		w.Backend("b2").WaitFor(t.Context(), storagetest.CallPack, 1)
-		mirrortest.WantData(t, w.Disks[0], 10, "") // b1 is packed
+		mirrorfixture.WantData(t, w.Disks[0], 10, "") // b1 is packed
 		w.readPartlyPackedData(m, tids[0])
 		w.MustCommit(m, 1, storagetest.Pickled("meanwhile"))
 		if p := m.Status().Pack; p == nil || p.Phase != raidstorage.PackPacking || !slices.Equal(p.Packed, []string{"b1"}) || p.Garbage != 2 {

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -35,7 +35,7 @@ func TestK5UndoBeforeThePackTimeIsRefused(t *testing.T) {
 		}
 		check := func() {
 			t.Helper()
-			if got := mirrortest.WantErr[*raidstorage.UndoError](t, "undo", undo(tids[1])); got.TID != tids[1] {
+			if got := mirrorfixture.WantErr[*raidstorage.UndoError](t, "undo", undo(tids[1])); got.TID != tids[1] {
 				t.Errorf("the error is about %v", got.TID)
 			}
 			infos, err := m.UndoLog(t.Context(), 0, 10, nil)
@@ -48,7 +48,7 @@ func TestK5UndoBeforeThePackTimeIsRefused(t *testing.T) {
 		m = w.Start()
 		check()
 		w.WantInSync("b1", "b2")
-		mirrortest.WantErr[*raidstorage.UndoError](t, "undo while the pack has not succeeded", undo(tids[2]))
+		mirrorfixture.WantErr[*raidstorage.UndoError](t, "undo while the pack has not succeeded", undo(tids[2]))
 		mustPack(t, m, tids[1])
 		asked := count(w.Backend("b1"), storagetest.CallUndo)
 		check()
@@ -81,7 +81,7 @@ func TestUndoThatRelinksAnObjectDoesNotPreventAMixedPack(t *testing.T) {
 		w.wait(m)
 		mustPack(t, m, unlink)
 		for i, s := range w.Disks {
-			mirrortest.WantData(t, s, 21, storagetest.Pickled("grandchild"))
+			mirrorfixture.WantData(t, s, 21, storagetest.Pickled("grandchild"))
 			if t.Failed() {
 				t.Errorf("that was b%d", i+1)
 			}
@@ -116,7 +116,7 @@ func TestUndoDuringAMixedPackRedeterminesTheGarbage(t *testing.T) {
 		w.wait(m)
 		mustPack(t, m, raidstorage.MaxTID)
 		w.wantObjectsAlike("b1", "b2")
-		mirrortest.WantData(t, m, 21, storagetest.Pickled("grandchild"))
+		mirrorfixture.WantData(t, m, 21, storagetest.Pickled("grandchild"))
 	})
 }
 
@@ -152,7 +152,7 @@ func TestMixedPackSucceedsDespiteUndosInEveryAttempt(t *testing.T) {
 		if len(answers) != 4 || answers[0] != nil || answers[1] != nil || answers[2] != nil {
 			t.Fatalf("the undos: %v", answers)
 		}
-		mirrortest.WantErr[*raidstorage.UndoError](t, "an undo in the last attempt", answers[3])
+		mirrorfixture.WantErr[*raidstorage.UndoError](t, "an undo in the last attempt", answers[3])
 		if horizon := w.Record().PackHorizon; horizon > through {
 			t.Errorf("the pack was to %v, and not to later than %v", horizon, through)
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -23,7 +23,7 @@ func TestTransactionBehindAnInDoubtOneIsInDoubtOrAborted(t *testing.T) {
 		var news []raidstorage.TID
 		m.Subscribe(func(inv raidstorage.Invalidation) { news = append(news, inv.TID) })
 		w.Backend("b2").Inject(once(storagetest.Fault{Call: storagetest.CallAwait, Delay: time.Second}))
-		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails })
+		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault { return mirrorfixture.RegisterFails })
 		t1, t2 := finishInBackground(t, m, 1, "a"), finishInBackground(t, m, 2, "b")
 		txn3, vote3 := voteFor(t, m, 3, 0, "c")
 		<-t1.done
@@ -32,17 +32,17 @@ func TestTransactionBehindAnInDoubtOneIsInDoubtOrAborted(t *testing.T) {
 		if !isUnknown(t1.err) || !isUnknown(t2.err) {
 			t.Errorf("got %v and %v, want unknown outcomes", t1.err, t2.err)
 		}
-		mirrortest.WantData(t, m, 1, "")
-		mirrortest.WantData(t, m, 2, "")
+		mirrorfixture.WantData(t, m, 1, "")
+		mirrorfixture.WantData(t, m, 2, "")
 		t3 := finishing(txn3, vote3)
 		<-t3.done
 		if _, ok := errors.AsType[*raidstorage.UnavailableError](t3.err); !ok || isUnknown(t3.err) {
 			t.Errorf("got %v, want *UnavailableError: it was not started", t3.err)
 		}
 		w.MustCommit(m, 4, "d")
-		mirrortest.WantData(t, m, 1, "a")
-		mirrortest.WantData(t, m, 2, "b")
-		mirrortest.WantData(t, m, 3, "")
+		mirrorfixture.WantData(t, m, 1, "a")
+		mirrorfixture.WantData(t, m, 2, "b")
+		mirrorfixture.WantData(t, m, 3, "")
 		if len(news) != 2 || news[0] >= news[1] {
 			t.Errorf("told of %v, want the two of unknown outcome", news)
 		}
@@ -106,13 +106,13 @@ func TestPipelinedVoteRemovesASuspectBeforeAcknowledging(t *testing.T) {
 		t1 := finishing(voteFor(t, m, 1, first, "b"))
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad})
 		for range 2 { // round robin: one of two reads goes to b2
-			mirrortest.WantData(t, m, 1, "a")
+			mirrorfixture.WantData(t, m, 1, "a")
 		}
 		var inSync []string
 		var logged int
 		acknowledged := make(chan error)
 		go func() {
-			_, err := mirrortest.Commit(m, 2, "c")
+			_, err := mirrorfixture.Commit(m, 2, "c")
 			record, _ := w.Register.Stored.Load(context.Background())
 			inSync, logged = record.InSync, len(w.Log("b2"))
 			acknowledged <- err
@@ -135,18 +135,18 @@ func TestPipelinedVoteRemovesASuspectBeforeAcknowledging(t *testing.T) {
 func TestAllTransactionsInFlightAreRolledForward(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		cfg := raidstorage.Config{Membership: &mirrortest.Register{}, WriteQuorum: 2, StartQuorum: 2, RetryMin: time.Second}
-		disks := []*mirrortest.Disk{mirrortest.NewDisk("b1", 1), mirrortest.NewDisk("b2", 2)}
+		cfg := raidstorage.Config{Membership: &mirrorfixture.Register{}, WriteQuorum: 2, StartQuorum: 2, RetryMin: time.Second}
+		disks := []*mirrorfixture.Disk{mirrorfixture.NewDisk("b1", 1), mirrorfixture.NewDisk("b2", 2)}
 		for _, d := range disks {
 			cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: d.Name, Open: d.Open})
 		}
-		m := mirrortest.Open(t, cfg)
+		m := mirrorfixture.Open(t, cfg)
 		var news []raidstorage.TID
 		m.Subscribe(func(inv raidstorage.Invalidation) { news = append(news, inv.TID) })
-		if _, err := mirrortest.Commit(m, 9, "x"); err != nil {
+		if _, err := mirrorfixture.Commit(m, 9, "x"); err != nil {
 			t.Fatal(err)
 		}
-		disks[1].Inject(func(next *mirrortest.DiskFaults) {
+		disks[1].Inject(func(next *mirrorfixture.DiskFaults) {
 			next.SlowSync, next.FailSync, next.KeepNothing = time.Second, true, true
 		})
 		flights := []*inFlightTxn{finishInBackground(t, m, 1, "a"), finishInBackground(t, m, 2, "b"), finishInBackground(t, m, 3, "c")}
@@ -156,11 +156,11 @@ func TestAllTransactionsInFlightAreRolledForward(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Minute) // simulated time; b2 is reopened
-		if _, err := mirrortest.Commit(m, 4, "d"); err != nil {
+		if _, err := mirrorfixture.Commit(m, 4, "d"); err != nil {
 			t.Fatal(err)
 		}
 		for i, want := range []string{"a", "b", "c", "d"} {
-			mirrortest.WantData(t, m, raidstorage.OID(1+i), want)
+			mirrorfixture.WantData(t, m, raidstorage.OID(1+i), want)
 		}
 		first, second := disks[0].TIDs(), disks[1].TIDs()
 		if len(first) != 5 || !slices.Equal(first, second) {
@@ -194,7 +194,7 @@ func TestTransactionsInFlightShareTheDeadline(t *testing.T) {
 		t4 := finishing(txn4, vote4)
 		start := time.Now()
 		w.MustCommit(m, 5, "e") // does not wait for b2 to start the finish
-		if took := time.Since(start); took > mirrortest.FinishTimeout {
+		if took := time.Since(start); took > mirrorfixture.FinishTimeout {
 			t.Errorf("a commit took %v because of a backend that is out already", took)
 		}
 		if <-t4.done; t4.err != nil {

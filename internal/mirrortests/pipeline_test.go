@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -97,8 +97,8 @@ func TestTheNextVoteDoesNotWaitForTheDisk(t *testing.T) {
 		if t1.ended() || t2.ended() {
 			t.Fatal("acknowledged before a backend in sync has it on its disk, or before an earlier one")
 		}
-		mirrortest.WantData(t, m, 1, "a")
-		mirrortest.WantData(t, m, 2, "")
+		mirrorfixture.WantData(t, m, 1, "a")
+		mirrorfixture.WantData(t, m, 2, "")
 		rev, err := m.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
 		if err != nil || rev.Next != 0 {
 			t.Errorf("what is current ends with %v (%v)", rev.Next, err)
@@ -125,8 +125,8 @@ func TestTheNextVoteDoesNotWaitForTheDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.MustCommit(m, 3, "e")
-		mirrortest.WantData(t, m, 1, "b")
-		mirrortest.WantData(t, m, 2, "c")
+		mirrorfixture.WantData(t, m, 1, "b")
+		mirrorfixture.WantData(t, m, 2, "c")
 		if n := len(w.WantEqual("b1", "b2")); n != 4 {
 			t.Errorf("%d transactions, want 4", n)
 		}
@@ -162,7 +162,7 @@ func TestConflictWaitsUntilTheConflictingTransactionIsVisible(t *testing.T) {
 			t.Errorf("got %v, want a conflict with %v", conflict, t1.tid)
 		}
 		w.WantInSync("b1", "b2")
-		mirrortest.WantData(t, m, 1, "b")
+		mirrorfixture.WantData(t, m, 1, "b")
 		w.MustCommit(m, 1, "d")
 	})
 }
@@ -235,7 +235,7 @@ func TestTheDepthIsBounded(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range 2 * limits.PipelineDepth {
 			wg.Go(func() {
-				if _, err := mirrortest.Commit(m, raidstorage.OID(1+i), fmt.Sprint(i)); err != nil {
+				if _, err := mirrorfixture.Commit(m, raidstorage.OID(1+i), fmt.Sprint(i)); err != nil {
 					t.Error(err)
 				}
 			})
@@ -265,7 +265,7 @@ func TestCommitsGoOneAtATimeWithAnyOtherBackend(t *testing.T) {
 		inner := w.Config.Backends[1].Open
 		w.Config.Backends[1].Open = func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := inner(ctx)
-			return mirrortest.Plain{Storage: s}, err
+			return mirrorfixture.Plain{Storage: s}, err
 		}
 		m := w.Start()
 		b2 := w.Backend("b2")
@@ -274,7 +274,7 @@ func TestCommitsGoOneAtATimeWithAnyOtherBackend(t *testing.T) {
 		voted := make(chan struct{})
 		go func() {
 			defer close(voted)
-			if _, err := mirrortest.Commit(m, 2, "b"); err != nil {
+			if _, err := mirrorfixture.Commit(m, 2, "b"); err != nil {
 				t.Error(err)
 			}
 		}()
@@ -308,7 +308,7 @@ func TestEmptyVoteWaitsForACanceledFinish(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := txn.Finish(ctx)
-		unknown := mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "Finish", err)
+		unknown := mirrorfixture.WantErr[*raidstorage.OutcomeUnknownError](t, "Finish", err)
 		found := make(chan error, 1)
 		go func() {
 			look, err := m.Begin(context.Background(), raidstorage.Meta{})

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -84,14 +84,14 @@ func (r *reserver) Close() error { return nil }
 
 // preparing is a mirror of reservers, in which the objects 1 to 3 have the serial tid.
 type preparing struct {
-	*mirrortest.World
+	*mirrorfixture.World
 	m     *raidstorage.Mirror
 	disks []*reserver
 	tid   raidstorage.TID
 }
 
 func newPreparing(t *testing.T, n int) *preparing {
-	p := &preparing{World: mirrortest.NewWorld(t, n)}
+	p := &preparing{World: mirrorfixture.NewWorld(t, n)}
 	for i, disk := range p.Disks {
 		r := &reserver{Storage: disk.Another(disk.Name())}
 		p.disks = append(p.disks, r)
@@ -175,7 +175,7 @@ func TestPreparedTransactionsLockTheirObjects(t *testing.T) {
 			t.Errorf("the later finish has the tid %v, the earlier one %v", tid, overtaking)
 		}
 		_, err := p.prepare(false, store(1)).Vote(t.Context())
-		mirrortest.WantErr[*raidstorage.ConflictError](t, "the vote of a declined transaction", err)
+		mirrorfixture.WantErr[*raidstorage.ConflictError](t, "the vote of a declined transaction", err)
 		if err := p.prepare(true, store(2)).Abort(t.Context()); err != nil {
 			t.Error(err)
 		}
@@ -185,7 +185,7 @@ func TestPreparedTransactionsLockTheirObjects(t *testing.T) {
 
 func TestOtherUsersOfTheCommitLockWaitForPreparedTransactions(t *testing.T) {
 	for name, run := range map[string]func(context.Context, *preparing) error{
-		"commit":  func(_ context.Context, p *preparing) error { _, err := mirrortest.Commit(p.m, 9, "y"); return err },
+		"commit":  func(_ context.Context, p *preparing) error { _, err := mirrorfixture.Commit(p.m, 9, "y"); return err },
 		"disable": func(ctx context.Context, p *preparing) error { return p.m.Disable(ctx, "b1", "a test") },
 		"pack": func(ctx context.Context, p *preparing) error {
 			return p.m.Pack(ctx, raidstorage.PackOptions{Through: p.tid})
@@ -233,7 +233,7 @@ func TestPreparedTransactionsNeedNoMembershipStore(t *testing.T) {
 			last = tid
 		}
 		_, err := p.prepare(false, store(1)).Vote(t.Context())
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "the next vote", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "the next vote", err)
 		p.Register.Renew()
 		if marks, err := p.Register.Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{}); err != nil || marks.TID < last {
 			t.Errorf("tids are reserved up to %v (%v), but %v was used", marks.TID, err, last)
@@ -276,7 +276,7 @@ func TestAFailedReadLeavesPreparedTransactionsTheirQuorum(t *testing.T) {
 		first, second := p.prepare(true, store(1)), p.prepare(true, store(2))
 		for _, txn := range []raidstorage.Txn{first, second} {
 			_, err := p.m.LoadBefore(t.Context(), 3, raidstorage.MaxTID)
-			mirrortest.WantErr[*raidstorage.CorruptError](t, "the load", err)
+			mirrorfixture.WantErr[*raidstorage.CorruptError](t, "the load", err)
 			p.finish(txn)
 		}
 	})
@@ -359,7 +359,7 @@ func TestSuspectsCannotOutvoteAServingBackend(t *testing.T) {
 		p.disks[0].lies.Store(true)
 		p.disks[1].lies.Store(true)
 		_, err := commitPrepared(t.Context(), txn)
-		mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "the finish", err)
+		mirrorfixture.WantErr[*raidstorage.OutcomeUnknownError](t, "the finish", err)
 		p.wantStates(raidstorage.StateSuspect, raidstorage.StateSuspect, raidstorage.StateInSync)
 	})
 }
@@ -371,7 +371,7 @@ func TestLostBackendsAreNoReplicasOfAPreparedTransaction(t *testing.T) {
 		p.disks[1].gone.Store(true)
 		time.Sleep(time.Minute) // simulated time, for the health checks
 		_, err := txn.Vote(t.Context())
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "the vote", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "the vote", err)
 	})
 }
 
@@ -395,7 +395,7 @@ func TestAPreparedTransactionFailsAtOnceIfAllBackendsAreLost(t *testing.T) {
 		time.Sleep(time.Minute) // simulated time, for the health checks
 		began := time.Now()
 		_, err := txn.Vote(t.Context())
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "the vote", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "the vote", err)
 		if took := time.Since(began); took > 0 {
 			t.Errorf("the vote took %v", took)
 		}
@@ -410,7 +410,7 @@ func TestAHungBackendDelaysAPrepareAndItsVoteOnce(t *testing.T) {
 		declined := p.prepare(false, store(2))
 		p.finish(earlier)
 		p.finish(declined)
-		if took := time.Since(began); took > mirrortest.VoteTimeout {
+		if took := time.Since(began); took > mirrorfixture.VoteTimeout {
 			t.Errorf("the commits took %v", took)
 		}
 		p.WantInSync("b2", "b3")
@@ -422,7 +422,7 @@ func TestPrepareFailsIfAllBackendsHang(t *testing.T) {
 		p.disks[0].hangs.Store(true)
 		p.disks[1].hangs.Store(true)
 		_, err := p.stage(store(1)).Prepare(t.Context())
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Prepare", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Prepare", err)
 		p.MustCommit(p.m, 1, "y")
 	})
 }
@@ -430,8 +430,8 @@ func TestPrepareFailsIfAllBackendsHang(t *testing.T) {
 func TestNothingIsPreparedWhileCommitsAreStopped(t *testing.T) {
 	withPreparing(t, 2, func(t *testing.T, p *preparing) {
 		p.disks[1].lies.Store(true)
-		_, err := mirrortest.Commit(p.m, 2, "y")
-		mirrortest.WantErr[*raidstorage.ContradictionError](t, "the vote", err)
+		_, err := mirrorfixture.Commit(p.m, 2, "y")
+		mirrorfixture.WantErr[*raidstorage.ContradictionError](t, "the vote", err)
 		p.prepare(false, store(1))
 	})
 }
@@ -439,9 +439,9 @@ func TestNothingIsPreparedWhileCommitsAreStopped(t *testing.T) {
 func TestCloseDoesNotWaitForPreparedTransactions(t *testing.T) {
 	withPreparing(t, 2, func(t *testing.T, p *preparing) {
 		txn := p.prepare(true, store(1))
-		mirrortest.WantErr[*raidstorage.TxnStateError](t, "Store", txn.Store(t.Context(), 2, p.tid, []byte("y")))
+		mirrorfixture.WantErr[*raidstorage.TxnStateError](t, "Store", txn.Store(t.Context(), 2, p.tid, []byte("y")))
 		waiting := make(chan error, 1)
-		go func() { _, err := mirrortest.Commit(p.m, 9, "y"); waiting <- err }()
+		go func() { _, err := mirrorfixture.Commit(p.m, 9, "y"); waiting <- err }()
 		synctest.Wait()
 		if err := p.m.Close(); err != nil {
 			t.Error(err)

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -103,7 +103,7 @@ func TestADelayedWriteDoesNotFollowTheResolutionOfItsOutcome(t *testing.T) {
 			r.beforeVotes(func() error { <-resume; return nil })
 		}
 		_, err := commitPrepared(t.Context(), p.prepare(true, store(1)))
-		mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "the finish", err)
+		mirrorfixture.WantErr[*raidstorage.OutcomeUnknownError](t, "the finish", err)
 		for _, r := range p.disks {
 			r.wrap.Store(nil)
 		}
@@ -165,7 +165,7 @@ func TestAHungBackendDelaysAllPreparedTransactionsOnce(t *testing.T) {
 		wait := p.startFinishes(20)
 		p.finish(p.prepare(false, store(1)))
 		wait()
-		if took := time.Since(began); took > mirrortest.FinishTimeout/2 {
+		if took := time.Since(began); took > mirrorfixture.FinishTimeout/2 {
 			t.Errorf("the commits took %v", took)
 		}
 		p.WantInSync("b2")
@@ -201,7 +201,7 @@ func TestAForeignCommitAfterAPrepareIsNotTruncatedAutomatically(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		p.finish(txn)
 		p.WantInSync("b1", "b3")
-		mirrortest.WantErr[*raidstorage.DivergedError](t, "the recovery", p.m.Recover(t.Context(), "b2"))
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "the recovery", p.m.Recover(t.Context(), "b2"))
 	})
 }
 

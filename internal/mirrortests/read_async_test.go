@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -141,7 +141,7 @@ func TestStartedLoadsShowWhatIsAcknowledged(t *testing.T) {
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Delay: 5 * time.Second, Times: 1})
 		done := make(chan error, 1)
 		go func() {
-			_, err := mirrortest.Commit(m, 1, "two")
+			_, err := mirrorfixture.Commit(m, 1, "two")
 			done <- err
 		}()
 		synctest.Wait() // b1 has finished
@@ -225,7 +225,7 @@ func TestLoadsAreSpreadOverBothKindsOfBackends(t *testing.T) {
 		before := loads(m)
 		for range 100 {
 			if l, flushed, ok := start(t, m, 1, raidstorage.MaxTID); !ok {
-				mirrortest.WantData(t, m, 1, "x")
+				mirrorfixture.WantData(t, m, 1, "x")
 			} else if <-flushed; l.err != nil {
 				t.Error(l.err)
 			}
@@ -288,6 +288,6 @@ func TestWrapperCanOptOutOfStartedLoads(t *testing.T) {
 		if _, begun := m.StartLoad(1, raidstorage.MaxTID, &pendingLoad{t: t, flushed: make(chan struct{})}); begun {
 			t.Error("a load was started")
 		}
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 	})
 }

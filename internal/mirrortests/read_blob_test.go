@@ -9,7 +9,7 @@ import (
 	"testing/iotest"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -52,7 +52,7 @@ func TestABlobWithABadSpotIsReadFromTheNextBackend(t *testing.T) {
 		}
 		const content = "0123456789"
 		tid := store(1, content)
-		if got, err := mirrortest.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); err != nil || got != content {
+		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); err != nil || got != content {
 			t.Errorf("read %q, %v", got, err)
 		}
 		closed, err := m.OpenBlob(t.Context(), 1, tid)
@@ -67,7 +67,7 @@ func TestABlobWithABadSpotIsReadFromTheNextBackend(t *testing.T) {
 		}
 		w.WantInSync("b1", "b2", "b3")
 		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Kind: storagetest.Fail, Err: errors.New("it is gone")})
-		if got, err := mirrortest.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); !errors.Is(err, errBadSpot) || got != content[:4] {
+		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); !errors.Is(err, errBadSpot) || got != content[:4] {
 			t.Errorf("read %q, %v, where nobody can read all", got, err)
 		}
 	})

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -31,7 +31,7 @@ func (s staleIndex) LoadBefore(ctx context.Context, oid raidstorage.OID, before 
 func TestObjectMissingOnOneBackendIsReadFromAnother(t *testing.T) {
 	t.Parallel()
 	for _, stale := range []int{1, 2} {
-		t.Run(mirrortest.Name(stale), func(t *testing.T) {
+		t.Run(mirrorfixture.Name(stale), func(t *testing.T) {
 			scenario(t, 3, func(t *testing.T, w *world) {
 				var asOf atomic.Uint64
 				open := w.Config.Backends[stale].Open
@@ -48,7 +48,7 @@ func TestObjectMissingOnOneBackendIsReadFromAnother(t *testing.T) {
 				w.MustCommit(m, 1, "new")
 				asOf.Store(uint64(old))
 				w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Err: &raidstorage.NotFoundError{OID: 1}})
-				mirrortest.WantData(t, m, 1, "new")
+				mirrorfixture.WantData(t, m, 1, "new")
 			})
 		})
 	}

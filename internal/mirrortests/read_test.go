@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -46,7 +46,7 @@ func TestReadPolicies(t *testing.T) {
 				}
 				before := loads(m)
 				for range reads {
-					mirrortest.WantData(t, m, 1, "x")
+					mirrorfixture.WantData(t, m, 1, "x")
 				}
 				n := loads(m)
 				for name := range n {
@@ -109,7 +109,7 @@ func TestBackendFailureAtAnyReadIsInvisibleToReaders(t *testing.T) {
 				t.Errorf("step %d: size: %v", step, err)
 			}
 			for range 3 {
-				mirrortest.WantData(t, m, 1, string(mustLoad(t, m, 1)))
+				mirrorfixture.WantData(t, m, 1, string(mustLoad(t, m, 1)))
 			}
 			records := 0
 			for _, err := range m.CurrentRecords(ctx, 0) {
@@ -131,7 +131,7 @@ func TestHungReadFailsOverToAnotherBackend(t *testing.T) {
 		w.MustCommit(m, 1, "x")
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Hang})
 		for range 4 {
-			mirrortest.WantData(t, m, 1, "x")
+			mirrorfixture.WantData(t, m, 1, "x")
 		}
 		w.WaitState(m, "b1", raidstorage.StateFailed)
 	})
@@ -144,7 +144,7 @@ func TestFailedReadFailsOverAndDegradesTheBackend(t *testing.T) {
 		w.MustCommit(m, 1, "x")
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Times: 1})
 		for range 2 {
-			mirrortest.WantData(t, m, 1, "x")
+			mirrorfixture.WantData(t, m, 1, "x")
 		}
 		w.WaitState(m, "b1", raidstorage.StateFailed)
 		w.WantInSync("b2")
@@ -157,7 +157,7 @@ func TestFailedReadFailsOverAndDegradesTheBackend(t *testing.T) {
 		if _, ok := errors.AsType[*raidstorage.BackendError](err); !ok {
 			t.Errorf("the error %v does not name the backend", err)
 		}
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 	})
 }
 
@@ -169,14 +169,14 @@ func TestRefusedReadFailsOverWithoutDegrading(t *testing.T) {
 		w.MustCommit(m, 1, "x")
 		refusal := storagetest.Fault{Call: storagetest.CallLoad, Err: &raidstorage.UnavailableError{Need: 1}}
 		w.Backend("b1").Inject(refusal)
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 		w.Backend("b2").Inject(refusal)
 		_, err := m.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "load that all refuse", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "load that all refuse", err)
 		synctest.Wait()
 		w.WantInSync("b1", "b2")
 		for _, b := range []string{"b1", "b2"} {
-			if got, reason := mirrortest.State(m, b); got != raidstorage.StateInSync {
+			if got, reason := mirrorfixture.State(m, b); got != raidstorage.StateInSync {
 				t.Errorf("%s is %v (%s)", b, got, reason)
 			}
 		}
@@ -188,10 +188,10 @@ func TestReadDetectsABackendThatLostAnObject(t *testing.T) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst
 		m := w.Start()
 		w.MustCommit(m, 1, "x")
-		mirrortest.WantData(t, m, 7, "") // missing everywhere, which is a valid answer
+		mirrorfixture.WantData(t, m, 7, "") // missing everywhere, which is a valid answer
 		w.WantInSync("b1", "b2")
 		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Err: &raidstorage.NotFoundError{OID: 1}})
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 		w.WaitState(m, "b1", raidstorage.StateFailed)
 	})
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // replaced starts to replace a mirror's second file with the file at path, under a new identity.
@@ -19,7 +19,7 @@ func replaced(t *testing.T, d *disks, path string, auto raidstorage.AutoRecover)
 	d.cfg.AutoRecover = auto
 	d.cfg.RetryMax = 10 * time.Millisecond
 	for i := range d.cfg.Backends {
-		d.cfg.Backends[i].Identity = mirrortest.Name(i)
+		d.cfg.Backends[i].Identity = mirrorfixture.Name(i)
 	}
 	m := d.fill()
 	next := raidstorage.Backend{Identity: "renamed", Open: func(ctx context.Context) (raidstorage.Storage, error) {

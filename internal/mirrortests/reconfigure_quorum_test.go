@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 func TestChangeThatBreaksTheQuorumIsRefusedAtomically(t *testing.T) {
@@ -55,8 +55,8 @@ func TestChangeThatBreaksTheQuorumIsRefusedAtomically(t *testing.T) {
 				before, record := m.Settings(), w.Record()
 				c := test.change(w, m)
 				_, err := m.Plan(c)
-				mirrortest.WantErr[*raidstorage.UnavailableError](t, "Plan", err)
-				e := mirrortest.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
+				mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Plan", err)
+				e := mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
 				if !strings.Contains(e.Error(), "too few backends would remain in sync") {
 					t.Errorf("the reason is %q", e)
 				}
@@ -79,8 +79,8 @@ func TestNewQuorumAppliesFromTheNextCommit(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.Backend("b2").CutOff()
-		_, err := mirrortest.Commit(m, 1, "refused")
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit", err)
+		_, err := mirrorfixture.Commit(m, 1, "refused")
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "commit", err)
 		// Lowering the quorum restores service, even after a change that was refused.
 		if err := m.SetQuorum(t.Context(), 2, 1); err != nil {
 			t.Fatal(err)
@@ -99,8 +99,8 @@ func TestLoweringTheStartQuorumEndsTheWaitForADeadBackend(t *testing.T) {
 		}
 		w.SetDown(true, "b2")
 		w.Backend("b2").CutOff()
-		_, err := mirrortest.Commit(m, 1, "refused")
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit", err)
+		_, err := mirrorfixture.Commit(m, 1, "refused")
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "commit", err)
 		<-time.After(time.Minute)
 		w.WantInSync("b1", "b2")
 		c := w.Only(m, "b1")
@@ -122,8 +122,8 @@ func TestDeadBackendCanBeRemovedBelowTheQuorum(t *testing.T) {
 		}
 		w.Backend("b2").CutOff()
 		w.Backend("b3").CutOff()
-		_, err := mirrortest.Commit(m, 1, "refused")
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit", err)
+		_, err := mirrorfixture.Commit(m, 1, "refused")
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "commit", err)
 		w.WaitState(m, "b2", raidstorage.StateFailed)
 		w.WaitState(m, "b3", raidstorage.StateFailed)
 		if err := m.Replace(t.Context(), "b3", w.All[3]); err != nil {

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -64,7 +64,7 @@ func TestAnAddedBackendCountsOnlyWhenItWasRecovered(t *testing.T) {
 		}
 		wantBackends(t, m, "b1", "b2", "b3")
 		w.WantInSync("b1", "b2")
-		if s, _ := mirrortest.State(m, "b3"); s != raidstorage.StateFailed {
+		if s, _ := mirrorfixture.State(m, "b3"); s != raidstorage.StateFailed {
 			t.Errorf("b3 is %v", s)
 		}
 		if r := w.Record(); !slices.Equal(r.New, []string{"b3"}) || !slices.Equal(r.Members, []string{"b1", "b2", "b3"}) {
@@ -114,7 +114,7 @@ func TestAddedBackendIsComparedInFull(t *testing.T) {
 					w.Config.Backends = w.All
 					m = w.Start()
 				}
-				mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b3"))
+				mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b3"))
 				w.WantInSync("b1", "b2")
 			})
 		})
@@ -141,9 +141,9 @@ func TestRemovedBackendLeavesTheInSyncSetBeforeItIsClosed(t *testing.T) {
 		if s := m.Status(); s.Condition != raidstorage.Optimal {
 			t.Errorf("the mirror is %v: %s", s.Condition, s.Reason)
 		}
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Recover", m.Recover(t.Context(), "b2"))
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Disable", m.Disable(t.Context(), "b2", "x"))
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Remove", m.Remove(t.Context(), "b2"))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Recover", m.Recover(t.Context(), "b2"))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Disable", m.Disable(t.Context(), "b2", "x"))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Remove", m.Remove(t.Context(), "b2"))
 	})
 }
 
@@ -153,7 +153,7 @@ func TestChangeCountsOnlyBackendsThatRespond(t *testing.T) {
 		c := w.Only(m, "b1", "b2")
 		c.WriteQuorum, c.StartQuorum = 2, 2
 		w.Backend("b2").CutOff()
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
 		wantBackends(t, m, "b1", "b2", "b3")
 		w.MustCommit(m, 1, "x")
 		w.WantEqual("b1", "b3")
@@ -173,11 +173,11 @@ func TestAnInvalidChangeIsRefusedAtOnce(t *testing.T) {
 			c := m.Settings()
 			change(&c)
 			_, err := m.Plan(c)
-			mirrortest.WantErr[*raidstorage.InvalidError](t, what, err)
-			mirrortest.WantErr[*raidstorage.InvalidError](t, what, m.Change(t.Context(), c))
+			mirrorfixture.WantErr[*raidstorage.InvalidError](t, what, err)
+			mirrorfixture.WantErr[*raidstorage.InvalidError](t, what, m.Change(t.Context(), c))
 		}
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Add", m.Add(t.Context(), w.All[0]))
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Replace", m.Replace(t.Context(), "b1", raidstorage.Backend{}))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Add", m.Add(t.Context(), w.All[0]))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Replace", m.Replace(t.Context(), "b1", raidstorage.Backend{}))
 		m.Close()
 		if err := m.SetQuorum(t.Context(), 1, 1); !errors.Is(err, raidstorage.ErrClosed) {
 			t.Errorf("after Close: %v", err)
@@ -225,7 +225,7 @@ func TestPlanAndEventsDescribeTheSameChange(t *testing.T) {
 		}
 		before := loads("b1")
 		for range 10 {
-			mirrortest.WantData(t, m, 1, string(w.mustLoad(m, 1)))
+			mirrorfixture.WantData(t, m, 1, string(w.mustLoad(m, 1)))
 		}
 		if after := loads("b1"); after != before {
 			t.Errorf("b1 had %d loads more, although b3 is the first one in sync", after-before)

@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -64,36 +64,36 @@ func TestLastReachableInSyncBackendIsNotRemoved(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.MustCommit(m, 1, "y")
-		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+		w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 			switch next.Reason {
 			case "b2 re-enabled", "copying missing data to b2":
-				return mirrortest.RegisterWorks
+				return mirrorfixture.RegisterWorks
 			case "b2 recovered":
 				w.SetDown(true, "b2") // prevent a reopen for now
-				return mirrortest.RegisterLosesReply
+				return mirrorfixture.RegisterLosesReply
 			}
-			return mirrortest.RegisterFails
+			return mirrorfixture.RegisterFails
 		})
 		if err := m.Recover(t.Context(), "b2"); err == nil {
 			t.Fatal("the recovery says that it succeeded")
 		}
 		w.SetDown(false, "b2")
 		first := true
-		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 			if !first {
-				return mirrortest.RegisterWorks
+				return mirrorfixture.RegisterWorks
 			}
 			first = false
-			mirrortest.WantErr[*raidstorage.BusyError](t, "Recover", m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{NoWait: true}))
+			mirrorfixture.WantErr[*raidstorage.BusyError](t, "Recover", m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{NoWait: true}))
 			w.Backend("b1").CutOff()
 			w.SetDown(true, "b1")
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Remove", m.Remove(t.Context(), "b2"))
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Remove", m.Remove(t.Context(), "b2"))
 		if r := w.Record(); len(r.InSync) == 0 || !slices.Contains(r.Members, "b2") {
 			t.Errorf("the record is %+v", r)
 		}
-		mirrortest.WantData(t, m, 1, "y")
+		mirrorfixture.WantData(t, m, 1, "y")
 	})
 }
 
@@ -104,7 +104,7 @@ func TestStorageIsNotTrustedByItsNameAlone(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			scenario(t, 4, func(t *testing.T, w *world) {
 				disk := func(as string, i int) raidstorage.Backend {
-					return raidstorage.Backend{Name: as, Open: w.Opener(i), Identity: "disk " + mirrortest.Name(i)}
+					return raidstorage.Backend{Name: as, Open: w.Opener(i), Identity: "disk " + mirrorfixture.Name(i)}
 				}
 				w.Config.Backends = []raidstorage.Backend{disk("b1", 0), disk("b2", 1)}
 				m := w.Start()
@@ -131,13 +131,13 @@ func TestStorageIsNotTrustedByItsNameAlone(t *testing.T) {
 				if err == nil {
 					t.Cleanup(func() { m.Close() })
 				}
-				e := mirrortest.WantErr[*raidstorage.StartError](t, "Open", err)
+				e := mirrorfixture.WantErr[*raidstorage.StartError](t, "Open", err)
 				if !strings.Contains(err.Error(), "recorded as in sync with storage disk") {
 					t.Errorf("it does not tell why: %v; %v", err, e)
 				}
 				w.Config.Backends = good
 				m = w.Start()
-				mirrortest.WantData(t, m, 1, "acknowledged")
+				mirrorfixture.WantData(t, m, 1, "acknowledged")
 			})
 		})
 	}
@@ -147,7 +147,7 @@ func TestStorageIsNotTrustedByItsNameAlone(t *testing.T) {
 func TestReplacedStorageOfAStaleBackendIsComparedInFull(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		for i := range w.Config.Backends {
-			w.Config.Backends[i].Identity = "disk " + mirrortest.Name(i)
+			w.Config.Backends[i].Identity = "disk " + mirrorfixture.Name(i)
 		}
 		all := w.Config.Backends
 		w.Config.Backends = all[:2:2]
@@ -161,7 +161,7 @@ func TestReplacedStorageOfAStaleBackendIsComparedInFull(t *testing.T) {
 		w.forge(2, 3, func(txn *storagetest.LogTransaction) { txn.Description = "forged" })
 		w.Config.Backends = []raidstorage.Backend{all[0], {Name: "b2", Open: all[2].Open, Identity: all[2].Identity}}
 		m = w.Start()
-		mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 		w.WantInSync("b1")
 	})
 }

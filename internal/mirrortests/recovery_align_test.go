@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -102,7 +102,7 @@ func TestV1TargetPackedLaterRejoins(t *testing.T) {
 		}
 		for range 4 {
 			if _, err := m.LoadBefore(t.Context(), 1, tids[1]); err != nil {
-				mirrortest.WantErr[*raidstorage.NotFoundError](t, "LoadBefore", err)
+				mirrorfixture.WantErr[*raidstorage.NotFoundError](t, "LoadBefore", err)
 			}
 		}
 		synctest.Wait()
@@ -180,7 +180,7 @@ func TestV1DivergenceBelowThePackHorizonIsFound(t *testing.T) {
 		<-time.After(time.Minute) // simulated time
 		later := w.MustCommit(m, 1, storagetest.Pickled("later"))
 		mustPack(t, m, later)
-		d := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+		d := mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 		if d.First != intruder || d.Common == 0 {
 			t.Errorf("it says %v, want the first difference at %v", d, intruder)
 		}
@@ -200,11 +200,11 @@ func TestV1AnotherDatabaseBelowThePackHorizonIsRefused(t *testing.T) {
 		m, tids := w.withDisabledBackend()
 		w.Disks[1] = foreign
 		mustPack(t, m, tids[2])
-		d := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}))
+		d := mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}))
 		if d.Common != 0 {
 			t.Errorf("it says %v", d)
 		}
-		mirrortest.WantData(t, foreign, 50, storagetest.Pickled("other child"))
+		mirrorfixture.WantData(t, foreign, 50, storagetest.Pickled("other child"))
 	})
 }
 
@@ -229,7 +229,7 @@ func TestV1TargetMissedADeletionThatWasPackedAndUndone(t *testing.T) {
 				w.MustCommit(m, 2, storagetest.Pickled("later"))
 				mustPack(t, m, deleted)
 				if err := m.Recover(t.Context(), "b2"); own {
-					d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", err)
+					d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Recover", err)
 					if d != nil && (d.OID != 1 || d.Serial != tids[2] || d.Others != 0 || d.Hint == "") {
 						t.Errorf("the difference is %+v", d)
 					}
@@ -245,7 +245,7 @@ func TestV1TargetMissedADeletionThatWasPackedAndUndone(t *testing.T) {
 				w.wantSameObjects(0, 1, 2)
 				for i, s := range w.Disks[:2] {
 					_, err := s.LoadBefore(t.Context(), 1, back)
-					mirrortest.WantErr[*raidstorage.NotFoundError](t, "LoadBefore while it was deleted, of "+mirrortest.Name(i), err)
+					mirrorfixture.WantErr[*raidstorage.NotFoundError](t, "LoadBefore while it was deleted, of "+mirrorfixture.Name(i), err)
 				}
 			})
 		})

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 )
 
@@ -51,7 +51,7 @@ func (t *deferredTxn) Finish(ctx context.Context) (raidstorage.TID, error) {
 func (w *world) deferring(i int) *deferring {
 	d := &deferring{}
 	w.Config.Backends[i].Open = func(context.Context) (raidstorage.Storage, error) {
-		d.Storage = w.Disks[i].Another(mirrortest.Name(i))
+		d.Storage = w.Disks[i].Another(mirrorfixture.Name(i))
 		return d, nil
 	}
 	return d
@@ -71,14 +71,14 @@ func TestV4CopiedDataIsDurableBeforeTheBackendIsInSync(t *testing.T) {
 		}
 		w.Disks[1] = memstorage.New("b2")
 		named := false
-		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+		w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 			if slices.Contains(next.InSync, "b2") {
 				named = true
 				if n := target.volatile.Load(); n > 0 {
 					t.Errorf("the record names b2, and %d transactions are not durable there", n)
 				}
 			}
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -57,7 +57,7 @@ func TestV11PackDoesNotHideForeignTransactions(t *testing.T) {
 				}
 				return
 			}
-			mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", err)
+			mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", err)
 			if got := w.Log("b3"); len(got) != len(before) {
 				t.Errorf("of %d transactions there are %d", len(before), len(got))
 			}
@@ -115,7 +115,7 @@ func recoverDuringForeignCommits(t *testing.T, lacks int) {
 			t.Error("b2 is in sync")
 		}
 		err = m.Recover(t.Context(), "b2")
-		mirrortest.WantErr[*raidstorage.DivergedError](t, "the next recovery", err)
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "the next recovery", err)
 	})
 }
 
@@ -139,6 +139,6 @@ func TestForeignTransactionsAreDetectedAfterAFailedComparisonAndAPack(t *testing
 			w.MustCommit(m, 1, storagetest.Pickled(fmt.Sprint("later ", i)))
 		}
 		mustPack(t, m, raidstorage.MaxTID)
-		mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 	})
 }

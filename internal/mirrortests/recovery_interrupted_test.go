@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -96,11 +96,11 @@ func TestFailingRecoveryBlocksNoCommitsDuringAMembershipStoreOutage(t *testing.T
 		<-time.After(10 * time.Minute)
 		w.WantInSync("b1")
 		out.Store(true)
-		w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault {
+		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
 			if out.Load() {
-				return mirrortest.RegisterFails
+				return mirrorfixture.RegisterFails
 			}
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 		for range 20 {
 			w.MustCommit(m, 1, "while the register is out")

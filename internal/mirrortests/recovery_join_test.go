@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -18,7 +18,7 @@ func TestV5ALargeLastTransactionDoesNotStopCommits(t *testing.T) {
 		w.MustCommit(m, 1, "x")
 		w.OnOpen(func(_ string, f *storagetest.FaultyStorage) {
 			f.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Observe, Times: 1, Hook: func() { w.many(m, 1000) }},
-				storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Observe, Delay: mirrortest.VoteTimeout / 100})
+				storagetest.Fault{Call: storagetest.CallRestore, Kind: storagetest.Observe, Delay: mirrorfixture.VoteTimeout / 100})
 		})
 		w.replace(m, "b2")
 		done := make(chan error, 1)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -37,12 +37,12 @@ func TestARecoveryDoesNotSpreadALoss(t *testing.T) {
 		<-time.After(time.Hour) // simulated time
 		w.WantInSync("b1", "b2", "b3")
 		for _, i := range []int{0, 2} {
-			mirrortest.WantData(t, w.Disks[i], 2, storagetest.Pickled("grandchild"))
+			mirrorfixture.WantData(t, w.Disks[i], 2, storagetest.Pickled("grandchild"))
 		}
 		verify(t, m, raidstorage.VerifyOptions{})
 		w.WantInSync("b1", "b3")
 		<-time.After(time.Hour) // simulated time
-		mirrortest.WantData(t, m, 2, storagetest.Pickled("grandchild"))
+		mirrorfixture.WantData(t, m, 2, storagetest.Pickled("grandchild"))
 	})
 }
 
@@ -56,11 +56,11 @@ func TestARecoveryKeepsTheLastCopyOfAnObject(t *testing.T) {
 		w.MustCommit(m, 1, storagetest.Pickled("missed by b1", 2))
 		<-time.After(time.Hour) // simulated time
 		w.WantInSync("b2")
-		d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b1"))
+		d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b1"))
 		if d != nil && (d.OID != 2 || d.Count != 1 || d.Serial == 0 || d.Others != 0) {
 			t.Errorf("the difference is %+v", d)
 		}
-		mirrortest.WantData(t, w.Disks[0], 2, storagetest.Pickled("grandchild"))
+		mirrorfixture.WantData(t, w.Disks[0], 2, storagetest.Pickled("grandchild"))
 	})
 }
 
@@ -87,7 +87,7 @@ func TestAsyncBackendKeepsTheLastCopyOfAnObject(t *testing.T) {
 		if b := status(t, m, async); b.State != raidstorage.StateFailed {
 			t.Errorf("it is %v: %s", b.State, b.Reason)
 		}
-		mirrortest.WantData(t, w.Disks[2], 2, storagetest.Pickled("grandchild"))
+		mirrorfixture.WantData(t, w.Disks[2], 2, storagetest.Pickled("grandchild"))
 	})
 }
 
@@ -97,10 +97,10 @@ func TestCorruptBackendThatMissedAPackRejoinsWithItsGarbage(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	d.durability = filestorage.Sync // with checksums
-	m := mirrortest.Open(t, d.cfg)
+	m := mirrorfixture.Open(t, d.cfg)
 	commit := func(oid raidstorage.OID, data string) {
 		t.Helper()
-		if _, err := mirrortest.Commit(m, oid, data); err != nil {
+		if _, err := mirrorfixture.Commit(m, oid, data); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -116,6 +116,6 @@ func TestCorruptBackendThatMissedAPackRejoinsWithItsGarbage(t *testing.T) {
 	if err := m.Recover(t.Context(), "b2"); err != nil {
 		t.Fatal(err)
 	}
-	mirrortest.WantData(t, d.storage("b2"), 7, storagetest.Pickled("in use again"))
+	mirrorfixture.WantData(t, d.storage("b2"), 7, storagetest.Pickled("in use again"))
 	commit(8, storagetest.Pickled("goes on"))
 }

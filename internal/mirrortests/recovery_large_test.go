@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -36,7 +36,7 @@ func TestALargeTransactionIsRecovered(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
 		w.many(m, 1000)
-		w.slow(mirrortest.VoteTimeout / 100)
+		w.slow(mirrorfixture.VoteTimeout / 100)
 		w.replace(m, "b2")
 		if err := m.Recover(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
@@ -54,7 +54,7 @@ func TestALargeTransactionIsRolledForward(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.many(w.Disks[0], 1000)
-		w.slow(mirrortest.VoteTimeout / 100)
+		w.slow(mirrorfixture.VoteTimeout / 100)
 		w.Start()
 		w.WantEqual("b1", "b2")
 		w.WantInSync("b1", "b2")
@@ -121,7 +121,7 @@ func TestStartupReportsProgressWhileCopyingALargeTransaction(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.many(w.Disks[0], 1000)
-		w.slow(mirrortest.VoteTimeout / 100)
+		w.slow(mirrorfixture.VoteTimeout / 100)
 		last, longest := time.Now(), time.Duration(0)
 		m, err := raidstorage.Open(raidstorage.ForOpening(t.Context(), true, func() {
 			longest, last = max(longest, time.Since(last)), time.Now()
@@ -130,7 +130,7 @@ func TestStartupReportsProgressWhileCopyingALargeTransaction(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer m.Close()
-		if longest == 0 || longest > mirrortest.VoteTimeout {
+		if longest == 0 || longest > mirrorfixture.VoteTimeout {
 			t.Errorf("there was no sign for %v", longest)
 		}
 	})

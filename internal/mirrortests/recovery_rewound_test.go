@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -43,7 +43,7 @@ func TestBackupRestoredWithoutForceRaisesAWarning(t *testing.T) {
 				m = restore(w, m, func() { w.Disks[0] = backup })
 				idle(time.Hour)
 				w.WantEqual("b1", "b2")
-				mirrortest.WantData(t, m, 1, "current")
+				mirrorfixture.WantData(t, m, 1, "current")
 				got := m.Status().Warnings
 				if len(got) != 1 || got[0].Kind != "backend-overwritten" || got[0].Backend != "b1" || !strings.Contains(got[0].Hint, "-force b1") {
 					t.Fatalf("the warnings are %+v", got)
@@ -130,7 +130,7 @@ func TestPackedTailIsNotCutAutomatically(t *testing.T) {
 		m = w.Start()
 		w.packExternally(1, raidstorage.PackOptions{Through: raidstorage.MaxTID})
 		w.SetDown(false, "b2")
-		mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
-		mirrortest.WantData(t, w.Disks[1], 1, storagetest.Pickled("only on b2"))
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+		mirrorfixture.WantData(t, w.Disks[1], 1, storagetest.Pickled("only on b2"))
 	})
 }

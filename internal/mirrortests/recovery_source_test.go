@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -39,7 +39,7 @@ func (w *world) unevenSources() *raidstorage.Mirror {
 	through := remove(5, five)
 	fill()
 	w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1})
-	mirrortest.WantErr[*raidstorage.BackendError](w.T, "Pack", m.Pack(w.T.Context(), raidstorage.PackOptions{Through: through}))
+	mirrorfixture.WantErr[*raidstorage.BackendError](w.T, "Pack", m.Pack(w.T.Context(), raidstorage.PackOptions{Through: through}))
 	if err := m.Disable(w.T.Context(), "b3", "new disk"); err != nil {
 		w.T.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func (w *world) unevenSources() *raidstorage.Mirror {
 func (w *world) wantNotFound(i int, oid raidstorage.OID) {
 	w.T.Helper()
 	if rev, err := w.Disks[i].LoadBefore(w.T.Context(), oid, raidstorage.MaxTID); err == nil {
-		w.T.Errorf("%s has object %v again: %v %q", mirrortest.Name(i), oid, rev.Serial, rev.Data)
+		w.T.Errorf("%s has object %v again: %v %q", mirrorfixture.Name(i), oid, rev.Serial, rev.Data)
 	}
 }
 
@@ -152,7 +152,7 @@ func TestRecoveryDetectsAFailedSource(t *testing.T) {
 func (w *world) waitDropped(m *raidstorage.Mirror, name string) {
 	w.T.Helper()
 	for range 2 {
-		mirrortest.WantData(w.T, m, 1, "one")
+		mirrorfixture.WantData(w.T, m, 1, "one")
 	}
 	w.WaitState(m, name, raidstorage.StateFailed)
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -170,14 +170,14 @@ func TestDivergedBackendIsNamedWithTheFirstDifference(t *testing.T) {
 			t.Fatalf("got %v, want a *DivergedError of b2, common %v, first %v", err, common, intruder)
 		}
 		<-time.After(time.Hour) // simulated time; nothing happens automatically
-		if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateFailed || !strings.Contains(reason, intruder.String()) {
+		if got, reason := mirrorfixture.State(m, "b2"); got != raidstorage.StateFailed || !strings.Contains(reason, intruder.String()) {
 			t.Errorf("b2 is %v (%s)", got, reason)
 		}
 		if err := m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}); err != nil {
 			t.Fatal(err)
 		}
 		w.WantEqual("b1", "b2")
-		mirrortest.WantData(t, m, 1, string(mustLoad(t, m, 1)))
+		mirrorfixture.WantData(t, m, 1, string(mustLoad(t, m, 1)))
 	})
 }
 

@@ -8,7 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -18,7 +18,7 @@ import (
 func TestARecoveryAfterAnInterruptedPackKeepsItsBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
-	m := mirrortest.Open(t, d.cfg)
+	m := mirrorfixture.Open(t, d.cfg)
 	storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 		return txn.Store(t.Context(), 0, 0, []byte(storagetest.Pickled("root", 20, 21, 22)))
 	})
@@ -42,7 +42,7 @@ func TestARecoveryAfterAnInterruptedPackKeepsItsBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	m = mirrortest.Open(t, d.cfg)
+	m = mirrorfixture.Open(t, d.cfg)
 	if err := m.Recover(t.Context(), "b2"); err != nil {
 		t.Fatal(err)
 	}

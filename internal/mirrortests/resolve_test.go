@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -26,7 +26,7 @@ func (w *world) finishOnlyAt(m *raidstorage.Mirror, only string, data string) {
 			w.Backend(b.Name).Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
 		}
 	}
-	w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails })
+	w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault { return mirrorfixture.RegisterFails })
 	w.WantUnknown(m, 1, data)
 	w.Crash(m)
 }
@@ -42,13 +42,13 @@ func TestUnknownOutcomeIsRolledForwardBeforeItIsShown(t *testing.T) {
 		w.SetDown(true, "b2")
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
 		tid := w.WantUnknown(m, 1, "doubtful")
-		mirrortest.WantData(t, m, 1, "before")
-		if _, err := mirrortest.Commit(m, 2, "x"); !isUnavailable(err) {
+		mirrorfixture.WantData(t, m, 1, "before")
+		if _, err := mirrorfixture.Commit(m, 2, "x"); !isUnavailable(err) {
 			t.Errorf("commit with one backend of two and W=2: got %v, want *UnavailableError", err)
 		}
 		w.SetDown(false, "b2")
 		w.WaitState(m, "b2", raidstorage.StateInSync) // without any commit
-		mirrortest.WantData(t, m, 1, "doubtful")
+		mirrorfixture.WantData(t, m, 1, "doubtful")
 		if inv := <-told; inv.TID != tid || !slices.Equal(inv.OIDs, []raidstorage.OID{1}) {
 			t.Errorf("told of %v, want %v with object 1", inv, tid)
 		}
@@ -81,7 +81,7 @@ func TestUnknownOutcomeOfACancelledFinishIsSettled(t *testing.T) {
 			t.Fatalf("Finish: got %v, want *OutcomeUnknownError", err)
 		}
 		w.MustCommit(m, 2, "y") // waits for the first transaction
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 		w.WantInSync("b1", "b2")
 	})
 }
@@ -100,13 +100,13 @@ func TestRestartWithHalfOfAQuorumServesNothing(t *testing.T) {
 			if !ok {
 				t.Fatalf("start without %s: got %v, want *StartError", away, err)
 			}
-			if !strings.Contains(start.Backends[away], mirrortest.ErrDown.Error()) {
+			if !strings.Contains(start.Backends[away], mirrorfixture.ErrDown.Error()) {
 				t.Errorf("the error says of %s: %q", away, start.Backends[away])
 			}
 			w.SetDown(false, away)
 		}
 		m = w.Start()
-		mirrortest.WantData(t, m, 1, "doubtful")
+		mirrorfixture.WantData(t, m, 1, "doubtful")
 		w.WantEqual("b1", "b2")
 	})
 }
@@ -122,12 +122,12 @@ func TestReturningBackendWithAnUnacknowledgedTransactionIsRolledBack(t *testing.
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		m = w.Start()
 		w.WantInSync("b2")
-		mirrortest.WantData(t, m, 1, "before")
+		mirrorfixture.WantData(t, m, 1, "before")
 		w.MustCommit(m, 1, "after")
 		w.SetDown(false, "b1")
 		w.WaitState(m, "b1", raidstorage.StateInSync)
 		w.WantEqual("b1", "b2")
-		mirrortest.WantData(t, m, 1, "after")
+		mirrorfixture.WantData(t, m, 1, "after")
 	})
 }
 
@@ -154,7 +154,7 @@ func TestReturningBackendWithAForeignTransactionIsNotRolledBack(t *testing.T) {
 		}
 		w.WantInSync("b1", "b2")
 		w.WantEqual("b1", "b2")
-		mirrortest.WantData(t, m, 1, "after")
+		mirrorfixture.WantData(t, m, 1, "after")
 	})
 }
 
@@ -179,7 +179,7 @@ func TestUnequalLastTidsAtTheVoteAreResolvedFirst(t *testing.T) {
 				})
 				w.MustCommit(m, 1, "after")
 				w.WantInSync("b1", "b2")
-				mirrortest.WantData(t, m, 7, "")
+				mirrorfixture.WantData(t, m, 7, "")
 				w.WantEqual("b1", "b2")
 			})
 		})
@@ -203,7 +203,7 @@ func TestEqualTidsWithDifferentContentAreNotEqual(t *testing.T) {
 		w.Config.Force = []string{"b2"}
 		m := w.Start()
 		w.WantInSync("b2")
-		mirrortest.WantData(t, m, 1, "two")
+		mirrorfixture.WantData(t, m, 1, "two")
 		diverged, ok := errors.AsType[*raidstorage.DivergedError](m.RecoverWith(t.Context(), "b1", raidstorage.RecoverOptions{Rollback: true}))
 		if !ok || diverged.First != tid || diverged.Common != 0 {
 			t.Errorf("recover a backend of another database: got %v, want *DivergedError from %v on", diverged, tid)
@@ -218,7 +218,7 @@ func (w *world) commitToAllDisks(oid raidstorage.OID, data string) {
 	for _, b := range w.Config.Backends {
 		w.Backend(b.Name).Inject(storagetest.Fault{Call: storagetest.CallNotify})
 	}
-	storagetest.Transact(w.T, (&mirrortest.Memories{Stores: w.Disks}).Another(), raidstorage.Meta{}, func(txn raidstorage.Txn) error {
+	storagetest.Transact(w.T, (&mirrorfixture.Memories{Stores: w.Disks}).Another(), raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 		return txn.Store(w.T.Context(), oid, 0, []byte(data))
 	})
 }
@@ -242,8 +242,8 @@ func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 			w.commitToAllDisks(7, "both")
 		},
 		"after a change of the record that was not confirmed": func(t *testing.T, w *world, m *raidstorage.Mirror) {
-			w.Register.On(func(raidstorage.Membership) mirrortest.RegisterFault { return mirrortest.RegisterFails })
-			if err := m.Disable(t.Context(), "b1", "maintenance"); !errors.Is(err, mirrortest.ErrRegister) {
+			w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault { return mirrorfixture.RegisterFails })
+			if err := m.Disable(t.Context(), "b1", "maintenance"); !errors.Is(err, mirrorfixture.ErrRegister) {
 				t.Errorf("Disable: got %v, want the register's error", err)
 			}
 			w.Register.On(nil)
@@ -256,7 +256,7 @@ func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 				w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNewOIDs, Kind: storagetest.Observe, Times: 1, Hook: func() {
 					w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallLoad, Times: 1})
 					for range 2 { // one of these reads goes to b2
-						mirrortest.WantData(t, m, 1, "before")
+						mirrorfixture.WantData(t, m, 1, "before")
 					}
 				}})
 				unsettle(t, w, m)
@@ -266,9 +266,9 @@ func TestBackendThatFailsDuringAComparisonIsNotCountedAsACopy(t *testing.T) {
 				m, err := raidstorage.Open(t.Context(), w.Config)
 				if err == nil {
 					defer m.Close()
-					mirrortest.WantData(t, m, 1, "acknowledged")
+					mirrorfixture.WantData(t, m, 1, "acknowledged")
 				} else {
-					mirrortest.WantErr[*raidstorage.StartError](t, "start without b1", err)
+					mirrorfixture.WantErr[*raidstorage.StartError](t, "start without b1", err)
 				}
 			})
 		})
@@ -320,7 +320,7 @@ func TestLastHolderOfATransactionStaysInSync(t *testing.T) {
 		}
 		w.SetDown(true, "b1")
 		w.Backend("b1").CutOff()
-		if tid, err := mirrortest.Commit(m, 1, "three"); err == nil {
+		if tid, err := mirrorfixture.Commit(m, 1, "three"); err == nil {
 			t.Errorf("transaction %v was committed after one that is not there", tid)
 		}
 		if got := w.Record().InSync; !slices.Contains(got, "b1") {
@@ -328,6 +328,6 @@ func TestLastHolderOfATransactionStaysInSync(t *testing.T) {
 		}
 		m.Close()
 		w.SetDown(false, "b1")
-		mirrortest.WantData(t, w.Start(), 1, "two")
+		mirrorfixture.WantData(t, w.Start(), 1, "two")
 	})
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/seeded"
@@ -60,7 +60,7 @@ func reachableState(t *testing.T, s storage.Storage) map[storage.OID]string {
 			t.Fatal(err)
 		}
 		if state[oid] = string(rev.Data); state[oid] == blobPickle {
-			state[oid], err = mirrortest.ReadBlob(storage.Forwarder{Inner: s}.OpenBlob(t.Context(), oid, rev.Serial))
+			state[oid], err = mirrorfixture.ReadBlob(storage.Forwarder{Inner: s}.OpenBlob(t.Context(), oid, rev.Serial))
 		} else {
 			queue, err = pickleref.References(queue, rev.Data)
 		}
@@ -183,7 +183,7 @@ func TestRewindReportsAndNotifies(t *testing.T) {
 		if diff := cmp.Diff([]storage.Invalidation{{TID: got.TID, OIDs: []storage.OID{0, 1}}}, notified); diff != "" {
 			t.Errorf("invalidations (-want +got):\n%s", diff)
 		}
-		mirrortest.WantData(t, m, 2, blobPickle) // rule E4
+		mirrorfixture.WantData(t, m, 2, blobPickle) // rule E4
 		if again := mustRewind(t, m, got.TID); again.TID != 0 {
 			t.Errorf("a rewind to the present committed %v", again.TID)
 		}
@@ -218,7 +218,7 @@ func TestE3RewindIncludesACommitThatHoldsTheLock(t *testing.T) {
 		})
 		synctest.Wait()
 		busy := m.Pack(ctx, storage.PackOptions{Through: storage.MaxTID, NoWait: true})
-		mirrortest.WantErr[*storage.BusyError](t, "a pack during the rewind", busy)
+		mirrorfixture.WantErr[*storage.BusyError](t, "a pack during the rewind", busy)
 		if _, err := txn.Finish(ctx); err != nil {
 			t.Error(err)
 		}
@@ -247,7 +247,7 @@ func TestRewindTimesOutBehindAHungClient(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.MustCommit(m, 2, storagetest.Pickled("commits continue"))
-		mirrortest.WantData(t, m, 1, storagetest.Pickled("child 2"))
+		mirrorfixture.WantData(t, m, 1, storagetest.Pickled("child 2"))
 	})
 }
 
@@ -258,7 +258,7 @@ func TestRewindRefusesUnavailableTimes(t *testing.T) {
 		refused := func(to storage.TID, reason string) {
 			t.Helper()
 			_, err := rewindTo(t, m, to)
-			if e := mirrortest.WantErr[*storage.InvalidError](t, "rewind", err); !strings.Contains(e.Reason, reason) {
+			if e := mirrorfixture.WantErr[*storage.InvalidError](t, "rewind", err); !strings.Contains(e.Reason, reason) {
 				t.Errorf("rewind to %v: %v, want %q", to, err, reason)
 			}
 		}
@@ -266,7 +266,7 @@ func TestRewindRefusesUnavailableTimes(t *testing.T) {
 		refused(storage.TIDFromTime(time.Now().Add(time.Hour)), "in the future")
 		w.observe("b1", storagetest.CallStagePack, func() {
 			_, err := rewindTo(t, m, tids[1])
-			mirrortest.WantErr[*storage.BusyError](t, "a rewind during a pack", err)
+			mirrorfixture.WantErr[*storage.BusyError](t, "a rewind during a pack", err)
 		})
 		mustPack(t, m, tids[1])
 		refused(tids[0], "was packed")
@@ -319,7 +319,7 @@ func TestRewindSurvivesAFailingBackend(t *testing.T) {
 		tids := w.tree(m)
 		w.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallVote, Times: 1})
 		mustRewind(t, m, tids[0])
-		mirrortest.WantData(t, m, 1, storagetest.Pickled("child 0"))
+		mirrorfixture.WantData(t, m, 1, storagetest.Pickled("child 0"))
 	})
 }
 
@@ -406,7 +406,7 @@ func TestE6ZEOServersAreNotPackedIntoRewoundHistory(t *testing.T) {
 		time.Sleep(time.Second) // simulated
 		mustRewind(t, m, to)
 		err := m.Pack(t.Context(), storage.PackOptions{Through: unlinked, GC: true})
-		mirrortest.WantErr[*storage.InvalidError](t, "Pack", err)
+		mirrorfixture.WantErr[*storage.InvalidError](t, "Pack", err)
 		mustPack(t, m, to)
 		mustPack(t, m, storage.MaxTID)
 		if diff := cmp.Diff(want, reachableState(t, m)); diff != "" {

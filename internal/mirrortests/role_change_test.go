@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -51,7 +51,7 @@ func TestPromote(t *testing.T) {
 		w.WantInSync("b3")
 		w.Crash(m)
 		m = w.Start()
-		mirrortest.WantData(t, m, 1, "on the promoted one alone")
+		mirrorfixture.WantData(t, m, 1, "on the promoted one alone")
 		w.SetDown(false, "b1", "b2")
 		for _, name := range []string{"b1", "b2"} {
 			if err := m.Recover(t.Context(), name); err != nil {
@@ -76,11 +76,11 @@ func TestPromotionIsOneMembershipUpdate(t *testing.T) {
 		m := w.Start()
 		w.Fill(m, 20)
 		synctest.Wait()
-		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+		w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 			if (next.Roles[name].Actual == full) != slices.Contains(next.InSync, name) {
 				t.Errorf("a record in between: roles %v, in sync %v", next.Roles, next.InSync)
 			}
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 		if err := m.Promote(t.Context(), name); err != nil {
 			t.Fatal(err)
@@ -95,7 +95,7 @@ func TestPromotionIsOneMembershipUpdate(t *testing.T) {
 // update arrives late.
 func TestUnconfirmedRoleChangeHasNoEffect(t *testing.T) {
 	t.Parallel()
-	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
+	for _, fault := range []mirrorfixture.RegisterFault{mirrorfixture.RegisterFails, mirrorfixture.RegisterLosesReply, mirrorfixture.RegisterIsLate} {
 		for _, promote := range []bool{true, false} {
 			scenarioIn(t, 3, func(t *testing.T, w *world) {
 				w.Config.Backends[2].Role = async
@@ -110,14 +110,14 @@ func TestUnconfirmedRoleChangeHasNoEffect(t *testing.T) {
 					change, from, inSync = m.Demote, full, []string{"b1", "b2", "b3"}
 				}
 				hit := false
-				w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+				w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 					if !hit && (next.Roles["b3"].Actual == full) == promote {
 						hit = true
 						return fault
 					}
-					return mirrortest.RegisterWorks
+					return mirrorfixture.RegisterWorks
 				})
-				mirrortest.WantErr[*raidstorage.UnavailableError](t, "the change", change(t.Context(), "b3"))
+				mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "the change", change(t.Context(), "b3"))
 				if !hit {
 					t.Fatal("the register was not asked")
 				}
@@ -158,16 +158,16 @@ func TestCrashDuringARoleChangeLeavesAConsistentMirror(t *testing.T) {
 				}
 				change, to = m.Demote, async
 			}
-			w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+			w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 				if (next.Roles["b3"].Actual == full) == promote {
-					return mirrortest.RegisterDies
+					return mirrorfixture.RegisterDies
 				}
-				return mirrortest.RegisterWorks
+				return mirrorfixture.RegisterWorks
 			})
 			if err := change(t.Context(), "b3"); err == nil {
 				t.Error("it is told to be done")
 			}
-			if _, err := mirrortest.Commit(m, 1, "while the register is dead"); err == nil {
+			if _, err := mirrorfixture.Commit(m, 1, "while the register is dead"); err == nil {
 				t.Error("a commit went on before the record was settled")
 			}
 			w.Crash(m)
@@ -234,7 +234,7 @@ func TestDemotionThatBreaksTheQuorumIsRefused(t *testing.T) {
 		if err := m.Demote(t.Context(), "b3"); err != nil {
 			t.Fatal(err)
 		}
-		e := mirrortest.WantErr[*raidstorage.UnavailableError](t, "Demote", m.Demote(t.Context(), "b2"))
+		e := mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Demote", m.Demote(t.Context(), "b2"))
 		if e.Need != 2 {
 			t.Errorf("%v", e)
 		}
@@ -244,7 +244,7 @@ func TestDemotionThatBreaksTheQuorumIsRefused(t *testing.T) {
 		// b1 has failed unnoticed, so b2 is the last working backend.
 		w.SetDown(true, "b1")
 		w.Backend("b1").CutOff()
-		e = mirrortest.WantErr[*raidstorage.UnavailableError](t, "Demote of the last one", m.Demote(t.Context(), "b2"))
+		e = mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Demote of the last one", m.Demote(t.Context(), "b2"))
 		if e.InSync != 0 {
 			t.Errorf("%v", e)
 		}
@@ -258,15 +258,15 @@ func TestDemotionThatBreaksTheQuorumIsRefused(t *testing.T) {
 		if err := m.Demote(t.Context(), "b2"); err != nil {
 			t.Fatal(err)
 		}
-		e = mirrortest.WantErr[*raidstorage.UnavailableError](t, "Demote of the only full one", m.Demote(t.Context(), "b1"))
+		e = mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Demote of the only full one", m.Demote(t.Context(), "b1"))
 		if e.Need != 1 {
 			t.Errorf("%v", e)
 		}
 		w.MustCommit(m, 1, "on b1")
 		synctest.Wait()
 		w.WantEqual("b1", "b2", "b3")
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Demote of nobody", m.Demote(t.Context(), "b9"))
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "Promote of nobody", m.Promote(t.Context(), "b9"))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Demote of nobody", m.Demote(t.Context(), "b9"))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Promote of nobody", m.Promote(t.Context(), "b9"))
 	})
 }
 
@@ -329,8 +329,8 @@ func TestK2BackendDemotedDuringTheSearchDoesNotDetermineGarbage(t *testing.T) {
 					t.Fatal("it was not demoted")
 				}
 				for _, s := range w.Disks[1:] {
-					mirrortest.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
-					mirrortest.WantData(t, s, 11, storagetest.Pickled("below garbage"))
+					mirrorfixture.WantData(t, s, 10, storagetest.Pickled("garbage", 11))
+					mirrorfixture.WantData(t, s, 11, storagetest.Pickled("below garbage"))
 				}
 				w.WantInSync("b2", "b3")
 				w.WantEqual("b2", "b3")

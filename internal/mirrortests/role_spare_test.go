@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -58,11 +58,11 @@ func TestSpareReplacesABackendThatStaysDown(t *testing.T) {
 		time.Sleep(spareAfter - time.Minute)
 		w.untouched("b3")
 		w.WantInSync("b2")
-		w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault { // the swap is a single update
+		w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault { // the swap is a single update
 			if b1, b3 := next.Roles["b1"].Actual, next.Roles["b3"].Actual; (b1 == spare) != (b3 == full) || (b3 == full) != slices.Contains(next.InSync, "b3") {
 				t.Errorf("a record in between: %v, in sync %v", next.Roles, next.InSync)
 			}
-			return mirrortest.RegisterWorks
+			return mirrorfixture.RegisterWorks
 		})
 		time.Sleep(2 * time.Minute)
 		w.WantInSync("b2", "b3")
@@ -95,7 +95,7 @@ func TestSpareReplacesABackendThatStaysDown(t *testing.T) {
 		}
 		w.wantRole(m, "b1", full, full)
 		w.wantRole(m, "b3", spare, spare)
-		if s, _ := mirrortest.State(m, "b3"); s != raidstorage.StateStandby {
+		if s, _ := mirrorfixture.State(m, "b3"); s != raidstorage.StateStandby {
 			t.Errorf("b3 is %v", s)
 		}
 		w.MustCommit(m, 1, "on b1 and b2")
@@ -142,7 +142,7 @@ func TestABackendThatIsBackIsNotReplaced(t *testing.T) {
 				w.WantInSync("b1", "b2")
 				w.wantRole(m, "b1", full, full)
 				w.wantRole(m, "b3", spare, spare)
-				if s, reason := mirrortest.State(m, "b3"); s != raidstorage.StateStandby {
+				if s, reason := mirrorfixture.State(m, "b3"); s != raidstorage.StateStandby {
 					t.Errorf("b3 is %v: %s", s, reason)
 				}
 				if n := len(w.Log("b3")); !last && n > 1000 {
@@ -283,18 +283,18 @@ func TestSpareResyncResumesAfterARestart(t *testing.T) {
 // An unconfirmed swap leaves the roles unchanged, and is retried later.
 func TestUnconfirmedSpareSwapIsRetried(t *testing.T) {
 	t.Parallel()
-	for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
+	for _, fault := range []mirrorfixture.RegisterFault{mirrorfixture.RegisterFails, mirrorfixture.RegisterLosesReply, mirrorfixture.RegisterIsLate} {
 		t.Run(fmt.Sprint(fault), func(t *testing.T) {
 			withSpares(t, 2, 1, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 				w.lose(m, "b1")
 				var hits atomic.Int32
-				w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+				w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 					if next.Roles["b3"].Actual == full {
 						if hits.Add(1) == 1 {
 							return fault
 						}
 					}
-					return mirrortest.RegisterWorks
+					return mirrorfixture.RegisterWorks
 				})
 				time.Sleep(spareAfter + time.Second/2)
 				if hits.Load() != 1 {
@@ -354,7 +354,7 @@ func TestSparesAndReplacedBackendsCanBeRemoved(t *testing.T) {
 			in, rest = rest, in
 		}
 		w.wantRole(m, in, spare, full)
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "a quorum of two without the stand-in",
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "a quorum of two without the stand-in",
 			m.Change(t.Context(), func() raidstorage.Change {
 				c := m.Settings()
 				c.Backends = slices.DeleteFunc(c.Backends, func(b raidstorage.Backend) bool { return b.Name == in })

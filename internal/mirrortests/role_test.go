@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 const (
@@ -60,7 +60,7 @@ func TestQuorumsCountFullBackendsOnly(t *testing.T) {
 			}
 			if c.want != "" {
 				_, err := raidstorage.Open(t.Context(), w.Config)
-				if e := mirrortest.WantErr[*raidstorage.InvalidError](t, "Open", err); !strings.Contains(e.Reason, c.want) {
+				if e := mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Open", err); !strings.Contains(e.Reason, c.want) {
 					t.Errorf("%s: %v", c.roles, err)
 				}
 				return
@@ -73,7 +73,7 @@ func TestQuorumsCountFullBackendsOnly(t *testing.T) {
 			m.Close()
 			w.Config.WriteQuorum = strings.Count(c.roles, "f") + 1
 			_, err := raidstorage.Open(t.Context(), w.Config)
-			mirrortest.WantErr[*raidstorage.InvalidError](t, c.roles+" with a quorum of more than the full ones", err)
+			mirrorfixture.WantErr[*raidstorage.InvalidError](t, c.roles+" with a quorum of more than the full ones", err)
 		})
 	}
 	for _, wrong := range []raidstorage.Backend{{Role: 3}, {Role: -1}, {Bandwidth: -1}} {
@@ -140,7 +140,7 @@ func TestRecordedRoleAppliesUntilTheConfiguredRoleChanges(t *testing.T) {
 				w.WantEqual("b1", "b2", "b3")
 			case spare:
 				w.WantInSync("b1", "b2")
-				if s, _ := mirrortest.State(m, "b3"); s != raidstorage.StateStandby {
+				if s, _ := mirrorfixture.State(m, "b3"); s != raidstorage.StateStandby {
 					t.Errorf("%s: it is %v", what, s)
 				}
 			}
@@ -163,7 +163,7 @@ func TestStartWithoutAFullBackendInSyncIsRefused(t *testing.T) {
 		m.Close()
 		w.Config.Backends[0].Role, w.Config.Backends[1].Role = async, full
 		_, err := raidstorage.Open(t.Context(), w.Config)
-		e := mirrortest.WantErr[*raidstorage.StartError](t, "Open", err)
+		e := mirrorfixture.WantErr[*raidstorage.StartError](t, "Open", err)
 		if !strings.Contains(e.Backends["b1"], "now configured as async") {
 			t.Errorf("the error is %v", err)
 		}
@@ -171,7 +171,7 @@ func TestStartWithoutAFullBackendInSyncIsRefused(t *testing.T) {
 		w.Config.Backends[0].Role, w.Config.Backends[1].Role = full, async
 		w.SetDown(true, "b1")
 		_, err = raidstorage.Open(t.Context(), w.Config)
-		e = mirrortest.WantErr[*raidstorage.StartError](t, "Open", err)
+		e = mirrorfixture.WantErr[*raidstorage.StartError](t, "Open", err)
 		if !strings.Contains(e.Backends["b2"], "async") {
 			t.Errorf("the error is %v", err)
 		}
@@ -183,7 +183,7 @@ func TestStartWithoutAFullBackendInSyncIsRefused(t *testing.T) {
 		m.Close()
 		w.Config.Force = nil
 		m = w.Start()
-		mirrortest.WantData(t, m, 1, "on the copy")
+		mirrorfixture.WantData(t, m, 1, "on the copy")
 	})
 }
 
@@ -222,7 +222,7 @@ func TestRecordsWithoutRoles(t *testing.T) {
 			t.Errorf("the record as JSON (-want +got):\n%s", diff)
 		}
 		var role raidstorage.Role
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "a word that is no role", role.UnmarshalText([]byte("primary")))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "a word that is no role", role.UnmarshalText([]byte("primary")))
 	})
 }
 
@@ -272,7 +272,7 @@ func TestChangeOfRoles(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.WantInSync("b3")
-		mirrortest.WantErr[*raidstorage.InvalidError](t, "no full one", reRole("b3", async))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "no full one", reRole("b3", async))
 		// An operator promotes b1, and updates the configuration afterwards.
 		if err := m.Promote(t.Context(), "b1"); err != nil {
 			t.Fatal(err)
@@ -305,8 +305,8 @@ func TestDemotingTheLastInSyncBackendIsRefused(t *testing.T) {
 		c := m.Settings()
 		c.Backends[0].Role = async
 		_, err := m.Plan(c)
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Plan", err)
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Plan", err)
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
 		w.wantRole(m, "b1", full, full)
 		w.WantInSync("b1")
 		w.MustCommit(m, 1, "on b1 still")
@@ -316,18 +316,18 @@ func TestDemotingTheLastInSyncBackendIsRefused(t *testing.T) {
 // An unconfirmed configuration change leaves the roles unchanged.
 func TestUnconfirmedReconfigurationKeepsTheRoles(t *testing.T) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
-		for _, fault := range []mirrortest.RegisterFault{mirrortest.RegisterFails, mirrortest.RegisterLosesReply, mirrortest.RegisterIsLate} {
+		for _, fault := range []mirrorfixture.RegisterFault{mirrorfixture.RegisterFails, mirrorfixture.RegisterLosesReply, mirrorfixture.RegisterIsLate} {
 			hit := false
-			w.Register.On(func(next raidstorage.Membership) mirrortest.RegisterFault {
+			w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
 				if !hit && next.Roles["b3"].Actual == async {
 					hit = true
 					return fault
 				}
-				return mirrortest.RegisterWorks
+				return mirrorfixture.RegisterWorks
 			})
 			c := m.Settings()
 			c.Backends[2].Role = async
-			mirrortest.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
+			mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Change", m.Change(t.Context(), c))
 			w.Register.Deliver()
 			w.MustCommit(m, 1, "x")
 			w.wantRole(m, "b3", full, full)

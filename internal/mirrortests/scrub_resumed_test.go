@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -25,14 +25,14 @@ func TestResumedScrubDoesNotClearMissingBlobs(t *testing.T) {
 		m := d.fill()
 		tids := d.blobs(m, 20, 21)
 		for i := range raidstorage.OID(60) {
-			if _, err := mirrortest.Commit(m, 100+i, storagetest.Pickled(strings.Repeat("x", 1000))); err != nil {
+			if _, err := mirrorfixture.Commit(m, 100+i, storagetest.Pickled(strings.Repeat("x", 1000))); err != nil {
 				t.Fatal(err)
 			}
 		}
 		m.Close()
 		d.cfg.AutoRecover, d.cfg.RetryMin, d.cfg.RetryMax = raidstorage.AutoRecoverOn, time.Second, time.Minute
 		d.cfg.Scrub = raidstorage.Scrub{Interval: 10 * time.Minute, BytesPerSecond: 1000}
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		time.Sleep(d.cfg.Scrub.Interval + 20*time.Second) // simulated time
 		if p := scrub(t, m).Running; p == nil || p.TID <= tids[1] {
 			t.Fatalf("the scrub should be running and past the blobs, but is at %+v", p)
@@ -47,7 +47,7 @@ func TestResumedScrubDoesNotClearMissingBlobs(t *testing.T) {
 			}
 			return second(ctx)
 		}
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		time.Sleep(10 * time.Second) // simulated time
 		wantStates(t, m, "b1")
 		away.Store(false)
@@ -87,7 +87,7 @@ func TestInitialComparisonDoesNotRepeatForever(t *testing.T) {
 		d := newDisks(t, 2)
 		m := d.fill()
 		for i := range raidstorage.OID(60) {
-			if _, err := mirrortest.Commit(m, 100+i, storagetest.Pickled("x")); err != nil {
+			if _, err := mirrorfixture.Commit(m, 100+i, storagetest.Pickled("x")); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -102,7 +102,7 @@ func TestInitialComparisonDoesNotRepeatForever(t *testing.T) {
 			}
 			return s, err
 		}
-		m = mirrortest.Open(t, d.cfg)
+		m = mirrorfixture.Open(t, d.cfg)
 		ctx, cancel := context.WithTimeout(t.Context(), 20*d.cfg.RetryMax) // simulated time
 		defer cancel()
 		runs := 0

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -41,7 +41,7 @@ func TestFirstStartAcceptsOnlyCompatibleLogs(t *testing.T) {
 			w.SetDown(true, "b2")
 			_, err := raidstorage.Open(t.Context(), w.Config)
 			start, ok := errors.AsType[*raidstorage.StartError](err)
-			if !ok || !strings.Contains(start.Backends["b2"], mirrortest.ErrDown.Error()) {
+			if !ok || !strings.Contains(start.Backends["b2"], mirrorfixture.ErrDown.Error()) {
 				t.Errorf("got %v, want a *StartError about b2", err)
 			}
 			w.Config.Force = []string{"b1"}
@@ -71,7 +71,7 @@ func TestFirstStartWithAnExistingDatabase(t *testing.T) {
 				w.SetDown(force != nil, "b2", "b3")
 				m := w.Start()
 				w.SetDown(false, "b2", "b3")
-				mirrortest.WantData(t, m, 1, "old data")
+				mirrorfixture.WantData(t, m, 1, "old data")
 				w.WaitState(m, "b2", raidstorage.StateInSync)
 				w.WaitState(m, "b3", raidstorage.StateInSync)
 				w.MustCommit(m, 1, "new data")
@@ -110,7 +110,7 @@ func TestFirstStartDoesNotMixUnrelatedDatabases(t *testing.T) {
 				w.Config.Force = []string{"b1"}
 				m := w.Start()
 				w.WantInSync("b1")
-				mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+				mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 				if end, err := w.Disks[1].Another("after").LastTID(t.Context()); end != 3<<32 || err != nil {
 					t.Errorf("b2 ends with %v (%v)", end, err)
 				}
@@ -132,7 +132,7 @@ func TestFirstStartDetectsDifferentlyPackedBackends(t *testing.T) {
 				m.Close()
 				opts.Through = tids[2]
 				w.packExternally(0, opts)
-				w.Register = &mirrortest.Register{}
+				w.Register = &mirrorfixture.Register{}
 				w.Config.Membership = w.Register
 				m = w.Start()
 				w.WantInSync("b1")

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // loseBackend makes a backend fail and stay unreachable.
@@ -30,7 +30,7 @@ func (w *world) startWithStaleB3() *raidstorage.Mirror {
 func (w *world) wantCommitsOnB2AndB3(m *raidstorage.Mirror) {
 	w.T.Helper()
 	w.WaitState(m, "b3", raidstorage.StateInSync)
-	mirrortest.WantData(w.T, m, 2, "on b1 and b2")
+	mirrorfixture.WantData(w.T, m, 2, "on b1 and b2")
 	w.MustCommit(m, 3, "on b2 and b3")
 	w.WantInSync("b2", "b3")
 	w.SetDown(false, "b1")
@@ -53,9 +53,9 @@ func TestStartWithOneCurrentAndOneStaleBackend(t *testing.T) {
 
 		w.Config.CountStale, w.Config.AutoRecover = true, raidstorage.AutoRecoverOff
 		m := w.Start()
-		mirrortest.WantData(t, m, 2, "on b1 and b2")
-		_, err := mirrortest.Commit(m, 3, "one copy")
-		mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit before the resync", err)
+		mirrorfixture.WantData(t, m, 2, "on b1 and b2")
+		_, err := mirrorfixture.Commit(m, 3, "one copy")
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "commit before the resync", err)
 		m.Close()
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
 		w.wantCommitsOnB2AndB3(w.Start())

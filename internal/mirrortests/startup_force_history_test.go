@@ -12,7 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -63,7 +63,7 @@ func TestForcedBackupIsRestoredWhateverHappenedSince(t *testing.T) {
 		},
 		"a pack and the loss of the state directory": func(w *world, m *raidstorage.Mirror) {
 			w.deleteChildAndPack(m)
-			w.Register = &mirrortest.Register{}
+			w.Register = &mirrorfixture.Register{}
 			w.Config.Membership = w.Register
 		},
 	} {
@@ -94,7 +94,7 @@ func TestForcedBackupIsRestoredWhateverHappenedSince(t *testing.T) {
 					storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 						return raidstorage.Undo(t.Context(), txn, w.Serial(m, 1))
 					})
-					mirrortest.WantData(t, m, 1, storagetest.Pickled("child 1"))
+					mirrorfixture.WantData(t, m, 1, storagetest.Pickled("child 1"))
 				})
 			})
 		}
@@ -132,7 +132,7 @@ func TestRollbackResyncsABackendThatLacksObjects(t *testing.T) {
 				if !later {
 					w.packExternally(0, raidstorage.PackOptions{Through: tids[2]})
 				}
-				d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
+				d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
 				if !strings.Contains(d.Hint, "rollback") || strings.Contains(d.Hint, "pack the mirror") {
 					t.Errorf("the hint is %q", d.Hint)
 				}
@@ -155,7 +155,7 @@ func TestRollbackResyncsABackupThatWasPackedAway(t *testing.T) {
 		m.Close()
 		w.Disks[1] = backup
 		m = w.Start()
-		if d := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2")); !strings.Contains(d.Hint, "-force b2") {
+		if d := mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2")); !strings.Contains(d.Hint, "-force b2") {
 			t.Errorf("the hint is %q", d.Hint)
 		}
 		if err := m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}); err != nil {
@@ -169,7 +169,7 @@ func TestFullResyncKeepsTheOldDatabaseAndItsBlobs(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
 	m := d.fill()
-	if _, err := mirrortest.Commit(m, 0, storagetest.Pickled("root with a new blob", 2, 20)); err != nil {
+	if _, err := mirrorfixture.Commit(m, 0, storagetest.Pickled("root with a new blob", 2, 20)); err != nil {
 		t.Fatal(err)
 	}
 	newBlob := d.blobs(m, 20)[0]
@@ -185,12 +185,12 @@ func TestFullResyncKeepsTheOldDatabaseAndItsBlobs(t *testing.T) {
 		}
 	}
 	d.cfg.Force = []string{"b1"}
-	m = mirrortest.Open(t, d.cfg)
+	m = mirrorfixture.Open(t, d.cfg)
 	if err := m.Recover(t.Context(), "b2"); err != nil {
 		t.Fatal(err)
 	}
-	mirrortest.WantData(t, d.storage("b2"), 1, storagetest.Pickled("the second revision", 3))
-	if got, err := mirrortest.ReadBlob(d.storage("b2").OpenBlob(t.Context(), 4, d.tids[5])); got != "what the blob holds" {
+	mirrorfixture.WantData(t, d.storage("b2"), 1, storagetest.Pickled("the second revision", 3))
+	if got, err := mirrorfixture.ReadBlob(d.storage("b2").OpenBlob(t.Context(), 4, d.tids[5])); got != "what the blob holds" {
 		t.Errorf("the restored blob on b2 is %q, %v", got, err)
 	}
 	old, err := filestorage.Open(t.Context(), d.file(1)+".tr0", filestorage.Options{BlobDir: d.file(1) + ".tr0.blobs"})
@@ -198,9 +198,9 @@ func TestFullResyncKeepsTheOldDatabaseAndItsBlobs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer old.Close()
-	mirrortest.WantData(t, old, 0, storagetest.Pickled("root with a new blob", 2, 20))
-	mirrortest.WantData(t, old, 2, storagetest.Pickled("another object"))
-	if _, err := mirrortest.ReadBlob(old.OpenBlob(t.Context(), 20, newBlob)); err != nil {
+	mirrorfixture.WantData(t, old, 0, storagetest.Pickled("root with a new blob", 2, 20))
+	mirrorfixture.WantData(t, old, 2, storagetest.Pickled("another object"))
+	if _, err := mirrorfixture.ReadBlob(old.OpenBlob(t.Context(), 20, newBlob)); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -31,7 +31,7 @@ func TestForceMakesARestoredBackupAuthoritative(t *testing.T) {
 		w.Disks[0] = backup
 		w.Config.Force = []string{"b1"}
 		m = w.Start()
-		mirrortest.WantData(t, m, 1, "good")
+		mirrorfixture.WantData(t, m, 1, "good")
 		if last := m.Status().LastTID; last <= given[len(given)-1].TID {
 			t.Errorf("the mirror ends at %v: clients that know more are locked out", last)
 		}
@@ -42,7 +42,7 @@ func TestForceMakesARestoredBackupAuthoritative(t *testing.T) {
 		w.MustCommit(m, 1, "later")
 		m.Close()
 		w.SetDown(false, "b1")
-		mirrortest.WantData(t, w.Start(), 1, "later")
+		mirrorfixture.WantData(t, w.Start(), 1, "later")
 	})
 }
 
@@ -67,7 +67,7 @@ func TestForceThatIsNotNeededChangesNothing(t *testing.T) {
 				w.SetDown(false, "b1")
 				m = w.Start()
 				w.WantInSync("b2")
-				mirrortest.WantData(t, m, 1, "acknowledged by b2")
+				mirrorfixture.WantData(t, m, 1, "acknowledged by b2")
 			})
 		})
 	}
@@ -90,7 +90,7 @@ func TestForceAppliesOnceDespiteAnotherForcedStart(t *testing.T) {
 		m.Close()
 		w.SetDown(false, "b1")
 		w.Config.Force = []string{"b1"}
-		mirrortest.WantData(t, w.Start(), 1, "acknowledged by b2")
+		mirrorfixture.WantData(t, w.Start(), 1, "acknowledged by b2")
 	})
 }
 
@@ -103,7 +103,7 @@ func TestForceAppliesOnceAcrossLeaderChanges(t *testing.T) {
 			scenario(t, 3, func(t *testing.T, w *world) {
 				w.Config.WriteQuorum, w.Config.StartQuorum, w.Config.AutoRecover = 1, 1, raidstorage.AutoRecoverOn
 				for i := range w.Config.Backends {
-					w.Config.Backends[i].Identity = "disk " + mirrortest.Name(i)
+					w.Config.Backends[i].Identity = "disk " + mirrorfixture.Name(i)
 				}
 				term := uint64(0)
 				next := func(force ...string) {
@@ -128,12 +128,12 @@ func TestForceAppliesOnceAcrossLeaderChanges(t *testing.T) {
 				w.Config.Backends[0].Name = b1
 				next("b2", b1)
 				_, err := raidstorage.Open(t.Context(), w.Config)
-				refused := mirrortest.WantErr[*raidstorage.StartError](t, "a start with the same Force", err)
+				refused := mirrorfixture.WantErr[*raidstorage.StartError](t, "a start with the same Force", err)
 				if want := "start once without it"; !strings.Contains(refused.Hint, want) {
 					t.Errorf("the hint does not say %q: %s", want, refused.Hint)
 				}
 				w.Config.ForceAgain = true
-				mirrortest.WantData(t, w.Start(), 1, "one")
+				mirrorfixture.WantData(t, w.Start(), 1, "one")
 			})
 		})
 	}
@@ -172,15 +172,15 @@ func TestForcedStartServesFewerThanTheQuorum(t *testing.T) {
 				m.Close()
 				w.SetDown(true, "b2", "b3")
 				_, err := raidstorage.Open(t.Context(), w.Config)
-				mirrortest.WantErr[*raidstorage.StartError](t, "start without Force", err)
+				mirrorfixture.WantErr[*raidstorage.StartError](t, "start without Force", err)
 				w.Config.Force = force
 				m = w.Start()
 				if got := w.Record().InSync; !slices.Equal(got, []string{"b1"}) {
 					t.Errorf("in sync are %v, want b1 alone and once", got)
 				}
-				mirrortest.WantData(t, m, 1, "one")
-				_, err = mirrortest.Commit(m, 1, "two")
-				mirrortest.WantErr[*raidstorage.UnavailableError](t, "commit with one copy of two", err)
+				mirrorfixture.WantData(t, m, 1, "one")
+				_, err = mirrorfixture.Commit(m, 1, "two")
+				mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "commit with one copy of two", err)
 				m.Close()
 				w.SetDown(false, "b2", "b3")
 				w.Config.Force = nil
@@ -208,11 +208,11 @@ func TestFailedForcedStartKeepsTheMembershipRecord(t *testing.T) {
 		w.SetDown(true, "b1", "b2")
 		w.Config.Force = []string{"b1"}
 		_, err := raidstorage.Open(t.Context(), w.Config)
-		mirrortest.WantErr[*raidstorage.StartError](t, "start with both away", err)
+		mirrorfixture.WantErr[*raidstorage.StartError](t, "start with both away", err)
 		w.WantInSync("b2")
 		w.SetDown(false, "b1", "b2")
 		w.Config.Force = nil
-		mirrortest.WantData(t, w.Start(), 1, "two")
+		mirrorfixture.WantData(t, w.Start(), 1, "two")
 	})
 }
 
@@ -228,13 +228,13 @@ func TestForceEnablesADisabledBackend(t *testing.T) {
 		w.Config.Force = []string{"b2"}
 		m = w.Start()
 		synctest.Wait()
-		if got, reason := mirrortest.State(m, "b2"); got != raidstorage.StateInSync {
+		if got, reason := mirrorfixture.State(m, "b2"); got != raidstorage.StateInSync {
 			t.Errorf("b2, which is forced, is %v (%s)", got, reason)
 		}
 		if record := w.Record(); len(record.Disabled) > 0 {
 			t.Errorf("the record calls %v disabled and %v in sync", record.Disabled, record.InSync)
 		}
-		mirrortest.WantData(t, m, 1, "one")
+		mirrorfixture.WantData(t, m, 1, "one")
 		w.MustCommit(m, 1, "two")
 	})
 }
@@ -275,7 +275,7 @@ func TestForceDiscardsNothingFromAReplacedStorage(t *testing.T) {
 				if err == nil {
 					err = m.Recover(t.Context(), "b2")
 				}
-				mirrortest.WantErr[*raidstorage.DivergedError](t, "the recovery", err)
+				mirrorfixture.WantErr[*raidstorage.DivergedError](t, "the recovery", err)
 				if n := len(w.Log("b2")); n != 5 {
 					t.Errorf("%d transactions are left of another database", n)
 				}
@@ -371,7 +371,7 @@ func TestClientsAreAcceptedAfterATotalLoss(t *testing.T) {
 			if last <= seen {
 				t.Errorf("the mirror ends at %v, so a client that has seen %v is locked out", last, seen)
 			}
-			mirrortest.WantData(t, m, 0, "root")
+			mirrorfixture.WantData(t, m, 0, "root")
 			if oids, err := m.NewOIDs(t.Context(), 1); err != nil || oids[0] <= held[99] {
 				t.Errorf("new oids %v (%v), but a client holds those up to %v", oids, err, held[99])
 			}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 // wantLines expects Open to be refused, and checks that each text appears on a line of its own.
@@ -44,12 +44,12 @@ func TestRefusedStartIncludesAHint(t *testing.T) {
 		w.MustCommit(m, 1, "two")
 		m.Close()
 		w.SetDown(true, "b2")
-		w.wantLines("the whole one is away", "0 backends in sync, 1 needed", "b1 holds 1 transaction, the last from 2000-01-01 00:00:00.", mirrortest.ErrDown.Error(),
+		w.wantLines("the whole one is away", "0 backends in sync, 1 needed", "b1 holds 1 transaction, the last from 2000-01-01 00:00:00.", mirrorfixture.ErrDown.Error(),
 			"Clients have seen transactions up to at least 2000-01-01 00:00:00.", "start once with -force b1", "saved in a file next to their storage")
 		// A start that follows the advice does not wait for the unreachable backend.
 		w.Config.Force = []string{"b1"}
 		begun := time.Now()
-		mirrortest.WantData(t, w.Start(), 1, "one")
+		mirrorfixture.WantData(t, w.Start(), 1, "one")
 		if took := time.Since(begun); took > time.Second { // simulated time
 			t.Errorf("the forced start took %v", took)
 		}

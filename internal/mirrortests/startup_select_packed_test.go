@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -30,7 +30,7 @@ func (w *world) emptied() (last raidstorage.TID) {
 func TestK7StartWithACopyThatDroppedAPartOfTheLastTransaction(t *testing.T) {
 	t.Parallel()
 	for packed := range 2 {
-		t.Run(mirrortest.Name(packed), func(t *testing.T) {
+		t.Run(mirrorfixture.Name(packed), func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
 				last := w.emptied()
 				w.packExternally(packed, raidstorage.PackOptions{Through: last, GC: true})

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -39,7 +39,7 @@ func TestReplicaRestoredFromBeforeAPackDoesNotBlockStartup(t *testing.T) {
 					m = w.Start()
 					wantStates(t, m, "b1")
 					for range 2 {
-						mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+						mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 					}
 					m.Close()
 				}
@@ -150,7 +150,7 @@ func TestDiscardedPackedLogDoesNotReplaceTheForcedLog(t *testing.T) {
 		w.SetDown(false, "b1")
 		w.refused("both logs are there")
 		w.Config.Force = []string{"b1"}
-		mirrortest.WantData(t, w.Start(), 1, storagetest.Pickled("chosen"))
+		mirrorfixture.WantData(t, w.Start(), 1, storagetest.Pickled("chosen"))
 	})
 }
 
@@ -163,6 +163,6 @@ func TestForcedLogMayBeServedAndPackedStandalone(t *testing.T) {
 		if err := alone.Pack(t.Context(), raidstorage.PackOptions{Through: last}); err != nil {
 			t.Fatal(err)
 		}
-		mirrortest.WantData(t, w.Start(), 1, storagetest.Pickled("later"))
+		mirrorfixture.WantData(t, w.Start(), 1, storagetest.Pickled("later"))
 	})
 }

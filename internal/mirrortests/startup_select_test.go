@@ -9,7 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -20,14 +20,14 @@ import (
 // swapInEmptyDisk gives a backend an empty disk, and returns a function that restores the old one.
 func (w *world) swapInEmptyDisk(i int) (back func()) {
 	old := w.Disks[i]
-	w.Disks[i] = memstorage.New(mirrortest.Name(i))
+	w.Disks[i] = memstorage.New(mirrorfixture.Name(i))
 	return func() { w.Disks[i] = old }
 }
 
 // snapshot copies a backend's disk as it is now.
 func (w *world) snapshot(i int) *memstorage.Storage {
 	w.T.Helper()
-	s := memstorage.New(mirrortest.Name(i))
+	s := memstorage.New(mirrorfixture.Name(i))
 	copyLog(w.T, w.Disks[i].Another("source"), s.Another("snapshot"))
 	return s
 }
@@ -50,7 +50,7 @@ func (w *world) refused(what string) *raidstorage.StartError {
 	if err == nil {
 		m.Close()
 	}
-	e := mirrortest.WantErr[*raidstorage.StartError](w.T, what, err)
+	e := mirrorfixture.WantErr[*raidstorage.StartError](w.T, what, err)
 	if after := w.Record(); fmt.Sprint(after.InSync, after.Disabled) != fmt.Sprint(before.InSync, before.Disabled) {
 		w.T.Errorf("%s: in sync were %v and are %v", what, before.InSync, after.InSync)
 	}
@@ -88,7 +88,7 @@ func TestStartIsRefusedWithoutTheOnlyInSyncReplica(t *testing.T) {
 					t.Errorf("it does not name b2: %v", e)
 				}
 				back()
-				mirrortest.WantData(t, w.Start(), 1, "two")
+				mirrorfixture.WantData(t, w.Start(), 1, "two")
 			})
 		})
 	}
@@ -113,7 +113,7 @@ func TestReplicaThatWasServedStandaloneIsSelected(t *testing.T) {
 							w.swapInEmptyDisk(1)
 						}
 						m = w.Start()
-						mirrortest.WantData(t, m, 1, fmt.Sprint("alone ", n-1))
+						mirrorfixture.WantData(t, m, 1, fmt.Sprint("alone ", n-1))
 						w.WaitState(m, "b2", raidstorage.StateInSync)
 						w.MustCommit(m, 1, "together")
 						w.WantEqual("b1", "b2")
@@ -153,7 +153,7 @@ func TestDivergedReplicasNeedAnOperator(t *testing.T) {
 				}
 				w.Config.Force = []string{"b1"}
 				m = w.Start()
-				mirrortest.WantData(t, m, 1, "alone 1")
+				mirrorfixture.WantData(t, m, 1, "alone 1")
 				if disabled {
 					w.WaitState(m, "b2", raidstorage.StateInSync)
 				}
@@ -161,7 +161,7 @@ func TestDivergedReplicasNeedAnOperator(t *testing.T) {
 				w.WantEqual("b1", "b2")
 				w.Config.Force = nil
 				m.Close()
-				mirrortest.WantData(t, w.Start(), 1, "alone 1")
+				mirrorfixture.WantData(t, w.Start(), 1, "alone 1")
 			})
 		})
 	}
@@ -188,8 +188,8 @@ func TestDisabledReplicaWithMoreTransactionsIsNotHidden(t *testing.T) {
 		w.Start().Close()
 		w.Config.Force = nil
 		m = w.Start() // the operator's decision is remembered
-		mirrortest.WantData(t, m, 1, "one")
-		if got, _ := mirrortest.State(m, "b1"); got != raidstorage.StateDisabled {
+		mirrorfixture.WantData(t, m, 1, "one")
+		if got, _ := mirrorfixture.State(m, "b1"); got != raidstorage.StateDisabled {
 			t.Errorf("b1 is %v", got)
 		}
 	})
@@ -264,13 +264,13 @@ func TestOnlyBackendIsNotServedIfItReturnsEmpty(t *testing.T) {
 		w.commitStandalone(0, 5) // a different database with a later last tid
 		w.Backend("b1").CutOff()
 		time.Sleep(time.Minute) // simulated time
-		if _, err := mirrortest.Commit(m, 2, "on the wrong disk"); err == nil {
+		if _, err := mirrorfixture.Commit(m, 2, "on the wrong disk"); err == nil {
 			t.Error("it was committed to another database")
 		}
 		back()
 		w.Backend("b1").CutOff()
 		w.WaitState(m, "b1", raidstorage.StateInSync)
-		mirrortest.WantData(t, m, 1, "one")
+		mirrorfixture.WantData(t, m, 1, "one")
 	})
 }
 
@@ -300,7 +300,7 @@ func TestStartWaitsForTheBackendsThatItNeeds(t *testing.T) {
 		w.SetDown(true, "b1", "b2")
 		time.AfterFunc(20*time.Second, func() { w.SetDown(false, "b2") })
 		begun := time.Now()
-		mirrortest.WantData(t, w.Start(), 1, "one")
+		mirrorfixture.WantData(t, w.Start(), 1, "one")
 		if took := time.Since(begun); took > 21*time.Second { // simulated time
 			t.Errorf("it took %v", took)
 		}
@@ -326,7 +326,7 @@ func TestBackendsAreRecoveredFromAnExternallyPackedReplica(t *testing.T) {
 		time.Sleep(time.Minute) // simulated time
 		w.MustCommit(s, 0, storagetest.Pickled("root, later"))
 		m = w.Start()
-		mirrortest.WantData(t, m, 0, storagetest.Pickled("root, later"))
+		mirrorfixture.WantData(t, m, 0, storagetest.Pickled("root, later"))
 		w.WaitState(m, "b2", raidstorage.StateInSync)
 		w.WantEqual("b1", "b2")
 	})
@@ -417,7 +417,7 @@ func TestDatabaseIsNotExcludedInFavorOfAnEmptyOne(t *testing.T) {
 				}
 				w.Config.Backends = w.Config.Backends[:2]
 				for i := range w.Config.Backends {
-					w.Config.Backends[i].Identity = mirrortest.Name(i)
+					w.Config.Backends[i].Identity = mirrorfixture.Name(i)
 				}
 				m := w.Start()
 				for i := range commits {
@@ -426,14 +426,14 @@ func TestDatabaseIsNotExcludedInFavorOfAnEmptyOne(t *testing.T) {
 				m.Close()
 				w.Config.Backends[0].Open, w.Config.Backends[0].Identity = w.Opener(2), "site"
 				if commits > 1 { // more than a first client's root object, so the mirror is in use
-					mirrortest.WantData(t, w.Start(), 1, "tried 1")
+					mirrorfixture.WantData(t, w.Start(), 1, "tried 1")
 					return
 				}
 				if e := w.refused("another database was named"); !strings.Contains(e.Hint, "-force b1") {
 					t.Errorf("it is said: %v", e)
 				}
 				w.Config.Force = []string{"b1"}
-				mirrortest.WantData(t, w.Start(), 1, "site 4")
+				mirrorfixture.WantData(t, w.Start(), 1, "site 4")
 			})
 		})
 	}
@@ -453,9 +453,9 @@ func TestAlreadyReportedForeignDatabaseDoesNotPreventStartup(t *testing.T) {
 		if err := m.Add(t.Context(), all[2]); err != nil {
 			t.Fatal(err)
 		}
-		mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), all[2].Name))
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), all[2].Name))
 		m.Close()
 		w.Config.Backends = all
-		mirrortest.WantData(t, w.Start(), 1, "ours")
+		mirrorfixture.WantData(t, w.Start(), 1, "ours")
 	})
 }

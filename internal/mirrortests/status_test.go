@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -106,7 +106,7 @@ func TestStatusShowsThatCommitsAreRefused(t *testing.T) {
 	t.Parallel()
 	refused := func(t *testing.T, m *raidstorage.Mirror, why string) {
 		t.Helper()
-		if _, err := mirrortest.Commit(m, 1, "two"); err == nil {
+		if _, err := mirrorfixture.Commit(m, 1, "two"); err == nil {
 			t.Error("a commit succeeds")
 		}
 		if s := m.Status(); s.Condition != raidstorage.Failed || !strings.Contains(s.Reason, why) {
@@ -127,7 +127,7 @@ func TestStatusShowsThatCommitsAreRefused(t *testing.T) {
 			w.MustCommit(m, 1, "one")
 			w.Register.Cut()
 			idle(time.Minute)
-			refused(t, m, mirrortest.ErrRegister.Error())
+			refused(t, m, mirrorfixture.ErrRegister.Error())
 			w.Register.Renew()
 			works(t, w, m, raidstorage.Optimal)
 		})
@@ -139,9 +139,9 @@ func TestStatusShowsThatCommitsAreRefused(t *testing.T) {
 			w.Register.Cut()
 			w.SetDown(true, "b2")
 			w.Backend("b2").CutOff()
-			refused(t, m, mirrortest.ErrRegister.Error())
+			refused(t, m, mirrorfixture.ErrRegister.Error())
 			idle(time.Minute)
-			refused(t, m, mirrortest.ErrRegister.Error())
+			refused(t, m, mirrorfixture.ErrRegister.Error())
 			w.Register.Renew()
 			works(t, w, m, raidstorage.Degraded)
 		})

@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -45,7 +45,7 @@ func (w *world) replace(m *raidstorage.Mirror, backend string) {
 		w.T.Fatal(err)
 	}
 	for i := range w.Disks {
-		if mirrortest.Name(i) == backend {
+		if mirrorfixture.Name(i) == backend {
 			w.Disks[i] = memstorage.New(backend)
 		}
 	}
@@ -70,7 +70,7 @@ func (w *world) writers(m *raidstorage.Mirror, n int, pause time.Duration) (stop
 					return
 				case <-ticks.C:
 				}
-				if _, err := mirrortest.Commit(m, raidstorage.OID(1000+i), sized(100)); err != nil {
+				if _, err := mirrorfixture.Commit(m, raidstorage.OID(1000+i), sized(100)); err != nil {
 					w.T.Errorf("writer %d: %v", i, err)
 					return
 				}
@@ -181,7 +181,7 @@ func TestV5StalledRecoveryDelaysCommitsByMaxDelay(t *testing.T) {
 		}
 		began := time.Now()
 		commits := 0
-		for ; time.Since(began)+maxDelay < mirrortest.VoteTimeout; commits++ {
+		for ; time.Since(began)+maxDelay < mirrorfixture.VoteTimeout; commits++ {
 			before := time.Now()
 			w.MustCommit(m, 2, sized(100))
 			if delay := time.Since(before); delay != maxDelay {
@@ -198,7 +198,7 @@ func TestV5StalledRecoveryDelaysCommitsByMaxDelay(t *testing.T) {
 		before := time.Now()
 		w.MustCommit(m, 2, sized(100))
 		// The timeout runs from the recovery's last progress.
-		if end, delay := <-done, time.Since(before); end == nil || delay >= maxDelay || time.Since(began).Truncate(10*time.Millisecond) != mirrortest.VoteTimeout {
+		if end, delay := <-done, time.Since(before); end == nil || delay >= maxDelay || time.Since(began).Truncate(10*time.Millisecond) != mirrorfixture.VoteTimeout {
 			t.Errorf("the recovery ended with %v after %v; a commit waited %v", end, time.Since(began), delay)
 		}
 		before = time.Now()

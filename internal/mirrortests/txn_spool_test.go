@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 func TestLargeTransactionWaitsInAFile(t *testing.T) {
@@ -38,7 +38,7 @@ func TestLargeTransactionWaitsInAFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		for oid := range raidstorage.OID(50) {
-			mirrortest.WantData(t, m, oid, strings.Repeat(fmt.Sprint(oid), 50))
+			mirrorfixture.WantData(t, m, oid, strings.Repeat(fmt.Sprint(oid), 50))
 		}
 		w.WantEqual("b1", "b2")
 	})
@@ -64,7 +64,7 @@ func TestSpoolErrorHurtsNoBackend(t *testing.T) {
 		}
 		synctest.Wait()
 		w.WantInSync("b1", "b2")
-		mirrortest.WantData(t, m, 1, "x")
+		mirrorfixture.WantData(t, m, 1, "x")
 		w.MustCommit(m, 2, "y")
 		w.WantEqual("b1", "b2")
 	})
@@ -168,7 +168,7 @@ func TestMovedBlobFileReachesEveryBackend(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got, err := mirrortest.ReadBlob(blob.OpenBlob(t.Context(), 1, tid)); err != nil || got != "content" {
+			if got, err := mirrorfixture.ReadBlob(blob.OpenBlob(t.Context(), 1, tid)); err != nil || got != "content" {
 				t.Errorf("%s has %q, %v", s.Name(), got, err)
 			}
 		}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -69,7 +69,7 @@ func TestVerifyFindsLossOnAnExternallyPackedReplica(t *testing.T) {
 		if len(report.Listed) != 1 || report.Listed[0].OID != 2 || !slices.Equal(report.Degraded, []string{"b2"}) {
 			t.Errorf("the report is %+v", report)
 		}
-		d := mirrortest.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
+		d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
 		if d != nil && (d.OID != 2 || d.Count != 1 || d.Serial != 0 || d.Others == 0) {
 			t.Errorf("the difference is %+v", d)
 		}

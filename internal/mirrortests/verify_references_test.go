@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -26,7 +26,7 @@ func TestVerifyReportsDanglingReferences(t *testing.T) {
 	t.Parallel()
 	for backends := 1; backends <= 2; backends++ {
 		synctest.Test(t, func(t *testing.T) {
-			m, record := mirrortest.Open(t, mirrortest.NewMemories(backends).Config()), storagetest.Pickled
+			m, record := mirrorfixture.Open(t, mirrorfixture.NewMemories(backends).Config()), storagetest.Pickled
 			storagetest.Commit(t, m, map[storage.OID]string{0: record("an old revision", 90)})
 			storagetest.Commit(t, m, map[storage.OID]string{
 				0: record("", 1, 2, 3), 1: record("", 91, 91), 2: record(""), 3: record("", 4), 4: record(strings.Repeat("x", 5000), 92), 5: record("garbage", 93),
@@ -60,10 +60,10 @@ func TestVerifyReportsDanglingReferences(t *testing.T) {
 func TestFailedLoadIsNotADanglingReference(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := mirrortest.NewWorld(t, 2)
+		w := mirrorfixture.NewWorld(t, 2)
 		m := w.Start()
 		w.MustCommit(m, 0, storagetest.Pickled("", 9))
-		w.Backend(mirrortest.Name(1)).Inject(storagetest.Fault{Call: storagetest.CallLoad})
+		w.Backend(mirrorfixture.Name(1)).Inject(storagetest.Fault{Call: storagetest.CallLoad})
 		report, err := m.Verify(t.Context(), raidstorage.VerifyOptions{})
 		if refs := report.References; err != nil || refs.Dangling != 0 || refs.Error == "" || len(report.Unread) > 0 || m.Status().Condition != raidstorage.Optimal {
 			t.Errorf("%v: %+v, %+v", err, report, refs)

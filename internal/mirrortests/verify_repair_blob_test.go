@@ -14,7 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -146,7 +146,7 @@ func TestRepairOfBlobsHasADeadline(t *testing.T) {
 				return nil
 			}
 			for i := range raidstorage.OID(5) {
-				if _, err := mirrortest.Commit(m, 20+i, storagetest.Pickled("meanwhile")); err != nil {
+				if _, err := mirrorfixture.Commit(m, 20+i, storagetest.Pickled("meanwhile")); err != nil {
 					t.Error(err)
 				}
 			}
@@ -167,10 +167,10 @@ func TestRepairOfBlobsHasADeadline(t *testing.T) {
 func TestLostBlobIsRestoredDespiteManyDifferences(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
-	m := mirrortest.Open(t, d.cfg)
+	m := mirrorfixture.Open(t, d.cfg)
 	for oid := range raidstorage.OID(120) {
 		text := fmt.Sprintf("object %v", oid)
-		if _, err := mirrortest.Commit(m, oid, storagetest.Pickled(text)); err != nil {
+		if _, err := mirrorfixture.Commit(m, oid, storagetest.Pickled(text)); err != nil {
 			t.Fatal(err)
 		}
 		d.corruptFile(1, text, 1, "#")

@@ -19,7 +19,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -48,15 +48,15 @@ func newDisks(t *testing.T, n int) *disks {
 	d.cfg = raidstorage.Config{Membership: &d.reg, AutoRecover: raidstorage.AutoRecoverOff, RetryMin: time.Millisecond, RetryMax: time.Millisecond}
 	for i := range n {
 		d.dirs = append(d.dirs, t.TempDir())
-		d.cfg.Backends = append(d.cfg.Backends, raidstorage.Backend{Name: mirrortest.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		d.cfg.Backends = append(d.cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
 			s, err := filestorage.Open(ctx, d.file(i), filestorage.Options{BlobDir: filepath.Join(d.dirs[i], "blobs"), Durability: d.durability})
 			if err != nil {
 				return nil, err
 			}
-			f := storagetest.Faulty(blobsFail{s, d, mirrortest.Name(i)})
+			f := storagetest.Faulty(blobsFail{s, d, mirrorfixture.Name(i)})
 			d.mu.Lock()
 			defer d.mu.Unlock()
-			d.open[mirrortest.Name(i)], d.seen[mirrortest.Name(i)] = s, f
+			d.open[mirrorfixture.Name(i)], d.seen[mirrorfixture.Name(i)] = s, f
 			return f, nil
 		}})
 	}
@@ -81,7 +81,7 @@ func (d *disks) file(i int) string { return filepath.Join(d.dirs[i], "Data.fs") 
 // fill commits a few transactions and remembers the files.
 func (d *disks) fill() *raidstorage.Mirror {
 	d.t.Helper()
-	d.m = mirrortest.Open(d.t, d.cfg)
+	d.m = mirrorfixture.Open(d.t, d.cfg)
 	data := []string{
 		storagetest.Pickled("root", 1, 2, 3),
 		storagetest.Pickled("the first revision", 2),
@@ -90,7 +90,7 @@ func (d *disks) fill() *raidstorage.Mirror {
 		storagetest.Pickled("a third object, of which there is one revision only"),
 	}
 	for i, oid := range []raidstorage.OID{0, 1, 1, 2, 3} {
-		tid, err := mirrortest.Commit(d.m, oid, data[i])
+		tid, err := mirrorfixture.Commit(d.m, oid, data[i])
 		if err != nil {
 			d.t.Fatal(err)
 		}
@@ -99,7 +99,7 @@ func (d *disks) fill() *raidstorage.Mirror {
 	d.tids = append(d.tids, storagetest.Transact(d.t, d.m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 		return txn.(raidstorage.BlobTxn).StoreBlob(d.t.Context(), 4, 0, []byte(blobRecord), strings.NewReader("what the blob holds"))
 	}))
-	if _, err := mirrortest.Commit(d.m, 5, storagetest.Pickled("the last one")); err != nil {
+	if _, err := mirrorfixture.Commit(d.m, 5, storagetest.Pickled("the last one")); err != nil {
 		d.t.Fatal(err)
 	}
 	for i := range d.dirs {
@@ -186,7 +186,7 @@ func (d *disks) header(i int, data string, place int) {
 
 func (d *disks) blob(i int) string {
 	d.t.Helper()
-	path, err := d.storage(mirrortest.Name(i)).BlobPath(d.t.Context(), 4, d.tids[5])
+	path, err := d.storage(mirrorfixture.Name(i)).BlobPath(d.t.Context(), 4, d.tids[5])
 	if err != nil {
 		d.t.Fatal(err)
 	}
@@ -284,7 +284,7 @@ func (d *disks) served(i int) {
 		}
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.open[mirrortest.Name(i)] = s
+		d.open[mirrorfixture.Name(i)] = s
 		return c, nil
 	}
 }

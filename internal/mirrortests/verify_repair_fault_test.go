@@ -15,7 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -57,7 +57,7 @@ func TestRepairExcludesCommitsAndPacks(t *testing.T) {
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallMend, Kind: storagetest.Observe, Hook: func() {
 		pack()
 		go func() {
-			_, err := mirrortest.Commit(m, 9, "meanwhile")
+			_, err := mirrorfixture.Commit(m, 9, "meanwhile")
 			committed <- err
 		}()
 		select {
@@ -97,7 +97,7 @@ func TestBackendWithoutRepairSupportIsDegraded(t *testing.T) {
 			t.Errorf("the report is %+v", report)
 		}
 		w.WaitState(m, "b2", raidstorage.StateFailed)
-		if _, reason := mirrortest.State(m, "b2"); !strings.Contains(reason, "repair failed") || !strings.Contains(reason, "replace it with an empty storage") {
+		if _, reason := mirrorfixture.State(m, "b2"); !strings.Contains(reason, "repair failed") || !strings.Contains(reason, "replace it with an empty storage") {
 			t.Errorf("the reason is %s", reason)
 		}
 		w.WantInSync("b1", "b3")
@@ -137,12 +137,12 @@ func TestRepairOfAnOldSessionWritesNothing(t *testing.T) {
 		if report.Repaired != 0 || len(report.Listed) == 0 {
 			t.Errorf("the report is %+v", report)
 		}
-		if _, err := mirrortest.Commit(m, 9, storagetest.Pickled("it goes on")); err != nil {
+		if _, err := mirrorfixture.Commit(m, 9, storagetest.Pickled("it goes on")); err != nil {
 			t.Fatal(err)
 		}
 		hurt := d.all(1)
 		d.m.Close() // abandons the old session
-		second := mirrortest.Open(t, d.cfg)
+		second := mirrorfixture.Open(t, d.cfg)
 		old.Release()
 		if err := old.WaitIdle(t.Context(), storagetest.CallMend); err != nil {
 			t.Fatal(err)
@@ -180,7 +180,7 @@ func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 	for i := range raidstorage.OID(3) {
 		users.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
-				if _, err := mirrortest.Commit(m, 10+i, storagetest.Pickled(fmt.Sprint("user ", n))); err != nil {
+				if _, err := mirrorfixture.Commit(m, 10+i, storagetest.Pickled(fmt.Sprint("user ", n))); err != nil {
 					t.Errorf("commit: %v", err)
 					return
 				}
@@ -229,11 +229,11 @@ func TestScrubRepairsWhileTheDatabaseIsUsed(t *testing.T) {
 	for i := range d.dirs {
 		report, err := filestorage.Check(t.Context(), d.file(i), filestorage.InspectOptions{})
 		if err != nil || report.Findings != 0 {
-			t.Errorf("check of %s: %+v %v", mirrortest.Name(i), report, err)
+			t.Errorf("check of %s: %+v %v", mirrorfixture.Name(i), report, err)
 		}
 		for _, word := range words {
 			if !bytes.Contains(d.all(i)[d.file(i)], []byte(word)) {
-				t.Errorf("%s lacks %q", mirrortest.Name(i), word)
+				t.Errorf("%s lacks %q", mirrorfixture.Name(i), word)
 			}
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -23,7 +23,7 @@ func TestRunningRecoveryDoesNotClearTheDamageMark(t *testing.T) {
 	var begun atomic.Bool
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallStageBlob, Kind: storagetest.Fail, Hook: func() {
 		d.disable("b2")
-		if _, err := mirrortest.Commit(d.m, 30, storagetest.Pickled("without it")); err != nil {
+		if _, err := mirrorfixture.Commit(d.m, 30, storagetest.Pickled("without it")); err != nil {
 			t.Error(err)
 		}
 		// The recovery pauses in its read of the source until the mark is written.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -85,7 +85,7 @@ func TestRepair(t *testing.T) {
 					t.Errorf("%s: %+v, %v", b.Name, b.Counters, b.History)
 				}
 			}
-			if _, err := mirrortest.Commit(m, 1, storagetest.Pickled("it goes on")); err != nil {
+			if _, err := mirrorfixture.Commit(m, 1, storagetest.Pickled("it goes on")); err != nil {
 				t.Error(err)
 			}
 			if again := d.repair(); again.Findings != 0 {
@@ -94,7 +94,7 @@ func TestRepair(t *testing.T) {
 			for i := range d.dirs {
 				report, err := filestorage.Check(t.Context(), d.file(i), filestorage.InspectOptions{})
 				if err != nil || report.Findings != 0 {
-					t.Errorf("check of %s: %+v %v", mirrortest.Name(i), report, err)
+					t.Errorf("check of %s: %+v %v", mirrorfixture.Name(i), report, err)
 				}
 			}
 		})
@@ -138,7 +138,7 @@ func TestRepairOfAnUndecidableDifferenceChangesNothing(t *testing.T) {
 			}
 			d.wantAsBefore()
 			d.wantInSync([]string{"b1", "b2", "b3"}[:c.members]...)
-			if _, err := mirrortest.Commit(d.m, 1, storagetest.Pickled("it goes on")); err != nil {
+			if _, err := mirrorfixture.Commit(d.m, 1, storagetest.Pickled("it goes on")); err != nil {
 				t.Error(err)
 			}
 		})
@@ -197,7 +197,7 @@ func TestBackendWithADamagedIndexIsDegradedNotRepaired(t *testing.T) {
 			}
 			d.wantAsBefore()
 			d.wantInSync("b1")
-			if _, reason := mirrortest.State(d.m, "b2"); !strings.Contains(reason, "remove the .index file") {
+			if _, reason := mirrorfixture.State(d.m, "b2"); !strings.Contains(reason, "remove the .index file") {
 				t.Errorf("the reason is %s", reason)
 			}
 			if err := d.m.Disable(t.Context(), "b2", "its index"); err != nil {
@@ -243,7 +243,7 @@ func (d *disks) spoilIndex(i int, other raidstorage.OID) raidstorage.OID {
 	d.t.Helper()
 	const objects = 3000
 	ctx := d.t.Context()
-	m := mirrortest.Open(d.t, d.cfg)
+	m := mirrorfixture.Open(d.t, d.cfg)
 	serial := raidstorage.TID(0)
 	for range 2 {
 		serial = storagetest.Transact(d.t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) (err error) {
@@ -255,7 +255,7 @@ func (d *disks) spoilIndex(i int, other raidstorage.OID) raidstorage.OID {
 		d.tids = append(d.tids, serial)
 	}
 	for k := range 2000 { // Open checks these objects instead
-		if _, err := mirrortest.Commit(m, objects+raidstorage.OID(k%7), storagetest.Pickled("y")); err != nil {
+		if _, err := mirrorfixture.Commit(m, objects+raidstorage.OID(k%7), storagetest.Pickled("y")); err != nil {
 			d.t.Fatal(err)
 		}
 	}
@@ -290,7 +290,7 @@ func (d *disks) spoilIndex(i int, other raidstorage.OID) raidstorage.OID {
 		rev, err := s.LoadBefore(ctx, oid, raidstorage.MaxTID)
 		s.Close()
 		if err != nil || rev.Serial != d.tids[1] {
-			d.m = mirrortest.Open(d.t, d.cfg)
+			d.m = mirrorfixture.Open(d.t, d.cfg)
 			return oid
 		}
 	}

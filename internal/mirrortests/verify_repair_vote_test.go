@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -96,7 +96,7 @@ func TestRepairNeedsTheMajorityAtThatMoment(t *testing.T) {
 	}
 	for i, voter := range []int{0, 1, 2, 0} {
 		members := 3 + i/3*2 // last case: four of five agree, but the source has changed
-		t.Run(fmt.Sprintf("blob, of %d, of which the file of %s has changed since", members, mirrortest.Name(voter)), func(t *testing.T) {
+		t.Run(fmt.Sprintf("blob, of %d, of which the file of %s has changed since", members, mirrorfixture.Name(voter)), func(t *testing.T) {
 			t.Parallel()
 			d := newDisks(t, members)
 			d.fill()
@@ -264,11 +264,11 @@ func TestZEOBackendVotesButIsNotRepaired(t *testing.T) {
 					d.fill()
 					d.corruptWith(func() { hurt(d, members-1) })
 					report := d.repair()
-					if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{mirrortest.Name(members - 1)}) || !strings.Contains(report.Listed[0].Detail, "replace it with an empty storage") {
+					if report.Repaired != 0 || !slices.Equal(report.Degraded, []string{mirrorfixture.Name(members - 1)}) || !strings.Contains(report.Listed[0].Detail, "replace it with an empty storage") {
 						t.Errorf("the report is %+v", report)
 					}
 					d.wantUnchanged()
-					d.wantDamaged(mirrortest.Name(members - 1))
+					d.wantDamaged(mirrorfixture.Name(members - 1))
 					d.m.Close()
 				})
 			})

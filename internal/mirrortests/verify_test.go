@@ -14,7 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -32,8 +32,8 @@ func verify(t *testing.T, m *raidstorage.Mirror, opts raidstorage.VerifyOptions)
 // be running.
 func (w *world) forge(i, n int, change func(txn *storagetest.LogTransaction)) {
 	w.T.Helper()
-	changed := memstorage.New(mirrortest.Name(i))
-	for k, txn := range w.Log(mirrortest.Name(i)) {
+	changed := memstorage.New(mirrorfixture.Name(i))
+	for k, txn := range w.Log(mirrorfixture.Name(i)) {
 		if k == n {
 			change(&txn)
 		}
@@ -106,7 +106,7 @@ func TestVerifyDegradesTheMinority(t *testing.T) {
 				m = w.Start()
 				<-time.After(time.Hour) // simulated time
 				w.WantInSync("b1", "b3")
-				refused := mirrortest.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+				refused := mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 				if !refused.Damaged || strings.Contains(refused.Error(), "only this backend holds") {
 					t.Errorf("a damaged copy passes for one that has something of its own: %v", refused)
 				}
@@ -214,7 +214,7 @@ func TestVerifyHonorsItsRateLimitAndAllowsCommits(t *testing.T) {
 		go func() { done <- verify(t, m, raidstorage.VerifyOptions{BytesPerSecond: 1000}) }()
 		synctest.Wait()
 		w.MustCommit(m, 1, storagetest.Pickled("meanwhile"))
-		busy := mirrortest.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: last, NoWait: true}))
+		busy := mirrorfixture.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: last, NoWait: true}))
 		if busy.Holder != "verification" {
 			t.Errorf("it says %v", busy)
 		}
@@ -246,11 +246,11 @@ func TestVerifyFindsMissingBlobs(t *testing.T) {
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff}
 	for i := range 3 {
 		dirs = append(dirs, t.TempDir())
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrortest.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i), Open: func(ctx context.Context) (raidstorage.Storage, error) {
 			return filestorage.Open(ctx, filepath.Join(dirs[i], "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dirs[i], "blobs")})
 		}})
 	}
-	m := mirrortest.Open(t, cfg)
+	m := mirrorfixture.Open(t, cfg)
 	for i, content := range []string{"", "a blob"} {
 		storagetest.Transact(t, m, raidstorage.Meta{}, func(txn raidstorage.Txn) error {
 			return txn.(raidstorage.BlobTxn).StoreBlob(t.Context(), raidstorage.OID(i+1), 0, []byte("\x80\x03cZODB.blob\nBlob\nq\x00.\x80\x03N."), strings.NewReader(content))

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -81,7 +81,7 @@ func runMirrors(t *testing.T) {
 			}
 			ended.Go(func() {
 				<-start
-				_, err := mirrortest.Commit(m, 1, "across the pause") // loads the object first
+				_, err := mirrorfixture.Commit(m, 1, "across the pause") // loads the object first
 				for _, b := range m.Status().Backends {
 					if err != nil || b.State != raidstorage.StateInSync || b.Counters.Faults+b.Counters.LoadErrors > 0 {
 						t.Errorf("pause in %s, remote %v: commit: %v; backend %s is %v (%s), %+v", call, remote, err, b.Name, b.State, b.Reason, b.Counters)
@@ -105,7 +105,7 @@ func startMirror(t *testing.T, remote bool) (*raidstorage.Mirror, []*storagetest
 		Timeouts: raidstorage.Timeouts{Vote: timeout, Finish: timeout, Read: timeout}}
 	var disks []*storagetest.FaultyStorage
 	for i := range 2 {
-		disk := storagetest.Faulty(memstorage.New(mirrortest.Name(i)))
+		disk := storagetest.Faulty(memstorage.New(mirrorfixture.Name(i)))
 		disks = append(disks, disk)
 		open := func(context.Context) (raidstorage.Storage, error) { return disk, nil }
 		if remote {
@@ -120,12 +120,12 @@ func startMirror(t *testing.T, remote bool) (*raidstorage.Mirror, []*storagetest
 				return zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{listener.Addr().String()}, CallTimeout: timeout, Logger: quiet})
 			}
 		}
-		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrortest.Name(i), Open: open})
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: mirrorfixture.Name(i), Open: open})
 	}
 	m, err := raidstorage.Open(t.Context(), cfg)
 	must(t, err)
 	t.Cleanup(func() { m.Close() })
-	_, err = mirrortest.Commit(m, 1, "before the pause")
+	_, err = mirrorfixture.Commit(m, 1, "before the pause")
 	must(t, err)
 	return m, disks
 }

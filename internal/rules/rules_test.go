@@ -21,7 +21,7 @@ func mayImport(from, to string) bool {
 	switch {
 	case in(to, "examples", "cmd"): // programs are not libraries
 		return in(from, "cmd") && in(to, "cmd")
-	case in(to, "internal/mirrortest", "internal/mirrortests", "internal/lineartest", "internal/testutil", "histories"): // for tests only
+	case in(to, "internal/mirrorfixture", "internal/mirrortests", "internal/lineartest", "internal/testutil", "histories"): // for tests only
 		return false
 	case from == "internal/testutil": // the tests of any package can import it without a cycle
 		return false
@@ -34,7 +34,7 @@ func mayImport(from, to string) bool {
 	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
 		return false
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
-		return in(from, "cluster", "etcd", "monitor", "internal/autopack", "storagetest", "internal/mirrortest", "internal/lineartest", "internal/loadgen")
+		return in(from, "cluster", "etcd", "monitor", "internal/autopack", "storagetest", "internal/mirrorfixture", "internal/lineartest", "internal/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/zeowire", "internal/pickleref", "internal/btrees", "internal/netio")
 	case in(to, "internal"):
@@ -48,7 +48,7 @@ func mayImport(from, to string) bool {
 	case in(to, "zeoclient", "zeoserver"): // hosts reach each other's backends through ZEO
 		return in(from, "cluster", "door", "internal/gateway")
 	}
-	return in(from, "storagetest", "internal/mirrortest") && in(to, "memstorage", "storagetest")
+	return in(from, "storagetest", "internal/mirrorfixture") && in(to, "memstorage", "storagetest")
 }
 
 // mayImportModule reports whether the non-test code of package from may import a package of another
@@ -78,44 +78,44 @@ func mayImportModule(from, path string) bool {
 	if slices.ContainsFunc([]string{"go.etcd.io/", "go.uber.org/zap", "google.golang.org/", "github.com/grpc-ecosystem/"}, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
 		return from == "cmd/zeoraid/internal/member" // no library can import it
 	}
-	tests := from == "storagetest" || from == "internal/mirrortest"
+	tests := from == "storagetest" || from == "internal/mirrorfixture"
 	return tests && strings.HasPrefix(path, "github.com/google/go-cmp/")
 }
 
 func TestImportTable(t *testing.T) {
 	t.Parallel()
 	tests := map[string]bool{ // importer, imported
-		" memstorage":                      false,
-		" internal/pickleref":              false,
-		" internal/catchup":                true,
-		"internal/catchup ":                false,
-		"memstorage ":                      false,
-		"memstorage storage":               true,
-		"zeoserver ":                       false,
-		"storage ":                         false,
-		"storage internal/zeowire":         false,
-		"memstorage internal/pickleref":    true,
-		"memstorage filestorage":           false,
-		"filestorage storagetest":          false,
-		"internal/zeowire ":                false,
-		"internal/zeowire memstorage":      false,
-		"config internal/mirrortest":       false,
-		"internal/mirrortest memstorage":   true,
-		"config internal/testutil":         false,
-		"storagetest internal/testutil":    false,
-		"internal/testutil storage":        false,
-		"zeoserver examples/wrap":          false,
-		"config filestorage":               true,
-		"cmd/zeoraid config":               true,
-		"cmd/zeoraid cmd/zeoraid/internal": true,
-		"config cmd/zeoraid":               false,
-		"cluster zeoserver":                true,
-		"cluster filestorage":              false,
-		"examples/wrap memstorage":         true,
-		"etcd cluster":                     true,
-		"config cluster":                   true,
-		"cluster etcd":                     false,
-		"zeoclient cluster":                false,
+		" memstorage":                       false,
+		" internal/pickleref":               false,
+		" internal/catchup":                 true,
+		"internal/catchup ":                 false,
+		"memstorage ":                       false,
+		"memstorage storage":                true,
+		"zeoserver ":                        false,
+		"storage ":                          false,
+		"storage internal/zeowire":          false,
+		"memstorage internal/pickleref":     true,
+		"memstorage filestorage":            false,
+		"filestorage storagetest":           false,
+		"internal/zeowire ":                 false,
+		"internal/zeowire memstorage":       false,
+		"config internal/mirrorfixture":     false,
+		"internal/mirrorfixture memstorage": true,
+		"config internal/testutil":          false,
+		"storagetest internal/testutil":     false,
+		"internal/testutil storage":         false,
+		"zeoserver examples/wrap":           false,
+		"config filestorage":                true,
+		"cmd/zeoraid config":                true,
+		"cmd/zeoraid cmd/zeoraid/internal":  true,
+		"config cmd/zeoraid":                false,
+		"cluster zeoserver":                 true,
+		"cluster filestorage":               false,
+		"examples/wrap memstorage":          true,
+		"etcd cluster":                      true,
+		"config cluster":                    true,
+		"cluster etcd":                      false,
+		"zeoclient cluster":                 false,
 	}
 	for pair, want := range tests {
 		from, to, _ := strings.Cut(pair, " ")
@@ -282,7 +282,7 @@ func called(c *ast.CallExpr) string {
 // simulated time. Files that import that package need not be listed.
 func inBubbles() []string {
 	return []string{"internal/mirrortests/startup_select_test.go", "internal/mirrortests/startup_select_restored_test.go",
-		"internal/mirrortests/recovery_interrupted_test.go", "internal/mirrortest/disk.go",
+		"internal/mirrortests/recovery_interrupted_test.go", "internal/mirrorfixture/disk.go",
 		"histories/memory_end_test.go", "histories/memory_faults_test.go",
 		"histories/site_events_test.go", "histories/site_pack_test.go",
 		"zeoclient/reconnect_test.go"}

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -36,7 +36,7 @@ func newTruncation(t *testing.T) *truncation {
 	c := &truncation{t: t}
 	db := memstorage.New("a")
 	for i := range 3 {
-		tid, err := mirrortest.Commit(db, raidstorage.OID(i), "data")
+		tid, err := mirrorfixture.Commit(db, raidstorage.OID(i), "data")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -71,7 +71,7 @@ func TestStaleTruncationIsRefused(t *testing.T) {
 	c := newTruncation(t)
 	old := dial(t, dialOptions(t, c.address, 1))
 	next := export(t, c.exporter, 2)
-	mirrortest.WantErr[*raidstorage.DeposedError](t, "a cut of the term before", c.truncate(t.Context(), old))
+	mirrorfixture.WantErr[*raidstorage.DeposedError](t, "a cut of the term before", c.truncate(t.Context(), old))
 	c.want(next, 3)
 	if err := next.Close(); err != nil {
 		t.Error(err)

@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -79,7 +79,7 @@ func (d *exportedDisk) exportBlocked(term uint64, forWhat string) <-chan raidsto
 
 func (d *exportedDisk) wantFenced(what string, err error, term, newest uint64) {
 	d.Helper()
-	if got := mirrortest.WantErr[*raidstorage.DeposedError](d.T, what, err); got != nil && *got != (raidstorage.DeposedError{Term: term, Newest: newest}) {
+	if got := mirrorfixture.WantErr[*raidstorage.DeposedError](d.T, what, err); got != nil && *got != (raidstorage.DeposedError{Term: term, Newest: newest}) {
 		d.Errorf("%s: %v", what, got)
 	}
 }
@@ -102,20 +102,20 @@ func TestNewTermAbortsVotes(t *testing.T) {
 		synctest.Wait()
 
 		next := d.export(3)
-		if _, err := mirrortest.Commit(next, 1, "new"); err != nil {
+		if _, err := mirrorfixture.Commit(next, 1, "new"); err != nil {
 			d.Fatal(err)
 		}
 		d.wantFenced("the vote that waited", <-votes, 1, 3)
 		_, err = voted.Finish(d.Context())
 		d.wantFenced("the late finish", err, 1, 3)
-		_, err = mirrortest.Commit(old, 2, "late")
+		_, err = mirrorfixture.Commit(old, 2, "late")
 		d.wantFenced("a late commit", err, 1, 3)
 		_, err = old.LoadBefore(d.Context(), 1, raidstorage.MaxTID)
 		d.wantFenced("a late read", err, 1, 3)
 		_, err = d.Export(d.Context(), 2)
 		d.wantFenced("a late leader", err, 2, 3)
-		mirrortest.WantData(d.T, next, 1, "new")
-		mirrortest.WantData(d.T, next, 2, "")
+		mirrorfixture.WantData(d.T, next, 1, "new")
+		mirrorfixture.WantData(d.T, next, 2, "")
 		if d.opened != 1 {
 			d.Errorf("the member was opened %d times", d.opened)
 		}
@@ -154,7 +154,7 @@ func TestANewTermWaitsForFinishes(t *testing.T) {
 				synctest.Wait()
 				next := d.exportBlocked(2, "the finish")
 				d.now.Release()
-				mirrortest.WantData(d.T, <-next, 1, "old")
+				mirrorfixture.WantData(d.T, <-next, 1, "old")
 				if err := <-finished; err != nil {
 					d.Error(err)
 				}
@@ -177,7 +177,7 @@ func TestAbandonedFinishReopensTheBackend(t *testing.T) {
 		if err := wait(ctx); !errors.Is(err, context.DeadlineExceeded) {
 			d.Errorf("the wait ended with %v", err)
 		}
-		mirrortest.WantData(d.T, d.export(2), 1, "old")
+		mirrorfixture.WantData(d.T, d.export(2), 1, "old")
 		if d.opened != 2 {
 			d.Errorf("the member was opened %d times, want 2", d.opened)
 		}
@@ -190,7 +190,7 @@ func TestANewTermInterruptsPacks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withExportedDisk(t, func(d *exportedDisk) {
 				old := d.export(1)
-				if _, err := mirrortest.Commit(old, 0, "root"); err != nil {
+				if _, err := mirrorfixture.Commit(old, 0, "root"); err != nil {
 					d.Fatal(err)
 				}
 				d.now.Inject(storagetest.Fault{Call: storagetest.CallPack, Kind: kind})
@@ -216,7 +216,7 @@ func TestANewTermInterruptsPacks(t *testing.T) {
 func TestAStagedPackEndsWithItsTerm(t *testing.T) {
 	withExportedDisk(t, func(d *exportedDisk) {
 		old := d.export(1)
-		tid, err := mirrortest.Commit(old, 0, "root")
+		tid, err := mirrorfixture.Commit(old, 0, "root")
 		if err != nil {
 			d.Fatal(err)
 		}
@@ -271,7 +271,7 @@ func TestWhenTheBackendIsReopened(t *testing.T) {
 		third := d.export(2)
 		want(2, "the next term")
 		_, err := third.LoadBefore(d.Context(), 1, raidstorage.MaxTID)
-		mirrortest.WantErr[*raidstorage.NotFoundError](d.T, "an object that is not there", err)
+		mirrorfixture.WantErr[*raidstorage.NotFoundError](d.T, "an object that is not there", err)
 		fourth := d.export(3)
 		want(2, "after a valid answer")
 		d.now.Inject(storagetest.Fault{Call: storagetest.CallLoad})
@@ -333,7 +333,7 @@ func TestSlowOpen(t *testing.T) {
 		if reports, err := asks(2, time.Minute); err != nil || reports < 40 {
 			t.Errorf("who was patient got %v, after %d signs", err, reports)
 		}
-		mirrortest.WantErr[*raidstorage.DeposedError](t, "the leader before", <-late)
+		mirrorfixture.WantErr[*raidstorage.DeposedError](t, "the leader before", <-late)
 		if opened != 1 {
 			t.Errorf("it was opened %d times", opened)
 		}
@@ -345,11 +345,11 @@ func TestFailedOpenIsRetried(t *testing.T) {
 	down := true
 	l := newExporter(t, func(context.Context) (raidstorage.Storage, error) {
 		if down {
-			return nil, mirrortest.ErrDown
+			return nil, mirrorfixture.ErrDown
 		}
 		return memstorage.New("back"), nil
 	})
-	if _, err := l.Export(t.Context(), 1); !errors.Is(err, mirrortest.ErrDown) {
+	if _, err := l.Export(t.Context(), 1); !errors.Is(err, mirrorfixture.ErrDown) {
 		t.Errorf("it was lent with %v", err)
 	}
 	down = false
@@ -370,7 +370,7 @@ func TestRemovedFileIsNotExported(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	l := newExporter(t, inFile(dir, filestorage.Options{Durability: filestorage.NoSync}))
-	if _, err := mirrortest.Commit(export(t, l, 1), 1, "a"); err != nil {
+	if _, err := mirrorfixture.Commit(export(t, l, 1), 1, "a"); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "Data.fs")
@@ -388,7 +388,7 @@ func TestRemovedFileIsNotExported(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	mirrortest.WantData(t, s, 1, "a")
+	mirrorfixture.WantData(t, s, 1, "a")
 }
 
 // flushed is a backend that counts calls of Flush.

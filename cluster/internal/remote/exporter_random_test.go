@@ -14,7 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -32,7 +32,7 @@ func TestPropertySessions(t *testing.T) {
 	acknowledged, deposed := 0, 0
 	for seed := first; seed < first+count && !t.Failed(); seed++ {
 		synctest.Test(t, func(t *testing.T) {
-			s := &schedule{T: t, random: rand.New(rand.NewPCG(seed, 0)), disk: mirrortest.NewDisk("disk", seed), after: make(map[written]raidstorage.TID)}
+			s := &schedule{T: t, random: rand.New(rand.NewPCG(seed, 0)), disk: mirrorfixture.NewDisk("disk", seed), after: make(map[written]raidstorage.TID)}
 			s.exporter = remote.NewExporter(s.disk.Open)
 			s.calls = make(pipeListener)
 			s.play()
@@ -51,7 +51,7 @@ func TestPropertySessions(t *testing.T) {
 // schedule is one random history.
 type schedule struct {
 	*testing.T
-	disk    *mirrortest.Disk
+	disk    *mirrorfixture.Disk
 	calls   pipeListener // connections from remote leaders
 	leaders sync.WaitGroup
 
@@ -93,7 +93,7 @@ func (s *schedule) play() {
 			}
 		case 1:
 			slow, fails := time.Duration(s.intN(50))*time.Millisecond, s.intN(4)
-			s.disk.Inject(func(t *mirrortest.DiskFaults) {
+			s.disk.Inject(func(t *mirrorfixture.DiskFaults) {
 				t.SlowSync, t.FailStart, t.FailSync = slow, fails == 0, fails == 1
 			})
 		default:

@@ -22,7 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -180,7 +180,7 @@ func TestMirrorOfALocalAndARemoteFile(t *testing.T) {
 	m := p.lead("one", nil)
 	commit := func(oid raidstorage.OID, data string, refs ...raidstorage.OID) raidstorage.TID {
 		t.Helper()
-		tid, err := mirrortest.Commit(m, oid, storagetest.Pickled(data, refs...))
+		tid, err := mirrorfixture.Commit(m, oid, storagetest.Pickled(data, refs...))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -194,7 +194,7 @@ func TestMirrorOfALocalAndARemoteFile(t *testing.T) {
 		t.Errorf("pack: %v", err)
 	}
 	_, err := m.LoadBefore(t.Context(), 2, raidstorage.MaxTID)
-	mirrortest.WantErr[*raidstorage.NotFoundError](t, "garbage", err)
+	mirrorfixture.WantErr[*raidstorage.NotFoundError](t, "garbage", err)
 	p.links["two"].cut()
 	for i := range 10 {
 		commit(raidstorage.OID(i%3+1), "while it is away")
@@ -224,20 +224,20 @@ func TestLeaderPausedBetweenVoteAndFinishIsFenced(t *testing.T) {
 		}})
 		return f
 	})
-	first, err := mirrortest.Commit(old, 1, "first")
+	first, err := mirrorfixture.Commit(old, 1, "first")
 	if err != nil {
 		t.Fatal(err)
 	}
 	late := make(chan error, 1)
 	go func() {
-		_, err := mirrortest.Commit(old, 1, "late")
+		_, err := mirrorfixture.Commit(old, 1, "late")
 		late <- err
 	}()
 	<-stopped
 	<-stopped // both backends have voted, and no finish was sent
 
 	next := p.lead("two", nil)
-	second, err := mirrortest.Commit(next, 1, "second")
+	second, err := mirrorfixture.Commit(next, 1, "second")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -245,10 +245,10 @@ func TestLeaderPausedBetweenVoteAndFinishIsFenced(t *testing.T) {
 	if err := <-late; err == nil {
 		t.Error("the late finish was acknowledged")
 	}
-	if tid, err := mirrortest.Commit(old, 1, "later"); err == nil {
+	if tid, err := mirrorfixture.Commit(old, 1, "later"); err == nil {
 		t.Errorf("the deposed leader has committed %v", tid)
 	}
-	if _, err := mirrortest.Commit(next, 2, "third"); err != nil {
+	if _, err := mirrorfixture.Commit(next, 2, "third"); err != nil {
 		t.Error(err)
 	}
 	if n := len(next.Status().Membership.InSync); n != 2 {
@@ -283,27 +283,27 @@ func TestCrashedHostRejoinsWithoutItsUnacknowledgedCommit(t *testing.T) {
 		}
 		return f
 	})
-	if _, err := mirrortest.Commit(m, 1, "before"); err != nil {
+	if _, err := mirrorfixture.Commit(m, 1, "before"); err != nil {
 		t.Fatal(err)
 	}
 	own.Inject(storagetest.Fault{Call: storagetest.CallFinish, Kind: storagetest.Disconnect})
 	p.lock.On(clustertest.Always(clustertest.Fault{Fails: true}))
-	_, err := mirrortest.Commit(m, 1, "nobody was told")
-	mirrortest.WantErr[*raidstorage.OutcomeUnknownError](t, "the commit", err)
+	_, err := mirrorfixture.Commit(m, 1, "nobody was told")
+	mirrorfixture.WantErr[*raidstorage.OutcomeUnknownError](t, "the commit", err)
 	p.kill("two")
 	_ = m.Close()
 	p.lock.On(nil)
 
 	m = p.lead("one", nil)
-	mirrortest.WantData(t, m, 1, "before")
-	last, err := mirrortest.Commit(m, 1, "after")
+	mirrorfixture.WantData(t, m, 1, "before")
+	last, err := mirrorfixture.Commit(m, 1, "after")
 	if err != nil {
 		t.Fatal(err)
 	}
 	p.start("two", p.dirs[1])
 	p.waitInSync(m)
-	mirrortest.WantData(t, m, 1, "after")
-	if _, err := mirrortest.Commit(m, 2, "goes on"); err != nil {
+	mirrorfixture.WantData(t, m, 1, "after")
+	if _, err := mirrorfixture.Commit(m, 2, "goes on"); err != nil {
 		t.Error(err)
 	}
 	if err := m.Close(); err != nil {
@@ -344,7 +344,7 @@ func TestAMirrorOfSeveralHostsPacksExactly(t *testing.T) {
 	m := p.lead("one", nil)
 	commit := func(oid raidstorage.OID, data string, refs ...raidstorage.OID) raidstorage.TID {
 		t.Helper()
-		tid, err := mirrortest.Commit(m, oid, storagetest.Pickled(data, refs...))
+		tid, err := mirrorfixture.Commit(m, oid, storagetest.Pickled(data, refs...))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -362,9 +362,9 @@ func TestAMirrorOfSeveralHostsPacksExactly(t *testing.T) {
 	if err := m.Pack(t.Context(), opts); err != nil {
 		t.Errorf("pack: %v", err)
 	}
-	mirrortest.WantData(t, m, 1, storagetest.Pickled("linked again"))
+	mirrorfixture.WantData(t, m, 1, storagetest.Pickled("linked again"))
 	_, err := m.LoadBefore(t.Context(), 2, raidstorage.MaxTID)
-	mirrortest.WantErr[*raidstorage.NotFoundError](t, "garbage", err)
+	mirrorfixture.WantErr[*raidstorage.NotFoundError](t, "garbage", err)
 	if r := m.Status().Membership; len(r.InSync) != 2 || len(r.Unpacked) != 0 {
 		t.Errorf("the record is %+v", r)
 	}
@@ -380,7 +380,7 @@ func TestHostThatFailsDuringAPackRejoinsPacked(t *testing.T) {
 	p := newPair(t)
 	m := p.lead("one", nil)
 	for oid := range raidstorage.OID(10) {
-		if _, err := mirrortest.Commit(m, oid, storagetest.Pickled("garbage, but for the root")); err != nil {
+		if _, err := mirrorfixture.Commit(m, oid, storagetest.Pickled("garbage, but for the root")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -394,7 +394,7 @@ func TestHostThatFailsDuringAPackRejoinsPacked(t *testing.T) {
 		}
 	}
 	t.Logf("the pack ended with: %v", <-packed)
-	if _, err := mirrortest.Commit(m, 0, storagetest.Pickled("root")); err != nil {
+	if _, err := mirrorfixture.Commit(m, 0, storagetest.Pickled("root")); err != nil {
 		t.Error(err)
 	}
 	p.waitInSync(m)
@@ -415,7 +415,7 @@ func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
 	p := newPair(t)
 	m := p.lead("one", nil)
 	record := storagetest.Pickled("to be damaged")
-	if _, err := mirrortest.Commit(m, 1, record); err != nil {
+	if _, err := mirrorfixture.Commit(m, 1, record); err != nil {
 		t.Fatal(err)
 	}
 	blob := strings.Repeat("a blob of 3 MB ", 200_000)
@@ -450,7 +450,7 @@ func TestAVerificationRepairsAnotherHostsFile(t *testing.T) {
 		t.Error(err)
 	}
 	two := export(t, p.exporters["two"], 100)
-	mirrortest.WantData(t, two, 1, record)
+	mirrorfixture.WantData(t, two, 1, record)
 	r, err := two.(raidstorage.BlobLoader).OpenBlob(t.Context(), 2, tid)
 	if err != nil {
 		t.Fatal(err)

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -26,7 +26,7 @@ func TestPrepareOverTwoHosts(t *testing.T) {
 		}
 		return txn
 	}
-	tid, err := mirrortest.Commit(m, 1, "x")
+	tid, err := mirrorfixture.Commit(m, 1, "x")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -41,7 +41,7 @@ func TestShutdownWaitsForReservations(t *testing.T) {
 	t.Parallel()
 	for _, released := range []bool{true, false} {
 		srv, c := dialMemory(t, zeoserver.Config{})
-		tid, err := mirrortest.Commit(c, 1, "x")
+		tid, err := mirrorfixture.Commit(c, 1, "x")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -62,7 +62,7 @@ func TestShutdownWaitsForReservations(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if _, err := mirrortest.Commit(c, 1, "y"); err != nil {
+		if _, err := mirrorfixture.Commit(c, 1, "y"); err != nil {
 			t.Errorf("the prepared transaction: %v", err)
 		}
 		if released {

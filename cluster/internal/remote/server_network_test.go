@@ -15,7 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -80,12 +80,12 @@ func checkPartition(t *testing.T, cert tls.Certificate, config *tls.Config) {
 	o.TLS = config
 	o.Silence, o.Client.CallTimeout = 1500*time.Millisecond, time.Hour
 	s := dial(t, o)
-	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
+	if _, err := mirrorfixture.Commit(s, 1, "a"); err != nil {
 		t.Fatal(err)
 	}
 	link.mute.Store(true)
 	_, err := s.LoadBefore(t.Context(), 1, raidstorage.MaxTID)
-	mirrortest.WantErr[*zeoclient.TimeoutError](t, "a load", err)
+	mirrorfixture.WantErr[*zeoclient.TimeoutError](t, "a load", err)
 	o.Term = 2
 	if _, err := remote.Dial(t.Context(), o); !os.IsTimeout(unwrapped(err)) {
 		t.Errorf("borrowing of a silent host: %v", err)
@@ -208,11 +208,11 @@ func TestHostsWithCertificates(t *testing.T) {
 	}
 	o.TLS = &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{cert}}
 	s := dial(t, o)
-	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
+	if _, err := mirrorfixture.Commit(s, 1, "a"); err != nil {
 		t.Error(err)
 	}
 	next := export(t, exporters["main/a"], 2)
-	mirrortest.WantData(t, next, 1, "a")
+	mirrorfixture.WantData(t, next, 1, "a")
 }
 
 // logLines sends log output to a channel.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -168,7 +168,7 @@ func TestLaterTermFencesARemoteLeader(t *testing.T) {
 	l := newExporter(t, inMemory(memstorage.New("a")))
 	address := serve(t, nil, map[string]*remote.Exporter{"main/a": l})
 	old := dial(t, dialOptions(t, address, 1))
-	if _, err := mirrortest.Commit(old, 1, "old"); err != nil {
+	if _, err := mirrorfixture.Commit(old, 1, "old"); err != nil {
 		t.Fatal(err)
 	}
 	txn, err := old.Begin(t.Context(), raidstorage.Meta{})
@@ -182,7 +182,7 @@ func TestLaterTermFencesARemoteLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	next := export(t, l, 2) // a local session, which must not wait for the old vote
-	if _, err := mirrortest.Commit(next, 2, "new"); err != nil {
+	if _, err := mirrorfixture.Commit(next, 2, "new"); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := txn.Finish(t.Context()); err == nil {
@@ -197,10 +197,10 @@ func TestLaterTermFencesARemoteLeader(t *testing.T) {
 			break
 		}
 	}
-	mirrortest.WantData(t, next, 1, "old")
-	mirrortest.WantData(t, next, 2, "new")
+	mirrorfixture.WantData(t, next, 1, "old")
+	mirrorfixture.WantData(t, next, 2, "new")
 	_, err = remote.Dial(t.Context(), dialOptions(t, address, 1))
-	mirrortest.WantErr[*raidstorage.DeposedError](t, "borrowing in the term before", err)
+	mirrorfixture.WantErr[*raidstorage.DeposedError](t, "borrowing in the term before", err)
 }
 
 // A restarted host has forgotten the later term, and would accept the former leader.
@@ -215,7 +215,7 @@ func TestBackendIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
 		return &raidstorage.DeposedError{Term: 7, Newest: 8}
 	}
 	_, err := remote.Dial(t.Context(), o)
-	mirrortest.WantErr[*raidstorage.DeposedError](t, "borrowing", err)
+	mirrorfixture.WantErr[*raidstorage.DeposedError](t, "borrowing", err)
 	if asked != 1 {
 		t.Errorf("it was asked %d times whether the term is the last one", asked)
 	}
@@ -234,7 +234,7 @@ func TestAnotherConnectionIsGrantedAndConfirmed(t *testing.T) {
 		return nil
 	}
 	s := dial(t, o)
-	if _, err := mirrortest.Commit(s, 1, "a"); err != nil {
+	if _, err := mirrorfixture.Commit(s, 1, "a"); err != nil {
 		t.Fatal(err)
 	}
 	conns.cut()
@@ -308,7 +308,7 @@ func TestInvalidRequestsAreRefused(t *testing.T) {
 		t.Errorf("a broken member was lent: %v", err)
 	}
 	_, err := remote.Dial(t.Context(), remote.DialOptions{})
-	mirrortest.WantErr[*raidstorage.InvalidError](t, "no options", err)
+	mirrorfixture.WantErr[*raidstorage.InvalidError](t, "no options", err)
 }
 
 // The leader receives progress reports, and does not time out.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -100,7 +100,7 @@ func TestRemoteCommitsArePipelined(t *testing.T) {
 	done := make(chan error, writers)
 	for i := range writers {
 		go func() {
-			_, err := mirrortest.Commit(m, raidstorage.OID(i+1), "x")
+			_, err := mirrorfixture.Commit(m, raidstorage.OID(i+1), "x")
 			done <- err
 		}()
 	}

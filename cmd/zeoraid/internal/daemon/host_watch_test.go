@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/mirrortest"
+	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 )
 
 func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
@@ -23,7 +23,7 @@ func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
-				w := mirrortest.NewWorld(t, 2)
+				w := mirrorfixture.NewWorld(t, 2)
 				w.Config.AutoRecover, w.Config.RetryMin = raidstorage.AutoRecoverOn, time.Hour
 				m := w.Start()
 				w.SetDown(true, "b2")

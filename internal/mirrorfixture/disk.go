@@ -1,4 +1,4 @@
-package mirrortest
+package mirrorfixture
 
 import (
 	"context"
