@@ -253,6 +253,10 @@ func TestRestoreIfMissingDoesNotTakeAnUnmountedDiskForALoss(t *testing.T) {
 	expectOutput(t, exitClean, "", "backup", "adopt", archiveDir)
 	s, stop := serveMachine(t, dir)
 	wantOne(t, s.zeo, archivedOID, tid)
+	awaitCondition(t, "both backends are in sync", func() bool { // until then b is new, and may be created
+		_, out, _ := runContext(t.Context(), "status", "-admin", s.admin)
+		return strings.Contains(strings.ToLower(out), "optimal")
+	})
 	stop()
 
 	// With its membership record, the machine waits for its disks.
