@@ -97,7 +97,7 @@ func newSite(t testing.TB, change func(*gateway.Config)) *site {
 		}
 		s.storages = cfg.Storages
 		for _, name := range s.storages {
-			dir := t.TempDir()
+			dir := testutil.PreallocatingDir(t) // so that votes can be prepared
 			h.lenders[name] = cluster.NewLender(func(ctx context.Context) (storage.Storage, error) {
 				return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs"), Durability: filestorage.NoSync})
 			})
