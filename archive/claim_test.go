@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // runReplaceable archives one commit with an archiver that answers claims.
@@ -197,6 +198,21 @@ func TestAbandonedClaimsExpire(t *testing.T) {
 			_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: day})
 			if left := s.store.keys("claims/"); err != nil || len(left) != want {
 				s.Errorf("the archive holds %v (%v), want %d objects", left, err, want)
+			}
+		}
+	})
+}
+
+func TestRefusedStaleReplicaIsWarnedBeforeAnAdoption(t *testing.T) {
+	withSite(t, func(s *site) {
+		stale := s.clone(s.commit(s.db, "first"))
+		current := s.clone(s.commit(s.db, "second"))
+		s.ok(s.sync(s.db, "site"))
+		s.commit(stale, "after a forced start")
+		for db, want := range map[storage.Storage]bool{stale: true, current: false} {
+			err := s.sync(db, "rebuilt")
+			if s.fails(err, archive.ErrForeign, "another database"); strings.Contains(archive.Hint(err), "lacks the archive's last") != want {
+				s.Errorf("stale %t, but the hint is: %s", want, archive.Hint(err))
 			}
 		}
 	})

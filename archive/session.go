@@ -59,7 +59,7 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 		return nil, err
 	}
 	if err := s.checkOwner(sv.runs); err != nil {
-		return nil, err
+		return nil, s.warnIfAhead(ctx, sv, err)
 	}
 	last, err := lastInLog(ctx, source.Storage)
 	if err != nil || last == 0 {
@@ -138,6 +138,20 @@ func (s *session) checkOwner(runs []*run) error {
 		break
 	}
 	return nil
+}
+
+// warnIfAhead returns refusal, with another hint if the source lacks the last archived transaction. The
+// source may then be a stale replica, whose history an adoption would make the current one.
+func (s *session) warnIfAhead(ctx context.Context, sv *survey, refusal error) error {
+	if len(sv.timelines) == 0 {
+		return refusal
+	}
+	last := sv.timelines[0].head.last
+	if found, packed, err := compare.FirstFrom(ctx, s.source.Storage, last, storage.MaxTID); err != nil || packed || found == last {
+		return refusal
+	}
+	return newError(ErrForeign, fmt.Sprintf("this database lacks the archive's last transaction, %s: restore the archive if you need it; otherwise %s",
+		when(last), Hint(refusal)), "%v", refusal)
 }
 
 func describeOwner(id, host string) string {

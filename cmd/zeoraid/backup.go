@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
@@ -71,9 +70,19 @@ func configuredBackup(path, name string) (config.Backup, error) {
 	if err != nil {
 		return config.Backup{}, err
 	}
-	found := slices.DeleteFunc(cfg.Backups(), func(v config.Backup) bool { return v.Name != name })
+	var found []config.Backup
+	var names []string
+	for _, s := range cfg.Storages {
+		m, ok := s.Kind.(*config.Mirror)
+		for i := 0; ok && i < len(m.Backups); i++ {
+			full := config.MemberName(s.Name, m.Backups[i].Name)
+			if names = append(names, full); name == full || name == m.Backups[i].Name {
+				found = append(found, m.Backups[i])
+			}
+		}
+	}
 	if len(found) != 1 {
-		return config.Backup{}, fmt.Errorf("%s has %d <backup> sections with the given name, instead of one", path, len(found))
+		return config.Backup{}, fmt.Errorf("%s has %d <backup> sections with the given name, instead of one; its backups are %q", path, len(found), names)
 	}
 	return found[0], nil
 }

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -195,6 +196,10 @@ func TestRefusalForOneMirrorLeavesTheOtherArchiveAlone(t *testing.T) {
 	addKey(t, dir+"/zeo.conf", "</raidstorage>", "<raidstorage 2>\n"+restoringSection(archiveDir+".unmounted", "")+
 		"\n<filestorage a>\npath "+t.TempDir()+"/Data.fs\n</filestorage>\n</raidstorage>")
 	wantRefusedStart(t, dir, "storage 2: restore-if-missing")
+
+	// Both sections are named main.
+	expectOutput(t, exitUnknown, "2/main", "backup", "verify", "-config", dir+"/zeo.conf", "main")
+	expectOutput(t, exitClean, "verified", "backup", "verify", "-config", dir+"/zeo.conf", "1/main")
 }
 
 func TestRestoredBackendFollowsTheUmask(t *testing.T) {
@@ -322,7 +327,7 @@ func TestManualReplacesALostServer(t *testing.T) {
 	}
 	typeAll := func(commands []string, check func(*server)) {
 		for _, command := range commands {
-			words := strings.Fields(strings.NewReplacer("/mnt/backup/plone", archiveDir, "10:41", tid.String()).Replace(command))
+			words := strings.Fields(strings.NewReplacer("/mnt/backup/plone", archiveDir, "10:41", tid.String(), " &&", "").Replace(command))
 			if words[0] != "zeoraid" {
 				testutil.Shell(t, strings.Join(words, " "))
 			} else if words[1] == "serve" {
@@ -413,4 +418,19 @@ func TestHostWithoutRestoreIfMissingDoesNotStartTheClusterEmpty(t *testing.T) {
 	if strings.Contains(two.log.String(), "first start") {
 		t.Error("the cluster has started empty")
 	}
+}
+
+func TestForcedTakeoverDoesNotServeLessThanTheArchive(t *testing.T) {
+	t.Parallel()
+	archiveDir, tid := lostServer(t)
+	s := emptyCluster(t, 124, archiveDir)
+	expectOutput(t, exitClean, "copied", "restore", "-at", (tid - 1).String(), "-blob-dir", s.dir+"/one/blobs", archiveDir, s.dir+"/one/Data.fs")
+	one := s.start("one", nil)
+	awaitCondition(t, "the first attempt to lead", func() bool { return strings.Contains(one.log.String(), "cannot determine") })
+	ctx, cancel := context.WithCancel(t.Context())
+	var command sync.WaitGroup
+	defer command.Wait()
+	defer cancel()
+	command.Go(func() { runContext(ctx, "switchover", "-force", "-admin", s.ports["one admin"]) })
+	awaitCondition(t, "the refusal", func() bool { return strings.Contains(one.log.String(), "but the backup reaches") })
 }

@@ -120,7 +120,10 @@ func (r *restorer) explain(err error) error {
 	if err == nil {
 		return nil
 	}
-	if hint := location.Hint(err); hint != "" {
+	if slices.ContainsFunc([]error{archive.ErrMissingBlob, archive.ErrDamaged, archive.ErrOutOfRange, archive.ErrClones},
+		func(kind error) bool { return errors.Is(err, kind) }) {
+		err = fmt.Errorf(`%w; to choose what to give up, run "zeoraid restore" by hand`, err)
+	} else if hint := location.Hint(err); hint != "" {
 		err = fmt.Errorf("%w; %s", err, hint)
 	}
 	return fmt.Errorf("storage %s: restore-if-missing: %w", r.name, err)
@@ -169,15 +172,11 @@ func (r *restorer) restore(ctx context.Context) error {
 	job := r.job(file)
 	job.BeforePublish = func() error { return r.rememberRefusal(r.claim.Adopt(ctx)) }
 	result, err := transfer.Run(ctx, job)
-	if slices.ContainsFunc([]error{archive.ErrMissingBlob, archive.ErrDamaged, archive.ErrOutOfRange, archive.ErrClones},
-		func(kind error) bool { return errors.Is(err, kind) }) {
-		return location.Refuse(`to choose what to give up, run "zeoraid restore" by hand`, "%w", err)
-	}
 	if err != nil {
 		return err
 	}
 	r.logger.Warn("restored from the backup; later commits of the lost server are gone", "backend", r.target.Name, "tid", result.Last,
-		"last_commit", result.Last.Time(), "transactions", result.Transactions, "blobs", result.Blobs, "missing_blobs", result.MissingBlobs)
+		"last_commit", result.Last.Time(), "missing_blobs", result.MissingBlobs)
 	return nil
 }
 

@@ -45,14 +45,19 @@ func (r *restorer) plan(ctx context.Context) error {
 		return location.Refuse("to serve its data, start with -force "+config.MemberName(r.name, found.unused)+"; to restore the backup, move its files aside",
 			"only backend %s has data, but its role or -force excludes it", found.unused)
 	}
+	const unreadable = "there is no membership record, and the backup cannot be read: %w"
 	a, err := r.source().OpenArchive(ctx)
 	var timelines []archive.Timeline
 	if err == nil {
 		timelines, err = a.Timelines(ctx)
 	}
 	switch {
+	case err != nil && found.takeover:
+		return nil // the operator's request must not depend on the archive
+	case errors.Is(err, archive.ErrNotArchive): // its own hint suggests a new archive, with which the server would start empty
+		return location.Refuse("check its location, and that its disk is mounted; create a new archive only for a new database", unreadable, err)
 	case err != nil:
-		return fmt.Errorf("there is no membership record, and the backup cannot be read: %w", err)
+		return fmt.Errorf(unreadable, err)
 	case len(timelines) == 0:
 		return r.checkMounts(nil)
 	case found.last == 0:
@@ -70,7 +75,10 @@ type survivors struct {
 	name   string      // the one from which the mirror would start
 	last   storage.TID // its last transaction, or 0
 	unused string      // one from which it would not start
-	forced bool        // an operator has chosen one
+	forced bool        // -force names one
+	// takeover means that name is the backend of a forced takeover, which accepts only the loss of
+	// what other hosts hold.
+	takeover bool
 }
 
 // findData examines the backends of every role. One that does not respond may hold the database, so
@@ -82,8 +90,10 @@ func (r *restorer) findData(ctx context.Context, backends []storage.Backend) (fo
 		case failed != nil:
 			err = fmt.Errorf("cannot determine whether backend %s is empty: %w", b.Name, failed)
 		case last == 0:
-		case slices.Contains(r.local.Force, b.Name) || r.forcedTakeover && isLocal:
+		case slices.Contains(r.local.Force, b.Name):
 			return survivors{forced: true}, nil
+		case r.forcedTakeover && isLocal:
+			return survivors{name: b.Name, last: last, takeover: true}, nil
 		case b.Role != storage.RoleFull || len(r.local.Force) > 0:
 			found.unused = b.Name
 		case last > found.last:
@@ -148,6 +158,9 @@ func (r *restorer) prepare(ctx context.Context, a *archive.Archive, backends []s
 		return errors.New("this machine has no <filestorage> backend with the role full to restore into")
 	}
 	if err := cmp.Or(r.checkMounts(claim.Mounts), r.checkDirs()); err != nil {
+		return err
+	}
+	if _, err := a.Resolve(ctx, archive.Target{}); err != nil {
 		return err
 	}
 	r.claim, r.target = claim, backends[i] // the mirror fills the others from it
