@@ -663,6 +663,27 @@ class Mounted(Case):
             app.Plone._delObject("mounted", suppress_events=True)
 
 
+class TwoSites(Case):
+    def test_one_command_for_two_sites(self) -> None:
+        from Products.CMFPlone.factory import addPloneSite
+
+        with script() as app, current_site(None):
+            addPloneSite(app, "Second", extension_ids=["plone.app.contenttypes:default", "plone.restapi:default"])
+        add("/Second/top", "Folder")
+        for top in self.top, "/Second/top":
+            add(f"{top}/news", "Folder")
+            page = add(f"{top}/news/page")
+            add(f"{top}/news/link", "Link", remoteUrl=f"${{portal_url}}/resolveuid/{page['UID']}")
+            add(f"{top}/outside", text=link(page))
+        search = "/Second/top/@search?portal_type=Link&metadata_fields=getRemoteUrl"
+        before = rest("GET", search)
+        for top in self.top, "/Second/top":
+            rest("DELETE", f"{top}/news")
+        self.refused("its container /Second/top/news was deleted", "/Second/top/news/page")
+        self.expect(0, "returned to /Second/top/news", self.news, "/Second/top/news", "-yes")
+        self.assertEqual(rest("GET", search), before)
+
+
 class WholeSite(Case):
     def test_site_is_as_it_was(self) -> None:
         self.full_folder()
@@ -690,7 +711,8 @@ class AfterAPack(Case):
         self.refused("found no deletion.*\n.*-source", self.news)
         self.expect(0, "a pack has removed the earlier history")
         self.refused("is not a backup|found no deletion", self.news, "-source", str(DIR / "Mounted.fs"))
-        self.refused("lacks the blob", self.news, "-source", str(DIR / "Data.fs.old"))
+        self.refused("no key was given", self.news, "-source", archive)
+        self.refused(f"lacks the blob of {self.news}/photo", self.news, "-source", str(DIR / "Data.fs.old"))
         self.expect(1, "replaced by an empty file", self.news, "-source", str(DIR / "Data.fs.old"), "-allow-missing-blobs")
         self.assertEqual([entry["tid"] for entry in self.listed("-source", archive, *key)], [deleted])
         # Python's FileStorage can give the oid of a removed object to a new one.

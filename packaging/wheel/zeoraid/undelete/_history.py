@@ -39,7 +39,7 @@ from ._tree import (
 
 MINUTE = 1 << 32  # as a difference of tids
 BATCH = 100  # transactions, or records, that are read at a time
-SOURCE_HINT = "if the database has been packed since, add -source with its archive"
+SOURCE_HINT = "after a pack, -source must name the archive of the database that held it"
 
 
 @dataclass
@@ -369,8 +369,11 @@ def select(sources: list[Database], path: str | None, tid: bytes | None, oid: by
     searches = (Search(database) if path is None else at_path(database, split(path)) for database in sources)
     found = [deletion for search in searches for deletion in islice(matching(search), 1)]
     if not found:
-        raise Refused(
-            f"found no deletion of {path or 'object ' + (oid or z64).hex()}",
-            f"give the full path of the deleted item or of the folder that was deleted with it; {SOURCE_HINT}",
-        )
+        message = f"found no deletion of {path or 'object ' + (oid or z64).hex()}"
+        above = split(path)[:-1] if path else ()
+        while len(above) > 1:
+            if any(not db.now().holds(above, gone.oid) for db in sources for gone in islice(at_path(db, above), 1)):
+                raise Refused(message, f"its container {join(above)} was deleted; bring that back")
+            above = above[:-1]
+        raise Refused(message, f"without a path, the command lists the deletions; {SOURCE_HINT}")
     return [max(found, key=lambda deletion: deletion.tid)]

@@ -46,6 +46,7 @@ class Records:
         self.tid, self.in_use, self.allow_missing_blobs = deletion.tid, in_use, allow_missing_blobs
         self.live, self.past = deletion.database.live, deletion.database.past.storage
         self.seen: set[bytes] = set()
+        self.paths: dict[bytes, str] = {}  # of the items, for messages
         self.losses: list[str] = []  # what cannot return
 
     def old(self, oid: bytes, before: bytes | None = None) -> tuple[bytes, bytes]:
@@ -89,9 +90,10 @@ class Records:
         if self.live._savepoint_storage is None:
             self.live._register()  # a savepoint includes only the connections that have joined
             transaction.savepoint(optimistic=True)
-        stack = list(roots)
+        stack = [(oid, "a version") for oid in roots]
         while stack:
-            oid = stack.pop()
+            oid, item = stack.pop()
+            item = self.paths.get(oid, item)
             if oid in self.seen:
                 continue
             self.seen.add(oid)
@@ -112,25 +114,25 @@ class Records:
                 continue
             # A missing object accepts any serial. With zero, ZEO would send no invalidation.
             if blob:
-                self.store_blob(oid, serial or old_serial, data, old_serial)
+                self.store_blob(oid, serial or old_serial, data, old_serial, item)
             else:
                 self.live._storage.store(oid, serial or old_serial, data, "", None)
             self.live._cache.invalidate(oid)
-            stack.extend(referencesf(data))
+            stack.extend((found, item) for found in referencesf(data))
 
-    def open_blob(self, oid: bytes, serial: bytes) -> BinaryIO:
+    def open_blob(self, oid: bytes, serial: bytes, item: str) -> BinaryIO:
         for storage in filter(IBlobStorage.providedBy, (self.past, self.live.db().storage)):
             with suppress(POSKeyError):
                 return cast(BinaryIO, storage.openCommittedBlobFile(oid, serial))
         if not self.allow_missing_blobs:
             hint = "use another -source or -blob-dir, or add -allow-missing-blobs"
-            raise Refused(f"the source lacks the blob of object {oid.hex()}", hint)
-        self.losses.append(f"the blob of object {oid.hex()} is lost, and is replaced by an empty file")
+            raise Refused(f"the source lacks the blob of {item} (object {oid.hex()})", hint)
+        self.losses.append(f"the blob of {item} (object {oid.hex()}) is lost, and is replaced by an empty file; upload it again")
         return io.BytesIO()
 
-    def store_blob(self, oid: bytes, serial: bytes, data: bytes, old_serial: bytes) -> None:
+    def store_blob(self, oid: bytes, serial: bytes, data: bytes, old_serial: bytes, item: str) -> None:
         with tempfile.TemporaryDirectory(dir=self.live._storage.temporaryDirectory()) as directory:
             name = os.path.join(directory, "blob")
-            with self.open_blob(oid, old_serial) as blob, open(name, "wb") as copy:
+            with self.open_blob(oid, old_serial, item) as blob, open(name, "wb") as copy:
                 shutil.copyfileobj(blob, copy)
             self.live._storage.storeBlob(oid, serial, data, name, "", None)  # moves the file

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -17,12 +18,14 @@ import transaction
 from Acquisition import aq_base, aq_chain
 from BTrees.LLBTree import LLTreeSet
 from OFS.ObjectManager import checkValidId
+from Testing.makerequest import makerequest
 from zExceptions import BadRequest
 from ZODB.POSException import ConflictError
 from ZODB.serialize import referencesf
 from ZODB.utils import u64
 from zope.component.hooks import site as current_site
 from zope.component.interfaces import ISite
+from zope.globalrequest import getRequest, setRequest
 
 from ._history import Deletion, following
 from ._records import DESCRIPTION, EXPORT_HINT, Records, describe
@@ -63,11 +66,23 @@ class Outdated(Exception):
     """Items were moved or brought back after the survey."""
 
 
+@contextmanager
+def own_request(app: Any) -> Iterator[Any]:
+    """Yield app with a new request. Plone caches the site's address and tools there, which another site must not see."""
+    outer, app = getRequest(), makerequest(aq_base(app))
+    app.REQUEST["PARENTS"] = [app]
+    setRequest(app.REQUEST)
+    try:
+        yield app
+    finally:
+        setRequest(outer)
+
+
 def restore(app: Any, deletion: Deletion, name: str | None, commit: bool, allow_missing_blobs: bool = False) -> Outcome:
     """Restore a deletion. Without commit, do the same work and abort it."""
     database = deletion.database
     transaction.abort()
-    with database.before(deletion.tid) as before, database.before(following(deletion.tid)) as after:
+    with own_request(app) as root, database.before(deletion.tid) as before, database.before(following(deletion.tid)) as after:
         chain = before.chain(deletion.path)
         members = {path: item._p_oid for path, item in walk(deletion.path, chain[-1])}
         survey = None
@@ -76,7 +91,7 @@ def restore(app: Any, deletion: Deletion, name: str | None, commit: bool, allow_
                 survey = survey or Survey(deletion, {chain[-2]._p_oid, *members.values()})
                 transaction.begin()
                 attempt = Attempt(deletion, before, after, survey, allow_missing_blobs)
-                outcome = attempt.run(app, members, deletion.path[-1] if name is None else name)
+                outcome = attempt.run(root, members, deletion.path[-1] if name is None else name)
                 if commit:
                     transaction.get().setUser("zeoraid", "")
                     transaction.get().note(f"{DESCRIPTION}{join(outcome.path)} from before {deletion.tid.hex()}")
@@ -110,6 +125,7 @@ class Attempt:
         with current_site(next(filter(ISite.providedBy, aq_chain(container)), None)):
             site = Site(self.deletion, self.before, self.after, self.records, container, path, kept)
             site.check()
+            self.records.paths = {oid: join(old_path) for old_path, oid in kept.items()}
             self.records.restore(kept.values())
             site.restore_records()
             for old_path in left_out:

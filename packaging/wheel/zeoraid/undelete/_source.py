@@ -70,14 +70,17 @@ def download(options: argparse.Namespace, file: str, blobs: str) -> None:
     since = options.tid or options.since
     start = None
     log = [program(), "log", *source, "-json", *(["-since", since.hex()] if since else [])]
-    with subprocess.Popen(log, stdout=subprocess.PIPE) as process:
-        for entry in map(json.loads, process.stdout or ()):
-            if not entry.get("packed"):
-                start = int(entry["tid"], 16)
-                process.terminate()
-                break
-    if start is None:
-        raise Refused(f"found no transactions to search in {options.source}")
+    with tempfile.TemporaryFile("w+") as errors:  # they report the interruption too
+        with subprocess.Popen(log, stdout=subprocess.PIPE, stderr=errors) as process:
+            for entry in map(json.loads, process.stdout or ()):
+                if not entry.get("packed"):
+                    start = int(entry["tid"], 16)
+                    process.terminate()
+                    break
+        if start is None:
+            errors.seek(0)
+            cause = " ".join(errors.read().replace("zeoraid log: ", "").split())
+            raise Refused(cause if process.returncode else f"found no transactions to search in {options.source}")
     print(f"restoring {options.source} to {os.path.dirname(file)}", file=sys.stderr)
     copy = [program(), "copy", *source, file, "-blob-dir", blobs, "-allow-missing-blobs", "-quiet"]
     # Nothing precedes the first transaction of a database. Exit status 1 means missing blobs.
