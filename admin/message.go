@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -85,50 +86,51 @@ const (
 
 // validate returns the reason why r is invalid for op, or "".
 func (r Request) validate(op Op) string {
-	backend := op == OpRecover || op == OpDisable || op == OpPromote || op == OpDemote
-	switch {
-	case backend && r.Backend == "":
-		return fmt.Sprintf("%s requires a backend", op)
-	case !backend && r.Backend != "":
-		return fmt.Sprintf("%s does not take a backend, got %q", op, r.Backend)
-	case op != OpRecover && op != OpPromote && r.Wait:
-		return "wait applies only to recover and promote"
-	case op != OpRecover && (r.Rollback || r.Full):
-		return "rollback and full apply only to recover"
-	case op != OpDisable && r.Reason != "":
-		return "reason applies only to disable"
-	case op != OpPack && (r.Days != 0 && op != OpUsage || r.NoGC):
-		return "days and no_gc apply only to pack, and days also to usage"
-	case op != OpPack && r.IgnoreBackup:
-		return "ignore_backup applies only to pack"
-	case r.Through != 0 && (op != OpPack && op != OpRewind || r.Days != 0):
-		return "through applies only to pack and rewind, and cannot be combined with days"
-	case op == OpRewind && r.Through == 0:
-		return "rewind requires through"
-	case op != OpRewind && r.AllowMissingBlobs:
-		return "allow_missing_blobs applies only to rewind"
-	case op != OpVerify && (r.Blobs || r.Repair || r.KeepAll):
-		return "blobs, repair and keep_all apply only to verify"
-	case op != OpVerify && r.NoReferences:
-		return "no_references applies only to verify"
-	case op != OpVerify && op != OpPack && op != OpUsage && op != OpPath && r.BytesPerSecond != 0:
-		return "bytes_per_second applies only to verify, pack, usage and path"
-	case op != OpReload && op != OpPack && op != OpRewind && r.DryRun:
-		return "dry_run applies only to reload, pack and rewind"
-	case (op == OpDisconnect) != (r.Client != ""):
-		return "disconnect requires client, which applies to no other operation"
-	case op != OpLead && r.Host != "":
-		return "host applies only to lead"
-	case op == OpPack && r.DryRun && r.BytesPerSecond != 0:
-		return "bytes_per_second does not apply to a dry run"
-	case r.BytesPerSecond < 0:
-		return "bytes_per_second must not be negative"
-	case r.Days < 0 || r.Days > maxDays:
-		return fmt.Sprintf("days must be 0 to %d, not %d", maxDays, r.Days)
-	case len(r.Reason) > maxReason:
-		return fmt.Sprintf("reason is longer than %d bytes", maxReason)
+	_, badOID := storage.ParseOID(r.OID)
+	onBackend := []Op{OpRecover, OpDisable, OpPromote, OpDemote}
+	const (
+		days    = "days and no_gc apply only to pack, and days also to usage"
+		through = "through applies only to pack and rewind, and cannot be combined with days"
+		client  = "disconnect requires client, which applies to no other operation"
+	)
+	for _, rule := range []struct {
+		applies bool
+		allowed []Op // the operations that accept such a request
+		reason  string
+	}{
+		{r.Backend == "" && slices.Contains(onBackend, op), nil, fmt.Sprintf("%s requires a backend", op)},
+		{r.Backend != "", onBackend, fmt.Sprintf("%s does not take a backend, got %q", op, r.Backend)},
+		{r.Wait, []Op{OpRecover, OpPromote}, "wait applies only to recover and promote"},
+		{r.Rollback || r.Full, []Op{OpRecover}, "rollback and full apply only to recover"},
+		{r.Reason != "", []Op{OpDisable}, "reason applies only to disable"},
+		{r.Days != 0, []Op{OpPack, OpUsage}, days},
+		{r.NoGC, []Op{OpPack}, days},
+		{r.IgnoreBackup, []Op{OpPack}, "ignore_backup applies only to pack"},
+		{r.Through != 0, []Op{OpPack, OpRewind}, through},
+		{r.Through != 0 && r.Days != 0, nil, through},
+		{r.Through == 0 && op == OpRewind, nil, "rewind requires through"},
+		{r.AllowMissingBlobs, []Op{OpRewind}, "allow_missing_blobs applies only to rewind"},
+		{r.Blobs || r.Repair || r.KeepAll, []Op{OpVerify}, "blobs, repair and keep_all apply only to verify"},
+		{r.NoReferences, []Op{OpVerify}, "no_references applies only to verify"},
+		{r.BytesPerSecond != 0, []Op{OpVerify, OpPack, OpUsage, OpPath}, "bytes_per_second applies only to verify, pack, usage and path"},
+		{r.DryRun, []Op{OpReload, OpPack, OpRewind}, "dry_run applies only to reload, pack and rewind"},
+		{r.Client != "", []Op{OpDisconnect}, client},
+		{r.Client == "" && op == OpDisconnect, nil, client},
+		{r.Host != "", []Op{OpLead}, "host applies only to lead"},
+		{r.BytesPerSecond != 0 && r.DryRun, nil, "bytes_per_second does not apply to a dry run"},
+		{r.BytesPerSecond < 0, nil, "bytes_per_second must not be negative"},
+		{r.Days < 0 || r.Days > maxDays, nil, fmt.Sprintf("days must be 0 to %d, not %d", maxDays, r.Days)},
+		{len(r.Reason) > maxReason, nil, fmt.Sprintf("reason is longer than %d bytes", maxReason)},
+		{r.Since != 0 || r.NoBlobs || r.Cancel, []Op{OpUsage}, "since, no_blobs and cancel apply only to usage"},
+		{r.Cancel && r != Request{Cancel: true}, nil, "cancel cannot be combined with other fields"},
+		{r.OID != "", []Op{OpPath}, "oid applies only to path"},
+		{badOID != nil && op == OpPath, nil, "path requires an oid of up to 16 hex digits"},
+	} {
+		if rule.applies && !slices.Contains(rule.allowed, op) {
+			return rule.reason
+		}
 	}
-	return r.validateUsage(op)
+	return ""
 }
 
 // MessageType is the type of a [Message].

@@ -103,21 +103,6 @@ func (c Client) Usage(ctx context.Context, mirror string) (*UsageState, error) {
 	return &state, nil
 }
 
-// validateUsage is the part of validate for the fields that only usage and path have.
-func (r Request) validateUsage(op Op) string {
-	switch _, err := storage.ParseOID(r.OID); {
-	case op != OpUsage && (r.Since != 0 || r.NoBlobs || r.Cancel):
-		return "since, no_blobs and cancel apply only to usage"
-	case r.Cancel && r != Request{Cancel: true}:
-		return "cancel cannot be combined with other fields"
-	case op != OpPath && r.OID != "":
-		return "oid applies only to path"
-	case op == OpPath && err != nil:
-		return "path requires an oid of up to 16 hex digits"
-	}
-	return ""
-}
-
 // usage starts, joins or cancels a scan. Like a pack, the scan continues if its client disconnects.
 func (s *Server) usage(q *request) {
 	if q.body.Cancel {
