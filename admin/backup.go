@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -69,24 +70,16 @@ func backupMetrics() []metric[Backup] {
 // backupView is the card of a backup on the status page.
 type backupView struct {
 	Backup
-	Tone          tone
+	Tone          present.Tone
 	Behind        string
 	Why, Next     string
 	From, Through time.Time // zero if nothing is restorable
 }
 
 func backupViewOf(b Backup) backupView {
-	v := backupView{Backup: b, Tone: toneOK, Behind: "none", Why: capitalize(plain(b.Reason)), Next: capitalize(plain(b.Hint))}
-	switch {
-	case b.State == BackupFailing:
-		v.Tone = toneBad
-	case len(b.Warnings) > 0:
-		v.Tone = toneWarn
-	case b.State == BackupStarting:
-		v.Tone = toneBusy
-	}
+	v := backupView{Backup: b, Tone: present.BackupTone(b.State, b.Warnings), Behind: "none", Why: capitalize(plain(b.Reason)), Next: capitalize(plain(b.Hint))}
 	if b.Lag > 0 {
-		v.Behind = formatDuration(b.Lag)
+		v.Behind = present.Duration(b.Lag)
 	}
 	if b.RestorableThrough != 0 {
 		v.From, v.Through = b.RestorableFrom.time(), b.RestorableThrough.time()

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -128,7 +129,7 @@ func (s *Server) disconnect(q *request) {
 		end.Hint = "a commit that is finishing cannot be interrupted; if it takes long, check the backends with zeoraid status"
 	}
 	if r := s.histories[client.Storage]; r != nil { // without the label, because the events need no token
-		r.addEvent(s.cfg.Clock(), toneNeutral, "An operator disconnected client "+client.ID)
+		r.addEvent(s.cfg.Clock(), present.Neutral, "An operator disconnected client "+client.ID)
 	}
 	q.w.Header().Set("Content-Type", "application/x-ndjson")
 	if q.send(Message{Type: TypeBegin, Text: "disconnect client " + client.ID}) == nil {

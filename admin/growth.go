@@ -6,6 +6,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/growth"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // Each host of a cluster records the growth in its own state directory. A standby takes the sizes
@@ -93,7 +94,7 @@ func (s *Server) settledSize(mirror string) int64 {
 // size returns the size of the largest in-sync backend, or 0 if it is unknown.
 func (m Mirror) size() (bytes int64) {
 	for _, b := range m.Backends {
-		if b.State == inSync {
+		if b.State == present.InSync {
 			bytes = max(bytes, b.SizeBytes)
 		}
 	}

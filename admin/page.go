@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -42,8 +43,8 @@ func newAssets() (*assets, error) {
 	}
 	a.build = hex.EncodeToString(sum.Sum(nil)[:6])
 	a.page, err = template.New("page").Funcs(template.FuncMap{
-		"plain": plain, "size": plaintext.Size, "grouped": groupDigits, "plural": plural, "rate": formatRate, "duration": formatDuration,
-		"oid": shortOID, "trim": strings.TrimSpace, "split": strings.SplitAfter, "hostTone": hostTone, "tidTime": TID.time,
+		"plain": plain, "size": plaintext.Size, "grouped": groupDigits, "plural": plural, "rate": present.Rate, "duration": present.Duration,
+		"left": present.Left, "oid": present.OID, "trim": strings.TrimSpace, "split": strings.SplitAfter, "hostTone": hostTone, "tidTime": TID.time,
 		"lines":    func(s []string) string { return strings.Join(s, "\n") },
 		"sentence": func(s string) string { return capitalize(plain(s)) + "." },
 		"pair":     func(a, b string) []string { return []string{a, b} },

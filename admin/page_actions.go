@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -36,13 +37,13 @@ func backendActions(m Mirror, b Backend) (all []action) {
 	}
 	name := plain(b.Name)
 	full := b.Role == storage.RoleFull.String()
-	if b.State == failed || b.State == disabled {
+	if b.State == present.Failed || b.State == present.Disabled {
 		add(action{Op: OpRecover, Label: "Recover", Question: fmt.Sprintf("Recover %s?", name), Effects: []string{
 			"The backend is opened, compared with the others and resynced. It rejoins the in-sync set once it has caught up.",
 			"The database stays available; commits may be delayed briefly.",
 		}})
 	}
-	if !full && b.State != disabled {
+	if !full && b.State != present.Disabled {
 		add(action{Op: OpPromote, Label: "Promote", Question: fmt.Sprintf("Make %s a full backend?", name), Effects: []string{
 			"The backend is resynced. After that, every commit waits for it, and it serves reads.",
 		}})
@@ -51,7 +52,7 @@ func backendActions(m Mirror, b Backend) (all []action) {
 		add(action{Op: OpDemote, Label: "Demote", Question: fmt.Sprintf("Make %s %s again?", name, describeRole(b.Configured)), Dangerous: true,
 			Effects: append([]string{"Commits no longer wait for this backend, and it does not count toward the write quorum."}, withdrawalEffects(m, b)...)})
 	}
-	if b.State != disabled && canWithdraw(m, b, false) {
+	if b.State != present.Disabled && canWithdraw(m, b, false) {
 		effects := []string{fmt.Sprintf("%s receives no writes, even after a restart, until you recover it.", name)}
 		add(action{Op: OpDisable, Label: "Disable", Question: fmt.Sprintf("Disable %s?", name), Effects: append(effects, withdrawalEffects(m, b)...), Fields: "reason", Dangerous: true})
 	}
@@ -89,7 +90,7 @@ func canWithdraw(m Mirror, b Backend, role bool) bool {
 			continue
 		}
 		full++
-		if other.State == inSync {
+		if other.State == present.InSync {
 			live++
 		}
 	}
@@ -110,7 +111,7 @@ func withdrawalEffects(m Mirror, b Backend) []string {
 		}
 	}
 	switch {
-	case b.State != inSync:
+	case b.State != present.InSync:
 		return nil
 	case len(left) < m.WriteQuorum:
 		return []string{fmt.Sprintf("The write quorum is %d: commits will fail until you recover a backend.", m.WriteQuorum)}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -116,13 +117,10 @@ type clientsView struct {
 
 type clientRow struct {
 	ZEOClient
-	Tone       tone
+	Tone       present.Tone
 	Age, For   string
 	Disconnect action
 }
-
-// slowLock is how long a client may hold the commit lock before the page highlights it.
-const slowLock = 5 * time.Second
 
 func (s *Server) fillClients(r *http.Request, v *consoleView) *Failure {
 	list, f := s.clients("")
@@ -145,15 +143,15 @@ func (s *Server) fillClients(r *http.Request, v *consoleView) *Failure {
 }
 
 func clientRowOf(c ZEOClient, now time.Time) clientRow {
-	row := clientRow{ZEOClient: c, Tone: toneBusy, Age: formatDuration(now.Sub(c.Connected))}
+	row := clientRow{ZEOClient: c, Tone: present.Busy, Age: present.Duration(now.Sub(c.Connected))}
 	switch took := now.Sub(c.Since); {
 	case c.State == zeoserver.ClientIdle:
-		row.Tone = toneNeutral
-	case took < slowLock:
+		row.Tone = present.Neutral
+	case took < present.SlowLock:
 	case c.State == zeoserver.ClientWaiting:
-		row.Tone, row.For = toneWarn, formatDuration(took)
+		row.Tone, row.For = present.Warn, present.Duration(took)
 	default:
-		row.Tone, row.For = toneBad, formatDuration(took)
+		row.Tone, row.For = present.Bad, present.Duration(took)
 	}
 	name := plain(cmp.Or(c.Label, c.Address))
 	row.Disconnect = action{
@@ -195,7 +193,7 @@ type objectView struct {
 
 // Object returns the view of an oid, which may be an [OID] or its text.
 func (v consoleView) Object(mirror string, oid any) objectView {
-	o := objectView{OID: shortOID(fmt.Sprint(oid))}
+	o := objectView{OID: present.OID(fmt.Sprint(oid))}
 	if v.CanAct && slices.ContainsFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == mirror }) {
 		a := pathAction(mirror)
 		a.Label, a.AriaLabel, a.Body = o.OID, "Find the path to "+o.OID, Request{OID: o.OID}.String()

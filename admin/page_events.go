@@ -3,6 +3,8 @@ package admin
 import (
 	"fmt"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // recentEvents merges the recorded events with the state changes of the backends, and returns the
@@ -22,7 +24,7 @@ func stateEvents(b Backend) (all []pageEvent) {
 	for i, c := range b.History {
 		last := i == len(b.History)-1
 		n := pageEvent{At: c.Time, Times: 1}
-		if n.Tone, n.Text = describeChange(b.Name, c); n.Text == "" || c.To == suspect && !last && b.History[i+1].To == failed {
+		if n.Tone, n.Text = describeChange(b.Name, c); n.Text == "" || c.To == present.Suspect && !last && b.History[i+1].To == present.Failed {
 			continue
 		}
 		if len(all) > 0 && all[len(all)-1].Text == n.Text {
@@ -38,29 +40,29 @@ func stateEvents(b Backend) (all []pageEvent) {
 // before its recovery starts. Nothing has gone wrong.
 const reenabledReason = "re-enabled by an operator; resync pending"
 
-func describeChange(name string, c Change) (tone, string) {
+func describeChange(name string, c Change) (present.Tone, string) {
 	why := trimReason(name, c.Reason)
 	name = plain(name)
 	switch {
-	case c.From == c.To, c.To == recovering: // a repair is recorded separately; a resync is shown by its outcome
+	case c.From == c.To, c.To == present.Recovering: // a repair is recorded separately; a resync is shown by its outcome
 		return "", ""
-	case c.To == failed && c.Reason == reenabledReason:
+	case c.To == present.Failed && c.Reason == reenabledReason:
 		return "", ""
-	case c.To == inSync && c.From == recovering:
-		return toneOK, name + " has recovered and is in sync"
-	case c.To == inSync:
-		return toneOK, name + " is in sync"
-	case c.To == suspect:
-		return toneWarn, fmt.Sprintf("A request to %s failed: %s", name, why)
-	case c.To == failed && c.From == recovering:
-		return toneBad, fmt.Sprintf("%s could not be recovered: %s", name, why)
-	case c.To == failed:
-		return toneBad, fmt.Sprintf("%s failed: %s", name, why)
-	case c.To == disabled:
-		return toneWarn, fmt.Sprintf("%s was disabled: %s", name, why)
+	case c.To == present.InSync && c.From == present.Recovering:
+		return present.OK, name + " has recovered and is in sync"
+	case c.To == present.InSync:
+		return present.OK, name + " is in sync"
+	case c.To == present.Suspect:
+		return present.Warn, fmt.Sprintf("A request to %s failed: %s", name, why)
+	case c.To == present.Failed && c.From == present.Recovering:
+		return present.Bad, fmt.Sprintf("%s could not be recovered: %s", name, why)
+	case c.To == present.Failed:
+		return present.Bad, fmt.Sprintf("%s failed: %s", name, why)
+	case c.To == present.Disabled:
+		return present.Warn, fmt.Sprintf("%s was disabled: %s", name, why)
 	}
-	if c.To == standby {
-		return toneNeutral, name + " is ready as a spare"
+	if c.To == present.Standby {
+		return present.Neutral, name + " is ready as a spare"
 	}
-	return toneNeutral, name + " is replicating asynchronously"
+	return present.Neutral, name + " is replicating asynchronously"
 }

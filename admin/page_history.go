@@ -4,12 +4,14 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -46,18 +48,19 @@ type history struct {
 func (r *history) addSample(v sample) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.samples) == maxSamples {
-		copy(r.samples, r.samples[1:])
-		r.samples = r.samples[:maxSamples-1]
-	}
-	r.samples = append(r.samples, v)
+	r.samples = appendLatest(r.samples, v, maxSamples)
+}
+
+// appendLatest appends v, and drops the oldest elements beyond limit.
+func appendLatest[T any](all []T, v T, limit int) []T {
+	return append(slices.Delete(all, 0, max(0, len(all)+1-limit)), v)
 }
 
 // snapshot returns copies of the samples and events. Their elements are immutable.
 func (r *history) snapshot() ([]sample, []pageEvent) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]sample(nil), r.samples...), append([]pageEvent(nil), r.events...)
+	return slices.Clone(r.samples), slices.Clone(r.events)
 }
 
 // startRecording starts recording the history of all mirrors until Shutdown. Further calls do
@@ -218,40 +221,36 @@ const (
 // pageEvent is an entry in the page's list of recent events.
 type pageEvent struct {
 	At    time.Time
-	Tone  tone
+	Tone  present.Tone
 	Text  string
 	Times int // number of consecutive occurrences; At is the last one
 }
 
-func (r *history) addEvent(at time.Time, t tone, text string) {
+func (r *history) addEvent(at time.Time, t present.Tone, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.events) == maxEvents {
-		copy(r.events, r.events[1:])
-		r.events = r.events[:maxEvents-1]
-	}
-	r.events = append(r.events, pageEvent{At: at, Tone: t, Text: plain(text), Times: 1})
+	r.events = appendLatest(r.events, pageEvent{At: at, Tone: t, Text: plain(text), Times: 1}, maxEvents)
 }
 
 // observe records the events that are not part of a backend's own history.
 func (r *history) observe(e raidstorage.Event) {
 	switch e.Kind {
 	case raidstorage.EventChange:
-		r.addEvent(e.Time, toneNeutral, "Configuration changed: "+e.Reason)
+		r.addEvent(e.Time, present.Neutral, "Configuration changed: "+e.Reason)
 	case raidstorage.EventRoom:
-		t, text := toneOK, "%s has enough disk space again: %s"
+		t, text := present.OK, "%s has enough disk space again: %s"
 		if e.LowRoom {
-			t, text = toneWarn, "%s is low on disk space: %s"
+			t, text = present.Warn, "%s is low on disk space: %s"
 		}
 		r.addEvent(e.Time, t, fmt.Sprintf(text, e.Backend, e.Reason))
 	case raidstorage.EventWarning:
-		t := toneWarn
+		t := present.Warn
 		if e.Cleared {
-			t = toneOK
+			t = present.OK
 		}
 		r.addEvent(e.Time, t, capitalize(e.String()))
 	case raidstorage.EventRepair:
-		r.addEvent(e.Time, toneWarn, "Repaired: "+e.Reason)
+		r.addEvent(e.Time, present.Warn, "Repaired: "+e.Reason)
 	case raidstorage.EventScrub:
 		r.addVerification(e.Time, "Scrub finished", reportOf(*e.Scrub))
 	}
@@ -307,7 +306,7 @@ func (r *history) detectClientPack(before, now raidstorage.Status, at time.Time)
 	r.packed = false
 	r.mu.Unlock()
 	if !recorded && before.Membership.PackHorizon != now.Membership.PackHorizon {
-		r.addEvent(at, toneNeutral, "Packed by a client: old revisions were removed")
+		r.addEvent(at, present.Neutral, "Packed by a client: old revisions were removed")
 	}
 }
 
@@ -317,7 +316,7 @@ func (r *history) addScheduledPack(run autopack.Run) {
 	r.packed = true
 	r.mu.Unlock()
 	if run.Result == autopack.ResultOK || run.Result == autopack.ResultLimited {
-		r.addEvent(run.Ended, toneOK, fmt.Sprintf("Packed on schedule: freed %s on each backend", plaintext.Size(run.Freed)))
+		r.addEvent(run.Ended, present.OK, fmt.Sprintf("Packed on schedule: freed %s on each backend", plaintext.Size(run.Freed)))
 	}
 }
 
@@ -339,14 +338,14 @@ func (s *Server) recordJob(j *job) {
 	switch f := failureOf(j.err); {
 	case f != nil && f.Kind == KindClosed:
 		if j.key.op == OpVerify && s.ctx.Err() == nil {
-			r.addEvent(at, toneNeutral, "Verification canceled: the client that requested it disconnected")
+			r.addEvent(at, present.Neutral, "Verification canceled: the client that requested it disconnected")
 		}
 	case errors.Is(j.err, errScanCanceled):
-		r.addEvent(at, toneNeutral, "Usage scan canceled")
+		r.addEvent(at, present.Neutral, "Usage scan canceled")
 	case f != nil && j.key.backend != "":
-		r.addEvent(at, toneWarn, fmt.Sprintf("%s %s failed: %s", capitalize(string(j.key.op)), j.key.backend, trimReason(j.key.backend, f.Text)))
+		r.addEvent(at, present.Warn, fmt.Sprintf("%s %s failed: %s", capitalize(string(j.key.op)), j.key.backend, trimReason(j.key.backend, f.Text)))
 	case f != nil:
-		r.addEvent(at, toneWarn, fmt.Sprintf("%s failed: %s", capitalize(string(j.key.op)), f.Text))
+		r.addEvent(at, present.Warn, fmt.Sprintf("%s failed: %s", capitalize(string(j.key.op)), f.Text))
 	case j.key.op == OpPack:
 		text := "Packed: old revisions were removed"
 		if j.freed != nil {
@@ -355,15 +354,15 @@ func (s *Server) recordJob(j *job) {
 		r.mu.Lock()
 		r.packed = true
 		r.mu.Unlock()
-		r.addEvent(at, toneOK, text)
+		r.addEvent(at, present.OK, text)
 		last := s.cfg.Mirrors[j.key.mirror].Status().LastTID
 		if hint := futureHint(storage.TID(j.request.Through), last, at); hint != "" {
-			r.addEvent(at, toneWarn, capitalize(hint))
+			r.addEvent(at, present.Warn, capitalize(hint))
 		}
 	case j.key.op == OpUsage:
-		r.addEvent(at, toneNeutral, "Usage scan finished")
+		r.addEvent(at, present.Neutral, "Usage scan finished")
 	case j.rewind != nil:
-		r.addEvent(at, toneWarn, capitalize(j.rewind.summary()))
+		r.addEvent(at, present.Warn, capitalize(j.rewind.summary()))
 	case j.report != nil:
 		r.addVerification(at, "Verified", j.report)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/growth"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 const day = 24 * time.Hour
@@ -15,8 +16,8 @@ const day = 24 * time.Hour
 // tile is a key figure at the top of the overview.
 type tile struct {
 	Label, Value, Note string
-	Tone               tone   // empty unless the figure needs attention
-	View               string // the view with the details, if any
+	Tone               present.Tone // empty unless the figure needs attention
+	View               string       // the view with the details, if any
 }
 
 // tilesOf returns the key figures of a mirror.
@@ -24,8 +25,8 @@ func tilesOf(m Mirror, st Status, sizes []growth.Sample) (all []tile) {
 	if i := slices.IndexFunc(st.Servers, func(s Served) bool { return s.Name == m.Name }); i >= 0 {
 		s := st.Servers[i]
 		clients := tile{Label: "Clients", Value: groupDigits(int64(s.Connections)), Note: "none is blocked", View: "clients"}
-		if held := st.Time.Sub(s.LockedSince); s.Waiting > 0 && !s.LockedSince.IsZero() && held >= slowLock {
-			clients.Tone, clients.Note = toneBad, fmt.Sprintf("%d blocked, lock held for %s", s.Waiting, formatDuration(held))
+		if held := st.Time.Sub(s.LockedSince); s.Waiting > 0 && !s.LockedSince.IsZero() && held >= present.SlowLock {
+			clients.Tone, clients.Note = present.Bad, fmt.Sprintf("%d blocked, lock held for %s", s.Waiting, present.Duration(held))
 		}
 		all = append(all, clients, tile{Label: "Conflicts", Value: groupDigits(s.Conflicts), Note: "in " + plural(s.Commits, "commit", "commits"), View: "conflicts"})
 	}
@@ -35,9 +36,9 @@ func tilesOf(m Mirror, st Status, sizes []growth.Sample) (all []tile) {
 	all = append(all, backupTile(m.Backups))
 	if c := st.Cluster; c != nil {
 		standbys := slices.DeleteFunc(slices.Clone(c.Hosts), func(h ClusterHost) bool { return h.State != string(cluster.StandsBy) })
-		t := tile{Label: "Leader", Value: plain(c.Leader), Note: plural(int64(len(standbys)), "standby", "standbys")}
+		t := tile{Label: "Leader", Value: plain(c.Leader), Note: present.Count(len(standbys), "standby", "standbys")}
 		if len(standbys) == 0 {
-			t.Tone = toneWarn
+			t.Tone = present.Warn
 		}
 		all = append(all, t)
 	}
@@ -49,10 +50,10 @@ func backupTile(backups []Backup) tile {
 	if len(backups) == 0 {
 		return tile{Label: "Backup", Value: "None", Note: "no continuous backup"}
 	}
-	worst := slices.MaxFunc(backups, func(a, b Backup) int { return severity(backupViewOf(a).Tone) - severity(backupViewOf(b).Tone) })
+	worst := slices.MaxFunc(backups, func(a, b Backup) int { return backupViewOf(a).Tone.Compare(backupViewOf(b).Tone) })
 	v := backupViewOf(worst)
 	t := tile{Label: "Backup", Value: capitalize(worst.State), Note: "lag: " + v.Behind}
-	if v.Tone != toneOK {
+	if v.Tone != present.OK {
 		t.Tone = v.Tone
 	}
 	return t
@@ -64,9 +65,9 @@ func describeGrowth(sizes []growth.Sample, period time.Duration) string {
 	case over == 0:
 		return ""
 	case bytes < 0:
-		return fmt.Sprintf("−%s in %s", plaintext.Size(-bytes), formatDuration(over))
+		return fmt.Sprintf("−%s in %s", plaintext.Size(-bytes), present.Duration(over))
 	default:
-		return fmt.Sprintf("+%s in %s", plaintext.Size(bytes), formatDuration(over))
+		return fmt.Sprintf("+%s in %s", plaintext.Size(bytes), present.Duration(over))
 	}
 }
 
@@ -81,12 +82,12 @@ func growthViewOf(m Mirror, sizes []growth.Sample) *growthView {
 	v := &growthView{Change: describeGrowth(sizes, sizes[len(sizes)-1].Time.Sub(sizes[0].Time))} // over the whole chart
 	perDay, soonest := growth.Trend(sizes), 365.0                                                // days; a later date would be a guess
 	for _, b := range m.Backends {
-		if perDay <= 0 || b.State != inSync || b.FreeBytes < 0 {
+		if perDay <= 0 || b.State != present.InSync || b.FreeBytes < 0 {
 			continue
 		}
 		if days := float64(b.FreeBytes) / perDay; days < soonest {
 			soonest = days
-			v.Forecast = fmt.Sprintf("If the trend continues, the disk of %s is full in about %s.", plain(b.Name), formatDuration(time.Duration(days*float64(day))))
+			v.Forecast = fmt.Sprintf("If the trend continues, the disk of %s is full in about %s.", plain(b.Name), present.Duration(time.Duration(days*float64(day))))
 		}
 	}
 	return v
@@ -95,7 +96,7 @@ func growthViewOf(m Mirror, sizes []growth.Sample) *growthView {
 // gauge shows how full a backend's disk is.
 type gauge struct {
 	Text string
-	Tone tone
+	Tone present.Tone
 	Bar  []segment
 }
 
@@ -108,22 +109,22 @@ func gaugeOf(b Backend) *gauge {
 	own := min(max(0, b.SizeBytes), used)
 	g := &gauge{Text: fmt.Sprintf("%.0f%% of %s used", 100*float64(used)/float64(b.DiskBytes), plaintext.Size(b.DiskBytes)), Bar: barOf(b.DiskBytes, []string{"live", "other"}, own, used-own)}
 	if b.RoomWarning != "" {
-		g.Tone = toneWarn
+		g.Tone = present.Warn
 	}
 	return g
 }
 
 // hostTone returns the severity of a host's state.
-func hostTone(h ClusterHost) tone {
+func hostTone(h ClusterHost) present.Tone {
 	switch {
 	case h.State == offline || h.Fault != "":
-		return toneBad
+		return present.Bad
 	case h.State == otherConfiguration:
-		return toneWarn
+		return present.Warn
 	case h.State == string(cluster.TakingOver):
-		return toneBusy
+		return present.Busy
 	case h.State == string(cluster.Leads):
-		return toneOK
+		return present.OK
 	}
-	return toneNeutral
+	return present.Neutral
 }

@@ -6,48 +6,29 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
-// recoveryTask describes the progress of a resync. It prefers bytes, because transactions vary in
-// size. Storages that do not report sizes count as 0 bytes.
+// recoveryTask describes the progress of a resync.
 func recoveryTask(r Recovery) taskView {
-	w := taskView{Title: "Resyncing", Since: r.Started, Part: -1}
+	w := taskView{Title: "Resyncing", Since: r.Started, Percent: -1}
 	switch raidstorage.RecoveryPhase(r.Phase) {
 	case raidstorage.PhaseCompare:
 		w.Text = "comparing with the other backends"
-		return w
 	case raidstorage.PhaseJoin:
 		w.Text = "caught up, joining the in-sync set"
-		return w
 	case raidstorage.PhaseAlign:
 		w.Text = "packing to match the other backends"
-		return w
-	}
-	w.Text = fmt.Sprintf("%s copied", plural(r.Transactions, "transaction", "transactions"))
-	if r.Bytes > 0 {
-		w.Text = plaintext.Size(r.Bytes) + " copied"
-	}
-	switch {
-	case r.BytesToDo > 0:
-		w.Part = float64(r.Bytes) / float64(r.Bytes+r.BytesToDo)
-		w.Text = fmt.Sprintf("%s of %s copied", plaintext.Size(r.Bytes), plaintext.Size(r.Bytes+r.BytesToDo))
-	case r.TransactionsToDo > 0:
-		w.Part = float64(r.Transactions) / float64(r.Transactions+r.TransactionsToDo)
-	}
-	if r.Left > 0 && w.Part >= 0 {
-		w.Left = formatDuration(r.Left)
+	default:
+		w.Percent, w.Text = present.Resync(r.Transactions, r.TransactionsToDo, r.Bytes, r.BytesToDo)
+		w.Left = r.Left
 	}
 	return w
 }
 
 // newTask returns a task with the estimates done and left, which are 0 if unknown.
 func newTask(title string, since time.Time, done float64, left time.Duration) taskView {
-	w := taskView{Title: title, Since: since, Part: cmp.Or(done, -1)}
-	if left > 0 {
-		w.Left = formatDuration(max(left, time.Second))
-	}
-	return w
+	return taskView{Title: title, Since: since, Percent: int(cmp.Or(100*done, -1)), Left: left}
 }
 
 // packTask describes the phase of a pack.
@@ -56,9 +37,8 @@ func packTask(m Mirror) taskView {
 	w := newTask("Packing", p.Started, p.Done, p.Left)
 	switch raidstorage.PackPhase(p.Phase) {
 	case raidstorage.PackWaiting:
-		w.Text = "waiting for " + plain(p.Reason)
-		if p.Reason == "" {
-			w.Text = "starting"
+		if w.Text = "starting"; p.Reason != "" {
+			w.Text = "waiting for " + plain(p.Reason)
 		}
 	case raidstorage.PackFinding:
 		w.Text = "finding unreferenced objects"

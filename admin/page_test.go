@@ -233,7 +233,7 @@ func TestServerKeepsOneHourOfSamples(t *testing.T) {
 		if commits, loads := slices.Max(m.Commits), slices.Max(m.Loads); commits != 5 || loads < 5 {
 			t.Errorf("%v commits and %v loads a second, want 5", commits, loads)
 		}
-		if _, page := r.ask("GET", "/", ""); !strings.Contains(page, "Commits per second <b>5</b>") {
+		if _, page := r.ask("GET", "/", ""); !strings.Contains(page, "Commits per second <b>5.0</b>") {
 			t.Errorf("the page has no numbers:\n%s", page)
 		}
 	})

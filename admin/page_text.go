@@ -1,20 +1,19 @@
 package admin
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // headline summarizes the condition of a mirror, and what it means for the site's users.
-func headline(m Mirror) (t tone, head, lead string) {
+func headline(m Mirror) (t present.Tone, head, lead string) {
 	var full, others []Backend
 	var synced []string
 	for _, b := range m.Backends {
@@ -23,7 +22,7 @@ func headline(m Mirror) (t tone, head, lead string) {
 			continue
 		}
 		full = append(full, b)
-		if b.State == inSync {
+		if b.State == present.InSync {
 			synced = append(synced, plain(b.Name))
 		}
 	}
@@ -35,13 +34,13 @@ func headline(m Mirror) (t tone, head, lead string) {
 	switch m.Condition {
 	case raidstorage.Optimal.String():
 		if trouble := describeProblems(others); trouble != "" {
-			return toneWarn, "Operational, but " + trouble, describeRedundancy(synced)
+			return present.Warn, "Operational, but " + trouble, describeRedundancy(synced)
 		}
-		return toneOK, "Healthy", describeRedundancy(synced)
+		return present.OK, "Healthy", describeRedundancy(synced)
 	case raidstorage.Recovering.String():
-		return toneBusy, trouble, safe
+		return present.Busy, trouble, safe
 	case raidstorage.Degraded.String():
-		return toneWarn, trouble, safe
+		return present.Warn, trouble, safe
 	}
 	switch {
 	case len(synced) == 0:
@@ -54,9 +53,9 @@ func headline(m Mirror) (t tone, head, lead string) {
 		lead = capitalize(plain(m.Reason)) + ". " + resolutionHint(m)
 	}
 	if trouble != "" {
-		return toneBad, "Commits are failing: " + trouble, lead
+		return present.Bad, "Commits are failing: " + trouble, lead
 	}
-	return toneBad, "Commits are failing", lead
+	return present.Bad, "Commits are failing", lead
 }
 
 // contradictory reports whether commits are failing although enough backends are in sync. That
@@ -64,7 +63,7 @@ func headline(m Mirror) (t tone, head, lead string) {
 func contradictory(m Mirror) bool {
 	synced := 0
 	for _, b := range m.Backends {
-		if b.Role == storage.RoleFull.String() && b.State == inSync {
+		if b.Role == storage.RoleFull.String() && b.State == present.InSync {
 			synced++
 		}
 	}
@@ -85,7 +84,7 @@ func describeProblems(all []Backend) string {
 	for _, v := range [...]struct {
 		what   string
 		states []string
-	}{{"down", []string{failed, suspect}}, {"resyncing", []string{recovering}}, {"disabled", []string{disabled}}} {
+	}{{"down", []string{present.Failed, present.Suspect}}, {"resyncing", []string{present.Recovering}}, {"disabled", []string{present.Disabled}}} {
 		var names []string
 		for _, b := range all {
 			if slices.Contains(v.states, b.State) {
@@ -132,7 +131,7 @@ func notesOf(m Mirror, vc viewContext) (all []string) {
 		}
 	}
 	for _, b := range m.Backends {
-		if mayBeLost(b) {
+		if present.MayBeLost(b.State, b.Reason) {
 			all = append(all, fmt.Sprintf("%s: %s. %s.", plain(b.Name), trimReason(b.Name, b.Reason), capitalize(hintLastCopy)))
 		}
 	}
@@ -169,12 +168,7 @@ func capitalize(s string) string {
 	return strings.ToUpper(s[:1]) + s[1:]
 }
 
-func are(n int) string {
-	if n == 1 {
-		return "is"
-	}
-	return "are"
-}
+func are(n int) string { return present.Form(n, "is", "are") }
 
 // joinNames formats names as "a, b and c".
 func joinNames(names []string) string {
@@ -184,48 +178,16 @@ func joinNames(names []string) string {
 	return strings.Join(names, "")
 }
 
+// plural is present.Count with grouped digits.
 func plural(n int64, one, many string) string {
-	if n == 1 {
-		return "1 " + one
-	}
-	return groupDigits(n) + " " + many
+	return groupDigits(n) + " " + present.Form(n, one, many)
 }
 
 // groupDigits separates thousands with a thin space, which no locale reads as a decimal point.
 func groupDigits(n int64) string {
 	digits := strconv.FormatInt(n, 10)
-	var parts []string
-	for len(digits) > 3 && digits[len(digits)-4] != '-' {
-		parts = append(parts, digits[len(digits)-3:])
-		digits = digits[:len(digits)-3]
+	for i := len(digits) - 3; i > 0 && digits[i-1] != '-'; i -= 3 {
+		digits = digits[:i] + "\u202f" + digits[i:]
 	}
-	parts = append(parts, digits)
-	slices.Reverse(parts)
-	return strings.Join(parts, "\u202f")
+	return digits
 }
-
-func formatRate(perSecond float64) string {
-	switch {
-	case perSecond == 0:
-		return "0"
-	case perSecond < 10:
-		return strings.TrimSuffix(fmt.Sprintf("%.1f", perSecond), ".0")
-	}
-	return groupDigits(int64(perSecond + 0.5))
-}
-
-// formatDuration formats d in its most significant unit.
-func formatDuration(d time.Duration) string {
-	switch {
-	case d < time.Minute:
-		return plural(int64(max(time.Second, d)/time.Second), "second", "seconds")
-	case d < 2*time.Hour:
-		return plural(int64(d.Round(time.Minute)/time.Minute), "minute", "minutes")
-	case d < 48*time.Hour:
-		return plural(int64(d.Round(time.Hour)/time.Hour), "hour", "hours")
-	}
-	return plural(int64(d.Round(24*time.Hour)/(24*time.Hour)), "day", "days")
-}
-
-// shortOID converts the 16 hex digits of an oid to the form that the commands print, such as 0x1a2b.
-func shortOID(digits string) string { return "0x" + cmp.Or(strings.TrimLeft(digits, "0"), "0") }

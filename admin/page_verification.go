@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // maxFindingsShown bounds the findings on the page.
@@ -13,7 +15,7 @@ const maxFindingsShown = 20
 // verificationView is the result of a verification or a scrub.
 type verificationView struct {
 	Report
-	Tone        tone
+	Tone        present.Tone
 	Text, Short string
 }
 
@@ -43,7 +45,7 @@ func (s *Server) lastVerification(m Mirror) *verificationView {
 	}
 	t, text := describeVerification(r)
 	v := &verificationView{Report: *r, Tone: t, Text: capitalize(plain(text))}
-	v.Short = map[tone]string{toneOK: "passed", toneNeutral: "nothing to compare", toneWarn: "incomplete", toneBad: "problems found"}[t]
+	v.Short = map[present.Tone]string{present.OK: "passed", present.Neutral: "nothing to compare", present.Warn: "incomplete", present.Bad: "problems found"}[t]
 	v.Listed = r.Listed[:min(len(r.Listed), maxFindingsShown)]
 	return v
 }
@@ -61,16 +63,16 @@ func (s *Server) lastReferences(mirror string) (v *referencesView) {
 }
 
 // describeVerification returns the severity and the summary of a verification's result.
-func describeVerification(report *Report) (tone, string) {
+func describeVerification(report *Report) (present.Tone, string) {
 	switch f := report.differences(); {
 	case f != nil && f.Kind == KindDifferent:
-		return toneBad, f.Text
+		return present.Bad, f.Text
 	case f != nil:
-		return toneWarn, f.Text
+		return present.Warn, f.Text
 	case report.Alone():
-		return toneNeutral, report.verdict()
+		return present.Neutral, report.verdict()
 	}
-	return toneOK, report.verdict()
+	return present.OK, report.verdict()
 }
 
 // jobResults holds the results of the latest jobs of the admin API that the views show.

@@ -9,34 +9,12 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // The page is rendered on the server from the same Status that API clients get. Its script only
 // swaps in the new page, so a browser without JavaScript shows the same content.
-
-// tone is the severity of an item. Its value names a CSS class and an icon, so that colour is not
-// the only indicator.
-type tone string
-
-const (
-	toneOK      tone = "well"
-	toneNeutral tone = "calm"
-	toneBusy    tone = "work" // a resync or takeover is in progress
-	toneWarn    tone = "warn"
-	toneBad     tone = "bad"
-)
-
-// Values of Backend.State.
-const (
-	failed     = "failed"
-	inSync     = "in sync"
-	suspect    = "suspect"
-	recovering = "recovering"
-	disabled   = "disabled"
-	following  = "following"
-	standby    = "standby"
-)
 
 // pageView is the data of the page template.
 type pageView struct {
@@ -44,7 +22,7 @@ type pageView struct {
 	Build   string // the script reloads the whole page when this changes
 	Time    time.Time
 	Title   string
-	Tone    tone
+	Tone    present.Tone
 	Access  access
 	Mirrors []mirrorView
 	View    consoleView
@@ -54,7 +32,7 @@ type pageView struct {
 
 // clusterView describes the leader and the hosts.
 type clusterView struct {
-	Tone  tone
+	Tone  present.Tone
 	Head  string
 	Lead  string
 	Term  uint64
@@ -75,7 +53,7 @@ type mirrorView struct {
 	Key       string // the exact name
 	Name      string
 	Condition string // as the commands print it
-	Tone      tone
+	Tone      present.Tone
 	Head      string // the headline
 	Lead      string // the sentence below the headline
 	Notes     []string
@@ -104,7 +82,7 @@ type backendView struct {
 	Size    string
 	Free    string
 	Disk    *gauge
-	Tone    tone
+	Tone    present.Tone
 	Kind    string // the role, unless it is full
 	Behind  string
 	Why     string
@@ -116,20 +94,17 @@ type backendView struct {
 
 // taskView describes an operation in progress.
 type taskView struct {
-	Title string
-	Text  string
-	Part  float64 // the fraction done, or -1 if unknown
-	Left  string  // the remaining time, or "" if unknown
-	Since time.Time
+	Title   string
+	Text    string
+	Percent int           // -1 if unknown
+	Left    time.Duration // 0 if unknown
+	Since   time.Time
 }
-
-// Percent returns Part as a percentage.
-func (w taskView) Percent() int { return int(100 * w.Part) }
 
 // view returns the data of the page for r.
 func (s *Server) view(r *http.Request) pageView {
 	st, access := s.statusFor(r), s.accessFor(r)
-	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: toneOK, Access: access, View: s.consoleViewOf(r, st, access)}
+	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: present.OK, Access: access, View: s.consoleViewOf(r, st, access)}
 	v.Served = slices.DeleteFunc(slices.Clone(st.Servers), func(v Served) bool { return s.cfg.Mirrors[v.Name] != nil })
 	for _, m := range st.Mirrors {
 		view := mirrorViewOf(m, viewContext{
@@ -148,18 +123,18 @@ func (s *Server) view(r *http.Request) pageView {
 		}
 		if st.Cluster != nil && st.Cluster.EtcdWarning != "" {
 			view.Notes = append(view.Notes, capitalize(plain(st.Cluster.EtcdWarning))+".")
-			if view.Tone == toneOK {
-				view.Tone, view.Head = toneWarn, "Operational, but etcd needs attention"
+			if view.Tone == present.OK {
+				view.Tone, view.Head = present.Warn, "Operational, but etcd needs attention"
 			}
 		}
-		if len(v.Mirrors) == 0 || severity(view.Tone) > severity(v.Tone) {
+		if len(v.Mirrors) == 0 || view.Tone.Compare(v.Tone) > 0 {
 			v.Tone, v.Title = view.Tone, view.Head
 		}
 		v.Mirrors = append(v.Mirrors, view)
 	}
-	slices.SortStableFunc(v.Mirrors, func(a, b mirrorView) int { return severity(b.Tone) - severity(a.Tone) })
+	slices.SortStableFunc(v.Mirrors, func(a, b mirrorView) int { return b.Tone.Compare(a.Tone) })
 	if len(v.Mirrors) == 0 {
-		v.Tone, v.Title = toneNeutral, "No mirror"
+		v.Tone, v.Title = present.Neutral, "No mirror"
 	}
 	if st.Cluster != nil {
 		v.Cluster = clusterViewOf(*st.Cluster, st.Time)
@@ -174,10 +149,10 @@ func (s *Server) view(r *http.Request) pageView {
 }
 
 func clusterViewOf(c Cluster, now time.Time) *clusterView {
-	v := &clusterView{Tone: toneOK, Term: c.Term, Hosts: c.Hosts}
+	v := &clusterView{Tone: present.OK, Term: c.Term, Hosts: c.Hosts}
 	switch cluster.Role(c.Role) {
 	case cluster.Leads:
-		v.Head = fmt.Sprintf("Host %s has been the leader for %s", plain(c.Leader), formatDuration(now.Sub(c.Led)))
+		v.Head = fmt.Sprintf("Host %s has been the leader for %s", plain(c.Leader), present.Duration(now.Sub(c.Led)))
 		if !slices.ContainsFunc(c.Hosts, func(h ClusterHost) bool { return h.State == string(cluster.StandsBy) }) {
 			v.Notes = append(v.Notes, fmt.Sprintf("No standby can take over if host %s fails.", plain(c.Leader)))
 		}
@@ -185,20 +160,16 @@ func clusterViewOf(c Cluster, now time.Time) *clusterView {
 			v.Notes = append(v.Notes, capitalize(plain(c.Error))+".")
 		}
 	case cluster.StandsBy:
-		v.Tone, v.Head, v.Lead = toneNeutral, fmt.Sprintf("Host %s is the leader", plain(c.Leader)), "Mirror status is unavailable here: "+plain(c.Reason)+"."
+		v.Tone, v.Head, v.Lead = present.Neutral, fmt.Sprintf("Host %s is the leader", plain(c.Leader)), "Mirror status is unavailable here: "+plain(c.Reason)+"."
 	case cluster.TakingOver:
-		v.Tone, v.Head, v.Lead = toneBusy, fmt.Sprintf("Host %s is taking over", plain(c.Host)), "Clients wait until it has opened the backends."
+		v.Tone, v.Head, v.Lead = present.Busy, fmt.Sprintf("Host %s is taking over", plain(c.Host)), "Clients wait until it has opened the backends."
 		if c.PreviousFailure != "" {
 			v.Lead += " Previous attempt: " + plain(c.PreviousFailure) + "."
 		}
 	default:
-		v.Tone, v.Head, v.Lead = toneBad, "No leader", "The database is unavailable: "+plain(c.Reason)+"."
+		v.Tone, v.Head, v.Lead = present.Bad, "No leader", "The database is unavailable: "+plain(c.Reason)+"."
 	}
 	return v
-}
-
-func severity(t tone) int {
-	return slices.Index([]tone{toneOK, toneNeutral, toneBusy, toneWarn, toneBad}, t)
 }
 
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
@@ -213,7 +184,7 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 		if b.RoomWarning != "" {
 			lowSpace = append(lowSpace, plain(b.Name))
 		}
-		if mayBeLost(b) {
+		if present.MayBeLost(b.State, b.Reason) {
 			caveats = append(caveats, plain(b.Name)+" may be lost")
 		}
 	}
@@ -221,15 +192,15 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 		caveats = append(caveats, fmt.Sprintf("the disk of %s is nearly full", joinNames(lowSpace)))
 	}
 	if n := len(pageWarnings(m)); n > 0 {
-		caveats = append(caveats, fmt.Sprintf("there %s %s", are(n), plural(int64(n), "warning", "warnings")))
+		caveats = append(caveats, fmt.Sprintf("there %s %s", are(n), present.Count(n, "warning", "warnings")))
 	}
 	if vc.verdict.foundDifferences() && vc.verdict.identical() {
 		caveats = append(caveats, "blobs differ from a backup")
 	} else if vc.verdict.foundDifferences() {
 		caveats = append(caveats, "the backends differ")
 	}
-	if len(caveats) > 0 && v.Tone == toneOK {
-		v.Tone, v.Head = toneWarn, "Operational, but "+joinNames(caveats)
+	if len(caveats) > 0 && v.Tone == present.OK {
+		v.Tone, v.Head = present.Warn, "Operational, but "+joinNames(caveats)
 	}
 	if m.Pack != nil {
 		v.Tasks = append(v.Tasks, packTask(m))
@@ -239,7 +210,7 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	} else if m.Scrub != nil {
 		w := verifyTask("Scrubbing", *m.Scrub.Running, m.Scrub.Started)
 		if m.Scrub.Waits != "" {
-			w.Text, w.Left = "waiting for a "+plain(m.Scrub.Waits), ""
+			w.Text, w.Left = "waiting for a "+plain(m.Scrub.Waits), 0
 		}
 		v.Tasks = append(v.Tasks, w)
 	}
@@ -250,8 +221,9 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 }
 
 func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
-	v := backendView{Backend: b, Label: plain(b.Name), Where: plain(b.Place), Tone: toneOf(b), Behind: describeLag(b)}
-	open := b.State == inSync || b.State == recovering || b.State == following // otherwise the sizes are stale
+	v := backendView{Backend: b, Label: plain(b.Name), Where: plain(b.Place), Tone: present.BackendTone(b.State, b.Reason)}
+	_, v.Behind = present.Lag(b.State, b.LagTransactions, b.Lag)
+	open := b.State == present.InSync || b.State == present.Recovering || b.State == present.Following // otherwise the sizes are stale
 	if open && b.SizeBytes >= 0 {
 		v.Size = plaintext.Size(b.SizeBytes)
 	}
@@ -259,39 +231,32 @@ func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 		v.Free, v.Disk = plaintext.Size(b.FreeBytes), gaugeOf(b)
 	}
 	v.Kind = describeRole(b.Role)
-	if b.State != following && b.State != standby && b.State != recovering {
+	if b.State != present.Following && b.State != present.Standby && b.State != present.Recovering {
 		v.Why = trimReason(b.Name, b.Reason)
 	}
 	v.Next = nextStep(b, vc.access)
-	if mayBeLost(b) {
-		v.Tone = toneBad
-	}
 	command := "zeoraid recover " + plain(plaintext.Typed(b.Name))
 	switch {
-	case b.State == failed && vc.diverged[b.Name] != 0:
+	case b.State == present.Failed && vc.diverged[b.Name] != 0:
 		v.Next = "If the transactions that exist only on this backend are not needed, roll them back. If the storage supports rollback, this command moves them to a file next to the data file:"
 		v.Command = command + " -rollback -wait" + vc.flags
-	case vc.access == accessReadOnly && (b.State == failed || b.State == disabled):
+	case vc.access == accessReadOnly && (b.State == present.Failed || b.State == present.Disabled):
 		v.Command = command + " -wait" + vc.flags
 	}
 	if b.RoomWarning != "" && v.Why == "" && v.Next == "" {
-		v.Tone, v.Why, v.Next = toneWarn, capitalize(plain(b.RoomWarning))+".", capitalize(hintLowSpace)+"."
+		v.Tone, v.Why, v.Next = present.Warn, capitalize(plain(b.RoomWarning))+".", capitalize(hintLowSpace)+"."
 	}
 	if b.Successor != "" {
 		v.Why = "This backend is needed until its replacement is in sync: " + plain(b.Successor)
 	}
 	if b.Recovery != nil {
-		w := recoveryTask(*b.Recovery)
-		v.Work = &w
+		v.Work = new(recoveryTask(*b.Recovery))
 	}
 	if vc.access != accessReadOnly {
 		v.Actions = backendActions(m, b)
 	}
 	return v
 }
-
-// mayBeLost is raidstorage.BackendStatus.MayBeLost.
-func mayBeLost(b Backend) bool { return b.State == inSync && b.Reason != "" }
 
 // describeRole names a role in a sentence. It returns "" for a full backend.
 func describeRole(role string) string {
@@ -302,37 +267,6 @@ func describeRole(role string) string {
 		return "a spare"
 	}
 	return ""
-}
-
-func toneOf(b Backend) tone {
-	switch b.State {
-	case inSync, following:
-		return toneOK
-	case recovering:
-		return toneBusy
-	case standby:
-		return toneNeutral
-	case suspect, disabled:
-		return toneWarn
-	}
-	return toneBad
-}
-
-// describeLag describes how far a backend is behind.
-func describeLag(b Backend) string {
-	switch {
-	case b.State == inSync, b.LagTransactions == 0 && b.State != standby:
-		return "none"
-	case b.State == standby:
-		return ""
-	case b.LagTransactions < 0 && b.Lag <= 0:
-		return "unknown"
-	case b.LagTransactions < 0:
-		return formatDuration(b.Lag)
-	case b.Lag < time.Second:
-		return plural(b.LagTransactions, "commit", "commits")
-	}
-	return fmt.Sprintf("%s, %s", plural(b.LagTransactions, "commit", "commits"), formatDuration(b.Lag))
 }
 
 // nextStep returns advice for the operator about a backend, or "".
@@ -349,15 +283,15 @@ func nextStep(b Backend, level access) string {
 		look = "Check its server"
 	}
 	switch {
-	case mayBeLost(b):
+	case present.MayBeLost(b.State, b.Reason):
 		return capitalize(hintLastCopy) + "."
-	case b.State == failed && b.RoomWarning != "":
+	case b.State == present.Failed && b.RoomWarning != "":
 		return "Free space on its disk, fix any other error shown above, then " + then
-	case b.State == failed:
+	case b.State == present.Failed:
 		return look + ", fix the error shown above, then " + then
-	case b.State == disabled:
+	case b.State == present.Disabled:
 		return "To return it to service, " + then
-	case b.State == suspect:
+	case b.State == present.Suspect:
 		return look + ". If its data is intact, it returns to service automatically."
 	}
 	return ""
@@ -372,7 +306,7 @@ func latestViewOf(samples []sample) *latestView {
 	for _, c := range last.backends {
 		latency, lag = max(latency, c.latency), max(lag, c.lag)
 	}
-	v := &latestView{Commits: formatRate(last.commits), Loads: formatRate(last.loads), Latency: "unknown", Lag: "none"}
+	v := &latestView{Commits: present.Rate(last.commits), Loads: present.Rate(last.loads), Latency: "unknown", Lag: "none"}
 	switch {
 	case latency >= time.Millisecond:
 		v.Latency = fmt.Sprintf("%.1f ms", latency.Seconds()*1000)
@@ -380,7 +314,7 @@ func latestViewOf(samples []sample) *latestView {
 		v.Latency = fmt.Sprintf("%d µs", max(1, latency.Microseconds()))
 	}
 	if lag >= time.Second {
-		v.Lag = formatDuration(lag)
+		v.Lag = present.Duration(lag)
 	}
 	return v
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
 func (e env) backup(ctx context.Context, args []string) int {
@@ -275,5 +276,5 @@ func (e env) backupExpire(ctx context.Context, args []string) int {
 	if report.Merged+report.Replaced > 0 {
 		merges = fmt.Sprintf("; merged %s, and removed %d that were merged earlier", plural(report.Merged, "segment", "segments"), report.Replaced)
 	}
-	return e.archiveResult(&f, err, report, "%s %s, %s%s", verb, plural(report.Objects, "object", "objects"), formatBytes(report.Bytes), merges)
+	return e.archiveResult(&f, err, report, "%s %s, %s%s", verb, plural(report.Objects, "object", "objects"), plaintext.Size(report.Bytes), merges)
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 func (e env) backupStatus(ctx context.Context, args []string) int {
@@ -42,11 +44,8 @@ func (e env) backupStatus(ctx context.Context, args []string) int {
 
 func (e env) serverBackups(ctx context.Context, f *adminFlags) (status int) {
 	st, err := e.fetchStatus(ctx, f)
-	if err == nil && (f.mirror != "" || len(st.Mirrors) == 0) {
-		var m *admin.Mirror
-		if m, err = f.selectMirror(st); err == nil {
-			st.Mirrors = []admin.Mirror{*m}
-		}
+	if err == nil {
+		err = f.narrow(st)
 	}
 	if err == nil && !slices.ContainsFunc(st.Mirrors, func(m admin.Mirror) bool { return len(m.Backups) > 0 }) {
 		err = errors.New("no backup is configured; add a <backup> section to <raidstorage>")
@@ -66,9 +65,9 @@ func (e env) serverBackups(ctx context.Context, f *adminFlags) (status int) {
 			} else {
 				d.backup(m.Name, b)
 			}
-			if b.State == admin.BackupFailing {
+			if tone := present.BackupTone(b.State, b.Warnings); tone == present.Bad {
 				status = exitFindings
-			} else if b.State != admin.BackupArchiving || len(b.Warnings) > 0 {
+			} else if tone != present.OK {
 				status = max(status, exitRecovering)
 			}
 		}
@@ -85,7 +84,7 @@ func (d details) backup(mirror string, b admin.Backup) {
 	d.field("lag", "%v", b.Lag.Round(time.Millisecond))
 	d.restorable(b.RestorableFrom, b.RestorableThrough)
 	d.verified(b.Verified)
-	d.field("uploaded", "%s since the archiver started", formatBytes(b.UploadedBytes))
+	d.field("uploaded", "%s since the archiver started", plaintext.Size(b.UploadedBytes))
 }
 
 func (d details) restorable(from, through admin.TID) {
@@ -177,7 +176,7 @@ func (e env) archiveStatus(ctx context.Context, f *archiveFlags) int {
 			d.restorable(admin.TID(r.From), admin.TID(r.Through))
 		}
 		d.verified(t.Verified)
-		d.field("size", "%s without blobs, %s", formatBytes(t.Bytes), plural(int64(t.Bases), "base", "bases"))
+		d.field("size", "%s without blobs, %s", plaintext.Size(t.Bytes), plural(int64(t.Bases), "base", "bases"))
 	}
 	return status
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 func (e env) check(_ context.Context, args []string) int {
@@ -58,7 +59,7 @@ func (e env) check(_ context.Context, args []string) int {
 		if len(r.Errors) > 0 {
 			verdict = "invalid"
 		}
-		printLine(e.stdout, "%s is %s: %s, %s", path, verdict, plural(int64(len(r.Errors)), "error", "errors"), plural(int64(len(r.Warnings)), "warning", "warnings"))
+		printLine(e.stdout, "%s is %s: %s, %s", path, verdict, present.Count(len(r.Errors), "error", "errors"), present.Count(len(r.Warnings), "warning", "warnings"))
 	}
 	return status
 }

@@ -6,18 +6,15 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
 // viewUsage ends the help of the commands that show a private route of the admin API.
 const viewUsage = "If the server has a token-file, this command needs -token-file.\n" +
 	"Exit status: 0 shown, 3 refused, server unreachable or usage error."
-
-// slowClient is how long a client must hold the commit lock before disconnecting it is suggested.
-const slowClient = 5 * time.Second
 
 func (e env) clients(ctx context.Context, args []string) int {
 	var f adminFlags
@@ -58,12 +55,12 @@ func clientsTable(list *admin.Clients) *table {
 	for _, c := range list.Clients {
 		state, protocol := string(c.State), c.Protocol
 		if !c.Since.IsZero() {
-			state += " " + formatDuration(list.Time.Sub(c.Since))
+			state += " " + present.Duration(list.Time.Sub(c.Since))
 		}
 		if c.ReadOnly {
 			protocol += " read-only"
 		}
-		row := []any{c.ID, c.Address, cmp.Or(c.Label, "-"), state, formatRate(c.LoadRate), formatRate(c.CommitRate), formatDuration(list.Time.Sub(c.Connected)), protocol}
+		row := []any{c.ID, c.Address, cmp.Or(c.Label, "-"), state, present.Rate(c.LoadRate), present.Rate(c.CommitRate), present.Duration(list.Time.Sub(c.Connected)), protocol}
 		if several {
 			row = append(row, c.Storage)
 		}
@@ -73,24 +70,14 @@ func clientsTable(list *admin.Clients) *table {
 	return t
 }
 
-func formatRate(perSecond float64) string {
-	switch {
-	case perSecond == 0, perSecond >= 100:
-		return fmt.Sprintf("%.0f", perSecond)
-	case perSecond < 1:
-		return fmt.Sprintf("%.2f", perSecond)
-	}
-	return fmt.Sprintf("%.1f", perSecond)
-}
-
 // printBlockers describes the transactions that have held a commit lock for long.
 func (e env) printBlockers(f *adminFlags, list *admin.Clients) {
 	for _, c := range list.Clients {
-		if !zeoserver.Client(c).HoldsLock() || list.Time.Sub(c.Since) < slowClient {
+		if !zeoserver.Client(c).HoldsLock() || list.Time.Sub(c.Since) < present.SlowLock {
 			continue
 		}
 		fmt.Fprintln(e.stdout)
-		printLine(e.stdout, "client %v has held the commit lock for %s; %s", c, formatDuration(list.Time.Sub(c.Since)), plural(int64(c.Blocking), "client is waiting", "clients are waiting"))
+		printLine(e.stdout, "client %v has held the commit lock for %s; %s", c, present.Duration(list.Time.Sub(c.Since)), plural(int64(c.Blocking), "client is waiting", "clients are waiting"))
 		printLine(e.stdout, "  transaction: %s", describeTxn(c.User, c.Description))
 		if c.State == zeoserver.ClientVoted || c.State == zeoserver.ClientResolving {
 			printLine(e.stdout, "  to abort it: zeoraid disconnect%s %s", f.serverFlags(), c.ID)
@@ -128,22 +115,12 @@ func (e env) disconnect(ctx context.Context, args []string) int {
 			return exitUnknown
 		}
 	}
-	end, err := f.client().Disconnect(ctx, ids[0], func(m admin.Message) {
-		if f.json {
-			e.printJSON(m)
-		}
-	})
+	end, err := f.client().Disconnect(ctx, ids[0], e.jsonMessages(&f))
 	if err != nil {
 		return e.reportUnknown(&f, "disconnect", err)
 	}
 	if !f.json {
 		e.printResult(admin.OpDisconnect, end)
 	}
-	switch {
-	case end.Failure == nil:
-		return exitClean
-	case end.Failure.Kind == admin.KindInvalid:
-		return exitUnknown
-	}
-	return exitFindings
+	return resultStatus(end)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // objectsExplained is the number of objects whose transactions are shown without -v.
@@ -59,7 +60,7 @@ func (e env) printConflicts(s admin.StorageConflicts, now time.Time, verbose boo
 	t := newTable(column{title: "OID"}, column{title: "CLASS", cutStart: true}, column{title: "FAILED", right: true}, column{title: "READ", right: true},
 		column{title: "MERGED", right: true}, column{title: "RESOLVED", right: true}, column{title: "LAST", right: true, optional: true})
 	for _, o := range s.Objects {
-		t.add(fmt.Sprintf("%#x", uint64(o.OID)), cmp.Or(o.Class, "?"), o.Failed, o.Read, o.Merged, o.Resolved, formatDuration(now.Sub(o.Last))+" ago")
+		t.add(fmt.Sprintf("%#x", uint64(o.OID)), cmp.Or(o.Class, "?"), o.Failed, o.Read, o.Merged, o.Resolved, present.Duration(now.Sub(o.Last))+" ago")
 	}
 	fmt.Fprintln(e.stdout)
 	t.print(e.stdout, terminalWidth(e.stdout))
@@ -85,7 +86,7 @@ func (e env) printHotObject(o admin.HotObject, now time.Time, explain bool) {
 		if !explain {
 			break
 		}
-		printLine(e.stdout, "  %-8s  %s, %s ago from %s", x.Outcome, describeTxn(x.User, x.Description), formatDuration(now.Sub(x.Time)), x.Client)
+		printLine(e.stdout, "  %-8s  %s, %s ago from %s", x.Outcome, describeTxn(x.User, x.Description), present.Duration(now.Sub(x.Time)), x.Client)
 		printLine(e.stdout, "  %8s  %s, transaction %v", "against", describeTxn(x.OtherUser, x.OtherDescription), x.OtherTID)
 	}
 }

@@ -12,7 +12,9 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -225,14 +227,14 @@ func describeCopy(job transfer.Job, r transfer.Result) string {
 		end += "; its blobs were left out"
 	}
 	if job.ReuseBlobs != "" {
-		end += fmt.Sprintf("; reused %s (%s), transferred %s (%s)", plural(r.ReusedBlobs, "blob", "blobs"), formatBytes(r.ReusedBytes),
-			plural(r.Blobs-r.ReusedBlobs, "blob", "blobs"), formatBytes(r.TransferredBytes))
+		end += fmt.Sprintf("; reused %s (%s), transferred %s (%s)", plural(r.ReusedBlobs, "blob", "blobs"), plaintext.Size(r.ReusedBytes),
+			plural(r.Blobs-r.ReusedBlobs, "blob", "blobs"), plaintext.Size(r.TransferredBytes))
 	}
 	if r.Transactions == 0 {
 		return fmt.Sprintf("%v is up to date; %s", job.Dest, end)
 	}
 	return fmt.Sprintf("copied and compared %s and %s (%s) to %v; %s", plural(r.Transactions, "transaction", "transactions"),
-		plural(r.Blobs, "blob", "blobs"), formatBytes(r.Bytes), job.Dest, end)
+		plural(r.Blobs, "blob", "blobs"), plaintext.Size(r.Bytes), job.Dest, end)
 }
 
 func describeCopyProgress(r transfer.Result, elapsed time.Duration) string {
@@ -246,5 +248,5 @@ func describeCopyProgress(r transfer.Result, elapsed time.Duration) string {
 	if r.Done > 0 {
 		percent = fmt.Sprintf("%.0f%%, ", r.Done*100)
 	}
-	return fmt.Sprintf("copying: %s%s, %.0f MiB/s, at %s", percent, formatBytes(r.Bytes), mib(r.Bytes)/elapsed.Seconds(), pointintime.Format(r.Last, time.Local))
+	return fmt.Sprintf("copying: %s%s, %s, at %s", percent, plaintext.Size(r.Bytes), present.Throughput(r.Bytes, elapsed), pointintime.Format(r.Last, time.Local))
 }

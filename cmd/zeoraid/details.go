@@ -9,9 +9,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -61,7 +61,8 @@ func (d details) mirror(m admin.Mirror) {
 		d.field("hint", "%s", w.Hint)
 	}
 	d.field("last transaction", "%s", m.LastTID.Dated())
-	d.field("write quorum", "%d of %s", m.WriteQuorum, plural(int64(len(fullBackends(m))), "backend", "backends"))
+	_, full := countFull(m)
+	d.field("write quorum", "%d of %s", m.WriteQuorum, present.Count(full, "backend", "backends"))
 	r := m.Membership
 	d.field("membership", "epoch %d since %s: %s", r.Epoch, formatTime(r.Time), r.Reason)
 	d.field("in sync", "%s", strings.Join(r.InSync, ", "))
@@ -126,8 +127,8 @@ func (d details) scrub(s *admin.Scrub) {
 }
 
 func describeVerify(v *admin.Verify) string {
-	text := fmt.Sprintf("%s: %s, %s, %d bytes compared, %s", v.Phase, plural(v.Transactions, "transaction", "transactions"),
-		plural(v.Objects, "object", "objects"), v.Bytes, plural(v.Findings, "finding", "findings"))
+	text := fmt.Sprintf("%s: %s, %s, %s compared, %s", v.Phase, plural(v.Transactions, "transaction", "transactions"),
+		plural(v.Objects, "object", "objects"), plaintext.Size(v.Bytes), plural(v.Findings, "finding", "findings"))
 	if v.Repaired > 0 {
 		text += fmt.Sprintf(", %d of them repaired", v.Repaired)
 	}
@@ -156,7 +157,7 @@ func (d details) backend(b admin.Backend) {
 	}
 	d.field("hint", "%s", b.Hint)
 	d.field("last transaction", "%s", b.LastTID.Dated())
-	if b.State != raidstorage.StateInSync.String() && b.State != raidstorage.StateStandby.String() {
+	if b.State != present.InSync && b.State != present.Standby {
 		d.field("lag", "%s", describeLag(b))
 	}
 	d.field("counters", "%s (%d failed), %s, %s", plural(b.Counters.Loads, "load", "loads"), b.Counters.LoadErrors,
@@ -168,24 +169,14 @@ func (d details) backend(b admin.Backend) {
 		d.field("latency", "%v", b.Latency)
 	}
 	if r := b.Recovery; r != nil {
-		d.field("recovery", "%s", recoveryText(r))
+		_, copied := present.Resync(r.Transactions, r.TransactionsToDo, r.Bytes, r.BytesToDo)
+		d.field("recovery", "%s, since %s, %s%s", r.Phase, formatTime(r.Started), copied, present.Left(r.Left))
 	}
 	name := "history"
 	for _, c := range b.History[max(0, len(b.History)-historyShown):] {
 		d.field(name, "%s %s -> %s: %s", formatTime(c.Time), c.From, c.To, c.Reason)
 		name = ""
 	}
-}
-
-func recoveryText(r *admin.Recovery) string {
-	text := fmt.Sprintf("%s, since %s, %s, %d bytes copied", r.Phase, formatTime(r.Started), plural(r.Transactions, "transaction", "transactions"), r.Bytes)
-	if r.TransactionsToDo >= 0 {
-		text += fmt.Sprintf(", %d transactions remaining", r.TransactionsToDo)
-	}
-	if r.Left > 0 {
-		text += fmt.Sprintf(", %v left", r.Left.Round(time.Second))
-	}
-	return text
 }
 
 func (d details) served(s admin.Served) {
@@ -242,7 +233,7 @@ func (d details) cluster(c *admin.Cluster, mirrors []admin.Mirror) {
 // its configuration also announces backends that were removed. Without a leader, mirrors is empty.
 func describeReach(h admin.ClusterHost, mirrors []admin.Mirror) string {
 	if len(mirrors) == 0 {
-		return plural(int64(len(h.Reaches)), "backend", "backends")
+		return present.Count(len(h.Reaches), "backend", "backends")
 	}
 	var reached, all int64
 	for _, m := range mirrors {

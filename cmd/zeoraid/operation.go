@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // operate runs an operation on the server, shows its progress and returns the exit status.
@@ -51,6 +52,20 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 		}
 		e.printResult(op, end)
 	}
+	return resultStatus(end)
+}
+
+// jsonMessages returns a function that prints each message of an operation if f asks for JSON.
+func (e env) jsonMessages(f *adminFlags) func(admin.Message) {
+	return func(m admin.Message) {
+		if f.json {
+			e.printJSON(m)
+		}
+	}
+}
+
+// resultStatus returns the exit status for the last message of an operation.
+func resultStatus(end *admin.Message) int {
 	switch {
 	case end.Failure == nil && end.Report != nil && end.Report.Alone():
 		return exitUnknown // a single backend cannot be verified
@@ -83,7 +98,7 @@ func (e env) printResult(op admin.Op, end *admin.Message) {
 			printLine(e.stdout, "and %s", plural(more, "more finding", "more findings"))
 		}
 		printLine(e.stdout, "%s and %s of %s compared", plural(r.Transactions, "transaction", "transactions"),
-			plural(r.Objects, "object", "objects"), plural(int64(len(r.Backends)), "backend", "backends"))
+			plural(r.Objects, "object", "objects"), present.Count(len(r.Backends), "backend", "backends"))
 	}
 	if end.Estimate != nil {
 		e.printEstimate(end.Estimate)
@@ -259,11 +274,6 @@ func (e env) transferLeadership(ctx context.Context, command string, args []stri
 	if len(rest) > 0 {
 		name = rest[0]
 	}
-	show := func(m admin.Message) {
-		if f.json {
-			e.printJSON(m)
-		}
-	}
 	ask := f.client().Lead
 	if force {
 		if !e.confirm(ctx, f.yes, "This makes the host at "+f.client().URL+" the leader. Commits that are stored only on unreachable hosts are lost.") {
@@ -271,7 +281,7 @@ func (e env) transferLeadership(ctx context.Context, command string, args []stri
 		}
 		ask = f.client().ForceLead
 	}
-	end, err := ask(ctx, name, show)
+	end, err := ask(ctx, name, e.jsonMessages(&f))
 	if err != nil {
 		return e.reportUnknown(&f, command, err)
 	}

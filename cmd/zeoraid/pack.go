@@ -57,7 +57,7 @@ func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admi
 	}
 	text := fmt.Sprintf(" (%s), in %v", pointintime.Format(to, time.UTC), end.Took.Round(time.Millisecond))
 	if end.Freed != nil {
-		text += fmt.Sprintf("; freed %s per backend", formatBytes(*end.Freed))
+		text += fmt.Sprintf("; freed %s per backend", plaintext.Size(*end.Freed))
 	}
 	if st, err := f.client().Status(ctx); err == nil { // the pack has succeeded even if this fails
 		if m, err := f.selectMirror(st); err == nil && len(m.Membership.Unpacked) > 0 {

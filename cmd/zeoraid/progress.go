@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // Minimum intervals between progress lines.
@@ -43,7 +44,7 @@ func (p *progress) update(done, total int64) {
 	}
 	p.show(func() string {
 		const minName = 10
-		text := fmt.Sprintf(": %d%% of %d MiB, %.0f MiB/s", done*100/total, total>>20, mib(done)/p.now().Sub(p.start).Seconds())
+		text := fmt.Sprintf(": %d%% of %s, %s", done*100/total, plaintext.Size(total), present.Throughput(done, p.now().Sub(p.start)))
 		return shorten(p.name, max(p.width()-len(text), minName), true) + text
 	})
 }
@@ -124,24 +125,20 @@ func (p *progress) message(m admin.Message) {
 // describe formats a progress message. On a terminal it adds a bar if the fraction done is known.
 func (p *progress) describe(m admin.Message) string {
 	text := m.Text
+	done, known := p.fraction(m)
 	if r := m.Recovery; r != nil {
-		done, total, bytes := recoveryProgress(r)
-		switch {
-		case total <= 0:
-			return text
-		case bytes:
-			text = fmt.Sprintf("%d%% of %.1f MiB, %.1f MiB/s", done*100/total, mib(total), r.Rate/(1<<20))
-		default:
-			text = fmt.Sprintf("%d%% of %s, %.1f MiB copied", done*100/total, plural(total, "transaction", "transactions"), mib(r.Bytes))
-		}
-		if r.Left > 0 {
-			text += fmt.Sprintf(", %v left", r.Left.Round(time.Second))
+		if percent, copied := present.Resync(r.Transactions, r.TransactionsToDo, r.Bytes, r.BytesToDo); percent >= 0 {
+			text = copied
+			if r.Rate > 0 {
+				text += ", " + plaintext.Size(int64(r.Rate)) + "/s"
+			}
+			text, done, known = text+present.Left(r.Left), float64(percent)/100, true
 		}
 	}
-	if v := m.Verify; v != nil && v.Left > 0 {
-		text += ", about " + formatDuration(max(v.Left, time.Second)) + " left"
+	if m.Verify != nil {
+		text += present.Left(m.Verify.Left)
 	}
-	if done, known := p.fraction(m); known && p.terminal {
+	if known && p.terminal {
 		width := min(max(p.width()-displayWidth(p.name+": [] "+text), minBarWidth), maxBarWidth)
 		n := int(min(1, max(0, done)) * float64(width))
 		text = "[" + strings.Repeat("#", n) + strings.Repeat(".", width-n) + "] " + text
@@ -149,27 +146,11 @@ func (p *progress) describe(m admin.Message) string {
 	return text
 }
 
-// recoveryProgress returns the progress of a resync in bytes if the total size is known, and
-// otherwise in transactions. total is 0 if neither is known. Storages that do not report sizes
-// count as 0 bytes.
-func recoveryProgress(r *admin.Recovery) (done, total int64, bytes bool) {
-	switch {
-	case r.BytesToDo > 0 || r.BytesToDo == 0 && r.TransactionsToDo == 0:
-		return r.Bytes, r.Bytes + r.BytesToDo, true
-	case r.TransactionsToDo > 0:
-		return r.Transactions, r.Transactions + r.TransactionsToDo, false
-	}
-	return 0, 0, false
-}
-
-// fraction estimates how much of an operation is done. A resync is measured by recoveryProgress.
+// fraction estimates how much of a verification or a pack is done.
 // If the server does not estimate a verification, its first half is measured by the time that the
 // compared transactions span. A pack is measured by its phases and by the backends that are packed.
 func (p *progress) fraction(m admin.Message) (done float64, known bool) {
 	switch {
-	case m.Recovery != nil:
-		done, total, _ := recoveryProgress(m.Recovery)
-		return float64(done) / float64(max(1, total)), total > 0
 	case m.Verify != nil && (m.Verify.Done > 0 || p.verified > 0):
 		p.verified = cmp.Or(m.Verify.Done, 1) // the server's estimate ends with the comparison
 		return p.verified, true

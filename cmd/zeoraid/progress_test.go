@@ -14,8 +14,8 @@ func TestProgress(t *testing.T) {
 		terminal, quiet bool
 		want            string
 	}{
-		{false, false, "Data.fs: 50% of 200 MiB, 20 MiB/s\nData.fs: 100% of 200 MiB, 20 MiB/s\n"},
-		{true, false, "\r\x1b[KData.fs: 10% of 200 MiB, 20 MiB/s\r\x1b[KData.fs: 50% of 200 MiB, 20 MiB/s\r\x1b[KData.fs: 100% of 200 MiB, 20 MiB/s\r\x1b[K"},
+		{false, false, "Data.fs: 50% of 210 MB, 21 MB/s\nData.fs: 100% of 210 MB, 21 MB/s\n"},
+		{true, false, "\r\x1b[KData.fs: 10% of 210 MB, 21 MB/s\r\x1b[KData.fs: 50% of 210 MB, 21 MB/s\r\x1b[KData.fs: 100% of 210 MB, 21 MB/s\r\x1b[K"},
 		{true, true, ""},
 	} {
 		var out bytes.Buffer
@@ -53,13 +53,13 @@ func TestProgressOfRecovery(t *testing.T) {
 		message  admin.Message
 		want     string
 	}{
-		{true, message(50<<20, 150<<20), "\r\x1b[Krecover a: [#######.......................] 25% of 200.0 MiB, 2.0 MiB/s, 1m1s left\r\x1b[K"},
-		{true, message(200<<20, 0), "\r\x1b[Krecover a: [##############################] 100% of 200.0 MiB, 2.0 MiB/s, 1m1s left\r\x1b[K"},
-		{false, message(50<<20, 150<<20), "recover a: 25% of 200.0 MiB, 2.0 MiB/s, 1m1s left\n"},
+		{true, message(50<<20, 150<<20), "\r\x1b[Krecover a: [#######.......................] 25% of 210 MB copied, 2.1 MB/s, about 61 s left\r\x1b[K"},
+		{true, message(200<<20, 0), "\r\x1b[Krecover a: [##############################] 100% of 210 MB copied, 2.1 MB/s, about 61 s left\r\x1b[K"},
+		{false, message(50<<20, 150<<20), "recover a: 25% of 210 MB copied, 2.1 MB/s, about 61 s left\n"},
 		{false, message(50<<20, -1), "recover a: copying\n"},
 		{true, message(50<<20, -1), "\r\x1b[Krecover a: copying\r\x1b[K"},
-		{true, unsized(1, 3), "\r\x1b[Krecover a: [#######.......................] 25% of 4 transactions, 9.0 MiB copied\r\x1b[K"},
-		{false, unsized(1, 3), "recover a: 25% of 4 transactions, 9.0 MiB copied\n"},
+		{true, unsized(1, 3), "\r\x1b[Krecover a: [#######.......................] 25% of 4 transactions, 9.4 MB copied\r\x1b[K"},
+		{false, unsized(1, 3), "recover a: 25% of 4 transactions, 9.4 MB copied\n"},
 		{true, packs("wait"), "\r\x1b[Krecover a: [..............................] packing\r\x1b[K"},
 		{true, packs("pack", "x"), "\r\x1b[Krecover a: [###############...............] packing\r\x1b[K"},
 		{true, packs("compare", "x", "y"), "\r\x1b[Krecover a: [####################..........] packing\r\x1b[K"},

@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -51,14 +52,18 @@ func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []str
 		return status
 	}
 	st, err := e.fetchStatus(ctx, &f)
-	if err == nil && st.Cluster != nil && len(st.Mirrors) == 0 {
-		return e.reportNoLeader(&f, command, st)
-	}
-	if err == nil && (f.mirror != "" || len(st.Mirrors) == 0) {
-		var m *admin.Mirror
-		if m, err = f.selectMirror(st); err == nil {
-			st.Mirrors = []admin.Mirror{*m}
-		}
+	switch {
+	case err != nil:
+	case st.Cluster == nil || len(st.Mirrors) > 0:
+		err = f.narrow(st)
+	case st.Cluster.Role == string(cluster.StandsBy): // there is a leader, but its admin API is unreachable
+		st, err = nil, errors.New(noMirrorReason(st.Cluster))
+	case f.json:
+		e.printJSON(st)
+		return exitFindings
+	default:
+		printLine(e.stdout, "%s", escapePipes(noMirrorReason(st.Cluster)))
+		return exitFindings
 	}
 	if err != nil {
 		if !f.json && terminalWidth(e.stdout) == 0 { // monitoring shows the first line of the output
@@ -92,9 +97,8 @@ func needsAttention(st *admin.Status) bool {
 			return true
 		}
 		for _, b := range m.Backends {
-			since, _ := outageStart(b)
-			atRisk := b.State == raidstorage.StateInSync.String() && b.Reason != ""
-			if atRisk || b.State == raidstorage.StateFailed.String() && st.Time.Sub(since) >= outageGrace {
+			since, _ := present.Outage(b.Since, b.History)
+			if present.MayBeLost(b.State, b.Reason) || b.State == present.Failed && st.Time.Sub(since) >= outageGrace {
 				return true
 			}
 		}
@@ -137,22 +141,24 @@ func conditionStatus(condition string) int {
 func summaryLine(st *admin.Status) string {
 	var texts, numbers []string
 	for _, m := range st.Mirrors {
-		inSync, full := 0, fullBackends(m)
-		for _, b := range full {
-			if b.State == raidstorage.StateInSync.String() {
-				inSync++
-			}
-		}
-		text := fmt.Sprintf("mirror %s: %d of %s in sync", m.Name, inSync, plural(int64(len(full)), "backend", "backends"))
+		inSync, full := countFull(m)
+		text := "mirror " + m.Name
 		if len(st.Mirrors) > 1 {
-			text = fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, inSync, plural(int64(len(full)), "backend", "backends"))
+			text += " is " + m.Condition
 		}
+		text += fmt.Sprintf(": %d of %s in sync", inSync, present.Count(full, "backend", "backends"))
+		numbers = append(numbers, fmt.Sprintf("'%s_in_sync'=%d;;;0;%d", perfdataLabel(m.Name), inSync, full))
 		for _, b := range m.Backends {
-			if b.State != raidstorage.StateInSync.String() {
+			if b.State != present.InSync {
 				text += fmt.Sprintf(", %s %s", b.Name, b.State)
 			}
 			if b.Role == storage.RoleAsync.String() {
 				text += ", " + describeLag(b)
+				lag := "U" // the plugin convention for an unknown value
+				if hasLag(b) {
+					lag = fmt.Sprintf("%.3fs", b.Lag.Seconds())
+				}
+				numbers = append(numbers, fmt.Sprintf("'%s_%s_lag'=%s", perfdataLabel(m.Name), perfdataLabel(b.Name), lag))
 			}
 		}
 		if m.Reason != "" {
@@ -162,16 +168,6 @@ func summaryLine(st *admin.Status) string {
 			text += "; warning: " + w.String()
 		}
 		texts = append(texts, escapePipes(text))
-		numbers = append(numbers, fmt.Sprintf("'%s_in_sync'=%d;;;0;%d", perfdataLabel(m.Name), inSync, len(full)))
-		for _, b := range m.Backends {
-			if b.Role == storage.RoleAsync.String() {
-				lag := "U" // the plugin convention for an unknown value
-				if hasLag(b) {
-					lag = fmt.Sprintf("%.3fs", b.Lag.Seconds())
-				}
-				numbers = append(numbers, fmt.Sprintf("'%s_%s_lag'=%s", perfdataLabel(m.Name), perfdataLabel(b.Name), lag))
-			}
-		}
 	}
 	if led := describeLeader(st.Cluster, st.Time, summaryState); led != "" {
 		texts = append(texts, escapePipes(led))
@@ -179,13 +175,21 @@ func summaryLine(st *admin.Status) string {
 	return worstCondition(st.Mirrors) + ": " + strings.Join(texts, "; ") + " | " + strings.Join(numbers, " ")
 }
 
-// fullBackends returns the backends that count toward the quorum.
-func fullBackends(m admin.Mirror) []admin.Backend {
-	return slices.DeleteFunc(slices.Clone(m.Backends), func(b admin.Backend) bool { return b.Role != storage.RoleFull.String() })
+// countFull counts the backends that count toward the quorum.
+func countFull(m admin.Mirror) (inSync, all int) {
+	for _, b := range m.Backends {
+		if b.Role != storage.RoleFull.String() {
+			continue
+		}
+		if all++; b.State == present.InSync {
+			inSync++
+		}
+	}
+	return inSync, all
 }
 
-// describeLag describes how far a backend is behind. The time lag is unknown if the backend is
-// empty or has not been opened.
+// describeLag describes how far a backend is behind, in the released format of the one-line status.
+// The time lag is unknown if the backend is empty or has not been opened.
 func describeLag(b admin.Backend) string {
 	timed := hasLag(b)
 	if b.LagTransactions < 0 && !timed {
@@ -196,7 +200,7 @@ func describeLag(b admin.Backend) string {
 		text = plural(b.LagTransactions, "transaction", "transactions")
 	}
 	if b.LagBytes > 0 {
-		text += fmt.Sprintf(", %.1f MiB", mib(b.LagBytes))
+		text += fmt.Sprintf(", %.1f MiB", float64(b.LagBytes)/(1<<20))
 	}
 	if timed {
 		text += fmt.Sprintf(", %v", b.Lag.Round(time.Millisecond))
@@ -220,24 +224,16 @@ func perfdataLabel(s string) string {
 	}, s)
 }
 
-// reportNoLeader prints the status of a cluster host that has no mirrors to report, and returns the
-// exit status. The result is unknown, rather than a failure, if there is a leader whose admin API
-// is unreachable.
-func (e env) reportNoLeader(f *adminFlags, command string, st *admin.Status) int {
-	c := st.Cluster
-	if c.Role == string(cluster.StandsBy) {
-		err := errors.New(noMirrorReason(c))
-		if !f.json && terminalWidth(e.stdout) == 0 {
-			printLine(e.stdout, "unknown: %s", escapePipes(err.Error()))
-		}
-		return e.reportUnknown(f, command, err)
+// narrow reduces st to the mirror that f names, if it names one. It fails if st has no mirror.
+func (f *adminFlags) narrow(st *admin.Status) error {
+	if f.mirror == "" && len(st.Mirrors) > 0 {
+		return nil
 	}
-	if f.json {
-		e.printJSON(st)
-		return exitFindings
+	m, err := f.selectMirror(st)
+	if err == nil {
+		st.Mirrors = []admin.Mirror{*m}
 	}
-	printLine(e.stdout, "%s", escapePipes(noMirrorReason(c)))
-	return exitFindings
+	return err
 }
 
 // noMirrorReason explains why the responding host reports no mirror.
@@ -271,7 +267,7 @@ func describeLeader(c *admin.Cluster, now time.Time, name func(admin.ClusterHost
 	if c == nil {
 		return ""
 	}
-	text := fmt.Sprintf("led by %s for %s (term %d)", c.Leader, formatDuration(now.Sub(c.Led)), c.Term)
+	text := fmt.Sprintf("led by %s for %s (term %d)", c.Leader, present.Duration(now.Sub(c.Led)), c.Term)
 	by := make(map[string][]string)
 	var states []string
 	for _, h := range c.Hosts {

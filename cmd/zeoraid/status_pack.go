@@ -8,6 +8,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/autopack"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // jobLines describes the running jobs of a mirror, and the last and the next scheduled pack.
@@ -17,11 +19,7 @@ func jobLines(m admin.Mirror, now time.Time) (lines []string) {
 		if done > 0 {
 			line += fmt.Sprintf(", %d%% done", int(100*done))
 		}
-		line += ", started " + formatDuration(now.Sub(started)) + " ago"
-		if left > 0 {
-			line += ", about " + formatDuration(max(left, time.Second)) + " left"
-		}
-		lines = append(lines, line)
+		lines = append(lines, line+", started "+present.Duration(now.Sub(started))+" ago"+present.Left(left))
 	}
 	if p := m.Pack; p != nil {
 		add("pack", p.Phase, p.Started, p.Done, p.Left)
@@ -44,9 +42,9 @@ func scheduleLines(s *admin.PackSchedule, now time.Time) (lines []string) {
 		return nil
 	}
 	if r := s.Last; r != nil {
-		line := fmt.Sprintf("last scheduled pack: %s, %s ago", r.Result, formatDuration(now.Sub(r.Ended)))
+		line := fmt.Sprintf("last scheduled pack: %s, %s ago", r.Result, present.Duration(now.Sub(r.Ended)))
 		if r.FreedBytes > 0 {
-			line += ", freed " + formatBytes(r.FreedBytes) + " per backend"
+			line += ", freed " + plaintext.Size(r.FreedBytes) + " per backend"
 		}
 		if r.Reason != "" {
 			line += ": " + r.Reason
@@ -60,5 +58,5 @@ func scheduleLines(s *admin.PackSchedule, now time.Time) (lines []string) {
 	case s.Next.IsZero():
 		next = s.State
 	}
-	return append(lines, fmt.Sprintf("next scheduled pack: %s (%s, keeps %s)", next, s.Schedule, formatDuration(s.Keep)))
+	return append(lines, fmt.Sprintf("next scheduled pack: %s (%s, keeps %s)", next, s.Schedule, present.Duration(s.Keep)))
 }

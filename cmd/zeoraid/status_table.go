@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -12,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // statusTable prints the status for a terminal: a table of the backends, followed by their problems
@@ -24,13 +24,12 @@ type statusTable struct {
 }
 
 func (o statusTable) mirror(m admin.Mirror) {
-	full := fullBackends(m)
-	inSync := slices.DeleteFunc(slices.Clone(full), func(b admin.Backend) bool { return b.State != raidstorage.StateInSync.String() })
-	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, len(inSync), plural(int64(len(full)), "backend", "backends")))
+	inSync, full := countFull(m)
+	o.paragraph("", fmt.Sprintf("mirror %s is %s: %d of %s in sync", m.Name, m.Condition, inSync, present.Count(full, "backend", "backends")))
 	fmt.Fprintln(o.w)
 	o.table(m)
 	explained := false
-	if m.Condition == raidstorage.Failed.String() && len(inSync) >= max(1, m.WriteQuorum) { // the backends' states do not explain the failure
+	if m.Condition == raidstorage.Failed.String() && inSync >= max(1, m.WriteQuorum) { // the backends' states do not explain the failure
 		o.paragraph("\n", cmp.Or(m.Blocked, m.Reason))
 		explained = true
 	}
@@ -61,7 +60,14 @@ func (o statusTable) table(m admin.Mirror) {
 	t := newTable(column{title: "BACKEND"}, column{title: "LOCATION", cutStart: true}, column{title: "ROLE"}, column{title: "STATE"},
 		column{title: "LAG"}, column{title: "SIZE"}, column{title: "FREE"})
 	for _, b := range m.Backends {
-		t.add(b.Name, b.Place, b.Role, stateCell(b), lagCell(b), sizeCell(b.SizeBytes, b.SizeBytes > 0), sizeCell(b.FreeBytes, b.DiskBytes > 0))
+		state := b.State
+		if r := b.Recovery; r != nil && state == present.Recovering {
+			if percent, _ := present.Resync(r.Transactions, r.TransactionsToDo, r.Bytes, r.BytesToDo); percent >= 0 {
+				state += fmt.Sprintf(" %d%%", percent)
+			}
+		}
+		lag, _ := present.Lag(b.State, b.LagTransactions, b.Lag)
+		t.add(b.Name, b.Place, b.Role, state, lag, sizeCell(b.SizeBytes, b.SizeBytes > 0), sizeCell(b.FreeBytes, b.DiskBytes > 0))
 	}
 	t.print(o.w, o.width)
 }
@@ -69,12 +75,14 @@ func (o statusTable) table(m admin.Mirror) {
 // printProblem prints the problem of a backend with its remedy, and reports whether there is one.
 func (o statusTable) printProblem(m admin.Mirror, b admin.Backend) bool {
 	var problems []string
-	switch {
+	switch since, before := present.Outage(b.Since, b.History); {
 	case b.Reason == "":
-	case b.State == raidstorage.StateInSync.String(): // it has a fault, but stays in service as the last copy
+	case present.MayBeLost(b.State, b.Reason):
 		problems = append(problems, b.Reason)
+	case before == "" && len(b.History) > 0:
+		problems = append(problems, fmt.Sprintf("%s for at least %s: %s", b.State, present.Duration(o.now.Sub(since)), b.Reason))
 	default:
-		problems = append(problems, fmt.Sprintf("%s for %s: %s", b.State, o.outageDuration(b), b.Reason))
+		problems = append(problems, fmt.Sprintf("%s for %s: %s", b.State, present.Duration(o.now.Sub(since)), b.Reason))
 	}
 	if b.RoomWarning != "" {
 		problems = append(problems, b.RoomWarning)
@@ -97,30 +105,6 @@ func (o statusTable) printProblem(m admin.Mirror, b admin.Backend) bool {
 	return true
 }
 
-// outageDuration formats how long a backend has been out of service. Failed resyncs do not reset
-// that time.
-func (o statusTable) outageDuration(b admin.Backend) string {
-	since, known := outageStart(b)
-	if !known && len(b.History) > 0 {
-		return "at least " + formatDuration(o.now.Sub(since))
-	}
-	return formatDuration(o.now.Sub(since))
-}
-
-// outageStart returns when a backend last stopped working. If its history does not reach back that
-// far, known is false and since is the oldest entry.
-func outageStart(b admin.Backend) (since time.Time, known bool) {
-	healthy := []string{raidstorage.StateInSync.String(), raidstorage.StateFollowing.String(), raidstorage.StateStandby.String()}
-	since = b.Since
-	for _, c := range slices.Backward(b.History) {
-		if known = slices.Contains(healthy, c.To); known {
-			break
-		}
-		since = c.Time
-	}
-	return since, known
-}
-
 // paragraph prints text wrapped to the terminal. Continuation lines are indented, so that untrusted
 // text cannot imitate a line of the output.
 func (o statusTable) paragraph(before, text string) {
@@ -134,31 +118,6 @@ func (o statusTable) paragraph(before, text string) {
 		line, gap = line+gap+word, " "
 	}
 	fmt.Fprintln(o.w, line)
-}
-
-func stateCell(b admin.Backend) string {
-	state := plaintext.Line(b.State)
-	if b.Recovery != nil && b.State == raidstorage.StateRecovering.String() {
-		if done, total, _ := recoveryProgress(b.Recovery); total > 0 {
-			state += fmt.Sprintf(" %d%%", done*100/total)
-		}
-	}
-	return state
-}
-
-// lagCell is a short form of describeLag.
-func lagCell(b admin.Backend) string {
-	switch {
-	case b.State == raidstorage.StateInSync.String(), b.LagTransactions == 0:
-		return "none"
-	case b.State == raidstorage.StateStandby.String():
-		return ""
-	case hasLag(b) && b.Lag >= time.Second:
-		return formatDuration(b.Lag)
-	case b.LagTransactions >= 0:
-		return plural(b.LagTransactions, "commit", "commits")
-	}
-	return "?"
 }
 
 // sizeCell formats a size, or "?" if it is unknown. Older servers do not report sizes.

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/subtree"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -133,7 +134,7 @@ func (c *subtreeCommand) fail(ctx context.Context, err error) int {
 // printReport prints r and returns the exit status. outcome says what happened to the objects.
 func (c *subtreeCommand) printReport(r subtree.Report, outcome string) int {
 	printLine(c.stdout, "object %v (%s) as of %s", c.selection.OID, cmp.Or(r.Class, "unknown class"), describeTID(r.State))
-	printLine(c.stdout, "%s with %s (%s) %s", plural(r.Objects, "object", "objects"), plural(r.Blobs, "blob", "blobs"), formatBytes(r.Bytes), outcome)
+	printLine(c.stdout, "%s with %s (%s) %s", plural(r.Objects, "object", "objects"), plural(r.Blobs, "blob", "blobs"), plaintext.Size(r.Bytes), outcome)
 	list := func(s subtree.Sample, heading string) {
 		if s.Count > 0 {
 			printLine(c.stdout, "%s: %s", heading, plural(s.Count, "object", "objects"))

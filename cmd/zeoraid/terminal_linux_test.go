@@ -86,14 +86,14 @@ func TestProgressFitsTheTerminal(t *testing.T) {
 	now := time.Unix(0, 0)
 	e := env{stderr: tty, terminal: true, now: func() time.Time { now = now.Add(time.Second); return now }}
 	for want, draw := range map[string]func(){
-		"] 25% of 200.0 MiB, 2.0 MiB/s, 1m1s left": func() {
+		"] 25% of 210 MB copied, 2.1 MB/s, about 61 s left": func() {
 			e.newProgress("recover second", false).message(admin.Message{Type: admin.TypeProgress,
 				Recovery: &admin.Recovery{Bytes: 50 << 20, BytesToDo: 150 << 20, Rate: 2 << 20, Left: 61 * time.Second}})
 		},
 		"] comparing comparing": func() {
 			e.newProgress("pack", false).message(admin.Message{Type: admin.TypeProgress, Text: strings.Repeat("comparing ", 20), Pack: &admin.Pack{}})
 		},
-		"/Data.fs: 50% of 200 MiB": func() { e.newProgress(strings.Repeat("/directory", 10)+"/Data.fs", false).update(100<<20, 200<<20) },
+		"/Data.fs: 50% of 210 MB": func() { e.newProgress(strings.Repeat("/directory", 10)+"/Data.fs", false).update(100<<20, 200<<20) },
 	} {
 		draw()
 		fmt.Fprintln(tty)

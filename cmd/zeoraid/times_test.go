@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // commitWithinASecond commits three transactions that only the fractions of their times tell apart.
@@ -85,8 +86,8 @@ func TestDurationFlagsAcceptPrintedDurations(t *testing.T) {
 	for _, want := range []time.Duration{42 * time.Second, 14 * time.Minute, 3 * time.Hour, 48 * time.Hour} {
 		set := env{stderr: t.Output()}.newFlagSet("test", "", "")
 		got := set.Duration("timeout", 0, "")
-		if err := parseFlags(set, []string{"-timeout", formatDuration(want)}); *got != want || err != nil {
-			t.Errorf("%s: got %v, %v", formatDuration(want), *got, err)
+		if err := parseFlags(set, []string{"-timeout", present.Duration(want)}); *got != want || err != nil {
+			t.Errorf("%s: got %v, %v", present.Duration(want), *got, err)
 		}
 	}
 }

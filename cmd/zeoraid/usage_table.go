@@ -3,13 +3,13 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/internal/usage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -52,9 +52,6 @@ func (e env) printSection(t *table) {
 }
 
 func number(title string) column { return column{title: title, right: true} }
-
-// shortOID returns an oid of 16 hex digits as ZODB prints it.
-func shortOID(digits string) string { return "0x" + cmp.Or(strings.TrimLeft(digits, "0"), "0") }
 
 func sizeOrDash(n int64) string {
 	if n == 0 {
@@ -132,7 +129,7 @@ func (e env) printUsageClasses(r *admin.Usage, top int) {
 		if o.Garbage {
 			o.Path = "(garbage)"
 		}
-		t.add(sizeOrDash(o.Bytes+o.BlobBytes), shortOID(o.OID), o.Class, o.Path)
+		t.add(sizeOrDash(o.Bytes+o.BlobBytes), present.OID(o.OID), o.Class, o.Path)
 	}
 	e.printSection(t)
 }
@@ -172,24 +169,24 @@ func (e env) printUsageGrowth(r *admin.Usage, top int) {
 func (e env) printReferences(r *admin.References, limit int, args string) {
 	listed := r.Listed[:min(limit, len(r.Listed))]
 	for _, d := range listed {
-		printLine(e.stdout, "dangling reference: object %s (%s) refers to the missing object %s", shortOID(d.From), d.FromClass, shortOID(d.OID))
+		printLine(e.stdout, "dangling reference: object %s (%s) refers to the missing object %s", present.OID(d.From), d.FromClass, present.OID(d.OID))
 	}
 	if more := r.Dangling - int64(len(listed)); more > 0 {
 		printLine(e.stdout, "and %s", plural(more, "more dangling reference", "more dangling references"))
 	}
 	if r.Unreadable > 0 {
-		printLine(e.stdout, "references not checked in %s that cannot be parsed, such as %s", plural(r.Unreadable, "object", "objects"), shortOID(r.FirstUnreadable))
+		printLine(e.stdout, "references not checked in %s that cannot be parsed, such as %s", plural(r.Unreadable, "object", "objects"), present.OID(r.FirstUnreadable))
 	}
 	if r.Error != "" {
 		printLine(e.stdout, "not all references were checked: %s", r.Error)
 	}
 	if len(listed) > 0 {
-		e.printHint("following a dangling reference raises POSKeyError; to see where it is, run: zeoraid usage" + args + " -oid " + shortOID(listed[0].OID))
+		e.printHint("following a dangling reference raises POSKeyError; to see where it is, run: zeoraid usage" + args + " -oid " + present.OID(listed[0].OID))
 	}
 }
 
 func (e env) printPath(p *admin.ObjectPath) {
-	oid := shortOID(p.OID)
+	oid := present.OID(p.OID)
 	switch object := fmt.Sprintf("object %s (%s)", oid, p.Class); {
 	case p.State == usage.StateMissing && len(p.Steps) > 1:
 		printLine(e.stdout, "object %s does not exist; a dangling reference to it is at %s", oid, cmp.Or(p.Names(), "the end of this path"))
@@ -213,7 +210,7 @@ func (e env) printPath(p *admin.ObjectPath) {
 		if i == 0 {
 			s.Name = "(root)"
 		}
-		t.add(shortOID(s.OID), s.Name, cmp.Or(s.Class, "(missing)"))
+		t.add(present.OID(s.OID), s.Name, cmp.Or(s.Class, "(missing)"))
 	}
 	e.printSection(t)
 }

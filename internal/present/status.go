@@ -1,0 +1,113 @@
+package present
+
+import (
+	"slices"
+	"time"
+)
+
+// The states of a backend, as the admin API names them.
+const (
+	Failed     = "failed"
+	InSync     = "in sync"
+	Suspect    = "suspect"
+	Recovering = "recovering"
+	Disabled   = "disabled"
+	Following  = "following"
+	Standby    = "standby"
+)
+
+// SlowLock is how long a client may hold the commit lock before it is pointed out.
+const SlowLock = 5 * time.Second
+
+// Tone is the severity of an item. Its value names a CSS class and an icon, so that colour is not
+// the only indicator.
+type Tone string
+
+// The tones, from best to worst.
+const (
+	OK      Tone = "well"
+	Neutral Tone = "calm"
+	Busy    Tone = "work" // a resync or takeover is in progress
+	Warn    Tone = "warn"
+	Bad     Tone = "bad"
+)
+
+// Compare returns a positive number if t is worse than other, and a negative one if it is better.
+func (t Tone) Compare(other Tone) int {
+	order := []Tone{OK, Neutral, Busy, Warn, Bad}
+	return slices.Index(order, t) - slices.Index(order, other)
+}
+
+// MayBeLost reports whether a backend has a fault, but stays in sync because it is the last replica.
+func MayBeLost(state, reason string) bool { return state == InSync && reason != "" }
+
+// BackendTone returns the severity of a backend's state.
+func BackendTone(state, reason string) Tone {
+	switch {
+	case state == Following, state == InSync && !MayBeLost(state, reason):
+		return OK
+	case state == Recovering:
+		return Busy
+	case state == Standby:
+		return Neutral
+	case state == Suspect, state == Disabled:
+		return Warn
+	}
+	return Bad
+}
+
+// BackupTone returns the severity of a backup's state.
+func BackupTone(state string, warnings []string) Tone {
+	switch {
+	case state == "failing":
+		return Bad
+	case len(warnings) > 0:
+		return Warn
+	case state != "archiving":
+		return Busy
+	}
+	return OK
+}
+
+// change is the underlying type of admin.Change. Package admin imports this one.
+type change = struct {
+	Kind   string    `json:"kind"`
+	Time   time.Time `json:"time"`
+	From   string    `json:"from"`
+	To     string    `json:"to"`
+	Reason string    `json:"reason,omitempty"`
+}
+
+// Outage returns when a backend that has been in its state since the given time stopped working,
+// and its state before that. Failed resyncs do not end an outage. If the history does not reach back
+// that far, before is "" and start is its oldest entry.
+func Outage[C ~change](since time.Time, history []C) (start time.Time, before string) {
+	for _, entry := range slices.Backward(history) {
+		c := change(entry)
+		if c.To == InSync || c.To == Following || c.To == Standby {
+			return since, c.To
+		}
+		since = c.Time
+	}
+	return since, ""
+}
+
+// Lag describes how far a backend is behind, briefly and in full. transactions is negative if it is
+// unknown. Both results are "" for a spare.
+func Lag(state string, transactions int64, lag time.Duration) (brief, full string) {
+	commits := Count(transactions, "commit", "commits")
+	switch {
+	case state == Standby:
+	case state == InSync, transactions == 0:
+		brief = "none"
+	case transactions < 0 && lag <= 0:
+		brief = "unknown"
+	case transactions < 0:
+		brief = Duration(lag)
+	case lag < time.Second:
+		brief = commits
+	default:
+		return Duration(lag), commits + ", " + Duration(lag)
+	}
+	return brief, brief
+}
