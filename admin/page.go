@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/present"
@@ -46,7 +47,7 @@ func newAssets() (*assets, error) {
 		"plain": plain, "size": plaintext.Size, "grouped": groupDigits, "plural": plural, "rate": present.Rate, "duration": present.Duration,
 		"left": present.Left, "oid": present.OID, "trim": strings.TrimSpace, "split": strings.SplitAfter, "hostTone": hostTone, "tidTime": TID.time,
 		"lines":    func(s []string) string { return strings.Join(s, "\n") },
-		"sentence": func(s string) string { return capitalize(plain(s)) + "." },
+		"sentence": sentence,
 		"pair":     func(a, b string) []string { return []string{a, b} },
 		"sum":      func(a, b int64) int64 { return a + b },
 	}).Parse(string(a.files["page.html"]) + string(a.files["views.html"]))
@@ -80,6 +81,7 @@ func (s *Server) serveAsset(w http.ResponseWriter, r *http.Request) {
 
 // viewContext holds what the view of a mirror needs besides its status.
 type viewContext struct {
+	now      time.Time
 	access   access
 	flags    string                 // the flags with which suggested commands reach the mirror
 	verdict  *Report                // the last conclusive verification, or nil

@@ -128,7 +128,7 @@ func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) 
 			commits = max(commits, b.Counters.Commits-old[b.Name].Commits)
 		}
 		loads += max(0, b.Counters.Loads-old[b.Name].Loads)
-		c := backendSample{name: b.Name, latency: b.Latency, lag: b.Lag}
+		c := backendSample{name: b.Name, latency: b.Latency, lag: present.Behind(at, b.State.String(), b.Lag, changesOf(b.History))}
 		if b.State != raidstorage.StateInSync {
 			c.latency = 0 // it serves no reads
 		}

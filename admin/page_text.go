@@ -111,11 +111,7 @@ func describeRedundancy(synced []string) string {
 // notesOf returns the notes below the headline of a mirror.
 func notesOf(m Mirror, vc viewContext) (all []string) {
 	for _, w := range pageWarnings(m) {
-		note := capitalize(plain(w.String())) + "."
-		if w.Hint != "" {
-			note += " " + capitalize(plain(w.Hint)) + "."
-		}
-		all = append(all, note)
+		all = append(all, warningNote(w))
 	}
 	background := m.Scrub != nil && m.Scrub.Last != nil
 	if vc.verdict.foundDifferences() {
@@ -144,13 +140,38 @@ func notesOf(m Mirror, vc viewContext) (all []string) {
 	return all
 }
 
-// pageWarnings returns the warnings to list at the top of the page. Low disk space and the
-// result of a verification have places of their own.
+// pageWarnings returns the warnings to list at the top of the page. Low disk space, the
+// result of a verification and the errors of a backup have places of their own.
 func pageWarnings(m Mirror) []raidstorage.Warning {
 	return slices.DeleteFunc(slices.Clone(m.Warnings), func(w raidstorage.Warning) bool {
-		return w.Kind == raidstorage.WarningDiskLow || w.Kind == raidstorage.WarningDamage
+		return w.Kind == raidstorage.WarningDiskLow || w.Kind == raidstorage.WarningDamage || concernsBackup(m, w)
 	})
 }
+
+func concernsBackup(m Mirror, w raidstorage.Warning) bool {
+	return slices.ContainsFunc(m.Backups, func(b Backup) bool { return slices.Contains(b.Warnings, w.Kind) })
+}
+
+// backupNotes returns the warnings about backups that their cards do not show.
+func backupNotes(m Mirror) (all []string) {
+	for _, w := range m.Warnings {
+		onCard := func(b Backup) bool { return w.Message == oneLine("backup "+b.Name+": "+b.Reason) }
+		if concernsBackup(m, w) && !slices.ContainsFunc(m.Backups, onCard) {
+			all = append(all, warningNote(w))
+		}
+	}
+	return all
+}
+
+func warningNote(w raidstorage.Warning) string {
+	if w.Hint == "" {
+		return sentence(w.String())
+	}
+	return sentence(w.String()) + " " + sentence(w.Hint)
+}
+
+// sentence makes a sentence of untrusted text.
+func sentence(s string) string { return capitalize(plain(s)) + "." }
 
 // plain makes untrusted text safe to display.
 func plain(s string) string { return plaintext.Line(s) }

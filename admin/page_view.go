@@ -65,6 +65,7 @@ type mirrorView struct {
 	Now       *latestView
 
 	Tiles        []tile
+	BackupNotes  []string
 	Growth       *growthView
 	Schedule     *PackSchedule
 	NextScrub    time.Time
@@ -108,7 +109,7 @@ func (s *Server) view(r *http.Request) pageView {
 	v.Served = slices.DeleteFunc(slices.Clone(st.Servers), func(v Served) bool { return s.cfg.Mirrors[v.Name] != nil })
 	for _, m := range st.Mirrors {
 		view := mirrorViewOf(m, viewContext{
-			access: access, flags: flagsFor(r, m, len(st.Mirrors)), verdict: s.histories[m.Name].verdictFor(m),
+			now: st.Time, access: access, flags: flagsFor(r, m, len(st.Mirrors)), verdict: s.histories[m.Name].verdictFor(m),
 			diverged: s.cfg.Mirrors[m.Name].Status().Membership.Told,
 		})
 		samples, events := s.histories[m.Name].snapshot()
@@ -122,7 +123,7 @@ func (s *Server) view(r *http.Request) pageView {
 			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
 		}
 		if st.Cluster != nil && st.Cluster.EtcdWarning != "" {
-			view.Notes = append(view.Notes, capitalize(plain(st.Cluster.EtcdWarning))+".")
+			view.Notes = append(view.Notes, sentence(st.Cluster.EtcdWarning))
 			if view.Tone == present.OK {
 				view.Tone, view.Head = present.Warn, "Operational, but etcd needs attention"
 			}
@@ -141,7 +142,7 @@ func (s *Server) view(r *http.Request) pageView {
 		if len(v.Mirrors) == 0 {
 			v.Tone, v.Title = v.Cluster.Tone, v.Cluster.Head
 			if text := st.Cluster.EtcdWarning; text != "" {
-				v.Cluster.Notes = append(v.Cluster.Notes, capitalize(plain(text))+".")
+				v.Cluster.Notes = append(v.Cluster.Notes, sentence(text))
 			}
 		}
 	}
@@ -157,7 +158,7 @@ func clusterViewOf(c Cluster, now time.Time) *clusterView {
 			v.Notes = append(v.Notes, fmt.Sprintf("No standby can take over if host %s fails.", plain(c.Leader)))
 		}
 		if c.Error != "" {
-			v.Notes = append(v.Notes, capitalize(plain(c.Error))+".")
+			v.Notes = append(v.Notes, sentence(c.Error))
 		}
 	case cluster.StandsBy:
 		v.Tone, v.Head, v.Lead = present.Neutral, fmt.Sprintf("Host %s is the leader", plain(c.Leader)), "Mirror status is unavailable here: "+plain(c.Reason)+"."
@@ -173,12 +174,22 @@ func clusterViewOf(c Cluster, now time.Time) *clusterView {
 }
 
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
-	v := mirrorView{Key: m.Name, Name: plain(m.Name), Condition: m.Condition, Schedule: m.PackSchedule, Notes: notesOf(m, vc)}
+	v := mirrorView{Key: m.Name, Name: plain(m.Name), Condition: m.Condition, Schedule: m.PackSchedule, Notes: notesOf(m, vc), BackupNotes: backupNotes(m)}
 	v.Tone, v.Head, v.Lead = headline(m)
-	for _, b := range m.Backups {
-		v.Backups = append(v.Backups, backupViewOf(b))
-	}
 	var lowSpace, caveats []string
+	for _, b := range m.Backups {
+		card := backupViewOf(b)
+		v.Backups = append(v.Backups, card)
+		switch card.Tone {
+		case present.Bad:
+			caveats = append(caveats, "backup "+plain(b.Name)+" is failing")
+		case present.Warn:
+			caveats = append(caveats, "backup "+plain(b.Name)+" needs attention")
+		}
+	}
+	if len(caveats) > 0 && v.Tone != present.OK { // the headline is about a backend
+		v.Notes = append(v.Notes, sentence(joinNames(caveats)))
+	}
 	for _, b := range m.Backends {
 		v.Backends = append(v.Backends, backendViewOf(m, b, vc))
 		if b.RoomWarning != "" {
@@ -222,7 +233,7 @@ func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 
 func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 	v := backendView{Backend: b, Label: plain(b.Name), Where: plain(b.Place), Tone: present.BackendTone(b.State, b.Reason)}
-	_, v.Behind = present.Lag(b.State, b.LagTransactions, b.Lag)
+	_, v.Behind = present.Lag(b.State, b.LagTransactions, present.Behind(vc.now, b.State, b.Lag, b.History))
 	open := b.State == present.InSync || b.State == present.Recovering || b.State == present.Following // otherwise the sizes are stale
 	if open && b.SizeBytes >= 0 {
 		v.Size = plaintext.Size(b.SizeBytes)
@@ -244,7 +255,7 @@ func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 		v.Command = command + " -wait" + vc.flags
 	}
 	if b.RoomWarning != "" && v.Why == "" && v.Next == "" {
-		v.Tone, v.Why, v.Next = present.Warn, capitalize(plain(b.RoomWarning))+".", capitalize(hintLowSpace)+"."
+		v.Tone, v.Why, v.Next = present.Warn, sentence(b.RoomWarning), capitalize(hintLowSpace)+"."
 	}
 	if b.Successor != "" {
 		v.Why = "This backend is needed until its replacement is in sync: " + plain(b.Successor)

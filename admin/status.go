@@ -297,15 +297,19 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room) Backend {
 	case b.State == raidstorage.StateFailed:
 		hint = "free space on its disk and fix any other reported error, then run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
 	}
-	v := Backend{
+	return Backend{
 		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, LastTID: TID(b.LastTID),
 		LagTransactions: b.LagTransactions, LagBytes: b.LagBytes, Lag: b.Lag, Counters: b.Counters, Latency: b.Latency,
-		Recovery: recoveryOf(b.Recovery), History: []Change{}, SizeBytes: usage.Size(), FreeBytes: usage.Free, DiskBytes: usage.Disk, RoomWarning: oneLine(usage.Low),
+		Recovery: recoveryOf(b.Recovery), History: changesOf(b.History), SizeBytes: usage.Size(), FreeBytes: usage.Free, DiskBytes: usage.Disk, RoomWarning: oneLine(usage.Low),
 	}
-	for _, e := range b.History {
-		v.History = append(v.History, Change{Kind: string(e.Kind), Time: e.Time, From: e.From.String(), To: e.To.String(), Reason: oneLine(e.Reason)})
+}
+
+func changesOf(history []raidstorage.Event) []Change {
+	all := []Change{}
+	for _, e := range history {
+		all = append(all, Change{Kind: string(e.Kind), Time: e.Time, From: e.From.String(), To: e.To.String(), Reason: oneLine(e.Reason)})
 	}
-	return v
+	return all
 }
 
 // hintLowSpace is the advice for a disk that is nearly full.

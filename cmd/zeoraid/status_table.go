@@ -66,7 +66,7 @@ func (o statusTable) table(m admin.Mirror) {
 				state += fmt.Sprintf(" %d%%", percent)
 			}
 		}
-		lag, _ := present.Lag(b.State, b.LagTransactions, b.Lag)
+		lag, _ := present.Lag(b.State, b.LagTransactions, present.Behind(o.now, b.State, b.Lag, b.History))
 		t.add(b.Name, b.Place, b.Role, state, lag, sizeCell(b.SizeBytes, b.SizeBytes > 0), sizeCell(b.FreeBytes, b.DiskBytes > 0))
 	}
 	t.print(o.w, o.width)

@@ -132,3 +132,13 @@ func TestTableShowsTheProblemOfTheLastReplica(t *testing.T) {
 		t.Errorf("it does not say that:\n%s", text)
 	}
 }
+
+func TestTableCountsLagFromTheFailure(t *testing.T) {
+	t.Parallel()
+	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	m := degraded(now)
+	m.Backends[1].LastTID, m.Backends[1].Lag = 1, 72*time.Hour // it failed 13 minutes ago, after an idle weekend
+	if text := renderTable(100, m, now); !strings.Contains(text, "failed     13 min") {
+		t.Errorf("the lag includes the idle time:\n%s", text)
+	}
+}

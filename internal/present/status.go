@@ -92,6 +92,16 @@ func Outage[C ~change](since time.Time, history []C) (start time.Time, before st
 	return since, ""
 }
 
+// Behind corrects lag, the time between a backend's last transaction and the mirror's. After an idle
+// period, that includes time before the backend left the in-sync set, when it lacked nothing. A
+// resync is not corrected, because it may have started from an older state.
+func Behind[C ~change](now time.Time, state string, lag time.Duration, history []C) time.Duration {
+	if start, before := Outage(now, history); before == InSync && state != Recovering {
+		return min(lag, now.Sub(start))
+	}
+	return lag
+}
+
 // Lag describes how far a backend is behind, briefly and in full. transactions is negative if it is
 // unknown. Both results are "" for a spare.
 func Lag(state string, transactions int64, lag time.Duration) (brief, full string) {
