@@ -331,6 +331,7 @@ func (t *txn) finish(k call) {
 		t.settle()
 		return
 	}
+	st.stats.commitTime.Add(int64(max(0, c.srv.cfg.Clock().Sub(t.trace.voted))))
 	st.stats.commits.Add(1)
 	c.activity.commits.Add(1)
 	t.noteCommitted()

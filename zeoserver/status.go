@@ -31,6 +31,9 @@ type Status struct {
 	Failed    bool
 	ReadAhead ReadAheadStatus
 	Standby   StandbyStatus
+	// CommitTime is the total time from vote to finish of the commits that were not forwarded. It
+	// includes the wait for the commit lock.
+	CommitTime time.Duration
 }
 
 // StandbyStatus counts what a server has done for its clients while another host was the leader.

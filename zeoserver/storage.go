@@ -44,6 +44,8 @@ type servedStorage struct {
 // stats holds the counters since the server started.
 type stats struct {
 	loads, stores, commits, forwarded, aborts, active, conflicts, resolved, prepared atomic.Int64
+
+	commitTime atomic.Int64 // in nanoseconds
 }
 
 // serveStorage prepares s for serving. It subscribes to notifications before it reads the last tid,
@@ -168,7 +170,7 @@ func (st *servedStorage) status(s *Server) Status {
 		Conflicts: st.stats.conflicts.Load(), ConflictsResolved: st.stats.resolved.Load(), Waiting: waiting,
 		LockedSince: since, Start: s.start, LastTID: st.publisher.lastTID(), Timeout: s.cfg.TransactionTimeout > 0,
 		LockHolder: holder.identity(), Failed: st.health.Failed(), Prepared: st.stats.prepared.Load(), ReadAhead: st.readAhead.status(),
-		Standby: standby,
+		Standby: standby, CommitTime: time.Duration(st.stats.commitTime.Load()),
 	}
 }
 
