@@ -124,7 +124,7 @@ func consoleFindsCulprits(t *testing.T, b *browser) {
 	b.click("nav a", "Overview")
 	b.awaitText(".tiles .bad", "1 blocked")
 	b.awaitText(".care", "1 dangling")
-	b.await("document.querySelectorAll('.plot > svg').length === 5 && document.querySelectorAll('.gauge').length === 2")
+	b.await("document.querySelectorAll('.plot > svg').length === 6 && document.querySelectorAll('.gauge').length === 2")
 	b.checkLayouts("overview")
 	b.click(".tiles a", "Clients")
 	b.awaitText("tbody tr:first-child", "instance2")

@@ -25,7 +25,8 @@ const (
 // sample is the activity of a mirror during one interval.
 type sample struct {
 	at             time.Time
-	commits, loads float64 // per second
+	commits, loads float64       // per second
+	commitLatency  time.Duration // the mean; 0 if no client has committed
 	backends       []backendSample
 }
 
@@ -86,7 +87,7 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 	r := s.histories[name]
 	ticker := time.NewTicker(s.sampleInterval)
 	defer ticker.Stop()
-	before, at := m.Status(), s.cfg.Clock()
+	before, served, at := m.Status(), s.served()[name], s.cfg.Clock()
 	scheduled := at // runs of the schedule up to then are recorded
 	for {
 		select {
@@ -96,9 +97,13 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 			}
 			r.observe(e)
 		case <-ticker.C:
-			now, then := m.Status(), at
-			at = s.cfg.Clock()
-			r.addSample(sampleOf(before, now, at, at.Sub(then)))
+			now, servedBefore, then := m.Status(), served, at
+			served, at = s.served()[name], s.cfg.Clock()
+			v := sampleOf(before, now, at, at.Sub(then))
+			if n := served.Commits - served.Standby.ForwardedCommits - (servedBefore.Commits - servedBefore.Standby.ForwardedCommits); n > 0 {
+				v.commitLatency = (served.CommitTime - servedBefore.CommitTime) / time.Duration(n)
+			}
+			r.addSample(v)
 			schedule := s.cfg.Schedulers[name].Status()
 			if schedule != nil && schedule.Last != nil && schedule.Last.Ended.After(scheduled) {
 				scheduled = schedule.Last.Ended
@@ -146,11 +151,12 @@ func sampleOf(before, now raidstorage.Status, at time.Time, took time.Duration) 
 // series holds the samples of a mirror in the form that the page's script plots: one value per
 // time, or null if it is unknown.
 type series struct {
-	Times    []int64         `json:"times"` // in milliseconds of Unix time
-	Commits  []float64       `json:"commits"`
-	Loads    []float64       `json:"loads"`
-	Backends []backendSeries `json:"copies"`
-	Growth   growthSeries    `json:"growth"`
+	Times         []int64         `json:"times"` // in milliseconds of Unix time
+	Commits       []float64       `json:"commits"`
+	Loads         []float64       `json:"loads"`
+	CommitLatency []*float64      `json:"commit_latency"` // in milliseconds
+	Backends      []backendSeries `json:"copies"`
+	Growth        growthSeries    `json:"growth"`
 }
 
 type growthSeries struct {
@@ -177,19 +183,23 @@ func seriesOf(samples []sample) series {
 	for i, sample := range samples {
 		v.Times = append(v.Times, sample.at.UnixMilli())
 		v.Commits, v.Loads = append(v.Commits, round(sample.commits)), append(v.Loads, round(sample.loads))
+		v.CommitLatency = append(v.CommitLatency, plotted(sample.commitLatency, time.Millisecond, sample.commitLatency > 0))
 		for _, c := range sample.backends {
-			at, there := place[c.name]
-			if there && c.latency > 0 {
-				ms := round(c.latency.Seconds() * 1000)
-				v.Backends[at].Latency[i] = &ms
-			}
-			if there && c.lag >= 0 {
-				seconds := round(c.lag.Seconds())
-				v.Backends[at].Lag[i] = &seconds
+			if at, there := place[c.name]; there {
+				v.Backends[at].Latency[i] = plotted(c.latency, time.Millisecond, c.latency > 0)
+				v.Backends[at].Lag[i] = plotted(c.lag, time.Second, c.lag >= 0)
 			}
 		}
 	}
 	return v
+}
+
+// plotted returns d in the given unit, or nil if it is unknown.
+func plotted(d, unit time.Duration, known bool) *float64 {
+	if !known {
+		return nil
+	}
+	return new(round(float64(d) / float64(unit)))
 }
 
 // round keeps three decimal places, which is more than a chart shows.

@@ -74,7 +74,7 @@ type mirrorView struct {
 }
 
 // latestView holds the latest values of the charts.
-type latestView struct{ Commits, Loads, Latency, Lag string }
+type latestView struct{ Commits, CommitLatency, Loads, Latency, Lag string }
 
 type backendView struct {
 	Backend
@@ -317,15 +317,20 @@ func latestViewOf(samples []sample) *latestView {
 	for _, c := range last.backends {
 		latency, lag = max(latency, c.latency), max(lag, c.lag)
 	}
-	v := &latestView{Commits: present.Rate(last.commits), Loads: present.Rate(last.loads), Latency: "unknown", Lag: "none"}
-	switch {
-	case latency >= time.Millisecond:
-		v.Latency = fmt.Sprintf("%.1f ms", latency.Seconds()*1000)
-	case latency > 0:
-		v.Latency = fmt.Sprintf("%d µs", max(1, latency.Microseconds()))
-	}
+	v := &latestView{Commits: present.Rate(last.commits), Loads: present.Rate(last.loads), Lag: "none",
+		Latency: formatLatency(latency, "unknown"), CommitLatency: formatLatency(last.commitLatency, "no commits")}
 	if lag >= time.Second {
 		v.Lag = present.Duration(lag)
 	}
 	return v
+}
+
+func formatLatency(d time.Duration, unknown string) string {
+	switch {
+	case d >= time.Millisecond:
+		return fmt.Sprintf("%.1f ms", d.Seconds()*1000)
+	case d > 0:
+		return fmt.Sprintf("%d µs", max(1, d.Microseconds()))
+	}
+	return unknown
 }

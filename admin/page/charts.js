@@ -4,6 +4,7 @@ import { size } from './ask.js'
 const top = 14, bottom = 16
 const charts = {
 	commits: all => [{ values: all.commits }],
+	commitLatency: all => [{ values: all.commit_latency }],
 	loads: all => [{ values: all.loads }],
 	latency: all => all.copies.map(c => ({ name: c.name, values: c.latency })),
 	lag: all => all.copies.map(c => ({ name: c.name, values: c.lag })),
@@ -13,7 +14,8 @@ const written = { // formatters by chart
 	commits: number,
 	loads: number,
 	growth: size,
-	latency: v => v < 1 ? number(v * 1000) + ' µs' : number(v) + ' ms',
+	latency: milliseconds,
+	commitLatency: milliseconds,
 	lag: v => v < 120 ? number(v) + ' s' : v < 7200 ? number(v / 60) + ' min' : number(v / 3600) + ' h',
 }
 let latest = {}
@@ -45,7 +47,7 @@ function plot(figure, times, lines) {
 		text(0, y(most) - 3, write(most)), text(0, height - 3, clock(first)), text(width, height - 3, clock(last), 'end'))
 	lines.forEach((l, i) => {
 		const d = path(l.values, j => x(times[j]), y)
-		if (lines.length === 1 && d) svg.append(node('path', { class: 'area', d: area(l.values, j => x(times[j]), y) }))
+		if (lines.length === 1 && !l.values.includes(null)) svg.append(node('path', { class: 'area', d: area(l.values, j => x(times[j]), y) }))
 		svg.append(node('path', { class: 'line l' + i % 4, d }))
 	})
 	const said = j => lines.filter(l => l.values[j] !== null)
@@ -71,11 +73,11 @@ function point(svg, times, x, width, said) {
 	})
 }
 
-// path leaves gaps for unknown values.
+// path leaves gaps for unknown values. A value between two gaps becomes a short dash.
 function path(values, x, y) {
 	let d = '', open = false
 	values.forEach((v, j) => {
-		if (v !== null) d += `${open ? 'L' : 'M'}${x(j).toFixed(1)} ${y(v).toFixed(1)}`
+		if (v !== null) d += `${open ? 'L' : 'M'}${x(j).toFixed(1)} ${y(v).toFixed(1)}${!open && values[j + 1] == null ? 'm-2 0h4' : ''}`
 		open = v !== null
 	})
 	return d
@@ -110,6 +112,8 @@ function roundTime(v) {
 }
 
 function number(v) { return v >= 10 || v === Math.round(v) ? Math.round(v).toLocaleString() : v.toPrecision(2) }
+
+function milliseconds(v) { return v < 1 ? number(v * 1000) + ' µs' : number(v) + ' ms' }
 
 function time(unix) { return new Date(unix).toLocaleTimeString([], { timeStyle: 'short' }) }
 
