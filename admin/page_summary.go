@@ -62,12 +62,12 @@ func backupTile(backups []Backup) tile {
 // describeGrowth returns the change in size over about period, or "" if it is unknown.
 func describeGrowth(sizes []growth.Sample, period time.Duration) string {
 	switch bytes, over := growth.Change(sizes, period); {
-	case over == 0:
+	case over.Round(time.Hour) == 0: // the samples are about an hour apart
 		return ""
 	case bytes < 0:
-		return fmt.Sprintf("−%s in %s", plaintext.Size(-bytes), present.Duration(over))
+		return fmt.Sprintf("−%s in %s", plaintext.Size(-bytes), present.Duration(over.Round(time.Hour)))
 	default:
-		return fmt.Sprintf("+%s in %s", plaintext.Size(bytes), present.Duration(over))
+		return fmt.Sprintf("+%s in %s", plaintext.Size(bytes), present.Duration(over.Round(time.Hour)))
 	}
 }
 
