@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// The results of [OpUsage] and [OpPath]. docs/diagnosing.md explains their fields.
+// The results of [OpUsage] and [OpPath].
 type (
 	// Usage describes what occupies the space of a database.
 	Usage = usage.Report

@@ -119,6 +119,3 @@ class Tree:
     def walk(self) -> Iterator[tuple[Path, Any]]:
         for path, top in self.tops.items():
             yield from walk(path, top)
-
-    def search(self, oid: bytes) -> Path | None:
-        return next((path for path, item in self.walk() if item._p_oid == oid), None)
