@@ -15,6 +15,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // DefaultURL is the default admin address of zeoraid serve.
@@ -60,7 +62,7 @@ func (c Client) Status(ctx context.Context) (*Status, error) {
 			return responseError(r)
 		}
 		err := json.NewDecoder(io.LimitReader(r.Body, maxStatus)).Decode(&st)
-		if isA[*json.SyntaxError](err) || isA[*json.UnmarshalTypeError](err) || err == nil && st.Mirrors == nil {
+		if errtype.Is[*json.SyntaxError](err) || errtype.Is[*json.UnmarshalTypeError](err) || err == nil && st.Mirrors == nil {
 			return &wrongServerError{server: describeWebServer(r)}
 		}
 		return err

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
@@ -128,7 +129,7 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 	u := &UnreachableError{URL: base, Err: err}
 	failure, refused := errors.AsType[*Failure](err)
 	var first []byte
-	if !refused && !isA[*wrongServerError](err) && !errors.Is(err, errTimeout) {
+	if !refused && !errtype.Is[*wrongServerError](err) && !errors.Is(err, errTimeout) {
 		first = e.responsePrefix(ctx)
 	}
 	switch {
@@ -138,7 +139,7 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 		u.Err, u.Hint = &wrongServerError{"a ZEO server"}, hintWrongAddress
 	case bytes.HasPrefix(first, []byte{0x15, 3}): // a TLS alert record
 		u.Err, u.Hint = &wrongServerError{"a TLS server"}, hintWrongAddress
-	case isA[*wrongServerError](err):
+	case errtype.Is[*wrongServerError](err):
 		u.Hint = hintWrongAddress
 	case len(first) > 0 && !bytes.HasPrefix(first, []byte("HTTP/")):
 		u.Err, u.Hint = &wrongServerError{"a non-HTTP server"}, hintWrongAddress
@@ -146,7 +147,7 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 		u.Hint = "the socket does not exist: " + hintNotRunning
 	case at.socket != "" && errors.Is(err, fs.ErrPermission):
 		u.Hint = "the socket is accessible only to the user who runs the server: run this command as that user"
-	case isA[*net.DNSError](err):
+	case errtype.Is[*net.DNSError](err):
 		u.Hint = "the host name cannot be resolved; " + targetHint
 	default:
 		u.Hint = hintNotRunning

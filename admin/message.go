@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -211,16 +212,16 @@ func failureOf(err error) *Failure {
 	}
 	f := &Failure{Kind: KindFailed, Text: oneLine(err.Error())}
 	switch {
-	case isA[*raidstorage.DivergedError](err):
+	case errtype.Is[*raidstorage.DivergedError](err):
 		f.Kind, f.Hint = KindDiverged, divergedHint(err)
-	case isA[*storage.BusyError](err):
+	case errtype.Is[*storage.BusyError](err):
 		f.Kind, f.Hint = KindBusy, "retry when the other operation has finished"
-	case isA[*storage.UnavailableError](err):
+	case errtype.Is[*storage.UnavailableError](err):
 		f.Kind = KindUnavailable
 		if u, _ := errors.AsType[*storage.UnavailableError](err); u.Need > 0 {
 			f.Hint = "recover another backend first: zeoraid recover"
 		}
-	case isA[*storage.InvalidError](err):
+	case errtype.Is[*storage.InvalidError](err):
 		f.Kind = KindInvalid
 	case errors.Is(err, errors.ErrUnsupported):
 		f.Kind = KindUnsupported
@@ -241,11 +242,6 @@ func divergedHint(err error) string {
 	}
 	return fmt.Sprintf("the transactions from %s onward exist only on this backend, and a rollback discards them: inspect them first, and keep a copy if they may be needed. "+
 		"Then run zeoraid recover %s -rollback, which moves them to a file next to the data file. If the storage does not support rollback, give the backend a new, empty location", TID(d.First).Dated(), plaintext.Typed(d.Backend))
-}
-
-func isA[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }
 
 // encode returns v as a line of JSON that preserves untrusted text exactly and is safe to print on

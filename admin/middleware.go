@@ -11,6 +11,8 @@ import (
 	"net/netip"
 	"net/url"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // contentSecurityPolicy restricts the page to resources and requests of its own origin. It also
@@ -141,7 +143,7 @@ func (s *Server) bufferBody(w http.ResponseWriter, r *http.Request) bool {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
 	http.NewResponseController(w).SetWriteDeadline(s.writeDeadline()) // reading may have taken longer
 	switch {
-	case isA[*http.MaxBytesError](err):
+	case errtype.Is[*http.MaxBytesError](err):
 		reject(w, http.StatusRequestEntityTooLarge, Failure{Kind: KindInvalid, Text: err.Error()})
 	case err != nil:
 		reject(w, http.StatusBadRequest, Failure{Kind: KindInvalid, Text: "incomplete request body: " + oneLine(err.Error())})

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"strconv"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
@@ -62,7 +63,7 @@ func (c Client) get(ctx context.Context, path string, query url.Values, v any) e
 	err := c.roundTrip(ctx, http.MethodGet, path+"?"+query.Encode(), nil, func(r *http.Response, _ func()) error {
 		if r.StatusCode == http.StatusOK {
 			err := json.NewDecoder(io.LimitReader(r.Body, maxStatus)).Decode(v)
-			if isA[*json.SyntaxError](err) || isA[*json.UnmarshalTypeError](err) {
+			if errtype.Is[*json.SyntaxError](err) || errtype.Is[*json.UnmarshalTypeError](err) {
 				return &wrongServerError{server: describeWebServer(r)}
 			}
 			return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -74,7 +75,7 @@ func (s *Server) rewind(q *request) {
 // rewindHint returns advice for an error that only a rewind returns, or "".
 func rewindHint(err error) string {
 	switch {
-	case isA[*storage.OutcomeUnknownError](err):
+	case errtype.Is[*storage.OutcomeUnknownError](err):
 		return "the rewind may have been committed; when the mirror accepts commits again, repeat it as a dry run to see what remains"
 	case errors.Is(err, past.ErrMissingBlob):
 		return "nothing was changed; put the blob back from a backup, or add -allow-missing-blobs to leave such objects as they are"

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -405,9 +406,7 @@ func (z *ZEOClient) openWaiting(ctx context.Context, logger *slog.Logger) (stora
 
 // isPermanent reports whether retrying cannot fix a connection error.
 func isPermanent(err error) bool {
-	_, invalid := errors.AsType[*storage.InvalidError](err)
-	_, readOnly := errors.AsType[*storage.ReadOnlyError](err)
-	return invalid || readOnly
+	return errtype.Is[*storage.InvalidError](err) || errtype.Is[*storage.ReadOnlyError](err)
 }
 
 func (m *Mirror) config(name string, logger *slog.Logger) (raidstorage.Config, error) {

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // fs dispatches the commands for FileStorage files.
@@ -207,12 +208,11 @@ func checkCopyPaths(source, path string) error {
 
 // hintFor returns advice for the operator about err, or "" if there is none.
 func hintFor(err error) string {
-	_, locked := errors.AsType[*filestorage.LockedError](err)
 	hinted, ok := errors.AsType[*hintedError](err)
 	switch {
 	case ok:
 		return hinted.hint
-	case locked:
+	case errtype.Is[*filestorage.LockedError](err):
 		return "stop the process that has the file open, and try again"
 	case errors.Is(err, fs.ErrNotExist):
 		return "check the path"

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -57,8 +58,7 @@ func (v *View) checked(ctx context.Context, replaced bool, err error) error {
 }
 
 func isNotFound(err error) bool {
-	_, ok := errors.AsType[*storage.NotFoundError](err)
-	return ok && storage.Classify(err) == storage.ClassAnswer
+	return errtype.Is[*storage.NotFoundError](err) && storage.Classify(err) == storage.ClassAnswer
 }
 
 // LoadBefore implements [storage.Storage].

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -136,12 +137,7 @@ func (r *reader) openBlob(ctx context.Context, o object, sources ...storage.Stor
 }
 
 func isNotFound(err error) bool {
-	return is[*storage.NotFoundError](err) && storage.Classify(err) == storage.ClassAnswer
-}
-
-func is[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
+	return errtype.Is[*storage.NotFoundError](err) && storage.Classify(err) == storage.ClassAnswer
 }
 
 // blobReader counts the bytes of a blob, and lets an interrupt stop the copy of a large one.

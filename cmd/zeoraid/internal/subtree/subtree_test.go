@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -127,7 +128,7 @@ func (s *site) wantWritten(r Report, err error, oids ...storage.OID) {
 // wantRefusal checks that err is a refusal with text, and that the last transaction is no undelete.
 func (s *site) wantRefusal(err error, text string) {
 	s.Helper()
-	if !is[*location.Refusal](err) || !strings.Contains(err.Error()+location.Hint(err), text) {
+	if !errtype.Is[*location.Refusal](err) || !strings.Contains(err.Error()+location.Hint(err), text) {
 		s.Errorf("got %v, want a refusal with %q", err, text)
 	}
 	for txn, err := range s.live.Iterate(s.Context(), s.last(), storage.MaxTID) {

@@ -20,6 +20,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -241,7 +242,7 @@ func (u *undeleter) commit(ctx context.Context, txn storage.Txn) error {
 		return err
 	}
 	_, err := txn.Vote(ctx)
-	if is[*storage.ConflictError](err) || is[*storage.ReadConflictError](err) || isNotFound(err) {
+	if errtype.Is[*storage.ConflictError](err) || errtype.Is[*storage.ReadConflictError](err) || isNotFound(err) {
 		return fmt.Errorf("%w: %v", errChanged, err)
 	}
 	if err == nil {

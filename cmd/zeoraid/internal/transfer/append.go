@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -171,7 +172,7 @@ func (c *copier) guardBlob(rec storage.Record) func(context.Context) (io.ReadClo
 		case err == nil && !counted:
 			counted = true
 			c.result.Blobs++
-		case !is[*storage.NotFoundError](err):
+		case !errtype.Is[*storage.NotFoundError](err):
 		case c.AllowMissingBlobs || c.Source.Kind == location.Archive: // which knows that the blob was lost
 			if c.reportMissing(rec); !pickleref.IsBlob(rec.Data) {
 				err = cmp.Or(c.unfinished.noteMissing(compare.BlobID{OID: rec.OID, TID: rec.TID}), err)
@@ -206,7 +207,7 @@ func (c *copier) explain(ctx context.Context, err error) error {
 		return err
 	}
 	if c.refreshSource(ctx) == nil {
-		if _, err := storage.LoadSerial(ctx, c.source, missing.OID, missing.TID); is[*storage.NotFoundError](err) {
+		if _, err := storage.LoadSerial(ctx, c.source, missing.OID, missing.TID); errtype.Is[*storage.NotFoundError](err) {
 			return errPacked
 		}
 	}

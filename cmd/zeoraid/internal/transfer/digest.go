@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -136,7 +137,7 @@ func (d *digester) read(ctx context.Context, txn *storage.Transaction) (missing 
 		if err == nil && rec.OpenBlob != nil {
 			err = d.drain(ctx, rec)
 		}
-		if is[*storage.NotFoundError](err) || err == nil && rec.OpenBlob == nil && d.records[rec.OID].isBlob {
+		if errtype.Is[*storage.NotFoundError](err) || err == nil && rec.OpenBlob == nil && d.records[rec.OID].isBlob {
 			missing = append(missing, compare.BlobID{OID: rec.OID, TID: rec.TID})
 		} else if err != nil {
 			return nil, err
@@ -156,10 +157,4 @@ func (d *digester) drain(ctx context.Context, rec storage.Record) error {
 	}
 	_, err = io.CopyBuffer(struct{ io.Writer }{io.Discard}, struct{ io.Reader }{blob}, d.buf)
 	return errors.Join(err, blob.Close())
-}
-
-// is reports whether err wraps an error of type E.
-func is[E error](err error) bool {
-	_, ok := errors.AsType[E](err)
-	return ok
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -43,7 +44,7 @@ func newJob(source, dest location.Location) Job {
 
 func wantRefused(t *testing.T, job Job, text string) {
 	t.Helper()
-	if _, err := Run(t.Context(), job); !is[*location.Refusal](err) || !strings.Contains(err.Error(), text) || exists(job.Dest.Target) {
+	if _, err := Run(t.Context(), job); !errtype.Is[*location.Refusal](err) || !strings.Contains(err.Error(), text) || exists(job.Dest.Target) {
 		t.Fatalf("error = %v, want a refusal with %q and no file", err, text)
 	}
 }
@@ -102,7 +103,7 @@ func TestInterruptedCopyToAServerIsNotContinuedFromAnotherBase(t *testing.T) {
 	interrupt(t, latest)
 	past := latest
 	past.At.TID = earlier
-	if r, err := Run(t.Context(), past); !is[*location.Refusal](err) || !strings.Contains(err.Error(), "lacks revisions") || r.Transactions != 0 {
+	if r, err := Run(t.Context(), past); !errtype.Is[*location.Refusal](err) || !strings.Contains(err.Error(), "lacks revisions") || r.Transactions != 0 {
 		t.Fatalf("the copy to an earlier time returned %+v, %v", r, err)
 	}
 	_, err := Run(t.Context(), latest)

@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -193,7 +194,7 @@ func (c *copier) follow(ctx context.Context) error {
 }
 
 func isPermanent(err error) bool {
-	return is[*location.Refusal](err) || is[*storage.CorruptError](err)
+	return errtype.Is[*location.Refusal](err) || errtype.Is[*storage.CorruptError](err)
 }
 
 // round brings the destination up to the source's current end, or to At.
