@@ -90,26 +90,15 @@ func (p *parser) parse(text string) {
 
 // check reports whether text is valid UTF-8, and records a fault if not.
 func (p *parser) check(text string) bool {
-	p.line = 1
-	if !utf8.ValidString(text) {
-		valid := text[:firstInvalid(text)]
-		p.line += strings.Count(valid, "\n")
-		p.fault("the file is not in UTF-8")
-		return false
+	for line := range strings.Lines(text) {
+		p.line++
+		if !utf8.ValidString(line) {
+			p.fault("the file is not in UTF-8")
+			return false
+		}
 	}
 	p.line = 0
 	return true
-}
-
-func firstInvalid(text string) int {
-	for i, r := range text {
-		if r == utf8.RuneError {
-			if _, size := utf8.DecodeRuneInString(text[i:]); size == 1 {
-				return i
-			}
-		}
-	}
-	return len(text)
 }
 
 func (p *parser) parseLine(line string) {
