@@ -35,10 +35,8 @@ type Backup struct {
 
 // Backups returns the backups of all mirrors.
 func (c *Config) Backups() (all []Backup) {
-	for _, v := range c.Storages {
-		if m, ok := v.Kind.(*Mirror); ok {
-			all = append(all, m.Backups...)
-		}
+	for _, m := range mirrors(c.Storages) {
+		all = append(all, m.Backups...)
 	}
 	return all
 }

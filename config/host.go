@@ -85,11 +85,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 		return nil, err
 	}
 	all := make(map[string]*cluster.Lender)
-	for _, v := range c.Here() {
-		m, ok := v.Kind.(*Mirror)
-		if !ok {
-			continue
-		}
+	for name, m := range mirrors(c.Here()) {
 		if err := m.checkBlobSettings(); err != nil {
 			return nil, err
 		}
@@ -100,7 +96,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 			if err := m.createBackendDir(b); err != nil {
 				return nil, err
 			}
-			logger := logger.With("storage", v.Name, "backend", b.Name)
+			logger := logger.With("storage", name, "backend", b.Name)
 			open, err := opener(b, m, logger, m.ownTempDirs())
 			if err != nil {
 				return nil, err
@@ -110,7 +106,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 			if i == 0 { // one backend also cleans the mirror's own directories
 				dirs = append(dirs, m.ownTempDirs()...)
 			}
-			all[MemberName(v.Name, b.Name)] = cluster.NewLender(withCleanup(open, dirs, logger))
+			all[MemberName(name, b.Name)] = cluster.NewLender(withCleanup(open, dirs, logger))
 		}
 	}
 	return all, nil
