@@ -94,9 +94,6 @@ func newBackupRunners(backups []Backup) (all []*backupRunner, err error) {
 // prepareBackups returns the backups of a mirror that is about to be opened.
 func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (*backupSet, error) {
 	runners, err := newBackupRunners(k.Backups)
-	if o.backups == nil {
-		o.backups = make(map[string]*backupSet)
-	}
 	o.backups[name] = &backupSet{logger: logger, runners: runners}
 	return o.backups[name], err
 }

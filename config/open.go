@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"net"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/errtype"
@@ -44,6 +46,19 @@ type Opened struct {
 	term     Term
 }
 
+// newOpened returns an Opened without storages. Both arguments are nil on a standalone server.
+func newOpened(term Term, exporters map[string]*cluster.Lender) *Opened {
+	return &Opened{
+		Storages:   make(map[string]storage.Storage),
+		Mirrors:    make(map[string]*raidstorage.Mirror),
+		Monitors:   make(map[string]*monitor.Monitor),
+		Schedulers: make(map[string]*autopack.Scheduler),
+		backups:    make(map[string]*backupSet),
+		backends:   termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
+		term:       term,
+	}
+}
+
 // Open opens all storages. On error, none is left open. ctx limits only the opening. logger receives state
 // changes and may be nil.
 //
@@ -59,11 +74,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 	if err := c.checkBackupLinks(); err != nil {
 		return nil, err
 	}
-	o := &Opened{
-		Storages: make(map[string]storage.Storage),
-		Mirrors:  make(map[string]*raidstorage.Mirror),
-		Monitors: make(map[string]*monitor.Monitor),
-	}
+	o := newOpened(nil, nil)
 	for _, v := range c.Storages {
 		s, err := o.open(ctx, v, logger.With("storage", v.Name))
 		if err != nil {

@@ -61,9 +61,6 @@ func (o *Opened) startScheduler(name string, k *Mirror, logger *slog.Logger) err
 	if err != nil {
 		return err
 	}
-	if o.Schedulers == nil {
-		o.Schedulers = make(map[string]*autopack.Scheduler)
-	}
 	o.Schedulers[name], o.closers = s, append(o.closers, s)
 	return nil
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -45,7 +44,7 @@ type reforcer interface{ ForcedAnew() bool }
 // local backends from exporters, the result of [Config.Lend], and remote backends from the cluster
 // ports of their hosts.
 func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
-	o := newTermOpened(term, exporters)
+	o := newOpened(term, exporters)
 	configs := make([]raidstorage.Config, len(c.Storages))
 	for i, v := range c.Storages {
 		k, ok := v.Kind.(*Mirror)
@@ -86,19 +85,9 @@ func (c *Config) Backends(mirror string, term Term, exporters map[string]*cluste
 	}
 	cfg, err := k.config(mirror, logger)
 	if term != nil {
-		cfg, err = c.termConfig(newTermOpened(term, exporters), k, mirror, term, logger)
+		cfg, err = c.termConfig(newOpened(term, exporters), k, mirror, term, logger)
 	}
 	return cfg.Backends, err
-}
-
-func newTermOpened(term Term, exporters map[string]*cluster.Lender) *Opened {
-	return &Opened{
-		Storages: make(map[string]storage.Storage),
-		Mirrors:  make(map[string]*raidstorage.Mirror),
-		Monitors: make(map[string]*monitor.Monitor),
-		backends: termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
-		term:     term,
-	}
 }
 
 // openMirrors opens the mirrors concurrently, because after the loss of a host each waits for its backend
