@@ -256,8 +256,7 @@ func (e env) backupExpire(ctx context.Context, args []string) int {
 		return status
 	}
 	if opts.Retention == 0 && f.config == "" {
-		usageError(f.set, "-retention is missing")
-		return exitUnknown
+		return usageError(f.set, "-retention is missing")
 	}
 	opts.Retention = cmp.Or(opts.Retention, f.backup.Retention, archive.DefaultRetention)
 	a, err := f.open(ctx, archive.Open)

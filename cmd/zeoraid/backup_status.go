@@ -32,8 +32,7 @@ func (e env) backupStatus(ctx context.Context, args []string) int {
 		return e.serverBackups(ctx, &server)
 	}
 	if len(rest) == 0 {
-		usageError(set, "-config needs the name of a <backup> section; to ask a running server, omit -config")
-		return exitUnknown
+		return usageError(set, "-config needs the name of a <backup> section; to ask a running server, omit -config")
 	}
 	if !f.resolve(rest[0]) {
 		return exitUnknown

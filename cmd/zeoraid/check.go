@@ -29,8 +29,7 @@ func (e env) check(_ context.Context, args []string) int {
 		return status
 	}
 	if path == "" || len(rest) > 0 {
-		usageError(set, "name a configuration file with -config; for a Data.fs, run: zeoraid fs check FILE")
-		return exitUnknown
+		return usageError(set, "name a configuration file with -config; for a Data.fs, run: zeoraid fs check FILE")
 	}
 	r, err := checkConfig(path, *host)
 	if err != nil {

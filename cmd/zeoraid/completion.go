@@ -44,8 +44,7 @@ func (e env) completion(ctx context.Context, args []string) int {
 	case "fish":
 		script = fishCompletion
 	default:
-		usageError(set, "unsupported shell %q: the supported shells are bash, zsh and fish", set.Arg(0))
-		return exitUnknown
+		return usageError(set, "unsupported shell %q: the supported shells are bash, zsh and fish", set.Arg(0))
 	}
 	if _, err := io.WriteString(e.stdout, script); err != nil {
 		return exitUnknown

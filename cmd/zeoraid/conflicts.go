@@ -30,8 +30,7 @@ func (e env) conflicts(ctx context.Context, args []string) int {
 		return status
 	}
 	if *limit < 1 {
-		usageError(set, "-n must be at least 1")
-		return exitUnknown
+		return usageError(set, "-n must be at least 1")
 	}
 	all, err := f.client().Conflicts(ctx, f.mirror, *limit)
 	if err != nil {

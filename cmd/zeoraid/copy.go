@@ -75,8 +75,7 @@ func (e env) copy(ctx context.Context, args []string) int {
 		err = errors.New("only a file has a blob directory; servers and archives manage their own blobs")
 	}
 	if err != nil {
-		usageError(set, "%v", err)
-		return exitUnknown
+		return usageError(set, "%v", err)
 	}
 	return e.runCopy(ctx, set.Name(), f)
 }
@@ -99,8 +98,7 @@ func (e env) restore(ctx context.Context, args []string) int {
 	if *configFile != "" {
 		backup, err := configuredBackup(*configFile, places[0])
 		if err != nil {
-			usageError(set, "%v", err)
-			return exitUnknown
+			return usageError(set, "%v", err)
 		}
 		places[0], opts.KeyFile, opts.S3 = backup.URL, cmp.Or(opts.KeyFile, backup.KeyFile), backup.S3
 	}
@@ -110,8 +108,7 @@ func (e env) restore(ctx context.Context, args []string) int {
 		err = errors.New(`expected an archive and the path of a new file, such as var/Data.fs; "zeoraid copy" accepts other kinds`)
 	}
 	if err != nil {
-		usageError(set, "%v", err)
-		return exitUnknown
+		return usageError(set, "%v", err)
 	}
 	f.job.Dest, f.job.NewFile = dest, true
 	return e.runCopy(ctx, set.Name(), f)

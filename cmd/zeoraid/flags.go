@@ -42,14 +42,15 @@ func parseFlags(set *flag.FlagSet, args []string) error {
 	return err
 }
 
-// usageError prints an error in the arguments. It adds only the first line of the usage, so that
-// the error does not scroll away.
-func usageError(set *flag.FlagSet, format string, args ...any) {
+// usageError prints an error in the arguments, and returns the exit status. It adds only the first
+// line of the usage, so that the error does not scroll away.
+func usageError(set *flag.FlagSet, format string, args ...any) int {
 	printLine(set.Output(), "%s: %s", set.Name(), fmt.Sprintf(format, args...))
 	if line := usageLine(set); line != "" {
 		printLine(set.Output(), "%s", line)
 	}
 	printLine(set.Output(), `run "%s -h" to list all flags`, set.Name())
+	return exitUnknown
 }
 
 func usageLine(set *flag.FlagSet) string {

@@ -242,8 +242,7 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 		return status
 	}
 	if *blobs != "" && set.NArg() > 1 { // the blobs of one file would be orphans in the others
-		usageError(set, "-blob-dir applies to a single FILE; check the files one by one")
-		return exitUnknown
+		return usageError(set, "-blob-dir applies to a single FILE; check the files one by one")
 	}
 	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
 		p := e.newProgress(path, common.quiet)

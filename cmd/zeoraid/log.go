@@ -70,8 +70,7 @@ func (e env) log(ctx context.Context, args []string) int {
 		err = errors.New("-since is later than -until")
 	}
 	if err != nil {
-		usageError(set, "%v", err)
-		return exitUnknown
+		return usageError(set, "%v", err)
 	}
 	out := bufio.NewWriter(e.stdout)
 	if err := errors.Join(e.printLog(ctx, out, q), out.Flush()); err != nil {

@@ -39,8 +39,7 @@ func (e env) pack(ctx context.Context, args []string) int {
 		return status
 	}
 	if q.Days != 0 && q.Through != 0 {
-		usageError(set, "-days and -to cannot be combined")
-		return exitUnknown
+		return usageError(set, "-days and -to cannot be combined")
 	}
 	return e.operate(ctx, &f, admin.OpPack, q)
 }

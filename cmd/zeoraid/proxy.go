@@ -54,8 +54,7 @@ func (e env) proxy(ctx context.Context, args []string) int {
 	}
 	listen, o, err := f.options(addresses)
 	if err != nil {
-		usageError(set, "%v", err)
-		return exitUnknown
+		return usageError(set, "%v", err)
 	}
 	log := config.Log{Level: f.logLevel, Files: []config.LogFile{{Path: "STDERR", Level: f.logLevel, JSON: f.logJSON}}}
 	logger, output, err := log.Logger(e.stdout, e.stderr)

@@ -32,8 +32,7 @@ func (e env) rewind(ctx context.Context, args []string) int {
 		return status
 	}
 	if q.Through == 0 {
-		usageError(set, "-to is required")
-		return exitUnknown
+		return usageError(set, "-to is required")
 	}
 	q.DryRun = !f.yes
 	return e.operate(ctx, &f, admin.OpRewind, q)

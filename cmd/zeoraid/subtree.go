@@ -198,8 +198,7 @@ func (e env) undelete(ctx context.Context, args []string) int {
 		err = fmt.Errorf("%v is not a running server: specify the server to commit to with -dest HOST:PORT", dest)
 	}
 	if err != nil {
-		usageError(c.set, "%v", err)
-		return exitUnknown
+		return usageError(c.set, "%v", err)
 	}
 	r, err := c.undeleteTo(ctx, dest, !*yes)
 	if err != nil {

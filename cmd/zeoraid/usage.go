@@ -58,8 +58,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 	}
 	switch {
 	case err != nil:
-		usageError(set, "%v", err)
-		return exitUnknown
+		return usageError(set, "%v", err)
 	case len(rest) == 0:
 		return e.usageOfMirror(ctx, &q)
 	}
