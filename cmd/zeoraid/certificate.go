@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -27,13 +26,7 @@ func (e env) certificate(_ context.Context, args []string) int {
 	var w setupWriter
 	cfg, err := w.issue(*path, rest[0])
 	if err != nil {
-		for _, path := range w.Created {
-			os.Remove(path)
-		}
-		for _, f := range faultsOf(err) {
-			printLine(e.stderr, "zeoraid certificate: %s", f)
-		}
-		return exitFindings
+		return w.fail(e.stderr, set.Name(), err)
 	}
 	if !cfg.Server.ClientCertificates {
 		printLine(e.stderr, "warning: the servers use no TLS until <zeo> has client-certificates true")
@@ -48,12 +41,7 @@ func (e env) certificate(_ context.Context, args []string) int {
 
 // issue creates the two files of a client. After an error, the caller removes w.Created.
 func (w *setupWriter) issue(path, name string) (*config.Config, error) {
-	cfg, err := config.Load(path, config.Options{Getenv: func(name string) (string, bool) {
-		if name == "HOST" { // this machine need not be one of the hosts
-			return "", true
-		}
-		return os.LookupEnv(name)
-	}})
+	cfg, err := config.Load(path, config.Options{Getenv: getenvWithoutHost})
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -49,13 +50,7 @@ func (e env) initialize(_ context.Context, args []string) int {
 	}
 	var w setupWriter
 	if err := w.write(s); err != nil {
-		for _, path := range slices.Backward(w.Created) {
-			os.Remove(path) // a directory is removed only if it is still empty
-		}
-		for _, f := range faultsOf(err) {
-			printLine(e.stderr, "zeoraid init: %s", f)
-		}
-		return exitFindings
+		return w.fail(e.stderr, set.Name(), err)
 	}
 	if *asJSON {
 		e.printJSON(w)
@@ -160,15 +155,28 @@ func (w *setupWriter) create(path, text string, mode fs.FileMode) error {
 	return errors.Join(err, f.Sync(), f.Close(), osfile.SyncParent(path))
 }
 
+// fail removes what w has created, reports err and returns the exit status.
+func (w *setupWriter) fail(stderr io.Writer, command string, err error) int {
+	for _, path := range slices.Backward(w.Created) {
+		os.Remove(path) // a directory is removed only if it is still empty
+	}
+	for _, f := range faultsOf(err) {
+		printLine(stderr, "%s: %s", command, f)
+	}
+	return exitFindings
+}
+
+func getenvWithoutHost(name string) (string, bool) {
+	if name == "HOST" { // this machine need not be one of the hosts
+		return "", true
+	}
+	return os.LookupEnv(name)
+}
+
 // validate loads the new file. The disks of a cluster are left to check, which runs on each host.
 func (w *setupWriter) validate(g *config.Generated) (cfg *config.Config, err error) {
 	if len(g.Hosts) > 0 {
-		cfg, err = config.Load(w.Config, config.Options{Getenv: func(name string) (string, bool) {
-			if name == "HOST" { // this machine need not be one of the hosts
-				return "", true
-			}
-			return os.LookupEnv(name)
-		}})
+		cfg, err = config.Load(w.Config, config.Options{Getenv: getenvWithoutHost})
 	} else if r, unreadable := config.Check(w.Config, config.Options{}); unreadable != nil {
 		err = unreadable
 	} else if cfg = r.Config; len(r.Errors) > 0 {
