@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
 func (e env) backup(ctx context.Context, args []string) int {
@@ -183,11 +184,7 @@ func ensureKey(path string) (generated bool, err error) {
 	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
 		return false, errors.Join(fmt.Errorf("write key file: %w", err), os.Remove(path))
 	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return true, err
-	}
-	return true, errors.Join(dir.Sync(), dir.Close())
+	return true, portablefs.SyncDir(filepath.Dir(path))
 }
 
 func (e env) backupVerify(ctx context.Context, args []string) int {
