@@ -68,13 +68,14 @@ type jsonSummary struct {
 // results prints the findings for one file. Write errors are reported by finish.
 type results struct {
 	env
-	out  *bufio.Writer
-	file string
-	json bool
+	out      *bufio.Writer
+	progress *progress
+	file     string
+	json     bool
 }
 
-func (e env) newResults(file string, json bool) *results {
-	return &results{env: e, out: bufio.NewWriter(e.stdout), file: file, json: json}
+func (e env) newResults(file string, f fsFlags) *results {
+	return &results{env: e, out: bufio.NewWriter(e.stdout), progress: e.newProgress(file, f.quiet), file: file, json: f.json}
 }
 
 func (r *results) printFinding(f filestorage.Finding) {
@@ -113,6 +114,7 @@ func (r *results) printJSON(v any) { writeJSON(r.out, v) }
 // finish prints the summary for the file and any error, and returns the exit status. verdict
 // formats the summary, and may be nil.
 func (r *results) finish(report *filestorage.Report, err error, verdict func(*filestorage.Report) string) int {
+	r.progress.clear()
 	if report == nil {
 		report = &filestorage.Report{}
 	}
@@ -146,13 +148,13 @@ func (r *results) finish(report *filestorage.Report, err error, verdict func(*fi
 
 // inspectFiles calls inspect for each path that is a regular file, and returns the combined exit
 // status.
-func (e env) inspectFiles(ctx context.Context, paths []string, json bool, inspect func(path string, r *results) int) int {
+func (e env) inspectFiles(ctx context.Context, paths []string, f fsFlags, inspect func(path string, r *results) int) int {
 	status := exitClean
 	for _, path := range paths {
 		if ctx.Err() != nil {
 			return worseStatus(status, exitUnknown)
 		}
-		r := e.newResults(path, json)
+		r := e.newResults(path, f)
 		if err := checkRegular(path); err != nil {
 			status = worseStatus(status, r.finish(nil, err, nil))
 		} else {
@@ -244,8 +246,7 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 	if *blobs != "" && set.NArg() > 1 { // the blobs of one file would be orphans in the others
 		return usageError(set, "-blob-dir applies to a single FILE; check the files one by one")
 	}
-	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
-		p := e.newProgress(path, common.quiet)
+	return e.inspectFiles(ctx, set.Args(), common, func(path string, r *results) int {
 		cut, checksums := false, 0
 		found := func(f filestorage.Finding) {
 			cut = cut || f.Kind == "truncated"
@@ -255,9 +256,8 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 			r.printFinding(f)
 		}
 		report, err := filestorage.Check(ctx, path, filestorage.InspectOptions{
-			Found: found, Progress: p.update, Opaque: common.opaque, Live: *live, BlobDir: *blobs,
+			Found: found, Progress: r.progress.update, Opaque: common.opaque, Live: *live, BlobDir: *blobs,
 		})
-		p.clear()
 		status := r.finish(report, err, checkSummary)
 		if checksums > 1 && !common.json {
 			e.printHint("if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
@@ -290,12 +290,10 @@ func (e env) fsDump(ctx context.Context, args []string) int {
 	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
 		return status
 	}
-	return e.inspectFiles(ctx, set.Args(), common.json, func(path string, r *results) int {
-		p := e.newProgress(path, common.quiet)
+	return e.inspectFiles(ctx, set.Args(), common, func(path string, r *results) int {
 		report, err := filestorage.Dump(ctx, path, r.out, filestorage.InspectOptions{
-			Progress: p.update, Opaque: common.opaque, JSON: common.json,
+			Progress: r.progress.update, Opaque: common.opaque, JSON: common.json,
 		})
-		p.clear()
 		return r.finish(report, err, nil)
 	})
 }
@@ -313,16 +311,14 @@ func (e env) fsRecover(ctx context.Context, args []string) int {
 	if status, ok := e.parse(set, args, 2, 2); !ok {
 		return status
 	}
-	r := e.newResults(set.Arg(0), common.json)
+	r := e.newResults(set.Arg(0), common)
 	if err := checkCopyPaths(set.Arg(0), set.Arg(1)); err != nil {
 		return r.finish(nil, err, nil)
 	}
-	p := e.newProgress(set.Arg(0), common.quiet)
 	report, err := filestorage.Recover(ctx, set.Arg(0), set.Arg(1), filestorage.InspectOptions{
-		Found: r.printFinding, Progress: p.update, Opaque: common.opaque, WholeOnly: *whole,
+		Found: r.printFinding, Progress: r.progress.update, Opaque: common.opaque, WholeOnly: *whole,
 		BlobDir: *blobs, FreshBlobDir: *freshBlobs,
 	})
-	p.clear()
 	status := r.finish(report, err, func(report *filestorage.Report) string {
 		copied := describeContents(report)
 		if *freshBlobs != "" {
@@ -349,13 +345,11 @@ func (e env) fsRechecksum(ctx context.Context, args []string) int {
 		return status
 	}
 	path, fresh := set.Arg(0), set.Arg(1)
-	r := e.newResults(path, false)
+	r := e.newResults(path, fsFlags{quiet: *quiet})
 	if err := checkCopyPaths(path, fresh); err != nil {
 		return r.finish(nil, err, nil)
 	}
-	p := e.newProgress(path, *quiet)
-	n, err := filestorage.Rechecksum(ctx, path, fresh, filestorage.InspectOptions{Found: r.printFinding, Progress: p.update, Opaque: *opaque})
-	p.clear()
+	n, err := filestorage.Rechecksum(ctx, path, fresh, filestorage.InspectOptions{Found: r.printFinding, Progress: r.progress.update, Opaque: *opaque})
 	return r.finish(nil, err, func(*filestorage.Report) string {
 		return fmt.Sprintf("copied to %s; %s recomputed", fresh, plural(n, "checksum", "checksums"))
 	})
