@@ -133,11 +133,7 @@ func warnOfOutdatedFiles(m *raidstorage.Mirror, hosts []cluster.Host) {
 			found = append(found, "the file of host "+v.Name+" differs from the agreed configuration in "+v.Outdated)
 		}
 	}
-	if found == nil {
-		m.ClearWarning(warningConfigFile, "")
-		return
-	}
-	m.SetWarning(raidstorage.Warning{Kind: warningConfigFile, Message: strings.Join(found, "; "), Hint: hintCurrentFile})
+	warnIf(m, found != nil, raidstorage.Warning{Kind: warningConfigFile, Message: strings.Join(found, "; "), Hint: hintCurrentFile})
 }
 
 // HostNames returns the configured hosts, for the admin API.

@@ -68,13 +68,9 @@ func backupDigests(cfg *config.Config) (all map[string]string) {
 // the named mirror. This includes a leader that has none, and so has ended the backups of another.
 func warnOfOtherBackups(m *raidstorage.Mirror, name string, leader cluster.Host, hosts map[string]cluster.Host) {
 	others := differingHosts(leader, hosts, func(h cluster.Host) string { return h.Backups[name] })
-	if others == "" {
-		m.ClearWarning(warningBackupHosts, "")
-		return
-	}
 	text := "the <backup> sections of " + others + " are missing or differ from the leader's"
 	if leader.Backups[name] == "" {
 		text = "no backup is running: the leader lacks the <backup> sections of " + others
 	}
-	m.SetWarning(raidstorage.Warning{Kind: warningBackupHosts, Message: text, Hint: hintSameFile})
+	warnIf(m, others != "", raidstorage.Warning{Kind: warningBackupHosts, Message: text, Hint: hintSameFile})
 }

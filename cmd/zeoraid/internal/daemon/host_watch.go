@@ -162,11 +162,7 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 			warnOfOutdatedFiles(m, h.runner.Status().Hosts)
 			warnOfOtherBackups(m, name, now[h.name], now)
 			warnOfOtherSchedules(m, name, now[h.name], now)
-			if len(faults) == 0 {
-				m.ClearWarning(warningHostFault, "")
-				continue
-			}
-			m.SetWarning(raidstorage.Warning{Kind: warningHostFault, Message: strings.Join(faults, "; "),
+			warnIf(m, len(faults) > 0, raidstorage.Warning{Kind: warningHostFault, Message: strings.Join(faults, "; "),
 				Hint: "free space on the disk or repair it; until then the host leads only if no other host can"})
 		}
 		opened.RetryReachable(ctx) // the network between two hosts may fail while both reach etcd
@@ -195,4 +191,13 @@ func (h *host) reportWarnings(ctx context.Context, mirror string) {
 		}
 		return state
 	})
+}
+
+// warnIf raises w if active is true, and clears it otherwise.
+func warnIf(m *raidstorage.Mirror, active bool, w raidstorage.Warning) {
+	if active {
+		m.SetWarning(w)
+	} else {
+		m.ClearWarning(w.Kind, w.Backend)
+	}
 }
