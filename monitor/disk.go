@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -72,11 +73,7 @@ func (m *Monitor) queryAll() {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for name, r := range m.disks {
-		if !present[name] && !r.querying && !r.counting {
-			delete(m.disks, name)
-		}
-	}
+	maps.DeleteFunc(m.disks, func(name string, r *diskState) bool { return !present[name] && !r.querying && !r.counting })
 }
 
 // query starts the queries for one backend that are due and not in progress.

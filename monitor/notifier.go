@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -80,11 +81,9 @@ func (t *notifier) next(now time.Time, closing bool) (s subject, found state, du
 		return subject{}, state{}, false, time.Time{}
 	}
 	order, states := t.read() // every backend has a disk subject
-	for s := range t.deliveries {
-		if s.backend != "" && !slices.Contains(order, subject{subjectDisk, s.backend}) {
-			delete(t.deliveries, s) // the backend was removed
-		}
-	}
+	maps.DeleteFunc(t.deliveries, func(s subject, _ *delivery) bool {
+		return s.backend != "" && !slices.Contains(order, subject{subjectDisk, s.backend}) // the backend was removed
+	})
 	order = append(order, t.addCleared(states)...)
 	for _, s := range order {
 		v, m := states[s], t.deliveries[s]

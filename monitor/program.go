@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -101,16 +102,11 @@ func runCommand(ctx context.Context, cmd *exec.Cmd, program string) error {
 // environment returns the server's environment without the variables that systemd addresses to this
 // process.
 func environment() []string {
-	var env []string
-	for _, v := range os.Environ() {
+	systemd := []string{"NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"}
+	return slices.DeleteFunc(os.Environ(), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
-		switch name {
-		case "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES":
-		default:
-			env = append(env, v)
-		}
-	}
-	return env
+		return slices.Contains(systemd, name)
+	})
 }
 
 // safeArg formats a name as an argument that cannot be mistaken for an option.
