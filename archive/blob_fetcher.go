@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"maps"
 	"strconv"
 	"sync"
 	"time"
@@ -187,11 +188,7 @@ func (f *blobFetcher) advance(ref blobRef, index int) *blobFetch {
 	if f.ctx.Err() != nil || index >= len(f.refs) || f.refs[index] != ref {
 		return nil
 	}
-	for i := range f.fetches {
-		if i < index {
-			delete(f.fetches, i)
-		}
-	}
+	maps.DeleteFunc(f.fetches, func(i int, _ *blobFetch) bool { return i < index })
 	var ahead int64
 	f.next = max(f.next, index)
 	for _, ref := range f.refs[index:f.next] {

@@ -118,17 +118,15 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	}
 	// In this order, an interruption leaves no base that looks complete and is not.
 	for _, objects := range [][]Object{plan.manifests, plan.segments, blobs, plan.runs, claims} {
-		var keys []string
-		var bytes int64
-		for _, o := range objects {
-			keys, bytes = append(keys, o.Key), bytes+o.Size
-		}
 		if !opts.DryRun {
-			if err := a.deleteAll(ctx, keys); err != nil {
+			if err := a.deleteAll(ctx, keysOf(objects)); err != nil {
 				return report, err
 			}
 		}
-		report.Objects, report.Bytes = report.Objects+int64(len(keys)), report.Bytes+bytes
+		for _, o := range objects {
+			report.Objects++
+			report.Bytes += o.Size
+		}
 	}
 	report.Blobs = int64(len(blobs))
 	return report, nil

@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"iter"
+	"strings"
 	"sync"
 	"time"
 
@@ -173,12 +174,7 @@ func randomName() string {
 
 // isHex reports whether s consists of n lowercase hex digits.
 func isHex(s string, n int) bool {
-	for i := range len(s) {
-		if !('0' <= s[i] && s[i] <= '9' || 'a' <= s[i] && s[i] <= 'f') {
-			return false
-		}
-	}
-	return len(s) == n
+	return len(s) == n && strings.Trim(s, "0123456789abcdef") == ""
 }
 
 // hexTID is a tid that JSON holds as 16 hex digits.
