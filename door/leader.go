@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -90,12 +91,8 @@ func (d *proxy) relayTo(ctx context.Context, c candidate, clients *clientSet) er
 // closedByPeer reports whether err came from the server's kernel, in which case the clients notice
 // the loss without the proxy's help.
 func closedByPeer(err error) bool {
-	for _, want := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.EPIPE, syscall.ENOENT} {
-		if errors.Is(err, want) {
-			return true
-		}
-	}
-	return false
+	causes := []error{io.EOF, io.ErrUnexpectedEOF, syscall.ECONNRESET, syscall.ECONNREFUSED, syscall.EPIPE, syscall.ENOENT}
+	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) })
 }
 
 // findLeader returns the first server that can take clients. A caching proxy prefers the leader to a

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"math/big"
+	"slices"
 	"strconv"
 	"unicode/utf8"
 
@@ -160,12 +161,7 @@ func order(a, b *value) (int, error) {
 }
 
 func isASCII(b []byte) bool {
-	for _, c := range b {
-		if c >= utf8.RuneSelf {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(b, func(c byte) bool { return c >= utf8.RuneSelf })
 }
 
 // oid returns the target of a strong reference within the database, whose persistent id is an oid
@@ -202,13 +198,5 @@ func sameReference(a, b *value) bool {
 }
 
 func identical(a, b *value) bool {
-	if a.kind != b.kind || a.op != b.op || len(a.items) != len(b.items) || !bytes.Equal(a.raw, b.raw) {
-		return false
-	}
-	for i := range a.items {
-		if !identical(a.items[i], b.items[i]) {
-			return false
-		}
-	}
-	return true
+	return a.kind == b.kind && a.op == b.op && bytes.Equal(a.raw, b.raw) && slices.EqualFunc(a.items, b.items, identical)
 }

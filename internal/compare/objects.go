@@ -5,6 +5,7 @@ import (
 	"errors"
 	"iter"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
@@ -79,12 +80,7 @@ func SerialsAt[R Replica](ctx context.Context, env Env, replicas []R, oid storag
 
 // SameSerials reports whether all records exist and belong to the same transaction.
 func SameSerials(records []*storage.Record) bool {
-	for _, r := range records {
-		if r == nil || r.TID != records[0].TID {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(records, func(r *storage.Record) bool { return r == nil || r.TID != records[0].TID })
 }
 
 // WalkCurrent reads the current records of all replicas side by side, in oid order, starting at
