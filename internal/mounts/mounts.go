@@ -6,7 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // Of returns the mount point of the file system that holds dir, or "" for the root. dir need not exist.
@@ -37,21 +38,10 @@ func Configured() []string { return column("/etc/fstab", 1) }
 
 // IsPoint reports whether a file system is mounted at dir.
 func IsPoint(dir string) bool {
-	device := func(path string) (any, bool) {
-		info, err := os.Stat(path)
-		if err != nil {
-			return nil, false
-		}
-		st, ok := info.Sys().(*syscall.Stat_t)
-		if !ok {
-			return nil, false
-		}
-		return st.Dev, true
-	}
 	dir = Resolve(dir)
-	here, ok := device(dir)
-	above, known := device(filepath.Dir(dir))
-	return ok && known && here != above || slices.Contains(column("/proc/self/mountinfo", 4), dir) // a bind mount keeps the device
+	here, hereErr := os.Stat(dir)
+	above, aboveErr := os.Stat(filepath.Dir(dir))
+	return hereErr == nil && aboveErr == nil && !osfile.SameDevice(here, above) || slices.Contains(column("/proc/self/mountinfo", 4), dir) // a bind mount keeps the device
 }
 
 // column returns a column of paths from a table of mounts, or nil if the file cannot be read.
