@@ -134,9 +134,7 @@ func New(cfg Config) (*Server, error) {
 	cfg.WriteTimeout = cmp.Or(cfg.WriteTimeout, 10*time.Second)
 	cfg.MaxRequests = cmp.Or(cfg.MaxRequests, 64)
 	cfg.MaxConnections = cmp.Or(cfg.MaxConnections, 4*cfg.MaxRequests)
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}

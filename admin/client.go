@@ -235,10 +235,7 @@ func parseTarget(s string) (target, error) {
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
 		return target{}, fmt.Errorf("invalid port %q", port)
 	}
-	if host == "" {
-		host = "127.0.0.1"
-	}
-	return target{url: &url.URL{Scheme: "http", Host: net.JoinHostPort(host, port)}}, nil
+	return target{url: &url.URL{Scheme: "http", Host: net.JoinHostPort(cmp.Or(host, "127.0.0.1"), port)}}, nil
 }
 
 func socketTarget(path string) (target, error) {

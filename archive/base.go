@@ -37,9 +37,7 @@ func (d *draft) after() storage.TID {
 
 // note adds a transaction to the manifest.
 func (d *draft) note(m storage.Meta) {
-	if d.First == 0 {
-		d.First = hexTID(m.TID)
-	}
+	d.First = cmp.Or(d.First, hexTID(m.TID))
 	if m.Status == storage.StatusPacked {
 		d.Horizon = max(d.Horizon, hexTID(m.TID))
 	}

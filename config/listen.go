@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -103,10 +104,7 @@ func (a Admin) Listen(ctx context.Context) (net.Listener, error) {
 	if a.Address.Path == "" {
 		return a.Address.Listen(ctx)
 	}
-	mode := a.Mode
-	if mode == 0 {
-		mode = 0o600
-	}
+	mode := cmp.Or(a.Mode, 0o600)
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var err error
 		return errors.Join(c.Control(func(fd uintptr) { err = syscall.Fchmod(int(fd), uint32(mode)) }), err)

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,9 +66,7 @@ func newOpened(term Term, exporters map[string]*cluster.Lender) *Opened {
 // Open returns the errors of the storages, or a [*storage.InvalidError] for a Config that [Load] would
 // not produce or that has a [Cluster].
 func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error) {
-	if logger == nil {
-		logger = slog.New(slog.DiscardHandler)
-	}
+	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	if c.Cluster != nil {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "only the leader can open the mirrors of a cluster"}
 	}

@@ -262,9 +262,7 @@ func absoluteOrEmpty(path string) string {
 // server. Other errors come from [raidstorage.Mirror.Change], which does not wait for a running pack,
 // resync or verification.
 func (o *Opened) Reload(ctx context.Context, old, new *Config, logger *slog.Logger, dryRun bool) (Difference, error) {
-	if logger == nil {
-		logger = slog.New(slog.DiscardHandler)
-	}
+	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
 	d := Diff(old, new)
 	if len(d.Fixed) > 0 {
 		return d, &storage.InvalidError{Op: "reload", Reason: strings.Join(d.Fixed, "; ")}

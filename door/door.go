@@ -19,6 +19,7 @@
 package door
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -107,12 +108,8 @@ func Serve(ctx context.Context, l net.Listener, o Options) error {
 	if err := o.Validate(); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	if o.MaxClients == 0 {
-		o.MaxClients = defaultMaxClients
-	}
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
+	o.MaxClients = cmp.Or(o.MaxClients, defaultMaxClients)
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.dial == nil {
 		o.dial = (&net.Dialer{}).DialContext
 	}

@@ -1,6 +1,7 @@
 package etcd
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -67,9 +68,7 @@ func (o *Options) validate() error {
 	if o.User == "" && o.Password != "" {
 		wrong("a password is set without a user")
 	}
-	if o.Lease == 0 {
-		o.Lease = DefaultLease
-	}
+	o.Lease = cmp.Or(o.Lease, DefaultLease)
 	if o.Lease < time.Second || o.Lease%time.Second != 0 {
 		wrong("invalid lease %v: it must be a positive whole number of seconds", o.Lease)
 	}

@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -216,10 +217,7 @@ const maxDefaultLeastFree = 10_000_000_000
 // isLowLocked reports whether free space is below the threshold. A disk that was low must exceed
 // the threshold by a tenth, so that a disk at the limit does not cause repeated alerts.
 func (m *Monitor) isLowLocked(r storage.Room, was bool) bool {
-	threshold := m.leastFree
-	if threshold == 0 {
-		threshold = min(r.Disk/10, maxDefaultLeastFree)
-	}
+	threshold := cmp.Or(m.leastFree, min(r.Disk/10, maxDefaultLeastFree))
 	if was {
 		threshold += threshold / 10
 	}

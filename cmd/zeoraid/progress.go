@@ -157,9 +157,7 @@ func (p *progress) fraction(m admin.Message) (done float64, known bool) {
 	case m.Verify != nil && m.Verify.Phase == string(raidstorage.VerifyObjects):
 		return 0.5, true
 	case m.Verify != nil && m.Verify.TID != 0:
-		if p.firstTID == 0 {
-			p.firstTID = m.Verify.TID
-		}
+		p.firstTID = cmp.Or(p.firstTID, m.Verify.TID)
 		span := float64(m.Verify.Through - p.firstTID)
 		return float64(m.Verify.TID-p.firstTID) / span / 2, span > 0
 	case m.Pack != nil:

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -47,10 +48,7 @@ func (e env) printRewind(r *admin.Rewind) {
 	printLine(e.stdout, "%s %s, up to %s", plural(r.Transactions, "transaction", "transactions"), reverted, r.From.Dated())
 	others := r.Transactions
 	for _, u := range r.Users {
-		name := strings.TrimSpace(u.Name) // Zope may put a space before the name
-		if name == "" {
-			name = "(no user)"
-		}
+		name := cmp.Or(strings.TrimSpace(u.Name), "(no user)") // Zope may put a space before the name
 		printLine(e.stdout, "%8d by %s", u.Transactions, name)
 		others -= u.Transactions
 	}

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"sync"
 
@@ -23,9 +24,7 @@ func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(
 	}
 	if a := c.ListenAddress; a != nil {
 		listen := *a
-		if listen.Port == 0 {
-			listen.Port = self.Address.Port
-		}
+		listen.Port = cmp.Or(listen.Port, self.Address.Port)
 		spec.Listen = listen.String()
 	}
 	supervisor, err := member.NewSupervisor(spec, h.logger)

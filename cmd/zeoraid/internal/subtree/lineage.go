@@ -6,6 +6,7 @@ package subtree
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -104,12 +105,8 @@ func (u *undeleter) compareRoot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	log := u.Log
-	if log == nil {
-		log = u.Source
-	}
 	if root.Data != nil {
-		record, err := compare.RecordAt(ctx, log, 0, root.Serial)
+		record, err := compare.RecordAt(ctx, cmp.Or(u.Log, u.Source), 0, root.Serial)
 		if err != nil || bytes.Equal(record.Data, root.Data) {
 			return err
 		}
