@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
@@ -55,8 +56,7 @@ type backupSet struct {
 	logger *slog.Logger
 	mirror *raidstorage.Mirror // set by start, as are source and stop
 	source archive.Source
-	stop   context.CancelFunc
-	loops  sync.WaitGroup
+	stop   func()
 
 	refreshing sync.Mutex // taken before mu and the mirror's lock; guards raised
 	raised     map[string]raidstorage.Warning
@@ -115,9 +115,7 @@ func (o *Opened) startBackups(name string, k *Mirror, host string) {
 	if o.term != nil {
 		s.source.Term = o.term.Number()
 	}
-	var ctx context.Context
-	ctx, s.stop = context.WithCancel(context.Background())
-	s.loops.Go(func() {
+	s.stop = background.Go(context.Background(), func(ctx context.Context) {
 		for backoff.Sleep(ctx, backupPoll) == nil {
 			s.refresh()
 		}
@@ -340,7 +338,6 @@ func (s *backupSet) refresh() []BackupStatus {
 // Close stops the archivers after their final upload. A failed upload is only logged.
 func (s *backupSet) Close() error {
 	s.stop()
-	s.loops.Wait()
 	s.replace(nil, nil)
 	awaitRunners(s.retired) // constant once the set is closed
 	return nil

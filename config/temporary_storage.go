@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -45,14 +45,12 @@ const (
 // selfPacking is a storage in memory that packs itself until it is closed.
 type selfPacking struct {
 	*memstorage.Storage
-	stop    context.CancelFunc
-	running sync.WaitGroup
+	stop func()
 }
 
 func openTemporary(name string, logger *slog.Logger) *selfPacking {
-	ctx, stop := context.WithCancel(context.Background())
-	s := &selfPacking{Storage: memstorage.New(name), stop: stop}
-	s.running.Go(func() {
+	s := &selfPacking{Storage: memstorage.New(name)}
+	s.stop = background.Go(context.Background(), func(ctx context.Context) {
 		if err := s.packLoop(ctx); ctx.Err() == nil {
 			logger.Error("automatic packing of the temporary storage stopped", "err", err)
 		}
@@ -115,6 +113,5 @@ func (s *selfPacking) pack(ctx context.Context, through storage.TID) (size int64
 // Close implements storage.Storage.
 func (s *selfPacking) Close() error {
 	s.stop()
-	s.running.Wait()
 	return s.Storage.Close()
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -114,8 +115,7 @@ type Run struct {
 
 // Scheduler packs a mirror from [New] until [Scheduler.Close]. Its methods are safe for concurrent use.
 type Scheduler struct {
-	stop    context.CancelFunc
-	loop    sync.WaitGroup
+	stop    func()
 	changed chan struct{} // one slot: the schedule has changed
 
 	mu       sync.Mutex // guards the fields below
@@ -136,13 +136,11 @@ func New(cfg Config) (*Scheduler, error) {
 	if err := s.Set(cfg.Schedule); err != nil {
 		return nil, err
 	}
-	var ctx context.Context
-	ctx, s.stop = context.WithCancel(context.Background())
 	r := &runner{Config: cfg, owner: s, firstSeen: cfg.Clock(), measured: time.Now()}
 	if last := cfg.Mirror.Status().LastTID; last != 0 {
 		r.firstSeen = last.Time() // the only earlier reading of the clock
 	}
-	s.loop.Go(func() { r.run(ctx) })
+	s.stop = background.Go(context.Background(), r.run)
 	return s, nil
 }
 
@@ -181,6 +179,5 @@ func (s *Scheduler) Status() *Status {
 // Close cancels a running pack, saves the state and stops the Scheduler. It always returns nil.
 func (s *Scheduler) Close() error {
 	s.stop()
-	s.loop.Wait()
 	return nil
 }

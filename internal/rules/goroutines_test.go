@@ -48,6 +48,7 @@ func starters() []string {
 		"archive/objects.go parallel",                               // waits itself
 		"archive/point.go readAhead",                                // waits itself
 		"internal/autopack/autopack.go New",                         // Scheduler.Close waits
+		"internal/background/background.go Go",                      // stop waits
 		"internal/gateway/gateway.go startFollowing",                // stopFollowing waits
 		"internal/gateway/service.go spawn",                         // service.close waits
 		"internal/gateway/service.go follow",                        // waits itself

@@ -3,11 +3,11 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"sync"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/background"
 )
 
 // openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs
@@ -42,14 +42,11 @@ func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(
 		}
 		return file, err
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
 	adopts := len(h.Config.Alone()) > 0
-	running.Go(func() { supervisor.Run(ctx, func() member.Cluster { return h.memberState(adopts) }) })
-	return election, func() {
-		cancel()
-		running.Wait()
-	}, nil
+	stop = background.Go(context.Background(), func(ctx context.Context) {
+		supervisor.Run(ctx, func() member.Cluster { return h.memberState(adopts) })
+	})
+	return election, stop, nil
 }
 
 // memberState returns what the etcd member needs to know about the cluster.

@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -214,17 +215,11 @@ func (r *restorer) job(file *config.FileStorage) transfer.Job {
 // archive and waiting for its owner report none.
 func (r *restorer) keepAlive(ctx context.Context) (stop func()) {
 	r.progress.Store(new(time.Now()))
-	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	running.Go(func() {
+	return background.Go(ctx, func(ctx context.Context) {
 		poll(ctx, time.Second, func() {
 			if time.Since(*r.progress.Load()) < restoreStall {
 				storage.StillOpening(ctx)
 			}
 		})
 	})
-	return func() {
-		cancel()
-		running.Wait()
-	}
 }

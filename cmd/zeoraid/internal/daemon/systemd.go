@@ -4,10 +4,12 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync"
 	"time"
 
 	sd "github.com/coreos/go-systemd/v22/daemon"
+
+	"github.com/zeoraid/raidstorage/internal/background"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 // During startup, the server asks for startupExtension more time at every startupHeartbeat.
@@ -48,24 +50,11 @@ func (s systemd) reloading() (done func()) {
 func (s systemd) extendStartup() (done func()) {
 	message := fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=Opening the storages", startupExtension.Microseconds())
 	s.notify(message)
-	stop := make(chan struct{})
-	var running sync.WaitGroup
-	running.Go(func() {
-		ticker := time.NewTicker(startupHeartbeat)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ticker.C:
-				s.notify(message)
-			case <-stop:
-				return
-			}
+	return background.Go(context.Background(), func(ctx context.Context) {
+		for backoff.Sleep(ctx, startupHeartbeat) == nil {
+			s.notify(message)
 		}
 	})
-	return func() {
-		close(stop)
-		running.Wait()
-	}
 }
 
 // feedWatchdog sends heartbeats to systemd's watchdog, if it is enabled, until ctx is done. If check
