@@ -198,23 +198,18 @@ func (b *builder) tls(n *node, server bool) *TLS {
 			}
 			s.fault(n.pos, "%s: %s", s.title(), message)
 		} else {
-			b.checkKey(s, v)
+			b.checkPrivate(s.pos, s.title()+": the private key", cmp.Or(v.Key, v.Certificate))
 		}
 	}
 	return v
 }
 
-// checkKey warns about a world-readable private key, with which any local user could impersonate
-// the server or a client.
-func (b *builder) checkKey(s *section, v *TLS) {
-	if path := cmp.Or(v.Key, v.Certificate); worldReadable(path) {
-		b.warnings.add(s.pos, fmt.Sprintf("%s: the private key is world-readable; run: chmod o= %s", s.title(), path), "")
+// checkPrivate warns if every user can read the secret at path, with which they could impersonate
+// its owner or read its data.
+func (b *builder) checkPrivate(pos Pos, what, path string) {
+	if info, err := os.Stat(path); err == nil && info.Mode()&0o004 != 0 {
+		b.warnings.add(pos, fmt.Sprintf("%s is world-readable; run: chmod o= %s", what, path), "")
 	}
-}
-
-func worldReadable(path string) bool {
-	info, err := os.Stat(path)
-	return err == nil && info.Mode()&0o004 != 0
 }
 
 func (b *builder) admin(n *node) Admin {
@@ -234,9 +229,7 @@ func (b *builder) admin(n *node) Admin {
 		return mode, nil
 	})
 	s.path("token-file", &v.TokenFile)
-	if worldReadable(v.TokenFile) {
-		b.warnings.add(s.pos, fmt.Sprintf("%s: the token file is world-readable; run: chmod o= %s", s.title(), v.TokenFile), "")
-	}
+	b.checkPrivate(s.pos, s.title()+": the token file", v.TokenFile)
 	return v
 }
 

@@ -53,8 +53,8 @@ func (b *builder) backup(n *node) Backup {
 	read(s, "temp-dir", &v.TempDir, b.l.parsePlainPath)
 	if pos, ok := read(s, "key-file", &v.KeyFile, b.l.parsePlainPath); ok && v.KeyFile == "" {
 		s.fault(pos, "key-file: the value is empty")
-	} else if worldReadable(v.KeyFile) {
-		b.warnings.add(pos, fmt.Sprintf("%s: the key file is world-readable; run: chmod o= %s", s.title(), v.KeyFile), "")
+	} else {
+		b.checkPrivate(pos, s.title()+": the key file", v.KeyFile)
 	}
 	if !hasURL {
 		return v

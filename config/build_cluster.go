@@ -99,9 +99,7 @@ func (b *builder) etcd(s *section, c *Cluster) {
 	case password && !user:
 		s.fault(passwordPos, "etcd-password-file: the key etcd-user is missing")
 	}
-	if worldReadable(v.PasswordFile) {
-		b.warnings.add(passwordPos, fmt.Sprintf("etcd-password-file: the file is world-readable; run: chmod o= %s", v.PasswordFile), "")
-	}
+	b.checkPrivate(passwordPos, "etcd-password-file: the file", v.PasswordFile)
 	etcdTLS(s, v)
 }
 

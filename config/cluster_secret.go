@@ -27,8 +27,8 @@ func (b *builder) secretFile(s *section, v *Cluster) {
 	var err error
 	if v.Secrets, err = hostkey.Read(v.SecretFile); err != nil {
 		s.fault(pos, "secret-file: %v; all hosts need the same file, which zeoraid init creates", err)
-	} else if worldReadable(v.SecretFile) {
-		b.warnings.add(pos, fmt.Sprintf("secret-file: the file is world-readable; run: chmod o= %s", v.SecretFile), "")
+	} else {
+		b.checkPrivate(pos, "secret-file: the file", v.SecretFile)
 	}
 }
 
