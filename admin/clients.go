@@ -145,11 +145,7 @@ func noClient(id string) string { return fmt.Sprintf("no client with the id %.40
 // returns a [*Failure] if the server rejects the request, and otherwise an [*UnreachableError] or
 // ctx's error.
 func (c Client) Clients(ctx context.Context, mirror string) (*Clients, error) {
-	var list Clients
-	if err := c.get(ctx, "/clients", url.Values{"mirror": {mirror}}, &list); err != nil {
-		return nil, err
-	}
-	return &list, nil
+	return get[Clients](ctx, c, "/clients", url.Values{"mirror": {mirror}})
 }
 
 // Disconnect closes the connection of the ZEO client with the given ID; see

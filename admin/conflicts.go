@@ -123,9 +123,5 @@ func (c Client) Conflicts(ctx context.Context, mirror string, limit int) (*Confl
 	if limit != 0 {
 		query.Set("limit", strconv.Itoa(limit))
 	}
-	var all Conflicts
-	if err := c.get(ctx, "/conflicts", query, &all); err != nil {
-		return nil, err
-	}
-	return &all, nil
+	return get[Conflicts](ctx, c, "/conflicts", query)
 }

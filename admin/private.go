@@ -56,9 +56,10 @@ func limitOf(r *http.Request, standard, most int) (int, *Failure) {
 	return n, nil
 }
 
-// get fetches a private route and decodes the response into v. It returns a [*Failure] if the
+// get fetches a private route and decodes the response as a T. It returns a [*Failure] if the
 // server rejects the request, and otherwise an [*UnreachableError] or ctx's error.
-func (c Client) get(ctx context.Context, path string, query url.Values, v any) error {
+func get[T any](ctx context.Context, c Client, path string, query url.Values) (*T, error) {
+	v := new(T)
 	var rejected *Failure
 	err := c.roundTrip(ctx, http.MethodGet, path+"?"+query.Encode(), nil, func(r *http.Response, _ func()) error {
 		if r.StatusCode == http.StatusOK {
@@ -78,9 +79,12 @@ func (c Client) get(ctx context.Context, path string, query url.Values, v any) e
 		return err
 	})
 	if rejected != nil {
-		return rejected
+		return nil, rejected
 	}
-	return err
+	if err != nil {
+		return nil, err
+	}
+	return v, nil
 }
 
 // missingRoute returns a failure if r comes from a Server that is older than the requested route.

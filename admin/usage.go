@@ -96,11 +96,7 @@ func (s *Server) getUsage(r *http.Request) (any, *Failure) {
 // Usage fetches the progress of a mirror's usage scan, and the result of the last one. It returns a
 // [*Failure] if the server rejects the request, and otherwise an [*UnreachableError] or ctx's error.
 func (c Client) Usage(ctx context.Context, mirror string) (*UsageState, error) {
-	var state UsageState
-	if err := c.get(ctx, "/mirrors/"+url.PathEscape(mirror)+"/usage", nil, &state); err != nil {
-		return nil, err
-	}
-	return &state, nil
+	return get[UsageState](ctx, c, "/mirrors/"+url.PathEscape(mirror)+"/usage", nil)
 }
 
 // usage starts, joins or cancels a scan. Like a pack, the scan continues if its client disconnects.
