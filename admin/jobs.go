@@ -2,6 +2,8 @@ package admin
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -112,11 +114,7 @@ func (j *job) publish(m Message) {
 func (s *Server) allJobs() []*job {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	all := make([]*job, 0, len(s.jobs))
-	for _, j := range s.jobs {
-		all = append(all, j)
-	}
-	return all
+	return slices.Collect(maps.Values(s.jobs))
 }
 
 func (s *Server) logEnd(j *job) {
