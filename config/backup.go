@@ -2,8 +2,6 @@ package config
 
 import (
 	"fmt"
-	"io"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -12,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/internal/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/readers"
 )
 
 // Backup is a <backup> section: a continuous backup of a mirror. Zero durations select the defaults
@@ -69,12 +68,9 @@ func (v Backup) Options() (archive.Options, error) {
 	if v.KeyFile == "" {
 		return opts, nil
 	}
-	f, err := os.Open(v.KeyFile)
-	if err == nil {
-		defer f.Close()
-		const maxKey = 1 << 16
-		opts.Key, err = io.ReadAll(io.LimitReader(f, maxKey))
-	}
+	const maxKey = 1 << 16
+	var err error
+	opts.Key, err = readers.ReadFile(v.KeyFile, maxKey)
 	switch {
 	case err != nil:
 		return opts, fmt.Errorf("read key file: %w", err)

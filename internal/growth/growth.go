@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
 	"io/fs"
 	"os"
 	"slices"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/readers"
 )
 
 // Limits of a Log. They count samples and not their age, so that a wrong clock deletes no history.
@@ -95,7 +95,7 @@ func (l *Log) Sync(ctx context.Context) error {
 			return fmt.Errorf("update %s: the previous update has not finished", l.Path)
 		}
 		defer l.syncing.Store(false)
-		before, err := readFile(l.Path)
+		before, err := readers.ReadFile(l.Path, maxFileBytes)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -124,15 +124,6 @@ func parse(file []byte) (samples []Sample) {
 		}
 	}
 	return samples
-}
-
-func readFile(path string) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, maxFileBytes))
 }
 
 func replaceFile(path string, content []byte) error {

@@ -4,6 +4,7 @@ package readers
 import (
 	"context"
 	"io"
+	"os"
 )
 
 // WithContext returns a reader of r that fails once ctx is done. It does not interrupt a Read.
@@ -43,4 +44,14 @@ func WithCloser(r io.Reader, c io.Closer) io.ReadCloser {
 		io.Reader
 		io.Closer
 	}{r, c}
+}
+
+// ReadFile returns at most the first limit bytes of the file at path.
+func ReadFile(path string, limit int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, limit))
 }

@@ -5,11 +5,11 @@ package secretfile
 import (
 	"bytes"
 	"encoding/binary"
-	"io"
-	"os"
 	"strings"
 	"unicode"
 	"unicode/utf16"
+
+	"github.com/zeoraid/raidstorage/internal/readers"
 )
 
 // maxSize exceeds any real file, including a bundle of certificates. It bounds the read of a wrong one.
@@ -23,12 +23,7 @@ func Read(path string) (string, error) {
 
 // ReadUntrimmed is like [Read], but keeps spaces, which may be part of a password.
 func ReadUntrimmed(path string) (string, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxSize))
+	data, err := readers.ReadFile(path, maxSize)
 	return Decode(data), err
 }
 
