@@ -35,16 +35,13 @@ func (s *Server) lead(q *request) {
 	if next != "" {
 		done = "host " + next + " is now the leader"
 	}
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+	q.run(s.ctx, nil, done, func(ctx context.Context, j *job) {
 		ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 		defer cancel()
 		if j.err = s.cfg.Cluster.HandOver(ctx, next); j.err == nil {
 			j.err = s.awaitLeader(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host }, nil)
 		}
 	})
-	if ok {
-		q.stream(j, nil, nil, done)
-	}
 }
 
 func noCluster() Failure {
@@ -126,7 +123,7 @@ func (s *Server) forceLead(q *request) {
 		reject(q.w, http.StatusConflict, Failure{Kind: KindInvalid, Text: "host " + oneLine(st.Leader.Name) + " is the leader", Hint: "omit -force to transfer leadership without risk of data loss"})
 		return
 	}
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+	q.run(s.ctx, nil, "this host is now the leader", func(ctx context.Context, j *job) {
 		if occupied {
 			waiting, cancel := context.WithCancel(ctx)
 			defer cancel()
@@ -140,9 +137,6 @@ func (s *Server) forceLead(q *request) {
 		}
 		j.err = s.awaitLeader(ctx, func(name string) bool { return name == s.cfg.Host }, s.isReady)
 	})
-	if ok {
-		q.stream(j, nil, nil, "this host is now the leader")
-	}
 }
 
 // awaitTermEnd waits until leader's term is over. It fails if the leader turns out to be alive.

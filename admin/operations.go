@@ -51,14 +51,11 @@ func (s *Server) demote(q *request) {
 // withdraw runs an operation that takes a backend out of the quorum. done is its success message.
 func (s *Server) withdraw(q *request, done string, run func(context.Context) error) {
 	events := q.mirror.Watch(q.ctx)
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+	q.run(s.ctx, events, done, func(ctx context.Context, j *job) {
 		ctx, cancel := context.WithTimeout(ctx, withdrawTimeout)
 		defer cancel()
 		j.err = run(ctx)
 	})
-	if ok {
-		q.stream(j, events, nil, done)
-	}
 }
 
 func roleOf(m *raidstorage.Mirror, backend string) storage.Role {
@@ -80,16 +77,13 @@ func (s *Server) reload(q *request) {
 		reject(q.w, http.StatusNotImplemented, Failure{Kind: KindUnsupported, Text: "this server has no configuration to reload"})
 		return
 	}
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
-		ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
-		defer cancel()
-		j.difference, j.err = s.cfg.Reload(ctx, q.body.DryRun)
-	})
 	done := "the new configuration has been applied"
 	if q.body.DryRun {
 		done = "a reload would make these changes"
 	}
-	if ok {
-		q.stream(j, nil, nil, done)
-	}
+	q.run(s.ctx, nil, done, func(ctx context.Context, j *job) {
+		ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+		defer cancel()
+		j.difference, j.err = s.cfg.Reload(ctx, q.body.DryRun)
+	})
 }

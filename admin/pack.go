@@ -24,7 +24,7 @@ func (s *Server) pack(q *request) {
 		return
 	}
 	events := q.mirror.Watch(q.ctx)
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+	q.run(s.ctx, events, "packed to "+opts.Through.String(), func(ctx context.Context, j *job) {
 		_, before, unknown := q.mirror.Size(ctx)
 		if j.err = q.mirror.Pack(ctx, opts); j.err != nil || unknown != nil {
 			return
@@ -34,9 +34,6 @@ func (s *Server) pack(q *request) {
 			j.freed = &freed
 		}
 	})
-	if ok {
-		q.stream(j, events, nil, "packed to "+opts.Through.String())
-	}
 }
 
 // clockSlack is how far tids may be ahead of the clock in normal operation: they are reserved in advance, and
@@ -105,7 +102,7 @@ func estimateOf(p storage.PackEstimate) *Estimate {
 
 // estimate runs the dry run of a pack. It is cancelled when its client disconnects.
 func (s *Server) estimate(q *request, opts storage.PackOptions) {
-	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
+	q.run(q.ctx, nil, "", func(ctx context.Context, j *job) {
 		p, err := q.mirror.EstimatePack(ctx, opts)
 		if err == nil {
 			j.estimate = estimateOf(p)
@@ -114,7 +111,4 @@ func (s *Server) estimate(q *request, opts storage.PackOptions) {
 		}
 		j.err = err
 	})
-	if ok {
-		q.stream(j, nil, nil, "")
-	}
 }

@@ -136,6 +136,14 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	return j, q.send(Message{Type: TypeBegin, Text: text, Joined: joined}) == nil
 }
 
+// run starts or joins a job like begin, and streams its progress and its result. events may be nil,
+// and done is the text for success.
+func (q *request) run(ctx context.Context, events <-chan raidstorage.Event, done string, work func(context.Context, *job)) {
+	if j, ok := q.begin(ctx, work); ok {
+		q.stream(j, events, nil, done)
+	}
+}
+
 // stream sends the progress of a job until the job ends, detach fires or the client stops reading.
 func (q *request) stream(j *job, events <-chan raidstorage.Event, detach <-chan time.Time, done string) {
 	ticker := time.NewTicker(heartbeatInterval)

@@ -60,16 +60,13 @@ func (s *Server) rewind(q *request) {
 	if opts.DryRun {
 		ctx = q.ctx
 	}
-	j, ok := q.begin(ctx, func(ctx context.Context, j *job) {
+	q.run(ctx, nil, "", func(ctx context.Context, j *job) {
 		j.publish(Message{Type: TypeProgress, Text: "reading the changes since " + q.body.Through.Dated()})
 		var report past.Report
 		if report, j.err = past.MirrorOf(q.mirror).Rewind(ctx, opts); j.err == nil {
 			j.rewind = rewindOf(report)
 		}
 	})
-	if ok {
-		q.stream(j, nil, nil, "")
-	}
 }
 
 // rewindHint returns advice for an error that only a rewind returns, or "".

@@ -113,7 +113,7 @@ func (s *Server) usage(q *request) {
 		}
 		return
 	}
-	j, ok := q.begin(s.ctx, func(ctx context.Context, j *job) {
+	q.run(s.ctx, nil, "the scan is complete", func(ctx context.Context, j *job) {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		s.scans.update(q.name, func(u *usageScan) { u.Running, u.cancel = &UsageProgress{Phase: usage.PhaseLog}, cancel })
@@ -122,23 +122,17 @@ func (s *Server) usage(q *request) {
 		}), usage.Scan)
 		s.scans.update(q.name, func(u *usageScan) { u.Running, u.cancel, u.Last = nil, nil, cmp.Or(j.usage, u.Last) })
 	})
-	if ok {
-		q.stream(j, nil, nil, "the scan is complete")
-	}
 }
 
 // path searches for a path to an object. It is canceled when its client disconnects.
 func (s *Server) path(q *request) {
 	oid, _ := storage.ParseOID(q.body.OID) // validated
-	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
+	q.run(q.ctx, nil, "the search is complete", func(ctx context.Context, j *job) {
 		j.path, j.err = betweenPacks(ctx, q.mirror, s.scanOptions(j, func(*UsageProgress) {}),
 			func(ctx context.Context, m storage.Storage, opts usage.Options) (*ObjectPath, error) {
 				return usage.FindPath(ctx, m, oid, opts)
 			})
 	})
-	if ok {
-		q.stream(j, nil, nil, "the search is complete")
-	}
 }
 
 // scanOptions returns the options that j has requested. Progress goes to its client and to observe.

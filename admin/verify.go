@@ -87,15 +87,12 @@ func (o *OID) UnmarshalText(b []byte) error {
 type verifier func(ctx context.Context, m *raidstorage.Mirror, q Request, progress func(Verify)) (*Report, error)
 
 func (s *Server) verify(q *request) {
-	j, ok := q.begin(q.ctx, func(ctx context.Context, j *job) {
+	q.run(q.ctx, nil, "verified", func(ctx context.Context, j *job) {
 		j.report, j.err = s.verifier(ctx, q.mirror, q.body, func(v Verify) {
 			j.publish(Message{Type: TypeProgress, Verify: &v, Time: s.cfg.Clock().UTC(), Text: fmt.Sprintf(
 				"%s: %d transactions, %d objects, %d bytes compared, %d findings, %d repaired", v.Phase, v.Transactions, v.Objects, v.Bytes, v.Findings, v.Repaired)})
 		})
 	})
-	if ok {
-		q.stream(j, nil, nil, "verified")
-	}
 }
 
 // Scrub is the JSON form of [raidstorage.ScrubStatus].
