@@ -195,14 +195,6 @@ func when(tid storage.TID) string {
 	return fmt.Sprintf("%s (tid %v)", pointintime.Time(tid).Format(time.RFC3339Nano), tid)
 }
 
-// count formats a number of things for messages.
-func count(n int64, thing string) string {
-	if n != 1 {
-		thing += "s"
-	}
-	return fmt.Sprint(n, " ", thing)
-}
-
 // take returns a value from a pool of *T, or a new one.
 func take[T any](pool *sync.Pool) *T {
 	if v, ok := pool.Get().(*T); ok {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -245,7 +246,7 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 	add(AlertCorrupt, failure(errCorruptSource))
 	add(AlertDamaged, st.damage)
 	if s.LostBlobs > 0 {
-		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`, "the backup lacks %s that the database has lost", count(s.LostBlobs, "blob")))
+		add(AlertLostBlobs, newError(nil, `"zeoraid verify" lists them`, "the backup lacks %s that the database has lost", present.Count(s.LostBlobs, "blob", "blobs")))
 	}
 	add(AlertBlobsDiffer, st.differing)
 	add(AlertClones, st.clones)

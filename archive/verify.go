@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -68,7 +69,7 @@ func (a *Archive) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport,
 		err = v.readEverything(ctx)
 	}
 	if err == nil && v.problems > 0 {
-		err = newError(ErrDamaged, "", "found %s, the first: %s", count(int64(v.problems), "problem"), v.report.Problems[0])
+		err = newError(ErrDamaged, "", "found %s, the first: %s", present.Count(v.problems, "problem", "problems"), v.report.Problems[0])
 	}
 	if err != nil {
 		return v.report, fmt.Errorf("verify archive %s: %w", a.Name(), err)
