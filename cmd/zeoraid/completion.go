@@ -35,15 +35,8 @@ func (e env) completion(ctx context.Context, args []string) int {
 	if status, ok := e.parse(set, args, 1, 1); !ok {
 		return status
 	}
-	script := ""
-	switch set.Arg(0) {
-	case "bash":
-		script = bashCompletion
-	case "zsh":
-		script = zshCompletion
-	case "fish":
-		script = fishCompletion
-	default:
+	script, ok := map[string]string{"bash": bashCompletion, "zsh": zshCompletion, "fish": fishCompletion}[set.Arg(0)]
+	if !ok {
 		return usageError(set, "unsupported shell %q: the supported shells are bash, zsh and fish", set.Arg(0))
 	}
 	if _, err := io.WriteString(e.stdout, script); err != nil {
