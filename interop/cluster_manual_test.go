@@ -219,7 +219,7 @@ func (s *manualSite) continueOnOneHost(ctx context.Context, etcd *process, comma
 	<-etcd.ended
 	go io.Copy(io.Discard, s.types(ctx, 1, strings.Replace(command, "--name", "--force-new-cluster --name", 1)).stdout)
 	_, section, _ := strings.Cut(string(read(s.t, "../docs/cluster-operations.md")), "\n## When most hosts are lost\n")
-	typed := regexp.MustCompile("`(zeoraid [^`]+)`").FindAllStringSubmatch(section, 2)
+	typed := regexp.MustCompile("`(zeoraid (?:switchover|reload) [^`]+)`").FindAllStringSubmatch(section, 2)
 	s.awaitStatusText(ctx, 1, "this host could not lead")
 	for i, says := range []string{"failed: mirror 1: 1 of 3", "degraded: mirror 1: 1 of 3"} { // a degraded mirror accepts commits
 		if i == 1 {
