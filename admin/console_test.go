@@ -3,6 +3,7 @@ package admin_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -288,6 +289,38 @@ func TestThePageShowsScheduledPacks(t *testing.T) {
 		for _, want := range []string{"daily 03:00 UTC, keeping 24 h<", `Next pack</dt><dd><time datetime="2000-01-03T03:00`, "</time>: freed ", "Packed on schedule: freed 2."} {
 			if !strings.Contains(page, want) || strings.Contains(page, "Packed by a client") {
 				t.Fatalf("the page lacks %q, or blames a client:\n%s", want, page)
+			}
+		}
+	})
+}
+
+func TestThePageReportsAClientsPackButNotAPackedBackend(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r, ctx := newRig(t, nil), t.Context()
+		for _, c := range []struct {
+			name     string
+			pack     func(raidstorage.PackOptions) error
+			reported bool
+		}{
+			{"the resync of a packed backend", func(opts raidstorage.PackOptions) error {
+				return errors.Join(r.mirror.Disable(ctx, "b", "test"), r.stores["b"].Pack(ctx, opts), r.mirror.Recover(ctx, "b"))
+			}, false},
+			{"a pack of the mirror", func(opts raidstorage.PackOptions) error { return r.mirror.Pack(ctx, opts) }, true},
+		} {
+			r.commit(r.mirror, record("shop\nCounter", 10))
+			r.commit(r.mirror, record("shop\nCounter", 10))
+			before := r.mirror.Status()
+			r.commit(r.mirror, record("shop\nCounter", 10))
+			if err := c.pack(raidstorage.PackOptions{Through: before.LastTID}); err != nil {
+				t.Fatal(err)
+			}
+			if r.mirror.Status().Membership.PackHorizon == before.Membership.PackHorizon {
+				t.Fatalf("%s has not raised the horizon", c.name)
+			}
+			time.Sleep(time.Minute)
+			if got := strings.Contains(r.page(), "Packed by a client"); got != c.reported {
+				t.Errorf("after %s, the page reports a client's pack: %t", c.name, got)
 			}
 		}
 	})

@@ -88,7 +88,8 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 	ticker := time.NewTicker(s.sampleInterval)
 	defer ticker.Stop()
 	before, served, at := m.Status(), s.served()[name], s.cfg.Clock()
-	scheduled := at // runs of the schedule up to then are recorded
+	scheduled := at  // runs of the schedule up to then are recorded
+	packing := false // whether a pack has run since the last sample; a resync can raise the horizon too
 	for {
 		select {
 		case e, ok := <-events:
@@ -96,6 +97,7 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 				return
 			}
 			r.observe(e)
+			packing = packing || e.Kind == raidstorage.EventPack
 		case <-ticker.C:
 			now, servedBefore, then := m.Status(), served, at
 			served, at = s.served()[name], s.cfg.Clock()
@@ -111,9 +113,9 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 				now.Membership.PackHorizon = m.Status().Membership.PackHorizon // the run may have ended after now was read
 			}
 			if !s.isPacking(name) && (schedule == nil || schedule.Started.IsZero()) {
-				r.detectClientPack(before, now, at)
+				r.detectClientPack(packing && before.Membership.PackHorizon != now.Membership.PackHorizon, at)
 			}
-			before = now
+			before, packing = now, now.Pack != nil
 		}
 	}
 }
@@ -310,12 +312,12 @@ func (r *Report) foundDifferences() bool {
 }
 
 // detectClientPack records a pack that a ZEO client has requested.
-func (r *history) detectClientPack(before, now raidstorage.Status, at time.Time) {
+func (r *history) detectClientPack(packed bool, at time.Time) {
 	r.mu.Lock()
 	recorded := r.packed
 	r.packed = false
 	r.mu.Unlock()
-	if !recorded && before.Membership.PackHorizon != now.Membership.PackHorizon {
+	if packed && !recorded {
 		r.addEvent(at, present.Neutral, "Packed by a client: old revisions were removed")
 	}
 }
