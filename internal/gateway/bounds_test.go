@@ -90,15 +90,20 @@ func TestTheLeaderAnswersWhileTheDiskOfAStandbyHangs(t *testing.T) {
 	s.awaitLocalReads(c, standby, 1)
 }
 
-// sink discards what is written while discard is set, and counts it.
+// sink discards and counts everything from the first large write while discard is set. Other
+// connections keep working, because the leader drops a gateway whose feed is silent.
 type sink struct {
 	net.Conn
 	discard *atomic.Bool
 	bytes   *atomic.Int64
+	started atomic.Bool
 }
 
-func (c sink) Write(p []byte) (int, error) {
-	if !c.discard.Load() {
+func (c *sink) Write(p []byte) (int, error) {
+	if len(p) >= 1024 && c.discard.Load() {
+		c.started.Store(true)
+	}
+	if !c.started.Load() {
 		return c.Conn.Write(p)
 	}
 	c.bytes.Add(int64(len(p)))
@@ -119,13 +124,13 @@ func TestAStandbyDoesNotKeepALargeTransactionInMemory(t *testing.T) {
 	var sent atomic.Int64
 	s := newSite(t, func(cfg *gateway.Config) {
 		dial := cfg.Client.Dial
-		cfg.Silence, cfg.ZEO.StageMemoryBytes = time.Minute, 1<<20
+		cfg.ZEO.StageMemoryBytes = 1 << 20
 		cfg.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 			nc, err := dial(ctx, network, address)
 			if err != nil {
 				return nil, err
 			}
-			return sink{nc, &discard, &sent}, nil
+			return &sink{Conn: nc, discard: &discard, bytes: &sent}, nil
 		}
 	})
 	c, data := s.client(s.hosts[1]), strings.Repeat("x", size)
