@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"errors"
 	"go/ast"
+	"go/importer"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"io"
 	"io/fs"
 	"os"
@@ -146,4 +148,40 @@ func sources(t *testing.T) []source {
 		}
 	}
 	return all
+}
+
+// typeCheck checks a package, named by its path in the module, without its tests, and returns its selector expressions.
+func typeCheck(t *testing.T, name string) (*token.FileSet, *types.Package, map[*ast.SelectorExpr]*types.Selection) {
+	t.Helper()
+	all := packages(t)
+	p := all[slices.IndexFunc(all, func(p pkg) bool { return p.name == name })]
+	list := slices.Concat([]string{"list", "-export", "-deps", "-f", "{{.ImportPath}} {{.Export}}"}, p.Imports)
+	cmd := exec.CommandContext(t.Context(), "go", list...)
+	cmd.Dir, cmd.Stderr = root, t.Output()
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go list: %v", err)
+	}
+	exports := make(map[string]string)
+	for line := range strings.Lines(string(out)) {
+		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
+		exports[path] = file
+	}
+	fset := token.NewFileSet()
+	var files []*ast.File
+	for _, base := range p.GoFiles {
+		f, err := parser.ParseFile(fset, filepath.Join(p.Dir, base), nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files = append(files, f)
+	}
+	open := func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) }
+	config := types.Config{Importer: importer.ForCompiler(fset, "gc", open)}
+	info := types.Info{Selections: make(map[*ast.SelectorExpr]*types.Selection)}
+	checked, err := config.Check(p.ImportPath, fset, files, &info)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return fset, checked, info.Selections
 }

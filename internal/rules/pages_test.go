@@ -29,7 +29,7 @@ func TestReadmeCommandsAreRun(t *testing.T) {
 	}
 	for _, c := range commands {
 		if !slices.Contains(exceptions, c) && !strings.Contains(ci, `section "`+c+`"`) {
-			t.Errorf("the README tells to run %q, and .ci/run has no section of that name", c)
+			t.Errorf("the README lists the command %q, and .ci/run has no section of that name", c)
 		}
 	}
 	for _, c := range []string{"go run ./examples/quickstart\n", `go run ./examples/quickstart -db "$work/Data.fs"`, "\ttests ./...\n"} {
@@ -151,7 +151,7 @@ func TestKeysOfThePages(t *testing.T) {
 				continue
 			}
 			if n++; !regexp.MustCompile("`" + m[2] + "[` ]").MatchString(reference) {
-				t.Errorf("the manual does not name the key %s", m[2])
+				t.Errorf("docs/configuration.md does not name the key %s", m[2])
 			}
 		}
 	}

@@ -1,14 +1,7 @@
 package rules
 
 import (
-	"go/ast"
-	"go/importer"
-	"go/parser"
-	"go/token"
 	"go/types"
-	"io"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -36,7 +29,7 @@ func lockUsers() []string {
 // guards.
 func TestBackendStateHasOneOwner(t *testing.T) {
 	t.Parallel()
-	fset, mirror, selections := checkRoot(t)
+	fset, mirror, selections := typeCheck(t, "")
 	field := func(typeName, name string) types.Object {
 		typ := mirror.Scope().Lookup(typeName)
 		if typ == nil {
@@ -86,42 +79,6 @@ func selects(sel *types.Selection, field types.Object) bool {
 		typ = embedded.Type()
 	}
 	return sel.Obj() == field
-}
-
-// checkRoot type-checks the root package without its tests, and returns its selector expressions.
-func checkRoot(t *testing.T) (*token.FileSet, *types.Package, map[*ast.SelectorExpr]*types.Selection) {
-	t.Helper()
-	all := packages(t)
-	p := all[slices.IndexFunc(all, func(p pkg) bool { return p.name == "" })]
-	list := slices.Concat([]string{"list", "-export", "-deps", "-f", "{{.ImportPath}} {{.Export}}"}, p.Imports)
-	cmd := exec.CommandContext(t.Context(), "go", list...)
-	cmd.Dir, cmd.Stderr = root, t.Output()
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("go list: %v", err)
-	}
-	exports := make(map[string]string)
-	for line := range strings.Lines(string(out)) {
-		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
-		exports[path] = file
-	}
-	fset := token.NewFileSet()
-	var files []*ast.File
-	for _, base := range p.GoFiles {
-		f, err := parser.ParseFile(fset, filepath.Join(p.Dir, base), nil, parser.SkipObjectResolution)
-		if err != nil {
-			t.Fatal(err)
-		}
-		files = append(files, f)
-	}
-	open := func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) }
-	config := types.Config{Importer: importer.ForCompiler(fset, "gc", open)}
-	info := types.Info{Selections: make(map[*ast.SelectorExpr]*types.Selection)}
-	checked, err := config.Check(modulePath, fset, files, &info)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return fset, checked, info.Selections
 }
 
 // Mirror.cfg is the configuration at Open, so the settings that Change replaces must not be read
