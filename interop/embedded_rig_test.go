@@ -55,6 +55,7 @@ type embeddedRig struct {
 	secrets                          hostkey.Secrets
 	etcd                             string // the URLs of an external etcd, which replace the secret
 	zeoKeys, clusterKeys, mirrorKeys string
+	archives                         string // if set, it has a backup of each database
 	timeouts                         string // longer than the defaults, for a busy machine
 }
 
@@ -64,6 +65,7 @@ type machine struct {
 	rig           *embeddedRig
 	name, ip, dir string
 	witness       bool
+	neverLead     bool         // only in its own file
 	commits       atomic.Int64 // rounds in which its client has committed to every database
 }
 
@@ -144,12 +146,15 @@ func (m *machine) configuration() string {
 		// The first two keys have the effect of wildcard addresses, with which a copy of a host can start.
 		fmt.Fprintf(&b, "<cluster>\n listen %s\n standbys-serve true\n %s\n %s\n", m.ip, store, r.clusterKeys)
 		for _, h := range r.hosts {
-			fmt.Fprintf(&b, " <host %s>\n  address %s\n  never-lead %t\n </host>\n", h.name, h.ip+embeddedCluster, h.witness)
+			fmt.Fprintf(&b, " <host %s>\n  address %s\n  never-lead %t\n </host>\n", h.name, h.ip+embeddedCluster, h.witness || h == m && m.neverLead)
 		}
 		b.WriteString("</cluster>\n")
 	}
 	for _, db := range embeddedDatabases() {
 		fmt.Fprintf(&b, "<raidstorage %s>\n state-dir %s\n %s\n %s\n", db, m.path("disk", "state", db), r.timeouts, r.mirrorKeys)
+		if r.archives != "" {
+			fmt.Fprintf(&b, " <backup offsite>\n  url %s\n  interval 1s\n </backup>\n", filepath.Join(r.archives, db))
+		}
 		for _, h := range r.replicas() {
 			if h.name == m.name { // m may be a copy
 				h = m
@@ -289,9 +294,9 @@ func (m *machine) status(ctx context.Context) (*admin.Status, error) {
 }
 
 // run runs a zeoraid command against the machine's admin API.
-func (m *machine) run(verb string, args ...string) (code int, text string) {
+func (m *machine) run(command string, args ...string) (code int, text string) {
 	m.rig.t.Helper()
-	return (&raid{program: m.rig.program, admin: m.ip + embeddedAdmin}).run(m.rig.ctx, m.rig.t, verb, args...)
+	return (&raid{program: m.rig.program, admin: m.ip + embeddedAdmin}).run(m.rig.ctx, m.rig.t, command, args...)
 }
 
 func containsAll(text string, parts []string) error {
@@ -464,7 +469,7 @@ func (r *embeddedRig) healthy() (*machine, error) {
 	}
 	for _, m := range r.hosts {
 		if !slices.ContainsFunc(st.Cluster.Hosts, func(h admin.ClusterHost) bool {
-			return h.Name == m.name && (m == leader || h.State == "stands by" || m.witness && h.State == "never leads")
+			return h.Name == m.name && (m == leader || h.State == "stands by" || (m.witness || m.neverLead) && h.State == "never leads")
 		}) {
 			return nil, fmt.Errorf("the leader does not count on host %s: %+v", m.name, st.Cluster.Hosts)
 		}

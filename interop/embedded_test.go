@@ -35,11 +35,11 @@ func TestEmbeddedCluster(t *testing.T) {
 	}{
 		{"most hosts are lost", mostHostsAreLost},
 		{"only the secret admits", onlyTheSecretAdmits},
+		{"all hosts lose their data", allHostsLoseTheirData},
 		{"members follow the hosts", membersFollowTheHosts},
 		{"one host loses its data", oneHostLosesItsData},
 		{"a witness enables failover", aWitnessEnablesFailover},
 		{"a server changes its layout", aServerChangesItsLayout},
-		{"all hosts lose their data", allHostsLoseTheirData},
 	} {
 		group.Go(func() error {
 			t.Run(s.name, s.run)
@@ -221,6 +221,20 @@ func mostHostsAreLost(t *testing.T) {
 	r.audit()
 }
 
+// archived returns an error unless the archives can restore the last transaction of each database.
+func (r *embeddedRig) archived() error {
+	_, st, err := r.findLeader()
+	if err != nil {
+		return err
+	}
+	for _, m := range st.Mirrors {
+		if len(m.Backups) != 1 || m.Backups[0].RestorableThrough != m.LastTID {
+			return fmt.Errorf("mirror %s ends at %v, and has the backups %+v", m.Name, m.LastTID, m.Backups)
+		}
+	}
+	return nil
+}
+
 func allHostsLoseTheirData(t *testing.T) {
 	r, one, two, three := startThreeHosts(t)
 	first := one.identity()
@@ -232,20 +246,44 @@ func allHostsLoseTheirData(t *testing.T) {
 	for _, m := range r.hosts {
 		r.check(os.RemoveAll(m.path("disk", "state")))
 	}
+	r.archives = t.TempDir()
+	for _, db := range embeddedDatabases() {
+		must(t, r.archives, r.program, "backup", "init", db)
+	}
 	r.start(one, two)
 	one.reports("the first start waits for all hosts", "host three: ")
 	one.runsNoMember()
 	three.start()
 	r.settle()
 	second := one.identity()
-	r.audit()
 
-	t.Log("all disks are empty")
+	t.Log("all disks are lost, and a host other than the founder is restored as the manual says")
+	r.inSync(func() {
+		r.await("complete backups", r.archived)
+		r.powerOff(r.hosts...)
+	})
 	for _, m := range r.hosts {
 		m.wipe()
 	}
-	r.start(r.hosts...)
+	r.install(three)
+	for _, db := range embeddedDatabases() {
+		must(t, three.dir, r.program, "restore", "-config", "zeoraid.conf", "-blob-dir", three.path("disk", db+"-blobs"), db+"/offsite", three.path("disk", db+".fs"))
+		must(t, three.dir, r.program, "backup", "adopt", "-config", "zeoraid.conf", db+"/offsite")
+	}
+	three.start("-force", "1/three,catalog/three")
+	one.neverLead, two.neverLead = true, true
+	r.start(one, two)
 	r.settle()
+	three.logs("forced start")
+
+	t.Log("the temporary settings are removed, and another host continues the backups")
+	for _, m := range r.hosts {
+		m.stop()
+		m.neverLead = false
+		m.start()
+		r.settle()
+	}
+	r.inSync(func() { r.await("complete backups", r.archived) })
 	if third := one.identity(); first.Store == second.Store || second.Store == third.Store {
 		t.Errorf("a new store has the id of a former one: %+v, %+v, %+v", first, second, third)
 	}
