@@ -140,13 +140,13 @@ func (h *runningHost) awaitLine(prefix string) string {
 		select {
 		case line, ok := <-h.lines:
 			if !ok {
-				h.t.Fatalf("host %s has ended, and did not say %q", h.name, prefix)
+				h.t.Fatalf("host %s has exited without printing %q", h.name, prefix)
 			}
 			if strings.HasPrefix(line, prefix) {
 				return line
 			}
 		case <-timeout:
-			h.t.Fatalf("host %s does not say %q", h.name, prefix)
+			h.t.Fatalf("host %s has not printed %q", h.name, prefix)
 		}
 	}
 }
@@ -174,7 +174,7 @@ func (s *site) awaitStatus(name, text string) int {
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			s.t.Fatalf("host %s does not tell %q, but %s%s", name, text, out, errors)
+			s.t.Fatalf("the status of host %s lacks %q: %s%s", name, text, out, errors)
 		}
 	}
 }

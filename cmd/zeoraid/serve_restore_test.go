@@ -363,7 +363,7 @@ func TestEmptyClusterRestoresItself(t *testing.T) {
 	t.Parallel()
 	archiveDir, tid := lostServer(t)
 	lost := storage.TIDFromTime(time.Now())
-	s := emptyCluster(t, 121, archiveDir)
+	s := emptyCluster(t, 141, archiveDir)
 
 	awaitLog := func(text string, hosts ...*runningHost) {
 		logged := func(h *runningHost) bool { return strings.Contains(h.log.String(), text) }
@@ -390,7 +390,7 @@ func TestEmptyClusterRestoresItself(t *testing.T) {
 func TestLeaderWithAnEmptyDiskUsesTheDataOfAnotherHost(t *testing.T) {
 	t.Parallel()
 	archiveDir, tid := lostServer(t)
-	s := emptyCluster(t, 122, archiveDir)
+	s := emptyCluster(t, 142, archiveDir)
 	expectOutput(t, exitClean, "copied", "restore", "-blob-dir", s.dir+"/two/blobs", archiveDir, s.dir+"/two/Data.fs")
 	addKey(t, s.conf, "<host two>", "never-lead true")
 	s.start("two", nil)
@@ -405,7 +405,7 @@ func TestLeaderWithAnEmptyDiskUsesTheDataOfAnotherHost(t *testing.T) {
 
 func TestHostWithoutRestoreIfMissingDoesNotStartTheClusterEmpty(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, 123)
+	s := newSite(t, 143)
 	text, err := os.ReadFile(s.conf)
 	stale := *s
 	stale.conf = s.dir + "/two.conf"
@@ -423,7 +423,7 @@ func TestHostWithoutRestoreIfMissingDoesNotStartTheClusterEmpty(t *testing.T) {
 func TestForcedTakeoverDoesNotServeLessThanTheArchive(t *testing.T) {
 	t.Parallel()
 	archiveDir, tid := lostServer(t)
-	s := emptyCluster(t, 124, archiveDir)
+	s := emptyCluster(t, 144, archiveDir)
 	expectOutput(t, exitClean, "copied", "restore", "-at", (tid - 1).String(), "-blob-dir", s.dir+"/one/blobs", archiveDir, s.dir+"/one/Data.fs")
 	one := s.start("one", nil)
 	awaitCondition(t, "the first attempt to lead", func() bool { return strings.Contains(one.log.String(), "cannot determine") })
