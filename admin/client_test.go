@@ -107,7 +107,7 @@ func TestClientErrorIdentifiesAServerThatIsNotTheAdminAPI(t *testing.T) {
 		"a web server":      {web.URL, "the address belongs to another web server (Zope/5, 200 OK)", `"ready" line`},
 		"another API":       {other.URL, "another web server (", `"ready" line`},
 		"a server with TLS": {secure.Listener.Addr().String(), "another web server (", `"ready" line`},
-		"nobody":            {gone.Addr().String(), "connection refused", "that zeoraid serve is running"},
+		"no server":         {gone.Addr().String(), "connection refused", "that zeoraid serve is running"},
 	} {
 		client := admin.Client{URL: c.url}
 		_, statusErr := client.Status(t.Context())

@@ -242,14 +242,14 @@ func (b *browser) checkLayouts(name string) {
 func TestPageInABrowser(t *testing.T) {
 	b := newBrowser(t)
 	for name, test := range map[string]func(*testing.T, *browser){
-		"mends a mirror":          pageRepairsMirror,
-		"packs and verifies":      pagePacks,
-		"needs no mouse":          pageByKeyboard,
-		"loses its server":        pageLosesServer,
-		"asks for the token once": pageAsksForToken,
-		"needs no script":         pageWithoutScript,
-		"takes orders back":       pageCancelsQueuedCommands,
-		"finds the culprits":      consoleFindsCulprits,
+		"repairs a mirror":                     pageRepairsMirror,
+		"packs and verifies":                   pagePacks,
+		"works with the keyboard alone":        pageByKeyboard,
+		"reports a lost server and reconnects": pageLosesServer,
+		"asks for the token once":              pageAsksForToken,
+		"works without JavaScript":             pageWithoutScript,
+		"cancels queued commands":              pageCancelsQueuedCommands,
+		"shows the sources of load and growth": consoleFindsCulprits,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, b.forTest(t)) })
 	}

@@ -15,7 +15,7 @@ import (
 func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 	t.Parallel()
 	for _, atStart := range []bool{true, false} {
-		name := map[bool]string{true: "the host is started so", false: "the host is told so"}[atStart]
+		name := map[bool]string{true: "forced at startup", false: "forced by a request"}[atStart]
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *simulation) {
 				log := new(strings.Builder)

@@ -20,19 +20,19 @@ func TestElectionDelay(t *testing.T) {
 		wait   time.Duration
 		barred error // only the type is compared
 	}{
-		"who lends a member":                  {changed(func(*candidate) {}), 0, nil},
-		"the first of all":                    {candidate{me: me}, 0, nil},
-		"who lends none":                      {changed(func(c *candidate) { c.me.Lends = nil }), minDelay, nil},
-		"another reaches more":                {changed(func(c *candidate) { c.others = []Host{{Name: "three", Config: "a", Reaches: []string{"x", "y"}}} }), rankStep, nil},
-		"the dead leader reached more":        {changed(func(c *candidate) { c.others = []Host{{Name: "two", Config: "a", Reaches: []string{"x", "y"}}} }), 0, nil},
-		"who reaches more may not lead":       {changed(func(c *candidate) { c.others = []Host{{Name: "three", Config: "b", Reaches: []string{"x", "y"}}} }), 0, nil},
-		"it was chosen":                       {changed(func(c *candidate) { c.last.Next, c.me.Lends = "one", nil }), 0, nil},
-		"another was chosen":                  {changed(func(c *candidate) { c.last.Next = "three" }), successorHeadStart, nil},
-		"another configuration":               {changed(func(c *candidate) { c.me.Config = "b" }), 0, &ConfigError{}},
-		"its own configuration has changed":   {changed(func(c *candidate) { c.me.Config, c.last.Name = "b", "one" }), 0, nil},
-		"another configuration, and forced":   {changed(func(c *candidate) { c.me.Config, c.forced = "b", true }), 0, nil},
-		"the seat is older than what it saw":  {changed(func(c *candidate) { c.seen = 8 }), 0, &OlderError{}},
-		"the seat is older, and it is forced": {changed(func(c *candidate) { c.seen, c.forced = 8, true }), 0, nil},
+		"the host exports a backend":                                    {changed(func(*candidate) {}), 0, nil},
+		"the first election":                                            {candidate{me: me}, 0, nil},
+		"the host exports no backend":                                   {changed(func(c *candidate) { c.me.Lends = nil }), minDelay, nil},
+		"another host reaches more backends":                            {changed(func(c *candidate) { c.others = []Host{{Name: "three", Config: "a", Reaches: []string{"x", "y"}}} }), rankStep, nil},
+		"the dead leader reached more backends":                         {changed(func(c *candidate) { c.others = []Host{{Name: "two", Config: "a", Reaches: []string{"x", "y"}}} }), 0, nil},
+		"the host that reaches more backends is ineligible":             {changed(func(c *candidate) { c.others = []Host{{Name: "three", Config: "b", Reaches: []string{"x", "y"}}} }), 0, nil},
+		"the host is the chosen successor":                              {changed(func(c *candidate) { c.last.Next, c.me.Lends = "one", nil }), 0, nil},
+		"another host is the chosen successor":                          {changed(func(c *candidate) { c.last.Next = "three" }), successorHeadStart, nil},
+		"the configuration differs from the last leader's":              {changed(func(c *candidate) { c.me.Config = "b" }), 0, &ConfigError{}},
+		"the last leader has changed its own configuration":             {changed(func(c *candidate) { c.me.Config, c.last.Name = "b", "one" }), 0, nil},
+		"the configuration differs, and the takeover is forced":         {changed(func(c *candidate) { c.me.Config, c.forced = "b", true }), 0, nil},
+		"the leader lock has an older term than the host has seen":      {changed(func(c *candidate) { c.seen = 8 }), 0, &OlderError{}},
+		"the leader lock has an older term, and the takeover is forced": {changed(func(c *candidate) { c.seen, c.forced = 8, true }), 0, nil},
 	}
 	for name, test := range tests {
 		wait, err := test.electionDelay()

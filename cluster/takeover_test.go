@@ -25,8 +25,8 @@ func TestHungTakeoverReleasesTheLock(t *testing.T) {
 		tells  bool // Lead reports that it hangs
 		within time.Duration
 	}{
-		"nobody says so":      {within: takeoverTimeout + 2*time.Second},
-		"it is known at once": {tells: true, within: 2 * time.Second},
+		"the takeover times out": {within: takeoverTimeout + 2*time.Second},
+		"Lead reports the hang":  {tells: true, within: 2 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *simulation) {

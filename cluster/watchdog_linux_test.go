@@ -109,7 +109,7 @@ func TestHeartbeatHasNoDeadline(t *testing.T) {
 func TestPausesThatTheWatchdogTolerates(t *testing.T) {
 	t.Parallel()
 	const long = watchdogTimeout + watchdogTimeout/2
-	t.Run("with its keeper, as when the machine is suspended", func(t *testing.T) {
+	t.Run("the watchdog pauses too, as when the machine is suspended", func(t *testing.T) {
 		t.Parallel()
 		s := startWatched(t, "server")
 		s.signal(-s.cmd.Process.Pid, syscall.SIGSTOP)
@@ -117,7 +117,7 @@ func TestPausesThatTheWatchdogTolerates(t *testing.T) {
 		s.signal(-s.cmd.Process.Pid, syscall.SIGCONT)
 		s.wantAlive()
 	})
-	t.Run("as it does not lead", func(t *testing.T) {
+	t.Run("the host is not the leader", func(t *testing.T) {
 		t.Parallel()
 		s := startWatched(t, "resting")
 		s.signal(s.cmd.Process.Pid, syscall.SIGSTOP)
@@ -125,7 +125,7 @@ func TestPausesThatTheWatchdogTolerates(t *testing.T) {
 		s.signal(s.cmd.Process.Pid, syscall.SIGCONT)
 		s.wantAlive()
 	})
-	t.Run("as a debugger has it", func(t *testing.T) {
+	t.Run("a debugger is attached", func(t *testing.T) {
 		t.Parallel()
 		s := startWatched(t, "server")
 		pid := s.cmd.Process.Pid

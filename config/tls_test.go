@@ -289,13 +289,13 @@ func TestAServerMayBeNamedByItsCommonName(t *testing.T) {
 	client := "certificate " + ca.sign(t, dir, "app.example") + "\nauthenticate " + ca.file
 	common, alternative := port(server), port(modern)
 	for what, test := range map[string]struct{ server, more, says string }{
-		"its name":               {"localhost:" + common, "", ""},
-		"its name, given":        {"127.0.0.1:" + common, "server-hostname localhost", ""},
-		"its address":            {"127.0.0.1:" + common, "", "server-hostname localhost"},
-		"another name":           {"localhost:" + common, "server-hostname db.example", "for localhost, not for db.example"},
-		"a name that it has":     {"127.0.0.1:" + alternative, "server-hostname db.example", ""},
-		"a name that it has not": {"localhost:" + alternative, "", "add to <ssl>: server-hostname db.example"},
-		"whoever signed it":      {"localhost:" + alternative, "check-hostname off", ""},
+		"the common name":                                        {"localhost:" + common, "", ""},
+		"the common name in server-hostname":                     {"127.0.0.1:" + common, "server-hostname localhost", ""},
+		"an IP address without server-hostname":                  {"127.0.0.1:" + common, "", "server-hostname localhost"},
+		"another name in server-hostname":                        {"localhost:" + common, "server-hostname db.example", "for localhost, not for db.example"},
+		"a subject alternative name":                             {"127.0.0.1:" + alternative, "server-hostname db.example", ""},
+		"a name that is not among the subject alternative names": {"localhost:" + alternative, "", "add to <ssl>: server-hostname db.example"},
+		"any name with check-hostname off":                       {"localhost:" + alternative, "check-hostname off", ""},
 	} {
 		c := load(t, "<zeo>\naddress 1\n</zeo>\n<zeoclient 1>\nserver "+test.server+"\nwait off\n<ssl>\n"+client+"\n"+test.more+"\n</ssl>\n</zeoclient>\n", nil)
 		o, err := c.Open(t.Context(), nil)

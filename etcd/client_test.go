@@ -54,8 +54,8 @@ func TestErrorsNameTheEndpoint(t *testing.T) {
 		answer func(w http.ResponseWriter, r *http.Request)
 		want   string
 	}{
-		"no etcd": {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "<html>\x1b", http.StatusNotFound) }, "check that the endpoint is etcd 3.4 or later"},
-		"no right": {func(w http.ResponseWriter, _ *http.Request) {
+		"not an etcd server": {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "<html>\x1b", http.StatusNotFound) }, "check that the endpoint is etcd 3.4 or later"},
+		"permission denied": {func(w http.ResponseWriter, _ *http.Request) {
 			http.Error(w, `{"code":7,"message":"etcdserver: permission denied"}`, http.StatusForbidden)
 		}, "etcdserver: permission denied"},
 		"a wrong password": {func(w http.ResponseWriter, r *http.Request) {
@@ -65,11 +65,11 @@ func TestErrorsNameTheEndpoint(t *testing.T) {
 			}
 			http.Error(w, `{"code":16,"message":"etcdserver: invalid auth token"}`, http.StatusUnauthorized)
 		}, "log in as me: etcdserver: authentication failed"},
-		"no JSON":  {func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("hello")) }, "not valid JSON"},
-		"no end":   {func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, 5<<20)) }, "exceeds 4194304 bytes"},
-		"nobody":   {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, "EOF"},
-		"redirect": {func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/", http.StatusTemporaryRedirect) }, "307"},
-		"silence":  {func(_ http.ResponseWriter, r *http.Request) { silent(r) }, "request timed out"},
+		"invalid JSON":       {func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("hello")) }, "not valid JSON"},
+		"oversized response": {func(w http.ResponseWriter, _ *http.Request) { w.Write(make([]byte, 5<<20)) }, "exceeds 4194304 bytes"},
+		"connection closed":  {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, "EOF"},
+		"redirect":           {func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, "/", http.StatusTemporaryRedirect) }, "307"},
+		"no response":        {func(_ http.ResponseWriter, r *http.Request) { silent(r) }, "request timed out"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

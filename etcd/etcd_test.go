@@ -56,8 +56,8 @@ func TestWait(t *testing.T) {
 		cut    bool // watches do not work
 		within time.Duration
 	}{
-		"told at once":   {lease: time.Hour, within: time.Minute},
-		"asks by itself": {lease: 6 * time.Second, cut: true, within: 6 * time.Second},
+		"a watch reports the change": {lease: time.Hour, within: time.Minute},
+		"polls if watches fail":      {lease: 6 * time.Second, cut: true, within: 6 * time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

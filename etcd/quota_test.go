@@ -19,13 +19,13 @@ func TestQuotaWarning(t *testing.T) {
 		errors      string
 		want        string // "" for no warning
 	}{
-		"half empty":                       {used: gb, want: ""},
-		"more than half full":              {used: gb + 1, want: "more than half of its 2.1 GB"},
-		"it has another quota":             {used: 3 * gb, want: ""},
-		"it tells that there is room":      {used: 3 * gb, quota: 8 * gb, want: ""},
-		"it tells that there is not much":  {used: 5 * gb, quota: 8 * gb, want: "more than half of its 8.6 GB"},
-		"full":                             {used: 1, errors: `"memberID:4585334391872979488 alarm:NOSPACE "`, want: "rejects writes"},
-		"a member of it has other trouble": {used: 1, errors: `"etcdserver: no leader"`, want: ""},
+		"half empty":          {used: gb, want: ""},
+		"more than half full": {used: gb + 1, want: "more than half of its 2.1 GB"},
+		"usage above the default quota implies a larger quota": {used: 3 * gb, want: ""},
+		"less than half of the reported quota":                 {used: 3 * gb, quota: 8 * gb, want: ""},
+		"more than half of the reported quota":                 {used: 5 * gb, quota: 8 * gb, want: "more than half of its 8.6 GB"},
+		"full":                                                 {used: 1, errors: `"memberID:4585334391872979488 alarm:NOSPACE "`, want: "rejects writes"},
+		"an error unrelated to space":                          {used: 1, errors: `"etcdserver: no leader"`, want: ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

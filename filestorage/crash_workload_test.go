@@ -110,7 +110,7 @@ func crashWorkloads() map[string]crashWorkload {
 		"index":  {run: (*crashWork).indexes, saveAfter: 1000},
 		"blob":   {run: (*crashWork).blobs, blobs: true},
 		"settle": {run: (*crashWork).settles},
-		"mend":   {run: (*crashWork).repairs, blobs: true, own: true},
+		"repair": {run: (*crashWork).repairs, blobs: true, own: true},
 	}
 }
 

@@ -78,7 +78,7 @@ func (w *crashWork) overwrite(path, from, to string) {
 func TestRepairIsAtomicAcrossPowerFailures(t *testing.T) {
 	t.Parallel()
 	states, seed := int(seeded.Number(t, envStates, 150)), seeded.Number(t, envSeed, 1)
-	tr := record(t, "mend", seed)
+	tr := record(t, "repair", seed)
 	mixed, err := tr.playRepair(states)
 	if err != nil {
 		tr.fail(t, err)
@@ -92,7 +92,7 @@ func TestRepairIsAtomicAcrossPowerFailures(t *testing.T) {
 // The campaign must detect a patch that is written without its journal entry.
 func TestRepairCrashCampaignDetectsAMissingJournalEntry(t *testing.T) {
 	t.Parallel()
-	tr := record(t, "mend", 1)
+	tr := record(t, "repair", 1)
 	synced := false
 	tr.ops = tr.without(func(i int, op fsOp) bool {
 		mine := op.Path == crashData+".mending" && (op.Kind == "sync" || op.Kind == "write")

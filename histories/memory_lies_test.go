@@ -33,7 +33,7 @@ func (l *propBrokenMirror) misbehaves() bool {
 }
 
 func (l *propBrokenMirror) NewOIDs(ctx context.Context, n int) ([]raidstorage.OID, error) {
-	if l.lie == "gives oids twice" && n == len(l.oids) && l.misbehaves() {
+	if l.lie == "allocates oids twice" && n == len(l.oids) && l.misbehaves() {
 		return l.oids, nil
 	}
 	oids, err := l.propMirror.NewOIDs(ctx, n)
@@ -82,7 +82,7 @@ func (l *propBrokenMirror) History(ctx context.Context, oid raidstorage.OID, lim
 }
 
 func (l *propBrokenMirror) Subscribe(notify func(raidstorage.Invalidation)) (cancel func()) {
-	if l.lie == "tells no subscriber" {
+	if l.lie == "sends no invalidations" {
 		return func() {}
 	}
 	return l.propMirror.Subscribe(notify)
@@ -161,7 +161,7 @@ type propBrokenStore struct {
 }
 
 func (r propBrokenStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
-	if r.lie == "keeps no marks" {
+	if r.lie == "drops the high-water marks" {
 		return floor, ctx.Err()
 	}
 	return r.Register.Reserve(ctx, floor, step)
@@ -208,14 +208,14 @@ func TestPropertyTestDetectsViolatedGuarantees(t *testing.T) {
 			return &propLossyBackend{Storage: s}
 		}},
 	}
-	for _, lie := range []string{"keeps no marks", "stores no change"} {
-		worlds["the register "+lie] = propViolations{register: func(r raidstorage.Register) raidstorage.Register {
+	for _, lie := range []string{"drops the high-water marks", "stores no change"} {
+		worlds["the membership store "+lie] = propViolations{register: func(r raidstorage.Register) raidstorage.Register {
 			return propBrokenStore{r, lie}
 		}}
 	}
-	for _, lie := range []string{"gives oids twice", "forgets what it has shown", "reads the snapshot before",
+	for _, lie := range []string{"allocates oids twice", "forgets what it has shown", "reads the snapshot before",
 		"shows what is not acknowledged", "calls old revisions current", "does not find objects",
-		"leaves revisions out of histories", "tells no subscriber", "overwrites without a conflict",
+		"leaves revisions out of histories", "sends no invalidations", "overwrites without a conflict",
 		"sees conflicts everywhere", "acknowledges and aborts", "acknowledges what is unknown",
 		"denies what it committed", "commits what was aborted"} {
 		worlds["the mirror "+lie] = propViolations{mirror: func(m propMirror) propMirror { return &propBrokenMirror{propMirror: m, lie: lie} }}

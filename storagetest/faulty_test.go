@@ -333,7 +333,7 @@ func TestHangEndsOnReleaseOrCancellationDependingOnItsKind(t *testing.T) {
 		want    error
 	}{
 		{"a hang ends with its context", storagetest.Hang, false, context.DeadlineExceeded},
-		{"a hang goes on when released", storagetest.Hang, true, nil},
+		{"a released call continues", storagetest.Hang, true, nil},
 		{"a hard hang ignores its context", storagetest.HangHard, true, context.DeadlineExceeded},
 	} {
 		t.Run(c.name, func(t *testing.T) {

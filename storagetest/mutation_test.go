@@ -111,7 +111,7 @@ func commitDefects() []defect {
 		{"dependencies are forgotten", txnDefect(func(_ *broken, t *brokenTxn) {
 			t.check = func(context.Context, storage.OID, storage.TID) error { return nil }
 		}), []string{"conflict", "transaction state"}},
-		{"a tid is given out twice", txnDefect(func(_ *broken, t *brokenTxn) {
+		{"a tid is allocated twice", txnDefect(func(_ *broken, t *brokenTxn) {
 			t.finish = func(ctx context.Context) (storage.TID, error) {
 				_, err := t.fullTxn.Finish(ctx)
 				return t.voted.Last, err
@@ -178,7 +178,7 @@ func commitDefects() []defect {
 				return t.fullTxn.Finish(ctx)
 			}
 		}), []string{"context"}},
-		{"a started finish is given up with its context", txnDefect(func(_ *broken, t *brokenTxn) {
+		{"a started finish is canceled with its context", txnDefect(func(_ *broken, t *brokenTxn) {
 			t.start = func(context.Context) (func(context.Context) error, error) {
 				return func(ctx context.Context) error {
 					if err := ctx.Err(); err != nil {
@@ -197,14 +197,14 @@ func commitDefects() []defect {
 				return t.fullTxn.Abort(ctx)
 			}
 		}), []string{"commit"}},
-		{"the vote tells a wrong last tid", txnDefect(func(_ *broken, t *brokenTxn) {
+		{"the vote returns a wrong last tid", txnDefect(func(_ *broken, t *brokenTxn) {
 			t.vote = func(ctx context.Context) (storage.Vote, error) {
 				vote, err := t.fullTxn.Vote(ctx)
 				vote.Last++
 				return vote, err
 			}
 		}), []string{"commit lock"}},
-		{"the vote does not tell what undo changed", txnDefect(func(_ *broken, t *brokenTxn) {
+		{"the vote does not report the objects that an undo changed", txnDefect(func(_ *broken, t *brokenTxn) {
 			t.vote = func(ctx context.Context) (storage.Vote, error) {
 				vote, err := t.fullTxn.Vote(ctx)
 				vote.Changed = nil
@@ -237,7 +237,7 @@ func optionalDefects() []defect {
 		{"a capability is lost", func() *broken {
 			return &broken{lacks: reflect.TypeFor[storage.Sizer]()}
 		}, []string{"capabilities", "size"}},
-		{"votes are foretold that fail", func() *broken {
+		{"pre-validation accepts votes that fail", func() *broken {
 			return &broken{foretell: func(storage.Storage) bool { return true }}
 		}, []string{"pre-validated votes"}},
 		{"Close does not close", func() *broken {
@@ -270,7 +270,7 @@ func optionalDefects() []defect {
 				return s.Storage.TruncateAfter(ctx, tid, last)
 			}}
 		}, []string{"truncate"}},
-		{"the undo log is upside down", func() *broken {
+		{"the undo log is in reverse order", func() *broken {
 			return &broken{undoLog: func(s *broken, ctx context.Context, skip, limit int, match func(storage.TxnInfo) bool) ([]storage.TxnInfo, error) {
 				infos, err := s.Storage.UndoLog(ctx, skip, limit, match)
 				slices.Reverse(infos)

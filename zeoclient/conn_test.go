@@ -231,22 +231,22 @@ func TestHostileMessages(t *testing.T) {
 	t.Parallel()
 	oid, tid := zeowire.OID(1), zeowire.TID(1000)
 	for name, hostile := range map[string]func(*fakeConn, zeowire.Message){
-		"a reply to nobody":         func(c *fakeConn, _ zeowire.Message) { c.send(zeowire.ValueReply(zeowire.IntID(1<<40), oid)) },
-		"a reply with a load's id":  func(c *fakeConn, _ zeowire.Message) { c.send(zeowire.ValueReply(zeowire.LoadID(1, 2), oid)) },
-		"a call that wants a reply": func(c *fakeConn, _ zeowire.Message) { c.send(zeowire.Call(zeowire.IntID(1), zeowire.Ping)) },
-		"an unknown method":         func(c *fakeConn, _ zeowire.Message) { c.async("evil", oid) },
-		"an error that is none": func(c *fakeConn, m zeowire.Message) {
+		"a reply to an unknown request": func(c *fakeConn, _ zeowire.Message) { c.send(zeowire.ValueReply(zeowire.IntID(1<<40), oid)) },
+		"a reply with a load's id":      func(c *fakeConn, _ zeowire.Message) { c.send(zeowire.ValueReply(zeowire.LoadID(1, 2), oid)) },
+		"a call that wants a reply":     func(c *fakeConn, _ zeowire.Message) { c.send(zeowire.Call(zeowire.IntID(1), zeowire.Ping)) },
+		"an unknown method":             func(c *fakeConn, _ zeowire.Message) { c.async("evil", oid) },
+		"an error reply without an exception": func(c *fakeConn, m zeowire.Message) {
 			c.send(zeowire.Message{ID: m.ID, Flag: zeowire.Error, Name: zeowire.Reply, Args: oid})
 		},
-		"an invalidation of nothing": func(c *fakeConn, _ zeowire.Message) { c.async(zeowire.InvalidateTransaction) },
-		"an invalidation of texts": func(c *fakeConn, _ zeowire.Message) {
+		"an invalidation without arguments": func(c *fakeConn, _ zeowire.Message) { c.async(zeowire.InvalidateTransaction) },
+		"an invalidation with strings as oids": func(c *fakeConn, _ zeowire.Message) {
 			c.async(zeowire.InvalidateTransaction, tid, zeowire.List(zeowire.Text("x")))
 		},
-		"an invalidation of the past": func(c *fakeConn, _ zeowire.Message) {
+		"an invalidation with an old tid": func(c *fakeConn, _ zeowire.Message) {
 			c.async(zeowire.InvalidateTransaction, zeowire.TID(1), zeowire.List())
 		},
-		"a blob that nobody asked for":  func(c *fakeConn, _ zeowire.Message) { c.async(zeowire.ReceiveBlobStart, oid, tid) },
-		"a blob's part without a start": func(c *fakeConn, _ zeowire.Message) { c.async(zeowire.ReceiveBlobChunk, oid, tid, zeowire.Bytes(nil)) },
+		"an unrequested blob":          func(c *fakeConn, _ zeowire.Message) { c.async(zeowire.ReceiveBlobStart, oid, tid) },
+		"a blob chunk without a start": func(c *fakeConn, _ zeowire.Message) { c.async(zeowire.ReceiveBlobChunk, oid, tid, zeowire.Bytes(nil)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -184,12 +184,12 @@ func TestOnlyTheDefaultAdminAddressIsOptional(t *testing.T) {
 		optional bool
 		address  string
 	}{
-		"no file":             {serveFlags{admin: defaultAdminAddress}, true, defaultAdminAddress},
-		"a silent file":       {serveFlags{admin: defaultAdminAddress, config: silent}, true, defaultAdminAddress},
-		"a file that says it": {serveFlags{admin: defaultAdminAddress, config: says}, false, "127.0.0.1:8181"},
-		"-admin":              {serveFlags{admin: "8182", config: says, given: []string{"admin"}}, false, "127.0.0.1:8182"},
-		"-admin of a client":  {serveFlags{admin: "http://localhost:8182/", given: []string{"admin"}}, false, "localhost:8182"},
-		"-admin of a socket":  {serveFlags{admin: "unix:ctl", given: []string{"admin"}}, false, "ctl"},
+		"no file":                            {serveFlags{admin: defaultAdminAddress}, true, defaultAdminAddress},
+		"a silent file":                      {serveFlags{admin: defaultAdminAddress, config: silent}, true, defaultAdminAddress},
+		"a file that sets the admin address": {serveFlags{admin: defaultAdminAddress, config: says}, false, "127.0.0.1:8181"},
+		"-admin":                             {serveFlags{admin: "8182", config: says, given: []string{"admin"}}, false, "127.0.0.1:8182"},
+		"-admin of a client":                 {serveFlags{admin: "http://localhost:8182/", given: []string{"admin"}}, false, "localhost:8182"},
+		"-admin of a socket":                 {serveFlags{admin: "unix:ctl", given: []string{"admin"}}, false, "ctl"},
 	} {
 		cfg, err := test.flags.loader()()
 		if err != nil {

@@ -229,17 +229,17 @@ func TestServeExplainsStartupFailures(t *testing.T) {
 		status int
 		says   string
 	}{
-		"ZEO's address is taken":      {[]string{"-data", filepath.Join(dir, "a"), "-listen", taken.Addr().String(), "-admin", "none"}, exitFindings, "address already in use"},
-		"the control's is taken":      {[]string{"-data", filepath.Join(dir, "b"), "-listen", "127.0.0.1:0", "-admin", taken.Addr().String()}, exitFindings, "admin API: "},
-		"an unknown key":              {[]string{"-config", bad}, exitUnknown, "bad.conf:3: "},
-		"its nearest known name":      {[]string{"-config", bad}, exitUnknown, "read-only"},
-		"no such file":                {[]string{"-config", filepath.Join(dir, "none")}, exitUnknown, "no such file"},
-		"-data beside -config":        {[]string{"-config", bad, "-data", dir}, exitUnknown, "-data cannot be combined with -config"},
-		"an address that is none":     {[]string{"-listen", "127.0.0.1:x"}, exitUnknown, "not an integer"},
-		"-force of nobody":            {[]string{"-data", filepath.Join(dir, "c"), "-force", "9"}, exitUnknown, `no mirror has a backend "9"`},
-		"an argument that is no flag": {[]string{"now"}, exitUnknown, "run: zeoraid serve -config FILE"},
-		"a file without -config":      {[]string{bad}, exitUnknown, "run: zeoraid serve -config " + bad},
-		"who has the address":         {[]string{"-data", filepath.Join(dir, "d"), "-listen", taken.Addr().String(), "-admin", "none"}, exitFindings, "run: ss -ltnp sport = :"},
+		"the ZEO address is in use":                         {[]string{"-data", filepath.Join(dir, "a"), "-listen", taken.Addr().String(), "-admin", "none"}, exitFindings, "address already in use"},
+		"the admin address is in use":                       {[]string{"-data", filepath.Join(dir, "b"), "-listen", "127.0.0.1:0", "-admin", taken.Addr().String()}, exitFindings, "admin API: "},
+		"an unknown key":                                    {[]string{"-config", bad}, exitUnknown, "bad.conf:3: "},
+		"an unknown key gets a suggestion":                  {[]string{"-config", bad}, exitUnknown, "read-only"},
+		"no such file":                                      {[]string{"-config", filepath.Join(dir, "none")}, exitUnknown, "no such file"},
+		"-data with -config":                                {[]string{"-config", bad, "-data", dir}, exitUnknown, "-data cannot be combined with -config"},
+		"an invalid address":                                {[]string{"-listen", "127.0.0.1:x"}, exitUnknown, "not an integer"},
+		"-force with an unknown backend":                    {[]string{"-data", filepath.Join(dir, "c"), "-force", "9"}, exitUnknown, `no mirror has a backend "9"`},
+		"a positional argument":                             {[]string{"now"}, exitUnknown, "run: zeoraid serve -config FILE"},
+		"a file without -config":                            {[]string{bad}, exitUnknown, "run: zeoraid serve -config " + bad},
+		"an address in use gets a hint to find the process": {[]string{"-data", filepath.Join(dir, "d"), "-listen", taken.Addr().String(), "-admin", "none"}, exitFindings, "run: ss -ltnp sport = :"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

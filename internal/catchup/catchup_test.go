@@ -40,13 +40,13 @@ func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 			copied b 199
 			copied b 1 -> 1
 			copied b 2 -> 2`,
-		"the end of the recovery lets all go on": `
+		"the end of the recovery admits all waiting commits": `
 			copies b 100
 			asks 1 100
 			asks 2 1
 			stops b -> 1 2
 			asks 3 1 -> 3`,
-		"near its end nothing waits": `
+		"no commit waits near the end of a recovery": `
 			copies b 6
 			asks 1 10
 			copied b 1
@@ -56,14 +56,14 @@ func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 			copied b 1 -> 2
 			commits 1
 			commits 2`,
-		"how much is left may be unknown": `
+		"the remaining size may be unknown": `
 			copies b -1
 			asks 1 10
 			copied b 1
 			copied b 1
 			copied b 17
 			copied b 1 -> 1`,
-		"those under way are still to be copied": `
+		"commits in progress count as still to be copied": `
 			copies b 100
 			copied b 100
 			asks 1 10 -> 1
@@ -83,14 +83,14 @@ func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 			asks 2 10
 			stops c -> 2
 			slowest b`,
-		"what expires is owed": `
+		"a commit whose wait expires adds debt": `
 			copies b 100
 			asks 1 10
 			asks 2 10
 			expires 1
 			copied b 39
 			copied b 1 -> 2`,
-		"what expires out of order leaves the others in line": `
+		"an expiry out of order leaves the other commits queued": `
 			copies b 100
 			asks 1 10
 			asks 2 10
@@ -98,19 +98,19 @@ func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 			expires 2
 			copied b 40 -> 1
 			copied b 2 -> 3`,
-		"what is given up while it waits owes nothing": `
+		"a commit that is canceled while it waits adds no debt": `
 			copies b 100
 			asks 1 100
 			asks 2 10
 			copied b 20
 			withdraws 1 -> 2`,
-		"what aborts is paid back": `
+		"an aborted commit is refunded": `
 			copies b 100
 			copied b 20
 			asks 1 10 -> 1
 			asks 2 10
 			withdraws 1 -> 2`,
-		"what aborts is not paid back to a recovery that began later": `
+		"an aborted commit is not refunded to a recovery that began later": `
 			copies b 100
 			copied b 20
 			asks 1 10 -> 1
@@ -120,7 +120,7 @@ func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 			withdraws 1
 			copied b 19
 			copied b 1 -> 2`,
-		"a recovery that begins anew has no credit and no debt": `
+		"a restarted recovery has no credit and no debt": `
 			copies b 100
 			copied b 20
 			asks 1 100
@@ -130,7 +130,7 @@ func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 			asks 2 10
 			copied b 19
 			copied b 1 -> 2`,
-		"more of the same recovery keeps credit and debt": `
+		"a continued recovery keeps its credit and debt": `
 			copies b 100
 			copied b 20
 			copies b 50
@@ -138,7 +138,7 @@ func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 			asks 2 10
 			copies b 50
 			copied b 20 -> 2`,
-		"what turns out to be larger owes more": `
+		"a commit that is larger than estimated adds debt": `
 			copies b 100
 			copied b 20
 			asks 1 10 -> 1
@@ -146,7 +146,7 @@ func TestControllerAdmitsTheExpectedCommits(t *testing.T) {
 			asks 2 10
 			copied b 29
 			copied b 1 -> 2`,
-		"an event of a recovery that is not known means nothing": `
+		"an event of an unknown recovery is ignored": `
 			copied x 100
 			stops x
 			asks 1 10 -> 1`,

@@ -22,10 +22,10 @@ func TestEachRuleOfAStartIsNeeded(t *testing.T) {
 		broken SiteRules
 		want   string
 	}{
-		"whoever the record names is whole":    {SiteRules{TrustNames: true}, "an acknowledged transaction is not served"},
-		"what others wrote does not count":     {SiteRules{OwnOnly: true}, "a transaction on one backend is hidden"},
-		"the longest log is taken in any case": {SiteRules{LongestWins: true}, "a transaction on one backend is hidden"},
-		"nobody looks at copies that are out":  {SiteRules{ForgetOthers: true}, "a transaction on one backend is hidden"},
+		"every backend in the membership record is assumed to be complete": {SiteRules{TrustNames: true}, "an acknowledged transaction is not served"},
+		"transactions that another program appended are ignored":           {SiteRules{OwnOnly: true}, "a transaction on one backend is hidden"},
+		"the longest log always wins":                                      {SiteRules{LongestWins: true}, "a transaction on one backend is hidden"},
+		"backends outside the in-sync set are not examined":                {SiteRules{ForgetOthers: true}, "a transaction on one backend is hidden"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -85,17 +85,17 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		broken Rules
 		want   string
 	}{
-		"two leaders in one term":                       {common, Rules{SameTerm: true}, less},
-		"who was deposed changes the record":            {common, Rules{AnyTerm: true}, lacks},
-		"a member goes on serving who was deposed":      {common, Rules{KeepSessions: true}, less},
-		"a member answers before its disk":              {common, Rules{AnswerEarly: true}, lacks},
-		"the seat is not asked after the member":        {common, Rules{NoConfirm: true}, less},
-		"the seat is not asked after a reconnection":    {common, Rules{ConfirmOnce: true}, less},
-		"the seat is asked before the member":           {common, Rules{ConfirmFirst: true}, lacks},
-		"acknowledged while the record names a loser":   {common, Rules{AckAnyhow: true}, lacks},
-		"stale members replace the record":              {twoOfThree, Rules{TrustStale: true}, lacks},
-		"reads while the record names an absent member": {twoOfThree, Rules{KeepAbsent: true}, lacks},
-		"all members but one say that the term stands":  {question, Rules{AskMost: true}, "a reply is older than its request"},
+		"two leaders in one term":                                                {common, Rules{SameTerm: true}, less},
+		"a fenced leader updates the membership record":                          {common, Rules{AnyTerm: true}, lacks},
+		"a backend keeps serving a fenced leader":                                {common, Rules{KeepSessions: true}, less},
+		"a backend replies before its pending work is durable":                   {common, Rules{AnswerEarly: true}, lacks},
+		"the term is not confirmed after the backend replies":                    {common, Rules{NoConfirm: true}, less},
+		"the term is not confirmed after a reconnection":                         {common, Rules{ConfirmOnce: true}, less},
+		"the term is confirmed before the backend replies":                       {common, Rules{ConfirmFirst: true}, lacks},
+		"a commit is acknowledged while a failed backend is recorded as in sync": {common, Rules{AckAnyhow: true}, lacks},
+		"stale backends suffice without an in-sync one":                          {twoOfThree, Rules{TrustStale: true}, lacks},
+		"reads are served while an unreachable backend is recorded as in sync":   {twoOfThree, Rules{KeepAbsent: true}, lacks},
+		"all backends but one confirm the term":                                  {question, Rules{AskMost: true}, "a reply is older than its request"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := c.cfg
@@ -120,9 +120,9 @@ func TestEachLivenessRuleIsNeeded(t *testing.T) {
 		broken Rules
 		end    End
 	}{
-		"who was deposed insists, and is missing when the leader is lost": {common, Rules{Insist: true}, End{Leader: true}},
-		"who reaches no member keeps the seat":                            {common, Rules{KeepSeat: true}, End{Apart: true}},
-		"one current and one stale member are not enough":                 {twoOfThree, Rules{IgnoreStale: true}, End{Leader: true, Member: true}},
+		"a fenced leader keeps retrying, and cannot replace a lost leader": {common, Rules{Insist: true}, End{Leader: true}},
+		"a leader that reaches no backend keeps the leader lock":           {common, Rules{KeepSeat: true}, End{Apart: true}},
+		"a stale backend does not count toward the quorum":                 {twoOfThree, Rules{IgnoreStale: true}, End{Leader: true, Member: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := c.cfg

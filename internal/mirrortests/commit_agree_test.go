@@ -61,12 +61,12 @@ func TestRejectionsAgreeDespiteDifferentWording(t *testing.T) {
 		at1, at2 storagetest.Call
 		b1, b2   error
 	}{
-		"a conflict told at the store and at the vote": {storagetest.CallVote, storagetest.CallStore, conflict, conflict},
+		"a conflict reported at the store and at the vote": {storagetest.CallVote, storagetest.CallStore, conflict, conflict},
 		"a conflict and a read conflict": {storagetest.CallVote, storagetest.CallVote, conflict,
 			&raidstorage.ReadConflictError{OID: 1, Committed: 20, Read: 10}},
 		"an undo that is refused for two reasons": {storagetest.CallVote, storagetest.CallVote,
 			&raidstorage.UndoError{TID: 5, Reason: "it is packed"}, &raidstorage.UndoError{TID: 5, Reason: "there is no such transaction"}},
-		"a limit that each puts otherwise": {storagetest.CallStore, storagetest.CallVote,
+		"a limit with different error messages": {storagetest.CallStore, storagetest.CallVote,
 			&raidstorage.InvalidError{Op: "store", Reason: "too long"}, &raidstorage.InvalidError{Op: "vote", Reason: "over 256 TiB"}},
 	} {
 		t.Run(what, func(t *testing.T) {

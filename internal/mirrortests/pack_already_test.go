@@ -138,16 +138,16 @@ func TestVerifyIgnoresGarbageOnBackendsThatMissedAPack(t *testing.T) {
 		before func(w *world, m *raidstorage.Mirror)
 		known  bool
 	}{
-		"all answer": {func(*world, *raidstorage.Mirror) {}, true},
-		"who was packed is not in sync": {func(w *world, m *raidstorage.Mirror) {
+		"all backends respond": {func(*world, *raidstorage.Mirror) {}, true},
+		"the packed backend is not in sync": {func(w *world, m *raidstorage.Mirror) {
 			if err := m.Disable(w.T.Context(), "b1", "test"); err != nil {
 				w.T.Fatal(err)
 			}
 		}, false},
-		"who was packed cannot be read": {func(w *world, m *raidstorage.Mirror) {
+		"the packed backend cannot be read": {func(w *world, m *raidstorage.Mirror) {
 			w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Kind: storagetest.Fail, Times: 1000})
 		}, false},
-		"all were left out by the last one": {func(w *world, m *raidstorage.Mirror) {
+		"all backends missed the last pack": {func(w *world, m *raidstorage.Mirror) {
 			w.wait(m)
 			w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1})
 			for _, name := range []string{"b2", "b3", "b4"} {

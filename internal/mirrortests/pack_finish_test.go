@@ -42,8 +42,8 @@ func TestRetriesOfAnInterruptedPackBackOff(t *testing.T) {
 		err  error
 		most int64
 	}{
-		{"no room", storagetest.CallStagePack, syscall.ENOSPC, 7},
-		{"no room on another host, which tells it in words", storagetest.CallStagePack, errors.New("no space left on device"), 17},
+		{"disk full", storagetest.CallStagePack, syscall.ENOSPC, 7},
+		{"disk full on another host, reported only as text", storagetest.CallStagePack, errors.New("no space left on device"), 17},
 		{"damage", storagetest.CallFindGarbage, &raidstorage.CorruptError{Storage: "disk"}, 7},
 	} {
 		t.Run(c.name, func(t *testing.T) {

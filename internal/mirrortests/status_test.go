@@ -132,7 +132,7 @@ func TestStatusShowsThatCommitsAreRefused(t *testing.T) {
 			works(t, w, m, raidstorage.Optimal)
 		})
 	})
-	t.Run("who fails cannot leave the record", func(t *testing.T) {
+	t.Run("a failed backend cannot be removed from the membership record", func(t *testing.T) {
 		scenario(t, 2, func(t *testing.T, w *world) {
 			m := w.Start()
 			w.MustCommit(m, 1, "one")
@@ -146,7 +146,7 @@ func TestStatusShowsThatCommitsAreRefused(t *testing.T) {
 			works(t, w, m, raidstorage.Degraded)
 		})
 	})
-	t.Run("fewer are left than it goes on with", func(t *testing.T) {
+	t.Run("fewer backends remain than the start quorum", func(t *testing.T) {
 		scenario(t, 2, func(t *testing.T, w *world) {
 			w.Config.WriteQuorum, w.Config.StartQuorum = 1, 2
 			w.Config.AutoRecover = raidstorage.AutoRecoverOn
