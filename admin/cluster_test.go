@@ -185,7 +185,7 @@ func TestStandbyForwardsRequestsToTheLeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(st.Mirrors) != 1 || st.Cluster == nil || st.Cluster.Host != "one" || st.Cluster.Leader != "one" || st.Cluster.Term != 7 {
-			t.Errorf("host %s tells %+v", name, st)
+			t.Errorf("host %s reports the status %+v", name, st)
 		}
 		states := ""
 		for _, v := range st.Cluster.Hosts {
@@ -332,7 +332,7 @@ func TestForcedLeadRequestWaitsForASlowTakeover(t *testing.T) {
 		q.Header.Set("Content-Type", "application/json")
 		s.Handler().ServeHTTP(w, q)
 		if text := w.Body.String(); !strings.Contains(text, "this host is now the leader") {
-			t.Errorf("the operator is told %s", text)
+			t.Errorf("the response does not confirm the takeover: %s", text)
 		}
 	})
 }
@@ -344,7 +344,7 @@ func TestHostReportsThatItIsSteppingDown(t *testing.T) {
 	h.members["one"].setStatus(cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}}})
 	end, err := h.client("one").Do(t.Context(), "main", admin.OpPack, admin.Request{}, nil)
 	if err != nil || end.Failure == nil || end.Failure.Text == "" {
-		t.Errorf("a command is told %+v, %v", end.Failure, err)
+		t.Errorf("the command returned %+v, %v; want a failure with an explanation", end.Failure, err)
 	}
 	if st, err := h.client("one").Status(t.Context()); err != nil || st.Cluster.Reason == "" {
 		t.Errorf("the status is %+v, %v", st.Cluster, err)

@@ -227,7 +227,7 @@ func TestShutdownCancelsRecoveries(t *testing.T) {
 			t.Errorf("Shutdown: %v", err)
 		}
 		if m := <-end; m == nil || m.Failure == nil || m.Failure.Kind != admin.KindClosed {
-			t.Errorf("the client was told %+v", m)
+			t.Errorf("the client received %+v, want a failure of kind KindClosed", m)
 		}
 		if err := <-r.ended; err != nil {
 			t.Errorf("Serve: %v", err)
@@ -316,7 +316,7 @@ func TestVerificationStopsWhenItsClientDisconnects(t *testing.T) {
 			t.Errorf("the client got %v, the verification %v", err, ended)
 		}
 		if _, page := r.ask("GET", "/", ""); !strings.Contains(page, "Verification canceled") {
-			t.Errorf("the page does not tell what became of it:\n%s", page)
+			t.Errorf("the page does not show that the verification was canceled:\n%s", page)
 		}
 	})
 }
@@ -388,7 +388,7 @@ func TestInterruptedOperationReportsTheCause(t *testing.T) {
 		r.must(admin.OpDisable, admin.Request{Backend: "a"})
 		f.Release()
 		if m := <-end; m.Failure == nil || strings.Contains(m.Failure.Hint, "the server is shutting down") {
-			t.Errorf("who waits for the recovery is told %+v", m.Failure)
+			t.Errorf("the interrupted recovery reported %+v, want a failure that does not blame a shutdown", m.Failure)
 		}
 	})
 }

@@ -134,7 +134,7 @@ func (s *site) serve(address string) {
 		ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 		defer cancel()
 		if err := errors.Join(control.Shutdown(ctx), <-served); err != nil {
-			s.t.Errorf("the control: %v", err)
+			s.t.Errorf("shutting down the admin API: %v", err)
 		}
 	})
 	s.t.Cleanup(func() { s.end() })

@@ -144,7 +144,7 @@ func TestRecoveryCompletesAfterANonReadingClientIsDropped(t *testing.T) {
 			t.Errorf("a second request: %s %s", a.Status, text)
 		}
 		if end, err := r.client.Do(t.Context(), "main", admin.OpPack, admin.Request{}, nil); err != nil || end.Failure == nil || end.Failure.Kind != admin.KindBusy {
-			t.Errorf("a client of ours is told %+v, %v", end, err)
+			t.Errorf("admin.Client received %+v, %v; want a failure of kind KindBusy", end, err)
 		}
 		if a, text := r.ask("GET", "/healthz", ""); a.StatusCode != 200 || text != "ok\n" {
 			t.Errorf("its health meanwhile: %s %s", a.Status, text)

@@ -51,7 +51,7 @@ func newBrowser(t *testing.T) *browser {
 		}
 	}
 	if port == "" {
-		t.Fatal("chromedriver has told no port")
+		t.Fatal("chromedriver did not print its port")
 	}
 	go io.Copy(io.Discard, out) // returns when the driver exits
 	args := []string{"--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
@@ -243,6 +243,6 @@ func (b *browser) wantQuiet(address string) {
 		}
 	}
 	if n == 0 {
-		b.t.Error("the browser tells of no request")
+		b.t.Error("the browser logged no request")
 	}
 }

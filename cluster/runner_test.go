@@ -186,7 +186,7 @@ func TestSwitchoverPrefersTheChosenHost(t *testing.T) {
 		}
 		for _, name := range []string{"four", "five"} {
 			if _, ok := errors.AsType[*raidstorage.InvalidError](one.HandOver(t.Context(), name)); !ok {
-				t.Errorf("the seat was given to %s", name)
+				t.Errorf("a switchover to %s did not fail with an InvalidError", name)
 			}
 		}
 		for _, next := range []*host{two, three, one, three} {
@@ -317,10 +317,10 @@ func TestHostWithADifferentConfigurationLeadsOnlyByForce(t *testing.T) {
 		two.set(func(h *host) { h.about.Config = "c" }) // by a reload
 		t.advance(2 * time.Second)
 		if l := two.Status().Leader; l.Config != "c" {
-			t.Errorf("two takes %+v for what leads", l)
+			t.Errorf("host two reports %+v as the leader", l)
 		}
 		if l, err := t.lock.Last(t.Context()); l.Config != "c" || err != nil {
-			t.Errorf("the seat has %+v, %v", l, err)
+			t.Errorf("the last holder of the leader lock is %+v, %v; want configuration c", l, err)
 		}
 		two.crash()
 		three := t.host("three")
@@ -403,7 +403,7 @@ func TestForceExpires(t *testing.T) {
 		one.awaitRole(cluster.Leads, 2*lease)
 		one.set(func(h *host) {
 			if h.forced > 0 {
-				t.Error("one was forced to lead, as somebody had asked for it while it led")
+				t.Error("a force request made while host one was the leader applied to its next takeover")
 			}
 		})
 	})
@@ -486,7 +486,7 @@ func TestLeaderWithoutBackendsYields(t *testing.T) {
 		one.set(func(h *host) { h.about.Reaches = h.about.Reaches[:1] })
 		t.advance(time.Minute)
 		if s := one.Status(); s.Role != cluster.Leads || s.TakeOvers != 1 {
-			t.Errorf("nobody reaches more, and one %+v", s)
+			t.Errorf("host one did not remain the leader, although no host reaches more backends: %+v", s)
 		}
 		two.set(func(h *host) { h.about.Reaches = []string{"main/one", "main/two"} })
 		two.awaitRole(cluster.Leads, 3*time.Second)
@@ -503,7 +503,7 @@ func TestFreshDuringAnElectionServiceOutage(t *testing.T) {
 		t.advance(2 * lease)
 		from := time.Now()
 		if err := one.lastTenure().Fresh(t.Context()); err == nil || time.Since(from) > lease {
-			t.Errorf("nobody can be asked, and after %v the answer is %v", time.Since(from), err)
+			t.Errorf("Fresh during the outage took %v and returned %v, want an error within one lease", time.Since(from), err)
 		}
 		asked := 0
 		one.lastTenure().Serving(cluster.Service{Stands: func(context.Context) error {

@@ -122,7 +122,7 @@ func TestNewBlobDirectoryOfAnExistingDatabaseIsLogged(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := strings.Contains(log.String(), "mount the disk that holds them"); got != want {
-			t.Errorf("start %d: it is told: %v, want %v\n%s", i+1, got, want, &log)
+			t.Errorf("start %d: warning logged: %v, want %v\n%s", i+1, got, want, &log)
 		}
 	}
 }

@@ -77,7 +77,7 @@ func TestDiffListsReloadableAndFixedChanges(t *testing.T) {
 				d.Changes[i] = strings.ReplaceAll(d.Changes[i], dir, "DIR")
 			}
 			if !slices.Equal(d.Changes, test.changes) || strings.Join(d.Fixed, "; ") != test.fixed {
-				t.Errorf("it tells %q and %q", d.Changes, d.Fixed)
+				t.Errorf("Diff reports the changes %q and the fixed settings %q", d.Changes, d.Fixed)
 			}
 			if d.Empty() != (test.changes == nil && test.fixed == "") {
 				t.Errorf("Empty is %v", d.Empty())
@@ -185,7 +185,7 @@ func TestDiffReportsTheChangesOfEachMirror(t *testing.T) {
 	for _, second := range []string{"file 2 e; file 1 d", "file 1 d; file 2 e; write-quorum 2"} {
 		d := config.Diff(old, both("file 1 a; file 2 b; file 3 c", second))
 		if d.Mirror != "main" || len(d.Changes) != 1 || !strings.Contains(d.Changes[0], "add backend 3") || len(d.Fixed) != 1 {
-			t.Errorf("%s: it tells of %q %q, fixed %q", second, d.Mirror, d.Changes, d.Fixed)
+			t.Errorf("%s: Diff reports mirror %q, changes %q, fixed %q", second, d.Mirror, d.Changes, d.Fixed)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestDiffIgnoresMovedLinesAndComments(t *testing.T) {
 	text = strings.Replace(text, "</raidstorage>", client, 1)
 	d := config.Diff(load(t, text, nil), load(t, "# edited\n\n"+strings.ReplaceAll(text, "\n", "\n# x\n"), nil))
 	if !d.Empty() {
-		t.Errorf("it tells of %q, fixed %q", d.Changes, d.Fixed)
+		t.Errorf("Diff reports changes %q, fixed %q; want none", d.Changes, d.Fixed)
 	}
 }
 
@@ -211,7 +211,7 @@ func TestDiffIgnoresEquivalentPaths(t *testing.T) {
 	text = strings.Replace(text, "</filestorage>", " blob-dir "+dir+"/blobs\n</filestorage>", 1)
 	other := strings.NewReplacer("/a.fs", "//a.fs", "/b.fs", "/./b.fs", "/blobs", "/blobs/", "/state", "/state/", "/temp", "/temp/").Replace(text)
 	if d := config.Diff(load(t, text, nil), load(t, other, nil)); !d.Empty() {
-		t.Errorf("it tells of %q, fixed %q", d.Changes, d.Fixed)
+		t.Errorf("Diff reports changes %q, fixed %q; want none", d.Changes, d.Fixed)
 	}
 }
 

@@ -142,6 +142,6 @@ func TestStartupKeepsTheUploadsOfOtherServers(t *testing.T) {
 	}
 	site()
 	if _, err := os.Stat(upload); err == nil {
-		t.Error("it stays when nobody uses the directory")
+		t.Error("the upload was not removed, although no other server uses the directory")
 	}
 }

@@ -81,7 +81,7 @@ func TestErrorsNameTheEndpoint(t *testing.T) {
 			}
 			_, err = s.Take(t.Context(), cluster.Host{Name: "one"}, cluster.AnyTerm)
 			if err == nil {
-				t.Fatal("the seat was taken")
+				t.Fatal("Take succeeded, want an error")
 			}
 			for _, want := range []string{test.want, server.URL} {
 				if !strings.Contains(err.Error(), want) {

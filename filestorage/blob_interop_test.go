@@ -141,9 +141,9 @@ func TestPythonAndGoAlternateOnOneBlobDirectory(t *testing.T) {
 				}
 			}
 			changeBlobs(t, path)
-			wantSameBlobs(t, path, "Go goes on after Python's pack")
+			wantSameBlobs(t, path, "Go commits after Python's pack")
 			blobScript(t, "more", twin)
-			wantSameBlobs(t, twin, "Python goes on after Go's pack")
+			wantSameBlobs(t, twin, "Python commits after Go's pack")
 		})
 	}
 }

@@ -348,7 +348,7 @@ func TestCurrentRecordsSeeConcurrentlyRepairedBlobs(t *testing.T) {
 		}
 	}
 	if got != "blob" {
-		t.Errorf("the mended blob is %q", got)
+		t.Errorf("the repaired blob is %q", got)
 	}
 }
 

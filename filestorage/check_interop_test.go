@@ -66,7 +66,7 @@ func TestCheckFindsAllDamageThatPythonFinds(t *testing.T) {
 		kinds := kindsOf(found)
 		// If fsrefs gets far enough to report dangling references, Check must report as many.
 		if n := strings.Count(v.FSRefs, "\toid "); v.FSTest == "" && n > 0 && kinds["dangling"] != n && all[i].index == nil {
-			t.Errorf("%s: fsrefs tells %d references, Check %v:\n%s", all[i].name, n, found, v.FSRefs)
+			t.Errorf("%s: fsrefs reports %d dangling references, Check reports %v:\n%s", all[i].name, n, found, v.FSRefs)
 		}
 	}
 	t.Logf("of %d kinds of damage fstest sees %d, fsrefs %d, Check all", len(all), byTest, byRefs)

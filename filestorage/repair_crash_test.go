@@ -100,7 +100,7 @@ func TestRepairCrashCampaignDetectsAMissingJournalEntry(t *testing.T) {
 		return mine
 	})
 	if _, err := tr.playRepair(400); err == nil || !synced {
-		t.Errorf("nothing is wrong without the note (%v)", err)
+		t.Errorf("the campaign did not detect the missing journal entry (%v)", err)
 	}
 }
 
@@ -153,9 +153,9 @@ func (tr *crashTrial) playRepair(states int) (mixed int, err error) {
 			case err != nil:
 			case slices.Equal(log, logs["mended "+what]):
 			case word == "mended":
-				err = errors.New("it is not mended any more")
+				err = errors.New("the completed repair was lost")
 			case !slices.Equal(log, logs["rotten "+what]):
-				err = errors.New("it is neither as it was nor as it is to be")
+				err = errors.New("the log matches neither the damaged nor the repaired state")
 			}
 			if err == nil {
 				err = store.commitAndCheck()

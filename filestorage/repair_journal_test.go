@@ -177,7 +177,7 @@ func TestRecordRepairIsRefusedDuringAPack(t *testing.T) {
 	_, err = r.repairRecord(s)
 	wantErr[*storage.BusyError](t, err)
 	if !bytes.Equal(read(t, r.path), before) {
-		t.Error("it was mended")
+		t.Error("the refused repair changed the file")
 	}
 	_ = staged.End(t.Context())
 	if _, err := r.repairRecord(s); err != nil {

@@ -259,7 +259,7 @@ func TestRecordRepairCompletesAtOpenAfterADiskFailure(t *testing.T) {
 			return
 		}
 		if err == nil {
-			t.Fatalf("fault %d is not told", n)
+			t.Fatalf("the repair returned no error for fault %d", n)
 		}
 		_, err = s.NewOIDs(t.Context(), 1)
 		wantErr[*storage.ReadOnlyError](t, err)

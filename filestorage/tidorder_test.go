@@ -224,7 +224,7 @@ func withOldMark(t testing.TB, index []byte, least, peak, greatest storage.TID) 
 	t.Helper()
 	at := bytes.Index(index, []byte("sum:")) // earlier versions wrote no checksum
 	if at < 0 || !bytes.Contains(index[at:], []byte("tids that step back")) {
-		t.Fatal("the index does not tell of steps back")
+		t.Fatal("the index does not record out-of-order tids")
 	}
 	b := append(index[:at:at], "tids that step back: "...)
 	for _, tid := range []storage.TID{least, peak, greatest} {
@@ -261,7 +261,7 @@ func TestTheIndexOfAnEarlierVersionIsUsedWhereTIDsRise(t *testing.T) {
 	write(t, s.Name()+".index", index)
 	s = openFor(t, s.Name(), filestorage.Options{})
 	if !bytes.Equal(read(t, s.Name()+".index"), index) { // a full scan would produce the same trailer
-		t.Error("the index was written anew")
+		t.Error("the index was rewritten")
 	}
 }
 
@@ -421,7 +421,7 @@ func TestOutOfOrderTIDsInALongFileAreFound(t *testing.T) {
 	}
 	for txn, err := range first.Iterate(t.Context(), future+1, storage.MaxTID) {
 		if err != nil || txn.TID > future {
-			t.Errorf("a copy that has got as far as %v goes on with %v (%v), not with the next one", future, txn, err)
+			t.Errorf("iteration after %v returned %v (%v), want the next transaction in the file", future, txn, err)
 		}
 		break
 	}

@@ -100,7 +100,7 @@ func TestRepairedTransactionIsNotTreatedAsTorn(t *testing.T) {
 		t.Fatal(err)
 	}
 	if found, _ := check(t, s.Name(), filestorage.InspectOptions{Opaque: true}); len(found) > 0 {
-		t.Errorf("found after the mend: %v", found)
+		t.Errorf("findings after the repair: %v", found)
 	}
 	if r := repairedAs(t, read(t, s.Name())); r != nil {
 		t.Errorf("cut off after a kill: %+v", r)

@@ -208,7 +208,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 				w.commit(size)
 			}
 			if b := w.status(); b.LagTransactions != 9 || b.LagBytes < 8*size || b.LagBytes > 12*size || b.Lag <= 0 {
-				t.Errorf("9 transactions behind, it tells %d transactions, %d bytes, %v", b.LagTransactions, b.LagBytes, b.Lag)
+				t.Errorf("a backend that is 9 transactions behind reports a lag of %d transactions, %d bytes, %v", b.LagTransactions, b.LagBytes, b.Lag)
 			}
 			if missing := w.wantPrefix(); missing != 9 {
 				t.Errorf("it lacks %d transactions while nothing passes", missing)

@@ -145,7 +145,7 @@ func (r *propRun) vote(rng *rand.Rand, changes []propChange, id string) (raidsto
 	case behind != nil && behind.overlap(changes):
 		r.failf("the vote on %s succeeded, behind %s in flight, which changes the same", id, behind.id)
 	case !r.gen.killed() && v.Last != r.model.last() && behind == nil:
-		r.failf("the vote tells last tid %v, visible is %v", v.Last, r.model.last())
+		r.failf("the vote returned last tid %v, but the last visible tid is %v", v.Last, r.model.last())
 	case len(refusals) > 0:
 		r.failf("the vote on %s succeeded, but must be refused: %w", id, refusals[0])
 	}

@@ -229,7 +229,7 @@ func TestPropertyTestDetectsViolatedGuarantees(t *testing.T) {
 					return
 				}
 			}
-			t.Error("nobody noticed")
+			t.Error("no history detected the violation")
 		})
 	}
 }

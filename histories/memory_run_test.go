@@ -324,7 +324,7 @@ func (r *propRun) wantInvalidation(t *propTxn) {
 	defer r.news.mu.Unlock()
 	i := slices.IndexFunc(r.news.told, func(inv raidstorage.Invalidation) bool { return inv.TID == t.tid })
 	if i < 0 {
-		r.failf("%s became visible as %v, but no subscriber was told", t.id, t.tid)
+		r.failf("%s became visible as %v without an invalidation", t.id, t.tid)
 		return
 	}
 	oids := make([]raidstorage.OID, 0, len(t.recs))
@@ -334,7 +334,7 @@ func (r *propRun) wantInvalidation(t *propTxn) {
 	slices.Sort(oids)
 	got := slices.Sorted(slices.Values(r.news.told[i].OIDs))
 	if !slices.Equal(oids, got) {
-		r.failf("%s changed %v, subscribers were told of %v", t.id, oids, got)
+		r.failf("%s changed %v, but its invalidation lists %v", t.id, oids, got)
 	}
 	r.news.told = slices.Delete(r.news.told, i, i+1)
 }
@@ -342,7 +342,7 @@ func (r *propRun) wantInvalidation(t *propTxn) {
 // checkInvalidations checks that no unexpected invalidation remains.
 func (r *propRun) checkInvalidations() {
 	if told := r.news.take(); len(told) > 0 && r.err == nil {
-		r.failf("a subscriber was told of %v, which was acknowledged, told before, or is not visible", told[0].TID)
+		r.failf("unexpected invalidation for %v, which was acknowledged, already reported, or is not visible", told[0].TID)
 	}
 }
 
@@ -371,7 +371,7 @@ func (r *propRun) checkLog(disk string, log []propLogged) {
 		t := r.model.all[l.id]
 		switch {
 		case t == nil:
-			r.failf("%s has %q, which nobody made", disk, l.id)
+			r.failf("%s has the unknown transaction %q", disk, l.id)
 		case i > 0 && t.after != trailing[i-1].tid: // rule L5: unless it voted behind its predecessor
 			r.failf("%s has more than one trailing transaction: %s", disk, l.id)
 		case t.fate != propUnknown && t.fate != propPending:

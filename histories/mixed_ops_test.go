@@ -311,7 +311,7 @@ func (r *mixedRun) vote(ctx context.Context, changes []propChange, id string) (r
 	}
 	switch undo := changes[0]; {
 	case v.Last != r.model.last():
-		r.failf("the vote tells last tid %v, the last one acknowledged is %v", v.Last, r.model.last())
+		r.failf("the vote returned last tid %v, but the last acknowledged tid is %v", v.Last, r.model.last())
 	case len(refusals) > 0:
 		r.failf("the vote on %s succeeded, but must be refused: %w", id, refusals[0])
 	case undo.kind == "undo" && undo.serial <= horizon:

@@ -156,7 +156,7 @@ func (r *mixedRun) compareLogThrough(log []propLogged, through raidstorage.TID) 
 		}
 	}
 	if len(log) > 0 {
-		return wrongf("the log has %q (%v), which nobody made", log[0].id, log[0].tid)
+		return wrongf("the log has the unknown transaction %q (%v)", log[0].id, log[0].tid)
 	}
 	return nil
 }
@@ -263,7 +263,7 @@ func (r *mixedRun) listRecords(ctx context.Context, s raidstorage.Storage, _ *ra
 		if r.stale(oid, rec.TID, rec.Data) {
 			continue
 		}
-		return wrongf("object %v is listed, which nobody made", oid)
+		return wrongf("object %v is listed, but was never stored", oid)
 	}
 	return nil
 }

@@ -287,7 +287,7 @@ func (r *mixedRun) awaitFollowers() bool {
 // It returns the disks that must hold everything.
 func (r *mixedRun) settledRoles() (whole []*mixedDisk) {
 	if !r.awaitFollowers() {
-		r.stuck("who follows does not catch up although nothing is wrong: %+v", r.m.Status())
+		r.stuck("an asynchronous backend does not catch up, although no fault is active: %+v", r.m.Status())
 		return nil
 	}
 	record := r.reg.record()
@@ -300,7 +300,7 @@ func (r *mixedRun) settledRoles() (whole []*mixedDisk) {
 		}
 	}
 	if len(whole) == 0 || len(record.InSync) == 0 {
-		r.failf("nobody is full: %+v", record)
+		r.failf("no backend with the full role is in sync: %+v", record)
 	}
 	return whole
 }

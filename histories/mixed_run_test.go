@@ -251,7 +251,7 @@ func (r *mixedRun) learn(ctx context.Context, last raidstorage.TID) error {
 		}
 		switch {
 		case t == nil:
-			r.failf("the mirror shows %q (%v), which nobody made", l.id, l.tid)
+			r.failf("the mirror shows the unknown transaction %q (%v)", l.id, l.tid)
 			return nil
 		case t.tid != 0 && t.tid != l.tid:
 			r.failf("%s was said to be %v and is %v", t.id, t.tid, l.tid)

@@ -28,7 +28,7 @@ func (r *pipeRun) checkInvalidations(told []pipeTxn, news []raidstorage.TID) {
 	for _, t := range told {
 		tid, there := visible[t.id]
 		if want := t.fate == propUnknown && there; want != slices.Contains(news, tid) && there {
-			r.failf("%s is %v, its fate %v; subscribers were told of %v", t.id, tid, t.fate, news)
+			r.failf("%s has tid %v and outcome %v, but subscribers received invalidations for %v", t.id, tid, t.fate, news)
 		}
 	}
 }
@@ -72,7 +72,7 @@ func (r *pipeRun) judge() {
 		case t.fate == propIn && (!there || e.tid != t.tid):
 			r.failf("%s was acknowledged as %v and is lost", t.id, t.tid)
 		case t.fate == propOut && there:
-			r.failf("%s did not commit, its committer was told, and is there", t.id)
+			r.failf("%s is in the log, although its commit was reported as failed", t.id)
 		case there && t.tid != 0 && e.tid != t.tid:
 			r.failf("%s is %v and was to be %v", t.id, e.tid, t.tid)
 		}

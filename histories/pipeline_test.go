@@ -275,7 +275,7 @@ func (r *pipeRun) play() {
 			newsMu.Lock()
 			defer newsMu.Unlock()
 			if len(news) > 0 && inv.TID <= news[len(news)-1] {
-				r.failf("told of %v after %v", inv.TID, news)
+				r.failf("the invalidation for %v arrived out of order, after %v", inv.TID, news)
 			}
 			news = append(news, inv.TID)
 		})

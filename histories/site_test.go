@@ -228,7 +228,7 @@ func (r *siteRun) checkInvariants() {
 		for _, id := range r.on(d) {
 			if t := r.txns[id]; t != nil && !slices.Contains(served, id) && !t.told {
 				t.told = true
-				r.note("      %s was told to have diverged, with %s", b.Name, id)
+				r.note("      %s was reported as diverged, with %s", b.Name, id)
 			}
 		}
 	}

@@ -33,10 +33,10 @@ func TestClusterWatchdogKillsASuspendedLeader(t *testing.T) {
 	select {
 	case <-stopped.raid.ended:
 	case <-ctx.Done():
-		t.Fatal("nobody ends it")
+		t.Fatal("the watchdog did not kill the suspended leader")
 	}
 	if said := stopped.raid.output(); !strings.Contains(said, "was unresponsive for 3s") {
-		t.Errorf("why it ended is not told: %s", said)
+		t.Errorf("the output does not report why the leader was killed: %s", said)
 	}
 	stopped.raid = nil
 	f.allCommit(ctx, t, 3)

@@ -102,7 +102,7 @@ func (d *proxiedSite) awaitLeaderless(ctx context.Context, t *testing.T, n int) 
 		select {
 		case <-again.C:
 		case <-ctx.Done():
-			t.Fatal("the door does not say that nobody leads")
+			t.Fatal("the proxy does not report that there is no leader")
 		}
 	}
 }

@@ -155,7 +155,7 @@ func (m *zeoMirror) maybeDiverged(ctx context.Context, t *testing.T, f *clientGr
 			return
 		}
 		if strings.Contains(out, "diverged") {
-			t.Logf("it is made anew: %s", out)
+			t.Logf("recreating the diverged backend: %s", out)
 			break
 		}
 		select {

@@ -182,7 +182,7 @@ func (l *soakLog) check(s *soak) {
 	}
 	for tid, g := range l.ours {
 		if t := s.ledger.byTID[tid]; t == nil && tid > s.ledger.through {
-			s.fault("%s: %s is there as %v, and nobody has committed it", l.name, g.name, tid)
+			s.fault("%s: %s is in the log as %v, but no client committed it", l.name, g.name, tid)
 		}
 	}
 }

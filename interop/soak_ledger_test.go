@@ -193,7 +193,7 @@ func (l *soakLedger) follow(part []*logged, last raidstorage.TID) {
 	for _, g := range part {
 		t := l.byName[g.name]
 		if t == nil {
-			l.fault("%s is in the log as %v, and nobody has written it", g.name, g.tid)
+			l.fault("%s is in the log as %v, but no client wrote it", g.name, g.tid)
 			continue
 		}
 		if !t.acked && t.tid == 0 {

@@ -263,7 +263,7 @@ func TestADiskThatFillsUpWhileBlobsAreCountedStaysLow(t *testing.T) {
 			t.Errorf("when they are counted a has %+v", a)
 		}
 		if len(events) > 0 {
-			t.Errorf("it is told: %v", <-events)
+			t.Errorf("unexpected event: %v", <-events)
 		}
 	})
 }

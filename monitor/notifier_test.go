@@ -49,7 +49,7 @@ func (l *listener) want(t *testing.T, want ...string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if diff := cmp.Diff(l.told, want); diff != "" {
-		t.Errorf("told (got, want):\n%s", diff)
+		t.Errorf("alerts (-got +want):\n%s", diff)
 	}
 	l.told = nil
 }
@@ -140,7 +140,7 @@ func TestFlappingBackendCausesFewAlerts(t *testing.T) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if n := len(l.told); n == 0 || l.told[n-1][len(l.told[n-1])-len("member-disabled b degraded"):] != "member-disabled b degraded" {
-			t.Errorf("the last state was not told: %v", l.told)
+			t.Errorf("the last alert does not report the final state: %v", l.told)
 		}
 	})
 }
@@ -263,7 +263,7 @@ func TestSlowRecoveryRaisesAnAlert(t *testing.T) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if len(l.told) != 1 || !strings.HasSuffix(l.told[0], "member-failed b2 recovering") {
-			t.Errorf("told: %v", l.told)
+			t.Errorf("got the alerts %v, want one for the recovering backend b2", l.told)
 		}
 	})
 }
@@ -273,7 +273,7 @@ func TestLastReplicaAtRiskRaisesAnAlert(t *testing.T) {
 	t.Parallel()
 	last := raidstorage.BackendStatus{Name: "a", State: raidstorage.StateInSync, Reason: "the file was removed"}
 	if text := monitor.BackendAlert(raidstorage.Status{Backends: []raidstorage.BackendStatus{last}}, "a"); text != "backend a has failed: the file was removed" {
-		t.Errorf("it is told: %s", text)
+		t.Errorf("the alert does not report the failure and its cause: %s", text)
 	}
 }
 
@@ -289,11 +289,11 @@ func TestLostBlobRaisesOneAlert(t *testing.T) {
 	}
 	first, text := verified(2, time.Unix(1, 0))
 	if again, _ := verified(2, time.Unix(2, 0)); again != first || !strings.Contains(text, "a blob is lost") || strings.Contains(text, "differ") {
-		t.Errorf("it is told as %q, then as %q: %s", first, again, text)
+		t.Errorf("the lost blob was reported as %q, then as %q: %s", first, again, text)
 	}
 	third, _ := verified(3, time.Unix(3, 0))
 	if fourth, _ := verified(3, time.Unix(4, 0)); third == first || fourth == third {
-		t.Error("members that differ are not told of each time")
+		t.Error("differing backends do not raise a new alert after each verification")
 	}
 }
 
@@ -313,7 +313,7 @@ func TestAlertIsDeliveredAfterAMailServerOutage(t *testing.T) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if len(l.told) != 1 || !strings.HasSuffix(l.told[0], "member-disabled b degraded") {
-			t.Errorf("when the mail server works again it is told: %v", l.told)
+			t.Errorf("got the alerts %v after the mail server recovered, want one for the disabled backend", l.told)
 		}
 	})
 }
@@ -347,7 +347,7 @@ func TestDisabledBackendRaisesNoFailureAlertAfterARestart(t *testing.T) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if told := strings.Join(l.told, "\n"); strings.Contains(told, monitor.MemberFailed) || !strings.Contains(told, monitor.MemberWorks) {
-			t.Errorf("told:\n%s", told)
+			t.Errorf("got these alerts, want one that the backend works and none that it failed:\n%s", told)
 		}
 	})
 }

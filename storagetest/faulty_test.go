@@ -398,7 +398,7 @@ func TestLostInvalidationsAreNotDelivered(t *testing.T) {
 	storagetest.Commit(t, other, map[storage.OID]string{5: "lost"})
 	want := storagetest.Commit(t, other, map[storage.OID]string{5: "told"})
 	if got := <-told; got != want {
-		t.Errorf("told of %v, want %v", got, want)
+		t.Errorf("got an invalidation for %v, want %v", got, want)
 	}
 }
 

@@ -83,7 +83,7 @@ func TestFirstBlobUploadToAnOldServerAllowsConcurrentCalls(t *testing.T) {
 		})
 		taken, err := s.TakeBlobs(t.Context(), []storage.NewBlob{{OID: 1, Bytes: io.NewSectionReader(blob, 0, 7)}})
 		if len(taken) > 0 && taken[0] != nil || givesUp && err == nil {
-			t.Errorf("the server has taken the blob, or nobody noticed that it ends early: %v, %v", taken, err)
+			t.Errorf("the server accepted the blob, or the truncated upload returned no error: %v, %v", taken, err)
 		}
 		for range 2 { // by then, the upload's cleanup has run
 			if err := workload(t.Context(), s); err != nil {

@@ -109,7 +109,7 @@ func TestPipelinedFinishesWithPython(t *testing.T) {
 					t.Errorf("the vote behind it succeeded, last %v", vote.Last)
 				}
 				if err := wait(ctx); err == nil {
-					t.Error("nobody says that the finish failed")
+					t.Error("waiting for the failed finish returned no error")
 				}
 				other := open(t, opts)
 				defer other.Close()

@@ -128,7 +128,7 @@ func TestFailedFinishFailsThePipelinedVote(t *testing.T) {
 				t.Error("the vote behind it succeeded")
 			}
 			if err := wait(bounded(t)); err == nil {
-				t.Error("nobody says that the finish failed")
+				t.Error("waiting for the failed finish returned no error")
 			}
 			if n := f.count(zeowire.TPCFinish); n != 1 {
 				t.Errorf("%d finishes were sent", n)
@@ -157,7 +157,7 @@ func TestTheVoteAfterALostFinishFails(t *testing.T) {
 	}
 	f.cut()
 	if err := wait(bounded(t)); err == nil {
-		t.Error("nobody says that the finish was lost")
+		t.Error("waiting for the lost finish returned no error")
 	}
 	if _, _, err := restoring(t, s, 20); err == nil {
 		t.Error("the vote behind it succeeded")
@@ -208,7 +208,7 @@ func TestVoteAfterAFailedVoteAwaitsThePendingFinish(t *testing.T) {
 		t.Error("the third vote succeeded, and the finish before it had failed")
 	}
 	if err := wait(bounded(t)); err == nil {
-		t.Error("nobody says that the finish failed")
+		t.Error("waiting for the failed finish returned no error")
 	}
 }
 
@@ -270,7 +270,7 @@ func TestVotesDoNotWaitForStartedFinishes(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := waits[0](ended); !errors.Is(err, context.Canceled) {
-		t.Errorf("who gives up gets %v", err)
+		t.Errorf("the canceled wait returned %v, want context.Canceled", err)
 	}
 	mu.Lock()
 	for _, answer := range held {
@@ -326,7 +326,7 @@ func TestNothingIsCommittedAfterAStartedFinishThatFailed(t *testing.T) {
 				t.Errorf("after another connection the vote is after %v", vote.Last)
 			}
 			if err := wait(bounded(t)); err == nil {
-				t.Error("nobody says that the finish failed")
+				t.Error("waiting for the failed finish returned no error")
 			}
 			f.setHook(nil)
 			for tid := storage.TID(30); tid < 60; tid += 10 {

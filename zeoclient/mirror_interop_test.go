@@ -361,7 +361,7 @@ func TestServersThatAreAllSilentAreKept(t *testing.T) {
 		e, ok := <-events
 		if !ok || e.Kind == raidstorage.EventState && e.To != raidstorage.StateInSync {
 			signal(syscall.SIGCONT)
-			t.Fatalf("told %v, %+v", reported, e)
+			t.Fatalf("the events ended, or a backend left the in-sync set: reported %v, event %+v", reported, e)
 		}
 		reported[e.Backend] = e.Kind == raidstorage.EventState
 	}

@@ -78,12 +78,12 @@ func TestInvalidationBeforeTheRegistrationReplyHidesNoTransactions(t *testing.T)
 		case inv := <-reported:
 			got = append(got, inv)
 		case <-bounded(t).Done():
-			t.Fatalf("only %v is told", got)
+			t.Fatalf("timed out after receiving only the invalidations %v", got)
 		}
 	}
 	want := []storage.Invalidation{{TID: 20, OIDs: []storage.OID{1}}, {TID: 30, OIDs: []storage.OID{2}}}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("other transactions are told (-want +got):\n%s", diff)
+		t.Errorf("wrong invalidations (-want +got):\n%s", diff)
 	}
 }
 

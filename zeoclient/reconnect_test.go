@@ -146,11 +146,11 @@ func TestNotificationsAcrossConnections(t *testing.T) {
 		case inv := <-reported:
 			got = append(got, inv)
 		case <-bounded(t).Done():
-			t.Fatalf("told only of %v", got)
+			t.Fatalf("timed out after receiving only the invalidations %v", got)
 		}
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("told of others (-want +got):\n%s", diff)
+		t.Errorf("wrong invalidations (-want +got):\n%s", diff)
 	}
 }
 
@@ -406,7 +406,7 @@ func TestCheckWaitsAsLongAsOtherCalls(t *testing.T) {
 				t.Errorf("within %v a server that answers after 15 s: %v", within, err)
 			}
 			if ctx.Err() != nil {
-				t.Errorf("the answer comes after %v, too late for who asks", time.Since(began))
+				t.Errorf("Check returned after %v, past the caller's deadline", time.Since(began))
 			}
 			cancel()
 			time.Sleep(time.Minute)

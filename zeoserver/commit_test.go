@@ -139,7 +139,7 @@ func TestVotesQueueFairlyAndDoNotBlockTheConnection(t *testing.T) {
 	holder.stage(1, write{1, 0, "holder"})
 	holder.must("vote", number(1))
 	if srv.Status()["1"].LockedSince.IsZero() {
-		t.Error("nobody holds the lock")
+		t.Error("the status does not show that the commit lock is held")
 	}
 	const n = 5
 	var waiting []*client
@@ -220,7 +220,7 @@ func TestATransactionThatHoldsTheLockTooLongIsDropped(t *testing.T) {
 		srv.until(t, "one connection", func(st zeoserver.Status) bool { return st.Connections == 1 })
 		srv.logged(t, "transaction timeout") // logged once the connection has shut down
 		if !srv.Status()["1"].Timeout {
-			t.Error("the status tells of no timeout")
+			t.Error("the status does not report the timeout")
 		}
 	})
 }
@@ -501,11 +501,11 @@ func TestIDsAtTheEndOfTheirRangeFailOneTransaction(t *testing.T) {
 	c.queue("tpc_begin", number(1), data("u"), data("d"), zeowire.Dict(), tid(storage.MaxTID-1), text(" "))
 	c.queue("storea", oid(2), tid(0), data("x"), number(1))
 	if got := c.refused(zeowire.ClassStorage, 1); !strings.Contains(got, "future") {
-		t.Errorf("the client is told %s", got)
+		t.Errorf("the error does not report that the tid is in the future: %s", got)
 	}
 	c.stage(2, write{1<<64 - 1, 0, "x"})
 	if got := c.refused(zeowire.ClassStorage, 2); !strings.Contains(got, "too large") {
-		t.Errorf("the client is told %s", got)
+		t.Errorf("the error does not report that the oid is too large: %s", got)
 	}
 	c.must("new_oids", number(100))
 }
@@ -564,7 +564,7 @@ func TestLastTransactionIsAnsweredAfterAPendingVote(t *testing.T) {
 		c.flush()
 		first := c.reply(vote, asked)
 		if first.ID == asked && time.Since(sent) < moment {
-			t.Fatal("the last tid was told before the vote")
+			t.Fatal("lastTransaction was answered before the pending vote")
 		}
 		notified := c.reply(vote, asked)
 		if first.ID == asked {

@@ -49,7 +49,7 @@ func TestConflictsOfBTreesAreMerged(t *testing.T) {
 		for {
 			if tid, oids := other.invalidated(); tid == third {
 				if diff := cmp.Diff(oids, []uint64{1, 2, 3}); diff != "" {
-					t.Errorf("the others are told of (-got +want):\n%s", diff)
+					t.Errorf("oids invalidated for the other client (-got +want):\n%s", diff)
 				}
 				break
 			}

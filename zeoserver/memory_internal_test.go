@@ -40,7 +40,7 @@ func TestOnlyOneReaderAtATimeExceedsTheMemoryBudget(t *testing.T) {
 		gone, cancel := context.WithCancelCause(t.Context())
 		cancel(errSlow)
 		if err := m.grow(gone, new(memoryShare), 8); !errors.Is(err, errSlow) {
-			t.Errorf("who is gone gets memory: %v", err)
+			t.Errorf("grow with a canceled context returned %v, want the cause of the cancellation", err)
 		}
 		m.shrink(&b, 0)
 		is(&c, "c", true) // now c exceeds the budget

@@ -119,7 +119,7 @@ func TestLargeTransactionDoesNotDisconnectReaders(t *testing.T) {
 	}
 	for _, want := range []int{objects, 1} {
 		if _, oids := reader.invalidated(); len(oids) != want {
-			t.Errorf("told of %d objects, want %d", len(oids), want)
+			t.Errorf("the invalidation lists %d objects, want %d", len(oids), want)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func testCommitsPassASlowClient(t *testing.T) {
 		if name == "stored" {
 			second, _ := slow.must("tpc_finish", number(10)).TID()
 			if _, e := late.wait(vote); e == nil || e.Class != zeowire.ClassConflict {
-				t.Errorf("who came too late got %v", e)
+				t.Errorf("the late vote got %v, want a conflict", e)
 			}
 			first = slow.commit(write{1, second, "one"}, write{2, first, "two"})
 		} else {

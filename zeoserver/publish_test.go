@@ -178,7 +178,7 @@ func TestOverlappingFinishesArePublishedInOrder(t *testing.T) {
 	id2 := two.begin("tpc_finish", number(1))
 	srv.until(t, "two commits", func(st zeoserver.Status) bool { return st.Commits == 1 && st.ActiveTxns == 1 })
 	if got := other.must("lastTransaction"); !got.Equal(zeowire.TID(0)) {
-		t.Errorf("lastTransaction tells %v of what is not published", got)
+		t.Errorf("lastTransaction returned the unpublished tid %v", got)
 	}
 	g.release()
 	v1, _ := one.wait(id)
@@ -194,7 +194,7 @@ func TestOverlappingFinishesArePublishedInOrder(t *testing.T) {
 		t.Errorf("invalidations %v %v, %v %v", a, oidsA, b, oidsB)
 	}
 	if got, _ := two.invalidated(); got != tid1 {
-		t.Errorf("the second committer was told %v first", got)
+		t.Errorf("the second committer's first invalidation is for %v, want the first commit", got)
 	}
 }
 
@@ -221,7 +221,7 @@ func TestForeignTransactionsAreInvalidatedInOrder(t *testing.T) {
 		t.Error(diff)
 	}
 	if got, _ := c.invalidated(); got != second {
-		t.Errorf("the committer was told %v", got)
+		t.Errorf("the committer received an invalidation for %v, want the second transaction", got)
 	}
 }
 
@@ -470,7 +470,7 @@ func TestLateInvalidationIsSentBeforeTheConnectionCloses(t *testing.T) {
 		var tids []storage.TID
 		for range 4 {
 			if len(reader.async) == 0 {
-				t.Fatalf("queue of %d: nothing was told, but %v", queueSize, got)
+				t.Fatalf("queue of %d: an invalidation is missing; received only %v", queueSize, got)
 			}
 			tid, oids := invalidationOf(t, reader.async[0])
 			reader.async = reader.async[1:]

@@ -122,7 +122,7 @@ func TestWatchdogDetectsAStalledReaderPromptly(t *testing.T) {
 				t.Errorf("found after %v", took)
 			}
 			if w.leave(seq) {
-				t.Error("it goes on reading")
+				t.Error("the stalled reader continues to read")
 			}
 		}
 		// After a stall, the watchdog checks more often.
@@ -141,16 +141,16 @@ func TestWatchdogSleepsWhileReadersAreIdle(t *testing.T) {
 		for range 3 {
 			quick(t, &d, w, 100*time.Millisecond)
 			if !d.awake.Load() {
-				t.Error("it sleeps while somebody reads")
+				t.Error("the watchdog sleeps while a reader is active")
 			}
 			time.Sleep(2*maxStallTick + 1)
 			if d.awake.Load() {
-				t.Error("it looks at readers who do nothing")
+				t.Error("the watchdog stays awake while all readers are idle")
 			}
 		}
 		d.remove(w)
 		if len(d.watched) > 0 {
-			t.Error("one who has gone is watched")
+			t.Error("a removed reader is still watched")
 		}
 	})
 }

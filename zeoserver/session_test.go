@@ -276,7 +276,7 @@ func TestTooManyConnections(t *testing.T) {
 	a, b := srv.connect(t), srv.connect(t)
 	c := srv.dial(t, zeowire.Pickle)
 	if e := c.fails(zeowire.ClassStorage, "register", text("1"), zeowire.Bool(false)); !strings.Contains(e.Error(), "max-connections allows 2") {
-		t.Errorf("the client is told %v", e)
+		t.Errorf("the error does not name the connection limit: %v", e)
 	}
 	c.closed()
 	srv.logged(t, "max-connections allows 2")
@@ -377,7 +377,7 @@ func TestUnknownStorageErrorListsTheKnownStorages(t *testing.T) {
 	c := srv.dial(t, zeowire.Pickle)
 	e := c.fails(zeowire.ClassValueError, "register", text("tmp"), zeowire.Bool(false))
 	if want := "unknown storage: tmp; this server has temp, 1"; !strings.Contains(e.Error(), want) {
-		t.Errorf("the client is told %v", e)
+		t.Errorf("the error does not list the known storages: %v", e)
 	}
 	srv.logged(t, "unknown storage: tmp")
 }
@@ -403,7 +403,7 @@ func TestADatabaseOfPython2IsServedIfThatIsAllowed(t *testing.T) {
 		}
 		e := c.fails(zeowire.ClassStorage, "register", text("1"), zeowire.Bool(true))
 		if !strings.Contains(e.Error(), "allow-python2-data") {
-			t.Errorf("the client is told %v", e)
+			t.Errorf("the error does not name allow-python2-data: %v", e)
 		}
 	}
 }

@@ -34,11 +34,11 @@ func TestUnwritableTempDirFailsOnlyItsTransaction(t *testing.T) {
 	c.tpcBegin(1)
 	c.storeBlob(1, 1, 0, "record", []byte("the blob"))
 	if got := c.refused(zeowire.ClassStorage, 1); !strings.Contains(got, none) {
-		t.Errorf("the client is told %s", got)
+		t.Errorf("the error does not name the temporary directory: %s", got)
 	}
 	c.stage(2, write{2, 0, strings.Repeat("x", 1<<20)}, write{3, 0, "y"})
 	if got := c.refused(zeowire.ClassStorage, 2); !strings.Contains(got, none) {
-		t.Errorf("the client is told %s", got)
+		t.Errorf("the error does not name the temporary directory: %s", got)
 	}
 	if v, e := c.call("loadBefore", oid(3), tid(storage.MaxTID)); e == nil {
 		t.Errorf("an object of a refused transaction is %v", v)
@@ -51,7 +51,7 @@ func TestARecordAboveTheLimitFailsOneTransaction(t *testing.T) {
 	c := srv.connect(t)
 	c.stage(1, write{1, 0, strings.Repeat("x", 2<<20)}, write{2, 0, "y"})
 	if got := c.refused(zeowire.ClassStorage, 1); !strings.Contains(got, "max-message-size") {
-		t.Errorf("the client is told %s", got)
+		t.Errorf("the error does not name max-message-size: %s", got)
 	}
 	c.w.Message(zeowire.Call(zeowire.IntID(1), "ping", zeowire.Bytes(make([]byte, 2<<20))))
 	c.nc.Write(c.w.Bytes()) // may fail, because the server need not read all of it
@@ -67,7 +67,7 @@ func TestSharedBlobIsRefusedWithoutASharedDirectory(t *testing.T) {
 	c.queue("storea", oid(1), tid(0), data("record"), number(1))
 	c.queue("storeBlobShared", oid(1), tid(0), data("record"), text("x.tmp"), number(1))
 	if got := c.refused(zeowire.ClassUnsupported, 1); !strings.Contains(got, "shared-blob-dir") {
-		t.Errorf("the client is told %s", got)
+		t.Errorf("the error does not name shared-blob-dir: %s", got)
 	}
 	srv.logged(t, "shared-blob-dir")
 }
@@ -112,7 +112,7 @@ func TestASharedBlobIsARegularFile(t *testing.T) {
 		c.tpcBegin(txn)
 		c.queue("storeBlobShared", oid(uint64(txn)), tid(0), data(emptyRecord), text("secret.tmp"), number(txn))
 		if got := c.refused(zeowire.ClassStorage, txn); !strings.Contains(got, "secret.tmp") && !strings.Contains(got, folder) {
-			t.Errorf("%s: the client is told %s", kind, got)
+			t.Errorf("%s: the error names neither the file nor its directory: %s", kind, got)
 		}
 	}
 	if b, err := os.ReadFile(secret); string(b) != "secret" {

@@ -61,7 +61,7 @@ func TestPartitionAffectsOnlyOneHost(t *testing.T) {
 		}
 		one.On(nil)
 		if err := first.Confirm(ctx); !isFenced(err) {
-			t.Errorf("mended: got %v, want a *DeposedError", err)
+			t.Errorf("Confirm after the partition healed: got %v, want a *DeposedError", err)
 		}
 	})
 }

@@ -61,7 +61,7 @@ func TestOnlyInteractiveStatusFallsBackToTheService(t *testing.T) {
 		t.Fatalf("on a terminal: %+v, %v", st, err)
 	}
 	if !strings.Contains(errs.String(), service) {
-		t.Errorf("it does not say whom it asks: %q", &errs)
+		t.Errorf("stderr does not name the service's admin address: %q", &errs)
 	}
 	if flags := f.repeatFlags(st.Mirrors[0], 1); flags != " -admin "+service {
 		t.Errorf("the next command has the flags %q", flags)

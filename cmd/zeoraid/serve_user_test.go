@@ -86,7 +86,7 @@ func TestServeRunsAsTheConfiguredUser(t *testing.T) {
 	}
 	runnerFile(t, dir, "user nobody\numask 027")
 	if log := serve(1); !strings.Contains(log, "changed the owner of files") {
-		t.Errorf("the log does not tell that files were handed over:\n%s", log)
+		t.Errorf("the log does not report that the owner of files changed:\n%s", log)
 	}
 	files := 0
 	err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {

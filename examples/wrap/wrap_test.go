@@ -163,6 +163,6 @@ func TestALostDiskIsNoticedThroughTheWrapper(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := checker.Check(t.Context()); err == nil {
-		t.Error("the file is gone, and nobody says so")
+		t.Error("Check succeeded, although the file was removed")
 	}
 }

@@ -317,7 +317,7 @@ func (m *controllerModel) charge(n int) {
 func (m *controllerModel) check(open []int) {
 	for _, n := range open {
 		if len(m.waiting) == 0 || m.waiting[0] != n || !m.pays(n) {
-			m.t.Fatalf("%d goes on; waiting %v, copied %v, committed %v, ratio %v", n, m.waiting, m.copied, m.committed, m.ratio)
+			m.t.Fatalf("commit %d was admitted too early; waiting %v, copied %v, committed %v, ratio %v", n, m.waiting, m.copied, m.committed, m.ratio)
 		}
 		m.charge(n)
 	}

@@ -60,7 +60,7 @@ func TestNothingIsLost(t *testing.T) {
 			for _, end := range []End{{}, {Leader: true}, {Leader: true, Member: true}, {Apart: true}} {
 				played, steps := Stuck(x, c, end, 97, rand.New(rand.NewPCG(1, 2)))
 				if steps != nil {
-					t.Errorf("%+v, %+v: nobody commits after\n%s", c, end, strings.Join(steps, "\n"))
+					t.Errorf("%+v, %+v: no host can commit after\n%s", c, end, strings.Join(steps, "\n"))
 				} else if played < 100 && !(end.Member && c.Quorum == c.Members) {
 					t.Errorf("%+v, %+v: only %d schedules", c, end, played)
 				}
@@ -133,7 +133,7 @@ func TestEachLivenessRuleIsNeeded(t *testing.T) {
 			}
 			_, steps := Stuck(x, cfg, c.end, 97, rand.New(rand.NewPCG(1, 2)))
 			if steps == nil {
-				t.Fatal("somebody always commits again")
+				t.Fatal("commits always resume, although the rule is omitted")
 			}
 			t.Log(strings.Join(steps, "\n"))
 		})

@@ -144,7 +144,7 @@ func TestMembershipStoreOutageIsLoggedOnce(t *testing.T) {
 		}
 		w.Crash(m)
 		if n := strings.Count(log.String(), "membership store is not responding; commits continue"); n != 1 {
-			t.Errorf("it was told %d times:\n%s", n, &log)
+			t.Errorf("the outage was logged %d times, want once:\n%s", n, &log)
 		}
 	})
 }

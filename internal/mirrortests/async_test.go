@@ -184,7 +184,7 @@ func TestAsyncReplicationResumesWithoutResending(t *testing.T) {
 		w.Fill(m, 200)
 		b := status(t, m, async)
 		if b.LagTransactions != 200 || b.LagBytes < 200*40 || b.Lag <= 0 {
-			t.Errorf("200 transactions behind it tells %d transactions, %d bytes, %v", b.LagTransactions, b.LagBytes, b.Lag)
+			t.Errorf("a backend that is 200 transactions behind reports a lag of %d transactions, %d bytes, %v", b.LagTransactions, b.LagBytes, b.Lag)
 		}
 		w.SetDown(false, async)
 		w.OnOpen(func(name string, f *storagetest.FaultyStorage) {

@@ -125,11 +125,11 @@ func TestHealthCheckSkipsABackendThatJustCommitted(t *testing.T) {
 			idle(time.Second)
 		}
 		if asked() != before {
-			t.Error("the last tid was asked for, which each commit tells")
+			t.Error("the health check requested the last tid of a backend that had just committed")
 		}
 		idle(detectionTime)
 		if asked() == before {
-			t.Error("nobody looks at an idle member")
+			t.Error("the idle backend was not checked")
 		}
 	})
 }

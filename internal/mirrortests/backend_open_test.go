@@ -193,7 +193,7 @@ func TestForOpeningForwardsRequirementsAndProgress(t *testing.T) {
 	}
 	raidstorage.StillOpening(ctx)
 	if inner != 1 || outer != 1 {
-		t.Errorf("progress was told %d and %d times, want once each", inner, outer)
+		t.Errorf("progress was reported %d and %d times, want once each", inner, outer)
 	}
 }
 

@@ -79,7 +79,7 @@ func TestBlobThatFailedToStageIsSentWithTheVote(t *testing.T) {
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallTakeBlobs, Kind: storagetest.Fail, Times: 1})
 	tid := <-d.upload(m, 20)
 	if d.faulty("b2").Fired() != 1 {
-		t.Error("nobody was asked to take the blob")
+		t.Error("TakeBlobs was not called on b2")
 	}
 	for _, name := range []string{"b1", "b2"} {
 		wantBlob(t, d.storage(name), 20, tid)

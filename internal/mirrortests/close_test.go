@@ -37,7 +37,7 @@ func TestCloseDuringAVoteAbortsIt(t *testing.T) {
 				t.Errorf("Close: %v", err)
 			}
 		case <-time.After(time.Hour): // simulated time
-			t.Error("Close waits for a transaction that nobody will end")
+			t.Error("Close waits for an abandoned transaction")
 			txn.Abort(t.Context())
 			<-closed
 		}

@@ -208,7 +208,7 @@ func TestMirrorWithFullDisksServesReads(t *testing.T) {
 					w.Backend(b).Inject(storagetest.Fault{Call: storagetest.CallVote, Err: &fs.PathError{Op: "write", Path: b, Err: syscall.ENOSPC}, Times: 1})
 				}
 				if _, err := mirrorfixture.Commit(m, 2, "too much"); !errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), "in sync") {
-					t.Errorf("the client is told %v", err)
+					t.Errorf("the commit returned %v, want ENOSPC without a quorum error", err)
 				}
 				mirrorfixture.WantData(t, m, 1, "before")
 				w.MustCommit(m, 2, "that fits")

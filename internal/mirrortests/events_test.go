@@ -42,7 +42,7 @@ func TestHungLogDoesNotBlockEvents(t *testing.T) {
 		m.TellRoom("b2", true, "its disk is full")
 		idle(time.Minute)
 		if n := len(events); n != 2 {
-			t.Errorf("watchers were told of %d disks, want 2", n)
+			t.Errorf("watchers received %d disk events, want 2", n)
 		}
 	})
 }

@@ -83,7 +83,7 @@ func TestFailedIterationDoesNotDropTheLastBackend(t *testing.T) {
 			w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallNext, Times: 1})
 		}
 		if last == nil {
-			t.Error("the error is not told")
+			t.Error("the failed iteration returned no error")
 		}
 		w.WantInSync("b1")
 		if s := m.Status().Backends[0]; s.State != raidstorage.StateInSync {

@@ -195,7 +195,7 @@ func TestMirrorOfAPython2Database(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !raidstorage.HoldsPython2(m) || raidstorage.HoldsPython2(memstorage.New("another")) {
-		t.Error("the mirror does not tell that its database is of Python 2, or another storage does")
+		t.Error("HoldsPython2 is false for the mirror of a Python 2 database, or true for another storage")
 	}
 	if err := m.Recover(t.Context(), "b"); err != nil {
 		t.Fatal(err)
@@ -220,7 +220,7 @@ func TestOneBackendSufficesToReportThePythonVersion(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := raidstorage.Supports(m, capability); got != want {
-			t.Errorf("the mirror can tell: %v, want %v", got, want)
+			t.Errorf("the mirror supports Python2Holder: %v, want %v", got, want)
 		}
 		if err := m.Close(); err != nil {
 			t.Error(err)

@@ -38,7 +38,7 @@ func TestMixedPackToBeforeTheLastPackDoesNothing(t *testing.T) {
 func (w *world) wantGarbageUnpredictable(err error, before raidstorage.Membership) {
 	w.T.Helper()
 	if invalid := mirrorfixture.WantErr[*raidstorage.InvalidError](w.T, "Pack", err); !strings.Contains(invalid.Reason, "the garbage of backend b2") {
-		w.T.Errorf("the refusal does not tell of b2: %v", err)
+		w.T.Errorf("the error does not name b2: %v", err)
 	}
 	synctest.Wait()
 	if r := w.Record(); r.Epoch != before.Epoch || r.Lock != nil || r.Unfinished != nil {
@@ -119,7 +119,7 @@ func TestUnpackedBackendDeterminesTheGarbage(t *testing.T) {
 		w.wait(m)
 		estimate, err := m.EstimatePack(t.Context(), raidstorage.PackOptions{Through: tids[0], GC: true})
 		if err != nil || estimate.Objects != 2 {
-			t.Errorf("a dry run tells %+v, %v", estimate, err)
+			t.Errorf("EstimatePack returned %+v, %v; want 2 objects", estimate, err)
 		}
 		mustPack(t, m, tids[0])
 		for _, name := range []string{"b1", "b2"} {

@@ -61,7 +61,7 @@ func TestK6PackToNowRemovesWhatTheLastTransactionUnlinked(t *testing.T) {
 					t.Errorf("the last transaction is %v, it was %v; want another one: %v", end, last, test.again)
 				}
 				if test.again && (len(told) != 1 || told[0].TID != end || !slices.Equal(told[0].OIDs, []raidstorage.OID{0})) {
-					t.Errorf("subscribers were told %v", told)
+					t.Errorf("subscribers received %v, want one invalidation of the root object", told)
 				}
 				w.WantInSync("b1", "b2")
 				w.WantEqual("b1", "b2")

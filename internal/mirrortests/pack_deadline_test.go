@@ -48,10 +48,10 @@ func TestPackLeavesABackendThatIgnoresItsContext(t *testing.T) {
 		}
 		err = m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
 		if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "the next pack", err); b.Backend != "b2" || !strings.Contains(b.Error(), "an earlier pack") {
-			t.Errorf("while the call hangs the next pack says %v", err)
+			t.Errorf("while the call hangs, the next pack returned %v", err)
 		}
 		if got := count(w.Backend("b2"), storagetest.CallPack); got != 1 {
-			t.Errorf("b2 was told to pack %d times", got)
+			t.Errorf("b2 received %d pack calls, want 1", got)
 		}
 		w.Backend("b2").Release()
 		synctest.Wait()
@@ -136,7 +136,7 @@ func TestAbandonedGarbageFinderHasNoLaterEffect(t *testing.T) {
 		w.wantPacked(through)
 		close(late.release)
 		if err := <-late.said; err == nil {
-			t.Error("it was told to decide")
+			t.Error("the decide callback succeeded for the abandoned backend")
 		}
 		w.MustCommit(m, 1, storagetest.Pickled("goes on"))
 		w.WantInSync("b1", "b2")

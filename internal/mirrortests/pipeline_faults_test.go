@@ -44,7 +44,7 @@ func TestTransactionBehindAnInDoubtOneIsInDoubtOrAborted(t *testing.T) {
 		mirrorfixture.WantData(t, m, 2, "b")
 		mirrorfixture.WantData(t, m, 3, "")
 		if len(news) != 2 || news[0] >= news[1] {
-			t.Errorf("told of %v, want the two of unknown outcome", news)
+			t.Errorf("got invalidations for %v, want the two in-doubt transactions in order", news)
 		}
 	})
 }
@@ -167,7 +167,7 @@ func TestAllTransactionsInFlightAreRolledForward(t *testing.T) {
 			t.Errorf("the logs are %v and %v", first, second)
 		}
 		if !slices.Equal(news, first[1:4]) {
-			t.Errorf("told of %v, want %v", news, first[1:4])
+			t.Errorf("got invalidations for %v, want %v", news, first[1:4])
 		}
 		if opened, _ := disks[1].Counts(); opened != 2 {
 			t.Errorf("b2 was opened %d times", opened)

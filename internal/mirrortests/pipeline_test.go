@@ -324,7 +324,7 @@ func TestEmptyVoteWaitsForACanceledFinish(t *testing.T) {
 		synctest.Wait()
 		w.Backend("b2").Release()
 		if err := <-found; err != nil {
-			t.Errorf("the transaction is there, and who looked for it found: %v", err)
+			t.Errorf("the in-doubt transaction committed, but looking it up after an empty vote failed: %v", err)
 		}
 	})
 }

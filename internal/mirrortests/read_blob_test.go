@@ -68,7 +68,7 @@ func TestABlobWithABadSpotIsReadFromTheNextBackend(t *testing.T) {
 		w.WantInSync("b1", "b2", "b3")
 		w.Backend("b3").Inject(storagetest.Fault{Call: storagetest.CallOpenBlob, Kind: storagetest.Fail, Err: errors.New("it is gone")})
 		if got, err := mirrorfixture.ReadBlob(m.OpenBlob(t.Context(), 1, tid)); !errors.Is(err, errBadSpot) || got != content[:4] {
-			t.Errorf("read %q, %v, where nobody can read all", got, err)
+			t.Errorf("read %q, %v; want the readable prefix and the read error, because no backend has an intact blob", got, err)
 		}
 	})
 }

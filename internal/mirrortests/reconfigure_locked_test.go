@@ -92,7 +92,7 @@ func TestReplacedBackendThatLeavesTheInSyncSetSwitchesStorage(t *testing.T) {
 			d := newDisks(t, 2)
 			m := replaced(t, d, filepath.Join(t.TempDir(), "Data.fs"), raidstorage.AutoRecoverOff)
 			if is := m.Status().Backends[1].Successor; is == "" {
-				t.Error("nothing tells of the new storage")
+				t.Error("the status does not show the new storage as the successor")
 			}
 			if err := takeOut(t, m); err != nil {
 				t.Fatal(err)

@@ -133,7 +133,7 @@ func TestStorageIsNotTrustedByItsNameAlone(t *testing.T) {
 				}
 				e := mirrorfixture.WantErr[*raidstorage.StartError](t, "Open", err)
 				if !strings.Contains(err.Error(), "recorded as in sync with storage disk") {
-					t.Errorf("it does not tell why: %v; %v", err, e)
+					t.Errorf("the error does not name the recorded storage: %v; %v", err, e)
 				}
 				w.Config.Backends = good
 				m = w.Start()

@@ -109,7 +109,7 @@ func recoverDuringForeignCommits(t *testing.T, lacks int) {
 			t.Errorf("b2 is %v with the log %v", m.Status().Backends[1].State, w.Log("b2"))
 		}
 		if log := w.Log("b2"); log[len(log)-1].TID != foreign {
-			t.Errorf("after the foreign transaction %v the log goes on: %v", foreign, log)
+			t.Errorf("the log does not end with the foreign transaction %v: %v", foreign, log)
 		}
 		if slices.Contains(m.Status().Membership.InSync, "b2") {
 			t.Error("b2 is in sync")

@@ -50,7 +50,7 @@ func TestUnknownOutcomeIsRolledForwardBeforeItIsShown(t *testing.T) {
 		w.WaitState(m, "b2", raidstorage.StateInSync) // without any commit
 		mirrorfixture.WantData(t, m, 1, "doubtful")
 		if inv := <-told; inv.TID != tid || !slices.Equal(inv.OIDs, []raidstorage.OID{1}) {
-			t.Errorf("told of %v, want %v with object 1", inv, tid)
+			t.Errorf("got the invalidation %v, want %v with object 1", inv, tid)
 		}
 		w.WantEqual("b1", "b2")
 		w.MustCommit(m, 2, "x")

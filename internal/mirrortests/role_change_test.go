@@ -165,7 +165,7 @@ func TestCrashDuringARoleChangeLeavesAConsistentMirror(t *testing.T) {
 				return mirrorfixture.RegisterWorks
 			})
 			if err := change(t.Context(), "b3"); err == nil {
-				t.Error("it is told to be done")
+				t.Error("the role change reported success despite the crash")
 			}
 			if _, err := mirrorfixture.Commit(m, 1, "while the register is dead"); err == nil {
 				t.Error("a commit went on before the record was settled")
@@ -265,8 +265,8 @@ func TestDemotionThatBreaksTheQuorumIsRefused(t *testing.T) {
 		w.MustCommit(m, 1, "on b1")
 		synctest.Wait()
 		w.WantEqual("b1", "b2", "b3")
-		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Demote of nobody", m.Demote(t.Context(), "b9"))
-		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Promote of nobody", m.Promote(t.Context(), "b9"))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Demote of an unknown backend", m.Demote(t.Context(), "b9"))
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Promote of an unknown backend", m.Promote(t.Context(), "b9"))
 	})
 }
 

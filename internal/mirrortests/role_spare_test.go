@@ -146,7 +146,7 @@ func TestABackendThatIsBackIsNotReplaced(t *testing.T) {
 					t.Errorf("b3 is %v: %s", s, reason)
 				}
 				if n := len(w.Log("b3")); !last && n > 1000 {
-					t.Errorf("the spare was given %d transactions though nobody needs it", n)
+					t.Errorf("the spare received %d transactions, although it is not needed", n)
 				}
 				w.MustCommit(m, 1, "on two")
 				time.Sleep(3 * spareAfter)

@@ -345,7 +345,7 @@ func TestInitialComparisonReportsItsFindings(t *testing.T) {
 		m := w.Start()
 		w.large(m, 50)
 		if s := m.Status().Scrub; s != nil {
-			t.Errorf("there is none, and it is told %+v", s)
+			t.Errorf("no scrub is configured, but the status reports %+v", s)
 		}
 		m.Close()
 		w.forge(1, 5, func(txn *storagetest.LogTransaction) { txn.Records[0].Data = "rotten" })
@@ -353,7 +353,7 @@ func TestInitialComparisonReportsItsFindings(t *testing.T) {
 		m = w.Start()
 		idle(time.Hour)
 		if s := m.Status().Scrub; s == nil || s.Last == nil || s.Last.Findings == 0 || s.Findings == 0 || !s.Next.IsZero() {
-			t.Errorf("it is told %+v", s)
+			t.Errorf("the scrub status is %+v, want findings and no scheduled run", s)
 		}
 	})
 }

@@ -116,7 +116,7 @@ func TestKeepAllPreventsRepair(t *testing.T) {
 	}
 	for _, c := range d.faulty("b2").Calls() {
 		if c.Call == storagetest.CallMend {
-			t.Error("it was mended")
+			t.Error("a repair was attempted despite KeepAll")
 		}
 	}
 	d.wantInSync("b1", "b2", "b3")

@@ -21,7 +21,7 @@ func TestManyClassesAreBounded(t *testing.T) {
 		tally.Drop(i%2 == 0, size, fmt.Appendf(nil, "\x80\x03cm\nC%d\n.N.", i))
 	}
 	if len(tally.classes) != maxTracked {
-		t.Errorf("%d classes are told apart", len(tally.classes))
+		t.Errorf("%d classes are tracked, want maxTracked", len(tally.classes))
 	}
 	e := tally.Estimate(5, 6)
 	if len(e.Classes) != storage.MaxPackClasses+1 || e.Through != 5 || e.Bytes != 6 {

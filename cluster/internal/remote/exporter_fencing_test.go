@@ -256,9 +256,9 @@ func TestWhenTheBackendIsReopened(t *testing.T) {
 			d.Error(err)
 		}
 		first := d.export(1)
-		want(1, "who has only looked")
+		want(1, "after a session that only read")
 		if _, err := late.LastTID(d.Context()); !errors.Is(err, raidstorage.ErrClosed) {
-			d.Errorf("who was late got %v", err)
+			d.Errorf("the superseded session got %v, want ErrClosed", err)
 		}
 		if err := d.voted(first, 1, "one").Abort(d.Context()); err != nil {
 			d.Error(err)
@@ -322,7 +322,7 @@ func TestSlowOpen(t *testing.T) {
 			return reports, err
 		}
 		if _, err := asks(1, 10*time.Second); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("who was not patient got %v", err)
+			t.Errorf("the request with a short timeout got %v, want DeadlineExceeded", err)
 		}
 		late := make(chan error, 1)
 		go func() {
@@ -331,7 +331,7 @@ func TestSlowOpen(t *testing.T) {
 		}()
 		synctest.Wait()
 		if reports, err := asks(2, time.Minute); err != nil || reports < 40 {
-			t.Errorf("who was patient got %v, after %d signs", err, reports)
+			t.Errorf("the request with a long timeout got %v after %d progress reports, want success after at least 40", err, reports)
 		}
 		mirrorfixture.WantErr[*raidstorage.DeposedError](t, "the leader before", <-late)
 		if opened != 1 {
@@ -358,10 +358,10 @@ func TestFailedOpenIsRetried(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := s.LastTID(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
-		t.Errorf("after Close it answers %v", err)
+		t.Errorf("LastTID after Close returned %v, want ErrClosed", err)
 	}
 	if _, err := l.Export(t.Context(), 2); !errors.Is(err, raidstorage.ErrClosed) {
-		t.Errorf("after Close it lends with %v", err)
+		t.Errorf("Export after Close returned %v, want ErrClosed", err)
 	}
 }
 

@@ -44,7 +44,7 @@ func TestPropertySessions(t *testing.T) {
 		})
 	}
 	if n := int(count); acknowledged < 25*n || deposed < 5*n {
-		t.Errorf("%d histories have %d acknowledged transactions and %d deposed leaders only", count, acknowledged, deposed)
+		t.Errorf("%d histories have only %d acknowledged transactions and %d fenced leaders", count, acknowledged, deposed)
 	}
 }
 

@@ -36,7 +36,7 @@ func newExporter(t testing.TB, open opener) *remote.Exporter {
 	l := remote.NewExporter(open)
 	t.Cleanup(func() {
 		if err := l.Close(); err != nil {
-			t.Errorf("closing a lender: %v", err)
+			t.Errorf("closing the exporter: %v", err)
 		}
 	})
 	return l

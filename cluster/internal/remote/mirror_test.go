@@ -246,7 +246,7 @@ func TestLeaderPausedBetweenVoteAndFinishIsFenced(t *testing.T) {
 		t.Error("the late finish was acknowledged")
 	}
 	if tid, err := mirrorfixture.Commit(old, 1, "later"); err == nil {
-		t.Errorf("the deposed leader has committed %v", tid)
+		t.Errorf("the fenced leader committed %v", tid)
 	}
 	if _, err := mirrorfixture.Commit(next, 2, "third"); err != nil {
 		t.Error(err)

@@ -244,7 +244,7 @@ func TestAbandonedRequestGetsNoSession(t *testing.T) {
 	<-opened
 	cancel()
 	if err := <-gone; err != context.Canceled {
-		t.Errorf("who gave up got %v", err)
+		t.Errorf("the canceled request got %v, want context.Canceled", err)
 	}
 	if line := <-log; !strings.Contains(line, "backend request failed") {
 		t.Errorf("the port says %q", line)
@@ -252,6 +252,6 @@ func TestAbandonedRequestGetsNoSession(t *testing.T) {
 	close(open)
 	dial(t, dialOptions(t, address, 1))
 	if len(opened) != 0 {
-		t.Error("the member was opened again, as if somebody had had it")
+		t.Error("the backend was reopened, although the abandoned request never had a session")
 	}
 }

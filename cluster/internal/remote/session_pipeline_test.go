@@ -142,7 +142,7 @@ func TestPipelinedFinishes(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := waits[1](ended); !errors.Is(err, context.Canceled) {
-		t.Errorf("who gives up gets %v", err)
+		t.Errorf("the canceled wait returned %v, want context.Canceled", err)
 	}
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close() }()
@@ -195,7 +195,7 @@ func TestNothingFollowsAFinishThatFailed(t *testing.T) {
 	disk.failing.Store(false)
 	close(disk.noticed)
 	if err := second(t.Context()); err == nil {
-		t.Error("nobody says that the finish failed")
+		t.Error("waiting for the failed finish returned no error")
 	}
 	for tid := raidstorage.TID(13); tid < 16; tid++ {
 		if _, _, err := startCommit(t, s, tid); err == nil {

@@ -51,7 +51,7 @@ func TestOnlyTheFirstStartNeedsBothDisks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := prepare(root, false); err == nil {
-		t.Error("a first start goes on with one copy")
+		t.Error("the first start succeeded with only one disk")
 	}
 	if err := os.Mkdir(state, 0o700); err != nil {
 		t.Fatal(err)
@@ -158,7 +158,7 @@ func TestHealthCheckPassesOnlyForAReadyServer(t *testing.T) {
 	}
 	server.Close()
 	if err := healthy(address); err == nil {
-		t.Error("nobody is there, and it is healthy")
+		t.Error("the health check passed, although no server is listening")
 	}
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -174,7 +174,7 @@ func TestHealthCheckPassesOnlyForAReadyServer(t *testing.T) {
 		hangUp <- err
 	}()
 	if err := healthy(silent.Addr().String()); err == nil {
-		t.Error("somebody hangs up, and it is healthy")
+		t.Error("the health check passed, although the server closed the connection")
 	}
 	if err := <-hangUp; err != nil {
 		t.Error(err)
