@@ -119,7 +119,7 @@ func TestAThousandIdleConnections(t *testing.T) {
 	}
 }
 
-// lateNotifier is a storage that reports transactions only when the test tells it to.
+// lateNotifier is a storage that reports transactions only when the test calls notify.
 type lateNotifier struct {
 	*memstorage.Storage
 	notify func(storage.Invalidation)

@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/present"
 )
 
-// commitWithinASecond commits three transactions that only the fractions of their times tell apart.
+// commitWithinASecond commits three transactions whose times differ only in fractions of a second.
 func commitWithinASecond(t *testing.T, s raidstorage.Storage) (tids []raidstorage.TID) {
 	t.Helper()
 	for i := range 3 {

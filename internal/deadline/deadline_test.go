@@ -21,7 +21,7 @@ func simulate(t *testing.T, test func(*testing.T)) {
 	synctest.Test(t, test)
 }
 
-// hang is a call that never answers, but obeys its context.
+// hang is a call that blocks until its context is done.
 func hang(ctx context.Context) error {
 	<-ctx.Done()
 	return ctx.Err()

@@ -473,8 +473,8 @@ func TestMirrorStartsIfNoReplicaHasBlobs(t *testing.T) {
 	wantStates(t, mirrorfixture.Open(t, d.cfg), "b1", "b2")
 }
 
-// A storage without blob support cannot join backends that have blobs, and the reason tells the
-// operator what to do.
+// A storage without blob support cannot join backends that have blobs, and the reason includes a
+// hint for the operator.
 func TestRecoveryOfAStorageWithoutBlobSupportFailsWithAHint(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)

@@ -1,6 +1,6 @@
 package mirrortests
 
-// These tests check what a refused start tells the operator who must restore service.
+// These tests check that a refused start reports how to restore service.
 
 import (
 	"strings"

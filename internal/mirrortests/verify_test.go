@@ -200,7 +200,7 @@ func TestVerifyIgnoresDataThatAPackRemoved(t *testing.T) {
 	})
 }
 
-// During a verification, commits continue and a pack waits. The verification obeys its rate limit
+// During a verification, commits continue and a pack waits. The verification honors its rate limit
 // and its context.
 func TestVerifyHonorsItsRateLimitAndAllowsCommits(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
