@@ -251,7 +251,7 @@ func TestStandbyNamesALeaderWithAnUnreachableAdminAPI(t *testing.T) {
 			t.Errorf("%+v, %v, want %s", end, err, want)
 		}
 		if _, page := h.get("two", "/"); !strings.Contains(page, "Mirror status is unavailable here: "+want) {
-			t.Errorf("the page does not say why it shows nothing, want %s:\n%s", want, page)
+			t.Errorf("the page does not explain why the status is unavailable, want %s:\n%s", want, page)
 		}
 	}
 }

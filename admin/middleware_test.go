@@ -54,7 +54,7 @@ func TestForeignHostNamesAreRejected(t *testing.T) {
 				t.Errorf("%s %s as %s: %s, want %d: %v", c.method, c.path, host, r.Status, want, err)
 			}
 			if want == 403 && !strings.Contains(string(text), "a reverse proxy must send") {
-				t.Errorf("it does not say what to do: %s", text)
+				t.Errorf("the response has no hint about reverse proxies: %s", text)
 			}
 		}
 	}
@@ -205,7 +205,7 @@ func TestToken(t *testing.T) {
 				t.Errorf("%s: %s: %s, want %d: %s", c.name, path, a.Status, c.want, text)
 			}
 			if c.want == 401 && !strings.Contains(text, "-token-file FILE") {
-				t.Errorf("%s: it does not say what to do: %s", c.name, text)
+				t.Errorf("%s: the response has no hint about -token-file: %s", c.name, text)
 			}
 		}
 		for _, path := range []string{"/", "/status", "/metrics", "/readyz"} {

@@ -430,11 +430,11 @@ func TestReloadReportsChangesAndRefusalReasons(t *testing.T) {
 	refusal = &raidstorage.UnavailableError{InSync: 1, Need: 2}
 	end := r.reload(false)
 	if end.Failure == nil || end.Failure.Kind != admin.KindUnavailable || !slices.Equal(end.Difference, difference) {
-		t.Errorf("it says %+v", end)
+		t.Errorf("the reload returned %+v, want a failure of kind KindUnavailable with the differences", end)
 	}
 	difference, refusal = nil, nil
 	if end := r.reload(false); end.Failure != nil || end.Text != "no changes" {
-		t.Errorf("it says %+v", end)
+		t.Errorf("the reload returned %+v, want no changes", end)
 	}
 	if !slices.Equal(request, []bool{true, false, false, false}) {
 		t.Errorf("it was asked %v", request)
@@ -445,7 +445,7 @@ func TestReloadIsRefusedWhereThereIsNothingToReload(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, nil)
 	if end := r.reload(true); end.Failure == nil || end.Failure.Kind != admin.KindUnsupported {
-		t.Errorf("it says %+v", end)
+		t.Errorf("the reload returned %+v, want a failure of kind KindUnsupported", end)
 	}
 	for body, want := range map[string]int{`{"dry_run":1}`: http.StatusBadRequest, `{"backend":"a"}`: http.StatusBadRequest} {
 		q, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://127.0.0.1:8180/reload", strings.NewReader(body))
@@ -499,7 +499,7 @@ func TestSlowReloadReportsProgressAndStopsAtShutdown(t *testing.T) {
 			t.Error(err)
 		}
 		if end := <-ended; end == nil || end.Failure == nil || end.Failure.Kind != admin.KindClosed {
-			t.Errorf("it says %+v", end)
+			t.Errorf("the operation ended with %+v, want a failure of kind KindClosed", end)
 		}
 	})
 }

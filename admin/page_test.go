@@ -293,7 +293,7 @@ func TestContradictionCanBeSettledOnThePage(t *testing.T) {
 	}
 	m := r.server.Status().Mirrors[0]
 	if _, _, lead := admin.Headline(m); !strings.Contains(lead, "Verify the backends, then disable the faulty one.") {
-		t.Errorf("it says %q", lead)
+		t.Errorf("the headline does not advise a verification: %q", lead)
 	}
 	all := admin.Buttons(m, "")
 	if _, ok := all[admin.OpVerify]; len(all) != 1 || !ok {

@@ -104,7 +104,7 @@ func TestInvalidRequestsAreRefusedWithoutEffect(t *testing.T) {
 			if err := json.Unmarshal([]byte(text), &m); err != nil || m.Failure == nil || m.Failure.Text == "" || m.Failure.Kind == "" {
 				t.Errorf("%s: %q (%v)", c.name, text, err)
 			} else if c.want == 403 && !strings.Contains(m.Failure.Hint, "token-file") && !strings.Contains(m.Failure.Hint, "localhost") {
-				t.Errorf("%s: it does not say what to do: %s", c.name, text)
+				t.Errorf("%s: the hint names neither token-file nor localhost: %s", c.name, text)
 			}
 		}
 	}

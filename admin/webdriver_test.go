@@ -221,7 +221,7 @@ func (b *browser) logged(kind string) (messages []string) {
 func (b *browser) wantQuiet(address string) {
 	b.t.Helper()
 	for _, m := range b.logged("browser") {
-		b.t.Errorf("the console says: %s", m)
+		b.t.Errorf("unexpected message in the browser console: %s", m)
 	}
 	n := 0
 	for _, m := range b.logged("performance") {

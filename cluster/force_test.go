@@ -53,7 +53,7 @@ func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 				one.end()
 				<-one.done
 				if want := "another host has led since"; !strings.Contains(log.String(), want) {
-					t.Errorf("the log does not say %q:\n%s", want, log)
+					t.Errorf("the log does not contain %q:\n%s", want, log)
 				}
 			})
 		})

@@ -182,7 +182,7 @@ func TestSwitchoverPrefersTheChosenHost(t *testing.T) {
 		four.set(func(h *host) { h.about.Config = "b" })
 		t.advance(2 * time.Second)
 		if err := two.HandOver(t.Context(), "three"); !isTaken(err, "one") {
-			t.Errorf("a host that stands by: %v", err)
+			t.Errorf("HandOver on a standby returned %v, want an error that names the leader", err)
 		}
 		for _, name := range []string{"four", "five"} {
 			if _, ok := errors.AsType[*raidstorage.InvalidError](one.HandOver(t.Context(), name)); !ok {

@@ -266,7 +266,7 @@ func TestZEOAgreesOnRandomFiles(t *testing.T) {
 		case err == nil && len(c.Server.Addresses) > 1: // only we accept several addresses
 		case err != nil && all[i] != nil && stricter(err):
 		case (err == nil) != (all[i] != nil):
-			t.Errorf("%s: ZEO takes it: %v, ours says %v\n%s%s", paths[i], all[i] != nil, err, changed(text), grep(reasons, paths[i]))
+			t.Errorf("%s: ZEO accepts the file: %v, but our parser returned %v\n%s%s", paths[i], all[i] != nil, err, changed(text), grep(reasons, paths[i]))
 		}
 	}
 	if all[0] == nil {
@@ -382,7 +382,7 @@ func TestEveryKeyOfZEOIsKnown(t *testing.T) {
 			}
 		}
 		if err != nil && all[i] != nil {
-			t.Errorf("%s: ZEO takes it, ours says %v", key, err)
+			t.Errorf("%s: ZEO accepts the key, but our parser returned %v", key, err)
 		}
 		if err != nil && strings.Contains(err.Error(), "unknown") {
 			t.Errorf("%s: %v\n%s", key, err, grep(reasons, paths[i]))

@@ -336,7 +336,7 @@ func TestBackendWithoutABlobDirIsRefused(t *testing.T) {
 	}
 	says := `backend 2 has no blob-dir, but backend 1 has one; add the line "blob-dir ` + filepath.Dir(file.Path) + `/blobs-2" in the section of zeo.conf:12`
 	if !isInvalid(err) || !strings.Contains(err.Error(), says) {
-		t.Errorf("Open says %v, want %s", err, says)
+		t.Errorf("Open returned %v, want %s", err, says)
 	}
 	mirror.Members[0].Kind.(*config.FileStorage).BlobDir = ""
 	open(t, c) // a database without blobs

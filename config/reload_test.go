@@ -104,17 +104,17 @@ func TestReloadIsAllOrNothing(t *testing.T) {
 	}
 	invalid := load(t, reloadFile(dir, "file 1 a; file 2 b; file 3 c", "<mappingstorage other/>\n"), nil)
 	if _, err := o.Reload(t.Context(), old, invalid, nil, false); !isInvalid(err) || !strings.Contains(err.Error(), "storage other") {
-		t.Errorf("it says %v", err)
+		t.Errorf("Reload returned %v, want an InvalidError that names the storage", err)
 	}
 	few := load(t, reloadFile(dir, "file 3 c; file 4 d", ""), nil)
 	var unavailable *raidstorage.UnavailableError
 	if _, err := o.Reload(t.Context(), old, few, nil, false); !errors.As(err, &unavailable) {
-		t.Errorf("it says %v", err)
+		t.Errorf("Reload returned %v, want an UnavailableError", err)
 	}
 	backends("1", "2")
 	more := load(t, reloadFile(dir, "file 1 a; file 2 b; file 3 c; write-quorum 2", ""), nil)
 	if d, err := o.Reload(t.Context(), old, more, nil, true); err != nil || len(d.Changes) != 2 {
-		t.Errorf("the dry run says %q, %v", d.Changes, err)
+		t.Errorf("the dry run returned %q, %v; want two changes", d.Changes, err)
 	}
 	backends("1", "2")
 	if _, err := o.Reload(t.Context(), old, more, nil, false); err != nil {
@@ -144,7 +144,7 @@ func TestReloadOfARole(t *testing.T) {
 	follows := load(t, reloadFile(dir, "file 1 a; role 2 async bandwidth 1MB", ""), nil)
 	d, err := o.Reload(t.Context(), old, follows, nil, false)
 	if err != nil || len(d.Changes) != 2 {
-		t.Fatalf("it says %q, %v", d.Changes, err)
+		t.Fatalf("Reload returned %q, %v; want two changes", d.Changes, err)
 	}
 	if b := m.Status().Backends[1]; b.Role != raidstorage.RoleAsync || b.Configured != raidstorage.RoleAsync {
 		t.Errorf("it is %v", b.Role)
@@ -258,7 +258,7 @@ func TestADatabaseMayMoveWithItsState(t *testing.T) {
 				o.Close()
 			}
 			if _, ok := errors.AsType[*raidstorage.StartError](err); !ok {
-				t.Errorf("Open says %v", err)
+				t.Errorf("Open returned %v, want a StartError", err)
 			}
 		})
 	}

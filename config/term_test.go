@@ -88,11 +88,11 @@ func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 	defer o.Close()
 	term.sent = o.Mirrors["main"].Status().Membership.Epoch
 	if err := o.Stands(t.Context()); err != nil {
-		t.Errorf("all members say so: %v", err)
+		t.Errorf("Stands returned %v, although all backends confirm the term", err)
 	}
 	term.sent++ // an update whose reply was lost
 	if o.Stands(t.Context()) == nil {
-		t.Error("it stands, though another member may be in sync")
+		t.Error("Stands succeeded, although another backend may be in sync")
 	}
 	term.sent--
 	if _, err := exporters["main/a"].Lend(t.Context(), 2); err != nil {

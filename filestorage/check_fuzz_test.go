@@ -76,13 +76,13 @@ func FuzzCheck(f *testing.F) {
 		s, err := filestorage.Open(t.Context(), path, filestorage.Options{ReadOnly: true})
 		if err != nil {
 			if len(all) == 0 {
-				t.Errorf("no findings, and Open says %v", err)
+				t.Errorf("the check found nothing, but Open returned %v", err)
 			}
 			return
 		}
 		defer s.Close()
 		if _, err := dump(t.Context(), s); err != nil && len(all) == 0 {
-			t.Errorf("no findings, and reading all says %v", err)
+			t.Errorf("the check found nothing, but reading the whole file returned %v", err)
 		}
 	})
 }

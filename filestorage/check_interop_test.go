@@ -92,7 +92,7 @@ func TestPythonOpensWhatWasRecovered(t *testing.T) {
 		found, report := check(t, paths[i], filestorage.InspectOptions{})
 		dangling := len(found) > 0 // no other kind of finding is possible
 		if v.FSTest != "" || v.Read != "" || (v.FSRefs != "") != dangling || v.Records != int(report.Records) {
-			t.Errorf("%s: Python says %+v, Check %v", names[i], v, found)
+			t.Errorf("%s: Python reports %+v, Check reports %v", names[i], v, found)
 		}
 	}
 }

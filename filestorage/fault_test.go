@@ -120,7 +120,7 @@ func wantBroken(t *testing.T, name string, s *filestorage.Storage, err error) {
 		return
 	}
 	if refused := wantErr[*storage.ReadOnlyError](t, err); !strings.Contains(refused.Reason, "broken disk") {
-		t.Errorf("%s: %v does not say why", name, refused)
+		t.Errorf("%s: %v does not include the cause", name, refused)
 	}
 }
 
@@ -148,7 +148,7 @@ func TestAFailedFinishHasAnUnknownOutcome(t *testing.T) {
 	_, err = txn.Finish(t.Context())
 	unknown := wantErr[*storage.OutcomeUnknownError](t, err)
 	if !errors.Is(unknown, syscall.ENOSPC) {
-		t.Errorf("%v does not say why", unknown)
+		t.Errorf("%v does not wrap ENOSPC", unknown)
 	}
 	if got := current(t, s, 1); got != "one" {
 		t.Errorf("the unfinished transaction shows: %q", got)

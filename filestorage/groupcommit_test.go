@@ -214,14 +214,14 @@ func TestFailedSyncFailsAllQueuedTransactions(t *testing.T) {
 		for _, c := range done {
 			unknown := wantErr[*storage.OutcomeUnknownError](t, (<-c).err)
 			if !errors.Is(unknown, syscall.EIO) {
-				t.Errorf("%v does not say why", unknown)
+				t.Errorf("%v does not wrap EIO", unknown)
 			}
 		}
 		_, err := last.Finish(t.Context())
 		wantErr[*storage.OutcomeUnknownError](t, err)
 		_, err = s.Begin(t.Context(), storage.Meta{})
 		if refused := wantErr[*storage.ReadOnlyError](t, err); !strings.Contains(refused.Reason, "input/output") {
-			t.Errorf("%v does not say why", refused)
+			t.Errorf("%v does not include the cause", refused)
 		}
 		if got := mustDump(t, s); got != want {
 			t.Errorf("what failed shows:\n%s", got)

@@ -215,7 +215,7 @@ func TestGoCannotOpenWhatPythonHasOpen(t *testing.T) {
 		t.Fatal(err)
 	}
 	if line, err := bufio.NewReader(stdout).ReadString('\n'); line != "open\n" {
-		t.Fatalf("Python says %q (%v)", line, err)
+		t.Fatalf("Python printed %q (%v)", line, err)
 	}
 	wantLocked(t, path)
 	openFor(t, path, filestorage.Options{ReadOnly: true})

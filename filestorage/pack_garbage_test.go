@@ -32,7 +32,7 @@ func TestTheFileIsSoundWhenItsLastTransactionIsEmpty(t *testing.T) {
 	}
 	report, err := filestorage.Check(t.Context(), path, filestorage.InspectOptions{})
 	if err != nil || report.Findings != 0 {
-		t.Errorf("the check says %+v, %v", report, err)
+		t.Errorf("the check returned %+v, %v; want no findings", report, err)
 	}
 	s = openFor(t, path, filestorage.Options{})
 	if got, err := s.LastTID(t.Context()); got != last || err != nil {

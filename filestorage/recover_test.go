@@ -106,7 +106,7 @@ func TestRecoverKeepsAllTransactionsOutsideTheDamage(t *testing.T) {
 					}
 					// Damage that shows only in references is left to Check.
 					if hit && got[tid] != want[tid] && len(all) == 0 && d.kinds[0] != "dangling" {
-						t.Errorf("transaction %d is not what it was, and nothing was said", i+1)
+						t.Errorf("transaction %d changed, but no finding was reported", i+1)
 					}
 					delete(got, tid)
 				}

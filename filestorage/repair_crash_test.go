@@ -43,7 +43,7 @@ func (w *crashWork) repairs() {
 	s = w.open()
 	_, err = s.MendRecord(ctx, 1, record, []byte(storagetest.Pickled(wrong)), []byte(storagetest.Pickled(text)))
 	w.must(err)
-	w.mark("mended", "record")
+	w.mark("repaired", "record")
 
 	w.mark("rotting", "blob")
 	w.must(os.Chmod(blob, 0o600))
@@ -57,7 +57,7 @@ func (w *crashWork) repairs() {
 	w.must(err)
 	_, err = staged.Place(ctx, stamp)
 	w.must(err)
-	w.mark("mended", "blob")
+	w.mark("repaired", "blob")
 	w.must(s.Close())
 }
 
@@ -118,12 +118,12 @@ func (tr *crashTrial) playRepair(states int) (mixed int, err error) {
 			return 0, err
 		}
 		store := tr.store()
-		store.rotten = !strings.HasPrefix(string(op.Data), "mended ")
+		store.rotten = !strings.HasPrefix(string(op.Data), "repaired ")
 		if logs[string(op.Data)], err = store.open(); err != nil {
 			return 0, err
 		}
 	}
-	if slices.Equal(logs["rotten record"], logs["mended record"]) || slices.Equal(logs["rotten blob"], logs["mended blob"]) {
+	if slices.Equal(logs["rotten record"], logs["repaired record"]) || slices.Equal(logs["rotten blob"], logs["repaired blob"]) {
 		return 0, errors.New("the logs are the same")
 	}
 	for pass := 0; pass < maxPasses && tr.states < states; pass++ {
@@ -133,11 +133,11 @@ func (tr *crashTrial) playRepair(states int) (mixed int, err error) {
 			if op.Kind == "mark" {
 				word, what, _ = strings.Cut(string(op.Data), " ")
 			}
-			if word != "rotten" && word != "mended" {
+			if word != "rotten" && word != "repaired" {
 				continue
 			}
 			im := p.sample(rand.New(rand.NewPCG(tr.seed, uint64(pass)<<32|uint64(i))))
-			if _, known := tr.seen[im.sum()]; known && word != "mended" {
+			if _, known := tr.seen[im.sum()]; known && word != "repaired" {
 				continue
 			}
 			if bytes.Contains(im[crashData], []byte("the right")) && bytes.Contains(im[crashData], []byte("THE RIGHT")) {
@@ -151,8 +151,8 @@ func (tr *crashTrial) playRepair(states int) (mixed int, err error) {
 			log, err := store.open()
 			switch {
 			case err != nil:
-			case slices.Equal(log, logs["mended "+what]):
-			case word == "mended":
+			case slices.Equal(log, logs["repaired "+what]):
+			case word == "repaired":
 				err = errors.New("the completed repair was lost")
 			case !slices.Equal(log, logs["rotten "+what]):
 				err = errors.New("the log matches neither the damaged nor the repaired state")

@@ -139,7 +139,7 @@ func TestSeekIndexIsBoundedAndCorrect(t *testing.T) {
 	l.Cut(n / 2 * apart)
 	l.AddPoint(storage.TID(2*n+2), int64(n)*apart, before) // from a reader that started before the truncation
 	if _, back := l.Around(2*n, 0, 1<<50); back != 1<<50 {
-		t.Errorf("there is a landmark at %d, in a file that was cut", back)
+		t.Errorf("the seek index still has an entry at %d after the truncation", back)
 	}
 	for range 1000 {
 		check(storage.TID(1+random.IntN(2*n)), n/2)

@@ -125,7 +125,7 @@ func (r *propRun) reconfigure(rng *rand.Rand) {
 		r.other = &s // the next start may take either
 	default:
 		if got := m.Settings(); got.WriteQuorum != old.write || got.StartQuorum != old.start || len(got.Backends) != len(old.disks) {
-			r.failf("Change says %w, and the settings are %+v", err, got)
+			r.failf("Change returned %w, and the settings are %+v", err, got)
 		}
 		var unavailable *raidstorage.UnavailableError
 		var busy *raidstorage.BusyError

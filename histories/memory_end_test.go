@@ -96,7 +96,7 @@ func (r *propRun) recoverByAnyMeans(name string, diverged bool) {
 	switch {
 	case err == nil:
 	case ok && !diverged:
-		r.failf("%s is said to have diverged and has not: %w", name, err)
+		r.failf("%s was wrongly reported as diverged: %w", name, err)
 	case ok && different.Common == 0: // a different database: empty it, as the hint advises
 		for _, d := range r.disks {
 			if d.name == name {

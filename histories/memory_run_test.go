@@ -298,7 +298,7 @@ func (r *propRun) settle(last raidstorage.TID, log []propLogged) {
 			continue
 		}
 		if t.tid != 0 && t.tid != l.tid {
-			r.failf("%s was said to be %v and is %v", t.id, t.tid, l.tid)
+			r.failf("%s was reported with tid %v, but is stored with %v", t.id, t.tid, l.tid)
 		}
 		t.tid = l.tid
 		if err := r.model.settleIn(t); err != nil {

@@ -254,7 +254,7 @@ func (r *mixedRun) learn(ctx context.Context, last raidstorage.TID) error {
 			r.failf("the mirror shows the unknown transaction %q (%v)", l.id, l.tid)
 			return nil
 		case t.tid != 0 && t.tid != l.tid:
-			r.failf("%s was said to be %v and is %v", t.id, t.tid, l.tid)
+			r.failf("%s was reported with tid %v, but is stored with %v", t.id, t.tid, l.tid)
 		}
 		t.tid = l.tid
 		if err := r.model.settleIn(t); err != nil {

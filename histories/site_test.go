@@ -246,7 +246,7 @@ func (r *siteRun) trueSync() {
 	served, ok := r.served()
 	for _, b := range r.m.Status().Backends {
 		if d := r.disk(b.Name); ok && b.State == raidstorage.StateInSync && (d.down || !slices.Equal(r.on(d), served)) {
-			r.failf("%s is said to be in sync: it is down: %v, it has %v, and served is %v", b.Name, d.down, r.on(d), served)
+			r.failf("%s is wrongly reported as in sync: down: %v, holds %v, the mirror serves %v", b.Name, d.down, r.on(d), served)
 		}
 	}
 }

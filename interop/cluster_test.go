@@ -178,7 +178,7 @@ func (h *clusterHost) start(ctx context.Context, flags ...string) {
 	select {
 	case line := <-takes:
 		if !strings.HasPrefix(line, "zeoraid: host "+h.name+": ") {
-			t.Fatalf("host %s says %q: %s", h.name, line, h.raid.output())
+			t.Fatalf("host %s printed the unexpected line %q: %s", h.name, line, h.raid.output())
 		}
 	case <-ctx.Done():
 		t.Fatalf("host %s does not take part: %s", h.name, h.raid.output())

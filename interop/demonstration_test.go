@@ -58,7 +58,7 @@ func TestDemonstrationSurvivesTheLossOfEitherServer(t *testing.T) {
 		app.commitMore(ctx, t, 30)
 		raid.expect(ctx, t, 2, "degraded", "status")
 		if details := raid.expect(ctx, t, 2, "degraded", "details"); !strings.Contains(details, servers[name].address) && !strings.Contains(details, "connection") {
-			t.Errorf("details do not say why backend %s is out:\n%s", name, details)
+			t.Errorf("details do not explain why backend %s is out of sync:\n%s", name, details)
 		}
 		servers[name].clear(t)
 		servers[name].start(ctx, t)

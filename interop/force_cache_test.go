@@ -22,7 +22,7 @@ func TestCacheDropsTransactionsThatAForcedStartDiscarded(t *testing.T) {
 		t.Helper()
 		said := pythonOutput(ctx, t, "cached.py", append([]string{address, cache}, value...)...) // it warns when it drops its cache
 		if !strings.HasSuffix(strings.TrimSpace(said), "reads "+want) {
-			t.Errorf("the client says %q, want %s", said, want)
+			t.Errorf("the client printed %q, want %s", said, want)
 		}
 	}
 	serve := func(do func(), flags ...string) {

@@ -79,7 +79,7 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	}
 	for i, row := range rows {
 		if !strings.Contains(said[i], row[1]) {
-			t.Errorf("mistake %d does not say %q:\n%s", i+1, row[1], said[i])
+			t.Errorf("the output for mistake %d does not contain %q:\n%s", i+1, row[1], said[i])
 		}
 	}
 }

@@ -99,7 +99,7 @@ func TestZEONagios(t *testing.T) {
 	compare("metrics and status file per hour", "-m", "-s", "status", "-u", "hours")
 	out := must(t, t.TempDir(), nagios, "-m", ours)
 	if !strings.HasPrefix(out, "OK|active_txns=0") {
-		t.Errorf("zeo-nagios -m says %q", out)
+		t.Errorf("zeo-nagios -m printed %q", out)
 	}
 }
 

@@ -190,7 +190,7 @@ func TestLowSpaceWarningIsRaisedOnce(t *testing.T) {
 			}
 		}
 		if a, b := m.Room("a").Low, m.Room("b").Low; a != "only 9.0 GB of 1.0 TB are free at /a" || b != "" {
-			t.Errorf("it says of a %q, and of b %q", a, b)
+			t.Errorf("the low-space warning is %q for a, and %q for b", a, b)
 		}
 		history := mirror.Status().Backends[0].History
 		if last := history[len(history)-1]; last.Kind != raidstorage.EventRoom || !last.LowRoom {
@@ -208,7 +208,7 @@ func TestLowSpaceThresholdIsConfigurable(t *testing.T) {
 			m := newMonitor(t, monitor.Config{Mirror: newMirror(t, disks), LeastFree: threshold})
 			synctest.Wait()
 			if low := m.Room("a").Low; (low != "") != want {
-				t.Errorf("with LeastFree %d and 50 bytes of 1000 free it says %q", threshold, low)
+				t.Errorf("with LeastFree %d and 50 of 1000 bytes free, the warning is %q", threshold, low)
 			}
 			m.SetLeastFree(60)
 			synctest.Wait()

@@ -136,7 +136,7 @@ func TestAProgramThatHangsIsKilledWithItsChildren(t *testing.T) {
 	pipe.SetReadDeadline(time.Now().Add(30 * time.Second))
 	output, err := io.ReadAll(pipe) // until all writers have closed it
 	if err != nil || string(output) != "begun" {
-		t.Errorf("it said %q, and its child: %v", output, err)
+		t.Errorf("the program printed %q, and its child: %v", output, err)
 	}
 	if !strings.Contains(log, "timed out and was killed") {
 		t.Errorf("the log has %q", log)

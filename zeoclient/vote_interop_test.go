@@ -117,7 +117,7 @@ func TestMetadataOfOtherTypesReachesAPythonServer(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err = txn.Vote(t.Context()); err != nil {
-				t.Errorf("%s, %s: the vote says %v", encoding, what, err)
+				t.Errorf("%s, %s: the vote returned %v", encoding, what, err)
 				continue
 			}
 			tid, err := txn.Finish(t.Context())

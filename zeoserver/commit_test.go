@@ -449,7 +449,7 @@ func TestShutdownEndsWithItsContext(t *testing.T) {
 	ctx, cancel := contextWithTimeout(t, 20*time.Millisecond)
 	defer cancel()
 	if err := srv.Shutdown(ctx); err == nil {
-		t.Error("a transaction was aborted and Shutdown says nothing")
+		t.Error("Shutdown returned no error, although it aborted a transaction")
 	}
 	holder.closed()
 }

@@ -211,9 +211,9 @@ func TestFencedServerDisconnectsClientsInsteadOfReturningErrors(t *testing.T) {
 			answers    bool
 		}{
 			"a backend reports that the leader is fenced": {err: &storage.BackendError{Backend: "a", Op: "load", Err: &storage.DeposedError{Term: 1, Newest: 2}}},
-			"it has lost its members":                     {err: &storage.UnavailableError{Need: 1}, fresh: errFenced},
-			"it did not know for a moment":                {err: &storage.UnavailableError{Need: 1}, fresh: errFenced, again: true, answers: true},
-			"it leads, and has no copy":                   {err: &storage.UnavailableError{Need: 1}, answers: true},
+			"a fenced leader has lost its backends":       {err: &storage.UnavailableError{Need: 1}, fresh: errFenced},
+			"leadership was briefly unconfirmed":          {err: &storage.UnavailableError{Need: 1}, fresh: errFenced, again: true, answers: true},
+			"the leader has no backend":                   {err: &storage.UnavailableError{Need: 1}, answers: true},
 		} {
 			var l leadershipCheck
 			srv := serveOnPipes(t, zeoserver.Config{Fresh: l.fresh, HandshakeTimeout: 2 * time.Second, Storages: map[string]storage.Storage{"1": failing{memstorage.New("mem"), c.err}}})

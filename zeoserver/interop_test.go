@@ -182,7 +182,7 @@ db.close()
 		if !lines.Scan() || lines.Text() != want {
 			cancel()
 			cmd.Wait()
-			t.Fatalf("the client says %q, not %q\n%s", lines.Text(), want, &stderr)
+			t.Fatalf("the client printed %q, want %q\n%s", lines.Text(), want, &stderr)
 		}
 	}
 	says("connected")

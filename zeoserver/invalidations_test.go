@@ -107,7 +107,7 @@ func TestRefillReadsLittleOfABusyLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		if oids, ok := q.since(tids[n-size]); !ok || len(oids) != 1 || len(q.entries) != size {
-			t.Errorf("%v apart: since the oldest it says %v, %v, with %d entries", apart, oids, ok, len(q.entries))
+			t.Errorf("%v apart: since(oldest) returned %v, %v, with %d entries", apart, oids, ok, len(q.entries))
 		}
 		if limit := 2 * windowGrowth * size; s.read > limit {
 			t.Errorf("%v apart: it has read %d transactions for %d, at most %d expected", apart, s.read, size, limit)

@@ -354,7 +354,7 @@ func TestReconnectingClientsLearnWhatChanged(t *testing.T) {
 		t.Errorf("of the last one: %v %v %v", got, oids, ok)
 	}
 	if _, _, ok := ask(tids[1]); ok {
-		t.Error("the queue says it knows what it cannot")
+		t.Error("the invalidation queue answered for a range that it does not cover")
 	}
 	last := c.commit(write{1, tids[0], "y"}, write{20, 0, "z"})
 	if got, oids, ok := ask(tids[8]); !ok || got != last || !slices.Equal(oids, []uint64{1, 10, 20}) {

@@ -50,7 +50,7 @@ func TestOnlyInteractiveStatusFallsBackToTheService(t *testing.T) {
 		t.Errorf("disable: exit status %d", status)
 	}
 	if !strings.Contains(errs.String(), "admin API at "+standard) || !strings.Contains(errs.String(), "add -admin "+service+"\n") {
-		t.Errorf("disable says %q", &errs)
+		t.Errorf("disable printed %q, want the default address and a hint to add -admin", &errs)
 	}
 	errs.Reset()
 	screen, tty := newTerminal(t, 100)

@@ -364,7 +364,7 @@ func TestReloadShowsTheDifferenceAndAppliesIt(t *testing.T) {
 		}
 	}
 	if last.Failure != nil || last.Type != admin.TypeEnd || len(last.Difference) != 2 {
-		t.Errorf("JSON says %+v", last)
+		t.Errorf("the last JSON message is %+v, want a success with two differences", last)
 	}
 	members("c b")
 	wantOne(t, s.zeo, 1, tid)

@@ -185,7 +185,7 @@ func TestOnlyTheDefaultAdminAddressIsOptional(t *testing.T) {
 		address  string
 	}{
 		"no file":                            {serveFlags{admin: defaultAdminAddress}, true, defaultAdminAddress},
-		"a silent file":                      {serveFlags{admin: defaultAdminAddress, config: silent}, true, defaultAdminAddress},
+		"a file without an admin address":    {serveFlags{admin: defaultAdminAddress, config: silent}, true, defaultAdminAddress},
 		"a file that sets the admin address": {serveFlags{admin: defaultAdminAddress, config: says}, false, "127.0.0.1:8181"},
 		"-admin":                             {serveFlags{admin: "8182", config: says, given: []string{"admin"}}, false, "127.0.0.1:8182"},
 		"-admin of a client":                 {serveFlags{admin: "http://localhost:8182/", given: []string{"admin"}}, false, "localhost:8182"},

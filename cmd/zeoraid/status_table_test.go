@@ -117,7 +117,7 @@ func TestTableShowsWhyCommitsHaveStopped(t *testing.T) {
 	}}
 	for _, want := range []string{"\nbackends contradict each other\n", "a new disk"} {
 		if text := renderTable(80, m, time.Time{}); !strings.Contains(text, want) {
-			t.Errorf("it does not say %q:\n%s", want, text)
+			t.Errorf("the table does not contain %q:\n%s", want, text)
 		}
 	}
 }
@@ -129,7 +129,7 @@ func TestTableShowsTheProblemOfTheLastReplica(t *testing.T) {
 		{Name: "a", Role: "full", State: "in sync", Reason: "the file was removed", Hint: "bring another one back"}, {Name: "b", Role: "full", State: "disabled", Reason: "a new disk"},
 	}}
 	if text := renderTable(80, m, time.Time{}); !strings.Contains(text, "\na: the file was removed\nbring another one back\n") {
-		t.Errorf("it does not say that:\n%s", text)
+		t.Errorf("the table does not show the cause and the hint:\n%s", text)
 	}
 }
 

@@ -87,7 +87,7 @@ func TestStatusLineAndDetails(t *testing.T) {
 		"backend b: in sync", c.mirror.Status().LastTID.String(), "epoch 2 ", "2 commits",
 	} {
 		if status != 2 || !strings.Contains(out, text) {
-			t.Errorf("status %d, details do not say %q:\n%s", status, text, out)
+			t.Errorf("status %d, details do not contain %q:\n%s", status, text, out)
 		}
 	}
 	status, out, _ = runContext(t.Context(), "details", "-json", "-admin", url)
@@ -126,7 +126,7 @@ func TestStatusLineAndDetailsOfAFollower(t *testing.T) {
 	status, out, _ = runContext(t.Context(), "details", "-admin", url)
 	for _, text := range []string{"backend b: failed", "async, configured as full", "1 transaction, 0.0 MiB behind", "1 of 1 backend", "injected fault", "zeoraid recover b"} {
 		if status != 0 || !strings.Contains(out, text) {
-			t.Errorf("status %d, details do not say %q:\n%s", status, text, out)
+			t.Errorf("status %d, details do not contain %q:\n%s", status, text, out)
 		}
 	}
 }

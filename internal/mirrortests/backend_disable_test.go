@@ -207,7 +207,7 @@ func TestDisableFailsForABackendBeingRemoved(t *testing.T) {
 		}
 		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Disable", <-disabled)
 		if r := w.Record(); slices.Contains(r.Disabled, "b3") {
-			t.Errorf("the record says that b3 is disabled: %+v", r)
+			t.Errorf("the membership record lists b3 as disabled: %+v", r)
 		}
 	})
 }

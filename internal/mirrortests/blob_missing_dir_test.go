@@ -488,7 +488,7 @@ func TestRecoveryOfAStorageWithoutBlobSupportFailsWithAHint(t *testing.T) {
 	err = m.Recover(t.Context(), "b3")
 	mirrorfixture.WantErr[*raidstorage.UnsupportedError](t, "Recover", err)
 	if !strings.Contains(err.Error(), "blob-dir") {
-		t.Errorf("it says %v", err)
+		t.Errorf("the error does not name blob-dir: %v", err)
 	}
 	d.wantInSync("b1", "b2")
 }

@@ -103,7 +103,7 @@ func TestV9ARecoveryCopiesRecordsWhoseBlobsAreLost(t *testing.T) {
 		<-events
 	}
 	if l := m.Status().Membership.LostBlobs; l == nil || l.Count != 2 || !slices.Equal(l.First, lost) {
-		t.Errorf("the record says that %+v are lost", l)
+		t.Errorf("the membership record lists the lost blobs %+v", l)
 	}
 	report := verify(t, m, raidstorage.VerifyOptions{})
 	if report.Findings != 4 || len(report.Wrong) > 0 || len(report.Degraded) > 0 || report.LostBlobs == nil || !slices.Equal(report.LostBlobs.First, lost) {

@@ -74,7 +74,7 @@ func TestCloseDoesNotWaitForAnOpenerThatHangs(t *testing.T) {
 		select {
 		case err := <-closed:
 			if !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf("Close: got %v, want an error that says that something hangs", err)
+				t.Errorf("Close: got %v, want DeadlineExceeded for the hung call", err)
 			}
 			if took := time.Since(start); took > 2*openTimeout {
 				t.Errorf("Close took %v, more than two deadlines", took)
@@ -98,7 +98,7 @@ func wantCloseReportsHungBackend(t *testing.T, m *raidstorage.Mirror, f *storage
 	select {
 	case err := <-closed:
 		if !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("Close: got %v, want an error that says that a backend hangs", err)
+			t.Errorf("Close: got %v, want DeadlineExceeded for the hung backend", err)
 		}
 		if took := time.Since(start); took > limit {
 			t.Errorf("Close took %v, more than %v", took, limit)

@@ -76,7 +76,7 @@ func TestRejectionsAgreeDespiteDifferentWording(t *testing.T) {
 				w.Backend("b1").Inject(storagetest.Fault{Call: c.at1, Times: 1, Err: c.b1})
 				w.Backend("b2").Inject(storagetest.Fault{Call: c.at2, Times: 1, Err: c.b2})
 				if _, err := mirrorfixture.Commit(m, 2, "refused"); !errors.Is(err, c.b1) && !errors.Is(err, c.b2) {
-					t.Errorf("got %v, want what one of the backends said", err)
+					t.Errorf("got %v, want the error of one of the backends", err)
 				}
 				w.MustCommit(m, 2, "another")
 				w.WantInSync("b1", "b2")

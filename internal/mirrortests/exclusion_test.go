@@ -25,7 +25,7 @@ func TestV6RecoveryWaitsForThePack(t *testing.T) {
 		w.Backend("b1").WaitFor(t.Context(), storagetest.CallStagePack, 1)
 		busy := mirrorfixture.WantErr[*raidstorage.BusyError](t, "Recover", m.RecoverWith(t.Context(), "b3", raidstorage.RecoverOptions{NoWait: true}))
 		if busy.Holder != "pack" || raidstorage.Classify(busy) != raidstorage.ClassRefusal {
-			t.Errorf("it says %v", busy)
+			t.Errorf("got %v, want a refusal that names the pack", busy)
 		}
 		mirrorfixture.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], NoWait: true}))
 		go func() { recovered <- m.Recover(t.Context(), "b3") }()
@@ -65,7 +65,7 @@ func TestV6PackWaitsForTheRecovery(t *testing.T) {
 		synctest.Wait()
 		busy := mirrorfixture.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], NoWait: true}))
 		if busy.Holder != "recovery of b2" {
-			t.Errorf("it says %v", busy)
+			t.Errorf("got %v, want an error that names the recovery of b2", busy)
 		}
 		go func() { packed <- m.Pack(t.Context(), raidstorage.PackOptions{Through: tids[2], GC: true}) }()
 		synctest.Wait()
@@ -94,7 +94,7 @@ func TestChangeAndPackExcludeEachOther(t *testing.T) {
 		c.NoWait = true
 		busy := mirrorfixture.WantErr[*raidstorage.BusyError](t, "Change", m.Change(t.Context(), c))
 		if busy.Holder != "pack" {
-			t.Errorf("it says %v", busy)
+			t.Errorf("got %v, want an error that names the pack", busy)
 		}
 		changed := make(chan error, 1)
 		go func() { changed <- m.Remove(t.Context(), "b2") }()

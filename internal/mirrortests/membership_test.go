@@ -24,14 +24,14 @@ func TestOnlyInSyncBackendsServeAfterACrash(t *testing.T) {
 		_, err := raidstorage.Open(t.Context(), w.Config)
 		start, ok := errors.AsType[*raidstorage.StartError](err)
 		if !ok || !strings.Contains(start.Backends["b1"], "not in sync") || !strings.Contains(start.Backends["b2"], mirrorfixture.ErrDown.Error()) {
-			t.Fatalf("start with the stale one alone: got %v, want a *StartError that says so", err)
+			t.Fatalf("start with only the stale backend: got %v, want a *StartError with the reason for each backend", err)
 		}
 		w.Config.Force = []string{"b1"} // the operator discards what only b2 holds
 		m = w.Start()
 		mirrorfixture.WantData(t, m, 1, "before")
 		record, _ := w.Register.Stored.Load(t.Context())
 		if !strings.Contains(record.Reason, "forced") {
-			t.Errorf("the record's reason is %q, want one that says that the start was forced", record.Reason)
+			t.Errorf("the membership record's reason is %q, want it to mention the forced start", record.Reason)
 		}
 	})
 }
@@ -46,7 +46,7 @@ func TestLateMembershipUpdateOfADeadProcessHasNoEffect(t *testing.T) {
 		w.WantInSync("b1")
 		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault { return mirrorfixture.RegisterIsLate })
 		if err := m.Recover(t.Context(), "b2"); err == nil {
-			t.Fatal("recovered although the record did not say so")
+			t.Fatal("Recover succeeded, although the membership record was not updated")
 		}
 		w.Crash(m)
 		m = w.Start()
@@ -80,7 +80,7 @@ func TestLateMembershipUpdateOfALiveProcessHasNoEffect(t *testing.T) {
 			return mirrorfixture.RegisterWorks
 		})
 		if err := m.Recover(t.Context(), "b2"); err == nil {
-			t.Fatal("recovered although the record did not say so")
+			t.Fatal("Recover succeeded, although the membership record was not updated")
 		}
 		w.MustCommit(m, 1, "b")
 		w.Register.On(nil)

@@ -77,7 +77,7 @@ func TestCorruptReferenceLosesNoObjects(t *testing.T) {
 			}
 		}
 		if r := verify(t, m, raidstorage.VerifyOptions{Repair: true}); r.Repaired != 1 || r.Findings != 1 {
-			t.Errorf("the verification says %+v", r)
+			t.Errorf("the verification reported %+v, want one finding and one repair", r)
 		}
 		mirrorfixture.WantData(t, d.storage("b1"), 0, root)
 	}

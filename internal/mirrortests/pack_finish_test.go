@@ -75,7 +75,7 @@ func TestRetriesOfAnInterruptedPackBackOff(t *testing.T) {
 				}
 				<-time.After(7 * time.Hour) // simulated time
 				if r := w.Record(); r.Unfinished != nil || len(r.Unpacked) > 0 {
-					t.Errorf("the record says %+v, unpacked %v", r.Unfinished, r.Unpacked)
+					t.Errorf("the membership record still has the unfinished pack %+v, unpacked %v", r.Unfinished, r.Unpacked)
 				}
 				w.WantInSync("b1", "b2")
 			})

@@ -148,7 +148,7 @@ func TestV1RecoveryAfterAnInterruptedPackDropsNothing(t *testing.T) {
 		// The next pack shows that the object is live, and which backend lacks it (rule K4).
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
 		if d := mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Pack", err); d.Backend != "b1" || d.OID != 10 || d.Serial != 0 {
-			t.Errorf("the next pack says %v", err)
+			t.Errorf("the next pack returned %v, want a difference in object 10 on b1", err)
 		}
 		w.WaitState(m, "b1", raidstorage.StateFailed)
 		mirrorfixture.WantData(t, m, 10, storagetest.Pickled("garbage", 11))
@@ -224,7 +224,7 @@ func TestPackIsComparedAfterACrash(t *testing.T) {
 		}
 		w.Crash(m)
 		if u := w.Record().Unfinished; u == nil || u.Through != through || !u.GC {
-			t.Fatalf("the record says of the pack: %+v", u)
+			t.Fatalf("the membership record has the wrong unfinished pack: %+v", u)
 		}
 		m = w.Start()
 		w.WaitState(m, "b3", raidstorage.StateFailed)

@@ -131,7 +131,7 @@ func TestPackFailsIfGarbageIsRelinkedInEveryAttempt(t *testing.T) {
 		epoch := w.Record().Epoch
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
 		if i := mirrorfixture.WantErr[*raidstorage.InvalidError](t, "Pack", err); !strings.Contains(i.Reason, "repeatedly") {
-			t.Errorf("it says %v", err)
+			t.Errorf("the error does not mention the repeated attempts: %v", err)
 		}
 		if r := w.Record(); r.Epoch != epoch {
 			t.Errorf("the record was changed: %s", r.Reason)

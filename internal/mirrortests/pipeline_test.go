@@ -285,7 +285,7 @@ func TestCommitsGoOneAtATimeWithAnyOtherBackend(t *testing.T) {
 			}
 		}
 		if n := count(b2, storagetest.CallVote); n != 2 { // including one vote at startup
-			t.Errorf("%d votes while a finish is under way", n)
+			t.Errorf("%d votes while a finish is in progress", n)
 		}
 		b2.Release()
 		<-voted

@@ -130,10 +130,10 @@ func TestRemovedBackendLeavesTheInSyncSetBeforeItIsClosed(t *testing.T) {
 			t.Fatal(err)
 		}
 		if inRecord {
-			t.Error("it was closed while the record named it, or not at all")
+			t.Error("the backend was closed while it was recorded as in sync, or not at all")
 		}
 		if _, err := gone.LastTID(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
-			t.Errorf("the storage says %v", err)
+			t.Errorf("the removed storage returned %v, want ErrClosed", err)
 		}
 		wantBackends(t, m, "b1", "b3")
 		w.WantInSync("b1", "b3")
@@ -207,7 +207,7 @@ func TestPlanAndEventsDescribeTheSameChange(t *testing.T) {
 		for e := range events {
 			if e.Kind == raidstorage.EventChange {
 				if e.Reason != want || !strings.Contains(e.String(), want) {
-					t.Errorf("the event says %q", e)
+					t.Errorf("the event has the wrong reason: %q", e)
 				}
 				break
 			}
@@ -231,7 +231,7 @@ func TestPlanAndEventsDescribeTheSameChange(t *testing.T) {
 			t.Errorf("b1 had %d loads more, although b3 is the first one in sync", after-before)
 		}
 		if err := m.Change(t.Context(), m.Settings()); err != nil {
-			t.Errorf("nothing changes, and Change says %v", err)
+			t.Errorf("Change with unchanged settings returned %v", err)
 		}
 	})
 }
@@ -276,7 +276,7 @@ func testRemoveCancelsRecovery(t *testing.T, noWait bool) {
 			t.Errorf("it waited %v, as if the recovery had failed by itself", waited)
 		}
 		if err := <-recovered; err == nil {
-			t.Error("the recovery says that it succeeded")
+			t.Error("the recovery reported success")
 		}
 		wantBackends(t, m, "b1", "b2")
 		w.WantInSync("b1", "b2")

@@ -75,7 +75,7 @@ func TestLastReachableInSyncBackendIsNotRemoved(t *testing.T) {
 			return mirrorfixture.RegisterFails
 		})
 		if err := m.Recover(t.Context(), "b2"); err == nil {
-			t.Fatal("the recovery says that it succeeded")
+			t.Fatal("the recovery reported success")
 		}
 		w.SetDown(false, "b2")
 		first := true

@@ -182,7 +182,7 @@ func TestV1DivergenceBelowThePackHorizonIsFound(t *testing.T) {
 		mustPack(t, m, later)
 		d := mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 		if d.First != intruder || d.Common == 0 {
-			t.Errorf("it says %v, want the first difference at %v", d, intruder)
+			t.Errorf("got %v, want the first difference at %v", d, intruder)
 		}
 	})
 }
@@ -202,7 +202,7 @@ func TestV1AnotherDatabaseBelowThePackHorizonIsRefused(t *testing.T) {
 		mustPack(t, m, tids[2])
 		d := mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{Rollback: true}))
 		if d.Common != 0 {
-			t.Errorf("it says %v", d)
+			t.Errorf("got %v, want no common transaction", d)
 		}
 		mirrorfixture.WantData(t, foreign, 50, storagetest.Pickled("other child"))
 	})

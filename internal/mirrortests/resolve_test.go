@@ -101,7 +101,7 @@ func TestRestartWithHalfOfAQuorumServesNothing(t *testing.T) {
 				t.Fatalf("start without %s: got %v, want *StartError", away, err)
 			}
 			if !strings.Contains(start.Backends[away], mirrorfixture.ErrDown.Error()) {
-				t.Errorf("the error says of %s: %q", away, start.Backends[away])
+				t.Errorf("the error gives the wrong reason for %s: %q", away, start.Backends[away])
 			}
 			w.SetDown(false, away)
 		}

@@ -130,7 +130,7 @@ func TestForceAppliesOnceAcrossLeaderChanges(t *testing.T) {
 				_, err := raidstorage.Open(t.Context(), w.Config)
 				refused := mirrorfixture.WantErr[*raidstorage.StartError](t, "a start with the same Force", err)
 				if want := "start once without it"; !strings.Contains(refused.Hint, want) {
-					t.Errorf("the hint does not say %q: %s", want, refused.Hint)
+					t.Errorf("the hint does not contain %q: %s", want, refused.Hint)
 				}
 				w.Config.ForceAgain = true
 				mirrorfixture.WantData(t, w.Start(), 1, "one")

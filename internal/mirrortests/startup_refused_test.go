@@ -26,7 +26,7 @@ func (w *world) wantLines(what string, want ...string) {
 	}
 	for i, text := range want {
 		if i >= len(lines) || !strings.Contains(lines[i], text) {
-			w.T.Errorf("%s: line %d does not say %q:\n%s", what, i, text, strings.Join(lines, "\n"))
+			w.T.Errorf("%s: line %d does not contain %q:\n%s", what, i, text, strings.Join(lines, "\n"))
 		}
 	}
 	if text := e.Error(); strings.Contains(text, "\n") || !strings.Contains(text, want[1]) {

@@ -42,7 +42,7 @@ func TestK7StartWithACopyThatDroppedAPartOfTheLastTransaction(t *testing.T) {
 				m := w.Start()
 				w.MustCommit(m, 0, storagetest.Pickled("root goes on"))
 				if report := verify(t, m, raidstorage.VerifyOptions{}); report.Findings != 0 {
-					t.Errorf("the verification says %+v", report.Listed)
+					t.Errorf("the verification found %+v", report.Listed)
 				}
 				mustPack(t, m, raidstorage.MaxTID)
 				w.wantPacked(w.Record().PackHorizon)

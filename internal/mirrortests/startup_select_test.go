@@ -148,7 +148,7 @@ func TestDivergedReplicasNeedAnOperator(t *testing.T) {
 				e := w.refused(what)
 				for _, want := range []string{"b1 holds 3 transactions, the last from 2000-01-01 00:01:00.000000014 UTC", "2 of them, starting", "-force b1 or -force b2", "saved in a file"} {
 					if !strings.Contains(e.Error(), want) {
-						t.Errorf("it does not say %q: %v", want, e)
+						t.Errorf("the error does not contain %q: %v", want, e)
 					}
 				}
 				w.Config.Force = []string{"b1"}
@@ -430,7 +430,7 @@ func TestDatabaseIsNotExcludedInFavorOfAnEmptyOne(t *testing.T) {
 					return
 				}
 				if e := w.refused("another database was named"); !strings.Contains(e.Hint, "-force b1") {
-					t.Errorf("it is said: %v", e)
+					t.Errorf("the hint does not suggest -force b1: %v", e)
 				}
 				w.Config.Force = []string{"b1"}
 				mirrorfixture.WantData(t, w.Start(), 1, "site 4")

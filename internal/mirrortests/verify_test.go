@@ -216,7 +216,7 @@ func TestVerifyHonorsItsRateLimitAndAllowsCommits(t *testing.T) {
 		w.MustCommit(m, 1, storagetest.Pickled("meanwhile"))
 		busy := mirrorfixture.WantErr[*raidstorage.BusyError](t, "Pack", m.Pack(t.Context(), raidstorage.PackOptions{Through: last, NoWait: true}))
 		if busy.Holder != "verification" {
-			t.Errorf("it says %v", busy)
+			t.Errorf("got %v, want an error that names the verification", busy)
 		}
 		go func() { packed <- m.Pack(t.Context(), raidstorage.PackOptions{Through: last}) }()
 		report := <-done

@@ -247,7 +247,7 @@ func TestAbandonedRequestGetsNoSession(t *testing.T) {
 		t.Errorf("the canceled request got %v, want context.Canceled", err)
 	}
 	if line := <-log; !strings.Contains(line, "backend request failed") {
-		t.Errorf("the port says %q", line)
+		t.Errorf("the port logged %q, want a failed backend request", line)
 	}
 	close(open)
 	dial(t, dialOptions(t, address, 1))

@@ -151,7 +151,7 @@ func TestPipelinedFinishes(t *testing.T) {
 	}
 	select {
 	case <-closed:
-		t.Error("it is closed, and finishes are under way")
+		t.Error("Close returned while finishes were in progress")
 	default:
 	}
 	close(disk.synced)

@@ -42,6 +42,6 @@ func TestServeContinuesIfTheDefaultAdminAddressIsInUse(t *testing.T) {
 		t.Errorf("%q, %v", line, err)
 	}
 	if !strings.Contains(log.String(), "address already in use") || !strings.Contains(log.String(), "<admin>") {
-		t.Errorf("the log does not say why there is no control:\n%s", &log)
+		t.Errorf("the log does not explain why the admin API is unavailable:\n%s", &log)
 	}
 }
