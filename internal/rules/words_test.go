@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -28,10 +29,12 @@ func TestRetiredWords(t *testing.T) {
 }
 
 // TestTestNamesAvoidRetiredWords checks the names of tests and of the other top-level
-// declarations in test files.
+// declarations in test files, and literal subtest names and failure messages.
 func TestTestNamesAvoidRetiredWords(t *testing.T) {
 	t.Parallel()
 	check := newNameCheck(t)
+	// Lower case only, so that a message can name a released identifier such as Lend.
+	retired := regexp.MustCompile(`\b(` + retiredWords + `|told|tells|nobody|anew)\b`)
 	for _, s := range sources(t) {
 		if !s.test {
 			continue
@@ -39,6 +42,11 @@ func TestTestNamesAvoidRetiredWords(t *testing.T) {
 		for _, id := range declaredNames(s.file) {
 			if word := check.retiredWord(id.Name); word != "" {
 				t.Errorf("%s: %s uses the retired word %q; see the glossary in CONTRIBUTING.md", s.at(id), id.Name, word)
+			}
+		}
+		for _, text := range subtestNamesAndMessages(s.file) {
+			if word := retired.FindString(text.Value); word != "" {
+				t.Errorf("%s: %s uses the retired word %q; see the glossary in CONTRIBUTING.md", s.at(text), text.Value, word)
 			}
 		}
 	}
@@ -131,4 +139,19 @@ func declaredNames(file *ast.File) (names []*ast.Ident) {
 		}
 	}
 	return names
+}
+
+// subtestNamesAndMessages returns the literals that are the first argument of a method such as
+// t.Run or t.Errorf.
+func subtestNamesAndMessages(file *ast.File) (texts []*ast.BasicLit) {
+	methods := []string{"Run", "Error", "Errorf", "Fatal", "Fatalf", "failf"}
+	for n := range ast.Preorder(file) {
+		if call, ok := n.(*ast.CallExpr); ok && len(call.Args) > 0 {
+			method, isMethod := call.Fun.(*ast.SelectorExpr)
+			if text, ok := call.Args[0].(*ast.BasicLit); ok && isMethod && slices.Contains(methods, method.Sel.Name) {
+				texts = append(texts, text)
+			}
+		}
+	}
+	return texts
 }
