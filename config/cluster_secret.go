@@ -68,10 +68,24 @@ func (b *builder) clientCertificates(zeo *node) {
 
 // derivedTLS returns the configuration for both ends of a connection between hosts.
 func (c *Cluster) derivedTLS() (*tls.Config, error) {
-	config, err := hostkey.Secrets(c.Secrets).TLS(hostkey.Host)
-	if err != nil || c.Store == nil {
-		return config, err
+	config, err := c.issueTLS()
+	if err != nil {
+		return nil, err
 	}
+	return c.bindToStore(config), nil
+}
+
+// issueTLS issues a certificate, which costs as much as a handshake.
+func (c *Cluster) issueTLS() (*tls.Config, error) {
+	return hostkey.Secrets(c.Secrets).TLS(hostkey.Host)
+}
+
+// bindToStore returns config, restricted to the hosts of this host's current etcd store (rule J8).
+func (c *Cluster) bindToStore(config *tls.Config) *tls.Config {
+	if c.Store == nil {
+		return config
+	}
+	config = config.Clone()
 	config.ServerName = hostkey.NameFor(c.Store())
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !hostkey.Admits(c.Store(), hello.ServerName) {
@@ -79,7 +93,7 @@ func (c *Cluster) derivedTLS() (*tls.Config, error) {
 		}
 		return nil, nil
 	}
-	return config, nil
+	return config
 }
 
 // embeddedSeat returns the leader lock in the members of the listed hosts. It prefers the local one.

@@ -3,6 +3,7 @@ package config
 import (
 	"context"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
@@ -19,10 +20,17 @@ func (c *Cluster) LeaderTimeout() time.Duration { return 2*c.Lease + leaderTimeo
 // LeaderClient returns the options with which a standby connects to the leader's ZEO server, given
 // the address of that host's cluster port.
 func (c *Cluster) LeaderClient() zeoclient.Options {
+	clientTLS := c.clientTLS // reads the files each time, because they may have been renewed
+	if c.SecretFile != "" {
+		clientTLS = sync.OnceValues(c.issueTLS) // a standby dials many times during a takeover
+	}
 	return zeoclient.Options{Label: c.Self, Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
-		tlsConfig, err := c.clientTLS()
+		tlsConfig, err := clientTLS()
 		if err != nil {
 			return nil, err
+		}
+		if c.SecretFile != "" {
+			tlsConfig = c.bindToStore(tlsConfig)
 		}
 		return cluster.DialLeader(ctx, address, tlsConfig)
 	}}

@@ -19,9 +19,12 @@ import (
 )
 
 const (
-	// searchInterval is the delay between attempts to reach the leader while clients wait, and
-	// idleSearchInterval while there are none.
-	searchInterval     = 20 * time.Millisecond
+	// While clients wait, the delay between attempts to reach the leader grows from searchInterval
+	// to maxSearchInterval. Each attempt costs two hosts a TLS handshake, which slows the takeover
+	// that it waits for. The maximum is well below defaultClaimPeriod.
+	searchInterval    = 20 * time.Millisecond
+	maxSearchInterval = 80 * time.Millisecond
+	// idleSearchInterval is the delay while there are no clients.
 	idleSearchInterval = 250 * time.Millisecond
 	// gapTimeout limits how long a new leader reads its log for the sake of its clients.
 	gapTimeout = 2 * time.Second
@@ -72,7 +75,7 @@ type attempt struct {
 // clients are waiting, it gives up after the timeout (rule W10).
 func (s *servedStorage) findLeader(ctx context.Context) (*link, error) {
 	g := s.service.g
-	interval := idleSearchInterval
+	interval, rounds := idleSearchInterval, 0
 	ctx, cancel := context.WithCancel(ctx)
 	failures := make(map[string]error)
 	var timedOut <-chan struct{} // nil until there are clients
@@ -92,7 +95,8 @@ func (s *servedStorage) findLeader(ctx context.Context) (*link, error) {
 			return nil, noLeaderError(g.cfg.Timeout, failures)
 		case <-next.C:
 			if g.current.Load() == s.service { // the service may start during the search
-				interval, timedOut = searchInterval, timer.C
+				rounds++
+				interval, timedOut = min(time.Duration(rounds)*searchInterval, maxSearchInterval), timer.C
 			}
 			next.Reset(interval)
 			addresses, err := g.cfg.Leaders()

@@ -460,3 +460,26 @@ func TestAStandbyConformsToTheStorageContract(t *testing.T) {
 		}
 	}
 }
+
+// Each attempt costs a TLS handshake, so that too many of them starve the takeover.
+func TestAStandbyWithoutALeaderDialsLessOften(t *testing.T) {
+	t.Parallel()
+	const timeout = 2 * time.Second
+	var rounds atomic.Int64
+	s := newSite(t, func(cfg *gateway.Config) {
+		if leaders := cfg.Leaders; cfg.Client.Label == "two" {
+			cfg.Timeout = timeout
+			cfg.Leaders = func() ([]string, error) {
+				rounds.Add(1)
+				return leaders()
+			}
+		}
+	})
+	rounds.Store(0)
+	began := time.Now()
+	s.isolate(s.hosts[1])
+	s.await("the standby gives up", func() bool { return !s.hosts[1].Serving() })
+	if got, took := rounds.Load(), time.Since(began); got > int64(took/(50*time.Millisecond)) {
+		t.Errorf("the standby dialed each host %d times in %v", got, took)
+	}
+}
