@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -16,7 +17,9 @@ import (
 const (
 	transferTimeout = 2 * time.Minute
 	electionTimeout = 30 * time.Second
-	pollInterval    = 100 * time.Millisecond
+	// settleTimeout bounds the wait for the new leader to open its mirrors.
+	settleTimeout = 10 * time.Second
+	pollInterval  = 100 * time.Millisecond
 )
 
 // Paths of the requests for a leadership transfer and for a forced takeover.
@@ -41,7 +44,22 @@ func (s *Server) lead(q *request) {
 		if j.err = s.cfg.Cluster.HandOver(ctx, next); j.err == nil {
 			j.err = s.awaitLeader(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host }, nil)
 		}
+		if j.err == nil {
+			s.awaitReady(ctx, s.cfg.Cluster.Status().Leader)
+		}
 	})
+}
+
+// awaitReady waits while leader holds the leader lock but reports that it is not ready, so that the
+// operator's next command is not refused. A leader whose mirror has failed never becomes ready.
+func (s *Server) awaitReady(ctx context.Context, leader cluster.Leader) {
+	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	for s.cfg.Cluster.Status().Leader.Term == leader.Term && s.probe(ctx, leader) == http.StatusServiceUnavailable {
+		if backoff.Sleep(ctx, pollInterval) != nil {
+			return
+		}
+	}
 }
 
 func noCluster() Failure {
@@ -164,20 +182,26 @@ func (s *Server) awaitTermEnd(ctx context.Context, leader cluster.Leader, timeou
 
 // isReady reports whether leader is another host whose admin API confirms that it serves clients.
 func (s *Server) isReady(ctx context.Context, leader cluster.Leader) bool {
+	return s.probe(ctx, leader) == http.StatusOK
+}
+
+// probe returns the status code of leader's readiness probe, or 0 if leader is this host or cannot
+// be reached.
+func (s *Server) probe(ctx context.Context, leader cluster.Leader) int {
 	at, err := parseTarget(leader.Admin)
 	if leader.Name == s.cfg.Host || leader.Admin == "" || err != nil || at.socket != "" {
-		return false
+		return 0
 	}
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, at.url.JoinPath("readyz").String(), nil)
 	if err != nil {
-		return false
+		return 0
 	}
 	answer, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(r)
 	if err != nil {
-		return false
+		return 0
 	}
 	defer answer.Body.Close()
-	return answer.StatusCode == http.StatusOK
+	return answer.StatusCode
 }

@@ -77,3 +77,28 @@ func TestForceIsRefusedWithoutWaitingWhileTheLeaderServes(t *testing.T) {
 		t.Errorf("the answer is %s", answer)
 	}
 }
+
+func TestSwitchoverReturnsWhenTheNewLeaderIsReady(t *testing.T) {
+	t.Parallel()
+	const refusals = 3
+	var probes atomic.Int64
+	next := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		if probes.Add(1) <= refusals {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+	defer next.Close()
+	h := newHosts(t)
+	h.leads("one", h.at["one"])
+	h.members["one"].handOver = func(name string) error {
+		leader := cluster.Leader{Host: cluster.Host{Name: name, Admin: next.Listener.Addr().String()}}
+		h.members["one"].setStatus(cluster.Status{Role: cluster.StandsBy, Leader: leader})
+		return nil
+	}
+	if end, err := h.client("one").Lead(t.Context(), "two", nil); err != nil || end.Failure != nil {
+		t.Fatalf("%+v, %v", end, err)
+	}
+	if got := probes.Load(); got <= refusals {
+		t.Errorf("the switchover returned after %d probes, before the new leader was ready", got)
+	}
+}
