@@ -55,6 +55,7 @@ func TestPackUploadsNothingAndIdleArchiverOnlyListsRuns(t *testing.T) {
 	})
 }
 
+// Without rule B5: A restore to a time before the pack silently lacks revisions.
 func TestPackPastTheArchiveStartsATimelineAndLeavesAGap(t *testing.T) {
 	withSite(t, func(s *site) {
 		first := s.commit(s.db, "a", "kept")
@@ -77,6 +78,7 @@ func TestPackPastTheArchiveStartsATimelineAndLeavesAGap(t *testing.T) {
 	})
 }
 
+// Without rule B3: After a forced start, new transactions are appended to discarded ones.
 func TestTimeSelectsTheTimelineThatClientsSaw(t *testing.T) {
 	withSite(t, func(s *site) {
 		good := s.commit(s.db, "good")
@@ -141,6 +143,8 @@ func TestLocationWithoutArchiveIsRefused(t *testing.T) {
 	})
 }
 
+// Without rule B4: A staging server makes its own state the latest, and production's history
+// expires.
 func TestAnotherDatabaseIsRefusedUntilAdopted(t *testing.T) {
 	for name, ids := range map[string][2]string{"mirrors": {"production", "staging"}, "files": {"", ""}} {
 		t.Run(name, func(t *testing.T) {
@@ -164,6 +168,7 @@ func TestAnotherDatabaseIsRefusedUntilAdopted(t *testing.T) {
 	}
 }
 
+// Without rule B1: A fenced leader or a cloned server replaces a segment with a different history.
 func TestClonesAreKeptApartAndReported(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.commit(s.db, "a")
@@ -198,6 +203,7 @@ func TestFencedLeaderCannotStartARun(t *testing.T) {
 	})
 }
 
+// Without rule B2: After a crash, a restore point looks complete and is not.
 func TestNextRunResumesAfterACrashAtAnyRequest(t *testing.T) {
 	withSite(t, func(s *site) {
 		for n, crashed := 0, true; crashed; n++ {

@@ -68,6 +68,8 @@ func (s *site) restoresBlob(tid storage.TID, want string) {
 	}
 }
 
+// Without rule B10: A routine base records a blob as lost, or archives a rotted copy, and expiry
+// deletes the only good one.
 func TestRoutineBaseKeepsABlobThatTheMirrorHasDamaged(t *testing.T) {
 	for name, damage := range map[string]func(*site, []string){
 		"lost on both":         func(s *site, files []string) { s.ok(errors.Join(os.Remove(files[0]), os.Remove(files[1]))) },

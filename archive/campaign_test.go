@@ -29,6 +29,11 @@ import (
 // archive's reports against a journal. RAIDSTORAGE_ARCHIVE_HISTORIES sets the number of histories,
 // and RAIDSTORAGE_FIRST the first seed. Object names and keys are random, so a seed repeats the
 // faults of a history, but not always its result.
+//
+// Without rule B6: Expiry deletes a blob just after a writer has decided not to upload it.
+//
+// Without rule B11: The header with the only copy of a key expires, and the server keeps verifying
+// from its memory.
 func TestDamageHistories(t *testing.T) {
 	t.Parallel()
 	count, first := seeded.Histories(t, "RAIDSTORAGE_ARCHIVE_HISTORIES", 3)

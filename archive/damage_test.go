@@ -226,6 +226,8 @@ func TestPackDuringABaseOmitsRemovedBlobs(t *testing.T) {
 	s.ok(err)
 }
 
+// Without rule B9: The backup gives corrupted data a valid checksum, and outlives the intact
+// replica.
 func TestCorruptionInTheSourceIsNeverArchived(t *testing.T) {
 	t.Parallel()
 	s, dir := newSite(t, archive.Options{}), t.TempDir()

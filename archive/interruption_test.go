@@ -39,6 +39,8 @@ func (s *site) failPart(index int, err error) {
 	})
 }
 
+// Without rule B13: A base never completes on a store that restarts daily. A full disk prevents the
+// expiry that would free it.
 func TestInterruptedBaseContinuesWithItsNextPart(t *testing.T) {
 	for name, restart := range map[string]bool{"outage": false, "restart": true} {
 		t.Run(name, func(t *testing.T) {
@@ -200,6 +202,7 @@ func TestExpiryPrecedesAThirdBase(t *testing.T) {
 	})
 }
 
+// Without rule B8: A wrong clock or a damaged base leaves nothing to restore from.
 func TestExpiryKeepsTheOlderBaseIfItsSuccessorHasRotted(t *testing.T) {
 	withSite(t, func(s *site) {
 		_, newer := s.twoBases(true)
@@ -214,6 +217,8 @@ func TestExpiryKeepsTheOlderBaseIfItsSuccessorHasRotted(t *testing.T) {
 	})
 }
 
+// Without rule B12: One corrupt part hides an intact older base. A proxy's 404 drops a blob from a
+// restore.
 func TestRestoreReplacesCorruptPartsFromAnotherBase(t *testing.T) {
 	withSite(t, func(s *site) {
 		older, newer := s.twoBases(true)

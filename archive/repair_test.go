@@ -8,6 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 )
 
+// Without rule B7: A store corrupts one upload, and an hour of transactions is lost.
 func TestCorruptMergedSegmentGivesWayToItsOriginals(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.threeSegments()

@@ -12,6 +12,9 @@ import (
 
 // A forced takeover does not discard commits that were acknowledged after the operator requested
 // it.
+//
+// Without rule H16: The operator forces one host, but another is faster. It acknowledges commits
+// for a minute and dies, and the forced host discards them.
 func TestForceEndsWhenAnotherHostLeadsFirst(t *testing.T) {
 	t.Parallel()
 	for _, atStart := range []bool{true, false} {

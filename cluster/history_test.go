@@ -10,6 +10,8 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 )
 
+// Without rule H12: etcd is restored from a backup. Its record lists a backend that has since left
+// I and lacks acknowledged commits.
 func TestRestoredElectionService(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		dir := t.TempDir()

@@ -81,6 +81,8 @@ func TestStartDelayLetsThePreferredHostWin(t *testing.T) {
 	})
 }
 
+// Without rule H17: Every upload fails although two hosts have space. A fault that follows the
+// leader makes the leadership flap. Setting a priority during an upgrade disables failover.
 func TestFaultyLeaderHandsOver(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one", priority(9))

@@ -68,6 +68,8 @@ func TestStoppedLeaderHandsOverAtOnce(t *testing.T) {
 	})
 }
 
+// Without rule H6: A leader that reaches no backend never learns that it was fenced, and is
+// unavailable when the next leader dies.
 func TestPartitionedLeaderLearnsThatItIsFenced(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
@@ -136,6 +138,7 @@ func TestLeaderSurvivesAnElectionServiceOutage(t *testing.T) {
 	})
 }
 
+// Without rule H8: A host that hangs while leading or taking over keeps the leader lock forever.
 func TestHungLeaderLosesTheLock(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")
@@ -297,6 +300,8 @@ func configured(digest string) func(*cluster.Config) {
 	}
 }
 
+// Without rule H13: Roles and quorums change with the leader. A leader that is cut off from the
+// backends but not from etcd keeps the lock while nothing can commit.
 func TestHostWithADifferentConfigurationLeadsOnlyByForce(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		one := t.host("one")

@@ -65,6 +65,9 @@ func (*oneTerm) Notice(err error) error                 { return err }
 func (o *oneTerm) Sent(string) uint64                   { return o.sent }
 
 // Backends can confirm a term, but not while the in-sync set is in doubt (rule H9).
+//
+// Without rule H9: All backends but one confirm the term. The next leader has only that one, and
+// has acknowledged further commits on it.
 func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -18,6 +18,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
+// Without rule H2: A fenced leader reads its successor's record, and adds a backend that lacks the
+// next acknowledged commit.
 func TestLeaderLockConforms(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)

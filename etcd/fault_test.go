@@ -203,7 +203,8 @@ func TestHungNodeDelaysOnlyOneCall(t *testing.T) {
 	}
 }
 
-// A paused etcd expires the leader's lease as soon as it continues.
+// Without rule H21: A paused etcd expires the lease when it continues, and a standby deposes a
+// healthy leader.
 func TestPauseOfEtcdLeavesTheLockToTheLeader(t *testing.T) {
 	t.Parallel()
 	nodes := startNodes(t, 1)

@@ -32,6 +32,9 @@ func linearizable(h lineartest.History) bool {
 
 // Each client prefers another member of a three-member etcd. Proxies drop some responses, so that
 // clients repeat requests that have taken effect, on the next member.
+//
+// Without rule H1: Two hosts lead in the same term and cannot be distinguished. One serves without
+// the commits that the other acknowledged.
 func TestLockAndStoreAreLinearizable(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex

@@ -407,6 +407,8 @@ func stagedPackTo(t *testing.T, s *filestorage.Storage, through storage.TID, swi
 	}
 }
 
+// Without rule K10: Blobs of rolled-back transactions stay forever; or a wrong `blob-dir` deletes
+// the blobs of another database.
 func TestAPackRemovesBlobsOfRolledBackTransactions(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ staged, frees, dropOld bool }{{false, false, false}, {false, true, true}, {true, false, true}, {true, true, false}} {

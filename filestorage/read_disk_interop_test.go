@@ -15,8 +15,11 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// A read with RWF_NOWAIT can start I/O, and blocks once the queue of a hung device is full. There are
-// more objects than the queue has places, too far apart for one request to cover two.
+// There are more objects than the device's queue has places, too far apart for one request to cover
+// two.
+//
+// Without rule D2: A client waits for one disk although another has the object. `RWF_NOWAIT` alone
+// starts I/O for a missing page, and blocks when the device's queue is full.
 func TestColdLoadsNeverBlockOnAHungDevice(t *testing.T) {
 	const objects = 300
 	disk := disktest.NewBlock(t, 128<<20)

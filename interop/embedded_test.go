@@ -107,6 +107,8 @@ func oneHostLosesItsData(t *testing.T) {
 	r.settle()
 	two.hasNewMember(before)
 
+	// Without rule J7: A copy of a machine votes in place of the original, or leads with a stale
+	// copy of its backend.
 	t.Log("a copy of a host starts on another machine")
 	before = three.identity()
 	three.stop()
@@ -132,6 +134,8 @@ func oneHostLosesItsData(t *testing.T) {
 	r.audit()
 }
 
+// Without rule J5: The new store trusts a stale backend. Or an emptied host starts term 1 again,
+// and H12 bars all others from leading.
 func mostHostsAreLost(t *testing.T) {
 	// The hosts that would found a store in a new cluster are the ones that lose their data.
 	r, one, two, survivor := startThreeHosts(t)
@@ -317,6 +321,8 @@ func (r *embeddedRig) useFiles(certificate, authorities clientFiles) {
 	r.ledger.tls.Store(&tls.Config{Certificates: []tls.Certificate{certificate.certificate}, RootCAs: authorities.authorities, ServerName: hostkey.ServerName})
 }
 
+// Without rule J6: An application changes the record. The token, which crosses the network in clear
+// text, reveals the secret.
 func onlyTheSecretAdmits(t *testing.T) {
 	r := newWatchedRig(t, "one", "two", "three")
 	one, two, three := r.hosts[0], r.hosts[1], r.hosts[2]

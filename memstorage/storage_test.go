@@ -161,6 +161,8 @@ func TestOtherHandlesAreNotified(t *testing.T) {
 	}
 }
 
+// Without rule M5: The truncation arrives after the backend was recovered, and removes an
+// acknowledged transaction.
 func TestTruncateAfterCutsObjectsAndLog(t *testing.T) {
 	t.Parallel()
 	s := New("")

@@ -368,6 +368,8 @@ class Returning(Case):
         self.refused(f"its container {self.news} has been deleted too", f"{self.news}/page")
         self.expect(0, "(?s)1 item returned.*1 item returned", self.news, f"{self.news}/page", "-yes")
 
+    # Without rule B16: A pack removes objects that were written but not yet attached. A page that
+    # was moved out loses its later edits.
     def test_child_that_was_moved_out_stays(self) -> None:
         from plone import api
 

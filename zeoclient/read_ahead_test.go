@@ -112,6 +112,8 @@ func TestReadAheadSavesRoundTrips(t *testing.T) {
 }
 
 // An optional load must not fault a backend, whatever it answers.
+//
+// Without rule R6: A record that is not in the page cache degrades a healthy backend.
 func TestOptionalLoadOfAMirror(t *testing.T) {
 	t.Parallel()
 	mirror := storagetest.NewMirror(t, "a", "b")

@@ -285,6 +285,8 @@ func (t auditedTxn) Vote(ctx context.Context) (storage.Vote, error) {
 
 // A wrapper's own check is reported by the vote. If the wrapper prepares the transaction and then
 // rejects it, the client is disconnected, and other commits continue.
+//
+// Without rule A4: The wrapper's own check rejects a transaction whose vote has already succeeded.
 func TestAWrapperDecidesWhetherToPrepare(t *testing.T) {
 	t.Parallel()
 	for _, prepares := range []bool{false, true} {

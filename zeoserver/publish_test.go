@@ -23,6 +23,7 @@ func serving(s storage.Storage) zeoserver.Config {
 	return zeoserver.Config{Storages: map[string]storage.Storage{"1": s}}
 }
 
+// Without rule R3: A client caches the old revision forever.
 func TestLoadOvertakenByACommitIsNotReportedAsCurrent(t *testing.T) {
 	t.Parallel()
 	withSyncAndAsyncLoads(t, func(t *testing.T, s *stallStorage, srv *server) {

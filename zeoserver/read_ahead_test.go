@@ -119,6 +119,9 @@ func TestSideChannelLoadsAhead(t *testing.T) {
 }
 
 // TestCommitDuringLoadAhead commits after an extra object was read and before the reply is queued.
+//
+// Without rule R4: An extra object is read, T changes it, and the reply follows T's invalidation.
+// The client never requested the object, and caches it as current.
 func TestCommitDuringLoadAhead(t *testing.T) {
 	for _, onMain := range []bool{false, true} {
 		stall := newStall()
@@ -239,6 +242,8 @@ func TestSideChannelOfHistoricalView(t *testing.T) {
 	side.expectAhead(side.beginAhead(100, zeowire.None()), t1, span(0, t1, 0), span(200, t1, 0), span(300, t1, 0))
 }
 
+// Without rule R5: A load balancer or a failover sends a side channel to a restored server, where
+// the same tid names other data.
 func TestSideChannelLifetime(t *testing.T) {
 	s := serveOne(t, memstorage.New("m"), zeoserver.Config{})
 	main := s.connect(t)

@@ -30,6 +30,8 @@ func (c *client) failsWith(class, reason, name string, args ...zeowire.Value) {
 	}
 }
 
+// Without rule E1: A commit in progress has an earlier tid and appears in the view without an
+// invalidation. The client's cache mixes two states.
 func TestViewServesThePast(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})
@@ -96,6 +98,7 @@ func TestViewNames(t *testing.T) {
 	c.failsWith(zeowire.ClassReadOnly, "open it read-only", "register", text("1@"+first.String()), zeowire.Bool(false))
 }
 
+// Without rule E2: A revision that the pack removed is taken for an object that did not exist yet.
 func TestE2ViewFailsAfterAPack(t *testing.T) {
 	t.Parallel()
 	file, err := filestorage.Open(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
@@ -126,6 +129,7 @@ func TestE2ViewFailsAfterAPack(t *testing.T) {
 	}
 }
 
+// Without rule E5: A catalog entry for a reverted object is merged into the restored catalog.
 func TestE5ConflictsWithARewindAreNotResolved(t *testing.T) {
 	t.Parallel()
 	for _, byClient := range []bool{false, true} {

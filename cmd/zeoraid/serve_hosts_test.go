@@ -71,6 +71,9 @@ func (s *changingSite) wantCommand(host string, status int, text string, args ..
 
 // The leader dies after each write of a change. The standby, whose file is never updated, takes over
 // with the backends of the membership record.
+//
+// Without rule H18: The leader dies between two writes. Its successor has a configuration without
+// the only in-sync backend, or applies a refused change, or no host has the last leader's digest.
 func TestLeaderDiesDuringAHostChange(t *testing.T) {
 	t.Parallel()
 	for n, c := range []struct {
@@ -136,6 +139,8 @@ func TestLeaderDiesDuringAHostChange(t *testing.T) {
 	}
 }
 
+// Without rule H19: A host that missed an edit becomes the leader, and the next reload of a timeout
+// removes the new host. A removed host returns and leads.
 func TestOutdatedFileDoesNotUndoAHostChange(t *testing.T) {
 	t.Parallel()
 	s := newChangingSite(t, 130)
@@ -198,6 +203,9 @@ func TestRestartChangesHostsAfterAQuorumReload(t *testing.T) {
 }
 
 // Adding a third backend raises the default write quorum only once a failover can meet it.
+//
+// Without rule H20: A third host is added, W becomes 2, and the leader dies. Commits fail for the
+// hours that the new backend takes to fill.
 func TestDefaultQuorumRisesWhenTheAddedBackendIsInSync(t *testing.T) {
 	t.Parallel()
 	s := newChangingSite(t, 131)

@@ -162,6 +162,9 @@ func TestRestoreIfMissingResumesAfterItsCopyWasComplete(t *testing.T) {
 	wantOne(t, s.zeo, archivedOID, tid)
 }
 
+// Without rule B14: A copy of an idle server takes its archive, at once or at its next outage.
+// Clients are let back in, onto a stale replica. A leader with a new disk overrules the state that
+// an operator restored on another host. After a crash, half a database is served.
 func TestRestoreIfMissingLeavesARunningServerItsArchive(t *testing.T) {
 	t.Parallel()
 	archiveDir := t.TempDir() + "/archive"

@@ -284,6 +284,9 @@ func TestRunWaitsOrFails(t *testing.T) {
 }
 
 // TestClockJumps relies on work, which checks the retained history against the true time.
+//
+// Without rule K12: A host boots with its clock years ahead, and the next pack removes all history.
+// A new leader repeats a completed run.
 func TestClockJumps(t *testing.T) {
 	t.Parallel()
 	const years = int64(3650 * 24 * time.Hour)

@@ -45,6 +45,8 @@ func TestOnlyTheFirstCallWaitsForAHungDisk(t *testing.T) {
 }
 
 // Callers that give up early, such as clients that reconnect, must not use up threads either.
+//
+// Without rule D3: Clients retry for a day, and the process runs out of threads.
 func TestBlockedCallsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, resume := diskguard.New("/mnt/a"), make(chan struct{})

@@ -33,6 +33,8 @@ func (s *site) count(description string) (n int) {
 	return n
 }
 
+// Without rule W2: The backend is dropped, T1 is acknowledged without it, and the standby serves
+// the old revision as current.
 func TestLoadsComeFromTheLocalBackendOnlyWhileItIsInSync(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, nil)
@@ -58,6 +60,7 @@ func TestLoadsComeFromTheLocalBackendOnlyWhileItIsInSync(t *testing.T) {
 	s.awaitLocalReads(c, standby, 1)
 }
 
+// Without rule W1: The backend holds a transaction that is in flight and is later rolled back.
 func TestAStandbyShowsNothingThatItHasNotRelayed(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, func(cfg *gateway.Config) { cfg.Silence = time.Minute })
@@ -78,6 +81,9 @@ func TestAStandbyShowsNothingThatItHasNotRelayed(t *testing.T) {
 	}
 }
 
+// Without rule W3: A resync empties the backend before the standby has heard that it was dropped.
+// Or the host restarts on an older file, which the leader has not noticed yet. Or the backend's
+// name has moved to another host.
 func TestLocalReadsStopWhenTheBackendIsRewritten(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, func(cfg *gateway.Config) { cfg.Silence = time.Minute })
@@ -171,6 +177,8 @@ func TestAnInterruptedCommitHappensOnce(t *testing.T) {
 	}
 }
 
+// Without rule W8: Two clients increment a counter to the same value, and both are acknowledged for
+// one commit. Or the announcement is lost, and T1 is committed twice.
 func TestAnotherClientsIdenticalCommitIsNotTakenForOurs(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, nil)
@@ -189,6 +197,7 @@ func length(n byte) string {
 	return "\x80\x03cBTrees.Length\nLength\nq\x00.\x80\x03K" + string(n) + "."
 }
 
+// Without rule W6: The client caches its own data, although the leader has committed a merge.
 func TestTheLeaderMergesAndARepeatedVoteMustNotMergeMore(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, nil)
@@ -262,6 +271,8 @@ func TestASwitchoverDisconnectsOnlyAClientThatOutlastsTheGracePeriod(t *testing.
 	s.commit(idle, 1, "idle")
 }
 
+// Without rule W5: A cache keeps a stale revision forever, or one that a forced takeover has
+// discarded.
 func TestClientsAreDisconnectedIfTheNewLeaderHasAnotherHistory(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, nil)
@@ -312,6 +323,8 @@ func TestAHistoricalViewOnAStandbyNoticesAPack(t *testing.T) {
 	}
 }
 
+// Without rule W10: Clients hang on a partitioned host. Or ZEO's client abandons an address that
+// closed its connection during the handshake.
 func TestAHostWithoutALeaderClosesItsClientsAndHoldsNewOnes(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, func(cfg *gateway.Config) { cfg.Timeout = time.Second })

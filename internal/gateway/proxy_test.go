@@ -68,6 +68,8 @@ func (s *site) startProxy(name string) *host {
 	return p
 }
 
+// Without rule W11: A restored server has discarded a cached revision. Or a restarted server
+// allocates oids that clients still hold, and nothing has fenced a finish in its predecessor.
 func TestAProxyKeepsItsClientsButNotItsCacheOverAFailover(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, nil)

@@ -92,6 +92,9 @@ const (
 
 // Transaction T increments a counter in two storages, and another client waits to increment the second
 // one. The server would merge the two changes, which a vote that has been answered must not be.
+//
+// Without rule W12: A pause ends the link, and a waiting transaction takes the vote's object in the
+// second database. The finish succeeds in the first one only.
 func TestATransactionOverTwoStoragesOnEveryPath(t *testing.T) {
 	t.Parallel()
 	paths := map[string]func(*site) *host{
@@ -213,6 +216,10 @@ func TestVotesThatWerePreparedTogetherFinishAtALeaderThatVotesSerially(t *testin
 }
 
 // The second transaction would take the first storage at the new leader, and wait for the second.
+//
+// Without rule W13: T1 has voted in one database and T2 takes its lock there. Each then waits for
+// the other. Or two votes that were prepared together are repeated in advance at a leader that has
+// only the exclusive lock, and deadlock.
 func TestANewVoteDoesNotDeadlockWithATransactionBetweenItsVotes(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, twoStorages)
@@ -232,6 +239,8 @@ func TestANewVoteDoesNotDeadlockWithATransactionBetweenItsVotes(t *testing.T) {
 	s.finish(other)
 }
 
+// Without rule W14: The first finish succeeds and the second conflicts, where a direct client would
+// have failed in the first.
 func TestAStandbyThatComesTooLateForItsVotesFinishesNone(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, twoStorages)
@@ -364,6 +373,8 @@ func TestASwitchoverWaitsForAReservation(t *testing.T) {
 	s.check(<-switched)
 }
 
+// Without rule W15: A transaction between its two votes waits for the next leader, which waits for
+// that transaction until the grace period ends.
 func TestASwitchoverAdmitsASecondVoteWhileThatStorageIsBusy(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, twoStorages)

@@ -12,8 +12,12 @@ var models = []struct {
 	explore func(without Rule) (*statespace.Violation, int)
 	rules   []Rule
 }{
+	// Without rule W4: A client moves to a partitioned host and sees the past.
 	{"reads", func(without Rule) (*statespace.Violation, int) { return Reads(without, 3, 3) },
 		[]Rule{Clip, InSyncFlag, Unchanged, LongEnough, AskLeader, FillGap, SameHistory}},
+	// Without rule W7: The gateway repeats T1, and a delayed finish commits it a second time.
+	//
+	// Without rule W9: The pack has removed T1, which is then committed again.
 	{"commits", func(without Rule) (*statespace.Violation, int) { return Commits(without, 4) },
 		[]Rule{SameAnswer, FenceLink, ProveByTID, NoAnnouncement, PackedEvidence}},
 	{"votes", func(without Rule) (*statespace.Violation, int) { return Votes(without, 2) },

@@ -85,13 +85,14 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		broken Rules
 		want   string
 	}{
-		"two leaders in one term":                                                {common, Rules{SameTerm: true}, less},
-		"a fenced leader updates the membership record":                          {common, Rules{AnyTerm: true}, lacks},
-		"a backend keeps serving a fenced leader":                                {common, Rules{KeepSessions: true}, less},
-		"a backend replies before its pending work is durable":                   {common, Rules{AnswerEarly: true}, lacks},
-		"the term is not confirmed after the backend replies":                    {common, Rules{NoConfirm: true}, less},
-		"the term is not confirmed after a reconnection":                         {common, Rules{ConfirmOnce: true}, less},
-		"the term is confirmed before the backend replies":                       {common, Rules{ConfirmFirst: true}, lacks},
+		"two leaders in one term":                              {common, Rules{SameTerm: true}, less},
+		"a fenced leader updates the membership record":        {common, Rules{AnyTerm: true}, lacks},
+		"a backend keeps serving a fenced leader":              {common, Rules{KeepSessions: true}, less},
+		"a backend replies before its pending work is durable": {common, Rules{AnswerEarly: true}, lacks},
+		"the term is not confirmed after the backend replies":  {common, Rules{NoConfirm: true}, less},
+		"the term is not confirmed after a reconnection":       {common, Rules{ConfirmOnce: true}, less},
+		"the term is confirmed before the backend replies":     {common, Rules{ConfirmFirst: true}, lacks},
+		// Without rule H7: The next leader reaches only the backend that lacks the transaction.
 		"a commit is acknowledged while a failed backend is recorded as in sync": {common, Rules{AckAnyhow: true}, lacks},
 		"stale backends suffice without an in-sync one":                          {twoOfThree, Rules{TrustStale: true}, lacks},
 		"reads are served while an unreachable backend is recorded as in sync":   {twoOfThree, Rules{KeepAbsent: true}, lacks},

@@ -37,6 +37,8 @@ func (r termStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (
 
 // The membership store is down for ten minutes under load. Commits and oid allocation continue, and
 // the next leader reuses none of the ids, although its clock is behind (rule H15).
+//
+// Without rule H15: Two leaders give the same tid to different transactions (C2).
 func TestH15CommitsContinueDuringAMembershipStoreOutage(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		var out atomic.Bool

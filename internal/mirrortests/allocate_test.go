@@ -11,6 +11,9 @@ import (
 )
 
 // No oid is allocated twice, whichever backends leave and return (rule C9).
+//
+// Without rule C9: After a restart, a new object gets the oid of an object whose creation is still
+// in progress.
 func TestOIDsAreNeverHandedOutTwice(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		seen := map[raidstorage.OID]bool{}
@@ -49,9 +52,11 @@ func TestOIDsAreNeverHandedOutTwice(t *testing.T) {
 	})
 }
 
-// This is the counterexample of rule C2. An in-doubt transaction survives on an unreachable
-// backend, and the mirror continues without it. The next tid must differ, although the clock stands
-// still and no remaining log contains the transaction.
+// The tid after an in-doubt transaction must differ from its tid, although the clock stands still
+// and no reachable log contains that transaction.
+//
+// Without rule C2: B2 finishes T1 with tid 1, and its reply is lost. B1 commits T2, also with tid
+// 1. The logs look equal, but B2 lacks the acknowledged T2.
 func TestTIDOfAnInDoubtTransactionIsNotReused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)

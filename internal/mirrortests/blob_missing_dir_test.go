@@ -77,6 +77,9 @@ func (d *disks) blobsOf(i int) int {
 
 // The blob disk is unmounted while the mirror runs, and returns after the blobs were copied to its
 // mount point. It lacks the blobs that were committed in between.
+//
+// Without rule S12: One backend's blob disk is not mounted, or is later mounted over the directory
+// to which the blobs were copied. The mirror reports optimal with a single replica of the blobs.
 func TestRemountedBlobDiskReceivesTheMissedBlobs(t *testing.T) {
 	t.Parallel()
 	for what, running := range map[string]bool{"between two starts": false, "under the running mirror": true} {

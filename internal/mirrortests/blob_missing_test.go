@@ -73,6 +73,9 @@ func wantBlob(t *testing.T, s raidstorage.BlobLoader, oid raidstorage.OID, tid r
 
 // A resync completes although the source has lost blobs, including one of the last transaction. The
 // record and a verification list them, and the mirror keeps working (rule V9).
+//
+// Without rule V9: A site with one lost blob never gets a second replica, or a blob that arrives
+// late stays on one disk.
 func TestV9ARecoveryCopiesRecordsWhoseBlobsAreLost(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)

@@ -40,6 +40,8 @@ func (d *disks) upload(m *raidstorage.Mirror, oid raidstorage.OID) (finished cha
 
 // While a backend copies a blob, other transactions commit, including those with blobs. The blob is
 // copied only once (rule C1).
+//
+// Without rule C1: A slow client or a blob upload blocks all commits.
 func TestC1BlobUploadDoesNotBlockCommits(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)

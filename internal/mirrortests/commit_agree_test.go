@@ -11,6 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
+// Without rule C3: A conflict that only one backend sees is returned to the client, although the
+// other backends are right.
 func TestContradictingMinorityIsDropped(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()

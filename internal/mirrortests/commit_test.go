@@ -31,6 +31,9 @@ func begin(t *testing.T, m raidstorage.Storage, meta raidstorage.Meta, oid raids
 }
 
 // With a write quorum of one, one backend finishes and the other hangs (rules C5 and C7).
+//
+// Without rule C7: B1 has finished, B2 is pending, and the client is acknowledged. B1 dies. B2
+// crashes and returns without the transaction.
 func TestNoAcknowledgementWhileAHungBackendIsInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -71,6 +74,9 @@ func TestNoAcknowledgementWhileAHungBackendIsInSync(t *testing.T) {
 }
 
 // The update of the record fails in each possible way (rule C8).
+//
+// Without rule C8: I still contains a backend that lacks the transaction, and it may be the only
+// survivor.
 func TestNoAcknowledgementIfTheMembershipUpdateFails(t *testing.T) {
 	t.Parallel()
 	for what, fault := range map[string]mirrorfixture.RegisterFault{
@@ -105,6 +111,8 @@ func TestNoAcknowledgementIfTheMembershipUpdateFails(t *testing.T) {
 }
 
 // The in-sync set never shrinks below the write quorum, and never becomes empty (rules C4 and M3).
+//
+// Without rule M3: The only backend with acknowledged data is removed.
 func TestCommitNeverShrinksTheInSyncSetBelowTheQuorum(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn

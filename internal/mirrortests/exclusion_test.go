@@ -12,6 +12,8 @@ import (
 )
 
 // During a pack, a recovery either waits or is refused, as the caller chooses (rule V6).
+//
+// Without rule V6: The backend copies objects that the pack is removing.
 func TestV6RecoveryWaitsForThePack(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()

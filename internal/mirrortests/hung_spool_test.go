@@ -74,6 +74,9 @@ func voteOnSpool(t *testing.T, w *world, faults map[string]storagetest.Fault) ti
 }
 
 // Rule D4: b1 has read the upload in time, and b2 waits for it beyond the grace period.
+//
+// Without rule D4: An upload is spooled on B1's disk, which hangs. B2 waits for the upload in its
+// vote, and is dropped too.
 func TestBackendThatWaitsForAHungSpoolIsNotDropped(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		voteOnSpool(t, w, map[string]storagetest.Fault{"b2": {Call: storagetest.CallBegin, Kind: storagetest.Observe, Delay: 3 * time.Second, Times: 1}})

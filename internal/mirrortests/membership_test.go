@@ -12,6 +12,9 @@ import (
 
 // With a write quorum of one, the only surviving in-sync backend serves after a crash, because it
 // has every acknowledged transaction (rule P1). A stale backend does not serve.
+//
+// Without rule C4: After a crash, the failed backend is the only one available. It is still in I,
+// but lacks an acknowledged transaction.
 func TestOnlyInSyncBackendsServeAfterACrash(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -38,6 +41,8 @@ func TestOnlyInSyncBackendsServeAfterACrash(t *testing.T) {
 
 // The process crashes while it adds a recovered backend to the record, and the update arrives after
 // the restart (rules F3 and M4).
+//
+// Without rule S1: A delayed update from a dead predecessor adds a backend that lacks commits.
 func TestLateMembershipUpdateOfADeadProcessHasNoEffect(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -68,6 +73,10 @@ func TestLateMembershipUpdateOfADeadProcessHasNoEffect(t *testing.T) {
 
 // The update that adds b2 is delayed within a live process, and a commit proceeds without b2 (rule
 // M4).
+//
+// Without rule M1: Two servers deadlock. A delayed update lists a backend that lacks commits.
+//
+// Without rule M4: The delayed update reverts the next one.
 func TestLateMembershipUpdateOfALiveProcessHasNoEffect(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

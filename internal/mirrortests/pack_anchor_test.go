@@ -11,6 +11,9 @@ import (
 // A pack to the current time removes what the last transaction made unreachable, even on backends
 // that find their own garbage. Their logs still end with the last acknowledged transaction (rule
 // K6).
+//
+// Without rule K6: A ZEO server drops a last transaction that is entirely garbage, and its log ends
+// earlier than the others. Packing to an earlier time instead would not free what was just deleted.
 func TestK6PackToNowRemovesWhatTheLastTransactionUnlinked(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

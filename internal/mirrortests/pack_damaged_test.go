@@ -50,8 +50,10 @@ func TestDamageOfOneBackendBlocksNoPack(t *testing.T) {
 	}
 }
 
-// One bit of a reference has flipped on one disk. Objects that the intact replicas reference
-// survive this pack and the next one, when the damaged backend has also been packed.
+// Objects that the intact replicas reference survive this pack and the next one, when the damaged
+// backend has also been packed.
+//
+// Without rule K8: One flipped bit on one disk removes live objects from every backend.
 func TestCorruptReferenceLosesNoObjects(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{2, 3} {

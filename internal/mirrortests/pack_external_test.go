@@ -29,6 +29,8 @@ func TestPackWaitsForAnExternalPack(t *testing.T) {
 
 // A backend that was packed separately to a later time lacks objects that the others have. It stays
 // in sync, and the next pack makes the backends equal (rule K7).
+//
+// Without rule K7: The mirror loses a replica until an operator intervenes.
 func TestK7ExternallyPackedBackendStaysInSync(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")

@@ -41,6 +41,9 @@ func TestK11PackWaitsForTheBackup(t *testing.T) {
 	})
 }
 
+// Without rule K11: The pack removes revisions before the archiver has read them, and the archive
+// has a gap. A ZEO server also removes later blobs of objects that were unreachable at the pack
+// time.
 func TestK11PackStopsAtTheArchivedTransaction(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		archive := w.limitPacks()

@@ -21,6 +21,8 @@ import (
 
 // An object that is referenced again at any step before the switch is kept on all backends (rule
 // K2).
+//
+// Without rule K2: An object that was referenced again in the meantime is removed from one backend.
 func TestK2GarbageRelinkedBeforeTheSwitchIsKeptEverywhere(t *testing.T) {
 	t.Parallel()
 	for _, at := range []struct {

@@ -73,6 +73,9 @@ func (w *world) observe(name string, call storagetest.Call, hook func()) {
 
 // When backends cannot switch together, an object that is referenced again after the cut is removed
 // from all of them, even from one that packs later (rule K1).
+//
+// Without rule K1: Backends that decide independently end up with different live objects, although
+// their last tids are equal.
 func TestK1GarbageRelinkedAfterTheCutIsRemovedEverywhere(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.packsInOneStep()
@@ -152,6 +155,9 @@ func TestPackDoesNotDecreaseLastTID(t *testing.T) {
 
 // Backends that collect their own garbage start their packs under the commit lock, which is held
 // until they must have started (rule K3).
+//
+// Without rule K3: An object that was referenced again in the meantime is removed from one of two
+// ZEO servers.
 func TestK3ZEOBackendsStartPackingUnderTheCommitLock(t *testing.T) {
 	for _, names := range [][]string{{"b1", "b2"}, {"b2"}} {
 		t.Run(fmt.Sprint(names), func(t *testing.T) {
@@ -188,6 +194,8 @@ func TestK3ZEOBackendsStartPackingUnderTheCommitLock(t *testing.T) {
 }
 
 // A backend that lacks an object that others have is degraded, and does not rejoin (rule K4).
+//
+// Without rule K4: The difference is discovered only after the other disk is lost.
 func TestK4BackendThatLacksAnObjectIsDegraded(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn

@@ -11,6 +11,8 @@ import (
 
 // After the cut, an undo at or before the pack time is refused, even if the backends would allow it
 // and even after a restart (rule K5).
+//
+// Without rule K5: Backends answer an undo differently.
 func TestK5UndoBeforeThePackTimeIsRefused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

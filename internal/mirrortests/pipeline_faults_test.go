@@ -16,6 +16,10 @@ import (
 
 // A transaction behind an in-doubt one is also in doubt if its finish has started, and is aborted
 // otherwise (rules L3 and C6).
+//
+// Without rule C6: T1 is on B2 only, and T2 commits on both. The logs diverge.
+//
+// Without rule L3: B1 appends T2 after T1, and B2 appends it without T1.
 func TestTransactionBehindAnInDoubtOneIsInDoubtOrAborted(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum, w.Config.StartQuorum = 1, 1
@@ -50,6 +54,8 @@ func TestTransactionBehindAnInDoubtOneIsInDoubtOrAborted(t *testing.T) {
 }
 
 // A backend that was removed during one transaction does not count for the next (rule L4).
+//
+// Without rule L4: A commit is acknowledged with one replica in I, although W is two.
 func TestDroppedBackendDoesNotCountForTheNextTransaction(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
@@ -132,6 +138,8 @@ func TestPipelinedVoteRemovesASuspectBeforeAcknowledging(t *testing.T) {
 }
 
 // Resolution rolls all transactions that were in flight forward, in order (rule L5).
+//
+// Without rule L5: Only the last transaction in flight is copied, and the logs diverge.
 func TestAllTransactionsInFlightAreRolledForward(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -86,6 +86,8 @@ func isUnknown(err error) bool {
 
 // Later transactions vote while a finish is in flight. Nothing becomes visible or is announced
 // before that finish completes, and all transactions complete in order (rules C1, L2 and R1).
+//
+// Without rule L2: T2 is acknowledged and T1 is lost, so T2 is based on a state that never existed.
 func TestTheNextVoteDoesNotWaitForTheDisk(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -135,6 +137,8 @@ func TestTheNextVoteDoesNotWaitForTheDisk(t *testing.T) {
 
 // A conflict with a transaction in flight is returned only when that transaction is visible (rule
 // L7).
+//
+// Without rule L7: A client gets a conflict with a revision that it cannot load.
 func TestConflictWaitsUntilTheConflictingTransactionIsVisible(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -168,6 +172,9 @@ func TestConflictWaitsUntilTheConflictingTransactionIsVisible(t *testing.T) {
 }
 
 // Other operations that need the commit slot wait until no transaction is in flight (rule L6).
+//
+// Without rule L6: A backend joins with the visible state while T1 is in flight, and receives T2
+// without T1.
 func TestCommitLockWaitsForTransactionsInFlight(t *testing.T) {
 	t.Parallel()
 	for what, f := range map[string]func(w *world, m *raidstorage.Mirror) error{

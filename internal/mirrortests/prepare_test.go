@@ -164,6 +164,8 @@ func (p *preparing) finish(txn raidstorage.Txn) raidstorage.TID {
 	return tid
 }
 
+// Without rule A1: T1 checks x and changes y. T2 checks y and changes x. Both votes succeed, and
+// the second finish fails.
 func TestPreparedTransactionsLockTheirObjects(t *testing.T) {
 	withPreparing(t, 2, func(t *testing.T, p *preparing) {
 		first := p.prepare(true, store(1), readCheck(2))
@@ -183,6 +185,8 @@ func TestPreparedTransactionsLockTheirObjects(t *testing.T) {
 	})
 }
 
+// Without rule A2: A pack removes an object that T1 references again. Or T2 takes the commit lock
+// of one database and waits for T1 in a second, while T1 needs that lock to finish in the first.
 func TestOtherUsersOfTheCommitLockWaitForPreparedTransactions(t *testing.T) {
 	for name, run := range map[string]func(context.Context, *preparing) error{
 		"commit":  func(_ context.Context, p *preparing) error { _, err := mirrorfixture.Commit(p.m, 9, "y"); return err },
@@ -214,6 +218,9 @@ func TestOtherUsersOfTheCommitLockWaitForPreparedTransactions(t *testing.T) {
 	}
 }
 
+// Without rule A6: The disk of the state directory is full, and a client takes ten seconds between
+// its vote and its finish. Or a leader is cut off in that time, and its own backend gets a
+// transaction outside the range that a recovery truncates (V12).
 func TestPreparedTransactionsNeedNoMembershipStore(t *testing.T) {
 	withPreparing(t, 2, func(t *testing.T, p *preparing) {
 		time.Sleep(time.Hour) // the first reservation has run out
@@ -254,6 +261,7 @@ func TestPreparedTransactionsSkipTIDsThatOthersHaveReserved(t *testing.T) {
 	})
 }
 
+// Without rule A3: The disk is full or a host is down. The vote succeeds, and the finish fails.
 func TestPrepareNeedsEveryBackendAndOneToSpare(t *testing.T) {
 	withPreparing(t, 3, func(t *testing.T, p *preparing) {
 		p.disks[2].full.Store(true)
@@ -305,6 +313,8 @@ func (p *preparing) wantStates(want ...raidstorage.State) {
 	}
 }
 
+// Without rule A5: A load, a verification or the comparison after a pack faults two of three
+// backends. A serial transaction can still finish on them, but a prepared one cannot.
 func TestPreparedTransactionsFinishOnSuspectsThatTheyNeed(t *testing.T) {
 	// Each case runs before the transactions are prepared, and returns what happens after that.
 	for name, start := range map[string]func(*preparing) (fault func()){

@@ -79,6 +79,8 @@ func delay(d time.Duration) func() error {
 	return func() error { time.Sleep(d); return nil } // simulated time
 }
 
+// Without rule A8: B2 fails to write T1 and appends T2. Or the outcome of T1 is unknown, the tails
+// are found equal without it, and a delayed call then appends it to B2.
 func TestABackendThatMissesAPreparedTransactionWritesNoLaterOne(t *testing.T) {
 	withPreparing(t, 2, func(t *testing.T, p *preparing) {
 		var failed atomic.Bool
@@ -117,6 +119,8 @@ func TestADelayedWriteDoesNotFollowTheResolutionOfItsOutcome(t *testing.T) {
 	})
 }
 
+// Without rule L8: A slow backend is removed from I because of its backlog. Or a hung one costs a
+// timeout for each transaction in flight.
 func TestABacklogDoesNotRemoveASlowBackend(t *testing.T) {
 	withPreparing(t, 2, func(t *testing.T, p *preparing) {
 		p.disks[0].beforeVotes(delay(2 * time.Second))

@@ -133,6 +133,8 @@ func wantAsyncLoad(t *testing.T, m *raidstorage.Mirror, oid raidstorage.OID, wan
 
 // A transaction that is finished on one backend but not acknowledged is invisible, even as the end
 // of an earlier revision (rule R1).
+//
+// Without rule R1: A client reads data that is later lost.
 func TestStartedLoadsShowWhatIsAcknowledged(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.loadsAsynchronously("b1", "b2")

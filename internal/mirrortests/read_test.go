@@ -183,6 +183,8 @@ func TestRefusedReadFailsOverWithoutDegrading(t *testing.T) {
 	})
 }
 
+// Without rule R2: One damaged backend answers "no such object", and the application deletes a
+// reference.
 func TestReadDetectsABackendThatLostAnObject(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.ReadPolicy = raidstorage.PrimaryFirst

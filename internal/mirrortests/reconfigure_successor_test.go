@@ -40,6 +40,8 @@ func (w *world) wantLogs(names ...string) {
 
 // A healthy backend that is being replaced stays in sync until the new storage is, so there are
 // always two replicas (rule V10).
+//
+// Without rule V10: The mirror lacks a replica for the hours that the new disk takes to fill.
 func TestV10AHealthyBackendServesUntilTheNewStorageDoes(t *testing.T) {
 	t.Parallel()
 	for _, auto := range []raidstorage.AutoRecover{raidstorage.AutoRecoverOn, raidstorage.AutoRecoverOff} {

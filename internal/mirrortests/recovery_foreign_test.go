@@ -19,6 +19,9 @@ import (
 // Transactions that another program wrote to a backend while the mirror was down are not mistaken
 // for ones that a pack removed from the others, even if the others have later revisions of the same
 // objects. Only an operator can have them truncated (rule V11).
+//
+// Without rule V11: Another program's transactions are overwritten without confirmation, as if they
+// were garbage.
 func TestV11PackDoesNotHideForeignTransactions(t *testing.T) {
 	for _, interrupted := range []bool{false, true} {
 		scenarioIn(t, 3, func(t *testing.T, w *world) {
@@ -69,12 +72,19 @@ func TestV11PackDoesNotHideForeignTransactions(t *testing.T) {
 }
 
 // A foreign transaction arrives between the comparison and the first copy (rule V7).
+//
+// Without rule S7: Another process has already updated the backend, which then receives a
+// transaction twice.
+//
+// Without rule V7: Two writers leave a gap in the log.
 func TestNothingIsCopiedAfterAForeignTransaction(t *testing.T) {
 	recoverDuringForeignCommits(t, 2)
 }
 
 // The target is up to date, but receives a foreign transaction before its commit lock is acquired
 // (rule V8).
+//
+// Without rule V8: The target has a different transaction with the same tid.
 func TestTargetWithALateForeignTransactionDoesNotJoin(t *testing.T) {
 	recoverDuringForeignCommits(t, 0)
 }

@@ -26,8 +26,11 @@ func (w *world) withLostLiveObject() *raidstorage.Mirror {
 	return w.Start()
 }
 
-// One replica has lost a live object. A returning replica keeps the object, so that a verification
-// finds the faulty one (rule K9).
+// A returning replica keeps a live object that another has lost, so that a verification finds the
+// faulty one.
+//
+// Without rule K9: One backend has lost a live object. The next backend recovered from it drops
+// that object too, and the two outvote the rest.
 func TestARecoveryDoesNotSpreadALoss(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.withLostLiveObject()

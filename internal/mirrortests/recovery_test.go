@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
+// Without rule V3: An undo succeeds on one backend and fails on another.
 func TestEmptyBackendGetsEverything(t *testing.T) {
 	t.Parallel()
 	for _, full := range []bool{false, true} {
@@ -151,6 +152,7 @@ func TestSeveralBackendsRecoverAtOnceFromSeveralSources(t *testing.T) {
 	})
 }
 
+// Without rule V2: The only copy of some transactions is overwritten.
 func TestDivergedBackendIsNamedWithTheFirstDifference(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn
@@ -241,6 +243,7 @@ func restoreAll(ctx context.Context, to raidstorage.Txn, w *world, i int) error 
 	return nil
 }
 
+// Without rule V4: A concurrent commit is missing from the new backend.
 func TestCommitsContinueDuringARecovery(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()

@@ -32,6 +32,8 @@ func (w *world) finishOnlyAt(m *raidstorage.Mirror, only string, data string) {
 }
 
 // With two backends and a write quorum of two, the transaction reaches only one (rules C6 and S5).
+//
+// Without rule S5: A transaction that clients have seen disappears after a restart.
 func TestUnknownOutcomeIsRolledForwardBeforeItIsShown(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
@@ -87,6 +89,8 @@ func TestUnknownOutcomeOfACancelledFinishIsSettled(t *testing.T) {
 }
 
 // A restart does not shrink the in-sync set below the quorum (rule S2).
+//
+// Without rule S2: The last complete backend is dropped in favor of an incomplete one.
 func TestRestartWithHalfOfAQuorumServesNothing(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.WriteQuorum = 2
@@ -113,6 +117,12 @@ func TestRestartWithHalfOfAQuorumServesNothing(t *testing.T) {
 
 // With a start quorum of one, the mirror restarts from the backend that lacks the transaction. The
 // other returns with it, and must not be trusted (rules S4 and V12).
+//
+// Without rule S4: A backend outside I is trusted, although it may hold transactions that were
+// never acknowledged.
+//
+// Without rule V12: A backend's machine dies together with the server during a commit. When it
+// returns, it needs an operator.
 func TestReturningBackendWithAnUnacknowledgedTransactionIsRolledBack(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -186,7 +196,7 @@ func TestUnequalLastTidsAtTheVoteAreResolvedFirst(t *testing.T) {
 	}
 }
 
-// Two logs end with the same tid but different content, as in the counterexample of rule C2.
+// Without rule V1: Equal tids are mistaken for equal logs (C2).
 func TestEqualTidsWithDifferentContentAreNotEqual(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		tid := raidstorage.TID(1 << 40)

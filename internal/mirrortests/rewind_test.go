@@ -159,6 +159,7 @@ func TestRewindAndViewMatchRandomHistories(t *testing.T) {
 	}
 }
 
+// Without rule E4: A client that still holds a reference stores it, and the reference dangles.
 func TestRewindReportsAndNotifies(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		m := w.Start()
@@ -192,6 +193,9 @@ func TestRewindReportsAndNotifies(t *testing.T) {
 
 // TestE3RewindIncludesACommitThatHoldsTheLock lets a transaction finish only when the rewind has
 // staged everything else and waits for the commit lock.
+//
+// Without rule E3: T1 changes two objects, of which only one is staged, and half of T1 survives. Or
+// the rewind conflicts forever on a busy site.
 func TestE3RewindIncludesACommitThatHoldsTheLock(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		ctx := t.Context()
@@ -396,6 +400,8 @@ func TestE6DescriptionOfAnotherUserDoesNotPreventAPack(t *testing.T) {
 	})
 }
 
+// Without rule E6: A folder is deleted on Monday and restored on Tuesday. A pack to Monday night
+// removes its objects.
 func TestE6ZEOServersAreNotPackedIntoRewoundHistory(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.MakeZEOLike("b1", "b2")

@@ -13,6 +13,8 @@ import (
 )
 
 // TestFirstStartAcceptsOnlyCompatibleLogs checks which combinations of logs a first start accepts (rule S3).
+//
+// Without rule S3: An empty disk that responds first becomes authoritative.
 func TestFirstStartAcceptsOnlyCompatibleLogs(t *testing.T) {
 	t.Parallel()
 	seed := func(t *testing.T, s raidstorage.Storage, from, n int) {

@@ -38,6 +38,9 @@ func (w *world) wantCommitsOnB2AndB3(m *raidstorage.Mirror) {
 	w.WantEqual("b1", "b2", "b3")
 }
 
+// Without rule S14: Two of three hosts are up and one has every commit, but the cluster waits for
+// an operator. With a plain quorum of one instead, an isolated leader shrinks I to itself and
+// blocks failover.
 func TestStartWithOneCurrentAndOneStaleBackend(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		w.Crash(w.startWithStaleB3())

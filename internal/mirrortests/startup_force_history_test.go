@@ -36,6 +36,8 @@ func (w *world) startForBackup() *raidstorage.Mirror {
 	return m
 }
 
+// Without rule V13: A backup from before the last pack leaves the mirror degraded, because the
+// other backends no longer have the revisions that it makes current.
 func TestForcedBackupIsRestoredWhateverHappenedSince(t *testing.T) {
 	t.Parallel()
 	for name, since := range map[string]func(*world, *raidstorage.Mirror){

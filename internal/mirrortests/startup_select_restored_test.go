@@ -139,6 +139,9 @@ func (w *world) forceWhileUnmounted() (mount func()) {
 	return mount
 }
 
+// Without rule S13: B2's disk is not mounted, B1 is forced, and B2's mount point is filled from B1.
+// The disk returns before the next commit. Its packed log is taken for a later state of B1's log,
+// and replaces it.
 func TestDiscardedPackedLogDoesNotReplaceTheForcedLog(t *testing.T) {
 	t.Parallel()
 	scenarioIn(t, 2, func(t *testing.T, w *world) {

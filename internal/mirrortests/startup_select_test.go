@@ -57,6 +57,8 @@ func (w *world) refused(what string) *raidstorage.StartError {
 	return e
 }
 
+// Without rule S8: One backend is disabled, and after a reboot the other's disk is not mounted. The
+// empty directory is served as the database.
 func TestStartIsRefusedWithoutTheOnlyInSyncReplica(t *testing.T) {
 	t.Parallel()
 	for what, replace := range map[string]func(w *world, old *memstorage.Storage) func(){
@@ -96,6 +98,9 @@ func TestStartIsRefusedWithoutTheOnlyInSyncReplica(t *testing.T) {
 
 // This is the documented fallback: one replica is served alone, and then the mirror is started
 // again.
+//
+// Without rule S9: `runzeo` served one backend for a day. The mirror starts from the older backend
+// and commits on top of it.
 func TestReplicaThatWasServedStandaloneIsSelected(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 3, limits.PipelineDepth + 1, 100} {
@@ -124,6 +129,8 @@ func TestReplicaThatWasServedStandaloneIsSelected(t *testing.T) {
 	}
 }
 
+// Without rule S10: The longer log wins, and transactions acknowledged on the other backend are
+// lost.
 func TestDivergedReplicasNeedAnOperator(t *testing.T) {
 	t.Parallel()
 	for what, disabled := range map[string]bool{"both in sync": false, "one disabled": true} {
@@ -167,8 +174,8 @@ func TestDivergedReplicasNeedAnOperator(t *testing.T) {
 	}
 }
 
-// A disabled replica that holds additional transactions must not be hidden by one with a shorter
-// log.
+// Without rule S11: A disabled backend was served alone while the mirror was down. Its recovery
+// truncates those transactions.
 func TestDisabledReplicaWithMoreTransactionsIsNotHidden(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
 		m := w.Start()

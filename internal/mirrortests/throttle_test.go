@@ -89,6 +89,9 @@ func (w *world) writers(m *raidstorage.Mirror, n int, pause time.Duration) (stop
 
 // A recovery completes within L/(r·(1-1/k)) plus its final phase, however fast the writers are. L
 // is the lag, r the copy rate and k the ratio. Slow writers are not delayed (rule V5).
+//
+// Without rule V5: An application that writes faster than the recovery copies keeps the mirror
+// degraded forever.
 func TestV5RecoveryCompletesAtAnyWriteRate(t *testing.T) {
 	t.Parallel()
 	for _, ratio := range []float64{1.25, 2, 4} {

@@ -288,7 +288,8 @@ func inBubbles() []string {
 		"zeoclient/reconnect_test.go"}
 }
 
-// TestNoFileMapping enforces rule D1: a page fault on a hung disk stops the whole process.
+// Without rule D1: A page fault hangs. The garbage collector waits for that thread, and every other
+// thread waits for the collector.
 func TestNoFileMapping(t *testing.T) {
 	t.Parallel()
 	for _, s := range sources(t) {

@@ -70,6 +70,7 @@ func (m *fakeMirror) commitBlobs(oid storage.OID, contents ...string) storage.TI
 	return tid
 }
 
+// Without rule V14: An archive that copied a damaged blob destroys the intact copies.
 func TestArchiveVotesOnBlobs(t *testing.T) {
 	t.Parallel()
 	report, repair := verify.Options{Blobs: true}, verify.Options{Blobs: true, Repair: true}

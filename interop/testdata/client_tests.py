@@ -77,6 +77,9 @@ def reconnect(storage, action):
 
 
 class Consistency(Case):
+    # Without rule Y1: The client commits an object that it had read ahead. The server sends it no
+    # invalidation, and it reads the old revision. Or the file is empty after a reconnect, so ZEO
+    # skips verification, and the memory tier keeps revisions that a restore discarded.
     @needs_read_ahead
     def test_commits_of_others_own_commits_and_undos(self):
         server = self.serve()
@@ -138,6 +141,9 @@ class Consistency(Case):
         self.assertTrue(relay.links[1].waiting.wait(DEADLINE))
         return load
 
+    # Without rule Y2: The invalidation of T1 arrives before a reply that was computed before T1.
+    # The old revision stays current forever. Or a restore discards T1, which the client never saw,
+    # and a revision that claims to last until T1 hides an earlier change.
     @needs_read_ahead
     def test_invalidation_overtakes_a_reply(self):
         server = self.serve()
@@ -165,6 +171,8 @@ class Consistency(Case):
         self.assertEqual(values(db), [1] * 20)
         self.assert_read_ahead(storage, "received")
 
+    # Without rule Y3: A thread is descheduled with a reply. The client reconnects and verifies its
+    # cache, and the thread then adds revisions that were never verified.
     @needs_read_ahead
     def test_reply_from_before_a_reconnect_is_ignored(self):
         server = self.serve()

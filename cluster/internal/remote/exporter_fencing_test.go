@@ -124,6 +124,9 @@ func TestNewTermAbortsVotes(t *testing.T) {
 
 // A finish that has started may still become durable, so the new leader must not read the log
 // before it completes.
+//
+// Without rule H3: The old leader acknowledges a transaction after the new one has examined the
+// logs. Or a power failure reverts what the new leader has served.
 func TestANewTermWaitsForFinishes(t *testing.T) {
 	for name, test := range map[string]struct {
 		hangs  storagetest.Call

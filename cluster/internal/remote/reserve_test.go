@@ -37,6 +37,7 @@ func dialMemory(t *testing.T, cfg zeoserver.Config) (*Server, *client) {
 	return srv, s.(*client)
 }
 
+// Without rule A7: Two standbys are stopped between a vote and its finish, and the quorum is lost.
 func TestShutdownWaitsForReservations(t *testing.T) {
 	t.Parallel()
 	for _, released := range []bool{true, false} {

@@ -203,7 +203,8 @@ func TestLaterTermFencesARemoteLeader(t *testing.T) {
 	mirrorfixture.WantErr[*raidstorage.DeposedError](t, "borrowing in the term before", err)
 }
 
-// A restarted host has forgotten the later term, and would accept the former leader.
+// Without rule H4: A backend restarts and knows no term. A fenced leader connects to it and
+// truncates an acknowledged transaction.
 func TestBackendIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
 	t.Parallel()
 	f := storagetest.Faulty(memstorage.New("a"))

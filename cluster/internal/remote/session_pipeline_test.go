@@ -171,6 +171,8 @@ func TestPipelinedFinishes(t *testing.T) {
 
 // The leader sends a finish and votes on the next transaction before it learns that the finish
 // failed. Nothing commits until it opens a new session.
+//
+// Without rule L1: T1 and T2 are in flight. B1 keeps only T2, and B2 keeps both.
 func TestNothingFollowsAFinishThatFailed(t *testing.T) {
 	t.Parallel()
 	disk := newSlowDisk()

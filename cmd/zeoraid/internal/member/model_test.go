@@ -335,6 +335,8 @@ func refounding() *model {
 	return m
 }
 
+// Without rule J1: With a static member list, two emptied members found a second store with the
+// same id. When the third returns, acknowledged writes vanish.
 func TestModelNeverHasTwoStores(t *testing.T) {
 	t.Parallel()
 	for name, m := range map[string]*model{"first start": firstStart(), "wiped disks": wipedDisks(), "refounding": refounding()} {

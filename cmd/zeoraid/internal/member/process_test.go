@@ -207,6 +207,8 @@ func (s *site) wipe(names ...string) {
 	}
 }
 
+// Without rule J2: An emptied member forgets its votes, and etcd panics. Or a joining host crashes
+// as the second of two voters, and the quorum is lost.
 func TestFoundingAndJoiningSurviveAKillAtEveryStep(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "a", "b", "c")
@@ -234,6 +236,8 @@ func TestFoundingAndJoiningSurviveAKillAtEveryStep(t *testing.T) {
 	}
 }
 
+// Without rule J4: A leftover flag, or two survivors that are restarted together, create two stores
+// with a leader each. Or lost hosts return, and elect a leader when the new store misses a probe.
 func TestRefoundingSurvivesAKillAndAppliesOnce(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "a", "b", "c")
@@ -356,6 +360,7 @@ func TestABlockedPeerPortIsReportedToAllHosts(t *testing.T) {
 	}
 }
 
+// Without rule J3: A partition shrinks the quorum.
 func TestOnlyAReloadRemovesAMember(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "a", "b", "c")
@@ -397,6 +402,9 @@ func TestMemberConformsAsLeaderLockAndMembershipStore(t *testing.T) {
 	})
 }
 
+// Without rule J8: A leader takes a term of the new store for its own. Or the store with the higher
+// term rolls back the other's backends. Or a host is forced after a needless `-refound`, next to a
+// live leader.
 func TestServerDoesNotUseAnotherStore(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "a")

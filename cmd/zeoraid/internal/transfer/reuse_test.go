@@ -168,6 +168,8 @@ func describeTree(t *testing.T, dir string) map[string]string {
 	return tree
 }
 
+// Without rule B15: A diverged staging file passes for the original, or a backup without blobs
+// looks complete.
 func TestRefreshReusesOnlyTheBlobsThatAreRight(t *testing.T) {
 	forEachSource(t, plainBlobRecord, 8, func(t *testing.T, s *blobSite) {
 		mustRun(t, s.job("old"))
