@@ -383,7 +383,7 @@ func TestForceRequestedDuringAnEtcdOutageNeverTakesEffect(t *testing.T) {
 		}
 	}
 	if h.members["one"].wasForced() {
-		t.Error("it will lead when etcd is back")
+		t.Error("the force request stays pending, and would take effect when etcd returns")
 	}
 }
 

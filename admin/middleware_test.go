@@ -152,7 +152,7 @@ func TestAddressesOfOtherMachinesAreWarnedOf(t *testing.T) {
 		l := &elsewhere{newNetwork(), tcp} // nothing listens there
 		l.Close()
 		if err := s.Serve(l); err == nil {
-			t.Error("it served")
+			t.Error("Serve succeeded on a closed listener")
 		}
 		if got := strings.Contains(out.String(), "level=WARN"); got != warned {
 			t.Errorf("%s: warned %v, want %v\n%s", address, got, warned, &out)

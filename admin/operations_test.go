@@ -55,14 +55,14 @@ func demoteAndPromote(t *testing.T) {
 	last := r.commit(r.mirror, "two")
 	synctest.Wait()
 	if got := r.mirror.Status().Backends[1].LastTID; got != last {
-		t.Errorf("it has followed up to %v, want %v", got, last)
+		t.Errorf("the async backend has replicated up to %v, want %v", got, last)
 	}
 	st, err := r.client.Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if b := st.Mirrors[0].Backends[1]; b.Role != "async" || b.Configured != "full" || b.State != "following" || b.LagTransactions != 0 || b.LagBytes != 0 || b.Hint != "" {
-		t.Errorf("it is %+v", b)
+		t.Errorf("the demoted backend has the status %+v, want async and following without lag", b)
 	}
 	if role := st.Mirrors[0].Membership.Roles["b"]; role.Actual != raidstorage.RoleAsync {
 		t.Errorf("by the record it is %+v", role)
@@ -365,7 +365,7 @@ func TestCommandsInHintsCanBeTyped(t *testing.T) {
 		admin.HintOf(&raidstorage.DivergedError{Backend: name, Common: 1, First: 2}),
 	} {
 		if !strings.Contains(hint, typed) {
-			t.Errorf("it lacks %q: %s", typed, hint)
+			t.Errorf("the hint lacks %q: %s", typed, hint)
 		}
 	}
 }
@@ -437,7 +437,7 @@ func TestReloadReportsChangesAndRefusalReasons(t *testing.T) {
 		t.Errorf("the reload returned %+v, want no changes", end)
 	}
 	if !slices.Equal(request, []bool{true, false, false, false}) {
-		t.Errorf("it was asked %v", request)
+		t.Errorf("the reloads had the dry-run flags %v, want true for the first of four calls only", request)
 	}
 }
 

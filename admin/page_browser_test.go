@@ -440,6 +440,6 @@ func pageCancelsQueuedCommands(t *testing.T, b *browser) {
 	b.keys("\ue007") // Close has the focus
 	b.awaitText("h1", "Healthy")
 	if horizon := s.mirror.Status().Membership.PackHorizon; horizon != 0 {
-		t.Errorf("it was packed all the same, to %v", horizon)
+		t.Errorf("the canceled pack ran, and moved the pack horizon to %v", horizon)
 	}
 }

@@ -184,14 +184,14 @@ func TestCommandsOnThePageReachTheMirror(t *testing.T) {
 		r.commit(r.mirror, "one")
 		r.must(admin.OpDisable, admin.Request{Backend: "a"})
 		if want, got := "<code>zeoraid recover a -wait"+flags+"</code>", page(r, elsewhere); !strings.Contains(got, want) {
-			t.Errorf("it lacks %s:\n%s", want, got)
+			t.Errorf("the page lacks %s:\n%s", want, got)
 		}
 		r.commit(r.stores["a"], "astray")
 		if end := r.do(admin.OpRecover, admin.Request{Backend: "a"}); end[len(end)-1].Failure == nil {
 			t.Error("one that has diverged was recovered")
 		}
 		if want, got := "<code>zeoraid recover a -rollback -wait"+flags+"</code>", page(r, elsewhere); !strings.Contains(got, want) || !strings.Contains(got, "this command moves them to a file") {
-			t.Errorf("it lacks %s:\n%s", want, got)
+			t.Errorf("the page lacks %s or its explanation:\n%s", want, got)
 		}
 		home := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 8180}
 		if got := page(r, home); !strings.Contains(got, "<code>zeoraid recover a -rollback -wait"+strings.TrimPrefix(flags, " -admin 192.0.2.1:8180")+"</code>") {

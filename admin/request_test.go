@@ -244,7 +244,7 @@ func TestOperationsAreRefusedAfterShutdown(t *testing.T) {
 		t.Errorf("(got, want):\n%s", diff)
 	}
 	if _, err := r.client.Status(t.Context()); err == nil {
-		t.Error("it still serves")
+		t.Error("the admin API still answers after its shutdown")
 	}
 }
 

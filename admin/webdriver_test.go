@@ -137,7 +137,7 @@ func (b *browser) await(expression string) {
 		}
 		look()`}, &last)
 	if last != "" {
-		b.t.Fatalf("it never came to %s; the page:\n%s", expression, last)
+		b.t.Fatalf("timed out waiting for %s; the page:\n%s", expression, last)
 	}
 }
 

@@ -105,7 +105,7 @@ func TestForceAppliesToAHostThatMissedTerms(t *testing.T) {
 		one.awaitRole(cluster.Leads, 2*lease)
 		one.set(func(h *host) {
 			if h.forced != 1 {
-				t.Errorf("it was forced in %d terms", h.forced)
+				t.Errorf("host one was forced in %d terms, want 1", h.forced)
 			}
 		})
 	})

@@ -131,7 +131,7 @@ func TestForcedTakeoverSkipsPastTerms(t *testing.T) {
 		three.Force()
 		three.awaitRole(cluster.Leads, time.Minute)
 		if n := three.lastTenure().Number(); n < 7 {
-			t.Errorf("it leads in term %d, and the member has seen 6", n)
+			t.Errorf("the forced host leads in term %d, although the backend has seen term 6", n)
 		}
 	})
 }

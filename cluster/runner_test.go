@@ -268,7 +268,7 @@ func TestHostThatFailsToLeadYieldsTheLock(t *testing.T) {
 			t.Errorf("one %+v", s)
 		}
 		if s.TakeOvers != 0 {
-			t.Errorf("it counts %d times that it has led", s.TakeOvers)
+			t.Errorf("the host that failed to lead reports %d takeovers, want 0", s.TakeOvers)
 		}
 		two := t.host("two")
 		two.awaitRole(cluster.Leads, time.Second)
@@ -472,10 +472,10 @@ func TestMembershipStoreOfATenure(t *testing.T) {
 	storagetest.RunRegister(t, func(testing.TB) raidstorage.Register {
 		r := tenure.Register(fmt.Sprint("mirror", mirrors.Add(1)))
 		if _, ok := r.(raidstorage.Noter); !ok {
-			t.Error("it is no Noter")
+			t.Error("the membership store does not implement Noter")
 		}
 		if _, ok := r.(raidstorage.Notebook); !ok {
-			t.Error("it is no Notebook")
+			t.Error("the membership store does not implement Notebook")
 		}
 		return r
 	})

@@ -44,7 +44,7 @@ func TestLeaderLogsAWarningOnce(t *testing.T) {
 		one.end()
 		<-one.done
 		if n := strings.Count(log.String(), "it is nearly full"); n != 1 {
-			t.Errorf("it is logged %d times:\n%s", n, &log)
+			t.Errorf("the warning was logged %d times, want 1:\n%s", n, &log)
 		}
 	})
 }

@@ -114,7 +114,7 @@ func TestSlowTakeoverContinues(t *testing.T) {
 				t.host("two")
 				one.awaitRole(cluster.Leads, steps*takeoverTimeout)
 				if term := one.Status().Leader.Term; term != 1 {
-					t.Errorf("it leads in term %d", term)
+					t.Errorf("host one leads in term %d after a slow takeover, want 1", term)
 				}
 			})
 		})

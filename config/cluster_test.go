@@ -131,7 +131,7 @@ func TestHostIsDetectedByItsAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		if h, err := c.Cluster.This(); err != nil || h.Name != "one" {
-			t.Errorf("it is host %q (%v)", h.Name, err)
+			t.Errorf("the detected host is %q (%v), want one", h.Name, err)
 		}
 	}
 	for _, other := range []string{"10.99.0.1", "127.0.0.1"} { // another machine's address, and one that every machine has
@@ -157,7 +157,7 @@ func TestHostNameFromTheEnvironment(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c.Cluster.Self != "two" {
-		t.Errorf("it is host %q", c.Cluster.Self)
+		t.Errorf("the host name from the environment is %q, want two", c.Cluster.Self)
 	}
 }
 

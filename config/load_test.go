@@ -380,7 +380,7 @@ func TestFaultsDoNotShowTheEnvironment(t *testing.T) {
 	}
 	for _, f := range all.Faults {
 		if s := strings.ToLower(f.String()); strings.Contains(s, "hunter") || strings.Contains(s, "4242") {
-			t.Errorf("it shows the environment: %s", f)
+			t.Errorf("the error reveals the value of an environment variable: %s", f)
 		}
 	}
 }

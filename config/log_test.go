@@ -186,10 +186,10 @@ func TestTheLogGoesToSyslog(t *testing.T) {
 	logger = logger.With("storage", "1")
 	logger.Debug("not wanted")
 	logger.Warn("a disk is full")
-	logger.Error("it ended")
+	logger.Error("the server stopped")
 	for _, want := range []struct{ priority, text string }{
 		{"<156>", `msg="a disk is full" storage=1`}, // local3 and warning
-		{"<155>", `msg="it ended" storage=1`},
+		{"<155>", `msg="the server stopped" storage=1`},
 	} {
 		line := make([]byte, 1000)
 		n, err := system.Read(line)

@@ -72,7 +72,7 @@ address 8100
 	o, err := c.Open(t.Context(), nil)
 	if err == nil {
 		o.Close()
-		t.Fatal("it is served without its blobs")
+		t.Fatal("Open succeeded, although the storage lacks its blobs")
 	}
 	refused, _ := errors.AsType[*raidstorage.StartError](err)
 	lines := refused.Lines()
@@ -214,7 +214,7 @@ func openFails(t *testing.T, c *config.Config) string {
 	o, err := c.Open(t.Context(), nil)
 	if err == nil {
 		o.Close()
-		t.Fatal("it opens")
+		t.Fatal("Open succeeded, want an error")
 	}
 	return err.Error()
 }

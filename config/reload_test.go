@@ -147,7 +147,7 @@ func TestReloadOfARole(t *testing.T) {
 		t.Fatalf("Reload returned %q, %v; want two changes", d.Changes, err)
 	}
 	if b := m.Status().Backends[1]; b.Role != raidstorage.RoleAsync || b.Configured != raidstorage.RoleAsync {
-		t.Errorf("it is %v", b.Role)
+		t.Errorf("the backend has the role %v after the reload, want async as its current and configured role", b.Role)
 	}
 	if r := m.Status().Membership; len(r.New) > 0 || !slices.Equal(r.InSync, []string{"1"}) {
 		t.Errorf("the record is %+v", r)

@@ -111,7 +111,7 @@ func TestAStartWaitsForNoFilesOnADiskThatHangs(t *testing.T) {
 		answers := make(chan struct{})
 		began := time.Now()
 		if config.WithDiskTimeout(func() { <-answers }) || time.Since(began) > time.Minute {
-			t.Errorf("it was waited for, for %v", time.Since(began))
+			t.Errorf("the call to a hung disk returned after %v, want a timeout within a minute", time.Since(began))
 		}
 		close(answers)
 		if !config.WithDiskTimeout(func() {}) {

@@ -65,7 +65,7 @@ func TestTemporaryStorageIsBoundedUnderHeavyWrites(t *testing.T) {
 			storagetest.Commit(t, s, map[raidstorage.OID]string{0: record})
 			time.Sleep(time.Second)
 			if _, size := sizeOf(t, s); size > 128<<20 {
-				t.Fatalf("it has grown to %d MiB", size>>20)
+				t.Fatalf("the temporary storage has grown to %d MiB, want at most 128", size>>20)
 			}
 		}
 	})

@@ -102,6 +102,6 @@ func TestBackendsCannotConfirmATermWhileMembershipIsInDoubt(t *testing.T) {
 		t.Fatal(err)
 	}
 	if o.Stands(t.Context()) == nil {
-		t.Error("it stands, though a later term has a member")
+		t.Error("Stands succeeded, although a backend was exported to a later term")
 	}
 }

@@ -199,7 +199,7 @@ func TestHungNodeDelaysOnlyOneCall(t *testing.T) {
 	w := workload{term: take(t, s)}
 	w.step(t)
 	if took := time.Since(from); took < 2*time.Second || took > 8*time.Second || asked.Load() != 1 {
-		t.Errorf("it took %v, and the node that hangs was asked %d times", took, asked.Load())
+		t.Errorf("the calls took %v and tried the hung node %d times, want 2s to 8s and one attempt", took, asked.Load())
 	}
 }
 

@@ -69,7 +69,7 @@ func TestPackedTransactionsAreNotTorn(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "Data.fs")
 	write(t, path, content)
 	if again := openFor(t, path, filestorage.Options{}); again.Repaired() != nil {
-		t.Errorf("it was cut off: %+v", again.Repaired())
+		t.Errorf("Open truncated a packed transaction as torn: %+v", again.Repaired())
 	} else if proof, err := again.Prove(t.Context(), 102, nil); err != nil || proof != storage.ProofWrong {
 		t.Errorf("its proof is %v (%v)", proof, err)
 	}

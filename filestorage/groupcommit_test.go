@@ -491,7 +491,7 @@ func started(t *testing.T, s storage.Storage, oid storage.OID, data string) (wai
 		t.Fatal(err)
 	}
 	if _, again := errors.AsType[*storage.TxnStateError](second(txn.Finish(t.Context()))); !again {
-		t.Error("it can be finished again")
+		t.Error("Finish after StartFinish did not return a *TxnStateError")
 	}
 	if err := txn.Abort(t.Context()); err != nil {
 		t.Error(err)

@@ -93,7 +93,7 @@ func TestNothingIsWrittenToAFileThatWasOverwritten(t *testing.T) {
 					t.Error(err)
 				}
 				if !bytes.Equal(read(t, path), over) {
-					t.Error("it was changed")
+					t.Error("the storage modified the overwritten file")
 				}
 				if _, err := os.Lstat(path + ".index"); err == nil {
 					t.Error("the index of what was there before was saved")
@@ -117,7 +117,7 @@ func TestCheckReportsAMissingBlobDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := s.Check(t.Context()); err != nil {
-		t.Errorf("it is there again: %v", err)
+		t.Errorf("Check fails after the blob directory has returned: %v", err)
 	}
 }
 

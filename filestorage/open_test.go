@@ -310,7 +310,7 @@ func TestALongFileIsOpenedHoweverLongItTakes(t *testing.T) {
 					t.Fatal(err)
 				}
 				if took := time.Since(began); took < 40*time.Second {
-					t.Errorf("it took no more than %v", took)
+					t.Errorf("opening took only %v, want at least 40s to exercise a slow open", took)
 				}
 				// The new index is saved at once, so that the next start is fast even after a
 				// crash.

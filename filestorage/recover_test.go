@@ -213,7 +213,7 @@ func TestRecoverRefuses(t *testing.T) {
 		_, err := filestorage.Recover(t.Context(), path, fresh, filestorage.InspectOptions{})
 		wantErr[*storage.InvalidError](t, err)
 		if string(read(t, there)) != "precious" {
-			t.Error("it was overwritten")
+			t.Error("Recover overwrote an existing file")
 		}
 		if err := os.Remove(there); err != nil {
 			t.Fatal(err)

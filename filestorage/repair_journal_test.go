@@ -94,7 +94,7 @@ func TestRepairJournalNeverPreventsOpen(t *testing.T) {
 				return f
 			})
 			if err != nil {
-				t.Fatalf("it cannot be opened: %v", err)
+				t.Fatalf("the repair journal prevents opening the file: %v", err)
 			}
 			put(t, s, 4, storagetest.Pickled("it goes on"))
 			if _, err := os.Lstat(r.path + ".mending"); err == nil && c.note == nil { // only one repair may be pending
@@ -160,7 +160,7 @@ func TestRepairIsRefusedAtTheLimitOfSavedCopies(t *testing.T) {
 		}
 	}
 	if got := read(t, file); string(got) != "bxob100" {
-		t.Errorf("it is %q", got)
+		t.Errorf("the blob contains %q, want the contents from before the refused repair", got)
 	}
 }
 

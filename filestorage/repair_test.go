@@ -218,7 +218,7 @@ func TestOpenCompletesAnInterruptedRepair(t *testing.T) {
 			}
 			s := openFor(t, path, filestorage.Options{})
 			if rev, err := s.LoadBefore(t.Context(), 2, r.tid+1); err != nil || !bytes.Equal(rev.Data, c.want) {
-				t.Errorf("it is opened, and the record is not what it must be (%v)", err)
+				t.Errorf("the record has the wrong data after Open (%v)", err)
 			}
 			if err := s.Close(); err != nil {
 				t.Error(err)
@@ -353,7 +353,7 @@ func TestBlobRepairValidatesItsSourceAndSavesTheOldFile(t *testing.T) {
 			kept, err := staged.Place(t.Context(), stamp)
 			staged.Discard()
 			if (c.meanwhile == nil) != (err == nil) {
-				t.Fatalf("it ended with %v", err)
+				t.Fatalf("Place returned %v, want an error only in the cases that interfere after staging", err)
 			}
 			want := []byte("blob")
 			if c.meanwhile != nil {
@@ -362,7 +362,7 @@ func TestBlobRepairValidatesItsSourceAndSavesTheOldFile(t *testing.T) {
 				t.Errorf("what was there is not kept, but %s", kept)
 			}
 			if now, _ := os.ReadFile(file); !bytes.Equal(now, want) {
-				t.Errorf("it is %q now", now)
+				t.Errorf("the blob has the wrong contents after Place: %q", now)
 			}
 			temps, err := os.ReadDir(filepath.Join(dir, "tmp"))
 			if err != nil || len(temps) > 0 {

@@ -361,7 +361,7 @@ func TestAFileThatZODBHasRenumberedIsRefusedAtOnce(t *testing.T) {
 	for _, readOnly := range []bool{false, true} {
 		s, err := filestorage.Open(t.Context(), path, filestorage.Options{ReadOnly: readOnly})
 		if err == nil {
-			t.Fatalf("it is opened (%v)", s.Close())
+			t.Fatalf("Open accepted a renumbered file (Close: %v)", s.Close())
 		}
 		wantErr[*storage.CorruptError](t, err)
 		if !strings.Contains(err.Error(), "zeoraid fs recover") {

@@ -34,7 +34,7 @@ func BenchmarkFollowingOverALink(b *testing.B) {
 				b.StopTimer()
 				b.ReportMetric(float64(b.N)/took.Seconds(), "txn/s")
 				if missing := w.wantPrefix(); missing != 0 {
-					b.Errorf("it lacks %d transactions", missing)
+					b.Errorf("the async backend lacks %d transactions", missing)
 				}
 			})
 		}

@@ -211,7 +211,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 				t.Errorf("a backend that is 9 transactions behind reports a lag of %d transactions, %d bytes, %v", b.LagTransactions, b.LagBytes, b.Lag)
 			}
 			if missing := w.wantPrefix(); missing != 9 {
-				t.Errorf("it lacks %d transactions while nothing passes", missing)
+				t.Errorf("the async backend lacks %d transactions while the link is frozen, want 9", missing)
 			}
 
 			// The replica catches up in order, despite further commits and a disconnect in the
@@ -225,12 +225,12 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 			w.await("caught up", caughtUp, func() {
 				missing := w.wantPrefix()
 				if missing > lacked {
-					t.Errorf("it lacks %d transactions, and %d before that", missing, lacked)
+					t.Errorf("the lag grew to %d transactions from %d during the catch-up", missing, lacked)
 				}
 				seen[missing], lacked = true, missing
 			})
 			if missing := w.wantPrefix(); missing != 0 || len(seen) < 2 {
-				t.Errorf("it lacks %d transactions in the end; on the way there, %v", missing, seen)
+				t.Errorf("the async backend lacks %d transactions after the lags %v, want a gradual decrease to 0", missing, seen)
 			}
 			if _, _, cuts := w.link.counts(); cuts != 1 {
 				t.Errorf("the link was cut %d times", cuts)
@@ -250,7 +250,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 			w.link.freeze(false)
 			w.await("caught up after a restart", caughtUp, func() { w.wantPrefix() })
 			if missing := w.wantPrefix(); missing != 0 {
-				t.Errorf("it lacks %d transactions after a restart", missing)
+				t.Errorf("the async backend lacks %d transactions after a restart", missing)
 			}
 
 			// After its promotion, the replica has every acknowledged commit.
@@ -264,7 +264,7 @@ func TestFollowingOverALinkAroundTheWorld(t *testing.T) {
 			for range 2 {
 				w.commit(size)
 				if missing := w.wantPrefix(); missing != 0 {
-					t.Errorf("it is full, and lacks %d acknowledged transactions", missing)
+					t.Errorf("the promoted backend lacks %d acknowledged transactions", missing)
 				}
 			}
 			segments, lost, _ := w.link.counts()

@@ -202,7 +202,7 @@ func mostHostsAreLost(t *testing.T) {
 			defer r.powerOff(m)
 			m.reports("host three has replaced this host's store with -refound", "restart this host with -refound too")
 			if id := m.identity(); id.Member != 0 {
-				return fmt.Errorf("it has %+v", id)
+				return fmt.Errorf("the host still has the member %+v", id)
 			}
 			return nil
 		})

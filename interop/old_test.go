@@ -64,7 +64,7 @@ func TestOldClients(t *testing.T) {
 			server := serveTwoFiles(ctx, t, dir)
 			out := must(t, dir, oldPython(t, client), script, server.zeo, t.TempDir())
 			if !strings.HasSuffix(out, "done\n") {
-				t.Fatalf("it ends with %q", out)
+				t.Fatalf("the client script did not complete; output: %q", out)
 			}
 
 			// Python 3 would read Python 2 strings as bytes, so its client is refused and changes
@@ -99,7 +99,7 @@ func TestOldClientOnPython3(t *testing.T) {
 	dir, client := t.TempDir(), oldPython(t, "zeo43-python3")
 	server := serveTwoFiles(ctx, t, dir)
 	if out := must(t, dir, client, oldScript(t), server.zeo, t.TempDir()); !strings.HasSuffix(out, "done\n") {
-		t.Fatalf("it ends with %q", out)
+		t.Fatalf("the client script did not complete; output: %q", out)
 	}
 	must(t, dir, testutil.Python(t), "-c", connectOnce, server.zeo) // a current client works too
 	server.stop(ctx, t)

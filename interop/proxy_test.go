@@ -61,7 +61,7 @@ func TestOldClientsBehindACachingProxy(t *testing.T) {
 			dir := t.TempDir()
 			proxy, address := startFailoverProxy(ctx, t, build(ctx, t), []string{serveTwoFiles(ctx, t, dir).zeo}, "-cache-size", "16MB")
 			if out := must(t, dir, oldPython(t, client), oldScript(t), address, t.TempDir()); !strings.HasSuffix(out, "done\n") {
-				t.Fatalf("it ends with %q", out)
+				t.Fatalf("the client script did not complete; output: %q", out)
 			}
 			if _, errs, status := output(t, dir, testutil.Python(t), "-c", connectOnce, address); status == 0 || !strings.Contains(errs, "is a Python 2 database") {
 				t.Errorf("a Python 3 client: status %d, %s", status, errs)

@@ -70,7 +70,7 @@ func TestIterationReadsAhead(t *testing.T) {
 			turns := f.turns
 			f.mu.Unlock()
 			if c.mostTurns > 0 && turns > c.mostTurns {
-				t.Errorf("it took %d turns, want at most %d", turns, c.mostTurns)
+				t.Errorf("the iteration took %d round trips, want at most %d", turns, c.mostTurns)
 			}
 			until(t, "the release of the server's iterators", func() bool { return f.iterators() == 0 })
 		})

@@ -111,7 +111,7 @@ func TestMegabyteBlobIsSentAtomically(t *testing.T) {
 		got = append(got, m.Name)
 	}
 	if want := []string{"receiveBlobStart", "receiveBlobChunk", "receiveBlobStop"}; !slices.Equal(got, want) {
-		t.Errorf("it comes as %v", got)
+		t.Errorf("the blob arrived as %v, want a start, one chunk and a stop", got)
 	}
 }
 

@@ -171,7 +171,7 @@ func TestUnconfirmedLeaderRefusesRegistration(t *testing.T) {
 	l.set(errFenced, nil)
 	c.begin("register", text("1"), zeowire.Bool(false))
 	if m, err := c.receive(); err == nil {
-		t.Errorf("it is answered with %v", m)
+		t.Errorf("the unconfirmed leader answered the registration with %v", m)
 	}
 }
 

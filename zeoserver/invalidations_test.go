@@ -32,7 +32,7 @@ func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
 		t.Errorf("since 7: %v %v", oids, ok)
 	}
 	if _, ok := q.since(5); ok {
-		t.Error("it claims to know what was forgotten")
+		t.Error("the queue answers for transactions that it has evicted")
 	}
 	add(10, 11) // exceeds the capacity, so clients that miss it drop their caches
 	if _, ok := q.since(9); ok || len(q.entries) != 0 {

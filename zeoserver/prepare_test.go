@@ -45,7 +45,7 @@ func (c *client) waits(call zeowire.ID) {
 	ping := c.send("ping")
 	c.flush()
 	if first := c.reply(call, ping); first.ID == call {
-		c.t.Fatalf("it did not wait: %v", first.Args)
+		c.t.Fatalf("the call was answered without waiting: %v", first.Args)
 	}
 }
 

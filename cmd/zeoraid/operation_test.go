@@ -250,7 +250,7 @@ func TestRecoverWaitsIfAsked(t *testing.T) {
 		t.Errorf("waiting: status %d: %s", status, watched)
 	}
 	if st := c.mirror.Status(); st.Condition != raidstorage.Optimal {
-		t.Errorf("it is %v", st.Condition)
+		t.Errorf("the mirror is %v after recover -wait, want optimal", st.Condition)
 	}
 }
 

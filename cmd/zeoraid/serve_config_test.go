@@ -207,7 +207,7 @@ func TestAdminSocketIsPrivate(t *testing.T) {
 	socket := filepath.Join(dir, "control")
 	s, _ := startServer(t, "serve", "-data", dir, "-listen", "127.0.0.1:0", "-admin", "unix:"+socket)
 	if s.admin != "unix:"+socket {
-		t.Errorf("it is reached at %s", s.admin)
+		t.Errorf("the admin address is %s, want the Unix socket", s.admin)
 	}
 	if info, err := os.Stat(socket); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v, %v", info.Mode(), err)

@@ -59,7 +59,7 @@ func signalAndWait(t *testing.T, cmd *exec.Cmd, signal syscall.Signal) *os.Proce
 	kill := time.AfterFunc(containerStopTimeout, func() { cmd.Process.Kill() })
 	defer kill.Stop()
 	if _, failed := errors.AsType[*exec.ExitError](cmd.Wait()); !failed && cmd.ProcessState == nil {
-		t.Fatal("it was not waited for")
+		t.Fatal("Wait returned without the exit status of the process")
 	}
 	return cmd.ProcessState
 }

@@ -47,7 +47,7 @@ func (s *server) exitStatus(t *testing.T) int {
 	case status := <-s.exit:
 		return status
 	case <-time.After(time.Minute):
-		t.Fatal("it does not end")
+		t.Fatal("the server did not exit within a minute")
 		return 0
 	}
 }
@@ -341,7 +341,7 @@ func TestServeShutsDownDespiteAPendingVoteAndOperation(t *testing.T) {
 					t.Errorf("exit status %d:\n%s", status, &log)
 				}
 			case <-time.After(time.Minute):
-				t.Fatal("it does not end")
+				t.Fatal("the server did not shut down within a minute")
 			}
 			if status := <-client; status == exitClean || !strings.Contains(out.String(), `"end"`) {
 				t.Errorf("%v: exit status %d\n%s%s", command, status, &out, &errs)

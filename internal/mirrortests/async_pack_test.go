@@ -79,7 +79,7 @@ func TestAsyncBackendIsPackedAtTheCut(t *testing.T) {
 					}
 					time.Sleep(time.Minute)
 					if n := status(t, m, async).LagTransactions; n != 0 {
-						t.Fatalf("it is %d transactions behind: %s", n, status(t, m, async).Reason)
+						t.Fatalf("the async backend is %d transactions behind: %s", n, status(t, m, async).Reason)
 					}
 					if own && what != inTime && what != changed { // extra objects are allowed, but recorded
 						if r := w.Record(); !slices.Equal(r.Unpacked, []string{async}) {
@@ -187,7 +187,7 @@ func TestAsyncBackendThatLacksAnObjectIsRefused(t *testing.T) {
 		time.Sleep(time.Minute)
 		b := status(t, m, async)
 		if b.State != raidstorage.StateFailed {
-			t.Errorf("it is %v: %s", b.State, b.Reason)
+			t.Errorf("the async backend that lacks an object is %v (%s), want failed", b.State, b.Reason)
 		}
 		mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Promote", m.Promote(t.Context(), async))
 		w.WantInSync("b1", "b2")
@@ -248,7 +248,7 @@ func TestAsyncBackendThatMissedAPackRejoins(t *testing.T) {
 				m = w.Start()
 				time.Sleep(10 * time.Minute) // simulated time
 				if b := m.Status().Backends[1]; b.State != want {
-					t.Errorf("it is %v: %s", b.State, b.Reason)
+					t.Errorf("the backend that missed the pack did not rejoin, and is %v: %s", b.State, b.Reason)
 				}
 			})
 		})

@@ -155,10 +155,10 @@ func TestAMirrorStartsWithoutItsAsyncBackend(t *testing.T) {
 		synctest.Wait()
 		b := status(t, m, async)
 		if n := opens.Load(); n > 2 {
-			t.Errorf("it was opened %d times in no time: at each commit", n)
+			t.Errorf("the unreachable async backend was opened %d times without backoff, want at most 2", n)
 		}
 		if b.State != raidstorage.StateFailed || !strings.Contains(b.Reason, "connection refused") {
-			t.Errorf("it is %v: %s", b.State, b.Reason)
+			t.Errorf("the async backend is %v (%s), want failed with a refused connection", b.State, b.Reason)
 		}
 		if s := m.Status(); s.Condition != raidstorage.Optimal || s.Reason != "" {
 			t.Errorf("the mirror is %v: %s", s.Condition, s.Reason)
@@ -263,12 +263,12 @@ func TestAnAsyncBackendThatDivergedIsRefused(t *testing.T) {
 		time.Sleep(time.Minute)
 		b := status(t, m, async)
 		if b.State != raidstorage.StateFailed || !strings.Contains(b.Reason, stray.String()) || !strings.Contains(b.Reason, "diverged") {
-			t.Errorf("it is %v: %s", b.State, b.Reason)
+			t.Errorf("the async backend is %v (%s), want failed with the tid at which it diverged", b.State, b.Reason)
 		}
 		before := len(w.Backend(async).Calls())
 		time.Sleep(time.Hour)
 		if after := len(w.Backend(async).Calls()); after != before {
-			t.Errorf("it was asked %d times more, though only an operator can help", after-before)
+			t.Errorf("the diverged backend received %d more calls, although only an operator can recover it", after-before)
 		}
 		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), async))
 		if err := m.RecoverWith(t.Context(), async, raidstorage.RecoverOptions{Rollback: true}); err != nil {
@@ -329,7 +329,7 @@ func TestSpoolFailureIsNotBlamedOnTheSource(t *testing.T) {
 		time.Sleep(time.Minute)
 		b := status(t, m, async)
 		if b.State != raidstorage.StateFollowing || !strings.Contains(b.Reason, "spool") || b.LagTransactions != 1 {
-			t.Errorf("it is %v, %d behind: %s", b.State, b.LagTransactions, b.Reason)
+			t.Errorf("the async backend is %v and %d behind (%s), want following and 1 behind with a spool error", b.State, b.LagTransactions, b.Reason)
 		}
 		w.WantInSync("b1", "b2")
 	})
@@ -393,10 +393,10 @@ func TestDisabledAsyncBackendDoesNotReplicate(t *testing.T) {
 		m = w.Start()
 		time.Sleep(time.Hour)
 		if left := w.wantPrefix(async, "b1"); left != 1 {
-			t.Errorf("it lacks %d transactions, want 1", left)
+			t.Errorf("the disabled backend lacks %d transactions, want 1", left)
 		}
 		if s, _ := mirrorfixture.State(m, async); s != raidstorage.StateDisabled {
-			t.Errorf("it is %v", s)
+			t.Errorf("the async backend is %v after a restart, want disabled", s)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

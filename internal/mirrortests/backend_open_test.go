@@ -85,7 +85,7 @@ func TestDisableRemoveAndReplaceCancelASlowOpen(t *testing.T) {
 						}
 					}
 					if took := time.Since(began); took > time.Second {
-						t.Errorf("it took %v", took)
+						t.Errorf("the operation waited %v for the slow open, want at most 1s", took)
 					}
 				})
 			})
@@ -242,7 +242,7 @@ func TestPanickingOpenerFailsOnlyItsBackend(t *testing.T) {
 		m = w.Start()
 		for _, panics = range []bool{false, true} {
 			if err := m.Recover(t.Context(), "b2"); err == nil {
-				t.Error("it was recovered")
+				t.Error("Recover succeeded, although the backend cannot be opened")
 			}
 		}
 		mirrorfixture.WantData(t, m, 1, "x")

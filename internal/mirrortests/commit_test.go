@@ -408,7 +408,7 @@ func TestCommitAfterManyCanceledVotesWaitsOnlyForTheStall(t *testing.T) {
 		time.AfterFunc(100*time.Millisecond, w.Backend("b2").Release)
 		w.MustCommit(m, 9, "the next one")
 		if took := time.Since(start); took > time.Second {
-			t.Errorf("it took %v", took)
+			t.Errorf("the commit after the canceled votes took %v, want at most 1s", took)
 		}
 		w.WantInSync("b1", "b2")
 	})

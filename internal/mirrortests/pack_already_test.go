@@ -102,7 +102,7 @@ func TestPackToNowPacksZEOBackendsAsFarAsExternallyPackedFiles(t *testing.T) {
 		w.packExternally(0, raidstorage.PackOptions{Through: last})
 		mustPack(t, m, raidstorage.MaxTID)
 		if horizon := w.Record().PackHorizon; horizon < last {
-			t.Errorf("it was packed to %v, before the last transaction %v", horizon, last)
+			t.Errorf("the mirror was packed to %v, before the last transaction %v", horizon, last)
 		}
 		w.wantPacked(w.Record().PackHorizon)
 		w.WantEqual("b1", "b2")

@@ -140,7 +140,7 @@ func TestUnreadableRecordStopsThePackBeforeTheCut(t *testing.T) {
 		epoch := w.Record().Epoch
 		err := m.Pack(t.Context(), raidstorage.PackOptions{Through: last, GC: true})
 		if c := mirrorfixture.WantErr[*raidstorage.CorruptError](t, "Pack", err); c.OID != 0 || c.TID != last {
-			t.Errorf("it names %v at %v", c.OID, c.TID)
+			t.Errorf("the error names object %v at %v, want the root object at the last transaction", c.OID, c.TID)
 		}
 		if r := w.Record(); r.Epoch != epoch {
 			t.Errorf("the record was changed: %s", r.Reason)

@@ -39,7 +39,7 @@ func TestPackLeavesABackendThatIgnoresItsContext(t *testing.T) {
 			t.Errorf("the error is %v", err)
 		}
 		if took := time.Since(begun); took < time.Minute || took > 2*time.Minute {
-			t.Errorf("it took %v, the deadline is 1m", took)
+			t.Errorf("Pack took %v with a deadline of 1m", took)
 		}
 		w.MustCommit(m, 1, storagetest.Pickled("goes on"))
 		w.WantInSync("b1", "b2")
@@ -75,7 +75,7 @@ func TestPackEndsAtItsDeadline(t *testing.T) {
 			t.Errorf("Pack: got %v", err)
 		}
 		if took := time.Since(begun); took != time.Minute {
-			t.Errorf("it took %v", took)
+			t.Errorf("Pack took %v, want its deadline of 1m", took)
 		}
 		mustPack(t, m, through)
 		w.wantPacked(through)
@@ -159,7 +159,7 @@ func TestComparisonLeavesABackendThatIgnoresItsContext(t *testing.T) {
 				begun := time.Now()
 				err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
 				if took := time.Since(begun); took > time.Minute {
-					t.Errorf("it took %v", took)
+					t.Errorf("Pack took %v with a hung backend, want at most 1m", took)
 				}
 				if b := mirrorfixture.WantErr[*raidstorage.BackendError](t, "Pack", err); b.Backend != "b2" {
 					t.Errorf("the error is %v", err)
@@ -203,7 +203,7 @@ func TestComparisonHonorsItsRateLimit(t *testing.T) {
 						want = 10 * time.Second // 1000 KiB
 					}
 					if took < want-want/10 || took > want+want/10 {
-						t.Errorf("it took %v, want about %v", took, want)
+						t.Errorf("the comparison took %v, want about %v", took, want)
 					}
 				})
 			})

@@ -76,7 +76,7 @@ func TestDryRunAllowsCommitsAndTimesOut(t *testing.T) {
 				synctest.Wait()
 				w.MustCommit(m, 1, storagetest.Pickled("meanwhile"))
 				if err := <-done; !errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("it returns %v", err)
+					t.Errorf("the dry run returned %v, want context.DeadlineExceeded", err)
 				}
 				w.WantInSync("b1", "b2")
 				w.Backend("b1").Release()

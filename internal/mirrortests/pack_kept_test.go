@@ -114,7 +114,7 @@ func TestMixedPackIsRefusedIfBackendsWouldDiffer(t *testing.T) {
 				err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
 				w.wantRefused(m, err, c.oid, epoch)
 				if more := fmt.Sprintf("and %d more", c.count-1); strings.Contains(err.Error(), more) != (c.count > 1) {
-					t.Errorf("it should name %d objects: %v", c.count, err)
+					t.Errorf("the error does not report %d objects: %v", c.count, err)
 				}
 				mustPack(t, m, linked) // no garbage is this old
 				mustPack(t, m, raidstorage.MaxTID)

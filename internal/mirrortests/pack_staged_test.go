@@ -325,7 +325,7 @@ func TestAStagedPackMakesOneCallAtATime(t *testing.T) {
 			t.Error("a pack that was given up has succeeded")
 		}
 		if took := time.Since(began); took > time.Minute {
-			t.Errorf("it took %v to give it up", took)
+			t.Errorf("the abandoned pack returned after %v, want at most 1m", took)
 		}
 		time.Sleep(2 * time.Hour)
 		synctest.Wait()

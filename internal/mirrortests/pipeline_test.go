@@ -210,7 +210,7 @@ func TestCommitLockWaitsForTransactionsInFlight(t *testing.T) {
 				go func() { done <- f(w, m) }()
 				synctest.Wait()
 				if len(done) > 0 {
-					t.Errorf("it did not wait (%v)", <-done)
+					t.Errorf("the operation did not wait for the transactions in flight (%v)", <-done)
 					done <- nil
 				}
 				b2.Release()

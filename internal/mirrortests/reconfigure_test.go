@@ -275,7 +275,7 @@ func testRemoveCancelsRecovery(t *testing.T, noWait bool) {
 			t.Fatal(err)
 		}
 		if waited := time.Since(began); waited > 0 {
-			t.Errorf("it waited %v, as if the recovery had failed by itself", waited)
+			t.Errorf("Change waited %v instead of canceling the recovery", waited)
 		}
 		if err := <-recovered; err == nil {
 			t.Error("the recovery reported success")

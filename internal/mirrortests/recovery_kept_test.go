@@ -88,7 +88,7 @@ func TestAsyncBackendKeepsTheLastCopyOfAnObject(t *testing.T) {
 		m = w.Start()
 		<-time.After(time.Minute) // simulated time
 		if b := status(t, m, async); b.State != raidstorage.StateFailed {
-			t.Errorf("it is %v: %s", b.State, b.Reason)
+			t.Errorf("the async backend with the last copy of an object is %v (%s), want failed", b.State, b.Reason)
 		}
 		mirrorfixture.WantData(t, w.Disks[2], 2, storagetest.Pickled("grandchild"))
 	})

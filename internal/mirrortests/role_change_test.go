@@ -217,7 +217,7 @@ func TestBackendPromotedDuringItsComparisonIsRecovered(t *testing.T) {
 			once.Do(func() { w.setRole(m, "b3", full) })
 		}})
 		if err := m.RecoverWith(t.Context(), "b3", raidstorage.RecoverOptions{Full: true}); err == nil {
-			t.Error("it follows, and is full")
+			t.Error("the recovery as an async backend succeeded, although the backend was promoted meanwhile")
 		}
 		w.WaitState(m, "b3", raidstorage.StateInSync)
 		w.WantInSync("b1", "b2", "b3")
@@ -326,7 +326,7 @@ func TestK2BackendDemotedDuringTheSearchDoesNotDetermineGarbage(t *testing.T) {
 				})
 				mustPack(t, m, through)
 				if !done {
-					t.Fatal("it was not demoted")
+					t.Fatal("the backend was not demoted during the pack")
 				}
 				for _, s := range w.Disks[1:] {
 					mirrorfixture.WantData(t, s, 10, storagetest.Pickled("garbage", 11))

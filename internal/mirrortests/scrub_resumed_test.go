@@ -112,7 +112,7 @@ func TestInitialComparisonDoesNotRepeatForever(t *testing.T) {
 			}
 		}
 		if runs < 1 || runs > 5 {
-			t.Errorf("it was compared %d times in twenty minutes", runs)
+			t.Errorf("the initial comparison ran %d times in twenty minutes, want 1 to 5", runs)
 		}
 	})
 }

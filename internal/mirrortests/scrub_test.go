@@ -165,7 +165,7 @@ func TestScrubYieldsToOtherOperationsAndResumes(t *testing.T) {
 					t.Error(err)
 				}
 				if took := time.Since(begun); took > 3*time.Second {
-					t.Errorf("it took %v", took)
+					t.Errorf("the operation took %v during a scrub, want at most 3s", took)
 				}
 				w.large(m, 1)
 				report := scrubRuns(t, m, 1)

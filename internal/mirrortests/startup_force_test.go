@@ -51,7 +51,7 @@ func TestForceMakesARestoredBackupAuthoritative(t *testing.T) {
 func TestForceThatIsNotNeededChangesNothing(t *testing.T) {
 	t.Parallel()
 	for what, force := range map[string][]string{"one": {"b1"}, "the same one twice": {"b1", "b1"}} {
-		t.Run("it names "+what, func(t *testing.T) {
+		t.Run("Force names "+what, func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
 				m := w.Start()
 				w.MustCommit(m, 1, "one")
@@ -165,7 +165,7 @@ func TestForceDoesNotDiscardLaterTransactions(t *testing.T) {
 func TestForcedStartServesFewerThanTheQuorum(t *testing.T) {
 	t.Parallel()
 	for what, force := range map[string][]string{"one": {"b1"}, "the same one twice": {"b1", "b1"}} {
-		t.Run("it names "+what, func(t *testing.T) {
+		t.Run("Force names "+what, func(t *testing.T) {
 			scenario(t, 3, func(t *testing.T, w *world) {
 				m := w.Start()
 				w.MustCommit(m, 1, "one")

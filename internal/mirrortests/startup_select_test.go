@@ -87,7 +87,7 @@ func TestStartIsRefusedWithoutTheOnlyInSyncReplica(t *testing.T) {
 				m.Close()
 				back := replace(w, old)
 				if e := w.refused(what); !strings.Contains(e.Error(), "b2") {
-					t.Errorf("it does not name b2: %v", e)
+					t.Errorf("the error does not name b2: %v", e)
 				}
 				back()
 				mirrorfixture.WantData(t, w.Start(), 1, "two")
@@ -188,7 +188,7 @@ func TestDisabledReplicaWithMoreTransactionsIsNotHidden(t *testing.T) {
 		e := w.refused("a disabled copy was served")
 		for _, b := range []string{"b1", "b2", "b3"} {
 			if e.Backends[b] == "" {
-				t.Errorf("it does not name %s: %v", b, e)
+				t.Errorf("the error does not name %s: %v", b, e)
 			}
 		}
 		w.Config.Force = []string{"b2"}
@@ -272,7 +272,7 @@ func TestOnlyBackendIsNotServedIfItReturnsEmpty(t *testing.T) {
 		w.Backend("b1").CutOff()
 		time.Sleep(time.Minute) // simulated time
 		if _, err := mirrorfixture.Commit(m, 2, "on the wrong disk"); err == nil {
-			t.Error("it was committed to another database")
+			t.Error("the mirror committed to a backend that holds another database")
 		}
 		back()
 		w.Backend("b1").CutOff()
@@ -309,7 +309,7 @@ func TestStartWaitsForTheBackendsThatItNeeds(t *testing.T) {
 		begun := time.Now()
 		mirrorfixture.WantData(t, w.Start(), 1, "one")
 		if took := time.Since(begun); took > 21*time.Second { // simulated time
-			t.Errorf("it took %v", took)
+			t.Errorf("the start took %v, although the required backend returned after 20s", took)
 		}
 	})
 }

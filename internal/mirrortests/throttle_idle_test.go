@@ -121,7 +121,7 @@ func TestV5NothingWaitsWhenOnlyAFewTransactionsAreMissing(t *testing.T) {
 		before := time.Now()
 		w.MustCommit(m, 2, sized(10000))
 		if delay := time.Since(before); delay != 0 {
-			t.Errorf("it waited %v", delay)
+			t.Errorf("the commit was throttled for %v, want no delay", delay)
 		}
 		if err := <-done; err != nil {
 			t.Error(err)

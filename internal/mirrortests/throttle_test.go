@@ -400,10 +400,10 @@ func TestV5ThrottlingEmitsEvents(t *testing.T) {
 		}
 		begin, end := heard[0], heard[1]
 		if begin.Backend != "b2" || begin.CatchUp.Backend != "b2" || begin.CatchUp.Waiting != 1 || begin.Condition != raidstorage.Recovering {
-			t.Errorf("it begins with %+v, %+v", begin, begin.CatchUp)
+			t.Errorf("wrong event at the start of throttling: %+v, %+v", begin, begin.CatchUp)
 		}
 		if end.CatchUp.Backend != "" || end.CatchUp.Waiting != 0 || end.CatchUp.Delayed < 10 || end.CatchUp.Delay == 0 {
-			t.Errorf("it ends with %+v, %+v", end, end.CatchUp)
+			t.Errorf("wrong event at the end of throttling: %+v, %+v", end, end.CatchUp)
 		}
 		for _, e := range heard {
 			if !strings.Contains(e.String(), "commits") {

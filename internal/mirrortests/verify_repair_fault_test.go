@@ -35,7 +35,7 @@ func TestRepairDoesNotOverwriteARecordThatChangedAgain(t *testing.T) {
 		t.Errorf("the report is %+v", report)
 	}
 	if !bytes.Contains(d.all(1)[d.file(1)], []byte(fmt.Sprintf("ano#h%dr object", n))) {
-		t.Error("it was overwritten")
+		t.Error("the repair overwrote a record that had changed again")
 	}
 	d.wantAsBefore(1)
 }

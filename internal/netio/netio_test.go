@@ -189,7 +189,7 @@ func TestPipesAndTLSConnectionsHaveNoDirectIO(t *testing.T) {
 		t.Error("there is one")
 	}
 	if netio.Reader(a) != io.Reader(a) || netio.Reader(encrypted) != io.Reader(encrypted) {
-		t.Error("it is not read as it reads itself")
+		t.Error("Reader wrapped a connection that has no direct I/O")
 	}
 }
 

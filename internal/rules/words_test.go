@@ -29,7 +29,8 @@ func TestRetiredWords(t *testing.T) {
 }
 
 // TestTestNamesAvoidRetiredWords checks the names of tests and of the other top-level
-// declarations in test files, and literal subtest names and failure messages.
+// declarations in test files, and literal subtest names and failure messages. Those literals must
+// also name their subject instead of beginning with "it".
 func TestTestNamesAvoidRetiredWords(t *testing.T) {
 	t.Parallel()
 	check := newNameCheck(t)
@@ -47,6 +48,9 @@ func TestTestNamesAvoidRetiredWords(t *testing.T) {
 		for _, text := range subtestNamesAndMessages(s.file) {
 			if word := retired.FindString(text.Value); word != "" {
 				t.Errorf("%s: %s uses the retired word %q; see the glossary in CONTRIBUTING.md", s.at(text), text.Value, word)
+			}
+			if strings.HasPrefix(strings.ToLower(text.Value[1:]), "it ") { // after the opening quote
+				t.Errorf(`%s: %s begins with "it"; name the subject`, s.at(text), text.Value)
 			}
 		}
 	}

@@ -338,7 +338,7 @@ func TestSlowOpen(t *testing.T) {
 		}
 		mirrorfixture.WantErr[*raidstorage.DeposedError](t, "the leader before", <-late)
 		if opened != 1 {
-			t.Errorf("it was opened %d times", opened)
+			t.Errorf("the backend was opened %d times, want 1", opened)
 		}
 	})
 }
@@ -353,7 +353,7 @@ func TestFailedOpenIsRetried(t *testing.T) {
 		return memstorage.New("back"), nil
 	})
 	if _, err := l.Export(t.Context(), 1); !errors.Is(err, mirrorfixture.ErrDown) {
-		t.Errorf("it was lent with %v", err)
+		t.Errorf("Export returned %v, want the error of the failed open", err)
 	}
 	down = false
 	s := export(t, l, 1)
@@ -382,7 +382,7 @@ func TestRemovedFileIsNotExported(t *testing.T) {
 	}
 	must := raidstorage.ForOpening(t.Context(), true, func() {})
 	if _, err := l.Export(must, 2); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("it was lent with %v", err)
+		t.Errorf("Export of a removed file returned %v, want fs.ErrNotExist", err)
 	}
 	if err := os.Rename(path+".away", path); err != nil {
 		t.Fatal(err)

@@ -179,7 +179,7 @@ func TestHandshakeTimesOut(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if took := time.Since(began); took > 11*time.Second {
-			t.Errorf("it was listened to for %v", took)
+			t.Errorf("the server kept an incomplete handshake open for %v", took)
 		}
 		if err := p.Close(); err != nil {
 			t.Error(err)

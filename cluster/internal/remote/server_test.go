@@ -218,7 +218,7 @@ func TestBackendIsNotUsedBeforeTheTermIsConfirmed(t *testing.T) {
 	_, err := remote.Dial(t.Context(), o)
 	mirrorfixture.WantErr[*raidstorage.DeposedError](t, "borrowing", err)
 	if asked != 1 {
-		t.Errorf("it was asked %d times whether the term is the last one", asked)
+		t.Errorf("Dial tried to confirm the term %d times, want 1", asked)
 	}
 }
 
