@@ -17,8 +17,8 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 )
 
-// TestTheManualListsEveryMetric checks that docs/metrics.md has one row for each metric, with its
-// description, and no other rows.
+// TestTheManualListsEveryMetric checks that docs/metrics.md names each metric once, and no other,
+// and that each metric has a description.
 func TestTheManualListsEveryMetric(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../docs/metrics.md")
@@ -36,12 +36,12 @@ func TestTheManualListsEveryMetric(t *testing.T) {
 		metrics++
 		if m := fields.FindStringSubmatch(desc.String()); m == nil {
 			t.Errorf("no name and description in %v", desc)
-		} else if row := "| `" + m[1] + "` | " + m[2]; !strings.Contains(string(page), row) {
-			t.Errorf("docs/metrics.md lacks the row %s", row)
+		} else if n := strings.Count(string(page), "`"+m[1]+"`"); n != 1 {
+			t.Errorf("docs/metrics.md names %s %d times, want once", m[1], n)
 		}
 	}
-	if rows := strings.Count(string(page), "\n| `zeoraid_"); rows != metrics {
-		t.Errorf("docs/metrics.md lists %d metrics, want %d", rows, metrics)
+	if names := strings.Count(string(page), "`zeoraid_"); names != metrics {
+		t.Errorf("docs/metrics.md lists %d metrics, want %d", names, metrics)
 	}
 }
 

@@ -13,11 +13,11 @@ import (
 )
 
 // Transactions is the response to GET /mirrors/NAME/transactions. The query parameters user, grep,
-// since and until are the flags of zeoraid log, and limit is at most 500.
+// since and until are the flags of zeoraid log, in the server's time zone. limit is 50, and at most 500.
 type Transactions struct {
 	Transactions []Transaction `json:"transactions"` // newest first
 	// Next is the until with which the search continues, or 0 if it is complete. A request searches
-	// for a limited time, so Next can be set although fewer than limit transactions were found.
+	// for 3 s, so Next can be set although fewer than limit transactions were found.
 	Next TID `json:"next,omitempty"`
 }
 

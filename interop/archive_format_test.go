@@ -3,9 +3,7 @@
 package interop_test
 
 import (
-	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -87,11 +85,9 @@ func TestArchiveFormat(t *testing.T) {
 			last = txn.TID
 		}
 	})
-	page, err := os.ReadFile("../docs/archive-format.md")
+	script, err := filepath.Abs("../docs/restore.py")
 	ok(err)
-	_, script, _ := strings.Cut(string(page), "```python\n")
-	script, _, _ = strings.Cut(script, "```")
-	must(t, dir, python, "-c", script, "archive", "script.fs", "script.fs.blobs")
+	must(t, dir, python, script, "archive", "script.fs", "script.fs.blobs")
 
 	// The script stores the data of an undo again, instead of a back pointer.
 	for name, ignore := range map[string][]string{"go.fs": nil, "script.fs": {"DataTID"}} {

@@ -9,8 +9,12 @@
 // Environment variables name the interpreters: RAIDSTORAGE_PYTHON has the packages of
 // .ci/requirements.txt, RAIDSTORAGE_PYTHON5 those of .ci/requirements-zeo5.txt, and
 // RAIDSTORAGE_ZOPE those of .ci/requirements-zope.txt. A test fails if its interpreter is missing.
-// RAIDSTORAGE_LOG=1 shows the servers' logs. The benchmarks of Plone also need PostgreSQL, and
-// RAIDSTORAGE_PLONE with .ci/requirements-plone.txt.
+// RAIDSTORAGE_LOG=1 shows the servers' logs.
+//
+// The benchmarks have the additional tag compare. Those of Plone need PostgreSQL's server programs,
+// and RAIDSTORAGE_PLONE with .ci/requirements-plone.txt. RAIDSTORAGE_ROUNDS sets their rounds, and
+// RAIDSTORAGE_SITES names an existing directory that keeps generated databases for later runs.
+// RAIDSTORAGE_SCALE multiplies the size of the databases in the benchmarks of backups.
 //
 // A selection of the storage tests runs through the wheel's client, a standby and the caching proxy.
 // RAIDSTORAGE_CLIENT_SUITES=1, RAIDSTORAGE_STANDBY_SUITES=1 and RAIDSTORAGE_PROXY_SUITES=1 run them all.

@@ -12,7 +12,7 @@ import (
 )
 
 // This file implements load_ahead, which answers a load and adds the objects that the client will
-// probably need next. docs/read-ahead.md describes the protocol. The predictor only chooses oids:
+// probably need next. internal/readahead/README.md describes the protocol. The predictor only chooses oids:
 // every revision comes from the storage, as of the last publication on the client's main connection.
 
 // These limits matter for storages that ignore [loadhint.Optional].

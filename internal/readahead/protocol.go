@@ -6,7 +6,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Names and limits of the protocol extension, which docs/read-ahead.md describes.
+// Names and limits of the protocol extension, which README.md describes.
 const (
 	InfoKey = "raidstorage.read_ahead" // in the reply to get_info; its value is (Version, token)
 	Version = 1

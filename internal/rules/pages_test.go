@@ -70,7 +70,7 @@ func pages(t *testing.T) []string {
 	if err != nil || len(found) < 5 {
 		t.Fatalf("there are %d pages in docs (%v)", len(found), err)
 	}
-	names := []string{"README.md", "CHANGELOG.md"}
+	names := []string{"README.md", "CHANGELOG.md", "internal/readahead/README.md"}
 	for _, path := range found {
 		names = append(names, "docs/"+filepath.Base(path))
 	}
