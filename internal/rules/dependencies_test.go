@@ -10,7 +10,9 @@ import (
 // not see.
 func TestLibraryDoesNotLinkBackupDependencies(t *testing.T) {
 	t.Parallel()
-	touch(t)
+	if err := touch(); err != nil {
+		t.Fatal(err)
+	}
 	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", ".", "./storage", "./filestorage", "./memstorage", "./zeoclient", "./zeoserver")
 	cmd.Dir, cmd.Stderr = root, t.Output()
 	out, err := cmd.Output()

@@ -3,7 +3,6 @@ package rules
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"go/ast"
 	"go/importer"
 	"go/parser"
@@ -17,6 +16,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -39,48 +39,44 @@ type pkg struct {
 	name string // the import path in the module, "" for the root
 }
 
-// packages lists the module's packages.
+// packages lists the module's packages. The tests share the result.
 func packages(t *testing.T) []pkg {
 	t.Helper()
-	touch(t)
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-json", "./...")
-	cmd.Dir = root
-	var stderr bytes.Buffer
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("go list: %v\n%s", err, &stderr)
-	}
-	var all []pkg
-	for d := json.NewDecoder(bytes.NewReader(out)); ; {
-		var p pkg
-		if err := d.Decode(&p); errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			t.Fatalf("go list: %v", err)
-		}
-		p.name = strings.TrimPrefix(strings.TrimPrefix(p.ImportPath, modulePath), "/")
-		all = append(all, p)
-	}
-	if len(all) < 4 {
-		t.Fatalf("go list found %d packages only", len(all))
+	all, err := listPackages()
+	if err != nil || len(all) < 4 {
+		t.Fatalf("go list found %d packages: %v", len(all), err)
 	}
 	return all
 }
 
+var listPackages = sync.OnceValues(func() (all []pkg, err error) {
+	// Without a list of fields, go list also determines which packages are stale.
+	cmd := exec.Command("go", "list", "-json=ImportPath,Dir,GoFiles,IgnoredGoFiles,TestGoFiles,XTestGoFiles,Imports", "./...")
+	cmd.Dir, cmd.Stderr = root, os.Stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return nil, err
+	}
+	for d := json.NewDecoder(bytes.NewReader(out)); d.More(); {
+		var p pkg
+		if err := d.Decode(&p); err != nil {
+			return nil, err
+		}
+		p.name = strings.TrimPrefix(strings.TrimPrefix(p.ImportPath, modulePath), "/")
+		all = append(all, p)
+	}
+	return all, touch()
+})
+
 // touch opens all directories, so that the go command invalidates the cached test result when a
 // file is added.
-func touch(t *testing.T) {
-	t.Helper()
-	err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+func touch() error {
+	return filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && path != root && strings.HasPrefix(d.Name(), ".") {
 			return fs.SkipDir
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // source is a parsed file.
@@ -127,28 +123,39 @@ func (s source) functions(f func(*ast.FuncDecl)) {
 	}
 }
 
-// sources parses all Go files of the module, whatever their build tags.
+// sources parses all Go files of the module, whatever their build tags. The tests share the result.
 func sources(t *testing.T) []source {
 	t.Helper()
-	var all []source
-	for _, p := range packages(t) {
+	all, err := parseSources()
+	if err != nil || len(all) == 0 {
+		t.Fatalf("%d files were parsed: %v", len(all), err)
+	}
+	return all
+}
+
+var parseSources = sync.OnceValues(func() (all []source, err error) {
+	listed, err := listPackages()
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range listed {
 		for _, base := range slices.Concat(p.GoFiles, p.IgnoredGoFiles, p.TestGoFiles, p.XTestGoFiles) {
 			text, err := os.ReadFile(filepath.Join(p.Dir, base))
 			if err != nil {
-				t.Fatal(err)
+				return nil, err
 			}
 			s := source{
 				name: strings.TrimPrefix(p.name+"/"+base, "/"), pkg: p.name,
 				test: strings.HasSuffix(base, "_test.go"), lines: bytes.Count(text, []byte("\n")), fset: token.NewFileSet(),
 			}
 			if s.file, err = parser.ParseFile(s.fset, s.name, text, parser.ParseComments|parser.SkipObjectResolution); err != nil {
-				t.Fatal(err)
+				return nil, err
 			}
 			all = append(all, s)
 		}
 	}
-	return all
-}
+	return all, nil
+})
 
 // typeCheck checks a package, named by its path in the module, without its tests, and returns its selector expressions.
 func typeCheck(t *testing.T, name string) (*token.FileSet, *types.Package, map[*ast.SelectorExpr]*types.Selection) {
