@@ -94,6 +94,16 @@ func (s *site) start(name string, edit func(*daemon.Options)) *runningHost {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+	// If another test starts a process, the child holds this one's closed listeners until its exec.
+	for _, port := range []string{name + " admin", name + " members"} {
+		testutil.Eventually(s.t, time.Minute, 10*time.Millisecond, "the release of port "+port, func() bool {
+			conn, err := testutil.Dial(s.t.Context(), s.ports[port])
+			if err == nil {
+				conn.Close()
+			}
+			return err != nil
+		})
+	}
 	ctx, cancel := context.WithCancel(s.t.Context())
 	r, w := io.Pipe()
 	h := &runningHost{t: s.t, name: name, lines: make(chan string, 100), log: new(testutil.Buffer), end: cancel, ended: make(chan error, 1)}
@@ -418,7 +428,7 @@ func TestLeadershipFollowsRolesAndDisks(t *testing.T) {
 // a start without it.
 func TestForceLeftInAUnitFile(t *testing.T) {
 	t.Parallel()
-	for n, what := range []string{"it is left", "it is left, and the state directory is lost", "it is asked for again"} {
+	for n, what := range []string{"the flag remains", "the flag remains, and the state directory is lost", "the flag is given again"} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()
 			testForceLeft(t, newSite(t, 5+n), n == 1, n == 2)
