@@ -24,7 +24,7 @@ import (
 //  1. Bump the epoch if an update of the membership record may still arrive (rules S1, F3).
 //  2. Lock every in-sync backend by voting an empty transaction, and read its tail.
 //  3. Remove failed backends from the record, but never go below StartQuorum (rule S2).
-//  4. If all tails are equal, make them visible, unlock and serve (rule S4).
+//  4. If all tails are equal, make them visible, unlock and serve.
 //  5. If a log is a prefix of the longest, roll it forward and start over (rule S5). It may lack
 //     every transaction that was in flight (rule L5).
 //  6. If tails diverge, keep the longest and drop the other backends (rule S6). None of these

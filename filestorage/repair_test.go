@@ -133,15 +133,15 @@ func TestRecordRepairRefusesUnexpectedContents(t *testing.T) {
 		damaged, good []byte
 		want          func(error) bool
 	}{
-		"it is something else":      {2, r.tid, other, r.good, invalid},
-		"another length":            {2, r.tid, r.damaged, r.good[1:], invalid},
-		"the record's is another":   {2, r.tid, r.damaged[1:], r.good[1:], invalid},
-		"no difference":             {2, r.tid, r.damaged, r.damaged, invalid},
-		"nothing":                   {2, r.tid, nil, nil, invalid},
-		"no such object there":      {1, r.tid, r.damaged, r.good, missing},
-		"no such transaction":       {2, r.tid + 1, r.damaged, r.good, missing},
-		"after the last":            {2, storage.MaxTID, r.damaged, r.good, missing},
-		"it repeats an earlier one": {3, repeats, after, bytes.ToUpper(after), invalid},
+		"the record has other data":         {2, r.tid, other, r.good, invalid},
+		"another length":                    {2, r.tid, r.damaged, r.good[1:], invalid},
+		"the record's is another":           {2, r.tid, r.damaged[1:], r.good[1:], invalid},
+		"no difference":                     {2, r.tid, r.damaged, r.damaged, invalid},
+		"nothing":                           {2, r.tid, nil, nil, invalid},
+		"no such object there":              {1, r.tid, r.damaged, r.good, missing},
+		"no such transaction":               {2, r.tid + 1, r.damaged, r.good, missing},
+		"after the last":                    {2, storage.MaxTID, r.damaged, r.good, missing},
+		"the record repeats an earlier one": {3, repeats, after, bytes.ToUpper(after), invalid},
 	} {
 		if _, err := s.MendRecord(t.Context(), c.oid, c.tid, c.damaged, c.good); !c.want(err) {
 			t.Errorf("%s: %v", name, err)

@@ -120,8 +120,6 @@ func propReport(t *testing.T, seed uint64, trace []string, err error) {
 }
 
 // TestPropertyHistories plays random histories.
-//
-// Without rule S6: The comparison never terminates.
 func TestPropertyHistories(t *testing.T) {
 	t.Parallel()
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_SEED"); ok {

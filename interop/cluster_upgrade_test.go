@@ -33,8 +33,6 @@ func releasedProgram(ctx context.Context, t *testing.T, commit string) string {
 
 // TestRollingUpgrade follows "Upgrade" of docs/cluster-operations.md while clients commit. The leadership moves
 // between the versions in both directions, by switchover and by kill -9, and one host is rolled back.
-//
-// Without rule J9: A rolling upgrade loses the quorum.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)

@@ -44,7 +44,7 @@ func TestSuiteRejectsBrokenMembershipStores(t *testing.T) {
 	type memory = raidstorage.MemoryRegister
 	type marks = raidstorage.Marks
 	for name, broken := range map[string]*brokenMembershipStore{
-		"it stores any epoch": {set: func(r *memory, ctx context.Context, next raidstorage.Membership) error {
+		"the store stores any epoch": {set: func(r *memory, ctx context.Context, next raidstorage.Membership) error {
 			have, err := r.Load(ctx)
 			if err != nil || have.Epoch >= next.Epoch {
 				return r.CompareAndSet(ctx, next)
@@ -54,20 +54,20 @@ func TestSuiteRejectsBrokenMembershipStores(t *testing.T) {
 			}
 			return r.CompareAndSet(ctx, next)
 		}},
-		"it forgets a part of the record": {set: func(r *memory, ctx context.Context, next raidstorage.Membership) error {
+		"the store forgets a part of the record": {set: func(r *memory, ctx context.Context, next raidstorage.Membership) error {
 			next.Held = nil
 			return r.CompareAndSet(ctx, next)
 		}},
-		"it stores what was given up": {set: func(r *memory, ctx context.Context, next raidstorage.Membership) error {
+		"the store stores what was given up": {set: func(r *memory, ctx context.Context, next raidstorage.Membership) error {
 			return r.CompareAndSet(context.WithoutCancel(ctx), next)
 		}},
-		"it reserves nothing": {reserve: func(r *memory, ctx context.Context, floor, _ marks) (marks, error) {
+		"the store reserves nothing": {reserve: func(r *memory, ctx context.Context, floor, _ marks) (marks, error) {
 			return r.Reserve(ctx, floor, marks{})
 		}},
-		"it forgets the floor": {reserve: func(r *memory, ctx context.Context, _, step marks) (marks, error) {
+		"the store forgets the floor": {reserve: func(r *memory, ctx context.Context, _, step marks) (marks, error) {
 			return r.Reserve(ctx, marks{}, step)
 		}},
-		"it has one note": {note: func(r *memory, _ string, note json.RawMessage) error {
+		"the store has one note": {note: func(r *memory, _ string, note json.RawMessage) error {
 			return r.WriteNote(context.Background(), "one", note)
 		}},
 	} {

@@ -32,6 +32,23 @@ func (c *client) failsWith(class, reason, name string, args ...zeowire.Value) {
 
 // Without rule E1: A commit in progress has an earlier tid and appears in the view without an
 // invalidation. The client's cache mixes two states.
+func TestViewOmitsACommitThatWasInProgress(t *testing.T) {
+	t.Parallel()
+	srv := serve(t, zeoserver.Config{})
+	live := srv.connect(t)
+	first := live.commit(write{1, 0, "first"})
+	live.stage(1, write{1, first, "in progress"})
+	live.must("vote", number(1))
+	at := storage.TIDFromTime(time.Now())
+	view, _ := srv.connectView(t, "1@"+at.String())
+	if voted, _ := live.must("tpc_finish", number(1)).TID(); voted > at {
+		t.Fatalf("the commit %v is later than the view's time %v", voted, at)
+	}
+	if got, serial, end := view.load(1, storage.MaxTID); got != "first" || serial != first || end != 0 {
+		t.Errorf("current revision = %q, %v, %v, want the first without an end", got, serial, end)
+	}
+}
+
 func TestViewServesThePast(t *testing.T) {
 	t.Parallel()
 	srv := serve(t, zeoserver.Config{})

@@ -78,8 +78,7 @@ func TestTIDOfAnInDoubtTransactionIsNotReused(t *testing.T) {
 	})
 }
 
-// Tids are never reused, regardless of the clock and of the outcome of a commit. Tails with equal
-// tids are compared by content (rules C2 and V8).
+// Tids are never reused, regardless of the clock and of the outcome of a commit (rule C2).
 func TestTIDsAreNeverReused(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
 		w.Config.AutoRecover = raidstorage.AutoRecoverOn

@@ -229,7 +229,7 @@ func (s slowToClose) Close() error {
 func TestDisableWaitsUntilTheStorageIsClosed(t *testing.T) {
 	t.Parallel()
 	const bound = time.Minute
-	for what, takes := range map[string]time.Duration{"it takes a while": bound / 2, "it hangs": time.Hour} {
+	for what, takes := range map[string]time.Duration{"Close takes a while": bound / 2, "Close hangs": time.Hour} {
 		t.Run(what, func(t *testing.T) {
 			scenario(t, 2, func(t *testing.T, w *world) {
 				var closed atomic.Bool

@@ -104,13 +104,13 @@ func TestStartupWaitsOnlyForRequiredBackends(t *testing.T) {
 		after  func(w *world)                        // runs after the shutdown
 		want   time.Duration                         // duration of the startup
 	}{
-		{"it is in sync", 1, nil, nil, timeout},
-		{"it is disabled", 2, func(w *world, m *raidstorage.Mirror) {
+		{"the slow backend is in sync", 1, nil, nil, timeout},
+		{"the slow backend is disabled", 2, func(w *world, m *raidstorage.Mirror) {
 			if err := m.Disable(w.T.Context(), "b3", "maintenance"); err != nil {
 				w.T.Fatal(err)
 			}
 		}, nil, timeout},
-		{"it is disabled, and another one comes late", 2, func(w *world, m *raidstorage.Mirror) {
+		{"the slow backend is disabled, and another one comes late", 2, func(w *world, m *raidstorage.Mirror) {
 			if err := m.Disable(w.T.Context(), "b3", "maintenance"); err != nil {
 				w.T.Fatal(err)
 			}
@@ -118,8 +118,8 @@ func TestStartupWaitsOnlyForRequiredBackends(t *testing.T) {
 			w.SetDown(true, "b2")
 			time.AfterFunc(timeout/2, func() { w.SetDown(false, "b2") })
 		}, timeout},
-		{"it is needed", 3, nil, nil, readFor},
-		{"it takes little longer than others that are needed", 2, nil, func(w *world) {
+		{"the slow backend is needed", 3, nil, nil, readFor},
+		{"the slow backend takes little longer than others that are needed", 2, nil, func(w *world) {
 			for i := range 2 {
 				open, took := w.Config.Backends[i].Open, time.After(readFor*2/3)
 				w.Config.Backends[i].Open = func(ctx context.Context) (raidstorage.Storage, error) {

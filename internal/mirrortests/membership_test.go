@@ -74,8 +74,6 @@ func TestLateMembershipUpdateOfADeadProcessHasNoEffect(t *testing.T) {
 // The update that adds b2 is delayed within a live process, and a commit proceeds without b2 (rule
 // M4).
 //
-// Without rule M1: Two servers deadlock. A delayed update lists a backend that lacks commits.
-//
 // Without rule M4: The delayed update reverts the next one.
 func TestLateMembershipUpdateOfALiveProcessHasNoEffect(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {

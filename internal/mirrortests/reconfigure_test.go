@@ -148,8 +148,6 @@ func TestRemovedBackendLeavesTheInSyncSetBeforeItIsClosed(t *testing.T) {
 }
 
 // A backend that does not respond does not count, whatever its last known state.
-//
-// Without rule M2: The last backend left in I has just died.
 func TestChangeCountsOnlyBackendsThatRespond(t *testing.T) {
 	changing(t, 3, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
 		c := w.Only(m, "b1", "b2")

@@ -1,7 +1,6 @@
 package mirrortests
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -73,9 +72,6 @@ func TestV11PackDoesNotHideForeignTransactions(t *testing.T) {
 
 // A foreign transaction arrives between the comparison and the first copy (rule V7).
 //
-// Without rule S7: Another process has already updated the backend, which then receives a
-// transaction twice.
-//
 // Without rule V7: Two writers leave a gap in the log.
 func TestNothingIsCopiedAfterAForeignTransaction(t *testing.T) {
 	recoverDuringForeignCommits(t, 2)
@@ -83,8 +79,6 @@ func TestNothingIsCopiedAfterAForeignTransaction(t *testing.T) {
 
 // The target is up to date, but receives a foreign transaction before its commit lock is acquired
 // (rule V8).
-//
-// Without rule V8: The target has a different transaction with the same tid.
 func TestTargetWithALateForeignTransactionDoesNotJoin(t *testing.T) {
 	recoverDuringForeignCommits(t, 0)
 }
@@ -107,14 +101,7 @@ func recoverDuringForeignCommits(t *testing.T, lacks int) {
 			w.MustCommit(m, 1, "while it is out")
 		}
 		foreign := last + 1
-		w.OnOpen(func(_ string, s *storagetest.FaultyStorage) {
-			w.OnOpen(nil)
-			s.Inject(storagetest.Fault{Call: storagetest.CallBegin, Kind: storagetest.Observe, Times: 1, Hook: func() {
-				storagetest.Transact(t, w.Disks[1].Another("others"), raidstorage.Meta{TID: foreign}, func(txn raidstorage.Txn) error {
-					return txn.Restore(context.Background(), raidstorage.Record{OID: 1, TID: foreign, Data: []byte("theirs")})
-				})
-			}})
-		})
+		w.beforeBegin(1, func() { w.commitForeign(1, foreign) })
 		if err := m.Recover(t.Context(), "b2"); err == nil {
 			t.Errorf("b2 is %v with the log %v", m.Status().Backends[1].State, w.Log("b2"))
 		}

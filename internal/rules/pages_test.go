@@ -2,6 +2,7 @@ package rules
 
 import (
 	"cmp"
+	"fmt"
 	"go/ast"
 	"os"
 	"path/filepath"
@@ -201,6 +202,25 @@ func TestManualNamesExactlyTheExistingCommands(t *testing.T) {
 		if !ok {
 			t.Errorf("no page names zeoraid %s", verb)
 		}
+	}
+}
+
+// Without rule J9: A rolling upgrade loses the quorum.
+func TestUpgradeNotesNameEachMinorVersionOfEtcd(t *testing.T) {
+	t.Parallel()
+	const first = 7 // the first version that was embedded
+	_, version, _ := strings.Cut(read(t, "go.mod"), "go.etcd.io/etcd/server/v3 ")
+	var minor int
+	if _, err := fmt.Sscanf(version, "v3.%d", &minor); err != nil {
+		t.Fatal(err)
+	}
+	for release := range strings.SplitSeq(read(t, "CHANGELOG.md"), "\n## ") {
+		if strings.Contains(release, fmt.Sprintf("includes etcd 3.%d", minor)) {
+			minor--
+		}
+	}
+	if minor >= first {
+		t.Errorf(`CHANGELOG.md lacks a separate release that "includes etcd 3.%d"`, minor)
 	}
 }
 

@@ -19,7 +19,7 @@ func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
 	returned := cluster.Host{Name: "two", Lends: []string{"1/b2"}, Since: time.Unix(2, 0), NeverLeads: true}
 	restarted, faulty := returned, returned
 	restarted.Since, faulty.Fault = time.Unix(1, 0), "disk full"
-	for name, before := range map[string]cluster.Host{"it was away": {Name: "other"}, "it was restarted": restarted, "its fault is gone": faulty} {
+	for name, before := range map[string]cluster.Host{"the host was away": {Name: "other"}, "the host was restarted": restarted, "its fault is gone": faulty} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			synctest.Test(t, func(t *testing.T) {
