@@ -620,7 +620,7 @@ func (f *follower) alignWith(ctx context.Context, r *recovery, source *session, 
 	if err != nil || len(garbage) == 0 && r.found.TargetHorizon >= horizon {
 		return err
 	}
-	if keep, err := r.mayDrop(ctx, source, gone, horizon); err != nil {
+	if keep, err := r.mayDrop(ctx, source, garbage, gone, horizon); err != nil {
 		return err
 	} else if keep {
 		garbage = nil

@@ -11,6 +11,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/objgraph"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
@@ -64,7 +66,7 @@ func (r *recovery) align(ctx context.Context) error {
 	}
 	keeps := len(garbage) > 0
 	if exact && even { // otherwise the source may lack what another backend still has
-		if keeps, err = r.mayDrop(ctx, source, gone, horizon); err != nil {
+		if keeps, err = r.mayDrop(ctx, source, garbage, gone, horizon); err != nil {
 			return r.refuseSource(source, err)
 		}
 	}
@@ -109,18 +111,20 @@ func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID)
 	var lacks []OID
 	sessions := []*session{r.target, source}
 	err = compare.WalkCurrent(ctx, r.m.env(), sessions, 0, func(oid OID, records []*Record) error {
-		if compare.SameSerials(records) {
+		var serials []TID
+		var err error
+		if !compare.SameSerials(records) {
+			serials, err = compare.SerialsAt(ctx, r.m.env(), sessions, oid, r.last+1)
+		}
+		switch {
+		case err != nil:
+			return err
+		case serials == nil || serials[0] == serials[1]:
 			came, err := r.cameBack(ctx, sessions, records[0], horizon)
 			if came {
 				garbage = append(garbage, oid)
 			}
 			return err
-		}
-		serials, err := compare.SerialsAt(ctx, r.m.env(), sessions, oid, r.last+1)
-		switch {
-		case err != nil:
-			return err
-		case serials[0] == serials[1]:
 		case serials[1] == 0 && serials[0] <= horizon:
 			garbage, gone = append(garbage, oid), append(gone, oid)
 		case serials[0] == 0 && serials[1] <= r.found.TargetHorizon:
@@ -166,11 +170,11 @@ func (r *recovery) mayLack(ctx context.Context, source *session, lacks []OID) (e
 	return e
 }
 
-// cameBack reports whether an object with the same current record on both sides existed as of
+// cameBack reports whether an object whose current record the source has too existed as of
 // horizon only on the target. That is an error for a non-native target, which cannot remove the old
 // revisions.
 func (r *recovery) cameBack(ctx context.Context, sessions []*session, current *Record, horizon TID) (bool, error) {
-	if current.TID <= horizon {
+	if current == nil || current.TID <= horizon {
 		return false, nil
 	}
 	serials, err := compare.SerialsAt(ctx, r.m.env(), sessions, current.OID, horizon+1)
@@ -406,7 +410,7 @@ func (r *recovery) warnIfRewound(c compare.Fork) {
 // The target determines its garbage as of horizon, or of its own later pack. mayDrop returns a
 // *DifferenceError if one of the objects may be in use. If corruption prevents the check, keep is
 // true and nothing may be removed.
-func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, horizon TID) (keep bool, err error) {
+func (r *recovery) mayDrop(ctx context.Context, source *session, drop, gone []OID, horizon TID) (keep bool, err error) {
 	if len(gone) == 0 {
 		return false, nil
 	}
@@ -420,8 +424,14 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 		return false, err
 	}
 	used := compare.Except(gone, garbage)
-	if len(used) == 0 {
-		return false, nil
+	needed := len(used) > 0
+	if needed && len(drop) > len(gone) {
+		// The rest of drop was stored again after the pack, as by an undelete. The search has followed
+		// the old revisions of those objects, which are removed too.
+		needed, err = objgraph.Needed(loadhint.IgnoreBlobs(ctx), r.target.timed, used, drop, horizon)
+	}
+	if !needed {
+		return false, err
 	}
 	serials, err := compare.SerialsAt(ctx, r.m.env(), []*session{r.target, source}, used[0], r.last+1)
 	if err != nil {
@@ -437,13 +447,11 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, gone []OID, hor
 // refuseSource switches the recovery to another source, if there is one, when err shows that source
 // has lost a live object.
 func (r *recovery) refuseSource(source *session, err error) error {
-	if !errtype.Is[*DifferenceError](err) {
-		return err
+	other := func(s *session) bool { return s != source && r.sources.usable(s) }
+	if !errtype.Is[*DifferenceError](err) || !slices.ContainsFunc(r.m.view.Load().sessions, other) {
+		return err // the last source stays usable for a full resync
 	}
 	r.sources.exclude(source)
-	if !slices.ContainsFunc(r.m.view.Load().sessions, r.sources.usable) {
-		return err
-	}
 	r.m.cfg.Logger.Error("resync source is missing a live object; switching source", "backend", source.b.cfg.Name, "err", err,
 		"hint", "run zeoraid verify")
 	return errSourcesPackedDifferently

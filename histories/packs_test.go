@@ -155,7 +155,7 @@ func (p *packRun) reachable() []raidstorage.OID {
 	return slices.Sorted(maps.Keys(seen))
 }
 
-// commit rewrites some reachable objects, with references to reachable and new objects.
+// commit rewrites some reachable objects, with references to reachable, new and undeleted objects.
 func (p *packRun) commit() {
 	<-time.After(time.Duration(p.rng.IntN(100)) * time.Millisecond) // simulated
 	ctx := context.Background()
@@ -169,6 +169,9 @@ func (p *packRun) commit() {
 				refs = append(refs, p.next)
 				write[p.next] = nil
 				p.next++
+			} else if back := raidstorage.OID(p.rng.IntN(int(p.next))); p.own == "" && !slices.Contains(old, back) {
+				refs = append(refs, back) // a ZEO backend cannot follow an undelete after a pack that it missed
+				write[back] = nil
 			} else {
 				refs = append(refs, old[p.rng.IntN(len(old))])
 			}
@@ -276,8 +279,13 @@ func (p *packRun) packBehind() {
 	p.aside[mirrorfixture.Name(i)] = true
 }
 
-// check reads all reachable objects.
+// check verifies that no reachable object is lost, or reported as lost.
 func (p *packRun) check() {
+	for _, b := range p.m.Status().Backends {
+		if strings.Contains(b.Reason, "has lost the object") {
+			p.T.Errorf("a recovery reports a loss that has not happened: %s", b.Reason)
+		}
+	}
 	for _, oid := range p.reachable() {
 		rev, err := p.m.LoadBefore(context.Background(), oid, raidstorage.MaxTID)
 		if _, unavailable := errors.AsType[*raidstorage.UnavailableError](err); unavailable {
@@ -311,6 +319,7 @@ func (p *packRun) end() {
 	for i := range 3 {
 		err := p.m.Recover(ctx, mirrorfixture.Name(i))
 		p.note("recover %s: %v", mirrorfixture.Name(i), err)
+		p.check()
 		_, differs := errors.AsType[*raidstorage.DifferenceError](err)
 		if differs && !p.aside[mirrorfixture.Name(i)] { // the last pack has not succeeded on the others
 			p.note("pack: %v", p.m.Pack(ctx, raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}))
