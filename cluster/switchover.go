@@ -106,16 +106,25 @@ func (e *switchoverError) Error() string { return "switchover to host " + e.next
 // It returns a [*TakenError] that names the leader if this host is not the leader, and a
 // [*storage.InvalidError] if next cannot take over.
 func (r *Runner) HandOver(ctx context.Context, next string) error {
-	status := r.Status()
 	t := r.currentTenure()
 	if t == nil {
-		return &TakenError{Leader: status.Leader}
+		return &TakenError{Leader: r.Status().Leader}
 	}
 	me := r.cfg.Host()
 	if next == me.Name {
 		return nil
 	}
-	to, err := successor(me, status.Hosts, next)
+	hosts := r.Status().Hosts
+	to, err := successor(me, hosts, next)
+	// After a reload, a standby needs a few heartbeats to announce the new configuration.
+	behind := func(h Host) bool { return h.Config != me.Config && (next == "" || h.Name == next) }
+	for end := time.Now().Add(5 * heartbeatInterval); err != nil && slices.ContainsFunc(hosts, behind) && time.Now().Before(end); {
+		if backoff.Sleep(ctx, recheckInterval) != nil || t.ctx.Err() != nil {
+			break
+		}
+		me, hosts = r.cfg.Host(), r.Status().Hosts
+		to, err = successor(me, hosts, next)
+	}
 	if err != nil {
 		return err
 	}

@@ -269,6 +269,19 @@ func TestForcedTakeoverByARemovedHost(t *testing.T) {
 	wantOne(t, s.ports["three zeo"], 1, tid)
 }
 
+func TestSwitchoverSucceedsRightAfterAReload(t *testing.T) {
+	t.Parallel()
+	s := newChangingSite(t, 136)
+	s.install(s.without("three"), "one", "two")
+	s.start("one")
+	s.start("two")
+	s.awaitStatus("one", "2 of 2 backends in sync; led by one")
+	s.awaitStatus("one", "standing by: two")
+	s.install(s.all, "one", "two")
+	s.wantCommand("one", exitClean, "add host three", "reload")
+	s.wantCommand("one", exitClean, "host two is now the leader", "switchover", "two")
+}
+
 // One reload adds or removes a host that has backends of two mirrors.
 func TestHostChangeWithTwoMirrors(t *testing.T) {
 	t.Parallel()
