@@ -133,7 +133,7 @@ func (d *Difference) compareStorage(old, new Storage) {
 	switch {
 	case len(changes) == 0:
 	case d.Mirror != "" && d.Mirror != new.Name:
-		d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: change %s first; one mirror is changed at a time, so that a failure leaves everything as it was", new.Name, d.Mirror))
+		d.Fixed = append(d.Fixed, fmt.Sprintf("storage %s: nothing was applied, because a reload changes only one mirror; edit and reload %s first, and then this one", new.Name, d.Mirror))
 	default:
 		d.Mirror, d.Changes = new.Name, changes
 	}
