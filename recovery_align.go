@@ -409,7 +409,7 @@ func (r *recovery) warnIfRewound(c compare.Fork) {
 //
 // The target determines its garbage as of horizon, or of its own later pack. mayDrop returns a
 // *DifferenceError if one of the objects may be in use. If corruption prevents the check, keep is
-// true and nothing may be removed.
+// true and nothing may be removed. drop is everything that the pack is to remove, including gone.
 func (r *recovery) mayDrop(ctx context.Context, source *session, drop, gone []OID, horizon TID) (keep bool, err error) {
 	if len(gone) == 0 {
 		return false, nil
@@ -428,7 +428,7 @@ func (r *recovery) mayDrop(ctx context.Context, source *session, drop, gone []OI
 	if needed && len(drop) > len(gone) {
 		// The rest of drop was stored again after the pack, as by an undelete. The search has followed
 		// the old revisions of those objects, which are removed too.
-		needed, err = objgraph.Needed(loadhint.IgnoreBlobs(ctx), r.target.timed, used, drop, horizon)
+		needed, err = objgraph.Needed(loadhint.IgnoreBlobs(ctx), r.target.timed, drop, horizon)
 	}
 	if !needed {
 		return false, err

@@ -72,3 +72,27 @@ func TestOnlyARollbackDropsAnObjectThatAllSourcesHaveLost(t *testing.T) {
 		})
 	}
 }
+
+// The source has lost 10 and 11 while they were in use, and an empty object has replaced 10. That is
+// no undelete, so the other backend keeps both (rule K9).
+func TestPlaceholderDoesNotHideALoss(t *testing.T) {
+	for _, linkedLater := range []bool{false, true} {
+		scenarioIn(t, 2, func(t *testing.T, w *world) {
+			m := w.Start()
+			unlinked := w.tree(m)[2]
+			through := w.MustCommit(m, 1, storagetest.Pickled("container", 10))
+			if linkedLater {
+				through = unlinked
+			}
+			if err := m.Disable(t.Context(), "b2", "test"); err != nil {
+				t.Fatal(err)
+			}
+			m.Close()
+			w.packExternally(0, raidstorage.PackOptions{Through: through, Decided: true, Garbage: []raidstorage.OID{10, 11}})
+			m = w.Start()
+			w.MustCommit(m, 10, storagetest.Pickled("placeholder"))
+			mirrorfixture.WantErr[*raidstorage.DifferenceError](t, "Recover", m.Recover(t.Context(), "b2"))
+			mirrorfixture.WantData(t, w.Disks[1], 11, storagetest.Pickled("below garbage"))
+		})
+	}
+}

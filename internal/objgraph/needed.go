@@ -8,31 +8,37 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Needed reports whether s would lack its root, or refer to one of oids, after a pack to through that
-// removes garbage. A record that cannot be parsed may refer to anything. Both lists are in ascending order.
-func Needed(ctx context.Context, s storage.Storage, oids, garbage []storage.OID, through storage.TID) (bool, error) {
-	wanted := func(oid storage.OID) bool {
-		_, found := slices.BinarySearch(oids, oid)
-		return found
+// Needed reports whether a pack of s to through that removes garbage would remove the root, or leave a
+// reference that dangles in any remaining state. A record that cannot be parsed may refer to anything.
+func Needed(ctx context.Context, s storage.Storage, garbage []storage.OID, through storage.TID) (bool, error) {
+	missing := make(map[storage.OID]bool, len(garbage))
+	for _, oid := range garbage {
+		missing[oid] = true
 	}
+	isMissing := func(oid storage.OID) bool { return missing[oid] }
 	referrers := make(map[storage.OID]bool)
 	for txn, err := range s.Iterate(ctx, 0, storage.MaxTID) {
 		if err != nil {
 			return false, err
 		}
+		var later []storage.OID // the transaction may store these itself
 		for r, err := range txn.Records {
 			if err != nil {
 				return false, err
 			}
-			if txn.TID <= through {
+			refs, err := pickleref.References(nil, r.Data)
+			if txn.TID > through {
+				delete(missing, r.OID)
+				later, refs = append(later, refs...), nil
+			} else {
 				delete(referrers, r.OID) // the pack removes the previous revision
-				if _, removed := slices.BinarySearch(garbage, r.OID); removed {
-					continue
-				}
 			}
-			if refs, err := pickleref.References(nil, r.Data); r.Data != nil && (err != nil || slices.ContainsFunc(refs, wanted)) {
+			if r.Data != nil && !missing[r.OID] && (err != nil || slices.ContainsFunc(refs, isMissing)) {
 				referrers[r.OID] = true
 			}
+		}
+		if slices.ContainsFunc(later, isMissing) {
+			return true, nil
 		}
 	}
 	return len(referrers) > 0 || slices.Contains(garbage, 0), nil
