@@ -119,8 +119,10 @@ func (r *Runner) HandOver(ctx context.Context, next string) error {
 	// After a reload, a standby needs a few heartbeats to announce the new configuration.
 	behind := func(h Host) bool { return h.Config != me.Config && (next == "" || h.Name == next) }
 	for end := time.Now().Add(5 * heartbeatInterval); err != nil && slices.ContainsFunc(hosts, behind) && time.Now().Before(end); {
-		if backoff.Sleep(ctx, recheckInterval) != nil || t.ctx.Err() != nil {
-			break
+		if err := backoff.Sleep(ctx, recheckInterval); err != nil {
+			return err
+		} else if t.ctx.Err() != nil {
+			return &TakenError{Leader: r.Status().Leader}
 		}
 		me, hosts = r.cfg.Host(), r.Status().Hosts
 		to, err = successor(me, hosts, next)
