@@ -160,13 +160,9 @@ func (s *Server) forceLead(q *request) {
 // awaitTermEnd waits until leader's term is over. It fails if the leader turns out to be alive.
 func (s *Server) awaitTermEnd(ctx context.Context, leader cluster.Leader, timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
 	for {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := backoff.Sleep(ctx, pollInterval); err != nil {
+			return err
 		}
 		st := s.cfg.Cluster.Status()
 		switch late := time.Now().After(deadline); {

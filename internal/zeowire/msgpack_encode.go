@@ -5,18 +5,9 @@ import (
 	"math"
 )
 
-// AppendMsgpack appends v to dst as Python's ZEO encodes it: bin for bytes, str for text, arrays
+// appendMsgpackMessage appends m to dst as Python's ZEO encodes it: bin for bytes, str for text, arrays
 // for tuples and lists, and a pair of class path and state for an exception. It returns an
-// [*EncodeError] if v is nested too deeply or cannot be represented.
-func AppendMsgpack(dst []byte, v Value) ([]byte, error) {
-	e := msgpackEncoder{dst: dst}
-	e.value(v, 0)
-	if e.reason != "" {
-		return dst, &EncodeError{Encoding: Msgpack, Reason: e.reason}
-	}
-	return e.dst, nil
-}
-
+// [*EncodeError] if a value is nested too deeply or cannot be represented.
 func appendMsgpackMessage(dst []byte, m Message) ([]byte, error) {
 	e := msgpackEncoder{dst: append(dst, mpFixArray|4)}
 	e.id(m.ID)
