@@ -172,8 +172,8 @@ func TestClusterConfigurationErrorsSuggestAFix(t *testing.T) {
 	}{
 		{"an unknown host", nil, "tow", `-host: there is no host "tow" in <cluster>; did you mean two?`},
 		{"an unknown host of a member", []string{"host Two", "host tow"}, "one", `host: there is no host "tow" in <cluster>; did you mean two?`},
-		// Without rule H10: A directly accessed backend obeys the old leader as well as the new
-		// one, and safety depends on the old leader's clock.
+		// Without rule H10: A directly accessed backend accepts writes from both the old and the
+		// new leader, and safety depends on the old leader's clock.
 		{"a member without host", []string{"    host Two\n", ""}, "one", "<filestorage b> needs the key host, which names the host of this backend; valid choices: one, two"},
 		{"a relative path", []string{"host one\n    path /srv/zeo/Data.fs", "host one\n    path Data.fs"}, "one", `path: "Data.fs" must be an absolute path, so that it means the same on every host of the cluster`},
 		{"no mirror", []string{"raidstorage main", "filestorage main", "</raidstorage", "</filestorage"}, "one", "only a <raidstorage> can be served by a <cluster>"},
