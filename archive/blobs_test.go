@@ -231,3 +231,29 @@ func TestRepairNeitherNeedsNorUploadsIntactBlobs(t *testing.T) {
 		s.restores(archive.Target{}, s.db)
 	})
 }
+
+// Without rule B6: Expiry deletes a blob just after a writer has decided not to upload it.
+func TestBlobCommittedAgainDuringItsExpiryIsRestorable(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.cfg.NoExpire, s.cfg.Retention = true, 4*time.Hour
+		s.storeBlob("contract")
+		s.run()
+		last := s.storeBlob("amendment")
+		pass(time.Hour)
+		s.pack(s.db, last)
+		pass(3 * s.cfg.Retention)
+
+		var again storage.TID
+		s.store.setHook(func(op, key string) error {
+			if op == "delete" && strings.HasPrefix(key, "blobs/") {
+				again = s.storeBlob("contract")
+				pass(2 * s.cfg.Interval)
+			}
+			return nil
+		})
+		_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: s.cfg.Retention})
+		s.ok(err)
+		s.count("deletions of blobs", len(s.store.called("delete blobs/")), 1)
+		s.restoresBlob(again, "contract")
+	})
+}

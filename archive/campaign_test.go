@@ -30,8 +30,6 @@ import (
 // and RAIDSTORAGE_FIRST the first seed. Object names and keys are random, so a seed repeats the
 // faults of a history, but not always its result.
 //
-// Without rule B6: Expiry deletes a blob just after a writer has decided not to upload it.
-//
 // Without rule B11: The header with the only copy of a key expires, and the server keeps verifying
 // from its memory.
 func TestDamageHistories(t *testing.T) {
