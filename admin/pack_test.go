@@ -162,3 +162,22 @@ func TestInvalidPackTimesAreRefused(t *testing.T) {
 		t.Errorf("the first revision: %v, %v", rev.Serial, err)
 	}
 }
+
+func TestFailedPackNamesTheBackendsThatHaveLostHistory(t *testing.T) {
+	t.Parallel()
+	for want, failing := range map[string][]string{
+		"the history is already removed from a; fix the error, then pack again": {"b"},
+		"": {"a", "b"},
+	} {
+		r := newRig(t, nil)
+		r.commit(r.mirror, storagetest.Pickled("old"))
+		r.commit(r.mirror, storagetest.Pickled("new"))
+		for _, name := range failing {
+			r.backend(name).Inject(storagetest.Fault{Call: storagetest.CallStagePack})
+		}
+		lines := r.do(admin.OpPack, admin.Request{})
+		if f := lines[len(lines)-1].Failure; f == nil || f.Hint != want {
+			t.Errorf("a pack that fails on %v reports %+v, want the hint %q", failing, f, want)
+		}
+	}
+}

@@ -209,6 +209,9 @@ func (q *request) result(j *job, done string) Message {
 	if f := end.Failure; f != nil && f.Kind == KindFailed && f.Hint == "" && (q.op == OpRecover || q.op == OpPromote) {
 		f.Hint = "check that the server or disk of " + q.backend + " is available, then retry"
 	}
+	if f, p := end.Failure, q.packProgress; f != nil && f.Hint == "" && p != nil && len(p.Packed) > 0 {
+		f.Hint = "the history is already removed from " + strings.Join(p.Packed, ", ") + "; fix the error, then pack again"
+	}
 	if errors.Is(j.err, context.Canceled) && q.s.ctx.Err() == nil && q.backend != "" {
 		end.Failure.Hint = "the backend was disabled or the mirror was reconfigured during the operation; see zeoraid details"
 	}
