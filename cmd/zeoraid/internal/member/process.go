@@ -339,6 +339,13 @@ func (p *process) create(s store, peers map[string]string) (*member, error) {
 		return nil, err
 	}
 	p.step("start")
+	if len(peers) == 1 { // etcd logs the founder's membership in the background, and cannot lead without it
+		select {
+		case <-m.Server.ReadyNotify():
+		case <-time.After(time.Minute):
+			return nil, errors.New("the new etcd store is not ready after a minute")
+		}
+	}
 	if err := p.dir.setIdentity(identity{Store: s, Member: m.id(), host: p.spec.host()}); err != nil {
 		return nil, err
 	}

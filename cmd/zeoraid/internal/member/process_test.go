@@ -424,3 +424,13 @@ func TestServerDoesNotUseAnotherStore(t *testing.T) {
 		return strings.Contains(err.Error(), "belongs to another store")
 	})
 }
+
+// etcd logs its first member in the background. With one thread, the kill tends to precede that write.
+func TestFounderKilledAfterStoringItsIdentityHasAQuorum(t *testing.T) {
+	t.Setenv("GOMAXPROCS", "1")
+	s := newSite(t, "a")
+	interrupted := s.killAfter("a", "identify")
+	s.start("a")
+	interrupted()
+	s.awaitVoters("a")
+}
