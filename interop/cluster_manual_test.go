@@ -79,7 +79,7 @@ func (s *manualSite) types(ctx context.Context, n int, block string) *process {
 	text := s.on(n, block)
 	before, last := "", text
 	if i := strings.LastIndex(strings.TrimSpace(text), "\nzeoraid serve"); i >= 0 {
-		before, last = text[:i], text[i+1:]
+		before, last = strings.TrimSuffix(text[:i], " &&"), text[i+1:]
 	}
 	shell := func(text string) *process {
 		cmd := command(ctx, "sh", "-e", "-c", text)
@@ -159,7 +159,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	before.wait(ctx, t)
-	token, _, _ := strings.Cut(serve, "\n")
+	token, _, _ := strings.Cut(serve, " &&\n")
 	p := s.types(ctx, 1, token)
 	p.wait(ctx, t)
 	machines[0] = append(machines[0], s.serves(s.types(ctx, 1, adopt)))

@@ -124,7 +124,7 @@ func (s *site) types(ctx context.Context, t *testing.T, block string) {
 	t.Helper()
 	before, serve, serves := strings.Cut(block, "zeoraid serve ")
 	if before != "" {
-		cmd := s.shell(ctx, before)
+		cmd := s.shell(ctx, strings.TrimSuffix(before, " &&\n"))
 		log, err := os.Create(filepath.Join(t.TempDir(), "output")) // a daemon keeps it open
 		if err != nil {
 			t.Fatal(err)

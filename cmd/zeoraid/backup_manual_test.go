@@ -38,7 +38,7 @@ func TestBackupManual(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := strings.NewReplacer("/mnt/backup", dir, "/etc/zeoraid", dir, "/srv/staging", dir, "/srv/next", t.TempDir(), "/srv/dev", t.TempDir()).Replace(string(page))
-	commands := regexp.MustCompile(`(?m)^zeoraid .*`).FindAllString(text, -1)
+	commands := regexp.MustCompile(`(?m)^zeoraid .*`).FindAllString(strings.ReplaceAll(text, " &&\n", "\n"), -1)
 	section := regexp.MustCompile(`(?s)<backup offsite>.*?</backup>`).FindString(text)
 	conf := filepath.Join(dir, "zeo.conf")
 	configure := func(backup string) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -147,7 +148,7 @@ func restorePageCommands(t *testing.T, heading string) (commands []string) {
 	_, section, _ := strings.Cut(string(page)+string(reference), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n```").FindAllStringSubmatch(section, -1) {
-		commands = append(commands, strings.Split(block[1], "\n")...)
+		commands = append(commands, strings.Split(strings.ReplaceAll(block[1], " &&\n", "\n"), "\n")...)
 	}
 	if len(commands) == 0 {
 		t.Fatalf("docs/restore.md has no commands under %q", heading)
@@ -176,13 +177,11 @@ func TestManualFindsCopiesAndRestores(t *testing.T) {
 	typeAll := func(commands []string) (out string) {
 		for _, command := range commands {
 			switch words := strings.Fields(local.Replace(command)); {
-			case words[0] == "mv":
+			case words[0] != "zeoraid":
 				stop()
 				<-mirror.exit
-				mirror.exit <- 0 // for the next mv
-				if err := os.Rename(words[1], words[2]); err != nil {
-					t.Fatal(err)
-				}
+				mirror.exit <- 0 // for the next such command
+				must(t, exec.CommandContext(t.Context(), words[0], words[1:]...).Run())
 			case words[1] == "serve":
 				mirror, stop = startServer(t, append(words[1:], "-admin", "127.0.0.1:0")...)
 			default:

@@ -113,6 +113,7 @@ func TestManualRefreshesAStagingCopy(t *testing.T) {
 		shell(blocks[1][1], want)
 		staging.Close()
 		shell(blocks[2][1], "")
+		shell("! { "+blocks[2][1]+"}", "") // pasted again, it leaves the new copy in place
 		wantCopyOf(t, site, 59, d+"/staging/Data.fs", d+"/staging/blobs")
 	}
 
