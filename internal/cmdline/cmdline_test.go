@@ -1,0 +1,58 @@
+package cmdline
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+)
+
+func TestCommandsInProseAreCompleted(t *testing.T) {
+	t.Parallel()
+	target := Target{Admin: "db:1", TokenFile: "/t", Mirror: "a b", Archive: []string{"/b", "-key-file", "/k"}}
+	expand := strings.NewReplacer("ALL", "-admin db:1 -token-file /t -mirror 'a b'")
+	for text, want := range map[string]string{
+		"run: " + OnBackend("recover", "it's on", "-wait"):  `run: zeoraid recover 'it'\''s on' -wait ALL`,
+		OnBackend("recover", "-x", "-wait"):                 "zeoraid recover -wait ALL -- -x",
+		"run zeoraid recover b.1. Then zeoraid verify; or":  "run zeoraid recover b.1 ALL. Then zeoraid verify ALL; or",
+		`"zeoraid pack -to 04 -dry-run" shows it`:           `"zeoraid pack -to 04 -dry-run ALL" shows it`,
+		"see zeoraid backup status, and retry":              "see zeoraid backup status -admin db:1 -mirror 'a b', and retry",
+		"run zeoraid reload before that":                    "run zeoraid reload -admin db:1 -token-file /t before that",
+		"zeoraid verify -mirror m -admin x -token-file 'y'": "zeoraid verify -admin db:1 -token-file /t -mirror m",
+		`run "zeoraid backup verify -full" again`:           `run "zeoraid backup verify -full /b -key-file /k" again`,
+		"run zeoraid backup adopt and start":                "run zeoraid backup adopt /b -key-file /k and start",
+
+		"zeoraid backup adopt -config zeo.conf offsite": "",
+		"zeoraid backup adopt /other -key-file k":       "",
+		"zeoraid backup status s3://bucket/x":           "",
+		"run zeoraid switchover -force on the survivor": "",
+		"zeoraid serve -force a, or /bin/zeoraid pack":  "",
+	} {
+		if want == "" {
+			want = text
+		}
+		got := target.Complete(text)
+		if want = expand.Replace(want); got != want {
+			t.Errorf("%s\n got %s\nwant %s", text, got, want)
+		}
+		if again := target.Complete(got); again != got {
+			t.Errorf("%s is completed again: %s", got, again)
+		}
+	}
+}
+
+func TestDefaultAddressReplacesAnother(t *testing.T) {
+	t.Parallel()
+	if got := (Target{Admin: DefaultAdmin}).Complete("zeoraid verify -admin db:1 -mirror m"); got != "zeoraid verify -mirror m" {
+		t.Error(got)
+	}
+}
+
+func TestLoggedHintNamesItsMirror(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	log := slog.New(NewHandler(slog.NewTextHandler(&out, nil), func(storage string) Target { return Target{Mirror: storage} }))
+	log.With("storage", "shop").With("backend", "a").Warn("damage", "user", "zeoraid verify", "hint", "run zeoraid verify")
+	if !strings.Contains(out.String(), `user="zeoraid verify" hint="run zeoraid verify -mirror shop"`) {
+		t.Error(out.String())
+	}
+}
