@@ -131,6 +131,9 @@ func (t *mirrorTxn) voteOnce(ctx context.Context, before *flight) (v Vote, again
 	if stopped := m.inDoubt.stopped.Load(); stopped != nil {
 		return Vote{}, false, stopped
 	}
+	if err := m.inDoubt.blocked.load(); err != nil {
+		return Vote{}, false, &UnavailableError{Err: err}
+	}
 	view := m.view.Load()
 	after := view.last
 	var suspects []*session

@@ -125,7 +125,7 @@ func (m *Mirror) reserveAll(ctx context.Context, plans []Plan, size int64) (all 
 		last = before.tid
 	}
 	// While transactions are in flight, only the oldest may call needsResolve.
-	if before == nil && d.needsResolve() || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil ||
+	if before == nil && d.needsResolve() || d.pending.Load() || d.foreign.Load() || d.stopped.Load() != nil || d.blocked.load() != nil ||
 		view.last == 0 || !m.covers(view) || !m.CanPrepare() {
 		return nil, false, nil
 	}

@@ -57,6 +57,8 @@ type inDoubt struct {
 	// held, and are cleared by the transition that repairs the backends' states.
 	stopped atomic.Pointer[ContradictionError]
 	failing atomicError
+	// blocked is why the mirror's server forbids commits. See health.Blocker.
+	blocked atomicError
 }
 
 // needsResolve reports whether resolve must succeed before the next commit. Like the other methods

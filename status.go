@@ -179,7 +179,7 @@ func leftToCopy(p *RecoveryProgress, last TID) (transactions, bytes int64) {
 func (m *Mirror) conditionLocked() (c Condition, stopped *ContradictionError, blocked error) {
 	states, quorum := m.fullStatesLocked(), m.tunables().WriteQuorum
 	if condition(states, quorum, false) != Failed { // the quorum is in sync
-		blocked = cmp.Or(m.inDoubt.failing.load(), m.tids.failing.load())
+		blocked = cmp.Or(m.inDoubt.blocked.load(), m.inDoubt.failing.load(), m.tids.failing.load())
 	}
 	stopped = m.inDoubt.stopped.Load()
 	return condition(states, quorum, stopped != nil || blocked != nil), stopped, blocked
@@ -338,6 +338,10 @@ func (h healthMonitor) Readable(backend string) bool {
 func (h healthMonitor) Warn(kind, message, hint string, since time.Time) {
 	h.m.SetWarning(Warning{Kind: kind, Message: message, Hint: hint, Since: since})
 }
+
+var _ health.Blocker = healthMonitor{}
+
+func (h healthMonitor) Block(cause error) { h.m.inDoubt.blocked.swap(cause) }
 
 func (h healthMonitor) Clear(kind string) { h.m.ClearWarning(kind, "") }
 

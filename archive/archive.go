@@ -187,13 +187,18 @@ func (a *Archive) Name() string { return a.store.Name() }
 // Encrypted reports whether the segments and blobs are encrypted.
 func (a *Archive) Encrypted() bool { return a.keys != nil }
 
-// Adopt makes the source with the given [Source.ID] the owner of the archive, or, if id is empty,
-// the next source that starts a run. It also ends a report of clones. Nothing is deleted, but the
-// previous owner's timelines expire like any others.
+// Adopt makes the source with the given [Source.ID] the owner of the archive. If id is empty, it offers
+// the archive to the next source that starts a run, unless the present owner turns out to be running.
+// Either way, the archive accepts only the database that it holds. Adopt also ends a report of clones.
+// Nothing is deleted, but the previous owner's timelines expire like any others.
 func (a *Archive) Adopt(ctx context.Context, id string) error {
+	adoption := &run{Adopt: true, Source: id}
 	runs, err := a.loadRuns(ctx)
 	if err == nil {
-		err = a.putRun(ctx, &run{Adopt: true, Source: id}, runs)
+		err = a.putRun(ctx, adoption, runs)
+	}
+	if err == nil && id == "" { // a running owner objects now, and not only when a mirror asks during its next outage
+		_ = a.putBytes(ctx, claimPrefix+adoption.id+claimSuffix, []byte("\n"))
 	}
 	if err != nil {
 		return fmt.Errorf("adopt archive %s: %w", a.Name(), err)

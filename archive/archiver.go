@@ -31,9 +31,8 @@ type Config struct {
 	// NoExpire keeps the archiver from deleting anything, and so from merging segments. Call
 	// [Archive.Expire] elsewhere.
 	NoExpire bool
-	// Replaceable lets a server that has lost everything replace the source with a [Claim]. To prevent
-	// that while the source lives, [Archiver.Run] looks for claims every 10 seconds, or every two intervals
-	// if that is sooner.
+	// Replaceable lets a server that has lost everything replace the source with a [Claim], without
+	// [Archive.Adopt].
 	Replaceable bool
 	// Mounts lists the mount points of the source's disks. With Replaceable, it is recorded for [Claim.Mounts].
 	Mounts []string
@@ -70,18 +69,22 @@ func (s Source) validate() error {
 // never delays a commit. Calls of Run and Sync must not overlap; the other methods may be called at
 // any time.
 type Archiver struct {
-	store   Store
-	cfg     Config
-	log     *slog.Logger
-	state   *state
-	hurry   chan struct{} // a pack is waiting
-	recheck chan struct{} // the source has been repaired
+	store     Store
+	cfg       Config
+	log       *slog.Logger
+	state     *state
+	hurry     chan struct{} // a pack is waiting
+	recheck   chan struct{} // the source has been repaired
+	contested chan struct{} // the archive has been adopted
+	claimPoll time.Duration // how often it looks for claims
 
 	documents sync.Map // see Archive.documents
 
 	busy    chan struct{} // one slot, held by Run and Sync; guards the fields below
 	synced  *session      // the run that Sync continues
 	expired time.Time     // the last expiry without a run
+	refused bool          // it has found the archive owned by another mirror
+	isCopy  bool          // it has seen that owner object
 }
 
 // NewArchiver validates cfg and returns an archiver. It does not access the store, so that a server
@@ -97,17 +100,23 @@ func NewArchiver(store Store, cfg Config) (*Archiver, error) {
 	cfg.FlushTimeout = cmp.Or(cfg.FlushTimeout, DefaultFlushTimeout)
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Archiver{store: store, cfg: cfg, log: log, state: &state{log: log, interval: cfg.Interval},
-		hurry: make(chan struct{}, 1), recheck: make(chan struct{}, 1), busy: make(chan struct{}, 1)}, nil
+		hurry: make(chan struct{}, 1), recheck: make(chan struct{}, 1), contested: make(chan struct{}, 1),
+		busy: make(chan struct{}, 1), claimPoll: claimPoll(cfg.Interval)}, nil
+}
+
+// signal fills the one slot of c, and does not block.
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
 }
 
 // PackLimit returns the last archived transaction, beyond which the source must not be packed, or
 // an error while that is unknown. It does not block, and suits raidstorage.Config.PackLimit. It
 // also makes [Archiver.Run] upload without waiting for the interval.
 func (ar *Archiver) PackLimit() (storage.TID, error) {
-	select {
-	case ar.hurry <- struct{}{}:
-	default:
-	}
+	signal(ar.hurry)
 	tid, err := ar.state.packLimit()
 	if err != nil {
 		return 0, fmt.Errorf("archive %s: %w", ar.store.Name(), err)
@@ -117,16 +126,12 @@ func (ar *Archiver) PackLimit() (storage.TID, error) {
 
 // Recheck makes [Archiver.Run] look at once at the blobs that the source had lost or changed. Call it
 // after repairing the source. It does not block.
-func (ar *Archiver) Recheck() {
-	select {
-	case ar.recheck <- struct{}{}:
-	default:
-	}
-}
+func (ar *Archiver) Recheck() { signal(ar.recheck) }
 
 // Sync archives what source has committed so far, with a base if the archive needs one to be
 // restorable, and returns the first error. It neither verifies, merges nor expires. Consecutive
-// calls for one source continue one run, and check its segments once an hour.
+// calls for one source continue one run, and check its segments once an hour. After
+// [Archive.Adopt], the first call can wait 30 seconds for the previous owner.
 func (ar *Archiver) Sync(ctx context.Context, source Source) error {
 	if err := source.validate(); err != nil {
 		return err
@@ -194,6 +199,9 @@ func (s *session) checkArchive(ctx context.Context) error {
 // through [Archiver.Status] and the log. It also merges segments, writes new bases, verifies the
 // archive and expires old data. Only a source without a Storage makes it return at once.
 //
+// To keep its archive, Run looks for the claims of other servers every 10 seconds, or every two
+// intervals if that is sooner.
+//
 // When ctx is done, Run uploads the remaining transactions within [Config.FlushTimeout], and returns
 // an error if it could not. Close the source after Run has returned. Run may be called again.
 func (ar *Archiver) Run(ctx context.Context, source Source) error {
@@ -237,11 +245,9 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 	ar.synced = nil
 	ar.state.reset(true)
 	defer ar.state.reset(false)
-	if ar.cfg.Replaceable {
-		var watcher sync.WaitGroup
-		defer watcher.Wait()
-		watcher.Go(func() { ar.WatchClaims(stop, source) })
-	}
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	watcher.Go(func() { ar.WatchClaims(stop, source) })
 	retry := ar.newBackoff()
 	var s *session
 	for stop.Err() == nil {

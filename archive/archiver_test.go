@@ -33,7 +33,7 @@ func TestArchiverFollowsCommitsAndFlushesAtShutdown(t *testing.T) {
 	})
 }
 
-func TestPackUploadsNothingAndIdleArchiverOnlyListsRuns(t *testing.T) {
+func TestPackUploadsNothingAndIdleArchiverOnlyListsRunsAndClaims(t *testing.T) {
 	withSite(t, func(s *site) {
 		s.commit(s.db, "a", "old")
 		ar, stop := s.run()
@@ -46,11 +46,11 @@ func TestPackUploadsNothingAndIdleArchiverOnlyListsRuns(t *testing.T) {
 		s.store.setHook(nil)
 		s.pack(s.db, last)
 		pass(3 * time.Hour)
-		s.count("requests besides listing runs", len(s.store.called(""))-len(s.store.called("list runs/")), 0)
+		s.count("requests besides listing runs", len(s.store.called(""))-len(s.store.called("list runs/"))-len(s.store.called("list claims/")), 0)
 		s.ok(stop())
 		s.run()
 		s.count("timelines", len(s.timelines()), 1)
-		s.count("uploads", len(s.store.called("put")), 2) // the new run and its copy
+		s.count("uploads", len(s.store.called("put")), 3) // the marker of claims, the new run and its copy
 		s.restores(archive.Target{}, unpacked)
 	})
 }
@@ -107,7 +107,7 @@ func TestStoreOutageDelaysNoCommitAndRaisesAnAlert(t *testing.T) {
 			s.commit(s.db, "b", "blob")
 			pass(10 * time.Minute)
 			s.alerts(ar, archive.AlertLag)
-			if n := len(s.store.called("")); n > 50 {
+			if n := len(s.store.called("")) - len(s.store.called("list claims/")); n > 50 {
 				s.Errorf("%d requests in ten minutes", n)
 			}
 			s.store.setHook(nil)
@@ -159,8 +159,8 @@ func TestAnotherDatabaseIsRefusedUntilAdopted(t *testing.T) {
 				s.fails(s.sync(old, ids[1]), archive.ErrForeign, "another database")
 				s.count("uploads", len(s.store.called("put")), 0)
 				s.ok(s.open().Adopt(s.Context(), ""))
-				s.ok(s.sync(other, ids[1]))
-				s.restores(archive.Target{}, other)
+				s.ok(s.sync(old, ids[1]))
+				s.restores(archive.Target{}, old)
 				s.restores(archive.Target{At: last}, s.db)
 				s.fails(s.sync(s.db, "production"), archive.ErrForeign, "")
 			})

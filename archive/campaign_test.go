@@ -214,6 +214,7 @@ func (c *campaign) inSource(b *journalBlob) bool {
 func (c *campaign) startServer() {
 	server, err := archive.NewArchiver(c.faulty, c.cfg)
 	c.ok(err)
+	server.SetClaimPoll(day)
 	ctx, cancel := context.WithCancel(c.Context())
 	done := make(chan error)
 	go func() { done <- server.Run(ctx, archive.Source{Storage: c.source, ID: "site"}) }()

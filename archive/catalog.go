@@ -28,9 +28,12 @@ type run struct {
 	After   hexTID    `json:"after"`             // the transaction after which its log starts
 	// AllBlobs is false for release 0.3.0, which did not find the blobs of encrypted records on a server.
 	AllBlobs bool `json:"all_blobs,omitempty"`
-	// ClaimPoll is how often its server looks for claims, or 0 if it does not.
-	ClaimPoll time.Duration `json:"claim_poll_ns,omitempty"`
-	Mounts    []string      `json:"mounts,omitempty"`
+	// AnswerPoll is how often its server looks for claims. ClaimPoll repeats it if the server may be
+	// replaced without an operator. Release 0.4.0 wrote only ClaimPoll.
+	AnswerPoll time.Duration `json:"answer_poll_ns,omitempty"`
+	ClaimPoll  time.Duration `json:"claim_poll_ns,omitempty"`
+	Mounts     []string      `json:"mounts,omitempty"`
+	Former     []string      `json:"former,omitempty"` // see formerOwners
 
 	id       string
 	document document
@@ -41,6 +44,19 @@ type run struct {
 }
 
 func (r *run) root() string { return cmp.Or(r.Root, r.id) }
+
+// poll returns how often the server of r looks for claims, or 0 if it does not.
+func (r *run) poll() time.Duration { return cmp.Or(r.AnswerPoll, r.ClaimPoll) }
+
+// lastUpload returns when the last transaction of r was first stored in a segment, or zero.
+func (r *run) lastUpload() (at time.Time) {
+	for _, seg := range r.segments {
+		if seg.through == r.last && (at.IsZero() || seg.Modified.Before(at)) {
+			at = seg.Modified
+		}
+	}
+	return at
+}
 
 // hasHistory reports whether r is a run, and not a change of owner or an empty run of which nothing is known.
 func (r *run) hasHistory() bool { return !r.Adopt && (!r.unknown || r.last != 0) }

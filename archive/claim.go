@@ -20,6 +20,8 @@ const (
 	claimPrefix     = "claims/"
 	claimSuffix     = ".claim"
 	objectionSuffix = ".objection"
+	// unrelatedSuffix follows the id of a run whose mirror has come back with another database.
+	unrelatedSuffix = ".unrelated"
 	// claimsMarker keeps the directory in existence, because NFS caches a failed lookup for a minute.
 	claimsMarker = claimPrefix + "watched"
 
@@ -27,8 +29,6 @@ const (
 	// maxClaimWait outlasts two polls, and a restart or a failover of the owner.
 	maxClaimWait = 30 * time.Second
 )
-
-const lostOwnerHint = `if that server is lost for good, run "zeoraid backup adopt" and start again`
 
 // claimPoll returns how often an archiver with the given interval looks for claims.
 func claimPoll(interval time.Duration) time.Duration { return min(2*interval, maxClaimPoll) }
@@ -40,7 +40,9 @@ type Claim struct {
 
 	a     *Archive
 	key   string // without a suffix
+	scope string // an objection whose key starts with it counts
 	owner *run
+	poll  time.Duration // of the owner
 	wait  time.Duration
 	runs  []string    // the ids at the time of the claim
 	last  storage.TID // the end of the current timeline at that time
@@ -48,7 +50,7 @@ type Claim struct {
 
 // NewClaim prepares the replacement of a lost owner, and writes nothing. It returns nil if nothing has
 // been archived. It returns [ErrForeign] if the owner's last run lacked [Config.Replaceable], unless
-// [Archive.Adopt] has been called since.
+// [Archive.Adopt] has been called since and the owner has not objected to that.
 //
 // Call [Claim.Ask], restore the latest state, and call [Claim.Adopt] before serving it.
 func (a *Archive) NewClaim(ctx context.Context) (*Claim, error) {
@@ -59,20 +61,39 @@ func (a *Archive) NewClaim(ctx context.Context) (*Claim, error) {
 	if len(sv.timelines) == 0 {
 		return nil, nil
 	}
-	c := &Claim{a: a, key: claimPrefix + randomName(), last: sv.timelines[0].head.last}
+	o, err := a.ownership(ctx, sv.runs)
+	if err != nil {
+		return nil, fmt.Errorf("read archive %s: %w", a.Name(), err)
+	}
+	var owner *run
 	for _, r := range sv.runs {
-		if c.runs = append(c.runs, r.id); !r.Adopt {
-			c.owner = r
+		if !r.Adopt {
+			owner = r
 		}
 	}
-	c.wait = min(100*min(c.owner.ClaimPoll, maxClaimPoll), maxClaimWait)
-	if newest := sv.runs[len(sv.runs)-1]; !newest.Adopt || newest.Claimed || newest.Source != "" {
-		if c.Mounts = c.owner.Mounts; c.wait <= 0 {
-			return nil, newError(ErrForeign, lostOwnerHint, "archive %s was last written by %s, without restore-if-missing, so it cannot show whether that server still runs",
-				a.Name(), describeOwner(c.owner.Source, c.owner.Host))
+	c := a.newClaim(sv, owner)
+	c.wait = min(100*min(c.poll, maxClaimPoll), maxClaimWait)
+	if o.adoption == nil || o.adoption.Claimed || o.void {
+		if c.Mounts = owner.Mounts; owner.ClaimPoll <= 0 {
+			hint := "if that server is lost for good, run this and start again: " + adoptCommand
+			if o.void {
+				hint = runningHint
+			}
+			return nil, newError(ErrForeign, hint, "archive %s was last written by %s, without restore-if-missing, so only an operator can replace that server",
+				a.Name(), describeOwner(owner.Source, owner.Host))
 		}
 	}
 	return c, nil
+}
+
+// newClaim returns a claim with a random key that does not wait.
+func (a *Archive) newClaim(sv *survey, owner *run) *Claim {
+	c := &Claim{a: a, key: claimPrefix + randomName(), owner: owner, poll: owner.poll(), last: sv.last()}
+	c.scope = c.key
+	for _, r := range sv.runs {
+		c.runs = append(c.runs, r.id)
+	}
+	return c
 }
 
 // Ask stores the claim, and waits up to 30 seconds for the owner. It returns [ErrForeign] as soon as
@@ -89,7 +110,7 @@ func (c *Claim) Ask(ctx context.Context) error {
 		if over {
 			return c.checkUnchanged(ctx, "")
 		}
-		if err := backoff.Sleep(ctx, min(c.owner.ClaimPoll, time.Second)); err != nil {
+		if err := backoff.Sleep(ctx, min(c.poll, time.Second)); err != nil {
 			return err
 		}
 	}
@@ -118,11 +139,19 @@ func (c *Claim) Withdraw(ctx context.Context) {
 	_ = c.a.store.Delete(ctx, c.key+objectionSuffix)
 }
 
-const runningHint = "stop that server first; a copy of a server must not have its <backup> section"
+const runningHint = "a copy of a server must not have its <backup> section; a replacement must not start until that server is gone"
+
+// hasObjection reports whether the owner has objected to a claim whose key has the given prefix and,
+// before the extension, the given suffix.
+func hasObjection(objects []Object, prefix, suffix string) bool {
+	return slices.ContainsFunc(objects, func(o Object) bool {
+		return strings.HasPrefix(o.Key, prefix) && strings.HasSuffix(o.Key, suffix+objectionSuffix)
+	})
+}
 
 func (c *Claim) checkObjection(ctx context.Context) error {
 	objects, err := c.a.list(ctx, claimPrefix)
-	if slices.ContainsFunc(objects, func(o Object) bool { return o.Key == c.key+objectionSuffix }) {
+	if hasObjection(objects, c.scope, "") {
 		return newError(ErrForeign, runningHint, "archive %s belongs to a server that still runs: %s", c.a.Name(), describeOwner(c.owner.Source, c.owner.Host))
 	}
 	return err
@@ -134,17 +163,16 @@ func (c *Claim) checkUnchanged(ctx context.Context, own string) error {
 	if err != nil {
 		return fmt.Errorf("read archive %s: %w", c.a.Name(), err)
 	}
-	if len(sv.timelines) == 0 || sv.timelines[0].head.last != c.last ||
-		slices.ContainsFunc(sv.runs, func(r *run) bool { return r.id != own && !slices.Contains(c.runs, r.id) }) {
+	if sv.last() != c.last || slices.ContainsFunc(sv.runs, func(r *run) bool { return r.id != own && !slices.Contains(c.runs, r.id) }) {
 		return newError(ErrForeign, runningHint, "another server has written to archive %s meanwhile", c.a.Name())
 	}
 	return nil
 }
 
 // WatchClaims objects to each [Claim] until ctx is done, and needs no key. [Archiver.Run] does this
-// itself with [Config.Replaceable]. Call it while the source is in use but cannot be archived.
+// itself. Call it while the source is in use but cannot be archived.
 func (ar *Archiver) WatchClaims(ctx context.Context, source Source) {
-	for failed := false; ctx.Err() == nil; _ = backoff.Sleep(ctx, claimPoll(ar.cfg.Interval)) {
+	for failed := false; ctx.Err() == nil; _ = backoff.Sleep(ctx, ar.claimPoll) {
 		attempt, cancel := context.WithTimeout(ctx, maxClaimPoll)
 		err := ar.object(attempt, source)
 		cancel()
@@ -173,27 +201,31 @@ func (ar *Archiver) object(ctx context.Context, source Source) error {
 		return err
 	}
 	runs, err := a.loadRuns(ctx)
-	if err != nil || !mayOwn(runs, source.ID) {
+	o := findOwner(runs)
+	if err != nil || !o.belongsTo(source.ID) {
 		return err
 	}
+	if o.adoption != nil {
+		defer signal(ar.contested) // a new run ends the adoption for servers of release 0.4.0 too, which do not ask
+	}
 	return parallel(ctx, open, func(ctx context.Context, key string) error {
-		ar.log.Warn("backup objects to a claim of another server", "claim", key)
+		switch id := strings.TrimPrefix(key, claimPrefix); {
+		case o.adoption != nil && id == o.adoption.id:
+			ar.log.Warn("backup keeps an archive that was adopted while its owner runs")
+		case runNumber(id) == 0 && !strings.HasSuffix(key, claimant(source.ID)): // not left from its own adoption
+			ar.log.Warn("backup objects to a claim of another server", "claim", key)
+		}
 		return a.putBytes(ctx, key+objectionSuffix, []byte("\n"))
 	})
 }
 
-// mayOwn reports whether the source with the given id wrote the last of runs, or may write the next.
-func mayOwn(runs []*run, id string) bool {
-	for _, r := range slices.Backward(runs) {
-		if !r.unknown {
-			return r.Source == id || r.Adopt && r.Source == ""
-		}
-	}
-	return true
-}
-
-// staleClaims returns the claims and objections that no restore can still be using.
-func (a *Archive) staleClaims(ctx context.Context) ([]Object, error) {
+// staleClaims returns the claims and objections that no restore can still be using, and that say
+// nothing about a pending adoption or the current timeline.
+func (a *Archive) staleClaims(ctx context.Context, sv *survey) ([]Object, error) {
 	objects, err := a.list(ctx, claimPrefix)
-	return slices.DeleteFunc(objects, func(o Object) bool { return o.Key == claimsMarker || time.Since(o.Modified) < week }), err
+	adoption := findOwner(sv.runs).adoption
+	return slices.DeleteFunc(objects, func(o Object) bool {
+		return o.Key == claimsMarker || time.Since(o.Modified) < week || o.Key == claimPrefix+sv.timelines[0].head.id+unrelatedSuffix ||
+			adoption != nil && strings.HasPrefix(o.Key, claimPrefix+adoption.id)
+	}), err
 }

@@ -21,8 +21,10 @@
 // # Identity
 //
 // An archive belongs to the [Source.ID] of its newest run, and refuses other sources until
-// [Archive.Adopt] is called. A copy of a server that includes its membership record has the same
-// ID, and cannot be refused. Its runs never replace the original's. Once both have archived
-// different transactions, they are reported as clones, expiry stops, and a restore must name a
-// run.
+// [Archive.Adopt] is called and that owner does not object. Under any ID, it refuses a log that is
+// empty or another database's, so a new database needs a new archive.
+//
+// A copy of a server that includes its membership record has the same ID, and cannot be refused. Its
+// runs never replace the original's. Once both have archived different transactions, they are
+// reported as clones, expiry stops, and a restore must name a run.
 package archive

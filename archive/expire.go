@@ -112,7 +112,7 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	}
 	var claims []Object
 	if collect {
-		if claims, err = a.staleClaims(ctx); err != nil {
+		if claims, err = a.staleClaims(ctx, sv); err != nil {
 			return report, err
 		}
 	}

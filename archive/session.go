@@ -46,7 +46,7 @@ func (ar *Archiver) open(ctx context.Context) (*Archive, error) {
 	return a, nil
 }
 
-// connect opens the archive and starts a run. It returns nil while the source is empty.
+// connect opens the archive and starts a run. It returns nil while the source and the archive are empty.
 func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error) {
 	a, err := ar.open(ctx)
 	if err != nil {
@@ -58,17 +58,25 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkOwner(sv.runs); err != nil {
-		return nil, s.warnIfAhead(ctx, sv, err)
+	if err := s.checkOwner(ctx, sv); err != nil {
+		return nil, err
 	}
 	last, err := lastInLog(ctx, source.Storage)
+	if err == nil && last == 0 {
+		_, err = s.checkLineage(ctx, sv)
+	}
 	if err != nil || last == 0 {
 		return nil, err
 	}
-	s.run = &run{Source: source.ID, Host: source.Host, Term: source.Term, After: hexTID(last), AllBlobs: true}
+	s.run = &run{Source: source.ID, Host: source.Host, Term: source.Term, After: hexTID(last), AllBlobs: true, Former: formerOwners(sv.runs, source.ID)}
 	parent, err := s.findParent(ctx, sv)
 	if err != nil {
 		return nil, err
+	}
+	if parent == nil || parent != sv.timelines[0] {
+		if _, err := s.checkLineage(ctx, sv); err != nil {
+			return nil, err
+		}
 	}
 	if parent != nil {
 		s.run.Root, s.run.Parent, s.run.After = parent.head.root(), parent.head.id, hexTID(parent.head.last)
@@ -94,8 +102,10 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 
 // putRun stores the document of the run. Sync looks for no claims, so its runs do not promise that.
 func (s *session) putRun(ctx context.Context, sv *survey) error {
-	if s.cfg.Replaceable && !s.source.pipelined {
-		s.run.ClaimPoll, s.run.Mounts = claimPoll(s.cfg.Interval), s.cfg.Mounts
+	if !s.source.pipelined {
+		if s.run.AnswerPoll = s.claimPoll; s.cfg.Replaceable {
+			s.run.ClaimPoll, s.run.Mounts = s.claimPoll, s.cfg.Mounts
+		}
 		if err := s.a.putBytes(ctx, claimsMarker, []byte("\n")); err != nil {
 			return err
 		}
@@ -117,51 +127,6 @@ func lastInLog(ctx context.Context, s storage.Storage) (storage.TID, error) {
 		return horizon, err
 	}
 	return 0, fmt.Errorf("the log of %s does not yield its last transaction %v", s.Name(), last)
-}
-
-const adoptHint = `use a separate archive for each database; if this database replaces the archived one, run "zeoraid backup adopt"`
-
-// checkOwner refuses another database's archive, and a leader that has been replaced (rule B4).
-func (s *session) checkOwner(runs []*run) error {
-	for _, r := range slices.Backward(runs) {
-		switch {
-		case r.unknown:
-			continue
-		case r.Adopt && r.Source == "":
-		case r.Source != s.source.ID:
-			return newError(ErrForeign, adoptHint, "archive %s belongs to another database: its owner is %s, and this is %s",
-				s.a.Name(), describeOwner(r.Source, r.Host), describeOwner(s.source.ID, s.source.Host))
-		case s.source.Term != 0 && r.Term > s.source.Term:
-			return newError(ErrForeign, `if the cluster's terms have been reset, run "zeoraid backup adopt"`,
-				"archive %s has been written by host %q in term %d, which is later than term %d", s.a.Name(), r.Host, r.Term, s.source.Term)
-		}
-		break
-	}
-	return nil
-}
-
-// warnIfAhead returns refusal, with another hint if the source lacks the last archived transaction. The
-// source may then be a stale replica, whose history an adoption would make the current one.
-func (s *session) warnIfAhead(ctx context.Context, sv *survey, refusal error) error {
-	if len(sv.timelines) == 0 {
-		return refusal
-	}
-	last := sv.timelines[0].head.last
-	if found, packed, err := compare.FirstFrom(ctx, s.source.Storage, last, storage.MaxTID); err != nil || packed || found == last {
-		return refusal
-	}
-	return newError(ErrForeign, fmt.Sprintf("this database lacks the archive's last transaction, %s: restore the archive if you need it; otherwise %s",
-		when(last), Hint(refusal)), "%v", refusal)
-}
-
-func describeOwner(id, host string) string {
-	if id == "" {
-		return "a file or ZEO server"
-	}
-	if host == "" {
-		return fmt.Sprintf("mirror %q", id)
-	}
-	return fmt.Sprintf("mirror %q on host %q", id, host)
 }
 
 // findParent returns the newest timeline that the source continues, or nil.
@@ -266,6 +231,6 @@ func (s *session) checkRelated(ctx context.Context, sv *survey) error {
 			return err
 		}
 	}
-	return newError(ErrForeign, adoptHint, "archive %s holds another database or a later state: %s does not continue its last transaction, %s",
+	return newError(ErrForeign, behindHint(h.head.last), "archive %s holds another database or a later state: %s does not continue its last transaction, %s",
 		s.a.Name(), s.source.Storage.Name(), when(h.head.last))
 }

@@ -136,6 +136,14 @@ func (a *Archive) survey(ctx context.Context) (*survey, error) {
 	return s, nil
 }
 
+// last returns the last transaction of the current timeline, or 0.
+func (s *survey) last() storage.TID {
+	if len(s.timelines) == 0 {
+		return 0
+	}
+	return s.timelines[0].head.last
+}
+
 // sinceAdoption returns the timelines that the present owner has written to.
 func (s *survey) sinceAdoption() []*history {
 	return slices.DeleteFunc(slices.Clone(s.timelines), func(h *history) bool {
@@ -190,12 +198,7 @@ func (a *Archive) lastIn(ctx context.Context, p piece, tid storage.TID) (storage
 // tids can be ahead of the clock.
 func (s *survey) findClashes() {
 	for i, r := range s.runs {
-		var wrote time.Time
-		for _, seg := range r.segments {
-			if seg.through == r.last && (wrote.IsZero() || seg.Modified.Before(wrote)) {
-				wrote = seg.Modified
-			}
-		}
+		wrote := r.lastUpload()
 		for j, later := range s.runs[i+1:] {
 			if later.Adopt || r.unknown || !wrote.After(later.document.stored()) || !r.last.Time().After(later.Started) {
 				break

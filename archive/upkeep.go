@@ -88,6 +88,7 @@ func (s *session) maintainUntil(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
+		case <-s.contested:
 		case <-recheck:
 			s.upkeep.audited = time.Time{}
 		case <-time.After(delay):

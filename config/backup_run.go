@@ -73,10 +73,14 @@ type backupRunner struct {
 	store   archive.Store
 	created time.Time
 	done    chan struct{}
+	// checked is closed when findSuccessor has ended. It is nil unless a start has to wait for that.
+	checked    chan struct{}
+	checkUntil time.Time
 
 	stop     context.CancelFunc // nil until it is started
 	archiver *archive.Archiver  // nil until the key has been read
 	err      error              // why archiver is nil
+	replaced error              // why commits are blocked
 }
 
 // newBackupRunners validates the backups, and starts nothing.
@@ -120,6 +124,11 @@ func (o *Opened) startBackups(name string, k *Mirror, host string) {
 			s.refresh()
 		}
 	})
+	for _, r := range s.runners {
+		if r.cfg.RestoreIfMissing {
+			r.checked, r.checkUntil = make(chan struct{}), time.Now().Add(successorTimeout)
+		}
+	}
 	s.replace(slices.Clone(s.runners), k)
 	o.closers = append(o.closers, s)
 }
@@ -136,6 +145,11 @@ func (s *backupSet) replace(next []*backupRunner, k *Mirror) {
 		if i := slices.IndexFunc(next, func(r *backupRunner) bool { return r.cfg.equal(old.cfg) }); i >= 0 {
 			next[i] = old
 		} else {
+			for _, r := range next { // another interval is no decision about a successor
+				if r.cfg.RestoreIfMissing && r.cfg.URL == old.cfg.URL {
+					r.replaced = old.replaced
+				}
+			}
 			old.stop()
 			s.retired = append(s.retired, old)
 		}
@@ -180,6 +194,9 @@ func awaitRunners(all []*backupRunner) {
 // run archives until ctx is done. It retries a key file that is missing, malformed or wrong.
 func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
 	logger, disks := s.logger.With("backup", r.cfg.Name), new(tempdir.Disks)
+	if r.checked != nil {
+		s.findSuccessor(ctx, r, logger)
+	}
 	var points []string
 	if r.cfg.RestoreIfMissing {
 		for _, dir := range k.here(s.source.Host).Dirs() { // one disk may hang
@@ -203,8 +220,8 @@ func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
 			if err := s.runWithKey(ctx, archiver, r.cfg, opts.Key); err != nil && ctx.Err() != nil {
 				logger.Warn("backup stopped before it had caught up", "err", err)
 			}
-		} else if r.cfg.RestoreIfMissing {
-			r.watchClaims(ctx, s.source, logger)
+		} else {
+			r.watchClaims(ctx, s.source, opts.Key, logger)
 		}
 		if backoff.Sleep(ctx, backupPoll) != nil {
 			return
@@ -212,10 +229,18 @@ func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
 	}
 }
 
-// watchClaims shows for a while that this server runs, although it cannot read its key.
-func (r *backupRunner) watchClaims(ctx context.Context, source archive.Source, logger *slog.Logger) {
+// watchClaims shows for a while that this server runs, although it cannot use its key. It returns early
+// if the key file holds another key than rejected.
+func (r *backupRunner) watchClaims(ctx context.Context, source archive.Source, rejected []byte, logger *slog.Logger) {
 	ctx, cancel := context.WithTimeout(ctx, 10*backupPoll)
 	defer cancel()
+	defer background.Go(ctx, func(ctx context.Context) {
+		for backoff.Sleep(ctx, backupPoll) == nil {
+			if opts, err := r.cfg.Options(); err == nil && !bytes.Equal(opts.Key, rejected) {
+				cancel()
+			}
+		}
+	})()
 	if keyless, err := archive.NewArchiver(r.store, archive.Config{Interval: r.cfg.Interval, Logger: logger}); err == nil {
 		keyless.WatchClaims(ctx, source)
 	}
@@ -312,6 +337,7 @@ func (s *backupSet) status() (all []BackupStatus) {
 func (s *backupSet) refresh() []BackupStatus {
 	s.refreshing.Lock()
 	defer s.refreshing.Unlock()
+	s.updateBlock()
 	all, active := s.status(), make(map[string]raidstorage.Warning)
 	for _, st := range all {
 		for _, a := range st.Alerts {

@@ -87,6 +87,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 			}
 		}
 	}
+	o.awaitSuccessorChecks()
 	return o, nil
 }
 
@@ -103,6 +104,9 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 		o.closers = append(o.closers, watchStateDir(mirror, k.StateDir))
 	}
 	o.startBackups(name, k, host)
+	if o.term != nil && len(o.Mirrors) == len(o.backups) { // the last mirror of a term, so that all checks run at once
+		o.awaitSuccessorChecks()
+	}
 	return o.startScheduler(name, k, logger)
 }
 

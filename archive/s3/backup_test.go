@@ -18,6 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -80,7 +81,7 @@ func TestEncryptedBackupToS3(t *testing.T) {
 		check(t, err)
 		archiver, err := archive.NewArchiver(store, archive.Config{Options: opts, Interval: 10 * time.Millisecond})
 		check(t, err)
-		commitBlob(t, db, 0, "confidential 1")
+		first := commitBlob(t, db, 0, "confidential 1")
 
 		running, cancel := context.WithCancel(ctx)
 		var group sync.WaitGroup
@@ -104,7 +105,7 @@ func TestEncryptedBackupToS3(t *testing.T) {
 			return err
 		}))
 
-		// Another database takes the archive over, so that the first one's timeline can expire. The
+		// An earlier state takes the archive over, so that the first timeline can expire. The
 		// store's timestamps may have whole seconds, which must separate the two.
 		var newest time.Time
 		for o, err := range store.List(ctx, "") {
@@ -114,8 +115,13 @@ func TestEncryptedBackupToS3(t *testing.T) {
 			}
 		}
 		eventually(t, "the clock has advanced", func() bool { return time.Since(newest) > 1100*time.Millisecond })
-		db = newDatabase(t)
-		commitBlob(t, db, 0, "confidential 4")
+		earlier := newDatabase(t)
+		for txn, err := range db.Iterate(ctx, first, first) {
+			check(t, err)
+			_, err = logcopy.NewWriter(earlier, false).Append(ctx, txn, 0)
+			check(t, err)
+		}
+		db = earlier
 		check(t, a.Adopt(ctx, "new"))
 		archiver, err = archive.NewArchiver(store, archive.Config{Options: opts})
 		check(t, err)

@@ -18,6 +18,12 @@ type Monitor interface {
 	Clear(kind string)
 }
 
+// Blocker is implemented by the Monitor of a mirror in this process.
+type Blocker interface {
+	// Block makes all further votes fail with the given cause, until it is called with nil.
+	Block(cause error)
+}
+
 // Link is embedded in a storage so that [Of] finds its monitor. Its only method is unexported, so
 // it is promoted to wrappers that embed the storage but is no part of their API.
 type Link struct{ m Monitor }

@@ -82,6 +82,7 @@ func starters() []string {
 		"config/blob_dir.go recordNewBlobDirs",                      // waits itself
 		"config/backup_run.go startBackups",                         // backupSet.Close waits
 		"config/backup_run.go replace",                              // backupSet.Close waits, unless a disk hangs
+		"config/backup_run.go watchClaims",                          // waits itself
 		"config/backup_run.go runWithKey",                           // waits itself
 		"config/term.go Stands",                                     // waits itself
 		"config/temporary_storage.go openTemporary",                 // selfPacking.Close waits

@@ -1,0 +1,325 @@
+package archive_test
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+func (s *site) adopt() {
+	s.Helper()
+	s.ok(s.open().Adopt(s.Context(), ""))
+}
+
+// staging starts a copy of the database that has a commit of its own.
+func (s *site) staging(id string) (db storage.Storage, ar *archive.Archiver, stop func() error) {
+	db = s.clone(storage.MaxTID)
+	s.commit(db, "test data")
+	ar, stop = s.start(archive.Source{Storage: db, ID: id})
+	return db, ar, stop
+}
+
+func (s *site) advisesAdoption(ar *archive.Archiver, want bool) {
+	s.Helper()
+	if hint := ar.Status().Hint; strings.Contains(hint, "backup adopt") != want {
+		s.Errorf("the hint is %q; it should advise an adoption: %t", hint, want)
+	}
+}
+
+// freshDB returns a database in which ZODB has created the root object.
+func (s *site) freshDB() storage.Storage {
+	db := newDB(s.T)
+	s.createRoot(db)
+	return db
+}
+
+func (s *site) createRoot(db storage.Storage) storage.TID {
+	pass(time.Second)
+	return storagetest.Transact(s, db, storage.Meta{Description: []byte("initial database creation")}, func(txn storage.Txn) error {
+		return txn.Store(s.Context(), 0, 0, []byte(storagetest.Pickled("root")))
+	})
+}
+
+// Without rule O7: A command that is pasted on a staging copy makes its test data the latest backup,
+// and production is no longer archived. A server that was only stopped returns beside its automatic
+// replacement, and clients commit to both.
+func TestAdoptionLeavesARunningOwnerItsArchive(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		production, stop := s.run()
+		pass(5 * time.Hour) // upkeep has become rare
+		s.adopt()
+		_, staging, _ := s.staging("staging")
+		pass(2 * time.Minute)
+		s.alerts(production)
+		s.advisesAdoption(staging, false)
+
+		// The copy gets neither that adoption at the next outage, nor the one for a replacement.
+		s.ok(stop())
+		pass(time.Hour)
+		s.adopt()
+		pass(time.Hour)
+		s.restores(archive.Target{}, s.db)
+		replacement, _, stop := s.staging("replacement")
+		pass(time.Minute)
+		s.ok(stop())
+		s.restores(archive.Target{}, replacement)
+	})
+}
+
+func TestAdoptionIsVoidOnceTheOwnerHasSeenIt(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		_, stop := s.run()
+		pass(5 * time.Hour)
+		s.store.setHook(func(op, key string) error { // so that only its objection remains
+			if op == "put" && strings.HasPrefix(key, "runs/") && len(s.store.keys(".objection")) > 0 {
+				return errStore
+			}
+			return nil
+		})
+		s.adopt()
+		pass(11 * time.Second)
+		_ = stop()
+		s.store.setHook(nil)
+		pass(30 * day)
+		_, err := s.open().Expire(s.Context(), archive.ExpireOptions{Retention: day})
+		s.ok(err)
+		s.fails(s.sync(s.clone(storage.MaxTID), "staging"), archive.ErrForeign, "its owner is")
+		_, err = s.open().NewClaim(s.Context())
+		s.fails(err, archive.ErrForeign, "")
+	})
+}
+
+func TestOwnerThatRestartsWhileItIsAskedKeepsItsArchive(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		_, stop := s.run()
+		s.ok(stop())
+		s.adopt()
+		pass(day)
+		s.staging("staging")
+		pass(20 * time.Second)
+		production, _ := s.run()
+		pass(time.Hour)
+		s.alerts(production)
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
+func TestUploadOfAnOwnerThatAnswersNoClaimsVoidsAnAdoption(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		s.run()
+		s.store.setHook(func(_, key string) error {
+			if strings.HasSuffix(key, ".objection") {
+				return errStore
+			}
+			return nil
+		})
+		pass(5*time.Hour + time.Minute)
+		s.adopt()
+		s.commit(s.db, "order")
+		pass(5 * time.Second)
+		s.fails(s.sync(s.clone(storage.MaxTID), "staging"), archive.ErrForeign, "its owner is")
+	})
+}
+
+func TestCopyThatRanBesideTheOwnerNeverHidesItsCommits(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		_, stop := s.run()
+		db, _, stopStaging := s.staging("staging")
+		s.commit(s.db, "order")
+		pass(time.Minute)
+		_ = stopStaging()
+		s.ok(stop())
+		s.adopt()
+		s.fails(s.sync(db, "staging"), archive.ErrForeign, "beside the owner")
+	})
+}
+
+func TestReplacedOwnerGetsItsArchiveBackOnlyFromAStoppedSuccessor(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		s.ok(s.sync(s.db, "site"))
+		s.adopt()
+		successor, _, stop := s.staging("successor")
+		pass(time.Minute)
+		former, _ := s.run()
+		s.advisesAdoption(former, true)
+		s.adopt()
+		pass(time.Hour)
+		s.restores(archive.Target{}, successor)
+		s.ok(stop())
+		s.adopt()
+		pass(2 * time.Minute)
+		s.alerts(former)
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
+func TestReplacedOwnerIsKnownAfterItsRunsHaveExpired(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		s.ok(s.sync(s.db, "lost"))
+		s.adopt()
+		s.ok(s.sync(s.db, "successor"))
+		for _, key := range s.store.keys("runs/00000001") {
+			s.store.set(key, nil)
+		}
+		o, err := s.open().Ownership(s.Context())
+		if err != nil || !o.Replaced("lost") || o.Replaced("successor") || o.Replaced("staging") {
+			s.Errorf("ownership = %+v (%v)", o, err)
+		}
+	})
+}
+
+// The restore of one database is forgotten, or two are swapped. The result must not become the latest
+// verified backup (rule B3).
+func TestEmptyOrOtherDatabaseNeverBecomesTheLatestTimeline(t *testing.T) {
+	for name, build := range map[string]func(s *site, root storage.TID, older storage.Storage) storage.Storage{
+		"no transaction":    func(s *site, _ storage.TID, _ storage.Storage) storage.Storage { return newDB(s.T) },
+		"a new root":        func(s *site, _ storage.TID, _ storage.Storage) storage.Storage { return s.freshDB() },
+		"the archived root": func(s *site, root storage.TID, _ storage.Storage) storage.Storage { return s.clone(root) },
+		"another database":  func(_ *site, _ storage.TID, older storage.Storage) storage.Storage { return older },
+		"another packed database": func(s *site, _ storage.TID, older storage.Storage) storage.Storage {
+			s.pack(older, s.commit(older, "later"))
+			return older
+		},
+	} {
+		for _, id := range []string{"site", "replacement", ""} {
+			t.Run(name+" as "+id, func(t *testing.T) {
+				withSite(t, func(s *site) {
+					root, older := s.createRoot(s.db), s.freshDB()
+					s.commit(older, "order", "blob")
+					s.commit(s.db, "page")
+					s.ok(s.sync(s.db, "site"))
+					if id != "site" {
+						s.adopt()
+					}
+					db := build(s, root, older)
+					ar, stop := s.start(archive.Source{Storage: db, ID: id})
+					s.alerts(ar, archive.AlertRefused)
+					s.advisesAdoption(ar, false)
+					_ = stop()
+
+					// The application builds on it, and a pack removes its start.
+					s.fails(s.sync(db, id), archive.ErrForeign, "holds another database")
+					s.pack(db, s.commit(db, "a new site"))
+					s.fails(s.sync(db, id), archive.ErrForeign, "holds another database")
+					s.restores(archive.Target{}, s.db)
+					s.ok(s.sync(s.db, id)) // the right restore needs no second adoption
+				})
+			})
+		}
+	}
+}
+
+func TestArchiveOfAnEmptyDatabaseAcceptsAnyOther(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "page")
+		s.ok(s.sync(s.freshDB(), "site"))
+		s.ok(s.sync(s.db, "site"))
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
+func TestEarlierOrPackedStateOfTheDatabaseStartsATimeline(t *testing.T) {
+	for _, id := range []string{"site", "replacement"} {
+		for _, packed := range []string{"source", "archive"} {
+			t.Run(id+" with a packed "+packed, func(t *testing.T) {
+				withSite(t, func(s *site) {
+					s.createRoot(s.db)
+					s.commit(s.db, "removed")
+					s.commit(s.db, "kept", "blob")
+					earlier := s.clone(s.commit(s.db, "earlier"))
+					if last := s.commit(s.db, "last"); packed == "archive" {
+						s.pack(s.db, last)
+					}
+					s.ok(s.sync(s.db, "site"))
+					if tid := s.commit(earlier, "after a forced start"); packed == "source" {
+						s.pack(earlier, tid)
+					}
+					s.adopt()
+					s.ok(s.sync(earlier, id))
+					s.restores(archive.Target{}, earlier)
+				})
+			})
+		}
+	}
+}
+
+func TestSourceThatAPackHasLeftNoArchivedTransactionKeepsItsArchive(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "removed")
+		s.ok(s.sync(s.db, "site"))
+		s.pack(s.db, s.commit(s.db, "kept"))
+		s.ok(s.sync(s.db, "site"))
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
+// TestOwnerHistories starts and stops copies and strangers, and adopts the archive, while production
+// commits, restarts and has outages. No adoption is made during an outage, so production must win.
+func TestOwnerHistories(t *testing.T) {
+	t.Parallel()
+	count, first := seeded.Histories(t, "RAIDSTORAGE_ARCHIVE_HISTORIES", 10)
+	for seed := first; seed < first+min(count, 200); seed++ {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { playOwners(newSite(t, archive.Options{}), rand.New(rand.NewPCG(seed, 2))) })
+		})
+	}
+}
+
+func playOwners(s *site, random *rand.Rand) {
+	s.cfg.Replaceable = random.IntN(2) == 0
+	s.commit(s.db, "page")
+	production, stop := s.run()
+	others := make([]func() error, 2)
+	for range 20 {
+		switch i := random.IntN(len(others)); random.IntN(6) {
+		case 0:
+			s.adopt()
+			pass(time.Duration(random.IntN(11)) * time.Second)
+			s.ok(stop()) // a restart, perhaps before it has seen the adoption
+			pass(time.Duration(random.IntN(10)) * time.Second)
+			production, stop = s.run()
+		case 1:
+			s.adopt()
+			pass(11 * time.Second)
+		case 2:
+			s.commit(s.db, "order")
+		case 3:
+			s.ok(stop())
+			pass(time.Duration(random.IntN(300)) * time.Second)
+			production, stop = s.run()
+		default:
+			if others[i] != nil {
+				_ = others[i]()
+			}
+			db := s.freshDB()
+			if random.IntN(3) > 0 {
+				db = s.clone(storage.MaxTID)
+			}
+			s.commit(db, "test data")
+			_, others[i] = s.start(archive.Source{Storage: db, ID: fmt.Sprint("other ", random.IntN(4))})
+		}
+		pass(time.Duration(random.IntN(20)) * time.Second)
+	}
+	pass(2 * time.Minute)
+	s.alerts(production)
+	s.restores(archive.Target{}, s.db)
+	if o, err := s.open().Ownership(s.Context()); err != nil || o.ID != "site" || len(o.Former) > 0 {
+		s.Error(errors.Join(fmt.Errorf("ownership = %+v", o), err))
+	}
+}
