@@ -219,8 +219,8 @@ func (e env) backupVerify(ctx context.Context, args []string) int {
 
 func (e env) backupAdopt(ctx context.Context, args []string) int {
 	var f archiveFlags
-	f.register(e.newFlagSet("zeoraid backup adopt", "URL", "Hands an archive to the next mirror that connects to it, and clears the backup-clones\n"+
-		"warning. First remove the <backup> section from every other server that uses the archive.\n"+
+	f.register(e.newFlagSet("zeoraid backup adopt", "URL", "Hands an archive to the next mirror that has its database, unless the present owner still\n"+
+		"runs, and clears the backup-clones warning. First stop that owner or the clone.\n"+
 		"Nothing is deleted, but the previous owner's history expires after the retention period.\n"+archiveHelp+archiveExit))
 	var yes bool
 	registerYes(f.set, &yes)
@@ -234,7 +234,7 @@ func (e env) backupAdopt(ctx context.Context, args []string) int {
 	if !e.confirm(ctx, yes, "This lets another mirror take over "+a.Name()+". The history of its present owner then expires.") {
 		return exitUnknown
 	}
-	return e.archiveResult(&f, a.Adopt(ctx, ""), map[string]string{"url": a.Name()}, "archive %s now belongs to the next mirror that connects to it", a.Name())
+	return e.archiveResult(&f, a.Adopt(ctx, ""), map[string]string{"url": a.Name()}, "archive %s now belongs to the next mirror that has its database, unless its owner still runs", a.Name())
 }
 
 func (e env) backupExpire(ctx context.Context, args []string) int {
