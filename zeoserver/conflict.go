@@ -23,7 +23,7 @@ import (
 // conflicts, because the client's backends might otherwise get different records.
 //
 // Conflicts that cannot be merged go to the client, which may have the classes. The merged records
-// stay in the log for its next vote.
+// stay in the log for its next vote. The client gets no conflict in which it might overlook a change.
 
 // maxMerges limits the votes made for one reply. The commit lock is held between them, so only a
 // writer that bypasses this server can make a third one necessary.
@@ -76,7 +76,7 @@ func (t *txn) resolveConflicts(ctx context.Context, first *storage.ConflictError
 				return err
 			}
 		}
-		if !t.c.resolvesConflicts() {
+		if !t.c.resolvesConflicts() || btrees.IsFinal(reason) {
 			return t.failConflict(&conflict, o.data, reason)
 		}
 		t.trace.conflicts.addObstacle(unmerged(o, conflict.Committed, reason))
@@ -147,8 +147,16 @@ func (t *txn) mergedRecord(ctx context.Context, o *op, current storage.Revision)
 	if err != nil {
 		return nil, nil, err
 	}
-	data, reason = btrees.Merge(old, current.Data, o.data)
+	data, reason = t.mergeRecords(old, current.Data, o.data)
 	return data, reason, nil
+}
+
+// mergeRecords merges by the rules of the Python version that writes the storage.
+func (t *txn) mergeRecords(old, committed, updated []byte) ([]byte, error) {
+	if t.meta.Python2 && t.c.store.holdsPython2() && !t.c.srv.cfg.AllowPython2 {
+		return btrees.MergePython2(old, committed, updated)
+	}
+	return btrees.Merge(old, committed, updated)
 }
 
 // withMerged adds the merged objects to those that the storage changed itself.
@@ -195,7 +203,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 		return false, nil
 	}
 	if len(undone) == 1 { // try the blocking object first, to fail early
-		if _, err := st.revert(ctx, objectChanges{refused.OID, undone}); err != nil {
+		if _, err := t.revert(ctx, objectChanges{refused.OID, undone}); err != nil {
 			return no(refused.OID, err)
 		}
 	}
@@ -205,7 +213,7 @@ func (t *txn) mergeUndo(ctx context.Context, refused *storage.UndoError) (bool, 
 	}
 	t.log.ops = nil // if a merge fails, the transaction fails anyway
 	for _, object := range objects {
-		o, err := st.revert(ctx, object)
+		o, err := t.revert(ctx, object)
 		if err != nil {
 			return no(object.oid, err)
 		}
@@ -301,7 +309,8 @@ func (st *servedStorage) changesOf(ctx context.Context, undone []storage.TID) ([
 }
 
 // revert returns the operation that reverts the changes on the object's current revision.
-func (st *servedStorage) revert(ctx context.Context, c objectChanges) (op, error) {
+func (t *txn) revert(ctx context.Context, c objectChanges) (op, error) {
+	st := t.c.store
 	current, err := st.storage.LoadBefore(ctx, c.oid, storage.MaxTID)
 	if err != nil {
 		return op{}, err
@@ -326,7 +335,7 @@ func (st *servedStorage) revert(ctx context.Context, c objectChanges) (op, error
 		}
 		if unchanged {
 			o.data = before.Data
-		} else if o.data, err = btrees.Merge(changed, o.data, before.Data); err != nil {
+		} else if o.data, err = t.mergeRecords(changed, o.data, before.Data); err != nil {
 			return op{}, err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -89,6 +90,40 @@ func TestChangesToDifferentWordsOfATextIndexAreMergedAndUndone(t *testing.T) {
 	if got, _, _ := c.load(1, storage.MaxTID); got != wordsOf(1, 1, 3) {
 		t.Errorf("after the undo it is %q", got)
 	}
+}
+
+// menuOf is the record of an IOBucket whose only value is a tuple with a dict of the given keys.
+func menuOf(keys string) string {
+	items := ""
+	for _, key := range []byte(keys) {
+		items += string([]byte{'K', key, 'N'})
+	}
+	return "\x80\x02cBTrees.IOBTree\nIOBucket\n.\x80\x02K\x01}(" + items + "u\x85\x86\x85."
+}
+
+// Python's BTrees would take the reordered menu as unchanged, so the client must not be asked to merge.
+func TestTheReorderingOfADictIsNotLostInAMergeOrAnUndo(t *testing.T) {
+	t.Parallel()
+	c := serve(t, zeoserver.Config{ClientConflictResolution: true}).connect(t)
+	first := c.commit(write{1, 0, menuOf("ab")})
+	reordering := c.commit(write{1, first, menuOf("ba")})
+	c.stage(1, write{1, first, menuOf("abc")})
+	c.fails(zeowire.ClassConflict, "vote", number(1))
+
+	c.commit(write{1, reordering, menuOf("bac")})
+	c.tpcBegin(2)
+	c.queue("undoa", undoIDOf(reordering), number(2))
+	c.fails(zeowire.ClassMultipleUndo, "vote", number(2))
+}
+
+func TestTheOrderOfAPython2DictCausesNoConflict(t *testing.T) {
+	t.Parallel()
+	c := serve(t, serving(python2{memstorage.New("old")})).dial(t, zeowire.Pickle)
+	c.w.Encoding, c.dec.Encoding = zeowire.Pickle2, zeowire.Pickle2
+	c.must("register", text("1"), zeowire.Bool(false))
+	first := c.commit(write{1, 0, menuOf("ab")})
+	c.commit(write{1, first, menuOf("ba")})
+	c.commit(write{1, first, menuOf("abc")})
 }
 
 func TestOnlyWhatIsNotMergedGoesToTheClient(t *testing.T) {

@@ -5,8 +5,9 @@
 // It follows the classes' own _p_resolveConflict (MergeTemplate.c, BTreeTemplate.c and Length.py in
 // BTrees 6). Like the pure-Python classes, and unlike the C code, it needs only equality of values,
 // so they may be dicts, sets or instances. Two values are equal if their pickles have the same
-// structure. A value is atomic: two changes to the same key conflict. As in Python, and as after a
-// bucket split, two keys may stop sharing a mutable value.
+// structure. A value is atomic: two changes to the same key conflict. Unlike in Python, no change is
+// dropped because the new key or value compares equal to the old one, and keys that share a mutable
+// value continue to.
 //
 // A wrong merge would silently destroy data, so it refuses anything that it does not fully
 // understand, even if Python could merge it: other classes, values that contain themselves, and keys
@@ -19,7 +20,10 @@ package btrees
 import (
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"math/big"
+
+	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
 // Conflict reports that the rules of BTrees forbid a merge. Its value is the reason code of
@@ -64,10 +68,29 @@ func (c Conflict) Error() string {
 // errIncomparable is returned for keys whose order in Python is uncertain.
 var errIncomparable = errors.New("keys cannot be compared reliably")
 
+// finalError is a reason for which Python must not merge the object either.
+type finalError struct{ error }
+
+func (e finalError) Unwrap() error { return e.error }
+
+// IsFinal reports whether err, an error of [Merge], also rules out a merge by Python's BTrees. They
+// compare values with < and ==, and would drop a change such as that from 1 to True.
+func IsFinal(err error) bool { return errtype.Is[finalError](err) }
+
 // Merge returns the merged record of an object that a transaction read as old and changed to
 // updated, while another transaction stored committed. The error is a [Conflict], or describes what
 // is unsupported. Merge neither modifies nor retains its arguments.
 func Merge(old, committed, updated []byte) ([]byte, error) {
+	return mergeRecords(rules{seed: maphash.MakeSeed()}, old, committed, updated)
+}
+
+// MergePython2 is like [Merge], for records that only Python 2 reads and writes. Its dicts have no
+// order, and may get another one whenever they are loaded and saved.
+func MergePython2(old, committed, updated []byte) ([]byte, error) {
+	return mergeRecords(rules{seed: maphash.MakeSeed(), python2: true}, old, committed, updated)
+}
+
+func mergeRecords(rules rules, old, committed, updated []byte) ([]byte, error) {
 	var records [3]*record
 	for i, data := range [3][]byte{old, committed, updated} {
 		r, err := read(data)
@@ -79,7 +102,7 @@ func Merge(old, committed, updated []byte) ([]byte, error) {
 			return nil, errors.New("the class of the object has changed")
 		}
 	}
-	state, err := mergeStates(records[0].class, records[0].state, records[1].state, records[2].state)
+	state, err := mergeStates(rules, records[0].class, records[0].state, records[1].state, records[2].state)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +117,7 @@ func Merge(old, committed, updated []byte) ([]byte, error) {
 	return write(protocol, records[2].meta, state), nil
 }
 
-func mergeStates(class class, old, committed, updated *value) (*value, error) {
+func mergeStates(rules rules, class class, old, committed, updated *value) (*value, error) {
 	if class.shape == length {
 		return mergeLengths(old, committed, updated)
 	}
@@ -112,7 +135,7 @@ func mergeStates(class class, old, committed, updated *value) (*value, error) {
 		}
 		buckets[i] = b
 	}
-	merged, err := mergeBuckets(class, buckets[0], buckets[1], buckets[2])
+	merged, err := mergeBuckets(rules, class, buckets[0], buckets[1], buckets[2])
 	if err != nil {
 		return nil, err
 	}

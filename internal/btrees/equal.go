@@ -2,71 +2,37 @@ package btrees
 
 import (
 	"bytes"
-	"errors"
 	"hash/maphash"
 	"math"
 	"math/big"
 	"slices"
 )
 
-// change is how a value differs from its old revision. A value that is wrongly taken as unchanged
-// is lost in the merge, so every doubt counts as a change.
-type change uint8
-
-const (
-	unchanged change = iota
-	// restated values are equal in Python, and a client may produce one just by loading and saving
-	// the record: a dict has another order, or a Python 2 str has become unicode.
-	restated
-	changed
-)
-
-// comparison compares two values by the structure of their pickles. It is stricter than Python's
-// ==: 1, 1.0 and True differ, as do 0.0 and -0.0. It does not depend on a class's __eq__, so NaN and
-// instances equal their own copies.
+// comparison compares two values by the structure of their pickles. A value that is wrongly taken as
+// unchanged is lost in the merge, so it is stricter than Python's ==: 1, 1.0 and True differ, as do
+// 0.0 and -0.0, and dicts or attributes in another order. It does not depend on a class's __eq__, so
+// NaN and instances equal their own copies. It ignores only what a program cannot choose: the
+// encoding, the identity of strings and tuples, and the order of a set.
 type comparison struct {
-	seed     maphash.Seed
-	restated bool
+	rules
 	// The mutable objects that have been paired. Both values must share their parts alike.
 	forward, backward map[*value]*value
 	// unsure is set if a reference was exchanged. Python refuses such a merge.
 	unsure bool
 }
 
-// changeOf compares the value b with its old revision a. The seed must be the same for all
-// comparisons of a value, which caches its hash.
-func changeOf(seed maphash.Seed, a, b *value) (change, error) {
-	c := comparison{seed: seed}
-	switch {
-	case (a.kind == kindNone) != (b.kind == kindNone): // BTrees compares None with anything
-		return changed, nil
-	case c.equal(a, b, false):
-		if c.restated {
-			return restated, nil
-		}
-		return unchanged, nil
-	case c.unsure:
-		return changed, errors.New("a reference was replaced, and persistent objects cannot be compared reliably")
-	}
-	return changed, nil
-}
-
-// equal reports whether a and b have the same structure. If ordered is set, they are parts of an
-// instance, whose class may depend on the order of a dict.
-func (c *comparison) equal(a, b *value, ordered bool) bool {
+// equal reports whether a and b have the same structure.
+func (c *comparison) equal(a, b *value) bool {
 	switch {
 	case a.kind == kindReference || b.kind == kindReference:
 		c.unsure = a.kind != b.kind || !sameReference(a, b)
-		return !c.unsure
-	case a.kind == kindText && b.kind == kindString || a.kind == kindString && b.kind == kindText:
-		c.restated = true
-		return isASCII(a.text) && bytes.Equal(a.text, b.text)
+		return !c.unsure && sameClassHint(a, b)
 	case a.kind != b.kind:
 		return false
 	}
 	switch a.kind {
-	case kindTuple:
-		return c.inOrder(a.items, b.items, ordered)
+	case kindTuple, kindUpdate:
+		return a.op == b.op && c.inOrder(a.items, b.items)
 	case kindList, kindDict, kindInstance:
 		if c.forward[a] != nil || c.backward[b] != nil {
 			return c.forward[a] == b
@@ -75,16 +41,7 @@ func (c *comparison) equal(a, b *value, ordered bool) bool {
 			c.forward, c.backward = make(map[*value]*value), make(map[*value]*value)
 		}
 		c.forward[a], c.backward[b] = b, a
-		return c.equalContents(a, b, ordered)
-	case kindUpdate:
-		if a.op != b.op {
-			return false
-		}
-		// The order of attributes has no meaning, but that of a dict in an attribute may.
-		if x, y := a.attributes(), b.attributes(); x != nil && y != nil {
-			return c.inAnyOrder(x, y, 2, true)
-		}
-		return c.inOrder(a.items, b.items, true)
+		return c.equalContents(a, b)
 	case kindInt:
 		return a.big == nil && b.big == nil && a.int == b.int || a.big != nil && b.big != nil && a.big.Cmp(b.big) == 0
 	}
@@ -92,24 +49,21 @@ func (c *comparison) equal(a, b *value, ordered bool) bool {
 }
 
 // equalContents compares two lists, dicts or instances.
-func (c *comparison) equalContents(a, b *value, ordered bool) bool {
-	switch {
-	case a.kind == kindDict && !ordered:
-		return c.inAnyOrder(a, b, 2, false)
-	case a.kind != kindInstance:
-		return c.inOrder(a.items, b.items, ordered)
+func (c *comparison) equalContents(a, b *value) bool {
+	if a.kind == kindDict && c.python2 {
+		return c.inAnyOrder(a.items, b.items, 2)
 	}
 	if x, y := a.members(), b.members(); x != nil && y != nil {
-		return bytes.Equal(a.items[0].text, b.items[0].text) && c.inAnyOrder(x, y, 1, ordered)
+		return bytes.Equal(a.items[0].text, b.items[0].text) && c.inAnyOrder(x.items, y.items, 1)
 	}
-	return a.op == b.op && c.inOrder(a.items, b.items, true)
+	return a.op == b.op && c.inOrder(a.items, b.items)
 }
 
 // inOrder compares the common items before the lengths, so that it meets an exchanged reference
 // whenever Python does.
-func (c *comparison) inOrder(a, b []*value, ordered bool) bool {
+func (c *comparison) inOrder(a, b []*value) bool {
 	for i := range min(len(a), len(b)) {
-		if !c.equal(a[i], b[i], ordered) {
+		if !c.equal(a[i], b[i]) {
 			return false
 		}
 	}
@@ -117,60 +71,82 @@ func (c *comparison) inOrder(a, b []*value, ordered bool) bool {
 }
 
 // inAnyOrder compares the members of two sets (width 1), or the items of two dicts (width 2).
-func (c *comparison) inAnyOrder(a, b *value, width int, ordered bool) bool {
-	if len(a.items) != len(b.items) {
+func (c *comparison) inAnyOrder(a, b []*value, width int) bool {
+	if len(a) != len(b) {
 		return false
 	}
 	inPlace := true
-	for i := 0; i < len(a.items) && inPlace; i += width {
-		inPlace = c.hash(a.items[i]) == c.hash(b.items[i])
+	for i := 0; i < len(a) && inPlace; i += width {
+		inPlace = c.hash(a[i]) == c.hash(b[i])
 	}
 	if inPlace {
-		return c.inOrder(a.items, b.items, ordered)
+		return c.inOrder(a, b)
 	}
 	// Each key of b pairs once. A key that a pickle repeats leaves another without a partner, which
 	// is right: the order decides which of its values is kept.
-	at := make(map[uint64]int, len(b.items)/width)
-	for j := 0; j < len(b.items); j += width {
-		at[c.hash(b.items[j])] = j
+	at := make(map[uint64]int, len(b)/width)
+	for j := 0; j < len(b); j += width {
+		at[c.hash(b[j])] = j
 	}
-	for i := 0; i < len(a.items); i += width {
-		h := c.hash(a.items[i])
+	for i := 0; i < len(a); i += width {
+		h := c.hash(a[i])
 		j, ok := at[h]
-		if !ok || !c.inOrder(a.items[i:i+width], b.items[j:j+width], ordered) {
+		if !ok || !c.inOrder(a[i:i+width], b[j:j+width]) {
 			return false
 		}
 		delete(at, h)
 	}
-	c.restated = c.restated || width == 2
 	return true
+}
+
+// distinct reports whether a and b are certainly unequal in Python.
+func (r rules) distinct(a, b *value) bool {
+	either := func(kinds ...kind) bool { return slices.Contains(kinds, a.kind) || slices.Contains(kinds, b.kind) }
+	switch {
+	case either(kindNone):
+		return a.kind != b.kind
+	case either(kindInstance, kindReference, kindGlobal): // their classes decide, and a class can have two names
+		return false
+	case !either(kindTuple, kindList, kindDict):
+		return r.hash(a) != r.hash(b)
+	case a.kind != b.kind || len(a.items) != len(b.items):
+		return true
+	case a.kind == kindDict:
+		return false
+	}
+	for i := range a.items {
+		if r.distinct(a.items[i], b.items[i]) {
+			return true
+		}
+	}
+	return false
 }
 
 // hash returns the same number for keys that are equal here or in Python, such as 1, 1.0 and True.
 // It only selects the keys to compare, so a collision makes a value count as changed.
-func (c *comparison) hash(v *value) uint64 {
+func (r rules) hash(v *value) uint64 {
 	if v.hash != 0 {
 		return v.hash
 	}
 	var h uint64
 	if oid, ok := v.oid(); ok {
-		h = maphash.Comparable(c.seed, [2]uint64{uint64(kindReference), uint64(oid)})
+		h = maphash.Comparable(r.seed, [2]uint64{uint64(kindReference), uint64(oid)})
 	} else if members := v.members(); members != nil {
 		for _, item := range members.items {
-			h += c.hash(item)
+			h += r.hash(item)
 		}
-		h = maphash.Comparable(c.seed, [2]uint64{uint64(kindInstance), h})
+		h = maphash.Comparable(r.seed, [2]uint64{uint64(kindInstance), h})
 	} else {
-		h = c.hashScalar(v)
+		h = r.hashScalar(v)
 		for _, item := range v.items {
-			h = maphash.Comparable(c.seed, [2]uint64{h, c.hash(item)})
+			h = maphash.Comparable(r.seed, [2]uint64{h, r.hash(item)})
 		}
 	}
 	v.hash = max(h, 1)
 	return v.hash
 }
 
-func (c *comparison) hashScalar(v *value) uint64 {
+func (r rules) hashScalar(v *value) uint64 {
 	n, large := v.int, v.big
 	switch {
 	case v.kind == kindFloat && v.float == math.Trunc(v.float) && !math.IsInf(v.float, 0):
@@ -178,12 +154,12 @@ func (c *comparison) hashScalar(v *value) uint64 {
 			n, large = large.Int64(), nil
 		}
 	case slices.Contains([]kind{kindFloat, kindText, kindBytes, kindString, kindGlobal}, v.kind):
-		return maphash.Bytes(c.seed, v.text)
+		return maphash.Bytes(r.seed, v.text)
 	case v.kind != kindInt && v.kind != kindBool:
 		return uint64(v.kind)
 	}
 	if large != nil {
-		return maphash.Bytes(c.seed, large.Bytes()) + uint64(large.Sign())
+		return maphash.Bytes(r.seed, large.Bytes()) + uint64(large.Sign())
 	}
-	return maphash.Comparable(c.seed, n)
+	return maphash.Comparable(r.seed, n)
 }

@@ -2,7 +2,6 @@ package btrees
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"hash/maphash"
 	"math/rand/v2"
@@ -10,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/pickle"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/seeded"
 )
 
@@ -34,6 +33,15 @@ func bucketWith(items string) []byte {
 	return []byte("\x80\x03cBTrees.IOBTree\nIOBucket\n.\x80\x03(" + items + "t\x85.")
 }
 
+// change is how two values differ.
+type change uint8
+
+const (
+	unchanged change = iota
+	reordered        // a change, except in Python 2
+	changed
+)
+
 type pair struct {
 	name, a, b string
 	want       change
@@ -49,10 +57,14 @@ func pairs() []pair {
 		{"an old-style instance", "(capp\nOld\no" + dict12 + "b", "(capp\nOld\no" + dict12 + "b", unchanged},
 		{"a set in another order", newSet + "K\x01" + textA + endOfSet, newSet + textA + "K\x01" + endOfSet, unchanged},
 		{"a set of instances in another order", newSet + thing + "K\x01b" + thing + endOfSet, newSet + thing + thing + "K\x01b" + endOfSet, unchanged},
-		{"a reference with its class", "}K\x01" + ref8 + "s", "}K\x01" + ref8[:10] + "capp\nThing\n\x86Qs", unchanged},
-		{"a dict in another order", dict12, dict21, restated},
-		{"attributes in another order", thing + dict12 + "b", thing + dict21 + "b", restated},
-		{"a str and unicode", "}U\x01aNs", "}" + textA + "Ns", restated},
+		{"a reference with its class", "}K\x01" + ref8 + "s", "}K\x01" + ref8[:10] + "capp\nThing\n\x86Qs", changed},
+		{"a reference with another class", ref8[:10] + "capp\nThing\n\x86Q\x85", ref8[:10] + "capp\nOther\n\x86Q\x85", changed},
+		{"a reference with the same class", ref8[:10] + "capp\nThing\n\x86Q", "(U" + ref8[1:10] + "capp\nThing\ntQ", unchanged},
+		{"a dict in a tuple", dict12 + "\x85", dict21 + "\x85", reordered},
+		{"a dict in a dict", "}N" + dict12 + "s", "}N" + dict21 + "s", reordered},
+		{"a dict in another order", dict12, dict21, reordered},
+		{"attributes in another order", thing + dict12 + "b", thing + dict21 + "b", reordered},
+		{"a str and unicode", "}U\x01aNs", "}" + textA + "Ns", changed},
 		{"a str that is not ASCII", "U\x02\xc3\xa9", "X\x02\x00\x00\x00\xc3\xa9", changed},
 		{"a str and bytes", "U\x01a", "C\x01a", changed},
 		{"1 and True", "K\x01", "\x88", changed},
@@ -73,8 +85,8 @@ func pairs() []pair {
 		{"a set and a frozenset", newSet + endOfSet, "cbuiltins\nfrozenset\n]\x85R", changed},
 		{"another class named set", "capp\nset\n](K\x01K\x02e\x85R", "capp\nset\n](K\x02K\x01e\x85R", changed},
 		{"an OrderedDict", "ccollections\nOrderedDict\n)R" + dict12[1:], "ccollections\nOrderedDict\n)R" + dict21[1:], changed},
-		{"a dict as an argument", "capp\nMenu\n" + dict12 + "\x85R", "capp\nMenu\n" + dict21 + "\x85R", changed},
-		{"a dict as an attribute", thing + "}" + textB + dict12 + "sb", thing + "}" + textB + dict21 + "sb", changed},
+		{"a dict as an argument", "capp\nMenu\n" + dict12 + "\x85R", "capp\nMenu\n" + dict21 + "\x85R", reordered},
+		{"a dict as an attribute", thing + "}" + textB + dict12 + "sb", thing + "}" + textB + dict21 + "sb", reordered},
 		{"another class", thing, "capp\nOther\n)\x81", changed},
 		{"called or only allocated", thing, "capp\nThing\n)R", changed},
 		{"state or an item", thing + "K\x01b", thing + "K\x01a", changed},
@@ -86,10 +98,18 @@ func TestAValueIsUnchangedOnlyIfItHasTheSameStructure(t *testing.T) {
 	for _, p := range pairs() {
 		for _, values := range [][2]string{{p.a, p.b}, {p.b, p.a}} {
 			old, committed := bucketWith("K\x01"+values[0]), bucketWith("K\x01"+values[1])
-			// A second change of the key conflicts only with a real change.
-			_, err := Merge(old, committed, bucketWith("K\x01K\x63"))
-			if p.want == changed && !errors.Is(err, conflictValues) || p.want != changed && err != nil {
-				t.Errorf("%s: against a change of the same key: %v", p.name, err)
+			// A second change of the key conflicts only with a real change, and so does its deletion.
+			for _, rival := range []string{"K\x01K\x63", ""} {
+				old, committed := bucketWith("K\x00NK\x01"+values[0]), bucketWith("K\x00NK\x01"+values[1])
+				rival := bucketWith("K\x00N" + rival)
+				for _, sides := range [][2][]byte{{committed, rival}, {rival, committed}} {
+					if _, err := Merge(old, sides[0], sides[1]); errtype.Is[Conflict](err) != (p.want != unchanged) {
+						t.Errorf("%s: against %q: %v", p.name, rival, err)
+					}
+					if _, err := MergePython2(old, sides[0], sides[1]); errtype.Is[Conflict](err) != (p.want == changed) {
+						t.Errorf("%s: in Python 2, against %q: %v", p.name, rival, err)
+					}
+				}
 			}
 			// Otherwise every difference is kept.
 			updated, want := bucketWith("K\x01"+values[0]+"K\x02N"), bucketWith("K\x01"+values[1]+"K\x02N")
@@ -99,6 +119,46 @@ func TestAValueIsUnchangedOnlyIfItHasTheSameStructure(t *testing.T) {
 			got, err := Merge(old, committed, updated)
 			if err != nil || !bytes.Equal(got, rewritten(t, want)) {
 				t.Errorf("%s: against an insertion: %q, %v", p.name, got, err)
+			}
+		}
+	}
+}
+
+func TestNoChangeOfAKeyOrOfSharingIsLost(t *testing.T) {
+	t.Parallel()
+	const (
+		list, same = "]q\x01", "h\x01"
+		k1, k2, k3 = "K\x01", "K\x02", "K\x03"
+		day        = "cdatetime\ndate\nC\x04\x07\xd0\x01\x01\x85R" // keys of unknown order
+	)
+	record := func(items string) []byte {
+		return bytes.ReplaceAll(bucketWith(items), []byte("IOB"), []byte("OOB"))
+	}
+	const final, open = "final", "left to the client"
+	for _, c := range []struct{ name, old, a, b, want string }{
+		{"a key becomes True", k1 + "N", "\x88N", k1 + "N" + k2 + "N", "\x88N" + k2 + "N"},
+		{"and its value changes", k1 + "N", "\x88N", k1 + k2, final},
+		{"a key becomes unicode", "U\x01aN", textA + "N", "U\x01aNU\x01bN", textA + "NU\x01bN"},
+		{"a key becomes a float", k1 + "N", one + "N", k1 + "N" + k2 + "N", final},
+		{"both share an old list", k1 + list, k1 + list + k2 + same, k1 + list + k3 + same, k1 + list + k2 + same + k3 + same},
+		{"one of its keys changes", k1 + list + k2 + same, k1 + list + k2 + "N", k1 + list + k2 + same + k3 + same, k1 + list + k2 + "N" + k3 + same},
+		{"both drop a shared list", k1 + list + k2 + same, k1 + "N" + k2 + list, k1 + list + k2 + "N", k1 + "N" + k2 + "N"},
+		{"one shares what the other modifies", k1 + list, k1 + list + k2 + same, k1 + "]Na", final},
+		{"a list is copied", k1 + list + k2 + same, k1 + "]" + k2 + "]", k1 + list + k2 + same + k3 + "N", final},
+		{"two lists become one", k1 + "]" + k2 + "]", k1 + list + k2 + same, k1 + "]" + k2 + "]" + k3 + "N", final},
+		{"1 becomes True", day + k1, day + "\x88", day + k2, final},
+		{"a dict in a tuple is reordered", day + dict12 + "\x85", day + dict21 + "\x85", day + dict12 + "\x85", final},
+		{"1 becomes 2", day + k1, day + k2, day + k1, open},
+		{"a tuple changes", day + thing + k1 + "\x86", day + thing + k2 + "\x86", day + "N", open},
+	} {
+		for _, sides := range [][2]string{{c.a, c.b}, {c.b, c.a}} {
+			got, err := Merge(record(c.old), record(sides[0]), record(sides[1]))
+			if c.want == final || c.want == open {
+				if err == nil || IsFinal(err) != (c.want == final) {
+					t.Errorf("%s: %q, %v; want a conflict that is %s", c.name, got, err, c.want)
+				}
+			} else if err != nil || !bytes.Equal(got, rewritten(t, record(c.want))) {
+				t.Errorf("%s: %q, %v", c.name, got, err)
 			}
 		}
 	}
@@ -156,13 +216,13 @@ func TestPython2NamesAreNotWrittenInProtocol3(t *testing.T) {
 
 // describe is a second, simple implementation of the comparison: unchanged values have equal
 // descriptions. It leaves out how values share their parts.
-func describe(v *value, ordered bool) string {
-	join := func(items []*value, width int, sorted, ordered bool) string {
+func describe(v *value, python2 bool) string {
+	join := func(items []*value, width int, sorted bool) string {
 		var parts []string
 		for chunk := range slices.Chunk(items, width) {
 			part := ""
 			for _, item := range chunk {
-				part += describe(item, ordered) + ","
+				part += describe(item, python2) + ","
 			}
 			parts = append(parts, part)
 		}
@@ -174,19 +234,15 @@ func describe(v *value, ordered bool) string {
 	oid, strong := v.oid()
 	switch {
 	case strong:
-		return oid.String()
+		return oid.String() + join(v.items[0].items[min(1, len(v.items[0].items)):], 1, false)
 	case v.kind == kindInt:
 		return v.number().String()
-	case v.kind == kindString && isASCII(v.text):
-		return describe(&value{kind: kindText, text: v.text}, false)
 	case v.kind == kindDict:
-		return "dict" + join(v.items, 2, !ordered, ordered)
-	case v.op == pickle.Build && v.items[0].kind == kindDict:
-		return "state" + join(v.items[0].items, 2, true, true)
+		return "dict" + join(v.items, 2, python2)
 	case v.members() != nil:
-		return string(v.items[0].text) + join(v.members().items, 1, true, ordered)
+		return string(v.items[0].text) + join(v.members().items, 1, true)
 	}
-	return fmt.Sprintf("%d:%d:%d:%q", v.kind, v.op, v.int, v.text) + join(v.items, 1, false, ordered || v.kind == kindInstance)
+	return fmt.Sprintf("%d:%d:%d:%q", v.kind, v.op, v.int, v.text) + join(v.items, 1, false)
 }
 
 // checkComparison compares the pickles a and b in all ways that must agree. It returns false if one
@@ -206,18 +262,27 @@ func checkComparison(t *testing.T, a, b []byte) (change, bool) {
 			records[2] = write(r.protocol, r.meta, r.state)
 		}
 	}
-	seed := maphash.MakeSeed()
-	if c, err := changeOf(seed, values[0], values[2]); c != unchanged {
-		t.Errorf("%q changed when it was written as %q: %v", a, records[2], err)
+	seed, result := maphash.MakeSeed(), changed
+	for _, python2 := range []bool{true, false} {
+		equal := func(i, j int) bool {
+			c := comparison{rules: rules{seed, python2}}
+			return c.equal(values[i], values[j])
+		}
+		if !equal(0, 2) {
+			t.Errorf("%q changed when it was written as %q", a, records[2])
+		}
+		same := equal(0, 1)
+		if equal(1, 0) != same {
+			t.Errorf("the comparison of %q and %q is not symmetric", a, b)
+		}
+		if same && describe(values[0], python2) != describe(values[1], python2) {
+			t.Errorf("%q and %q count as equal", a, b)
+		}
+		if same {
+			result--
+		}
 	}
-	c, _ := changeOf(seed, values[0], values[1])
-	if back, _ := changeOf(seed, values[1], values[0]); back != c {
-		t.Errorf("%q to %q is %d, but the reverse is %d", a, b, c, back)
-	}
-	if c != changed && describe(values[0], false) != describe(values[1], false) {
-		t.Errorf("%q and %q count as equal", a, b)
-	}
-	return c, true
+	return result, true
 }
 
 // randomPickle returns a value that depends only on shape, with the items of its containers in an

@@ -1,21 +1,33 @@
 package btrees
 
 import (
+	"cmp"
 	"errors"
-	"hash/maphash"
 )
 
 // merger walks three buckets in key order, like bucket_merge in MergeTemplate.c, which explains the
 // rules.
 type merger struct {
-	set                     bool
-	old, committed, updated *bucket
-	seed                    maphash.Seed
-	out                     []*value
+	set                bool
+	old                *bucket
+	committed, updated *side
+	out                []*value
 }
 
-func mergeBuckets(c class, old, committed, updated *bucket) (*value, error) {
-	for _, b := range [2]*bucket{committed, updated} {
+// mergeBuckets returns the merged state. It marks an error as final if Python might merge the
+// buckets by dropping a change.
+func mergeBuckets(r rules, c class, old, committed, updated *bucket) (*value, error) {
+	m := &merger{set: c.isSet(), old: old, committed: newSide(committed, r), updated: newSide(updated, r)}
+	state, err := m.run()
+	if err != nil && (err == errSharing || m.committed.hasSubtleChange(old) || m.updated.hasSubtleChange(old)) {
+		err = finalError{err}
+	}
+	return state, err
+}
+
+func (m *merger) run() (*value, error) {
+	old, committed, updated := m.old, m.committed, m.updated
+	for _, b := range [2]*side{committed, updated} {
 		if (old.next == nil) != (b.next == nil) {
 			return nil, conflictNext
 		}
@@ -28,7 +40,6 @@ func mergeBuckets(c class, old, committed, updated *bucket) (*value, error) {
 	if len(committed.keys) == 0 || len(updated.keys) == 0 {
 		return nil, conflictEmptied
 	}
-	m := &merger{set: c.isSet(), old: old, committed: committed, updated: updated, seed: maphash.MakeSeed()}
 	for !old.done() && !committed.done() && !updated.done() {
 		if err := m.step(); err != nil {
 			return nil, err
@@ -41,6 +52,9 @@ func mergeBuckets(c class, old, committed, updated *bucket) (*value, error) {
 		return nil, err
 	}
 	items := &value{kind: kindTuple, items: m.out}
+	if err := checkSharing(items, committed, updated); err != nil {
+		return nil, err
+	}
 	if old.next != nil {
 		return tupleOf(items, old.next), nil
 	}
@@ -91,37 +105,29 @@ func (m *merger) step() error {
 }
 
 // inAll merges a key that all three buckets have. At most one transaction may have changed its
-// value.
+// entry.
 func (m *merger) inAll() error {
-	from := m.updated
-	committed, err := m.change(m.committed)
-	if err != nil {
-		return err
+	committedKept, err := m.unchanged(m.committed)
+	updatedKept, updatedErr := m.unchanged(m.updated)
+	switch {
+	case err != nil || updatedErr == errSharing: // like Python, it lets updated replace a reference
+		return cmp.Or(err, updatedErr)
+	case committedKept:
+		m.take(m.updated)
+		m.committed.at++
+	case updatedKept:
+		m.take(m.committed)
+		m.updated.at++
+	default:
+		return conflictValues
 	}
-	if committed != unchanged {
-		updated, err := m.change(m.updated)
-		switch {
-		case committed == changed && err != nil:
-			return err
-		case committed == changed && updated == changed:
-			return conflictValues
-		case committed > updated: // a new order of a dict is kept too, if nothing competes with it
-			from = m.committed
-		}
-	}
-	for _, b := range [3]*bucket{m.old, m.committed, m.updated} {
-		if b == from {
-			m.take(b)
-		} else {
-			b.at++
-		}
-	}
+	m.old.at++
 	return nil
 }
 
 // deleted skips an old key that is still in the bucket has, but not in the bucket gone.
-func (m *merger) deleted(has, gone *bucket, conflict Conflict) error {
-	same, err := m.sameValue(has)
+func (m *merger) deleted(has, gone *side, conflict Conflict) error {
+	same, err := m.unchanged(has)
 	switch {
 	case err != nil:
 		return err
@@ -135,21 +141,10 @@ func (m *merger) deleted(has, gone *bucket, conflict Conflict) error {
 	return nil
 }
 
-// sameValue reports whether b has kept the value of the current old key.
-func (m *merger) sameValue(b *bucket) (bool, error) {
-	c, err := m.change(b)
-	return c != changed, err
-}
+// unchanged reports whether s has kept the current old entry.
+func (m *merger) unchanged(s *side) (bool, error) { return s.kept(m.old, m.old.at, s.at) }
 
-// change returns what b has done to the value of the current old key.
-func (m *merger) change(b *bucket) (change, error) {
-	if m.set {
-		return unchanged, nil
-	}
-	return changeOf(m.seed, m.old.values[m.old.at], b.values[b.at])
-}
-
-func (m *merger) take(b *bucket) {
+func (m *merger) take(b *side) {
 	m.out = append(m.out, b.keys[b.at])
 	if !m.set {
 		m.out = append(m.out, b.values[b.at])
@@ -181,7 +176,7 @@ func (m *merger) rest() error {
 	if !m.old.done() {
 		return conflictCuts
 	}
-	for _, b := range [2]*bucket{m.committed, m.updated} {
+	for _, b := range [2]*side{m.committed, m.updated} {
 		for !b.done() {
 			m.take(b)
 		}
@@ -190,7 +185,7 @@ func (m *merger) rest() error {
 }
 
 // cut merges the bucket has, given that the other transaction deleted all remaining old keys.
-func (m *merger) cut(has *bucket, conflict Conflict) error {
+func (m *merger) cut(has *side, conflict Conflict) error {
 	for !m.old.done() && !has.done() {
 		order, err := compare(m.old.key(), has.key())
 		if err != nil {
@@ -202,7 +197,7 @@ func (m *merger) cut(has *bucket, conflict Conflict) error {
 		}
 		same := false
 		if order == 0 {
-			if same, err = m.sameValue(has); err != nil {
+			if same, err = m.unchanged(has); err != nil {
 				return err
 			}
 		}

@@ -19,7 +19,8 @@ import (
 )
 
 // TestMergesMatchPython compares random merges of all classes with Python's BTrees: with
-// the C code, and with the pure-Python classes for values that have no order.
+// the C code, and with the pure-Python classes and a strict comparison for other values. It also
+// checks that no change is lost, by the server or by a client that is asked to merge.
 // RAIDSTORAGE_MERGES sets their number.
 func TestMergesMatchPython(t *testing.T) {
 	t.Parallel()
@@ -59,6 +60,9 @@ func TestMergesMatchPython(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("%d differences; %s", wrong, outcomes)
+	if !strings.Contains(outcomes, " client_would_lose:") || !strings.Contains(outcomes, " client_merged:") {
+		t.Errorf("the cases prove little about clients: %q", outcomes)
+	}
 	for _, judge := range []string{" ", " pure_", " exact_"} {
 		if !strings.Contains(outcomes, judge+"merged:") || !strings.Contains(outcomes, judge+"conflict:") {
 			t.Errorf("the cases prove little: %q", outcomes)
@@ -77,11 +81,15 @@ func answer(t *testing.T, fields []string) string {
 		}
 	}
 	merged, err := btrees.Merge(records[0], records[1], records[2])
+	final := ""
+	if btrees.IsFinal(err) {
+		final = "final-"
+	}
 	if conflict, ok := errors.AsType[btrees.Conflict](err); ok {
-		return fmt.Sprintf("conflict %d", int(conflict))
+		return fmt.Sprintf("%sconflict %d", final, int(conflict))
 	}
 	if err != nil {
-		return fmt.Sprintf("refused %v", err)
+		return fmt.Sprintf("%srefused %v", final, err)
 	}
 	return fmt.Sprintf("ok %x", merged)
 }

@@ -48,6 +48,7 @@ type value struct {
 	big    *big.Int // an int beyond 64 bits, or nil
 	float  float64
 	items  []*value
+	origin *value // the same mutable object in the old record, if a merge has found it unchanged
 }
 
 func tupleOf(items ...*value) *value { return &value{kind: kindTuple, items: items} }
@@ -88,15 +89,6 @@ func (v *value) members() *value {
 		if args := v.items[1]; args.kind == kindTuple && len(args.items) == 1 && args.items[0].kind == kindList && !args.items[0].shared {
 			return args.items[0]
 		}
-	}
-	return nil
-}
-
-// attributes returns the dict if v is an update that sets an instance's state to a dict of its own,
-// and otherwise nil.
-func (v *value) attributes() *value {
-	if v.op == pickle.Build && v.items[0].kind == kindDict && !v.items[0].shared {
-		return v.items[0]
 	}
 	return nil
 }
@@ -195,6 +187,16 @@ func sameReference(a, b *value) bool {
 		return first == second
 	}
 	return strong == alsoStrong && identical(a, b)
+}
+
+// sameClassHint reports whether two references to one object name the same class for it. A
+// migration stores a reference again just to change that class.
+func sameClassHint(a, b *value) bool {
+	x, y := a.items[0], b.items[0]
+	if x.kind != kindTuple || y.kind != kindTuple {
+		return (x.kind == kindTuple) == (y.kind == kindTuple)
+	}
+	return !a.isStrongReference() || identical(x.items[1], y.items[1])
 }
 
 func identical(a, b *value) bool {

@@ -1,6 +1,7 @@
 package btrees
 
 import (
+	"cmp"
 	"encoding/binary"
 	"slices"
 
@@ -35,7 +36,7 @@ func (w *writer) value(v *value) {
 	case kindReference:
 		w.apply(pickle.BinPersID, v.items)
 	case kindList, kindDict, kindInstance:
-		if index, again := w.mutables[v]; again {
+		if index, again := w.mutables[v.identity()]; again {
 			w.get(index)
 			return
 		}
@@ -54,6 +55,9 @@ func (w *writer) value(v *value) {
 	}
 }
 
+// identity is the same for the copies of one object in the three records.
+func (v *value) identity() *value { return cmp.Or(v.origin, v) }
+
 // mutable writes a list, a dict or an instance.
 func (w *writer) mutable(v *value) {
 	if v.kind != kindInstance {
@@ -62,7 +66,7 @@ func (w *writer) mutable(v *value) {
 			empty, fill = pickle.EmptyDict, pickle.SetItems
 		}
 		w.out = append(w.out, empty)
-		w.mutables[v] = w.put()
+		w.mutables[v.identity()] = w.put()
 		if len(v.items) > 0 {
 			w.apply(fill, v.items)
 		}
@@ -73,7 +77,7 @@ func (w *writer) mutable(v *value) {
 		n = len(v.items)
 	}
 	w.apply(v.op, v.items[:n])
-	w.mutables[v] = w.put()
+	w.mutables[v.identity()] = w.put()
 	for _, u := range v.items[n:] {
 		w.apply(u.op, u.items)
 	}

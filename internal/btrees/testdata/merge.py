@@ -5,7 +5,8 @@
 Writes COUNT cases to standard output, chosen at random from the seeds FIRST and the next
 ones: the records of an object before, as committed, and as it is to be written, in hex. For
 each it reads a line: "ok" and the merged record, "conflict" and BTrees' reason, or "refused"
-and why. It compares that with what ZODB and BTrees make of the case, and prints a line that
+and why; the last two begin with "final-" if a client may not try either. It compares that with
+what ZODB and BTrees make of the case, checks that no change is lost, and prints a line that
 begins with "!" for each difference, and one with "=" at the end that counts the outcomes.
 
 Needs ZODB and BTrees.
@@ -15,6 +16,7 @@ import datetime
 import decimal
 import io
 import logging
+import pickle
 import random
 import struct
 import sys
@@ -57,13 +59,13 @@ class Row(list):
 
 
 class Exact:
-    """Makes Python compare a value by its type and repr, so that 1 is not True, and NaN is NaN."""
+    """Makes Python compare a value strictly, so that 1 is not True, NaN is NaN, and dicts have an order."""
 
     def __init__(self, value: object) -> None:
         self.value = value
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Exact) and type(other.value) is type(self.value) and repr(other.value) == repr(self.value)
+        return isinstance(other, Exact) and canonical(other.value, {}) == canonical(self.value, {})
 
 
 def reference(data):
@@ -106,9 +108,17 @@ def object_keys(r, n, plain):
     return texts(r, n), True
 
 
-# Python's == takes some of these for others, and NaN not even for itself.
-LOOKALIKES = [0, False, 0.0, -0.0, 1, True, 1.0, float("nan"), (1,), (True,), [1], [1.0], {1: 0}, {True: 0}, {0: 1}, {0: True},
-              {1}, frozenset([1]), {}, collections.OrderedDict(), [], Row()]
+def lookalikes() -> list:
+    """Returns groups of values that are easily taken for each other, as most are by Python's ==."""
+    ab, ba, empty = {"a": 1, "b": 2}, {"b": 2, "a": 1}, []
+    groups = [
+        [0, False, 0.0, -0.0], [1, True, 1.0, decimal.Decimal("1"), decimal.Decimal("1.0")], [float("nan"), "a", b"a"],
+        [(1,), (True,), [1], [1.0], Row([1])], [{1: 0}, {True: 0}, {1: False}], [{1}, {True}, frozenset([1])],
+        [ab, ba, collections.OrderedDict(ab), collections.OrderedDict(ba)], [(ab,), (ba,)], [[0, ab], [0, ba]], [{0: ab}, {0: ba}],
+        [Thing(**ab), Thing(**ba)], [Thing(menu=ab), Thing(menu=ba)], [(empty, empty), ([], [])],
+        [datetime.datetime(2000, 1, 1, h, tzinfo=datetime.timezone(datetime.timedelta(hours=h))) for h in (0, 1)],
+    ]
+    return groups + [[reference((p64(1), Thing)), reference((p64(1), Row)), reference(p64(1))]]
 
 
 def unordered_value(r: random.Random, depth: int = 2) -> object:
@@ -131,7 +141,7 @@ def unordered_value(r: random.Random, depth: int = 2) -> object:
 
 
 def restate(r: random.Random, value: object) -> object:
-    """Returns an equal value whose sets, dicts and attributes are in another order."""
+    """Returns an equal value whose sets, dicts and attributes are in another order. Only the sets are unchanged."""
     if type(value) is dict:
         return {k: restate(r, value[k]) for k in r.sample(list(value), len(value))}
     if type(value) is Thing:
@@ -161,7 +171,7 @@ def object_values(r, n, plain):
         return [(t, ref, 1.5, True, None) for t, ref in zip(texts(r, n), refs)], True
     if kind == 6:
         shared = ["shared", 1]
-        return [r.choice([shared, [], [t], [t, t, "x"], [shared, t]]) for t in texts(r, n)], True
+        return [r.choice([shared, [], [t], [t, t, "x"], [shared, t]]) for t in texts(r, n)], False  # sharing may conflict
     if kind == 7:
         return r.sample([None, True, False, -1, 4, 2, 3, -5, 70000, 2**40, 2**70, -2**31, 255, 256, 65535, 65536], n), True
     if kind == 8:
@@ -224,26 +234,37 @@ def states(r, module, prefix, plain):
 
 
 def unordered_states(r: random.Random, exact: bool) -> tuple:
-    """Returns a class and three states of it, whose values only the pure-Python classes compare."""
+    """Returns a class, three states of it whose values need a strict comparison, and whether they must be merged."""
     cls = r.choice([BTrees.IOBTree.IOBucket, BTrees.OOBTree.OOBucket, BTrees.LOBTree.LOBTree])
-    keys = list(range(12))
-    values = LOOKALIKES if exact else [unordered_value(r) for _ in range(6)]
+    keys: list = list(range(12))
+    certain = True
+    if exact and cls is BTrees.OOBTree.OOBucket and r.random() < 0.3:  # only a client knows their order
+        keys, certain = [datetime.date(2000, 1, 1 + k) for k in keys], False
+    values = r.choice(lookalikes()) + [2, 3] if exact else [unordered_value(r) for _ in range(6)]
+    if isinstance(values[0], (datetime.datetime, ConflictResolution.PersistentReference)):
+        certain = False  # UTC is always shared, and a replaced reference is refused
+    sharing = r.random() < 0.3
     old = {k: r.choice(values) for k in r.sample(keys, r.choice([1, 2, 5, 8]))}
     out = []
-    for state in old, change(r, old, keys, values), change(r, old, keys, values):
-        if not exact and r.random() < 0.5:
-            state = {k: restate(r, v) for k, v in state.items()}
+    for i, state in enumerate([old, change(r, old, keys, values), change(r, old, keys, values)]):
+        if not exact:
+            state = {k: restate(r, v) if r.random() < 0.2 else v for k, v in state.items()}
+        if not sharing:
+            state = {k: v if isinstance(v, ConflictResolution.PersistentReference) else pickle.loads(pickle.dumps(v)) for k, v in state.items()}
+        if i and exact and cls is BTrees.OOBTree.OOBucket and r.random() < 0.3:
+            other = r.choice([{0: False, 1: True}, {2: 2.0}])
+            state, certain = {other.get(k, k): v for k, v in state.items()}, False
         out.append(cls(state).__getstate__())
-    return cls, out
+    return cls, out, certain and not sharing
 
 
 def case(seed):
     """Returns the records of a case, whether Go has to know all that is in it, and its judge."""
     r = random.Random(seed)
     if r.random() < 0.35:
-        exact = r.random() < 0.2
-        cls, triple = unordered_states(r, exact)
-        return [dump3(cls, state) for state in triple], True, "exact" if exact else "pure"
+        exact = r.random() < 0.5
+        cls, triple, certain = unordered_states(r, exact)
+        return [dump3(cls, state) for state in triple], certain, "exact" if exact else "pure"
     plain = r.random() < 0.3  # as Python 2 writes it
     if r.random() < 0.05:
         base = r.choice([0, 5, 2**31 - 3, 2**63 - 2, 2**70])
@@ -344,15 +365,15 @@ def resolve(reasons, old, committed, new):
         return None, reasons.why and reasons.why.partition(": ")[2]  # behind the positions
 
 
-def resolve_pure(exact: bool, *records: bytes) -> tuple:
-    """Is like resolve, with the pure-Python class, which compares values with ==."""
-    def each(state: object, f: typing.Callable) -> object:
-        """Applies f to the values of a tree that has one bucket, or of a bucket without a neighbour."""
-        if not exact or not isinstance(state, tuple):
+def resolve_pure(*records: bytes) -> tuple:
+    """Is like resolve, with the pure-Python class, and a strict comparison of values."""
+    def each(state: typing.Any, f: typing.Callable) -> object:
+        """Applies f to the values of a bucket, or of a tree that has only one."""
+        if state is None or cls.__name__.endswith("Set") or cls.__name__.endswith("Tree") and len(state) > 1:
             return state
-        if len(state) == 1:
-            return (each(state[0], f),)
-        return tuple(f(v) if i % 2 else v for i, v in enumerate(state))
+        bucket = state[0][0] if cls.__name__.endswith("Tree") else state
+        bucket = (tuple(f(v) if i % 2 else v for i, v in enumerate(bucket[0])), *bucket[1:])
+        return ((bucket,),) if cls.__name__.endswith("Tree") else bucket
 
     factory = ConflictResolution.PersistentReferenceFactory()
     loaded = [unpickle(record, factory) for record in records]
@@ -381,8 +402,7 @@ def canonical(value, lists):
     if isinstance(value, (set, frozenset)):
         return type(value).__name__, sorted(repr(canonical(v, None)) for v in value)
     if isinstance(value, dict):
-        keys = sorted(value, key=lambda k: repr(canonical(k, None))) if type(value) is dict else value
-        return type(value).__name__, [(canonical(k, None), canonical(value[k], lists)) for k in keys]
+        return type(value).__name__, [(canonical(k, None), canonical(value[k], lists)) for k in value]
     if isinstance(value, (list, tuple, collections.deque)):
         return type(value).__name__, tuple(canonical(v, lists) for v in value)
     if isinstance(value, type):
@@ -398,19 +418,54 @@ def unpickle(record: bytes, factory: ConflictResolution.PersistentReferenceFacto
     return meta, state
 
 
-def load(record, sharing):
-    """Without sharing, it does not matter from which record an unchanged value was taken."""
+def load(record):
+    """Ignores which values are shared, which Python does not preserve."""
     meta, state = unpickle(record, ConflictResolution.PersistentReferenceFactory())
-    return canonical(meta, {}), canonical(state, {} if sharing else None), state
+    return canonical(meta, {}), canonical(state, None), state
 
 
-def judge(merged, reason, certain, word, rest, sharing=True):
+def entries(record: bytes) -> dict:
+    """Returns the items of a bucket without a neighbour, or of a tree that has only one, by their keys."""
+    cls, state = unpickle(record, ConflictResolution.PersistentReferenceFactory())
+    items = () if state is None else state[0][0][0] if cls.__name__.endswith("Tree") else state[0]
+    return {k: (k, v) for k, v in zip(items[::2], items[1::2])}
+
+
+def lost_change(records: list, merged: bytes, sharing: bool) -> typing.Optional[str]:
+    """Describes a change of either transaction that the merged record lacks."""
+    def strict(state: dict, *keys: object) -> object:
+        return canonical(tuple(state.get(k) for k in keys), {})
+
+    old, result = entries(records[0]), entries(merged)
+    for side in map(entries, records[1:]):
+        changed = [k for k in {*old, *side} if strict(side, k) != strict(old, k)]
+        for k in changed:
+            if strict(result, k) != strict(side, k):
+                return "the change of key %r is lost" % (k,)
+        for k, other in ((k, other) for k in changed for other in side if sharing):
+            if strict(result, other) == strict(side, other) and strict(result, k, other) != strict(side, k, other):
+                return "keys %r and %r share their values differently" % (k, other)
+    return None
+
+
+def judge_client(reasons: Reasons, records: list, final: bool) -> tuple:
+    """Is like judge, for the merge that a client would make after a refusal."""
+    merged, _ = resolve(reasons, *records)
+    if merged is None:
+        return "client refused", None
+    lost = lost_change(records, merged, sharing=False)
+    if final:
+        return "client would lose" if lost else "client not asked", None
+    return "client merged", lost and "in a client, " + lost
+
+
+def judge(merged, reason, certain, word, rest, same_keys=True):
     """Returns the name of the outcome, and what is wrong with it, if anything."""
     if word == "ok":
         if merged is None:
             return "merged", "Python finds a conflict, reason %s" % reason
-        ours, theirs = load(bytes.fromhex(rest), sharing), load(merged, sharing)
-        if ours[:2] != theirs[:2]:
+        ours, theirs = load(bytes.fromhex(rest)), load(merged)
+        if ours[:2] != theirs[:2] and same_keys:
             return "merged", "Python makes %r, not %r" % (theirs[2], ours[2])
         return "merged", None
     if merged is not None:
@@ -432,11 +487,20 @@ def main():
         records, certain, oracle = case(seed)
         print(*(r.hex() for r in records), flush=True)
         word, _, rest = sys.stdin.readline().strip().partition(" ")
+        final, word = word.startswith("final-"), word.removeprefix("final-")
         if oracle == "C":
             name, wrong = judge(*resolve(reasons, *records), certain, word, rest)
         if oracle != "C" or wrong and name != "more careful":  # the C code may have failed to order two values
-            name, wrong = judge(*resolve_pure(oracle == "exact", *records), certain, word, rest, oracle != "pure")
+            # Python drops the change of a key to an equal one, so lost_change alone judges those results.
+            same_keys = oracle == "C" or not any(isinstance(k, (bool, float)) for record in records for k in entries(record))
+            name, wrong = judge(*resolve_pure(*records), certain, word, rest, same_keys)
             name = "%s %s" % ("exact" if oracle == "exact" else "pure", name)
+        if oracle != "C" and not wrong:
+            if word == "ok":
+                wrong = lost_change(records, bytes.fromhex(rest), sharing=True)
+            else:
+                client, wrong = judge_client(reasons, records, final)
+                outcomes[client] += 1
         outcomes[name] += 1
         if wrong:
             print("! RAIDSTORAGE_FIRST=%d: %s, but %s %s; records %r" % (seed, wrong, word, rest, records), flush=True)
