@@ -100,6 +100,7 @@ func (t *txn) runVote(ctx context.Context, k call, first bool) {
 	t.mu.Lock()
 	answer := oidList(t.vote.Changed)
 	now := voted
+	t.after = t.vote.Last
 	switch {
 	case t.ticket != nil:
 		t.previous = t.ticket.previous
@@ -203,6 +204,9 @@ func (t *txn) voteOnce(ctx context.Context) error {
 	}
 	if t.changed, err = t.log.replay(ctx, tx, t.votes > 1); err == nil {
 		t.vote, err = tx.Vote(ctx)
+	}
+	if err == nil {
+		err = t.checkUndoneBlobs(ctx)
 	}
 	if err == nil {
 		t.tx = tx
@@ -322,7 +326,7 @@ func (t *txn) finish(k call) {
 	oids := slices.Concat(t.changed, t.vote.Changed)
 	st.commits.remove(t.entry) // the next transaction may vote
 	ctx := context.WithoutCancel(c.ctx)
-	tid, err := t.tx.Finish(direct.WithCommitter(ctx, st))
+	tid, err := t.tx.Finish(direct.WithCommitter(ctx, st.committer()))
 	if err != nil {
 		c.logger().Error("commit outcome is unknown", "storage", st.name, "err", err)
 		t.publishIfCommitted(ctx)

@@ -73,6 +73,8 @@
 //	commit.go        vote, finish and abort
 //	commit_queue.go  the commit lock
 //	prepare.go       votes that do not hold the commit lock
+//	last_tid.go      the last tid, and its order with a vote
+//	undo_blob.go     refusing undos that would discard the contents of a blob
 //	conflict.go      merging conflicts and blocked undos
 //	conflict_*.go    what makes transactions fail, and the statistics of conflicts
 //	clients.go       the list of clients

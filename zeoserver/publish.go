@@ -37,7 +37,7 @@ import (
 //  5. Conversely, a reply is never ahead of the connection's last publication. Clients read at
 //     the last tid that they received, but their caches fail if two loads return different
 //     current revisions of an object. (Foreign commits to a storage that is not a Notifier are
-//     never published, and loads do show them.)
+//     published only if lastTransaction needs them, and loads do show them.)
 //
 // Lock order: publisher.mu, then outbox.mu. Neither is held across a blocking call.
 
@@ -71,6 +71,8 @@ type publisher struct {
 	queue   invalidationQueue
 	scratch [4]zeowire.Writer
 	flusher flusher
+	// advanced is closed at the next publication. It is nil unless awaitTID has needed it.
+	advanced chan struct{}
 }
 
 func newPublisher(queueSize int) *publisher {
@@ -165,11 +167,19 @@ func (o *publisher) awaitPending(ctx context.Context) error {
 func (o *publisher) awaitTID(ctx context.Context, tid storage.TID, limit time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	ticker := time.NewTicker(limit / 500)
-	defer ticker.Stop()
-	for o.lastTID() < tid {
+	for {
+		o.mu.Lock()
+		if o.last >= tid {
+			o.mu.Unlock()
+			return
+		}
+		if o.advanced == nil {
+			o.advanced = make(chan struct{})
+		}
+		advanced := o.advanced
+		o.mu.Unlock()
 		select {
-		case <-ticker.C:
+		case <-advanced:
 		case <-ctx.Done():
 			return
 		}
@@ -272,6 +282,10 @@ func (o *publisher) publishLocked(t *ticket) {
 		return
 	}
 	o.last = t.tid
+	if o.advanced != nil {
+		close(o.advanced)
+		o.advanced = nil
+	}
 	o.queue.add(t.tid, t.oids)
 	if o.onPublish != nil {
 		o.onPublish(t.tid, t.oids, t.conn)

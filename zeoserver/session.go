@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
 
 	"github.com/zeoraid/raidstorage/internal/nearest"
@@ -141,82 +140,6 @@ func (c *conn) getInfo(k call, args *arguments) error {
 		return c.slowLane.add(k.method, func() { k.finish(answer(c.ctx)) })
 	}
 	return c.concurrently(k, answer)
-}
-
-// lastTIDVoteWait is how long lastTransaction waits for a vote on the same connection.
-const lastTIDVoteWait = 100 * time.Millisecond
-
-// lastTransaction replies with the last published tid. If it is pipelined behind a vote, it replies
-// after the vote, as the Python server does, so that a remote client gets the last tid under the
-// commit lock without another round trip. It does not wait for a vote that is queued behind other
-// transactions. It does wait until transactions that were still finishing at the vote are
-// published.
-//
-// The wait has its own goroutine, because in the slow lane a history could prolong the commit lock.
-// Each transaction has at most one such goroutine at a time.
-func (c *conn) lastTransaction(k call, _ *arguments) error {
-	answer := func() (rest func()) {
-		c.store.publisher.withLock(func(o *publisher) { k.reply(zeowire.TID(o.last)) })
-		return nil
-	}
-	t := c.currentTxn()
-	if t != nil { // the client relies on this tid, so nothing may commit between its vote and finish
-		c.exclusive = true
-	}
-	if t == nil || !t.beginAwaitLast() {
-		return c.replyAsLeader(k, answer)
-	}
-	if err := c.acquire(c.endSlots); err != nil { // bounds the waits of aborted transactions
-		return err
-	}
-	c.spawn(k.method, func() {
-		defer func() { <-c.endSlots }()
-		t.awaitLast()
-		if c.confirmLeader() {
-			answer()
-		}
-	})
-	return nil
-}
-
-// beginAwaitLast reports whether lastTransaction must wait for t. If so, the caller must call
-// awaitLast.
-func (t *txn) beginAwaitLast() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.awaited || t.state != voting && (t.state != voted || t.previous == nil) {
-		return false
-	}
-	t.awaited = true
-	return true
-}
-
-// awaitLast waits briefly for the vote, and then for the publication of the transactions before it,
-// which are all finishing.
-func (t *txn) awaitLast() {
-	timer := time.NewTimer(lastTIDVoteWait)
-	defer timer.Stop()
-	dead := t.c.ctx.Done()
-	t.mu.Lock()
-	done := t.done
-	t.mu.Unlock()
-	select {
-	case <-done:
-	case <-timer.C:
-	case <-dead:
-	}
-	t.mu.Lock()
-	before := t.previous
-	t.mu.Unlock()
-	if before != nil {
-		select {
-		case <-before:
-		case <-dead:
-		}
-	}
-	t.mu.Lock()
-	t.awaited = false
-	t.mu.Unlock()
 }
 
 func (c *conn) serverStatus(k call, args *arguments) error {

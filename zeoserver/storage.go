@@ -109,6 +109,15 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	return st, nil
 }
 
+// committer identifies the server's commits to a mirror, which does not report them back. A gateway
+// subscribes in the server's place.
+func (st *servedStorage) committer() any {
+	if st.gateway != nil {
+		return st.gateway
+	}
+	return st
+}
+
 // holdsPython2 reports whether the database was written by Python 2. A Python 3 server would refuse
 // to open it.
 func (st *servedStorage) holdsPython2() bool {

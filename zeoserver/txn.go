@@ -42,7 +42,8 @@ type txn struct {
 	cancel   context.CancelFunc // cancels the vote in progress
 	done     chan struct{}      // closed when the latest vote has been answered
 	previous chan struct{}      // after the vote: closed when earlier transactions are published; may be nil
-	awaited  bool               // lastTransaction is waiting for done or previous
+	after    storage.TID        // after the vote: the last tid under the commit lock; 0 if the lock is shared
+	awaited  bool               // a goroutine is waiting to answer lastTransaction
 	timer    *time.Timer        // the transaction timeout
 	timerGen int                // incremented when the timer is stopped, because it may already be firing
 	answered time.Time          // when its latest vote was answered

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/direct"
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
@@ -179,7 +180,7 @@ func (s *servedStorage) lead(ctx context.Context, leader *Leader) error {
 	from := &source{storage: own, fresh: leader.Fresh}
 	from.starter, _ = storage.Can[storage.LoadStarter](own)
 	var early []storage.Invalidation // notifications that precede the switch; guarded by mu
-	unsubscribe := storage.Forwarder{Inner: own}.Subscribe(func(inv storage.Invalidation) {
+	unsubscribe := s.subscribeTo(own, func(inv storage.Invalidation) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.view.Load().source != from {
@@ -208,6 +209,20 @@ func (s *servedStorage) lead(ctx context.Context, leader *Leader) error {
 	s.unsubscribe = unsubscribe
 	s.resumeLocked(from, gatewayproto.Followed{Term: leader.Term, Last: last}, state, missed)
 	return nil
+}
+
+// subscribeTo reports the transactions of own that the gateway's server does not commit itself (rule R3).
+func (s *servedStorage) subscribeTo(own storage.Storage, notify func(storage.Invalidation)) (cancel func()) {
+	cancelForeign := storage.Forwarder{Inner: own}.Subscribe(notify)
+	m, ok := health.Of(own).(direct.Mirror)
+	if !ok {
+		return cancelForeign
+	}
+	cancelDirect := m.SubscribeDirect(s, notify)
+	return func() {
+		cancelForeign()
+		cancelDirect()
+	}
 }
 
 // readGap returns the transactions after seen, through last. The log must contain seen, and no pack
