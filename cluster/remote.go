@@ -88,6 +88,9 @@ type PortConfig struct {
 	// Gateway returns the function that serves a connection from [DialLeader] until it is closed, or
 	// nil unless this host leads. If Gateway itself is nil, such requests are refused.
 	Gateway func() func(net.Conn)
+	// Answer answers a question from [Ask] with one line of less than 2000 bytes. If serve is not nil, it
+	// then gets the connection, which is closed when it returns. If Answer is nil, questions are refused.
+	Answer func(ctx context.Context, question string) (answer string, serve func(net.Conn))
 }
 
 // Port is the cluster port of a host. It exports the host's backends to leaders on other hosts,
@@ -108,7 +111,7 @@ func NewPort(cfg PortConfig) *Port {
 		}
 		return nil
 	}
-	return &Port{remote.NewServer(remote.ServerConfig{Exporter: exporter, ZEO: cfg.Server, Status: cfg.Status, Gateway: cfg.Gateway})}
+	return &Port{remote.NewServer(remote.ServerConfig{Exporter: exporter, ZEO: cfg.Server, Status: cfg.Status, Gateway: cfg.Gateway, Answer: cfg.Answer})}
 }
 
 // Serve accepts connections on l until [Port.Close] is called, which closes l and makes Serve
@@ -168,4 +171,11 @@ func FetchStatus(ctx context.Context, address string, secure *tls.Config) ([]byt
 // if that host leads. A nil secure means plain TCP. ctx applies until DialLeader returns.
 func DialLeader(ctx context.Context, address string, secure *tls.Config) (net.Conn, error) {
 	return remote.DialGateway(ctx, address, secure)
+}
+
+// Ask sends one line to PortConfig.Answer of the [Port] at address, and returns the answer and the
+// connection, which the caller must close. The error is [errors.ErrUnsupported] if the host answers no
+// questions, as in versions before 0.5.0. A nil secure means plain TCP. ctx applies until Ask returns.
+func Ask(ctx context.Context, address string, secure *tls.Config, question string) (string, net.Conn, error) {
+	return remote.Ask(ctx, address, secure, question)
 }

@@ -34,6 +34,9 @@ type Cluster struct {
 	// Store, if not nil, returns the id of the embedded etcd store that this host belongs to, or "". The
 	// cluster port then rejects hosts of other stores. The server sets it.
 	Store func() string `json:"-"`
+	// CheckPeer, if not nil, must succeed before a leader opens a backend at the cluster port with that
+	// address, which fences other leaders. The server sets it.
+	CheckPeer func(ctx context.Context, address string) error `json:"-"`
 	// LeaderOnly keeps standbys from serving clients, and AlwaysServe lets them serve even if hosts appear
 	// to share a ZEO address. Both are false unless standbys-serve is set. Neither is part of [Config.Digest].
 	LeaderOnly, AlwaysServe bool

@@ -2,6 +2,7 @@ package config
 
 import (
 	"context"
+	"crypto/tls"
 	"net"
 	"sync"
 	"time"
@@ -20,20 +21,30 @@ func (c *Cluster) LeaderTimeout() time.Duration { return 2*c.Lease + leaderTimeo
 // LeaderClient returns the options with which a standby connects to the leader's ZEO server, given
 // the address of that host's cluster port.
 func (c *Cluster) LeaderClient() zeoclient.Options {
-	clientTLS := c.clientTLS // reads the files each time, because they may have been renewed
-	if c.SecretFile != "" {
-		clientTLS = sync.OnceValues(c.issueTLS) // a standby dials many times during a takeover
-	}
+	dialTLS := c.DialTLS()
 	return zeoclient.Options{Label: c.Self, Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
-		tlsConfig, err := clientTLS()
+		tlsConfig, err := dialTLS()
 		if err != nil {
 			return nil, err
 		}
-		if c.SecretFile != "" {
-			tlsConfig = c.bindToStore(tlsConfig)
-		}
 		return cluster.DialLeader(ctx, address, tlsConfig)
 	}}
+}
+
+// DialTLS returns a function that returns the TLS configuration for the next connection to a cluster port,
+// or nil for plain TCP. Only the zeoraid server needs it.
+func (c *Cluster) DialTLS() func() (*tls.Config, error) {
+	if c.SecretFile == "" {
+		return c.clientTLS // reads the files each time, because they may have been renewed
+	}
+	issue := sync.OnceValues(c.issueTLS) // a standby dials many times during a takeover
+	return func() (*tls.Config, error) {
+		tlsConfig, err := issue()
+		if err != nil {
+			return nil, err
+		}
+		return c.bindToStore(tlsConfig), nil
+	}
 }
 
 // TransitDirs returns, by mirror, a writable directory for the blobs that a standby exchanges with the

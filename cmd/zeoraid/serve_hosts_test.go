@@ -51,7 +51,11 @@ func (s *changingSite) install(text string, hosts ...string) {
 }
 
 func (s *changingSite) start(host string) *runningHost {
-	own, seat := *s.site, s.election.Another()
+	return s.startWith(host, s.election.Another())
+}
+
+func (s *changingSite) startWith(host string, seat *clustertest.Seat) *runningHost {
+	own := *s.site
 	own.conf, s.seats[host] = s.file(host), seat
 	h := own.start(host, func(o *daemon.Options) {
 		o.Election = func(*config.Cluster) (cluster.Seat, error) { return seat, nil }

@@ -15,58 +15,33 @@ import (
 	"errors"
 	"net"
 	"sync/atomic"
-	"time"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 const gatewayRequest = "gateway"
 
-// gatewayHandoff ends the handshake of a gateway's connection. serve is nil if it was refused.
-type gatewayHandoff struct{ serve func(net.Conn) }
-
-func (*gatewayHandoff) Error() string { return "the connection belongs to a gateway" }
-
-// acceptGateway answers a gatewayRequest. It returns a *gatewayHandoff on success.
+// acceptGateway answers a gatewayRequest. It returns a *handoff on success.
 func (s *Server) acceptGateway(nc net.Conn) error {
 	serve, reply := s.cfg.Gateway(), "ok"
 	if serve == nil {
 		reply = "standby"
 	}
-	if err := errors.Join(writeLine(nc, reply), nc.SetDeadline(time.Time{})); err != nil {
-		return err
-	}
-	return &gatewayHandoff{serve}
+	return handOff(nc, reply, serve)
 }
 
 // DialGateway returns a connection to the ZEO server of the leader whose [Server] is at address. A
 // nil secure means plain TCP. ctx applies until it returns.
 func DialGateway(ctx context.Context, address string, secure *tls.Config) (net.Conn, error) {
-	nc, err := (&DialOptions{Address: address, TLS: secure, Silence: defaultSilence}).connect(ctx)
-	if err != nil {
-		return nil, err
+	reply, nc, err := exchange(ctx, address, secure, gatewayRequest)
+	if err != nil || reply == "ok" {
+		return nc, err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = closeNow(nc) })
-	var reply string
-	if err = writeLine(nc, gatewayRequest); err == nil {
-		reply, err = readLine(nc)
+	_ = closeNow(nc)
+	if reply == "standby" {
+		return nil, errors.New("the host is not the leader")
 	}
-	switch {
-	case !stop():
-		err = ctx.Err()
-	case err != nil:
-	case reply == "ok":
-		err = nc.SetDeadline(time.Time{})
-	case reply == "standby":
-		err = errors.New("the host is not the leader")
-	default:
-		err = errors.New("the host does not serve standbys; it may run an older version")
-	}
-	if err != nil {
-		_ = closeNow(nc)
-		return nil, err
-	}
-	return nc, nil
+	return nil, errors.New("the host does not serve standbys; it may run an older version")
 }
 
 // rewrites counts the changes of a backend other than appends: truncations, packs and closes.

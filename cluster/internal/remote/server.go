@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,6 +43,8 @@ type ServerConfig struct {
 	// Gateway returns the function that serves a connection from [DialGateway], or nil unless this
 	// host leads. If Gateway itself is nil, such requests are refused.
 	Gateway func() func(net.Conn)
+	// Answer, if not nil, answers the lines from [Ask]. See cluster.PortConfig.
+	Answer func(ctx context.Context, question string) (answer string, serve func(net.Conn))
 }
 
 // Server serves the cluster port, on which leaders on other hosts [Dial] this host's backends.
@@ -163,9 +166,9 @@ func (s *Server) serve(nc net.Conn) {
 	defer stop()
 	g, err := s.handshake(nc)
 	<-s.handshakes
-	if handoff, ok := errors.AsType[*gatewayHandoff](err); ok {
-		if handoff.serve != nil {
-			handoff.serve(nc)
+	if h, ok := errors.AsType[*handoff](err); ok {
+		if h.serve != nil {
+			h.serve(nc)
 		}
 		return
 	}
@@ -220,6 +223,9 @@ func (s *Server) handshake(nc net.Conn) (*grant, error) {
 	}
 	if line == gatewayRequest && s.cfg.Gateway != nil {
 		return nil, s.acceptGateway(nc)
+	}
+	if question, ok := strings.CutPrefix(line, askPrefix); ok && s.cfg.Answer != nil {
+		return nil, s.answer(nc, question)
 	}
 	g, err := s.grant(nc, line)
 	reply := "ok"

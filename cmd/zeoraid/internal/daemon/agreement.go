@@ -69,6 +69,28 @@ func (h *host) checkMember(cfg *config.Config) error {
 	return checkHost(cfg, h.name, h.Config.Requires(h.name))
 }
 
+// unlisted returns why cfg does not have this host at its address, or "". That happens only with an agreed
+// configuration.
+func (h *host) unlisted(cfg *config.Config) string {
+	switch listed, ok := hostAddresses(cfg.Cluster)[h.name]; {
+	case !ok:
+		return "the agreed configuration does not list host " + h.name + "; " + hintAddHost
+	case listed != h.peers.self.Address:
+		return fmt.Sprintf("the agreed configuration lists host %s at %s, not at %s; %s; if all hosts have moved, force one to lead",
+			h.name, listed, h.peers.self.Address, hintMovedHost)
+	}
+	return ""
+}
+
+// ownCluster returns the hosts that this one may contact. An agreed configuration that does not list it may
+// have been copied from another cluster, with the state directory, so only the file counts then.
+func (h *host) ownCluster() *config.Cluster {
+	if cfg := h.cfg.Load(); h.unlisted(cfg) == "" {
+		return cfg.Cluster
+	}
+	return h.Config.Cluster
+}
+
 func checkHost(cfg *config.Config, name string, provides []string) error {
 	required := cfg.Requires(name)
 	if required == nil {
@@ -145,5 +167,5 @@ func (h *host) HostNames() (names []string) {
 }
 
 func (h *host) fetchStatus(ctx context.Context, name string) ([]byte, error) {
-	return h.cfg.Load().Cluster.FetchStatus(ctx, name)
+	return h.ownCluster().FetchStatus(ctx, name)
 }

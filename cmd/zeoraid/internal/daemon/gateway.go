@@ -17,8 +17,9 @@ func (h *host) newGateway() *gateway.Gateway {
 	cfg := h.Config
 	settings := gateway.Config{
 		ZEO: cfg.Server.ZEO(), Listen: cfg.Server.Listen, Client: cfg.Cluster.LeaderClient(), TempDirs: cfg.TransitDirs(),
-		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.currentFault, Replicas: make(map[string][]gateway.Replica),
+		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.standbyFault, Replicas: make(map[string][]gateway.Replica),
 	}
+	settings.Client.Dial = h.peers.dialLeader
 	settings.ZEO.TempDirs, settings.ZEO.Logger = cfg.TempDirs(), h.logger
 	if cfg.SharedAddress != "" {
 		h.logger.Info("only the leader serves clients, because hosts share a ZEO address", "address", cfg.SharedAddress,
@@ -39,9 +40,16 @@ func (h *host) newGateway() *gateway.Gateway {
 	return gateway.New(settings)
 }
 
+// standbyFault returns why this host must serve no clients as a standby, or "".
+func (h *host) standbyFault() string { return cmp.Or(h.unlisted(h.cfg.Load()), h.currentFault()) }
+
 // possibleLeaders returns the cluster ports of the other hosts. The gateway tries them all, because
 // etcd is polled too rarely for a quick failover, and may be unavailable.
 func (h *host) possibleLeaders() (addresses []string, err error) {
+	cfg := h.cfg.Load()
+	if h.unlisted(cfg) != "" || !h.admission.mayDial() {
+		return nil, nil
+	}
 	st := h.runner.Status()
 	if st.Role == cluster.StandsBy && !st.Leader.Gateway {
 		return nil, fmt.Errorf("the leader, host %s, runs a version that serves all clients itself", st.Leader.Name)
@@ -49,7 +57,7 @@ func (h *host) possibleLeaders() (addresses []string, err error) {
 	if err := h.checkOwnAddress(st.Hosts); err != nil {
 		return nil, err
 	}
-	for _, v := range h.cfg.Load().Cluster.Hosts {
+	for _, v := range cfg.Cluster.Hosts {
 		older := slices.ContainsFunc(st.Hosts, func(live cluster.Host) bool { return live.Name == v.Name && !live.Gateway })
 		if v.Name != h.name && !older {
 			addresses = append(addresses, v.Address.String())

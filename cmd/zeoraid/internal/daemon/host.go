@@ -28,6 +28,8 @@ type host struct {
 	exporters map[string]*cluster.Lender // by MIRROR/BACKEND
 	exports   []string                   // the sorted keys of exporters
 	election  cluster.Seat
+	peers     *peers
+	admission *admission
 	runner    *cluster.Runner
 	gateway   *gateway.Gateway
 	api       *admin.Server // nil if the admin API is disabled
@@ -38,6 +40,7 @@ type host struct {
 
 	cfg      atomic.Pointer[config.Config] // in effect now; Config is the one from startup
 	service  atomic.Pointer[service]       // nil unless this host leads
+	attached func() bool                   // reports whether the embedded etcd, if any, has admitted this host
 	started  atomic.Bool                   // runner is set
 	fault    atomic.Value                  // a string; see cluster.Host.Fault
 	outdated atomic.Pointer[string]        // see cluster.Host.Outdated
@@ -68,6 +71,9 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		}
 	}()
 	h.exports = slices.Sorted(maps.Keys(h.exporters))
+	h.peers = newPeers(h, self)
+	h.admission = newAdmission(h)
+	h.amendCluster(func(c *config.Cluster) { c.CheckPeer = h.peers.checkExporter })
 	election, stopMember, err := h.openElection(self)
 	if err != nil {
 		return err
@@ -78,7 +84,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		return err
 	}
 	h.runner, err = cluster.New(cluster.Config{
-		Seat: election, Host: h.announcement, Lead: h.lead, Follow: h.follow, Logger: d.logger,
+		Seat: admittedSeat{election, h.admission}, Host: h.announcement, Lead: h.lead, Follow: h.follow, Logger: d.logger,
 		Patience: cfg.TakeOverPatience(), StateDir: cfg.HostStateDir(), StartDelay: cfg.StartDelay(self),
 		Force: cfg.Trusts(), ForceName: strings.Join(cfg.Trusted(), " "),
 	})
@@ -96,12 +102,25 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	}
 	h.gateway = h.newGateway()
 	port := cfg.PortConfig(h.exporters, d.logger)
-	port.Gateway = h.gateway.Peers
+	port.Gateway, port.Answer = h.peers.anonymousGateway, h.peers.answer
 	if h.api != nil {
 		port.Status = h.api.StatusJSON
 	}
 	removePID = d.writePID()
 	return h.serve(ctx, cluster.NewPort(port), portListener, adminListener)
+}
+
+// amendCluster changes the <cluster> section of the configuration, and of each one that is loaded later.
+func (h *host) amendCluster(amend func(*config.Cluster)) {
+	amend(h.Config.Cluster)
+	load := h.Load
+	h.Load = func() (*config.Config, error) {
+		file, err := load()
+		if err == nil && file.Cluster != nil {
+			amend(file.Cluster)
+		}
+		return file, err
+	}
 }
 
 // serve runs the election, the listeners and the background tasks until ctx is done or one of them
@@ -117,6 +136,7 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	background, stopTasks := context.WithCancel(context.WithoutCancel(ctx))
+	tasks.Go(func() { h.admission.run(background) })
 	tasks.Go(func() { h.probeDisks(background) })
 	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
 	tasks.Go(func() { poll(background, configPollInterval, h.checkFile) })
@@ -188,7 +208,7 @@ func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
 }
 
 // Status implements [admin.ClusterMember].
-func (h *host) Status() cluster.Status { return h.runner.Status() }
+func (h *host) Status() cluster.Status { return h.admission.amend(h.runner.Status()) }
 
 // Warning returns the current problem of etcd, if any, for the admin API.
 func (h *host) Warning() string { return h.runner.Warning() }

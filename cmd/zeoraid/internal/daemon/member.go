@@ -15,6 +15,7 @@ import (
 func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(), err error) {
 	c := h.Config.Cluster
 	if !c.Embedded() {
+		h.attached = func() bool { return true }
 		election, err = h.Election(c)
 		return election, func() {}, err
 	}
@@ -34,14 +35,8 @@ func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(
 	if election, err = supervisor.Seat(c.Name, c.Lease); err != nil {
 		return nil, nil, err
 	}
-	load := h.Load
-	c.Store, h.Load = supervisor.Store, func() (*config.Config, error) {
-		file, err := load()
-		if err == nil && file.Cluster != nil {
-			file.Cluster.Store = supervisor.Store
-		}
-		return file, err
-	}
+	h.attached = supervisor.Attached
+	h.amendCluster(func(c *config.Cluster) { c.Store = supervisor.Store })
 	adopts := len(h.Config.Alone()) > 0
 	stop = background.Go(context.Background(), func(ctx context.Context) {
 		supervisor.Run(ctx, func() member.Cluster { return h.memberState(adopts) })
@@ -56,9 +51,13 @@ func (h *host) memberState(adopts bool) member.Cluster {
 	if started {
 		st = h.runner.Status() // first, so that a leader's hosts are those of its term
 	}
-	c := h.cfg.Load().Cluster
+	c := h.ownCluster()
+	barred := ""
+	if started || !adopts { // -adopt needs the member before the cluster port is open
+		barred = h.admission.barsMember()
+	}
 	return member.Cluster{
-		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started,
+		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started, Barred: barred,
 		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
 		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
 	}

@@ -240,7 +240,12 @@ func (p *process) becomeMember(ctx context.Context) (*member, error) {
 			return nil, ctx.Err()
 		}
 		d := v.decide()
+		p.mu.Lock()
+		barred := p.cluster.Barred
+		p.mu.Unlock()
 		switch {
+		case barred != "" && (d.action == start || d.action == join):
+			d = waiting("%s", barred)
 		case d.action == claim:
 			p.claimed, claimedAt = v.processes(), time.Now()
 		case d.action == found && v.me.Refound && time.Since(claimedAt) < refoundDelay:

@@ -46,12 +46,14 @@ func (s Spec) host() host { return host{s.Name, s.Address} }
 // Cluster is the server's current view of its cluster.
 type Cluster struct {
 	// Hosts holds the addresses of the hosts in effect, by name. File holds those of the configuration
-	// file, which differ if all hosts have moved.
+	// file.
 	Hosts, File map[string]string
 	Agreed      bool // Hosts is the result of a reload
 	Leads       bool // this host is the leader, and its lease is valid
 	HasLeader   bool
 	Adopting    bool // this host needs the leader lock for -adopt
+	// Barred is why no member may be started, or "": the server may be a copy of another host.
+	Barred string
 }
 
 // message is a line from the server, after the first, which is a Spec.
@@ -96,6 +98,9 @@ func (s *Supervisor) Store() string {
 	defer s.mu.Unlock()
 	return s.store.ID
 }
+
+// Attached reports whether this host may use its store.
+func (s *Supervisor) Attached() bool { return len(s.currentEndpoints()) > 0 }
 
 // Seat returns the leader lock in that store. Its requests fail until the host may use the store, and its
 // warnings include those of the member.

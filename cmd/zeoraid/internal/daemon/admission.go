@@ -1,0 +1,314 @@
+package daemon
+
+// A host that starts may be a copy of a machine. It is admitted to the election only when nothing suggests
+// that. Until then it reads etcd, but sends no heartbeat, takes no lock and forwards no request.
+//
+//	1. It asks the hosts of its configuration for its standing (peers.go). A leader's confirmation is final.
+//	   Otherwise no host may object, and its own address must lead to it.
+//	2. It compares its configuration with the hosts that are running according to etcd, which finds the
+//	   originals of a cluster whose addresses were all changed.
+//
+// Silent hosts do not object, because a cluster must start without them. Admission lasts as long as the
+// process, so that no outage can revoke it. The leader decides for itself whose clients it serves.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+)
+
+const (
+	admissionInterval = time.Second
+	// firstAnswerWait is how long the first heartbeat waits for step 1, instead of being skipped.
+	firstAnswerWait = 500 * time.Millisecond
+	// rivalTimeout exceeds the time for which etcd lists a host that has stopped, apart from its lease.
+	rivalTimeout = 10 * time.Second
+)
+
+const admissionPending = "this host has not yet confirmed that it is a member of the cluster"
+
+// objection is why a host is not admitted. The zero value is none.
+type objection struct {
+	reason string
+	rival  bool // another process runs in its place
+}
+
+// admission decides whether this host may take part in the cluster.
+type admission struct {
+	h     *host
+	asked chan struct{} // closed when step 1 has run once
+
+	mu         sync.Mutex // guards the fields below
+	replies    []reply    // of the last step 1
+	ports      objection  // from step 1
+	etcd       objection  // from step 2
+	rivalSince time.Time  // since when an objection has had a rival, or zero
+	// outlived is the objection of a rival that has run for long. It stays, or the copy would take over
+	// at the next restart of the original.
+	outlived string
+	admitted bool
+}
+
+func newAdmission(h *host) *admission { return &admission{h: h, asked: make(chan struct{})} }
+
+func confirmedByLeader(r reply) bool { return r.Leads && r.Standing == standingMember }
+
+// run repeats step 1 while its result may change, until ctx is done.
+func (a *admission) run(ctx context.Context) {
+	a.askHosts(ctx)
+	close(a.asked)
+	for backoff.Sleep(ctx, admissionInterval) == nil {
+		if a.objection() != "" || a.unlistedByLeader() != "" {
+			a.askHosts(ctx)
+		}
+	}
+}
+
+// askHosts is step 1.
+func (a *admission) askHosts(ctx context.Context) {
+	var own objection
+	var group sync.WaitGroup
+	ownCtx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	group.Go(func() { own = a.checkOwnAddress(ownCtx) })
+	replies := a.h.peers.askOthers(ctx, askStanding, askTimeout, confirmedByLeader)
+	confirmed := slices.ContainsFunc(replies, confirmedByLeader)
+	if confirmed {
+		cancel()
+	}
+	group.Wait()
+	found := own
+	// Not every machine can connect to its own advertised address, and older versions cannot try it.
+	if confirmed || !own.rival && slices.ContainsFunc(replies, func(r reply) bool { return r.Standing == standingMember || r.older() }) {
+		found = objection{}
+	}
+	for _, r := range replies {
+		if !confirmed && !found.rival && (r.Standing == standingCopy || r.Standing == standingElsewhere) {
+			found = objection{r.Reason, r.Standing == standingCopy}
+		}
+	}
+	a.update(func() {
+		a.replies, a.ports = replies, found
+		if confirmed {
+			a.outlived = ""
+		}
+		if found.reason != "" {
+			a.etcd = objection{} // it will not be checked again for now
+		}
+	})
+}
+
+// checkOwnAddress returns an objection unless this host's address leads to this process.
+func (a *admission) checkOwnAddress(ctx context.Context) objection {
+	self := a.h.peers.self
+	if a.h.Config.Cluster.ListenAddress == nil { // it has bound that address
+		return objection{}
+	}
+	switch there, err := a.h.peers.ask(ctx, self.Address, askProcess); {
+	case err == nil && there.From == self:
+		return objection{}
+	case err == nil, errors.Is(err, errors.ErrUnsupported):
+		return objection{anotherServer(self.Host, self.Address), true}
+	}
+	return objection{reason: fmt.Sprintf("the address of host %s does not lead to this machine; check -host, the address and the firewall", self.Host)}
+}
+
+// checkRunning is step 2. Hosts may know each other under different addresses, so a process that has
+// answered at the expected one counts as running there.
+func (a *admission) checkRunning(running []cluster.Host, replies []reply) objection {
+	answered := func(also func(reply) bool) bool {
+		return slices.ContainsFunc(replies, func(r reply) bool {
+			return (r.err == nil || r.older()) && also(r) &&
+				slices.ContainsFunc(running, func(v cluster.Host) bool { return v.Name == r.name && v.Run == r.From.Run })
+		})
+	}
+	if answered(func(r reply) bool { return r.Standing == standingMember }) {
+		return objection{}
+	}
+	c := a.h.ownCluster()
+	// The hosts of an agreed configuration may have moved since, while this one has not.
+	listed, joined := hostAddresses(c), c.Agreed.InForce() || answered(func(reply) bool { return true })
+	for _, v := range running {
+		if len(v.Provides) == 0 || listed[v.Name] == "" || joined && v.Name != a.h.name {
+			continue
+		}
+		if address := strings.TrimPrefix(v.Provides[0], "address "); address != listed[v.Name] {
+			return objection{fmt.Sprintf("etcd lists host %s as running at %s, not at %s; if this machine is a copy, "+
+				"give it an etcd of its own, and otherwise stop that host or correct the file", v.Name, address, listed[v.Name]), true}
+		}
+	}
+	return objection{}
+}
+
+// admit runs step 2 if step 1 has succeeded, and reports whether this host is admitted. It waits for the
+// first result of step 1 no longer than patience.
+func (a *admission) admit(ctx context.Context, patience time.Duration) (bool, error) {
+	if a.isAdmitted() {
+		return true, nil
+	}
+	select {
+	case <-a.asked:
+	case <-time.After(patience):
+		return false, nil
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
+	hosts, err := a.h.election.Hosts(ctx)
+	if err != nil {
+		return false, err
+	}
+	leader, err := a.h.election.Leader(ctx)
+	if err != nil {
+		return false, err
+	}
+	a.update(func() {
+		if a.ports.reason == "" && !a.admitted {
+			a.etcd = a.checkRunning(append(hosts, leader.Host), a.replies)
+			a.admitted = a.etcd.reason == "" && a.outlived == ""
+		}
+	})
+	return a.isAdmitted(), nil
+}
+
+// update runs change with the lock held, and logs its effect.
+func (a *admission) update(change func()) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	before := a.objectionLocked()
+	change()
+	switch now := cmp.Or(a.ports, a.etcd); {
+	case !now.rival || a.admitted:
+		a.rivalSince = time.Time{}
+	case a.rivalSince.IsZero():
+		a.rivalSince = time.Now()
+	case time.Since(a.rivalSince) > rivalTimeout+a.h.Config.Cluster.Lease:
+		a.outlived = "this host may be a copy, because another server ran in its place; if that one has stopped for good, restart this host"
+	}
+	if now := a.objectionLocked(); now != before && now != "" {
+		a.h.logger.Warn("this host stays out of the cluster", "reason", now)
+	}
+}
+
+func (a *admission) isAdmitted() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.admitted
+}
+
+// objection returns why this host is not admitted. It returns "" while that is undecided.
+func (a *admission) objection() string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.objectionLocked()
+}
+
+func (a *admission) objectionLocked() string {
+	if a.admitted {
+		return ""
+	}
+	return cmp.Or(a.ports.reason, a.etcd.reason, a.outlived)
+}
+
+func (a *admission) hasAsked() bool {
+	select {
+	case <-a.asked:
+		return true
+	default:
+		return false
+	}
+}
+
+// mayDial reports whether the gateway may look for the leader. It does not wait for etcd.
+func (a *admission) mayDial() bool { return a.hasAsked() && a.objection() == "" }
+
+// barsMember returns why no etcd member may be started, or "". The member's own check passes on a copy that
+// resolves the original's name to itself.
+func (a *admission) barsMember() string {
+	if !a.hasAsked() {
+		return admissionPending
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.ports.rival { // other objections may come from a host that needs this member's vote to catch up
+		return a.ports.reason
+	}
+	return a.outlived
+}
+
+// unlistedByLeader returns the reason if the leader's file omits this host, or "".
+func (a *admission) unlistedByLeader() string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, r := range a.replies {
+		if r.Leads && r.Standing == standingUnlisted {
+			return r.Reason
+		}
+	}
+	return ""
+}
+
+// amend returns st as the admin API must see it. That forwards requests only in the role of a standby, and
+// refuses a forced takeover after an error.
+func (a *admission) amend(st cluster.Status) cluster.Status {
+	if reason := a.objection(); reason != "" {
+		st.Role, st.Reason, st.Err, st.Leader = cluster.NoLeader, reason, reason, cluster.Leader{}
+		return st
+	}
+	outside := cmp.Or(a.h.unlisted(a.h.cfg.Load()), a.unlistedByLeader())
+	if outside == "" && !a.isAdmitted() {
+		outside = admissionPending
+	}
+	if outside != "" && st.Role == cluster.StandsBy {
+		st.Role, st.Reason = cluster.NoLeader, outside
+	}
+	return st
+}
+
+// admittedSeat is a leader lock that a host changes only once it is admitted.
+type admittedSeat struct {
+	cluster.Seat
+	a *admission
+}
+
+// Attend implements [cluster.Seat]. A skipped heartbeat is no error, so that the host goes on to read the
+// term and the agreed configuration.
+func (s admittedSeat) Attend(ctx context.Context, host cluster.Host) error {
+	if ok, err := s.a.admit(ctx, firstAnswerWait); !ok {
+		return err
+	}
+	return s.Seat.Attend(ctx, host)
+}
+
+// Wait implements [cluster.Seat].
+func (s admittedSeat) Wait(ctx context.Context) error {
+	for s.a.objection() != "" {
+		if err := backoff.Sleep(ctx, hostPollInterval); err != nil {
+			return err
+		}
+	}
+	return s.Seat.Wait(ctx)
+}
+
+// Take implements [cluster.Seat]. It fails even for a forced takeover.
+func (s admittedSeat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
+	if ok, err := s.a.admit(ctx, 2*askTimeout); !ok {
+		return nil, cmp.Or(err, errors.New(cmp.Or(s.a.objection(), admissionPending)))
+	}
+	return s.Seat.Take(ctx, host, after)
+}
+
+// Warning implements [cluster.Warner].
+func (s admittedSeat) Warning(ctx context.Context) (string, error) {
+	if w, ok := s.Seat.(cluster.Warner); ok {
+		return w.Warning(ctx)
+	}
+	return "", nil
+}

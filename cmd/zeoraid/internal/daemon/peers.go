@@ -1,0 +1,302 @@
+package daemon
+
+// A copy of a machine has the name, the secret and the state of the original, so none of these identifies a
+// host. Its process does: the one that answers at the address under which the others list it.
+// This file has the questions with which hosts establish that. admission.go applies the answers to this
+// host itself.
+//
+// Hosts of different versions exchange question and answer, so these may only gain fields.
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/background"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+const (
+	// callbackTimeout bounds a request for the process at an address. askTimeout bounds a question that
+	// may cause one.
+	callbackTimeout, askTimeout = time.Second, 2 * time.Second
+	// evictionDelay is how often the leader checks a gateway's host, and how long the clients of a removed
+	// host then have to finish their transactions.
+	evictionDelay = 3 * time.Second
+)
+
+const (
+	hintAddHost   = "to add it, install the new file on the leader and run zeoraid reload there"
+	hintMovedHost = "if it has moved, run zeoraid reload on the leader, and otherwise stop this copy"
+	hintCopy      = "if this machine is a copy of that host, give it its own name and address, and delete its state directory and backends"
+)
+
+// process identifies one run of a host.
+type process struct {
+	Host    string `json:"host"`
+	Address string `json:"address"` // of its cluster port, in its own file
+	Run     string `json:"run"`     // see cluster.Host
+}
+
+// The kinds of questions.
+const (
+	askProcess  = "process"  // which process answers?
+	askStanding = "standing" // is the sender a member?
+	askGateway  = "gateway"  // the same, if the receiver leads; a member then gets its ZEO server
+)
+
+type question struct {
+	Kind string  `json:"kind"`
+	From process `json:"from"`
+}
+
+// standing is what one host knows about a process that claims to be another.
+type standing string
+
+const (
+	standingMember      standing = "member"      // it is the process at the listed address
+	standingUnreachable standing = "unreachable" // it claims the listed address, at which nothing answers
+	standingUnlisted    standing = "unlisted"    // no host has its name
+	standingElsewhere   standing = "elsewhere"   // it claims another address, and nothing answers at the listed one
+	standingCopy        standing = "copy"        // another process answers at the listed address
+)
+
+type answer struct {
+	From     process  `json:"from"`
+	Leads    bool     `json:"leads,omitempty"`
+	Standing standing `json:"standing,omitempty"`
+	Reason   string   `json:"reason,omitempty"` // for a standing other than member, with the way out
+	// SameEtcd is set if the answering host sees the heartbeat of the sender.
+	SameEtcd bool `json:"same_etcd,omitempty"`
+}
+
+// peers asks and answers the questions of a host.
+type peers struct {
+	h    *host
+	self process
+	tls  func() (*tls.Config, error)
+
+	mu       sync.Mutex         // guards the fields below
+	verified map[string]process // by name: the last process that was found to be a listed host, with its listed address
+	refusal  string             // the last one that was logged
+}
+
+func newPeers(h *host, self config.Host) *peers {
+	return &peers{h: h, self: process{self.Name, self.Address.String(), rand.Text()}, tls: h.Config.Cluster.DialTLS(), verified: make(map[string]process)}
+}
+
+// open asks the host at address, and returns the open connection too. The error is
+// [errors.ErrUnsupported] if the host runs an older version.
+func (p *peers) open(ctx context.Context, address, kind string) (a answer, nc net.Conn, err error) {
+	secure, err := p.tls()
+	if err != nil {
+		return a, nil, err
+	}
+	line, _ := json.Marshal(question{kind, p.self}) // it has only strings
+	text, nc, err := cluster.Ask(ctx, address, secure, string(line))
+	if err != nil {
+		return a, nil, err
+	}
+	if err := json.Unmarshal([]byte(text), &a); err != nil {
+		return answer{}, nil, errors.Join(err, nc.Close())
+	}
+	a.Reason = plaintext.Line(a.Reason)
+	return a, nc, nil
+}
+
+// ask is like open, and closes the connection.
+func (p *peers) ask(ctx context.Context, address, kind string) (answer, error) {
+	a, nc, err := p.open(ctx, address, kind)
+	if err == nil {
+		_ = nc.Close() // the answer is complete
+	}
+	return a, err
+}
+
+// reply is the result of asking one host.
+type reply struct {
+	name   string
+	answer // valid if err is nil
+	err    error
+}
+
+func (r reply) older() bool { return errors.Is(r.err, errors.ErrUnsupported) }
+
+// askOthers asks the other hosts concurrently, and stops waiting after a reply that is final.
+func (p *peers) askOthers(ctx context.Context, kind string, timeout time.Duration, final func(reply) bool) []reply {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	others := slices.DeleteFunc(slices.Clone(p.h.ownCluster().Hosts), func(v config.Host) bool { return v.Name == p.self.Host })
+	replies := make([]reply, len(others))
+	var group sync.WaitGroup
+	for i, v := range others {
+		group.Go(func() {
+			a, err := p.ask(ctx, v.Address.String(), kind)
+			if replies[i] = (reply{v.Name, a, err}); final(replies[i]) {
+				cancel()
+			}
+		})
+	}
+	group.Wait()
+	return replies
+}
+
+// answer implements [cluster.PortConfig.Answer].
+func (p *peers) answer(ctx context.Context, line string) (string, func(net.Conn)) {
+	var q question
+	_ = json.Unmarshal([]byte(line), &q) // an unknown question gets no standing
+	a, serve := answer{From: p.self}, p.h.gateway.Peers()
+	a.Leads = serve != nil
+	if q.Kind == askStanding || q.Kind == askGateway && a.Leads {
+		p.judge(ctx, q.From, &a)
+	}
+	text, _ := json.Marshal(a) // it has only strings and booleans
+	if q.Kind != askGateway || !a.Leads {
+		return string(text), nil
+	}
+	if a.Standing != standingMember {
+		p.logRefusal(plaintext.Line(fmt.Sprintf("%s at %s: %s", q.From.Host, q.From.Address, a.Standing)))
+		return string(text), nil
+	}
+	return string(text), serveWhile(serve, func() bool { return p.isVerified(q.From) })
+}
+
+// judge sets the standing of from in a. It needs no etcd, because standbys restart during its outages.
+func (p *peers) judge(ctx context.Context, from process, a *answer) {
+	live := p.h.runner.Status().Hosts
+	a.SameEtcd = slices.ContainsFunc(live, func(v cluster.Host) bool { return v.Run != "" && v.Run == from.Run })
+	listed, ok := hostAddresses(p.h.ownCluster())[from.Host]
+	if !ok {
+		a.Standing, a.Reason = standingUnlisted, fmt.Sprintf("host %s does not list this host; %s", p.self.Host, hintAddHost)
+		return
+	}
+	// A host sends heartbeats only once it is admitted, so a failover needs no callback.
+	known := a.SameEtcd && from.Address == listed || p.isVerified(from)
+	if !known {
+		ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
+		defer cancel()
+		there, err := p.ask(ctx, listed, askProcess)
+		switch {
+		case err == nil && there.From == from:
+		case err == nil && there.From.Host == from.Host, errors.Is(err, errors.ErrUnsupported):
+			a.Standing, a.Reason = standingCopy, anotherServer(from.Host, listed)
+			return
+		case from.Address != listed:
+			a.Standing, a.Reason = standingElsewhere, fmt.Sprintf("host %s knows this host at %s, not at %s; %s", p.self.Host, listed, from.Address, hintMovedHost)
+			return
+		default:
+			a.Standing, a.Reason = standingUnreachable, fmt.Sprintf("host %s cannot reach this host at %s", p.self.Host, listed)
+			return
+		}
+	}
+	a.Standing = standingMember
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.verified[from.Host] = process{from.Host, listed, from.Run}
+}
+
+func anotherServer(name, address string) string {
+	return fmt.Sprintf("another server answers at %s, the address of host %s; %s", address, name, hintCopy)
+}
+
+// isVerified reports whether judge has found v to be a member, and neither a reload nor another process has
+// replaced it since.
+func (p *peers) isVerified(v process) bool {
+	want := process{v.Host, hostAddresses(p.h.ownCluster())[v.Host], v.Run}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	have, ok := p.verified[v.Host]
+	return ok && have == want
+}
+
+// serveWhile returns serve, changed to close the connection soon after valid has turned false.
+func serveWhile(serve func(net.Conn), valid func() bool) func(net.Conn) {
+	return func(nc net.Conn) {
+		defer background.Go(context.Background(), func(ctx context.Context) {
+			for wasValid := true; backoff.Sleep(ctx, evictionDelay) == nil; wasValid = valid() {
+				if !wasValid {
+					_ = nc.Close() // which ends serve
+					return
+				}
+			}
+		})()
+		serve(nc)
+	}
+}
+
+// anonymousGateway implements [cluster.PortConfig.Gateway], the request of versions that do not state
+// their process. The leader grants it only while a listed host runs such a version.
+func (p *peers) anonymousGateway() func(net.Conn) {
+	serve := p.h.gateway.Peers()
+	if serve == nil {
+		return nil
+	}
+	listed := hostAddresses(p.h.ownCluster())
+	if slices.ContainsFunc(p.h.runner.Status().Hosts, func(v cluster.Host) bool { return v.Run == "" && listed[v.Name] != "" }) ||
+		slices.ContainsFunc(p.askOthers(context.Background(), askProcess, callbackTimeout, reply.older), reply.older) {
+		return serve
+	}
+	p.logRefusal("an older version, which no listed host runs")
+	return nil
+}
+
+// logRefusal logs each refused gateway once, unless several take turns.
+func (p *peers) logRefusal(sender string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.refusal != sender {
+		p.refusal = sender
+		p.h.logger.Warn("refused to serve the clients of a server that is not a confirmed member", "server", sender)
+	}
+}
+
+// dialLeader connects this host's gateway to the ZEO server of the host at address, if that host leads.
+func (p *peers) dialLeader(ctx context.Context, _, address string) (net.Conn, error) {
+	st, hosts := p.h.runner.Status(), hostAddresses(p.h.ownCluster())
+	older := st.Err == "" && slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Run == "" && hosts[v.Name] == address })
+	if !older {
+		a, nc, err := p.open(ctx, address, askGateway)
+		switch {
+		case err == nil && !a.Leads:
+			return nil, errors.Join(errors.New("the host is not the leader"), nc.Close())
+		case err == nil && a.Standing != standingMember:
+			return nil, errors.Join(errors.New(a.Reason), nc.Close())
+		case !errors.Is(err, errors.ErrUnsupported):
+			return nc, err
+		}
+	}
+	// An older leader accepts any caller. Only etcd can then confirm this host, or an outage excuse that.
+	if outage := st.Err != "" && p.h.attached(); !outage && !(older && p.h.admission.isAdmitted()) {
+		return nil, errors.New("the host runs an older version, and etcd has not confirmed that both belong to one cluster")
+	}
+	secure, err := p.tls()
+	if err != nil {
+		return nil, err
+	}
+	return cluster.DialLeader(ctx, address, secure)
+}
+
+// checkExporter implements [config.Cluster.CheckPeer]. The terms of a leader with another etcd mean nothing
+// to the host at address, but would fence its own leader.
+func (p *peers) checkExporter(ctx context.Context, address string) error {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout+callbackTimeout)
+	defer cancel()
+	a, err := p.ask(ctx, address, askStanding)
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		return nil
+	case err != nil || a.SameEtcd || a.Standing == standingMember || a.Standing == standingUnreachable:
+		return err
+	}
+	return fmt.Errorf("the host at %s belongs to another cluster: %s", address, a.Reason)
+}
