@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -179,6 +180,7 @@ func (s *session) openSourceBlob(ctx context.Context, use blobUse) (io.ReadClose
 
 // compareCopies compares a blob with its copy on each backend of the source. It returns one backend
 // that has the archived contents, whether any has others, and the error of one that it could not read.
+// A local error takes precedence.
 func (s *session) compareCopies(ctx context.Context, use blobUse) (intact *loadhint.Replica, changed bool, failure error) {
 	for i, n := 0, 1; i < n; i++ {
 		r := &loadhint.Replica{Index: i}
@@ -186,7 +188,9 @@ func (s *session) compareCopies(ctx context.Context, use blobUse) (intact *loadh
 		switch n = max(n, r.Count); {
 		case errtype.Is[*storage.NotFoundError](err):
 		case err != nil:
-			failure = err
+			if !spoolio.IsLocal(failure) {
+				failure = err
+			}
 		case hash == use.name().hash:
 			intact = r
 		default:
@@ -219,8 +223,11 @@ func (s *session) findLostBlob(ctx context.Context, sv *survey, h *history, f *f
 // none has the archived ones. The mirror itself reports a blob that only some backends lack.
 func (s *session) differs(ctx context.Context, use blobUse) (bool, error) {
 	oid, err := storage.ParseOID(use.OID)
-	if intact, changed, _ := s.compareCopies(ctx, use); intact != nil && !changed || err != nil { // an unreadable blob needs a repair too
+	switch intact, changed, failure := s.compareCopies(ctx, use); {
+	case intact != nil && !changed || err != nil:
 		return false, nil
+	case !changed && spoolio.IsLocal(failure): // otherwise an unreadable blob needs a repair too
+		return false, failure
 	}
 	rev, err := s.source.Storage.LoadBefore(ctx, oid, use.TID.tid()+1)
 	if errtype.Is[*storage.NotFoundError](err) { // a pack has removed it

@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -237,6 +238,9 @@ func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	}
 	f, err := diskguard.Call(ctx, d.guard, dirTimeout, func() (*os.File, error) { return portablefs.Open(file) },
 		func(late *os.File) { _ = late.Close() })
+	for at := key; at != "." && errors.Is(err, fs.ErrNotExist); at = path.Dir(at) {
+		err = cmp.Or(d.danglingLink(ctx, filepath.Join(d.root, at)), err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -300,14 +304,18 @@ func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, e
 	return true
 }
 
-// danglingLink returns an error if file, which cannot be opened, is a symbolic link. Its disk may be
-// unmounted, and a listing without it would shorten a restore and let expiry delete blobs in use.
+// danglingLink returns an error if file is a symbolic link to nothing. Its disk may be unmounted, and
+// taking its contents for lost would shorten a restore and let expiry delete blobs in use.
 func (d *dirStore) danglingLink(ctx context.Context, file string) error {
 	return d.guard.Do(ctx, dirTimeout, func() error {
-		if target, err := os.Readlink(file); err == nil {
-			return fmt.Errorf("%s is a link to %s, which is missing or on a disk that is not mounted", file, target)
+		target, err := os.Readlink(file)
+		if err != nil {
+			return nil
 		}
-		return nil
+		if _, err := os.Stat(file); err == nil {
+			return nil
+		}
+		return fmt.Errorf("%s is a link to %s, which is missing or on a disk that is not mounted", file, target)
 	})
 }
 

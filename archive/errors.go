@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // Errors of this package match these values with [errors.Is]. Any other error is a failure of the
@@ -61,8 +62,8 @@ func Hint(err error) string {
 	if e, ok := errors.AsType[*hintedError](err); ok {
 		return e.hint
 	}
-	if errtype.Is[*spoolError](err) {
-		return "very large transactions pass through the temporary directory (temp-dir, or $TMPDIR); check that it exists and has free space"
+	if errtype.Is[*spoolio.Error](err) {
+		return "a temporary file has failed, not the stored data; check that the temporary directory (temp-dir, or $TMPDIR) exists, is writable and has free space"
 	}
 	return ""
 }

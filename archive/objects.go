@@ -16,10 +16,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/internal/readers"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -108,7 +108,7 @@ func (a *Archive) put(ctx context.Context, key string, body io.Reader, size int6
 	if err == nil || errors.Is(err, fs.ErrExist) {
 		return nil
 	}
-	if err = fmt.Errorf("upload %s: %w", key, err); osfile.IsFull(err) {
+	if err = fmt.Errorf("upload %s: %w", key, err); osfile.IsFull(err) && !spoolio.IsLocal(err) {
 		return newError(err, "the archive's disk is full: enlarge it, or shorten the retention period and run \"zeoraid backup expire\"; "+
 			"do not delete files from the archive", "%v", err)
 	}
@@ -136,7 +136,7 @@ func (d *download) explain(err error) error {
 	switch {
 	case d.Err != nil:
 		return fmt.Errorf("download %s: %w", d.key, d.Err)
-	case errtype.Is[*spoolError](err):
+	case spoolio.IsLocal(err):
 		return err
 	}
 	return damaged(d.key, err)

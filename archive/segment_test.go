@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -25,7 +26,7 @@ func TestBuilderReportsAFailedTemporaryFile(t *testing.T) {
 	if err = b.addRecord(new(entry), storage.Record{Data: make([]byte, 1<<20)}); err == nil {
 		err = b.finish()
 	}
-	if !errtype.Is[*spoolError](err) {
+	if !errtype.Is[*spoolio.Error](err) {
 		t.Errorf("error = %v, want one about the temporary file", err)
 	}
 }

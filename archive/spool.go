@@ -2,11 +2,14 @@ package archive
 
 import (
 	"bytes"
+	"errors"
 	"io"
+	"io/fs"
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
 // spoolMemory is the most that a spool keeps in memory. An ordinary segment fits.
@@ -20,16 +23,19 @@ type spool struct {
 	size int64
 }
 
-// spoolError is a failure of a temporary file, as opposed to damage in the archive.
-type spoolError struct{ err error }
-
-func (e *spoolError) Error() string { return "temporary file: " + e.err.Error() }
-func (e *spoolError) Unwrap() error { return e.err }
+// tempFileError marks the failure of a temporary file. The result never matches [fs.ErrNotExist],
+// which in this package means that the store lacks an object.
+func tempFileError(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		err = errors.New(err.Error())
+	}
+	return &spoolio.Error{Err: err}
+}
 
 func (s *spool) Write(p []byte) (n int, err error) {
 	if s.file == nil && s.size+int64(len(p)) > spoolMemory {
 		if s.file, err = portablefs.CreateTemp(s.dir, "archive-spool-"); err != nil {
-			return 0, &spoolError{err}
+			return 0, tempFileError(err)
 		}
 		os.Remove(s.file.Name()) // a crash leaves nothing behind
 		_, err = s.file.Write(s.mem)
@@ -41,7 +47,7 @@ func (s *spool) Write(p []byte) (n int, err error) {
 		_, err = s.file.Write(p)
 	}
 	if err != nil {
-		return 0, &spoolError{err}
+		return 0, tempFileError(err)
 	}
 	s.size += int64(len(p))
 	return len(p), nil
@@ -54,7 +60,7 @@ func (s *spool) slice(offset, n int64) ([]byte, error) {
 	}
 	b := make([]byte, n)
 	if err := osfile.ReadFull(s.file, b, offset); err != nil {
-		return nil, &spoolError{err}
+		return nil, tempFileError(err)
 	}
 	return b, nil
 }
@@ -63,7 +69,7 @@ func (s *spool) reader() io.Reader {
 	if s.file == nil {
 		return bytes.NewReader(s.mem)
 	}
-	return io.NewSectionReader(s.file, 0, s.size)
+	return &spoolio.Reader{Bytes: io.NewSectionReader(s.file, 0, s.size)}
 }
 
 func (s *spool) close() {

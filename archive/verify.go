@@ -11,15 +11,18 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -265,7 +268,7 @@ func (v *verifier) checkFile(ctx context.Context) error {
 			finding = newError(ErrDamaged, "", "the restored file is damaged: %s", f.Text)
 		}
 	}})
-	if err = cmp.Or(err, finding); err == nil {
+	if err = cmp.Or(scratchError(err), finding); err == nil {
 		v.report.TID, v.report.Transactions, v.report.LostBlobs = p.TID, sum.Transactions, sum.LostBlobs
 	}
 	return err
@@ -297,24 +300,32 @@ func (a *Archive) makeScratch(bytes int64) (string, error) {
 	return dir, nil
 }
 
+// scratchError marks err as local if a system call on the restored file has failed.
+func scratchError(err error) error {
+	if errtype.Is[syscall.Errno](err) && !spoolio.IsLocal(err) {
+		return tempFileError(err)
+	}
+	return err
+}
+
 // writeFile restores p without its blobs, and compares the result with the source.
 func (v *verifier) writeFile(ctx context.Context, p *Point, path string) (err error) {
 	file, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync, SaveIndexAfter: -1})
 	if err != nil {
-		return err
+		return scratchError(err)
 	}
-	defer func() { err = errors.Join(err, file.Close()) }()
+	defer func() { err = errors.Join(err, scratchError(file.Close())) }()
 	w := logcopy.NewWriter(file, false)
 	for txn, err := range p.Iterate(ctx, 0, p.TID) {
-		var last storage.TID
-		if err == nil {
-			last, err = file.LastTID(ctx)
+		if err != nil {
+			return err
 		}
+		last, err := file.LastTID(ctx)
 		if err == nil {
 			_, err = w.Append(ctx, compare.WithoutBlobs(txn), last)
 		}
 		if err != nil {
-			return err
+			return scratchError(err)
 		}
 	}
 	if v.opts.Source == nil {

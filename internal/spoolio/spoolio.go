@@ -1,5 +1,5 @@
-// Package spoolio reads data that a mirror has spooled, and marks the errors of doing so, which
-// must not count against the backend that was consuming the data.
+// Package spoolio reads spooled data, and marks the errors of temporary files, which must not count
+// against the backend or the archive whose data they held.
 package spoolio
 
 import (
@@ -8,7 +8,8 @@ import (
 	"syscall"
 )
 
-// Error reports a failure to write or read a spool. It is not the fault of any backend.
+// Error reports a failure to create, write or read a temporary file. It is not the fault of any
+// backend or archive.
 type Error struct{ Err error }
 
 func (e *Error) Error() string { return "spool: " + e.Err.Error() }

@@ -1,0 +1,89 @@
+package archive_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// If the missing directory were taken for a missing segment, the hint would advise a restore
+// that ends before it.
+func TestMissingTemporaryDirectoryIsNotDamage(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "small")
+		storagetest.Commit(s, s.db, map[storage.OID]string{9: strings.Repeat("x", 65<<20)})
+		s.ok(s.sync(s.db, "site"))
+		s.cfg.TempDir = filepath.Join(s.TempDir(), "missing")
+		_, restoreErr := s.restore(archive.Target{})
+		report, verifyErr := s.open().Verify(s.Context(), archive.VerifyOptions{Full: true})
+		for _, err := range []error{restoreErr, verifyErr} {
+			if err == nil || errors.Is(err, archive.ErrDamaged) || !strings.Contains(err.Error(), s.cfg.TempDir) || !strings.Contains(archive.Hint(err), "temp-dir") {
+				s.Errorf("got %v with the hint %q, want the failure of the temporary directory", err, archive.Hint(err))
+			}
+		}
+		s.count("problems", len(report.Problems), 0)
+		s.count("failed verifications", len(s.store.keys("failed")), 0)
+	})
+}
+
+// exhausted cannot open blobs while the process is out of file descriptors.
+type exhausted struct {
+	storage.Storage
+	out     atomic.Bool
+	refused atomic.Int64
+}
+
+func (e *exhausted) OpenBlob(ctx context.Context, oid storage.OID, tid storage.TID) (io.ReadCloser, error) {
+	if e.out.Load() {
+		e.refused.Add(1)
+		return nil, &fs.PathError{Op: "open", Path: "blob", Err: syscall.EMFILE}
+	}
+	return e.Storage.(storage.BlobLoader).OpenBlob(ctx, oid, tid)
+}
+
+func TestLackOfDescriptorsIsNoDifferenceOfBlobs(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "a", "blob")
+		source := &exhausted{Storage: s.db}
+		ar, _ := s.start(archive.Source{Storage: source, ID: "site"})
+		pass(day)
+		source.out.Store(true)
+		pass(7 * day)
+		if source.refused.Load() == 0 {
+			s.Fatal("the blob was not compared")
+		}
+		for _, alert := range ar.Status().Alerts {
+			if alert.Kind == archive.AlertBlobsDiffer {
+				s.Errorf("got %+v", alert)
+			}
+		}
+	})
+}
+
+func TestObjectOnAnUnmountedDiskIsNotMissing(t *testing.T) {
+	t.Parallel()
+	root, disk := t.TempDir(), filepath.Join(t.TempDir(), "disk")
+	if err := os.Symlink(disk, filepath.Join(root, "blobs")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := archive.Dir(root).Get(t.Context(), "blobs/00/object"); err == nil || errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("without the disk: got %v, want a failure of the store", err)
+	}
+	if err := os.Mkdir(disk, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := archive.Dir(root).Get(t.Context(), "blobs/00/object"); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("with the disk: got %v, want a missing object", err)
+	}
+}
