@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -58,6 +60,8 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	switch {
 	case errors.Is(indexErr, oidindex.ErrOldFormat):
 		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file is unusable, so the next open scans the whole data file: " + indexErr.Error()})
+	case errors.Is(indexErr, fs.ErrPermission), spoolio.IsLocal(indexErr):
+		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file was not checked: " + indexErr.Error()})
 	case indexErr != nil:
 		c.found(Finding{Kind: kindIndex, Offset: -1, Text: "the index file cannot be read: " + indexErr.Error()})
 	}

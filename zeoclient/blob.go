@@ -131,7 +131,18 @@ func (s *Storage) OpenBlob(ctx context.Context, oid storage.OID, serial storage.
 	if err != nil {
 		return nil, tempFileError(err)
 	}
-	return file.Reader(), nil
+	return downloadedBlob{file.Reader()}, nil
+}
+
+// downloadedBlob reads the temporary file of a download, whose failures are not the server's.
+type downloadedBlob struct{ io.ReadCloser }
+
+func (b downloadedBlob) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if err != nil && err != io.EOF {
+		err = &spoolio.Error{Err: err}
+	}
+	return n, err
 }
 
 // joinDownload returns the download of a blob, and starts it unless it is in progress.

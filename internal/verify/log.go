@@ -2,6 +2,7 @@ package verify
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -132,7 +133,11 @@ func (v *verification) compareRecord(ctx context.Context, sides []*side, oid sto
 	if anyBlobMissing(votes) {
 		v.probeBlob(ctx, votes, compare.BlobID{OID: oid, TID: tid})
 	}
-	v.found = append(v.found, judge(votes, Finding{Kind: RecordDiffers, OID: oid, TID: tid})...)
+	found := judge(votes, Finding{Kind: RecordDiffers, OID: oid, TID: tid})
+	if v.localErr != nil && slices.ContainsFunc(found, Finding.lostEverywhere) { // the excluded replica may have it
+		return fmt.Errorf("look for the blob of object %v, transaction %v: %w", oid, tid, v.localErr)
+	}
+	v.found = append(v.found, found...)
 	return ctx.Err()
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -54,7 +55,9 @@ func (v *verification) readFailed(ctx context.Context, x *side, err error) {
 		v.unreadable = append(v.unreadable, f)
 		return
 	}
-	v.report.Unread[x.Name()] = err.Error()
+	if v.report.Unread[x.Name()] = err.Error(); spoolio.IsLocal(err) {
+		v.localErr = err
+	}
 	if storage.Classify(err) == storage.ClassFailure && !v.opts.KeepAll && len(v.mirror.View().Serving) > 1 {
 		x.Fail(&storage.BackendError{Backend: x.Name(), Op: "verify", Err: err})
 	}

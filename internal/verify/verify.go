@@ -72,6 +72,7 @@ type verification struct {
 
 	lastLost     compare.BlobID // the last blob that was found to be lost on every replica
 	partialBlobs bool           // a blob is still missing on some of the replicas
+	localErr     error          // a failure of this process for which a replica was excluded
 
 	began        time.Time
 	bytesRead    int64 // from all sides, since began
