@@ -1,7 +1,7 @@
 """Makes a root of a container's context, as building it FROM scratch does, and runs a command in it.
 
     container_root.py make CONTEXT ROOT
-    container_root.py run CONTEXT ROOT CMD|HEALTHCHECK
+    container_root.py run CONTEXT ROOT CMD|HEALTHCHECK|PROGRAM [ARGUMENT...]
 
 It knows the instructions that our Containerfile has, and ends at any other. Whoever runs it is root.
 """
@@ -34,7 +34,7 @@ def copy(context, root, args, arch):
             os.chown(path, owner, owner)
 
 
-def main(verb, context, root, what=None):
+def main(verb, context, root, what=None, *arguments):
     arch = {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine]
     environment, user, folder, commands = {}, 0, "/", {}
     for name, args in instructions(context):
@@ -58,7 +58,7 @@ def main(verb, context, root, what=None):
         os.setgroups([])
         os.setgid(user)
         os.setuid(user)
-        command = commands[what]
+        command = commands.get(what, [what, *arguments])
         os.environ["PATH"] = environment["PATH"]
         os.execvpe(command[0], command, environment)
 

@@ -35,6 +35,7 @@ const (
 
 func main() {
 	setLocalZone(os.Args[1:], os.Stderr)
+	setTempDir()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal kills the process
 	status := run(ctx, os.Args[1:], os.Stdout, os.Stderr)

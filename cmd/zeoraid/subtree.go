@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -82,11 +81,11 @@ func (c *subtreeCommand) withSource(ctx context.Context, use func(subtree.Select
 	defer c.progress.clear()
 	source, sel := c.source, c.selection
 	if source.Kind == location.Archive {
-		dir, err := os.MkdirTemp(c.scratchDir, "zeoraid-scratch-")
+		dir, remove, err := makeScratchDir(c.scratchDir)
 		if err != nil {
-			return subtree.Report{}, fmt.Errorf("create a scratch directory: %w", err)
+			return subtree.Report{}, location.Refuse("specify a writable directory with -scratch-dir", "create a scratch directory: %w", err)
 		}
-		defer os.RemoveAll(dir)
+		defer remove()
 		source = location.Location{Kind: location.File, Target: filepath.Join(dir, "Data.fs"), Options: location.Options{BlobDir: filepath.Join(dir, "blobs")}}
 		if _, err := transfer.Run(ctx, transfer.Job{
 			Source: c.source, Dest: source, At: c.before, NewFile: true,

@@ -9,6 +9,7 @@ import (
 )
 
 const (
+	probePattern = ".zeoraid-probe-*"
 	// probeBytes is written by a probe. It is more than file systems keep inside an inode.
 	probeBytes = 8 << 10
 	// minFree is the free space below which a disk counts as full, or a tenth of a small disk.
@@ -23,7 +24,7 @@ func (d *Disks) Probe(dirs []string, wasFull bool) error {
 }
 
 func (d *Disks) probe(dirs []string, wasFull bool, in func(dir, pattern string) (tempFile, error)) error {
-	m, err := d.create(dirs, ".zeoraid-probe-*", func(dir, pattern string) (tempFile, error) {
+	m, err := d.create(dirs, probePattern, func(dir, pattern string) (tempFile, error) {
 		m, err := in(dir, pattern)
 		if err != nil {
 			return m, probeError(dir, err)

@@ -90,6 +90,17 @@ func (d *Disks) Create(dirs []string, pattern string) (*File, error) {
 	return d.fileOf(d.create(dirs, pattern, createIn))
 }
 
+// Choose returns the directory that [Disks.Create] would use, or "" if none is usable. It creates no
+// directory.
+func (d *Disks) Choose(dirs ...string) string {
+	m, _ := d.create(dirs, probePattern, createInExisting) // the caller's own attempt reports the error
+	if m.file == nil {
+		return ""
+	}
+	defer d.release(m)
+	return filepath.Dir(m.file.Name())
+}
+
 // CreateIn is like os.CreateTemp.
 func (d *Disks) CreateIn(dir, pattern string) (*File, error) {
 	return d.fileOf(d.create([]string{cmp.Or(dir, os.TempDir())}, pattern, func(dir, pattern string) (m tempFile, err error) {
@@ -139,10 +150,15 @@ func (d *Disks) create(dirs []string, pattern string, in func(dir, pattern strin
 }
 
 func createIn(dir, pattern string) (tempFile, error) {
-	f, err := portablefs.CreateTemp(dir, pattern)
+	m, err := createInExisting(dir, pattern)
 	if errors.Is(err, os.ErrNotExist) && os.Mkdir(dir, 0o700) == nil {
-		f, err = portablefs.CreateTemp(dir, pattern)
+		return createInExisting(dir, pattern)
 	}
+	return m, err
+}
+
+func createInExisting(dir, pattern string) (tempFile, error) {
+	f, err := portablefs.CreateTemp(dir, pattern)
 	if err != nil {
 		return tempFile{}, err
 	}

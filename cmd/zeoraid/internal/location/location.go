@@ -52,6 +52,9 @@ type Location struct {
 	// StoreFailures, if set, counts the failed requests to the store of an archive that are worth
 	// repeating.
 	StoreFailures *atomic.Int64
+	// TempDir holds the large transactions of an archive and the blobs of a server in transit. The
+	// default is [os.TempDir].
+	TempDir string
 }
 
 // Parse interprets text, which has one of these forms:
@@ -175,7 +178,7 @@ func (l Location) Open(ctx context.Context, write bool) (storage.Storage, error)
 }
 
 func (l Location) connect(ctx context.Context, write bool) (_ storage.Storage, err error) {
-	opts := zeoclient.Options{Addresses: []string{l.Target}, Storage: l.Storage, ReadOnly: !write, Label: "zeoraid"}
+	opts := zeoclient.Options{Addresses: []string{l.Target}, Storage: l.Storage, ReadOnly: !write, Label: "zeoraid", TempDir: l.TempDir}
 	if l.TLS != (config.TLS{}) {
 		if l.TLS.Certificate == "" {
 			return nil, errors.New("-ssl-certificate is missing: servers that use TLS require a client certificate")

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/verify"
 	"github.com/zeoraid/raidstorage/storage"
@@ -170,10 +171,13 @@ func (c *copier) reportNotedMissing(ctx context.Context, last storage.TID) error
 			continue
 		}
 		rec := storage.Record{OID: storage.OID(oid), TID: storage.TID(tid)}
-		if blob, err := (storage.Forwarder{Inner: c.dest}).OpenBlob(ctx, rec.OID, rec.TID); err == nil {
+		switch blob, err := (storage.Forwarder{Inner: c.dest}).OpenBlob(ctx, rec.OID, rec.TID); {
+		case err == nil:
 			blob.Close()
-		} else {
+		case errtype.Is[*storage.NotFoundError](err), errors.Is(err, errors.ErrUnsupported):
 			c.reportMissing(rec)
+		default:
+			return err
 		}
 	}
 	return nil

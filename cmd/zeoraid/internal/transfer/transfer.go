@@ -12,6 +12,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"runtime"
 	"sync/atomic"
 	"time"
@@ -23,6 +25,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/blobdir"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -118,6 +121,10 @@ func Run(ctx context.Context, job Job) (Result, error) {
 	c.Source.StoreFailures, c.Dest.StoreFailures = &c.storeFailures, &c.storeFailures
 	if err := c.prepare(); err != nil {
 		return c.result, err
+	}
+	if c.Source.Kind != location.File && c.Dest.Kind == location.File {
+		// The system's temporary directory may be missing or small, but the destination must take the data anyway.
+		c.Source.TempDir = new(tempdir.Disks).Choose(os.TempDir(), filepath.Dir(c.Dest.Target))
 	}
 	if c.NoBlobs {
 		ctx, c.Source.BlobDir = loadhint.IgnoreBlobs(ctx), "" // it need not exist
