@@ -74,6 +74,7 @@ clienthome {dir}
 <zodb_db mounted>
   mount-point /mounted
   mount-point /Plone/mounted
+  mount-point /Languages/portal_catalog
   container-class OFS.Folder.Folder
   <zeoclient>
     server {dir}/zeo.sock
@@ -114,7 +115,7 @@ def setUpModule() -> None:
 
 
 @contextmanager
-def script() -> Iterator[Any]:
+def script(site: str = "Plone") -> Iterator[Any]:
     """Yield the root object in a transaction without a user or a description, and commit that."""
     transaction.begin()
     app = makerequest(Zope2.app())
@@ -122,7 +123,7 @@ def script() -> Iterator[Any]:
     setRequest(app.REQUEST)
     newSecurityManager(None, app.acl_users.getUser("admin").__of__(app.acl_users))
     try:
-        with current_site(app.get("Plone")):
+        with current_site(app.get(site)):
             yield app
             transaction.commit()
     finally:
@@ -146,6 +147,13 @@ def rest(method: str, path: str, body: Any = None, user: str = "admin") -> Any:
 def add(path: str, kind: str = "Document", user: str = "admin", **fields: Any) -> Any:
     container, _, name = path.rpartition("/")
     return rest("POST", container, {"@type": kind, "id": name, "title": name.title(), **fields}, user)
+
+
+def add_image(path: str, **fields: Any) -> Any:
+    picture = io.BytesIO()
+    PIL.Image.linear_gradient("L").save(picture, "PNG")
+    data = base64.b64encode(picture.getvalue()).decode()
+    return add(path, "Image", image={"data": data, "encoding": "base64", "content-type": "image/png"}, **fields)
 
 
 def link(target: Any) -> dict[str, str]:
@@ -182,8 +190,9 @@ def tool_state(top: str) -> dict[str, Any]:
     from zope.intid.interfaces import IIntIds
 
     state: dict[str, Any] = {}
-    with script() as app:
-        catalog, intids, relations = app.Plone.portal_catalog, getUtility(IIntIds), getUtility(ICatalog)
+    with script(top.split("/")[1]) as app:
+        site = app[top.split("/")[1]]
+        catalog, intids, relations = site.portal_catalog, getUtility(IIntIds), getUtility(ICatalog)
         for brain in catalog.unrestrictedSearchResults(path=top):
             obj, rid = brain.getObject(), brain.getRID()
             indexes = {k: sorted(v) if isinstance(v, list) else v for k, v in catalog.getIndexDataForRID(rid).items()}
@@ -193,7 +202,7 @@ def tool_state(top: str) -> dict[str, Any]:
             intid = intids.getId(obj)
             entry["intid"] = f"{intid} {intids.getObject(intid).getPhysicalPath()}"
             entry["owner"] = repr((obj.getOwnerTuple(), obj.get_local_roles()))
-            entry["versions"] = repr([(v.version_id, v.object.title) for v in app.Plone.portal_repository.getHistory(obj)])
+            entry["versions"] = repr([(v.version_id, v.object.title) for v in site.portal_repository.getHistory(obj)])
             for end in "from_id", "to_id":
                 found = relations.findRelations({end: intid})
                 entry[end] = repr(sorted((r.from_attribute, r.from_path, r.to_path, r.isBroken()) for r in found))
@@ -250,6 +259,19 @@ class Case(unittest.TestCase):
         if differing:
             self.fail("\n".join(difference(key, expected.get(key), got.get(key)) for key in sorted(differing)))
 
+    @contextmanager
+    def fault(self, action: Callable[[Any], object]) -> Iterator[None]:
+        from zeoraid.undelete._site import Site
+
+        register = Site.register
+
+        def faulty(site: Site) -> None:
+            register(site)
+            action(site)
+
+        with mock.patch.object(Site, "register", faulty):
+            yield
+
     def small_folder(self) -> None:
         add(self.news, "Folder")
         add(f"{self.news}/page")
@@ -271,10 +293,7 @@ class Case(unittest.TestCase):
         rest("POST", f"{self.news}/one/@comments", {"text": "A findable comment"})
         rest("POST", f"{self.news}/@aliases", {"items": [{"path": f"/alias-of-{first['UID']}"}]})
         rest("POST", f"{self.news}/@sharing", {"entries": [{"id": "editor", "type": "user", "roles": {"Reader": True}}]})
-        picture = io.BytesIO()
-        PIL.Image.linear_gradient("L").save(picture, "PNG")
-        data = base64.b64encode(picture.getvalue()).decode()
-        add(f"{self.news}/photo", "Image", image={"data": data, "encoding": "base64", "content-type": "image/png"})
+        add_image(f"{self.news}/photo")
         add(f"{self.top}/last", text=link(one), relatedItems=[one["UID"], first["UID"]])
         with script() as app:
             news = app.unrestrictedTraverse(self.news)
@@ -686,6 +705,210 @@ class TwoSites(Case):
         self.assertEqual(rest("GET", search), before)
 
 
+class Guarded(Case):
+    """Puts faults into the command, which only the guard can stop."""
+
+    # A mistake about what belongs to the deleted item is committed, and the command reports success.
+    def test_every_kind_of_loss_is_refused(self) -> None:
+        from BTrees.OOBTree import OOBTree
+
+        target = add(f"{self.top}/target")
+        add(f"{self.top}/source", relatedItems=[target["UID"]])
+        add(f"{self.top}/linking", text=link(target))
+        add(f"{self.top}/folder", "Folder")
+        add(f"{self.top}/folder/page")
+        add(self.news)
+        rest("DELETE", self.news)
+        relation = f"relatedItems from {self.top}/source to {self.top}/target"
+        faults: list[tuple[str, Callable[[Any], object]]] = [
+            (f"remove {self.top}/target\n", lambda site: site.container._delOb("target")),
+            (f"remove {self.top}/folder/page\n", lambda site: setattr(site.container.folder, "_tree", OOBTree())),
+            ("remove /index_html\n", lambda site: site.container.getPhysicalRoot()._delObject("index_html")),
+            (f"entry of {self.top}/target in", lambda site: site.container.target.unindexObject()),
+            (f"entry of {self.top}/target in", lambda site: site.catalog.Indexes["UID"]._index.pop(target["UID"])),
+            ("entry of .*, and more", lambda site: site.catalog._catalog.clear()),
+            (f"intid of {self.top}/target", lambda site: site.intids.unregister(site.container.target)),
+            (relation, lambda site: site.relations.unindex(site.container.source.relatedItems[0])),
+            (relation, lambda site: site.container.source.relatedItems[0].broken("")),
+            ("isReferencing from", lambda site: site.forget_relations(site.intids.getId(site.container.linking))),
+        ]
+        for number, (pattern, action) in enumerate(faults):
+            with self.subTest(number), self.fault(action):
+                self.refused(pattern, self.news)
+        with self.fault(faults[0][1]):
+            self.expect(3, "would remove", self.news)
+        self.expect(0, "1 item returned", self.news, "-yes")
+
+    def test_cost_does_not_grow_with_the_site(self) -> None:
+        from zeoraid.undelete._guard import Snapshot
+
+        def loads() -> int:
+            with mock.patch.object(Snapshot, "setstate", autospec=True, side_effect=Snapshot.setstate) as load:
+                self.expect(0, "would return", self.news)
+            return int(load.call_count)
+
+        add(self.news)
+        rest("DELETE", self.news)
+        small, names = loads(), [f"/elsewhere/{n}" for n in range(30_000)]
+        with script() as app:  # these fill more than 1,000 buckets
+            catalog = app.Plone.portal_catalog._catalog
+            added = {rid: name for rid, name in zip(range(-(2**31), 0, 70_000), names) if rid not in catalog.paths}
+            catalog.paths.update(added)
+            catalog.uids.update({name: rid for rid, name in added.items()})
+        large = loads()
+        with script() as app:
+            catalog = app.Plone.portal_catalog._catalog
+            for rid, name in added.items():
+                del catalog.paths[rid], catalog.uids[name]
+        self.assertLess(large, small + 100)
+
+    def test_relation_that_a_live_item_has_taken_over(self) -> None:
+        from zope.lifecycleevent import modified
+
+        target = add(f"{self.top}/target")
+        add(self.news, relatedItems=[target["UID"]])
+        add(f"{self.top}/heir")
+        with script() as app:
+            top = app.unrestrictedTraverse(self.top)
+            top.heir.relatedItems = top.news.relatedItems
+            top.manage_delObjects(["news"])
+            modified(top.heir)
+        heir = tool_state(f"{self.top}/heir")
+        with mock.patch("zeoraid.undelete._restore.Attempt.is_adopted", return_value=False):
+            self.refused(f"would remove the relation relatedItems from {self.top}/heir", self.news)
+        self.expect(1, "belongs to another item now", self.news, "-yes")
+        self.assertEqual(tool_state(f"{self.top}/heir"), heir)
+
+    def test_folder_whose_contents_a_migration_has_taken_over(self) -> None:
+        self.small_folder()
+        add(f"{self.top}/heir", "Folder")
+        with script() as app:
+            top = app.unrestrictedTraverse(self.top)
+            for name in "_tree", "_count", "_mt_index", "__annotations__":
+                setattr(top.heir, name, getattr(top.news, name))
+            top.manage_delObjects(["news"])
+            top.heir.page.indexObject()
+        self.refused(f"{self.news}/page would have the UID of {self.top}/heir/page", self.news)
+
+
+class Languages(Case):
+    """The assets folders of all languages share one BTree. This site has its catalog in a mounted database."""
+
+    french_assets: str
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        from OFS.Application import Application
+        from plone.app.multilingual.browser.setup import SetupMultilingualSite
+        from Products.CMFCore.interfaces import ICatalogTool
+        from Products.CMFPlone.factory import addPloneSite
+        from Products.ZODBMountPoint.MountedObject import MountedObject
+
+        with script("Languages") as app:
+            addPloneSite(app, "Languages", extension_ids=["plone.app.contenttypes:default", "plone.restapi:default"])
+        with script("Languages") as app:
+            site, mount = app.Languages, MountedObject("/Languages/portal_catalog")
+            mounted = mount._getMountedConnection(app._p_jar)
+            root = mounted.root().setdefault("Application", Application())
+            root.manage_addFolder("Languages")
+            with app._p_jar.exportFile(site.portal_catalog._p_oid) as exported:
+                exported.seek(0)
+                root.Languages._setObject("portal_catalog", mounted.importFile(exported), suppress_events=True)
+            site._delOb("portal_catalog")
+            site._setOb("portal_catalog", mount)
+            site.getSiteManager().registerUtility(site.portal_catalog.aq_base, ICatalogTool)
+        with script("Languages") as app:
+            app.Languages.portal_registry["plone.available_languages"] = ["en", "fr"]
+            app.Languages.portal_setup.runAllImportStepsFromProfile("profile-plone.app.multilingual:default")
+            SetupMultilingualSite().setupSite(app.Languages)
+            (name,) = app.Languages.fr.objectIds()  # it is translated
+            cls.french_assets = f"/Languages/fr/{name}"
+
+    def setUp(self) -> None:
+        self.en, self.fr, self.name = "/Languages/en", "/Languages/fr", self.id().rpartition(".test_")[2]
+        self.image = f"assets/{self.name}"
+        self.uid = add_image(f"{self.en}/{self.image}")["UID"]
+
+    def assert_assets(self, *expected: str) -> None:
+        """Check that both languages list, serve and find exactly these of the test's assets."""
+        for top in f"{self.en}/assets", self.french_assets:
+            with script("Languages") as app:
+                listed = [name for name in app.unrestrictedTraverse(top).objectIds() if name.startswith(self.name)]
+            found = [item["id"] for item in rest("GET", f"{top}/@search?path.depth=1&metadata_fields=id")["items"]]
+            self.assertCountEqual(listed, [self.name + suffix for suffix in expected])
+            self.assertCountEqual([name for name in found if name.startswith(self.name)], listed)
+            for name in listed:
+                request("GET", f"{top}/{name}/@@download", accept="*/*")
+
+    # The images are live at another path, but were not moved out: removing them would affect all languages.
+    def test_language_is_as_it_was(self) -> None:
+        folder = add(f"{self.en}/assets/folder", "Folder")
+        add_image(f"{self.en}/assets/folder/inner", relatedItems=[self.uid])
+        add(f"{self.en}/{self.name}", text=link(folder), relatedItems=[self.uid])
+        add(f"{self.fr}/{self.name}", relatedItems=[self.uid.replace("-en", "-fr")])
+
+        def summary() -> dict[str, Any]:
+            entries = tool_state("/Languages").items()
+            return {f"{path} {key}": entry.get(key) for path, entry in entries for key in ("intid", "from_id", "to_id")}
+
+        before = summary()
+        for path in self.fr, self.french_assets, self.en:
+            rest("DELETE", path)
+            self.expect(0, f"items returned to {path}\n$", path, "-yes")
+            self.assert_assets("")
+            self.assertEqual(set(summary().items()) ^ set(before.items()), set(), path)
+
+    def test_guard_alone_saves_the_assets(self) -> None:
+        rest("DELETE", self.fr)
+        with mock.patch("zeoraid.undelete._restore.Attempt.sharers", return_value=[]):
+            self.refused(f"would remove .*{self.en}/assets/", self.fr)
+        self.expect(0, "returned", self.fr, "-yes")
+        self.assert_assets("")
+
+    def test_guard_reads_the_mounted_catalog(self) -> None:
+        add(f"{self.fr}/{self.name}")
+        rest("DELETE", f"{self.fr}/{self.name}")
+        with self.fault(lambda site: site.catalog.uncatalog_object(self.en)):
+            self.refused(f"the entry of {self.en} in /Languages/portal_catalog", f"{self.fr}/{self.name}")
+
+    def test_later_changes_to_the_assets_stay(self) -> None:
+        for suffix in "-deleted", "-moved":
+            add_image(f"{self.en}/{self.image}{suffix}")
+        rest("DELETE", self.fr)
+        add_image(f"{self.en}/{self.image}-new")
+        rest("PATCH", f"{self.en}/{self.image}", {"title": "Edited"})
+        add(f"{self.en}/{self.name}-page", text=link({"UID": self.uid}))  # gives the image a new intid
+        rest("DELETE", f"{self.en}/{self.image}-deleted")
+        rest("POST", f"{self.en}/@move", {"source": f"{self.en}/{self.image}-moved"})
+        page = tool_state(f"{self.en}/{self.name}-page")
+        self.expect(1, "-deleted is no longer among.*\n.*-moved is at", self.fr, "-yes")
+        self.assert_assets("", "-new")
+        self.assertEqual(rest("GET", f"{self.french_assets}/{self.name}")["title"], "Edited")
+        self.assertEqual(tool_state(f"{self.en}/{self.name}-page"), page)
+        self.expect(0, "1 item returned", f"{self.en}/{self.image}-deleted", "-yes")
+        self.assert_assets("", "-new", "-deleted")
+
+    def test_other_name(self) -> None:
+        rest("DELETE", self.french_assets)
+        self.expect(0, f"returned to {self.fr}/old\n", self.french_assets, "-as", "old", "-yes")
+        request("GET", f"{self.en}/{self.image}/@@download", accept="*/*")
+        self.assertEqual(rest("GET", f"{self.fr}/old/@search?id={self.name}")["items_total"], 1)
+        rest("PATCH", f"{self.fr}/old", {"id": self.french_assets.rpartition("/")[2]})
+
+    def test_all_languages(self) -> None:
+        with script("Languages") as app:
+            app.Languages.manage_delObjects(["en", "fr"])
+        self.expect(0, "(?s)returned.*returned", "-tid", last_tid(), "-yes")
+        self.assert_assets("")
+        for change in add_image, lambda path: rest("PATCH", path, {"title": "Edited"}):
+            rest("DELETE", self.fr)
+            change(f"{self.en}/{self.image}-new")
+            rest("DELETE", self.en)
+            self.refused("then deleted again\n.*later deletion first", self.fr)
+            self.expect(0, "(?s)returned.*returned", self.en, self.fr, "-yes")
+            self.assert_assets("", "-new")
+
+
 class WholeSite(Case):
     def test_site_is_as_it_was(self) -> None:
         self.full_folder()
@@ -729,6 +952,14 @@ class AfterAPack(Case):
         pack()
         self.assert_state(before)
         rest("GET", "/Plone/work-after-the-backup")
+
+    def test_catalog_returns(self) -> None:
+        with script() as app:
+            app.unrestrictedTraverse(self.top).manage_addProduct["ZCatalog"].manage_addZCatalog("news", "News")
+        with script() as app:
+            app.unrestrictedTraverse(self.top).manage_delObjects(["news"])
+        pack()
+        self.expect(0, "1 item returned", self.news, "-source", str(DIR / "Data.fs.old"), "-yes")
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
 
@@ -14,14 +15,16 @@ import transaction
 from Acquisition import aq_base, aq_chain, aq_inner
 from persistent import Persistent
 from ZODB._compat import PersistentPickler
+from ZODB.serialize import referencesf
 from zope.component import queryUtility
 
 from ._history import Deletion
 from ._records import Records
 from ._text import Refused
-from ._tree import Path, Tree, attribute, child, children, join, optional, split
+from ._tree import Path, Tree, attribute, child, children, join, optional, split, walk
 
 UID = "_plone.uuid"
+COMMENTS = "plone.app.discussion:conversation"
 LINK = "isReferencing"  # the name of the relations that Plone derives from links in text
 
 
@@ -57,21 +60,53 @@ def source_of(relations: Any, token: int) -> int:
     return next(iter(relations.getValueTokens("from_id", token) or ()), 0)
 
 
+def ends_of(relations: Any, token: int) -> tuple[Any, ...]:
+    """Return the name, the source and the target with which a catalog has a relation."""
+    return tuple(next(iter(relations.getValueTokens(name, token) or ()), None) for name in ("from_attribute", "from_id", "to_id"))
+
+
+def relates(relations: Any, source_id: int, name: str, target_id: int) -> bool:
+    tokens = relations.findRelationTokens({"from_id": source_id})
+    return any(ends_of(relations, token) == (name, source_id, target_id) for token in tokens)
+
+
+def links(source: Any) -> dict[int, Any]:
+    """Return a new relation for each link in an item's text, by the intid of its target."""
+    adapter = optional("plone.app.linkintegrity.interfaces", "IRetriever")
+    if adapter is None or (retriever := adapter(source, None)) is None:
+        return {}
+    resolve = optional("plone.app.linkintegrity.handlers", "getObjectsFromLinks")
+    return {relation.to_id: relation for relation in resolve(source, retriever.retrieveLinks())}
+
+
+def count_comments(item: Any) -> int:
+    return len(attribute(item, "__annotations__", {}).get(COMMENTS, ()))
+
+
+def dump(value: Any) -> bytes:
+    """Return a pickle that is the same for equal values in different connections."""
+    out = io.BytesIO()
+    pickler = PersistentPickler(lambda obj: obj._p_oid if issubclass(type(obj), Persistent) else None, out, 3)
+    pickler.fast = True  # otherwise the result depends on which equal values are identical
+    pickler.dump(value)
+    return out.getvalue()
+
+
 def changed_attributes(old: Any, new: Any) -> set[str]:
     """Compare two states of an object that belong to different connections."""
-
-    def dump(value: Any) -> bytes:
-        out = io.BytesIO()
-        pickler = PersistentPickler(lambda obj: obj._p_oid if isinstance(obj, Persistent) else None, out, 3)
-        pickler.fast = True  # otherwise the result depends on which equal values are identical
-        pickler.dump(value)
-        return out.getvalue()
-
     a, b = old.__getstate__(), new.__getstate__()
     try:
         return {name for name in {*a, *b} if dump(a.get(name)) != dump(b.get(name))}
     except (ValueError, RecursionError):  # a cycle
         return {*a, *b}
+
+
+@dataclass
+class Shared:
+    """The contents that have several paths, because containers share them."""
+
+    items: set[bytes] = field(default_factory=set)  # the members that stayed live at another path
+    paths: set[Path] = field(default_factory=set)  # where such contents are after the return
 
 
 class Site:
@@ -86,9 +121,10 @@ class Site:
         container: Any,
         path: Path,
         members: dict[Path, bytes],
+        shared: Shared,
     ) -> None:
         self.deletion, self.before, self.after, self.records = deletion, before, after, records
-        self.container, self.path, self.members = container, path, members
+        self.container, self.path, self.members, self.shared = container, path, members, shared
         self.live, self.losses = deletion.database.live, records.losses
         self.catalog = self.tool("portal_catalog")
         self.intids = utility("zope.intid.interfaces", "IIntIds")
@@ -124,7 +160,7 @@ class Site:
         if self.catalog is None or "UID" not in self.catalog.indexes():
             return
         for path, oid in self.members.items():
-            uid = attribute(self.before.get(oid), UID)
+            uid = None if oid in self.shared.items else attribute(self.before.get(oid), UID)
             for brain in self.catalog.unrestrictedSearchResults(UID=uid) if uid else ():
                 other = self.container.unrestrictedTraverse(brain.getPath(), None)
                 if other is not None and getattr(aq_base(other), UID, None) == uid:
@@ -148,10 +184,16 @@ class Site:
         for path, oid in self.members.items():
             key = kind.__new__(kind)
             key.object, key.oid, key.dbname = self.before.get(oid), oid, self.live.db().database_name
-            if (intid := intids.ids.get(key)) is not None:
+            intid = intids.ids.get(key)
+            # Of several paths, an object keeps the one that its intid had.
+            if intid is not None and (intid not in self.old_ids or getattr(intids.refs.get(intid), "path", None) == join(path)):
                 self.old_ids[intid] = path
             self.before.connection.cacheGC()
-        self.records.restore(relation._p_oid for _, relation in self.old_relations("from_id"))
+        outgoing = self.old_relations("from_id")
+        self.records.restore(relation._p_oid for token, relation in outgoing if not self.is_shared(self.old_source(token)))
+
+    def is_shared(self, old_id: int) -> bool:
+        return self.members[self.old_ids[old_id]] in self.shared.items
 
     def versions(self, oid: bytes) -> list[bytes]:
         """Return the oids of the two objects that held an item's versions, if it had any."""
@@ -169,6 +211,11 @@ class Site:
             return
         # An imported copy shares the history. Once the copy is deleted, its versions are purged too.
         used = self.records.changed_since(roots[0])
+        history = self.deletion.database.now().get(roots[0]) if oid in self.shared.items else None
+        if history is not None and (used or history.getLength(False)):  # a live item keeps the versions that it has
+            if history.getLength(False) < history.getLength(True):
+                self.losses.append(f"the version history of {join(path)} has been used since, and keeps that state")
+            return
         if used and (not self.records.has_same_origin(roots[0]) or self.live.get(roots[0]).getLength(False)):
             self.losses.append(f"the version history of {join(path)} has been used since, and keeps that state")
         else:
@@ -179,6 +226,7 @@ class Site:
         self.register_intids()
         self.restore_container()
         self.index()
+        self.index_shared()
         self.restore_relations()
         self.restore_redirects()
         self.restore_rules()
@@ -197,7 +245,7 @@ class Site:
         key = IKeyReference(obj)
         # The events of the deletion can leave an entry behind, with an old path or under a new id.
         left = self.intids.ids.pop(key, None)
-        if left is not None:
+        if left is not None and self.intids.refs.get(left, key) == key:
             self.intids.refs.pop(left, None)
             self.forget_relations(left)
         if wanted in self.intids.refs:
@@ -216,7 +264,13 @@ class Site:
 
     def register_intids(self) -> None:
         for intid, path in self.old_ids.items():
-            self.new_ids[intid] = self.register_intid(self.member(path), intid)
+            obj, present = self.member(path), None
+            if self.is_shared(intid):
+                # The deletion has unregistered it for all of its paths, but a new link registers it again.
+                present = self.intids.queryId(obj)
+                other = self.container.unrestrictedTraverse(getattr(self.old(self.intids).refs.get(intid), "path", None) or "/", None)
+                obj = other if aq_base(other) is aq_base(obj) else obj
+            self.new_ids[intid] = self.register_intid(obj, intid) if present is None else present
 
     def restore_date(self, obj: Any) -> None:
         """Revert the modification date of an object if the deletion has set it, and nothing since."""
@@ -248,7 +302,7 @@ class Site:
             for obj in map(self.member, self.members) if catalog.getId() == "portal_catalog" else ():
                 if hasattr(aq_base(obj), "indexObject"):
                     yield obj
-                    conversation = attribute(aq_base(obj), "__annotations__", {}).get("plone.app.discussion:conversation")
+                    conversation = attribute(aq_base(obj), "__annotations__", {}).get(COMMENTS)
                     yield from conversation.__of__(obj).values() if conversation is not None else ()
             if catalog.getId() != "portal_catalog":
                 self.losses.append(f"the catalog {join(catalog.getPhysicalPath())} is not updated")
@@ -262,16 +316,48 @@ class Site:
                 yield obj
 
     def index(self) -> None:
-        queue = optional("Products.CMFCore.indexing", "getQueue")
         for catalog in catalogs(self.container):
-            for count, obj in enumerate(self.indexed(catalog), 1):
-                if aq_base(catalog) is aq_base(self.catalog) and queue:
+            self.enter(catalog, self.indexed(catalog))
+
+    def enter(self, catalog: Any, objects: Iterator[Any]) -> None:
+        queue = optional("Products.CMFCore.indexing", "getQueue")
+        for count, obj in enumerate(objects, 1):
+            if aq_base(catalog) is aq_base(self.catalog) and queue:
+                if self.claims_uid(obj):
                     # The queue also feeds external search engines. Plone's indexObject would set the date.
                     queue().index(obj)
-                else:
-                    catalog.catalog_object(obj, join(obj.getPhysicalPath()))
-                if count % 500 == 0:
-                    self.flush()
+            else:
+                catalog.catalog_object(obj, join(obj.getPhysicalPath()))
+            if count % 500 == 0:
+                self.flush()
+
+    def claims_uid(self, obj: Any) -> bool:
+        """Report whether an object can be indexed under its UID, and refuse a returning one that cannot.
+
+        In shared contents, the UID depends on the path, so it is known only once the item is attached.
+        """
+        adapter, index = optional("plone.uuid.interfaces", "IUUID"), self.catalog._catalog.indexes.get("UID")
+        uid = adapter(obj, None) if adapter and index is not None and self.shared.paths else None
+        rid = index._index.get(uid) if uid else None
+        path, other = obj.getPhysicalPath(), self.catalog.getpath(rid) if isinstance(rid, int) else None
+        if other is None or split(other) == path or split(other)[: len(self.path)] == self.path:
+            return True
+        if adapter(self.container.unrestrictedTraverse(other, None), None) != uid:
+            return True
+        if path[: len(self.path)] == self.path:
+            raise Refused(f"{join(path)} would have the UID of {other}", "links could then lead to either; use the live item")
+        return False
+
+    def index_shared(self) -> None:
+        """Index shared contents at all of their paths. Plone has unindexed them at all, and some may be new."""
+        if not self.shared.paths or self.catalog is None:
+            return
+        now, uids = self.deletion.database.now(), self.catalog._catalog.uids
+        for top in sorted(self.shared.paths):
+            self.flush()
+            missing = [path for obj in now.chain(top)[-1:] for path, _ in walk(top, obj) if join(path) not in uids]
+            objects = map(self.container.unrestrictedTraverse, missing)
+            self.enter(self.catalog, (obj for obj in objects if hasattr(aq_base(obj), "indexObject")))
 
     def old_relations(self, end: str) -> Iterator[tuple[int, Any]]:
         """Yield the intid and the old state of each relation that had a member at that end."""
@@ -285,15 +371,21 @@ class Site:
         if self.old(self.relations) is None:
             return
         for old_id, intid in self.new_ids.items():
-            if old_id == intid:  # the events of the deletion can leave relations behind
+            if old_id == intid and not self.is_shared(old_id):  # the events of the deletion can leave relations behind
                 self.forget_relations(intid)
             # Items that have returned earlier still point here.
             for token in list(self.relations.findRelationTokens({"to_id": intid})):
                 if token in self.intids.refs and self.resolve(source_of(self.relations, token)) is not None:
                     self.relations.index_doc(token, self.intids.getObject(token))
         for token, old in self.old_relations("from_id"):
-            relation = self.live.get(old._p_oid)
             source = self.old_source(token)
+            if self.is_shared(source):
+                self.restore_shared_relation(token, old)
+                continue
+            if self.records.in_use(old._p_oid):
+                self.lose(token, old, source, "belongs to another item now", always=True)
+                continue
+            relation = self.live.get(old._p_oid)
             if attribute(relation, "_from_id") not in (None, self.new_ids[source]):
                 relation._from_id = self.new_ids[source]
             if old.to_id in self.new_ids:
@@ -305,16 +397,43 @@ class Site:
             if self.old_source(token) not in self.old_ids and not self.restore_incoming(token, old):
                 self.lose(token, old, self.old_source(token), "is gone: its source was changed or deleted")
 
+    def restore_shared_relation(self, token: int, old: Any) -> None:
+        """Register a relation of a live member again, unless an editor has removed it since."""
+        source_id, target_id = self.new_ids[self.old_source(token)], self.new_ids.get(old.to_id, old.to_id)
+        source = self.resolve(source_id)
+        if source is None or target_id is None or relates(self.relations, source_id, old.from_attribute, target_id):
+            return
+        if old.from_attribute == LINK:
+            self.restore_link(source, self.old_source(token), target_id)
+        elif old._p_oid in referencesf(self.records.current(source._p_oid)[0]):
+            relation = self.live.get(old._p_oid)
+            if relation.to_id in (None, old.to_id) and aq_base(attribute(relation, "__parent__")) is aq_base(source):
+                relation._from_id, relation.to_id = source_id, target_id
+                relation.__dict__.pop("_broken_to_path", None)
+                self.relations.index_doc(self.register_intid(relation, token), relation)
+
+    def restore_link(self, source: Any, old_id: int, target_id: int) -> None:
+        """Add the relation for a link, if the text still has it. Plone's handler would replace all of them."""
+        source_id, found = self.intids.getId(source), links(source)
+        if target_id not in found:
+            return
+        optional("z3c.relationfield.event", "_setRelation")(source, LINK, found[target_id])
+        # While the target was missing, Plone has resolved the link to a container instead.
+        for token in list(self.relations.findRelationTokens({"from_id": source_id})):
+            name, _, other = ends_of(self.relations, token)
+            if name == LINK and other is not None and other not in found and not relates(self.old(self.relations), old_id, LINK, other):
+                self.relations.unindex_doc(token)
+
     def old_source(self, token: int) -> int:
         return source_of(self.old(self.relations), token)
 
-    def lose(self, token: int, old: Any, other_id: int, reason: str) -> None:
+    def lose(self, token: int, old: Any, other_id: int, reason: str, always: bool = False) -> None:
         """List a relation, unless it returns with the item at its other end."""
         refs = self.old(self.intids).refs
         if other_id not in refs:  # it was broken before
             return
         source, target, other = (getattr(refs.get(i), "path", None) for i in (self.old_source(token), old.to_id, other_id))
-        if not any(f"{other}/".startswith(f"{join(path)}/") for path in self.deletion.together):
+        if always or not any(f"{other}/".startswith(f"{join(path)}/") for path in self.deletion.together):
             self.losses.append(f"the relation {old.from_attribute} from {source} to {target} {reason}")
 
     def restore_incoming(self, token: int, old: Any) -> bool:
@@ -329,12 +448,10 @@ class Site:
                 relation.to_id = target_id
                 relation.__dict__.pop("_broken_to_path", None)
                 self.relations.index_doc(token, relation)
-        query = {"from_id": source_id, "to_id": target_id, "from_attribute": old.from_attribute}
-        update_links = optional("plone.app.linkintegrity.handlers", "modifiedContent")
-        if update_links and old.from_attribute == LINK and not list(self.relations.findRelationTokens(query)):
-            update_links(source, None)
+        if old.from_attribute == LINK and not relates(self.relations, source_id, LINK, target_id):
+            self.restore_link(source, source_id, target_id)
         self.restore_source(source)
-        return bool(list(self.relations.findRelationTokens(query)))
+        return relates(self.relations, source_id, old.from_attribute, target_id)
 
     def restore_source(self, source: Any) -> None:
         """Take back the edit and the versions that Plone records for a page when its relation breaks."""
@@ -384,7 +501,10 @@ class Site:
                 self.losses.append(f"{name} is a working copy, whose check-out the deletion has canceled")
             if catalog and isinstance(obj, catalog) and self.path != self.deletion.path:
                 self.losses.append(f"the catalog {name} holds the old paths; rebuild it")
-            if translated and (group := attribute(obj, "_plone.tg")):
+            if oid in self.shared.items:
+                if count_comments(obj) < count_comments(self.before.get(oid)):
+                    self.losses.append(f"the comments on {name} were deleted at all of its paths")
+            elif translated and attribute(obj, "language") and (group := attribute(obj, "_plone.tg")):
                 language = attribute(obj, "language", "")
                 if len(self.catalog.unrestrictedSearchResults(TranslationGroup=group, Language=language)) > 1:
                     self.losses.append(f"{name} is no longer the only translation into its language")

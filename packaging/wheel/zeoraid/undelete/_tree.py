@@ -7,7 +7,7 @@ acquisition, which could return an object from elsewhere or open a mounted datab
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any, Tuple
 
@@ -70,12 +70,17 @@ def child(container: Any, name: str) -> Any:
     return item if hasattr(item, "_p_oid") else None
 
 
-def walk(path: Path, top: Any) -> Iterator[tuple[Path, Any]]:
-    """Yield top and everything in it, each container before its contents. Only containers are loaded."""
+def walk(path: Path, top: Any, visit: Callable[[Path, Any], None] | None = None) -> Iterator[tuple[Path, Any]]:
+    """Yield top and everything in it, each container before its contents.
+
+    Only containers are loaded, and visit is called with each while it is.
+    """
     yield path, top
     queue, seen = deque([(path, top)]), {top._p_oid}
     while queue:
         path, container = queue.popleft()
+        if visit and is_container(container):
+            visit(path, container)
         for name, item in children(container):
             yield (*path, name), item
             if is_container(item) and item._p_oid not in seen:
@@ -116,6 +121,6 @@ class Tree:
     def holds(self, path: Path, oid: bytes) -> bool:
         return any(obj._p_oid == oid for obj in self.chain(path)[-1:])
 
-    def walk(self) -> Iterator[tuple[Path, Any]]:
+    def walk(self, visit: Callable[[Path, Any], None] | None = None) -> Iterator[tuple[Path, Any]]:
         for path, top in self.tops.items():
-            yield from walk(path, top)
+            yield from walk(path, top, visit)
