@@ -18,6 +18,7 @@
 package btrees
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -92,15 +93,19 @@ func MergePython2(old, committed, updated []byte) ([]byte, error) {
 
 func mergeRecords(rules rules, old, committed, updated []byte) ([]byte, error) {
 	var records [3]*record
+	var unread error
 	for i, data := range [3][]byte{old, committed, updated} {
-		r, err := read(data)
-		if err != nil {
+		var err error
+		if records[i], err = read(data); IsFinal(err) {
 			return nil, err
 		}
-		records[i] = r
-		if r.class != records[0].class {
-			return nil, errors.New("the class of the object has changed")
-		}
+		unread = cmp.Or(unread, err)
+	}
+	if records == [3]*record{} {
+		return nil, unread
+	}
+	if unread != nil || records[1].class != records[0].class || records[2].class != records[0].class {
+		return nil, finalError{errors.New("the class of the object has changed")} // Python would keep that of updated
 	}
 	state, err := mergeStates(rules, records[0].class, records[0].state, records[1].state, records[2].state)
 	if err != nil {
@@ -111,7 +116,7 @@ func mergeRecords(rules rules, old, committed, updated []byte) ([]byte, error) {
 	for _, r := range records[1:] {
 		// Python 3 translates names such as __builtin__.set only in the older protocols.
 		if protocol == 3 && r.protocol < 3 && r.state.global {
-			return nil, errors.New("the records mix the class names of Python 2 and 3")
+			return nil, finalError{errors.New("the records mix the class names of Python 2 and 3")}
 		}
 	}
 	return write(protocol, records[2].meta, state), nil

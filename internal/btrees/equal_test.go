@@ -194,8 +194,24 @@ func TestValuesThatAreNotUnderstoodAreNotMerged(t *testing.T) {
 		strings.Repeat("}N", 60) + "N" + strings.Repeat("s", 60): "too deeply nested",
 	} {
 		old := bucketWith("K\x01}K\x01" + ref8 + "s")
-		if _, err := Merge(old, bucketWith("K\x01"+value), old); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%.60q: %v, want %q", value, err, want)
+		if _, err := Merge(old, bucketWith("K\x01"+value), old); !IsFinal(err) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%.60q: %v, want %q as a final error", value, err, want)
+		}
+	}
+}
+
+func TestAClientIsNotAskedToMergeAChangeOfClass(t *testing.T) {
+	t.Parallel()
+	plain := bucketWith("K\x01N")
+	for _, class := range []string{"app\nFolder", "BTrees.LOBTree\nLOBucket"} {
+		other := bytes.Replace(plain, []byte("BTrees.IOBTree\nIOBucket"), []byte(class), 1)
+		for _, records := range [][3][]byte{{plain, other, plain}, {other, plain, other}} {
+			if _, err := Merge(records[0], records[1], records[2]); !IsFinal(err) {
+				t.Errorf("%q: %v", records, err)
+			}
+		}
+		if _, err := Merge(other, other, other); IsFinal(err) {
+			t.Errorf("%q stays: %v", class, err)
 		}
 	}
 }
@@ -209,7 +225,7 @@ func TestPython2NamesAreNotWrittenInProtocol3(t *testing.T) {
 	if _, err := Merge(old, committed, older("K\x01NK\x03N")); err != nil {
 		t.Errorf("one protocol: %v", err)
 	}
-	if got, err := Merge(old, committed, bucketWith("K\x01NK\x03N")); err == nil {
+	if got, err := Merge(old, committed, bucketWith("K\x01NK\x03N")); !IsFinal(err) {
 		t.Errorf("two protocols: %q", got)
 	}
 }

@@ -41,13 +41,12 @@ type reader struct {
 	pushed int
 }
 
+// read parses a record. An error is final if the record is of a BTrees class, because any change may
+// hide in a state that cannot be read.
 func read(data []byte) (*record, error) {
 	data, err := pickleref.Plain(data)
 	if err != nil {
 		return nil, err
-	}
-	if len(data) > maxBytes {
-		return nil, errors.New("the record is too long")
 	}
 	m := &reader{data: data, memo: make(map[uint32]*value)}
 	r := &record{}
@@ -57,12 +56,15 @@ func read(data []byte) (*record, error) {
 	if r.class, err = classOfMeta(r.meta); err != nil { // rejects most other classes before their state is read
 		return nil, err
 	}
+	if len(data) > maxBytes {
+		return nil, finalError{errors.New("the record is too long")}
+	}
 	second, state, err := m.run()
 	if err != nil {
-		return nil, err
+		return nil, finalError{err}
 	}
 	if second != r.protocol || len(m.data) > 0 {
-		return nil, errors.New("the record is not two pickles of the same protocol")
+		return nil, finalError{errors.New("the record is not two pickles of the same protocol")}
 	}
 	r.state = state
 	return r, nil
