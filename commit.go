@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
+	"github.com/zeoraid/raidstorage/internal/blobundo"
 	"github.com/zeoraid/raidstorage/internal/multi"
 )
 
@@ -61,13 +62,29 @@ func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
 		t.end()
 		return Vote{}, err
 	}
+	undone := t.undosToCheck() // after setVoted, Close may release the log
 	if !t.m.pipeline.setVoted(t) {
 		t.m.abortAll(ctx, t.voters)
 		t.m.pipeline.unlock()
 		t.end()
 		return Vote{}, ErrClosed
 	}
+	if err := blobundo.Check(ctx, t.m, v.Last, undone); err != nil {
+		_ = t.Abort(ctx) // it cannot fail
+		return Vote{}, err
+	}
 	return v, nil
+}
+
+// undosToCheck returns the transactions that t undoes. A caller that supplies the tid gets the
+// backends' answer, because it may be a mirror that compares it with others.
+func (t *mirrorTxn) undosToCheck() (tids []TID) {
+	for i := range t.log.ops {
+		if o := &t.log.ops[i]; o.kind == opUndo && !t.explicit {
+			tids = append(tids, o.serial)
+		}
+	}
+	return tids
 }
 
 // lock carries out the steps of the vote up to the acquisition of the commit slot.
