@@ -56,6 +56,8 @@ type Config struct {
 	// commits the root object again, even at a first start, because ZEO clients refuse a
 	// server whose last transaction is older than one that they have seen.
 	//
+	// Open refuses a forced backend that holds no data, if another backend does or may.
+	//
 	// A forced start is logged and stored in the membership record, and applies only once.
 	// The same names have no further effect until the mirror has been opened without Force.
 	// In a cluster (see [Termed]), the record does not show how each host was started, so
@@ -119,6 +121,7 @@ type Config struct {
 	// missing.
 	TempDirs []string
 	disks    *tempdir.Disks // free space of TempDirs
+	named    bool           // Name was given
 
 	// Clock is the source of tids and timestamps. The default is [time.Now]. Deadlines
 	// always use package time.
@@ -250,6 +253,7 @@ func (c Config) withDefaults() Config {
 	c.Backends = slices.Clone(c.Backends)
 	c.Force = slices.Clone(c.Force)
 	c.TempDirs, c.disks = slices.Clone(c.TempDirs), new(tempdir.Disks)
+	c.named = c.Name != ""
 	setDefault(&c.Name, "mirror")
 	n := 0
 	for _, b := range c.Backends {

@@ -357,6 +357,11 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	if away || source == nil {
 		return st.refuseFirst(ctx, "all backends must be reachable at the first start: check that each disk is mounted and each server is running", nil)
 	}
+	if len(m.cfg.Force) > 0 {
+		if err := st.checkNotBlank(ctx, candidate{s: source}); err != nil {
+			return err
+		}
+	}
 	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
 	next.Members = m.names() // none is marked new, because they are compared here
 	next.setMembers(m.backends, nil)

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
 // Config.Force lets an operator choose the authoritative log. It applies even if startup would
@@ -55,6 +56,15 @@ func (st *startup) restart(ctx context.Context) error {
 // force returns the names in Force, sorted and without duplicates.
 func (st *startup) force() []string {
 	return slices.Compact(slices.Sorted(slices.Values(st.m.cfg.Force)))
+}
+
+// forceName returns the argument of -force that selects the named backend of this mirror alone. A bare
+// name would also select the backends of that name in a server's other mirrors (rule O6).
+func (m *Mirror) forceName(backend string) string {
+	if m.cfg.named {
+		backend = m.cfg.Name + "/" + backend
+	}
+	return plaintext.Typed(backend)
 }
 
 // forceWasApplied reports whether force was applied at an earlier start and has not been requested
@@ -144,6 +154,9 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 		return next, st.refuse(ctx, fmt.Errorf("cannot read all forced backends (%s)", strings.Join(force, ", ")))
 	}
 	keep := slices.MaxFunc(in, func(a, b candidate) int { return cmp.Compare(a.end(), b.end()) })
+	if err := st.checkNotBlank(ctx, keep); err != nil {
+		return next, err
+	}
 	for _, c := range in {
 		if own, err := st.holdsMore(ctx, c, keep, st.lastOwnTID()); err != nil {
 			return next, err

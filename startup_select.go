@@ -227,7 +227,7 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 		m.ledger.doubtful[c.s.b] = c.end()
 		reason := fmt.Sprintf("backend ends at %s and is either outdated or diverged, "+
 			"which cannot be determined because the other backends were packed since; recover it with rollback to overwrite it, "+
-			"or restart with -force %s if it is a backup that you want to restore", formatTime(c.end()), name)
+			"or restart with -force %s if it is a backup that you want to restore", formatTime(c.end()), m.forceName(name))
 		m.cfg.Logger.Warn("backend will not be resynced automatically", "backend", name, "storage", c.s.storage.Name(), "reason", reason)
 		c.s.b.setReason(reason)
 	}
@@ -456,7 +456,7 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.rank(a), st.rank(b)))
 		})
 		e.Hint += fmt.Sprintf("\nTo continue without it, start once with -force %s (Config.Force), the most recent available backend: "+
-			"clients lose all transactions that it is missing.\n%s", best.name(), rollbackHint)
+			"clients lose all transactions that it is missing.\n%s", st.m.forceName(best.name()), rollbackHint)
 	}
 	return e
 }
@@ -508,7 +508,7 @@ func (st *startup) refuseDiverged(ctx context.Context, copies []candidate) error
 	for _, c := range copies {
 		e.Backends[c.name()] = st.describe(ctx, c, copies)
 	}
-	e.Hint = fmt.Sprintf("No backend was changed. Start once with %s (Config.Force) to continue with that backend's log.\n%s", forceChoices(copies), rollbackHint)
+	e.Hint = fmt.Sprintf("No backend was changed. Start once with %s (Config.Force) to continue with that backend's log.\n%s", st.forceChoices(copies), rollbackHint)
 	return e
 }
 
@@ -522,16 +522,16 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 	if len(copies) > 0 {
 		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that backend.\nThe other backends lose nothing: "+
 			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
-			"a different database is left unchanged and stays out of the mirror", forceChoices(copies))
+			"a different database is left unchanged and stays out of the mirror", st.forceChoices(copies))
 	}
 	return e
 }
 
 // forceChoices lists the -force flags that select each of copies.
-func forceChoices(copies []candidate) string {
+func (st *startup) forceChoices(copies []candidate) string {
 	names := make([]string, len(copies))
 	for i, c := range copies {
-		names[i] = "-force " + c.name()
+		names[i] = "-force " + st.m.forceName(c.name())
 	}
 	slices.Sort(names)
 	return strings.Join(names, " or ")

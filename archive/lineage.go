@@ -28,9 +28,6 @@ const (
 	Current                   // it has that transaction, or has been packed beyond it
 )
 
-// initialDescription is that of the transaction with which ZODB creates the root object.
-const initialDescription = "initial database creation"
-
 // maxCompared limits how many transactions of a source are looked up in one segment.
 const maxCompared = 10000
 
@@ -92,7 +89,7 @@ func (a *Archive) timelinesWithData(ctx context.Context, sv *survey) (held []*hi
 			if err != nil && !isLost(err) {
 				return nil, err
 			}
-			if err == nil && c.entries[0].Description == initialDescription {
+			if err == nil && c.entries[0].Description == compare.InitialDescription {
 				continue
 			}
 		}
@@ -107,7 +104,7 @@ func firstData(ctx context.Context, s storage.Storage) (storage.Meta, error) {
 		if err != nil {
 			return storage.Meta{}, err
 		}
-		if string(txn.Description) != initialDescription {
+		if string(txn.Description) != compare.InitialDescription {
 			return storage.Meta{TID: txn.TID, Status: txn.Status}, nil
 		}
 	}
@@ -143,7 +140,7 @@ func (a *Archive) shares(ctx context.Context, seg segment, s storage.Storage) (b
 		if err != nil {
 			return false, fmt.Errorf("read %s: %v", s.Name(), err) // not %w: it must not pass for a lost segment
 		}
-		if e := stored[txn.TID]; e != nil && e.Description != initialDescription {
+		if e := stored[txn.TID]; e != nil && e.Description != compare.InitialDescription {
 			if m := e.meta(); slices.Equal(m.User, txn.User) && slices.Equal(m.Description, txn.Description) {
 				return true, nil
 			}

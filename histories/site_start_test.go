@@ -1,12 +1,14 @@
 package histories_test
 
 import (
+	"context"
 	"errors"
 	"math/rand/v2"
 	"slices"
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/memstorage"
 )
 
 // This file checks how a start treats the storages that it finds.
@@ -92,16 +94,21 @@ func (r *siteRun) decide(rng *rand.Rand, logs map[*siteDisk][]string) {
 		return // an operator checks the disks first
 	}
 	d := r.pick(rng)
-	for other, log := range logs {
-		if len(logs[d]) == 0 && len(log) > 0 { // an operator would not choose an empty disk over a filled one
-			d = other
+	if i := slices.IndexFunc(r.disks, func(other *siteDisk) bool { return len(logs[other]) > 0 }); i >= 0 && len(logs[d]) == 0 {
+		if isEmpty(d.store) && r.start(d.name) == nil { // the operator slips, and then chooses a filled disk
+			r.failf("the empty disk %s has replaced the database on %s", d.name, r.disks[i].name)
+			return
 		}
+		d = r.disks[i]
 	}
 	if d.down {
 		return
 	}
 	err := r.start(d.name)
 	r.note("start with Force %s: %v", d.name, propShort(err))
+	if err != nil && isEmpty(d.store) && slices.ContainsFunc(r.disks, func(other *siteDisk) bool { return other.down || !isEmpty(other.store) }) {
+		return // another disk may hold the database (rule O5)
+	}
 	if err != nil {
 		r.failf("a start that is forced to trust %s is refused: %w", d.name, err)
 		return
@@ -119,4 +126,9 @@ func (r *siteRun) decide(rng *rand.Rand, logs map[*siteDisk][]string) {
 		t.gone, t.lost = !slices.ContainsFunc(kept, func(l propLogged) bool { return l.id == id }), false
 		t.old, t.was = false, t.mayBeDropped()
 	}
+}
+
+func isEmpty(s *memstorage.Storage) bool {
+	last, err := s.Another("witness").LastTID(context.Background())
+	return last == 0 && err == nil
 }
