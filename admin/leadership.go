@@ -68,9 +68,8 @@ func noCluster() Failure {
 
 // awaitLeader waits until a wanted host is the leader. The timeout is suspended while this host is
 // taking over, which can require reading a whole backend; the cluster abandons a takeover that
-// makes no progress. awaitLeader fails at once if settled, which may be nil, reports that another
-// host will remain the leader.
-func (s *Server) awaitLeader(ctx context.Context, wanted func(name string) bool, settled func(context.Context, cluster.Leader) bool) error {
+// makes no progress. awaitLeader fails at once if failed, which may be nil, returns an error.
+func (s *Server) awaitLeader(ctx context.Context, wanted func(name string) bool, failed func(cluster.Status) error) error {
 	late := time.NewTimer(electionTimeout)
 	defer late.Stop()
 	ticker := time.NewTicker(pollInterval)
@@ -84,8 +83,10 @@ func (s *Server) awaitLeader(ctx context.Context, wanted func(name string) bool,
 		if wanted(st.Leader.Name) && st.Role == cluster.TakingOver {
 			late.Reset(electionTimeout)
 		}
-		if settled != nil && settled(ctx, st.Leader) {
-			return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " took over first and is serving clients")
+		if failed != nil {
+			if err := failed(st); err != nil {
+				return err
+			}
 		}
 		select {
 		case <-ticker.C:
@@ -117,6 +118,12 @@ type DelayedForcer interface {
 	ForceAfter(term uint64)
 }
 
+// forceRefuser is an optional interface of a [ClusterMember].
+type forceRefuser interface {
+	// ForceRefusal returns why a forced takeover was refused after since, or nil.
+	ForceRefusal(since time.Time) error
+}
+
 // forceLead forces this host to lead, unless another host is serving clients.
 func (s *Server) forceLead(q *request) {
 	me := s.cfg.Cluster
@@ -142,6 +149,7 @@ func (s *Server) forceLead(q *request) {
 		return
 	}
 	q.run(s.ctx, nil, "this host is now the leader", func(ctx context.Context, j *job) {
+		requested := time.Now()
 		if occupied {
 			waiting, cancel := context.WithCancel(ctx)
 			defer cancel()
@@ -153,8 +161,23 @@ func (s *Server) forceLead(q *request) {
 		} else {
 			me.Force()
 		}
-		j.err = s.awaitLeader(ctx, func(name string) bool { return name == s.cfg.Host }, s.isReady)
+		j.err = s.awaitLeader(ctx, func(name string) bool { return name == s.cfg.Host },
+			func(st cluster.Status) error { return s.forceFailure(ctx, st, requested) })
 	})
+}
+
+// forceFailure returns why the forced takeover that was requested at the given time has failed, or nil.
+func (s *Server) forceFailure(ctx context.Context, st cluster.Status, requested time.Time) error {
+	// The request is withdrawn when the takeover has ended. Until then, a new one would be lost.
+	if host, ok := s.cfg.Cluster.(forceRefuser); ok && st.Role != cluster.TakingOver {
+		if err := host.ForceRefusal(requested); err != nil {
+			return &storage.InvalidError{Op: "forced takeover", Reason: err.Error()}
+		}
+	}
+	if s.isReady(ctx, st.Leader) {
+		return errors.New("leadership transfer failed: host " + oneLine(st.Leader.Name) + " took over first and is serving clients")
+	}
+	return nil
 }
 
 // awaitTermEnd waits until leader's term is over. It fails if the leader turns out to be alive.

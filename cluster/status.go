@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -208,6 +210,9 @@ func (r *Runner) recordTermEnd(t *Tenure, cause, err error) {
 	r.mu.Lock()
 	r.tenure = nil
 	r.status.Leader = Leader{}
+	if errtype.Is[*opening.LossError](err) { // the operator has seen the refusal, and has not used up Config.Force
+		r.force.active = false
+	}
 	switch {
 	case cause != nil:
 		r.failures = 0

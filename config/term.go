@@ -14,6 +14,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -99,6 +101,7 @@ func (o *Opened) openMirrors(ctx context.Context, all []Storage, configs []raids
 		group.Go(func() { mirrors[i], errs[i] = raidstorage.Open(ctx, configs[i]) })
 	}
 	group.Wait()
+	var refused []string
 	for i, v := range all {
 		if errs[i] == nil {
 			o.Storages[v.Name] = mirrors[i]
@@ -106,6 +109,12 @@ func (o *Opened) openMirrors(ctx context.Context, all []Storage, configs []raids
 		} else if first == nil {
 			first = fmt.Errorf("storage %s: %w", v.Name, errs[i])
 		}
+		if errtype.Is[*raidstorage.StartError](errs[i]) {
+			refused = append(refused, v.Name)
+		}
+	}
+	if errtype.Is[*raidstorage.StartError](first) {
+		return &opening.RefusedError{Mirrors: refused, Err: first}
 	}
 	return first
 }

@@ -98,10 +98,11 @@ func (e env) serve(ctx context.Context, args []string) int {
 		return exitUnknown
 	}
 	exact := strings.Contains(f.force, "/")
+	unqualified := slices.DeleteFunc(strings.Split(f.force, ","), func(name string) bool { return name == "" || strings.Contains(name, "/") })
 	f.force = "" // it applies to this start, not to reloads
 	return e.serveStatus(daemon.Run(ctx, daemon.Options{
-		Config: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, ForceExact: exact, Election: (*config.Cluster).Seat,
-		Stdout: e.stdout, Stderr: e.stderr,
+		Config: cfg, Load: load, Grace: f.grace, Adopt: f.adopt, Refound: f.refound, ForceExact: exact, UnqualifiedForce: unqualified,
+		Election: (*config.Cluster).Seat, Stdout: e.stdout, Stderr: e.stderr,
 	}))
 }
 

@@ -317,6 +317,7 @@ func TestAgreedConfigurationSurvivesTheLossOfEtcd(t *testing.T) {
 	s.install(s.all, "one")
 	s.wantCommand("one", exitClean, "add host three", "reload")
 	s.awaitStatus("one", "the file of host two differs")
+	commitOne(t, s.ports["one zeo"], 1)
 	two.stop()
 	one.stop()
 	s.election = clustertest.New(time.Minute)

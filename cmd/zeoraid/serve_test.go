@@ -33,7 +33,7 @@ func (s *server) await(t *testing.T, out io.Reader) {
 	t.Helper()
 	lines := bufio.NewReader(out)
 	line, _ := lines.ReadString('\n') // the log explains any failure
-	ready := regexp.MustCompile(`^zeoraid: ready: zeo (\S+), control (\S+), storages (\S+)\n$`).FindStringSubmatch(line)
+	ready := regexp.MustCompile(`^zeoraid: ready: zeo (\S+), control (\S+), storages (.+)\n$`).FindStringSubmatch(line)
 	if ready == nil {
 		t.Fatalf("%q, exit status %d:\n%s", line, s.exitStatus(t), s.log)
 	}
@@ -257,6 +257,7 @@ func TestServeRefusesToStartOnAStaleCopy(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	s, end := startServer(t, serveArgs(dir)...)
+	commitOne(t, s.zeo, 0)
 	if status, _, errs := runContext(t.Context(), "disable", "2", "-admin", s.admin); status != exitClean {
 		t.Fatalf("disable: %d: %s", status, errs)
 	}

@@ -14,11 +14,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
@@ -34,6 +36,8 @@ type Options struct {
 	Adopt bool
 	// ForceExact keeps a forced start of a cluster host from extending to mirrors that it does not name.
 	ForceExact bool
+	// UnqualifiedForce lists the names in -force that name no mirror.
+	UnqualifiedForce []string
 	// Refound replaces the store of an embedded etcd that has lost most of its members.
 	Refound bool
 	// Election returns the leader lock. It is called only if Config has a cluster with an external etcd.
@@ -46,7 +50,9 @@ type Options struct {
 // daemon is a running server process.
 type daemon struct {
 	Options
-	logger *slog.Logger
+	logger  *slog.Logger
+	stop    context.CancelCauseFunc // ends Run after a refusal of the loss check
+	refusal atomic.Pointer[refusal] // of the latest forced takeover that the loss check has refused
 }
 
 // Run serves until ctx is done, and returns nil after a clean shutdown. It returns [ErrHangup] if
@@ -76,13 +82,18 @@ func Run(ctx context.Context, opts Options) error {
 		}
 	})
 	defer stop()
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
 
-	d := &daemon{opts, logger}
+	d := &daemon{Options: opts, logger: logger, stop: fail}
 	run := d.runStandalone
 	if cfg.Cluster != nil {
 		run = d.runHost
 	}
-	if err := run(ctx); err != nil {
+	if err = run(ctx); errtype.Is[*opening.LossError](context.Cause(ctx)) {
+		err = context.Cause(ctx)
+	}
+	if err != nil {
 		lines := ErrorLines(err)
 		logger.Error("server failed", "err", lines[0])
 		for _, line := range lines[1:] {
@@ -99,7 +110,10 @@ func Run(ctx context.Context, opts Options) error {
 // ErrorLines formats an error of [Run] as one or more lines. The reasons why a mirror refuses to
 // start are too long for one line.
 func ErrorLines(err error) []string {
-	refused, ok := errors.AsType[*raidstorage.StartError](err)
+	refused, ok := errors.AsType[interface {
+		error
+		Lines() []string
+	}](err)
 	if !ok {
 		return []string{err.Error()}
 	}

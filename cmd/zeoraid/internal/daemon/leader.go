@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/gateway"
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -93,18 +94,23 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	if !t.ForcedAtStart() { // another host has led since, or -force is left over from an earlier start
 		cfg = cfg.Trusting(noBackends)
 	}
-	env := h.restoreEnv(ctx, cfg, t)
+	env := h.startEnv(ctx, cfg, t)
 	if err := h.yieldToRestorer(ctx, env); err != nil {
 		return nil, t.Notice(err)
 	}
-	if err := h.restoreMissing(ctx, env); err != nil {
-		return nil, t.Notice(err)
+	if err := h.prepareStart(ctx, env); err != nil {
+		return nil, h.noteRefusal(t, err)
 	}
 	opened, err := cfg.OpenTerm(ctx, t, h.exporters, h.logger)
-	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart()) {
-		h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "err", err)
-		cfg = cfg.Trusting(h.localBackends)
-		opened, err = cfg.OpenTerm(ctx, t, h.exporters, h.logger)
+	if refused, ok := errors.AsType[*opening.RefusedError](err); ok && t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart()) {
+		forced, failed := h.forceRefused(ctx, env, refused.Mirrors)
+		if failed != nil {
+			return nil, h.noteRefusal(t, failed)
+		}
+		if forced != nil {
+			h.logger.Warn("forced takeover: mirrors failed to open; discarding commits stored only on other hosts", "trusted", forced.Trusted(), "err", err)
+			opened, err = forced.OpenTerm(ctx, t, h.exporters, h.logger)
+		}
 	}
 	if err != nil {
 		h.explainNoRestore(err)
@@ -114,22 +120,33 @@ func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened,
 	return opened, nil
 }
 
-func (h *host) restoreEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenure) restoreEnv {
-	return restoreEnv{
-		cfg: cfg, forcedTakeover: t.ForcedAnew() && !t.ForcedAtStart(),
-		hasRecord: func(mirror string) (bool, error) {
-			ctx, cancel := context.WithTimeout(ctx, examineTimeout)
-			defer cancel()
-			record, err := t.Register(mirror).Load(ctx)
-			return record.Epoch > 0, err
-		},
+func (h *host) startEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenure) startEnv {
+	store, embedded := h.election.(interface{ Refounded() bool })
+	env := startEnv{
+		cfg: cfg, forcedTakeover: t.ForcedAnew() && !t.ForcedAtStart(), forceAgain: t.ForcedAnew(), refounded: embedded && store.Refounded(),
 		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, t, h.exporters, h.logger) },
 	}
+	env.record = func(mirror string) (*raidstorage.Membership, error) {
+		ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+		defer cancel()
+		var record raidstorage.Membership
+		var err error
+		if t.Forced() {
+			record, err = loadRecord(ctx, t.Register(mirror))
+		} else { // a failover saves the round trip for the checkpoint
+			record, err = t.Register(mirror).Load(ctx)
+		}
+		if record.Epoch == 0 {
+			return nil, err
+		}
+		return &record, err
+	}
+	return env
 }
 
 // yieldToRestorer keeps a host without restore-if-missing from starting a mirror empty that another
 // host would restore.
-func (h *host) yieldToRestorer(ctx context.Context, env restoreEnv) error {
+func (h *host) yieldToRestorer(ctx context.Context, env startEnv) error {
 	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
 	defer cancel()
 	hosts, err := h.election.Hosts(ctx) // the runner may not have polled them yet
@@ -142,21 +159,12 @@ func (h *host) yieldToRestorer(ctx context.Context, env restoreEnv) error {
 			if !strings.HasSuffix(digest, restoreMark) || strings.HasSuffix(own[mirror], restoreMark) || env.forcedTakeover || env.cfg.Trusts() {
 				continue
 			}
-			if recorded, err := env.hasRecord(mirror); !recorded {
+			if record, err := env.record(mirror); record == nil {
 				return cmp.Or(err, fmt.Errorf("storage %s: host %s has restore-if-missing, but this host does not; %s", mirror, other.Name, hintSameFile))
 			}
 		}
 	}
 	return nil
-}
-
-func (h *host) localBackends(m *config.Mirror) (names []string) {
-	for _, b := range m.Members {
-		if b.Host == h.name {
-			names = append(names, b.Name)
-		}
-	}
-	return names
 }
 
 // canCommit reports whether every mirror accepts commits, or is blocked by something that would

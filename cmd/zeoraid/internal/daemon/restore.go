@@ -24,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/background"
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -32,27 +33,14 @@ const (
 	// restoreStall is how long a restore may report no progress before a takeover counts as stalled.
 	// It exceeds the timeout of a request to the store.
 	restoreStall = 15 * time.Minute
-	// examineTimeout bounds the opening of a backend without progress.
-	examineTimeout = 30 * time.Second
 	// withdrawTimeout is short, because a shutdown waits for it.
 	withdrawTimeout    = 3 * time.Second
 	restoreLogInterval = 30 * time.Second
 )
 
-// restoreEnv is what a standalone server and a leader do differently for a restore.
-type restoreEnv struct {
-	cfg       *config.Config
-	hasRecord func(mirror string) (bool, error)
-	backends  func(mirror string) ([]storage.Backend, error)
-	// forcedTakeover means that an operator has asked this host to lead with its own data.
-	forcedTakeover bool
-}
-
 // restorer restores one mirror.
 type restorer struct {
-	restoreEnv
-	name     string
-	local    *config.Mirror // with only the backends of this machine
+	*inventory
 	backup   config.Backup
 	logger   *slog.Logger
 	progress atomic.Pointer[time.Time]
@@ -61,23 +49,27 @@ type restorer struct {
 	target storage.Backend
 }
 
-// restorers returns a restorer for each mirror that has restore-if-missing.
-func (d *daemon) restorers(env restoreEnv) (all []*restorer) {
-	for _, v := range env.cfg.Here() {
-		if m, ok := v.Kind.(*config.Mirror); ok {
-			if i := slices.IndexFunc(m.Backups, func(b config.Backup) bool { return b.RestoreIfMissing }); i >= 0 {
-				all = append(all, &restorer{restoreEnv: env, name: v.Name, local: m, backup: m.Backups[i],
-					logger: d.logger.With("storage", v.Name, "backup", m.Backups[i].Name)})
-			}
+// restorers returns a restorer for each mirror that has restore-if-missing and no membership record.
+func restorers(mirrors []*inventory) (all []*restorer) {
+	for _, inv := range mirrors {
+		if inv.mayRestore() {
+			b := inv.local.Backups[slices.IndexFunc(inv.local.Backups, func(b config.Backup) bool { return b.RestoreIfMissing })]
+			all = append(all, &restorer{inventory: inv, backup: b, logger: inv.logger.With("backup", b.Name)})
 		}
 	}
 	return all
 }
 
+// configuredRestorers is like restorers, whether or not the mirrors have membership records.
+func (d *daemon) configuredRestorers() []*restorer {
+	all, _ := d.takeInventory(startEnv{cfg: d.Config, record: func(string) (*raidstorage.Membership, error) { return nil, nil }})
+	return restorers(all)
+}
+
 // restoreMissing restores the mirrors that have lost everything. Each step is complete for all of them
 // before the next begins, so that a refusal for one leaves the archives of the others to their owner.
-func (d *daemon) restoreMissing(ctx context.Context, env restoreEnv) error {
-	all := d.restorers(env)
+func restoreMissing(ctx context.Context, mirrors []*inventory) error {
+	all := restorers(mirrors)
 	for _, r := range all {
 		defer r.keepAlive(ctx)()
 		defer r.withdraw(ctx)
@@ -99,7 +91,7 @@ func (d *daemon) restoreMissing(ctx context.Context, env restoreEnv) error {
 
 // explainNoRestore logs why restore-if-missing has not prevented err, if that is a refused start.
 func (d *daemon) explainNoRestore(err error) {
-	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && d.restorers(restoreEnv{cfg: d.Config}) != nil {
+	if _, refused := errors.AsType[*raidstorage.StartError](err); refused && d.configuredRestorers() != nil {
 		d.logger.Warn("not restoring: a mirror that has a membership record or data is never restored automatically",
 			"hint", "mount its disks; only if all are lost for good, move the state directories aside, and with an external etcd also rename the <cluster>")
 	}
@@ -107,7 +99,7 @@ func (d *daemon) explainNoRestore(err error) {
 
 // checkConfiguredMounts keeps a host from offering an unmounted disk to a leader that looks for data.
 func (d *daemon) checkConfiguredMounts() error {
-	for _, r := range d.restorers(restoreEnv{cfg: d.Config}) {
+	for _, r := range d.configuredRestorers() {
 		if d.Config.WasAdopted() != nil && d.Config.Alone() == nil { // it has never been a server
 			if err := r.checkMounts(nil); err != nil {
 				return r.explain(err)
@@ -128,10 +120,6 @@ func (r *restorer) explain(err error) error {
 		err = fmt.Errorf("%w; %s", err, hint)
 	}
 	return fmt.Errorf("storage %s: restore-if-missing: %w", r.name, err)
-}
-
-func (r *restorer) source() location.Location {
-	return location.Location{Kind: location.Archive, Target: r.backup.URL, Options: location.Options{KeyFile: r.backup.KeyFile, S3: r.backup.S3}}
 }
 
 // ask waits for an objection of the archive's owner.
@@ -187,14 +175,23 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	_, err := withEmptyBackend(ctx, b, func() error { return os.Remove(path) })
-	return err // the copy refuses a file that remains
+	ctx, cancel := opening.WithIdleTimeout(ctx, examineTimeout)
+	defer cancel()
+	s, err := b.Open(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.Close() // nothing was written
+	if last, err := s.LastTID(ctx); last != 0 || err != nil {
+		return err // the copy refuses a file that remains
+	}
+	return os.Remove(path)
 }
 
 func (r *restorer) job(file *config.FileStorage) transfer.Job {
 	logged := time.Now()
 	return transfer.Job{
-		Source: r.source(), NewFile: true, UseUmask: file.UseUmask,
+		Source: archiveLocation(r.backup), NewFile: true, UseUmask: file.UseUmask,
 		Dest: location.Location{Kind: location.File, Target: file.Path, Options: location.Options{BlobDir: file.BlobDir}},
 		Progress: func(p transfer.Result) {
 			now := time.Now()

@@ -16,26 +16,21 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/mounts"
-	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// emptyFileBytes is the size of a Data.fs without transactions.
-const emptyFileBytes = 4
-
 // plan sets r.claim if the mirror is to be restored, and fails if it may neither be restored nor start.
 // It leaves the archive unchanged.
 func (r *restorer) plan(ctx context.Context) error {
-	if recorded, err := r.hasRecord(r.name); recorded || err != nil {
-		return err // the mirror decides whether it can start
-	}
-	backends, err := r.backends(r.name)
+	err := r.examineBackends(ctx)
+	r.close()
 	if err != nil {
 		return err
 	}
-	found, err := r.findData(ctx, backends)
+	found, err := r.findData()
 	switch {
 	case found.forced:
 		return nil
@@ -46,7 +41,7 @@ func (r *restorer) plan(ctx context.Context) error {
 			"only backend %s has data, but its role or -force excludes it", found.unused)
 	}
 	const unreadable = "there is no membership record, and the backup cannot be read: %w"
-	a, err := r.source().OpenArchive(ctx)
+	a, err := archiveLocation(r.backup).OpenArchive(ctx)
 	var timelines []archive.Timeline
 	if err == nil {
 		timelines, err = a.Timelines(ctx)
@@ -61,7 +56,7 @@ func (r *restorer) plan(ctx context.Context) error {
 	case len(timelines) == 0:
 		return r.checkMounts(nil)
 	case found.last == 0:
-		return r.prepare(ctx, a, backends)
+		return r.prepare(ctx, a)
 	case found.last < timelines[0].Last: // starting would let clients back in, onto a stale replica
 		return location.Refuse("mount any missing disk; if none has more, move its files aside to restore the backup, or start with -force "+
 			config.MemberName(r.name, found.name)+" to give up the rest",
@@ -81,67 +76,28 @@ type survivors struct {
 	takeover bool
 }
 
-// findData examines the backends of every role. One that does not respond may hold the database, so
+// findData considers the backends of every role. One that does not respond may hold the database, so
 // that is an error.
-func (r *restorer) findData(ctx context.Context, backends []storage.Backend) (found survivors, err error) {
-	for _, b := range backends {
-		last, failed := r.lastTID(ctx, b)
-		switch isLocal := slices.ContainsFunc(r.local.Members, func(v config.Storage) bool { return v.Name == b.Name }); {
-		case failed != nil:
-			err = fmt.Errorf("cannot determine whether backend %s is empty: %w", b.Name, failed)
-		case last == 0:
+func (r *restorer) findData() (found survivors, err error) {
+	for _, b := range r.replicas {
+		switch {
+		case b.err != nil || b.last == 0:
 		case slices.Contains(r.local.Force, b.Name):
 			return survivors{forced: true}, nil
-		case r.forcedTakeover && isLocal:
-			return survivors{name: b.Name, last: last, takeover: true}, nil
+		case r.env.forcedTakeover && b.local:
+			newest := r.newest((*replica).hasData) // the loss check judges the log that the takeover chooses
+			return survivors{name: b.Name, last: max(b.last, cmp.Or(newest, b).last), takeover: true}, nil
 		case b.Role != storage.RoleFull || len(r.local.Force) > 0:
 			found.unused = b.Name
-		case last > found.last:
-			found.name, found.last = b.Name, last
+		case b.last > found.last:
+			found.name, found.last = b.Name, b.last
 		}
 	}
-	return found, err
-}
-
-// lastTID does not open a local file that is empty or missing, which would create it.
-func (r *restorer) lastTID(ctx context.Context, b storage.Backend) (storage.TID, error) {
-	if f := r.files()[b.Name]; f != nil {
-		if info, err := os.Stat(f.Path); errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() <= emptyFileBytes {
-			return 0, nil
-		}
-	}
-	return withEmptyBackend(ctx, b, func() error { return nil })
-}
-
-// withEmptyBackend returns the last tid of b. If there is none, it calls do while b is open.
-func withEmptyBackend(ctx context.Context, b storage.Backend, do func() error) (storage.TID, error) {
-	ctx, cancel := opening.WithIdleTimeout(ctx, examineTimeout)
-	defer cancel()
-	s, err := b.Open(ctx)
-	if err != nil {
-		return 0, err
-	}
-	defer s.Close() // nothing was written
-	last, err := s.LastTID(ctx)
-	if last == 0 && err == nil {
-		err = do()
-	}
-	return last, err
-}
-
-// files returns the local file backends, by name.
-func (r *restorer) files() map[string]*config.FileStorage {
-	all := make(map[string]*config.FileStorage)
-	for _, v := range r.local.Members {
-		if f, ok := v.Kind.(*config.FileStorage); ok {
-			all[v.Name] = f
-		}
-	}
-	return all
+	return found, unreadable(r.inventory)
 }
 
 // prepare makes the checks for a restore into empty backends.
-func (r *restorer) prepare(ctx context.Context, a *archive.Archive, backends []storage.Backend) error {
+func (r *restorer) prepare(ctx context.Context, a *archive.Archive) error {
 	if _, err := os.Stat(r.refusedMarker()); !errors.Is(err, fs.ErrNotExist) {
 		return location.Refuse("a copy of a server must not have its <backup> section; if this server replaces one that is now lost, run: rm "+
 			plaintext.Typed(r.refusedMarker()), "at an earlier start, archive %s belonged to a server that still ran", a.Name())
@@ -150,7 +106,7 @@ func (r *restorer) prepare(ctx context.Context, a *archive.Archive, backends []s
 	if claim == nil {
 		return cmp.Or(err, errors.New("the archive has been emptied meanwhile"))
 	}
-	i := slices.IndexFunc(backends, func(b storage.Backend) bool {
+	i := slices.IndexFunc(r.replicas, func(b *replica) bool {
 		f := r.files()[b.Name]
 		return f != nil && !f.ReadOnly && b.Role == storage.RoleFull && (len(r.local.Force) == 0 || slices.Contains(r.local.Force, b.Name))
 	})
@@ -163,7 +119,7 @@ func (r *restorer) prepare(ctx context.Context, a *archive.Archive, backends []s
 	if _, err := a.Resolve(ctx, archive.Target{}); err != nil {
 		return err
 	}
-	r.claim, r.target = claim, backends[i] // the mirror fills the others from it
+	r.claim, r.target = claim, r.replicas[i].Backend // the mirror fills the others from it
 	return nil
 }
 
@@ -174,7 +130,8 @@ func (r *restorer) checkMounts(former []string) error {
 		return location.Refuse("mount it, or remove it from that file", "nothing is mounted at %s, which /etc/fstab lists", point)
 	}
 	if point := mounts.Missing(former, r.local.Dirs()); point != "" {
-		return location.Refuse(`mount it; if the database is to stay on this file system, run "zeoraid backup adopt" and start again`,
+		return location.Refuse("mount it; if the database is to stay on this file system, start again after: "+
+			cmdline.Build("backup", "adopt", "-config", cmdline.Path(r.env.cfg.Path), config.MemberName(r.name, r.backup.Name)),
 			"nothing is mounted at %q, where the archive's last server had a disk", point)
 	}
 	return nil

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/storage"
@@ -51,11 +52,9 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 
 func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 	cfg := d.Config
-	err := d.restoreMissing(ctx, restoreEnv{
-		cfg: cfg,
-		hasRecord: func(mirror string) (bool, error) {
-			return slices.ContainsFunc(cfg.Alone(), func(v config.Storage) bool { return v.Name == mirror }), nil
-		},
+	err := d.prepareStart(ctx, startEnv{
+		cfg:      cfg,
+		record:   func(mirror string) (*raidstorage.Membership, error) { return storedRecord(ctx, cfg, mirror), nil },
 		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, nil, nil, d.logger) },
 	})
 	if err != nil {
@@ -64,6 +63,25 @@ func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 	opened, err := cfg.Open(ctx, d.logger)
 	d.explainNoRestore(err)
 	return opened, err
+}
+
+// storedRecord returns the membership record of a standalone mirror, or nil if it has none. The contents
+// matter only with -force. A record that cannot be read is left for the mirror to report.
+func storedRecord(ctx context.Context, cfg *config.Config, mirror string) *raidstorage.Membership {
+	alone := cfg.Alone()
+	i := slices.IndexFunc(alone, func(v config.Storage) bool { return v.Name == mirror })
+	if i < 0 {
+		return nil
+	}
+	var record raidstorage.Membership
+	if !cfg.Trusts() {
+		return &record
+	}
+	if store, err := raidstorage.OpenFileRegister(alone[i].Kind.(*config.Mirror).StateDir); err == nil {
+		defer store.Close() // nothing was written
+		record, _ = loadRecord(ctx, store)
+	}
+	return &record
 }
 
 // checkAddressesFree fails early if the server could not listen. A process that holds the address,

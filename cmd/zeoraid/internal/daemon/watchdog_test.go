@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 // withLease returns a cluster host that logs to log, as does its watchdog.
 func withLease(lease time.Duration, log io.Writer) *daemon {
 	cfg := &config.Config{Cluster: &config.Cluster{Lease: lease}}
-	return &daemon{Options{Config: cfg, Stderr: log}, slog.New(slog.NewTextHandler(log, nil))}
+	return &daemon{Options: Options{Config: cfg, Stderr: log}, logger: slog.New(slog.NewTextHandler(log, nil))}
 }
 
 // The watchdog runs for longer than its timeout, and exits with the server.

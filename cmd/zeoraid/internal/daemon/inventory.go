@@ -1,0 +1,326 @@
+package daemon
+
+// An inventory shows where the data of a mirror is before the mirror is opened: in which backends, and
+// in which archives. The loss check, restore-if-missing and forced takeovers decide from it.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	// emptyFileBytes is the size of a Data.fs without transactions.
+	emptyFileBytes = 4
+	// examineTimeout bounds the opening of a backend without progress, and each question to it.
+	examineTimeout = 30 * time.Second
+	// An archive that does not respond blocks no start, so its first answer is awaited only briefly.
+	archiveContactTimeout, forcedArchiveContactTimeout = 3 * time.Second, 10 * time.Second
+)
+
+// startEnv is what a standalone server and a leader do differently before they open the mirrors.
+type startEnv struct {
+	cfg *config.Config
+	// record returns the membership record of a mirror, or nil if it has none.
+	record   func(mirror string) (*raidstorage.Membership, error)
+	backends func(mirror string) ([]storage.Backend, error)
+	// forcedTakeover means that an operator has asked this host to lead with its own data.
+	forcedTakeover bool
+	// forceAgain is [raidstorage.Config.ForceAgain].
+	forceAgain bool
+	// refounded means that the cluster has had a database, and has lost its membership records.
+	refounded bool
+}
+
+// inventory describes one mirror.
+type inventory struct {
+	env    *startEnv
+	name   string
+	local  *config.Mirror // with only the backends of this machine
+	logger *slog.Logger
+	record *raidstorage.Membership // nil before the first start
+	force  []string                // the backends that this start would force
+
+	replicas []*replica // set by examineBackends
+	archives []*backup  // the readable ones; set by openArchives
+}
+
+// replica describes one backend.
+type replica struct {
+	storage.Backend
+	local bool
+	log   storage.Storage // nil if err is set, or after inventory.close
+	last  storage.TID
+	blank bool // see [compare.Blank]
+	err   error
+}
+
+func (r *replica) hasData() bool { return r.err == nil && !r.blank }
+
+// backup is a readable archive.
+type backup struct {
+	*archive.Archive
+	section string      // the name of its <backup>
+	last    storage.TID // the end of its latest timeline
+	adopted bool        // it waits for a new owner
+}
+
+// takeInventory reads the membership records of all mirrors. Backends and archives are examined later,
+// because an ordinary start needs neither.
+func (d *daemon) takeInventory(env startEnv) ([]*inventory, error) {
+	var all []*inventory
+	var group errgroup.Group // each record may cost a round trip to a distant etcd
+	for _, v := range env.cfg.Here() {
+		m, ok := v.Kind.(*config.Mirror)
+		if !ok {
+			continue
+		}
+		inv := &inventory{env: &env, name: v.Name, local: m, logger: d.logger.With("storage", v.Name)}
+		all = append(all, inv)
+		group.Go(func() (err error) {
+			if inv.record, err = env.record(v.Name); err != nil {
+				return fmt.Errorf("storage %s: membership record: %w", v.Name, err)
+			}
+			if env.forceAgain || !wasForced(inv.record, m.Force) {
+				inv.force = m.Force
+			}
+			return nil
+		})
+	}
+	return all, group.Wait()
+}
+
+// loadRecord returns the membership record in store, with the last transaction of its checkpoint.
+func loadRecord(ctx context.Context, store raidstorage.Register) (raidstorage.Membership, error) {
+	record, err := store.Load(ctx)
+	if noter, ok := store.(raidstorage.Noter); ok && err == nil {
+		if n, err := noter.Noted(ctx); err == nil && n.Epoch == record.Epoch && n.Last.TID > 0 {
+			record.Last = &n.Last
+		}
+	}
+	return record, err
+}
+
+// wasForced reports whether the mirror will ignore force, because an earlier start has applied it.
+func wasForced(record *raidstorage.Membership, force []string) bool {
+	force = slices.Compact(slices.Sorted(slices.Values(force)))
+	same := func(names []string) bool { return slices.Equal(names, force) }
+	return record != nil && (same(record.Forced) || slices.ContainsFunc(record.Obeyed, same))
+}
+
+// choosesLog reports whether the start is a first or a forced one, in which no record protects the data.
+func (inv *inventory) choosesLog() bool { return inv.record == nil || len(inv.force) > 0 }
+
+// mayRestore reports whether restore-if-missing decides about the start.
+func (inv *inventory) mayRestore() bool {
+	return inv.record == nil && slices.ContainsFunc(inv.local.Backups, func(b config.Backup) bool { return b.RestoreIfMissing })
+}
+
+// examineBackends opens the backends of every role, unless it has done so. Call close afterwards.
+func (inv *inventory) examineBackends(ctx context.Context) error {
+	if inv.replicas != nil {
+		return nil
+	}
+	backends, err := inv.env.backends(inv.name)
+	if err != nil {
+		return fmt.Errorf("storage %s: %w", inv.name, err)
+	}
+	var group sync.WaitGroup
+	for _, b := range backends {
+		r := &replica{Backend: b, local: slices.ContainsFunc(inv.local.Members, func(v config.Storage) bool { return v.Name == b.Name })}
+		inv.replicas = append(inv.replicas, r)
+		group.Go(func() { r.err = inv.examine(ctx, r) })
+	}
+	group.Wait()
+	return ctx.Err()
+}
+
+func (inv *inventory) examine(ctx context.Context, r *replica) error {
+	log, err := openOrAbandon(ctx, func(ctx context.Context) (storage.Storage, error) { return inv.open(ctx, r.Backend) })
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	if r.last, err = log.LastTID(ctx); err == nil {
+		r.blank, err = compare.Blank(ctx, log)
+	}
+	if err != nil {
+		return errors.Join(err, log.Close())
+	}
+	r.log = log
+	return nil
+}
+
+// open opens a backend for reading. It changes no local file, so a refused start leaves nothing behind
+// that would obstruct a restore.
+func (inv *inventory) open(ctx context.Context, b storage.Backend) (storage.Storage, error) {
+	f := inv.files()[b.Name]
+	if f == nil {
+		return b.Open(opening.WithMustExist(ctx, inv.record != nil))
+	}
+	if info, err := os.Stat(f.Path); errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() <= emptyFileBytes {
+		return memstorage.New(f.Path), nil
+	}
+	return location.Location{Kind: location.File, Target: f.Path}.Open(ctx, false)
+}
+
+// openOrAbandon gives up after examineTimeout without progress, even on a disk that hangs. A storage that
+// arrives later is closed.
+func openOrAbandon(ctx context.Context, open func(context.Context) (storage.Storage, error)) (storage.Storage, error) {
+	ctx, cancel := opening.WithIdleTimeout(ctx, examineTimeout)
+	defer cancel()
+	var log storage.Storage
+	done := make(chan error)
+	go func() {
+		var err error
+		log, err = open(ctx)
+		select {
+		case done <- err:
+		case <-ctx.Done():
+			if err == nil {
+				_ = log.Close() // nothing was written
+			}
+		}
+	}()
+	select {
+	case err := <-done:
+		return log, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// abandoning returns a policy for a call to an archive, whose disk may hang.
+func abandoning(timeout time.Duration) deadline.Policy {
+	return deadline.Policy{Timeout: timeout, Start: func(call func()) bool { go call(); return true }}
+}
+
+// close closes the backends. What was found in them stays available.
+func (inv *inventory) close() {
+	for _, r := range inv.replicas {
+		if r.log != nil {
+			_ = r.log.Close() // nothing was written
+			r.log = nil
+		}
+	}
+}
+
+// files returns the local file backends, by name.
+func (inv *inventory) files() map[string]*config.FileStorage {
+	all := make(map[string]*config.FileStorage)
+	for _, v := range inv.local.Members {
+		if f, ok := v.Kind.(*config.FileStorage); ok {
+			all[v.Name] = f
+		}
+	}
+	return all
+}
+
+// newest returns the readable backend with the latest transaction among those that match, or nil.
+func (inv *inventory) newest(match func(*replica) bool) (best *replica) {
+	for _, r := range inv.replicas {
+		if r.err == nil && match(r) && (best == nil || r.last > best.last) {
+			best = r
+		}
+	}
+	return best
+}
+
+// chosen returns the backend whose log a first or forced start would serve, or nil if none is readable.
+func (inv *inventory) chosen() *replica {
+	return inv.newest(func(r *replica) bool {
+		return slices.Contains(inv.force, r.Name) || len(inv.force) == 0 && r.Role == storage.RoleFull
+	})
+}
+
+// isCurrent reports whether r is recorded as in sync, and reaches the last recorded transaction.
+func (inv *inventory) isCurrent(r *replica) bool {
+	return inv.record != nil && slices.Contains(inv.record.InSync, r.Name) && (inv.record.Last == nil || r.last >= inv.record.Last.TID)
+}
+
+func archiveLocation(b config.Backup) location.Location {
+	return location.Location{Kind: location.Archive, Target: b.URL, Options: location.Options{KeyFile: b.KeyFile, S3: b.S3}}
+}
+
+// openArchives finds the archives that hold data. One that cannot be read is left out, with a warning.
+func (inv *inventory) openArchives(ctx context.Context, contact time.Duration) {
+	inv.archives = nil
+	for _, section := range inv.local.Backups {
+		a, err := deadline.Call(ctx, abandoning(contact), archiveLocation(section).OpenArchive)
+		var b *backup
+		if err == nil {
+			b, err = askArchive(ctx, func(ctx context.Context) (*backup, error) { return describeArchive(ctx, a, section.Name) })
+		}
+		if err != nil {
+			inv.logger.Warn("cannot compare the backends with the backup", "backup", section.Name, "err", err)
+		} else if b != nil {
+			inv.archives = append(inv.archives, b)
+		}
+	}
+}
+
+// describeArchive returns nil if a holds no data.
+func describeArchive(ctx context.Context, a *archive.Archive, section string) (*backup, error) {
+	if relation, err := a.Relate(ctx, memstorage.New("")); err != nil || relation == archive.NoData {
+		return nil, err
+	}
+	timelines, err := a.Timelines(ctx)
+	if err != nil || len(timelines) == 0 {
+		return nil, err
+	}
+	owner, err := a.Ownership(ctx)
+	return &backup{Archive: a, section: section, last: timelines[0].Last, adopted: owner.Adopted}, err
+}
+
+// askArchive bounds a call that lists an archive. Its end counts as progress of a takeover.
+func askArchive[T any](ctx context.Context, call func(context.Context) (T, error)) (T, error) {
+	defer storage.StillOpening(ctx)
+	return deadline.Call(ctx, abandoning(time.Minute), call)
+}
+
+// relate compares the log of r with the archive. The result is [archive.Undecided] if that fails.
+func (b *backup) relate(ctx context.Context, r *replica) archive.Relation {
+	log := r.log
+	relation, err := askArchive(ctx, func(ctx context.Context) (archive.Relation, error) { return b.Relate(ctx, log) })
+	if err != nil {
+		return archive.Undecided
+	}
+	return relation
+}
+
+// firstFrom is [compare.FirstFrom] on the log of r. An error counts as the end of the log.
+func (r *replica) firstFrom(ctx context.Context, from storage.TID) (tid storage.TID, packed bool) {
+	if r.log == nil || from > r.last {
+		return 0, false
+	}
+	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	defer storage.StillOpening(ctx)
+	tid, packed, _ = compare.FirstFrom(ctx, r.log, from, r.last)
+	return tid, packed
+}
+
+// holds reports whether r has the transaction tid.
+func (r *replica) holds(ctx context.Context, tid storage.TID) bool {
+	found, _ := r.firstFrom(ctx, tid)
+	return tid != 0 && found == tid
+}
