@@ -708,7 +708,7 @@ class TwoSites(Case):
 class Guarded(Case):
     """Puts faults into the command, which only the guard can stop."""
 
-    # A mistake about what belongs to the deleted item is committed, and the command reports success.
+    # Without rule B17: A mistake about what belongs to the deleted item is committed, and the command reports success.
     def test_every_kind_of_loss_is_refused(self) -> None:
         from BTrees.OOBTree import OOBTree
 
