@@ -134,6 +134,61 @@ func TestCopyOfAHostStaysOut(t *testing.T) {
 	}
 }
 
+// A copy that has kept the address of the external etcd must neither lead in it nor keep production from starting.
+func TestCopyStaysOutWhileProductionIsDown(t *testing.T) {
+	t.Parallel()
+	for n, agreed := range []bool{false, true} {
+		t.Run(fmt.Sprint("agreed ", agreed), func(t *testing.T) {
+			t.Parallel()
+			p := startProduction(t, 220+n, agreed)
+			staging := p.copyHost(222+n, "one", "one", "two")
+			staging.election = p.election
+			p.hosts["two"].stop()
+			p.hosts["one"].stop()
+			staging.start("one")
+			staging.awaitStatus("one", "if the hosts have moved, force one to lead")
+			p.start("one")
+			p.start("two")
+			p.awaitStatus("one", "2 of 2 backends in sync; led by one")
+			staging.awaitStatus("one", "etcd lists host")
+			if staging.serving("one") {
+				t.Error("the copy serves clients")
+			}
+		})
+	}
+}
+
+func TestMovedHostsLeadWhenForced(t *testing.T) {
+	t.Parallel()
+	p := startProduction(t, 224, false)
+	p.hosts["two"].stop()
+	p.hosts["one"].stop()
+	to := newChangingSite(t, 225)
+	p.install(strings.NewReplacer(p.ports["one members"], to.ports["one members"], p.ports["two members"], to.ports["two members"]).Replace(p.text), "one", "two")
+	p.start("one")
+	p.start("two")
+	p.awaitStatus("one", "if the hosts have moved, force one to lead")
+	p.wantCommand("one", exitClean, "this host is now the leader", "switchover", "-force")
+	p.awaitStatus("one", "2 of 2 backends in sync; led by one")
+	p.awaitServing("two")
+}
+
+func TestCopyDoesNotReplaceAStoppedHost(t *testing.T) {
+	t.Parallel()
+	p := startProduction(t, 226, false)
+	p.hosts["two"].stop()
+	staging := p.copyHost(227, "two")
+	staging.election = p.election
+	staging.start("two")
+	staging.awaitStatus("two", "does not lead to this machine")
+	if staging.serving("two") {
+		t.Error("the copy serves clients")
+	}
+	p.start("two")
+	p.awaitServing("two")
+	staging.awaitStatus("two", "another server answers at")
+}
+
 // The saved agreement names production's addresses, and the file none of them.
 func TestCopyOfAClusterNeverDialsTheOriginal(t *testing.T) {
 	t.Parallel()

@@ -6,7 +6,7 @@ package daemon
 //	1. It asks the hosts of its configuration for its standing (peers.go). A leader's confirmation is final.
 //	   Otherwise no host may object, and its own address must lead to it.
 //	2. It compares its configuration with the hosts that are running according to etcd, which finds the
-//	   originals of a cluster whose addresses were all changed.
+//	   originals of a cluster whose addresses were all changed, and with the last leader, in case they are down.
 //
 // Silent hosts do not object, because a cluster must start without them. Admission lasts as long as the
 // process, so that no outage can revoke it. The leader decides for itself whose clients it serves.
@@ -19,6 +19,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
@@ -38,15 +39,29 @@ const admissionPending = "this host has not yet confirmed that it is a member of
 // objection is why a host is not admitted. The zero value is none.
 type objection struct {
 	reason string
-	rival  bool // another process runs in its place
+	kind   objectionKind
 }
+
+type objectionKind int
+
+const (
+	misplaced   objectionKind = iota // its address is in doubt
+	unreachable                      // the hosts that it reaches find nothing at its address
+	rival                            // another process runs in its place
+	moved                            // the last leader had another address; only a forced takeover overrules that
+)
 
 // admission decides whether this host may take part in the cluster.
 type admission struct {
 	h     *host
 	asked chan struct{} // closed when step 1 has run once
 
+	forced atomic.Bool // an operator has asked this host to lead
+
 	mu         sync.Mutex // guards the fields below
+	askedAt    time.Time  // when the last step 1 began
+	etcdDown   bool       // the last step 2 could not read etcd
+	etcdBack   time.Time  // when it last could again
 	replies    []reply    // of the last step 1
 	ports      objection  // from step 1
 	etcd       objection  // from step 2
@@ -57,16 +72,21 @@ type admission struct {
 	admitted bool
 }
 
-func newAdmission(h *host) *admission { return &admission{h: h, asked: make(chan struct{})} }
+func newAdmission(h *host) *admission {
+	a := &admission{h: h, asked: make(chan struct{})}
+	a.forced.Store(h.Config.Trusts())
+	return a
+}
 
-func confirmedByLeader(r reply) bool { return r.Leads && r.Standing == standingMember }
+func confirms(r reply) bool          { return r.Standing == standingMember }
+func confirmedByLeader(r reply) bool { return r.Leads && confirms(r) }
 
 // run repeats step 1 while its result may change, until ctx is done.
 func (a *admission) run(ctx context.Context) {
 	a.askHosts(ctx)
 	close(a.asked)
 	for backoff.Sleep(ctx, admissionInterval) == nil {
-		if a.objection() != "" || a.unlistedByLeader() != "" {
+		if !a.isAdmitted() || a.unlistedByLeader() != "" {
 			a.askHosts(ctx)
 		}
 	}
@@ -74,6 +94,7 @@ func (a *admission) run(ctx context.Context) {
 
 // askHosts is step 1.
 func (a *admission) askHosts(ctx context.Context) {
+	began := time.Now()
 	var own objection
 	var group sync.WaitGroup
 	ownCtx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -87,16 +108,24 @@ func (a *admission) askHosts(ctx context.Context) {
 	group.Wait()
 	found := own
 	// Not every machine can connect to its own advertised address, and older versions cannot try it.
-	if confirmed || !own.rival && slices.ContainsFunc(replies, func(r reply) bool { return r.Standing == standingMember || r.older() }) {
+	reached := slices.ContainsFunc(replies, confirms)
+	if confirmed || own.kind != rival && (reached || slices.ContainsFunc(replies, reply.older)) {
 		found = objection{}
 	}
 	for _, r := range replies {
-		if !confirmed && !found.rival && (r.Standing == standingCopy || r.Standing == standingElsewhere) {
-			found = objection{r.Reason, r.Standing == standingCopy}
+		switch {
+		case confirmed || found.kind == rival:
+		case r.Standing == standingCopy:
+			found = objection{r.Reason, rival}
+		case r.Standing == standingElsewhere:
+			found = objection{r.Reason, misplaced}
+		case r.Standing == standingUnreachable && !reached && found.reason == "":
+			// A copy that resolves the original's name to itself passes its own check.
+			found = objection{r.Reason + "; check the address and the firewall; " + hintCopy, unreachable}
 		}
 	}
 	a.update(func() {
-		a.replies, a.ports = replies, found
+		a.askedAt, a.replies, a.ports = began, replies, found
 		if confirmed {
 			a.outlived = ""
 		}
@@ -116,7 +145,7 @@ func (a *admission) checkOwnAddress(ctx context.Context) objection {
 	case err == nil && there.From == self:
 		return objection{}
 	case err == nil, errors.Is(err, errors.ErrUnsupported):
-		return objection{anotherServer(self.Host, self.Address), true}
+		return objection{anotherServer(self.Host, self.Address), rival}
 	}
 	return objection{reason: fmt.Sprintf("the address of host %s does not lead to this machine; check -host, the address and the firewall", self.Host)}
 }
@@ -130,22 +159,54 @@ func (a *admission) checkRunning(running []cluster.Host, replies []reply) object
 				slices.ContainsFunc(running, func(v cluster.Host) bool { return v.Name == r.name && v.Run == r.From.Run })
 		})
 	}
-	if answered(func(r reply) bool { return r.Standing == standingMember }) {
+	if answered(confirms) {
 		return objection{}
 	}
 	c := a.h.ownCluster()
 	// The hosts of an agreed configuration may have moved since, while this one has not.
 	listed, joined := hostAddresses(c), c.Agreed.InForce() || answered(func(reply) bool { return true })
 	for _, v := range running {
-		if len(v.Provides) == 0 || listed[v.Name] == "" || joined && v.Name != a.h.name {
+		if startedAt(v) == "" || listed[v.Name] == "" || joined && v.Name != a.h.name {
 			continue
 		}
-		if address := strings.TrimPrefix(v.Provides[0], "address "); address != listed[v.Name] {
+		if address := startedAt(v); address != listed[v.Name] {
 			return objection{fmt.Sprintf("etcd lists host %s as running at %s, not at %s; if this machine is a copy, "+
-				"give it an etcd of its own, and otherwise stop that host or correct the file", v.Name, address, listed[v.Name]), true}
+				"give it an etcd of its own, and otherwise stop that host or correct the file", v.Name, address, listed[v.Name]), rival}
 		}
 	}
 	return objection{}
+}
+
+// checkLast completes step 2 while there is no leader. An external etcd is all that a copy of a whole cluster
+// shares with the original. An embedded one has rule J7.
+func (a *admission) checkLast(last cluster.Host, replies []reply) objection {
+	was, now := startedAt(last), hostAddresses(a.h.ownCluster())[last.Name]
+	if was == "" || now == "" || was == now || a.forced.Load() || a.h.Config.Cluster.Embedded() ||
+		slices.ContainsFunc(replies, func(r reply) bool { return r.name == last.Name && (r.older() || r.From.Address == was) }) {
+		return objection{}
+	}
+	return objection{fmt.Sprintf("the last leader in etcd was host %s at %s, not at %s; if this machine is a copy, "+
+		"give it an etcd of its own, and if the hosts have moved, force one to lead", last.Name, was, now), moved}
+}
+
+// startedAt returns the address that v has in its own file, or "" if it does not announce that.
+func startedAt(v cluster.Host) string {
+	if len(v.Provides) == 0 {
+		return ""
+	}
+	return strings.TrimPrefix(v.Provides[0], "address ")
+}
+
+// readEtcd returns the hosts that are running, and the last leader if there is no current one.
+func (a *admission) readEtcd(ctx context.Context) (running []cluster.Host, last cluster.Leader, err error) {
+	if running, err = a.h.election.Hosts(ctx); err != nil {
+		return nil, last, err
+	}
+	leader, err := a.h.election.Leader(ctx)
+	if err == nil && leader.Name == "" {
+		last, err = a.h.election.Last(ctx)
+	}
+	return append(running, leader.Host), last, err
 }
 
 // admit runs step 2 if step 1 has succeeded, and reports whether this host is admitted. It waits for the
@@ -161,21 +222,20 @@ func (a *admission) admit(ctx context.Context, patience time.Duration) (bool, er
 	case <-ctx.Done():
 		return false, ctx.Err()
 	}
-	hosts, err := a.h.election.Hosts(ctx)
-	if err != nil {
-		return false, err
-	}
-	leader, err := a.h.election.Leader(ctx)
-	if err != nil {
-		return false, err
-	}
+	running, last, err := a.readEtcd(ctx)
 	a.update(func() {
-		if a.ports.reason == "" && !a.admitted {
-			a.etcd = a.checkRunning(append(hosts, leader.Host), a.replies)
+		if a.etcdDown && err == nil {
+			a.etcdBack = time.Now()
+		}
+		a.etcdDown = err != nil
+		// Hosts that were silent may have returned with etcd, so they are asked once more.
+		current := a.askedAt.After(a.etcdBack) || slices.ContainsFunc(a.replies, confirms)
+		if err == nil && current && a.ports.reason == "" && !a.admitted {
+			a.etcd = cmp.Or(a.checkRunning(running, a.replies), a.checkLast(last.Host, a.replies))
 			a.admitted = a.etcd.reason == "" && a.outlived == ""
 		}
 	})
-	return a.isAdmitted(), nil
+	return a.isAdmitted(), err
 }
 
 // update runs change with the lock held, and logs its effect.
@@ -185,7 +245,7 @@ func (a *admission) update(change func()) {
 	before := a.objectionLocked()
 	change()
 	switch now := cmp.Or(a.ports, a.etcd); {
-	case !now.rival || a.admitted:
+	case now.kind != rival || a.admitted:
 		a.rivalSince = time.Time{}
 	case a.rivalSince.IsZero():
 		a.rivalSince = time.Now()
@@ -217,6 +277,13 @@ func (a *admission) objectionLocked() string {
 	return cmp.Or(a.ports.reason, a.etcd.reason, a.outlived)
 }
 
+// yieldsToForce reports whether a forced takeover overrules the objection.
+func (a *admission) yieldsToForce() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.etcd.kind == moved && a.outlived == ""
+}
+
 func (a *admission) hasAsked() bool {
 	select {
 	case <-a.asked:
@@ -237,7 +304,7 @@ func (a *admission) barsMember() string {
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.ports.rival { // other objections may come from a host that needs this member's vote to catch up
+	if a.ports.kind == rival || a.ports.kind == unreachable { // other objections may come from a host that needs this member's vote to catch up
 		return a.ports.reason
 	}
 	return a.outlived
@@ -259,7 +326,10 @@ func (a *admission) unlistedByLeader() string {
 // refuses a forced takeover after an error.
 func (a *admission) amend(st cluster.Status) cluster.Status {
 	if reason := a.objection(); reason != "" {
-		st.Role, st.Reason, st.Err, st.Leader = cluster.NoLeader, reason, reason, cluster.Leader{}
+		st.Role, st.Reason, st.Leader = cluster.NoLeader, reason, cluster.Leader{}
+		if !a.yieldsToForce() {
+			st.Err = reason
+		}
 		return st
 	}
 	outside := cmp.Or(a.h.unlisted(a.h.cfg.Load()), a.unlistedByLeader())
@@ -270,6 +340,18 @@ func (a *admission) amend(st cluster.Status) cluster.Status {
 		st.Role, st.Reason = cluster.NoLeader, outside
 	}
 	return st
+}
+
+// Force implements [admin.ClusterMember].
+func (h *host) Force() {
+	h.admission.forced.Store(true)
+	h.runner.Force()
+}
+
+// ForceAfter implements [admin.DelayedForcer].
+func (h *host) ForceAfter(term uint64) {
+	h.admission.forced.Store(true)
+	h.runner.ForceAfter(term)
 }
 
 // admittedSeat is a leader lock that a host changes only once it is admitted.
@@ -297,7 +379,7 @@ func (s admittedSeat) Wait(ctx context.Context) error {
 	return s.Seat.Wait(ctx)
 }
 
-// Take implements [cluster.Seat]. It fails even for a forced takeover.
+// Take implements [cluster.Seat]. It fails even for a forced takeover, unless the hosts have moved.
 func (s admittedSeat) Take(ctx context.Context, host cluster.Host, after uint64) (cluster.Term, error) {
 	if ok, err := s.a.admit(ctx, 2*askTimeout); !ok {
 		return nil, cmp.Or(err, errors.New(cmp.Or(s.a.objection(), admissionPending)))

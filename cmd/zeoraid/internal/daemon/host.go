@@ -216,11 +216,5 @@ func (h *host) Warning() string { return h.runner.Warning() }
 // HandOver implements [admin.ClusterMember].
 func (h *host) HandOver(ctx context.Context, next string) error { return h.runner.HandOver(ctx, next) }
 
-// Force implements [admin.ClusterMember].
-func (h *host) Force() { h.runner.Force() }
-
-// ForceAfter implements [admin.DelayedForcer].
-func (h *host) ForceAfter(term uint64) { h.runner.ForceAfter(term) }
-
 // Lease implements [admin.DelayedForcer].
 func (h *host) Lease() time.Duration { return h.Config.Cluster.Lease }

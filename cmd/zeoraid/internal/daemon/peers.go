@@ -180,9 +180,7 @@ func (p *peers) judge(ctx context.Context, from process, a *answer) {
 		a.Standing, a.Reason = standingUnlisted, fmt.Sprintf("host %s does not list this host; %s", p.self.Host, hintAddHost)
 		return
 	}
-	// A host sends heartbeats only once it is admitted, so a failover needs no callback.
-	known := a.SameEtcd && from.Address == listed || p.isVerified(from)
-	if !known {
+	if !p.isVerified(from) {
 		ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 		defer cancel()
 		there, err := p.ask(ctx, listed, askProcess)
@@ -194,7 +192,7 @@ func (p *peers) judge(ctx context.Context, from process, a *answer) {
 		case from.Address != listed:
 			a.Standing, a.Reason = standingElsewhere, fmt.Sprintf("host %s knows this host at %s, not at %s; %s", p.self.Host, listed, from.Address, hintMovedHost)
 			return
-		default:
+		case !a.SameEtcd: // a host that was admitted, and so sends heartbeats, survives a one-way partition
 			a.Standing, a.Reason = standingUnreachable, fmt.Sprintf("host %s cannot reach this host at %s", p.self.Host, listed)
 			return
 		}
@@ -295,7 +293,7 @@ func (p *peers) checkExporter(ctx context.Context, address string) error {
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 		return nil
-	case err != nil || a.SameEtcd || a.Standing == standingMember || a.Standing == standingUnreachable:
+	case err != nil || a.SameEtcd && a.Standing != standingCopy || a.Standing == standingMember || a.Standing == standingUnreachable:
 		return err
 	}
 	return fmt.Errorf("the host at %s belongs to another cluster: %s", address, a.Reason)
