@@ -3,6 +3,7 @@
 // with its own arguments. If ZEORAID_HOSTS is set, it generates the configuration of a cluster instead of
 // using zeo.conf. With -reload, it generates that file again, and has the running server apply it. With
 // -healthy, its exit status reports whether the server accepts commits or, in a cluster, whether it responds.
+// If its first argument is not a flag, it runs that command of zeoraid with the variables of the server.
 package main
 
 import (
@@ -32,6 +33,8 @@ func run(root string, flags []string) (status int) {
 		err = healthy("127.0.0.1:8180")
 	} else if len(flags) == 1 && flags[0] == "-reload" {
 		status, err = reload(root)
+	} else if len(flags) > 0 && !strings.HasPrefix(flags[0], "-") {
+		status, err = runCommand(root, flags)
 	} else if conf, err = setUp(root); err == nil {
 		status, err = supervise(filepath.Join(root, programPath), append([]string{"zeoraid", "serve", "-config", conf}, flags...))
 	}
@@ -50,19 +53,28 @@ func setUp(root string) (conf string, err error) {
 	return conf, errors.Join(selectOptions(conf), prepare(root, hasCluster(conf)))
 }
 
+// runCommand runs a command that reads the server's configuration, and so needs its variables. It
+// writes no file, because the server may be running.
+func runCommand(root string, args []string) (status int, err error) {
+	conf := filepath.Join(root, confPath)
+	if len(listVariable(hostsVariable)) > 0 {
+		conf = filepath.Join(root, generatedPath)
+	}
+	_, err = setDefaults(root, hasCluster(conf))
+	if err = errors.Join(err, selectOptions(conf)); err != nil {
+		return 0, err
+	}
+	return supervise(filepath.Join(root, programPath), append([]string{"zeoraid"}, args...))
+}
+
 // prepare creates missing directories in the volumes, and sets defaults for unset variables.
 func prepare(root string, cluster bool) error {
 	// data/log is for the zeo.conf of plone-zeo.
 	dirs := []string{"data/filestorage", "data/blobstorage", "data/log", "copy/filestorage", "copy/blobstorage"}
-	if _, ok := os.LookupEnv(stateVariable); !ok {
-		dir, err := stateDir(root, isMount(filepath.Join(root, "state")))
-		if err != nil {
-			return err
-		}
-		if err := os.Setenv(stateVariable, filepath.Join(root, dir)); err != nil {
-			return err
-		}
-		dirs = append(dirs, dir)
+	if state, err := setDefaults(root, cluster); err != nil {
+		return err
+	} else if state != "" {
+		dirs = append(dirs, state)
 	}
 	for _, dir := range dirs {
 		err := os.MkdirAll(filepath.Join(root, dir), 0o700)
@@ -78,6 +90,20 @@ func prepare(root string, cluster bool) error {
 			return err
 		}
 	}
+	return nil
+}
+
+// setDefaults sets the variables of zeo.conf that are unset. If it chooses the state directory, it
+// returns it, relative to root.
+func setDefaults(root string, cluster bool) (state string, err error) {
+	if _, ok := os.LookupEnv(stateVariable); !ok {
+		if state, err = stateDir(root, isMount(filepath.Join(root, "state"))); err != nil {
+			return "", err
+		}
+		if err := os.Setenv(stateVariable, filepath.Join(root, state)); err != nil {
+			return "", err
+		}
+	}
 	queueSize := "100"
 	if cluster { // as without the key, so that clients keep their caches after a failover
 		queueSize = "10000"
@@ -87,11 +113,11 @@ func prepare(root string, cluster bool) error {
 	} {
 		if _, ok := os.LookupEnv(v[0]); !ok {
 			if err := os.Setenv(v[0], v[1]); err != nil {
-				return err
+				return "", err
 			}
 		}
 	}
-	return nil
+	return state, nil
 }
 
 // stateVariable names the directory of the membership record.

@@ -64,6 +64,18 @@ func TestTheServerGetsTheFlags(t *testing.T) {
 	wantExit(t, cmd, 0)
 }
 
+func TestACommandGetsTheVariablesOfTheServer(t *testing.T) {
+	cmd, root, output := launch(t, `echo "$@" $ZEO_PORT $ZEORAID_STATE $ZEORAID_INCLUDE_BACKUP; exit 2`, "check", "-config", "zeo.conf")
+	got, err := io.ReadAll(output)
+	if want := "check -config zeo.conf 8100 " + filepath.Join(root, "data/zeoraid-state") + " none.conf\n"; err != nil || string(got) != want {
+		t.Errorf("the command got %q, %v; want %q", got, err, want)
+	}
+	wantExit(t, cmd, 2)
+	if entries, _ := os.ReadDir(root); len(entries) != 1 {
+		t.Errorf("the root holds %v, want only the program", entries)
+	}
+}
+
 func TestTheServerGetsSignalsThroughTheEntryPointOnly(t *testing.T) {
 	cmd, _, output := launch(t, `trap 'kill $!; exit 3' TERM; sleep 60 & cut -d' ' -f5 /proc/$$/stat /proc/$PPID/stat | xargs; wait`)
 	line, err := output.ReadString('\n')
