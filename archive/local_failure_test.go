@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/storage"
@@ -37,19 +38,15 @@ func TestMissingTemporaryDirectoryIsNotDamage(t *testing.T) {
 	})
 }
 
-// exhausted cannot open blobs while the process is out of file descriptors.
+// exhausted has no file descriptors left to open a blob again.
 type exhausted struct {
 	storage.Storage
-	out     atomic.Bool
 	refused atomic.Int64
 }
 
-func (e *exhausted) OpenBlob(ctx context.Context, oid storage.OID, tid storage.TID) (io.ReadCloser, error) {
-	if e.out.Load() {
-		e.refused.Add(1)
-		return nil, &fs.PathError{Op: "open", Path: "blob", Err: syscall.EMFILE}
-	}
-	return e.Storage.(storage.BlobLoader).OpenBlob(ctx, oid, tid)
+func (e *exhausted) OpenBlob(context.Context, storage.OID, storage.TID) (io.ReadCloser, error) {
+	e.refused.Add(1)
+	return nil, &fs.PathError{Op: "open", Path: "blob", Err: syscall.EMFILE}
 }
 
 func TestLackOfDescriptorsIsNoDifferenceOfBlobs(t *testing.T) {
@@ -57,9 +54,7 @@ func TestLackOfDescriptorsIsNoDifferenceOfBlobs(t *testing.T) {
 		s.commit(s.db, "a", "blob")
 		source := &exhausted{Storage: s.db}
 		ar, _ := s.start(archive.Source{Storage: source, ID: "site"})
-		pass(day)
-		source.out.Store(true)
-		pass(7 * day)
+		pass(10 * time.Minute)
 		if source.refused.Load() == 0 {
 			s.Fatal("the blob was not compared")
 		}

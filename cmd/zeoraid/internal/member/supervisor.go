@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/etcd"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 const (
@@ -168,13 +169,21 @@ func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
 			backoff.Sleep(ctx, delay)
 			continue
 		}
-		hint := "check the free space; if its data is damaged, stop this host, rename " + stateDir(s.spec.StateDir).path(dataName) + ", and start the host"
+		hint := stateDir(s.spec.StateDir).exitHint(err)
 		s.logger.Warn("etcd member process has exited", "err", err, "next_attempt_in", delay, "hint", hint)
 		s.mu.Lock()
 		s.warning = fmt.Sprintf("the etcd member of host %s is not running: %v; %s", s.spec.Name, err, hint)
 		s.mu.Unlock()
 		backoff.Sleep(ctx, delay)
 	}
+}
+
+// exitHint returns the advice for a member process that has ended with err.
+func (d stateDir) exitHint(err error) string {
+	if osfile.NamesObstacle(fmt.Sprint(err)) {
+		return "keep its data, and check the permissions and the free space of " + string(d) + ", and the limit on open files"
+	}
+	return "check the free space; if its data is damaged, stop this host, rename " + d.path(dataName) + ", and start the host"
 }
 
 // runOnce runs one process, and returns why it has ended.
