@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 // This file selects the authoritative log at startup (rules S8-S11). The storages may have changed
@@ -448,6 +449,11 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 		}
 	}
 	e.Hint = "Bring back an in-sync backend: check that its disk is mounted and its server is running."
+	if i := slices.IndexFunc(m.backends, (*backend).obstructed); i >= 0 {
+		e.Hint = fmt.Sprintf("The error of backend %s is not damage: check the permissions of its files, that its disk is writable and "+
+			"has free space, and the limit on open files.", m.backends[i].cfg.Name)
+		copies = slices.DeleteFunc(copies, func(c candidate) bool { return st.rank(c) < 2 }) // forcing these would lose data (rule D5)
+	}
 	if l := m.ledger.current().Last; l != nil {
 		e.Hint += fmt.Sprintf(" Clients have seen transactions up to at least %s.", formatTime(l.TID))
 	}
@@ -459,6 +465,11 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 			"clients lose all transactions that it is missing.\n%s", st.m.forceName(best.name()), rollbackHint)
 	}
 	return e
+}
+
+// obstructed reports whether b is recorded as in sync, and has failed for a reason that leaves its data intact.
+func (b *backend) obstructed() bool {
+	return slices.Contains(b.m.ledger.current().InSync, b.cfg.Name) && osfile.NamesObstacle(b.bareReason())
 }
 
 // rank orders backends with equal tails for the hint: damaged ones lowest, and valid in-sync ones

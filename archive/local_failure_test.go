@@ -18,7 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// If the missing directory were taken for a missing segment, the hint would advise a restore
+// Without rule D5: The missing directory is taken for a missing segment, and the hint advises a restore
 // that ends before it.
 func TestMissingTemporaryDirectoryIsNotDamage(t *testing.T) {
 	withSite(t, func(s *site) {

@@ -24,7 +24,7 @@ type spool struct {
 }
 
 // tempFileError marks the failure of a temporary file. The result never matches [fs.ErrNotExist],
-// which in this package means that the store lacks an object.
+// which in this package means that the store lacks an object (rule D5).
 func tempFileError(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = errors.New(err.Error())
