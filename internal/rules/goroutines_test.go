@@ -18,110 +18,119 @@ func starters() []string {
 		"startup.go begin",          // open waits
 		"startup.go bootstrap",      // waits itself
 
-		"admin/conflict_paths.go startPathSearch",                   // Server.Shutdown waits
-		"admin/jobs.go startJob",                                    // Server.Shutdown waits
-		"admin/page_history.go startRecording",                      // Server.Shutdown waits
-		"cmd/zeoraid/internal/subtree/walk.go loadAll",              // waits itself
-		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",       // the process ends
-		"cmd/zeoraid/internal/daemon/signals.go handleSignals",      // stop waits
-		"cmd/zeoraid/internal/daemon/standalone.go serveStandalone", // waits itself
-		"cmd/zeoraid/internal/daemon/service.go goServe",            // the owner of the group waits
-		"cmd/zeoraid/internal/daemon/service.go shutdown",           // waits itself
-		"cmd/zeoraid/internal/daemon/host.go serve",                 // waits itself
-		"cmd/zeoraid/internal/daemon/leader.go serveTerm",           // waits itself
-		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",      // done waits
-		"cmd/zeoraid/internal/daemon/member.go openElection",        // stop waits
-		"cmd/zeoraid/internal/daemon/restore.go restoreMissing",     // waits itself
-		"cmd/zeoraid/internal/daemon/restore.go keepAlive",          // stop waits
-		"archive/archiver.go run",                                   // waits itself
-		"cmd/zeoraid/internal/member/supervisor.go runOnce",         // waits itself
-		"cmd/zeoraid/internal/member/process.go run",                // the process ends
-		"cmd/zeoraid/internal/member/process.go serve",              // the process ends
-		"cmd/zeoraid/internal/member/process.go look",               // waits itself
-		"cmd/zeoraid/internal/member/etcd.go serveAPI",              // the process ends
-		"config/term.go openMirrors",                                // waits itself
-		"archive/archiver.go follow",                                // waits itself
-		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",   // pipeline.close waits
-		"archive/parts.go add",                                      // writeParts waits
-		"archive/blob_fetcher.go advance",                           // blobFetcher.close waits
-		"archive/copier.go startBlob",                               // copier.close waits
-		"archive/objects.go parallel",                               // waits itself
-		"archive/point.go readAhead",                                // waits itself
-		"internal/autopack/autopack.go New",                         // Scheduler.Close waits
-		"internal/background/background.go Go",                      // stop waits
-		"internal/gateway/gateway.go startFollowing",                // stopFollowing waits
-		"internal/gateway/service.go spawn",                         // service.close waits
-		"internal/gateway/service.go follow",                        // waits itself
-		"internal/gateway/follow.go findLeader",                     // waits itself
-		"internal/gateway/proxy.go RunProxy",                        // waits itself
-		"internal/gateway/link.go run",                              // waits itself
-		"cluster/runner.go Run",                                     // waits itself
-		"cluster/tenure.go lead",                                    // waits itself
-		"cluster/lease.go checkLiveness",                            // lead waits
-		"cluster/lease.go next",                                     // lead waits
-		"cluster/lease.go confirmTerm",                              // lead waits
-		"cluster/internal/remote/exporter.go openLocked",            // Exporter.Close waits
-		"cluster/internal/remote/reserve.go Reserve",                // waits itself
-		"cluster/internal/remote/server.go Shutdown",                // waits itself
-		"cluster/internal/remote/server.go admit",                   // Server.Close waits
-		"cluster/internal/remote/server.go grant",                   // waits itself
-		"cluster/internal/remote/server.go watchDisconnect",         // stop waits
-		"cluster/internal/remote/server_calls.go serveRPC",          // Server.Close waits
-		"cluster/internal/remote/server_calls.go handle",            // waits itself
-		"cluster/internal/remote/session.go revoke",                 // Exporter.Close waits
-		"etcd/health.go Warning",                                    // waits itself
-		"etcd/health.go check",                                      // waits itself
-		"door/cache.go monitorCandidate",                            // waits itself
-		"door/door.go Serve",                                        // waits itself
-		"door/door.go accept",                                       // Serve waits
-		"door/leader.go trackLeader",                                // waits itself
-		"door/leader.go findLeader",                                 // waits itself
-		"door/leader.go monitor",                                    // waits itself
-		"door/relay.go relay",                                       // waits itself
-		"door/relay.go readEarlyInput",                              // earlyInput.stop waits
-		"config/blob_dir.go recordNewBlobDirs",                      // waits itself
-		"config/backup_run.go startBackups",                         // backupSet.Close waits
-		"config/backup_run.go replace",                              // backupSet.Close waits, unless a disk hangs
-		"config/backup_run.go watchClaims",                          // waits itself
-		"config/backup_run.go runWithKey",                           // waits itself
-		"config/term.go Stands",                                     // waits itself
-		"config/temporary_storage.go openTemporary",                 // selfPacking.Close waits
-		"config/listen.go mergeListeners",                           // mergedListener.Close waits
-		"internal/growth/growth.go Sync",                            // it ends when the disk answers
-		"internal/diskguard/diskguard.go Call",                      // waits itself, unless the disk hangs
-		"internal/diskguard/diskguard.go Release",                   // waits itself, unless the disk hangs
-		"internal/diskguard/diskguard.go Try",                       // Guard.Wait waits
-		"config/log_writer.go Write",                                // waits itself, unless the log hangs
-		"config/state_dir_watch.go watchStateDir",                   // stateDirWatch.Close waits
-		"internal/usage/scan.go Scan",                               // waits itself
-		"internal/verify/archive.go listArchives",                   // waits itself
-		"monitor/monitor.go newMonitor",                             // Monitor.Close waits
-		"internal/loadgen/drive_linux.go drive",                     // waits itself
-		"internal/loadgen/drive_other.go drive",                     // waits itself
-		"internal/loadgen/conn.go connect",                          // waits itself
-		"internal/loadgen/idle.go Listen",                           // Idle.Close waits
-		"zeoclient/conn.go terminateLocked",                         // conn.close waits
-		"zeoclient/conn.go spawn",                                   // conn.close waits
-		"zeoclient/load.go watchLoads",                              // conn.close waits
-		"zeoclient/dial.go connect",                                 // conn.close waits
-		"zeoclient/storage.go Open",                                 // Storage.Close waits
-		"zeoserver/conn.go serve",                                   // waits itself
-		"zeoserver/conn.go spawn",                                   // conn.serve waits
-		"zeoserver/conn.go add",                                     // conn.serve waits
-		"zeoserver/load.go loadConcurrently",                        // conn.serve waits
-		"zeoserver/pack.go packInBackground",                        // Server.Close waits
-		"zeoserver/reader.go handOver",                              // conn.serve waits
-		"zeoserver/server.go admit",                                 // Server.Close waits
-		"zeoserver/load.go Loaded",                                  // conn.serve waits
-		"zeoserver/server.go Shutdown",                              // waits itself
-		"zeoserver/publish.go scheduleFlushLocked",                  // Server.Close waits
-		"filestorage/blob_deferred.go syncDeferred",                 // waits itself
-		"filestorage/blob_pack.go startSweep",                       // Storage.Close waits
-		"filestorage/blob_stage.go copyToTemp",                      // Storage.Close waits
-		"filestorage/index.go requestSaveLocked",                    // Storage.Close waits
-		"filestorage/pack_scan.go trace",                            // waits itself
-		"filestorage/groupcommit.go scheduleFlushLocked",            // Storage.Close waits
-		"filestorage/pack_copy.go newPackWriter",                    // packWriter.stop waits; Pack always calls it
+		"admin/conflict_paths.go startPathSearch",                      // Server.Shutdown waits
+		"admin/jobs.go startJob",                                       // Server.Shutdown waits
+		"admin/page_history.go startRecording",                         // Server.Shutdown waits
+		"cmd/zeoraid/internal/subtree/walk.go loadAll",                 // waits itself
+		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",          // the process ends
+		"cmd/zeoraid/internal/daemon/signals.go handleSignals",         // stop waits
+		"cmd/zeoraid/internal/daemon/standalone.go serveStandalone",    // waits itself
+		"cmd/zeoraid/internal/daemon/service.go goServe",               // the owner of the group waits
+		"cmd/zeoraid/internal/daemon/service.go shutdown",              // waits itself
+		"cmd/zeoraid/internal/daemon/host.go serve",                    // waits itself
+		"cmd/zeoraid/internal/daemon/leader.go serveTerm",              // waits itself
+		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",         // done waits
+		"cmd/zeoraid/internal/daemon/member.go openElection",           // stop waits
+		"cmd/zeoraid/internal/daemon/restore.go restoreMissing",        // waits itself
+		"cmd/zeoraid/internal/daemon/restore.go keepAlive",             // stop waits
+		"cmd/zeoraid/internal/daemon/inventory.go takeInventory",       // waits itself
+		"cmd/zeoraid/internal/daemon/inventory.go examineBackends",     // waits itself
+		"cmd/zeoraid/internal/daemon/inventory.go openOrAbandon",       // abandoned on a hung disk; it closes what it opens
+		"cmd/zeoraid/internal/daemon/inventory.go abandoning",          // abandoned on a hung disk; it only reads
+		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",          // waits itself
+		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories", // waits itself
+		"cmd/zeoraid/internal/daemon/admission.go askHosts",            // waits itself
+		"cmd/zeoraid/internal/daemon/peers.go askOthers",               // waits itself
+		"cmd/zeoraid/internal/daemon/peers.go serveWhile",              // waits itself
+		"archive/archiver.go run",                                      // waits itself
+		"cmd/zeoraid/internal/member/supervisor.go runOnce",            // waits itself
+		"cmd/zeoraid/internal/member/process.go run",                   // the process ends
+		"cmd/zeoraid/internal/member/process.go serve",                 // the process ends
+		"cmd/zeoraid/internal/member/process.go look",                  // waits itself
+		"cmd/zeoraid/internal/member/etcd.go serveAPI",                 // the process ends
+		"config/term.go openMirrors",                                   // waits itself
+		"archive/archiver.go follow",                                   // waits itself
+		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",      // pipeline.close waits
+		"archive/parts.go add",                                         // writeParts waits
+		"archive/blob_fetcher.go advance",                              // blobFetcher.close waits
+		"archive/copier.go startBlob",                                  // copier.close waits
+		"archive/objects.go parallel",                                  // waits itself
+		"archive/point.go readAhead",                                   // waits itself
+		"internal/autopack/autopack.go New",                            // Scheduler.Close waits
+		"internal/background/background.go Go",                         // stop waits
+		"internal/gateway/gateway.go startFollowing",                   // stopFollowing waits
+		"internal/gateway/service.go spawn",                            // service.close waits
+		"internal/gateway/service.go follow",                           // waits itself
+		"internal/gateway/follow.go findLeader",                        // waits itself
+		"internal/gateway/proxy.go RunProxy",                           // waits itself
+		"internal/gateway/link.go run",                                 // waits itself
+		"cluster/runner.go Run",                                        // waits itself
+		"cluster/tenure.go lead",                                       // waits itself
+		"cluster/lease.go checkLiveness",                               // lead waits
+		"cluster/lease.go next",                                        // lead waits
+		"cluster/lease.go confirmTerm",                                 // lead waits
+		"cluster/internal/remote/exporter.go openLocked",               // Exporter.Close waits
+		"cluster/internal/remote/reserve.go Reserve",                   // waits itself
+		"cluster/internal/remote/server.go Shutdown",                   // waits itself
+		"cluster/internal/remote/server.go admit",                      // Server.Close waits
+		"cluster/internal/remote/server.go grant",                      // waits itself
+		"cluster/internal/remote/server.go watchDisconnect",            // stop waits
+		"cluster/internal/remote/server_calls.go serveRPC",             // Server.Close waits
+		"cluster/internal/remote/server_calls.go handle",               // waits itself
+		"cluster/internal/remote/session.go revoke",                    // Exporter.Close waits
+		"etcd/health.go Warning",                                       // waits itself
+		"etcd/health.go check",                                         // waits itself
+		"door/cache.go monitorCandidate",                               // waits itself
+		"door/door.go Serve",                                           // waits itself
+		"door/door.go accept",                                          // Serve waits
+		"door/leader.go trackLeader",                                   // waits itself
+		"door/leader.go findLeader",                                    // waits itself
+		"door/leader.go monitor",                                       // waits itself
+		"door/relay.go relay",                                          // waits itself
+		"door/relay.go readEarlyInput",                                 // earlyInput.stop waits
+		"config/blob_dir.go recordNewBlobDirs",                         // waits itself
+		"config/backup_run.go startBackups",                            // backupSet.Close waits
+		"config/backup_run.go replace",                                 // backupSet.Close waits, unless a disk hangs
+		"config/backup_run.go watchClaims",                             // waits itself
+		"config/backup_run.go runWithKey",                              // waits itself
+		"config/term.go Stands",                                        // waits itself
+		"config/temporary_storage.go openTemporary",                    // selfPacking.Close waits
+		"config/listen.go mergeListeners",                              // mergedListener.Close waits
+		"internal/growth/growth.go Sync",                               // it ends when the disk answers
+		"internal/diskguard/diskguard.go Call",                         // waits itself, unless the disk hangs
+		"internal/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs
+		"internal/diskguard/diskguard.go Try",                          // Guard.Wait waits
+		"config/log_writer.go Write",                                   // waits itself, unless the log hangs
+		"config/state_dir_watch.go watchStateDir",                      // stateDirWatch.Close waits
+		"internal/usage/scan.go Scan",                                  // waits itself
+		"internal/verify/archive.go listArchives",                      // waits itself
+		"monitor/monitor.go newMonitor",                                // Monitor.Close waits
+		"internal/loadgen/drive_linux.go drive",                        // waits itself
+		"internal/loadgen/drive_other.go drive",                        // waits itself
+		"internal/loadgen/conn.go connect",                             // waits itself
+		"internal/loadgen/idle.go Listen",                              // Idle.Close waits
+		"zeoclient/conn.go terminateLocked",                            // conn.close waits
+		"zeoclient/conn.go spawn",                                      // conn.close waits
+		"zeoclient/load.go watchLoads",                                 // conn.close waits
+		"zeoclient/dial.go connect",                                    // conn.close waits
+		"zeoclient/storage.go Open",                                    // Storage.Close waits
+		"zeoserver/conn.go serve",                                      // waits itself
+		"zeoserver/conn.go spawn",                                      // conn.serve waits
+		"zeoserver/conn.go add",                                        // conn.serve waits
+		"zeoserver/load.go loadConcurrently",                           // conn.serve waits
+		"zeoserver/pack.go packInBackground",                           // Server.Close waits
+		"zeoserver/reader.go handOver",                                 // conn.serve waits
+		"zeoserver/server.go admit",                                    // Server.Close waits
+		"zeoserver/load.go Loaded",                                     // conn.serve waits
+		"zeoserver/server.go Shutdown",                                 // waits itself
+		"zeoserver/publish.go scheduleFlushLocked",                     // Server.Close waits
+		"filestorage/blob_deferred.go syncDeferred",                    // waits itself
+		"filestorage/blob_pack.go startSweep",                          // Storage.Close waits
+		"filestorage/blob_stage.go copyToTemp",                         // Storage.Close waits
+		"filestorage/index.go requestSaveLocked",                       // Storage.Close waits
+		"filestorage/pack_scan.go trace",                               // waits itself
+		"filestorage/groupcommit.go scheduleFlushLocked",               // Storage.Close waits
+		"filestorage/pack_copy.go newPackWriter",                       // packWriter.stop waits; Pack always calls it
 	}
 }
 
