@@ -4,6 +4,7 @@ package compat
 
 import (
 	"bytes"
+	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -46,21 +47,7 @@ func TestClusterState(t *testing.T) {
 			s := c.connect()
 			same(t, "the cluster", contents(t, s), listing(t, filepath.Join(fixture, "contents.txt")))
 
-			// Terms and ids continue above those that the release reserved.
-			term, _ := strconv.Atoi(c.keys()["/zeoraid/main/term"].Value)
-			if old, err := strconv.Atoi(before["/zeoraid/main/term"].Value); err != nil || term <= old {
-				t.Errorf("term %d follows term %d (%v)", term, old, err)
-			}
-			var marks raidstorage.Marks
-			if err := json.Unmarshal([]byte(before["/zeoraid/main/mirrors/main/marks"].Value), &marks); err != nil || marks.OID == 0 {
-				t.Fatalf("marks %+v, %v", marks, err)
-			}
-			if oids, err := s.NewOIDs(t.Context(), 1); err != nil || oids[0] <= marks.OID {
-				t.Errorf("new oids %v, %v; reserved up to %v", oids, err, marks.OID)
-			}
-			if tid := storagetest.Commit(t, s, map[raidstorage.OID]string{100: storagetest.Pickled("new")}); tid <= marks.TID {
-				t.Errorf("new tid %v; reserved up to %v", tid, marks.TID)
-			}
+			term := c.checkContinues(s, before)
 			c.must("recover", "c", "-wait")
 			c.must("verify", "-blobs")
 			c.awaitStatus(`^optimal: mirror main: 3 of 3 backends in sync; `)
@@ -90,6 +77,28 @@ func TestClusterState(t *testing.T) {
 			c.checkAdminAPI(next)
 		})
 	}
+}
+
+// checkContinues checks that the term, oids and tids continue above those that a release reserved in the
+// keys before. It commits to s, and returns the term.
+func (c *testCluster) checkContinues(s *zeoclient.Storage, before map[string]etcdValue) int {
+	t := c.t
+	t.Helper()
+	term, _ := strconv.Atoi(c.keys()["/zeoraid/main/term"].Value)
+	if old, err := strconv.Atoi(before["/zeoraid/main/term"].Value); err != nil || term <= old {
+		t.Errorf("term %d follows term %d (%v)", term, old, err)
+	}
+	var marks raidstorage.Marks
+	if err := json.Unmarshal([]byte(before["/zeoraid/main/mirrors/main/marks"].Value), &marks); err != nil || marks.OID == 0 {
+		t.Fatalf("marks %+v, %v", marks, err)
+	}
+	if oids, err := s.NewOIDs(t.Context(), 1); err != nil || oids[0] <= marks.OID {
+		t.Errorf("new oids %v, %v; reserved up to %v", oids, err, marks.OID)
+	}
+	if tid := storagetest.Commit(t, s, map[raidstorage.OID]string{100: storagetest.Pickled("new")}); tid <= marks.TID {
+		t.Errorf("new tid %v; reserved up to %v", tid, marks.TID)
+	}
+	return term
 }
 
 // checkAdminAPI checks the routes and metrics that load balancers and monitoring use.
@@ -135,6 +144,15 @@ func makeCluster(t *testing.T, path, to string) {
 	c := newCluster(t, path)
 	c.start()
 	c.awaitStatus(`^optimal: .*standing by: \w+ \w+`)
+	lines := c.fill()
+	c.save(to)
+	writeListing(t, filepath.Join(to, "contents.txt"), lines)
+}
+
+// fill changes the leader, writes the test data, which backend c misses in part, and returns the contents.
+func (c *testCluster) fill() []string {
+	t := c.t
+	t.Helper()
 	c.must("lead", map[bool]string{true: "two", false: "one"}[c.leader() == "one"])
 	c.awaitStatus(`^optimal: .*standing by: \w+ \w+`)
 	s := c.connect()
@@ -144,16 +162,20 @@ func makeCluster(t *testing.T, path, to string) {
 	fill(t, s, func() { c.must("disable", "c") })
 	lines := contents(t, s)
 	eventually(t, "the note of acknowledged commits", func() bool { return c.keys()["/zeoraid/main/mirrors/main/acknowledged"].Value != "" })
-	c.save(to)
-	writeListing(t, filepath.Join(to, "contents.txt"), lines)
+	return lines
+}
+
+// freeze stops all hosts at once, so that none takes over.
+func (c *testCluster) freeze() {
+	for _, host := range c.hosts {
+		_ = syscall.Kill(-host.Process.Pid, syscall.SIGSTOP)
+	}
 }
 
 // save stops the hosts, and copies their directories and the keys of etcd.
 func (c *testCluster) save(to string) {
 	t := c.t
-	for _, host := range c.hosts { // all at once, so that none takes over
-		_ = syscall.Kill(-host.Process.Pid, syscall.SIGSTOP)
-	}
+	c.freeze()
 	keys, err := json.MarshalIndent(c.keys(), "", "  ")
 	if err != nil {
 		t.Fatal(err)
@@ -178,7 +200,7 @@ func (c *testCluster) restoreKeys() (keys map[string]etcdValue) {
 	return keys
 }
 
-// testCluster is an etcd and three zeoraid processes.
+// testCluster is three zeoraid processes and their etcd.
 type testCluster struct {
 	t       *testing.T
 	path    string            // the zeoraid binary
@@ -186,6 +208,9 @@ type testCluster struct {
 	address map[string]string // by purpose, such as "etcd" or "admin one"
 	hosts   []*exec.Cmd
 	confDir string // has the configuration file of each host
+
+	zeoKeys, clusterKeys string
+	clientTLS, etcdTLS   *tls.Config // nil without a secret
 }
 
 // lastPort is the last port that was given out. The tests that use it are not parallel.
@@ -216,6 +241,7 @@ func newCluster(t *testing.T, path string) *testCluster {
 		t.Fatal("RAIDSTORAGE_ETCD is not set: it is the path of etcd, which .ci/etcd prints")
 	}
 	client, peer := "http://"+c.address["etcd"], "http://"+c.address["peer"]
+	c.clusterKeys = "etcd " + client + "\nlease 20s"
 	c.spawn(t.TempDir(), etcd, "--name", "n", "--listen-client-urls", client, "--advertise-client-urls", client,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "n="+peer)
 	eventually(t, "etcd", func() bool {
@@ -265,9 +291,9 @@ func (c *testCluster) configure(hosts, mirror string) {
 	for _, host := range hostNames {
 		conf := filepath.Join(c.confDir, host)
 		writeListing(c.t, conf+".new", []string{
-			"<zeo>", "address " + c.address["zeo "+host], "</zeo>",
+			"<zeo>", "address " + c.address["zeo "+host], c.zeoKeys, "</zeo>",
 			"<admin>", "address " + c.address["admin "+host], "</admin>",
-			"<cluster>", "etcd http://" + c.address["etcd"], "lease 20s", "standbys-serve true", hosts, "</cluster>",
+			"<cluster>", c.clusterKeys, "standbys-serve true", hosts, "</cluster>",
 			"<raidstorage main>", "state-dir /proc/self/cwd/state", "free-space-warning off", "open-timeout 30s", mirror, backends, "</raidstorage>",
 		})
 		must(c.t, os.Rename(conf+".new", conf)) // running hosts reread the file
@@ -300,7 +326,12 @@ func (c *testCluster) awaitStatus(pattern string) {
 // connect returns a client of the leader.
 func (c *testCluster) connect() *zeoclient.Storage {
 	c.t.Helper()
-	s, err := zeoclient.Open(c.t.Context(), zeoclient.Options{Addresses: []string{c.address["zeo "+c.leader()]}, Storage: "main"})
+	return c.connectTo(c.leader())
+}
+
+func (c *testCluster) connectTo(host string) *zeoclient.Storage {
+	c.t.Helper()
+	s, err := zeoclient.Open(c.t.Context(), zeoclient.Options{Addresses: []string{c.address["zeo "+host]}, Storage: "main", TLS: c.clientTLS})
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -310,13 +341,17 @@ func (c *testCluster) connect() *zeoclient.Storage {
 
 // request makes an HTTP request. The status is 0 if there was no answer.
 func (c *testCluster) request(method, address, route, body string) (status int, answer string) {
-	r, err := http.NewRequestWithContext(c.t.Context(), method, "http://"+address+route, strings.NewReader(body))
+	scheme := "http://"
+	if address == c.address["etcd"] && c.etcdTLS != nil {
+		scheme = "https://"
+	}
+	r, err := http.NewRequestWithContext(c.t.Context(), method, scheme+address+route, strings.NewReader(body))
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	r.Close = true
 	r.Header.Set("Content-Type", "application/json")
-	response, err := http.DefaultClient.Do(r)
+	response, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: c.etcdTLS}}).Do(r)
 	if err != nil {
 		return 0, err.Error()
 	}
@@ -335,7 +370,12 @@ func (c *testCluster) etcd(route string, in map[string][]byte, out any) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	status, answer := c.request("POST", c.address["etcd"], "/v3/"+route, string(body))
+	var status int
+	var answer string
+	eventually(c.t, "etcd to have a leader", func() bool {
+		status, answer = c.request("POST", c.address["etcd"], "/v3/"+route, string(body))
+		return status != http.StatusServiceUnavailable
+	})
 	if status != http.StatusOK || json.Unmarshal([]byte(answer), out) != nil {
 		c.t.Fatalf("etcd %s: status %d: %s", route, status, answer)
 	}

@@ -19,6 +19,7 @@ func TestConfigurationFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	vars := map[string]string{"DIR": dir, "CERT": certificate(t, dir), "HOST": "one"}
+	writeSecret(t, dir)
 	files, err := filepath.Glob("testdata/*.conf")
 	if err != nil || len(files) < 2 {
 		t.Fatalf("%d files, %v", len(files), err)

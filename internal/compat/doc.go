@@ -1,8 +1,9 @@
 // Package compat contains only tests. They check that everything a release offered still
 // works: the Go and Python APIs, commands, flags, exit statuses, the status line, admin routes,
 // JSON, metrics, on-event calls, configuration keys, stored files, backup archives, the state of
-// a cluster, and the protocols between its hosts, for caching proxies and for read-ahead. The
-// tests of clusters and of Python need the build tag interop.
+// a cluster and of its embedded etcd, the certificates derived from its secret, zeoraid-undelete,
+// and the protocols between hosts, for caching proxies and for read-ahead. The tests of clusters
+// and of Python need the build tag interop.
 //
 // Each directory in testdata is named after a release and was produced by that release.
 // It holds listings, with one promise per line, and stored state. Additions pass, except for
@@ -14,6 +15,7 @@
 //	caf7991  0.1.0
 //	9a3ea3e  0.2.0
 //	7f20e3d  0.3.0
+//	816529c  0.4.0
 //
 // # Adding a release
 //
@@ -25,10 +27,12 @@
 //	src=$(mktemp -d)
 //	git archive "$REV" | tar -x -C "$src" --exclude internal/compat
 //	cp -r internal/compat "$src/internal/"
-//	export RAIDSTORAGE_ETCD=$(.ci/etcd) RAIDSTORAGE_PYTHON=$PWD/.cache/venv/bin/python
+//	export RAIDSTORAGE_ETCD=$(.ci/etcd) RAIDSTORAGE_PYTHON=$(.ci/python requirements.txt)
+//	export RAIDSTORAGE_ZOPE=$(.ci/python requirements-zope.txt)
 //	RAIDSTORAGE_RELEASE=$REV go test -C "$src" -count=1 -tags interop ./internal/compat
 //	cp -r "$src/internal/compat/testdata/$REV" internal/compat/testdata/
 //
-// ".ci/run quickstart" creates that Python environment.
 // Check that the new directory is small and contains no path of the machine that made it.
+// If the release has a new protocol between processes, also add it to the tests of package interop
+// that run released programs, in cluster_upgrade_test.go.
 package compat

@@ -94,17 +94,43 @@ func TestProxyProtocol(t *testing.T) {
 		Storages: map[string]raidstorage.Storage{"main": mirror}, InvalidationQueueSize: 77, InvalidationAge: time.Hour,
 		TransactionTimeout: time.Minute, MaxFrameBytes: 1 << 20, RefuseReadOnlyPack: true, AllowPython2: true,
 	})
+	useGateway(t, connect(t, serveProxy(t, wire.listen(t, address)), "app"), connect(t, address, "direct"), names)
+	checkReportedClient(t, server, "proxy", names)
+	keep(t, "proxy-wire", gatewayListing(t, wire, names))
+}
+
+// TestKeptVoteProtocol has a gateway lose its link between a vote and its finish. The listing holds
+// the messages with which it claims and finishes the vote.
+func TestKeptVoteProtocol(t *testing.T) {
+	t.Parallel()
+	ctx, wire, mirror := t.Context(), &wiretap{}, newMirror(t)
+	_, address := serveZEO(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"main": mirror}})
+	txn, err := connect(t, serveProxy(t, wire.listen(t, address)), "app").Begin(ctx, raidstorage.Meta{})
+	must(t, err)
+	must(t, txn.Store(ctx, 0, 0, []byte(storagetest.Pickled("root"))))
+	_, err = txn.Vote(ctx)
+	must(t, err)
+	wire.cut()
+	wire.awaitZEO(t, "gateway_follow", "kept = ")
+	tid, err := txn.Finish(ctx)
+	must(t, err)
+	awaitTID(t, mirror, tid)
+	wire.awaitZEO(t, "gateway_end", "True")
+	keep(t, "kept-vote-wire", only(`gateway_end: |gateway_follow: (votes|claims|kept) `, gatewayListing(t, wire, symbols{})))
+}
+
+// serveProxy runs a caching proxy for a server until the test ends, and returns its address.
+func serveProxy(t *testing.T, server string) string {
+	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
 	l, served := listen(t), make(chan error, 1)
-	options := door.Options{Servers: []string{wire.listen(t, address)}, CacheBytes: 1 << 20, Name: "proxy"}
+	options := door.Options{Servers: []string{server}, CacheBytes: 1 << 20, Name: "proxy"}
 	go func() { served <- door.Serve(ctx, l, options) }()
 	t.Cleanup(func() {
 		stop()
 		must(t, <-served)
 	})
-	useGateway(t, connect(t, l.Addr().String(), "app"), connect(t, address, "direct"), names)
-	checkReportedClient(t, server, "proxy", names)
-	keep(t, "proxy-wire", gatewayListing(t, wire, names))
+	return l.Addr().String()
 }
 
 // useGateway loads and commits with client, which is connected to a gateway. direct is a client of the leader.
@@ -219,6 +245,8 @@ func gatewayListing(t *testing.T, wire *wiretap, names symbols) []string {
 func withoutVolatile(line string) string {
 	for _, r := range [][2]string{
 		{`(token = |gateway_finish: \()\d+`, "${1}TOKEN"},
+		{`((?:votes|kept) = \[|gateway_end: \()\d+`, "${1}TOKEN"},
+		{`(addresses = \["127\.0\.0\.1):\d+`, "$1:PORT"},
 		{`(gateway_finish: \(.*, \d+), \d+\)`, "$1, BYTES)"},
 		{`(gateway_clients|gateway_report): \(\d+`, "$1: (NUMBER"},
 		{`(\.(Address|Connected) = )".*"`, "${1}TEXT"},

@@ -21,7 +21,7 @@ import (
 )
 
 // TestPythonAPI checks the API of the wheel: the client and the ways to select it, the options of the
-// buildout recipe, the entry points and the extras.
+// buildout recipe, the flags and functions of zeoraid-undelete, the entry points and the extras.
 func TestPythonAPI(t *testing.T) {
 	t.Parallel()
 	_, address := serveZEO(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"1": newMirror(t)}})
@@ -37,7 +37,7 @@ func TestPythonAPI(t *testing.T) {
 	for _, file := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {
 		source, err := os.ReadFile(file)
 		must(t, err)
-		for _, m := range regexp.MustCompile(`(?m)(\[[\w.]+\])\n((?:\w+ = zeoraid\S+\n)+)|^(?:Provides-Extra|Requires-Python): .*`).FindAllStringSubmatch(string(source), -1) {
+		for _, m := range regexp.MustCompile(`(?m)(\[[\w.]+\])\n((?:[\w-]+ = zeoraid\S+\n)+)|^(?:Provides-Extra|Requires-Python): .*`).FindAllStringSubmatch(string(source), -1) {
 			if m[1] == "" {
 				lines = append(lines, "wheel: "+m[0])
 			} else {
@@ -103,15 +103,20 @@ func readAheadListing(t *testing.T, wire *wiretap, names symbols) (lines []strin
 // python returns the command that runs testdata/wheel_api.py with the wheel's package, and its standard error.
 func python(t *testing.T, args ...string) (*exec.Cmd, *bytes.Buffer) {
 	t.Helper()
-	interpreter := testutil.Python(t)
+	return wheelScript(t, testutil.Python(t), "wheel_api.py", args...)
+}
+
+// wheelScript is like [python], for any interpreter and any script in testdata.
+func wheelScript(t *testing.T, interpreter, name string, args ...string) (*exec.Cmd, *bytes.Buffer) {
+	t.Helper()
 	// The files are copied, so that go test notices their changes and Python writes no cache next to them.
 	dir := t.TempDir()
 	must(t, os.CopyFS(dir, os.DirFS(root+"/packaging/wheel")))
-	script, err := os.ReadFile("testdata/wheel_api.py")
+	script, err := os.ReadFile(filepath.Join("testdata", name))
 	must(t, err)
-	must(t, os.WriteFile(filepath.Join(dir, "wheel_api.py"), script, 0o600))
+	must(t, os.WriteFile(filepath.Join(dir, name), script, 0o600))
 	var stderr bytes.Buffer
-	cmd := exec.CommandContext(t.Context(), interpreter, append([]string{"wheel_api.py"}, args...)...)
+	cmd := exec.CommandContext(t.Context(), interpreter, append([]string{name}, args...)...)
 	cmd.Dir, cmd.Stderr = dir, &stderr
 	return cmd, &stderr
 }

@@ -4,9 +4,12 @@ api    prints the API, with one promise per line
 loads  loads objects with read-ahead, prints a line, and stays connected until its input ends
 """
 
+import contextlib
 import importlib
 import inspect
+import io
 import os
+import re
 import sys
 import tempfile
 import types
@@ -15,6 +18,7 @@ from pathlib import Path
 import ZEO.ClientStorage
 import zeoraid.client
 import zeoraid.client.uri
+import zeoraid.undelete
 import ZODB.config
 from zeoraid.client import ClientStorage
 from ZODB.utils import p64, u64
@@ -58,11 +62,23 @@ def list_names():
         "zeoraid.recipe:Recipe",
         "zeoraid.client.uri:resolve",
         "zeoraid.client:ClientStorage",
+        "zeoraid.undelete:main",
+        "zeoraid.undelete:undelete",
+        "zeoraid.undelete:Refused",
     ):
         module, attribute = name.split(":")
         signature(name, getattr(importlib.import_module(module), attribute))
     for method in "read_ahead_stats", "loadBefore", "restore", "close":
         signature(f"ClientStorage.{method}", getattr(ClientStorage, method))
+
+
+def list_undelete() -> None:
+    for name in zeoraid.undelete.__all__:
+        print(f"zeoraid.undelete exports {name}")
+    with contextlib.redirect_stdout(io.StringIO()) as usage, contextlib.suppress(SystemExit):
+        zeoraid.undelete.main(["-h"])
+    for flag in re.findall(r"\[(-[^]]+)\]", usage.getvalue()) + re.findall(r"--[\w-]+", usage.getvalue()):
+        print("zeoraid-undelete", *flag.split())
 
 
 def outcome(open_storage):
@@ -177,6 +193,7 @@ def main():
         return
     stub_buildout()
     list_names()
+    list_undelete()
     list_recipe()
     list_client(host, int(port))
 
