@@ -19,6 +19,9 @@ const releasedCommit = "9a3ea3e"
 // gatewayCommit is the oldest version whose standbys serve clients, and whose proxy has a cache.
 const gatewayCommit = "7f20e3d"
 
+// embeddedCommit is the oldest version whose hosts run etcd, and derive their certificates from a secret.
+const embeddedCommit = "816529c"
+
 func releasedProgram(ctx context.Context, t *testing.T, commit string) string {
 	t.Helper()
 	var stderr bytes.Buffer
@@ -177,4 +180,55 @@ func TestGatewaysOfDifferentVersions(t *testing.T) {
 		}
 	}
 	f.files(ctx, t, c.stopAll(ctx)...)
+}
+
+// TestRollingUpgradeWithEmbeddedEtcd upgrades hosts and their etcd members while clients commit through
+// every host. A new member of each version joins members of the other, and one host is rolled back.
+func TestRollingUpgradeWithEmbeddedEtcd(t *testing.T) {
+	t.Parallel()
+	old := releasedProgram(t.Context(), t, embeddedCommit)
+	r := newWatchedRig(t, "one", "two", "three")
+	one, two, three, current := r.hosts[0], r.hosts[1], r.hosts[2], r.program
+	start := func(m *machine, program string) {
+		r.program = program
+		m.start()
+		r.program = current
+	}
+	restart := func(m *machine, program string, newMember bool) {
+		t.Helper()
+		before := m.identity()
+		m.stop()
+		if newMember {
+			r.check(os.RemoveAll(m.memberData()))
+		}
+		start(m, program)
+		r.settle()
+		if newMember {
+			m.hasNewMember(before)
+		} else if now := m.identity(); now != before {
+			t.Fatalf("host %s replaced the member %+v with %+v", m.name, before, now)
+		}
+	}
+	for _, m := range r.hosts {
+		start(m, old)
+	}
+	r.settle()
+	r.switchOver(one)
+
+	t.Log("an old leader with new standbys")
+	restart(two, current, true)
+	restart(three, current, false)
+
+	t.Log("the old leader crashes, and returns as the standby of a new one")
+	one.crash()
+	r.commit(two, three)
+	start(one, old)
+	r.settle()
+	restart(one, old, true)
+
+	t.Log("a host is rolled back, and leads")
+	r.switchOver(two)
+	restart(three, old, false)
+	r.switchOver(three)
+	r.audit()
 }
