@@ -848,7 +848,8 @@ func (p *packRun) awaitBackup(ctx context.Context, need TID) (TID, error) {
 	}
 }
 
-// packRefusal names the way out in its text, because a ZEO client can be sent no separate hint.
+// packRefusal names the way out in its text, because a ZEO client can be sent no separate hint. It gives
+// no command, which would lack the server and the pack time.
 func packRefusal(cause error) error {
-	return &UnavailableError{Err: fmt.Errorf("pack refused: %w; repair the backup, or run zeoraid pack -ignore-backup", cause)}
+	return &UnavailableError{Err: fmt.Errorf("pack refused: %w; repair the backup, or repeat the pack through the admin API with -ignore-backup", cause)}
 }

@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
@@ -70,6 +71,7 @@ func (c Client) Status(ctx context.Context) (*Status, error) {
 	if err != nil {
 		return nil, err
 	}
+	st.completeHints(cmdline.FromContext(ctx))
 	return &st, nil
 }
 
@@ -118,7 +120,7 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 			if err := json.Unmarshal(lines.Bytes(), &m); err != nil || m.Type == "" {
 				return &wrongServerError{server: describeWebServer(r)}
 			}
-			if m.Type == TypeEnd {
+			if m.completeHints(cmdline.FromContext(ctx)); m.Type == TypeEnd {
 				last = &m
 			}
 			if progress != nil {

@@ -119,7 +119,7 @@ func (s *Server) disconnect(q *request) {
 	defer cancel()
 	before, err := s.cfg.ZEO.Disconnect(ctx, q.body.Client)
 	if errors.Is(err, zeoserver.ErrNoSuchClient) {
-		reject(q.w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: noClient(q.body.Client), Hint: noClientHint})
+		reject(q.w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: noClient(q.body.Client), Hint: q.target.Complete(noClientHint)})
 		return
 	}
 	client := clientOf(before)

@@ -83,7 +83,7 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, own http.Handle
 		}
 	}
 	if r.Method == http.MethodPost {
-		reject(w, http.StatusServiceUnavailable, why)
+		reject(w, http.StatusServiceUnavailable, *why.completed(s.hintTarget(r, "")))
 		return
 	}
 	own.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), notForwardedKey{}, why.Text)))

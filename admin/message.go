@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -219,7 +220,7 @@ func failureOf(err error) *Failure {
 	case errtype.Is[*storage.UnavailableError](err):
 		f.Kind = KindUnavailable
 		if u, _ := errors.AsType[*storage.UnavailableError](err); u.Need > 0 {
-			f.Hint = "recover another backend first: zeoraid recover"
+			f.Hint = "recover another backend first; for their states, run: zeoraid details"
 		}
 	case errtype.Is[*storage.InvalidError](err):
 		f.Kind = KindInvalid
@@ -234,14 +235,15 @@ func failureOf(err error) *Failure {
 func divergedHint(err error) string {
 	d, _ := errors.AsType[*raidstorage.DivergedError](err)
 	if d.Damaged {
-		return "check or replace its disk, then run: zeoraid recover " + plaintext.Typed(d.Backend) + " -rollback -wait"
+		return "check or replace its disk, then run: " + cmdline.OnBackend("recover", d.Backend, "-rollback", "-wait")
 	}
 	if d.Common == 0 {
-		return "the backend has no transactions in common with this mirror: move its files away and keep them until you are sure that they are not needed; then run zeoraid recover " +
-			plaintext.Typed(d.Backend) + " -wait to resync it from the other backends"
+		return "the backend has no transactions in common with this mirror: move its files away and keep them until you are sure that they are not needed; to resync it from the other backends, then run: " +
+			cmdline.OnBackend("recover", d.Backend, "-wait")
 	}
 	return fmt.Sprintf("the transactions from %s onward exist only on this backend, and a rollback discards them: inspect them first, and keep a copy if they may be needed. "+
-		"Then run zeoraid recover %s -rollback, which moves them to a file next to the data file. If the storage does not support rollback, give the backend a new, empty location", TID(d.First).Dated(), plaintext.Typed(d.Backend))
+		"If the storage does not support rollback, give the backend a new, empty location. To move them to a file next to the data file, run: %s",
+		TID(d.First).Dated(), cmdline.OnBackend("recover", d.Backend, "-rollback"))
 }
 
 // encode returns v as a line of JSON that preserves untrusted text exactly and is safe to print on

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -34,6 +35,21 @@ func (s *Server) pack(q *request) {
 			j.freed = &freed
 		}
 	})
+}
+
+// ignoreBackupHint repeats a pack that a backup has held up. Without its -days or -to, the command would
+// remove all history.
+func ignoreBackupHint(r Request) string {
+	args := []string{"pack"}
+	if r.Through != 0 {
+		args = append(args, "-to", r.Through.String())
+	} else if r.Days != 0 {
+		args = append(args, "-days", fmt.Sprint(r.Days))
+	}
+	if r.NoGC {
+		args = append(args, "-no-gc")
+	}
+	return "to pack anyway, and lose the history that the backup lacks, run: " + cmdline.Build(append(args, "-ignore-backup")...)
 }
 
 // clockSlack is how far tids may be ahead of the clock in normal operation: they are reserved in advance, and

@@ -7,11 +7,11 @@ import (
 	"encoding/hex"
 	"html/template"
 	"io/fs"
-	"net"
 	"net/http"
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
@@ -83,7 +83,7 @@ func (s *Server) serveAsset(w http.ResponseWriter, r *http.Request) {
 type viewContext struct {
 	now      time.Time
 	access   access
-	flags    string                 // the flags with which suggested commands reach the mirror
+	target   cmdline.Target         // of suggested commands
 	verdict  *Report                // the last conclusive verification, or nil
 	diverged map[string]storage.TID // backends with transactions that the others lack
 }
@@ -98,23 +98,4 @@ func (s *Server) accessFor(r *http.Request) access {
 		return accessOpen
 	}
 	return accessReadOnly
-}
-
-// flagsFor returns the flags with which a command reaches m at the address that received r. mirrors
-// is the number of mirrors on the server.
-func flagsFor(r *http.Request, m Mirror, mirrors int) (flags string) {
-	at := ""
-	switch a := r.Context().Value(http.LocalAddrContextKey).(type) {
-	case *net.TCPAddr:
-		at = a.String()
-	case *net.UnixAddr:
-		at = a.Name
-	}
-	if at != "" && "http://"+at != DefaultURL {
-		flags += " -admin " + plaintext.Typed(at)
-	}
-	if mirrors > 1 {
-		flags += " -mirror " + plaintext.Typed(m.Name)
-	}
-	return plain(flags)
 }

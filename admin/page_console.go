@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -48,6 +49,7 @@ type consoleView struct {
 	Query   url.Values
 	Kept    bool // the browser keeps the results that it has; see page.js
 	status  Status
+	target  cmdline.Target
 
 	Clients      *clientsView
 	Conflicts    *Conflicts
@@ -69,6 +71,9 @@ func (v consoleView) Link(view, mirror string) string {
 	return "?" + query.Encode()
 }
 
+// Command returns the command line with the given arguments that acts on the selected mirror.
+func (v consoleView) Command(args ...string) string { return plain(v.target.Command(args...)) }
+
 // Older returns the URL that continues the search for transactions.
 func (v consoleView) Older() string {
 	query := url.Values{"view": {v.Name}, "until": {v.Transactions.Next.String()}}
@@ -88,6 +93,7 @@ func (s *Server) consoleViewOf(r *http.Request, st Status, level access) console
 	if names := s.mirrorNames(); len(names) > 0 && v.perMirror {
 		v.Mirror, v.Mirrors = cmp.Or(v.Mirror, names[0]), names
 	}
+	v.target = s.hintTarget(r, v.Mirror)
 	switch why, standby := r.Context().Value(notForwardedKey{}).(string); {
 	case v.fill == nil:
 	case standby:
@@ -98,6 +104,9 @@ func (s *Server) consoleViewOf(r *http.Request, st Status, level access) console
 		v.Failure = &Failure{Text: s.noMirror(v.Mirror)}
 	default:
 		v.Failure = v.fill(s, r, &v)
+	}
+	if v.Failure != nil {
+		v.Failure = v.Failure.completed(v.target)
 	}
 	if !v.CanAct {
 		v.Actions = nil

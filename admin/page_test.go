@@ -194,8 +194,8 @@ func TestCommandsOnThePageReachTheMirror(t *testing.T) {
 			t.Errorf("the page lacks %s or its explanation:\n%s", want, got)
 		}
 		home := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 8180}
-		if got := page(r, home); !strings.Contains(got, "<code>zeoraid recover a -rollback -wait"+strings.TrimPrefix(flags, " -admin 192.0.2.1:8180")+"</code>") {
-			t.Errorf("where the commands look by themselves:\n%s", got)
+		if got := page(r, home); !strings.Contains(got, "<code>zeoraid recover a -rollback -wait"+strings.Replace(flags, "192.0.2.1", "127.0.0.1", 1)+"</code>") {
+			t.Errorf("the default address is left to the user's environment:\n%s", got)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
@@ -115,15 +116,15 @@ func notesOf(m Mirror, vc viewContext) (all []string) {
 	}
 	background := m.Scrub != nil && m.Scrub.Last != nil
 	if vc.verdict.foundDifferences() {
-		more := "zeoraid verify"
+		more := "verify"
 		if background && m.Scrub.Last.Ended.Equal(vc.verdict.Ended) {
-			more = "zeoraid details"
+			more = "details"
 		}
-		all = append(all, fmt.Sprintf("Last verification: %s. For details, run: %s%s", plain(vc.verdict.differences().Text), more, vc.flags))
+		all = append(all, fmt.Sprintf("Last verification: %s. For details, run: %s", plain(vc.verdict.differences().Text), plain(vc.target.Command(more))))
 	}
 	if background && len(m.Scrub.Last.Unread) > 0 {
 		if f := m.Scrub.Last.differences(); f.Kind == KindFailed {
-			all = append(all, fmt.Sprintf("Last scrub: %s. For details, run: zeoraid details%s", plain(f.Text), vc.flags))
+			all = append(all, fmt.Sprintf("Last scrub: %s. For details, run: %s", plain(f.Text), plain(vc.target.Command("details"))))
 		}
 	}
 	for _, b := range m.Backends {
@@ -170,8 +171,15 @@ func warningNote(w raidstorage.Warning) string {
 	return sentence(w.String()) + " " + sentence(w.Hint)
 }
 
-// sentence makes a sentence of untrusted text.
-func sentence(s string) string { return capitalize(plain(s)) + "." }
+// sentence makes a sentence of untrusted text. A command at its end gets no period, which would be copied with it.
+func sentence(s string) string {
+	for _, _, rest, found := cmdline.Cut(s); found; _, _, rest, found = cmdline.Cut(rest) {
+		if rest == "" {
+			return capitalize(plain(s))
+		}
+	}
+	return capitalize(plain(s)) + "."
+}
 
 // plain makes untrusted text safe to display.
 func plain(s string) string { return plaintext.Line(s) }
@@ -183,8 +191,8 @@ func trimReason(backend, s string) string {
 }
 
 func capitalize(s string) string {
-	if s == "" {
-		return ""
+	if s == "" || strings.HasPrefix(s, "zeoraid ") {
+		return s
 	}
 	return strings.ToUpper(s[:1]) + s[1:]
 }

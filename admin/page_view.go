@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/storage"
@@ -105,15 +106,21 @@ type taskView struct {
 // view returns the data of the page for r.
 func (s *Server) view(r *http.Request) pageView {
 	st, access := s.statusFor(r), s.accessFor(r)
+	st.completeHints(s.hintTarget(r, ""))
 	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: present.OK, Access: access, View: s.consoleViewOf(r, st, access)}
 	v.Served = slices.DeleteFunc(slices.Clone(st.Servers), func(v Served) bool { return s.cfg.Mirrors[v.Name] != nil })
 	for _, m := range st.Mirrors {
 		view := mirrorViewOf(m, viewContext{
-			now: st.Time, access: access, flags: flagsFor(r, m, len(st.Mirrors)), verdict: s.histories[m.Name].verdictFor(m),
+			now: st.Time, access: access, target: s.hintTarget(r, m.Name), verdict: s.histories[m.Name].verdictFor(m),
 			diverged: s.cfg.Mirrors[m.Name].Status().Membership.Told,
 		})
 		samples, events := s.histories[m.Name].snapshot()
 		view.Events, view.Now = recentEvents(m, events), latestViewOf(samples)
+		for i, e := range view.Events {
+			if e.Tone == present.Warn { // as is the hint about a pack
+				view.Events[i].Text = s.hintTarget(r, m.Name).Complete(e.Text)
+			}
+		}
 		sizes := s.growthOf(m.Name)
 		view.Tiles, view.Growth = tilesOf(m, st, sizes), growthViewOf(m, sizes)
 		view.Verification, view.References = s.lastVerification(m), s.lastReferences(m.Name)
@@ -246,13 +253,15 @@ func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 		v.Why = trimReason(b.Name, b.Reason)
 	}
 	v.Next = nextStep(b, vc.access)
-	command := "zeoraid recover " + plain(plaintext.Typed(b.Name))
+	command := func(flags ...string) string {
+		return plain(vc.target.Complete(cmdline.OnBackend("recover", b.Name, flags...)))
+	}
 	switch {
 	case b.State == present.Failed && vc.diverged[b.Name] != 0:
 		v.Next = "If the transactions that exist only on this backend are not needed, roll them back. If the storage supports rollback, this command moves them to a file next to the data file:"
-		v.Command = command + " -rollback -wait" + vc.flags
+		v.Command = command("-rollback", "-wait")
 	case vc.access == accessReadOnly && (b.State == present.Failed || b.State == present.Disabled):
-		v.Command = command + " -wait" + vc.flags
+		v.Command = command("-wait")
 	}
 	if b.RoomWarning != "" && v.Why == "" && v.Next == "" {
 		v.Tone, v.Why, v.Next = present.Warn, sentence(b.RoomWarning), capitalize(hintLowSpace)+"."

@@ -23,7 +23,7 @@ func (s *Server) private(answer func(*http.Request) (any, *Failure)) http.Handle
 			return
 		}
 		if why, ok := r.Context().Value(notForwardedKey{}).(string); ok {
-			reject(w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: why, Hint: "run the command on the leader, which zeoraid status shows"})
+			reject(w, http.StatusServiceUnavailable, Failure{Kind: KindUnavailable, Text: why, Hint: s.hintTarget(r, "").Complete("run the command on the leader, which zeoraid status shows")})
 			return
 		}
 		v, f := answer(r)

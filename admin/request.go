@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/nearest"
 )
 
@@ -35,8 +36,9 @@ type request struct {
 	mirror       *raidstorage.Mirror // nil for an operation on the whole server
 	body         Request
 	backend      string
-	packProgress *Pack  // the latest progress of a pack
-	hint         string // for the last message, if the operation succeeds
+	packProgress *Pack          // the latest progress of a pack
+	hint         string         // for the last message, if the operation succeeds
+	target       cmdline.Target // of the commands in hints
 }
 
 // servePost validates a POST and runs its operation.
@@ -47,6 +49,7 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 		return
 	}
 	q := &request{s: s, w: w, rc: rc, ctx: r.Context(), op: op, name: r.PathValue("mirror")}
+	q.target = s.hintTarget(r, q.name)
 	if q.mirror = s.cfg.Mirrors[q.name]; q.mirror == nil && op != OpReload && op != OpLead && op != OpDisconnect {
 		reject(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(q.name)})
 		return
@@ -114,7 +117,7 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	}
 	j, joined, err := q.s.startJob(ctx, jobKey{op, q.name, q.backend}, q.body, run)
 	if err != nil {
-		reject(q.w, http.StatusServiceUnavailable, *failureOf(err))
+		reject(q.w, http.StatusServiceUnavailable, *failureOf(err).completed(q.target))
 		return nil, false
 	}
 	same := j.request
@@ -212,6 +215,9 @@ func (q *request) result(j *job, done string) Message {
 	if f, p := end.Failure, q.packProgress; f != nil && f.Hint == "" && p != nil && len(p.Packed) > 0 {
 		f.Hint = "the history is already removed from " + strings.Join(p.Packed, ", ") + "; fix the error, then pack again"
 	}
+	if f := end.Failure; f != nil && q.op == OpPack && strings.Contains(f.Text, "-ignore-backup") {
+		f.Hint = ignoreBackupHint(q.body)
+	}
 	if errors.Is(j.err, context.Canceled) && q.s.ctx.Err() == nil && q.backend != "" {
 		end.Failure.Hint = "the backend was disabled or the mirror was reconfigured during the operation; see zeoraid details"
 	}
@@ -264,6 +270,7 @@ func (q *request) message(e raidstorage.Event) (Message, bool) {
 // send writes one line. It fails if the client does not read it within the write timeout.
 func (q *request) send(m Message) error {
 	m.Op, m.Mirror, m.Backend = q.op, q.name, q.backend
+	m.completeHints(q.target)
 	if m.Time.IsZero() {
 		m.Time = q.s.cfg.Clock().UTC()
 	}

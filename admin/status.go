@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/nearest"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
@@ -243,6 +243,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 
 // writeStatus responds with st, reduced to one mirror if the request names one.
 func (s *Server) writeStatus(w http.ResponseWriter, r *http.Request, st Status) {
+	st.completeHints(s.hintTarget(r, ""))
 	if name := r.URL.Query().Get("mirror"); name != "" {
 		var names []string
 		for _, m := range st.Mirrors {
@@ -295,7 +296,7 @@ func backendOf(b raidstorage.BackendStatus, usage monitor.Room) Backend {
 	case hint == "":
 		hint = hintLowSpace
 	case b.State == raidstorage.StateFailed:
-		hint = "free space on its disk and fix any other reported error, then run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
+		hint = "free space on its disk and fix any other reported error, then run: " + cmdline.OnBackend("recover", b.Name, "-wait")
 	}
 	return Backend{
 		Name: b.Name, Place: b.Place, Role: b.Role.String(), Configured: b.Configured.String(), State: b.State.String(), Reason: oneLine(b.Reason), Successor: oneLine(b.Successor), Hint: hint, Since: b.Since, LastTID: TID(b.LastTID),
@@ -321,7 +322,7 @@ const hintLastCopy = "recover or add another backend before you stop the server:
 // hintFor returns advice for the operator about a backend, or "".
 func hintFor(b raidstorage.BackendStatus) string {
 	if b.Role != storage.RoleFull && b.State == raidstorage.StateFailed {
-		return "the mirror retries automatically; check that its server or disk is available, then run: zeoraid recover " + plaintext.Typed(b.Name)
+		return "the mirror retries automatically; check that its server or disk is available, then run: " + cmdline.OnBackend("recover", b.Name)
 	}
 	switch b.State {
 	case raidstorage.StateInSync:
@@ -331,11 +332,11 @@ func hintFor(b raidstorage.BackendStatus) string {
 	case raidstorage.StateSuspect:
 		return "a request to the backend failed, and the mirror will either drop it or confirm that it is in sync; check its server or disk"
 	case raidstorage.StateFailed:
-		return "check that its server or disk is available and fix the reported error, then run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
+		return "check that its server or disk is available and fix the reported error, then run: " + cmdline.OnBackend("recover", b.Name, "-wait")
 	case raidstorage.StateDisabled:
-		return "to return it to service, run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
+		return "to return it to service, run: " + cmdline.OnBackend("recover", b.Name, "-wait")
 	case raidstorage.StateRecovering:
-		return "the resync needs no action; to follow its progress, run: zeoraid recover " + plaintext.Typed(b.Name) + " -wait"
+		return "the resync needs no action; to follow its progress, run: " + cmdline.OnBackend("recover", b.Name, "-wait")
 	}
 	return ""
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/objgraph"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/usage"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -173,7 +173,7 @@ func (r *Report) sharedDamage() *Failure {
 		texts = append(texts, lost.Text)
 		if n := r.Archives.Restorable; n > 0 {
 			texts = append(texts, fmt.Sprintf("a backup has %d of %d", n, lost.Count))
-			hints = append(hints, "zeoraid verify -repair restores blobs from a backup to file backends")
+			hints = append(hints, "to restore blobs from a backup to file backends, run: zeoraid verify -repair")
 		} else {
 			hints = append(hints, "a backup may have the files: copy them to the same paths in the blob directory of every backend, then verify again")
 		}
@@ -208,7 +208,7 @@ func (r *Report) differences() *Failure {
 	}
 	if len(r.Degraded) > 0 {
 		f.Text += fmt.Sprintf(", degraded %v", r.Degraded)
-		f.Hint = "check or replace its disk, then run: zeoraid recover " + plaintext.Typed(r.Degraded[0]) + " -rollback -wait"
+		f.Hint = "check or replace its disk, then run: " + cmdline.OnBackend("recover", r.Degraded[0], "-rollback", "-wait")
 	}
 	if r.Kept != "" {
 		f.Text += "; the faulty backends were not degraded: " + r.Kept

@@ -15,8 +15,10 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/storage"
@@ -191,9 +193,18 @@ func awaitRunners(all []*backupRunner) {
 	}
 }
 
+// loggerOf returns the logger of r, which directs the commands in hints to its archive.
+func (s *backupSet) loggerOf(r *backupRunner) *slog.Logger {
+	var args []string
+	if archiveurl.Scheme(r.cfg.URL) != "s3" { // only the section has all the settings of a bucket
+		args = cmdline.ArchiveArgs(r.cfg.URL, r.cfg.KeyFile)
+	}
+	return cmdline.WithBackup(s.logger, r.cfg.Name, args)
+}
+
 // run archives until ctx is done. It retries a key file that is missing, malformed or wrong.
 func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
-	logger, disks := s.logger.With("backup", r.cfg.Name), new(tempdir.Disks)
+	logger, disks := s.loggerOf(r), new(tempdir.Disks)
 	if r.checked != nil {
 		s.findSuccessor(ctx, r, logger)
 	}
@@ -326,6 +337,11 @@ func (s *backupSet) status() (all []BackupStatus) {
 		}
 		if st.LastError != "" && len(st.Alerts) == 0 {
 			st.Alerts = []archive.Alert{{Kind: alertFailing, Text: st.LastError, Hint: st.Hint}}
+		}
+		target := cmdline.TargetOf(s.loggerOf(r))
+		st.Hint, st.Alerts = target.Complete(st.Hint), slices.Clone(st.Alerts)
+		for i, a := range st.Alerts {
+			st.Alerts[i].Hint = target.Complete(a.Hint)
 		}
 		all = append(all, BackupStatus{Name: r.cfg.Name, URL: r.store.Name(), Status: st})
 	}

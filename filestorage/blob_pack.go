@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -351,7 +352,8 @@ func (p *packer) rolledBack(names []blobName, unknown []int) ([]int, error) {
 	}
 	if len(unknown) == len(names) || len(borders) >= maxRollbacks {
 		p.s.log.Warn("keeping orphaned blobs: they may belong to another database", "backend", p.s.path,
-			"directory", p.s.blobs.path, "blobs", len(unknown), "hint", "list them with zeoraid fs check -live -blob-dir")
+			"directory", p.s.blobs.path, "blobs", len(unknown),
+			"hint", "to list them, run: "+cmdline.Build("fs", "check", "-live", "-blob-dir", cmdline.Path(p.s.blobs.path), cmdline.Path(p.s.path)))
 		return nil, nil
 	}
 	gone := slices.DeleteFunc(unknown, func(i int) bool {

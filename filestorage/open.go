@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
@@ -250,7 +251,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 	s.tail, s.tailTID = s.end, s.last
 	s.f.setOrder(sc.order)
 	if s.last > storage.MaxGivenTID {
-		s.log.Error("commits are impossible: the last transaction id is too large", "hint", `run "zeoraid fs recover" to write a copy that accepts commits`, "backend", s.path, "tid", s.last)
+		s.log.Error("commits are impossible: the last transaction id is too large", "hint", "to write a copy that accepts commits, run: "+cmdline.Salvage("recover", s.path), "backend", s.path, "tid", s.last)
 	} else if now := storage.TIDFromTime(s.clock()); s.last > now {
 		s.log.Warn("last transaction id is in the future", "backend", s.path, "tid", s.last)
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -76,7 +77,7 @@ func wrongChecksums(ctx context.Context, path string, opts InspectOptions) (offs
 	}
 	if damage > 0 {
 		return nil, 0, &storage.InvalidError{Op: "rechecksum",
-			Reason: fmt.Sprintf(`%s has %d finding(s) other than checksum mismatches; run "zeoraid fs recover" to copy the readable data`, path, damage)}
+			Reason: fmt.Sprintf(`%s has %d finding(s) other than checksum mismatches; to copy the readable data, run: %s`, path, damage, cmdline.Salvage("recover", path))}
 	}
 	return offsets, report.Size, nil
 }

@@ -9,9 +9,9 @@ import (
 	"os"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -144,7 +144,7 @@ func (s *Storage) checkInFlight(sc *scanner, torn *defect, size int64) error {
 		return nil
 	}
 	refused := *torn
-	refused.reason += ", which a crash does not explain: " + why + `; the file was not changed; run "zeoraid fs recover" to copy the readable data`
+	refused.reason += ", which a crash does not explain: " + why + "; the file was not changed; to copy the readable data, run: " + cmdline.Salvage("recover", s.path)
 	return s.corrupt(&refused)
 }
 
@@ -356,8 +356,7 @@ func (s *Storage) classifyMismatches(ctx context.Context, from, durableEnd int64
 
 // rechecksumHint is the advice for a file with wrong checksums that may be intact.
 func rechecksumHint(path string) string {
-	return fmt.Sprintf("If a tool such as zodbconvert rewrote the file, stop the server and replace the file with the copy written by: zeoraid fs rechecksum %s %s",
-		plaintext.Typed(path), plaintext.Typed(path+".new"))
+	return "If a tool such as zodbconvert rewrote the file, stop the server and replace the file with the copy written by: " + cmdline.Salvage("rechecksum", path)
 }
 
 // describeMismatch examines the records of the transaction h.

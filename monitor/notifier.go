@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 )
 
 // The notifier is level-triggered: it compares the current state with the last reported state,
@@ -131,7 +132,11 @@ func (t *notifier) addCleared(states map[subject]state) (cleared []subject) {
 
 // notify runs the program for one alert, and records the outcome.
 func (t *notifier) notify(ctx context.Context, s subject, v state) {
-	err := t.call(ctx, t.current, v.alert)
+	alert := v.alert
+	if alert.Event == WarningRaised { // its reason ends with the hint
+		alert.Reason = cmdline.TargetOf(t.log).Complete(alert.Reason)
+	}
+	err := t.call(ctx, t.current, alert)
 	m, now := t.deliveries[s], time.Now()
 	if now.Sub(m.lastAlert) > 2*maxBackoff {
 		m.backoff.Reset()

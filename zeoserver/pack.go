@@ -3,6 +3,7 @@ package zeoserver
 import (
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -82,7 +83,8 @@ func (s *Server) warnOfFutureTIDs(st *servedStorage, through storage.TID) {
 	last, err := st.storage.LastTID(s.ctx)
 	if err == nil && last > max(through, storage.TIDFromTime(time.Now().Add(slack))) {
 		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time().Format(time.RFC3339Nano),
-			"hint", "a clock was ahead in the past, and transaction ids never decrease; pack to last_time or later with zeoraid pack -to or a negative zeopack -d")
+			"hint", "a clock was ahead in the past, and transaction ids never decrease; pack to last_time or later, as a negative zeopack -d does. "+
+				"This previews dropping all history: "+cmdline.Build("pack", "-to", last.String(), "-dry-run"))
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/nearest"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
@@ -55,24 +56,19 @@ func (f *adminFlags) client() admin.Client {
 	return admin.Client{URL: address, Patience: f.timeout, Token: f.token}
 }
 
-// repeatFlags returns the flags with which a suggested command reaches m. mirrors is the number of
-// mirrors on the server.
-func (f *adminFlags) repeatFlags(m admin.Mirror, mirrors int) string {
-	if f.mirror != "" || mirrors > 1 {
-		return f.serverFlags() + " -mirror " + plaintext.Typed(m.Name)
+// target returns the target of suggested commands. It has the mirror that the user has named, as a
+// command on a server with several must.
+func (f *adminFlags) target() cmdline.Target {
+	address, named := f.address()
+	if !named {
+		address = cmdline.ImpliedAdmin
 	}
-	return f.serverFlags()
+	return cmdline.Target{Admin: address, TokenFile: f.tokenFile, Mirror: f.mirror}
 }
 
-// serverFlags returns the flags with which a suggested command reaches the server.
-func (f *adminFlags) serverFlags() (flags string) {
-	if f.adminGiven() {
-		flags += " -admin " + plaintext.Typed(f.url)
-	}
-	if f.tokenFile != "" {
-		flags += " -token-file " + plaintext.Typed(f.tokenFile)
-	}
-	return flags
+// withTarget returns a context in which the server's hints get the flags that the user has given.
+func (f *adminFlags) withTarget(ctx context.Context) context.Context {
+	return cmdline.NewContext(ctx, f.target())
 }
 
 // selectMirror returns the mirror that -mirror names, or the only one.
@@ -103,6 +99,7 @@ func (e env) reportUnknown(f *adminFlags, command string, err error) int {
 	} else if rejected, ok := errors.AsType[*admin.Failure](err); ok {
 		kind, hint = rejected.Kind, rejected.Hint
 	}
+	hint = f.target().Complete(hint)
 	if unnamed := f.checkEnabled(); unnamed != nil {
 		err, hint = unnamed, "specify the server's admin address with -admin"
 	}
@@ -185,11 +182,11 @@ func (e env) fetchStatus(ctx context.Context, f *adminFlags) (*admin.Status, err
 	if err := f.checkEnabled(); err != nil {
 		return nil, err
 	}
-	st, err := f.client().Status(ctx)
+	st, err := f.client().Status(f.withTarget(ctx))
 	if f.json || terminalWidth(e.stdout) == 0 || !f.shouldTryService(err) {
 		return st, err
 	}
 	printLine(e.stderr, "no server at %s; showing the service at %s:", f.defaultURL, f.service)
 	f.url, f.set = f.service, nil // suggested commands use it too
-	return f.client().Status(ctx)
+	return f.client().Status(f.withTarget(ctx))
 }

@@ -63,7 +63,7 @@ func TestOnlyInteractiveStatusFallsBackToTheService(t *testing.T) {
 	if !strings.Contains(errs.String(), service) {
 		t.Errorf("stderr does not name the service's admin address: %q", &errs)
 	}
-	if flags := f.repeatFlags(st.Mirrors[0], 1); flags != " -admin "+service {
+	if flags := f.target().Command("status"); flags != "zeoraid status -admin "+service {
 		t.Errorf("the next command has the flags %q", flags)
 	}
 }

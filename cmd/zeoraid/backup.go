@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
@@ -38,7 +39,8 @@ type archiveFlags struct {
 	set             *flag.FlagSet
 	config, keyFile string
 	json            bool
-	backup          config.Backup // set by resolve
+	backup          config.Backup // set by resolve, as is target
+	target          cmdline.Target
 }
 
 func (f *archiveFlags) register(set *flag.FlagSet) {
@@ -64,6 +66,9 @@ func (f *archiveFlags) resolve(arg string) bool {
 		usageError(f.set, "%v", err)
 	}
 	f.backup.KeyFile = cmp.Or(f.keyFile, f.backup.KeyFile)
+	if f.target.Config, f.target.Section = cmdline.Path(f.config), arg; f.config == "" || f.keyFile != "" {
+		f.target.Archive = cmdline.ArchiveArgs(f.backup.URL, f.backup.KeyFile)
+	}
 	return err == nil
 }
 
@@ -116,10 +121,10 @@ func (f *archiveFlags) open(ctx context.Context, how func(context.Context, archi
 func (e env) archiveResult(f *archiveFlags, err error, result any, format string, args ...any) int {
 	switch {
 	case err != nil && f.json:
-		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: "unknown", Text: err.Error(), Hint: archive.Hint(err)}})
+		e.printJSON(jsonFailure{Failure: admin.Failure{Kind: "unknown", Text: err.Error(), Hint: f.target.Complete(archive.Hint(err))}})
 	case err != nil:
 		printLine(e.stderr, "%s: %v", f.set.Name(), err)
-		e.printHint(archive.Hint(err))
+		e.printHint(f.target.Complete(archive.Hint(err)))
 	case f.json:
 		e.printJSON(result)
 	default:

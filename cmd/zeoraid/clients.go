@@ -80,9 +80,9 @@ func (e env) printBlockers(f *adminFlags, list *admin.Clients) {
 		printLine(e.stdout, "client %v has held the commit lock for %s; %s", c, present.Duration(list.Time.Sub(c.Since)), plural(int64(c.Blocking), "client is waiting", "clients are waiting"))
 		printLine(e.stdout, "  transaction: %s", describeTxn(c.User, c.Description))
 		if c.State == zeoserver.ClientVoted || c.State == zeoserver.ClientResolving {
-			printLine(e.stdout, "  to abort it: zeoraid disconnect%s %s", f.serverFlags(), c.ID)
+			printLine(e.stdout, "  to abort it: %s", f.target().Command("disconnect", c.ID))
 		} else {
-			printLine(e.stdout, "  it waits for the storage; check the backends: zeoraid status%s", f.serverFlags())
+			printLine(e.stdout, "  it waits for the storage; check the backends: %s", f.target().Command("status"))
 		}
 	}
 }
@@ -115,7 +115,7 @@ func (e env) disconnect(ctx context.Context, args []string) int {
 			return exitUnknown
 		}
 	}
-	end, err := f.client().Disconnect(ctx, ids[0], e.jsonMessages(&f))
+	end, err := f.client().Disconnect(f.withTarget(ctx), ids[0], e.jsonMessages(&f))
 	if err != nil {
 		return e.reportUnknown(&f, "disconnect", err)
 	}

@@ -195,7 +195,7 @@ func (e env) runCopy(ctx context.Context, command string, f *copyFlags) int {
 		}
 		return exitClean
 	}
-	if line.Error, line.Hint = err.Error(), sourceHint(err); ctx.Err() != nil {
+	if line.Error, line.Hint = err.Error(), sourceHint(err, job.Source, job.Dest); ctx.Err() != nil {
 		line.Error, line.Hint = "interrupted", "run the same command again to resume"
 	}
 	report(line, "")

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 )
 
@@ -260,7 +261,7 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 		})
 		status := r.finish(report, err, checkSummary)
 		if checksums > 1 && !common.json {
-			e.printHint("if another tool rewrote the file, as zodbconvert does, \"zeoraid fs rechecksum\" writes a copy with recomputed checksums")
+			e.printHint("if another tool rewrote the file, as zodbconvert does, this writes a copy with recomputed checksums: " + cmdline.Salvage("rechecksum", path))
 		}
 		if cut && !*live && !common.json {
 			e.printHint("if a server has the file open, the last transaction may still be in progress; check with -live")

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"flag"
+	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -60,10 +63,19 @@ func namesTID(text string, tid storage.TID) bool {
 // describeTID returns tid with its local time.
 func describeTID(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
 
-// sourceHint returns advice for the operator about an error of a SOURCE or DEST, or "".
-func sourceHint(err error) string {
-	if _, corrupt := errors.AsType[*storage.CorruptError](err); corrupt {
+// sourceHint returns advice for the operator about an error of a SOURCE or DEST, or "". locations are
+// the arguments of the command.
+func sourceHint(err error, locations ...location.Location) string {
+	if corrupt, ok := errors.AsType[*storage.CorruptError](err); ok {
+		if info, err := os.Stat(corrupt.Storage); err == nil && info.Mode().IsRegular() {
+			return "to list the damage, run: " + cmdline.Build("fs", "check", cmdline.Path(corrupt.Storage)) +
+				"; to copy what is readable, run: " + cmdline.Salvage("recover", corrupt.Storage)
+		}
 		return `"zeoraid fs check" lists the damage in a file, and "zeoraid fs recover" copies what is readable`
 	}
-	return cmp.Or(location.Hint(err), hintFor(err))
+	var t cmdline.Target
+	if archives := slices.DeleteFunc(locations, func(l location.Location) bool { return l.Kind != location.Archive }); len(archives) == 1 {
+		t.Archive = cmdline.ArchiveArgs(archives[0].Target, archives[0].KeyFile)
+	}
+	return t.Complete(cmp.Or(location.Hint(err), hintFor(err)))
 }

@@ -25,7 +25,7 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 		return exitUnknown
 	}
 	p := e.newProgress(strings.TrimSpace(string(op)+" "+q.Backend), f.quiet || f.json)
-	end, err := client.Do(ctx, m.Name, op, q, func(msg admin.Message) {
+	end, err := client.Do(f.withTarget(ctx), m.Name, op, q, func(msg admin.Message) {
 		if f.json {
 			e.printJSON(msg)
 			return
@@ -45,10 +45,10 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 		}
 		if end.Rewind != nil {
 			e.printRewind(end.Rewind)
-			end.Hint = rewindAdvice(end.Rewind, f.repeatFlags(*m, len(st.Mirrors)))
+			end.Hint = rewindAdvice(end.Rewind, f.target())
 		}
 		if r := end.Report; r != nil && r.References != nil {
-			e.printReferences(r.References, len(r.References.Listed), f.repeatFlags(*m, len(st.Mirrors)))
+			e.printReferences(r.References, len(r.References.Listed), f.target().Command("usage"))
 		}
 		e.printResult(op, end)
 	}
@@ -215,7 +215,7 @@ func (e env) reload(ctx context.Context, args []string) int {
 	var shown []string
 	for i, dry := range steps {
 		last := i == len(steps)-1
-		end, err := f.client().Reload(ctx, dry, func(m admin.Message) {
+		end, err := f.client().Reload(f.withTarget(ctx), dry, func(m admin.Message) {
 			if f.json && (last || m.Type == admin.TypeEnd) {
 				e.printJSON(m)
 			}
@@ -281,7 +281,7 @@ func (e env) transferLeadership(ctx context.Context, command string, args []stri
 		}
 		ask = f.client().ForceLead
 	}
-	end, err := ask(ctx, name, e.jsonMessages(&f))
+	end, err := ask(f.withTarget(ctx), name, e.jsonMessages(&f))
 	if err != nil {
 		return e.reportUnknown(&f, command, err)
 	}

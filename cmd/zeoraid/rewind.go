@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
 
@@ -65,15 +66,16 @@ func (e env) printRewind(r *admin.Rewind) {
 }
 
 // rewindAdvice returns the command that commits a dry run, or that reverts a rewind. It names a
-// tid, because a relative time would denote another state by then. flags select the mirror.
-func rewindAdvice(r *admin.Rewind, flags string) string {
+// tid, because a relative time would denote another state by then.
+func rewindAdvice(r *admin.Rewind, t cmdline.Target) string {
+	command := t.Command("rewind")
 	switch {
 	case r.TID != 0:
-		return fmt.Sprintf("to revert this rewind: zeoraid rewind%s -to %v -yes", flags, r.From)
+		return fmt.Sprintf("to revert this rewind: %s -to %v -yes", command, r.From)
 	case r.Objects == 0:
 		return ""
 	case r.MissingBlobs > 0:
-		flags += " -allow-missing-blobs"
+		command += " -allow-missing-blobs"
 	}
-	return fmt.Sprintf("to rewind, also reverting whatever is committed until then: zeoraid rewind%s -to %v -yes", flags, r.To)
+	return fmt.Sprintf("to rewind, also reverting whatever is committed until then: %s -to %v -yes", command, r.To)
 }

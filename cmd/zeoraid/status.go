@@ -24,13 +24,13 @@ func (e env) status(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid status", "", "Shows the health of the mirrors of a running server. On a terminal, it prints a table of\n"+
 		"the backends, any problems and the commands that fix them. Otherwise it prints one line\n"+
 		"for monitoring systems.\n"+healthUsage)
-	return e.runHealthCommand(ctx, set, args, "status", func(f *adminFlags, st *admin.Status) {
+	return e.runHealthCommand(ctx, set, args, "status", func(_ *adminFlags, st *admin.Status) {
 		width := terminalWidth(e.stdout)
 		if width == 0 {
 			printLine(e.stdout, "%s", summaryLine(st))
 			return
 		}
-		o := statusTable{w: e.stdout, width: width, now: st.Time, repeatFlags: func(m admin.Mirror) string { return f.repeatFlags(m, len(st.Mirrors)) }}
+		o := statusTable{w: e.stdout, width: width, now: st.Time}
 		for i, m := range st.Mirrors {
 			if i > 0 {
 				fmt.Fprintln(e.stdout)

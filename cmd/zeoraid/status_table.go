@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/present"
 )
@@ -17,10 +18,9 @@ import (
 // statusTable prints the status for a terminal: a table of the backends, followed by their problems
 // and the commands that fix them.
 type statusTable struct {
-	w           io.Writer
-	width       int       // of the terminal
-	now         time.Time // the server's time
-	repeatFlags func(admin.Mirror) string
+	w     io.Writer
+	width int       // of the terminal
+	now   time.Time // the server's time
 }
 
 func (o statusTable) mirror(m admin.Mirror) {
@@ -34,7 +34,7 @@ func (o statusTable) mirror(m admin.Mirror) {
 		explained = true
 	}
 	for _, b := range m.Backends {
-		explained = o.printProblem(m, b) || explained
+		explained = o.printProblem(b) || explained
 	}
 	if !explained && m.Reason != "" {
 		o.paragraph("\n", m.Reason)
@@ -49,9 +49,7 @@ func (o statusTable) mirror(m admin.Mirror) {
 			continue
 		}
 		o.paragraph("\n", "warning: "+w.String())
-		if w.Hint != "" {
-			o.paragraph("", w.Hint)
-		}
+		o.hint(w.Hint)
 	}
 }
 
@@ -73,7 +71,7 @@ func (o statusTable) table(m admin.Mirror) {
 }
 
 // printProblem prints the problem of a backend with its remedy, and reports whether there is one.
-func (o statusTable) printProblem(m admin.Mirror, b admin.Backend) bool {
+func (o statusTable) printProblem(b admin.Backend) bool {
 	var problems []string
 	switch since, before := present.Outage(b.Since, b.History); {
 	case b.Reason == "":
@@ -91,18 +89,22 @@ func (o statusTable) printProblem(m admin.Mirror, b admin.Backend) bool {
 		return false
 	}
 	o.paragraph("\n", b.Name+": "+strings.Join(problems, "; "))
-	if b.Hint == "" {
-		return true
-	}
-	// Print the command on its own line for copying, with the flags that reach this server.
-	command := "zeoraid recover " + plaintext.Typed(b.Name)
-	if text, rest, found := strings.Cut(b.Hint, command); found {
-		o.paragraph("", text)
-		printLine(o.w, "  %s%s%s", command, rest, o.repeatFlags(m))
-	} else {
-		o.paragraph("", b.Hint)
-	}
+	o.hint(b.Hint)
 	return true
+}
+
+// hint prints advice. Each command has a line of its own and is not wrapped, for copying.
+func (o statusTable) hint(text string) {
+	for text != "" {
+		before, command, after, found := cmdline.Cut(text)
+		if before = strings.TrimRight(before, ` "`); before != "" {
+			o.paragraph("", before)
+		}
+		if found {
+			printLine(o.w, "  %s", command)
+		}
+		text = strings.TrimLeft(after, `".,; `)
+	}
 }
 
 // paragraph prints text wrapped to the terminal. Continuation lines are indented, so that untrusted

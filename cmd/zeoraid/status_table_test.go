@@ -21,14 +21,14 @@ func degraded(now time.Time) admin.Mirror {
 		{Name: "right", History: []admin.Change{{Time: now.Add(-time.Hour), To: "in sync"}, {Time: now.Add(-13 * time.Minute), To: "failed"},
 			{Time: now.Add(-2 * time.Second), To: "recovering"}, {Time: now.Add(-time.Second), To: "failed"}}, Place: "/srv/b/var/filestorage/Data.fs", Role: "full", State: "failed", Since: now.Add(-time.Second), LagTransactions: 12,
 			SizeBytes: 13_300_000_000, FreeBytes: 0, DiskBytes: 1e11, RoomWarning: "only 0 bytes of 100 GB are free at /srv/b/var/filestorage/Data.fs",
-			Reason: "write /srv/b/var/filestorage/Data.fs: no space left on device", Hint: "make room on its disk; then: zeoraid recover right -wait"},
+			Reason: "write /srv/b/var/filestorage/Data.fs: no space left on device", Hint: "make room on its disk; then: zeoraid recover right -wait -admin 8181"},
 		{Name: "far", Place: "db2.example:8100", Role: "async", State: "following", LastTID: 1, Lag: 3 * time.Second, LagTransactions: 2, SizeBytes: 13_400_000_000, FreeBytes: -1, DiskBytes: -1},
 	}}
 }
 
 func renderTable(width int, m admin.Mirror, now time.Time) string {
 	var out bytes.Buffer
-	statusTable{w: &out, width: width, now: now, repeatFlags: func(admin.Mirror) string { return " -admin 8181" }}.mirror(m)
+	statusTable{w: &out, width: width, now: now}.mirror(m)
 	return out.String()
 }
 

@@ -90,7 +90,7 @@ func TestStatusLineAndDetails(t *testing.T) {
 			t.Errorf("status %d, details do not contain %q:\n%s", status, text, out)
 		}
 	}
-	status, out, _ = runContext(t.Context(), "details", "-json", "-admin", url)
+	status, out, _ = runContext(t.Context(), "details", "-json", "-admin", strings.TrimPrefix(url, "http://")) // as in the hints of the API
 	var got admin.Status
 	if err := json.Unmarshal([]byte(out), &got); err != nil || status != 2 {
 		t.Fatalf("status %d: %v", status, err)

@@ -65,10 +65,10 @@ func (e env) usage(ctx context.Context, args []string) int {
 	result, err := e.usageOfSource(ctx, &q, at)
 	if err != nil {
 		printLine(e.stderr, "zeoraid usage: %v", err)
-		e.printHint(sourceHint(err))
+		e.printHint(sourceHint(err, at))
 		return exitUnknown
 	}
-	e.printUsageResult(&q, result, sourceArguments(rest[0], at))
+	e.printUsageResult(&q, result, sourceCommand(at))
 	return exitClean
 }
 
@@ -111,12 +111,12 @@ func (e env) usageOfMirror(ctx context.Context, q *usageQuery) int {
 	if err != nil {
 		return e.reportUnknown(&q.adminFlags, "usage", err)
 	}
-	end, err := e.requestUsage(ctx, q, m.Name)
+	end, err := e.requestUsage(q.withTarget(ctx), q, m.Name)
 	switch {
 	case err != nil:
 		return e.reportUnknown(&q.adminFlags, "usage", err)
 	case end.Usage != nil || end.Path != nil:
-		e.printUsageResult(q, end, q.repeatFlags(*m, len(st.Mirrors)))
+		e.printUsageResult(q, end, "")
 	case q.json:
 		e.printJSON(end)
 	default:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/internal/present"
@@ -14,16 +15,26 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// sourceArguments returns the arguments with which a suggested command reads the same source.
-func sourceArguments(text string, at location.Location) string {
-	if at.Kind != location.File {
-		return " SOURCE" // it may need further flags, and a URL may contain a password
+// sourceCommand returns the usage command that reads the same source.
+func sourceCommand(at location.Location) string {
+	args := []string{at.Target}
+	switch at.Kind {
+	case location.File:
+		args[0] = cmdline.Path(at.Target)
+	case location.Archive:
+		args = cmdline.ArchiveArgs(at.Target, at.KeyFile)
 	}
-	return " " + plaintext.Typed(text)
+	for _, f := range [][]string{{"-run", at.Run}, {"-storage", at.Storage}, {"-ssl-certificate", at.TLS.Certificate}, {"-ssl-key", at.TLS.Key}, {"-ssl-authenticate", at.TLS.Authenticate}} {
+		if f[1] != "" {
+			args = append(args, f...)
+		}
+	}
+	return cmdline.Build(append([]string{"usage"}, args...)...)
 }
 
-// printUsageResult prints the report or the path in result. args are those that select the database.
-func (e env) printUsageResult(q *usageQuery, result *admin.Message, args string) {
+// printUsageResult prints the report or the path in result. source is from [sourceCommand], or empty for
+// a mirror.
+func (e env) printUsageResult(q *usageQuery, result *admin.Message, source string) {
 	switch {
 	case q.json && result.Path != nil:
 		e.printJSON(result.Path)
@@ -38,7 +49,7 @@ func (e env) printUsageResult(q *usageQuery, result *admin.Message, args string)
 		e.printUsageGrowth(r, q.top)
 		if refs := r.References; refs.Dangling+refs.Unreadable > 0 {
 			fmt.Fprintln(e.stdout)
-			e.printReferences(&refs, q.top, args)
+			e.printReferences(&refs, q.top, cmp.Or(source, q.target().Command("usage")))
 		}
 	}
 }
@@ -80,20 +91,20 @@ func (e env) printUsageTotals(r *admin.Usage) {
 	e.printSection(t)
 	fmt.Fprintln(e.stdout)
 	for _, p := range r.Packs {
-		command, blobs := "zeoraid pack", ""
+		pack, blobs := "a pack that keeps no history", "" // a pack command would not act on a SOURCE
 		if p.Days > 0 {
-			command += fmt.Sprintf(" -days %d", p.Days)
+			pack = "a pack that keeps " + plural(int64(p.Days), "day", "days")
 		}
 		if !p.GC {
-			command += " -no-gc"
+			pack += ", with -no-gc,"
 		}
 		if p.BlobBytes > 0 {
 			blobs = " and " + plaintext.Size(p.BlobBytes) + " of blobs"
 		}
 		if p.Bytes+p.BlobBytes == 0 {
-			printLine(e.stdout, "%q would free nothing", command)
+			printLine(e.stdout, "%s would free nothing", pack)
 		} else {
-			printLine(e.stdout, "%q would free about %s (%d%%)%s", command, plaintext.Size(p.Bytes), p.Bytes*100/max(1, r.Bytes), blobs)
+			printLine(e.stdout, "%s would free about %s (%d%%)%s", pack, plaintext.Size(p.Bytes), p.Bytes*100/max(1, r.Bytes), blobs)
 		}
 	}
 	if len(r.Packs) > 0 && !r.Packs[0].GC {
@@ -164,9 +175,9 @@ func (e env) printUsageGrowth(r *admin.Usage, top int) {
 	e.printSection(t)
 }
 
-// printReferences prints up to limit dangling references, and what kept others from being checked. args
-// are those that select the database.
-func (e env) printReferences(r *admin.References, limit int, args string) {
+// printReferences prints up to limit dangling references, and what kept others from being checked.
+// command is the usage command for the same database.
+func (e env) printReferences(r *admin.References, limit int, command string) {
 	listed := r.Listed[:min(limit, len(r.Listed))]
 	for _, d := range listed {
 		printLine(e.stdout, "dangling reference: object %s (%s) refers to the missing object %s", present.OID(d.From), d.FromClass, present.OID(d.OID))
@@ -181,7 +192,7 @@ func (e env) printReferences(r *admin.References, limit int, args string) {
 		printLine(e.stdout, "not all references were checked: %s", r.Error)
 	}
 	if len(listed) > 0 {
-		e.printHint("following a dangling reference raises POSKeyError; to see where it is, run: zeoraid usage" + args + " -oid " + present.OID(listed[0].OID))
+		e.printHint("following a dangling reference raises POSKeyError; to see where it is, run: " + command + " -oid " + present.OID(listed[0].OID))
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -297,8 +298,11 @@ func (r *runner) problem() string {
 // publish updates the Scheduler's status and the mirror's warning.
 func (r *runner) publish(st Status, problem string) {
 	if st.Failing = problem != ""; st.Failing {
-		r.Mirror.SetWarning(raidstorage.Warning{Kind: Warning, Message: problem,
-			Hint: "fix the cause, then wait for the next attempt or run zeoraid pack with -days or -to"})
+		hint := "fix the cause, then wait for the next attempt"
+		if s := r.state; s != nil && s.Last != nil && s.Last.Through != 0 && !packed(r.Mirror.Status(), s.Last.Through) {
+			hint += ", or run: " + cmdline.Build("pack", "-to", s.Last.Through.String()) // it keeps what the schedule keeps
+		}
+		r.Mirror.SetWarning(raidstorage.Warning{Kind: Warning, Message: problem, Hint: hint})
 	} else {
 		r.Mirror.ClearWarning(Warning, "")
 	}

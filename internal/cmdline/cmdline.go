@@ -7,6 +7,7 @@
 package cmdline
 
 import (
+	"context"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -36,21 +37,62 @@ func Path(path string) string {
 
 func quote(args []string) (text string) {
 	for _, arg := range args {
-		text += " " + plaintext.Typed(arg)
+		text += " " + typed(arg)
 	}
 	return text
 }
 
-// DefaultAdmin is the value of -admin that a command line leaves out.
-const DefaultAdmin = "http://127.0.0.1:8180"
+// typed quotes arg, also if its end could be taken for the punctuation of a sentence.
+func typed(arg string) string {
+	word := plaintext.Typed(arg)
+	if strings.HasSuffix(word, ".") || strings.HasSuffix(word, ":") {
+		return "'" + word + "'"
+	}
+	return word
+}
+
+// Salvage returns the command line of "fs recover" or "fs rechecksum" for a file. Both write a new file.
+func Salvage(command, file string) string {
+	return Build("fs", command, Path(file), Path(file)+".new")
+}
+
+// ArchiveArgs returns [Target.Archive] for the archive at url. keyFile may be empty.
+func ArchiveArgs(url, keyFile string) []string {
+	if !strings.Contains(url, "://") {
+		url = Path(url)
+	}
+	if keyFile == "" {
+		return []string{url}
+	}
+	return []string{url, "-key-file", Path(keyFile)}
+}
+
+// ImpliedAdmin as [Target.Admin] removes -admin. It is for a user who has reached the server without
+// naming an address. Others get even the default address, because their shell may set another.
+const ImpliedAdmin = "-"
 
 // Target is what a layer knows about the subject of a hint. An empty field is unknown.
 type Target struct {
 	Admin     string // the address of the admin API
 	TokenFile string
 	Mirror    string // unknown if the server has only one
-	// Archive names an archive: its URL and the flags that open it, or -config and its section.
+	// Archive is the URL of an archive and the flags that open it, if those suffice.
 	Archive []string
+	// Config and Section are the configuration file and the <backup> section of that archive.
+	Config, Section string
+}
+
+type contextKey struct{}
+
+// NewContext returns a context in which a client of the admin API adds t to the hints that it receives.
+func NewContext(ctx context.Context, t Target) context.Context {
+	return context.WithValue(ctx, contextKey{}, t)
+}
+
+// FromContext returns the target of [NewContext], or the zero Target.
+func FromContext(ctx context.Context) Target {
+	t, _ := ctx.Value(contextKey{}).(Target)
+	return t
 }
 
 // Command is [Build] followed by [Target.Complete].
@@ -67,7 +109,7 @@ func (t Target) Complete(text string) string {
 		if !ok {
 			return b.String() + text
 		}
-		if !strings.HasPrefix(c.after, " on ") {
+		if !c.local && !strings.HasPrefix(c.after, " on ") {
 			t.fill(&c)
 		}
 		b.WriteString(c.before + strings.Join(c.words, " "))
@@ -77,7 +119,11 @@ func (t Target) Complete(text string) string {
 
 func (t Target) fill(c *command) {
 	if c.archive {
-		if !c.named && len(t.Archive) > 0 {
+		switch {
+		case c.named:
+		case t.Config != "" && t.Section != "" && (len(t.Archive) == 0 || c.words[0] == "zeoraid backup expire"):
+			c.words = append(c.words, quote([]string{"-config", t.Config, t.Section})[1:]) // it has the retention period
+		case len(t.Archive) > 0:
 			c.words = append(c.words, quote(t.Archive)[1:])
 		}
 		return
@@ -93,15 +139,18 @@ func (t Target) fill(c *command) {
 			c.words = slices.Delete(c.words, i, i+2)
 		}
 		if f.value != "" && f.accepted && (value == "" || f.name != "-mirror") {
-			value = plaintext.Typed(f.value)
+			value = typed(f.value)
 		}
-		if value != "" && (f.name != "-admin" || value != DefaultAdmin) {
+		if value != "" && (f.name != "-admin" || value != ImpliedAdmin) {
 			c.words = append(c.words, f.name, value)
 		}
 	}
+	if i := slices.Index(c.words, "-yes"); i >= 0 { // a copy that is cut short must not commit elsewhere
+		c.words = append(slices.Delete(c.words, i, i+1), "-yes")
+	}
 }
 
-// Cut slices text around the first command that calls a server or opens an archive.
+// Cut slices text around the first command.
 func Cut(text string) (before, command, after string, found bool) {
 	c, found := find(text)
 	if !found {
@@ -116,7 +165,8 @@ func Cut(text string) (before, command, after string, found bool) {
 // syntax describes the arguments of a command.
 type syntax struct {
 	mirror, token bool // it accepts -mirror; it needs the token
-	argument      bool // it takes a name
+	arguments     int  // how many names it takes
+	local         bool // it calls no server, and only its author can complete it
 	archive       bool // it opens an archive instead of calling a server
 }
 
@@ -127,13 +177,19 @@ func syntaxOf(verb string) (syntax, bool) {
 	case "verify", "pack", "rewind", "usage", "clients", "conflicts":
 		return syntax{mirror: true, token: true}, true
 	case "recover", "disable", "promote", "demote":
-		return syntax{mirror: true, token: true, argument: true}, true
+		return syntax{mirror: true, token: true, arguments: 1}, true
 	case "reload", "switchover":
 		return syntax{token: true}, true
 	case "disconnect":
-		return syntax{token: true, argument: true}, true
+		return syntax{token: true, arguments: 1}, true
 	case "backup adopt", "backup expire", "backup init", "backup verify":
 		return syntax{archive: true}, true
+	case "serve":
+		return syntax{local: true}, true
+	case "fs check":
+		return syntax{local: true, arguments: 1}, true
+	case "fs recover", "fs rechecksum", "restore":
+		return syntax{local: true, arguments: 2}, true
 	}
 	return syntax{}, false
 }
@@ -155,7 +211,7 @@ func find(text string) (c command, ok bool) {
 	if !strings.Contains(text, "zeoraid ") {
 		return c, false
 	}
-	for _, m := range regexp.MustCompile(`(?:^|[ "(])(zeoraid ((?:backup )?[a-z]+))`).FindAllStringSubmatchIndex(text, -1) {
+	for _, m := range regexp.MustCompile(`(?:^|[ "(])(zeoraid ((?:backup |fs )?[a-z]+))`).FindAllStringSubmatchIndex(text, -1) {
 		if c.syntax, ok = syntaxOf(text[m[4]:m[5]]); ok {
 			c.before, c.words, c.after = text[:m[2]], []string{text[m[2]:m[3]]}, text[m[3]:]
 			c.parseArguments()
@@ -167,7 +223,10 @@ func find(text string) (c command, ok bool) {
 
 func (c *command) parseArguments() {
 	next := regexp.MustCompile(`^ ` + word)
-	valued := []string{"-admin", "-token-file", "-mirror", "-config", "-key-file", "-to", "-days", "-oid", "-n", "-rate", "-reason", "-retention", "-run", "-since"}
+	valued := []string{"-admin", "-token-file", "-mirror", "-config", "-key-file", "-to", "-days", "-oid", "-n", "-rate", "-reason", "-retention", "-run", "-since", "-at", "-blob-dir"}
+	if c.words[0] == "zeoraid serve" {
+		valued = append(valued, "-force", "-host", "-data", "-storage", "-listen")
+	}
 	for {
 		w := strings.TrimPrefix(next.FindString(c.after), " ")
 		words := []string{w}
@@ -180,12 +239,12 @@ func (c *command) parseArguments() {
 				return
 			}
 			words = append(words, value[1:])
-			if w == "-config" { // the name of a section follows
-				c.archive, c.named, c.argument = true, true, !c.named
+			if w == "-config" && !c.local && !c.named { // the name of a section follows
+				c.archive, c.named, c.arguments = true, true, 1
 			}
 		case w[0] == '-':
-		case c.argument:
-			c.argument = false
+		case c.arguments > 0:
+			c.arguments--
 		case strings.HasPrefix(c.words[0], "zeoraid backup") && !c.named && (strings.ContainsAny(w, "/'") || strings.HasPrefix(c.after[1+len(w):], " -")):
 			c.archive, c.named = true, true
 		default:

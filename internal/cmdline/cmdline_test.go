@@ -8,7 +8,7 @@ import (
 
 func TestCommandsInProseAreCompleted(t *testing.T) {
 	t.Parallel()
-	target := Target{Admin: "db:1", TokenFile: "/t", Mirror: "a b", Archive: []string{"/b", "-key-file", "/k"}}
+	target := Target{Admin: "db:1", TokenFile: "/t", Mirror: "a b", Archive: []string{"/b", "-key-file", "/k"}, Config: "/c", Section: "m/b"}
 	expand := strings.NewReplacer("ALL", "-admin db:1 -token-file /t -mirror 'a b'")
 	for text, want := range map[string]string{
 		"run: " + OnBackend("recover", "it's on", "-wait"):  `run: zeoraid recover 'it'\''s on' -wait ALL`,
@@ -20,6 +20,9 @@ func TestCommandsInProseAreCompleted(t *testing.T) {
 		"zeoraid verify -mirror m -admin x -token-file 'y'": "zeoraid verify -admin db:1 -token-file /t -mirror m",
 		`run "zeoraid backup verify -full" again`:           `run "zeoraid backup verify -full /b -key-file /k" again`,
 		"run zeoraid backup adopt and start":                "run zeoraid backup adopt /b -key-file /k and start",
+		OnBackend("recover", "b.", "-wait"):                 "zeoraid recover 'b.' -wait ALL",
+		"run zeoraid backup expire; or":                     "run zeoraid backup expire -config /c m/b; or",
+		"zeoraid rewind -yes -to 04":                        "zeoraid rewind -to 04 ALL -yes",
 
 		"zeoraid backup adopt -config zeo.conf offsite": "",
 		"zeoraid backup adopt /other -key-file k":       "",
@@ -40,9 +43,9 @@ func TestCommandsInProseAreCompleted(t *testing.T) {
 	}
 }
 
-func TestDefaultAddressReplacesAnother(t *testing.T) {
+func TestImpliedAddressReplacesAnother(t *testing.T) {
 	t.Parallel()
-	if got := (Target{Admin: DefaultAdmin}).Complete("zeoraid verify -admin db:1 -mirror m"); got != "zeoraid verify -mirror m" {
+	if got := (Target{Admin: ImpliedAdmin}).Complete("zeoraid verify -admin db:1 -mirror m"); got != "zeoraid verify -mirror m" {
 		t.Error(got)
 	}
 }
@@ -50,8 +53,8 @@ func TestDefaultAddressReplacesAnother(t *testing.T) {
 func TestLoggedHintNamesItsMirror(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	log := slog.New(NewHandler(slog.NewTextHandler(&out, nil), func(storage string) Target { return Target{Mirror: storage} }))
-	log.With("storage", "shop").With("backend", "a").Warn("damage", "user", "zeoraid verify", "hint", "run zeoraid verify")
+	log := WithServer(slog.New(slog.NewTextHandler(&out, nil)), Target{}, true)
+	log.With("storage", "shop").With("backend", "a").Warn("damage", "storage", "/disk/Data.fs", "user", "zeoraid verify", "hint", "run zeoraid verify")
 	if !strings.Contains(out.String(), `user="zeoraid verify" hint="run zeoraid verify -mirror shop"`) {
 		t.Error(out.String())
 	}

@@ -3,26 +3,78 @@ package cmdline
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 )
 
-// NewHandler returns a handler that completes the commands in the attribute "hint", and passes the
-// record to next. It calls target with the attribute "storage", which may be empty.
-func NewHandler(next slog.Handler, target func(storage string) Target) slog.Handler {
-	return handler{Handler: next, target: target}
+// WithServer returns a logger that completes the commands in the attribute "hint" with t. If the
+// server has several storages, the first attribute "storage" names the mirror.
+//
+// Every part of a server gets a logger that is derived from this one, and finds its own target there
+// with [TargetOf].
+func WithServer(logger *slog.Logger, t Target, several bool) *slog.Logger {
+	h := handler{Handler: logger.Handler(), server: new(atomic.Pointer[Target]), several: several}
+	h.server.Store(&t)
+	return slog.New(h)
+}
+
+// SetAdmin changes the admin address of a logger from [WithServer], and of all that are derived from it.
+func SetAdmin(logger *slog.Logger, address string) {
+	if h, ok := logger.Handler().(handler); ok {
+		t := *h.server.Load()
+		t.Admin = address
+		h.server.Store(&t)
+	}
+}
+
+// WithBackup returns a logger whose hints are about the <backup> section with the given name. archive
+// is as in [Target].
+func WithBackup(logger *slog.Logger, name string, archive []string) *slog.Logger {
+	h, ok := logger.Handler().(handler)
+	if !ok {
+		h = WithServer(logger, Target{}, false).Handler().(handler)
+	}
+	h.backup, h.archive = name, archive
+	return slog.New(h).With("backup", name)
+}
+
+// TargetOf returns the target of the hints that logger records.
+func TargetOf(logger *slog.Logger) Target {
+	if h, ok := logger.Handler().(handler); ok {
+		return h.target()
+	}
+	return Target{}
 }
 
 type handler struct {
 	slog.Handler
-	target  func(storage string) Target
-	storage string
+	server          *atomic.Pointer[Target]
+	several         bool
+	storage, backup string
+	archive         []string
+}
+
+func (h handler) target() Target {
+	t := *h.server.Load()
+	if t.Archive = h.archive; h.several {
+		t.Mirror = h.storage
+	}
+	if h.backup != "" {
+		t.Section = h.storage + "/" + h.backup
+	}
+	return t
+}
+
+// note keeps the first storage, because a record may use that attribute for the storage of a backend.
+func (h *handler) note(a slog.Attr) {
+	if a.Key == "storage" && h.storage == "" {
+		h.storage = a.Value.String()
+	}
 }
 
 // WithAttrs implements [slog.Handler].
 func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	for _, a := range attrs {
-		if a.Key == "storage" {
-			h.storage = a.Value.String()
-		}
+		h.note(a)
 	}
 	h.Handler = h.Handler.WithAttrs(attrs)
 	return h
@@ -38,11 +90,8 @@ func (h handler) WithGroup(name string) slog.Handler {
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	completed := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	r.Attrs(func(a slog.Attr) bool {
-		switch a.Key {
-		case "storage":
-			h.storage = a.Value.String()
-		case "hint":
-			a.Value = slog.StringValue(h.target(h.storage).Complete(a.Value.String()))
+		if h.note(a); a.Key == "hint" {
+			a.Value = slog.StringValue(h.target().Complete(a.Value.String()))
 		}
 		completed.AddAttrs(a)
 		return true

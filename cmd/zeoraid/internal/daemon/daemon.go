@@ -68,6 +68,7 @@ func Run(ctx context.Context, opts Options) error {
 		return err
 	}
 	defer output.Close()
+	logger = withHints(ctx, logger, cfg)
 	logWarnings(logger, cfg)
 	if chowned > 0 {
 		logger.Warn("changed the owner of files created by root", "user", cfg.Runner.User, "files", chowned)

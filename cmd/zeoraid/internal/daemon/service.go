@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -122,10 +123,12 @@ func (d *daemon) listenAdmin(ctx context.Context) (net.Listener, error) {
 	case err != nil && d.Config.Admin.Optional:
 		d.logger.Warn("admin API disabled: cannot listen on the default address",
 			"err", err, "hint", "zeoraid commands may reach another server at that address; give this server its own address in <admin> or with -admin")
+		cmdline.SetAdmin(d.logger, noAdmin)
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("admin API: %w", err)
 	}
+	cmdline.SetAdmin(d.logger, hintAddress(*d.Config.Admin.Address, l))
 	return l, nil
 }
 

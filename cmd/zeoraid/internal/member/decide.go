@@ -113,7 +113,7 @@ func (v view) decide() decision {
 	case len(quorate) == 0:
 		d.action, d.reason = wait, v.noQuorum()
 	case len(d.via) == 0:
-		d.action, d.reason = wait, "the cluster does not list this host; to add it, install the new file on the leader and run zeoraid reload"
+		d.action, d.reason = wait, "the cluster does not list this host; to add it, install the new file and run zeoraid reload on the leader"
 	}
 	return d
 }
