@@ -194,10 +194,20 @@ func (c *testCluster) restoreKeys() (keys map[string]etcdValue) {
 	readJSON(c.t, filepath.Join(c.dir, "etcd.json"), &keys)
 	for key, v := range keys {
 		if !v.Leased { // the others expire with their hosts
-			c.etcd("kv/put", map[string][]byte{"key": []byte(key), "value": []byte(v.Value)}, new(any))
+			c.etcd("kv/put", map[string][]byte{"key": []byte(key), "value": []byte(c.atOwnAddress(v.Value))}, new(any))
 		}
 	}
 	return keys
+}
+
+// atOwnAddress replaces the cluster port in a value that describes a host with the one that it has in c.
+// An upgrade keeps the addresses. Hosts at other addresses count as a copy, and lead only if forced.
+func (c *testCluster) atOwnAddress(value string) string {
+	var host struct{ Name string }
+	if json.Unmarshal([]byte(value), &host) != nil || host.Name == "" {
+		return value
+	}
+	return regexp.MustCompile(`"address [\d.:]+"`).ReplaceAllLiteralString(value, `"address `+c.address["port "+host.Name]+`"`)
 }
 
 // testCluster is three zeoraid processes and their etcd.
