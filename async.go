@@ -63,7 +63,7 @@ func (f *follower) step() (more bool, err error) {
 		return false, nil
 	}
 	defer cancel()
-	s, err := b.ensureOpen(ctx)
+	s, err := b.openToFill(ctx)
 	if err != nil {
 		return false, err
 	}
@@ -149,7 +149,7 @@ func (f *follower) resume(ctx context.Context, r *recoverRequest) error {
 	}
 	defer cancel()
 	b.unpark()
-	s, err := b.ensureOpen(ctx)
+	s, err := b.openToFill(ctx)
 	if err != nil || f.session == s && !opts.Full && !opts.Rollback {
 		return err
 	}
@@ -176,17 +176,9 @@ func (f *follower) recordCompared(ctx context.Context) error {
 
 // amend updates the follower's entries in the membership record. It acquires the commit slot.
 func (f *follower) amend(ctx context.Context, reason string, edit func(next *Membership, is func(name string) bool)) error {
-	m := f.b.m
-	if err := m.pipeline.lockResolved(ctx); err != nil {
-		return err
-	}
-	defer m.pipeline.unlock()
-	if f.b.hasLeft() || ctx.Err() != nil {
-		return context.Canceled
-	}
-	next := m.ledger.current().next(m.now(), reason)
-	edit(&next, func(name string) bool { return name == f.b.cfg.Name })
-	return m.ledger.set(context.WithoutCancel(ctx), next)
+	return f.b.amend(ctx, reason, func(next *Membership) {
+		edit(next, func(name string) bool { return name == f.b.cfg.Name })
+	})
 }
 
 // through returns how far the follower may be replicated: to the visible tid, or to the cut of its

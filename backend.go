@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/internal/placement"
 )
 
 // backend is one replica of a running mirror. Its supervisor goroutine (see supervise) opens,
@@ -51,26 +52,27 @@ func (b *backend) hasLeft() bool {
 // replaces it. A late answer to an old call can therefore never be mistaken for the answer to a new
 // one.
 type session struct {
-	m        *Mirror
-	b        *backend
-	storage  Storage
-	timed    Storage     // storage with a deadline per step, for all reads but client loads
-	starter  LoadStarter // the storage if it is a LoadStarter, or nil
-	remote   Remote      // the storage if it is a Remote, or nil
-	blobs    BlobPlace   // the blob location when the storage was opened
-	started  startedLoads
-	calls    chan job // queue of the call worker, which runs calls in order
-	waits    chan job // queue of the wait worker, which waits for started finishes
-	quit     chan struct{}
-	stalled  atomic.Pointer[time.Time] // since when a full queue has made no progress, or nil
-	idle     chan struct{}             // closed when the call worker has exited
-	waited   chan struct{}             // closed when the wait worker has exited
-	dead     atomic.Bool
-	faulted  chan struct{} // closed when a fault sets dead
-	lost     atomic.Bool   // a health check has shown that it is no longer a replica
-	packs    atomic.Bool   // a Pack call is running
-	reserves atomic.Bool   // the storage is a Reserver, and has not refused for good
-	cancel   func()        // cancels the subscription, if any
+	m         *Mirror
+	b         *backend
+	storage   Storage
+	placement placement.State // the surroundings of the storage when it was opened
+	timed     Storage         // storage with a deadline per step, for all reads but client loads
+	starter   LoadStarter     // the storage if it is a LoadStarter, or nil
+	remote    Remote          // the storage if it is a Remote, or nil
+	blobs     BlobPlace       // the blob location when the storage was opened
+	started   startedLoads
+	calls     chan job // queue of the call worker, which runs calls in order
+	waits     chan job // queue of the wait worker, which waits for started finishes
+	quit      chan struct{}
+	stalled   atomic.Pointer[time.Time] // since when a full queue has made no progress, or nil
+	idle      chan struct{}             // closed when the call worker has exited
+	waited    chan struct{}             // closed when the wait worker has exited
+	dead      atomic.Bool
+	faulted   chan struct{} // closed when a fault sets dead
+	lost      atomic.Bool   // a health check has shown that it is no longer a replica
+	packs     atomic.Bool   // a Pack call is running
+	reserves  atomic.Bool   // the storage is a Reserver, and has not refused for good
+	cancel    func()        // cancels the subscription, if any
 
 	spoolReads atomic.Int32        // reads of temporary files in progress for this backend
 	releases   *semaphore.Weighted // one unit per blob release in progress; see awaitReleases
@@ -83,10 +85,10 @@ const callBuffer = 1024
 // waitBuffer is the capacity of the wait queue: the finishes in flight, and as many abandoned ones.
 const waitBuffer = 2 * limits.PipelineDepth
 
-func (b *backend) newSession(storage Storage) *session {
+func (b *backend) newSession(storage Storage, found placement.State) *session {
 	m := b.m
 	s := &session{
-		m: m, b: b, storage: storage, timed: deadline.Wrap(storage, m.readTimeout),
+		m: m, b: b, storage: storage, placement: found, timed: deadline.Wrap(storage, m.readTimeout),
 		calls:   make(chan job, callBuffer),
 		waits:   make(chan job, waitBuffer),
 		quit:    make(chan struct{}),
@@ -169,6 +171,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	}
 	ctx, cancel := opening.WithIdleTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
 	defer cancel()
+	ctx, found := placement.WithRequest(ctx, b.placementRequest(ctx))
 	type opened struct {
 		storage Storage
 		err     error
@@ -198,9 +201,9 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	select {
 	case o := <-done:
 		if o.err != nil {
-			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: o.err}
+			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: b.explainHold(o.err)}
 		}
-		s := b.newSession(o.storage)
+		s := b.newSession(o.storage, *found)
 		s.cancel = func() {}
 		if n, err := Can[Notifier](o.storage); err == nil {
 			s.cancel = n.Subscribe(func(inv Invalidation) { s.foreign(inv) })

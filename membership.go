@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/placement"
 )
 
 // The membership record lists the backends that hold every acknowledged transaction. Apart from the
@@ -54,7 +55,7 @@ import (
 //   - Told raises that upper bound to the end of a divergence that has been reported. The mirror then
 //     starts, but only an operator can have the extra transactions truncated.
 //   - Overruled raises it too, for the transactions that [Config.Force] has discarded. A resync may
-//     truncate them, and Reached no longer applies.
+//     truncate them, and Reached is lowered to the end of the chosen log.
 //   - GivenUp describes the same decision for the mirror as a whole. It tells a discarded log from a
 //     packed copy of the chosen log, until the chosen log grows.
 //
@@ -84,6 +85,13 @@ type Membership struct {
 	// BlobPlaces holds, for each backend that implements [storage.BlobsBeside], the location in
 	// which it had all its blobs. The map is never modified in place.
 	BlobPlaces map[string]string `json:"blob_places,omitempty"`
+	// Placements holds the mount points of each file backend, and the restore that lay beside it, as
+	// of when it was last in sync or recovered. If a mount point is missing, or there is another
+	// restore, only [Mirror.Recover] fills the backend. The map is never modified in place.
+	Placements map[string]placement.State `json:"placements,omitempty"`
+	// Overwritten holds, for each backend on which a resync has overwritten an older state, the last
+	// tid of that state, until an operator acknowledges it. The map is never modified in place.
+	Overwritten map[string]TID `json:"overwritten,omitempty"`
 	// First and Last are fingerprints of transactions that every complete replica holds: the
 	// first transaction of the log, and the last acknowledged transaction that was
 	// checkpointed. A record written by an earlier version has neither, and the next start
@@ -214,6 +222,8 @@ func (m *Membership) setMembers(backends []*backend, changed map[*backend]Member
 			m.setBlobPlace(name, "")
 		}
 	}
+	gone := func(name string) bool { return !slices.Contains(names, name) }
+	m.Placements, m.Overwritten = exceptFor(m.Placements, gone), exceptFor(m.Overwritten, gone)
 }
 
 // renamed returns the record with the backend names of the current configuration. A storage that is
@@ -244,7 +254,7 @@ func (m Membership) renamed(backends []*backend) Membership {
 		m.Obeyed[i] = slices.Sorted(slices.Values(renameAll(force, names)))
 	}
 	m.Roles, m.Identities = renameKeys(m.Roles, names), renameKeys(m.Identities, names)
-	m.BlobPlaces = renameKeys(m.BlobPlaces, names)
+	m.BlobPlaces, m.Placements, m.Overwritten = renameKeys(m.BlobPlaces, names), renameKeys(m.Placements, names), renameKeys(m.Overwritten, names)
 	m.Left, m.Told, m.Held, m.Overruled = renameKeys(m.Left, names), renameKeys(m.Told, names), renameKeys(m.Held, names), renameKeys(m.Overruled, names)
 	m.Tails, m.Reached = renameKeys(m.Tails, names), renameKeys(m.Reached, names)
 	return m
@@ -545,6 +555,7 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	defer cancel()
 	l.complete(&next) // landmarks and tails
 	l.recordBlobPlaces(&next)
+	l.recordPlacements(&next)
 	err := l.register.CompareAndSet(ctx, next)
 	if l.full.skips(err) {
 		next.Epoch--
@@ -561,6 +572,21 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	maps.DeleteFunc(l.seen, func(b *backend, _ TID) bool { return slices.Contains(next.InSync, b.cfg.Name) }) // commits move their ends
 	m.publishRecord(&next)
 	return nil
+}
+
+// amend updates the entries of b in the record, unless b has been removed. It acquires the commit slot.
+func (b *backend) amend(ctx context.Context, reason string, edit func(next *Membership)) error {
+	m := b.m
+	if err := m.pipeline.lockResolved(ctx); err != nil {
+		return err
+	}
+	defer m.pipeline.unlock()
+	if b.hasLeft() || ctx.Err() != nil {
+		return context.Canceled
+	}
+	next := m.ledger.current().next(m.now(), reason)
+	edit(&next)
+	return m.ledger.set(context.WithoutCancel(ctx), next)
 }
 
 // dropSessions is like drop, but takes sessions.

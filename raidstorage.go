@@ -141,9 +141,11 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
-	if err := (&startup{m}).run(ctx); err != nil {
+	if err := (&startup{m}).run(context.WithValue(ctx, startingKey{}, true)); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
+	m.settleHolds(ctx)
+	m.resumeOverwritten(ctx)
 	for _, b := range m.backends {
 		m.run(b.supervised(m))
 	}

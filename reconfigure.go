@@ -794,7 +794,12 @@ func (s *successor) resyncOnce(ctx context.Context, opts RecoverOptions) (interr
 	opts.Full = opts.Full || !s.compared
 	r := &recovery{m: m, b: s.fresh, target: target, opts: opts}
 	r.as.place = func(ctx context.Context, last TID) error { return s.takePlace(ctx, r, last) }
-	if err = r.run(ctx); err != nil {
+	if held := target.hold(); held != nil && !overrides(ctx) {
+		err = s.fresh.explainHold(held)
+	} else {
+		err = r.run(ctx)
+	}
+	if err != nil {
 		// Unless it still lacks blobs, do not compare it again: only this process writes to it.
 		s.compared = s.compared || r.last != 0 && len(r.found.LostBlobs) == 0
 		s.fresh.detach(true)
@@ -832,6 +837,7 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	}
 	next.setMembers(backends, nil)
 	s.fresh.keepBlobPlace(&next)
+	next.setPlacement(name, r.target.placement)
 	if err := m.ledger.change(ctx, next); err != nil {
 		return err
 	}

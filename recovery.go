@@ -55,7 +55,8 @@ type RecoverOptions struct {
 // next resync resumes from that point.
 //
 // A disabled backend is re-enabled as soon as it responds. Recover also clears the warning
-// that the backend was found with an older state and overwritten.
+// that the backend was found with an older state and overwritten. Unlike an automatic resync, it
+// fills a file backend that has a restore beside it, or whose disk is no longer mounted.
 //
 // Recover returns a [*DivergedError] if the backend's log has diverged, an [*InvalidError]
 // for an unknown name, or an error from a backend.
@@ -65,8 +66,8 @@ func (m *Mirror) Recover(ctx context.Context, name string) error {
 
 // RecoverWith is like [Mirror.Recover], but takes options.
 func (m *Mirror) RecoverWith(ctx context.Context, name string, opts RecoverOptions) error {
-	m.ClearWarning(warningOverwritten, name)
-	return m.requestRecovery(ctx, recoverRequest{op: "recover", opts: opts}, name)
+	acknowledged := m.acknowledgeOverwritten(ctx, name)
+	return cmp.Or(m.requestRecovery(withOverride(ctx), recoverRequest{op: "recover", opts: opts}, name), acknowledged)
 }
 
 // requestRecovery has the named backend's supervisor carry out r, and waits for the result.
@@ -77,6 +78,9 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 	}
 	snap := b.snapshot()
 	r.disabled = snap.disabled
+	if snap.role.Actual == RoleSpare { // Recover does not fill a spare, so only Promote can end its hold
+		ctx = withOverride(ctx)
+	}
 	if next := snap.successor; next != nil && !r.promote { // recover the replacement storage instead
 		if !snap.mayServe() {
 			if err := next.replaceInPlace(ctx, r.opts.NoWait); err != nil {
@@ -117,7 +121,7 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode)
 		return &InvalidError{Op: "recover", Reason: fmt.Sprintf("backend %s was disabled or removed during the operation", b.cfg.Name)}
 	}
 	defer cancel()
-	s, err := b.ensureOpen(ctx)
+	s, err := b.openToFill(ctx)
 	if err != nil {
 		return err
 	}
@@ -273,7 +277,9 @@ func (r *recovery) compare(ctx context.Context) error {
 	if c, err = r.rollback(ctx, c); err != nil {
 		return err
 	}
-	r.warnIfRewound(found)
+	if err := r.warnIfRewound(ctx, found); err != nil {
+		return err
+	}
 	r.last, r.found, r.empty, r.compared, r.collected = c.Last, c, c.Empty, true, false
 	return nil
 }

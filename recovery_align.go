@@ -333,7 +333,7 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 			c.Extra, formatTime(first))
 	}
 	if record.rewound(c.End, c.TargetHorizon, record.Reached[name]) {
-		diverged.Hint += "; if it is a backup that should replace the database, start once with -force " + name + " instead"
+		diverged.Hint += "; if it is a backup that should replace the database, start once with -force " + r.m.forceName(name) + " instead"
 	}
 	return diverged
 }
@@ -365,42 +365,6 @@ func (r *recovery) isReplica(ctx context.Context, c compare.Fork) (bool, error) 
 		return reason == "", err
 	}
 	return false, nil
-}
-
-// A backend is rewound if its log ends before a transaction that it is known to have held.
-// Usually a backup was restored there. The mirror cannot know whether the backup is meant to
-// replace the database or only to speed up a resync. It brings the backend up to date, which
-// loses nothing, and raises a warning.
-
-// warningOverwritten is the kind of that warning. It ends with the next [Mirror.Recover] of
-// the backend, or with the mirror.
-const warningOverwritten = "backend-overwritten"
-
-// rewound reports whether a log that ends at end, and is packed up to horizon, is an older
-// state of one that had reached a transaction. An empty log is a new disk. A pack outside the
-// mirror may have dropped the last transactions as garbage.
-func (m Membership) rewound(end, horizon, reached TID) bool {
-	return end > 0 && end < reached && (horizon < end || horizon <= m.PackHorizon)
-}
-
-// warnIfRewound raises the warning if the recovery is about to overwrite a rewound target.
-func (r *recovery) warnIfRewound(c compare.Fork) {
-	name, record := r.b.cfg.Name, r.record()
-	if r.opts.Rollback || slices.Contains(record.New, name) || !record.rewound(c.End, c.TargetHorizon, record.Reached[name]) {
-		return
-	}
-	restore := "stop the server, restore the backup again and start once with -force " + name
-	if _, cluster := termOf(r.m.ledger.register); cluster {
-		restore = "stop all hosts, restore the backup again and start its host first, once with -force " + name
-	}
-	if len(r.m.cfg.Force) > 0 && !r.m.ledger.forceApplied {
-		restore = "restart the server without -force, which applies only once; then " + restore
-	}
-	r.m.SetWarning(Warning{
-		Kind: warningOverwritten, Backend: name,
-		Message: fmt.Sprintf("found with an older state that ends on %s, as after restoring a backup; it is overwritten with the current database", formatTime(c.End)),
-		Hint:    fmt.Sprintf("to go back to that backup: %s. To keep the current database and clear this warning: zeoraid recover %s", restore, name),
-	})
 }
 
 // mayDrop checks that gone, the objects that only the target has, are garbage. Their absence on the

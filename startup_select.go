@@ -291,7 +291,7 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		if err != nil {
 			return err
 		}
-		if near {
+		if near && (c.end() == keep.end() || c.s.hold() == nil) { // rule O4
 			continue // resolve rolls it forward
 		}
 		if same, err := st.differsOnlyByPack(ctx, c, keep); err != nil {
@@ -313,6 +313,7 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		st.m.cfg.Logger.Warn("backend has transactions written outside the mirror; adopting its log",
 			"backend", keep.name(), "storage", keep.s.storage.Name(), "last", formatTime(keep.end()), "behind", behind)
 		next.Reason += fmt.Sprintf("; adopted transactions written to %s outside the mirror, up to %s", keep.name(), formatTime(keep.end()))
+		st.noteRestoredRecord(ctx, next, intact, keep)
 	}
 	if next.GivenUp != nil && next.GivenUp.After != keep.end() {
 		next.GivenUp = nil

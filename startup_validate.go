@@ -436,7 +436,10 @@ func (l *ledger) reached(next *Membership) map[string]TID {
 		if slices.Contains(l.current().InSync, name) {
 			tid = l.acknowledged(next)
 		}
-		if tid > 0 && !slices.Contains(next.InSync, name) && next.Overruled[name] == 0 {
+		if next.Overruled[name] != 0 && next.GivenUp != nil { // the forced start has discarded the rest
+			tid = min(tid, next.GivenUp.After)
+		}
+		if tid > 0 && !slices.Contains(next.InSync, name) {
 			ensureMap(&all)
 			all[name] = tid
 		}

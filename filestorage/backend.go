@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -14,7 +15,8 @@ import (
 // Backend returns a mirror backend that opens a [*Storage] at path with opts. The file's directory
 // must exist. A missing file or blob directory is created, unless the mirror has recorded the
 // backend as in sync (see [storage.MustExist]), so an unmounted disk is never taken for an empty
-// database.
+// database. They are not created either beside an unfinished restore, or where the mirror has seen
+// a disk that is no longer mounted, until raidstorage.Mirror.Recover is called.
 //
 // The backend's Identity consists of path and opts.BlobDir as given, and a mirror does not trust a
 // backend whose identity has changed. To be able to move a database, use relative paths or set
@@ -30,6 +32,9 @@ func Backend(name, path string, opts Options) storage.Backend {
 	}
 	open := func(ctx context.Context) (storage.Storage, error) {
 		opts := opts
+		if err := placement.Check(ctx, path, opts.BlobDir); err != nil {
+			return nil, err
+		}
 		if storage.MustExist(ctx) {
 			opts.MustExist = true
 			if err := requireBlobDir(path, opts.BlobDir); err != nil {

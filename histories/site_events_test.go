@@ -154,6 +154,7 @@ func (r *siteRun) disable(rng *rand.Rand) {
 
 func (r *siteRun) recover(rng *rand.Rand) {
 	d := r.pick(rng)
+	d.release()
 	r.note("recover %s: %v", d.name, propShort(r.m.RecoverWith(context.Background(), d.name, raidstorage.RecoverOptions{})))
 }
 
@@ -176,6 +177,7 @@ func (r *siteRun) unmount(rng *rand.Rand) {
 	}
 	r.note("%s is not mounted: its directory is empty", d.name)
 	d.aside, d.store = d.store, memstorage.New(d.path)
+	r.guard(d)
 }
 
 // mountAll undoes unmount.
@@ -224,7 +226,9 @@ func (r *siteRun) restore(rng *rand.Rand) {
 	if !r.allCheckpointed() || r.packedAlone {
 		return
 	}
-	r.older(r.pick(rng), rng)
+	d := r.pick(rng)
+	r.older(d, rng)
+	r.watchRestore(d, rng)
 	r.lose("a backup was restored")
 }
 
@@ -277,6 +281,7 @@ func (r *siteRun) serveStandalone(rng *rand.Rand) {
 	if d.down || len(r.on(d)) == 0 {
 		return
 	}
+	d.release()
 	time.Sleep(time.Duration(1+rng.IntN(20)) * time.Second) // a server takes a while to start
 	if !r.allCheckpointed() || r.lives > 1 {
 		// Each crash or quick restart reserves a few more seconds of tids for the mirror.
@@ -296,6 +301,7 @@ func (r *siteRun) newName(rng *rand.Rand) {
 	d := r.pick(rng)
 	old := d.name
 	r.rename(d)
+	d.restored.watched = d.restored.watched && d.restored.marker != "" // the record may not recognize it
 	d.renamed = r.lives > 0
 	r.note("%s is called %s now", old, d.name)
 }
@@ -347,6 +353,7 @@ func (r *siteRun) finalCheck() {
 
 // recoverByAnyMeans recovers a backend, using any means that an operator has.
 func (r *siteRun) recoverByAnyMeans(name string) {
+	r.disk(name).release()
 	err := r.m.RecoverWith(context.Background(), name, raidstorage.RecoverOptions{Rollback: true})
 	r.note("bring back %s: %v", name, propShort(err))
 	diverged, ok := errors.AsType[*raidstorage.DivergedError](err)

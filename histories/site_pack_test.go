@@ -33,6 +33,7 @@ func (r *siteRun) packExternally(rng *rand.Rand) {
 	}
 	time.Sleep(time.Second)
 	r.packs, r.packedAlone = true, true
+	d.release()
 	r.outdated()
 	s := d.store.Another("alone")
 	last, err := s.LastTID(context.Background())

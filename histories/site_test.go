@@ -27,6 +27,8 @@ import (
 //   - A start serves all acknowledged transactions that reachable disks hold or that the record
 //     covers. Otherwise it is refused, and the error names the backends.
 //   - A backend that is reported as in sync holds what is served, also after an idle period.
+//   - Only an operator has a backend filled below its mount point, or a restore to an earlier time undone.
+//   - A warning reports every other older state that was overwritten, until an operator recovers it.
 //   - Mounting the disks again restores the previous state.
 //
 // To play more histories, or to replay one:
@@ -39,6 +41,9 @@ type siteDisk struct {
 	propDisk
 	path  string              // its identity; its name may change
 	aside *memstorage.Storage // the unmounted disk, while an empty directory takes its place
+	// guarded is that empty directory, as long as the mirror must not write to it.
+	guarded  *memstorage.Storage
+	restored siteRestore
 	// renamed is set until the record knows the new name. The mirror may treat the disk as a new
 	// backend, whose extra transactions only a recovery finds.
 	renamed bool
@@ -76,11 +81,13 @@ type siteRun struct {
 	// unclear is set once two disks were swapped or a start was forced. After a pack has dropped a
 	// transaction elsewhere, the copy on such a disk looks like the work of another program.
 	unclear bool
+	// marksRestores is set if backups are restored with zeoraid restore -at, and not by copying files.
+	marksRestores bool
 }
 
 func newSiteRun(seed uint64, logs bool) *siteRun {
 	rng := rand.New(rand.NewPCG(seed, 0x517e))
-	r := &siteRun{reg: &propMembershipStore{}, txns: make(map[string]*siteTxn)}
+	r := &siteRun{reg: &propMembershipStore{}, txns: make(map[string]*siteTxn), marksRestores: seed%3 == 0}
 	for range 2 + rng.IntN(2) {
 		r.disks = append(r.disks, &siteDisk{path: fmt.Sprintf("/disk%d", len(r.disks)+1)})
 		r.rename(r.disks[len(r.disks)-1])
@@ -109,13 +116,20 @@ func (r *siteRun) rename(d *siteDisk) {
 // start opens a mirror, and forces it to trust the backends in force, if any.
 func (r *siteRun) start(force ...string) error {
 	r.lives++
+	if len(force) > 0 { // it may choose an empty log, which every empty directory holds
+		for _, d := range r.disks {
+			if d.guarded = nil; slices.Contains(force, d.name) {
+				d.release()
+			}
+		}
+	}
 	r.gen = newPropGen(r.lives)
 	gen := r.gen
 	cfg := r.cfg
 	cfg.Membership, cfg.Force = propLink{r.reg, gen}, force
 	for _, d := range r.disks {
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: d.name, Identity: d.path,
-			Open: func(ctx context.Context) (raidstorage.Storage, error) { return gen.open(ctx, &d.propDisk) }})
+			Open: func(ctx context.Context) (raidstorage.Storage, error) { return d.open(ctx, gen) }})
 	}
 	m, err := raidstorage.Open(context.Background(), cfg)
 	if err != nil {
@@ -214,6 +228,8 @@ func (r *siteRun) checkInvariants() {
 	propSettle()
 	r.outdated()
 	r.lose("")
+	r.checkMountPoints()
+	r.checkRestores()
 	if r.m == nil || r.err != nil {
 		return
 	}

@@ -2,6 +2,7 @@
 package mounts
 
 import (
+	"iter"
 	"os"
 	"path/filepath"
 	"slices"
@@ -44,16 +45,31 @@ func IsPoint(dir string) bool {
 	return hereErr == nil && aboveErr == nil && !osfile.SameDevice(here, above) || slices.Contains(column("/proc/self/mountinfo", 4), dir) // a bind mount keeps the device
 }
 
-// column returns a column of paths from a table of mounts, or nil if the file cannot be read.
+// column returns a column of paths from a table of mounts.
 func column(file string, index int) (paths []string) {
-	text, _ := os.ReadFile(file)
-	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-	for line := range strings.Lines(string(text)) {
-		if fields := strings.Fields(line); len(fields) > index && !strings.HasPrefix(fields[0], "#") {
-			paths = append(paths, unescape.Replace(fields[index]))
+	for fields := range rows(file) {
+		if len(fields) > index {
+			paths = append(paths, fields[index])
 		}
 	}
 	return paths
+}
+
+// rows yields the fields of each line in a table of mounts, or nothing if the file cannot be read.
+func rows(file string) iter.Seq[[]string] {
+	text, _ := os.ReadFile(file)
+	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+	return func(yield func([]string) bool) {
+		for line := range strings.Lines(string(text)) {
+			fields := strings.Fields(line)
+			for i, field := range fields {
+				fields[i] = unescape.Replace(field)
+			}
+			if len(fields) > 0 && !strings.HasPrefix(fields[0], "#") && !yield(fields) {
+				return
+			}
+		}
+	}
 }
 
 // Resolve returns the absolute path without symbolic links. Its end need not exist.

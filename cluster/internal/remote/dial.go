@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -73,6 +74,7 @@ func Dial(ctx context.Context, o DialOptions) (storage.Storage, error) {
 		return nil, err
 	}
 	c.zeo.Store(zeo)
+	placement.Report(ctx, c.offer.Load().placement())
 	return c, nil
 }
 
@@ -118,10 +120,20 @@ func (c *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, err
 // dialZEO starts a new session and returns its ZEO connection. It confirms the term after the host
 // has fenced all earlier leaders (rule H4).
 func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
-	return c.opts.handshake(ctx, request{mustExist: exists, python2: c.python2.Load()}, func(offer string) error {
+	req := request{mustExist: exists, python2: c.python2.Load()}
+	if r := placement.RequestOf(ctx); r.Override || !r.Accepted.Equal(placement.State{}) {
+		req.placement = &r
+	}
+	accepted := func(offer string) error {
 		c.offer.Store(parseOffer(offer))
 		return c.opts.Confirm(ctx)
-	})
+	}
+	nc, err := c.opts.handshake(ctx, req, accepted)
+	if req.placement != nil && errors.Is(err, errUnknownOption) {
+		req.placement = nil
+		return c.opts.handshake(ctx, req, accepted)
+	}
+	return nc, err
 }
 
 // dialRPC opens an RPC connection to the current session, provided that it offers the capability.
@@ -211,7 +223,7 @@ func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, req request) (
 			}
 			fallthrough
 		case "failed":
-			return "", fmt.Errorf("host at %s cannot export backend %s: %s", o.Address, o.Member, plaintext.Line(rest))
+			return "", fmt.Errorf("host at %s cannot export backend %s: %w", o.Address, o.Member, parseFailure(plaintext.Line(rest)))
 		default:
 			return "", fmt.Errorf("%s is not a cluster port: unexpected response %q", o.Address, line)
 		}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -44,6 +45,7 @@ func (e *Exporter) Export(ctx context.Context, term uint64) (storage.Storage, er
 	if err != nil {
 		return nil, err
 	}
+	placement.Report(ctx, s.placement)
 	return s.asStorage(), nil
 }
 
@@ -109,7 +111,7 @@ func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (
 		return nil, e.backend.await, nil
 	}
 	e.session = newSession(&e.wg, e.backend.storage, term)
-	e.session.rewrites = &e.rewrites
+	e.session.rewrites, e.session.placement = &e.rewrites, *e.backend.found
 	return e.session, nil, nil
 }
 
@@ -152,6 +154,7 @@ type backend struct {
 	done    chan struct{} // closed when storage and err are set
 	storage storage.Storage
 	err     error
+	found   *placement.State // set by the opening
 
 	mu         sync.Mutex
 	progressed chan struct{} // guarded by mu; closed and replaced when the opening makes progress
@@ -165,7 +168,9 @@ func (e *Exporter) openLocked(ctx context.Context) {
 	e.rewrites.begin()() // nothing can be held until the backend is open
 	b := &backend{done: make(chan struct{}), progressed: make(chan struct{})}
 	e.backend = b
-	ctx = storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress)
+	request := placement.RequestOf(ctx)
+	request.Exported = true
+	ctx, b.found = placement.WithRequest(storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress), request)
 	e.wg.Go(func() {
 		if previous != nil {
 			_ = previous.storage.Close() // it has failed already; opening it shows its state

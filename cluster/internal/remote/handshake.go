@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,6 +22,7 @@ import (
 //	term 57 one main/a           host one, the leader of term 57, wants a session on main/a
 //	term 57 one main/a exists    the same, and the backend must not be created
 //	term 57 one main/a python2   the same, and an empty backend will hold a Python 2 database
+//	term 57 one main/a placement=… the same, with what the record knows of its disks; see placement.go
 //	term 57 one main/a use=ID    the leader wants an RPC connection to its session ID
 //
 // The host sends one of the first two lines every second, so that the leader notices a partition,
@@ -49,7 +51,8 @@ type request struct {
 	backend   string
 	mustExist bool
 	python2   bool
-	sessionID string // set for an RPC connection
+	placement *placement.Request // nil if it is not sent
+	sessionID string             // set for an RPC connection
 }
 
 func (req request) String() string {
@@ -63,6 +66,9 @@ func (req request) String() string {
 	}
 	if req.sessionID != "" {
 		line += " use=" + req.sessionID
+	}
+	if req.placement != nil {
+		line = withPlacement(line, req.placement)
 	}
 	return line
 }
@@ -90,8 +96,9 @@ func parseRequest(line string) (req request, err error) {
 			req.mustExist = true
 		case word == "python2":
 			req.python2 = true
+		case parsePlacement(word, &req.placement):
 		default:
-			return req, fmt.Errorf("unknown request option %q: the hosts have different versions", word)
+			return req, fmt.Errorf("%w %q: the hosts have different versions", errUnknownOption, word)
 		}
 	}
 	return req, nil
@@ -183,6 +190,9 @@ func (g *grant) offer() string {
 	}
 	if !g.session.remote {
 		line += " " + capDisk
+	}
+	if found := g.session.placement; !found.Equal(placement.State{}) {
+		line = withPlacement(line, found)
 	}
 	return line
 }

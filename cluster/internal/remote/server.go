@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/netio"
+	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -234,7 +235,7 @@ func (s *Server) handshake(nc net.Conn) (*grant, error) {
 	} else if deposed, ok := errors.AsType[*storage.DeposedError](err); ok {
 		reply = fmt.Sprintf("no %d", deposed.Newest)
 	} else if err != nil {
-		reason := plaintext.Line(err.Error())
+		reason := plaintext.Line(failureText(err))
 		reply = "failed " + reason[:min(len(reason), maxReason)]
 	}
 	if writeErr := writeLine(nc, reply); err == nil {
@@ -267,6 +268,9 @@ func (s *Server) grant(nc net.Conn, line string) (*grant, error) {
 	var progressed atomic.Bool
 	ctx, cancel := context.WithCancel(storage.ForOpening(s.ctx, req.mustExist, func() { progressed.Store(true) }))
 	defer cancel()
+	if req.placement != nil {
+		ctx, _ = placement.WithRequest(ctx, *req.placement)
+	}
 	type granted struct {
 		grant *grant
 		err   error

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -32,12 +33,13 @@ type session struct {
 	ctx       context.Context // cancelled by revoke; callers get its cause
 	stop      context.CancelCauseFunc
 	owner     *sync.WaitGroup
-	rewrites  *rewrites     // of the backend; fixed before first use
-	failed    atomic.Bool   // the backend must be reopened
-	draining  atomic.Bool   // the host is shutting down: new votes are refused
-	redialing atomic.Bool   // the leader will redial, which does not indicate a fault
-	settled   chan struct{} // closed when nothing can take effect any more and all is durable
-	reads     atomic.Int32  // reads in progress, except for loads from a local backend
+	rewrites  *rewrites       // of the backend; fixed before first use
+	placement placement.State // likewise
+	failed    atomic.Bool     // the backend must be reopened
+	draining  atomic.Bool     // the host is shutting down: new votes are refused
+	redialing atomic.Bool     // the leader will redial, which does not indicate a fault
+	settled   chan struct{}   // closed when nothing can take effect any more and all is durable
+	reads     atomic.Int32    // reads in progress, except for loads from a local backend
 
 	deferred atomic.Bool // a transaction has used Meta.Deferred, and may not be durable
 

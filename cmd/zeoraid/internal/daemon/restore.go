@@ -26,6 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -177,6 +178,7 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 	}
 	ctx, cancel := opening.WithIdleTimeout(ctx, examineTimeout)
 	defer cancel()
+	ctx, _ = placement.WithRequest(ctx, placement.Request{Override: true}) // the unfinished restore beside it is resumed next
 	s, err := b.Open(ctx)
 	if err != nil {
 		return err

@@ -114,7 +114,7 @@ func errExists(path string) error {
 }
 
 func (c *copier) createFile(ctx context.Context, through storage.TID) (err error) {
-	f := &newFile{path: c.Dest.Target, useUmask: c.UseUmask}
+	f := &newFile{path: c.Dest.Target, useUmask: c.UseUmask, earlier: c.at != 0, byServer: c.BeforePublish != nil}
 	if c.Dest.BlobDir != "" {
 		if f.blobDir, err = filepath.Abs(c.Dest.BlobDir); err != nil {
 			return err

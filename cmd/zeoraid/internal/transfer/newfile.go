@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/placement"
 )
 
 // newFile is a FileStorage under construction. It has a temporary name until it is complete, so that
@@ -23,10 +24,12 @@ type newFile struct {
 	path     string
 	blobDir  string // absolute, or empty
 	useUmask bool
+	earlier  bool        // the copy ends at a chosen time
+	byServer bool        // restore-if-missing makes the copy
 	digests  *digestFile // set by open; closed with the partial file
 }
 
-func (f newFile) partial() string { return f.path + ".partial" }
+func (f newFile) partial() string { return f.path + placement.PartialSuffix }
 
 // blobNote is the file that records the blob directory of the partial file. It distinguishes the
 // blobs of an interrupted copy from those of another database.
@@ -40,6 +43,9 @@ func (f newFile) differsNote() string { return f.partial() + ".differs" }
 
 // missingNote is the file that lists missing blobs, for records that do not show that they need one.
 func (f newFile) missingNote() string { return f.partial() + ".missing" }
+
+// earlierNote is the file that marks a partial file whose copy ends at a chosen time.
+func (f newFile) earlierNote() string { return f.partial() + ".at" }
 
 // digestsPath is the path of the [digestFile].
 func (f newFile) digestsPath() string { return f.partial() + ".digests" }
@@ -72,8 +78,11 @@ func (f newFile) check() error {
 }
 
 // CheckUnused returns an error if blobDir, which may be empty, holds other blobs than those of an
-// interrupted copy to path.
+// interrupted copy to path, or if that copy was to end at an earlier time.
 func CheckUnused(path, blobDir string) (err error) {
+	if f := (newFile{path: path}); exists(f.partial()) && exists(f.earlierNote()) {
+		return location.Refuse("repeat its command to complete it, or remove that file", "an unfinished restore to an earlier time has left %s", f.partial())
+	}
 	if blobDir != "" {
 		if blobDir, err = filepath.Abs(blobDir); err != nil {
 			return err
@@ -99,6 +108,9 @@ func (f *newFile) open(ctx context.Context) (*filestorage.Storage, error) {
 		err = errors.Join(err, remove(f.horizonNote()), remove(f.differsNote()), remove(f.digestsPath()), remove(f.missingNote()))
 	}
 	if err == nil {
+		err = errors.Join(setFlag(f.earlierNote(), f.earlier), setFlag(f.path+placement.AutomaticSuffix, f.byServer))
+	}
+	if err == nil {
 		f.digests = new(digestFile)
 		f.digests.file, err = os.OpenFile(f.digestsPath(), os.O_RDWR|os.O_CREATE, 0o600)
 	}
@@ -120,6 +132,9 @@ func (f newFile) publish() error {
 	if err := os.Rename(f.partial()+".index", f.path+".index"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	if err := f.mark(); err != nil {
+		return err
+	}
 	err := os.Link(f.partial(), f.path) // unlike a rename, it cannot replace a file
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		err = os.Rename(f.partial(), f.path) // the file system has no hard links
@@ -133,9 +148,33 @@ func (f newFile) publish() error {
 	return f.discard()
 }
 
+// setFlag creates or removes an empty file.
+func setFlag(path string, on bool) error {
+	if on {
+		return writeDurably(path, "")
+	}
+	return remove(path)
+}
+
+// mark writes or removes the marker that keeps a mirror from resyncing the file (rule O4).
+func (f newFile) mark() error {
+	marker := f.path + placement.MarkerSuffix
+	if err := remove(marker); err != nil || !f.earlier {
+		return err
+	}
+	info, err := os.Stat(f.partial())
+	if err != nil {
+		return err
+	}
+	if err := writeDurably(marker, placement.Marker(info.Size())); err != nil {
+		return err
+	}
+	return os.Chmod(marker, 0o644) // the server may run as another user
+}
+
 // discard removes the closed partial file and the files that accompany it.
 func (f newFile) discard() (err error) {
-	for _, suffix := range []string{"", ".index", ".blob-dir", ".horizon", ".digests", ".missing", ".lock"} {
+	for _, suffix := range []string{"", ".index", ".blob-dir", ".horizon", ".digests", ".missing", ".at", ".auto", ".lock"} {
 		err = errors.Join(err, remove(f.partial()+suffix))
 	}
 	// Each crash can leave a torn tail, which has since been copied again.

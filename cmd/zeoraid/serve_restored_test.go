@@ -1,0 +1,85 @@
+package main
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+// awaitStatusText waits until zeoraid status has the exit status, and prints text.
+func awaitStatusText(t *testing.T, s *server, status int, text string) {
+	t.Helper()
+	awaitCondition(t, "a status with "+text, func() bool {
+		got, out, errs := runContext(t.Context(), "status", "-admin", s.admin)
+		return got == status && strings.Contains(out+errs, text)
+	})
+}
+
+// Without rule O4: An operator restores B1 to the time before an accident, and the supervisor starts
+// the server. B1 is resynced, which undoes hours of restoring. On a new machine, the restore is
+// interrupted, and the server creates an empty database beside it.
+func TestOrdinaryStartLeavesARestoreAlone(t *testing.T) {
+	t.Parallel()
+	archiveDir, tid := lostServer(t)
+	dir := emptyMachine(t, "open-timeout 1s")
+	file := dir + "/a/Data.fs"
+	must(t, os.WriteFile(file+".partial", []byte("FS30"), 0o600))
+	for _, force := range [][]string{nil, {"-force", "a"}} {
+		status, _, errs := runContext(t.Context(), append([]string{"serve", "-config", dir + "/zeo.conf", "-admin", "none"}, force...)...)
+		if _, err := os.Stat(file); status == exitClean || err == nil || !strings.Contains(errs, "unfinished restore") {
+			t.Fatalf("a first start %v beside an unfinished restore: status %d, %v\n%s", force, status, err, errs)
+		}
+	}
+	restore := func() {
+		must(t, os.RemoveAll(dir+"/a"), os.Mkdir(dir+"/a", 0o700))
+		expectOutput(t, exitClean, "copied", "restore", "-at", tid.String(), "-blob-dir", dir+"/a/blobs", archiveDir, file)
+	}
+
+	restore() // as a new site
+	s, stop := serveMachine(t, dir)
+	awaitStatusText(t, s, exitClean, "optimal")
+	commitOne(t, s.zeo, archivedOID+1)
+	stop()
+
+	restore()
+	s, stop = serveMachine(t, dir)
+	awaitStatusText(t, s, 2, "restored to an earlier time")
+	stop()
+
+	s, _ = serveMachine(t, dir, "-force", "a")
+	awaitStatusText(t, s, exitClean, "optimal")
+	if _, err := client(t, s.zeo).OpenBlob(t.Context(), archivedOID, tid); err != nil {
+		t.Error(err)
+	}
+	commitOne(t, s.zeo, archivedOID+1) // conflicts if the later commit is back
+}
+
+// Without rule O9: The volume with B1 and the state directory returns to yesterday's snapshot. B2 looks
+// as if another program had written to it, so B1 is resynced, and the mirror reports no problem.
+func TestRestoredVolumeWarnsUntilAcknowledged(t *testing.T) {
+	t.Parallel()
+	dir, snapshot := emptyMachine(t, ""), t.TempDir()
+	s, stop := serveMachine(t, dir)
+	tid := commitOne(t, s.zeo, 1)
+	stop()
+	must(t, os.CopyFS(snapshot, os.DirFS(dir)))
+	s, stop = serveMachine(t, dir)
+	commitOne(t, s.zeo, 2)
+	stop()
+	for _, name := range []string{"/a", "/1-state"} {
+		must(t, os.RemoveAll(dir+name), os.Rename(snapshot+name, dir+name))
+	}
+	for _, acknowledge := range []bool{false, true} {
+		s, stop = serveMachine(t, dir)
+		awaitStatusText(t, s, 1, "older state")
+		if !strings.Contains(s.log.String(), "zeoraid rewind -to "+tid.String()) {
+			t.Errorf("no hint rewinds to the snapshot:\n%s", s.log)
+		}
+		if acknowledge {
+			expectOutput(t, exitClean, "in sync", "recover", "-admin", s.admin, "-wait", "a")
+		}
+		stop()
+	}
+	s, _ = serveMachine(t, dir)
+	awaitStatusText(t, s, exitClean, "optimal")
+}
