@@ -154,7 +154,7 @@ func TestOutdatedFileDoesNotUndoAHostChange(t *testing.T) {
 	s.awaitStatus("one", "standing by: three two")
 
 	s.install(s.without("one"), "one")
-	s.wantCommand("two", exitFindings, "run zeoraid switchover first", "reload")
+	s.wantCommand("two", exitFindings, "first run: zeoraid switchover -admin ", "reload")
 	s.install(strings.Replace(s.all, s.ports["two members"], "127.44.0.130:1", 1), "one")
 	s.wantCommand("two", exitFindings, "host two was started without address 127.44.0.130:1", "reload")
 	s.install(s.without("three"), "one")

@@ -119,7 +119,7 @@ func (c *subtreeCommand) warning(message string) {
 
 // fail reports err and returns the exit status.
 func (c *subtreeCommand) fail(ctx context.Context, err error) int {
-	hint := sourceHint(err)
+	hint := sourceHint(err, c.source)
 	if unknown, ok := errors.AsType[*storage.OutcomeUnknownError](err); ok {
 		err, hint = fmt.Errorf("the transaction may or may not have been committed: %w", unknown.Err), "run the same command again; repeating it is harmless"
 	} else if ctx.Err() != nil {

@@ -100,8 +100,8 @@ func (t Target) Command(args ...string) string { return t.Complete(Build(args...
 
 // Complete adds t to each command in text, as far as the command accepts it. It replaces -admin and
 // -token-file, because a layer that is nearer to the operator knows them better, and keeps a
-// -mirror or an archive that a command names. A command that is followed by " on ", as in "on the
-// other host", is for another server and stays as it is.
+// -mirror or an archive that a command names. A command that is followed by "there", or by "on" as in
+// "on the other host", is for another server and stays as it is.
 func (t Target) Complete(text string) string {
 	var b strings.Builder
 	for {
@@ -109,7 +109,7 @@ func (t Target) Complete(text string) string {
 		if !ok {
 			return b.String() + text
 		}
-		if !c.local && !strings.HasPrefix(c.after, " on ") {
+		if !c.local && !strings.HasPrefix(c.after, " on ") && !strings.HasPrefix(c.after, " there") {
 			t.fill(&c)
 		}
 		b.WriteString(c.before + strings.Join(c.words, " "))

@@ -28,6 +28,7 @@ func TestCommandsInProseAreCompleted(t *testing.T) {
 		"zeoraid backup adopt /other -key-file k":       "",
 		"zeoraid backup status s3://bucket/x":           "",
 		"run zeoraid switchover -force on the survivor": "",
+		"go to the leader and run zeoraid reload there": "",
 		"zeoraid serve -force a, or /bin/zeoraid pack":  "",
 	} {
 		if want == "" {

@@ -27,7 +27,7 @@ type changer struct {
 	mu     sync.Mutex // held for a whole change
 }
 
-const hintLeaderChanges = "to remove or change the leader, run zeoraid switchover first"
+const hintLeaderChanges = "to remove or change the leader, first run: zeoraid switchover"
 
 // adminConfig returns the admin API's configuration for the term's service.
 func (c *changer) adminConfig(s *service) admin.Config {
