@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -187,6 +188,29 @@ func TestCopyDoesNotReplaceAStoppedHost(t *testing.T) {
 	p.start("two")
 	p.awaitServing("two")
 	staging.awaitStatus("two", "another server answers at")
+}
+
+// A machine often resolves its own name to itself, so only other hosts can tell that its address leads elsewhere.
+func TestHostThatOthersCannotReachStaysOut(t *testing.T) {
+	t.Parallel()
+	s := newChangingSite(t, 228)
+	s.install(s.without("three"), "one")
+	l, err := net.Listen("tcp", s.ports["two members"])
+	if err != nil {
+		t.Fatal(err)
+	}
+	two := cluster.NewPort(cluster.PortConfig{Answer: func(context.Context, string) (string, func(net.Conn)) {
+		return `{"standing": "unreachable", "reason": "host two cannot reach this host"}`, nil
+	}})
+	var served sync.WaitGroup
+	served.Go(func() { two.Serve(l) })
+	defer served.Wait()
+	defer two.Close()
+	s.start("one")
+	s.awaitStatus("one", "host two cannot reach this host")
+	if hosts, err := s.election.Hosts(t.Context()); err != nil || len(hosts) > 0 {
+		t.Errorf("etcd lists %+v: %v", hosts, err)
+	}
 }
 
 // The saved agreement names production's addresses, and the file none of them.
