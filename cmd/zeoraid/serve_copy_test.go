@@ -99,7 +99,7 @@ func (p *production) wantUndisturbed() {
 	}
 }
 
-// The clients of a staging machine commit to production, an operator there switches
+// Without rule H22: The clients of a staging machine commit to production, an operator there switches
 // production over, or the copy takes the leader lock with a stale backend.
 func TestCopyOfAHostStaysOut(t *testing.T) {
 	t.Parallel()
@@ -243,7 +243,7 @@ func TestCopyOfAClusterNeverDialsTheOriginal(t *testing.T) {
 	}
 }
 
-// A copy that runs an older version, or has missed every objection, commits through
+// Without rule H23: A copy that runs an older version, or has missed every objection, commits through
 // the leader.
 func TestLeaderServesOnlyTheGatewaysOfMembers(t *testing.T) {
 	t.Parallel()

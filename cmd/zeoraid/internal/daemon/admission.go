@@ -1,7 +1,7 @@
 package daemon
 
 // A host that starts may be a copy of a machine. It is admitted to the election only when nothing suggests
-// that. Until then it reads etcd, but sends no heartbeat, takes no lock and forwards no request.
+// that (rule H22). Until then it reads etcd, but sends no heartbeat, takes no lock and forwards no request.
 //
 //	1. It asks the hosts of its configuration for its standing (peers.go). A leader's confirmation is final.
 //	   Otherwise no host may object, and its own address must lead to it.

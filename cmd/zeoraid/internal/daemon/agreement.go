@@ -83,7 +83,7 @@ func (h *host) unlisted(cfg *config.Config) string {
 }
 
 // ownCluster returns the hosts that this one may contact. An agreed configuration that does not list it may
-// have been copied from another cluster, with the state directory, so only the file counts then.
+// have been copied from another cluster, with the state directory, so only the file counts then (rule H22).
 func (h *host) ownCluster() *config.Cluster {
 	if cfg := h.cfg.Load(); h.unlisted(cfg) == "" {
 		return cfg.Cluster

@@ -1,7 +1,7 @@
 package daemon
 
 // A copy of a machine has the name, the secret and the state of the original, so none of these identifies a
-// host. Its process does: the one that answers at the address under which the others list it.
+// host. Its process does: the one that answers at the address under which the others list it (rule H23).
 // This file has the questions with which hosts establish that. admission.go applies the answers to this
 // host itself.
 //
