@@ -93,18 +93,18 @@ def use() -> None:
     for refused in f"/news {SOURCE} -yes", "/absent", "-yes", "-no-such-flag":
         run(refused)
 
-    # Only the release's transaction shows that the shared object is the deleted one, and its oid not reused.
+    # Once no live folder has the shared object, only the release's transaction shows that its oid was not reused.
+    delete("news")
+    news = newest("-json")
     run(f"/events {SOURCE}")
     report("a dry run", "events")
     run(f"/events {SOURCE} -yes")
     report("-yes", "events")
-    with edit() as app:
-        print("the folders share their object again:", app.news.shared is app.events.shared)
 
-    delete("news")
-    news = newest("-json")
     run("-tid {TID} -yes", TID=news["tid"])
     report("-tid", "news")
+    with edit() as app:
+        print("the folders share their object again:", app.news.shared is app.events.shared)
     last = Zope2.DB.undoLog(0, 1)[0]
     print(f"its transaction has the user {last['user_name']!r} and the description {last['description']!r}".replace(news["tid"], "TID"))
 
