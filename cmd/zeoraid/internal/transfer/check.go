@@ -229,6 +229,8 @@ func (c *copier) checkHorizon(ctx context.Context, last storage.TID) (err error)
 	text, err := os.ReadFile(f.horizonNote())
 	if err == nil {
 		noted, err = storage.ParseTID(string(text))
+	} else if !errors.Is(err, fs.ErrNotExist) && last != 0 {
+		return err // no reason to discard the partial file
 	}
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist) && last != 0:
