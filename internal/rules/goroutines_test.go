@@ -41,7 +41,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories", // waits itself
 		"cmd/zeoraid/internal/daemon/admission.go askHosts",            // waits itself
 		"cmd/zeoraid/internal/daemon/peers.go askOthers",               // waits itself
-		"cmd/zeoraid/internal/daemon/peers.go serveWhile",              // waits itself
+		"cmd/zeoraid/internal/daemon/peers.go serveWhile",              // the returned function waits
 		"archive/archiver.go run",                                      // waits itself
 		"cmd/zeoraid/internal/member/supervisor.go runOnce",            // waits itself
 		"cmd/zeoraid/internal/member/process.go run",                   // the process ends
