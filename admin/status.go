@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/nearest"
+	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
@@ -319,8 +320,14 @@ const hintLowSpace = "delete unneeded files, such as a Data.fs.old from an earli
 // hintLastCopy is the advice for a faulty backend that is the last one in sync.
 const hintLastCopy = "recover or add another backend before you stop the server: stopping it may lose the data on this backend"
 
+// isHeld reports whether the mirror declines to fill a failed backend, so that recovering it is no routine step.
+func isHeld(reason string) bool { return strings.Contains(reason, placement.OnlyRecover) }
+
 // hintFor returns advice for the operator about a backend, or "".
 func hintFor(b raidstorage.BackendStatus) string {
+	if b.State == raidstorage.StateFailed && isHeld(b.Reason) {
+		return "do what the reason says; only to overwrite this backend where it is now, run: " + cmdline.OnBackend("recover", b.Name, "-wait")
+	}
 	if b.Role != storage.RoleFull && b.State == raidstorage.StateFailed {
 		return "the mirror retries automatically; check that its server or disk is available, then run: " + cmdline.OnBackend("recover", b.Name)
 	}

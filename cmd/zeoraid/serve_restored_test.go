@@ -44,6 +44,9 @@ func TestOrdinaryStartLeavesARestoreAlone(t *testing.T) {
 	restore()
 	s, stop = serveMachine(t, dir)
 	awaitStatusText(t, s, 2, "restored to an earlier time")
+	if _, out, _ := runContext(t.Context(), "status", "-json", "-admin", s.admin); !strings.Contains(out, "only to overwrite this backend") {
+		t.Errorf("the hint does not say that recover undoes the restore:\n%s", out)
+	}
 	stop()
 
 	s, _ = serveMachine(t, dir, "-force", "a")
