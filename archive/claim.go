@@ -86,6 +86,23 @@ func (a *Archive) NewClaim(ctx context.Context) (*Claim, error) {
 	return c, nil
 }
 
+// AskOwner waits up to 30 seconds for a sign that the server that last wrote to the archive still runs,
+// and returns [ErrForeign] if it does. It leaves the ownership unchanged.
+func (a *Archive) AskOwner(ctx context.Context) error {
+	sv, err := a.survey(ctx)
+	if err != nil {
+		return fmt.Errorf("read archive %s: %w", a.Name(), err)
+	}
+	owner := findOwner(sv.runs).owner
+	if owner == nil || len(sv.timelines) == 0 {
+		return nil
+	}
+	c := a.newClaim(sv, owner)
+	c.wait = adoptionWait(c.poll)
+	defer c.Withdraw(ctx)
+	return c.Ask(ctx)
+}
+
 // newClaim returns a claim with a random key that does not wait.
 func (a *Archive) newClaim(sv *survey, owner *run) *Claim {
 	c := &Claim{a: a, key: claimPrefix + randomName(), owner: owner, poll: owner.poll(), last: sv.last()}

@@ -167,10 +167,47 @@ func TestForgottenRestoreIsRefusedWithACommandThatWorks(t *testing.T) {
 	d.install()
 	d.restore("main", "main/a")
 	d.wantRefusal("storage catalog: the start is refused")
-	said := d.wantRefusal("backup offsite holds a database", "-force", "main/a")
+	said := d.wantRefusal("start once with -force main/a,catalog/a: zeoraid restore", "-force", "main/a")
 	args, _, _ := strings.Cut(said[strings.LastIndex(said, ": zeoraid restore ")+len(": zeoraid"):], "\n")
 	testutil.Shell(t, executable(t)+args)
 	d.wantServed("-force", "main/a,catalog/a")
+}
+
+func TestEmptyServerStartsOnlyBesideTheArchivesOwner(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	original := d.dir
+	d.dir = t.TempDir()
+	d.install()
+	d.wantRefusal("backup offsite holds a database")
+	slowly := func(dir string) { // a loaded machine needs time to answer
+		text, err := os.ReadFile(dir + "/zeo.conf")
+		must(t, err, os.WriteFile(dir+"/zeo.conf", []byte(strings.ReplaceAll(string(text), shortClaim, longClaim)), 0o600))
+	}
+	slowly(original)
+	s, _ := serveMachine(t, original)
+	for _, mirror := range twoMirrors {
+		commitTo(t, s.zeo, mirror, 2)
+		awaitCondition(t, "the backup of "+mirror, func() bool {
+			status, _, _ := runContext(t.Context(), "backup", "status", "-mirror", mirror, "-admin", s.admin)
+			return status == exitClean
+		})
+	}
+	serveMachine(t, d.dir)
+}
+
+// The only current disk is lost. The archive has what the other one lacks.
+func TestRefusalsOfferTheBackupBeforeAStaleBackend(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	s, stop := serveMachine(t, d.dir)
+	expectOutput(t, exitClean, "", "disable", "b", "-mirror", "main", "-admin", s.admin)
+	commitTo(t, s.zeo, "main", 2)
+	stop()
+	d.empty("main/a")
+	addKey(t, d.dir+"/zeo.conf", "<raidstorage main>", "open-timeout 1s")
+	expectOutput(t, exitFindings, "\nBackup offsite reaches", "serve", "-config", d.dir+"/zeo.conf", "-admin", "none")
+	d.wantRefusal("\nBackup offsite reaches", "-force", "main/a")
 }
 
 func TestStaleSurvivorDoesNotBecomeTheLatestBackupUnasked(t *testing.T) {
@@ -184,6 +221,7 @@ func TestStaleSurvivorDoesNotBecomeTheLatestBackupUnasked(t *testing.T) {
 	d.install()
 	must(t, err, os.WriteFile(d.file("main/b"), stale, 0o600))
 	d.restore("catalog", "catalog/a")
+	d.wantRefusal("but the backup reaches")
 	expectOutput(t, exitClean, "", "backup", "adopt", d.archives+"/main")
 	d.wantRefusal("but the backup reaches")
 	d.wantServed("-force", "main/b")

@@ -121,8 +121,8 @@ func ErrorLines(err error) []string {
 	before, after, _ := strings.Cut(err.Error(), refused.Error())
 	lines := refused.Lines()
 	lines[0] = before + lines[0]
-	lines[len(lines)-1] += after
-	return lines
+	last := len(lines) - 1
+	return append(lines[:last], strings.Split(lines[last]+after, "\n")...)
 }
 
 // openLog opens the configured log. A server with a mirror falls back to standard error, because

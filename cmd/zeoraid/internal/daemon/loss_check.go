@@ -14,8 +14,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -100,7 +98,7 @@ func (c *lossCheck) checkMirror(ctx context.Context, inv *inventory) error {
 	case chosen == nil, chosen.blank && inv.mayRestore():
 		return nil // the mirror or the restorer decides
 	case chosen.blank:
-		return cmp.Or(c.checkBlank(inv, chosen), c.checkUnqualified(inv))
+		return cmp.Or(c.checkBlank(ctx, inv, chosen), c.checkUnqualified(inv))
 	}
 	if err := cmp.Or(c.checkUnqualified(inv), c.checkForeign(ctx, inv, chosen)); err != nil {
 		return err
@@ -119,7 +117,7 @@ func unreadable(inv *inventory) error {
 }
 
 // checkBlank keeps a log without data from replacing a database (rule O5).
-func (c *lossCheck) checkBlank(inv *inventory, chosen *replica) error {
+func (c *lossCheck) checkBlank(ctx context.Context, inv *inventory, chosen *replica) error {
 	const newDatabase = "A new, empty database needs empty backends, a new state directory and a new archive"
 	what := fmt.Sprintf("backend %s holds no data", chosen.Name)
 	if holder := inv.newest((*replica).hasData); holder != nil {
@@ -127,14 +125,21 @@ func (c *lossCheck) checkBlank(inv *inventory, chosen *replica) error {
 		if inv.isCurrent(holder) {
 			hints = append(hints, "To serve the current database, start without -force")
 		} else {
-			hints = append(hints, "To serve the data of "+holder.Name+", start once with "+forceFlag(inv, holder))
+			for _, b := range inv.archives {
+				if b.last > holder.last {
+					hints = append(hints, c.backupHint(inv, b))
+				}
+			}
+			hints = append(hints, fmt.Sprintf("Backend %s ends at %s; to serve it and give up all later commits, start once with %s",
+				holder.Name, when(holder.last), c.forceFlag(inv, holder.Name)))
 		}
 		return refuse(fmt.Sprintf("%s, and would replace the database in backend %s", what, holder.Name), append(hints, newDatabase)...)
 	}
-	if len(inv.archives) > 0 && (c.isRecovery() || slices.ContainsFunc(inv.archives, func(b *backup) bool { return b.adopted })) {
-		b := inv.archives[0]
+	forgotten := slices.ContainsFunc(c.all, func(other *inventory) bool { return other.record == nil && other.newest((*replica).hasData) != nil })
+	if i := slices.IndexFunc(inv.archives, func(b *backup) bool { return forgotten || c.replacesOwner(ctx, inv, b) }); i >= 0 {
+		b := inv.archives[i]
 		return refuse(fmt.Sprintf("%s, but backup %s holds a database up to %s", what, b.section, when(b.last)),
-			"Nothing was changed. Mount any missing disk", c.restoreHint(inv, b), newDatabase)
+			"Nothing was changed. Mount any missing disk", c.restoreHint(inv, b), newDatabase, copyHint)
 	}
 	if err := unreadable(inv); err != nil && inv.record != nil && inv.record.Last != nil && inv.record.Last.TID != chosen.last {
 		return refuse(fmt.Sprintf("%s, but the mirror had a database; %v", what, err),
@@ -143,11 +148,15 @@ func (c *lossCheck) checkBlank(inv *inventory, chosen *replica) error {
 	return nil
 }
 
-// isRecovery reports whether an empty mirror beside a filled archive is a forgotten restore. Otherwise it
-// is a new server with a copied configuration, which starts, and whose backup is refused.
-func (c *lossCheck) isRecovery() bool {
-	return c.isForced() || c.cfg.Cluster != nil ||
-		slices.ContainsFunc(c.all, func(inv *inventory) bool { return inv.record == nil && inv.newest((*replica).hasData) != nil })
+// replacesOwner reports whether this server is meant to continue b. Otherwise it is a new server with a
+// copied configuration, beside the running original: it may start, and its backup is refused.
+func (c *lossCheck) replacesOwner(ctx context.Context, inv *inventory, b *backup) bool {
+	if b.adopted || c.isForced() || c.cfg.Cluster != nil {
+		return true
+	}
+	inv.logger.Warn("the backup has more than the backends; checking whether its server still runs", "backup", b.section)
+	_, err := askArchive(ctx, func(ctx context.Context) (any, error) { return nil, b.AskOwner(ctx) })
+	return err == nil // a server that may not write to the archive is no replacement either
 }
 
 // checkAnyData keeps a cluster that has lost its membership records from starting again without any data,
@@ -161,7 +170,7 @@ func (c *lossCheck) checkAnyData() error {
 	inv := c.all[0]
 	return refuse("the membership records are lost, and no reachable backend holds data",
 		"Start the hosts that have the database, mount any missing disk, or restore a backup into a backend",
-		"To start with empty databases, restart the host of backend "+inv.chosen().Name+" once with "+forceFlag(inv, inv.chosen()))
+		"To start with empty databases, restart the host of backend "+inv.chosen().Name+" once with "+c.forceFlag(inv, inv.chosen().Name))
 }
 
 // checkUnqualified refuses a name in -force that was probably meant for another mirror (rule O6).
@@ -242,49 +251,20 @@ func (c *lossCheck) origin(ctx context.Context, inv *inventory, chosen *replica,
 }
 
 // checkBehind keeps a mirror from serving less than its archive holds, unless -force names the backend. A
-// forced takeover accepts only the loss of what unreachable hosts alone hold. A standalone server that
-// has not adopted the archive may be a copy for testing, and cannot write to it.
+// forced takeover accepts only the loss of what unreachable hosts alone hold.
 func (c *lossCheck) checkBehind(ctx context.Context, inv *inventory, chosen *replica) error {
 	if len(inv.local.Force) > 0 {
 		return nil
 	}
 	for _, b := range inv.archives {
-		if (c.cfg.Cluster != nil || b.adopted) && chosen.last < b.last && b.relate(ctx, chosen) == archive.Behind {
+		if chosen.last < b.last && b.relate(ctx, chosen) == archive.Behind && c.replacesOwner(ctx, inv, b) {
 			if err := unreadable(inv); err != nil && !c.isForced() {
 				return err // that backend may have the rest
 			}
 			return refuse(fmt.Sprintf("backend %s ends at %s, but the backup reaches %s", chosen.Name, when(chosen.last), when(b.last)),
 				"Nothing was changed. Start any missing host, and mount any missing disk", c.restoreHint(inv, b),
-				"To give up the later commits, start the server of that backend once with "+forceFlag(inv, chosen))
+				"To give up the later commits, start the server of that backend once with "+c.forceFlag(inv, chosen.Name), copyHint)
 		}
 	}
 	return nil
-}
-
-func refuse(reason string, hints ...string) error {
-	return &opening.LossError{Reason: "the start is refused: " + reason, Hints: hints}
-}
-
-func when(tid storage.TID) string {
-	return fmt.Sprintf("%v (%s)", tid, tid.Time().UTC().Format("2006-01-02 15:04:05 UTC"))
-}
-
-func forceFlag(inv *inventory, r *replica) string {
-	return "-force " + plaintext.Typed(config.MemberName(inv.name, r.Name))
-}
-
-// restoreHint explains how to restore b into a local file, and to start from it.
-func (c *lossCheck) restoreHint(inv *inventory, b *backup) string {
-	target := inv.newest(func(r *replica) bool { return inv.files()[r.Name] != nil && r.Role == storage.RoleFull })
-	if target == nil || c.cfg.Path == "" {
-		return "To restore the backup, run zeoraid restore on a host that has a backend, and start that host once with -force " +
-			plaintext.Typed(inv.name) + "/BACKEND"
-	}
-	f := inv.files()[target.Name]
-	args := []string{"restore", "-config", cmdline.Path(c.cfg.Path)}
-	if f.BlobDir != "" {
-		args = append(args, "-blob-dir", cmdline.Path(f.BlobDir))
-	}
-	return fmt.Sprintf("To restore the backup, stop this server, move the files of %s aside, run the following as the server's user, and start once with %s: %s",
-		target.Name, forceFlag(inv, target), cmdline.Build(append(args, config.MemberName(inv.name, b.section), cmdline.Path(f.Path))...))
 }

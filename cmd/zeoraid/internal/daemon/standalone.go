@@ -52,17 +52,17 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 
 func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 	cfg := d.Config
-	err := d.prepareStart(ctx, startEnv{
+	env := startEnv{
 		cfg:      cfg,
 		record:   func(mirror string) (*raidstorage.Membership, error) { return storedRecord(ctx, cfg, mirror), nil },
 		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, nil, nil, d.logger) },
-	})
-	if err != nil {
+	}
+	if err := d.prepareStart(ctx, env); err != nil {
 		return nil, err
 	}
 	opened, err := cfg.Open(ctx, d.logger)
 	d.explainNoRestore(err)
-	return opened, err
+	return opened, d.offerBackups(ctx, env, err)
 }
 
 // storedRecord returns the membership record of a standalone mirror, or nil if it has none. The contents

@@ -1,0 +1,91 @@
+package daemon
+
+// The advice that accompanies a refused start.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
+	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const copyHint = "A copy of a server must not have its <backup> section"
+
+func refuse(reason string, hints ...string) error {
+	return &opening.LossError{Reason: "the start is refused: " + reason, Hints: hints}
+}
+
+func when(tid storage.TID) string {
+	return fmt.Sprintf("%v (%s)", tid, tid.Time().UTC().Format("2006-01-02 15:04:05 UTC"))
+}
+
+// forceFlag returns the flag that forces the named backend. It keeps what the operator has named for other
+// mirrors, which would otherwise be refused next.
+func (c *lossCheck) forceFlag(inv *inventory, backend string) string {
+	var names []string
+	for _, other := range c.all {
+		if other == inv {
+			names = append(names, plaintext.Typed(config.MemberName(inv.name, backend)))
+			continue
+		}
+		for _, name := range other.local.Force {
+			if !slices.Contains(c.unqualified, name) {
+				names = append(names, plaintext.Typed(config.MemberName(other.name, name)))
+			}
+		}
+	}
+	return "-force " + strings.Join(names, ",")
+}
+
+// restoreHint explains how to restore b into a local file, and to start from it.
+func (c *lossCheck) restoreHint(inv *inventory, b *backup) string {
+	files := inv.files()
+	usable := func(v config.Storage) bool { return files[v.Name] != nil && v.Role == storage.RoleFull }
+	i := slices.IndexFunc(inv.local.Members, func(v config.Storage) bool { return usable(v) && slices.Contains(inv.force, v.Name) })
+	if i < 0 {
+		i = slices.IndexFunc(inv.local.Members, usable)
+	}
+	if i < 0 || c.cfg.Path == "" {
+		return "To restore the backup, run zeoraid restore on a host that has a backend, and start that host once with -force " +
+			plaintext.Typed(inv.name) + "/BACKEND"
+	}
+	target := inv.local.Members[i].Name
+	args := []string{"restore", "-config", cmdline.Path(c.cfg.Path)}
+	if dir := files[target].BlobDir; dir != "" {
+		args = append(args, "-blob-dir", cmdline.Path(dir))
+	}
+	return fmt.Sprintf("To restore the backup, stop this server, move any files of %s aside, run the following as the server's user, and start once with %s: %s",
+		target, c.forceFlag(inv, target), cmdline.Build(append(args, config.MemberName(inv.name, b.section), cmdline.Path(files[target].Path))...))
+}
+
+func (c *lossCheck) backupHint(inv *inventory, b *backup) string {
+	return fmt.Sprintf("Backup %s reaches %s. %s", b.section, when(b.last), c.restoreHint(inv, b))
+}
+
+// offerBackups adds to a mirror's refusal how far its archives reach. The refusal suggests a stale backend,
+// and the mirror does not know that an archive may have more.
+func (d *daemon) offerBackups(ctx context.Context, env startEnv, err error) error {
+	if !errtype.Is[*raidstorage.StartError](err) {
+		return err
+	}
+	all, failed := d.takeInventory(env)
+	c := &lossCheck{startEnv: env, all: all, unqualified: d.UnqualifiedForce}
+	for _, inv := range all {
+		if failed != nil || !strings.HasPrefix(err.Error(), "storage "+inv.name+": ") {
+			continue
+		}
+		inv.openArchives(ctx, archiveContactTimeout)
+		for _, b := range inv.archives {
+			err = fmt.Errorf("%w\n%s", err, c.backupHint(inv, b))
+		}
+	}
+	return err
+}
