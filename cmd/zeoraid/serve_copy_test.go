@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -218,8 +219,12 @@ func TestCopyOfAClusterNeverDialsTheOriginal(t *testing.T) {
 	t.Parallel()
 	p := startProduction(t, 206, true)
 	staging := p.copyHost(216, "two", "one", "two")
+	commitOne(t, p.ports["two zeo"], 2)
 	p.hosts["two"].stop()
 	p.hosts["one"].stop()
+	if err := errors.Join(os.RemoveAll(staging.dir+"/two"), os.CopyFS(staging.dir+"/two", os.DirFS(p.dir+"/two"))); err != nil {
+		t.Fatal(err)
+	}
 	l, err := net.Listen("tcp", p.ports["one members"])
 	if err != nil {
 		t.Fatal(err)
