@@ -194,6 +194,26 @@ func TestClonesAreKeptApartAndReported(t *testing.T) {
 	})
 }
 
+// Production is lost, and the operator follows the hint to adopt the archive before restoring it.
+func TestAdoptionAloneDoesNotChooseBetweenClones(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.commit(s.db, "a")
+		_, stop := s.run()
+		clone := s.clone(storage.MaxTID)
+		_, stopClone := s.start(archive.Source{Storage: clone, ID: "site"})
+		s.commit(clone, "staging")
+		s.commit(s.db, "production")
+		pass(time.Hour)
+		s.ok(stop())
+		s.ok(stopClone())
+		s.ok(s.open().Adopt(s.Context(), ""))
+		_, err := s.restore(archive.Target{})
+		s.fails(err, archive.ErrClones, "")
+		s.ok(s.sync(s.db, "replacement"))
+		s.restores(archive.Target{}, s.db)
+	})
+}
+
 func TestFencedLeaderCannotStartARun(t *testing.T) {
 	withSite(t, func(s *site) {
 		stale := s.clone(s.commit(s.db, "a"))

@@ -49,7 +49,7 @@ type survey struct {
 type clash struct {
 	a, b  *history
 	since time.Time
-	until time.Time // the adoption that ended it, or zero
+	until time.Time // the adoption that ended it, or zero if no server has used one
 }
 
 // Timelines returns the timelines of the archive, the current one first.
@@ -207,8 +207,10 @@ func (s *survey) findClashes() {
 				continue
 			}
 			c := clash{a: s.of[r], b: s.of[later], since: later.Started}
-			if k := slices.IndexFunc(s.runs[i+1+j:], func(r *run) bool { return r.Adopt }); k >= 0 {
-				c.until = s.runs[i+1+j+k].Started
+			// An adoption does not say which history is the right one. The run that follows it does.
+			rest := s.runs[i+1+j:]
+			if k := slices.IndexFunc(rest, func(r *run) bool { return r.Adopt }); k >= 0 && slices.ContainsFunc(rest[k:], (*run).hasHistory) {
+				c.until = rest[k].Started
 			}
 			s.clashes = append(s.clashes, c)
 		}
