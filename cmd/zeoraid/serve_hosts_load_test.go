@@ -120,6 +120,9 @@ func TestHostChangesKeepCommitsAndFailover(t *testing.T) {
 			committers := []*committer{s.startCommitter("one", 1), s.startCommitter("two", 2)}
 
 			s.install(c.prepare(s, three), "one")
+			if c.change == "remove host two" {
+				committers[1].stop() // a host that has been removed disconnects its clients
+			}
 			s.seats[c.successor].On(failEveryCall)
 			s.awaitReload("one", c.change)
 			for _, committer := range committers {
