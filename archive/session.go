@@ -97,6 +97,11 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	s.archived.Store(uint64(s.seen))
 	ar.state.started(s.run, parent)
 	ar.log.Info("backup run started", "run", s.run.id, "tid", s.seen, "new_timeline", parent == nil)
+	if len(sv.timelines) > 0 && parent != sv.timelines[0] { // after a snapshot of all disks is restored, nothing else shows the loss
+		left := sv.timelines[0].head
+		ar.log.Warn("backup starts a new timeline: the database lacks the last archived transaction", "archived", when(left.last),
+			"hint", "if the database was not meant to go back, stop the server and restore the backup with -run "+left.id)
+	}
 	return s, nil
 }
 

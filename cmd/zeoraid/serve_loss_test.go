@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -194,6 +195,27 @@ func TestEmptyServerStartsOnlyBesideTheArchivesOwner(t *testing.T) {
 		})
 	}
 	serveMachine(t, d.dir)
+}
+
+func TestRevertedVolumeIsReportedWithTheRunThatHasTheRest(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	snapshot := t.TempDir()
+	must(t, os.CopyFS(snapshot, os.DirFS(d.dir)))
+	s, stop := serveMachine(t, d.dir)
+	commitTo(t, s.zeo, "main", 2)
+	stop()
+	must(t, os.RemoveAll(d.dir), os.CopyFS(d.dir, os.DirFS(snapshot)))
+	s, stop = serveMachine(t, d.dir)
+	stop()
+	hint := regexp.MustCompile(`level=WARN .* restore the backup with -run ([\w-]+)`).FindAllStringSubmatch(s.log.String(), -1)
+	if len(hint) != 1 {
+		t.Fatalf("want one warning:\n%s", s.log)
+	}
+	d.empty("main/a")
+	expectOutput(t, exitClean, "copied", "restore", "-run", hint[0][1], d.archives+"/main", d.file("main/a"))
+	s, _ = serveMachine(t, d.dir, "-force", "main/a")
+	wantCommitted(t, s.zeo, "main", 2)
 }
 
 // The only current disk is lost. The archive has what the other one lacks.
