@@ -259,8 +259,14 @@ func TestUnqualifiedForceSparesAnotherDatabase(t *testing.T) {
 	commitTo(t, s.zeo, "catalog", 2)
 	stop()
 	d.wantRefusal("as in -force main/a", "-force", "a")
-	s, _ = serveMachine(t, d.dir, "-force", "main/a")
+	s, stop = serveMachine(t, d.dir, "-force", "main/a")
 	wantCommitted(t, s.zeo, "catalog", 2)
+
+	// If the name is stale in both mirrors, the hint offers neither.
+	expectOutput(t, exitClean, "", "recover", "b", "-wait", "-mirror", "main", "-admin", s.admin)
+	expectOutput(t, exitClean, "", "disable", "a", "-mirror", "main", "-admin", s.admin)
+	stop()
+	d.wantRefusal("Start without -force", "-force", "a")
 }
 
 // The operator forces a stale host to lead, although another survivor has more.

@@ -176,23 +176,34 @@ func (c *lossCheck) checkAnyData() error {
 // checkUnqualified refuses a name in -force that was probably meant for another mirror (rule O6).
 func (c *lossCheck) checkUnqualified(inv *inventory) error {
 	for _, name := range c.unqualified {
-		var others []string
-		for _, other := range c.all {
-			if other != inv && slices.Contains(other.local.Force, name) {
-				others = append(others, "-force "+plaintext.Typed(config.MemberName(other.name, name)))
-			}
-		}
-		selected := inv.newest(func(r *replica) bool { return r.Name == name && slices.Contains(inv.force, name) })
-		if selected == nil || len(others) == 0 || inv.record != nil && slices.Contains(inv.record.InSync, name) {
+		better := inv.supersedes(name)
+		others := slices.DeleteFunc(slices.Clone(c.all), func(other *inventory) bool { return other == inv || !slices.Contains(other.local.Force, name) })
+		if better == nil || len(others) == 0 {
 			continue
 		}
-		if better := inv.newest(func(r *replica) bool { return inv.isCurrent(r) || inv.record == nil && r.last > selected.last }); better != nil {
-			return refuse(fmt.Sprintf("-force %s selects a backend in several mirrors; in this one, it is out of sync, and backend %s is up to date", name, better.Name),
-				"Nothing was changed. Name the mirror that you mean, as in "+strings.Join(others, " or "),
-				"To discard what only "+better.Name+" holds, also name "+plaintext.Typed(config.MemberName(inv.name, name)))
+		var meant []string
+		for _, other := range others {
+			if other.supersedes(name) == nil {
+				meant = append(meant, "-force "+plaintext.Typed(config.MemberName(other.name, name)))
+			}
 		}
+		hint := "Nothing was changed. Start without -force"
+		if len(meant) > 0 {
+			hint = "Nothing was changed. Name the mirror that you mean, as in " + strings.Join(meant, " or ")
+		}
+		return refuse(fmt.Sprintf("-force %s selects a backend in several mirrors; in this one, it is out of sync, and backend %s is up to date", name, better.Name),
+			hint, "To discard what only "+better.Name+" holds, name "+plaintext.Typed(config.MemberName(inv.name, name)))
 	}
 	return nil
+}
+
+// supersedes returns an up-to-date backend if the named one is forced and out of sync, and otherwise nil.
+func (inv *inventory) supersedes(name string) *replica {
+	selected := inv.newest(func(r *replica) bool { return r.Name == name && slices.Contains(inv.force, name) })
+	if selected == nil || inv.record != nil && slices.Contains(inv.record.InSync, name) {
+		return nil
+	}
+	return inv.newest(func(r *replica) bool { return inv.isCurrent(r) || inv.record == nil && r.last > selected.last })
 }
 
 // checkForeign keeps the database of another mirror from replacing this one's (rule O5).
