@@ -178,7 +178,7 @@ func (c *lossCheck) checkUnqualified(inv *inventory) error {
 	for _, name := range c.unqualified {
 		better := inv.supersedes(name)
 		others := slices.DeleteFunc(slices.Clone(c.all), func(other *inventory) bool { return other == inv || !slices.Contains(other.local.Force, name) })
-		if better == nil || len(others) == 0 {
+		if better == nil || !slices.Contains(inv.force, name) || len(others) == 0 {
 			continue
 		}
 		var meant []string
@@ -197,9 +197,9 @@ func (c *lossCheck) checkUnqualified(inv *inventory) error {
 	return nil
 }
 
-// supersedes returns an up-to-date backend if the named one is forced and out of sync, and otherwise nil.
+// supersedes returns an up-to-date backend if the named one is out of sync, and otherwise nil.
 func (inv *inventory) supersedes(name string) *replica {
-	selected := inv.newest(func(r *replica) bool { return r.Name == name && slices.Contains(inv.force, name) })
+	selected := inv.newest(func(r *replica) bool { return r.Name == name })
 	if selected == nil || inv.record != nil && slices.Contains(inv.record.InSync, name) {
 		return nil
 	}
