@@ -28,7 +28,7 @@ func TestCitedRules(t *testing.T) {
 			t.Errorf("docs/rules.md has %s %d times", rule, n)
 		}
 	}
-	cited := regexp.MustCompile(`\b[A-HJKLMPRSVWY][0-9]{1,2}\b`)
+	cited := regexp.MustCompile(`\b[A-HJ-NPRSVWY][0-9]{1,2}\b`)
 	found := 0
 	for _, f := range sources(t) {
 		if strings.HasPrefix(f.name, "zeo") || strings.HasPrefix(f.name, "internal/zeo") {
