@@ -117,6 +117,7 @@ func (s *Storage) publishLocked(p *pending) {
 		}
 	}
 	s.end, s.last = p.next, p.tid
+	s.addSeekPointLocked(p)
 	s.unsaved++
 	s.requestSaveLocked()
 }

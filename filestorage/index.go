@@ -349,14 +349,7 @@ func (s *Storage) snapshotEntries(m *indexSnapshot, failed *error) iter.Seq[oidi
 // nextEntries appends a batch of snapshot entries with oid ≥ from. If there are more, it also
 // returns the oid at which to continue.
 func (s *Storage) nextEntries(m *indexSnapshot, from storage.OID, batch []oidindex.Entry) (_ []oidindex.Entry, next storage.OID, more bool, err error) {
-	s.mu.RLock()
-	for !m.index.Sorted() {
-		s.mu.RUnlock()
-		s.mu.Lock()
-		m.index.Sort()
-		s.mu.Unlock()
-		s.mu.RLock()
-	}
+	s.rlockSorted()
 	defer s.mu.RUnlock()
 	if err := s.staleLocked(m); err != nil {
 		return nil, 0, false, err
@@ -372,6 +365,18 @@ func (s *Storage) nextEntries(m *indexSnapshot, from storage.OID, batch []oidind
 		}
 	}
 	return batch, 0, false, nil
+}
+
+// rlockSorted acquires mu for reading, with the index sorted.
+func (s *Storage) rlockSorted() {
+	s.mu.RLock()
+	for !s.index.Sorted() { // rare, because new oids mostly arrive in order
+		s.mu.RUnlock()
+		s.mu.Lock()
+		s.index.Sort()
+		s.mu.Unlock()
+		s.mu.RLock()
+	}
 }
 
 // installIndex renames the written index file into place, unless the snapshot is stale (X3).

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"iter"
 	"slices"
-	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/storage"
@@ -52,21 +51,20 @@ type logReader struct {
 	batch    []storage.Record // reused by readBatch
 	slab     []byte           // memory for the data of the next small records
 	blobs    *blobFilter
-	verify   bool // whether to verify checksums
-	seekGen  int  // generation for seekIndex.add
-	noted    [2]int64
+	verify   bool  // whether to verify checksums
+	seekGen  int   // generation for seekIndex.add
+	noted    int64 // position of the last seek point that the reader has offered
 }
 
-// addSeekPoint adds the transaction h to the seek index, unless it is close to the last one added
-// in the same direction: 0 for forwards, 1 for backwards.
-func (r *logReader) addSeekPoint(h txnHeader, direction int) {
+// addSeekPoint offers the transaction h to the seek index, unless it is close to the last one.
+func (r *logReader) addSeekPoint(h txnHeader) {
 	if r.src.order.Load() != nil {
 		return // tids do not increase with the position
 	}
-	if d := h.pos - r.noted[direction]; d < seekSpacing && d > -seekSpacing {
+	if d := h.pos - r.noted; d < seekSpacing && d > -seekSpacing {
 		return
 	}
-	r.noted[direction] = h.pos
+	r.noted = h.pos
 	r.src.seeks.add(h.tid, h.pos, r.seekGen)
 }
 
@@ -130,46 +128,6 @@ func (r *logReader) before(pos int64) (h txnHeader, err error) {
 	return h, err
 }
 
-// find returns the position of the first transaction with a tid ≥ from, or the end of the log. It
-// searches from both ends, or from the surrounding seek points, so it reads at most twice the
-// distance from the nearer one.
-func (r *logReader) find(from storage.TID) (int64, error) {
-	st := r.src.order.Load()
-	if st.affects(from) {
-		return r.findUnordered(from)
-	}
-	if from > r.last {
-		return r.end, nil
-	}
-	front, back := int64(magicLen), r.end
-	if st == nil {
-		front, back = r.src.seeks.around(from, magicLen, r.end)
-	}
-	for front < back {
-		h, err := r.header(front)
-		if err != nil {
-			return 0, err
-		}
-		r.addSeekPoint(h, 0)
-		if h.tid >= from {
-			return front, nil
-		}
-		front = h.next()
-		if front >= back {
-			break
-		}
-		if h, err = r.before(back); err != nil {
-			return 0, err
-		}
-		r.addSeekPoint(h, 1)
-		if h.tid < from {
-			return back, nil
-		}
-		back = h.pos
-	}
-	return back, nil
-}
-
 // transaction returns the transaction at pos and the position of the next one.
 func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64, err error) {
 	var h txnHeader
@@ -202,7 +160,7 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 		return nil, 0, r.s.corrupt(&defect{pos: h.pos, tid: h.tid, reason: "transaction id is later than that of the last transaction"})
 	}
 	meta.StepsBack, meta.Python2 = st.affects(h.tid), r.s.python2.Load()
-	r.addSeekPoint(h, 0)
+	r.addSeekPoint(h)
 	return &storage.Transaction{Meta: meta, Records: r.records(h)}, h.next(), nil
 }
 
@@ -363,88 +321,4 @@ func (r *logReader) lastRecords(pos int64) ([]recordHeader, error) {
 		}
 	}
 	return records, nil
-}
-
-// seekIndex is a sparse map from tids to positions. Readers add points as they pass them, and later
-// searches start from the nearest one, so a recovery that reads the log in parts does not rescan it
-// for each part. It holds at most maxSeekPoints points of 16 bytes.
-type seekIndex struct {
-	mu      sync.Mutex
-	points  []seekPoint // sorted, at least spacing bytes apart
-	spacing int64
-	gen     int // number of truncations; older readers cannot add points
-}
-
-type seekPoint struct {
-	tid storage.TID
-	pos int64
-}
-
-const (
-	maxSeekPoints = 16 << 10
-	seekSpacing   = 64 << 10 // initial spacing; doubled whenever the index is full
-)
-
-// generation returns the value that a reader of the current file passes to add.
-func (l *seekIndex) generation() (truncations int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.gen
-}
-
-// add records that transaction tid begins at pos, unless another point is close.
-func (l *seekIndex) add(tid storage.TID, pos int64, truncations int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.spacing = max(l.spacing, seekSpacing)
-	i, found := l.searchLocked(tid)
-	switch {
-	case found || l.gen != truncations:
-		return
-	case i > 0 && pos-l.points[i-1].pos < l.spacing:
-		return
-	case i < len(l.points) && l.points[i].pos-pos < l.spacing:
-		return
-	}
-	l.points = slices.Insert(l.points, i, seekPoint{tid, pos})
-	if len(l.points) < maxSeekPoints {
-		return
-	}
-	l.spacing *= 2
-	last := int64(-l.spacing)
-	l.points = slices.DeleteFunc(l.points, func(p seekPoint) bool {
-		if p.pos-last < l.spacing {
-			return true
-		}
-		last = p.pos
-		return false
-	})
-}
-
-func (l *seekIndex) searchLocked(tid storage.TID) (i int, found bool) {
-	return slices.BinarySearchFunc(l.points, tid, func(p seekPoint, tid storage.TID) int { return cmp.Compare(p.tid, tid) })
-}
-
-// around narrows the range from start to end in which to search for the first transaction with a
-// tid ≥ from. That transaction begins between front and back, inclusive.
-func (l *seekIndex) around(from storage.TID, start, end int64) (front, back int64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	i, _ := l.searchLocked(from)
-	front, back = start, end
-	if i > 0 {
-		front = min(l.points[i-1].pos, end)
-	}
-	if i < len(l.points) {
-		back = min(l.points[i].pos, end)
-	}
-	return front, back
-}
-
-// truncate drops the points at or after pos, where the file is about to be truncated.
-func (l *seekIndex) truncate(pos int64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.gen++
-	l.points = slices.DeleteFunc(l.points, func(p seekPoint) bool { return p.pos >= pos })
 }

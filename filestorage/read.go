@@ -221,14 +221,7 @@ const maxOID = ^storage.OID(0)
 
 // oidsFrom appends up to oidBatch oids ≥ from, in order.
 func (s *Storage) oidsFrom(from storage.OID, oids []storage.OID) ([]storage.OID, error) {
-	s.mu.RLock()
-	for !s.index.Sorted() { // rare, because new oids mostly arrive in order
-		s.mu.RUnlock()
-		s.mu.Lock()
-		s.index.Sort()
-		s.mu.Unlock()
-		s.mu.RLock()
-	}
+	s.rlockSorted()
 	defer s.mu.RUnlock()
 	if s.closed {
 		return nil, storage.ErrClosed

@@ -95,14 +95,20 @@ func (r *logReader) tidOrderBefore(pos int64) (*tidOrder, error) {
 }
 
 // findUnordered implements find for out-of-order tids. It returns the position after transaction
-// from-1, or else that of transaction from, or else that of the first greater tid.
-func (r *logReader) findUnordered(from storage.TID) (int64, error) {
+// from-1, or else that of transaction from, or else that of the first greater tid. It reads only
+// the part of the log that st affects.
+func (r *logReader) findUnordered(from storage.TID, st *tidOrder) (int64, error) {
+	pos, err := r.search(st.least)
+	if err != nil {
+		return 0, err
+	}
 	exact, later := int64(-1), int64(-1)
-	for pos := int64(magicLen); pos < r.end; {
+	for tid := storage.TID(0); pos < r.end && tid <= st.peak+1; {
 		h, err := r.header(pos)
 		if err != nil {
 			return 0, err
 		}
+		tid = h.tid
 		switch {
 		case h.tid == from-1:
 			return h.next(), nil

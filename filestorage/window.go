@@ -11,13 +11,17 @@ import (
 
 // window reads a file through a sliding buffer. It is not safe for concurrent use.
 type window struct {
-	r     io.ReaderAt
-	end   int64 // limit of all reads
-	back  bool  // whether to buffer the bytes before a read, for reading backwards
-	buf   []byte
-	off   int64 // file offset of buf[:n]
-	n     int
-	grows bool // whether the buffer starts small, for a reader that may need only one transaction
+	r    io.ReaderAt
+	end  int64 // limit of all reads
+	back bool  // whether to buffer the bytes before a read, for reading backwards
+	buf  []byte
+	off  int64 // file offset of buf[:n]
+	n    int
+	// grows makes the reads start small, for a reader that may need only one transaction, and grow
+	// while they are close together.
+	grows bool
+	size  int   // of the last read, if grows is set
+	next  int64 // end of the last read
 }
 
 const (
@@ -25,6 +29,8 @@ const (
 	// The sizes of a window that grows.
 	minWindowSize = 4 << 10
 	maxWindowSize = 256 << 10
+	// maxWindowGap is the distance between two reads from which a seek is cheaper than reading on.
+	maxWindowGap = 32 << 10
 )
 
 // at returns n bytes at off, valid until the next call.
@@ -47,6 +53,7 @@ func (w *window) read(b []byte, off int64) error {
 	case len(b) == 0:
 		return nil
 	case len(b) >= windowSize/2:
+		w.next = off + int64(len(b))
 		return osfile.ReadFull(w.r, b, off)
 	}
 	part, err := w.at(off, len(b))
@@ -58,23 +65,40 @@ func (w *window) fill(off int64, n int) error {
 	if off < 0 || off+int64(n) > w.end {
 		return io.ErrUnexpectedEOF
 	}
-	if w.grows && len(w.buf) < maxWindowSize {
-		w.buf = make([]byte, max(n, minWindowSize, min(4*len(w.buf), maxWindowSize)))
-	} else if n > len(w.buf) {
-		w.buf = make([]byte, max(n, windowSize))
+	size := w.readSize(off, n)
+	if size > len(w.buf) {
+		w.buf = make([]byte, size)
 	}
 	w.n = 0
 	start := off
 	if w.back {
-		start = max(0, off+int64(n)-int64(len(w.buf)))
+		start = max(0, off+int64(n)-int64(size))
 	}
-	size := int(min(int64(len(w.buf)), w.end-start))
-	size, err := w.r.ReadAt(w.buf[:size], start)
+	size, err := w.r.ReadAt(w.buf[:min(int64(size), w.end-start)], start)
 	if start+int64(size) < off+int64(n) { // a failure beyond the requested bytes is left to a later read
 		return osfile.ShortRead(err)
 	}
-	w.off, w.n = start, size
+	w.off, w.n, w.next = start, size, start+int64(size)
 	return nil
+}
+
+// readSize returns the size of the read that provides n bytes at off.
+func (w *window) readSize(off int64, n int) int {
+	if !w.grows {
+		if n > len(w.buf) {
+			return max(n, windowSize)
+		}
+		return len(w.buf)
+	}
+	gap := off - w.next
+	if w.back {
+		gap = w.off - off
+	}
+	if gap > maxWindowGap {
+		w.size = 0
+	}
+	w.size = min(max(4*w.size, minWindowSize), maxWindowSize)
+	return max(n, w.size)
 }
 
 // header reads the header of the transaction at pos.
