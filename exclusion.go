@@ -11,7 +11,8 @@ import (
 
 // exclusion is a reader-writer lock for maintenance (rule V6). Recoveries and verifications share
 // it, and a pack or a reconfiguration holds it exclusively. A waiting pack or reconfiguration
-// blocks new shared operations, so that it cannot starve.
+// blocks new shared operations, so that it cannot starve. Recoveries are an exception; see
+// pack_yield.go.
 type exclusion struct {
 	packMeter progress.Pack // of the running pack; it has its own lock
 
@@ -22,6 +23,9 @@ type exclusion struct {
 	change  *operation    // nil unless a reconfiguration runs or waits
 	others  map[*operation]bool
 	changed chan struct{} // closed when an operation ends; nil if there are no waiters
+
+	turn      *packTurn      // nil unless a pack runs
+	overtakes map[string]int // how often each backend has postponed a pack; see maxOvertakes
 }
 
 // operation describes a running recovery, verification or reconfiguration. It is immutable.
@@ -147,6 +151,7 @@ func (x *exclusion) end() {
 	defer x.mu.Unlock()
 	x.pack, x.change = nil, nil // only one of them can run
 	x.packMeter.Reset()         // the next pack is visible while it waits
+	x.endTurnLocked()
 	x.wakeLocked()
 	x.m.wakeAll()
 }
@@ -209,29 +214,7 @@ func (x *exclusion) leave(s *operation) {
 	x.wakeLocked()
 }
 
-// busy returns a *BusyError if a pack or a reconfiguration blocks op.
-func (x *exclusion) busy(op string) error {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if busy := x.busyLocked(op); busy != nil {
-		return busy
-	}
-	return nil
-}
-
-// awaitFree waits until no pack or reconfiguration runs or waits.
-func (x *exclusion) awaitFree(ctx context.Context) error {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	for x.busyLocked("") != nil {
-		if err := x.awaitLocked(ctx); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// busyLocked is like busy, with x.mu held.
+// busyLocked returns a *BusyError if a pack or a reconfiguration blocks op.
 func (x *exclusion) busyLocked(op string) *BusyError {
 	if x.change != nil {
 		return &BusyError{Op: op, Holder: x.change.what, Since: x.change.since}

@@ -27,7 +27,8 @@ import (
 // commit order: the cut. A native backend is a GarbageFinder, which can pack by a garbage set that
 // another backend has found. A non-native backend, such as a ZEO server, collects its own garbage.
 //
-//	wait     Wait for running recoveries, and let no new one start (rule V6).
+//	wait     Wait for running recoveries, and let no new one start (rule V6). Some of the
+//	         later steps yield to a recovery (pack_yield.go).
 //	find     A native backend finds the garbage as of the pack time, while commits continue.
 //	         If non-native backends would remove more, stop or restart (pack_zeo.go).
 //	cut      Holding the commit slot, let it read the remaining transactions. Store the pack
@@ -106,6 +107,10 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 // Reads and commits continue during the pack, but undo is rejected. Progress is reported in
 // [Status] and in events.
 //
+// The resync of a failed backend interrupts a pack, except while backends are being changed.
+// Pack then waits for the resync and starts over. With opts.NoWait, it returns a [*BusyError]
+// instead, if it has changed nothing yet. Each backend can interrupt it twice.
+//
 // The pack time is capped at the last transaction. If all in-sync backends were already
 // packed to a later time, Pack does nothing.
 //
@@ -148,7 +153,7 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	p := &packRun{m: m, opts: opts, failed: make(map[*session]error)}
 	err := p.applyLimit(ctx)
 	if err == nil {
-		err = p.run(ctx)
+		err = p.runYielding(ctx)
 	}
 	if m.closing() {
 		return ErrClosed
@@ -156,7 +161,7 @@ func (m *Mirror) Pack(ctx context.Context, opts PackOptions) error {
 	return err
 }
 
-// packRun is the state of one call of Pack. One goroutine owns it.
+// packRun is the state of one run of a pack. One goroutine owns it.
 type packRun struct {
 	m           *Mirror
 	opts        PackOptions
@@ -185,6 +190,7 @@ type packRun struct {
 	mu        sync.Mutex // guards failed while non-native packs run
 	failed    map[*session]error
 	lastEvent time.Time
+	yielded   *BusyError // set if a recovery has interrupted the run, which must be repeated
 }
 
 func (p *packRun) run(ctx context.Context) error {
@@ -195,7 +201,11 @@ func (p *packRun) run(ctx context.Context) error {
 	}
 	defer m.exclusion.end()
 	defer m.packing.Store(false)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	m.exclusion.allowYield(cancel)
 	if err := p.decide(ctx); err != nil || p.cut == 0 {
+		p.yielded = m.exclusion.pinPack()
 		return err
 	}
 	if p.staged == nil {
@@ -206,8 +216,7 @@ func (p *packRun) run(ctx context.Context) error {
 	}
 	p.nonNative.Wait()
 	m.packing.Store(false)
-	c := p.compare(ctx)
-	return p.end(ctx, c)
+	return p.end(ctx, p.compareYielding(ctx))
 }
 
 // attempt chooses a pack time, finds the garbage and makes the cut.
@@ -329,6 +338,9 @@ func (p *packRun) writeCut(ctx context.Context) error {
 		if native(s) != p.natives && !p.mixed {
 			return &UnavailableError{Err: fmt.Errorf("backend %s rejoined during the pack; pack again", s.b.cfg.Name)}
 		}
+	}
+	if yielded := m.exclusion.pinPack(); yielded != nil {
+		return yielded
 	}
 	p.prevUnpacked, p.lastHorizon = m.ledger.current().Unpacked, m.ledger.current().PackHorizon
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v started, decided at %v", p.through, v.last))
@@ -468,7 +480,9 @@ func (p *packRun) end(ctx context.Context, c *packComparison) error {
 	}
 	m.ledger.packHasCut = false // if the write is not confirmed, bumpEpoch removes the lock
 	next := m.ledger.current().next(m.now(), fmt.Sprintf("pack to %v ended", p.through))
-	next.Lock, next.Unfinished = nil, nil
+	if next.Lock = nil; p.yielded == nil {
+		next.Unfinished = nil
+	}
 	next.Unpacked = slices.DeleteFunc(next.Unpacked, func(name string) bool {
 		return intact[name] && slices.Contains(next.InSync, name)
 	})

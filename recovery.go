@@ -45,7 +45,8 @@ type RecoverOptions struct {
 	// because the target was packed further than the other backends, its entire log is saved
 	// in the same way and copied again.
 	Rollback bool
-	// NoWait makes the resync fail with a [*BusyError] instead of waiting for a pack.
+	// NoWait makes the resync fail with a [*BusyError] instead of interrupting a pack or waiting
+	// for it.
 	NoWait bool
 }
 
@@ -95,7 +96,7 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 			return err
 		}
 		// Wait here, so that the supervisor stays free for other work.
-		if err := m.exclusion.awaitFree(ctx); err != nil {
+		if err := m.exclusion.awaitUnblocked(ctx, b, b.snapshot().role.Actual == RoleFull); err != nil {
 			return err
 		}
 	}
@@ -125,7 +126,8 @@ func (b *backend) recover(ctx context.Context, opts RecoverOptions, as joinMode)
 	if err != nil {
 		return err
 	}
-	shared, err := m.exclusion.share(ctx, "recover "+b.cfg.Name, operation{what: "recovery of " + b.cfg.Name, of: b}, true)
+	urgent := !opts.NoWait && (!as.promotes || as.instead != nil) // it restores lost redundancy
+	shared, err := m.exclusion.beginRecovery(ctx, b, urgent)
 	if err != nil {
 		return err
 	}
@@ -464,7 +466,7 @@ func (b *backend) confirm(ctx context.Context) error {
 // before the recovery, so that a restart resumes it.
 func (b *backend) readmit(ctx context.Context, r *recoverRequest) error {
 	m := b.m
-	if err := m.exclusion.busy("recover " + b.cfg.Name); err != nil {
+	if err := m.exclusion.blocks(b, !r.opts.NoWait && b.snapshot().role.Actual == RoleFull); err != nil {
 		return err
 	}
 	opening, cancel := b.startTask(ctx, func(s backendState) bool { return s.disabled == r.disabled })

@@ -239,20 +239,28 @@ func (p *packRun) pack() {
 			}
 			return mirrorfixture.RegisterWorks
 		})
+	case 6:
+		what = "recovery"
+		opts.CompareBytesPerSecond = 1 // so that the comparison is long enough to be interrupted
+		defer p.recoverDuringPack(b)()
 	default:
 	}
-	if what != "nothing" && what != "register" && p.Backend(b) != nil {
+	if what != "nothing" && what != "register" && what != "recovery" && p.Backend(b) != nil {
 		p.Backend(b).Inject(fault)
 	}
 	// A backend that missed a pack and determines its own garbage may still hold references to
 	// objects that the others have dropped.
 	apart := p.own != "" && len(p.Record().Unpacked) > 0
+	stalled := p.lacksRedundancy() // the cut then takes a backend back if the mirror needs it
 	err := p.m.Pack(context.Background(), opts)
-	if _, differs := errors.AsType[*raidstorage.DifferenceError](err); differs && apart && what == "nothing" {
+	if stalled && err != nil && strings.Contains(err.Error(), "rejoined during the pack") {
+		what += ", and a backend that rejoins"
+	}
+	if _, differs := errors.AsType[*raidstorage.DifferenceError](err); differs && apart && (what == "nothing" || what == "recovery") {
 		what = "backends apart"
 	}
 	p.note("pack %+v with %s (%s %v): %v", opts, what, b, fault.Call, err)
-	if err != nil && what == "nothing" && raidstorage.Classify(err) != raidstorage.ClassRefusal {
+	if err != nil && (what == "nothing" || what == "recovery") && raidstorage.Classify(err) != raidstorage.ClassRefusal {
 		p.T.Errorf("pack: %v", err)
 	}
 	p.Register.On(nil)
@@ -265,6 +273,18 @@ func (p *packRun) pack() {
 			f.Clear()
 		}
 	}
+}
+
+// recoverDuringPack disables b, and recovers it during the next pack, perhaps while that is being
+// prepared. The result waits for the recovery.
+func (p *packRun) recoverDuringPack(b string) (wait func()) {
+	p.note("disable %s: %v", b, p.m.Disable(context.Background(), b, "test"))
+	if f := p.Backend(p.any()); f != nil {
+		f.Inject(storagetest.Fault{Call: storagetest.CallStagePack, Kind: storagetest.Observe, Delay: time.Minute, Times: 1})
+	}
+	m, recovered := p.m, make(chan error, 1)
+	time.AfterFunc(5*time.Second, func() { recovered <- m.Recover(context.Background(), b) }) // simulated
+	return func() { p.note("recover %s during the pack: %v", b, <-recovered) }
 }
 
 // packBehind packs a backend that is not in sync, as an operator might.

@@ -24,7 +24,7 @@ type Schedule struct {
 	// Scheduler ran does not count.
 	Retention time.Duration
 	// Window is how long after its scheduled time a run may still start, at most [MaxWindow]. The
-	// default is 4 h. A pack that has started is not interrupted.
+	// default is 4 h. Its end does not interrupt a pack.
 	Window time.Duration
 }
 

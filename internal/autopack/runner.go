@@ -214,6 +214,7 @@ func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 	r.publish(running, r.problem())
 	opts := storage.PackOptions{Through: run.Through, GC: true, NoWait: true}
 	err := r.checkSpace(ctx, st, opts)
+	checked := time.Since(start)
 	if err == nil {
 		s.Begun, s.Attempts = new(run), r.failures+1
 		err = r.save(ctx)
@@ -231,7 +232,7 @@ func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 	case ctx.Err() != nil: // the run stays due for a successor
 	case isBusy:
 		s.Begun, r.unsaved, r.blocked = nil, true, "the mirror is busy with a "+busy.Holder
-		r.retry = time.Now().Add(10 * time.Since(start)) // checkSpace may have read the whole database
+		r.retry = time.Now().Add(10 * checked) // checkSpace may have read the whole database
 	default:
 		r.failures++
 		delay := backoff.Delay(minRetry, maxRetry, r.failures)
