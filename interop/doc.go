@@ -14,7 +14,8 @@
 // The benchmarks have the additional tag compare. Those of Plone need PostgreSQL's server programs,
 // and RAIDSTORAGE_PLONE with .ci/requirements-plone.txt. RAIDSTORAGE_ROUNDS sets their rounds, and
 // RAIDSTORAGE_SITES names an existing directory that keeps generated databases for later runs.
-// RAIDSTORAGE_SCALE multiplies the size of the databases in the benchmarks of backups.
+// RAIDSTORAGE_SCALE multiplies the size of the databases in the benchmarks of backups and of large
+// databases. The latter needs rsync and RAIDSTORAGE_ETCD, and with RAIDSTORAGE_SLOW_DISKS=1 also root.
 //
 // A selection of the storage tests runs through the wheel's client, a standby and the caching proxy.
 // RAIDSTORAGE_CLIENT_SUITES=1, RAIDSTORAGE_STANDBY_SUITES=1 and RAIDSTORAGE_PROXY_SUITES=1 run them all.

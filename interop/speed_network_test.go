@@ -13,10 +13,12 @@ import (
 	"time"
 )
 
-// slowLink is a TCP relay that adds a round-trip time, and counts the bytes that the server sends.
+// slowLink is a TCP relay that adds a round-trip time.
 type slowLink struct {
-	address  string
-	received atomic.Int64
+	address   string
+	roundTrip atomic.Int64 // a time.Duration
+	received  atomic.Int64 // bytes from the server
+	trips     atomic.Int64 // how often a client has sent after the server
 }
 
 func newSlowLink(t *testing.T, server string, roundTrip time.Duration) *slowLink {
@@ -26,6 +28,7 @@ func newSlowLink(t *testing.T, server string, roundTrip time.Duration) *slowLink
 		t.Fatal(err)
 	}
 	link := &slowLink{address: listener.Addr().String()}
+	link.roundTrip.Store(int64(roundTrip))
 	var relays sync.WaitGroup
 	t.Cleanup(relays.Wait)
 	t.Cleanup(func() { listener.Close() })
@@ -35,13 +38,13 @@ func newSlowLink(t *testing.T, server string, roundTrip time.Duration) *slowLink
 			if err != nil {
 				return
 			}
-			relays.Go(func() { link.relay(t, client, server, roundTrip) })
+			relays.Go(func() { link.relay(t, client, server) })
 		}
 	})
 	return link
 }
 
-func (l *slowLink) relay(t *testing.T, client net.Conn, address string, roundTrip time.Duration) {
+func (l *slowLink) relay(t *testing.T, client net.Conn, address string) {
 	defer client.Close()
 	server, err := net.Dial("tcp", address)
 	if err != nil {
@@ -52,10 +55,11 @@ func (l *slowLink) relay(t *testing.T, client net.Conn, address string, roundTri
 		due  time.Time
 	}
 	requests := make(chan request, 4096)
+	var awaited atomic.Bool // the client has sent last
 	var copies sync.WaitGroup
 	copies.Go(func() {
 		defer client.Close()
-		io.Copy(countingWriter{client, &l.received}, server)
+		io.Copy(countingWriter{client, &l.received, &awaited}, server)
 	})
 	copies.Go(func() {
 		defer server.Close()
@@ -74,7 +78,10 @@ func (l *slowLink) relay(t *testing.T, client net.Conn, address string, roundTri
 		if err != nil {
 			break
 		}
-		requests <- request{bytes.Clone(buffer[:n]), time.Now().Add(roundTrip)}
+		if !awaited.Swap(true) {
+			l.trips.Add(1)
+		}
+		requests <- request{bytes.Clone(buffer[:n]), time.Now().Add(time.Duration(l.roundTrip.Load()))}
 	}
 	close(requests)
 	copies.Wait()
@@ -82,10 +89,12 @@ func (l *slowLink) relay(t *testing.T, client net.Conn, address string, roundTri
 
 type countingWriter struct {
 	io.Writer
-	count *atomic.Int64
+	count   *atomic.Int64
+	awaited *atomic.Bool
 }
 
 func (w countingWriter) Write(p []byte) (int, error) {
+	w.awaited.Store(false)
 	w.count.Add(int64(len(p)))
 	return w.Writer.Write(p)
 }
