@@ -61,8 +61,9 @@ type session struct {
 	remote    Remote          // the storage if it is a Remote, or nil
 	blobs     BlobPlace       // the blob location when the storage was opened
 	started   startedLoads
-	calls     chan job // queue of the call worker, which runs calls in order
-	waits     chan job // queue of the wait worker, which waits for started finishes
+	calls     chan job        // queue of the call worker, which runs calls in order
+	waits     chan job        // queue of the wait worker, which waits for started finishes
+	progress  *deadline.Queue // of the call worker
 	quit      chan struct{}
 	stalled   atomic.Pointer[time.Time] // since when a full queue has made no progress, or nil
 	idle      chan struct{}             // closed when the call worker has exited
@@ -89,12 +90,13 @@ func (b *backend) newSession(storage Storage, found placement.State) *session {
 	m := b.m
 	s := &session{
 		m: m, b: b, storage: storage, placement: found, timed: deadline.Wrap(storage, m.readTimeout),
-		calls:   make(chan job, callBuffer),
-		waits:   make(chan job, waitBuffer),
-		quit:    make(chan struct{}),
-		faulted: make(chan struct{}),
-		idle:    make(chan struct{}),
-		waited:  make(chan struct{}),
+		calls:    make(chan job, callBuffer),
+		waits:    make(chan job, waitBuffer),
+		progress: deadline.NewQueue(),
+		quit:     make(chan struct{}),
+		faulted:  make(chan struct{}),
+		idle:     make(chan struct{}),
+		waited:   make(chan struct{}),
 	}
 	s.blobs = placeOf(storage)
 	s.releases = semaphore.NewWeighted(allReleases)
@@ -137,6 +139,7 @@ func (s *session) execute(c job) {
 			c.round.fail(c.index, s.b.panicked(p))
 		}
 	}()
+	c.call.Begin()
 	c.round.execute(c.index)
 }
 

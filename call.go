@@ -17,11 +17,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 )
 
-// Any call to a backend may hang, so every call has a timeout. Commits, and other calls that must
-// be ordered with them, run in rounds. A round makes one call on several backends concurrently,
-// each on its session's worker, so the mirror can stop waiting for a backend that ignores its
-// context. Client loads run in the client's goroutine (see read). All other calls go through
-// package deadline, directly or by way of session.timed.
+// Any call to a backend may hang, so every call has a timeout, which its progress restarts (rule N1).
+// Commits, and other calls that must be ordered with them, run in rounds. A round makes one call on
+// several backends concurrently, each on its session's worker, so the mirror can stop waiting for a
+// backend that ignores its context. Client loads run in the client's goroutine (see read). All other
+// calls go through package deadline, directly or by way of session.timed.
 
 // silenceOf returns the silence tolerated in a call with this timeout. It grows with the timeout,
 // because a long timeout indicates disks that are known to stall.
@@ -55,6 +55,7 @@ type result[T any] struct {
 type job struct {
 	round task
 	index int
+	call  *deadline.Tracker
 }
 
 // task is the work that a job refers to. A worker calls execute with the job's index.
@@ -73,6 +74,7 @@ const (
 // slot holds one backend's answer. A late answer may race with the end of the round, and the first
 // to arrive wins.
 type slot[T any] struct {
+	ctx   deadline.Tracker // the context of the call
 	state int
 	value T
 	err   error
@@ -80,7 +82,8 @@ type slot[T any] struct {
 
 // roundOf is the state of one round.
 type roundOf[T any] struct {
-	ctx      deadline.LazyContext
+	ctx      deadline.LazyContext // the parent of the calls' contexts; wait expires it
+	timeout  time.Duration
 	sessions []*session
 	fn       func(context.Context, int, *session) (T, error)
 	late     func(T)
@@ -93,10 +96,8 @@ type roundOf[T any] struct {
 	// least need others have answered. See hangs.
 	grace  time.Duration
 	need   int
-	waited time.Duration // time waited as of the last timer tick
-	// progress, if not nil, extends the deadline.
-	progress *deadline.Progress
-	hung     bool // the round ended early because of grace
+	waited time.Duration // the shortest silence of an unanswered call, as of the last timer tick
+	hung   bool          // the round ended early because of grace
 	// behind, if not nil, is the last transaction in flight whose calls are queued before this round's.
 	// The timeout starts when it has completed (rule L8).
 	behind *flight
@@ -105,9 +106,9 @@ type roundOf[T any] struct {
 	spoolFailed chan struct{}
 }
 
-// round calls fn concurrently for each session, and waits until all have answered, the timeout
-// expires or ctx is done. If late is not nil, the worker passes it a successful result that arrives
-// after the round has ended.
+// round calls fn concurrently for each session, and waits until all have answered or been
+// silent for timeout, or ctx is done. If late is not nil, the worker passes it a successful result that
+// arrives after the round has ended.
 func round[T any](ctx context.Context, m *Mirror, op string, sessions []*session, timeout time.Duration,
 	fn func(context.Context, int, *session) (T, error), late func(T)) []result[T] {
 	return newRound(ctx, sessions, timeout, fn, late).run(ctx, m, op)
@@ -127,16 +128,9 @@ func commitRound[T any](ctx context.Context, t *mirrorTxn, op string, sessions [
 }
 
 // onWorker makes one call on the worker of s, so that a hung backend costs only a timeout even if
-// it ignores its context. Progress extends the timeout. A failure is a fault of s, unless ctx is
-// done.
+// it ignores its context. A failure is a fault of s, unless ctx is done.
 func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn func(context.Context) (T, error)) (T, error) {
-	timeout := m.tunables().Timeouts.Vote
-	inside, p := deadline.WithProgress(ctx, timeout)
-	one := newRound(inside, []*session{s}, 0, func(ctx context.Context, _ int, _ *session) (T, error) { return fn(ctx) }, nil)
-	one.progress, one.behind = p, m.pipeline.newest()
-	one.send(0, s.calls)
-	one.wait(ctx, m, timeout)
-	r := one.results(op)[0]
+	r := round(ctx, m, op, []*session{s}, m.tunables().Timeouts.Vote, func(ctx context.Context, _ int, _ *session) (T, error) { return fn(ctx) }, nil)[0]
 	if r.err != nil && ctx.Err() == nil && Classify(r.err) == ClassFailure && !errtype.Is[*iterationError](r.err) {
 		s.fault(r.err)
 	}
@@ -145,14 +139,11 @@ func onWorker[T any](ctx context.Context, m *Mirror, op string, s *session, fn f
 
 // run sends the calls to the workers and waits for the results.
 func (r *roundOf[T]) run(ctx context.Context, m *Mirror, op string) []result[T] {
-	timeout := r.ctx.Timeout
-	if r.behind = m.pipeline.newest(); r.behind != nil {
-		r.ctx.Timeout = 0 // it would start with the fastest backend's call; wait expires it instead
-	}
+	r.behind = m.pipeline.newest()
 	for i, s := range r.sessions {
 		r.send(i, s.calls)
 	}
-	r.wait(ctx, m, timeout)
+	r.wait(ctx, m, r.timeout)
 	return r.results(op)
 }
 
@@ -160,15 +151,21 @@ func (r *roundOf[T]) run(ctx context.Context, m *Mirror, op string) []result[T] 
 func newRound[T any](ctx context.Context, sessions []*session, timeout time.Duration,
 	fn func(context.Context, int, *session) (T, error), late func(T)) *roundOf[T] {
 	r := &roundOf[T]{sessions: sessions, fn: fn, late: late, done: make(chan struct{})}
-	r.ctx.Context, r.ctx.Timeout = ctx, timeout
+	r.ctx.Context, r.timeout = ctx, timeout
 	r.slots = r.few[:0]
 	if len(sessions) > len(r.few) {
 		r.slots = make([]slot[T], 0, len(sessions))
 	}
 	r.slots = r.slots[:len(sessions)]
+	for i, s := range sessions {
+		r.slots[i].ctx.Init(&r.ctx, s.progress)
+	}
 	r.left.Store(int32(len(sessions)))
 	return r
 }
+
+// context returns the context of call i.
+func (r *roundOf[T]) context(i int) *deadline.Tracker { return &r.slots[i].ctx }
 
 // send queues call i on worker.
 func (r *roundOf[T]) send(i int, worker chan job) { r.sendAs(r, i, worker) }
@@ -183,8 +180,11 @@ func (r *roundOf[T]) sendAs(call task, i int, worker chan job) {
 		return
 	default:
 	}
+	if worker == s.calls {
+		r.context(i).Enqueue()
+	}
 	select {
-	case worker <- job{call, i}:
+	case worker <- job{call, i, r.context(i)}:
 	default: // the queue may be full of canceled calls; if it stays full, the backend hangs
 		now := time.Now()
 		if s.stalled.CompareAndSwap(nil, &now); now.Sub(*cmp.Or(s.stalled.Load(), &now)) >= limits.Silence {
@@ -195,7 +195,7 @@ func (r *roundOf[T]) sendAs(call task, i int, worker chan job) {
 
 // execute makes call i, on the session's worker.
 func (r *roundOf[T]) execute(i int) {
-	value, err := r.fn(&r.ctx, i, r.sessions[i])
+	value, err := r.fn(r.context(i), i, r.sessions[i])
 	if !r.answer(i, value, err) && err == nil && r.late != nil {
 		r.late(value)
 	}
@@ -231,8 +231,8 @@ func (r *roundOf[T]) answer(i int, value T, err error) bool {
 	return true
 }
 
-// wait blocks until all calls are answered, the timeout expires or ctx is done. It uses a pooled
-// timer, so that the round's lazy context need not allocate one.
+// wait blocks until all calls are answered or have been silent for timeout, or ctx is done. It uses
+// a pooled timer, so that the round's context need not allocate one.
 func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration) {
 	if r.behind != nil {
 		r.waitBehind(ctx)
@@ -259,13 +259,13 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 		case <-ctx.Done():
 			waits = false
 		case <-timer.C:
-			r.waited += next
-			if r.progress != nil {
-				r.waited = timeout - r.progress.Remaining(timer.Paused())
-			}
-			r.hung = r.waited < timeout && r.hangs()
+			r.waited = r.silence(next)
+			r.hung = r.grace != 0 && r.waited < timeout && r.hangs()
 			if waits = r.waited < timeout && !r.hung; waits {
 				next = min(pollInterval, timeout-r.waited)
+				if r.grace != 0 && r.waited < r.grace {
+					next = min(next, r.grace-r.waited)
+				}
 				timer.Reset(next)
 			} else {
 				r.ctx.Expire()
@@ -274,6 +274,18 @@ func (r *roundOf[T]) wait(ctx context.Context, m *Mirror, timeout time.Duration)
 	}
 	timer.Stop()
 	m.timers.Put(timer)
+}
+
+// silence returns the shortest time for which an unanswered call has made no progress. elapsed is the
+// time waited since it was last called.
+func (r *roundOf[T]) silence(elapsed time.Duration) time.Duration {
+	shortest := r.waited + elapsed
+	for i := range r.slots {
+		if r.isPending(i) {
+			shortest = min(shortest, r.context(i).Silence(elapsed))
+		}
+	}
+	return shortest
 }
 
 // waitBehind waits until r.behind has completed, unless the round ends earlier. It then fails the
@@ -315,7 +327,7 @@ func (r *roundOf[T]) hangs() bool {
 			if err := r.slots[i].err; err == nil || Classify(err) == ClassAnswer {
 				answers++
 			}
-		} else if !s.dead.Load() && s.mayBeBusy(r.waited-r.grace) {
+		} else if !s.dead.Load() && (r.waited < r.grace || s.mayBeBusy(r.waited-r.grace)) {
 			return false
 		}
 	}

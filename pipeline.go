@@ -367,10 +367,10 @@ func (f *flight) execute(i int) {
 	}
 	starter, ok := txn.(FinishStarter)
 	if !ok {
-		f.waits.answer(i, struct{}{}, f.t.finishAt(&f.waits.ctx, f.sessions[i], txn))
+		f.waits.answer(i, struct{}{}, f.t.finishAt(f.waits.context(i), f.sessions[i], txn))
 		return
 	}
-	if f.waiting[i], err = starter.StartFinish(&f.waits.ctx); err != nil {
+	if f.waiting[i], err = starter.StartFinish(f.waits.context(i)); err != nil {
 		f.fail(i, err)
 		return
 	}

@@ -206,7 +206,7 @@ func expectedVoters(serving, suspects []*session, quorum int) (voters []voter, u
 // votePrepared votes for a prepared transaction on session i. It returns the backend's transaction
 // only if that may be finished without regard to the other backends (rule A8).
 func (f *flight) votePrepared(i int) (Txn, error) {
-	t, ctx := f.t, &f.waits.ctx
+	t, ctx := f.t, f.waits.context(i)
 	if !f.waits.isPending(i) {
 		return nil, context.Canceled
 	}

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
@@ -72,6 +73,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 		r.blob.installed = true
 	}
 	p.installed = append(p.installed, blobName{r.oid, p.tid})
+	deadline.Report(ctx)
 	if p.t.meta.Deferred {
 		d.syncLater(filepath.Dir(final))
 	} else if err := d.syncDir(filepath.Dir(final)); err != nil {

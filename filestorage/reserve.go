@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -61,6 +62,7 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 		if err != nil {
 			return none, err
 		}
+		deadline.Report(ctx)
 		c := change{kind: kindStore, oid: p.OID, tid: p.Serial}
 		if p.Check {
 			c.kind = kindCheck

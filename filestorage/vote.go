@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
@@ -199,6 +200,7 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 		if err := p.apply(ctx, &t.changes[i]); err != nil {
 			return nil, 0, err
 		}
+		deadline.Report(ctx)
 	}
 	slices.Sort(p.changed)
 	p.changed = slices.Compact(p.changed)
@@ -383,9 +385,14 @@ func (s *Storage) write(ctx context.Context, p *pending) error {
 	if _, err := w.Write(p.header()); err != nil {
 		return s.ioError("write", err)
 	}
+	written := p.pos
 	for i := range p.records {
 		if err := ctx.Err(); err != nil {
 			return err
+		}
+		if s.writer.off != written {
+			written = s.writer.off
+			deadline.Report(ctx)
 		}
 		r := &p.records[i]
 		if _, err := w.Write(appendRecordHeader(scratch[:0], &r.recordHeader)); err != nil {

@@ -3,11 +3,13 @@
 // [Call] makes one call under a [Policy], and [Iterate] bounds each step of an iterator. [Wrap]
 // applies both to a storage. A caller whose steps have another shape arms a [Watchdog] itself.
 // The mirror's commits and loads cannot afford a timer or a goroutine per call; they use
-// [LazyContext], commits together with the mirror's per-backend workers.
+// [LazyContext], and commits also a [Tracker] for each backend.
 //
-// Deadlines are meant for backends that make no progress. A large request may take longer (see
-// [Allowance]), and a remote backend may report that it is busy. Time in which this process did
-// not run counts against no backend, so all timers come from package pausetimer.
+// Every timeout here measures silence, never the amount of work (rule N1): it restarts when the call
+// reports progress with [Report]. Package diskguard does so after each system call, and the protocols
+// between hosts pass it on. Work that cannot report, such as an fsync, gets an [Allowance], and a
+// remote backend may report that it is busy. Time in which this process did not run counts against
+// no backend, so all timers come from package pausetimer.
 package deadline
 
 import (
@@ -21,14 +23,15 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Policy says how long a call may take. With only Timeout set, the call runs in the caller's
+// Policy says how long a call may be silent. With only Timeout set, the call runs in the caller's
 // goroutine under a context with that timeout, which suffices if it obeys its context.
 type Policy struct {
 	Timeout time.Duration
 
 	// Remote, if set, is checked when Timeout expires. The timeout restarts if it is only busy.
 	Remote storage.Remote
-	// SinceProgress counts Timeout from the call's latest report to its [Progress].
+	// SinceProgress selects the error that Hint describes. Timeout counts from the latest progress
+	// in any case.
 	SinceProgress bool
 	// Hint goes into the [storage.LateError] that replaces the error of an expired call if Remote
 	// or SinceProgress is set, and the error of an expired step of [Iterate].
@@ -102,7 +105,7 @@ func CallWithCallback[T any](ctx context.Context, p Policy, callback func() erro
 		defer func() { err = w.explain(err) }()
 	} else {
 		var cancel context.CancelFunc
-		bounded, cancel = pausetimer.WithTimeout(ctx, p.Timeout)
+		bounded, cancel = WithTimeout(ctx, p.Timeout)
 		defer cancel()
 	}
 	if p.Start != nil {

@@ -4,13 +4,11 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
-
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
-// LazyContext is a context with a timeout that costs nothing until its Done or Deadline method is
-// called, which a storage does only when it has to wait. The timeout starts at that moment. The
-// owner must call Release.
+// LazyContext is like [WithTimeout], but costs nothing until its Done or Deadline method is called or
+// progress is reported, which a storage does only when it has to wait. The timeout starts at that
+// moment. The owner must call Release.
 type LazyContext struct {
 	context.Context               // the parent
 	Timeout         time.Duration // 0 means that only Expire ends the context
@@ -31,7 +29,7 @@ func (c *LazyContext) start() *startedContext {
 	if c.Timeout == 0 {
 		s.Context, s.cancel = context.WithCancel(c.Context)
 	} else {
-		s.Context, s.cancel = pausetimer.WithTimeout(c.Context, c.Timeout)
+		s.Context, s.cancel = WithTimeout(c.Context, c.Timeout)
 	}
 	if c.started.CompareAndSwap(nil, s) {
 		return s
@@ -52,6 +50,14 @@ func (c *LazyContext) Err() error {
 		return s.Err()
 	}
 	return c.Context.Err()
+}
+
+// Value implements context.Context.
+func (c *LazyContext) Value(key any) any {
+	if key == (progressKey{}) && c.Timeout != 0 {
+		return c.start().Value(key)
+	}
+	return c.Context.Value(key)
 }
 
 // Expire cancels the context, whether or not anything waits on it yet.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
 )
 
 // The speed of the slowest server that is not considered broken.
@@ -20,27 +21,48 @@ func Allowance(records int, bytes int64) time.Duration {
 	return time.Duration(records)*timePerRecord + TransferTime(bytes, bytesPerSecond)
 }
 
-// Progress is the moving deadline of a call whose size is not known in advance, such as a
-// comparison or the copy of a transaction. It travels in the call's context, so that the progress
-// of other calls to the same backend does not count.
+// Progress is the moving deadline of a call. It travels in the call's context, so that the progress
+// of other calls to the same backend does not count: a disk may serve reads while its writes hang.
 type Progress struct {
 	timeout time.Duration
 	start   time.Time
-	latest  atomic.Int64 // time from start to the latest report, plus its allowance
-	outer   *Progress    // of the enclosing call; may be nil
-	notify  func()       // extends the timeout of an enclosing Backend.Open; may be nil
+	latest  atomic.Int64    // time from start to the latest report, plus its allowance
+	outer   *Progress       // of the enclosing call; may be nil
+	queue   *Queue          // of the worker that runs the call; may be nil
+	observe func()          // see Observe; may be nil
+	opens   context.Context // has the observers of an enclosing Backend.Open; may be nil
 }
 
 type progressKey struct{}
 
-// WithProgress starts a deadline that passes when no progress is reported for timeout. The caller
-// enforces it; [Policy.SinceProgress] does both.
-func WithProgress(ctx context.Context, timeout time.Duration) (context.Context, *Progress) {
-	p := &Progress{timeout: timeout, start: time.Now(), outer: ProgressOf(ctx)}
-	if opening.Observed(ctx) {
-		p.notify = func() { opening.Progress(ctx) }
+func (p *Progress) init(parent context.Context, start time.Time) {
+	p.start, p.outer = start, ProgressOf(parent)
+	if opening.Observed(parent) {
+		p.opens = parent
 	}
+}
+
+// WithProgress starts a deadline that passes when no progress is reported for timeout. The caller
+// enforces it; [WithTimeout] does both.
+func WithProgress(ctx context.Context, timeout time.Duration) (context.Context, *Progress) {
+	p := &Progress{timeout: timeout}
+	p.init(ctx, time.Now())
 	return context.WithValue(ctx, progressKey{}, p), p
+}
+
+// WithTimeout returns a context that expires when the call that gets it has reported no progress
+// for timeout.
+func WithTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, p := WithProgress(ctx, timeout)
+	return pausetimer.WithExtensibleTimeout(ctx, timeout, p.Remaining)
+}
+
+// Observe returns a context whose progress also calls observe, as a server needs to pass it on to its
+// client. observe may be called concurrently, and must be quick.
+func Observe(ctx context.Context, observe func()) context.Context {
+	ctx, p := WithProgress(ctx, 0)
+	p.observe = observe
+	return ctx
 }
 
 // ProgressOf returns the Progress of the call that ctx belongs to, or nil if it has none.
@@ -49,15 +71,34 @@ func ProgressOf(ctx context.Context) *Progress {
 	return p
 }
 
+// Report records that the call of ctx has made a step, such as a read from its disk. A call must
+// report only work that it has completed itself, never that it is still waiting.
+func Report(ctx context.Context) {
+	if p := ProgressOf(ctx); p != nil {
+		p.Report(0)
+	} else {
+		opening.Progress(ctx)
+	}
+}
+
 // Report records that the call, and every call that encloses it, has made a step. The next step
 // may take allowance longer than the timeout. Report does nothing if p is nil.
 func (p *Progress) Report(allowance time.Duration) {
-	if p != nil && p.notify != nil {
-		p.notify()
+	if p == nil {
+		return
 	}
-	for ; p != nil; p = p.outer {
-		if latest := int64(time.Since(p.start) + allowance); latest > p.latest.Load() {
+	if p.opens != nil {
+		opening.Progress(p.opens)
+	}
+	for until := time.Now().Add(allowance); p != nil; p = p.outer {
+		if latest := int64(until.Sub(p.start)); latest > p.latest.Load() {
 			p.latest.Store(latest)
+			if p.queue != nil {
+				p.queue.latest.Store(latest)
+			}
+		}
+		if p.observe != nil {
+			p.observe()
 		}
 	}
 }

@@ -9,15 +9,16 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Watchdog cancels a context when one step of an operation takes too long. A step lasts from Arm
-// to Disarm; the time between steps does not count. A Watchdog is safe for concurrent use.
+// Watchdog cancels a context when one step of an operation is silent for too long. A step lasts from
+// Arm to Disarm; the time between steps does not count.
+// A Watchdog is safe for concurrent use.
 type Watchdog struct {
 	policy Policy
 	parent context.Context
 	ctx    context.Context // canceled on expiry and by Stop
 	cancel context.CancelFunc
 	outer  *Progress // of the enclosing call, to which each step is progress; may be nil
-	own    *Progress // nil unless policy.SinceProgress is set
+	own    *Progress // of the steps
 
 	mu      sync.Mutex        // guards the fields below
 	timer   *pausetimer.Timer // nil until the first Arm
@@ -34,9 +35,7 @@ func NewWatchdog(ctx context.Context, timeout time.Duration) (context.Context, *
 func watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
 	w := &Watchdog{policy: p, parent: parent, outer: ProgressOf(parent)}
 	w.ctx, w.cancel = context.WithCancel(parent)
-	if p.SinceProgress {
-		w.ctx, w.own = WithProgress(w.ctx, p.Timeout)
-	}
+	w.ctx, w.own = WithProgress(w.ctx, p.Timeout)
 	return w.ctx, w
 }
 
@@ -85,18 +84,17 @@ func (w *Watchdog) timedOut() {
 	if step%2 == 0 {
 		return
 	}
-	busy := w.policy.Remote != nil && w.policy.Remote.Check(w.ctx) == nil
+	paused := w.timer.Paused()
+	busy := w.own.Remaining(paused) <= 0 && w.policy.Remote != nil && w.policy.Remote.Check(w.ctx) == nil
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.step != step { // the step ended during the check
 		return
 	}
-	var more time.Duration
+	more := w.own.Remaining(0)
 	if busy {
 		w.outer.Report(0)
 		more = w.policy.Timeout
-	} else if w.own != nil {
-		more = w.own.Remaining(w.timer.Paused())
 	}
 	if more > 0 {
 		w.timer.Reset(more)

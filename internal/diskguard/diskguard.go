@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -67,6 +68,7 @@ type outcome[T any] struct {
 
 // Call returns the result of fn, unless ctx is done or timeout expires first. A timeout of 0 sets no
 // limit. After a timeout, Call returns a [*HungError], and so do all calls until fn has returned.
+// The return of fn is progress of the call that ctx belongs to (rule N1).
 //
 // An abandoned fn keeps running, so it must not use memory that the caller reuses. If it succeeds,
 // its result goes to discard, which may be nil.
@@ -111,6 +113,7 @@ func Call[T any](ctx context.Context, g *Guard, timeout time.Duration, fn func()
 		if o.panicked != nil {
 			panic(o.panicked) // the caller may confine it to one connection or backend
 		}
+		deadline.Report(ctx)
 		return o.value, o.err
 	case <-ctx.Done():
 		abandoned <- false

@@ -8,11 +8,27 @@ import (
 // WithTimeout is like [context.WithTimeout], but counts only time in which the process runs.
 // The context's Deadline moves when the process is paused.
 func WithTimeout(parent context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return WithExtensibleTimeout(parent, d, nil)
+}
+
+// WithExtensibleTimeout is like [WithTimeout], but whenever the time is up, it first asks more, unless
+// that is nil, how much longer to wait. more gets the result of [Timer.Paused].
+func WithExtensibleTimeout(parent context.Context, d time.Duration, more func(paused time.Duration) time.Duration) (context.Context, context.CancelFunc) {
 	if d <= 0 {
 		return context.WithTimeout(parent, d)
 	}
 	inner, cancel := context.WithCancelCause(parent)
-	c := &timeoutContext{Context: parent, inner: inner, timer: AfterFunc(d, func() { cancel(expired{}) })}
+	c := &timeoutContext{Context: parent, inner: inner, timer: new(Timer)}
+	c.timer.f = func() {
+		if more != nil && inner.Err() == nil {
+			if left := more(c.timer.Paused()); left > 0 {
+				c.timer.Reset(left)
+				return
+			}
+		}
+		cancel(expired{})
+	}
+	c.timer.Reset(d)
 	return c, func() {
 		c.timer.Stop()
 		cancel(nil)

@@ -1,0 +1,136 @@
+package filestorage_test
+
+import (
+	"context"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// coldDisk takes a second of simulated time for each of the next slow reads. If it is to hang, the read
+// after those waits for release.
+type coldDisk struct {
+	filestorage.File
+	slow    atomic.Int64
+	hangs   atomic.Bool
+	release chan struct{}
+}
+
+func (d *coldDisk) ReadAt(b []byte, off int64) (int, error) {
+	if d.slow.Add(-1) >= 0 {
+		time.Sleep(time.Second)
+	} else if d.hangs.Load() {
+		<-d.release
+	}
+	return d.File.ReadAt(b, off)
+}
+
+// coldSite is a mirror with the default timeouts, whose first backend serves the reads from a coldDisk.
+type coldSite struct {
+	*raidstorage.Mirror
+	disk          *coldDisk
+	opened        atomic.Int32
+	first, oldest storage.TID // of the many objects, and of object 0
+}
+
+// coldObjects need more than a minute with one read each.
+const coldObjects = 70
+
+// newColdSite commits coldObjects objects, and then as many revisions of object 0.
+func newColdSite(t *testing.T) *coldSite {
+	s := &coldSite{disk: &coldDisk{release: make(chan struct{})}}
+	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, ReadPolicy: raidstorage.PrimaryFirst}
+	for _, name := range []string{"cold", "fast"} {
+		path := filepath.Join(t.TempDir(), "Data.fs")
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
+			return filestorage.OpenWith(ctx, path, filestorage.Options{Durability: filestorage.NoSync}, func(f filestorage.File) filestorage.File {
+				if name != "cold" || s.opened.Add(1) > 1 {
+					return f
+				}
+				s.disk.File = f
+				return s.disk
+			})
+		}})
+	}
+	var err error
+	if s.Mirror, err = raidstorage.Open(t.Context(), cfg); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		close(s.disk.release)
+		s.Close()
+	})
+	s.first = s.store(t, 1, coldObjects, 0)
+	s.oldest = s.store(t, 0, 0, 0)
+	for i, last := 0, s.oldest; i < coldObjects; i++ {
+		last = s.store(t, 0, 0, last)
+	}
+	return s
+}
+
+// store writes a range of objects that are too large to share a read.
+func (s *coldSite) store(t *testing.T, from, through storage.OID, serial storage.TID) storage.TID {
+	return storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
+		for oid := from; oid <= through && err == nil; oid++ {
+			err = txn.Store(t.Context(), oid, serial, make([]byte, 70<<10))
+		}
+		return err
+	})
+}
+
+func (s *coldSite) dropped() bool {
+	cold := s.Status().Backends[0]
+	return cold.State != raidstorage.StateInSync || s.opened.Load() > 1
+}
+
+// Without rule N1: a healthy backend with a cold cache is dropped for a call that needs many reads, and
+// the same call then drops the next one.
+func TestASlowDiskThatMakesProgressIsNotDropped(t *testing.T) {
+	t.Parallel()
+	for name, call := range map[string]func(*testing.T, *coldSite) error{
+		"vote": func(t *testing.T, s *coldSite) error {
+			s.store(t, 1, coldObjects, s.first)
+			return nil
+		},
+		"load of an old revision": func(t *testing.T, s *coldSite) error {
+			_, err := s.LoadBefore(t.Context(), 0, s.oldest+1)
+			return err
+		},
+		"history": func(t *testing.T, s *coldSite) error {
+			_, err := s.History(t.Context(), 0, coldObjects)
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newColdSite(t)
+				s.disk.slow.Store(1000)
+				start := time.Now()
+				if err := call(t, s); err != nil || s.dropped() || time.Since(start) < time.Minute {
+					t.Errorf("after %v: %v, %+v", time.Since(start), err, s.Status().Backends[0])
+				}
+			})
+		})
+	}
+}
+
+func TestADiskThatHangsAfterProgressIsDroppedWithinSeconds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newColdSite(t)
+		s.disk.slow.Store(20)
+		s.disk.hangs.Store(true)
+		start := time.Now()
+		s.store(t, 1, coldObjects, s.first)
+		if took := time.Since(start); !s.dropped() || took > 27*time.Second {
+			t.Errorf("after %v: %+v", took, s.Status().Backends[0])
+		}
+	})
+}
