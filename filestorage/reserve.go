@@ -57,8 +57,9 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 	}
 	s.forgetHeaders()
 	var rejected []storage.OID
-	for _, p := range plans {
-		cur, err := s.stateOf(ctx, p.OID)
+	known := s.readSerials(ctx, len(plans), func(i int) (storage.OID, bool) { return plans[i].OID, true })
+	for i, p := range plans {
+		cur, err := s.revisionWith(ctx, p.OID, known.at(i))
 		if err != nil {
 			return none, err
 		}

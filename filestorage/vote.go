@@ -193,11 +193,15 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 		t: t, pos: pos, tid: t.meta.TID, status: t.meta.Status, done: make(chan struct{}),
 		records: make([]pendingRecord, 0, len(t.changes)),
 	}
+	known := s.readSerials(ctx, len(t.changes), func(i int) (storage.OID, bool) {
+		c := &t.changes[i]
+		return c.oid, c.kind != kindUndo && c.kind != kindRestore
+	})
 	for i := range t.changes {
 		if err := ctx.Err(); err != nil {
 			return nil, 0, err
 		}
-		if err := p.apply(ctx, &t.changes[i]); err != nil {
+		if err := p.apply(ctx, &t.changes[i], known.at(i)); err != nil {
 			return nil, 0, err
 		}
 		deadline.Report(ctx)
@@ -211,15 +215,15 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 	return p, last, nil
 }
 
-// apply validates one change and adds its records.
-func (p *pending) apply(ctx context.Context, c *change) error {
+// apply validates one change and adds its records. serial is its element of serials.
+func (p *pending) apply(ctx context.Context, c *change, serial storage.TID) error {
 	switch c.kind {
 	case kindUndo:
 		return p.undo(ctx, c.tid)
 	case kindRestore:
 		return p.restore(ctx, c)
 	}
-	cur, err := p.t.s.stateOf(ctx, c.oid)
+	cur, err := p.t.s.revisionWith(ctx, c.oid, serial)
 	if err != nil {
 		return err
 	}
@@ -233,11 +237,11 @@ func (p *pending) apply(ctx context.Context, c *change) error {
 }
 
 // validate checks a store, a deletion or a read check against the object's current state.
-func (c *change) validate(cur objectState) error {
+func (c *change) validate(cur revision) error {
 	switch {
 	case c.kind == kindStore && cur.pos == 0:
 		return nil
-	case cur.pos == 0, c.kind == kindCheck && cur.source.size == 0: // a deleted object may be deleted again
+	case cur.pos == 0, c.kind == kindCheck && cur.deleted: // a deleted object may be deleted again
 		return &storage.NotFoundError{OID: c.oid}
 	case cur.tid == c.tid:
 		return nil
