@@ -362,8 +362,7 @@ type packComparison struct {
 // missingObjectsHint advises an operator about a backend that lacks objects.
 const missingObjectsHint = "backend was packed at a different time or is damaged: replace it with an empty storage and recover it" + verify.KeepOldHint
 
-// compare compares the backends' objects as of the cut. It walks them in lockstep, so it holds only
-// a few records in memory.
+// compare compares the backends' objects as of the cut.
 func (p *packRun) compare(ctx context.Context) *packComparison {
 	c := &packComparison{lost: make(map[*session]error)}
 	m := p.m
@@ -399,21 +398,27 @@ func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions [
 	step := p.m.exclusion.packMeter.Compare()
 	total, _ := compare.SizeOf(ctx, p.m.env(), sessions[0])
 	defer func() { p.progress(true, func(pp *PackProgress) { pp.Compared = compared }) }()
-	return compare.WalkCurrent(ctx, p.m.env(), sessions, 0, func(oid OID, records []*Record) error {
-		if err := pace.Wait(ctx, maxRecordBytes(records)); err != nil {
+	survey := compare.Survey[*session]{Env: p.m.env(), Rate: pace.Rate}
+	defer survey.Close()
+	survey.Scanned = func(bytes int64) error {
+		step.Report(survey.Work(compared, total))
+		return pace.Wait(ctx, bytes)
+	}
+	return survey.Walk(ctx, sessions, 0, func(row compare.Row) error {
+		if err := pace.Wait(ctx, row.Read()); err != nil {
 			return err
 		}
-		step.Report(compared, total)
+		step.Report(survey.Work(compared, total))
 		if compared++; compared%1024 == 0 {
 			p.progress(false, func(pp *PackProgress) { pp.Compared = compared })
 		}
-		if compare.SameSerials(records) {
+		if row.SameSerials() {
 			return nil
 		}
 		// Commits continue, so only a difference as of the cut counts.
-		serials, err := compare.SerialsAt(ctx, p.m.env(), sessions, oid, p.cut+1)
+		serials, err := compare.SerialsOf(ctx, p.m.env(), sessions, row, p.cut+1)
 		if err == nil {
-			p.classify(c, sessions, oid, serials)
+			p.classify(c, sessions, row.OID, serials)
 		}
 		return err
 	})
@@ -422,17 +427,6 @@ func (p *packRun) compareOnce(ctx context.Context, c *packComparison, sessions [
 // compareRate returns the comparison's rate limit in bytes per second, or 0 for none.
 func (p *packRun) compareRate() int64 {
 	return cmp.Or(p.opts.CompareBytesPerSecond, p.m.cfg.CompareBytesPerSecond)
-}
-
-// maxRecordBytes returns the size of the largest record.
-func maxRecordBytes(records []*Record) int64 {
-	most := 0
-	for _, r := range records {
-		if r != nil {
-			most = max(most, len(r.Data))
-		}
-	}
-	return int64(most)
 }
 
 // classify records in c which backends are wrong about oid.

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/inventory"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/objgraph"
@@ -110,17 +111,20 @@ func (r *recovery) packTarget(ctx context.Context, exact bool, horizon TID, garb
 func (r *recovery) onlyTarget(ctx context.Context, source *session, horizon TID) (garbage, gone []OID, err error) {
 	var lacks []OID
 	sessions := []*session{r.target, source}
-	err = compare.WalkCurrent(ctx, r.m.env(), sessions, 0, func(oid OID, records []*Record) error {
+	survey := compare.Survey[*session]{Env: r.m.env(), Then: horizon}
+	defer survey.Close()
+	err = survey.Walk(ctx, sessions, 0, func(row compare.Row) error {
+		oid := row.OID
 		var serials []TID
 		var err error
-		if !compare.SameSerials(records) {
-			serials, err = compare.SerialsAt(ctx, r.m.env(), sessions, oid, r.last+1)
+		if !row.SameSerials() {
+			serials, err = compare.SerialsOf(ctx, r.m.env(), sessions, row, r.last+1)
 		}
 		switch {
 		case err != nil:
 			return err
 		case serials == nil || serials[0] == serials[1]:
-			came, err := r.cameBack(ctx, sessions, records[0], horizon)
+			came, err := r.cameBack(ctx, sessions, row, horizon)
 			if came {
 				garbage = append(garbage, oid)
 			}
@@ -173,8 +177,9 @@ func (r *recovery) mayLack(ctx context.Context, source *session, lacks []OID) (e
 // cameBack reports whether an object whose current record the source has too existed as of
 // horizon only on the target. That is an error for a non-native target, which cannot remove the old
 // revisions.
-func (r *recovery) cameBack(ctx context.Context, sessions []*session, current *Record, horizon TID) (bool, error) {
-	if current == nil || current.TID <= horizon {
+func (r *recovery) cameBack(ctx context.Context, sessions []*session, row compare.Row, horizon TID) (bool, error) {
+	current, theirs := row.Objects[0], row.Objects[1]
+	if current == nil || current.TID <= horizon || current.Then == inventory.Absent || theirs != nil && theirs.Then == inventory.Present {
 		return false, nil
 	}
 	serials, err := compare.SerialsAt(ctx, r.m.env(), sessions, current.OID, horizon+1)

@@ -28,8 +28,8 @@ type VerifyOptions struct {
 	Repair bool
 	// KeepAll only reports differences. No backend is degraded or repaired.
 	KeepAll bool
-	// NoReferences skips the search for dangling references, which needs about 100 bytes of
-	// memory per object, and stops at 20 million objects.
+	// NoReferences skips the search for dangling references, which needs about 20 bytes of
+	// memory per object, and stops at 100 million objects.
 	NoReferences bool
 	// MaxFindings is the maximum number of findings that the report lists. The default is
 	// 1000. All findings are counted.
@@ -178,7 +178,7 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 		MaxFindings: cmp.Or(opts.MaxFindings, 1000),
 	}
 	if !opts.NoReferences {
-		run.MaxObjects = objgraph.ServerLimit
+		run.MaxObjects = objgraph.LinksLimit
 	}
 	if opts.Progress != nil {
 		run.Progress = func(r verify.Report) { opts.Progress(publicProgress(r.Progress)) }

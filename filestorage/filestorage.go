@@ -164,6 +164,8 @@ type Storage struct {
 	truncations atomic.Uint64
 	// blobRepairs counts the blobs that were installed for earlier transactions.
 	blobRepairs atomic.Uint64
+	// inventories lists the open inventories. It is replaced under mu, and never modified.
+	inventories atomic.Pointer[[]*fileInventory]
 
 	mu     sync.RWMutex    // guards the fields below; never held across I/O
 	index  *oidindex.Index // covers the published transactions

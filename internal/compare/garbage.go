@@ -61,8 +61,9 @@ func referenced[R Replica](ctx context.Context, env Env, r R, referrer storage.R
 	}
 	unparsable := errors.New("cannot parse the references of a record")
 	found := make(map[storage.OID]bool)
-	err := WalkCurrent(ctx, env, []R{r}, 0, func(_ storage.OID, records []*storage.Record) error {
-		refs, err := referrer.RefersTo(records[0].Data)
+	survey := Survey[R]{Env: env, LoadsOnly: true} // an inventory has no data
+	err := survey.Walk(ctx, []R{r}, 0, func(row Row) error {
+		refs, err := referrer.RefersTo(row.Data())
 		if err != nil {
 			return unparsable
 		}
@@ -71,7 +72,7 @@ func referenced[R Replica](ctx context.Context, env Env, r R, referrer storage.R
 				found[oid] = true
 			}
 		}
-		return visit(records[0])
+		return visit(&storage.Record{OID: row.OID, TID: row.Objects[0].TID, Data: row.Data()})
 	})
 	if errors.Is(err, unparsable) {
 		return oids, nil

@@ -15,16 +15,17 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-func TestWalkCurrentAlignsRecordsByOID(t *testing.T) {
+func TestWalkAlignsRecordsByOID(t *testing.T) {
 	t.Parallel()
 	all := replicas(
 		newLog(t, put(1, 0, "skipped"), put(2, 1, "both"), put(3, 2, "only a")),
 		newLog(t, put(1, 0, "skipped"), put(2, 1, "both"), put(4, 3, "only b")),
 	)
 	var got [][]storage.TID
-	err := compare.WalkCurrent(t.Context(), env{}, all, 1, func(oid storage.OID, records []*storage.Record) error {
-		serials := make([]storage.TID, len(records))
-		for i, r := range records {
+	survey := compare.Survey[*replica]{Env: env{}}
+	err := survey.Walk(t.Context(), all, 1, func(row compare.Row) error {
+		oid, serials := row.OID, make([]storage.TID, len(all))
+		for i, r := range row.Objects {
 			if r != nil {
 				serials[i] = r.TID
 			}
@@ -40,14 +41,15 @@ func TestWalkCurrentAlignsRecordsByOID(t *testing.T) {
 	}
 }
 
-func TestWalkCurrentAbandonsAReplicaThatHangs(t *testing.T) {
+func TestWalkAbandonsAReplicaThatHangs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		log := newLog(t, put(1, 0, "first"), put(2, 1, "second"))
 		hanging, release := storagetest.Faulty(log.Another("b")), make(chan struct{})
 		hanging.Inject(storagetest.Fault{Call: storagetest.CallNext, After: 1, Hook: func() { <-release }})
 		visits := 0
-		err := compare.WalkCurrent(t.Context(), env{}, replicas(log, hanging), 0, func(storage.OID, []*storage.Record) error {
+		survey := compare.Survey[*replica]{Env: env{}}
+		err := survey.Walk(t.Context(), replicas(log, hanging), 0, func(compare.Row) error {
 			visits++
 			return nil
 		})

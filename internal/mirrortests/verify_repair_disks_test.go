@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -33,6 +34,8 @@ type disks struct {
 	dirs []string
 	// With durability Sync, transactions have checksums.
 	durability filestorage.Durability
+	// wrapped hides the inventories of the files, so that a verification loads each object again.
+	wrapped bool
 
 	mu         sync.Mutex // guards the maps
 	blobErrors map[string]func(context.Context) error
@@ -53,7 +56,11 @@ func newDisks(t *testing.T, n int) *disks {
 			if err != nil {
 				return nil, err
 			}
-			f := storagetest.Faulty(blobsFail{s, d, mirrorfixture.Name(i)})
+			var inner storage.Storage = blobsFail{s, d, mirrorfixture.Name(i)}
+			if d.wrapped {
+				inner = storage.Forwarder{Inner: inner}
+			}
+			f := storagetest.Faulty(inner)
 			d.mu.Lock()
 			defer d.mu.Unlock()
 			d.open[mirrorfixture.Name(i)], d.seen[mirrorfixture.Name(i)] = s, f

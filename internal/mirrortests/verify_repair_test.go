@@ -303,6 +303,7 @@ func (d *disks) spoilIndex(i int, other raidstorage.OID) raidstorage.OID {
 func TestRepairOfCurrentObjects(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 3)
+	d.wrapped = true
 	d.fill()
 	var once sync.Once
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallCurrentRecords, Kind: storagetest.Observe, Hook: func() {

@@ -180,6 +180,7 @@ func TestDamagedMajorityDoesNotOverwriteAnIntactReplica(t *testing.T) {
 func TestDamageAfterTheLogComparisonDegradesNoIntactBackend(t *testing.T) {
 	t.Parallel()
 	d := newDisks(t, 2)
+	d.wrapped = true
 	d.fill()
 	var once sync.Once
 	d.faulty("b2").Inject(storagetest.Fault{Call: storagetest.CallCurrentRecords, Kind: storagetest.Observe, Hook: func() {

@@ -152,21 +152,27 @@ func (w *Walk) search(ctx context.Context, start storage.OID, stop func(from ID,
 				w.parent[id], w.queue = from+1, append(w.queue, id)
 			}
 		}
-		w.recordDefects(w.g.nodes[from], missing)
+		n := w.g.nodes[from]
+		w.add(n.oid, n.state == unreadable, missing, func() string { return w.g.ClassName(n.class) })
 	}
 	return nil
 }
 
-func (w *Walk) recordDefects(from node, missing []storage.OID) {
-	if from.state == unreadable {
-		if w.Unreadable++; w.Unreadable == 1 {
-			w.FirstUnreadable = from.oid
+// add records the defects of one reachable object. It may reorder missing.
+func (r *References) add(from storage.OID, unreadable bool, missing []storage.OID, class func() string) {
+	if unreadable {
+		if r.Unreadable++; r.Unreadable == 1 {
+			r.FirstUnreadable = from
 		}
 	}
 	slices.Sort(missing)
+	name := ""
 	for _, oid := range slices.Compact(missing) {
-		if w.Dangling++; len(w.Listed) < MaxListed {
-			w.Listed = append(w.Listed, Dangling{OID: oid, From: from.oid, FromClass: w.g.ClassName(from.class)})
+		if r.Dangling++; len(r.Listed) < MaxListed {
+			if name == "" {
+				name = class()
+			}
+			r.Listed = append(r.Listed, Dangling{OID: oid, From: from, FromClass: name})
 		}
 	}
 }

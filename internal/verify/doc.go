@@ -7,7 +7,8 @@
 //
 //  1. It reads all logs side by side, up to the transaction that was the last at the start, and
 //     compares the metadata and the digest of each record.
-//  2. It compares the current record of every object, by serial and data.
+//  2. It compares the current record of every object, by serial and data. A replica that can take an
+//     inventory has checked its index during the first phase, and reads almost nothing here.
 //  3. With [Options.MaxObjects], it searches for dangling references. They are not findings.
 //
 // Data that a pack of one replica may have removed is not a difference; see package compare. The

@@ -59,6 +59,9 @@ func (v *verification) verifyTransaction(ctx context.Context, tid storage.TID) e
 		}
 		err = v.compareTransaction(ctx, tid)
 	}
+	for _, f := range v.found {
+		v.mapObject(f.OID, nil) // the graph may have the wrong copy
+	}
 	if err == nil && !v.repairs() {
 		err = v.applyChecksums(ctx, tid)
 	}

@@ -13,6 +13,30 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
+// beginSurvey prepares the second phase, so that the first one does most of its reading.
+//
+// The inventories do not outlive a call of Run. After an interruption in the first phase, the second
+// reads the logs once more. If that is interrupted too, the rest of the objects are loaded, because
+// a verification that starts its scan over each time might never end.
+func (v *verification) beginSurvey(ctx context.Context) {
+	v.survey = compare.Survey[*side]{Env: v.mirror, Rate: v.opts.BytesPerSecond, LoadsOnly: v.report.Phase == PhaseObjects}
+	v.survey.Scanned = func(bytes int64) error {
+		for _, x := range v.sides {
+			v.countRead(x, int(bytes))
+		}
+		return v.throttle(ctx)
+	}
+	sides := v.active()
+	sequential := except(sides, func(x *side) bool { return !v.survey.Sequential(x) })
+	if v.graph != nil && v.report.TID == 0 && len(sequential) > 0 {
+		v.mapped = sequential[0]
+	}
+	if len(sides) > 1 || v.mapped != nil {
+		v.survey.Begin(ctx, sides)
+	}
+	v.gauge.work, v.gauge.sequential = v.survey.Work, len(sequential) == len(sides)
+}
+
 // compareObjects is the second phase: it compares the current records. When a replica fails or is
 // degraded, the walk restarts at the current object.
 func (v *verification) compareObjects(ctx context.Context) error {
@@ -24,7 +48,7 @@ func (v *verification) compareObjects(ctx context.Context) error {
 		sides := slices.DeleteFunc(v.active(), func(x *side) bool {
 			return !storage.Supports(x.Storage(), reflect.TypeFor[storage.RecordIterator]())
 		})
-		if len(sides) < 2 {
+		if len(sides) < 2 && !slices.Contains(sides, v.mapped) { // the graph needs its index checked
 			return nil
 		}
 		err := v.walkObjects(ctx, sides)
@@ -52,19 +76,20 @@ var errDegraded = errors.New("a backend was degraded")
 // walkObjects compares the current records of sides, starting at report.OID.
 func (v *verification) walkObjects(ctx context.Context, sides []*side) error {
 	from := v.report.OID
-	return compare.WalkCurrent(ctx, v.mirror, sides, from, func(oid storage.OID, records []*storage.Record) error {
-		if oid != from || v.report.Objects == 0 { // an earlier walk has counted from
+	mapped := slices.Index(sides, v.mapped)
+	return v.survey.Walk(ctx, sides, from, func(row compare.Row) error {
+		if row.OID != from || v.report.Objects == 0 { // an earlier walk has counted from
 			v.report.Objects++
 		}
-		v.report.OID = oid
-		for i, r := range records {
-			if r != nil {
-				v.countRead(sides[i], len(r.Data))
+		v.report.OID = row.OID
+		for i, o := range row.Objects {
+			if o != nil {
+				v.countRead(sides[i], int(o.Read))
 			}
 		}
-		if sameRecords(records) {
-			v.rememberObject(records[0])
-		} else if err := v.verifyObject(ctx, sides, oid); err != nil {
+		if row.Same() { // their blobs were compared with the logs
+			v.rememberObject(row, mapped)
+		} else if err := v.verifyObject(ctx, sides, row); err != nil {
 			return err
 		}
 		if err := v.flushFindings(ctx); err != nil {
@@ -77,22 +102,16 @@ func (v *verification) walkObjects(ctx context.Context, sides []*side) error {
 	})
 }
 
-// sameRecords reports whether all records exist and have the same serial and data. Their blobs were
-// compared with the logs.
-func sameRecords(records []*storage.Record) bool {
-	return compare.SameSerials(records) &&
-		!slices.ContainsFunc(records, func(r *storage.Record) bool { return !bytes.Equal(r.Data, records[0].Data) })
-}
-
 // verifyObject examines an object whose current records differ. A concurrent commit may be the
 // cause, so it compares the revisions as of the start of the verification.
-func (v *verification) verifyObject(ctx context.Context, sides []*side, oid storage.OID) error {
+func (v *verification) verifyObject(ctx context.Context, sides []*side, row compare.Row) error {
+	oid := row.OID
 	var votes []vote
 	var serials []storage.TID // of the votes; 0 if the replica lacks the object
 	uneven := v.mirror.Membership().Uneven
 	collected := false // a replica that the mirror packed lacks the object
-	for _, x := range sides {
-		rev, err := retry(ctx, v, x, func() (storage.Revision, error) { return x.Timed().LoadBefore(ctx, oid, v.report.Through+1) })
+	for i, x := range sides {
+		rev, err := v.revisionOf(ctx, x, row, i)
 		switch {
 		case errtype.Is[*storage.NotFoundError](err):
 			garbage := uneven && !x.unpacked // the mirror's pack removed it here
@@ -132,6 +151,24 @@ func (v *verification) verifyObject(ctx context.Context, sides []*side, oid stor
 		return nil
 	}
 	return v.blameIndex(ctx, votes, serials, oid)
+}
+
+// revisionOf returns the revision of an object on x, side i of row, as of the start of the
+// verification. Replicas that were packed differently differ in all their garbage, so it loads nothing
+// that x is known to lack, or that no other side has to compare it with.
+func (v *verification) revisionOf(ctx context.Context, x *side, row compare.Row, i int) (storage.Revision, error) {
+	before, alone := v.report.Through+1, true
+	for j := range row.Objects {
+		serial, known := row.SerialBefore(j, before)
+		alone = alone && known && (serial == 0 || j == i)
+	}
+	switch serial, known := row.SerialBefore(i, before); {
+	case known && serial == 0:
+		return storage.Revision{}, &storage.NotFoundError{OID: row.OID}
+	case alone:
+		return storage.Revision{Serial: serial}, nil
+	}
+	return retry(ctx, v, x, func() (storage.Revision, error) { return x.Timed().LoadBefore(ctx, row.OID, before) })
 }
 
 // revisionDigest returns a digest of the data and the serial of a revision.
@@ -218,16 +255,16 @@ func (v *verification) collectedAlone(ctx context.Context, sides []*side, x *sid
 // the other replicas at or before x.packedAlone.
 func (v *verification) missingObjects(ctx context.Context, x *side, others []*side, from storage.OID) (missing []storage.OID, err error) {
 	sides := append([]*side{x}, others...)
-	err = compare.WalkCurrent(ctx, v.mirror, sides, from, func(oid storage.OID, records []*storage.Record) error {
+	err = v.survey.Walk(ctx, sides, from, func(row compare.Row) error {
 		later := false
-		for _, r := range records {
-			if r != nil {
-				v.bytesRead += int64(len(r.Data))
-				later = later || r.TID > x.packedAlone
+		for _, o := range row.Objects {
+			if o != nil {
+				v.bytesRead += int64(o.Read)
+				later = later || o.TID > x.packedAlone
 			}
 		}
-		if records[0] == nil && !later {
-			missing = append(missing, oid)
+		if row.Objects[0] == nil && !later {
+			missing = append(missing, row.OID)
 		}
 		return v.throttle(ctx)
 	})

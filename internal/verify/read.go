@@ -117,6 +117,9 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 					}
 				}
 				v.countRead(x, len(r.Data))
+				if x == v.mapped && err == nil {
+					v.mapObject(r.OID, r.Data)
+				}
 				if x == v.sides[0] {
 					v.gauge.records++
 					v.gauge.data += int64(len(r.Data))

@@ -37,7 +37,7 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 		wrong: make(map[string]bool), repairFailed: make(map[string]bool),
 	}
 	if opts.MaxObjects > 0 {
-		v.graph = objgraph.New()
+		v.graph = objgraph.NewLinks()
 	}
 	if vr.cfg.Archives != nil {
 		v.unlisted = vr.cfg.Archives()
@@ -57,7 +57,9 @@ type verification struct {
 	opts   Options
 	report Report
 	sides  []*side
-	graph  *objgraph.Graph // the objects as of report.Through; nil without Options.MaxObjects
+	survey compare.Survey[*side]
+	graph  *objgraph.Links // the objects as of report.Through; nil without Options.MaxObjects
+	mapped *side           // the side whose log is read into graph, or nil
 
 	unlisted []Archive      // the archives, until their blobs are first needed
 	archives []*openArchive // from then on, those that could be listed
@@ -120,6 +122,7 @@ func (v *verification) run(ctx context.Context) error {
 	if v.opts.Progress != nil {
 		v.gauge.objects, v.gauge.bytes = compare.SizeOf(ctx, v.mirror, v.sides[0].Replica)
 	}
+	v.beginSurvey(ctx)
 	var err error
 	if v.report.Phase != PhaseObjects {
 		err = v.compareLogs(ctx)
@@ -128,6 +131,7 @@ func (v *verification) run(ctx context.Context) error {
 	if err == nil {
 		err = v.compareObjects(ctx)
 	}
+	v.survey.Close()
 	if err == nil {
 		err = v.flushFindings(ctx)
 	}

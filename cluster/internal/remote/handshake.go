@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/inventory"
 	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -171,6 +172,7 @@ func rpcCapabilities() []wireType {
 		{capHoldsPython2, reflect.TypeFor[storage.Python2Holder]()},
 		{capDiskUsage, reflect.TypeFor[storage.RoomTeller]()},
 		{capReserve, reflect.TypeFor[storage.Reserver]()},
+		{capInventory, reflect.TypeFor[inventory.Taker]()},
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -19,10 +20,11 @@ type rpcHandler struct {
 	session    *session
 	zeo        *zeoserver.Config // of the server on which the session's transactions vote
 	calls      chan rpcRequest
-	staged     storage.StagedPack // the pack staged on this connection, if any
-	blob       storage.BlobMend   // the blob staged on this connection, if any
-	release    func()             // releases the reservation of this connection, if any
-	cancelCall context.CancelFunc // cancels the latest call; used only by readLoop
+	staged     storage.StagedPack  // the pack staged on this connection, if any
+	blob       storage.BlobMend    // the blob staged on this connection, if any
+	inventory  inventory.Inventory // the inventory taken on this connection, if any
+	release    func()              // releases the reservation of this connection, if any
+	cancelCall context.CancelFunc  // cancels the latest call; used only by readLoop
 }
 
 // rpcRequest is a message from the leader, with the context of the call that it belongs to.
@@ -47,6 +49,9 @@ func (s *Server) serveRPC(nc net.Conn, sess *session) {
 		}
 		if h.blob != nil {
 			h.blob.Discard()
+		}
+		if h.inventory != nil {
+			h.inventory.Close()
 		}
 	}()
 	for {
@@ -139,6 +144,8 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 	case opRepairRecord, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:
 		with, err = h.repair(req)
 		return with, nil, err
+	case opTakeInventory, opScanInventory, opListInventory:
+		return h.serveInventory(req)
 	case opDiskUsage:
 		with, err = h.session.Room(req.ctx, false)
 		return with, nil, err
