@@ -14,7 +14,7 @@ import (
 //
 //   1. Read the log up to the pack time to find each object's current record (pack_scan.go).
 //   2. With garbage collection, follow the references from the root object and from all later
-//      records (pack_scan.go).
+//      records (pack_trace.go).
 //   3. Write the retained records to Data.fs.pack, followed by all later transactions with adjusted
 //      pointers (pack_copy.go). Reads and commits continue. New commits are copied in further rounds
 //      until the backlog is small.
@@ -56,8 +56,9 @@ import (
 // [Storage.TruncateAfter] removes transactions concurrently.
 //
 // A second Pack waits for the first to complete. Commits wait only during the switch to the
-// new file, and the length of that pause is logged. Pack needs about 7 bytes of additional
-// memory per object, plus a few MiB.
+// new file, and the length of that pause is logged. Pack reads the file sequentially, a few
+// times. It needs about 7 bytes of additional memory per object, up to 16 more while it collects
+// garbage, and a few MiB. The data of undone revisions may take another 64 MiB and 4 bytes per object.
 func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	leave, err := s.enterPack(ctx)
 	if err != nil {
@@ -122,6 +123,10 @@ type packer struct {
 	cur      *oidindex.Index // records that were current at the pack time; see also copyPacked
 	marks    *oidindex.Marks // reachable objects of cur; nil if nothing is collected
 	tracers  []*tracer
+	search   search
+	sources  sourceCache
+	// referenceLimit, if not 0, replaces the limit of search.refs. Only tests set it.
+	referenceLimit int64
 	// kept holds the retained records before packPos that later back pointers refer to. It maps
 	// their old positions to their new ones, or to 0 until they are copied.
 	kept map[int64]int64
@@ -176,7 +181,8 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 	}
 	p.f = p.src.file
 	p.w = window{r: p.f, buf: make([]byte, packBuffer)}
-	p.earlier = window{r: p.f}
+	p.earlier = window{r: p.f, grows: true}
+	p.sources.limit = sourceCacheBytes + sourceCachePerObject*int64(s.index.Len())
 	p.grow(s.stableEndLocked())
 	return p, nil
 }
@@ -215,6 +221,7 @@ func (p *packer) pack() error {
 				return err
 			}
 		}
+		p.search = search{} // frees the references
 		again, err := p.rewrite()
 		if !again || err != nil {
 			return err
@@ -350,8 +357,11 @@ func (p *packer) records(h txnHeader, visit func(recordHeader) error) error {
 // for a deletion.
 func (p *packer) dataSource(rec recordHeader) (recordHeader, error) {
 	for rec.size == 0 && rec.back != 0 {
-		next, err := p.recordIn(p.f, rec.back, rec.pos)
-		if err != nil {
+		var next recordHeader
+		var err error
+		if held := p.sources.targets[rec.back]; held != nil {
+			next = held.recordHeader
+		} else if next, err = p.recordIn(p.f, rec.back, rec.pos); err != nil {
 			return rec, err
 		}
 		if next.oid != rec.oid {

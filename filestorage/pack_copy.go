@@ -30,12 +30,7 @@ func (p *packer) copyToPackTime() error {
 	}
 	p.out.write(b)
 	p.entries = p.entries[:0]
-	_, err = p.transactions(magicLen, p.packPos, func(h txnHeader) (bool, error) {
-		if h.status == statusUndone {
-			return true, nil
-		}
-		return true, p.copyPacked(h)
-	})
+	err = p.passToPackTime(p.copyPacked)
 	p.newPackPos = p.out.pos()
 	p.shifts = append(p.shifts[:0], shift{p.packPos, p.newPackPos - p.packPos})
 	if p.marks != nil {
@@ -53,7 +48,7 @@ func (p *packer) copyToPackTime() error {
 // the object's last one before the pack time, so its old position is not needed again.
 func (p *packer) copyPacked(h txnHeader) error {
 	var newTxn int64
-	err := p.records(h, func(rec recordHeader) error {
+	err := p.passRecords(h, func(rec recordHeader) error {
 		if !p.keeps(rec) {
 			return nil
 		}
@@ -153,6 +148,10 @@ func (p *packer) copyRecord(rec recordHeader, source recordHeader) error {
 			return err
 		}
 		p.copied, p.damaged = true, p.damaged || changed
+	}
+	if data := p.sources.data(source); rec.size > 0 && data != nil {
+		p.out.write(data)
+		return p.out.failed()
 	}
 	for done := int64(0); done < rec.size; {
 		n := min(rec.size-done, copyChunk)
@@ -336,8 +335,9 @@ type writeOp struct {
 
 const (
 	writeBuffers = 4
-	// syncEvery is the number of bytes written between two fsyncs.
-	syncEvery = 32 << 20
+	// syncEvery is the number of bytes written between two fsyncs. A commit's fsync may have to wait
+	// for that much.
+	syncEvery = 8 << 20
 )
 
 func newPackWriter(f file, sync bool) *packWriter {

@@ -61,13 +61,10 @@ type estimate struct {
 func (e *estimate) run() (nothing bool, err error) {
 	newPack := int64(magicLen)
 	e.rewind()
-	_, err = e.transactions(magicLen, e.packPos, func(h txnHeader) (bool, error) {
-		if h.status == statusUndone {
-			return true, nil
-		}
+	err = e.passToPackTime(func(h txnHeader) error {
 		n, err := e.packed(h)
 		newPack += n
-		return true, err
+		return err
 	})
 	if err != nil || newPack == e.packPos {
 		return true, err
@@ -82,7 +79,7 @@ func (e *estimate) run() (nothing bool, err error) {
 // packed returns the new length of a transaction before the pack time, or 0 if it is dropped.
 func (e *estimate) packed(h txnHeader) (length int64, err error) {
 	stays := e.decided && h.next() == e.packPos // see storage.PackOptions
-	err = e.records(h, func(rec recordHeader) error {
+	err = e.passRecords(h, func(rec recordHeader) error {
 		if !e.keeps(rec) {
 			return e.drop(rec)
 		}
@@ -113,7 +110,9 @@ func (e *estimate) drop(rec recordHeader) error {
 	} else if err != nil {
 		return err
 	}
-	if source.size > 0 {
+	if held := e.sources.data(source); source.size > 0 && held != nil {
+		data = held[:min(len(held), pickleref.MaxClassPickle)]
+	} else if source.size > 0 {
 		w := &e.w
 		if source.pos < w.off {
 			w = &e.earlier

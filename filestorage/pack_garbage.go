@@ -93,6 +93,8 @@ func (p *packer) find(decide func(context.Context) error) ([]storage.OID, error)
 			return nil, err
 		}
 	}
+	p.step.Report(1, 1) // a search that needed no second pass has reported only half
+	p.search.noPass = true
 	if err := decide(p.ctx); err != nil {
 		return nil, &decideError{err}
 	}
@@ -119,8 +121,8 @@ var _ storage.KeptFinder = (*Storage)(nil)
 
 // FindKept is like [Storage.FindGarbage], but also returns the objects that are kept only
 // because later records need them, and that Python would drop. It implements
-// [storage.KeptFinder]. It reads the log once and needs 6 more bits of memory per object
-// than FindGarbage.
+// [storage.KeptFinder]. It needs 6 more bits of memory per object than
+// FindGarbage.
 func (s *Storage) FindKept(ctx context.Context, through storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
 	return s.findGarbage(ctx, through, decide, new(laterRefs))
 }
@@ -174,6 +176,7 @@ func (p *packer) markLikePython() (stay map[storage.OID][]int64, err error) {
 		then.AddLeaf(oid)
 	}
 	p.marks, p.tracers = then, nil
+	p.search.refs = oidindex.References{} // they omit objects that only the replaced marks have
 	for batch := range slices.Chunk(roots, oidindex.MarkBatch) {
 		if err := p.trace(batch); err != nil {
 			return nil, err

@@ -1,22 +1,14 @@
 package filestorage
 
 import (
-	"cmp"
-	"errors"
-	"runtime"
-	"slices"
-	"sync"
-
 	"github.com/zeoraid/raidstorage/internal/oidindex"
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // readToPackTime indexes the records up to the pack time, and sets p.packPos.
 func (p *packer) readToPackTime() error {
 	p.rewind()
-	p.cur = oidindex.New()
+	p.cur, p.sources.pointers = oidindex.New(), nil
 	end, err := p.endOfPackTime()
 	if err != nil {
 		return err
@@ -34,6 +26,7 @@ func (p *packer) readToPackTime() error {
 			return true, nil // invisible to readers; Python would resurrect it
 		}
 		return true, p.records(h, func(rec recordHeader) error {
+			p.sources.note(rec)
 			if rec.size != 0 || rec.back != 0 {
 				p.cur.Set(rec.oid, rec.pos)
 			} else {
@@ -86,7 +79,7 @@ func (p *packer) packedLater() (bool, error) {
 // their back pointers to p.kept and, with garbage collection, the objects that they refer to to
 // p.marks.
 func (p *packer) readLater(pos int64) error {
-	var batch []oidindex.Entry
+	var batch, targets []oidindex.Entry // records to trace after and before the pack time
 	_, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) {
 		if h.status == statusUndone {
 			return true, nil
@@ -104,22 +97,31 @@ func (p *packer) readLater(pos int64) error {
 					p.later.repeats = append(p.later.repeats, oidindex.Entry{OID: rec.oid, Pos: rec.back})
 				}
 			}
-			if p.marks == nil || p.decided || rec.size == 0 && (rec.back == 0 || rec.back >= p.packPos) {
+			if rec.size == 0 && (rec.back == 0 || rec.back >= p.packPos) {
 				return nil // no references, or those of another record after the pack time
 			}
-			batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos})
-			if len(batch) < oidindex.MarkBatch {
-				return nil
+			if rec.size == 0 {
+				p.sources.want(rec.back)
 			}
-			err := p.trace(batch)
-			batch = batch[:0]
+			var err error
+			switch {
+			case p.marks == nil || p.decided:
+			case rec.size == 0:
+				if targets = append(targets, oidindex.Entry{OID: rec.oid, Pos: rec.back}); len(targets) == oidindex.MarkBatch {
+					err, targets = p.trace(targets), targets[:0]
+				}
+			default:
+				if batch = append(batch, oidindex.Entry{OID: rec.oid, Pos: rec.pos}); rec.pos-batch[0].Pos >= traceSpan {
+					err, batch = p.trace(batch), batch[:0]
+				}
+			}
 			return err
 		})
 	})
 	if err != nil || p.marks == nil || p.decided {
 		return err
 	}
-	return p.trace(batch)
+	return p.trace(append(targets, batch...))
 }
 
 // repeats reports whether rec, which is after the pack time, points back to a retained record
@@ -224,142 +226,4 @@ func (p *packer) sourceDamaged(pos int64) (bool, error) {
 	}
 	p.damagedSources[pos] = changed
 	return changed, nil
-}
-
-// tracer follows references on behalf of one goroutine.
-type tracer struct {
-	*oidindex.Marker
-	p *packer
-
-	scan pickleref.Scanner
-	refs []storage.OID
-	buf  []byte // holds a range of the file
-	long []byte // holds a record that does not fit in buf
-}
-
-// markReachable follows references until all reachable objects are marked.
-func (p *packer) markReachable() error {
-	batch := make([]oidindex.Entry, 0, oidindex.MarkBatch)
-	for {
-		batch = p.marks.Next(batch[:0], p.cur)
-		if len(batch) == 0 {
-			if !p.marks.Pending() {
-				return nil
-			}
-			continue
-		}
-		if err := p.trace(batch); err != nil {
-			return err
-		}
-		p.report(int64(len(batch)) * (p.end / int64(max(1, p.cur.Len()))))
-	}
-}
-
-// trace marks the objects that the records in batch refer to. It sorts batch by position, so that
-// the file is read in long ranges, and uses several goroutines.
-func (p *packer) trace(batch []oidindex.Entry) error {
-	const worthwhile = 512 // records that justify another goroutine
-	slices.SortFunc(batch, func(a, b oidindex.Entry) int { return cmp.Compare(a.Pos, b.Pos) })
-	n := max(1, min(runtime.GOMAXPROCS(0), maxTracers, len(batch)/worthwhile))
-	for len(p.tracers) < n {
-		p.tracers = append(p.tracers, &tracer{Marker: p.marks.Marker(), p: p})
-	}
-	errs := make([]error, n)
-	var wg sync.WaitGroup
-	for i := range n {
-		part := batch[i*len(batch)/n : (i+1)*len(batch)/n]
-		work := func() { errs[i] = p.tracers[i].trace(part) }
-		if i == n-1 {
-			work()
-		} else {
-			wg.Go(work)
-		}
-	}
-	wg.Wait()
-	for _, v := range p.tracers[:n] {
-		p.marks.Merge(v.Marker)
-	}
-	return errors.Join(errs...)
-}
-
-const (
-	maxTracers = 8
-	// recordGuess is the number of bytes read for a record of unknown length.
-	recordGuess = 4 << 10
-	// maxGap is the largest gap that is read instead of issuing another system call.
-	maxGap = 16 << 10
-)
-
-// trace marks the objects that the records in batch refer to. batch is sorted by position.
-func (v *tracer) trace(batch []oidindex.Entry) error {
-	if v.buf == nil {
-		v.buf = make([]byte, packBuffer)
-	}
-	for len(batch) > 0 {
-		if err := v.p.interrupted(); err != nil {
-			return err
-		}
-		start, end, n := batch[0].Pos, batch[0].Pos, 0
-		for n < len(batch) && batch[n].Pos-end <= maxGap && batch[n].Pos+recordGuess-start <= packBuffer {
-			end = batch[n].Pos + recordGuess
-			n++
-		}
-		b := v.buf[:min(end, v.p.end)-start]
-		if err := osfile.ReadFull(v.p.f, b, start); err != nil {
-			return v.p.s.ioError("read", err)
-		}
-		for _, e := range batch[:n] {
-			if err := v.references(e, b[e.Pos-start:]); err != nil {
-				return err
-			}
-		}
-		batch = batch[n:]
-	}
-	return nil
-}
-
-// references marks the objects that the record at e refers to. b holds the start of the record.
-func (v *tracer) references(e oidindex.Entry, b []byte) error {
-	rec, bad := parseRecordHeader(b, e.Pos, v.p.end)
-	if bad == nil && rec.oid != e.OID {
-		bad = &defect{pos: e.Pos, oid: e.OID, tid: rec.tid, reason: "expected a record of this object, found a record of another object"}
-	}
-	if bad != nil {
-		return v.p.s.corrupt(bad)
-	}
-	source, err := v.p.dataSource(rec)
-	if err != nil || source.size == 0 {
-		return err
-	}
-	var data []byte
-	if source.pos == rec.pos && int64(len(b)) >= recordHeaderLen+rec.size {
-		data = b[recordHeaderLen:][:rec.size]
-	} else if data, err = v.read(source); err != nil {
-		return v.p.s.ioError("read", err)
-	}
-	v.refs, err = v.scan.References(v.refs[:0], data)
-	if pickleref.Encoded(data) || err != nil && pickleref.Opaque(data) {
-		return &pickleref.OpaqueError{Cause: storage.CorruptError{Storage: v.p.s.path, Offset: e.Pos, OID: rec.oid, TID: rec.tid, Reason: "the record is not a pickle"}}
-	}
-	if err != nil {
-		return v.p.s.corrupt(&defect{pos: e.Pos, oid: rec.oid, tid: rec.tid, reason: "cannot read the record's references: " + err.Error()})
-	}
-	for _, oid := range v.refs {
-		v.Mark(oid)
-	}
-	return nil
-}
-
-// read reads the data of a record that is not in v.buf. The result is valid until the next call.
-func (v *tracer) read(rec recordHeader) ([]byte, error) {
-	const keep = 1 << 20 // longer buffers are not retained
-	b := v.long
-	if int64(cap(b)) < rec.size {
-		b = make([]byte, rec.size)
-		if rec.size <= keep {
-			v.long = b
-		}
-	}
-	b = b[:rec.size]
-	return b, osfile.ReadFull(v.p.f, b, rec.data())
 }

@@ -3,8 +3,6 @@ package filestorage
 import (
 	"context"
 	"errors"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
@@ -81,7 +79,7 @@ func (p *packer) garbageFinder() *packer {
 	f := &packer{
 		s: p.s, ctx: p.ctx, through: p.through, gc: true, finding: true, src: p.src, f: p.f, truncations: p.truncations, last: p.last,
 		packPos: p.packPos, cur: oidindex.New(), kept: make(map[int64]int64), repeated: make(map[storage.OID]bool),
-		w: window{r: p.f, buf: make([]byte, packBuffer)}, earlier: window{r: p.f},
+		w: window{r: p.f, buf: make([]byte, packBuffer)}, earlier: window{r: p.f, grows: true},
 	}
 	for _, oid := range p.garbage {
 		if pos := p.cur.Get(oid); pos != 0 {
@@ -142,13 +140,11 @@ func (p *packer) findRelinked(after storage.TID, decide func(context.Context) er
 		return p.markReachable()
 	}
 	if p.end == p.packPos { // first call
-		p.grow(p.stableEnd())
-		pos, err := p.transactions(p.packPos, p.end, func(h txnHeader) (bool, error) { return h.tid <= after, nil })
-		if err != nil {
+		if err := p.skipThrough(after); err != nil {
 			return err
 		}
-		p.grow(pos)
 	}
+	p.search.noPass = false
 	for range maxCatchUpRounds {
 		now := p.stableEnd()
 		little := now-p.end <= smallBacklog
@@ -159,9 +155,10 @@ func (p *packer) findRelinked(after storage.TID, decide func(context.Context) er
 			break
 		}
 	}
-	if len(p.linked(nil)) > 0 {
+	if p.anyLinked() {
 		return nil
 	}
+	p.search.noPass = true
 	if err := decide(p.ctx); err != nil {
 		return &decideError{err}
 	}
@@ -174,14 +171,44 @@ func (p *packer) findRelinked(after storage.TID, decide func(context.Context) er
 	return nil
 }
 
-// linked returns the objects in garbage that are referenced again, in the same order. If garbage is
-// nil, the result only shows by its length whether there are any.
-func (p *packer) linked(garbage []storage.OID) (oids []storage.OID) {
-	if garbage == nil {
-		garbage = slices.Collect(maps.Keys(p.repeated))
-		if p.marks.Len() > 0 {
-			return make([]storage.OID, 1)
+// skipThrough sets p.end to the first transaction after the pack time that is later than tid.
+func (p *packer) skipThrough(tid storage.TID) error {
+	p.grow(p.stableEnd())
+	pos := p.packPos
+	if p.src.order.Load() == nil {
+		r, err := p.s.newLogReader(p.ctx)
+		if err != nil {
+			return err
 		}
+		defer r.close()
+		found, err := r.find(tid)
+		if err != nil {
+			return err
+		}
+		pos = max(pos, min(found, p.end))
+	}
+	pos, err := p.transactions(pos, p.end, func(h txnHeader) (bool, error) { return h.tid <= tid, nil })
+	if err != nil {
+		pos = p.packPos
+	}
+	p.grow(pos)
+	return err
+}
+
+// anyLinked reports whether any garbage is referenced again.
+func (p *packer) anyLinked() bool {
+	for oid := range p.repeated {
+		if p.cur.Get(oid) != 0 {
+			return true
+		}
+	}
+	return p.marks.Len() > 0
+}
+
+// linked returns the objects in garbage that are referenced again, in the same order.
+func (p *packer) linked(garbage []storage.OID) (oids []storage.OID) {
+	if !p.anyLinked() {
+		return nil // commits are blocked, and must not wait for a walk over the garbage
 	}
 	for _, oid := range garbage {
 		if p.cur.Get(oid) != 0 && (p.marks.Has(oid) || p.repeated[oid]) {

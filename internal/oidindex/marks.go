@@ -18,6 +18,7 @@ type Marks struct {
 	// overflow is set, and sweep finds further objects in the bitmaps.
 	queue    []storage.OID
 	overflow bool
+	swept    int // index in keys at which the next sweep begins
 	count    int // number of marked objects
 }
 
@@ -58,6 +59,29 @@ func (m *Marks) Has(oid storage.OID) bool {
 	return p != nil && p.reached[uint8(oid)/64]&(1<<(uint8(oid)%64)) != 0
 }
 
+// Lacks reports whether the index has oid, and it is not marked.
+func (m *Marks) Lacks(oid storage.OID) bool {
+	p, word := m.pages[uint64(oid)>>pageBits], uint8(oid)/64
+	return p != nil && p.present[word]&^p.reached[word]&(1<<(uint8(oid)%64)) != 0
+}
+
+// Followed reports whether Next has returned oid, or SetFollowed was called for it. Like SetFollowed
+// and Unfollow, it requires an object of the index.
+func (m *Marks) Followed(oid storage.OID) bool {
+	return m.pages[uint64(oid)>>pageBits].followed[uint8(oid)/64]&(1<<(uint8(oid)%64)) != 0
+}
+
+// SetFollowed keeps Next from returning oid, even if it is marked later.
+func (m *Marks) SetFollowed(oid storage.OID) {
+	m.pages[uint64(oid)>>pageBits].followed[uint8(oid)/64] |= 1 << (uint8(oid) % 64)
+}
+
+// Unfollow makes Next return oid again.
+func (m *Marks) Unfollow(oid storage.OID) {
+	m.pages[uint64(oid)>>pageBits].followed[uint8(oid)/64] &^= 1 << (uint8(oid) % 64)
+	m.overflow = true
+}
+
 // Add marks oid, if the index has it.
 func (m *Marks) Add(oid storage.OID) {
 	v := Marker{marks: m}
@@ -79,6 +103,15 @@ func (m *Marks) AddAllBut(garbage []storage.OID) {
 
 // Unmarked returns the objects that are neither marked nor in spare, in order.
 func (m *Marks) Unmarked(spare map[storage.OID]bool) (oids []storage.OID) {
+	n := 0
+	for _, p := range m.pages {
+		for word, present := range p.present {
+			n += bits.OnesCount64(present &^ p.reached[word])
+		}
+	}
+	if n > len(spare) {
+		oids = make([]storage.OID, 0, n) // growing would allocate five times as much
+	}
 	for _, key := range m.keys {
 		p := m.pages[key]
 		for word, present := range p.present {
@@ -126,7 +159,8 @@ func (m *Marks) Next(batch []Entry, x *Index) []Entry {
 // sweep refills the queue from the bitmaps.
 func (m *Marks) sweep() {
 	m.overflow = false
-	for _, key := range m.keys {
+	for range m.keys {
+		key := m.keys[m.swept]
 		p := m.pages[key]
 		for word, reached := range p.reached {
 			for left := reached &^ p.followed[word]; left != 0; left &= left - 1 {
@@ -137,6 +171,7 @@ func (m *Marks) sweep() {
 				m.queue = append(m.queue, storage.OID(key<<pageBits|uint64(word*64+bits.TrailingZeros64(left))))
 			}
 		}
+		m.swept = (m.swept + 1) % len(m.keys)
 	}
 }
 

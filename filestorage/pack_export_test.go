@@ -1,0 +1,18 @@
+package filestorage
+
+import (
+	"context"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// FindGarbageWithin is FindGarbage with at most limit bytes of references in memory.
+func FindGarbageWithin(ctx context.Context, s *Storage, through storage.TID, limit int64) ([]storage.OID, error) {
+	p, err := s.newPacker(ctx, storage.PackOptions{Through: through, GC: true})
+	if err != nil {
+		return nil, err
+	}
+	defer s.unpin(p.src)
+	p.finding, p.repeated, p.referenceLimit = true, make(map[storage.OID]bool), limit
+	return p.find(func(context.Context) error { return nil })
+}
