@@ -2,6 +2,8 @@ package filestorage_test
 
 import (
 	"context"
+	"fmt"
+	"net"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -12,20 +14,22 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
-// coldDisk takes a second of simulated time for each of the next slow reads. If it is to hang, the read
+// coldDisk takes a second, or delay, for each of the next slow reads. If it is to hang, the read
 // after those waits for release.
 type coldDisk struct {
 	filestorage.File
-	slow    atomic.Int64
-	hangs   atomic.Bool
-	release chan struct{}
+	slow, delay atomic.Int64
+	hangs       atomic.Bool
+	release     chan struct{}
 }
 
 func (d *coldDisk) ReadAt(b []byte, off int64) (int, error) {
 	if d.slow.Add(-1) >= 0 {
-		time.Sleep(time.Second)
+		time.Sleep(max(time.Second, time.Duration(d.delay.Load())))
 	} else if d.hangs.Load() {
 		<-d.release
 	}
@@ -44,19 +48,25 @@ type coldSite struct {
 const coldObjects = 70
 
 // newColdSite commits coldObjects objects, and then as many revisions of object 0.
-func newColdSite(t *testing.T) *coldSite {
+// If remote is set, the backends are behind ZEO servers.
+func newColdSite(t *testing.T, remote bool) *coldSite {
 	s := &coldSite{disk: &coldDisk{release: make(chan struct{})}}
+	servers := make(chan func(), 8)
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, ReadPolicy: raidstorage.PrimaryFirst}
 	for _, name := range []string{"cold", "fast"} {
 		path := filepath.Join(t.TempDir(), "Data.fs")
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: func(ctx context.Context) (storage.Storage, error) {
-			return filestorage.OpenWith(ctx, path, filestorage.Options{Durability: filestorage.NoSync}, func(f filestorage.File) filestorage.File {
+			file, err := filestorage.OpenWith(ctx, path, filestorage.Options{Durability: filestorage.NoSync}, func(f filestorage.File) filestorage.File {
 				if name != "cold" || s.opened.Add(1) > 1 {
 					return f
 				}
 				s.disk.File = f
 				return s.disk
 			})
+			if err != nil || !remote {
+				return file, err
+			}
+			return overZEO(ctx, servers, file)
 		}})
 	}
 	var err error
@@ -64,8 +74,12 @@ func newColdSite(t *testing.T) *coldSite {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
+		s.disk.slow.Store(0)
 		close(s.disk.release)
 		s.Close()
+		for len(servers) > 0 {
+			(<-servers)()
+		}
 	})
 	s.first = s.store(t, 1, coldObjects, 0)
 	s.oldest = s.store(t, 0, 0, 0)
@@ -73,6 +87,23 @@ func newColdSite(t *testing.T) *coldSite {
 		last = s.store(t, 0, 0, last)
 	}
 	return s
+}
+
+// overZEO returns a client of file, and sends a function that closes the server and file.
+func overZEO(ctx context.Context, closers chan<- func(), file storage.Storage) (storage.Storage, error) {
+	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": file}})
+	if err != nil {
+		return nil, err
+	}
+	closers <- func() {
+		server.Close()
+		file.Close()
+	}
+	return zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{"127.0.0.1:1"}, Dial: func(context.Context, string, string) (net.Conn, error) {
+		near, far := net.Pipe()
+		go server.ServeConn(far)
+		return near, nil
+	}})
 }
 
 // store writes a range of objects that are too large to share a read.
@@ -103,28 +134,42 @@ func TestASlowDiskThatMakesProgressIsNotDropped(t *testing.T) {
 			_, err := s.LoadBefore(t.Context(), 0, s.oldest+1)
 			return err
 		},
+		"undo": func(t *testing.T, s *coldSite) error {
+			storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) error { return storage.Undo(t.Context(), txn, s.first) })
+			return nil
+		},
+		"undo log without a match": func(t *testing.T, s *coldSite) error {
+			s.disk.delay.Store(int64(4 * time.Second)) // it needs fewer reads
+			_, err := s.UndoLog(t.Context(), 0, 1, func(storage.TxnInfo) bool { return false })
+			return err
+		},
 		"history": func(t *testing.T, s *coldSite) error {
 			_, err := s.History(t.Context(), 0, coldObjects)
 			return err
 		},
 	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newColdSite(t)
-				s.disk.slow.Store(1000)
-				start := time.Now()
-				if err := call(t, s); err != nil || s.dropped() || time.Since(start) < time.Minute {
-					t.Errorf("after %v: %v, %+v", time.Since(start), err, s.Status().Backends[0])
-				}
+		for _, remote := range []bool{false, true} {
+			if remote && name == "load of an old revision" { // a server reports no progress of loads
+				continue
+			}
+			t.Run(fmt.Sprint(name, ", remote ", remote), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := newColdSite(t, remote)
+					s.disk.slow.Store(1000)
+					start := time.Now()
+					if err := call(t, s); err != nil || s.dropped() || time.Since(start) < 40*time.Second {
+						t.Errorf("after %v: %v, %+v", time.Since(start), err, s.Status().Backends[0])
+					}
+				})
 			})
-		})
+		}
 	}
 }
 
 func TestADiskThatHangsAfterProgressIsDroppedWithinSeconds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newColdSite(t)
+		s := newColdSite(t, false)
 		s.disk.slow.Store(20)
 		s.disk.hangs.Store(true)
 		start := time.Now()

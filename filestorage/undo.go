@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -49,6 +50,7 @@ func (s *Storage) positionOf(oid storage.OID) (pos, end int64) {
 func (s *Storage) committerView(end int64) view { return view{s: s, src: s.f, end: end} }
 
 func (s *Storage) stateAt(ctx context.Context, oid storage.OID, pos, end int64) (objectState, error) {
+	defer deadline.Report(ctx)
 	sc := s.scratch()
 	defer s.scratches.Put(sc)
 	v, buf := s.committerView(end), sc.buf[:maxRecordHeaderLen]
@@ -111,6 +113,7 @@ func (p *pending) undo(ctx context.Context, tid storage.TID) error {
 		if err != nil {
 			return err
 		}
+		deadline.Report(ctx)
 		same, err := p.unchangedSince(ctx, cur, target)
 		if err != nil {
 			return err

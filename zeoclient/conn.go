@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -49,6 +50,9 @@ type call struct {
 	// extraTime is how long the server may work on the call in addition to the timeout. The Python
 	// server is single-threaded and answers nothing meanwhile.
 	extraTime time.Duration
+	// See progress.go.
+	caller       atomic.Pointer[deadline.Progress]
+	progressedAt atomic.Int64 // in ns since conn.connected, or 0
 
 	done chan struct{} // closed when err is set; nil for a startedLoad
 	err  error         // an *exceptionError, or why the connection closed
@@ -135,6 +139,7 @@ const recheckInterval = time.Second
 // timeout restarts once the request has been sent completely, and after a large message has
 // arrived, since that may be the reply.
 func (c *conn) wait(ctx context.Context, k *call) error {
+	k.follow(ctx)
 	sent, slow := c.bytesQueued.Load(), false
 	timer := pausetimer.NewTimer(c.timeout)
 	defer timer.Stop()
@@ -147,7 +152,7 @@ func (c *conn) wait(ctx context.Context, k *call) error {
 			return ctx.Err()
 		case <-timer.C:
 		}
-		switch left := c.busyFor(); {
+		switch left := max(c.busyFor(), c.leftAfterProgress(k)); {
 		case left > 0:
 			timer.Reset(left)
 		case c.bytesWritten.Load() < sent || c.receivingLarge():
@@ -170,6 +175,7 @@ func (c *conn) wait(ctx context.Context, k *call) error {
 
 // waitLong is like wait, but has no timeout as long as the server answers pings.
 func (c *conn) waitLong(ctx context.Context, k *call) error {
+	k.follow(ctx)
 	ticker := time.NewTicker(c.timeout)
 	defer ticker.Stop()
 	for {

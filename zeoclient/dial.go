@@ -25,6 +25,7 @@ type serverInfo struct {
 	readAhead                             bool
 	blobFlags                             bool // see [zeowire.BlobFlags]
 	search                                bool // see [zeowire.SearchStart]
+	progress                              bool // see [zeowire.Progress]
 	python                                bool // it is the Python server; see recentTIDs and txn.begin
 }
 
@@ -159,6 +160,11 @@ func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameRe
 		return c.mapError(zeowire.GetInfo, err)
 	}
 	c.info = info
+	if info.progress {
+		if err := c.send(ctx, asyncCall(zeowire.Progress)); err != nil {
+			return err
+		}
+	}
 	if o.Label == "" {
 		return nil
 	}
@@ -197,6 +203,7 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 		info.objects, info.bytes = number("length"), number("size")
 		info.undo, info.records = yes("supportsUndo"), yes("supports_record_iternext")
 		info.readAhead, info.blobFlags, info.search = offersReadAhead(v), yes(zeowire.BlobFlags), yes(zeowire.SearchStart)
+		info.progress = yes(zeowire.Progress)
 		listed, _ := v.Get("interfaces")
 		items, _ := listed.Items()
 		for _, item := range items {

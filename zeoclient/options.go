@@ -41,7 +41,8 @@ type Options struct {
 	// CallTimeout limits each call, not counting the time that a long message
 	// takes on a slow link. The default is 30 s. For a vote it includes the wait
 	// for the server's commit lock. Pack is limited only by its context, as long
-	// as the server answers pings.
+	// as the server answers pings. A server of this project reports the progress of
+	// long commits, iterations and searches, which restarts the timeout.
 	CallTimeout time.Duration
 	// SilenceTimeout closes a connection, and fails its calls, when nothing
 	// arrives from the server for this long. The client sends heartbeats

@@ -124,6 +124,8 @@ func (c *conn) handleCall(m zeowire.Message) error {
 	switch m.Name {
 	case zeowire.InvalidateTransaction:
 		return c.invalidate(args)
+	case zeowire.Progress:
+		return c.progressed(args)
 	case zeowire.Info:
 		// The size is ignored, because Size queries it. But an info message that no finish of this
 		// client caused indicates a pack.

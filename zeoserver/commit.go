@@ -52,7 +52,7 @@ func (c *conn) vote(k call, args *arguments) error {
 		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text("Already voting (locked)"))
 	}
 	t.stopTimerLocked()
-	ctx, cancel := context.WithCancel(c.ctx)
+	ctx, cancel := context.WithCancel(c.votes.begin())
 	t.cancel, t.done, t.awaited = cancel, make(chan struct{}), false
 	first := t.state == staging // otherwise it already holds the commit lock
 	if first {
@@ -325,7 +325,7 @@ func (t *txn) finish(k call) {
 	t.announceFinish()
 	oids := slices.Concat(t.changed, t.vote.Changed)
 	st.commits.remove(t.entry) // the next transaction may vote
-	ctx := context.WithoutCancel(c.ctx)
+	ctx := context.WithoutCancel(c.finishes.begin())
 	tid, err := t.tx.Finish(direct.WithCommitter(ctx, st.committer()))
 	if err != nil {
 		c.logger().Error("commit outcome is unknown", "storage", st.name, "err", err)

@@ -60,6 +60,8 @@ type conn struct {
 	activity   activity
 	ahead      clientState
 
+	votes, finishes, scans progressSender // scans is for the slow lane
+
 	rejection error // why the client may not register; set before serve
 	overLimit bool  // only MaxConnections stands in its way; see admitOverLimit
 	exempt    bool  // it does not count against MaxConnections; guarded by Server.mu
@@ -93,6 +95,9 @@ func newConn(s *Server, nc net.Conn) *conn {
 	}
 	c.ctx, c.cancel = context.WithCancelCause(s.streams.New(context.Background()))
 	c.out.init(s.cfg.SendBufferBytes, &s.memory, netio.New(nc), c.closeSocket)
+	c.votes.init(c, zeowire.VoteCall)
+	c.finishes.init(c, zeowire.FinishCall)
+	c.scans.init(c, zeowire.ScanCall)
 	c.slowLane.init(c)
 	c.blobLane.init(c)
 	c.finisher.init(c)
@@ -341,6 +346,9 @@ func (l *lane) init(c *conn) { l.c = c }
 
 // add queues a call. Only the reader may call it.
 func (l *lane) add(method string, run func()) error {
+	if l == &l.c.slowLane && len(l.jobs) == 0 {
+		l.c.scans.begin()
+	}
 	if !l.started {
 		l.started = true
 		l.jobs = make(chan job, laneLength)

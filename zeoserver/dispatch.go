@@ -204,6 +204,8 @@ func lookupRead(name string) (method, bool) {
 		return method{1, 1, (*conn).flagBlobs}, true
 	case zeowire.SearchStart:
 		return method{4, 4, (*conn).searchStart}, true
+	case zeowire.Progress:
+		return method{0, 0, (*conn).enableProgress}, true
 	case zeowire.IteratorGC:
 		return method{1, 1, (*conn).iteratorGC}, true
 	case zeowire.Pack:

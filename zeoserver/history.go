@@ -102,7 +102,7 @@ func (c *conn) listHistory(oid storage.OID, limit int) (latestReply, error) {
 	if err != nil {
 		return latestReply{}, err
 	}
-	infos, err := h.History(c.ctx, oid, limit)
+	infos, err := h.History(c.scans.ctx, oid, limit)
 	items := make([]zeowire.Value, 0, len(infos))
 	var serial storage.TID
 	for _, i := range infos {
@@ -159,7 +159,7 @@ func (c *conn) undoInfo(k call, args *arguments) error {
 			return
 		}
 		pairs, _ := v.Pairs()
-		k.finish(c.listUndo(c.ctx, u, int(min(first, math.MaxInt32)), int(min(max(limit, 0), maxHistory)), pairs))
+		k.finish(c.listUndo(c.scans.ctx, u, int(min(first, math.MaxInt32)), int(min(max(limit, 0), maxHistory)), pairs))
 	})
 }
 

@@ -129,7 +129,7 @@ func (c *conn) resume(i *iterator) {
 		if i.started {
 			from = i.last + 1
 		}
-		ctx := c.ctx
+		ctx := c.scans.ctx
 		if !i.records || !i.blobFlags {
 			ctx = loadhint.IgnoreBlobs(ctx)
 		}
@@ -416,7 +416,7 @@ func (c *conn) newCursor(from storage.OID) (*recordCursor, error) {
 		return nil, err
 	}
 	cur := &recordCursor{created: c.srv.cfg.Clock(), last: c.store.publisher.lastTID()}
-	cur.pull, cur.stop = iter.Pull2(records.CurrentRecords(loadhint.IgnoreBlobs(c.ctx), from))
+	cur.pull, cur.stop = iter.Pull2(records.CurrentRecords(loadhint.IgnoreBlobs(c.scans.ctx), from))
 	rec, err, ok := cur.pull()
 	if err != nil || !ok {
 		cur.close()
