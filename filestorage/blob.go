@@ -19,6 +19,8 @@ import (
 //      its status. A finished transaction on disk therefore implies that its blobs are durable.
 //   3. Abort, or a failed Vote, removes the file.
 //
+// In a long run of deferred transactions, the round also syncs and renames the files; see blob_bulk.go.
+//
 // A crash before the status is durable leaves an orphaned file. It is invisible, because OpenBlob
 // also looks up the revision. If the same tid is used again, which can happen in a mirror, the vote
 // of that transaction removes the file; see removeOrphan.
@@ -124,12 +126,22 @@ func (v *view) hasRevision(ctx context.Context, oid storage.OID, pos int64, seri
 
 // findBlobFile returns the error of looking up path in the blob directory.
 func (s *Storage) findBlobFile(ctx context.Context, path string) error {
-	_, err := onBlobDisk(ctx, s, func() (os.FileInfo, error) { return os.Stat(path) }, nil)
+	_, err := onBlobDisk(ctx, s, func() (os.FileInfo, error) {
+		if err := s.blobs.awaitName(path); err != nil {
+			return nil, err
+		}
+		return os.Stat(path)
+	}, nil)
 	return err
 }
 
 func (s *Storage) openBlobFile(ctx context.Context, path string, oid storage.OID, serial storage.TID) (io.ReadCloser, error) {
-	f, err := onBlobDisk(ctx, s, func() (*os.File, error) { return os.Open(path) }, func(late *os.File) { _ = late.Close() })
+	f, err := onBlobDisk(ctx, s, func() (*os.File, error) {
+		if err := s.blobs.awaitName(path); err != nil {
+			return nil, err
+		}
+		return os.Open(path)
+	}, func(late *os.File) { _ = late.Close() })
 	if err != nil {
 		return nil, s.blobError(err, oid, serial)
 	}

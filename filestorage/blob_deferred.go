@@ -1,18 +1,26 @@
 package filestorage
 
 import (
+	"io/fs"
+	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
-// deferredDirs holds the blob directories that deferred transactions have changed without an fsync.
-// Every group commit round syncs them before it writes a status (rule G9), so a copy or resync does
-// not wait for the disk twice for each blob.
+// deferredDirs holds the blob directories that deferred transactions have changed without an fsync, and
+// their bulk blobs (blob_bulk.go). Every group commit round syncs them before it writes a status (rule
+// G9).
 type deferredDirs struct {
-	mu    sync.Mutex // guards paths
-	paths map[string]struct{}
+	mu        sync.Mutex // guards the fields below; never held across I/O
+	paths     map[string]struct{}
+	blobs     []*bulkBlob
+	blobBytes atomic.Int64        // of blobs; may be read without mu
+	unnamed   map[string]struct{} // the final paths of blobs, and of those that are being synced
 
 	syncing sync.Mutex // held during a sync, so that no caller returns before it is complete; guards err
 	err     error      // permanent, because a second fsync could falsely report success
@@ -40,25 +48,47 @@ func (d *blobDir) syncParentsLater(dir string) {
 	}
 }
 
-// syncDeferred fsyncs the directories that were passed to syncLater. d may be nil.
+// syncDeferred makes the bulk blobs of finished transactions durable, and the directories that were
+// passed to syncLater. d may be nil.
 func (d *blobDir) syncDeferred() error {
 	if d == nil {
 		return nil
 	}
-	d.deferred.syncing.Lock()
-	defer d.deferred.syncing.Unlock()
-	d.deferred.mu.Lock()
-	paths := d.deferred.paths
-	d.deferred.paths = nil
-	d.deferred.mu.Unlock()
-	if len(paths) == 0 || d.deferred.err != nil {
-		return d.deferred.err
+	q := &d.deferred
+	q.syncing.Lock()
+	defer q.syncing.Unlock()
+	q.mu.Lock()
+	blobs := q.blobs
+	q.blobs = nil
+	q.blobBytes.Store(0)
+	q.mu.Unlock()
+	if len(blobs) > 0 {
+		defer d.bulk.release(len(blobs))
+		if q.err == nil {
+			q.err = d.nameBlobs(blobs)
+		}
+	}
+	q.mu.Lock()
+	paths := q.paths
+	q.paths = nil
+	q.mu.Unlock()
+	var synced fs.FileInfo // a directory whose whole file system is durable
+	if len(blobs) > 0 && q.err == nil {
+		synced, q.err = d.bulk.sync()
+	}
+	if len(paths) == 0 || q.err != nil {
+		return q.err
 	}
 	var group errgroup.Group
 	group.SetLimit(maxBackgroundSyncs)
 	for path := range paths {
+		if synced != nil {
+			if info, err := os.Stat(path); err == nil && osfile.SameDevice(synced, info) {
+				continue
+			}
+		}
 		group.Go(func() error { return ignoreMissing(d.syncDir(path)) }) // a pack removes empty directories
 	}
-	d.deferred.err = group.Wait()
-	return d.deferred.err
+	q.err = group.Wait()
+	return q.err
 }

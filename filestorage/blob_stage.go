@@ -22,9 +22,10 @@ type blobTxn struct{ *txn }
 
 // stagedBlob is a temporary file that waits for the vote.
 type stagedBlob struct {
-	synced    <-chan error // the result of a background fsync; nil if the file is already durable
+	synced    <-chan error // the result of a background fsync, if there is one
+	bulk      *bulkBlob    // set if a round syncs and renames the file
 	temp      string       // path of the file
-	installed bool         // whether the file has its final name
+	installed bool         // whether the file has its final name, or a round will rename it
 }
 
 // StoreBlob implements storage.BlobTxn. It streams the blob to disk. If the blob cannot be read or
@@ -63,6 +64,7 @@ func (t *txn) stageBlob(ctx context.Context, op string, c change, data []byte, b
 		return err
 	}
 	if err := t.stage(ctx, op, c, data); err != nil {
+		t.releaseBulk(c.blob)
 		return errors.Join(err, ignoreMissing(os.Remove(c.blob.temp)))
 	}
 	t.blobs = append(t.blobs, c.blob)
@@ -72,26 +74,30 @@ func (t *txn) stageBlob(ctx context.Context, op string, c change, data []byte, b
 // copyToTemp makes a temporary copy of a blob. It is durable on return, unless the transaction is
 // deferred.
 func (t *txn) copyToTemp(ctx context.Context, op string, oid storage.OID, blob io.Reader) (*stagedBlob, error) {
+	bulkDir := t.beginBulk()
 	f, err := t.createBlob(ctx, oid)
 	if err != nil {
+		t.endBulk(bulkDir, oid, nil)
 		return nil, err
 	}
-	sync := t.syncBlob
 	link, err := t.fillBlob(ctx, oid, f, blob)
 	if link != nil {
-		f, sync = link, t.syncContents
+		f = link
 	}
-	staged := &stagedBlob{temp: f.Name()}
+	staged := &stagedBlob{temp: f.Name(), bulk: t.endBulk(bulkDir, oid, f)}
 	complete := func(err error) error {
-		if err == nil {
-			err = sync(oid, f)
+		if err == nil && link == nil {
+			err = t.protectBlob(oid, f)
+		}
+		if err == nil && staged.bulk == nil {
+			err = t.syncContents(oid, f)
 		}
 		if closed := f.Close(); err == nil && closed != nil {
 			err = t.s.ioError(op, closed)
 		}
 		return err
 	}
-	if err == nil && t.meta.Deferred && t.s.enter() == nil {
+	if err == nil && t.meta.Deferred && staged.bulk == nil && t.s.enter() == nil {
 		defer t.s.calls.Done()
 		synced := make(chan error, 1)
 		staged.synced = synced
@@ -101,6 +107,7 @@ func (t *txn) copyToTemp(ctx context.Context, op string, oid storage.OID, blob i
 			<-t.s.blobs.syncSlots
 		})
 	} else if err = complete(err); err != nil {
+		t.releaseBulk(staged)
 		return nil, errors.Join(err, ignoreMissing(os.Remove(f.Name())))
 	}
 	return staged, nil
@@ -220,6 +227,7 @@ func (t *txn) dropBlobs() {
 			continue
 		}
 		t.s.removeTempBlob(b.temp)
+		t.releaseBulk(b)
 	}
 	t.blobs = nil
 }

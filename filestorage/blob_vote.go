@@ -13,7 +13,7 @@ import (
 )
 
 // installBlobs gives the transaction's blobs their final names, which are durable unless the
-// transaction is deferred. The caller holds the commit lock.
+// transaction is deferred. Bulk blobs are renamed later. The caller holds the commit lock.
 func (p *pending) installBlobs(ctx context.Context) error {
 	if p.t.s.blobs == nil {
 		return nil
@@ -34,6 +34,10 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 	var final string
 	var place func() error
 	switch {
+	case r.blob != nil && r.blob.bulk != nil:
+		r.blob.bulk.final = d.file(r.oid, p.tid)
+		s.orphanFilter.add(r.oid)
+		return nil
 	case r.blob != nil:
 		if r.blob.synced != nil { // a file under its final name is always complete, even after a crash
 			if err := <-r.blob.synced; err != nil {

@@ -68,6 +68,7 @@ type blobDir struct {
 	// become so with the next syncDeferred. Elsewhere, a killed process may have left unsynced ones.
 	syncedParents map[string]bool
 	deferred      deferredDirs
+	bulk          bulkSync
 	// syncSlots has an element for each staged blob that is being fsynced in the background.
 	syncSlots chan struct{}
 	buffers   sync.Pool // of *[windowSize]byte, for copyBlob
@@ -91,6 +92,7 @@ func openBlobDir(path string, readOnly, sync bool) (*blobDir, error) {
 	}
 	d := &blobDir{path: path, layout: layout, isNew: isNew, sync: sync, mkdirLock: make(chan struct{}, 1), syncFile: (*os.File).Sync}
 	d.syncSlots = make(chan struct{}, maxBackgroundSyncs)
+	d.bulk.after, d.bulk.allowed, d.bulk.syncFS = bulkAfter, osfile.CanSyncFS, osfile.SyncFS
 	d.wrongMarker = d.detectLayout() && marked
 	if d.id, err = d.readID(); err != nil || readOnly {
 		return d, err

@@ -306,6 +306,10 @@ func plantedBugs() []plantedBug {
 		}},
 		{"a blob is renamed before it is synced", "blob", syncOf(func(path string) bool { return strings.HasPrefix(path, crashBlobs+"/tmp/") })},
 		{"the directory of a blob is not synced", "blob", syncOf(func(path string) bool { return strings.HasPrefix(path, crashBlobs+"/0x00/") })},
+		{"the names of bulk blobs are not synced", "bulk", func(tr *crashTrial, i int, op fsOp) bool {
+			renames := func(op fsOp) bool { return op.Kind == "rename" }
+			return isSync(op) && op.Path == wholeFS && !tr.followed(i, renames, func(op fsOp) bool { return op.Path == crashData && op.Kind == "sync" })
+		}},
 		{"a transaction is written before its blob has its name", "blob", func(_ *crashTrial, _ int, op fsOp) bool {
 			return op.Kind == "rename" && filepath.Ext(op.To) == ".blob"
 		}},

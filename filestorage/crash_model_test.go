@@ -22,13 +22,14 @@ import (
 //   - Any subset, in order, of the directory changes since the directory's last fsync. A rename is
 //     one change, and syncing either directory makes it durable.
 //
-// An fsync covers the operations that preceded its start, and takes effect only when it completes.
+// An fsync covers the operations that preceded its start, and takes effect only when it completes. So does a
+// syncfs, for all files and directories.
 type powerFS struct {
 	ops     []fsOp // the whole trace, for synced
 	files   map[int]*powerFile
 	names   map[string]int // durable names
 	changes []nameChange   // not durable yet
-	covered map[int]int    // by the index of an fsync, how many of its file's operations it covers
+	covered map[[2]int]int // by the index of a sync and a node, how many of that file's operations it covers
 	dirs    map[int]string
 }
 
@@ -47,7 +48,7 @@ type nameChange struct {
 }
 
 func newPowerFS(ops []fsOp) *powerFS {
-	return &powerFS{ops: ops, files: make(map[int]*powerFile), names: make(map[string]int), covered: make(map[int]int),
+	return &powerFS{ops: ops, files: make(map[int]*powerFile), names: make(map[string]int), covered: make(map[[2]int]int),
 		dirs: map[int]string{0: "."}}
 }
 
@@ -71,8 +72,10 @@ func (p *powerFS) apply(i int) {
 	case "remove":
 		p.changes = append(p.changes, nameChange{at: i, take: op.Path})
 	case "sync":
-		if f := p.files[op.Node]; f != nil {
-			p.covered[i] = f.first + len(f.pending)
+		for node, f := range p.files {
+			if node == op.Node || op.Path == wholeFS {
+				p.covered[[2]int{i, node}] = f.first + len(f.pending)
+			}
 		}
 	case "synced":
 		p.synced(op.Node)
@@ -81,19 +84,21 @@ func (p *powerFS) apply(i int) {
 
 // synced completes the fsync that started with operation i.
 func (p *powerFS) synced(i int) {
-	node := p.ops[i].Node
-	if f := p.files[node]; f != nil {
-		n := max(0, p.covered[i]-f.first)
+	for node, f := range p.files {
+		n := max(0, p.covered[[2]int{i, node}]-f.first)
 		for _, w := range f.pending[:n] {
 			f.durable = w.apply(f.durable)
 		}
 		f.pending, f.first = f.pending[n:], f.first+n
+	}
+	node := p.ops[i].Node
+	if p.files[node] != nil {
 		return
 	}
 	dir := p.dirs[node]
 	durable := make(map[int]bool)
 	for n, c := range slices.Backward(p.changes) {
-		in := c.give != "" && filepath.Dir(c.give) == dir || c.take != "" && filepath.Dir(c.take) == dir
+		in := p.ops[i].Path == wholeFS || c.give != "" && filepath.Dir(c.give) == dir || c.take != "" && filepath.Dir(c.take) == dir
 		if !durable[n] && (c.at > i || !in) {
 			continue
 		}

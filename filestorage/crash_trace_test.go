@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"unsafe"
+
+	"golang.org/x/sys/unix"
 )
 
 // The crash campaign intercepts system calls. It traces a worker process and records all its file
@@ -39,6 +41,9 @@ func (op fsOp) String() string {
 	}
 	return strings.TrimSpace(op.Kind + " " + op.Path + " " + op.To)
 }
+
+// wholeFS is the path of a sync that covers the file system.
+const wholeFS = "(file system)"
 
 // marksPath is the file to which a traced process writes marks for the trace.
 const marksPath = os.DevNull
@@ -195,6 +200,11 @@ func (tr *tracer) enter(tid int, c sysCall) {
 			tr.syncs[uint64(tid)] = len(tr.ops)
 			tr.add(fsOp{Kind: "sync", Node: f.node, Path: f.path})
 		}
+	case unix.SYS_SYNCFS:
+		if f != nil {
+			tr.syncs[uint64(tid)] = len(tr.ops)
+			tr.add(fsOp{Kind: "sync", Node: -1, Path: wholeFS})
+		}
 	case syscall.SYS_IO_SUBMIT:
 		tr.submitted(c)
 	}
@@ -257,8 +267,9 @@ func (tr *tracer) done(tid int, c sysCall, f *openFile, ret int64) {
 		f.pos = ret
 	case syscall.SYS_FTRUNCATE:
 		tr.add(fsOp{Kind: "truncate", Node: f.node, Path: f.path, Off: int64(c.args[1])})
-	case syscall.SYS_FSYNC, syscall.SYS_FDATASYNC:
-		tr.add(fsOp{Kind: "synced", Node: tr.syncs[uint64(tid)], Path: f.path})
+	case syscall.SYS_FSYNC, syscall.SYS_FDATASYNC, unix.SYS_SYNCFS:
+		sync := tr.syncs[uint64(tid)]
+		tr.add(fsOp{Kind: "synced", Node: sync, Path: tr.ops[sync].Path})
 		delete(tr.syncs, uint64(tid))
 	case syscall.SYS_WRITEV, syscall.SYS_PWRITEV, syscall.SYS_FALLOCATE, syscall.SYS_SENDFILE:
 		tr.bad = errors.Join(tr.bad, fmt.Errorf("system call %d on %s is not understood", c.nr, f.path))

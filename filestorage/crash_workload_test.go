@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -110,6 +111,7 @@ func crashWorkloads() map[string]crashWorkload {
 		"index":  {run: (*crashWork).indexes, saveAfter: 1000},
 		"blob":   {run: (*crashWork).blobs, blobs: true},
 		"settle": {run: (*crashWork).settles},
+		"bulk":   {run: (*crashWork).settles, blobs: true},
 		"repair": {run: (*crashWork).repairs, blobs: true, own: true},
 	}
 }
@@ -358,13 +360,18 @@ func (w *crashWork) blobs() {
 }
 
 // settles commits many deferred transactions in a row, as a recovery does, and flushes
-// occasionally. They are synced in the background meanwhile.
+// occasionally. They are synced in the background meanwhile. With blobs, all but the first few are
+// staged in bulk.
 func (w *crashWork) settles() {
 	s := w.open()
 	filestorage.SetSettleAfter(s, 2+int(w.seed%5))
-	c := w.committer(s, 0)
+	c, n := w.committer(s, 0), 15
+	if c.blobs = w.opts.BlobDir != ""; c.blobs {
+		filestorage.SetBulkSync(s, 3, osfile.SyncFS)
+		n = 6
+	}
 	for range 3 {
-		for range 15 {
+		for range n {
 			c.changed = nil
 			tid := c.transaction(true, false, c.store)
 			for _, oid := range c.changed {

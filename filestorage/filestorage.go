@@ -355,6 +355,7 @@ func (s *Storage) release() error {
 	if !s.readOnly && s.blobs != nil {
 		errs = append(errs, s.blobs.removeTemps()) // left by open transactions
 		_ = s.blobs.syncDeferred()                 // only aborted transactions have left any
+		s.blobs.bulk.close()
 	}
 	for src := range s.replaced {
 		errs = append(errs, src.close())

@@ -16,8 +16,8 @@ import (
 // while this one becomes durable. One of the waiting goroutines processes the queue in rounds, each
 // with one fsync (delayRound decides when a round starts):
 //
-//   1. Overwrite the status of the transactions at the front of the queue, after syncing the blob
-//      directories that deferred transactions have changed (rule G9).
+//   1. Overwrite the status of the transactions at the front of the queue, after syncing the blobs
+//      and blob directories that deferred transactions have left (rule G9).
 //   2. Fsync.
 //   3. Those transactions are now committed. Publish them atomically and in order, and let their
 //      Finish return.
@@ -56,7 +56,7 @@ import (
 //   - G6: A started finish is queued whether or not anything waits for it. It is completed by the
 //     first goroutine that waits for it or for a later transaction, or by Close. Rounds take
 //     transactions only from the front, so a durable transaction implies that all earlier ones are.
-//   - G9: A status is written only after the blob directories of the transaction and of all earlier
+//   - G9: A status is written only after the blobs and directories of the transaction and of all earlier
 //     ones are durable. Deferred transactions leave those fsyncs to the round; see deferredDirs.
 //
 // A deferred transaction (Meta.Deferred) is published when it is queued. It becomes durable with
@@ -91,6 +91,7 @@ func (s *Storage) enqueue(p *pending) (wait *pending, err error) {
 	if err := s.writableLocked(); err != nil {
 		return nil, err // an earlier round has failed
 	}
+	s.blobs.nameLater(p)
 	// A deferred transaction must not become visible before its predecessors.
 	p.published = p.t.meta.Deferred && s.end == s.tail
 	s.queue = append(s.queue, p)
@@ -191,7 +192,7 @@ func (s *Storage) batchLocked() int {
 // syncBatch writes the statuses of batch and fsyncs the file.
 func (s *Storage) syncBatch(batch []*pending) error {
 	if err := s.blobs.syncDeferred(); err != nil { // rule G9
-		return s.ioError("finish: fsync blob directory", err)
+		return s.ioError("finish: fsync blobs", err)
 	}
 	for _, p := range batch {
 		if err := s.writeStatus(p.pos, p.status); err != nil {
@@ -256,6 +257,9 @@ func (s *Storage) Flush(ctx context.Context) error {
 		return err
 	}
 	defer func() { <-s.commit }()
+	if s.blobs != nil {
+		s.blobs.bulk.flushed()
+	}
 	err := s.writable()
 	if err == nil {
 		err = s.completePostponed()
@@ -308,6 +312,9 @@ func (s *Storage) scheduleFlushLocked(p *pending) (wait *pending) {
 		s.flushing = true
 		s.calls.Go(s.flushDeferred) // returns when no round is due
 	}
+	if s.blobs.backlog() >= maxBlobBytes {
+		return p
+	}
 	if len(s.queue) >= maxDeferred || p.next-s.queue[0].pos >= maxDeferredBytes {
 		return s.queue[0]
 	}
@@ -315,10 +322,11 @@ func (s *Storage) scheduleFlushLocked(p *pending) (wait *pending) {
 }
 
 // shouldFlushLocked reports whether a background round is due, because statuses can be written or
-// enough transactions are unsynced.
+// enough transactions or blobs are unsynced.
 func (s *Storage) shouldFlushLocked() bool {
 	n := len(s.queue)
-	return s.synced > 0 || n-s.synced >= s.flushAfter || n > s.synced && s.tail-s.queue[s.synced].pos >= flushAfterBytes
+	return s.synced > 0 || n-s.synced >= s.flushAfter || n > s.synced &&
+		(s.tail-s.queue[s.synced].pos >= flushAfterBytes || s.blobs.backlog() >= flushAfterBlobBytes)
 }
 
 // flushDeferred runs rounds for as long as they are due.

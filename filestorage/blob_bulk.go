@@ -1,0 +1,226 @@
+package filestorage
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Bulk blobs.
+//
+// A resync, copy or restore must not fsync each blob (rule N3). Once deferred transactions have staged
+// a few blobs, further ones stay in tmp, unsynced, even after their transaction has finished. The next
+// round then takes these steps before it writes a status (rule G9):
+//
+//  1. Sync the file system, which makes their contents durable.
+//  2. Rename them, so that a file under its final name is complete even after a crash.
+//  3. Sync the file system again, for the names and the directories.
+//
+// A reader of such a blob takes the steps early; see awaitName. Where the sync of a file system would
+// hide errors or wait for much unrelated data, each blob gets its own fsync instead.
+
+const (
+	// bulkAfter is the number of blobs between two flushes at which bulk work begins. Fewer, as in the
+	// last step of a resync, which blocks commits, never wait for unrelated data.
+	bulkAfter = 32
+	// maxUnrelatedBytes is how much other unwritten data a sync of the file system may have to wait for.
+	// It is measured once in bulkCheckInterval.
+	maxUnrelatedBytes = 256 << 20
+	bulkCheckInterval = 100 * time.Millisecond
+	// blobOverhead is added to the size of a blob for its inode, its directory and their seeks.
+	blobOverhead = 16 << 10
+	// flushAfterBlobBytes of waiting blobs start a background round, and at maxBlobBytes their committer
+	// waits for it.
+	flushAfterBlobBytes = 16 << 20
+	maxBlobBytes        = 64 << 20
+)
+
+// bulkSync decides which blobs are staged in bulk, and syncs their file system.
+type bulkSync struct {
+	// Tests replace these three.
+	after   int64
+	allowed func(dir *os.File, maxDirty int64) bool
+	syncFS  func(dir *os.File) error
+
+	staged, stagedBefore atomic.Int64 // deferred blobs since the last Flush, and between the last two
+	unsynced             atomic.Int64 // about the bytes of bulk blobs that were written since the last sync
+
+	mu      sync.Mutex // guards the fields below; held across I/O, so never taken under Storage.mu
+	users   int        // bulk blobs that are neither durable nor dropped
+	dir     *os.File   // open while there are users, because only later errors are reported to it
+	info    fs.FileInfo
+	checked time.Time
+	usable  bool
+}
+
+// bulkBlob is a staged blob that has not been fsynced. It is a user of the bulkSync.
+type bulkBlob struct {
+	oid         storage.OID
+	temp, final string // final is set by the vote
+	bytes       int64
+}
+
+// acquire adds a user if the next deferred blob is to be staged in bulk, and then returns the blob
+// directory at path. Otherwise it returns nil.
+func (b *bulkSync) acquire(path string) (dir fs.FileInfo) {
+	if max(b.staged.Add(1), b.stagedBefore.Load()) <= b.after {
+		return nil
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	stale := time.Since(b.checked) >= bulkCheckInterval
+	if !stale && !b.usable {
+		return nil
+	}
+	defer b.closeIfUnusedLocked()
+	var err error
+	if b.dir == nil {
+		if b.dir, err = os.Open(path); err == nil {
+			b.info, err = b.dir.Stat()
+		}
+	}
+	if stale && err == nil {
+		b.checked, b.usable = time.Now(), b.allowed(b.dir, maxUnrelatedBytes+b.unsynced.Load())
+	}
+	if err != nil || !b.usable {
+		return nil
+	}
+	b.users++
+	return b.info
+}
+
+// release removes n users.
+func (b *bulkSync) release(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.users -= n
+	b.closeIfUnusedLocked()
+}
+
+func (b *bulkSync) closeIfUnusedLocked() {
+	if b.users == 0 && b.dir != nil {
+		_ = b.dir.Close() // nothing was written through it
+		b.dir = nil
+	}
+}
+
+// close removes the users that open transactions have left. The storage is closed.
+func (b *bulkSync) close() { b.release(b.users) }
+
+// flushed records a Flush.
+func (b *bulkSync) flushed() { b.stagedBefore.Store(b.staged.Swap(0)) }
+
+// sync makes the file system durable, and returns the blob directory. The caller is a user.
+func (b *bulkSync) sync() (fs.FileInfo, error) {
+	b.mu.Lock()
+	dir, info := b.dir, b.info
+	b.mu.Unlock()
+	defer b.unsynced.Add(-b.unsynced.Load())
+	return info, b.syncFS(dir)
+}
+
+// beginBulk returns the blob directory if the next blob of t may be staged in bulk, or else nil. The
+// caller must then pass it to endBulk.
+func (t *txn) beginBulk() fs.FileInfo {
+	if !t.meta.Deferred || !t.s.blobs.sync || t.s.enter() != nil {
+		return nil
+	}
+	defer t.s.calls.Done()
+	return t.s.blobs.bulk.acquire(t.s.blobs.path)
+}
+
+// endBulk returns f as a bulk blob. It returns nil if f is nil, or not on the file system of dir.
+func (t *txn) endBulk(dir fs.FileInfo, oid storage.OID, f *os.File) *bulkBlob {
+	if dir == nil || t.s.enter() != nil {
+		return nil
+	}
+	defer t.s.calls.Done()
+	if f != nil {
+		if info, err := f.Stat(); err == nil && osfile.SameDevice(dir, info) {
+			blob := &bulkBlob{oid: oid, temp: f.Name(), bytes: info.Size() + blobOverhead}
+			t.s.blobs.bulk.unsynced.Add(blob.bytes)
+			return blob
+		}
+	}
+	t.s.blobs.bulk.release(1)
+	return nil
+}
+
+// releaseBulk must be called for a staged blob that is dropped.
+func (t *txn) releaseBulk(b *stagedBlob) {
+	if b.bulk != nil && t.s.enter() == nil { // otherwise Close releases it
+		defer t.s.calls.Done()
+		t.s.blobs.bulk.release(1)
+	}
+}
+
+// nameLater leaves the bulk blobs of a finishing transaction to the next syncDeferred. d may be nil.
+func (d *blobDir) nameLater(p *pending) {
+	if len(p.t.blobs) == 0 {
+		return
+	}
+	q := &d.deferred
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, staged := range p.t.blobs {
+		if b := staged.bulk; b != nil && b.final != "" { // otherwise a later change has replaced it
+			if q.unnamed == nil {
+				q.unnamed = make(map[string]struct{})
+			}
+			staged.installed, q.unnamed[b.final] = true, struct{}{}
+			q.blobs = append(q.blobs, b)
+			q.blobBytes.Add(b.bytes)
+		}
+	}
+}
+
+// backlog returns the bytes of the bulk blobs that wait for the next round. d may be nil.
+func (d *blobDir) backlog() int64 {
+	if d == nil {
+		return 0
+	}
+	return d.deferred.blobBytes.Load()
+}
+
+// nameBlobs takes the first two steps for bulk blobs.
+func (d *blobDir) nameBlobs(blobs []*bulkBlob) error {
+	if _, err := d.bulk.sync(); err != nil {
+		return err
+	}
+	for _, b := range blobs {
+		move := func() error { return d.move(b.temp, b.final) }
+		err := move()
+		if isMissing(err) { // a pack has removed the empty directory
+			err = d.place(b.oid, true, move)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	d.deferred.mu.Lock()
+	defer d.deferred.mu.Unlock()
+	for _, b := range blobs {
+		delete(d.deferred.unnamed, b.final)
+	}
+	return nil
+}
+
+// awaitName returns when the blob of a finished transaction, if there is one, is at path.
+func (d *blobDir) awaitName(path string) error {
+	d.deferred.mu.Lock()
+	_, unnamed := d.deferred.unnamed[path]
+	d.deferred.mu.Unlock()
+	if !unnamed {
+		return nil
+	}
+	if err := d.syncDeferred(); err != nil {
+		return errors.New(err.Error()) // it must not pass for a missing blob
+	}
+	return nil
+}

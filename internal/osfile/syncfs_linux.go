@@ -1,0 +1,55 @@
+package osfile
+
+import (
+	"fmt"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// SyncFS makes everything on the file system of dir durable. It fails if any write there has failed
+// since dir was opened, provided that [CanSyncFS] allows it.
+func SyncFS(dir *os.File) error {
+	if err := unix.Syncfs(int(dir.Fd())); err != nil {
+		return os.NewSyscallError("syncfs", err)
+	}
+	// Before Linux 5.17, syncfs ignores a failed journal. Without a journal, ext4 writes its metadata
+	// after it has flushed the disk's cache.
+	return dir.Sync()
+}
+
+// CanSyncFS reports whether [SyncFS] can replace the fsyncs of the files below dir, and would wait for
+// at most maxDirty bytes. The kernel counts those only for the whole machine.
+//
+// Linux reports failed writes to syncfs since 5.8. FUSE, network file systems and ZFS may not pass it
+// on, or not report its errors.
+func CanSyncFS(dir *os.File, maxDirty int64) bool {
+	switch fileSystemOf(dir) {
+	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC:
+	default:
+		return false
+	}
+	var name unix.Utsname
+	if unix.Uname(&name) != nil {
+		return false
+	}
+	meminfo, err := os.ReadFile("/proc/meminfo")
+	return err == nil && allowsSyncFS(unix.ByteSliceToString(name.Release[:]), string(meminfo), maxDirty)
+}
+
+func allowsSyncFS(release, meminfo string, maxDirty int64) bool {
+	var major, minor int
+	if _, err := fmt.Sscanf(release, "%d.%d", &major, &minor); err != nil || major < 5 || major == 5 && minor < 8 {
+		return false
+	}
+	for _, key := range []string{"\nDirty:", "\nWriteback:"} {
+		var kB int64
+		_, value, _ := strings.Cut(meminfo, key)
+		if _, err := fmt.Sscanf(value, "%d kB", &kB); err != nil {
+			return false
+		}
+		maxDirty -= kB << 10
+	}
+	return maxDirty >= 0
+}
