@@ -13,12 +13,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"reflect"
 	"slices"
 
 	"github.com/hashicorp/go-multierror"
 
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -53,31 +55,49 @@ func InUse[R Replica](ctx context.Context, env Env, r R, others []R, oids []stor
 }
 
 // referenced returns the objects among oids to which a current record of r refers. It returns all
-// of them if they include the root object, or if a record cannot be parsed.
+// of them if they include the root object, or if a current record cannot be parsed. It reads the log,
+// because loads in oid order would be random reads (rule N3).
 func referenced[R Replica](ctx context.Context, env Env, r R, referrer storage.Referrer, oids []storage.OID,
 	visit func(*storage.Record) error) ([]storage.OID, error) {
 	if oids[0] == 0 {
 		return oids, nil
 	}
-	unparsable := errors.New("cannot parse the references of a record")
-	found := make(map[storage.OID]bool)
-	survey := Survey[R]{Env: env, LoadsOnly: true} // an inventory has no data
-	err := survey.Walk(ctx, []R{r}, 0, func(row Row) error {
-		refs, err := referrer.RefersTo(row.Data())
+	missing := func(oid storage.OID) bool {
+		_, found := slices.BinarySearch(oids, oid)
+		return found
+	}
+	// The objects whose latest record so far refers to one of oids, or cannot be parsed.
+	referrers, unparsable := make(map[storage.OID][]storage.OID), make(map[storage.OID]bool)
+	log := deadline.Wrap(r.Storage(), env.ReadTimeout).Iterate(loadhint.IgnoreBlobs(ctx), 0, storage.MaxTID)
+	for txn, err := range log {
 		if err != nil {
-			return unparsable
+			return nil, failure(r.Name(), err)
 		}
-		for _, oid := range refs {
-			if _, missing := slices.BinarySearch(oids, oid); missing {
-				found[oid] = true
+		for record, err := range txn.Records {
+			if err != nil {
+				return nil, failure(r.Name(), err)
+			}
+			delete(referrers, record.OID)
+			delete(unparsable, record.OID)
+			if record.Data == nil {
+				continue
+			}
+			if refs, err := referrer.RefersTo(record.Data); err != nil {
+				unparsable[record.OID] = true
+			} else if slices.ContainsFunc(refs, missing) {
+				referrers[record.OID] = refs
+			}
+			if err := visit(&record); err != nil {
+				return nil, err
 			}
 		}
-		return visit(&storage.Record{OID: row.OID, TID: row.Objects[0].TID, Data: row.Data()})
-	})
-	if errors.Is(err, unparsable) {
+	}
+	if len(unparsable) > 0 {
 		return oids, nil
 	}
-	return slices.DeleteFunc(slices.Clone(oids), func(oid storage.OID) bool { return !found[oid] }), err
+	found := slices.Concat(slices.Collect(maps.Values(referrers))...)
+	slices.Sort(found)
+	return slices.DeleteFunc(slices.Compact(found), func(oid storage.OID) bool { return !missing(oid) }), nil
 }
 
 // Except returns oids without the members of others, which must be in ascending order.

@@ -73,8 +73,9 @@ type zeoLike struct {
 
 func TestInUseDistinguishesLossFromGarbage(t *testing.T) {
 	t.Parallel()
-	root, live, garbage := put(1, 0, "root", 1), put(2, 1, "live"), put(3, 2, "garbage")
-	whole, lacking := newLog(t, root, live, garbage), newLog(t, root)
+	live, garbage := put(2, 1, "live"), put(3, 2, "garbage")
+	old, root := put(1, 0, "root", 1, 2), put(4, 0, "root", 1) // only the current revision counts
+	whole, lacking := newLog(t, old, live, garbage, root), newLog(t, old, root)
 	for name, c := range map[string]struct {
 		other storage.Storage
 		want  []storage.OID
@@ -83,7 +84,7 @@ func TestInUseDistinguishesLossFromGarbage(t *testing.T) {
 		"references are followed":           {zeoLike{whole, whole, whole}, []storage.OID{1}},
 	} {
 		all := replicas(zeoLike{lacking, lacking, lacking}, c.other)
-		got, err := compare.InUse(t.Context(), env{}, all[0], all[1:], []storage.OID{1, 2}, tid(3), func(*storage.Record) error { return nil })
+		got, err := compare.InUse(t.Context(), env{}, all[0], all[1:], []storage.OID{1, 2}, tid(4), func(*storage.Record) error { return nil })
 		if err != nil || !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, %v; want %v", name, got, err, c.want)
 		}
