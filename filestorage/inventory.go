@@ -16,7 +16,7 @@ import (
 var _ inventory.Taker = (*Storage)(nil)
 
 // fileInventory implements inventory.Inventory. It sees each record once, in file order, from its
-// own scan or from any logReader that happens to be at its position. It needs about 6.5 bytes per
+// own scan or from any logReader that happens to be at its position. It needs about 3.3 bytes per
 // object, and 16 per transaction that holds a current record.
 //
 // A commit only moves an index entry forward. An entry that points before the inventory's position
@@ -31,7 +31,7 @@ type fileInventory struct {
 	mu      sync.Mutex      // guards the fields below; taken before Storage.mu, and never held during I/O
 	txn     int64           // position of the transaction that is being read
 	next    int64           // position of its next record, or txn before the first one
-	seen    *oidindex.Index // for each object, the seen flags and the checksum instead of a position
+	seen    *oidindex.Index // see sighting
 	txns    []txnStart      // the transactions in which a record was confirmed
 	damaged bool            // the scan has stopped at a defect
 }
@@ -41,14 +41,39 @@ type txnStart struct {
 	tid storage.TID
 }
 
-// The values in fileInventory.seen.
+// sighting is what the log has shown of an object so far. Two of them, for adjacent oids, take the
+// place of one position in fileInventory.seen.
+type sighting struct {
+	state uint32 // of its last record
+	then  bool   // the object existed at fileInventory.then
+}
+
+// The states of a sighting.
 const (
-	seenAny       = 1 << iota // an index cannot hold 0
-	seenConfirmed             // the index pointed to the last record that was seen
-	seenDeleted               // that record is a deletion
-	seenThen                  // the object existed at fileInventory.then
-	seenSumShift  = iota
+	unconfirmed       = iota // the index did not point to the record
+	confirmedDeletion        // it did, and the record is a deletion
+	confirmedData            // it did; the record's inventory.Entry.Sum is added to this value
+
+	sightingBits = 24
+	sightingThen = 1 << (sightingBits - 1)
 )
+
+func (v *fileInventory) sightingOf(oid storage.OID) sighting {
+	bits := v.seen.Get(oid/2) >> (oid % 2 * sightingBits)
+	return sighting{state: uint32(bits & (sightingThen - 1)), then: bits&sightingThen != 0}
+}
+
+func (v *fileInventory) setSighting(oid storage.OID, s sighting) {
+	bits, shift := int64(s.state), oid%2*sightingBits
+	if s.then {
+		bits |= sightingThen
+	}
+	if pair := v.seen.Get(oid/2)&^((1<<sightingBits-1)<<shift) | bits<<shift; pair != 0 {
+		v.seen.Set(oid/2, pair)
+	} else {
+		v.seen.Remove(oid / 2)
+	}
+}
 
 // TakeInventory lets a mirror compare the current objects of its backends with one sequential read
 // of each file. It is not meant for other callers.
@@ -98,7 +123,7 @@ func (r *logReader) sawTransaction(h txnHeader) {
 func (r *logReader) sawRecord(h txnHeader, rec recordHeader, data []byte) {
 	for _, v := range r.s.openInventories() {
 		if v.appliesTo(&r.view) {
-			v.add(h, rec, inventory.Sum(0, data), data == nil)
+			v.add(h, rec, inventory.Checksum(0).Add(data), data == nil)
 		}
 	}
 }
@@ -113,7 +138,7 @@ func (v *fileInventory) enter(h txnHeader) {
 }
 
 // add checks a record against the index, if it is the next one.
-func (v *fileInventory) add(h txnHeader, rec recordHeader, sum uint32, deleted bool) {
+func (v *fileInventory) add(h txnHeader, rec recordHeader, sum inventory.Checksum, deleted bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.txn != h.pos || max(v.next, h.records()) != rec.pos {
@@ -125,21 +150,19 @@ func (v *fileInventory) add(h txnHeader, rec recordHeader, sum uint32, deleted b
 	v.s.mu.RLock()
 	current := !v.s.closed && v.s.index.Get(rec.oid) == rec.pos
 	v.s.mu.RUnlock()
-	var seen int64
+	seen := sighting{state: unconfirmed, then: !deleted}
 	if h.tid > v.then {
-		seen = v.seen.Get(rec.oid) & seenThen
-	} else if !deleted {
-		seen = seenThen
+		seen.then = v.sightingOf(rec.oid).then
 	}
 	if current {
-		if seen |= seenConfirmed | int64(sum)<<seenSumShift; deleted {
-			seen |= seenDeleted
+		if seen.state = confirmedData + sum.Sum(); deleted {
+			seen.state = confirmedDeletion
 		}
 		if n := len(v.txns); n == 0 || v.txns[n-1].pos != h.pos {
 			v.txns = append(v.txns, txnStart{h.pos, h.tid})
 		}
 	}
-	v.seen.Set(rec.oid, seen|seenAny)
+	v.setSighting(rec.oid, seen)
 }
 
 // position returns where the scan continues. ok is false if it cannot.
@@ -206,13 +229,13 @@ func (v *fileInventory) scanBatch(r *logReader, h txnHeader, pos int64) (int64, 
 					return nil, err
 				}
 			}
-			sum := inventory.Sum(0, out.Data)
+			sum := inventory.Checksum(0).Add(out.Data)
 			for at, end := rec.data(), rec.data()+rec.size; at < end; at += windowSize {
 				b, err := r.w.at(at, int(min(end-at, windowSize)))
 				if err != nil {
 					return nil, err
 				}
-				sum = inventory.Sum(sum, b)
+				sum = sum.Add(b)
 			}
 			v.add(h, rec, sum, rec.size == 0 && out.Data == nil)
 			pos = rec.next()
@@ -233,6 +256,9 @@ func (v *fileInventory) List(ctx context.Context, from storage.OID, limit invent
 		}
 		if err != nil {
 			return nil, err
+		}
+		if entries == nil && len(oids) == oidBatch {
+			entries = make([]inventory.Entry, 0, inventory.MaxListed)
 		}
 		for _, oid := range oids {
 			e := v.entry(oid)
@@ -273,16 +299,17 @@ func (v *fileInventory) entry(oid storage.OID) inventory.Entry {
 	if v.s.closed || !v.appliesTo(&now) {
 		return e
 	}
-	pos, seen := v.s.index.Get(oid), v.seen.Get(oid)
+	pos, seen := v.s.index.Get(oid), v.sightingOf(oid)
 	if pos >= v.next {
 		return e
 	}
-	if e.Then = inventory.Absent; seen&seenThen != 0 {
+	if e.Then = inventory.Absent; seen.then {
 		e.Then = inventory.Present
 	}
 	after, _ := slices.BinarySearchFunc(v.txns, pos, func(t txnStart, pos int64) int { return cmp.Compare(t.pos, pos) })
-	if seen&seenConfirmed != 0 && after > 0 {
-		e.TID, e.Sum, e.Deleted, e.Scanned = v.txns[after-1].tid, uint32(seen>>seenSumShift), seen&seenDeleted != 0, true
+	if seen.state != unconfirmed && after > 0 {
+		e.TID, e.Deleted, e.Scanned = v.txns[after-1].tid, seen.state == confirmedDeletion, true
+		e.Sum = max(seen.state, confirmedData) - confirmedData
 	}
 	return e
 }

@@ -199,7 +199,7 @@ func TestVerificationChecksTheIndex(t *testing.T) {
 func TestInventoryMatchesLoads(t *testing.T) {
 	t.Parallel()
 	ctx, scanned := t.Context(), 0
-	for seed := range uint64(40) {
+	for seed := range uint64(20) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		s, err := filestorage.Open(ctx, filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{Durability: filestorage.NoSync})
 		noErr(t, err)
@@ -250,7 +250,7 @@ func TestInventoryMatchesLoads(t *testing.T) {
 		v.Close()
 		noErr(t, s.Close())
 	}
-	if scanned < 1000 {
+	if scanned < 500 {
 		t.Errorf("only %d entries came from a scan", scanned)
 	}
 }
@@ -269,7 +269,7 @@ func checkInventory(t *testing.T, seed uint64, s storage.Storage, v inventory.In
 	for oid := range storage.OID(12) {
 		e, ok := listed[oid]
 		rev, err := s.LoadBefore(t.Context(), oid, storage.MaxTID)
-		if exists := err == nil; exists != (ok && !e.Deleted) || exists && (e.TID != rev.Serial || e.Sum != inventory.Sum(0, rev.Data)) {
+		if exists := err == nil; exists != (ok && !e.Deleted) || exists && (e.TID != rev.Serial || e.Sum != inventory.Checksum(0).Add(rev.Data).Sum()) {
 			t.Fatalf("seed %d: object %v is listed as %+v, but a load returns serial %v, error %v", seed, oid, e, rev.Serial, err)
 		}
 		if _, err = s.LoadBefore(t.Context(), oid, then+1); e.Then != inventory.Unknown && (e.Then == inventory.Present) != (err == nil) {

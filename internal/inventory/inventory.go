@@ -47,13 +47,13 @@ type Scanned struct {
 }
 
 // MaxListed is the most entries that one call of [Inventory.List] returns.
-const MaxListed = 1 << 14
+const MaxListed = 1 << 13
 
 // Entry describes the current record of an object.
 type Entry struct {
 	OID     storage.OID
 	TID     storage.TID
-	Sum     uint32 // see [Sum]
+	Sum     uint32 // of the data; see [Checksum]
 	Read    uint32 // the bytes of data that were read to list it
 	Deleted bool
 	Scanned bool // the record is the last one of its object in the log, and was not loaded
@@ -70,13 +70,23 @@ const (
 	Present
 )
 
-// Sum continues the checksum of a record's data, which starts at 0. It is a CRC-32C, and part of the
-// protocol between hosts.
-func Sum(sum uint32, data []byte) uint32 {
-	return crc32.Update(sum, crc32.MakeTable(crc32.Castagnoli), data) // the table is built only once
+// Checksum is the running CRC-32C of a record's data. The zero value is that of no data.
+type Checksum uint32
+
+// Sums is the number of different results of [Checksum.Sum]. They are short, because an inventory holds
+// one for each object. They only have to show that a load returns a record of the log, whose contents a
+// verification compares by SHA-256.
+const Sums = 1<<23 - 15 // a prime
+
+// Add continues the checksum.
+func (c Checksum) Add(data []byte) Checksum {
+	return Checksum(crc32.Update(uint32(c), crc32.MakeTable(crc32.Castagnoli), data)) // the table is built only once
 }
+
+// Sum returns the value for [Entry.Sum]. Its computation is part of the protocol between hosts.
+func (c Checksum) Sum() uint32 { return uint32(c) % Sums }
 
 // Loaded returns the entry of a record that was loaded.
 func Loaded(r storage.Record) Entry {
-	return Entry{OID: r.OID, TID: r.TID, Sum: Sum(0, r.Data), Read: uint32(min(int64(len(r.Data)), 1<<32-1)), Deleted: r.Data == nil}
+	return Entry{OID: r.OID, TID: r.TID, Sum: Checksum(0).Add(r.Data).Sum(), Read: uint32(min(int64(len(r.Data)), 1<<32-1)), Deleted: r.Data == nil}
 }
