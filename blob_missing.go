@@ -61,11 +61,11 @@ func publicLostBlobs(l *verify.BlobList) *LostBlobs {
 
 // anyBlob returns r, a record of s, with a blob that is opened on another backend if s lacks it. If
 // no backend has it, opening calls lost, unless that is nil, and returns a *NotFoundError.
-func (s *session) anyBlob(ctx context.Context, r Record, lost func()) Record {
-	open := r.OpenBlob
+func (s *session) anyBlob(ctx context.Context, r Record, lost func(compare.BlobID)) Record {
+	open, id := r.OpenBlob, compare.BlobID{OID: r.OID, TID: r.TID} // capturing r would allocate for each record
 	if class := s.m.hiddenBlobs.Class(r.Data); class != nil && !loadhint.IgnoresBlobs(ctx) {
 		if open == nil && s.othersHaveBlob(ctx, r, class) {
-			open = func(context.Context) (io.ReadCloser, error) { return nil, &NotFoundError{OID: r.OID, Serial: r.TID} }
+			open = func(context.Context) (io.ReadCloser, error) { return nil, &NotFoundError{OID: id.OID, Serial: id.TID} }
 		}
 		if open != nil {
 			class.Found()
@@ -79,15 +79,15 @@ func (s *session) anyBlob(ctx context.Context, r Record, lost func()) Record {
 		if !errtype.Is[*NotFoundError](err) {
 			return blob, err
 		}
-		s.m.verifier.SuspectBlob(compare.BlobID{OID: r.OID, TID: r.TID})
-		blob, conclusive, otherErr := s.m.blobElsewhere(ctx, s.m.view.Load(), s, r.OID, r.TID)
+		s.m.verifier.SuspectBlob(id)
+		blob, conclusive, otherErr := s.m.blobElsewhere(ctx, s.m.view.Load(), s, id.OID, id.TID)
 		switch {
 		case blob != nil:
 			return blob, nil
 		case !conclusive: // the backend that failed may have it
 			return nil, otherErr
 		case lost != nil:
-			lost()
+			lost(id)
 		}
 		return nil, err
 	}

@@ -180,14 +180,14 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, each time.Duration, bytes *int64, lost *verify.BlobList) error {
 	var size int64
 	var sourceErr error
-	counted := *txn
+	counted, noteLost := *txn, func(id compare.BlobID) { lost.Append(id) }
 	counted.Records = func(yield func(Record, error) bool) {
 		for rec, err := range txn.Records {
 			if err != nil {
 				sourceErr = &iterationError{source, err}
 			}
 			size += int64(len(rec.Data))
-			if !yield(source.anyBlob(ctx, rec, func() { lost.Append(compare.BlobID{OID: rec.OID, TID: rec.TID}) }), err) {
+			if !yield(source.anyBlob(ctx, rec, noteLost), err) {
 				return
 			}
 		}

@@ -87,15 +87,15 @@ func (s *Storage) Reserve(ctx context.Context, voter storage.Storage, plans []st
 	return storage.Reservation{Rejected: rejected, Last: last, Release: func() { s.reserved.count.Add(-1) }}, nil
 }
 
-// pathCheckValidity is how long votes rely on an earlier checkPath while space is reserved.
+// pathCheckValidity is how long votes rely on an earlier checkPath.
 // It is about one fsync, during which the file can be removed unnoticed in any case.
 const pathCheckValidity = time.Millisecond
 
-// checkBeforeVote is checkFileIntact, except that it shares a recent check of the path while space
-// is reserved: prepared transactions vote right after their Reserve. The caller holds the commit
-// lock.
-func (s *Storage) checkBeforeVote() error {
-	if s.reserved.count.Load() > 0 && time.Since(s.reserved.pathChecked) < pathCheckValidity {
+// checkBeforeVote is checkFileIntact, except that votes in quick succession share a recent check of the
+// path: those of deferred transactions, and those of prepared ones, which follow their Reserve. The
+// caller holds the commit lock.
+func (s *Storage) checkBeforeVote(deferred bool) error {
+	if (deferred || s.reserved.count.Load() > 0) && time.Since(s.reserved.pathChecked) < pathCheckValidity {
 		return s.checkTail()
 	}
 	return s.checkFileIntact()

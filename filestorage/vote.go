@@ -183,7 +183,7 @@ func (t *txn) prepare(ctx context.Context) (*pending, storage.TID, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	if err := s.checkBeforeVote(); err != nil {
+	if err := s.checkBeforeVote(t.meta.Deferred); err != nil {
 		return nil, 0, err
 	}
 	if err := t.chooseTID(last); err != nil {

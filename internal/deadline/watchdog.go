@@ -20,9 +20,13 @@ type Watchdog struct {
 	outer  *Progress // of the enclosing call, to which each step is progress; may be nil
 	own    *Progress // of the steps
 
+	// A log has a step for each record, so steps leave the timer running, and timedOut corrects it.
 	mu      sync.Mutex        // guards the fields below
 	timer   *pausetimer.Timer // nil until the first Arm
-	step    int               // odd while armed
+	running bool              // timedOut will be called
+	armed   bool
+	later   bool          // the step began after the timer was set
+	began   time.Duration // of that step, since own.start
 	expired bool
 }
 
@@ -43,12 +47,15 @@ func watch(parent context.Context, p Policy) (context.Context, *Watchdog) {
 func (w *Watchdog) Arm() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.step |= 1
-	if w.timer == nil {
+	switch w.armed, w.later = true, w.running; {
+	case w.running:
+		w.began = time.Since(w.own.start)
+	case w.timer == nil:
 		w.timer = pausetimer.AfterFunc(w.policy.Timeout, w.timedOut)
-	} else {
+	default:
 		w.timer.Reset(w.policy.Timeout)
 	}
+	w.running = true
 }
 
 // Disarm ends a step. The watchdog cannot expire until it is armed again.
@@ -56,16 +63,18 @@ func (w *Watchdog) Disarm() {
 	w.outer.Report(0)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.step = (w.step | 1) + 1
-	if w.timer != nil {
-		w.timer.Stop()
-	}
+	w.armed = false
 }
 
 // Stop disarms the watchdog and cancels its context.
 func (w *Watchdog) Stop() {
 	w.Disarm()
 	w.cancel()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.timer != nil && w.timer.Stop() {
+		w.running = false
+	}
 }
 
 // Expired reports whether the watchdog has canceled its context because a step took too long.
@@ -76,19 +85,37 @@ func (w *Watchdog) Expired() bool {
 	return w.expired && w.parent.Err() == nil
 }
 
+// overdueLocked reports whether a step has used up its timeout. Otherwise it sets the timer for the rest
+// of the step, if there is one. paused is the time in which the process did not run.
+func (w *Watchdog) overdueLocked(paused time.Duration) bool {
+	if !w.armed {
+		w.running = false
+		return false
+	}
+	left := w.policy.Timeout - max(0, time.Since(w.own.start)-w.began-paused)
+	if !w.later || left <= 0 {
+		return true
+	}
+	w.later = false
+	w.timer.Reset(left)
+	return false
+}
+
 // timedOut cancels the context, unless the policy grants the step more time.
 func (w *Watchdog) timedOut() {
 	w.mu.Lock()
-	step := w.step
+	paused := w.timer.Paused()
+	silent := w.own.Remaining(paused) <= 0
+	overdue := w.overdueLocked(paused)
+	w.later = false
 	w.mu.Unlock()
-	if step%2 == 0 {
+	if !overdue {
 		return
 	}
-	paused := w.timer.Paused()
-	busy := w.own.Remaining(paused) <= 0 && w.policy.Remote != nil && w.policy.Remote.Check(w.ctx) == nil
+	busy := silent && w.policy.Remote != nil && w.policy.Remote.Check(w.ctx) == nil
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.step != step { // the step ended during the check
+	if !w.overdueLocked(0) { // the step ended during the check
 		return
 	}
 	more := w.own.Remaining(0)
@@ -100,7 +127,7 @@ func (w *Watchdog) timedOut() {
 		w.timer.Reset(more)
 		return
 	}
-	w.expired = true
+	w.expired, w.running = true, false
 	w.cancel()
 }
 
