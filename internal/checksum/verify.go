@@ -23,7 +23,10 @@ func IsVerifying(ctx context.Context) bool {
 	return ok
 }
 
-// Honored reports whether a storage has called [IsVerifying] with ctx. A remote one does not.
+// Requested is like [IsVerifying], but does not oblige the caller.
+func Requested(ctx context.Context) bool { return ctx.Value(verifyKey{}) != nil }
+
+// Honored reports whether a storage has called [IsVerifying] with ctx. A ZEO client does not.
 func Honored(ctx context.Context) bool {
 	honored, ok := ctx.Value(verifyKey{}).(*atomic.Bool)
 	return ok && honored.Load()

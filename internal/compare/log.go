@@ -3,6 +3,7 @@ package compare
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -70,7 +71,7 @@ func LastCommonKnown(ctx context.Context, target, source storage.Storage, throug
 	}
 	search := forkSearch{logPair: p, through: through, known: known}
 	if !full {
-		search.filter = WithoutBlobs
+		search.filter, ctx = WithoutBlobs, loadhint.IgnoreBlobs(ctx)
 	}
 	for span := storage.TID(0); ; span = max(firstWindow, span*windowGrowth) {
 		from := storage.TID(1)

@@ -41,7 +41,7 @@ func PackHorizon(ctx context.Context, s storage.Storage) (storage.TID, error) {
 		}
 	}
 	horizon := storage.TID(0)
-	for txn, err := range s.Iterate(ctx, start, end) {
+	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), start, end) {
 		if err != nil {
 			return 0, err
 		}
@@ -56,7 +56,7 @@ func PackHorizon(ctx context.Context, s storage.Storage) (storage.TID, error) {
 // FirstFrom returns the first transaction of s in the given range, or 0 if there is none, and
 // reports whether it is packed.
 func FirstFrom(ctx context.Context, s storage.Storage, from, through storage.TID) (tid storage.TID, packed bool, err error) {
-	for txn, err := range s.Iterate(ctx, from, through) {
+	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), from, through) {
 		if err != nil {
 			return 0, false, err
 		}

@@ -10,6 +10,7 @@ import (
 	"net"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -110,6 +111,21 @@ func TestClusterProtocol(t *testing.T) {
 	}
 	got("TruncateAfter")(can[raidstorage.Truncater](t, s).TruncateAfter(ctx, 5, 7))
 
+	// The log of a host that offers no streams is read through the ZEO protocol.
+	older := opts
+	older.Client.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+		nc, err := wire.dial(ctx, network, address)
+		return &withoutCapability{Conn: nc, name: "log"}, err
+	}
+	streamed := len(contents(t, s))
+	must(t, s.Close())
+	s, err = cluster.Borrow(ctx, older)
+	must(t, err)
+	defer s.Close()
+	if n := len(contents(t, s)); n != streamed {
+		t.Errorf("the log has %d entries without a stream, and %d with one", n, streamed)
+	}
+
 	stale, unknown := opts, opts
 	stale.Term, unknown.Member = 56, "main/no such"
 	if _, err := cluster.Borrow(ctx, stale); !reflect.DeepEqual(err, &raidstorage.DeposedError{Term: 56, Newest: 57}) {
@@ -119,6 +135,33 @@ func TestClusterProtocol(t *testing.T) {
 		t.Error("an unknown backend was opened")
 	}
 	keep(t, "wire", wire.listing(t))
+}
+
+// withoutCapability is a leader's connection that removes one capability from the host's offer.
+type withoutCapability struct {
+	net.Conn
+	name    string
+	line    []byte // the unread part of a line of the handshake
+	offered bool
+}
+
+func (c *withoutCapability) Read(p []byte) (int, error) {
+	if len(c.line) == 0 && c.offered {
+		return c.Conn.Read(p)
+	}
+	if len(c.line) == 0 {
+		var line []byte
+		for one := make([]byte, 1); one[0] != '\n'; line = append(line, one...) {
+			if _, err := io.ReadFull(c.Conn, one); err != nil {
+				return 0, err
+			}
+		}
+		words := slices.DeleteFunc(strings.Fields(string(line)), func(word string) bool { return word == c.name })
+		c.line, c.offered = []byte(strings.Join(words, " ")+"\n"), words[0] == "ok"
+	}
+	n := copy(p, c.line)
+	c.line = c.line[n:]
+	return n, nil
 }
 
 func can[C any](t *testing.T, s raidstorage.Storage) C {

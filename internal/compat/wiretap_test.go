@@ -158,7 +158,7 @@ func (w *wiretap) listCalls(t *testing.T, leader, host *bytes.Buffer) {
 	var calls []string
 	for leader.Len() > 0 {
 		verb, fields := nextMessage(t, leader)
-		if verb != "told" && verb != "stop" {
+		if verb != "told" && verb != "stop" && verb != "more" {
 			calls = append(calls, verb)
 		}
 		for _, field := range fields {
@@ -214,7 +214,9 @@ func nextMessage(t *testing.T, b *bytes.Buffer) (verb string, fields []string) {
 			}
 		}
 	}
-	b.Next(head.Size)
+	if b.Next(head.Size); head.Say == "data" { // it holds tids from the clock, and may be split anywhere
+		return head.Say, nil
+	}
 	if data := rest[:len(rest)-b.Len()]; len(data) > 0 {
 		fields = append(fields, fmt.Sprintf("followed by %x", data))
 	}

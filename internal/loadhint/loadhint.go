@@ -13,6 +13,7 @@ type (
 	streamKey   struct{}
 	replicaKey  struct{}
 	noBlobsKey  struct{}
+	headersKey  struct{}
 )
 
 // Optional marks loads whose result the caller can do without. A storage should answer them from
@@ -32,6 +33,15 @@ func IgnoreBlobs(ctx context.Context) context.Context {
 
 // IgnoresBlobs reports whether ctx descends from [IgnoreBlobs].
 func IgnoresBlobs(ctx context.Context) bool { return ctx.Value(noBlobsKey{}) != nil }
+
+// HeadersOnly marks iterations whose caller does not use Transaction.Records. A remote storage then
+// sends no records in advance.
+func HeadersOnly(ctx context.Context) context.Context {
+	return context.WithValue(ctx, headersKey{}, true)
+}
+
+// ReadsHeadersOnly reports whether ctx descends from [HeadersOnly].
+func ReadsHeadersOnly(ctx context.Context) bool { return ctx.Value(headersKey{}) != nil }
 
 // ErrWouldWait refuses an optional load. It is not a fault of the storage.
 const ErrWouldWait = refusal("optional load: the record is not in memory")

@@ -22,6 +22,7 @@ type client struct {
 	offer    atomic.Pointer[offer]
 	idle     chan *rpcConn // a connection kept for the next query
 	reserved reservations
+	streams  streamPool
 	// python2 is the Python version announced to the host. nonEmpty is set once the backend is
 	// known to hold a transaction, which fixes that version.
 	python2, nonEmpty atomic.Bool
@@ -64,7 +65,7 @@ var (
 )
 
 func newClient(o DialOptions) *client {
-	c := &client{opts: o, idle: make(chan *rpcConn, 1), subscribers: make(map[*subscriber]struct{})}
+	c := &client{opts: o, idle: make(chan *rpcConn, 1), streams: newStreamPool(), subscribers: make(map[*subscriber]struct{})}
 	c.reserved.conn = make(chan *rpcConn, 1)
 	c.reserved.conn <- nil
 	c.ctx, c.stop = context.WithCancel(context.Background())
@@ -202,9 +203,9 @@ func (c *client) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, err
 	return c.zeo.Load().Begin(ctx, meta)
 }
 
-// Iterate implements storage.Storage.
+// Iterate implements storage.Storage. It prefers a stream to the ZEO client; see log.go.
 func (c *client) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
-	return withProgress(ctx, c.markPython2(c.zeo.Load().Iterate(ctx, from, through)))
+	return withProgress(ctx, c.markPython2(c.iterate(ctx, logArgsOf(ctx, from, through))))
 }
 
 // UndoLog implements storage.Undoer.

@@ -152,6 +152,7 @@ const (
 	capPython2    = "python2"       // the backend holds a Python 2 database
 	capPipelining = "FinishStarter" // see session_pipeline.go
 	capDisk       = "disk"          // the host holds the data itself; it does not forward to a ZEO server
+	capReadLog    = "log"           // see log_host.go
 )
 
 // wireType is a Go type and its name on the wire.
@@ -178,7 +179,7 @@ func rpcCapabilities() []wireType {
 
 // offer returns the line that accepts a request for a session.
 func (g *grant) offer() string {
-	line := "ok " + g.id
+	line := "ok " + g.id + " " + capReadLog
 	for _, c := range rpcCapabilities() {
 		if g.session.Supports(c.typ) {
 			line += " " + c.name

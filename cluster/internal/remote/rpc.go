@@ -44,6 +44,10 @@ const (
 	msgCancel         = "stop"
 	msgCallback       = "ask"
 	msgCallbackResult = "told"
+	msgData           = "data" // see stream.go
+	msgCredit         = "more"
+
+	opReadLog = "read log" // only to hosts that offer capReadLog
 
 	opTruncate = "truncate"
 
@@ -86,6 +90,7 @@ type message struct {
 	lists   [][]storage.OID
 	Size    int `json:"size,omitempty"` // the length of payload
 	payload []byte
+	Credit  int `json:"credit,omitempty"` // further bytes that the host may send in a stream
 }
 
 // newMessage returns a message with the given arguments or result, which may be nil.
@@ -201,6 +206,11 @@ func (c *rpcConn) receive() (m message, err error) {
 	}
 	if m.Size < 0 || m.Size > maxPayload {
 		return m, &storage.InvalidError{Op: "cluster port", Reason: fmt.Sprintf("message payload exceeds %d bytes", maxPayload)}
+	}
+	if m.Size <= maxChunk {
+		m.payload = make([]byte, m.Size)
+		_, err = io.ReadFull(c.in, m.payload)
+		return m, err
 	}
 	var body bytes.Buffer // grows with the data, not with the claimed size
 	_, err = io.CopyN(&body, c.in, int64(m.Size))

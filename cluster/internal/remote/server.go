@@ -358,7 +358,7 @@ func (s *Server) register(g *grant) *grant {
 }
 
 // maxRPCConns bounds the RPC connections of one session.
-const maxRPCConns = 16
+const maxRPCConns = 16 + maxStreams + maxIdleStreams
 
 // join accepts an RPC connection to an existing session.
 func (s *Server) join(e *Exporter, req request) (*grant, error) {

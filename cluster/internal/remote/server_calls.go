@@ -30,7 +30,8 @@ type rpcHandler struct {
 // rpcRequest is a message from the leader, with the context of the call that it belongs to.
 type rpcRequest struct {
 	message
-	ctx context.Context
+	ctx    context.Context
+	credit *credit // of the call, if it is a stream
 }
 
 // serveRPC executes calls until the connection ends or the session is revoked.
@@ -73,6 +74,7 @@ func (h *rpcHandler) readLoop(ctx context.Context) {
 	var call context.Context
 	call, h.cancelCall = context.WithCancel(ctx)
 	defer func() { h.cancelCall() }()
+	granted := newCredit(0)
 	for {
 		m, err := h.receive()
 		switch {
@@ -81,12 +83,16 @@ func (h *rpcHandler) readLoop(ctx context.Context) {
 		case m.Say == msgCancel:
 			h.cancelCall()
 			continue
+		case m.Say == msgCredit:
+			granted.add(m)
+			continue
 		case m.Say != msgCallbackResult: // a callback result belongs to the current call
 			h.cancelCall()
 			call, h.cancelCall = context.WithCancel(ctx)
+			granted = newCredit(m.Credit)
 		}
 		select {
-		case h.calls <- rpcRequest{m, call}:
+		case h.calls <- rpcRequest{m, call, granted}:
 		case <-ctx.Done():
 			return
 		}
@@ -139,6 +145,8 @@ func (h *rpcHandler) decide(ctx context.Context) error {
 // dispatch executes a call and returns the contents of its result.
 func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, err error) {
 	switch req.Say {
+	case opReadLog:
+		return nil, nil, h.sendLog(req)
 	case opTruncate:
 		return nil, nil, h.truncate(req)
 	case opRepairRecord, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:

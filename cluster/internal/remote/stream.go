@@ -1,0 +1,330 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A stream is a read-only RPC whose host sends bytes before the result (rule N3):
+//
+//	leader  {"say":"read log","with":{"From":5,"Through":9},"credit":65536}
+//	host    {"say":"data","size":65536}      followed by that many bytes
+//	leader  {"say":"more","credit":229376}   the host may send that many further bytes
+//	host    {"say":"done"}                   the end, or an error
+//
+// The leader grants credit as it consumes the bytes, which bounds its memory however slow it is.
+// The window starts small and grows, so that a caller that stops early wastes little of the host's
+// disk. That caller sends "stop", and the next call on the connection may follow at once.
+//
+// This file has the leader's side, and stream_host.go the host's.
+
+const (
+	// The window is the number of bytes that are granted but not consumed. The largest one fills a
+	// link of 200 MB/s with a round trip of 20 ms.
+	firstWindow  = 64 << 10
+	maxWindow    = 8 << 20
+	windowGrowth = 4
+
+	// maxStreams bounds the open streams of a client, and maxIdleStreams the connections that it
+	// keeps for later ones.
+	maxStreams     = 12
+	maxIdleStreams = 4
+
+	// defaultCallTimeout is the default of zeoclient.Options.CallTimeout.
+	defaultCallTimeout = 30 * time.Second
+)
+
+// errNoStream reports that a stream could not be started. The caller uses the ZEO protocol instead,
+// which reconnects, or reports why the host is unavailable.
+var errNoStream = errors.Join(errors.New("no stream to the host"), errors.ErrUnsupported)
+
+// streamPool holds the connections of a client's streams.
+type streamPool struct {
+	open chan struct{} // a semaphore
+	idle chan *streamConn
+}
+
+func newStreamPool() streamPool {
+	return streamPool{open: make(chan struct{}, maxStreams), idle: make(chan *streamConn, maxIdleStreams)}
+}
+
+// streamConn is a connection that carries one stream after another. Closing the client closes it.
+type streamConn struct {
+	*rpcConn
+	offer      *offer // identifies the session
+	unregister func() bool
+	received   <-chan struct{} // closed when the latest stream has received its result; may be nil
+}
+
+func (c *streamConn) discard() {
+	c.unregister()
+	c.abort()
+}
+
+// stream is the leader's end of a stream. Only its receiver runs concurrently with the caller.
+type stream struct {
+	client *client
+	conn   *streamConn
+	ctx    context.Context
+	// wishes, if not nil, returns the arguments that accompany a grant of credit.
+	wishes func() any
+
+	chunk      []byte // the unread part of the current chunk
+	window     int
+	unconsumed int   // the granted bytes that have not been taken from the queue
+	err        error // ends the stream; io.EOF after a result without an error
+
+	wake chan struct{} // signals any change of the fields below, and the host's progress
+
+	mu      sync.Mutex // guards the fields below
+	queue   [][]byte
+	credit  int // the granted bytes that have not arrived
+	result  message
+	ended   error // like err, but the queue comes first
+	stopped bool  // the caller has closed the stream
+}
+
+// openStream calls op with a first window of the given size, and waits for the host's first bytes or
+// its result. The caller must close the stream.
+func (c *client) openStream(ctx context.Context, capability, op string, args any, window int) (*stream, error) {
+	m, err := newMessage(op, args)
+	if err != nil {
+		return nil, err
+	}
+	m.Credit = window
+	select {
+	case c.streams.open <- struct{}{}:
+	default:
+		return nil, errNoStream
+	}
+	s := &stream{client: c, ctx: ctx, window: window, unconsumed: window, credit: window, wake: make(chan struct{}, 1)}
+	if err = s.start(capability, m); err == nil {
+		err = s.fill()
+	}
+	if _, lost := errors.AsType[*noResponseError](err); lost || err != nil && s.conn == nil {
+		s.close()
+		return nil, cmp.Or(ctx.Err(), errNoStream)
+	}
+	return s, nil
+}
+
+// start sends the request m and starts the receiver.
+func (s *stream) start(capability string, m message) error {
+	c := s.client
+	if err := c.beginCall(s.ctx); err != nil {
+		return err
+	}
+	conn, err := c.streamConn(s.ctx, capability)
+	if err != nil {
+		c.calls.Done()
+		return err
+	}
+	previous, received := conn.received, make(chan struct{})
+	s.conn, conn.received = conn, received
+	s.send(m)
+	go func() {
+		defer c.calls.Done()
+		defer close(received)
+		if previous != nil {
+			<-previous
+		}
+		s.receive()
+	}()
+	return nil
+}
+
+// streamConn returns an idle connection to the current session, or a new one.
+func (c *client) streamConn(ctx context.Context, capability string) (*streamConn, error) {
+	offer := c.offer.Load()
+	for offer.has(capability) {
+		select {
+		case conn := <-c.streams.idle:
+			if conn.offer == offer {
+				return conn, nil
+			}
+			conn.discard()
+		default:
+			conn, err := withCall(ctx, c, func(ctx context.Context) (*rpcConn, error) { return c.dialRPC(ctx, capability) })
+			if err != nil {
+				return nil, err
+			}
+			return &streamConn{rpcConn: conn, offer: offer, unregister: context.AfterFunc(c.ctx, conn.abort)}, nil
+		}
+	}
+	return nil, errNoStream
+}
+
+// send sends m. The receiver reports a failure, after the data that has already arrived.
+func (s *stream) send(m message) {
+	if s.conn.send(m) != nil {
+		s.conn.abort()
+	}
+}
+
+// receive queues the host's messages until the result. It never waits for the caller, so that the
+// host's writes do not block and its silence is noticed.
+func (s *stream) receive() {
+	for ended := error(nil); ended == nil; {
+		m, err := s.conn.receive()
+		s.mu.Lock()
+		if s.credit -= len(m.payload); err == nil && s.credit < 0 {
+			err = errors.New("the host has exceeded its credit")
+		}
+		switch {
+		case err != nil:
+			ended = &noResponseError{errors.New(err.Error())} // neither a refusal nor io.EOF
+		case m.Say == msgResult:
+			s.result, ended = m, cmp.Or(m.Error.decode(), io.EOF)
+		case len(m.payload) > 0 && !s.stopped:
+			s.queue = append(s.queue, m.payload)
+		}
+		s.ended = ended
+		s.mu.Unlock()
+		if err != nil {
+			s.conn.abort()
+		}
+		if ended != nil || m.Say == msgData {
+			select {
+			case s.wake <- struct{}{}:
+			default:
+			}
+		}
+	}
+}
+
+// fill waits until s.chunk is not empty, or returns s.err.
+func (s *stream) fill() error {
+	for len(s.chunk) == 0 && s.err == nil {
+		s.mu.Lock()
+		if len(s.queue) > 0 {
+			s.chunk, s.queue[0], s.queue = s.queue[0], nil, s.queue[1:]
+		} else {
+			s.err = s.ended
+		}
+		s.mu.Unlock()
+		if s.unconsumed -= len(s.chunk); len(s.chunk) == 0 && s.err == nil {
+			s.grant()
+			s.err = s.await()
+		}
+	}
+	if len(s.chunk) > 0 {
+		return nil
+	}
+	if s.err != io.EOF && s.client.ctx.Err() != nil {
+		s.err = storage.ErrClosed
+	}
+	return s.err
+}
+
+// await waits for the host. Its heartbeats do not count: they continue while its disk hangs.
+func (s *stream) await() error {
+	timeout := cmp.Or(s.client.opts.Client.CallTimeout, defaultCallTimeout)
+	timer := pausetimer.NewTimer(timeout)
+	defer timer.Stop()
+	select {
+	case <-s.wake:
+		deadline.ProgressOf(s.ctx).Report(0)
+		storage.StillOpening(s.ctx)
+		return nil
+	case <-s.ctx.Done():
+		return s.ctx.Err()
+	case <-timer.C:
+		return &storage.LateError{After: timeout, Hint: "the backend's host responds, but makes no progress"}
+	}
+}
+
+// grant enlarges the window and renews the host's credit, once half of it is consumed.
+func (s *stream) grant() {
+	if s.unconsumed > s.window/2 {
+		return
+	}
+	s.window = min(s.window*windowGrowth, maxWindow)
+	more := s.window - s.unconsumed
+	s.unconsumed = s.window
+	s.mu.Lock()
+	s.credit += more
+	ended := s.ended != nil
+	s.mu.Unlock()
+	if ended {
+		return
+	}
+	var wishes any
+	if s.wishes != nil {
+		wishes = s.wishes()
+	}
+	m, _ := newMessage(msgCredit, wishes) // a plain struct
+	m.Credit = more
+	s.send(m)
+}
+
+// Read implements io.Reader. It returns io.EOF only if the host has reported success.
+func (s *stream) Read(p []byte) (int, error) {
+	if err := s.next(); err != nil {
+		return 0, err
+	}
+	n := copy(p, s.chunk)
+	s.chunk = s.chunk[n:]
+	return n, nil
+}
+
+// ReadByte implements io.ByteReader.
+func (s *stream) ReadByte() (byte, error) {
+	if err := s.next(); err != nil {
+		return 0, err
+	}
+	b := s.chunk[0]
+	s.chunk = s.chunk[1:]
+	return b, nil
+}
+
+// next is fill for a caller that has consumed everything before s.chunk.
+func (s *stream) next() error {
+	if len(s.chunk) > 0 {
+		return nil
+	}
+	if s.err == nil {
+		s.grant()
+	}
+	return s.fill()
+}
+
+// check returns an error if the caller's context is done or the client is closed, although bytes
+// may be left.
+func (s *stream) check() error {
+	if s.client.ctx.Err() != nil {
+		return storage.ErrClosed
+	}
+	return s.ctx.Err()
+}
+
+// close stops the host if necessary, and keeps the connection unless it has failed or may be stuck.
+func (s *stream) close() {
+	pool := &s.client.streams
+	defer func() { <-pool.open }()
+	if s.conn == nil {
+		return
+	}
+	s.mu.Lock()
+	ended := s.ended
+	s.stopped, s.queue = true, nil
+	s.mu.Unlock()
+	if ended == io.EOF || ended == nil && s.err == nil {
+		if ended == nil {
+			s.send(message{Say: msgCancel})
+		}
+		select {
+		case pool.idle <- s.conn:
+			return
+		default:
+		}
+	}
+	s.conn.discard()
+}
