@@ -56,7 +56,7 @@ type session struct {
 	b         *backend
 	storage   Storage
 	placement placement.State // the surroundings of the storage when it was opened
-	timed     Storage         // storage with a deadline per step, for all reads but client loads
+	timed     *timedStorage   // storage with a deadline per step, for all reads but client loads
 	starter   LoadStarter     // the storage if it is a LoadStarter, or nil
 	remote    Remote          // the storage if it is a Remote, or nil
 	blobs     BlobPlace       // the blob location when the storage was opened
@@ -70,6 +70,7 @@ type session struct {
 	waited    chan struct{}             // closed when the wait worker has exited
 	dead      atomic.Bool
 	faulted   chan struct{} // closed when a fault sets dead
+	timedOut  atomic.Bool   // that fault was a timeout, or a refused start has seen one
 	lost      atomic.Bool   // a health check has shown that it is no longer a replica
 	packs     atomic.Bool   // a Pack call is running
 	reserves  atomic.Bool   // the storage is a Reserver, and has not refused for good
@@ -89,7 +90,7 @@ const waitBuffer = 2 * limits.PipelineDepth
 func (b *backend) newSession(storage Storage, found placement.State) *session {
 	m := b.m
 	s := &session{
-		m: m, b: b, storage: storage, placement: found, timed: deadline.Wrap(storage, m.readTimeout),
+		m: m, b: b, storage: storage, placement: found,
 		calls:    make(chan job, callBuffer),
 		waits:    make(chan job, waitBuffer),
 		progress: deadline.NewQueue(),
@@ -98,6 +99,7 @@ func (b *backend) newSession(storage Storage, found placement.State) *session {
 		idle:     make(chan struct{}),
 		waited:   make(chan struct{}),
 	}
+	s.timed = &timedStorage{Storage: deadline.Wrap(storage, m.readTimeout), s: s}
 	s.blobs = placeOf(storage)
 	s.releases = semaphore.NewWeighted(allReleases)
 	s.starter, _ = Can[LoadStarter](storage)

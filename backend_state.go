@@ -326,6 +326,7 @@ func (s *session) faultLocked(reason error) {
 	if b.session != s || !s.dead.CompareAndSwap(false, true) {
 		return // the session is outdated, or its fault is already known
 	}
+	s.timedOut.Store(isTimeout(reason))
 	close(s.faulted)
 	if b.failLocked(reason) { // otherwise the supervisor is already retrying, with backoff
 		s.m.republishLocked()

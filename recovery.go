@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/progress"
 )
@@ -353,7 +354,7 @@ type logSize struct {
 func (s *session) measure(ctx context.Context, from, through TID) (size logSize, complete bool) {
 	ctx, cancel := context.WithTimeout(ctx, measureTimeout)
 	defer cancel()
-	for txn, err := range s.timed.Iterate(ctx, from, through) {
+	for txn, err := range s.timed.Iterate(loadhint.HeadersOnly(ctx), from, through) {
 		if err != nil || ctx.Err() != nil {
 			return size, false
 		}
@@ -594,7 +595,7 @@ func (r *recovery) join(ctx context.Context) (joined bool, err error) {
 		return false, err
 	}
 	left, err := onWorker(ctx, m, "count", source, func(ctx context.Context) (left int, err error) {
-		for _, err := range source.timed.Iterate(ctx, r.last+1, last) {
+		for _, err := range source.timed.Iterate(loadhint.HeadersOnly(ctx), r.last+1, last) {
 			if left++; err != nil || left > limits.JoinLag {
 				return left, err
 			}

@@ -393,7 +393,7 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 		}
 		t := tail{voter: voter{session: s, txn: txn, vote: vote}, last: vote.Last}
 		var ok bool
-		if t.digest, ok, err = compare.DigestAt(ctx, s.storage, t.last); err == nil && t.last <= horizon {
+		if t.digest, ok, err = compare.DigestAt(ctx, s.timed, t.last); err == nil && t.last <= horizon {
 			t.digest = compare.Digest{} // it was acknowledged, and may have lost records to a pack
 		}
 		if err == nil && !ok {
@@ -530,7 +530,7 @@ func (d *inDoubt) missing(ctx context.Context, short, keep tail) (n int, reason,
 		if err != nil || !ok || d != short.digest {
 			return -1, err
 		}
-		for _, err := range source.timed.Iterate(ctx, short.last+1, keep.last) {
+		for _, err := range source.timed.Iterate(loadhint.HeadersOnly(ctx), short.last+1, keep.last) {
 			if n++; err != nil || n > limits.PipelineDepth {
 				return n, err
 			}

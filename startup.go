@@ -77,6 +77,11 @@ func (st *startup) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	for _, snap := range m.snapshots() {
+		if snap.session != nil {
+			snap.session.timed.remember(false)
+		}
+	}
 	m.setInitialStates()
 	m.started, m.pipeline.startedAt = true, m.view.Load().last
 	m.oids.prepare()
@@ -301,6 +306,7 @@ func (o *openers) begin(ctx context.Context) {
 func (o *openers) end(a opened) {
 	delete(o.pending, a.b)
 	if a.err == nil {
+		a.session.timed.remember(true)
 		a.b.attach(a.session, notOpened) // the mirror cannot close before Open returns
 		return
 	}

@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
@@ -44,33 +47,43 @@ func (c candidate) end() TID {
 	return c.last.TID
 }
 
-// inspect reads the tails of the open full backends. It returns those named in inSync, which it
-// also validates, and the others.
+// inspect reads the tails of the open full backends, concurrently. It returns those named in inSync,
+// which it also validates, and the others.
 func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []candidate) {
-	m, closedAt := st.m, st.m.ledger.closedAt
-	for _, b := range m.full() {
+	m, closedAt, record := st.m, st.m.ledger.closedAt, st.m.ledger.current()
+	full := m.full()
+	found := make([]*candidate, len(full))
+	var group sync.WaitGroup
+	for i, b := range full {
 		s := b.snapshot().session
 		if s == nil || s.dead.Load() {
 			continue
 		}
 		counts := slices.Contains(inSync, b.cfg.Name)
-		c, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (candidate, error) {
-			c := candidate{s: s}
-			var err error
-			if c.last, err = lastOf(ctx, s); err == nil && counts {
-				c.invalid, err = m.ledger.current().lacks(ctx, s.timed, m.ledger.current().Last)
+		group.Go(func() {
+			c, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (c candidate, err error) {
+				c.s = s
+				if c.last, err = lastOf(ctx, s); err == nil && counts {
+					c.invalid, err = record.lacks(ctx, s.timed, record.Last)
+				}
+				if err == nil && counts && c.invalid == "" {
+					c.invalid, err = record.endsEarly(ctx, c, closedAt)
+				}
+				return c, err
+			})
+			if err == nil { // otherwise onWorker has reported the fault
+				found[i] = &c
 			}
-			if err == nil && counts && c.invalid == "" {
-				c.invalid, err = m.ledger.current().endsEarly(ctx, c, closedAt)
-			}
-			return c, err
 		})
+	}
+	group.Wait()
+	for _, c := range found {
 		switch {
-		case err != nil: // onWorker has reported the fault
-		case counts:
-			in = append(in, c)
+		case c == nil:
+		case slices.Contains(inSync, c.name()):
+			in = append(in, *c)
 		default:
-			out = append(out, c)
+			out = append(out, *c)
 		}
 	}
 	return in, out
@@ -387,7 +400,7 @@ func (st *startup) inFlight(ctx context.Context, c, keep candidate) (bool, error
 			}
 		}
 		n := 0
-		for _, err := range keep.s.timed.Iterate(ctx, c.end()+1, MaxTID) {
+		for _, err := range keep.s.timed.Iterate(loadhint.HeadersOnly(ctx), c.end()+1, MaxTID) {
 			if n++; err != nil || n > limits.PipelineDepth {
 				return false, err
 			}
@@ -455,6 +468,9 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 			"has free space, and the limit on open files.", m.backends[i].cfg.Name)
 		copies = slices.DeleteFunc(copies, func(c candidate) bool { return st.rank(c) < 2 }) // forcing these would lose data (rule D5)
 	}
+	if hint := st.slowHint(func(b *backend) bool { return b.namedInSync() }); hint != "" {
+		e.Hint, copies = hint, nil
+	}
 	if l := m.ledger.current().Last; l != nil {
 		e.Hint += fmt.Sprintf(" Clients have seen transactions up to at least %s.", formatTime(l.TID))
 	}
@@ -466,6 +482,18 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 			"clients lose all transactions that it is missing.\n%s", st.m.forceName(best.name()), rollbackHint)
 	}
 	return e
+}
+
+// slowHint returns the hint for a start in which one of the backends that matter has opened and then
+// timed out, or "" if none has. Its data is probably intact, so no hint may suggest -force (rule N1).
+func (st *startup) slowHint(matters func(*backend) bool) string {
+	for _, snap := range st.m.snapshots() {
+		if snap.session != nil && snap.session.timedOut.Load() && matters(snap.backend) {
+			return fmt.Sprintf("Backend %s could be opened, but then stopped responding, which does not indicate a loss of data: "+
+				"check its disk and its network, or raise read-timeout and vote-timeout, and start again.", snap.name)
+		}
+	}
+	return ""
 }
 
 // obstructed reports whether b is recorded as in sync, and has failed for a reason that leaves its data intact.
@@ -531,7 +559,7 @@ func (st *startup) refuseFirst(ctx context.Context, why string, cause error) err
 	for _, b := range st.m.full() {
 		e.Backends[b.cfg.Name] = cmp.Or(held[b.cfg.Name], "failed: "+b.bareReason())
 	}
-	if len(copies) > 0 {
+	if e.Hint = st.slowHint(func(*backend) bool { return true }); e.Hint == "" && len(copies) > 0 {
 		e.Hint = fmt.Sprintf("Start once with %s (Config.Force) to start from that backend.\nThe other backends lose nothing: "+
 			"a copy of the same database is resynced, and transactions that only it holds are saved in a file next to it; "+
 			"a different database is left unchanged and stays out of the mirror", st.forceChoices(copies))
@@ -551,16 +579,20 @@ func (st *startup) forceChoices(copies []candidate) string {
 
 // describeAll describes each readable backend, by name. It also returns those that are not empty.
 func (st *startup) describeAll(ctx context.Context) (texts map[string]string, filled []candidate) {
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
-	defer cancel()
 	var copies []candidate
 	for _, snap := range st.m.snapshots() {
 		if s := snap.session; snap.connected() {
-			if last, err := lastOf(ctx, s); err == nil {
+			// Only silence counts here, because a hint that overlooks a backend recommends an older one.
+			last, err := deadline.Call(ctx, deadline.Policy{Timeout: describeTimeout}, func(ctx context.Context) (*Landmark, error) { return lastOf(ctx, s) })
+			if err == nil {
 				copies = append(copies, candidate{s: s, last: last})
+			} else if isTimeout(err) {
+				s.timedOut.Store(true)
 			}
 		}
 	}
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
 	texts = make(map[string]string)
 	for _, c := range copies {
 		texts[c.name()] = st.describe(ctx, c, copies)

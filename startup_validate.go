@@ -12,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
 
@@ -61,7 +60,6 @@ type Noter interface {
 }
 
 const (
-	landmarkOIDs = 16
 	// checkpointMaxBytes and checkpointMaxRecords limit the memory held for the last transaction. A
 	// larger transaction does not advance the checkpoint.
 	checkpointMaxBytes   = 1 << 20
@@ -70,14 +68,12 @@ const (
 	checkpointInterval = 10 * time.Second
 )
 
-// landmarkOf returns the fingerprint of txn.
-func landmarkOf(ctx context.Context, txn *Transaction) (*Landmark, error) {
-	sum, err := compare.Summarize(ctx, compare.WithoutBlobs(&Transaction{Meta: Meta{TID: txn.TID}, Records: txn.Records}))
-	if err != nil {
-		return nil, err
+// landmarkOf returns the landmark of transaction tid, or nil if f is nil.
+func landmarkOf(tid TID, f *compare.Fingerprint) *Landmark {
+	if f == nil {
+		return nil
 	}
-	oids := slices.Sorted(maps.Keys(sum.Records))
-	return &Landmark{TID: txn.TID, Digest: hex.EncodeToString(sum.Digest[:]), OIDs: oids[:min(len(oids), landmarkOIDs)]}, nil
+	return &Landmark{TID: tid, Digest: hex.EncodeToString(f.Anonymous[:]), OIDs: slices.Clone(f.OIDs)}
 }
 
 // landmarkAt returns the fingerprint of transaction tid, or nil if s does not have it.
@@ -85,13 +81,8 @@ func landmarkAt(ctx context.Context, s Storage, tid TID) (*Landmark, error) {
 	if tid == 0 {
 		return nil, nil
 	}
-	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
-		if err != nil {
-			return nil, err
-		}
-		return landmarkOf(ctx, txn)
-	}
-	return nil, nil
+	f, err := compare.FingerprintAt(ctx, s, tid)
+	return landmarkOf(tid, f), err
 }
 
 // lacks returns why s is incomplete, given that l belongs to the log. The reason is empty if s
@@ -272,7 +263,8 @@ func (k *checkpoint) latestLocked() *Landmark {
 			}
 		}
 	}}
-	k.landmark, _ = landmarkOf(context.Background(), &txn) // reads only memory, so it cannot fail
+	f, _ := compare.FingerprintOf(context.Background(), &txn) // reads only memory, so it cannot fail
+	k.landmark = landmarkOf(k.tid, f)
 	k.landmark.Before, k.ops = k.before, nil
 	return k.landmark
 }

@@ -3,9 +3,12 @@ package zeoserver
 import (
 	"cmp"
 	"context"
+	"iter"
 	"slices"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -70,55 +73,57 @@ func (q *invalidationQueue) since(tid storage.TID) (oids []storage.OID, ok bool)
 	return slices.Compact(oids), true
 }
 
-// These timeouts limit the refill at startup. The limit is shorter after a failover, when clients
-// are waiting and have missed few transactions.
+// The refill at startup reads the last transaction unless the storage is silent for one of these
+// times, because a gateway that has missed it would have to disconnect its clients (rule W5). Earlier
+// transactions get what is left of that time. It is shorter after a failover, when clients are waiting
+// and have missed few transactions.
 const (
 	refillTimeout         = 10 * time.Second
 	failoverRefillTimeout = 2 * time.Second
 )
 
-// firstWindow and windowGrowth define the spans at the end of the log that refill reads. A remote
-// log yields only a few thousand transactions per second, and each window is read in full. The
-// first window is therefore short, and the last one is not much longer than necessary.
-const (
-	firstWindow  = time.Second
-	windowGrowth = 16
-)
-
-// refill fills the queue from the storage's log, which ends at last. A log can only be read
-// forwards, so refill tries growing windows before the end. After an error the queue is short but
-// correct.
-func (q *invalidationQueue) refill(ctx context.Context, s storage.Storage, last storage.TID) error {
+// refill fills the queue from the storage's log, which ends at last. It reads each transaction once,
+// in growing parts from the end (rule N2). After an error the queue is short but correct.
+func (q *invalidationQueue) refill(ctx context.Context, s storage.Storage, last storage.TID, timeout time.Duration) error {
 	q.reset(last)
-	if last == 0 {
-		return nil
-	}
-	for window := firstWindow; ; window *= windowGrowth {
-		from := storage.TID(0)
-		if window < 100*365*24*time.Hour && window > 0 {
-			from = storage.TIDFromTime(last.Time().Add(-window))
+	patient, cancel := deadline.WithTimeout(ctx, timeout)
+	defer cancel()
+	hurried, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	earlier, stop := iter.Pull2(compare.Backward(patient, s, last))
+	defer stop()
+	for ctx := patient; q.base > 0 && len(q.entries) < q.size; ctx = hurried {
+		after := q.base
+		for n := min(max(1, len(q.entries)), q.size-len(q.entries)); n > 0 && after > 0; {
+			tid, err, _ := earlier() // 0 before the first transaction
+			if err = cmp.Or(err, ctx.Err()); err != nil {
+				return err
+			}
+			if tid < q.base {
+				after, n = tid, n-1
+			}
 		}
-		found := invalidationQueue{size: q.size, maxOIDs: q.maxOIDs, base: from, known: true}
-		if from > 0 {
-			found.base = from - 1
-		}
-		full, err := found.read(ctx, s, from, last)
-		if err != nil {
+		if more, err := q.prepend(ctx, s, after); !more {
 			return err
 		}
-		*q = found
-		if full || from == 0 {
-			return nil
-		}
 	}
+	return nil
 }
 
-// read adds the transactions with from ≤ tid ≤ through, and reports whether they filled the
-// queue.
-func (q *invalidationQueue) read(ctx context.Context, s storage.Storage, from, through storage.TID) (full bool, err error) {
-	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), from, through) {
+// prepend adds the transactions between after and the oldest entry. more is false if the queue cannot
+// reach back further: it is full, or the log has changed.
+func (q *invalidationQueue) prepend(ctx context.Context, s storage.Storage, after storage.TID) (more bool, err error) {
+	part := invalidationQueue{size: q.size, maxOIDs: q.maxOIDs, base: after, known: true, packed: q.packed}
+	end := after
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), after, q.base) {
 		if err != nil {
 			return false, err
+		}
+		if end = txn.TID; txn.Status == storage.StatusPacked {
+			part.packed = max(part.packed, txn.TID)
+		}
+		if txn.TID == after {
+			continue
 		}
 		var oids []storage.OID
 		for rec, err := range txn.Records {
@@ -126,14 +131,18 @@ func (q *invalidationQueue) read(ctx context.Context, s storage.Storage, from, t
 				return false, err
 			}
 			oids = append(oids, rec.OID)
+			deadline.Report(ctx)
 		}
-		q.add(txn.TID, oids)
-		if txn.Status == storage.StatusPacked {
-			q.packed = txn.TID
-		}
-		full = full || q.base >= from // an entry has been evicted
+		part.add(txn.TID, oids)
 	}
-	return full, nil
+	if end != q.base && len(q.entries) > 0 {
+		return false, nil
+	}
+	for _, e := range q.entries {
+		part.add(e.TID, e.OIDs)
+	}
+	*q = part
+	return q.base == after, nil
 }
 
 // getInvalidations tells a reconnecting client which cached objects have changed. It uses the queue

@@ -1,6 +1,7 @@
 package zeoserver
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"testing"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 func TestTheInvalidationQueueIsBoundedInObjects(t *testing.T) {
@@ -103,13 +105,13 @@ func TestRefillReadsLittleOfABusyLog(t *testing.T) {
 			tids = append(tids, tid)
 		}
 		q := newInvalidationQueue(size)
-		if err := q.refill(t.Context(), s, tid); err != nil {
+		if err := q.refill(t.Context(), s, tid, time.Minute); err != nil {
 			t.Fatal(err)
 		}
 		if oids, ok := q.since(tids[n-size]); !ok || len(oids) != 1 || len(q.entries) != size {
 			t.Errorf("%v apart: since(oldest) returned %v, %v, with %d entries", apart, oids, ok, len(q.entries))
 		}
-		if limit := 2 * windowGrowth * size; s.read > limit {
+		if limit := 10 * size; s.read > limit {
 			t.Errorf("%v apart: it has read %d transactions for %d, at most %d expected", apart, s.read, size, limit)
 		}
 	}
@@ -172,4 +174,55 @@ func TestTakeoverDoesNotWaitForALongLog(t *testing.T) {
 			}
 		})
 	}
+}
+
+// slowRecords takes a second for each record, and counts them.
+type slowRecords struct {
+	storage.Storage
+	read int
+}
+
+func (s *slowRecords) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		for txn, err := range s.Storage.Iterate(ctx, from, through) {
+			if err == nil {
+				records := txn.Records
+				txn = &storage.Transaction{Meta: txn.Meta}
+				txn.Records = func(yield func(storage.Record, error) bool) {
+					records(func(r storage.Record, err error) bool {
+						s.read++
+						time.Sleep(time.Second)
+						return yield(r, cmp.Or(err, ctx.Err()))
+					})
+				}
+			}
+			if !yield(txn, err) {
+				return
+			}
+		}
+	}
+}
+
+// A gateway that has missed the last transaction would have to disconnect its clients.
+func TestRefillReadsALargeLastTransactionOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &slowRecords{Storage: memstorage.New("log")}
+		defer s.Close()
+		var tids []storage.TID
+		for _, objects := range []int{1, 50} {
+			time.Sleep(time.Hour)
+			tids = append(tids, storagetest.Transact(t, s, storage.Meta{}, func(txn storage.Txn) (err error) {
+				for i := range objects {
+					err = cmp.Or(err, txn.Store(t.Context(), storage.OID(objects+i), 0, []byte("x")))
+				}
+				return err
+			}))
+		}
+		q := newInvalidationQueue(100)
+		err := q.refill(t.Context(), s, tids[1], failoverRefillTimeout)
+		if missed, ok := q.after(tids[0]); !ok || len(missed) != 1 || len(missed[0].OIDs) != 50 || s.read != 50 {
+			t.Errorf("got %v, %v after reading %d records: %v", missed, ok, s.read, err)
+		}
+	})
 }

@@ -92,8 +92,10 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	refillCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if leader, ok := s.(gatewayproto.QueueSource); !ok || !queue.adopt(leader.Recent(refillCtx, last)) {
-		err = queue.refill(refillCtx, s, last)
+	if _, exported := s.(exportedBackend); exported {
+		queue.reset(last)
+	} else if leader, ok := s.(gatewayproto.QueueSource); !ok || !queue.adopt(leader.Recent(refillCtx, last)) {
+		err = queue.refill(ctx, s, last, timeout)
 	}
 	if err != nil {
 		logger.Warn("cannot read recent transactions; clients may have to drop their caches", "err", err)
@@ -108,6 +110,10 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	return st, nil
 }
+
+// exportedBackend is a storage that is served to the leader of a cluster. That client is rarely
+// behind, and must not wait for a refill, which reads the last transaction however large it is.
+type exportedBackend interface{ ExportedToLeader() }
 
 // committer identifies the server's commits to a mirror, which does not report them back. A gateway
 // subscribes in the server's place.

@@ -17,7 +17,7 @@ func Blank(ctx context.Context, s storage.Storage) (bool, error) {
 	if err != nil || last == 0 {
 		return err == nil, err
 	}
-	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), 1, last) {
+	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), 1, last) {
 		return err == nil && txn.TID == last && string(txn.Description) == InitialDescription, err
 	}
 	return false, nil

@@ -4,13 +4,13 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
+	"hash"
 	"io"
 	"iter"
 	"maps"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -57,26 +57,42 @@ func Summarize(ctx context.Context, txn *storage.Transaction) (Summary, error) {
 			return s, err
 		}
 	}
-	h := sha256.New()
-	put := func(b []byte) {
-		var n [8]byte
-		binary.BigEndian.PutUint64(n[:], uint64(len(b)))
-		h.Write(n[:])
-		h.Write(b)
-	}
-	tid := txn.TID.Bytes()
-	put(tid[:])
-	put(txn.User)
-	put(txn.Description)
-	h.Sum(s.Meta[:0])
+	h := newTxnHash(txn.Meta)
+	s.Meta = h.sum()
 	for _, oid := range slices.Sorted(maps.Keys(s.Records)) {
-		b, sum := oid.Bytes(), s.Records[oid]
-		put(b[:])
-		put(sum[:])
+		h.addRecord(oid, s.Records[oid])
 	}
-	h.Sum(s.Digest[:0])
+	s.Digest = h.sum()
 	return s, nil
 }
+
+// txnHash computes the digest of a transaction. Each field is preceded by its length.
+type txnHash struct {
+	hash hash.Hash
+	buf  []byte
+}
+
+func newTxnHash(meta storage.Meta) *txnHash {
+	h, tid := &txnHash{hash: sha256.New()}, meta.TID.Bytes()
+	h.add(tid[:], meta.User, meta.Description)
+	return h
+}
+
+func (h *txnHash) add(fields ...[]byte) {
+	h.buf = h.buf[:0]
+	for _, field := range fields {
+		h.buf = append(binary.BigEndian.AppendUint64(h.buf, uint64(len(field))), field...)
+	}
+	h.hash.Write(h.buf)
+}
+
+// addRecord must be called in ascending order of oids.
+func (h *txnHash) addRecord(oid storage.OID, sum Digest) {
+	b := oid.Bytes()
+	h.add(b[:], sum[:])
+}
+
+func (h *txnHash) sum() Digest { return Digest(h.hash.Sum(nil)) }
 
 // add adds a record. If its blob is lost, the digest covers only its data.
 func (s *Summary) add(ctx context.Context, r storage.Record) error {
@@ -140,22 +156,6 @@ func blobDigest(ctx context.Context, r storage.Record) ([]byte, error) {
 		return nil, err
 	}
 	return h.Sum(nil), nil
-}
-
-// DigestAt returns the digest of transaction tid of s, ignoring blobs. ok is false if s has no
-// such transaction. Every log has tid 0, the end of the empty log.
-func DigestAt(ctx context.Context, s storage.Storage, tid storage.TID) (d Digest, ok bool, err error) {
-	if tid == 0 {
-		return Digest{}, true, nil
-	}
-	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid, tid) {
-		if err != nil {
-			return Digest{}, false, err
-		}
-		sum, err := Summarize(ctx, WithoutBlobs(txn))
-		return sum.Digest, err == nil, err
-	}
-	return Digest{}, false, nil
 }
 
 // WithoutBlobs returns a copy of txn whose records have no blobs. Most comparisons ignore blobs:

@@ -2,6 +2,7 @@ package compare
 
 import (
 	"context"
+	"iter"
 
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
@@ -40,12 +41,6 @@ func fromTarget[T any](value T, err error) (T, error) {
 	return value, err
 }
 
-// Searches from the end of a log go back one second at first, and then in growing steps.
-const (
-	firstWindow  = storage.TID(1<<32) / 60
-	windowGrowth = 8
-)
-
 // LastCommon finds the last transaction that target and source have in common, by digest (rule
 // V1). It ignores the source's transactions after through, which are not acknowledged, and
 // differences that a pack of either log explains.
@@ -73,18 +68,25 @@ func LastCommonKnown(ctx context.Context, target, source storage.Storage, throug
 	if !full {
 		search.filter, ctx = WithoutBlobs, loadhint.IgnoreBlobs(ctx)
 	}
-	for span := storage.TID(0); ; span = max(firstWindow, span*windowGrowth) {
-		from := storage.TID(1)
-		if !full && span < end {
-			from = end - span
-		}
+	earlier, stop := iter.Pull2(Backward(ctx, target, end))
+	defer stop()
+	from := max(end, 1)
+	if full {
+		from = 1
+	}
+	for step := windowGrowth; ; step *= windowGrowth {
 		fork, err := search.from(ctx, from)
 		fork.End, fork.Empty = end, end == 0
 		fork.TargetHorizon, fork.SourceHorizon = p.target.horizon, p.source.horizon
 		if err != nil || fork.Shared != 0 || from <= 1 {
 			return fork, err
 		}
-		span = min(span, storage.MaxTID/windowGrowth)
+		for i := 0; i < step && from > 1; i++ {
+			tid, err, _ := earlier()
+			if from, err = fromTarget(max(tid, 1), err); err != nil {
+				return fork, err
+			}
+		}
 	}
 }
 

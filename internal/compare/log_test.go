@@ -15,8 +15,9 @@ import (
 // Membership records hold digests that were computed by earlier releases.
 func TestDigestIsStable(t *testing.T) {
 	t.Parallel()
+	const want = "21493eed00b61eaf486b56292f542cc812fed372b2096c54fc22531f2b6bdd0a"
 	records := []storage.Record{{OID: 3, Data: []byte("replaced")}, {OID: 3, Data: []byte("data")}, {OID: 2}, {OID: 1, Data: []byte{}}}
-	sum, err := compare.Summarize(t.Context(), &storage.Transaction{
+	txn := &storage.Transaction{
 		Meta: storage.Meta{TID: 7, User: []byte("user"), Description: []byte("description"), Extension: []byte("ignored"), Status: storage.StatusPacked},
 		Records: func(yield func(storage.Record, error) bool) {
 			for _, r := range records {
@@ -25,9 +26,15 @@ func TestDigestIsStable(t *testing.T) {
 				}
 			}
 		},
-	})
-	if got, want := hex.EncodeToString(sum.Digest[:]), "21493eed00b61eaf486b56292f542cc812fed372b2096c54fc22531f2b6bdd0a"; err != nil || got != want {
+	}
+	sum, err := compare.Summarize(t.Context(), txn)
+	if got := hex.EncodeToString(sum.Digest[:]); err != nil || got != want {
 		t.Errorf("got digest %s, %v; want %s", got, err, want)
+	}
+	anonymous, _ := compare.Summarize(t.Context(), &storage.Transaction{Meta: storage.Meta{TID: 7}, Records: txn.Records})
+	f, err := compare.FingerprintOf(t.Context(), txn)
+	if diff := cmp.Diff(&compare.Fingerprint{Digest: sum.Digest, Anonymous: anonymous.Digest, OIDs: []storage.OID{1, 2, 3}}, f); err != nil || diff != "" {
+		t.Errorf("fingerprint: %v (-want +got):\n%s", err, diff)
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/direct"
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/health"
@@ -27,8 +28,10 @@ const (
 	maxSearchInterval = 80 * time.Millisecond
 	// idleSearchInterval is the delay while there are no clients.
 	idleSearchInterval = 250 * time.Millisecond
-	// gapTimeout limits how long a new leader reads its log for the sake of its clients.
-	gapTimeout = 2 * time.Second
+	// A new leader reads the transactions that its clients have missed. It disconnects them instead if
+	// its log is silent for gapTimeout, or if they have missed more than maxGapRecords.
+	gapTimeout    = 2 * time.Second
+	maxGapRecords = 1 << 20
 )
 
 // follow maintains a link to the leader. It returns when ctx is done, or when the clients must be
@@ -231,10 +234,10 @@ func (s *servedStorage) readGap(ctx context.Context, own storage.Storage, seen, 
 	if seen == last {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, gapTimeout)
+	ctx, cancel := deadline.WithTimeout(ctx, gapTimeout)
 	defer cancel()
 	broken := &gapError{storage: s.name, last: seen}
-	found := seen == 0
+	found, records := seen == 0, 0
 	for txn, err := range own.Iterate(loadhint.IgnoreBlobs(ctx), seen, last) {
 		switch {
 		case err != nil:
@@ -247,9 +250,10 @@ func (s *servedStorage) readGap(ctx context.Context, own storage.Storage, seen, 
 		}
 		inv := storage.Invalidation{TID: txn.TID}
 		for record, err := range txn.Records {
-			if err != nil {
+			if records++; err != nil || records > maxGapRecords {
 				return nil, errors.Join(broken, err)
 			}
+			deadline.Report(ctx)
 			inv.OIDs = append(inv.OIDs, record.OID)
 		}
 		missed = append(missed, inv)

@@ -17,6 +17,7 @@ func starters() []string {
 		"register_file.go withLock", // FileRegister.Close waits
 		"startup.go begin",          // open waits
 		"startup.go bootstrap",      // waits itself
+		"startup_select.go inspect", // waits itself
 
 		"admin/conflict_paths.go startPathSearch",                      // Server.Shutdown waits
 		"admin/jobs.go startJob",                                       // Server.Shutdown waits
@@ -77,6 +78,7 @@ func starters() []string {
 		"cluster/internal/remote/server.go watchDisconnect",            // stop waits
 		"cluster/internal/remote/server_calls.go serveRPC",             // Server.Close waits
 		"cluster/internal/remote/server_calls.go handle",               // waits itself
+		"cluster/internal/remote/stream.go start",                      // client.Close waits
 		"cluster/internal/remote/session.go revoke",                    // Exporter.Close waits
 		"etcd/health.go Warning",                                       // waits itself
 		"etcd/health.go check",                                         // waits itself

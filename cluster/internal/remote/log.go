@@ -37,8 +37,8 @@ func (c *client) iterate(ctx context.Context, args logArgs) iter.Seq2[*storage.T
 		if args.Headers {
 			window = firstHeadersWindow
 		}
-		s, err := c.openStream(ctx, capReadLog, opReadLog, args, window)
-		if err != nil {
+		s := c.openStream(ctx, capReadLog, opReadLog, args, window)
+		if s == nil {
 			c.zeo.Load().Iterate(ctx, args.From, args.Through)(yield)
 			return
 		}

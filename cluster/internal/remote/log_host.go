@@ -75,7 +75,7 @@ func (h *rpcHandler) sendLog(req rpcRequest) error {
 	if err := req.decode(&w.args); err != nil {
 		return err
 	}
-	ctx := req.ctx
+	ctx := w.ctx
 	if w.args.IgnoreBlobs {
 		ctx = loadhint.IgnoreBlobs(ctx)
 	}

@@ -174,7 +174,6 @@ func (l *madeUpLog) checkAll(ctx context.Context, s storage.Storage, passes int)
 	return nil
 }
 
-// Without rule N3: A comparison or a copy takes a round trip for each record, transaction or blob.
 func TestReadingALogTakesFewRequests(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{10, 10_000} {

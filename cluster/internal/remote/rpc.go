@@ -47,7 +47,10 @@ const (
 	msgData           = "data" // see stream.go
 	msgCredit         = "more"
 
-	opReadLog = "read log" // only to hosts that offer capReadLog
+	// Only to hosts that offer capReadLog.
+	opReadLog     = "read log"
+	opFingerprint = "fingerprint"
+	opPackHorizon = "pack horizon"
 
 	opTruncate = "truncate"
 

@@ -147,6 +147,9 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 	switch req.Say {
 	case opReadLog:
 		return nil, nil, h.sendLog(req)
+	case opFingerprint, opPackHorizon:
+		with, err = h.inspect(req)
+		return with, nil, err
 	case opTruncate:
 		return nil, nil, h.truncate(req)
 	case opRepairRecord, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:

@@ -42,10 +42,6 @@ const (
 	defaultCallTimeout = 30 * time.Second
 )
 
-// errNoStream reports that a stream could not be started. The caller uses the ZEO protocol instead,
-// which reconnects, or reports why the host is unavailable.
-var errNoStream = errors.Join(errors.New("no stream to the host"), errors.ErrUnsupported)
-
 // streamPool holds the connections of a client's streams.
 type streamPool struct {
 	open chan struct{} // a semaphore
@@ -92,18 +88,21 @@ type stream struct {
 	stopped bool  // the caller has closed the stream
 }
 
-// openStream calls op with a first window of the given size, and waits for the host's first bytes or
-// its result. The caller must close the stream.
-func (c *client) openStream(ctx context.Context, capability, op string, args any, window int) (*stream, error) {
+// openStream calls op with a first window of the given size, which is 0 if op sends no bytes. It waits
+// for the first bytes or the result. The caller must close the stream.
+//
+// It returns nil if the host lacks the capability or does not answer, or if too many streams are open.
+// The caller then uses the ZEO client, which reconnects, or reports why the host is unavailable.
+func (c *client) openStream(ctx context.Context, capability, op string, args any, window int) *stream {
 	m, err := newMessage(op, args)
-	if err != nil {
-		return nil, err
+	if err != nil || !c.offer.Load().has(capability) {
+		return nil
 	}
 	m.Credit = window
 	select {
 	case c.streams.open <- struct{}{}:
 	default:
-		return nil, errNoStream
+		return nil
 	}
 	s := &stream{client: c, ctx: ctx, window: window, unconsumed: window, credit: window, wake: make(chan struct{}, 1)}
 	if err = s.start(capability, m); err == nil {
@@ -111,9 +110,9 @@ func (c *client) openStream(ctx context.Context, capability, op string, args any
 	}
 	if _, lost := errors.AsType[*noResponseError](err); lost || err != nil && s.conn == nil {
 		s.close()
-		return nil, cmp.Or(ctx.Err(), errNoStream)
+		return nil
 	}
-	return s, nil
+	return s
 }
 
 // start sends the request m and starts the receiver.
@@ -144,7 +143,7 @@ func (s *stream) start(capability string, m message) error {
 // streamConn returns an idle connection to the current session, or a new one.
 func (c *client) streamConn(ctx context.Context, capability string) (*streamConn, error) {
 	offer := c.offer.Load()
-	for offer.has(capability) {
+	for {
 		select {
 		case conn := <-c.streams.idle:
 			if conn.offer == offer {
@@ -159,7 +158,6 @@ func (c *client) streamConn(ctx context.Context, capability string) (*streamConn
 			return &streamConn{rpcConn: conn, offer: offer, unregister: context.AfterFunc(c.ctx, conn.abort)}, nil
 		}
 	}
-	return nil, errNoStream
 }
 
 // send sends m. The receiver reports a failure, after the data that has already arrived.
@@ -231,8 +229,7 @@ func (s *stream) await() error {
 	defer timer.Stop()
 	select {
 	case <-s.wake:
-		deadline.ProgressOf(s.ctx).Report(0)
-		storage.StillOpening(s.ctx)
+		deadline.Report(s.ctx)
 		return nil
 	case <-s.ctx.Done():
 		return s.ctx.Err()
@@ -243,7 +240,7 @@ func (s *stream) await() error {
 
 // grant enlarges the window and renews the host's credit, once half of it is consumed.
 func (s *stream) grant() {
-	if s.unconsumed > s.window/2 {
+	if s.unconsumed > s.window/2 || s.window == 0 {
 		return
 	}
 	s.window = min(s.window*windowGrowth, maxWindow)

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"sync/atomic"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/deadline"
 )
 
 const (
@@ -12,6 +14,8 @@ const (
 	maxChunk = 256 << 10
 	// flushInterval is how long bytes wait for further ones, while the backend keeps yielding.
 	flushInterval = 50 * time.Millisecond
+	// progressInterval is how often the host reports progress that yields no bytes.
+	progressInterval = 250 * time.Millisecond
 )
 
 // credit is what the leader has granted to one call. See stream.go.
@@ -47,8 +51,17 @@ type streamWriter struct {
 	err     error
 }
 
+// newStreamWriter returns the writer of req. The progress of a call under its ctx reaches the leader
+// as messages without bytes.
 func (h *rpcHandler) newStreamWriter(req rpcRequest) *streamWriter {
-	return &streamWriter{handler: h, ctx: req.ctx, credit: req.credit}
+	var reported atomic.Int64 // in units of progressInterval since start
+	start := time.Now()
+	ctx := deadline.Observe(req.ctx, func() {
+		if now := int64(time.Since(start) / progressInterval); reported.Swap(now) < now {
+			_ = h.send(message{Say: msgData}) // readLoop notices a broken connection
+		}
+	})
+	return &streamWriter{handler: h, ctx: ctx, credit: req.credit}
 }
 
 // write appends p. It waits whenever the credit is used up, so the host reads no further ahead.
@@ -77,7 +90,7 @@ func (w *streamWriter) awaitCredit() {
 	}
 }
 
-// flush sends the buffered bytes. A message without any tells the leader that the call advances.
+// flush sends the buffered bytes.
 func (w *streamWriter) flush() {
 	if w.err == nil {
 		w.credit.bytes.Add(-int64(len(w.buf)))
@@ -86,7 +99,7 @@ func (w *streamWriter) flush() {
 	w.buf, w.sent = w.buf[:0], time.Now()
 }
 
-// step marks progress, and returns the writer's error. The first step is sent at once, because many
+// step ends an item, and returns the writer's error. The first item is sent at once, because many
 // callers need no more.
 func (w *streamWriter) step() error {
 	if time.Since(w.sent) >= flushInterval {

@@ -1,0 +1,71 @@
+package compare
+
+import (
+	"context"
+	"iter"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A log can only be read forwards, and a span of time says nothing about the number of transactions
+// in it. A search from the end therefore reads spans of headers, widens them while they hold few, and
+// abandons one that holds too many (rule N2).
+const (
+	firstWindow  = storage.TID(1<<32) / 60 // one second
+	windowGrowth = 8
+	// A span may hold as many transactions as were found before it, within these limits.
+	minSpanTxns = 32
+	maxSpanTxns = 1 << 16
+)
+
+// Backward yields the tids of s up to through, in descending order. It reads no records, and its work
+// grows with the number of tids that the caller takes. If tids step back in the log, it may omit some.
+func Backward(ctx context.Context, s storage.Storage, through storage.TID) iter.Seq2[storage.TID, error] {
+	return func(yield func(storage.TID, error) bool) {
+		found, span := 0, firstWindow
+		crowded := storage.TID(0) // if not 0, too many transactions lie between it and through
+		for through := through; through > 0; {
+			from := through - min(span, through-1)
+			if crowded != 0 && crowded <= through {
+				from = crowded + (through-crowded+1)/2
+			}
+			limit := min(max(found, minSpanTxns), maxSpanTxns)
+			tids, err := firstTIDs(ctx, s, from, through, limit+1)
+			if err != nil {
+				yield(0, err)
+				return
+			}
+			if len(tids) > limit && from < through {
+				crowded = max(from, tids[0])
+				continue
+			}
+			for _, tid := range slices.Backward(slices.Sorted(slices.Values(tids))) {
+				if tid >= from && !yield(tid, nil) {
+					return
+				}
+			}
+			if span = through - from + 1; len(tids) < limit/2 {
+				span = min(span, storage.MaxTID/windowGrowth) * windowGrowth
+			}
+			if len(tids) > 0 {
+				crowded = 0
+			}
+			found, through = found+len(tids), from-1
+		}
+	}
+}
+
+// firstTIDs returns the tids of the first n transactions in a range.
+func firstTIDs(ctx context.Context, s storage.Storage, from, through storage.TID, n int) (tids []storage.TID, err error) {
+	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), from, through) {
+		if err != nil {
+			return nil, err
+		}
+		if tids = append(tids, txn.TID); len(tids) == n {
+			break
+		}
+	}
+	return tids, nil
+}
