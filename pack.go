@@ -183,6 +183,7 @@ type packRun struct {
 	staged map[*session]*serialPack // prepared packs that have not ended
 	order  []*session               // the native backends of a staged pack
 	found  TID                      // the last tid when a staged pack found the garbage
+	began  time.Time                // when a staged pack began
 
 	sessions  []*session // in sync at the cut
 	finders   []*session // the native ones; saved because a nested mirror may stop being native

@@ -36,6 +36,9 @@ import (
 // maxPrepares limits how often a pack starts over because garbage was referenced again.
 const maxPrepares = 4
 
+// shortPack is the duration up to which a pack catches up only once before its cut.
+const shortPack = time.Second
+
 func canStage(s *session) bool {
 	_, err := Can[StagedPacker](s.storage)
 	return err == nil
@@ -45,7 +48,7 @@ func canStage(s *session) bool {
 // check for new references: another backend may have lost some of the garbage, and the references
 // in it, in an earlier pack. If the finder fails, the garbage is found again.
 func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
-	p.staged, p.order = make(map[*session]*serialPack), natives
+	p.staged, p.order, p.began = make(map[*session]*serialPack), natives, time.Now()
 	for range maxPrepares {
 		if p.needsGarbage() && p.finder == nil {
 			if err := p.findForAll(ctx); err != nil {
@@ -261,14 +264,14 @@ func (p *packRun) endOne(ctx context.Context, s *session) {
 // cutAndSwitch makes the cut and switches all backends, or returns the garbage that was referenced
 // again. It releases the commit slot before returning.
 func (p *packRun) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
-	for _, s := range p.prepared() {
-		staged := p.staged[s]
-		err := deadline.Do(ctx, s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error {
-			return staged.CatchUp(ctx)
-		})
-		if err != nil {
-			p.drop(ctx, s, err)
+	p.catchUp(ctx)
+	// After a long preparation, catching up and checking for new references take long too. What is
+	// committed meanwhile must not be left for the switch.
+	if time.Since(p.began) >= shortPack {
+		if linked = p.relinkedSoFar(ctx); len(linked) > 0 {
+			return linked, nil
 		}
+		p.catchUp(ctx)
 	}
 	for _, s := range p.prepared() {
 		if p.needsGarbage() && s != p.finder {
@@ -281,6 +284,33 @@ func (p *packRun) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
 		p.drop(ctx, s, err)
 	}
 	return nil, p.failures()
+}
+
+// catchUp lets the prepared backends copy the concurrent commits, and drops those that fail.
+func (p *packRun) catchUp(ctx context.Context) {
+	for _, s := range p.prepared() {
+		err := deadline.Do(ctx, s.detached(p.m.tunables().Timeouts.Pack), p.staged[s].CatchUp)
+		if err != nil {
+			p.drop(ctx, s, err)
+		}
+	}
+}
+
+// relinkedSoFar returns the garbage that was referenced again, without blocking commits. It drops a
+// finder that fails.
+func (p *packRun) relinkedSoFar(ctx context.Context) []OID {
+	staged, after := p.staged[p.finder], p.found
+	if staged == nil {
+		return nil
+	}
+	linked, err := deadline.Call(ctx, p.finder.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) ([]OID, error) {
+		return staged.Relinked(ctx, after, func(context.Context) error { return nil })
+	})
+	if err != nil {
+		p.drop(ctx, p.finder, err)
+		return nil
+	}
+	return linked
 }
 
 // prepared returns the prepared backends, starting with the finder.

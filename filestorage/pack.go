@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 	"io"
+	"os"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
@@ -135,6 +136,7 @@ type packer struct {
 	later    *laterRefs // nil except in FindKept
 	mismatch *defect    // first checksum mismatch up to the pack time
 
+	scratch [maxRecordHeaderLen]byte // a local array would be allocated for each record
 	out     *packWriter
 	sums    window // reads transactions for their checksums
 	copying int64  // old position of the transaction being copied
@@ -149,6 +151,7 @@ type packer struct {
 	shifts         []shift          // displacements of the records after packPos
 	entries        []oidindex.Entry // records of the transaction being copied
 	indexed        int64            // position that the new file's saved index covers
+	oldIndex       *os.File         // the removed index file, until the commit lock is released
 
 	rollbacks bool // whether to remove the blobs of rolled-back transactions
 

@@ -117,15 +117,14 @@ func (p *packer) copyHeader(h txnHeader, status storage.TxnStatus) (int64, error
 // endTxn writes the trailer of the transaction that begins at pos in the new file, and corrects its
 // length and checksum.
 func (p *packer) endTxn(h txnHeader, pos int64) {
-	var b [trailerLen]byte
 	length := p.out.pos() - pos
-	binary.BigEndian.PutUint64(b[:], uint64(length))
-	p.out.write(b[:])
+	b := binary.BigEndian.AppendUint64(p.scratch[:0], uint64(length))
+	p.out.write(b)
 	if length != h.length {
-		p.out.patch(pos+8, b[:])
+		p.out.patch(pos+8, b)
 	}
 	if n := len(p.header); n > 0 {
-		copy(p.header[8:], b[:])
+		copy(p.header[8:], b)
 		packed := storage.TxnStatus(p.header[statusOffset]) == storage.StatusPacked
 		sum := p.out.sum
 		if p.damaged {
@@ -139,8 +138,7 @@ func (p *packer) endTxn(h txnHeader, pos int64) {
 
 // copyRecord writes rec, followed by the data of source if there is any.
 func (p *packer) copyRecord(rec recordHeader, source recordHeader) error {
-	var b [maxRecordHeaderLen]byte
-	p.out.write(appendRecordHeader(b[:0], &rec))
+	p.out.write(appendRecordHeader(p.scratch[:0], &rec))
 	if rec.size > 0 && source.txn != p.copying && len(p.header) > 0 {
 		// This transaction's checksum does not cover data that comes from another transaction.
 		changed, err := p.sourceDamaged(source.txn)

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"os"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/portablefs"
 )
 
 // Suffixes of a pack's files. The first two are the same as in Python.
@@ -36,6 +38,10 @@ func (p *packer) rewrite() (again bool, err error) {
 
 // discard stops the writer, and removes the new file unless the storage has adopted it.
 func (p *packer) discard() {
+	if p.oldIndex != nil {
+		_ = p.oldIndex.Close() // not used
+		p.oldIndex = nil
+	}
 	if p.out == nil || p.out.stopped {
 		return
 	}
@@ -61,7 +67,7 @@ func (p *packer) copyAll() (nothing bool, err error) {
 	if err != nil {
 		return false, s.ioError("pack: create", err)
 	}
-	p.out, p.index = newPackWriter(f, s.sync), nil
+	p.out, p.index, p.indexed = newPackWriter(f, s.sync), nil, 0
 	for pos := range p.kept {
 		p.kept[pos] = 0
 	}
@@ -84,7 +90,7 @@ func (p *packer) writeError(err error) error {
 	return err
 }
 
-// catchUp copies concurrent commits until the backlog is small, and saves the new index.
+// catchUp copies concurrent commits until the backlog is small. The first call saves the new index.
 func (p *packer) catchUp() (again bool, err error) {
 	s := p.s
 	for range maxCatchUpRounds {
@@ -102,11 +108,16 @@ func (p *packer) catchUp() (again bool, err error) {
 		return false, p.writeError(err)
 	}
 	p.index.Sort()
+	if p.indexed != 0 {
+		return false, nil
+	}
 	if err := s.writeIndexFile(packIndexTemp, p.index.From(0), p.out.pos()); err != nil {
 		return false, s.ioError("pack: save the index", err)
 	}
-	p.indexed = p.out.pos()
-	return false, nil
+	if p.indexed = p.out.pos(); p.stableEnd()-p.end <= smallBacklog {
+		return false, nil
+	}
+	return p.catchUp() // the backlog has grown with the size of the index
 }
 
 // switchOver copies the backlog under the commit lock and switches to the new file.
@@ -168,7 +179,11 @@ func (p *packer) switchFiles() error {
 	if named, err := s.pathMatches(); !named || err != nil { // do not overwrite an unrelated file
 		return errors.Join(err, s.failReplaced())
 	}
-	// The old index could appear valid for the new file.
+	// The old index could appear valid for the new file. While it is open, its removal does not wait
+	// for its space to be freed.
+	if info, err := os.Lstat(s.path + indexSuffix); err == nil && info.Mode().IsRegular() {
+		p.oldIndex, _ = portablefs.Open(s.path + indexSuffix) // optional
+	}
 	if err := p.remove(indexSuffix); err != nil {
 		return s.ioError("pack: remove the index", err)
 	}

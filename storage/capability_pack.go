@@ -94,7 +94,8 @@ type StagedPack interface {
 	// longer garbage, because a transaction later than after references them directly or
 	// indirectly. FindGarbage would no longer return these objects. If Relinked finds any
 	// before it would call decide, it returns them immediately. Otherwise it calls decide as
-	// [GarbageFinder.FindGarbage] does. Errors are the same as for FindGarbage.
+	// [GarbageFinder.FindGarbage] does. Errors are the same as for FindGarbage. Relinked and
+	// CatchUp may be called again, and should then read only the transactions that are new.
 	Relinked(ctx context.Context, after TID, decide func(context.Context) error) ([]OID, error)
 	// CatchUp copies the transactions that were committed in the meantime, so that Switch
 	// has little left to copy.

@@ -74,6 +74,9 @@ func (x *Index) Set(oid storage.OID, pos int64) {
 		}
 		if ofPage >= minPage {
 			p = new(page)
+			if before := x.pages[uint64(oid)>>pageBits-1]; before != nil && len(before.packed) > pageSize/2*posBytes {
+				p.packed = make([]byte, 0, pageSize*posBytes) // it will probably fill too, and growing would allocate twice as much
+			}
 			x.sparse.take(oid, p.set)
 			x.addPage(uint64(oid)>>pageBits, p)
 		}

@@ -1,0 +1,57 @@
+package filestorage_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// packIndexDir calls saving whenever a pack creates its index.
+type packIndexDir struct {
+	filestorage.DirOps
+	saving func()
+}
+
+func (d packIndexDir) Create(path string) (filestorage.File, error) {
+	if strings.HasSuffix(path, ".pack.index") {
+		d.saving()
+	}
+	return d.DirOps.Create(path)
+}
+
+// Saving the index takes time in proportion to the database, and so would copying those commits.
+func TestCommitsDuringTheIndexSaveAreNotLeftForTheSwitch(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s, err := filestorage.Open(t.Context(), path, filestorage.Options{Durability: filestorage.NoSync})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	put(t, s, 0, storagetest.Pickled("old root"))
+	through := put(t, s, 0, storagetest.Pickled("root"))
+	const size = 2 << 20
+	saves := 0
+	s.SetDir(packIndexDir{filestorage.OSDir(), func() {
+		saves++
+		put(t, s, 1, storagetest.Pickled(strings.Repeat("x", size)))
+	}})
+	staged, err := s.StagePack(t.Context(), storage.PackOptions{Through: through, Decided: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer staged.End(t.Context())
+	for range 2 {
+		if err := staged.CatchUp(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if info, err := os.Stat(path + ".pack"); err != nil || info.Size() < size || saves != 1 {
+			t.Fatalf("after %d saves of the index, the packed file lacks the commit: %v", saves, err)
+		}
+	}
+}
