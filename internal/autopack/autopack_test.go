@@ -239,6 +239,15 @@ func TestRunWaitsOrFails(t *testing.T) {
 		s.work(2 * time.Minute)
 		s.want(1, "last ok", false)
 	})
+	simulate(t, "a resync that interrupts the pack", func(s *site) {
+		s.backend.Inject(storagetest.Fault{Call: storagetest.CallStagePack, Kind: storagetest.Observe, Delay: time.Hour, Times: 1})
+		s.work(40 * time.Minute)
+		s.want(0, "running", false)
+		s.must(s.mirror.Disable(s.t.Context(), "a", "test"))
+		s.must(s.mirror.Recover(s.t.Context(), "a"))
+		s.work(2 * time.Minute)
+		s.want(1, "last ok", false)
+	})
 	simulate(t, "a backup that is behind", func(s *site) {
 		s.archived.Store(uint64(s.commits[1].tid))
 		s.work(time.Hour)
