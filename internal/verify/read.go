@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/storage"
@@ -100,6 +101,10 @@ func (v *verification) reread(ctx context.Context, x *side) {
 // openLog returns a cursor over the log of x. The cursor counts the bytes that it reads, sets
 // x.missingBlob, and reads blobs only if they are to be compared.
 func (v *verification) openLog(ctx context.Context, x *side, from, through storage.TID) *compare.Cursor {
+	var check *loadhint.BlobCheck
+	if !v.opts.Blobs {
+		ctx, check = loadhint.CheckBlobs(ctx)
+	}
 	return compare.NewCursor(ctx, x.Timed().Iterate(ctx, from, through), func(txn *storage.Transaction) *storage.Transaction {
 		x.missingBlob, x.encoded = nil, nil
 		out := *txn
@@ -112,7 +117,7 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 					r.OpenBlob = v.blobOpener(x, r)
 				default:
 					r.OpenBlob = nil
-					if err == nil {
+					if err == nil && !check.Found(r) {
 						err = x.statBlob(ctx, r)
 					}
 				}

@@ -39,6 +39,7 @@ const (
 	flagData   = 1 // of itemRecord: the data is not nil
 	flagBlob   = 2
 	flagInline = 4
+	flagFound  = 8 // the blob exists; see logArgs.CheckBlobs
 )
 
 // maxInlineBlob is the size of the largest blob that travels with its record. A larger one takes
@@ -50,6 +51,7 @@ type logArgs struct {
 	From, Through storage.TID
 	Headers       bool // omit all records
 	IgnoreBlobs   bool // see loadhint.IgnoreBlobs
+	CheckBlobs    bool // see loadhint.CheckBlobs
 	Verify        bool // see checksum.Verifying
 }
 
@@ -62,16 +64,17 @@ type logWishes struct {
 // logSender writes a log to a stream.
 type logSender struct {
 	*streamWriter
-	args   logArgs
-	wishes logWishes
-	begun  int64  // the number of transactions
-	item   []byte // reused for the fields before the strings
-	blob   bytes.Buffer
+	session *session
+	args    logArgs
+	wishes  logWishes
+	begun   int64  // the number of transactions
+	item    []byte // reused for the fields before the strings
+	blob    bytes.Buffer
 }
 
 // sendLog executes opReadLog.
 func (h *rpcHandler) sendLog(req rpcRequest) error {
-	w := &logSender{streamWriter: h.newStreamWriter(req)}
+	w := &logSender{streamWriter: h.newStreamWriter(req), session: h.session}
 	if err := req.decode(&w.args); err != nil {
 		return err
 	}
@@ -128,8 +131,12 @@ func (w *logSender) transaction(ctx context.Context, txn *storage.Transaction) e
 }
 
 func (w *logSender) record(ctx context.Context, tid storage.TID, r storage.Record) {
-	inline := r.OpenBlob != nil && !w.args.IgnoreBlobs && !w.wishes.NoBlobs && w.readBlob(ctx, r)
+	inline := r.OpenBlob != nil && !w.args.IgnoreBlobs && !w.args.CheckBlobs && !w.wishes.NoBlobs && w.readBlob(ctx, r)
 	flags := flagIf(r.Data != nil, flagData) | flagIf(r.OpenBlob != nil, flagBlob) | flagIf(inline, flagInline)
+	if r.OpenBlob != nil && w.args.CheckBlobs {
+		stamp, err := w.session.BlobStamp(ctx, r.OID, r.TID) // after an error, the leader asks again
+		flags |= flagIf(err == nil && stamp != "", flagFound)
+	}
 	w.begin(itemRecord, flags, uint64(r.OID), uint64(r.TID^tid), uint64(r.DataTID))
 	w.string(r.Data)
 	if inline {

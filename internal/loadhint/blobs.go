@@ -1,0 +1,45 @@
+package loadhint
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+type blobCheckKey struct{}
+
+// BlobCheck saves the caller of an iteration a round trip for each blob that it would look for with
+// [storage.Mender.BlobStamp]. A nil BlobCheck ignores reports.
+type BlobCheck struct{ last atomic.Pointer[blobID] }
+
+type blobID struct {
+	oid storage.OID
+	tid storage.TID
+}
+
+// CheckBlobs marks an iteration whose caller opens no blobs, but checks that they exist.
+func CheckBlobs(ctx context.Context) (context.Context, *BlobCheck) {
+	c := new(BlobCheck)
+	return context.WithValue(ctx, blobCheckKey{}, c), c
+}
+
+// BlobCheckOf returns the BlobCheck of ctx, or nil if it has none.
+func BlobCheckOf(ctx context.Context) *BlobCheck {
+	c, _ := ctx.Value(blobCheckKey{}).(*BlobCheck)
+	return c
+}
+
+// Report states that the storage has found the blob of r, the record that it yields next.
+func (c *BlobCheck) Report(r storage.Record) {
+	if c != nil {
+		c.last.Store(&blobID{r.OID, r.TID})
+	}
+}
+
+// Found reports whether the storage has found the blob of r, the record that it has just yielded. If
+// not, the caller must look for the blob itself.
+func (c *BlobCheck) Found(r storage.Record) bool {
+	last := c.last.Load()
+	return last != nil && *last == blobID{r.OID, r.TID}
+}
