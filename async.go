@@ -24,7 +24,8 @@ import (
 //	compare  As in a recovery, its log must be a prefix of the mirror's (rule V1). A diverged
 //	         follower waits for an operator.
 //	read     Read a batch of transactions from an in-sync backend, and spool it.
-//	write    Append each verbatim, on condition that the log ends at its predecessor (rule V7).
+//	write    Append each verbatim, on condition that the log ends at its predecessor (rule V7);
+//	         see async_write.go.
 //	pack     At the cut of a pack, pack it like the others (see scheduledPack).
 //
 // Invariants: only visible transactions are sent, so a follower always holds a prefix of what
@@ -40,10 +41,6 @@ const (
 	batchTransactions = 64
 	batchBytes        = 4 << 20
 )
-
-// minFollowerRate is the slowest transfer, in bytes per second, that a follower's write deadline
-// allows for.
-const minFollowerRate = 64 << 10
 
 // follower is the state that a supervisor keeps between steps of replication.
 type follower struct {
@@ -81,12 +78,11 @@ func (f *follower) step() (more bool, err error) {
 		}
 		return f.align(ctx, s)
 	}
-	var failed error
-	err = f.read(ctx, through, func(batch []*spooled) bool {
-		failed = f.writeBatch(ctx, batch)
-		return failed == nil
-	})
-	switch {
+	d := f.newDelivery(s)
+	for more := true; more; more = err == nil && d.shouldContinue(through) {
+		err = f.read(ctx, d.end, through, func(batch []*spooled) bool { return d.writeBatch(ctx, batch) })
+	}
+	switch failed := d.finish(ctx); {
 	case failed != nil:
 		return false, f.failed(ctx, s, failed)
 	case err != nil: // not the follower's fault
@@ -191,9 +187,9 @@ func (f *follower) through() (TID, *scheduledPack) {
 	return snap.view.last, nil
 }
 
-// read reads the next transactions from a suitable source (see sources) and passes them to write in
-// batches. It stops after one batch, or after enough to amortize the seek.
-func (f *follower) read(ctx context.Context, through TID, write func([]*spooled) bool) error {
+// read reads the transactions in (after, through] from a suitable source (see sources) and passes them
+// to write in batches. It stops after one batch, or after enough to amortize the seek.
+func (f *follower) read(ctx context.Context, after, through TID, write func([]*spooled) bool) error {
 	v := f.b.m.view.Load()
 	err := f.from.findSources(ctx)
 	if err != nil {
@@ -208,7 +204,7 @@ func (f *follower) read(ctx context.Context, through TID, write func([]*spooled)
 	defer func() { releaseAll(batch) }()
 	room, written := int64(batchBytes), false
 	reading := startScan()
-	for txn, err := range source.timed.Iterate(ctx, f.last+1, through) {
+	for txn, err := range source.timed.Iterate(ctx, after+1, through) {
 		if err != nil {
 			return f.sourceFailed(ctx, v, source, err)
 		}
@@ -384,66 +380,6 @@ func (b *pacedBlob) Read(buf []byte) (int, error) {
 		return n, paced
 	}
 	return n, err
-}
-
-// writeBatch appends the batch to the backend's log. A transaction counts as written only once it
-// is durable there.
-func (f *follower) writeBatch(ctx context.Context, batch []*spooled) (err error) {
-	m := f.b.m
-	f.pace.Rate = f.b.snapshot().bandwidth
-	w := logcopy.NewWriter(f.session.storage, len(batch) > 1)
-	defer func() {
-		if err != nil && (ctx.Err() != nil || isTimeout(err)) || w.Pending() > 0 { // an abandoned call still uses w
-			f.session = nil // the end of its log is unknown, so it must be compared again
-		}
-	}()
-	end, written := f.last, 0
-	for i, one := range batch {
-		if err := f.write(ctx, w, one, end); err != nil {
-			return err
-		}
-		durable := i + 1 - w.Pending()
-		f.wrote(batch[written:durable])
-		end, written = one.meta.TID, durable
-	}
-	finish := f.session.detached(m.tunables().Timeouts.Finish)
-	if err := deadline.Do(ctx, finish, w.Wait); err != nil {
-		return err
-	}
-	if err := deadline.Do(ctx, finish, w.Flush); err != nil {
-		return err
-	}
-	f.wrote(batch[written:])
-	return nil
-}
-
-// write appends one transaction after last, with a deadline that allows for its size and for the
-// bandwidth limit.
-func (f *follower) write(ctx context.Context, w *logcopy.Writer, one *spooled, last TID) error {
-	t := f.b.m.tunables().Timeouts
-	timeout := t.Vote + t.Finish + deadline.TransferTime(one.weight, minFollowerRate) + f.pace.Delay(one.weight)
-	pace := f.pace // a copy, because the call may be abandoned
-	err := deadline.Do(ctx, f.session.detached(timeout), func(ctx context.Context) error {
-		_, err := w.Append(ctx, &Transaction{Meta: one.meta, Records: one.records(ctx, &pace)}, last)
-		return err
-	})
-	if err == nil {
-		f.pace = pace
-	}
-	return err
-}
-
-// wrote records that these transactions are durable on the backend.
-func (f *follower) wrote(durable []*spooled) {
-	if len(durable) == 0 {
-		return
-	}
-	b, transactions, weight := f.b, int64(len(durable)), int64(0)
-	for _, one := range durable {
-		weight += one.weight
-	}
-	f.last = durable[len(durable)-1].meta.TID
-	b.replicated(f.last, transactions, weight)
 }
 
 // lag is a follower's backlog, as offsets from the mirror's counters, so that commits need not

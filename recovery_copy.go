@@ -40,11 +40,16 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 	}
 	if r.writer == nil {
 		r.writer = logcopy.NewWriter(r.target.storage, true)
+		// What is only in the network's buffers must not admit commits, or a slow target never catches up.
+		r.writer.Applied = func(weight int64) { r.m.throttle.copied(r.b.cfg.Name, weight) }
 	}
 	lost := new(verify.BlobList)
 	defer func() {
 		r.m.ledger.addLost(lost)
 		r.b.raiseLastTID(r.last) // see knownLast
+		if err != nil && r.writer.Streams() {
+			_ = deadline.Do(ctx, copyPolicy(each), r.writer.Wait) // the end of its log may be examined next
+		}
 	}()
 	for r.last < through {
 		source, err := r.source()
@@ -175,8 +180,8 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 	return nil
 }
 
-// copyOne copies txn with its own deadline, so that a hung target ends the recovery. Its finish may
-// still be in flight on return, and the next transaction then waits for it.
+// copyOne copies txn with its own deadline, so that a hung target ends the recovery. It may
+// still be in flight on return, and its failure is then reported for a later transaction.
 func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transaction, each time.Duration, bytes *int64, lost *verify.BlobList) error {
 	var size int64
 	var sourceErr error
@@ -192,7 +197,7 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 			}
 		}
 	}
-	weight, err := deadline.Call(ctx, copyPolicy(each), func(ctx context.Context) (int64, error) {
+	_, err := deadline.Call(ctx, copyPolicy(each), func(ctx context.Context) (int64, error) {
 		return r.writer.Append(ctx, &counted, r.last)
 	})
 	if err != nil {
@@ -203,7 +208,6 @@ func (r *recovery) copyOne(ctx context.Context, source *session, txn *Transactio
 		size = txn.Size
 	}
 	*bytes += size
-	r.m.throttle.copied(r.b.cfg.Name, weight)
 	r.progress(false, func(p *RecoveryProgress) {
 		p.TID = txn.TID
 		p.Transactions++

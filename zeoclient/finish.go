@@ -263,8 +263,11 @@ func (s starter) StartFinish(ctx context.Context) (func(context.Context) error, 
 	return b.wait, nil
 }
 
-// knowsTID reports whether a vote that follows b can take the last tid from b.
-func (b *pendingFinish) knowsTID() bool { return b != nil && b.started && b.tid != 0 }
+// knowsTID reports whether a vote that follows b can take the last tid from b. It cannot once the
+// server has announced a later transaction.
+func (b *pendingFinish) knowsTID() bool {
+	return b != nil && b.started && b.tid != 0 && storage.TID(b.c.seen.Load()) <= b.tid
+}
 
 // checkStartedFinish returns an error unless a transaction may vote on c. Once a started finish has
 // failed or its outcome is unknown, none may until the storage is reopened.

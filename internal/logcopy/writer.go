@@ -21,26 +21,40 @@ const StepsBackHint = "out-of-order transaction ids, typically left by a wrong c
 	"use the Data.fs itself as the backend (filestorage), not its ZEO server (zeoclient)"
 
 // Writer appends transactions to a target. To save round trips, it does not wait for the finish of
-// a [storage.FinishSender] until the next transaction has voted. An appended transaction is
-// therefore known to be durable only when Pending no longer counts it. A Writer is not safe for
-// concurrent use.
+// a [storage.FinishSender] until the next transaction has voted, nor for a [Streamer] at all. An
+// appended transaction is therefore known to be durable only when Pending no longer counts it. A
+// Writer is not safe for concurrent use.
 type Writer struct {
+	// Applied, if set before the first Append, receives the weight of each transaction that the target
+	// has accepted. For a stream, it is called later than Append returns, and in another goroutine.
+	Applied func(weight int64)
+
 	target  storage.Storage
 	flusher storage.Flusher // nil unless fsync is deferred
+	stream  Stream          // nil unless Append uses it
 
 	pending int                         // appended, but not known to be durable
 	wait    func(context.Context) error // waits for the finish in flight; nil if there is none
 	err     error                       // of a failed wait, after which the end of the log is unknown
 }
 
-// NewWriter returns a Writer for target. If deferSync is set and target is a [storage.Flusher],
-// fsync is deferred until Flush.
+// NewWriter returns a Writer for target. If deferSync is set and target is a [storage.Flusher] or
+// a [Streamer], fsync is deferred until Flush.
 func NewWriter(target storage.Storage, deferSync bool) *Writer {
 	w := &Writer{target: target}
 	if deferSync {
 		w.flusher, _ = storage.Can[storage.Flusher](target)
 	}
+	if streamer, ok := target.(Streamer); ok && deferSync {
+		w.stream = streamer.NewStream(w.applied)
+	}
 	return w
+}
+
+func (w *Writer) applied(weight int64) {
+	if w.Applied != nil {
+		w.Applied(weight)
+	}
 }
 
 // Append appends txn, provided that the target's log ends at last (rule V7), and returns its
@@ -50,6 +64,9 @@ func (w *Writer) Append(ctx context.Context, txn *storage.Transaction, last stor
 	if w.err != nil {
 		return 0, w.err
 	}
+	if w.stream != nil {
+		return w.send(ctx, txn, last)
+	}
 	staged, err := w.Stage(ctx, txn)
 	if err == nil {
 		err = w.Commit(ctx, staged, last)
@@ -57,6 +74,7 @@ func (w *Writer) Append(ctx context.Context, txn *storage.Transaction, last stor
 	if err != nil {
 		return 0, err
 	}
+	w.applied(staged.Weight())
 	return staged.Weight(), nil
 }
 
@@ -120,6 +138,11 @@ func (w *Writer) Commit(ctx context.Context, s *Staged, last storage.TID) error 
 
 // Wait waits until every appended transaction has finished. If it fails, so do all later calls.
 func (w *Writer) Wait(ctx context.Context) error {
+	if w.stream != nil && w.wait == nil && w.err == nil {
+		if w.err = w.stream.Flush(ctx); w.err == nil {
+			w.pending = 0
+		}
+	}
 	if wait := w.wait; wait != nil {
 		w.wait = nil
 		if w.err = wait(ctx); w.err == nil && w.flusher == nil {

@@ -70,6 +70,8 @@ func starters() []string {
 		"cluster/lease.go checkLiveness",                               // lead waits
 		"cluster/lease.go next",                                        // lead waits
 		"cluster/lease.go confirmTerm",                                 // lead waits
+		"cluster/internal/remote/append.go begin",                      // Flush or client.Close waits
+		"cluster/internal/remote/append_host.go appendLog",             // waits itself
 		"cluster/internal/remote/exporter.go openLocked",               // Exporter.Close waits
 		"cluster/internal/remote/reserve.go Reserve",                   // waits itself
 		"cluster/internal/remote/server.go Shutdown",                   // waits itself

@@ -22,7 +22,9 @@ type client struct {
 	offer    atomic.Pointer[offer]
 	idle     chan *rpcConn // a connection kept for the next query
 	reserved reservations
-	streams  streamPool
+	// appending is a connection kept for the next opAppend.
+	appending atomic.Pointer[appendConn]
+	streams   streamPool
 	// python2 is the Python version announced to the host. nonEmpty is set once the backend is
 	// known to hold a transaction, which fixes that version.
 	python2, nonEmpty atomic.Bool
@@ -133,6 +135,7 @@ func (c *client) Close() error {
 	c.stop()
 	c.calls.Wait()
 	c.reserved.close()
+	c.keepAppendConn(nil)
 	select {
 	case conn := <-c.idle:
 		conn.abort()
@@ -157,6 +160,9 @@ func (c *client) Supports(capability reflect.Type) bool {
 
 // Subscribe implements storage.Notifier.
 func (c *client) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
+	if c.offer.Load().has(capAppend) { // it has no other writers, and would report the leader's own streams
+		return func() {}
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sub := &subscriber{notify, c.zeo.Load().Subscribe(notify)}

@@ -189,7 +189,7 @@ func (g *grant) offer() string {
 		line += " " + capPython2
 	}
 	if g.session.pipelined {
-		line += " " + capPipelining
+		line += " " + capPipelining + " " + capAppend
 	}
 	if !g.session.remote {
 		line += " " + capDisk

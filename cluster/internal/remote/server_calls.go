@@ -150,6 +150,8 @@ func (h *rpcHandler) dispatch(req rpcRequest) (with any, lists [][]storage.OID, 
 	case opFingerprint, opPackHorizon:
 		with, err = h.inspect(req)
 		return with, nil, err
+	case opAppend:
+		return nil, nil, h.appendLog(req)
 	case opTruncate:
 		return nil, nil, h.truncate(req)
 	case opRepairRecord, opBlobStamp, opVerifyChecksum, opStageBlob, opPlaceBlob:

@@ -43,6 +43,8 @@ type session struct {
 
 	deferred atomic.Bool // a transaction has used Meta.Deferred, and may not be durable
 
+	streamed atomic.Pointer[func(storage.Invalidation)] // see subscribeStreamed
+
 	pipelined  bool          // see session_pipeline.go; fixed before first use
 	lastFinish atomic.Uint64 // the tid of the last transaction that began to finish; 0 if unknown
 

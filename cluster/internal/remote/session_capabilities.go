@@ -39,7 +39,7 @@ var (
 
 // Supports implements storage.Wrapper.
 func (s *session) Supports(capability reflect.Type) bool {
-	return storage.Supports(s.storage, capability)
+	return s.pipelined && capability == reflect.TypeFor[storage.Notifier]() || storage.Supports(s.storage, capability)
 }
 
 // readAs is read for the optional interface C of the backend.
@@ -144,6 +144,9 @@ func (s *session) CurrentRecords(ctx context.Context, from storage.OID) iter.Seq
 // Subscribe implements storage.Notifier. Commits of earlier leaders are not reported, because
 // they were complete when the session began.
 func (s *session) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
+	if s.pipelined {
+		return s.subscribeStreamed(notify)
+	}
 	n, err := storage.Can[storage.Notifier](s.storage)
 	if err != nil {
 		return func() {}
