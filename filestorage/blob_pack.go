@@ -426,6 +426,9 @@ func lastTIDOf(path string) (last storage.TID, err error) {
 // checkPackedLog returns an error unless the log contains the result of the interrupted pack.
 func (s *Storage) checkPackedLog(ctx context.Context) error {
 	last, err := s.lastPacked()
+	if err == nil {
+		err = s.requireOrder(ctx)
+	}
 	if err != nil {
 		return err
 	}

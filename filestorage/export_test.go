@@ -163,3 +163,6 @@ func (s *Storage) SetDir(dir DirOps) { s.dir = dir }
 
 // LoseSpare frees the spare space, as if another process had taken it after its release.
 func LoseSpare(s *Storage) { _ = s.spare.f.Truncate(0) }
+
+// OrderKnown reports whether the check of the order of the tids has ended.
+func OrderKnown(s *Storage) bool { return s.orderCheck() == nil }

@@ -23,6 +23,7 @@ func (s *Storage) loadIndex(ctx context.Context, size int64) {
 		_ = f.Close() // only read
 	}
 	if err != nil {
+		s.f.check.Store(nil)
 		s.log.Warn("ignoring the index and scanning the whole data file", "backend", s.path, "reason", err)
 	}
 }
@@ -39,7 +40,7 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	if end > size {
 		return fmt.Errorf("%w: the index ends at offset %d, the data file at %d", oidindex.ErrInvalid, end, size)
 	}
-	known, err := s.loadTIDOrder(ctx, f, info.Size(), end)
+	known, err := s.loadTIDOrder(ctx, x, f, info.Size(), end)
 	if err != nil {
 		return err
 	}
@@ -48,7 +49,7 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 		return err
 	}
 	s.index, s.end, s.last, s.savedEnd = x, end, last, end
-	if !known {
+	if !known && s.f.check.Load() == nil {
 		s.savedEnd = 0 // save it at once, so that the next open need not scan the tids
 	}
 	return nil

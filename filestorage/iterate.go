@@ -51,9 +51,10 @@ type logReader struct {
 	batch    []storage.Record // reused by readBatch
 	slab     []byte           // memory for the data of the next small records
 	blobs    *blobFilter
-	verify   bool  // whether to verify checksums
-	seekGen  int   // generation for seekIndex.add
-	noted    int64 // position of the last seek point that the reader has offered
+	verify   bool        // whether to verify checksums
+	seekGen  int         // generation for seekIndex.add
+	check    *orderCheck // nil if the order of the tids was known when the reader was created, or is now
+	noted    int64       // position of the last seek point that the reader has offered
 }
 
 // addSeekPoint offers the transaction h to the seek index, unless it is close to the last one.
@@ -83,7 +84,7 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	return &logReader{
 		view: v, last: s.last, deferred: s.deferred,
 		w: window{r: f, end: v.end, grows: true}, tail: window{r: f, end: v.end, grows: true, back: true},
-		blobs: newBlobFilter(s.blobs), seekGen: src.seeks.generation(),
+		blobs: newBlobFilter(s.blobs), seekGen: src.seeks.generation(), check: src.check.Load(),
 	}, nil
 }
 
@@ -155,7 +156,13 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 	if err != nil {
 		return nil, 0, err
 	}
+	if err := r.checkTID(h, &r.w); err != nil && !errors.Is(err, errOrderLearned) {
+		return nil, 0, err
+	}
 	st := r.src.order.Load()
+	if h.tid > r.last && st != nil && st.late {
+		return nil, 0, r.s.uncovered("iterate", h.tid)
+	}
 	if h.tid > r.last && st == nil {
 		return nil, 0, r.s.corrupt(&defect{pos: h.pos, tid: h.tid, reason: "transaction id is later than that of the last transaction"})
 	}

@@ -90,6 +90,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 			return s, nil
 		}
 		s.startAutosave()
+		s.startOrderCheck()
 		s.startSweep()
 		if err := s.appendCoveringTxn(ctx); err != nil {
 			return nil, errors.Join(err, s.Close())
@@ -268,6 +269,7 @@ func (s *Storage) load(ctx context.Context, size int64) error {
 // returns the defect of a torn tail, or nil.
 func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, error) {
 	s.index, s.end, s.last, s.savedEnd = oidindex.New(), magicLen, 0, 0
+	s.f.check.Store(nil)
 	s.loadIndex(ctx, size)
 	sc := &scanner{s: s, index: s.index, last: s.last, order: s.f.orderAfter(s.last), from: s.end, w: window{r: s.f.file, end: size}}
 	end, torn, err := sc.scan(ctx, s.end)
@@ -275,7 +277,7 @@ func (s *Storage) readLog(ctx context.Context, size int64) (*scanner, *defect, e
 		return nil, nil, err
 	}
 	s.end, s.last, s.highestOID = end, sc.last, s.index.HighestGiven()
-	return sc, torn, nil
+	return sc, torn, s.checkBeforeTail(ctx, sc)
 }
 
 const (

@@ -43,6 +43,9 @@ func (p *packer) readToPackTime() error {
 // before it were committed earlier, whatever their tids, so one tid from the future does not keep
 // all later transactions from being packed.
 func (p *packer) endOfPackTime() (int64, error) {
+	if err := p.s.requireOrder(p.ctx); err != nil {
+		return 0, err
+	}
 	if p.src.order.Load() == nil {
 		return p.end, nil
 	}

@@ -29,13 +29,21 @@ const (
 
 // find returns the position of the first transaction with a tid ≥ from, or the end of the log.
 func (r *logReader) find(from storage.TID) (int64, error) {
+	if r.src.check.Load() == nil {
+		r.check = nil // before the order is loaded, which is stored first
+	}
 	if st := r.src.order.Load(); st.affects(from) {
+		r.check = nil
 		return r.findUnordered(from, st)
 	}
 	if from > r.last {
 		return r.end, nil
 	}
-	return r.search(from)
+	pos, err := r.search(from)
+	if errors.Is(err, errOrderLearned) {
+		return r.find(from)
+	}
+	return pos, err
 }
 
 // search implements find for a tid that divides the log into earlier and later transactions.
@@ -67,8 +75,11 @@ type tidSearch struct {
 	badProbes   int
 }
 
-// narrow shortens the range with h, which lies in it.
-func (s *tidSearch) narrow(h txnHeader) error {
+// narrow shortens the range with h, which lies in it and was read through w.
+func (s *tidSearch) narrow(h txnHeader, w *window) error {
+	if err := s.r.checkTID(h, w); err != nil {
+		return err
+	}
 	s.r.addSeekPoint(h)
 	if h.tid >= s.from {
 		s.back = h.pos
@@ -81,7 +92,7 @@ func (s *tidSearch) narrow(h txnHeader) error {
 // step reads one transaction at each end of the range, and returns the later one.
 func (s *tidSearch) step() (h txnHeader, err error) {
 	if h, err = s.r.header(s.front); err == nil {
-		err = s.narrow(h)
+		err = s.narrow(h, &s.r.w)
 	}
 	if err != nil || s.front >= s.back {
 		return h, err
@@ -89,7 +100,7 @@ func (s *tidSearch) step() (h txnHeader, err error) {
 	if h, err = s.r.before(s.back); err != nil {
 		return h, err
 	}
-	return h, s.narrow(h)
+	return h, s.narrow(h, &s.r.tail)
 }
 
 // canDivide reports whether a probe is worth its reads.
@@ -185,7 +196,7 @@ func (s *tidSearch) probe(pos int64) (h txnHeader, ok bool, err error) {
 		return w.trailer(h) // the range may come to start there
 	})
 	if ok {
-		err = s.narrow(h)
+		err = s.narrow(h, &s.probes)
 	}
 	return h, ok, err
 }

@@ -78,7 +78,6 @@ func (l *rawLog) wantFound(t testing.TB, s storage.Storage, i int) {
 	}
 }
 
-// Without rule N2: the first search in the middle of a large file reads gigabytes, and times out.
 func TestFindingATIDDoesNotScanTheLog(t *testing.T) {
 	t.Parallel()
 	for name, object := range map[string]func(int) int{

@@ -16,7 +16,8 @@ type source struct {
 	identity atomic.Pointer[os.FileInfo] // for os.SameFile; set by the first pathMatches
 	syncer   osfile.Syncer
 	seeks    seekIndex
-	order    atomic.Pointer[tidOrder] // nil if all tids increase
+	order    atomic.Pointer[tidOrder]   // nil if all tids increase
+	check    atomic.Pointer[orderCheck] // nil unless order is only an assumption
 
 	// calls counts the reads in progress. It is sharded to avoid contention between processors.
 	calls [shards]shard

@@ -29,6 +29,9 @@ type tidOrder struct {
 	least    storage.TID // least out-of-order tid; 0 if there is none
 	peak     storage.TID // greatest tid before the last out-of-order transaction
 	greatest storage.TID // greatest tid in the log
+	// late is true if the order became known after Open. The storage cannot then append a transaction
+	// without a mirror's knowledge, so until it is reopened, new tids need only exceed the last one.
+	late bool
 }
 
 // add records the next transaction of the file.
@@ -76,22 +79,42 @@ func (src *source) greatestTID(last storage.TID) storage.TID {
 // tidOrderBefore returns the state for the file truncated at pos, so that truncated transactions do
 // not restrict the tids of their replacements.
 func (r *logReader) tidOrderBefore(pos int64) (*tidOrder, error) {
-	if r.src.order.Load() == nil {
+	known := r.src.order.Load()
+	if known == nil {
 		return nil, nil
 	}
-	var st tidOrder
-	for at := int64(magicLen); at < pos; {
-		h, err := r.header(at)
+	st, renumbered, err := r.readOrder(pos)
+	if renumbered != nil {
+		err = r.s.corrupt(renumbered)
+	}
+	if err != nil || st.least == 0 {
+		return nil, err
+	}
+	st.late = known.late
+	return &st, nil
+}
+
+// readOrder reads all transaction headers before end. It stops at an error or at a renumbered
+// transaction, and then returns the state up to there.
+func (r *logReader) readOrder(end int64) (st tidOrder, renumbered *defect, err error) {
+	progress := openProgress{ctx: r.ctx}
+	for pos := int64(magicLen); pos < end; {
+		if err := progress.at(pos); err != nil {
+			return st, nil, err
+		}
+		h, err := r.header(pos)
 		if err != nil {
-			return nil, err
+			return st, nil, err
+		}
+		if is, err := r.renumbered(h, &r.w); err != nil {
+			return st, nil, err
+		} else if is {
+			return st, &defect{pos: h.records(), tid: h.tid, reason: reasonTIDMismatch}, nil
 		}
 		st.add(h.tid)
-		at = h.next()
+		pos = h.next()
 	}
-	if st.least == 0 {
-		return nil, nil
-	}
-	return &st, nil
+	return st, nil, nil
 }
 
 // findUnordered implements find for out-of-order tids. It returns the position after transaction
@@ -128,51 +151,39 @@ func (r *logReader) findUnordered(from storage.TID, st *tidOrder) (int64, error)
 	return r.end, nil
 }
 
-// loadTIDOrder determines whether the tids before end are out of order. It reads that from the
-// index file f of size bytes, and then reports known. Python's index lacks the information, so all
-// transaction headers are scanned instead. That is slow for a large file, but necessary to resume a
-// copy or choose a new tid.
-func (s *Storage) loadTIDOrder(ctx context.Context, f *os.File, size, end int64) (known bool, err error) {
-	st, known, err := readTIDOrder(f, size)
-	if err != nil {
+// loadTIDOrder determines whether the tids before end are out of order. It reads that from the file
+// f of size bytes, which holds the index x, and then reports known. Python's index lacks the
+// information, so a check begins instead; see tidcheck.go.
+func (s *Storage) loadTIDOrder(ctx context.Context, x *oidindex.Index, f *os.File, size, end int64) (known bool, err error) {
+	mark, n, err := readTrailer(f, size)
+	checked, unchecked := tidRun{next: magicLen}, end
+	switch {
+	case err != nil:
 		return false, err
+	case mark == tidOrderMark, mark == oldTIDOrderMark && n[0] == 0:
+		s.f.setOrder(tidOrder{least: storage.TID(n[0]), peak: storage.TID(n[1]), greatest: storage.TID(n[2])})
+		return true, nil
+	case end <= magicLen:
+		return false, nil
+	case mark == tidCheckMark && magicLen <= n[0] && n[0] < n[2] && n[2] <= uint64(end):
+		checked, unchecked = tidRun{next: int64(n[0]), last: storage.TID(n[1])}, int64(n[2])
 	}
-	if !known && end > defaultSaveAfter {
-		s.log.Info("scanning all transaction ids: the index does not record whether they are in order", "backend", s.path, "bytes", end)
-	}
-	dense, sparse := window{r: s.f.file, end: end}, window{r: s.f.file, end: end, buf: make([]byte, 1<<10)}
-	progress := openProgress{ctx: ctx}
-	for pos, n := int64(magicLen), int64(1); !known && pos < end; n++ {
-		w := &dense
-		if pos/n > windowSize/4 { // with such large transactions, a full window would hold few headers
-			w = &sparse
-		}
-		if err := progress.at(pos); err != nil {
-			return false, err
-		}
-		h, bad, err := w.header(pos)
-		if err != nil || bad != nil {
-			break // damage in the indexed part
-		}
-		if w.renumbered(h) {
-			return false, fmt.Errorf("%w: the records of transaction %v have an earlier id", oidindex.ErrInvalid, h.tid)
-		}
-		st.add(h.tid)
-		pos = h.next()
-	}
-	s.f.setOrder(st)
-	return known, nil
+	return false, s.beginCheck(ctx, x, checked, unchecked, end)
 }
 
 // renumbered reports whether h is an out-of-order transaction that ZODB has copied: the header has
 // a new, later tid, but the records keep the old one. Such a file is refused, because it cannot be
 // replicated and could only be opened with an index.
-func (w *window) renumbered(h txnHeader) bool {
+func (r *logReader) renumbered(h txnHeader, w *window) (is bool, err error) {
 	if h.records() == h.end() {
-		return false
+		return false, nil
 	}
-	rec, _, err := w.record(h.records(), h)
-	return err == nil && rec.txn == h.pos && rec.tid < h.tid
+	err = r.step(func() (*defect, error) {
+		rec, _, err := w.record(h.records(), h)
+		is = err == nil && rec.txn == h.pos && rec.tid < h.tid
+		return nil, err
+	})
+	return is, err
 }
 
 // The index file ends with this trailer, which Python does not read.
@@ -182,37 +193,41 @@ const (
 	// oldTIDOrderMark is the mark of earlier versions. Their copies may lack the peak, so it is
 	// trusted only if it says that all tids increase.
 	oldTIDOrderMark = "tids that step back: "
+	// tidCheckMark replaces tidOrderMark during a check. It is followed by the end and the last tid of
+	// the checked prefix, and by the end of the check. Earlier versions ignore it, and scan the log.
+	tidCheckMark = "tids are checked to: "
 )
 
 // tidOrderTrailer returns the trailer for the index file.
 func (s *Storage) tidOrderTrailer() []byte {
 	s.mu.RLock()
-	st := s.f.orderAfter(0)
+	c, st := s.f.check.Load(), s.f.orderAfter(0)
 	s.mu.RUnlock()
-	b := []byte(tidOrderMark)
-	for _, tid := range []storage.TID{st.least, st.peak, st.greatest} {
-		b = binary.BigEndian.AppendUint64(b, uint64(tid))
+	mark, numbers := tidOrderMark, [3]uint64{uint64(st.least), uint64(st.peak), uint64(st.greatest)}
+	if c != nil {
+		checked := c.prefix()
+		mark, numbers = tidCheckMark, [3]uint64{uint64(checked.next), uint64(checked.last), uint64(c.end)}
+	}
+	b := []byte(mark)
+	for _, n := range numbers {
+		b = binary.BigEndian.AppendUint64(b, n)
 	}
 	return b
 }
 
-// readTIDOrder reads the trailer of an index file of size bytes.
-func readTIDOrder(f *os.File, size int64) (st tidOrder, found bool, err error) {
+// readTrailer reads what may be the trailer of an index file of size bytes.
+func readTrailer(f *os.File, size int64) (mark string, numbers [3]uint64, err error) {
 	if size < int64(tidOrderLen) {
-		return st, false, nil
+		return "", numbers, nil
 	}
 	var b [tidOrderLen]byte
 	if err := osfile.ReadFull(f, b[:], size-int64(tidOrderLen)); err != nil {
-		return st, false, err
+		return "", numbers, err
 	}
-	at := func(i int) storage.TID {
-		return storage.TID(binary.BigEndian.Uint64(b[len(tidOrderMark)+8*i:]))
+	for i := range numbers {
+		numbers[i] = binary.BigEndian.Uint64(b[len(tidOrderMark)+8*i:])
 	}
-	switch mark := string(b[:len(tidOrderMark)]); {
-	case mark == tidOrderMark, mark == oldTIDOrderMark && at(0) == 0:
-		return tidOrder{least: at(0), peak: at(1), greatest: at(2)}, true, nil
-	}
-	return st, false, nil
+	return string(b[:len(tidOrderMark)]), numbers, nil
 }
 
 // copyingSuffix names a marker file that exists while the log is an unfinished copy of a log with
@@ -243,7 +258,10 @@ func (s *Storage) writeCopyMarker() error {
 // the log.
 func (t *txn) chooseTID(last storage.TID) error {
 	s := t.s
-	greatest := s.f.greatestTID(last)
+	greatest := last
+	if st := s.f.order.Load(); st != nil && (!st.late || t.meta.StepsBack) {
+		greatest = max(last, st.greatest)
+	}
 	if !t.explicitTID {
 		t.meta.TID = storage.NextTID(s.clock(), greatest)
 	}

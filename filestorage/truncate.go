@@ -42,6 +42,11 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	}
 	defer r.close()
 	pos, err := r.find(tid + 1)
+	if err == nil && r.check != nil && pos < r.check.end {
+		if err = r.continueCheck(wholeCheck); err == nil {
+			pos, err = r.find(tid + 1)
+		}
+	}
 	if err != nil {
 		return err
 	}

@@ -93,6 +93,11 @@ func (s *Storage) Begin(ctx context.Context, meta storage.Meta) (storage.Txn, er
 	if err := storage.CheckGivenTID(meta.TID); err != nil {
 		return nil, err
 	}
+	if meta.StepsBack {
+		if err := s.checkOrder(ctx, wholeCheck); err != nil {
+			return nil, err
+		}
+	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if err := s.writableLocked(); err != nil {

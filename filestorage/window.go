@@ -72,7 +72,8 @@ func (w *window) fill(off int64, n int) error {
 	w.n = 0
 	start := off
 	if w.back {
-		start = max(0, off+int64(n)-int64(size))
+		// A header's metadata and first record follow it.
+		start = max(0, min(off, off+int64(n+min(size/8, metaWindow))-int64(size)))
 	}
 	size, err := w.r.ReadAt(w.buf[:min(int64(size), w.end-start)], start)
 	if start+int64(size) < off+int64(n) { // a failure beyond the requested bytes is left to a later read
@@ -97,7 +98,7 @@ func (w *window) readSize(off int64, n int) int {
 	if gap > maxWindowGap {
 		w.size = 0
 	}
-	w.size = min(max(4*w.size, minWindowSize), maxWindowSize)
+	w.size = min(max(2*w.size, minWindowSize), maxWindowSize)
 	return max(n, w.size)
 }
 

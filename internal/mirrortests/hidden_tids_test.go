@@ -1,0 +1,98 @@
+package mirrortests
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// fileWithHiddenTID writes a file with an index like Python's, and returns copies of it. One
+// transaction is ahead by the given time, too far from the ends of the file for Open to see it.
+func fileWithHiddenTID(t *testing.T, ahead time.Duration, copies int) (paths []string) {
+	t.Helper()
+	ctx, path := t.Context(), filepath.Join(t.TempDir(), "Data.fs")
+	s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
+	if err != nil {
+		t.Fatal(err)
+	}
+	began, data := time.Now().Add(-2*time.Hour), []byte(storagetest.Pickled(strings.Repeat("x", 40_000)))
+	for i := range 60 {
+		at, oid := began.Add(time.Duration(i)*time.Minute), storage.OID(i)
+		if i == 30 {
+			at, oid = at.Add(ahead), oid+1
+		}
+		txn, err := s.Begin(ctx, storage.Meta{TID: storage.TIDFromTime(at), StepsBack: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = txn.Restore(ctx, storage.Record{OID: oid, TID: storage.TIDFromTime(at), Data: data})
+		for n := 0; i == 59 && n < 300 && err == nil; n++ { // Open validates the index with the last few hundred objects
+			err = txn.Restore(ctx, storage.Record{OID: storage.OID(1000 + n), TID: storage.TIDFromTime(at), Data: []byte(storagetest.Pickled("small"))})
+		}
+		_, voteErr := txn.Vote(ctx)
+		if _, finishErr := txn.Finish(ctx); errors.Join(err, voteErr, finishErr) != nil {
+			t.Fatal(err, voteErr, finishErr)
+		}
+	}
+	closeErr := s.Close()
+	log, logErr := os.ReadFile(path)
+	index, err := os.ReadFile(path + ".index")
+	err = errors.Join(closeErr, logErr, err)
+	for range copies {
+		path := filepath.Join(t.TempDir(), "Data.fs")
+		err = errors.Join(err, os.WriteFile(path, log, 0o600), os.WriteFile(path+".index", index[:bytes.LastIndex(index, []byte("sum:"))], 0o600))
+		paths = append(paths, path)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return paths
+}
+
+// A site has moved before its out-of-order tid is found. It keeps committing, and is mirrored
+// completely, at the latest after the restart that the error asks for.
+func TestOutOfOrderTIDThatIsFoundAfterTheStartIsMirrored(t *testing.T) {
+	t.Parallel()
+	for _, ahead := range []time.Duration{330 * time.Second, 24 * time.Hour} {
+		for copies := 1; copies <= 2; copies++ {
+			t.Run(fmt.Sprint(ahead, "/", copies), func(t *testing.T) {
+				t.Parallel()
+				ctx := t.Context()
+				paths := append(fileWithHiddenTID(t, ahead, copies), filepath.Join(t.TempDir(), "Data.fs"))
+				var register raidstorage.MemoryRegister
+				for start := range 3 {
+					m, err := raidstorage.Open(ctx, raidstorage.Config{Membership: &register, AutoRecover: raidstorage.AutoRecoverOff,
+						Backends: []raidstorage.Backend{{Name: "a", Open: fileOpener(paths[0])}, {Name: "b", Open: fileOpener(paths[1])}}})
+					if err != nil {
+						t.Fatalf("start %d: %v", start, err)
+					}
+					err = m.Recover(ctx, "b")
+					report, verifyErr := m.Verify(ctx, raidstorage.VerifyOptions{})
+					err = errors.Join(err, verifyErr)
+					if start == 0 && ahead > time.Hour {
+						if text := fmt.Sprintf("%v %+v", err, report); !strings.Contains(text, "restart the server") {
+							t.Errorf("no restart is advised: %s", text)
+						}
+					} else if err != nil || report.Findings != 0 {
+						t.Errorf("start %d: %+v (%v)", start, report, err)
+					}
+					storagetest.Commit(t, m, map[raidstorage.OID]string{raidstorage.OID(100 + start): storagetest.Pickled("new")})
+					if err := m.Close(); err != nil {
+						t.Fatal(err)
+					}
+				}
+				wantSameFile(t, paths[0], paths[1])
+			})
+		}
+	}
+}
