@@ -38,7 +38,9 @@ func FingerprintAt(ctx context.Context, s storage.Storage, tid storage.TID) (*Fi
 		if err != nil {
 			return nil, err
 		}
-		return FingerprintOf(ctx, txn)
+		if txn.TID == tid { // if tids step back, the iteration starts after transaction tid-1
+			return FingerprintOf(ctx, txn)
+		}
 	}
 	return nil, nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -94,5 +95,37 @@ func TestOutOfOrderTIDThatIsFoundAfterTheStartIsMirrored(t *testing.T) {
 				wantSameFile(t, paths[0], paths[1])
 			})
 		}
+	}
+}
+
+// The empty transaction that covers out-of-order tids has the same id in a shorter log.
+func TestCoveredLogsOfDifferentLengthsHaveDifferentFingerprints(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	var digests [2]compare.Digest
+	for i, path := range fileWithHiddenTID(t, 24*time.Hour, 2) {
+		s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if i == 1 {
+			storagetest.Commit(t, s, map[raidstorage.OID]string{100: storagetest.Pickled("new")})
+		}
+		if err := errors.Join(s.Close(), os.Remove(path+".index")); err != nil {
+			t.Fatal(err)
+		}
+		if s, err = filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync}); err != nil {
+			t.Fatal(err)
+		}
+		last, err := s.LastTID(ctx)
+		if err == nil {
+			digests[i], _, err = compare.DigestAt(ctx, s, last)
+		}
+		if err := errors.Join(err, s.Close()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if digests[0] == digests[1] {
+		t.Error("the shorter log passes for the longer one")
 	}
 }
