@@ -143,13 +143,13 @@ func TestComparisonsReadSequentially(t *testing.T) {
 			}
 		}
 		reopen()
-		measure("verification", 2.2, verify)
+		measure("verification", 1.2, verify)
 		noErr(t, m.Disable(t.Context(), "b", "test"))
 		noErr(t, m.Pack(t.Context(), storage.PackOptions{Through: storage.MaxTID, GC: true}))
 		reopen()
 		measure("recovery after a missed pack", 3, func() { noErr(t, m.Recover(t.Context(), "b")) })
 		reopen()
-		measure("verification after a pack", 2.5, verify)
+		measure("verification after a pack", 1.5, verify)
 	}
 }
 

@@ -168,6 +168,7 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 	}
 	meta.StepsBack, meta.Python2 = st.affects(h.tid), r.s.python2.Load()
 	r.addSeekPoint(h)
+	r.sawTransaction(h)
 	return &storage.Transaction{Meta: meta, Records: r.records(h)}, h.next(), nil
 }
 
@@ -223,6 +224,7 @@ func (r *logReader) readBatch(batch []storage.Record, pos int64, h txnHeader) ([
 			if err := r.fill(&out, rec); err != nil {
 				return nil, err
 			}
+			r.sawRecord(h, rec, out.Data)
 			batch, pos = append(batch, out), rec.next()
 		}
 		return nil, nil
