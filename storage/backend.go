@@ -25,8 +25,8 @@ type Backend struct {
 	// the address of its server. It may change at any time.
 	Place string
 	// Near marks a storage that is local to this process while others are remote. The log is
-	// read from this backend as long as it is in sync, because each step costs a round trip
-	// on the others.
+	// read from this backend as long as it is in sync, because that costs no network
+	// traffic.
 	Near bool
 	// Role is the backend's role. The default is [RoleFull], which at least one backend must
 	// have. A role assigned by raidstorage.Mirror.Promote, raidstorage.Mirror.Demote or a swap with a spare

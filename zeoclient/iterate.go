@@ -20,6 +20,9 @@ import (
 // but never passes the scout, so its iterator_next and iterator_record_start can be pipelined. It
 // must not reach the end early either, because FileStorage then closes the file from which the
 // records are read.
+//
+// This project's server does not log that KeyError, so it also gets several requests at once for the
+// records of a large transaction.
 
 const (
 	// maxWindow limits the transactions that are fetched concurrently.
@@ -27,6 +30,9 @@ const (
 	// maxBuffered limits the bytes of buffered records. A record that is larger than all earlier
 	// ones can exceed it.
 	maxBuffered = 8 << 20
+	// maxAhead and maxAheadBytes limit the further requests for the records of one transaction.
+	maxAhead      = 64
+	maxAheadBytes = 1 << 20
 )
 
 // txnHeader is a reply to iterator_next. It is nil at the end.
@@ -39,9 +45,10 @@ type pendingTxn struct {
 	start   *future[int64]
 	id      int64 // the server's record iterator; valid if started
 	started bool
-	record  *future[*storage.Record] // the request in flight, or nil
-	held    *storage.Record          // the record after records, if only a probe can show whether it has a blob
-	probe   *download                // for held; nil until it is sent
+	record  *future[*storage.Record]   // the request in flight, or nil
+	ahead   []*future[*storage.Record] // the requests that follow record
+	held    *storage.Record            // the record after records, if only a probe can show whether it has a blob
+	probe   *download                  // for held; nil until it is sent
 
 	records []storage.Record // records[0] is record number base
 	base    int
@@ -65,6 +72,7 @@ type iteration struct {
 	blobFlags  bool          // the server says which records have a blob
 	mayProbe   bool          // it does not, and the caller needs to know
 	probing    bool          // the caller has asked for records; some callers only read the metadata
+	headers    bool          // the caller has announced that it will not
 }
 
 // queuedCall is a call with its arguments.
@@ -127,7 +135,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 			yield(nil, &storage.UnsupportedError{Storage: s.Name(), Capability: "Iterate"})
 			return
 		}
-		it := &iteration{s: s, c: c}
+		it := &iteration{s: s, c: c, headers: loadhint.ReadsHeadersOnly(ctx)}
 		if c.info.blobs && !loadhint.IgnoresBlobs(ctx) {
 			it.blobFlags, it.mayProbe = c.info.blobFlags, !c.info.blobFlags
 		}
@@ -315,6 +323,9 @@ func (it *iteration) pump(ctx context.Context) error {
 		}
 		it.requestRecord(p, i == 0)
 	}
+	if len(it.window) > 0 && it.probing && it.c.info.blobFlags {
+		it.requestAhead(it.window[0])
+	}
 	if err := it.sendProbes(); err != nil {
 		return err
 	}
@@ -366,11 +377,20 @@ func (it *iteration) harvest(p *pendingTxn) error {
 		}
 		p.records, p.held, p.probe = append(p.records, *p.held), nil, nil
 	}
-	f := p.record
-	if f == nil || !f.ready() || p.held != nil {
-		return nil
+	for p.record != nil && p.record.ready() && p.held == nil && !p.ended {
+		if err := it.takeRecord(p); err != nil {
+			return err
+		}
 	}
-	p.record = nil
+	return nil
+}
+
+// takeRecord processes the reply to p.record.
+func (it *iteration) takeRecord(p *pendingTxn) error {
+	f := p.record
+	if p.record = nil; len(p.ahead) > 0 {
+		p.record, p.ahead = p.ahead[0], p.ahead[1:]
+	}
 	it.inFlight--
 	if f.call.err != nil {
 		return it.c.mapError(f.call.name, f.call.err)
@@ -419,15 +439,32 @@ func (it *iteration) sendProbes() error {
 // requestRecord requests the next record of p if the buffer has space. The first transaction of the
 // window always proceeds.
 func (it *iteration) requestRecord(p *pendingTxn, first bool) {
-	if !p.started || p.ended || p.record != nil {
+	if !p.started || p.ended || p.record != nil || it.headers && !it.probing {
 		return
 	}
 	if !first && it.buffered+(it.inFlight+1)*it.largest > maxBuffered {
 		return
 	}
-	p.record = newFuture(it.c, zeowire.IteratorRecordNext, it.decodeRecord)
+	p.record = it.nextRecord(p)
+}
+
+// requestAhead requests as many further records of p as have arrived, once half of the previous
+// requests are answered. Those after the last record fail, and are ignored.
+func (it *iteration) requestAhead(p *pendingTxn) {
+	want := min(p.base+len(p.records), maxAhead, int(maxAheadBytes/(it.largest+1)))
+	if p.record == nil || p.ended || len(p.ahead) > want/2 {
+		return
+	}
+	for len(p.ahead) < want {
+		p.ahead = append(p.ahead, it.nextRecord(p))
+	}
+}
+
+func (it *iteration) nextRecord(p *pendingTxn) *future[*storage.Record] {
+	f := newFuture(it.c, zeowire.IteratorRecordNext, it.decodeRecord)
 	it.inFlight++
-	it.enqueue(p.record.call, zeowire.Int(p.id))
+	it.enqueue(f.call, zeowire.Int(p.id))
+	return f
 }
 
 // enqueue adds a call to the next flush.
@@ -550,9 +587,11 @@ func (it *iteration) decodeRecord(v zeowire.Value) (*storage.Record, error) {
 
 // drop abandons the requests for p and releases its record iterator on the server.
 func (it *iteration) drop(p *pendingTxn) {
-	if p.record != nil {
-		it.c.forget(p.record.call)
-		it.inFlight--
+	for _, f := range append(p.ahead, p.record) {
+		if f != nil {
+			it.c.forget(f.call)
+			it.inFlight--
+		}
 	}
 	switch {
 	case p.ended:

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/testutil"
@@ -179,7 +180,7 @@ func TestReadingALogTakesFewRequests(t *testing.T) {
 	for _, n := range []int{10, 10_000} {
 		for _, log := range []*madeUpLog{{txns: 1, records: n, size: 200}, {txns: n, records: 1, size: 200}, {txns: n, records: 1, size: 20, blob: 200}} {
 			h := dialLog(t, log)
-			if err := log.checkAll(t.Context(), h, 1); err != nil || h.requests.Load() > 10 {
+			if err := log.checkAll(t.Context(), h, 1); err != nil || h.requests.Load() > 30 {
 				t.Errorf("%d transactions of %d records, blobs of %d bytes: %d requests, %v", log.txns, log.records, log.blob, h.requests.Load(), err)
 			}
 		}
@@ -333,10 +334,48 @@ func TestLogIsReadWithoutAStreamIfNecessary(t *testing.T) {
 	for _, stop := range stops {
 		stop()
 	}
+	h.downgrade()
+	if verified() {
+		t.Error("an older host verifies no checksums, but they count as verified")
+	}
+}
+
+// downgrade makes the client take the host for one of version 0.4.
+func (h *logHost) downgrade() {
 	older := *h.offer.Load()
 	older.capabilities = slices.DeleteFunc(slices.Clone(older.capabilities), func(name string) bool { return name == capReadLog })
 	h.offer.Store(&older)
-	if verified() {
-		t.Error("an older host verifies no checksums, but they count as verified")
+}
+
+func TestOlderHostGivesTheSameFingerprintInFewRequests(t *testing.T) {
+	t.Parallel()
+	log := &madeUpLog{txns: 2, records: 3000, size: 10}
+	h := dialLog(t, log)
+	want, err := compare.FingerprintAt(t.Context(), log, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, most := range []int64{20, 300} {
+		h.requests.Store(0)
+		if got, err := h.FingerprintAt(t.Context(), 1); err != nil || !reflect.DeepEqual(got, want) || h.requests.Load() > most {
+			t.Errorf("got %v, %v after %d requests, want %v after at most %d", got, err, h.requests.Load(), want, most)
+		}
+		if got, err := h.FingerprintAt(t.Context(), 3); got != nil || err != nil {
+			t.Errorf("a missing transaction has the fingerprint %v, %v", got, err)
+		}
+		h.downgrade()
+	}
+}
+
+// The host sends nothing but progress while it computes a fingerprint.
+func TestSlowFingerprintDoesNotTimeOut(t *testing.T) {
+	t.Parallel()
+	h := dialLog(t, &madeUpLog{txns: 1, records: 250, size: 1, fault: func(context.Context, storage.TID, int) error {
+		time.Sleep(10 * time.Millisecond)
+		return nil
+	}})
+	h.opts.Client.CallTimeout = 2 * time.Second
+	if f, err := h.FingerprintAt(t.Context(), 1); f == nil {
+		t.Error(err)
 	}
 }
