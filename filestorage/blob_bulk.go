@@ -29,10 +29,12 @@ const (
 	// bulkAfter is the number of blobs between two flushes at which bulk work begins. Fewer, as in the
 	// last step of a resync, which blocks commits, never wait for unrelated data.
 	bulkAfter = 32
-	// maxUnrelatedBytes is how much other unwritten data a sync of the file system may have to wait for.
-	// It is measured once in bulkCheckInterval.
+	// maxUnrelatedBytes is how much other unwritten data the machine may have, measured once in
+	// bulkCheckInterval. More may well belong to other disks, so it is ignored for cleanFor from the start
+	// of a completed sync. A trial in the background, for which no transaction waits, provides the first.
 	maxUnrelatedBytes = 256 << 20
 	bulkCheckInterval = 100 * time.Millisecond
+	cleanFor          = 5 * time.Second
 	// blobOverhead is added to the size of a blob for its inode, its directory and their seeks.
 	blobOverhead = 16 << 10
 	// flushAfterBlobBytes of waiting blobs start a background round, and at maxBlobBytes their committer
@@ -45,7 +47,7 @@ const (
 type bulkSync struct {
 	// Tests replace these three.
 	after   int64
-	allowed func(dir *os.File, maxDirty int64) bool
+	allowed func(dir *os.File) (unwritten int64, ok bool)
 	syncFS  func(dir *os.File) error
 
 	staged, stagedBefore atomic.Int64 // deferred blobs since the last Flush, and between the last two
@@ -57,6 +59,9 @@ type bulkSync struct {
 	info    fs.FileInfo
 	checked time.Time
 	usable  bool
+	clean   time.Time // the start of the latest completed sync
+	trying  bool      // a trial is running
+	retry   time.Time // when the next may start
 }
 
 // bulkBlob is a staged blob that has not been fsynced. It is a user of the bulkSync.
@@ -67,8 +72,8 @@ type bulkBlob struct {
 }
 
 // acquire adds a user if the next deferred blob is to be staged in bulk, and then returns the blob
-// directory at path. Otherwise it returns nil.
-func (b *bulkSync) acquire(path string) (dir fs.FileInfo) {
+// directory at path. Otherwise it returns nil. owner waits for a trial.
+func (b *bulkSync) acquire(path string, owner *sync.WaitGroup) (dir fs.FileInfo) {
 	if max(b.staged.Add(1), b.stagedBefore.Load()) <= b.after {
 		return nil
 	}
@@ -86,13 +91,37 @@ func (b *bulkSync) acquire(path string) (dir fs.FileInfo) {
 		}
 	}
 	if stale && err == nil {
-		b.checked, b.usable = time.Now(), b.allowed(b.dir, maxUnrelatedBytes+b.unsynced.Load())
+		unwritten, ok := b.allowed(b.dir)
+		b.checked = time.Now()
+		b.usable = ok && (unwritten <= maxUnrelatedBytes+b.unsynced.Load() || time.Since(b.clean) < cleanFor)
+		if ok && !b.usable && !b.trying && !b.checked.Before(b.retry) {
+			b.trying = true
+			owner.Go(func() { b.try(path) })
+		}
 	}
 	if err != nil || !b.usable {
 		return nil
 	}
 	b.users++
 	return b.info
+}
+
+// try syncs the file system to learn whether that is quick. It opens the directory again, so that it
+// takes no error away from the users. Slow trials take at most a tenth of the time.
+func (b *bulkSync) try(path string) {
+	began := time.Now()
+	dir, err := os.Open(path)
+	if err == nil {
+		err = errors.Join(b.syncFS(dir), dir.Close())
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.trying, b.checked = false, time.Time{}
+	if took := time.Since(began); err == nil && took < cleanFor {
+		b.clean = began
+	} else {
+		b.retry = began.Add(10 * max(took, cleanFor))
+	}
 }
 
 // release removes n users.
@@ -121,8 +150,13 @@ func (b *bulkSync) sync() (fs.FileInfo, error) {
 	b.mu.Lock()
 	dir, info := b.dir, b.info
 	b.mu.Unlock()
-	defer b.unsynced.Add(-b.unsynced.Load())
-	return info, b.syncFS(dir)
+	began, unsynced := time.Now(), b.unsynced.Load()
+	err := b.syncFS(dir)
+	b.unsynced.Add(-unsynced)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.clean = began
+	return info, err
 }
 
 // beginBulk returns the blob directory if the next blob of t may be staged in bulk, or else nil. The
@@ -132,7 +166,7 @@ func (t *txn) beginBulk() fs.FileInfo {
 		return nil
 	}
 	defer t.s.calls.Done()
-	return t.s.blobs.bulk.acquire(t.s.blobs.path)
+	return t.s.blobs.bulk.acquire(t.s.blobs.path, &t.s.calls)
 }
 
 // endBulk returns f as a bulk blob. It returns nil if f is nil, or not on the file system of dir.

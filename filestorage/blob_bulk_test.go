@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/testutil"
@@ -72,6 +73,30 @@ func TestFewDeferredBlobsDoNotSyncTheFileSystem(t *testing.T) {
 	}
 	if syncs.Load() != 0 {
 		t.Error("the file system was synced")
+	}
+}
+
+func TestBulkWorkWaitsForNoUnrelatedData(t *testing.T) {
+	t.Parallel()
+	for _, sameDisk := range []bool{true, false} {
+		written := make(chan struct{})
+		s, _ := openBulk(t, 0, func(*os.File) error { <-written; return nil })
+		filestorage.SetMuchUnwritten(s)
+		if sameDisk {
+			deferBlobs(t, s, 1, 5)
+			if err := s.Flush(t.Context()); err != nil {
+				t.Error(err)
+			}
+			close(written)
+			continue
+		}
+		close(written)
+		oid := storage.OID(0)
+		testutil.Eventually(t, 2*time.Minute, time.Millisecond, "a bulk blob", func() bool {
+			oid++
+			deferBlobs(t, s, oid, 1)
+			return filestorage.BulkUsers(s) > 0
+		})
 	}
 }
 

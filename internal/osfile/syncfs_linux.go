@@ -2,6 +2,7 @@ package osfile
 
 import (
 	"fmt"
+	"math"
 	"os"
 	"strings"
 
@@ -19,37 +20,39 @@ func SyncFS(dir *os.File) error {
 	return dir.Sync()
 }
 
-// CanSyncFS reports whether [SyncFS] can replace the fsyncs of the files below dir, and would wait for
-// at most maxDirty bytes. The kernel counts those only for the whole machine.
+// CanSyncFS reports whether [SyncFS] can replace the fsyncs of the files below dir. unwritten is the
+// most that it would have to wait for: the kernel counts those bytes only for the whole machine.
 //
 // Linux reports failed writes to syncfs since 5.8. FUSE, network file systems and ZFS may not pass it
 // on, or not report its errors.
-func CanSyncFS(dir *os.File, maxDirty int64) bool {
+func CanSyncFS(dir *os.File) (unwritten int64, ok bool) {
 	switch fileSystemOf(dir) {
 	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC:
 	default:
-		return false
+		return 0, false
 	}
 	var name unix.Utsname
-	if unix.Uname(&name) != nil {
-		return false
+	if unix.Uname(&name) != nil || !syncFSReportsErrors(unix.ByteSliceToString(name.Release[:])) {
+		return 0, false
 	}
-	meminfo, err := os.ReadFile("/proc/meminfo")
-	return err == nil && allowsSyncFS(unix.ByteSliceToString(name.Release[:]), string(meminfo), maxDirty)
+	meminfo, _ := os.ReadFile("/proc/meminfo") // without it, the amount is unlimited
+	return unwrittenBytes(string(meminfo)), true
 }
 
-func allowsSyncFS(release, meminfo string, maxDirty int64) bool {
+func syncFSReportsErrors(release string) bool {
 	var major, minor int
-	if _, err := fmt.Sscanf(release, "%d.%d", &major, &minor); err != nil || major < 5 || major == 5 && minor < 8 {
-		return false
-	}
+	_, err := fmt.Sscanf(release, "%d.%d", &major, &minor)
+	return err == nil && (major > 5 || major == 5 && minor >= 8)
+}
+
+func unwrittenBytes(meminfo string) (bytes int64) {
 	for _, key := range []string{"\nDirty:", "\nWriteback:"} {
 		var kB int64
 		_, value, _ := strings.Cut(meminfo, key)
 		if _, err := fmt.Sscanf(value, "%d kB", &kB); err != nil {
-			return false
+			return math.MaxInt64
 		}
-		maxDirty -= kB << 10
+		bytes += kB << 10
 	}
-	return maxDirty >= 0
+	return bytes
 }

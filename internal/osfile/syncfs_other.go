@@ -11,4 +11,4 @@ import (
 func SyncFS(*os.File) error { return errors.ErrUnsupported }
 
 // CanSyncFS returns false.
-func CanSyncFS(*os.File, int64) bool { return false }
+func CanSyncFS(*os.File) (unwritten int64, ok bool) { return 0, false }

@@ -128,6 +128,7 @@ func starters() []string {
 		"zeoserver/load.go Loaded",                                     // conn.serve waits
 		"zeoserver/server.go Shutdown",                                 // waits itself
 		"zeoserver/publish.go scheduleFlushLocked",                     // Server.Close waits
+		"filestorage/blob_bulk.go acquire",                             // Close waits
 		"filestorage/blob_deferred.go syncDeferred",                    // waits itself
 		"filestorage/blob_pack.go startSweep",                          // Storage.Close waits
 		"filestorage/blob_stage.go copyToTemp",                         // Storage.Close waits
