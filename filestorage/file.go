@@ -48,6 +48,21 @@ func createNumbered(path, suffix string) (*os.File, error) {
 	return nil, &storage.InvalidError{Op: "keep " + suffix, Reason: "too many files with this suffix exist"}
 }
 
+// pacedFile fsyncs after every syncEvery bytes, so that a large file does not end with one long fsync,
+// behind which those of commits would queue.
+type pacedFile struct {
+	file
+	unsynced int
+}
+
+func (f *pacedFile) WriteAt(b []byte, off int64) (int, error) {
+	n, err := f.file.WriteAt(b, off)
+	if f.unsynced += n; err == nil && f.unsynced >= syncEvery {
+		f.unsynced, err = 0, f.Sync()
+	}
+	return n, err
+}
+
 // offsetWriter writes sequentially to a file through a reusable buffer.
 type offsetWriter struct {
 	f   io.WriterAt

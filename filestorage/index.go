@@ -411,6 +411,9 @@ func (s *Storage) writeIndexFile(suffix string, entries iter.Seq[oidindex.Entry]
 	if err != nil {
 		return err
 	}
+	if s.sync {
+		f = &pacedFile{file: f}
+	}
 	w := newOffsetWriter(f).start(0)
 	if err = oidindex.WriteSummed(w, entries, end, s.python2.Load(), s.tidOrderTrailer); err == nil {
 		err = w.Flush()

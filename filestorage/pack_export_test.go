@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 
+	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -15,4 +16,12 @@ func FindGarbageWithin(ctx context.Context, s *Storage, through storage.TID, lim
 	defer s.unpin(p.src)
 	p.finding, p.repeated, p.referenceLimit = true, make(map[storage.OID]bool), limit
 	return p.find(func(context.Context) error { return nil })
+}
+
+// WritePackIndex writes the index file of a pack with n objects.
+func WritePackIndex(s *Storage, n storage.OID) error {
+	return s.writeIndexFile(packIndexTemp, func(yield func(oidindex.Entry) bool) {
+		for oid := storage.OID(0); oid < n && yield(oidindex.Entry{OID: oid, Pos: magicLen}); oid++ {
+		}
+	}, magicLen)
 }

@@ -55,3 +55,41 @@ func TestCommitsDuringTheIndexSaveAreNotLeftForTheSwitch(t *testing.T) {
 		}
 	}
 }
+
+// dirtyFile discards its data, and records the most bytes that one fsync had to write.
+type dirtyFile struct {
+	filestorage.File
+	filestorage.DirOps
+	dirty, most int
+}
+
+func (f *dirtyFile) Create(string) (filestorage.File, error) { return f, nil }
+func (f *dirtyFile) Close() error                            { return nil }
+
+func (f *dirtyFile) WriteAt(b []byte, _ int64) (int, error) {
+	f.dirty += len(b)
+	return len(b), nil
+}
+
+func (f *dirtyFile) Sync() error {
+	f.dirty, f.most = 0, max(f.most, f.dirty)
+	return nil
+}
+
+// The fsync of a commit would queue behind that of the whole index.
+func TestLargeIndexIsSyncedInParts(t *testing.T) {
+	t.Parallel()
+	s, err := filestorage.Open(t.Context(), filepath.Join(t.TempDir(), "Data.fs"), filestorage.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	for _, n := range []storage.OID{1000, 2 << 20} {
+		f := &dirtyFile{DirOps: filestorage.OSDir()}
+		s.SetDir(f)
+		if err := filestorage.WritePackIndex(s, n); err != nil || f.dirty > 0 || f.most > 9<<20 {
+			t.Errorf("%d objects: %d bytes in one fsync, %d in none, error %v", n, f.most, f.dirty, err)
+		}
+	}
+	s.SetDir(filestorage.OSDir())
+}
