@@ -134,7 +134,7 @@ func starters() []string {
 		"filestorage/blob_stage.go copyToTemp",                         // Storage.Close waits
 		"filestorage/index.go requestSaveLocked",                       // Storage.Close waits
 		"filestorage/tidcheck.go startOrderCheck",                      // Storage.Close waits
-		"filestorage/pack_scan.go trace",                               // waits itself
+		"filestorage/pack_trace.go runTracers",                         // waits itself
 		"filestorage/groupcommit.go scheduleFlushLocked",               // Storage.Close waits
 		"filestorage/pack_copy.go newPackWriter",                       // packWriter.stop waits; Pack always calls it
 	}
