@@ -136,15 +136,24 @@ func (b *largeBench) verify() { b.maintain("verify") }
 
 func (b *largeBench) pack() {
 	b.run("cp", "-aT", b.dirs[0], b.dirs[2])
-	peer := b.measure(1, func() {
-		b.run(testutil.Python(b.t), "-c", "import sys, ZODB; ZODB.DB(sys.argv[1] + '/Data.fs', blob_dir=sys.argv[1] + '/blobs').pack(days=7)", b.dirs[2])
-	})
-	b.empty(b.dirs[2])
 	ours := b.maintain("pack", "-days", "7")
-	b.t.Logf("Python's pack of one file: %v; ratio %.2f", peer, ours.elapsed.Seconds()/peer.elapsed.Seconds())
 	for _, dir := range b.dirs[:2] {
 		b.run("rm", "-rf", dir+"/Data.fs.old", dir+"/blobs.old")
 	}
+	// Python reads at random, which can take hours without a cache.
+	outcome := "finished"
+	peer := b.measure(1, func() {
+		p := b.startWatched(testutil.Python(b.t), "-c", "import sys, ZODB; ZODB.DB(sys.argv[1] + '/Data.fs', blob_dir=sys.argv[1] + '/blobs').pack(days=7)", b.dirs[2])
+		select {
+		case <-p.ended:
+			p.wait(b.ctx, b.t)
+		case <-time.After(max(3*ours.elapsed, 2*time.Minute)):
+			outcome = "stopped"
+			p.kill(b.ctx, b.t)
+		}
+	})
+	b.t.Logf("Python's pack of one file: %s after %v; ratio %.2f", outcome, peer, ours.elapsed.Seconds()/peer.elapsed.Seconds())
+	b.empty(b.dirs[2])
 }
 
 // connect returns a client of a server. The caller closes it.

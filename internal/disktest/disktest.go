@@ -64,8 +64,7 @@ func NewNetwork(t testing.TB) *Disk {
 	t.Helper()
 	backing := t.TempDir()
 	d := &Disk{t: t, Dir: t.TempDir()}
-	var before unix.Stat_t
-	d.check(unix.Stat(d.Dir, &before))
+	before := d.deviceOf(d.Dir)
 	daemon := exec.Command("bindfs", "-f", "--no-allow-other", backing, d.Dir)
 	daemon.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	d.check(daemon.Start())
@@ -75,15 +74,25 @@ func NewNetwork(t testing.TB) *Disk {
 		_ = daemon.Process.Kill()
 		_ = daemon.Wait() // reports the signal
 	})
+	d.awaitMount(d.Dir, before, "bindfs")
+	return d
+}
+
+func (d *Disk) deviceOf(path string) uint64 {
+	d.t.Helper()
+	var info unix.Stat_t
+	d.check(unix.Stat(path, &info))
+	return uint64(info.Dev)
+}
+
+// awaitMount waits until a daemon has mounted another device than before on path.
+func (d *Disk) awaitMount(path string, before uint64, daemon string) {
+	d.t.Helper()
 	poll := time.NewTicker(5 * time.Millisecond)
 	defer poll.Stop()
-	for deadline := time.Now().Add(time.Minute); ; <-poll.C {
-		var now unix.Stat_t
-		if d.check(unix.Stat(d.Dir, &now)); now.Dev != before.Dev {
-			return d
-		}
+	for deadline := time.Now().Add(time.Minute); d.deviceOf(path) == before; <-poll.C {
 		if time.Now().After(deadline) {
-			t.Fatal("bindfs did not mount its file system")
+			d.t.Fatalf("%s did not mount its file system", daemon)
 		}
 	}
 }

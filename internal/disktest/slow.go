@@ -8,11 +8,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // NewSlow mounts an ext4 file system with the speed of a cloud volume; see the command slowfile.
@@ -27,6 +24,7 @@ func NewSlow(t testing.TB, size int64) *Disk {
 	d.check(os.Truncate(image, size))
 	d.run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "lazy_journal_init=1", image)
 
+	before := d.deviceOf(device)
 	daemon := exec.Command(program, image, device)
 	daemon.Stderr, daemon.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setpgid: true}
 	d.check(daemon.Start())
@@ -36,10 +34,7 @@ func NewSlow(t testing.TB, size int64) *Disk {
 		_ = daemon.Process.Kill()
 		_ = daemon.Wait() // reports the signal
 	})
-	testutil.Eventually(t, time.Minute, 5*time.Millisecond, "slowfile to mount its file", func() bool {
-		info, err := os.Stat(device)
-		return err == nil && info.Size() == size
-	})
+	d.awaitMount(device, before, "slowfile")
 	d.run("mount", "-o", "loop,noinit_itable", device, d.Dir)
 	t.Cleanup(d.unmount)
 	// Without direct I/O, the loop device would make one request at a time.

@@ -163,7 +163,7 @@ func TestGoroutinesHaveOwners(t *testing.T) {
 		if s.test {
 			continue
 		}
-		free := strings.HasPrefix(s.pkg, "examples/") || strings.HasSuffix(s.pkg, "test") || s.pkg == "internal/testutil"
+		free := strings.HasPrefix(s.pkg, "examples/") || strings.HasSuffix(s.pkg, "test") || s.pkg == "internal/testutil" || strings.HasPrefix(s.pkg, "internal/disktest/")
 		s.functions(func(f *ast.FuncDecl) {
 			where := s.name + " " + f.Name.Name
 			ast.Inspect(f, func(n ast.Node) bool {
