@@ -6,6 +6,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/osfile"
@@ -84,9 +85,20 @@ func (src *source) prefetch(off int64, n int) {
 // because a sequential read starts the kernel's read-ahead, which can block.
 func (s *Storage) scanner(ctx context.Context, src *source) io.ReaderAt {
 	if s.readOnly { // not a backend, so there is no other replica to continue with
-		return src.file
+		return reportingFile{deadline.ProgressOf(ctx), src.file}
 	}
 	return guardedFile{ctx, s, src.file}
+}
+
+// reportingFile reports each read as progress, as a guard does.
+type reportingFile struct {
+	progress *deadline.Progress
+	f        io.ReaderAt
+}
+
+func (r reportingFile) ReadAt(b []byte, off int64) (int, error) {
+	defer r.progress.Report(0)
+	return r.f.ReadAt(b, off)
 }
 
 type guardedFile struct {

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -29,8 +30,8 @@ import (
 const (
 	// maxForwards limits how often one vote or one finish is sent.
 	maxForwards = 8
-	// revoteTimeout limits a repeated vote without a reservation. Its client may have voted at another
-	// server since, so it takes the locks out of order and can deadlock.
+	// revoteTimeout limits the silence of a repeated vote without a reservation. Its client may have
+	// voted at another server since, so it takes the locks out of order and can deadlock.
 	revoteTimeout = 10 * time.Second
 	// reservedRevoteTimeout limits one with a reservation, which waits only for uploads.
 	reservedRevoteTimeout = 2 * time.Minute
@@ -271,10 +272,12 @@ func (t *txn) voteAgain() error {
 	if !t.c.confirmLeader() {
 		return context.Cause(t.c.ctx)
 	}
-	ctx, cancel := context.WithTimeout(t.c.ctx, reservedRevoteTimeout)
+	ctx, cancel := deadline.WithTimeout(t.c.finishes.begin(), reservedRevoteTimeout)
 	defer cancel()
 	if !r.lost.AfterLoss(cancel) {
-		defer time.AfterFunc(revoteTimeout, cancel).Stop()
+		var stop context.CancelFunc
+		ctx, stop = deadline.WithTimeout(ctx, revoteTimeout)
+		defer stop()
 	}
 	first := t.vote
 	t.vote = storage.Vote{}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -18,7 +19,7 @@ import (
 const (
 	// lastTIDVoteWait is how long lastTransaction waits for a vote on the same connection.
 	lastTIDVoteWait = 100 * time.Millisecond
-	// catchUpTimeout limits the reading of transactions that the storage has not reported.
+	// catchUpTimeout limits the silence in the reading of transactions that the storage has not reported.
 	catchUpTimeout = 30 * time.Second
 )
 
@@ -144,7 +145,7 @@ func (st *servedStorage) publishThrough(ctx context.Context, tid storage.TID) er
 }
 
 func (st *servedStorage) publishFromLog(ctx context.Context, from, through storage.TID) error {
-	ctx, cancel := context.WithTimeout(loadhint.IgnoreBlobs(ctx), catchUpTimeout)
+	ctx, cancel := deadline.WithTimeout(loadhint.IgnoreBlobs(ctx), catchUpTimeout)
 	defer cancel()
 	for txn, err := range st.storage.Iterate(ctx, from, through) {
 		if err != nil {

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -94,6 +95,9 @@ type message struct {
 	Size    int `json:"size,omitempty"` // the length of payload
 	payload []byte
 	Credit  int `json:"credit,omitempty"` // further bytes that the host may send in a stream
+	// Progress is set in a heartbeat if the call has made progress since the last one. Hosts up to
+	// version 0.4 never set it.
+	Progress bool `json:"progress,omitempty"`
 }
 
 // newMessage returns a message with the given arguments or result, which may be nil.
@@ -373,6 +377,8 @@ func (c *rpcConn) roundTrip(ctx context.Context, m message, back callback) (mess
 			return m, failed
 		case m.Say == msgResult:
 			return m, m.Error.decode()
+		case m.Say == msgHeartbeat && m.Progress:
+			deadline.Report(ctx)
 		case m.Say == msgCallback && back != nil:
 			var more []byte
 			more, failed = back(ctx)

@@ -7,8 +7,10 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -101,6 +103,8 @@ func (h *rpcHandler) readLoop(ctx context.Context) {
 
 // handle executes a call and returns its result. It sends heartbeats meanwhile.
 func (h *rpcHandler) handle(req rpcRequest) message {
+	var progressed atomic.Bool
+	req.ctx = deadline.Observe(req.ctx, func() { progressed.Store(true) })
 	over := make(chan struct{})
 	var heartbeats sync.WaitGroup
 	heartbeats.Go(func() {
@@ -109,7 +113,7 @@ func (h *rpcHandler) handle(req rpcRequest) message {
 		for {
 			select {
 			case <-ticker.C:
-				_ = h.send(message{Say: msgHeartbeat}) // readLoop notices a broken connection
+				_ = h.send(message{Say: msgHeartbeat, Progress: progressed.Swap(false)}) // readLoop notices a broken connection
 			case <-over:
 				return
 			}

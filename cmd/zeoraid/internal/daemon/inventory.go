@@ -30,7 +30,7 @@ import (
 const (
 	// emptyFileBytes is the size of a Data.fs without transactions.
 	emptyFileBytes = 4
-	// examineTimeout bounds the opening of a backend without progress, and each question to it.
+	// examineTimeout bounds the time without progress in the opening of a backend, and in each question to it.
 	examineTimeout = 30 * time.Second
 	// An archive that does not respond blocks no start, so its first answer is awaited only briefly.
 	archiveContactTimeout, forcedArchiveContactTimeout = 3 * time.Second, 10 * time.Second
@@ -158,7 +158,7 @@ func (inv *inventory) examine(ctx context.Context, r *replica) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
 	defer cancel()
 	if r.last, err = log.LastTID(ctx); err == nil {
 		r.blank, err = compare.Blank(ctx, log)
@@ -312,7 +312,7 @@ func (r *replica) firstFrom(ctx context.Context, from storage.TID) (tid storage.
 	if r.log == nil || from > r.last {
 		return 0, false
 	}
-	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
 	defer cancel()
 	defer storage.StillOpening(ctx)
 	tid, packed, _ = compare.FirstFrom(ctx, r.log, from, r.last)
