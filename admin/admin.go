@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/growth"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -58,6 +59,9 @@ type Config struct {
 	// FetchStatus returns [Server.StatusJSON] of another host. A standby uses it when the leader's admin API
 	// is local to that machine. If it is nil, such a standby reports only which host is the leader.
 	FetchStatus func(ctx context.Context, host string) ([]byte, error)
+	// Startup lists the long tasks of a start; only the zeoraid server needs it. A cluster's host shows them
+	// while it takes over. Without Cluster, the Server reports that the process is starting.
+	Startup *progress.Board
 	// Token, if not empty, is the bearer token that every POST must send in the Authorization header.
 	// So must a GET whose response can contain personal data.
 	Token string
@@ -246,5 +250,8 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("POST "+leadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.lead) })
 	mux.HandleFunc("POST "+forceLeadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.forceLead) })
 	s.mux = mux
+	if s.isStarting() {
+		return s.guard(s.whileStarting(mux))
+	}
 	return s.guard(s.route(mux))
 }

@@ -34,6 +34,8 @@ type Cluster struct {
 	Led    time.Time `json:"led,omitzero"` // when the leader was elected
 	// PreviousFailure is, during a takeover, the reason why the previous attempt failed.
 	PreviousFailure string `json:"previous_failure,omitempty"`
+	// Startup lists, during a takeover, the long steps that are running.
+	Startup []StartupTask `json:"startup,omitempty"`
 	// LeaseLeft is the time left on the lease if the responding host is the leader. No other host can
 	// take over during that time.
 	LeaseLeft time.Duration `json:"lease_left_ns"`
@@ -106,7 +108,7 @@ func (s *Server) clusterStatus() *Cluster {
 		TakeOvers: st.TakeOvers, TookOver: st.TookOver, EtcdErrors: st.SeatErrors, Error: oneLine(st.Err), Hosts: []ClusterHost{},
 	}
 	if st.Role == cluster.TakingOver {
-		v.PreviousFailure = v.Reason
+		v.PreviousFailure, v.Startup = v.Reason, s.startupTasks()
 	}
 	v.EtcdWarning = oneLine(s.etcdWarning())
 	seen := make(map[string]bool)

@@ -29,6 +29,9 @@ type pageView struct {
 	View    consoleView
 	Served  []Served     // the storages that are not mirrors
 	Cluster *clusterView // nil on a standalone server
+
+	Starting bool       // a standalone server has not opened its storages yet
+	Startup  []taskView // of that start, or of a takeover
 }
 
 // clusterView describes the leader and the hosts.
@@ -153,6 +156,7 @@ func (s *Server) view(r *http.Request) pageView {
 			}
 		}
 	}
+	s.addStartup(&v, st)
 	return v
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -37,6 +38,8 @@ type scanner struct {
 type openProgress struct {
 	ctx  context.Context // of the single call that it serves
 	next int64           // position at which the next report is due
+	task *progress.Task  // shows the position to the operator; may be nil
+	end  int64           // of the file that task reads
 }
 
 // progressInterval is the number of bytes between two progress reports.
@@ -46,6 +49,7 @@ const progressInterval = 1 << 20
 func (p *openProgress) at(pos int64) error {
 	if pos >= p.next {
 		storage.StillOpening(p.ctx)
+		p.task.Report(float64(pos) / float64(p.end))
 		p.next = pos + progressInterval
 	}
 	return p.ctx.Err()
@@ -54,7 +58,8 @@ func (p *openProgress) at(pos int64) error {
 // scan reads from the transaction at pos to the end of the file. It returns the end of the last
 // complete transaction, and the defect of the torn tail, if there is one.
 func (sc *scanner) scan(ctx context.Context, pos int64) (int64, *defect, error) {
-	progress := openProgress{ctx: ctx}
+	progress := openProgress{ctx: ctx, task: progress.Start(ctx, "indexing "+sc.s.path), end: sc.w.end}
+	defer progress.task.End()
 	for pos < sc.w.end {
 		if err := progress.at(pos); err != nil {
 			return 0, nil, err

@@ -243,6 +243,9 @@ func noMirrorReason(c *admin.Cluster) string {
 		return c.Reason
 	case string(cluster.TakingOver):
 		text := "taking over: host " + c.Host + " opens the mirrors"
+		for _, t := range c.Startup {
+			text += "; " + t.String()
+		}
 		if c.PreviousFailure != "" {
 			text += "; before that, " + c.PreviousFailure
 		}

@@ -20,7 +20,7 @@ x-host: &host
     interval: 3s
     timeout: 10s
     retries: 10
-    start_period: 5m
+    start_period: 24h
   # Plone takes one address, so the hosts with a backend share the name zeo.
   networks:
     database:

@@ -5,6 +5,7 @@ import (
 	"iter"
 
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -64,7 +65,7 @@ func LastCommonKnown(ctx context.Context, target, source storage.Storage, throug
 	if err != nil {
 		return Fork{}, err
 	}
-	search := forkSearch{logPair: p, through: through, known: known}
+	search := forkSearch{logPair: p, through: through, known: known, end: end}
 	if !full {
 		search.filter, ctx = WithoutBlobs, loadhint.IgnoreBlobs(ctx)
 	}
@@ -94,6 +95,7 @@ func LastCommonKnown(ctx context.Context, target, source storage.Storage, throug
 type forkSearch struct {
 	logPair
 	through, known storage.TID
+	end            storage.TID // of the target
 	filter         func(*storage.Transaction) *storage.Transaction
 }
 
@@ -113,7 +115,12 @@ func (f *forkSearch) from(ctx context.Context, from storage.TID) (fork Fork, err
 	sources := NewCursor(ctx, f.source.Iterate(ctx, from, f.through), f.filter)
 	defer sources.Close()
 	s, okS, err := sources.Next()
+	task, first := progress.Start(ctx, "comparing the logs of two backends"), t.TID
+	defer task.End()
 	for err == nil {
+		if okT && f.end > first { // tids are times, so this assumes a steady rate of commits
+			task.Report(float64(t.TID-first) / float64(f.end-first))
+		}
 		inTarget, inSource := okT && (!okS || t.TID <= s.TID), okS && (!okT || s.TID <= t.TID)
 		var matches bool
 		switch {

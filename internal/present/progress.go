@@ -32,3 +32,15 @@ func Resync(transactions, transactionsToDo, bytes, bytesToDo int64) (percent int
 	}
 	return -1, Count(transactions, "transaction", "transactions") + " copied"
 }
+
+// Percent formats a fraction, rounded down.
+func Percent(done float64) string { return fmt.Sprintf("%d%%", int(100*done)) }
+
+// Task returns the title of a task with the estimates that are not 0, such as "indexing Data.fs: 40%,
+// about 5 min left".
+func Task(title string, done float64, left time.Duration) string {
+	if done <= 0 {
+		return title
+	}
+	return title + ": " + Percent(done) + Left(left)
+}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -201,6 +202,8 @@ func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, req request) (
 	if err := writeLine(nc, req.String()); err != nil {
 		return "", err
 	}
+	var relay progress.Relay
+	defer relay.End()
 	for {
 		if err := nc.SetReadDeadline(time.Now().Add(o.Silence)); err != nil {
 			return "", err
@@ -213,6 +216,8 @@ func (o *DialOptions) negotiate(ctx context.Context, nc net.Conn, req request) (
 		switch word {
 		case "wait":
 			storage.StillOpening(ctx)
+			title, done := parseTask(rest, o.Address)
+			relay.Show(ctx, title, done)
 		case "stuck":
 		case "ok":
 			return rest, nc.SetDeadline(time.Time{})

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -155,6 +156,7 @@ type backend struct {
 	storage storage.Storage
 	err     error
 	found   *placement.State // set by the opening
+	tasks   progress.Board   // of the opening
 
 	mu         sync.Mutex
 	progressed chan struct{} // guarded by mu; closed and replaced when the opening makes progress
@@ -171,6 +173,7 @@ func (e *Exporter) openLocked(ctx context.Context) {
 	request := placement.RequestOf(ctx)
 	request.Exported = true
 	ctx, b.found = placement.WithRequest(storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress), request)
+	ctx = progress.WithBoard(ctx, &b.tasks)
 	e.wg.Go(func() {
 		if previous != nil {
 			_ = previous.storage.Close() // it has failed already; opening it shows its state
@@ -195,6 +198,8 @@ func (b *backend) reportProgress() {
 
 // await waits until the backend has been opened.
 func (b *backend) await(ctx context.Context) error {
+	var relay progress.Relay
+	defer relay.End()
 	for {
 		b.mu.Lock()
 		progressed := b.progressed
@@ -204,6 +209,8 @@ func (b *backend) await(ctx context.Context) error {
 			return b.err
 		case <-progressed:
 			storage.StillOpening(ctx)
+			task := b.tasks.Newest()
+			relay.Show(ctx, task.Title, task.Done)
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -30,6 +30,7 @@ import (
 // and then one of the others:
 //
 //	wait                         the request is making progress
+//	wait 0.4 TITLE               the same, with the fraction of a long task that is done
 //	stuck                        there has been no progress since the last line
 //	ok ID Truncater ...          the session and its capabilities; the ZEO protocol follows
 //	ok                           the RPC connection is accepted; see rpc.go

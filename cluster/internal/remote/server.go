@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -268,6 +269,8 @@ func (s *Server) grant(nc net.Conn, line string) (*grant, error) {
 	var progressed atomic.Bool
 	ctx, cancel := context.WithCancel(storage.ForOpening(s.ctx, req.mustExist, func() { progressed.Store(true) }))
 	defer cancel()
+	var tasks progress.Board
+	ctx = progress.WithBoard(ctx, &tasks)
 	if req.placement != nil {
 		ctx, _ = placement.WithRequest(ctx, *req.placement)
 	}
@@ -292,7 +295,7 @@ func (s *Server) grant(nc net.Conn, line string) (*grant, error) {
 		}
 		word := "stuck"
 		if progressed.Swap(false) {
-			word = "wait"
+			word = waitLine(tasks.Newest())
 		}
 		if writeLine(nc, word) != nil {
 			cancel()

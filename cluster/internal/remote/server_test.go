@@ -14,6 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
 	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/progress"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -342,6 +344,30 @@ func TestSlowRemoteOpen(t *testing.T) {
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestTheLeaderShowsTheProgressOfARemoteOpen(t *testing.T) {
+	t.Parallel()
+	var board progress.Board
+	l := newExporter(t, func(ctx context.Context) (raidstorage.Storage, error) {
+		task := progress.Start(ctx, "indexing Data.fs")
+		defer task.End()
+		task.Report(0.25)
+		testutil.Poll(t.Context(), 10*time.Millisecond, func() bool {
+			raidstorage.StillOpening(ctx)
+			return board.Newest().Done == 0.25 && strings.HasPrefix(board.Newest().Title, "indexing Data.fs at 127.0.0.1:")
+		})
+		return memstorage.New("large"), nil
+	})
+	ctx, cancel := context.WithTimeout(progress.WithBoard(t.Context(), &board), time.Minute)
+	defer cancel()
+	s, err := remote.Dial(ctx, dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": l}), 1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Close(); err != nil || len(board.Estimates()) > 0 {
+		t.Errorf("%v, %+v", err, board.Estimates())
 	}
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/progress"
 )
 
 // Options configures [Run].
@@ -50,6 +51,7 @@ type Options struct {
 // daemon is a running server process.
 type daemon struct {
 	Options
+	startup progress.Board // the long tasks of the start, or of a takeover
 	logger  *slog.Logger
 	stop    context.CancelCauseFunc // ends Run after a refusal of the loss check
 	refusal atomic.Pointer[refusal] // of the latest forced takeover that the loss check has refused
@@ -87,6 +89,7 @@ func Run(ctx context.Context, opts Options) error {
 	defer fail(nil)
 
 	d := &daemon{Options: opts, logger: logger, stop: fail}
+	ctx = progress.WithBoard(ctx, &d.startup)
 	run := d.runStandalone
 	if cfg.Cluster != nil {
 		run = d.runHost

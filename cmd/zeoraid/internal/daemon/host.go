@@ -194,7 +194,7 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 	if h.token, err = h.adminToken(); err != nil {
 		return nil, err
 	}
-	if h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Config)}); err != nil {
+	if h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Config), Startup: &h.startup}); err != nil {
 		return nil, err
 	}
 	return h.listenAdmin(ctx)

@@ -27,6 +27,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -126,6 +127,7 @@ func (r *restorer) explain(err error) error {
 // ask waits for an objection of the archive's owner.
 func (r *restorer) ask(ctx context.Context) error {
 	r.logger.Warn("all backends are empty; checking that the archive's server no longer runs")
+	defer progress.Start(ctx, "checking that the server of backup "+r.backup.Name+" no longer runs").End()
 	return r.rememberRefusal(r.claim.Ask(ctx))
 }
 
@@ -159,7 +161,9 @@ func (r *restorer) restore(ctx context.Context) error {
 		return err
 	}
 	r.logger.Warn("restoring from the backup", "backend", r.target.Name)
-	job := r.job(file)
+	task := progress.Start(ctx, "restoring storage "+r.name+" from backup "+r.backup.Name)
+	defer task.End()
+	job := r.job(file, task)
 	job.BeforePublish = func() error { return r.rememberRefusal(r.claim.Adopt(ctx)) }
 	result, err := transfer.Run(ctx, job)
 	if err != nil {
@@ -190,12 +194,13 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 	return os.Remove(path)
 }
 
-func (r *restorer) job(file *config.FileStorage) transfer.Job {
+func (r *restorer) job(file *config.FileStorage, task *progress.Task) transfer.Job {
 	logged := time.Now()
 	return transfer.Job{
 		Source: archiveLocation(r.backup), NewFile: true, UseUmask: file.UseUmask,
 		Dest: location.Location{Kind: location.File, Target: file.Path, Options: location.Options{BlobDir: file.BlobDir}},
 		Progress: func(p transfer.Result) {
+			task.Report(p.Done)
 			now := time.Now()
 			if r.progress.Store(&now); now.Sub(logged) >= restoreLogInterval {
 				logged = now

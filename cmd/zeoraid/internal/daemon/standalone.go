@@ -22,6 +22,8 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	}
 	removePID := func() {}
 	defer func() { removePID() }()
+	stopStartupAdmin := d.serveStartup(ctx)
+	defer stopStartupAdmin()
 	started := systemd{d.logger}.extendStartup()
 	opened, err := d.openStandalone(ctx)
 	started()
@@ -42,6 +44,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	stopStartupAdmin()
 	api, adminListener, err := s.standaloneAdmin(ctx)
 	if err != nil {
 		return errors.Join(err, closeListeners(listeners))

@@ -1,0 +1,39 @@
+package daemon
+
+import (
+	"context"
+	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/background"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+)
+
+// longStart is the time after which a standalone server reports its start on the admin address. After a
+// shorter start, an open port still means that the server is ready.
+const longStart = 2 * time.Second
+
+// serveStartup answers liveness probes and shows the progress of a long start, until stop is called. stop
+// frees the admin address, and may be called repeatedly.
+func (d *daemon) serveStartup(ctx context.Context) (stop func()) {
+	return background.Go(ctx, func(ctx context.Context) {
+		if d.Config.Admin.Address == nil || backoff.Sleep(ctx, longStart) != nil {
+			return
+		}
+		// Failures are left to the permanent admin API, which meets and reports the same ones.
+		token, err := d.adminToken()
+		if err != nil {
+			return
+		}
+		api, err := admin.New(admin.Config{Startup: &d.startup, Token: token})
+		if err != nil {
+			return
+		}
+		l, err := d.Config.Admin.Listen(ctx)
+		if err == nil {
+			defer background.Go(ctx, func(context.Context) { _ = api.Serve(l) })()
+			<-ctx.Done()
+		}
+		_ = api.Shutdown(ctx) // it closes the connections at once
+	})
+}
