@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
@@ -331,6 +332,9 @@ func (p *packer) transactions(pos, to int64, visit func(txnHeader) (bool, error)
 
 // report adds the work for n bytes of the log to the pack's progress.
 func (p *packer) report(n int64) {
+	if p.advance/progressInterval != (p.advance+n)/progressInterval {
+		deadline.Report(p.ctx)
+	}
 	p.advance += n
 	p.step.Report(p.advance, 2*p.end)
 }
