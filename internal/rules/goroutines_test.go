@@ -26,6 +26,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",          // the process ends
 		"cmd/zeoraid/internal/daemon/signals.go handleSignals",         // stop waits
 		"cmd/zeoraid/internal/daemon/standalone.go serveStandalone",    // waits itself
+		"cmd/zeoraid/internal/daemon/starting.go serveStartup",         // stop waits
 		"cmd/zeoraid/internal/daemon/service.go goServe",               // the owner of the group waits
 		"cmd/zeoraid/internal/daemon/service.go shutdown",              // waits itself
 		"cmd/zeoraid/internal/daemon/host.go serve",                    // waits itself
