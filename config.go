@@ -96,7 +96,7 @@ type Config struct {
 	Scrub Scrub
 
 	// CompareBytesPerSecond limits the rate at which the comparison after a pack reads
-	// record data, counted once for all backends. A value of 0 means no limit.
+	// from each backend. A value of 0 means no limit.
 	CompareBytesPerSecond int64
 
 	// PackLimit, if not nil, keeps packs from removing history that a backup has not copied

@@ -102,6 +102,7 @@ func starters() []string {
 		"config/temporary_storage.go openTemporary",                    // selfPacking.Close waits
 		"config/listen.go mergeListeners",                              // mergedListener.Close waits
 		"internal/growth/growth.go Sync",                               // it ends when the disk answers
+		"internal/compare/survey.go scan",                              // waits itself
 		"internal/diskguard/diskguard.go Call",                         // waits itself, unless the disk hangs
 		"internal/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs
 		"internal/diskguard/diskguard.go Try",                          // Guard.Wait waits
