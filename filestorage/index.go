@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"iter"
 	"os"
 
@@ -61,6 +62,10 @@ const (
 	validateRecords      = 1000 // per transaction
 	validateEnough       = 256  // objects after which no further transaction is compared
 	validateObjects      = 256
+	// validateBytes ends the comparison of the last transactions once validateLeast records are compared.
+	// A log that keeps rewriting a few large objects would otherwise be read up to the other limits.
+	validateBytes = 1 << 20
+	validateLeast = 16
 )
 
 // validateIndex checks that x can be the index of the file up to end, and returns the last tid.
@@ -68,9 +73,9 @@ const (
 // records. It also compares a sample of the objects.
 func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, error) {
 	var last storage.TID
-	w := &window{r: s.f.file, end: end, back: true}
-	seen := make(map[storage.OID]struct{})
-	for pos, n := end, 0; pos > magicLen && len(seen) < validateEnough; n++ {
+	v := &indexValidation{f: s.f.file, x: x, seen: make(map[storage.OID]struct{})}
+	w, seen := &window{r: v, end: end, back: true, grows: true}, v.seen
+	for pos, n := end, 0; pos > magicLen && len(seen) < validateEnough && !v.spent(); n++ {
 		h, bad, err := w.before(pos)
 		if err != nil {
 			return 0, err
@@ -91,7 +96,7 @@ func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, erro
 		if h.status == statusUndone {
 			continue // not indexed
 		}
-		if err := s.validateTransaction(x, h, seen); err != nil {
+		if err := v.transaction(h); err != nil {
 			return 0, err
 		}
 	}
@@ -101,12 +106,29 @@ func (s *Storage) validateIndex(x *oidindex.Index, end int64) (storage.TID, erro
 	return last, s.validateSample(x, end, last)
 }
 
-// validateTransaction compares the index with the transaction h, skipping the objects seen in later
-// transactions. It adds the objects of h to seen.
-func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[storage.OID]struct{}) error {
-	w := &window{r: s.f.file, end: h.next()}
+// indexValidation is the state of validateIndex. It reads the data file, and counts the bytes.
+type indexValidation struct {
+	f       io.ReaderAt
+	x       *oidindex.Index
+	seen    map[storage.OID]struct{} // objects of the transactions that were compared
+	bytes   int
+	records int
+}
+
+func (v *indexValidation) ReadAt(b []byte, off int64) (int, error) {
+	v.bytes += len(b)
+	return v.f.ReadAt(b, off)
+}
+
+func (v *indexValidation) spent() bool { return v.bytes > validateBytes && v.records >= validateLeast }
+
+// transaction compares the index with the transaction h, skipping the objects seen in later
+// transactions.
+func (v *indexValidation) transaction(h txnHeader) error {
+	w := &window{r: v, end: h.next(), grows: true}
 	var here []storage.OID
-	for pos, n := h.records(), 0; pos < h.end() && n < validateRecords; n++ {
+	for pos, n := h.records(), 0; pos < h.end() && n < validateRecords && !v.spent(); n++ {
+		v.records++
 		rec, bad, err := w.record(pos, h)
 		if err != nil {
 			return err
@@ -115,15 +137,15 @@ func (s *Storage) validateTransaction(x *oidindex.Index, h txnHeader, seen map[s
 			return fmt.Errorf("%w: %v", oidindex.ErrInvalid, bad)
 		}
 		// A later position within h belongs to a second record of the object.
-		at := x.Get(rec.oid)
-		if _, later := seen[rec.oid]; !later && (at < pos || at >= h.end()) {
+		at := v.x.Get(rec.oid)
+		if _, later := v.seen[rec.oid]; !later && (at < pos || at >= h.end()) {
 			return fmt.Errorf("%w: object %v is at %d, not at %d", oidindex.ErrInvalid, rec.oid, pos, at)
 		}
 		here = append(here, rec.oid)
 		pos = rec.next()
 	}
 	for _, oid := range here {
-		seen[oid] = struct{}{}
+		v.seen[oid] = struct{}{}
 	}
 	return nil
 }

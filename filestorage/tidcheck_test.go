@@ -56,11 +56,15 @@ func closeNow(t testing.TB, s storage.Storage) {
 
 func TestOpenWithPythonsIndexDoesNotReadTheLog(t *testing.T) {
 	t.Parallel()
-	for _, n := range []int{4000, 16_000} {
-		path := newRawLog(n, 1000, newObjects, risingTIDs).save(t)
+	fewObjects := func(i int) int { return i % 20 }
+	for _, l := range []*rawLog{
+		newRawLog(4000, 1000, newObjects, risingTIDs), newRawLog(16_000, 1000, newObjects, risingTIDs),
+		newRawLog(600, 20_000, fewObjects, risingTIDs), newRawLog(300, 50_000, fewObjects, risingTIDs),
+	} {
+		path, n := l.save(t), len(l.tids)
 		for _, when := range []string{"first", "next"} {
 			s, f := openCounted(t, path)
-			if got := f.n.Load(); got > 3<<20 {
+			if got := f.n.Load(); got > 4<<20 {
 				t.Errorf("%d transactions: the %s Open read %d bytes", n, when, got)
 			}
 			put(t, s, storage.OID(n), "new")
