@@ -140,7 +140,8 @@ func (m Membership) expecting(ctx context.Context, b *backend) context.Context {
 }
 
 // Timeouts limits how long a mirror waits. A backend that exceeds a timeout is removed from
-// the in-sync set, except where noted. A value of 0 selects the default.
+// the in-sync set, except where noted. The file and ZEO backends of this module report the
+// progress of long calls, which restarts their timeouts. A value of 0 selects the default.
 type Timeouts struct {
 	Open     time.Duration // opening a backend without reported progress, or closing it; default 30 s
 	Vote     time.Duration // begin, stores and vote; default 30 s

@@ -9,6 +9,7 @@ import (
 	"os"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -34,7 +35,9 @@ func (s *Storage) useIndex(ctx context.Context, f *os.File, size int64) error {
 	if err != nil {
 		return err
 	}
-	x, end, err := oidindex.Read(f, info.Size(), tidOrderLen)
+	task := progress.Start(ctx, "loading the index of "+s.path)
+	defer task.End()
+	x, end, err := oidindex.Read(&openReader{openProgress: openProgress{ctx: ctx, task: task, end: info.Size()}, r: f}, info.Size(), tidOrderLen)
 	if err != nil {
 		return err
 	}

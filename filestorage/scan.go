@@ -3,6 +3,7 @@ package filestorage
 import (
 	"context"
 	"encoding/binary"
+	"io"
 
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
@@ -53,6 +54,21 @@ func (p *openProgress) at(pos int64) error {
 		p.next = pos + progressInterval
 	}
 	return p.ctx.Err()
+}
+
+// openReader reports the progress of Open through a file that it reads from its start.
+type openReader struct {
+	openProgress
+	r   io.Reader
+	pos int64
+}
+
+// Read implements io.Reader.
+func (r *openReader) Read(b []byte) (int, error) {
+	n, err := r.r.Read(b)
+	r.pos += int64(n)
+	_ = r.at(r.pos) // a failed read would look like a damaged file
+	return n, err
 }
 
 // scan reads from the transaction at pos to the end of the file. It returns the end of the last
