@@ -35,8 +35,9 @@ type Progress struct {
 
 type progressKey struct{}
 
-func (p *Progress) init(parent context.Context, start time.Time) {
-	p.start, p.outer = start, ProgressOf(parent)
+// link makes the reports to p reach the calls that parent belongs to.
+func (p *Progress) link(parent context.Context) {
+	p.outer = ProgressOf(parent)
 	if opening.Observed(parent) {
 		p.opens = parent
 	}
@@ -45,8 +46,8 @@ func (p *Progress) init(parent context.Context, start time.Time) {
 // WithProgress starts a deadline that passes when no progress is reported for timeout. The caller
 // enforces it; [WithTimeout] does both.
 func WithProgress(ctx context.Context, timeout time.Duration) (context.Context, *Progress) {
-	p := &Progress{timeout: timeout}
-	p.init(ctx, time.Now())
+	p := &Progress{timeout: timeout, start: time.Now()}
+	p.link(ctx)
 	return context.WithValue(ctx, progressKey{}, p), p
 }
 

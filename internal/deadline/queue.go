@@ -2,6 +2,7 @@ package deadline
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -21,6 +22,7 @@ func NewQueue() *Queue { return &Queue{start: time.Now()} }
 type Tracker struct {
 	context.Context
 	progress Progress
+	linked   sync.Once // most calls report nothing, and need not search the parent
 	queue    *Queue
 	queued   atomic.Bool
 	ahead    int64 // queue.latest when the call was queued
@@ -32,13 +34,13 @@ type Tracker struct {
 
 // Init makes t the context of a call within parent, to the backend whose worker q follows.
 func (t *Tracker) Init(parent context.Context, q *Queue) {
-	t.Context, t.queue = parent, q
-	t.progress.init(parent, q.start)
+	t.Context, t.queue, t.progress.start = parent, q, q.start
 }
 
 // Value implements context.Context.
 func (t *Tracker) Value(key any) any {
 	if key == (progressKey{}) {
+		t.linked.Do(func() { t.progress.link(t.Context) })
 		return &t.progress
 	}
 	return t.Context.Value(key)
