@@ -407,6 +407,39 @@ func TestStreamOfAnEarlierLeaderIsFenced(t *testing.T) {
 	wantLastTID(t, dial(t, o), 1)
 }
 
+// A host that has restarted knows no term, and grants a session to a fenced leader too (rule H4).
+func TestStreamDoesNotUseAnUnconfirmedSession(t *testing.T) {
+	t.Parallel()
+	var conns connTracker
+	var target atomic.Value
+	o := dialOptions(t, serve(t, conns.wrap, map[string]*remote.Exporter{"main/a": newExporter(t, keepOpened(fileWithBlobs(t), &target))}), 1)
+	var asked atomic.Int32
+	confirming, answer := make(chan struct{}), make(chan struct{})
+	defer close(answer)
+	o.Confirm = func(context.Context) error {
+		switch asked.Add(1) {
+		case 1:
+			return nil
+		case 2:
+			close(confirming)
+			<-answer
+		}
+		return &storage.DeposedError{Term: 1, Newest: 2}
+	}
+	s := dial(t, o)
+	conns.cut()
+	go func() {
+		for asked.Load() < 2 && t.Context().Err() == nil {
+			_, _ = s.LoadBefore(t.Context(), 1, storage.MaxTID) // reconnects
+		}
+	}()
+	<-confirming
+	if err := appendChanges(t.Context(), logcopy.NewWriter(s, true), 0, 1); err == nil {
+		t.Error("the stream succeeded before the term was confirmed")
+	}
+	wantLastTID(t, target.Load().(storage.Storage), 0)
+}
+
 func TestPromotionInterruptsAStream(t *testing.T) {
 	t.Parallel()
 	source, err := fileWithBlobs(t)(t.Context())

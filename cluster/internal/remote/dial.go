@@ -126,8 +126,11 @@ func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 		req.placement = &r
 	}
 	accepted := func(offer string) error {
-		c.offer.Store(parseOffer(offer))
-		return c.opts.Confirm(ctx)
+		err := c.opts.Confirm(ctx)
+		if err == nil { // RPCs and streams use the session from now on
+			c.offer.Store(parseOffer(offer))
+		}
+		return err
 	}
 	nc, err := c.opts.handshake(ctx, req, accepted)
 	if req.placement != nil && errors.Is(err, errUnknownOption) {
