@@ -171,3 +171,15 @@ func TestTransactionsAreFoundAfterAnchorsHaveMoved(t *testing.T) {
 		l.wantFound(t, s, i)
 	}
 }
+
+// A copy that ends with the tid just below the least out-of-order one continues with the later tid.
+func TestSearchAfterThePredecessorOfAnOutOfOrderTID(t *testing.T) {
+	t.Parallel()
+	tids := []storage.TID{5, 10, 50, 11, 60}
+	s, _ := openCounted(t, newRawLog(len(tids), 10, newObjects, func(i int) storage.TID { return tids[i] }).save(t))
+	for i, want := range tids[1:] {
+		if got := firstFrom(t, s, tids[i]+1); got != want {
+			t.Errorf("%v is followed by %v, want %v", tids[i], got, want)
+		}
+	}
+}

@@ -121,7 +121,7 @@ func (r *logReader) readOrder(end int64) (st tidOrder, renumbered *defect, err e
 // from-1, or else that of transaction from, or else that of the first greater tid. It reads only
 // the part of the log that st affects.
 func (r *logReader) findUnordered(from storage.TID, st *tidOrder) (int64, error) {
-	pos, err := r.search(st.least)
+	pos, err := r.search(st.least - 1) // that transaction may be from-1
 	if err != nil {
 		return 0, err
 	}
