@@ -107,7 +107,8 @@ func TestTruncationWithUnknownOutcome(t *testing.T) {
 	o.Silence = 1500 * time.Millisecond
 	s := dial(t, o)
 	c.backend.Inject(storagetest.Fault{Call: storagetest.CallTruncate, Kind: storagetest.Observe, Hook: func() { link.mute.Store(true) }})
-	if err := c.truncate(t.Context(), s); !os.IsTimeout(unwrapped(err)) {
+	// If the ZEO connection times out first, the host closes the connection of the call.
+	if err := c.truncate(t.Context(), s); !os.IsTimeout(unwrapped(err)) && !errors.Is(err, io.EOF) {
 		t.Errorf("a cut without an answer returned %v", err)
 	}
 	if _, err := s.LastTID(t.Context()); !errors.Is(err, raidstorage.ErrClosed) {
