@@ -10,15 +10,15 @@ import (
 )
 
 // A log can only be read forwards, and a span of time says nothing about the number of transactions
-// in it. A search from the end therefore reads spans of headers, widens them while they hold few, and
+// in it. A search from the end therefore reads spans of headers, adapts their width to what they hold, and
 // abandons one that holds too many (rule N2).
 const (
 	firstWindow  = storage.TID(1<<32) / 60 // one second
 	windowGrowth = 8
-	// A span may hold as many transactions as were found before it, within these limits.
-	minSpanTxns = 32
-	maxSpanTxns = 1 << 16
 )
+
+// spanLimit returns how many transactions a span may hold, given how many were found before it.
+func spanLimit(found int) int { return min(max(2*found, 32), 4096) }
 
 // Backward yields the tids of s up to through, in descending order. It reads no records, and its work
 // grows with the number of tids that the caller takes. If tids step back in the log, it may omit some.
@@ -31,7 +31,7 @@ func Backward(ctx context.Context, s storage.Storage, through storage.TID) iter.
 			if crowded != 0 && crowded <= through {
 				from = crowded + (through-crowded+1)/2
 			}
-			limit := min(max(found, minSpanTxns), maxSpanTxns)
+			limit := spanLimit(found)
 			tids, err := firstTIDs(ctx, s, from, through, limit+1)
 			if err != nil {
 				yield(0, err)
@@ -46,13 +46,13 @@ func Backward(ctx context.Context, s storage.Storage, through storage.TID) iter.
 					return
 				}
 			}
-			if span = through - from + 1; len(tids) < limit/2 {
-				span = min(span, storage.MaxTID/windowGrowth) * windowGrowth
-			}
 			if len(tids) > 0 {
 				crowded = 0
 			}
-			found, through = found+len(tids), from-1
+			found += len(tids)
+			// At the same density, the next span holds half of its limit.
+			growth := min(windowGrowth, float64(spanLimit(found))/float64(2*len(tids)+1))
+			span, through = storage.TID(min(growth*float64(through-from+1), float64(storage.MaxTID))), from-1
 		}
 	}
 }

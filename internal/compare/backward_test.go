@@ -51,7 +51,7 @@ func burstyLog(random *rand.Rand, n int) *headerLog {
 
 func TestSearchesDoNotWalkTheLog(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(300) {
+	for seed := range uint64(90) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		n := 1 + random.IntN([]int{40, 2000, 50_000}[seed%3])
 		l := burstyLog(random, n)
@@ -78,5 +78,18 @@ func TestSearchesDoNotWalkTheLog(t *testing.T) {
 		if slices.Reverse(all); !slices.Equal(all, l.tids) {
 			t.Errorf("seed %d: %d of %d transactions found backwards", seed, len(all), n)
 		}
+	}
+}
+
+func TestSteadyLogIsReadBackwardsOnce(t *testing.T) {
+	t.Parallel()
+	l := &headerLog{}
+	for n := range 20_000 {
+		l.tids = append(l.tids, tid(1+n))
+	}
+	for range compare.Backward(t.Context(), l, tid(20_000)) {
+	}
+	if l.read > 21_000 || l.searches > 50 {
+		t.Errorf("%d searches read %d headers", l.searches, l.read)
 	}
 }

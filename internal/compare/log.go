@@ -69,6 +69,13 @@ func LastCommonKnown(ctx context.Context, target, source storage.Storage, throug
 	if !full {
 		search.filter, ctx = WithoutBlobs, loadhint.IgnoreBlobs(ctx)
 	}
+	if !full && end != 0 && end <= through {
+		if next, ok, err := search.continues(ctx, end); err != nil {
+			return Fork{}, err
+		} else if ok {
+			return Fork{Last: end, Shared: end, First: next, End: end, TargetHorizon: p.target.horizon, SourceHorizon: p.source.horizon}, nil
+		}
+	}
 	earlier, stop := iter.Pull2(Backward(ctx, target, end))
 	defer stop()
 	from := max(end, 1)
@@ -97,6 +104,28 @@ type forkSearch struct {
 	through, known storage.TID
 	end            storage.TID // of the target
 	filter         func(*storage.Transaction) *storage.Transaction
+}
+
+// continues reports whether the source has end, the target's last transaction, and returns the tid of
+// its next one, or 0. That is the usual case, and fingerprints show it without moving any records.
+func (f *forkSearch) continues(ctx context.Context, end storage.TID) (next storage.TID, ok bool, err error) {
+	own, err := fromTarget(firstTIDs(ctx, f.target.Storage, end, storage.MaxTID, 2))
+	if err != nil || len(own) != 1 || own[0] != end { // there are others if tids step back
+		return 0, false, err
+	}
+	other, err := firstTIDs(ctx, f.source.Storage, end, f.through, 2)
+	if err != nil || len(other) == 0 || other[0] != end {
+		return 0, false, err
+	}
+	t, err := fromTarget(FingerprintAt(ctx, f.target.Storage, end))
+	if err != nil || t == nil {
+		return 0, false, err
+	}
+	s, err := FingerprintAt(ctx, f.source.Storage, end)
+	if len(other) > 1 {
+		next = other[1]
+	}
+	return next, s != nil && s.Digest == t.Digest, err
 }
 
 // from reads both logs side by side, starting at a tid, until they diverge.

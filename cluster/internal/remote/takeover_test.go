@@ -169,16 +169,19 @@ func TestRejoinDoesNotWalkThePackedLog(t *testing.T) {
 	for _, n := range []int{50, 5000} {
 		c := newMeteredCluster(t, n)
 		m, name := c.lead(), mirrorfixture.Name(1)
+		c.commit(m, storage.Meta{}, n) // it is read where it is
 		if err := m.Disable(t.Context(), name, "test"); err != nil {
 			t.Fatal(err)
 		}
-		c.commit(m, storage.Meta{}, 1)
+		if _, err := mirrorfixture.Commit(m, 1<<30, storagetest.Pickled("missed")); err != nil {
+			t.Fatal(err)
+		}
 		c.hosts[0].reset()
 		c.hosts[1].reset()
 		if err := m.Recover(t.Context(), name); err != nil {
 			t.Fatal(err)
 		}
-		c.want("rejoin", 0, 0)
-		c.want("rejoin", 1, 0)
+		c.want("rejoin", 0, n)
+		c.want("rejoin", 1, n)
 	}
 }
