@@ -392,8 +392,12 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 			return tail{}, err
 		}
 		t := tail{voter: voter{session: s, txn: txn, vote: vote}, last: vote.Last}
+		log := s.storage // s.timed would extend the round for as long as a remote backend answers checks
+		if starting {
+			log = s.timed // it remembers the digest
+		}
 		var ok bool
-		if t.digest, ok, err = compare.DigestAt(ctx, s.timed, t.last); err == nil && t.last <= horizon {
+		if t.digest, ok, err = compare.DigestAt(ctx, log, t.last); err == nil && t.last <= horizon {
 			t.digest = compare.Digest{} // it was acknowledged, and may have lost records to a pack
 		}
 		if err == nil && !ok {

@@ -145,6 +145,26 @@ func TestServerThatWasSilentDuringAReadIsNotAwaitedAgain(t *testing.T) {
 	}
 }
 
+// A host answers checks while its disk hangs. That must not extend a read that blocks commits (rule P6).
+func TestHungReadOfARemoteTailCostsOneTimeout(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.WriteQuorum, w.Config.Timeouts.Read = 1, mirrorfixture.VoteTimeout/4
+		open := w.Config.Backends[0].Open
+		w.Config.Backends[0].Open = func(ctx context.Context) (raidstorage.Storage, error) {
+			s, err := open(ctx)
+			return server{s, func() bool { return false }}, err
+		}
+		m := w.Start()
+		w.MustCommit(m, 1, "one")
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallIterate, Delay: time.Hour})
+		start := time.Now()
+		_ = m.Disable(t.Context(), "b3", "test") // compares the other tails first
+		if took := time.Since(start); w.Backend("b1").Fired() == 0 || took > 2*mirrorfixture.VoteTimeout {
+			t.Errorf("commits were blocked for %v by %d hung reads", took, w.Backend("b1").Fired())
+		}
+	})
+}
+
 // server is a backend in another process. It sends no heartbeats while silent returns true.
 type server struct {
 	raidstorage.Storage
