@@ -16,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/testutil"
@@ -367,15 +368,18 @@ func TestOlderHostGivesTheSameFingerprintInFewRequests(t *testing.T) {
 	}
 }
 
-// The host sends nothing but progress while it computes a fingerprint.
-func TestSlowFingerprintDoesNotTimeOut(t *testing.T) {
+// The host sends nothing else while it computes a fingerprint, which would otherwise time out.
+func TestProgressOfAFingerprintReachesTheLeader(t *testing.T) {
 	t.Parallel()
-	h := dialLog(t, &madeUpLog{txns: 1, records: 250, size: 1, fault: func(context.Context, storage.TID, int) error {
-		time.Sleep(10 * time.Millisecond)
-		return nil
+	var seen atomic.Bool
+	h := dialLog(t, &madeUpLog{txns: 1, records: 1, size: 1, fault: func(ctx context.Context, _ storage.TID, _ int) error {
+		testutil.Poll(ctx, 10*time.Millisecond, func() bool {
+			deadline.Report(ctx)
+			return seen.Load()
+		})
+		return ctx.Err()
 	}})
-	h.opts.Client.CallTimeout = 2 * time.Second
-	if f, err := h.FingerprintAt(t.Context(), 1); f == nil {
+	if f, err := h.FingerprintAt(deadline.Observe(t.Context(), func() { seen.Store(true) }), 1); f == nil {
 		t.Error(err)
 	}
 }
