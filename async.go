@@ -200,6 +200,9 @@ func (f *follower) read(ctx context.Context, after, through TID, write func([]*s
 		f.session = nil // compare again, with other sources
 		return err
 	}
+	if err := f.from.sources.resume(ctx, source, after); err != nil {
+		return f.sourceFailed(ctx, v, source, err)
+	}
 	var batch []*spooled
 	defer func() { releaseAll(batch) }()
 	room, written := int64(batchBytes), false

@@ -22,8 +22,8 @@ func (m *Mirror) Iterate(ctx context.Context, from, through TID) iter.Seq2[*Tran
 func (m *Mirror) iterateFrom(ctx context.Context, v *view, from, through TID) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
 		v, from, through := v, from, min(through, v.last)
-		for {
-			next, err := m.iterateOne(ctx, v, from, through, yield)
+		for start := from; ; {
+			next, err := m.iterateOne(ctx, v, from, through, from != start, yield)
 			if err == nil {
 				return
 			}
@@ -46,8 +46,8 @@ func (e *iterationError) Error() string { return e.err.Error() }
 func (e *iterationError) Unwrap() error { return e.err }
 
 // iterateOne yields transactions from one backend. After an error, next is where another backend
-// must resume.
-func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, yield func(*Transaction, error) bool) (next TID, err error) {
+// must resume. resumes is set if another backend has yielded transaction from-1.
+func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, resumes bool, yield func(*Transaction, error) bool) (next TID, err error) {
 	if v.closed {
 		return from, ErrClosed
 	}
@@ -56,6 +56,11 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, yie
 	}
 	s := v.sessions[m.nearest(v)]
 	next = from
+	if resumes {
+		if err := s.locate(ctx, from-1); err != nil {
+			return next, &iterationError{s, err}
+		}
+	}
 	var spare []OID
 	for txn, err := range s.timed.Iterate(ctx, from, through) {
 		if err != nil {
@@ -69,6 +74,24 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, yie
 		next = txn.TID + 1
 	}
 	return next, nil
+}
+
+// locate prepares s to continue after the transaction tid, which was read elsewhere. A file that has
+// yet to check the order of its tids does not find one that is ahead of its neighbours, and would skip
+// all that follow it with lower tids. Reading the log up to tid shows it the true position.
+func (s *session) locate(ctx context.Context, tid TID) error {
+	if tid == 0 || !native(s) {
+		return nil
+	}
+	if found, _, err := compare.FirstFrom(ctx, s.timed, tid, tid); found == tid || err != nil {
+		return err
+	}
+	for _, err := range s.timed.Iterate(loadhint.HeadersOnly(ctx), 0, tid) {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // nearest returns the index of the session to use for a long sequence of reads.

@@ -155,6 +155,9 @@ func (b *backend) knownLast() TID {
 
 // copyChunk copies up to a chunk from one source.
 func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, each time.Duration, n *int, lost *verify.BlobList) error {
+	if err := r.sources.resume(ctx, source, r.last); err != nil {
+		return &iterationError{source, err}
+	}
 	var bytes int64
 	reading := startScan()
 	for txn, err := range source.timed.Iterate(ctx, r.last+1, through) {
@@ -243,6 +246,18 @@ type sources struct {
 	failed map[*session]bool // excluded from further reads
 	chosen *packState        // nil until the first source is chosen
 	turn   int
+	latest *session // the source of the previous chunk
+}
+
+// resume prepares s for a chunk that follows the transaction last.
+func (f *sources) resume(ctx context.Context, s *session, last TID) error {
+	if s != f.latest {
+		if err := s.locate(ctx, last); err != nil {
+			return err
+		}
+	}
+	f.latest = s
+	return nil
 }
 
 // findSources determines the pack state of the in-sync backends that are not known yet, with read

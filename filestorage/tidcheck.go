@@ -22,7 +22,7 @@ import (
 //
 //   - Each transaction that a search or an iteration reads is compared with all that were read before.
 //     On a contradiction, the reader scans the whole log before it continues. A copy that resumes after
-//     a transaction that it has received therefore never skips one.
+//     a transaction that it has received from this Storage therefore never skips one.
 //   - Whatever removes data from the unchecked part, or appends an out-of-order tid, first completes
 //     the check.
 //   - A background goroutine reads what no one else does. The index file records its progress.

@@ -2,17 +2,21 @@ package mirrortests
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -127,5 +131,74 @@ func TestCoveredLogsOfDifferentLengthsHaveDifferentFingerprints(t *testing.T) {
 	}
 	if digests[0] == digests[1] {
 		t.Error("the shorter log passes for the longer one")
+	}
+}
+
+// interruptedFile fails the first copy that passes the transaction of fileWithHiddenTID that is ahead.
+type interruptedFile struct {
+	*filestorage.Storage
+	done *atomic.Bool
+}
+
+func (f interruptedFile) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	return func(yield func(*storage.Transaction, error) bool) {
+		n := 0
+		for txn, err := range f.Storage.Iterate(ctx, from, through) {
+			if !yield(txn, err) {
+				return
+			}
+			if n++; n == 31 && !loadhint.ReadsHeadersOnly(ctx) && f.done.CompareAndSwap(false, true) {
+				yield(nil, &storage.InvalidError{Op: "iterate", Reason: "interrupted"})
+				return
+			}
+		}
+	}
+}
+
+// openInterrupted opens a mirror of interruptedFiles, whose names are a, b and so on.
+func openInterrupted(t *testing.T, paths []string) (*raidstorage.Mirror, *atomic.Bool) {
+	t.Helper()
+	done := new(atomic.Bool)
+	config := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, AutoRecover: raidstorage.AutoRecoverOff}
+	for i, path := range paths {
+		config.Backends = append(config.Backends, raidstorage.Backend{Name: string(rune('a' + i)), Open: func(ctx context.Context) (raidstorage.Storage, error) {
+			s, err := filestorage.Open(ctx, path, filestorage.Options{Durability: filestorage.NoSync})
+			if err != nil {
+				return nil, err
+			}
+			return interruptedFile{s, done}, nil
+		}})
+	}
+	m, err := raidstorage.Open(t.Context(), config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return m, done
+}
+
+// The next source has not seen the tid that is ahead, so its search for what follows would end too late.
+func TestResyncThatChangesItsSourceAtAHiddenTIDSkipsNothing(t *testing.T) {
+	t.Parallel()
+	for sources := 2; sources <= 3; sources++ { // their turns differ
+		paths := append(fileWithHiddenTID(t, 15*time.Minute+time.Second, sources), filepath.Join(t.TempDir(), "Data.fs"))
+		m, done := openInterrupted(t, paths)
+		if err := errors.Join(m.Recover(t.Context(), string(rune('a'+sources))), m.Close()); err != nil || !done.Load() {
+			t.Fatalf("interrupted: %v, error: %v", done.Load(), err)
+		}
+		wantSameFile(t, paths[0], paths[sources])
+	}
+}
+
+func TestIterationThatChangesItsBackendAtAHiddenTIDSkipsNothing(t *testing.T) {
+	t.Parallel()
+	m, done := openInterrupted(t, fileWithHiddenTID(t, 15*time.Minute+time.Second, 2))
+	n := 0
+	for _, err := range m.Iterate(t.Context(), 0, storage.MaxTID) {
+		if n++; err != nil {
+			t.Error(err)
+		}
+	}
+	if err := m.Close(); err != nil || n != 60 || !done.Load() {
+		t.Errorf("%d transactions, interrupted: %v, error: %v", n, done.Load(), err)
 	}
 }
