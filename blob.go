@@ -311,7 +311,7 @@ func (b *failoverBlob) Read(p []byte) (int, error) {
 	blob, _ := b.current()
 	n, err := blob.Read(p)
 	b.offset += int64(n)
-	if err == nil || errors.Is(err, io.EOF) || b.ctx.Err() != nil {
+	if err == nil || err == io.EOF || b.ctx.Err() != nil {
 		return n, err
 	}
 	if _, closed := b.current(); closed {

@@ -151,7 +151,7 @@ func (t *txn) copyBlob(ctx context.Context, oid storage.OID, f *os.File, blob io
 			readErr = io.ErrNoProgress
 		}
 		switch {
-		case errors.Is(readErr, io.EOF):
+		case readErr == io.EOF: // a wrapped one is a lost connection
 			return nil
 		case readErr != nil:
 			return fmt.Errorf("read the blob of object %v: %w", oid, readErr)

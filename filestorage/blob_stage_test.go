@@ -3,6 +3,7 @@ package filestorage_test
 import (
 	"crypto/sha256"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"math/rand/v2"
@@ -75,7 +76,7 @@ func TestALargeBlobIsNeverInMemory(t *testing.T) {
 func TestAReaderThatFailsLeavesTheTransactionUsable(t *testing.T) {
 	t.Parallel()
 	s, dir := tempBlobs(t, filestorage.Options{})
-	broken := errors.New("broken reader")
+	broken := fmt.Errorf("broken reader: %w", io.EOF) // not the end of the blob
 	txn := begin(t, s, storage.Meta{})
 	for _, test := range []struct {
 		blob io.Reader

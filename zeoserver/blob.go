@@ -178,7 +178,7 @@ func (c *conn) streamBlob(ctx context.Context, oid storage.OID, serial storage.T
 	for begun := false; ; begun = true {
 		chunk.Reset()
 		_, err := io.CopyN(&chunk, blob, blobChunk)
-		end := errors.Is(err, io.EOF) // io.ReadFull would also take a truncated stream for the end
+		end := err == io.EOF // io.ReadFull would also take a truncated stream for the end
 		if err != nil && !end {
 			return err
 		}

@@ -83,7 +83,7 @@ func TestShutdownCompletesABlobDownload(t *testing.T) {
 type brokenBlobs struct{ *memstorage.Storage }
 
 func (brokenBlobs) OpenBlob(context.Context, storage.OID, storage.TID) (io.ReadCloser, error) {
-	return io.NopCloser(io.MultiReader(strings.NewReader("half"), iotest.ErrReader(io.ErrUnexpectedEOF))), nil
+	return io.NopCloser(io.MultiReader(strings.NewReader("half"), iotest.ErrReader(errors.Join(io.ErrUnexpectedEOF, io.EOF)))), nil
 }
 
 func TestUnreadableBlobIsNotSentPartially(t *testing.T) {

@@ -3,6 +3,7 @@ package mirrortests
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -13,7 +14,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-var errBadSpot = errors.New("a bad spot on the disk")
+// errBadSpot wraps io.EOF, as the error of a lost connection does.
+var errBadSpot = fmt.Errorf("a bad spot on the disk: %w", io.EOF)
 
 // badSpot is a backend whose blobs can be read up to their fourth byte.
 type badSpot struct{ *storagetest.FaultyStorage }

@@ -297,7 +297,7 @@ func (s *appendStream) putChunks(ctx context.Context, blob io.Reader) error {
 		if n > 0 {
 			s.conn.buf = binary.BigEndian.AppendUint32(buf, uint32(n))[:len(buf)+header+n]
 		}
-		if errors.Is(err, io.EOF) {
+		if err == io.EOF { // a wrapped one is a lost connection
 			return nil
 		} else if err != nil {
 			return err

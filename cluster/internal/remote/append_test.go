@@ -265,7 +265,7 @@ func withBlobs(txn *storage.Transaction, open func(context.Context) (io.ReadClos
 // A resync takes the transaction from another source then, or copies it without its lost blob.
 func TestStreamSurvivesAFailingSource(t *testing.T) {
 	t.Parallel()
-	ctx, source, failure := t.Context(), fillSource(t, 3, 0), errors.New("the source has failed")
+	ctx, source, failure := t.Context(), fillSource(t, 3, 0), fmt.Errorf("the source has failed: %w", io.EOF)
 	var target atomic.Value
 	w := logcopy.NewWriter(dial(t, new(fillLink).serve(t, keepOpened(fileWithBlobs(t), &target))), true)
 	var last storage.TID
