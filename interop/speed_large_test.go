@@ -90,8 +90,13 @@ func (b *largeBench) startWatched(args ...string) *process {
 
 func (b *largeBench) empty(dir string) { b.run("find", dir, "-mindepth", "1", "-delete") }
 
-// await waits without a limit, because the time depends on the scale.
-func (b *largeBench) await(done func() bool) { testutil.Poll(b.ctx, 20*time.Millisecond, done) }
+// await waits without a limit, because the time depends on the scale. It polls ever less often, so that
+// polling adds little to the counts, and at most 2% to a long time.
+func (b *largeBench) await(done func() bool) {
+	for started := time.Now(); !done(); {
+		<-time.After(max(50*time.Millisecond, time.Since(started)/50))
+	}
+}
 
 // serve starts a server with a new state directory, on the given number of backends.
 func (b *largeBench) serve(backends int) *raid {
