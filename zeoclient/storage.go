@@ -255,7 +255,8 @@ func (s *Storage) invalidated(c *conn, tid storage.TID, oids []storage.OID) {
 }
 
 // Packed clears the cache. Call it when the server's storage was packed other
-// than through [Storage.Pack], because cached revisions may no longer exist.
+// than through [Storage.Pack], because cached revisions may no longer exist, or
+// when one of its records was repaired in place.
 func (s *Storage) Packed() { s.cache.clear() }
 
 // packed implements eventSink.

@@ -216,6 +216,7 @@ func (c *client) MendRecord(ctx context.Context, oid storage.OID, tid storage.TI
 	if m, err = c.call(ctx, capRepair, m, nil); err == nil {
 		err = m.decode(&kept)
 	}
+	c.zeo.Load().Packed() // clears the cache, which may hold the damaged data
 	return kept, c.closeIfUnknown(err)
 }
 

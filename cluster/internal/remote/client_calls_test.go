@@ -246,3 +246,30 @@ func TestTheLeaderSeesTheDiskUsageOfAnotherHost(t *testing.T) {
 		t.Errorf("disk usage is %+v, %v", room, err)
 	}
 }
+
+// A repair changes a revision without an invalidation, so the leader must not keep its cached copy.
+func TestLoadAfterRepairReturnsTheRepairedRecord(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	open := func(ctx context.Context) (raidstorage.Storage, error) {
+		return filestorage.Open(ctx, path, filestorage.Options{})
+	}
+	o := dialOptions(t, serve(t, nil, map[string]*remote.Exporter{"main/a": newExporter(t, open)}), 1)
+	o.Client.CacheBytes = 1 << 20
+	s := dial(t, o)
+	tid, err := mirrorfixture.Commit(s, 1, "dXta")
+	if err != nil {
+		t.Fatal(err)
+	}
+	damaged, err := s.LoadBefore(t.Context(), 1, storage.MaxTID)
+	if err != nil {
+		t.Fatal(err)
+	}
+	good := strings.Replace(string(damaged.Data), "dXta", "data", 1)
+	if _, err := s.(storage.Mender).MendRecord(t.Context(), 1, tid, damaged.Data, []byte(good)); err != nil {
+		t.Fatal(err)
+	}
+	if r, err := s.LoadBefore(t.Context(), 1, storage.MaxTID); err != nil || string(r.Data) != good {
+		t.Errorf("loaded %q, want %q: %v", r.Data, good, err)
+	}
+}
