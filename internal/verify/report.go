@@ -102,7 +102,7 @@ const (
 
 	repairFailedHint = "check its disk, then recover it, or replace it with an empty storage" + KeepOldHint
 	rebuildIndexHint = "disable the backend, rebuild its index (for a file storage, remove the .index file, " +
-		"which is rebuilt from the log), and recover it"
+		"which is rebuilt from the log; in a cluster, do so while the server on its host is stopped), and recover it"
 )
 
 // String describes the finding in one line.
