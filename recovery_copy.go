@@ -59,6 +59,7 @@ func (r *recovery) copyThrough(ctx context.Context, through TID, each time.Durat
 		before := n
 		err = r.copyChunk(ctx, source, through, each, &n, lost)
 		switch failed, ok := errors.AsType[*iterationError](err); {
+		case ok && r.skipDamaged(source, failed.err):
 		case ok && ctx.Err() == nil:
 			v := r.m.view.Load()
 			if err := r.m.iterationFailed(ctx, &v, failed); err != nil {
@@ -160,7 +161,8 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 	}
 	var bytes int64
 	reading := startScan()
-	for txn, err := range source.timed.Iterate(ctx, r.last+1, through) {
+	readCtx, asItIs := r.verifying(ctx, source)
+	for txn, err := range source.timed.Iterate(readCtx, r.last+1, through) {
 		if err != nil {
 			return &iterationError{source, err}
 		}
@@ -168,7 +170,9 @@ func (r *recovery) copyChunk(ctx context.Context, source *session, through TID, 
 		if err := r.copyOne(ctx, source, txn, each, &bytes, lost); err != nil {
 			return err
 		}
-		*n++
+		if *n++; asItIs {
+			break // the next transaction is verified again
+		}
 		if *n%chunkTransactions != 0 && bytes <= chunkBytes {
 			continue
 		}
@@ -247,6 +251,7 @@ type sources struct {
 	chosen *packState        // nil until the first source is chosen
 	turn   int
 	latest *session // the source of the previous chunk
+	damage sourceDamage
 }
 
 // resume prepares s for a chunk that follows the transaction last.

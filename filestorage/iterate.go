@@ -148,7 +148,7 @@ func (r *logReader) transaction(pos int64) (txn *storage.Transaction, next int64
 			if _, hasSum, matches, err := r.w.verifyChecksum(h); err != nil {
 				return nil, err
 			} else if hasSum && !matches {
-				return &defect{pos: pos, tid: h.tid, reason: "the transaction fails its checksum"}, nil
+				return &defect{pos: pos, tid: h.tid, reason: checksum.Mismatch}, nil
 			}
 		}
 		return nil, nil

@@ -5,6 +5,9 @@ import (
 	"sync/atomic"
 )
 
+// Mismatch is the reason of the CorruptError for a transaction that fails its checksum.
+const Mismatch = "the transaction fails its checksum"
+
 type verifyKey struct{}
 
 // Verifying returns a context with which a FileStorage's Iterate verifies each transaction's

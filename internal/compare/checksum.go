@@ -22,7 +22,7 @@ func Verified(ctx context.Context, s storage.Storage, policy deadline.Policy,
 	prove := func(ctx context.Context, tid storage.TID) error {
 		proof, err := prover.Prove(ctx, tid, nil)
 		if err == nil && proof == storage.ProofWrong {
-			err = &storage.CorruptError{Storage: s.Name(), Offset: -1, TID: tid, Reason: "the transaction fails its checksum"}
+			err = &storage.CorruptError{Storage: s.Name(), Offset: -1, TID: tid, Reason: checksum.Mismatch}
 		}
 		return err
 	}

@@ -188,3 +188,24 @@ func TestChecksumCoversAllRecordsOfATransaction(t *testing.T) {
 		t.Errorf("b1 has not both records (%v)", err)
 	}
 }
+
+// Each source has other damage, so the recovery must alternate between them.
+func TestRecoveryCopiesTheIntactReplicaOfEachTransaction(t *testing.T) {
+	t.Parallel()
+	d := newDisks(t, 3)
+	d.durability = filestorage.Sync
+	d.fill()
+	d.disable("b3")
+	d.corruptFile(0, "first revision", 3, "#")
+	d.corruptFile(1, "another object", 3, "#")
+	if err := errors.Join(os.Remove(d.file(2)), os.RemoveAll(d.file(2)+".index"), d.m.Recover(t.Context(), "b3")); err != nil {
+		t.Fatal(err)
+	}
+	d.wantInSync("b1", "b2", "b3")
+	copied, err := os.ReadFile(d.file(2))
+	for _, text := range []string{"first revision", "another object"} {
+		if !bytes.Contains(copied, []byte(text)) {
+			t.Errorf("the recovered file lacks %q (%v)", text, err)
+		}
+	}
+}
