@@ -202,10 +202,8 @@ func TestRecoveryCopiesTheIntactReplicaOfEachTransaction(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.wantInSync("b1", "b2", "b3")
-	copied, err := os.ReadFile(d.file(2))
-	for _, text := range []string{"first revision", "another object"} {
-		if !bytes.Contains(copied, []byte(text)) {
-			t.Errorf("the recovered file lacks %q (%v)", text, err)
-		}
+	report := d.repair()
+	if report.Repaired != 2 || slices.ContainsFunc(report.Listed, func(f raidstorage.Finding) bool { return f.Backend == "b3" }) {
+		t.Errorf("the report is %+v, want one repair on each source", report)
 	}
 }
