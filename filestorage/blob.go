@@ -225,8 +225,9 @@ type blobFilter struct {
 	ranges map[storage.OID]*[256 / 8]byte
 }
 
-// maxFilterRanges bounds the memory of a blobFilter to a few MB.
-const maxFilterRanges = 1 << 15
+// maxFilterRanges bounds the memory of a blobFilter to about 30 MB, which covers 134 million oids. Beyond
+// that, a log that changes objects at random costs a directory listing for many of its records.
+const maxFilterRanges = 1 << 19
 
 func newBlobFilter(dir *blobDir) *blobFilter {
 	if dir == nil || dir.isLawn() { // a lawn may be one huge directory

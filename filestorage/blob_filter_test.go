@@ -1,0 +1,20 @@
+package filestorage
+
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// A filter that forgets ranges lists their directories again and again.
+func TestBlobFilterCoversALargeDatabase(t *testing.T) {
+	t.Parallel()
+	const objects = 62_000_000
+	filter := &blobFilter{ranges: make(map[storage.OID]*[256 / 8]byte)}
+	for oid := storage.OID(0); oid < objects; oid += 256 {
+		filter.remember(oid, oidRange{valid: true})
+	}
+	if !filter.covers(0) {
+		t.Error("the first range was forgotten")
+	}
+}
