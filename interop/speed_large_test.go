@@ -3,6 +3,7 @@
 package interop_test
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -98,9 +99,10 @@ func (b *largeBench) await(done func() bool) {
 	}
 }
 
-// serve starts a server with a new state directory, on the given number of backends.
+// serve starts a server with a new state directory, on the given number of backends. Without
+// auto-recover, it does not scrub the copies during a measurement.
 func (b *largeBench) serve(backends int) *raid {
-	conf := "<zeo>\n address 127.0.0.1:0\n</zeo>\n<admin>\n address 127.0.0.1:0\n</admin>\n<raidstorage 1>\n state-dir " + b.t.TempDir() + "\n"
+	conf := "<zeo>\n address 127.0.0.1:0\n</zeo>\n<admin>\n address 127.0.0.1:0\n</admin>\n<raidstorage 1>\n auto-recover no\n state-dir " + b.t.TempDir() + "\n"
 	for i, dir := range b.dirs[:backends] {
 		conf += fmt.Sprintf(" <filestorage b%d>\n  path %s/Data.fs\n  blob-dir %[2]s/blobs\n </filestorage>\n", i, dir)
 	}
@@ -152,7 +154,7 @@ func (b *largeBench) pack() {
 		select {
 		case <-p.ended:
 			p.wait(b.ctx, b.t)
-		case <-time.After(max(3*ours.elapsed, 2*time.Minute)):
+		case <-time.After(max(2*ours.elapsed, 2*time.Minute)):
 			outcome = "stopped"
 			p.kill(b.ctx, b.t)
 		}
@@ -217,6 +219,8 @@ func (b *largeBench) longestPause(address string, operation func()) (longest tim
 func (b *largeBench) startCluster() {
 	c := newClusterOf(b.ctx, b.t, 1, true, "one", "two", "three")
 	b.cluster = c
+	// The scrub that follows a start on copied files must not count.
+	b.check(os.WriteFile(c.conf, bytes.Replace(read(b.t, c.conf), []byte("  state-dir"), []byte("  scrub-rate 2KB\n  state-dir"), 1), 0o600))
 	for i, h := range c.hosts {
 		b.check(errors.Join(os.Remove(h.dir()), os.Symlink(b.dirs[i], h.dir())))
 		link := newSlowLink(b.t, h.members, time.Millisecond)
