@@ -34,7 +34,7 @@ type Host struct {
 	Lends   []string  `json:"lends,omitempty"`
 	Reaches []string  `json:"reaches,omitempty"`
 	Since   time.Time `json:"since"` // when the host started
-	// Run is a random id of the host's process, which tells a host from a copy of its machine. It is empty
+	// Run is a random id of the host's process. It differs on a copy of the host's machine, and is empty
 	// for versions before 0.5.0.
 	Run string `json:"run,omitempty"`
 	// Epochs holds, for a leader, the epoch of each mirror's membership record. Other hosts

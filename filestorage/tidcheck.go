@@ -42,7 +42,7 @@ const (
 	maxTIDRuns = 128 << 10
 )
 
-// errOrderLearned tells a search to start over, because the assumption that it relied on has ended.
+// errOrderLearned restarts a search that assumed ascending tids, once their true order is known.
 var errOrderLearned = errors.New("the order of the transaction ids is now known")
 
 // orderCheck is the state of an incomplete check of the tids before end.

@@ -65,7 +65,7 @@ func (r Row) SerialBefore(i int, before storage.TID) (serial storage.TID, known 
 
 // walk merges the objects of sides; see [Survey.Walk].
 func walk(ctx context.Context, env Env, sides []*walkSide, visit func(Row) error) error {
-	// A replica that obeys its context fails after one read timeout, and is not abandoned.
+	// Twice the timeout, so that only a replica that ignores cancellation is abandoned.
 	limit := 2 * env.ReadTimeout()
 	hung, watchdog := deadline.NewWatchdog(context.WithoutCancel(ctx), limit)
 	defer watchdog.Stop()

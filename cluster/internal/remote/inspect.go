@@ -53,5 +53,5 @@ func (h *rpcHandler) inspect(req rpcRequest) (with any, err error) {
 	return compare.FingerprintAt(ctx, h.session, tid)
 }
 
-// ExportedToLeader tells the session's ZEO server not to read the last transaction when it starts.
+// ExportedToLeader marks the session, so that its ZEO server starts without reading the last transaction.
 func (s *session) ExportedToLeader() {}

@@ -360,8 +360,8 @@ type admittedSeat struct {
 	a *admission
 }
 
-// Attend implements [cluster.Seat]. A skipped heartbeat is no error, so that the host goes on to read the
-// term and the agreed configuration.
+// Attend implements [cluster.Seat]. It returns nil for a skipped heartbeat, because the host must still
+// read the term and the agreed configuration.
 func (s admittedSeat) Attend(ctx context.Context, host cluster.Host) error {
 	if ok, err := s.a.admit(ctx, firstAnswerWait); !ok {
 		return err
