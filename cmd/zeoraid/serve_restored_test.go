@@ -75,9 +75,10 @@ func TestRestoredVolumeWarnsUntilAcknowledged(t *testing.T) {
 	for _, acknowledge := range []bool{false, true} {
 		s, stop = serveMachine(t, dir)
 		awaitStatusText(t, s, 1, "older state")
-		if !strings.Contains(s.log.String(), "zeoraid rewind -to "+tid.String()) {
-			t.Errorf("no hint rewinds to the snapshot:\n%s", s.log)
-		}
+		// Status does not wait for the log, which may be on a hung disk.
+		awaitCondition(t, "a logged hint that rewinds to the snapshot", func() bool {
+			return strings.Contains(s.log.String(), "zeoraid rewind -to "+tid.String())
+		})
 		if acknowledge {
 			expectOutput(t, exitClean, "in sync", "recover", "-admin", s.admin, "-wait", "a")
 		}
