@@ -121,6 +121,7 @@ type Storage struct {
 	// For reads; see read_disk.go.
 	disk, blobDisk *diskguard.Guard
 	readTimeout    func() time.Duration // returns 0 if there is none
+	parkedFilter   atomic.Pointer[logFilter]
 
 	// commit is the commit lock, held from a transaction's vote to its finish or abort. Like the
 	// other locks that are held across I/O, it is a channel with one slot.

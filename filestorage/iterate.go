@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -23,38 +24,59 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 			return
 		}
 		defer r.close()
-		r.verify = checksum.IsVerifying(ctx)
+		r.verify, r.ignoreBlobs = checksum.IsVerifying(ctx), loadhint.IgnoresBlobs(ctx)
 		pos, err := r.find(from)
-		for err == nil && pos < r.end {
-			var txn *storage.Transaction
-			if txn, pos, err = r.transaction(pos); err != nil || txn.TID > through {
-				break
-			}
-			if txn.Status != statusUndone && !yield(txn, nil) || txn.TID == through {
-				return
-			}
-		}
 		if err != nil {
 			yield(nil, err)
+			return
+		}
+		mayCopy := from != through && !r.ignoreBlobs && !loadhint.ReadsHeadersOnly(ctx)
+		if mayCopy {
+			r.resumeFilter(pos)
+		}
+		if complete := r.transactions(pos, through, yield); mayCopy && !complete {
+			r.parkFilter(pos)
 		}
 	}
+}
+
+// transactions yields the transactions from pos on, and reports whether it has reached through or the
+// end of the log.
+func (r *logReader) transactions(pos int64, through storage.TID, yield func(*storage.Transaction, error) bool) bool {
+	for pos < r.end {
+		txn, next, err := r.transaction(pos)
+		switch {
+		case err != nil:
+			yield(nil, err)
+			return false
+		case txn.TID > through:
+			return true
+		case txn.Status != statusUndone && !yield(txn, nil):
+			return false
+		case txn.TID == through:
+			return true
+		}
+		pos = next
+	}
+	return true
 }
 
 // logReader reads the transactions that were published when it was created. It is not safe for
 // concurrent use. Storage.Close waits for its current step, but not for the reader itself.
 type logReader struct {
 	view
-	last     storage.TID
-	deferred []deferredStatus
-	w        window
-	tail     window           // reads backwards
-	batch    []storage.Record // reused by readBatch
-	slab     []byte           // memory for the data of the next small records
-	blobs    *blobFilter
-	verify   bool        // whether to verify checksums
-	seekGen  int         // generation for seekIndex.add
-	check    *orderCheck // nil if the order of the tids was known when the reader was created, or is now
-	noted    int64       // position of the last seek point that the reader has offered
+	last        storage.TID
+	deferred    []deferredStatus
+	w           window
+	tail        window           // reads backwards
+	batch       []storage.Record // reused by readBatch
+	slab        []byte           // memory for the data of the next small records
+	blobs       logFilter        // see filterAt
+	ignoreBlobs bool             // whether to leave Record.OpenBlob nil
+	verify      bool             // whether to verify checksums
+	seekGen     int              // generation for seekIndex.add
+	check       *orderCheck      // nil if the order of the tids was known when the reader was created, or is now
+	noted       int64            // position of the last seek point that the reader has offered
 }
 
 // addSeekPoint offers the transaction h to the seek index, unless it is close to the last one.
@@ -84,7 +106,7 @@ func (s *Storage) newLogReader(ctx context.Context) (*logReader, error) {
 	return &logReader{
 		view: v, last: s.last, deferred: s.deferred,
 		w: window{r: f, end: v.end, grows: true}, tail: window{r: f, end: v.end, grows: true, back: true},
-		blobs: newBlobFilter(s.blobs), seekGen: src.seeks.generation(), check: src.check.Load(),
+		seekGen: src.seeks.generation(), check: src.check.Load(),
 	}, nil
 }
 
@@ -183,7 +205,7 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 			var err error
 			batch, pos, err = r.readBatch(batch[:0], pos, h)
 			for i := range batch {
-				if err := r.s.attachBlob(r.ctx, &batch[i], r.blobs); err != nil {
+				if err := r.attachBlob(&batch[i], h); err != nil {
 					yield(storage.Record{}, err)
 					return
 				}
@@ -201,6 +223,14 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 			yield(storage.Record{}, err)
 		}
 	}
+}
+
+// attachBlob sets OpenBlob on a record of the transaction h, unless the caller ignores blobs.
+func (r *logReader) attachBlob(rec *storage.Record, h txnHeader) error {
+	if r.ignoreBlobs {
+		return nil
+	}
+	return r.s.attachBlob(r.ctx, rec, r.filterAt(h.pos))
 }
 
 // Limits of readBatch. Small records share a slab, so retaining one record's data retains at most

@@ -1,0 +1,121 @@
+package filestorage_test
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// scatteredObjects is the number of objects in scatteredLog. No two share a parent blob directory.
+const scatteredObjects = 200
+
+// scatteredLog returns a storage in which each transaction changes all objects, as in a catalog.
+func scatteredLog(t *testing.T, transactions int) *filestorage.Storage {
+	t.Helper()
+	path := filepath.Join(testutil.MemoryDir(t), "Data.fs")
+	s := openFor(t, path, filestorage.Options{BlobDir: path + ".blobs", Durability: filestorage.NoSync})
+	for i := range transactions {
+		commit(t, s, storage.Meta{TID: risingTIDs(i)}, func(txn storage.Txn) (err error) {
+			for n := storage.OID(0); n < scatteredObjects && err == nil; n++ {
+				err = txn.Restore(t.Context(), storage.Record{OID: n << 8, TID: risingTIDs(i), Data: []byte("bucket")})
+			}
+			return err
+		})
+	}
+	return s
+}
+
+// readPart reads up to limit transactions. It returns the objects with blobs, and the number of disk
+// accesses, each of which is reported as progress.
+func readPart(ctx context.Context, t *testing.T, s storage.Storage, from storage.TID, limit int) (blobs []storage.OID, accesses int64) {
+	t.Helper()
+	var reports atomic.Int64
+	for txn, err := range s.Iterate(deadline.Observe(ctx, func() { reports.Add(1) }), from, storage.MaxTID) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		for rec, err := range txn.Records {
+			if err != nil {
+				t.Fatal(err)
+			}
+			if rec.OpenBlob != nil {
+				blobs = append(blobs, rec.OID)
+			}
+		}
+		if limit--; limit == 0 {
+			break
+		}
+	}
+	return blobs, reports.Load()
+}
+
+// storeHiddenBlob commits a blob whose record does not show its class.
+func storeHiddenBlob(t *testing.T, s storage.Storage, oid storage.OID) {
+	t.Helper()
+	commit(t, s, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, oid, 0, []byte("encrypted"), strings.NewReader("contents"))
+	})
+}
+
+// A takeover reads the last transaction in this way.
+func TestIterationThatIgnoresBlobsListsNoDirectories(t *testing.T) {
+	t.Parallel()
+	s := scatteredLog(t, 1)
+	_, with := readPart(t.Context(), t, s, 0, 1)
+	if _, without := readPart(loadhint.IgnoreBlobs(t.Context()), t, s, 0, 1); with < scatteredObjects || without > scatteredObjects/4 {
+		t.Errorf("%d disk accesses with blobs, and %d without", with, without)
+	}
+}
+
+func TestCopyInPartsListsEachBlobDirectoryOnce(t *testing.T) {
+	t.Parallel()
+	s := scatteredLog(t, 5)
+	for i := range 5 {
+		if _, accesses := readPart(t.Context(), t, s, risingTIDs(i), 1); accesses >= scatteredObjects != (i == 0) {
+			t.Errorf("part %d took %d disk accesses", i, accesses)
+		}
+	}
+}
+
+func TestCopyInPartsFindsABlobThatIsCommittedMeanwhile(t *testing.T) {
+	t.Parallel()
+	for _, truncate := range []bool{false, true} {
+		s := scatteredLog(t, 3)
+		readPart(t.Context(), t, s, 0, 1)
+		if truncate {
+			if err := s.TruncateAfter(t.Context(), risingTIDs(1), risingTIDs(2)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		storeHiddenBlob(t, s, 1)
+		if blobs, _ := readPart(t.Context(), t, s, risingTIDs(1), 10); !slices.Equal(blobs, []storage.OID{1}) {
+			t.Errorf("truncated %v: found the blobs of %v", truncate, blobs)
+		}
+	}
+}
+
+func TestCopyThatStartsOverFindsARestoredBlobDirectory(t *testing.T) {
+	t.Parallel()
+	s := scatteredLog(t, 2)
+	storeHiddenBlob(t, s, 1)
+	dir, err := s.BlobFolder(1)
+	if err == nil {
+		err = os.Rename(dir, dir+".lost")
+	}
+	if readPart(t.Context(), t, s, 0, 1); err == nil {
+		err = os.Rename(dir+".lost", dir)
+	}
+	if blobs, _ := readPart(t.Context(), t, s, 0, 10); err != nil || !slices.Equal(blobs, []storage.OID{1}) {
+		t.Errorf("found the blobs of %v: %v", blobs, err)
+	}
+}
