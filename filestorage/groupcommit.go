@@ -67,8 +67,9 @@ const (
 	// maxBatch bounds the number of statuses written in one round. A 'c' that is followed by this
 	// many transactions or more must therefore be damage; see scanner.findFinished.
 	maxBatch = 1024
-	// maxDeferred and maxDeferredBytes bound the deferred transactions in the queue.
-	maxDeferred      = 2 * maxBatch
+	// maxDeferred and maxDeferredBytes bound the deferred transactions in the queue. A round may finish one
+	// batch and sync the data of the next, and the committer must be able to continue meanwhile.
+	maxDeferred      = 4 * maxBatch
 	maxDeferredBytes = 64 << 20
 )
 
@@ -194,10 +195,8 @@ func (s *Storage) syncBatch(batch []*pending) error {
 	if err := s.blobs.syncDeferred(); err != nil { // rule G9
 		return s.ioError("finish: fsync blobs", err)
 	}
-	for _, p := range batch {
-		if err := s.writeStatus(p.pos, p.status); err != nil {
-			return s.ioError("finish", err)
-		}
+	if err := s.writeStatuses(batch); err != nil {
+		return s.ioError("finish", err)
 	}
 	sync := s.f.Sync
 	if s.contended {
