@@ -223,6 +223,9 @@ const (
 	// saveTransactions is the number of transactions that trigger a save, provided that they are
 	// larger than the index file.
 	saveTransactions = 10_000
+	// bulkSaveFactor is how many times the size of the index file a copy appends between two saves. They
+	// would otherwise take half of the disk's bandwidth.
+	bulkSaveFactor = 16
 	// saveBatch is the number of entries that the saver copies at a time under mu.
 	saveBatch = 2048
 )
@@ -247,7 +250,11 @@ func (s *Storage) requestSaveLocked() {
 	size := s.end - max(s.savedEnd, s.attemptedEnd)
 	due := size >= s.saveAfter
 	if s.saveAfter == 0 {
-		due = (size >= defaultSaveAfter || s.unsaved >= saveTransactions) && size >= oidindex.EntrySize*int64(s.index.Len())
+		least := oidindex.EntrySize * int64(s.index.Len())
+		if len(s.deferred) > 0 {
+			least *= bulkSaveFactor
+		}
+		due = (size >= defaultSaveAfter || s.unsaved >= saveTransactions) && size >= least
 	}
 	if !due {
 		return

@@ -14,8 +14,10 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -442,4 +444,24 @@ func TestAnIndexInWhichAByteHasChangedIsIgnored(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+}
+
+func TestCopySpendsLittleOnSavingTheIndex(t *testing.T) {
+	t.Parallel()
+	const transactions, records = 31_000, 4
+	var saves atomic.Int64
+	s := savingStorage(t, 0, func(string, int64) { saves.Add(1) })
+	for n := range transactions {
+		commit(t, s, storage.Meta{TID: risingTIDs(n), Deferred: true}, func(txn storage.Txn) (err error) {
+			for i := 0; i < records && err == nil; i++ {
+				err = txn.Restore(t.Context(), storage.Record{OID: storage.OID(n*records + i), TID: risingTIDs(n), Data: []byte("small")})
+			}
+			return err
+		})
+	}
+	if saves.Load() > 1 {
+		t.Errorf("the index was saved %d times", saves.Load())
+	}
+	put(t, s, 0, "the first commit after the copy")
+	testutil.Eventually(t, time.Minute, time.Millisecond, "a saved index", func() bool { return saves.Load() > 0 })
 }
