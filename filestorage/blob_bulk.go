@@ -124,6 +124,19 @@ func (b *bulkSync) try(path string) {
 	}
 }
 
+// writeBack syncs the file system unless that would wait for much unrelated data. It only paces a writer
+// that needs no durability, so it ignores errors. Like try, it takes none away from the users.
+func (b *bulkSync) writeBack(path string) {
+	dir, err := os.Open(path)
+	if err != nil {
+		return
+	}
+	defer dir.Close()
+	if unwritten, ok := b.allowed(dir); ok && unwritten <= maxUnrelatedBytes {
+		_ = b.syncFS(dir)
+	}
+}
+
 // release removes n users.
 func (b *bulkSync) release(n int) {
 	b.mu.Lock()

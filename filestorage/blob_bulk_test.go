@@ -154,3 +154,17 @@ func TestFailedSyncOfTheFileSystemCommitsNoBlob(t *testing.T) {
 		}
 	}
 }
+
+// A commit's fsync would otherwise wait for a disk request for each blob that the pack has linked.
+func TestPackWritesBackTheLinksToOldBlobsAsItGoes(t *testing.T) {
+	t.Parallel()
+	var syncs atomic.Int64
+	s, _ := openBulk(t, 0, func(*os.File) error { syncs.Add(1); return nil })
+	put(t, s, 0, "old")
+	deferBlobs(t, s, 1, 600)
+	last := put(t, s, 0, "new")
+	syncs.Store(0)
+	if err := s.Pack(t.Context(), storage.PackOptions{Through: last}); err != nil || syncs.Load() < 2 || syncs.Load() > 10 {
+		t.Errorf("%d syncs for 600 blobs: %v", syncs.Load(), err)
+	}
+}

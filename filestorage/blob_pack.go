@@ -118,6 +118,10 @@ func (s *Storage) makeOldBlobs(empty bool) (bool, error) {
 	return can, nil
 }
 
+// linksPerSync bounds the new directories that wait to be written. Each takes a disk request, and a
+// commit's fsync may be queued behind all of them.
+const linksPerSync = 256
+
 // linkOld hard-links the remaining blobs into BlobDir.old. They are the last of total blobs.
 func (p *packer) linkOld(names []blobName, stay []int, total int) error {
 	for n, i := range stay {
@@ -127,6 +131,9 @@ func (p *packer) linkOld(names []blobName, stay []int, total int) error {
 		}
 		if err := p.s.blobs.discard(names[i], true, true); err != nil {
 			return p.s.ioError("pack: keep a blob", err)
+		}
+		if d := p.s.blobs; d.sync && (n+1)%linksPerSync == 0 {
+			d.bulk.writeBack(d.path)
 		}
 	}
 	return nil
