@@ -15,7 +15,8 @@ import (
 )
 
 // A chunk is how much of the log is read from one source before rotating to the next. A sole source
-// is read continuously, which saves it a seek per chunk.
+// is read continuously, which saves it a seek per chunk. So is a near one, which saves the network a
+// second copy of the log.
 const (
 	chunkTransactions = 256
 	chunkBytes        = 8 << 20
@@ -304,7 +305,9 @@ func (f *sources) shouldRotate(v *view) bool {
 	n := 0
 	for _, s := range v.sessions {
 		if f.usable(s) && *f.chosen == f.known[s] {
-			n++
+			if n++; s == f.latest && s.b.cfg.Near {
+				return false
+			}
 		}
 	}
 	return n != 1 // with none, the current source has left, and source decides what follows

@@ -152,6 +152,27 @@ func TestSeveralBackendsRecoverAtOnceFromSeveralSources(t *testing.T) {
 	})
 }
 
+func TestResyncStaysWithANearSource(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		w.Config.Backends[1].Near = true
+		m := w.Start()
+		w.Fill(m, 1100)
+		if err := m.Disable(t.Context(), "b3", "new disk"); err != nil {
+			t.Fatal(err)
+		}
+		w.Disks[2] = memstorage.New("b3")
+		before := count(w.Backend("b1"), storagetest.CallNext)
+		if err := m.Recover(t.Context(), "b3"); err != nil {
+			t.Fatal(err)
+		}
+		// It may supply the first chunk, and the headers from which the remaining work is counted.
+		if read := count(w.Backend("b1"), storagetest.CallNext) - before; read%1100 > 300 || read > 1400 {
+			t.Errorf("%d transactions were read from the remote backend", read)
+		}
+		w.WantEqual("b1", "b2", "b3")
+	})
+}
+
 // Without rule V2: The only copy of some transactions is overwritten.
 func TestDivergedBackendIsNamedWithTheFirstDifference(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
