@@ -21,6 +21,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
+	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 )
 
@@ -38,8 +39,13 @@ func main() {
 	setTempDir()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal kills the process
+	stopPacing := func() {}
+	if len(os.Args) > 1 && os.Args[1] == "serve" {
+		stopPacing = background.Go(ctx, daemon.PaceCollector)
+	}
 	status := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
 	stop()
+	stopPacing()
 	os.Exit(status)
 }
 

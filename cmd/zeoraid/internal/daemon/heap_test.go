@@ -1,0 +1,30 @@
+package daemon
+
+import (
+	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/background"
+	"github.com/zeoraid/raidstorage/internal/testutil"
+)
+
+func TestHeapMayDoubleOnlyIfItIsExpensiveToTrace(t *testing.T) {
+	t.Setenv("GOGC", "")
+	defer debug.SetGCPercent(debug.SetGCPercent(defaultGCPercent))
+	defer background.Go(t.Context(), PaceCollector)()
+	growth := func() float64 {
+		runtime.GC()
+		heap := []metrics.Sample{{Name: "/gc/heap/goal:bytes"}, {Name: "/gc/heap/live:bytes"}}
+		metrics.Read(heap)
+		return float64(heap[0].Value.Uint64()) / float64(heap[1].Value.Uint64())
+	}
+	index := make([]byte, 256<<20)
+	testutil.Eventually(t, time.Minute, time.Millisecond, "little headroom for an index", func() bool { return growth() < 1.4 })
+	runtime.KeepAlive(index)
+	cache := make([]*byte, 8<<20)
+	testutil.Eventually(t, time.Minute, time.Millisecond, "the default headroom for pointers", func() bool { return growth() > 1.9 })
+	runtime.KeepAlive(cache)
+}
