@@ -127,7 +127,7 @@ func (c *clusterRig) killEtcd(ctx context.Context, servers ...*clusterEtcd) {
 
 // wire returns the address that from uses to reach to.
 func (c *clusterRig) wire(from, to, address string) string {
-	if c.wires == nil || from == to {
+	if c.wires == nil || from == to && c.wires[[2]string{from, to}] == nil {
 		return address
 	}
 	p := c.wires[[2]string{from, to}]
@@ -155,7 +155,7 @@ func (h *clusterHost) start(ctx context.Context, flags ...string) {
 	t := h.rig.t
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), h.rig.program, append([]string{"serve", "-config", h.rig.conf, "-host", h.name}, flags...)...)
-	cmd.Env = append(os.Environ(), "ZEO="+h.zeo, "ADMIN="+h.admin, "STATE="+filepath.Join(h.dir(), "state"))
+	cmd.Env = append(os.Environ(), "ZEO="+h.zeo, "ADMIN="+h.admin, "LISTEN="+h.members, "STATE="+filepath.Join(h.dir(), "state"))
 	for _, e := range h.rig.etcds {
 		cmd.Env = append(cmd.Env, e.name+"="+h.rig.wire(h.name, e.name, e.client))
 	}

@@ -5,6 +5,7 @@ package interop_test
 import (
 	"bytes"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -26,8 +27,8 @@ type consumption struct {
 }
 
 func (c consumption) String() string {
-	return fmt.Sprintf("%.2f s, CPU %.1f s, read %.0f MB (%.0f MB from disks), %d round trips",
-		c.elapsed.Seconds(), c.cpu.Seconds(), float64(c.read)/1e6, float64(c.diskRead)/1e6, c.trips)
+	return fmt.Sprintf("%.2f s, CPU %.1f s, read %.0f MB (%.0f MB from disks), wrote %.0f MB, %d round trips",
+		c.elapsed.Seconds(), c.cpu.Seconds(), float64(c.read)/1e6, float64(c.diskRead)/1e6, float64(c.diskWritten)/1e6, c.trips)
 }
 
 // meter samples the processes of a benchmark, and limits the page cache of their data files.
@@ -92,11 +93,29 @@ func (m *meter) evict() {
 	for _, dir := range m.dirs {
 		paths, _ := filepath.Glob(filepath.Join(dir, "Data.fs*"))
 		for _, path := range paths {
-			if f, err := os.Open(path); err == nil {
-				unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
-				f.Close()
-			}
+			evictFile(path)
 		}
+	}
+}
+
+// evictBlobs leaves the blob directories of the databases cached, but not the contents of their files.
+// Otherwise the first copy would warm the cache for the next.
+func evictBlobs(dirs ...string) {
+	syscall.Sync()
+	for _, dir := range dirs {
+		filepath.WalkDir(filepath.Join(dir, "blobs"), func(path string, entry fs.DirEntry, err error) error {
+			if err == nil && !entry.IsDir() {
+				evictFile(path)
+			}
+			return nil
+		})
+	}
+}
+
+func evictFile(path string) {
+	if f, err := os.Open(path); err == nil {
+		unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+		f.Close()
 	}
 }
 

@@ -34,6 +34,8 @@ const (
 // longer than all measurements.
 type largeSite struct {
 	dir       string
+	onlyBlobs bool // all parts of a document are blobs, and never change
+	blobs     int
 	random    *rand.Rand
 	text      []byte
 	folders   [folderLevels]int // the first oid of each level; the last level is the root
@@ -47,10 +49,10 @@ type largeSite struct {
 
 // writeLargeSite creates Data.fs, its index and blobs in dir. The first three quarters of the log
 // are older than a week, and the rest is newer.
-func writeLargeSite(t *testing.T, dir string, objects int) {
+func writeLargeSite(t *testing.T, dir string, objects int, onlyBlobs bool) (blobs int) {
 	t.Helper()
 	count := objects / documentObjects
-	s := &largeSite{dir: dir, random: rand.New(rand.NewPCG(1, 1)), text: make([]byte, 4<<20), end: 4}
+	s := &largeSite{dir: dir, onlyBlobs: onlyBlobs, random: rand.New(rand.NewPCG(1, 1)), text: make([]byte, 4<<20), end: 4}
 	for i := range s.text {
 		s.text[i] = byte('a' + s.random.IntN(26))
 	}
@@ -88,6 +90,7 @@ func writeLargeSite(t *testing.T, dir string, objects int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return s.blobs
 }
 
 // documentsBelow returns the capacity of an entry in a folder of this level.
@@ -107,13 +110,13 @@ func (s *largeSite) commit(n int, at time.Time, last bool) error {
 	s.txn = append(binary.BigEndian.AppendUint64(s.txn[:0], uint64(s.tid)), "-length- \x00\x05\x00\x05\x00\x00admin/edit"...)
 	for range min(n, changedParts) {
 		older := s.random.IntN(n)
-		if oid := s.document(older) + 2 + s.random.IntN(documentObjects-2); !isGarbage(older) && s.positions[oid] < s.end {
+		if oid := s.document(older) + 2 + s.random.IntN(documentObjects-2); !s.onlyBlobs && !isGarbage(older) && s.positions[oid] < s.end {
 			s.store(oid, mappingRecord(s.someText(), nil))
 		}
 	}
 	var parts []int
 	for oid := s.document(n) + 1; oid < s.document(n+1); oid++ {
-		if len(parts) == 0 && n*documentObjects%objectsPerBlob < documentObjects {
+		if s.onlyBlobs || len(parts) == 0 && n*documentObjects%objectsPerBlob < documentObjects {
 			if err := s.storeBlob(oid); err != nil {
 				return err
 			}
@@ -161,6 +164,7 @@ func (s *largeSite) store(oid int, data []byte) {
 }
 
 func (s *largeSite) storeBlob(oid int) error {
+	s.blobs++
 	s.store(oid, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."))
 	path := filepath.Join(s.dir, "blobs", blobdir.File(blobdir.Bushy, storage.OID(oid), s.tid))
 	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, s.textOf(blobBytes), 0o400))

@@ -3,7 +3,6 @@
 package interop_test
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -14,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -44,28 +44,43 @@ type largeBench struct {
 // eighth of each file in the page cache. RAIDSTORAGE_SCALE multiplies its 300,000 objects and 2,000
 // blobs, which need 0.5 GB. RAIDSTORAGE_SLOW_DISKS=1 gives each backend a cloud volume's limits.
 func TestSpeedOfLargeDatabases(t *testing.T) {
-	b := &largeBench{t: t, ctx: t.Context(), program: build(t.Context(), t), objects: int(backupScale(t) * 300_000)}
-	b.samples = make(map[int]*samples)
-	for range 3 {
-		dir := t.TempDir()
-		if os.Getenv("RAIDSTORAGE_SLOW_DISKS") != "" {
-			dir = disktest.NewSlow(t, 1<<30+int64(b.objects)*2000).Dir
-		}
-		b.dirs = append(b.dirs, filepath.Join(dir, "db"))
-		b.run("mkdir", filepath.Join(dir, "db"))
-	}
-	writeLargeSite(t, b.dirs[0], b.objects)
-	b.cacheBytes = b.fileSize() / 8
-	t.Logf("%d objects, %d blobs, %d MB", b.objects, b.objects/objectsPerBlob, b.fileSize()/1e6)
-
+	b := newLargeBench(t, int(backupScale(t)*300_000), false)
 	b.firstStart()
 	b.run("cp", "-aT", b.dirs[0], b.dirs[1])
 	b.verify()
+	b.scrub()
 	b.pack()
 	b.fills()
 	b.rejoin()
 	b.changesOfTheLeader()
 	b.cluster.stopAll(b.ctx)
+}
+
+// TestSpeedOfFillsWithSmallBlobs repeats the fills with 4,000 objects, nearly all of which are blobs. It
+// has the same settings.
+func TestSpeedOfFillsWithSmallBlobs(t *testing.T) {
+	b := newLargeBench(t, int(backupScale(t)*4000), true)
+	b.run("cp", "-aT", b.dirs[0], b.dirs[1])
+	b.fills()
+	b.cluster.stopAll(b.ctx)
+}
+
+// newLargeBench creates the directories, and a database in the first.
+func newLargeBench(t *testing.T, objects int, onlyBlobs bool) *largeBench {
+	b := &largeBench{t: t, ctx: t.Context(), program: build(t.Context(), t), objects: objects}
+	b.samples = make(map[int]*samples)
+	for range 3 {
+		dir := t.TempDir()
+		if os.Getenv("RAIDSTORAGE_SLOW_DISKS") != "" {
+			dir = disktest.NewSlow(t, 1<<30+int64(backupScale(t)*600e6)).Dir
+		}
+		b.dirs = append(b.dirs, filepath.Join(dir, "db"))
+		b.run("mkdir", filepath.Join(dir, "db"))
+	}
+	blobs := writeLargeSite(t, b.dirs[0], b.objects, onlyBlobs)
+	b.cacheBytes = b.fileSize() / 8
+	t.Logf("%d objects, %d blobs, %d MB", b.objects, blobs, b.fileSize()/1e6)
+	return b
 }
 
 func (b *largeBench) check(err error) {
@@ -99,10 +114,12 @@ func (b *largeBench) await(done func() bool) {
 	}
 }
 
-// serve starts a server with a new state directory, on the given number of backends. Without
-// auto-recover, it does not scrub the copies during a measurement.
-func (b *largeBench) serve(backends int) *raid {
-	conf := "<zeo>\n address 127.0.0.1:0\n</zeo>\n<admin>\n address 127.0.0.1:0\n</admin>\n<raidstorage 1>\n auto-recover no\n state-dir " + b.t.TempDir() + "\n"
+// noScrub is the setting that keeps a first start from scrubbing the copies during a measurement.
+const noScrub = "auto-recover no"
+
+// serve starts a server with a new state directory, on the given number of backends.
+func (b *largeBench) serve(backends int, setting string) *raid {
+	conf := "<zeo>\n address 127.0.0.1:0\n</zeo>\n<admin>\n address 127.0.0.1:0\n</admin>\n<raidstorage 1>\n " + setting + "\n state-dir " + b.t.TempDir() + "\n"
 	for i, dir := range b.dirs[:backends] {
 		conf += fmt.Sprintf(" <filestorage b%d>\n  path %s/Data.fs\n  blob-dir %[2]s/blobs\n </filestorage>\n", i, dir)
 	}
@@ -121,29 +138,40 @@ func (b *largeBench) firstStart() {
 		awaitListener(b.ctx, b.t, server.process, address)
 	})
 	server.stop(b.ctx, b.t) // replaces the index with Python's
-	ours := b.measure(1, func() { server = *b.serve(1) })
+	ours := b.measure(1, func() { server = *b.serve(1, noScrub) })
 	server.stop(b.ctx, b.t)
 	b.t.Logf("first start: %v; runzeo %v; ratio of bytes read %.2f", ours, peer, float64(ours.read)/float64(peer.read))
 }
 
-// maintain runs a command on a new server with two backends, while a client commits.
-func (b *largeBench) maintain(command string, args ...string) consumption {
-	server, before := b.serve(2), b.fileSize()
+// maintain runs an operation on a new server with two backends, while a client commits.
+func (b *largeBench) maintain(name, setting string, operation func(*raid)) consumption {
+	syscall.Sync() // a scrub begins at the start, so measure must have nothing to wait for
+	b.evict()
+	server, before := b.serve(2, setting), b.fileSize()
 	defer server.stop(b.ctx, b.t)
 	var pause time.Duration
 	c := b.measure(2, func() {
-		pause = b.longestPause(server.zeo, func() { server.expect(b.ctx, b.t, 0, "", command, args...) })
+		pause = b.longestPause(server.zeo, func() { operation(server) })
 	})
 	b.t.Logf("%s: %v; each disk read %.2f times its file; %d bytes of memory per object; longest commit %.2f s",
-		command, c, float64(c.diskRead)/2/float64(before), c.memory/int64(b.objects), pause.Seconds())
+		name, c, float64(c.diskRead)/2/float64(before), c.memory/int64(b.objects), pause.Seconds())
 	return c
 }
 
-func (b *largeBench) verify() { b.maintain("verify") }
+func (b *largeBench) verify() {
+	b.maintain("verify", noScrub, func(server *raid) { server.expect(b.ctx, b.t, 0, "", "verify") })
+}
+
+// scrub measures the scrub that follows a first start, without its rate limit.
+func (b *largeBench) scrub() {
+	b.maintain("scrub", "scrub-rate 10GB", func(server *raid) {
+		b.await(func() bool { return largeStatusAt(server.admin).Scrub.Runs > 0 })
+	})
+}
 
 func (b *largeBench) pack() {
 	b.run("cp", "-aT", b.dirs[0], b.dirs[2])
-	ours := b.maintain("pack", "-days", "7")
+	ours := b.maintain("pack", noScrub, func(server *raid) { server.expect(b.ctx, b.t, 0, "", "pack", "-days", "7") })
 	for _, dir := range b.dirs[:2] {
 		b.run("rm", "-rf", dir+"/Data.fs.old", dir+"/blobs.old")
 	}
@@ -219,8 +247,9 @@ func (b *largeBench) longestPause(address string, operation func()) (longest tim
 func (b *largeBench) startCluster() {
 	c := newClusterOf(b.ctx, b.t, 1, true, "one", "two", "three")
 	b.cluster = c
-	// The scrub that follows a start on copied files must not count.
-	b.check(os.WriteFile(c.conf, bytes.Replace(read(b.t, c.conf), []byte("  state-dir"), []byte("  scrub-rate 2KB\n  state-dir"), 1), 0o600))
+	// The scrub that follows a start on copied files must not count. A host's address is that of its link.
+	edit := strings.NewReplacer("  state-dir", "  scrub-rate 2KB\n  state-dir", "<cluster>", "<cluster>\n  listen $(LISTEN)")
+	b.check(os.WriteFile(c.conf, []byte(edit.Replace(string(read(b.t, c.conf)))), 0o600))
 	for i, h := range c.hosts {
 		b.check(errors.Join(os.Remove(h.dir()), os.Symlink(b.dirs[i], h.dir())))
 		link := newSlowLink(b.t, h.members, time.Millisecond)
@@ -250,16 +279,22 @@ func (b *largeBench) missCommit(h *clusterHost) {
 
 // awaitInSync waits until the mirror has all three backends.
 func (b *largeBench) awaitInSync() {
-	b.await(func() bool {
-		answer, err := http.Get("http://" + b.cluster.hosts[0].admin + "/status")
-		if err != nil {
-			return false
-		}
+	b.await(func() bool { return largeStatusAt(b.cluster.hosts[0].admin).Condition == "optimal" })
+}
+
+type largeStatus struct {
+	Condition string
+	Scrub     struct{ Runs int }
+}
+
+// largeStatusAt returns the status of a server's mirror, or the zero value if it does not answer.
+func largeStatusAt(admin string) largeStatus {
+	var status struct{ Mirrors [1]largeStatus }
+	if answer, err := http.Get("http://" + admin + "/status"); err == nil {
 		defer answer.Body.Close()
-		var status struct{ Mirrors []struct{ Condition string } }
 		json.NewDecoder(answer.Body).Decode(&status)
-		return len(status.Mirrors) == 1 && status.Mirrors[0].Condition == "optimal"
-	})
+	}
+	return status.Mirrors[0]
 }
 
 // measureHosts is like measure, and also counts the round trips to these links.
@@ -290,6 +325,7 @@ func (b *largeBench) fills() {
 		b.run("rm", "-rf", b.dirs[2]+"/Data.fs.index", b.dirs[2]+"/blobs/0x00")
 		b.run("truncate", "-s", "4", b.dirs[2]+"/Data.fs")
 		b.links[2].roundTrip.Store(int64(roundTrip))
+		evictBlobs(b.dirs[:2]...)
 		ours := b.measureHosts(b.links[2:], func() {
 			b.startHosts(target)
 			b.awaitInSync()
@@ -307,6 +343,7 @@ func (b *largeBench) rsync(roundTrip time.Duration) consumption {
 	defer daemon.kill(b.ctx, b.t)
 	awaitListener(b.ctx, b.t, daemon, address)
 	link := newSlowLink(b.t, address, roundTrip)
+	evictBlobs(b.dirs[0])
 	return b.measureHosts([]*slowLink{link}, func() {
 		b.run("rsync", "-a", b.dirs[0]+"/", "rsync://"+link.address+"/db/")
 		syscall.Sync()
@@ -326,27 +363,38 @@ func (b *largeBench) rejoin() {
 
 // changesOfTheLeader measures the time to the next commit after a large one.
 func (b *largeBench) changesOfTheLeader() {
-	measure := func(what string, change func(leader, next *clusterHost)) {
+	measure := func(what string, change func(leader, next *clusterHost) (via *clusterHost)) {
 		b.awaitInSync()
 		hosts := b.cluster.serving(b.ctx)
 		b.check(b.commitAt(hosts[0].zeo, largeTransaction))
 		c := b.measureHosts(b.links, func() {
-			change(hosts[0], hosts[1])
-			b.await(func() bool { return b.commitAt(hosts[1].zeo, 1) == nil })
+			via := change(hosts[0], hosts[1])
+			b.await(func() bool { return b.commitAt(via.zeo, 1) == nil })
 		})
 		b.t.Logf("%s after %d objects: %v", what, largeTransaction, c)
 		if hosts[0].raid == nil {
 			b.startHosts(hosts[0])
 		}
 	}
-	measure("failover", func(leader, _ *clusterHost) { leader.kill(b.ctx) })
-	measure("switchover", func(leader, next *clusterHost) {
+	// This comes first, because a start would also read the large transactions of the other measurements.
+	measure("restart of all hosts", func(_, next *clusterHost) *clusterHost {
+		b.cluster.stopAll(b.ctx)
+		b.startHosts(b.cluster.hosts...)
+		return next
+	})
+	measure("restart of the leader", func(leader, _ *clusterHost) *clusterHost {
+		(&raid{process: leader.raid}).stop(b.ctx, b.t)
+		b.startHosts(leader)
+		return leader
+	})
+	measure("failover", func(leader, next *clusterHost) *clusterHost {
+		leader.kill(b.ctx)
+		return next
+	})
+	measure("switchover", func(leader, next *clusterHost) *clusterHost {
 		if code, text := leader.adminCommand(b.ctx, "switchover", next.name); code != 0 {
 			b.t.Fatalf("switchover: %d, %s", code, text)
 		}
-	})
-	measure("restart of all hosts", func(_, _ *clusterHost) {
-		b.cluster.stopAll(b.ctx)
-		b.startHosts(b.cluster.hosts...)
+		return next
 	})
 }
