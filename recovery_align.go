@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
@@ -218,10 +219,11 @@ func (r *recovery) sameCount(ctx context.Context) (bool, error) {
 	return counts[0] == counts[1], nil
 }
 
-// A recovery removes transactions from its target in four cases only. The storage keeps
+// A recovery removes transactions from its target in five cases only. The storage keeps
 // them in a file next to its own (see [storage.Truncater]).
 //
 //	unacknowledged  commits that were in flight when the target left (V12)
+//	covering        an empty transaction that the target has appended too early (compare.Covered)
 //	packed away     the whole log of a known replica, if a pack has replaced all of it
 //	overruled       a forced start has chosen another log
 //	rollback        an operator asks for it
@@ -311,6 +313,12 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 		return err
 	}
 	truncates := Supports(r.target.storage, reflect.TypeFor[Truncater]())
+	var covered TID
+	if truncates && c.Extra == 1 {
+		if covered, err = compare.Covered(ctx, r.target.timed, c.End); err != nil {
+			return err
+		}
+	}
 	switch {
 	case !ours && (!overruled || !truncates):
 		diverged.Hint = fmt.Sprintf("backend ends on %s and has no transaction in common with the other backends: "+
@@ -328,6 +336,12 @@ func (r *recovery) checkRollback(ctx context.Context, c compare.Fork, overruled 
 			"but its storage cannot set its log aside: move its files elsewhere, then recover again"
 	case c.Extra == 0 || overruled || r.opts.Rollback || wasInFlight(c, record.Tails[name]):
 		return nil
+	case covered != 0 && covered == c.Shared:
+		if c.End <= r.m.view.Load().last {
+			return nil
+		}
+		diverged.Hint = "backend is only outdated, but has found a transaction id that is later than the last one; " +
+			"restart the server once the other backends have found it too; to make them look now, run: " + cmdline.Build("verify")
 	case slices.Contains(record.Damaged, name) && c.End <= record.Left[name]:
 		diverged.Damaged = true // all that it holds was on the others, too
 		diverged.Hint = fmt.Sprintf("verification found damage at that point; recover it with rollback to copy these %d transactions "+

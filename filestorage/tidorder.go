@@ -3,9 +3,9 @@ package filestorage
 import (
 	"context"
 	"encoding/binary"
-	"fmt"
 	"os"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
@@ -296,8 +296,7 @@ func (s *Storage) appendCoveringTxn(ctx context.Context) error {
 	}
 	s.log.Warn("transaction ids are out of order; appending an empty transaction with a later id", "backend", s.path,
 		"last", s.last, "greatest", st.greatest)
-	txn, err := s.Begin(ctx, storage.Meta{TID: st.greatest + 1,
-		Description: fmt.Appendf(nil, "the ids of transactions step back before this one, which follows %v and is later than all", s.last)})
+	txn, err := s.Begin(ctx, storage.Meta{TID: st.greatest + 1, Description: compare.CoveringDescription(s.last)})
 	if err != nil {
 		return err
 	}

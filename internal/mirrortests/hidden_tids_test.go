@@ -202,3 +202,57 @@ func TestIterationThatChangesItsBackendAtAHiddenTIDSkipsNothing(t *testing.T) {
 		t.Errorf("%d transactions, interrupted: %v, error: %v", n, done.Load(), err)
 	}
 }
+
+// Each file appends its covering transaction when it is opened after its own check, so a backend that has
+// missed commits gets it too early.
+func TestBackendThatMissedCommitsBeforeAHiddenTIDWasCoveredRejoins(t *testing.T) {
+	t.Parallel()
+	for _, checked := range [][]int{{0}, {1}, {0, 1}} {
+		t.Run(fmt.Sprint(checked), func(t *testing.T) {
+			t.Parallel()
+			ctx, paths := t.Context(), fileWithHiddenTID(t, 24*time.Hour, 2)
+			var register raidstorage.MemoryRegister
+			run := func(b func(context.Context) (raidstorage.Storage, error), use func(*raidstorage.Mirror) error) error {
+				m, err := raidstorage.Open(ctx, raidstorage.Config{Membership: &register, AutoRecover: raidstorage.AutoRecoverOff,
+					Backends: []raidstorage.Backend{{Name: "a", Open: fileOpener(paths[0])}, {Name: "b", Open: b}}})
+				if err != nil {
+					t.Fatal(err)
+				}
+				return errors.Join(use(m), m.Close())
+			}
+			var lost raidstorage.Storage
+			_ = run(func(ctx context.Context) (_ raidstorage.Storage, err error) { // it closes b again
+				if lost != nil {
+					return nil, os.ErrNotExist
+				}
+				lost, err = fileOpener(paths[1])(ctx)
+				return lost, err
+			}, func(m *raidstorage.Mirror) error {
+				storagetest.Commit(t, m, map[raidstorage.OID]string{100: storagetest.Pickled("shared")})
+				err := lost.Close()
+				storagetest.Commit(t, m, map[raidstorage.OID]string{101: storagetest.Pickled("missed")})
+				return err
+			})
+			for _, i := range checked {
+				if err := os.Remove(paths[i] + ".index"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			rejoin := func(m *raidstorage.Mirror) error {
+				_, err := m.LoadBefore(ctx, 101, storage.MaxTID)
+				if err = errors.Join(err, m.Recover(ctx, "b")); err != nil {
+					_, _ = m.Verify(ctx, raidstorage.VerifyOptions{}) // as the hint says; it stops at the hidden tid
+				}
+				return err
+			}
+			err := run(fileOpener(paths[1]), rejoin)
+			if err != nil && checked[0] != 0 && strings.Contains(err.Error(), "restart the server") {
+				err = run(fileOpener(paths[1]), rejoin)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			wantSameFile(t, paths[0], paths[1])
+		})
+	}
+}
