@@ -225,9 +225,6 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 	if c.end() <= max(known, m.ledger.current().Told[name], m.ledger.current().Overruled[name]) {
 		return false, nil
 	}
-	if before := st.beforeCovering(ctx, c); before != nil && c.invalid == "" {
-		return st.writtenByOthers(ctx, candidate{s: c.s, last: before}, keep, intact)
-	}
 	own, err := st.holdsMore(ctx, c, keep, known)
 	for _, w := range intact {
 		if !own || err != nil {
@@ -249,19 +246,6 @@ func (st *startup) writtenByOthers(ctx context.Context, c, keep candidate, intac
 		c.s.b.setReason(reason)
 	}
 	return own, err
-}
-
-// beforeCovering returns the transaction before the last one of c if that one is known to be a covering
-// transaction, and nil otherwise. Its late tid must not make an outdated backend look like the newest.
-func (st *startup) beforeCovering(ctx context.Context, c candidate) *Landmark {
-	before, _ := onWorker(ctx, st.m, "inspect", c.s, func(ctx context.Context) (*Landmark, error) {
-		tid, err := compare.Covered(ctx, c.s.timed, c.end())
-		if tid == 0 {
-			return nil, err
-		}
-		return landmarkAt(ctx, c.s.timed, tid)
-	})
-	return before
 }
 
 // continues reports whether c, which the record does not know, must not be ignored: it is the

@@ -76,7 +76,7 @@ func (d details) mirror(m admin.Mirror) {
 		d.field("packed to", "%s", r.PackHorizon.Dated())
 	}
 	if p := m.Pack; p != nil {
-		d.field("pack", "%s %s, since %s, to %s", p.Phase, p.Reason, formatTime(p.Started), p.Through.Dated())
+		d.field("pack", "%s, since %s, to %s", strings.TrimSpace(string(p.Phase)+" "+p.Reason), formatTime(p.Started), p.Through.Dated())
 	}
 	for _, line := range scheduleLines(m.PackSchedule, d.now) {
 		name, text, _ := strings.Cut(line, ": ")
