@@ -1,7 +1,6 @@
 package raidstorage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -153,7 +152,10 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	if len(in) < len(force) {
 		return next, st.refuse(ctx, fmt.Errorf("cannot read all forced backends (%s)", strings.Join(force, ", ")))
 	}
-	keep := slices.MaxFunc(in, func(a, b candidate) int { return cmp.Compare(a.end(), b.end()) })
+	keep := longestLog(in)
+	if err := st.ignoreEarlyCoverings(ctx, in, keep); err != nil {
+		return next, err
+	}
 	if err := st.checkNotBlank(ctx, keep); err != nil {
 		return next, err
 	}

@@ -36,6 +36,9 @@ type candidate struct {
 	s       *session
 	last    *Landmark // its last transaction, or nil if it is empty
 	invalid string    // why it failed validation, or empty
+
+	covered      *Landmark // see coveredBy
+	coveredEarly bool      // a covering transaction follows last; see ignoreEarlyCoverings
 }
 
 func (c candidate) name() string { return c.s.b.cfg.Name }
@@ -63,7 +66,10 @@ func (st *startup) inspect(ctx context.Context, inSync []string) (in, out []cand
 		group.Go(func() {
 			c, err := onWorker(ctx, m, "inspect", s, func(ctx context.Context) (c candidate, err error) {
 				c.s = s
-				if c.last, err = lastOf(ctx, s); err == nil && counts {
+				if c.last, err = lastOf(ctx, s); err == nil {
+					c.covered, err = coveredBy(ctx, s, c.last)
+				}
+				if err == nil && counts {
 					c.invalid, err = record.lacks(ctx, s.timed, record.Last)
 				}
 				if err == nil && counts && c.invalid == "" {
@@ -129,7 +135,10 @@ func (st *startup) selectLog(ctx context.Context, next *Membership) error {
 	if need := st.floor(next.InSync); len(next.InSync) < need || len(intact) == 0 {
 		return st.refuse(ctx, &UnavailableError{InSync: len(intact), Need: need})
 	}
-	keep := slices.MaxFunc(intact, func(a, b candidate) int { return cmp.Compare(a.end(), b.end()) })
+	keep := longestLog(intact)
+	if err := cmp.Or(st.ignoreEarlyCoverings(ctx, intact, keep), st.ignoreEarlyCoverings(ctx, out, keep)); err != nil {
+		return err
+	}
 	for _, c := range intact {
 		if own, err := st.holdsMore(ctx, c, keep, st.lastOwnTID()); err != nil {
 			return err
@@ -304,7 +313,7 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		if err != nil {
 			return err
 		}
-		if near && (c.end() == keep.end() || c.s.hold() == nil) { // rule O4
+		if near && !c.coveredEarly && (c.end() == keep.end() || c.s.hold() == nil) { // rule O4
 			continue // resolve rolls it forward
 		}
 		if same, err := st.differsOnlyByPack(ctx, c, keep); err != nil {
@@ -479,9 +488,22 @@ func (st *startup) refuse(ctx context.Context, cause error) error {
 			return cmp.Or(cmp.Compare(a.end(), b.end()), cmp.Compare(st.rank(a), st.rank(b)))
 		})
 		e.Hint += fmt.Sprintf("\nTo continue without it, start once with -force %s (Config.Force), the most recent available backend: "+
-			"clients lose all transactions that it is missing.\n%s", st.m.forceName(best.name()), rollbackHint)
+			"clients lose all transactions that it is missing.%s\n%s", st.m.forceName(best.name()), st.unfinishedCopyHint(ctx, best), rollbackHint)
 	}
 	return e
+}
+
+// unfinishedCopyHint returns a warning if c may hold only the beginning of a packed log, or "". Unlike
+// other prefixes, that is no earlier state of the database: it lacks every object that changed later.
+func (st *startup) unfinishedCopyHint(ctx context.Context, c candidate) string {
+	if last := st.m.ledger.current().Last; last == nil || c.end() >= last.TID {
+		return ""
+	}
+	if _, packed, _ := compare.FirstFrom(ctx, c.s.timed, c.end(), c.end()); !packed {
+		return ""
+	}
+	return fmt.Sprintf(" But %s ends with a packed transaction, so it is probably an unfinished copy, which lacks objects of any age: "+
+		"restore a backup instead.", c.name())
 }
 
 // slowHint returns the hint for a start in which one of the backends that matter has opened and then
@@ -613,8 +635,10 @@ func (st *startup) describe(ctx context.Context, c candidate, all []candidate) s
 		}
 		found, err := compare.LastCommon(ctx, c.s.timed, o.s.timed, MaxTID, false)
 		switch {
-		case err != nil:
+		case err != nil && ctx.Err() != nil:
 			text += fmt.Sprintf("; comparison with %s timed out", o.name())
+		case err != nil:
+			text += fmt.Sprintf("; comparison with %s failed: %v", o.name(), err)
 		case found.Shared == 0:
 			text += fmt.Sprintf("; it has nothing in common with %s", o.name())
 		case found.Extra == 0:
