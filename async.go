@@ -125,6 +125,11 @@ func (f *follower) compare(ctx context.Context, s *session, opts RecoverOptions)
 			return err
 		}
 	}
+	if r.refills() {
+		if err := f.recordRefill(ctx); err != nil {
+			return err
+		}
+	}
 	f.session, f.last, f.from = s, r.last, r
 	b.becomeFollowing(r.last, f.countLag(ctx, r))
 	return nil
@@ -168,6 +173,15 @@ func (f *follower) recordCompared(ctx context.Context) error {
 		next.Damaged = slices.DeleteFunc(next.Damaged, is)
 		f.b.keepBlobPlace(next)
 	})
+}
+
+// recordRefill erases how much the follower once held; see recovery.refills.
+func (f *follower) recordRefill(ctx context.Context) error {
+	if err := f.b.m.checkStoreWritable(ctx); err != nil {
+		return err
+	}
+	name := f.b.cfg.Name
+	return f.b.amend(ctx, "copying missing data to "+name, func(next *Membership) { delete(next.Reached, name) })
 }
 
 // amend updates the follower's entries in the membership record. It acquires the commit slot.

@@ -1,12 +1,15 @@
 package mirrortests
 
 import (
+	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
@@ -142,4 +145,63 @@ func TestPackedTailIsNotCutAutomatically(t *testing.T) {
 		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
 		mirrorfixture.WantData(t, w.Disks[1], 1, storagetest.Pickled("only on b2"))
 	})
+}
+
+func TestInterruptedFillOfADemotedBackendIsNoRestore(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.Fill(m, 20)
+		if err := errors.Join(m.Demote(t.Context(), "b2"), m.Close()); err != nil {
+			t.Fatal(err)
+		}
+		w.Disks[1] = memstorage.New("b2")
+		for _, interrupted := range []bool{true, false} {
+			w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
+				if name == "b2" && interrupted {
+					f.Inject(storagetest.Fault{Call: storagetest.CallFinish, After: 5})
+				}
+			})
+			m = w.Start()
+			synctest.Wait()
+			if warnings := m.Status().Warnings; len(warnings) > 0 {
+				t.Errorf("interrupted %v: %v", interrupted, warnings)
+			}
+			m.Close()
+		}
+		w.WantEqual("b1", "b2")
+	})
+}
+
+func TestRefusedStartWarnsOfAnUnfinishedCopyOfAPackedLog(t *testing.T) {
+	for name, packed := range map[string]bool{"unpacked": false, "packed": true} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				m := w.Start()
+				w.MustCommit(m, 1, "dropped by the pack")
+				for oid := range raidstorage.OID(10) {
+					w.MustCommit(m, oid, "kept")
+				}
+				var err error
+				if packed {
+					err = m.Pack(t.Context(), raidstorage.PackOptions{Through: m.Status().LastTID})
+				}
+				if err := errors.Join(err, m.Disable(t.Context(), "b2", "new disk")); err != nil {
+					t.Fatal(err)
+				}
+				w.Disks[1] = memstorage.New("b2")
+				w.OnOpen(func(_ string, f *storagetest.FaultyStorage) {
+					f.Inject(storagetest.Fault{Call: storagetest.CallFinish, After: 3})
+				})
+				if m.Recover(t.Context(), "b2") == nil {
+					t.Fatal("the copy was not interrupted")
+				}
+				m.Close()
+				w.SetDown(true, "b1")
+				_, err = raidstorage.Open(t.Context(), w.Config)
+				if refused, ok := errors.AsType[*raidstorage.StartError](err); !ok || strings.Contains(refused.Hint, "unfinished copy") != packed {
+					t.Errorf("the start returned %v", err)
+				}
+			})
+		})
+	}
 }
