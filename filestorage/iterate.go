@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -72,7 +73,7 @@ type logReader struct {
 	batch       []storage.Record // reused by readBatch
 	slab        []byte           // memory for the data of the next small records
 	blobs       logFilter        // see filterAt
-	ignoreBlobs bool             // whether to leave Record.OpenBlob nil
+	ignoreBlobs bool             // see attachBlob
 	verify      bool             // whether to verify checksums
 	seekGen     int              // generation for seekIndex.add
 	check       *orderCheck      // nil if the order of the tids was known when the reader was created, or is now
@@ -225,9 +226,10 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 	}
 }
 
-// attachBlob sets OpenBlob on a record of the transaction h, unless the caller ignores blobs.
+// attachBlob sets OpenBlob on a record of the transaction h. If the caller ignores blobs, it does so only
+// where that needs no disk access.
 func (r *logReader) attachBlob(rec *storage.Record, h txnHeader) error {
-	if r.ignoreBlobs {
+	if r.ignoreBlobs && !pickleref.IsBlob(rec.Data) {
 		return nil
 	}
 	return r.s.attachBlob(r.ctx, rec, r.filterAt(h.pos))

@@ -31,6 +31,11 @@ func IgnoreBlobs(ctx context.Context) context.Context {
 	return context.WithValue(ctx, noBlobsKey{}, true)
 }
 
+// NeedBlobs cancels [IgnoreBlobs], for a wrapper that uses Record.OpenBlob whatever its caller does.
+func NeedBlobs(ctx context.Context) context.Context {
+	return context.WithValue(ctx, noBlobsKey{}, nil)
+}
+
 // IgnoresBlobs reports whether ctx descends from [IgnoreBlobs].
 func IgnoresBlobs(ctx context.Context) bool { return ctx.Value(noBlobsKey{}) != nil }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -118,6 +119,9 @@ func (t *tap) LoadBefore(ctx context.Context, oid storage.OID, before storage.TI
 }
 
 func (t *tap) Iterate(ctx context.Context, from, through storage.TID) iter.Seq2[*storage.Transaction, error] {
+	if !t.c.NoBlobs {
+		ctx = loadhint.NeedBlobs(ctx) // watch checks them
+	}
 	return func(yield func(*storage.Transaction, error) bool) {
 		if from == 0 { // a base, which has the whole log
 			t.after, t.c.written = 0, new(written)
