@@ -29,6 +29,7 @@ func MustExist(ctx context.Context) bool {
 
 // observer is an element of a chain, because a mirror may be a backend of another mirror.
 type observer struct {
+	mu       sync.Mutex // serializes progress, because backends are opened and read concurrently
 	progress func()
 	outer    *observer
 }
@@ -40,7 +41,7 @@ func observerOf(ctx context.Context) *observer {
 
 // Observe returns a context for which [Progress] calls progress, and then the observers of ctx.
 func Observe(ctx context.Context, progress func()) context.Context {
-	return context.WithValue(ctx, observerKey{}, &observer{progress, observerOf(ctx)})
+	return context.WithValue(ctx, observerKey{}, &observer{progress: progress, outer: observerOf(ctx)})
 }
 
 // Observed reports whether ctx has an observer.
@@ -49,8 +50,14 @@ func Observed(ctx context.Context) bool { return observerOf(ctx) != nil }
 // Progress notifies the observers of ctx.
 func Progress(ctx context.Context) {
 	for o := observerOf(ctx); o != nil; o = o.outer {
-		o.progress()
+		o.notify()
 	}
+}
+
+func (o *observer) notify() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.progress()
 }
 
 // WithIdleTimeout returns a context that expires when [Progress] has not been called for timeout.
