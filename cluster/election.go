@@ -46,6 +46,8 @@ type Host struct {
 	// Failure is set by the Runner in the leader's record only. It explains why the latest attempt
 	// to lead failed, and is passed on from term to term until a leader serves clients.
 	Failure string `json:"failure,omitempty"`
+	// Planned is set by a leader that releases the leader lock for a requested switchover or a shutdown.
+	Planned bool `json:"planned,omitempty"`
 	// Gateway reports that standbys can serve clients through this host while it leads.
 	Gateway bool `json:"gateway,omitempty"`
 

@@ -556,3 +556,29 @@ func TestEarlyReturnsFromWaitDoNotCauseAFlood(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyUnplannedTakeoversCountAsFailovers(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		leader := t.host("first")
+		leader.awaitRole(cluster.Leads, time.Second)
+		for _, step := range []struct {
+			name      string
+			end       func(*host)
+			failovers int
+		}{
+			{"switchover", func(h *host) { h.HandOver(t.Context(), "") }, 0},
+			{"crash", (*host).crash, 1},
+			{"shutdown", func(h *host) { h.end() }, 0},
+		} {
+			next := t.host(step.name)
+			t.advance(10 * time.Second)
+			step.end(leader)
+			next.awaitRole(cluster.Leads, 2*lease)
+			if got := next.Status().Failovers; got != step.failovers {
+				t.Errorf("%d failovers after a %s, want %d", got, step.name, step.failovers)
+			}
+			leader.crash()
+			leader = next
+		}
+	})
+}

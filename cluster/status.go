@@ -44,6 +44,8 @@ type Status struct {
 	// duration of the latest takeover, from acquiring the leader lock to serving clients.
 	TakeOvers int           `json:"take_overs"`
 	TookOver  time.Duration `json:"took_over,omitempty"`
+	// Failovers counts the takeovers that followed neither a requested switchover nor a shutdown.
+	Failovers int `json:"failovers,omitempty"`
 	// SeatErrors counts failed requests to the election service. Err is the latest failure, or
 	// empty once requests succeed again.
 	SeatErrors int    `json:"seat_errors"`
@@ -186,6 +188,9 @@ func (r *Runner) recordServing(t *Tenure) {
 	r.mu.Lock()
 	r.endForceLocked()
 	r.status.TakeOvers++
+	if t.previous.lastServedTerm() > 0 && !t.previous.Planned {
+		r.status.Failovers++
+	}
 	r.status.TookOver = time.Since(t.since)
 	r.status.Err = ""
 	r.setRoleLocked(Leads, "")

@@ -59,7 +59,7 @@ func (t *Tenure) stepDown(renewed bool) {
 		reason = "this host has no synchronous backend"
 	}
 	t.r.cfg.Logger.Warn("handing over to a better host", "next", hosts[i].Name, "reason", reason)
-	t.end(&switchoverError{hosts[i].Name})
+	t.end(&switchoverError{next: hosts[i].Name})
 }
 
 // A leader that cannot commit waits yieldAfter for its backends to return. The delay doubles with
@@ -90,12 +90,15 @@ func (t *Tenure) yieldIfStuck() {
 	patience := backoff.Delay(yieldAfter, yieldMax, int(t.r.yields.Load())+1)
 	if i >= 0 && time.Since(t.stuckSince) >= patience && t.ctx.Err() == nil {
 		t.r.yields.Add(1)
-		t.end(&switchoverError{hosts[i].Name})
+		t.end(&switchoverError{next: hosts[i].Name})
 	}
 }
 
 // switchoverError is the cause of a term that ends with a handover to host next.
-type switchoverError struct{ next string }
+type switchoverError struct {
+	next      string
+	requested bool // by an operator
+}
 
 func (e *switchoverError) Error() string { return "switchover to host " + e.next }
 
@@ -130,7 +133,7 @@ func (r *Runner) HandOver(ctx context.Context, next string) error {
 	if err != nil {
 		return err
 	}
-	t.end(&switchoverError{to.Name})
+	t.end(&switchoverError{next: to.Name, requested: true})
 	select {
 	case <-t.done:
 		return nil

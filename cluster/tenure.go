@@ -129,14 +129,15 @@ func (t *Tenure) resign(cause, failure error) {
 	case served:
 		me.Failure = ""
 	}
+	me.Planned = cause != nil && (served || t.previous.Planned)
 	if to, ok := errors.AsType[*switchoverError](cause); ok {
-		next = to.next
+		next, me.Planned = to.next, to.requested
 	}
 	if !served {
 		me.Idle = t.previous.Idle + 1
 	}
 	var err error
-	if next != "" || !served || me.Failure != t.me.Failure {
+	if cause != nil || !served || me.Failure != t.me.Failure {
 		err = t.term.Describe(ctx, me, next)
 	}
 	if err = errors.Join(err, t.term.Resign(ctx)); err != nil {
