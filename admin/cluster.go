@@ -14,6 +14,8 @@ import (
 // a standby, requests are forwarded to the leader (forward.go).
 
 // ClusterMember is the cluster host on which a [Server] runs. [*cluster.Runner] implements it.
+// An optional method, FailoverObstacle() string, adds a cause to those of [Cluster.NoFailover]. It
+// must not block.
 type ClusterMember interface {
 	// Status returns the host's view of the cluster.
 	Status() cluster.Status
@@ -49,6 +51,11 @@ type Cluster struct {
 	// EtcdWarning describes a problem that must be fixed before etcd fails. Only the leader sets it.
 	EtcdWarning string        `json:"etcd_warning,omitempty"`
 	Hosts       []ClusterHost `json:"hosts"` // sorted by name
+	// NoFailover is why commits would not resume by themselves if the leader's machine were lost now, or
+	// empty if they would. Only the leader sets it. NoFailoverByConfig reports that the cause is not a
+	// fault but the configuration, such as a single host.
+	NoFailover         string `json:"no_failover,omitempty"`
+	NoFailoverByConfig bool   `json:"no_failover_by_config,omitempty"`
 }
 
 // ClusterHost is the status of one host of a cluster.
@@ -138,6 +145,10 @@ func (s *Server) clusterStatus() *Cluster {
 		}
 	}
 	slices.SortFunc(v.Hosts, func(a, b ClusterHost) int { return strings.Compare(a.Name, b.Name) })
+	if st.Role == cluster.Leads {
+		reason, byConfig := s.noFailover(st, v)
+		v.NoFailover, v.NoFailoverByConfig = oneLine(reason), byConfig
+	}
 	return v
 }
 

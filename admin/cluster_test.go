@@ -142,7 +142,7 @@ func (h *hosts) leads(name, admin string) {
 			h.t.Error(err)
 		}
 	})
-	st := cluster.Status{Leader: cluster.Leader{Host: cluster.Host{Name: name, Admin: admin, Config: "c"}, Term: 7, Led: time.Now()}}
+	st := cluster.Status{Leader: cluster.Leader{Host: cluster.Host{Name: name, Admin: admin, Config: "c"}, Term: 7, Led: time.Now()}, LeaseLeft: time.Second}
 	st.Hosts = []cluster.Host{{Name: "one", Config: "c"}, {Name: "two", Config: "other"}}
 	for other, m := range h.members {
 		if st.Role = cluster.StandsBy; other == name {
@@ -199,7 +199,7 @@ func TestStandbyForwardsRequestsToTheLeader(t *testing.T) {
 		if err != nil || end.Failure == nil || end.Failure.Kind != admin.KindUnavailable || end.Mirror != "main" {
 			t.Errorf("host %s: %+v, %v", name, end, err)
 		}
-		if status, page := h.get(name, "/"); status != http.StatusOK || !strings.Contains(page, "<h1>Healthy</h1>") || !strings.Contains(page, ">unreachable<") || !strings.Contains(page, ">leader<") || !strings.Contains(page, "No standby can take over if host one fails.") {
+		if status, page := h.get(name, "/"); status != http.StatusOK || !strings.Contains(page, "Failover is not possible") || !strings.Contains(page, ">unreachable<") || !strings.Contains(page, ">leader<") || !strings.Contains(page, "host three is down and host two has a different configuration") {
 			t.Errorf("the page at %s: %d\n%s", name, status, page)
 		}
 	}

@@ -73,6 +73,7 @@ type collector struct {
 	schedule  []metric[*autopack.Status]
 	zeo       zeoMetrics
 	cluster   []metric[cluster.Status]
+	failover  []metric[*Cluster]
 	etcd      *prometheus.Desc
 }
 
@@ -95,6 +96,7 @@ func newCollector(s *Server) *collector {
 		schedule: packScheduleMetrics(),
 		zeo:      newZEOMetrics(s.cfg.Clock),
 		cluster:  clusterMetrics(),
+		failover: failoverMetrics(),
 		etcd:     prometheus.NewDesc("zeoraid_etcd_warning", "1 if the leader has detected an etcd problem, such as a nearly full database; zeoraid status shows the details.", nil, nil),
 	}
 }
@@ -113,6 +115,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	describe(ch, c.schedule)
 	c.zeo.describe(ch)
 	describe(ch, c.cluster)
+	describe(ch, c.failover)
 	ch <- c.etcd
 }
 
@@ -153,6 +156,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	c.zeo.collect(ch, c.s)
 	if c.s.cfg.Cluster != nil {
 		collect(ch, c.cluster, c.s.cfg.Cluster.Status())
+		collect(ch, c.failover, c.s.clusterStatus())
 		ch <- prometheus.MustNewConstMetric(c.etcd, prometheus.GaugeValue, boolValue(c.s.etcdWarning() != ""))
 	}
 }
@@ -331,6 +335,18 @@ func clusterMetrics() []metric[cluster.Status] {
 		def(counter, "take_overs_total", "Number of times that this host became the leader.", func(s cluster.Status) float64 { return float64(s.TakeOvers) }),
 		def(gauge, "take_over_seconds", "Duration of this host's last takeover, until it served clients.", func(s cluster.Status) float64 { return s.TookOver.Seconds() }),
 		def(counter, "etcd_errors_total", "Failed etcd requests from this host.", func(s cluster.Status) float64 { return float64(s.SeatErrors) }),
+	}
+}
+
+// failoverMetrics returns the metrics that only the leader has.
+func failoverMetrics() []metric[*Cluster] {
+	def := func(name, help string, value func(*Cluster) bool) metric[*Cluster] {
+		return metric[*Cluster]{prometheus.NewDesc("zeoraid_failover_"+name, help, nil, nil), prometheus.GaugeValue,
+			func(c *Cluster) (float64, bool) { return boolValue(value(c)), c.Role == string(cluster.Leads) }}
+	}
+	return []metric[*Cluster]{
+		def("possible", "1 if commits would resume after the loss of this host, the leader; otherwise zeoraid status shows why not.", func(c *Cluster) bool { return c.NoFailover == "" }),
+		def("configured", "0 if the configuration rules out a failover from this host, the leader; otherwise 1.", func(c *Cluster) bool { return !c.NoFailoverByConfig }),
 	}
 }
 

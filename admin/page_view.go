@@ -132,6 +132,12 @@ func (s *Server) view(r *http.Request) pageView {
 			view.Tasks = append(view.Tasks, running...)
 			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
 		}
+		if c := st.Cluster; c != nil && c.NoFailover != "" {
+			view.Notes = append(view.Notes, sentence("failover is not possible: "+c.NoFailover))
+			if view.Tone == present.OK && !c.NoFailoverByConfig {
+				view.Tone, view.Head = present.Warn, "Operational, but failover is not possible"
+			}
+		}
 		if st.Cluster != nil && st.Cluster.EtcdWarning != "" {
 			view.Notes = append(view.Notes, sentence(st.Cluster.EtcdWarning))
 			if view.Tone == present.OK {
@@ -165,9 +171,6 @@ func clusterViewOf(c Cluster, now time.Time) *clusterView {
 	switch cluster.Role(c.Role) {
 	case cluster.Leads:
 		v.Head = fmt.Sprintf("Host %s has been the leader for %s", plain(c.Leader), present.Duration(now.Sub(c.Led)))
-		if !slices.ContainsFunc(c.Hosts, func(h ClusterHost) bool { return h.State == string(cluster.StandsBy) }) {
-			v.Notes = append(v.Notes, fmt.Sprintf("No standby can take over if host %s fails.", plain(c.Leader)))
-		}
 		if c.Error != "" {
 			v.Notes = append(v.Notes, sentence(c.Error))
 		}

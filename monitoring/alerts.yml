@@ -37,12 +37,13 @@ groups:
           description: "No host is serving clients. On any host, run: zeoraid status"
 
       - alert: ZeoraidNobodyCouldTakeOver
-        expr: zeoraid_leading == 1 and (zeoraid_cluster_standbys == 0 or zeoraid_lease_left_seconds == 0)
+        # The last two conditions cover servers that lack zeoraid_failover_possible.
+        expr: zeoraid_leading == 1 and (zeoraid_failover_possible < zeoraid_failover_configured or zeoraid_cluster_standbys == 0 or zeoraid_lease_left_seconds == 0)
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "if {{ $labels.instance }} fails, no standby can take over"
-          description: "The other hosts are down or have a different configuration, or etcd is unreachable. On {{ $labels.instance }}, run: zeoraid details"
+          description: "A host, a backend or etcd is not ready for a failover. For the cause, run on {{ $labels.instance }}: zeoraid status"
 
       - alert: ZeoraidEtcdNeedsCare
         expr: zeoraid_etcd_warning == 1

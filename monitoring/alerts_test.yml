@@ -195,7 +195,7 @@ tests:
           - exp_labels: {severity: warning, job: zeoraid, instance: db2}
             exp_annotations:
               summary: if db2 fails, no standby can take over
-              description: "The other hosts are down or have a different configuration, or etcd is unreachable. On db2, run: zeoraid details"
+              description: "A host, a backend or etcd is not ready for a failover. For the cause, run on db2: zeoraid status"
       - {alertname: ZeoraidNoLeader, eval_time: 20m}
       - alertname: ZeoraidNoLeader
         eval_time: 24m
@@ -204,6 +204,33 @@ tests:
             exp_annotations:
               summary: the cluster has no leader
               description: "No host is serving clients. On any host, run: zeoraid status"
+
+  - name: a cluster that loses its witness, and one whose write quorum needs every host
+    interval: 1m
+    input_series:
+      - series: 'zeoraid_leading{instance="db1"}'
+        values: '1x20'
+      - series: 'zeoraid_cluster_standbys{instance="db1"}'
+        values: '2x5 1x15'
+      - series: 'zeoraid_failover_possible{instance="db1"}'
+        values: '1x5 0x15'
+      - series: 'zeoraid_failover_configured{instance="db1"}'
+        values: '1x20'
+      - series: 'zeoraid_leading{instance="db3"}'
+        values: '1x20'
+      - series: 'zeoraid_failover_possible{instance="db3"}'
+        values: '0x20'
+      - series: 'zeoraid_failover_configured{instance="db3"}'
+        values: '0x20'
+    alert_rule_test:
+      - {alertname: ZeoraidNobodyCouldTakeOver, eval_time: 10m}
+      - alertname: ZeoraidNobodyCouldTakeOver
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: db1}
+            exp_annotations:
+              summary: if db1 fails, no standby can take over
+              description: "A host, a backend or etcd is not ready for a failover. For the cause, run on db1: zeoraid status"
 
   - name: an etcd that fills up
     interval: 1m

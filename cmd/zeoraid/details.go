@@ -205,7 +205,7 @@ func (d details) cluster(c *admin.Cluster, mirrors []admin.Mirror) {
 		return
 	}
 	d.heading("cluster: %s", describeLeader(c, d.now, admin.ClusterHost.DisplayState))
-	d.field("lease", "%v left before a failover is possible", c.LeaseLeft.Round(100*time.Millisecond))
+	d.field("lease", "%v left", c.LeaseLeft.Round(100*time.Millisecond))
 	d.field("takeovers", "%d on this host since it started; the last one took %v", c.TakeOvers, c.TookOver.Round(time.Millisecond))
 	d.field("etcd", "%s", c.Error)
 	for _, h := range c.Hosts {

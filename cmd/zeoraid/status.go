@@ -103,7 +103,8 @@ func needsAttention(st *admin.Status) bool {
 			}
 		}
 	}
-	return st.Cluster != nil && st.Cluster.EtcdWarning != ""
+	c := st.Cluster
+	return c != nil && (c.EtcdWarning != "" || c.NoFailover != "" && !c.NoFailoverByConfig)
 }
 
 // severity ranks a condition. An unknown condition ranks worst.
@@ -288,8 +289,13 @@ func describeLeader(c *admin.Cluster, now time.Time, name func(admin.ClusterHost
 	if len(by[string(cluster.StandsBy)]) == 0 {
 		text += ", nobody could take over"
 	}
-	if c.EtcdWarning != "" {
-		text += "; warning: " + c.EtcdWarning
+	warning := c.EtcdWarning
+	if c.NoFailover != "" {
+		text += "; failover is not possible: " + c.NoFailover
+		_, warning = present.EtcdObstacle(warning)
+	}
+	if warning != "" {
+		text += "; warning: " + warning
 	}
 	return text
 }

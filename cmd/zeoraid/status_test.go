@@ -245,3 +245,19 @@ func TestDetailsNamesTheLockHolderWithoutAMirror(t *testing.T) {
 		t.Errorf("exit status %d:\n%s", status, out)
 	}
 }
+
+func TestStatusSaysOnceThatFailoverIsNotPossible(t *testing.T) {
+	t.Parallel()
+	const noQuorum = "etcd has no quorum, so failover is not possible"
+	for want, c := range map[string]admin.Cluster{
+		"; failover is not possible: host two is down | ":                              {NoFailover: "host two is down"},
+		"; failover is not possible: one host | ":                                      {NoFailover: "one host", NoFailoverByConfig: true},
+		"; failover is not possible: host two is down; warning: etcd has no quorum | ": {NoFailover: "host two is down", EtcdWarning: noQuorum},
+		"; warning: " + noQuorum + " | ":                                               {EtcdWarning: noQuorum}, // an older server
+	} {
+		st := &admin.Status{Cluster: &c}
+		if got := summaryLine(st); !strings.HasSuffix(got, ", nobody could take over"+want) || needsAttention(st) == c.NoFailoverByConfig {
+			t.Errorf("status is %q, want %q; it needs attention: %v", got, want, needsAttention(st))
+		}
+	}
+}

@@ -2,6 +2,7 @@ package present
 
 import (
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -120,4 +121,15 @@ func Lag(state string, transactions int64, lag time.Duration) (brief, full strin
 		return Duration(lag), commits + ", " + Duration(lag)
 	}
 	return brief, brief
+}
+
+// EtcdObstacle returns the cause for which an etcd warning rules out a failover, or "". rest is the
+// warning without that conclusion, for outputs that state it elsewhere.
+func EtcdObstacle(warning string) (cause, rest string) {
+	before, after, found := strings.Cut(warning, ", so failover is not possible")
+	if !found {
+		return "", warning
+	}
+	clauses := strings.Split(before, "; ")
+	return clauses[len(clauses)-1], before + after
 }

@@ -1,0 +1,137 @@
+package admin
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/present"
+)
+
+// noFailover returns why commits would not resume by themselves after the loss of this host, the
+// leader, or "". byConfig reports that they would not even if all hosts were healthy.
+func (s *Server) noFailover(st cluster.Status, c *Cluster) (reason string, byConfig bool) {
+	standby, byConfig := standbyObstacle(st, c)
+	if byConfig {
+		return standby, true
+	}
+	var backends, other string
+	for _, name := range s.mirrorNames() {
+		reason, byConfig := backendObstacle(name, s.cfg.Mirrors[name], st, c)
+		if byConfig {
+			return reason, true
+		}
+		backends = cmp.Or(backends, reason)
+	}
+	if host, ok := s.cfg.Cluster.(interface{ FailoverObstacle() string }); ok {
+		other = host.FailoverObstacle()
+	}
+	etcd, _ := present.EtcdObstacle(c.EtcdWarning)
+	if etcd != "" || st.Err != "" || st.LeaseLeft <= 0 { // the list of hosts may be stale
+		return cmp.Or(other, etcd, "host "+c.Leader+" cannot reach etcd"), false
+	}
+	if reason := cmp.Or(standby, backends); reason != "" {
+		return reason, false
+	}
+	return other, other != "" && len(c.Hosts) == 2 && c.EtcdWarning == "" // one of two hosts is never a majority
+}
+
+// standbyObstacle returns why no other host could become the leader, or "".
+func standbyObstacle(st cluster.Status, c *Cluster) (reason string, byConfig bool) {
+	var reasons []string
+	byConfig = true
+	for _, h := range c.Hosts {
+		outdated := slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == h.Name && v.Outdated != "" })
+		var why string
+		switch {
+		case h.Name == c.Leader:
+			continue
+		case h.State == neverLeads && !outdated:
+			why = "is configured never to lead"
+		case h.State == neverLeads, h.State == otherConfiguration:
+			why, byConfig = "has a different configuration", false
+		case h.State == offline:
+			why, byConfig = "is down", false
+		case h.Fault != "":
+			why, byConfig = "cannot serve clients", false
+		default:
+			return "", false
+		}
+		reasons = append(reasons, "host "+h.Name+" "+why)
+	}
+	return cmp.Or(joinNames(reasons), "the cluster has only one host"), byConfig
+}
+
+// backendObstacle returns why a mirror could not commit without the leader's backends, or "". A
+// backend that is being resynced counts toward the write quorum, because the next leader completes that.
+func backendObstacle(name string, m *raidstorage.Mirror, st cluster.Status, c *Cluster) (reason string, byConfig bool) {
+	status, settings := m.Status(), m.Settings()
+	var configured, inSync, stale int
+	var causes []string
+	for _, b := range status.Backends {
+		host := backendHost(name, b.Name, b.Place, st, c)
+		if host.Name == c.Leader || b.Role != raidstorage.RoleFull && b.Configured != raidstorage.RoleFull {
+			continue
+		}
+		configured++
+		cause := "backend " + b.Name
+		if host.Name != "" {
+			cause += " on host " + host.Name
+		}
+		switch {
+		case host.State == offline:
+			cause = "host " + host.Name + " is down"
+		case b.MayBeLost():
+			cause += " may be lost"
+		case b.State == raidstorage.StateInSync:
+			inSync++
+			continue
+		case b.State == raidstorage.StateRecovering && b.Role == raidstorage.RoleFull:
+			stale++
+			cause += " is resyncing"
+		default:
+			cause += " is not in sync"
+		}
+		if !slices.Contains(causes, cause) {
+			causes = append(causes, cause)
+		}
+	}
+	starters := inSync
+	if settings.CountStale {
+		starters += stale
+	}
+	var lack string
+	switch need := max(status.WriteQuorum, settings.StartQuorum); {
+	case configured == 0:
+		return fmt.Sprintf("only host %s has a full backend of mirror %s", c.Leader, name), true
+	case configured < need:
+		return fmt.Sprintf("mirror %s needs %d backends, but has only %d without host %s", name, need, configured, c.Leader), true
+	case inSync == 0:
+		lack = "have no in-sync backend"
+	case inSync+stale < status.WriteQuorum:
+		lack = fmt.Sprintf("miss its write quorum of %d", status.WriteQuorum)
+	case starters < min(settings.StartQuorum, len(status.Membership.InSync)):
+		lack = fmt.Sprintf("miss its start quorum of %d", settings.StartQuorum)
+	default:
+		return "", false
+	}
+	return fmt.Sprintf("%s, so mirror %s would %s", joinNames(causes), name, lack), false
+}
+
+// backendHost returns the host of a backend, or the zero value if it is unknown. A host that is down
+// announces no backends, but package config ends their places with its name.
+func backendHost(mirror, backend, place string, st cluster.Status, c *Cluster) ClusterHost {
+	var exporter ClusterHost
+	for _, h := range c.Hosts {
+		if strings.HasSuffix(place, " on "+h.Name) {
+			return h
+		}
+		if slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == h.Name && slices.Contains(v.Lends, mirror+"/"+backend) }) {
+			exporter = h
+		}
+	}
+	return exporter
+}

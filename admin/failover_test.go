@@ -1,0 +1,124 @@
+package admin_test
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/memstorage"
+)
+
+// site describes a cluster that host one leads. Its lists are host names, separated by spaces.
+type site struct {
+	hosts, backends            string // the backend of host one is named disk-one
+	down, faulty, neverLead    string
+	disabled                   string // hosts whose backends are disabled
+	writeQuorum, startQuorum   int
+	obstacle, warning, etcdErr string
+	zeo                        admin.ZEOServer
+}
+
+type obstructedHost struct {
+	*fakeHost
+	obstacle string
+}
+
+func (h obstructedHost) FailoverObstacle() string { return h.obstacle }
+
+// leader returns the admin server of host one.
+func (v site) leader(t *testing.T) *admin.Server {
+	t.Helper()
+	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, WriteQuorum: v.writeQuorum, StartQuorum: v.startQuorum, CountStale: v.startQuorum == 0}
+	for host := range strings.FieldsSeq(v.backends) {
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: "disk-" + host, Place: "/srv/Data.fs on " + host,
+			Open: func(context.Context) (raidstorage.Storage, error) { return memstorage.New(host), nil }})
+	}
+	mirror, err := raidstorage.Open(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { mirror.Close() })
+	for host := range strings.FieldsSeq(v.disabled) {
+		if err := mirror.Disable(t.Context(), "disk-"+host, ""); err != nil {
+			t.Fatal(err)
+		}
+	}
+	st := cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}, Term: 7, Led: time.Now()}, LeaseLeft: time.Second, Err: v.etcdErr}
+	for name := range strings.FieldsSeq(v.hosts) {
+		in := func(list string) bool { return slices.Contains(strings.Fields(list), name) }
+		h := cluster.Host{Name: name, NeverLeads: in(v.neverLead)}
+		if in(v.faulty) {
+			h.Fault = "disk full"
+		}
+		if !in(v.down) {
+			st.Hosts = append(st.Hosts, h)
+		}
+	}
+	settings := admin.Config{Mirrors: map[string]*raidstorage.Mirror{"main": mirror}, Host: "one", Hosts: strings.Fields(v.hosts),
+		Cluster: obstructedHost{&fakeHost{status: st, warning: v.warning}, v.obstacle}}
+	if v.zeo != nil {
+		settings.ZEO, settings.Server = v.zeo, v.zeo.Status
+	}
+	s, err := admin.New(settings)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.Shutdown(context.Background()) })
+	return s
+}
+
+func responseTo(t *testing.T, s *admin.Server, path string) string {
+	w := newRecorder()
+	s.Handler().ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost"+path, nil))
+	return w.Body.String()
+}
+
+func TestLeaderReportsWhyItsLossWouldNotBeSurvived(t *testing.T) {
+	t.Parallel()
+	const two, three = "one two", "one two three"
+	for _, test := range []struct {
+		site     site
+		want     string
+		byConfig bool
+	}{
+		{site{hosts: three, backends: two}, "", false},
+		{site{hosts: three, backends: two, down: "three"}, "", false}, // with an external etcd
+		{site{hosts: three, backends: three, disabled: "one"}, "", false},
+		{site{hosts: three, backends: two, warning: "etcd is half full, and failover is not possible once it is full"}, "", false},
+		{site{hosts: three, backends: two, down: "three", obstacle: "no majority"}, "no majority", false},
+		{site{hosts: three, backends: two, down: "two"}, "host two is down, so mirror main would have no in-sync backend", false},
+		{site{hosts: three, backends: two, disabled: "two"}, "backend disk-two on host two is not in sync, so mirror main would have no in-sync backend", false},
+		{site{hosts: three, backends: three, down: "three"}, "host three is down, so mirror main would miss its write quorum of 2", false},
+		{site{hosts: three, backends: three, down: "three", writeQuorum: 1, startQuorum: 2}, "host three is down, so mirror main would miss its start quorum of 2", false},
+		{site{hosts: three, backends: two, faulty: "two", neverLead: "three"}, "host three is configured never to lead and host two cannot serve clients", false},
+		{site{hosts: three, backends: two, etcdErr: "timeout"}, "host one cannot reach etcd", false},
+		{site{hosts: three, backends: two, warning: "a member is down; etcd is full, so failover is not possible; compact it"}, "etcd is full", false},
+		{site{hosts: "one", backends: "one"}, "the cluster has only one host", true},
+		{site{hosts: two, backends: two, neverLead: "two"}, "host two is configured never to lead", true},
+		{site{hosts: two, backends: two, obstacle: "no majority"}, "no majority", true},
+		{site{hosts: three, backends: "one"}, "only host one has a full backend of mirror main", true},
+		{site{hosts: three, backends: two, writeQuorum: 2}, "mirror main needs 2 backends, but has only 1 without host one", true},
+	} {
+		s := test.site.leader(t)
+		if c := s.Status().Cluster; c.NoFailover != test.want || c.NoFailoverByConfig != test.byConfig {
+			t.Errorf("%+v: %q, %v; want %q, %v", test.site, c.NoFailover, c.NoFailoverByConfig, test.want, test.byConfig)
+		}
+		metrics, value := responseTo(t, s, "/metrics"), map[bool]string{false: "0", true: "1"}
+		for _, want := range []string{"\nzeoraid_failover_possible " + value[test.want == ""], "\nzeoraid_failover_configured " + value[!test.byConfig]} {
+			if !strings.Contains(metrics, want) {
+				t.Errorf("%+v: the metrics lack %s", test.site, want)
+			}
+		}
+		top, _, _ := strings.Cut(responseTo(t, s, "/"), `class="tiles"`)
+		if strings.Contains(top, "Failover is not possible: "+test.want) != (test.want != "") || test.want != "" && strings.Contains(top, `data-tone="well"`) != test.byConfig {
+			t.Errorf("%+v: the page begins with\n%s", test.site, top)
+		}
+	}
+}
