@@ -1,0 +1,175 @@
+//go:build interop && linux
+
+package failovertests
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestCutOffLeaderReleasesItsClients(t *testing.T) {
+	s := newSite(t, siteOptions{})
+	leader, standby, witness := s.roles()
+	leader.cutFrom(standby, witness)
+	s.expectCommits(s.ledger.clients, 0)
+	if _, err := leader.get("/servingz"); err == nil {
+		t.Fatal("the former leader answers 200 at /servingz")
+	}
+	s.expectRecovery()
+}
+
+func TestLeaderWithoutEtcdKeepsServing(t *testing.T) {
+	s := newSite(t, siteOptions{})
+	leader, standby, _ := s.roles()
+	leader.blockEtcd()
+	standby.blockEtcd()
+	s.expectCommits(s.ledger.clients, contractTime)
+	_, err := leader.get("/servingz")
+	check(t, err)
+	check(t, leader.checkWarning(true))
+	s.expectRecovery()
+}
+
+func TestFailoverNeedsNoDNS(t *testing.T) {
+	s := newSite(t, siteOptions{})
+	leader, standby, _ := s.roles()
+	s.setDNS(dnsSilent)
+	s.expectCommits(s.ledger.clients, contractTime/3)
+	leader.powerOff()
+	s.expectCommits(s.ledger.clients, 0)
+
+	// A host that starts during the outage can take over too.
+	leader.start()
+	s.await(recoveryTimeout, "a possible failover", func() error { return standby.checkWarning(false) })
+	standby.powerOff()
+	s.expectCommits(s.ledger.clients, 0)
+	s.expectRecovery()
+}
+
+func TestOwnNameMayResolveToLoopback(t *testing.T) {
+	s := newSite(t, siteOptions{threeBackends: true, loopbackNames: true})
+	leader, _, _ := s.roles()
+	leader.powerOff()
+	s.expectCommits(s.ledger.clients, 0)
+	s.expectRecovery()
+}
+
+func TestFailoverWorksWithDistantWitness(t *testing.T) {
+	s := newSite(t, siteOptions{})
+	_, _, witness := s.roles()
+	witness.leadRaft()
+	witness.delay(supportedRoundTrip)
+	s.expectCommits(s.ledger.clients, contractTime)
+	s.awaitHealthy().powerOff()
+	s.expectCommits(s.ledger.clients, 0)
+	s.expectRecovery()
+}
+
+func TestFaultyWitnessIsReportedAndKeepsTheLeader(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		options siteOptions
+		fault   func(*host)
+	}{
+		"down":    {fault: (*host).powerOff},
+		"distant": {fault: func(h *host) { h.delay(excessiveRoundTrip) }},
+		"full":    {fault: (*host).fillDisk},
+		"frozen":  {siteOptions{ext4: true}, (*host).freezeDisk},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t, test.options)
+			leader, _, witness := s.roles()
+			_, before := s.leader()
+			witness.leadRaft()
+			test.fault(witness)
+			began := time.Now()
+			s.expectWarning(leader, witness)
+			s.expectCommits(s.ledger.clients, max(0, contractTime-time.Since(began)))
+			if now, after := s.leader(); now != leader || after.Cluster.Term != before.Cluster.Term {
+				t.Fatalf("host %v leads in term %d, want %s in term %d", now, after.Cluster.Term, leader, before.Cluster.Term)
+			}
+			s.expectRecovery()
+		})
+	}
+}
+
+func TestHostsServeReadsAfterRestartOnFullDisks(t *testing.T) {
+	s := newSite(t, siteOptions{ext4: true})
+	leader, standby, _ := s.roles()
+	leader.fillDisk()
+	standby.fillDisk()
+	s.expectCommits(nil, contractTime/3)
+	for _, h := range []*host{standby, leader} {
+		h.stop()
+		h.fillDisk() // takes the space that the server has released
+		h.start()
+	}
+	s.await(2*s.limit(), "all commits are readable", func() error {
+		if s.ledger.audit(leader) == nil {
+			return nil
+		}
+		return s.ledger.audit(standby)
+	})
+	s.expectRecovery()
+}
+
+func TestRevertedMemberRejoins(t *testing.T) {
+	s := newSite(t, siteOptions{})
+	leader, standby, _ := s.roles()
+	standby.snapshot()
+	s.switchover(standby)
+	s.switchover(leader)
+	leader.leadRaft() // a new Raft leader would not know what the member has acknowledged
+	standby.revert()
+	standby.start()
+	s.expectCommits(s.ledger.clients, 0)
+	s.expectRecovery()
+	if old := standby.stateFiles("etcd.old-*"); len(old) != 1 {
+		t.Fatalf("the member has set aside %q, want one directory", old)
+	}
+	s.awaitHealthy().powerOff()
+	s.expectCommits(s.ledger.clients, 0)
+}
+
+func TestRevertedMajorityRecoversOrNamesTheRemedy(t *testing.T) {
+	s := newSite(t, siteOptions{})
+	leader, standby, witness := s.roles()
+	standby.snapshot()
+	witness.snapshot()
+	s.switchover(standby)
+	s.switchover(leader)
+	standby.revert()
+	witness.revert()
+
+	// The worst case: the reverted members have time to elect a Raft leader without the intact one.
+	leader.blockEtcd()
+	standby.start()
+	witness.start()
+	s.expectCommits(nil, contractTime/2)
+	s.heal()
+
+	healed, refound := time.Now(), false
+	s.await(recoveryTimeout, "recovery or advice", func() error {
+		line, _ := leader.statusLine()
+		if refound = strings.Contains(line, "snapshot") && strings.Contains(line, "-refound"); refound {
+			return nil
+		}
+		_, err := s.healthy()
+		return errors.Join(err, allCommittedSince(s.ledger.clients, healed))
+	})
+	if refound {
+		for _, h := range s.hosts {
+			h.stop()
+		}
+		for _, h := range s.hosts {
+			h.start("-refound")
+		}
+		s.await(recoveryTimeout, "a forced takeover", func() error {
+			_, err := leader.command("switchover", "-force")
+			return err
+		})
+	}
+	s.expectRecovery()
+}
