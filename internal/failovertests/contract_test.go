@@ -116,6 +116,9 @@ func (s *site) healthy() (*host, error) {
 	if err := leader.checkWarning(false); err != nil {
 		return nil, err
 	}
+	if err := leader.acknowledgeReverts(st); err != nil {
+		return nil, err
+	}
 	for _, h := range s.hosts {
 		if _, err := h.statusLine(); err != nil {
 			return nil, fmt.Errorf("host %s: %w", h, err)

@@ -10,8 +10,12 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"runtime"
+	"strings"
 	"syscall"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 // programVariable passes the path of zeoraid to the process that runs the tests.
@@ -38,6 +42,10 @@ func runIsolated() error {
 		return err
 	}
 	defer os.RemoveAll(dir)
+	if err := mountPrivateMemory(dir); err != nil {
+		return fmt.Errorf("create a mount namespace, which needs root: %w", err)
+	}
+	defer unmountAll(dir)
 	program := filepath.Join(dir, "zeoraid")
 	build := exec.CommandContext(ctx, "go", "build", "-o", program, "github.com/zeoraid/raidstorage/cmd/zeoraid")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0") // the name resolver of a release
@@ -47,11 +55,33 @@ func runIsolated() error {
 	tests := exec.CommandContext(ctx, os.Args[0], os.Args[1:]...)
 	tests.Env = append(os.Environ(), programVariable+"="+program, "TMPDIR="+dir)
 	tests.Stdout, tests.Stderr = os.Stdout, os.Stderr
-	tests.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
-	if err := tests.Start(); err != nil {
-		return fmt.Errorf("create namespaces, which needs root: %w", err)
+	tests.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
+	return tests.Run()
+}
+
+// mountPrivateMemory moves the goroutine to a new mount namespace for good, and mounts a tmpfs on dir.
+// Other load on the machine's disk then cannot delay a host.
+func mountPrivateMemory(dir string) error {
+	runtime.LockOSThread()
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		return err
 	}
-	return tests.Wait()
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		return err
+	}
+	return unix.Mount("tmpfs", dir, "tmpfs", 0, "")
+}
+
+// unmountAll unmounts dir and the disks that aborted tests have left in it. It thaws them first,
+// because a process cannot exit while it waits for a frozen disk.
+func unmountAll(dir string) {
+	mounts, _ := os.ReadFile("/proc/thread-self/mounts")
+	for line := range strings.Lines(string(mounts)) {
+		if path := strings.Fields(line)[1]; strings.HasPrefix(path, dir+"/") {
+			_ = run("fsfreeze", "-u", path) // fails unless it is frozen
+		}
+	}
+	_ = unix.Unmount(dir, unix.MNT_DETACH) // otherwise it ends with the namespace
 }
 
 func check(t testing.TB, err error) {

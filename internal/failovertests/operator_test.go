@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"time"
 
@@ -109,6 +110,23 @@ func (s *site) switchover(to *host) {
 	_, err := to.command("switchover", to.name)
 	check(s.t, err)
 	s.awaitHealthy()
+}
+
+// acknowledgeReverts clears the warning backend-overwritten of reverted hosts. By design, it outlasts
+// the resync until an operator has seen it.
+func (h *host) acknowledgeReverts(st status) error {
+	for _, mirror := range st.Mirrors {
+		for _, warning := range mirror.Warnings {
+			reverted := func(other *host) bool { return other.reverted && other.backend == warning.Backend }
+			if warning.Kind != "backend-overwritten" || !slices.ContainsFunc(h.site.hosts, reverted) {
+				continue
+			}
+			if _, err := h.command("recover", "-mirror", mirror.Name, warning.Backend); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // leadRaft makes the host's etcd member the Raft leader, which chance decides otherwise.

@@ -25,7 +25,7 @@ func databases() []string { return []string{"1", "2"} }
 
 type siteOptions struct {
 	threeBackends bool // the third host is no witness
-	ext4          bool // instead of tmpfs, which other load on the machine cannot delay
+	ext4          bool // instead of tmpfs, which is cheaper but cannot freeze
 	loopbackNames bool // each host's own name resolves to 127.0.1.1, as on Debian
 }
 
