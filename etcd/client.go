@@ -28,7 +28,7 @@ import (
 const (
 	// maxResponse bounds a response, in bytes. A membership record has a few kB.
 	maxResponse = 4 << 20
-	// retryDelay is the delay after all endpoints have failed.
+	// retryDelay is the delay before an endpoint that has failed is tried again.
 	retryDelay = 100 * time.Millisecond
 )
 
@@ -48,17 +48,40 @@ func newClient(o Options) *client {
 	protocols.SetHTTP1(true)
 	// The transport uses no proxy, because leader election must not depend on one.
 	transport := &http.Transport{Protocols: &protocols, TLSClientConfig: o.TLS.Clone(), MaxIdleConnsPerHost: 8, IdleConnTimeout: time.Minute}
-	if o.GetTLS != nil {
-		transport.DialTLSContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-			// The transport lets a dial outlive its request, so it needs a bound of its own.
-			dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: max(o.Lease, probeTimeout)}, Config: o.GetTLS()}
-			return dialer.DialContext(ctx, network, address)
+	bounded := func(dial dialFunc) dialFunc { // the transport lets a dial outlive its request
+		return func(ctx context.Context, network, address string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, max(o.Lease, probeTimeout))
+			defer cancel()
+			return dial(ctx, network, address)
 		}
+	}
+	transport.DialContext = bounded(o.Dial)
+	if o.GetTLS != nil {
+		transport.DialTLSContext = bounded(o.dialTLS)
 	}
 	return &client{opts: o, http: &http.Client{
 		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
+}
+
+type dialFunc = func(ctx context.Context, network, address string) (net.Conn, error)
+
+func (o *Options) dialTLS(ctx context.Context, network, address string) (net.Conn, error) {
+	nc, err := o.Dial(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	config := cmp.Or(o.GetTLS().Clone(), new(tls.Config))
+	if config.ServerName == "" {
+		config.ServerName, _, _ = net.SplitHostPort(address)
+	}
+	secure := tls.Client(nc, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		_ = nc.Close()
+		return nil, err
+	}
+	return secure, nil
 }
 
 // gRPC status codes of etcd's errors.
@@ -120,35 +143,76 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 			return false, cmp.Or(ctx.Err(), errNoEndpoint)
 		}
 	}
-	var previous error // the error of the previous attempt
-	for tries := 1; ; tries++ {
-		response, err := c.attempt(bounded, endpoints[at], len(endpoints) > 1, path, body)
-		answered := err == nil
-		if answered {
-			err = json.Unmarshal(response, out)
+	a, sent := c.race(bounded, slices.Concat(endpoints[at:], endpoints[:at]), path, body)
+	switch {
+	case a.conclusive():
+		c.prefer(a.endpoint)
+	case !errors.Is(ctx.Err(), context.Canceled): // calls may be too short to get to the next one
+		c.prefer(endpoints[(at+1)%len(endpoints)])
+	}
+	if err = a.err; err == nil {
+		err = json.Unmarshal(a.response, out)
+	}
+	if err != nil {
+		err = fmt.Errorf("etcd %s: %w", c.opts.Describe(a.endpoint), err)
+	}
+	if why := ctx.Err(); !a.conclusive() && why != nil && !errors.Is(err, why) {
+		err = fmt.Errorf("%w: %w", err, why)
+	}
+	return sent > 1, err
+}
+
+// attempt is the outcome of a request to one endpoint.
+type attempt struct {
+	endpoint string
+	response []byte
+	err      error
+}
+
+func (a attempt) conclusive() bool {
+	refused, ok := errors.AsType[*serverError](a.err)
+	return a.err == nil || ok && refused.final()
+}
+
+// race returns the first conclusive attempt, or a failed one when ctx is done, and the number of requests.
+// It adds the next endpoint when the last one has failed or is slow. A slow attempt continues, because with a
+// distant member in the quorum the others are no faster.
+func (c *client) race(ctx context.Context, endpoints []string, path string, body []byte) (result attempt, sent int) {
+	ctx, cancel := context.WithCancel(ctx)
+	var group sync.WaitGroup
+	defer group.Wait()
+	defer cancel()
+	results, used := make(chan attempt, len(endpoints)), 0
+	send := func(endpoint string, delay time.Duration) {
+		sent++
+		group.Go(func() {
+			backoff.Sleep(ctx, delay)
+			response, err := c.exchange(ctx, endpoint, path, body)
+			results <- attempt{endpoint, response, err}
+		})
+	}
+	slow := time.NewTimer(c.opts.Lease / 4)
+	defer slow.Stop()
+	for widen := true; ; {
+		if widen && used < len(endpoints) {
+			send(endpoints[used], 0)
+			slow.Reset(c.opts.Lease / 4)
+			used++
 		}
-		if err != nil {
-			err = fmt.Errorf("etcd %s: %w", endpoints[at], err)
+		select {
+		case <-slow.C:
+			widen = true
+		case a := <-results:
+			ended := ctx.Err() != nil
+			if a.conclusive() || !ended || result.err == nil { // otherwise it was merely cut short
+				result = a
+			}
+			if a.conclusive() || ended {
+				return result, sent
+			}
+			send(a.endpoint, retryDelay)
+			widen = a.endpoint == endpoints[used-1]
 		}
-		if refused, ok := errors.AsType[*serverError](err); answered || ok && refused.final() {
-			c.prefer(endpoints[at])
-			return tries > 1, err
-		}
-		if !errors.Is(ctx.Err(), context.Canceled) { // even if this call has no time left to try it
-			c.prefer(endpoints[(at+1)%len(endpoints)])
-		}
-		if at = (at + 1) % len(endpoints); tries%len(endpoints) == 0 {
-			backoff.Sleep(bounded, retryDelay)
-		}
-		if bounded.Err() == nil {
-			previous = err
-			continue
-		}
-		err = cmp.Or(previous, err) // the last attempt was cut short
-		if why := ctx.Err(); why != nil && !errors.Is(err, why) {
-			err = fmt.Errorf("%w: %w", err, why)
-		}
-		return tries > 1, err
 	}
 }
 
@@ -169,17 +233,6 @@ func (c *client) prefer(endpoint string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.preferred = endpoint
-}
-
-// attempt sends a request to one endpoint, with a timeout of a quarter of the lease if there are
-// others.
-func (c *client) attempt(ctx context.Context, endpoint string, others bool, path string, body []byte) ([]byte, error) {
-	if others {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.opts.Lease/4)
-		defer cancel()
-	}
-	return c.exchange(ctx, endpoint, path, body)
 }
 
 // exchange sends a request to one endpoint, and logs in if that is needed.

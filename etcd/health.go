@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
@@ -62,8 +63,14 @@ func (s *Seat) Warning(ctx context.Context) (string, error) {
 	defer cancel()
 	probes := make([]probe, len(endpoints))
 	var group sync.WaitGroup
+	var answered atomic.Bool
 	for i, endpoint := range endpoints {
-		group.Go(func() { probes[i] = s.probe(bounded, endpoint) })
+		group.Go(func() {
+			// After a brief failure of the first member, all requests could otherwise stay with a distant one.
+			if probes[i] = s.probe(bounded, endpoint); probes[i].quorum && !answered.Swap(true) && i == 0 {
+				s.client.prefer(endpoint)
+			}
+		})
 	}
 	down := s.unlisted.check(bounded, s.client)
 	group.Wait()
@@ -84,6 +91,9 @@ func (s *Seat) Warning(ctx context.Context) (string, error) {
 		if space == "" {
 			space = p.status.spaceWarning()
 		}
+	}
+	for i, endpoint := range down {
+		down[i] = s.client.opts.Describe(endpoint)
 	}
 	slices.Sort(down)
 	var warnings []string

@@ -2,9 +2,11 @@ package etcd
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"slices"
 	"strings"
@@ -19,7 +21,8 @@ const DefaultLease = 3 * time.Second
 // Options specifies how to connect to etcd and which cluster's keys to use.
 type Options struct {
 	// Endpoints lists the client URLs of the etcd servers, such as http://10.0.0.1:2379. If an
-	// endpoint does not respond, the client switches to the next one and keeps using it.
+	// endpoint does not respond, the client switches to the next one. It returns to the first
+	// one when [Seat.Warning] finds that to be the fastest.
 	Endpoints []string
 	// GetEndpoints, if not nil, replaces Endpoints, for members that change at run time. It is called for
 	// each request, possibly concurrently. Its URLs have no trailing slash. While it returns none,
@@ -34,10 +37,14 @@ type Options struct {
 	// GetTLS, if not nil, replaces TLS. It is called for each new connection, possibly
 	// concurrently, so that renewed certificates and CAs take effect without a restart.
 	GetTLS func() *tls.Config
+	// Describe, if not nil, returns what errors and warnings call an endpoint, instead of its URL.
+	Describe func(endpoint string) string
+	// Dial, if not nil, replaces [net.Dialer.DialContext].
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Lease is how long the leader lock remains held after its last renewal. It must be a whole
 	// number of seconds; 0 means [DefaultLease]. By default, etcd grants no lease shorter than 2 s.
-	// Lease is also the timeout of a request. If there are several endpoints, each attempt gets a
-	// quarter of it.
+	// Lease is also the timeout of a request. If there are several endpoints, the next one is
+	// tried too after each quarter of it.
 	Lease time.Duration
 }
 
@@ -67,6 +74,12 @@ func (o *Options) validate() error {
 	}
 	if o.User == "" && o.Password != "" {
 		wrong("a password is set without a user")
+	}
+	if o.Describe == nil {
+		o.Describe = func(endpoint string) string { return endpoint }
+	}
+	if o.Dial == nil {
+		o.Dial = new(net.Dialer).DialContext
 	}
 	o.Lease = cmp.Or(o.Lease, DefaultLease)
 	if o.Lease < time.Second || o.Lease%time.Second != 0 {
