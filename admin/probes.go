@@ -24,6 +24,8 @@ func (s *Server) serveServingz(w http.ResponseWriter, r *http.Request) {
 	why := s.notReadyReason()
 	if host, ok := s.cfg.Cluster.(interface{ Serving() bool }); ok && host.Serving() {
 		why = ""
+	} else if ok && why == "" {
+		why = "this host cannot confirm that it is still the leader"
 	}
 	if why != "" {
 		http.Error(w, plaintext.Line("not serving clients: "+why), http.StatusServiceUnavailable)

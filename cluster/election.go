@@ -34,6 +34,10 @@ type Host struct {
 	Lends   []string  `json:"lends,omitempty"`
 	Reaches []string  `json:"reaches,omitempty"`
 	Since   time.Time `json:"since"` // when the host started
+	// Unreachable names the hosts whose cluster ports this host cannot connect to. Latency holds the
+	// approximate round-trip times to those that are far away.
+	Unreachable []string                 `json:"unreachable,omitempty"`
+	Latency     map[string]time.Duration `json:"latency_ns,omitempty"`
 	// Run is a random id of the host's process. It differs on a copy of the host's machine, and is empty
 	// for versions before 0.5.0.
 	Run string `json:"run,omitempty"`

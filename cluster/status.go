@@ -77,8 +77,14 @@ func (r *Runner) recordPoll(leader, previous Leader, hosts []Host) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	arrived := slices.ContainsFunc(hosts, func(h Host) bool {
-		return !h.Since.Equal(r.since) && !slices.ContainsFunc(r.status.Hosts, func(known Host) bool { return known.Name == h.Name && known.Since.Equal(h.Since) })
+		i := slices.IndexFunc(r.status.Hosts, func(known Host) bool { return known.Name == h.Name && known.Since.Equal(h.Since) })
+		if i < 0 {
+			return !h.Since.Equal(r.since)
+		}
+		known := r.status.Hosts[i]
+		return len(h.Unreachable) < len(known.Unreachable) || h.Fault == "" && known.Fault != "" && known.Fault != hungFault
 	})
+	arrived = arrived || r.tenure == nil && r.status.Err != "" // the election service itself
 	if arrived && (r.status.Role == TakingOver || r.status.Role == NoLeader && r.failures > 0) {
 		r.wake() // it may bring the backend that the last attempt lacked
 	}

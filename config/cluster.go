@@ -37,6 +37,8 @@ type Cluster struct {
 	// CheckPeer, if not nil, must succeed before a leader opens a backend at the cluster port with that
 	// address, which fences other leaders. The server sets it.
 	CheckPeer func(ctx context.Context, address string) error `json:"-"`
+	// Dial, if not nil, connects to etcd and to the backends of other hosts. The server sets it.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error) `json:"-"`
 	// LeaderOnly keeps standbys from serving clients, and AlwaysServe lets them serve even if hosts appear
 	// to share a ZEO address. Both are false unless standbys-serve is set. Neither is part of [Config.Digest].
 	LeaderOnly, AlwaysServe bool
@@ -128,7 +130,7 @@ func (c *Cluster) listenAddress(self Host) Address {
 
 // Seat returns the leader lock in the configured etcd, without contacting etcd.
 func (c *Cluster) Seat() (cluster.Seat, error) {
-	opts := etcd.Options{Endpoints: c.Etcd.URLs, Cluster: c.Name, User: c.Etcd.User, Lease: c.Lease}
+	opts := etcd.Options{Endpoints: c.Etcd.URLs, Cluster: c.Name, User: c.Etcd.User, Lease: c.Lease, Dial: c.Dial}
 	if c.Embedded() {
 		return c.embeddedSeat(opts)
 	}

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/hostkey"
 	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -84,6 +85,7 @@ func (a Address) listen(ctx context.Context, lc net.ListenConfig) (net.Listener,
 			return nil, fmt.Errorf("listen on %s: %w", a.Path, err)
 		}
 	}
+	a.Host = hostaddr.From(ctx).ListenHost(a.Host)
 	l, err := lc.Listen(ctx, a.Network(), a.String())
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):

@@ -199,7 +199,7 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 	if err != nil {
 		return nil, err
 	}
-	client.CacheBytes = backendCacheBytes
+	client.CacheBytes, client.Dial = backendCacheBytes, c.Cluster.Dial
 	opts := cluster.BorrowOptions{
 		Member: name, Host: c.Cluster.Self, Term: term.Number(), Confirm: term.Confirm, TLS: tlsConfig, Client: client,
 	}
@@ -268,9 +268,16 @@ func (s *termBackends) get(name string) storage.Storage {
 //
 // Stands fails while a membership update is in doubt: the in-sync set is then unknown, and a new leader may
 // continue with a backend that this host does not count.
-func (o *Opened) Stands(ctx context.Context) error {
+func (o *Opened) Stands(ctx context.Context) error { return o.stand(ctx, o.Mirrors) }
+
+// MirrorStands is like [Opened.Stands] for one of o.Mirrors. Only the zeoraid server needs it.
+func (o *Opened) MirrorStands(ctx context.Context, name string) error {
+	return o.stand(ctx, map[string]*raidstorage.Mirror{name: o.Mirrors[name]})
+}
+
+func (o *Opened) stand(ctx context.Context, mirrors map[string]*raidstorage.Mirror) error {
 	var inSync []string
-	for name, m := range o.Mirrors {
+	for name, m := range mirrors {
 		record := m.Status().Membership
 		if len(record.InSync) == 0 {
 			return fmt.Errorf("mirror %s has no in-sync backend", name)

@@ -235,10 +235,10 @@ func (g *Gateway) StepDown(ctx context.Context) error {
 	return err
 }
 
-// Depose ends a term after another host has taken over. It disconnects all clients, because the
-// outcomes of their commits are unknown.
+// Depose stops leading when another host has taken over, or may have. It disconnects all clients,
+// because the outcomes of their commits are unknown.
 func (g *Gateway) Depose() {
-	g.closeService(g.current.Load(), errors.New("another host has become the leader"))
+	g.closeService(g.current.Load(), errors.New("this host is no longer known to be the leader"))
 	g.startFollowing()
 }
 

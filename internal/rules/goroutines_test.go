@@ -31,7 +31,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/service.go goServe",               // the owner of the group waits
 		"cmd/zeoraid/internal/daemon/service.go shutdown",              // waits itself
 		"cmd/zeoraid/internal/daemon/host.go serve",                    // waits itself
-		"cmd/zeoraid/internal/daemon/leader.go serveTerm",              // waits itself
+		"cmd/zeoraid/internal/daemon/leader.go run",                    // waits itself
 		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",         // done waits
 		"cmd/zeoraid/internal/daemon/member.go openElection",           // stop waits
 		"cmd/zeoraid/internal/daemon/restore.go restoreMissing",        // waits itself
@@ -85,6 +85,13 @@ func starters() []string {
 		"cluster/internal/remote/stream.go start",                      // client.Close waits
 		"cluster/internal/remote/session.go revoke",                    // Exporter.Close waits
 		"etcd/health.go Warning",                                       // waits itself
+		"etcd/client.go race",                                          // waits itself
+		"internal/hostaddr/hostaddr.go Dial",                           // waits itself
+		"cmd/zeoraid/internal/daemon/names.go resolveNames",            // stop waits
+		"cmd/zeoraid/internal/daemon/links.go probeLinks",              // waits itself
+		"cmd/zeoraid/internal/daemon/isolation.go confirmed",           // waits itself
+		"cmd/zeoraid/internal/member/maintain.go checkPeerPorts",       // waits itself
+		"cmd/zeoraid/internal/member/network.go newResolver",           // ends with the query
 		"etcd/health.go check",                                         // waits itself
 		"door/cache.go monitorCandidate",                               // waits itself
 		"door/door.go Serve",                                           // waits itself

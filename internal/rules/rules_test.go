@@ -75,7 +75,7 @@ func mayImportModule(from, path string) bool {
 	if strings.HasPrefix(path, "github.com/coreos/go-systemd/") {
 		return strings.HasPrefix(from, "cmd/zeoraid")
 	}
-	if slices.ContainsFunc([]string{"go.etcd.io/", "go.uber.org/zap", "google.golang.org/", "github.com/grpc-ecosystem/"}, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
+	if slices.ContainsFunc([]string{"go.etcd.io/", "go.uber.org/zap", "golang.org/x/net/dns/", "google.golang.org/", "github.com/grpc-ecosystem/"}, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
 		return from == "cmd/zeoraid/internal/member" // no library can import it
 	}
 	tests := from == "storagetest" || from == "internal/mirrorfixture"

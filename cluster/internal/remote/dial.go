@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/progress"
@@ -182,7 +183,7 @@ func (o *DialOptions) connect(ctx context.Context) (net.Conn, error) {
 	defer cancel()
 	dial := o.Client.Dial
 	if dial == nil {
-		dial = (&net.Dialer{}).DialContext
+		dial = hostaddr.From(ctx).Dial
 	}
 	nc, err := dial(ctx, "tcp", o.Address)
 	if err != nil || o.TLS == nil {

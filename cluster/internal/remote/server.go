@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"strings"
@@ -174,7 +175,7 @@ func (s *Server) serve(nc net.Conn) {
 		}
 		return
 	}
-	if errors.Is(err, errStatusSent) {
+	if errors.Is(err, errStatusSent) || errors.Is(err, io.EOF) { // hosts also connect only to check the link
 		return
 	}
 	if err != nil {

@@ -388,9 +388,9 @@ func (s admittedSeat) Take(ctx context.Context, host cluster.Host, after uint64)
 }
 
 // Warning implements [cluster.Warner].
-func (s admittedSeat) Warning(ctx context.Context) (string, error) {
+func (s admittedSeat) Warning(ctx context.Context) (text string, err error) {
 	if w, ok := s.Seat.(cluster.Warner); ok {
-		return w.Warning(ctx)
+		text, err = w.Warning(ctx)
 	}
-	return "", nil
+	return strings.Trim(text+"; "+s.a.h.nameWarning(), "; "), err
 }

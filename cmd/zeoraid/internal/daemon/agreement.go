@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/hostaddr"
 )
 
 // From the first reload that changes hosts or adds a backend, the hosts, backends and quorums of a
@@ -167,5 +168,5 @@ func (h *host) HostNames() (names []string) {
 }
 
 func (h *host) fetchStatus(ctx context.Context, name string) ([]byte, error) {
-	return h.ownCluster().FetchStatus(ctx, name)
+	return h.ownCluster().FetchStatus(hostaddr.With(ctx, &h.addresses), name)
 }

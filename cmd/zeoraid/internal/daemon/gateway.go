@@ -2,13 +2,16 @@ package daemon
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/gateway"
+	"github.com/zeoraid/raidstorage/internal/hostaddr"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -16,8 +19,11 @@ import (
 func (h *host) newGateway() *gateway.Gateway {
 	cfg := h.Config
 	settings := gateway.Config{
-		ZEO: cfg.Server.ZEO(), Listen: cfg.Server.Listen, Client: cfg.Cluster.LeaderClient(), TempDirs: cfg.TransitDirs(),
+		ZEO: cfg.Server.ZEO(), Client: cfg.Cluster.LeaderClient(), TempDirs: cfg.TransitDirs(),
 		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.standbyFault, Replicas: make(map[string][]gateway.Replica),
+	}
+	settings.Listen = func(ctx context.Context) ([]net.Listener, error) {
+		return cfg.Server.Listen(hostaddr.With(ctx, &h.addresses))
 	}
 	settings.Client.Dial = h.peers.dialLeader
 	settings.ZEO.TempDirs, settings.ZEO.Logger = cfg.TempDirs(), h.logger

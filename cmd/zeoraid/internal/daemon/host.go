@@ -16,8 +16,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/gateway"
+	"github.com/zeoraid/raidstorage/internal/hostaddr"
 )
 
 // host is a server in a cluster. It exports its backends, and serves the admin API and ZEO clients
@@ -28,6 +30,9 @@ type host struct {
 	exporters map[string]*cluster.Lender // by MIRROR/BACKEND
 	exports   []string                   // the sorted keys of exporters
 	election  cluster.Seat
+	member    *member.Supervisor // nil unless etcd is embedded
+	addresses hostaddr.Cache
+	links     links
 	peers     *peers
 	admission *admission
 	runner    *cluster.Runner
@@ -40,7 +45,6 @@ type host struct {
 
 	cfg      atomic.Pointer[config.Config] // in effect now; Config is the one from startup
 	service  atomic.Pointer[service]       // nil unless this host leads
-	attached func() bool                   // reports whether the embedded etcd, if any, has admitted this host
 	started  atomic.Bool                   // runner is set
 	fault    atomic.Value                  // a string; see cluster.Host.Fault
 	outdated atomic.Pointer[string]        // see cluster.Host.Outdated
@@ -73,8 +77,11 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	h.exports = slices.Sorted(maps.Keys(h.exporters))
 	h.peers = newPeers(h, self)
 	h.admission = newAdmission(h)
-	h.amendCluster(func(c *config.Cluster) { c.CheckPeer = h.peers.checkExporter })
-	election, stopMember, err := h.openElection(self)
+	h.amendCluster(func(c *config.Cluster) { c.CheckPeer, c.Dial = h.peers.checkExporter, h.Dial })
+	defer h.resolveNames(ctx)()
+	ctx = hostaddr.With(ctx, &h.addresses)
+	portAddress := h.portAddress(self)
+	election, stopMember, err := h.openElection(self, portAddress)
 	if err != nil {
 		return err
 	}
@@ -92,7 +99,9 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 		return err
 	}
 	h.started.Store(true)
-	portListener, err := cfg.Cluster.Listen(ctx)
+	bound := *cfg.Cluster
+	bound.ListenAddress = &portAddress
+	portListener, err := bound.Listen(ctx)
 	if err != nil {
 		return err
 	}
@@ -137,6 +146,7 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	defer tasks.Wait()
 	background, stopTasks := context.WithCancel(context.WithoutCancel(ctx))
 	tasks.Go(func() { h.admission.run(background) })
+	tasks.Go(func() { poll(background, linkInterval, func() { h.probeLinks(background) }) })
 	tasks.Go(func() { h.probeDisks(background) })
 	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
 	tasks.Go(func() { poll(background, configPollInterval, h.checkFile) })
@@ -208,7 +218,14 @@ func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
 }
 
 // Status implements [admin.ClusterMember].
-func (h *host) Status() cluster.Status { return h.admission.amend(h.runner.Status()) }
+func (h *host) Status() cluster.Status {
+	st := h.runner.Status()
+	if st.Err != "" { // the hosts are those from before etcd failed
+		unreachable, _ := h.links.current()
+		st.Hosts = slices.DeleteFunc(slices.Clone(st.Hosts), func(v cluster.Host) bool { return slices.Contains(unreachable, v.Name) })
+	}
+	return h.admission.amend(st)
+}
 
 // Warning returns the current problem of etcd, if any, for the admin API.
 func (h *host) Warning() string { return h.runner.Warning() }

@@ -39,6 +39,7 @@ func (h *host) announcement() cluster.Host {
 	me.ZEO, me.Admin = cfg.Reached(self)
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
+	me.Unreachable, me.Latency = h.links.current()
 	me.Gateway, me.Run = true, h.peers.self.Run
 	return me
 }

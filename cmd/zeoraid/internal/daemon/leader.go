@@ -28,60 +28,86 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, opened.Close()) }()
-	s := &service{daemon: h.daemon, opened: opened}
 	defer h.service.Store(nil)
-	changes := &changer{host: h, tenure: t, opened: opened}
-	var api *admin.Server // answers for the mirrors of this term
+	l := &leadership{host: h, tenure: t, opened: opened, changes: &changer{host: h, tenure: t, opened: opened}}
+	if err := l.serveClients(ctx); err != nil {
+		return err
+	}
+	return l.run(ctx)
+}
+
+// leadership is the state of a host while it has the mirrors of a term open.
+type leadership struct {
+	*host
+	tenure  *cluster.Tenure
+	opened  *config.Opened
+	changes *changer
+	termAPI *admin.Server // answers for the mirrors; nil if the admin API is disabled
+	serving bool          // the gateway serves the mirrors
+}
+
+// serveClients has the gateway serve the mirrors.
+func (l *leadership) serveClients(ctx context.Context) error {
+	t := l.tenure
 	ready := func(server *zeoserver.Server, listeners []net.Listener) (err error) {
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}
-		s.server = server
-		h.service.Store(s)
-		if h.api != nil {
-			if api, err = h.newAdmin(changes.adminConfig(s)); err != nil {
+		s := &service{l.daemon, l.opened, server}
+		l.service.Store(s)
+		if l.api != nil {
+			if l.termAPI, err = l.newAdmin(l.changes.adminConfig(s)); err != nil {
 				return err
 			}
-			h.api.Lead(api)
+			l.api.Lead(l.termAPI)
 		}
-		t.Serving(cluster.Service{Works: s.checkLocks, Stands: opened.Stands, Commits: s.canCommit})
+		t.Serving(cluster.Service{Works: s.checkLocks, Stands: l.opened.Stands, Commits: s.canCommit})
 		s.printReady(listeners, nil)
 		return nil
 	}
-	if err := h.gateway.Lead(ctx, gateway.Leader{Term: t.Number(), Storages: opened.Storages, Fresh: t.Fresh, Ready: ready}); err != nil {
-		return t.Notice(err)
-	}
-	return h.serveTerm(ctx, s, api, changes)
+	err := l.gateway.Lead(ctx, gateway.Leader{Term: t.Number(), Storages: l.opened.Storages, Fresh: t.Fresh, Ready: ready})
+	l.serving = err == nil
+	return t.Notice(err)
 }
 
-// serveTerm leads until ctx is done. It then shuts down api, which may be nil.
-func (h *host) serveTerm(ctx context.Context, s *service, api *admin.Server, changes *changer) error {
-	systemd{h.logger}.status("Leading")
+// run leads until ctx is done.
+func (l *leadership) run(ctx context.Context) error {
+	systemd{l.logger}.status("Leading")
+	ctx, fail := context.WithCancelCause(ctx)
 	var group errgroup.Group
 	group.Go(func() error {
-		h.watchHosts(ctx, s.opened)
+		l.watchHosts(ctx, l.opened)
 		return nil
 	})
 	group.Go(func() error {
-		changes.settle(ctx)
+		l.changes.settle(ctx)
 		return nil
 	})
-	<-ctx.Done()
+	err := l.serveUnlessIsolated(ctx)
+	fail(err)
 
-	systemd{h.logger}.status(statusStandby)
-	grace, cancel := h.gracePeriod(ctx)
+	systemd{l.logger}.status(statusStandby)
+	grace, cancel := l.gracePeriod(ctx)
 	defer cancel()
-	if api != nil {
-		group.Go(func() error {
-			h.api.Lead(nil)
-			return h.ignoreTimeout(lateOperations, api.Shutdown(grace))
-		})
+	group.Go(func() error { return l.stopAPI(grace) })
+	if !l.serving {
+		return errors.Join(err, group.Wait())
 	}
 	if _, fenced := errors.AsType[*storage.DeposedError](context.Cause(ctx)); fenced {
-		h.gateway.Depose() // nothing in flight can succeed
+		l.gateway.Depose() // nothing in flight can succeed
 		return group.Wait()
 	}
-	return s.shutdown(grace, &group, h.gateway.StepDown)
+	return l.service.Load().shutdown(grace, &group, l.gateway.StepDown)
+}
+
+// stopAPI shuts the term's admin server down. Its operations may finish until ctx is done.
+func (l *leadership) stopAPI(ctx context.Context) error {
+	api := l.termAPI
+	if l.termAPI = nil; api == nil {
+		return nil
+	}
+	l.api.Lead(nil)
+	return l.ignoreTimeout(lateOperations, api.Shutdown(ctx))
 }
 
 // openTerm opens the mirrors. It discards the commits whose loss an operator has accepted only if

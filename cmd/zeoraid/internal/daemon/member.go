@@ -1,8 +1,8 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
+	"slices"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
@@ -12,30 +12,24 @@ import (
 
 // openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs
 // until stop is called.
-func (h *host) openElection(self config.Host) (election cluster.Seat, stop func(), err error) {
+func (h *host) openElection(self config.Host, listen config.Address) (election cluster.Seat, stop func(), err error) {
 	c := h.Config.Cluster
 	if !c.Embedded() {
-		h.attached = func() bool { return true }
 		election, err = h.Election(c)
 		return election, func() {}, err
 	}
 	spec := member.Spec{
-		Name: self.Name, Address: self.Address.String(), Listen: self.Address.String(),
+		Name: self.Name, Address: self.Address.String(), Listen: listen.String(),
 		StateDir: h.Config.HostStateDir(), Secrets: c.Secrets, Refound: h.Refound,
-	}
-	if a := c.ListenAddress; a != nil {
-		listen := *a
-		listen.Port = cmp.Or(listen.Port, self.Address.Port)
-		spec.Listen = listen.String()
 	}
 	supervisor, err := member.NewSupervisor(spec, h.logger)
 	if err != nil {
 		return nil, nil, err
 	}
-	if election, err = supervisor.Seat(c.Name, c.Lease); err != nil {
+	if election, err = supervisor.Seat(c.Name, c.Lease, &h.addresses); err != nil {
 		return nil, nil, err
 	}
-	h.attached = supervisor.Attached
+	h.member = supervisor
 	h.amendCluster(func(c *config.Cluster) { c.Store = supervisor.Store })
 	adopts := len(h.Config.Alone()) > 0
 	stop = background.Go(context.Background(), func(ctx context.Context) {
@@ -58,9 +52,33 @@ func (h *host) memberState(adopts bool) member.Cluster {
 	}
 	return member.Cluster{
 		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started, Barred: barred,
+		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st),
 		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
 		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
 	}
+}
+
+// raftLeaders returns the hosts that should lead etcd's Raft group, best first (rule J12). The leader's
+// successor needs no Raft election before a failover, and the fewest round trips during it.
+func raftLeaders(st cluster.Status) (names []string) {
+	if st.Err != "" || st.Leader.Name == "" || st.Role == cluster.TakingOver {
+		return nil
+	}
+	distant := func(v cluster.Host) bool { return v.Latency[st.Leader.Name] > 0 }
+	for _, v := range successors(st) {
+		if !distant(v) {
+			names = append(names, v.Name)
+		}
+	}
+	if slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == st.Leader.Name && v.Fault == "" }) {
+		names = append(names, st.Leader.Name)
+	}
+	for _, v := range st.Hosts {
+		if v.Fault == "" && !slices.Contains(names, v.Name) {
+			names = append(names, v.Name)
+		}
+	}
+	return names
 }
 
 func hostAddresses(c *config.Cluster) map[string]string {

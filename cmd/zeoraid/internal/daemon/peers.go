@@ -23,13 +23,14 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
 const (
 	// callbackTimeout bounds a request for the process at an address. askTimeout bounds a question that
 	// may cause one.
-	callbackTimeout, askTimeout = time.Second, 2 * time.Second
+	callbackTimeout, askTimeout = 1500 * time.Millisecond, 2 * time.Second
 	// evictionDelay is how often the leader checks a gateway's host, and how long the clients of a removed
 	// host then have to finish their transactions.
 	evictionDelay = 3 * time.Second
@@ -103,7 +104,7 @@ func (p *peers) open(ctx context.Context, address, kind string) (a answer, nc ne
 		return a, nil, err
 	}
 	line, _ := json.Marshal(question{kind, p.self}) // it has only strings
-	text, nc, err := cluster.Ask(ctx, address, secure, string(line))
+	text, nc, err := cluster.Ask(hostaddr.With(ctx, &p.h.addresses), address, secure, string(line))
 	if err != nil {
 		return a, nil, err
 	}
@@ -274,14 +275,14 @@ func (p *peers) dialLeader(ctx context.Context, _, address string) (net.Conn, er
 		}
 	}
 	// An older leader accepts any caller. Only etcd can then confirm this host, or an outage excuse that.
-	if outage := st.Err != "" && p.h.attached(); !outage && !(older && p.h.admission.isAdmitted()) {
+	if outage := st.Err != "" && (p.h.member == nil || p.h.member.Attached()); !outage && !(older && p.h.admission.isAdmitted()) {
 		return nil, errors.New("the host runs an older version, and etcd has not confirmed that both belong to one cluster")
 	}
 	secure, err := p.tls()
 	if err != nil {
 		return nil, err
 	}
-	return cluster.DialLeader(ctx, address, secure)
+	return cluster.DialLeader(hostaddr.With(ctx, &p.h.addresses), address, secure)
 }
 
 // checkExporter implements [config.Cluster.CheckPeer]. The terms of a leader with another etcd mean nothing

@@ -19,6 +19,7 @@ import (
 const (
 	dataName     = "etcd" // etcd's data directory, which also holds the identity and the certificates
 	identityName = "identity.json"
+	progressName = "progress.json"
 	lockName     = "etcd.lock"
 	refoundName  = "etcd.refound" // exists from a use of -refound until a start without it
 )
@@ -32,6 +33,8 @@ type identity struct {
 	// Retired is set once the member must not start again: it is being replaced, or the host has seen a
 	// leader in a store that has replaced Store (rule J4). The host still belongs to Store.
 	Retired bool `json:"retired,omitempty"`
+	// Reverted is set with Retired if the member has lost its history (rule J10).
+	Reverted bool `json:"reverted,omitempty"`
 }
 
 // stateDir is the state directory of a host.
@@ -67,7 +70,7 @@ func (d stateDir) setIdentity(id identity) error {
 	if err != nil {
 		return err
 	}
-	return writeFile(d.path(dataName, identityName), text)
+	return osfile.Replace(d.path(dataName, identityName), text)
 }
 
 func (d stateDir) retire() error {
@@ -109,17 +112,12 @@ func (d stateDir) refoundPending(flag bool) (bool, error) {
 	return false, errors.Join(os.Remove(path), osfile.SyncParent(path))
 }
 
-func (d stateDir) endRefound() error { return writeFile(d.path(refoundName), nil) }
+func (d stateDir) endRefound() error { return osfile.Replace(d.path(refoundName), nil) }
 
-// writeFile replaces a file atomically and durably.
-func writeFile(path string, data []byte) error {
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
+// reserveSpace allocates the blocks into which etcd's database will grow, so that the member keeps working
+// on a full disk. etcd does the same for its log. The server reports a lack of space.
+func (d stateDir) reserveSpace(used int64) {
+	if f, err := os.OpenFile(datadir.ToBackendFileName(d.path(dataName)), os.O_WRONLY, 0); err == nil {
+		_ = errors.Join(osfile.Allocate(f, used, used+reservedBytes), f.Close())
 	}
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	return errors.Join(err, osfile.SyncParent(path))
 }

@@ -225,6 +225,9 @@ func (v view) silent() string {
 }
 
 func (v view) noQuorum() string {
+	if text := v.revertedWarning(); text != "" {
+		return text
+	}
 	text := "this host has no member data, and the other hosts have no quorum to admit it"
 	if silent := v.silent(); silent != "" {
 		text += " (" + silent + ")"

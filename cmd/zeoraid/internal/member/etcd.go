@@ -1,6 +1,7 @@
 package member
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -18,28 +19,30 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb/gw"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/pkg/v3/featuregate"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
+	"go.etcd.io/etcd/server/v3/features"
 	"go.etcd.io/etcd/server/v3/storage/wal"
-	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
 const (
 	// A cluster writes a few kB per failover, so etcd's default sizes would only waste disk space.
 	quotaBytes      = 256 << 20
 	logSegmentBytes = 4 << 20
+	reservedBytes   = 2 << 20
 	// maxLearners lets all hosts of a new cluster join at once.
 	maxLearners = 16
 	// quorumTimeout bounds the check for a quorum, and changeTimeout a change of the members.
-	quorumTimeout, changeTimeout = time.Second, 5 * time.Second
+	quorumTimeout, changeTimeout = 1500 * time.Millisecond, 5 * time.Second
 )
 
 // member is a running etcd member.
@@ -52,11 +55,12 @@ type member struct {
 
 // startMember starts etcd. If the data directory is empty, it founds a store if peers lists only this
 // host, and otherwise joins peers.
-func startMember(spec Spec, storeID string, peers map[string]string) (*member, error) {
-	cfg, err := etcdConfig(spec)
+func (p *process) startMember(storeID string, peers map[string]string) (*member, error) {
+	cfg, err := etcdConfig(p.spec)
 	if err != nil {
 		return nil, err
 	}
+	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(p.etcdLogger())
 	var initial []string
 	for name, peer := range peers {
 		initial = append(initial, name+"="+peer)
@@ -91,9 +95,10 @@ func etcdConfig(spec Spec) (*embed.Config, error) {
 	cfg.AutoCompactionMode, cfg.AutoCompactionRetention = embed.CompactorModePeriodic, "1h"
 	cfg.QuotaBackendBytes, cfg.MaxLearners = quotaBytes, maxLearners
 	cfg.TlsMinVersion = "TLS1.3"
-	// etcd logs an error for every request that a failover cuts short. The server reports what matters.
-	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "message"})
-	cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.New(zapcore.NewCore(encoder, os.Stderr, zap.DPanicLevel)))
+	cfg.CorruptCheckTime = corruptionInterval
+	if err := cfg.ServerFeatureGate.(featuregate.MutableFeatureGate).SetFromMap(map[string]bool{string(features.CompactHashCheck): true}); err != nil {
+		return nil, err
+	}
 
 	own, ownErr := spec.Secrets.Issue(hostkey.Host, "zeoraid host")
 	trusted, trustedErr := spec.Secrets.Authorities(hostkey.Host)
@@ -105,7 +110,13 @@ func etcdConfig(spec Spec) (*embed.Config, error) {
 		CertFile: ownFile, KeyFile: ownFile, TrustedCAFile: trustedFile, ClientCertAuth: true,
 		ServerName: hostkey.ServerName, SkipClientSANVerify: true, MinVersion: tls.VersionTLS13,
 	}
-	return cfg, errors.Join(writeFile(ownFile, own), writeFile(trustedFile, trusted))
+	if err = osfile.Replace(ownFile, own); err == nil {
+		err = osfile.Replace(trustedFile, trusted)
+	}
+	if before, _ := os.ReadFile(trustedFile); osfile.IsFull(err) && bytes.Equal(before, trusted) {
+		return cfg, nil // the files of the last start have the same secrets
+	}
+	return cfg, err
 }
 
 // serveAPI sets m.api. The gateway needs a gRPC connection for watches and leases, which stays in memory.

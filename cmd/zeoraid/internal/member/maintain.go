@@ -1,14 +1,19 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 const (
@@ -28,6 +33,10 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 	for attached := len(p.reported.Endpoints) > 0; ; {
 		pending := p.promote(ctx, m)
 		v := p.look(ctx)
+		if v.reverted() {
+			return errors.Join(errReverted, p.retireReverted())
+		}
+		p.update(func(a *answer) { a.Seen = v.observe() })
 		v.me.Unreachable = p.checkPeerPorts(ctx, v)
 		members := m.members(ctx)
 		if members == nil && v.superseded() {
@@ -41,6 +50,15 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 		}
 		attached = attached || members != nil && pending == "" || p.restarted && !unused
 		faults := append(v.faults(), p.reconcile(ctx, m, members)...)
+		if members == nil {
+			pending = cmp.Or(v.revertedWarning(), pending)
+		} else if v.me.Checksum = m.checksum(); v.me.Checksum != "" {
+			if err := p.resolveCorruption(ctx, m, v, voters(members)); err != nil {
+				return err
+			}
+			pending = corruptionWarning
+		}
+		p.placeRaftLeader(ctx, m, v)
 		if v.me.Closed && !p.restarted && v.rival() == "" {
 			pending = "-refound has replaced the store; run zeoraid switchover -force on the surviving host with the latest data"
 		}
@@ -64,17 +82,35 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 	}
 }
 
+// maintainFiles records the progress of m and reserves space for it, until ctx is done.
+func (p *process) maintainFiles(ctx context.Context, m *member) {
+	var stored progress
+	for ; ctx.Err() == nil; backoff.Sleep(ctx, idleInterval) {
+		before := stored.Marks
+		if stored = p.recordProgress(m, stored); !slices.Equal(before, stored.Marks) {
+			p.dir.reserveSpace(m.Server.Backend().Size())
+		}
+	}
+}
+
 // checkPeerPorts returns and publishes the peer ports that do not accept a connection. etcd works while
 // each member can dial the Raft leader, so a blocked port would otherwise show only at a failover.
 func (p *process) checkPeerPorts(ctx context.Context, v view) (unreachable []string) {
-	for _, r := range v.peers(func(a answer) bool { return a.Running }) {
-		address := offsetPort(r.host.Address, peerPort)
-		if c, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address); err != nil {
-			unreachable = append(unreachable, address)
-		} else {
-			c.Close()
-		}
+	running := v.peers(func(a answer) bool { return a.Running })
+	unreachable = make([]string, len(running))
+	var group sync.WaitGroup
+	for i, r := range running {
+		group.Go(func() {
+			address := offsetPort(r.host.Address, peerPort)
+			if c, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address); err == nil {
+				c.Close()
+			} else if _, unresolved := errors.AsType[*net.DNSError](err); !unresolved { // which the server reports
+				unreachable[i] = address
+			}
+		})
 	}
+	group.Wait()
+	unreachable = slices.DeleteFunc(unreachable, func(address string) bool { return address == "" })
 	p.update(func(a *answer) { a.Unreachable = unreachable })
 	return unreachable
 }
@@ -126,8 +162,8 @@ func (v view) faults() (all []string) {
 	return all
 }
 
-// reconcile does the leading host's work: it removes the members of former hosts (rule J3), and hands
-// over the Raft leadership. It returns what it cannot correct. members is nil without a quorum.
+// reconcile does the leading host's work: it removes the members of former hosts (rule J3). It
+// returns what it cannot correct. members is nil without a quorum.
 func (p *process) reconcile(ctx context.Context, m *member, members []*membership.Member) (faults []string) {
 	p.mu.Lock()
 	c, current := p.cluster, time.Since(p.heard) < staleAfter
@@ -153,10 +189,58 @@ func (p *process) reconcile(ctx context.Context, m *member, members []*membershi
 			}
 		}
 	}
-	// If the leading host's machine is lost, a Raft election would precede the expiry of its lease.
-	if voters(members) > 2 && m.leadsRaft() && time.Since(p.movedAt) > moveInterval {
-		p.movedAt = time.Now()
-		_ = m.Server.TryTransferLeadershipOnShutdown() // to the member that has been connected longest
-	}
 	return faults
+}
+
+// placeRaftLeader hands the Raft leadership to the first host of [Cluster.RaftLeaders] that all running
+// members can connect to (rule J12).
+func (p *process) placeRaftLeader(ctx context.Context, m *member, v view) {
+	p.mu.Lock()
+	names, current := p.cluster.RaftLeaders, time.Since(p.heard) < staleAfter
+	p.mu.Unlock()
+	if !current || !m.leadsRaft() || time.Since(p.movedAt) < moveInterval {
+		return
+	}
+	if to := v.bestRaftLeader(names); to != 0 && to != m.id() {
+		ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
+		defer cancel()
+		p.movedAt = time.Now()
+		_ = m.Server.MoveLeader(ctx, m.id(), to) // a later round tries again
+	}
+}
+
+// bestRaftLeader returns the member of the first such host in names, or 0.
+func (v view) bestRaftLeader(names []string) uint64 {
+	me := result{host: host{v.me.Name, v.address}, answer: v.me}
+	all := append(v.peers(func(a answer) bool { return a.Store == v.me.Store && a.hasQuorum() }), me)
+	for _, name := range names {
+		i := slices.IndexFunc(all, func(r result) bool { return r.Name == name })
+		if i >= 0 && !slices.ContainsFunc(all, func(r result) bool { return !linked(r, all[i]) }) {
+			return all[i].Member
+		}
+	}
+	return 0
+}
+
+// linked reports whether two hosts reach both of each other's etcd ports.
+func linked(a, b result) bool {
+	reaches := func(from, to result) bool {
+		address := from.Hosts[to.Name]
+		return from.Sees[address] != "" && !slices.Contains(from.Unreachable, offsetPort(address, peerPort))
+	}
+	return a.Name == b.Name || reaches(a, b) && reaches(b, a)
+}
+
+// voters returns the result of [Supervisor.Voters].
+func (v view) voters() map[string][]string {
+	all := v.peers(func(a answer) bool { return a.Store == v.me.Store && a.hasQuorum() && a.Checksum == "" })
+	links := make(map[string][]string)
+	for _, a := range all {
+		for _, b := range all {
+			if linked(a, b) {
+				links[a.Name] = append(links[a.Name], b.Name)
+			}
+		}
+	}
+	return links
 }

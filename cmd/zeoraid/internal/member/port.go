@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	probeTimeout = 2 * time.Second
+	// probeTimeout covers a handshake with a distant host, and its check for a quorum.
+	probeTimeout = 3 * time.Second
 	maxMessage   = 1 << 20 // in bytes
 )
 
@@ -47,6 +48,9 @@ func (p *process) serveProbe(w http.ResponseWriter, r *http.Request) {
 	a, m := p.snapshot()
 	for _, v := range m.members(r.Context()) {
 		a.Members = append(a.Members, uint64(v.ID))
+	}
+	if a.hasQuorum() {
+		a.Checksum = m.checksum()
 	}
 	json.NewEncoder(w).Encode(a)
 }

@@ -14,13 +14,16 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
@@ -46,8 +49,11 @@ type process struct {
 	client *http.Client
 	step   func(string) // called after each step of founding and joining, so that tests can interrupt it
 
+	stopping atomic.Bool // etcd is being closed
+	sending  sync.Mutex  // guards out
+	out      *json.Encoder
+
 	// These fields belong to the goroutine of serve.
-	out       *json.Encoder
 	reported  report
 	claimed   string    // see view
 	restarted bool      // the member had run before
@@ -77,6 +83,7 @@ func run(in io.Reader, out io.Writer, step func(stateDir, string)) error {
 	}
 	p.dir, p.me = stateDir(p.spec.StateDir), answer{Name: p.spec.Name, Process: rand.Text()}
 	p.receive(first.Cluster)
+	net.DefaultResolver = newResolver(p.addresses, net.DefaultResolver.LookupNetIP)
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	go func() {
@@ -90,6 +97,7 @@ func run(in io.Reader, out io.Writer, step func(stateDir, string)) error {
 				return
 			}
 			p.receive(m.Cluster)
+			limitSilence()
 		}
 	}()
 	done := make(chan error, 1)
@@ -112,6 +120,12 @@ func (p *process) receive(c Cluster) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.cluster, p.heard, p.led = c, time.Now(), p.led || c.HasLeader
+}
+
+func (p *process) addresses() hostaddr.Table {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.cluster.Addresses
 }
 
 func (p *process) snapshot() (answer, *member) {
@@ -153,9 +167,14 @@ func (p *process) serve(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, server.Close())
 	}
+	go p.maintainFiles(ctx, m) // apart from maintain, because the disk may hang
+	go m.compareOnce(ctx)
+	if err := p.maintain(ctx, m); err != nil {
+		return err // at once, because its member may harm the others
+	}
+	p.stopping.Store(true)
 	defer m.close()
-	defer server.Close()
-	return p.maintain(ctx, m)
+	return server.Close()
 }
 
 // lock excludes other member processes from the state directory. That of a crashed server exits soon.
@@ -184,6 +203,10 @@ func (p *process) load() error {
 	if err != nil {
 		return err
 	}
+	stored, err := p.dir.progress()
+	if err != nil {
+		return err
+	}
 	pending, err := p.dir.refoundPending(p.spec.Refound)
 	if err != nil {
 		return err
@@ -193,6 +216,7 @@ func (p *process) load() error {
 	}
 	p.update(func(a *answer) {
 		a.Store, a.Refound = cmp.Or(p.spec.Attached, id.Store), pending && p.spec.Attached.ID == ""
+		a.progress, a.Reverted = stored, id.Reverted
 		if id.Store == a.Store && id.host == p.spec.host() && !id.Retired && p.dir.hasLog() {
 			a.Member = id.Member
 		}
@@ -239,6 +263,12 @@ func (p *process) becomeMember(ctx context.Context) (*member, error) {
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
+		if v.reverted() && v.misplaced() == "" || v.me.Member != 0 && v.me.Member == p.spec.LostLog {
+			if err := p.retireReverted(); err != nil {
+				return nil, err
+			}
+			continue
+		}
 		d := v.decide()
 		p.mu.Lock()
 		barred := p.cluster.Barred
@@ -271,7 +301,7 @@ func (p *process) act(ctx context.Context, d *decision) (*member, error) {
 	me, _ := p.snapshot()
 	switch d.action {
 	case start:
-		m, err := startMember(p.spec, me.Store.ID, nil)
+		m, err := p.startMember(me.Store.ID, nil)
 		if err != nil {
 			return nil, err
 		}
@@ -339,7 +369,7 @@ func (p *process) create(s store, peers map[string]string) (*member, error) {
 		p.log("former etcd member data renamed", "path", kept, "hint", "delete it when the cluster is healthy")
 	}
 	p.step("reset")
-	m, err := startMember(p.spec, s.ID, peers)
+	m, err := p.startMember(s.ID, peers)
 	if err != nil {
 		return nil, err
 	}
@@ -374,26 +404,32 @@ func (p *process) publish(m *member, s store) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.member, p.me.Store, p.me.Member, p.me.Refound, p.me.Claims = m, s, m.id(), false, false
+	p.me.Reverted = false
 }
 
 // report sends the state to the server, if it has changed. With attach, the server may use the store.
 func (p *process) report(v view, attach bool, warning string) {
 	me, _ := p.snapshot()
-	r := report{Store: me.Store, Warning: warning, Rival: v.rival()}
+	r := report{Store: me.Store, Warning: warning, Rival: v.rival(), Reverted: me.Reverted, Voters: v.voters()}
 	if attach {
 		addresses := maps.Clone(v.me.Hosts)
 		for _, peer := range v.peers(func(a answer) bool { return a.Store == me.Store && a.Member != 0 }) {
 			addresses[peer.host.Name] = peer.host.Address // the configuration in effect may be about to change
 		}
+		r.Names = make(map[string]string)
+		add := func(name, address string) {
+			endpoint := urlOf(address, clientPort)
+			r.Endpoints, r.Names[endpoint] = append(r.Endpoints, endpoint), name
+		}
 		if _, listed := addresses[me.Name]; listed {
-			r.Endpoints = []string{urlOf(p.ownAddress(v), clientPort)}
+			add(me.Name, p.ownAddress(v))
 		}
 		delete(addresses, me.Name)
 		for _, name := range slices.Sorted(maps.Keys(addresses)) {
-			r.Endpoints = append(r.Endpoints, urlOf(addresses[name], clientPort))
+			add(name, addresses[name])
 		}
 	}
-	if r.Store != p.reported.Store || r.Warning != p.reported.Warning || r.Rival != p.reported.Rival || !slices.Equal(r.Endpoints, p.reported.Endpoints) {
+	if !reflect.DeepEqual(r, p.reported) {
 		p.reported = r
 		p.send(r)
 	}
@@ -414,4 +450,8 @@ func (p *process) ownAddress(v view) string {
 func (p *process) log(text string, attrs ...string) { p.send(report{Warn: text, Attrs: attrs}) }
 
 // send ignores errors: if the server is gone, this process is about to exit.
-func (p *process) send(r report) { _ = p.out.Encode(r) }
+func (p *process) send(r report) {
+	p.sending.Lock()
+	defer p.sending.Unlock()
+	_ = p.out.Encode(r)
+}

@@ -153,7 +153,7 @@ func (s *site) awaitWarning(name, text string) {
 }
 
 func (s *site) leaderLock(name, clusterName string, lease time.Duration) cluster.Seat {
-	seat, err := s.hosts[name].Seat(clusterName, lease)
+	seat, err := s.hosts[name].Seat(clusterName, lease, nil)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -412,7 +412,7 @@ func TestServerDoesNotUseAnotherStore(t *testing.T) {
 	s.awaitVoters("a")
 	a := s.hosts["a"]
 	stranger := &Supervisor{tls: a.tls, store: store{ID: "another"}, endpoints: slices.Clone(a.currentEndpoints())}
-	seat, err := stranger.Seat("main", 2*time.Second)
+	seat, err := stranger.Seat("main", 2*time.Second, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

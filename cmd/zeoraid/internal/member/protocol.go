@@ -52,6 +52,11 @@ type answer struct {
 	Unreachable []string `json:"unreachable,omitempty"`
 	// Sees holds the processes that have answered the last probes, by address.
 	Sees map[string]string `json:"sees,omitempty"`
+	progress
+	// Reverted is set from the discovery that the member has lost its history until it is replaced.
+	Reverted bool `json:"reverted,omitempty"`
+	// Checksum identifies the member's data while etcd's corruption alarm keeps it from changing.
+	Checksum string `json:"checksum,omitempty"`
 }
 
 func (a answer) hasQuorum() bool { return len(a.Members) > 0 }

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -20,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/etcd"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/hostaddr"
 	"github.com/zeoraid/raidstorage/internal/hostkey"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 )
@@ -27,7 +29,9 @@ import (
 const (
 	messageInterval = 250 * time.Millisecond
 	// The delay between restarts of the member process doubles within these bounds.
-	minRestartDelay, maxRestartDelay = 250 * time.Millisecond, 30 * time.Second
+	minRestartDelay, maxRestartDelay = 250 * time.Millisecond, 5 * time.Second
+	// repeatInterval separates log entries about the same failure.
+	repeatInterval = time.Minute
 )
 
 // Spec describes the member of a host.
@@ -40,6 +44,8 @@ type Spec struct {
 	// Attached is set by the [Supervisor] once the server has used a store. A server never changes stores,
 	// because a leader could mistake a term of the new one for its own (rule J8).
 	Attached store
+	// LostLog is set by the Supervisor to a member that has crashed because its log was incomplete.
+	LostLog uint64
 }
 
 func (s Spec) host() host { return host{s.Name, s.Address} }
@@ -55,6 +61,10 @@ type Cluster struct {
 	Adopting    bool // this host needs the leader lock for -adopt
 	// Barred is why no member may be started, or "": the server may be a copy of another host.
 	Barred string
+	// Addresses holds the last known addresses of the hosts' DNS names.
+	Addresses hostaddr.Table
+	// RaftLeaders lists the hosts that should lead etcd's Raft group, best first.
+	RaftLeaders []string
 }
 
 // message is a line from the server, after the first, which is a Spec.
@@ -71,7 +81,10 @@ type report struct {
 	Store     store
 	Endpoints []string // empty while the server must not use the store
 	Warning   string
-	Rival     string // see view.rival
+	Rival     string            // see view.rival
+	Names     map[string]string // of the hosts, by endpoint
+	Voters    map[string][]string
+	Reverted  bool
 }
 
 // Supervisor runs the member process of a server. It is safe for concurrent use.
@@ -84,6 +97,9 @@ type Supervisor struct {
 	store          store
 	endpoints      []string
 	warning, rival string
+	names          map[string]string
+	voters         map[string][]string
+	reverted       bool
 }
 
 // NewSupervisor returns a supervisor that has not started its process yet.
@@ -103,10 +119,35 @@ func (s *Supervisor) Store() string {
 // Attached reports whether this host may use its store.
 func (s *Supervisor) Attached() bool { return len(s.currentEndpoints()) > 0 }
 
+// Voters returns the other hosts whose members vote, each with those of them that it can exchange votes with,
+// including itself. The caller must not modify the result.
+func (s *Supervisor) Voters() map[string][]string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.voters
+}
+
+// Reverted reports whether this host's member has lost its history, and has not been replaced yet.
+func (s *Supervisor) Reverted() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.reverted
+}
+
+// describe implements [etcd.Options.Describe].
+func (s *Supervisor) describe(endpoint string) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if name := s.names[endpoint]; name != "" {
+		return "on host " + name
+	}
+	return endpoint
+}
+
 // Seat returns the leader lock in that store. Its requests fail until the host may use the store, and its
 // warnings include those of the member.
-func (s *Supervisor) Seat(name string, lease time.Duration) (cluster.Seat, error) {
-	inner, err := etcd.New(etcd.Options{Cluster: name, Lease: lease, GetEndpoints: s.currentEndpoints, GetTLS: func() *tls.Config {
+func (s *Supervisor) Seat(name string, lease time.Duration, addresses *hostaddr.Cache) (cluster.Seat, error) {
+	inner, err := etcd.New(etcd.Options{Cluster: name, Lease: lease, Dial: addresses.Dial, Describe: s.describe, GetEndpoints: s.currentEndpoints, GetTLS: func() *tls.Config {
 		config := s.tls.Clone()
 		config.ServerName = hostkey.NameFor(s.Store())
 		return config
@@ -154,6 +195,7 @@ func (s seat) Warning(ctx context.Context) (string, error) {
 // Run keeps the member process running until ctx is done, and then stops it. state must not block.
 func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
 	retry := backoff.Backoff{Min: minRestartDelay, Max: maxRestartDelay}
+	logged, loggedAt := "", time.Time{}
 	for ctx.Err() == nil {
 		began := time.Now()
 		err := s.runOnce(ctx, state)
@@ -164,13 +206,23 @@ func (s *Supervisor) Run(ctx context.Context, state func() Cluster) {
 			retry.Reset()
 		}
 		delay := retry.Next()
-		if err != nil && (err.Error() == errStopped.Error() || err.Error() == errSuperseded.Error()) { // the next process says what follows
+		if showsLostLog(err) {
+			id, _ := stateDir(s.spec.StateDir).identity() // the process reports a damaged file
+			s.mu.Lock()
+			s.spec.LostLog, err = id.Member, errReverted
+			s.mu.Unlock()
+		}
+		is := func(e error) bool { return fmt.Sprint(err) == e.Error() }
+		if slices.ContainsFunc([]error{errStopped, errSuperseded, errReverted, errDiverged}, is) { // the next process says what follows
 			s.logger.Info("etcd member has stopped", "reason", err)
 			backoff.Sleep(ctx, delay)
 			continue
 		}
 		hint := stateDir(s.spec.StateDir).exitHint(err)
-		s.logger.Warn("etcd member process has exited", "err", err, "next_attempt_in", delay, "hint", hint)
+		if fmt.Sprint(err) != logged || time.Since(loggedAt) > repeatInterval {
+			logged, loggedAt = fmt.Sprint(err), time.Now()
+			s.logger.Warn("etcd member process has exited", "err", err, "next_attempt_in", delay, "hint", hint)
+		}
 		s.mu.Lock()
 		s.warning = fmt.Sprintf("the etcd member of host %s is not running: %v; %s", s.spec.Name, err, hint)
 		s.mu.Unlock()
@@ -194,6 +246,7 @@ func (s *Supervisor) runOnce(ctx context.Context, state func() Cluster) (err err
 			return err
 		}
 	}
+	cmd.Env = withoutForeignSettings(os.Environ())
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
 	failures, failuresErr := cmd.StderrPipe()
@@ -267,9 +320,9 @@ func (s *Supervisor) receive(r report) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.store, s.warning, s.rival = r.Store, r.Warning, r.Rival
+	s.store, s.warning, s.rival, s.voters, s.reverted = r.Store, r.Warning, r.Rival, r.Voters, r.Reverted
 	if len(r.Endpoints) > 0 { // otherwise the server keeps using the other members
-		s.endpoints, s.spec.Attached = r.Endpoints, r.Store
+		s.endpoints, s.names, s.spec.Attached = r.Endpoints, r.Names, r.Store
 	}
 }
 

@@ -1,0 +1,98 @@
+package daemon
+
+// Standbys and witnesses exchange little until the leader is lost, so a blocked or slow link between them would
+// show only then. Each host therefore connects to the others regularly, and announces what it finds.
+
+import (
+	"context"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+)
+
+const (
+	linkInterval, linkTimeout = time.Second, 1500 * time.Millisecond
+	// linkSamples is how many probes must agree that a link is down or slow.
+	linkSamples = 3
+	// latencyStep is the precision of an announced latency. Each change is a write in etcd.
+	latencyStep = 25 * time.Millisecond
+	// noAnswer is the round-trip time of a failed probe.
+	noAnswer = time.Duration(math.MaxInt64)
+)
+
+// link is the state of the path to another host.
+type link struct {
+	samples [linkSamples]time.Duration // the latest round-trip times
+	latency time.Duration              // as announced, or noAnswer
+}
+
+// with returns l after one more probe.
+func (l link) with(took time.Duration) link {
+	copy(l.samples[1:], l.samples[:])
+	l.samples[0] = took
+	if best := slices.Min(l.samples[:]); best == noAnswer {
+		l.latency = noAnswer
+	} else if (best - l.latency).Abs() > latencyStep*3/4 {
+		l.latency = best.Round(latencyStep)
+	}
+	return l
+}
+
+// links holds the paths to the other hosts.
+type links struct {
+	mu     sync.Mutex // guards byHost
+	byHost map[string]link
+}
+
+// current returns the fields Unreachable and Latency of [cluster.Host].
+func (l *links) current() (unreachable []string, latency map[string]time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	latency = make(map[string]time.Duration)
+	for _, name := range slices.Sorted(maps.Keys(l.byHost)) {
+		if d := l.byHost[name].latency; d == noAnswer {
+			unreachable = append(unreachable, name)
+		} else if d > 0 {
+			latency[name] = d
+		}
+	}
+	return unreachable, latency
+}
+
+// probeLinks connects to the cluster port of each other host once.
+func (h *host) probeLinks(ctx context.Context) {
+	if !h.admission.mayDial() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, linkTimeout)
+	defer cancel()
+	hosts, running := h.ownCluster().Hosts, h.runner.Status().Hosts
+	took := make([]time.Duration, len(hosts))
+	var group sync.WaitGroup
+	for i, v := range hosts {
+		// Versions before 0.5.0 would log each probe.
+		if v.Name == h.name || slices.ContainsFunc(running, func(r cluster.Host) bool { return r.Name == v.Name && r.Run == "" }) {
+			continue
+		}
+		group.Go(func() {
+			began := time.Now()
+			took[i] = noAnswer
+			if nc, err := h.Dial(ctx, "tcp", v.Address.String()); err == nil {
+				took[i] = time.Since(began)
+				_ = nc.Close() // nothing was sent
+			}
+		})
+	}
+	group.Wait()
+	h.links.mu.Lock()
+	defer h.links.mu.Unlock()
+	next := make(map[string]link)
+	for i, v := range hosts {
+		next[v.Name] = h.links.byHost[v.Name].with(took[i])
+	}
+	h.links.byHost = next
+}
