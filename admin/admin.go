@@ -106,6 +106,7 @@ type Server struct {
 	started        time.Time
 	sampleInterval time.Duration
 	verifier       verifier
+	counter        clientCounter
 	scans          usageScans
 	paths          map[string]*pathFinder // by mirror name
 	conns          *connections
@@ -120,7 +121,7 @@ type Server struct {
 	closing   bool
 	recording bool // startRecording has run
 	jobs      map[jobKey]*job
-	running   sync.WaitGroup // jobs, recorders and path searches; added to only with mu held and closing false
+	running   sync.WaitGroup // jobs, recorders, client counts and path searches; added to only with mu held and closing false
 }
 
 // New returns a Server that is not serving yet; call [Server.Serve] or use [Server.Handler]. It

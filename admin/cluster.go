@@ -140,7 +140,11 @@ func (s *Server) clusterStatus() *Cluster {
 		names = c.HostNames()
 	}
 	for _, name := range names {
-		if !seen[name] {
+		switch {
+		case seen[name]:
+		case name == s.cfg.Host && st.Role == cluster.Leads: // its heartbeat is late
+			v.Hosts = append(v.Hosts, ClusterHost{Name: name, State: string(st.Role)})
+		default:
 			v.Hosts = append(v.Hosts, ClusterHost{Name: name, State: offline})
 		}
 	}

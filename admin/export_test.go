@@ -21,7 +21,7 @@ func (s *Server) SetSampling(every time.Duration) { s.sampleInterval = every }
 
 // Headline returns the status page's headline for a mirror.
 func Headline(m Mirror) (tone, head, lead string) {
-	t, head, lead := headline(m)
+	t, head, lead := headline(m, nil)
 	return string(t), head, lead
 }
 

@@ -135,3 +135,20 @@ func backendHost(mirror, backend, place string, st cluster.Status, c *Cluster) C
 	}
 	return exporter
 }
+
+// backendHosts returns the hosts of m's backends, by backend name. It is nil outside a cluster.
+func (s *Server) backendHosts(m Mirror, c *Cluster) map[string]ClusterHost {
+	if c == nil {
+		return nil
+	}
+	st, hosts := s.cfg.Cluster.Status(), make(map[string]ClusterHost)
+	for _, b := range m.Backends {
+		hosts[b.Name] = backendHost(m.Name, b.Name, b.Place, st, c)
+	}
+	return hosts
+}
+
+// lostWith reports whether b is out of service because its host is down.
+func (b Backend) lostWith(host ClusterHost) bool {
+	return host.State == offline && (b.State == present.Failed || b.State == present.Suspect)
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
 )
 
 // site describes a cluster that host one leads. Its lists are host names, separated by spaces.
@@ -20,6 +21,7 @@ type site struct {
 	hosts, backends            string // the backend of host one is named disk-one
 	down, faulty, neverLead    string
 	disabled                   string // hosts whose backends are disabled
+	failed                     string // hosts whose backends have failed
 	writeQuorum, startQuorum   int
 	obstacle, warning, etcdErr string
 	zeo                        admin.ZEOServer
@@ -36,9 +38,12 @@ func (h obstructedHost) FailoverObstacle() string { return h.obstacle }
 func (v site) leader(t *testing.T) *admin.Server {
 	t.Helper()
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, WriteQuorum: v.writeQuorum, StartQuorum: v.startQuorum, CountStale: v.startQuorum == 0}
+	cfg.AutoRecover = raidstorage.AutoRecoverOff
+	stores := make(map[string]*memstorage.Storage)
 	for host := range strings.FieldsSeq(v.backends) {
+		stores[host] = memstorage.New(host)
 		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: "disk-" + host, Place: "/srv/Data.fs on " + host,
-			Open: func(context.Context) (raidstorage.Storage, error) { return memstorage.New(host), nil }})
+			Open: func(context.Context) (raidstorage.Storage, error) { return stores[host], nil }})
 	}
 	mirror, err := raidstorage.Open(t.Context(), cfg)
 	if err != nil {
@@ -49,6 +54,10 @@ func (v site) leader(t *testing.T) *admin.Server {
 		if err := mirror.Disable(t.Context(), "disk-"+host, ""); err != nil {
 			t.Fatal(err)
 		}
+	}
+	for host := range strings.FieldsSeq(v.failed) {
+		stores[host].Close()
+		storagetest.Commit(t, mirror, map[raidstorage.OID]string{0: host})
 	}
 	st := cluster.Status{Role: cluster.Leads, Leader: cluster.Leader{Host: cluster.Host{Name: "one"}, Term: 7, Led: time.Now()}, LeaseLeft: time.Second, Err: v.etcdErr}
 	for name := range strings.FieldsSeq(v.hosts) {

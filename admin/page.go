@@ -45,7 +45,7 @@ func newAssets() (*assets, error) {
 	a.build = hex.EncodeToString(sum.Sum(nil)[:6])
 	a.page, err = template.New("page").Funcs(template.FuncMap{
 		"plain": plain, "size": plaintext.Size, "grouped": groupDigits, "plural": plural, "rate": present.Rate, "duration": present.Duration,
-		"left": present.Left, "oid": present.OID, "trim": strings.TrimSpace, "split": strings.SplitAfter, "hostTone": hostTone, "tidTime": TID.time,
+		"left": present.Left, "oid": present.OID, "trim": strings.TrimSpace, "split": strings.SplitAfter, "tidTime": TID.time,
 		"lines":    func(s []string) string { return strings.Join(s, "\n") },
 		"sentence": sentence,
 		"pair":     func(a, b string) []string { return []string{a, b} },
@@ -85,6 +85,7 @@ type viewContext struct {
 	access   access
 	target   cmdline.Target         // of suggested commands
 	verdict  *Report                // the last conclusive verification, or nil
+	hosts    map[string]ClusterHost // by backend name; nil outside a cluster
 	diverged map[string]storage.TID // backends with transactions that the others lack
 }
 

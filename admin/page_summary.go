@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/growth"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/present"
@@ -20,11 +19,17 @@ type tile struct {
 	View               string       // the view with the details, if any
 }
 
-// tilesOf returns the key figures of a mirror.
-func tilesOf(m Mirror, st Status, sizes []growth.Sample) (all []tile) {
+// tilesOf returns the key figures of a mirror. A leader's own counters include the commits and conflicts
+// of all hosts, but not their clients.
+func tilesOf(m Mirror, st Status, sizes []growth.Sample, counts *clientCounts) (all []tile) {
 	if i := slices.IndexFunc(st.Servers, func(s Served) bool { return s.Name == m.Name }); i >= 0 {
 		s := st.Servers[i]
 		clients := tile{Label: "Clients", Value: groupDigits(int64(s.Connections)), Note: "none is blocked", View: "clients"}
+		if counts != nil {
+			clients.Value = groupDigits(counts.byStorage[m.Name])
+		} else if st.Cluster != nil {
+			clients.Note = "on the leader only"
+		}
 		if held := st.Time.Sub(s.LockedSince); s.Waiting > 0 && !s.LockedSince.IsZero() && held >= present.SlowLock {
 			clients.Tone, clients.Note = present.Bad, fmt.Sprintf("%d blocked, lock held for %s", s.Waiting, present.Duration(held))
 		}
@@ -33,16 +38,7 @@ func tilesOf(m Mirror, st Status, sizes []growth.Sample) (all []tile) {
 	if size := m.size(); size > 0 {
 		all = append(all, tile{Label: "Database", Value: plaintext.Size(size), Note: describeGrowth(sizes, 7*day), View: "usage"})
 	}
-	all = append(all, backupTile(m.Backups))
-	if c := st.Cluster; c != nil {
-		standbys := slices.DeleteFunc(slices.Clone(c.Hosts), func(h ClusterHost) bool { return h.State != string(cluster.StandsBy) })
-		t := tile{Label: "Leader", Value: plain(c.Leader), Note: present.Count(len(standbys), "standby", "standbys")}
-		if len(standbys) == 0 {
-			t.Tone = present.Warn
-		}
-		all = append(all, t)
-	}
-	return all
+	return append(all, backupTile(m.Backups))
 }
 
 // backupTile describes the backup that needs the most attention.
@@ -112,19 +108,4 @@ func gaugeOf(b Backend) *gauge {
 		g.Tone = present.Warn
 	}
 	return g
-}
-
-// hostTone returns the severity of a host's state.
-func hostTone(h ClusterHost) present.Tone {
-	switch {
-	case h.State == offline || h.Fault != "":
-		return present.Bad
-	case h.State == otherConfiguration:
-		return present.Warn
-	case h.State == string(cluster.TakingOver):
-		return present.Busy
-	case h.State == string(cluster.Leads):
-		return present.OK
-	}
-	return present.Neutral
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // headline summarizes the condition of a mirror, and what it means for the site's users.
-func headline(m Mirror) (t present.Tone, head, lead string) {
+func headline(m Mirror, hosts map[string]ClusterHost) (t present.Tone, head, lead string) {
 	var full, others []Backend
 	var synced []string
 	for _, b := range m.Backends {
@@ -31,10 +31,10 @@ func headline(m Mirror) (t present.Tone, head, lead string) {
 	if len(synced) == 1 {
 		safe = fmt.Sprintf("The database is available, but %s is the only in-sync backend.", synced[0])
 	}
-	trouble := describeProblems(full)
+	trouble := describeProblems(full, hosts)
 	switch m.Condition {
 	case raidstorage.Optimal.String():
-		if trouble := describeProblems(others); trouble != "" {
+		if trouble := describeProblems(others, hosts); trouble != "" {
 			return present.Warn, "Operational, but " + trouble, describeRedundancy(synced)
 		}
 		return present.OK, "Healthy", describeRedundancy(synced)
@@ -79,16 +79,25 @@ func resolutionHint(m Mirror) string {
 	return "Disable the faulty backend, then recover it." // a verification has identified it
 }
 
-// describeProblems lists the backends that are out of service, worst first.
-func describeProblems(all []Backend) string {
-	var parts []string
+// describeProblems lists the backends that are out of service, worst first. If the host of such a
+// backend is down, it names the host instead.
+func describeProblems(all []Backend, hosts map[string]ClusterHost) string {
+	var parts, lost []string
+	for _, b := range all {
+		if host := hosts[b.Name]; b.lostWith(host) && !slices.Contains(lost, plain(host.Name)) {
+			lost = append(lost, plain(host.Name))
+		}
+	}
+	if len(lost) > 0 {
+		parts = append(parts, hostsAreDown(lost))
+	}
 	for _, v := range [...]struct {
 		what   string
 		states []string
 	}{{"down", []string{present.Failed, present.Suspect}}, {"resyncing", []string{present.Recovering}}, {"disabled", []string{present.Disabled}}} {
 		var names []string
 		for _, b := range all {
-			if slices.Contains(v.states, b.State) {
+			if slices.Contains(v.states, b.State) && !b.lostWith(hosts[b.Name]) {
 				names = append(names, plain(b.Name))
 			}
 		}

@@ -5,9 +5,9 @@ import (
 	"net/http"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/present"
@@ -32,16 +32,6 @@ type pageView struct {
 
 	Starting bool       // a standalone server has not opened its storages yet
 	Startup  []taskView // of that start, or of a takeover
-}
-
-// clusterView describes the leader and the hosts.
-type clusterView struct {
-	Tone  present.Tone
-	Head  string
-	Lead  string
-	Term  uint64
-	Notes []string
-	Hosts []ClusterHost
 }
 
 // access determines whether the page offers operations, and whether they need the token.
@@ -82,6 +72,7 @@ type latestView struct{ Commits, CommitLatency, Loads, Latency, Lag string }
 
 type backendView struct {
 	Backend
+	host    string // empty outside a cluster
 	Label   string // the printable name
 	Where   string
 	Size    string
@@ -112,10 +103,14 @@ func (s *Server) view(r *http.Request) pageView {
 	st.completeHints(s.hintTarget(r, ""))
 	v := pageView{Host: plain(s.host), Build: s.assets.build, Time: st.Time, Tone: present.OK, Access: access, View: s.consoleViewOf(r, st, access)}
 	v.Served = slices.DeleteFunc(slices.Clone(st.Servers), func(v Served) bool { return s.cfg.Mirrors[v.Name] != nil })
+	var clients *clientCounts
+	if v.View.Name == "overview" {
+		clients = s.countClients(r.Context())
+	}
 	for _, m := range st.Mirrors {
 		view := mirrorViewOf(m, viewContext{
 			now: st.Time, access: access, target: s.hintTarget(r, m.Name), verdict: s.histories[m.Name].verdictFor(m),
-			diverged: s.cfg.Mirrors[m.Name].Status().Membership.Told,
+			diverged: s.cfg.Mirrors[m.Name].Status().Membership.Told, hosts: s.backendHosts(m, st.Cluster),
 		})
 		samples, events := s.histories[m.Name].snapshot()
 		view.Events, view.Now = recentEvents(m, events), latestViewOf(samples)
@@ -125,24 +120,12 @@ func (s *Server) view(r *http.Request) pageView {
 			}
 		}
 		sizes := s.growthOf(m.Name)
-		view.Tiles, view.Growth = tilesOf(m, st, sizes), growthViewOf(m, sizes)
+		view.Tiles, view.Growth = tilesOf(m, st, sizes, clients), growthViewOf(m, sizes)
 		view.Verification, view.References = s.lastVerification(m), s.lastReferences(m.Name)
 		view.Tasks = append(view.Tasks, usageTasks(m)...)
 		if running := verifyTasks(m); len(running) > 0 {
 			view.Tasks = append(view.Tasks, running...)
 			view.Actions = slices.DeleteFunc(view.Actions, func(a action) bool { return a.Op == OpVerify }) // one at a time
-		}
-		if c := st.Cluster; c != nil && c.NoFailover != "" {
-			view.Notes = append(view.Notes, sentence("failover is not possible: "+c.NoFailover))
-			if view.Tone == present.OK && !c.NoFailoverByConfig {
-				view.Tone, view.Head = present.Warn, "Operational, but failover is not possible"
-			}
-		}
-		if st.Cluster != nil && st.Cluster.EtcdWarning != "" {
-			view.Notes = append(view.Notes, sentence(st.Cluster.EtcdWarning))
-			if view.Tone == present.OK {
-				view.Tone, view.Head = present.Warn, "Operational, but etcd needs attention"
-			}
 		}
 		if len(v.Mirrors) == 0 || view.Tone.Compare(v.Tone) > 0 {
 			v.Tone, v.Title = view.Tone, view.Head
@@ -154,42 +137,19 @@ func (s *Server) view(r *http.Request) pageView {
 		v.Tone, v.Title = present.Neutral, "No mirror"
 	}
 	if st.Cluster != nil {
-		v.Cluster = clusterViewOf(*st.Cluster, st.Time)
-		if len(v.Mirrors) == 0 {
-			v.Tone, v.Title = v.Cluster.Tone, v.Cluster.Head
-			if text := st.Cluster.EtcdWarning; text != "" {
-				v.Cluster.Notes = append(v.Cluster.Notes, sentence(text))
-			}
-		}
+		v.Cluster = clusterViewOf(st, v.Mirrors, clients)
+		v.Tone, v.Title = v.Cluster.Tone, v.Cluster.Head
 	}
 	s.addStartup(&v, st)
 	return v
 }
 
-func clusterViewOf(c Cluster, now time.Time) *clusterView {
-	v := &clusterView{Tone: present.OK, Term: c.Term, Hosts: c.Hosts}
-	switch cluster.Role(c.Role) {
-	case cluster.Leads:
-		v.Head = fmt.Sprintf("Host %s has been the leader for %s", plain(c.Leader), present.Duration(now.Sub(c.Led)))
-		if c.Error != "" {
-			v.Notes = append(v.Notes, sentence(c.Error))
-		}
-	case cluster.StandsBy:
-		v.Tone, v.Head, v.Lead = present.Neutral, fmt.Sprintf("Host %s is the leader", plain(c.Leader)), "Mirror status is unavailable here: "+plain(c.Reason)+"."
-	case cluster.TakingOver:
-		v.Tone, v.Head, v.Lead = present.Busy, fmt.Sprintf("Host %s is taking over", plain(c.Host)), "Clients wait until it has opened the backends."
-		if c.PreviousFailure != "" {
-			v.Lead += " Previous attempt: " + plain(c.PreviousFailure) + "."
-		}
-	default:
-		v.Tone, v.Head, v.Lead = present.Bad, "No leader", "The database is unavailable: "+plain(c.Reason)+"."
-	}
-	return v
-}
-
 func mirrorViewOf(m Mirror, vc viewContext) mirrorView {
 	v := mirrorView{Key: m.Name, Name: plain(m.Name), Condition: m.Condition, Schedule: m.PackSchedule, Notes: notesOf(m, vc), BackupNotes: backupNotes(m)}
-	v.Tone, v.Head, v.Lead = headline(m)
+	v.Tone, v.Head, v.Lead = headline(m, vc.hosts)
+	if strings.HasPrefix(v.Head, "host ") || strings.HasPrefix(v.Head, "hosts ") { // the name of a backend keeps its case
+		v.Head = capitalize(v.Head)
+	}
 	var lowSpace, caveats []string
 	for _, b := range m.Backups {
 		card := backupViewOf(b)
@@ -259,11 +219,14 @@ func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 	if b.State != present.Following && b.State != present.Standby && b.State != present.Recovering {
 		v.Why = trimReason(b.Name, b.Reason)
 	}
-	v.Next = nextStep(b, vc.access)
+	host := vc.hosts[b.Name]
+	v.host, v.Next = host.Name, nextStep(b, host.Name, vc.access)
 	command := func(flags ...string) string {
 		return plain(vc.target.Complete(cmdline.OnBackend("recover", b.Name, flags...)))
 	}
 	switch {
+	case b.lostWith(host):
+		v.Next = sentence(present.StartHost(host.Name))
 	case b.State == present.Failed && vc.diverged[b.Name] != 0:
 		v.Next = "If the transactions that exist only on this backend are not needed, roll them back. If the storage supports rollback, this command moves them to a file next to the data file:"
 		v.Command = command("-rollback", "-wait")
@@ -280,7 +243,7 @@ func backendViewOf(m Mirror, b Backend, vc viewContext) backendView {
 		v.Work = new(recoveryTask(*b.Recovery))
 	}
 	if vc.access != accessReadOnly {
-		v.Actions = backendActions(m, b)
+		v.Actions = slices.DeleteFunc(backendActions(m, b), func(a action) bool { return a.Op == OpRecover && b.lostWith(host) })
 	}
 	return v
 }
@@ -297,13 +260,15 @@ func describeRole(role string) string {
 }
 
 // nextStep returns advice for the operator about a backend, or "".
-func nextStep(b Backend, level access) string {
+func nextStep(b Backend, host string, level access) string {
 	then := "click Recover."
 	if level == accessReadOnly {
 		then = "run:" // the command follows
 	}
 	look := "Check its disk and its server"
 	switch {
+	case host != "":
+		look = "Check host " + plain(host) + " and its storage"
 	case filepath.IsAbs(b.Place):
 		look = "Check its disk"
 	case b.Place != "":

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/nearest"
 	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -198,6 +199,12 @@ func (s *Server) Status() Status {
 		m := s.mirrorOf(name, s.cfg.Mirrors[name].Status())
 		m.Backups = backups
 		s.addJobs(&m)
+		hosts := s.backendHosts(m, st.Cluster)
+		for i, b := range m.Backends {
+			if host := hosts[b.Name]; b.lostWith(host) {
+				m.Backends[i].Hint = present.StartHost(host.Name)
+			}
+		}
 		st.Mirrors = append(st.Mirrors, m)
 	}
 	for name, v := range s.served() {

@@ -39,6 +39,7 @@ func (e env) status(ctx context.Context, args []string) int {
 		}
 		if led := describeLeader(st.Cluster, st.Time, admin.ClusterHost.DisplayState); led != "" {
 			o.paragraph("\n", led)
+			o.lostHosts(st)
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -50,6 +51,19 @@ func (o statusTable) mirror(m admin.Mirror) {
 		}
 		o.paragraph("\n", "warning: "+w.String())
 		o.hint(w.Hint)
+	}
+}
+
+// lostHosts prints the advice for hosts that are down, unless it was shown with one of their backends.
+func (o statusTable) lostHosts(st *admin.Status) {
+	for _, h := range st.Cluster.Hosts {
+		hint := present.StartHost(h.Name)
+		shown := slices.ContainsFunc(st.Mirrors, func(m admin.Mirror) bool {
+			return slices.ContainsFunc(m.Backends, func(b admin.Backend) bool { return b.Hint == hint })
+		})
+		if h.State == "not there" && !shown {
+			o.hint(hint)
+		}
 	}
 }
 

@@ -133,3 +133,8 @@ func EtcdObstacle(warning string) (cause, rest string) {
 	clauses := strings.Split(before, "; ")
 	return clauses[len(clauses)-1], before + after
 }
+
+// StartHost returns the advice for a cluster host that is down.
+func StartHost(name string) string {
+	return "start host " + name + "; if it is running, check its network and its log"
+}

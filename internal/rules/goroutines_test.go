@@ -22,6 +22,7 @@ func starters() []string {
 		"admin/conflict_paths.go startPathSearch",                      // Server.Shutdown waits
 		"admin/jobs.go startJob",                                       // Server.Shutdown waits
 		"admin/page_history.go startRecording",                         // Server.Shutdown waits
+		"admin/page_hosts.go startCount",                               // Server.Shutdown waits
 		"cmd/zeoraid/main.go main",                                     // waits itself
 		"cmd/zeoraid/internal/subtree/walk.go loadAll",                 // waits itself
 		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",          // the process ends
