@@ -12,12 +12,12 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Timeouts of a leadership transfer: for the whole transfer, including votes in flight, and for the
+// Timeouts of a leadership transfer: for the end of the term, including votes in flight, and for the
 // next host to acquire the leader lock.
 const (
 	transferTimeout = 2 * time.Minute
 	electionTimeout = 30 * time.Second
-	// settleTimeout bounds the wait for the new leader to open its mirrors.
+	// settleTimeout bounds the wait for the new leader to accept commits.
 	settleTimeout = 10 * time.Second
 	pollInterval  = 100 * time.Millisecond
 )
@@ -38,55 +38,31 @@ func (s *Server) lead(q *request) {
 	if next != "" {
 		done = "host " + next + " is now the leader"
 	}
-	q.run(s.ctx, nil, done, func(ctx context.Context, j *job) {
-		ctx, cancel := context.WithTimeout(ctx, transferTimeout)
-		defer cancel()
-		if j.err = s.cfg.Cluster.HandOver(ctx, next); j.err == nil {
-			j.err = s.awaitLeader(ctx, func(name string) bool { return name == next || next == "" && name != "" && name != s.cfg.Host }, nil)
-		}
-		if j.err == nil {
-			s.awaitReady(ctx, s.cfg.Cluster.Status().Leader)
-		}
-	})
-}
-
-// awaitReady waits while leader holds the leader lock but reports that it is not ready, so that the
-// operator's next command is not refused. A leader whose mirror has failed never becomes ready.
-func (s *Server) awaitReady(ctx context.Context, leader cluster.Leader) {
-	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
-	defer cancel()
-	for s.cfg.Cluster.Status().Leader.Term == leader.Term && s.probe(ctx, leader) == http.StatusServiceUnavailable {
-		if backoff.Sleep(ctx, pollInterval) != nil {
-			return
-		}
-	}
+	q.run(s.ctx, nil, done, func(ctx context.Context, j *job) { j.err = s.switchOver(ctx, next) })
 }
 
 func noCluster() Failure {
 	return Failure{Kind: KindUnsupported, Text: "this server is not part of a cluster"}
 }
 
-// awaitLeader waits until a wanted host is the leader. The timeout is suspended while this host is
+// awaitLeader waits until this host is the leader. The timeout is suspended while it is
 // taking over, which can require reading a whole backend; the cluster abandons a takeover that
-// makes no progress. awaitLeader fails at once if failed, which may be nil, returns an error.
-func (s *Server) awaitLeader(ctx context.Context, wanted func(name string) bool, failed func(cluster.Status) error) error {
+// makes no progress. awaitLeader fails at once if the takeover that was forced at requested has failed.
+func (s *Server) awaitLeader(ctx context.Context, requested time.Time) error {
 	late := time.NewTimer(electionTimeout)
 	defer late.Stop()
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
 		st := s.cfg.Cluster.Status()
-		// The leader lock may still name this host for a term that has ended.
-		if wanted(st.Leader.Name) && (st.Leader.Name != s.cfg.Host || st.Role == cluster.Leads) {
+		if st.Role == cluster.Leads {
 			return nil
 		}
-		if wanted(st.Leader.Name) && st.Role == cluster.TakingOver {
+		if st.Role == cluster.TakingOver {
 			late.Reset(electionTimeout)
 		}
-		if failed != nil {
-			if err := failed(st); err != nil {
-				return err
-			}
+		if err := s.forceFailure(ctx, st, requested); err != nil {
+			return err
 		}
 		select {
 		case <-ticker.C:
@@ -161,8 +137,7 @@ func (s *Server) forceLead(q *request) {
 		} else {
 			me.Force()
 		}
-		j.err = s.awaitLeader(ctx, func(name string) bool { return name == s.cfg.Host },
-			func(st cluster.Status) error { return s.forceFailure(ctx, st, requested) })
+		j.err = s.awaitLeader(ctx, requested)
 	})
 }
 
