@@ -108,10 +108,13 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 		return nil, err
 	}
 	var last *Message
+	var leader string   // to which a standby has forwarded the request
+	var incomplete bool // the response has ended normally, but without a result
 	err = c.roundTrip(ctx, http.MethodPost, path, body, func(r *http.Response, alive func()) error {
 		if f := missingRoute(r, path); f != nil {
 			return f
 		}
+		leader = r.Header.Get(forwardedToHeader)
 		lines := bufio.NewScanner(r.Body)
 		lines.Buffer(nil, maxLine)
 		for lines.Scan() {
@@ -131,10 +134,15 @@ func (c Client) do(ctx context.Context, path string, q Request, progress func(Me
 		case lines.Err() != nil:
 			return lines.Err()
 		case last == nil:
+			incomplete = true
 			return fmt.Errorf("incomplete response: %w", io.ErrUnexpectedEOF)
 		}
 		return nil
 	})
+	if u, ok := errors.AsType[*UnreachableError](err); ok && leader != "" && (incomplete || errors.Is(err, errTimeout)) {
+		u.Err = fmt.Errorf("no result from the leader, host %s: %w", leader, u.Err)
+		u.Hint = "the outcome is unknown; check the leader with zeoraid status before you retry"
+	}
 	if err != nil {
 		return nil, err
 	}

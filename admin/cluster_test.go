@@ -433,3 +433,21 @@ func TestStandbyReportsTheServingLeaderWhileEtcdHasNoQuorum(t *testing.T) {
 		})
 	}
 }
+
+func TestCommandThroughAStandbyNamesTheLeaderThatDied(t *testing.T) {
+	t.Parallel()
+	leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		w.Header().Set("Content-Type", "application/x-ndjson")
+		io.WriteString(w, `{"type":"begin"}`+"\n"+`{"type":"prog`)
+		http.NewResponseController(w).Flush()
+		panic(http.ErrAbortHandler)
+	}))
+	defer leader.Close()
+	h := newHosts(t)
+	h.leads("one", leader.Listener.Addr().String())
+	_, err := h.client("two").Do(t.Context(), "main", admin.OpVerify, admin.Request{}, nil)
+	if u, ok := errors.AsType[*admin.UnreachableError](err); !ok || !strings.Contains(u.Error(), "the leader, host one") || strings.Contains(u.Hint, "serve is running") {
+		t.Errorf("the error is %#v: %[1]v", err)
+	}
+}

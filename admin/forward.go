@@ -1,10 +1,12 @@
 package admin
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -17,6 +19,10 @@ import (
 // forwardedByHeader names the host that has forwarded a request. Such a request is not forwarded
 // again, because two hosts may each take the other for the leader.
 const forwardedByHeader = "Zeoraid-Passed-By"
+
+// forwardedToHeader names the leader in the response to a forwarded operation. If the leader is lost,
+// that response ends normally but without a result, whereas the loss of the standby breaks it.
+const forwardedToHeader = "Zeoraid-Forwarded-To"
 
 // Timeouts of forwarding. The response to an operation starts at once, but may then take long.
 const (
@@ -122,12 +128,37 @@ func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.
 			for h := range w.Header() {
 				a.Header.Del(h) // avoid duplicate headers
 			}
+			if a.Header.Get("Content-Type") == "application/x-ndjson" && a.ContentLength < 0 {
+				a.Header.Set(forwardedToHeader, leader.Name)
+				a.Body = &completeLines{Closer: a.Body, from: bufio.NewReaderSize(a.Body, maxLine)}
+			}
 			return nil
 		},
 		ErrorHandler: func(_ http.ResponseWriter, _ *http.Request, err error) { failed = err },
 	}
 	proxy.ServeHTTP(&deadlineWriter{ResponseWriter: w, s: s}, r)
 	return failed
+}
+
+// completeLines reads a response up to its last complete line, and turns any error into io.EOF.
+type completeLines struct {
+	io.Closer
+	from *bufio.Reader
+	line []byte // not yet returned
+}
+
+// Read implements io.Reader.
+func (l *completeLines) Read(b []byte) (int, error) {
+	if len(l.line) == 0 {
+		line, err := l.from.ReadSlice('\n')
+		if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
+			return 0, io.EOF
+		}
+		l.line = line
+	}
+	n := copy(b, l.line)
+	l.line = l.line[n:]
+	return n, nil
 }
 
 // deadlineWriter renews the write deadline for each write, as request.send does.
