@@ -142,6 +142,7 @@ func conditionStatus(condition string) int {
 // summaryLine formats the status as the output of a Nagios plugin: text, "|" and performance data.
 func summaryLine(st *admin.Status) string {
 	var texts, numbers []string
+	shownFor := make(map[string]string) // the first mirror of each warning; those about hosts concern all
 	for _, m := range st.Mirrors {
 		inSync, full := countFull(m)
 		text := "mirror " + m.Name
@@ -167,6 +168,11 @@ func summaryLine(st *admin.Status) string {
 			text += " (" + m.Reason + ")"
 		}
 		for _, w := range m.Warnings {
+			if first, ok := shownFor[w.String()]; ok && first != m.Name {
+				text += "; warning: " + w.Kind + ", as for mirror " + first
+				continue
+			}
+			shownFor[w.String()] = m.Name
 			text += "; warning: " + w.String()
 		}
 		texts = append(texts, escapePipes(text))

@@ -261,3 +261,12 @@ func TestStatusSaysOnceThatFailoverIsNotPossible(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusLineSpellsOutASharedWarningOnce(t *testing.T) {
+	t.Parallel()
+	warnings := []raidstorage.Warning{{Kind: "host-fault", Message: "host two is full"}}
+	got := summaryLine(&admin.Status{Mirrors: []admin.Mirror{{Name: "a", Warnings: warnings}, {Name: "b", Warnings: warnings}}})
+	if strings.Count(got, "; warning: host two is full") != 1 || !strings.Contains(got, "; warning: host-fault, as for mirror a | ") {
+		t.Errorf("status is %q", got)
+	}
+}
