@@ -54,10 +54,11 @@ groups:
           description: "etcd is filling up, or has lost a member or its quorum, which endangers failover from {{ $labels.instance }}. For advice, run on that host: zeoraid status"
 
       - alert: ZeoraidLeadersChangeOften
-        expr: sum by (job, cluster) (increase(zeoraid_take_overs_total[1h])) > 3
+        # Planned switchovers count only on servers that lack zeoraid_failovers_total.
+        expr: sum by (job, cluster) (increase(zeoraid_failovers_total[1h]) or increase(zeoraid_take_overs_total[1h])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "the cluster leader changed more than three times in the last hour"
+          summary: "the cluster leader changed unexpectedly more than three times in the last hour"
           description: "Each failover disconnects the clients. See the logs of the hosts for the cause."
 
       - alert: ZeoraidMemberFailed

@@ -247,7 +247,24 @@ tests:
               summary: etcd needs attention
               description: "etcd is filling up, or has lost a member or its quorum, which endangers failover from db1. For advice, run on that host: zeoraid status"
 
-  - name: hosts that take over from each other
+  - name: an hour of planned switchovers, and then failovers
+    interval: 1m
+    input_series:
+      - series: 'zeoraid_take_overs_total{job="zeoraid", instance="db1"}'
+        values: '0+1x70'
+      - series: 'zeoraid_failovers_total{job="zeoraid", instance="db1"}'
+        values: '0x60 1+1x9'
+    alert_rule_test:
+      - {alertname: ZeoraidLeadersChangeOften, eval_time: 60m}
+      - alertname: ZeoraidLeadersChangeOften
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zeoraid}
+            exp_annotations:
+              summary: the cluster leader changed unexpectedly more than three times in the last hour
+              description: "Each failover disconnects the clients. See the logs of the hosts for the cause."
+
+  - name: older hosts that take over from each other
     interval: 1m
     input_series:
       - series: 'zeoraid_take_overs_total{job="zeoraid", instance="db1"}'
@@ -261,7 +278,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zeoraid}
             exp_annotations:
-              summary: the cluster leader changed more than three times in the last hour
+              summary: the cluster leader changed unexpectedly more than three times in the last hour
               description: "Each failover disconnects the clients. See the logs of the hosts for the cause."
 
   - name: a warning that lasts
