@@ -41,28 +41,24 @@ func (s *Server) noFailover(st cluster.Status, c *Cluster) (reason string, byCon
 
 // standbyObstacle returns why no other host could become the leader, or "".
 func standbyObstacle(st cluster.Status, c *Cluster) (reason string, byConfig bool) {
-	var reasons []string
-	byConfig = true
+	var faults, settings []string
 	for _, h := range c.Hosts {
 		outdated := slices.ContainsFunc(st.Hosts, func(v cluster.Host) bool { return v.Name == h.Name && v.Outdated != "" })
-		var why string
-		switch {
+		switch host := "host " + h.Name; {
 		case h.Name == c.Leader:
-			continue
 		case h.State == neverLeads && !outdated:
-			why = "is configured never to lead"
+			settings = append(settings, host+" is configured never to lead")
 		case h.State == neverLeads, h.State == otherConfiguration:
-			why, byConfig = "has a different configuration", false
+			faults = append(faults, host+" has a different configuration")
 		case h.State == offline:
-			why, byConfig = "is down", false
+			faults = append(faults, host+" is down")
 		case h.Fault != "":
-			why, byConfig = "cannot serve clients", false
+			faults = append(faults, host+" cannot serve clients")
 		default:
 			return "", false
 		}
-		reasons = append(reasons, "host "+h.Name+" "+why)
 	}
-	return cmp.Or(joinNames(reasons), "the cluster has only one host"), byConfig
+	return cmp.Or(joinNames(faults), joinNames(settings), "the cluster has only one host"), len(faults) == 0
 }
 
 // backendObstacle returns why a mirror could not commit without the leader's backends, or "". A

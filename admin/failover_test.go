@@ -106,7 +106,7 @@ func TestLeaderReportsWhyItsLossWouldNotBeSurvived(t *testing.T) {
 		{site{hosts: three, backends: two, disabled: "two"}, "backend disk-two on host two is not in sync, so mirror main would have no in-sync backend", false},
 		{site{hosts: three, backends: three, down: "three"}, "host three is down, so mirror main would miss its write quorum of 2", false},
 		{site{hosts: three, backends: three, down: "three", writeQuorum: 1, startQuorum: 2}, "host three is down, so mirror main would miss its start quorum of 2", false},
-		{site{hosts: three, backends: two, faulty: "two", neverLead: "three"}, "host three is configured never to lead and host two cannot serve clients", false},
+		{site{hosts: three, backends: two, faulty: "two", neverLead: "three"}, "host two cannot serve clients", false},
 		{site{hosts: three, backends: two, etcdErr: "timeout"}, "host one cannot reach etcd", false},
 		{site{hosts: three, backends: two, warning: "a member is down; etcd is full, so failover is not possible; compact it"}, "etcd is full", false},
 		{site{hosts: "one", backends: "one"}, "the cluster has only one host", true},

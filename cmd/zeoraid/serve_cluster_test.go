@@ -234,6 +234,7 @@ func TestLeaderShutdownHandsOverToTheStandby(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"one", "two"} {
+		s.awaitStatus(name, "standing by")
 		if status := s.awaitStatus(name, "; led by "+leader+" for "); status != exitClean {
 			t.Errorf("the exit status is %d", status)
 		}
@@ -308,6 +309,7 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	one := s.start("one", adopt)
 	one.awaitLine("zeoraid: host one")
 	s.start("two", nil)
+	s.awaitStatus("one", "standing by")
 	if status := s.awaitStatus("one", "2 of 2 backends in sync; led by "); status != exitClean {
 		t.Errorf("the exit status is %d", status)
 	}
@@ -488,6 +490,7 @@ func TestStandbyWithAUnixAdminSocketReportsTheLeadersStatus(t *testing.T) {
 		s.start(name, nil)
 	}
 	for _, name := range names {
+		s.awaitStatus(name, "standing by")
 		if status := s.awaitStatus(name, "optimal: mirror 1: 2 of 2 backends in sync; led by "); status != exitClean {
 			t.Errorf("host %s: exit status %d", name, status)
 		}

@@ -37,6 +37,7 @@ func startProduction(t *testing.T, n int, agreed bool) *production {
 	s.install(first, "one", "two")
 	p.hosts["one"], p.hosts["two"] = s.start("one"), s.start("two")
 	s.awaitStatus("one", "2 of 2 backends in sync; led by one")
+	s.awaitStatus("one", "standing by: two")
 	if agreed {
 		s.install(p.text, "one", "two")
 		s.wantCommand("one", exitClean, "remove host three", "reload")

@@ -246,7 +246,7 @@ func TestDetailsNamesTheLockHolderWithoutAMirror(t *testing.T) {
 	}
 }
 
-func TestStatusSaysOnceThatFailoverIsNotPossible(t *testing.T) {
+func TestStatusReportsOnceThatFailoverIsNotPossible(t *testing.T) {
 	t.Parallel()
 	const noQuorum = "etcd has no quorum, so failover is not possible"
 	for want, c := range map[string]admin.Cluster{
