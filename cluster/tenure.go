@@ -87,6 +87,9 @@ func (r *Runner) lead(ctx context.Context, term Term, last Leader) {
 	r.recordTermStart(t)
 	r.cfg.Logger.Info("takeover started", "term", t.number)
 	t.group.Go(t.renewLoop)
+	if store, ok := term.(interface{ Prefetch(context.Context) }); ok { // see package etcd
+		store.Prefetch(t.ctx)
+	}
 
 	err := r.cfg.Lead(t.leadContext(), t)
 	cause := context.Cause(t.ctx)

@@ -43,11 +43,11 @@ type record struct {
 
 // load decodes the value of a key, unless the term has ended.
 func (r *register) load(ctx context.Context, key string, into any) error {
-	o, err := r.term.do(ctx, txn{Success: []op{get(key)}})
+	p, err := r.term.read(ctx, key)
 	if err != nil {
 		return err
 	}
-	return decode(key, o.get(0), into)
+	return decode(key, p, into)
 }
 
 // Load implements raidstorage.Register.
@@ -73,6 +73,7 @@ func (r *register) CompareAndSet(ctx context.Context, next raidstorage.Membershi
 	if next.Epoch == 1 {
 		before = absent(r.epochKey())
 	}
+	r.term.cache.forget(r.recordKey())
 	o, err := r.term.do(ctx, txn{
 		Compare: []compare{before},
 		Success: []op{store(r.epochKey(), strconv.AppendUint(nil, next.Epoch, 10), 0), store(r.recordKey(), value, 0)},

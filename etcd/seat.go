@@ -302,8 +302,7 @@ func (s *Seat) Attend(ctx context.Context, host cluster.Host) error {
 // Hosts implements [cluster.Seat].
 func (s *Seat) Hosts(ctx context.Context) ([]cluster.Host, error) {
 	var f rangeResponse
-	from := s.hostsKey()
-	if _, err := s.client.call(ctx, "kv/range", keyRange{Key: []byte(from), End: []byte(strings.TrimSuffix(from, "/") + "0")}, &f); err != nil {
+	if _, err := s.client.call(ctx, "kv/range", below(s.hostsKey()), &f); err != nil {
 		return nil, err
 	}
 	var hosts []cluster.Host

@@ -28,8 +28,8 @@ type term struct {
 	began  time.Time
 	// lease holds the current lease, or 0 after Resign. It has one slot, which is held across
 	// requests.
-	lease    chan number
-	updating chan struct{} // one slot, held by update
+	lease chan number
+	cache *keyCache
 
 	mu      sync.Mutex // guards deposed
 	deposed *storage.DeposedError
@@ -38,7 +38,7 @@ type term struct {
 var _ cluster.Term = (*term)(nil)
 
 func newTerm(s *Seat, l cluster.Leader, lease number) *term {
-	t := &term{seat: s, number: l.Term, began: l.Led, lease: make(chan number, 1), updating: make(chan struct{}, 1)}
+	t := &term{seat: s, number: l.Term, began: l.Led, lease: make(chan number, 1), cache: newKeyCache()}
 	t.lease <- lease
 	return t
 }
@@ -82,30 +82,36 @@ func (t *term) do(ctx context.Context, x txn) (*txnResponse, error) {
 	return o, t.check(newest)
 }
 
-// update replaces the value of a key with the result of next. Updates run one at a time, so if a
+// update replaces the value of a key with the result of next. Its updates run one at a time, so if a
 // retry finds the new value, no other caller can have relied on it.
 func (t *term) update(ctx context.Context, key string, next func(keyValue) ([]byte, error)) error {
+	lock := t.cache.lock(key)
 	select {
-	case t.updating <- struct{}{}:
-		defer func() { <-t.updating }()
+	case lock <- struct{}{}:
+		defer func() { <-lock }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 	for {
-		o, err := t.do(ctx, txn{Success: []op{get(key)}})
-		if err != nil {
-			return err
+		have, known := t.cache.get(key)
+		if t.cache.forget(key); !known {
+			var err error
+			if have, err = t.read(ctx, key); err != nil {
+				return err
+			}
 		}
-		have := o.get(0)
 		value, err := next(have)
 		if err != nil {
 			return err
 		}
-		o, err = t.do(ctx, txn{
+		o, err := t.do(ctx, txn{
 			Compare: []compare{unchanged(key, have.ModRevision)},
 			Success: []op{store(key, value, 0)},
 			Failure: []op{get(key)},
 		})
+		if err == nil && o.Succeeded {
+			t.cache.set(key, keyValue{Value: value, ModRevision: o.Header.Revision})
+		}
 		if err != nil || o.Succeeded || o.retried && bytes.Equal(o.get(1).Value, value) {
 			return err
 		}

@@ -49,6 +49,11 @@ type keyRange struct {
 	End []byte `json:"range_end,omitempty"`
 }
 
+// below returns the keys that begin with prefix, which ends with a slash.
+func below(prefix string) *keyRange {
+	return &keyRange{Key: []byte(prefix), End: []byte(prefix[:len(prefix)-1] + "0")}
+}
+
 type putRequest struct {
 	Key   []byte `json:"key"`
 	Value []byte `json:"value"`

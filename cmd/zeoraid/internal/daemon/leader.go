@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
@@ -173,6 +174,9 @@ func (h *host) startEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenu
 // yieldToRestorer keeps a host without restore-if-missing from starting a mirror empty that another
 // host would restore.
 func (h *host) yieldToRestorer(ctx context.Context, env startEnv) error {
+	if !slices.ContainsFunc(env.cfg.Storages, func(s config.Storage) bool { record, _ := env.record(s.Name); return record == nil }) {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
 	defer cancel()
 	hosts, err := h.election.Hosts(ctx) // the runner may not have polled them yet
