@@ -243,7 +243,7 @@ func (r *Runner) recordTermEnd(t *Tenure, cause, err error) {
 		log.Error("leader lock released after a failure", "err", err)
 	case deposed:
 		log.Warn("leadership lost; this host is now a standby", "reason", cause)
-	case err != nil:
+	case err != nil && t.isServing(): // an interrupted takeover always ends with an error
 		log.Error("leader lock released after an unclean shutdown", "reason", cause, "err", err)
 	default:
 		log.Info("leader lock released", "reason", cause)

@@ -40,7 +40,9 @@ func (t *Tenure) stepDown(renewed bool) {
 	me := t.r.cfg.Host()
 	me.Fallback = me.Fallback && !t.chosen
 	hosts := successors(me, t.r.Status().Hosts)
-	i := slices.IndexFunc(hosts, func(h Host) bool { return h.tier() < me.tier() && len(h.Reaches) >= len(me.Reaches) })
+	i := slices.IndexFunc(hosts, func(h Host) bool { // it may need this host's backends
+		return h.tier() < me.tier() && len(h.Reaches) >= len(me.Reaches) && !slices.Contains(h.Unreachable, me.Name)
+	})
 	if i < 0 || !renewed || !t.isServing() || t.ctx.Err() != nil {
 		t.outrankedSince = time.Time{}
 		return

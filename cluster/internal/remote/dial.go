@@ -127,6 +127,9 @@ func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 		req.placement = &r
 	}
 	accepted := func(offer string) error {
+		// Each step is progress, or the round trips to a distant host would exceed the open timeout.
+		storage.StillOpening(ctx)
+		defer storage.StillOpening(ctx)
 		err := c.opts.Confirm(ctx)
 		if err == nil { // RPCs and streams use the session from now on
 			c.offer.Store(parseOffer(offer))

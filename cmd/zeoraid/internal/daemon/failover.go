@@ -3,34 +3,75 @@ package daemon
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
 )
 
-// maxVoterLatency is the longest round trip to a host whose vote a failover needs.
-const maxVoterLatency = 350 * time.Millisecond
+// The longest round trips from the next leader to a host whose vote or backend it needs. Beyond them, a failover
+// takes more than 15 s.
+const maxVoterLatency, maxBackendLatency = 350 * time.Millisecond, 100 * time.Millisecond
 
-// FailoverObstacle returns why the other hosts could not elect a leader in time if this one were lost, or "".
+// FailoverObstacle returns why the other hosts could not take over in time if this one were lost, or "".
 // The admin API adds what it knows itself: whether there is a standby, and whether enough backends remain.
 func (h *host) FailoverObstacle() string {
 	st := h.Status()
-	if h.member == nil {
-		return h.externalObstacle()
-	}
-	e := electorate{configured: h.HostNames(), leader: h.name, running: st.Hosts, voters: h.member.Voters()}
 	var first string
 	for _, next := range successors(st) {
-		reason := e.obstacle(next)
+		reason := cmp.Or(h.electionObstacle(st, next), h.linkObstacle(st, next))
 		if reason == "" {
 			return ""
 		}
 		first = cmp.Or(first, reason)
 	}
 	return first
+}
+
+func (h *host) electionObstacle(st cluster.Status, next cluster.Host) string {
+	if h.member == nil {
+		return h.externalObstacle()
+	}
+	return electorate{configured: h.HostNames(), leader: h.name, running: st.Hosts, voters: h.member.Voters()}.obstacle(next)
+}
+
+// linkObstacle returns the link that would keep next from a mirror's write quorum, or "".
+func (h *host) linkObstacle(st cluster.Status, next cluster.Host) string {
+	s := h.service.Load()
+	if s == nil {
+		return ""
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.opened.Mirrors)) {
+		status, reason := s.opened.Mirrors[name].Status(), ""
+		usable, inSync := 0, false
+		for _, b := range status.Backends {
+			i := slices.IndexFunc(st.Hosts, func(v cluster.Host) bool { return slices.Contains(v.Lends, config.MemberName(name, b.Name)) })
+			if i < 0 || st.Hosts[i].Name == h.name || b.Role != raidstorage.RoleFull {
+				continue
+			}
+			switch other := st.Hosts[i].Name; {
+			case slices.Contains(next.Unreachable, other):
+				reason = fmt.Sprintf("host %s cannot connect to the cluster port of host %s", next.Name, other)
+			case next.Latency[other] > maxBackendLatency:
+				reason = tooFar(next.Name, other, maxBackendLatency)
+			case b.State == raidstorage.StateInSync, b.State == raidstorage.StateRecovering:
+				usable, inSync = usable+1, inSync || b.State == raidstorage.StateInSync
+			}
+		}
+		if reason != "" && (usable < status.WriteQuorum || !inSync) {
+			return reason + ", and mirror " + name + " needs the backend there"
+		}
+	}
+	return ""
+}
+
+func tooFar(from, to string, limit time.Duration) string {
+	return fmt.Sprintf("a round trip from host %s to host %s takes longer than the supported %v", from, to, limit)
 }
 
 // successors returns the healthy hosts that may take over from the leader, best first.
@@ -78,7 +119,7 @@ func (e electorate) missingVote(name string, next cluster.Host) string {
 	i := slices.IndexFunc(e.running, func(v cluster.Host) bool { return v.Name == name })
 	switch {
 	case next.Latency[name] > maxVoterLatency:
-		return fmt.Sprintf("a round trip from host %s to host %s takes more than %v", next.Name, name, maxVoterLatency)
+		return tooFar(next.Name, name, maxVoterLatency)
 	case i < 0:
 		return "host " + name + " is down or unreachable"
 	case e.running[i].Fault != "":

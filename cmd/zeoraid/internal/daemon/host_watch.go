@@ -45,7 +45,7 @@ func (h *host) announcement() cluster.Host {
 }
 
 // reachableBackends returns the backends that this host can use. The leader knows them from its
-// mirrors. A standby assumes that it reaches every live host.
+// mirrors. A standby counts those of the live hosts that it can connect to.
 func (h *host) reachableBackends() []string {
 	var all []string
 	if s := h.service.Load(); s != nil {
@@ -59,8 +59,9 @@ func (h *host) reachableBackends() []string {
 	} else {
 		all = slices.Clone(h.exports)
 		if h.runner != nil { // cluster.New requests an announcement before it returns
+			unreachable, _ := h.links.current()
 			for _, other := range h.runner.Status().Hosts {
-				if other.Name != h.name {
+				if other.Name != h.name && !slices.Contains(unreachable, other.Name) {
 					all = append(all, other.Lends...)
 				}
 			}

@@ -60,7 +60,7 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 		}
 		p.placeRaftLeader(ctx, m, v)
 		if v.me.Closed && !p.restarted && v.rival() == "" {
-			pending = "-refound has replaced the store; run zeoraid switchover -force on the surviving host with the latest data"
+			pending = "-refound has replaced the store; " + hintForce
 		}
 		if pending != "" {
 			faults = append(faults, pending)

@@ -1,5 +1,8 @@
 package member
 
+// hintForce is the step after -refound. Reverted hosts may have later commits, on top of old data.
+const hintForce = "run zeoraid switchover -force on the surviving host with the latest data, preferring one that was not reverted to a snapshot"
+
 // Refounded reports whether -refound has replaced an earlier store, and its membership records with it.
 func (s seat) Refounded() bool {
 	s.s.mu.Lock()
