@@ -16,9 +16,9 @@ check:
 
 # The randomized tests at full length, which takes hours.
 campaigns:
-	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_KILLS=1000 \
+	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_KILLS=1000 RAIDSTORAGE_FAILOVER_HISTORIES=100 \
 	RAIDSTORAGE_CRASH_STATES=50000 RAIDSTORAGE_SOAK=1h RAIDSTORAGE_FUZZTIME=5m \
-	.ci/run -k histories crashes kills soak fuzz containers
+	.ci/run -k histories crashes failover kills soak fuzz containers
 
 dist:
 	go run ./packaging
