@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 
-// site describes a cluster that host one leads. Its lists are host names, separated by spaces.
-type site struct {
+// topology describes a cluster that host one leads. Its lists are host names, separated by spaces.
+type topology struct {
 	hosts, backends            string // the backend of host one is named disk-one
 	down, faulty, neverLead    string
 	disabled                   string // hosts whose backends are disabled
@@ -35,7 +35,7 @@ type obstructedHost struct {
 func (h obstructedHost) FailoverObstacle() string { return h.obstacle }
 
 // leader returns the admin server of host one.
-func (v site) leader(t *testing.T) *admin.Server {
+func (v topology) leader(t *testing.T) *admin.Server {
 	t.Helper()
 	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}, WriteQuorum: v.writeQuorum, StartQuorum: v.startQuorum, CountStale: v.startQuorum == 0}
 	cfg.AutoRecover = raidstorage.AutoRecoverOff
@@ -93,27 +93,27 @@ func TestLeaderReportsWhyItsLossWouldNotBeSurvived(t *testing.T) {
 	t.Parallel()
 	const two, three = "one two", "one two three"
 	for _, test := range []struct {
-		site     site
+		site     topology
 		want     string
 		byConfig bool
 	}{
-		{site{hosts: three, backends: two}, "", false},
-		{site{hosts: three, backends: two, down: "three"}, "", false}, // with an external etcd
-		{site{hosts: three, backends: three, disabled: "one"}, "", false},
-		{site{hosts: three, backends: two, warning: "etcd is half full, and failover is not possible once it is full"}, "", false},
-		{site{hosts: three, backends: two, down: "three", obstacle: "no majority"}, "no majority", false},
-		{site{hosts: three, backends: two, down: "two"}, "host two is down, so mirror main would have no in-sync backend", false},
-		{site{hosts: three, backends: two, disabled: "two"}, "backend disk-two on host two is not in sync, so mirror main would have no in-sync backend", false},
-		{site{hosts: three, backends: three, down: "three"}, "host three is down, so mirror main would miss its write quorum of 2", false},
-		{site{hosts: three, backends: three, down: "three", writeQuorum: 1, startQuorum: 2}, "host three is down, so mirror main would miss its start quorum of 2", false},
-		{site{hosts: three, backends: two, faulty: "two", neverLead: "three"}, "host two cannot serve clients", false},
-		{site{hosts: three, backends: two, etcdErr: "timeout"}, "host one cannot reach etcd", false},
-		{site{hosts: three, backends: two, warning: "a member is down; etcd is full, so failover is not possible; compact it"}, "etcd is full", false},
-		{site{hosts: "one", backends: "one"}, "the cluster has only one host", true},
-		{site{hosts: two, backends: two, neverLead: "two"}, "host two is configured never to lead", true},
-		{site{hosts: two, backends: two, obstacle: "no majority"}, "no majority", true},
-		{site{hosts: three, backends: "one"}, "only host one has a full backend of mirror main", true},
-		{site{hosts: three, backends: two, writeQuorum: 2}, "mirror main needs 2 backends, but has only 1 without host one", true},
+		{topology{hosts: three, backends: two}, "", false},
+		{topology{hosts: three, backends: two, down: "three"}, "", false}, // with an external etcd
+		{topology{hosts: three, backends: three, disabled: "one"}, "", false},
+		{topology{hosts: three, backends: two, warning: "etcd is half full, and failover is not possible once it is full"}, "", false},
+		{topology{hosts: three, backends: two, down: "three", obstacle: "no majority"}, "no majority", false},
+		{topology{hosts: three, backends: two, down: "two"}, "host two is down, so mirror main would have no in-sync backend", false},
+		{topology{hosts: three, backends: two, disabled: "two"}, "backend disk-two on host two is not in sync, so mirror main would have no in-sync backend", false},
+		{topology{hosts: three, backends: three, down: "three"}, "host three is down, so mirror main would miss its write quorum of 2", false},
+		{topology{hosts: three, backends: three, down: "three", writeQuorum: 1, startQuorum: 2}, "host three is down, so mirror main would miss its start quorum of 2", false},
+		{topology{hosts: three, backends: two, faulty: "two", neverLead: "three"}, "host two cannot serve clients", false},
+		{topology{hosts: three, backends: two, etcdErr: "timeout"}, "host one cannot reach etcd", false},
+		{topology{hosts: three, backends: two, warning: "a member is down; etcd is full, so failover is not possible; compact it"}, "etcd is full", false},
+		{topology{hosts: "one", backends: "one"}, "the cluster has only one host", true},
+		{topology{hosts: two, backends: two, neverLead: "two"}, "host two is configured never to lead", true},
+		{topology{hosts: two, backends: two, obstacle: "no majority"}, "no majority", true},
+		{topology{hosts: three, backends: "one"}, "only host one has a full backend of mirror main", true},
+		{topology{hosts: three, backends: two, writeQuorum: 2}, "mirror main needs 2 backends, but has only 1 without host one", true},
 	} {
 		s := test.site.leader(t)
 		if c := s.Status().Cluster; c.NoFailover != test.want || c.NoFailoverByConfig != test.byConfig {

@@ -38,7 +38,7 @@ func TestPageShowsAllHostsAndClientsWithoutWaitingForASilentHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		zeo := clusterClients{answer: make(chan struct{}, 1)}
 		defer close(zeo.answer)
-		s := site{hosts: "one two three", backends: "one two", neverLead: "three", zeo: zeo}.leader(t)
+		s := topology{hosts: "one two three", backends: "one two", neverLead: "three", zeo: zeo}.leader(t)
 		zeo.answer <- struct{}{} // only once
 		want := regexp.MustCompile(`Healthy .* one leader disk-one in sync Clients 2 two standby disk-two in sync Clients 3 three witness No backend Clients 0 Mirror main: optimal .* Clients 5 `)
 		for range 2 {
@@ -52,7 +52,7 @@ func TestPageShowsAllHostsAndClientsWithoutWaitingForASilentHost(t *testing.T) {
 
 func TestAdviceForALostHostIsToStartIt(t *testing.T) {
 	t.Parallel()
-	s := site{hosts: "one two three", backends: "one two", down: "two", failed: "two"}.leader(t)
+	s := topology{hosts: "one two three", backends: "one two", down: "two", failed: "two"}.leader(t)
 	text := overviewText(t, s)
 	if !strings.HasPrefix(text, "Host two is down") || !strings.Contains(text, "two unreachable Start host two") || strings.Contains(text, "its disk") || strings.Contains(text, "disk-two is down") {
 		t.Errorf("the page is: %s", text)

@@ -52,7 +52,7 @@ func TestSwitchoverReportsTheOutcomeOfASlowTakeover(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer s.Shutdown(t.Context())
-				s.Lead(site{hosts: "one two", backends: "one two"}.leader(t))
+				s.Lead(topology{hosts: "one two", backends: "one two"}.leader(t))
 				w := newRecorder()
 				q := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "http://localhost/lead", strings.NewReader(body))
 				q.Header.Set("Content-Type", "application/json")
