@@ -285,3 +285,13 @@ func TestDelayedForceLapsesWhenALaterTermServed(t *testing.T) {
 		})
 	})
 }
+
+func TestFaultyLeaderDoesNotHandOverToAHostThatCannotReachIt(t *testing.T) {
+	simulate(t, func(t *simulation) {
+		one := t.host("one")
+		one.awaitRole(cluster.Leads, time.Second)
+		t.host("two", announcing(func(h *cluster.Host) { h.Unreachable = []string{"one"} }))
+		one.setFault("disk full")
+		one.keepsLeading()
+	})
+}

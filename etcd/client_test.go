@@ -175,3 +175,29 @@ func TestErrorsOfOneMemberLeadToTheNextEndpoint(t *testing.T) {
 		}
 	}
 }
+
+// With a distant member in the quorum, every endpoint is slow.
+func TestSlowAnswerIsUsedAfterTheNextEndpointWasTried(t *testing.T) {
+	t.Parallel()
+	tried := make(chan struct{})
+	slow := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		select {
+		case <-tried:
+			w.Write([]byte(`{"succeeded":true}`))
+		case <-t.Context().Done():
+		}
+	}))
+	t.Cleanup(slow.Close)
+	dead := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		tried <- struct{}{}
+		silent(r)
+	}))
+	t.Cleanup(dead.Close)
+	s, err := etcd.New(etcd.Options{Endpoints: []string{slow.URL, dead.URL}, Cluster: "main", Lease: 4 * time.Second})
+	if err == nil {
+		_, err = s.Leader(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -5,6 +5,7 @@ package etcd_test
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
@@ -306,6 +307,33 @@ func TestUserLogsIn(t *testing.T) {
 		_, err := open(t, wrong).Leader(t.Context())
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hidden") {
 			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+func TestPrefetchedTermsSaveRequestsAndSeeEveryWrite(t *testing.T) {
+	t.Parallel()
+	var requests atomic.Int64
+	through := lossyProxy(t, startNodes(t, 1)[0], func(string) bool { return requests.Add(1)%5 == 0 })
+	s := open(t, etcd.Options{Endpoints: []string{through}, Cluster: "main", Lease: time.Hour})
+	var w workload
+	for range 5 {
+		former := w.term
+		w.term = take(t, s)
+		w.term.(interface{ Prefetch(context.Context) }).Prefetch(t.Context())
+		before := requests.Load()
+		if m, err := w.term.Register("main").Load(t.Context()); err != nil || m.Epoch != w.epoch || requests.Load() != before {
+			t.Fatalf("loaded epoch %d (%v) in %d requests, want %d in none", m.Epoch, err, requests.Load()-before, w.epoch)
+		}
+		if former != nil {
+			if _, err := former.Register("main").Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{OID: 1}); err == nil {
+				t.Fatal("a fenced term has reserved ids")
+			}
+		}
+		w.step(t)
+		w.step(t)
+		if err := w.term.Resign(t.Context()); err != nil {
+			t.Fatal(err)
 		}
 	}
 }

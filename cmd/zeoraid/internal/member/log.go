@@ -3,6 +3,7 @@ package member
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -25,8 +26,10 @@ func (p *process) etcdLogger() *zap.Logger {
 type errorLog struct{ p *process }
 
 func (l errorLog) Write(entry []byte) (int, error) {
-	// etcd also counts its own shutdown, and a request that its client has abandoned, as errors.
-	if text := strings.TrimSpace(string(entry)); !l.p.stopping.Load() && !strings.Contains(text, "context canceled") {
+	// These are no faults: an abandoned request, a failed start that the caller handles, and two steps of a join.
+	routine := []string{"context canceled", "bootstrap failed", "learner is not ready", "missing term information"}
+	text := strings.TrimSpace(string(entry))
+	if !l.p.stopping.Load() && !slices.ContainsFunc(routine, func(s string) bool { return strings.Contains(text, s) }) {
 		l.p.log("etcd reports an error", "err", fmt.Sprintf("%.1000s", text))
 	}
 	return len(entry), nil

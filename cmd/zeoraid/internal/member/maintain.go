@@ -97,7 +97,7 @@ func (p *process) maintainFiles(ctx context.Context, m *member) {
 // each member can dial the Raft leader, so a blocked port would otherwise show only at a failover.
 func (p *process) checkPeerPorts(ctx context.Context, v view) (unreachable []string) {
 	running := v.peers(func(a answer) bool { return a.Running })
-	unreachable = make([]string, len(running))
+	failed := make([]string, len(running))
 	var group sync.WaitGroup
 	for i, r := range running {
 		group.Go(func() {
@@ -105,12 +105,17 @@ func (p *process) checkPeerPorts(ctx context.Context, v view) (unreachable []str
 			if c, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address); err == nil {
 				c.Close()
 			} else if _, unresolved := errors.AsType[*net.DNSError](err); !unresolved { // which the server reports
-				unreachable[i] = address
+				failed[i] = address
 			}
 		})
 	}
 	group.Wait()
-	unreachable = slices.DeleteFunc(unreachable, func(address string) bool { return address == "" })
+	for _, address := range failed {
+		if address != "" && slices.Contains(p.failedPorts, address) { // one failure may be that of the whole host
+			unreachable = append(unreachable, address)
+		}
+	}
+	p.failedPorts = failed
 	p.update(func(a *answer) { a.Unreachable = unreachable })
 	return unreachable
 }

@@ -54,10 +54,11 @@ type process struct {
 	out      *json.Encoder
 
 	// These fields belong to the goroutine of serve.
-	reported  report
-	claimed   string    // see view
-	restarted bool      // the member had run before
-	movedAt   time.Time // of the last attempt to hand over the Raft leadership
+	reported    report
+	claimed     string    // see view
+	restarted   bool      // the member had run before
+	failedPorts []string  // of the last checkPeerPorts
+	movedAt     time.Time // of the last attempt to hand over the Raft leadership
 
 	mu      sync.Mutex // guards the fields below
 	me      answer     // without Members; its maps are replaced, not modified

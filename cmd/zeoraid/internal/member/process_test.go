@@ -352,6 +352,9 @@ func TestABlockedPeerPortIsReportedToAllHosts(t *testing.T) {
 	t.Parallel()
 	blocked := result{host: host{"b", reservePorts(t)}, answer: answer{Name: "b", Running: true}}
 	p := &process{me: answer{Name: "a"}}
+	if got := p.checkPeerPorts(t.Context(), view{others: []result{blocked}}); got != nil {
+		t.Errorf("a host that may just have died has the blocked ports %q", got)
+	}
 	p.checkPeerPorts(t.Context(), view{others: []result{blocked}})
 	p.me.Running = true
 	want := "host a cannot connect to etcd at " + offsetPort(blocked.host.Address, peerPort)
