@@ -110,7 +110,7 @@ func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.
 		r = r.WithContext(r.Context())
 		r.Body, r.ContentLength, r.TransferEncoding = http.NoBody, 0, nil // a body is meaningless here, and may never arrive
 	}
-	transport := &http.Transport{DialContext: (&net.Dialer{Timeout: forwardDialTimeout}).DialContext, ResponseHeaderTimeout: forwardResponseTimeout}
+	transport := &http.Transport{DialContext: s.dialHost, ResponseHeaderTimeout: forwardResponseTimeout}
 	defer transport.CloseIdleConnections()
 	proxy := httputil.ReverseProxy{
 		Transport:     transport,
@@ -159,6 +159,18 @@ func (l *completeLines) Read(b []byte) (int, error) {
 	n := copy(b, l.line)
 	l.line = l.line[n:]
 	return n, nil
+}
+
+// dialHost connects to another host, with the dialer of the cluster member if it has one.
+func (s *Server) dialHost(ctx context.Context, network, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, forwardDialTimeout)
+	defer cancel()
+	if host, ok := s.cfg.Cluster.(interface {
+		Dial(context.Context, string, string) (net.Conn, error)
+	}); ok {
+		return host.Dial(ctx, network, address)
+	}
+	return new(net.Dialer).DialContext(ctx, network, address)
 }
 
 // deadlineWriter renews the write deadline for each write, as request.send does.

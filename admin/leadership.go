@@ -192,7 +192,7 @@ func (s *Server) probe(ctx context.Context, leader cluster.Leader) int {
 	if err != nil {
 		return 0
 	}
-	answer, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}}).Do(r)
+	answer, err := (&http.Client{Transport: &http.Transport{DialContext: s.dialHost, DisableKeepAlives: true}}).Do(r)
 	if err != nil {
 		return 0
 	}

@@ -38,6 +38,8 @@ type Host struct {
 	// approximate round-trip times to those that are far away.
 	Unreachable []string                 `json:"unreachable,omitempty"`
 	Latency     map[string]time.Duration `json:"latency_ns,omitempty"`
+	// PortInUse reports that another program has the host's ZEO address, so that a takeover would fail.
+	PortInUse bool `json:"port_in_use,omitempty"`
 	// Run is a random id of the host's process. It differs on a copy of the host's machine, and is empty
 	// for versions before 0.5.0.
 	Run string `json:"run,omitempty"`

@@ -194,7 +194,9 @@ func (r *Runner) recordServing(t *Tenure) {
 	r.mu.Lock()
 	r.endForceLocked()
 	r.status.TakeOvers++
-	if t.previous.lastServedTerm() > 0 && !t.previous.Planned {
+	last := t.previous
+	older := last.Run == "" && last.Next != "" // versions before 0.5.0 only name their successor
+	if last.lastServedTerm() > 0 && !last.Planned && !older {
 		r.status.Failovers++
 	}
 	r.status.TookOver = time.Since(t.since)

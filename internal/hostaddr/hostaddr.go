@@ -116,12 +116,26 @@ func (c *Cache) Dial(ctx context.Context, network, address string) (conn net.Con
 	if conn = cmp.Or(conns...); conn == nil {
 		return nil, errs[0]
 	}
+	if i := slices.Index(conns, conn); i > 0 {
+		c.prefer(name, all[i])
+	}
 	for _, other := range conns {
 		if other != nil && other != conn {
 			_ = other.Close() // nothing was sent
 		}
 	}
 	return conn, nil
+}
+
+// prefer makes later connections to name try ip first.
+func (c *Cache) prefer(name string, ip netip.Addr) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	all := c.table[name]
+	if i := slices.Index(all, ip); i > 0 {
+		c.table = maps.Clone(c.table)
+		c.table[name] = slices.Concat(all[i:], all[:i])
+	}
 }
 
 type contextKey struct{}

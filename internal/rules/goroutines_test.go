@@ -107,7 +107,7 @@ func starters() []string {
 		"config/backup_run.go replace",                                 // backupSet.Close waits, unless a disk hangs
 		"config/backup_run.go watchClaims",                             // waits itself
 		"config/backup_run.go runWithKey",                              // waits itself
-		"config/term.go Stands",                                        // waits itself
+		"config/term.go stand",                                         // waits itself
 		"config/temporary_storage.go openTemporary",                    // selfPacking.Close waits
 		"config/listen.go mergeListeners",                              // mergedListener.Close waits
 		"internal/growth/growth.go Sync",                               // it ends when the disk answers

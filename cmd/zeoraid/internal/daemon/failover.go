@@ -25,6 +25,9 @@ func (h *host) FailoverObstacle() string {
 	var first string
 	for _, next := range successors(st) {
 		reason := cmp.Or(h.electionObstacle(st, next), h.linkObstacle(st, next))
+		if next.PortInUse && next.ZEO != st.Leader.ZEO {
+			reason = "another program uses the ZEO port of host " + next.Name
+		}
 		if reason == "" {
 			return ""
 		}
@@ -40,7 +43,7 @@ func (h *host) electionObstacle(st cluster.Status, next cluster.Host) string {
 	return electorate{configured: h.HostNames(), leader: h.name, running: st.Hosts, voters: h.member.Voters()}.obstacle(next)
 }
 
-// linkObstacle returns the link that would keep next from a mirror's write quorum, or "".
+// linkObstacle returns the link that would keep next from a mirror's quorum, or "".
 func (h *host) linkObstacle(st cluster.Status, next cluster.Host) string {
 	s := h.service.Load()
 	if s == nil {
@@ -63,7 +66,7 @@ func (h *host) linkObstacle(st cluster.Status, next cluster.Host) string {
 				usable, inSync = usable+1, inSync || b.State == raidstorage.StateInSync
 			}
 		}
-		if reason != "" && (usable < status.WriteQuorum || !inSync) {
+		if reason != "" && (usable < max(status.WriteQuorum, s.opened.Mirrors[name].Settings().StartQuorum) || !inSync) {
 			return reason + ", and mirror " + name + " needs the backend there"
 		}
 	}

@@ -3,10 +3,12 @@ package daemon
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
@@ -23,7 +25,9 @@ func (h *host) newGateway() *gateway.Gateway {
 		Timeout: cfg.Cluster.LeaderTimeout(), Fault: h.standbyFault, Replicas: make(map[string][]gateway.Replica),
 	}
 	settings.Listen = func(ctx context.Context) ([]net.Listener, error) {
-		return cfg.Server.Listen(hostaddr.With(ctx, &h.addresses))
+		listeners, err := cfg.Server.Listen(hostaddr.With(ctx, &h.addresses))
+		h.portInUse.Store(errors.Is(err, syscall.EADDRINUSE) && settings.Leaders != nil) // only then is it tried again
+		return listeners, err
 	}
 	settings.Client.Dial = h.peers.dialLeader
 	settings.ZEO.TempDirs, settings.ZEO.Logger = cfg.TempDirs(), h.logger

@@ -43,11 +43,12 @@ type host struct {
 	fileMu sync.Mutex     // guards file, and is held while cfg is replaced
 	file   *config.Config // the last file that was applied, without the agreed configuration
 
-	cfg      atomic.Pointer[config.Config] // in effect now; Config is the one from startup
-	service  atomic.Pointer[service]       // nil unless this host leads
-	started  atomic.Bool                   // runner is set
-	fault    atomic.Value                  // a string; see cluster.Host.Fault
-	outdated atomic.Pointer[string]        // see cluster.Host.Outdated
+	cfg       atomic.Pointer[config.Config] // in effect now; Config is the one from startup
+	service   atomic.Pointer[service]       // nil unless this host leads
+	started   atomic.Bool                   // runner is set
+	fault     atomic.Value                  // a string; see cluster.Host.Fault
+	portInUse atomic.Bool                   // see cluster.Host.PortInUse
+	outdated  atomic.Pointer[string]        // see cluster.Host.Outdated
 }
 
 var _ admin.DelayedForcer = (*host)(nil)

@@ -40,7 +40,7 @@ func (h *host) announcement() cluster.Host {
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
 	me.Unreachable, me.Latency = h.links.current()
-	me.Gateway, me.Run = true, h.peers.self.Run
+	me.Gateway, me.PortInUse, me.Run = true, h.portInUse.Load(), h.peers.self.Run
 	return me
 }
 

@@ -52,7 +52,7 @@ func (h *host) memberState(adopts bool) member.Cluster {
 	}
 	return member.Cluster{
 		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started, Barred: barred,
-		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st),
+		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st), Leader: st.Leader.Name,
 		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
 		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
 	}
@@ -64,7 +64,7 @@ func raftLeaders(st cluster.Status) (names []string) {
 	if st.Err != "" || st.Leader.Name == "" || st.Role == cluster.TakingOver {
 		return nil
 	}
-	distant := func(v cluster.Host) bool { return v.Latency[st.Leader.Name] > 0 }
+	distant := func(v cluster.Host) bool { return v.Latency[st.Leader.Name] > maxBackendLatency }
 	for _, v := range successors(st) {
 		if !distant(v) {
 			names = append(names, v.Name)

@@ -84,7 +84,10 @@ func (h *host) resolveNames(ctx context.Context) (stop func()) {
 		}
 	}
 	refresh(ctx, firstLookupTimeout)
-	lookups.Wait()
+	if lookups.Wait(); h.ownAddressIsOutdated() {
+		refresh(ctx, lookupTimeout)
+		lookups.Wait()
+	}
 	return background.Go(context.Background(), func(ctx context.Context) {
 		defer lookups.Wait()
 		poll(ctx, lookupInterval, func() {
@@ -100,10 +103,22 @@ func (h *host) resolveNames(ctx context.Context) (stop func()) {
 	})
 }
 
+// ownAddressIsOutdated reports whether the cluster port would have to listen at a saved address that this machine
+// no longer has.
+func (h *host) ownAddressIsOutdated() bool {
+	self, _ := h.Config.Cluster.This() // it succeeded at startup
+	name := cmp.Or(h.Config.Cluster.ListenAddress, &self.Address).Host
+	if !h.addresses.Failed(name) || h.addresses.Table()[name] == nil {
+		return false
+	}
+	l, err := net.Listen("tcp", net.JoinHostPort(h.addresses.ListenHost(name), "0"))
+	return err != nil || l.Close() != nil
+}
+
 // nameWarning describes a problem with the names of the hosts, or returns "".
 func (h *host) nameWarning() string {
 	if failed := slices.DeleteFunc(h.dnsNames(), func(name string) bool { return !h.addresses.Failed(name) }); len(failed) > 0 {
-		return fmt.Sprintf("host %s cannot resolve %s, and keeps the last known addresses, if any; check the name server", h.name, strings.Join(failed, ", "))
+		return fmt.Sprintf("host %s cannot resolve %s, and keeps the last known addresses, if any; check the name server, or start the container of that name", h.name, strings.Join(failed, ", "))
 	}
 	if name := h.loopbackName(); name != "" && !h.portIsProtected() {
 		return fmt.Sprintf("%s resolves to a loopback address on host %s, so other hosts cannot connect to it; "+

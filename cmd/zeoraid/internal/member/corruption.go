@@ -19,8 +19,15 @@ const corruptionInterval = time.Minute
 
 var errDiverged = errors.New("the member's data differs from that of most other members")
 
-const corruptionWarning = "the etcd members hold different data, so failover is not possible; start the hosts that are down, and if this lasts, " +
-	"stop a host that is not the leader, rename the directory " + dataName + " in its state directory, and start it"
+// corruptionWarning returns the way out of an alarm that the hosts cannot resolve.
+func (v view) corruptionWarning(voters int) string {
+	const text = "the etcd members hold different data, so failover is not possible; "
+	const replace = "stop a host that is not the leader, rename the directory " + dataName + " in its state directory, "
+	if len(v.quorate()) > voters/2 { // enough remain to admit it again
+		return text + "if this lasts, " + replace + "and start it"
+	}
+	return text + "start the hosts that are down; if there are none or they are lost for good, " + replace + "restart all hosts with -refound, and " + hintForce
+}
 
 func (m *member) corruptionAlarms() []*pb.AlarmMember {
 	return slices.DeleteFunc(m.Server.Alarms(), func(a *pb.AlarmMember) bool { return a.Alarm != pb.AlarmType_CORRUPT })
@@ -41,7 +48,7 @@ func (m *member) checksum() string {
 // judgeChecksums returns the checksum that a majority of the voters has, or "", and whether no host has another.
 func (v view) judgeChecksums(voters int) (majority string, unanimous bool) {
 	counts := map[string]int{v.me.Checksum: 1}
-	for _, r := range v.peers(func(a answer) bool { return a.Store == v.me.Store && a.hasQuorum() }) {
+	for _, r := range v.quorate() {
 		counts[r.Checksum]++
 	}
 	for sum, n := range counts {
@@ -55,16 +62,19 @@ func (v view) judgeChecksums(voters int) (majority string, unanimous bool) {
 // resolveCorruption returns errDiverged if this host's member must be replaced.
 func (p *process) resolveCorruption(ctx context.Context, m *member, v view, voters int) error {
 	switch majority, unanimous := v.judgeChecksums(voters); {
-	case majority == "":
-	case majority != v.me.Checksum:
+	case slices.ContainsFunc(v.quorate(), func(r result) bool { return r.Marks == nil }):
+		// Older versions report no checksum, and would never end the alarm. The next comparison raises it again.
+		p.log("etcd members hold different data", "hint", "upgrade all hosts, which then replace the member that differs")
+	case majority != "" && majority != v.me.Checksum:
 		p.log("etcd member differs from the others, and is replaced")
 		return errors.Join(errDiverged, p.dir.retire())
-	case unanimous:
-		ctx, cancel := context.WithTimeout(ctx, changeTimeout)
-		defer cancel()
-		for _, a := range m.corruptionAlarms() { // the next round repeats a request that fails
-			_, _ = m.Server.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: a.MemberID, Alarm: a.Alarm})
-		}
+	case majority == "" || !unanimous:
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	for _, a := range m.corruptionAlarms() { // the next round repeats a request that fails
+		_, _ = m.Server.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE, MemberID: a.MemberID, Alarm: a.Alarm})
 	}
 	return nil
 }

@@ -34,9 +34,13 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 		pending := p.promote(ctx, m)
 		v := p.look(ctx)
 		if v.reverted() {
-			return errors.Join(errReverted, p.retireReverted())
+			p.retireReverted()
+			return errReverted
 		}
 		p.update(func(a *answer) { a.Seen = v.observe() })
+		if v.seenByAll() {
+			p.startSpan()
+		}
 		v.me.Unreachable = p.checkPeerPorts(ctx, v)
 		members := m.members(ctx)
 		if members == nil && v.superseded() {
@@ -56,7 +60,7 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 			if err := p.resolveCorruption(ctx, m, v, voters(members)); err != nil {
 				return err
 			}
-			pending = corruptionWarning
+			pending = v.corruptionWarning(voters(members))
 		}
 		p.placeRaftLeader(ctx, m, v)
 		if v.me.Closed && !p.restarted && v.rival() == "" {
@@ -201,12 +205,15 @@ func (p *process) reconcile(ctx context.Context, m *member, members []*membershi
 // members can connect to (rule J12).
 func (p *process) placeRaftLeader(ctx context.Context, m *member, v view) {
 	p.mu.Lock()
-	names, current := p.cluster.RaftLeaders, time.Since(p.heard) < staleAfter
+	c, current := p.cluster, time.Since(p.heard) < staleAfter
 	p.mu.Unlock()
 	if !current || !m.leadsRaft() || time.Since(p.movedAt) < moveInterval {
 		return
 	}
-	if to := v.bestRaftLeader(names); to != 0 && to != m.id() {
+	if slices.ContainsFunc(v.others, func(r result) bool { return r.host.Name == c.Leader && r.err != nil }) {
+		return // a new Raft leader would extend the lease of a leader that may be dead
+	}
+	if to := v.bestRaftLeader(c.RaftLeaders); to != 0 && to != m.id() {
 		ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
 		defer cancel()
 		p.movedAt = time.Now()

@@ -63,6 +63,7 @@ type process struct {
 	mu      sync.Mutex // guards the fields below
 	me      answer     // without Members; its maps are replaced, not modified
 	member  *member    // nil until it has an identity
+	span    string     // of the next mark
 	cluster Cluster
 	heard   time.Time // when cluster arrived
 	led     bool      // a host has led since this process started
@@ -75,7 +76,7 @@ func Run(in io.Reader, out io.Writer) error { return run(in, out, func(stateDir,
 func run(in io.Reader, out io.Writer, step func(stateDir, string)) error {
 	// These signals are meant for the server, which needs its member until it has handed over.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
-	p := &process{out: json.NewEncoder(out)}
+	p := &process{out: json.NewEncoder(out), span: rand.Text()}
 	p.step = func(name string) { step(p.dir, name) }
 	messages := json.NewDecoder(in)
 	var first message
@@ -265,9 +266,7 @@ func (p *process) becomeMember(ctx context.Context) (*member, error) {
 			return nil, ctx.Err()
 		}
 		if v.reverted() && v.misplaced() == "" || v.me.Member != 0 && v.me.Member == p.spec.LostLog {
-			if err := p.retireReverted(); err != nil {
-				return nil, err
-			}
+			p.retireReverted()
 			continue
 		}
 		d := v.decide()

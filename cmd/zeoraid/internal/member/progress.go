@@ -5,6 +5,7 @@ package member
 // member that lacks what it has announced has been reverted, which no crash can cause (rule J10).
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -22,17 +23,18 @@ const maxMarks = 32
 
 var errReverted = errors.New("the member has lost its history, as when a machine is reverted to a snapshot")
 
-// mark is a position in the history of a member. A reverted member may reach the same index again, but
-// in another process.
+// mark is a position in the history of a member. A reverted member may reach the same index again, but in
+// another span. A span has a random id. It ends with the process and, because a snapshot may include the memory,
+// when all other hosts have seen it.
 type mark struct {
-	Member  uint64 `json:"member"`
-	Process string `json:"process"`
-	Index   uint64 `json:"index"` // of the Raft log
+	Member uint64 `json:"member"`
+	Span   string `json:"span"`
+	Index  uint64 `json:"index"` // of the Raft log
 }
 
 // progress is what a host stores and announces to detect reverted members. Its fields are replaced, not modified.
 type progress struct {
-	// Marks holds the last position of each recent process of this host's member, by rising index.
+	// Marks holds the last position of each recent span of this host's member, by rising index.
 	Marks []mark `json:"marks,omitempty"`
 	// Seen holds the last position that each other host has announced, by name.
 	Seen map[string]mark `json:"seen,omitempty"`
@@ -43,7 +45,7 @@ func (a answer) lacks(seen mark) bool {
 	if a.Member == 0 || a.Member != seen.Member || len(a.Marks) == maxMarks && seen.Index < a.Marks[0].Index {
 		return false
 	}
-	return !slices.ContainsFunc(a.Marks, func(m mark) bool { return m.Process == seen.Process && m.Index >= seen.Index })
+	return !slices.ContainsFunc(a.Marks, func(m mark) bool { return m.Span == seen.Span && m.Index >= seen.Index })
 }
 
 // reverted reports whether another host has seen this host's member further than it is.
@@ -64,13 +66,25 @@ func (v view) observe() map[string]mark {
 	return seen
 }
 
+// seenByAll reports whether all other hosts have seen the last span of this one.
+func (v view) seenByAll() bool {
+	n := len(v.me.Marks)
+	return n > 0 && !slices.ContainsFunc(v.others, func(r result) bool { return r.Seen[v.me.Name].Span != v.me.Marks[n-1].Span })
+}
+
+func (p *process) startSpan() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.span = rand.Text()
+}
+
 // advance returns marks with the position now, if that is later.
 func advance(marks []mark, now mark) []mark {
 	marks = slices.DeleteFunc(slices.Clone(marks), func(m mark) bool { return m.Member != now.Member })
 	if n := len(marks); n > 0 && marks[n-1].Index >= now.Index {
 		return marks
 	}
-	marks = append(slices.DeleteFunc(marks, func(m mark) bool { return m.Process == now.Process }), now)
+	marks = append(slices.DeleteFunc(marks, func(m mark) bool { return m.Span == now.Span }), now)
 	return marks[max(0, len(marks)-maxMarks):]
 }
 
@@ -109,8 +123,10 @@ func (d stateDir) progress() (stored progress, err error) {
 // recordProgress stores the position of m, unless stored has it, and then announces it. It returns what is
 // stored. The server reports a full disk.
 func (p *process) recordProgress(m *member, stored progress) progress {
-	me, _ := p.snapshot()
-	next := progress{advance(me.Marks, mark{m.id(), me.Process, m.Server.AppliedIndex()}), me.Seen}
+	p.mu.Lock()
+	me, span := p.me, p.span
+	p.mu.Unlock()
+	next := progress{advance(me.Marks, mark{m.id(), span, m.Server.AppliedIndex()}), me.Seen}
 	if slices.Equal(next.Marks, stored.Marks) && maps.Equal(next.Seen, stored.Seen) {
 		return stored
 	}
@@ -122,21 +138,19 @@ func (p *process) recordProgress(m *member, stored progress) progress {
 	return next
 }
 
-// retireReverted keeps this host's member from ever starting again.
-func (p *process) retireReverted() error {
+// retireReverted keeps this host's member from starting again. If the disk is full, the next process learns of
+// the revert as this one did.
+func (p *process) retireReverted() {
 	p.log("etcd member has lost its history, as when a machine is reverted to a snapshot", "hint", "it is replaced automatically once the other hosts have a quorum")
 	p.update(func(a *answer) { a.Member, a.Reverted = 0, true })
-	id, err := p.dir.identity()
-	if err != nil {
-		return err
+	if id, err := p.dir.identity(); err == nil && id.Member != 0 {
+		id.Retired, id.Reverted = true, true
+		_ = p.dir.setIdentity(id)
 	}
-	id.Retired, id.Reverted = true, true
-	return p.dir.setIdentity(id)
 }
 
 // showsLostLog reports whether a member process has crashed because Raft found that its log lacks entries
 // which it had acknowledged. That covers the moments before a mark is seen, and hosts of older versions.
 func showsLostLog(err error) bool {
-	text := fmt.Sprint(err)
-	return strings.Contains(text, "Was the raft log corrupted, truncated, or lost?")
+	return strings.Contains(fmt.Sprint(err), "Was the raft log corrupted, truncated, or lost?")
 }

@@ -33,11 +33,16 @@ func TestRevertedMembersNeverVoteAgain(t *testing.T) {
 	s.start("a", "b", "c")
 	before := s.awaitVoters("a", "b", "c")
 	advance := func() {
+		var index uint64
+		for _, a := range s.awaitVoters("a", "b", "c") {
+			for _, m := range a.Marks {
+				index = max(index, m.Index)
+			}
+		}
 		s.lead("a")
 		s.await("host a has seen the progress of the others", func() bool {
-			now := s.awaitVoters("a", "b", "c")
 			stored, _ := stateDir(s.hosts["a"].spec.StateDir).progress()
-			return stored.Seen["b"].Process == now["b"].Process && stored.Seen["c"].Process == now["c"].Process
+			return min(stored.Seen["b"].Index, stored.Seen["c"].Index) > index
 		})
 	}
 	revertC := s.snapshot("c")

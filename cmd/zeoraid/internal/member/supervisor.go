@@ -65,6 +65,7 @@ type Cluster struct {
 	Addresses hostaddr.Table
 	// RaftLeaders lists the hosts that should lead etcd's Raft group, best first.
 	RaftLeaders []string
+	Leader      string // the holder of the leader lock, or ""
 }
 
 // message is a line from the server, after the first, which is a Spec.
