@@ -206,6 +206,12 @@ func (c *Config) termOpener(o *Opened, name, host string, client zeoclient.Optio
 	return func(ctx context.Context) (storage.Storage, error) {
 		opts := opts
 		opts.Address = o.backends.address(c.Cluster.Hosts[i])
+		if check := c.Cluster.CheckPeer; check != nil && !c.Cluster.Embedded() { // which has rule J8
+			if err := check(ctx, opts.Address); err != nil {
+				return nil, err
+			}
+			storage.StillOpening(ctx)
+		}
 		return cluster.Borrow(ctx, opts)
 	}, nil
 }

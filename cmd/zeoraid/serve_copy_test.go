@@ -303,3 +303,19 @@ func TestRemovedHostStopsServing(t *testing.T) {
 	s.wantCommand("one", exitClean, "add host three", "reload")
 	s.awaitServing("three")
 }
+
+// The copy is admitted, because no host answers. Its file still has the address of production's standby.
+func TestCopyWithItsOwnEtcdLeavesAReturningHostAlone(t *testing.T) {
+	t.Parallel()
+	p := startProduction(t, 238, false)
+	staging := p.copyHost(239, "one", "one")
+	os.RemoveAll(staging.stateDir("one"))
+	p.hosts["two"].stop()
+	p.hosts["one"].stop()
+	staging.start("one").awaitLog("takeover started")
+	p.start("two")
+	staging.awaitStatus("one", "belongs to another cluster")
+	if staging.serving("one") {
+		t.Error("the copy serves clients")
+	}
+}

@@ -81,7 +81,7 @@ func TestAStandbyThatCannotListenTakesOver(t *testing.T) {
 	defer other.Close()
 	standby = s.start(standby.name, nil)
 	standby.awaitLog("address already in use")
-	s.awaitStatus(standby.name, "optimal")
+	s.awaitStatus(standby.name, "failover is not possible: another program uses the ZEO port of host "+standby.name)
 	other.Close()
 	s.switchTo(standby)
 	wantOne(t, s.ports[standby.name+" zeo"], 0, tid)
