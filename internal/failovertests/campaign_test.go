@@ -52,7 +52,7 @@ func (h *history) run() {
 	pick(h.random, h.cast...).leadRaft()
 
 	faults := []func(){h.isolateHost, h.cutLink, h.delayHost, h.failDNS, h.fillDisk, h.revertHost, h.losePower}
-	order := h.random.Perm(len(faults))[:pick(h.random, 2, 3, 3)]
+	order := h.random.Perm(len(faults))[:pick(h.random, 1, 2, 2, 3, 3)]
 	for i, kind := range order {
 		// Faults on different hosts mostly leave no majority, so prefer the same host.
 		h.victim = pick(h.random, h.victim, h.victim, leader, standby, third)

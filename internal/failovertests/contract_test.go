@@ -139,11 +139,12 @@ func (s *site) awaitHealthy() (leader *host) {
 	return leader
 }
 
-// expectRecovery ends all faults. The cluster must become healthy by itself, with every acknowledged commit.
+// expectRecovery ends all faults. Commits must resume within the limit, and the cluster must become
+// healthy by itself, with every acknowledged commit.
 func (s *site) expectRecovery() {
 	s.t.Helper()
 	s.heal()
-	s.awaitCommits()
+	s.expectCommits(s.ledger.clients, 0)
 	s.awaitHealthy()
 	for _, h := range s.replicas() {
 		check(s.t, s.ledger.audit(h))
