@@ -5,13 +5,18 @@ package failovertests
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/testutil"
@@ -23,8 +28,8 @@ import (
 const (
 	commitInterval = 500 * time.Millisecond
 	// The clients' detection of a dead host counts towards a pause.
-	clientDialTimeout    = 2 * time.Second
-	clientSilenceTimeout = 5 * time.Second
+	clientDialTimeout = 2 * time.Second
+	clientTCPTimeout  = 5 * time.Second
 )
 
 // ledger runs the clients of a site, and records their acknowledged commits. Next to each host with a
@@ -72,13 +77,27 @@ func newLedger(s *site) *ledger {
 		for _, database := range databases() {
 			c := &client{near: h, node: id, options: zeoclient.Options{
 				Addresses: slices.Concat(addresses[i:], addresses[:i]), Storage: database,
-				Dial: ns.dial, DialTimeout: clientDialTimeout, SilenceTimeout: clientSilenceTimeout,
+				Dial: ns.dialer(clientDialer()), DialTimeout: clientDialTimeout,
 			}}
 			c.options.Logger = slog.New(slog.NewTextHandler(log, nil)).With("client", c.String())
 			l.clients = append(l.clients, c)
 		}
 	}
 	return l
+}
+
+// clientDialer detects an unreachable host by TCP alone. With a heartbeat timeout, clients would also
+// leave a reachable host that cannot commit, and hide that it fails to release them.
+func clientDialer() net.Dialer {
+	return net.Dialer{
+		KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second},
+		Control: func(_, _ string, conn syscall.RawConn) (err error) {
+			closed := conn.Control(func(fd uintptr) {
+				err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(clientTCPTimeout.Milliseconds()))
+			})
+			return errors.Join(closed, err)
+		},
+	}
 }
 
 // start runs the clients until the test ends.
@@ -158,13 +177,29 @@ func (c *client) longestPause(since time.Time) (longest time.Duration) {
 	return max(longest, time.Since(since))
 }
 
+// leaveVoted votes a transaction through a host, and never finishes it.
+func (l *ledger) leaveVoted(h *host) {
+	t, ctx := l.site.t, l.site.t.Context()
+	db, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{h.node.address(zeoPort)}, Dial: l.site.operator.dialer(clientDialer())})
+	check(t, err)
+	t.Cleanup(func() { _ = db.Close() }) // the connection may be lost
+	oids, err := db.NewOIDs(ctx, 1)
+	check(t, err)
+	txn, err := db.Begin(ctx, storage.Meta{})
+	check(t, err)
+	check(t, txn.Store(ctx, oids[0], 0, []byte(storagetest.Pickled("voted"))))
+	_, err = txn.Vote(ctx)
+	check(t, err)
+	l.site.step("vote through %s", h)
+}
+
 // audit loads the object of every acknowledged commit through a host.
 func (l *ledger) audit(h *host) error {
 	ctx := l.site.t.Context()
 	for _, c := range l.clients {
 		commits, _ := c.history()
 		db, err := zeoclient.Open(ctx, zeoclient.Options{
-			Addresses: []string{h.node.address(zeoPort)}, Storage: c.options.Storage, ReadOnly: true, Dial: l.site.operator.dial,
+			Addresses: []string{h.node.address(zeoPort)}, Storage: c.options.Storage, ReadOnly: true, Dial: l.site.operator.dialer(net.Dialer{}),
 		})
 		if err != nil {
 			return err

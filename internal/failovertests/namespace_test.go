@@ -85,13 +85,15 @@ func (ns *namespace) do(f func() error) error {
 	})
 }
 
-// dial connects to a numeric address.
-func (ns *namespace) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
-	err = ns.do(func() error {
-		conn, err = new(net.Dialer).DialContext(ctx, network, address)
-		return err
-	})
-	return conn, err
+// dialer returns a function that connects from the namespace to a numeric address.
+func (ns *namespace) dialer(d net.Dialer) func(context.Context, string, string) (net.Conn, error) {
+	return func(ctx context.Context, network, address string) (conn net.Conn, err error) {
+		err = ns.do(func() error {
+			conn, err = d.DialContext(ctx, network, address)
+			return err
+		})
+		return conn, err
+	}
 }
 
 func (ns *namespace) close() error {

@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -48,7 +49,7 @@ func (h *host) statusLine() (string, error) {
 }
 
 func (s *site) httpClient(config *tls.Config) *http.Client {
-	transport := &http.Transport{DialContext: s.operator.dial, TLSClientConfig: config, DisableKeepAlives: true}
+	transport := &http.Transport{DialContext: s.operator.dialer(net.Dialer{}), TLSClientConfig: config, DisableKeepAlives: true}
 	return &http.Client{Transport: transport, Timeout: requestTimeout}
 }
 

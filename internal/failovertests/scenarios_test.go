@@ -32,6 +32,15 @@ func TestLeaderWithoutEtcdKeepsServing(t *testing.T) {
 	s.expectRecovery()
 }
 
+func TestVoteOfLostStandbyDoesNotBlockCommits(t *testing.T) {
+	s := newSite(t, siteOptions{})
+	_, standby, _ := s.roles()
+	s.ledger.leaveVoted(standby)
+	standby.powerOff()
+	s.expectCommits(s.ledger.clients, 0)
+	s.expectRecovery()
+}
+
 func TestFailoverNeedsNoDNS(t *testing.T) {
 	s := newSite(t, siteOptions{})
 	leader, standby, _ := s.roles()
