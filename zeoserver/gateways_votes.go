@@ -23,7 +23,8 @@ const (
 	// returns at once, and one that has crashed blocks the other clients meanwhile.
 	keepAfterClose = 2 * time.Second
 	// keepAfterSilence is how long they outlive a link that was silent, as during a pause or a partition.
-	keepAfterSilence = 10 * time.Second
+	// With gatewaySilence, it is the time after which a gateway gives up by default.
+	keepAfterSilence = 8 * time.Second
 )
 
 // keptVote is an answered vote or a reservation, until its finish begins.

@@ -78,7 +78,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	h.exports = slices.Sorted(maps.Keys(h.exporters))
 	h.peers = newPeers(h, self)
 	h.admission = newAdmission(h)
-	h.amendCluster(func(c *config.Cluster) { c.CheckPeer, c.Dial = h.peers.checkExporter, h.Dial })
+	h.amendCluster(func(c *config.Cluster) { c.CheckPeer, c.Dial = h.peers.checkExporter, h.dialAsLeader })
 	defer h.resolveNames(ctx)()
 	ctx = hostaddr.With(ctx, &h.addresses)
 	portAddress := h.portAddress(self)

@@ -7,6 +7,7 @@ import (
 	"context"
 	"maps"
 	"math"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -20,6 +21,8 @@ const (
 	linkSamples = 3
 	// latencyStep is the precision of an announced latency. Each change is a write in etcd.
 	latencyStep = 25 * time.Millisecond
+	// lastChance is how long a takeover tries to connect to a host whose last probe has failed.
+	lastChance = 500 * time.Millisecond
 	// noAnswer is the round-trip time of a failed probe.
 	noAnswer = time.Duration(math.MaxInt64)
 )
@@ -63,6 +66,12 @@ func (l *links) current() (unreachable []string, latency map[string]time.Duratio
 	return unreachable, latency
 }
 
+func (l *links) justFailed(name string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.byHost[name].samples[0] == noAnswer
+}
+
 // probeLinks connects to the cluster port of each other host once.
 func (h *host) probeLinks(ctx context.Context) {
 	if !h.admission.mayDial() {
@@ -95,4 +104,17 @@ func (h *host) probeLinks(ctx context.Context) {
 		next[v.Name] = h.links.byHost[v.Name].with(took[i])
 	}
 	h.links.byHost = next
+}
+
+// dialAsLeader implements [config.Cluster.Dial]. A takeover would otherwise wait for the backends of the lost
+// leader for the whole open timeout.
+func (h *host) dialAsLeader(ctx context.Context, network, address string) (net.Conn, error) {
+	for name, listed := range hostAddresses(h.ownCluster()) {
+		if listed == address && h.links.justFailed(name) && h.runner.Status().Role == cluster.TakingOver {
+			ctx, cancel := context.WithTimeout(ctx, lastChance)
+			defer cancel()
+			return h.Dial(ctx, network, address)
+		}
+	}
+	return h.Dial(ctx, network, address)
 }

@@ -106,7 +106,7 @@ func (p *process) checkPeerPorts(ctx context.Context, v view) (unreachable []str
 	for i, r := range running {
 		group.Go(func() {
 			address := offsetPort(r.host.Address, peerPort)
-			if c, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address); err == nil {
+			if c, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address); err == nil {
 				c.Close()
 			} else if _, unresolved := errors.AsType[*net.DNSError](err); !unresolved { // which the server reports
 				failed[i] = address

@@ -21,7 +21,9 @@ import (
 const (
 	// probeTimeout covers a handshake with a distant host, and its check for a quorum.
 	probeTimeout = 3 * time.Second
-	maxMessage   = 1 << 20 // in bytes
+	// dialTimeout is what a dead host adds to each step of a start. It allows for one lost packet.
+	dialTimeout = 1500 * time.Millisecond
+	maxMessage  = 1 << 20 // in bytes
 )
 
 // newHTTP returns both ends of the client port. They accept only certificates of hosts (rule J6).
@@ -39,7 +41,7 @@ func (p *process) newHTTP() (*http.Server, *http.Client, error) {
 		ErrorLog: log.New(io.Discard, "", 0), // the other end reports a failed handshake
 	}
 	return server, &http.Client{Transport: &http.Transport{
-		TLSClientConfig: config, DialContext: (&net.Dialer{Timeout: probeTimeout}).DialContext,
+		TLSClientConfig: config, DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext,
 		TLSHandshakeTimeout: probeTimeout, IdleConnTimeout: time.Minute,
 	}}, nil
 }
