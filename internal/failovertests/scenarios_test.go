@@ -9,6 +9,8 @@ import (
 	"time"
 )
 
+// Without rule H24: The clients of a former leader read stale data and cannot commit, although its
+// successor serves.
 func TestCutOffLeaderReleasesItsClients(t *testing.T) {
 	s := newSite(t, siteOptions{})
 	leader, standby, witness := s.roles()
