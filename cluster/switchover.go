@@ -72,10 +72,8 @@ const yieldAfter, yieldMax = 5 * time.Second, time.Minute
 // commit (rule H13). The other host's count is only an estimate. If it does no better, it hands
 // back.
 func (t *Tenure) yieldIfStuck() {
-	t.mu.Lock()
-	service := t.service
-	t.mu.Unlock()
-	if service == nil || service.Commits == nil {
+	service := t.checks()
+	if service.Commits == nil {
 		return
 	}
 	if service.Commits() {
@@ -88,8 +86,16 @@ func (t *Tenure) yieldIfStuck() {
 	}
 	me := t.r.cfg.Host()
 	hosts := successors(me, t.r.Status().Hosts)
-	i := slices.IndexFunc(hosts, func(h Host) bool { return len(h.Reaches) > len(me.Reaches) })
+	i := slices.IndexFunc(hosts, func(h Host) bool {
+		if service.Suits == nil {
+			return len(h.Reaches) > len(me.Reaches)
+		}
+		return service.Suits(h) && slices.ContainsFunc(h.Reaches, func(backend string) bool { return !slices.Contains(me.Reaches, backend) })
+	})
 	patience := backoff.Delay(yieldAfter, yieldMax, int(t.r.yields.Load())+1)
+	if i >= 0 && slices.Contains(me.Unreachable, hosts[i].Name) && !slices.Contains(hosts[i].Unreachable, me.Name) {
+		patience += yieldAfter / 2 // the host may be dead, and its heartbeat about to expire
+	}
 	if i >= 0 && time.Since(t.stuckSince) >= patience && t.ctx.Err() == nil {
 		t.r.yields.Add(1)
 		t.end(&switchoverError{next: hosts[i].Name})

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -64,6 +65,12 @@ type Service struct {
 	// Commits reports whether the mirrors accept commits. If they do not for several seconds, and
 	// another host reaches more backends, the leader hands over to that host. It must not block.
 	Commits func() bool
+	// Suits reports whether next could commit to all mirrors with the backends that it reaches. A leader that
+	// cannot commit then hands over only to such a host, even if it reaches no more backends. It must not block.
+	Suits func(next Host) bool
+	// BeforeUpdate may delay or refuse an update of a mirror's membership record. Its context also ends
+	// with that of [Config.Lead].
+	BeforeUpdate func(ctx context.Context, mirror string, next raidstorage.Membership) error
 }
 
 // errNotLeader is the cause of Tenure.life after a planned end.
@@ -254,4 +261,14 @@ func (t *Tenure) isServing() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.service != nil
+}
+
+// checks returns the argument of Serving, or the zero value.
+func (t *Tenure) checks() Service {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.service == nil {
+		return Service{}
+	}
+	return *t.service
 }

@@ -60,6 +60,14 @@ func (r *termStore) Load(ctx context.Context) (raidstorage.Membership, error) {
 
 // CompareAndSet implements raidstorage.Register.
 func (r *termStore) CompareAndSet(ctx context.Context, next raidstorage.Membership) error {
+	if before := r.t.checks().BeforeUpdate; before != nil {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer context.AfterFunc(r.t.ctx, cancel)()
+		if err := before(ctx, r.mirror, next); err != nil {
+			return err
+		}
+	}
 	r.t.recordSent(r.mirror, next.Epoch)
 	err := r.Register.CompareAndSet(ctx, next)
 	if err == nil {

@@ -89,8 +89,8 @@ func (c *Cluster) This() (Host, error) {
 		return Host{}, fmt.Errorf("detect which host of the cluster this is: list network addresses: %w; add -host %s, or allow AF_NETLINK in RestrictAddressFamilies of the systemd unit",
 			err, names[0])
 	}
-	return Host{}, fmt.Errorf("cannot detect which host of the cluster this is: none of %s has an address unique to this machine; add -host %s, or set HOST in the environment",
-		strings.Join(names, ", "), names[0])
+	return Host{}, fmt.Errorf("cannot detect which host of the cluster this is: none of %s has an IP address unique to this machine; add -host with this machine's name from that list, or set HOST in the environment",
+		strings.Join(names, ", "))
 }
 
 func (c *Cluster) names() []string {

@@ -139,7 +139,7 @@ func TestHostIsDetectedByItsAddress(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		const want = "add -host one, or set HOST in the environment"
+		const want = "add -host with this machine's name from that list, or set HOST in the environment"
 		if h, err := c.Cluster.This(); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: it is host %q (%v), want %q", other, h.Name, err, want)
 		}

@@ -39,6 +39,7 @@ type client struct {
 
 	mu        sync.Mutex // guards the fields below
 	preferred string     // the endpoint to try first
+	answered  time.Time  // when that endpoint last did
 	token     string     // from the last login
 }
 
@@ -148,7 +149,7 @@ func (c *client) call(ctx context.Context, path string, in, out any) (retried bo
 	case a.conclusive():
 		c.prefer(a.endpoint)
 	case !errors.Is(ctx.Err(), context.Canceled): // calls may be too short to get to the next one
-		c.prefer(endpoints[(at+1)%len(endpoints)])
+		c.moveOn(endpoints[(at+1)%len(endpoints)])
 	}
 	if err = a.err; err == nil {
 		err = json.Unmarshal(a.response, out)
@@ -228,11 +229,20 @@ func (c *client) current() (endpoints []string, at int, token string) {
 	return endpoints, max(slices.Index(endpoints, c.preferred), 0), c.token
 }
 
-// prefer makes later calls try an endpoint first.
+// prefer makes later calls begin with an endpoint that has just answered.
 func (c *client) prefer(endpoint string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.preferred = endpoint
+	c.preferred, c.answered = endpoint, time.Now()
+}
+
+// moveOn makes later calls begin with next, unless the preferred endpoint is merely slow.
+func (c *client) moveOn(next string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.answered) > min(c.opts.Lease, DefaultLease) {
+		c.preferred = next
+	}
 }
 
 // exchange sends a request to one endpoint, and logs in if that is needed.

@@ -184,3 +184,21 @@ func TestRevertedMajorityRecoversOrNamesTheRemedy(t *testing.T) {
 	}
 	s.expectRecovery()
 }
+
+// Without rule H26: The leader drops the standby from one database while the other exists only there, so no
+// host can serve both.
+func TestCutOffStandbyWithTheOnlyCopyOfOneDatabaseTakesOver(t *testing.T) {
+	s := newSite(t, siteOptions{})
+	leader, standby, _ := s.roles()
+	_, err := leader.command("disable", "-mirror", "2", leader.backend)
+	check(t, err)
+	leader.cutFrom(standby)
+	s.expectCommits(s.ledger.clients, contractTime/3)
+	check(t, s.ledger.audit(standby))
+	s.await(recoveryTimeout, "a warning about the link", func() error {
+		if line, _ := standby.statusLine(); !strings.Contains(line, "cannot connect to the cluster port of host "+leader.name) {
+			return errors.New(line)
+		}
+		return nil
+	})
+}

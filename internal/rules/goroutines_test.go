@@ -93,6 +93,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/isolation.go confirmed",           // waits itself
 		"cmd/zeoraid/internal/member/maintain.go checkPeerPorts",       // waits itself
 		"cmd/zeoraid/internal/member/network.go newResolver",           // ends with the query
+		"cmd/zeoraid/internal/member/raft_leader.go nearestVoter",      // waits itself
 		"etcd/health.go check",                                         // waits itself
 		"door/cache.go monitorCandidate",                               // waits itself
 		"door/door.go Serve",                                           // waits itself

@@ -36,7 +36,7 @@ func TestNearSuccessorLeadsRaft(t *testing.T) {
 		{Name: "far", Latency: map[string]time.Duration{"leader": time.Second}}, {Name: "faulty", Fault: "disk full"}, {Name: "leader"},
 		{Name: "plain"}, {Name: "preferred", Priority: 2}, {Name: "witness", NeverLeads: true},
 	}}
-	if got, want := raftLeaders(st), []string{"preferred", "plain", "leader", "far", "witness"}; !slices.Equal(got, want) {
+	if got, want := raftLeaders(st), []string{"preferred", "plain", "leader", "witness"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

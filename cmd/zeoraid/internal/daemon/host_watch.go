@@ -24,6 +24,7 @@ const (
 const (
 	warningEtcd        = "etcd"         // the cluster's warning, as on-event receives it
 	warningHostFault   = "host-fault"   // some hosts cannot serve clients
+	warningLink        = "host-link"    // a running host cannot connect to another
 	warningBackupHosts = "backup-hosts" // a failover would change or end the backups
 )
 
@@ -144,12 +145,15 @@ func (h *host) currentFault() string {
 // other pack schedules.
 func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 	var before map[string]cluster.Host
+	linked := time.Now()
 	poll(ctx, hostPollInterval, func() {
 		now := make(map[string]cluster.Host)
 		var faults []string
 		for _, v := range h.runner.Status().Hosts {
 			now[v.Name] = v
-			if v.Fault != "" {
+			if v.Fault != "" && v.NeverLeads && len(v.Lends) == 0 {
+				faults = append(faults, "host "+v.Name+", a witness, may lose its vote: "+v.Fault)
+			} else if v.Fault != "" {
 				faults = append(faults, "host "+v.Name+" cannot serve clients: "+v.Fault)
 			}
 			was := before[v.Name]
@@ -160,12 +164,18 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 			}
 		}
 		before = now
+		broken := brokenLinks(h.runner.Status())
+		if broken == "" {
+			linked = time.Now()
+		}
 		for name, m := range opened.Mirrors {
+			warnIf(m, time.Since(linked) > brokenLinkDelay, raidstorage.Warning{Kind: warningLink, Message: broken,
+				Hint: "both hosts are running; check the firewall, the route and the address between them"})
 			warnOfOutdatedFiles(m, h.runner.Status().Hosts)
 			warnOfOtherBackups(m, name, now[h.name], now)
 			warnOfOtherSchedules(m, name, now[h.name], now)
 			warnIf(m, len(faults) > 0, raidstorage.Warning{Kind: warningHostFault, Message: strings.Join(faults, "; "),
-				Hint: "free space on the disk or repair it; until then the host leads only if no other host can"})
+				Hint: "free space on the disk or repair it; until then other hosts are preferred"})
 		}
 		opened.RetryReachable(ctx) // the network between two hosts may fail while both reach etcd
 	})

@@ -62,7 +62,7 @@ func (l *leadership) serveClients(ctx context.Context) error {
 			}
 			l.api.Lead(l.termAPI)
 		}
-		t.Serving(cluster.Service{Works: s.checkLocks, Stands: l.opened.Stands, Commits: s.canCommit})
+		t.Serving(cluster.Service{Works: s.checkLocks, Stands: l.opened.Stands, Commits: s.canCommit, Suits: l.suits, BeforeUpdate: l.beforeUpdate})
 		s.printReady(listeners, nil)
 		return nil
 	}
@@ -94,7 +94,7 @@ func (l *leadership) run(ctx context.Context) error {
 	if !l.serving {
 		return errors.Join(err, group.Wait())
 	}
-	if _, fenced := errors.AsType[*storage.DeposedError](context.Cause(ctx)); fenced {
+	if _, fenced := errors.AsType[*storage.DeposedError](context.Cause(ctx)); fenced || l.cutOffFromSuccessor() {
 		l.gateway.Depose() // nothing in flight can succeed
 		return group.Wait()
 	}

@@ -9,6 +9,7 @@ import (
 	"math"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -23,6 +24,8 @@ const (
 	latencyStep = 25 * time.Millisecond
 	// lastChance is how long a takeover tries to connect to a host whose last probe has failed.
 	lastChance = 500 * time.Millisecond
+	// brokenLinkDelay outlasts the heartbeat of a host that has stopped.
+	brokenLinkDelay = 8 * time.Second
 	// noAnswer is the round-trip time of a failed probe.
 	noAnswer = time.Duration(math.MaxInt64)
 )
@@ -117,4 +120,17 @@ func (h *host) dialAsLeader(ctx context.Context, network, address string) (net.C
 		}
 	}
 	return h.Dial(ctx, network, address)
+}
+
+// brokenLinks describes the links that are down between running hosts, or returns "".
+func brokenLinks(st cluster.Status) string {
+	var all []string
+	for _, from := range st.Hosts {
+		for _, to := range st.Hosts {
+			if st.Err == "" && slices.Contains(from.Unreachable, to.Name) {
+				all = append(all, "host "+from.Name+" cannot connect to the cluster port of host "+to.Name)
+			}
+		}
+	}
+	return strings.Join(all, "; ")
 }

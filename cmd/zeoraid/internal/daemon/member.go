@@ -46,13 +46,14 @@ func (h *host) memberState(adopts bool) member.Cluster {
 		st = h.runner.Status() // first, so that a leader's hosts are those of its term
 	}
 	c := h.ownCluster()
+	self, _ := h.Config.Cluster.This() // it succeeded at startup
 	barred := ""
 	if started || !adopts { // -adopt needs the member before the cluster port is open
 		barred = h.admission.barsMember()
 	}
 	return member.Cluster{
 		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started, Barred: barred,
-		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st), Leader: st.Leader.Name,
+		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st), Leader: st.Leader.Name, Witness: self.NeverLead,
 		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
 		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
 	}
@@ -64,7 +65,7 @@ func raftLeaders(st cluster.Status) (names []string) {
 	if st.Err != "" || st.Leader.Name == "" || st.Role == cluster.TakingOver {
 		return nil
 	}
-	distant := func(v cluster.Host) bool { return v.Latency[st.Leader.Name] > maxBackendLatency }
+	distant := func(v cluster.Host) bool { return v.Latency[st.Leader.Name] > member.NearLatency }
 	for _, v := range successors(st) {
 		if !distant(v) {
 			names = append(names, v.Name)
@@ -74,7 +75,7 @@ func raftLeaders(st cluster.Status) (names []string) {
 		names = append(names, st.Leader.Name)
 	}
 	for _, v := range st.Hosts {
-		if v.Fault == "" && !slices.Contains(names, v.Name) {
+		if v.Fault == "" && !distant(v) && !slices.Contains(names, v.Name) {
 			names = append(names, v.Name)
 		}
 	}

@@ -16,12 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
-const (
-	// staleAfter is how long a message of the server counts as its current state.
-	staleAfter = 4 * messageInterval
-	// moveInterval separates attempts to hand over the Raft leadership, which delay writes if they fail.
-	moveInterval = 5 * time.Second
-)
+// staleAfter is how long a message of the server counts as its current state.
+const staleAfter = 4 * messageInterval
 
 var (
 	errStopped    = errors.New("etcd has stopped, as it does when its member is removed")
@@ -199,39 +195,6 @@ func (p *process) reconcile(ctx context.Context, m *member, members []*membershi
 		}
 	}
 	return faults
-}
-
-// placeRaftLeader hands the Raft leadership to the first host of [Cluster.RaftLeaders] that all running
-// members can connect to (rule J12).
-func (p *process) placeRaftLeader(ctx context.Context, m *member, v view) {
-	p.mu.Lock()
-	c, current := p.cluster, time.Since(p.heard) < staleAfter
-	p.mu.Unlock()
-	if !current || !m.leadsRaft() || time.Since(p.movedAt) < moveInterval {
-		return
-	}
-	if slices.ContainsFunc(v.others, func(r result) bool { return r.host.Name == c.Leader && r.err != nil }) {
-		return // a new Raft leader would extend the lease of a leader that may be dead
-	}
-	if to := v.bestRaftLeader(c.RaftLeaders); to != 0 && to != m.id() {
-		ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
-		defer cancel()
-		p.movedAt = time.Now()
-		_ = m.Server.MoveLeader(ctx, m.id(), to) // a later round tries again
-	}
-}
-
-// bestRaftLeader returns the member of the first such host in names, or 0.
-func (v view) bestRaftLeader(names []string) uint64 {
-	me := result{host: host{v.me.Name, v.address}, answer: v.me}
-	all := append(v.peers(func(a answer) bool { return a.Store == v.me.Store && a.hasQuorum() }), me)
-	for _, name := range names {
-		i := slices.IndexFunc(all, func(r result) bool { return r.Name == name })
-		if i >= 0 && !slices.ContainsFunc(all, func(r result) bool { return !linked(r, all[i]) }) {
-			return all[i].Member
-		}
-	}
-	return 0
 }
 
 // linked reports whether two hosts reach both of each other's etcd ports.

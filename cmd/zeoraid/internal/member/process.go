@@ -170,6 +170,7 @@ func (p *process) serve(ctx context.Context) error {
 		return errors.Join(err, server.Close())
 	}
 	go p.maintainFiles(ctx, m) // apart from maintain, because the disk may hang
+	go p.declineWhenDistant(ctx, m)
 	go m.compareOnce(ctx)
 	if err := p.maintain(ctx, m); err != nil {
 		return err // at once, because its member may harm the others

@@ -65,6 +65,7 @@ type Cluster struct {
 	Addresses hostaddr.Table
 	// RaftLeaders lists the hosts that should lead etcd's Raft group, best first.
 	RaftLeaders []string
+	Witness     bool   // this host is configured never to lead
 	Leader      string // the holder of the leader lock, or ""
 }
 
