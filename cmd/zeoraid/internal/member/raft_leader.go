@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
 )
 
 const (
@@ -55,6 +57,10 @@ func (p *process) declineWhenDistant(ctx context.Context, m *member) {
 	for {
 		select {
 		case <-m.Server.LeaderChangedNotify():
+		case <-time.After(idleInterval): // a link may also become too slow for the probes of placeRaftLeader
+			if !m.leadsRaft() {
+				continue
+			}
 		case <-ctx.Done():
 			return
 		}
@@ -66,7 +72,9 @@ func (p *process) declineWhenDistant(ctx context.Context, m *member) {
 		}
 		bounded, cancel := context.WithTimeout(ctx, dialTimeout+quorumTimeout)
 		if id, took := m.nearestVoter(bounded); took > NearLatency && m.leadsRaft() {
-			_ = m.Server.MoveLeader(bounded, m.id(), id) // placeRaftLeader tries again
+			if m.Server.MoveLeader(bounded, m.id(), id) != nil {
+				backoff.Sleep(ctx, moveInterval)
+			}
 		}
 		cancel()
 	}
