@@ -100,7 +100,7 @@ func oneHostLosesItsData(t *testing.T) {
 	two.start()
 	two.logs("etcd member process has exited", "stop this host, rename "+two.memberData())
 	r.commit(two)
-	r.leader().reports(two.ip + embeddedClient + " is down")
+	r.leader().reports("etcd member on host two is down")
 	two.stop()
 	r.check(os.Rename(two.memberData(), two.memberData()+".damaged"))
 	two.start()
@@ -473,7 +473,7 @@ func aWitnessEnablesFailover(t *testing.T) {
 		}
 		r.powerOff(m)
 		r.commit(r.others(m)...)
-		r.leader().reports(m.ip + embeddedClient)
+		r.leader().reports("etcd member on host " + m.name + " is down")
 		m.start()
 	}
 	r.audit()
