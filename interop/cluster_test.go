@@ -217,7 +217,7 @@ func (c *clusterRig) leader(ctx context.Context) *clusterHost {
 // awaitHealthy waits until all replicas are in sync, and all hosts agree on the leader and the standbys.
 func (c *clusterRig) awaitHealthy(ctx context.Context) {
 	c.t.Helper()
-	led := regexp.MustCompile(`; led by (\S+) for .* (\(term \d+\)), standing by: ([^|;]*)`)
+	led := regexp.MustCompile(`; led by (\S+) for .* (\(term \d+\)), standing by: ([^|]*)`)
 	says := make(map[*clusterHost]string)
 	c.await(ctx, "all copies to be in sync, and all hosts to take part", func(h *clusterHost, code int, text string) bool {
 		m := led.FindStringSubmatch(text)

@@ -177,10 +177,26 @@ func summaryLine(st *admin.Status) string {
 		}
 		texts = append(texts, escapePipes(text))
 	}
-	if led := describeLeader(st.Cluster, st.Time, summaryState); led != "" {
-		texts = append(texts, escapePipes(led))
+	if st.Cluster != nil {
+		texts = append(texts, escapePipes(clusterSummary(st)))
 	}
 	return worstCondition(st.Mirrors) + ": " + strings.Join(texts, "; ") + " | " + strings.Join(numbers, " ")
+}
+
+// clusterSummary returns the cluster's part of the one-line status. Monitoring parses that line, so a fault
+// that prevents a failover is an ordinary warning, and the line of a cluster without faults has no addition.
+func clusterSummary(st *admin.Status) string {
+	c := *st.Cluster
+	reason := c.NoFailover
+	c.NoFailover = ""
+	led, warning := describeLeader(&c, st.Time, summaryState), "warning: failover is not possible: "+reason
+	switch etcd, _ := present.EtcdObstacle(c.EtcdWarning); {
+	case reason == "" || reason == etcd || c.NoFailoverByConfig:
+		return led
+	case worstCondition(st.Mirrors) != raidstorage.Optimal.String(): // next to the problems of the mirrors
+		return warning + "; " + led
+	}
+	return led + "; " + warning
 }
 
 // countFull counts the backends that count toward the quorum.

@@ -246,19 +246,22 @@ func TestDetailsNamesTheLockHolderWithoutAMirror(t *testing.T) {
 	}
 }
 
-func TestStatusReportsOnceThatFailoverIsNotPossible(t *testing.T) {
+func TestStatusLineReportsAnImpossibleFailoverAsAWarning(t *testing.T) {
 	t.Parallel()
 	const noQuorum = "etcd has no quorum, so failover is not possible"
 	for want, c := range map[string]admin.Cluster{
-		"; failover is not possible: host two is down | ":                              {NoFailover: "host two is down"},
-		"; failover is not possible: one host | ":                                      {NoFailover: "one host", NoFailoverByConfig: true},
-		"; failover is not possible: host two is down; warning: etcd has no quorum | ": {NoFailover: "host two is down", EtcdWarning: noQuorum},
-		"; warning: " + noQuorum + " | ":                                               {EtcdWarning: noQuorum}, // an older server
+		"; warning: failover is not possible: host two is down | ": {NoFailover: "host two is down"},
+		" | ":                            {NoFailover: "one host", NoFailoverByConfig: true},
+		"; warning: " + noQuorum + " | ": {NoFailover: "etcd has no quorum", EtcdWarning: noQuorum},
 	} {
 		st := &admin.Status{Cluster: &c}
 		if got := summaryLine(st); !strings.HasSuffix(got, ", nobody could take over"+want) || needsAttention(st) == c.NoFailoverByConfig {
 			t.Errorf("status is %q, want %q; it needs attention: %v", got, want, needsAttention(st))
 		}
+	}
+	degraded := &admin.Status{Mirrors: []admin.Mirror{{Condition: "degraded"}}, Cluster: &admin.Cluster{NoFailover: "host two is down"}}
+	if got := summaryLine(degraded); !strings.Contains(got, "; warning: failover is not possible: host two is down; led by ") {
+		t.Errorf("the status of a degraded mirror is %q", got)
 	}
 }
 

@@ -43,7 +43,7 @@ func TestClusterState(t *testing.T) {
 			}
 			before := c.restoreKeys()
 			c.start()
-			c.awaitStatus(`^degraded: mirror main: 2 of 3 backends in sync, c disabled.*; led by \w+ for .* \(term \d+\), standing by: \w+ \w+(; failover is not possible: [^;|]*)? \| 'main_in_sync'=2;;;0;3`)
+			c.awaitStatus(`^degraded: mirror main: 2 of 3 backends in sync, c disabled.*; led by \w+ for .* \(term \d+\), standing by: \w+ \w+ \| 'main_in_sync'=2;;;0;3`)
 			s := c.connect()
 			same(t, "the cluster", contents(t, s), listing(t, filepath.Join(fixture, "contents.txt")))
 

@@ -16,8 +16,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/hostaddr"
 )
 
-// withoutForeignSettings removes the variables that etcd would obey although they are meant for other
-// programs, such as the proxy of a backup.
+// withoutForeignSettings removes the environment variables that are set for other purposes but also
+// configure etcd, such as the proxy of a backup.
 func withoutForeignSettings(env []string) []string {
 	return slices.DeleteFunc(env, func(entry string) bool {
 		name, _, _ := strings.Cut(strings.ToUpper(entry), "=")
