@@ -36,7 +36,7 @@ func (s *Server) noFailover(st cluster.Status, c *Cluster) (reason string, byCon
 	if reason := cmp.Or(standby, backends); reason != "" {
 		return reason, false
 	}
-	return other, other != "" && len(c.Hosts) == 2 && c.EtcdWarning == "" // one of two hosts is never a majority
+	return other, other == present.TwoVoters
 }
 
 // standbyObstacle returns why no other host could become the leader, or "".

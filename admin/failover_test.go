@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/internal/present"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -111,7 +112,8 @@ func TestLeaderReportsWhyItsLossWouldNotBeSurvived(t *testing.T) {
 		{topology{hosts: three, backends: two, warning: "a member is down; etcd is full, so failover is not possible; compact it"}, "etcd is full", false},
 		{topology{hosts: "one", backends: "one"}, "the cluster has only one host", true},
 		{topology{hosts: two, backends: two, neverLead: "two"}, "host two is configured never to lead", true},
-		{topology{hosts: two, backends: two, obstacle: "no majority"}, "no majority", true},
+		{topology{hosts: two, backends: two, obstacle: present.TwoVoters}, present.TwoVoters, true},
+		{topology{hosts: two, backends: two, obstacle: "port in use"}, "port in use", false},
 		{topology{hosts: three, backends: "one"}, "only host one has a full backend of mirror main", true},
 		{topology{hosts: three, backends: two, writeQuorum: 2}, "mirror main needs 2 backends, but has only 1 without host one", true},
 	} {

@@ -138,3 +138,6 @@ func EtcdObstacle(warning string) (cause, rest string) {
 func StartHost(name string) string {
 	return "start host " + name + "; if it is running, check its network and its log"
 }
+
+// TwoVoters is why two hosts with an embedded etcd cannot fail over, even without a fault.
+const TwoVoters = "one of two hosts is no majority; add a witness"

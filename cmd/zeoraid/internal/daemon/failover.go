@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/present"
 )
 
 // The longest round trips from the next leader to a host whose vote or backend it needs. Beyond them, a failover
@@ -112,7 +113,7 @@ func (e electorate) obstacle(next cluster.Host) string {
 	case n-1-len(reasons) > n/2:
 		return ""
 	case len(reasons) == 0:
-		return "one of two hosts is no majority; add a witness"
+		return present.TwoVoters
 	}
 	return strings.Join(reasons, " and ") + ", so the hosts have no reliable majority without the leader"
 }
