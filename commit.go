@@ -62,6 +62,9 @@ func (t *mirrorTxn) Vote(ctx context.Context) (Vote, error) {
 		t.end()
 		return Vote{}, err
 	}
+	if len(t.log.ops) > 0 { // an empty vote may be a barrier during a takeover
+		t.trackVote()
+	}
 	undone := t.undosToCheck() // after setVoted, Close may release the log
 	if !t.m.pipeline.setVoted(t) {
 		t.m.abortAll(ctx, t.voters)
@@ -102,6 +105,7 @@ func (t *mirrorTxn) lock(ctx context.Context) error {
 // end releases the transaction's resources. Its locks have already been released.
 func (t *mirrorTxn) end() {
 	t.state.Store(txnEnded)
+	t.tracked.End(0)
 	t.m.throttle.settle(t, false)
 	t.log.release()
 }
@@ -318,11 +322,13 @@ func (m *Mirror) abortAll(ctx context.Context, voters []voter) {
 func (t *mirrorTxn) Abort(ctx context.Context) error {
 	switch {
 	case t.state.CompareAndSwap(txnVoted, txnEnded):
+		t.tracked.End(0)
 		t.m.abortAll(ctx, t.voters)
 		t.m.pipeline.unlock()
 		t.m.throttle.settle(t, false)
 		t.log.release()
 	case t.state.CompareAndSwap(txnPrepared, txnEnded):
+		t.tracked.End(0)
 		t.m.pipeline.leave(t.prepared)
 		t.log.release()
 	case t.state.CompareAndSwap(txnOpen, txnEnded):
@@ -400,6 +406,9 @@ func (t *mirrorTxn) invalidation() Invalidation {
 // slot, and finish releases it. ended is called with the outcome before any later transaction
 // completes.
 func (m *Mirror) finish(ctx context.Context, t *mirrorTxn, f *flight, ended func(error)) error {
+	t.trackVote()
+	t.tracked.Finishing()
+	defer t.tracked.End(0) // unless it was concluded
 	if f == nil {
 		if err := m.pipeline.drainBeforeFinish(ctx, t); err != nil {
 			m.pipeline.unlock()
@@ -438,6 +447,7 @@ func (t *mirrorTxn) finishAt(ctx context.Context, s *session, txn Txn) error {
 // slot is held and nothing is in flight, or t is the oldest transaction in flight.
 func (m *Mirror) conclude(ctx context.Context, t *mirrorTxn, errs []error) error {
 	tid := t.meta.TID
+	t.tracked.End(tid) // even if the outcome is unknown
 	var finished, failed []*session
 	var reasons *multierror.Error
 	for i, v := range t.voters {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/points"
 	"github.com/zeoraid/raidstorage/internal/prepared"
 )
 
@@ -106,6 +107,8 @@ type pipeline struct {
 	noUndo atomic.Bool
 	// lastRewind is the tid of the last rewind that voted. It is written with the commit slot held.
 	lastRewind atomic.Uint64
+	// points is nil unless the server has several mirrors.
+	points atomic.Pointer[points.Mirror]
 	// startedAt is the last tid at startup. It does not change afterwards.
 	startedAt TID
 }

@@ -82,6 +82,7 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 		return false, err
 	}
 	t.prepared = request
+	t.trackVote()
 	t.state.Store(txnPrepared)
 	return true, nil
 }

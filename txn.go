@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/catchup"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/points"
 	"github.com/zeoraid/raidstorage/internal/prepared"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
@@ -43,6 +44,7 @@ type mirrorTxn struct {
 	preparedAt TID
 	// admission is the throttle's ticket, or nil if no recovery was running.
 	admission *catchup.Admission
+	tracked   *points.Vote // see trackVote; may be nil
 	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.
 	onLocked func(context.Context) error
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/points"
 	"github.com/zeoraid/raidstorage/internal/readers"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -102,6 +103,7 @@ func (c *copier) add(ctx context.Context, txn *storage.Transaction) error {
 			return fmt.Errorf("archive transaction %v: %w", txn.TID, err)
 		}
 	}
+	e.Consistent = convertTIDs[hexTID](points.Of(c.s.source.Storage).At(txn.TID))
 	return c.addEntry(&e)
 }
 

@@ -117,6 +117,29 @@ func (p *Point) Metadata(ctx context.Context, from, through storage.TID) iter.Se
 	}
 }
 
+// ConsistentPoints calls visit for each transaction, newest first, until it returns false. ends holds
+// the last transaction of each mirror of the server, by name, at a moment when this one ended with tid and
+// no transaction over several databases was split. It is empty if the server knew of no such moment, and
+// nil if it has recorded nothing, as with a single mirror. Use [Target.FullHistory] to get the most points.
+func (p *Point) ConsistentPoints(ctx context.Context, visit func(tid storage.TID, ends map[string]storage.TID) bool) error {
+	for _, x := range slices.Backward(p.pieces) {
+		var entries []entry
+		err := p.walk(ctx, x.after+1, x.through, false, func(_ *contents, e *entry, _ int64) bool {
+			entries = append(entries, *e)
+			return true
+		})
+		if err != nil {
+			return err
+		}
+		for _, e := range slices.Backward(entries) {
+			if !visit(e.TID.tid(), convertTIDs[storage.TID](e.Consistent)) {
+				return nil
+			}
+		}
+	}
+	return nil
+}
+
 // meta marks the transactions up to the horizon as packed. A base that was read during a pack has
 // both kinds, and undoing one of them could refer to a revision that the base lacks.
 func (p *Point) meta(e *entry) storage.Meta {

@@ -55,6 +55,8 @@ type entry struct {
 	Blobs             []blobRef `json:"blobs,omitempty"`
 	StepsBack         bool      `json:"steps_back,omitempty"`
 	Python2           bool      `json:"python2,omitempty"`
+	// Consistent is described at [Point.ConsistentPoints].
+	Consistent map[string]hexTID `json:"consistent,omitzero"`
 }
 
 // blobRef links a record to its blob.
@@ -80,6 +82,18 @@ func newEntry(m storage.Meta) entry {
 	e.User, e.UserBase64 = splitText(m.User)
 	e.Description, e.DescriptionBase64 = splitText(m.Description)
 	return e
+}
+
+// convertTIDs converts the values of a map, which may be nil.
+func convertTIDs[To, From ~uint64](from map[string]From) map[string]To {
+	if from == nil {
+		return nil
+	}
+	to := make(map[string]To, len(from))
+	for name, tid := range from {
+		to[name] = To(tid)
+	}
+	return to
 }
 
 // splitText returns b as text if it is UTF-8, and otherwise as bytes.

@@ -81,10 +81,12 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 		}
 		o.Storages[v.Name] = s
 		o.closers = append(o.closers, s)
-		if k, ok := v.Kind.(*Mirror); ok {
-			if err := o.startJobs(v.Name, k, "", logger); err != nil {
-				return nil, errors.Join(err, o.Close())
-			}
+	}
+	o.trackPoints(ctx, c.Storages)
+	// No archive changes until all mirrors have started, so an interrupted restore finds the same point again.
+	for name, k := range mirrors(c.Storages) {
+		if err := o.startJobs(name, k, "", logger); err != nil {
+			return nil, errors.Join(err, o.Close())
 		}
 	}
 	o.awaitSuccessorChecks()

@@ -67,6 +67,7 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 	if err := o.openMirrors(ctx, c.Storages, configs); err != nil {
 		return nil, errors.Join(err, o.Close())
 	}
+	o.trackPoints(ctx, c.Storages)
 	for name, k := range mirrors(c.Storages) {
 		if err := o.startJobs(name, k, c.Cluster.Self, logger); err != nil {
 			return nil, errors.Join(err, o.Close())

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/points"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
 
@@ -136,7 +137,9 @@ func (c *conn) reserve() (release func(), ok bool) {
 		st.gateway.Release()
 		return nil, false
 	}
+	resumePoints := points.Of(st.storage).Hold()
 	return func() {
+		resumePoints()
 		unreserve()
 		st.gateway.Release()
 	}, true

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/past"
+	"github.com/zeoraid/raidstorage/internal/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -288,6 +289,14 @@ func (m monitor) Clear(kind string) {
 func (m monitor) Readable(backend string) bool {
 	own, ok := m.own().(gatewayproto.Replicas)
 	return ok && own.Readable(backend)
+}
+
+// Tracked lets [points.Of] find the leader's own mirror.
+func (m monitor) Tracked() *points.Mirror {
+	if own, ok := m.own().(points.Tracked); ok {
+		return own.Tracked()
+	}
+	return nil
 }
 
 // mirrorMonitor implements [past.Mirror].

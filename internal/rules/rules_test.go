@@ -39,8 +39,8 @@ func mayImport(from, to string) bool {
 		return in(to, "internal") && !in(to, "internal/zeowire", "internal/pickleref", "internal/btrees", "internal/netio")
 	case in(to, "internal"):
 		return true
-	case to == "archive": // stores implement its interface
-		return in(from, "archive")
+	case to == "archive": // stores implement its interface, and it holds the consistent points
+		return in(from, "archive", "internal/consistent")
 	case from == "archive": // it verifies by restoring a file
 		return to == "filestorage"
 	case in(to, "cluster"):

@@ -1,0 +1,82 @@
+package config
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/consistent"
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/health"
+	"github.com/zeoraid/raidstorage/internal/points"
+)
+
+// pointSearchTimeout bounds the search of the archives before a rewind.
+const pointSearchTimeout = time.Minute
+
+// trackPoints starts to record consistent points if there are several mirrors (rule O12).
+func (o *Opened) trackPoints(ctx context.Context, storages []Storage) {
+	start := make(points.Point)
+	for name := range mirrors(storages) {
+		start[name] = 0
+	}
+	if len(start) < 2 {
+		return
+	}
+	for name := range start {
+		start[name], _ = o.Storages[name].LastTID(ctx) // after an error, no point is usable until its first commit
+	}
+	tracker := points.New(start, o.term != nil)
+	tracker.Find = o.findPoint
+	for name := range start {
+		health.Of(o.Storages[name]).(points.Tracked).Track(tracker.Mirror(name))
+	}
+}
+
+// findPoint is a [points.Finder]. It reads the archives only for a point that is no longer in memory,
+// and their failure causes only a warning.
+func (o *Opened) findPoint(ctx context.Context, limits points.Point) (points.Point, string, error) {
+	var all []consistent.Mirror
+	for name, limit := range limits {
+		all = append(all, consistent.Mirror{Name: name, Log: o.Storages[name], Limit: limit})
+	}
+	if ends, warning, err := consistent.Find(ctx, all); warning == "" {
+		return ends, "", err
+	}
+	var warning string
+	abandoning := deadline.Policy{Timeout: pointSearchTimeout, Start: func(call func()) bool { go call(); return true }} // a disk may hang
+	ends, err := deadline.Call(ctx, abandoning, func(ctx context.Context) (ends points.Point, err error) {
+		for i, m := range all {
+			if all[i].Archives, err = o.backups[m.Name].open(ctx); err != nil {
+				return nil, err
+			}
+		}
+		ends, warning, err = consistent.Find(ctx, all)
+		return ends, err
+	})
+	if err != nil {
+		return limits, fmt.Sprintf("%s (%v)", consistent.NoPoint, err), ctx.Err()
+	}
+	return ends, warning, nil
+}
+
+// open opens the archives for reading.
+func (s *backupSet) open(ctx context.Context) (all []*archive.Archive, err error) {
+	s.mu.Lock()
+	runners := slices.Clone(s.runners)
+	s.mu.Unlock()
+	for _, r := range runners {
+		opts, err := r.cfg.Options()
+		if err != nil {
+			return nil, err
+		}
+		a, err := archive.Open(ctx, r.store, opts)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, a)
+	}
+	return all, nil
+}
