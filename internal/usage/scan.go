@@ -78,7 +78,7 @@ func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error)
 	if err != nil {
 		return nil, err
 	}
-	sc.out.batches, sc.out.spare = make(chan []entry, maxBatches), make(chan []entry, maxBatches)
+	sc.out = newBatcher()
 	tracking, logCtx := errgroup.WithContext(ctx)
 	tracking.Go(func() error { return sc.run(logCtx, sc.out.batches, sc.out.spare) })
 	err = sc.readTransactions(logCtx, s, through)

@@ -87,6 +87,17 @@ type batcher struct {
 	bytes          int
 }
 
+// newBatcher allocates all batches, so that the memory of a scan does not depend on how far the tracker
+// has ever fallen behind. Besides those in the queue, the reader and the tracker each hold one.
+func newBatcher() batcher {
+	b := batcher{batches: make(chan []entry, maxBatches), spare: make(chan []entry, maxBatches+2)}
+	for range cap(b.spare) {
+		b.spare <- make([]entry, 0, batchEntries)
+	}
+	b.batch = <-b.spare
+	return b
+}
+
 func (b *batcher) add(ctx context.Context, e entry) error {
 	b.batch, b.bytes = append(b.batch, e), b.bytes+len(e.Data)
 	if len(b.batch) < batchEntries && b.bytes < batchBytes {

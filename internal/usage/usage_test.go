@@ -311,11 +311,16 @@ func (g generated) Iterate(context.Context, storage.TID, storage.TID) iter.Seq2[
 }
 
 // It is not parallel, because it measures the heap.
-func TestLongLog(t *testing.T) {
+func TestLongLog(t *testing.T) { synctest.Test(t, testLongLog) }
+
+func testLongLog(t *testing.T) {
 	const n = 200_000
 	var heap []uint64
 	r := scan(t, generated{transactions: n, at: func(i int) {
 		if i == n/5 || i == n-1 {
+			// A tracker that still ran would be anywhere in the graph's cycle of growth and compaction,
+			// and what it allocated during the collection would count as live.
+			synctest.Wait()
 			var m runtime.MemStats
 			runtime.GC()
 			runtime.ReadMemStats(&m)
