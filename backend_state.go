@@ -800,7 +800,7 @@ func (m *Mirror) reconfigure(p *changePlan) {
 	defer m.mu.Unlock()
 	m.backends = p.backends
 	m.warnings = slices.DeleteFunc(m.warnings, m.orphanedLocked)
-	m.tuning.Store(p.tuning)
+	m.tuneLocked(p.tuning)
 	for _, b := range p.gone {
 		b.excludeLocked(eventDisabled, "removed from the mirror")
 		b.cancelTaskLocked()

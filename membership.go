@@ -119,6 +119,9 @@ type Membership struct {
 	// earlier starts. They ensure that the same names apply only once.
 	Forced []string   `json:"forced,omitempty"`
 	Obeyed [][]string `json:"obeyed,omitempty"`
+	// Interim lowers the default quorums to one. A restore or a move into a cluster sets it, and it
+	// is cleared when more backends are in sync than the default write quorum.
+	Interim bool `json:"interim,omitempty"`
 	// Overruled holds, for each backend, the tid up to which an operator has discarded its
 	// transactions with [Config.Force]. Up to that tid, a resync may truncate the
 	// transactions that only this backend holds. It saves them next to the storage.
@@ -556,6 +559,7 @@ func (l *ledger) set(ctx context.Context, next Membership) error {
 	l.complete(&next) // landmarks and tails
 	l.recordBlobPlaces(&next)
 	l.recordPlacements(&next)
+	next.Interim = next.Interim && !next.outgrewInterim()
 	err := l.register.CompareAndSet(ctx, next)
 	if l.full.skips(err) {
 		next.Epoch--

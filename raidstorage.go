@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/multi"
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
@@ -126,7 +127,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	m.healthLink = health.LinkTo(healthMonitor{m})
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
-	m.tuning.Store(m.cfg.tunables())
+	m.tuning.Store(cfg.tunables())
 	m.throttle.init(m)
 	m.tids.m, m.oids.m = m, m
 	m.exclusion.m = m
@@ -141,7 +142,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	if err := m.ledger.open(m); err != nil {
 		return nil, err
 	}
-	if err := (&startup{m}).run(context.WithValue(ctx, startingKey{}, true)); err != nil {
+	if err := (&startup{m, opening.Decided(ctx)}).run(context.WithValue(ctx, startingKey{}, true)); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
 	m.settleHolds(ctx)
@@ -222,7 +223,7 @@ func (m *Mirror) advance(tid TID) {
 func (m *Mirror) publishRecord(record *Membership) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.ledger.record.Store(record)
+	m.followInterimLocked(m.ledger.record.Swap(record), record)
 	m.emitLocked(Event{Kind: EventMembership, Time: record.Time, Reason: record.Reason, Epoch: record.Epoch,
 		InSync: slices.Clone(record.InSync)})
 }

@@ -217,7 +217,11 @@ func (m *Mirror) change(ctx context.Context, noWait bool, edit func(Change) (Cha
 func (m *Mirror) planEdit(edit func(Change) (Change, error)) (*changePlan, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	c, err := edit(m.settingsLocked())
+	c := m.settingsLocked()
+	if t := m.tunables(); t.lowered() { // or the interim quorums would become explicit
+		c.WriteQuorum, c.StartQuorum = t.explicit.write, t.explicit.start
+	}
+	c, err := edit(c)
 	if err != nil {
 		return nil, err
 	}
@@ -247,7 +251,7 @@ func (m *Mirror) changeExclusively(ctx context.Context, noWait bool, first *chan
 	}
 	old := m.tunables()
 	if err := p.decide(ctx); err != nil {
-		m.tuning.Store(old)
+		m.tune(old)
 		return nil, err
 	}
 	p.apply()
@@ -361,11 +365,15 @@ type tunables struct {
 	CountStale               bool
 	ReadPolicy               ReadPolicy
 	Timeouts                 Timeouts
+	// explicit holds the configured quorums, with 0 for a default. regular has the defaults filled in.
+	explicit, regular quorums
 }
 
-// tunables extracts those settings from c, whose defaults must be filled in.
+// tunables extracts those settings from c, whose defaults must not be filled in yet.
 func (c Config) tunables() *tunables {
-	return &tunables{WriteQuorum: c.WriteQuorum, StartQuorum: c.StartQuorum, CountStale: c.CountStale, ReadPolicy: c.ReadPolicy, Timeouts: c.Timeouts}
+	d := c.withDefaults()
+	return tunables{CountStale: d.CountStale, ReadPolicy: d.ReadPolicy, Timeouts: d.Timeouts,
+		explicit: quorums{c.WriteQuorum, c.StartQuorum}, regular: quorums{d.WriteQuorum, d.StartQuorum}}.withInterim(false)
 }
 
 // tunables returns the current settings. They change only while the commit slot is held.
@@ -490,7 +498,7 @@ func (m *Mirror) planLocked(c Change) (*changePlan, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	p := &changePlan{m: m, tuning: cfg.withDefaults().tunables(), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
+	p := &changePlan{m: m, tuning: cfg.tunables().withInterim(m.ledger.current().Interim), roles: make(map[*backend]MemberRole), rates: make(map[*backend]int64)}
 	for _, b := range c.Backends {
 		old := present[b.Name]
 		if old != nil && b.Open == nil {
@@ -596,6 +604,10 @@ func differences(from, to tunables) []SettingChange {
 	}
 	note("write quorum", from.WriteQuorum, to.WriteQuorum)
 	note("start quorum", from.StartQuorum, to.StartQuorum)
+	if from.lowered() || to.lowered() {
+		note("eventual write quorum", from.regular.write, to.regular.write)
+		note("eventual start quorum", from.regular.start, to.regular.start)
+	}
 	note("count stale backends", from.CountStale, to.CountStale)
 	note("read policy", from.ReadPolicy, to.ReadPolicy)
 	for _, t := range []struct {

@@ -34,7 +34,10 @@ import (
 const notOpened = "not opened yet"
 
 // startup groups the steps of one startup.
-type startup struct{ m *Mirror }
+type startup struct {
+	m       *Mirror
+	decided bool // Force comes from a decision; see opening.WithDecision
+}
 
 // run performs the startup. Only the sessions' goroutines run concurrently with it.
 func (st *startup) run(ctx context.Context) error {
@@ -53,6 +56,7 @@ func (st *startup) run(ctx context.Context) error {
 	record = record.renamed(m.backends)
 	m.ledger.record.Store(&record)
 	m.assumeRoles(record.roleOf)
+	m.tune(m.tunables())
 	st.allowFullStart(record)
 	from, err := st.loadMarks(ctx)
 	if err != nil {
@@ -371,7 +375,8 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	next := Membership{Mirror: newMirrorID()}.next(m.now(), "first start")
 	next.Members = m.names() // none is marked new, because they are compared here
 	next.setMembers(m.backends, nil)
-	next.Forced = st.force()
+	force := st.force()
+	st.recordForce(&next, force)
 	equal := make([]bool, len(m.backends))
 	group, groupCtx := errgroup.WithContext(ctx)
 	for i, snap := range m.snapshots() {
@@ -400,7 +405,7 @@ func (st *startup) bootstrap(ctx context.Context) error {
 		next.Last = log.last // all in-sync backends are equal to the source
 		err = st.recordLandmarks(ctx, &next, nil, log)
 	}
-	if err == nil && (len(next.Forced) > 0 || m.cfg.Restored) && log.last != nil {
+	if err == nil && (len(force) > 0 || m.cfg.Restored) && log.last != nil {
 		err = st.skipLostIDs(ctx, &next, log)
 	}
 	if err != nil {
@@ -412,8 +417,8 @@ func (st *startup) bootstrap(ctx context.Context) error {
 	if err := m.inDoubt.resolve(ctx); err != nil {
 		return st.refuse(ctx, err)
 	}
-	if len(next.Forced) > 0 {
-		m.cfg.Logger.Warn("forced start", "trusted", next.Forced, "epoch", next.Epoch)
+	if len(force) > 0 {
+		m.cfg.Logger.Warn("forced start", "trusted", force, "epoch", next.Epoch)
 	}
 	m.ledger.preseeded = len(next.InSync) > 1 && log.last != nil
 	return nil

@@ -70,7 +70,7 @@ func (m *Mirror) forceName(backend string) string {
 // again.
 func (st *startup) forceWasApplied(force []string) bool {
 	record := st.m.ledger.current()
-	return len(force) > 0 && !st.m.cfg.ForceAgain && (slices.Equal(force, record.Forced) || hasForce(record.Obeyed, force))
+	return len(force) > 0 && !st.decided && !st.m.cfg.ForceAgain && (slices.Equal(force, record.Forced) || hasForce(record.Obeyed, force))
 }
 
 // forgetsForce reports whether this is a start without Force that allows earlier names to apply
@@ -78,11 +78,16 @@ func (st *startup) forceWasApplied(force []string) bool {
 func (st *startup) forgetsForce() bool {
 	_, clustered := termOf(st.m.ledger.register)
 	record := st.m.ledger.current()
-	return len(st.m.cfg.Force) == 0 && !clustered && len(record.Forced)+len(record.Obeyed) > 0
+	return len(st.m.cfg.Force) == 0 && !clustered && !st.decided && len(record.Forced)+len(record.Obeyed) > 0
 }
 
-// recordForce stores the Force of this start in next.
+// recordForce stores the Force of this start in next. A decision leaves the history of the flag alone,
+// and lowers the default quorums instead.
 func (st *startup) recordForce(next *Membership, force []string) {
+	if st.decided {
+		next.Interim = next.Interim || len(force) > 0
+		return
+	}
 	if former := next.Forced; len(former) > 0 && !slices.Equal(former, force) && !hasForce(next.Obeyed, former) {
 		next.Obeyed = append(next.Obeyed, former)
 	}
@@ -101,7 +106,7 @@ func hasForce(all [][]string, force []string) bool {
 func (st *startup) appliesForce() bool {
 	force := st.force()
 	return len(force) > 0 && !st.forceWasApplied(force) &&
-		(st.m.ledger.current().Last != nil || !slices.ContainsFunc(force, func(name string) bool { return !slices.Contains(st.m.ledger.current().InSync, name) }))
+		(st.decided || st.m.ledger.current().Last != nil || !slices.ContainsFunc(force, func(name string) bool { return !slices.Contains(st.m.ledger.current().InSync, name) }))
 }
 
 // byRecord performs a normal start, based on the membership record.

@@ -257,6 +257,10 @@ func (w Warning) log(l *slog.Logger, cleared bool) {
 func (m *Mirror) SetWarning(w Warning) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.setWarningLocked(w)
+}
+
+func (m *Mirror) setWarningLocked(w Warning) {
 	if m.storeWarningLocked(w) {
 		m.publishWarningLocked(m.warnings[len(m.warnings)-1], false)
 	}

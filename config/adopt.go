@@ -142,6 +142,7 @@ func (m *Mirror) moveRecord(ctx context.Context, record raidstorage.Membership, 
 		return err
 	}
 	record.Reason = fmt.Sprintf("%s, at epoch %d", movedReason, record.Epoch)
+	record.Interim = true // the backends of the other hosts are empty (rule O11)
 	record.Epoch, record.Time = epoch, time.Now().UTC()
 	return to.CompareAndSet(ctx, record)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -99,6 +100,9 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 	m, err := monitor.New(monitor.Config{Mirror: mirror, Name: name, LeastFree: k.LeastFree, Program: k.OnEvent, Logger: logger.With("storage", name)})
 	if err != nil {
 		return err
+	}
+	if n := countFull(k.Members); k.WriteQuorum == 1 && limits.DefaultWriteQuorum(n) > 1 && len(mirror.Status().Membership.InSync) >= n {
+		logger.Warn("write-quorum 1 is below the default, although all backends are in sync", "storage", name, "hint", limits.LowQuorumHint)
 	}
 	o.Mirrors[name], o.Monitors[name] = mirror, m
 	o.closers = append(o.closers, m)

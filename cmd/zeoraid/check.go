@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func (e env) check(_ context.Context, args []string) int {
@@ -54,6 +57,7 @@ func (e env) check(_ context.Context, args []string) int {
 		printPorts(e.stdout, portsOf(r.Config))
 		printFaults(e.stdout, "error", r.Errors)
 		printFaults(e.stdout, "warning", r.Warnings)
+		printLowQuorums(e.stdout, r.Config)
 		verdict := "valid"
 		if len(r.Errors) > 0 {
 			verdict = "invalid"
@@ -61,6 +65,22 @@ func (e env) check(_ context.Context, args []string) int {
 		printLine(e.stdout, "%s is %s: %s, %s", path, verdict, present.Count(len(r.Errors), "error", "errors"), present.Count(len(r.Warnings), "warning", "warnings"))
 	}
 	return status
+}
+
+// printLowQuorums points out a write-quorum 1 that may be left over from a restore. It may also be intended,
+// so it is not a warning, which would fail -strict. cfg may be nil.
+func printLowQuorums(w io.Writer, cfg *config.Config) {
+	if cfg == nil {
+		return
+	}
+	for _, s := range cfg.Storages {
+		if m, ok := s.Kind.(*config.Mirror); ok && m.WriteQuorum == 1 {
+			full := slices.DeleteFunc(slices.Clone(m.Members), func(b config.Storage) bool { return b.Role != storage.RoleFull })
+			if n := limits.DefaultWriteQuorum(len(full)); n > 1 {
+				printLine(w, "%v: note: write-quorum 1 is below the default of %d; %s", s.Pos, n, limits.LowQuorumHint)
+			}
+		}
+	}
 }
 
 // checkConfig adds the conditions of serve itself to [config.Check].

@@ -22,3 +22,6 @@ func DefaultWriteQuorum(full int) int {
 	}
 	return full/2 + 1
 }
+
+// LowQuorumHint is the advice for a write quorum of 1 where the default is higher.
+const LowQuorumHint = "unless that is intended, remove write-quorum when all backends are in sync, and reload"

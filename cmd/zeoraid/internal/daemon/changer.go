@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -99,10 +100,10 @@ func (c *changer) reload(ctx context.Context, have, file *config.Config, dryRun 
 func (c *changer) changeAll(ctx context.Context, have, file *config.Config, dryRun bool) (lines []string, err error) {
 	mirrors := have.ChangedMirrors(file)
 	if len(mirrors) == 0 {
-		return c.step(ctx, file, dryRun)
+		return c.step(ctx, "", file, dryRun)
 	}
 	for i := range mirrors {
-		more, err := c.step(ctx, have.Postponing(file, slices.Concat(mirrors[:i], mirrors[i+1:])), true)
+		more, err := c.step(ctx, mirrors[i], have.Postponing(file, slices.Concat(mirrors[:i], mirrors[i+1:])), true)
 		lines = append(lines, slices.DeleteFunc(more, func(line string) bool { return slices.Contains(lines, line) })...)
 		if err != nil {
 			return lines, err
@@ -114,17 +115,17 @@ func (c *changer) changeAll(ctx context.Context, have, file *config.Config, dryR
 		}
 	}
 	for i := 0; i < len(mirrors) && !dryRun && err == nil; i++ {
-		if _, err = c.step(ctx, have.Postponing(file, mirrors[i+1:]), false); err != nil && i > 0 {
+		if _, err = c.step(ctx, mirrors[i], have.Postponing(file, mirrors[i+1:]), false); err != nil && i > 0 {
 			err = fmt.Errorf("changed mirror %s, but not %s; repeat the reload: %w", strings.Join(mirrors[:i], ", "), mirrors[i], err)
 		}
 	}
 	return lines, err
 }
 
-// step applies file, which differs from the configuration in effect in at most one mirror.
-func (c *changer) step(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
+// step applies file, which differs from the configuration in effect in no mirror but the named one.
+func (c *changer) step(ctx context.Context, mirror string, file *config.Config, dryRun bool) ([]string, error) {
 	have := c.cfg.Load()
-	next, err := have.Propose(file, c.inSync)
+	next, err := have.Propose(file, c.inSync(mirror))
 	if err != nil {
 		return nil, err
 	}
@@ -176,18 +177,26 @@ func (c *changer) checkHosts(have, file *config.Config, allowOlder bool) error {
 	return nil
 }
 
-func (c *changer) inSync(mirror string) int {
-	if m := c.opened.Mirrors[mirror]; m != nil {
-		return len(m.Status().Membership.InSync)
+// inSync returns the argument of [config.Config.Propose] with which only the named mirror's quorum can rise.
+func (c *changer) inSync(mirror string) func(string) int {
+	return func(name string) int {
+		m := c.opened.Mirrors[name]
+		if m == nil || name != mirror {
+			return 0
+		}
+		record := m.Status().Membership
+		if record.Interim { // an agreed interim quorum would override the mirror's own (rule O11)
+			return math.MaxInt
+		}
+		return len(record.InSync)
 	}
-	return 0
 }
 
 // change puts next into effect, together with the other settings of file.
 func (c *changer) change(ctx context.Context, have, file *config.Config, next *cluster.Agreed, dryRun bool) (d config.Difference, err error) {
 	current := have.Cluster.Agreed
 	if !current.InForce() {
-		if current, err = have.Propose(have, c.inSync); err != nil {
+		if current, err = have.Propose(have, c.inSync("")); err != nil {
 			return d, err
 		}
 		next = current.Next(next.Config, next.Data)
@@ -235,12 +244,7 @@ func (c *changer) settle(ctx context.Context) {
 			return
 		}
 		for mirror := range c.opened.Mirrors { // one at a time, like any change
-			next, err := have.Propose(have, func(name string) int {
-				if name != mirror {
-					return 0
-				}
-				return c.inSync(name)
-			})
+			next, err := have.Propose(have, c.inSync(mirror))
 			if err != nil || next.Config == have.Digest() {
 				continue
 			}
