@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -46,6 +47,9 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	if err := opts.validate(path); err != nil {
 		return nil, err
 	}
+	if err := checkNotInstalling(path); err != nil {
+		return nil, err
+	}
 	// Check before locking, so that a mistyped path leaves no lock file.
 	_, err := os.Stat(path)
 	if isMissing(err) && exists(path+oldSuffix) && exists(path+packSuffix) {
@@ -66,7 +70,9 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 			return nil, err
 		}
 	}
-	err = s.openFile(ctx, opts, wrap)
+	if err = checkNotInstalling(path); err == nil { // again, with the lock
+		err = s.openFile(ctx, opts, wrap)
+	}
 	if err == nil && !opts.ReadOnly {
 		err = s.removePackLeftovers()
 	}
@@ -105,6 +111,14 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		errs = append(errs, unlockFile(s.lock))
 	}
 	return nil, errors.Join(errs...)
+}
+
+// checkNotInstalling returns an error while a restore is replacing the file at path and its blobs.
+func checkNotInstalling(path string) error {
+	if journal := path + savedlog.InstallingSuffix; exists(journal) {
+		return fmt.Errorf("open %s: a restore has not finished replacing it, as %s shows; zeoraid serve completes that when it starts", path, journal)
+	}
+	return nil
 }
 
 // newStorage returns a storage that has no file yet.

@@ -2,12 +2,16 @@ package filestorage
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
+	"io"
 	"math"
 	"os"
 
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -16,6 +20,8 @@ import (
 // number, which can be opened, iterated and restored from. Saved records that reuse data of
 // retained transactions receive their own copy of the data. The blobs of the removed
 // transactions are moved to a blob directory next to that file, such as Data.fs.tr0.blobs.
+// Data.fs.tr0.note identifies the last retained transaction, so that zeoraid can restore the
+// whole history.
 func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
 	if err := s.enter(); err != nil {
 		return err
@@ -50,7 +56,11 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	if err != nil {
 		return err
 	}
-	kept, blobs, err := s.backUpTransactions(ctx, tid+1)
+	note, err := s.noteBefore(r, pos)
+	if err != nil {
+		return err
+	}
+	kept, blobs, err := s.backUpTransactions(ctx, tid+1, note)
 	if err != nil {
 		return err
 	}
@@ -165,30 +175,70 @@ func (s *Storage) removeIndex() error {
 
 }
 
-// backupBlobsSuffix is the suffix of the blob directory for truncated transactions.
-const backupBlobsSuffix = ".blobs"
+// noteBefore describes the log that precedes pos (rule O8). Damage there must not prevent a truncation,
+// so it only leaves the note less precise.
+func (s *Storage) noteBefore(r *logReader, pos int64) (note savedlog.Note, _ error) {
+	for pos > magicLen && note.After == 0 {
+		h, err := r.before(pos)
+		if err != nil {
+			return note, err
+		}
+		if pos = h.pos; h.status != statusUndone {
+			note.After = h.tid
+		}
+	}
+	if note.After == 0 {
+		return note, nil
+	}
+	if digest, ok, err := compare.DigestAt(r.ctx, s, note.After); ok && err == nil {
+		note.Digest = hex.EncodeToString(digest[:])
+	}
+	note.Horizon, _ = compare.PackHorizon(r.ctx, s)
+	return note, r.ctx.Err()
+}
+
+// saveLog durably creates the next saved log of the data file at path. fill writes it and its blobs.
+func saveLog(path string, note savedlog.Note, fill func(*os.File) error) (string, error) {
+	name := path + savedlog.NextSuffix(path)
+	f, err := osfile.CreateLike(name, os.O_RDWR|os.O_EXCL, path)
+	if err != nil {
+		return "", err
+	}
+	if err = savedlog.WriteNote(name, savedlog.Note{Unfinished: true}); err == nil {
+		err = fill(f)
+	}
+	if err == nil {
+		note.Size, err = f.Seek(0, io.SeekEnd)
+	}
+	if err = keepOrRemove(f, err); err == nil {
+		err = savedlog.WriteNote(name, note)
+	}
+	if err != nil {
+		return "", errors.Join(err, os.RemoveAll(name), os.RemoveAll(name+savedlog.BlobsSuffix), os.RemoveAll(name+savedlog.NoteSuffix))
+	}
+	return name, nil
+}
 
 // backUpTransactions durably copies the transactions starting at from, with their blobs, to a new
 // FileStorage. It returns the path of that storage and the blobs.
-func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID) (string, []blobName, error) {
-	f, err := createNumbered(s.path, "tr")
+func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note savedlog.Note) (string, []blobName, error) {
+	var blobs []blobName
+	name, err := saveLog(s.path, note, func(f *os.File) error {
+		out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock})
+		out.attach(diskFile{f})
+		err := out.initEmpty(0)
+		if err == nil {
+			blobs, err = s.copyTo(ctx, out, from)
+		}
+		if err == nil && len(blobs) > 0 {
+			err = s.blobs.backUpBlobs(ctx, f.Name()+savedlog.BlobsSuffix, blobs)
+		}
+		return err
+	})
 	if err != nil {
 		return "", nil, s.ioError("back up the truncated transactions", err)
 	}
-	out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock})
-	out.attach(diskFile{f})
-	err = out.initEmpty(0)
-	var blobs []blobName
-	if err == nil {
-		blobs, err = s.copyTo(ctx, out, from)
-	}
-	if err == nil && len(blobs) > 0 {
-		err = s.blobs.backUpBlobs(ctx, f.Name()+backupBlobsSuffix, blobs)
-	}
-	if err := keepOrRemove(f, err); err != nil {
-		return "", nil, s.ioError("back up the truncated transactions", err)
-	}
-	return f.Name(), blobs, nil
+	return name, blobs, nil
 }
 
 // copyTo restores the transactions starting at from into out, and returns their blobs.

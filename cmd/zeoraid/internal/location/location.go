@@ -30,6 +30,9 @@ const (
 	File Kind = iota
 	Server
 	Archive
+	// Saved is the whole history that a file such as Data.fs.tr0 has ended. It is read-only, and its BlobDir
+	// is that of Data.fs. [Parse] never returns it.
+	Saved
 )
 
 // Options holds the flags that qualify a location. Each applies to one kind, and the others ignore
@@ -171,6 +174,11 @@ func (l Location) Open(ctx context.Context, write bool) (storage.Storage, error)
 			return nil, err
 		}
 		return s, nil
+	case Saved:
+		if write {
+			return nil, &storage.ReadOnlyError{Storage: l.Target}
+		}
+		return l.openSaved(ctx)
 	case Server:
 		return l.connect(ctx, write)
 	}

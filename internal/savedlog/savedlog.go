@@ -1,0 +1,121 @@
+// Package savedlog names and describes the logs that are set aside beside a Data.fs (rule O8):
+//
+//	Data.fs.trN        a FileStorage with the end of a history, or with all of it
+//	Data.fs.trN.blobs  its blob directory, if it has blobs
+//	Data.fs.trN.note   its [Note]; older versions wrote none
+package savedlog
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// The suffixes of the files that accompany a saved log.
+const (
+	BlobsSuffix = ".blobs"
+	NoteSuffix  = ".note"
+)
+
+// InstallingSuffix names the journal that lies beside a Data.fs while a restore replaces it. The file
+// and its blobs may not belong together then, so it is neither opened nor created.
+const InstallingSuffix = ".installing"
+
+const infix = ".tr"
+
+// Note describes a saved log. The zero value describes a whole history.
+type Note struct {
+	// After is the transaction that preceded the file's first one, or 0 if there was none.
+	After  storage.TID `json:"after,omitempty"`
+	Digest string      `json:"digest,omitempty"` // of After, in hexadecimal; empty if it was unreadable
+	// Horizon is the last packed transaction of the history.
+	Horizon storage.TID `json:"horizon,omitempty"`
+	// Size ties the note to its file, whose name an older version may use again.
+	Size       int64 `json:"size,omitempty"`
+	Unfinished bool  `json:"unfinished,omitempty"`
+}
+
+// WriteNote durably replaces the note of the saved log at path.
+func WriteNote(path string, n Note) error {
+	text, err := json.Marshal(n)
+	if err != nil {
+		return err
+	}
+	f, err := osfile.CreateLike(path+NoteSuffix+".new", os.O_WRONLY|os.O_TRUNC, path)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(append(text, '\n'))
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
+	}
+	return errors.Join(os.Rename(f.Name(), path+NoteSuffix), osfile.SyncParent(path))
+}
+
+// ReadNote returns the note of the saved log at path.
+func ReadNote(path string) (n Note, _ error) {
+	text, err := os.ReadFile(path + NoteSuffix)
+	if err != nil {
+		return n, err
+	}
+	if err := json.Unmarshal(text, &n); err != nil {
+		return n, fmt.Errorf("read %s: %w", path+NoteSuffix, err)
+	}
+	return n, nil
+}
+
+// Live returns the Data.fs that a saved log belongs to. ok is false if path is not named like one.
+func Live(path string) (dataFS string, ok bool) {
+	i := strings.LastIndex(path, infix)
+	if i <= 0 {
+		return "", false
+	}
+	_, err := strconv.ParseUint(path[i+len(infix):], 10, 30)
+	return path[:i], err == nil
+}
+
+// List returns the saved logs of dataFS, oldest first, without unfinished ones.
+func List(dataFS string) (paths []string) {
+	for _, n := range numbers(dataFS) {
+		path := dataFS + infix + strconv.Itoa(n)
+		note, _ := ReadNote(path) // opening the log reports the error
+		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && !note.Unfinished {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}
+
+// NextSuffix returns the suffix of the next saved log, which is unused for all of paths. It fills no
+// gaps, so that the numbers show the order.
+func NextSuffix(paths ...string) string {
+	next := 0
+	for _, path := range paths {
+		for _, n := range numbers(path) {
+			next = max(next, n+1)
+		}
+	}
+	return infix + strconv.Itoa(next)
+}
+
+// numbers returns the numbers of which any file exists, in ascending order.
+func numbers(dataFS string) (all []int) {
+	entries, _ := os.ReadDir(filepath.Dir(dataFS))
+	for _, e := range entries {
+		rest, ok := strings.CutPrefix(e.Name(), filepath.Base(dataFS)+infix)
+		rest, _, _ = strings.Cut(rest, ".")
+		if n, err := strconv.ParseUint(rest, 10, 30); ok && err == nil {
+			all = append(all, int(n))
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
