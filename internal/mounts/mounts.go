@@ -42,7 +42,13 @@ func IsPoint(dir string) bool {
 	dir = Resolve(dir)
 	here, hereErr := os.Stat(dir)
 	above, aboveErr := os.Stat(filepath.Dir(dir))
-	return hereErr == nil && aboveErr == nil && !osfile.SameDevice(here, above) || slices.Contains(column("/proc/self/mountinfo", 4), dir) // a bind mount keeps the device
+	return hereErr == nil && aboveErr == nil && !osfile.SameDevice(here, above) || IsListed(dir) // a bind mount keeps the device
+}
+
+// IsListed reports whether Linux lists path as a mount point. Unlike [IsPoint], it suits a file, whose
+// device may differ from that of its directory on an overlay file system.
+func IsListed(path string) bool {
+	return slices.Contains(column("/proc/self/mountinfo", 4), Resolve(path))
 }
 
 // column returns a column of paths from a table of mounts.

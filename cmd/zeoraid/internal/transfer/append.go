@@ -135,6 +135,10 @@ func (c *copier) guardBlobs(txn *storage.Transaction, done *int64) *storage.Tran
 			case !pickleref.IsBlob(rec.Data):
 			case c.Source.Kind == location.Archive: // it was already lost when it was archived
 				c.reportMissing(rec)
+			case c.Source.Kind == location.Saved && c.AllowMissingBlobs: // a part has lost its blob directory
+				c.reportMissing(rec)
+			case c.Source.Kind == location.Saved:
+				err = &logcopy.MissingBlobError{OID: rec.OID, TID: rec.TID}
 			default:
 				err = c.errSourceWithoutBlobs(rec)
 			}

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
@@ -22,8 +23,18 @@ import (
 
 const (
 	newDestHint = "copy to a new file or an empty storage instead"
-	restartHint = "it is left from an interrupted copy: remove it and its blobs to start again"
+	restartHint = "it is left from an interrupted copy: remove it and its blobs" + startAgain
+	startAgain  = " to start again" // ends the hint of every refusal to resume
 )
+
+// MustRestart reports whether job has failed with err because its partial file cannot be continued.
+func MustRestart(job Job, err error) bool {
+	if damage, ok := errors.AsType[*storage.CorruptError](err); ok {
+		return damage.Storage == newFile{path: job.Dest.Target}.partial()
+	}
+	refusal, ok := errors.AsType[*location.Refusal](err)
+	return errors.Is(err, ErrDiffers) || ok && strings.HasSuffix(refusal.Hint, startAgain)
+}
 
 func describe(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
 

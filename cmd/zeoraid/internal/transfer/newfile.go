@@ -66,7 +66,7 @@ func (f newFile) check() error {
 		case string(noted) == f.blobDir:
 			return nil
 		default:
-			return location.Refuse("use the same directory to resume, or remove "+f.partial()+" to start again",
+			return location.Refuse("use the same directory to resume, or remove "+f.partial()+startAgain,
 				"the interrupted copy %s has its blobs in %s", f.partial(), noted)
 		}
 	}

@@ -44,7 +44,7 @@ func (c *copier) openReusable() error {
 		return location.Refuse("specify the blob directory of an earlier copy, or omit -reuse-blobs", "read the blobs to reuse: %w", err)
 	}
 	for _, path := range []string{c.Dest.BlobDir, c.Dest.Target} {
-		if isWithin(path, dir) || isWithin(dir, path) {
+		if isWithin(path, dir) && !c.Staging || isWithin(dir, path) {
 			return location.Refuse("the reused directory is never changed: write the copy beside it", "%s overlaps %s, whose blobs are to be reused", path, dir)
 		}
 	}
@@ -53,7 +53,7 @@ func (c *copier) openReusable() error {
 		return nil
 	}
 	var err error
-	if c.origins, err = readOrigins(dir); err != nil {
+	if c.origins, err = readOrigins(dir); err != nil && !c.Staging {
 		c.Warn(fmt.Sprintf("only blobs that an earlier copy has received from %v can be reused: %v", c.Source, err))
 	}
 	return nil
@@ -86,7 +86,7 @@ func (c *copier) reuse(meta storage.Meta, rec storage.Record) func(context.Conte
 	}
 	return func(ctx context.Context) (io.ReadCloser, error) {
 		var existing *blobdir.Existing
-		if c.Source.Kind == location.File {
+		if c.Source.Kind != location.Server {
 			blob, err := rec.OpenBlob(ctx)
 			if err != nil {
 				return nil, err
@@ -173,3 +173,6 @@ func (c *copier) noteBlobs(meta storage.Meta, d *digester) error {
 	_, err = f.Write(lines)
 	return errors.Join(err, f.Close())
 }
+
+// DescribesBlobs reports whether name is a file in a blob directory with which a copy describes its blobs.
+func DescribesBlobs(name string) bool { return name == originsFile || name == noBlobsMarker }

@@ -44,6 +44,8 @@ type Job struct {
 	// ReuseBlobs is a blob directory whose files are used instead of the source's where they are shown
 	// to be the same. It is only read.
 	ReuseBlobs string
+	// Staging means that the copy will replace the database of ReuseBlobs, and may lie within that directory.
+	Staging bool
 
 	Progress    func(Result)
 	CaughtUp    func(Result) // with Follow: called after the first round, and after an outage

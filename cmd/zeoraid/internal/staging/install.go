@@ -1,0 +1,243 @@
+package staging
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mounts"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/internal/savedlog"
+)
+
+const (
+	emptyFileBytes = 4
+	indexSuffix    = ".index"
+)
+
+// journal is the state of an installation. Each phase can be repeated until the next one is recorded.
+type journal struct {
+	Staged manifest
+	Suffix string // of the saved log
+	Phase  int    // the number of completed phases
+}
+
+type installer struct {
+	Backend
+	journal
+	rename func(from, to string) error // os.Rename; tests replace it
+	step   func()                      // called between changes, where tests crash
+}
+
+// Install sets the backend's file and blobs aside as the next Data.fs.trN, and puts the staged data in
+// their place. It returns the saved file, or "" if the backend was missing or empty. The backend must be
+// closed. After a crash or an error, it does not open until Install has been repeated. Without complete
+// staged data, Install does nothing.
+func (b Backend) Install(ctx context.Context) (saved string, err error) {
+	return (&installer{Backend: b, rename: os.Rename, step: func() {}}).run(ctx)
+}
+
+func (in *installer) run(ctx context.Context) (saved string, err error) {
+	if last, err := in.Backend.Staged(ctx); last == 0 || err != nil {
+		return "", err
+	}
+	for _, take := range []func() (func(), error){in.lockStaged, in.lockBackend} {
+		unlock, err := take()
+		if err != nil {
+			return "", err
+		}
+		defer unlock()
+	}
+	resumed, err := readJSON(in.journalPath(), &in.journal)
+	if err == nil && !resumed {
+		in.Suffix = savedlog.NextSuffix(in.Path, in.real(), in.hiddenBlobs())
+		in.journal.Staged, err = in.complete()
+		err = cmp.Or(err, ctx.Err(), in.checkMovable())
+	}
+	if err != nil || in.journal.Staged.Result.Last == 0 {
+		return "", err
+	}
+	phases := []func() error{in.saveFile, in.saveBlobs, in.installBlobs, in.installFile, in.cleanUp}
+	for ; in.Phase < len(phases); in.Phase++ {
+		if err = writeJSON(in.journalPath(), in.journal); err == nil {
+			in.step()
+			err = phases[in.Phase]()
+		}
+		if err != nil {
+			return "", fmt.Errorf("install the restored data as %s: %w", in.Path, err)
+		}
+		in.step()
+	}
+	if exists(in.saved()) {
+		saved = in.saved()
+	}
+	return saved, remove(in.journalPath())
+}
+
+// lockBackend takes the backend's lock. A server whose lock file was removed still locks the data file.
+func (b Backend) lockBackend() (unlock func(), _ error) {
+	if exists(b.real()) {
+		if unlock, err := lock(b.real(), b.Path); err == nil {
+			unlock()
+		} else if errors.Is(err, syscall.EWOULDBLOCK) {
+			return nil, err
+		}
+	}
+	return lock(b.Path+".lock", b.Path)
+}
+
+func (in *installer) saved() string { return in.Path + in.Suffix }
+
+// hiddenBlobs is the prefix of the directories for saved blobs that cannot leave their file system.
+func (b Backend) hiddenBlobs() string { return filepath.Join(b.BlobDir, ".raidstorage-saved") }
+
+func (in *installer) saveFile() error {
+	real, saved := in.real(), in.real()+in.Suffix
+	switch info, err := os.Stat(real); {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil:
+		return err
+	case info.Size() > emptyFileBytes:
+		if err := os.Chmod(in.file(), info.Mode().Perm()|0o600); err != nil && !osfile.IsDenied(err) {
+			return err
+		}
+		if err := cmp.Or(osfile.ChownLike(in.file(), info), in.move(real, saved)); err != nil {
+			return err
+		}
+	}
+	// These files describe the old log, and must not be applied to the new one.
+	for _, suffix := range []string{indexSuffix, ".mending", ".copying", ".unswept"} {
+		for _, path := range []string{in.Path, real} {
+			if exists(saved) {
+				if err := in.move(path+suffix, path+in.Suffix+suffix); err != nil {
+					return err
+				}
+			} else if err := remove(path + suffix); err != nil {
+				return err
+			}
+		}
+	}
+	if err := remove(in.Path + placement.MarkerSuffix); err != nil || !exists(saved) {
+		return err
+	}
+	if err := symlink(saved, in.saved()); err != nil {
+		return err
+	}
+	in.step()
+	return savedlog.WriteNote(in.saved(), savedlog.Note{Size: sizeOf(saved)})
+}
+
+// saveBlobs also keeps the blobs of a missing file, because they may be the last copy.
+func (in *installer) saveBlobs() error {
+	names, err := blobEntries(in.BlobDir)
+	if err != nil || in.BlobDir == "" {
+		return err
+	}
+	if _, err := os.Stat(in.blobs()); err != nil { // the disk may not be mounted after a crash
+		return err
+	}
+	hidden, saved := in.hiddenBlobs()+in.Suffix, in.saved()+savedlog.BlobsSuffix
+	if exists(saved) || !exists(hidden) && !exists(in.saved()) && (len(names) == 0 || slices.Equal(names, []string{blobdir.Marker})) {
+		return nil
+	}
+	if err := in.makeBlobDir(hidden); err != nil {
+		return err
+	}
+	in.step()
+	if err := in.moveBlobs(in.BlobDir, hidden); err != nil {
+		return err
+	}
+	if err := in.move(hidden, saved); !errors.Is(err, syscall.EXDEV) {
+		return err
+	}
+	return symlink(hidden, saved)
+}
+
+func (in *installer) installBlobs() error { return in.moveBlobs(in.blobs(), in.BlobDir) }
+
+func (in *installer) installFile() error {
+	if !exists(in.file()) && sizeOf(in.real()) != in.journal.Staged.Size {
+		return fmt.Errorf("%s is missing", in.file())
+	}
+	err := in.move(in.file()+indexSuffix, in.Path+indexSuffix)
+	if errors.Is(err, syscall.EXDEV) { // the index lies beside the symbolic link
+		if err = copyFile(in.file()+indexSuffix, in.Path+indexSuffix); err != nil {
+			err = remove(in.Path + indexSuffix) // the next open is only slower
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return in.move(in.file(), in.real())
+}
+
+func (in *installer) cleanUp() error { return errors.Join(remove(in.blobs()), remove(in.dir())) }
+
+// move renames from durably, if it still exists. It overwrites no data, which a program that ignores the
+// journal may have written since a crash.
+func (in *installer) move(from, to string) error {
+	if _, err := os.Lstat(from); err == nil {
+		if sizeOf(to) > emptyFileBytes && !strings.HasSuffix(to, indexSuffix) {
+			return fmt.Errorf("another program has created %s during the restore: move it away", in.real())
+		}
+		if err := in.rename(from, to); err != nil {
+			return err
+		}
+		in.step()
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return errors.Join(osfile.SyncParent(to), osfile.SyncParent(from))
+}
+
+// moveBlobs durably moves the contents of one blob directory to another.
+func (in *installer) moveBlobs(from, to string) error {
+	names, err := blobEntries(from)
+	if err != nil || from == "" {
+		return err
+	}
+	for _, name := range names {
+		if err := in.rename(filepath.Join(from, name), filepath.Join(to, name)); err != nil {
+			return err
+		}
+		in.step()
+	}
+	return errors.Join(osfile.SyncParent(filepath.Join(to, blobdir.Marker)), osfile.SyncParent(filepath.Join(from, blobdir.Marker)))
+}
+
+// blobEntries lists the blobs in dir and the markers that describe them. The directory's id is not among
+// them: it stays, because the membership record knows the location by it (rule S12).
+func blobEntries(dir string) (names []string, _ error) {
+	if dir == "" {
+		return nil, nil
+	}
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if name := e.Name(); strings.HasPrefix(name, "0x") || name == blobdir.Marker || transfer.DescribesBlobs(name) {
+			names = append(names, name)
+		}
+	}
+	return names, err
+}
+
+// checkMovable refuses a backend of which a part is a mount point, which cannot be renamed.
+func (b Backend) checkMovable() error {
+	for _, path := range []string{b.real(), filepath.Join(cmp.Or(b.BlobDir, b.dir()), "0x00")} {
+		info, err := os.Lstat(path)
+		if err == nil && info.Mode()&fs.ModeSymlink == 0 && mounts.IsListed(path) {
+			return location.Refuse("mount the directory that contains it instead", "%s cannot be replaced: it is a mount point", path)
+		}
+	}
+	return nil
+}

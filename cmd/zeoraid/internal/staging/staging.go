@@ -1,0 +1,275 @@
+// Package staging prepares a database beside a file backend, and later puts it in the backend's place.
+//
+// Staged data lies where a rename can install it, and where a server ignores it:
+//
+//	Data.fs.staged/             the log; beside the link's target if Data.fs is a symbolic link
+//	BLOBS/.raidstorage-staged/  its blobs; the blob directory may be a mount point
+//	Data.fs.installing          the journal of an unfinished installation
+package staging
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/blobdir"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/mounts"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/internal/savedlog"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Backend is a file backend. BlobDir may be empty.
+type Backend struct {
+	Path, BlobDir string
+	UseUmask      bool
+}
+
+// manifest describes complete staged data.
+type manifest struct {
+	Result transfer.Result
+	Digest compare.Digest // of the last transaction
+	Size   int64
+	// Lacks identifies the job, if it may have omitted blobs that another one would copy.
+	Lacks string
+}
+
+// real returns the path of the data file itself, which need not exist.
+func (b Backend) real() string {
+	const maxLinks = 40
+	path := b.Path
+	for range maxLinks {
+		target, err := os.Readlink(path)
+		if err != nil {
+			break
+		}
+		if !filepath.IsAbs(target) {
+			target = filepath.Join(mounts.Resolve(filepath.Dir(path)), target)
+		}
+		path = target
+	}
+	return path
+}
+
+func (b Backend) dir() string          { return b.real() + ".staged" }
+func (b Backend) file() string         { return filepath.Join(b.dir(), "log", "Data.fs") }
+func (b Backend) manifestPath() string { return filepath.Join(b.dir(), "complete") }
+func (b Backend) journalPath() string  { return b.Path + savedlog.InstallingSuffix }
+
+func (b Backend) blobs() string {
+	if b.BlobDir == "" {
+		return ""
+	}
+	return filepath.Join(b.BlobDir, ".raidstorage-staged")
+}
+
+// Stage copies job.Source up to the transaction job.At beside the backend, which may be in use, missing
+// or damaged. It resumes or reuses staged data of the same history, and replaces any other. It refuses
+// to fill a disk. The callbacks of job may be nil.
+func (b Backend) Stage(ctx context.Context, job transfer.Job) (transfer.Result, error) {
+	return b.stage(ctx, job, osfile.DiskSpace)
+}
+
+func (b Backend) stage(ctx context.Context, job transfer.Job, space diskSpace) (none transfer.Result, _ error) {
+	if err := b.makeDirs(); err != nil {
+		return none, err
+	}
+	unlock, err := b.lockStaged()
+	if err != nil {
+		return none, err
+	}
+	defer unlock()
+	job = b.direct(job)
+	source, err := job.Source.Read(ctx, archive.Target{At: job.At.Last(), AllowMissingBlobs: job.AllowMissingBlobs})
+	if err != nil {
+		return none, err
+	}
+	defer source.Close()
+	digest, found, err := compare.DigestAt(ctx, source, job.At.Last())
+	if err != nil || !found || job.At.Last() == 0 {
+		return none, cmp.Or(err, location.Refuse("", "%v has no transaction %v", job.Source, job.At.Last()))
+	}
+	lacks := fmt.Sprint(job.Source, job.Source.BlobDir, job.NoBlobs, job.AllowMissingBlobs)
+	switch m, err := b.complete(); {
+	case err != nil:
+		return none, err
+	case m.Digest == digest && (m.Lacks == "" || m.Lacks == lacks):
+		return m.Result, nil
+	case b.Installing():
+		return none, b.errInstalling()
+	}
+	resume := exists(b.file()+placement.PartialSuffix) && !exists(b.file()) && (b.BlobDir == "" || exists(b.blobs()))
+	result, err := b.copy(ctx, job, source, space, resume)
+	if resume && transfer.MustRestart(job, err) {
+		result, err = b.copy(ctx, job, source, space, false)
+	}
+	if err != nil {
+		return result, err
+	}
+	m := manifest{Result: result, Digest: digest, Size: sizeOf(b.file())}
+	if job.NoBlobs || result.MissingBlobs > 0 || result.BlobsUnknown {
+		m.Lacks = lacks
+	}
+	if result.Last != job.At.Last() {
+		return result, location.Refuse("repeat the command", "%v lost transaction %v during the copy", job.Source, job.At.Last())
+	}
+	return result, writeJSON(b.manifestPath(), m)
+}
+
+// direct returns job with the staging area as its destination.
+func (b Backend) direct(job transfer.Job) transfer.Job {
+	job.Dest = location.Location{Kind: location.File, Target: b.file(), Options: location.Options{BlobDir: b.blobs()}}
+	job.NewFile, job.Follow, job.UseUmask, job.Staging = true, false, b.UseUmask, true
+	if unused, err := blobdir.IsNew(b.BlobDir); b.BlobDir != "" && err == nil && !unused && !job.NoBlobs {
+		job.ReuseBlobs = cmp.Or(job.ReuseBlobs, b.BlobDir)
+	}
+	job.Source.TempDir = cmp.Or(job.Source.TempDir, b.dir())
+	if job.Progress == nil {
+		job.Progress = func(transfer.Result) {}
+	}
+	if job.MissingBlob == nil {
+		job.MissingBlob = func(storage.OID, storage.TID) {}
+	}
+	if job.Warn == nil {
+		job.Warn = func(string) {}
+	}
+	return job
+}
+
+// makeDirs creates the missing directories of the backend. A blob directory with only hidden files
+// still counts as missing for a server.
+func (b Backend) makeDirs() error {
+	dirs, mode := []string{filepath.Dir(b.real())}, fs.FileMode(0o700)
+	if b.BlobDir != "" {
+		dirs = append(dirs, b.BlobDir)
+	}
+	if b.UseUmask {
+		mode = 0o777
+	}
+	if point := mounts.Missing(mounts.Configured(), dirs); point != "" && !(exists(b.real()) && exists(dirs[len(dirs)-1])) {
+		return location.Refuse("mount it, or remove it from that file", "nothing is mounted at %s, which /etc/fstab lists", point)
+	}
+	for _, dir := range append(dirs, b.dir()) {
+		if err := makeDir(dir, mode); err != nil {
+			return err
+		}
+	}
+	return b.checkMovable()
+}
+
+// reset leaves an empty staging area, whose blobs get the backend's permissions and layout. Clients
+// that share the blob directory depend on both.
+func (b Backend) reset() error {
+	if err := b.clear(); err != nil {
+		return err
+	}
+	if err := makeDir(filepath.Dir(b.file()), 0o700); err != nil || b.BlobDir == "" {
+		return err
+	}
+	if err := b.makeBlobDir(b.blobs()); err != nil {
+		return err
+	}
+	if layout, marked, _ := blobdir.LayoutOf(b.BlobDir); marked && layout == blobdir.Lawn {
+		return copyFile(filepath.Join(b.BlobDir, blobdir.Marker), filepath.Join(b.blobs(), blobdir.Marker))
+	}
+	return nil
+}
+
+// clear removes the staged data, in an order that never lets a remainder pass for more than it is.
+func (b Backend) clear() error {
+	for _, path := range []string{b.manifestPath(), b.file() + placement.PartialSuffix, filepath.Dir(b.file()), b.blobs()} {
+		if err := remove(path); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Staged returns the last transaction of complete staged data, also while its installation is
+// unfinished. It returns 0 if there is none.
+func (b Backend) Staged(context.Context) (storage.TID, error) {
+	m, err := b.complete()
+	return m.Result.Last, err
+}
+
+// Installing reports whether an installation is unfinished. The backend does not open until
+// [Backend.Install] has completed it.
+func (b Backend) Installing() bool { return exists(b.journalPath()) }
+
+// complete returns the manifest of the staged data, or the zero value unless it is complete.
+func (b Backend) complete() (manifest, error) {
+	var j journal
+	if found, err := readJSON(b.journalPath(), &j); found || err != nil {
+		return j.Staged, err
+	}
+	var m manifest
+	if _, err := readJSON(b.manifestPath(), &m); err != nil || sizeOf(b.file()) != m.Size || b.BlobDir != "" && !exists(b.blobs()) {
+		return manifest{}, err
+	}
+	return m, nil
+}
+
+// Discard removes the staged data. It refuses while an installation is unfinished.
+func (b Backend) Discard() error {
+	unlock, err := b.lockStaged()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if b.Installing() {
+		return b.errInstalling()
+	}
+	if err := b.clear(); err != nil {
+		return err
+	}
+	return remove(b.dir())
+}
+
+func (b Backend) errInstalling() error {
+	return location.Refuse("start the server, which completes it", "an earlier restore has not finished replacing %s", b.Path)
+}
+
+// lockStaged excludes other users of the staging area, if it exists.
+func (b Backend) lockStaged() (unlock func(), _ error) {
+	if !exists(b.dir()) {
+		return func() {}, nil
+	}
+	unlock, err := lock(filepath.Join(b.dir(), "lock"), b.Path)
+	if errtype.Is[*filestorage.LockedError](err) {
+		err = location.Refuse("wait until it has ended", "another restore is using %s", b.dir())
+	}
+	return unlock, err
+}
+
+func writeJSON(path string, v any) error {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return osfile.Replace(path, text)
+}
+
+func readJSON(path string, v any) (found bool, _ error) {
+	text, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if err == nil {
+		if err = json.Unmarshal(text, v); err != nil {
+			err = fmt.Errorf("read %s: %w", path, err)
+		}
+	}
+	return true, err
+}

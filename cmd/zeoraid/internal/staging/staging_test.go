@@ -1,0 +1,306 @@
+package staging
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantError(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Fatalf("got error %v, want %q", err, text)
+	}
+}
+
+// site is a backend, with the storage that a server would have open.
+type site struct {
+	Backend
+	t    *testing.T
+	db   *filestorage.Storage
+	next storage.OID
+}
+
+func newSite(t *testing.T) *site {
+	dir := t.TempDir()
+	s := &site{t: t, Backend: Backend{Path: filepath.Join(dir, "Data.fs"), BlobDir: filepath.Join(dir, "blobs")}, next: 100}
+	s.open()
+	t.Cleanup(func() { s.db.Close() })
+	return s
+}
+
+func (s *site) open() {
+	s.t.Helper()
+	db, err := filestorage.Open(s.t.Context(), s.Path, filestorage.Options{BlobDir: s.BlobDir, Durability: filestorage.NoSync})
+	check(s.t, err)
+	s.db = db
+}
+
+// add commits n blobs, and returns the last tid.
+func (s *site) add(n int) (last storage.TID) {
+	for range n {
+		s.next++
+		last = s.store(0)
+	}
+	return last
+}
+
+// store commits a revision of the newest blob.
+func (s *site) store(serial storage.TID) storage.TID {
+	return storagetest.Transact(s.t, s.db, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(s.t.Context(), txn, s.next, serial, []byte("cZODB.blob\nBlob\nq\x00.N."), strings.NewReader(fmt.Sprint(s.Path, s.next, serial)))
+	})
+}
+
+func (s *site) live() location.Location {
+	return location.Location{Target: s.Path, Options: location.Options{BlobDir: s.BlobDir}}
+}
+
+func (s *site) saved(n int) location.Location {
+	return location.Location{Kind: location.Saved, Target: fmt.Sprint(s.Path, ".tr", n), Options: location.Options{BlobDir: s.BlobDir}}
+}
+
+func job(source location.Location, at storage.TID) transfer.Job {
+	return transfer.Job{Source: source, At: location.Moment{TID: at, Named: true}}
+}
+
+func (s *site) mustStage(source location.Location, at storage.TID) transfer.Result {
+	s.t.Helper()
+	result, err := s.Stage(s.t.Context(), job(source, at))
+	check(s.t, err)
+	return result
+}
+
+func (s *site) restore(source location.Location, at storage.TID) (saved string) {
+	s.t.Helper()
+	s.mustStage(source, at)
+	check(s.t, s.db.Close())
+	saved, err := s.Install(s.t.Context())
+	check(s.t, err)
+	s.open()
+	return saved
+}
+
+// contents returns the digests of all transactions, which cover their blobs.
+func contents(t *testing.T, l location.Location) (text string) {
+	t.Helper()
+	db, err := l.Open(t.Context(), false)
+	check(t, err)
+	defer db.Close()
+	for txn, err := range db.Iterate(t.Context(), 0, storage.MaxTID) {
+		check(t, err)
+		sum, err := compare.Summarize(t.Context(), txn)
+		check(t, err)
+		text += fmt.Sprintf("%v %x\n", sum.TID, sum.Digest)
+	}
+	return text
+}
+
+func wantContents(t *testing.T, l location.Location, want string) {
+	t.Helper()
+	if got := contents(t, l); got != want {
+		t.Fatalf("%v holds\n%swant\n%s", l, got, want)
+	}
+}
+
+func TestInstallSurvivesACrashAtEveryStep(t *testing.T) {
+	for _, shape := range []string{"plain", "other disks", "missing", "damaged", "lawn"} {
+		t.Run(shape, func(t *testing.T) {
+			t.Parallel()
+			for steps := 1; crashInstall(t, shape, steps); steps++ {
+			}
+		})
+	}
+}
+
+// crashInstall reports whether the installation had that many steps.
+func crashInstall(t *testing.T, shape string, steps int) (crashed bool) {
+	ctx, s, source := t.Context(), newSite(t), newSite(t)
+	if shape == "lawn" {
+		check(t, errors.Join(s.db.Close(), os.WriteFile(filepath.Join(s.BlobDir, ".layout"), []byte("lawn"), 0o600)))
+		s.open()
+	}
+	s.add(3)
+	at, old, place := source.add(2), contents(t, s.live()), s.db.BlobPlace().ID
+	check(t, errors.Join(s.db.Close(), os.WriteFile(s.Path+placement.MarkerSuffix, nil, 0o600)))
+	rename, target := os.Rename, filepath.Join(t.TempDir(), "real.fs")
+	switch shape {
+	case "missing":
+		check(t, os.Remove(s.Path))
+	case "damaged":
+		check(t, os.WriteFile(s.Path, []byte("not a database"), 0o600))
+	case "other disks":
+		check(t, errors.Join(os.Rename(s.Path, target), os.Symlink(target, s.Path)))
+		rename = func(from, to string) error {
+			for _, disk := range []string{s.BlobDir, target} {
+				if strings.HasPrefix(from, disk) != strings.HasPrefix(to, disk) {
+					return syscall.EXDEV
+				}
+			}
+			return os.Rename(from, to)
+		}
+	}
+	s.mustStage(source.live(), at)
+	func() {
+		defer func() {
+			if crashed = steps == 0; crashed {
+				_ = recover()
+			}
+		}()
+		_, err := (&installer{Backend: s.Backend, rename: rename, step: func() {
+			if steps--; steps == 0 {
+				panic("crash")
+			}
+		}}).run(ctx)
+		check(t, err)
+	}()
+	if crashed {
+		_, err := filestorage.Backend("a", s.Path, filestorage.Options{BlobDir: s.BlobDir}).Open(ctx)
+		wantError(t, err, "has not finished")
+		wantError(t, s.Discard(), "has not finished")
+		if last, err := s.Staged(ctx); last != at {
+			t.Fatalf("staged %v, %v", last, err)
+		}
+		s.mustStage(source.live(), at)
+	}
+	saved, err := (&installer{Backend: s.Backend, rename: rename, step: func() {}}).run(ctx)
+	check(t, err)
+	if (saved == s.Path+".tr0") != (crashed && shape != "missing") {
+		t.Fatalf("saved %q", saved)
+	}
+	wantContents(t, s.live(), contents(t, source.live()))
+	if shape != "missing" && shape != "damaged" {
+		wantContents(t, s.saved(0), old)
+	}
+	for path, want := range map[string]bool{
+		s.dir(): false, s.blobs(): false, s.Path + placement.MarkerSuffix: false, s.Path + ".index": true, s.Path + ".tr0.blobs": true,
+		target: shape == "other disks", filepath.Join(s.BlobDir, "0x65"): shape == "lawn",
+	} {
+		if exists(path) != want {
+			t.Fatalf("%s exists: %v", path, !want)
+		}
+	}
+	if s.open(); s.db.BlobPlace().ID != place {
+		t.Fatal("the blob directory has lost its id")
+	}
+	return crashed
+}
+
+func TestStagingLeavesARunningBackendAlone(t *testing.T) {
+	ctx, s := t.Context(), newSite(t)
+	at := s.add(2)
+	want := contents(t, s.live())
+	last := s.store(at)
+	if result := s.mustStage(s.live(), at); result.ReusedBlobs != 2 {
+		t.Errorf("result: %+v", result)
+	}
+	resync, _ := placement.WithRequest(ctx, placement.Request{Resync: true})
+	check(t, placement.Check(resync, s.Path, s.BlobDir))
+	check(t, s.db.Pack(ctx, storage.PackOptions{Through: last}))
+	_, err := s.Install(ctx)
+	wantError(t, err, "is locked")
+	s.add(1)
+	check(t, s.db.Close())
+	_, err = s.Install(ctx)
+	check(t, err)
+	wantContents(t, s.live(), want)
+}
+
+func TestStageResumesOnlyTheSameHistory(t *testing.T) {
+	s, a, b := newSite(t), newSite(t), newSite(t)
+	early, endA, endB := a.add(1), a.add(2), b.add(2)
+	interrupt := func() {
+		check(t, s.Discard())
+		j := job(a.live(), endA)
+		j.BeforePublish = func() error { return context.Canceled }
+		_, err := s.Stage(t.Context(), j)
+		wantError(t, err, "canceled")
+		if last, err := s.Staged(t.Context()); last != 0 || err != nil {
+			t.Fatalf("staged %v, %v", last, err)
+		}
+	}
+	interrupt()
+	if result := s.mustStage(a.live(), endA); result.Transactions != 0 {
+		t.Errorf("copied again: %+v", result)
+	}
+	again := job(a.live(), endA)
+	again.Progress = func(transfer.Result) { t.Error("complete data was not reused") }
+	_, err := s.Stage(t.Context(), again)
+	check(t, err)
+	interrupt()
+	s.mustStage(a.live(), early)
+	interrupt()
+	s.mustStage(b.live(), endB)
+	if saved := s.restore(a.live(), endA); saved != "" {
+		t.Errorf("an empty backend was saved as %s", saved)
+	}
+	wantContents(t, s.live(), contents(t, a.live()))
+}
+
+func TestArchiveIsRestoredIntoMissingDirectories(t *testing.T) {
+	ctx, source, dir := t.Context(), newSite(t), t.TempDir()
+	at, store := source.add(2), location.Location{Kind: location.Archive, Target: t.TempDir()}
+	_, err := archive.Init(ctx, archive.Dir(store.Target), archive.Options{})
+	check(t, err)
+	_, err = transfer.Run(ctx, transfer.Job{Source: source.live(), Dest: store, Progress: func(transfer.Result) {}, Warn: func(string) {}})
+	check(t, err)
+	s := newSite(t)
+	s.Backend = Backend{Path: filepath.Join(dir, "var", "db", "Data.fs"), BlobDir: filepath.Join(dir, "var", "blobs")}
+	s.restore(store, at)
+	wantContents(t, s.live(), contents(t, source.live()))
+}
+
+func TestBackendWithoutBlobsIsRestored(t *testing.T) {
+	s := newSite(t)
+	s.BlobDir = ""
+	at := s.setRoot()
+	want := contents(t, s.live())
+	s.setRoot(0)
+	s.restore(s.live(), at)
+	wantContents(t, s.live(), want)
+}
+
+func TestStagingDoesNotFillTheDisk(t *testing.T) {
+	s := newSite(t)
+	j := job(s.live(), s.add(3))
+	_, err := s.stage(t.Context(), j, func(string) (int64, int64, error) { return 1010, 20_000, nil })
+	wantError(t, err, "needs about")
+
+	var low atomic.Bool
+	seen, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	j.Progress = func(transfer.Result) { low.Store(true); <-seen.Done() }
+	_, err = s.stage(t.Context(), j, func(string) (int64, int64, error) {
+		if low.Load() {
+			cancel()
+			return 0, 1 << 30, nil
+		}
+		return 1 << 30, 1 << 30, nil
+	})
+	wantError(t, err, "does not fit")
+	if exists(s.blobs()) || exists(filepath.Dir(s.file())) {
+		t.Error("the staged data still takes space")
+	}
+}
