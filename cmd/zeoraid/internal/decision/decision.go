@@ -1,0 +1,89 @@
+// Package decision carries an operator's choice of data from "zeoraid restore" to the server. The command
+// stores a [Decision] in the state directory, and changes no backend. The server applies it with [Start].
+//
+// Later versions read these files, so the types may only gain fields.
+package decision
+
+import (
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// State is how far the server has got with a decision.
+type State string
+
+// The states of a decision. Only Pending and Begun have any effect.
+const (
+	Pending   State = "pending"
+	Begun     State = "begun"
+	Applied   State = "applied"
+	Suspended State = "suspended"
+)
+
+// Window is how long after it was stored a decision also gives up new commits, provided that the server
+// has been running since. The clients of a running server do not stop for the command.
+const Window = 5 * time.Minute
+
+// Decision names the history that each affected mirror is to serve.
+type Decision struct {
+	ID      string    `json:"id"`
+	State   State     `json:"state"`
+	Stored  time.Time `json:"stored"`
+	Command string    `json:"command"` // previews the same request again
+	Choices []Choice  `json:"choices,omitempty"`
+	// Through is the end of the history that the operator has given up (rule O2).
+	Through storage.TID `json:"through"`
+	// Refound replaces the store of an embedded etcd. Without choices, this host only joins a later store.
+	Refound bool `json:"refound,omitempty"`
+	// Problem is why the decision is suspended, or why the last attempt has failed.
+	Problem string `json:"problem,omitempty"`
+}
+
+// Choice is the part of a decision that concerns one mirror.
+type Choice struct {
+	Mirror  string      `json:"mirror"`
+	Backend string      `json:"backend"` // the local backend that becomes authoritative
+	End     storage.TID `json:"end"`     // a transaction that it must hold
+	// Staged means that staged data replaces the backend. Cut removes the transactions after End.
+	Staged bool `json:"staged,omitempty"`
+	Cut    bool `json:"cut,omitempty"`
+	// Seen is the latest transaction that was found anywhere. With Newest, the operator has asked for the
+	// newest history, and has not agreed to give up a later one that turns up.
+	Seen   storage.TID `json:"seen"`
+	Newest bool        `json:"newest,omitempty"`
+	// Adopt lists the <backup> sections whose owners have not objected (rule O7).
+	Adopt []string `json:"adopt,omitempty"`
+}
+
+// Active reports whether d, which may be nil, has yet to be applied.
+func (d *Decision) Active() bool { return d != nil && (d.State == Pending || d.State == Begun) }
+
+// Choice returns the choice for a mirror, or nil. d may be nil.
+func (d *Decision) Choice(mirror string) *Choice {
+	if d != nil {
+		if i := slices.IndexFunc(d.Choices, func(c Choice) bool { return c.Mirror == mirror }); i >= 0 {
+			return &d.Choices[i]
+		}
+	}
+	return nil
+}
+
+// Before returns the moment to which a restore must go to take d back, or 0 if d discards nothing.
+func (d *Decision) Before() (at storage.TID) {
+	if slices.ContainsFunc(d.Choices, func(c Choice) bool { return c.Seen > c.End }) {
+		for _, c := range d.Choices {
+			at = max(at, c.Seen)
+		}
+	}
+	return at
+}
+
+// Barrier keeps all hosts from serving while a decision is half applied (rule O3). The zero value is none.
+type Barrier struct {
+	ID      string   `json:"id,omitempty"`
+	Host    string   `json:"host,omitempty"`
+	Mirrors []string `json:"mirrors,omitempty"`
+	Command string   `json:"command,omitempty"`
+}

@@ -1,0 +1,96 @@
+package decision
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+)
+
+const (
+	decisionName, barrierName, lockName = "decision.json", "barrier.json", "decision.lock"
+
+	lockTimeout, lockInterval = 5 * time.Second, 20 * time.Millisecond
+)
+
+// ErrBusy reports that another process is staging data or applying a decision.
+var ErrBusy = errors.New("another restore is in progress")
+
+// ErrDamaged reports a file that cannot be parsed.
+var ErrDamaged = errors.New("the file is damaged")
+
+// Dir is the state directory of a server's first mirror.
+type Dir string
+
+// Load returns the latest decision, or nil.
+func (dir Dir) Load() (d *Decision, err error) {
+	if err := dir.read(decisionName, &d); err != nil {
+		return nil, err
+	}
+	return d, nil
+}
+
+// Save replaces the decision atomically and durably. d may be nil. The caller holds the lock.
+func (dir Dir) Save(d *Decision) error { return dir.write(decisionName, d) }
+
+// Barrier returns the barrier of a standalone server. A cluster keeps its own in etcd.
+func (dir Dir) Barrier(context.Context) (b Barrier, err error) {
+	err = dir.read(barrierName, &b)
+	return b, err
+}
+
+// SetBarrier replaces that barrier.
+func (dir Dir) SetBarrier(_ context.Context, b Barrier) error { return dir.write(barrierName, b) }
+
+// Lock excludes other processes from the decision and from staged data. It waits briefly, and then returns
+// [ErrBusy].
+func (dir Dir) Lock(ctx context.Context) (io.Closer, error) {
+	f, err := os.OpenFile(filepath.Join(string(dir), lockName), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
+	defer cancel()
+	for {
+		switch err := osfile.Lock(f); {
+		case err == nil:
+			return f, nil
+		case !errors.Is(err, syscall.EWOULDBLOCK):
+			return nil, errors.Join(err, f.Close())
+		case backoff.Sleep(ctx, lockInterval) != nil:
+			return nil, errors.Join(ErrBusy, f.Close())
+		}
+	}
+}
+
+func (dir Dir) read(name string, into any) error {
+	path := filepath.Join(string(dir), name)
+	text, err := os.ReadFile(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
+		return nil
+	case err != nil:
+		return err
+	}
+	if err := json.Unmarshal(text, into); err != nil {
+		return fmt.Errorf("%s: %w: %v; remove it, and repeat any unfinished restore", path, ErrDamaged, err)
+	}
+	return nil
+}
+
+func (dir Dir) write(name string, value any) error {
+	text, err := json.MarshalIndent(value, "", "  ")
+	if err != nil {
+		return err
+	}
+	return osfile.Replace(filepath.Join(string(dir), name), append(text, '\n'))
+}

@@ -1,0 +1,114 @@
+package decision
+
+// A decision is applied in these steps, while no client is served:
+//
+//  1. Check it against the backends, and suspend it if clients have committed since (rule O2).
+//  2. Raise the barrier. From now on, no host serves until step 6 (rule O3).
+//  3. Bring each chosen backend to the chosen history, and save what that removes.
+//  4. Open the mirrors by a forced start.
+//  5. Record that the decision is applied (rule O1).
+//  6. Remove the barrier.
+//
+// A crash before step 2 leaves the old state. After it, the next start repeats the steps, which is harmless
+// because no client can have committed.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Barriers stores the barrier where every host that could serve finds it.
+type Barriers interface {
+	Barrier(context.Context) (Barrier, error)
+	SetBarrier(context.Context, Barrier) error
+}
+
+// Site is a server that has the exclusive use of its mirrors, and has not opened them.
+type Site interface {
+	Barriers
+	Save(*Decision) error
+	// Check returns an [*Objection] if d must not be applied. resumed means that its barrier is up, so the
+	// backends may have been changed for it. Check may raise d.Through and Choice.Seen.
+	Check(ctx context.Context, d *Decision, resumed bool) error
+	// Prepare is step 3 for one mirror. It is repeatable.
+	Prepare(context.Context, *Decision, Choice) error
+	// Open opens all mirrors, those of d by force. d may be nil.
+	Open(ctx context.Context, d *Decision) error
+}
+
+// Objection is a reason to suspend a decision.
+type Objection struct{ Reason string }
+
+func (o *Objection) Error() string { return o.Reason }
+
+// Start opens the mirrors of a host, and first applies d if that is active. Clients may be served only if it
+// returns nil. host is empty outside a cluster.
+func Start(ctx context.Context, site Site, host string, d *Decision) error {
+	barrier, err := site.Barrier(ctx)
+	if err != nil {
+		return fmt.Errorf("look for an unfinished restore: %w", err)
+	}
+	own := d != nil && barrier.ID == d.ID
+	if d.Active() {
+		err := site.Check(ctx, d, own)
+		if err == nil && slices.ContainsFunc(barrier.Mirrors, func(m string) bool { return d.Choice(m) == nil }) {
+			err = &Objection{"it omits a mirror of an unfinished restore, which covers " + strings.Join(barrier.Mirrors, ", ")}
+		}
+		objection, objected := errors.AsType[*Objection](err)
+		if err == nil {
+			return apply(ctx, site, host, d)
+		} else if !objected {
+			return err
+		}
+		d.State, d.Problem = Suspended, objection.Reason
+		if err := site.Save(d); err != nil {
+			return err
+		}
+	}
+	if own && d.State == Applied {
+		err = site.SetBarrier(ctx, Barrier{})
+	} else if barrier.ID != "" {
+		err = barrier.refusal(host)
+	}
+	if err != nil {
+		return err
+	}
+	return site.Open(ctx, nil)
+}
+
+func apply(ctx context.Context, site Site, host string, d *Decision) error {
+	d.State, d.Problem = Begun, ""
+	if err := site.Save(d); err != nil {
+		return err
+	}
+	barrier := Barrier{ID: d.ID, Host: host, Command: d.Command}
+	for _, c := range d.Choices {
+		barrier.Mirrors = append(barrier.Mirrors, c.Mirror)
+	}
+	err := site.SetBarrier(ctx, barrier)
+	for i := 0; err == nil && i < len(d.Choices); i++ {
+		err = site.Prepare(ctx, d, d.Choices[i])
+	}
+	if err == nil {
+		err = site.Open(ctx, d)
+	}
+	if err != nil {
+		d.Problem = err.Error()
+		return errors.Join(fmt.Errorf("%w\nThe restore is unfinished. Correct the cause, or choose other data with: %s", err, d.Command), site.Save(d))
+	}
+	d.State = Applied
+	if err := site.Save(d); err != nil {
+		return err
+	}
+	return site.SetBarrier(ctx, Barrier{})
+}
+
+func (b Barrier) refusal(host string) error {
+	if b.Host == host {
+		return fmt.Errorf("a restore is unfinished; to preview its completion, run: %s", b.Command)
+	}
+	return fmt.Errorf("host %s has not finished a restore; start it or, if it is lost, repeat its command on another host: %s", b.Host, b.Command)
+}
