@@ -54,6 +54,8 @@ type Host struct {
 	Failure string `json:"failure,omitempty"`
 	// Planned is set by a leader that releases the leader lock for a requested switchover or a shutdown.
 	Planned bool `json:"planned,omitempty"`
+	// Leftover describes what remains of a recovery on the host and needs an operator, or is empty.
+	Leftover string `json:"leftover,omitempty"`
 	// Gateway reports that standbys can serve clients through this host while it leads.
 	Gateway bool `json:"gateway,omitempty"`
 

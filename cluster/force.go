@@ -64,6 +64,7 @@ func (r *Runner) restoreForce() {
 	}
 	r.mu.Unlock()
 	if again {
+		r.unusedForce.Store(true)
 		r.cfg.Logger.Warn("force option ignored: already used at an earlier start", "force", r.cfg.ForceName,
 			"hint", "remove the option; to use it again, first start this host once without it")
 	}
@@ -90,7 +91,7 @@ func (r *Runner) ForceAfter(term uint64) {
 	r.wake()
 }
 
-func (r *Runner) isForced() bool { return r.currentForce().active }
+func (r *Runner) isForced() bool { return r.currentForce().active || r.restoring.Load() }
 
 func (r *Runner) currentForce() forceRequest {
 	r.mu.Lock()
@@ -111,6 +112,7 @@ func (r *Runner) expireForce(leader Leader) {
 	r.mu.Lock()
 	over := r.tenure == nil && r.force.active && leader.Name != "" && time.Since(r.force.since) > forceTimeout
 	if over {
+		r.unusedForce.CompareAndSwap(false, r.force.atStart)
 		r.endForceLocked()
 	}
 	r.mu.Unlock()
@@ -126,6 +128,7 @@ func (r *Runner) cancelStaleForce(last Leader) {
 	r.force.observeTerm(last.Term)
 	over := r.force.active && last.lastServedTerm() > r.force.knownTerm
 	if over {
+		r.unusedForce.CompareAndSwap(false, r.force.atStart)
 		r.endForceLocked()
 	}
 	known := r.force.knownTerm

@@ -55,6 +55,12 @@ func (l *Lender) Lend(ctx context.Context, term uint64) (storage.Storage, error)
 	return s, err
 }
 
+// Release fences earlier leaders like [Lender.Lend], and closes the backend, so that the leader of term, which
+// runs on this host, can replace its files. The next request opens it again.
+func (l *Lender) Release(ctx context.Context, term uint64) error {
+	return l.exporter.Release(ctx, term)
+}
+
 // Hold returns the backend for reads on this host, or nil if it is not open, or is being truncated or
 // packed. valid reports that it has only been appended to since. The backend may lack transactions,
 // and may hold some that were never acknowledged: only the leader knows what may be read from it.

@@ -81,6 +81,9 @@ type Config struct {
 	// started without Force, so an option left in a unit file is harmless. If it is empty, Force
 	// takes effect at every start.
 	ForceName string
+	// Restoring, if not nil, is called before each attempt to lead, and must not block. If it returns true, that
+	// attempt is eligible as with Force, and Lead must choose the data itself.
+	Restoring func() bool
 
 	// Logger receives the host's log. Nil disables logging.
 	Logger *slog.Logger
@@ -98,12 +101,14 @@ type Runner struct {
 	wakeup  chan struct{} // cuts the backoff short: Force was called, a host has arrived, or another leads
 	// yields counts how often the host has handed over for lack of backends since it last could
 	// commit.
-	yields     atomic.Int32
-	stalled    atomic.Bool // the last takeover made no progress
-	hung       atomic.Bool // Config.Lead has not returned from a term that has ended
-	backingOff atomic.Bool // the host waits after a failed attempt to lead
-	stepDowns  stepDowns
-	following  sync.Mutex // held while Config.Follow runs
+	yields      atomic.Int32
+	stalled     atomic.Bool // the last takeover made no progress
+	hung        atomic.Bool // Config.Lead has not returned from a term that has ended
+	backingOff  atomic.Bool // the host waits after a failed attempt to lead
+	restoring   atomic.Bool // the last result of Config.Restoring, until clients are served
+	unusedForce atomic.Bool // Config.Force has been ignored or cancelled
+	stepDowns   stepDowns
+	following   sync.Mutex // held while Config.Follow runs
 
 	mu         sync.Mutex // guards the fields below; never held across a callback or request
 	status     Status
@@ -219,6 +224,9 @@ func (r *Runner) Me() Host {
 	if h.Fault == "" && r.hung.Load() {
 		h.Fault = hungFault
 	}
+	if h.Leftover == "" && r.unusedForce.Load() {
+		h.Leftover = "the flag -force had no effect at this start; remove it, and restart the server"
+	}
 	if t := r.currentTenure(); t != nil {
 		h.Epochs = t.epochs()
 	}
@@ -292,6 +300,7 @@ func (r *Runner) campaign(ctx context.Context) {
 		r.history.observeTerm(last.Term)
 		r.follow(last.Term, last.Agreed) // before the digests are compared
 		r.cancelStaleForce(last)
+		r.restoring.Store(r.cfg.Restoring != nil && r.cfg.Restoring())
 		me := r.candidate(last, seen)
 		me.stalled = r.stalled.Load()
 		wait, err := me.electionDelay()

@@ -193,6 +193,7 @@ func (r *Runner) recordDescription(t *Tenure, me Host) {
 func (r *Runner) recordServing(t *Tenure) {
 	r.mu.Lock()
 	r.endForceLocked()
+	r.restoring.Store(false)
 	r.status.TakeOvers++
 	last := t.previous
 	older := last.Run == "" && last.Next != "" // versions before 0.5.0 only name their successor
@@ -271,7 +272,7 @@ func (r *Runner) candidate(last Leader, seen uint64) candidate {
 	me := r.cfg.Host()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return candidate{me: me, last: last, others: r.status.Hosts, seen: seen, forced: r.force.active}
+	return candidate{me: me, last: last, others: r.status.Hosts, seen: seen, forced: r.force.active || r.restoring.Load()}
 }
 
 // Warner is an optional interface for a [Seat] that can report problems before they cause a

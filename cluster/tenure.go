@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -210,6 +211,9 @@ func (t *Tenure) Notice(err error) error {
 		t.mu.Lock()
 		t.stalled = stalled
 		t.mu.Unlock()
+	}
+	if yield, ok := errors.AsType[*opening.YieldError](err); ok {
+		t.end(&switchoverError{next: yield.Next, requested: true})
 	}
 	if deposed, ok := errors.AsType[*storage.DeposedError](err); ok {
 		t.r.history.observeTerm(deposed.Newest)

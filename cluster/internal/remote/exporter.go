@@ -78,27 +78,10 @@ func (e *Exporter) newSession(ctx context.Context, leader string, term uint64) (
 func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (*session, func(context.Context) error, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	switch {
-	case e.closed:
-		return nil, nil, storage.ErrClosed
-	case term == 0:
-		return nil, nil, &storage.InvalidError{Op: "export backend", Reason: "term must be at least 1"}
-	case term < e.term:
-		return nil, nil, &storage.DeposedError{Term: term, Newest: e.term}
+	if await, err := e.fenceLocked(leader, term); await != nil || err != nil {
+		return nil, await, err
 	}
-	if term == e.term && leader != e.leader {
-		return nil, nil, &TwoLeadersError{Term: term}
-	}
-	e.term, e.leader = term, leader
 	if previous := e.session; previous != nil {
-		var reason error = &storage.DeposedError{Term: previous.term, Newest: term}
-		if previous.term == term {
-			reason = storage.ErrClosed
-		}
-		previous.revoke(reason)
-		if !isClosed(previous.settled) {
-			return nil, previous.await, nil
-		}
 		e.session = nil
 		abandoned := previous.term == term && !previous.redialing.Load() && !previous.unused()
 		if abandoned || previous.failed.Load() {
@@ -114,6 +97,63 @@ func (e *Exporter) trySession(ctx context.Context, leader string, term uint64) (
 	e.session = newSession(&e.wg, e.backend.storage, term)
 	e.session.rewrites, e.session.placement = &e.rewrites, *e.backend.found
 	return e.session, nil, nil
+}
+
+// fenceLocked revokes the latest session for the leader of term. await is nil once that has settled.
+func (e *Exporter) fenceLocked(leader string, term uint64) (await func(context.Context) error, _ error) {
+	switch {
+	case e.closed:
+		return nil, storage.ErrClosed
+	case term == 0:
+		return nil, &storage.InvalidError{Op: "export backend", Reason: "term must be at least 1"}
+	case term < e.term:
+		return nil, &storage.DeposedError{Term: term, Newest: e.term}
+	case term == e.term && leader != e.leader:
+		return nil, &TwoLeadersError{Term: term}
+	}
+	e.term, e.leader = term, leader
+	if previous := e.session; previous != nil {
+		var reason error = &storage.DeposedError{Term: previous.term, Newest: term}
+		if previous.term == term {
+			reason = storage.ErrClosed
+		}
+		previous.revoke(reason)
+		if !isClosed(previous.settled) {
+			return previous.await, nil
+		}
+	}
+	return nil, nil
+}
+
+// Release implements cluster.Lender.Release.
+func (e *Exporter) Release(ctx context.Context, term uint64) error {
+	for ctx.Err() == nil {
+		open, await, err := e.tryRelease(term)
+		if open != nil {
+			_ = open.storage.Close() // opening it shows its state
+		}
+		if await == nil {
+			return err
+		}
+		_ = await(ctx) // a backend that fails to open is released too
+	}
+	return ctx.Err()
+}
+
+// tryRelease detaches and returns the open backend, if any, or else returns a function as trySession does.
+func (e *Exporter) tryRelease(term uint64) (*backend, func(context.Context) error, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if await, err := e.fenceLocked("", term); await != nil || err != nil {
+		return nil, await, err
+	}
+	open := e.backend
+	if open != nil && !isClosed(open.done) {
+		return nil, open.await, nil
+	}
+	e.rewrites.begin()()
+	e.session, e.backend = nil, nil
+	return open, nil, nil
 }
 
 // checkTerm returns a *DeposedError if a later term has requested the backend.
