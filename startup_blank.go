@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/opening"
 )
 
 // A forced backend without data is almost always a slip: its restore has failed, or its disk is not
@@ -15,6 +16,9 @@ import (
 // unreachable backend is assumed to hold what the membership record has seen, because it would be
 // emptied on its return.
 func (st *startup) checkNotBlank(ctx context.Context, chosen candidate) error {
+	if opening.Decided(ctx) { // the operator has seen what it discards, and may have chosen a time before the first data
+		return nil
+	}
 	if blank, err := st.isBlank(ctx, chosen.s); err != nil || !blank {
 		return err
 	}

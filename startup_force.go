@@ -321,7 +321,7 @@ func (st *startup) skipLostIDs(ctx context.Context, next *Membership, log candid
 // may be in that state. The mirror therefore commits a transaction that is later than all discarded
 // ones. Package zeoserver then invalidates the clients' caches.
 
-const forcedDescription = "after a forced start: the root object is written again, unchanged"
+const forcedDescription = compare.ForcedDescription
 
 // needsPostForceCommit reports whether that transaction is still missing after an earlier forced
 // start.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -77,40 +76,6 @@ func (e env) copy(ctx context.Context, args []string) int {
 	if err != nil {
 		return usageError(set, "%v", err)
 	}
-	return e.runCopy(ctx, set.Name(), f)
-}
-
-func (e env) restore(ctx context.Context, args []string) int {
-	set := e.newFlagSet("zeoraid restore", "ARCHIVE FILE", "Restores the last archived state, or the one that -at selects, to the new FileStorage\n"+
-		"FILE, with its index and blobs. ARCHIVE is a directory or s3://BUCKET/PREFIX. With\n"+
-		"-config, it is the name of a <backup> section.\n\n"+
-		"Nothing is overwritten, and nothing is written unless all segments and blobs are present.\n"+
-		"The file is named FILE.partial until it is complete; the same command resumes it.\n"+copyExitHelp)
-	f := e.newCopyFlags(set)
-	var opts location.Options
-	set.StringVar(&opts.BlobDir, "blob-dir", "", "new or empty directory `DIR` for the blobs; required if there are any")
-	archiveSourceFlags(set, &opts)
-	configFile := set.String("config", "", "take the archive, its key and its credentials from a <backup> section of this configuration `FILE`")
-	places, status, ok := e.parseMixed(set, args, 2, 2)
-	if !ok {
-		return status
-	}
-	if *configFile != "" {
-		backup, err := configuredBackup(*configFile, places[0])
-		if err != nil {
-			return usageError(set, "%v", err)
-		}
-		places[0], opts.KeyFile, opts.S3 = backup.URL, cmp.Or(opts.KeyFile, backup.KeyFile), backup.S3
-	}
-	f.job.Source = location.Location{Kind: location.Archive, Target: places[0], Options: opts}
-	dest, err := location.Parse(places[1], opts)
-	if info, statErr := os.Stat(places[0]); err == nil && (dest.Kind != location.File || statErr == nil && !info.IsDir()) {
-		err = errors.New(`expected an archive and the path of a new file, such as var/Data.fs; "zeoraid copy" accepts other kinds`)
-	}
-	if err != nil {
-		return usageError(set, "%v", err)
-	}
-	f.job.Dest, f.job.NewFile = dest, true
 	return e.runCopy(ctx, set.Name(), f)
 }
 

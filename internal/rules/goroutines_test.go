@@ -39,7 +39,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/restore.go keepAlive",             // stop waits
 		"cmd/zeoraid/internal/daemon/inventory.go takeInventory",       // waits itself
 		"cmd/zeoraid/internal/daemon/inventory.go examineBackends",     // waits itself
-		"cmd/zeoraid/internal/daemon/inventory.go openOrAbandon",       // abandoned on a hung disk; it closes what it opens
+		"internal/opening/abandon.go OrAbandon",                        // abandoned on a hung disk; it closes what it opens
 		"cmd/zeoraid/internal/daemon/inventory.go abandoning",          // abandoned on a hung disk; it only reads
 		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",          // waits itself
 		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories", // waits itself

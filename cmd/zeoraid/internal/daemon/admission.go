@@ -384,6 +384,9 @@ func (s admittedSeat) Take(ctx context.Context, host cluster.Host, after uint64)
 	if ok, err := s.a.admit(ctx, 2*askTimeout); !ok {
 		return nil, cmp.Or(err, errors.New(cmp.Or(s.a.objection(), admissionPending)))
 	}
+	if bidder := s.a.h.standsBackFor(); bidder != "" {
+		return nil, &cluster.TakenError{Leader: cluster.Leader{Host: cluster.Host{Name: bidder}}}
+	}
 	return s.Seat.Take(ctx, host, after)
 }
 

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/opening"
@@ -53,8 +54,12 @@ type daemon struct {
 	Options
 	startup progress.Board // the long tasks of the start, or of a takeover
 	logger  *slog.Logger
-	stop    context.CancelCauseFunc // ends Run after a refusal of the loss check
+	stop    context.CancelCauseFunc // ends Run after a refusal of the loss check, or reopens the server
 	refusal atomic.Pointer[refusal] // of the latest forced takeover that the loss check has refused
+
+	decisions    *decisions
+	leftoverFlag atomic.Value // a string: a flag that is ignored because an earlier start has used it
+	pidFile      string       // the one that has been written, or ""
 }
 
 // Run serves until ctx is done, and returns nil after a clean shutdown. It returns [ErrHangup] if
@@ -85,19 +90,10 @@ func Run(ctx context.Context, opts Options) error {
 		}
 	})
 	defer stop()
-	ctx, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
 
-	d := &daemon{Options: opts, logger: logger, stop: fail}
-	ctx = progress.WithBoard(ctx, &d.startup)
-	run := d.runStandalone
-	if cfg.Cluster != nil {
-		run = d.runHost
-	}
-	if err = run(ctx); errtype.Is[*opening.LossError](context.Cause(ctx)) {
-		err = context.Cause(ctx)
-	}
-	if err != nil {
+	d := &daemon{Options: opts, logger: logger, decisions: newDecisions(ctx, cfg.HostStateDir())}
+	defer d.removePID()
+	if err := d.run(progress.WithBoard(ctx, &d.startup)); err != nil {
 		lines := ErrorLines(err)
 		logger.Error("server failed", "err", lines[0])
 		for _, line := range lines[1:] {
@@ -109,6 +105,39 @@ func Run(ctx context.Context, opts Options) error {
 		return ErrHangup
 	}
 	return nil
+}
+
+// run serves until ctx is done. For a restore, it closes everything and starts again, without the flags of
+// the first start.
+func (d *daemon) run(parent context.Context) error {
+	for opts := d.Options; ; d.Options = opts {
+		ctx, stop := context.WithCancelCause(parent)
+		d.stop = stop
+		serve := d.runStandalone
+		if d.Config.Cluster != nil {
+			serve = d.runHost
+		}
+		err := serve(ctx)
+		stop(nil)
+		switch cause := context.Cause(ctx); {
+		case errtype.Is[*opening.LossError](cause):
+			return cause
+		case !reopens(ctx) || parent.Err() != nil:
+			return err
+		case err != nil: // a failed disk may be the reason for the restore
+			d.logger.Warn("unclean shutdown before a restore", "err", err)
+		}
+		cfg, err := opts.Load() // reloads may have changed it
+		if err != nil {
+			return err
+		}
+		opts.Config, opts.Adopt, opts.Refound = cfg.Trusting(noBackends), false, context.Cause(ctx) == errRefound
+		if opts.Refound {
+			if err := member.AllowRefound(cfg.HostStateDir()); err != nil {
+				return err
+			}
+		}
+	}
 }
 
 // ErrorLines formats an error of [Run] as one or more lines. The reasons why a mirror refuses to
@@ -154,17 +183,21 @@ func logWarnings(logger *slog.Logger, cfg *config.Config) {
 	}
 }
 
-// writePID writes the pid file, if one is configured, and returns a function that removes it. Call
-// that function last: scripts take the removal as the signal that the database is free.
-func (d *daemon) writePID() (remove func()) {
-	path := d.Config.Server.PIDFile
-	if path == "" {
-		return func() {}
+// writePID writes the pid file, if one is configured.
+func (d *daemon) writePID() {
+	if d.pidFile = d.Config.Server.PIDFile; d.pidFile == "" {
+		return
 	}
-	if err := os.WriteFile(path, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
+	if err := os.WriteFile(d.pidFile, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
 		d.logger.Error("cannot write pid file", "err", err) // runzeo also keeps serving
 	}
-	return func() { os.Remove(path) }
+}
+
+// removePID must be called last: scripts take the removal as the signal that the database is free.
+func (d *daemon) removePID() {
+	if d.pidFile != "" {
+		os.Remove(d.pidFile)
+	}
 }
 
 // gracePeriod returns the context for a shutdown, which outlives ctx by the grace period.

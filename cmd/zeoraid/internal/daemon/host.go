@@ -33,6 +33,7 @@ type host struct {
 	member    *member.Supervisor // nil unless etcd is embedded
 	addresses hostaddr.Cache
 	links     links
+	turns     turns
 	peers     *peers
 	admission *admission
 	runner    *cluster.Runner
@@ -63,8 +64,6 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	if err := d.checkConfiguredMounts(); err != nil {
 		return err
 	}
-	removePID := func() {}
-	defer func() { removePID() }()
 	h := &host{daemon: d, name: self.Name, file: cfg}
 	h.cfg.Store(cfg)
 	if h.exporters, err = cfg.Lend(d.logger); err != nil {
@@ -94,7 +93,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	h.runner, err = cluster.New(cluster.Config{
 		Seat: admittedSeat{election, h.admission}, Host: h.announcement, Lead: h.lead, Follow: h.follow, Logger: d.logger,
 		Patience: cfg.TakeOverPatience(), StateDir: cfg.HostStateDir(), StartDelay: cfg.StartDelay(self),
-		Force: cfg.Trusts(), ForceName: strings.Join(cfg.Trusted(), " "),
+		Force: cfg.Trusts(), ForceName: strings.Join(cfg.Trusted(), " "), Restoring: h.decided,
 	})
 	if err != nil {
 		return err
@@ -116,7 +115,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	if h.api != nil {
 		port.Status = h.api.StatusJSON
 	}
-	removePID = d.writePID()
+	d.writePID()
 	return h.serve(ctx, cluster.NewPort(port), portListener, adminListener)
 }
 
@@ -148,6 +147,7 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	background, stopTasks := context.WithCancel(context.WithoutCancel(ctx))
 	tasks.Go(func() { h.admission.run(background) })
 	tasks.Go(func() { poll(background, linkInterval, func() { h.probeLinks(background) }) })
+	tasks.Go(func() { h.watchDecisions(background) })
 	tasks.Go(func() { h.probeDisks(background) })
 	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
 	tasks.Go(func() { poll(background, configPollInterval, h.checkFile) })
@@ -163,7 +163,7 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	if err == nil && context.Cause(ctx) != nil {
 		h.logger.Info("shutting down", "reason", context.Cause(ctx))
 	}
-	systemd{h.logger}.stopping()
+	systemd{h.logger}.stopping(ctx)
 	stopTasks()
 	grace, cancel := h.gracePeriod(ctx)
 	defer cancel()

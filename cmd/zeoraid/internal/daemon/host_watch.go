@@ -40,6 +40,7 @@ func (h *host) announcement() cluster.Host {
 	me.ZEO, me.Admin = cfg.Reached(self)
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
+	me.Leftover = h.leftover()
 	me.Unreachable, me.Latency = h.links.current()
 	me.Gateway, me.PortInUse, me.Run = true, h.portInUse.Load(), h.peers.self.Run
 	return me
@@ -148,13 +149,16 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 	linked := time.Now()
 	poll(ctx, hostPollInterval, func() {
 		now := make(map[string]cluster.Host)
-		var faults []string
+		var faults, leftovers []string
 		for _, v := range h.runner.Status().Hosts {
 			now[v.Name] = v
 			if v.Fault != "" && v.NeverLeads && len(v.Lends) == 0 {
 				faults = append(faults, "host "+v.Name+", a witness, may lose its vote: "+v.Fault)
 			} else if v.Fault != "" {
 				faults = append(faults, "host "+v.Name+" cannot serve clients: "+v.Fault)
+			}
+			if v.Leftover != "" {
+				leftovers = append(leftovers, "on host "+v.Name+", "+v.Leftover)
 			}
 			was := before[v.Name]
 			if before != nil && (!was.Since.Equal(v.Since) || was.Fault != "" && v.Fault == "") {
@@ -172,6 +176,7 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 			warnIf(m, time.Since(linked) > brokenLinkDelay, raidstorage.Warning{Kind: warningLink, Message: broken,
 				Hint: "both hosts are running; check the firewall, the route and the address between them"})
 			warnOfOutdatedFiles(m, h.runner.Status().Hosts)
+			warnOfLeftover(m, strings.Join(leftovers, "; "))
 			warnOfOtherBackups(m, name, now[h.name], now)
 			warnOfOtherSchedules(m, name, now[h.name], now)
 			warnIf(m, len(faults) > 0, raidstorage.Warning{Kind: warningHostFault, Message: strings.Join(faults, "; "),

@@ -18,6 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/compare"
@@ -48,6 +49,8 @@ type startEnv struct {
 	forceAgain bool
 	// refounded means that the cluster has had a database, and has lost its membership records.
 	refounded bool
+	// decision is being applied, unless it is nil.
+	decision *decision.Decision
 }
 
 // inventory describes one mirror.
@@ -80,6 +83,7 @@ type backup struct {
 	*archive.Archive
 	section string      // the name of its <backup>
 	last    storage.TID // the end of its latest timeline
+	owner   string      // the id of its mirror
 	adopted bool        // it waits for a new owner
 }
 
@@ -90,7 +94,7 @@ func (d *daemon) takeInventory(env startEnv) ([]*inventory, error) {
 	var group errgroup.Group // each record may cost a round trip to a distant etcd
 	for _, v := range env.cfg.Here() {
 		m, ok := v.Kind.(*config.Mirror)
-		if !ok {
+		if !ok || env.decision.Choice(v.Name) != nil { // the operator has seen its inventory
 			continue
 		}
 		inv := &inventory{env: &env, name: v.Name, local: m, logger: d.logger.With("storage", v.Name)}
@@ -101,6 +105,8 @@ func (d *daemon) takeInventory(env startEnv) ([]*inventory, error) {
 			}
 			if env.forceAgain || !wasForced(inv.record, m.Force) {
 				inv.force = m.Force
+			} else if len(m.Force) > 0 {
+				d.leftoverFlag.Store("-force")
 			}
 			return nil
 		})
@@ -154,7 +160,7 @@ func (inv *inventory) examineBackends(ctx context.Context) error {
 }
 
 func (inv *inventory) examine(ctx context.Context, r *replica) error {
-	log, err := openOrAbandon(ctx, func(ctx context.Context) (storage.Storage, error) { return inv.open(ctx, r.Backend) })
+	log, err := opening.OrAbandon(ctx, examineTimeout, func(ctx context.Context) (storage.Storage, error) { return inv.open(ctx, r.Backend) })
 	if err != nil {
 		return err
 	}
@@ -181,32 +187,6 @@ func (inv *inventory) open(ctx context.Context, b storage.Backend) (storage.Stor
 		return memstorage.New(f.Path), nil
 	}
 	return location.Location{Kind: location.File, Target: f.Path}.Open(ctx, false)
-}
-
-// openOrAbandon gives up after examineTimeout without progress, even on a disk that hangs. A storage that
-// arrives later is closed.
-func openOrAbandon(ctx context.Context, open func(context.Context) (storage.Storage, error)) (storage.Storage, error) {
-	ctx, cancel := opening.WithIdleTimeout(ctx, examineTimeout)
-	defer cancel()
-	var log storage.Storage
-	done := make(chan error)
-	go func() {
-		var err error
-		log, err = open(ctx)
-		select {
-		case done <- err:
-		case <-ctx.Done():
-			if err == nil {
-				_ = log.Close() // nothing was written
-			}
-		}
-	}()
-	select {
-	case err := <-done:
-		return log, err
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
 }
 
 // abandoning returns a policy for a call to an archive, whose disk may hang.
@@ -288,7 +268,7 @@ func describeArchive(ctx context.Context, a *archive.Archive, section string) (*
 		return nil, err
 	}
 	owner, err := a.Ownership(ctx)
-	return &backup{Archive: a, section: section, last: timelines[0].Last, adopted: owner.Adopted}, err
+	return &backup{Archive: a, section: section, last: timelines[0].Last, owner: owner.ID, adopted: owner.Adopted}, err
 }
 
 // askArchive bounds a call that lists an archive. Its end counts as progress of a takeover.

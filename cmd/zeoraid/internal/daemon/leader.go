@@ -24,7 +24,10 @@ import (
 // lead implements [cluster.Config.Lead]: it opens the mirrors for one term, and has the gateway serve
 // them.
 func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
-	opened, err := h.openTerm(ctx, t)
+	current := &turn{t, h.decisions.latest.Load()}
+	h.turns.term.Store(current)
+	defer h.turns.term.Store(nil)
+	opened, err := h.openTurn(ctx, current)
 	if err != nil {
 		return err
 	}
@@ -113,23 +116,15 @@ func (l *leadership) stopAPI(ctx context.Context) error {
 
 // openTerm opens the mirrors. It discards the commits whose loss an operator has accepted only if
 // the mirrors do not open otherwise, and only once.
-func (h *host) openTerm(ctx context.Context, t *cluster.Tenure) (*config.Opened, error) {
-	if err := h.loadAgreed(ctx, t); err != nil {
-		return nil, err
-	}
-	cfg := h.cfg.Load()
-	if !t.ForcedAtStart() { // another host has led since, or -force is left over from an earlier start
-		cfg = cfg.Trusting(noBackends)
-	}
-	env := h.startEnv(ctx, cfg, t)
+func (h *host) openTerm(ctx context.Context, t *cluster.Tenure, env startEnv) (*config.Opened, error) {
 	if err := h.yieldToRestorer(ctx, env); err != nil {
 		return nil, t.Notice(err)
 	}
 	if err := h.prepareStart(ctx, env); err != nil {
 		return nil, h.noteRefusal(t, err)
 	}
-	opened, err := cfg.OpenTerm(ctx, t, h.exporters, h.logger)
-	if refused, ok := errors.AsType[*opening.RefusedError](err); ok && t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart()) {
+	opened, err := env.cfg.OpenTerm(ctx, t, h.exporters, h.logger)
+	if refused, ok := errors.AsType[*opening.RefusedError](err); ok && env.decision == nil && t.ForcedAnew() && !(h.ForceExact && t.ForcedAtStart()) {
 		forced, failed := h.forceRefused(ctx, env, refused.Mirrors)
 		if failed != nil {
 			return nil, h.noteRefusal(t, failed)
@@ -158,7 +153,7 @@ func (h *host) startEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenu
 		defer cancel()
 		var record raidstorage.Membership
 		var err error
-		if t.Forced() {
+		if t.Forced() || h.ownBid() != nil {
 			record, err = loadRecord(ctx, t.Register(mirror))
 		} else { // a failover saves the round trip for the checkpoint
 			record, err = t.Register(mirror).Load(ctx)

@@ -87,7 +87,7 @@ func closeInventories(all []*inventory) {
 }
 
 func (c *lossCheck) isForced() bool {
-	return c.forcedTakeover || slices.ContainsFunc(c.all, func(inv *inventory) bool { return len(inv.force) > 0 })
+	return c.forcedTakeover || c.decision != nil || slices.ContainsFunc(c.all, func(inv *inventory) bool { return len(inv.force) > 0 })
 }
 
 func (c *lossCheck) checkMirror(ctx context.Context, inv *inventory) error {

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
@@ -45,25 +45,13 @@ func (c *lossCheck) forceFlag(inv *inventory, backend string) string {
 	return "-force " + strings.Join(names, ",")
 }
 
-// restoreHint explains how to restore b into a local file, and to start from it.
+// restoreHint explains how to restore b.
 func (c *lossCheck) restoreHint(inv *inventory, b *backup) string {
-	files := inv.files()
-	usable := func(v config.Storage) bool { return files[v.Name] != nil && v.Role == storage.RoleFull }
-	i := slices.IndexFunc(inv.local.Members, func(v config.Storage) bool { return usable(v) && slices.Contains(inv.force, v.Name) })
-	if i < 0 {
-		i = slices.IndexFunc(inv.local.Members, usable)
+	var flags []string
+	if inv.newest((*replica).hasData) != nil { // the newest history may be another
+		flags = []string{"-from", config.MemberName(inv.name, b.section)}
 	}
-	if i < 0 || c.cfg.Path == "" {
-		return "To restore the backup, run zeoraid restore on a host that has a backend, and start that host once with -force " +
-			plaintext.Typed(inv.name) + "/BACKEND"
-	}
-	target := inv.local.Members[i].Name
-	args := []string{"restore", "-config", cmdline.Path(c.cfg.Path)}
-	if dir := files[target].BlobDir; dir != "" {
-		args = append(args, "-blob-dir", cmdline.Path(dir))
-	}
-	return fmt.Sprintf("To restore the backup, stop this server, move any files of %s aside, run the following as the server's user, and start once with %s: %s",
-		target, c.forceFlag(inv, target), cmdline.Build(append(args, config.MemberName(inv.name, b.section), cmdline.Path(files[target].Path))...))
+	return "To preview a restore of the backup, run: " + restore.Command(c.cfg, flags...)
 }
 
 func (c *lossCheck) backupHint(inv *inventory, b *backup) string {

@@ -22,6 +22,9 @@ func (h *host) openElection(self config.Host, listen config.Address) (election c
 		Name: self.Name, Address: self.Address.String(), Listen: listen.String(),
 		StateDir: h.Config.HostStateDir(), Secrets: c.Secrets, Refound: h.Refound,
 	}
+	if h.Refound && member.UsedRefound(spec.StateDir) {
+		h.leftoverFlag.Store("-refound")
+	}
 	supervisor, err := member.NewSupervisor(spec, h.logger)
 	if err != nil {
 		return nil, nil, err
@@ -53,7 +56,7 @@ func (h *host) memberState(adopts bool) member.Cluster {
 	}
 	return member.Cluster{
 		Hosts: hostAddresses(c), File: hostAddresses(h.Config.Cluster), Agreed: c.Agreed.InForce(), Adopting: adopts && !started, Barred: barred,
-		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st), Leader: st.Leader.Name, Witness: self.NeverLead,
+		Addresses: h.addresses.Table(), RaftLeaders: raftLeaders(st), Leader: st.Leader.Name, Witness: self.NeverLead, Restoring: h.restoring(),
 		Leads:     st.Role == cluster.Leads && st.LeaseLeft > 0,
 		HasLeader: st.Role == cluster.Leads || st.Role == cluster.StandsBy && st.Reason == "",
 	}

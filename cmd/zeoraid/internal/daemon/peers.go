@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/backoff"
@@ -59,6 +60,7 @@ const (
 type question struct {
 	Kind string  `json:"kind"`
 	From process `json:"from"`
+	Bid  *bid    `json:"bid,omitempty"`
 }
 
 // standing is what one host knows about a process that claims to be another.
@@ -79,6 +81,9 @@ type answer struct {
 	Reason   string   `json:"reason,omitempty"` // for a standing other than member, with the way out
 	// SameEtcd is set if the answering host sees the heartbeat of the sender.
 	SameEtcd bool `json:"same_etcd,omitempty"`
+	// Bid is that of the answering host. Committed is set if its commits have voided the sender's.
+	Bid       *bid `json:"bid,omitempty"`
+	Committed bool `json:"committed,omitempty"`
 }
 
 // peers asks and answers the questions of a host.
@@ -103,7 +108,7 @@ func (p *peers) open(ctx context.Context, address, kind string) (a answer, nc ne
 	if err != nil {
 		return a, nil, err
 	}
-	line, _ := json.Marshal(question{kind, p.self}) // it has only strings
+	line, _ := json.Marshal(question{kind, p.self, p.h.ownBid()}) // it has only plain values
 	text, nc, err := cluster.Ask(hostaddr.With(ctx, &p.h.addresses), address, secure, string(line))
 	if err != nil {
 		return a, nil, err
@@ -112,6 +117,7 @@ func (p *peers) open(ctx context.Context, address, kind string) (a answer, nc ne
 		return answer{}, nil, errors.Join(err, nc.Close())
 	}
 	a.Reason = plaintext.Line(a.Reason)
+	p.h.turns.hear(a.From.Host, a.Bid)
 	return a, nc, nil
 }
 
@@ -154,14 +160,20 @@ func (p *peers) askOthers(ctx context.Context, kind string, timeout time.Duratio
 
 // answer implements [cluster.PortConfig.Answer].
 func (p *peers) answer(ctx context.Context, line string) (string, func(net.Conn)) {
+	if line == restore.Question {
+		return restore.Question, func(nc net.Conn) { p.h.serveSurvey(ctx, nc) }
+	}
 	var q question
 	_ = json.Unmarshal([]byte(line), &q) // an unknown question gets no standing
-	a, serve := answer{From: p.self}, p.h.gateway.Peers()
+	a, serve := answer{From: p.self, Bid: p.h.ownBid()}, p.h.gateway.Peers()
 	a.Leads = serve != nil
 	if q.Kind == askStanding || q.Kind == askGateway && a.Leads {
 		p.judge(ctx, q.From, &a)
 	}
-	text, _ := json.Marshal(a) // it has only strings and booleans
+	if q.Bid != nil && a.Standing == standingMember {
+		p.h.acceptBid(q.From.Host, q.Bid, &a)
+	}
+	text, _ := json.Marshal(a) // it has only plain values
 	if q.Kind != askGateway || !a.Leads {
 		return string(text), nil
 	}

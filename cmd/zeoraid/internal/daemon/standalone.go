@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -20,8 +21,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	if err := d.checkAddressesFree(ctx); err != nil {
 		return err
 	}
-	removePID := func() {}
-	defer func() { removePID() }()
+	defer d.watchStandalone(ctx)()
 	stopStartupAdmin := d.serveStartup(ctx)
 	defer stopStartupAdmin()
 	started := systemd{d.logger}.extendStartup()
@@ -49,38 +49,56 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	if err != nil {
 		return errors.Join(err, closeListeners(listeners))
 	}
-	removePID = d.writePID()
+	d.writePID()
 	return s.serveStandalone(ctx, listeners, api, adminListener)
 }
 
 func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
-	cfg := d.Config
-	env := startEnv{
-		cfg:      cfg,
-		record:   func(mirror string) (*raidstorage.Membership, error) { return storedRecord(ctx, cfg, mirror), nil },
+	cfg, latest := d.Config, d.decisions.latest.Load()
+	if d.decisions.dir == "" {
+		return cfg.Open(ctx, d.logger)
+	}
+	if latest.Active() { // after a reopening, systemd's watchdog is armed already
+		defer background.Go(ctx, func(ctx context.Context) { systemd{d.logger}.feedWatchdog(ctx, func() {}) })()
+	}
+	s := &site{daemon: d, Barriers: d.decisions.dir, release: func(context.Context, string, string) error { return nil }}
+	s.env = startEnv{
+		cfg: cfg,
+		record: func(mirror string) (*raidstorage.Membership, error) {
+			return storedRecord(ctx, cfg, mirror, cfg.Trusts() || latest.Active()), nil
+		},
 		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, nil, nil, d.logger) },
 	}
-	if err := d.prepareStart(ctx, env); err != nil {
-		return nil, err
+	s.reserve = func(ctx context.Context, mirror string, floor raidstorage.Marks) error {
+		store, err := raidstorage.OpenFileRegister(stateDirs(cfg)[mirror])
+		if err != nil {
+			return err
+		}
+		_, err = store.Reserve(ctx, floor, raidstorage.Marks{})
+		return errors.Join(err, store.Close())
 	}
-	opened, err := cfg.Open(ctx, d.logger)
-	d.explainNoRestore(err)
-	return opened, d.offerBackups(ctx, env, err)
+	s.open = func(ctx context.Context, env startEnv) (*config.Opened, error) {
+		if err := d.prepareStart(ctx, env); err != nil {
+			return nil, err
+		}
+		opened, err := env.cfg.Open(ctx, d.logger)
+		d.explainNoRestore(err)
+		return opened, d.offerBackups(ctx, env, err)
+	}
+	return s.start(ctx, "", latest)
 }
 
-// storedRecord returns the membership record of a standalone mirror, or nil if it has none. The contents
-// matter only with -force. A record that cannot be read is left for the mirror to report.
-func storedRecord(ctx context.Context, cfg *config.Config, mirror string) *raidstorage.Membership {
-	alone := cfg.Alone()
-	i := slices.IndexFunc(alone, func(v config.Storage) bool { return v.Name == mirror })
-	if i < 0 {
+// storedRecord returns the membership record of a standalone mirror, or nil if it has none. Without read, an
+// existing record is returned empty. One that cannot be read is left for the mirror to report.
+func storedRecord(ctx context.Context, cfg *config.Config, mirror string, read bool) *raidstorage.Membership {
+	if !slices.ContainsFunc(cfg.Alone(), func(v config.Storage) bool { return v.Name == mirror }) {
 		return nil
 	}
 	var record raidstorage.Membership
-	if !cfg.Trusts() {
+	if !read {
 		return &record
 	}
-	if store, err := raidstorage.OpenFileRegister(alone[i].Kind.(*config.Mirror).StateDir); err == nil {
+	if store, err := raidstorage.OpenFileRegister(stateDirs(cfg)[mirror]); err == nil {
 		defer store.Close() // nothing was written
 		record, _ = loadRecord(ctx, store)
 	}
@@ -126,6 +144,14 @@ func (s *service) serveStandalone(ctx context.Context, listeners []net.Listener,
 	serving, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var group errgroup.Group
+	group.Go(func() error {
+		poll(serving, decisionInterval, func() {
+			for _, m := range s.opened.Mirrors {
+				warnOfLeftover(m, s.leftover())
+			}
+		})
+		return nil
+	})
 	s.accept(&group, listeners, fail)
 	if api != nil {
 		group.Go(func() error { return api.Serve(adminListener) })
@@ -141,7 +167,7 @@ func (s *service) serveStandalone(ctx context.Context, listeners []net.Listener,
 
 	grace, cancel := s.gracePeriod(ctx)
 	defer cancel()
-	systemd{s.logger}.stopping()
+	systemd{s.logger}.stopping(ctx)
 	s.logger.Info("shutting down", "reason", context.Cause(serving), "grace", s.Grace)
 	if api != nil {
 		// Both shutdowns run concurrently, so that neither a pack nor a vote that never finishes

@@ -37,7 +37,12 @@ func (s systemd) ready(status string) { s.notify(sd.SdNotifyReady + "\nSTATUS=" 
 
 func (s systemd) status(status string) { s.notify("STATUS=" + status) }
 
-func (s systemd) stopping() { s.notify(sd.SdNotifyStopping + "\nSTATUS=Stopping") }
+// stopping reports the shutdown that ctx has begun. systemd would kill a server that reported it and kept running.
+func (s systemd) stopping(ctx context.Context) {
+	if !reopens(ctx) {
+		s.notify(sd.SdNotifyStopping + "\nSTATUS=Stopping")
+	}
+}
 
 // reloading reports that a reload is in progress until done is called.
 func (s systemd) reloading() (done func()) {

@@ -16,11 +16,12 @@ type result struct {
 
 // view is what a process knows when it decides.
 type view struct {
-	me      answer
-	address string
-	own     result   // the probe of its own address
-	others  []result // of every other address in its configuration
-	claimed string   // the result of processes when this host began to claim
+	me        answer
+	address   string
+	own       result   // the probe of its own address
+	others    []result // of every other address in its configuration
+	claimed   string   // the result of processes when this host began to claim
+	restoring bool     // see Cluster
 }
 
 // action is the next step of a process that runs no member.
@@ -139,7 +140,7 @@ func (v view) decideEmpty() decision {
 		if i := slices.IndexFunc(quorate, func(r result) bool { return r.Store != first.Store }); i >= 0 {
 			return waiting("%s", twoStores(first.host.Name, quorate[i].host.Name))
 		}
-		if !slices.ContainsFunc(quorate, func(r result) bool { return !r.Closed }) {
+		if !v.restoring && !slices.ContainsFunc(quorate, func(r result) bool { return !r.Closed }) {
 			return waiting("host %s has a new store, which admits empty hosts once it has a leader; run zeoraid switchover -force on a host that has the database",
 				first.host.Name)
 		}

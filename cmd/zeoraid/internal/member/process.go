@@ -256,7 +256,7 @@ func (p *process) look(ctx context.Context) view {
 	p.update(func(a *answer) { a.Sees = sees })
 	me, _ := p.snapshot()
 	me.Hosts = c.Hosts
-	return view{me: me, address: p.spec.Address, own: results[0], others: results[1:], claimed: p.claimed}
+	return view{me: me, address: p.spec.Address, own: results[0], others: results[1:], claimed: p.claimed, restoring: c.Restoring}
 }
 
 // becomeMember follows the decisions of [view.decide] until a member runs.

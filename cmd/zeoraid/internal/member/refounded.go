@@ -9,3 +9,15 @@ func (s seat) Refounded() bool {
 	defer s.s.mu.Unlock()
 	return s.s.store.Generation > 0
 }
+
+// UsedRefound reports whether a start with -refound would ignore the flag.
+func UsedRefound(dir string) bool {
+	pending, err := stateDir(dir).refoundPending(true)
+	return !pending && err == nil
+}
+
+// AllowRefound makes the next [Spec.Refound] apply, as a start without the flag does.
+func AllowRefound(dir string) error {
+	_, err := stateDir(dir).refoundPending(false)
+	return err
+}

@@ -59,6 +59,7 @@ type Cluster struct {
 	Leads       bool // this host is the leader, and its lease is valid
 	HasLeader   bool
 	Adopting    bool // this host needs the leader lock for -adopt
+	Restoring   bool // an operator has just chosen the data of this host
 	// Barred is why no member may be started, or "": the server may be a copy of another host.
 	Barred string
 	// Addresses holds the last known addresses of the hosts' DNS names.

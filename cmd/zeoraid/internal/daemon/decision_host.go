@@ -1,0 +1,281 @@
+package daemon
+
+// Only the host that has a decision can apply it, as the leader. It therefore asks the other hosts to stand
+// back, until it has had its turn. Safety does not depend on them doing so: commits that they acknowledge
+// meanwhile suspend the decision (rule O2).
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	// bidLifetime outlasts the pause between two bids, even if a host does not answer.
+	bidLifetime = askTimeout + time.Second
+	// turnTimeout is how long a host may keep the others from leading without beginning its decision.
+	turnTimeout = 30 * time.Second
+	// quorumTimeout outlasts an election in etcd.
+	quorumTimeout = 5 * time.Second
+	barrierNote   = "barrier"
+)
+
+// bid is a host's request for the leader lock.
+type bid struct {
+	ID      string      `json:"id"`
+	Through storage.TID `json:"through"` // later commits void the bid
+	Refound bool        `json:"refound,omitempty"`
+}
+
+// turns is the state of a host concerning its own bids and those of others.
+type turns struct {
+	term   atomic.Pointer[turn]
+	forced atomic.Bool // the last result of host.decided
+
+	mu           sync.Mutex // guards the fields below
+	bidder, id   string     // of the latest bid of another host
+	heard, since time.Time  // since is when this host first stood back for it
+}
+
+// turn is a term of this host.
+type turn struct {
+	*cluster.Tenure
+	known *decision.Decision // as of its start
+}
+
+func (t *turn) yield(next string) { _ = t.Notice(&opening.YieldError{Next: next}) }
+
+// ownBid returns the bid for this host's decision, or nil.
+func (h *host) ownBid() *bid {
+	d := h.decisions.latest.Load()
+	switch {
+	case !d.Active() || len(d.Choices) == 0:
+		return nil
+	case h.decisions.isFresh(d):
+		return &bid{ID: d.ID, Through: storage.MaxTID, Refound: d.Refound}
+	}
+	return &bid{ID: d.ID, Through: d.Through}
+}
+
+// decided implements [cluster.Config.Restoring]. An old decision overrules nothing.
+func (h *host) decided() bool {
+	h.turns.forced.Store(h.restoring())
+	return h.turns.forced.Load()
+}
+
+func (h *host) restoring() bool {
+	b := h.ownBid()
+	return b != nil && b.Through == storage.MaxTID
+}
+
+// watchDecisions bids for the leader lock while this host has an active decision, until ctx is done.
+func (h *host) watchDecisions(ctx context.Context) {
+	waiting, id := time.Now(), ""
+	poll(ctx, decisionInterval, func() {
+		d := h.decisions.refresh(ctx)
+		if !d.Active() {
+			return
+		}
+		st := h.Status()
+		if d.ID != id || st.Err != "" || d.State == decision.Begun {
+			waiting, id = time.Now(), d.ID
+		}
+		t := h.turns.term.Load()
+		switch {
+		case d.Refound && h.decisions.isFresh(d) && h.refound(d.ID):
+		case len(d.Choices) == 0:
+			h.endDecision(ctx, d, decision.Applied, "")
+		case t != nil && (t.known == nil || t.known.ID != d.ID):
+			h.sendBid(ctx, d)
+			t.yield(h.name)
+		case t == nil && time.Since(waiting) > turnTimeout:
+			h.endDecision(ctx, d, decision.Suspended, "this host could not become the leader; see its status")
+		default:
+			h.sendBid(ctx, d)
+		}
+	})
+}
+
+func (h *host) sendBid(ctx context.Context, d *decision.Decision) {
+	outdated := func(r reply) bool { return r.Committed }
+	for _, r := range h.peers.askOthers(ctx, askStanding, askTimeout, outdated) {
+		if outdated(r) {
+			h.endDecision(ctx, d, decision.Suspended, committedSince)
+		}
+	}
+}
+
+func (h *host) endDecision(ctx context.Context, d *decision.Decision, state decision.State, problem string) {
+	if err := h.decisions.end(ctx, d, state, problem); err != nil {
+		h.logger.Debug("cannot update the decision", "err", err) // the next poll tries again
+	} else if state == decision.Suspended {
+		h.logger.Warn("restore suspended", "reason", problem, "hint", "to preview it again, run: "+d.Command)
+	}
+}
+
+// refound restarts the host as with -refound, once for each decision, and reports whether it does. Rule J4 then
+// decides whether the store is replaced.
+func (h *host) refound(id string) bool {
+	if h.member == nil || h.decisions.refounded.Swap(id) == id || h.member.Store() == "" {
+		return false
+	}
+	h.stop(errRefound)
+	return true
+}
+
+// acceptBid handles the bid of a confirmed member, and completes the answer.
+func (h *host) acceptBid(from string, b *bid, a *answer) {
+	if s := h.service.Load(); s != nil {
+		for _, m := range s.opened.Mirrors {
+			a.Committed = a.Committed || m.Status().LastTID > b.Through
+		}
+	}
+	if a.Committed {
+		return
+	}
+	h.turns.hear(from, b)
+	if b.Refound {
+		h.refound(b.ID)
+	}
+	if t := h.turns.term.Load(); t != nil && a.SameEtcd && h.standsBackFor() == from {
+		t.yield(from)
+	}
+}
+
+func (t *turns) hear(from string, b *bid) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if b == nil {
+		return
+	}
+	if t.id != b.ID {
+		t.since = time.Time{}
+	}
+	t.bidder, t.id, t.heard = from, b.ID, time.Now()
+}
+
+// standsBackFor returns the host to which this one leaves the leader lock, or "".
+func (h *host) standsBackFor() string {
+	t := &h.turns
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if time.Since(t.heard) > bidLifetime || h.ownBid() != nil {
+		return ""
+	}
+	if t.since.IsZero() {
+		t.since = time.Now()
+	}
+	if time.Since(t.since) > turnTimeout {
+		return ""
+	}
+	return t.bidder
+}
+
+// openTurn opens the mirrors for a term, and applies this host's decision.
+func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
+	if err := h.loadAgreed(ctx, t.Tenure); err != nil {
+		return nil, err
+	}
+	cfg := h.cfg.Load()
+	if !t.ForcedAtStart() { // another host has led since, or -force is left over from an earlier start
+		cfg = cfg.Trusting(noBackends)
+	}
+	s := &site{daemon: h.daemon, Barriers: termBarriers{t.Tenure, cfg}, env: h.startEnv(ctx, cfg, t.Tenure)}
+	s.release = func(ctx context.Context, mirror, backend string) error {
+		if exporter := h.exporters[config.MemberName(mirror, backend)]; exporter != nil {
+			return t.Notice(exporter.Release(ctx, t.Number()))
+		}
+		return nil
+	}
+	s.reserve = func(ctx context.Context, mirror string, floor raidstorage.Marks) error {
+		_, err := t.Register(mirror).Reserve(ctx, floor, raidstorage.Marks{})
+		return err
+	}
+	s.open = func(ctx context.Context, env startEnv) (*config.Opened, error) {
+		if env.decision == nil && h.turns.forced.Load() {
+			return nil, errors.New("the restore for which this host took over was not applied")
+		}
+		return h.openTerm(ctx, t.Tenure, env)
+	}
+	return s.start(ctx, h.name, t.known)
+}
+
+// termBarriers keeps the barrier in a note of the mirror with the smallest name, on which all hosts agree.
+type termBarriers struct {
+	term *cluster.Tenure
+	cfg  *config.Config
+}
+
+func (s termBarriers) notebook() (raidstorage.Notebook, bool) {
+	name := s.cfg.Storages[0].Name
+	for _, v := range s.cfg.Storages {
+		name = min(name, v.Name)
+	}
+	book, ok := s.term.Register(name).(raidstorage.Notebook)
+	return book, ok
+}
+
+// Barrier implements [decision.Barriers].
+func (s termBarriers) Barrier(ctx context.Context) (b decision.Barrier, _ error) {
+	book, ok := s.notebook()
+	if !ok {
+		return b, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	note, err := book.ReadNote(ctx, barrierNote)
+	if note != nil && err == nil {
+		err = json.Unmarshal(note, &b)
+	}
+	return b, err
+}
+
+// SetBarrier implements [decision.Barriers].
+func (s termBarriers) SetBarrier(ctx context.Context, b decision.Barrier) error {
+	book, ok := s.notebook()
+	if !ok {
+		return errors.ErrUnsupported
+	}
+	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	note, _ := json.Marshal(b) // it has only strings
+	return book.WriteNote(ctx, barrierNote, note)
+}
+
+// serveSurvey tells "zeoraid restore" on any host what this one has.
+func (h *host) serveSurvey(ctx context.Context, nc net.Conn) {
+	restore.ServeSurvey(ctx, nc, h.cfg.Load(), func(ctx context.Context) restore.Host {
+		ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
+		defer cancel()
+		var me restore.Host
+		poll(ctx, decisionInterval, func() {
+			if _, err := h.election.Leader(ctx); err == nil {
+				me.Quorum = true
+				cancel()
+			}
+		})
+		if h.member != nil {
+			me.Store = h.member.Store()
+		}
+		if s := h.service.Load(); s != nil {
+			me.Commits, me.Records = s.canCommit(), make(map[string]restore.Record)
+			for name, m := range s.opened.Mirrors {
+				record := m.Status().Membership
+				me.Records[name] = restore.Record{Mirror: record.Mirror, InSync: record.InSync}
+			}
+		}
+		return me
+	})
+}

@@ -1,0 +1,128 @@
+package daemon
+
+// The server watches its state directory for a decision of "zeoraid restore". That needs no admin API and no
+// token, and works while the mirrors do not open. decision_site.go applies a decision, and decision_host.go
+// gets the leader lock for it.
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
+	"github.com/zeoraid/raidstorage/internal/background"
+	"github.com/zeoraid/raidstorage/internal/diskguard"
+)
+
+const (
+	decisionInterval = 250 * time.Millisecond
+	stateDirTimeout  = 5 * time.Second
+	// warningRecovery is the kind of the warning about a suspended restore or a leftover flag.
+	warningRecovery = "recovery-leftover"
+)
+
+// The causes with which the server starts again within its process.
+var (
+	errReopen  = errors.New("reopening for a restore")
+	errRefound = errors.New("replacing the embedded etcd for a restore")
+)
+
+func reopens(ctx context.Context) bool {
+	return context.Cause(ctx) == errReopen || context.Cause(ctx) == errRefound
+}
+
+// decisions is what a server process knows about its decision. It outlasts a reopening.
+type decisions struct {
+	dir     decision.Dir // empty without mirrors
+	guard   *diskguard.Guard
+	started time.Time
+
+	mu        sync.Mutex // held from a read or write of the file until latest is set
+	latest    atomic.Pointer[decision.Decision]
+	failure   atomic.Pointer[error] // of the last read
+	refounded atomic.Value          // a string: the id of the last decision for which this host has restarted
+}
+
+func newDecisions(ctx context.Context, dir string) *decisions {
+	s := &decisions{dir: decision.Dir(dir), guard: diskguard.New(dir), started: time.Now()}
+	s.refresh(ctx)
+	return s
+}
+
+// refresh reads the decision. One that cannot be read counts as none, because the barrier still holds.
+func (s *decisions) refresh(ctx context.Context) *decision.Decision {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.dir != "" {
+		if d, err := diskguard.Call(ctx, s.guard, stateDirTimeout, s.dir.Load, nil); ctx.Err() == nil {
+			s.latest.Store(d)
+			s.failure.Store(&err)
+		}
+	}
+	return s.latest.Load()
+}
+
+// Save implements [decision.Site].
+func (s *decisions) Save(d *decision.Decision) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	err := s.dir.Save(d)
+	if err == nil {
+		s.latest.Store(new(*d))
+	}
+	return err
+}
+
+// end gives d its final state without applying it, unless the file has changed.
+func (s *decisions) end(ctx context.Context, d *decision.Decision, state decision.State, problem string) error {
+	lock, err := s.dir.Lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	now, err := s.dir.Load()
+	if now == nil || now.ID != d.ID || now.State != d.State {
+		return err
+	}
+	now.State, now.Problem = state, problem
+	return s.Save(now)
+}
+
+// isFresh reports whether an operator has just made d, for this running process. See [decision.Window].
+func (s *decisions) isFresh(d *decision.Decision) bool {
+	return d.Active() && d.Stored.After(s.started) && time.Since(d.Stored).Abs() < decision.Window
+}
+
+// leftover describes what remains of a recovery and needs an operator, or returns "".
+func (d *daemon) leftover() string {
+	if latest := d.decisions.latest.Load(); latest != nil && latest.State == decision.Suspended {
+		return "a restore was not applied: " + latest.Problem + "; to repeat or withdraw it, run: " + restore.Command(d.Config)
+	}
+	if err := d.decisions.failure.Load(); err != nil && errors.Is(*err, decision.ErrDamaged) {
+		return (*err).Error()
+	}
+	if flag, _ := d.leftoverFlag.Load().(string); flag != "" {
+		return "the flag " + flag + " is left over from an earlier start; remove it, and restart the server"
+	}
+	return ""
+}
+
+func warnOfLeftover(m *raidstorage.Mirror, text string) {
+	warnIf(m, text != "", raidstorage.Warning{Kind: warningRecovery, Message: text})
+}
+
+// watchStandalone reopens a standalone server when a decision arrives that its start has not seen.
+func (d *daemon) watchStandalone(ctx context.Context) (stop func()) {
+	known := d.decisions.latest.Load()
+	return background.Go(ctx, func(ctx context.Context) {
+		poll(ctx, decisionInterval, func() {
+			if now := d.decisions.refresh(ctx); now.Active() && (known == nil || now.ID != known.ID) {
+				d.stop(errReopen)
+			}
+		})
+	})
+}

@@ -1,0 +1,186 @@
+package restore
+
+// The command asks each running host what it has, on the cluster port, in two rounds on one connection:
+//
+//	command  the requested time
+//	host     a Host
+//	command  the end of each chosen history, by mirror
+//	host     the Host again, with Source.Discards
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Question is the line for [cluster.Ask], and the answer of a host that then calls [ServeSurvey].
+const Question = "survey"
+
+const (
+	dialTimeout = 3 * time.Second
+	// surveyTimeout allows for a host that must rebuild the index of a large file.
+	surveyTimeout   = time.Hour
+	maxSurveyLength = 16 << 20
+)
+
+// Host describes a running server. Hosts of different versions exchange it, so it may only gain fields.
+type Host struct {
+	Quorum bool   `json:"quorum,omitempty"` // it can read etcd
+	Store  string `json:"store,omitempty"`  // the id of its embedded etcd, if it has one
+	// Commits and Records are set by a host that has the mirrors open.
+	Commits bool                 `json:"commits,omitempty"`
+	Records map[string]Record    `json:"records,omitempty"`
+	Sources map[string][]*Source `json:"sources,omitempty"` // by mirror
+}
+
+// Record is what a restore needs of a membership record.
+type Record struct {
+	Mirror string   `json:"mirror"`
+	InSync []string `json:"in_sync"`
+}
+
+type surveyRequest struct {
+	At    storage.TID `json:"at,omitempty"`
+	Local bool        `json:"local,omitempty"` // the command reads this host's backends itself
+}
+
+// ServeSurvey answers a command on nc. describe returns all fields but Sources. The command reports errors.
+func ServeSurvey(ctx context.Context, nc net.Conn, cfg *config.Config, describe func(context.Context) Host) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { nc.Close() })()
+	in, out := json.NewDecoder(io.LimitReader(nc, maxSurveyLength)), json.NewEncoder(nc)
+	var q surveyRequest
+	if in.Decode(&q) != nil {
+		return
+	}
+	me := describe(ctx)
+	me.Sources = make(map[string][]*Source)
+	for _, v := range cfg.Here() {
+		if m, ok := v.Kind.(*config.Mirror); ok && !q.Local {
+			me.Sources[v.Name] = localSources(ctx, cfg, v.Name, m, q.At)
+			for _, s := range me.Sources[v.Name] {
+				defer s.close()
+			}
+		}
+	}
+	var ends map[string]storage.TID
+	if out.Encode(me) != nil || in.Decode(&ends) != nil {
+		return
+	}
+	for mirror, end := range ends {
+		for _, s := range me.Sources[mirror] {
+			if s.isLive() {
+				s.Discards = count(ctx, s.log, end, s.Last)
+			}
+		}
+	}
+	_ = out.Encode(me)
+}
+
+// peer is the command's connection to one host, which may be its own.
+type peer struct {
+	Host // valid if err is nil
+	name string
+	err  error
+	conn net.Conn
+	in   *json.Decoder
+}
+
+// askHosts runs the first round with all hosts.
+func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, error) {
+	secure, err := c.DialTLS()()
+	if err != nil {
+		return nil, err
+	}
+	var peers []*peer
+	var group sync.WaitGroup
+	for _, v := range c.Hosts {
+		p := &peer{name: v.Name}
+		peers = append(peers, p)
+		group.Go(func() {
+			dial, cancel := context.WithTimeout(ctx, dialTimeout)
+			defer cancel()
+			address, answer := v.Address, ""
+			if v.Name == c.Self && c.ListenAddress != nil { // not every machine reaches its advertised address
+				address = *c.ListenAddress
+			}
+			if answer, p.conn, p.err = cluster.Ask(dial, address.String(), forHost(secure, v), Question); p.err == nil && answer != Question {
+				p.err = errors.ErrUnsupported
+			}
+			if p.err == nil {
+				p.in = json.NewDecoder(io.LimitReader(p.conn, maxSurveyLength))
+				p.err = p.exchange(ctx, surveyRequest{at, v.Name == c.Self})
+			}
+		})
+	}
+	group.Wait()
+	for _, p := range peers {
+		if errors.Is(p.err, errors.ErrUnsupported) {
+			return peers, location.Refuse("upgrade and restart it first", "host %s runs an older version, which would not wait for a restore", p.name)
+		}
+	}
+	return peers, nil
+}
+
+// forHost returns secure, which may be nil, with the name that the certificate of h must have.
+func forHost(secure *tls.Config, h config.Host) *tls.Config {
+	if secure != nil && secure.ServerName == "" {
+		secure = secure.Clone()
+		secure.ServerName = h.Address.Host
+	}
+	return secure
+}
+
+// exchange runs one round. The second updates the sources of the first in place.
+func (p *peer) exchange(ctx context.Context, request any) error {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { p.conn.Close() })()
+	var reply Host
+	if err := errors.Join(json.NewEncoder(p.conn).Encode(request), p.in.Decode(&reply)); err != nil {
+		return err
+	}
+	if _, first := request.(surveyRequest); first {
+		p.Host = reply
+	}
+	for mirror, sources := range p.Sources {
+		for i, s := range sources[:min(len(sources), len(reply.Sources[mirror]))] {
+			s.Host, s.Discards = p.name, reply.Sources[mirror][i].Discards
+		}
+	}
+	return nil
+}
+
+// isRunning reports whether a server uses the state directory.
+func isRunning(stateDir string) bool {
+	f, err := os.Open(filepath.Join(stateDir, "lock"))
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	return osfile.Lock(f) != nil
+}
+
+// storedRecord returns the record of a standalone mirror, even while its server runs. It is empty if none can be
+// read. It only guides the plan: the server checks the real one.
+func storedRecord(stateDir string) Record {
+	var file struct{ Record Record }
+	if text, err := os.ReadFile(filepath.Join(stateDir, "membership.json")); err == nil {
+		_ = json.Unmarshal(text, &file)
+	}
+	return file.Record
+}

@@ -1,0 +1,323 @@
+// Package restore is the command "zeoraid restore -config FILE". [NewPlan] finds the histories that a site still
+// has and chooses one for each mirror, without writing anything. [Plan.Run] stages the data that no local backend
+// has, and leaves a decision for the server.
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/consistent"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Request is what the operator has asked for.
+type Request struct {
+	Config *config.Config
+	At     location.Moment
+	From   []string
+	Mirror string
+	// Options qualifies a source that is not in the configuration. Its Run also applies to backups.
+	Options location.Options
+	// Flags are the arguments that repeat the request, without -config, -host and -yes.
+	Flags []string
+}
+
+// wantsNewest reports whether the request leaves the choice of the data to the command.
+func (q Request) wantsNewest() bool { return q.At.TID == 0 && len(q.From) == 0 && q.Options.Run == "" }
+
+// Command returns the command line of a restore on the machine that has loaded cfg.
+func Command(cfg *config.Config, flags ...string) string {
+	args := []string{"restore", "-config", cmdline.Path(cfg.Path)}
+	if cfg.Cluster != nil {
+		args = append(args, "-host", cfg.Cluster.Self)
+	}
+	return cmdline.Build(append(args, flags...)...)
+}
+
+// Back returns the command line that takes d back. [decision.Decision.Before] must not be 0.
+func Back(cfg *config.Config, d *decision.Decision) string {
+	if len(d.Choices) == 1 && len(cfg.Storages) > 1 {
+		return Command(cfg, "-at", d.Before().String(), "-mirror", d.Choices[0].Mirror)
+	}
+	return Command(cfg, "-at", d.Before().String())
+}
+
+// elsewhere returns the advice to repeat the request on another host.
+func (q Request) elsewhere(host string) string {
+	return "on host " + host + ", run: " + cmdline.Build(append([]string{"restore", "-config", cmdline.Path(q.Config.Path)}, q.Flags...)...)
+}
+
+// Plan is the preview of a restore. The caller must close it.
+type Plan struct {
+	Request `json:"-"`
+	Mirrors []*Mirror `json:"mirrors"`
+	// Earlier is a decision that has not been applied, and that this one replaces. Carried are the choices
+	// that it takes over from that one.
+	Earlier  *decision.Decision `json:"earlier,omitempty"`
+	Carried  []decision.Choice  `json:"carried,omitempty"`
+	Running  bool               `json:"running"` // the server on this machine
+	Refound  bool               `json:"refound"`
+	Warnings []string           `json:"warnings,omitempty"`
+
+	dir   decision.Dir
+	peers []*peer
+	// self and leader are nil unless such a host has answered.
+	self, leader *peer
+}
+
+// Mirror is the part of a plan that concerns one mirror.
+type Mirror struct {
+	Name    string    `json:"name"`
+	Sources []*Source `json:"sources"`
+	// Chosen is nil if the mirror stays as it is. Otherwise Choice and Keeps are set.
+	Chosen *Source         `json:"chosen,omitempty"`
+	Choice decision.Choice `json:"choice,omitzero"`
+	Keeps  Span            `json:"keeps,omitzero"`
+
+	here   *config.Mirror // with only the backends of this machine
+	record Record
+	target *Source
+}
+
+// NewPlan examines the site. After a [*location.Refusal], the plan shows the sources that were found.
+func NewPlan(ctx context.Context, q Request) (*Plan, error) {
+	p := &Plan{Request: q, dir: decision.Dir(q.Config.HostStateDir())}
+	for _, step := range []func(context.Context) error{p.survey, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
+		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
+			return p, err
+		}
+	}
+	return p, nil
+}
+
+// Close closes the sources.
+func (p *Plan) Close() {
+	for _, m := range p.Mirrors {
+		for _, s := range m.Sources {
+			s.close()
+		}
+	}
+	for _, v := range p.peers {
+		if v.conn != nil {
+			v.conn.Close()
+		}
+	}
+}
+
+func (p *Plan) warn(format string, args ...any) {
+	p.Warnings = append(p.Warnings, fmt.Sprintf(format, args...))
+}
+
+// restored returns the mirrors that have a chosen source.
+func (p *Plan) restored() []*Mirror {
+	return slices.DeleteFunc(slices.Clone(p.Mirrors), func(m *Mirror) bool { return m.Chosen == nil })
+}
+
+// Empty reports whether the server has nothing to do for the plan.
+func (p *Plan) Empty() bool { return len(p.restored())+len(p.Carried) == 0 && !p.Refound }
+
+// survey finds the sources. Local backends come last, so that on a busy site nothing seems to be ahead of them.
+func (p *Plan) survey(ctx context.Context) (err error) {
+	var names []string
+	for _, v := range p.Config.Here() {
+		if here, ok := v.Kind.(*config.Mirror); ok {
+			p.Mirrors, names = append(p.Mirrors, &Mirror{Name: v.Name, here: here}), append(names, v.Name)
+		}
+	}
+	if len(names) == 0 {
+		return location.Refuse("to restore a single file, name an archive and that file", "%s has no <raidstorage> section", p.Config.Path)
+	} else if p.Mirror != "" && !slices.Contains(names, p.Mirror) {
+		return fmt.Errorf("there is no mirror %q; available mirrors: %s", p.Mirror, strings.Join(names, ", "))
+	}
+	if p.Earlier, err = p.unapplied(); err != nil {
+		return err
+	}
+	p.Running = isRunning(string(p.dir))
+	for _, m := range p.Mirrors {
+		for _, b := range m.here.Backups {
+			opts := location.Options{KeyFile: cmp.Or(p.Options.KeyFile, b.KeyFile), S3: b.S3, Run: p.Options.Run}
+			s := &Source{Kind: Backup, Name: b.Name, place: location.Location{Kind: location.Archive, Target: b.URL, Options: opts}}
+			m.Sources = append(m.Sources, s.examineArchive(ctx, p.At.TID))
+		}
+	}
+	if c := p.Config.Cluster; c != nil {
+		if _, err := c.This(); err != nil {
+			return err
+		}
+		if p.peers, err = askHosts(ctx, c, p.At.TID); err != nil {
+			return err
+		}
+	}
+	for _, m := range p.Mirrors {
+		m.record = storedRecord(m.here.StateDir)
+		m.Sources = slices.Concat(localSources(ctx, p.Config, m.Name, m.here, p.At.TID), p.remoteSources(m.Name), m.Sources)
+	}
+	return nil
+}
+
+// unapplied returns the stored decision, unless it has been applied. A damaged one is replaced.
+func (p *Plan) unapplied() (*decision.Decision, error) {
+	d, err := p.dir.Load()
+	if errors.Is(err, decision.ErrDamaged) || d != nil && d.State == decision.Applied {
+		return nil, nil
+	}
+	return d, err
+}
+
+func (p *Plan) remoteSources(mirror string) (all []*Source) {
+	i := slices.IndexFunc(p.Config.Storages, func(v config.Storage) bool { return v.Name == mirror })
+	for _, host := range p.peers {
+		all = append(all, host.Sources[mirror]...)
+		for _, v := range p.Config.Storages[i].Kind.(*config.Mirror).Members {
+			if v.Host == host.name && host.err != nil && host.name != p.Config.Cluster.Self {
+				all = append(all, &Source{Kind: Backend, Name: v.Name, Host: v.Host, Problem: host.err.Error()})
+			}
+		}
+	}
+	return all
+}
+
+// checkCluster decides whether the embedded etcd must be replaced. Silent hosts may only be stopped, so a return
+// to an earlier time never gives up a majority of them.
+func (p *Plan) checkCluster(context.Context) error {
+	c := p.Config.Cluster
+	if c == nil {
+		return nil
+	}
+	var silent []string
+	for _, v := range p.peers {
+		if v.err != nil {
+			silent = append(silent, v.name)
+		} else if v.name == c.Self {
+			p.self = v
+		}
+		if v.Records != nil && (p.leader == nil || v.Quorum) {
+			p.leader = v
+			for _, m := range p.Mirrors {
+				m.record = v.Records[m.Name]
+			}
+		}
+	}
+	quorum := slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum })
+	holder := slices.IndexFunc(p.peers, func(v *peer) bool { return v.Store != "" && len(v.Sources[p.Mirrors[0].Name]) > 0 })
+	switch {
+	case p.self != nil && !p.Running:
+		return location.Refuse("check -host and the working directory; a copy of a host needs its own name and address",
+			"host %s is running, but does not use the state directory %s of this machine", c.Self, p.dir)
+	case p.self == nil && p.leader != nil && p.leader.Commits && !p.wantsNewest():
+		return location.Refuse("start this host and repeat the command, or, "+p.elsewhere(p.leader.name),
+			"host %s serves clients, and this host is not running", p.leader.name)
+	case p.self == nil && !quorum && c.Embedded():
+		p.warn("the restore needs most hosts, or all if they are new; if most are lost for good, start this one and repeat the command")
+	case p.self == nil || p.self.Quorum:
+	case p.leader != nil && p.leader.Quorum && p.self.Store != "" && p.leader.Store != p.self.Store && p.wantsNewest():
+		p.Refound = true
+		p.warn("host %s leads a refounded cluster; this host joins it", p.leader.name)
+	case quorum || !c.Embedded():
+		return location.Refuse("see its status, and repeat the command when it has joined the cluster", "this host cannot reach etcd")
+	case !slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Store != "" }):
+		p.warn("the first start waits for all hosts: %s", strings.Join(silent, ", "))
+	case p.self.Store == "" && holder >= 0:
+		return location.Refuse(p.elsewhere(p.peers[holder].name), "etcd has no quorum, and only a surviving host can replace it")
+	case p.At.TID != 0 && len(silent) > len(p.peers)/2:
+		return location.Refuse("start them; if they are lost for good, first run: "+Command(p.Config), "most hosts do not answer: %s", strings.Join(silent, ", "))
+	default:
+		p.Refound = true
+		p.warn("etcd has no quorum, and is replaced")
+		if len(silent) > 0 {
+			p.warn("continue only if these hosts are lost for good, because two leaders are possible if they still run: %s", strings.Join(silent, ", "))
+		}
+	}
+	return nil
+}
+
+// align moves the ends of the chosen histories back to a moment that splits no transaction (rule O12).
+func (p *Plan) align(ctx context.Context) error {
+	mirrors := p.restored()
+	// Backends and saved histories have ended together. Archives lag, each by its own amount.
+	if !slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }) || len(mirrors) == 1 {
+		return nil
+	}
+	var all []consistent.Mirror
+	for _, m := range mirrors {
+		v := consistent.Mirror{Name: m.Name, Log: m.Chosen.log, Limit: m.Chosen.End}
+		for _, s := range m.Sources {
+			if s.archive != nil {
+				v.Archives = append(v.Archives, s.archive)
+			}
+		}
+		all = append(all, v)
+	}
+	ends, warning, err := consistent.Find(ctx, all)
+	if err != nil {
+		return err
+	}
+	if warning != "" {
+		p.warn("%s", warning)
+	}
+	for _, m := range mirrors {
+		if end := ends[m.Name]; end != 0 && end < m.Chosen.End {
+			p.warn("mirror %s: to split no transaction between the databases, the restore also omits %s", m.Name, count(ctx, m.Chosen.log, end, m.Chosen.End))
+			m.Chosen.End = end
+		}
+	}
+	return nil
+}
+
+// measure counts what each mirror keeps and discards.
+func (p *Plan) measure(ctx context.Context) error {
+	ends := make(map[string]storage.TID)
+	for _, m := range p.restored() {
+		ends[m.Name] = m.Choice.End
+	}
+	for _, v := range p.peers {
+		if v.err == nil {
+			_ = v.exchange(ctx, ends) // its sources then get no exact count
+		}
+	}
+	for _, m := range p.restored() {
+		m.Keeps = count(ctx, m.Chosen.log, 0, m.Choice.End)
+		for _, s := range m.Sources {
+			if s.isLive() && s.Discards.Count == 0 {
+				p.measureLoss(ctx, m, s)
+			}
+		}
+	}
+	if n := len(p.restored()) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
+		p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
+	}
+	return nil
+}
+
+// measureLoss sets s.Discards.
+func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
+	after, log := m.Choice.End, s.log
+	if s.archive != nil && s.Last > after {
+		log = nil
+		if latest := (&location.Archived{Archive: s.archive}); latest.Refresh(ctx) == nil {
+			log = latest
+		}
+	}
+	if s.archive == nil && log != nil && s != m.Chosen && m.Chosen.archive == nil {
+		if fork, err := compare.LastCommon(ctx, log, m.Chosen.log, after, false); err == nil {
+			if after = min(after, fork.Last); fork.Shared == 0 {
+				p.warn("mirror %s: %v has no transaction in common with %v; check that it is the right database", m.Name, m.Chosen, s)
+			}
+		}
+	} else if s.Last <= after && !m.Chosen.holds(ctx, s.Last) {
+		after, log = 0, nil
+	}
+	if s.Discards = count(ctx, log, after, s.Last); s.Discards.Count > 0 && s.member != nil && s.file() == nil {
+		p.warn("mirror %s: %v cannot discard transactions; afterwards, move its files away and recover it", m.Name, s)
+	}
+}

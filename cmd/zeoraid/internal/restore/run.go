@@ -1,0 +1,182 @@
+package restore
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	// answerTimeout is how long a running server may leave a decision untouched. It outlasts a refounding.
+	answerTimeout = time.Minute
+	// goneTimeout outlasts the moment in which a server that reopens holds no lock.
+	goneTimeout  = 10 * time.Second
+	pollInterval = 100 * time.Millisecond
+)
+
+// Staging returns the place for the staged data of a backend.
+func Staging(f *config.FileStorage) staging.Backend {
+	return staging.Backend{Path: f.Path, BlobDir: f.BlobDir, UseUmask: f.UseUmask}
+}
+
+// Run stages the data, and stores and returns the decision. For an empty plan, it withdraws any earlier one, and
+// returns nil. job supplies the options and callbacks of the copies, and step announces what takes time.
+func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*decision.Decision, error) {
+	p.Close() // the copies need the memory
+	lock, err := p.dir.Lock(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Close()
+	if now, err := p.unapplied(); err != nil {
+		return nil, err
+	} else if was := p.Earlier; (now == nil) != (was == nil) || now != nil && (now.ID != was.ID || now.State != was.State) {
+		return nil, location.Refuse("repeat the command", "another restore has made progress since the preview")
+	}
+	if err := p.askOwners(ctx, step); err != nil {
+		return nil, err
+	}
+	d := &decision.Decision{ID: rand.Text(), State: decision.Pending, Command: Command(p.Config, p.Flags...), Refound: p.Refound, Choices: p.Carried}
+	for _, m := range p.Mirrors {
+		if d.Choice(m.Name) != nil {
+			continue
+		}
+		if err := m.stage(ctx, job, step); err != nil {
+			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
+		}
+		if m.Chosen != nil {
+			d.Choices = append(d.Choices, m.Choice)
+		}
+	}
+	if p.Empty() {
+		return nil, p.dir.Save(nil)
+	}
+	d.Stored = time.Now()
+	d.Through = storage.TIDFromTime(d.Stored)
+	for _, m := range p.Mirrors {
+		d.Through = max(d.Through, m.end())
+	}
+	if err := p.resume(ctx, d); err != nil {
+		return nil, err
+	}
+	return d, p.dir.Save(d)
+}
+
+// resume makes d continue an earlier decision that has begun.
+func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
+	if p.Earlier == nil || p.Earlier.State != decision.Begun {
+		return nil
+	}
+	d.State = decision.Begun
+	for _, m := range p.Mirrors {
+		c, was := d.Choice(m.Name), p.Earlier.Choice(m.Name)
+		if c == nil || was == nil {
+			continue
+		}
+		c.Seen, c.Newest = was.Seen, false // the way back leads to the state before both
+		i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && s.Name == c.Backend && s.file() != nil })
+		if c.Staged && i >= 0 {
+			end, err := Staging(m.Sources[i].file()).Staged(ctx)
+			if c.Staged = end != 0; err != nil { // otherwise it has been installed
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// askOwners refuses to replace a server that still writes to an archive (rule O7).
+func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
+	var asked []*archive.Archive
+	for _, m := range p.restored() {
+		for _, s := range m.Sources {
+			if s.Kind != Backup || s.archive == nil {
+				continue
+			}
+			m.Choice.Adopt = append(m.Choice.Adopt, s.Name)
+			if owner, err := s.archive.Ownership(ctx); err != nil || owner.ID != m.record.Mirror {
+				asked = append(asked, s.archive)
+			}
+		}
+	}
+	if len(asked) > 0 {
+		step("checking for up to 30 s that no other server uses the backups")
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	for _, a := range asked {
+		group.Go(func() error {
+			if err := a.AskOwner(ctx); errors.Is(err, archive.ErrForeign) {
+				return err
+			}
+			return ctx.Err() // a full or read-only archive blocks no restore, and the mirror asks again
+		})
+	}
+	return group.Wait()
+}
+
+// stage copies the chosen history beside the target, if that lacks it, and removes other staged data.
+func (m *Mirror) stage(ctx context.Context, job transfer.Job, step func(string)) error {
+	for _, s := range m.Sources {
+		if s.Kind == Backend && s.file() != nil && !s.unreadable() && (s != m.target || !m.Choice.Staged) {
+			if err := Staging(s.file()).Discard(); err != nil {
+				job.Warn(fmt.Sprintf("cannot remove the staged data of %v: %v", s, err))
+			}
+		}
+	}
+	if !m.Choice.Staged {
+		return nil
+	}
+	step(fmt.Sprintf("mirror %s: copying %v", m.Name, m.Chosen))
+	job.Source, job.At = m.Chosen.place, location.Moment{TID: m.Choice.End, Named: true}
+	_, err := Staging(m.target.file()).Stage(ctx, job)
+	return err
+}
+
+// Await waits while a server works on d, and returns its last state.
+func (p *Plan) Await(ctx context.Context, d *decision.Decision) (*decision.Decision, error) {
+	if !p.Running && !isRunning(string(p.dir)) {
+		return d, nil
+	}
+	for active, alive := time.Now(), time.Now(); time.Since(active) < answerTimeout && time.Since(alive) < goneTimeout; {
+		if err := backoff.Sleep(ctx, pollInterval); err != nil {
+			return d, err
+		}
+		lock, err := p.dir.Lock(ctx)
+		if errors.Is(err, decision.ErrBusy) {
+			active, alive = time.Now(), time.Now()
+			continue
+		} else if err != nil {
+			return d, err
+		}
+		now, err := p.dir.Load()
+		// Looking takes the server's lock for a moment. A standalone server needs it only while it has this one.
+		if p.Config.Cluster != nil || isRunning(string(p.dir)) {
+			alive = time.Now()
+		}
+		lock.Close()
+		switch {
+		case err != nil:
+			return d, err
+		case now == nil || now.ID != d.ID:
+			return d, errors.New("another restore has replaced this one")
+		case !now.Active() || now.Problem != "":
+			return now, nil
+		}
+		d = now
+	}
+	return d, nil
+}

@@ -1,0 +1,229 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/txnlog"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	// examineTimeout bounds the time without progress on one source.
+	examineTimeout = time.Minute
+	// countTimeout bounds a count of transactions, which on a large log would take as long as a restore.
+	countTimeout = 2 * time.Second
+	// maxSaved is how many of a backend's saved histories are examined, newest first. -from takes any.
+	maxSaved = 20
+)
+
+// Kind is the kind of a [Source].
+type Kind string
+
+// The kinds of sources.
+const (
+	Backend Kind = "backend"
+	Backup  Kind = "backup"
+	Saved   Kind = "saved history" // set aside by an earlier restore, forced start or rollback
+	Other   Kind = "source"        // named by -from, and not in the configuration
+)
+
+// Source is a place that may hold a history of one mirror. Hosts exchange it, so it may only gain fields.
+type Source struct {
+	Kind Kind   `json:"kind"`
+	Name string `json:"name"`
+	Host string `json:"host,omitempty"` // empty if this machine reads it
+	// Last is its last transaction. End is the last one at the requested time, or 0 if it lacks that state.
+	Last  storage.TID `json:"last"`
+	End   storage.TID `json:"end"`
+	Blank bool        `json:"blank,omitempty"` // see [compare.Blank]
+	// Problem is why it cannot be read, or lacks the requested state.
+	Problem string `json:"problem,omitempty"`
+	// Discards are its transactions that the restored database will not have.
+	Discards Span `json:"discards,omitzero"`
+
+	place   location.Location
+	member  *config.Storage  // of a local backend, or the one that a saved history lies beside
+	log     storage.Storage  // nil if it is not open
+	archive *archive.Archive // nil unless it is a readable archive
+}
+
+// Span describes consecutive transactions.
+type Span struct {
+	Count   int64       `json:"count"`
+	AtLeast bool        `json:"at_least,omitempty"` // not all were counted
+	First   storage.TID `json:"first,omitempty"`
+	Last    storage.TID `json:"last,omitempty"`
+}
+
+func (s *Source) String() string {
+	if s.Host != "" {
+		return string(s.Kind) + " " + s.Name + " on host " + s.Host
+	}
+	return string(s.Kind) + " " + s.Name
+}
+
+func (s *Source) hasData() bool { return s.Last != 0 && !s.Blank }
+
+// isLive reports whether s is a backend or backup with data.
+func (s *Source) isLive() bool { return s.hasData() && (s.Kind == Backend || s.Kind == Backup) }
+
+func (s *Source) unreadable() bool { return s.Last == 0 && s.Problem != "" }
+
+// file returns the section of a writable local file backend, or nil.
+func (s *Source) file() *config.FileStorage {
+	if s.member != nil {
+		if f, ok := s.member.Kind.(*config.FileStorage); ok && !f.ReadOnly {
+			return f
+		}
+	}
+	return nil
+}
+
+func (s *Source) close() {
+	if s.log != nil {
+		_ = s.log.Close() // nothing was written
+		s.log = nil
+	}
+}
+
+// examine opens s and fills in its fields. It abandons a disk that hangs. at is 0 for the latest state.
+func (s *Source) examine(ctx context.Context, at storage.TID, open func(context.Context) (storage.Storage, error)) *Source {
+	log, err := opening.OrAbandon(ctx, examineTimeout, open)
+	if err == nil && log != nil {
+		ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
+		defer cancel()
+		s.log = log
+		err = s.findEnd(ctx, at)
+	}
+	if err != nil {
+		s.Problem = err.Error()
+	}
+	return s
+}
+
+func (s *Source) findEnd(ctx context.Context, at storage.TID) (err error) {
+	if s.Last, err = s.log.LastTID(ctx); err != nil {
+		return err
+	}
+	if s.Blank, err = compare.Blank(ctx, s.log); err != nil {
+		return err
+	}
+	if at == 0 || at >= s.Last {
+		s.End = s.Last
+		return nil
+	}
+	if _, packed, err := compare.FirstFrom(ctx, s.log, at+1, s.Last); packed || err != nil {
+		return cmp.Or(err, errors.New("it has been packed beyond that time"))
+	}
+	for s.End, err = range compare.Backward(ctx, s.log, at) {
+		return err
+	}
+	return errors.New("it begins after that time")
+}
+
+// openPlace returns nil for a backend whose file is missing or empty.
+func (s *Source) openPlace(ctx context.Context) (storage.Storage, error) {
+	if info, err := os.Stat(s.place.Target); s.Kind == Backend && (errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0) {
+		return nil, nil
+	}
+	return s.place.Open(ctx, false)
+}
+
+// examineArchive is like examine. An archive can have states that are later than the end of its current timeline.
+func (s *Source) examineArchive(ctx context.Context, at storage.TID) *Source {
+	found := *s // which an abandoned call may still change
+	_, err := opening.OrAbandon(ctx, examineTimeout, func(ctx context.Context) (_ storage.Storage, err error) {
+		if found.archive, err = found.place.OpenArchive(ctx); err != nil {
+			return nil, err
+		}
+		timelines, err := found.archive.Timelines(ctx)
+		if len(timelines) == 0 || err != nil {
+			return nil, err
+		}
+		storage.StillOpening(ctx)
+		found.Last = timelines[0].Last
+		point := &location.Archived{Archive: found.archive, Target: archive.Target{At: at, Run: found.place.Run}}
+		if err := point.Refresh(ctx); err != nil {
+			found.Problem = err.Error()
+			return nil, nil
+		}
+		found.log, found.End, found.place.Run = point, point.Point.TID, point.Point.Run
+		if found.End == found.Last {
+			found.Blank, _ = compare.Blank(ctx, point) // the copy reports damage
+		}
+		return nil, nil
+	})
+	if err != nil {
+		s.Problem = err.Error()
+		return s
+	}
+	return &found
+}
+
+// localSources examines the backends of a mirror on this machine, and the histories saved beside them.
+func localSources(ctx context.Context, cfg *config.Config, mirror string, here *config.Mirror, at storage.TID) (all []*Source) {
+	for i, v := range here.Members {
+		s := &Source{Kind: Backend, Name: v.Name, member: &here.Members[i]}
+		f, isFile := v.Kind.(*config.FileStorage)
+		if !isFile {
+			all = append(all, s.examine(ctx, at, func(ctx context.Context) (storage.Storage, error) {
+				backends, err := cfg.Backends(mirror, nil, nil, slog.New(slog.DiscardHandler))
+				if err != nil {
+					return nil, err
+				}
+				return backends[slices.IndexFunc(backends, func(b storage.Backend) bool { return b.Name == v.Name })].Open(ctx)
+			}))
+			continue
+		}
+		s.place = location.Location{Kind: location.File, Target: f.Path, Options: location.Options{BlobDir: f.BlobDir}}
+		all = append(all, s.examine(ctx, at, s.openPlace))
+		paths, _ := opening.OrAbandon(ctx, examineTimeout, func(context.Context) ([]string, error) { return location.SavedFiles(f.Path), nil })
+		for _, path := range slices.Backward(paths[max(0, len(paths)-maxSaved):]) {
+			// The file alone shows which times it covers. Its whole history is opened only if it is chosen.
+			saved := &Source{Kind: Saved, Name: path, member: s.member, place: location.Location{Kind: location.File, Target: path}}
+			saved.examine(ctx, at, saved.openPlace).close()
+			all = append(all, saved)
+		}
+	}
+	return all
+}
+
+// holds reports whether the history of s has the transaction tid, or a pack may have removed it.
+func (s *Source) holds(ctx context.Context, tid storage.TID) bool {
+	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	found, packed, _ := compare.FirstFrom(ctx, s.log, tid, s.End)
+	return found == tid || packed
+}
+
+// count describes the transactions of log that follow after, up to through.
+func count(ctx context.Context, log storage.Storage, after, through storage.TID) Span {
+	if after >= through {
+		return Span{}
+	}
+	ctx, cancel := context.WithTimeout(ctx, countTimeout)
+	defer cancel()
+	span := Span{Last: through, AtLeast: log == nil}
+	if log != nil {
+		for batch, err := range txnlog.Search(ctx, log, txnlog.Filter{Since: after + 1, Until: through}) {
+			if span.AtLeast = err != nil; len(batch.Entries) > 0 {
+				span.Count, span.First = span.Count+int64(len(batch.Entries)), cmp.Or(span.First, batch.Entries[0].TID)
+			}
+		}
+	}
+	span.Count = max(span.Count, 1)
+	return span
+}

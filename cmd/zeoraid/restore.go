@@ -1,0 +1,249 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const restoreCommand = "zeoraid restore"
+
+const restoreHelp = "With -config and no arguments, recovers a server or cluster, running or not. It previews\n" +
+	"what each mirror keeps and discards; -yes applies that. The default is the newest history\n" +
+	"in any backend or backup. What it discards is saved, and the same command brings it back.\n\n" +
+	"With arguments, restores the last archived state, or the one that -at selects, to the new\n" +
+	"FileStorage FILE, with its index and blobs. ARCHIVE is a directory or s3://BUCKET/PREFIX.\n" +
+	"With -config, it is the name of a <backup> section. Nothing is overwritten, and nothing is\n" +
+	"written unless all segments and blobs are present. The file is named FILE.partial until it\n" +
+	"is complete; the same command resumes it.\n" + copyExitHelp
+
+type restoreFlags struct {
+	*copyFlags
+	request      restore.Request
+	config, host string
+	yes          bool
+}
+
+func (e env) restore(ctx context.Context, args []string) int {
+	set := e.newFlagSet(restoreCommand, "[ARCHIVE FILE]", restoreHelp)
+	f := &restoreFlags{copyFlags: e.newCopyFlags(set)}
+	q := &f.request
+	set.StringVar(&q.Options.BlobDir, "blob-dir", "", "new or empty directory `DIR` for the blobs of FILE, required if there are any; or the\nblobs of the file in -from")
+	archiveSourceFlags(set, &q.Options)
+	set.StringVar(&f.config, "config", "", "the server's configuration `FILE`, which supplies the archives, their keys and credentials")
+	set.Func("from", "restore from `SOURCE`: a backend or backup as MIRROR/NAME, a saved Data.fs.tr0, or another\nfile or archive; may be given once for each mirror", func(text string) error {
+		q.From = append(q.From, text)
+		return nil
+	})
+	set.StringVar(&q.Mirror, "mirror", "", "restore only the mirror `NAME`")
+	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>, as for serve")
+	set.BoolVar(&f.yes, "yes", false, "apply what the preview shows")
+	places, status, ok := e.parseMixed(set, args, 0, 2)
+	switch {
+	case !ok:
+		return status
+	case len(places) > 0 || f.config == "":
+		return e.restoreFile(ctx, set, f, places)
+	case f.job.NoBlobs || f.job.ReuseBlobs != "" || q.Options.BlobDir != "" && len(q.From) == 0:
+		return usageError(set, "-blob-dir, -no-blobs and -reuse-blobs are for a new FILE; the configuration names the blobs of a mirror")
+	}
+	q.At = f.job.At
+	set.Visit(func(given *flag.Flag) {
+		switch name := "-" + given.Name; name {
+		case "-at": // a relative time would mean another moment when it is repeated
+			q.Flags = append(q.Flags, name, repeatMoment(q.At))
+		case "-from":
+			for _, from := range q.From {
+				q.Flags = append(q.Flags, name, from)
+			}
+		case "-mirror", "-blob-dir", "-key-file", "-run":
+			q.Flags = append(q.Flags, name, given.Value.String())
+		case "-allow-missing-blobs":
+			q.Flags = append(q.Flags, name+"="+given.Value.String())
+		}
+	})
+	return e.restoreSite(ctx, f)
+}
+
+func repeatMoment(m location.Moment) string {
+	if m.Named {
+		return m.TID.String()
+	}
+	return pointintime.Format(m.TID, time.Local)
+}
+
+// restoreFile is the form with two arguments.
+func (e env) restoreFile(ctx context.Context, set *flag.FlagSet, f *restoreFlags, places []string) int {
+	if !checkArgCount(set, places, 2, 2) {
+		e.printHint("to recover a server, give only -config FILE")
+		return exitUnknown
+	}
+	opts := f.request.Options
+	if f.request.From != nil || f.request.Mirror != "" || f.host != "" || f.yes {
+		return usageError(set, "-from, -mirror, -host and -yes apply only without arguments")
+	}
+	if f.config != "" {
+		backup, err := configuredBackup(f.config, places[0])
+		if err != nil {
+			return usageError(set, "%v", err)
+		}
+		places[0], opts.KeyFile, opts.S3 = backup.URL, cmp.Or(opts.KeyFile, backup.KeyFile), backup.S3
+	}
+	f.job.Source = location.Location{Kind: location.Archive, Target: places[0], Options: opts}
+	dest, err := location.Parse(places[1], opts)
+	if info, statErr := os.Stat(places[0]); err == nil && (dest.Kind != location.File || statErr == nil && !info.IsDir()) {
+		err = errors.New(`expected an archive and the path of a new file, such as var/Data.fs; "zeoraid copy" accepts other kinds`)
+	}
+	if err != nil {
+		return usageError(set, "%v", err)
+	}
+	f.job.Dest, f.job.NewFile = dest, true
+	return e.runCopy(ctx, set.Name(), f.copyFlags)
+}
+
+// jsonRestore is a line of the JSON output of a site's restore. Its type is "preview" or "report".
+type jsonRestore struct {
+	Type string `json:"type"`
+	*restore.Plan
+	State decision.State `json:"state,omitempty"`
+	Back  string         `json:"back,omitempty"` // the command that takes the restore back
+	Error string         `json:"error,omitempty"`
+	Hint  string         `json:"hint,omitempty"`
+}
+
+// say prints a line of the text output.
+func (f *restoreFlags) say(e env, text string) {
+	if !f.json {
+		printLine(e.stdout, "%s", text)
+	}
+}
+
+// restoreSite is the form without arguments.
+func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
+	cfg, err := config.Load(f.config, config.Options{Host: f.host})
+	if err != nil {
+		return e.restoreFailed(f, err)
+	}
+	f.request.Config = cfg
+	plan, err := restore.NewPlan(ctx, f.request)
+	defer plan.Close()
+	if f.json {
+		e.printJSON(jsonRestore{Type: "preview", Plan: plan})
+	}
+	for _, line := range plan.Lines() {
+		f.say(e, line)
+	}
+	if err != nil {
+		return e.restoreFailed(f, err)
+	}
+	for _, warning := range plan.Warnings {
+		e.warn(restoreCommand, warning)
+	}
+	confirmed := restore.Command(cfg, append(slices.Clip(plan.Flags), "-yes")...)
+	if plan.Empty() {
+		f.say(e, "nothing to restore: the newest history is being served; to go back, add -at TIME or -from SOURCE")
+	}
+	switch {
+	case f.yes && (!plan.Empty() || plan.Running):
+		return e.runRestore(ctx, f, plan)
+	case plan.Empty() && plan.Earlier != nil:
+		f.say(e, "to withdraw the earlier restore, run: "+confirmed)
+	case !plan.Empty():
+		if dirs := plan.NewDirs(); len(dirs) > 0 {
+			f.say(e, "these directories will be created, so mount their disks first: "+strings.Join(dirs, ", "))
+		}
+		if plan.Running {
+			f.say(e, "the server is running: the restore also discards what clients commit until then, and they reconnect")
+		}
+		f.say(e, "nothing was changed; to restore, run: "+confirmed)
+	}
+	return exitClean
+}
+
+// runRestore carries out the plan, and waits for a running server.
+func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan) int {
+	if err := daemon.BecomeServer(plan.Config, plan.NewDirs()); err != nil {
+		return e.restoreFailed(f, err)
+	}
+	p, job, status := e.newProgress(restoreCommand, f.quiet), f.job, exitClean
+	job.Progress = func(r transfer.Result) {
+		p.show(func() string { return describeCopyProgress(r, e.now().Sub(p.start)) })
+	}
+	job.Warn = func(message string) {
+		p.clear()
+		e.warn(restoreCommand, message)
+	}
+	job.CaughtUp = func(transfer.Result) {}
+	job.MissingBlob = func(oid storage.OID, tid storage.TID) {
+		status = exitRecovering
+		job.Warn("missing blob: oid " + oid.String() + ", tid " + tid.String())
+	}
+	d, err := plan.Run(ctx, job, func(step string) {
+		p.clear()
+		p.start = e.now()
+		f.say(e, step)
+	})
+	switch p.clear(); {
+	case err != nil && ctx.Err() != nil:
+		return e.restoreFailed(f, location.Refuse("run the same command again to resume", "interrupted; no database was changed"))
+	case err != nil:
+		return e.restoreFailed(f, err)
+	case d == nil:
+		return exitClean
+	}
+	switch d, err = plan.Await(ctx, d); {
+	case err != nil:
+		return e.restoreFailed(f, location.Refuse("to see its state, run: "+restore.Command(plan.Config), "the restore is stored, but its result is unknown: %v", err))
+	case d.Problem != "":
+		return e.restoreFailed(f, location.Refuse("to preview it again, run: "+d.Command, "the restore is %s: %s", d.State, d.Problem))
+	case d.Active() && plan.Running:
+		return e.restoreFailed(f, location.Refuse("see the server's log; start any stopped host, and restart a server that was upgraded while it ran",
+			"the restore is stored, but the server has not applied it yet"))
+	case d.Active():
+		f.say(e, "prepared; start the server as usual to complete the restore")
+	default:
+		f.say(e, "restored; the other backends are resynced in the background")
+	}
+	report := jsonRestore{Type: "report", State: d.State}
+	if d.Before() != 0 {
+		report.Back = restore.Back(plan.Config, d)
+		f.say(e, "to take it back, run: "+report.Back)
+	}
+	if f.json {
+		e.printJSON(report)
+	}
+	return status
+}
+
+func (e env) restoreFailed(f *restoreFlags, err error) int {
+	hint := sourceHint(err)
+	if user, ok := errors.AsType[*daemon.UserError](err); ok {
+		hint = user.Hint
+	} else if errors.Is(err, os.ErrPermission) {
+		hint = "run the command as root or as the server's user, who must be able to read the source"
+	}
+	if f.json {
+		e.printJSON(jsonRestore{Type: "report", Error: err.Error(), Hint: hint})
+	}
+	for line := range strings.SplitSeq(restoreCommand+": "+err.Error(), "\n") {
+		printLine(e.stderr, "%s", line)
+	}
+	if e.printHint(hint); errors.Is(err, transfer.ErrDiffers) {
+		return exitFindings
+	}
+	return exitUnknown
+}
