@@ -37,13 +37,6 @@ func (t tunables) withInterim(interim bool) *tunables {
 // lowered reports whether the write quorum has yet to rise.
 func (t tunables) lowered() bool { return t.WriteQuorum < t.regular.write }
 
-// tune is tuneLocked for a caller that does not hold m.mu.
-func (m *Mirror) tune(t *tunables) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.tuneLocked(t)
-}
-
 // tuneLocked puts t into effect, with the quorums for the current record. The caller holds the commit slot.
 func (m *Mirror) tuneLocked(t *tunables) {
 	t = t.withInterim(m.ledger.current().Interim)

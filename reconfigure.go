@@ -379,6 +379,13 @@ func (c Config) tunables() *tunables {
 // tunables returns the current settings. They change only while the commit slot is held.
 func (m *Mirror) tunables() *tunables { return m.tuning.Load() }
 
+// tune is tuneLocked for a caller that does not hold m.mu.
+func (m *Mirror) tune(t *tunables) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.tuneLocked(t)
+}
+
 var readPolicyNames = [...]string{"round robin", "least latency", "primary first"}
 
 // String returns the name of the policy, as shown by tools.

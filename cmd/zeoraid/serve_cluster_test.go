@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -283,10 +284,9 @@ func TestAStandbyServesAndIsListedWithItsClients(t *testing.T) {
 	}
 }
 
-// A standalone server becomes the first host of a cluster, and keeps its membership record.
-func TestAServerThatWasAloneIsAdopted(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, 2)
+// commitStandalone runs host one as a standalone server, for one commit.
+func (s *site) commitStandalone() storage.TID {
+	t := s.t
 	alone := filepath.Join(s.dir, "alone.conf")
 	text := fmt.Sprintf("<zeo>\n  address 127.0.0.1:0\n</zeo>\n<admin>\n  address 127.0.0.1:0\n</admin>\n<raidstorage 1>\n  state-dir %s\n"+
 		"  <filestorage of-one>\n    path %s/Data.fs\n    blob-dir %[2]s/blobs\n  </filestorage>\n</raidstorage>\n", s.stateDir("one"), filepath.Join(s.dir, "one"))
@@ -299,6 +299,36 @@ func TestAServerThatWasAloneIsAdopted(t *testing.T) {
 	if status := before.exitStatus(t); status != exitClean {
 		t.Fatalf("exit status %d:\n%s", status, before.log)
 	}
+	return tid
+}
+
+func TestAdoptedServerCommitsUntilTheOtherHostsAreFilled(t *testing.T) {
+	t.Parallel()
+	s := newChangingSite(t, 234)
+	s.commitStandalone()
+	s.install(s.all, "two", "three")
+	one := s.site.start("one", func(o *daemon.Options) { o.Adopt = true })
+	s.awaitStatus("one", "the write quorum is 1 instead of 2")
+	commitOne(t, s.ports["one zeo"], 2)
+	s.start("two")
+	s.awaitStatus("one", "2 of 3 backends in sync")
+	one.stop()
+	s.awaitStatus("two", "led by two")
+	s.awaitStatus("two", "the write quorum is 1 instead of 2")
+	commitOne(t, s.ports["two zeo"], 3)
+	s.site.start("one", nil)
+	s.start("three")
+	awaitCondition(t, "the default write quorum", func() bool {
+		status, out, _ := runCommand(t, "status", "-json", "-admin", s.ports["two admin"])
+		return status == exitClean && strings.Contains(out, `"write_quorum":2`)
+	})
+}
+
+// A standalone server becomes the first host of a cluster, and keeps its membership record.
+func TestAServerThatWasAloneIsAdopted(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 2)
+	tid := s.commitStandalone()
 
 	refused := s.start("one", nil)
 	var here *config.RecordHereError
