@@ -290,8 +290,7 @@ func TestSwitchoverSucceedsRightAfterAReload(t *testing.T) {
 func TestHostChangeWithTwoMirrors(t *testing.T) {
 	t.Parallel()
 	s := newChangingSite(t, 133)
-	_, mirror, _ := strings.Cut(s.all, "<raidstorage 1>")
-	s.all += "<raidstorage 2>" + strings.NewReplacer("Data.fs", "Other.fs", "/blobs", "/other", "$(STATE)", "$(STATE)2").Replace(mirror)
+	s.addSecondMirror()
 	s.install(s.without("three"), "one", "two")
 	one, _ := s.start("one"), s.start("two")
 	s.awaitStatus("one", "led by one")

@@ -2,6 +2,8 @@ package daemon
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -120,6 +122,36 @@ func (h *host) loadAgreed(ctx context.Context, t *cluster.Tenure) error {
 	}
 	h.logger.Warn("forced takeover: replacing the agreed configuration with this host's file", "reason", err)
 	return t.Agree(ctx, cfg.Cluster.Agreed.Next("", nil))
+}
+
+// A version of the agreed configuration that is only a step of a reload has a goal, which identifies the
+// file of that reload. A successor could otherwise not tell that file from an outdated one (rule H19).
+// Package config and older versions ignore the goal.
+
+// goalOf returns a hash of the settings of file that the hosts agree on.
+func goalOf(file *config.Config) string {
+	return fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", file.Shared()))) // fmt sorts the keys
+}
+
+// withGoal returns a with the given goal, unless that is empty.
+func withGoal(a *cluster.Agreed, goal string) *cluster.Agreed {
+	var fields map[string]json.RawMessage
+	if goal == "" || json.Unmarshal(a.Data, &fields) != nil {
+		return a
+	}
+	other := *a
+	fields["goal"], _ = json.Marshal(goal) // neither can fail
+	other.Data, _ = json.Marshal(fields)
+	return &other
+}
+
+// storedGoal returns the goal of a, or "".
+func storedGoal(a *cluster.Agreed) string {
+	var fields struct{ Goal string }
+	if !a.InForce() || json.Unmarshal(a.Data, &fields) != nil {
+		return ""
+	}
+	return fields.Goal
 }
 
 // differingSettings returns the sorted names of the settings that differ.

@@ -67,8 +67,8 @@ func (c *changer) apply(ctx context.Context, file *config.Config, dryRun bool) (
 			c.name, strings.Join(reverted, ", "), describeSettings(have.Shared(), reverted))}
 	}
 	// Hosts can follow such a change by reading their own files. It starts no agreement, which would
-	// make later restarts ignore the files.
-	byFile := len(config.Diff(have, file).Fixed) == 0
+	// make later restarts ignore the files. Between the changes of two mirrors, however, no file would match.
+	byFile := !needsRestart(have, file) && len(have.ChangedMirrors(file)) <= 1
 	if byFile && !agreed {
 		return c.reload(ctx, have, file, dryRun)
 	}
@@ -88,48 +88,45 @@ func (c *changer) reload(ctx context.Context, have, file *config.Config, dryRun 
 	if err != nil {
 		return nil, err
 	}
-	d, err := c.opened.Reload(ctx, have, cfg, c.logger, dryRun)
+	lines, err := reloadMirrors(ctx, c.opened, have, cfg, c.logger, dryRun, c.useFile)
 	if err == nil && !dryRun {
 		c.useFile(file)
 	}
-	return differenceLines(d), err
+	return lines, err
 }
 
-// changeAll checks the change of each mirror, and then changes one after the other, because each has
-// its own membership record.
-func (c *changer) changeAll(ctx context.Context, have, file *config.Config, dryRun bool) (lines []string, err error) {
-	mirrors := have.ChangedMirrors(file)
-	if len(mirrors) == 0 {
-		return c.step(ctx, "", file, dryRun)
+// changeAll applies file, with one version of the agreed configuration for each mirror that changes.
+func (c *changer) changeAll(ctx context.Context, have, file *config.Config, dryRun bool) ([]string, error) {
+	rest, err := file.Following(have.Cluster.Agreed)
+	if err != nil {
+		return nil, err
 	}
-	for i := range mirrors {
-		more, err := c.step(ctx, mirrors[i], have.Postponing(file, slices.Concat(mirrors[:i], mirrors[i+1:])), true)
-		lines = append(lines, slices.DeleteFunc(more, func(line string) bool { return slices.Contains(lines, line) })...)
-		if err != nil {
-			return lines, err
+	mirrors, hosts := append(have.ChangedMirrors(file), editedMirrors(have, rest)...), c.HostNames()
+	slices.Sort(mirrors)
+	lines, err := inSteps(slices.Compact(mirrors), dryRun, func(mirror string, postponed []string, dryRun bool) ([]string, error) {
+		goal := ""
+		if len(postponed) > 0 {
+			goal = goalOf(file)
 		}
-	}
-	for _, name := range c.HostNames() {
+		return c.step(ctx, mirror, have.Postponing(file, postponed), goal, dryRun)
+	})
+	for _, name := range hosts {
 		if line := "remove host " + name; file.Requires(name) == nil && !slices.Contains(lines, line) {
 			lines = append(lines, line)
-		}
-	}
-	for i := 0; i < len(mirrors) && !dryRun && err == nil; i++ {
-		if _, err = c.step(ctx, mirrors[i], have.Postponing(file, mirrors[i+1:]), false); err != nil && i > 0 {
-			err = fmt.Errorf("changed mirror %s, but not %s; repeat the reload: %w", strings.Join(mirrors[:i], ", "), mirrors[i], err)
 		}
 	}
 	return lines, err
 }
 
-// step applies file, which differs from the configuration in effect in no mirror but the named one.
-func (c *changer) step(ctx context.Context, mirror string, file *config.Config, dryRun bool) ([]string, error) {
+// step applies file, which differs from the configuration in effect in no mirror but the named one. goal is
+// empty in the last step of a reload.
+func (c *changer) step(ctx context.Context, mirror string, file *config.Config, goal string, dryRun bool) ([]string, error) {
 	have := c.cfg.Load()
 	next, err := have.Propose(file, c.inSync(mirror))
 	if err != nil {
 		return nil, err
 	}
-	d, err := c.change(ctx, have, file, next, dryRun)
+	d, err := c.change(ctx, have, file, withGoal(next, goal), dryRun)
 	if d.Mirror != "" && next.Config != file.Digest() {
 		d.Changes = append(d.Changes, "write-quorum rises to the default when the added backends are in sync")
 	}
@@ -139,6 +136,9 @@ func (c *changer) step(ctx context.Context, mirror string, file *config.Config, 
 // reverted returns the agreed settings that have changed since this host's file was last up to
 // date, and that file does not have (rule H19).
 func (c *changer) reverted(have, file *config.Config) []string {
+	if storedGoal(have.Cluster.Agreed) == goalOf(file) {
+		return nil
+	}
 	base, agreed, wanted := c.runner.Baseline(), have.Shared(), file.Shared()
 	if base == nil {
 		base = c.Config.Shared()
@@ -199,6 +199,7 @@ func (c *changer) change(ctx context.Context, have, file *config.Config, next *c
 		if current, err = have.Propose(have, c.inSync("")); err != nil {
 			return d, err
 		}
+		current = withGoal(current, cmp.Or(storedGoal(next), goalOf(file)))
 		next = current.Next(next.Config, next.Data)
 	}
 	from, fromErr := have.Following(current)
@@ -248,7 +249,7 @@ func (c *changer) settle(ctx context.Context) {
 			if err != nil || next.Config == have.Digest() {
 				continue
 			}
-			if _, err := c.change(ctx, have, have, next, false); err != nil && ctx.Err() == nil {
+			if _, err := c.change(ctx, have, have, withGoal(next, storedGoal(have.Cluster.Agreed)), false); err != nil && ctx.Err() == nil {
 				failed = time.Now()
 				c.logger.Warn("cannot raise the write quorum yet", "storage", mirror, "err", err)
 			}

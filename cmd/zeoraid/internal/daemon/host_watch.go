@@ -73,18 +73,6 @@ func (h *host) reachableBackends() []string {
 	return all
 }
 
-// needsRestart reports whether a standby must restart to change from have to next. It has no open mirrors,
-// so unlike a leader it can change several at once.
-func needsRestart(have, next *config.Config) bool {
-	only := func(c config.Config, name string) *config.Config {
-		c.Storages = slices.DeleteFunc(slices.Clone(c.Storages), func(s config.Storage) bool { return s.Name != name })
-		return &c
-	}
-	return slices.ContainsFunc(slices.Concat(have.Storages, next.Storages), func(s config.Storage) bool {
-		return len(config.Diff(only(*have, s.Name), only(*next, s.Name)).Fixed) > 0
-	})
-}
-
 // followLeaderConfig rereads the configuration file if the leader's digest differs from this
 // host's, and applies the file if it matches the leader's. Until it does, this host must not take
 // over, and the status names it. The leader's backups and pack schedules are followed in the same way.

@@ -120,11 +120,7 @@ func (s *service) standaloneAdmin(ctx context.Context) (api *admin.Server, l net
 	}
 	current := s.Config // the reloader serializes its calls
 	cfg := s.adminConfig(func(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
-		d, err := s.opened.Reload(ctx, current, file, s.logger, dryRun)
-		if err == nil && !dryRun {
-			current = file
-		}
-		return differenceLines(d), err
+		return reloadMirrors(ctx, s.opened, current, file, s.logger, dryRun, func(now *config.Config) { current = now })
 	})
 	cfg.StateDirs = stateDirs(s.Config)
 	if cfg.Token, err = s.adminToken(); err != nil {
