@@ -243,6 +243,9 @@ func (p *parser) define(arg string) {
 	value, err := p.loader.substitute(raw)
 	if err != nil {
 		p.fault("%%define %s: %v", name, hideSecret(name, raw, err))
+		if p.loader.partial {
+			return
+		}
 		value = "" // avoid a second fault where it is used
 	}
 	defines[name], p.loader.secrets[name] = value, p.loader.secret
@@ -309,6 +312,7 @@ type loader struct {
 	expanded int               // total bytes produced by substitution
 	bytes    int64             // read so far
 	files    int
+	partial  bool // faults may be ignored, so a failed %define must also fail its uses
 	faults   faults
 	disks    *tempdir.Disks // for looking at paths on disks that may hang
 }

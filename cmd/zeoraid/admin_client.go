@@ -1,10 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
+	"net/http"
 	"os"
 	"strings"
 	"syscall"
@@ -29,6 +31,11 @@ type adminFlags struct {
 	yes         bool // skip the confirmation
 	timeout     time.Duration
 	adminDefaults
+
+	env      env
+	config   string
+	reloads  bool           // the command is reload, which only makes a server follow its own file
+	settings *adminSettings // see configured
 }
 
 func (f *adminFlags) register(set *flag.FlagSet) {
@@ -41,7 +48,9 @@ func (f *adminFlags) registerServer(set *flag.FlagSet) {
 	f.adminDefaults = adminDefaults{set: set, defaultURL: admin.DefaultURL, service: serviceSocket}
 	set.StringVar(&f.url, "admin", admin.DefaultURL, "`ADDRESS` of the admin API: HOST:PORT, a local PORT, a Unix socket path or a URL.\n"+
 		"$"+adminEnvVar+" overrides the default. If the default address refuses the connection,\n"+
-		"status and details on a terminal try the service's socket, "+serviceSocket)
+		"reload and commands on a terminal use the server of the installed package")
+	set.StringVar(&f.config, "config", "", "take the admin address and the token from this configuration `FILE`; by default\n"+
+		"$"+configEnvVar+", or the file of the installed package")
 	set.Func("token-file", "`FILE` with the admin API token, if the server's <admin> section sets token-file", func(path string) (err error) {
 		f.tokenFile = path
 		f.token, err = config.ReadToken(path)
@@ -53,7 +62,15 @@ func (f *adminFlags) registerServer(set *flag.FlagSet) {
 
 func (f *adminFlags) client() admin.Client {
 	address, _ := f.address()
-	return admin.Client{URL: address, Patience: f.timeout, Token: f.token}
+	s := f.configured()
+	c := admin.Client{URL: address, Patience: f.timeout, Token: cmp.Or(f.token, s.token)}
+	if s.token != "" { // it must not go to $HTTP_PROXY, or follow a redirect
+		c.HTTP = &http.Client{
+			Transport:     &http.Transport{DisableKeepAlives: true},
+			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		}
+	}
+	return c
 }
 
 // target returns the target of suggested commands. It has the mirror that the user has named, as a
@@ -63,7 +80,11 @@ func (f *adminFlags) target() cmdline.Target {
 	if !named {
 		address = cmdline.ImpliedAdmin
 	}
-	return cmdline.Target{Admin: address, TokenFile: f.tokenFile, Mirror: f.mirror}
+	t := cmdline.Target{Admin: address, TokenFile: f.tokenFile, Mirror: f.mirror}
+	if s := f.configured(); s.address != "" {
+		t.Admin, t.AdminConfig = cmdline.ImpliedAdmin, cmdline.Path(s.path)
+	}
+	return t
 }
 
 // withTarget returns a context in which the server's hints get the flags that the user has given.
@@ -99,7 +120,7 @@ func (e env) reportUnknown(f *adminFlags, command string, err error) int {
 	} else if rejected, ok := errors.AsType[*admin.Failure](err); ok {
 		kind, hint = rejected.Kind, rejected.Hint
 	}
-	hint = f.target().Complete(hint)
+	hint = f.tokenHint(err, f.target().Complete(hint))
 	if unnamed := f.checkEnabled(); unnamed != nil {
 		err, hint = unnamed, "specify the server's admin address with -admin"
 	}
@@ -149,6 +170,14 @@ func (f *adminFlags) adminGiven() bool {
 
 // address returns the admin address, and whether the user has chosen it.
 func (f *adminFlags) address() (address string, named bool) {
+	if address := f.configured().address; address != "" {
+		return address, true
+	}
+	return f.givenAddress()
+}
+
+// givenAddress is like address, but ignores configuration files.
+func (f *adminFlags) givenAddress() (address string, named bool) {
 	if f.adminGiven() {
 		return f.url, true
 	}
@@ -161,7 +190,7 @@ func (f *adminFlags) address() (address string, named bool) {
 // checkEnabled returns an error if the site has no admin address.
 func (f *adminFlags) checkEnabled() error {
 	if address, _ := f.address(); address == adminDisabled {
-		return errors.New("no admin address is configured for this site")
+		return cmp.Or(f.configured().err, errors.New("no admin address is configured for this site"))
 	}
 	return nil
 }
@@ -187,6 +216,6 @@ func (e env) fetchStatus(ctx context.Context, f *adminFlags) (*admin.Status, err
 		return st, err
 	}
 	printLine(e.stderr, "no server at %s; showing the service at %s:", f.defaultURL, f.service)
-	f.url, f.set = f.service, nil // suggested commands use it too
+	f.url, f.set, f.settings = f.service, nil, nil // suggested commands use it too
 	return f.client().Status(f.withTarget(ctx))
 }

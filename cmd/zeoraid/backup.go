@@ -45,7 +45,9 @@ type archiveFlags struct {
 
 func (f *archiveFlags) register(set *flag.FlagSet) {
 	f.set = set
-	set.StringVar(&f.config, "config", "", "take the settings from a <backup> section of this configuration `FILE`")
+	if set.Lookup("config") == nil {
+		set.StringVar(&f.config, "config", "", "take the settings from a <backup> section of this configuration `FILE`")
+	}
 	set.StringVar(&f.keyFile, "key-file", "", "`FILE` with the key of an encrypted archive")
 	if set.Lookup("json") == nil {
 		set.BoolVar(&f.json, "json", false, "print one JSON object per line")

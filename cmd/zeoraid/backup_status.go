@@ -20,7 +20,7 @@ func (e env) backupStatus(ctx context.Context, args []string) int {
 		"server. With URL, it lists the timelines of that archive instead, and needs no server.\n"+archiveHelp+
 		"Exit status: 0 healthy, 1 a warning or nothing restorable yet, 2 failing or an archive that\n"+
 		"cannot be used, 3 unknown (server unreachable, no backup configured, or usage error).")
-	var server adminFlags
+	server := adminFlags{env: e}
 	var f archiveFlags
 	server.register(set)
 	f.register(set)
@@ -28,12 +28,13 @@ func (e env) backupStatus(ctx context.Context, args []string) int {
 	if !ok {
 		return status
 	}
-	if len(rest) == 0 && f.config == "" {
+	if len(rest) == 0 {
+		if err := server.configured().err; err != nil && server.config != "" {
+			return usageError(set, "-config needs the name of a <backup> section, or a file with the address of a server: %v", err)
+		}
 		return e.serverBackups(ctx, &server)
 	}
-	if len(rest) == 0 {
-		return usageError(set, "-config needs the name of a <backup> section; to ask a running server, omit -config")
-	}
+	f.config = server.config
 	if !f.resolve(rest[0]) {
 		return exitUnknown
 	}

@@ -17,7 +17,7 @@ const viewUsage = "If the server has a token-file, this command needs -token-fil
 	"Exit status: 0 shown, 3 refused, server unreachable or usage error."
 
 func (e env) clients(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid clients", "", "Lists the connected ZEO clients with their load and commit rates over the last minute.\n"+
 		"Clients that hold the commit lock come first, then those that wait for it, then the\n"+
 		"busiest. The state \"voted\" means that the server waits for the client to finish.\n"+viewUsage)
@@ -97,7 +97,7 @@ func describeTxn(user, description string) string {
 }
 
 func (e env) disconnect(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid disconnect", "ID", "Closes the connection of the ZEO client ID, as \"zeoraid clients\" lists it. This aborts\n"+
 		"the client's transaction and releases its commit lock. A commit that is already finishing\n"+
 		"completes first. The client reconnects by itself, with a new id.\n"+
@@ -120,7 +120,7 @@ func (e env) disconnect(ctx context.Context, args []string) int {
 		return e.reportUnknown(&f, "disconnect", err)
 	}
 	if !f.json {
-		e.printResult(admin.OpDisconnect, end)
+		e.printResult(&f, admin.OpDisconnect, end)
 	}
 	return resultStatus(end)
 }

@@ -50,7 +50,7 @@ func (e env) candidates(ctx context.Context, words []string) {
 	if len(words) == 0 {
 		words = []string{""}
 	}
-	c := completer{ctx: ctx, word: words[len(words)-1], values: make(map[string]string)}
+	c := completer{ctx: ctx, site: e.site, word: words[len(words)-1], values: make(map[string]string)}
 	c.line(words[:len(words)-1])
 	for _, found := range c.found {
 		fmt.Fprintf(e.stdout, "%s\t%s\n", found[0], plaintext.Line(found[1]))
@@ -63,6 +63,7 @@ func (e env) candidates(ctx context.Context, words []string) {
 // completer collects the completions for a command line.
 type completer struct {
 	ctx    context.Context
+	site   siteConfig
 	word   string // the prefix to complete
 	values map[string]string
 	found  [][2]string // candidates with their descriptions
@@ -197,7 +198,8 @@ func (c *completer) hosts() []admin.ClusterHost {
 
 // client returns a client for the server that the command line names.
 func (c *completer) client() admin.Client {
-	f := adminFlags{url: c.values["admin"], timeout: completionTimeout}
+	f := adminFlags{url: c.values["admin"], config: c.values["config"], env: env{site: c.site}, timeout: completionTimeout}
+	f.defaultURL = admin.DefaultURL
 	if path := c.values["token-file"]; path != "" {
 		f.token, _ = config.ReadToken(path) // the server rejects the request if it needs the token
 	}

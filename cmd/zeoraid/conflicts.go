@@ -14,7 +14,7 @@ import (
 const objectsExplained = 3
 
 func (e env) conflicts(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid conflicts", "", "Lists the objects that make the most transactions fail, with their paths, the reasons and the\n"+
 		"transactions involved. Recent failures weigh most. Objects that were always merged come last.\n"+
 		"The counts start with the server. In a cluster, they cover the commits of all hosts while the\n"+

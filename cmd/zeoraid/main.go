@@ -64,7 +64,7 @@ func setLocalZone(args []string, stderr io.Writer) {
 
 // run runs the command with the arguments args and returns its exit status.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	e := env{stdout: stdout, stderr: stderr, terminal: isTerminal(stderr), now: time.Now}
+	e := env{stdout: stdout, stderr: stderr, terminal: isTerminal(stderr), now: time.Now, site: defaultSiteConfig()}
 	if terminalWidth(stdout) > 0 && terminalWidth(stderr) > 0 && inForeground(os.Stdin) {
 		e.stdin = os.Stdin
 	}
@@ -131,6 +131,7 @@ type env struct {
 	terminal       bool      // stderr is a terminal
 	stdin          io.Reader // where confirmations are typed; nil unless the command is interactive
 	now            func() time.Time
+	site           siteConfig
 	helpOnly       *helpSpec // if not nil, a command only stores its help here
 }
 

@@ -20,6 +20,9 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "8"); err != nil {
 		panic(err)
 	}
+	if err := os.Setenv(configEnvVar, ""); err != nil { // ignore a package on this machine
+		panic(err)
+	}
 	os.Exit(m.Run())
 }
 

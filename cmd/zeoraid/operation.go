@@ -50,7 +50,7 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 		if r := end.Report; r != nil && r.References != nil {
 			e.printReferences(r.References, len(r.References.Listed), f.target().Command("usage"))
 		}
-		e.printResult(op, end)
+		e.printResult(f, op, end)
 	}
 	return resultStatus(end)
 }
@@ -89,7 +89,7 @@ func (e env) operateOnBackend(ctx context.Context, f *adminFlags, args []string,
 }
 
 // printResult prints the last message of an operation.
-func (e env) printResult(op admin.Op, end *admin.Message) {
+func (e env) printResult(f *adminFlags, op admin.Op, end *admin.Message) {
 	if r := end.Report; r != nil {
 		for _, finding := range r.Listed {
 			printLine(e.stdout, "%s", findingText(finding))
@@ -109,11 +109,11 @@ func (e env) printResult(op admin.Op, end *admin.Message) {
 		return
 	}
 	printLine(e.stderr, "zeoraid %s: %s", op, end.Failure.Text)
-	e.printHint(end.Failure.Hint)
+	e.printHint(f.tokenHint(end.Failure, end.Failure.Hint))
 }
 
 func (e env) recover(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid recover", "NAME", "Resyncs backend NAME and returns it to service. Without -wait, the command returns once\n"+
 		"the resync is running. The resync continues on the server if this command is\n"+
 		"interrupted.\n"+
@@ -130,7 +130,7 @@ func (e env) recover(ctx context.Context, args []string) int {
 }
 
 func (e env) disable(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid disable", "NAME", "Takes backend NAME out of service and closes its storage. The backend stays disabled,\n"+
 		"also across restarts, until \"zeoraid recover\" brings it back.\n"+
 		"Exit status: 0 disabled, 2 refused, 3 server unreachable or usage error.")
@@ -141,7 +141,7 @@ func (e env) disable(ctx context.Context, args []string) int {
 }
 
 func (e env) promote(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid promote", "NAME", "Makes the asynchronous or spare backend NAME synchronous (role full). It is resynced\n"+
 		"first; after that, commits wait for it and it counts toward the quorum. The role persists\n"+
 		"across restarts. Without -wait, the command returns once the resync is running.\n"+
@@ -155,7 +155,7 @@ func (e env) promote(ctx context.Context, args []string) int {
 }
 
 func (e env) demote(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid demote", "NAME", "Makes the synchronous backend NAME asynchronous, or a spare if it is configured as one.\n"+
 		"Commits no longer wait for it, and it does not count toward the quorum. The role persists\n"+
 		"across restarts.\n"+
@@ -173,7 +173,7 @@ func findingText(f admin.Finding) string {
 }
 
 func (e env) verify(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid verify", "", "Compares the contents of the in-sync backends and waits for the result. A backend that\n"+
 		"the comparison shows to be wrong is removed from the in-sync set. Dangling references\n"+
 		"are listed too, and do not affect the exit status.\n"+
@@ -194,11 +194,11 @@ func (e env) verify(ctx context.Context, args []string) int {
 }
 
 func (e env) reload(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e, reloads: true}
 	var dryRun bool
 	set := e.newFlagSet("zeoraid reload", "", "Makes the server reread its configuration file, prints the changes and applies them. A\n"+
 		"reload can change the backends, quorums, read policy, timeouts, backups and pack schedule\n"+
-		"of a mirror, and the hosts of a cluster. A new or replaced backend counts toward the quorum\n"+
+		"of all mirrors, and the hosts of a cluster. A new or replaced backend counts toward the quorum\n"+
 		"once it is resynced. The entire reload is refused if it would leave too few backends in\n"+
 		"sync, or if a change requires a restart.\n"+
 		"Exit status: 0 applied (with -dry-run: acceptable), 2 refused, 3 server unreachable or\n"+
@@ -233,7 +233,7 @@ func (e env) reload(ctx context.Context, args []string) int {
 			continue
 		}
 		if !f.json {
-			e.printResult(admin.OpReload, end)
+			e.printResult(&f, admin.OpReload, end)
 		}
 		if end.Failure != nil {
 			return exitFindings
@@ -253,7 +253,7 @@ func (e env) lead(ctx context.Context, args []string) int {
 
 // transferLeadership prefixes its result with command, so that the output of the alias stays as released.
 func (e env) transferLeadership(ctx context.Context, command string, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	var force bool
 	set := e.newFlagSet("zeoraid switchover", "[HOST]", "Transfers the leadership of a cluster to HOST, or to the host with the best rank.\n"+
 		"Commits in progress finish first. Clients stay connected, unless standbys-serve is false.\n"+
@@ -286,7 +286,7 @@ func (e env) transferLeadership(ctx context.Context, command string, args []stri
 		return e.reportUnknown(&f, command, err)
 	}
 	if !f.json {
-		e.printResult(admin.Op(command), end)
+		e.printResult(&f, admin.Op(command), end)
 	}
 	if end.Failure != nil {
 		return exitFindings

@@ -14,7 +14,7 @@ import (
 )
 
 func (e env) pack(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid pack", "", "Removes old revisions and unreachable objects from all backends, and waits for the\n"+
 		"result. The pack continues on the server if this command is interrupted.\n"+
 		"Without -days or -to, all history is removed. On a terminal, the command asks for\n"+

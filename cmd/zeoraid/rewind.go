@@ -12,7 +12,7 @@ import (
 )
 
 func (e env) rewind(ctx context.Context, args []string) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	set := e.newFlagSet("zeoraid rewind", "", "Returns the database to its state at an earlier time, by committing one transaction that\n"+
 		"restores every object and blob changed since. Clients stay connected. No history is\n"+
 		"removed, so the rewind can itself be rewound until the next pack.\n"+

@@ -47,7 +47,7 @@ func (e env) status(ctx context.Context, args []string) int {
 // runHealthCommand fetches the status, prints it with show, and returns the exit status for the
 // worst condition.
 func (e env) runHealthCommand(ctx context.Context, set *flag.FlagSet, args []string, command string, show func(*adminFlags, *admin.Status)) int {
-	var f adminFlags
+	f := adminFlags{env: e}
 	f.register(set)
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status

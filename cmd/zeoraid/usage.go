@@ -29,7 +29,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 		"would free. With -oid, it shows a shortest path from the root to an object instead.\n"+
 		"Without SOURCE, the server scans its mirror while commits continue. SOURCE is one of:\n\n"+locationHelp+"\n"+
 		"Exit status: 0 success, 2 the server has refused or failed, 3 any other failure.")
-	var q usageQuery
+	q := usageQuery{adminFlags: adminFlags{env: e}}
 	r := &q.request
 	q.register(set)
 	source := locationFlags(set)
@@ -79,7 +79,7 @@ func (q *usageQuery) check(set *flag.FlagSet, hasSource bool) (err error) {
 	set.Visit(func(f *flag.Flag) {
 		is := func(names ...string) bool { return slices.Contains(names, f.Name) }
 		switch {
-		case hasSource && is("admin", "mirror", "token-file", "timeout", "last", "cancel"):
+		case hasSource && is("admin", "config", "mirror", "token-file", "timeout", "last", "cancel"):
 			err = errors.New("-" + f.Name + " cannot be combined with a SOURCE")
 		case !hasSource && is("blob-dir", "storage", "key-file", "run", "ssl-certificate", "ssl-key", "ssl-authenticate"):
 			err = errors.New("-" + f.Name + " requires a SOURCE")
@@ -120,7 +120,7 @@ func (e env) usageOfMirror(ctx context.Context, q *usageQuery) int {
 	case q.json:
 		e.printJSON(end)
 	default:
-		e.printResult(admin.OpUsage, end)
+		e.printResult(&q.adminFlags, admin.OpUsage, end)
 	}
 	if end.Failure != nil {
 		return exitFindings

@@ -76,6 +76,8 @@ type Target struct {
 	Admin     string // the address of the admin API
 	TokenFile string
 	Mirror    string // unknown if the server has only one
+	// AdminConfig is a configuration file that supplies the address and the token.
+	AdminConfig string
 	// Archive is the URL of an archive and the flags that open it, if those suffice.
 	Archive []string
 	// Config and Section are the configuration file and the <backup> section of that archive.
@@ -132,11 +134,14 @@ func (t Target) fill(c *command) {
 	for _, f := range []struct {
 		name, value string
 		accepted    bool
-	}{{"-admin", t.Admin, true}, {"-token-file", t.TokenFile, c.token}, {"-mirror", t.Mirror, c.mirror}} {
+	}{{"-config", t.AdminConfig, true}, {"-admin", t.Admin, true}, {"-token-file", t.TokenFile, c.token}, {"-mirror", t.Mirror, c.mirror}} {
 		value := ""
 		if i := slices.Index(c.words, f.name); i >= 0 {
 			value = c.words[i+1]
 			c.words = slices.Delete(c.words, i, i+2)
+		}
+		if f.name == "-token-file" && t.AdminConfig != "" {
+			value = ""
 		}
 		if f.value != "" && f.accepted && (value == "" || f.name != "-mirror") {
 			value = typed(f.value)
@@ -239,7 +244,7 @@ func (c *command) parseArguments() {
 				return
 			}
 			words = append(words, value[1:])
-			if w == "-config" && !c.local && !c.named { // the name of a section follows
+			if w == "-config" && strings.HasPrefix(c.words[0], "zeoraid backup") && !c.named { // the name of a section follows
 				c.archive, c.named, c.arguments = true, true, 1
 			}
 		case w[0] == '-':

@@ -31,10 +31,11 @@ exec "{program}" serve -C "{conf}" ${{1+"$@"}}
 
 ZEORAID = """\
 #!/bin/sh
-# Commands go to this site's server unless -admin is given, regardless of the environment.
+# Commands go to this site's server unless -admin or -config is given, regardless of the environment.
 # With "none", commands require -admin.
 ZEORAID_ADMIN="{control}"
-export ZEORAID_ADMIN
+ZEORAID_CONFIG="{conf}"
+export ZEORAID_ADMIN ZEORAID_CONFIG
 exec "{program}" ${{1+"$@"}}
 """
 

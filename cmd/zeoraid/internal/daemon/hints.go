@@ -29,6 +29,9 @@ func withHints(ctx context.Context, logger *slog.Logger, cfg *config.Config) *sl
 	return cmdline.WithServer(logger, t, len(cfg.Storages) > 1)
 }
 
+// AdminAddress returns the address at which a command on this machine reaches a server that listens on a.
+func AdminAddress(a config.Address) string { return hintAddress(a, nil) }
+
 // hintAddress returns the -admin with which a command on this machine reaches a. l is its listener, or nil.
 func hintAddress(a config.Address, l net.Listener) string {
 	if a.Path != "" {
