@@ -23,7 +23,9 @@ import (
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/gateway"
+	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/points"
 	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -200,6 +202,7 @@ func (s *site) open(h *host, force []string) *term {
 	}
 	held, err := s.seat.Take(ctx, cluster.Host{Name: h.name}, cluster.AnyTerm)
 	s.check(err)
+	start := make(points.Point)
 	t := &term{Term: held, host: h, mirrors: make(map[string]*raidstorage.Mirror)}
 	for _, name := range s.storages {
 		cfg := raidstorage.Config{Name: name, Membership: held.Register(name), WriteQuorum: 1, Force: force, TempDir: s.TempDir(),
@@ -211,6 +214,11 @@ func (s *site) open(h *host, force []string) *term {
 		}
 		t.mirrors[name], err = raidstorage.Open(ctx, cfg)
 		s.check(err)
+		start[name], _ = t.mirrors[name].LastTID(ctx)
+	}
+	tracker := points.New(start, true)
+	for name, m := range t.mirrors {
+		health.Of(m).(points.Tracked).Track(tracker.Mirror(name))
 	}
 	return t
 }

@@ -156,7 +156,7 @@ func (s *servedStorage) newestTerm() uint64 {
 func (s *servedStorage) resumeLocked(from *source, leader gatewayproto.Followed, state gatewayproto.State, missed []storage.Invalidation) {
 	from.term, from.afterFailover = leader.Term, !s.view.Load().state.Drained
 	s.decideLocked(leader, state.Horizon, missed)
-	s.settleVotesLocked(from.link, leader, !state.Failed, missed)
+	s.settleVotesLocked(from, leader, !state.Failed, missed)
 	s.updateLocked(func(v *view) { v.local, v.state = nil, state }) // rule W2
 	for _, inv := range missed {
 		s.relayLocked(inv)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/points"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -138,9 +139,10 @@ func (s *servedStorage) claimsLocked() (tokens []uint64) {
 	return tokens
 }
 
-// settleVotesLocked records the fates of the votes at the next leader, which is this host if l is nil.
+// settleVotesLocked records the fates of the votes at the next leader, which is this host if from has no link.
 // It follows decideLocked, and precedes the publication of missed.
-func (s *servedStorage) settleVotesLocked(l *link, leader gatewayproto.Followed, canCommit bool, missed []storage.Invalidation) {
+func (s *servedStorage) settleVotesLocked(from *source, leader gatewayproto.Followed, canCommit bool, missed []storage.Invalidation) {
+	l := from.link
 	for _, token := range slices.Concat(leader.Kept, leader.Reserved) {
 		if s.votes[token] == nil { // aborted since it was claimed
 			l.disown(token)
@@ -158,7 +160,8 @@ func (s *servedStorage) settleVotesLocked(l *link, leader gatewayproto.Followed,
 			t.fate, t.holder = fateReserved, l
 		case l == nil && canCommit && !t.ended && before != fateLost:
 			if release, ok := t.voter.Reserve(); ok {
-				t.fate, t.release = fateReserved, release
+				resumePoints := points.Of(from.storage).Hold() // the server cannot reach that storage yet
+				t.fate, t.release = fateReserved, func() { resumePoints(); release() }
 			}
 		}
 		if !t.ended && !t.voter.CanRepeat() {

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/gateway"
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/points"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
@@ -37,6 +38,26 @@ func (s *site) stored(description string) (names string) {
 		}
 	}
 	return names
+}
+
+// wantNoPointWithin checks that the leader has a consistent point, and none that splits a transaction.
+func (s *site) wantNoPointWithin(description string) {
+	s.Helper()
+	parts, tracker := make(points.Point), points.Of(s.mirror())
+	for name, m := range s.leader.Load().mirrors {
+		log, err := storagetest.Log(s.Context(), m)
+		s.check(err)
+		for _, txn := range log {
+			if string(txn.Description) == description {
+				parts[name] = txn.TID
+			}
+		}
+	}
+	s.commit(s.clientOf(s.hosts[2], "1"), 99, length(0))
+	s.await("a point after the transaction", func() bool { return tracker.Last(nil)["2"] >= parts["2"] })
+	if p := tracker.Last(points.Point{"2": parts["2"] - 1}); p["1"] >= parts["1"] {
+		s.Errorf("point %v splits transaction %v", p, parts)
+	}
 }
 
 // expose returns a host whose address leads to h over wires.
@@ -134,6 +155,9 @@ func TestATransactionOverTwoStoragesOnEveryPath(t *testing.T) {
 					err := s.commitInBoth(open(s), step, fault.inject)
 					if got := s.stored("T"); got != want || (err == nil) != (want == "12") {
 						t.Fatalf("T returned %v and is in the storages %q; want %q", err, got, want)
+					}
+					if want == "12" {
+						s.wantNoPointWithin("T")
 					}
 				})
 			}

@@ -71,21 +71,23 @@ type Tracker struct {
 	seed    maphash.Seed
 	mirrors []*Mirror
 
-	mu     sync.Mutex // guards the fields below, and those of the mirrors and votes
-	clock  uint64     // orders the events
-	holds  int
-	floor  vector   // every further point must include it
-	points []vector // ascending in every mirror
+	mu      sync.Mutex // guards the fields below, and those of the mirrors and votes
+	clock   uint64     // orders the events
+	holds   int        // reservations, and the votes that repeat them
+	claimed bool       // no further reservation is expected
+	floor   vector     // every further point must include it
+	points  []vector   // ascending in every mirror
 }
 
 // Mirror is the part of a [Tracker] that observes one mirror.
 type Mirror struct {
 	*Tracker
-	name  string
-	index int
-	open  map[*Vote]struct{} // not finishing yet
-	queue []*Vote            // the commits after the newest point, in the order of the log
-	end   storage.TID        // the transaction before them
+	name     string
+	index    int
+	reserved int                // see Hold
+	open     map[*Vote]struct{} // not finishing yet
+	queue    []*Vote            // the commits after the newest point, in the order of the log
+	end      storage.TID        // the transaction before them
 }
 
 // Vote is a transaction in one mirror.
@@ -116,14 +118,12 @@ func Of(s storage.Storage) *Mirror {
 // New returns a tracker for mirrors that end at start. After a takeover, that is not a point yet,
 // because standbys may still repeat the votes of the previous leader.
 func New(start Point, takeover bool) *Tracker {
-	t := &Tracker{seed: maphash.MakeSeed()}
+	t := &Tracker{seed: maphash.MakeSeed(), claimed: !takeover}
 	for i, name := range slices.SortedFunc(maps.Keys(start), Compare) {
 		t.mirrors = append(t.mirrors, &Mirror{Tracker: t, name: name, index: i, open: make(map[*Vote]struct{}), end: start[name]})
 		t.floor = append(t.floor, start[name])
 	}
-	if !takeover {
-		t.advanceLocked()
-	}
+	t.advanceLocked()
 	return t
 }
 
@@ -133,7 +133,8 @@ func (t *Tracker) Mirror(name string) *Mirror {
 }
 
 // Hold stands for a vote that an earlier leader has answered, and whose other parts are unknown. No
-// point separates the transactions that vote or commit before release is called. m may be nil.
+// point separates the transactions that are committed until release has been called, and the votes
+// that m has had meanwhile have ended. m may be nil.
 func (m *Mirror) Hold() (release func()) {
 	if m == nil {
 		return func() {}
@@ -141,7 +142,8 @@ func (m *Mirror) Hold() (release func()) {
 	add := func(n int) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.holds += n
+		m.holds, m.reserved = m.holds+n, m.reserved+n
+		m.advanceLocked()
 	}
 	add(1)
 	return sync.OnceFunc(func() { add(-1) })
@@ -152,9 +154,10 @@ func (m *Mirror) Voted(user, description []byte) *Vote {
 	v := &Vote{m: m, key: 31*maphash.Bytes(m.seed, user) + maphash.Bytes(m.seed, description), needs: make(vector, len(m.mirrors))}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if v.held = m.holds > 0; v.held {
+	if v.held = m.reserved > 0; v.held {
 		m.holds++
-	} else if len(m.points) == 0 { // a leader admits new votes only after the standbys' claims (rule W13)
+	} else if !m.claimed { // a leader admits new votes only after the standbys' claims (rule W13)
+		m.claimed = true
 		m.advanceLocked()
 	}
 	m.clock++
@@ -196,9 +199,8 @@ func (v *Vote) End(tid storage.TID) {
 	}
 	if v.held {
 		m.holds--
-	} else if m.holds == 0 {
-		m.advanceLocked()
 	}
+	m.advanceLocked()
 }
 
 func (m *Mirror) commitLocked(x *Vote, tid storage.TID) {
@@ -207,7 +209,7 @@ func (m *Mirror) commitLocked(x *Vote, tid storage.TID) {
 	}
 	for _, later := range m.mirrors[m.index+1:] {
 		for y := range later.open {
-			if y.key == x.key && x.voted < y.voted && y.voted < x.finishing {
+			if y.key == x.key && (x.held || x.voted < y.voted) && y.voted < x.finishing { // a held vote repeats an earlier one
 				x.awaited++
 				y.earlier, y.needs[m.index] = append(y.earlier, x), tid
 			}
@@ -226,6 +228,9 @@ func (m *Mirror) commitLocked(x *Vote, tid storage.TID) {
 // advanceLocked records the latest point, if it is new. It starts with all commits, and shortens each
 // log to before the first one that may lack a part, until none does.
 func (t *Tracker) advanceLocked() {
+	if t.holds > 0 || !t.claimed {
+		return
+	}
 	cut, counts := make(vector, len(t.mirrors)), make([]int, len(t.mirrors))
 	keep := func(m *Mirror, n int) {
 		if counts[m.index], cut[m.index] = n, m.end; n > 0 {
