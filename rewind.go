@@ -88,7 +88,7 @@ func (t *rewindTxn) Stage(ctx context.Context, oid OID, data []byte, blob io.Rea
 	return t.log.addSpool(op{kind: opBlob, oid: oid, data: data}, spool)
 }
 
-func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked) (TID, error) {
+func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked, voted func(context.Context) error) (TID, error) {
 	t.meta.User, t.meta.Description = meta.User, meta.Description
 	t.takeBlobs(ctx) // before the timer starts, because it can take long
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -122,6 +122,9 @@ func (t *rewindTxn) Commit(ctx context.Context, meta Meta, locked past.Locked) (
 	}
 	if vote.Last != last { // the vote found a transaction that another program wrote to the backends
 		return 0, &UnavailableError{Err: errors.New("the log changed while the rewind held the commit lock; rewind again")}
+	}
+	if err := voted(ctx); err != nil {
+		return 0, err
 	}
 	t.m.pipeline.lastRewind.Store(uint64(vote.TID))
 	return t.finishOwn(ctx)

@@ -33,6 +33,9 @@ type Backup struct {
 	RestorableThrough TID `json:"restorable_through"`
 	// Verified is when a restore of the archive was last verified.
 	Verified time.Time `json:"verified,omitzero"`
+	// ConsistentPoint is the time of the last commit in the newest consistent point that the backups of all
+	// mirrors reach. It is zero with a single mirror, or if there has been none since the server started.
+	ConsistentPoint time.Time `json:"consistent_point,omitzero"`
 	// UploadedBytes counts what was written to the archive since the archiver started.
 	UploadedBytes int64 `json:"uploaded_bytes"`
 }

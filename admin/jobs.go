@@ -33,6 +33,8 @@ type job struct {
 	estimate   *Estimate // of a pack's dry run
 	freed      *int64    // of a pack
 	rewind     *Rewind
+	rewinds    map[string]*Rewind
+	warnings   []string
 	usage      *Usage
 	path       *ObjectPath
 }

@@ -60,6 +60,11 @@ type Request struct {
 	// Through is the pack time, instead of Days: revisions that were current then or later are kept.
 	// For a rewind, it is the time to return to.
 	Through TID `json:"through,omitempty"`
+	// AllMirrors extends a rewind to all mirrors of the server, which return to the last moment up to
+	// Through at which no transaction over several databases is split.
+	AllMirrors bool `json:"all_mirrors,omitempty"`
+	// Point replaces Through in such a rewind with a transaction of each mirror: MIRROR=TID,MIRROR=TID.
+	Point string `json:"point,omitempty"`
 	// AllowMissingBlobs lets a rewind leave an object unchanged if its earlier blob is lost.
 	AllowMissingBlobs bool `json:"allow_missing_blobs,omitempty"`
 	// IgnoreBackup lets a pack remove history that the backup has not copied yet.
@@ -110,7 +115,9 @@ func (r Request) validate(op Op) string {
 		{r.IgnoreBackup, []Op{OpPack}, "ignore_backup applies only to pack"},
 		{r.Through != 0, []Op{OpPack, OpRewind}, through},
 		{r.Through != 0 && r.Days != 0, nil, through},
-		{r.Through == 0 && op == OpRewind, nil, "rewind requires through"},
+		{r.AllMirrors, []Op{OpRewind}, "all_mirrors applies only to rewind"},
+		{r.Point != "" && (!r.AllMirrors || r.Through != 0), nil, "point requires all_mirrors, and cannot be combined with through"},
+		{r.Through == 0 && r.Point == "" && op == OpRewind, nil, "rewind requires through"},
 		{r.AllowMissingBlobs, []Op{OpRewind}, "allow_missing_blobs applies only to rewind"},
 		{r.Blobs || r.Repair || r.KeepAll, []Op{OpVerify}, "blobs, repair and keep_all apply only to verify"},
 		{r.NoReferences, []Op{OpVerify}, "no_references applies only to verify"},
@@ -172,6 +179,9 @@ type Message struct {
 	Difference []string  `json:"difference,omitempty"`
 	Estimate   *Estimate `json:"estimate,omitempty"` // end: the result of a pack's dry run
 	Rewind     *Rewind   `json:"rewind,omitempty"`   // end: the result of a rewind or of its dry run
+	// Rewinds replaces Rewind with the results by mirror, for [Request.AllMirrors].
+	Rewinds  map[string]*Rewind `json:"rewinds,omitempty"`
+	Warnings []string           `json:"warnings,omitempty"` // end: of a rewind
 	// Client is set in the last message of a disconnect. It is the client as it was before.
 	Client *ZEOClient     `json:"client,omitempty"`
 	Scan   *UsageProgress `json:"scan,omitempty"`  // progress of usage and path

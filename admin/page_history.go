@@ -373,6 +373,8 @@ func (s *Server) recordJob(j *job) {
 		}
 	case j.key.op == OpUsage:
 		r.addEvent(at, present.Neutral, "Usage scan finished")
+	case j.rewinds[j.key.mirror] != nil:
+		r.addEvent(at, present.Warn, capitalize(rewindsSummary(j.rewinds)))
 	case j.rewind != nil:
 		r.addEvent(at, present.Warn, capitalize(j.rewind.summary()))
 	case j.report != nil:

@@ -130,7 +130,7 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	}
 	q.w.Header().Set("Content-Type", "application/x-ndjson")
 	text := fmt.Sprintf("%s of mirror %s", op, q.name)
-	if q.mirror == nil {
+	if q.mirror == nil || q.body.AllMirrors {
 		text = string(q.op)
 	}
 	if q.backend != "" {
@@ -193,7 +193,9 @@ func (q *request) result(j *job, done string) Message {
 	if j.estimate != nil {
 		end.Text = j.estimate.String()
 	}
-	if end.Rewind = j.rewind; j.rewind != nil {
+	if end.Rewinds, end.Warnings = j.rewinds, j.warnings; j.rewinds != nil {
+		end.Text = rewindsSummary(j.rewinds)
+	} else if end.Rewind = j.rewind; j.rewind != nil {
 		end.Text = j.rewind.summary()
 	} else if hint := rewindHint(j.err); hint != "" && q.op == OpRewind {
 		end.Failure.Hint = hint

@@ -61,10 +61,15 @@ func (s *Server) rewind(q *request) {
 		ctx = q.ctx
 	}
 	q.run(ctx, nil, "", func(ctx context.Context, j *job) {
+		if q.body.AllMirrors {
+			j.publish(Message{Type: TypeProgress, Text: "reading the changes of all mirrors"})
+			j.err = s.rewindAll(ctx, j, opts)
+			return
+		}
 		j.publish(Message{Type: TypeProgress, Text: "reading the changes since " + q.body.Through.Dated()})
 		var report past.Report
 		if report, j.err = past.MirrorOf(q.mirror).Rewind(ctx, opts); j.err == nil {
-			j.rewind = rewindOf(report)
+			j.rewind, j.warnings = rewindOf(report), s.aloneWarnings(ctx, q.name, opts.To, report.To)
 		}
 	})
 }
@@ -72,6 +77,8 @@ func (s *Server) rewind(q *request) {
 // rewindHint returns advice for an error that only a rewind returns, or "".
 func rewindHint(err error) string {
 	switch {
+	case errors.Is(err, past.ErrPartial):
+		return "when all mirrors accept commits again, repeat the rewind to the same point"
 	case errtype.Is[*storage.OutcomeUnknownError](err):
 		return "the rewind may have been committed; when the mirror accepts commits again, repeat it as a dry run to see what remains"
 	case errors.Is(err, past.ErrMissingBlob):

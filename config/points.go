@@ -57,7 +57,7 @@ func (o *Opened) findPoint(ctx context.Context, limits points.Point) (points.Poi
 		return ends, err
 	})
 	if err != nil {
-		return limits, fmt.Sprintf("%s (%v)", consistent.NoPoint, err), ctx.Err()
+		return limits, fmt.Sprintf("%s (%v)", points.Unknown, err), ctx.Err()
 	}
 	return ends, warning, nil
 }

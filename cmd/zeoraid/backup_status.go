@@ -83,6 +83,9 @@ func (d details) backup(mirror string, b admin.Backup) {
 	d.field("hint", "%s", b.Hint)
 	d.field("lag", "%v", b.Lag.Round(time.Millisecond))
 	d.restorable(b.RestorableFrom, b.RestorableThrough)
+	if at := b.ConsistentPoint; !at.IsZero() {
+		d.field("consistent point", "%s, %v old", formatTime(at), max(0, time.Since(at)).Round(time.Second))
+	}
 	d.verified(b.Verified)
 	d.field("uploaded", "%s since the archiver started", plaintext.Size(b.UploadedBytes))
 }

@@ -17,6 +17,9 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 	if err != nil {
 		return e.reportUnknown(f, string(op), err)
 	}
+	if op == admin.OpRewind && f.mirror == "" && len(st.Mirrors) > 1 {
+		q.AllMirrors, st.Mirrors = true, st.Mirrors[:1] // the route of any mirror takes the request
+	}
 	m, err := f.selectMirror(st)
 	if err != nil {
 		return e.reportUnknown(f, string(op), err)
@@ -45,7 +48,13 @@ func (e env) operate(ctx context.Context, f *adminFlags, op admin.Op, q admin.Re
 		}
 		if end.Rewind != nil {
 			e.printRewind(end.Rewind)
-			end.Hint = rewindAdvice(end.Rewind, f.target())
+			end.Hint = rewindAdvice(end.Rewind, end.Rewind.To.String(), end.Rewind.From.String(), f.target())
+		}
+		if end.Rewinds != nil {
+			end.Hint = e.printRewinds(end.Rewinds, f.target())
+		}
+		for _, warning := range end.Warnings {
+			printLine(e.stderr, "warning: %s", warning)
 		}
 		if r := end.Report; r != nil && r.References != nil {
 			e.printReferences(r.References, len(r.References.Listed), f.target().Command("usage"))

@@ -4,11 +4,15 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/points"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func (e env) rewind(ctx context.Context, args []string) int {
@@ -16,13 +20,19 @@ func (e env) rewind(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid rewind", "", "Returns the database to its state at an earlier time, by committing one transaction that\n"+
 		"restores every object and blob changed since. Clients stay connected. No history is\n"+
 		"removed, so the rewind can itself be rewound until the next pack.\n"+
+		"Without -mirror, several mirrors return to one consistent point.\n"+
 		"Without -yes, it is a dry run that reports the transactions, users and objects affected.\n"+
 		"The rewind continues on the server if this command is interrupted.\n"+
 		"Exit status: 0 rewound or dry run completed, 2 refused or failed, 3 time not available,\n"+
 		"server unreachable or usage error.")
 	f.register(set)
 	var q admin.Request
-	set.Func("to", "return to the state at `TIME` (required):\n"+pointintime.Syntax, func(text string) error {
+	set.Func("to", "return to the state at `TIME` (required):\n"+pointintime.Syntax+";\nfor all mirrors, also MIRROR=TID,MIRROR=TID", func(text string) error {
+		if strings.Contains(text, "=") {
+			_, err := points.Parse(text)
+			q.Point, q.AllMirrors = text, true
+			return err
+		}
 		tid, err := pointintime.ParsePast(text, e.now())
 		q.Through = admin.TID(tid)
 		return err
@@ -33,7 +43,10 @@ func (e env) rewind(ctx context.Context, args []string) int {
 	if _, status, ok := e.parseMixed(set, args, 0, 0); !ok {
 		return status
 	}
-	if q.Through == 0 {
+	if q.Point != "" && f.mirror != "" {
+		return usageError(set, "-to MIRROR=TID applies to all mirrors; omit -mirror")
+	}
+	if q.Through == 0 && q.Point == "" {
 		return usageError(set, "-to is required")
 	}
 	q.DryRun = !f.yes
@@ -65,17 +78,31 @@ func (e env) printRewind(r *admin.Rewind) {
 	}
 }
 
+// printRewinds prints the results of several mirrors, and returns the advice for all of them.
+func (e env) printRewinds(all map[string]*admin.Rewind, t cmdline.Target) string {
+	var sum admin.Rewind
+	to, from := make(points.Point), make(points.Point)
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		r := all[name]
+		printLine(e.stdout, "mirror %s:", name)
+		e.printRewind(r)
+		to[name], from[name] = storage.TID(r.To), storage.TID(r.From)
+		sum.TID, sum.Objects, sum.MissingBlobs = max(sum.TID, r.TID), sum.Objects+r.Objects, sum.MissingBlobs+r.MissingBlobs
+	}
+	return rewindAdvice(&sum, points.Format(to), points.Format(from), t)
+}
+
 // rewindAdvice returns the command that commits a dry run, or that reverts a rewind. It names a
 // tid, because a relative time would denote another state by then.
-func rewindAdvice(r *admin.Rewind, t cmdline.Target) string {
+func rewindAdvice(r *admin.Rewind, to, from string, t cmdline.Target) string {
 	command := t.Command("rewind")
 	switch {
 	case r.TID != 0:
-		return fmt.Sprintf("to revert this rewind: %s -to %v -yes", command, r.From)
+		return fmt.Sprintf("to revert this rewind: %s -to %v -yes", command, from)
 	case r.Objects == 0:
 		return ""
 	case r.MissingBlobs > 0:
 		command += " -allow-missing-blobs"
 	}
-	return fmt.Sprintf("to rewind, also reverting whatever is committed until then: %s -to %v -yes", command, r.To)
+	return fmt.Sprintf("to rewind, also reverting whatever is committed until then: %s -to %v -yes", command, to)
 }

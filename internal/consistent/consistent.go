@@ -25,9 +25,6 @@ const (
 	maxRejected = 8
 )
 
-// NoPoint is the warning of [Find].
-const NoPoint = "no consistent point is known near that moment: a transaction that wrote to several databases may be kept in only some of them"
-
 // Mirror is a database to restore.
 type Mirror struct {
 	Name     string
@@ -71,7 +68,7 @@ func Find(ctx context.Context, mirrors []Mirror) (ends map[string]storage.TID, w
 	if best == nil || slices.ContainsFunc(s, func(h *history) bool {
 		return !h.observed && best[h.Name] < h.Limit && h.Limit.Time().Sub(points.Latest(best).Time()) > maxUnobserved
 	}) {
-		return limits, NoPoint, nil
+		return limits, points.Unknown, nil
 	}
 	ends = make(points.Point)
 	for name := range limits {

@@ -40,6 +40,8 @@ type RewindOptions struct {
 	// AllowMissingBlobs leaves an object unchanged if its earlier blob is lost. Otherwise such an
 	// object prevents the rewind.
 	AllowMissingBlobs bool
+
+	part *part // set by RewindAll
 }
 
 // Report describes what a rewind changed, or would change.
@@ -69,8 +71,9 @@ type Txn interface {
 	Stage(ctx context.Context, oid storage.OID, data []byte, blob io.Reader) error
 	// Commit takes the commit lock and calls locked once, which may stage more. locked returns the last
 	// transaction that it has seen, and a function that returns the serial of a staged object as of
-	// that transaction. Commit fails if that is not the end of the log.
-	Commit(ctx context.Context, meta storage.Meta, locked Locked) (storage.TID, error)
+	// that transaction. Commit fails if that is not the end of the log. It calls voted before the
+	// finish, which an error prevents.
+	Commit(ctx context.Context, meta storage.Meta, locked Locked, voted func(context.Context) error) (storage.TID, error)
 }
 
 // Locked is the callback of [Txn.Commit].
@@ -120,8 +123,11 @@ func Rewind(ctx context.Context, s storage.Storage, txn Txn, opts RewindOptions,
 		return Report{}, err
 	}
 	if !opts.DryRun {
+		if err := opts.part.beforeLock(ctx); err != nil {
+			return Report{}, err
+		}
 		meta := storage.Meta{User: []byte(rewindUser), Description: []byte(descriptionPrefix + describe(m.tid))}
-		if r.report.TID, err = txn.Commit(ctx, meta, r.locked); err != nil && !errors.Is(err, errNothingToRewind) {
+		if r.report.TID, err = txn.Commit(ctx, meta, r.locked, opts.part.beforeFinish); err != nil && !errors.Is(err, errNothingToRewind) {
 			return Report{}, err
 		}
 	}
@@ -137,7 +143,7 @@ func Rewind(ctx context.Context, s storage.Storage, txn Txn, opts RewindOptions,
 func (r *rewinder) locked(ctx context.Context) (storage.TID, func(storage.OID) storage.TID, error) {
 	_, err := r.catchUp(ctx)
 	if err == nil && r.report.Objects == 0 {
-		err = errNothingToRewind
+		err = cmp.Or(r.opts.part.beforeFinish(ctx), errNothingToRewind)
 	}
 	objects := r.objects
 	r.objects = nil // the vote needs the memory

@@ -107,6 +107,8 @@ func starters() []string {
 		"config/backup_run.go startBackups",                            // backupSet.Close waits
 		"config/backup_run.go replace",                                 // backupSet.Close waits, unless a disk hangs
 		"config/backup_run.go watchClaims",                             // waits itself
+		"config/points.go findPoint",                                   // abandoned on a hung disk; it only reads
+		"internal/past/together.go RewindAll",                          // waits itself
 		"config/backup_run.go runWithKey",                              // waits itself
 		"config/term.go stand",                                         // waits itself
 		"config/temporary_storage.go openTemporary",                    // selfPacking.Close waits

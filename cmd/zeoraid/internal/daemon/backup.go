@@ -5,11 +5,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/points"
 )
 
 // backups implements [admin.Config.Backups].
@@ -17,7 +19,7 @@ func (s *service) backups(mirror string) (all []admin.Backup) {
 	for _, st := range s.opened.Backups(mirror) {
 		b := admin.Backup{Name: st.Name, URL: st.URL, State: admin.BackupArchiving, Reason: st.LastError, Hint: st.Hint, Lag: st.Lag,
 			RestorableFrom: admin.TID(st.Restorable.From), RestorableThrough: admin.TID(st.Restorable.Through),
-			Verified: st.Verified, UploadedBytes: st.UploadedBytes}
+			Verified: st.Verified, ConsistentPoint: s.consistentPoint(mirror), UploadedBytes: st.UploadedBytes}
 		switch {
 		case st.LastError != "":
 			b.State = admin.BackupFailing
@@ -33,6 +35,24 @@ func (s *service) backups(mirror string) (all []admin.Backup) {
 		all = append(all, b)
 	}
 	return all
+}
+
+// consistentPoint returns [admin.Backup.ConsistentPoint].
+func (s *service) consistentPoint(mirror string) time.Time {
+	tracker := points.Of(s.opened.Storages[mirror])
+	if tracker == nil {
+		return time.Time{}
+	}
+	archived := make(points.Point)
+	for name := range s.opened.Mirrors {
+		for _, st := range s.opened.Backups(name) {
+			archived[name] = max(archived[name], st.Restorable.Through)
+		}
+	}
+	if tid := points.Latest(tracker.Last(archived)); tid != 0 {
+		return tid.Time()
+	}
+	return time.Time{}
 }
 
 // restoreMark ends the digest of backups that have restore-if-missing.

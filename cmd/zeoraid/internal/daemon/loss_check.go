@@ -268,7 +268,7 @@ func (c *lossCheck) checkBehind(ctx context.Context, inv *inventory, chosen *rep
 		return nil
 	}
 	for _, b := range inv.archives {
-		if chosen.last < b.last && b.relate(ctx, chosen) == archive.Behind && c.replacesOwner(ctx, inv, b) {
+		if chosen.last < b.last && b.relate(ctx, chosen) == archive.Behind && !inv.restoredToPoint(ctx, c.all, chosen.last) && c.replacesOwner(ctx, inv, b) {
 			if err := unreadable(inv); err != nil && !c.isForced() {
 				return err // that backend may have the rest
 			}

@@ -43,12 +43,15 @@ const (
 // restorer restores one mirror.
 type restorer struct {
 	*inventory
+	mirrors  []*inventory // all of the server
 	backup   config.Backup
 	logger   *slog.Logger
 	progress atomic.Pointer[time.Time]
 
-	claim  *archive.Claim // nil unless the mirror is to be restored
-	target storage.Backend
+	claim   *archive.Claim // nil unless the mirror is to be restored
+	target  storage.Backend
+	archive *archive.Archive
+	end     storage.TID // 0 for the end of the archive
 }
 
 // restorers returns a restorer for each mirror that has restore-if-missing and no membership record.
@@ -56,7 +59,7 @@ func restorers(mirrors []*inventory) (all []*restorer) {
 	for _, inv := range mirrors {
 		if inv.mayRestore() {
 			b := inv.local.Backups[slices.IndexFunc(inv.local.Backups, func(b config.Backup) bool { return b.RestoreIfMissing })]
-			all = append(all, &restorer{inventory: inv, backup: b, logger: inv.logger.With("backup", b.Name)})
+			all = append(all, &restorer{inventory: inv, mirrors: mirrors, backup: b, logger: inv.logger.With("backup", b.Name)})
 		}
 	}
 	return all
@@ -76,19 +79,26 @@ func restoreMissing(ctx context.Context, mirrors []*inventory) error {
 		defer r.keepAlive(ctx)()
 		defer r.withdraw(ctx)
 	}
-	for _, step := range []func(*restorer, context.Context) error{(*restorer).plan, (*restorer).ask, (*restorer).restore} {
+	each := func(step func(*restorer, context.Context) error) error {
 		errs := make([]error, len(all))
 		var group sync.WaitGroup
 		for i, r := range all {
 			group.Go(func() { errs[i] = r.explain(step(r, ctx)) })
 		}
 		group.Wait()
-		if err := cmp.Or(errs...); err != nil {
-			return err
-		}
-		all = slices.DeleteFunc(all, func(r *restorer) bool { return r.claim == nil })
+		return cmp.Or(errs...)
 	}
-	return nil
+	if err := each((*restorer).plan); err != nil {
+		return err
+	}
+	all = slices.DeleteFunc(all, func(r *restorer) bool { return r.claim == nil })
+	if err := each((*restorer).ask); err != nil {
+		return err
+	}
+	if err := choosePoint(ctx, mirrors, all); err != nil {
+		return err
+	}
+	return each((*restorer).restore)
 }
 
 // explainNoRestore logs why restore-if-missing has not prevented err, if that is a refused start.
@@ -154,7 +164,7 @@ func (r *restorer) withdraw(ctx context.Context) {
 	}
 }
 
-// restore copies the latest state into the target, and adopts the archive.
+// restore copies the chosen state into the target, and adopts the archive.
 func (r *restorer) restore(ctx context.Context) error {
 	file := r.files()[r.target.Name]
 	if err := removeEmptyFile(ctx, r.target, file.Path); err != nil {
@@ -197,7 +207,7 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 func (r *restorer) job(file *config.FileStorage, task *progress.Task) transfer.Job {
 	logged := time.Now()
 	return transfer.Job{
-		Source: archiveLocation(r.backup), NewFile: true, UseUmask: file.UseUmask,
+		Source: archiveLocation(r.backup), At: location.Moment{TID: r.end}, NewFile: true, UseUmask: file.UseUmask,
 		Dest: location.Location{Kind: location.File, Target: file.Path, Options: location.Options{BlobDir: file.BlobDir}},
 		Progress: func(p transfer.Result) {
 			task.Report(p.Done)

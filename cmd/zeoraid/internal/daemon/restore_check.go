@@ -57,7 +57,8 @@ func (r *restorer) plan(ctx context.Context) error {
 		return r.checkMounts(nil)
 	case found.last == 0:
 		return r.prepare(ctx, a)
-	case found.last < timelines[0].Last: // starting would let clients back in, onto a stale replica
+	case found.last < timelines[0].Last && !r.restoredToPoint(ctx, r.mirrors, found.last):
+		// Starting would let clients back in, onto a stale replica.
 		return location.Refuse("mount any missing disk; if none has more, move its files aside to restore the backup, or start with -force "+
 			config.MemberName(r.name, found.name)+" to give up the rest",
 			"backend %s ends at %v, but the backup reaches %v", found.name, found.last, timelines[0].Last)
@@ -119,7 +120,7 @@ func (r *restorer) prepare(ctx context.Context, a *archive.Archive) error {
 	if _, err := a.Resolve(ctx, archive.Target{}); err != nil {
 		return err
 	}
-	r.claim, r.target = claim, r.replicas[i].Backend // the mirror fills the others from it
+	r.archive, r.claim, r.target = a, claim, r.replicas[i].Backend // the mirror fills the others from it
 	return nil
 }
 
