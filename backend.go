@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/internal/rescue"
 )
 
 // backend is one replica of a running mirror. Its supervisor goroutine (see supervise) opens,
@@ -56,6 +57,7 @@ type session struct {
 	b         *backend
 	storage   Storage
 	placement placement.State // the surroundings of the storage when it was opened
+	file      *rescue.File    // the data file, if the storage has one
 	timed     *timedStorage   // storage with a deadline per step, for all reads but client loads
 	starter   LoadStarter     // the storage if it is a LoadStarter, or nil
 	remote    Remote          // the storage if it is a Remote, or nil
@@ -87,10 +89,10 @@ const callBuffer = 1024
 // waitBuffer is the capacity of the wait queue: the finishes in flight, and as many abandoned ones.
 const waitBuffer = 2 * limits.PipelineDepth
 
-func (b *backend) newSession(storage Storage, found placement.State) *session {
+func (b *backend) newSession(storage Storage, found placement.State, file *rescue.File) *session {
 	m := b.m
 	s := &session{
-		m: m, b: b, storage: storage, placement: found,
+		m: m, b: b, storage: storage, placement: found, file: file,
 		calls:    make(chan job, callBuffer),
 		waits:    make(chan job, waitBuffer),
 		progress: deadline.NewQueue(),
@@ -177,6 +179,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	ctx, cancel := opening.WithIdleTimeout(diskguard.WithTimeout(parent, m.readTimeout), m.tunables().Timeouts.Open)
 	defer cancel()
 	ctx, found := placement.WithRequest(ctx, b.placementRequest(ctx))
+	ctx, file := m.rescues.Watch(ctx)
 	type opened struct {
 		storage Storage
 		err     error
@@ -208,7 +211,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 		if o.err != nil {
 			return nil, &BackendError{Backend: b.cfg.Name, Op: "open", Err: b.explainHold(o.err)}
 		}
-		s := b.newSession(o.storage, *found)
+		s := b.newSession(o.storage, *found, file)
 		s.cancel = func() {}
 		if n, err := Can[Notifier](o.storage); err == nil {
 			s.cancel = n.Subscribe(func(inv Invalidation) { s.foreign(inv) })
@@ -249,11 +252,13 @@ func (m *Mirror) canMirror(ctx context.Context, s Storage) error {
 }
 
 // close closes the session's storage. It abandons a close that takes longer than Timeouts.Open.
-func (s *session) close() error {
+// For closing, see saveIfLast.
+func (s *session) close(closing ...*session) error {
 	s.dead.Store(true)
 	done := make(chan error, 1)
 	end := func() {
 		s.cancel()
+		s.saveIfLast(closing)
 		err := s.storage.Close() // first, because it interrupts running calls
 		s.started.end()
 		close(s.quit)

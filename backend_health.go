@@ -64,6 +64,9 @@ func (s *session) healthCheckLoop() {
 			err = s.checkEnd()
 		}
 		s.handleProbe(err)
+		if err != nil && s.serves() && !s.b.redundant() {
+			s.file.Save() // now, because a shutdown may not have the time
+		}
 	}
 }
 

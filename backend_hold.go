@@ -31,9 +31,10 @@ func overrides(ctx context.Context) bool { return ctx.Value(overrideKey{}) != ni
 func (b *backend) placementRequest(ctx context.Context) placement.Request {
 	record, name := b.m.ledger.current(), b.cfg.Name
 	return placement.Request{
-		Accepted: record.Placements[name],
-		Resync:   ctx.Value(startingKey{}) == nil && !slices.Contains(record.InSync, name),
-		Override: overrides(ctx),
+		Accepted:  record.Placements[name],
+		Resync:    ctx.Value(startingKey{}) == nil && !slices.Contains(record.InSync, name),
+		Override:  overrides(ctx),
+		Redundant: b.redundant(),
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/internal/rescue"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
@@ -41,6 +42,7 @@ type Mirror struct {
 	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
 	ctx      context.Context // canceled when the mirror closes
 	stop     context.CancelFunc
+	rescues  rescue.Group // saves deleted files
 	routines routines
 	timers   sync.Pool // of *pausetimer.Timer, for rounds
 	events   eventQueue
@@ -185,7 +187,7 @@ func (m *Mirror) Close() error {
 	closeErrs := make([]error, len(m.backends))
 	for i, b := range m.backends {
 		if s := b.detach(true); s != nil {
-			wg.Go(func() { closeErrs[i] = s.close() })
+			wg.Go(func() { closeErrs[i] = s.close(old.sessions...) })
 		}
 	}
 	wg.Wait()
@@ -199,6 +201,7 @@ func (m *Mirror) Close() error {
 	if !m.routines.wait(min(m.tunables().Timeouts.Open, limits.Silence)) {
 		errs = multi.Append(errs, fmt.Errorf("a backend call is hanging: %w", context.DeadlineExceeded))
 	}
+	m.rescues.Wait()
 	m.events.watchers.close()
 	if err := m.ledger.close(); err != nil {
 		errs = multi.Append(errs, err)

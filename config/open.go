@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/rescue"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -41,6 +42,8 @@ type Opened struct {
 	// Schedulers holds the [PackScheduler] of each mirror, for admin.Config.Schedulers.
 	Schedulers map[string]*autopack.Scheduler
 
+	files   []*rescue.File // of storages outside mirrors, which have no other replica
+	rescues rescue.Group
 	closers []io.Closer
 	backups map[string]*backupSet // by mirror name
 	// These fields are set only by OpenTerm.
@@ -132,10 +135,12 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (stor
 	if left.lock != nil {
 		o.closers = append(o.closers, left.lock)
 	}
+	ctx, file := o.rescues.Watch(ctx)
 	s, err := open(ctx)
 	if err != nil {
 		return nil, err
 	}
+	o.files = append(o.files, file)
 	err, ended := withDiskTimeout(func() error { return removeAll(left.files) })
 	if !ended {
 		err = errors.New("its disk does not respond")
@@ -167,6 +172,10 @@ func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string) (func(con
 
 // Close closes all storages, monitors and backups in reverse order of opening, and returns their errors, joined.
 func (o *Opened) Close() error {
+	for _, file := range o.files {
+		file.SaveOnClose()
+	}
+	defer o.rescues.Wait()
 	var errs []error
 	for i := len(o.closers) - 1; i >= 0; i-- {
 		errs = append(errs, o.closers[i].Close())

@@ -95,6 +95,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		if s.readOnly {
 			return s, nil
 		}
+		s.offerRescue(ctx)
 		s.startAutosave()
 		s.startOrderCheck()
 		s.startSweep()

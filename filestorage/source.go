@@ -15,6 +15,7 @@ type source struct {
 	cache    *osfile.CacheReader         // nil unless file is a diskFile
 	identity atomic.Pointer[os.FileInfo] // for os.SameFile; set by the first pathMatches
 	syncer   osfile.Syncer
+	sharers  atomic.Int32 // users besides the storage; see deletedFile
 	seeks    seekIndex
 	order    atomic.Pointer[tidOrder]   // nil if all tids increase
 	check    atomic.Pointer[orderCheck] // nil unless order is only an assumption
@@ -41,8 +42,11 @@ func (src *source) syncAsync() error {
 	return src.Sync()
 }
 
-// close closes the file, which must no longer be in use.
+// close closes the file, which must no longer be in use. A shared file is closed by its last user.
 func (src *source) close() error {
+	if src.sharers.Add(-1) >= 0 {
+		return nil
+	}
 	src.syncer.Close()
 	return src.file.Close()
 }

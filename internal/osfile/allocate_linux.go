@@ -98,3 +98,8 @@ func fallocate(f *os.File, mode uint32, from, to int64) error {
 		}
 	}
 }
+
+// FreePrefix discards the first n bytes of f and frees their space. The rest keeps its position.
+func FreePrefix(f *os.File, n int64) error {
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, n)
+}

@@ -27,3 +27,6 @@ func Deallocate(f *os.File) error { return f.Truncate(0) }
 
 // Unshare is not supported on this platform.
 func Unshare(*os.File, int64) error { return errors.ErrUnsupported }
+
+// FreePrefix is not supported on this platform.
+func FreePrefix(*os.File, int64) error { return errors.ErrUnsupported }

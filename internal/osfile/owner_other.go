@@ -15,3 +15,6 @@ func IsDenied(error) bool { return true }
 
 // SameDevice assumes that all files are on one file system.
 func SameDevice(_, _ fs.FileInfo) bool { return true }
+
+// IsUnlinked always reports false on this platform.
+func IsUnlinked(fs.FileInfo) bool { return false }

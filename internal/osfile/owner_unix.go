@@ -45,3 +45,9 @@ func SameDevice(a, b fs.FileInfo) bool {
 func IsDenied(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTSUP) || errors.Is(err, syscall.EROFS)
 }
+
+// IsUnlinked reports whether an open file has lost its last name.
+func IsUnlinked(info fs.FileInfo) bool {
+	st, ok := info.Sys().(*syscall.Stat_t)
+	return ok && st.Nlink == 0
+}

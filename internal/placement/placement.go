@@ -90,6 +90,8 @@ type Request struct {
 	Resync bool `json:"resync,omitempty"`
 	// Override means that an operator has asked to fill the backend.
 	Override bool `json:"override,omitempty"`
+	// Redundant means that another backend has the database, so that a deleted file need not be saved.
+	Redundant bool `json:"redundant,omitempty"`
 	// Exported means that the backend belongs to a cluster. Its host sets it.
 	Exported bool `json:"-"`
 }

@@ -114,6 +114,8 @@ func starters() []string {
 		"config/temporary_storage.go openTemporary",                    // selfPacking.Close waits
 		"config/listen.go mergeListeners",                              // mergedListener.Close waits
 		"internal/growth/growth.go Sync",                               // it ends when the disk answers
+		"cmd/zeoraid/internal/staging/space.go copy",                   // waits itself
+		"internal/rescue/rescue.go start",                              // Group.Wait waits, unless a disk hangs
 		"internal/compare/survey.go scan",                              // waits itself
 		"internal/diskguard/diskguard.go Call",                         // waits itself, unless the disk hangs
 		"internal/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs

@@ -41,6 +41,8 @@ type Note struct {
 	// Size ties the note to its file, whose name an older version may use again.
 	Size       int64 `json:"size,omitempty"`
 	Unfinished bool  `json:"unfinished,omitempty"`
+	// BlobDir is set for the copy of a deleted file, whose blobs have stayed where they were.
+	BlobDir string `json:"blob_dir,omitempty"`
 }
 
 // WriteNote durably replaces the note of the saved log at path.

@@ -123,7 +123,7 @@ func (c *client) open(ctx context.Context, exists bool) (*zeoclient.Storage, err
 // has fenced all earlier leaders (rule H4).
 func (c *client) dialZEO(ctx context.Context, exists bool) (net.Conn, error) {
 	req := request{mustExist: exists, python2: c.python2.Load()}
-	if r := placement.RequestOf(ctx); r.Override || !r.Accepted.Equal(placement.State{}) {
+	if r := placement.RequestOf(ctx); r.Override || r.Redundant || !r.Accepted.Equal(placement.State{}) {
 		req.placement = &r
 	}
 	accepted := func(offer string) error {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/progress"
+	"github.com/zeoraid/raidstorage/internal/rescue"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,6 +22,7 @@ type Exporter struct {
 	wg   sync.WaitGroup // sessions that are settling, and the opening of the backend
 
 	rewrites rewrites
+	rescues  rescue.Group // saves deleted files (rule O8)
 
 	mu      sync.Mutex // guards the fields below
 	closed  bool
@@ -184,9 +186,11 @@ func (e *Exporter) Close() error {
 	e.mu.Unlock()
 	e.stop()
 	e.wg.Wait()
+	defer e.rescues.Wait()
 	if e.backend == nil || e.backend.storage == nil { // no goroutine is left to change it
 		return nil
 	}
+	e.backend.file.SaveOnClose() // a stopping host cannot know what the others have
 	return e.backend.storage.Close()
 }
 
@@ -195,6 +199,7 @@ type backend struct {
 	done    chan struct{} // closed when storage and err are set
 	storage storage.Storage
 	err     error
+	file    *rescue.File
 	found   *placement.State // set by the opening
 	tasks   progress.Board   // of the opening
 
@@ -214,8 +219,12 @@ func (e *Exporter) openLocked(ctx context.Context) {
 	request.Exported = true
 	ctx, b.found = placement.WithRequest(storage.ForOpening(e.ctx, storage.MustExist(ctx), b.reportProgress), request)
 	ctx = progress.WithBoard(ctx, &b.tasks)
+	ctx, b.file = e.rescues.Watch(ctx)
 	e.wg.Go(func() {
 		if previous != nil {
+			if !request.Redundant && !request.Resync { // older leaders send only the latter
+				previous.file.SaveOnClose()
+			}
 			_ = previous.storage.Close() // it has failed already; opening it shows its state
 		}
 		b.storage, b.err = e.open(ctx)

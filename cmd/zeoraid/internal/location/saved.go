@@ -63,7 +63,8 @@ func (r *resolver) open(ctx context.Context, path string) (*filestorage.Storage,
 	if s := r.files[path]; s != nil {
 		return s, nil
 	}
-	blobs := path + savedlog.BlobsSuffix
+	note, _ := savedlog.ReadNote(path) // noteOf reports the error
+	blobs := cmp.Or(note.BlobDir, path+savedlog.BlobsSuffix)
 	if path == r.live {
 		blobs = r.blobDir
 	}

@@ -68,7 +68,7 @@ func (in *installer) run(ctx context.Context) (saved string, err error) {
 	if err != nil || in.journal.Staged.Result.Last == 0 {
 		return "", err
 	}
-	phases := []func() error{in.saveFile, in.saveBlobs, in.installBlobs, in.installFile, in.cleanUp}
+	phases := []func() error{in.saveFile, in.saveBlobs, in.redirectNotes, in.installBlobs, in.installFile, in.cleanUp}
 	for ; in.Phase < len(phases); in.Phase++ {
 		if err = writeJSON(in.journalPath(), in.journal); err == nil {
 			in.step()
@@ -162,6 +162,19 @@ func (in *installer) saveBlobs() error {
 		return err
 	}
 	return symlink(hidden, saved)
+}
+
+// redirectNotes lets the copies of a deleted file follow its blobs, which have just been set aside.
+func (in *installer) redirectNotes() error {
+	for _, path := range savedlog.List(in.real()) {
+		if note, _ := savedlog.ReadNote(path); in.BlobDir != "" && note.BlobDir == mounts.Resolve(in.BlobDir) {
+			note.BlobDir = mounts.Resolve(in.saved() + savedlog.BlobsSuffix)
+			if err := savedlog.WriteNote(path, note); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 func (in *installer) installBlobs() error { return in.moveBlobs(in.blobs(), in.BlobDir) }

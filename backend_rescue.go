@@ -1,0 +1,29 @@
+package raidstorage
+
+import "slices"
+
+// A deleted file exists only while it is open. It is saved unless another backend has its transactions
+// (rule O8). If all files are deleted, the last one to serve is therefore saved. In a cluster, the
+// backend's host does that; see placement.Request.Redundant.
+
+// outOfSync reports whether the record shows that the mirror does not depend on b.
+func (b *backend) outOfSync() bool {
+	record := b.m.ledger.current()
+	return record.Epoch != 0 && !slices.Contains(record.InSync, b.cfg.Name)
+}
+
+// redundant reports whether the running mirror can do without the data of b.
+func (b *backend) redundant() bool {
+	return b.outOfSync() || slices.ContainsFunc(b.m.snapshots(), func(o snapshot) bool { return o.backend != b && o.serving() })
+}
+
+// saveIfLast saves the deleted file of s, which is about to be closed, unless it is redundant. The
+// sessions in closing served until now, and are closed at the same time.
+func (s *session) saveIfLast(closing []*session) {
+	if !s.file.Deleted() || s.b.outOfSync() || len(closing) == 0 && s.b.redundant() {
+		return
+	}
+	if !slices.ContainsFunc(closing, func(o *session) bool { return !o.file.Deleted() }) {
+		s.file.SaveOnClose()
+	}
+}
