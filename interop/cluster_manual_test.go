@@ -149,9 +149,8 @@ func TestTheManualMakesACluster(t *testing.T) {
 	f.startAll(ctx, t)
 
 	var machines [len(hostNames)][]*process // etcd and zeoraid on each machine
-	early := strings.Replace(xml[0], "<raidstorage 1>\n", "<raidstorage 1>\n  write-quorum 1\n", 1)
 	for n := range hostNames {
-		s.configure(n+1, early)
+		s.configure(n+1, xml[0])
 		machines[n] = append(machines[n], s.types(ctx, n+1, etcd))
 		go io.Copy(io.Discard, machines[n][0].stdout)
 	}
@@ -173,13 +172,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 		machines[n-1] = append(machines[n-1], s.serves(s.types(ctx, n, command)))
 	}
 	s.awaitStatusText(ctx, 3, "optimal: mirror 1: 3 of 3 backends in sync; led by one")
-	for n := range hostNames {
-		s.configure(n+1, xml[0])
-	}
-	reload := s.types(ctx, 3, "zeoraid reload -token-file /etc/zeoraid.token")
-	go io.Copy(io.Discard, reload.stdout)
-	reload.wait(ctx, t)
-	within(t, time.Minute, "host two to lead", func() bool { // it may still have the old configuration
+	within(t, time.Minute, "host two to lead", func() bool { // its heartbeat may not have arrived
 		moved := s.types(ctx, 3, lead)
 		go io.Copy(io.Discard, moved.stdout)
 		<-moved.ended
@@ -207,11 +200,11 @@ func TestTheManualMakesACluster(t *testing.T) {
 		syscall.Kill(-burns.cmd.Process.Pid, syscall.SIGKILL)
 		<-burns.ended
 	}
-	s.continueOnOneHost(ctx, machines[0][0], etcd, func() { s.configure(1, early) })
+	s.continueOnOneHost(ctx, machines[0][0], etcd)
 }
 
 // continueOnOneHost follows "When most hosts are lost", with an external etcd, on the first machine.
-func (s *manualSite) continueOnOneHost(ctx context.Context, etcd *process, command string, lowerQuorum func()) {
+func (s *manualSite) continueOnOneHost(ctx context.Context, etcd *process, command string) {
 	s.t.Helper()
 	if err := etcd.cmd.Process.Signal(os.Interrupt); err != nil {
 		s.t.Fatal(err)
@@ -219,17 +212,12 @@ func (s *manualSite) continueOnOneHost(ctx context.Context, etcd *process, comma
 	<-etcd.ended
 	go io.Copy(io.Discard, s.types(ctx, 1, strings.Replace(command, "--name", "--force-new-cluster --name", 1)).stdout)
 	_, section, _ := strings.Cut(string(read(s.t, "../docs/cluster-operations.md")), "\n## When most hosts are lost\n")
-	typed := regexp.MustCompile("`(zeoraid (?:switchover|reload) [^`]+)`").FindAllStringSubmatch(section, 2)
+	typed := regexp.MustCompile("`(zeoraid restore [^`]+)`").FindStringSubmatch(section)
 	s.awaitStatusText(ctx, 1, "this host could not lead")
-	for i, says := range []string{"failed: mirror 1: 1 of 3", "degraded: mirror 1: 1 of 3"} { // a degraded mirror accepts commits
-		if i == 1 {
-			lowerQuorum()
-		}
-		p := s.types(ctx, 1, typed[i][1])
-		go io.Copy(io.Discard, p.stdout)
-		p.wait(ctx, s.t)
-		s.awaitStatusText(ctx, 1, says)
-	}
+	p := s.types(ctx, 1, typed[1]+" -host one -yes")
+	go io.Copy(io.Discard, p.stdout)
+	p.wait(ctx, s.t)
+	s.awaitStatusText(ctx, 1, "degraded: mirror 1: 1 of 3") // a degraded mirror accepts commits
 }
 
 // TestTheExampleCluster runs examples/cluster through its failover, and then stops all of it with one

@@ -147,7 +147,7 @@ func mostHostsAreLost(t *testing.T) {
 	two.wipe()
 	r.start(one, two)
 	for _, m := range []*machine{one, two} {
-		m.reports("no member data, and the other hosts have no quorum", "restart the survivors with -refound")
+		m.reports("no member data, and the other hosts have no quorum", "run zeoraid restore -config FILE on a surviving host")
 	}
 
 	t.Log("they found no store while the survivor is away")
@@ -200,7 +200,7 @@ func mostHostsAreLost(t *testing.T) {
 		r.await("host "+m.name+" to give up its member", func() error {
 			m.start()
 			defer r.powerOff(m)
-			m.reports("host three has replaced this host's store with -refound", "restart this host with -refound too")
+			m.reports("host three has replaced this host's store with -refound", "run zeoraid restore -config FILE on this host")
 			if id := m.identity(); id.Member != 0 {
 				return fmt.Errorf("the host still has the member %+v", id)
 			}

@@ -86,7 +86,7 @@ func newSite(ctx context.Context, t *testing.T) *site {
 		filepath.Join(s.root, "bin/zeoserver"):              "#!/bin/sh\nexec " + python("zeoctl") + " -C " + conf + " \"$@\"\n",
 		filepath.Join(s.root, "bin/repozo"):                 "#!/bin/sh\nexec " + python("repozo") + " \"$@\"\n",
 		// Use a separate admin address, because other tests run concurrently.
-		filepath.Join(s.root, "path/zeoraid"):           "#!/bin/sh\nverb=$1\nshift\nexec " + s.program + " \"$verb\" -admin " + s.admin + " \"$@\"\n",
+		filepath.Join(s.root, "path/zeoraid"):           "#!/bin/sh\nverb=$1\nshift\n[ $verb = restore ] || set -- -admin " + s.admin + " \"$@\"\nexec " + s.program + " \"$verb\" \"$@\"\n",
 		filepath.Join(s.root, "var/log/zeoserver.log"):  "",
 		filepath.Join(s.root, "var/filestorage/README"): "",
 	} {
@@ -260,7 +260,6 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	v.wait(ctx, t) // it has found every acknowledged commit
 	written := s.count(ctx, t)
 
-	s.end(ctx, t)
 	s.types(ctx, t, restore)
 	s.awaitBothInSync(ctx, t)
 	s.types(ctx, t, check)

@@ -115,7 +115,7 @@ func (e env) execute(ctx context.Context, args []string) int {
 		{"undelete", "write a deleted object back to a server", e.undelete},
 		{"export", "write an earlier state of an object to a .zexp file", e.export},
 		{"rewind", "return the database to an earlier state", e.rewind},
-		{"restore", "restore a database from an archive", e.restore},
+		{"restore", "recover a server or cluster, or restore an archive to a file", e.restore},
 		{summary: "Other"},
 		{"version", "print the version", e.version},
 		{"completion", "print a shell completion script", e.completion},

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -160,7 +159,7 @@ func restorePageCommands(t *testing.T, heading string) (commands []string) {
 // after the mistake.
 func TestManualFindsCopiesAndRestores(t *testing.T) {
 	d := t.TempDir()
-	sections := [][]string{restorePageCommands(t, "Find the change"), restorePageCommands(t, "Copy"), restorePageCommands(t, "Restore")}
+	sections := [][]string{restorePageCommands(t, "Find the change"), restorePageCommands(t, "Copy"), restorePageCommands(t, "Restore"), restorePageCommands(t, "Restore to a file")}
 	t.Chdir(d)
 	conf := fmt.Sprintf("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage first>\npath %s/var/filestorage/Data.fs\nblob-dir %[1]s/var/blobstorage\n"+
 		"</filestorage>\n<filestorage second>\npath %[1]s/second.fs\nblob-dir %[1]s/second\n</filestorage>\n</raidstorage>\n", d)
@@ -176,17 +175,7 @@ func TestManualFindsCopiesAndRestores(t *testing.T) {
 		"10:41", "2025-03-31T10:41Z", "040c5ea0b1d2e3f4", minuteTID(42).String(), " -follow", "")
 	typeAll := func(commands []string) (out string) {
 		for _, command := range commands {
-			switch words := strings.Fields(local.Replace(command)); {
-			case words[0] != "zeoraid":
-				stop()
-				<-mirror.exit
-				mirror.exit <- 0 // for the next such command
-				must(t, exec.CommandContext(t.Context(), words[0], words[1:]...).Run())
-			case words[1] == "serve":
-				mirror, stop = startServer(t, append(words[1:], "-admin", "127.0.0.1:0")...)
-			default:
-				out += runExpecting(t, 0, "", words[1:]...)
-			}
+			out += runExpecting(t, 0, "", strings.Fields(local.Replace(command))[1:]...)
 		}
 		return out
 	}
@@ -195,11 +184,16 @@ func TestManualFindsCopiesAndRestores(t *testing.T) {
 	}
 	typeAll(sections[1])
 	runExpecting(t, 0, "", "pack", "-to", minuteTID(50).String(), "-admin", mirror.admin)
-	typeAll(sections[2])
+	typeAll(sections[3])
+	stop()
+	mirror.exitStatus(t)
+	typeAll([]string{sections[2][1] + " -from archive"}) // the server has no <backup>
+	mirror, stop = startServer(t, "serve", "-config", "etc/zeoraid.conf", "-admin", "127.0.0.1:0")
 	runExpecting(t, 0, "", "recover", "second", "-wait", "-admin", mirror.admin)
 	stop()
 	mirror.exitStatus(t)
 	original := siteWithDeletedFolder(t, "original.fs", "original")
 	wantCopyOf(t, original, 35, "var/filestorage/Data.fs", "var/blobstorage")
+	wantCopyOf(t, original, 35, "restored.fs", "restored-blobs")
 	wantCopyOf(t, original, 35, "second.fs", "second")
 }

@@ -168,10 +168,10 @@ func TestForgottenRestoreIsRefusedWithACommandThatWorks(t *testing.T) {
 	d.install()
 	d.restore("main", "main/a")
 	d.wantRefusal("storage catalog: the start is refused")
-	said := d.wantRefusal("start once with -force main/a,catalog/a: zeoraid restore", "-force", "main/a")
+	said := d.wantRefusal("To preview a restore of the backup, run: zeoraid restore", "-force", "main/a")
 	args, _, _ := strings.Cut(said[strings.LastIndex(said, ": zeoraid restore ")+len(": zeoraid"):], "\n")
-	testutil.Shell(t, executable(t)+args)
-	d.wantServed("-force", "main/a,catalog/a")
+	testutil.Shell(t, executable(t)+args+" -yes")
+	d.wantServed()
 }
 
 func TestEmptyServerStartsOnlyBesideTheArchivesOwner(t *testing.T) {

@@ -311,9 +311,26 @@ func TestOnlyOneBackupRestoresIfMissing(t *testing.T) {
 	expectOutput(t, exitUnknown, "only one <backup>", "serve", "-config", dir+"/zeo.conf")
 }
 
-// The runbook for a lost server, followed by a second forced restore.
+// The runbook for a lost server, followed by a return to an earlier time, which is then taken back.
 func TestManualReplacesALostServer(t *testing.T) {
-	runbook, again := restorePageCommands(t, "Replace a lost server"), restorePageCommands(t, "Restore")[1:]
+	const serve = "zeoraid serve -config etc/zeoraid.conf"
+	runbook, page := restorePageCommands(t, "Replace a lost server"), restorePageCommands(t, "Restore")
+	replaceLostServer(t, append(runbook, serve), []string{page[0], page[1], serve}, []string{page[2], page[3] + " -yes", serve})
+}
+
+func TestReleasedRunbookReplacesALostServer(t *testing.T) {
+	const force = "zeoraid serve -config etc/zeoraid.conf -force 1/first"
+	replaceLostServer(t, []string{
+		"mkdir -p var/filestorage var/second",
+		"zeoraid restore -config etc/zeoraid.conf -blob-dir var/blobstorage offsite var/filestorage/Data.fs",
+		"zeoraid backup adopt -config etc/zeoraid.conf offsite", force,
+	}, []string{
+		"mkdir var/before", "mv var/filestorage/Data.fs var/blobstorage var/before",
+		"zeoraid restore -at 10:41 -blob-dir var/blobstorage /mnt/backup/plone var/filestorage/Data.fs", force,
+	}, []string{"zeoraid restore -config etc/zeoraid.conf -from Data.fs.tr0 -yes", force})
+}
+
+func replaceLostServer(t *testing.T, runbook, again, back []string) {
 	archiveDir, tid := lostServer(t)
 	lost, dir := storage.TIDFromTime(time.Now()), t.TempDir()
 	t.Chdir(dir)
@@ -350,6 +367,11 @@ func TestManualReplacesALostServer(t *testing.T) {
 	typeAll(again, func(s *server) {
 		if _, err := client(t, s.zeo).LoadBefore(t.Context(), 1, storage.MaxTID); err == nil {
 			t.Error("the second restore was ignored")
+		}
+	})
+	typeAll(back, func(s *server) {
+		if _, err := client(t, s.zeo).LoadBefore(t.Context(), 1, storage.MaxTID); err != nil {
+			t.Errorf("the restore was not taken back: %v", err)
 		}
 	})
 }

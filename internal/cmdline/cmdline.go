@@ -189,11 +189,11 @@ func syntaxOf(verb string) (syntax, bool) {
 		return syntax{token: true, arguments: 1}, true
 	case "backup adopt", "backup expire", "backup init", "backup verify":
 		return syntax{archive: true}, true
-	case "serve":
+	case "serve", "restore":
 		return syntax{local: true}, true
 	case "fs check":
 		return syntax{local: true, arguments: 1}, true
-	case "fs recover", "fs rechecksum", "restore":
+	case "fs recover", "fs rechecksum":
 		return syntax{local: true, arguments: 2}, true
 	}
 	return syntax{}, false
@@ -228,8 +228,8 @@ func find(text string) (c command, ok bool) {
 
 func (c *command) parseArguments() {
 	next := regexp.MustCompile(`^ ` + word)
-	valued := []string{"-admin", "-token-file", "-mirror", "-config", "-key-file", "-to", "-days", "-oid", "-n", "-rate", "-reason", "-retention", "-run", "-since", "-at", "-blob-dir"}
-	if c.words[0] == "zeoraid serve" {
+	valued := []string{"-admin", "-token-file", "-mirror", "-config", "-key-file", "-to", "-days", "-oid", "-n", "-rate", "-reason", "-retention", "-run", "-since", "-at", "-from", "-blob-dir"}
+	if c.local {
 		valued = append(valued, "-force", "-host", "-data", "-storage", "-listen")
 	}
 	for {

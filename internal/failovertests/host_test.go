@@ -157,3 +157,13 @@ func (h *host) stateFiles(pattern string) []string {
 	check(h.site.t, err)
 	return paths
 }
+
+// restore runs zeoraid restore on the running host.
+func (h *host) restore() {
+	h.site.step("restore on %s", h)
+	out, err := exec.CommandContext(h.site.t.Context(), "nsenter", "--target", fmt.Sprint(h.init.Process.Pid), "--mount", "--net", "--wd",
+		os.Getenv(programVariable), "restore", "-config", "zeoraid.conf", "-host", h.name, "-yes").CombinedOutput()
+	if err != nil {
+		h.site.t.Fatalf("%v: %s", err, out)
+	}
+}

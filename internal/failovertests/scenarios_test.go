@@ -164,23 +164,14 @@ func TestRevertedMajorityRecoversOrNamesTheRemedy(t *testing.T) {
 	healed, refound := time.Now(), false
 	s.await(recoveryTimeout, "recovery or advice", func() error {
 		line, _ := leader.statusLine()
-		if refound = strings.Contains(line, "snapshot") && strings.Contains(line, "-refound"); refound {
+		if refound = strings.Contains(line, "snapshot") && strings.Contains(line, "zeoraid restore"); refound {
 			return nil
 		}
 		_, err := s.healthy()
 		return errors.Join(err, allCommittedSince(s.ledger.clients, healed))
 	})
 	if refound {
-		for _, h := range s.hosts {
-			h.stop()
-		}
-		for _, h := range s.hosts {
-			h.start("-refound")
-		}
-		s.await(recoveryTimeout, "a forced takeover", func() error {
-			_, err := leader.command("switchover", "-force")
-			return err
-		})
+		leader.restore()
 	}
 	s.expectRecovery()
 }

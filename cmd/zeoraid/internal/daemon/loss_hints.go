@@ -71,6 +71,9 @@ func (d *daemon) offerBackups(ctx context.Context, env startEnv, err error) erro
 			continue
 		}
 		inv.openArchives(ctx, archiveContactTimeout)
+		if len(inv.archives) == 0 && env.cfg.Path != "" && strings.Contains(err.Error(), "-force") {
+			err = fmt.Errorf("%w\nTo compare the backends and preview a recovery, run: %s", err, restore.Command(env.cfg))
+		}
 		for _, b := range inv.archives {
 			err = fmt.Errorf("%w\n%s", err, c.backupHint(inv, b))
 		}

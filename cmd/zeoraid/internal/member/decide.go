@@ -233,12 +233,12 @@ func (v view) noQuorum() string {
 	if silent := v.silent(); silent != "" {
 		text += " (" + silent + ")"
 	}
-	return text + "; start the missing hosts or, if most have lost their data for good, restart the survivors with -refound"
+	return text + "; start the missing hosts or, if most have lost their data for good, " + runRestore + "a surviving host"
 }
 
 func replacedBy(name string) string {
 	return "host " + name + " has replaced this host's store with -refound; if that was a mistake and it has not led, stop it and rename the directory " + dataName +
-		" in its state directory; to join the new store, restart this host with -refound too, which discards commits that the new leader lacks"
+		" in its state directory; to join the new store, " + runRestore + "this host, which discards commits that the new leader lacks"
 }
 
 // rival returns why this host must not become the leader, or "": a store that is in use has a quorum

@@ -161,7 +161,7 @@ func (v view) faults() (all []string) {
 		case r.hasQuorum():
 			all = append(all, twoStores(v.me.Name, r.host.Name))
 		default:
-			all = append(all, "host "+r.host.Name+" belongs to a former store; restart it with -refound")
+			all = append(all, "host "+r.host.Name+" belongs to a former store; "+runRestore+"that host")
 		}
 	}
 	return all

@@ -246,7 +246,7 @@ func TestRefoundingSurvivesAKillAndAppliesOnce(t *testing.T) {
 	s.wipe("a", "b")
 	s.hosts["a"].spec.Refound = true // as in a StatefulSet; only a survivor may found the new store
 	s.start("a", "b")
-	s.awaitWarning("a", "restart the survivors with -refound")
+	s.awaitWarning("a", "run zeoraid restore -config FILE on a surviving host")
 
 	c := s.hosts["c"]
 	c.stop()
@@ -321,7 +321,7 @@ func TestARunningMemberRetiresWhenItSeesALaterStore(t *testing.T) {
 		id, err := stateDir(s.hosts["b"].spec.StateDir).identity()
 		return err == nil && id.Retired
 	})
-	s.awaitWarning("b", "restart this host with -refound too")
+	s.awaitWarning("b", "run zeoraid restore -config FILE on this host")
 }
 
 func TestANeedlessRefoundCannotLeadNextToTheOldStore(t *testing.T) {

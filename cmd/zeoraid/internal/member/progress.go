@@ -105,7 +105,7 @@ func (v view) revertedWarning() string {
 	if len(v.me.Hosts)-len(names) > len(v.me.Hosts)/2 {
 		text += "it rejoins when the other hosts have a quorum, so start those that are down; if they are lost for good, "
 	}
-	return text + "restart all running hosts with -refound, and then " + hintForce
+	return text + runRestore + "a host with a backend, preferring one that was not reverted"
 }
 
 // progress returns the stored progress. A damaged file counts as empty, so that the member is replaced.

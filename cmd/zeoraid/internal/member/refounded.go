@@ -21,3 +21,6 @@ func AllowRefound(dir string) error {
 	_, err := stateDir(dir).refoundPending(false)
 	return err
 }
+
+// runRestore is the way out of a lost quorum. The member process does not know its server's file.
+const runRestore = "run zeoraid restore -config FILE on "
