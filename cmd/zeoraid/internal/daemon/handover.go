@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/mounts"
 )
 
 // handover changes the owner of root's files to the user that the server will run as. Earlier
@@ -20,6 +21,7 @@ import (
 // outside the database.
 type handover struct {
 	uid, gid  int
+	restoring bool     // empty directories may be new disks
 	unmounted []string // data files whose disk is not mounted; root keeps their mount points
 	skipped   []string // hard-linked files that the user will be unable to read
 	chowned   int
@@ -34,16 +36,16 @@ func (h *handover) chownAll(cfg *config.Config) error {
 		case *config.FileStorage:
 			errs = append(errs, h.chownStorage(k, cfg))
 		case *config.Mirror:
-			h.unmounted = append(h.unmounted, k.Away()...)
+			if h.restoring {
+				h.unmounted = append(h.unmounted, awayDuringRestore(k)...)
+			} else {
+				h.unmounted = append(h.unmounted, k.Away()...)
+			}
 			mirrors = append(mirrors, k)
 		}
 	}
 	for _, m := range mirrors { // after the backends, whose files may be in a state directory
-		mode := fs.FileMode(0o700)
-		if m.UseUmask {
-			mode = 0o777
-		}
-		_ = os.Mkdir(m.StateDir, mode) // the user may be unable to create it
+		_ = os.Mkdir(m.StateDir, dirMode(m.UseUmask)) // the user may be unable to create it
 		errs = append(errs, h.chownTree(m.StateDir, false))
 	}
 	for _, f := range cfg.Log.Files {
@@ -64,6 +66,10 @@ func (h *handover) chownStorage(f *config.FileStorage, cfg *config.Config) error
 		return nil
 	}
 	var errs []error
+	if parent := filepath.Dir(absolute(f.BlobDir)); h.restoring && f.BlobDir != "" && ownedByRoot(parent) &&
+		!slices.Contains(h.unmounted, f.Path) && (isMissing(f.Path) || mounts.IsPoint(parent)) {
+		_ = os.Mkdir(f.BlobDir, dirMode(f.UseUmask)) // the user is unable to create it
+	}
 	if slices.ContainsFunc(writtenFiles(f), ownedByRoot) {
 		if f.BlobDir != "" {
 			errs = append(errs, h.chownTree(f.BlobDir, false), h.chownTree(f.BlobDir+".old", false))
@@ -179,8 +185,17 @@ func isDedicated(dir string, cfg *config.Config) bool {
 	entries, err := os.ReadDir(dir)
 	return err == nil && !slices.ContainsFunc(entries, func(e os.DirEntry) bool {
 		path := filepath.Join(absolute(dir), e.Name())
-		return e.Name() != "lost+found" && !slices.ContainsFunc(known, func(k string) bool { return path == k || strings.HasPrefix(path, k+".") })
+		return e.Name() != "lost+found" && !slices.ContainsFunc(known, func(k string) bool {
+			return path == k || strings.HasPrefix(path, k+".") || strings.HasPrefix(k, path+"/") && e.IsDir() && isDedicated(path, cfg)
+		})
 	})
+}
+
+func dirMode(useUmask bool) fs.FileMode {
+	if useUmask {
+		return 0o777
+	}
+	return 0o700
 }
 
 func absolute(path string) string {

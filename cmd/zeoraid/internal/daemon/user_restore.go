@@ -1,20 +1,39 @@
 package daemon
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 )
 
-// The Debian package's service names its user only in its unit.
-const serviceConfigDir, serviceUser = "/etc/zeoraid", "zeoraid"
+// serviceConfigDir holds the configuration of the Debian package's service.
+const serviceConfigDir = "/etc/zeoraid"
+
+// serviceUser returns the user of that service, which only its unit names. "systemctl edit" may have changed it.
+func serviceUser() string {
+	const unit = "/etc/systemd/system/zeoraid.service"
+	name := "zeoraid"
+	overrides, _ := filepath.Glob(unit + ".d/*.conf") // the pattern is valid
+	for _, path := range append([]string{unit}, overrides...) {
+		text, _ := os.ReadFile(path) // usually there is none
+		for line := range strings.Lines(string(text)) {
+			if key, value, _ := strings.Cut(line, "="); strings.TrimSpace(key) == "User" {
+				name = cmp.Or(strings.TrimSpace(value), "root")
+			}
+		}
+	}
+	return name
+}
 
 // BecomeServer creates dirs, and makes this process the server's user, so that the server can use the files that
 // it writes. Like a server that root starts, it first hands over root's files.
@@ -30,13 +49,13 @@ func BecomeServer(cfg *config.Config, dirs []string) error {
 	if euid != 0 && euid != a.uid {
 		return fmt.Errorf("the server runs as user %s: %w", a.name, fs.ErrPermission)
 	}
-	h := &handover{uid: a.uid, gid: a.gid}
+	h := &handover{uid: a.uid, gid: a.gid, restoring: true}
 	for _, dir := range dirs {
 		for _, dir := range append(ancestors(absolute(dir)), dir) {
 			if _, err := os.Stat(dir); err == nil {
 				continue
 			}
-			if err = os.Mkdir(dir, 0o755); err == nil && euid != a.uid {
+			if err = os.Mkdir(dir, 0o750|dirMode(cfg.Runner.Umask != nil)); err == nil && euid != a.uid {
 				err = h.chownDir(dir)
 			}
 			if err = errors.Join(err, osfile.SyncParent(dir)); err != nil {
@@ -53,6 +72,32 @@ func BecomeServer(cfg *config.Config, dirs []string) error {
 	return a.dropPrivileges()
 }
 
+// awayDuringRestore is like [config.Mirror.Away], but also works while the server runs. If no backend has its
+// file, the directories are new, unless /etc/fstab lists a disk for them that is not mounted.
+func awayDuringRestore(m *config.Mirror) (paths []string) {
+	var empty []*config.FileStorage
+	survivor := false
+	for _, v := range m.Members {
+		if f, ok := v.Kind.(*config.FileStorage); ok && isMissing(f.Path) {
+			empty = append(empty, f)
+		} else if ok {
+			survivor = !isMissing(filepath.Join(m.StateDir, "membership.json"))
+		}
+	}
+	for _, f := range empty {
+		dir := filepath.Dir(f.Path)
+		if survivor && !mounts.IsPoint(dir) || mounts.Missing(mounts.Configured(), []string{dir, cmp.Or(f.BlobDir, dir)}) != "" {
+			paths = append(paths, f.Path)
+		}
+	}
+	return paths
+}
+
+func isMissing(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
 // serverAccount returns the user of <runner>, or else the one that has run the server, or is set up to.
 func serverAccount(cfg *config.Config) (account, error) {
 	if cfg.Runner.User != "" {
@@ -62,7 +107,7 @@ func serverAccount(cfg *config.Config) (account, error) {
 		return a, nil
 	}
 	if os.Geteuid() == 0 {
-		if a, err := lookupAccount(serviceUser); err == nil && filepath.Dir(absolute(cfg.Path)) == serviceConfigDir {
+		if a, err := lookupAccount(serviceUser()); err == nil && filepath.Dir(absolute(cfg.Path)) == serviceConfigDir {
 			return a, nil
 		}
 		for _, kind := range localStorages(cfg) {
