@@ -2,6 +2,8 @@
 
     client.py commit ADDRESS TEXT     commits TEXT
     client.py find ADDRESS TEXT...    fails if one of them is not there
+    client.py miss ADDRESS TEXT...    fails if one of them is there
+    client.py last ADDRESS            prints the last tid
 
 ADDRESS is HOST:PORT.
 """
@@ -19,11 +21,13 @@ def main(verb, address, *texts):
         if verb == "commit":
             for text in texts:
                 root[text] = True
-        missing = [text for text in texts if text not in root]
+        wrong = [text for text in texts if (text in root) == (verb == "miss")]
+        keys = sorted(root)
+    last = db.lastTransaction().hex()
     db.close()
-    if missing:
-        sys.exit(f"{address} has not {missing}, but {sorted(root)}")
-    print(f"{address}: {verb} {' '.join(texts)}")
+    if wrong:
+        sys.exit(f"{address}: cannot {verb} {wrong} in {keys}")
+    print(last if verb == "last" else f"{address}: {verb} {' '.join(texts)}")
 
 
 main(*sys.argv[1:])

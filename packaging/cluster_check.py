@@ -1,4 +1,4 @@
-"""Follows docs/cluster.md with the Debian package, and commits through a failover.
+"""Follows docs/cluster.md with the Debian package, commits through a failover, and restores.
 
     cluster_check.py ROOT PACKAGE
 
@@ -10,9 +10,11 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable
 from functools import partial
@@ -34,6 +36,7 @@ unit() { sed -n "s/^$1=//p" /lib/systemd/system/zeoraid.service; }
 install -d -o "$(unit User)" -g "$(unit Group)" "/run/$(unit RuntimeDirectory)"
 umask "$(unit UMask)"
 cd /
+export NOTIFY_SOCKET=/run/notify
 setpriv --reuid "$(unit User)" --regid "$(unit Group)" --init-groups --no-new-privs $(unit ExecStart) >>/run/log 2>&1 &
 echo $! >/run/pid
 """
@@ -72,6 +75,17 @@ class Machine:
         run("ip", "-n", name, "address", "add", address + "/24", "dev", "eth0")
         for device in ("lo", "eth0"):
             run("ip", "-n", name, "link", "set", device, "up")
+        self.notifications: list[str] = []
+        manager = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        run_dir = os.open(self.root / "run", os.O_PATH)  # its path may be too long for a socket
+        manager.bind(f"/proc/self/fd/{run_dir}/notify")
+        os.close(run_dir)
+        (self.root / "run/notify").chmod(0o666)
+        threading.Thread(target=self._listen, args=[manager], daemon=True).start()
+
+    def _listen(self, manager: socket.socket) -> None:
+        while True:
+            self.notifications += manager.recv(4096).decode().splitlines()
 
     def type(self, commands: str, check: bool = True) -> str:
         """Runs commands as root, in root's home directory, and returns their output."""
@@ -166,6 +180,25 @@ def follow(machines: dict[str, Machine], work: Path) -> None:
         if sorted(connection.root()) != list(range(20)):
             sys.exit(f"commits are missing: {sorted(connection.root())}")
     db.close()
+    machines["three"].crash()
+    restore_survivor(next(m for m in machines.values() if m.name not in ("three", successor.name)), work)
+
+
+def restore_survivor(survivor: Machine, work: Path) -> None:
+    """Recovers from the loss of the other hosts, with the command that the preview prints."""
+    survivor.notifications.clear()
+
+    def restore() -> str:
+        command = survivor.type("zeoraid restore -config /etc/zeoraid/zeoraid.conf").partition("to restore, run: ")[2]
+        return command and survivor.type(command)
+
+    until("the loss of the quorum, and the restore", restore)
+    db = open_client(work / "restored")
+    until("a commit after the restore", partial(commit, db, 20))
+    db.close()
+    until("the service to report that it is ready", lambda: "READY=1" in survivor.notifications)
+    if "STOPPING=1" in survivor.notifications:
+        sys.exit("the service has reported a shutdown, so systemd would kill it")
 
 
 def main(clean: Path, package: Path) -> None:

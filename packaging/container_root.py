@@ -27,8 +27,12 @@ def copy(context, root, args, arch):
         chown, args = args.split(None, 1)
         owner = int(chown.removeprefix("--chown=").split(":")[0])
     source, target = args.replace("${TARGETARCH}", arch).split()
-    target = root + target
-    shutil.copytree(os.path.join(context, source), target, dirs_exist_ok=True)
+    source, target = os.path.join(context, source), root + target
+    if os.path.isfile(source):
+        os.makedirs(os.path.dirname(target), exist_ok=True)
+        os.chown(shutil.copy(source, target), owner, owner)
+        return
+    shutil.copytree(source, target, dirs_exist_ok=True)
     for folder, _, files in os.walk(target):
         for path in [folder, *(os.path.join(folder, name) for name in files)]:
             os.chown(path, owner, owner)

@@ -8,6 +8,7 @@ package cmdline
 
 import (
 	"context"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -16,8 +17,17 @@ import (
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
+// programVariable names the script that runs zeoraid where it is not in PATH, as in a buildout.
+const programVariable = "ZEORAID_PROGRAM"
+
 // Build returns the command line of zeoraid with the given arguments, quoted for a POSIX shell.
-func Build(args ...string) string { return "zeoraid" + quote(args) }
+func Build(args ...string) string {
+	// Other commands keep the plain name, by which Complete finds them.
+	if program := os.Getenv(programVariable); program != "" && len(args) > 0 && args[0] == "restore" {
+		return typed(program) + quote(args)
+	}
+	return "zeoraid" + quote(args)
+}
 
 // OnBackend returns the command line of a command that takes the name of a backend, and flags.
 func OnBackend(command, backend string, flags ...string) string {

@@ -16,7 +16,7 @@ storageClass: ""
 zeoConfig: ""
 mirrorConfig: ""
 
-# Flags for "zeoraid serve" during a recovery, such as -refound.
+# Further flags for "zeoraid serve".
 serveFlags: []
 
 networkPolicy:

@@ -91,3 +91,18 @@ func TestAnIncompleteClusterDoesNotStart(t *testing.T) {
 		})
 	}
 }
+
+// A restore with zeo.conf would treat the host's volume as that of a single server.
+func TestAOneOffCommandReadsTheConfigurationOfTheCluster(t *testing.T) {
+	for _, prefix := range []string{"", "-config="} {
+		root := clusterRoot(t)
+		args := []string{"restore", prefix + filepath.Join(root, confPath)}
+		if err := setUpCommand(root, args); err != nil {
+			t.Fatal(err)
+		}
+		path, kept := strings.CutPrefix(args[1], prefix)
+		if cfg, err := config.Load(path, config.Options{}); err != nil || !kept || cfg.Cluster.Self != "two" {
+			t.Errorf("%q: %v", args, err)
+		}
+	}
+}

@@ -4,6 +4,7 @@
 // using zeo.conf. With -reload, it generates that file again, and has the running server apply it. With
 // -healthy, its exit status reports whether the server accepts commits or, in a cluster, whether it responds.
 // If its first argument is not a flag, it runs that command of zeoraid with the variables of the server.
+// The image also installs it as the zeoraid in PATH, so that the commands in hints work as they are printed.
 package main
 
 import (
@@ -14,7 +15,9 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -24,7 +27,24 @@ const (
 	programPath = "app/bin/zeoraid"
 )
 
-func main() { os.Exit(run("/", os.Args[1:])) }
+func main() {
+	if filepath.Base(os.Args[0]) == "zeoraid" {
+		fmt.Fprintln(os.Stderr, "zeoraid:", wrap("/", os.Args[1:]))
+		os.Exit(3) // as zeoraid does for an unusable configuration
+	}
+	os.Exit(run("/", os.Args[1:]))
+}
+
+// wrap replaces this process with zeoraid, or returns an error. Only a command that names the server's
+// configuration gets its variables.
+func wrap(root string, args []string) error {
+	if configIndex(root, args) >= 0 && args[0] != "serve" {
+		if err := setUpCommand(root, args); err != nil {
+			return err
+		}
+	}
+	return syscall.Exec(filepath.Join(root, programPath), append([]string{"zeoraid"}, args...), os.Environ())
+}
 
 func run(root string, flags []string) (status int) {
 	var conf string
@@ -53,18 +73,40 @@ func setUp(root string) (conf string, err error) {
 	return conf, errors.Join(selectOptions(conf), prepare(root, hasCluster(conf)))
 }
 
-// runCommand runs a command that reads the server's configuration, and so needs its variables. It
-// writes no file, because the server may be running.
+// runCommand runs a command that reads the server's configuration, and so needs its variables.
 func runCommand(root string, args []string) (status int, err error) {
-	conf := filepath.Join(root, confPath)
-	if len(listVariable(hostsVariable)) > 0 {
-		conf = filepath.Join(root, generatedPath)
-	}
-	_, err = setDefaults(root, hasCluster(conf))
-	if err = errors.Join(err, selectOptions(conf)); err != nil {
+	if err := setUpCommand(root, args); err != nil {
 		return 0, err
 	}
 	return supervise(filepath.Join(root, programPath), append([]string{"zeoraid"}, args...))
+}
+
+// setUpCommand sets the server's variables. In a cluster, it replaces zeo.conf in args with the generated
+// file: zeo.conf describes another mirror in the same volume. It changes no existing file, because the server
+// may be running.
+func setUpCommand(root string, args []string) error {
+	conf := filepath.Join(root, confPath)
+	if len(listVariable(hostsVariable)) > 0 {
+		conf = filepath.Join(root, generatedPath)
+		if i := configIndex(root, args); i > 0 {
+			args[i] = args[i][:strings.Index(args[i], "=")+1] + conf
+			if _, err := os.Stat(conf); errors.Is(err, fs.ErrNotExist) { // a one-off container
+				if _, err := configure(root); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	_, err := setDefaults(root, hasCluster(conf))
+	return errors.Join(err, selectOptions(conf))
+}
+
+// configIndex returns the index of the argument that names one of the image's configuration files, or -1.
+func configIndex(root string, args []string) int {
+	return slices.IndexFunc(args, func(arg string) bool {
+		path, _ := filepath.Abs(arg[strings.Index(arg, "=")+1:]) // also -config=FILE
+		return path == filepath.Join(root, confPath) || path == filepath.Join(root, generatedPath)
+	})
 }
 
 // prepare creates missing directories in the volumes, and sets defaults for unset variables.

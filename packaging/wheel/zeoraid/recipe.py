@@ -26,6 +26,7 @@ from zeoraid import _backup_parts, program
 RUNZEO = """\
 #!/bin/sh
 # Starts the server in the foreground.
+export ZEORAID_PROGRAM="{script}"
 exec "{program}" serve -C "{conf}" ${{1+"$@"}}
 """
 
@@ -35,7 +36,8 @@ ZEORAID = """\
 # With "none", commands require -admin.
 ZEORAID_ADMIN="{control}"
 ZEORAID_CONFIG="{conf}"
-export ZEORAID_ADMIN ZEORAID_CONFIG
+ZEORAID_PROGRAM="{script}"
+export ZEORAID_ADMIN ZEORAID_CONFIG ZEORAID_PROGRAM
 exec "{program}" ${{1+"$@"}}
 """
 
@@ -213,6 +215,7 @@ class Recipe(ZeoServer):
                 f"[{self.name}] the zeoraid binary is missing, because buildout discards it when it unpacks the wheel; "
                 f"run: {sys.executable} -m pip install --force-reinstall zeoraid-*.whl"
             ) from None
+        script = os.path.join(self.options["bin-directory"], "zeoraid")
         with open(path, "w") as f:
-            f.write(template.format(program=binary, conf=self.zeoraid_conf, control=self.control))
+            f.write(template.format(program=binary, script=script, conf=self.zeoraid_conf, control=self.control))
         os.chmod(path, 0o755)
