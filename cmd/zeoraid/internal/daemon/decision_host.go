@@ -82,10 +82,10 @@ func (h *host) restoring() bool {
 
 // watchDecisions bids for the leader lock while this host has an active decision, until ctx is done.
 func (h *host) watchDecisions(ctx context.Context) {
-	waiting, id := time.Now(), ""
+	waiting, id, finish := time.Now(), "", h.installationFinisher()
 	poll(ctx, decisionInterval, func() {
 		d := h.decisions.refresh(ctx)
-		if !d.Active() {
+		if finish(ctx, d); !d.Active() {
 			return
 		}
 		st := h.Status()

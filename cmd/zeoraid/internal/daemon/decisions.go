@@ -14,8 +14,10 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/opening"
 )
 
 const (
@@ -115,12 +117,47 @@ func warnOfLeftover(m *raidstorage.Mirror, text string) {
 	warnIf(m, text != "", raidstorage.Warning{Kind: warningRecovery, Message: text})
 }
 
+// installationFinisher returns a function for each poll of the decision. At the start and after each decision, it
+// finishes the installations that a crash has interrupted and that no decision resumes, because a later one has
+// chosen another backend. Such a backend is out of sync, and could otherwise never be opened and resynced.
+func (d *daemon) installationFinisher() func(context.Context, *decision.Decision) {
+	due := true
+	return func(ctx context.Context, latest *decision.Decision) {
+		if due && !latest.Active() {
+			for _, v := range d.Config.Here() {
+				if m, ok := v.Kind.(*config.Mirror); ok {
+					d.finishInstallations(ctx, v.Name, m)
+				}
+			}
+		}
+		due = latest.Active()
+	}
+}
+
+func (d *daemon) finishInstallations(ctx context.Context, mirror string, m *config.Mirror) {
+	for _, v := range m.Members {
+		f, ok := v.Kind.(*config.FileStorage)
+		if !ok || f.ReadOnly {
+			continue
+		}
+		// On a slow disk, the abandoned call still finishes.
+		_, _ = opening.OrAbandon(ctx, stateDirTimeout, func(ctx context.Context) (any, error) {
+			if b := restore.Staging(f); b.Installing() {
+				saved, err := b.Install(context.WithoutCancel(ctx))
+				d.logger.Warn("resumed the installation of a superseded restore", "storage", mirror, "backend", v.Name, "kept", saved, "err", err)
+			}
+			return nil, nil
+		})
+	}
+}
+
 // watchStandalone reopens a standalone server when a decision arrives that its start has not seen.
 func (d *daemon) watchStandalone(ctx context.Context) (stop func()) {
-	known := d.decisions.latest.Load()
+	known, finish := d.decisions.latest.Load(), d.installationFinisher()
 	return background.Go(ctx, func(ctx context.Context) {
 		poll(ctx, decisionInterval, func() {
-			if now := d.decisions.refresh(ctx); now.Active() && (known == nil || now.ID != known.ID) {
+			now := d.decisions.refresh(ctx)
+			if finish(ctx, now); now.Active() && (known == nil || now.ID != known.ID) {
 				d.stop(errReopen)
 			}
 		})
