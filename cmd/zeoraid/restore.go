@@ -215,6 +215,8 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 			"the restore is stored, but the server has not applied it yet"))
 	case d.Active():
 		f.say(e, "prepared; start the server as usual to complete the restore")
+	case len(d.Choices) == 0:
+		f.say(e, "this host joins the cluster; check the status, because a backend with transactions that the cluster lacks is not resynced")
 	default:
 		f.say(e, "restored; the other backends are resynced in the background")
 	}

@@ -20,7 +20,7 @@ import (
 
 // choose sets Mirror.Chosen and Plan.Carried.
 func (p *Plan) choose(ctx context.Context) error {
-	if p.wantsNewest() && p.Earlier != nil && p.Earlier.State == decision.Begun {
+	if p.continuesEarlier() {
 		p.Carried = p.Earlier.Choices // the newest history of a half-restored site is a mixture
 		return nil
 	}
@@ -58,6 +58,15 @@ func (p *Plan) choose(ctx context.Context) error {
 		p.warn("no chosen history has transaction %v; the state before it is restored", p.At.TID)
 	}
 	return nil
+}
+
+// continuesEarlier reports whether the request only completes a restore that has begun. If a leader commits,
+// that restore has been superseded.
+func (p *Plan) continuesEarlier() bool {
+	if p.Earlier == nil || p.Earlier.State != decision.Begun || p.leader != nil && p.leader.Commits {
+		return false
+	}
+	return p.wantsNewest() || !p.Running && p.Earlier.Problem == "" && p.Earlier.Command == Command(p.Config, p.Flags...)
 }
 
 // isHealthy reports whether the site already serves the newest history of every mirror.
@@ -268,8 +277,10 @@ func (p *Plan) assign(context.Context) error {
 		}
 		if m.target == nil {
 			hint := "restore the archive into the file of a ZEO backend, and name that backend with -from"
-			if i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Host != "" }); i >= 0 {
+			if i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Host != "" && !s.unreadable() }); i >= 0 {
 				hint = p.elsewhere(m.Sources[i].Host)
+			} else if i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Host != "" }); i >= 0 {
+				hint = "start or replace a host that has one; then, for example " + p.elsewhere(m.Sources[i].Host)
 			}
 			return location.Refuse(hint, "mirror %s has no <filestorage> backend on this machine", m.Name)
 		}

@@ -8,6 +8,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 
@@ -94,10 +95,20 @@ func NewPlan(ctx context.Context, q Request) (*Plan, error) {
 	p := &Plan{Request: q, dir: decision.Dir(q.Config.HostStateDir())}
 	for _, step := range []func(context.Context) error{p.survey, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
+			if overtaken, _ := p.overtaken(); p.Running && (overtaken || errors.Is(err, io.ErrUnexpectedEOF)) {
+				err = location.Refuse("an earlier restore may have changed the files meanwhile; repeat the command", "%v", err)
+			}
 			return p, err
 		}
 	}
 	return p, nil
+}
+
+// overtaken reports whether the stored decision has changed since the survey.
+func (p *Plan) overtaken() (bool, error) {
+	now, err := p.unapplied()
+	was := p.Earlier
+	return err == nil && ((now == nil) != (was == nil) || now != nil && (now.ID != was.ID || now.State != was.State)), err
 }
 
 // Close closes the sources.

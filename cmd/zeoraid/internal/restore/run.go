@@ -42,10 +42,15 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 		return nil, err
 	}
 	defer lock.Close()
-	if now, err := p.unapplied(); err != nil {
+	if overtaken, err := p.overtaken(); err != nil {
 		return nil, err
-	} else if was := p.Earlier; (now == nil) != (was == nil) || now != nil && (now.ID != was.ID || now.State != was.State) {
+	} else if overtaken {
 		return nil, location.Refuse("repeat the command", "another restore has made progress since the preview")
+	}
+	if !p.Running && p.continuesEarlier() {
+		// A new decision would also give up what other hosts have committed since (rule O2).
+		p.Earlier.Problem = ""
+		return p.Earlier, p.dir.Save(p.Earlier)
 	}
 	if err := p.askOwners(ctx, step); err != nil {
 		return nil, err
@@ -125,7 +130,11 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 			return ctx.Err() // a full or read-only archive blocks no restore, and the mirror asks again
 		})
 	}
-	return group.Wait()
+	err := group.Wait()
+	if errors.Is(err, archive.ErrForeign) && p.leader == nil && slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum }) {
+		return location.Refuse("if that is this cluster's new leader, repeat the command; a copy of a cluster must not have its <backup> section", "%v", err)
+	}
+	return err
 }
 
 // stage copies the chosen history beside the target, if that lacks it, and removes other staged data.

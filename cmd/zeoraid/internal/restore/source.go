@@ -29,6 +29,8 @@ const (
 	maxSaved = 20
 )
 
+var errInstalling = errors.New("an earlier restore has not finished replacing it; start the server to complete that")
+
 // Kind is the kind of a [Source].
 type Kind string
 
@@ -136,6 +138,9 @@ func (s *Source) findEnd(ctx context.Context, at storage.TID) (err error) {
 
 // openPlace returns nil for a backend whose file is missing or empty.
 func (s *Source) openPlace(ctx context.Context) (storage.Storage, error) {
+	if f := s.file(); f != nil && Staging(f).Installing() {
+		return nil, errInstalling
+	}
 	if info, err := os.Stat(s.place.Target); s.Kind == Backend && (errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0) {
 		return nil, nil
 	}
@@ -189,7 +194,9 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			continue
 		}
 		s.place = location.Location{Kind: location.File, Target: f.Path, Options: location.Options{BlobDir: f.BlobDir}}
-		all = append(all, s.examine(ctx, at, s.openPlace))
+		if all = append(all, s.examine(ctx, at, s.openPlace)); s.Problem == errInstalling.Error() {
+			continue // the blobs of its saved histories are being moved too
+		}
 		paths, _ := opening.OrAbandon(ctx, examineTimeout, func(context.Context) ([]string, error) { return location.SavedFiles(f.Path), nil })
 		for _, path := range slices.Backward(paths[max(0, len(paths)-maxSaved):]) {
 			// The file alone shows which times it covers. Its whole history is opened only if it is chosen.
