@@ -17,8 +17,8 @@ check:
 # The randomized tests at full length, which takes hours.
 campaigns:
 	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_KILLS=1000 RAIDSTORAGE_FAILOVER_HISTORIES=100 \
-	RAIDSTORAGE_CRASH_STATES=50000 RAIDSTORAGE_SOAK=1h RAIDSTORAGE_FUZZTIME=5m \
-	.ci/run -k histories crashes failover kills soak fuzz containers
+	RAIDSTORAGE_CRASH_STATES=50000 RAIDSTORAGE_SOAK=1h RAIDSTORAGE_FUZZTIME=5m RAIDSTORAGE_RECOVERY_HISTORIES=96 \
+	.ci/run -k histories crashes failover recovery kills soak fuzz containers
 
 dist:
 	go run ./packaging

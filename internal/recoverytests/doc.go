@@ -1,0 +1,13 @@
+// Package recoverytests runs the recovery procedures with real processes on loopback, and kills them half way.
+//
+// Each test has a site: a server or three hosts, with two databases and their backups. Each host with a backend
+// has a ZODB client, which keeps its caches and writes a blob to both databases in every transaction. The
+// servers run as an unprivileged user, and most commands as root. A kill keeps unsynced writes.
+//
+// The tests need the tag interop, Linux, root and RAIDSTORAGE_PYTHON. They mostly wait, so -parallel can exceed
+// the number of processors. -v shows each command, and the files that each kill has left.
+//
+//	RAIDSTORAGE_RECOVERY_HISTORIES  the number of random histories of a server, and of a cluster
+//	RAIDSTORAGE_FIRST               the first seed, if that number is set
+//	RAIDSTORAGE_SEED                replays the choices of one history
+package recoverytests

@@ -1,0 +1,101 @@
+"""An application with two databases. Usage: client.py NAME HOST:PORT DIR.
+
+It answers each line of its input with a line of JSON:
+
+    commit KEY  stores a blob under KEY in both databases, in one transaction
+    read        lists the keys of all clients, through its caches
+    fetch       does the same with new connections and no caches
+"""
+import json
+import logging
+import sys
+import tempfile
+
+import transaction
+import ZODB
+from BTrees.OOBTree import OOBTree
+from persistent.mapping import PersistentMapping
+from ZEO.ClientStorage import ClientStorage
+from ZODB.blob import Blob
+from ZODB.utils import u64
+
+NAME, ADDRESS, DIR = sys.argv[1:]
+
+
+def connect():
+    host, port = ADDRESS.split(':')
+    databases = {}
+    try:
+        for name in 'main', 'catalog':
+            storage = ClientStorage((host, int(port)), storage=name, wait_timeout=2, disconnect_poll=.1,
+                                    server_sync=True, blob_dir=tempfile.mkdtemp(dir=DIR))
+            ZODB.DB(storage, databases=databases, database_name=name)
+        main = databases['main'].open(transaction.TransactionManager(explicit=True))
+        main.get_connection('catalog')
+        return main
+    except Exception:
+        close(databases)
+        raise
+
+
+def close(databases):
+    for db in list(databases.values()):
+        db.storage.close()
+
+
+def commit(main, key):
+    main.transaction_manager.get().note(key)
+    entries = {}
+    for name, connection in main.connections.items():
+        root = connection.root()
+        if NAME not in root:
+            root[NAME] = OOBTree()
+        entries[name] = root[NAME][key] = PersistentMapping(blob=Blob(key.encode()))
+    main.transaction_manager.commit()
+    return {'tids': {name: u64(entry._p_serial) for name, entry in entries.items()}}
+
+
+def read(main):
+    keys = {name: {} for name in main.connections}
+    for name, connection in main.connections.items():
+        for tree in connection.root().values():
+            for key, entry in tree.items():
+                with entry['blob'].open() as f:
+                    assert f.read() == key.encode(), key
+                keys[name][key] = True
+    return {'keys': keys}
+
+
+def transact(main, action, *args):
+    try:
+        main.transaction_manager.begin()
+        return action(main, *args)
+    finally:
+        try:
+            main.transaction_manager.abort()
+        except transaction.interfaces.NoTransaction:
+            pass
+
+
+def fetch():
+    main = connect()
+    try:
+        return transact(main, read)
+    finally:
+        close(main.db().databases)
+
+
+def serve():
+    main = None
+    for line in sys.stdin:
+        verb, *args = line.split()
+        try:
+            main = main or connect()
+            reply = fetch() if verb == 'fetch' else transact(main, {'commit': commit, 'read': read}[verb], *args)
+        except Exception as e:  # noqa: BLE001
+            reply = {'error': repr(e)}
+        print(json.dumps(reply), flush=True)
+
+
+logging.disable()
+serve()
