@@ -12,6 +12,7 @@ import (
 
 func when(tid storage.TID) string { return pointintime.Describe(tid, time.Local) }
 
+// String returns the count and the times, for the preview.
 func (s Span) String() string {
 	text := present.Count(s.Count, "transaction", "transactions")
 	if s.AtLeast {

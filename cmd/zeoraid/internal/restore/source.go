@@ -70,6 +70,7 @@ type Span struct {
 	Last    storage.TID `json:"last,omitempty"`
 }
 
+// String returns the kind, the name and any other host.
 func (s *Source) String() string {
 	if s.Host != "" {
 		return string(s.Kind) + " " + s.Name + " on host " + s.Host
