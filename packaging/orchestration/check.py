@@ -7,11 +7,13 @@ engine, the kubelet and the DNS server.
 """
 
 import copy
+import dataclasses
 import http.client
 import json
 import os
 import re
 import secrets
+import shlex
 import shutil
 import subprocess
 import sys
@@ -33,10 +35,18 @@ from machine import (
 
 PROJECT = Path(__file__).resolve().parents[2]
 START = time.monotonic()
+CLIENT = sys.executable, str(PROJECT / "packaging/client.py")
+RESTORE = "zeoraid", "restore", "-config", "/app/etc/zeo.conf"
 
 
 def section(title: str) -> None:
     print(f"== containers: {title} ({time.monotonic() - START:.0f} s)", flush=True)
+
+
+def suggested(output: str) -> list[str]:
+    """Returns the last command that output suggests."""
+    require(", run: " in output, f"no command in: {output}")
+    return shlex.split(re.findall(r", run: (.*)", output)[-1])
 
 
 class Cluster:
@@ -73,10 +83,9 @@ class Cluster:
 
     def commit(self) -> None:
         """Commits, and checks that all earlier commits are still there."""
-        client = [sys.executable, str(PROJECT / "packaging/client.py")]
         self.committed.append(f"commit {len(self.committed)}")
-        retry(lambda: run(*client, "commit", self.zeo_address, self.committed[-1]))
-        run(*client, "find", self.zeo_address, *self.committed)
+        retry(lambda: run(*CLIENT, "commit", self.zeo_address, self.committed[-1]))
+        run(*CLIENT, "find", self.zeo_address, *self.committed)
 
 
 class Stack(Cluster):
@@ -113,6 +122,24 @@ class Stack(Cluster):
         self.start(*self.services)
 
 
+def check_stack_restore(stack: Stack) -> None:
+    section("a restore in a running host discards a commit")
+    stack.leader(2)
+    host, at = stack.hosts["zeo-one"], run(*CLIENT, "last", stack.zeo_address).strip()
+    stack.commit()
+    back = suggested(host.execute(*suggested(host.execute(*RESTORE, "-at", at))))
+    stack.leader(2)
+    run(*CLIENT, "miss", stack.zeo_address, stack.committed[-1])
+
+    section("a one-off container takes that back while the stack is stopped")
+    while stack.hosts:
+        stack.hosts.popitem()[1].stop()
+    Container(stack.machine, dataclasses.replace(host.spec, name="one-off", command=[*back, "-yes"])).wait()
+    stack.start(*stack.services)
+    stack.leader(2)
+    stack.commit()
+
+
 def check_stack(machine: Machine) -> None:
     section("a single container leaves a database in one of the stack's volumes")
     stack = Stack(machine)
@@ -132,6 +159,7 @@ def check_stack(machine: Machine) -> None:
         stack.hosts.pop(lost).lose()
         stack.commit()
         stack.start(lost)
+    check_stack_restore(stack)
     section("a deployment adds a host, and restarts all with new addresses")
     stack.leader(2)
     stack.services["zeo-four"] = copy.deepcopy(stack.services["zeo-one"])
@@ -194,7 +222,8 @@ class Chart(Cluster):
 
     def install(self, replicas: int, *flags: str) -> None:
         run("helm", "upgrade", "--install", "db", PROJECT / "packaging/helm", f"--set=image=zeoraid:test,existingSecret=db,replicas={replicas}",
-            f"--set-json=serveFlags={json.dumps(flags)}", "--set=mirrorConfig=pack-schedule sun 03:00 UTC\npack-retention 7d",
+            f"--set-json=serveFlags={json.dumps(flags)}", "--set=mirrorConfig=pack-schedule sun 03:00 UTC\npack-retention 7d\n<backup main>\nurl /backup\n</backup>",
+            '--set-json=volumes=[{"name":"backup","persistentVolumeClaim":{"claimName":"backup"}}],volumeMounts=[{"name":"backup","mountPath":"/backup"}]',
             '--set-json=networkPolicy.admins=[{"podSelector":{"matchLabels":{"app":"prometheus"}}}]')
 
         def attempt() -> None:
@@ -255,6 +284,16 @@ class Chart(Cluster):
             self.probe(name, "readinessProbe")
             host.publish([self.machine.names[host.address][0], self.zeo_address.split(":")[0]])
 
+    def lose_volumes(self, *names: str) -> None:
+        for name in names:
+            self.hosts.pop(name).lose()
+            shutil.rmtree(self.volume(f"data-{name}"))
+
+    def restore(self, name: str) -> None:
+        self.hosts[name].execute(*suggested(self.hosts[name].execute(*RESTORE)))
+        self.await_ready()
+        self.commit()
+
     def reload(self) -> None:
         retry(lambda: self.hosts["db-zeoraid-0"].execute("zeoraid", "reload", "-token-file", "/run/secrets/zeoraid/token"))
 
@@ -273,6 +312,7 @@ def check_chart(machine: Machine, etcd: str) -> None:
     retry(lambda: require(get("poddisruptionbudget", "db-zeoraid")["status"]["expectedPods"] == 3, "the disruption budget misses the pods"))
 
     section("its pods form a cluster")
+    Container(machine, Spec("init", {}, {"/backup": chart.volume("backup")}, command=["zeoraid", "backup", "init", "/backup"])).wait()
     for name in chart.pods:
         chart.start(name)
     chart.await_ready()
@@ -306,10 +346,8 @@ def check_chart(machine: Machine, etcd: str) -> None:
     chart.leader(3)
     chart.commit()
 
-    section("two of three volumes are lost")
-    for name in "db-zeoraid-0", "db-zeoraid-1":
-        chart.hosts.pop(name).lose()
-        shutil.rmtree(chart.volume(f"data-{name}"))
+    section("two of three volumes are lost, and serveFlags recovers from that")
+    chart.lose_volumes("db-zeoraid-0", "db-zeoraid-1")
     chart.hosts.pop("db-zeoraid-2").stop()
     chart.install(3, "-refound")
     for name in chart.pods:
@@ -318,6 +356,21 @@ def check_chart(machine: Machine, etcd: str) -> None:
     retry(lambda: survivor.execute("zeoraid", "switchover", "-force", "-token-file", "/run/secrets/zeoraid/token"))
     chart.await_ready()
     chart.commit()
+
+    section("a restore recovers from the same loss")
+    chart.install(3)
+    chart.lose_volumes("db-zeoraid-0", "db-zeoraid-1")
+    for name in "db-zeoraid-0", "db-zeoraid-1":
+        chart.start(name)
+    chart.restore("db-zeoraid-2")
+
+    section("all volumes are lost, and the backup remains")
+    last = str(int(run(*CLIENT, "last", chart.zeo_address), 16))
+    retry(lambda: require(last in survivor.execute("zeoraid", "backup", "status", "-json", "/backup"), "the backup lacks the last commit"))
+    chart.lose_volumes(*chart.pods)
+    for name in chart.pods:
+        chart.start(name)
+    chart.restore("db-zeoraid-0")
     for host in chart.hosts.values():
         host.stop()
     for process in control_plane:

@@ -129,7 +129,8 @@ class Container:
             self.process = subprocess.Popen(
                 ["nsenter", f"--net=/run/netns/{self.link}", "unshare", "--pid", "--fork", "--mount-proc", f"--root={root}", f"--wd={image.directory}",
                  *self._as_user(spec.command or image.command)], env=self._environment(), stdout=log, stderr=log)
-        self.pid = retry(self._first_process)
+        if (spec.command or image.command)[0] == image.command[0]:
+            self.pid = retry(self._first_process)
 
     def _make_root(self) -> Path:
         root = self.machine.work / self.link
@@ -162,6 +163,9 @@ class Container:
 
     def stop(self) -> None:
         os.kill(self.pid, signal.SIGTERM)
+        self.wait()
+
+    def wait(self) -> None:
         require(self.process.wait(TIMEOUT) == 0, f"{self.spec.name} has not stopped cleanly")
         self._disconnect()
 

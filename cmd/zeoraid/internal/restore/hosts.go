@@ -8,6 +8,7 @@ package restore
 //	host     the Host again, with Source.Discards
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -117,6 +118,7 @@ func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, 
 			address, answer := v.Address, ""
 			if v.Name == c.Self && c.ListenAddress != nil { // not every machine reaches its advertised address
 				address = *c.ListenAddress
+				address.Port = cmp.Or(address.Port, v.Address.Port)
 			}
 			if answer, p.conn, p.err = cluster.Ask(dial, address.String(), forHost(secure, v), Question); p.err == nil && answer != Question {
 				p.err = errors.ErrUnsupported
