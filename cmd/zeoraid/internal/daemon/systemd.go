@@ -18,6 +18,9 @@ const (
 	startupHeartbeat = 10 * time.Second
 )
 
+// closeExtension defers the watchdog while the server closes for a restore. It is the unit's TimeoutStopSec.
+const closeExtension = 3 * time.Minute
+
 // statusStandby is what systemctl shows for a host that is not the leader.
 const statusStandby = "Standing by"
 
@@ -39,7 +42,9 @@ func (s systemd) status(status string) { s.notify("STATUS=" + status) }
 
 // stopping reports the shutdown that ctx has begun. systemd would kill a server that reported it and kept running.
 func (s systemd) stopping(ctx context.Context) {
-	if !reopens(ctx) {
+	if reopens(ctx) {
+		s.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=Closing for a restore", closeExtension.Microseconds()))
+	} else {
 		s.notify(sd.SdNotifyStopping + "\nSTATUS=Stopping")
 	}
 }
