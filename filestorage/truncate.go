@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 
+	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
@@ -198,7 +199,7 @@ func (s *Storage) noteBefore(r *logReader, pos int64) (note savedlog.Note, _ err
 }
 
 // saveLog durably creates the next saved log of the data file at path. fill writes it and its blobs.
-func saveLog(path string, note savedlog.Note, fill func(*os.File) error) (string, error) {
+func saveLog(path string, note *savedlog.Note, fill func(*os.File) error) (string, error) {
 	name := path + savedlog.NextSuffix(path)
 	f, err := osfile.CreateLike(name, os.O_RDWR|os.O_EXCL, path)
 	if err != nil {
@@ -211,7 +212,7 @@ func saveLog(path string, note savedlog.Note, fill func(*os.File) error) (string
 		note.Size, err = f.Seek(0, io.SeekEnd)
 	}
 	if err = keepOrRemove(f, err); err == nil {
-		err = savedlog.WriteNote(name, note)
+		err = savedlog.WriteNote(name, *note)
 	}
 	if err != nil {
 		return "", errors.Join(err, os.RemoveAll(name), os.RemoveAll(name+savedlog.BlobsSuffix), os.RemoveAll(name+savedlog.NoteSuffix))
@@ -223,12 +224,18 @@ func saveLog(path string, note savedlog.Note, fill func(*os.File) error) (string
 // FileStorage. It returns the path of that storage and the blobs.
 func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note savedlog.Note) (string, []blobName, error) {
 	var blobs []blobName
-	name, err := saveLog(s.path, note, func(f *os.File) error {
+	for _, err := range s.Iterate(checksum.Verifying(ctx), from, math.MaxUint64) {
+		note.Damaged = err != nil // it is saved anyway
+	}
+	name, err := saveLog(s.path, &note, func(f *os.File) error {
 		out := newStorage(f.Name(), Options{Durability: NoSync, Clock: s.clock})
 		out.attach(diskFile{f})
 		err := out.initEmpty(0)
 		if err == nil {
 			blobs, err = s.copyTo(ctx, out, from)
+		}
+		if err == nil {
+			note.Sum, err = savedlog.Sum(f.Name())
 		}
 		if err == nil && len(blobs) > 0 {
 			err = s.blobs.backUpBlobs(ctx, f.Name()+savedlog.BlobsSuffix, blobs)

@@ -9,6 +9,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -41,6 +43,10 @@ type Note struct {
 	// Size ties the note to its file, whose name an older version may use again.
 	Size       int64 `json:"size,omitempty"`
 	Unfinished bool  `json:"unfinished,omitempty"`
+	// Sum is the result of [Sum] for a tail, whose transactions have no checksums of their own, or 0. Damaged means
+	// that one had failed its checksum when it was saved.
+	Sum     uint32 `json:"sum,omitempty"`
+	Damaged bool   `json:"damaged,omitempty"`
 	// BlobDir is set for the copy of a deleted file, whose blobs have stayed where they were.
 	BlobDir string `json:"blob_dir,omitempty"`
 }
@@ -72,6 +78,31 @@ func ReadNote(path string) (n Note, _ error) {
 		return n, fmt.Errorf("read %s: %w", path+NoteSuffix, err)
 	}
 	return n, nil
+}
+
+// Sum returns the CRC-32 of a file.
+func Sum(path string) (uint32, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	sum := crc32.NewIEEE()
+	_, err = io.Copy(sum, f)
+	return sum.Sum32(), err
+}
+
+// Verify returns a [*storage.CorruptError] if the note of the saved log at path shows that it is damaged.
+func Verify(path string) error {
+	note, _ := ReadNote(path) // opening the log reports the error
+	if note.Sum == 0 {
+		return nil
+	}
+	sum, err := Sum(path)
+	if err == nil && (sum != note.Sum || note.Damaged) {
+		err = &storage.CorruptError{Storage: path, Offset: -1, Reason: "the saved transactions fail their checksum"}
+	}
+	return err
 }
 
 // Live returns the Data.fs that a saved log belongs to. ok is false if path is not named like one.
