@@ -260,7 +260,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	v.wait(ctx, t) // it has found every acknowledged commit
 	written := s.count(ctx, t)
 
-	s.types(ctx, t, restore)
+	s.types(ctx, t, strings.TrimSpace(restore)+" -yes")
 	s.awaitBothInSync(ctx, t)
 	s.types(ctx, t, check)
 	restored := s.count(ctx, t)

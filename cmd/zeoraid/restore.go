@@ -49,7 +49,10 @@ func (e env) restore(ctx context.Context, args []string) int {
 		q.From = append(q.From, text)
 		return nil
 	})
-	set.StringVar(&q.Mirror, "mirror", "", "restore only the mirror `NAME`")
+	set.Func("mirror", "restore only the mirror `NAME`; may be repeated", func(text string) error {
+		q.Only = append(q.Only, text)
+		return nil
+	})
 	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>, as for serve")
 	set.BoolVar(&f.yes, "yes", false, "apply what the preview shows")
 	places, status, ok := e.parseMixed(set, args, 0, 2)
@@ -70,7 +73,11 @@ func (e env) restore(ctx context.Context, args []string) int {
 			for _, from := range q.From {
 				q.Flags = append(q.Flags, name, from)
 			}
-		case "-mirror", "-blob-dir", "-key-file", "-run":
+		case "-mirror":
+			for _, mirror := range q.Only {
+				q.Flags = append(q.Flags, name, mirror)
+			}
+		case "-blob-dir", "-key-file", "-run":
 			q.Flags = append(q.Flags, name, given.Value.String())
 		case "-allow-missing-blobs":
 			q.Flags = append(q.Flags, name+"="+given.Value.String())
@@ -93,7 +100,7 @@ func (e env) restoreFile(ctx context.Context, set *flag.FlagSet, f *restoreFlags
 		return exitUnknown
 	}
 	opts := f.request.Options
-	if f.request.From != nil || f.request.Mirror != "" || f.host != "" || f.yes {
+	if f.request.From != nil || f.request.Only != nil || f.host != "" || f.yes {
 		return usageError(set, "-from, -mirror, -host and -yes apply only without arguments")
 	}
 	if f.config != "" {
@@ -224,6 +231,8 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	if d.Before() != 0 {
 		report.Back = restore.Back(plan.Config, d)
 		f.say(e, "to take it back, run: "+report.Back)
+	} else if plan.Discards() {
+		f.say(e, "the resync saves what is discarded; to list the saved histories for -from, run: "+restore.Command(plan.Config))
 	}
 	if f.json {
 		e.printJSON(report)

@@ -44,6 +44,11 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",          // waits itself
 		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories", // waits itself
 		"cmd/zeoraid/internal/daemon/admission.go askHosts",            // waits itself
+		"cmd/zeoraid/internal/daemon/decision_site.go cut",             // waits itself
+		"cmd/zeoraid/internal/daemon/decisions.go watchStandalone",     // stop waits
+		"cmd/zeoraid/internal/daemon/standalone.go openStandalone",     // waits itself
+		"cmd/zeoraid/internal/restore/hosts.go askHosts",               // waits itself
+		"cmd/zeoraid/internal/restore/run.go askOwners",                // waits itself
 		"cmd/zeoraid/internal/daemon/peers.go askOthers",               // waits itself
 		"cmd/zeoraid/internal/daemon/peers.go serveWhile",              // the returned function waits
 		"archive/archiver.go run",                                      // waits itself

@@ -59,6 +59,7 @@ type daemon struct {
 
 	decisions    *decisions
 	leftoverFlag atomic.Value // a string: a flag that is ignored because an earlier start has used it
+	ownRefound   bool         // Refound comes from a decision, and must not use up the flag
 	pidFile      string       // the one that has been written, or ""
 }
 
@@ -110,6 +111,7 @@ func Run(ctx context.Context, opts Options) error {
 // run serves until ctx is done. For a restore, it closes everything and starts again, without the flags of
 // the first start.
 func (d *daemon) run(parent context.Context) error {
+	refoundFlag := d.Refound
 	for opts := d.Options; ; d.Options = opts {
 		ctx, stop := context.WithCancelCause(parent)
 		d.stop = stop
@@ -129,10 +131,11 @@ func (d *daemon) run(parent context.Context) error {
 		}
 		cfg, err := opts.Load() // reloads may have changed it
 		if err != nil {
-			return err
+			d.logger.Warn("cannot read the configuration again; using that of the last start", "err", err)
+			cfg = opts.Config
 		}
 		opts.Config, opts.Adopt, opts.Refound = cfg.Trusting(noBackends), false, context.Cause(ctx) == errRefound
-		if opts.Refound {
+		if d.ownRefound = opts.Refound && !refoundFlag; opts.Refound {
 			if err := member.AllowRefound(cfg.HostStateDir()); err != nil {
 				return err
 			}

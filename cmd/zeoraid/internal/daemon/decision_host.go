@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/opening"
@@ -84,6 +85,9 @@ func (h *host) restoring() bool {
 func (h *host) watchDecisions(ctx context.Context) {
 	waiting, id, finish := time.Now(), "", h.installationFinisher()
 	poll(ctx, decisionInterval, func() {
+		if h.ownRefound && h.member != nil && h.member.Attached() { // from then on, the member ignores Refound
+			h.ownRefound = member.AllowRefound(string(h.decisions.dir)) != nil
+		}
 		d := h.decisions.refresh(ctx)
 		if finish(ctx, d); !d.Active() {
 			return

@@ -14,7 +14,6 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/background"
 	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/progress"
 	"github.com/zeoraid/raidstorage/storage"
@@ -149,19 +148,7 @@ func (inv *inventory) mayHaveCommitted(d *decision.Decision) bool {
 }
 
 func (inv *inventory) hasClientCommit(ctx context.Context, after storage.TID) bool {
-	return slices.ContainsFunc(inv.replicas, func(r *replica) bool { return r.hasData() && hasClientCommit(ctx, r.log, after) })
-}
-
-// hasClientCommit reports whether log has, or may have, a later transaction that no forced start has written.
-func hasClientCommit(ctx context.Context, log storage.Storage, after storage.TID) bool {
-	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
-	defer cancel()
-	for txn, err := range log.Iterate(ctx, after+1, storage.MaxTID) {
-		if err != nil || string(txn.Description) != compare.ForcedDescription {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(inv.replicas, func(r *replica) bool { return r.hasData() && restore.HasClientCommit(ctx, r.log, after) })
 }
 
 // checkChoice returns why the data is no longer as the operator has seen it, or "" (rule O1).

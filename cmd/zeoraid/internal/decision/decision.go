@@ -70,6 +70,10 @@ func (d *Decision) Choice(mirror string) *Choice {
 	return nil
 }
 
+func (d *Decision) newest() bool {
+	return !slices.ContainsFunc(d.Choices, func(c Choice) bool { return !c.Newest })
+}
+
 // Before returns the moment to which a restore must go to take d back, or 0 if d discards nothing.
 func (d *Decision) Before() (at storage.TID) {
 	if slices.ContainsFunc(d.Choices, func(c Choice) bool { return c.Seen > c.End }) {
@@ -86,4 +90,5 @@ type Barrier struct {
 	Host    string   `json:"host,omitempty"`
 	Mirrors []string `json:"mirrors,omitempty"`
 	Command string   `json:"command,omitempty"`
+	Newest  bool     `json:"newest,omitempty"` // as in all choices
 }

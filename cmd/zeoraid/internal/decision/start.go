@@ -56,6 +56,8 @@ func Start(ctx context.Context, site Site, host string, d *Decision) error {
 		err := site.Check(ctx, d, own)
 		if err == nil && slices.ContainsFunc(barrier.Mirrors, func(m string) bool { return d.Choice(m) == nil }) {
 			err = &Objection{"it omits a mirror of an unfinished restore, which covers " + strings.Join(barrier.Mirrors, ", ")}
+		} else if err == nil && barrier.ID != "" && !barrier.Newest && d.newest() {
+			err = &Objection{"the newest history may be half restored; " + barrier.refusal(host).Error()}
 		}
 		objection, objected := errors.AsType[*Objection](err)
 		if err == nil {
@@ -84,7 +86,7 @@ func apply(ctx context.Context, site Site, host string, d *Decision) error {
 	if err := site.Save(d); err != nil {
 		return err
 	}
-	barrier := Barrier{ID: d.ID, Host: host, Command: d.Command}
+	barrier := Barrier{ID: d.ID, Host: host, Command: d.Command, Newest: d.newest()}
 	for _, c := range d.Choices {
 		barrier.Mirrors = append(barrier.Mirrors, c.Mirror)
 	}

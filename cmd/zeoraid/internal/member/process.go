@@ -394,7 +394,7 @@ func (p *process) create(s store, peers map[string]string) (*member, error) {
 	p.publish(m, s)
 	p.send(report{Info: "etcd member created", Attrs: []string{"store", s.ID, "founder", fmt.Sprint(len(peers) == 1)}})
 	if len(peers) == 1 && s.Generation > 0 {
-		p.log("-refound has replaced the store", "hint", hintForce)
+		p.log("-refound has replaced the store", "hint", "unless a restore is in progress, "+hintForce)
 	}
 	p.step("publish")
 	return m, nil

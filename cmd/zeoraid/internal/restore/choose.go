@@ -13,19 +13,24 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/mounts"
+	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // choose sets Mirror.Chosen and Plan.Carried.
 func (p *Plan) choose(ctx context.Context) error {
-	if p.continuesEarlier() {
+	if p.halfRestored = p.isHalfRestored(ctx); p.continuesEarlier() {
 		p.Carried = p.Earlier.Choices // the newest history of a half-restored site is a mixture
 		return nil
 	}
 	if p.wantsNewest() && p.isHealthy() {
 		return nil
+	}
+	// Silent hosts may only be stopped or cut off, even since the preview. An operator who chooses data has not
+	// asked to give them up, unless the newest history cannot be restored without that choice.
+	if p.silentMajority != nil && !p.wantsNewest() && (len(p.From) == 0 || p.At.TID != 0 || p.hasDefault(ctx)) {
+		return p.silentMajority
 	}
 	for _, from := range p.From {
 		if err := p.chooseNamed(ctx, from); err != nil {
@@ -37,11 +42,11 @@ func (p *Plan) choose(ctx context.Context) error {
 		switch earlier := p.Earlier.Choice(m.Name); {
 		case m.Chosen != nil:
 			err = p.open(ctx, m)
-		case len(p.From) == 0 && (p.Mirror == "" || p.Mirror == m.Name):
+		case p.covers(m) && (len(p.From) == 0 || p.At.TID != 0):
 			err = p.chooseNewest(ctx, m)
-		case p.Earlier.Active() && earlier != nil && (p.Earlier.State == decision.Begun || m.end() <= earlier.Seen):
+		case p.Earlier.Active() && earlier != nil && (p.halfRestored || m.end() <= earlier.Seen):
 			p.Carried = append(p.Carried, *earlier)
-		case p.Refound: // every mirror loses its membership record
+		case p.Refound, p.covers(m) && !p.mayStart(m):
 			err = p.chooseNewest(ctx, m)
 		}
 		if err != nil {
@@ -60,13 +65,27 @@ func (p *Plan) choose(ctx context.Context) error {
 	return nil
 }
 
-// continuesEarlier reports whether the request only completes a restore that has begun. If a leader commits,
-// that restore has been superseded.
+// hasDefault reports whether every mirror has an unambiguous newest history.
+func (p *Plan) hasDefault(ctx context.Context) bool {
+	trial := *p
+	trial.From, trial.Warnings = nil, nil
+	return !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return trial.chooseNewest(ctx, new(*m)) != nil }) &&
+		slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.end() != 0 })
+}
+
+// isHalfRestored reports whether the earlier decision has begun, and no other host has superseded it (rule O2).
+func (p *Plan) isHalfRestored(ctx context.Context) bool {
+	d := p.Earlier
+	return d != nil && d.State == decision.Begun && (p.leader == nil || !p.leader.Commits) && !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
+		return m.end() > d.Through && !slices.ContainsFunc(m.Sources, func(s *Source) bool {
+			return s.Kind == Backend && s.log != nil && s.Last == m.end() && !HasClientCommit(ctx, s.log, d.Through)
+		})
+	})
+}
+
+// continuesEarlier reports whether the request only completes a restore that has begun.
 func (p *Plan) continuesEarlier() bool {
-	if p.Earlier == nil || p.Earlier.State != decision.Begun || p.leader != nil && p.leader.Commits {
-		return false
-	}
-	return p.wantsNewest() || !p.Running && p.Earlier.Problem == "" && p.Earlier.Command == Command(p.Config, p.Flags...)
+	return p.halfRestored && (p.wantsNewest() || !p.Running && p.Earlier.Problem == "" && p.Earlier.Command == Command(p.Config, p.Flags...))
 }
 
 // isHealthy reports whether the site already serves the newest history of every mirror.
@@ -74,15 +93,34 @@ func (p *Plan) isHealthy() bool {
 	if p.Config.Cluster != nil {
 		return p.leader != nil && p.leader.Quorum && (p.leader.Commits || p.Refound)
 	}
-	return p.Running && !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
-		archived := storage.TID(0)
-		for _, s := range m.Sources {
-			if s.Kind == Backup {
-				archived = max(archived, s.Last)
-			}
+	return p.Running && !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return !m.hasQuorum() })
+}
+
+// mayStart reports whether a mirror can be expected to start without a decision. It must, or no mirror is served.
+func (p *Plan) mayStart(m *Mirror) bool {
+	if p.Config.Cluster != nil {
+		return p.leader != nil || p.self == nil && m.end() != 0 && slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && s.Last == m.end() })
+	}
+	return m.hasQuorum()
+}
+
+// hasQuorum reports whether a write quorum of a standalone mirror's backends is in sync, and has all that is archived.
+func (m *Mirror) hasQuorum() bool {
+	archived, full, current := storage.TID(0), 0, 0
+	for _, s := range m.Sources {
+		if s.Kind == Backup {
+			archived = max(archived, s.Last)
 		}
-		return !slices.ContainsFunc(m.Sources, func(s *Source) bool { return m.inSync(s) && s.log != nil && s.Last >= archived })
-	})
+	}
+	for _, s := range m.Sources {
+		if s.Kind == Backend && s.member.Role == storage.RoleFull {
+			full++
+		}
+		if m.inSync(s) && s.log != nil && s.Last >= archived {
+			current++
+		}
+	}
+	return current >= cmp.Or(m.here.WriteQuorum, limits.DefaultWriteQuorum(full))
 }
 
 func (m *Mirror) inSync(s *Source) bool {
@@ -101,7 +139,7 @@ func (m *Mirror) end() (last storage.TID) {
 
 // chooseNamed applies one -from. A qualified name or the path of a saved history implies its mirror.
 func (p *Plan) chooseNamed(ctx context.Context, from string) error {
-	mirrors := slices.DeleteFunc(slices.Clone(p.Mirrors), func(m *Mirror) bool { return p.Mirror != "" && m.Name != p.Mirror })
+	mirrors := slices.DeleteFunc(slices.Clone(p.Mirrors), func(m *Mirror) bool { return !p.covers(m) })
 	var owner *Mirror
 	var found *Source
 	var names []string
@@ -125,7 +163,7 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 		}
 		if owner, found = mirrors[0], (&Source{Kind: Other, Name: place.String(), place: place}); place.Kind == location.Archive {
 			found = found.examineArchive(ctx, p.At.TID)
-		} else if strings.HasPrefix(filepath.Ext(place.Target), ".tr") { // a tail alone would look like a whole database
+		} else if location.IsSaved(place.Target) { // a tail alone would look like a whole database
 			found.Kind = Saved
 		} else {
 			found.examine(ctx, p.At.TID, found.openPlace)
@@ -135,7 +173,7 @@ func (p *Plan) chooseNamed(ctx context.Context, from string) error {
 	if owner.Chosen != nil {
 		return fmt.Errorf("-from names two sources for mirror %s", owner.Name)
 	}
-	owner.Chosen = found
+	owner.Chosen, owner.byName = found, true
 	return nil
 }
 
@@ -181,7 +219,6 @@ func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 	candidates := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool {
 		return s.End == 0 || s.Blank && anyData || s.Kind == Saved && p.At.TID == 0 || s.Kind != Backup && p.Options.Run != ""
 	})
-	slices.SortStableFunc(candidates, func(a, b *Source) int { return cmp.Or(cmp.Compare(b.End, a.End), cmp.Compare(m.cost(a), m.cost(b))) })
 	silent := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.unreadable() && (s.Kind == Backup || s.Kind == Backend && !p.Refound) })
 	switch {
 	case !anyData && silent >= 0:
@@ -195,9 +232,20 @@ func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 		return nil
 	}
 	var err error
-	newest := candidates[0].End
-	for _, s := range slices.DeleteFunc(candidates, func(s *Source) bool { return s.End != newest }) {
-		m.Chosen = s
+	newest := slices.MaxFunc(candidates, func(a, b *Source) int { return cmp.Compare(a.End, b.End) }).End
+	candidates = slices.DeleteFunc(candidates, func(s *Source) bool { return s.End != newest })
+	for _, s := range m.Sources {
+		if s.archive != nil && s.End != newest && p.At.TID != 0 { // an old timeline covers no time after its last transaction
+			exact := &Source{Kind: s.Kind, Name: s.Name, place: s.place}
+			exact.place.Run = p.Options.Run
+			if exact = exact.examineArchive(ctx, newest); exact.End == newest {
+				*s, candidates = *exact, append(candidates, s)
+			}
+		}
+	}
+	slices.SortStableFunc(candidates, func(a, b *Source) int { return cmp.Compare(m.cost(a), m.cost(b)) })
+	for i, s := range candidates {
+		m.Chosen, m.equals = s, candidates[i+1:]
 		if err = p.open(ctx, m); err == nil { // a pack may have made a saved history incomplete
 			return p.checkNewest(ctx, m)
 		}
@@ -220,103 +268,31 @@ func (p *Plan) open(ctx context.Context, m *Mirror) error {
 	switch {
 	case s.Problem != "":
 		return fmt.Errorf("%v: %s", s, s.Problem)
-	case !s.hasData() && (m.end() != 0 || len(p.From) > 0 && !p.Refound): // rule O5
+	case !s.hasData() && (m.end() != 0 || m.byName): // rule O5
 		return location.Refuse("mount its disk, or choose another source", "%v holds no data", s)
 	}
 	return nil
 }
 
+// takesNewest reports whether the choice of the data of m is left to the command.
+func (p *Plan) takesNewest(m *Mirror) bool { return p.At.TID == 0 && p.Options.Run == "" && !m.byName }
+
 // checkNewest refuses a choice that the operator must make (rule O5).
 func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
 	chosen := m.Chosen
-	choice := func(s *Source) string {
-		return Command(p.Config, append(slices.Clip(p.Flags), "-from", m.argument(s))...)
-	}
 	for _, s := range m.Sources {
 		switch {
 		case s.Kind != Saved && s.unreadable():
 			p.warn("mirror %s: %v cannot be read, and may have later transactions", m.Name, s)
+		case s.Kind == Saved && s.Last > chosen.Last && p.takesNewest(m): // as after the deletion of an open file
+			p.warn("mirror %s: %v has later transactions; to restore it instead, name it with -from", m.Name, s)
 		case !s.isLive():
 		case s.End == 0 && s.Last > chosen.Last && chosen.End == chosen.Last && chosen.Kind != Saved:
-			return location.Refuse("choose another time with -at or, to accept that end, run: "+choice(chosen),
+			return location.Refuse("choose another time with -at or, to accept that end, run: "+p.withSource(m, chosen),
 				"%v ends at %s; %v continues, but lacks the requested state", chosen, when(chosen.Last), s)
-		case p.wantsNewest() && !chosen.holds(ctx, s.Last):
-			return location.Refuse("preview each choice: "+choice(chosen)+"; or: "+choice(s), "%v and %v have different histories", chosen, s)
+		case p.takesNewest(m) && !chosen.holds(ctx, s.Last):
+			return location.Refuse("preview each choice: "+p.withSource(m, chosen)+"; or: "+p.withSource(m, s), "%v and %v have different histories", chosen, s)
 		}
 	}
 	return nil
-}
-
-// chooseTarget returns the local file backend that is best for staged data, or nil. One with data is on its disk.
-func (m *Mirror) chooseTarget() *Source {
-	files := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return s.Kind != Backend || s.file() == nil })
-	if len(files) == 0 {
-		return nil
-	}
-	rank := func(s *Source) int {
-		full := s.member.Role == storage.RoleFull
-		return slices.Index([]bool{full && s.hasData(), full && s.Problem == "" && exists(filepath.Dir(s.file().Path)), full, true}, true)
-	}
-	return slices.MinFunc(files, func(a, b *Source) int { return cmp.Compare(rank(a), rank(b)) })
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
-}
-
-// assign sets Mirror.Choice.
-func (p *Plan) assign(context.Context) error {
-	for _, m := range p.restored() {
-		s := m.Chosen
-		c := decision.Choice{Mirror: m.Name, End: s.End, Seen: m.end(), Staged: s.Kind != Backend, Newest: p.wantsNewest()}
-		// A backend that is out of sync may be resynced before the decision applies, and must then be cut back.
-		c.Cut = c.Staged || s.End < s.Last || s.End != 0 && s.file() != nil && (p.At.TID != 0 || !c.Newest && !m.inSync(s))
-		if m.target = s; c.Staged {
-			m.target = m.chooseTarget()
-		}
-		if m.target == nil {
-			hint := "restore the archive into the file of a ZEO backend, and name that backend with -from"
-			if i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Host != "" && !s.unreadable() }); i >= 0 {
-				hint = p.elsewhere(m.Sources[i].Host)
-			} else if i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Host != "" }); i >= 0 {
-				hint = "start or replace a host that has one; then, for example " + p.elsewhere(m.Sources[i].Host)
-			}
-			return location.Refuse(hint, "mirror %s has no <filestorage> backend on this machine", m.Name)
-		}
-		f := m.target.file()
-		if c.Cut && f == nil {
-			return location.Refuse("use zeoraid rewind, or another source", "mirror %s: %v cannot discard transactions", m.Name, s)
-		}
-		if point := mounts.Missing(mounts.Configured(), m.dirs(m.target)); point != "" {
-			return location.Refuse("mount it, or remove it from that file", "nothing is mounted at %s, which /etc/fstab lists", point)
-		}
-		c.Backend = m.target.Name
-		m.Choice = c
-	}
-	return nil
-}
-
-// dirs returns the directories that a local backend needs.
-func (m *Mirror) dirs(s *Source) []string {
-	return (&config.Mirror{StateDir: m.here.StateDir, Members: []config.Storage{*s.member}}).Dirs()
-}
-
-// NewDirs returns the directories that must be created before [Plan.Run]. Beside a membership record, the
-// directory of another backend than the target is more likely to be on a disk that is not mounted.
-func (p *Plan) NewDirs() (all []string) {
-	all = []string{string(p.dir)}
-	for _, m := range p.restored() {
-		for _, s := range m.Sources {
-			if s == m.target || s.Kind == Backend && s.file() != nil && m.record.Mirror == "" && mounts.Missing(mounts.Configured(), m.dirs(s)) == "" {
-				dirs := m.dirs(s)
-				if f := s.file(); f != nil && f.BlobDir != "" { // the storage creates that one itself
-					dirs[len(dirs)-1] = filepath.Dir(filepath.Clean(f.BlobDir))
-				}
-				all = append(all, dirs...)
-			}
-		}
-	}
-	slices.Sort(all)
-	return slices.DeleteFunc(slices.Compact(all), exists)
 }

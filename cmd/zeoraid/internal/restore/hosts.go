@@ -17,13 +17,17 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -49,8 +53,9 @@ type Host struct {
 
 // Record is what a restore needs of a membership record.
 type Record struct {
-	Mirror string   `json:"mirror"`
-	InSync []string `json:"in_sync"`
+	Mirror string                    `json:"mirror"`
+	InSync []string                  `json:"in_sync"`
+	Last   struct{ TID storage.TID } `json:"last,omitzero"` // an acknowledged transaction
 }
 
 type surveyRequest struct {
@@ -85,7 +90,7 @@ func ServeSurvey(ctx context.Context, nc net.Conn, cfg *config.Config, describe 
 	for mirror, end := range ends {
 		for _, s := range me.Sources[mirror] {
 			if s.isLive() {
-				s.Discards = count(ctx, s.log, end, s.Last)
+				s.countAfter(ctx, s.log, end)
 			}
 		}
 	}
@@ -161,7 +166,8 @@ func (p *peer) exchange(ctx context.Context, request any) error {
 	}
 	for mirror, sources := range p.Sources {
 		for i, s := range sources[:min(len(sources), len(reply.Sources[mirror]))] {
-			s.Host, s.Discards = p.name, reply.Sources[mirror][i].Discards
+			now := reply.Sources[mirror][i]
+			s.Host, s.Discards, s.Forked = p.name, now.Discards, now.Forked
 		}
 	}
 	return nil
@@ -181,8 +187,34 @@ func isRunning(stateDir string) bool {
 // read. It only guides the plan: the server checks the real one.
 func storedRecord(stateDir string) Record {
 	var file struct{ Record Record }
-	if text, err := os.ReadFile(filepath.Join(stateDir, "membership.json")); err == nil {
-		_ = json.Unmarshal(text, &file)
+	for _, name := range []string{"membership.json", "acknowledged.json"} { // the checkpoint has a later Last
+		text, err := os.ReadFile(filepath.Join(stateDir, name))
+		if err != nil || json.Unmarshal(text, &file) != nil {
+			break
+		}
 	}
 	return file.Record
+}
+
+// checkDirs refuses a configuration that does not mean the files of this machine's server.
+func (p *Plan) checkDirs(context.Context) error {
+	if cfg := p.Config; cfg.Cluster == nil && cfg.Alone() == nil && cfg.WasAdopted() == nil {
+		return location.Refuse("use the configuration with the <cluster> section", "%s belongs to a host of a cluster", p.dir)
+	}
+	var relative []string
+	for _, m := range p.Mirrors {
+		relative = append(relative, slices.DeleteFunc(m.here.Dirs()[1:], filepath.IsAbs)...)
+	}
+	if len(relative) == 0 {
+		return nil
+	}
+	pid, _ := os.ReadFile(filepath.Join(string(p.dir), "lock"))
+	theirs, err := os.Readlink(filepath.Join("/proc", strings.TrimSpace(string(pid)), "cwd"))
+	if ours := osfile.RealPath(cmdline.Path(".")); p.Running && err == nil && theirs != ours {
+		return location.Refuse("run: cd "+plaintext.Typed(theirs)+" && "+Command(p.Config, p.Flags...),
+			"the configuration has relative paths, and the server has another working directory")
+	} else if !slices.ContainsFunc(relative, exists) {
+		p.warn("the configuration has relative paths, which do not exist; check that %s is the server's working directory", ours)
+	}
+	return nil
 }

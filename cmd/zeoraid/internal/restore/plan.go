@@ -16,7 +16,6 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/consistent"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -26,7 +25,7 @@ type Request struct {
 	Config *config.Config
 	At     location.Moment
 	From   []string
-	Mirror string
+	Only   []string // the mirrors to restore; empty for all
 	// Options qualifies a source that is not in the configuration. Its Run also applies to backups.
 	Options location.Options
 	// Flags are the arguments that repeat the request, without -config, -host and -yes.
@@ -35,6 +34,13 @@ type Request struct {
 
 // wantsNewest reports whether the request leaves the choice of the data to the command.
 func (q Request) wantsNewest() bool { return q.At.TID == 0 && len(q.From) == 0 && q.Options.Run == "" }
+
+func (q Request) covers(m *Mirror) bool { return len(q.Only) == 0 || slices.Contains(q.Only, m.Name) }
+
+// withSource returns the command line that adds a source to the request.
+func (q Request) withSource(m *Mirror, s *Source) string {
+	return Command(q.Config, append(slices.Clip(q.Flags), "-from", m.argument(s))...)
+}
 
 // Command returns the command line of a restore on the machine that has loaded cfg.
 func Command(cfg *config.Config, flags ...string) string {
@@ -47,10 +53,13 @@ func Command(cfg *config.Config, flags ...string) string {
 
 // Back returns the command line that takes d back. [decision.Decision.Before] must not be 0.
 func Back(cfg *config.Config, d *decision.Decision) string {
-	if len(d.Choices) == 1 && len(cfg.Storages) > 1 {
-		return Command(cfg, "-at", d.Before().String(), "-mirror", d.Choices[0].Mirror)
+	flags := []string{"-at", d.Before().String()}
+	if slices.ContainsFunc(cfg.Storages, func(v config.Storage) bool { return d.Choice(v.Name) == nil }) {
+		for _, c := range d.Choices {
+			flags = append(flags, "-mirror", c.Mirror)
+		}
 	}
-	return Command(cfg, "-at", d.Before().String())
+	return Command(cfg, flags...)
 }
 
 // elsewhere returns the advice to repeat the request on another host.
@@ -74,6 +83,9 @@ type Plan struct {
 	peers []*peer
 	// self and leader are nil unless such a host has answered.
 	self, leader *peer
+	// silentMajority is the refusal to give up most hosts, if the plan does that.
+	silentMajority error
+	halfRestored   bool // by Earlier
 }
 
 // Mirror is the part of a plan that concerns one mirror.
@@ -88,12 +100,14 @@ type Mirror struct {
 	here   *config.Mirror // with only the backends of this machine
 	record Record
 	target *Source
+	byName bool      // -from has chosen the source
+	equals []*Source // otherwise, the others that have the same state, best first
 }
 
 // NewPlan examines the site. After a [*location.Refusal], the plan shows the sources that were found.
 func NewPlan(ctx context.Context, q Request) (*Plan, error) {
 	p := &Plan{Request: q, dir: decision.Dir(q.Config.HostStateDir())}
-	for _, step := range []func(context.Context) error{p.survey, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
+	for _, step := range []func(context.Context) error{p.survey, p.checkDirs, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			if overtaken, _ := p.overtaken(); p.Running && (overtaken || errors.Is(err, io.ErrUnexpectedEOF)) {
 				err = location.Refuse("an earlier restore may have changed the files meanwhile; repeat the command", "%v", err)
@@ -147,8 +161,11 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	}
 	if len(names) == 0 {
 		return location.Refuse("to restore a single file, name an archive and that file", "%s has no <raidstorage> section", p.Config.Path)
-	} else if p.Mirror != "" && !slices.Contains(names, p.Mirror) {
-		return fmt.Errorf("there is no mirror %q; available mirrors: %s", p.Mirror, strings.Join(names, ", "))
+	}
+	for _, name := range p.Only {
+		if !slices.Contains(names, name) {
+			return fmt.Errorf("there is no mirror %q; available mirrors: %s", name, strings.Join(names, ", "))
+		}
 	}
 	if p.Earlier, err = p.unapplied(); err != nil {
 		return err
@@ -198,8 +215,7 @@ func (p *Plan) remoteSources(mirror string) (all []*Source) {
 	return all
 }
 
-// checkCluster decides whether the embedded etcd must be replaced. Silent hosts may only be stopped, so a return
-// to an earlier time never gives up a majority of them.
+// checkCluster decides whether the embedded etcd must be replaced.
 func (p *Plan) checkCluster(context.Context) error {
 	c := p.Config.Cluster
 	if c == nil {
@@ -240,9 +256,10 @@ func (p *Plan) checkCluster(context.Context) error {
 		p.warn("the first start waits for all hosts: %s", strings.Join(silent, ", "))
 	case p.self.Store == "" && holder >= 0:
 		return location.Refuse(p.elsewhere(p.peers[holder].name), "etcd has no quorum, and only a surviving host can replace it")
-	case p.At.TID != 0 && len(silent) > len(p.peers)/2:
-		return location.Refuse("start them; if they are lost for good, first run: "+Command(p.Config), "most hosts do not answer: %s", strings.Join(silent, ", "))
 	default:
+		if len(silent) > len(p.peers)/2 {
+			p.silentMajority = location.Refuse("start them; if they are lost for good, first run: "+Command(p.Config), "most hosts do not answer: %s", strings.Join(silent, ", "))
+		}
 		p.Refound = true
 		p.warn("etcd has no quorum, and is replaced")
 		if len(silent) > 0 {
@@ -255,8 +272,17 @@ func (p *Plan) checkCluster(context.Context) error {
 // align moves the ends of the chosen histories back to a moment that splits no transaction (rule O12).
 func (p *Plan) align(ctx context.Context) error {
 	mirrors := p.restored()
-	// Backends and saved histories have ended together. Archives lag, each by its own amount.
-	if !slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }) || len(mirrors) == 1 {
+	// The way back is exact.
+	if len(mirrors) < 2 || slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.Kind == Saved && m.Chosen.Last == p.At.TID }) {
+		return nil
+	}
+	// In-sync backends and saved histories have ended together. Archives lag, each by its own amount.
+	if !slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }) {
+		for _, m := range mirrors {
+			if s := m.Chosen; s.Kind == Other || s.Kind == Backend && !m.inSync(s) && (m.record.Mirror != "" || s.member.Role != storage.RoleFull) {
+				p.warn("mirror %s: %v is not in sync, so a transaction that wrote to several databases may be split", m.Name, s)
+			}
+		}
 		return nil
 	}
 	var all []consistent.Mirror
@@ -283,52 +309,4 @@ func (p *Plan) align(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// measure counts what each mirror keeps and discards.
-func (p *Plan) measure(ctx context.Context) error {
-	ends := make(map[string]storage.TID)
-	for _, m := range p.restored() {
-		ends[m.Name] = m.Choice.End
-	}
-	for _, v := range p.peers {
-		if v.err == nil {
-			_ = v.exchange(ctx, ends) // its sources then get no exact count
-		}
-	}
-	for _, m := range p.restored() {
-		m.Keeps = count(ctx, m.Chosen.log, 0, m.Choice.End)
-		for _, s := range m.Sources {
-			if s.isLive() && s.Discards.Count == 0 {
-				p.measureLoss(ctx, m, s)
-			}
-		}
-	}
-	if n := len(p.restored()) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
-		p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
-	}
-	return nil
-}
-
-// measureLoss sets s.Discards.
-func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
-	after, log := m.Choice.End, s.log
-	if s.archive != nil && s.Last > after {
-		log = nil
-		if latest := (&location.Archived{Archive: s.archive}); latest.Refresh(ctx) == nil {
-			log = latest
-		}
-	}
-	if s.archive == nil && log != nil && s != m.Chosen && m.Chosen.archive == nil {
-		if fork, err := compare.LastCommon(ctx, log, m.Chosen.log, after, false); err == nil {
-			if after = min(after, fork.Last); fork.Shared == 0 {
-				p.warn("mirror %s: %v has no transaction in common with %v; check that it is the right database", m.Name, m.Chosen, s)
-			}
-		}
-	} else if s.Last <= after && !m.Chosen.holds(ctx, s.Last) {
-		after, log = 0, nil
-	}
-	if s.Discards = count(ctx, log, after, s.Last); s.Discards.Count > 0 && s.member != nil && s.file() == nil {
-		p.warn("mirror %s: %v cannot discard transactions; afterwards, move its files away and recover it", m.Name, s)
-	}
 }

@@ -13,9 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -27,11 +25,6 @@ const (
 	goneTimeout  = 10 * time.Second
 	pollInterval = 100 * time.Millisecond
 )
-
-// Staging returns the place for the staged data of a backend.
-func Staging(f *config.FileStorage) staging.Backend {
-	return staging.Backend{Path: f.Path, BlobDir: f.BlobDir, UseUmask: f.UseUmask}
-}
 
 // Run stages the data, and stores and returns the decision. For an empty plan, it withdraws any earlier one, and
 // returns nil. job supplies the options and callbacks of the copies, and step announces what takes time.
@@ -55,12 +48,19 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 	if err := p.askOwners(ctx, step); err != nil {
 		return nil, err
 	}
+	if p.Earlier.Active() && slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return p.Earlier.Choice(m.Name) != nil }) {
+		replaced := *p.Earlier // it must not resume without its staged data
+		replaced.State, replaced.Problem = decision.Suspended, "the command that was to replace it did not finish"
+		if err := p.dir.Save(&replaced); err != nil {
+			return nil, err
+		}
+	}
 	d := &decision.Decision{ID: rand.Text(), State: decision.Pending, Command: Command(p.Config, p.Flags...), Refound: p.Refound, Choices: p.Carried}
 	for _, m := range p.Mirrors {
 		if d.Choice(m.Name) != nil {
 			continue
 		}
-		if err := m.stage(ctx, job, step); err != nil {
+		if err := p.stage(ctx, m, job, step); err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
 		if m.Chosen != nil {
@@ -83,7 +83,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 
 // resume makes d continue an earlier decision that has begun.
 func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
-	if p.Earlier == nil || p.Earlier.State != decision.Begun {
+	if !p.halfRestored {
 		return nil
 	}
 	d.State = decision.Begun
@@ -134,24 +134,9 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 	if errors.Is(err, archive.ErrForeign) && p.leader == nil && slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum }) {
 		return location.Refuse("if that is this cluster's new leader, repeat the command; a copy of a cluster must not have its <backup> section", "%v", err)
 	}
-	return err
-}
-
-// stage copies the chosen history beside the target, if that lacks it, and removes other staged data.
-func (m *Mirror) stage(ctx context.Context, job transfer.Job, step func(string)) error {
-	for _, s := range m.Sources {
-		if s.Kind == Backend && s.file() != nil && !s.unreadable() && (s != m.target || !m.Choice.Staged) {
-			if err := Staging(s.file()).Discard(); err != nil {
-				job.Warn(fmt.Sprintf("cannot remove the staged data of %v: %v", s, err))
-			}
-		}
+	if errors.Is(err, archive.ErrForeign) {
+		return location.Refuse("to replace that server, even on this machine, stop it and repeat the command; a copy of a server must not have its <backup> section", "%v", err)
 	}
-	if !m.Choice.Staged {
-		return nil
-	}
-	step(fmt.Sprintf("mirror %s: copying %v", m.Name, m.Chosen))
-	job.Source, job.At = m.Chosen.place, location.Moment{TID: m.Choice.End, Named: true}
-	_, err := Staging(m.target.file()).Stage(ctx, job)
 	return err
 }
 

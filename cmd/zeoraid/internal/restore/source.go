@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/internal/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -27,6 +28,8 @@ const (
 	countTimeout = 2 * time.Second
 	// maxSaved is how many of a backend's saved histories are examined, newest first. -from takes any.
 	maxSaved = 20
+	// maxAhead exceeds the time by which tids are ahead of the clock after several restarts.
+	maxAhead = 5 * time.Minute
 )
 
 var errInstalling = errors.New("an earlier restore has not finished replacing it; start the server to complete that")
@@ -55,6 +58,8 @@ type Source struct {
 	Problem string `json:"problem,omitempty"`
 	// Discards are its transactions that the restored database will not have.
 	Discards Span `json:"discards,omitzero"`
+	// Forked means that it has neither the restored history nor only a part of that.
+	Forked bool `json:"forked,omitempty"`
 
 	place   location.Location
 	member  *config.Storage  // of a local backend, or the one that a saved history lies beside
@@ -203,6 +208,9 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			// The file alone shows which times it covers. Its whole history is opened only if it is chosen.
 			saved := &Source{Kind: Saved, Name: path, member: s.member, place: location.Location{Kind: location.File, Target: path}}
 			saved.examine(ctx, at, saved.openPlace).close()
+			if info, err := os.Stat(path + savedlog.NoteSuffix); err == nil && at > saved.Last && at.Time().After(info.ModTime().Add(maxAhead)) {
+				saved.End = 0 // it had been set aside by then
+			}
 			all = append(all, saved)
 		}
 	}
@@ -215,6 +223,29 @@ func (s *Source) holds(ctx context.Context, tid storage.TID) bool {
 	defer cancel()
 	found, packed, _ := compare.FirstFrom(ctx, s.log, tid, s.End)
 	return found == tid || packed
+}
+
+// countAfter sets Discards to what follows end in log, the whole history of s. Without end in log, the
+// histories may have parted earlier.
+func (s *Source) countAfter(ctx context.Context, log storage.Storage, end storage.TID) {
+	if s.Discards = count(ctx, log, end, s.Last); log != nil && s.Last > end {
+		ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
+		defer cancel()
+		found, packed, _ := compare.FirstFrom(ctx, log, end, s.Last)
+		s.Discards.AtLeast, s.Forked = s.Discards.AtLeast || found != end, found != end && !packed
+	}
+}
+
+// HasClientCommit reports whether log has, or may have, a later transaction that no forced start has written.
+func HasClientCommit(ctx context.Context, log storage.Storage, after storage.TID) bool {
+	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	for txn, err := range log.Iterate(ctx, after+1, storage.MaxTID) {
+		if err != nil || string(txn.Description) != compare.ForcedDescription {
+			return true
+		}
+	}
+	return false
 }
 
 // count describes the transactions of log that follow after, up to through.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -83,14 +84,24 @@ func (b Backend) checkSpace(ctx context.Context, job transfer.Job, source storag
 			return nil
 		}
 	}
-	size, err := logSize(ctx, source, job.At.Last())
+	size, err := logSize(ctx, source, 0, job.At.Last())
 	return cmp.Or(err, fits(size))
 }
 
-// logSize estimates the size of the log of source up to through.
-func logSize(ctx context.Context, source storage.Storage, through storage.TID) (size int64, _ error) {
+// CheckCut refuses to cut log, the backend's, after the transaction end, unless the rest can be saved beside it.
+func (b Backend) CheckCut(ctx context.Context, log storage.Storage, end storage.TID) error {
+	dir := filepath.Dir(b.Path)
+	size, err := logSize(ctx, log, end+1, storage.MaxTID)
+	if free, total, unknown := osfile.DiskSpace(dir); err == nil && unknown == nil && total > 0 && free < size {
+		err = location.Refuse(spaceHint, "saving the discarded transactions needs about %s in %s: %s are free", plaintext.Size(size), dir, plaintext.Size(free))
+	}
+	return err
+}
+
+// logSize estimates the size of a range of the log of source.
+func logSize(ctx context.Context, source storage.Storage, from, through storage.TID) (size int64, _ error) {
 	if a, ok := source.(*location.Archived); ok {
-		for info, err := range a.Point.Metadata(ctx, 0, through) {
+		for info, err := range a.Point.Metadata(ctx, from, through) {
 			if err != nil {
 				return 0, err
 			}
@@ -98,7 +109,7 @@ func logSize(ctx context.Context, source storage.Storage, through storage.TID) (
 		}
 		return size, nil
 	}
-	for txn, err := range source.Iterate(loadhint.IgnoreBlobs(ctx), 0, through) {
+	for txn, err := range source.Iterate(loadhint.IgnoreBlobs(ctx), from, through) {
 		if err != nil {
 			return 0, err
 		}

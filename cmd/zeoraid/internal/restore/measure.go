@@ -1,0 +1,75 @@
+package restore
+
+import (
+	"context"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// measure counts what each mirror keeps and discards.
+func (p *Plan) measure(ctx context.Context) error {
+	ends := make(map[string]storage.TID)
+	for _, m := range p.restored() {
+		ends[m.Name] = m.Choice.End
+	}
+	for _, v := range p.peers {
+		if v.err == nil {
+			_ = v.exchange(ctx, ends) // its sources then get no exact count
+		}
+	}
+	for _, m := range p.restored() {
+		m.Keeps = count(ctx, m.Chosen.log, 0, m.Choice.End)
+		for _, s := range m.Sources {
+			if s.isLive() && s.Discards.Count == 0 {
+				p.measureLoss(ctx, m, s)
+			}
+		}
+		if slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Forked }) {
+			p.warn("mirror %s: %v has another history than the one that it replaces, so transactions before its end may be discarded too", m.Name, m.Chosen)
+		}
+		if last := m.record.Last.TID; last > max(m.end(), m.Chosen.Last) && !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Last >= last }) {
+			p.warn("mirror %s: clients have committed up to at least %s, which no source reaches; first mount any missing disk", m.Name, when(last))
+		}
+	}
+	if n := len(p.restored()) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
+		p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
+	}
+	return nil
+}
+
+// measureLoss sets s.Discards.
+func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
+	end, log := m.Choice.End, s.log
+	if s.archive != nil && s.Last > end {
+		log = nil
+		if latest := (&location.Archived{Archive: s.archive}); latest.Refresh(ctx) == nil {
+			log = latest
+		}
+	}
+	if s.countAfter(ctx, log, end); s.Last < end && !m.Chosen.holds(ctx, s.Last) {
+		s.Discards, s.Forked = count(ctx, nil, 0, s.Last), true
+	}
+	if s.archive == nil && log != nil && s != m.Chosen && m.Chosen.archive == nil {
+		if fork, err := compare.LastCommon(ctx, log, m.Chosen.log, end, false); err == nil {
+			if fork.Shared == 0 {
+				p.warn("mirror %s: %v has no transaction in common with %v; check that it is the right database", m.Name, m.Chosen, s)
+			}
+			if s.Forked {
+				s.Discards = count(ctx, log, fork.Shared, s.Last)
+			}
+		}
+	}
+	if s.Discards.Count > 0 && s.member != nil && s.file() == nil {
+		p.warn("mirror %s: %v cannot discard transactions; afterwards, move its files away and recover it", m.Name, s)
+	}
+}
+
+// Discards reports whether the plan gives up any transaction that it has found.
+func (p *Plan) Discards() bool {
+	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
+		return slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Discards.Count > 0 })
+	})
+}

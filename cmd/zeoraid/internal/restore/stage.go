@@ -1,0 +1,124 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/savedlog"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Staging returns the place for the staged data of a backend.
+func Staging(f *config.FileStorage) staging.Backend {
+	return staging.Backend{Path: f.Path, BlobDir: f.BlobDir, UseUmask: f.UseUmask}
+}
+
+// stage makes the chosen history of m ready for the server, and removes other staged data.
+func (p *Plan) stage(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
+	if m.Chosen != nil {
+		if err := p.stageAny(ctx, m, job, step); err != nil {
+			return err
+		}
+	}
+	for _, s := range m.Sources {
+		if s.Kind == Backend && s.file() != nil && !s.unreadable() && (s != m.target || !m.Choice.Staged) {
+			if err := Staging(s.file()).Discard(); err != nil {
+				job.Warn(fmt.Sprintf("cannot remove the staged data of %v: %v", s, err))
+			}
+		}
+	}
+	return nil
+}
+
+// stageAny tries the chosen source, and then the others that have the same state. Damage and missing blobs
+// show only when all of a source is read.
+func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
+	chosen := m.Chosen
+	first := m.stageChosen(ctx, job, step)
+	err := first
+	for _, s := range m.equals {
+		if err == nil || ctx.Err() != nil {
+			break
+		}
+		if s.Host != "" {
+			return location.Refuse(p.elsewhere(s.Host), "%v: %w; %v has the same state", chosen, first, s)
+		}
+		job.Warn(fmt.Sprintf("mirror %s: %v: %v; trying %v", m.Name, m.Chosen, err, s))
+		m.Chosen = s
+		if err = p.open(ctx, m); err == nil {
+			s.close()
+			s.End = m.Choice.End
+			err = p.assignMirror(m)
+		}
+		if err == nil {
+			err = m.stageChosen(ctx, job, step)
+		}
+	}
+	if _, damaged := errors.AsType[*storage.CorruptError](first); err != nil && damaged && chosen.archive == nil && !m.byName {
+		return location.Refuse("choose an earlier time or, to accept the damage, run: "+p.withSource(m, chosen), "no source is intact: %w", first)
+	} else if err != nil {
+		return first
+	}
+	return nil
+}
+
+func (m *Mirror) stageChosen(ctx context.Context, job transfer.Job, step func(string)) error {
+	s, c := m.Chosen, m.Choice
+	if s.Kind == Saved {
+		if err := savedlog.Verify(s.Name); err != nil && !m.byName {
+			return err
+		} else if err != nil {
+			job.Warn(err.Error())
+		}
+	}
+	if c.Staged {
+		step(fmt.Sprintf("mirror %s: copying %v", m.Name, s))
+		job.Source, job.At = s.place, location.Moment{TID: c.End, Named: true}
+		_, err := Staging(m.target.file()).Stage(ctx, job)
+		return err
+	}
+	if s.file() == nil || c.End == 0 {
+		return nil
+	}
+	log, err := s.place.Read(ctx, archive.Target{})
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	if c.Cut {
+		err = Staging(s.file()).CheckCut(ctx, log, c.End)
+	}
+	if err != nil || len(m.equals) == 0 {
+		return err
+	}
+	// The other backends and the archives would be made equal to a damaged log.
+	step(fmt.Sprintf("mirror %s: verifying %v", m.Name, s))
+	return verify(loadhint.IgnoreBlobs(ctx), log, c.End)
+}
+
+// verify reads log up to through, and checks its checksums.
+func verify(ctx context.Context, log storage.Storage, through storage.TID) error {
+	open := func(ctx context.Context) iter.Seq2[*storage.Transaction, error] { return log.Iterate(ctx, 0, through) }
+	for txn, err := range compare.Verified(ctx, log, deadline.Policy{}, open) {
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return err
+		}
+		for _, err := range txn.Records {
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
