@@ -199,7 +199,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	return nil
 }
 
-// wake ends the current or the next sleep.
+// wake ends the current or the next backoff.
 func (r *Runner) wake() {
 	select {
 	case r.wakeup <- struct{}{}:
@@ -207,13 +207,20 @@ func (r *Runner) wake() {
 	}
 }
 
-// sleep waits for d, or until wake is called.
-func (r *Runner) sleep(ctx context.Context, d time.Duration) {
+// backOff waits for d, until wake is called, or until a restore needs this host to lead.
+func (r *Runner) backOff(ctx context.Context, d time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
-	select {
-	case <-r.wakeup:
-	case <-ctx.Done():
+	for {
+		select {
+		case <-time.After(minRetry):
+			if r.cfg.Restoring == nil || !r.cfg.Restoring() {
+				continue
+			}
+		case <-r.wakeup:
+		case <-ctx.Done():
+		}
+		return
 	}
 }
 
@@ -284,7 +291,7 @@ func (r *Runner) poll(ctx context.Context) error {
 func (r *Runner) campaign(ctx context.Context) {
 	if n := r.failureCount(); n > 0 {
 		r.backingOff.Store(true)
-		r.sleep(ctx, retryAfter(n))
+		r.backOff(ctx, retryAfter(n))
 		r.backingOff.Store(false)
 	}
 	var free time.Time // since when the lock has been free after term
