@@ -146,8 +146,9 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 		return e.restoreFailed(f, err)
 	}
 	f.request.Config = cfg
-	plan, err := restore.NewPlan(ctx, f.request)
+	plan := &restore.Plan{Request: f.request}
 	defer plan.Close()
+	err = plan.Make(ctx)
 	if f.json {
 		e.printJSON(jsonRestore{Type: "preview", Plan: plan})
 	}

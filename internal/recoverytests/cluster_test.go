@@ -72,6 +72,7 @@ func TestSurvivorOfALostMajorityKeepsEveryCommit(t *testing.T) {
 				survivor, old = old, survivor
 			}
 			kill(old, third)
+			survivor.refuse(restore+" -yes -from main/offsite", "most hosts do not answer")
 			survivor.run(restore + " -yes")
 			s.expectUnchanged()
 			old.rejoin()
@@ -161,7 +162,7 @@ func TestAnotherHostFinishesTheRestoreOfALostOne(t *testing.T) {
 	s.expect(state, since)
 	// The plain command must not revive the old decision, even if no other host can object.
 	stop(standby)
-	leader.run(restore + " -yes")
+	leader.refuse(restore+" -yes", "committed since the unfinished restore")
 	s.startAll()
 	s.awaitDecided()
 	s.awaitHealthy()

@@ -27,6 +27,10 @@ func (p *Plan) choose(ctx context.Context) error {
 	if p.wantsNewest() && p.isHealthy() {
 		return nil
 	}
+	if p.wantsNewest() && !p.Running && p.Earlier != nil && p.Earlier.State == decision.Begun {
+		return location.Refuse("start this server, which gives that restore up; repeat the command if no database is served then",
+			"clients have committed since the unfinished restore")
+	}
 	// Silent hosts may only be stopped or cut off, even since the preview. An operator who chooses data has not
 	// asked to give them up, unless the newest history cannot be restored without that choice.
 	if p.silentMajority != nil && !p.wantsNewest() && (len(p.From) == 0 || p.At.TID != 0 || p.hasDefault(ctx)) {

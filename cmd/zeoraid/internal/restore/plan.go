@@ -1,4 +1,4 @@
-// Package restore is the command "zeoraid restore -config FILE". [NewPlan] finds the histories that a site still
+// Package restore is the command "zeoraid restore -config FILE". [Plan.Make] finds the histories that a site still
 // has and chooses one for each mirror, without writing anything. [Plan.Run] stages the data that no local backend
 // has, and leaves a decision for the server.
 package restore
@@ -104,18 +104,19 @@ type Mirror struct {
 	equals []*Source // otherwise, the others that have the same state, best first
 }
 
-// NewPlan examines the site. After a [*location.Refusal], the plan shows the sources that were found.
-func NewPlan(ctx context.Context, q Request) (*Plan, error) {
-	p := &Plan{Request: q, dir: decision.Dir(q.Config.HostStateDir())}
+// Make examines the site for p.Request, and fills in the other fields. After an error, they show the sources that
+// were found.
+func (p *Plan) Make(ctx context.Context) error {
+	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{p.survey, p.checkDirs, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			if overtaken, _ := p.overtaken(); p.Running && (overtaken || errors.Is(err, io.ErrUnexpectedEOF)) {
 				err = location.Refuse("an earlier restore may have changed the files meanwhile; repeat the command", "%v", err)
 			}
-			return p, err
+			return err
 		}
 	}
-	return p, nil
+	return nil
 }
 
 // overtaken reports whether the stored decision has changed since the survey.
