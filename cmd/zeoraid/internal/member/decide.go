@@ -233,7 +233,8 @@ func (v view) noQuorum() string {
 	if silent := v.silent(); silent != "" {
 		text += " (" + silent + ")"
 	}
-	return text + "; start the missing hosts or, if most have lost their data for good, " + runRestore + "a surviving host"
+	return text + "; start the missing hosts or, if most have lost their data for good, " + runRestore + "a surviving host" +
+		" (if there is no database yet, restart the survivors with -refound)"
 }
 
 func replacedBy(name string) string {

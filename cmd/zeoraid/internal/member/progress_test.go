@@ -66,7 +66,7 @@ func TestRevertedMembersNeverVoteAgain(t *testing.T) {
 	for _, name := range []string{"b", "c"} {
 		s.awaitWarning(name, "lost its history on host b and host c")
 	}
-	s.awaitWarning("a", "-refound")
+	s.awaitWarning("a", "run zeoraid restore -config FILE on a host with a backend")
 }
 
 func TestOnlyLostProgressCountsAsARevert(t *testing.T) {
