@@ -215,7 +215,7 @@ class Recipe(ZeoServer):
                 f"[{self.name}] the zeoraid binary is missing, because buildout discards it when it unpacks the wheel; "
                 f"run: {sys.executable} -m pip install --force-reinstall zeoraid-*.whl"
             ) from None
-        script = os.path.join(self.options["bin-directory"], "zeoraid")
+        script = os.path.join(self.options.get("bin-directory", "bin"), "zeoraid")
         with open(path, "w") as f:
             f.write(template.format(program=binary, script=script, conf=self.zeoraid_conf, control=self.control))
         os.chmod(path, 0o755)
