@@ -20,8 +20,9 @@ const (
 	// The beginnings of the text after "failed" for a [*placement.HeldError].
 	heldPrefix     = "held: "
 	restoredPrefix = "restored: "
-	// unknownOption begins that text if the host does not know a word of the request.
+	// The beginnings of that text if the host does not know a word of the request: since 0.3.0, and in 0.2.0.
 	unknownOption = "unknown request option"
+	unknownWord   = "this host does not know the word"
 )
 
 // errUnknownOption reports that the host has an earlier version.
@@ -71,8 +72,10 @@ func parseFailure(text string) error {
 	if reason, ok := strings.CutPrefix(text, restoredPrefix); ok {
 		return &placement.HeldError{Reason: reason, Restored: true}
 	}
-	if rest, ok := strings.CutPrefix(text, unknownOption); ok {
-		return fmt.Errorf("%w%s", errUnknownOption, rest)
+	for _, prefix := range []string{unknownOption, unknownWord} {
+		if rest, ok := strings.CutPrefix(text, prefix); ok {
+			return fmt.Errorf("%w%s", errUnknownOption, rest)
+		}
 	}
 	return errors.New(text)
 }
