@@ -96,6 +96,7 @@ type roundOf[T any] struct {
 	// least need others have answered. See hangs.
 	grace  time.Duration
 	need   int
+	others int           // backends outside the round that count as having answered
 	waited time.Duration // the shortest silence of an unanswered call, as of the last timer tick
 	hung   bool          // the round ended early because of grace
 	// behind, if not nil, is the last transaction in flight whose calls are queued before this round's.
@@ -318,7 +319,7 @@ const pollInterval = time.Second
 // hangs reports whether the unanswered calls should be abandoned: enough backends have answered,
 // and nothing explains the silence.
 func (r *roundOf[T]) hangs() bool {
-	answers := 0
+	answers := r.others
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range r.slots {
@@ -386,6 +387,8 @@ func (r *roundOf[T]) results(op string) []result[T] {
 // hintFor returns the hint for a LateError. others is set if the other backends have answered.
 func hintFor(op string, others bool) string {
 	switch {
+	case others && op == "lock":
+		return "enough other backends are open"
 	case others:
 		return "the other backends have answered"
 	case op == "vote":

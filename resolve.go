@@ -417,9 +417,13 @@ func (m *Mirror) lockAll(ctx context.Context, sessions []*session) (tails []tail
 		return t, nil
 	}
 	late := func(t tail) { t.voter.txn.Abort(context.WithoutCancel(ctx)) }
+	settings := m.tunables()
 	for _, s := range sessions {
-		r := round(ctx, m, "lock", []*session{s}, m.tunables().Timeouts.Vote, lock, late)[0]
-		switch {
+		one := newRound(ctx, []*session{s}, settings.Timeouts.Vote, lock, late)
+		if starting { // a disk that opens but hangs on writes must not hold up a takeover
+			one.grace, one.need, one.others = silenceOf(one.timeout), max(settings.WriteQuorum, m.floor()), len(sessions)-len(failed)-1
+		}
+		switch r := one.run(ctx, m, "lock")[0]; {
 		case r.err == nil:
 			tails = append(tails, r.value)
 		case ctx.Err() == nil:

@@ -39,6 +39,36 @@ func TestHungBackendIsDroppedWithinSeconds(t *testing.T) {
 	}
 }
 
+// A frozen file system can be opened and read. A takeover must not wait for it if it has a quorum without it.
+func TestStartDropsABackendThatHangsOnWritesWithinSeconds(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		slow   string
+		quorum int
+		want   []string
+	}{{"b1", 2, []string{"b2", "b3"}}, {"b3", 2, []string{"b1", "b2"}}, {"b1", 3, []string{"b1", "b2", "b3"}}} {
+		t.Run(fmt.Sprint(test.slow, " with quorum ", test.quorum), func(t *testing.T) {
+			scenario(t, 3, func(t *testing.T, w *world) {
+				w.Config.Timeouts, w.Config.WriteQuorum, w.Config.StartQuorum = raidstorage.Timeouts{}, test.quorum, 2
+				m := w.Start()
+				w.MustCommit(m, 1, "x")
+				m.Close()
+				w.OnOpen(func(name string, f *storagetest.FaultyStorage) {
+					if name == test.slow {
+						f.Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Observe, Delay: 20 * time.Second})
+					}
+				})
+				start := time.Now()
+				w.Start()
+				if took := time.Since(start); test.quorum < 3 && took > maxHangDelay {
+					t.Errorf("the start took %v", took)
+				}
+				w.WantInSync(test.want...)
+			})
+		})
+	}
+}
+
 // The short timeout does not apply if all backends are equally slow.
 func TestEquallySlowBackendsAreNotDropped(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
