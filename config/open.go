@@ -12,8 +12,10 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -44,7 +46,9 @@ type Opened struct {
 
 	files   []*rescue.File // of storages outside mirrors, which have no other replica
 	rescues rescue.Group
-	closers []io.Closer
+	// These are closed in this order. locks protect temporary files.
+	closers, storages, locks []io.Closer
+
 	backups map[string]*backupSet // by mirror name
 	// These fields are set only by OpenTerm.
 	backends termBackends
@@ -83,8 +87,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("storage %s: %w", v.Name, err), o.Close())
 		}
-		o.Storages[v.Name] = s
-		o.closers = append(o.closers, s)
+		o.Storages[v.Name], o.storages = s, append(o.storages, s)
 	}
 	o.trackPoints(ctx, c.Storages)
 	// No archive changes until all mirrors have started, so an interrupted restore finds the same point again.
@@ -133,7 +136,7 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (stor
 	}
 	left, _ := withDiskTimeout(func() leftovers { return findLeftovers(v, dirs) })
 	if left.lock != nil {
-		o.closers = append(o.closers, left.lock)
+		o.locks = append(o.locks, left.lock)
 	}
 	ctx, file := o.rescues.Watch(ctx)
 	s, err := open(ctx)
@@ -176,9 +179,17 @@ func (o *Opened) Close() error {
 		file.SaveOnClose()
 	}
 	defer o.rescues.Wait()
-	var errs []error
-	for i := len(o.closers) - 1; i >= 0; i-- {
-		errs = append(errs, o.closers[i].Close())
+	errs := make([]error, len(o.storages))
+	for _, job := range slices.Backward(o.closers) {
+		errs = append(errs, job.Close())
+	}
+	var group sync.WaitGroup // on a hung disk, each storage takes seconds, and a successor is waiting
+	for i, s := range o.storages {
+		group.Go(func() { errs[i] = s.Close() })
+	}
+	group.Wait()
+	for _, lock := range o.locks {
+		errs = append(errs, lock.Close())
 	}
 	return errors.Join(errs...)
 }
