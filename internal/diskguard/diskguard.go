@@ -7,7 +7,6 @@ package diskguard
 
 import (
 	"context"
-	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -36,7 +35,10 @@ func New(path string) *Guard {
 // HungError reports that a disk does not respond. It matches [context.DeadlineExceeded].
 type HungError struct{ Path string }
 
-func (e *HungError) Error() string { return fmt.Sprintf("the disk of %s is not responding", e.Path) }
+// NotResponding ends the text of a [HungError]. Hosts of a cluster see only the text of each other's faults.
+const NotResponding = " is not responding"
+
+func (e *HungError) Error() string { return "the disk of " + e.Path + NotResponding }
 func (e *HungError) Unwrap() error { return context.DeadlineExceeded }
 
 // Hung reports whether a call has timed out and is still running.

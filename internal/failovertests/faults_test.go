@@ -61,6 +61,14 @@ func (h *host) delay(roundTrip time.Duration) {
 	}
 }
 
+// dropLargePackets gives the links of the host a smaller MTU than its peers assume, as a misconfigured VPN does.
+func (h *host) dropLargePackets() {
+	h.site.step("drop large packets to and from %s", h)
+	for _, peer := range h.peers() {
+		h.site.network.changeBoth(h.node, peer.node, func(f *linkFault) { f.mtu = 1400 })
+	}
+}
+
 func (h *host) fillDisk() {
 	h.site.step("fill the disk of %s", h)
 	h.disk.Fill()

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -38,6 +39,7 @@ type ledger struct {
 	site    *site
 	clients []*client
 	tasks   sync.WaitGroup
+	paused  atomic.Bool // the clients begin no transactions
 }
 
 // client knows the addresses of all hosts with a backend, and tries that of near first.
@@ -123,7 +125,9 @@ func (c *client) run(ctx context.Context) {
 	}
 	defer db.Close()
 	for backoff.Sleep(ctx, commitInterval) == nil {
-		c.record(createObject(ctx, db))
+		if !c.near.site.ledger.paused.Load() {
+			c.record(createObject(ctx, db))
+		}
 	}
 }
 

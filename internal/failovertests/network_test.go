@@ -42,6 +42,7 @@ type link struct{ from, to node }
 type linkFault struct {
 	cut     bool
 	etcdCut bool
+	mtu     int // if not 0, larger packets are dropped without notice
 	delay   time.Duration
 }
 
@@ -109,7 +110,7 @@ func (n *network) route(l link, data []byte) {
 	switch fault := n.fault(l); {
 	case l.to == proxyNode:
 		n.proxied.Add(1)
-	case fault.cut, fault.etcdCut && isEtcd(data):
+	case fault.cut, fault.etcdCut && isEtcd(data), fault.mtu != 0 && len(data) > fault.mtu:
 	case fault.delay == 0:
 		n.deliver(l.to, data)
 	default:

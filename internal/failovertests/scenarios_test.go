@@ -3,7 +3,10 @@
 package failovertests
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -86,6 +89,7 @@ func TestFaultyWitnessIsReportedAndKeepsTheLeader(t *testing.T) {
 	}{
 		"down":    {fault: (*host).powerOff},
 		"distant": {fault: func(h *host) { h.delay(excessiveRoundTrip) }},
+		"mtu":     {fault: (*host).dropLargePackets},
 		"full":    {fault: (*host).fillDisk},
 		"frozen":  {siteOptions{ext4: true}, (*host).freezeDisk},
 	} {
@@ -104,6 +108,32 @@ func TestFaultyWitnessIsReportedAndKeepsTheLeader(t *testing.T) {
 			s.expectRecovery()
 		})
 	}
+}
+
+// The site is idle when the disk hangs, so no commit finds the hung backends. If they stayed in sync, the handover
+// and the takeover would each wait for them.
+func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
+	s := newSite(t, siteOptions{ext4: true})
+	leader, standby, _ := s.roles()
+	s.ledger.paused.Store(true)
+	s.expectCommits(nil, 2*commitInterval)
+	leader.freezeDisk()
+	s.await(2*s.limit(), "the leader finds its backend hung in each database", func() error {
+		log, err := os.ReadFile(leader.logPath())
+		if found := bytes.Count(log, []byte(`state=suspect reason="backend `+leader.backend+": vote")); found < len(databases()) {
+			return errors.Join(err, fmt.Errorf("it has found %d", found))
+		}
+		return nil
+	})
+	s.ledger.paused.Store(false)
+	s.expectCommits(standby.nearClients(), contractTime)
+	s.await(recoveryTimeout, "a handover", func() error {
+		if now, _ := s.leader(); now != standby {
+			return fmt.Errorf("host %v leads", now)
+		}
+		return nil
+	})
+	s.expectRecovery()
 }
 
 func TestHostsServeReadsAfterRestartOnFullDisks(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/fdlimit"
+	"github.com/zeoraid/raidstorage/internal/linkprobe"
 	"github.com/zeoraid/raidstorage/internal/netio"
 	"github.com/zeoraid/raidstorage/internal/placement"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
@@ -175,7 +176,7 @@ func (s *Server) serve(nc net.Conn) {
 		}
 		return
 	}
-	if errors.Is(err, errStatusSent) || errors.Is(err, io.EOF) { // hosts also connect only to check the link
+	if errors.Is(err, errStatusSent) || errors.Is(err, io.EOF) || linkprobe.Caused(err) { // hosts also connect only to check the link
 		return
 	}
 	if err != nil {
@@ -220,6 +221,9 @@ func (s *Server) handshake(nc net.Conn) (*grant, error) {
 	line, err := readLine(nc)
 	if err != nil {
 		return nil, err
+	}
+	if line == linkprobe.Line {
+		return nil, io.EOF
 	}
 	if line == statusRequest && s.cfg.Status != nil {
 		return nil, s.sendStatus(nc)

@@ -132,6 +132,9 @@ func (e electorate) missingVote(name string, next cluster.Host) string {
 		return "the etcd member on host " + name + " does not vote"
 	case e.voters[next.Name] != nil && !slices.Contains(e.voters[next.Name], name):
 		return fmt.Sprintf("hosts %s and %s cannot reach each other's etcd ports", next.Name, name)
+	case slices.Contains(next.Unreachable, name), slices.Contains(e.running[i].Unreachable, next.Name):
+		// etcd's own probes are small, and also pass a link that drops full-sized packets.
+		return fmt.Sprintf("hosts %s and %s cannot reach each other's cluster ports", next.Name, name)
 	}
 	return ""
 }

@@ -16,6 +16,7 @@ func TestMissingMajorityIsExplained(t *testing.T) {
 		"host three has a fault":    func(e *electorate) { e.running[2].Fault = "disk full" },
 		"host two does not vote":    func(e *electorate) { delete(e.voters, "two") },
 		"cannot reach each other":   func(e *electorate) { e.voters["two"] = []string{"two"} },
+		"each other's cluster port": func(e *electorate) { e.running[2].Unreachable = []string{"two"} },
 		"longer than the supported": func(e *electorate) { e.running[1].Latency["three"] = 400 * time.Millisecond },
 		"add a witness":             func(e *electorate) { e.configured = e.configured[:2] },
 	} {

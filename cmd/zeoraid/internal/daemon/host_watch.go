@@ -162,7 +162,7 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 		}
 		for name, m := range opened.Mirrors {
 			warnIf(m, time.Since(linked) > brokenLinkDelay, raidstorage.Warning{Kind: warningLink, Message: broken,
-				Hint: "both hosts are running; check the firewall, the route and the address between them"})
+				Hint: "both hosts are running; check the firewall, the route, the MTU and the address between them"})
 			warnOfOutdatedFiles(m, h.runner.Status().Hosts)
 			warnOfLeftover(m, strings.Join(leftovers, "; "))
 			warnOfOtherBackups(m, name, now[h.name], now)

@@ -84,6 +84,10 @@ func (l *leadership) run(ctx context.Context) error {
 		return nil
 	})
 	group.Go(func() error {
+		l.dropHungBackends(ctx)
+		return nil
+	})
+	group.Go(func() error {
 		l.changes.settle(ctx)
 		return nil
 	})

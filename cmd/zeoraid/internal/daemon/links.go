@@ -14,12 +14,16 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/linkprobe"
 )
 
 const (
 	linkInterval, linkTimeout = time.Second, 1500 * time.Millisecond
 	// linkSamples is how many probes must agree that a link is down or slow.
 	linkSamples = 3
+	// payloadRounds is how often a probe of a working link has a payload. Traffic to a witness may cost money.
+	payloadRounds = 5
 	// latencyStep is the precision of an announced latency. Each change is a write in etcd.
 	latencyStep = 25 * time.Millisecond
 	// lastChance is how long a takeover tries to connect to a host whose last probe has failed.
@@ -50,8 +54,9 @@ func (l link) with(took time.Duration) link {
 
 // links holds the paths to the other hosts.
 type links struct {
-	mu     sync.Mutex // guards byHost
+	mu     sync.Mutex // guards the fields below
 	byHost map[string]link
+	rounds int
 }
 
 // current returns the fields Unreachable and Latency of [cluster.Host].
@@ -69,6 +74,13 @@ func (l *links) current() (unreachable []string, latency map[string]time.Duratio
 	return unreachable, latency
 }
 
+// needsPayload reports whether the next probe of a host must show that full-sized packets arrive.
+func (l *links) needsPayload(name string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.rounds%payloadRounds == 0 || l.byHost[name].samples[0] == noAnswer
+}
+
 func (l *links) justFailed(name string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,8 +92,6 @@ func (h *host) probeLinks(ctx context.Context) {
 	if !h.admission.mayDial() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, linkTimeout)
-	defer cancel()
 	hosts, running := h.ownCluster().Hosts, h.runner.Status().Hosts
 	took := make([]time.Duration, len(hosts))
 	var group sync.WaitGroup
@@ -90,14 +100,7 @@ func (h *host) probeLinks(ctx context.Context) {
 		if v.Name == h.name || slices.ContainsFunc(running, func(r cluster.Host) bool { return r.Name == v.Name && r.Run == "" }) {
 			continue
 		}
-		group.Go(func() {
-			began := time.Now()
-			took[i] = noAnswer
-			if nc, err := h.Dial(ctx, "tcp", v.Address.String()); err == nil {
-				took[i] = time.Since(began)
-				_ = nc.Close() // nothing was sent
-			}
-		})
+		group.Go(func() { took[i] = h.probeLink(ctx, v) })
 	}
 	group.Wait()
 	h.links.mu.Lock()
@@ -107,6 +110,25 @@ func (h *host) probeLinks(ctx context.Context) {
 		next[v.Name] = h.links.byHost[v.Name].with(took[i])
 	}
 	h.links.byHost = next
+	h.links.rounds++
+}
+
+// probeLink returns the round-trip time to a host, or noAnswer.
+func (h *host) probeLink(ctx context.Context, to config.Host) time.Duration {
+	dialing, cancel := context.WithTimeout(ctx, linkTimeout)
+	defer cancel()
+	began := time.Now()
+	nc, err := h.Dial(dialing, "tcp", to.Address.String())
+	if err != nil {
+		return noAnswer
+	}
+	took := time.Since(began)
+	defer nc.Close()
+	defer context.AfterFunc(ctx, func() { nc.Close() })()
+	if h.links.needsPayload(to.Name) && linkprobe.Send(nc, linkTimeout) != nil {
+		return noAnswer
+	}
+	return took
 }
 
 // dialAsLeader implements [config.Cluster.Dial]. A takeover would otherwise wait for the backends of the lost
