@@ -30,7 +30,7 @@ func writeSecret(t *testing.T, dir string) hostkey.Secrets {
 func TestDerivedAuthorities(t *testing.T) {
 	t.Parallel()
 	lines := []string{"a host without a store asks for " + hostkey.NameFor(""), "a host of store 12ab asks for " + hostkey.NameFor("12ab")}
-	for _, kind := range []hostkey.Kind{hostkey.Host, hostkey.Client} {
+	for _, kind := range []hostkey.Kind{hostkey.Host, hostkey.Client, hostkey.Limited} {
 		text, err := writeSecret(t, t.TempDir()).Authorities(kind)
 		must(t, err)
 		for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {

@@ -1,6 +1,6 @@
 // Package hostkey derives the certificates of a cluster from the secret that its hosts share.
 //
-// Each secret yields two certificate authorities: one for hosts and one for ZEO clients. The
+// Each secret yields a certificate authority for hosts, one for ZEO clients and one for limited ones. The
 // secret alone suffices to issue a certificate, so certificates neither expire nor name an address.
 // Replacing the secret revokes them.
 package hostkey
@@ -17,6 +17,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"slices"
 	"strings"
 	"time"
 
@@ -56,13 +57,14 @@ func Read(path string) (Secrets, error) {
 	return all, nil
 }
 
-// Kind selects one of the two authorities. Its values are part of the derivation, and must not change.
+// Kind selects an authority. Its values are part of the derivation, and must not change.
 type Kind string
 
 // The kinds of certificates.
 const (
-	Host   Kind = "host"
-	Client Kind = "client"
+	Host    Kind = "host"
+	Client  Kind = "client"
+	Limited Kind = "limited client" // only for a server that enforces each [Limit]
 )
 
 // template returns a certificate that is valid whatever the clocks say.
@@ -104,7 +106,9 @@ func (s Secrets) Authorities(kind Kind) (text []byte, err error) {
 }
 
 // Issue returns a new certificate followed by its key, in PEM format.
-func (s Secrets) Issue(kind Kind, name string) ([]byte, error) {
+func (s Secrets) Issue(kind Kind, name string) ([]byte, error) { return s.sign(kind, template(name)) }
+
+func (s Secrets) sign(kind Kind, c *x509.Certificate) ([]byte, error) {
 	if len(s) == 0 {
 		return nil, errors.New("there is no secret")
 	}
@@ -116,7 +120,6 @@ func (s Secrets) Issue(kind Kind, name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := template(name)
 	c.KeyUsage, c.ExtKeyUsage = x509.KeyUsageDigitalSignature, []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	if kind == Host {
 		c.ExtKeyUsage, c.DNSNames = append(c.ExtKeyUsage, x509.ExtKeyUsageServerAuth), []string{ServerName, "*." + ServerName}
@@ -133,8 +136,8 @@ func (s Secrets) Issue(kind Kind, name string) ([]byte, error) {
 	return append(text, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})...), nil
 }
 
-// TLS returns the configuration with which a host accepts or makes connections to peers of a kind.
-func (s Secrets) TLS(peers Kind) (*tls.Config, error) {
+// TLS returns the configuration with which a host accepts or makes connections to peers of the given kinds.
+func (s Secrets) TLS(peers ...Kind) (*tls.Config, error) {
 	own, err := s.Issue(Host, "zeoraid host")
 	if err != nil {
 		return nil, err
@@ -143,17 +146,19 @@ func (s Secrets) TLS(peers Kind) (*tls.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	trusted, err := s.Authorities(peers)
-	if err != nil {
-		return nil, err
-	}
 	pool := x509.NewCertPool()
-	pool.AppendCertsFromPEM(trusted)
+	for _, kind := range peers {
+		trusted, err := s.Authorities(kind)
+		if err != nil {
+			return nil, err
+		}
+		pool.AppendCertsFromPEM(trusted)
+	}
 	c := &tls.Config{
 		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert}, ServerName: ServerName,
 		RootCAs: pool, ClientCAs: pool, ClientAuth: tls.RequireAndVerifyClientCert,
 	}
-	if peers == Client {
+	if slices.Contains(peers, Client) {
 		c.MinVersion = tls.VersionTLS12 // ZEO 5 disables later versions in some Pythons
 	}
 	return c, nil
