@@ -37,6 +37,7 @@ type ZEOClient struct {
 	Storage     string                `json:"storage"`
 	Host        string                `json:"host,omitempty"` // the standby or proxy that serves the client
 	Address     string                `json:"address"`
+	Certificate string                `json:"certificate,omitempty"`
 	Label       string                `json:"label"`
 	Protocol    string                `json:"protocol"`
 	ReadOnly    bool                  `json:"read_only"`

@@ -49,7 +49,7 @@ func (s Server) Listen(ctx context.Context) ([]net.Listener, error) {
 			return nil, fmt.Errorf("ssl: %w", err)
 		}
 	} else if s.ClientCertificates {
-		if tlsConfig, err = hostkey.Secrets(s.Secrets).TLS(hostkey.Client); err != nil {
+		if tlsConfig, err = hostkey.Secrets(s.Secrets).TLS(hostkey.Client, hostkey.Limited); err != nil {
 			return nil, fmt.Errorf("%s: %w", clientCertificatesKey, err)
 		}
 	}

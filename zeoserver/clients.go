@@ -42,14 +42,15 @@ const (
 type Client struct {
 	// ID identifies the connection. It is random, so that neither a later connection nor another
 	// server gives it to a different client.
-	ID        string
-	Storage   string
-	Host      string // the standby or proxy that the client is connected to; empty for this server
-	Address   string
-	Label     string
-	Protocol  string // as in the handshake, such as Z5 or M5
-	ReadOnly  bool
-	Connected time.Time
+	ID          string
+	Storage     string
+	Host        string // the standby or proxy that the client is connected to; empty for this server
+	Address     string
+	Certificate string // the common name in its TLS certificate, or in that of its caching proxy
+	Label       string
+	Protocol    string // as in the handshake, such as Z5 or M5
+	ReadOnly    bool
+	Connected   time.Time
 
 	Loads, Commits, Conflicts int64 // since Connected; Conflicts counts those that failed a vote
 	// LoadRate and CommitRate are per second, over about the last minute.
@@ -280,7 +281,8 @@ func (c *conn) snapshot(now time.Time) (client Client, ok bool) {
 	a.mu.Unlock()
 	label, _ := c.label.Load().(string)
 	client = Client{
-		ID: a.id, Storage: c.store.name, Address: c.nc.RemoteAddr().String(), Label: label, Protocol: c.protocolName(),
+		ID: a.id, Storage: c.store.name, Address: c.nc.RemoteAddr().String(), Certificate: c.credentials.certificate,
+		Label: label, Protocol: c.protocolName(),
 		ReadOnly: c.readOnly, Connected: a.connected, Loads: a.loads.Load(), Commits: a.commits.Load(),
 		Conflicts: a.conflicts.Load(), State: ClientIdle,
 	}

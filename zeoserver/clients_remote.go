@@ -72,8 +72,14 @@ func (c *conn) receiveReport(k call, args *arguments) error {
 	for i := range report.clients {
 		client := &report.clients[i]
 		client.Host = c.shortName()
-		for _, text := range []*string{&client.ID, &client.Storage, &client.Address, &client.Label, &client.Protocol, (*string)(&client.State)} {
-			*text = printable((*text)[:min(len(*text), maxLabel)])
+		if !c.credentials.host { // a proxy's clients act with its certificate
+			client.Certificate = c.credentials.certificate
+		}
+		if c.srv.configuredName(client.Storage) != c.store.name {
+			client.Storage = c.store.name
+		}
+		for _, text := range []*string{&client.ID, &client.Storage, &client.Address, &client.Certificate, &client.Label, &client.Protocol, (*string)(&client.State)} {
+			*text = clipped(*text)
 		}
 	}
 	if answers, ok := report.link.asked.LoadAndDelete(args.int(0)); ok {

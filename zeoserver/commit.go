@@ -327,6 +327,7 @@ func (t *txn) finish(k call) {
 	st.commits.remove(t.entry) // the next transaction may vote
 	ctx := context.WithoutCancel(c.finishes.begin())
 	tid, err := t.tx.Finish(direct.WithCommitter(ctx, st.committer()))
+	t.auditFinish(err)
 	if err != nil {
 		c.logger().Error("commit outcome is unknown", "storage", st.name, "err", err)
 		t.publishIfCommitted(ctx)

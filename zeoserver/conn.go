@@ -68,11 +68,12 @@ type conn struct {
 
 	// The reader sets these fields before the connection joins the publisher. They are immutable
 	// afterwards.
-	encoding zeowire.Encoding
-	legacy   string // the protocol version of a client older than ZEO 5; see legacy.go
-	store    *servedStorage
-	readOnly bool
-	peer     *peer // nil unless the client is a gateway; see gateways.go
+	credentials credentials
+	encoding    zeowire.Encoding
+	legacy      string // the protocol version of a client older than ZEO 5; see legacy.go
+	store       *servedStorage
+	readOnly    bool
+	peer        *peer // nil unless the client is a gateway; see gateways.go
 
 	// Only the reader uses these fields.
 	r          reader
@@ -268,6 +269,9 @@ func (c *conn) read() error {
 	if err != nil {
 		return err
 	}
+	if err := c.identify(); err != nil {
+		return err
+	}
 	answer, err := zeowire.ParseAnswer(body)
 	if err != nil {
 		return err
@@ -287,7 +291,11 @@ func (c *conn) read() error {
 }
 
 func (c *conn) ruok() error {
-	body, err := ruok(c.srv.Status())
+	all := make(map[string]Status)
+	for _, name := range c.storageNames() {
+		all[name] = c.srv.served[name].status(c.srv)
+	}
+	body, err := ruok(all)
 	if err != nil {
 		return err
 	}

@@ -123,103 +123,6 @@ func (k call) send(m zeowire.Message, send func(func(*zeowire.Writer) error) (bo
 	}
 }
 
-// method is an entry of the method table. The reader calls run, which replies to k now or later and
-// must not retain args. An error that it returns becomes the reply.
-type method struct {
-	min, max int // number of arguments
-	run      func(c *conn, k call, args *arguments) error
-}
-
-// lookup returns the method with the given name. It is a switch because a map would be mutable
-// package state. The most frequent methods come first.
-func lookup(name string) (method, bool) {
-	switch name {
-	case zeowire.LoadBefore:
-		return method{2, 2, (*conn).loadBefore}, true
-	case zeowire.StoreA:
-		return method{4, 4, (*conn).storeA}, true
-	case zeowire.TPCBegin:
-		return method{4, 6, (*conn).tpcBegin}, true
-	case zeowire.Vote:
-		return method{1, 1, (*conn).vote}, true
-	case zeowire.TPCFinish:
-		return method{1, 1, (*conn).tpcFinish}, true
-	case zeowire.TPCAbort:
-		return method{1, 1, (*conn).tpcAbort}, true
-	case zeowire.CheckCurrentSerial:
-		return method{3, 3, (*conn).checkCurrentSerial}, true
-	case zeowire.DeleteObject:
-		return method{3, 3, (*conn).deleteObject}, true
-	case zeowire.UndoA:
-		return method{2, 2, (*conn).undoA}, true
-	case zeowire.RestoreA:
-		return method{5, 5, (*conn).restoreA}, true
-	case zeowire.StoreBlobStart:
-		return method{0, 0, (*conn).storeBlobStart}, true
-	case zeowire.StoreBlobChunk:
-		return method{1, 1, (*conn).storeBlobChunk}, true
-	case zeowire.StoreBlobEnd:
-		return method{4, 4, (*conn).storeBlobEnd}, true
-	case zeowire.StoreBlobShared:
-		return method{5, 5, (*conn).storeBlobShared}, true
-	}
-	return lookupRead(name)
-}
-
-func lookupRead(name string) (method, bool) {
-	switch name {
-	case zeowire.LoadSerial:
-		return method{2, 2, (*conn).loadSerial}, true
-	case zeowire.GetTID:
-		return method{1, 1, (*conn).getTID}, true
-	case zeowire.SendBlob:
-		return method{2, 2, (*conn).sendBlob}, true
-	case zeowire.NewOIDs:
-		return method{0, 1, (*conn).newOIDs}, true
-	case zeowire.NewOID:
-		return method{0, 0, (*conn).newOID}, true
-	case zeowire.LastTransaction:
-		return method{0, 0, (*conn).lastTransaction}, true
-	case zeowire.GetInvalidations:
-		return method{1, 1, (*conn).getInvalidations}, true
-	case zeowire.GetInfo:
-		return method{0, 0, (*conn).getInfo}, true
-	case zeowire.History:
-		return method{1, 2, (*conn).history}, true
-	case zeowire.UndoLog:
-		return method{2, 2, (*conn).undoInfo}, true
-	case zeowire.UndoInfo:
-		return method{2, 3, (*conn).undoInfo}, true
-	case zeowire.RecordIternext:
-		return method{0, 1, (*conn).recordIternext}, true
-	case zeowire.IteratorStart:
-		return method{0, 2, (*conn).iteratorStart}, true
-	case zeowire.IteratorNext:
-		return method{1, 1, (*conn).iteratorNext}, true
-	case zeowire.IteratorRecordStart:
-		return method{2, 2, (*conn).iteratorRecordStart}, true
-	case zeowire.IteratorRecordNext:
-		return method{1, 1, (*conn).iteratorRecordNext}, true
-	case zeowire.BlobFlags:
-		return method{1, 1, (*conn).flagBlobs}, true
-	case zeowire.SearchStart:
-		return method{4, 4, (*conn).searchStart}, true
-	case zeowire.Progress:
-		return method{0, 0, (*conn).enableProgress}, true
-	case zeowire.IteratorGC:
-		return method{1, 1, (*conn).iteratorGC}, true
-	case zeowire.Pack:
-		return method{1, 2, (*conn).pack}, true
-	case zeowire.ServerStatus:
-		return method{0, 0, (*conn).serverStatus}, true
-	case zeowire.SetClientLabel:
-		return method{1, 1, (*conn).setClientLabel}, true
-	case zeowire.Ping:
-		return method{0, 0, (*conn).ping}, true
-	}
-	return method{}, false
-}
-
 // dispatch runs a call. An error closes the connection.
 func (c *conn) dispatch(m zeowire.Message) error {
 	current := false
@@ -230,22 +133,8 @@ func (c *conn) dispatch(m zeowire.Message) error {
 		}
 		current = alone
 	}
-	var entry method
-	ok := false
-	if c.store != nil && c.client() == c {
-		entry, ok = lookup(m.Name)
-	}
-	if !ok {
-		entry, ok = c.lookupReadAhead(m.Name)
-	}
-	if !ok {
-		entry, ok = c.lookupPeer(m.Name)
-	}
-	if m.Name == zeowire.Register {
-		// Like the Python server, treat a second register as an unknown method.
-		entry, ok = method{2, 2, (*conn).register}, c.store == nil
-	}
-	if !ok {
+	entry, ok := c.srv.methods[m.Name]
+	if !ok || !entry.offered(c) {
 		return fmt.Errorf("%w: %.40q", errUnknownMethod, m.Name)
 	}
 	k := call{c: c, id: m.ID, async: m.Flag == zeowire.Async, method: m.Name, current: current}
@@ -255,7 +144,10 @@ func (c *conn) dispatch(m zeowire.Message) error {
 		err = zeowire.NewException(zeowire.ClassTypeError,
 			zeowire.Text(fmt.Sprintf("%s takes %d to %d arguments, not %d", m.Name, entry.min, entry.max, len(items))))
 	} else {
-		err = entry.run(c, k, &arguments{items: items})
+		args := &arguments{items: items}
+		if err = c.permit(m.Name, entry, args); err == nil {
+			err = entry.run(c, k, args)
+		}
 	}
 	if err == nil {
 		return nil

@@ -33,6 +33,11 @@
 // was at that time, such as 1@2026-03-31T10:42Z, or after the transaction with
 // that tid. The view never changes. Reads fail if a pack has passed its time.
 //
+// # Limited clients
+//
+// A certificate from "zeoraid certificate" can limit its client to reading, or to
+// some storages. The server enforces that if the connection is a [crypto/tls.Conn].
+//
 // # Read-ahead
 //
 // Clients that ask for it get likely next objects with each load, unless
@@ -63,7 +68,10 @@
 //	server.go        listeners and shutdown
 //	conn.go          a connection's goroutines and teardown
 //	reader.go        reading calls, and the watchdog for stalled readers
-//	dispatch.go      the method table, arguments and replies
+//	methods.go       the method table
+//	dispatch.go      arguments and replies
+//	limit.go         what a client's certificate allows
+//	audit.go         the log of packs, undos, deletions and refusals
 //	outbox.go        the send queue and its limits for slow clients
 //	publish.go       the message ordering that keeps client caches consistent
 //	load.go          loads, and how they preserve that ordering

@@ -157,6 +157,9 @@ func (t *txn) admit(ctx context.Context) error {
 		return context.Canceled
 	}
 	origin := gatewayproto.Origin{Client: c.shortName(), Python2: t.meta.Python2, Exclusive: r.exclusive, Legacy: c.legacy != ""}
+	if t.removals.any() {
+		origin.Caller = c.caller(nil).Caller
+	}
 	if r.txn, err = link.Begin(ctx, t.meta, origin, voter{c}, r.lost); err != nil {
 		return err
 	}
@@ -244,6 +247,7 @@ func (t *txn) finishForwarded(k call) {
 	for attempt := 1; t.route.txn != nil; attempt++ {
 		err := t.route.txn.Commit(publish)
 		if err == nil {
+			t.auditFinish(nil)
 			return
 		}
 		if errors.Is(err, gatewayproto.ErrInterrupted) && c.legacy == "" && attempt < maxForwards {
@@ -251,6 +255,7 @@ func (t *txn) finishForwarded(k call) {
 		}
 		if err != nil {
 			c.logger().Warn("cannot finish a forwarded transaction", "storage", st.name, "err", err)
+			t.auditFinish(err)
 			t.abandon(err)
 			return
 		}

@@ -102,7 +102,7 @@ func (c *conn) findFollowed(name string) (*servedStorage, error) {
 	}
 	st := c.srv.served[name]
 	if st == nil || c.peer != nil && c.peer.store != st {
-		return nil, zeowire.ValueError(c.srv.unknownStorage(name)) // not logged, because the gateway retries
+		return nil, zeowire.ValueError(c.unknownStorage(name)) // not logged, because the gateway retries
 	}
 	f := &st.gateways
 	f.mu.Lock()
@@ -149,33 +149,6 @@ func (f *gateways) endLocked(l *gatewayLink, reason error) {
 	}
 }
 
-// lookupPeer returns a method that only gateways may call.
-func (c *conn) lookupPeer(name string) (method, bool) {
-	if c.peer == nil || c.store == nil {
-		return method{}, false
-	}
-	linked := c.peer.link.Load() != nil
-	switch name {
-	case gatewayproto.MethodOrigin:
-		return method{1, 1, (*conn).setOrigin}, linked
-	case gatewayproto.MethodEnd:
-		return method{2, 2, (*conn).endKeptVote}, linked
-	case gatewayproto.MethodSync:
-		return method{1, 1, (*conn).syncGateway}, linked
-	case gatewayproto.MethodReport:
-		return method{2, 2, (*conn).receiveReport}, linked
-	case gatewayproto.MethodSettings:
-		return method{0, 0, (*conn).sendSettings}, true
-	case gatewayproto.MethodRecent:
-		return method{1, 1, (*conn).sendRecent}, linked
-	case gatewayproto.MethodFollow:
-		return method{1, 1, (*conn).follow}, !linked
-	case gatewayproto.MethodJoin:
-		return method{1, 1, (*conn).joinLink}, !linked
-	}
-	return method{}, false
-}
-
 // follow makes the connection the feed of a new link. It blocks the reader, since the gateway waits.
 func (c *conn) follow(k call, args *arguments) error {
 	var request gatewayproto.Follow
@@ -204,7 +177,7 @@ func (c *conn) follow(k call, args *arguments) error {
 		return context.Cause(c.ctx)
 	}
 	reply := gatewayproto.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id}
-	reply.Settings, reply.Addresses = c.srv.settings(), c.addresses()
+	reply.Settings, reply.Addresses = c.settings(), c.addresses()
 	st.gateways.mu.Lock()
 	l.session.describeLocked(&reply)
 	st.gateways.mu.Unlock()
@@ -410,7 +383,7 @@ func (c *conn) wantsInvalidationLocked(tid storage.TID, oids []storage.OID) bool
 	return true
 }
 
-// setOrigin describes the client of the next transaction.
+// setOrigin describes the client of the next transaction or pack.
 func (c *conn) setOrigin(k call, args *arguments) error {
 	origin := new(gatewayproto.Origin)
 	if err := gatewayproto.Decode(args.at(0), origin); err != nil {
@@ -418,7 +391,7 @@ func (c *conn) setOrigin(k call, args *arguments) error {
 	}
 	c.peer.origin.Store(origin)
 	c.exclusive = origin.Exclusive
-	c.label.Store(printable(origin.Client[:min(len(origin.Client), maxLabel)]))
+	c.label.Store(clipped(origin.Client))
 	k.reply(zeowire.None())
 	return nil
 }

@@ -1,9 +1,6 @@
 package zeoserver
 
 import (
-	"maps"
-	"slices"
-
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 )
@@ -11,10 +8,10 @@ import (
 // This file has what a gateway copies from the leader before it serves clients.
 
 // settings returns the configuration that a proxy adopts.
-func (s *Server) settings() gatewayproto.Settings {
-	cfg := &s.cfg
+func (c *conn) settings() gatewayproto.Settings {
+	cfg := &c.srv.cfg
 	return gatewayproto.Settings{
-		Storages: slices.Sorted(maps.Keys(s.served)), InvalidationQueueSize: cfg.InvalidationQueueSize, InvalidationAge: cfg.InvalidationAge,
+		Storages: c.storageNames(), InvalidationQueueSize: cfg.InvalidationQueueSize, InvalidationAge: cfg.InvalidationAge,
 		TransactionTimeout: cfg.TransactionTimeout, MaxFrameBytes: cfg.MaxFrameBytes, ClientConflictResolution: cfg.ClientConflictResolution,
 		Msgpack: cfg.Msgpack, RefuseReadOnlyPack: cfg.RefuseReadOnlyPack, AllowPython2: cfg.AllowPython2, DisableReadAhead: cfg.DisableReadAhead,
 	}
@@ -24,7 +21,7 @@ func (c *conn) sendSettings(k call, _ *arguments) error {
 	if c.rejection != nil { // a proxy that is starting has no link to replace
 		return storageError(c.rejection)
 	}
-	k.reply(gatewayproto.Encode(c.srv.settings()))
+	k.reply(gatewayproto.Encode(c.settings()))
 	return nil
 }
 

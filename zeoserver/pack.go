@@ -1,9 +1,11 @@
 package zeoserver
 
 import (
+	"log/slog"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/cmdline"
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -24,19 +26,20 @@ func (c *conn) pack(k call, args *arguments) error {
 		return args.err
 	}
 	if c.readOnly && c.srv.cfg.RefuseReadOnlyPack {
+		c.auditRefusal(k.method, c.store.name, "read-only-pack is off")
 		return zeowire.ReadOnlyError()
 	}
-	through := storage.TIDFromTime(timeOf(seconds))
+	through, who := storage.TIDFromTime(timeOf(seconds)), c.caller(c.origin())
 	if wait {
 		return c.spawnInSlot(k, func() {
-			if err := c.srv.pack(c.store, through); err != nil {
+			if err := c.srv.pack(c.store, through, who); err != nil {
 				k.fail(err)
 				return
 			}
 			k.reply(zeowire.None())
 		})
 	}
-	if err := c.srv.packInBackground(c, through); err != nil {
+	if err := c.srv.packInBackground(c.store, through, who); err != nil {
 		return err
 	}
 	k.reply(zeowire.None())
@@ -53,16 +56,19 @@ func timeOf(seconds float64) time.Time {
 
 // pack packs a storage and sends the new size to its clients. It continues if the client
 // disconnects, and is canceled when the server stops.
-func (s *Server) pack(st *servedStorage, through storage.TID) error {
+func (s *Server) pack(st *servedStorage, through storage.TID, who caller) (err error) {
+	audit := func(outcome string) {
+		s.audit(slog.LevelInfo, who, zeowire.Pack, st.name, outcome, "to", through.String(), "to_time", through.Time().Format(time.RFC3339))
+	}
+	audit("started") // the server may not outlive the pack
+	defer func() { audit(outcomeOf(err, "failed")) }()
 	p, err := storage.Can[storage.Packer](st.storage)
 	if err != nil {
 		return err
 	}
-	s.cfg.Logger.Info("pack started", "storage", st.name, "tid", through.String())
-	if err := p.Pack(s.ctx, storage.PackOptions{Through: through, GC: true}); err != nil {
+	if err := p.Pack(gatewayproto.WithCaller(s.ctx, who.Caller), storage.PackOptions{Through: through, GC: true}); err != nil {
 		return err
 	}
-	s.cfg.Logger.Info("pack finished", "storage", st.name, "tid", through.String())
 	s.warnOfFutureTIDs(st, through)
 	st.sendSize(st.size(s.ctx))
 	return nil
@@ -89,7 +95,7 @@ func (s *Server) warnOfFutureTIDs(st *servedStorage, through storage.TID) {
 }
 
 // packInBackground packs in a goroutine that Close waits for.
-func (s *Server) packInBackground(c *conn, through storage.TID) error {
+func (s *Server) packInBackground(st *servedStorage, through storage.TID, who caller) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping {
@@ -99,14 +105,13 @@ func (s *Server) packInBackground(c *conn, through storage.TID) error {
 		return storageError(errTooManyPacks)
 	}
 	s.packs++
-	st := c.store
 	s.group.Go(func() {
 		defer func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			s.packs--
 		}()
-		if err := s.pack(st, through); err != nil {
+		if err := s.pack(st, through, who); err != nil {
 			s.cfg.Logger.Error("pack failed", "storage", st.name, "err", err)
 		}
 	})

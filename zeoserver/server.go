@@ -27,6 +27,8 @@ var errTooManyPacks = errors.New("too many packs in progress")
 type Server struct {
 	cfg         Config                    // immutable
 	served      map[string]*servedStorage // immutable
+	methods     map[string]method         // immutable
+	refusals    refusals
 	start       time.Time
 	runID       string // distinguishes this server from all others
 	memory      memoryBudget
@@ -56,10 +58,11 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{
-		cfg: cfg.withDefaults(), served: make(map[string]*servedStorage),
+		cfg: cfg.withDefaults(), served: make(map[string]*servedStorage), methods: methodTable(),
 		listeners: make(map[net.Listener]bool), conns: make(map[*conn]bool),
 	}
 	s.start, s.runID = s.cfg.Clock(), rand.Text()
+	s.refusals.counts = make(map[string]refusalCount)
 	s.memory.limit = s.cfg.MemoryBytes
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.drainCtx, s.cancelDrain = context.WithCancel(context.Background())
@@ -148,14 +151,15 @@ const maxExempt = 4096
 
 // admit starts a connection, or refuses it if there are too many or fdErr reports a shortage of
 // file descriptors. Where possible the registration fails with the reason, so that the client logs
-// it. An exempt connection does not count. ended is closed when the connection has ended.
-func (s *Server) admit(nc net.Conn, fdErr error, exempt bool) (ended chan struct{}) {
+// it. A connection of another host does not count. ended is closed when the connection has ended.
+func (s *Server) admit(nc net.Conn, fdErr error, host bool) (ended chan struct{}) {
 	keepAlive(nc, s.cfg.WriteTimeout)
 	c := newConn(s, nc)
+	c.credentials.host = host
 	ended = make(chan struct{})
 	closeNow := fdErr != nil && fdlimit.Check(fdlimit.Refusal) != nil
 	s.mu.Lock()
-	if n := len(s.conns) - s.exempt; n >= s.cfg.MaxConnections && !exempt || fdErr != nil {
+	if n := len(s.conns) - s.exempt; n >= s.cfg.MaxConnections && !host || fdErr != nil {
 		c.rejection = fmt.Errorf("%w: max-connections allows %d", errTooManyConns, s.cfg.MaxConnections)
 		if c.overLimit = fdErr == nil && s.exempt < maxExempt; fdErr != nil {
 			c.rejection = fmt.Errorf("%w: %w", errTooManyConns, fdErr)
@@ -175,7 +179,7 @@ func (s *Server) admit(nc net.Conn, fdErr error, exempt bool) (ended chan struct
 		return ended
 	}
 	s.conns[c] = true
-	if c.exempt = exempt; exempt {
+	if c.exempt = host; host {
 		s.exempt++
 	}
 	s.group.Go(func() {

@@ -3,9 +3,7 @@ package zeoserver
 import (
 	"context"
 	"fmt"
-	"maps"
 	"reflect"
-	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -83,9 +81,9 @@ func (c *conn) pythonMismatch(st *servedStorage) string {
 
 // unknownStorage returns the Python server's message for an unknown storage, followed by the likely
 // alternatives.
-func (s *Server) unknownStorage(name string) string {
-	known := nearest.First(name, slices.Sorted(maps.Keys(s.served)))
-	return fmt.Sprintf("unknown storage: %s; this server has %s", printable(name[:min(len(name), maxLabel)]), strings.Join(known, ", "))
+func (c *conn) unknownStorage(name string) string {
+	known := nearest.First(name, c.storageNames())
+	return fmt.Sprintf("unknown storage: %s; this server has %s", clipped(name), strings.Join(known, ", "))
 }
 
 func (c *conn) storageName() string {
@@ -155,10 +153,13 @@ func (c *conn) setClientLabel(k call, args *arguments) error {
 	if args.err != nil {
 		return args.err
 	}
-	c.label.Store(printable(label[:min(len(label), maxLabel)]))
+	c.label.Store(clipped(label))
 	k.reply(zeowire.None())
 	return nil
 }
+
+// clipped returns the printable form of the start of a client's string.
+func clipped(s string) string { return printable(s[:min(len(s), maxLabel)]) }
 
 // printable escapes the control characters in a client's string, so that it cannot forge log lines
 // or control a terminal, whichever log handler is used.

@@ -47,23 +47,6 @@ func (c *conn) readAheadOffer() zeowire.Pair {
 	return zeowire.Entry(readahead.InfoKey, zeowire.Tuple(zeowire.Int(readahead.Version), zeowire.Bytes(c.ahead.token.Load()[:])))
 }
 
-// lookupReadAhead returns a method of the extension. ok is false if c may not call it.
-func (c *conn) lookupReadAhead(name string) (m method, ok bool) {
-	switch name {
-	case readahead.LoadAhead:
-		m, ok = method{5, 5, (*conn).loadAhead}, c.store != nil
-	case readahead.SetHeld:
-		m, ok = method{1, 1, (*conn).setHeld}, c.store != nil
-	case readahead.AttachLoads:
-		m, ok = method{1, 1, (*conn).attachLoads}, c.store == nil
-	case readahead.Alive:
-		m, ok = method{0, 0, (*conn).alive}, c.store != nil
-	case zeowire.Ping:
-		m, ok = method{0, 0, (*conn).ping}, c.store != nil
-	}
-	return m, ok && c.legacy == ""
-}
-
 // alive shows that the process responds. Unlike ping it does not wait for a leader, so a client can
 // distinguish a failover from a hung server.
 func (c *conn) alive(k call, _ *arguments) error {
@@ -111,16 +94,23 @@ func (s *Server) reserveSideChannel(token []byte) (*conn, error) {
 	if limit := s.cfg.MaxConnections; len(s.conns) > limit-limit/4 {
 		return nil, fmt.Errorf("%w: side channels may use three quarters of max-connections, which is %d", errTooManyConns, limit)
 	}
-	for c := range s.conns {
-		t := c.ahead.token.Load()
-		if t == nil || subtle.ConstantTimeCompare(t[:], token) != 1 || c.ctx.Err() != nil {
-			continue
-		}
-		if c.ahead.channels.Load() >= maxSideChannels {
-			return nil, fmt.Errorf("%w: a client may have %d side channels", errTooManyConns, maxSideChannels)
-		}
-		c.ahead.channels.Add(1)
-		return c, nil
+	c := s.connWithTokenLocked(token)
+	if c == nil {
+		return nil, errUnknownToken
 	}
-	return nil, errUnknownToken
+	if c.ahead.channels.Load() >= maxSideChannels {
+		return nil, fmt.Errorf("%w: a client may have %d side channels", errTooManyConns, maxSideChannels)
+	}
+	c.ahead.channels.Add(1)
+	return c, nil
+}
+
+// connWithTokenLocked returns the open connection that has the token, or nil.
+func (s *Server) connWithTokenLocked(token []byte) *conn {
+	for c := range s.conns {
+		if t := c.ahead.token.Load(); t != nil && subtle.ConstantTimeCompare(t[:], token) == 1 && c.ctx.Err() == nil {
+			return c
+		}
+	}
+	return nil
 }

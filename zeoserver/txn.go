@@ -36,6 +36,7 @@ type txn struct {
 	entry     *queueEntry // nil before the vote
 	trace     txnTrace
 	route     route
+	removals  removals // used like log
 
 	mu       sync.Mutex // guards the fields below
 	state    txnState
@@ -199,6 +200,7 @@ func (c *conn) stage(k call, id zeowire.Value, o op, data []byte) error {
 			return t.rejectCall(k, bufferError(err))
 		}
 		t.noteStore(o.oid)
+		t.removals.note(o)
 	}
 	k.reply(zeowire.None())
 	return nil

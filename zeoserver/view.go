@@ -23,7 +23,7 @@ func (c *conn) findStorage(name string, readOnly bool) (*servedStorage, error) {
 	}
 	at := strings.LastIndexByte(name, '@')
 	if at < 0 || c.srv.served[name[:at]] == nil {
-		return nil, c.refuse(zeowire.ClassValueError, c.srv.unknownStorage(name))
+		return nil, c.refuse(zeowire.ClassValueError, c.unknownStorage(name))
 	}
 	st, err := c.openView(printable(name[:min(len(name), at+maxLabel)]), c.srv.served[name[:at]], name[at+1:])
 	if err != nil {

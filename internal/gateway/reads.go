@@ -5,6 +5,7 @@ import (
 	"io"
 	"iter"
 
+	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
@@ -309,15 +310,22 @@ func (s *servedStorage) Size(ctx context.Context) (objects, bytes int64, err err
 // leader may be completing it.
 func (s *servedStorage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	v, err := s.awaitLeader(ctx)
-	leader := v.storage
-	if err == nil && v.link != nil {
-		leader, err = v.link.awaitBulk(ctx)
-	}
 	if err != nil {
 		return err
 	}
-	if v.link != nil {
-		defer v.link.feed.Packed() // the reply may overtake the feed's report of the pack
+	l := v.link
+	if l == nil {
+		return storage.Forwarder{Inner: v.storage}.Pack(ctx, opts)
 	}
-	return storage.Forwarder{Inner: leader}.Pack(ctx, opts)
+	c, err := l.join(ctx) // an origin applies to a whole connection
+	if err != nil {
+		return err
+	}
+	defer l.discard(c, storage.ErrClosed)
+	caller := gatewayproto.CallerOf(ctx)
+	if err := c.conn.Call(ctx, gatewayproto.MethodOrigin, nil, gatewayproto.Encode(gatewayproto.Origin{Client: caller.From, Caller: caller})); err != nil {
+		return err
+	}
+	defer l.feed.Packed() // the reply may overtake the feed's report of the pack
+	return c.Pack(ctx, opts)
 }

@@ -158,3 +158,16 @@ func TapOf(ctx context.Context) Tap {
 	tap, _ := ctx.Value(tapKey{}).(Tap)
 	return tap
 }
+
+type callerKey struct{}
+
+// WithCaller returns a context with which a gateway names the caller of a pack to the leader.
+func WithCaller(ctx context.Context, caller Caller) context.Context {
+	return context.WithValue(ctx, callerKey{}, caller)
+}
+
+// CallerOf returns the caller of ctx, or the zero value.
+func CallerOf(ctx context.Context) Caller {
+	caller, _ := ctx.Value(callerKey{}).(Caller)
+	return caller
+}

@@ -19,7 +19,7 @@ import (
 //	gateway  gateway_recent(tid) -> (base, packed, log)    the invalidation queue up to tid, or None
 //	gateway  gateway_join(link)                            no invalidations; closed with the feed
 //	gateway  gateway_sync(full)                            answered after every earlier invalidation
-//	gateway  gateway_origin(Origin)                        describes the transaction that follows
+//	gateway  gateway_origin(Origin)                        describes the transaction or pack that follows
 //	gateway  gateway_end(token, finish) -> kept            on the feed; ends a vote of Follow.Votes
 //	leader   gateway_state(State)                          on the feed, whenever it has changed
 //	leader   gateway_finish(token, tid, objects, bytes)    on the feed, before that invalidation
@@ -103,7 +103,7 @@ type State struct {
 	Leave bool `json:"leave,omitempty"`
 }
 
-// Origin describes a forwarded transaction.
+// Origin describes a forwarded transaction or pack.
 type Origin struct {
 	Token     uint64 `json:"token"`
 	Client    string `json:"client"` // the label or address, for reports
@@ -111,6 +111,14 @@ type Origin struct {
 	Exclusive bool   `json:"exclusive,omitempty"` // nothing may commit between its vote and finish
 	Legacy    bool   `json:"legacy,omitempty"`    // the client cannot resolve conflicts
 	Repeats   uint64 `json:"repeats,omitempty"`   // the token of the lost vote that it repeats
+	Caller    Caller `json:"caller,omitzero"`     // only for an action that the leader audits
+}
+
+// Caller identifies a gateway's client in the audit trail.
+type Caller struct {
+	From        string `json:"from"`
+	Certificate string `json:"certificate,omitempty"`
+	User        string `json:"user,omitempty"`
 }
 
 // Encode returns a structure as an argument or a result.
