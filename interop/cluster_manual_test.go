@@ -136,10 +136,10 @@ func TestTheManualMakesACluster(t *testing.T) {
 	defer cancel()
 	commands, procedures := blocksOf(t, "cluster-etcd.md", "sh"), blocksOf(t, "cluster-operations.md", "sh")
 	xml := slices.Concat(blocksOf(t, "cluster-etcd.md", "xml"), blocksOf(t, "cluster.md", "xml"))
-	if len(commands) != 3 || len(procedures) != 2 || len(xml) != 2 {
-		t.Fatalf("the pages have %d and %d blocks of commands and %d configurations; this test knows 3, 2 and 2", len(commands), len(procedures), len(xml))
+	if len(commands) != 3 || len(procedures) != 3 || len(xml) != 2 {
+		t.Fatalf("the pages have %d and %d blocks of commands and %d configurations; this test knows 3, 3 and 2", len(commands), len(procedures), len(xml))
 	}
-	etcd, serve, full, lead, adopt := commands[0], commands[1], commands[2], procedures[0], procedures[1]
+	etcd, serve, full, lead, adopt := commands[0], commands[1], commands[2], procedures[0], procedures[2]
 	s := newManualSite(ctx, t, "127.0.77.")
 	// The single server uses the cluster's first backend, at the same path.
 	alone := regexp.MustCompile(`(?s)<cluster>.*</cluster>\n|    host \w+\n|  <filestorage [bc]>.*?</filestorage>\n|  token-file \S+\n`).ReplaceAllString(xml[0], "")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/zeoraid/raidstorage/config"
@@ -17,14 +18,21 @@ func (e env) certificate(_ context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid certificate", "NAME", "Issues a certificate for a ZEO client of a cluster that has client-certificates in <zeo>.\n"+
 		"It writes the certificate and its key to NAME.pem, and the authority of the servers to\n"+
 		"NAME-ca.pem, and prints the client's configuration. It never overwrites a file.\n"+
+		"With -read-only or -storage, hosts older than 0.5.0 refuse the certificate.\n"+
 		"Exit status: 0 written, 2 refused or failed, 3 usage error.")
 	path := set.String("config", "zeoraid.conf", "configuration `FILE` of the cluster")
+	var limit hostkey.Limit
+	set.BoolVar(&limit.ReadOnly, "read-only", false, "allow no commit, undo or pack")
+	set.Func("storage", "allow only the storage `NAME`; repeat it for several", func(name string) error {
+		limit.Storages = append(limit.Storages, name)
+		return nil
+	})
 	rest, status, ok := e.parseMixed(set, args, 1, 1)
 	if !ok {
 		return status
 	}
 	var w setupWriter
-	cfg, err := w.issue(*path, rest[0])
+	cfg, err := w.issue(*path, rest[0], limit)
 	if err != nil {
 		return w.fail(e.stderr, set.Name(), err)
 	}
@@ -36,11 +44,14 @@ func (e env) certificate(_ context.Context, args []string) int {
 	printLine(e.stdout, "  certificate %s", strings.ReplaceAll(w.Created[0], "$", "$$"))
 	printLine(e.stdout, "  authenticate %s", strings.ReplaceAll(w.Created[1], "$", "$$"))
 	fmt.Fprintf(e.stdout, "  server-hostname %s\n</ssl>\n", hostkey.ServerName)
+	if limit.ReadOnly {
+		io.WriteString(e.stdout, "read-only true\n")
+	}
 	return exitClean
 }
 
 // issue creates the two files of a client. After an error, the caller removes w.Created.
-func (w *setupWriter) issue(path, name string) (*config.Config, error) {
+func (w *setupWriter) issue(path, name string, limit hostkey.Limit) (*config.Config, error) {
 	cfg, err := config.Load(path, config.Options{Getenv: getenvWithoutHost})
 	if err != nil {
 		return nil, err
@@ -51,9 +62,18 @@ func (w *setupWriter) issue(path, name string) (*config.Config, error) {
 	if name == "" || plaintext.Line(name) != name {
 		return nil, fmt.Errorf("%q is not a usable name", name)
 	}
+	var known []string
+	for _, s := range cfg.Storages {
+		known = append(known, s.Name)
+	}
+	for _, storage := range limit.Storages {
+		if !slices.Contains(known, storage) {
+			return nil, fmt.Errorf("%s has no storage %q; it has %s", path, storage, strings.Join(known, ", "))
+		}
+	}
 	secrets := hostkey.Secrets(cfg.Cluster.Secrets)
 	base, pathErr := filepath.Abs(name)
-	own, ownErr := secrets.Issue(hostkey.Client, filepath.Base(base))
+	own, ownErr := secrets.IssueClient(filepath.Base(base), limit)
 	trusted, trustedErr := secrets.Authorities(hostkey.Host)
 	if err := errors.Join(pathErr, ownErr, trustedErr); err != nil {
 		return nil, err

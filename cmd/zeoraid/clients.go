@@ -52,6 +52,10 @@ func clientsTable(list *admin.Clients) *table {
 	if remote {
 		t.columns = append(t.columns, column{title: "VIA", cutEnd: true})
 	}
+	certified := slices.ContainsFunc(list.Clients, func(c admin.ZEOClient) bool { return c.Certificate != "" })
+	if certified {
+		t.columns = append(t.columns, column{title: "CERTIFICATE", cutEnd: true})
+	}
 	for _, c := range list.Clients {
 		state, protocol := string(c.State), c.Protocol
 		if !c.Since.IsZero() {
@@ -64,8 +68,13 @@ func clientsTable(list *admin.Clients) *table {
 		if several {
 			row = append(row, c.Storage)
 		}
-		row = append(row, cmp.Or(c.Host, "-"))
-		t.add(row[:len(t.columns)]...)
+		if remote {
+			row = append(row, cmp.Or(c.Host, "-"))
+		}
+		if certified {
+			row = append(row, cmp.Or(c.Certificate, "-"))
+		}
+		t.add(row...)
 	}
 	return t
 }
