@@ -44,9 +44,12 @@ func TestLimitedClient(t *testing.T) {
 	r.check(err)
 	audited := func(m *machine, attributes string) {
 		t.Helper()
-		if !regexp.MustCompile(`audit.* ` + attributes).MatchString(m.output()) {
-			t.Errorf("host %s has not logged %s", m.name, attributes)
-		}
+		r.await("the audit trail of host "+m.name, func() error {
+			if !regexp.MustCompile(`audit.* ` + attributes).MatchString(m.output()) {
+				return fmt.Errorf("no line has %s", attributes)
+			}
+			return nil
+		})
 	}
 	const from = ` from=127\.[\d.]+:\d+ `
 
@@ -54,9 +57,9 @@ func TestLimitedClient(t *testing.T) {
 	one.refuses(embeddedZEO, "a limited client", certificate)
 	two.refuses(embeddedCluster, "a limited client", certificate)
 	pythonOutput(r.ctx, t, "limited_client.py", "write", two.ip+embeddedZEO, app, "read", two.ip+embeddedZEO, report)
-	audited(two, `action=undo`+from+`certificate=app storage=catalog .*outcome=ok`)
-	audited(two, `action=pack`+from+`certificate=app storage=catalog .*outcome=ok`)
-	audited(two, `action=pack`+from+`certificate=report storage=catalog outcome="refused`)
+	audited(two, `action=undo`+from+`certificate=app storage=catalog outcome=succeeded`)
+	audited(two, `action=pack`+from+`certificate=app storage=catalog outcome=succeeded`)
+	audited(two, `action=pack`+from+`certificate=report storage=catalog outcome=refused`)
 
 	t.Log("the leader is upgraded")
 	one.stop()
@@ -70,9 +73,9 @@ func TestLimitedClient(t *testing.T) {
 		awaitListener(r.ctx, t, p, listen)
 	}
 	pythonOutput(r.ctx, t, "limited_client.py", "write", two.ip+embeddedZEO, app, "read", caching, "", "read", relaying, report, "read", one.ip+embeddedZEO, report)
-	audited(one, `action=undo`+from+`certificate=app via=two storage=catalog .*outcome=ok`)
-	audited(one, `action=pack`+from+`certificate=app via=two storage=catalog .*outcome=ok`)
-	audited(one, `action=pack`+from+`certificate=report via=127\S+ storage=catalog outcome="refused`)
+	audited(one, `action=undo`+from+`certificate=app via=two storage=catalog outcome=succeeded`)
+	audited(one, `action=pack`+from+`certificate=app via=two storage=catalog outcome=succeeded`)
+	audited(one, `action=pack`+from+`certificate=report via=127\S+ storage=catalog outcome=refused`)
 
 	config, err := r.secrets.TLS(hostkey.Host)
 	r.check(err)

@@ -6,13 +6,14 @@ import (
 	"crypto/tls"
 	"log/slog"
 	"net"
-	"os/user"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/internal/localuser"
 )
 
 // This file logs who packs, undoes or deletes, and who is refused. A gateway logs such an action itself,
@@ -23,17 +24,18 @@ type credentials struct {
 	host        bool // it came through the cluster port; set before serve
 	certificate string
 	limit       hostkey.Limit
-	uid         string // on a Unix socket
+	user        string // on a Unix socket
 }
 
 // identify completes the credentials. It must follow the first read, which completes the TLS handshake.
 func (c *conn) identify() (err error) {
 	if unix, ok := withoutTLS(c.nc).(*net.UnixConn); ok {
-		c.credentials.uid = peerUID(unix)
+		c.credentials.user = localuser.OfPeer(unix)
 	}
 	if secure, ok := c.nc.(interface{ ConnectionState() tls.ConnectionState }); ok {
 		if chain := secure.ConnectionState().PeerCertificates; len(chain) > 0 {
-			c.credentials.certificate = clipped(chain[0].Subject.CommonName)
+			names := slices.Concat([]string{chain[0].Subject.CommonName}, chain[0].EmailAddresses, chain[0].DNSNames)
+			c.credentials.certificate = clipped(cmp.Or(cmp.Or(names...), "serial "+chain[0].SerialNumber.Text(16)))
 			c.credentials.limit, err = hostkey.LimitOf(chain[0])
 		}
 	}
@@ -48,12 +50,9 @@ type caller struct {
 
 // caller returns the client of the connection or, for a gateway, the one that origin names.
 func (c *conn) caller(origin *gatewayproto.Origin) (who caller) {
-	who.From, who.Certificate, who.User = c.nc.RemoteAddr().String(), c.credentials.certificate, c.credentials.uid
-	if who.User != "" {
-		who.From = c.nc.LocalAddr().String() // the client's end of a Unix socket has no name
-		if u, err := user.LookupId(who.User); err == nil {
-			who.User = u.Username
-		}
+	who.From, who.Certificate, who.User = c.nc.RemoteAddr().String(), c.credentials.certificate, c.credentials.user
+	if c.nc.RemoteAddr().Network() == "unix" {
+		who.From = "socket" // the client chooses its own address
 	}
 	l := c.link()
 	if l == nil || origin == nil || origin.Caller.From == "" {
@@ -67,23 +66,28 @@ func (c *conn) caller(origin *gatewayproto.Origin) (who caller) {
 	return caller{gatewayproto.Caller{From: named.From, Certificate: who.Certificate, User: cmp.Or(who.User, named.User)}, who.From}
 }
 
-// audit logs an action. args are the attributes of its arguments.
-func (s *Server) audit(level slog.Level, who caller, action, storage, outcome string, args ...any) {
+// audit logs an action. args are further attributes.
+func (s *Server) audit(who caller, action, storage, outcome string, args ...any) {
+	level := slog.LevelWarn
+	if outcome == "started" || outcome == "succeeded" {
+		level = slog.LevelInfo
+	}
 	attrs := []any{"action", action}
 	for _, a := range [][2]string{{"from", who.From}, {"certificate", who.Certificate}, {"user", who.User}, {"via", who.via}, {"storage", storage}} {
 		if a[1] != "" {
 			attrs = append(attrs, a[0], clipped(a[1]))
 		}
 	}
-	s.cfg.Logger.Log(context.Background(), level, "audit", append(append(attrs, args...), "outcome", outcome)...)
+	s.cfg.Logger.Log(context.Background(), level, "audit", slices.Concat(attrs, []any{"outcome", outcome}, args)...)
 }
 
-// outcomeOf describes the end of an action. failure is the word for an error.
-func outcomeOf(err error, failure string) string {
+// auditEnd logs the end of an action. failure is its outcome if err is not nil.
+func (s *Server) auditEnd(who caller, action, storage, failure string, err error, args ...any) {
 	if err != nil {
-		return failure + ": " + printable(err.Error())
+		s.audit(who, action, storage, failure, append(args, "err", printable(err.Error()))...)
+	} else {
+		s.audit(who, action, storage, "succeeded", args...)
 	}
-	return "ok"
 }
 
 // At most maxRefusals are logged for one certificate in each refusalPeriod.
@@ -100,38 +104,38 @@ type refusals struct {
 }
 
 type refusalCount struct {
-	since              time.Time
-	logged, suppressed int
+	since           time.Time
+	logged, omitted int
 }
 
 // add reports whether a refusal is to be logged, and how many before it were not.
-func (r *refusals) add(certificate string, now time.Time) (log bool, suppressed int) {
+func (r *refusals) add(certificate string, now time.Time) (log bool, omitted int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	n := r.counts[certificate]
 	if now.Sub(n.since).Abs() >= refusalPeriod {
-		n, suppressed = refusalCount{since: now}, n.suppressed
+		n, omitted = refusalCount{since: now}, n.omitted
 	}
 	if log = n.logged < maxRefusals; log {
 		n.logged++
 	} else {
-		n.suppressed++
+		n.omitted++
 	}
 	r.counts[certificate] = n
-	return log, suppressed
+	return log, omitted
 }
 
 // auditRefusal logs a call that the client may not make, at a bounded rate.
 func (c *conn) auditRefusal(action, storage, reason string) {
-	log, suppressed := c.srv.refusals.add(c.credentials.certificate, c.srv.cfg.Clock())
+	log, omitted := c.srv.refusals.add(c.credentials.certificate, c.srv.cfg.Clock())
 	if !log {
 		return
 	}
-	var args []any
-	if suppressed > 0 {
-		args = []any{"suppressed", suppressed}
+	args := []any{"err", reason}
+	if omitted > 0 {
+		args = append(args, "omitted", omitted)
 	}
-	c.srv.audit(slog.LevelWarn, c.caller(c.origin()), action, storage, "refused: "+reason, args...)
+	c.srv.audit(c.caller(c.origin()), action, storage, "refused", args...)
 }
 
 // maxAuditedUndos limits the tids in the log line of one transaction.
@@ -163,11 +167,11 @@ func (t *txn) auditFinish(err error) {
 	if !r.any() {
 		return
 	}
-	who, outcome := c.caller(t.route.origin), outcomeOf(err, "unknown")
+	who := c.caller(t.route.origin)
 	if r.undos > 0 {
-		c.srv.audit(slog.LevelInfo, who, "undo", c.store.name, outcome, "transactions", r.undos, "tids", strings.Join(r.undone, ","))
+		c.srv.auditEnd(who, "undo", c.store.name, "unknown", err, "transactions", r.undos, "tids", strings.Join(r.undone, ","))
 	}
 	if r.deletes > 0 {
-		c.srv.audit(slog.LevelInfo, who, "delete", c.store.name, outcome, "objects", r.deletes)
+		c.srv.auditEnd(who, "delete", c.store.name, "unknown", err, "objects", r.deletes)
 	}
 }

@@ -24,7 +24,7 @@ func TestAuditNamesTheLocalUser(t *testing.T) {
 	noError(t, err)
 	s := serveOn(t, zeoserver.Config{}, l, func() (net.Conn, error) { return net.Dial("unix", path) })
 	s.connect(t).must("pack", zeowire.Float(1), zeowire.Bool(false))
-	s.logged(t, "outcome=ok")
-	line := regexp.QuoteMeta("action=pack from="+path+" user="+name) + " storage=1 .*"
+	s.logged(t, "outcome=succeeded")
+	line := regexp.QuoteMeta("action=pack from=socket user="+name) + " storage=1 .*"
 	s.audited(t, line, line)
 }

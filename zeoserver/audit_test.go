@@ -41,8 +41,8 @@ func TestUndosDeletionsAndPacksAreAudited(t *testing.T) {
 	c.must("tpc_finish", number(1))
 	c.call("pack", zeowire.Float(float64(time.Now().Unix()+1))) // fails, because the records are not pickles
 	who := " from=" + c.nc.LocalAddr().String() + " certificate=app storage=1 "
-	s.audited(t, "action=undo"+who+"transactions=1 tids="+second.String()+" outcome=ok", "action=delete"+who+"objects=1 outcome=ok",
-		"action=pack"+who+`to=\w{16} to_time=\S+ outcome=started`, "action=pack"+who+`.* outcome="failed: .+"`)
+	s.audited(t, "action=undo"+who+"outcome=succeeded transactions=1 tids="+second.String(), "action=delete"+who+"outcome=succeeded objects=1",
+		"action=pack"+who+`outcome=started to=\w{16} to_time=\S+`, "action=pack"+who+`outcome=failed to=.* err=.+`)
 }
 
 func TestProxyCannotHideBehindItsClient(t *testing.T) {
@@ -51,8 +51,8 @@ func TestProxyCannotHideBehindItsClient(t *testing.T) {
 	c, _ := s.gateway(t, false, true)
 	c.must(gatewayproto.MethodOrigin, gatewayproto.Encode(gatewayproto.Origin{Caller: gatewayproto.Caller{From: "127.0.0.9:1", Certificate: "other"}}))
 	c.must("pack", zeowire.Float(1))
-	line := "action=pack from=127.0.0.9:1 certificate=app via=" + c.nc.LocalAddr().String() + " storage=1 .* outcome="
-	s.audited(t, line+"started", line+"ok")
+	line := "action=pack from=127.0.0.9:1 certificate=app via=" + c.nc.LocalAddr().String() + " storage=1 outcome="
+	s.audited(t, line+"started .*", line+"succeeded .*")
 }
 
 func TestRefusalsAreAuditedAtABoundedRate(t *testing.T) {
@@ -69,7 +69,7 @@ func TestRefusalsAreAuditedAtABoundedRate(t *testing.T) {
 	refuse("quiet", 1)
 	seconds.Add(60)
 	refuse("noisy", 1)
-	line := `action=register from=127.0.0.1:\d+ certificate=noisy storage=1 outcome="refused: certificate noisy is read-only"`
+	line := `action=register from=127.0.0.1:\d+ certificate=noisy storage=1 outcome=refused err="certificate noisy is read-only"`
 	want := append(slices.Repeat([]string{line}, 10), strings.ReplaceAll(line, "noisy", "quiet"))
-	s.audited(t, append(want, strings.Replace(line, "outcome", "suppressed=90 outcome", 1))...)
+	s.audited(t, append(want, line+" omitted=90")...)
 }

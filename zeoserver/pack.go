@@ -1,7 +1,6 @@
 package zeoserver
 
 import (
-	"log/slog"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/cmdline"
@@ -40,6 +39,7 @@ func (c *conn) pack(k call, args *arguments) error {
 		})
 	}
 	if err := c.srv.packInBackground(c.store, through, who); err != nil {
+		c.auditRefusal(k.method, c.store.name, err.Error())
 		return err
 	}
 	k.reply(zeowire.None())
@@ -57,11 +57,9 @@ func timeOf(seconds float64) time.Time {
 // pack packs a storage and sends the new size to its clients. It continues if the client
 // disconnects, and is canceled when the server stops.
 func (s *Server) pack(st *servedStorage, through storage.TID, who caller) (err error) {
-	audit := func(outcome string) {
-		s.audit(slog.LevelInfo, who, zeowire.Pack, st.name, outcome, "to", through.String(), "to_time", through.Time().Format(time.RFC3339))
-	}
-	audit("started") // the server may not outlive the pack
-	defer func() { audit(outcomeOf(err, "failed")) }()
+	args := []any{"to", through.String(), "to_time", through.Time().Format(time.RFC3339)}
+	s.audit(who, zeowire.Pack, st.name, "started", args...) // the server may not outlive the pack
+	defer func() { s.auditEnd(who, zeowire.Pack, st.name, "failed", err, args...) }()
 	p, err := storage.Can[storage.Packer](st.storage)
 	if err != nil {
 		return err

@@ -2,7 +2,6 @@ package zeoserver
 
 import (
 	"net"
-	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -19,16 +18,4 @@ func setUserTimeout(nc *net.TCPConn, limit time.Duration) {
 	_ = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit.Milliseconds()))
 	})
-}
-
-// peerUID returns the user id of the process that has connected, or "".
-func peerUID(nc *net.UnixConn) (uid string) {
-	if raw, err := nc.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) {
-			if peer, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
-				uid = strconv.FormatUint(uint64(peer.Uid), 10)
-			}
-		})
-	}
-	return uid
 }

@@ -9,6 +9,3 @@ import (
 
 // setUserTimeout does nothing: only Linux has TCP_USER_TIMEOUT.
 func setUserTimeout(*net.TCPConn, time.Duration) {}
-
-// peerUID returns "": only Linux has SO_PEERCRED.
-func peerUID(*net.UnixConn) string { return "" }
