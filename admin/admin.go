@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -17,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/autopack"
 	"github.com/zeoraid/raidstorage/internal/growth"
 	"github.com/zeoraid/raidstorage/internal/progress"
@@ -59,13 +61,22 @@ type Config struct {
 	// FetchStatus returns [Server.StatusJSON] of another host. A standby uses it when the leader's admin API
 	// is local to that machine. If it is nil, such a standby reports only which host is the leader.
 	FetchStatus func(ctx context.Context, host string) ([]byte, error)
+	// DialLeader returns an authenticated connection to [Server.ServeForwarded] on leader, for a standby's
+	// requests. If it is nil or returns [errors.ErrUnsupported], they go to the leader's admin address in
+	// plain HTTP, with their token.
+	DialLeader func(ctx context.Context, leader cluster.Leader) (net.Conn, error)
 	// Startup lists the long tasks of a start; only the zeoraid server needs it. A cluster's host shows them
 	// while it takes over. Without Cluster, the Server reports that the process is starting.
 	Startup *progress.Board
 	// Token, if not empty, is the bearer token that every POST must send in the Authorization header.
 	// So must a GET whose response can contain personal data.
 	Token string
-	// Logger records each operation and the client that requested it. If it is nil, nothing is logged.
+	// TLS, if not nil, makes [Server.Serve] accept HTTPS beside plain HTTP. Over TCP, only the status, the probes
+	// and the metrics then work without it. If its ClientAuth requests client certificates, it must verify
+	// them, and all other routes require one.
+	TLS *tls.Config
+	// Logger records each operation with its caller and outcome, under the message "audit". If it is nil,
+	// nothing is logged.
 	Logger *slog.Logger
 	// WriteTimeout is how long a client may take to read one line of progress before it is disconnected.
 	// The default is 10 s.
@@ -94,7 +105,7 @@ const (
 type Server struct {
 	cfg            Config // immutable after New
 	handler        http.Handler
-	mux            http.Handler           // the routes, without the middleware and forwarding of handler
+	mux            *http.ServeMux         // the routes, without the middleware and forwarding of handler
 	termServer     atomic.Pointer[Server] // see Lead
 	http           *http.Server
 	registry       *prometheus.Registry
@@ -110,6 +121,7 @@ type Server struct {
 	scans          usageScans
 	paths          map[string]*pathFinder // by mirror name
 	conns          *connections
+	refusals       refusalLimit
 	postSlots      chan struct{} // semaphore for POST requests, which may take long
 	readSlots      chan struct{} // semaphore for all other requests
 	deletionSlot   chan struct{} // one transaction is examined at a time, to bound the memory
@@ -180,9 +192,11 @@ func New(cfg Config) (*Server, error) {
 		ReadTimeout:       readTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeader,
-		ConnContext:       s.conns.opened,
-		ConnState:         s.conns.state,
-		ErrorLog:          slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
+		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {
+			return s.conns.opened(context.WithValue(ctx, connKey{}, conn), conn)
+		},
+		ConnState: s.conns.state,
+		ErrorLog:  slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug),
 	}
 	return s, nil
 }
@@ -193,14 +207,14 @@ func (s *Server) Handler() http.Handler { return s.handler }
 
 // Serve accepts connections on l until [Server.Shutdown], then closes l and returns nil. It may be
 // called concurrently for several listeners. It logs a warning if l is reachable from other machines
-// and no token is set.
+// and requires neither a token nor a certificate.
 func (s *Server) Serve(l net.Listener) error {
-	if tcp, ok := l.Addr().(*net.TCPAddr); ok && !tcp.IP.IsLoopback() && s.cfg.Token == "" {
+	if tcp, ok := l.Addr().(*net.TCPAddr); ok && !tcp.IP.IsLoopback() && s.cfg.Token == "" && !s.requiresCertificate() {
 		s.cfg.Logger.Warn("admin API is reachable from other machines without authentication", "address", l.Addr().String(),
 			"hint", "any client can disable backends: listen on 127.0.0.1 or a Unix socket, set token-file, or restrict network access to operators")
 	}
 	s.startRecording()
-	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+	if err := s.http.Serve(dualListener{l, s.portTLS()}); !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("admin: %w", err)
 	}
 	return nil
@@ -229,6 +243,21 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	return err
 }
 
+// operation is the handler of a POST route.
+type operation struct {
+	op  Op
+	run func(*request)
+}
+
+// operations returns all POST routes, by path.
+func (s *Server) operations() map[string]operation {
+	all := map[string]operation{"/disconnect": {OpDisconnect, s.disconnect}, "/reload": {OpReload, s.reload}, leadPath: {OpLead, s.lead}, forceLeadPath: {OpLead, s.forceLead}}
+	for op, run := range map[Op]func(*request){OpRecover: s.recover, OpDisable: s.disable, OpPromote: s.promote, OpDemote: s.demote, OpPack: s.pack, OpRewind: s.rewind, OpVerify: s.verify, OpUsage: s.usage, OpPath: s.path} {
+		all["/mirrors/{mirror}/"+string(op)] = operation{op, run}
+	}
+	return all
+}
+
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", s.servePage)
@@ -239,17 +268,13 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("GET /readyz", s.serveReadyz)
 	mux.HandleFunc("GET /servingz", s.serveServingz)
 	mux.Handle("GET /metrics", s.metrics())
-	for op, run := range map[Op]func(*request){OpRecover: s.recover, OpDisable: s.disable, OpPromote: s.promote, OpDemote: s.demote, OpPack: s.pack, OpRewind: s.rewind, OpVerify: s.verify, OpUsage: s.usage, OpPath: s.path} {
-		mux.HandleFunc("POST /mirrors/{mirror}/"+string(op), func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, op, run) })
+	for path, v := range s.operations() {
+		mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, v.op, v.run) })
 	}
 	mux.HandleFunc("GET /mirrors/{mirror}/usage", s.private(s.getUsage))
 	mux.HandleFunc("GET /clients", s.private(s.listClients))
 	mux.HandleFunc("GET /conflicts", s.private(s.listConflicts))
 	mux.HandleFunc("GET /mirrors/{mirror}/transactions", s.private(s.listTransactions))
-	mux.HandleFunc("POST /disconnect", func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpDisconnect, s.disconnect) })
-	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpReload, s.reload) })
-	mux.HandleFunc("POST "+leadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.lead) })
-	mux.HandleFunc("POST "+forceLeadPath, func(w http.ResponseWriter, r *http.Request) { s.servePost(w, r, OpLead, s.forceLead) })
 	s.mux = mux
 	if s.isStarting() {
 		return s.guard(s.whileStarting(mux))

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -39,8 +40,14 @@ type Client struct {
 	HTTP *http.Client
 	// Patience is the timeout for the response and for each further line of it. The default is 60 s.
 	Patience time.Duration
-	// Token is the Server's [Config.Token]. It is sent with every request except Status.
+	// Token is the Server's [Config.Token]. It accompanies every request except Status. To an address without
+	// HTTPS, the Client sends only a proof of it, in a TLS session that does not verify the server. It sends the
+	// token itself if the server is too old for that, has no token or is behind an HTTP proxy, and if HTTP is set.
 	Token string
+	// TLS, if not nil, selects HTTPS for any TCP address, and configures it unless HTTP is set.
+	TLS *tls.Config
+	// Direct ignores the proxies in the environment, and follows no redirects, unless HTTP is set.
+	Direct bool
 }
 
 // UnreachableError reports that the admin API could not be reached, or that the response did not
@@ -165,6 +172,9 @@ func (c Client) roundTrip(ctx context.Context, method, path string, body []byte,
 	if err == nil {
 		route, query, _ := strings.Cut(path, "?")
 		u := at.url.JoinPath(route)
+		if c.TLS != nil && at.socket == "" {
+			u.Scheme = "https"
+		}
 		u.RawQuery = cmp.Or(query, u.RawQuery)
 		q, err = http.NewRequestWithContext(requestCtx, method, u.String(), bytes.NewReader(body))
 	}
@@ -174,17 +184,11 @@ func (c Client) roundTrip(ctx context.Context, method, path string, body []byte,
 	if body != nil {
 		q.Header.Set("Content-Type", "application/json")
 	}
-	if c.Token != "" && path != "/status" {
-		q.Header.Set("Authorization", "Bearer "+c.Token)
+	if path == "/status" {
+		c.Token = ""
 	}
-	client := c.HTTP
 	sniff := &sniffer{socket: at.socket}
-	if client == nil || at.socket != "" {
-		transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DialContext: sniff.dial}
-		defer transport.CloseIdleConnections()
-		client = &http.Client{Transport: transport}
-	}
-	r, err := client.Do(q)
+	r, err := c.send(q, sniff)
 	if err == nil {
 		defer r.Body.Close()
 		err = read(r, func() { timer.Reset(limit) })
@@ -198,6 +202,36 @@ func (c Client) roundTrip(ctx context.Context, method, path string, body []byte,
 		err = errTimeout
 	}
 	return sniff.explain(ctx, base, at, err)
+}
+
+// send adds the token to q in the safest form that the server understands, and sends q.
+func (c Client) send(q *http.Request, sniff *sniffer) (*http.Response, error) {
+	if c.Token != "" {
+		q.Header.Set("Authorization", bearerScheme+c.Token)
+	}
+	if c.HTTP != nil && sniff.socket == "" {
+		return c.HTTP.Do(q)
+	}
+	transport := &http.Transport{DialContext: sniff.dial, TLSClientConfig: c.TLS, DisableKeepAlives: true}
+	client := &http.Client{Transport: transport}
+	if c.Direct {
+		client.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	} else {
+		transport.Proxy = http.ProxyFromEnvironment
+	}
+	proxy, _ := http.ProxyFromEnvironment(q) // the transport reports an invalid one
+	if c.Token == "" || q.URL.Scheme == "https" || sniff.socket != "" || proxy != nil && !c.Direct {
+		return client.Do(q)
+	}
+	conn, err := dialForProof(q.Context(), sniff, net.JoinHostPort(q.URL.Hostname(), cmp.Or(q.URL.Port(), "80")))
+	if err != nil {
+		return nil, err
+	} else if conn == nil {
+		return client.Do(q)
+	}
+	context.AfterFunc(q.Context(), func() { conn.NetConn().Close() }) // a canceled request may never take it
+	q.Header.Set("Authorization", proof(c.Token, sessionBinding(new(conn.ConnectionState()))))
+	return transportOn(conn).RoundTrip(q)
 }
 
 // responseError converts an error response to an error.

@@ -3,6 +3,7 @@ package admin
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -135,13 +136,17 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 	switch {
 	case refused:
 		u.Hint = failure.Hint
+	case errtype.Is[*tls.CertificateVerificationError](err):
+		u.Hint = "pass the CA of the server's certificate with -ssl-authenticate, and use a host name that the certificate has"
+	case isAlert(err):
+		u.Hint = "HTTPS needs <ssl> in <admin>, and a client certificate must be one that its authenticate accepts"
 	case isZEO(first):
 		u.Err, u.Hint = &wrongServerError{"a ZEO server"}, hintWrongAddress
 	case bytes.HasPrefix(first, []byte{0x15, 3}): // a TLS alert record
 		u.Err, u.Hint = &wrongServerError{"a TLS server"}, hintWrongAddress
 	case errtype.Is[*wrongServerError](err):
 		u.Hint = hintWrongAddress
-	case len(first) > 0 && !bytes.HasPrefix(first, []byte("HTTP/")):
+	case len(first) > 0 && first[0] != tlsHandshake && !bytes.HasPrefix(first, []byte("HTTP/")):
 		u.Err, u.Hint = &wrongServerError{"a non-HTTP server"}, hintWrongAddress
 	case at.socket != "" && errors.Is(err, fs.ErrNotExist):
 		u.Hint = "the socket does not exist: " + hintNotRunning
@@ -153,6 +158,12 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 		u.Hint = hintNotRunning
 	}
 	return u
+}
+
+// isAlert reports whether the other end has refused a TLS handshake.
+func isAlert(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "remote error"
 }
 
 // isZEO reports whether first starts a ZEO handshake: a frame with the protocol version.

@@ -35,6 +35,7 @@
 // interface if all local users are trusted, or behind an authenticating proxy. With a token, a POST
 // requires the header "Authorization: Bearer TOKEN". So does a GET whose response can contain personal
 // data, such as /clients and /conflicts. The page, the status, the health checks and the metrics stay open.
+// [Client.Token] describes how a Client protects the token, and [Config.TLS] enables HTTPS.
 //
 // Pages of other sites cannot reach the API through a browser on the same machine: on the loopback
 // interface, the API rejects domain names in the Host header. A reverse proxy must send an IP

@@ -3,6 +3,8 @@ package admin
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,6 +17,9 @@ import (
 func (s *Server) SetVerifier(v func(ctx context.Context, m *raidstorage.Mirror, q Request, progress func(Verify)) (*Report, error)) {
 	s.verifier = v
 }
+
+// PostPaths returns the paths of all POST routes.
+func (s *Server) PostPaths() []string { return slices.Sorted(maps.Keys(s.operations())) }
 
 // SetSampling sets the sampling interval of the last hour's charts, starting with the next sample.
 func (s *Server) SetSampling(every time.Duration) { s.sampleInterval = every }

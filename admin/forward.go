@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"net/url"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
@@ -27,6 +28,7 @@ const forwardedToHeader = "Zeoraid-Forwarded-To"
 // Timeouts of forwarding. The response to an operation starts at once, but may then take long.
 const (
 	forwardDialTimeout     = 2 * time.Second
+	peerDialTimeout        = 4 * time.Second // the leader may first call this host back
 	forwardResponseTimeout = 5 * time.Second // shorter than the timeout of the commands
 )
 
@@ -71,20 +73,21 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, own http.Handle
 		why = Failure{Kind: KindUnavailable, Text: s.notReadyReason(), Hint: "retry when zeoraid status shows a leader"}
 	case st.Leader.Name == s.cfg.Host: // the leader lock names this host until the lease expires
 		why = Failure{Kind: KindUnavailable, Text: "this host's term has ended, and no other host has taken over yet", Hint: "retry when zeoraid status shows a leader"}
-	case st.Leader.Admin == "":
-		why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not reachable from other hosts",
-			Hint: "run the command on the leader, or configure <admin> with a token-file and an address that other hosts can reach"}
-		if s.canRelay(r) {
-			err := s.relayStatus(w, r, st.Leader.Name)
-			if err == nil {
-				return
-			}
-			why.Text += "; fetch its status through the cluster port: " + oneLine(err.Error())
-		}
 	default:
-		if failed := s.proxyTo(w, r, st.Leader); failed == nil {
+		switch failed := s.proxyTo(w, r, st.Leader); {
+		case failed == nil:
 			return
-		} else {
+		case errors.Is(failed, errors.ErrUnsupported):
+			why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not reachable from other hosts",
+				Hint: "run the command on the leader, or configure <admin> with a token-file and an address that other hosts can reach"}
+			if s.canRelay(r) {
+				err := s.relayStatus(w, r, st.Leader.Name)
+				if err == nil {
+					return
+				}
+				why.Text += "; fetch its status through the cluster port: " + oneLine(err.Error())
+			}
+		default:
 			why = Failure{Kind: KindUnavailable, Text: "host " + oneLine(st.Leader.Name) + " leads, but its admin API is not responding: " + oneLine(failed.Error()), Hint: "run the command on the leader, or retry in a moment"}
 		}
 	}
@@ -98,26 +101,42 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, own http.Handle
 // notForwardedKey is the context key for the reason why a request was not forwarded.
 type notForwardedKey struct{}
 
-// proxyTo forwards a request to leader. If it returns an error, nothing has been written to w.
+// proxyTo forwards a request to leader. If it returns an error, nothing has been written to w. The error is
+// [errors.ErrUnsupported] if the leader takes no requests from this host.
 func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.Leader) (failed error) {
-	at, err := parseTarget(leader.Admin)
-	if err != nil || at.socket != "" {
-		return errors.Join(err, errors.New("the leader has no admin address that other hosts can reach"))
+	to, transport := &url.URL{Scheme: "http", Host: "localhost"}, &http.Transport{DialContext: s.dialHost}
+	conn, binding, err := s.dialLeader(r, leader)
+	switch {
+	case err == nil:
+		defer conn.Close()
+		transport = transportOn(conn)
+	case !errors.Is(err, errors.ErrUnsupported) || leader.Admin == "":
+		return err
+	default:
+		at, err := parseTarget(leader.Admin)
+		if err != nil || at.socket != "" {
+			return errors.Join(err, errors.New("the leader has no admin address that other hosts can reach"))
+		}
+		to = at.url
 	}
 	if r.Method == http.MethodPost { // the body is buffered, and the response may take long
+		// An older leader does not learn the caller, and any leader's log may be lost with its machine.
+		auditOf(w).forwarded = true
+		audit(auditOf(w).logger(), slog.LevelInfo, "forwarded", "leader", leader.Name)
 		http.NewResponseController(w).SetReadDeadline(time.Time{}) // test recorders have no deadlines
 	} else {
 		r = r.WithContext(r.Context())
 		r.Body, r.ContentLength, r.TransferEncoding = http.NoBody, 0, nil // a body is meaningless here, and may never arrive
 	}
-	transport := &http.Transport{DialContext: s.dialHost, ResponseHeaderTimeout: forwardResponseTimeout}
+	transport.ResponseHeaderTimeout = forwardResponseTimeout
 	defer transport.CloseIdleConnections()
 	proxy := httputil.ReverseProxy{
 		Transport:     transport,
 		FlushInterval: -1, // stream the progress
 		ErrorLog:      slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
-			p.SetURL(at.url)
+			p.SetURL(to)
+			s.vouch(r, p.Out.Header, binding)
 			p.Out.Header.Set(forwardedByHeader, s.cfg.Host)
 			// This host has already checked the origin, which the leader would see as foreign.
 			for _, h := range []string{"Origin", "Referer", "Sec-Fetch-Site", "Sec-Fetch-Mode", "Sec-Fetch-Dest"} {

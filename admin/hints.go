@@ -21,6 +21,9 @@ func (s *Server) hintTarget(r *http.Request, mirror string) cmdline.Target {
 	case *net.UnixAddr:
 		t.Admin = cmdline.Path(a.Name)
 	}
+	if file := cmdline.TargetOf(s.cfg.Logger).AdminConfig; file != "" { // only the file can verify the server
+		t = cmdline.Target{AdminConfig: file}
+	}
 	if len(s.cfg.Mirrors) > 1 {
 		t.Mirror = mirror
 	}

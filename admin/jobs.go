@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -41,7 +42,7 @@ type job struct {
 
 // startJob starts a job that is cancelled by ctx and by Shutdown. If a job with the same key is
 // running, it returns that job with joined set. run must store the results in the job.
-func (s *Server) startJob(ctx context.Context, key jobKey, request Request, run func(ctx context.Context, j *job)) (j *job, joined bool, err error) {
+func (s *Server) startJob(ctx context.Context, key jobKey, request Request, trail *slog.Logger, run func(ctx context.Context, j *job)) (j *job, joined bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closing {
@@ -56,11 +57,12 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, run 
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer context.AfterFunc(s.ctx, cancel)()
+		audit(trail, slog.LevelInfo, "started")
 		run(ctx, j)
 		s.mu.Lock()
 		delete(s.jobs, key)
 		s.mu.Unlock()
-		s.logEnd(j)
+		auditEnd(trail, j)
 		s.recordJob(j)
 		close(j.done)
 	})
@@ -117,16 +119,4 @@ func (s *Server) allJobs() []*job {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Collect(maps.Values(s.jobs))
-}
-
-func (s *Server) logEnd(j *job) {
-	l := s.cfg.Logger.With("op", string(j.key.op), "mirror", j.key.mirror)
-	if j.key.backend != "" {
-		l = l.With("backend", j.key.backend)
-	}
-	if j.err != nil {
-		l.Warn("admin operation failed", "err", j.err)
-		return
-	}
-	l.Info("admin operation completed")
 }

@@ -18,7 +18,7 @@ func (s *Server) pack(q *request) {
 		reject(q.w, http.StatusBadRequest, *invalid)
 		return
 	}
-	q.hint = futureHint(through, last, now)
+	q.hint, q.audit = futureHint(through, last, now), q.audit.With("pack_time", TID(through).Dated())
 	opts := storage.PackOptions{Through: through, GC: !q.body.NoGC, CompareBytesPerSecond: q.body.BytesPerSecond, IgnoreBackup: q.body.IgnoreBackup}
 	if q.body.DryRun {
 		s.estimate(q, opts)

@@ -95,7 +95,7 @@ func (s *Server) accessFor(r *http.Request) access {
 	switch {
 	case s.cfg.Token != "":
 		return accessToken
-	case onLoopback(r), onSocket(r):
+	case isRestricted(r):
 		return accessOpen
 	}
 	return accessReadOnly

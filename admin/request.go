@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"mime"
 	"net/http"
@@ -39,6 +40,7 @@ type request struct {
 	packProgress *Pack          // the latest progress of a pack
 	hint         string         // for the last message, if the operation succeeds
 	target       cmdline.Target // of the commands in hints
+	audit        *slog.Logger   // see [audit]
 }
 
 // servePost validates a POST and runs its operation.
@@ -49,7 +51,7 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 		return
 	}
 	q := &request{s: s, w: w, rc: rc, ctx: r.Context(), op: op, name: r.PathValue("mirror")}
-	q.target = s.hintTarget(r, q.name)
+	q.target, q.audit = s.hintTarget(r, q.name), auditOf(w).logger()
 	if q.mirror = s.cfg.Mirrors[q.name]; q.mirror == nil && op != OpReload && op != OpLead && op != OpDisconnect {
 		reject(w, http.StatusNotFound, Failure{Kind: KindInvalid, Text: s.noMirror(q.name)})
 		return
@@ -71,7 +73,6 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 	}
 	// The response may take long, and the read deadline would cancel it.
 	rc.SetReadDeadline(time.Time{})
-	s.cfg.Logger.Info("admin operation requested", "op", string(op), "mirror", q.name, "request", q.body.String(), "from", r.RemoteAddr)
 	run(q)
 }
 
@@ -101,6 +102,9 @@ func backendNames(m *raidstorage.Mirror) []string {
 
 // reject responds with a failure to a request whose operation has not started.
 func reject(w http.ResponseWriter, status int, f Failure) {
+	if record, ok := w.(*auditRecord); ok {
+		record.rejection = &f
+	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	writeJSON(w, Message{Type: TypeEnd, Text: f.Text, Failure: &f})
@@ -115,7 +119,7 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	if op != OpReload && q.body.DryRun {
 		op += " dry run" // a separate key, so that it does not block the real operation
 	}
-	j, joined, err := q.s.startJob(ctx, jobKey{op, q.name, q.backend}, q.body, run)
+	j, joined, err := q.s.startJob(ctx, jobKey{op, q.name, q.backend}, q.body, q.audit, run)
 	if err != nil {
 		reject(q.w, http.StatusServiceUnavailable, *failureOf(err).completed(q.target))
 		return nil, false
@@ -127,6 +131,9 @@ func (q *request) begin(ctx context.Context, run func(context.Context, *job)) (*
 	if joined && (same != q.body || q.op == OpVerify || q.op == OpPath || q.op == OpReload || q.body.DryRun) {
 		reject(q.w, http.StatusConflict, Failure{Kind: KindBusy, Text: fmt.Sprintf("another %s is in progress", op), Hint: "retry when it has finished"})
 		return nil, false
+	}
+	if joined {
+		audit(q.audit, slog.LevelInfo, "joined")
 	}
 	q.w.Header().Set("Content-Type", "application/x-ndjson")
 	text := fmt.Sprintf("%s of mirror %s", op, q.name)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/url"
 	"sync"
@@ -107,6 +108,7 @@ func (s *Server) usage(q *request) {
 			cancel(errScanCanceled)
 			text = "the scan was canceled"
 		}
+		audit(q.audit, slog.LevelInfo, "succeeded", "result", text)
 		q.w.Header().Set("Content-Type", "application/x-ndjson")
 		if q.send(Message{Type: TypeBegin, Text: "cancel the usage scan of mirror " + q.name}) == nil {
 			q.send(Message{Type: TypeEnd, Text: text})

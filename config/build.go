@@ -163,24 +163,34 @@ func (b *builder) server(n *node) Server {
 		s.reject(key, "ZEO 5 and later have no password authentication; use <ssl>")
 	}
 	if n := s.only("ssl"); n != nil {
-		v.TLS = b.tls(n, true)
+		v.TLS = b.tls(n, mutualServer)
 	}
 	s.boolean(clientCertificatesKey, &v.ClientCertificates)
 	return v
 }
 
+// tlsEnd is the end of a connection that an <ssl> section configures.
+type tlsEnd int
+
+const (
+	tlsClient    tlsEnd = iota
+	mutualServer        // requires client certificates
+	adminServer         // may require them
+)
+
 // tls reads the <ssl> of a server or of a client.
-func (b *builder) tls(n *node, server bool) *TLS {
+func (b *builder) tls(n *node, end tlsEnd) *TLS {
+	server := end == mutualServer
 	s := b.section(n)
 	defer s.end()
-	v, before := &TLS{CheckHostname: !server}, len(b.l.faults.all)
+	v, before := &TLS{CheckHostname: end == tlsClient}, len(b.l.faults.all)
 	s.require("certificate")
 	s.path("certificate", &v.Certificate)
 	s.path("key", &v.Key)
 	s.reject("password-function", "Python functions are not supported; store the key without a password")
 	if server {
 		s.require("authenticate")
-	} else {
+	} else if end == tlsClient {
 		s.boolean("check-hostname", &v.CheckHostname)
 		s.text("server-hostname", &v.ServerHostname)
 	}
@@ -230,6 +240,11 @@ func (b *builder) admin(n *node) Admin {
 	})
 	s.path("token-file", &v.TokenFile)
 	b.checkPrivate(s.pos, s.title()+": the token file", v.TokenFile)
+	if n := s.only("ssl"); n != nil {
+		if v.TLS = b.tls(n, adminServer); a.Path != "" {
+			s.fault(n.pos, "<ssl>: a Unix socket has no use for TLS; remove the section, or give address a port")
+		}
+	}
 	return v
 }
 

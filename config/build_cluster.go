@@ -46,7 +46,7 @@ func (b *builder) cluster(n *node) *Cluster {
 		v.ListenAddress = &listen
 	}
 	if n := s.only("ssl"); n != nil {
-		if v.TLS = b.tls(n, true); v.SecretFile != "" {
+		if v.TLS = b.tls(n, mutualServer); v.SecretFile != "" {
 			s.fault(n.pos, "<ssl>: secret-file already provides the certificates of the hosts; remove one of the two")
 		}
 	}

@@ -277,7 +277,7 @@ func (b *builder) client(n *node) *ZEOClient {
 	}
 	b.clientIgnored(s)
 	if n := s.only("ssl"); n != nil {
-		v.TLS = b.tls(n, false)
+		v.TLS = b.tls(n, tlsClient)
 		unix := slices.ContainsFunc(v.Servers, func(a Address) bool { return a.Path != "" })
 		if unix && v.TLS.CheckHostname && v.TLS.ServerHostname == "" {
 			s.fault(n.pos, "<ssl> needs the key server-hostname, because a Unix socket has no host name")

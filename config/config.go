@@ -185,6 +185,8 @@ type Admin struct {
 	// TokenFile contains the token that requests need in order to change anything. If it is empty, no token
 	// is required. See [ReadToken].
 	TokenFile string
+	// TLS enables HTTPS. If its Authenticate is set, clients need a certificate. See [Admin.ServerTLS].
+	TLS *TLS
 }
 
 func (*FileStorage) kind() {}

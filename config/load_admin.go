@@ -2,7 +2,7 @@ package config
 
 import "slices"
 
-// LoadAdmin reads only the address and the token file of the <admin> section, for a client of the admin API.
+// LoadAdmin reads only the address, the token file and <ssl> of the <admin> section, for a client of the admin API.
 // Unlike [Load], it ignores faults elsewhere in the file, and looks at no path that a key names. TokenFile
 // is empty if its value cannot be determined.
 //
@@ -30,6 +30,13 @@ func LoadAdmin(path string, opts Options) (Admin, error) {
 		return Admin{}, &Error{Faults: l.faults.sorted()}
 	}
 	readPlainPath(s, "token-file", &v.TokenFile)
+	if n := s.only("ssl"); n != nil {
+		ssl := s.b.section(n)
+		v.TLS = new(TLS)
+		readPlainPath(ssl, "certificate", &v.TLS.Certificate)
+		readPlainPath(ssl, "key", &v.TLS.Key)
+		readPlainPath(ssl, "authenticate", &v.TLS.Authenticate)
+	}
 	return v, nil
 }
 

@@ -65,7 +65,7 @@ func (t *TLS) load() (*credentials, error) {
 	return loadCredentials(t.Certificate, t.Key, t.Authenticate)
 }
 
-func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {
+func verifyChain(s tls.ConnectionState, roots *x509.CertPool, usages ...x509.ExtKeyUsage) error {
 	if len(s.PeerCertificates) == 0 {
 		return errors.New("the server has no certificate")
 	}
@@ -73,7 +73,7 @@ func verifyChain(s tls.ConnectionState, roots *x509.CertPool) error {
 	for _, c := range s.PeerCertificates[1:] {
 		intermediates.AddCert(c)
 	}
-	_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
+	_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates, KeyUsages: usages})
 	return err
 }
 

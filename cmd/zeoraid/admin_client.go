@@ -3,10 +3,10 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"flag"
 	"fmt"
-	"net/http"
 	"os"
 	"strings"
 	"syscall"
@@ -27,6 +27,7 @@ type adminFlags struct {
 	url, mirror string
 	token       string
 	tokenFile   string
+	ssl         config.TLS
 	json, quiet bool
 	yes         bool // skip the confirmation
 	timeout     time.Duration
@@ -49,13 +50,14 @@ func (f *adminFlags) registerServer(set *flag.FlagSet) {
 	set.StringVar(&f.url, "admin", admin.DefaultURL, "`ADDRESS` of the admin API: HOST:PORT, a local PORT, a Unix socket path or a URL.\n"+
 		"$"+adminEnvVar+" overrides the default. If the default address refuses the connection,\n"+
 		"reload and commands on a terminal use the server of the installed package")
-	set.StringVar(&f.config, "config", "", "take the admin address and the token from this configuration `FILE`; by default\n"+
-		"$"+configEnvVar+", or the file of the installed package")
+	set.StringVar(&f.config, "config", "", "take the admin address, the token and the server's certificate from this configuration\n"+
+		"`FILE`; by default $"+configEnvVar+", or the file of the installed package")
 	set.Func("token-file", "`FILE` with the admin API token, if the server's <admin> section sets token-file", func(path string) (err error) {
 		f.tokenFile = path
 		f.token, err = config.ReadToken(path)
 		return err
 	})
+	sslFlags(set, &f.ssl)
 	set.BoolVar(&f.json, "json", false, "print one JSON object per line")
 	set.DurationVar(&f.timeout, "timeout", defaultTimeout, "maximum time without a response from the server")
 }
@@ -63,14 +65,21 @@ func (f *adminFlags) registerServer(set *flag.FlagSet) {
 func (f *adminFlags) client() admin.Client {
 	address, _ := f.address()
 	s := f.configured()
-	c := admin.Client{URL: address, Patience: f.timeout, Token: cmp.Or(f.token, s.token)}
-	if s.token != "" { // it must not go to $HTTP_PROXY, or follow a redirect
-		c.HTTP = &http.Client{
-			Transport:     &http.Transport{DisableKeepAlives: true},
-			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-		}
+	secure, err := f.tls()
+	if err != nil {
+		address = adminDisabled // reportUnknown explains it
 	}
-	return c
+	// A file's token must not go to $HTTP_PROXY, or follow a redirect.
+	return admin.Client{URL: address, Patience: f.timeout, Token: cmp.Or(f.token, s.token), TLS: secure, Direct: s.token != ""}
+}
+
+// tls returns the HTTPS settings from the flags and the configuration file, or nil if there are none.
+func (f *adminFlags) tls() (*tls.Config, error) {
+	secure, err := config.Admin{TLS: f.configured().ssl}.ClientTLS(f.ssl)
+	if err != nil {
+		return nil, fmt.Errorf("load the TLS files: %w", err)
+	}
+	return secure, nil
 }
 
 // target returns the target of suggested commands. It has the mirror that the user has named, as a
@@ -81,7 +90,8 @@ func (f *adminFlags) target() cmdline.Target {
 		address = cmdline.ImpliedAdmin
 	}
 	t := cmdline.Target{Admin: address, TokenFile: f.tokenFile, Mirror: f.mirror}
-	if s := f.configured(); s.address != "" {
+	t.SSLAuthenticate, t.SSLCertificate, t.SSLKey = f.ssl.Authenticate, f.ssl.Certificate, f.ssl.Key
+	if s := f.configured(); s.address != "" || s.ssl != nil {
 		t.Admin, t.AdminConfig = cmdline.ImpliedAdmin, cmdline.Path(s.path)
 	}
 	return t
@@ -123,6 +133,8 @@ func (e env) reportUnknown(f *adminFlags, command string, err error) int {
 	hint = f.tokenHint(err, f.target().Complete(hint))
 	if unnamed := f.checkEnabled(); unnamed != nil {
 		err, hint = unnamed, "specify the server's admin address with -admin"
+	} else if _, unusable := f.tls(); unusable != nil {
+		err, hint = unusable, "check the flags -ssl-authenticate, -ssl-certificate and -ssl-key, and <ssl> in the configuration file"
 	}
 	if f.shouldTryService(err) {
 		hint = "to reach the local service, add -admin " + plaintext.Typed(f.service)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strings"
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/admin"
@@ -16,7 +17,7 @@ import (
 
 // The address of a command comes from the first of -admin, -config, $ZEORAID_ADMIN and $ZEORAID_CONFIG.
 // Without any, it is the default address, or that of the packaged file (see meansPackagedServer).
-// Whichever it is, the file's token is used only if the file has that address.
+// Whichever it is, the file's token and certificate are used only if the file has that address.
 
 // configEnvVar names the configuration file of the admin commands. If it is set but empty, there is none.
 const configEnvVar = "ZEORAID_CONFIG"
@@ -49,6 +50,7 @@ type adminSettings struct {
 	path     string
 	address  string // empty unless the file selects the server
 	err      error  // why the file that should select the server cannot
+	ssl      *config.TLS
 	token    string
 	tokenErr error // matters only if the server asks for the token
 }
@@ -72,7 +74,7 @@ func (f *adminFlags) configured() *adminSettings {
 		return s
 	}
 	own := daemon.AdminAddress(*section.Address)
-	given, err := config.ParseAdminAddress(address)
+	given, err := config.ParseAdminAddress(strings.TrimPrefix(address, "https://"))
 	switch {
 	case selects:
 		s.address = own
@@ -85,6 +87,7 @@ func (f *adminFlags) configured() *adminSettings {
 	default:
 		return s
 	}
+	s.ssl = section.TLS
 	if f.tokenFile == "" && section.TokenFile != "" {
 		s.token, s.tokenErr = config.ReadToken(section.TokenFile)
 	}

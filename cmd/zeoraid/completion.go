@@ -200,6 +200,7 @@ func (c *completer) hosts() []admin.ClusterHost {
 func (c *completer) client() admin.Client {
 	f := adminFlags{url: c.values["admin"], config: c.values["config"], env: env{site: c.site}, timeout: completionTimeout}
 	f.defaultURL = admin.DefaultURL
+	f.ssl.Authenticate, f.ssl.Certificate, f.ssl.Key = c.values["ssl-authenticate"], c.values["ssl-certificate"], c.values["ssl-key"]
 	if path := c.values["token-file"]; path != "" {
 		f.token, _ = config.ReadToken(path) // the server rejects the request if it needs the token
 	}

@@ -104,7 +104,7 @@ func (w *setupWriter) write(s config.Setup) (err error) {
 			return err
 		}
 	}
-	for _, path := range secretFiles(g) { // independent values, because the token crosses the network in clear text
+	for _, path := range secretFiles(g) { // independent values, because browsers and scripts get the token
 		if err := w.create(path, rand.Text()+"\n", 0o600); err != nil {
 			return err
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -25,11 +26,18 @@ func locationFlags(set *flag.FlagSet) *location.Options {
 	o := new(location.Options)
 	set.StringVar(&o.BlobDir, "blob-dir", "", "`DIR` with the blobs of a Data.fs")
 	set.StringVar(&o.Storage, "storage", "", "`NAME` of the storage on a ZEO server (default 1)")
-	set.StringVar(&o.TLS.Certificate, "ssl-certificate", "", "PEM `FILE` with the client certificate, for a server that uses <ssl>")
-	set.StringVar(&o.TLS.Key, "ssl-key", "", "PEM `FILE` with the private key, if the certificate file does not contain it")
-	set.StringVar(&o.TLS.Authenticate, "ssl-authenticate", "", "PEM `FILE` with the CA of the server's certificate; by default the system's CAs")
+	if set.Lookup("ssl-key") == nil { // or the command shares them with the admin API
+		sslFlags(set, &o.TLS)
+	}
 	archiveSourceFlags(set, o)
 	return o
+}
+
+// sslFlags registers the flags for a server that uses TLS.
+func sslFlags(set *flag.FlagSet, t *config.TLS) {
+	set.StringVar(&t.Certificate, "ssl-certificate", "", "PEM `FILE` with the client certificate, for a server that uses <ssl>")
+	set.StringVar(&t.Key, "ssl-key", "", "PEM `FILE` with the private key, if the certificate file does not contain it")
+	set.StringVar(&t.Authenticate, "ssl-authenticate", "", "PEM `FILE` with the CA of the server's certificate; by default the system's CAs")
 }
 
 // archiveSourceFlags registers the flags for reading an archive.

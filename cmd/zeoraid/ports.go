@@ -18,6 +18,7 @@ type port struct {
 	Reach string `json:"reach"`
 	// Requires is "nothing", "token", "client certificate" or "host certificate".
 	Requires string `json:"requires"`
+	https    bool   // of the admin API
 }
 
 const requiresNothing = "nothing"
@@ -29,7 +30,7 @@ func portsOf(cfg *config.Config) []port {
 		return all
 	}
 	add := func(a config.Address, purpose string, protected bool, requires string) {
-		p := port{a.String(), purpose, reachOf(a), requiresNothing}
+		p := port{a.String(), purpose, reachOf(a), requiresNothing, purpose == "admin" && cfg.Admin.TLS != nil}
 		if protected {
 			p.Requires = requires
 		}
@@ -44,7 +45,11 @@ func portsOf(cfg *config.Config) []port {
 	if admin == nil {
 		admin, _ = parseAdminFlag(defaultAdminAddress)
 	}
-	add(*admin, "admin", cfg.Admin.TokenFile != "", "token")
+	if ssl := cfg.Admin.TLS; ssl != nil && ssl.Authenticate != "" {
+		add(*admin, "admin", true, "client certificate")
+	} else {
+		add(*admin, "admin", cfg.Admin.TokenFile != "", "token")
+	}
 	c := cfg.Cluster
 	if c == nil {
 		return all
@@ -81,8 +86,10 @@ func reachOf(a config.Address) string {
 func (p port) access() string {
 	anyone := map[string]string{"network": "anyone who can reach it", "machine": "every user of this machine", "socket": "every user with access to the socket"}[p.Reach]
 	switch {
+	case p.https && p.Requires != requiresNothing:
+		return anyone + " can read the status; changes need HTTPS and a " + p.Requires
 	case p.Requires == "token":
-		return anyone + " can read the status; changes need the token, which is sent in clear text"
+		return anyone + " can read the status; changes need the token, which a browser sends in clear text"
 	case p.Requires != requiresNothing:
 		return "encrypted, and needs a " + p.Requires
 	case p.Purpose == "admin":

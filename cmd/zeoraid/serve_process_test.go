@@ -90,6 +90,9 @@ func TestServeShutsDownOnTheSameSignalsAsRunzeo(t *testing.T) {
 			if state := signalAndWait(t, cmd, test.signal); state.ExitCode() != test.want {
 				t.Errorf("%v, want exit status %d\n%s", state, test.want, log)
 			}
+			if audited := strings.Contains(log.String(), "audit action=restart from=SIGHUP"); audited != (test.signal == syscall.SIGHUP) {
+				t.Errorf("audited as a restart: %t\n%s", audited, log)
+			}
 			wantIntact(t, dir)
 			if _, err := os.Stat(filepath.Join(dir, "1", "Data.fs.index")); err != nil {
 				t.Errorf("the storages were not closed: %v", err)

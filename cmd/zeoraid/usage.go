@@ -50,6 +50,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 	if !ok {
 		return status
 	}
+	source.TLS = q.ssl
 	r.Since, q.since.Before = admin.TID(q.since.TID), true
 	err := q.check(set, len(rest) > 0)
 	var at location.Location
@@ -81,7 +82,7 @@ func (q *usageQuery) check(set *flag.FlagSet, hasSource bool) (err error) {
 		switch {
 		case hasSource && is("admin", "config", "mirror", "token-file", "timeout", "last", "cancel"):
 			err = errors.New("-" + f.Name + " cannot be combined with a SOURCE")
-		case !hasSource && is("blob-dir", "storage", "key-file", "run", "ssl-certificate", "ssl-key", "ssl-authenticate"):
+		case !hasSource && is("blob-dir", "storage", "key-file", "run"):
 			err = errors.New("-" + f.Name + " requires a SOURCE")
 		case r.OID != "" && is(scanOnly...):
 			err = errors.New("-" + f.Name + " cannot be combined with -oid")

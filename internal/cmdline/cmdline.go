@@ -86,6 +86,8 @@ type Target struct {
 	Admin     string // the address of the admin API
 	TokenFile string
 	Mirror    string // unknown if the server has only one
+	// The values of the flags -ssl-authenticate, -ssl-certificate and -ssl-key.
+	SSLAuthenticate, SSLCertificate, SSLKey string
 	// AdminConfig is a configuration file that supplies the address and the token.
 	AdminConfig string
 	// Archive is the URL of an archive and the flags that open it, if those suffice.
@@ -144,7 +146,11 @@ func (t Target) fill(c *command) {
 	for _, f := range []struct {
 		name, value string
 		accepted    bool
-	}{{"-config", t.AdminConfig, true}, {"-admin", t.Admin, true}, {"-token-file", t.TokenFile, c.token}, {"-mirror", t.Mirror, c.mirror}} {
+	}{
+		{"-config", t.AdminConfig, true}, {"-admin", t.Admin, true}, {"-token-file", t.TokenFile, c.token},
+		{"-ssl-authenticate", t.SSLAuthenticate, true}, {"-ssl-certificate", t.SSLCertificate, true}, {"-ssl-key", t.SSLKey, true},
+		{"-mirror", t.Mirror, c.mirror},
+	} {
 		value := ""
 		if i := slices.Index(c.words, f.name); i >= 0 {
 			value = c.words[i+1]
@@ -238,7 +244,8 @@ func find(text string) (c command, ok bool) {
 
 func (c *command) parseArguments() {
 	next := regexp.MustCompile(`^ ` + word)
-	valued := []string{"-admin", "-token-file", "-mirror", "-config", "-key-file", "-to", "-days", "-oid", "-n", "-rate", "-reason", "-retention", "-run", "-since", "-at", "-from", "-blob-dir"}
+	valued := []string{"-admin", "-token-file", "-mirror", "-config", "-key-file", "-to", "-days", "-oid", "-n", "-rate", "-reason", "-retention", "-run", "-since", "-at", "-from", "-blob-dir",
+		"-ssl-authenticate", "-ssl-certificate", "-ssl-key"}
 	if c.local {
 		valued = append(valued, "-force", "-host", "-data", "-storage", "-listen")
 	}

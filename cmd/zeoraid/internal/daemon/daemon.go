@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/localuser"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/progress"
@@ -67,6 +68,7 @@ type daemon struct {
 // SIGHUP caused that shutdown, and a [*UserError] if it cannot run as the configured user.
 func Run(ctx context.Context, opts Options) error {
 	cfg := opts.Config
+	user, sudoUser := localuser.Current() // before the change of user
 	chowned, err := applyRunner(cfg)
 	if err != nil {
 		return err
@@ -85,12 +87,16 @@ func Run(ctx context.Context, opts Options) error {
 		logger.Warn("running as root on another user's database; that user may be unable to open new files",
 			"path", path, "owner", owner, "hint", "add to <runner>: user "+owner)
 	}
-	ctx, stop := handleSignals(ctx, func() {
+	ctx, stop := handleSignals(ctx, logger, func() {
 		if err := output.Reopen(); err != nil {
 			opts.printError(err.Error())
 		}
 	})
 	defer stop()
+	if cfg.Trusts() || opts.Refound {
+		logger.Warn("audit", "action", "force-start", "user", user, "sudo_user", sudoUser,
+			"force", strings.Join(cfg.Trusted(), ","), "refound", opts.Refound, "outcome", "started")
+	}
 
 	d := &daemon{Options: opts, logger: logger, decisions: newDecisions(ctx, cfg.HostStateDir())}
 	defer d.removePID()

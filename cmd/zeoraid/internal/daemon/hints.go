@@ -16,6 +16,9 @@ const noAdmin = "none"
 // withHints returns a logger that directs the commands in hints to this server.
 func withHints(ctx context.Context, logger *slog.Logger, cfg *config.Config) *slog.Logger {
 	t := cmdline.Target{Admin: noAdmin, TokenFile: cmdline.Path(cfg.Admin.TokenFile), Config: cmdline.Path(cfg.Path)}
+	if cfg.Admin.TLS != nil { // commands need the file to verify the server
+		t.AdminConfig, t.TokenFile = t.Config, ""
+	}
 	switch {
 	case cfg.Admin.Address == nil:
 	case cfg.Admin.Optional: // another server may have it, and the startup logs hints before it listens

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
@@ -40,6 +41,7 @@ type host struct {
 	gateway   *gateway.Gateway
 	api       *admin.Server // nil if the admin API is disabled
 	token     string        // of the admin API
+	adminTLS  *tls.Config   // likewise
 
 	fileMu sync.Mutex     // guards file, and is held while cfg is replaced
 	file   *config.Config // the last file that was applied, without the agreed configuration
@@ -115,6 +117,9 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	if h.api != nil {
 		port.Status = h.api.StatusJSON
 	}
+	if adminListener != nil {
+		h.peers.admin = h.api
+	}
 	d.writePID()
 	return h.serve(ctx, cluster.NewPort(port), portListener, adminListener)
 }
@@ -156,7 +161,7 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	for _, s := range h.cfg.Load().Storages {
 		tasks.Go(func() { h.reportWarnings(background, s.Name) })
 	}
-	fmt.Fprintf(h.Stdout, "zeoraid: host %s: members %s%s\n", h.name, portListener.Addr(), adminClause(adminListener))
+	fmt.Fprintf(h.Stdout, "zeoraid: host %s: members %s%s\n", h.name, portListener.Addr(), h.adminClause(adminListener))
 	systemd{h.logger}.ready(statusStandby)
 
 	err := h.runner.Run(ctx)
@@ -202,7 +207,7 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 	if h.Config.Admin.Address == nil {
 		return nil, nil
 	}
-	if h.token, err = h.adminToken(); err != nil {
+	if h.token, h.adminTLS, err = h.adminCredentials(); err != nil {
 		return nil, err
 	}
 	if h.api, err = h.newAdmin(admin.Config{StateDirs: stateDirs(h.Config), Startup: &h.startup}); err != nil {
@@ -214,7 +219,7 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 // newAdmin adds the settings of the host to c, and creates an admin server.
 func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
 	c.Cluster, c.Host, c.Token, c.Logger = h, h.name, h.token, h.logger
-	c.FetchStatus = h.fetchStatus
+	c.TLS, c.FetchStatus, c.DialLeader = h.adminTLS, h.fetchStatus, h.peers.dialAdmin
 	return admin.New(c)
 }
 

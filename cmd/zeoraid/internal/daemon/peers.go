@@ -8,6 +8,7 @@ package daemon
 // Hosts of different versions exchange question and answer, so these may only gain fields.
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -19,6 +20,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
@@ -55,6 +57,7 @@ const (
 	askProcess  = "process"  // which process answers?
 	askStanding = "standing" // is the sender a member?
 	askGateway  = "gateway"  // the same, if the receiver leads; a member then gets its ZEO server
+	askAdmin    = "admin"    // the same in any role; a member then gets the admin API
 )
 
 type question struct {
@@ -81,6 +84,8 @@ type answer struct {
 	Reason   string   `json:"reason,omitempty"` // for a standing other than member, with the way out
 	// SameEtcd is set if the answering host sees the heartbeat of the sender.
 	SameEtcd bool `json:"same_etcd,omitempty"`
+	// Admin is set by versions that know askAdmin. Without a standing, the host takes no such requests.
+	Admin bool `json:"admin,omitempty"`
 	// Bid is that of the answering host. Committed is set if its commits have voided the sender's.
 	Bid       *bid `json:"bid,omitempty"`
 	Committed bool `json:"committed,omitempty"`
@@ -88,9 +93,10 @@ type answer struct {
 
 // peers asks and answers the questions of a host.
 type peers struct {
-	h    *host
-	self process
-	tls  func() (*tls.Config, error)
+	h     *host
+	self  process
+	tls   func() (*tls.Config, error)
+	admin *admin.Server // nil unless this host serves the admin API; set before the cluster port is served
 
 	mu       sync.Mutex         // guards the fields below
 	verified map[string]process // by name: the last process that was found to be a listed host, with its listed address
@@ -167,13 +173,17 @@ func (p *peers) answer(ctx context.Context, line string) (string, func(net.Conn)
 	_ = json.Unmarshal([]byte(line), &q) // an unknown question gets no standing
 	a, serve := answer{From: p.self, Bid: p.h.ownBid()}, p.h.gateway.Peers()
 	a.Leads = serve != nil
-	if q.Kind == askStanding || q.Kind == askGateway && a.Leads {
+	a.Admin = q.Kind == askAdmin
+	if q.Kind == askStanding || q.Kind == askGateway && a.Leads || a.Admin && p.takesAdminRequests() {
 		p.judge(ctx, q.From, &a)
 	}
 	if q.Bid != nil && a.Standing == standingMember {
 		p.h.acceptBid(q.From.Host, q.Bid, &a)
 	}
 	text, _ := json.Marshal(a) // it has only plain values
+	if a.Admin && a.Standing == standingMember {
+		return string(text), func(nc net.Conn) { p.admin.ServeForwarded(nc, q.From.Host) }
+	}
 	if q.Kind != askGateway || !a.Leads {
 		return string(text), nil
 	}
@@ -295,6 +305,37 @@ func (p *peers) dialLeader(ctx context.Context, _, address string) (net.Conn, er
 		return nil, err
 	}
 	return cluster.DialLeader(hostaddr.With(ctx, &p.h.addresses), address, secure)
+}
+
+// takesAdminRequests reports whether other hosts may forward admin requests to the cluster port. A port
+// without TLS must not expose an admin API that is restricted to this machine.
+func (p *peers) takesAdminRequests() bool {
+	c := p.h.ownCluster()
+	return p.admin != nil && (c.TLS != nil || c.SecretFile != "" || p.h.runner.Me().Admin != "")
+}
+
+// dialAdmin implements [admin.Config.DialLeader].
+func (p *peers) dialAdmin(ctx context.Context, leader cluster.Leader) (net.Conn, error) {
+	address := hostAddresses(p.h.ownCluster())[leader.Name]
+	switch {
+	case leader.Run == "": // an older version
+		return nil, errors.ErrUnsupported
+	case address == "":
+		return nil, errors.New("this host's configuration does not list the leader")
+	}
+	a, nc, err := p.open(ctx, address, askAdmin)
+	switch {
+	case err != nil:
+		return nil, err
+	case a.Admin && a.Standing == standingMember:
+		return nc, nil
+	case !a.Admin, a.Standing == "" && leader.Admin == "":
+		err = errors.ErrUnsupported
+	default: // the token must not go to its admin address instead
+		err = errors.New(cmp.Or(a.Reason, "the host runs without an admin API"))
+	}
+	_ = nc.Close() // the answer is complete
+	return nil, err
 }
 
 // checkExporter implements [config.Cluster.CheckPeer]. The terms of a leader with another etcd mean nothing

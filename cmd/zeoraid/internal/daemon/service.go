@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -62,7 +63,7 @@ func (s *service) printReady(listeners []net.Listener, adminListener net.Listene
 	for _, l := range listeners {
 		line += " " + l.Addr().String()
 	}
-	fmt.Fprintf(s.Stdout, "%s%s, storages %s\n", line, adminClause(adminListener), strings.Join(s.storageNames(), " "))
+	fmt.Fprintf(s.Stdout, "%s%s, storages %s\n", line, s.adminClause(adminListener), strings.Join(s.storageNames(), " "))
 }
 
 // shutdown calls stop, which lets voted transactions finish until ctx is done, and then waits for
@@ -103,16 +104,17 @@ func closeListeners(listeners []net.Listener) (err error) {
 	return err
 }
 
-// adminToken reads the token of the admin API. It returns "" if none is configured.
-func (d *daemon) adminToken() (string, error) {
-	if d.Config.Admin.TokenFile == "" {
-		return "", nil
+// adminCredentials reads the token and the TLS settings of the admin API. Each is zero if it is not configured.
+func (d *daemon) adminCredentials() (token string, secure *tls.Config, err error) {
+	if secure, err = d.Config.Admin.ServerTLS(); err != nil {
+		return "", nil, fmt.Errorf("admin API: ssl: %w", err)
 	}
-	token, err := config.ReadToken(d.Config.Admin.TokenFile)
-	if err != nil {
-		return "", fmt.Errorf("admin API: token-file: %w", err)
+	if path := d.Config.Admin.TokenFile; path != "" {
+		if token, err = config.ReadToken(path); err != nil {
+			return "", nil, fmt.Errorf("admin API: token-file: %w", err)
+		}
 	}
-	return token, nil
+	return token, secure, nil
 }
 
 // listenAdmin listens on the admin address. It returns nil, nil if that fails and the address is
@@ -134,12 +136,14 @@ func (d *daemon) listenAdmin(ctx context.Context) (net.Listener, error) {
 
 // adminClause returns the part of a startup line that gives the admin address, in the form that the
 // flag -admin takes. It is empty if l is nil.
-func adminClause(l net.Listener) string {
+func (d *daemon) adminClause(l net.Listener) string {
 	switch {
 	case l == nil:
 		return ""
 	case l.Addr().Network() == "unix":
 		return ", control unix:" + l.Addr().String()
+	case d.Config.Admin.TLS != nil:
+		return ", control https://" + l.Addr().String()
 	}
 	return ", control http://" + l.Addr().String()
 }

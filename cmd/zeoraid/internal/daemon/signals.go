@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"os/signal"
 	"sync"
@@ -18,7 +19,7 @@ var ErrHangup = errors.New("restarted by SIGHUP")
 //   - SIGHUP cancels the returned context with the cause ErrHangup.
 //   - SIGUSR2 calls reopenLog, also during startup: logrotate does not wait for that.
 //   - SIGXFSZ and SIGPIPE are ignored, so that only the write that caused them fails.
-func handleSignals(ctx context.Context, reopenLog func()) (_ context.Context, stop func()) {
+func handleSignals(ctx context.Context, logger *slog.Logger, reopenLog func()) (_ context.Context, stop func()) {
 	signal.Ignore(syscall.SIGXFSZ, syscall.SIGPIPE)
 	ctx, cancel := context.WithCancelCause(ctx)
 	hangup, reopen := make(chan os.Signal, 1), make(chan os.Signal, 1)
@@ -32,6 +33,9 @@ func handleSignals(ctx context.Context, reopenLog func()) (_ context.Context, st
 		for {
 			select {
 			case <-hangup: // keep handling it: a closing terminal sends two
+				if ctx.Err() == nil { // os/signal does not report the sender
+					logger.Info("audit", "action", "restart", "from", "SIGHUP", "outcome", "started")
+				}
 				cancel(ErrHangup)
 			case <-reopen:
 				reopenLog()

@@ -123,7 +123,7 @@ func (s *service) standaloneAdmin(ctx context.Context) (api *admin.Server, l net
 		return reloadMirrors(ctx, s.opened, current, file, s.logger, dryRun, func(now *config.Config) { current = now })
 	})
 	cfg.StateDirs = stateDirs(s.Config)
-	if cfg.Token, err = s.adminToken(); err != nil {
+	if cfg.Token, cfg.TLS, err = s.adminCredentials(); err != nil {
 		return nil, nil, err
 	}
 	if api, err = admin.New(cfg); err != nil {

@@ -21,11 +21,11 @@ func (d *daemon) serveStartup(ctx context.Context) (stop func()) {
 			return
 		}
 		// Failures are left to the permanent admin API, which meets and reports the same ones.
-		token, err := d.adminToken()
+		token, secure, err := d.adminCredentials()
 		if err != nil {
 			return
 		}
-		api, err := admin.New(admin.Config{Startup: &d.startup, Token: token})
+		api, err := admin.New(admin.Config{Startup: &d.startup, Token: token, TLS: secure, Logger: d.logger})
 		if err != nil {
 			return
 		}

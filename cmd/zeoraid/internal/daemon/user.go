@@ -224,6 +224,7 @@ func sharedFiles(cfg *config.Config) []string {
 		}
 	}
 	addTLS(cfg.Server.TLS)
+	addTLS(cfg.Admin.TLS)
 	all = append(all, cfg.Admin.TokenFile)
 	if c := cfg.Cluster; c != nil {
 		addTLS(c.TLS)
