@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math"
 	"net/http"
@@ -128,6 +129,7 @@ func (s *Server) disconnect(q *request) {
 		end.Text, end.GoesOn = fmt.Sprintf("client %v will be disconnected when the storage has completed its request", client), true
 		end.Hint = "a commit that is finishing cannot be interrupted; if it takes long, check the backends with zeoraid status"
 	}
+	audit(q.audit, slog.LevelInfo, "succeeded", "result", end.Text)
 	if r := s.histories[client.Storage]; r != nil { // without the label, because the events need no token
 		r.addEvent(s.cfg.Clock(), present.Neutral, "An operator disconnected client "+client.ID)
 	}
