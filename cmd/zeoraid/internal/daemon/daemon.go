@@ -98,7 +98,7 @@ func Run(ctx context.Context, opts Options) error {
 			"force", strings.Join(cfg.Trusted(), ","), "refound", opts.Refound, "outcome", "started")
 	}
 
-	d := &daemon{Options: opts, logger: logger, decisions: newDecisions(ctx, cfg.HostStateDir())}
+	d := &daemon{Options: opts, logger: logger, decisions: newDecisions(ctx, cfg.HostStateDir(), logger)}
 	defer d.removePID()
 	if err := d.run(progress.WithBoard(ctx, &d.startup)); err != nil {
 		lines := ErrorLines(err)

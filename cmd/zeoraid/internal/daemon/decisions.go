@@ -7,6 +7,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,6 +43,7 @@ type decisions struct {
 	dir     decision.Dir // empty without mirrors
 	guard   *diskguard.Guard
 	started time.Time
+	logger  *slog.Logger
 
 	mu        sync.Mutex // held from a read or write of the file until latest is set
 	latest    atomic.Pointer[decision.Decision]
@@ -49,8 +51,8 @@ type decisions struct {
 	refounded atomic.Value          // a string: the id of the last decision for which this host has restarted
 }
 
-func newDecisions(ctx context.Context, dir string) *decisions {
-	s := &decisions{dir: decision.Dir(dir), guard: diskguard.New(dir), started: time.Now()}
+func newDecisions(ctx context.Context, dir string, logger *slog.Logger) *decisions {
+	s := &decisions{dir: decision.Dir(dir), guard: diskguard.New(dir), started: time.Now(), logger: logger}
 	s.refresh(ctx)
 	return s
 }
@@ -75,8 +77,24 @@ func (s *decisions) Save(d *decision.Decision) error {
 	err := s.dir.Save(d)
 	if err == nil {
 		s.latest.Store(new(*d))
+		s.audit(d)
 	}
 	return err
+}
+
+// audit logs the state that the server has just given d.
+func (s *decisions) audit(d *decision.Decision) {
+	l := s.logger.With("action", "restore", "user", d.User, "sudo_user", d.SudoUser, "command", d.Command)
+	switch {
+	case d.State == decision.Applied:
+		l.Info("audit", "outcome", "succeeded")
+	case d.State == decision.Suspended:
+		l.Warn("audit", "outcome", "refused", "err", d.Problem)
+	case d.Problem != "":
+		l.Warn("audit", "outcome", "failed", "err", d.Problem)
+	default:
+		l.Info("audit", "outcome", "started")
+	}
 }
 
 // end gives d its final state without applying it, unless the file has changed.

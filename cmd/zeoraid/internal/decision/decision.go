@@ -39,6 +39,9 @@ type Decision struct {
 	Refound bool `json:"refound,omitempty"`
 	// Problem is why the decision is suspended, or why the last attempt has failed.
 	Problem string `json:"problem,omitempty"`
+	// User has run the command, through sudo if SudoUser is set. Both are for the audit trail.
+	User     string `json:"user,omitempty"`
+	SudoUser string `json:"sudo_user,omitempty"`
 }
 
 // Choice is the part of a decision that concerns one mirror.

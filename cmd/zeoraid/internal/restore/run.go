@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/localuser"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -43,6 +44,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 	if !p.Running && p.continuesEarlier() {
 		// A new decision would also give up what other hosts have committed since (rule O2).
 		p.Earlier.Problem = ""
+		p.Earlier.User, p.Earlier.SudoUser = localuser.Current()
 		return p.Earlier, p.dir.Save(p.Earlier)
 	}
 	if err := p.askOwners(ctx, step); err != nil {
@@ -71,6 +73,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 		return nil, p.dir.Save(nil)
 	}
 	d.Stored = time.Now()
+	d.User, d.SudoUser = localuser.Current()
 	d.Through = storage.TIDFromTime(d.Stored)
 	for _, m := range p.Mirrors {
 		d.Through = max(d.Through, m.end())
