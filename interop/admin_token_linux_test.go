@@ -118,7 +118,6 @@ func TestTheManualSendsNoSecretInClearText(t *testing.T) {
 	s.operate(witness, "zeoraid switchover one"+tokenFlag)
 	s.operate(witness, blocksOf(t, "cluster-operations.md", "sh")[0])
 	s.operate(one, strings.ReplaceAll(blocksOf(t, "operating.md", "sh")[0], "10.0.0.1:8180", one.ip+embeddedAdmin))
-	s.hosts[1].logs("audit action=reload from=127.0.0.1:", " via=one ")
 
 	// A browser sends a token as it is, and the standby must not. This wrong one also shows that the recording works.
 	const wrong = "a-token-that-a-browser-has-sent"
@@ -145,6 +144,7 @@ func TestTheManualSendsNoSecretInClearText(t *testing.T) {
 			}
 		}
 	}
+	s.check(containsAll(s.hosts[1].output(), []string{"audit action=reload from=127.0.0.1:", " via=one "}))
 }
 
 func TestTheTokenWorksAcrossVersions(t *testing.T) {
