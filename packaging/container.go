@@ -8,10 +8,17 @@ import (
 // container builds the context for docker build or podman build.
 func (b *build) container() (string, error) {
 	files := []file{{"rootfs/data/", nil, 0o755}, {"rootfs/copy/", nil, 0o755}, {"rootfs/state/", nil, 0o755}, {"rootfs/var/", nil, 0o755}}
-	for path, name := range map[string]string{
+	sources := map[string]string{
 		"Containerfile": "Containerfile", "Dockerfile": "Containerfile", "rootfs/app/etc/zeo.conf": "zeo.conf", "rootfs/etc/passwd": "passwd",
-		"rootfs/app/include/backup.conf": "include/backup.conf", "rootfs/app/include/pack.conf": "include/pack.conf", "rootfs/app/include/none.conf": "include/none.conf",
-	} {
+	}
+	included, err := os.ReadDir(filepath.Join(b.root, "packaging", "container", "include"))
+	if err != nil {
+		return "", err
+	}
+	for _, f := range included {
+		sources["rootfs/app/include/"+f.Name()] = "include/" + f.Name()
+	}
+	for path, name := range sources {
 		data, err := b.source("container", name)
 		if err != nil {
 			return "", err

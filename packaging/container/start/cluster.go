@@ -86,7 +86,7 @@ func configure(root string) (string, error) {
 	path := filepath.Join(root, generatedPath)
 	text := fmt.Sprintf(clusterConf, &sections, filepath.Join(root, "app/include"), &backends)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		return "", fmt.Errorf("%w; if the root file system is read-only, mount a tmpfs at /%s", err, filepath.Dir(generatedPath))
+		return "", fmt.Errorf("%w; if the root file system is read-only, mount a writable volume at /%s", err, filepath.Dir(generatedPath))
 	}
 	return path, nil
 }

@@ -20,7 +20,7 @@ func clusterRoot(t *testing.T) string {
 	if err := os.Mkdir(filepath.Join(root, "app/var"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{stateVariable, backupURL, restoreIfMissing, packSchedule, packRetention, "ZEORAID_INCLUDE_BACKUP", "ZEORAID_INCLUDE_PACK",
+	for _, name := range []string{stateVariable, backupURL, backupKey, adminSelector, restoreIfMissing, packSchedule, packRetention, "ZEORAID_INCLUDE_BACKUP", "ZEORAID_INCLUDE_PACK",
 		"ZEO_PORT", "ZEO_READ_ONLY", "ZEO_INVALIDATION_QUEUE_SIZE", "ZEO_PACK_KEEP_OLD"} {
 		t.Setenv(name, "") // restores it after the test
 		os.Unsetenv(name)

@@ -29,22 +29,47 @@ const (
 
 func main() {
 	if filepath.Base(os.Args[0]) == "zeoraid" {
-		fmt.Fprintln(os.Stderr, "zeoraid:", wrap("/", os.Args[1:]))
-		os.Exit(3) // as zeoraid does for an unusable configuration
+		status, err := wrap("/", os.Args[1:])
+		if err != nil {
+			fmt.Fprintln(os.Stderr, "zeoraid:", err)
+			status = 3 // as zeoraid does for an unusable configuration
+		}
+		os.Exit(status)
 	}
 	os.Exit(run("/", os.Args[1:]))
 }
 
-// wrap replaces this process with zeoraid, or returns an error. Only a command that names the server's
-// configuration gets its variables.
-func wrap(root string, args []string) error {
-	if configIndex(root, args) >= 0 && args[0] != "serve" {
-		if err := setUpCommand(root, args); err != nil {
-			return err
+// wrap runs zeoraid. Only a command that names the server's configuration gets all its variables.
+// With a configuration that needs them, "serve" does what start does.
+func wrap(root string, args []string) (status int, err error) {
+	program := filepath.Join(root, programPath)
+	switch i := configIndex(root, args); {
+	case i < 0:
+		err = selectAdmin()
+	case args[0] != "serve":
+		err = setUpCommand(root, args)
+	case needsVariables(root):
+		conf, err := setUp(root)
+		if err != nil {
+			return 0, err
 		}
+		args[i] = withPath(args[i], conf)
+		return supervise(program, append([]string{"zeoraid"}, args...))
 	}
-	return syscall.Exec(filepath.Join(root, programPath), append([]string{"zeoraid"}, args...), os.Environ())
+	if err != nil {
+		return 0, err
+	}
+	return 0, syscall.Exec(program, append([]string{"zeoraid"}, args...), os.Environ())
 }
+
+// needsVariables reports whether the configuration is generated, or is the image's own or a variant of it.
+func needsVariables(root string) bool {
+	conf, _ := os.ReadFile(filepath.Join(root, confPath)) // the server reports an error
+	return len(listVariable(hostsVariable)) > 0 || strings.Contains(string(conf), "$("+stateVariable+")")
+}
+
+// withPath replaces the path in the argument FILE or -config=FILE.
+func withPath(arg, path string) string { return arg[:strings.Index(arg, "=")+1] + path }
 
 func run(root string, flags []string) (status int) {
 	var conf string
@@ -89,7 +114,7 @@ func setUpCommand(root string, args []string) error {
 	if len(listVariable(hostsVariable)) > 0 {
 		conf = filepath.Join(root, generatedPath)
 		if i := configIndex(root, args); i > 0 {
-			args[i] = args[i][:strings.Index(args[i], "=")+1] + conf
+			args[i] = withPath(args[i], conf)
 			if _, err := os.Stat(conf); errors.Is(err, fs.ErrNotExist) { // a one-off container
 				if _, err := configure(root); err != nil {
 					return err
@@ -98,7 +123,7 @@ func setUpCommand(root string, args []string) error {
 		}
 	}
 	_, err := setDefaults(root, hasCluster(conf))
-	return errors.Join(err, selectOptions(conf))
+	return errors.Join(err, selectOptions(conf), selectAdmin())
 }
 
 // configIndex returns the index of the argument that names one of the image's configuration files, or -1.

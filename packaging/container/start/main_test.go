@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -123,6 +124,25 @@ func TestRestoreIfMissingNeedsABackup(t *testing.T) {
 	t.Setenv(backupURL, "/backup")
 	if err := checkRestore([]byte("<backup own>\nurl $(ZEORAID_BACKUP_URL)\n</backup>")); err == nil {
 		t.Error("the variable is accepted with a file that ignores it")
+	}
+}
+
+func TestABackupKeyWithoutEffectIsRefused(t *testing.T) {
+	own, err := os.ReadFile("../zeo.conf")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv(backupKey, "/run/secrets/key")
+	for _, test := range []struct{ url, conf, want string }{
+		{"/backup", string(own), "<nil>"},
+		{"", string(own), "needs " + backupURL},
+		{"/backup", "url $(ZEORAID_BACKUP_URL)", "add key-file"},
+		{"", "url /backup\nkey-file $(ZEORAID_BACKUP_KEY_FILE)", "<nil>"},
+	} {
+		t.Setenv(backupURL, test.url)
+		if got := fmt.Sprint(checkKey([]byte(test.conf))); !strings.Contains(got, test.want) {
+			t.Errorf("URL %q with %q: got %s, want %s", test.url, test.conf, got, test.want)
+		}
 	}
 }
 
