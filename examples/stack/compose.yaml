@@ -1,5 +1,5 @@
 # Plone on a cluster of two hosts and a witness, for Docker Compose and Docker Swarm.
-# docs/containers.md has the commands; .ci/containers says what has been tested.
+# docs/containers.md has the commands, and says what has been tested.
 
 x-cluster: &cluster
   ZEORAID_HOSTS: zeo-one,zeo-two
@@ -11,6 +11,8 @@ x-host: &host
   image: ${ZEORAID_IMAGE:-zeoraid}
   restart: unless-stopped
   stop_grace_period: 3m
+  read_only: true
+  cap_drop: [ALL]
   secrets:
     - {source: zeoraid-secret, uid: "500", mode: 0400}
     - {source: zeoraid-token, uid: "500", mode: 0400}
@@ -63,9 +65,9 @@ services:
     networks: [default, database]
 
 networks:
-  # Every container in this network can read and change the database.
+  # Every container in this network can read and change the database. It is not internal, because
+  # the hosts must reach the bucket of a backup. They publish no port.
   database:
-    internal: true
 
 volumes:
   zeo-one:

@@ -1,0 +1,23 @@
+# Adds an encrypted backup in an S3 bucket to compose.yaml. docs/containers.md has the commands.
+
+x-backup: &backup
+  environment:
+    ZEORAID_BACKUP_URL: ${ZEORAID_BACKUP_URL:?set it in the file .env}
+    ZEORAID_BACKUP_KEY_FILE: /run/secrets/backup-key
+    AWS_SHARED_CREDENTIALS_FILE: /run/secrets/s3-credentials
+  secrets:
+    - {source: backup-key, uid: "500", mode: 0400}
+    - {source: s3-credentials, uid: "500", mode: 0400}
+  # The image has no CA certificates.
+  volumes: ["/etc/ssl/certs:/etc/ssl/certs:ro"]
+
+services:
+  zeo-one: *backup
+  zeo-two: *backup
+  zeo-three: *backup
+
+secrets:
+  backup-key:
+    file: ./backup.key
+  s3-credentials:
+    file: ./s3.credentials
