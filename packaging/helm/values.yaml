@@ -27,15 +27,28 @@ networkPolicy:
   # Peers that may reach the admin API, such as Prometheus.
   admins: []
 
+# Resources for the Prometheus Operator. Set the labels by which your Prometheus selects them.
+podMonitor:
+  enabled: false
+  labels: {}
+# The rules cover every release that Prometheus scrapes, so enable them in one.
+prometheusRule:
+  enabled: false
+  labels: {}
+
 # Keeps the hosts on different nodes. Turn it off only for a trial on one node.
 antiAffinity: true
+# Spreads the hosts over zones: ScheduleAnyway prefers that, DoNotSchedule requires it, and "" ignores zones.
+zoneSpread: ScheduleAnyway
 clusterDomain: cluster.local
 
 # These are passed to the pod or its container unchanged.
 resources:
   requests:
     cpu: 100m
-    memory: 256Mi
+    # Any host can become the leader. docs/containers.md has the measurement.
+    memory: 512Mi
+priorityClassName: ""
 env: []
 volumes: []
 volumeMounts: []
