@@ -89,6 +89,9 @@ func (b *build) debianFiles(arch string) ([]file, error) {
 	} {
 		data, missing := b.source("debian", name)
 		err = errors.Join(err, missing)
+		if name == "copyright" {
+			data = append(data, b.libraries.debianCopyright()...)
+		}
 		files = append(files, file{path, data, 0o644})
 	}
 	changes := fmt.Sprintf("zeoraid (%s-1) unstable; urgency=medium\n\n  * See changelog.gz in this directory for the changes.\n\n -- %s  %s\n",

@@ -3,8 +3,6 @@ package main
 import (
 	"bytes"
 	"compress/gzip"
-	"debug/buildinfo"
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -81,11 +79,10 @@ func (b *build) buildDocs() error {
 			b.text[len(b.text)-1].mode = 0o755
 		}
 	}
-	licences, err := b.licences()
-	if err != nil {
+	if b.libraries, err = b.linkedLibraries(); err != nil {
 		return err
 	}
-	b.add(documentPath+licencesOfDeps, licences)
+	b.add(documentPath+licencesOfDeps, b.libraries.notices())
 	return nil
 }
 
@@ -121,44 +118,6 @@ func manual(page, version string) string {
 	}
 	out.WriteString("\n# SEE ALSO\n\nzeoraid(1), and the pages in /" + documentPath + "docs\n")
 	return out.String()
-}
-
-// licences collects the licence texts of the modules that are linked into the binary.
-func (b *build) licences() ([]byte, error) {
-	info, err := buildinfo.ReadFile(b.program("linux-"+b.architectures[0], "zeoraid"))
-	if err != nil {
-		return nil, err
-	}
-	var all bytes.Buffer
-	for _, dep := range info.Deps {
-		text, err := b.output(b.root, "go", "mod", "download", "-json", dep.Path+"@"+dep.Version)
-		if err != nil {
-			return nil, err
-		}
-		var module struct{ Dir string }
-		if err := json.Unmarshal([]byte(text), &module); err != nil {
-			return nil, err
-		}
-		found := 0
-		for _, pattern := range []string{"LICEN[CS]E*", "COPYING*", "NOTICE*"} {
-			names, err := filepath.Glob(filepath.Join(module.Dir, pattern))
-			if err != nil {
-				return nil, err
-			}
-			for _, name := range names {
-				data, err := os.ReadFile(name)
-				if err != nil {
-					return nil, err
-				}
-				fmt.Fprintf(&all, "==== %s %s, %s\n\n%s\n\n", dep.Path, dep.Version, filepath.Base(name), bytes.TrimSpace(data))
-				found++
-			}
-		}
-		if found == 0 {
-			return nil, fmt.Errorf("module %s has no licence file", dep.Path)
-		}
-	}
-	return all.Bytes(), nil
 }
 
 // compressed returns data in gzip format, without a timestamp.

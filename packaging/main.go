@@ -74,6 +74,8 @@ type build struct {
 	version release.Version
 	text    []file // documentation and completion scripts
 
+	libraries libraries // what the binaries link
+
 	kinds, architectures []string // see selectTargets
 }
 
@@ -157,12 +159,27 @@ func (b *build) clone() error {
 // output runs a program in dir and returns its standard output.
 func (b *build) output(dir, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(b.ctx, name, args...)
-	cmd.Dir, cmd.Stderr = dir, os.Stderr
+	cmd.Dir = dir
+	return outputOf(cmd)
+}
+
+// outputOf runs cmd and returns its standard output.
+func outputOf(cmd *exec.Cmd) (string, error) {
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return "", fmt.Errorf("%s: %w", strings.Join(append([]string{name}, args[:min(2, len(args))]...), " "), err)
+		return "", fmt.Errorf("%s: %w", strings.Join(cmd.Args[:min(3, len(cmd.Args))], " "), err)
 	}
 	return string(out), nil
+}
+
+// goCommand returns a go command with the release settings for a platform.
+func (b *build) goCommand(platform string, args ...string) *exec.Cmd {
+	goos, arch, _ := strings.Cut(platform, "-")
+	cmd := exec.CommandContext(b.ctx, "go", args...)
+	cmd.Dir = b.root
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS="+goos, "GOARCH="+arch, "GOFLAGS=", "GOEXPERIMENT=", "GOAMD64=v1", "GOARM64=v8.0", "GOFIPS140=off")
+	return cmd
 }
 
 // program returns the path of a built binary.
@@ -179,12 +196,9 @@ func (b *build) programs() error {
 	}
 	slices.Sort(platforms)
 	for _, platform := range slices.Compact(platforms) {
-		goos, arch, _ := strings.Cut(platform, "-")
-		cmd := exec.CommandContext(b.ctx, "go", "build", "-trimpath", "-buildvcs=true", "-ldflags=-s -w",
+		cmd := b.goCommand(platform, "build", "-trimpath", "-buildvcs=true", "-ldflags=-s -w",
 			"-o", filepath.Join(b.work, platform)+string(filepath.Separator), "./cmd/zeoraid", "./packaging/container/start")
-		cmd.Dir, cmd.Stderr = b.root, os.Stderr
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS="+goos, "GOARCH="+arch, "GOFLAGS=", "GOEXPERIMENT=", "GOAMD64=v1", "GOARM64=v8.0", "GOFIPS140=off")
-		if err := cmd.Run(); err != nil {
+		if _, err := outputOf(cmd); err != nil {
 			return fmt.Errorf("go build for %s: %w", platform, err)
 		}
 	}

@@ -16,7 +16,7 @@ const wheelMetadata = `Metadata-Version: 2.4
 Name: zeoraid
 Version: %s
 Summary: RAID-1 for ZODB: a replicated drop-in ZEO server for Zope and Plone
-License-Expression: Apache-2.0
+License-Expression: %s
 License-File: LICENSE
 License-File: ` + licencesOfDeps + `
 Project-URL: Source, https://github.com/zeoraid/raidstorage
@@ -69,7 +69,7 @@ func (b *build) wheel(arch string) (string, error) {
 	}
 	files := []file{
 		{data + "scripts/zeoraid", program, 0o755},
-		{info + "METADATA", append(fmt.Appendf(nil, wheelMetadata, version), about...), 0o644},
+		{info + "METADATA", append(fmt.Appendf(nil, wheelMetadata, version, b.libraries.expression()), about...), 0o644},
 		{info + "WHEEL", []byte(kind), 0o644},
 		{info + "entry_points.txt", []byte(wheelEntryPoints), 0o644},
 		{info + "licenses/LICENSE", licence, 0o644},

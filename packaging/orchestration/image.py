@@ -89,6 +89,10 @@ def check_defaults(server: Server) -> None:
         raise Failure("the admin API is published without a token")
     except urllib.error.URLError as error:
         require(isinstance(error.reason, ConnectionRefusedError), str(error))
+    notices = run("sh", "-c", "podman cp single:/app/LICENSES-of-libraries - | tar -xO")
+    label = run("podman", "inspect", '--format={{index .Config.Labels "org.opencontainers.image.licenses"}}', "single")
+    linked = {name for line in re.findall(r"^\S+ \S+: (.*)", notices.split("\n====")[0], re.MULTILINE) for name in line.split(" AND ")}
+    require(set(label.strip().split(" AND ")) == linked, f"the label is {label}, and the libraries have {linked}")
     server.container.stop()
     require_same(server.volumes["data"], server.volumes["copy"])
 
