@@ -180,6 +180,7 @@ func (b *backend) open(parent context.Context) (*session, error) {
 	defer cancel()
 	ctx, found := placement.WithRequest(ctx, b.placementRequest(ctx))
 	ctx, file := m.rescues.Watch(ctx)
+	file.Report = b.reportRescue
 	type opened struct {
 		storage Storage
 		err     error

@@ -1,6 +1,10 @@
 package raidstorage
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/rescue"
+)
 
 // A deleted file exists only while it is open. It is saved unless another backend has its transactions
 // (rule O8). If all files are deleted, the last one to serve is therefore saved. In a cluster, the
@@ -26,4 +30,14 @@ func (s *session) saveIfLast(closing []*session) {
 	if !slices.ContainsFunc(closing, func(o *session) bool { return !o.file.Deleted() }) {
 		s.file.SaveOnClose()
 	}
+}
+
+// reportRescue shows in the status that the deleted file of b exists only in this process.
+func (b *backend) reportRescue(err error) {
+	const kind = "recovery-leftover"
+	if err == nil {
+		b.m.ClearWarning(kind, b.cfg.Name)
+		return
+	}
+	b.m.SetWarning(Warning{Kind: kind, Backend: b.cfg.Name, Message: "the deleted data file of backend " + b.cfg.Name + " is not saved: " + err.Error() + "; " + rescue.Advice})
 }

@@ -201,7 +201,9 @@ func (m *Mirror) Close() error {
 	if !m.routines.wait(min(m.tunables().Timeouts.Open, limits.Silence)) {
 		errs = multi.Append(errs, fmt.Errorf("a backend call is hanging: %w", context.DeadlineExceeded))
 	}
-	m.rescues.Wait()
+	if err := m.rescues.Wait(); err != nil {
+		errs = multi.Append(errs, err)
+	}
 	m.events.watchers.close()
 	if err := m.ledger.close(); err != nil {
 		errs = multi.Append(errs, err)

@@ -24,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/savedlog"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -175,12 +176,11 @@ func (o *Opened) Close() error {
 	for _, file := range o.files {
 		file.SaveOnClose()
 	}
-	defer o.rescues.Wait()
 	var errs []error
 	for i := len(o.closers) - 1; i >= 0; i-- {
 		errs = append(errs, o.closers[i].Close())
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, o.rescues.Wait())...)
 }
 
 // opener returns a function that opens or reopens a storage. in is the mirror of which it is a
@@ -189,6 +189,9 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 	switch k := v.Kind.(type) {
 	case *FileStorage:
 		return func(ctx context.Context) (storage.Storage, error) {
+			if in != nil {
+				ctx = rescue.WithSpare(ctx, savedlog.Spare(absolute(in.StateDir), v.Name))
+			}
 			s, err := k.open(ctx, logger)
 			if err == nil && in == nil && !k.ReadOnly {
 				skipPrefetchedOIDs(ctx, s)

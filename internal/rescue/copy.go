@@ -1,80 +1,218 @@
 package rescue
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/savedlog"
 )
 
 const (
-	chunkBytes     = 16 << 20
+	chunkBytes = 16 << 20
+	// maxHeld bounds the bytes that exist only in memory, if other writers take the space that a move frees.
+	maxHeld        = 4 * chunkBytes
 	maxReserve     = 1 << 30
 	emptyFileBytes = 4
+	partSuffix     = ".part"
+	turnTimeout    = 10 * time.Second
 )
 
-// copy saves file and returns its new name, or "" if that is unnecessary. closed means that the file has
-// no other user. The caller holds f.mu.
-func (f *File) copy(s *Source, file *os.File, closed bool) (string, error) {
-	info, err := file.Stat()
+// job saves one file. It keeps its state after an error, so that the next attempt loses nothing.
+type job struct {
+	*File
+	*Source
+	in     *os.File
+	closed bool                // in has no other user
+	copies map[string]*partial // by the path that they are named after
+	moving *partial            // has data that in no longer has
+}
+
+// partial is an unfinished copy.
+type partial struct {
+	*os.File
+	name    string // once it is complete
+	movable bool   // the original is on the same disk, and may be freed
+	written int64  // durably
+	held    []byte // follows those bytes
+	atEnd   bool   // nothing follows held
+}
+
+// attempt returns the name of the saved file, or "" if none is needed. The caller holds j.mu.
+func (j *job) attempt() (string, error) {
+	if j.moving != nil {
+		return j.complete(j.moving)
+	}
+	info, err := j.in.Stat()
 	if err != nil || info.Size() <= emptyFileBytes {
 		return "", err
 	}
-	if _, err := os.Stat(f.saved); err == nil && f.size >= info.Size() {
+	if _, err := os.Stat(j.saved); err == nil && j.size >= info.Size() {
 		return "", nil
 	}
-	base := survivingPath(s.Path)
-	if dir := filepath.Dir(base); !closed && !f.fits(dir, info.Size()) {
-		return "", fmt.Errorf("%s has no room for %s; the file will be moved there when it is closed", dir, plaintext.Size(info.Size()))
+	beside := survivingPath(j.Path)
+	var places []string
+	for _, base := range []string{beside, j.Source.spare} {
+		if base != "" && j.fits(filepath.Dir(base), info.Size()) {
+			places = append(places, base)
+		}
 	}
-	name := base + savedlog.NextSuffix(base)
-	out, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, info.Mode().Perm())
-	if err != nil {
-		return "", err
+	if j.closed && !slices.Contains(places, beside) {
+		places = append(places, beside)
+	} else if places == nil {
+		return "", fmt.Errorf("%s has no room for %s; the file will be moved there when it is closed", filepath.Dir(beside), plaintext.Size(info.Size()))
 	}
-	f.early.Add(1)
-	s.Log.Warn("saving the deleted data file, which may be the last replica", "backend", s.Path, "saved", name, "bytes", info.Size(),
-		"hint", "do not kill the server until it is saved")
-	// Neither is worth losing the data for.
-	_, _ = osfile.ChownLike(name, info), savedlog.WriteNote(name, savedlog.Note{Unfinished: true})
-	size, err := f.copyChunks(out, file, closed)
-	if err = errors.Join(err, out.Close()); err == nil {
-		err = savedlog.WriteNote(name, savedlog.Note{Size: size, BlobDir: s.BlobDir})
+	var failures error
+	for _, base := range places {
+		name, err := "", j.create(base, info, j.closed && base == beside)
+		if err == nil {
+			name, err = j.complete(j.copies[base])
+		}
+		if err == nil || j.moving != nil {
+			return name, err
+		}
+		failures = errors.Join(failures, err)
 	}
-	switch {
-	case err == nil:
-		f.saved, f.size = name, size
-		return name, nil
-	case closed:
-		return "", fmt.Errorf("%s has %d of %d bytes: %w", name, size, info.Size(), err)
-	}
-	return "", errors.Join(err, os.Remove(name), os.RemoveAll(name+savedlog.NoteSuffix))
+	return "", failures
 }
 
-// copyChunks durably copies in to out. If space is short and consume is set, it frees each chunk of in once
-// its copy is durable.
-func (f *File) copyChunks(out, in *os.File, consume bool) (size int64, _ error) {
-	buf := make([]byte, 1<<20)
-	for {
-		n, err := io.CopyBuffer(io.NewOffsetWriter(out, size), io.NewSectionReader(in, size, chunkBytes), buf)
-		size += n
-		if err = errors.Join(err, out.Sync()); err != nil || n < chunkBytes {
-			return size, err
+// create starts the copy that is named after base, unless an earlier attempt has.
+func (j *job) create(base string, like os.FileInfo, movable bool) error {
+	if j.copies[base] != nil {
+		return nil
+	}
+	name := base + savedlog.NextSuffix(base)
+	out, err := os.OpenFile(name+partSuffix, os.O_RDWR|os.O_CREATE|os.O_EXCL, like.Mode().Perm())
+	if err != nil {
+		return err
+	}
+	_ = osfile.ChownLike(out.Name(), like) // not worth losing the data for
+	j.copies[base] = &partial{File: out, name: name, movable: movable}
+	j.early.Add(1)
+	j.Log.Warn("saving the deleted data file, which may be the last replica", "backend", j.Path, "saved", name, "bytes", like.Size(),
+		"hint", "do not kill the server until it is saved")
+	return nil
+}
+
+// complete copies the rest of the file to p, and publishes that.
+func (j *job) complete(p *partial) (string, error) {
+	for !p.atEnd || len(p.held) > 0 {
+		if err := j.copyChunk(p); err != nil {
+			return "", err
 		}
-		f.group.progress.Add(1)
-		switch dir := filepath.Dir(out.Name()); {
-		case f.fits(dir, chunkBytes):
-		case consume:
-			_ = osfile.FreePrefix(in, size) // the rest may fit anyway
-		default:
-			return size, fmt.Errorf("%s is almost full", dir)
+	}
+	if info, err := p.Stat(); err == nil && osfile.IsUnlinked(info) { // as by an rm -r that was still running
+		j.in, j.moving, j.copies = p.File, nil, map[string]*partial{}
+		return "", fmt.Errorf("%s was deleted too", p.Name())
+	}
+	var note savedlog.Note
+	if j.fits(filepath.Dir(p.name), 0) { // otherwise another move may need its block
+		note = savedlog.Note{Size: p.written, BlobDir: j.BlobDir}
+	}
+	if err := savedlog.PublishDeleted(p.Name(), p.name, note); err != nil {
+		return "", err
+	}
+	j.saved, j.size = p.name, p.written
+	return p.name, nil
+}
+
+// copyChunk makes more of p durable. If space is short, it frees what p has written or holds in memory.
+func (j *job) copyChunk(p *partial) error {
+	if len(p.held) == 0 {
+		if err := j.read(p); err != nil {
+			return err
 		}
+	}
+	dir := filepath.Dir(p.name)
+	if p.movable && !j.fits(dir, chunkBytes) {
+		defer lockDisk(dir)()
+	}
+	err := p.flush()
+	for p.movable && osfile.IsFull(err) && j.free(p) {
+		if err = p.flush(); err == nil || p.atEnd || len(p.held) >= maxHeld {
+			break
+		}
+		if err := j.read(p); err != nil {
+			return err
+		}
+	}
+	if err != nil {
+		return err
+	}
+	j.group.progress.Add(1)
+	switch {
+	case p.atEnd || j.fits(dir, chunkBytes):
+	case p.movable:
+		j.free(p) // the rest may fit anyway
+	default:
+		return fmt.Errorf("%s is almost full", dir)
+	}
+	return nil
+}
+
+// read appends the next chunk to p.held.
+func (j *job) read(p *partial) error {
+	have := len(p.held)
+	buf := slices.Grow(p.held, chunkBytes)[:have+chunkBytes]
+	n, err := j.in.ReadAt(buf[have:], p.written+int64(have))
+	if err != nil && err != io.EOF {
+		return err
+	}
+	p.held, p.atEnd = buf[:have+n], err == io.EOF
+	return nil
+}
+
+func (p *partial) flush() error {
+	_, err := p.WriteAt(p.held, p.written)
+	if err = errors.Join(err, p.Sync()); err == nil {
+		p.written, p.held = p.written+int64(len(p.held)), p.held[:0]
+	}
+	return err
+}
+
+// free discards the part of the original that p has, and reports whether it could.
+func (j *job) free(p *partial) bool {
+	var err error
+	if p.atEnd {
+		err = j.in.Truncate(0)
+	} else {
+		err = osfile.FreePrefix(j.in, p.written+int64(len(p.held)))
+	}
+	if !errors.Is(err, errors.ErrUnsupported) { // even a failure may have freed some
+		j.moving = p
+	}
+	if _, err := os.Lstat(j.Path); errors.Is(err, os.ErrNotExist) {
+		_ = os.Remove(j.Path + ".index") // it describes no file, and a fragmented copy needs a few more blocks
+	}
+	_ = j.in.Sync() // a journal reuses the space only after its commit
+	return err == nil
+}
+
+// lockDisk keeps the other moves on the file system of dir from taking the space that this one frees. It gives
+// up after turnTimeout.
+func lockDisk(dir string) (unlock func()) {
+	root, err := os.Open(cmp.Or(mounts.Of(dir), "/"))
+	if err != nil {
+		return func() {}
+	}
+	for start := time.Now(); osfile.Lock(root) != nil && time.Since(start) < turnTimeout; {
+		time.Sleep(pollInterval)
+	}
+	return func() { _ = root.Close() }
+}
+
+// discard closes the copies, and removes the unfinished ones.
+func (j *job) discard() {
+	for _, p := range j.copies {
+		_, _ = p.Close(), os.Remove(p.Name()) // a published copy is durable, and has another name
 	}
 }
 
@@ -84,14 +222,13 @@ func (f *File) fits(dir string, size int64) bool {
 	return err != nil || total == 0 || free >= size+min(total/20, maxReserve)
 }
 
-// survivingPath returns path or, if its directory is gone, a name such as first-Data.fs in the nearest one
-// that exists. In a recreated directory, a server without its state would create an empty database.
+// survivingPath returns the first of [savedlog.Places] whose directory exists. In a recreated directory, a
+// server without its state would create an empty database.
 func survivingPath(path string) string {
-	for {
-		dir := filepath.Dir(path)
-		if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
-			return path
+	for _, place := range savedlog.Places(path) {
+		if _, err := os.Stat(filepath.Dir(place)); !errors.Is(err, os.ErrNotExist) {
+			return place
 		}
-		path = dir + "-" + filepath.Base(path)
 	}
+	return path
 }

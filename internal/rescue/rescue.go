@@ -5,6 +5,7 @@
 package rescue
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"os"
@@ -12,8 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
 )
 
 const (
@@ -22,7 +23,12 @@ const (
 	pollInterval = 20 * time.Millisecond
 	// maxEarly bounds the copies that are started while a storage is open.
 	maxEarly = 3
+	// The intervals between the attempts to save a closed file, and between the messages about them.
+	retryInterval, logInterval = time.Second, time.Minute
 )
+
+// Advice tells the operator what to do about a file that cannot be saved.
+const Advice = "free space on its disk or correct the error, and do not stop the server until the file is saved"
 
 // Source describes an open storage.
 type Source struct {
@@ -32,13 +38,22 @@ type Source struct {
 	// Deleted returns the data file if it has no name, and otherwise nil. The file stays open until release
 	// is called.
 	Deleted func() (f *os.File, release func())
+
+	spare string // see WithSpare
 }
 
 // Group owns the goroutines that save files. The zero value is ready to use.
 type Group struct{ running, progress atomic.Int64 }
 
-// Wait waits until the files have been saved, or a disk hangs.
-func (g *Group) Wait() {
+// UnsavedError reports files that are lost if the process exits. Group goes on trying to save them.
+type UnsavedError struct{ Group *Group }
+
+func (*UnsavedError) Error() string {
+	return "a deleted data file could not be saved, and is lost when the server exits; the log has its name"
+}
+
+// Wait waits until the files have been saved. If that makes no progress, it returns an [*UnsavedError].
+func (g *Group) Wait() error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for seen, since := g.progress.Load(), time.Now(); g.running.Load() > 0 && time.Since(since) < stallTimeout; {
@@ -47,10 +62,17 @@ func (g *Group) Wait() {
 			seen, since = now, time.Now()
 		}
 	}
+	if g.running.Load() > 0 {
+		return &UnsavedError{g}
+	}
+	return nil
 }
 
 // File is the data file of one storage. Its methods do nothing unless the storage has offered it.
 type File struct {
+	// Report, if set before the storage is opened, receives the result of each attempt to save the closed file.
+	Report func(error)
+
 	group   *Group
 	source  atomic.Pointer[Source]
 	deleted atomic.Bool
@@ -58,13 +80,22 @@ type File struct {
 	early   atomic.Int32                                // copies started by Save
 	busy    atomic.Bool                                 // one of them is running
 
-	mu      sync.Mutex // held during a copy; guards the fields below
-	saved   string
-	size    int64 // of saved
-	failure string
+	mu     sync.Mutex // held during a copy; guards the fields below
+	saved  string
+	size   int64     // of saved
+	failed time.Time // when a failure was last logged
 }
 
-type key struct{}
+type (
+	key      struct{}
+	spareKey struct{}
+)
+
+// WithSpare returns a context for opening a storage whose file may also be saved as a log of path, which is
+// meant to be on another disk.
+func WithSpare(ctx context.Context, path string) context.Context {
+	return context.WithValue(ctx, spareKey{}, path)
+}
 
 // Watch returns a context for opening one storage, and that storage's file.
 func (g *Group) Watch(ctx context.Context) (context.Context, *File) {
@@ -75,6 +106,7 @@ func (g *Group) Watch(ctx context.Context) (context.Context, *File) {
 // Offer passes s to the caller of [Group.Watch], if there is one.
 func Offer(ctx context.Context, s Source) {
 	if f, ok := ctx.Value(key{}).(*File); ok {
+		s.spare, _ = ctx.Value(spareKey{}).(string)
 		f.source.Store(&s)
 	}
 }
@@ -97,8 +129,8 @@ func (f *File) Save() {
 	}
 }
 
-// SaveOnClose is like Save, for a storage that is about to be closed. It does not delay that, and needs
-// almost no free space.
+// SaveOnClose is like Save, for a storage that is about to be closed. It does not delay that, needs no
+// free space, and keeps trying until it succeeds.
 func (f *File) SaveOnClose() {
 	if f.Deleted() {
 		f.start(true)
@@ -121,14 +153,28 @@ func (f *File) start(closing bool) {
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		switch saved, err := f.copy(s, file, closing); {
-		case err != nil && (closing || err.Error() != f.failure):
-			f.failure = err.Error()
-			s.Log.Error("cannot save the deleted data file", "backend", s.Path, "err", err,
-				"hint", "while the server still serves it, copy it to another disk with zeoraid copy")
-		case saved != "":
-			s.Log.Warn("saved the deleted data file", "backend", s.Path, "saved", saved,
-				"hint", "unless another backend has the database, run: zeoraid restore -config FILE -from "+plaintext.Typed(saved))
+		j := &job{File: f, Source: s, in: file, closed: closing, copies: map[string]*partial{}}
+		defer j.discard()
+		for !j.try() && closing { // nothing else keeps the file in existence
+			time.Sleep(retryInterval)
 		}
 	}()
+}
+
+// try makes one attempt, reports its result, and returns whether it has succeeded.
+func (j *job) try() bool {
+	saved, err := j.attempt()
+	if report := j.Report; report != nil && j.closed {
+		report(err)
+	}
+	switch {
+	case err != nil && (j.failed.IsZero() || time.Since(j.failed) > logInterval):
+		j.failed = time.Now()
+		j.Log.Error("cannot save the deleted data file yet", "backend", j.Path, "err", err, "hint", Advice)
+	case saved != "":
+		config := cmp.Or(cmdline.TargetOf(j.Log).Config, "FILE") // a library has none
+		j.Log.Warn("saved the deleted data file", "backend", j.Path, "saved", saved,
+			"hint", "unless another backend has the database, run on this host: "+cmdline.Build("restore", "-config", config))
+	}
+	return err == nil
 }

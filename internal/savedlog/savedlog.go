@@ -49,15 +49,49 @@ type Note struct {
 	Damaged bool   `json:"damaged,omitempty"`
 	// BlobDir is set for the copy of a deleted file, whose blobs have stayed where they were.
 	BlobDir string `json:"blob_dir,omitempty"`
+	// Deleted marks such a copy. An empty note, which needs no space, has only this field.
+	Deleted bool `json:"deleted,omitempty"`
 }
 
+// PublishDeleted renames the complete copy of a deleted file to path, and gives it the note n. That note is
+// empty if n is, or if the disk is full.
+func PublishDeleted(complete, path string, n Note) error {
+	if n.Deleted = true; n.Size == 0 || writeNote(path, complete, n) != nil {
+		if f, err := osfile.CreateLike(path+NoteSuffix, os.O_WRONLY, complete); err == nil { // most logs can do without
+			_ = f.Close() // nothing was written
+		}
+	}
+	if err := os.Rename(complete, path); err != nil {
+		if _, missing := os.Stat(path); missing != nil { // otherwise an earlier call has renamed it
+			return err
+		}
+	}
+	return osfile.SyncParent(path)
+}
+
+// Places returns the paths after which the copy of a deleted dataFS can be named: itself and, for each
+// directory that may be gone too, a name such as first-Data.fs in its parent.
+func Places(dataFS string) []string {
+	all := []string{dataFS}
+	for dir := filepath.Dir(dataFS); dir != filepath.Dir(dir); dir = filepath.Dir(dataFS) {
+		dataFS = dir + "-" + filepath.Base(dataFS)
+		all = append(all, dataFS)
+	}
+	return all
+}
+
+// Spare returns the path after which that copy is named if it goes to the mirror's state directory.
+func Spare(stateDir, backend string) string { return filepath.Join(stateDir, backend+"-Data.fs") }
+
 // WriteNote durably replaces the note of the saved log at path.
-func WriteNote(path string, n Note) error {
+func WriteNote(path string, n Note) error { return writeNote(path, path, n) }
+
+func writeNote(path, like string, n Note) error {
 	text, err := json.Marshal(n)
 	if err != nil {
 		return err
 	}
-	f, err := osfile.CreateLike(path+NoteSuffix+".new", os.O_WRONLY|os.O_TRUNC, path)
+	f, err := osfile.CreateLike(path+NoteSuffix+".new", os.O_WRONLY|os.O_TRUNC, like)
 	if err != nil {
 		return err
 	}
@@ -73,6 +107,9 @@ func ReadNote(path string) (n Note, _ error) {
 	text, err := os.ReadFile(path + NoteSuffix)
 	if err != nil {
 		return n, err
+	}
+	if len(text) == 0 {
+		return Note{Deleted: true}, nil
 	}
 	if err := json.Unmarshal(text, &n); err != nil {
 		return n, fmt.Errorf("read %s: %w", path+NoteSuffix, err)

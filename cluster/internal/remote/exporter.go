@@ -186,12 +186,11 @@ func (e *Exporter) Close() error {
 	e.mu.Unlock()
 	e.stop()
 	e.wg.Wait()
-	defer e.rescues.Wait()
 	if e.backend == nil || e.backend.storage == nil { // no goroutine is left to change it
-		return nil
+		return e.rescues.Wait()
 	}
 	e.backend.file.SaveOnClose() // a stopping host cannot know what the others have
-	return e.backend.storage.Close()
+	return errors.Join(e.backend.storage.Close(), e.rescues.Wait())
 }
 
 // backend is a storage that is opening or open.

@@ -24,6 +24,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/progress"
+	"github.com/zeoraid/raidstorage/internal/rescue"
 )
 
 // Options configures [Run].
@@ -110,7 +111,7 @@ func Run(ctx context.Context, opts Options) error {
 
 // run serves until ctx is done. For a restore, it closes everything and starts again, without the flags of
 // the first start.
-func (d *daemon) run(parent context.Context) error {
+func (d *daemon) run(parent context.Context) (result error) {
 	refoundFlag := d.Refound
 	for opts := d.Options; ; d.Options = opts {
 		ctx, stop := context.WithCancelCause(parent)
@@ -128,6 +129,9 @@ func (d *daemon) run(parent context.Context) error {
 			return err
 		case err != nil: // a failed disk may be the reason for the restore
 			d.logger.Warn("unclean shutdown before a restore", "err", err)
+			if unsaved, ok := errors.AsType[*rescue.UnsavedError](err); ok {
+				defer func() { result = errors.Join(result, unsaved.Group.Wait()) }()
+			}
 		}
 		cfg, err := opts.Load() // reloads may have changed it
 		if err != nil {
