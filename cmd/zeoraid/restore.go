@@ -169,7 +169,7 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	case f.yes && (!plan.Empty() || plan.Running):
 		return e.runRestore(ctx, f, plan)
 	case plan.Empty() && plan.Earlier != nil:
-		f.say(e, "to withdraw the earlier restore, run: "+confirmed)
+		f.say(e, decision.Advice("to withdraw the earlier restore", confirmed))
 	case !plan.Empty():
 		if dirs := plan.NewDirs(); len(dirs) > 0 {
 			f.say(e, "these directories will be created, so mount their disks first: "+strings.Join(dirs, ", "))
@@ -177,7 +177,7 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 		if plan.Running {
 			f.say(e, "the server is running: the restore also discards what clients commit until then, and they reconnect")
 		}
-		f.say(e, "nothing was changed; to restore, run: "+confirmed)
+		f.say(e, "nothing was changed; "+decision.Advice("to restore", confirmed))
 	}
 	return exitClean
 }
@@ -217,10 +217,12 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	case err != nil:
 		return e.restoreFailed(f, location.Refuse("to see its state, run: "+restore.Command(plan.Config), "the restore is stored, but its result is unknown: %v", err))
 	case d.Problem != "":
-		return e.restoreFailed(f, location.Refuse("to preview it again, run: "+d.Command, "the restore is %s: %s", d.State, d.Problem))
+		return e.restoreFailed(f, location.Refuse(decision.Advice("to preview it again", d.Command), "the restore is %s: %s", d.State, d.Problem))
 	case d.Active() && plan.Running:
 		return e.restoreFailed(f, location.Refuse("see the server's log; start any stopped host, and restart a server that was upgraded while it ran",
 			"the restore is stored, but the server has not applied it yet"))
+	case d.Active() && plan.Config.Cluster != nil:
+		f.say(e, "prepared; start the server as usual to complete the restore, on this host first: commits through other hosts would suspend it")
 	case d.Active():
 		f.say(e, "prepared; start the server as usual to complete the restore")
 	case len(d.Choices) == 0:
@@ -231,7 +233,7 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	report := jsonRestore{Type: "report", State: d.State}
 	if d.Before() != 0 {
 		report.Back = restore.Back(plan.Config, d)
-		f.say(e, "to take it back, run: "+report.Back)
+		f.say(e, decision.Advice("to take it back", report.Back))
 	} else if plan.Discards() {
 		f.say(e, "the resync saves what is discarded; to list the saved histories for -from, run: "+restore.Command(plan.Config))
 	}

@@ -18,8 +18,10 @@ import (
 func TestClusterReturnsToAnEarlierTimeAndBack(t *testing.T) {
 	s := newSite(t, threeBackends)
 	at, state := s.mark()
-	_, standby, _ := s.roles()
-	standby.restoreAndReturn(s.find(`to restore, run: (.*)`, standby.run(restore+" -at "+at)), state)
+	leader, standby, _ := s.roles()
+	line := s.find(`on host `+standby.name+`, to restore, run: (.*)`, standby.run(restore+" -at "+at))
+	leader.refuse(line, "this machine is host "+leader.name+"(?s:.*)on host "+standby.name+", run: .* -host "+standby.name)
+	standby.restoreAndReturn(line, state)
 }
 
 func TestLostClusterIsRestoredFromItsBackups(t *testing.T) {

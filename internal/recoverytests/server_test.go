@@ -5,6 +5,7 @@ package recoverytests
 import (
 	"fmt"
 	"maps"
+	"os"
 	"testing"
 	"time"
 )
@@ -147,4 +148,80 @@ func TestLeftoverForceRaisesAWarning(t *testing.T) {
 		h.awaitHealthy()
 		h.awaitStatus("-force is left over", i == 1)
 	}
+}
+
+func TestDeletedDirectoriesAreRestoredFromTheSavedFiles(t *testing.T) {
+	h := newSite(t, standalone).hosts[0]
+	h.awaitBackup()
+	for _, db := range databases() {
+		check(t, os.Chmod(h.archive(db), 0))
+	}
+	h.awaitCommits()
+	h.pause()
+	h.run("cp -a data/one kept")
+	h.run("rm -r data/one data/spare")
+	stop(h)
+	h.find(`saved the deleted data file.*zeoraid restore -config /`, h.log.String())
+	for _, db := range databases() {
+		check(t, os.Chmod(h.archive(db), 0o700))
+	}
+	h.refuse(restore+" -yes", "the blobs were deleted too")
+	h.run("rm kept/main/Data.fs kept/catalog/Data.fs")
+	h.run("cp -a kept/. data/one")
+	h.run("cp -a kept/. data/spare")
+	h.find(`restores +saved history \S+-main-Data.fs.tr0(?s:.*)restores +saved history \S+-catalog-Data.fs.tr0`, h.run(restore+" -yes"))
+	h.start("")
+	h.expectUnchanged()
+}
+
+func TestRelativePathsAreNotRestoredIntoAnotherDirectory(t *testing.T) {
+	h := newSite(t, standalone).hosts[0]
+	stop(h)
+	h.run("sed -i 's, " + h.dir + "/data, data,' zeoraid.conf")
+	h.start("")
+	h.awaitBackup()
+	h.spawn(serverUser, "mkdir -p other/etc").succeed()
+	h.run("cp zeoraid.conf ../moved.conf")
+	h.refuse("env -C other zeoraid restore -yes -config ../../moved.conf", "a server uses its address")
+	archived, since := h.lose(h)
+	h.refuse("env -C other zeoraid restore -yes -config ../zeoraid.conf", "run: cd "+h.dir+" && zeoraid restore")
+	check(t, os.Remove(h.dir+"/../moved.conf"))
+	h.wipe()
+	h.run(restore + " -yes")
+	h.start("")
+	h.expect(archived, since)
+}
+
+// Without rule O12: backends that were disabled one after the other have half of a transaction.
+func TestStaleBackendsReturnToAConsistentPoint(t *testing.T) {
+	h := newSite(t, standalone).hosts[0]
+	h.awaitBackup()
+	state := maps.Clone(h.current)
+	for _, db := range databases() {
+		h.run("zeoraid disable -config zeoraid.conf -mirror " + db + " spare")
+		h.awaitBackup()
+	}
+	h.restoreAndReturn(restore+" -yes -from main/spare -from catalog/spare", state)
+}
+
+func TestRestoreIsTakenBackAfterAPackWithoutABackup(t *testing.T) {
+	h := newSite(t, standalone).hosts[0]
+	at, state := h.mark()
+	stop(h)
+	h.run("sed -i '/<backup/,/<.backup/d' zeoraid.conf")
+	h.start("")
+	h.awaitHealthy()
+	since := time.Now()
+	back := h.wayBack(h.run(restore + " -yes -at " + at))
+	old := h.expect(state, since)
+	h.awaitHealthy()
+	for _, db := range databases() {
+		h.run("zeoraid pack -config zeoraid.conf -mirror " + db)
+	}
+	h.run("mv data/one/main/Data.fs.old kept")
+	h.refuse(restore+" -from data/one/main/Data.fs.tr0", "run: zeoraid log ")
+	h.run("mv kept data/one/main/Data.fs.old")
+	since = time.Now()
+	h.run(back)
+	h.expect(old, since)
 }

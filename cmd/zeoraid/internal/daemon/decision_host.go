@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -83,6 +84,8 @@ func (h *host) restoring() bool {
 
 // watchDecisions bids for the leader lock while this host has an active decision, until ctx is done.
 func (h *host) watchDecisions(ctx context.Context) {
+	// Without the name, only the server notices a command for another host.
+	_, _ = diskguard.Call(ctx, h.decisions.guard, stateDirTimeout, func() (any, error) { return nil, h.decisions.dir.SetHost(h.name) }, nil)
 	waiting, id, finish := time.Now(), "", h.installationFinisher()
 	poll(ctx, decisionInterval, func() {
 		if h.ownRefound && h.member != nil && h.member.Attached() { // from then on, the member ignores Refound
@@ -125,7 +128,7 @@ func (h *host) endDecision(ctx context.Context, d *decision.Decision, state deci
 	if err := h.decisions.end(ctx, d, state, problem); err != nil {
 		h.logger.Debug("cannot update the decision", "err", err) // the next poll tries again
 	} else if state == decision.Suspended {
-		h.logger.Warn("restore suspended", "reason", problem, "hint", "to preview it again, run: "+d.Command)
+		h.logger.Warn("restore suspended", "reason", problem, "hint", decision.Advice("to preview it again", d.Command))
 	}
 }
 

@@ -64,9 +64,9 @@ func (s *site) Save(d *decision.Decision) error {
 	switch {
 	case err != nil:
 	case d.State == decision.Suspended:
-		s.logger.Warn("restore suspended", "reason", d.Problem, "hint", "to preview it again, run: "+d.Command)
+		s.logger.Warn("restore suspended", "reason", d.Problem, "hint", decision.Advice("to preview it again", d.Command))
 	case d.State == decision.Applied && d.Before() != 0:
-		s.logger.Warn("restore applied", "command", d.Command, "hint", "to take it back, run: "+restore.Back(s.env.cfg, d))
+		s.logger.Warn("restore applied", "command", d.Command, "hint", decision.Advice("to take it back", restore.Back(s.env.cfg, d)))
 	case d.State == decision.Applied:
 		s.logger.Warn("restore applied", "command", d.Command)
 	}
@@ -98,6 +98,8 @@ func (s *site) Check(ctx context.Context, d *decision.Decision, resumed bool) er
 		c := &d.Choices[i]
 		inv, reason := s.mirrors[c.Mirror], ""
 		switch {
+		case inv != nil && slices.ContainsFunc(inv.replicas, func(r *replica) bool { return !r.local && r.Name == c.Backend }):
+			reason = "backend " + c.Backend + " belongs to another host; the command was run on the wrong one"
 		case inv == nil || inv.replica(c.Backend) == nil:
 			reason = "the server has no backend " + c.Backend + "; reload its configuration"
 		case resumed && inv.hasClientCommit(ctx, through), !resumed && !fresh && inv.mayHaveCommitted(d):

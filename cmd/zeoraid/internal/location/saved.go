@@ -11,6 +11,7 @@ import (
 	"iter"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -21,6 +22,9 @@ import (
 	"github.com/zeoraid/raidstorage/internal/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
+
+// oldSuffix names the file and the blobs as they were before the last pack.
+const oldSuffix = ".old"
 
 const savedHint = `restore that state from an archive; "zeoraid log" still lists the transactions of the file`
 
@@ -65,8 +69,11 @@ func (r *resolver) open(ctx context.Context, path string) (*filestorage.Storage,
 	}
 	note, _ := savedlog.ReadNote(path) // noteOf reports the error
 	blobs := cmp.Or(note.BlobDir, path+savedlog.BlobsSuffix)
-	if path == r.live {
+	switch {
+	case path == r.live, note.Deleted && note.BlobDir == "":
 		blobs = r.blobDir
+	case path == r.live+oldSuffix && r.blobDir != "":
+		blobs = filepath.Clean(r.blobDir) + oldSuffix
 	}
 	if _, err := os.Lstat(blobs); errors.Is(err, fs.ErrNotExist) {
 		blobs = ""
@@ -81,7 +88,7 @@ func (r *resolver) open(ctx context.Context, path string) (*filestorage.Storage,
 // history returns the history of the file at path, up to through.
 func (r *resolver) history(ctx context.Context, path string, through storage.TID) (history, error) {
 	s, err := r.open(ctx, path)
-	if err != nil || path == r.live {
+	if err != nil || path == r.live || path == r.live+oldSuffix {
 		return history{{s, 0, through}}, err
 	}
 	r.tried[path] = true
@@ -124,7 +131,7 @@ func noteOf(ctx context.Context, s *filestorage.Storage) (_ savedlog.Note, infer
 	case err != nil:
 	case note.Unfinished:
 		err = Refuse("use the backend itself, or a later saved file", "%s is incomplete: it is still being saved, or that was interrupted", s.Name())
-	case note.Size != info.Size():
+	case note.Size != info.Size() && note != savedlog.Note{Deleted: true}:
 		err = Refuse(savedHint, "%s has changed: it was saved with %d bytes, and has %d", s.Name(), note.Size, info.Size())
 	}
 	return note, false, err
@@ -133,7 +140,7 @@ func noteOf(ctx context.Context, s *filestorage.Storage) (_ savedlog.Note, infer
 // endingWith returns a history that ends with the predecessor in note.
 func (r *resolver) endingWith(ctx context.Context, note savedlog.Note) (history, error) {
 	var cause error
-	for _, path := range append([]string{r.live}, savedlog.List(r.live)...) {
+	for _, path := range slices.Concat([]string{r.live}, savedlog.List(r.live), []string{r.live + oldSuffix}) {
 		if other, _ := savedlog.ReadNote(path); r.tried[path] || other.After >= note.After {
 			continue
 		}

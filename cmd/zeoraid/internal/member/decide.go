@@ -239,7 +239,7 @@ func (v view) noQuorum() string {
 
 func replacedBy(name string) string {
 	return "host " + name + " has replaced this host's store with -refound; if that was a mistake and it has not led, stop it and rename the directory " + dataName +
-		" in its state directory; to join the new store, " + runRestore + "this host, which discards commits that the new leader lacks"
+		" in its state directory; to join the new store, " + runRestore + "this host; a backend with commits that the new leader lacks keeps them, and is reported as diverged"
 }
 
 // rival returns why this host must not become the leader, or "": a store that is in use has a quorum

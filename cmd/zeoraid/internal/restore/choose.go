@@ -216,12 +216,12 @@ func (m *Mirror) cost(s *Source) int {
 	}, true)
 }
 
-// chooseNewest chooses the source with the latest state at the requested time. Saved histories count only for a
-// time, at which clients saw them.
+// chooseNewest chooses the source with the latest state at the requested time. Histories that were set aside
+// count only for a time, at which clients saw them.
 func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 	anyData := m.end() != 0
 	candidates := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool {
-		return s.End == 0 || s.Blank && anyData || s.Kind == Saved && p.At.TID == 0 || s.Kind != Backup && p.Options.Run != ""
+		return s.End == 0 || s.Blank && anyData || s.Kind == Saved && !s.Rescued && p.At.TID == 0 || s.Kind != Backup && p.Options.Run != ""
 	})
 	silent := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.unreadable() && (s.Kind == Backup || s.Kind == Backend && !p.Refound) })
 	switch {
@@ -270,12 +270,22 @@ func (p *Plan) open(ctx context.Context, m *Mirror) error {
 		s.examine(ctx, p.At.TID, s.openPlace)
 	}
 	switch {
+	case s.Problem != "" && s.Kind == Saved:
+		return location.Refuse(p.insteadOfSaved(m, s), "%v: %s", s, s.Problem)
 	case s.Problem != "":
 		return fmt.Errorf("%v: %s", s, s.Problem)
 	case !s.hasData() && (m.end() != 0 || m.byName): // rule O5
 		return location.Refuse("mount its disk, or choose another source", "%v holds no data", s)
 	}
 	return nil
+}
+
+// insteadOfSaved returns what remains to be done if the history of s cannot be rebuilt, as after packs.
+func (p *Plan) insteadOfSaved(m *Mirror, s *Source) string {
+	if p.At.TID == 0 && s.Last != 0 && len(m.here.Backups) > 0 {
+		return "to look for that state in the backups, run: " + Command(p.Config, "-at", s.Last.String())
+	}
+	return "give -from a copy of the database from that time, if there is one; to list the saved transactions, run: " + cmdline.Build("log", s.Name)
 }
 
 // takesNewest reports whether the choice of the data of m is left to the command.
@@ -288,7 +298,7 @@ func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
 		switch {
 		case s.Kind != Saved && s.unreadable():
 			p.warn("mirror %s: %v cannot be read, and may have later transactions", m.Name, s)
-		case s.Kind == Saved && s.Last > chosen.Last && p.takesNewest(m): // as after the deletion of an open file
+		case s.Kind == Saved && s.Last > chosen.Last && p.takesNewest(m):
 			p.warn("mirror %s: %v has later transactions; to restore it instead, name it with -from", m.Name, s)
 		case !s.isLive():
 		case s.End == 0 && s.Last > chosen.Last && chosen.End == chosen.Last && chosen.Kind != Saved:

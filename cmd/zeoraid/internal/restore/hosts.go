@@ -17,17 +17,13 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
 	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -194,27 +190,4 @@ func storedRecord(stateDir string) Record {
 		}
 	}
 	return file.Record
-}
-
-// checkDirs refuses a configuration that does not mean the files of this machine's server.
-func (p *Plan) checkDirs(context.Context) error {
-	if cfg := p.Config; cfg.Cluster == nil && cfg.Alone() == nil && cfg.WasAdopted() == nil {
-		return location.Refuse("use the configuration with the <cluster> section", "%s belongs to a host of a cluster", p.dir)
-	}
-	var relative []string
-	for _, m := range p.Mirrors {
-		relative = append(relative, slices.DeleteFunc(m.here.Dirs()[1:], filepath.IsAbs)...)
-	}
-	if len(relative) == 0 {
-		return nil
-	}
-	pid, _ := os.ReadFile(filepath.Join(string(p.dir), "lock"))
-	theirs, err := os.Readlink(filepath.Join("/proc", strings.TrimSpace(string(pid)), "cwd"))
-	if ours := osfile.RealPath(cmdline.Path(".")); p.Running && err == nil && theirs != ours {
-		return location.Refuse("run: cd "+plaintext.Typed(theirs)+" && "+Command(p.Config, p.Flags...),
-			"the configuration has relative paths, and the server has another working directory")
-	} else if !slices.ContainsFunc(relative, exists) {
-		p.warn("the configuration has relative paths, which do not exist; check that %s is the server's working directory", ours)
-	}
-	return nil
 }

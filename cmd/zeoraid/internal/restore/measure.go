@@ -23,7 +23,7 @@ func (p *Plan) measure(ctx context.Context) error {
 	for _, m := range p.restored() {
 		m.Keeps = count(ctx, m.Chosen.log, 0, m.Choice.End)
 		for _, s := range m.Sources {
-			if s.isLive() && s.Discards.Count == 0 {
+			if (s.isLive() || s.Rescued && s.Last > m.end()) && s.Discards.Count == 0 {
 				p.measureLoss(ctx, m, s)
 			}
 		}

@@ -12,11 +12,14 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/cmdline"
+	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/consistent"
+	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -44,11 +47,14 @@ func (q Request) withSource(m *Mirror, s *Source) string {
 
 // Command returns the command line of a restore on the machine that has loaded cfg.
 func Command(cfg *config.Config, flags ...string) string {
-	args := []string{"restore", "-config", cmdline.Path(cfg.Path)}
 	if cfg.Cluster != nil {
-		args = append(args, "-host", cfg.Cluster.Self)
+		flags = append([]string{"-host", cfg.Cluster.Self}, flags...)
 	}
-	return cmdline.Build(append(args, flags...)...)
+	return command(cfg, flags)
+}
+
+func command(cfg *config.Config, flags []string) string {
+	return cmdline.Build(append([]string{"restore", "-config", cmdline.Path(cfg.Path)}, flags...)...)
 }
 
 // Back returns the command line that takes d back. [decision.Decision.Before] must not be 0.
@@ -64,7 +70,7 @@ func Back(cfg *config.Config, d *decision.Decision) string {
 
 // elsewhere returns the advice to repeat the request on another host.
 func (q Request) elsewhere(host string) string {
-	return "on host " + host + ", run: " + cmdline.Build(append([]string{"restore", "-config", cmdline.Path(q.Config.Path)}, q.Flags...)...)
+	return "on host " + host + ", run: " + command(q.Config, append([]string{"-host", host}, q.Flags...))
 }
 
 // Plan is the preview of a restore. The caller must close it.
@@ -108,7 +114,7 @@ type Mirror struct {
 // were found.
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
-	for _, step := range []func(context.Context) error{p.survey, p.checkDirs, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
+	for _, step := range []func(context.Context) error{p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			if overtaken, _ := p.overtaken(); p.Running && (overtaken || errors.Is(err, io.ErrUnexpectedEOF)) {
 				err = location.Refuse("an earlier restore may have changed the files meanwhile; repeat the command", "%v", err)
@@ -279,12 +285,15 @@ func (p *Plan) align(ctx context.Context) error {
 	}
 	// In-sync backends and saved histories have ended together. Archives lag, each by its own amount.
 	if !slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }) {
-		for _, m := range mirrors {
-			if s := m.Chosen; s.Kind == Other || s.Kind == Backend && !m.inSync(s) && (m.record.Mirror != "" || s.member.Role != storage.RoleFull) {
-				p.warn("mirror %s: %v is not in sync, so a transaction that wrote to several databases may be split", m.Name, s)
+		stale := slices.DeleteFunc(slices.Clone(mirrors), func(m *Mirror) bool { return !m.isStale() })
+		// The points describe only the mirror's own history. Returning to one would give up what a diverged source was chosen for.
+		if len(stale) == 0 || slices.ContainsFunc(stale, func(m *Mirror) bool { return !m.isOwnHistory(ctx) }) ||
+			slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.Kind == Backend && m.Chosen.file() == nil }) {
+			for _, m := range stale {
+				p.warn("mirror %s: %v is not in sync, so a transaction that wrote to several databases may be split", m.Name, m.Chosen)
 			}
+			return nil
 		}
-		return nil
 	}
 	var all []consistent.Mirror
 	for _, m := range mirrors {
@@ -310,4 +319,26 @@ func (p *Plan) align(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// isStale reports whether the chosen source may have ended at another moment than those of other mirrors.
+func (m *Mirror) isStale() bool {
+	s := m.Chosen
+	return s.Kind == Other || s.Kind == Backend && !m.inSync(s) && (m.record.Mirror != "" || s.member.Role != storage.RoleFull)
+}
+
+// isOwnHistory reports whether a backup, or an in-sync backend on this machine, has the end of the chosen history.
+func (m *Mirror) isOwnHistory(ctx context.Context) bool {
+	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	return slices.ContainsFunc(m.Sources, func(s *Source) bool {
+		if m.inSync(s) && s.log != nil {
+			found, _, _ := compare.FirstFrom(ctx, s.log, m.Chosen.End, m.Chosen.End)
+			return found == m.Chosen.End
+		} else if s.archive == nil {
+			return false
+		}
+		point, err := s.archive.Resolve(ctx, archive.Target{At: m.Chosen.End})
+		return err == nil && point.TID == m.Chosen.End
+	})
 }

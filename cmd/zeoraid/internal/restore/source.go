@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/mounts"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
@@ -60,6 +62,8 @@ type Source struct {
 	Discards Span `json:"discards,omitzero"`
 	// Forked means that it has neither the restored history nor only a part of that.
 	Forked bool `json:"forked,omitempty"`
+	// Rescued means that it is the copy of a deleted backend, which no operator has set aside.
+	Rescued bool `json:"rescued,omitempty"`
 
 	place   location.Location
 	member  *config.Storage  // of a local backend, or the one that a saved history lies beside
@@ -203,15 +207,31 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 		if all = append(all, s.examine(ctx, at, s.openPlace)); s.Problem == errInstalling.Error() {
 			continue // the blobs of its saved histories are being moved too
 		}
-		paths, _ := opening.OrAbandon(ctx, examineTimeout, func(context.Context) ([]string, error) { return location.SavedFiles(f.Path), nil })
-		for _, path := range slices.Backward(paths[max(0, len(paths)-maxSaved):]) {
+		paths, _ := opening.OrAbandon(ctx, examineTimeout, func(context.Context) ([]string, error) {
+			return savedFiles(f.Path, savedlog.Spare(here.StateDir, v.Name)), nil
+		})
+		for _, path := range slices.Backward(paths) {
 			// The file alone shows which times it covers. Its whole history is opened only if it is chosen.
 			saved := &Source{Kind: Saved, Name: path, member: s.member, place: location.Location{Kind: location.File, Target: path}}
 			saved.examine(ctx, at, saved.openPlace).close()
-			if info, err := os.Stat(path + savedlog.NoteSuffix); err == nil && at > saved.Last && at.Time().After(info.ModTime().Add(maxAhead)) {
+			note, _ := savedlog.ReadNote(path) // opening its history reports the error
+			saved.Rescued = note.Deleted
+			if info, err := os.Stat(path + savedlog.NoteSuffix); err == nil && !saved.Rescued && at > saved.Last && at.Time().After(info.ModTime().Add(maxAhead)) {
 				saved.End = 0 // it had been set aside by then
 			}
 			all = append(all, saved)
+		}
+	}
+	return all
+}
+
+// savedFiles returns the newest histories beside a backend, and in each place to which it is saved if it is deleted.
+func savedFiles(dataFS, spare string) (all []string) {
+	var seen []string
+	for _, place := range slices.Concat([]string{dataFS, spare}, savedlog.Places(mounts.Resolve(dataFS))) {
+		if real := filepath.Join(mounts.Resolve(filepath.Dir(place)), filepath.Base(place)); !slices.Contains(seen, real) {
+			paths := location.SavedFiles(place)
+			all, seen = append(all, paths[max(0, len(paths)-maxSaved):]...), append(seen, real)
 		}
 	}
 	return all

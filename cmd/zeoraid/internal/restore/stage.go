@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -67,6 +68,9 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 	}
 	if _, damaged := errors.AsType[*storage.CorruptError](first); err != nil && damaged && chosen.archive == nil && !m.byName {
 		return location.Refuse("choose an earlier time or, to accept the damage, run: "+p.withSource(m, chosen), "no source is intact: %w", first)
+	} else if err != nil && chosen.Rescued && strings.Contains(first.Error()+location.Hint(first), "-allow-missing-blobs") {
+		return location.Refuse("to keep the latest transactions, add -allow-missing-blobs, and afterwards fetch the archived blobs with zeoraid verify -blobs -repair; "+
+			"or name a backup with -from", "the blobs were deleted too: %w", first)
 	} else if err != nil {
 		return first
 	}

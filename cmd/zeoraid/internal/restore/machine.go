@@ -1,0 +1,100 @@
+package restore
+
+// The checks that the command runs where the server does: on its host, and in its working directory.
+
+import (
+	"context"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/cmdline"
+	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/plaintext"
+)
+
+// checkHost refuses a command that was meant for another host.
+func (p *Plan) checkHost(context.Context) error {
+	c, name := p.Config.Cluster, p.dir.Host()
+	if c == nil || c.Self == "" || c.Self == name || !slices.ContainsFunc(c.Hosts, func(h config.Host) bool { return h.Name == name }) {
+		return nil
+	}
+	return location.Refuse(p.elsewhere(c.Self), "this machine is host %s, not %s, according to %s", name, c.Self, p.dir.HostFile())
+}
+
+// checkDirs refuses a configuration that does not mean the files of this machine's server.
+func (p *Plan) checkDirs(ctx context.Context) error {
+	if cfg := p.Config; cfg.Cluster == nil && cfg.Alone() == nil && cfg.WasAdopted() == nil {
+		return location.Refuse("use the configuration with the <cluster> section", "%s belongs to a host of a cluster", p.dir)
+	}
+	var dirs, files []string
+	for _, m := range p.Mirrors {
+		dirs, files = append(dirs, m.here.Dirs()[1:]...), append(files, filepath.Join(m.here.StateDir, "lock"))
+		for _, v := range m.here.Members {
+			if f, ok := v.Kind.(*config.FileStorage); ok {
+				files = append(files, f.Path)
+			}
+		}
+	}
+	if dirs, files = slices.DeleteFunc(dirs, filepath.IsAbs), slices.DeleteFunc(files, filepath.IsAbs); len(dirs)+len(files) == 0 {
+		return nil
+	}
+	ours := osfile.RealPath(cmdline.Path("."))
+	from := func(dir string) string {
+		return "run: cd " + plaintext.Typed(dir) + " && " + Command(p.Config, p.Flags...)
+	}
+	pid, _ := os.ReadFile(filepath.Join(string(p.dir), "lock"))
+	if theirs, err := os.Readlink(filepath.Join("/proc", strings.TrimSpace(string(pid)), "cwd")); p.Running && err == nil {
+		if theirs == ours {
+			return nil
+		}
+		return location.Refuse(from(theirs), "the configuration has relative paths, and the server has another working directory")
+	}
+	if firstIn(ours, files) != "" {
+		return nil
+	}
+	bare := len(dirs) > 0 && firstIn(ours, dirs) == ""
+	for dir, depth := filepath.Dir(cmdline.Path(p.Config.Path)), 0; ; dir, depth = filepath.Dir(dir), depth+1 {
+		found, top := firstIn(dir, files), dir == filepath.Dir(dir)
+		if found == "" && bare && depth < 2 && !top { // further up, a directory such as var proves nothing
+			found = firstIn(dir, dirs)
+		}
+		if found != "" {
+			return location.Refuse(from(dir), "the configuration has relative paths, and the site is not in this directory: %s exists", found)
+		} else if top {
+			break
+		}
+	}
+	if bare && !p.Running && p.Config.Cluster == nil && p.addressInUse(ctx) {
+		return location.Refuse("repeat the command in that server's working directory; if it is another site's, first create the directories here",
+			"the configuration has relative paths, which do not exist in %s, and a server uses its address", ours)
+	} else if bare {
+		p.warn("the configuration has relative paths, which do not exist; check that %s is the server's working directory", ours)
+	}
+	return nil
+}
+
+// firstIn returns the first of the relative paths that exists in dir, or "".
+func firstIn(dir string, paths []string) string {
+	for _, path := range paths {
+		if path = filepath.Join(dir, path); exists(path) {
+			return path
+		}
+	}
+	return ""
+}
+
+// addressInUse reports whether a server listens on an address of <zeo>.
+func (p *Plan) addressInUse(ctx context.Context) bool {
+	return slices.ContainsFunc(p.Config.Server.Addresses, func(a config.Address) bool {
+		conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, a.Network(), a.String())
+		if err == nil {
+			conn.Close()
+		}
+		return err == nil
+	})
+}
