@@ -192,7 +192,7 @@ func TestRelativePathsAreNotRestoredIntoAnotherDirectory(t *testing.T) {
 	h.expect(archived, since)
 }
 
-// Without rule O12: backends that were disabled one after the other have half of a transaction.
+// Backends that were disabled one after the other have half of a transaction (rule O12).
 func TestStaleBackendsReturnToAConsistentPoint(t *testing.T) {
 	h := newSite(t, standalone).hosts[0]
 	h.awaitBackup()

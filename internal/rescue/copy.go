@@ -203,8 +203,10 @@ func lockDisk(dir string) (unlock func()) {
 	if err != nil {
 		return func() {}
 	}
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
 	for start := time.Now(); osfile.Lock(root) != nil && time.Since(start) < turnTimeout; {
-		time.Sleep(pollInterval)
+		<-ticker.C
 	}
 	return func() { _ = root.Close() }
 }

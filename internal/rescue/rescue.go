@@ -155,8 +155,10 @@ func (f *File) start(closing bool) {
 		defer f.mu.Unlock()
 		j := &job{File: f, Source: s, in: file, closed: closing, copies: map[string]*partial{}}
 		defer j.discard()
+		ticker := time.NewTicker(retryInterval)
+		defer ticker.Stop()
 		for !j.try() && closing { // nothing else keeps the file in existence
-			time.Sleep(retryInterval)
+			<-ticker.C
 		}
 	}()
 }

@@ -43,7 +43,6 @@ func TestFileThatDoesNotFitIsMovedOnlyWhenClosed(t *testing.T) {
 	}
 }
 
-// Without rule O8: a copy that fails, as on a full disk, closes the only descriptor of the file.
 func TestFileThatCannotBeSavedIsKeptAndReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "db")

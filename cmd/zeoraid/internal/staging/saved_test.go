@@ -95,6 +95,7 @@ func TestIncompleteHistoryIsRefused(t *testing.T) {
 				return
 			case "was packed beyond":
 				check(t, s.db.Pack(ctx, storage.PackOptions{Through: last}))
+				check(t, os.Remove(s.Path+".old"))
 			case "refers to object":
 				check(t, s.db.Pack(ctx, storage.PackOptions{Through: fork, GC: true}))
 			case "an older version":
