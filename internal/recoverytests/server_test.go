@@ -8,6 +8,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testutil"
 )
 
 // markHalfWay is like mark, but the moment lies between the two halves of the next transaction.
@@ -215,6 +217,10 @@ func TestRestoreIsTakenBackAfterAPackWithoutABackup(t *testing.T) {
 	back := h.wayBack(h.run(restore + " -yes -at " + at))
 	old := h.expect(state, since)
 	h.awaitHealthy()
+	resume := h.pause()
+	ahead := latest(h.commits).last.Time() // as after each restart
+	resume()
+	testutil.Eventually(t, timeout, pollInterval, "the time of the last commit", func() bool { return time.Now().After(ahead) })
 	for _, db := range databases() {
 		h.run("zeoraid pack -config zeoraid.conf -mirror " + db)
 	}
