@@ -26,6 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/limits"
 	"github.com/zeoraid/raidstorage/internal/plaintext"
 	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/savedlog"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -178,7 +179,6 @@ func (o *Opened) Close() error {
 	for _, file := range o.files {
 		file.SaveOnClose()
 	}
-	defer o.rescues.Wait()
 	errs := make([]error, len(o.storages))
 	for _, job := range slices.Backward(o.closers) {
 		errs = append(errs, job.Close())
@@ -191,7 +191,7 @@ func (o *Opened) Close() error {
 	for _, lock := range o.locks {
 		errs = append(errs, lock.Close())
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, o.rescues.Wait())...)
 }
 
 // opener returns a function that opens or reopens a storage. in is the mirror of which it is a
@@ -200,6 +200,9 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 	switch k := v.Kind.(type) {
 	case *FileStorage:
 		return func(ctx context.Context) (storage.Storage, error) {
+			if in != nil {
+				ctx = rescue.WithSpare(ctx, savedlog.Spare(absolute(in.StateDir), v.Name))
+			}
 			s, err := k.open(ctx, logger)
 			if err == nil && in == nil && !k.ReadOnly {
 				skipPrefetchedOIDs(ctx, s)
