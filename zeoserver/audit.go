@@ -90,18 +90,21 @@ func (s *Server) auditEnd(who caller, action, storage, failure string, err error
 	}
 }
 
-// At most maxRefusals are logged for one certificate in each refusalPeriod.
+// At most maxRefusals are logged for one certificate and action in each refusalPeriod.
 const (
 	maxRefusals   = 10
 	refusalPeriod = time.Minute
 )
 
-// refusals counts by certificate, so that one client cannot hide the refusals of the others. It has at most
-// one entry for each certificate that was issued.
+// refusals counts by certificate, so that one client cannot hide the refusals of the others, and by action,
+// because read-only-fallback is refused at each connection. It has at most one entry for each certificate
+// that was issued and each method.
 type refusals struct {
 	mu     sync.Mutex
-	counts map[string]refusalCount
+	counts map[refusalKey]refusalCount
 }
+
+type refusalKey struct{ certificate, action string }
 
 type refusalCount struct {
 	since           time.Time
@@ -109,10 +112,10 @@ type refusalCount struct {
 }
 
 // add reports whether a refusal is to be logged, and how many before it were not.
-func (r *refusals) add(certificate string, now time.Time) (log bool, omitted int) {
+func (r *refusals) add(key refusalKey, now time.Time) (log bool, omitted int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n := r.counts[certificate]
+	n := r.counts[key]
 	if now.Sub(n.since).Abs() >= refusalPeriod {
 		n, omitted = refusalCount{since: now}, n.omitted
 	}
@@ -121,13 +124,13 @@ func (r *refusals) add(certificate string, now time.Time) (log bool, omitted int
 	} else {
 		n.omitted++
 	}
-	r.counts[certificate] = n
+	r.counts[key] = n
 	return log, omitted
 }
 
 // auditRefusal logs a call that the client may not make, at a bounded rate.
 func (c *conn) auditRefusal(action, storage, reason string) {
-	log, omitted := c.srv.refusals.add(c.credentials.certificate, c.srv.cfg.Clock())
+	log, omitted := c.srv.refusals.add(refusalKey{c.credentials.certificate, action}, c.srv.cfg.Clock())
 	if !log {
 		return
 	}

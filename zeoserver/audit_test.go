@@ -55,6 +55,20 @@ func TestProxyCannotHideBehindItsClient(t *testing.T) {
 	s.audited(t, line+"started .*", line+"succeeded .*")
 }
 
+func TestReconnectionsDoNotHideARefusedPack(t *testing.T) {
+	t.Parallel()
+	s := serveCertified(t, zeoserver.Config{})
+	c := s.as(t, "report", hostkey.Limit{ReadOnly: true}).dial(t, zeowire.Pickle)
+	for range 20 {
+		c.fails(zeowire.ClassReadOnly, "register", text("1"), zeowire.Bool(false))
+	}
+	c.must("register", text("1"), zeowire.Bool(true))
+	c.fails(zeowire.ClassReadOnly, "pack", zeowire.Float(1))
+	if !strings.Contains(s.log.String(), "action=pack") {
+		t.Errorf("the pack was not logged:\n%s", s.log)
+	}
+}
+
 func TestRefusalsAreAuditedAtABoundedRate(t *testing.T) {
 	t.Parallel()
 	var seconds atomic.Int64

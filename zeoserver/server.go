@@ -62,7 +62,7 @@ func New(cfg Config) (*Server, error) {
 		listeners: make(map[net.Listener]bool), conns: make(map[*conn]bool),
 	}
 	s.start, s.runID = s.cfg.Clock(), rand.Text()
-	s.refusals.counts = make(map[string]refusalCount)
+	s.refusals.counts = make(map[refusalKey]refusalCount)
 	s.memory.limit = s.cfg.MemoryBytes
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.drainCtx, s.cancelDrain = context.WithCancel(context.Background())
