@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -136,10 +137,12 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 	switch {
 	case refused:
 		u.Hint = failure.Hint
+	case isExpired(err):
+		u.Hint = "check the clock, and renew the certificate in <ssl> of <admin>; the server takes a new file without a restart"
 	case errtype.Is[*tls.CertificateVerificationError](err):
 		u.Hint = "pass the CA of the server's certificate with -ssl-authenticate, and use a host name that the certificate has"
 	case isAlert(err):
-		u.Hint = "HTTPS needs <ssl> in <admin>, and a client certificate must be one that its authenticate accepts"
+		u.Hint = "HTTPS needs a server that was started with <ssl> in <admin>; a client certificate must be unexpired, and one that its authenticate accepts"
 	case isZEO(first):
 		u.Err, u.Hint = &wrongServerError{"a ZEO server"}, hintWrongAddress
 	case bytes.HasPrefix(first, []byte{0x15, 3}): // a TLS alert record
@@ -158,6 +161,11 @@ func (e *sniffer) explain(ctx context.Context, base string, at target, err error
 		u.Hint = hintNotRunning
 	}
 	return u
+}
+
+func isExpired(err error) bool {
+	invalid, ok := errors.AsType[x509.CertificateInvalidError](err)
+	return ok && invalid.Reason == x509.Expired
 }
 
 // isAlert reports whether the other end has refused a TLS handshake.

@@ -110,7 +110,9 @@ func (s *Server) proxyTo(w http.ResponseWriter, r *http.Request, leader cluster.
 	case err == nil:
 		defer conn.Close()
 		transport = transportOn(conn)
-	case !errors.Is(err, errors.ErrUnsupported) || leader.Admin == "":
+	case !errors.Is(err, errors.ErrUnsupported):
+		return fmt.Errorf("forward through its cluster port: %w", err)
+	case leader.Admin == "":
 		return err
 	default:
 		at, err := parseTarget(leader.Admin)

@@ -143,6 +143,9 @@ func tokenFailure(r *http.Request) Failure {
 	f := Failure{Kind: KindForbidden, Text: "the admin API requires a token", Hint: "pass the file named by token-file in <admin>: zeoraid COMMAND -token-file FILE"}
 	if r.Header.Get("Authorization") != "" {
 		f.Text = "invalid admin token"
+		if peer := forwardedOn(r); peer != nil {
+			f.Hint += "; if you have, host " + oneLine(peer.host) + " and the leader were started with different tokens"
+		}
 	}
 	return f
 }

@@ -175,8 +175,13 @@ func (s *Server) requiresCertificate() bool {
 func (s *Server) checkTLS(r *http.Request) *Failure {
 	open := isMonitoring(r) || r.Method != http.MethodPost && r.URL.Path == "/status"
 	switch {
-	case s.cfg.TLS == nil, open, onSocket(r), forwardedOn(r) != nil:
+	case s.cfg.TLS == nil, open, onSocket(r):
 		return nil
+	case forwardedOn(r) != nil: // the standby may have a laxer <admin> section
+		if s.requiresCertificate() && callerOf(r).Certificate == "" {
+			return &Failure{Kind: KindForbidden, Text: "the leader's admin API requires a client certificate",
+				Hint: "run the command on the leader, or give host " + oneLine(forwardedOn(r).host) + " the same <ssl> in <admin> and restart it"}
+		}
 	case !overHTTPS(r):
 		return &Failure{Kind: KindForbidden, Text: "the admin API requires HTTPS",
 			Hint: "use an address that begins with https://, or pass the server's file with -config"}

@@ -88,6 +88,22 @@ func TestAdminAPIWithTLS(t *testing.T) {
 	}
 }
 
+// During the introduction of <ssl>, some hosts have it and others do not.
+func TestStandbyDoesNotBypassTheLeadersClientCertificates(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 203)
+	addKey(t, s.conf, "<host two>", "never-lead true")
+	s.start("two", nil)
+	addKey(t, s.conf, "<admin>", fmt.Sprintf("<ssl>\ncertificate %s/server.pem\nauthenticate %[1]s/ca.pem\n</ssl>", s.newAuthority()))
+	one := s.start("one", nil)
+	s.awaitStatus("two", "2 of 2 backends in sync; led by one")
+	status, _, errs := runCommand(t, "pack", "-yes", "-admin", s.ports["two admin"])
+	if status == exitClean || !strings.Contains(errs, "the leader's admin API requires a client certificate") {
+		t.Errorf("exit status %d: %s", status, errs)
+	}
+	one.wantLog("audit action=pack .*via=two .*outcome=refused")
+}
+
 func TestLocalUserIsAuditedThroughAStandby(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, 202)
