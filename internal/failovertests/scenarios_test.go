@@ -121,7 +121,7 @@ func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
 	s.await(2*s.limit(), "the leader finds its backend hung in each database", func() error {
 		log, err := os.ReadFile(leader.logPath())
 		if found := bytes.Count(log, []byte(`state=suspect reason="backend `+leader.backend+": vote")); found < len(databases()) {
-			return errors.Join(err, fmt.Errorf("it has found %d", found))
+			return errors.Join(err, fmt.Errorf("the leader has found %d", found))
 		}
 		return nil
 	})

@@ -33,6 +33,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/service.go shutdown",              // waits itself
 		"cmd/zeoraid/internal/daemon/host.go serve",                    // waits itself
 		"cmd/zeoraid/internal/daemon/leader.go run",                    // waits itself
+		"cmd/zeoraid/internal/daemon/hung.go dropHungBackends",         // waits itself
 		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",         // done waits
 		"cmd/zeoraid/internal/daemon/member.go openElection",           // stop waits
 		"cmd/zeoraid/internal/daemon/restore.go restoreMissing",        // waits itself
@@ -58,6 +59,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/member/process.go look",                  // waits itself
 		"cmd/zeoraid/internal/member/etcd.go serveAPI",                 // the process ends
 		"config/term.go openMirrors",                                   // waits itself
+		"config/open.go Close",                                         // waits itself
 		"archive/archiver.go follow",                                   // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",      // pipeline.close waits
 		"archive/parts.go add",                                         // writeParts waits
