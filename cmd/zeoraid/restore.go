@@ -223,6 +223,9 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 			"the restore is stored, but the server has not applied it yet"))
 	case d.Active() && plan.Config.Cluster != nil:
 		f.say(e, "prepared; start the server as usual to complete the restore, on this host first: commits through other hosts would suspend it")
+		if plan.Config.Cluster.Embedded() {
+			f.say(e, "if most hosts are lost or empty, but this one is not, repeat the command once it runs")
+		}
 	case d.Active():
 		f.say(e, "prepared; start the server as usual to complete the restore")
 	case len(d.Choices) == 0:

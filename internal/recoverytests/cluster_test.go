@@ -86,6 +86,21 @@ func TestSurvivorOfALostMajorityKeepsEveryCommit(t *testing.T) {
 	}
 }
 
+// The operator replaces the lost hosts first, and then asks the survivor what is wrong.
+func TestSurvivorAmongEmptyHostsNamesTheWayOut(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, withWitness)
+	s.mark()
+	survivor, old, third := s.roles()
+	kill(old, third)
+	old.replace()
+	third.replace()
+	survivor.awaitStatus("too many hosts have no member data", true)
+	survivor.run(restore + " -yes")
+	s.awaitHealthy()
+	s.expectUnchanged()
+}
+
 func TestClusterIsRestoredIfOnlyTheWitnessSurvives(t *testing.T) {
 	s := newSite(t, withWitness)
 	old, replaced, witness := s.hosts[0], s.hosts[1], s.hosts[2]

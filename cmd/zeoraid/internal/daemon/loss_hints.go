@@ -51,7 +51,15 @@ func (c *lossCheck) restoreHint(inv *inventory, b *backup) string {
 	if inv.newest((*replica).hasData) != nil { // the newest history may be another
 		flags = []string{"-from", config.MemberName(inv.name, b.section)}
 	}
-	return "To preview a restore of the backup, run: " + restore.Command(c.cfg, flags...)
+	return "To preview a restore of the backup" + onThisHost(c.cfg) + ", run: " + restore.Command(c.cfg, flags...)
+}
+
+// onThisHost says where a command must run, because the status of every host shows the leader's refusal.
+func onThisHost(cfg *config.Config) string {
+	if cfg.Cluster == nil {
+		return ""
+	}
+	return " on host " + cfg.Cluster.Self
 }
 
 func (c *lossCheck) backupHint(inv *inventory, b *backup) string {
@@ -72,7 +80,7 @@ func (d *daemon) offerBackups(ctx context.Context, env startEnv, err error) erro
 		}
 		inv.openArchives(ctx, archiveContactTimeout)
 		if len(inv.archives) == 0 && env.cfg.Path != "" && strings.Contains(err.Error(), "-force") {
-			err = fmt.Errorf("%w\nTo compare the backends and preview a recovery, run: %s", err, restore.Command(env.cfg))
+			err = fmt.Errorf("%w\nTo compare the backends and preview a recovery%s, run: %s", err, onThisHost(env.cfg), restore.Command(env.cfg))
 		}
 		for _, b := range inv.archives {
 			err = fmt.Errorf("%w\n%s", err, c.backupHint(inv, b))

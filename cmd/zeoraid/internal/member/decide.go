@@ -225,6 +225,18 @@ func (v view) silent() string {
 	return strings.Join(all, "; ")
 }
 
+// emptyMajorityWarning returns the way out if too many hosts have started without data to leave a quorum, or "".
+func (v view) emptyMajorityWarning() string {
+	var names []string
+	for _, r := range v.peers(func(a answer) bool { return a.Store.ID == "" }) {
+		names = append(names, r.host.Name)
+	}
+	if n := len(v.me.Hosts); n-len(names) > n/2 {
+		return ""
+	}
+	return "too many hosts have no member data (" + strings.Join(names, ", ") + "); mount their disks or, if the data is lost for good, " + runRestore + "a surviving host"
+}
+
 func (v view) noQuorum() string {
 	if text := v.revertedWarning(); text != "" {
 		return text

@@ -51,6 +51,9 @@ func (p *process) maintain(ctx context.Context, m *member) error {
 		attached = attached || members != nil && pending == "" || p.restarted && !unused
 		faults := append(v.faults(), p.reconcile(ctx, m, members)...)
 		if members == nil {
+			if !unused {
+				pending = cmp.Or(v.emptyMajorityWarning(), pending)
+			}
 			pending = cmp.Or(v.revertedWarning(), pending)
 		} else if v.me.Checksum = m.checksum(); v.me.Checksum != "" {
 			if err := p.resolveCorruption(ctx, m, v, voters(members)); err != nil {
