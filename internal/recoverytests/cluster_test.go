@@ -88,7 +88,6 @@ func TestSurvivorOfALostMajorityKeepsEveryCommit(t *testing.T) {
 
 // The operator replaces the lost hosts first, and then asks the survivor what is wrong.
 func TestSurvivorAmongEmptyHostsNamesTheWayOut(t *testing.T) {
-	t.Parallel()
 	s := newSite(t, withWitness)
 	s.mark()
 	survivor, old, third := s.roles()
