@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/hostkey"
 	"github.com/zeoraid/raidstorage/internal/localuser"
 )
 
@@ -44,9 +45,7 @@ func callerOf(r *http.Request) caller {
 	}
 	c := caller{From: r.RemoteAddr}
 	if state := sessionOf(r); state != nil && len(state.PeerCertificates) > 0 {
-		cert := state.PeerCertificates[0]
-		names := slices.Concat([]string{cert.Subject.CommonName}, cert.EmailAddresses, cert.DNSNames, []string{"serial " + cert.SerialNumber.Text(16)})
-		c.Certificate = names[slices.IndexFunc(names, func(name string) bool { return name != "" })]
+		c.Certificate = hostkey.NameOf(state.PeerCertificates[0])
 	}
 	if conn, ok := r.Context().Value(connKey{}).(*net.UnixConn); ok {
 		c.From, c.User = "socket", localuser.OfPeer(conn) // the peer chooses its own address

@@ -34,8 +34,7 @@ func (c *conn) identify() (err error) {
 	}
 	if secure, ok := c.nc.(interface{ ConnectionState() tls.ConnectionState }); ok {
 		if chain := secure.ConnectionState().PeerCertificates; len(chain) > 0 {
-			names := slices.Concat([]string{chain[0].Subject.CommonName}, chain[0].EmailAddresses, chain[0].DNSNames)
-			c.credentials.certificate = clipped(cmp.Or(cmp.Or(names...), "serial "+chain[0].SerialNumber.Text(16)))
+			c.credentials.certificate = clipped(hostkey.NameOf(chain[0]))
 			c.credentials.limit, err = hostkey.LimitOf(chain[0])
 		}
 	}

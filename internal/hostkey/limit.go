@@ -1,6 +1,7 @@
 package hostkey
 
 import (
+	"cmp"
 	"crypto/x509"
 	"fmt"
 	"net/url"
@@ -41,6 +42,11 @@ func (s Secrets) IssueClient(name string, limit Limit) ([]byte, error) {
 	c := template(name)
 	c.URIs = []*url.URL{{Scheme: limitScheme, Opaque: limitName, RawQuery: query.Encode()}}
 	return s.sign(Limited, c)
+}
+
+// NameOf returns the name under which the audit trail lists the owner of a certificate from any authority.
+func NameOf(c *x509.Certificate) string {
+	return cmp.Or(slices.Concat([]string{c.Subject.CommonName}, c.EmailAddresses, c.DNSNames, []string{"serial " + c.SerialNumber.Text(16)})...)
 }
 
 // LimitOf returns the limit that a certificate states. It fails for one that this version cannot enforce.
