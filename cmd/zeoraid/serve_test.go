@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -18,13 +19,14 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testutil"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 // server is a `zeoraid serve` that is ready, in this process or in a separate one.
 type server struct {
 	zeo, admin string
-	log        *bytes.Buffer // read after it has exited
+	log        fmt.Stringer // of a separate process, read after it has exited
 	exit       chan int
 }
 
@@ -61,12 +63,13 @@ func serveArgs(dir string) []string {
 func startServer(t *testing.T, args ...string) (s *server, end func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
-	s = &server{log: new(bytes.Buffer), exit: make(chan int, 1)}
+	log := new(testutil.Buffer)
+	s = &server{log: log, exit: make(chan int, 1)}
 	r, w := io.Pipe()
 	over := make(chan struct{})
 	go func() {
 		defer close(over)
-		s.exit <- run(ctx, args, w, s.log)
+		s.exit <- run(ctx, args, w, log)
 		w.Close()
 	}()
 	t.Cleanup(func() {
