@@ -319,7 +319,7 @@ func (p *packRun) faultLacking(ctx context.Context, kept []OID) error {
 }
 
 // undoneSince returns an error if an undo since the search may have changed what an in-sync
-// non-native backend keeps. The caller holds the commit slot.
+// non-native backend keeps. A nil result holds only while the caller has the commit slot.
 func (p *packRun) undoneSince() error {
 	if !p.needKept || TID(p.m.pipeline.repeated.Load()) <= p.found {
 		return nil
@@ -335,8 +335,8 @@ func (p *packRun) undoneSince() error {
 // in-sync non-native backend would still remove them.
 func (p *packRun) linkedAgain(linked []OID) error {
 	p.gcMayDiffer = true
-	if p.mixed {
-		return p.keptByLater(linked)
+	if p.mixed { // such a backend follows the references that an undo restores
+		return cmp.Or(p.undoneSince(), p.keptByLater(linked))
 	}
 	p.garbage = slices.DeleteFunc(slices.Clone(p.garbage), func(oid OID) bool {
 		_, ok := slices.BinarySearch(linked, oid)

@@ -122,6 +122,23 @@ func TestUndoDuringAMixedPackRedeterminesTheGarbage(t *testing.T) {
 	})
 }
 
+// The finder reports the relinked objects before it asks for the cut, at which undos are otherwise noticed.
+func TestUndoThatRelinksGarbageDuringAMixedPackDoesNotPreventIt(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.MakeZEOLike("b2")
+		w.Config.WriteQuorum, w.Config.StartQuorum = 2, 2
+		m := w.Start()
+		w.MustCommit(m, 20, storagetest.Pickled("child"))
+		w.MustCommit(m, 0, storagetest.Pickled("root", 20))
+		unlink := w.MustCommit(m, 0, storagetest.Pickled("root without a child"))
+		w.observe("b1", storagetest.CallStagePack, func() { undoTransaction(t, m, unlink) })
+		mustPack(t, m, unlink)
+		w.wantObjectsAlike("b1", "b2")
+		w.wantPacked(unlink)
+		mirrorfixture.WantData(t, m, 20, storagetest.Pickled("child"))
+	})
+}
+
 // Undos during every attempt do not make a pack fail, because the last attempt refuses them.
 func TestMixedPackSucceedsDespiteUndosInEveryAttempt(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
