@@ -181,10 +181,10 @@ func (c *client) longestPause(since time.Time) (longest time.Duration) {
 	return max(longest, time.Since(since))
 }
 
-// leaveVoted votes a transaction through a host, and never finishes it.
-func (l *ledger) leaveVoted(h *host) {
+// leaveVoted votes a transaction through a host.
+func (l *ledger) leaveVoted(h *host, database string) storage.Txn {
 	t, ctx := l.site.t, l.site.t.Context()
-	db, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{h.node.address(zeoPort)}, Dial: l.site.operator.dialer(clientDialer())})
+	db, err := zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{h.node.address(zeoPort)}, Storage: database, Dial: l.site.operator.dialer(clientDialer())})
 	check(t, err)
 	t.Cleanup(func() { _ = db.Close() }) // the connection may be lost
 	oids, err := db.NewOIDs(ctx, 1)
@@ -195,6 +195,7 @@ func (l *ledger) leaveVoted(h *host) {
 	_, err = txn.Vote(ctx)
 	check(t, err)
 	l.site.step("vote through %s", h)
+	return txn
 }
 
 // audit loads the object of every acknowledged commit through a host.

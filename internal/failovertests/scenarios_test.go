@@ -40,7 +40,7 @@ func TestLeaderWithoutEtcdKeepsServing(t *testing.T) {
 func TestVoteOfLostStandbyDoesNotBlockCommits(t *testing.T) {
 	s := newSite(t, siteOptions{})
 	_, standby, _ := s.roles()
-	s.ledger.leaveVoted(standby)
+	s.ledger.leaveVoted(standby, "1")
 	standby.powerOff()
 	s.expectCommits(s.ledger.clients, 0)
 	s.expectRecovery()
@@ -213,7 +213,9 @@ func TestCutOffStandbyWithTheOnlyCopyOfOneDatabaseTakesOver(t *testing.T) {
 	leader, standby, _ := s.roles()
 	_, err := leader.command("disable", "-mirror", "2", leader.backend)
 	check(t, err)
+	voted := s.ledger.leaveVoted(standby, "2") // so that no later vote finds the backend unreachable
 	leader.cutFrom(standby)
+	s.ledger.tasks.Go(func() { _, _ = voted.Finish(t.Context()) }) // it may fail
 	s.expectCommits(s.ledger.clients, contractTime/3)
 	check(t, s.ledger.audit(standby))
 	s.await(recoveryTimeout, "a warning about the link", func() error {

@@ -47,21 +47,15 @@ func (h *host) announcement() cluster.Host {
 }
 
 // reachableBackends returns the backends that this host can use. The leader knows them from its
-// mirrors. A standby counts those of the live hosts that it can connect to.
+// mirrors and its links. A standby counts those of the live hosts that it can connect to.
 func (h *host) reachableBackends() []string {
 	var all []string
+	unreachable, _ := h.links.current()
 	if s := h.service.Load(); s != nil {
-		for name, m := range s.opened.Mirrors {
-			for _, b := range m.Status().Backends {
-				if b.State != raidstorage.StateFailed && b.State != raidstorage.StateSuspect {
-					all = append(all, config.MemberName(name, b.Name))
-				}
-			}
-		}
+		all = h.withoutBackendsOf(s.liveBackends(), func(host string) bool { return slices.Contains(unreachable, host) })
 	} else {
 		all = slices.Clone(h.exports)
 		if h.runner != nil { // cluster.New requests an announcement before it returns
-			unreachable, _ := h.links.current()
 			for _, other := range h.runner.Status().Hosts {
 				if other.Name != h.name && !slices.Contains(unreachable, other.Name) {
 					all = append(all, other.Lends...)

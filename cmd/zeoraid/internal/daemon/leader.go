@@ -65,7 +65,8 @@ func (l *leadership) serveClients(ctx context.Context) error {
 			}
 			l.api.Lead(l.termAPI)
 		}
-		t.Serving(cluster.Service{Works: s.checkLocks, Stands: l.opened.Stands, Commits: s.canCommit, Suits: l.suits, BeforeUpdate: l.beforeUpdate})
+		commits := func() bool { return l.commits(s) }
+		t.Serving(cluster.Service{Works: s.checkLocks, Stands: l.opened.Stands, Commits: commits, Suits: l.suits, BeforeUpdate: l.beforeUpdate})
 		s.printReady(listeners, nil)
 		return nil
 	}

@@ -35,10 +35,43 @@ func (l *leadership) suits(next cluster.Host) bool {
 	return true
 }
 
+// commits implements [cluster.Service.Commits]. A mirror keeps its last backends in sync until a vote fails on them,
+// and the vote of a lost standby can delay that, so the links count too.
+func (l *leadership) commits(s *service) bool {
+	live := s.liveBackends()
+	linked := l.withoutBackendsOf(live, l.links.justFailed)
+	for name, m := range l.opened.Mirrors {
+		if st := m.Status(); suffice(live, name, st) && !suffice(linked, name, st) {
+			return false
+		}
+	}
+	return s.canCommit()
+}
+
+// withoutBackendsOf returns backends without those of the running hosts that are cut off.
+func (h *host) withoutBackendsOf(backends []string, cutOff func(host string) bool) []string {
+	hosts := h.runner.Status().Hosts
+	return slices.DeleteFunc(slices.Clone(backends), func(backend string) bool {
+		return slices.ContainsFunc(hosts, func(v cluster.Host) bool { return slices.Contains(v.Lends, backend) && cutOff(v.Name) })
+	})
+}
+
+// liveBackends returns the backends that the mirrors have not given up, as MIRROR/BACKEND.
+func (s *service) liveBackends() (all []string) {
+	for name, m := range s.opened.Mirrors {
+		for _, b := range m.Status().Backends {
+			if b.State != raidstorage.StateFailed && b.State != raidstorage.StateSuspect {
+				all = append(all, config.MemberName(name, b.Name))
+			}
+		}
+	}
+	return all
+}
+
 // cutOffFromSuccessor reports whether this host cannot commit, and cannot reach a host that could. Its clients
 // would wait in vain for the next leader.
 func (l *leadership) cutOffFromSuccessor() bool {
-	return !l.service.Load().canCommit() &&
+	return !l.commits(l.service.Load()) &&
 		slices.ContainsFunc(successors(l.runner.Status()), func(v cluster.Host) bool { return l.links.justFailed(v.Name) && l.suits(v) })
 }
 
