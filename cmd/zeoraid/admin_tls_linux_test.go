@@ -45,7 +45,7 @@ func (h *runningHost) wantLog(pattern string) {
 
 func TestAdminAPIWithTLS(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, 201)
+	s := newSite(t, 241)
 	dir, foreign, standby := s.newAuthority(), s.newAuthority(), s.ports["two admin"]
 	writeText(t, dir+"/token", strings.Repeat("t", 32))
 	keys := fmt.Sprintf("token-file %s/token\n<ssl>\ncertificate %[1]s/server.pem\nauthenticate %[1]s/ca.pem\n</ssl>", dir)
@@ -91,7 +91,7 @@ func TestAdminAPIWithTLS(t *testing.T) {
 // During the introduction of <ssl>, some hosts have it and others do not.
 func TestStandbyDoesNotBypassTheLeadersClientCertificates(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, 203)
+	s := newSite(t, 243)
 	addKey(t, s.conf, "<host two>", "never-lead true")
 	s.start("two", nil)
 	addKey(t, s.conf, "<admin>", fmt.Sprintf("<ssl>\ncertificate %s/server.pem\nauthenticate %[1]s/ca.pem\n</ssl>", s.newAuthority()))
@@ -106,7 +106,7 @@ func TestStandbyDoesNotBypassTheLeadersClientCertificates(t *testing.T) {
 
 func TestLocalUserIsAuditedThroughAStandby(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, 202)
+	s := newSite(t, 242)
 	dir, sockets := t.TempDir(), testutil.ShortDir(t)
 	s.ports["one admin"], s.ports["two admin"] = filepath.Join(sockets, "one"), filepath.Join(sockets, "two")
 	writeText(t, dir+"/secret", strings.Repeat("s", 32))

@@ -88,8 +88,11 @@ func (s *site) serving(host string) bool {
 func (p *production) wantUndisturbed() {
 	p.t.Helper()
 	wantOne(p.t, p.ports["one zeo"], 1, commitOne(p.t, p.ports["two zeo"], 1))
-	p.wantCommand("one", exitClean, "optimal: mirror 1: 2 of 2 backends in sync", "status")
-	p.wantCommand("one", exitClean, "(term 1)", "status")
+	// After a reload, a warning can last until the standby has read its file again.
+	testutil.Eventually(p.t, time.Minute, 50*time.Millisecond, "a clean status in the first term", func() bool {
+		status, out, _ := runContext(p.t.Context(), "status", "-admin", p.ports["one admin"])
+		return status == exitClean && strings.Contains(out, "optimal: mirror 1: 2 of 2 backends in sync") && strings.Contains(out, "(term 1)")
+	})
 	hosts, err := p.election.Hosts(p.t.Context())
 	if err != nil {
 		p.t.Fatal(err)
