@@ -89,10 +89,15 @@ func (p *production) wantUndisturbed() {
 	p.t.Helper()
 	wantOne(p.t, p.ports["one zeo"], 1, commitOne(p.t, p.ports["two zeo"], 1))
 	// After a reload, a warning can last until the standby has read its file again.
-	testutil.Eventually(p.t, time.Minute, 50*time.Millisecond, "a clean status in the first term", func() bool {
-		status, out, _ := runContext(p.t.Context(), "status", "-admin", p.ports["one admin"])
-		return status == exitClean && strings.Contains(out, "optimal: mirror 1: 2 of 2 backends in sync") && strings.Contains(out, "(term 1)")
+	var status int
+	var out string
+	testutil.Eventually(p.t, time.Minute, 50*time.Millisecond, "the standby to read its file", func() bool {
+		status, out, _ = runContext(p.t.Context(), "status", "-admin", p.ports["one admin"])
+		return !strings.Contains(out, "differs from the agreed configuration in host three")
 	})
+	if status != exitClean || !strings.Contains(out, "optimal: mirror 1: 2 of 2 backends in sync") || !strings.Contains(out, "(term 1)") {
+		p.t.Fatalf("status: exit status %d, want an optimal mirror in term 1:\n%s", status, out)
+	}
 	hosts, err := p.election.Hosts(p.t.Context())
 	if err != nil {
 		p.t.Fatal(err)
