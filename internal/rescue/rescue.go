@@ -27,7 +27,7 @@ const (
 	retryInterval, logInterval = time.Second, time.Minute
 )
 
-// Advice tells the operator what to do about a file that cannot be saved.
+// Advice is the hint in messages about a file that cannot be saved.
 const Advice = "free space on its disk or correct the error, and do not stop the server until the file is saved"
 
 // Source describes an open storage.
@@ -45,7 +45,8 @@ type Source struct {
 // Group owns the goroutines that save files. The zero value is ready to use.
 type Group struct{ running, progress atomic.Int64 }
 
-// UnsavedError reports files that are lost if the process exits. Group goes on trying to save them.
+// UnsavedError reports deleted files that have not been saved. Group retries until the process exits, which
+// destroys them.
 type UnsavedError struct{ Group *Group }
 
 func (*UnsavedError) Error() string {
