@@ -82,7 +82,7 @@ func testFiles(t *testing.T) (names []string) {
 			names = append(names, f.name)
 		}
 	}
-	for _, pattern := range []string{"*/testdata/*.py", "packaging/*_check.py"} {
+	for _, pattern := range []string{"*/testdata/*.py", "packaging/*_check.py", "packaging/*_tests/*.py"} {
 		scripts, err := fs.Glob(os.DirFS(root), pattern)
 		if err != nil {
 			t.Fatal(err)
