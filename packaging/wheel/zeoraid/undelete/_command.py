@@ -5,15 +5,23 @@ from __future__ import annotations
 import argparse
 import heapq
 import json
-import os
 import sys
 import traceback
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from ._text import Refused, format_time, parse_id, parse_time, plural, printable
+from ._start import previewing, start_zope
+from ._text import (
+    Refused,
+    format_time,
+    one_line,
+    parse_id,
+    parse_time,
+    plural,
+    printable,
+)
 
 if TYPE_CHECKING:
     from ._history import Database, Deletion
@@ -40,7 +48,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         more.update({"metavar": metavar} if metavar else {"action": "store_true"})
         parser.add_argument(f"-{name}", f"--{name}", help=text, **more)
 
-    parser.add_argument("paths", nargs="*", metavar="PATH", help="the path from Zope's root, such as /Plone/news")
+    parser.add_argument("paths", nargs="*", metavar="PATH", help="a path such as /Plone/news, or the address that a browser shows")
     flag("config", "FILE", "start Zope with this zope.conf; not needed under zconsole or bin/instance")
     flag("yes", None, "commit; without this flag nothing is changed")
     flag("as", "NAME", "bring the item back under another name", dest="name")
@@ -53,7 +61,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     flag("blob-dir", "DIR", "the blobs of a Data.fs")
     flag("key-file", "FILE", "the key of an archive")
     flag("run", "RUN", "the history in an archive that several servers wrote to")
-    flag("scratch-dir", "DIR", "space for the database and its blobs, if SOURCE is an archive (default $TMPDIR)")
+    flag("scratch-dir", "DIR", "space for the blobs, and for the database if SOURCE is an archive (default $TMPDIR)")
     flag("allow-missing-blobs", None, "substitute empty files for lost blobs, instead of failing")
     options = parser.parse_intermixed_args(arguments)
     options.selects = bool(options.paths or options.tid or options.oid)
@@ -61,8 +69,8 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         parser.error("-yes and -as need a PATH, -tid or -oid")
     if options.selects and (options.json or options.until or (options.since and not options.source)):
         parser.error("-since, -until and -json apply to the list; select an earlier deletion with -tid")
-    if not options.source and (options.blob_dir or options.key_file or options.run or options.scratch_dir):
-        parser.error("-blob-dir, -key-file, -run and -scratch-dir need -source")
+    if not options.source and (options.blob_dir or options.key_file or options.run):
+        parser.error("-blob-dir, -key-file and -run need -source")
     return options
 
 
@@ -73,31 +81,6 @@ def own_arguments(argv: list[str]) -> list[str]:
     if "-c" in argv[:2] and "Zope2" in sys.modules:  # bin/instance run: [INTERPRETER] -c SCRIPT
         return argv[argv.index("-c") + 2 :]
     return argv[1:]
-
-
-def start_zope(config: str | None) -> Any:
-    """Return Zope's root object, with a request and all permissions."""
-    try:
-        import Zope2
-    except ImportError:
-        raise Refused("this Python has no Zope", "install the zeoraid wheel where Zope is installed") from None
-    from AccessControl.SecurityManagement import newSecurityManager
-    from AccessControl.users import system
-    from Testing.makerequest import makerequest
-    from zope.globalrequest import setRequest
-    from Zope2.Startup.run import make_wsgi_app
-
-    if Zope2.bobo_application is None:
-        if config is None:
-            raise Refused("-config is required", "give the zope.conf of one of the site's instances")
-        if not os.path.isfile(config):
-            raise Refused(f"{config} is not a file")
-        make_wsgi_app({}, config)
-    app = makerequest(Zope2.app())
-    app.REQUEST["PARENTS"] = [app]
-    setRequest(app.REQUEST)
-    newSecurityManager(None, system)
-    return app
 
 
 def say(text: str, file: Any = None) -> None:
@@ -170,11 +153,27 @@ def complain(refusal: Refused) -> int:
     return 3
 
 
+@contextmanager
+def storage_errors() -> Iterator[None]:
+    """Report the errors that come from the configuration or the server without a traceback."""
+    from ZODB.POSException import ReadOnlyError
+
+    from ._tree import optional
+
+    try:
+        yield
+    except ReadOnlyError:
+        hint = "give the zope.conf of an instance that can write, and check that the server accepts commits"
+        raise Refused("cannot commit: the database is read-only", hint) from None
+    except optional("ZEO.Exceptions", "ClientDisconnected") or () as error:
+        raise Refused(f"lost the connection to the server: {one_line(error)}", "repeat the command") from None
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit status. It starts Zope, unless that has been done."""
     try:
         options = parse(own_arguments(sys.argv) if arguments is None else arguments)
-        app = start_zope(options.config)
+        app = start_zope(options.config, options.yes, options.scratch_dir)
         import transaction
 
         from ._history import databases
@@ -183,6 +182,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         with ExitStack() as stack:
             stack.callback(app._p_jar.close)
             stack.callback(transaction.abort)
+            stack.enter_context(storage_errors())
+            for db in () if options.yes else app._p_jar.db().databases.values():
+                stack.enter_context(previewing(db))
             sources = databases(app)
             if options.source:
                 sources = [stack.enter_context(open_source(options, sources))]

@@ -11,7 +11,6 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import islice
 from math import inf
 from typing import Any, cast
 
@@ -23,6 +22,7 @@ from ZODB.POSException import POSKeyError, ReadConflictError
 from ZODB.serialize import referencesf
 from ZODB.utils import get_pickle_metadata, p64, u64, z64
 
+from ._address import declares
 from ._text import Refused
 from ._tree import (
     CONTAINERS,
@@ -201,7 +201,9 @@ class Change:
                 self.describe(before.get(oid), path)
                 for oid, path in sorted(gone.items(), key=lambda entry: entry[1])
                 # The contents of a deleted folder return with it.
-                if not any(path[:n] in paths for n in range(len(path))) and not after.holds(path, oid)
+                if not any(path[:n] in paths for n in range(len(path)))
+                and not after.holds(path, oid)
+                and not is_superseded(before.get(oid), path, after)
             ]
 
     def paths(self, tree: Tree, names: dict[bytes, str]) -> dict[bytes, Path]:
@@ -228,6 +230,15 @@ class Change:
         title = attribute(item, "title", "")
         title = title.decode(errors="replace") if isinstance(title, bytes) else str(title or "")
         return Deletion(self.database, self.tid, self.user, item._p_oid, path, title, sum(1 for _ in walk(path, item)))
+
+
+def is_superseded(item: Any, path: Path, after: Tree) -> bool:
+    """Report whether Plone has removed an item because another one has taken over its contents."""
+    if path == ("", "acl_users"):  # the first site converts Zope's user folder
+        return bool(after.chain(path))
+    # A check-in removes the mark of a working copy. A canceled check-out, which discards work, leaves it.
+    left = after.get(item._p_oid) if declares(item, "IWorkingCopy") else None
+    return left is not None and not declares(left, "IWorkingCopy")
 
 
 def is_outside(item: Any) -> bool:
@@ -351,29 +362,38 @@ def at_path(database: Database, path: Path) -> Iterator[Deletion]:
             yield from (deletion for deletion in in_transaction(database, tid) if deletion.oid == oid)
 
 
-def select(sources: list[Database], path: str | None, tid: bytes | None, oid: bytes | None) -> list[Deletion]:
-    """Return the matching deletions of a transaction, or else the newest deletion of a path or an oid."""
+def newest(searches: Iterable[Iterable[Deletion]], oid: bytes | None = None) -> Deletion | None:
+    found = (next((deletion for deletion in search if oid in (None, deletion.oid)), None) for search in searches)
+    return max(filter(None, found), key=lambda deletion: deletion.tid, default=None)
 
-    def matching(deletions: Iterable[Deletion]) -> Iterator[Deletion]:
-        return (deletion for deletion in deletions if oid in (None, deletion.oid))
+
+def select(sources: list[Database], path: str | None, tid: bytes | None, oid: bytes | None) -> list[Deletion]:
+    """Return the matching deletions of a transaction, or else the newest deletion of a path or an oid.
+
+    path can also be an address from a browser. If it is the exact path of a deletion, it has no other meaning.
+    """
+    from ._lookup import not_found, resolve
 
     if tid:
         found = [deletion for database in sources for deletion in in_transaction(database, tid)]
-        chosen = [deletion for deletion in matching(found) if path is None or deletion.path == split(path)]
-        if found and not chosen:
+        if not found:
+            raise Refused(f"found no deletion in transaction {tid.hex()}", SOURCE_HINT)
+        chosen = [deletion for deletion in found if oid in (None, deletion.oid)]
+        if path is not None:
+            meant = split(path) if any(deletion.path == split(path) for deletion in found) else resolve(sources, path)
+            chosen = [deletion for deletion in chosen if deletion.path == meant]
+        if not chosen:
             others = ", ".join(join(deletion.path) for deletion in found[:10])
             raise Refused(f"transaction {tid.hex()} did not delete that object", f"it deleted {others}")
-        if not chosen:
-            raise Refused(f"found no deletion in transaction {tid.hex()}", SOURCE_HINT)
         return chosen
-    searches = (Search(database) if path is None else at_path(database, split(path)) for database in sources)
-    found = [deletion for search in searches for deletion in islice(matching(search), 1)]
-    if not found:
-        message = f"found no deletion of {path or 'object ' + (oid or z64).hex()}"
-        above = split(path)[:-1] if path else ()
-        while len(above) > 1:
-            if any(not db.now().holds(above, gone.oid) for db in sources for gone in islice(at_path(db, above), 1)):
-                raise Refused(message, f"its container {join(above)} was deleted; bring that back")
-            above = above[:-1]
-        raise Refused(message, f"without a path, the command lists the deletions; {SOURCE_HINT}")
-    return [max(found, key=lambda deletion: deletion.tid)]
+    if path is None:
+        if deletion := newest((Search(database) for database in sources), oid):
+            return [deletion]
+        hint = f"without -oid, the command lists the deletions; {SOURCE_HINT}"
+        raise Refused(f"found no deletion of object {(oid or z64).hex()}", hint)
+    if deletion := newest((at_path(database, split(path)) for database in sources), oid):
+        return [deletion]
+    meant = resolve(sources, path)
+    if meant and (deletion := newest((at_path(database, meant) for database in sources), oid)):
+        return [deletion]
+    raise not_found(sources, path, meant)

@@ -27,6 +27,10 @@ def printable(text: str) -> str:
     )
 
 
+def one_line(cause: object) -> str:
+    return " ".join(str(cause).split()) or type(cause).__name__
+
+
 def plural(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 

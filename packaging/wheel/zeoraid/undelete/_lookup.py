@@ -1,0 +1,95 @@
+"""Decides from the history which path an address means, and suggests deletions if it means none."""
+
+from __future__ import annotations
+
+import heapq
+from difflib import SequenceMatcher
+from itertools import islice
+
+from ._address import readings
+from ._history import (
+    SOURCE_HINT,
+    Database,
+    Deletion,
+    Search,
+    at_path,
+    newest,
+    occupants,
+)
+from ._text import Refused
+from ._tree import Path, join
+
+SUGGESTED = 5
+COMPARED, SEARCHED = 500, 50_000  # the deletions and the records after which the search for suggestions ends
+
+
+def deletion_of(sources: list[Database], path: Path) -> Deletion | None:
+    return newest(at_path(database, path) for database in sources)
+
+
+def deleted_container(sources: list[Database], path: Path) -> Path | None:
+    for above in (path[:n] for n in range(len(path) - 1, 1, -1)):
+        if (gone := deletion_of(sources, above)) and not gone.database.now().holds(above, gone.oid):
+            return above
+    return None
+
+
+def resolve(sources: list[Database], text: str) -> Path | None:
+    """Return the path that an address means, or None if no item has had any of its readings.
+
+    The end of an address counts as a view only if it was never the name of an item.
+    """
+    for group in readings(text, [database.now() for database in sources]):
+        known = [path for path in group if any(any(occupants(database, path)) for database in sources)]
+        if len(known) > 1:
+            return choose(sources, text, {path: group[path] for path in known})
+        if known:
+            return known[0]
+    return None
+
+
+def choose(sources: list[Database], text: str, depths: dict[Path, int]) -> Path:
+    """Return the one reading that can be meant. A live item is a rival too, unless it is only in a subsite."""
+    rivals: dict[object, tuple[Path, bool]] = {}
+    for path, depth in depths.items():
+        deletion = deletion_of(sources, path)
+        deleted = bool(deletion or deleted_container(sources, path))
+        if deleted or depth == min(depths.values()):
+            # One item can have several paths.
+            rivals.setdefault((deletion.tid, deletion.oid) if deletion else path, (path, deleted))
+    if len(rivals) > 1 and any(deleted for _, deleted in rivals.values()):
+        paths = ", ".join(join(path) + " (not deleted)" * (not deleted) for path, deleted in rivals.values())
+        raise Refused(f"{text} is ambiguous: it can mean {paths}", "give one of these paths")
+    return next(iter(rivals.values()))[0]
+
+
+def not_found(sources: list[Database], text: str, meant: Path | None) -> Refused:
+    """Return the refusal for an address without a deletion. meant is the result of resolve."""
+    trees = [database.now() for database in sources]
+    message = f"found no deletion of {join(meant) if meant else text}"
+    paths = [meant] if meant else [path for group in readings(text, trees)[-1:] for path in group]
+    for path in paths:
+        if above := deleted_container(sources, path):
+            return Refused(message, f"its container {join(above)} was deleted; bring that back")
+    former = {oid for database in sources for oid, _ in occupants(database, meant)} if meant else set()
+
+    def likeness(deletion: Deletion) -> float:
+        def ratio(a: str, b: str) -> float:
+            return SequenceMatcher(None, a.lower(), b.lower()).ratio()
+
+        scores = (ratio(path[-1], deletion.path[-1]) + ratio(join(path), join(deletion.path)) for path in paths)
+        return max(scores, default=0) + 2 * (deletion.oid in former)  # it was moved or renamed first
+
+    searches = [Search(database, budget=SEARCHED) for database in sources]
+    recent = islice(heapq.merge(*searches, key=lambda deletion: deletion.tid, reverse=True), COMPARED)
+    gone = [deletion for deletion in recent if not deletion.database.now().holds(deletion.path, deletion.oid)]
+    nearest = list(dict.fromkeys(join(deletion.path) for deletion in sorted(gone, key=likeness, reverse=True)))
+    hints = []
+    if meant:
+        hints.append("that item exists" if any(tree.chain(meant) for tree in trees) else "that item was moved, renamed or checked in")
+    if nearest:
+        hints.append(f"the nearest deletions are {', '.join(nearest[:SUGGESTED])}")
+    hints.append("without a path, the command lists the deletions")
+    if any(search.packed or search.stopped for search in searches):
+        hints.append(SOURCE_HINT)
+    return Refused(message, "; ".join(hints))
