@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from fixtures import Case, add, last_tid, rest, script
 from zeoraid.undelete import undelete
-from zope.component.hooks import site as current_site
 from zope.interface import alsoProvides
 
 
@@ -79,6 +78,10 @@ class Addresses(Case):
 
 
 class NoDeletion(Case):
+    def test_new_site(self) -> None:
+        # This file runs before the tests that pack away the creation of the site.
+        self.assertNotIn("/acl_users", self.expect(0, ".", "-since", "2020-01-01"))
+
     def test_check_in(self) -> None:
         add(self.news)
         for method in "PATCH", "DELETE":  # checks in, and cancels

@@ -88,7 +88,7 @@ def mapped(host: str, trees: Sequence[Tree]) -> list[Path]:
     parts = name.split(".")
     for monster in (monster for tree in trees for monster in tree.chain(("", "virtual_hosting"))[-1:]):
         fixed, wildcards = (attribute(monster, key) or {} for key in ("fixed_map", "sub_map"))
-        for ports in fixed.get(name), *(wildcards.get(".".join(parts[n:])) for n in range(len(parts))):
+        for ports in [fixed.get(name), *(wildcards.get(".".join(parts[n:])) for n in range(len(parts)))]:
             if stack := ports and (ports.get(port) or ports.get(None)):
                 return [split("/".join(without_routing(stack[::-1])))]
     return []

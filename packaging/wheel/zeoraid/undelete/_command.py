@@ -160,12 +160,13 @@ def storage_errors() -> Iterator[None]:
 
     from ._tree import optional
 
+    disconnected = optional("ZEO.Exceptions", "ClientDisconnected") or ()
     try:
         yield
     except ReadOnlyError:
         hint = "give the zope.conf of an instance that can write, and check that the server accepts commits"
         raise Refused("cannot commit: the database is read-only", hint) from None
-    except optional("ZEO.Exceptions", "ClientDisconnected") or () as error:
+    except disconnected as error:
         raise Refused(f"lost the connection to the server: {one_line(error)}", "repeat the command") from None
 
 

@@ -140,7 +140,7 @@ def explained(action: str) -> Iterator[None]:
         yield
     except Refused:
         raise
-    except Exception as error:  # noqa: BLE001  # storages and add-ons raise their own types
+    except Exception as error:  # storages and add-ons raise their own types
         raise Refused(f"{action}: {one_line(error)}{''.join(f' ({one_line(text)})' for text in logged)}") from error
     finally:
         logger.removeHandler(recorder)
