@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 from fixtures import Case, add, last_tid, rest, script
 from zeoraid.undelete import undelete
 from zope.interface import alsoProvides
@@ -71,9 +73,12 @@ class Addresses(Case):
         for name in "annual-report", "minutes", "zebra":
             rest("DELETE", f"{self.top}/{name}")
         self.refused(f"nearest deletions are {self.top}/annual-report, ", "https://example.org/cms/Anual-Report/view")
-        self.refused(f"renamed.*nearest deletions are {self.top}/minutes, ", f"{self.top}/draft")
-        self.refused("that item exists", f"https://example.org{self.top}")
-        for address in "https://example.org/", "http://[", "", "/@@search", "/%ff%00":
+        with mock.patch("zeoraid.undelete._lookup.SEARCHED", 1), mock.patch("zeoraid.undelete._history.BATCH", 1):
+            add(self.news)  # the deletions are no longer recent
+            self.refused(f"nearest deletions are {self.top}/zebra, ", f"{self.top.removeprefix('/Plone')}/zebras")
+            self.refused(f"renamed.*nearest deletions are {self.top}/minutes, ", f"{self.top}/draft")
+            self.refused(f"that item exists.* {self.top}/zebra", f"https://example.org{self.top}")
+        for address in "https://example.org/", "http://[", "", "/@@search":
             self.refused("found no deletion", address)
 
 

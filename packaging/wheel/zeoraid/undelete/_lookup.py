@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import heapq
+from collections.abc import Iterator
 from difflib import SequenceMatcher
 from itertools import islice
+from typing import Any
 
 from ._address import readings
 from ._history import (
@@ -13,14 +14,18 @@ from ._history import (
     Deletion,
     Search,
     at_path,
+    following,
+    in_transaction,
     newest,
     occupants,
+    revisions,
 )
 from ._text import Refused
-from ._tree import Path, join
+from ._tree import Path, attribute, is_container, join
 
 SUGGESTED = 5
-COMPARED, SEARCHED = 500, 50_000  # the deletions and the records after which the search for suggestions ends
+SEARCHED = 5000  # the newest records, among which deletions in any container are suggested
+REVISIONS, REMOVALS = 500, 20  # those of one container, among which older deletions are suggested
 
 
 def deletion_of(sources: list[Database], path: Path) -> Deletion | None:
@@ -63,6 +68,30 @@ def choose(sources: list[Database], text: str, depths: dict[Path, int]) -> Path:
     return next(iter(rivals.values()))[0]
 
 
+def removals(database: Database, container: Any) -> Iterator[bytes]:
+    """Yield the tids at which a container has shrunk, newest first."""
+    counter = attribute(container, "_count")
+    oid = getattr(counter, "_p_oid", None) or container._p_oid
+
+    def size(tid: bytes) -> int:
+        with database.before(tid) as tree:
+            found = tree.get(oid)
+            return 0 if found is None else len(found._objects) if is_container(found) else int(found())
+
+    return (tid for tid in islice(revisions(database, oid), REVISIONS) if size(following(tid)) < size(tid))
+
+
+def neighbors(database: Database, paths: list[Path]) -> Iterator[Deletion]:
+    """Yield deletions from the live containers that the longest parts of the paths lead to."""
+    tree = database.now()
+    chains = [next(filter(None, (tree.chain(path[:n]) for n in range(len(path), 0, -1))), []) for path in paths]
+    depth = max(map(len, chains), default=0)
+    # A path can also denote a folder whose default page was deleted.
+    ends = {item._p_oid: item for chain in chains if len(chain) == depth for item in chain[-1:] if is_container(item)}
+    for tid in {tid for container in ends.values() for tid in islice(removals(database, container), REMOVALS)}:
+        yield from in_transaction(database, tid)
+
+
 def not_found(sources: list[Database], text: str, meant: Path | None) -> Refused:
     """Return the refusal for an address without a deletion. meant is the result of resolve."""
     trees = [database.now() for database in sources]
@@ -80,9 +109,10 @@ def not_found(sources: list[Database], text: str, meant: Path | None) -> Refused
         scores = (ratio(path[-1], deletion.path[-1]) + ratio(join(path), join(deletion.path)) for path in paths)
         return max(scores, default=0) + 2 * (deletion.oid in former)  # it was moved or renamed first
 
-    searches = [Search(database, budget=SEARCHED) for database in sources]
-    recent = islice(heapq.merge(*searches, key=lambda deletion: deletion.tid, reverse=True), COMPARED)
-    gone = [deletion for deletion in recent if not deletion.database.now().holds(deletion.path, deletion.oid)]
+    searches = [Search(database, budget=SEARCHED) for database in sources if paths]
+    found = [deletion for search in searches for deletion in search]
+    found += [deletion for search in searches if search.stopped for deletion in neighbors(search.database, paths)]
+    gone = [deletion for deletion in found if not deletion.database.now().holds(deletion.path, deletion.oid)]
     nearest = list(dict.fromkeys(join(deletion.path) for deletion in sorted(gone, key=likeness, reverse=True)))
     hints = []
     if meant:
