@@ -26,6 +26,7 @@ from twin_world import World, install, moment
 from zeoraid.undelete import main
 
 SAMPLE = 20
+DATES = "rest modified", "index modified", "index Date", "metadata modified", "metadata ModificationDate", "metadata Date"
 ORIGINAL = DIR / "original"
 # The lines that name a path without reporting a loss: a deletion, its return, and a warning about access.
 NO_REPORT = re.compile(r"^[0-9a-f]{16}  |items? returned to |warning:")
@@ -44,6 +45,7 @@ class History:
         self.reports: list[set[str]] = []  # for each reported line, the identities that it names
         self.reordered: set[str] = set()  # the containers whose order an editor set while something was deleted
         self.away: set[str] = set()  # the identities of the selected items
+        self.carried: set[str] = set()  # the items whose container an editor moved while they were deleted
         self.quiet = True  # no editor has worked while something was deleted
         self.present = self.look()
 
@@ -79,6 +81,7 @@ class History:
         """Apply an operation to both sites, or to neither if one rejects it."""
         self.step += 1
         operation, before = Editor(self.random, self.present, self.step).any(), self.twin.db.lastTransaction()
+        old_paths = set(items(self.twin))
         if operation.apply(self.twin, self.step):
             assert self.twin.db.lastTransaction() == before
             return
@@ -94,6 +97,8 @@ class History:
             if operation.method == "PATCH" and "ordering" in (operation.body or ()):
                 self.reordered.add(self.present[operation.path].identity)
         self.present = self.look()
+        live = {item.identity for item in self.present.values()}
+        self.carried.update({item.identity for path, item in items(self.twin).items() if path not in old_paths} - live)
 
     def delete(self) -> None:
         self.step += 1
@@ -164,6 +169,8 @@ class History:
             # the order, the real site cannot tell where a deleted item would have ended up.
             unplaced = self.away if self.identity(path) in self.reordered else ()
             return [child for child in value if "exists" in other.get(child, ()) and self.identity(child) not in unplaced]
+        if name in DATES and self.identity(path) in self.carried:
+            return None  # Plone sets the date of everything in a container that moves, but nothing in it has changed
         if name in ("rest next_item", "rest previous_item") and self.identity(parent(path)) in self.reordered:
             return None
         return value

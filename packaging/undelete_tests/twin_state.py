@@ -116,7 +116,7 @@ def addresses(value: Any) -> Any:
         return addresses(value["href"])
     if "@id" in value and "@type" in value:
         return value["@id"].removeprefix(HOST)
-    return {name: addresses(entry) for name, entry in value.items()}
+    return {name: addresses(entry) for name, entry in value.items() if name != "image_scales"}  # of a link's target
 
 
 def rest_facts(path: str) -> dict[str, Any]:
@@ -147,7 +147,9 @@ def read(world: World) -> State:
         redirects = getUtility(IRedirectionStorage)
         for source in sorted(redirects):
             target, date, manual = redirects.get_full(source)
-            state[target].setdefault("redirects", []).append((source, date, manual))
+            # Plone also follows the redirect of a container, so one that repeats it for an item adds nothing.
+            if manual or target != f"{redirects.get(parent(source))}/{source.rpartition('/')[2]}":
+                state[target].setdefault("redirects", []).append((source, date, manual))
     with world.served():
         for path in content:
             state[path].update(rest_facts(path))

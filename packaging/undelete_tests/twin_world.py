@@ -81,6 +81,7 @@ def moment(step: int) -> Iterator[None]:
             ("Products.CMFEditions.CopyModifyMergeRepositoryTool", "time", clock),
             ("plone.app.discussion.conversation", "time", clock),
             ("plone.app.discussion.comment", "localized_now", lambda: date),
+            ("plone.app.discussion.browser.comments", "localized_now", lambda: date),
             ("plone.uuid.generator", "uuid", SimpleNamespace(uuid4=lambda: uuid.UUID(int=numbers.getrandbits(128)))),
         ):
             stack.enter_context(mock.patch.object(importlib.import_module(module), name, value))
