@@ -80,6 +80,8 @@ class History:
     def edit(self) -> None:
         """Apply an operation to both sites, or to neither if one rejects it."""
         self.step += 1
+        if not any(item.kind == "LRF" for item in self.present.values()):  # an editor has nowhere to work
+            return
         operation, before = Editor(self.random, self.present, self.step).any(), self.twin.db.lastTransaction()
         old_paths = set(items(self.twin))
         if operation.apply(self.twin, self.step):

@@ -101,6 +101,7 @@ class Editor:
         return self.pick("Document", "Image", "Folder", where=lambda item: not item.working_copy)
 
     def any(self) -> Operation:
+        """Return a random operation. At least one language's folder must exist."""
         kinds = [self.add_page, self.add_asset, self.add_image, self.retitle, self.retitle, self.link, self.relate]
         kinds += [self.preview, self.independent, self.replace_image, self.move, self.move, self.rename, self.rename]
         kinds += [self.translate, self.default_page, self.alias, self.check_out, self.check_in, self.comment]
