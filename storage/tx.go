@@ -2,28 +2,39 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"io"
 	"slices"
 )
 
-// Tx is a transaction of [View] or [Transact]. It reads from one snapshot of a storage, and sees
-// its own changes. It uses the context of that call, is valid only until the function that received
-// it returns, and is not safe for concurrent use.
+// Tx is a transaction of [View], [ViewAt] or [Transact]. It reads from one snapshot of a storage, and
+// sees its own changes. It uses the context of that call, is valid only until the function that
+// received it returns, and is not safe for concurrent use.
 //
 // Any error of a method other than a [*NotFoundError] fails the transaction, even if the function
-// ignores it. Blobs and undo need the lower-level [Txn]; see [Update].
+// ignores it. Undo needs the lower-level [Txn]; see [Update].
 type Tx struct {
 	ctx context.Context
 	s   Storage
 	tid TID
 	err error // why the transaction has failed or ended
 
-	// Both are nil in a View.
-	serials map[OID]TID    // of all objects that were accessed; 0 if one is not in the snapshot
-	changes map[OID][]byte // nil for a deletion
+	objects []object    // all that were accessed; empty in a view
+	index   map[OID]int // into objects; nil in a view
+}
+
+// object is what a transaction knows of an object that it has accessed.
+type object struct {
+	oid      OID
+	serial   TID               // 0 if the object is not in the snapshot
+	data     []byte            // the new data if changed; nil for a deletion
+	blob     *io.SectionReader // the new blob, or nil
+	changed  bool
+	deleted  bool // Delete has been called, so the blob in the snapshot is not kept
+	zodbBlob bool // the record in the snapshot is that of a ZODB blob
 }
 
 // View runs fn once, in a read-only transaction, and returns its error. The transaction sees every
@@ -34,7 +45,33 @@ type Tx struct {
 // ZEO server can hide such a pack: it keeps no trace of transactions that consist of deletions and
 // garbage. The objects that they deleted are then missing.
 func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
-	return (&Tx{ctx: ctx, s: s}).run(fn)
+	tx := &Tx{ctx: ctx, s: s}
+	if err := tx.begin(); err != nil {
+		return err
+	}
+	return tx.run(fn)
+}
+
+// ViewAt is like [View], but sees only the transactions up to and including tid, which need not be
+// the tid of a transaction; see [TIDFromTime].
+//
+// ViewAt does not run fn if tid is later than [Storage.LastTID], because that state can still change.
+// It then returns an [*InvalidError]. If a pack has already passed tid, it returns an error that wraps
+// a [*ReadConflictError].
+func ViewAt(ctx context.Context, s Storage, tid TID, fn func(*Tx) error) error {
+	tx := &Tx{ctx: ctx, s: s}
+	if err := tx.begin(); err != nil {
+		return err
+	}
+	last := tx.tid
+	if tid > last {
+		return &InvalidError{Op: "view", Reason: fmt.Sprintf("tid %v is in the future: the last transaction of %s is %v", tid, s.Name(), last)}
+	}
+	tx.tid = tid
+	if err := tx.checkLog(0, last); err != nil {
+		return err
+	}
+	return tx.run(fn)
 }
 
 // Transact runs fn in a read-write transaction, commits its changes, and returns the tid. If fn
@@ -49,11 +86,14 @@ func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
 func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TID, error) {
 	var tx *Tx
 	tid, err := retry(ctx, s, meta, func(txn Txn) (Vote, error) {
-		tx = &Tx{ctx: ctx, s: s, serials: make(map[OID]TID), changes: make(map[OID][]byte)}
+		tx = &Tx{ctx: ctx, s: s, index: make(map[OID]int)}
+		if err := tx.begin(); err != nil {
+			return Vote{}, err
+		}
 		if err := tx.run(fn); err != nil {
 			return Vote{}, err
 		}
-		if len(tx.changes) == 0 {
+		if !slices.ContainsFunc(tx.objects, func(o object) bool { return o.changed }) {
 			return Vote{}, errUnchanged
 		}
 		return tx.vote(txn)
@@ -66,11 +106,14 @@ func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TI
 
 var errUnchanged = errors.New("the transaction has no changes")
 
-// run takes the snapshot and calls fn.
+// begin takes the snapshot.
+func (tx *Tx) begin() (err error) {
+	tx.tid, err = tx.s.LastTID(tx.ctx)
+	return err
+}
+
+// run calls fn, and ends the use of tx.
 func (tx *Tx) run(fn func(*Tx) error) (err error) {
-	if tx.tid, err = tx.s.LastTID(tx.ctx); err != nil {
-		return err
-	}
 	defer func() { tx.err = &TxnStateError{Op: "use transaction", State: "ended"} }()
 	if err = fn(tx); tx.err != nil && !errors.Is(err, tx.err) { // fn has ignored or replaced it
 		return errors.Join(tx.err, err)
@@ -79,14 +122,16 @@ func (tx *Tx) run(fn func(*Tx) error) (err error) {
 }
 
 // TID returns the last transaction in the snapshot, or 0 if there is none. Pass it to [Follow] to
-// receive all later changes.
+// receive all later changes. In [ViewAt], it returns the tid that was given.
 func (tx *Tx) TID() TID { return tx.tid }
 
 // Get returns a copy of the data of oid, or a [*NotFoundError] if the object does not exist.
 func (tx *Tx) Get(oid OID) ([]byte, error) {
-	data, changed := tx.changes[oid]
-	if !changed {
-		data = tx.load(oid)
+	var data []byte
+	if o := tx.find(oid); o != nil && o.changed {
+		data = o.data
+	} else {
+		data = tx.load(oid).Data
 	}
 	switch {
 	case tx.err != nil:
@@ -99,73 +144,112 @@ func (tx *Tx) Get(oid OID) ([]byte, error) {
 
 // Put sets the data of oid to a copy of data, and creates the object if it does not exist. Empty
 // data causes an [*InvalidError].
+//
+// An object that has a blob keeps it. Each revision has its own blob, so the commit copies it, and
+// asks a storage with blobs once for each object that Put replaces. To remove a blob, call
+// [Tx.Delete] before Put. If the storage was opened without its blobs, replacing the record of a ZODB
+// blob fails the commit with an [*UnsupportedError].
 func (tx *Tx) Put(oid OID, data []byte) error {
 	if tx.writable() && len(data) == 0 {
 		tx.err = &InvalidError{Op: "put", Reason: fmt.Sprintf("no data for object %v", oid)}
 	}
-	return tx.change(oid, bytes.Clone(data))
+	if o := tx.toChange(oid); o != nil {
+		o.data, o.changed = bytes.Clone(data), true
+	}
+	return tx.err
 }
 
 // Create is like [Tx.Put], but allocates a new oid and returns it.
+//
+// Nothing refers to the new object, so a pack with garbage collection removes it. That is the
+// ordinary pack of a ZODB site, which keeps only what ZODB pickles refer to, starting at object 0.
+// Either use a database that is packed without [PackOptions.GC], and record the oid in an object with
+// a fixed oid, or store the data in an object that the site already refers to. The examples of package
+// raidstorage show both.
 func (tx *Tx) Create(data []byte) (OID, error) {
 	for tx.writable() {
 		var oids []OID
 		if oids, tx.err = tx.s.NewOIDs(tx.ctx, 1); tx.err != nil {
 			break
 		}
-		if _, taken := tx.serials[oids[0]]; !taken { // the storage does not know of this transaction's objects
-			tx.serials[oids[0]] = 0
+		if tx.find(oids[0]) == nil { // the storage does not know of this transaction's objects
+			tx.add(object{oid: oids[0]})
 			return oids[0], tx.Put(oids[0], data)
 		}
 	}
 	return 0, tx.err
 }
 
-// Delete deletes oid. It does nothing if the object does not exist.
-func (tx *Tx) Delete(oid OID) error { return tx.change(oid, nil) }
+// Delete deletes oid and its blob. It does nothing if the object does not exist.
+func (tx *Tx) Delete(oid OID) error {
+	if o := tx.toChange(oid); o != nil {
+		o.data, o.blob, o.changed, o.deleted = nil, nil, o.serial != 0, true
+	}
+	return tx.err
+}
 
 // writable reports whether tx accepts changes. If not, tx.err is the reason.
 func (tx *Tx) writable() bool {
-	if tx.err == nil && tx.changes == nil {
+	if tx.err == nil && tx.index == nil {
 		tx.err = &ReadOnlyError{Storage: tx.s.Name(), Reason: "View cannot change objects; use Transact"}
 	}
 	return tx.err == nil
 }
 
-func (tx *Tx) change(oid OID, data []byte) error {
-	if _, known := tx.serials[oid]; tx.writable() && !known {
-		tx.load(oid)
+// find returns the object oid, or nil if it has not been accessed. The result is valid until the next add.
+func (tx *Tx) find(oid OID) *object {
+	if i, ok := tx.index[oid]; ok {
+		return &tx.objects[i]
 	}
-	switch {
-	case tx.err != nil:
-	case data == nil && tx.serials[oid] == 0:
-		delete(tx.changes, oid)
-	default:
-		tx.changes[oid] = data
-	}
-	return tx.err
+	return nil
 }
 
-// load returns the data of oid in the snapshot, or nil. It leaves a failure in tx.err.
-func (tx *Tx) load(oid OID) []byte {
-	if tx.err != nil {
+func (tx *Tx) add(o object) {
+	tx.index[o.oid] = len(tx.objects)
+	tx.objects = append(tx.objects, o)
+}
+
+// toChange returns the object oid, which it loads if necessary. It returns nil if tx has failed.
+func (tx *Tx) toChange(oid OID) *object {
+	if !tx.writable() {
 		return nil
 	}
+	if o := tx.find(oid); o != nil {
+		return o
+	}
+	tx.load(oid)
+	return tx.find(oid)
+}
+
+// load returns the revision of oid in the snapshot, whose Data is nil if there is none. It leaves a
+// failure in tx.err.
+func (tx *Tx) load(oid OID) Revision {
+	if tx.err != nil {
+		return Revision{}
+	}
 	rev, err := tx.s.LoadBefore(tx.ctx, oid, tx.tid+1)
-	if isNotFound(err) || err == nil && rev.Next != 0 { // a pack may have removed the right revision
+	if err == nil && rev.Next != 0 || err != nil && isNotFound(err) { // a pack may have removed the right revision
 		err = tx.checkNotPacked(oid)
 	}
-	if tx.err = err; err == nil && tx.serials != nil {
-		tx.serials[oid] = rev.Serial
+	if tx.err = err; err == nil && tx.index != nil && tx.find(oid) == nil {
+		tx.add(object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)})
 	}
-	return rev.Data
+	return rev
 }
 
 // checkNotPacked returns a conflict if a pack has passed the snapshot (rule E2).
 func (tx *Tx) checkNotPacked(oid OID) error {
 	last, err := tx.s.LastTID(tx.ctx)
-	if err != nil || last <= tx.tid || tx.tid == 0 {
+	if err != nil {
 		return err
+	}
+	return tx.checkLog(oid, last)
+}
+
+// checkLog is like checkNotPacked for a log that ends at last.
+func (tx *Tx) checkLog(oid OID, last TID) error {
+	if last <= tx.tid || tx.tid == 0 {
+		return nil
 	}
 	for next, err := range tx.s.Iterate(tx.ctx, tx.tid+1, last) {
 		if err != nil || next.Status != StatusPacked {
@@ -173,30 +257,28 @@ func (tx *Tx) checkNotPacked(oid OID) error {
 		}
 		break
 	}
-	return fmt.Errorf("a pack has removed the snapshot: %w", &ReadConflictError{OID: oid, Read: tx.tid, Committed: last})
+	return &rewordedError{
+		fmt.Sprintf("a pack has removed the snapshot of %s at %v", tx.s.Name(), tx.tid),
+		&ReadConflictError{OID: oid, Read: tx.tid, Committed: last},
+	}
 }
+
+// rewordedError wraps an error whose own message would mislead.
+type rewordedError struct {
+	message string
+	err     error
+}
+
+func (e *rewordedError) Error() string { return e.message }
+func (e *rewordedError) Unwrap() error { return e.err }
 
 // vote stages the changes in txn and votes. It succeeds only if everything that tx has seen is still
 // current.
 func (tx *Tx) vote(txn Txn) (Vote, error) {
-	var missing []OID
-	for _, oid := range slices.Sorted(maps.Keys(tx.serials)) {
-		var err error
-		serial := tx.serials[oid]
-		data, changed := tx.changes[oid]
-		if serial != 0 { // even before a Store, which accepts any serial once a pack has removed the object
-			err = txn.CheckCurrent(tx.ctx, oid, serial)
-		}
-		switch {
-		case err != nil:
-		case data != nil:
-			err = txn.Store(tx.ctx, oid, serial, data)
-		case changed:
-			err = txn.Delete(tx.ctx, oid, serial)
-		case serial == 0:
-			missing = append(missing, oid)
-		}
-		if err != nil {
+	slices.SortFunc(tx.objects, func(a, b object) int { return cmp.Compare(a.oid, b.oid) })
+	tx.index = nil
+	for objects := range slices.Chunk(tx.objects, maxOpenBlobs) {
+		if err := tx.stage(txn, objects); err != nil {
 			return Vote{}, tx.asConflict(err)
 		}
 	}
@@ -204,23 +286,62 @@ func (tx *Tx) vote(txn Txn) (Vote, error) {
 	if err != nil {
 		return Vote{}, tx.asConflict(err)
 	}
-	if len(missing) > 0 && vote.Last != tx.tid {
-		err = tx.checkMissing(missing, vote.Last)
+	if vote.Last != tx.tid {
+		err = tx.checkMissing(vote.Last)
 	}
 	return vote, err
 }
 
-// asConflict converts the error for an object that was deleted after the snapshot.
-func (tx *Tx) asConflict(err error) error {
-	if gone, ok := errors.AsType[*NotFoundError](err); ok && isNotFound(err) {
-		return fmt.Errorf("%v: %w", err, &ReadConflictError{OID: gone.OID, Read: tx.serials[gone.OID]})
+// stage stages the changes and checks of at most maxOpenBlobs objects.
+func (tx *Tx) stage(txn Txn, objects []object) error {
+	kept, err := tx.openKeptBlobs(objects)
+	defer closeBlobs(kept)
+	for i := 0; err == nil && i < len(objects); i++ {
+		o := &objects[i]
+		if o.serial != 0 { // even before a Store, which accepts any serial once a pack has removed the object
+			err = txn.CheckCurrent(tx.ctx, o.oid, o.serial)
+		}
+		switch {
+		case err != nil || !o.changed:
+		case o.data == nil:
+			err = txn.Delete(tx.ctx, o.oid, o.serial)
+		case o.blob != nil:
+			err = StoreBlob(tx.ctx, txn, o.oid, o.serial, o.data, o.openBlob())
+		case kept != nil && kept[i] != nil:
+			err = StoreBlob(tx.ctx, txn, o.oid, o.serial, o.data, kept[i])
+		default:
+			err = txn.Store(tx.ctx, o.oid, o.serial, o.data)
+		}
 	}
 	return err
 }
 
-// checkMissing returns a conflict unless oids are still missing at last, the end of the log. A Txn
-// cannot stage that check, so it is made between the vote and the finish, under the commit lock.
-func (tx *Tx) checkMissing(oids []OID, last TID) error {
+// asConflict converts the error for an object that was deleted after the snapshot.
+func (tx *Tx) asConflict(err error) error {
+	gone, ok := errors.AsType[*NotFoundError](err)
+	if !ok || !isNotFound(err) {
+		return err
+	}
+	conflict := &ReadConflictError{OID: gone.OID}
+	if i := slices.IndexFunc(tx.objects, func(o object) bool { return o.oid == gone.OID }); i >= 0 {
+		conflict.Read = tx.objects[i].serial
+	}
+	return fmt.Errorf("%v: %w", err, conflict)
+}
+
+// checkMissing returns a conflict unless the objects that tx found missing, and has not created, are
+// still missing at last, the end of the log. A Txn cannot stage that check, so it is made between the
+// vote and the finish, under the commit lock.
+func (tx *Tx) checkMissing(last TID) error {
+	var oids []OID
+	for _, o := range tx.objects {
+		if o.serial == 0 && !o.changed {
+			oids = append(oids, o.oid)
+		}
+	}
+	if len(oids) == 0 {
+		return nil
+	}
 	visible, err := tx.s.LastTID(tx.ctx)
 	if err != nil {
 		return err

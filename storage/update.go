@@ -33,7 +33,7 @@ func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
 // Update runs fn in a new transaction, commits the changes that fn has staged, and returns the
 // tid. If fn returns an error or panics, Update aborts the transaction and passes the error or
 // panic on. fn must not vote, finish, abort or retain the transaction. [Transact] is simpler, unless
-// the transaction needs blobs, undo or explicit serials.
+// the transaction needs undo or explicit serials.
 //
 // fn stores an object that does not exist with serial 0, even if the object has been deleted.
 //

@@ -1,0 +1,132 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"io"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/internal/spoolio"
+)
+
+// OpenBlob opens the blob of oid. The caller must close it, and should do so before the transaction
+// ends. OpenBlob returns a [*NotFoundError] if the object does not exist or has no blob, and an
+// [*UnsupportedError] if the storage has no blobs.
+func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
+	loader := tx.blobLoader("open")
+	o := tx.find(oid)
+	if o == nil {
+		o = &object{oid: oid, serial: tx.load(oid).Serial}
+	}
+	switch {
+	case tx.err != nil:
+		return nil, tx.err
+	case o.data == nil && (o.serial == 0 || o.deleted):
+		return nil, &NotFoundError{OID: oid}
+	case o.blob != nil:
+		return io.NopCloser(o.openBlob()), nil
+	case o.serial != 0 && !o.deleted:
+		blob, err := loader.OpenBlob(tx.ctx, oid, o.serial)
+		if err == nil {
+			return blob, nil
+		}
+		if isNotFound(err) {
+			err = tx.checkNotPacked(oid)
+		}
+		if tx.err = err; err != nil {
+			return nil, err
+		}
+	}
+	return nil, &rewordedError{fmt.Sprintf("object %v has no blob", oid), &NotFoundError{OID: oid, Serial: o.serial}}
+}
+
+// PutBlob is like [Tx.Put], but also sets the blob of oid to the first size bytes of blob, such as
+// an [*os.File] or a [*bytes.Reader]. It returns an [*UnsupportedError] if the storage has no blobs.
+//
+// The commit streams the blob, from its start in each attempt. It must therefore stay open and
+// unchanged until [Transact] returns, and the commit fails if it is shorter than size. Copy a stream
+// that can be read only once to a temporary file before calling Transact.
+func (tx *Tx) PutBlob(oid OID, data []byte, blob io.ReaderAt, size int64) error {
+	if tx.writable() && (blob == nil || size < 0) {
+		tx.err = &InvalidError{Op: "put blob", Reason: fmt.Sprintf("no blob, or a negative size, for object %v", oid)}
+	}
+	if tx.blobLoader("put") != nil && tx.Put(oid, data) == nil {
+		tx.find(oid).blob = io.NewSectionReader(blob, 0, size)
+	}
+	return tx.err
+}
+
+// blobLoader returns the blobs of the storage. If it returns nil, tx.err is the reason.
+func (tx *Tx) blobLoader(op string) BlobLoader {
+	if tx.err != nil {
+		return nil
+	}
+	loader, err := Can[BlobLoader](tx.s)
+	if err != nil {
+		tx.err = fmt.Errorf("%s blob: %s: %w", op, noBlobs, err)
+	}
+	return loader
+}
+
+const noBlobs = "the storage, or one of its backends, has no blob directory"
+
+// openBlob returns a reader of the new blob, which fails if that is too short.
+func (o *object) openBlob() io.Reader { return &spoolio.Reader{Bytes: o.blob} }
+
+// isZODBBlob reports whether data starts with the class pickle that ZODB writes for a blob.
+func isZODBBlob(data []byte) bool {
+	return bytes.Contains(data[:min(len(data), 24)], []byte("cZODB.blob\nBlob\n"))
+}
+
+// maxOpenBlobs is the number of objects whose blobs a commit looks for at a time.
+const maxOpenBlobs = 32
+
+// openKeptBlobs opens the blobs of the objects whose data Put has replaced. No record shows whether it
+// has a blob, so it asks for each, concurrently to overlap the round trips. The result is nil, or has
+// an element for each object. The caller closes it, even after an error.
+//
+// A blob that a pack has removed belongs to an outdated revision, which the vote rejects.
+func (tx *Tx) openKeptBlobs(objects []object) ([]io.ReadCloser, error) {
+	var replaced []int
+	for i := range objects {
+		if o := &objects[i]; o.serial != 0 && o.changed && !o.deleted && o.blob == nil {
+			replaced = append(replaced, i)
+		}
+	}
+	if len(replaced) == 0 {
+		return nil, nil
+	}
+	loader, err := Can[BlobLoader](tx.s)
+	if err != nil {
+		for _, i := range replaced {
+			if objects[i].zodbBlob {
+				return nil, fmt.Errorf("cannot keep the blob of object %v: %s: %w", objects[i].oid, noBlobs, err)
+			}
+		}
+		return nil, nil
+	}
+	blobs, errs := make([]io.ReadCloser, len(objects)), make([]error, len(objects))
+	open := func(i int) {
+		if blob, err := loader.OpenBlob(tx.ctx, objects[i].oid, objects[i].serial); err == nil {
+			blobs[i] = blob
+		} else if !isNotFound(err) {
+			errs[i] = fmt.Errorf("look for the blob of object %v: %w", objects[i].oid, err)
+		}
+	}
+	var others sync.WaitGroup
+	for _, i := range replaced[1:] {
+		others.Go(func() { open(i) })
+	}
+	open(replaced[0])
+	others.Wait()
+	return blobs, cmp.Or(errs...)
+}
+
+func closeBlobs(blobs []io.ReadCloser) {
+	for _, blob := range blobs {
+		if blob != nil {
+			_ = blob.Close() // only read
+		}
+	}
+}
