@@ -28,13 +28,13 @@
 //
 //   - [Config] lists each [Backend], and [Open] returns the [Mirror].
 //   - [Storage] is the interface of a mirror and of a single backend, so code works with either.
-//   - [Tx] reads and writes objects, in [View] or [Transact]. [Meta] describes a commit.
+//   - [Tx] reads and writes objects and blobs, in [View] or [Transact]. [Meta] describes a commit.
 //   - [OID] identifies an object, and [TID] a transaction.
 //   - [NotFoundError] reports a missing object.
 //   - [Status] reports the health of the mirror.
 //
 // [Follow] is a change feed, [Copy] copies a database, and [Mirror.Pack] frees space. [Load] and
-// [Update] work with explicit serials, blobs and undo. Package archive makes continuous backups,
+// [Update] work with explicit serials and undo. Package archive makes continuous backups,
 // and package zeoserver serves a mirror to Python.
 //
 // The other types serve operations, such as [Mirror.Verify] and [Mirror.Change], or are aliases

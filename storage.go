@@ -18,8 +18,9 @@ import (
 // Storage is a transactional store of objects: a mirror, or a single backend. See [storage.Storage].
 type Storage = storage.Storage
 
-// Tx reads and writes objects in [View] and [Transact], with the methods Get, Put, Create and Delete.
-// See [storage.Tx].
+// Tx reads and writes objects in [View], [ViewAt] and [Transact], with the methods Get, Put, Create,
+// Delete, OpenBlob and PutBlob. A pack with garbage collection removes what Create has made, unless a
+// ZODB pickle refers to it. See [storage.Tx].
 type Tx = storage.Tx
 
 // Meta holds the user and description of a transaction. It may be empty. See [storage.Meta].
@@ -228,6 +229,11 @@ func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID,
 // View runs fn in a read-only transaction, on one snapshot of s. See [storage.View].
 func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
 	return storage.View(ctx, s, fn)
+}
+
+// ViewAt is like [View], but sees only the transactions up to tid. See [storage.ViewAt].
+func ViewAt(ctx context.Context, s Storage, tid TID, fn func(*Tx) error) error {
+	return storage.ViewAt(ctx, s, tid, fn)
 }
 
 // Transact runs fn in a serializable read-write transaction and commits it. It aborts if fn fails,
