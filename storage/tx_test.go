@@ -47,6 +47,11 @@ func openFileMirror(t *testing.T) storage.Storage {
 // openClient serves s, and returns a client with a cache.
 func openClient(t *testing.T, s storage.Storage) storage.Storage {
 	t.Helper()
+	return openClientWithCache(t, s, 1<<20)
+}
+
+func openClientWithCache(t *testing.T, s storage.Storage, cacheBytes int64) storage.Storage {
+	t.Helper()
 	server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": s}, TempDir: t.TempDir()})
 	must(t, err)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -54,7 +59,7 @@ func openClient(t *testing.T, s storage.Storage) storage.Storage {
 	var serving sync.WaitGroup
 	serving.Go(func() { server.Serve(l) })
 	t.Cleanup(func() { server.Close(); serving.Wait() })
-	client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{l.Addr().String()}, CacheBytes: 1 << 20, TempDir: t.TempDir()})
+	client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{l.Addr().String()}, CacheBytes: cacheBytes, TempDir: t.TempDir()})
 	must(t, err)
 	t.Cleanup(func() { client.Close() })
 	return client
