@@ -3,8 +3,6 @@ package loadhint
 import (
 	"context"
 	"sync/atomic"
-
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 type blobCheckKey struct{}
@@ -13,10 +11,7 @@ type blobCheckKey struct{}
 // [storage.Mender.BlobStamp]. A nil BlobCheck ignores reports.
 type BlobCheck struct{ last atomic.Pointer[blobID] }
 
-type blobID struct {
-	oid storage.OID
-	tid storage.TID
-}
+type blobID struct{ oid, tid uint64 }
 
 // CheckBlobs marks an iteration whose caller opens no blobs, but checks that they exist.
 func CheckBlobs(ctx context.Context) (context.Context, *BlobCheck) {
@@ -30,16 +25,16 @@ func BlobCheckOf(ctx context.Context) *BlobCheck {
 	return c
 }
 
-// Report states that the storage has found the blob of r, the record that it yields next.
-func (c *BlobCheck) Report(r storage.Record) {
+// Report states that the storage has found the blob of the record that it yields next.
+func (c *BlobCheck) Report(oid, tid uint64) {
 	if c != nil {
-		c.last.Store(&blobID{r.OID, r.TID})
+		c.last.Store(&blobID{oid, tid})
 	}
 }
 
-// Found reports whether the storage has found the blob of r, the record that it has just yielded. If
+// Found reports whether the storage has found the blob of the record that it has just yielded. If
 // not, the caller must look for the blob itself.
-func (c *BlobCheck) Found(r storage.Record) bool {
+func (c *BlobCheck) Found(oid, tid uint64) bool {
 	last := c.last.Load()
-	return last != nil && *last == blobID{r.OID, r.TID}
+	return last != nil && *last == blobID{oid, tid}
 }

@@ -117,7 +117,7 @@ func (v *verification) openLog(ctx context.Context, x *side, from, through stora
 					r.OpenBlob = v.blobOpener(x, r)
 				default:
 					r.OpenBlob = nil
-					if err == nil && !check.Found(r) {
+					if err == nil && !check.Found(uint64(r.OID), uint64(r.TID)) {
 						err = x.statBlob(ctx, r)
 					}
 				}

@@ -198,7 +198,7 @@ func (r *logReader) record() (rec storage.Record) {
 		return storage.Record{}
 	}
 	if flags&flagFound != 0 {
-		loadhint.BlobCheckOf(r.ctx).Report(rec)
+		loadhint.BlobCheckOf(r.ctx).Report(uint64(rec.OID), uint64(rec.TID))
 	}
 	r.decoded++
 	if r.keptBytes += len(rec.Data) + keptOverhead; r.keptBytes <= maxKeptRecords {
