@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
@@ -38,6 +39,7 @@ type Mirror struct {
 	// the membership store, a logger or a subscriber.
 
 	healthLink // for package zeoserver
+	txLink     // for View and Transact
 
 	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
 	ctx      context.Context // canceled when the mirror closes
@@ -127,6 +129,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 		ended:  make(chan struct{}),
 	}
 	m.healthLink = health.LinkTo(healthMonitor{m})
+	txlink.SetStamp(&m.txLink, m.packStamp)
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 )
 
 // latencySample is the sampling interval, in reads, for measuring latency.
@@ -125,6 +126,25 @@ func (m *Mirror) confirmMissing(ctx context.Context, v *view, oid OID, before TI
 		return Revision{}, missing
 	}
 	return revs[intact], nil
+}
+
+// txLink is embedded under this name to keep the field unexported.
+type txLink = txlink.Link
+
+// packStamp returns the pack stamp of the backends that serve reads (rule E2). It is 0 if one of them
+// has none, or while they may be packed differently: the log of one then proves nothing about another.
+func (m *Mirror) packStamp() (sum txlink.Stamp) {
+	for _, s := range m.view.Load().sessions {
+		stamp := txlink.StampOf(txlink.Of(s.storage))
+		if stamp == 0 {
+			return 0
+		}
+		sum += stamp
+	}
+	if m.ledger.current().uneven() {
+		return 0
+	}
+	return sum
 }
 
 // read tries the backends of v in turn until one gives a valid answer. A failure faults the

@@ -37,6 +37,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/diskguard"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -107,6 +108,9 @@ type Options struct {
 //
 // Its internal locks are acquired in the order commit, syncing, renaming, mu.
 type Storage struct {
+	txLink                 // for View and Transact
+	stamper txlink.Stamper // renewed under mu whenever f is replaced
+
 	path     string
 	realPath string // path with a symbolic link resolved, so that a pack keeps the link
 	readOnly bool

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/savedlog"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -133,6 +134,10 @@ func newStorage(path string, opts Options) *Storage {
 		spills: make(map[*spill]struct{}), replaced: make(map[*source]struct{}), queuedAt: make(map[storage.OID]int64),
 		index: oidindex.New(), end: magicLen, tail: magicLen,
 		disk: diskguard.New(path), blobDisk: diskguard.New(opts.BlobDir), readTimeout: diskguard.NoTimeout,
+	}
+	if !s.readOnly { // otherwise another process may pack the file, and remove its blobs
+		s.stamper.Renew()
+		txlink.SetStamp(&s.txLink, s.stamper.Stamp)
 	}
 	if s.clock == nil {
 		s.clock = time.Now

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 )
 
 // source is a data file that readers use: the current Data.fs, or a replaced one that a reader
@@ -93,6 +94,9 @@ func (s *Storage) unpin(src *source) {
 	}
 }
 
+// txLink is embedded under this name to keep the field unexported.
+type txLink = txlink.Link
+
 // replace makes next the storage's file. It calls take under mu to update the dependent fields:
 // index, end, last, tail and tailTID. Readers and iterators of the old file finish there, with
 // positions from the old index. The caller holds the commit lock through lockDrained or, in a
@@ -103,6 +107,7 @@ func (s *Storage) replace(next *source, take func()) {
 	if f, ok := old.file.(diskFile); ok {
 		_ = osfile.Unlock(f.File) // the old file may now be opened as a separate storage
 	}
+	s.stamper.Renew()
 	s.f, old.retired = next, true
 	s.writer = newOffsetWriter(next)
 	take()

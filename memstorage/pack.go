@@ -259,6 +259,7 @@ func (w *rewrite) install() error {
 	}
 	db.log, db.objects, db.bytes, db.live = w.log, w.objects, w.bytes, w.live
 	db.rewrites++
+	db.stamper.Renew()
 	return nil
 }
 

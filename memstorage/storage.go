@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -35,7 +36,11 @@ type Storage struct {
 
 	name   string
 	opened atomic.Pointer[handle]
+	txLink // for View and Transact
 }
+
+// txLink is embedded under this name to keep the field unexported.
+type txLink = txlink.Link
 
 // handle is the opened state of a Storage.
 type handle struct {
@@ -64,6 +69,7 @@ type database struct {
 	voted   *txn // the voted transaction, which holds commit
 	// rewrites counts how often log was replaced rather than appended to.
 	rewrites int
+	stamper  txlink.Stamper // renewed by each pack
 
 	subsMu sync.Mutex // held while subscribers are called
 	subs   []*subscription
@@ -105,7 +111,7 @@ func New(name string) *Storage { return &Storage{name: name} }
 // notified.
 func (s *Storage) Another(name string) *Storage {
 	other := &Storage{Clock: s.Clock, References: s.References, name: name}
-	other.opened.Store(newHandle(s.handle().db, s.Clock))
+	other.open(s.handle().db)
 	return other
 }
 
@@ -119,8 +125,16 @@ func (s *Storage) handle() *handle {
 		commit:  make(chan struct{}, 1),
 		objects: make(map[storage.OID]*object),
 	}
-	s.opened.CompareAndSwap(nil, newHandle(db, s.Clock))
+	db.stamper.Renew()
+	s.open(db)
 	return s.opened.Load()
+}
+
+// open makes s a handle on db, unless it already has a database.
+func (s *Storage) open(db *database) {
+	if s.opened.CompareAndSwap(nil, newHandle(db, s.Clock)) {
+		txlink.SetStamp(&s.txLink, db.stamper.Stamp)
+	}
 }
 
 func newHandle(db *database, clock func() time.Time) *handle {

@@ -8,6 +8,9 @@ import (
 	"fmt"
 	"io"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 )
 
 // Tx is a transaction of [View], [ViewAt] or [Transact]. It reads from one snapshot of a storage, and
@@ -21,6 +24,9 @@ type Tx struct {
 	s   Storage
 	tid TID
 	err error // why the transaction has failed or ended
+
+	link  *txlink.Link // nil if the storage has none
+	stamp txlink.Stamp // the storage's pack stamp when the snapshot was last known to be intact, or 0
 
 	objects []object    // all that were accessed; empty in a view
 	index   map[OID]int // into objects; nil in a view
@@ -83,9 +89,15 @@ func ViewAt(ctx context.Context, s Storage, tid TID, fn func(*Tx) error) error {
 // on a new snapshot, so fn should have no other effects. Retries and errors are as for [Update]: the
 // changes are committed at most once, and not at all after an error other than an
 // [*OutcomeUnknownError].
+//
+// Calls that conflict on an object retry one at a time, oldest first, if they use the same mirror,
+// file, memory storage or ZEO client. A later call that changes the object queues behind them, and then
+// runs fn again. If fn blocks, the next call in the queue starts after a second at most.
 func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TID, error) {
 	var tx *Tx
-	tid, err := retry(ctx, s, meta, func(txn Txn) (Vote, error) {
+	ticket := txlink.NewTicket(txlink.Of(s))
+	defer ticket.Release() // fn may panic
+	tid, err := retry(ctx, s, meta, &ticket, func(txn Txn) (Vote, error) {
 		tx = &Tx{ctx: ctx, s: s, index: make(map[OID]int)}
 		if err := tx.begin(); err != nil {
 			return Vote{}, err
@@ -96,7 +108,10 @@ func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TI
 		if !slices.ContainsFunc(tx.objects, func(o object) bool { return o.changed }) {
 			return Vote{}, errUnchanged
 		}
-		return tx.vote(txn)
+		if oid, ok := ticket.Overtakes(tx.changedOIDs); ok {
+			return Vote{}, &ReadConflictError{OID: OID(oid), Read: tx.tid}
+		}
+		return tx.vote(txn, &ticket)
 	})
 	if err == errUnchanged {
 		return tx.tid, nil
@@ -106,8 +121,18 @@ func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TI
 
 var errUnchanged = errors.New("the transaction has no changes")
 
+func (tx *Tx) changedOIDs(yield func(uint64) bool) {
+	for i := range tx.objects {
+		if o := &tx.objects[i]; o.changed && !yield(uint64(o.oid)) {
+			return
+		}
+	}
+}
+
 // begin takes the snapshot.
 func (tx *Tx) begin() (err error) {
+	tx.link = txlink.Of(tx.s)
+	tx.stamp = txlink.StampOf(tx.link) // first, because earlier packs cannot have passed the last tid
 	tx.tid, err = tx.s.LastTID(tx.ctx)
 	return err
 }
@@ -237,13 +262,21 @@ func (tx *Tx) load(oid OID) Revision {
 	return rev
 }
 
-// checkNotPacked returns a conflict if a pack has passed the snapshot (rule E2).
+// checkNotPacked returns a conflict if a pack has passed the snapshot (rule E2). It reads the log,
+// unless the storage's stamp rules out a pack since the previous check.
 func (tx *Tx) checkNotPacked(oid OID) error {
-	last, err := tx.s.LastTID(tx.ctx)
-	if err != nil {
-		return err
+	stamp := txlink.StampOf(tx.link)
+	if stamp != 0 && stamp == tx.stamp {
+		return nil
 	}
-	return tx.checkLog(oid, last)
+	last, err := tx.s.LastTID(tx.ctx)
+	if err == nil {
+		err = tx.checkLog(oid, last)
+	}
+	if err == nil {
+		tx.stamp = stamp
+	}
+	return err
 }
 
 // checkLog is like checkNotPacked for a log that ends at last.
@@ -251,7 +284,7 @@ func (tx *Tx) checkLog(oid OID, last TID) error {
 	if last <= tx.tid || tx.tid == 0 {
 		return nil
 	}
-	for next, err := range tx.s.Iterate(tx.ctx, tx.tid+1, last) {
+	for next, err := range tx.s.Iterate(loadhint.HeadersOnly(tx.ctx), tx.tid+1, last) {
 		if err != nil || next.Status != StatusPacked {
 			return err
 		}
@@ -274,7 +307,7 @@ func (e *rewordedError) Unwrap() error { return e.err }
 
 // vote stages the changes in txn and votes. It succeeds only if everything that tx has seen is still
 // current.
-func (tx *Tx) vote(txn Txn) (Vote, error) {
+func (tx *Tx) vote(txn Txn, ticket *txlink.Ticket) (Vote, error) {
 	slices.SortFunc(tx.objects, func(a, b object) int { return cmp.Compare(a.oid, b.oid) })
 	tx.index = nil
 	for objects := range slices.Chunk(tx.objects, maxOpenBlobs) {
@@ -282,6 +315,7 @@ func (tx *Tx) vote(txn Txn) (Vote, error) {
 			return Vote{}, tx.asConflict(err)
 		}
 	}
+	ticket.Voting()
 	vote, err := txn.Vote(tx.ctx)
 	if err != nil {
 		return Vote{}, tx.asConflict(err)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 )
 
 // Limits of [Update]. Its doc comment states their effect.
@@ -54,7 +55,7 @@ func Load(ctx context.Context, s Storage, oid OID) (Revision, error) {
 // proves that the transaction was not committed. The outcome stays unknown if ctx is done, if
 // meta.TID is set, or if the storage cannot resolve it, as when a ZEO client loses its connection.
 func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID, error) {
-	return retry(ctx, s, meta, func(txn Txn) (Vote, error) {
+	return retry(ctx, s, meta, new(txlink.Ticket), func(txn Txn) (Vote, error) {
 		if err := fn(txn); err != nil {
 			return Vote{}, err
 		}
@@ -63,11 +64,14 @@ func Update(ctx context.Context, s Storage, meta Meta, fn func(Txn) error) (TID,
 }
 
 // retry is the loop of [Update] and [Transact]. attempt stages the changes and votes.
-func retry(ctx context.Context, s Storage, meta Meta, attempt func(Txn) (Vote, error)) (TID, error) {
+func retry(ctx context.Context, s Storage, meta Meta, ticket *txlink.Ticket, attempt func(Txn) (Vote, error)) (TID, error) {
 	delays := backoff.Backoff{Min: minConflictDelay, Max: maxConflictDelay}
 	deleted := deletions{s: s}
 	for conflicts, lost := 0, 0; ; {
+		start := time.Now()
 		tid, err := commit(ctx, s, meta, func(txn Txn) (Vote, error) { return attempt(deleted.wrap(txn)) })
+		took := time.Since(start)
+		ticket.Release()
 		if notCommitted, ok := err.(*lostCommitError); ok {
 			if lost++; lost == maxLostCommits {
 				return 0, &UnavailableError{Err: notCommitted}
@@ -85,11 +89,15 @@ func retry(ctx context.Context, s Storage, meta Meta, attempt func(Txn) (Vote, e
 		}
 		// A conflict is reported just after the competing commit, which is the best moment to
 		// retry. A caller that always slept first would starve behind a busy writer.
-		if conflicts%2 == 1 {
-			continue
+		var stopped error
+		if conflicts%2 == 0 {
+			delay := delays.Next()
+			stopped = backoff.Sleep(ctx, delay/2+rand.N(delay/2))
 		}
-		delay := delays.Next()
-		if stopped := backoff.Sleep(ctx, delay/2+rand.N(delay/2)); stopped != nil {
+		if stopped == nil {
+			stopped = ticket.Wait(ctx, uint64(conflictOID(err)), took)
+		}
+		if stopped != nil {
 			return 0, fmt.Errorf("%w after a conflict: %v", stopped, err)
 		}
 	}
@@ -98,6 +106,15 @@ func retry(ctx context.Context, s Storage, meta Meta, attempt func(Txn) (Vote, e
 // isConflict reports whether err is a conflict, and not another error that wraps one.
 func isConflict(err error) bool {
 	return (errtype.Is[*ConflictError](err) || errtype.Is[*ReadConflictError](err)) && Classify(err) == ClassAnswer
+}
+
+// conflictOID returns the object of a conflict.
+func conflictOID(err error) OID {
+	if c, ok := errors.AsType[*ConflictError](err); ok {
+		return c.OID
+	}
+	c, _ := errors.AsType[*ReadConflictError](err)
+	return c.OID
 }
 
 // lostCommitError reports that a transaction whose outcome was unknown turned out not to be

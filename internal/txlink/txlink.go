@@ -1,0 +1,59 @@
+// Package txlink holds what the transactions of View and Transact share through a storage, without
+// adding to its public API: a pack stamp, and queues for contended objects. Both are optional.
+package txlink
+
+import (
+	"math/rand/v2"
+	"sync/atomic"
+)
+
+// Link is embedded in a storage so that [Of] finds it. Its only method is unexported, so it is no part
+// of the storage's API. The zero value has no pack stamp.
+type Link struct {
+	stamp  atomic.Pointer[func() Stamp]
+	queues queues
+}
+
+func (l *Link) link() *Link { return l }
+
+// Of returns the link of a storage that embeds one or wraps such a storage, or nil. S is the type of
+// storages, whose package imports this one.
+func Of[S any](s S) *Link {
+	switch s := any(s).(type) {
+	case interface{ link() *Link }:
+		return s.link()
+	case interface{ Unwrap() S }:
+		return Of(s.Unwrap())
+	}
+	return nil
+}
+
+// Stamp identifies how far a storage is packed, so that a reader can rule out a pack without I/O
+// (rule E2). If two calls of [StampOf] return the same stamp other than 0, no pack has affected the
+// reads between them.
+//
+// Stamps are random. The sum of those of several storages is therefore a stamp of the group, which
+// also changes when a storage joins or leaves.
+type Stamp uint64
+
+// Stamper holds the stamp of a storage that only this process packs.
+type Stamper struct{ current atomic.Uint64 }
+
+// Renew changes the stamp. The caller holds the lock that hides the packed data from readers.
+func (s *Stamper) Renew() { s.current.Store(rand.Uint64()) }
+
+// Stamp returns the stamp, which is 0 before the first Renew.
+func (s *Stamper) Stamp() Stamp { return Stamp(s.current.Load()) }
+
+// SetStamp makes [StampOf] call stamp, which must not block.
+func SetStamp(l *Link, stamp func() Stamp) { l.stamp.Store(&stamp) }
+
+// StampOf returns the stamp of l, or 0 if l is nil or a pack could go unnoticed.
+func StampOf(l *Link) Stamp {
+	if l != nil {
+		if stamp := l.stamp.Load(); stamp != nil {
+			return (*stamp)()
+		}
+	}
+	return 0
+}
