@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -21,6 +22,8 @@ import (
 // call fails immediately, so that a mirror can continue without this backend.
 // The client keeps reconnecting in the background.
 type Storage struct {
+	txLink // queues for Transact, and no pack stamp: the server packs without notice
+
 	opts       Options
 	cache      *cache     // nil if disabled
 	shared     *sharedDir // nil without SharedBlobDir
@@ -106,6 +109,9 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 	s.wg.Go(func() { s.deliverLoop(running) })
 	return s, nil
 }
+
+// txLink is embedded under this name to keep the field unexported.
+type txLink = txlink.Link
 
 // Name returns [Options.Name], or by default the addresses and the storage's
 // name.
