@@ -30,6 +30,9 @@ type Tx struct {
 
 	objects []object    // all that were accessed; empty in a view
 	index   map[OID]int // into objects; nil in a view
+
+	created    int  // how many unread objects in a row Put has found missing; see guessAfter
+	misguessed bool // the vote has failed on a guessed object
 }
 
 // object is what a transaction knows of an object that it has accessed.
@@ -39,6 +42,7 @@ type object struct {
 	data     []byte            // the new data if changed; nil for a deletion
 	blob     *io.SectionReader // the new blob, or nil
 	changed  bool
+	guessed  bool // it was not loaded, and serial 0 is only a guess; see guessAfter
 	deleted  bool // Delete has been called, so the blob in the snapshot is not kept
 	zodbBlob bool // the record in the snapshot is that of a ZODB blob
 }
@@ -98,6 +102,9 @@ func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TI
 	ticket := txlink.NewTicket(txlink.Of(s))
 	defer ticket.Release() // fn may panic
 	tid, err := retry(ctx, s, meta, &ticket, func(txn Txn) (Vote, error) {
+		if tx != nil && tx.misguessed {
+			return tx.voteWithoutGuesses(txn, &ticket)
+		}
 		tx = &Tx{ctx: ctx, s: s, index: make(map[OID]int)}
 		if err := tx.begin(); err != nil {
 			return Vote{}, err
@@ -178,11 +185,27 @@ func (tx *Tx) Put(oid OID, data []byte) error {
 	if tx.writable() && len(data) == 0 {
 		tx.err = &InvalidError{Op: "put", Reason: fmt.Sprintf("no data for object %v", oid)}
 	}
-	if o := tx.toChange(oid); o != nil {
-		o.data, o.changed = bytes.Clone(data), true
+	if tx.err != nil {
+		return tx.err
 	}
-	return tx.err
+	switch o := tx.find(oid); {
+	case o != nil:
+		o.data, o.changed = bytes.Clone(data), true
+	case tx.created >= guessAfter && oid <= MaxGivenOID:
+		tx.add(object{oid: oid, data: bytes.Clone(data), changed: true, guessed: true})
+	default:
+		if tx.created++; tx.load(oid).Serial != 0 {
+			tx.created = 0
+		}
+		return tx.Put(oid, data)
+	}
+	return nil
 }
+
+// guessAfter is the number of new objects in a row after which Put takes the transaction for a bulk
+// load, and guesses that other unread objects are new as well. That saves a load for each. A wrong
+// guess costs one vote, which conflicts as it does for any existing object that is stored as new.
+const guessAfter = 64
 
 // Create is like [Tx.Put], but allocates a new oid and returns it.
 //
@@ -207,7 +230,10 @@ func (tx *Tx) Create(data []byte) (OID, error) {
 
 // Delete deletes oid and its blob. It does nothing if the object does not exist.
 func (tx *Tx) Delete(oid OID) error {
-	if o := tx.toChange(oid); o != nil {
+	if !tx.writable() {
+		return tx.err
+	}
+	if o := tx.known(oid); tx.err == nil {
 		o.data, o.blob, o.changed, o.deleted = nil, nil, o.serial != 0, true
 	}
 	return tx.err
@@ -234,32 +260,46 @@ func (tx *Tx) add(o object) {
 	tx.objects = append(tx.objects, o)
 }
 
-// toChange returns the object oid, which it loads if necessary. It returns nil if tx has failed.
-func (tx *Tx) toChange(oid OID) *object {
-	if !tx.writable() {
-		return nil
+// known returns the object oid with its true serial, which it loads if necessary. It leaves a failure
+// in tx.err.
+func (tx *Tx) known(oid OID) *object {
+	o := tx.find(oid)
+	if o == nil {
+		rev := tx.load(oid)
+		return cmp.Or(tx.find(oid), &object{oid: oid, serial: rev.Serial}) // a view keeps no objects
 	}
-	if o := tx.find(oid); o != nil {
-		return o
+	if o.guessed && tx.err == nil {
+		tx.err = tx.replaceGuess(o)
 	}
-	tx.load(oid)
-	return tx.find(oid)
+	return o
 }
 
-// load returns the revision of oid in the snapshot, whose Data is nil if there is none. It leaves a
-// failure in tx.err.
-func (tx *Tx) load(oid OID) Revision {
-	if tx.err != nil {
-		return Revision{}
+func (tx *Tx) replaceGuess(o *object) error {
+	rev, err := tx.revision(o.oid)
+	if err == nil {
+		o.serial, o.zodbBlob, o.guessed = rev.Serial, isZODBBlob(rev.Data), false
 	}
+	return err
+}
+
+// load is like revision, but records the access, and leaves a failure in tx.err.
+func (tx *Tx) load(oid OID) (rev Revision) {
+	if tx.err == nil {
+		rev, tx.err = tx.revision(oid)
+	}
+	if tx.err == nil && tx.index != nil && tx.find(oid) == nil {
+		tx.add(object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)})
+	}
+	return rev
+}
+
+// revision returns the revision of oid in the snapshot, or the zero Revision if there is none.
+func (tx *Tx) revision(oid OID) (Revision, error) {
 	rev, err := tx.s.LoadBefore(tx.ctx, oid, tx.tid+1)
 	if err == nil && rev.Next != 0 || err != nil && isNotFound(err) { // a pack may have removed the right revision
 		err = tx.checkNotPacked(oid)
 	}
-	if tx.err = err; err == nil && tx.index != nil && tx.find(oid) == nil {
-		tx.add(object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)})
-	}
-	return rev
+	return rev, err
 }
 
 // checkNotPacked returns a conflict if a pack has passed the snapshot (rule E2). It reads the log,
@@ -326,6 +366,20 @@ func (tx *Tx) vote(txn Txn, ticket *txlink.Ticket) (Vote, error) {
 	return vote, err
 }
 
+// voteWithoutGuesses repeats a vote that a wrong guess has failed. The changes do not depend on
+// the guesses, so the function need not run again.
+func (tx *Tx) voteWithoutGuesses(txn Txn, ticket *txlink.Ticket) (Vote, error) {
+	tx.misguessed = false
+	for i := range tx.objects {
+		if o := &tx.objects[i]; o.guessed {
+			if err := tx.replaceGuess(o); err != nil {
+				return Vote{}, err
+			}
+		}
+	}
+	return tx.vote(txn, ticket)
+}
+
 // stage stages the changes and checks of at most maxOpenBlobs objects.
 func (tx *Tx) stage(txn Txn, objects []object) error {
 	kept, err := tx.openKeptBlobs(objects)
@@ -350,8 +404,12 @@ func (tx *Tx) stage(txn Txn, objects []object) error {
 	return err
 }
 
-// asConflict converts the error for an object that was deleted after the snapshot.
+// asConflict converts the error for an object that was deleted after the snapshot. It also notes a
+// conflict that a wrong guess explains.
 func (tx *Tx) asConflict(err error) error {
+	if c, ok := errors.AsType[*ConflictError](err); ok {
+		tx.misguessed = slices.ContainsFunc(tx.objects, func(o object) bool { return o.oid == c.OID && o.guessed })
+	}
 	gone, ok := errors.AsType[*NotFoundError](err)
 	if !ok || !isNotFound(err) {
 		return err

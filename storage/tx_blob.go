@@ -15,10 +15,7 @@ import (
 // [*UnsupportedError] if the storage has no blobs.
 func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
 	loader := tx.blobLoader("open")
-	o := tx.find(oid)
-	if o == nil {
-		o = &object{oid: oid, serial: tx.load(oid).Serial}
-	}
+	o := tx.known(oid)
 	switch {
 	case tx.err != nil:
 		return nil, tx.err
