@@ -280,6 +280,9 @@ func (p *pending) find(oid storage.OID) (i int, ok bool) {
 		return i, ok
 	}
 	if !p.unordered {
+		if n := len(p.records); n == 0 || p.records[n-1].oid < oid { // the usual case
+			return n, false
+		}
 		return slices.BinarySearchFunc(p.records, oid, func(r pendingRecord, oid storage.OID) int { return cmp.Compare(r.oid, oid) })
 	}
 	for i := range p.records {
