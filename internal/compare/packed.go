@@ -8,58 +8,35 @@ package compare
 
 import (
 	"context"
-	"math"
+	"iter"
 
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/horizon"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// horizonProbe is how many headers each probe of PackHorizon reads at most.
-const horizonProbe = 16
-
-// PackHorizon returns the last packed transaction of s, or 0 if there is none. The packed
-// transactions are a prefix of the log, so it bisects (rule N2).
+// PackHorizon returns the last packed transaction of s, or 0 if there is none.
 func PackHorizon(ctx context.Context, s storage.Storage) (storage.TID, error) {
 	if inspector, ok := s.(Inspector); ok {
 		return inspector.PackHorizon(ctx)
 	}
 	end, err := s.LastTID(ctx)
-	if err != nil || end == 0 {
+	if err != nil {
 		return 0, err
 	}
-	known, more, err := packedFrom(ctx, s, 1, end, horizonProbe)
-	// The first probes stay near the end, where a ZEO server finds transactions faster.
-	low, high, span := known, end, storage.TID(0)
-	for err == nil && more && low < high {
-		from := max(low+(high-low+1)/2, min(end-min(span, end), high))
-		span = max(firstWindow, min(span, storage.MaxTID/windowGrowth)*windowGrowth)
-		last, further, failed := packedFrom(ctx, s, from, end, horizonProbe)
-		if err = failed; last == 0 {
-			high = from - 1
-		} else {
-			known, more, low = last, further, max(last, from)
+	return horizon.Find(func(from, through storage.TID) iter.Seq2[storage.TID, error] {
+		return func(yield func(storage.TID, error) bool) {
+			for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), from, through) {
+				if err != nil {
+					yield(0, err)
+				}
+				if err != nil || txn.Status != storage.StatusPacked || !yield(txn.TID, nil) {
+					return
+				}
+			}
 		}
-	}
-	if err == nil && more { // tids step back, or the log has changed
-		known, _, err = packedFrom(ctx, s, known, end, math.MaxInt)
-	}
-	return known, err
-}
-
-// packedFrom returns the last of up to n packed transactions at the start of a range, or 0 if there
-// is none. more reports whether another one follows.
-func packedFrom(ctx context.Context, s storage.Storage, from, through storage.TID, n int) (last storage.TID, more bool, err error) {
-	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), from, through) {
-		if err != nil {
-			return 0, false, err
-		}
-		if more = txn.Status == storage.StatusPacked; !more || n == 0 {
-			return last, more, nil
-		}
-		last, n = txn.TID, n-1
-	}
-	return last, false, nil
+	}, end)
 }
 
 // FirstFrom returns the first transaction of s in the given range, or 0 if there is none, and

@@ -28,7 +28,7 @@ func mayImport(from, to string) bool {
 	case in(from, "config", "admin", "cmd", "examples", "internal/archiveurl"): // these compose the other packages
 		return true
 	case from == "storage": // every backend links the contract
-		return in(to, "internal/opening", "internal/spoolio", "internal/backoff", "internal/errtype", "internal/readers", "internal/loadhint", "internal/txlink")
+		return in(to, "internal/opening", "internal/spoolio", "internal/backoff", "internal/errtype", "internal/readers", "internal/loadhint", "internal/txlink", "internal/horizon")
 	case to == "storage":
 		return true
 	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
