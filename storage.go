@@ -60,6 +60,7 @@ type (
 	ReadOnlyError       = storage.ReadOnlyError
 	UnsupportedError    = storage.UnsupportedError
 	InvalidError        = storage.InvalidError
+	RolledBackError     = storage.RolledBackError
 	TxnStateError       = storage.TxnStateError
 	TIDOrderError       = storage.TIDOrderError
 	UnavailableError    = storage.UnavailableError
@@ -247,6 +248,10 @@ func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TI
 func Follow(ctx context.Context, s Storage, after TID) iter.Seq2[*Transaction, error] {
 	return storage.Follow(ctx, s, after)
 }
+
+// Cursor is the position of a feed that can also resume within the packed part of the log. See
+// [storage.Cursor].
+type Cursor = storage.Cursor
 
 // LoadSerial calls [storage.LoadSerial].
 func LoadSerial(ctx context.Context, s Storage, oid OID, serial TID) ([]byte, error) {

@@ -146,6 +146,21 @@ type InvalidError struct {
 
 func (e *InvalidError) Error() string { return e.Op + ": " + e.Reason }
 
+// RolledBackError reports that the log lacks a transaction on which the caller has built, such as the
+// position of a feed, and that no pack explains this. The database was restored to an earlier state, or
+// replaced. The error also matches [*InvalidError].
+type RolledBackError struct {
+	Storage string
+	TID     TID
+}
+
+func (e *RolledBackError) Error() string { return e.Unwrap().Error() }
+
+// Unwrap returns an [*InvalidError] with the same message.
+func (e *RolledBackError) Unwrap() error {
+	return &InvalidError{Op: "read " + e.Storage, Reason: fmt.Sprintf("the log no longer has the state at %v: the database was restored or replaced", e.TID)}
+}
+
 // TxnStateError reports that a transaction is in the wrong state for a call, for example
 // because it has ended or has not voted.
 type TxnStateError struct {

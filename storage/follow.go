@@ -2,11 +2,15 @@ package storage
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"iter"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 )
 
 // Follow polls, because a [Notifier] does not report the commits of its own transactions.
@@ -16,67 +20,228 @@ const (
 )
 
 // Follow is a change feed. It yields every transaction of s that is later than after, once and in
-// commit order, and then waits for more. Pass 0 to start at the beginning of the log. The values
-// are valid as long as those of [Storage.Iterate].
+// commit order, and then waits for more. after is the tid of a transaction, or 0 to start at the
+// beginning of the log. The values are valid as long as those of [Storage.Iterate].
 //
 // The feed reads the log, so a slow consumer neither loses transactions nor delays commits. A consumer
-// that has caught up receives a commit within about 100 ms.
+// that has caught up receives a commit within about 100 ms, also from a file that is open read-only.
 //
 // The feed ends only with an error, such as that of ctx. To resume, even in another process, pass
-// the last tid that was handled. If a pack has reached a transaction that the feed has yet to
-// yield, changes may be missing, and the error is an [*InvalidError], with the same exception as in
-// [View]. Only a feed from 0 accepts the packed transactions at the beginning of the log.
+// the last tid that was handled. Three errors are permanent, and the first two may also come from a
+// transaction's records:
+//
+//   - A [*RolledBackError]: the database was restored or replaced, and lacks the last transaction that was
+//     handled. The consumer holds changes that were rolled back.
+//   - Any other [*InvalidError]: a pack has reached a transaction that the feed has yet to yield, so
+//     changes may be missing, with the same exception as in [View]. Only a feed from 0 accepts the packed
+//     transactions at the beginning of the log. Use a [Cursor] to resume among them.
+//   - An [*UnsupportedError]: the feed has reached the end of a historical view, which gets no commits.
 func Follow(ctx context.Context, s Storage, after TID) iter.Seq2[*Transaction, error] {
+	return func(yield func(*Transaction, error) bool) { (&Cursor{After: after}).Follow(ctx, s)(yield) }
+}
+
+// Cursor is the position of a feed that can resume anywhere, even within the packed part of the log.
+// A tid alone does not allow that, because it does not show whether the consumer has read the earlier
+// transactions before or after the pack. The zero value is the beginning of the log.
+type Cursor struct {
+	// After is the last transaction that was handled. The consumer sets it, and then saves the cursor.
+	After TID
+	// Horizon is how far the log was packed when the feed started from 0. The feed sets it.
+	Horizon TID
+}
+
+// Follow is like the function [Follow], but also accepts the packed transactions up to c.Horizon. If
+// another pack has passed both c.Horizon and c.After, it fails before it yields anything.
+func (c *Cursor) Follow(ctx context.Context, s Storage) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
-		f := feed{s: s, after: after, acceptPacked: after == 0}
+		f := feed{s: s, cursor: c, after: c.After, horizon: c.Horizon, previous: new(loadhint.Head), yield: yield}
 		delays := backoff.Backoff{Min: minFollowDelay, Max: maxFollowDelay}
 		for {
-			last, err := s.LastTID(ctx)
-			if err == nil && last > f.after {
-				if !f.yieldThrough(ctx, last, yield) {
-					return
-				}
+			before := f.after
+			err := f.poll(ctx)
+			if f.after != before {
 				delays.Reset()
 			}
-			if f.acceptPacked = f.after == 0; err == nil {
+			if err == nil {
 				err = delays.Wait(ctx)
 			}
 			if err != nil {
-				yield(nil, err)
+				if err != errStopped {
+					yield(nil, err)
+				}
 				return
 			}
 		}
 	}
 }
 
-// feed is the position of a [Follow].
+var errStopped = errors.New("the consumer has stopped")
+
+// feed is the state of a [Follow] (rule E7).
 type feed struct {
-	s            Storage
-	after        TID
-	acceptPacked bool
+	s              Storage
+	cursor         *Cursor
+	after, horizon TID
+	previous       *loadhint.Head // of the last poll that found after in the history
+	yield          func(*Transaction, error) bool
 }
 
-// yieldThrough yields the transactions up to last, and reports whether the feed continues.
-func (f *feed) yieldThrough(ctx context.Context, last TID, yield func(*Transaction, error) bool) bool {
-	for txn, err := range f.s.Iterate(ctx, f.after+1, last) {
-		if err == nil && txn.Status == StatusPacked && !f.acceptPacked {
-			err = f.overtaken()
+// poll yields the transactions that s has now.
+func (f *feed) poll(ctx context.Context) error {
+	head := &loadhint.Head{Position: uint64(f.after)}
+	last, err := f.s.LastTID(head.Context(ctx))
+	switch {
+	case err != nil:
+		return err
+	case last == f.after && (last >= f.horizon || f.previous.Unbroken()):
+		f.previous = head
+	case last < f.after && (head.Frozen || TID(head.Origin) >= f.after):
+	default:
+		err = f.read(ctx, head, last)
+	}
+	if err == nil && head.Frozen {
+		return &UnsupportedError{Storage: f.s.Name(), Capability: "waiting for commits in a historical view"}
+	}
+	return err
+}
+
+// read yields the transactions up to last.
+func (f *feed) read(ctx context.Context, head *loadhint.Head, last TID) error {
+	if err := f.checkHorizon(ctx, head, last); err != nil {
+		return err
+	}
+	// The iteration includes the position, so that no restore can come between the check and the reading.
+	checked := f.after == 0
+	for txn, err := range f.s.Iterate(loadhint.IntactRecords(ctx), f.after, last) {
+		if errtype.Is[*TIDOrderError](err) { // the log was truncated; the next poll finds out where
+			return nil
+		} else if err != nil {
+			return f.explain(ctx, err)
 		}
+		if !checked {
+			if checked = true; txn.TID != f.after && !txn.StepsBack {
+				if err := f.checkMissing(ctx, head, last); err != nil {
+					return err
+				}
+			}
+			if txn.TID == f.after {
+				f.previous = head
+				continue
+			}
+		}
+		if txn.Status == StatusPacked && txn.TID > f.horizon {
+			return f.overtaken()
+		}
+		f.after, f.previous = txn.TID, head
+		if !f.yield(f.explained(ctx, txn), nil) {
+			return errStopped
+		}
+	}
+	switch {
+	case f.after == last || head.Broken():
+		return nil
+	case !checked:
+		if err := f.checkMissing(ctx, head, last); err != nil || last < f.after {
+			return err
+		}
+	}
+	if last > f.horizon { // a pack has removed the last transaction entirely
+		return f.overtaken()
+	}
+	f.after, f.previous = last, head
+	return nil
+}
+
+// checkHorizon sets the horizon of a feed from 0. For any other feed, it returns an error if it can tell
+// in advance that the log is packed to another point than the feed accepts.
+func (f *feed) checkHorizon(ctx context.Context, head *loadhint.Head, last TID) error {
+	if f.after == 0 {
+		horizon, next, err := packedPart(ctx, f.s, last)
+		if next == 0 { // the pack may have removed last
+			horizon = last
+		}
+		if err == nil {
+			f.horizon = max(horizon, TID(head.Packed))
+			f.cursor.Horizon = f.horizon
+		}
+		return err
+	}
+	if TID(head.Packed) > max(f.after, f.horizon) {
+		return f.overtaken()
+	}
+	if f.after >= f.horizon {
+		return nil
+	}
+	horizon, next, err := packedPart(ctx, f.s, last)
+	switch {
+	case horizon > f.horizon:
+		return f.overtaken()
+	case next > horizon && next <= f.horizon: // the backup is older than the pack that the consumer has seen
+		return &RolledBackError{Storage: f.s.Name(), TID: f.horizon}
+	}
+	return err
+}
+
+// checkMissing is called if the log lacks the position. It returns nil only if a pack has removed that
+// transaction, and left no sign of having gone further.
+func (f *feed) checkMissing(ctx context.Context, head *loadhint.Head, last TID) error {
+	passed, err := whyMissing(ctx, f.s, head, f.previous, f.after, last)
+	if passed {
+		return f.overtaken()
+	}
+	return err
+}
+
+// explained returns txn with errors that name a pack or a restore if one is the cause.
+func (f *feed) explained(ctx context.Context, txn *Transaction) *Transaction {
+	out := *txn
+	out.Records = func(yield func(Record, error) bool) {
+		for rec, err := range txn.Records {
+			if err != nil {
+				err = f.explain(ctx, err)
+			} else if open := rec.OpenBlob; open != nil {
+				rec.OpenBlob = f.explainedBlob(out.TID, open)
+			}
+			if !yield(rec, err) {
+				return
+			}
+		}
+	}
+	return &out
+}
+
+// explainedBlob wraps the OpenBlob of a record in transaction tid. The result does not use f, because it
+// may be called from another goroutine.
+func (f *feed) explainedBlob(tid TID, open func(context.Context) (io.ReadCloser, error)) func(context.Context) (io.ReadCloser, error) {
+	at := feed{s: f.s, after: tid, horizon: f.horizon, previous: f.previous}
+	return func(ctx context.Context) (io.ReadCloser, error) {
+		blob, err := open(ctx)
 		if err != nil {
-			yield(nil, err)
-			return false
+			err = at.explain(ctx, err)
 		}
-		f.after, f.acceptPacked = txn.TID, txn.Status == StatusPacked
-		if !yield(txn, nil) {
-			return false
+		return blob, err
+	}
+}
+
+// explain adds the cause to a failed read, if the feed cannot continue from its position.
+func (f *feed) explain(ctx context.Context, failure error) error {
+	if errors.Is(failure, loadhint.ErrPacked) {
+		return f.overtaken()
+	}
+	head := &loadhint.Head{Position: uint64(f.after)}
+	last, cause := f.s.LastTID(head.Context(ctx))
+	if cause == nil && f.after != 0 && (last >= f.after || TID(head.Origin) < f.after) {
+		var at, next Meta
+		if next, cause = firstHeader(ctx, f.s, max(f.after, f.horizon)+1, last); next.Status == StatusPacked {
+			cause = f.overtaken()
+		} else if at, cause = firstHeader(ctx, f.s, f.after, f.after); cause == nil && at.TID != f.after {
+			cause = f.checkMissing(ctx, head, last)
 		}
 	}
-	if f.after < last && !f.acceptPacked { // a pack has removed the last transaction entirely
-		yield(nil, f.overtaken())
-		return false
+	if !errtype.Is[*InvalidError](cause) {
+		return failure
 	}
-	f.after = last
-	return true
+	return fmt.Errorf("%w: %w", cause, failure)
 }
 
 func (f *feed) overtaken() error {

@@ -25,6 +25,9 @@ type Tx struct {
 	tid TID
 	err error // why the transaction has failed or ended
 
+	last TID           // the end of the log when the transaction began
+	head loadhint.Head // describes last
+
 	link  *txlink.Link // nil if the storage has none
 	stamp txlink.Stamp // the storage's pack stamp when the snapshot was last known to be intact, or 0
 
@@ -53,7 +56,8 @@ type object struct {
 // A view takes no lock, and delays neither commits nor packs. If a pack passes the snapshot, a read
 // that it may have affected returns an error that wraps a [*ReadConflictError]. A single file or a
 // ZEO server can hide such a pack: it keeps no trace of transactions that consist of deletions and
-// garbage. The objects that they deleted are then missing.
+// garbage. The objects that they deleted are then missing. If the database is restored while fn
+// runs, and loses the snapshot, View returns a [*RolledBackError].
 func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
 	tx := &Tx{ctx: ctx, s: s}
 	if err := tx.begin(); err != nil {
@@ -140,21 +144,26 @@ func (tx *Tx) changedOIDs(yield func(uint64) bool) {
 func (tx *Tx) begin() (err error) {
 	tx.link = txlink.Of(tx.s)
 	tx.stamp = txlink.StampOf(tx.link) // first, because earlier packs cannot have passed the last tid
-	tx.tid, err = tx.s.LastTID(tx.ctx)
+	tx.tid, err = tx.s.LastTID(tx.head.Context(tx.ctx))
+	tx.last = tx.tid
 	return err
 }
 
 // run calls fn, and ends the use of tx.
 func (tx *Tx) run(fn func(*Tx) error) (err error) {
 	defer func() { tx.err = &TxnStateError{Op: "use transaction", State: "ended"} }()
-	if err = fn(tx); tx.err != nil && !errors.Is(err, tx.err) { // fn has ignored or replaced it
+	if err = fn(tx); tx.head.Broken() {
+		tx.err = cmp.Or(checkHistory(tx.ctx, tx.s, &tx.head, tx.last), tx.err)
+	}
+	if tx.err != nil && !errors.Is(err, tx.err) { // fn has ignored or replaced it
 		return errors.Join(tx.err, err)
 	}
 	return err
 }
 
 // TID returns the last transaction in the snapshot, or 0 if there is none. Pass it to [Follow] to
-// receive all later changes. In [ViewAt], it returns the tid that was given.
+// receive all later changes. In [ViewAt], it returns the tid that was given, which Follow accepts only
+// if it is that of a transaction.
 func (tx *Tx) TID() TID { return tx.tid }
 
 // Get returns a copy of the data of oid, or a [*NotFoundError] if the object does not exist.
@@ -309,7 +318,7 @@ func (tx *Tx) checkNotPacked(oid OID) error {
 	if stamp != 0 && stamp == tx.stamp {
 		return nil
 	}
-	last, err := tx.s.LastTID(tx.ctx)
+	last, err := tx.s.LastTID(new(loadhint.Head).Context(tx.ctx)) // a read-only file has yet to see a pack that removed a blob
 	if err == nil {
 		err = tx.checkLog(oid, last)
 	}

@@ -8,7 +8,7 @@ import (
 type blobCheckKey struct{}
 
 // BlobCheck saves the caller of an iteration a round trip for each blob that it would look for with
-// [storage.Mender.BlobStamp]. A nil BlobCheck ignores reports.
+// storage.Mender.BlobStamp. A nil BlobCheck ignores reports.
 type BlobCheck struct{ last atomic.Pointer[blobID] }
 
 type blobID struct{ oid, tid uint64 }

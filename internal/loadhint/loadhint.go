@@ -14,6 +14,7 @@ type (
 	replicaKey  struct{}
 	noBlobsKey  struct{}
 	headersKey  struct{}
+	intactKey   struct{}
 )
 
 // Optional marks loads whose result the caller can do without. A storage should answer them from
@@ -47,6 +48,20 @@ func HeadersOnly(ctx context.Context) context.Context {
 
 // ReadsHeadersOnly reports whether ctx descends from [HeadersOnly].
 func ReadsHeadersOnly(ctx context.Context) bool { return ctx.Value(headersKey{}) != nil }
+
+// IntactRecords marks iterations whose caller needs the records that match each transaction's status. A
+// storage that reads records separately, and finds that a pack has changed the transaction since it was
+// yielded, then returns [ErrPacked] instead of the records that are left.
+func IntactRecords(ctx context.Context) context.Context {
+	return context.WithValue(ctx, intactKey{}, true)
+}
+
+// NeedsIntactRecords reports whether ctx descends from [IntactRecords].
+func NeedsIntactRecords(ctx context.Context) bool { return ctx.Value(intactKey{}) != nil }
+
+// ErrPacked ends the records of a transaction. It is not a fault of the storage. Clients of a server
+// recognize it by its text.
+const ErrPacked = refusal("a pack has changed the transaction while it was being read")
 
 // ErrWouldWait refuses an optional load. It is not a fault of the storage.
 const ErrWouldWait = refusal("optional load: the record is not in memory")

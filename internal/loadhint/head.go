@@ -1,0 +1,64 @@
+package loadhint
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+// Head marks a call of LastTID on which a snapshot, a feed or a copy is based. A storage that does not
+// see commits by itself must then look for them. It may also describe the result in the Head, which
+// the caller reads only after the call has succeeded. A Head serves one call.
+type Head struct {
+	// Position is set by the caller to a tid that it has seen before, or is 0.
+	Position uint64
+
+	// Frozen reports that the result will never change.
+	Frozen bool
+	// Origin is the last tid of the database of which the storage is a delayed replica, or 0.
+	Origin uint64
+	// Packed is the last transaction that a pack is known to have reached, or 0. The log does not show
+	// that if the pack has removed the transaction.
+	Packed uint64
+
+	breaks *atomic.Uint64
+	seen   uint64
+	ctx    headContext
+}
+
+// headContext is a field of its Head, so that a view allocates nothing for it.
+type headContext struct {
+	context.Context
+	head *Head
+}
+
+type headKey struct{}
+
+func (c *headContext) Value(key any) any {
+	if key == (headKey{}) {
+		return c.head
+	}
+	return c.Context.Value(key)
+}
+
+// Context returns the context for the call.
+func (h *Head) Context(parent context.Context) context.Context {
+	h.ctx = headContext{parent, h}
+	return &h.ctx
+}
+
+// HeadOf returns the Head of ctx, or nil.
+func HeadOf(ctx context.Context) *Head {
+	h, _ := ctx.Value(headKey{}).(*Head)
+	return h
+}
+
+// Watch is called by a storage before it determines the result. The storage increments breaks whenever
+// its history may have been replaced, as by a truncation, another file or a new connection.
+func (h *Head) Watch(breaks *atomic.Uint64) { h.breaks, h.seen = breaks, breaks.Load() }
+
+// Broken reports whether the storage has signaled a break since the call.
+func (h *Head) Broken() bool { return h.breaks != nil && h.breaks.Load() != h.seen }
+
+// Unbroken reports whether the storage is known to have continued its history since the call. It is
+// false, like Broken, for a storage that does not call Watch.
+func (h *Head) Unbroken() bool { return h.breaks != nil && !h.Broken() }

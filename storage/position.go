@@ -1,0 +1,85 @@
+package storage
+
+import (
+	"context"
+	"fmt"
+	"iter"
+
+	"github.com/zeoraid/raidstorage/internal/horizon"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+)
+
+// whyMissing finds out why the log of s, which ends at last, lacks transaction tid (rule E7). head
+// describes last, and earlier is from a time when the history contained tid.
+//
+// If a pack has removed tid, the error is nil, and passed reports whether that pack has gone further.
+func whyMissing(ctx context.Context, s Storage, head, earlier *loadhint.Head, tid, last TID) (passed bool, err error) {
+	horizon, next, err := packedPart(ctx, s, last)
+	switch {
+	case err != nil:
+		return false, err
+	case max(horizon, TID(head.Packed)) > tid:
+		return true, nil
+	case next > horizon && next < tid: // a pack would have marked it
+	case TID(head.Packed) == tid || earlier.Unbroken():
+		return false, nil
+	case horizon != 0:
+		return false, &InvalidError{Op: "read " + s.Name(), Reason: fmt.Sprintf("transaction %v is not in the log, whose packed part ends at %v: "+
+			"either the pack has removed it, or the database was restored to that point", tid, horizon)}
+	}
+	return false, &RolledBackError{Storage: s.Name(), TID: tid}
+}
+
+// checkHistory returns an error if a restore has removed transaction tid, which was the last one at head.
+// It reads nothing unless the storage has signaled a break.
+func checkHistory(ctx context.Context, s Storage, head *loadhint.Head, tid TID) error {
+	if tid == 0 || !head.Broken() {
+		return nil
+	}
+	now := &loadhint.Head{Position: uint64(tid)}
+	last, err := s.LastTID(now.Context(ctx))
+	if err != nil || last == tid {
+		return err
+	}
+	at, err := firstHeader(ctx, s, tid, tid)
+	if err == nil && at.TID != tid {
+		_, err = whyMissing(ctx, s, now, head, tid, last)
+	}
+	return err
+}
+
+// packedPart returns the last packed transaction and the first unpacked one of a log that ends at last.
+// Each is 0 if there is none. After a concurrent pack, both may be the same packed transaction.
+func packedPart(ctx context.Context, s Storage, last TID) (packed, next TID, err error) {
+	packed, err = horizon.Find(func(from, through TID) iter.Seq2[TID, error] {
+		return func(yield func(TID, error) bool) {
+			for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), from, through) {
+				if err != nil {
+					yield(0, err)
+				}
+				if err != nil || txn.Status != StatusPacked || !yield(txn.TID, nil) {
+					return
+				}
+			}
+		}
+	}, last)
+	if err != nil {
+		return 0, 0, err
+	}
+	first, err := firstHeader(ctx, s, packed+1, last)
+	if first.Status == StatusPacked { // another pack has completed meanwhile
+		packed = first.TID
+	}
+	return packed, first.TID, err
+}
+
+// firstHeader returns the tid and status of the first transaction in a range, or the zero value.
+func firstHeader(ctx context.Context, s Storage, from, through TID) (Meta, error) {
+	for txn, err := range s.Iterate(loadhint.HeadersOnly(ctx), from, through) {
+		if err != nil {
+			return Meta{}, err
+		}
+		return Meta{TID: txn.TID, Status: txn.Status}, nil
+	}
+	return Meta{}, nil
+}
