@@ -35,6 +35,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
 	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/internal/txlink"
@@ -70,7 +71,8 @@ const (
 // if it does not exist.
 type Options struct {
 	// ReadOnly opens the file in its current state, without locking or modifying it. Transactions
-	// that another process commits later become visible after [Storage.Follow].
+	// that another process commits later become visible after [Storage.Follow], which
+	// [storage.View], [storage.Follow] and raidstorage.Copy call themselves.
 	ReadOnly bool
 	// MustExist makes [Open] fail with [fs.ErrNotExist] instead of creating a missing file.
 	// ReadOnly implies MustExist.
@@ -159,6 +161,7 @@ type Storage struct {
 
 	following   chan struct{} // lock held by Follow
 	subscribers subscribers
+	undecidedAt int64 // the file's size when Follow last stopped at a voted transaction; guarded by following
 
 	scratches sync.Pool // of *scratch
 	nextShard atomic.Uint32
@@ -167,6 +170,8 @@ type Storage struct {
 	// truncations counts the truncations of committed transactions. A reader that sees it change
 	// may have read bytes that are no longer part of the file, and must read again.
 	truncations atomic.Uint64
+	// breaks counts the truncations and, in a read-only storage, the reloads; see loadhint.Head.
+	breaks atomic.Uint64
 	// blobRepairs counts the blobs that were installed for earlier transactions.
 	blobRepairs atomic.Uint64
 	// inventories lists the open inventories. It is replaced under mu, and never modified.
@@ -179,6 +184,8 @@ type Storage struct {
 	packed struct { // end and last tid of the file after the last pack; see lastLocked
 		end  int64
 		last storage.TID
+		// through is the last transaction that a pack has reached since Open, even if it was removed.
+		through storage.TID
 	}
 	highestOID   storage.OID // highest oid allocated or stored, up to MaxGivenOID
 	savedEnd     int64       // position that the index file covers; 0 if there is none
@@ -221,6 +228,11 @@ func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
+	if head := loadhint.HeadOf(ctx); head != nil {
+		if err := s.describeHead(ctx, head); err != nil {
+			return 0, err
+		}
+	}
 	last, before, err := s.lastTID()
 	if err != nil || before == nil {
 		return last, err
@@ -245,7 +257,7 @@ func (s *Storage) lastTID() (last storage.TID, before *pending, err error) {
 		before = s.queue[len(s.queue)-1]
 	}
 	if s.readOnly { // a read-only storage cannot call appendCoveringTxn
-		return s.f.greatestTID(s.last), before, nil
+		return max(s.f.greatestTID(s.last), s.packed.through), before, nil
 	}
 	return s.last, before, nil
 }

@@ -3,11 +3,18 @@ package filestorage
 import (
 	"context"
 	"errors"
+	"io"
 	"os"
 	"reflect"
 	"sync"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -42,9 +49,12 @@ func (s *Storage) Follow(ctx context.Context) error {
 	defer func() { <-s.following }()
 	before := s.last // only Follow changes it
 	err := s.catchUp(ctx)
-	// The writer runs concurrently, so apparent damage may be a transaction that was finished while
-	// it was being read.
-	for n := 0; n < followAttempts && isCorrupt(err); n++ {
+	// The writer runs concurrently, so apparent damage may be a transaction that was finished or aborted
+	// while it was being read. Python's pack leaves the path unused between two renames.
+	for n := 0; n < followAttempts && (isCorrupt(err) || errors.Is(err, io.ErrUnexpectedEOF) || isMissing(err)); n++ {
+		if err := backoff.Sleep(ctx, time.Duration(n)*time.Millisecond); err != nil {
+			return err
+		}
 		err = s.catchUp(ctx)
 	}
 	if err != nil {
@@ -53,7 +63,21 @@ func (s *Storage) Follow(ctx context.Context) error {
 	return s.notify(ctx, before)
 }
 
-const followAttempts = 3
+const followAttempts = 8
+
+// describeHead prepares the result of LastTID for a snapshot, a feed or a copy.
+func (s *Storage) describeHead(ctx context.Context, head *loadhint.Head) error {
+	if s.readOnly {
+		if err := s.Follow(ctx); err != nil {
+			return err
+		}
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	head.Watch(&s.breaks)
+	head.Packed = uint64(s.packed.through)
+	return nil
+}
 
 func isCorrupt(err error) bool {
 	_, ok := errors.AsType[*storage.CorruptError](err)
@@ -71,23 +95,31 @@ func (s *Storage) catchUp(ctx context.Context) error {
 		return s.ioError("follow", err)
 	}
 	there, err := os.Stat(s.path)
+	if isMissing(err) && exists(s.path+packSuffix) && exists(s.path+oldSuffix) {
+		there, err = here, nil // Python is between its renames, and commits nothing meanwhile
+	}
 	if err != nil {
 		return s.ioError("follow", err)
 	}
-	size := here.Size()
-	if !os.SameFile(here, there) {
-		return s.reload(ctx, false)
+	same, err := s.endsAsBefore(here.Size())
+	if err == nil && same {
+		err = s.readAppended(ctx, here.Size())
 	}
-	same, err := s.endsAsBefore(size)
 	switch {
-	case err != nil:
-		return err
-	case !same:
+	case !os.SameFile(here, there): // the old file was read only to show what a pack has removed
+		return s.reload(ctx, false)
+	case err == nil && !same:
 		return s.reload(ctx, true)
-	case size <= s.end:
+	}
+	return err
+}
+
+// readAppended reads the finished transactions in the first size bytes.
+func (s *Storage) readAppended(ctx context.Context, size int64) error {
+	if size <= s.end || size == s.undecidedAt && s.nextIsUndecided() {
 		return nil
 	}
-	sc := &scanner{s: s, index: oidindex.New(), last: s.last, order: s.f.orderAfter(s.last), w: window{r: f, end: size}}
+	sc := &scanner{s: s, index: oidindex.New(), last: s.last, order: s.f.orderAfter(s.last), w: window{r: s.f.file, end: size}}
 	end, _, err := sc.scan(ctx, s.end)
 	if err == nil && s.end == magicLen && end > magicLen {
 		err = s.readMagic("follow") // the first transaction sets the magic
@@ -102,8 +134,15 @@ func (s *Storage) catchUp(ctx context.Context) error {
 	for e := range sc.index.From(0) {
 		s.index.Set(e.OID, e.Pos)
 	}
-	s.end, s.last, s.highestOID = end, sc.last, s.index.HighestGiven()
+	s.end, s.last, s.highestOID, s.undecidedAt = end, sc.last, s.index.HighestGiven(), size
 	return nil
+}
+
+// nextIsUndecided reports whether a voted transaction follows the ones that were read. It saves a feed
+// from scanning a large one at each poll.
+func (s *Storage) nextIsUndecided() bool {
+	var b [statusOffset + 1]byte
+	return osfile.ReadFull(s.f.file, b[:], s.end) == nil && isUndecided(b[:])
 }
 
 // endsAsBefore reports whether the last transaction that was read is still in place.
@@ -122,6 +161,9 @@ func (s *Storage) endsAsBefore(size int64) (bool, error) {
 // reload reopens the file at s.path. If cut is set, it is the same file after a truncation, so
 // concurrent readers must retry.
 func (s *Storage) reload(ctx context.Context, cut bool) error {
+	if err := checkNotInstalling(s.path); err != nil {
+		return err
+	}
 	next := newStorage(s.path, Options{ReadOnly: true, Clock: s.clock, Logger: s.log})
 	if err := next.openFile(ctx, Options{ReadOnly: true}, func(f file) file { return f }); err != nil {
 		if next.f != nil {
@@ -130,7 +172,13 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 		return err
 	}
 	s.log.Info("data file was replaced or truncated; reloading it", "backend", s.path, "tid", next.last)
+	var through storage.TID
+	if !cut {
+		through = s.packedInto(ctx, next)
+	}
 	s.replace(next.f, func() {
+		s.packed.through, s.undecidedAt = through, 0
+		s.breaks.Add(1)
 		s.index, s.end, s.last, s.highestOID = next.index, next.end, next.last, next.index.HighestGiven()
 		if cut {
 			s.truncations.Add(1)
@@ -138,6 +186,43 @@ func (s *Storage) reload(ctx context.Context, cut bool) error {
 		s.python2.Store(next.python2.Load())
 	})
 	return nil
+}
+
+// packedInto returns the last transaction of s that a pack has reached, if next is the result of that pack.
+// It returns 0 if next may be a restored backup instead, or cannot be compared.
+//
+// The transactions in question are those between the packed part of next and its first unpacked one. A
+// pack has removed them if s has that one too, or if they have left no object in either file.
+func (s *Storage) packedInto(ctx context.Context, next *Storage) storage.TID {
+	through, err := compare.PackHorizon(ctx, next)
+	first, _, firstErr := compare.FirstFrom(ctx, next, through+1, storage.MaxTID)
+	common, _, commonErr := compare.FirstFrom(ctx, s, first, first)
+	if errors.Join(err, firstErr, commonErr) != nil || first != 0 && first <= s.packed.through {
+		return 0
+	}
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), through+1, storage.MaxTID) {
+		if err != nil || first != 0 && txn.TID > first {
+			return 0
+		}
+		if txn.TID == first {
+			break
+		}
+		if through = txn.TID; common != 0 {
+			continue
+		}
+		for rec, err := range txn.Records {
+			if err != nil || !s.lacks(ctx, rec.OID, s.last+1) || !next.lacks(ctx, rec.OID, s.last+1) {
+				return 0
+			}
+		}
+	}
+	return max(through, s.packed.through)
+}
+
+// lacks reports whether oid is known not to exist before a tid.
+func (s *Storage) lacks(ctx context.Context, oid storage.OID, before storage.TID) bool {
+	_, err := s.LoadBefore(ctx, oid, before)
+	return errtype.Is[*storage.NotFoundError](err)
 }
 
 // notify calls the subscribers for each transaction later than after. The caller holds s.following,

@@ -220,11 +220,12 @@ func (p *packer) switchFiles() error {
 	end := p.out.pos()
 	p.index.Sort()
 	next := newSource(p.out.f)
-	next.order.Store(p.src.order.Load()) // may still cover dropped transactions, which is harmless
-	last, _ := tidBefore(p.out.f, end)   // the next Check reports a read error
+	next.order.Store(p.src.order.Load())      // may still cover dropped transactions, which is harmless
+	last, _ := tidBefore(p.out.f, end)        // the next Check reports a read error
+	through, _ := tidBefore(p.src, p.packPos) // 0 is always safe
 	s.replace(next, func() {
 		s.index, s.end, s.tail, s.checksums = p.index, end, end, checksumState{durableEnd: end}
-		s.packed.end, s.packed.last = end, last
+		s.packed.end, s.packed.last, s.packed.through = end, last, max(s.packed.through, through)
 	})
 	s.reserved.end = 0 // an offset in the old file
 	p.outcome, p.after = "packed", end

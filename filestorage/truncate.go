@@ -104,8 +104,9 @@ func (s *Storage) truncateAt(r *logReader, pos int64) error {
 	s.end, s.last, s.savedEnd, s.attemptedEnd = pos, last, 0, 0
 	s.tail, s.tailTID = pos, last
 	s.checksums = checksumState{durableEnd: pos}
-	s.packed.end = 0
+	s.packed.end, s.packed.through = 0, min(s.packed.through, last)
 	s.truncations.Add(1)
+	s.breaks.Add(1)
 	s.f.seeks.truncate(pos)
 	s.f.order.Store(order)
 	s.mu.Unlock()
