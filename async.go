@@ -12,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/logcopy"
 	"github.com/zeoraid/raidstorage/internal/readers"
 	"github.com/zeoraid/raidstorage/internal/spoolio"
@@ -644,6 +645,9 @@ func (s *staleStorage) Name() string { return s.m.cfg.Name + ", as of " + s.b.cf
 // LastTID implements Storage.
 func (s *staleStorage) LastTID(ctx context.Context) (TID, error) {
 	_, last, err := s.at(ctx)
+	if head := loadhint.HeadOf(ctx); head != nil {
+		head.Origin = uint64(s.m.view.Load().last)
+	}
 	return last, err
 }
 

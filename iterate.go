@@ -99,6 +99,9 @@ func (m *Mirror) nearest(v *view) int {
 	if i := slices.IndexFunc(v.sessions, func(s *session) bool { return s.b.cfg.Near }); i >= 0 {
 		return i
 	}
+	if m.ledger.current().uneven() { // successive iterations must not see a pack come and go (rule E7)
+		return 0
+	}
 	return m.firstReader(v)
 }
 
@@ -154,19 +157,23 @@ func (m *Mirror) records(ctx context.Context, v *view, s *session, txn *Transact
 				yield(Record{}, failed)
 				return
 			}
-			m.restOfRecords(ctx, v, txn.TID, done, yield)
+			m.restOfRecords(ctx, v, txn.Meta, done, yield)
 			return
 		}
 	}
 }
 
-// restOfRecords yields the records of transaction tid that follow those in done. A pack may have
+// restOfRecords yields the records of transaction meta that follow those in done. A pack may have
 // removed some of done since. v excludes the failed backend.
-func (m *Mirror) restOfRecords(ctx context.Context, v *view, tid TID, done []OID, yield func(Record, error) bool) {
-	for txn, err := range m.iterateFrom(ctx, v, tid, tid) {
+func (m *Mirror) restOfRecords(ctx context.Context, v *view, meta Meta, done []OID, yield func(Record, error) bool) {
+	intact := loadhint.NeedsIntactRecords(ctx)
+	for txn, err := range m.iterateFrom(ctx, v, meta.TID, meta.TID) {
 		if err != nil {
 			yield(Record{}, err)
 			return
+		}
+		if intact && txn.Status != meta.Status {
+			break
 		}
 		for r, err := range txn.Records {
 			if i := slices.Index(done, r.OID); i >= 0 && err == nil {
@@ -177,6 +184,10 @@ func (m *Mirror) restOfRecords(ctx context.Context, v *view, tid TID, done []OID
 				return
 			}
 		}
+		return
+	}
+	if intact {
+		yield(Record{}, loadhint.ErrPacked)
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/rescue"
@@ -52,6 +53,9 @@ type Mirror struct {
 	// commit slot and mu held, so either lock is enough to read it.
 	backends []*backend
 	tuning   atomic.Pointer[tunables] // replaced with the commit slot held
+
+	// breaks stays 0, because an open mirror never loses an acknowledged commit; see loadhint.Head.
+	breaks atomic.Uint64
 
 	pipeline pipeline // orders commits; owns the commit slot
 	ledger   ledger   // guarded by the commit slot
@@ -307,6 +311,9 @@ func supports[C any](m *Mirror) error {
 // awaits its Finish, the result is that transaction's [Vote.Last], so LastTID waits until
 // all earlier transactions have completed.
 func (m *Mirror) LastTID(ctx context.Context) (TID, error) {
+	if head := loadhint.HeadOf(ctx); head != nil {
+		head.Watch(&m.breaks)
+	}
 	if f := m.pipeline.beforeVoted(); f != nil {
 		select {
 		case <-f.done:

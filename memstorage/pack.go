@@ -257,6 +257,9 @@ func (w *rewrite) install() error {
 	if w.p.h.closed.Load() {
 		return storage.ErrClosed
 	}
+	if later, _ := findTxn(db.log, w.p.through+1); later > 0 {
+		db.packed = max(db.packed, db.log[later-1].TID)
+	}
 	db.log, db.objects, db.bytes, db.live = w.log, w.objects, w.bytes, w.live
 	db.rewrites++
 	db.stamper.Renew()

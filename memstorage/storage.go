@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -70,6 +71,9 @@ type database struct {
 	// rewrites counts how often log was replaced rather than appended to.
 	rewrites int
 	stamper  txlink.Stamper // renewed by each pack
+	// packed is the last transaction that a pack has reached, even if the pack has removed it.
+	packed      storage.TID
+	truncations atomic.Uint64
 
 	subsMu sync.Mutex // held while subscribers are called
 	subs   []*subscription
@@ -235,6 +239,10 @@ func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 		return 0, err
 	}
 	defer h.db.mu.RUnlock()
+	if head := loadhint.HeadOf(ctx); head != nil {
+		head.Watch(&h.db.truncations)
+		head.Packed = uint64(h.db.packed)
+	}
 	return h.db.last, nil
 }
 

@@ -51,6 +51,8 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	if keep > 0 {
 		db.last = db.log[keep-1].TID
 	}
+	db.packed = min(db.packed, db.last)
+	db.truncations.Add(1)
 	return nil
 }
 

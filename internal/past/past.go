@@ -112,8 +112,11 @@ func (m moment) probe(ctx context.Context) error {
 	return m.packed(horizon)
 }
 
+// PackedText is in the error for a state that a pack has removed. Clients of a server recognize it.
+const PackedText = "is no longer available, because the database was packed"
+
 func (m moment) packed(horizon storage.TID) error {
-	return m.refuse("the state at %s is no longer available, because the database was packed to %s; "+
+	return m.refuse("the state at %s "+PackedText+" to %s; "+
 		"choose a later time, or restore a backup", describe(m.tid), describe(horizon))
 }
 

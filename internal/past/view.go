@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -39,7 +40,12 @@ func Open(ctx context.Context, name string, s storage.Storage, at storage.TID, n
 func (v *View) Name() string { return v.name }
 
 // LastTID implements [storage.Storage].
-func (v *View) LastTID(context.Context) (storage.TID, error) { return v.tid, nil }
+func (v *View) LastTID(ctx context.Context) (storage.TID, error) {
+	if head := loadhint.HeadOf(ctx); head != nil {
+		head.Frozen = true
+	}
+	return v.tid, nil
+}
 
 // Supports implements [storage.Wrapper].
 func (v *View) Supports(capability reflect.Type) bool { return storage.Supports(v.base, capability) }
