@@ -75,11 +75,14 @@ func (it *iterators) add(i *iterator) (int64, error) {
 type iterator struct {
 	records       bool
 	blobFlags     bool              // see [zeowire.BlobFlags]
+	intact        bool              // see [zeowire.IntactRecords]
+	status        storage.TxnStatus // of the last transaction returned, or of the records' transaction
 	search        *txnsearch.Filter // if set, it yields batches; see [zeowire.SearchStart]
 	from, through storage.TID
 	last          storage.TID // the last transaction returned; valid if started
 	started       bool
-	returned      int // number of records returned
+	returned      int         // number of records returned
+	oid           storage.OID // of the last one
 
 	// These are nil while the iterator is parked. A search has pullBatch instead of pull. The last
 	// pair is also nil before the first record.
@@ -133,6 +136,9 @@ func (c *conn) resume(i *iterator) {
 		if !i.records || !i.blobFlags {
 			ctx = loadhint.IgnoreBlobs(ctx)
 		}
+		if i.intact {
+			ctx = loadhint.IntactRecords(ctx)
+		}
 		if i.search != nil {
 			i.search.Since, i.search.Until = from, i.through
 			i.pullBatch, i.stop = iter.Pull2(txnsearch.Search(ctx, c.store.storage, *i.search))
@@ -156,15 +162,23 @@ func (c *conn) iteratorStart(k call, args *arguments) error {
 	})
 }
 
-// flagBlobs implements [zeowire.BlobFlags]. It ignores an unknown id, on which the next call fails.
 func (c *conn) flagBlobs(k call, args *arguments) error {
+	return c.setOption(k, args, func(i *iterator) { i.blobFlags = true })
+}
+
+func (c *conn) requireIntactRecords(k call, args *arguments) error {
+	return c.setOption(k, args, func(i *iterator) { i.intact = true })
+}
+
+// setOption changes an iterator. It ignores an unknown id, on which the next call fails.
+func (c *conn) setOption(k call, args *arguments, set func(*iterator)) error {
 	id := args.int(0)
 	if args.err != nil {
 		return args.err
 	}
 	return c.slowLane.add(k.method, func() {
 		if it, ok := c.iterators.all[id]; ok {
-			it.blobFlags = true
+			set(it)
 		}
 		k.finish(zeowire.None(), nil)
 	})
@@ -199,7 +213,7 @@ func (c *conn) nextTransaction(id int64) (zeowire.Value, error) {
 		c.iterators.drop(id)
 		return zeowire.None(), err
 	}
-	it.last, it.started = txn.TID, true
+	it.last, it.status, it.started = txn.TID, txn.Status, true
 	return zeowire.Tuple(
 		zeowire.TID(txn.TID), zeowire.Text(string(rune(cmp.Or(txn.Status, storage.StatusNormal)))),
 		zeowire.Bytes(txn.User), zeowire.Bytes(txn.Description), c.iteratorExtension(txn.Meta),
@@ -226,7 +240,7 @@ func (c *conn) startRecords(id int64, tid storage.TID) (int64, error) {
 		return 0, zeowire.NewException(zeowire.ClassException,
 			zeowire.Text("Out-of-order request for record iterator for transaction "+tid.String()))
 	}
-	return c.iterators.add(&iterator{records: true, blobFlags: it.blobFlags, from: tid, through: tid})
+	return c.iterators.add(&iterator{records: true, blobFlags: it.blobFlags, intact: it.intact, status: it.status, from: tid, through: tid})
 }
 
 func (c *conn) iteratorRecordNext(k call, args *arguments) error {
@@ -261,12 +275,15 @@ func (c *conn) nextRecord(id int64) (zeowire.Value, error) {
 }
 
 // pullRecord returns the next record of r. ok is false at the end, and if the transaction has been
-// packed away.
+// packed away, unless the client needs intact records.
 func (c *conn) pullRecord(r *iterator) (rec storage.Record, err error, ok bool) {
 	c.resume(r)
 	skip := 0
 	if r.pullRecord == nil {
 		txn, err, ok := r.pull()
+		if err == nil && r.intact && (!ok || txn.Status != r.status) {
+			err = loadhint.ErrPacked
+		}
 		if err != nil || !ok {
 			return rec, err, false
 		}
@@ -274,11 +291,15 @@ func (c *conn) pullRecord(r *iterator) (rec storage.Record, err error, ok bool) 
 		skip = r.returned
 	}
 	for ; skip >= 0; skip-- {
-		if rec, err, ok = r.pullRecord(); err != nil || !ok {
+		rec, err, ok = r.pullRecord()
+		if err == nil && (skip > 0 && !ok || skip == 1 && rec.OID != r.oid) { // counting would skip the wrong records
+			err = loadhint.ErrPacked
+		}
+		if err != nil || !ok {
 			return rec, err, false
 		}
 	}
-	r.returned++
+	r.returned, r.oid = r.returned+1, rec.OID
 	return rec, nil, true
 }
 

@@ -52,6 +52,7 @@ func methodTable() map[string]method {
 		zeowire.IteratorRecordNext:  {1, 1, main, reads, (*conn).iteratorRecordNext},
 		zeowire.IteratorGC:          {1, 1, main, reads, (*conn).iteratorGC},
 		zeowire.BlobFlags:           {1, 1, main, reads, (*conn).flagBlobs},
+		zeowire.IntactRecords:       {1, 1, main, reads, (*conn).requireIntactRecords},
 		zeowire.SearchStart:         {4, 4, main, reads, (*conn).searchStart},
 
 		zeowire.NewOIDs:            {0, 1, main, writes, (*conn).newOIDs},

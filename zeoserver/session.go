@@ -130,7 +130,8 @@ func (c *conn) getInfo(k call, args *arguments) error {
 			info = append(info, zeowire.Entry("supportsVersions", zeowire.Bool(false)), zeowire.Entry("extensionMethods", zeowire.Dict()))
 		} else {
 			info = append(info, c.readAheadOffer(), zeowire.Entry(zeowire.BlobFlags, zeowire.Bool(true)), c.addressesEntry(),
-				zeowire.Entry(zeowire.SearchStart, zeowire.Bool(true)), zeowire.Entry(zeowire.Progress, zeowire.Bool(true)))
+				zeowire.Entry(zeowire.SearchStart, zeowire.Bool(true)), zeowire.Entry(zeowire.Progress, zeowire.Bool(true)),
+				zeowire.Entry(zeowire.IntactRecords, zeowire.Bool(true)))
 		}
 		return zeowire.Dict(info...), nil
 	}

@@ -246,7 +246,7 @@ func (s *servedStorage) records(ctx context.Context, txn *storage.Transaction) i
 				if err != nil {
 					return none, err
 				}
-				if again.Status != storage.StatusPacked || done == 0 {
+				if again.Status != storage.StatusPacked || done == 0 && (txn.Status == again.Status || !loadhint.NeedsIntactRecords(ctx)) {
 					return none, pass(again)
 				}
 			}

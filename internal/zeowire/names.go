@@ -73,6 +73,11 @@ func methodName(name []byte) string {
 // as a fifth item if they have a blob that their class does not show.
 const BlobFlags = "raidstorage_blob_flags"
 
+// IntactRecords is a method of package zeoserver, which offers it under the same key in the reply to
+// get_info. Its argument is the id of a transaction iterator. Reading the records of that iterator then
+// fails if a pack has changed their transaction since its header was sent.
+const IntactRecords = "raidstorage_intact_records"
+
 // SearchStart is a method of package zeoserver, which offers it under the same key in the reply to
 // get_info. It takes the bounds of iterator_start and the user and text of a txnsearch.Filter, and
 // returns the id of an iterator. For that, iterator_next returns None at the end, and otherwise the

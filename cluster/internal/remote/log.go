@@ -105,7 +105,7 @@ func (r *logReader) transaction() (*storage.Transaction, error) {
 	}
 	clear(r.kept)
 	r.tid, r.decoded, r.kept, r.keptBytes, r.end, r.endErr = txn.TID, 0, r.kept[:0], 0, 0, nil
-	txn.Records = r.records(txn.TID, r.passed)
+	txn.Records = r.records(txn.TID, txn.Status, r.passed)
 	return txn, nil
 }
 
@@ -118,7 +118,7 @@ func (r *logReader) pass() {
 }
 
 // records yields the records of a transaction, given how many precede it in the stream.
-func (r *logReader) records(tid storage.TID, passed int64) iter.Seq2[storage.Record, error] {
+func (r *logReader) records(tid storage.TID, status storage.TxnStatus, passed int64) iter.Seq2[storage.Record, error] {
 	return func(yield func(storage.Record, error) bool) {
 		for i := 0; ; i++ {
 			var rec storage.Record
@@ -129,7 +129,7 @@ func (r *logReader) records(tid storage.TID, passed int64) iter.Seq2[storage.Rec
 				rec = r.kept[i]
 			case passed != r.passed || i < r.decoded || r.end == itemOmitted:
 				if i == 0 {
-					r.refetch(tid, yield)
+					r.refetch(tid, status, yield)
 					return
 				}
 				err = &storage.InvalidError{Op: "iterate", Reason: "concurrent iteration over the same records"}
@@ -151,13 +151,17 @@ func (r *logReader) records(tid storage.TID, passed int64) iter.Seq2[storage.Rec
 }
 
 // refetch yields the records of a transaction from another iteration.
-func (r *logReader) refetch(tid storage.TID, yield func(storage.Record, error) bool) {
+func (r *logReader) refetch(tid storage.TID, status storage.TxnStatus, yield func(storage.Record, error) bool) {
 	args := r.args
 	args.From, args.Through, args.Headers = tid, tid, false
 	var failed error = &storage.InvalidError{Op: "iterate", Reason: fmt.Sprintf("transaction %v was removed during the iteration", tid)}
 	for txn, err := range r.client.iterate(r.ctx, args) {
 		if err != nil {
 			failed = err
+			break
+		}
+		if txn.Status != status && loadhint.NeedsIntactRecords(r.ctx) {
+			failed = loadhint.ErrPacked
 			break
 		}
 		txn.Records(yield)
