@@ -18,16 +18,18 @@ import (
 // the invalidation.
 type cache struct {
 	limit int64
+	wake  chan struct{} // signals that complete is behind seen; capacity 1
 
-	mu      sync.Mutex // guards the fields below
-	bytes   int64
-	lru     *list.List // of *revision, most recently used first
-	objects map[storage.OID][]*list.Element
-	loads   map[storage.OID]*pendingLoads
-	seen    storage.TID
-	latest  storage.TID // the greatest tid in any reply
-	epoch   uint64      // incremented for each connection
-	ahead   aheadState
+	mu       sync.Mutex // guards the fields below
+	bytes    int64
+	lru      *list.List // of *revision, most recently used first
+	objects  map[storage.OID][]*list.Element
+	loads    map[storage.OID]*pendingLoads
+	seen     storage.TID
+	complete storage.TID // all changes up to this tid are known; see unlisted.go
+	latest   storage.TID // the greatest tid in any reply
+	epoch    uint64      // incremented for each connection
+	ahead    aheadState
 }
 
 // revision is a cache entry.
@@ -52,7 +54,7 @@ type pendingLoads struct {
 
 func newCache(limit int64) *cache {
 	return &cache{
-		limit: limit, lru: list.New(),
+		limit: limit, lru: list.New(), wake: make(chan struct{}, 1),
 		objects: map[storage.OID][]*list.Element{}, loads: map[storage.OID]*pendingLoads{},
 	}
 }
@@ -89,6 +91,9 @@ func (k *cache) use(stream int64, oid storage.OID, before storage.TID) (storage.
 }
 
 func (k *cache) findLocked(oid storage.OID, before storage.TID) *revision {
+	if k.complete < k.seen && before > k.complete+1 {
+		return nil
+	}
 	for _, e := range k.objects[oid] {
 		r := e.Value.(*revision)
 		if before <= r.Serial || r.Next != 0 && before > r.Next {
@@ -158,7 +163,7 @@ func (k *cache) committed(tid storage.TID, data map[storage.OID][]byte) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.seen, k.latest = max(k.seen, tid), max(k.latest, tid)
+	k.advanceLocked(tid, true)
 	for oid, d := range data {
 		k.supersedeLocked(oid, tid)
 		if d != nil {
@@ -168,19 +173,35 @@ func (k *cache) committed(tid storage.TID, data map[storage.OID][]byte) {
 }
 
 // invalidate supersedes the current revisions of oids. A transaction without oids may have changed
-// any object.
-func (k *cache) invalidate(tid storage.TID, oids []storage.OID) {
+// any object. all reports whether the server lists every changed object.
+func (k *cache) invalidate(tid storage.TID, oids []storage.OID, all bool) {
 	if k == nil {
 		return
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.seen, k.latest = max(k.seen, tid), max(k.latest, tid)
-	if len(oids) == 0 {
+	k.advanceLocked(tid, all || len(oids) == 0 || k.lru.Len() == 0)
+	if !all && len(oids) > maxLookupRecords {
+		k.clearLocked()
+	} else if len(oids) == 0 {
 		k.dropCurrentLocked()
 	}
 	for _, oid := range oids {
 		k.supersedeLocked(oid, tid)
+	}
+}
+
+// advanceLocked records a transaction. known reports whether the caller applies all its changes.
+func (k *cache) advanceLocked(tid storage.TID, known bool) {
+	if known && k.complete == k.seen {
+		k.complete = max(k.seen, tid)
+	}
+	k.seen, k.latest = max(k.seen, tid), max(k.latest, tid)
+	if k.complete < k.seen {
+		select {
+		case k.wake <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -195,7 +216,8 @@ func (k *cache) observe(tid storage.TID) {
 }
 
 // reconnect starts a new connection whose server is at last, and returns its epoch. Unless same
-// reports that nothing was committed in between, it drops all current revisions.
+// reports that nothing was committed in between, it drops all entries: even those with an end tid may
+// belong to a history that a restore has replaced.
 func (k *cache) reconnect(last storage.TID, same bool) uint64 {
 	if k == nil {
 		return 0
@@ -203,8 +225,8 @@ func (k *cache) reconnect(last storage.TID, same bool) uint64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.seen, k.latest = last, last
-	if !same {
-		k.dropCurrentLocked()
+	if !same || k.lru.Len() == 0 {
+		k.clearLocked()
 	}
 	k.epoch++
 	k.ahead.generation++
@@ -218,6 +240,11 @@ func (k *cache) clear() {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
+	k.clearLocked()
+}
+
+func (k *cache) clearLocked() {
+	k.complete = k.seen
 	k.ahead.generation++
 	k.lru.Init()
 	k.bytes = 0
@@ -247,7 +274,7 @@ func (k *cache) supersedeLocked(oid storage.OID, tid storage.TID) {
 		l.stale = true
 	}
 	for _, e := range k.objects[oid] {
-		if r := e.Value.(*revision); r.Next == 0 && r.Serial < tid {
+		if r := e.Value.(*revision); r.Serial < tid && (r.Next == 0 || r.Next > tid) {
 			// Entries are immutable, because callers may still hold the old one.
 			e.Value = &revision{oid: oid, Revision: storage.Revision{Data: r.Data, Serial: r.Serial, Next: tid}}
 		}

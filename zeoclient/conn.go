@@ -90,6 +90,7 @@ type conn struct {
 	lastContact   atomic.Int64  // arrival of the last frame or chunk, in Unix ns
 	expectedInfos atomic.Int64  // info messages that this client's finishes will cause
 	seen          atomic.Uint64 // the greatest tid announced by the server; written only by the reader
+	listsAll      atomic.Bool   // its invalidations are known to name all changed objects; see unlisted.go
 	dropsBlobs    atomic.Bool   // the server does not support early uploads
 	frameRetained bool          // the current frame belongs to decode; used only by the reader
 	cacheEpoch    uint64        // the cache's epoch at connect time; used only by the reader

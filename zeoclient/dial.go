@@ -24,6 +24,8 @@ type serverInfo struct {
 	restore                               bool // it accepts explicit tids
 	readAhead                             bool
 	blobFlags                             bool // see [zeowire.BlobFlags]
+	intactRecords                         bool // see [zeowire.IntactRecords]
+	historical                            bool // the storage is a view of an earlier state
 	search                                bool // see [zeowire.SearchStart]
 	progress                              bool // see [zeowire.Progress]
 	python                                bool // it is the Python server; see recentTIDs and txn.begin
@@ -159,7 +161,9 @@ func (c *conn) register(ctx context.Context, o *Options, frames *zeowire.FrameRe
 	if err != nil {
 		return c.mapError(zeowire.GetInfo, err)
 	}
+	info.historical = info.historical && strings.Contains(o.Storage, "@")
 	c.info = info
+	c.listsAll.Store(!info.python)
 	if info.progress {
 		if err := c.send(ctx, asyncCall(zeowire.Progress)); err != nil {
 			return err
@@ -203,7 +207,11 @@ func (c *conn) getInfo(ctx context.Context) (serverInfo, error) {
 		info.objects, info.bytes = number("length"), number("size")
 		info.undo, info.records = yes("supportsUndo"), yes("supports_record_iternext")
 		info.readAhead, info.blobFlags, info.search = offersReadAhead(v), yes(zeowire.BlobFlags), yes(zeowire.SearchStart)
-		info.progress = yes(zeowire.Progress)
+		info.progress, info.intactRecords = yes(zeowire.Progress), yes(zeowire.IntactRecords)
+		// A view is named NAME@TIME. Unlike a database of such a name, it cannot list its objects.
+		named, _ := v.Get("name")
+		title, _ := named.Text()
+		info.historical = yes("raidstorage") && !info.records && strings.Contains(title, "@")
 		listed, _ := v.Get("interfaces")
 		items, _ := listed.Items()
 		for _, item := range items {

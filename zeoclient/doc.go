@@ -23,9 +23,8 @@
 //     configuration.
 //   - Records with blobs are restored by storing them.
 //   - The Python server omits deleted and restored objects from invalidations.
-//     The client looks up a transaction in the server's log if its
-//     invalidation names no objects. Subscribe and the cache therefore miss
-//     objects that were deleted by a transaction that also stored others.
+//     A client with a cache or a subscriber therefore reads the transactions of
+//     other clients from the server's log.
 //   - Python's FileStorage packs by different rules than the storage contract
 //     when an object is referenced only by later records (see
 //     [storage.KeptFinder]), and it does not report which record is

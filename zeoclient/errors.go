@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -111,13 +113,28 @@ func (c *conn) mapError(name string, err error) error {
 	if !ok {
 		return err
 	}
+	if e.exc.Class == zeowire.ClassUnsupported && strings.Contains(e.exc.State().String(), loadhint.ErrPacked.Error()) {
+		return loadhint.ErrPacked
+	}
 	if c.tap != nil {
 		return e.exc
 	}
 	if e.exc.Class == zeowire.ClassReadOnly {
 		return &storage.ReadOnlyError{Storage: c.server, Reason: "the server rejects writes"}
 	}
-	return &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
+	failure := &ServerError{Server: c.server, Call: name, Class: e.exc.Class, State: e.exc.State().String()}
+	if e.exc.Class == zeowire.ClassStorage && strings.Contains(failure.State, past.PackedText) {
+		return packedViewError{failure}
+	}
+	return failure
+}
+
+// packedViewError reports that a pack has passed a historical view. It also matches the error that
+// [storage.View] documents for that.
+type packedViewError struct{ *ServerError }
+
+func (e packedViewError) Unwrap() []error {
+	return []error{e.ServerError, &storage.ReadConflictError{}}
 }
 
 // asException returns the server exception in err if it has one of the given classes.

@@ -2,6 +2,7 @@ package zeoclient
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"time"
 
@@ -56,7 +57,12 @@ type pendingTxn struct {
 	ended   bool
 }
 
-// iteration is the state of one Iterate call. Only the caller's goroutine uses it.
+// missed reports whether the main iterator has answered with something else than the scout.
+func (p *pendingTxn) missed() bool {
+	return p.next.ready() && (p.next.call.err != nil || p.next.value == nil || p.next.value.TID != p.meta.TID)
+}
+
+// iteration is the state of one pair of iterators. Only the caller's goroutine uses it.
 type iteration struct {
 	s          *Storage
 	c          *conn
@@ -135,16 +141,48 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 			yield(nil, &storage.UnsupportedError{Storage: s.Name(), Capability: "Iterate"})
 			return
 		}
-		it := &iteration{s: s, c: c, headers: loadhint.ReadsHeadersOnly(ctx)}
-		if c.info.blobs && !loadhint.IgnoresBlobs(ctx) {
-			it.blobFlags, it.mayProbe = c.info.blobFlags, !c.info.blobFlags
+		for next, restarts := from, 0; restarts <= maxRestarts; restarts++ {
+			start := next
+			if next, err = s.iterate(ctx, c, start, through, yield); err != errLogChanged {
+				break
+			} else if next != start {
+				restarts = 0
+			}
 		}
-		defer it.release()
-		if err := it.begin(ctx, from, through); err != nil {
+		if err == errLogChanged {
+			err = &ProtocolError{Server: c.server, Reason: err.Error()}
+		}
+		if err != nil {
 			yield(nil, err)
-			return
 		}
-		it.run(ctx, yield)
+	}
+}
+
+// errLogChanged means that a pack has come between the two iterators. The iteration then continues in
+// the packed log, up to maxRestarts times in a row.
+var errLogChanged = errors.New("the log changed during iteration")
+
+const maxRestarts = 8
+
+// iterate runs one pair of iterators. After an error, next is the first tid that was not yielded.
+func (s *Storage) iterate(ctx context.Context, c *conn, from, through storage.TID, yield func(*storage.Transaction, error) bool) (next storage.TID, err error) {
+	it := &iteration{s: s, c: c, headers: loadhint.ReadsHeadersOnly(ctx)}
+	if c.info.blobs && !loadhint.IgnoresBlobs(ctx) {
+		it.blobFlags, it.mayProbe = c.info.blobFlags, !c.info.blobFlags
+	}
+	defer it.release()
+	if err := it.begin(ctx, from, through); err != nil {
+		return from, err
+	}
+	for next = from; ; {
+		p, err := it.first(ctx)
+		if err != nil || p == nil || !yield(&storage.Transaction{Meta: p.meta, Records: it.recordsOf(ctx, p)}, nil) {
+			return next, err
+		}
+		next = p.meta.TID + 1
+		it.window = it.window[1:]
+		it.buffered -= p.bytes
+		it.drop(p)
 	}
 }
 
@@ -180,29 +218,14 @@ func (it *iteration) begin(ctx context.Context, from, through storage.TID) error
 	if err := it.await(ctx, it.startScout.call); err != nil {
 		return err
 	}
-	if err := it.await(ctx, it.startMain.call); err != nil || !it.blobFlags {
-		return err
+	err := it.await(ctx, it.startMain.call)
+	if err == nil && it.blobFlags {
+		err = it.c.send(ctx, asyncCall(zeowire.BlobFlags, zeowire.Int(it.startMain.value)))
 	}
-	return it.c.send(ctx, asyncCall(zeowire.BlobFlags, zeowire.Int(it.startMain.value)))
-}
-
-func (it *iteration) run(ctx context.Context, yield func(*storage.Transaction, error) bool) {
-	for {
-		p, err := it.first(ctx)
-		if err != nil {
-			yield(nil, err)
-			return
-		}
-		if p == nil {
-			return
-		}
-		if !yield(&storage.Transaction{Meta: p.meta, Records: it.recordsOf(ctx, p)}, nil) {
-			return
-		}
-		it.window = it.window[1:]
-		it.buffered -= p.bytes
-		it.drop(p)
+	if err == nil && it.c.info.intactRecords && loadhint.NeedsIntactRecords(ctx) {
+		err = it.c.send(ctx, asyncCall(zeowire.IntactRecords, zeowire.Int(it.startMain.value)))
 	}
+	return err
 }
 
 // first returns the next transaction, or nil at the end.
@@ -227,9 +250,10 @@ func (it *iteration) first(ctx context.Context) (*pendingTxn, error) {
 		if err := it.await(ctx, p.next.call); err != nil {
 			return nil, err
 		}
-		if p.next.value == nil || p.next.value.TID != p.meta.TID {
-			return nil, &ProtocolError{Server: it.c.server, Reason: "the log changed during iteration"}
+		if p.missed() {
+			return nil, errLogChanged
 		}
+		p.meta = *p.next.value // the records come from the main iterator, so the status must too
 		return p, nil
 	}
 }
@@ -240,7 +264,7 @@ func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[sto
 	return func(yield func(storage.Record, error) bool) {
 		it.probing = true
 		if p.base > 0 { // the first records have been dropped from the buffer
-			it.refetch(ctx, p.meta.TID, yield)
+			it.refetch(ctx, p.meta, yield)
 			return
 		}
 		for i := 0; ; i++ {
@@ -257,17 +281,25 @@ func (it *iteration) recordsOf(ctx context.Context, p *pendingTxn) iter.Seq2[sto
 }
 
 // refetch yields the records of a transaction from a separate iteration.
-func (it *iteration) refetch(ctx context.Context, tid storage.TID, yield func(storage.Record, error) bool) {
-	for txn, err := range it.s.Iterate(ctx, tid, tid) {
+func (it *iteration) refetch(ctx context.Context, meta storage.Meta, yield func(storage.Record, error) bool) {
+	intact := loadhint.NeedsIntactRecords(ctx)
+	for txn, err := range it.s.Iterate(ctx, meta.TID, meta.TID) {
 		if err != nil {
 			yield(storage.Record{}, err)
 			return
 		}
+		if intact && txn.Status != meta.Status {
+			break
+		}
 		for r, err := range txn.Records {
 			if !yield(r, err) || err != nil {
-				return
+				break
 			}
 		}
+		return
+	}
+	if intact {
+		yield(storage.Record{}, loadhint.ErrPacked)
 	}
 }
 
@@ -365,6 +397,9 @@ func (it *iteration) harvestScout() error {
 
 // harvest processes the replies that have arrived for p.
 func (it *iteration) harvest(p *pendingTxn) error {
+	if p.missed() { // first reports it, after the earlier transactions
+		return nil
+	}
 	if !p.started && p.start.ready() {
 		if p.start.call.err != nil {
 			return it.c.mapError(p.start.call.name, p.start.call.err)

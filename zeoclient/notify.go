@@ -10,8 +10,8 @@ import (
 )
 
 // One goroutine reports other clients' transactions to subscribers, in tid order. Most come from
-// invalidations. It reads the server's log after a reconnect, and for invalidations without oids,
-// which the Python server sends for transactions that delete or restore objects.
+// invalidations. It reads the server's log after a reconnect, and for the invalidations of the
+// Python server, which omit deleted and restored objects.
 
 // maxPendingOIDs limits the oids in the queue. Beyond it, oids are dropped and later read from the
 // log.
@@ -83,10 +83,6 @@ func (n *notifier) push(next notification) {
 // reports the missed transactions, which it reads from the server's log. A
 // transaction of this client whose commit Finish could not confirm is reported
 // like another client's.
-//
-// If the server lists any oids for a transaction, the list is assumed to be
-// complete, although the Python server omits objects that the transaction
-// deleted.
 func (s *Storage) Subscribe(notify func(storage.Invalidation)) (cancel func()) {
 	sub := &subscriber{notify: notify}
 	s.notifier.mu.Lock()

@@ -114,6 +114,7 @@ func (s *Storage) publish(c *conn) {
 	s.opts.Logger.Info("connected to ZEO server", "server", c.server, "read-only", c.readOnly, "encoding", c.encoding.String())
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.breaks.Add(1)
 	s.conn, s.lastInfo, s.lastErr = c, c.info, nil
 	close(s.attempt)
 	s.attempt = make(chan struct{})

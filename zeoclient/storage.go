@@ -2,12 +2,15 @@ package zeoclient
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/tempdir"
 	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
@@ -37,6 +40,7 @@ type Storage struct {
 	started    atomic.Pointer[pendingFinish] // the last finish from StartFinish
 	phantom    atomic.Uint64                 // the last phantom tid of any connection; see checkLastTID
 	observed   atomic.Uint64                 // the greatest tid in any reply, which may not be announced yet
+	breaks     atomic.Uint64                 // counts the connections, each of which may lead to a restored database
 	checked    atomic.Bool                   // the owner calls Check, and reopens the storage after a lost connection
 
 	stop         context.CancelFunc
@@ -107,6 +111,9 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 	s.publish(c)
 	s.wg.Go(func() { s.supervise(running) })
 	s.wg.Go(func() { s.deliverLoop(running) })
+	if s.cache != nil && s.opts.tap == nil {
+		s.wg.Go(func() { s.findUnlisted(running) })
+	}
 	return s, nil
 }
 
@@ -120,12 +127,26 @@ func (s *Storage) Name() string { return s.opts.Name }
 // LastTID queries the server for its last tid. It returns a [*BehindError] if
 // the server has reported a later tid before.
 func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
+	head := loadhint.HeadOf(ctx)
 	leave, c, err := s.enter(ctx)
 	if err != nil {
-		return 0, err
+		return 0, s.explainBehind(head, err)
 	}
 	defer leave()
-	return s.lastTID(ctx, c)
+	if head != nil {
+		head.Watch(&s.breaks)
+		head.Frozen = c.info.historical
+	}
+	last, err := s.lastTID(ctx, c)
+	return last, s.explainBehind(head, err)
+}
+
+// explainBehind adds a [*storage.RolledBackError] to err if the server is behind the caller's position.
+func (s *Storage) explainBehind(head *loadhint.Head, err error) error {
+	if behind, ok := errors.AsType[*BehindError](err); ok && head != nil && uint64(behind.Last) < head.Position {
+		return fmt.Errorf("%w: %w", &storage.RolledBackError{Storage: s.Name(), TID: storage.TID(head.Position)}, err)
+	}
+	return err
 }
 
 func (s *Storage) lastTID(ctx context.Context, c *conn) (storage.TID, error) {
@@ -254,10 +275,11 @@ func (s *Storage) begin(ctx context.Context) error {
 // invalidated implements eventSink.
 func (s *Storage) invalidated(c *conn, tid storage.TID, oids []storage.OID) {
 	s.advanceSeen(tid)
-	s.cache.invalidate(tid, oids)
+	all := c.tap != nil || c.listsAll.Load()
+	s.cache.invalidate(tid, oids, all)
 	s.oids.stored(oids)
 	s.recent.add(tid)
-	s.notifier.push(notification{tid: tid, oids: oids, fromLog: len(oids) == 0})
+	s.notifier.push(notification{tid: tid, oids: oids, fromLog: len(oids) == 0 || !all})
 }
 
 // Packed clears the cache. Call it when the server's storage was packed other

@@ -17,9 +17,6 @@ func beyondPython() map[string]string {
 		"metadata/metadata of 65535 bytes is kept": "the server pickles the extension again, in more bytes: FileStorageError, too much extension data",
 		"restore/a copied log is identical":        "the wire has a dict for an extension: an empty one and none are the same",
 
-		"conflict/storing over a revision that is not current conflicts":       "ZODB cannot make a ConflictError for the record \"c\", which is no pickle: ValueError",
-		"transaction state/a transaction whose vote failed refuses everything": "the same",
-
 		"pack/revisions that were not current at the pack time are dropped":                     "packs without garbage collection; the server decides that itself",
 		"pack/transactions up to the pack time become packed, later ones stay":                  "the same",
 		"garbage collection/without collection all objects stay":                                "the same",

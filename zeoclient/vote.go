@@ -139,7 +139,7 @@ func (t *txn) vote(ctx context.Context) (storage.Vote, error) {
 		t.c.forget(query.call)
 	}
 	if err != nil {
-		return storage.Vote{}, t.outOfOrder(ctx, t.voteError(err))
+		return storage.Vote{}, t.outOfOrder(ctx, t.hiddenConflict(ctx, t.voteError(err)))
 	}
 	if len(conflicts) > 0 {
 		return storage.Vote{}, t.conflict(ctx, conflicts[0], read[0])
@@ -389,6 +389,28 @@ func (t *txn) voteError(err error) error {
 		return &storage.UndoError{TID: t.firstUndo(), Reason: exc.State().String()}
 	}
 	return t.c.mapError(zeowire.Vote, err)
+}
+
+// hiddenConflict returns the conflict that has caused err, if any, and otherwise err. ZODB raises a
+// ValueError while it describes a conflict whose data begins like a class name, but is no pickle.
+func (t *txn) hiddenConflict(ctx context.Context, err error) error {
+	if e, ok := errors.AsType[*ServerError](err); !ok || !t.c.info.python || e.Class != zeowire.ClassValueError {
+		return err
+	}
+	for _, o := range t.ops {
+		name := bytes.IndexByte(o.data[:min(len(o.data), 4)], 'c') >= 0
+		if o.kind != opStore || o.dropped || !name || bytes.Count(o.data, []byte("\n")) >= 2 {
+			continue
+		}
+		conflict, ok := errors.AsType[*storage.ConflictError](t.conflict(ctx, o.oid, o.tid))
+		if !ok {
+			break
+		}
+		if conflict.Committed != 0 && conflict.Committed != o.tid {
+			return conflict
+		}
+	}
+	return err
 }
 
 // firstUndo returns the transaction to which an undo error is attributed. The server does not name
