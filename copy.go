@@ -18,9 +18,10 @@ type CopyOptions struct {
 // every commit that completed before the call. Nothing else may write to dst.
 //
 // dst must be empty, or an earlier copy of src, which Copy extends. After an error, dst holds a
-// prefix of the log, so Copy can be called again. It returns an [*InvalidError] if dst has other
-// transactions, or if src has been packed beyond the end of dst. A first copy that has stopped within
-// the packed part of src must therefore start again with an empty dst.
+// prefix of the log, so Copy can be called again. It returns a [*RolledBackError] if src lacks the last
+// transaction of dst because it was restored or replaced, and another [*InvalidError] if src has been
+// packed beyond the end of dst. To continue a first copy that has stopped within the packed part of src,
+// Copy compares all of dst with src, because another pack may have come between.
 //
 // A single file or a ZEO server, unlike a mirror, can hide such a pack, as [View] describes. dst then
 // keeps objects that src has deleted, so extend a copy of such a source before each pack.

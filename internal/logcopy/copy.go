@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -20,23 +21,34 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 	refuse := func(format string, args ...any) error {
 		return &storage.InvalidError{Op: "copy " + source.Name() + " to " + target.Name(), Reason: fmt.Sprintf(format, args...)}
 	}
-	last, err := target.LastTID(ctx)
+	var head loadhint.Head
+	last, err := target.LastTID(new(loadhint.Head).Context(ctx))
 	if err != nil {
 		return 0, err
 	}
-	horizon := last // a later packed transaction means that a pack has overtaken the target
-	if last == 0 {
-		horizon, err = compare.PackHorizon(ctx, source)
-	} else if same, failed := compare.SameAt(ctx, target, source, last); !same {
-		err = cmp.Or(failed, refuse("the destination's last transaction %v is not in the source, or was removed by a pack", last))
-	}
+	head.Position = uint64(last)
+	end, err := source.LastTID(head.Context(ctx))
 	if err != nil {
 		return 0, err
+	}
+	if end < last && storage.TID(head.Origin) >= last {
+		return 0, refuse("the source is a delayed replica that has yet to reach the destination's last transaction %v", last)
 	}
 	packed := refuse("the source was packed beyond the end of the destination; copy to an empty storage")
+	horizon, err := acceptedHorizon(ctx, target, source, &head, last)
+	if err == errOvertaken {
+		err = packed
+	}
+	if err != nil {
+		return 0, err
+	}
+	from, confirmed := last, last == 0
 	last, err = AppendAll(ctx, target, last, func(yield func(*storage.Transaction, error) bool) {
-		for txn, err := range source.Iterate(checksum.Verifying(ctx), last+1, storage.MaxTID) {
-			switch {
+		for txn, err := range source.Iterate(loadhint.IntactRecords(checksum.Verifying(ctx)), from+1, storage.MaxTID) {
+			if err == nil && !confirmed && head.Broken() { // the source may have been restored since the check
+				err = checkSameAt(ctx, target, source, from)
+			}
+			switch confirmed = true; {
 			case err != nil:
 			case txn.Status == storage.StatusPacked && txn.TID > horizon:
 				err = packed
@@ -48,6 +60,9 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 			}
 		}
 	})
+	if errors.Is(err, loadhint.ErrPacked) {
+		err = packed
+	}
 	if err != nil {
 		return 0, err
 	}
@@ -56,6 +71,74 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 		return 0, cmp.Or(err, packed)
 	}
 	return last, nil
+}
+
+var errOvertaken = errors.New("a pack has overtaken the target")
+
+// acceptedHorizon returns the last transaction of source that may be packed, for a target that ends at
+// last. A later one means that a pack has overtaken the target.
+func acceptedHorizon(ctx context.Context, target, source storage.Storage, head *loadhint.Head, last storage.TID) (storage.TID, error) {
+	if last != 0 {
+		if err := checkSameAt(ctx, target, source, last); err != nil {
+			return 0, err
+		}
+		_, packed, err := compare.FirstFrom(ctx, source, last+1, storage.MaxTID)
+		if err != nil || !packed && storage.TID(head.Packed) <= last {
+			return last, err
+		}
+	}
+	horizon, err := compare.PackHorizon(ctx, source)
+	if err != nil || last == 0 {
+		return horizon, err
+	}
+	// A first copy that has stopped within the packed part has exactly what a new one would have.
+	same, err := samePrefix(ctx, target, source, last)
+	if err == nil && !same {
+		err = errOvertaken
+	}
+	return horizon, err
+}
+
+// checkSameAt returns an error unless source has the last transaction of target.
+func checkSameAt(ctx context.Context, target, source storage.Storage, last storage.TID) error {
+	if same, err := compare.SameAt(ctx, target, source, last); same || err != nil {
+		return err
+	}
+	horizon, err := compare.PackHorizon(ctx, source)
+	if err != nil {
+		return err
+	}
+	next, packed, err := compare.FirstFrom(ctx, source, horizon+1, last)
+	if err != nil {
+		return err
+	}
+	refusal := &storage.InvalidError{Op: "copy " + source.Name() + " to " + target.Name(),
+		Reason: fmt.Sprintf("the destination's last transaction %v is not in the source", last)}
+	if !packed && (horizon == 0 || next != 0) {
+		return fmt.Errorf("%w: %w", refusal, &storage.RolledBackError{Storage: source.Name(), TID: last})
+	}
+	refusal.Reason += ", or was removed by a pack"
+	return refusal
+}
+
+// samePrefix reports whether both logs have the same packed transactions and records up to last. It stops
+// at the first difference.
+func samePrefix(ctx context.Context, a, b storage.Storage, last storage.TID) (bool, error) {
+	ctx = loadhint.IgnoreBlobs(ctx)
+	next, stop := iter.Pull2(b.Iterate(ctx, 0, last))
+	defer stop()
+	for txn, err := range a.Iterate(ctx, 0, last) {
+		other, otherErr, ok := next()
+		if err := errors.Join(err, otherErr); err != nil || !ok || txn.Status != storage.StatusPacked || other.Status != txn.Status {
+			return false, err
+		}
+		mine, err := compare.Summarize(ctx, compare.WithoutBlobs(txn))
+		theirs, otherErr := compare.Summarize(ctx, compare.WithoutBlobs(other))
+		if err := errors.Join(err, otherErr); err != nil || mine.Digest != theirs.Digest {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // AppendAll appends log to target, which ends at last, makes it durable, and returns the new last tid.
