@@ -228,20 +228,28 @@ func (f *feed) explain(ctx context.Context, failure error) error {
 	if errors.Is(failure, loadhint.ErrPacked) {
 		return f.overtaken()
 	}
+	if cause := f.diagnose(ctx); errtype.Is[*InvalidError](cause) {
+		return fmt.Errorf("%w: %w", cause, failure)
+	}
+	return failure
+}
+
+// diagnose returns the error with which a new poll would begin, if any.
+func (f *feed) diagnose(ctx context.Context) error {
 	head := &loadhint.Head{Position: uint64(f.after)}
-	last, cause := f.s.LastTID(head.Context(ctx))
-	if cause == nil && f.after != 0 && (last >= f.after || TID(head.Origin) < f.after) {
-		var at, next Meta
-		if next, cause = firstHeader(ctx, f.s, max(f.after, f.horizon)+1, last); next.Status == StatusPacked {
-			cause = f.overtaken()
-		} else if at, cause = firstHeader(ctx, f.s, f.after, f.after); cause == nil && at.TID != f.after {
-			cause = f.checkMissing(ctx, head, last)
-		}
+	last, err := f.s.LastTID(head.Context(ctx))
+	if err != nil || f.after == 0 || last < f.after && TID(head.Origin) >= f.after {
+		return err
 	}
-	if !errtype.Is[*InvalidError](cause) {
-		return failure
+	if next, err := firstHeader(ctx, f.s, max(f.after, f.horizon)+1, last); err != nil {
+		return err
+	} else if next.Status == StatusPacked {
+		return f.overtaken()
 	}
-	return fmt.Errorf("%w: %w", cause, failure)
+	if at, err := firstHeader(ctx, f.s, f.after, f.after); err != nil || at.TID == f.after {
+		return err
+	}
+	return f.checkMissing(ctx, head, last)
 }
 
 func (f *feed) overtaken() error {
