@@ -225,7 +225,7 @@ func (m *Mirror) reserve(ctx context.Context, floor, step Marks) (Marks, error) 
 	return m.ledger.register.Reserve(ctx, floor, step)
 }
 
-// oidStep is how many oids are reserved at a time.
+// oidStep is how many oids are reserved at a time, unless they are used quickly.
 const oidStep = 4096
 
 // oidSource allocates oids that are unique over the life of the mirror (rule C9). It reserves
@@ -237,12 +237,14 @@ type oidSource struct {
 	mark  OID
 	floor atomic.Uint64 // the highest oid that a backend is known to have stored or allocated
 
+	step     OID       // the size of the latest range
+	reserved time.Time // when it was reserved
+
 	// For prefetching in a cluster:
-	termed           bool
-	spare            oidRange // the prefetched range, if its mark is not 0
-	step             OID
-	reserving        bool
-	reserved, failed time.Time
+	termed    bool
+	spare     oidRange // the prefetched range, if its mark is not 0
+	reserving bool
+	failed    time.Time
 }
 
 // oidRange is a reserved range of oids, from next through mark.
@@ -282,6 +284,10 @@ func (o *oidSource) take(ctx context.Context, n int) ([]OID, error) {
 		}
 		if o.next > o.mark {
 			step := OID(max(oidStep, n))
+			if !o.termed { // in a cluster, prefetch does this
+				o.growStep()
+				step, o.reserved = max(step, o.step), time.Now()
+			}
 			from, err := o.m.reserve(ctx, Marks{OID: o.next - 1}, Marks{OID: step})
 			if err != nil {
 				return nil, err
@@ -432,9 +438,7 @@ func (o *oidSource) prefetch() {
 	if o.mark == 0 || o.reserving || o.spare.mark != 0 || time.Since(o.failed) < reserveRetryInterval {
 		return
 	}
-	if o.step = max(o.step, oidStep); time.Since(o.reserved) < oidStepGrowthWindow {
-		o.step = min(2*o.step, maxOIDStep)
-	}
+	o.growStep()
 	floor, step := o.mark, o.step
 	o.reserving = o.m.run(func() {
 		from, err := o.m.reserve(o.m.ctx, Marks{OID: floor}, Marks{OID: step})
@@ -453,3 +457,10 @@ func (o *oidSource) prefetch() {
 // prefetch oids and keep them across a reconnection, and the server that had the database
 // before, such as runzeo, has left no record of those that it handed out.
 const OIDGap = 1 << 18
+
+// growStep doubles the size of the next range if the previous one was used up quickly.
+func (o *oidSource) growStep() {
+	if o.step = max(o.step, oidStep); time.Since(o.reserved) < oidStepGrowthWindow {
+		o.step = min(2*o.step, maxOIDStep)
+	}
+}
