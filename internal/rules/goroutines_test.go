@@ -68,6 +68,7 @@ func starters() []string {
 		"archive/objects.go parallel",                                  // waits itself
 		"archive/point.go readAhead",                                   // waits itself
 		"internal/autopack/autopack.go New",                            // Scheduler.Close waits
+		"storage/tx_blob.go openKeptBlobs",                             // waits itself
 		"internal/background/background.go Go",                         // stop waits
 		"internal/gateway/gateway.go startFollowing",                   // stopFollowing waits
 		"internal/gateway/service.go spawn",                            // service.close waits
