@@ -280,3 +280,13 @@ func TestSpeedOfChangedObjects(t *testing.T) {
 		})
 	}
 }
+
+// The peer is a mirror without blob directories, in which Put need not look for a blob to keep.
+func TestSpeedOfReplacingBesideBlobs(t *testing.T) {
+	ours, theirs, value := mirrorSide{t, openFileMirror(t)}, newMirrorSide(t), make([]byte, speedBytes)
+	must(t, ours.load(0, 1000, value))
+	must(t, theirs.load(0, 1000, value))
+	compareSides(t, "Put 1000", ours, theirs, func(t *testing.T, db database) time.Duration {
+		return timeEach(t, 5000, 1000, func(int) error { return db.load(0, 1000, value) })
+	})
+}
