@@ -22,6 +22,7 @@ import (
 // call fails immediately, so that a mirror can continue without this backend.
 // The client keeps reconnecting in the background.
 type Storage struct {
+	//lint:ignore U1000 txlink.Of finds it.
 	txLink // queues for Transact, and no pack stamp: the server packs without notice
 
 	opts       Options
