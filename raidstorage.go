@@ -18,9 +18,11 @@ import (
 	"github.com/zeoraid/raidstorage/internal/compare"
 	"github.com/zeoraid/raidstorage/internal/health"
 	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/multi"
 	"github.com/zeoraid/raidstorage/internal/opening"
 	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/internal/verify"
 )
 
@@ -38,6 +40,7 @@ type Mirror struct {
 	// the membership store, a logger or a subscriber.
 
 	healthLink // for package zeoserver
+	txLink     // for View and Transact
 
 	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
 	ctx      context.Context // canceled when the mirror closes
@@ -50,6 +53,9 @@ type Mirror struct {
 	// commit slot and mu held, so either lock is enough to read it.
 	backends []*backend
 	tuning   atomic.Pointer[tunables] // replaced with the commit slot held
+
+	// breaks stays 0, because an open mirror never loses an acknowledged commit; see loadhint.Head.
+	breaks atomic.Uint64
 
 	pipeline pipeline // orders commits; owns the commit slot
 	ledger   ledger   // guarded by the commit slot
@@ -127,6 +133,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 		ended:  make(chan struct{}),
 	}
 	m.healthLink = health.LinkTo(healthMonitor{m})
+	txlink.SetStamp(&m.txLink, m.packStamp)
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())
@@ -304,6 +311,9 @@ func supports[C any](m *Mirror) error {
 // awaits its Finish, the result is that transaction's [Vote.Last], so LastTID waits until
 // all earlier transactions have completed.
 func (m *Mirror) LastTID(ctx context.Context) (TID, error) {
+	if head := loadhint.HeadOf(ctx); head != nil {
+		head.Watch(&m.breaks)
+	}
 	if f := m.pipeline.beforeVoted(); f != nil {
 		select {
 		case <-f.done:

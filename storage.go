@@ -18,8 +18,9 @@ import (
 // Storage is a transactional store of objects: a mirror, or a single backend. See [storage.Storage].
 type Storage = storage.Storage
 
-// Tx reads and writes objects in [View] and [Transact], with the methods Get, Put, Create and Delete.
-// See [storage.Tx].
+// Tx reads and writes objects in [View], [ViewAt] and [Transact], with the methods Get, Put, Create,
+// Delete, OpenBlob and PutBlob. A pack with garbage collection removes what Create has made, unless a
+// ZODB pickle refers to it. See [storage.Tx].
 type Tx = storage.Tx
 
 // Meta holds the user and description of a transaction. It may be empty. See [storage.Meta].
@@ -59,6 +60,7 @@ type (
 	ReadOnlyError       = storage.ReadOnlyError
 	UnsupportedError    = storage.UnsupportedError
 	InvalidError        = storage.InvalidError
+	RolledBackError     = storage.RolledBackError
 	TxnStateError       = storage.TxnStateError
 	TIDOrderError       = storage.TIDOrderError
 	UnavailableError    = storage.UnavailableError
@@ -230,6 +232,11 @@ func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
 	return storage.View(ctx, s, fn)
 }
 
+// ViewAt is like [View], but sees only the transactions up to tid. See [storage.ViewAt].
+func ViewAt(ctx context.Context, s Storage, tid TID, fn func(*Tx) error) error {
+	return storage.ViewAt(ctx, s, tid, fn)
+}
+
 // Transact runs fn in a serializable read-write transaction and commits it. It aborts if fn fails,
 // and runs fn again after a conflict. See [storage.Transact] for the errors.
 func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TID, error) {
@@ -241,6 +248,10 @@ func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TI
 func Follow(ctx context.Context, s Storage, after TID) iter.Seq2[*Transaction, error] {
 	return storage.Follow(ctx, s, after)
 }
+
+// Cursor is the position of a feed that can also resume within the packed part of the log. See
+// [storage.Cursor].
+type Cursor = storage.Cursor
 
 // LoadSerial calls [storage.LoadSerial].
 func LoadSerial(ctx context.Context, s Storage, oid OID, serial TID) ([]byte, error) {

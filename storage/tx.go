@@ -2,28 +2,52 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"io"
 	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 )
 
-// Tx is a transaction of [View] or [Transact]. It reads from one snapshot of a storage, and sees
-// its own changes. It uses the context of that call, is valid only until the function that received
-// it returns, and is not safe for concurrent use.
+// Tx is a transaction of [View], [ViewAt] or [Transact]. It reads from one snapshot of a storage, and
+// sees its own changes. It uses the context of that call, is valid only until the function that
+// received it returns, and is not safe for concurrent use.
 //
 // Any error of a method other than a [*NotFoundError] fails the transaction, even if the function
-// ignores it. Blobs and undo need the lower-level [Txn]; see [Update].
+// ignores it. Undo needs the lower-level [Txn]; see [Update].
 type Tx struct {
 	ctx context.Context
 	s   Storage
 	tid TID
 	err error // why the transaction has failed or ended
 
-	// Both are nil in a View.
-	serials map[OID]TID    // of all objects that were accessed; 0 if one is not in the snapshot
-	changes map[OID][]byte // nil for a deletion
+	last TID           // the end of the log when the transaction began
+	head loadhint.Head // describes last
+
+	link  *txlink.Link // nil if the storage has none
+	stamp txlink.Stamp // the storage's pack stamp when the snapshot was last known to be intact, or 0
+
+	objects []object    // all that were accessed; empty in a view
+	index   map[OID]int // into objects; nil in a view
+
+	created    int  // how many unread objects in a row Put has found missing; see guessAfter
+	misguessed bool // the vote has failed on a guessed object
+}
+
+// object is what a transaction knows of an object that it has accessed.
+type object struct {
+	oid      OID
+	serial   TID               // 0 if the object is not in the snapshot
+	data     []byte            // the new data if changed; nil for a deletion
+	blob     *io.SectionReader // the new blob, or nil
+	changed  bool
+	guessed  bool // it was not loaded, and serial 0 is only a guess; see guessAfter
+	deleted  bool // Delete has been called, so the blob in the snapshot is not kept
+	zodbBlob bool // the record in the snapshot is that of a ZODB blob
 }
 
 // View runs fn once, in a read-only transaction, and returns its error. The transaction sees every
@@ -32,9 +56,36 @@ type Tx struct {
 // A view takes no lock, and delays neither commits nor packs. If a pack passes the snapshot, a read
 // that it may have affected returns an error that wraps a [*ReadConflictError]. A single file or a
 // ZEO server can hide such a pack: it keeps no trace of transactions that consist of deletions and
-// garbage. The objects that they deleted are then missing.
+// garbage. The objects that they deleted are then missing. If the database is restored while fn
+// runs, and loses the snapshot, View returns a [*RolledBackError].
 func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
-	return (&Tx{ctx: ctx, s: s}).run(fn)
+	tx := &Tx{ctx: ctx, s: s}
+	if err := tx.begin(); err != nil {
+		return err
+	}
+	return tx.run(fn)
+}
+
+// ViewAt is like [View], but sees only the transactions up to and including tid, which need not be
+// the tid of a transaction; see [TIDFromTime].
+//
+// ViewAt does not run fn if tid is later than [Storage.LastTID], because that state can still change.
+// It then returns an [*InvalidError]. If a pack has already passed tid, it returns an error that wraps
+// a [*ReadConflictError].
+func ViewAt(ctx context.Context, s Storage, tid TID, fn func(*Tx) error) error {
+	tx := &Tx{ctx: ctx, s: s}
+	if err := tx.begin(); err != nil {
+		return err
+	}
+	last := tx.tid
+	if tid > last {
+		return &InvalidError{Op: "view", Reason: fmt.Sprintf("tid %v is in the future: the last transaction of %s is %v", tid, s.Name(), last)}
+	}
+	tx.tid = tid
+	if err := tx.checkLog(0, last); err != nil {
+		return err
+	}
+	return tx.run(fn)
 }
 
 // Transact runs fn in a read-write transaction, commits its changes, and returns the tid. If fn
@@ -46,17 +97,32 @@ func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
 // on a new snapshot, so fn should have no other effects. Retries and errors are as for [Update]: the
 // changes are committed at most once, and not at all after an error other than an
 // [*OutcomeUnknownError].
+//
+// Calls that conflict on an object retry one at a time, oldest first, if they use the same mirror,
+// file, memory storage or ZEO client. A later call that changes the object queues behind them, and then
+// runs fn again. If fn blocks, the next call in the queue starts after a second at most.
 func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TID, error) {
 	var tx *Tx
-	tid, err := retry(ctx, s, meta, func(txn Txn) (Vote, error) {
-		tx = &Tx{ctx: ctx, s: s, serials: make(map[OID]TID), changes: make(map[OID][]byte)}
+	ticket := txlink.NewTicket(txlink.Of(s))
+	defer ticket.Release() // fn may panic
+	tid, err := retry(ctx, s, meta, &ticket, func(txn Txn) (Vote, error) {
+		if tx != nil && tx.misguessed {
+			return tx.voteWithoutGuesses(txn, &ticket)
+		}
+		tx = &Tx{ctx: ctx, s: s, index: make(map[OID]int)}
+		if err := tx.begin(); err != nil {
+			return Vote{}, err
+		}
 		if err := tx.run(fn); err != nil {
 			return Vote{}, err
 		}
-		if len(tx.changes) == 0 {
+		if !slices.ContainsFunc(tx.objects, func(o object) bool { return o.changed }) {
 			return Vote{}, errUnchanged
 		}
-		return tx.vote(txn)
+		if oid, ok := ticket.Overtakes(tx.changedOIDs); ok {
+			return Vote{}, &ReadConflictError{OID: OID(oid), Read: tx.tid}
+		}
+		return tx.vote(txn, &ticket)
 	})
 	if err == errUnchanged {
 		return tx.tid, nil
@@ -66,27 +132,47 @@ func Transact(ctx context.Context, s Storage, meta Meta, fn func(*Tx) error) (TI
 
 var errUnchanged = errors.New("the transaction has no changes")
 
-// run takes the snapshot and calls fn.
-func (tx *Tx) run(fn func(*Tx) error) (err error) {
-	if tx.tid, err = tx.s.LastTID(tx.ctx); err != nil {
-		return err
+func (tx *Tx) changedOIDs(yield func(uint64) bool) {
+	for i := range tx.objects {
+		if o := &tx.objects[i]; o.changed && !yield(uint64(o.oid)) {
+			return
+		}
 	}
+}
+
+// begin takes the snapshot.
+func (tx *Tx) begin() (err error) {
+	tx.link = txlink.Of(tx.s)
+	tx.stamp = txlink.StampOf(tx.link) // first, because earlier packs cannot have passed the last tid
+	tx.tid, err = tx.s.LastTID(tx.head.Context(tx.ctx))
+	tx.last = tx.tid
+	return err
+}
+
+// run calls fn, and ends the use of tx.
+func (tx *Tx) run(fn func(*Tx) error) (err error) {
 	defer func() { tx.err = &TxnStateError{Op: "use transaction", State: "ended"} }()
-	if err = fn(tx); tx.err != nil && !errors.Is(err, tx.err) { // fn has ignored or replaced it
+	if err = fn(tx); tx.head.Broken() {
+		tx.err = cmp.Or(checkHistory(tx.ctx, tx.s, &tx.head, tx.last), tx.err)
+	}
+	if tx.err != nil && !errors.Is(err, tx.err) { // fn has ignored or replaced it
 		return errors.Join(tx.err, err)
 	}
 	return err
 }
 
 // TID returns the last transaction in the snapshot, or 0 if there is none. Pass it to [Follow] to
-// receive all later changes.
+// receive all later changes. In [ViewAt], it returns the tid that was given, which Follow accepts only
+// if it is that of a transaction.
 func (tx *Tx) TID() TID { return tx.tid }
 
 // Get returns a copy of the data of oid, or a [*NotFoundError] if the object does not exist.
 func (tx *Tx) Get(oid OID) ([]byte, error) {
-	data, changed := tx.changes[oid]
-	if !changed {
-		data = tx.load(oid)
+	var data []byte
+	if o := tx.find(oid); o != nil && o.changed {
+		data = o.data
+	} else {
+		data = tx.load(oid).Data
 	}
 	switch {
 	case tx.err != nil:
@@ -99,128 +185,264 @@ func (tx *Tx) Get(oid OID) ([]byte, error) {
 
 // Put sets the data of oid to a copy of data, and creates the object if it does not exist. Empty
 // data causes an [*InvalidError].
+//
+// An object that has a blob keeps it. Each revision has its own blob, so the commit copies it, and
+// asks a storage with blobs once for each object that Put replaces. To remove a blob, call
+// [Tx.Delete] before Put. If the storage was opened without its blobs, replacing the record of a ZODB
+// blob fails the commit with an [*UnsupportedError].
 func (tx *Tx) Put(oid OID, data []byte) error {
 	if tx.writable() && len(data) == 0 {
 		tx.err = &InvalidError{Op: "put", Reason: fmt.Sprintf("no data for object %v", oid)}
 	}
-	return tx.change(oid, bytes.Clone(data))
+	if tx.err != nil {
+		return tx.err
+	}
+	switch o := tx.find(oid); {
+	case o != nil:
+		o.data, o.changed = bytes.Clone(data), true
+	case tx.created >= guessAfter && oid <= MaxGivenOID:
+		tx.add(object{oid: oid, data: bytes.Clone(data), changed: true, guessed: true})
+	default:
+		if tx.created++; tx.load(oid).Serial != 0 {
+			tx.created = 0
+		}
+		return tx.Put(oid, data)
+	}
+	return nil
 }
 
+// guessAfter is the number of new objects in a row after which Put takes the transaction for a bulk
+// load, and guesses that other unread objects are new as well. That saves a load for each. A wrong
+// guess costs one vote, which conflicts as it does for any existing object that is stored as new.
+const guessAfter = 64
+
 // Create is like [Tx.Put], but allocates a new oid and returns it.
+//
+// Nothing refers to the new object, so a pack with garbage collection removes it. That is the
+// ordinary pack of a ZODB site, which keeps only what ZODB pickles refer to, starting at object 0.
+// Either use a database that is packed without [PackOptions.GC], and record the oid in an object with
+// a fixed oid, or store the data in an object that the site already refers to. The examples of package
+// raidstorage show both.
 func (tx *Tx) Create(data []byte) (OID, error) {
 	for tx.writable() {
 		var oids []OID
 		if oids, tx.err = tx.s.NewOIDs(tx.ctx, 1); tx.err != nil {
 			break
 		}
-		if _, taken := tx.serials[oids[0]]; !taken { // the storage does not know of this transaction's objects
-			tx.serials[oids[0]] = 0
+		if tx.find(oids[0]) == nil { // the storage does not know of this transaction's objects
+			tx.add(object{oid: oids[0]})
 			return oids[0], tx.Put(oids[0], data)
 		}
 	}
 	return 0, tx.err
 }
 
-// Delete deletes oid. It does nothing if the object does not exist.
-func (tx *Tx) Delete(oid OID) error { return tx.change(oid, nil) }
+// Delete deletes oid and its blob. It does nothing if the object does not exist.
+func (tx *Tx) Delete(oid OID) error {
+	if !tx.writable() {
+		return tx.err
+	}
+	if o := tx.known(oid); tx.err == nil {
+		o.data, o.blob, o.changed, o.deleted = nil, nil, o.serial != 0, true
+	}
+	return tx.err
+}
 
 // writable reports whether tx accepts changes. If not, tx.err is the reason.
 func (tx *Tx) writable() bool {
-	if tx.err == nil && tx.changes == nil {
+	if tx.err == nil && tx.index == nil {
 		tx.err = &ReadOnlyError{Storage: tx.s.Name(), Reason: "View cannot change objects; use Transact"}
 	}
 	return tx.err == nil
 }
 
-func (tx *Tx) change(oid OID, data []byte) error {
-	if _, known := tx.serials[oid]; tx.writable() && !known {
-		tx.load(oid)
+// find returns the object oid, or nil if it has not been accessed. The result is valid until the next add.
+func (tx *Tx) find(oid OID) *object {
+	if i, ok := tx.index[oid]; ok {
+		return &tx.objects[i]
 	}
-	switch {
-	case tx.err != nil:
-	case data == nil && tx.serials[oid] == 0:
-		delete(tx.changes, oid)
-	default:
-		tx.changes[oid] = data
-	}
-	return tx.err
+	return nil
 }
 
-// load returns the data of oid in the snapshot, or nil. It leaves a failure in tx.err.
-func (tx *Tx) load(oid OID) []byte {
-	if tx.err != nil {
-		return nil
+func (tx *Tx) add(o object) {
+	tx.index[o.oid] = len(tx.objects)
+	tx.objects = append(tx.objects, o)
+}
+
+// known returns the object oid with its true serial, which it loads if necessary. It leaves a failure
+// in tx.err.
+func (tx *Tx) known(oid OID) *object {
+	o := tx.find(oid)
+	if o == nil {
+		rev := tx.load(oid)
+		return cmp.Or(tx.find(oid), &object{oid: oid, serial: rev.Serial}) // a view keeps no objects
 	}
+	if o.guessed && tx.err == nil {
+		tx.err = tx.replaceGuess(o)
+	}
+	return o
+}
+
+func (tx *Tx) replaceGuess(o *object) error {
+	rev, err := tx.revision(o.oid)
+	if err == nil {
+		o.serial, o.zodbBlob, o.guessed = rev.Serial, isZODBBlob(rev.Data), false
+	}
+	return err
+}
+
+// load is like revision, but records the access, and leaves a failure in tx.err.
+func (tx *Tx) load(oid OID) (rev Revision) {
+	if tx.err == nil {
+		rev, tx.err = tx.revision(oid)
+	}
+	if tx.err == nil && tx.index != nil && tx.find(oid) == nil {
+		tx.add(object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)})
+	}
+	return rev
+}
+
+// revision returns the revision of oid in the snapshot, or the zero Revision if there is none.
+func (tx *Tx) revision(oid OID) (Revision, error) {
 	rev, err := tx.s.LoadBefore(tx.ctx, oid, tx.tid+1)
-	if isNotFound(err) || err == nil && rev.Next != 0 { // a pack may have removed the right revision
+	if err == nil && rev.Next != 0 || err != nil && isNotFound(err) { // a pack may have removed the right revision
 		err = tx.checkNotPacked(oid)
 	}
-	if tx.err = err; err == nil && tx.serials != nil {
-		tx.serials[oid] = rev.Serial
-	}
-	return rev.Data
+	return rev, err
 }
 
-// checkNotPacked returns a conflict if a pack has passed the snapshot (rule E2).
+// checkNotPacked returns a conflict if a pack has passed the snapshot (rule E2). It reads the log,
+// unless the storage's stamp rules out a pack since the previous check.
 func (tx *Tx) checkNotPacked(oid OID) error {
-	last, err := tx.s.LastTID(tx.ctx)
-	if err != nil || last <= tx.tid || tx.tid == 0 {
-		return err
+	stamp := txlink.StampOf(tx.link)
+	if stamp != 0 && stamp == tx.stamp {
+		return nil
 	}
-	for next, err := range tx.s.Iterate(tx.ctx, tx.tid+1, last) {
+	last, err := tx.s.LastTID(new(loadhint.Head).Context(tx.ctx)) // a read-only file has yet to see a pack that removed a blob
+	if err == nil {
+		err = tx.checkLog(oid, last)
+	}
+	if err == nil {
+		tx.stamp = stamp
+	}
+	return err
+}
+
+// checkLog is like checkNotPacked for a log that ends at last.
+func (tx *Tx) checkLog(oid OID, last TID) error {
+	if last <= tx.tid || tx.tid == 0 {
+		return nil
+	}
+	for next, err := range tx.s.Iterate(loadhint.HeadersOnly(tx.ctx), tx.tid+1, last) {
 		if err != nil || next.Status != StatusPacked {
 			return err
 		}
 		break
 	}
-	return fmt.Errorf("a pack has removed the snapshot: %w", &ReadConflictError{OID: oid, Read: tx.tid, Committed: last})
+	return &rewordedError{
+		fmt.Sprintf("a pack has removed the snapshot of %s at %v", tx.s.Name(), tx.tid),
+		&ReadConflictError{OID: oid, Read: tx.tid, Committed: last},
+	}
 }
+
+// rewordedError wraps an error whose own message would mislead.
+type rewordedError struct {
+	message string
+	err     error
+}
+
+func (e *rewordedError) Error() string { return e.message }
+func (e *rewordedError) Unwrap() error { return e.err }
 
 // vote stages the changes in txn and votes. It succeeds only if everything that tx has seen is still
 // current.
-func (tx *Tx) vote(txn Txn) (Vote, error) {
-	var missing []OID
-	for _, oid := range slices.Sorted(maps.Keys(tx.serials)) {
-		var err error
-		serial := tx.serials[oid]
-		data, changed := tx.changes[oid]
-		if serial != 0 { // even before a Store, which accepts any serial once a pack has removed the object
-			err = txn.CheckCurrent(tx.ctx, oid, serial)
-		}
-		switch {
-		case err != nil:
-		case data != nil:
-			err = txn.Store(tx.ctx, oid, serial, data)
-		case changed:
-			err = txn.Delete(tx.ctx, oid, serial)
-		case serial == 0:
-			missing = append(missing, oid)
-		}
-		if err != nil {
+func (tx *Tx) vote(txn Txn, ticket *txlink.Ticket) (Vote, error) {
+	slices.SortFunc(tx.objects, func(a, b object) int { return cmp.Compare(a.oid, b.oid) })
+	tx.index = nil
+	for objects := range slices.Chunk(tx.objects, maxOpenBlobs) {
+		if err := tx.stage(txn, objects); err != nil {
 			return Vote{}, tx.asConflict(err)
 		}
 	}
+	ticket.Voting()
 	vote, err := txn.Vote(tx.ctx)
 	if err != nil {
 		return Vote{}, tx.asConflict(err)
 	}
-	if len(missing) > 0 && vote.Last != tx.tid {
-		err = tx.checkMissing(missing, vote.Last)
+	if vote.Last != tx.tid {
+		err = tx.checkMissing(vote.Last)
 	}
 	return vote, err
 }
 
-// asConflict converts the error for an object that was deleted after the snapshot.
-func (tx *Tx) asConflict(err error) error {
-	if gone, ok := errors.AsType[*NotFoundError](err); ok && isNotFound(err) {
-		return fmt.Errorf("%v: %w", err, &ReadConflictError{OID: gone.OID, Read: tx.serials[gone.OID]})
+// voteWithoutGuesses repeats a vote that a wrong guess has failed. The changes do not depend on
+// the guesses, so the function need not run again.
+func (tx *Tx) voteWithoutGuesses(txn Txn, ticket *txlink.Ticket) (Vote, error) {
+	tx.misguessed = false
+	for i := range tx.objects {
+		if o := &tx.objects[i]; o.guessed {
+			if err := tx.replaceGuess(o); err != nil {
+				return Vote{}, err
+			}
+		}
+	}
+	return tx.vote(txn, ticket)
+}
+
+// stage stages the changes and checks of at most maxOpenBlobs objects.
+func (tx *Tx) stage(txn Txn, objects []object) error {
+	kept, err := tx.openKeptBlobs(objects)
+	defer closeBlobs(kept)
+	for i := 0; err == nil && i < len(objects); i++ {
+		o := &objects[i]
+		if o.serial != 0 { // even before a Store, which accepts any serial once a pack has removed the object
+			err = txn.CheckCurrent(tx.ctx, o.oid, o.serial)
+		}
+		switch {
+		case err != nil || !o.changed:
+		case o.data == nil:
+			err = txn.Delete(tx.ctx, o.oid, o.serial)
+		case o.blob != nil:
+			err = StoreBlob(tx.ctx, txn, o.oid, o.serial, o.data, o.openBlob())
+		case kept != nil && kept[i] != nil:
+			err = StoreBlob(tx.ctx, txn, o.oid, o.serial, o.data, kept[i])
+		default:
+			err = txn.Store(tx.ctx, o.oid, o.serial, o.data)
+		}
 	}
 	return err
 }
 
-// checkMissing returns a conflict unless oids are still missing at last, the end of the log. A Txn
-// cannot stage that check, so it is made between the vote and the finish, under the commit lock.
-func (tx *Tx) checkMissing(oids []OID, last TID) error {
+// asConflict converts the error for an object that was deleted after the snapshot. It also notes a
+// conflict that a wrong guess explains.
+func (tx *Tx) asConflict(err error) error {
+	if c, ok := errors.AsType[*ConflictError](err); ok {
+		tx.misguessed = slices.ContainsFunc(tx.objects, func(o object) bool { return o.oid == c.OID && o.guessed })
+	}
+	gone, ok := errors.AsType[*NotFoundError](err)
+	if !ok || !isNotFound(err) {
+		return err
+	}
+	conflict := &ReadConflictError{OID: gone.OID}
+	if i := slices.IndexFunc(tx.objects, func(o object) bool { return o.oid == gone.OID }); i >= 0 {
+		conflict.Read = tx.objects[i].serial
+	}
+	return fmt.Errorf("%v: %w", err, conflict)
+}
+
+// checkMissing returns a conflict unless the objects that tx found missing, and has not created, are
+// still missing at last, the end of the log. A Txn cannot stage that check, so it is made between the
+// vote and the finish, under the commit lock.
+func (tx *Tx) checkMissing(last TID) error {
+	var oids []OID
+	for _, o := range tx.objects {
+		if o.serial == 0 && !o.changed {
+			oids = append(oids, o.oid)
+		}
+	}
+	if len(oids) == 0 {
+		return nil
+	}
 	visible, err := tx.s.LastTID(tx.ctx)
 	if err != nil {
 		return err
