@@ -20,8 +20,11 @@ const (
 )
 
 // Follow is a change feed. It yields every transaction of s that is later than after, once and in
-// commit order, and then waits for more. after is the tid of a transaction, or 0 to start at the
-// beginning of the log. The values are valid as long as those of [Storage.Iterate].
+// commit order, and then waits for more. The values are valid as long as those of [Storage.Iterate].
+//
+// after is the tid of a transaction, or 0 to start at the beginning of the log. It may also be that
+// tid minus 1, or the [TIDFromTime] of a whole second. Any other tid that the log lacks is taken for
+// that of a transaction that was rolled back.
 //
 // The feed reads the log, so a slow consumer neither loses transactions nor delays commits. A consumer
 // that has caught up receives a commit within about 100 ms, also from a file that is open read-only.
@@ -119,7 +122,7 @@ func (f *feed) read(ctx context.Context, head *loadhint.Head, last TID) error {
 			return f.explain(ctx, err)
 		}
 		if !checked {
-			if checked = true; txn.TID != f.after && !txn.StepsBack {
+			if checked = true; txn.TID != f.after && txn.TID != f.after+1 && !txn.StepsBack {
 				if err := f.checkMissing(ctx, head, last); err != nil {
 					return err
 				}
@@ -183,14 +186,20 @@ func (f *feed) checkHorizon(ctx context.Context, head *loadhint.Head, last TID) 
 }
 
 // checkMissing is called if the log lacks the position. It returns nil only if a pack has removed that
-// transaction, and left no sign of having gone further.
+// transaction, and left no sign of having gone further, or if the position is a time.
 func (f *feed) checkMissing(ctx context.Context, head *loadhint.Head, last TID) error {
 	passed, err := whyMissing(ctx, f.s, head, f.previous, f.after, last)
-	if passed {
+	switch {
+	case passed:
 		return f.overtaken()
+	case errtype.Is[*InvalidError](err) && isWholeSecond(f.after):
+		return nil
 	}
 	return err
 }
+
+// isWholeSecond reports whether tid was made from a time. One commit in 70 million has such a tid.
+func isWholeSecond(tid TID) bool { return TIDFromTime(tid.Time().Round(time.Second)) == tid }
 
 // explained returns txn with errors that name a pack or a restore if one is the cause.
 func (f *feed) explained(ctx context.Context, txn *Transaction) *Transaction {

@@ -162,8 +162,7 @@ func (tx *Tx) run(fn func(*Tx) error) (err error) {
 }
 
 // TID returns the last transaction in the snapshot, or 0 if there is none. Pass it to [Follow] to
-// receive all later changes. In [ViewAt], it returns the tid that was given, which Follow accepts only
-// if it is that of a transaction.
+// receive all later changes. In [ViewAt], it returns the tid that was given, which Follow may refuse.
 func (tx *Tx) TID() TID { return tx.tid }
 
 // Get returns a copy of the data of oid, or a [*NotFoundError] if the object does not exist.

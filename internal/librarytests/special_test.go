@@ -124,7 +124,7 @@ func TestFeedRefusesAnotherDatabase(t *testing.T) {
 	position := old.commit(objects{1: "a"})
 	e := newEnv(t, memory(t))
 	e.follow(position).wantError(isRolledBack)
-	storagetest.Transact(t, e.owner, storage.Meta{TID: position + 1}, func(txn storage.Txn) error { return txn.Store(e.ctx, 1, 0, []byte("b")) })
+	storagetest.Transact(t, e.owner, storage.Meta{TID: position + 2}, func(txn storage.Txn) error { return txn.Store(e.ctx, 1, 0, []byte("b")) })
 	e.follow(position).wantError(isRolledBack)
 }
 
