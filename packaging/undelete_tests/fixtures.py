@@ -263,15 +263,16 @@ class Case(unittest.TestCase):
 
     @contextmanager
     def fault(self, action: Callable[[Any], object]) -> Iterator[None]:
+        """Call action with the Site after each step that attaches an item."""
         from zeoraid.undelete._site import Site
 
-        register = Site.register
+        attach = Site.attach
 
-        def faulty(site: Site) -> None:
-            register(site)
+        def faulty(site: Site, *arguments: Any) -> None:
+            attach(site, *arguments)
             action(site)
 
-        with mock.patch.object(Site, "register", faulty):
+        with mock.patch.object(Site, "attach", faulty):
             yield
 
     def small_folder(self) -> None:

@@ -38,10 +38,10 @@ class Guarded(Case):
             (f"entry of {self.top}/target in", lambda site: site.container.target.unindexObject()),
             (f"entry of {self.top}/target in", lambda site: site.catalog.Indexes["UID"]._index.pop(target["UID"])),
             ("entry of .*, and more", lambda site: site.catalog._catalog.clear()),
-            (f"intid of {self.top}/target", lambda site: site.intids.unregister(site.container.target)),
-            (relation, lambda site: site.relations.unindex(site.container.source.relatedItems[0])),
+            (f"intid of {self.top}/target", lambda site: site.relations.intids.unregister(site.container.target)),
+            (relation, lambda site: site.relations.catalog.unindex(site.container.source.relatedItems[0])),
             (relation, lambda site: site.container.source.relatedItems[0].broken("")),
-            ("isReferencing from", lambda site: site.forget_relations(site.intids.getId(site.container.linking))),
+            ("isReferencing from", lambda site: site.relations.forget(site.relations.intids.getId(site.container.linking))),
         ]
         for number, (pattern, action) in enumerate(faults):
             with self.subTest(number), self.fault(action):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Any
 from unittest import mock
 
 import Zope2
@@ -31,9 +32,9 @@ class Returning(Case):
         deleted = last_tid()
         add("/Plone/later-work")
         tid = last_tid()
-        self.expect(0, f'{deleted} .* editor +5 items  {self.news}  "News"\n5 items would return.*\ndry run', self.news)
+        self.expect(0, f'{deleted} .* editor +5 items  {self.news}  "News"\n5 items would return.*\n  warning: the public can view {self.news}/one, but not {self.top}\ndry run', self.news)
         self.assertEqual(last_tid(), tid)
-        self.expect(0, f"5 items returned to {self.news}\n$", self.news, "-yes")
+        self.expect(0, f"5 items returned to {self.news}\n  warning: .*\n$", self.news, "-yes")
         self.assert_state(before)
         rest("GET", "/Plone/later-work")
         self.refused("already back", self.news)
@@ -211,14 +212,14 @@ class Returning(Case):
 
     def test_catalog_whose_past_is_unknown(self) -> None:
         """This is the case if the catalog is in a database of its own."""
-        from zeoraid.undelete._site import Site
+        from zeoraid.undelete._tree import Tree
 
         add(self.news, allow_discussion=True)
         rest("POST", f"{self.news}/@comments", {"text": "A comment"})
         self.age()
-        before, old = tool_state(self.top), Site.old
+        before, old = tool_state(self.top), Tree.state_of
         rest("DELETE", self.news)
-        with mock.patch.object(Site, "old", lambda site, obj: None if obj == site.catalog else old(site, obj)):
+        with mock.patch.object(Tree, "state_of", lambda tree, obj: None if hasattr(obj, "aq_base") and hasattr(obj.aq_base, "_catalog") else old(tree, obj)):
             self.expect(0, "1 item returned", self.news, "-yes")
         self.assertEqual(tool_state(self.top), before)
 
@@ -230,19 +231,16 @@ class Returning(Case):
 
     @contextmanager
     def racing(self, action: Callable[[], object]) -> Iterator[None]:
-        """Let another thread act when the command has done everything but its first commit."""
-        from zeoraid.undelete._site import Site
+        """Let another thread act when the command has attached the item, before its first commit."""
+        pending = [threading.Thread(target=action)]
 
-        register, pending = Site.register, [threading.Thread(target=action)]
-
-        def interrupted(site: Site) -> None:
-            register(site)
+        def interrupt(site: Any) -> None:
             while pending:
                 thread = pending.pop()
                 thread.start()
                 thread.join()
 
-        with mock.patch.object(Site, "register", interrupted):
+        with self.fault(interrupt):
             yield
 
     def test_conflict_is_retried_and_nothing_shows_early(self) -> None:

@@ -134,7 +134,7 @@ class History:
     def call(self, group: list[Item]) -> None:
         self.step += 1
         tid, before = self.real.db.lastTransaction(), {item.identity for item in self.present.values()}
-        paths = [item.path for item in group]
+        paths, old_paths = [item.path for item in group], set(self.present)
         stdout, stderr = io.StringIO(), io.StringIO()
         with self.real.served(), moment(self.step), redirect_stdout(stdout), redirect_stderr(stderr):
             status = main([*paths, "-yes"])
@@ -152,7 +152,8 @@ class History:
         if (status == 3) != bool(missing):
             self.faults.append(f"the status is {status}, and {len(missing)} of the items are missing")
         # What was reported about a missing item is outdated when that returns, and must be reported again.
-        self.reports = [named for named in self.reports if not named & returned]
+        back = {item.identity for path, item in self.present.items() if path not in old_paths}  # perhaps at a second path
+        self.reports = [named for named in self.reports if not named & back]
         # Progress and refusals excuse nothing. Beside a refusal, other items may have returned with losses.
         lines = [line for line in stdout.getvalue().splitlines() if not NO_REPORT.search(line)]
         for line in lines if status else ():

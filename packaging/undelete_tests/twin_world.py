@@ -71,10 +71,20 @@ class World:
 
 @contextmanager
 def moment(step: int) -> Iterator[None]:
-    """Stop Plone's clocks at a minute that belongs to the step, and derive new UIDs from it."""
+    """Stop Plone's clocks at a minute that belongs to the step, and derive new UIDs and catalog ids from it."""
+    from Products.ZCatalog.Catalog import Catalog
+
+    update = Catalog.updateMetadata
+
+    def update_metadata(catalog: Any, obj: Any, path: str, rid: int | None) -> Any:
+        # Unsorted results come in the order of these ids, and Plone acts on the first of two rival translations.
+        catalog._v_nextid = random.Random(f"{step} {path}").randrange(1, 2**31 - 1, 4000)
+        return update(catalog, obj, path, rid)
+
     now, numbers = float(EPOCH + 60 * step), random.Random(step)
     clock, date = SimpleNamespace(time=lambda: now), datetime.fromtimestamp(now, UTC)
     with ExitStack() as stack:
+        stack.enter_context(mock.patch.object(Catalog, "updateMetadata", update_metadata))
         for module, name, value in (
             ("DateTime.DateTime", "_system_time", clock.time),
             ("Products.CMFEditions.ArchivistTool", "time", clock),

@@ -16,14 +16,17 @@ __all__ = ["Refused", "main", "undelete"]
 def undelete(app: Any, path: str | None = None, *, oid: str | None = None, name: str | None = None) -> list[str]:
     """Bring back the newest deletion of a path or of a hexadecimal oid, and list what could not return.
 
-    app is Zope's root object. With name, the object returns under that name. The function aborts the
-    current transaction and commits its own. It raises Refused if it has changed nothing.
+    The list includes withdrawn access that has returned. app is Zope's root object. With name, the object
+    returns under that name. The function aborts the current transaction and commits its own, several
+    for a large item. It raises Refused if the item has not returned. A second call completes a return
+    that was interrupted.
     """
-    from ._history import databases, select
-    from ._restore import restore
+    from ._history import databases
+    from ._run import Run, choose
     from ._text import parse_id
 
     if path is None and oid is None:
         raise TypeError("undelete needs a path or an oid")
-    (deletion,) = select(databases(app), path, None, parse_id(oid) if oid else None)
-    return restore(app, deletion, name, commit=True).losses
+    (deletion,) = choose(databases(app), [path], None, parse_id(oid) if oid else None)
+    job = Run(app, commit=True).restore(deletion, name)
+    return [*job.losses, *job.withdrawn, *job.errors]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from ._start import previewing, start_zope
 from ._text import (
+    AlreadyBack,
     Refused,
     format_time,
     one_line,
@@ -102,7 +103,11 @@ def show(deletion: Deletion, as_json: bool = False) -> None:
 
 def list_deletions(sources: list[Database], options: argparse.Namespace) -> int:
     from ._history import Search
+    from ._journal import Journal
 
+    for job in (job for database in sources for job in Journal(database).jobs()):
+        flags = f"-tid {job.deletion.tid.hex()} -oid {job.deletion.oid.hex()} -yes"
+        say(f"{NAME}: the return of {'/'.join(job.path)} is incomplete; {flags} completes it", sys.stderr)
     budget = float("inf") if options.since else SEARCHED
     searches = [Search(database, options.since or bytes(8), options.until, budget) for database in sources]
     count, last, stopped = 0, None, None
@@ -122,25 +127,35 @@ def list_deletions(sources: list[Database], options: argparse.Namespace) -> int:
 
 
 def bring_back(app: Any, sources: list[Database], options: argparse.Namespace) -> int:
-    from ._history import select
-    from ._restore import restore
+    from ._run import Run, choose
 
-    chosen = [found for path in options.paths or [None] for found in select(sources, path, options.tid, options.oid)]
+    chosen = choose(sources, options.paths, options.tid, options.oid)
     if options.name is not None and len(chosen) > 1:
         raise Refused(f"-as needs one deletion, but {len(chosen)} are selected", "give one PATH")
-    status = 0
+    run = Run(app, options.yes, options.allow_missing_blobs, lambda line: say(line, sys.stderr))
+    status, back = 0, 0
     for deletion in chosen:
         show(deletion)
-        deletion.together = [other.path for other in chosen if other.tid == deletion.tid]
         try:
-            outcome = restore(app, deletion, options.name, options.yes, options.allow_missing_blobs)
+            job = run.restore(deletion, options.name)
+        except AlreadyBack as refusal:  # an interrupted command may have come this far
+            back += 1
+            complain(refusal)
+            continue
         except Refused as refusal:
             status = complain(refusal)
             continue
-        say(f"{plural(outcome.items, 'item')} {'returned' if options.yes else 'would return'} to {'/'.join(outcome.path)}")
-        for loss in outcome.losses:
+        say(f"{plural(job.items, 'item')} {'returned' if options.yes else 'would return'} to {'/'.join(job.path)}")
+        for loss in job.losses:
             say(f"  not as it was: {loss}")
-        status = max(status, int(bool(outcome.losses)))
+        for warning in (*job.withdrawn, *job.warnings):
+            say(f"  warning: {warning}")
+        status = max(status, int(bool(job.losses or job.withdrawn)))
+        for error in job.errors:
+            say(f"  incomplete: {error}")
+        if job.errors:
+            status = complain(Refused(f"the return of {'/'.join(job.path)} is incomplete", "remove the cause, and repeat the command"))
+    status = 3 if back == len(chosen) else status
     if not options.yes and status != 3:
         say("dry run: nothing was changed; add -yes to commit")
     return status
@@ -196,4 +211,4 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 3
     except (Exception, KeyboardInterrupt):  # noqa: BLE001  # Python's own exit status would mean success here
         traceback.print_exc()
-        return complain(Refused("failed", "each item has returned completely or not at all; repeating is harmless"))
+        return complain(Refused("failed", "repeat the command; it completes what it has begun"))

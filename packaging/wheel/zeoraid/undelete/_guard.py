@@ -8,7 +8,7 @@ intids, before and after the transaction. The work is proportional to the change
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, islice
 from typing import Any
@@ -23,10 +23,22 @@ from ZODB.serialize import referencesf
 
 from ._history import Database
 from ._records import EXPORT_HINT
-from ._site import LINK, catalogs, dump, ends_of, links, utility
+from ._relations import LINK, ends_of, links
+from ._site import catalogs
 from ._survey import Outdated, Survey
 from ._text import Refused
-from ._tree import Path, Tree, attribute, children, is_container, join, optional, split
+from ._tree import (
+    Path,
+    Tree,
+    attribute,
+    children,
+    dump,
+    is_container,
+    join,
+    optional,
+    split,
+    utility,
+)
 
 NAMED = 5  # the losses that a refusal names
 
@@ -80,10 +92,22 @@ def fingerprint(value: Any) -> Any:
         return object()
 
 
-class Changes:
-    """The suspects in the records that the current transaction writes to one database."""
+def is_same(old: Any, new: Any) -> bool:
+    """Report whether a value is certainly the same in two connections."""
+    if type(old) is not type(new):
+        return False
+    if type(old) in (dict, tuple):  # indexes have many, and a wrong suspicion costs less than a pickle
+        try:
+            return bool(old == new)
+        except Exception:  # noqa: BLE001  # the contents can be of any class
+            return False
+    return bool(fingerprint(old) == fingerprint(new))
 
-    def __init__(self, old: Snapshot) -> None:
+
+class Changes:
+    """The suspects in the records that the current transaction writes to one database, from a position of its savepoints on."""
+
+    def __init__(self, old: Snapshot, start: int) -> None:
         self.old, self.new = old, old.live
         self.items: list[tuple[Any, str, Any]] = []  # holders, and the name and the item that each loses
         self.numbers: set[int] = set()  # which may be the ids of catalog entries, objects or relations
@@ -92,7 +116,7 @@ class Changes:
         self.created = pending.creating
         unlinked: set[bytes] = set()
         linked: set[bytes] = set()
-        for oid in list(pending.index):
+        for oid in [oid for oid, position in pending.index.items() if position >= start]:
             before, after = self.committed(oid), pending.load(oid)[0]
             if before == after:
                 continue
@@ -130,8 +154,8 @@ class Changes:
             if not is_container(old) or attribute(old, "_tree") is not None:
                 return
             was, now = list(children(old)), list(children(new))
-        kept = {(fingerprint(key), fingerprint(value)) for key, value in now} if was else set()
-        self.suspect(old, [(key, value) for key, value in was if (fingerprint(key), fingerprint(value)) not in kept])
+        kept = {fingerprint(key): value for key, value in now} if was else {}
+        self.suspect(old, [(key, value) for key, value in was if not is_same(value, kept.get(fingerprint(key), kept))])
 
     def entries(self, node: Any) -> list[tuple[Any, Any]]:
         """Return the entries of a node, with those that splits have moved to new nodes."""
@@ -152,26 +176,42 @@ class Changes:
             self.numbers.update(n for n in (key, value) if type(n) is int and -(2**31) <= n < 2**31)
 
 
-class Guard:
-    """Checks the transaction that puts an item into container, at path."""
+def flush() -> None:
+    """Write the transaction's changes to a savepoint, which also frees memory."""
+    if process := optional("Products.CMFCore.indexing", "processQueue"):
+        process()
+    transaction.savepoint(optimistic=True)
 
-    def __init__(self, database: Database, survey: Survey, container: Any, path: Path) -> None:
-        self.database, self.survey, self.container, self.path = database, survey, container, path
+
+def positions(connection: Any) -> dict[str, int]:
+    """Return the end of the savepoints in each database."""
+    return {name: live._savepoint_storage.position for name, live in connection.connections.items() if live._savepoint_storage is not None}
+
+
+class Guard:
+    """Checks a transaction of the return of an item into container, at path.
+
+    absent has the members that had no path when the transaction began.
+    """
+
+    def __init__(self, database: Database, survey: Survey, container: Any, path: Path, absent: Collection[bytes]) -> None:
+        self.database, self.survey, self.container, self.path, self.absent = database, survey, container, path, absent
         self.snapshot = Snapshot(database.live, {})
         self.before = Tree(self.snapshot, database.mounts)
 
-    def check(self) -> None:
-        """Raise Refused if live content would lose something. This must be the last step before the commit."""
-        if process := optional("Products.CMFCore.indexing", "processQueue"):
-            process()
-        transaction.savepoint(optimistic=True)
+    def check(self, starts: dict[str, int]) -> None:
+        """Raise Refused if live content would lose something. This must be the last step before the commit.
+
+        starts has, for each database, the position in its savepoints up to which they have been checked.
+        """
+        flush()
         written = [name for name, live in self.database.live.connections.items() if live._savepoint_storage is not None]
-        changes = [Changes(self.snapshot.get_connection(name)) for name in written]
+        changes = [Changes(self.snapshot.get_connection(name), starts.get(name, 0)) for name in written]
         numbers = sorted({number for change in changes for number in change.numbers})
         losses = chain(*map(self.lost_paths, changes), self.lost_entries(numbers), self.lost_relations(changes, numbers))
         if found := list(islice(losses, NAMED + 1)):
             names = ", ".join(dict.fromkeys(found[:NAMED])) + ", and more" * (len(found) > NAMED)
-            raise Refused(f"nothing was changed, because bringing back {join(self.path)} would remove {names}", EXPORT_HINT)
+            raise Refused(f"bringing back {join(self.path)} would remove {names}", EXPORT_HINT)
 
     def old(self, obj: Any) -> Any:
         """Return an object of the site as it was before the transaction."""
@@ -180,7 +220,7 @@ class Guard:
 
     def is_live(self, old: Any) -> bool:
         """Report whether an object is an item that had a path. One that the survey cannot know is assumed to."""
-        if not issubclass(type(old), Item):
+        if not issubclass(type(old), Item) or (old._p_jar is self.snapshot and old._p_oid in self.absent):
             return False
         if old._p_jar is not self.snapshot or old._p_oid in self.survey.items:
             return True

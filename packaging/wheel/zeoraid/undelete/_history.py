@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
@@ -73,7 +73,7 @@ class Deletion:
     path: Path
     title: str
     items: int
-    together: Sequence[Path] = ()  # the deletions of its transaction that return with it
+    together: Collection[bytes] = ()  # the contents of all deletions that return in the same command
 
 
 def following(tid: bytes) -> bytes:
@@ -190,9 +190,9 @@ class Change:
         with self.database.before(self.tid) as before, self.database.before(following(self.tid)) as after:
             old, new = held_items(before, self.holders), held_items(after, self.holders)
             gone = self.paths(before, {oid: old[oid][1] for oid in old.keys() - new.keys()})
-            if gone:
-                # An item may have been moved into a folder that was then deleted.
-                moved = {oid: old[oid][1] for oid in old.keys() & new.keys() if old[oid] != new[oid]}
+            # An item may have been moved into a folder that was then deleted, or into a recycle bin.
+            moved = {oid: old[oid][1] for oid in old.keys() & new.keys() if old[oid] != new[oid]}
+            if moved := {oid: name for oid, name in moved.items() if gone or attribute(after.get(oid), "id") != new[oid][1] or is_orphan(after.get(oid))}:
                 moved_from = self.paths(before, moved)
                 left = {oid: new[oid][1] for oid, path in moved_from.items() if not after.holds(path, oid)}
                 gone.update({oid: moved_from[oid] for oid in left.keys() - self.paths(after, left).keys()})
@@ -215,7 +215,10 @@ class Change:
             for key, _ in leaf_items(tree.get(index)):
                 if isinstance(key, str) and key.startswith("/"):
                     path = split(key)
-                    found.update({oid: path for oid in wanted.get(path[-1], ()) if tree.holds(path, oid)})
+                    # Of several paths, prefer that of the container from which the item was deleted.
+                    for oid in wanted.get(path[-1], ()):
+                        if tree.holds(path, oid) and (oid not in found or tree.chain(path)[-2]._p_oid in self.holders):
+                            found[oid] = path
         # Portlets and other items outside the tree would cost a search of all of it.
         missing = {oid for oid in names.keys() - found.keys() if not is_outside(tree.get(oid))}
         for path, item in tree.walk() if missing else ():
@@ -239,6 +242,12 @@ def is_superseded(item: Any, path: Path, after: Tree) -> bool:
     # A check-in removes the mark of a working copy. A canceled check-out, which discards work, leaves it.
     left = after.get(item._p_oid) if declares(item, "IWorkingCopy") else None
     return left is not None and not declares(left, "IWorkingCopy")
+
+
+def is_orphan(item: Any) -> bool:
+    """Report whether an item that knows its container has been removed from that."""
+    parent, name = attribute(item, "__parent__", ()), attribute(item, "id")
+    return parent is None or (is_container(parent) and isinstance(name, str) and child(parent, name) is not item)
 
 
 def is_outside(item: Any) -> bool:

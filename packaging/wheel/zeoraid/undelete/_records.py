@@ -25,7 +25,7 @@ from ZODB.POSException import POSKeyError
 from ZODB.serialize import referencesf
 from ZODB.utils import get_pickle_metadata
 
-from ._history import Deletion, following
+from ._history import Database, following
 from ._text import Refused
 
 DESCRIPTION = "zeoraid undelete "  # also that of the Go command
@@ -37,14 +37,14 @@ def describe(oid: bytes, data: bytes) -> str:
 
 
 class Records:
-    """Compares and restores the records of one deletion, in the current transaction.
+    """Compares and restores the records from before the transaction tid, in the current transaction.
 
     in_use reports whether an oid belongs to the rest of the database, which must not be written.
     """
 
-    def __init__(self, deletion: Deletion, in_use: Callable[[bytes], bool], allow_missing_blobs: bool) -> None:
-        self.tid, self.in_use, self.allow_missing_blobs = deletion.tid, in_use, allow_missing_blobs
-        self.live, self.past = deletion.database.live, deletion.database.past.storage
+    def __init__(self, database: Database, tid: bytes, in_use: Callable[[bytes], bool], allow_missing_blobs: bool) -> None:
+        self.tid, self.in_use, self.allow_missing_blobs = tid, in_use, allow_missing_blobs
+        self.live, self.past = database.live, database.past.storage
         self.seen: set[bytes] = set()
         self.paths: dict[bytes, str] = {}  # of the items, for messages
         self.losses: list[str] = []  # what cannot return
@@ -82,21 +82,25 @@ class Records:
         description = storage.history(oid, 1000)[-1]["description"]
         return os.fsdecode(description).startswith(DESCRIPTION)
 
-    def restore(self, roots: Iterable[bytes], overwrite: bool = False) -> None:
+    def restore(self, roots: Iterable[bytes], overwrite: bool = False, count: Callable[[int], None] | None = None) -> None:
         """Restore everything that roots referenced, up to the objects that are in use.
 
         With overwrite, the caller knows that changes after the deletion have left nothing of value.
+        count receives the number of items that have been reached.
         """
         if self.live._savepoint_storage is None:
             self.live._register()  # a savepoint includes only the connections that have joined
             transaction.savepoint(optimistic=True)
         stack = [(oid, "a version") for oid in roots]
+        reached = 0
         while stack:
             oid, item = stack.pop()
             item = self.paths.get(oid, item)
             if oid in self.seen:
                 continue
             self.seen.add(oid)
+            if count and oid in self.paths:
+                count(reached := reached + 1)
             data, old_serial = self.old(oid)
             if not data:
                 self.losses.append(f"object {oid.hex()} was already missing before the deletion")

@@ -15,6 +15,7 @@ from typing import Any
 import ZODB
 from ZODB.FileStorage import FileStorage
 from ZODB.POSException import StorageError
+from ZODB.serialize import referencesf
 from ZODB.utils import load_current
 
 from .. import program
@@ -41,13 +42,21 @@ def open_source(options: argparse.Namespace, live: list[Database]) -> Iterator[D
             db = database.live.db()
             # A wrapper that compresses records must also read those of the source.
             storage = type(db.storage)(source) if type(db.storage).__module__ == "zc.zlibstorage" else source
-            if any(has_revision(storage, db.storage, oid) for oid in (bytes(8), *database.mounts.values())):
+            if any(has_revision(storage, db.storage, oid) for oid in steady_objects(database)):
                 past = stack.enter_context(closing(ZODB.DB(storage, database_name=db.database_name)))
                 past.classFactory = db.classFactory
                 past.pool.clear()  # its first connection has the default factory
                 yield Database(database.live, past, database.mounts)
                 return
         raise Refused(f"{options.source} is not a backup of one of this Zope's databases")
+
+
+def steady_objects(database: Database) -> Iterator[bytes]:
+    """Yield the objects at the top of a database, of which some rarely change."""
+    yield bytes(8)
+    for oid in database.mounts.values():
+        yield oid
+        yield from referencesf(load_current(database.live.db().storage, oid)[0])
 
 
 def has_revision(source: Any, live: Any, oid: bytes) -> bool:

@@ -18,6 +18,10 @@ class Refused(Exception):
         self.hint = hint
 
 
+class AlreadyBack(Refused):
+    """The item needs no return."""
+
+
 def printable(text: str) -> str:
     """Escape the characters with which a title or a name could control a terminal or forge a line."""
     joiners = "\u200c\u200d"  # part of the spelling in some scripts

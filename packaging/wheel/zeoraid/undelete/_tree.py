@@ -6,23 +6,35 @@ acquisition, which could return an object from elsewhere or open a mounted datab
 
 from __future__ import annotations
 
+import io
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from importlib import import_module
 from typing import Any, Tuple
 
+from Acquisition import aq_base
 from OFS.ObjectManager import ObjectManager
+from persistent import Persistent
+from ZODB._compat import PersistentPickler
 from ZODB.POSException import POSKeyError, ReadConflictError
+from zope.component import queryUtility
 
 Path = Tuple[str, ...]  # as from getPhysicalPath: the root is ("",)
 
 
+@lru_cache(maxsize=None)
 def optional(module: str, name: str) -> Any:
     """Return a name from a package that Zope does not require, or None."""
     try:
         return getattr(import_module(module), name)
     except ImportError:
         return None
+
+
+def utility(module: str, interface: str) -> Any:
+    found = optional(module, interface)
+    return queryUtility(found) if found else None
 
 
 BTREE_FOLDERS = tuple(filter(None, [optional("Products.BTreeFolder2.BTreeFolder2", "BTreeFolder2Base")]))
@@ -37,10 +49,23 @@ def split(path: str) -> Path:
     return ("", *filter(None, path.split("/")))
 
 
+def is_within(path: Path, top: Path) -> bool:
+    return path[: len(top)] == top
+
+
 def attribute(obj: Any, name: str, default: Any = None) -> Any:
     """Return an attribute that is stored in the object itself."""
     obj._p_activate()
     return obj.__dict__.get(name, default)
+
+
+def dump(value: Any) -> bytes:
+    """Return a pickle that is the same for equal values in different connections."""
+    out = io.BytesIO()
+    pickler = PersistentPickler(lambda obj: obj._p_oid if issubclass(type(obj), Persistent) else None, out, 3)
+    pickler.fast = True  # otherwise the result depends on which equal values are identical
+    pickler.dump(value)
+    return out.getvalue()
 
 
 def is_container(obj: Any) -> bool:
@@ -106,6 +131,13 @@ class Tree:
         except (POSKeyError, ReadConflictError):
             return None
         return obj
+
+    def state_of(self, obj: Any) -> Any:
+        """Return an object of another connection as it is in this one, or None if it is not in this database."""
+        jar = getattr(aq_base(obj), "_p_jar", None)
+        if jar is None or jar.db().database_name != self.connection.db().database_name:
+            return None
+        return self.get(aq_base(obj)._p_oid)
 
     def chain(self, path: Path) -> list[Any]:
         """Return the objects from the top down to path, or nothing if the path does not exist."""

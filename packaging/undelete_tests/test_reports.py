@@ -1,0 +1,104 @@
+"""Tests what the command says about access, recycle bins and several deletions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from BTrees.OOBTree import OOBTree
+from fixtures import Case, add, last_tid, rest, script, state
+from persistent.mapping import PersistentMapping
+from zeoraid.undelete import undelete
+
+
+def share(path: str, name: str, **roles: bool) -> None:
+    rest("POST", f"{path}/@sharing", {"entries": [{"id": name, "type": "user", "roles": roles}]})
+
+
+def register(name: str) -> None:
+    with script() as app:
+        app.Plone.acl_users.userFolderAddUser(name, "a password", ["Member"], [])
+
+
+class Access(Case):
+    def test_folder_was_made_private(self) -> None:
+        self.small_folder()
+        rest("POST", f"{self.top}/@workflow/publish", {"include_children": True})
+        rest("DELETE", self.news)
+        self.assertNotIn("warning", self.expect(0, "would return", self.news))
+        rest("POST", f"{self.top}/@workflow/retract")
+        warning = f"the public can view {self.news}, {self.news}/page, but no longer {self.top}"
+        self.expect(1, f"would return.*\n  warning: {warning}\n", self.news)
+        with script() as app:
+            self.assertEqual(undelete(app, self.news), [warning])
+
+    def test_folder_is_no_longer_shared(self) -> None:
+        self.small_folder()
+        register("guest")
+        for path in self.top, f"{self.news}/page":
+            share(path, "guest", Reader=True)
+        rest("DELETE", self.news)
+        self.assertNotIn("warning", self.expect(0, "would return", self.news))
+        share(self.top, "guest", Reader=False)
+        self.expect(1, f"warning: guest can view {self.news}/page, but no longer {self.top}\n", self.news, "-yes")
+
+    def test_user_was_removed_and_the_name_given_to_another(self) -> None:
+        self.small_folder()
+        register("intern")
+        share(f"{self.news}/page", "intern", Editor=True)
+        share(self.news, "AuthenticatedUsers", Reader=True)
+        rest("DELETE", self.news)
+        for number in range(40):  # the BTree of users splits
+            register(f"{'ai'[number % 2]}-{number}")
+        self.assertNotIn("warning", self.expect(0, "would return", self.news))
+        rest("DELETE", "/Plone/@users/intern")
+        warning = f"returned .*\n  warning: the user or group intern was removed, .* {self.news}/page\n$"
+        self.expect(1, "warning: the user or group intern was removed", self.news)
+        register("intern")
+        self.expect(1, warning, self.news, "-yes")
+
+
+class RecycleBin(Case):
+    def test_item_returns_only_when_no_bin_holds_it(self) -> None:
+        entries: list[Any] = [lambda item: {"object": item}, lambda item: PersistentMapping(object=item), lambda item: item]
+        for number, entry in enumerate(entries):
+            name = f"page{number}"
+            add(f"{self.top}/{name}")
+            with script() as app:
+                app.Plone.__annotations__["bin"] = OOBTree({f"{n}": n for n in range(100)})
+            with script() as app:
+                top = app.unrestrictedTraverse(self.top)
+                app.Plone.__annotations__["bin"]["5a"] = entry(top[name].aq_base)
+                top.manage_delObjects([name])
+            with script() as app:  # the entry moves to another bucket
+                app.Plone.__annotations__["bin"].update({f"5{n}": n for n in range(100)})
+            self.refused(f"a recycle bin still holds {self.top}/{name}", f"{self.top}/{name}")
+            with script() as app:  # this leaves the records of the buckets as they are
+                app.Plone.__annotations__["bin"].clear()
+            self.expect(0, "1 item returned", f"{self.top}/{name}", "-yes")
+
+
+class Several(Case):
+    def test_preview_and_return_of_a_page_before_its_folder(self) -> None:
+        self.small_folder()
+        self.age()
+        before = state(self.top)
+        rest("DELETE", f"{self.news}/page")
+        rest("DELETE", self.news)
+        paths, tid = [f"{self.news}/page", self.news, self.news], last_tid()
+        self.assertEqual(self.expect(0, "dry run", *paths).count("would return"), 2)
+        self.assertEqual(last_tid(), tid)
+        self.expect(0, "1 item returned", self.news, "-yes")
+        self.expect(0, "(?s)already back.*1 item returned", *paths, "-yes")
+        self.assert_state(before)
+
+    def test_neighbors_return_to_their_places_in_either_order(self) -> None:
+        for name in "abcd":
+            add(f"{self.top}/{name}")
+        self.age()
+        before = state(self.top)
+        for deleted, returned in ("bc", "bc"), ("bc", "cb"), ("cb", "cb"):
+            for name in deleted:
+                rest("DELETE", f"{self.top}/{name}")
+            for name in returned:
+                self.expect(0, "1 item returned", f"{self.top}/{name}", "-yes")
+            self.assert_state(before)
