@@ -192,8 +192,9 @@ class Large(Case):
                 raise ValueError("no converter")
             index(indexer, catalog, obj)
 
-        with mock.patch.object(Indexer, "index", failing):
-            self.expect(3, f"incomplete: indexing failed for {self.news}/bad: .*no converter", self.news, "-yes")
+        with mock.patch.object(Indexer, "index", failing), mock.patch("zeoraid.undelete._run.SMALL", 1000):
+            for flags in [], ["-yes"]:
+                self.expect(3, f"incomplete: indexing failed for {self.news}/bad: .*no converter", self.news, *flags)
         self.assertEqual(self.found(self.news), ["last", "news", "page"])
         self.expect(0, "4 items returned", self.news, "-yes")
         self.assertEqual(self.found(self.news), ["bad", "last", "news", "page"])

@@ -21,7 +21,17 @@ import transaction
 from AccessControl.SecurityManagement import noSecurityManager
 from fixtures import DIR, difference, start
 from twin_operations import Editor, Operation, populate
-from twin_state import Item, State, items, named_paths, parent, read, refreshed, within
+from twin_state import (
+    LINKS,
+    Item,
+    State,
+    items,
+    named_paths,
+    parent,
+    read,
+    refreshed,
+    within,
+)
 from twin_world import World, install, moment
 from zeoraid.undelete import main
 
@@ -64,7 +74,9 @@ class History:
             for _ in range(self.random.randint(0, 3) * busy):
                 self.edit()
         # Plone cancels a check-out when either side is deleted. Otherwise a quiet site has no reason for a loss.
-        lossless = self.quiet and not any(item.working_copy for item in self.known.values())
+        # A deletion also makes Plone align language-independent fields that differ. Taking that back would remove live relations.
+        aligned = not any("'sponsor'" in line or "'translation_of'" in line for line in self.log)
+        lossless = self.quiet and aligned and not any(item.working_copy for item in self.known.values())
         self.undelete()
         self.compare()
         if lossless and self.reports:
@@ -195,6 +207,11 @@ class History:
             # The real site may have exactly the value that the twin gets when it is brought up to date.
             if name in fresh.get(path, ()) and fresh[path][name] == got:
                 continue
+            # The deletion makes Plone resolve the links of a page anew, so each of them can be either way.
+            if name == LINKS:
+                stale, new = set(expected or ()), set(fresh.get(path, {}).get(name) or ())
+                if stale & new <= set(got or ()) <= stale | new:
+                    continue
             if self.identity(path) in reported or any(within(path, top) and (path, name) != (top, "exists") for top in lone):
                 continue
             if name.startswith(("index ", "metadata ")) and None in (expected, got):

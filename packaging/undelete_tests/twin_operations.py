@@ -29,8 +29,11 @@ class Operation:
         """Run the operation in one transaction, and return Plone's error if it has rejected it."""
         with world.served(), moment(step):
             if not self.method.isupper():
-                with world.site(commit=True) as site:
-                    getattr(site.unrestrictedTraverse(self.path), self.method)(copy.copy(self.body))  # Zope empties a list of ids
+                try:
+                    with world.site(commit=True) as site:
+                        getattr(site.unrestrictedTraverse(self.path), self.method)(copy.copy(self.body))  # Zope empties a list of ids
+                except Exception as error:  # noqa: BLE001  # such as a lock; a request would get an error status
+                    return repr(error)
                 return None
             body = dict(self.body or {})
             if "image" in body:

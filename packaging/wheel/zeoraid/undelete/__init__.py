@@ -22,11 +22,12 @@ def undelete(app: Any, path: str | None = None, *, oid: str | None = None, name:
     that was interrupted.
     """
     from ._history import databases
-    from ._run import Run, choose
+    from ._lookup import selected
+    from ._run import Run
     from ._text import parse_id
 
     if path is None and oid is None:
         raise TypeError("undelete needs a path or an oid")
-    (deletion,) = choose(databases(app), [path], None, parse_id(oid) if oid else None)
+    (deletion,) = selected(databases(app), [path], None, parse_id(oid) if oid else None)
     job = Run(app, commit=True).restore(deletion, name)
     return [*job.losses, *job.withdrawn, *job.errors]

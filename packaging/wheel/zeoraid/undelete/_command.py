@@ -31,6 +31,7 @@ NAME = "zeoraid-undelete"
 LISTED, SEARCHED = 20, 50_000  # the deletions and the records after which a list without -since ends
 ABOUT = """Without PATH, -tid or -oid, lists recent deletions in a Zope or Plone site, newest first.
 Otherwise brings the newest deletion of each PATH back, while the site runs. Without -yes, it is a dry run."""
+REPEAT = "repeat the command; it completes what it has begun"
 STATUS = "Exit status: 0 success, 1 success except for what is listed, 3 refused or failed."
 
 
@@ -127,9 +128,10 @@ def list_deletions(sources: list[Database], options: argparse.Namespace) -> int:
 
 
 def bring_back(app: Any, sources: list[Database], options: argparse.Namespace) -> int:
-    from ._run import Run, choose
+    from ._lookup import selected
+    from ._run import Run
 
-    chosen = choose(sources, options.paths, options.tid, options.oid)
+    chosen = selected(sources, options.paths, options.tid, options.oid)
     if options.name is not None and len(chosen) > 1:
         raise Refused(f"-as needs one deletion, but {len(chosen)} are selected", "give one PATH")
     run = Run(app, options.yes, options.allow_missing_blobs, lambda line: say(line, sys.stderr))
@@ -209,6 +211,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return complain(refusal)
     except BrokenPipeError:
         return 3
-    except (Exception, KeyboardInterrupt):  # noqa: BLE001  # Python's own exit status would mean success here
+    except KeyboardInterrupt:
+        return complain(Refused("interrupted", REPEAT))
+    except Exception:  # noqa: BLE001  # Python's own exit status would mean success here
         traceback.print_exc()
-        return complain(Refused("failed", "repeat the command; it completes what it has begun"))
+        return complain(Refused("failed", REPEAT))

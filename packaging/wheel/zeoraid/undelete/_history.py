@@ -80,6 +80,12 @@ def following(tid: bytes) -> bytes:
     return bytes(p64(u64(tid) + 1))
 
 
+def contents_of(deletion: Deletion) -> dict[Path, bytes]:
+    """Return the oids of a deleted item and of everything in it, by their paths."""
+    with deletion.database.before(deletion.tid) as before:
+        return {path: item._p_oid for top in before.chain(deletion.path)[-1:] for path, item in walk(deletion.path, top)}
+
+
 def databases(app: Any) -> list[Database]:
     """Return the main database and the mounted ones that have a history."""
     transaction.abort()
@@ -192,7 +198,7 @@ class Change:
             gone = self.paths(before, {oid: old[oid][1] for oid in old.keys() - new.keys()})
             # An item may have been moved into a folder that was then deleted, or into a recycle bin.
             moved = {oid: old[oid][1] for oid in old.keys() & new.keys() if old[oid] != new[oid]}
-            if moved := {oid: name for oid, name in moved.items() if gone or attribute(after.get(oid), "id") != new[oid][1] or is_orphan(after.get(oid))}:
+            if moved := {oid: name for oid, name in moved.items() if gone or may_be_removed(after.get(oid), new[oid][1])}:
                 moved_from = self.paths(before, moved)
                 left = {oid: new[oid][1] for oid, path in moved_from.items() if not after.holds(path, oid)}
                 gone.update({oid: moved_from[oid] for oid in left.keys() - self.paths(after, left).keys()})
@@ -244,10 +250,10 @@ def is_superseded(item: Any, path: Path, after: Tree) -> bool:
     return left is not None and not declares(left, "IWorkingCopy")
 
 
-def is_orphan(item: Any) -> bool:
-    """Report whether an item that knows its container has been removed from that."""
-    parent, name = attribute(item, "__parent__", ()), attribute(item, "id")
-    return parent is None or (is_container(parent) and isinstance(name, str) and child(parent, name) is not item)
+def may_be_removed(item: Any, key: str) -> bool:
+    """Report whether an item that a BTree or a container holds under a new key may have no path."""
+    parent = attribute(item, "__parent__", ())
+    return attribute(item, "id") != key or parent is None or (is_container(parent) and child(parent, key) is not item)
 
 
 def is_outside(item: Any) -> bool:

@@ -112,8 +112,10 @@ class Journal:
 
     def release(self, steps: Sequence[Step]) -> None:
         """Remove those waiting steps that a job has taken over."""
-        taken, entries = set(map(id, steps)), list(self.root.get(WAITING, ()))
-        if len(rest := [entry for entry in entries if id(entry[1]) not in taken]) < len(entries):
+        entries = list(self.root.get(WAITING, ()))
+        kinds = {step[:2] for _, step in entries}
+        taken = [step for step in steps if step[:2] in kinds]
+        if len(rest := [entry for entry in entries if entry[1] not in taken]) < len(entries):
             self.set_waiting(rest)
 
     def set_waiting(self, entries: list[tuple[Ref, Step]]) -> None:

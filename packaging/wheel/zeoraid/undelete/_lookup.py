@@ -1,11 +1,13 @@
-"""Decides from the history which path an address means, and suggests deletions if it means none."""
+"""Decides from the history which deletions the arguments mean, and suggests some if an address means none."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 from itertools import islice
 from typing import Any
+
+from ZODB.utils import u64
 
 from ._address import readings
 from ._history import (
@@ -14,14 +16,17 @@ from ._history import (
     Deletion,
     Search,
     at_path,
+    contents_of,
     following,
     in_transaction,
     newest,
     occupants,
     revisions,
+    select,
 )
+from ._journal import Journal
 from ._text import Refused
-from ._tree import Path, attribute, is_container, join
+from ._tree import Path, attribute, is_container, join, split
 
 SUGGESTED = 5
 SEARCHED = 5000  # the newest records, among which deletions in any container are suggested
@@ -123,3 +128,22 @@ def not_found(sources: list[Database], text: str, meant: Path | None) -> Refused
     if any(search.packed or search.stopped for search in searches):
         hints.append(SOURCE_HINT)
     return Refused(message, "; ".join(hints))
+
+
+def selected(sources: list[Database], paths: Sequence[str | None], tid: bytes | None, oid: bytes | None) -> list[Deletion]:
+    """Return the selected deletions, newest first. In that order, each finds the site as it left it."""
+    chosen = {}
+    for path in paths or [None]:
+        try:
+            found = select(sources, path, tid, oid)
+        except Refused:  # an incomplete return needs no history, which a pack may have removed
+            begun = (job.deletion for database in sources for job in Journal(database).jobs())
+            found = [gone for gone in begun if tid in (None, gone.tid) and oid in (None, gone.oid) and (path is None or split(path) == gone.path)]
+            if not found:
+                raise
+        chosen.update({(sources.index(gone.database), -u64(gone.tid), gone.path): gone for gone in found})
+    together: dict[int, set[bytes]] = {}
+    for (number, _, _), gone in chosen.items() if len(chosen) > 1 else ():
+        gone.together = together.setdefault(number, set())
+        together[number].update(contents_of(gone).values())
+    return [chosen[key] for key in sorted(chosen)]

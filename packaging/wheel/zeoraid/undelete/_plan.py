@@ -126,24 +126,23 @@ class Plan:
         else:
             self.records.restore(roots, overwrite=used)
 
-    def steps(self, written: list[bytes]) -> list[Step]:
-        """Return the steps, once the records are restored. written has the items that the deletion changed."""
+    def steps(self, written: list[bytes]) -> Iterator[Step]:
+        """Yield the steps, once the records are restored. written has the items that the deletion changed."""
         container = reference(aq_base(self.container))
         old = self.before.get(container[0])
         place = preceding(self.deletion, self.before, old, self.container)
-        steps: list[Step] = [("attach", container, place, self.members.left_out)]
+        yield "attach", container, place, self.members.left_out
         now = self.deletion.database.now()
         containers = list(dict.fromkeys([container, *(reference(now.chain(alias[:-1])[-1]) for alias in self.members.aliases)]))
         for folder in containers:
             if (old := self.before.get(folder[0])) is not None and attribute(old, "default_page") == self.deletion.path[-1]:
-                steps.append(("choose", folder, attribute(self.after.get(folder[0]), "layout")))
-        steps += self.relations.steps(containers, written)
-        steps += self.relations.copies(self.catalog)
+                yield "choose", folder, attribute(self.after.get(folder[0]), "layout")
+        yield from self.relations.steps(containers, written)
+        yield from self.relations.later_work(self.catalog, container)
         for catalog in catalogs(self.container):
-            steps += self.entries(catalog)
-        steps += self.redirects()
-        steps += self.review()
-        return steps
+            yield from self.entries(catalog)
+        yield from self.redirects()
+        yield from self.review()
 
     def entries(self, catalog: Any) -> Iterator[Step]:
         """Yield the steps for the members, and their comments and other parts, that belong into a catalog."""

@@ -14,12 +14,12 @@ from Acquisition import aq_base
 from ._history import Deletion
 from ._journal import TRANSLATIONS, UID, Ref, Step, reference
 from ._records import Records
-from ._relations import LINK, Relations, ends_of, held, intid_in, source_of
+from ._relations import LINK, Relations, addresses, ends_of, held, intid_in, source_of
 from ._tree import Path, Tree, attribute, dump, optional, split
 
 STAMPS = {"modification_date", "version_id", "location_id", "__provides__"}  # a saved version changes the last three
 CHECKOUT = "iterate-working-copy"  # the relation from an item to its working copy
-COPIES = 1000  # the items, modified after the deletion, among which copies are looked for
+LATER = 1000  # the items, modified after the deletion, that are examined
 
 
 def changed_attributes(old: Any, new: Any) -> set[str]:
@@ -160,27 +160,38 @@ class RelationPlan:
                 source, relation = reference(self.live.intids.refs[source_id].object), self.live.intids.refs[token].object
                 yield "relate", source, name, relation._p_oid, token, "catalog", target, target_id, None
 
-    def copies(self, catalog: Any) -> Iterator[Step]:
-        """Handle the items that are newer than the deletion. They may be copies of sources, made while their relations were broken."""
-        dates = [date for oid in self.sources if (new := self.after.get(oid)) is not None and (date := attribute(new, "modification_date"))]
-        if not dates or catalog is None or "modified" not in catalog.indexes():
+    def later_work(self, catalog: Any, container: Ref) -> Iterator[Step]:
+        """Handle the items that were saved while the members were deleted. They can link to one, or be copies of a source."""
+        states = map(self.after.get, (container[0], *self.sources))
+        dates = [date for new in states if new is not None and (date := attribute(new, "modification_date"))]
+        if not dates or self.catalog is None or catalog is None or "modified" not in catalog.indexes():
             return
+        names = {name for oid, path in self.members.items() for name in (path[-1], self.reference(oid)[1]) if name}
         groups = {attribute(self.before.get(oid), TRANSLATIONS): oid for oid in self.sources}
-        query = {"modified": {"query": max(dates), "range": "min"}, "sort_on": "modified", "sort_limit": COPIES}
-        for brain in catalog.unrestrictedSearchResults(**query)[:COPIES]:
+        query = {"modified": {"query": max(dates), "range": "min"}, "sort_on": "modified", "sort_limit": LATER}
+        for brain in catalog.unrestrictedSearchResults(**query)[:LATER]:
             obj = catalog.unrestrictedTraverse(brain.getPath(), None)
             item = aq_base(obj)
-            if getattr(item, "_p_jar", None) is not self.deletion.database.live or self.before.get(item._p_oid) is not None:
+            if not hasattr(item, "_p_jar") or item._p_jar is not self.deletion.database.live or attribute(item, UID) is None:
                 continue
-            if attribute(item, UID) is None or (intid := intid_in(self.live.intids, item)) is None:
-                continue
-            yield "relink", reference(item)
-            if (group := attribute(item, TRANSLATIONS)) and group in groups:
+            is_new, parts = self.before.get(item._p_oid) is None, (part for address in addresses(obj) for part in address.split("/"))
+            if item._p_serial > self.deletion.tid and any(part in names or part[:32] in names for part in parts):
+                yield "relink", reference(item)
+            if is_new and (group := attribute(item, TRANSLATIONS)) and group in groups:
                 yield "compare", reference(item), self.reference(groups[group])
-            broken = {(name, attribute(relation, "_broken_to_path")) for name in list(vars(item)) for relation in held(item, name)}
-            origins = (ends_of(self.live.catalog, token) for token in self.live.tokens(to_id=intid))
-            if broken & self.broken or any(name == CHECKOUT and getattr(self.item(origin), "_p_oid", None) in self.sources for name, origin, _ in origins):
-                self.losses.append(f"{brain.getPath()} was copied while its original's relations were broken, and lacks them")
+            if is_new and (original := self.original(item)):
+                self.losses.append(f"{brain.getPath()} was copied from {original} while that had broken relations, and lacks them")
+            item._p_jar.cacheGC()
+
+    def original(self, item: Any) -> str | None:
+        """Return the source of which a new item is a copy, as far as its check-out or a broken relation shows that."""
+        intid = intid_in(self.live.intids, item)
+        for token in self.live.tokens(to_id=intid) if intid is not None else ():
+            name, origin, _ = ends_of(self.live.catalog, token)
+            if name == CHECKOUT and getattr(self.item(origin), "_p_oid", None) in self.sources:
+                return self.path(origin)
+        broken = {(name, attribute(relation, "_broken_to_path")) for name in list(vars(item)) for relation in held(item, name)}
+        return "another item" if broken & self.broken else None
 
     def is_side_effect(self, old: Any, new: Any) -> bool:
         """Report whether the deleting transaction has changed no more of an item than a broken relation does."""
@@ -199,7 +210,8 @@ class RelationPlan:
         harmless = self.is_side_effect(old, new)
         if harmless or is_container:
             yield from self.stamps(old, new, versions=harmless)
-        elif old._p_oid in self.sources and self.after.holds(split(self.path(source_id) or ""), old._p_oid):
+        elif old._p_oid not in self.shared and self.after.holds(split(self.path(source_id) or ""), old._p_oid):
+            self.sources.add(old._p_oid)
             self.losses.append(f"{self.path(source_id)} keeps the other changes that the deleting transaction made to it")
 
     def stamps(self, old: Any, new: Any, versions: bool) -> Iterator[Step]:

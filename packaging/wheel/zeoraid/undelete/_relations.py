@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from Acquisition import aq_base
@@ -22,13 +23,21 @@ def ends_of(relations: Any, token: int) -> tuple[Any, ...]:
     return tuple(next(iter(relations.getValueTokens(name, token) or ()), None) for name in ("from_attribute", "from_id", "to_id"))
 
 
+def addresses(source: Any) -> list[str]:
+    """Return the links in an item's text."""
+    adapter = optional("plone.app.linkintegrity.interfaces", "IRetriever")
+    retriever = adapter(source, None) if adapter else None
+    return [] if retriever is None else list(retriever.retrieveLinks())
+
+
 def links(source: Any) -> set[int]:
     """Return the intids of the items to which an item's text links."""
-    adapter = optional("plone.app.linkintegrity.interfaces", "IRetriever")
-    if adapter is None or (retriever := adapter(source, None)) is None:
-        return set()
-    resolve = optional("plone.app.linkintegrity.handlers", "getObjectsFromLinks")
-    return {relation.to_id for relation in resolve(source, retriever.retrieveLinks())}
+    found: set[int] = set()
+    for address in addresses(source):
+        with suppress(KeyError, AttributeError):  # it leads to a stale catalog entry
+            relations = optional("plone.app.linkintegrity.handlers", "getObjectsFromLinks")(source, [address])
+            found.update(relation.to_id for relation in relations)
+    return found
 
 
 def held(item: Any, name: str | None) -> list[Any]:

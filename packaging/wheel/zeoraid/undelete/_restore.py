@@ -66,7 +66,11 @@ class Attempt:
                 progress.show("reading versions", done, len(kept))
                 plan.restore_versions(old_path, oid)
                 self.before.connection.cacheGC()
-            steps = self.completed(plan.steps(traces.items), plan)
+            steps: list[Step] = []
+            for step in plan.steps(traces.items):
+                steps.append(step)
+                progress.show("planning steps", len(steps))
+            steps = self.completed(steps, plan)
         self.keep += plan.relations.keep
         hidden = 1 + next(number for number, step in enumerate(steps) if step[0] == "attach")
         return Job(self.deletion, plan.refs[self.deletion.oid], path, len(kept), steps, self.losses, plan.withdrawn, plan.warnings, hidden)

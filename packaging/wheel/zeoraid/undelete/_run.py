@@ -8,7 +8,7 @@ run in short transactions, each of which records how far it has come.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from math import inf
@@ -18,11 +18,10 @@ import transaction
 from Acquisition import aq_base
 from Testing.makerequest import makerequest
 from ZODB.POSException import ConflictError, StorageError, TransactionError
-from ZODB.utils import u64
 from zope.globalrequest import getRequest, setRequest
 
 from ._guard import Guard, flush, positions
-from ._history import SOURCE_HINT, Database, Deletion, following, select
+from ._history import SOURCE_HINT, Database, Deletion, contents_of, following
 from ._indexing import Indexer
 from ._journal import Job, Journal
 from ._pace import Pace
@@ -33,7 +32,7 @@ from ._site import ACTIVITIES, Site, wrapped
 from ._survey import Outdated, Survey
 from ._text import Refused, one_line
 from ._traces import Traces, is_unpacked
-from ._tree import Path, join, split, walk
+from ._tree import Path, join
 
 SMALL, TRIES = 150, 2  # the items and steps for which one transaction is tried, and how often
 ATTEMPTS = 30  # for one transaction
@@ -41,6 +40,11 @@ AHEAD = 500  # the steps that are prepared at most
 # These steps only call the catalog, as an editor's save does. The guard would take longer than they do.
 UNGUARDED = {"index"}, {"enter"}, {"refresh"}
 FLUSH = 500  # the steps between two savepoints
+PASSING = ConflictError, StorageError, TransactionError, OSError  # these errors are not the fault of a step
+
+
+class StepFailed(Exception):
+    """A step after the one that attaches the item has raised an error, for example in an add-on."""
 
 
 @contextmanager
@@ -53,31 +57,6 @@ def own_request(app: Any) -> Iterator[Any]:
         yield app
     finally:
         setRequest(outer)
-
-
-def choose(sources: list[Database], paths: Sequence[str | None], tid: bytes | None, oid: bytes | None) -> list[Deletion]:
-    """Return the selected deletions, newest first. In that order, each finds the site as it left it."""
-    chosen = {}
-    for path in paths or [None]:
-        try:
-            found = select(sources, path, tid, oid)
-        except Refused:  # an incomplete return needs no history, which a pack may have removed
-            begun = (job.deletion for database in sources for job in Journal(database).jobs())
-            found = [gone for gone in begun if tid in (None, gone.tid) and oid in (None, gone.oid) and (path is None or split(path) == gone.path)]
-            if not found:
-                raise
-        chosen.update({(sources.index(gone.database), -u64(gone.tid), gone.path): gone for gone in found})
-    together: dict[int, set[bytes]] = {}
-    for (number, _, _), gone in chosen.items() if len(chosen) > 1 else ():
-        gone.together = together.setdefault(number, set())
-        together[number].update(contents_of(gone).values())
-    return [chosen[key] for key in sorted(chosen)]
-
-
-def contents_of(deletion: Deletion) -> dict[Path, bytes]:
-    """Return the oids of a deleted item and of everything in it, by their paths."""
-    with deletion.database.before(deletion.tid) as before:
-        return {path: item._p_oid for top in before.chain(deletion.path)[-1:] for path, item in walk(deletion.path, top)}
 
 
 class Run:
@@ -193,8 +172,7 @@ class Return:
                 job.losses += [loss for loss in (interrupted.losses if interrupted else ()) if loss.startswith("the blob of ")]
                 self.planned, self.members = None, attempt.returning()
                 self.journal.remove(job)
-                self.journal.release(job.steps)
-                if not self.shared.commit or (job.items + len(job.steps) <= SMALL and number < TRIES):
+                if not self.shared.commit or (job.items + len(job.steps) <= SMALL and number < TRIES and not self.suspects):
                     self.perform(job, inf, checked)
                     return job
                 self.journal.add(job, self.members, [database.live.get(oid) for oid in attempt.keep])
@@ -202,7 +180,12 @@ class Return:
                 database.live._readCurrent.clear()  # no container matters before the item is attached
                 return job
 
-            return self.transact(work)
+            try:
+                return self.transact(work)
+            except StepFailed:  # in several transactions, that stops only its own item
+                transaction.abort()
+                self.suspects = 1
+                return self.transact(work)
 
     def advance(self, last: Job) -> Job:
         """Run some steps in a transaction. If one fails after the item is attached, note that and continue."""
@@ -210,7 +193,7 @@ class Return:
             self.wait(last)
         try:
             return self.transact(lambda number: self.proceed(last, number))
-        except (StorageError, TransactionError, OSError):
+        except PASSING:
             raise
         except Exception as error:
             transaction.abort()
@@ -238,9 +221,7 @@ class Return:
             return replace(last, done=len(last.steps))
         job.deletion = self.deletion
         if failure and job.steps[job.done] == failure[0]:
-            path = self.shared.survey(self.database).path(self.database.now(), failure[0][1][0])
-            job.errors.append(f"{ACTIVITIES[failure[0][0]]} failed for {join(path or job.path)}: {failure[1]}")
-            job.failed.append(failure[0])
+            self.note_failure(job, self.survey(job), failure[1])
             job.done += 1
         else:
             deadline = 0 if job.done < self.suspects else self.pace.deadline(attempt)
@@ -270,7 +251,10 @@ class Return:
         """Return the path that the item has or will have, or None if it has been deleted again."""
         survey, now = self.shared.survey(self.database), self.database.now()
         if job.attached:
-            return survey.path(now, job.item[0])
+            path, item = survey.path(now, job.item[0]), now.get(job.item[0])
+            if path is None and item is not None and item._p_serial > survey.tid:  # another command has attached it
+                raise Outdated
+            return path
         container = survey.path(now, job.steps[job.hidden - 1][1][0])
         if container is None:
             raise Refused(f"its container {join(job.path[:-1])} has been deleted too", "bring the container back first")
@@ -290,17 +274,37 @@ class Return:
             site = Site(self.database, self.survey(job), container, job, self.indexer)
             while deadline is not None and job.done < len(job.steps) and (job.done == first or self.has_time(job, deadline)):
                 self.current = range(first, job.done + 1)
-                site.run(job.steps[job.done])
+                self.run_step(site, job)
                 job.done += 1
                 if (job.done - first) % FLUSH == 0:
                     flush()
                 if deadline == inf:
                     self.show(job)
             self.batch = job.done - first
+            if first < job.hidden <= job.done:  # until now, the job could be replaced or abandoned
+                self.journal.release(job.steps)
             self.journal.postpone(site.postponed)
             if {step[0] for step in job.steps[first : job.done]} not in UNGUARDED:
                 absent = {oid for _, oid in self.members} if first < job.hidden else set()
                 Guard(self.database, self.shared.survey(self.database), container, path, absent).check(checked)
+
+    def run_step(self, site: Site, job: Job) -> None:
+        try:
+            site.run(job.steps[job.done])
+        except (Refused, Outdated, *PASSING):
+            raise
+        except Exception as error:
+            if not job.attached:
+                raise
+            if self.shared.commit:
+                raise StepFailed(one_line(error)) from error
+            self.note_failure(job, site.survey, one_line(error))
+
+    def note_failure(self, job: Job, survey: Survey, cause: str) -> None:
+        step = job.steps[job.done]
+        path = survey.path(self.database.now(), step[1][0])
+        job.errors.append(f"{ACTIVITIES[step[0]]} failed for {join(path or job.path)}: {cause}")
+        job.failed.append(step)
 
     def has_time(self, job: Job, deadline: float) -> bool:
         """Report whether the next step belongs into this transaction."""

@@ -213,8 +213,10 @@ class Site:
             setattr(source, name, [*present[:position], relation, *present[position:]])
         self.relations.add(source, name, relation)
 
-    def relate(self, source: Any, name: str, oid: bytes, token: int | None, kept: str, target: Ref | None, old_id: int | None, label: str | None) -> None:
-        """Repair a relation, and enter it into the catalog. kept tells what must still have it: "field", "catalog" or ""."""
+    def relate(
+        self, source: Any, name: str, oid: bytes, token: int | None, kept: str, target: Ref | None, old_id: int | None, label: str | None
+    ) -> None:
+        """Repair a relation, and enter it into the catalog. kept names what must still have it: "field", "catalog" or ""."""
         intids, catalog = self.relations.intids, self.relations.catalog
         obj = self.target(target, label)
         source_id, target_id = self.relations.register(source), old_id if obj is None else self.relations.register(obj)
@@ -247,7 +249,7 @@ class Site:
         unchanged = attribute(aq_base(source), "modification_date") in dates
         found = set() if unchanged and others is None else links(source)
         if not unchanged and target_id not in found:
-            self.lose(label and f"{label} is gone: its source was changed")
+            self.lose(None if others is None else label and f"{label} is gone: its source was changed")
             return
         self.relations.add(source, LINK, self.relations.new(target_id))
         # While the target was missing, Plone has resolved the link to a container instead.
