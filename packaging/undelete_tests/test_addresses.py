@@ -36,6 +36,13 @@ class Addresses(Case):
             self.assertEqual(undelete(app, f"https://example.org{short}/view"), [])
         self.assertEqual(rest("GET", self.top)["items_total"], 1)
 
+    def test_link_by_uid(self) -> None:
+        self.small_folder()
+        folder, page = (rest("GET", path)["UID"] for path in (self.news, f"{self.news}/page"))
+        rest("DELETE", self.news)
+        self.refused(f"its container {self.news} was deleted", f"../resolveuid/{page}")
+        self.expect(0, f"would return to {self.news}\n", f"https://example.org/en/resolveuid/{folder}/@@images/image")
+
     def test_name_that_looks_like_a_view_or_an_escape(self) -> None:
         add(self.news, "Folder")
         with script() as app:

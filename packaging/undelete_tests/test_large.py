@@ -112,7 +112,7 @@ class Large(Case):
         self.expect(1, "would return", self.news)
         self.interrupt(15)
         pack()
-        self.expect(1, f"5 items returned.*\n.*{self.top}/last keeps a version", self.news, "-yes")
+        self.expect(1, f"5 items returned.*\n.*{self.top}/last keeps a version", f"https://example.org{self.news[6:]}/view", "-yes")
         self.assert_state({**before, **{key: value for key, value in state(self.top).items() if key.startswith(f"{self.top}/last")}})
         self.assertEqual(len(rest("GET", f"{self.top}/last")["relatedItems"]), 2)
 
@@ -137,6 +137,7 @@ class Large(Case):
         target = add(f"{self.top}/target")
         add(self.news, "Folder")
         pages = {name: add(f"{self.news}/{name}", relatedItems=[target["UID"]]) for name in ("deleted", "edited", "linked", "moved")}
+        rest("PATCH", f"{self.news}/edited", {"text": link(pages["moved"])})
         rest("DELETE", self.news)
 
         def edit() -> None:
@@ -155,10 +156,31 @@ class Large(Case):
             self.expect(1, f"relatedItems from {self.news}/edited .* is gone", self.news, "-yes")
         self.assertEqual(self.found(self.news), ["edited", "linked", "news"])
         self.assertEqual(rest("GET", f"{self.news}/edited")["relatedItems"], [])
+        linked = rest("GET", f"/Plone/@relations?source={pages['edited']['UID']}")["relations"]["isReferencing"]["items"]
+        self.assertEqual([entry["target"]["UID"] for entry in linked], [pages["moved"]["UID"]])
         self.expect(0, "1 item returned", f"{self.news}/deleted", "-yes")
         sources = rest("GET", f"/Plone/@relations?target={target['UID']}")["relations"]["relatedItems"]["items"]
         self.assertCountEqual([entry["source"]["UID"] for entry in sources], [pages[name]["UID"] for name in ("deleted", "linked", "moved")])
         self.assertEqual(rest("GET", f"/Plone/@relations?target={pages['linked']['UID']}")["relations"]["isReferencing"]["items_total"], 1)
+
+    def test_item_is_not_indexed_from_an_outdated_state(self) -> None:
+        """With the catalog in another database, the editor's change to the entry does not conflict."""
+        self.small_folder()
+        rest("DELETE", self.news)
+        index, pending = Indexer.index, ["Newer"]
+
+        def rename() -> None:
+            with script() as app:
+                app.unrestrictedTraverse(f"{self.news}/page").title = pending.pop()
+
+        def racing(indexer: Indexer, catalog: Any, obj: Any) -> None:
+            if obj.getId() == "page" and pending:
+                in_thread(rename)
+            index(indexer, catalog, obj)
+
+        with mock.patch.object(Indexer, "index", racing):
+            self.expect(0, "2 items returned", self.news, "-yes")
+        self.assertEqual([item["title"] for item in rest("GET", self.news)["items"]], ["Newer"])
 
     def test_deleted_again_before_it_is_complete(self) -> None:
         self.full_folder()

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import sys
+from types import ModuleType
 from typing import Any
 
+import Zope2
 from BTrees.OOBTree import OOBTree
 from fixtures import Case, add, last_tid, rest, script, state
 from persistent.mapping import PersistentMapping
 from zeoraid.undelete import undelete
+from ZODB.Connection import resetCaches
+from zope.event import notify
+from zope.lifecycleevent import ObjectCreatedEvent
 
 
 def share(path: str, name: str, **roles: bool) -> None:
@@ -17,6 +23,12 @@ def share(path: str, name: str, **roles: bool) -> None:
 def register(name: str) -> None:
     with script() as app:
         app.Plone.acl_users.userFolderAddUser(name, "a password", ["Member"], [])
+
+
+def forget_classes() -> None:
+    """Make all connections load their objects anew."""
+    resetCaches()
+    Zope2.DB.historical_pool.clear()
 
 
 class Access(Case):
@@ -75,6 +87,27 @@ class RecycleBin(Case):
             with script() as app:  # this leaves the records of the buckets as they are
                 app.Plone.__annotations__["bin"].clear()
             self.expect(0, "1 item returned", f"{self.top}/{name}", "-yes")
+
+
+class MissingClass(Case):
+    def test_class_that_only_the_site_has(self) -> None:
+        from plone.app.contenttypes.content import Document
+
+        module = ModuleType("addon")
+        vars(module)["Page"] = page = type(Document)("Page", (Document,), {"__module__": "addon"})
+        add(self.news, "Folder")
+        sys.modules["addon"] = module
+        try:
+            with script() as app:
+                item = page("page")
+                item.portal_type = "Document"
+                notify(ObjectCreatedEvent(item))
+                app.unrestrictedTraverse(self.news)._setObject("page", item)
+            rest("DELETE", self.news)
+        finally:
+            del sys.modules["addon"]
+        forget_classes()
+        self.refused(f"cannot import the class addon.Page, which {self.news}/page has", self.news)
 
 
 class Several(Case):

@@ -32,7 +32,7 @@ LISTED, SEARCHED = 20, 50_000  # the deletions and the records after which a lis
 ABOUT = """Without PATH, -tid or -oid, lists recent deletions in a Zope or Plone site, newest first.
 Otherwise brings the newest deletion of each PATH back, while the site runs. Without -yes, it is a dry run."""
 REPEAT = "repeat the command; it completes what it has begun"
-STATUS = "Exit status: 0 success, 1 success except for what is listed, 3 refused or failed."
+STATUS = "Exit status: 0 success, 1 success except for what is listed, 3 an item was refused or has failed."
 
 
 class Parser(argparse.ArgumentParser):

@@ -387,7 +387,7 @@ def select(sources: list[Database], path: str | None, tid: bytes | None, oid: by
 
     path can also be an address from a browser. If it is the exact path of a deletion, it has no other meaning.
     """
-    from ._lookup import not_found, resolve
+    from ._lookup import not_found, resolve, with_uid
 
     if tid:
         found = [deletion for database in sources for deletion in in_transaction(database, tid)]
@@ -407,6 +407,8 @@ def select(sources: list[Database], path: str | None, tid: bytes | None, oid: by
         hint = f"without -oid, the command lists the deletions; {SOURCE_HINT}"
         raise Refused(f"found no deletion of object {(oid or z64).hex()}", hint)
     if deletion := newest((at_path(database, split(path)) for database in sources), oid):
+        return [deletion]
+    if (deletion := with_uid(sources, path)) and oid in (None, deletion.oid):
         return [deletion]
     meant = resolve(sources, path)
     if meant and (deletion := newest((at_path(database, meant) for database in sources), oid)):

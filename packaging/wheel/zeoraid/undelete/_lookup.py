@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import heapq
+import re
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 from itertools import islice
@@ -24,9 +26,9 @@ from ._history import (
     revisions,
     select,
 )
-from ._journal import Journal
+from ._journal import UID, Journal
 from ._text import Refused
-from ._tree import Path, attribute, is_container, join, split
+from ._tree import Path, attribute, is_container, join
 
 SUGGESTED = 5
 SEARCHED = 5000  # the newest records, among which deletions in any container are suggested
@@ -97,6 +99,22 @@ def neighbors(database: Database, paths: list[Path]) -> Iterator[Deletion]:
         yield from in_transaction(database, tid)
 
 
+def with_uid(sources: list[Database], text: str) -> Deletion | None:
+    """Return the newest deletion of the item to which a resolveuid link leads."""
+    if not (match := re.search(r"(?:^|/)resolveuid/([0-9a-f]{32})", text, re.IGNORECASE)):
+        return None
+    searches = [Search(database, budget=SEARCHED) for database in sources]
+    for deletion in heapq.merge(*searches, key=lambda deletion: deletion.tid, reverse=True):
+        with deletion.database.before(deletion.tid) as before:
+            for path, oid in contents_of(deletion).items():
+                if attribute(before.get(oid), UID) != match[1]:
+                    continue
+                if oid != deletion.oid:
+                    raise Refused(f"found no deletion of {join(path)}", f"its container {join(deletion.path)} was deleted; bring that back")
+                return deletion
+    raise Refused(f"found no recent deletion of an item with the UID {match[1]}", "without a path, the command lists the deletions")
+
+
 def not_found(sources: list[Database], text: str, meant: Path | None) -> Refused:
     """Return the refusal for an address without a deletion. meant is the result of resolve."""
     trees = [database.now() for database in sources]
@@ -137,8 +155,9 @@ def selected(sources: list[Database], paths: Sequence[str | None], tid: bytes | 
         try:
             found = select(sources, path, tid, oid)
         except Refused:  # an incomplete return needs no history, which a pack may have removed
-            begun = (job.deletion for database in sources for job in Journal(database).jobs())
-            found = [gone for gone in begun if tid in (None, gone.tid) and oid in (None, gone.oid) and (path is None or split(path) == gone.path)]
+            meant = {reading for group in readings(path, [database.now() for database in sources]) for reading in group} if path else None
+            jobs = (job for database in sources for job in Journal(database).jobs() if meant is None or meant & {job.path, job.deletion.path})
+            found = [job.deletion for job in jobs if tid in (None, job.deletion.tid) and oid in (None, job.deletion.oid)]
             if not found:
                 raise
         chosen.update({(sources.index(gone.database), -u64(gone.tid), gone.path): gone for gone in found})

@@ -17,6 +17,7 @@ FIRST, SHORTEST, LONGEST = 0.3, 0.1, 5.0  # the work in one transaction
 BUSY = 10.0  # how long a site counts as busy after a commit
 PAUSE = 1.0  # the wait for an editor's commit
 RETRY = 10.0  # the wait for a request that has lost a conflict
+SPREAD = 0.05  # between the commits of one transaction in several databases
 POLL = 0.01
 
 RETRIES = 3  # of a request
@@ -87,6 +88,8 @@ class Pace:
                 if not prepare():
                     time.sleep(POLL)
                 if self.others_committed():
+                    time.sleep(SPREAD * (len(self.databases) > 1))
+                    self.others_committed()
                     self.others_lost()
                     return
             if not (lost := self.others_lost()):

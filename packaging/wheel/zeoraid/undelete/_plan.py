@@ -23,7 +23,17 @@ from ._plan_relations import RelationPlan
 from ._records import Records
 from ._site import ACTIVITIES, catalogs, wrapped
 from ._text import Refused
-from ._tree import Path, Tree, attribute, join, optional, split, utility, walk
+from ._tree import (
+    Path,
+    Tree,
+    attribute,
+    join,
+    missing_class,
+    optional,
+    split,
+    utility,
+    walk,
+)
 from ._versions import history_roots
 
 COMMENTS = "plone.app.discussion:conversation"
@@ -74,6 +84,7 @@ class Plan:
         self.after, self.container, self.path, self.members = after, container, path, members
         self.live, self.losses = deletion.database.live, records.losses
         self.catalog = getattr(container, "portal_catalog", None)
+        self.broken: set[bytes] = set()  # the members that return without any steps
         self.withdrawn: list[str] = []
         self.warnings: list[str] = []
         everything = {**members.kept, **members.gone}
@@ -102,9 +113,13 @@ class Plan:
                 "the item was in another database than its Plone site, so their histories cannot be matched",
                 'use "zeoraid export" with -storage, and import the file',
             )
-        for path, item in self.returning() if self.catalog is not None else ():
-            uid = attribute(item, UID)
-            if other := rival(self.catalog, uid, ()):
+        for path, item in self.returning():
+            if cause := missing_class(item):
+                if self.relations.was_unregistered(item):  # so the site has the class
+                    raise Refused(f"{cause}, which {join(path)} has", "run the command with the Python and the add-ons of the site")
+                self.losses.append(f"{join(path)} is not indexed, because {cause}")
+                self.broken.add(item._p_oid)
+            elif self.catalog is not None and (other := rival(self.catalog, attribute(item, UID), ())):
                 raise Refused(
                     f"{other} has the UID of {join(path)}, so it is probably an imported copy",
                     "links could then lead to either; save what has changed in the copy, and delete it first",

@@ -85,6 +85,12 @@ class RelationPlan:
             self.before.connection.cacheGC()
             self.after.connection.cacheGC()
 
+    def was_unregistered(self, item: Any) -> bool:
+        """Report whether the events of the deletion have removed a member's intid."""
+        after = self.after.state_of(self.live.intids)
+        intid = intid_in(self.intids, item) if self.intids is not None else None
+        return intid is not None and after is not None and intid not in after.refs
+
     def numbers(self, container: Ref) -> Iterator[Step]:
         for oid in self.members:
             item = self.before.get(oid)

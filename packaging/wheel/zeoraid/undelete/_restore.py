@@ -68,7 +68,7 @@ class Attempt:
                 self.before.connection.cacheGC()
             steps: list[Step] = []
             for step in plan.steps(traces.items):
-                steps.append(step)
+                steps += [step] * (step[1][0] not in plan.broken)
                 progress.show("planning steps", len(steps))
             steps = self.completed(steps, plan)
         self.keep += plan.relations.keep

@@ -30,6 +30,7 @@ from ._tree import (
     children,
     is_within,
     join,
+    missing_class,
     optional,
     split,
     utility,
@@ -115,7 +116,14 @@ class Site:
 
     def find(self, item: Ref) -> Any:
         path = self.survey.path(self.now, item[0])
-        return wrapped(self.app, path[1:]) if path and reference(self.now.get(item[0])) == item else None
+        obj = self.now.get(item[0]) if path else None
+        if path is None or obj is None:
+            return None
+        if cause := missing_class(obj):
+            raise ImportError(cause)
+        # A transaction can see an editor's commit in the catalog's database, but not yet in this one.
+        self.now.connection.readCurrent(obj)
+        return wrapped(self.app, path[1:]) if item[1] in (None, reference(obj)[1]) else None
 
     def need(self, item: Ref) -> Any:
         """Return an item. If it is deleted, the current step waits for its return."""
@@ -248,11 +256,12 @@ class Site:
             return
         unchanged = attribute(aq_base(source), "modification_date") in dates
         found = set() if unchanged and others is None else links(source)
+        if not unchanged:
+            self.unlink_containers(source, found)
         if not unchanged and target_id not in found:
             self.lose(None if others is None else label and f"{label} is gone: its source was changed")
             return
         self.relations.add(source, LINK, self.relations.new(target_id))
-        # While the target was missing, Plone has resolved the link to a container instead.
         self.relations.unlink(source_id, lambda other: others is not None and other not in (target_id, *found, *others))
 
     def relink(self, source: Any) -> None:
@@ -261,8 +270,13 @@ class Site:
         missing = [target_id for target_id in sorted(found) if not self.relations.exists(source_id, LINK, target_id)]
         for target_id in missing:
             self.relations.add(source, LINK, self.relations.new(target_id))
-        above = {self.relations.intids.queryId(obj) for obj in aq_chain(source)[1:] if hasattr(aq_base(obj), "_p_oid")} if missing else set()
-        self.relations.unlink(source_id, lambda target_id: target_id in above - found)
+        if missing:
+            self.unlink_containers(source, found)
+
+    def unlink_containers(self, source: Any, found: set[int]) -> None:
+        """Remove the relations to containers that Plone has made for links whose targets it could not find."""
+        above = {self.relations.intids.queryId(obj) for obj in aq_chain(source)[1:] if hasattr(aq_base(obj), "_p_oid")}
+        self.relations.unlink(self.relations.register(source), lambda target_id: target_id in above - found)
 
     def revert(self, obj: Any, tid: bytes, dates: tuple[Any, Any], versions: tuple[int | None, int, bool] | None) -> None:
         """Take back the date and the versions that a deletion has given a live item, unless it has been edited since."""

@@ -17,6 +17,7 @@ from Acquisition import aq_base
 from OFS.ObjectManager import ObjectManager
 from persistent import Persistent
 from ZODB._compat import PersistentPickler
+from ZODB.broken import Broken
 from ZODB.POSException import POSKeyError, ReadConflictError
 from zope.component import queryUtility
 
@@ -66,6 +67,12 @@ def dump(value: Any) -> bytes:
     pickler.fast = True  # otherwise the result depends on which equal values are identical
     pickler.dump(value)
     return out.getvalue()
+
+
+def missing_class(obj: Any) -> str | None:
+    """Return an explanation if an object's class cannot be imported."""
+    kind = type(obj)
+    return f"this Python cannot import the class {kind.__module__}.{kind.__name__}" if issubclass(kind, Broken) else None
 
 
 def is_container(obj: Any) -> bool:
