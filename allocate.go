@@ -3,6 +3,7 @@ package raidstorage
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -46,6 +47,15 @@ func runsOut(mark, tid, now TID) bool {
 // earlier one.
 const tidGap = TID(1<<32)/60_000_000 + 1
 
+// scatter returns a random tid up to 50 ms after mark, the reservation at startup. A restored copy of the
+// membership store has the same mark, and must not repeat the tids that followed it (rule C2).
+func scatter(mark TID) TID {
+	if mark == 0 {
+		return 0
+	}
+	return mark + rand.N(minTIDStep/2)
+}
+
 // tidSource allocates tids that are unique over the life of the mirror (rule C2).
 type tidSource struct {
 	m    *Mirror
@@ -55,8 +65,8 @@ type tidSource struct {
 	prefetchFailed time.Time
 	// failing is why no tid can be reserved, which blocks commits.
 	failing atomicError
-	// reserved is the mark at startup. last equals it until the first allocation.
-	reserved TID
+	// reserved is the mark at startup. start is slightly later, and last equals it until the first allocation.
+	reserved, start TID
 	// term is set in a cluster. ahead then manages the reservation instead of mark.
 	term  Termed
 	ahead tidReserver

@@ -12,6 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/internal/verify"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -94,7 +96,40 @@ func (s *session) anyBlob(ctx context.Context, r Record, lost func(compare.BlobI
 	return r
 }
 
-// othersHaveBlob reports whether another backend has a blob for r, a short encoded record. If s has
+// withOwnBlob prepares r for anyBlob if s has lost its blob, and r is not a ZODB Blob (rule E9). It asks the
+// other backends only if r is no pickle, or s has doubted it, which excludes the records of a ZODB site.
+func (s *session) withOwnBlob(ctx context.Context, r Record, doubted bool) Record {
+	if !doubted && (pickleref.Encoded(r.Data) || !pickleref.Opaque(r.Data)) || r.OpenBlob == nil && !supportsBlobs(s) {
+		return r
+	}
+	class := s.m.hiddenBlobs.Own()
+	if r.OpenBlob != nil || doubted {
+		class.Found()
+	}
+	if r.OpenBlob == nil && s.othersHaveBlob(ctx, r, class) {
+		class.Found()
+		missing := &NotFoundError{OID: r.OID, Serial: r.TID}
+		r.OpenBlob = func(context.Context) (io.ReadCloser, error) { return nil, missing }
+	}
+	return r
+}
+
+func supportsBlobs(s *session) bool {
+	_, err := Can[BlobLoader](s.storage)
+	return err == nil
+}
+
+// checkBlobRecord returns an error if a backend would not keep a blob with the given record.
+func (m *Mirror) checkBlobRecord(record []byte) error {
+	for _, s := range m.view.Load().sessions {
+		if err := txlink.CheckBlobRecord(txlink.Of(s.storage), record); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// othersHaveBlob reports whether another backend has a blob for r, which is not a Blob pickle. If s has
 // lost that blob, nothing in r shows it. A backend that fails is ignored, because s is in sync.
 func (s *session) othersHaveBlob(ctx context.Context, r Record, class *compare.LengthClass) bool {
 	for _, o := range s.m.view.Load().sessions {

@@ -20,8 +20,9 @@ type CopyOptions struct {
 // dst must be empty, or an earlier copy of src, which Copy extends. After an error, dst holds a
 // prefix of the log, so Copy can be called again. It returns a [*RolledBackError] if src lacks the last
 // transaction of dst because it was restored or replaced, and another [*InvalidError] if src has been
-// packed beyond the end of dst. To continue a first copy that has stopped within the packed part of src,
-// Copy compares all of dst with src, because another pack may have come between.
+// packed beyond the end of dst. If dst ends in packed transactions, as after an interrupted first copy,
+// Copy compares all of dst with src, because a pack or a restore may have come between. It refuses a dst
+// that then lacks an object.
 //
 // A single file or a ZEO server, unlike a mirror, can hide such a pack, as [View] describes. dst then
 // keeps objects that src has deleted, so extend a copy of such a source before each pack.

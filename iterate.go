@@ -61,6 +61,9 @@ func (m *Mirror) iterateOne(ctx context.Context, v *view, from, through TID, res
 			return next, &iterationError{s, err}
 		}
 	}
+	if loadhint.NeedsIntactRecords(ctx) && !loadhint.IgnoresBlobs(ctx) {
+		ctx, _ = loadhint.DoubtBlobs(ctx)
+	}
 	var spare []OID
 	for txn, err := range s.timed.Iterate(ctx, from, through) {
 		if err != nil {
@@ -145,8 +148,16 @@ func (m *Mirror) records(ctx context.Context, v *view, s *session, txn *Transact
 		done := (*spare)[:0]
 		*spare = nil // a nested iteration must allocate its own
 		defer func() { *spare = done }()
+		doubts := loadhint.BlobDoubtOf(ctx)
 		for r, err := range txn.Records {
+			if errors.Is(err, loadhint.ErrPacked) { // the other backends are being packed too
+				yield(Record{}, err)
+				return
+			}
 			if err == nil {
+				if doubts != nil {
+					r = s.withOwnBlob(ctx, r, doubts.Found(uint64(r.OID), uint64(r.TID)))
+				}
 				if !yield(s.anyBlob(ctx, r, nil), nil) {
 					return
 				}

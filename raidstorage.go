@@ -134,6 +134,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 	}
 	m.healthLink = health.LinkTo(healthMonitor{m})
 	txlink.SetStamp(&m.txLink, m.packStamp)
+	txlink.SetBlobRecordCheck(&m.txLink, m.checkBlobRecord)
 	m.ctx, m.stop = context.WithCancel(context.Background())
 	m.view.Store(&view{})
 	m.tuning.Store(cfg.tunables())

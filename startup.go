@@ -98,7 +98,8 @@ func (st *startup) allocateAbove(from Marks) {
 	m := st.m
 	m.tids.reserved = from.TID
 	m.tids.mark.Store(uint64(from.TID))
-	m.tids.last.Store(uint64(from.TID))
+	m.tids.start = scatter(from.TID)
+	m.tids.last.Store(uint64(m.tids.start))
 	m.tids.ahead = tidReserver{m: m, mark: from.TID}
 	m.oids.raise(from.OID)
 }

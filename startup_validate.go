@@ -338,7 +338,7 @@ func (l *ledger) complete(next *Membership) {
 	switch {
 	case !m.started && l.closedAt > 0:
 		given = l.closedAt
-	case m.started && given == m.tids.reserved: // no tid was allocated since startup
+	case m.started && given == m.tids.start: // no tid was allocated since startup
 		given = m.view.Load().last
 	}
 	next.Tails, next.Reached = l.tails(next, given), l.reached(next)

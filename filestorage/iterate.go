@@ -26,6 +26,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 		}
 		defer r.close()
 		r.verify, r.ignoreBlobs = checksum.IsVerifying(ctx), loadhint.IgnoresBlobs(ctx)
+		r.intact = s.blobs != nil && !r.ignoreBlobs && loadhint.NeedsIntactRecords(ctx)
 		pos, err := r.find(from)
 		if err != nil {
 			yield(nil, err)
@@ -74,6 +75,7 @@ type logReader struct {
 	slab        []byte           // memory for the data of the next small records
 	blobs       logFilter        // see filterAt
 	ignoreBlobs bool             // see attachBlob
+	intact      bool             // see yieldIntact
 	verify      bool             // whether to verify checksums
 	seekGen     int              // generation for seekIndex.add
 	check       *orderCheck      // nil if the order of the tids was known when the reader was created, or is now
@@ -205,14 +207,8 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 		for pos := h.records(); pos < h.end(); {
 			var err error
 			batch, pos, err = r.readBatch(batch[:0], pos, h)
-			for i := range batch {
-				if err := r.attachBlob(&batch[i], h); err != nil {
-					yield(storage.Record{}, err)
-					return
-				}
-				if !yield(batch[i], nil) {
-					return
-				}
+			if !r.yieldBatch(batch, h, yield) {
+				return
 			}
 			if err != nil {
 				yield(storage.Record{}, err)
@@ -224,6 +220,23 @@ func (r *logReader) records(h txnHeader) iter.Seq2[storage.Record, error] {
 			yield(storage.Record{}, err)
 		}
 	}
+}
+
+// yieldBatch yields records of the transaction h with their blobs, and reports whether to continue.
+func (r *logReader) yieldBatch(batch []storage.Record, h txnHeader, yield func(storage.Record, error) bool) bool {
+	if r.intact {
+		return r.yieldIntact(batch, h, yield)
+	}
+	for i := range batch {
+		if err := r.attachBlob(&batch[i], h); err != nil {
+			yield(storage.Record{}, err)
+			return false
+		}
+		if !yield(batch[i], nil) {
+			return false
+		}
+	}
+	return true
 }
 
 // attachBlob sets OpenBlob on a record of the transaction h. If the caller ignores blobs, it does so only

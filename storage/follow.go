@@ -234,10 +234,11 @@ func (f *feed) explainedBlob(tid TID, open func(context.Context) (io.ReadCloser,
 
 // explain adds the cause to a failed read, if the feed cannot continue from its position.
 func (f *feed) explain(ctx context.Context, failure error) error {
-	if errors.Is(failure, loadhint.ErrPacked) {
+	cause := f.diagnose(ctx)
+	if errors.Is(failure, loadhint.ErrPacked) && !errtype.Is[*RolledBackError](cause) {
 		return f.overtaken()
 	}
-	if cause := f.diagnose(ctx); errtype.Is[*InvalidError](cause) {
+	if errtype.Is[*InvalidError](cause) {
 		return fmt.Errorf("%w: %w", cause, failure)
 	}
 	return failure
@@ -252,7 +253,7 @@ func (f *feed) diagnose(ctx context.Context) error {
 	}
 	if next, err := firstHeader(ctx, f.s, max(f.after, f.horizon)+1, last); err != nil {
 		return err
-	} else if next.Status == StatusPacked {
+	} else if next.Status == StatusPacked || TID(head.Packed) > max(f.after, f.horizon) {
 		return f.overtaken()
 	}
 	if at, err := firstHeader(ctx, f.s, f.after, f.after); err != nil || at.TID == f.after {

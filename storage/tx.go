@@ -54,8 +54,8 @@ type object struct {
 // commit that completed before the call, and no commit that starts after fn does.
 //
 // A view takes no lock, and delays neither commits nor packs. If a pack passes the snapshot, a read
-// that it may have affected returns an error that wraps a [*ReadConflictError]. A single file or a
-// ZEO server can hide such a pack: it keeps no trace of transactions that consist of deletions and
+// that it may have affected returns an error that wraps a [*ReadConflictError]. A single file, memory
+// or a ZEO server can hide such a pack: it keeps no trace of transactions that consist of deletions and
 // garbage. The objects that they deleted are then missing. If the database is restored while fn
 // runs, and loses the snapshot, View returns a [*RolledBackError].
 func View(ctx context.Context, s Storage, fn func(*Tx) error) error {
@@ -188,10 +188,15 @@ func (tx *Tx) Get(oid OID) ([]byte, error) {
 // An object that has a blob keeps it. Each revision has its own blob, so the commit copies it, and
 // asks a storage with blobs once for each object that Put replaces. To remove a blob, call
 // [Tx.Delete] before Put. If the storage was opened without its blobs, replacing the record of a ZODB
-// blob fails the commit with an [*UnsupportedError].
+// blob fails the commit with an [*UnsupportedError]. The commit fails with an [*InvalidError] if the file
+// of a ZODB blob is lost, or if data is the record of a ZODB blob and there is no blob to keep. Only its
+// file shows that any other record has a blob, so Put keeps no blob that the storage cannot see.
 func (tx *Tx) Put(oid OID, data []byte) error {
 	if tx.writable() && len(data) == 0 {
 		tx.err = &InvalidError{Op: "put", Reason: fmt.Sprintf("no data for object %v", oid)}
+	}
+	if tx.err == nil && isZODBBlob(data) {
+		tx.known(oid) // a guess would hide its blob
 	}
 	if tx.err != nil {
 		return tx.err
@@ -274,7 +279,7 @@ func (tx *Tx) known(oid OID) *object {
 	o := tx.find(oid)
 	if o == nil {
 		rev := tx.load(oid)
-		return cmp.Or(tx.find(oid), &object{oid: oid, serial: rev.Serial}) // a view keeps no objects
+		return cmp.Or(tx.find(oid), &object{oid: oid, serial: rev.Serial, zodbBlob: isZODBBlob(rev.Data)}) // a view keeps no objects
 	}
 	if o.guessed && tx.err == nil {
 		tx.err = tx.replaceGuess(o)
@@ -402,9 +407,13 @@ func (tx *Tx) stage(txn Txn, objects []object) error {
 		case o.data == nil:
 			err = txn.Delete(tx.ctx, o.oid, o.serial)
 		case o.blob != nil:
-			err = StoreBlob(tx.ctx, txn, o.oid, o.serial, o.data, o.openBlob())
+			err = tx.storeBlob(txn, o, o.openBlob())
 		case kept != nil && kept[i] != nil:
-			err = StoreBlob(tx.ctx, txn, o.oid, o.serial, o.data, kept[i])
+			err = tx.storeBlob(txn, o, kept[i])
+		case o.zodbBlob && !o.deleted:
+			err = tx.explainLostBlob(o)
+		case isZODBBlob(o.data):
+			err = &InvalidError{Op: "put", Reason: fmt.Sprintf("object %v is a ZODB.blob.Blob, but has no blob; use PutBlob", o.oid)}
 		default:
 			err = txn.Store(tx.ctx, o.oid, o.serial, o.data)
 		}

@@ -8,11 +8,13 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/txlink"
 )
 
 // OpenBlob opens the blob of oid. The caller must close it, and should do so before the transaction
 // ends. OpenBlob returns a [*NotFoundError] if the object does not exist or has no blob, and an
-// [*UnsupportedError] if the storage has no blobs.
+// [*UnsupportedError] if the storage has no blobs. If the record is that of a ZODB blob, a missing file
+// is lost, which causes an [*InvalidError].
 func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
 	loader := tx.blobLoader("open")
 	o := tx.known(oid)
@@ -29,7 +31,9 @@ func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
 			return blob, nil
 		}
 		if isNotFound(err) {
-			err = tx.checkNotPacked(oid)
+			if err = tx.checkNotPacked(oid); err == nil && o.zodbBlob {
+				err = tx.explainLostBlob(o)
+			}
 		}
 		if tx.err = err; err != nil {
 			return nil, err
@@ -40,6 +44,8 @@ func (tx *Tx) OpenBlob(oid OID) (io.ReadCloser, error) {
 
 // PutBlob is like [Tx.Put], but also sets the blob of oid to the first size bytes of blob, such as
 // an [*os.File] or a [*bytes.Reader]. It returns an [*UnsupportedError] if the storage has no blobs.
+// It also does so for Python's server, or a mirror of one, unless data is a ZODB.blob.Blob pickle: that
+// server recognizes blobs by their records, and would lose any other in an undo or a copy.
 //
 // The commit streams the blob, from its start in each attempt. It must therefore stay open and
 // unchanged until [Transact] returns, and the commit fails if it is shorter than size. Copy a stream
@@ -49,9 +55,31 @@ func (tx *Tx) PutBlob(oid OID, data []byte, blob io.ReaderAt, size int64) error 
 		tx.err = &InvalidError{Op: "put blob", Reason: fmt.Sprintf("no blob, or a negative size, for object %v", oid)}
 	}
 	if tx.blobLoader("put") != nil && tx.Put(oid, data) == nil {
+		tx.err = txlink.CheckBlobRecord(tx.link, data)
 		tx.find(oid).blob = io.NewSectionReader(blob, 0, size)
 	}
 	return tx.err
+}
+
+// storeBlob stages o with a new or kept blob.
+func (tx *Tx) storeBlob(txn Txn, o *object, blob io.Reader) error {
+	if err := txlink.CheckBlobRecord(tx.link, o.data); err != nil {
+		return err
+	}
+	return StoreBlob(tx.ctx, txn, o.oid, o.serial, o.data, blob)
+}
+
+// explainLostBlob returns the error for a ZODB blob without a file. That is a conflict if a pack has
+// removed the revision.
+func (tx *Tx) explainLostBlob(o *object) error {
+	rev, err := tx.s.LoadBefore(tx.ctx, o.oid, o.serial+1)
+	switch {
+	case err != nil && !isNotFound(err):
+		return err
+	case rev.Serial != o.serial:
+		return &ReadConflictError{OID: o.oid, Read: o.serial}
+	}
+	return &InvalidError{Op: "open blob", Reason: fmt.Sprintf("the blob file of object %v in transaction %v is lost", o.oid, o.serial)}
 }
 
 // blobLoader returns the blobs of the storage. If it returns nil, tx.err is the reason.

@@ -27,6 +27,15 @@ func (s *Storage) blobOpener(r *storage.Record) func(context.Context) (io.ReadCl
 	return func(ctx context.Context) (io.ReadCloser, error) { return s.OpenBlob(ctx, oid, serial) }
 }
 
+// checkBlobRecord refuses a blob that the Python server would drop in an undo, and hide in its log.
+func (s *Storage) checkBlobRecord(record []byte) error {
+	if !s.capabilities().python || pickleref.IsBlob(record) || pickleref.MayBeEncodedBlob(record) {
+		return nil
+	}
+	return &storage.UnsupportedError{Storage: s.Name(),
+		Capability: "a blob whose record is not a ZODB.blob.Blob pickle, because Python's server loses it in an undo or a copy"}
+}
+
 // attachBlob sets r.OpenBlob if the data shows that r has a blob. It reports whether only a probe
 // can decide.
 func (s *Storage) attachBlob(c *conn, r *storage.Record) (unknown bool) {

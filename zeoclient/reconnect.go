@@ -207,6 +207,7 @@ func (s *Storage) adopt(c *conn, last storage.TID) error {
 	}
 	s.mu.Unlock()
 	if known && last < floor {
+		s.breaks.Add(1)
 		return &BehindError{Server: c.server, Last: last, Seen: floor}
 	}
 	c.cacheEpoch = s.cache.reconnect(last, known && last == seen)

@@ -25,7 +25,6 @@ import (
 // call fails immediately, so that a mirror can continue without this backend.
 // The client keeps reconnecting in the background.
 type Storage struct {
-	//lint:ignore U1000 txlink.Of finds it.
 	txLink // queues for Transact, and no pack stamp: the server packs without notice
 
 	opts       Options
@@ -90,6 +89,7 @@ func Open(ctx context.Context, opts Options) (*Storage, error) {
 		opts: opts.withDefaults(), commit: make(chan struct{}, 1), stop: stop, closed: running.Done(),
 		reconnectNow: make(chan struct{}, 1), attempt: make(chan struct{}),
 	}
+	txlink.SetBlobRecordCheck(&s.txLink, s.checkBlobRecord)
 	s.opts.tap = gatewayproto.TapOf(ctx)
 	s.notifier.init()
 	s.oids.slot = make(chan struct{}, 1)

@@ -30,6 +30,9 @@ func (h *HiddenBlobs) Class(record []byte) *LengthClass {
 	return &h.byLength[len(record)]
 }
 
+// Own returns the class of the records that are neither pickles nor encoded.
+func (h *HiddenBlobs) Own() *LengthClass { return &h.byLength[0] } // no encoded record is empty
+
 // Found records that a record of the class has a blob.
 func (c *LengthClass) Found() { c.found.Store(true) }
 

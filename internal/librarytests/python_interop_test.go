@@ -47,7 +47,7 @@ func runzeo(cacheBytes int64, readFile bool) setup {
 		client := func(cacheBytes int64) storage.Storage {
 			return connect(t, zeoclient.Options{Addresses: []string{path + ".sock"}, CacheBytes: cacheBytes, NoPackGC: true})
 		}
-		db := &database{owner: client(cacheBytes), user: client(cacheBytes), readOnly: readFile}
+		db := &database{owner: client(cacheBytes), user: client(cacheBytes), readOnly: readFile, python: true}
 		if readFile {
 			db.user = openFile(t, path, true)
 		}

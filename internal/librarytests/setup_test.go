@@ -38,6 +38,7 @@ type database struct {
 	owner    storage.Storage // commits and packs on the shortest path
 	user     storage.Storage // is being tested
 	readOnly bool            // user cannot commit
+	python   bool            // owner is a client of Python's server
 	// restore removes the transactions after a tid, as the restore of a backup does. It may replace owner.
 	// It replaces user only if that is a mirror, which must be closed for a restore.
 	restore func(storage.TID)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/past"
 	"github.com/zeoraid/raidstorage/internal/testutil"
@@ -303,5 +304,57 @@ func TestPackThatHasReachedOneBackendIsReportedAsAPack(t *testing.T) {
 		if err := storage.ViewAt(e.ctx, e.user, position, func(*storage.Tx) error { return nil }); !errtype.Is[*storage.ReadConflictError](err) {
 			t.Errorf("ViewAt returned %v", err)
 		}
+	}
+}
+
+func TestFirstCopyRefusesABackupFromBeforeThePack(t *testing.T) {
+	t.Parallel()
+	e, backup := newEnv(t, memory(t)), memstorage.New("backup")
+	e.commit(objects{1: "a"})
+	e.commit(objects{2: "b"})
+	must(e.copyTo(backup))(t)
+	e.pack(e.commit(objects{1: "c"}))
+	dst := storagetest.Faulty(memstorage.New("copy"))
+	dst.Inject(storagetest.Fault{Call: storagetest.CallVote, Kind: storagetest.Fail, After: 1, Times: 1})
+	if _, err := e.copyTo(dst); !errors.Is(err, storagetest.ErrInjected) {
+		t.Fatalf("Copy returned %v", err)
+	}
+	e.user = backup
+	if _, err := e.copyTo(dst); !errtype.Is[*storage.InvalidError](err) || !strings.Contains(err.Error(), "restored") {
+		t.Errorf("Copy returned %v", err)
+	}
+}
+
+func TestCopyExtendsADestinationWithAPackOfItsOwn(t *testing.T) {
+	t.Parallel()
+	e, dst := newEnv(t, memory(t)), memstorage.New("copy")
+	e.commit(objects{1: "a", 2: "a"})
+	e.commit(objects{1: "b", 2: ""})
+	check(t, dst.Pack(e.ctx, storage.PackOptions{Through: must(e.copyTo(dst))(t)}))
+	e.commit(objects{3: "c"})
+	must(e.copyTo(dst))(t)
+	e.equal("copy", e.view(dst, 1, 3), objects{1: "b", 3: "c"})
+}
+
+// Each start commits at the same time of the clock, from the same cold copy.
+func TestRestoredStateDirectoryDoesNotRepeatTIDs(t *testing.T) {
+	t.Parallel()
+	now, cold := time.Now(), t.TempDir()
+	commit := func(dir string) storage.TID {
+		m := must(raidstorage.Open(t.Context(), raidstorage.Config{StateDir: dir + "/state", Clock: func() time.Time { return now },
+			Backends: []storage.Backend{filestorage.Backend("one", dir+"/one.fs", filestorage.Options{Durability: filestorage.NoSync})}}))(t)
+		defer func() { check(t, m.Close()) }()
+		return newEnv(t, &database{owner: m}).commit(objects{1: "a"})
+	}
+	live := t.TempDir()
+	commit(live)
+	check(t, os.CopyFS(cold, os.DirFS(live)))
+	tids := map[storage.TID]bool{}
+	for range 3 { // two may be equal by chance
+		check(t, errors.Join(os.RemoveAll(live), os.CopyFS(live, os.DirFS(cold))))
+		tids[commit(live)] = true
+	}
+	if len(tids) == 1 {
+		t.Errorf("each start has issued %v", tids)
 	}
 }

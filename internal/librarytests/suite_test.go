@@ -45,6 +45,7 @@ func runSuite(t *testing.T, setups map[string]setup) {
 				{"a pack does not shorten a transaction", checkIntactRecords},
 				{"a first feed resumes in the packed part", checkFirstFeed},
 				{"a first copy resumes in the packed part", checkFirstCopy},
+				{"a pack does not remove a blob unnoticed", checkPackedBlobs},
 				{"a restore is reported", checkRestore},
 			} {
 				ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -624,7 +625,8 @@ func checkRestore(e env) {
 			return err
 		})
 		if e.user == user {
-			if running.wantError(isRolledBack); newer && !isRolledBack(err) {
+			onOldFile := e.readOnly && !newer && err == nil // which has the snapshot
+			if running.wantError(isRolledBack); !onOldFile && !isRolledBack(err) {
 				e.Errorf("a view across the restore returned %v", err)
 			}
 		}

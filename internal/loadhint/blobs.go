@@ -38,3 +38,18 @@ func (c *BlobCheck) Found(oid, tid uint64) bool {
 	last := c.last.Load()
 	return last != nil && *last == blobID{oid, tid}
 }
+
+type blobDoubtKey struct{}
+
+// DoubtBlobs marks an iteration whose caller can look for a blob elsewhere. The storage reports a record
+// for which it has found no blob, although the object has had one.
+func DoubtBlobs(ctx context.Context) (context.Context, *BlobCheck) {
+	c := new(BlobCheck)
+	return context.WithValue(ctx, blobDoubtKey{}, c), c
+}
+
+// BlobDoubtOf returns the result of [DoubtBlobs], or nil.
+func BlobDoubtOf(ctx context.Context) *BlobCheck {
+	c, _ := ctx.Value(blobDoubtKey{}).(*BlobCheck)
+	return c
+}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/checksum"
 	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -36,8 +37,12 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 	}
 	packed := refuse("the source was packed beyond the end of the destination; copy to an empty storage")
 	horizon, err := acceptedHorizon(ctx, target, source, &head, last)
-	if err == errOvertaken {
+	switch err {
+	case errOvertaken:
 		err = packed
+	case errIncomplete:
+		err = refuse("the destination ends in packed transactions, and lacks objects that the source has: the source was " +
+			"restored to a state before a pack, or the destination was packed with garbage collection; copy to an empty storage")
 	}
 	if err != nil {
 		return 0, err
@@ -52,8 +57,8 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 			case err != nil:
 			case txn.Status == storage.StatusPacked && txn.TID > horizon:
 				err = packed
-			case !allowMissingBlobs:
-				txn = requireBlobs(txn)
+			default:
+				txn = guardBlobs(source, txn, allowMissingBlobs)
 			}
 			if !yield(txn, err) {
 				return
@@ -73,7 +78,10 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 	return last, nil
 }
 
-var errOvertaken = errors.New("a pack has overtaken the target")
+var (
+	errOvertaken  = errors.New("a pack has overtaken the target")
+	errIncomplete = errors.New("a pack has removed objects from the target only")
+)
 
 // acceptedHorizon returns the last transaction of source that may be packed, for a target that ends at
 // last. A later one means that a pack has overtaken the target.
@@ -83,8 +91,11 @@ func acceptedHorizon(ctx context.Context, target, source storage.Storage, head *
 			return 0, err
 		}
 		_, packed, err := compare.FirstFrom(ctx, source, last+1, storage.MaxTID)
-		if err != nil || !packed && storage.TID(head.Packed) <= last {
-			return last, err
+		if err != nil {
+			return 0, err
+		}
+		if !packed && storage.TID(head.Packed) <= last {
+			return last, checkComplete(ctx, target, source, last)
 		}
 	}
 	horizon, err := compare.PackHorizon(ctx, source)
@@ -97,6 +108,45 @@ func acceptedHorizon(ctx context.Context, target, source storage.Storage, head *
 		err = errOvertaken
 	}
 	return horizon, err
+}
+
+// checkComplete returns errIncomplete if target ends at last in packed transactions, and lacks a revision
+// that is current there in source. Their pack may have gone beyond last, and been lost in a restore.
+func checkComplete(ctx context.Context, target, source storage.Storage, last storage.TID) error {
+	if _, packed, err := compare.FirstFrom(ctx, target, last, last); err != nil || !packed {
+		return err
+	}
+	if same, err := samePrefix(ctx, target, source, last); err != nil || same {
+		return err
+	}
+	for txn, err := range source.Iterate(loadhint.IgnoreBlobs(ctx), 0, last) { // target may have had a pack of its own
+		if err != nil {
+			return err
+		}
+		for rec, err := range txn.Records {
+			if err != nil {
+				return err
+			}
+			have, err := serialAt(ctx, target, rec.OID, last)
+			want := have
+			if err == nil && have < rec.TID {
+				want, err = serialAt(ctx, source, rec.OID, last)
+			}
+			if err != nil || have != want {
+				return cmp.Or(err, errIncomplete)
+			}
+		}
+	}
+	return nil
+}
+
+// serialAt returns the serial that oid has after transaction tid, or 0 if it does not exist.
+func serialAt(ctx context.Context, s storage.Storage, oid storage.OID, tid storage.TID) (storage.TID, error) {
+	rev, err := s.LoadBefore(ctx, oid, tid+1)
+	if errtype.Is[*storage.NotFoundError](err) {
+		return 0, nil
+	}
+	return rev.Serial, err
 }
 
 // checkSameAt returns an error unless source has the last transaction of target.
@@ -179,20 +229,24 @@ func (e *MissingBlobError) Error() string {
 	return fmt.Sprintf("the blob of object %v in transaction %v is missing", e.OID, e.TID)
 }
 
-// requireBlobs returns txn with records that fail instead of losing their blobs.
-func requireBlobs(txn *storage.Transaction) *storage.Transaction {
+// guardBlobs returns txn with records that fail instead of losing their blobs. allowMissing excuses only
+// the blobs that source has lost, not those that a pack has removed meanwhile.
+func guardBlobs(source storage.Storage, txn *storage.Transaction, allowMissing bool) *storage.Transaction {
 	out := *txn
 	out.Records = func(yield func(storage.Record, error) bool) {
 		for rec, err := range txn.Records {
 			if open := rec.OpenBlob; open != nil {
 				rec.OpenBlob = func(ctx context.Context) (io.ReadCloser, error) {
 					blob, err := open(ctx)
-					if _, lost := errors.AsType[*storage.NotFoundError](err); lost {
+					if !errtype.Is[*storage.NotFoundError](err) {
+						return blob, err
+					}
+					if !allowMissing {
 						err = &MissingBlobError{rec.OID, rec.TID}
 					}
-					return blob, err
+					return nil, cmp.Or(checkNotPacked(ctx, source, rec.OID, rec.TID), err)
 				}
-			} else if err == nil && pickleref.IsBlob(rec.Data) { // the source has no blob directory
+			} else if err == nil && !allowMissing && pickleref.IsBlob(rec.Data) { // the source has no blob directory
 				err = &MissingBlobError{rec.OID, rec.TID}
 			}
 			if !yield(rec, err) {
@@ -201,4 +255,18 @@ func requireBlobs(txn *storage.Transaction) *storage.Transaction {
 		}
 	}
 	return &out
+}
+
+// checkNotPacked returns [loadhint.ErrPacked] if s no longer has the record of oid in transaction tid.
+func checkNotPacked(ctx context.Context, s storage.Storage, oid storage.OID, tid storage.TID) error {
+	if _, err := s.LastTID(new(loadhint.Head).Context(ctx)); err != nil { // a read-only file has yet to see the pack
+		return err
+	}
+	if serial, err := serialAt(ctx, s, oid, tid); err != nil || serial == tid {
+		return err
+	}
+	if horizon, err := compare.PackHorizon(ctx, s); err != nil || horizon == 0 { // tids that step back also hide a record
+		return err
+	}
+	return loadhint.ErrPacked
 }

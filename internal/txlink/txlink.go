@@ -1,5 +1,6 @@
 // Package txlink holds what the transactions of View and Transact share through a storage, without
-// adding to its public API: a pack stamp, and queues for contended objects. Both are optional.
+// adding to its public API: a pack stamp, queues for contended objects, and a check of the records of
+// blobs. All are optional.
 package txlink
 
 import (
@@ -12,6 +13,8 @@ import (
 type Link struct {
 	stamp  atomic.Pointer[func() Stamp]
 	queues queues
+
+	blobRecord func([]byte) error
 }
 
 func (l *Link) link() *Link { return l }
@@ -56,4 +59,15 @@ func StampOf(l *Link) Stamp {
 		}
 	}
 	return 0
+}
+
+// SetBlobRecordCheck makes [CheckBlobRecord] call check. The storage must not be in use yet.
+func SetBlobRecordCheck(l *Link, check func(record []byte) error) { l.blobRecord = check }
+
+// CheckBlobRecord returns an error if the storage of l, which may be nil, can lose a blob with that record.
+func CheckBlobRecord(l *Link, record []byte) error {
+	if l == nil || l.blobRecord == nil {
+		return nil
+	}
+	return l.blobRecord(record)
 }
