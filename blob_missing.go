@@ -12,7 +12,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/deadline"
 	"github.com/zeoraid/raidstorage/internal/errtype"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/pickleref"
 	"github.com/zeoraid/raidstorage/internal/txlink"
 	"github.com/zeoraid/raidstorage/internal/verify"
 	"github.com/zeoraid/raidstorage/storage"
@@ -99,10 +98,10 @@ func (s *session) anyBlob(ctx context.Context, r Record, lost func(compare.BlobI
 // withOwnBlob prepares r for anyBlob if s has lost its blob, and r is not a ZODB Blob (rule E9). It asks the
 // other backends only if r is no pickle, or s has doubted it, which excludes the records of a ZODB site.
 func (s *session) withOwnBlob(ctx context.Context, r Record, doubted bool) Record {
-	if !doubted && (pickleref.Encoded(r.Data) || !pickleref.Opaque(r.Data)) || r.OpenBlob == nil && !supportsBlobs(s) {
+	class := s.m.hiddenBlobs.Own(r.Data, doubted)
+	if class == nil || r.OpenBlob == nil && !supportsBlobs(s) {
 		return r
 	}
-	class := s.m.hiddenBlobs.Own()
 	if r.OpenBlob != nil || doubted {
 		class.Found()
 	}

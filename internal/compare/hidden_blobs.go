@@ -30,8 +30,14 @@ func (h *HiddenBlobs) Class(record []byte) *LengthClass {
 	return &h.byLength[len(record)]
 }
 
-// Own returns the class of the records that are neither pickles nor encoded.
-func (h *HiddenBlobs) Own() *LengthClass { return &h.byLength[0] } // no encoded record is empty
+// Own returns the class of the records that are doubted, or are neither pickles nor encoded. It returns
+// nil for any other record.
+func (h *HiddenBlobs) Own(record []byte, doubted bool) *LengthClass {
+	if !doubted && (pickleref.Encoded(record) || !pickleref.Opaque(record)) {
+		return nil
+	}
+	return &h.byLength[0] // no encoded record is empty
+}
 
 // Found records that a record of the class has a blob.
 func (c *LengthClass) Found() { c.found.Store(true) }

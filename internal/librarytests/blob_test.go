@@ -73,7 +73,6 @@ func loseBlobs(t *testing.T, path string) {
 	}
 }
 
-// Without rule E9: Every other feed and copy lacks the blob.
 func TestBlobThatOneReplicaHasLostComesFromAnother(t *testing.T) {
 	t.Parallel()
 	for _, record := range []string{blobPickle, otherPickle, noPickle} {
