@@ -13,7 +13,8 @@ from contextlib import suppress
 from typing import Any
 
 # In seconds:
-FIRST, SHORTEST, LONGEST = 0.3, 0.1, 5.0  # the work in one transaction
+FIRST, SHORTEST, LONGEST = 0.3, 0.05, 5.0  # the work in one transaction
+USEFUL = 0.25  # with less work, the commit takes most of the time
 BUSY = 10.0  # how long a site counts as busy after a commit
 PAUSE = 1.0  # the wait for an editor's commit
 RETRY = 10.0  # the wait for a request that has lost a conflict
@@ -27,6 +28,7 @@ class Pace:
     def __init__(self, connection: Any) -> None:
         self.databases = list(connection.db().databases.values())
         self.seconds = FIRST
+        self.safe = LONGEST  # a little less work than that of the last conflict
         self.busy_until = 0.0
         self.tids, self.conflicts = self.last_tids(), self.count_conflicts()
 
@@ -59,23 +61,29 @@ class Pace:
 
     def deadline(self, attempt: int) -> float:
         """Return when a transaction should end. One that keeps failing gets ever shorter."""
-        return time.monotonic() + self.seconds * 0.5 ** max(attempt - 2, 0)
+        if attempt > 2:
+            self.seconds /= 2
+        return time.monotonic() + self.seconds
 
     def committed(self) -> None:
         self.tids = self.last_tids()
-        self.seconds = min(self.seconds * (1.1 if self.busy else 2), LONGEST)
+        growth = 2 if not self.busy else 1.15 if self.seconds < self.safe else 1.02
+        self.seconds = min(max(self.seconds * growth, SHORTEST), LONGEST)
 
     def conflicted(self) -> None:
         self.conflicts = self.count_conflicts()
-        self.seconds = max(min(self.seconds, 3 * FIRST) * 0.75, SHORTEST)
+        self.slow_down()
+
+    def slow_down(self) -> None:
         self.note_editors()
+        self.safe = max(min(self.seconds, PAUSE) * 0.85, USEFUL)
+        self.seconds = min(self.seconds, self.safe)
 
     def others_lost(self) -> bool:
         """Report whether another client has lost a conflict since the last call."""
         old, self.conflicts = self.conflicts, self.count_conflicts()
         if self.conflicts > old:
-            self.seconds = max(self.seconds * 0.85, min(self.seconds, FIRST))
-            self.note_editors()
+            self.slow_down()
         return self.conflicts > old
 
     def wait(self, prepare: Callable[[], bool]) -> None:
@@ -83,14 +91,22 @@ class Pace:
         succeeded = self.others_committed()
         lost = self.others_lost() and not succeeded
         for _ in range(RETRIES) if self.busy else ():
-            deadline = time.monotonic() + (RETRY if lost else PAUSE)
-            while time.monotonic() < deadline:
-                if not prepare():
-                    time.sleep(POLL)
-                if self.others_committed():
-                    time.sleep(SPREAD * (len(self.databases) > 1))
-                    self.others_committed()
-                    self.others_lost()
-                    return
-            if not (lost := self.others_lost()):
+            succeeded = self.await_commit(RETRY if lost else PAUSE, prepare)
+            repeated, lost = lost, self.others_lost()
+            if succeeded and (repeated or lost):  # other requests may have queued behind that one
+                self.await_commit(PAUSE, prepare)
+                self.others_lost()
+            if succeeded or not lost:
                 return
+
+    def await_commit(self, seconds: float, prepare: Callable[[], bool]) -> bool:
+        deadline = time.monotonic() + seconds
+        while not self.others_committed():
+            if time.monotonic() >= deadline:
+                return False
+            if not prepare():
+                time.sleep(POLL)
+        if len(self.databases) > 1:
+            time.sleep(SPREAD)
+            self.others_committed()
+        return True

@@ -126,6 +126,7 @@ class Return:
     def transact(self, work: Callable[[int], Job]) -> Job:
         """Call work with the number of the attempt, and commit, until that succeeds."""
         for number in range(ATTEMPTS):
+            written = []
             try:
                 self.shared.survey(self.database)
                 if self.shared.commit:
@@ -136,6 +137,7 @@ class Return:
                         transaction.get().setUser("zeoraid", "")
                         transaction.get().note(f"{DESCRIPTION}{join(job.path)} from before {self.deletion.tid.hex()}")
                         self.pace.others_committed()
+                        written = [obj for live in self.database.live.connections.values() for obj in live._registered_objects]
                         transaction.commit()
                         self.pace.committed()
                 if job.attached and self.planned is not None:
@@ -148,6 +150,9 @@ class Return:
             except ConflictError:
                 transaction.abort()
                 self.pace.conflicted()
+                for obj in written:  # the next attempt needs them, and should be short
+                    with suppress(KeyError):
+                        obj._p_activate()
                 self.pace.wait(lambda: False)
         raise Refused(f"other transactions conflicted with all {ATTEMPTS} attempts", "repeat the command")
 
