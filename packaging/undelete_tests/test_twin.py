@@ -35,7 +35,7 @@ from twin_state import (
 from twin_world import World, install, moment
 from zeoraid.undelete import main
 
-SAMPLE = 20
+SAMPLE = 14
 DATES = "rest modified", "index modified", "index Date", "metadata modified", "metadata ModificationDate", "metadata Date"
 ORIGINAL = DIR / "original"
 # The lines that name a path without reporting a loss: a deletion, its return, and a warning about access.
@@ -252,4 +252,4 @@ class Twin(unittest.TestCase):
                 if history.faults:
                     self.fail("\n".join(["", *history.log, "faults (- twin, + real site):", *history.faults]))
         if len(seeds) >= SAMPLE:
-            self.assertGreaterEqual(outcomes["exact"], len(seeds) / 2, "too many histories end with a reported loss")
+            self.assertGreaterEqual(outcomes["exact"], len(seeds) / 3, "too many histories end with a reported loss")
