@@ -155,7 +155,7 @@ func (f *feed) read(ctx context.Context, head *loadhint.Head, last TID) error {
 	return nil
 }
 
-// checkHorizon sets the horizon of a feed from 0. For any other feed, it returns an error if it can tell
+// checkHorizon sets the horizon of a feed from 0. For any other feed, it returns an error if it can determine
 // in advance that the log is packed to another point than the feed accepts.
 func (f *feed) checkHorizon(ctx context.Context, head *loadhint.Head, last TID) error {
 	if f.after == 0 {

@@ -181,7 +181,7 @@ class History:
         value = state.get(path, {}).get(name)
         if name in ("order", "rest items") and value:
             # An item that only one site has is a difference at its own path. After an editor has changed
-            # the order, the real site cannot tell where a deleted item would have ended up.
+            # the order, the real site cannot determine where a deleted item would have ended up.
             unplaced = self.away if self.identity(path) in self.reordered else ()
             return [child for child in value if "exists" in other.get(child, ()) and self.identity(child) not in unplaced]
         if name in DATES and self.identity(path) in self.carried:

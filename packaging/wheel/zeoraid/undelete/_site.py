@@ -387,7 +387,7 @@ class Site:
             storage.add(source, target, now=date, manual=manual)
 
     def assign(self, item: Any, name: str) -> None:
-        """Tell a content rule again where it is assigned."""
+        """Record an assignment in its content rule again."""
         rules, path = utility("plone.contentrules.engine.interfaces", "IRuleStorage"), join(item.getPhysicalPath())
         if name in rules:
             optional("plone.app.contentrules.rule", "insert_assignment")(rules[name], path)
