@@ -6,6 +6,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/backoff"
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -143,7 +144,12 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 		}
 		for next, restarts := from, 0; restarts <= maxRestarts; restarts++ {
 			start := next
-			if next, err = s.iterate(ctx, c, start, through, yield); err != errLogChanged {
+			if next, err = s.iterate(ctx, c, start, through, yield); isBetweenRenames(err) {
+				if stopped := backoff.Sleep(ctx, time.Duration(restarts)*renameDelay); stopped != nil {
+					err = stopped
+					break
+				}
+			} else if err != errLogChanged {
 				break
 			} else if next != start {
 				restarts = 0
@@ -162,7 +168,17 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 // the packed log, up to maxRestarts times in a row.
 var errLogChanged = errors.New("the log changed during iteration")
 
-const maxRestarts = 8
+const (
+	maxRestarts = 8
+	renameDelay = 50 * time.Millisecond // times the number of restarts
+)
+
+// isBetweenRenames reports whether Python's server has failed to open its data file for an iterator.
+// Its pack leaves the path unused between two renames.
+func isBetweenRenames(err error) bool {
+	e, ok := errors.AsType[*ServerError](err)
+	return ok && e.Call == zeowire.IteratorStart && e.Class == "builtins.FileNotFoundError"
+}
 
 // iterate runs one pair of iterators. After an error, next is the first tid that was not yielded.
 func (s *Storage) iterate(ctx context.Context, c *conn, from, through storage.TID, yield func(*storage.Transaction, error) bool) (next storage.TID, err error) {

@@ -3,6 +3,7 @@
 package librarytests
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/loadhint"
 	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
@@ -97,4 +99,19 @@ func TestCacheAndSubscribersLearnWhatPythonDoesNotList(t *testing.T) {
 	if cached(1) {
 		t.Error("the cache serves the deleted object")
 	}
+}
+
+func TestFeedOutlastsTheRenamesOfPythonsPack(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(testutil.ShortDir(t), "Data.fs")
+	startRunzeo(t, path)
+	client := connect(t, zeoclient.Options{Addresses: []string{path + ".sock"}})
+	e := newEnv(t, &database{owner: client, user: client, python: true})
+	tid := e.commit(objects{1: "a"})
+	check(t, os.Rename(path, path+".old"))
+	renamed := make(chan error, 1)
+	time.AfterFunc(50*time.Millisecond, func() { renamed <- os.Rename(path+".old", path) })
+	_, err := e.copyTo(memstorage.New("copy"))
+	check(t, errors.Join(err, <-renamed))
+	e.follow(tid - 1).want(tid)
 }
