@@ -83,6 +83,9 @@ func TestRepeatingAReloadCompletesItAfterAFailover(t *testing.T) {
 			s.install(s.without("three"), "one", "two")
 			one, two := s.start("one"), s.start("two")
 			s.awaitStatus("one", "led by one")
+			// If the leader noticed the restart only during the reload, it would die as the last host in sync.
+			s.wantCommand("one", exitClean, "", "disable", "of-two", "-mirror", "1")
+			s.wantCommand("one", exitClean, "", "disable", "of-two", "-mirror", "2")
 			two.stop()
 			s.install(s.all, "one", "two")
 			s.start("two")
