@@ -26,7 +26,7 @@ def register(name: str) -> None:
 
 
 def forget_classes() -> None:
-    """Make all connections load their objects anew."""
+    """Empty the object caches of all connections, so that the next load imports each class again."""
     resetCaches()
     Zope2.DB.historical_pool.clear()
 

@@ -207,7 +207,7 @@ class History:
             # The real site may have exactly the value that the twin gets when it is brought up to date.
             if name in fresh.get(path, ()) and fresh[path][name] == got:
                 continue
-            # The deletion makes Plone resolve the links of a page anew, so each of them can be either way.
+            # A deletion recomputes the link relations of a page, so each one may match the stored or the refreshed twin.
             if name == LINKS:
                 stale, new = set(expected or ()), set(fresh.get(path, {}).get(name) or ())
                 if stale & new <= set(got or ()) <= stale | new:

@@ -1,7 +1,8 @@
 """Carries out the steps of a return: it attaches the item, and enters it into catalogs and Plone's tools.
 
-Editors work between the steps, and steps can be repeated. So each step finds its items anew, and
-changes only what is still as the deletion left it. The plan has read the past for all but revert.
+Editors can commit between two steps, and a step can be retried. Each step therefore looks up its
+items again, and changes only state that is unchanged since the deletion. Only revert reads the
+history; the other steps get what they need from the plan.
 """
 
 from __future__ import annotations
