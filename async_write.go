@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
 // minFollowerRate is the slowest transfer, in bytes per second, that a follower's write deadline

@@ -11,12 +11,12 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/diskguard"
-	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/opening"
-	"github.com/zeoraid/raidstorage/internal/placement"
-	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
 // backend is one replica of a running mirror. Its supervisor goroutine (see supervise) opens,

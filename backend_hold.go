@@ -7,7 +7,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
 )
 
 // A backend is held if a restore lies beside it (rule O4), or one of its disks is not mounted (rule

@@ -4,8 +4,8 @@ import (
 	"context"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 )
 
 // timedStorage is session.timed. It passes questions about the log on to a storage that can answer

@@ -3,7 +3,7 @@ package raidstorage
 import (
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 )
 
 // A deleted file exists only while it is open. It is saved unless another backend has its transactions

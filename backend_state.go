@@ -1,6 +1,6 @@
 package raidstorage
 
-// This file owns the mutable state of the backends. A test in internal/rules checks that no other
+// This file owns the mutable state of the backends. A test in tests/rules checks that no other
 // file reads or writes it.
 //
 // The state changes only through the transitions below. Each one is a single critical section of
@@ -18,8 +18,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/backoff"
-	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 )
 
 // historyLength is how many of a backend's events Status shows.

@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
 // Any call to a backend may hang, so every call has a timeout, which its progress restarts (rule N1).

@@ -9,8 +9,8 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/blobundo"
-	"github.com/zeoraid/raidstorage/internal/multi"
+	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
 )
 
 // The commit protocol (rules C1-C8 in docs/rules.md). I is the in-sync set and W the write quorum.

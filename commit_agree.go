@@ -13,10 +13,10 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/multi"
-	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
 )
 
 // This file arbitrates between the backends' answers to a vote (rules C3 and C4).

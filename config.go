@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/opening"
-	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
 // Config configures a mirror. Backends is required, as is one of StateDir and Membership.

@@ -3,7 +3,7 @@ package raidstorage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
 // CopyOptions configures [Copy].

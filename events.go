@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/direct"
+	"github.com/zeoraid/raidstorage/internal/mirror/direct"
 )
 
 // EventKind is the type of an [Event].

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/progress"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
 )
 
 // exclusion is a reader-writer lock for maintenance (rule V6). Recoveries and verifications share

@@ -10,12 +10,12 @@ import (
 
 	"github.com/hashicorp/go-multierror"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/multi"
-	"github.com/zeoraid/raidstorage/internal/verify"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
 // This file handles non-native backends, such as ZEO servers, which collect their own garbage, and

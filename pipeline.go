@@ -10,9 +10,9 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/points"
-	"github.com/zeoraid/raidstorage/internal/prepared"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 )
 
 // This file pipelines commits, which enables group commit on the backends.
@@ -28,7 +28,7 @@ import (
 //	in tid order      Drop failed backends, and acknowledge or not (rule C8).
 //
 // With any other backend in sync, serial commits run one at a time. Each rule below ends with the
-// history that goes wrong without it. internal/commitmodel found those of L1 to L7, and of A8. T1
+// history that goes wrong without it. tests/models/commitmodel found those of L1 to L7, and of A8. T1
 // and T2 are transactions, and B1 to B3 are backends.
 //
 //   - L1: A backend's log has no gaps. A durable transaction implies that all which were started

@@ -1,7 +1,7 @@
 package raidstorage
 
 import (
-	"github.com/zeoraid/raidstorage/internal/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
 var _ points.Tracked = healthMonitor{}

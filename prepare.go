@@ -8,9 +8,9 @@ import (
 	"runtime"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/multi"
-	"github.com/zeoraid/raidstorage/internal/prepared"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
 // After a restore or an adoption, one backend has the database, and the others may take hours to fill.

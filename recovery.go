@@ -9,12 +9,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/logcopy"
-	"github.com/zeoraid/raidstorage/internal/progress"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
 // A recovery (resync) brings one backend, the target, up to date while commits continue (rules

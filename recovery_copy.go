@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/logcopy"
-	"github.com/zeoraid/raidstorage/internal/verify"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
 // A chunk is how much of the log is read from one source before rotating to the next. A sole source

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/checksum"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
 )
 
 // A copy gets a new checksum, so a recovery that copied damaged data would hide the damage. It

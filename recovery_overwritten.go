@@ -6,8 +6,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // A backend is rewound if it holds an older state than it once had. Usually a backup or a snapshot

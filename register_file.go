@@ -19,9 +19,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/diskguard"
-	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/portablefs"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
 // FileRegister is a [Register] that keeps membership.json, marks.json and acknowledged.json

@@ -8,8 +8,8 @@ import (
 	"io"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/past"
-	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/inspect/past"
 )
 
 var _ past.Mirror = healthMonitor{}

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 )
 
 // A forced backend without data is almost always a slip: its restore has failed, or its disk is not

@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 )
 
 // Each file appends its own covering transaction (see compare.Covered), with the same late tid however long

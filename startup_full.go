@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 )
 
 // A single server whose state directory is full starts without storing its record, and serves only

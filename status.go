@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
 // Status is a snapshot of a mirror's state, for operators and monitoring.
@@ -334,7 +334,7 @@ type healthMonitor struct{ m *Mirror }
 
 func (h healthMonitor) Failed() bool { return h.m.Status().Condition == Failed }
 
-// Readable reports whether reads may go to the named backend. See package internal/gatewayproto.
+// Readable reports whether reads may go to the named backend. See package internal/zeo/gatewayproto.
 func (h healthMonitor) Readable(backend string) bool {
 	return slices.ContainsFunc(h.m.view.Load().sessions, func(s *session) bool { return s.b.cfg.Name == backend && !s.dead.Load() })
 }

@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/catchup"
-	"github.com/zeoraid/raidstorage/internal/limits"
-	"github.com/zeoraid/raidstorage/internal/logcopy"
+	"github.com/zeoraid/raidstorage/internal/mirror/catchup"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
 
 // CatchUp configures the commit throttling that lets a resync complete while applications

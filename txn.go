@@ -12,12 +12,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/catchup"
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/points"
-	"github.com/zeoraid/raidstorage/internal/prepared"
-	"github.com/zeoraid/raidstorage/internal/spoolio"
-	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/catchup"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 )
 
 // The states of a mirrorTxn.

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/objgraph"
-	"github.com/zeoraid/raidstorage/internal/verify"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
 // VerifyOptions configures [Mirror.Verify].

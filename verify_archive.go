@@ -4,7 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 
-	"github.com/zeoraid/raidstorage/internal/verify"
+	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
 // Archive gives verifications access to the blobs of a backup; see [Config.Archives]. The

@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/zeoraid/raidstorage/internal/verify"
+	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
 
 // A scrub resumes from a public report, so a field that a conversion drops would be lost.

@@ -17,8 +17,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // DefaultURL is the default admin address of zeoraid serve.

@@ -14,9 +14,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // maxPrefix is how many bytes of a response suffice to identify its protocol.

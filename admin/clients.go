@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 

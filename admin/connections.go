@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/fdlimit"
+	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 )
 
 // connections limits the number of open connections. At the limit, it closes the connection that

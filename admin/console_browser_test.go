@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/growth"
+	"github.com/zeoraid/raidstorage/internal/inspect/growth"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/growth"
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/inspect/growth"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // Each host of a cluster records the growth in its own state directory. A standby takes the sizes

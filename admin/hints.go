@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // The commands in hints are completed twice. The Server adds the mirror, its own token file and the

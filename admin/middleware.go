@@ -13,7 +13,7 @@ import (
 	"net/url"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 )
 
 // contentSecurityPolicy restricts the page to resources and requests of its own origin. It also

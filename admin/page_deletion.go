@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"net/url"
 
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/txnsearch"
-	"github.com/zeoraid/raidstorage/internal/unlinked"
+	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
+	"github.com/zeoraid/raidstorage/internal/inspect/unlinked"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // recentEvents merges the recorded events with the state changes of the backends, and returns the

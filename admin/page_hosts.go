@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // clusterView is the top of a cluster's page: the most important problem, and the hosts.

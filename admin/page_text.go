@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // maxFindingsShown bounds the findings on the page.

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/nearest"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/nearest"
 )
 
 // Timing of operations.

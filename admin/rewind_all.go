@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/past"
-	"github.com/zeoraid/raidstorage/internal/points"
+	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // StartupTask is a long step of a start or a takeover, such as the rebuilding of an index or a restore.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 )
 
 // switchover is a leadership transfer, as the former leader follows it.

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/objgraph"
-	"github.com/zeoraid/raidstorage/internal/usage"
+	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
+	"github.com/zeoraid/raidstorage/internal/inspect/usage"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

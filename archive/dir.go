@@ -16,10 +16,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/diskguard"
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/portablefs"
-	"github.com/zeoraid/raidstorage/internal/readers"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,9 +7,9 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/portablefs"
-	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 )
 
 // spoolMemory is the most that a spool keeps in memory. An ordinary segment fits.

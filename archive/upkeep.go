@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/backoff"
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

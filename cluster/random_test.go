@@ -10,7 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
-	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 )
 
 // TestPropertyTerms runs random histories in which three hosts crash, hang, are asked to hand over,

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 )
 
 const (

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // watchedServer is a process with a watchdog.

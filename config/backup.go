@@ -9,8 +9,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/s3"
-	"github.com/zeoraid/raidstorage/internal/archiveurl"
-	"github.com/zeoraid/raidstorage/internal/readers"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 )
 
 // Backup is a <backup> section: a continuous backup of a mirror. Zero durations select the defaults

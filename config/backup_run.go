@@ -15,12 +15,12 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/archiveurl"
-	"github.com/zeoraid/raidstorage/internal/background"
-	"github.com/zeoraid/raidstorage/internal/backoff"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/mounts"
-	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

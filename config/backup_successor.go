@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
 // successorTimeout is how long a start waits for the archives.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive/s3"
-	"github.com/zeoraid/raidstorage/internal/archiveurl"
-	"github.com/zeoraid/raidstorage/internal/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

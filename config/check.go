@@ -13,7 +13,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/etcd"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
 const clientCertificatesKey = "client-certificates"

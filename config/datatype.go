@@ -14,7 +14,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/zeoraid/raidstorage/internal/units"
+	"github.com/zeoraid/raidstorage/internal/text/units"
 )
 
 // The datatypes follow datatypes.py of ZConfig 4.3. Numbers have the syntax of Python's int and

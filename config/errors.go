@@ -9,7 +9,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage/internal/nearest"
+	"github.com/zeoraid/raidstorage/internal/text/nearest"
 )
 
 // Fault is a single problem in a configuration file.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
 // Rule J8. The certificate is issued once, but a host may join a store between two dials.

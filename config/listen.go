@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
-	"github.com/zeoraid/raidstorage/internal/netio"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/zeo/netio"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 

@@ -11,7 +11,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 )
 
 // LogOutput holds the open destinations of a log.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func readLog(t testing.TB, path string) string {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/autopack"
+	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 )
 
 // Mirror is a <raidstorage> section. Zero numbers and durations select the defaults of

@@ -3,7 +3,7 @@ package config
 import (
 	"log/slog"
 
-	"github.com/zeoraid/raidstorage/internal/autopack"
+	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/consistent"
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/health"
-	"github.com/zeoraid/raidstorage/internal/points"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
 // pointSearchTimeout bounds the search of the archives before a rewind.

@@ -13,7 +13,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
 
 // The line syntax follows cfgparser.py of ZConfig 4.3, and must not accept more: comments are whole

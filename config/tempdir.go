@@ -10,8 +10,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/internal/diskguard"
-	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
 
 // TempDirs returns the directories for spooling large transactions and blobs, by storage name, for the ZEO

@@ -14,9 +14,9 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/opening"
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )

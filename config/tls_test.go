@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // authority signs certificates.

@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // A clustered server sends handshakes and answers pings only while it is certain to be the leader

@@ -6,7 +6,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 const (

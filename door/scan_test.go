@@ -9,7 +9,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 func TestRelayTracksTheTransactionStateOfAClient(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/etcd"
-	"github.com/zeoraid/raidstorage/internal/lineartest"
+	"github.com/zeoraid/raidstorage/internal/testkit/lineartest"
 )
 
 // linearizable reports whether some sequential order of the calls explains h.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/etcd"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // selfSigned writes a certificate for both servers and clients, and its key.

@@ -5,10 +5,10 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/pickleref"
-	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

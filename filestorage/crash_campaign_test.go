@@ -16,8 +16,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/seeded"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 const (

@@ -4,9 +4,9 @@ import (
 	"context"
 	"os"
 
-	"github.com/zeoraid/raidstorage/internal/mounts"
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 )
 
 // offerRescue lets the caller of Open save the data file if it is deleted (rule O8).

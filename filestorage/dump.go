@@ -9,8 +9,8 @@ import (
 	"io"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/pickleref"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -8,7 +8,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

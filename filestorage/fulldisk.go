@@ -3,7 +3,7 @@ package filestorage
 import (
 	"errors"
 
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // A storage on a full disk must open and serve loads. On a copy-on-write file system, even

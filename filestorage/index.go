@@ -8,8 +8,8 @@ import (
 	"iter"
 	"os"
 
-	"github.com/zeoraid/raidstorage/internal/oidindex"
-	"github.com/zeoraid/raidstorage/internal/progress"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"github.com/zeoraid/raidstorage/internal/packtally"
-	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/inspect/packtally"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -3,7 +3,7 @@ package filestorage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -3,7 +3,7 @@ package filestorage
 import (
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/oidindex"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 )
 
 // sourceCache saves a pack the random read for each back pointer. A target precedes its pointer, so

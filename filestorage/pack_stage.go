@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/oidindex"
-	"github.com/zeoraid/raidstorage/internal/progress"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

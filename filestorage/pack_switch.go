@@ -5,7 +5,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/portablefs"
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 )
 
 // Suffixes of a pack's files. The first two are the same as in Python.

@@ -1,6 +1,6 @@
 package filestorage
 
-import "github.com/zeoraid/raidstorage/internal/osfile"
+import "github.com/zeoraid/raidstorage/internal/disk/osfile"
 
 // The data of a copied transaction is often on disk before its status is written: it is packed (rule
 // G1), or the sync of its blobs has covered it (rule G9). Single statuses would then dirty scattered

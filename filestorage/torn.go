@@ -9,9 +9,9 @@ import (
 	"os"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

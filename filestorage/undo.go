@@ -3,7 +3,7 @@ package filestorage
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -8,10 +8,10 @@ import (
 	"io"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/checksum"
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/oidindex"
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/packtally"
-	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/inspect/packtally"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

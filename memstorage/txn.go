@@ -9,7 +9,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/readers"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 // maxText bounds, in bytes, each text that is passed to the program, and the output that is logged.

@@ -60,7 +60,7 @@ func (b *build) buildDocs() error {
 	if err != nil {
 		return err
 	}
-	others := []string{"README.md", "CHANGELOG.md", "docs/restore.py", "internal/readahead/README.md",
+	others := []string{"README.md", "CHANGELOG.md", "docs/restore.py", "internal/zeo/readahead/README.md",
 		monitoring + "alerts.yml", monitoring + "dashboard.json", monitoring + "mail.sh"}
 	for _, name := range others {
 		documents = append(documents, filepath.Join(b.root, name))

@@ -30,7 +30,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/release"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 func main() {

@@ -3,7 +3,7 @@ package main
 import (
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/release"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 // archiveVersion returns the version for the names of archives, which includes the commit of an

@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/release"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 func TestVersions(t *testing.T) {

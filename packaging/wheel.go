@@ -55,7 +55,7 @@ func (b *build) wheel(arch string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	about, err := b.source("wheel", "README.md")
+	about, err := os.ReadFile(filepath.Join(b.root, "python", "README.md"))
 	if err != nil {
 		return "", err
 	}
@@ -91,7 +91,7 @@ func (b *build) wheel(arch string) (string, error) {
 // pythonPackage returns the modules and ZConfig components of the Python package.
 func (b *build) pythonPackage() ([]file, error) {
 	var files []file
-	source := os.DirFS(filepath.Join(b.root, "packaging", "wheel"))
+	source := os.DirFS(filepath.Join(b.root, "python"))
 	err := fs.WalkDir(source, "zeoraid", func(path string, _ fs.DirEntry, err error) error {
 		if ext := filepath.Ext(path); err != nil || ext != ".py" && ext != ".xml" {
 			return err

@@ -7,7 +7,7 @@ import (
 	"reflect"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
 )
 
 // Undoer is a storage that can undo transactions. Its transactions implement [UndoTxn].

@@ -5,7 +5,7 @@ import (
 	"crypto/sha256"
 	"io"
 
-	"github.com/zeoraid/raidstorage/internal/readers"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 )
 
 // Mender is a storage that can repair corrupted data in place, from a replica that is known

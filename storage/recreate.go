@@ -5,7 +5,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 )
 
 // deletions lets [Update] store an object that has been deleted. The serial of such an object is

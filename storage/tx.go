@@ -9,8 +9,8 @@ import (
 	"io"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
 // Tx is a transaction of [View], [ViewAt] or [Transact]. It reads from one snapshot of a storage, and

@@ -7,8 +7,8 @@ import (
 	"io"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/spoolio"
-	"github.com/zeoraid/raidstorage/internal/txlink"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
 // OpenBlob opens the blob of oid. The caller must close it, and should do so before the transaction

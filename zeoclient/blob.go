@@ -6,10 +6,10 @@ import (
 	"io"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/readers"
-	"github.com/zeoraid/raidstorage/internal/spoolio"
-	"github.com/zeoraid/raidstorage/internal/tempdir"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -6,8 +6,8 @@ import (
 	"io"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/spoolio"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

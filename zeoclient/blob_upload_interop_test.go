@@ -5,7 +5,7 @@ package zeoclient_test
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestBlobsAreSentToPythonBeforeTheVote(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/past"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

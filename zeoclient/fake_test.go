@@ -10,8 +10,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/testutil"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

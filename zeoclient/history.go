@@ -3,8 +3,8 @@ package zeoclient
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/checksum"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

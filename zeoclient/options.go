@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // A server of this project reports the progress of long calls; see [zeowire.Progress]. A report restarts

@@ -4,8 +4,8 @@ import (
 	"context"
 	"iter"
 
-	"github.com/zeoraid/raidstorage/internal/txnsearch"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // SearchLog yields the transactions that match f. A server of this module searches its own log and

@@ -3,7 +3,7 @@ package zeoclient
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -5,9 +5,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/netio"
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/zeo/netio"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // Callers append their frames to a queue. If no write is in progress, the caller itself writes as

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/netio"
-	"github.com/zeoraid/raidstorage/internal/testutil"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/internal/zeo/netio"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // writingTo returns a write-only connection and its peer.

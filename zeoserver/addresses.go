@@ -1,6 +1,6 @@
 package zeoserver
 
-import "github.com/zeoraid/raidstorage/internal/zeowire"
+import "github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 
 // addresses identifies the server independently of the proxy or the host that a client has reached.
 // See [Config.Addresses].

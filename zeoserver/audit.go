@@ -11,9 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/gatewayproto"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
-	"github.com/zeoraid/raidstorage/internal/localuser"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/setup/localuser"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 )
 
 // This file logs who packs, undoes or deletes, and who is refused. A gateway logs such an action itself,

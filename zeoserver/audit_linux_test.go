@@ -9,8 +9,8 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/testutil"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 

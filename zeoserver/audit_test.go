@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/gatewayproto"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // ClientState is the position of a client in the commit path.

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
 // commitQueue is the server's commit lock for one storage. It admits transactions in FIFO order.

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/pickleref"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

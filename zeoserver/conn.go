@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/netio"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/zeo/netio"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // Reasons for closing a connection.

@@ -41,7 +41,7 @@
 // # Read-ahead
 //
 // Clients that ask for it get likely next objects with each load, unless
-// [Config.DisableReadAhead] is set. internal/readahead/README.md describes the extension.
+// [Config.DisableReadAhead] is set. internal/zeo/readahead/README.md describes the extension.
 //
 // # Differences from the Python ZEO server
 //

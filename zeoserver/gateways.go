@@ -10,14 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/gatewayproto"
-	"github.com/zeoraid/raidstorage/internal/past"
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// This file serves the gateways of other hosts, which follow this server; internal/gatewayproto has the
+// This file serves the gateways of other hosts, which follow this server; internal/zeo/gatewayproto has the
 // protocol. A gateway has a session here, and the session has one link at a time: a feed and the
 // connections that have joined it. A new link fences the previous one, and waits for the finishes that
 // it had begun, so that their outcomes are final when they are reported to the gateway (rule W7).

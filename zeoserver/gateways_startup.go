@@ -1,8 +1,8 @@
 package zeoserver
 
 import (
-	"github.com/zeoraid/raidstorage/internal/gatewayproto"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // This file has what a gateway copies from the leader before it serves clients.

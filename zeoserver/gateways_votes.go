@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/gatewayproto"
-	"github.com/zeoraid/raidstorage/internal/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/points"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // This file keeps the votes of a gateway's clients binding. Such a client stays connected when the

@@ -17,7 +17,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -219,7 +219,7 @@ storage.ping()
 storage.close()
 `, srv.addr)
 	var stderr strings.Builder
-	cmd.Env, cmd.Stderr = append(os.Environ(), "PYTHONPATH=../packaging/wheel"), &stderr
+	cmd.Env, cmd.Stderr = append(os.Environ(), "PYTHONPATH=../python"), &stderr
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {

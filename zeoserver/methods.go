@@ -1,9 +1,9 @@
 package zeoserver
 
 import (
-	"github.com/zeoraid/raidstorage/internal/gatewayproto"
-	"github.com/zeoraid/raidstorage/internal/readahead"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/readahead"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // method is an entry of the method table. The reader calls run, which replies to k now or later and

@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/zeoraid/raidstorage/internal/tempdir"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

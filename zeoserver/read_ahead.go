@@ -5,14 +5,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/readahead"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/zeo/readahead"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // This file implements load_ahead, which answers a load and adds the objects that the client will
-// probably need next. internal/readahead/README.md describes the protocol. The predictor only chooses oids:
+// probably need next. internal/zeo/readahead/README.md describes the protocol. The predictor only chooses oids:
 // every revision comes from the storage, as of the last publication on the client's main connection.
 
 // These limits matter for storages that ignore [loadhint.Optional].

@@ -3,9 +3,9 @@ package zeoserver_test
 import (
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
-	"github.com/zeoraid/raidstorage/internal/past"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

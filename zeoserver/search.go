@@ -3,8 +3,8 @@ package zeoserver
 import (
 	"fmt"
 
-	"github.com/zeoraid/raidstorage/internal/txnsearch"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"sync/atomic"
 
-	"github.com/zeoraid/raidstorage/internal/readahead"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/zeo/readahead"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 )
 
 // A side channel is a further connection of a registered client that only loads. It presents the

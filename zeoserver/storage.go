@@ -10,13 +10,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/direct"
-	"github.com/zeoraid/raidstorage/internal/fdlimit"
-	"github.com/zeoraid/raidstorage/internal/gatewayproto"
-	"github.com/zeoraid/raidstorage/internal/health"
-	"github.com/zeoraid/raidstorage/internal/tempdir"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/direct"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -3,7 +3,7 @@ package zeoserver
 import (
 	"context"
 
-	"github.com/zeoraid/raidstorage/internal/blobundo"
+	"github.com/zeoraid/raidstorage/internal/mirror/blobundo"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

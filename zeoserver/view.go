@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/past"
-	"github.com/zeoraid/raidstorage/internal/pointintime"
-	"github.com/zeoraid/raidstorage/internal/zeowire"
+	"github.com/zeoraid/raidstorage/internal/inspect/past"
+	"github.com/zeoraid/raidstorage/internal/text/pointintime"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

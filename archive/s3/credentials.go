@@ -13,8 +13,8 @@ import (
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/secretfile"
+	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 // newCredentials selects one source of credentials. There is no chain of fallbacks, which would

@@ -12,7 +12,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/zeoraid/raidstorage/internal/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 )
 
 func (s *store) Get(ctx context.Context, key string) (io.ReadCloser, error) {

@@ -9,8 +9,8 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/readers"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 // errUnconfirmedEnd replaces the end of a reply that has neither a length nor chunks, and so looks

@@ -22,7 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/archivetest"
 	"github.com/zeoraid/raidstorage/archive/s3"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // server is a real S3 server on loopback, which keeps each bucket as a directory below dir.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // newFlags returns a command's flags on a machine that runs the service, with no listener at the

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // The address of a command comes from the first of -admin, -config, $ZEORAID_ADMIN and $ZEORAID_CONFIG.

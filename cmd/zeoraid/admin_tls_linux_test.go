@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/localuser"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/setup/localuser"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // newAuthority writes ca.pem, server.pem for the address of s, and alice.pem to a new directory.

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/loadgen"
+	"github.com/zeoraid/raidstorage/internal/zeo/loadgen"
 )
 
 type benchFlags struct {

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 func (e env) certificate(_ context.Context, args []string) int {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 // candidatesCommand is the hidden argument of "zeoraid completion" that the shell scripts use.

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/nearest"
-	"github.com/zeoraid/raidstorage/internal/units"
+	"github.com/zeoraid/raidstorage/internal/text/nearest"
+	"github.com/zeoraid/raidstorage/internal/text/units"
 )
 
 // parseFlags is set.Parse with error messages that suggest a correction.

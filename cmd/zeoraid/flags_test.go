@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 )
 
 func TestRatesTakeUnits(t *testing.T) {

@@ -12,8 +12,8 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // fs dispatches the commands for FileStorage files.

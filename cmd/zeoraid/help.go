@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/release"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 // helpSpec is the help of a command: either its subcommands, or its flags and arguments. Completion

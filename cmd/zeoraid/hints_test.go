@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // hintsConfig has the same backend names in both mirrors, so that a command for the wrong one succeeds.

@@ -15,8 +15,8 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 func (e env) initialize(_ context.Context, args []string) int {

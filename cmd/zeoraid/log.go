@@ -13,8 +13,8 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/txnlog"
-	"github.com/zeoraid/raidstorage/internal/pointintime"
-	"github.com/zeoraid/raidstorage/internal/unlinked"
+	"github.com/zeoraid/raidstorage/internal/inspect/unlinked"
+	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -21,8 +21,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
-	"github.com/zeoraid/raidstorage/internal/background"
-	"github.com/zeoraid/raidstorage/internal/pointintime"
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 )
 
 // Exit statuses.

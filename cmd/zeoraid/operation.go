@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // operate runs an operation on the server, shows its progress and returns the exit status.

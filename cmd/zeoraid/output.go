@@ -7,8 +7,8 @@ import (
 	"os"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // printLine prints one line of text. It escapes control characters, so that untrusted text can

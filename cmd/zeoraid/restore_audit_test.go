@@ -4,7 +4,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/localuser"
+	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 )
 
 func TestRestoreAndForcedStartAreAudited(t *testing.T) {

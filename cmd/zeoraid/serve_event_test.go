@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // The manual's mail example works with a real server process.

@@ -7,9 +7,9 @@ import (
 	_ "time/tzdata" // for pack-schedule in containers, which have no zone files
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/autopack"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // jobLines describes the running jobs of a mirror, and the last and the next scheduled pack.

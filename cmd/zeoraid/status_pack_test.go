@@ -14,7 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/autopack"
+	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 )
 
 // awaitScheduledPack schedules a pack for the next seconds by editing and reloading the file at path,

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 // table prints rows in aligned columns. Cells may be untrusted text.

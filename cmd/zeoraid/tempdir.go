@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 )
 
 // tempDirsVariable lists the candidates for TMPDIR. The container image sets it, because its writable

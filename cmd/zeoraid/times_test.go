@@ -11,8 +11,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/pointintime"
-	"github.com/zeoraid/raidstorage/internal/present"
+	"github.com/zeoraid/raidstorage/internal/text/pointintime"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
 // commitWithinASecond commits three transactions whose times differ only in fractions of a second.

@@ -7,11 +7,11 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/pointintime"
-	"github.com/zeoraid/raidstorage/internal/present"
-	"github.com/zeoraid/raidstorage/internal/usage"
+	"github.com/zeoraid/raidstorage/internal/inspect/usage"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/pointintime"
+	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -7,7 +7,7 @@ import (
 	"runtime/debug"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/release"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 func (e env) version(_ context.Context, args []string) int {

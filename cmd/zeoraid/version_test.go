@@ -5,7 +5,7 @@ import (
 	"runtime/debug"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/release"
+	"github.com/zeoraid/raidstorage/internal/text/release"
 )
 
 func TestVersion(t *testing.T) {

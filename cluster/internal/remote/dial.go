@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
-	"github.com/zeoraid/raidstorage/internal/placement"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/progress"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )

@@ -15,5 +15,5 @@
 // requests to the leader over the same port (gateway.go).
 //
 // Hosts of different releases work in one cluster, so the protocol can only be extended. Package
-// internal/compat checks that.
+// tests/compat checks that.
 package remote

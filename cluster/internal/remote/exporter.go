@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/placement"
-	"github.com/zeoraid/raidstorage/internal/progress"
-	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster/internal/remote"
-	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
-	"github.com/zeoraid/raidstorage/internal/seeded"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 	"github.com/zeoraid/raidstorage/zeoserver"

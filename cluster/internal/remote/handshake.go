@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/inventory"
-	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

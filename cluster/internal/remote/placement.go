@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/placement"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
 )
 
 // The handshake carries the exchange of package placement, because only the host sees its disks.

@@ -18,7 +18,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/plaintext"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 const (

@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
 // From the first reload that changes hosts or adds a backend, the hosts, backends and quorums of a

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
 // backups implements [admin.Config.Backups].

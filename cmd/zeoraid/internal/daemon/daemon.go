@@ -20,12 +20,12 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/localuser"
-	"github.com/zeoraid/raidstorage/internal/opening"
-	"github.com/zeoraid/raidstorage/internal/plaintext"
-	"github.com/zeoraid/raidstorage/internal/progress"
-	"github.com/zeoraid/raidstorage/internal/rescue"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+	"github.com/zeoraid/raidstorage/internal/setup/localuser"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 // Options configures [Run].

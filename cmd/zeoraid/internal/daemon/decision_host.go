@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/diskguard"
-	"github.com/zeoraid/raidstorage/internal/opening"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 

@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 )
 
 // handover changes the owner of root's files to the user that the server will run as. Earlier

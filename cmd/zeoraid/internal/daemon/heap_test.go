@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/background"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 func TestHeapMayDoubleOnlyIfItIsExpensiveToTrace(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"net"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/cmdline"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 )
 
 // noAdmin is the -admin of hints if the server has no admin API. A command refuses it, whereas without

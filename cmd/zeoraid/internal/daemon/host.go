@@ -19,8 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/gateway"
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
 )
 
 // host is a server in a cluster. It exports its backends, and serves the admin API and ZEO clients

@@ -11,7 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/mirrorfixture"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
 )
 
 func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {

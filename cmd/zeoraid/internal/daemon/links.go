@@ -15,7 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/linkprobe"
+	"github.com/zeoraid/raidstorage/internal/setup/linkprobe"
 )
 
 const (

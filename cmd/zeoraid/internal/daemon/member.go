@@ -7,7 +7,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/background"
+	"github.com/zeoraid/raidstorage/internal/base/background"
 )
 
 // openElection returns the leader lock. If etcd is embedded, it starts this host's member, which runs

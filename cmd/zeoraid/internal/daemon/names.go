@@ -21,9 +21,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/background"
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/consistent"
-	"github.com/zeoraid/raidstorage/internal/points"
+	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 )
 
 // UserError reports that the server cannot run as the user that <runner> names.

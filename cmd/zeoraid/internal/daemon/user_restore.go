@@ -12,8 +12,8 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/mounts"
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // serviceConfigDir holds the configuration of the Debian package's service.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // awaitWatchdog waits for a child process other than except that is a watchdog with the given

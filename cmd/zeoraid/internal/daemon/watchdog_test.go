@@ -13,7 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // TestMain makes the test binary a watchdog process when a test starts it as one.

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

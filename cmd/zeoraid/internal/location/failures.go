@@ -10,7 +10,7 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // watchedStore counts the failures of a store that may pass by themselves. The errors of package

@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/archiveurl"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )

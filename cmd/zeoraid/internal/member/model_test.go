@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/statespace"
+	"github.com/zeoraid/raidstorage/tests/models/statespace"
 )
 
 const modelHosts, modelStores = 3, 4 // store 0 is none

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
 // withoutForeignSettings removes the environment variables that are set for other purposes but also

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
 // Without rule H25: etcd cannot reconnect while the name server is down, so there is no failover.

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/hostkey"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
 const (

@@ -22,9 +22,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/backoff"
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
 )
 
 // Command is the hidden subcommand with which a server starts its own executable as its member process.

@@ -20,8 +20,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cluster/clustertest"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
-	"github.com/zeoraid/raidstorage/internal/testutil"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
 

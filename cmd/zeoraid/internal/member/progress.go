@@ -15,7 +15,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // maxMarks bounds progress.Marks.

@@ -20,10 +20,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/etcd"
-	"github.com/zeoraid/raidstorage/internal/backoff"
-	"github.com/zeoraid/raidstorage/internal/hostaddr"
-	"github.com/zeoraid/raidstorage/internal/hostkey"
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 )
 
 const (

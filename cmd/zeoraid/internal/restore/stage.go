@@ -13,10 +13,10 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/deadline"
-	"github.com/zeoraid/raidstorage/internal/loadhint"
-	"github.com/zeoraid/raidstorage/internal/savedlog"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -9,8 +9,8 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/filestorage"
-	"github.com/zeoraid/raidstorage/internal/mounts"
-	"github.com/zeoraid/raidstorage/internal/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // exists reports whether anything is at path, even a dangling symbolic link.

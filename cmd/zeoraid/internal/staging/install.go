@@ -14,11 +14,11 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
-	"github.com/zeoraid/raidstorage/internal/blobdir"
-	"github.com/zeoraid/raidstorage/internal/mounts"
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/placement"
-	"github.com/zeoraid/raidstorage/internal/savedlog"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 )
 
 const (

@@ -12,10 +12,10 @@ import (
 	"os"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/internal/compare"
-	"github.com/zeoraid/raidstorage/internal/errtype"
-	"github.com/zeoraid/raidstorage/internal/osfile"
-	"github.com/zeoraid/raidstorage/internal/verify"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

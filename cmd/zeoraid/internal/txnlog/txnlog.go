@@ -6,7 +6,7 @@ import (
 	"iter"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/txnsearch"
+	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
 	"github.com/zeoraid/raidstorage/storage"
 )
 

@@ -1,0 +1,41 @@
+package deadline_test
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+)
+
+func TestAQueuedCallIsSilentOnlyWhileTheCallAheadIs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := deadline.NewQueue()
+		var first, second, beside deadline.Tracker
+		for _, call := range []*deadline.Tracker{&first, &second, &beside} {
+			call.Init(t.Context(), q)
+		}
+		first.Enqueue()
+		second.Enqueue()
+		first.Begin()
+		want := func(call *deadline.Tracker, elapsed, silence time.Duration) {
+			t.Helper()
+			if got := call.Silence(elapsed); got != silence {
+				t.Errorf("silent for %v, want %v", got, silence)
+			}
+		}
+		time.Sleep(8 * time.Second)
+		deadline.Report(&first)
+		time.Sleep(2 * time.Second)
+		want(&first, 10*time.Second, 2*time.Second)
+		want(&second, 10*time.Second, 2*time.Second)
+		want(&beside, 10*time.Second, 10*time.Second)
+
+		deadline.ProgressOf(&first).Report(time.Hour)
+		want(&second, 0, -time.Hour)
+		second.Begin() // the allowance has ended with its call
+		time.Sleep(time.Second)
+		deadline.Report(&first)
+		want(&second, time.Second, time.Second)
+	})
+}

@@ -1,0 +1,93 @@
+// Package mounts distinguishes an empty disk from the empty directory that an unmounted disk leaves.
+package mounts
+
+import (
+	"iter"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+)
+
+// Of returns the mount point of the file system that holds dir, or "" for the root. dir need not exist.
+func Of(dir string) string {
+	for dir = Resolve(dir); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if IsPoint(dir) {
+			return dir
+		}
+	}
+	return ""
+}
+
+// Missing returns one of points that leads to one of dirs and has nothing mounted, or "".
+func Missing(points, dirs []string) string {
+	for _, dir := range dirs {
+		dir = Resolve(dir)
+		for _, point := range points {
+			if filepath.IsAbs(point) && strings.HasPrefix(dir+"/", Resolve(point)+"/") && !IsPoint(Resolve(point)) {
+				return point
+			}
+		}
+	}
+	return ""
+}
+
+// Configured returns the mount points in /etc/fstab.
+func Configured() []string { return column("/etc/fstab", 1) }
+
+// IsPoint reports whether a file system is mounted at dir.
+func IsPoint(dir string) bool {
+	dir = Resolve(dir)
+	here, hereErr := os.Stat(dir)
+	above, aboveErr := os.Stat(filepath.Dir(dir))
+	return hereErr == nil && aboveErr == nil && !osfile.SameDevice(here, above) || IsListed(dir) // a bind mount keeps the device
+}
+
+// IsListed reports whether Linux lists path as a mount point. Unlike [IsPoint], it suits a file, whose
+// device may differ from that of its directory on an overlay file system.
+func IsListed(path string) bool {
+	return slices.Contains(column("/proc/self/mountinfo", 4), Resolve(path))
+}
+
+// column returns a column of paths from a table of mounts.
+func column(file string, index int) (paths []string) {
+	for fields := range rows(file) {
+		if len(fields) > index {
+			paths = append(paths, fields[index])
+		}
+	}
+	return paths
+}
+
+// rows yields the fields of each line in a table of mounts, or nothing if the file cannot be read.
+func rows(file string) iter.Seq[[]string] {
+	text, _ := os.ReadFile(file)
+	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+	return func(yield func([]string) bool) {
+		for line := range strings.Lines(string(text)) {
+			fields := strings.Fields(line)
+			for i, field := range fields {
+				fields[i] = unescape.Replace(field)
+			}
+			if len(fields) > 0 && !strings.HasPrefix(fields[0], "#") && !yield(fields) {
+				return
+			}
+		}
+	}
+}
+
+// Resolve returns the absolute path without symbolic links. Its end need not exist.
+func Resolve(path string) string {
+	if abs, err := filepath.Abs(path); err == nil {
+		path = abs
+	}
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	if dir := filepath.Dir(path); dir != path {
+		return filepath.Join(Resolve(dir), filepath.Base(path))
+	}
+	return path
+}

@@ -1,0 +1,90 @@
+// Package osfile wraps the platform-specific file operations of filestorage: fsync, advisory locks,
+// cached reads, ownership and disk probes. Where a platform lacks an operation, the function
+// documents its fallback.
+package osfile
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+)
+
+// SyncParent fsyncs the directory that contains path.
+func SyncParent(path string) error {
+	return IgnoreUnsupportedSync(portablefs.SyncDir(filepath.Dir(path)))
+}
+
+// CreateLike opens path with flags and os.O_CREATE. A new file gets the owner and permissions of
+// the file at like, so that a tool run as root does not lock the server out. If like does not
+// exist, only the owner has access.
+func CreateLike(path string, flags int, like string) (*os.File, error) {
+	const private = 0o600
+	info, err := os.Stat(like)
+	mode := fs.FileMode(private)
+	if err == nil {
+		mode = info.Mode().Perm()
+	}
+	_, missing := os.Lstat(path)
+	f, err := os.OpenFile(path, flags|os.O_CREATE, private)
+	if err != nil || info == nil || missing == nil {
+		return f, err
+	}
+	if err := f.Chmod(mode); err != nil && !IsDenied(err) {
+		_ = f.Close() // nothing was written
+		return nil, err
+	}
+	return f, ChownLike(path, info)
+}
+
+// RealPath resolves path if it is a symbolic link. It returns path unchanged otherwise, or on an
+// error.
+func RealPath(path string) string {
+	info, err := os.Lstat(path)
+	if err != nil || info.Mode()&fs.ModeSymlink == 0 {
+		return path
+	}
+	real, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return path
+	}
+	return real
+}
+
+// IsFull reports whether a write failed only for lack of space. Earlier writes are then intact, and
+// a later one may succeed.
+func IsFull(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
+}
+
+// readPrefix returns the first n bytes of the file at path.
+func readPrefix(path string, n int) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	b := make([]byte, n)
+	err = ReadFull(f, b, 0)
+	return b, errors.Join(err, f.Close())
+}
+
+// ShortRead returns the error for a read that returned too few bytes.
+func ShortRead(err error) error {
+	if err == nil || errors.Is(err, io.EOF) {
+		return io.ErrUnexpectedEOF
+	}
+	return err
+}
+
+// ReadFull reads exactly len(b) bytes at offset off, or returns an error.
+func ReadFull(r io.ReaderAt, b []byte, off int64) error {
+	n, err := r.ReadAt(b, off)
+	if n == len(b) {
+		return nil
+	}
+	return ShortRead(err)
+}

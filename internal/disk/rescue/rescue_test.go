@@ -1,0 +1,102 @@
+//go:build linux
+
+package rescue
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+)
+
+func TestFileThatDoesNotFitIsMovedOnlyWhenClosed(t *testing.T) {
+	path, data := filepath.Join(t.TempDir(), "Data.fs"), make([]byte, 2*chunkBytes+5)
+	rand.Read(data)
+	file, err := os.Create(path)
+	if err = errors.Join(err, os.WriteFile(path, data, 0o600), os.Remove(path)); err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	var g Group
+	ctx, f := g.Watch(t.Context())
+	f.space = func(string) (int64, int64, error) { return chunkBytes, 1 << 30, nil }
+	closed := make(chan struct{})
+	Offer(ctx, Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) { return file, func() {} }})
+	f.Save()
+	g.Wait()
+	if _, err := os.Stat(path + ".tr0"); err == nil {
+		t.Fatal("the copy has filled the disk")
+	}
+	f.SaveOnClose()
+	close(closed)
+	g.Wait()
+	if saved, err := os.ReadFile(path + ".tr0"); !bytes.Equal(saved, data) {
+		t.Fatalf("the copy differs: %v", err)
+	}
+}
+
+func TestFileThatCannotBeSavedIsKeptAndReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := filepath.Join(t.TempDir(), "db")
+		var g Group
+		var reported atomic.Bool
+		data, start := deleted(t, t.Context(), &g, filepath.Join(dir, "Data.fs"), 100)
+		check(t, os.Remove(dir), os.WriteFile(dir, nil, 0o600)) // nothing can be created there
+		start(func(err error) { reported.Store(err != nil) })
+		if _, unsaved := errors.AsType[*UnsavedError](g.Wait()); !unsaved || !reported.Load() {
+			t.Error("the failure is not reported")
+		}
+		check(t, os.Remove(dir), g.Wait())
+		if wantFile(t, dir+"-Data.fs.tr0", data); reported.Load() {
+			t.Error("the failure is still reported")
+		}
+	})
+}
+
+// deleted creates a deleted file at path. start closes its storage.
+func deleted(t *testing.T, ctx context.Context, g *Group, path string, size int) (data []byte, start func(report func(error))) {
+	data = make([]byte, size)
+	rand.Read(data)
+	check(t, os.MkdirAll(filepath.Dir(path), 0o700))
+	file, err := os.Create(path)
+	check(t, err, os.WriteFile(path, data, 0o600), file.Sync(), os.Remove(path))
+	ctx, f := g.Watch(ctx)
+	closed, calls := make(chan struct{}), 0
+	close(closed)
+	Offer(ctx, Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) {
+		return file, func() {
+			if calls++; calls == 2 { // the first only asks whether it is deleted
+				file.Close()
+			}
+		}
+	}})
+	return data, func(report func(error)) {
+		f.Report = report
+		f.SaveOnClose()
+	}
+}
+
+func wantFile(t *testing.T, path string, data []byte) {
+	t.Helper()
+	if saved, err := os.ReadFile(path); !bytes.Equal(saved, data) {
+		t.Errorf("%s has %d bytes, and differs from the original of %d: %v", path, len(saved), len(data), err)
+	}
+	if note, err := savedlog.ReadNote(path); !note.Deleted {
+		t.Errorf("the note of %s is %+v: %v", path, note, err)
+	}
+}
+
+func check(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,299 @@
+package past
+
+// A rewind stores, for each object changed since the target, the revision that it had then:
+//
+//	catch up  read the log after the target, and stage each changed object once; commits continue.
+//	          Repeat for the commits made meanwhile, until few remain or maxRounds is reached
+//	lock      with the commit lock held, catch up once more, so that no commit is missed (rule E3)
+//	commit    base every store on the object's current serial, so that none can conflict
+//
+// An object's earlier revision does not depend on later commits, so nothing is staged twice. A crash
+// or an error before the commit changes nothing.
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	maxRounds   = 8   // of catching up without the commit lock
+	fewObjects  = 100 // after a round with fewer changed objects, the rest is read under the lock
+	maxUsers    = 20  // listed in a report
+	maxUserName = 200 // bytes
+)
+
+// RewindOptions specifies a rewind.
+type RewindOptions struct {
+	To     storage.TID // the time to return to
+	DryRun bool        // only report what would change
+	// AllowMissingBlobs leaves an object unchanged if its earlier blob is lost. Otherwise such an
+	// object prevents the rewind.
+	AllowMissingBlobs bool
+
+	part *part // set by RewindAll
+}
+
+// Report describes what a rewind changed, or would change.
+type Report struct {
+	To   storage.TID // the transaction whose state is restored
+	From storage.TID // the last transaction before the rewind
+	TID  storage.TID // the rewind's own transaction; 0 if nothing was committed
+
+	Transactions int64  // after To
+	Users        []User // their authors, most active first; the authors after the first 20 are omitted
+	Objects      int64  // restored, including those with blobs
+	Blobs        int64
+	Created      int64 // objects that did not exist at To; they are left unchanged
+	MissingBlobs int64 // objects whose earlier blob is lost
+}
+
+// User is an author of transactions.
+type User struct {
+	Name         string
+	Transactions int64
+}
+
+// Txn is the transaction in which a mirror commits a rewind.
+type Txn interface {
+	// Stage stages a new revision of oid, with a blob unless that is nil. It does not keep the data
+	// of a large transaction in memory.
+	Stage(ctx context.Context, oid storage.OID, data []byte, blob io.Reader) error
+	// Commit takes the commit lock and calls locked once, which may stage more. locked returns the last
+	// transaction that it has seen, and a function that returns the serial of a staged object as of
+	// that transaction. Commit fails if that is not the end of the log. It calls voted before the
+	// finish, which an error prevents.
+	Commit(ctx context.Context, meta storage.Meta, locked Locked, voted func(context.Context) error) (storage.TID, error)
+}
+
+// Locked is the callback of [Txn.Commit].
+type Locked func(context.Context) (last storage.TID, serial func(storage.OID) storage.TID, err error)
+
+// rewinder is the state of one rewind. Its memory grows with the number of changed objects, but not
+// with their size.
+type rewinder struct {
+	moment
+	opts    RewindOptions
+	txn     Txn
+	objects map[storage.OID]object
+	users   map[string]int64
+	report  Report
+}
+
+// object is an object that has changed since the target.
+type object struct {
+	serial  storage.TID // as of Report.From
+	settled bool        // it is staged, or is not to be restored whatever is committed later
+	blob    bool        // a later revision has a blob, which an encoded record does not show
+}
+
+var errNothingToRewind = errors.New("nothing to rewind")
+
+// Rewind returns s to its state at opts.To, by committing txn. The caller must keep s from being
+// packed, and abort txn afterwards. Rewind commits nothing if the states do not differ. It refuses
+// the same times as [Open].
+func Rewind(ctx context.Context, s storage.Storage, txn Txn, opts RewindOptions, now time.Time) (Report, error) {
+	m, err := locate(ctx, "cannot rewind", s, opts.To, now)
+	if err != nil {
+		return Report{}, err
+	}
+	r := &rewinder{moment: m, opts: opts, txn: txn, objects: make(map[storage.OID]object), users: make(map[string]int64)}
+	r.report.To, r.report.From = m.tid, m.tid
+	for range maxRounds {
+		changed, err := r.catchUp(ctx)
+		if err != nil {
+			return Report{}, err
+		}
+		if changed < fewObjects || opts.DryRun {
+			break
+		}
+	}
+	// A pack outside the mirror would have made old objects look newly created.
+	if err := r.probe(ctx); err != nil {
+		return Report{}, err
+	}
+	if !opts.DryRun {
+		if err := opts.part.beforeLock(ctx); err != nil {
+			return Report{}, err
+		}
+		meta := storage.Meta{User: []byte(rewindUser), Description: []byte(descriptionPrefix + describe(m.tid))}
+		if r.report.TID, err = txn.Commit(ctx, meta, r.locked, opts.part.beforeFinish); err != nil && !errors.Is(err, errNothingToRewind) {
+			return Report{}, err
+		}
+	}
+	for name, n := range r.users {
+		r.report.Users = append(r.report.Users, User{name, n})
+	}
+	slices.SortFunc(r.report.Users, func(a, b User) int {
+		return cmp.Or(cmp.Compare(b.Transactions, a.Transactions), cmp.Compare(a.Name, b.Name))
+	})
+	return r.report, nil
+}
+
+func (r *rewinder) locked(ctx context.Context) (storage.TID, func(storage.OID) storage.TID, error) {
+	_, err := r.catchUp(ctx)
+	if err == nil && r.report.Objects == 0 {
+		err = cmp.Or(r.opts.part.beforeFinish(ctx), errNothingToRewind)
+	}
+	objects := r.objects
+	r.objects = nil // the vote needs the memory
+	return r.report.From, func(oid storage.OID) storage.TID { return objects[oid].serial }, err
+}
+
+// catchUp reads the transactions that it has not seen yet, and stages their objects. It returns the
+// number of objects that it had to examine.
+func (r *rewinder) catchUp(ctx context.Context) (int, error) {
+	last, err := r.base.LastTID(ctx)
+	if err != nil || last == r.report.From {
+		return 0, err
+	}
+	pending := make(map[storage.OID]bool)
+	for txn, err := range r.base.Iterate(ctx, r.report.From+1, last) {
+		if err != nil {
+			return 0, fmt.Errorf("read the log: %w", err)
+		}
+		r.report.Transactions++
+		if name := string(txn.User[:min(len(txn.User), maxUserName)]); len(r.users) < maxUsers || r.users[name] > 0 {
+			r.users[name]++
+		}
+		for record, err := range txn.Records {
+			if err != nil {
+				return 0, fmt.Errorf("read transaction %v: %w", txn.TID, err)
+			}
+			o := r.objects[record.OID]
+			o.serial, o.blob = txn.TID, o.blob || record.OpenBlob != nil
+			if r.objects[record.OID] = o; !o.settled {
+				pending[record.OID] = true
+			}
+		}
+	}
+	r.report.From = last
+	for _, oid := range slices.Sorted(maps.Keys(pending)) {
+		o := r.objects[oid]
+		if o.settled, err = r.restore(ctx, oid); err != nil {
+			return 0, fmt.Errorf("object %v: %w", oid, err)
+		}
+		r.objects[oid] = o
+	}
+	return len(pending), nil
+}
+
+// restore stages the earlier revision of oid. The object stays unsettled if it has that data anyway.
+func (r *rewinder) restore(ctx context.Context, oid storage.OID) (settled bool, err error) {
+	old, err := r.base.LoadBefore(ctx, oid, r.tid+1)
+	if isNotFound(err) {
+		r.report.Created++ // deleting it would break clients that still hold a reference (rule E4)
+		return true, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	blob, err := storage.Forwarder{Inner: r.base}.OpenBlob(ctx, oid, old.Serial)
+	switch {
+	case err == nil:
+		defer blob.Close()
+		r.report.Blobs++
+		return true, r.stage(ctx, oid, old.Data, blob)
+	case !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported):
+		return false, err
+	case isNotFound(err) && (isBlobRecord(old.Data) || r.objects[oid].blob && pickleref.Encoded(old.Data)):
+		r.report.MissingBlobs++
+		if !r.opts.DryRun && !r.opts.AllowMissingBlobs {
+			return false, fmt.Errorf("%w (transaction %v)", ErrMissingBlob, old.Serial)
+		}
+		return true, nil
+	}
+	current, err := r.base.LoadBefore(ctx, oid, r.report.From+1)
+	if err != nil && !isNotFound(err) || err == nil && bytes.Equal(current.Data, old.Data) {
+		return false, err
+	}
+	return true, r.stage(ctx, oid, old.Data, nil)
+}
+
+func (r *rewinder) stage(ctx context.Context, oid storage.OID, data []byte, blob io.Reader) error {
+	r.report.Objects++
+	if r.opts.DryRun {
+		return nil
+	}
+	return r.txn.Stage(ctx, oid, data, blob)
+}
+
+// ErrMissingBlob reports that a rewind was refused because a blob to restore is lost.
+var ErrMissingBlob = errors.New("no backend has the blob to restore")
+
+// isBlobRecord reports whether data starts with the class ZODB.blob.Blob, after the optional
+// protocol opcode. The mirror does not link a pickle parser.
+func isBlobRecord(data []byte) bool {
+	const class = "cZODB.blob\nBlob\n"
+	return bytes.Contains(data[:min(len(data), 2+len(class))], []byte(class))
+}
+
+// A rewind is identified by its user and the start of its description, which the tid of its target
+// follows. The description alone would not do, because applications copy their users' text into it.
+const (
+	rewindUser        = "zeoraid"
+	descriptionPrefix = "zeoraid rewind to "
+)
+
+// targetOf returns the target of the rewind that meta describes, or false for another transaction.
+func targetOf(meta storage.Meta) (storage.TID, bool) {
+	rest, ok := strings.CutPrefix(string(meta.Description), descriptionPrefix)
+	if !ok || string(meta.User) != rewindUser {
+		return 0, false
+	}
+	target, _, _ := strings.Cut(rest, " ")
+	to, err := storage.ParseTID(target)
+	return to, err == nil
+}
+
+// maxHistory limits the revisions that RestoredSince examines. The commit lock may be held meanwhile.
+const maxHistory = 1024
+
+// RestoredSince reports whether a rewind has written oid after its revision read. It also returns
+// true if the object's history does not reach back that far.
+func RestoredSince(ctx context.Context, s storage.Historian, oid storage.OID, read storage.TID) (bool, error) {
+	for limit := 4; limit <= maxHistory; limit *= 16 {
+		history, err := s.History(ctx, oid, limit)
+		if err != nil && !isNotFound(err) && !errors.Is(err, errors.ErrUnsupported) {
+			return false, err
+		}
+		for _, txn := range history {
+			if txn.TID <= read {
+				return false, nil
+			}
+			if _, ok := targetOf(txn.Meta); ok {
+				return true, nil
+			}
+		}
+		if len(history) < limit {
+			break
+		}
+	}
+	return true, nil
+}
+
+// CheckPackTime returns a [*storage.InvalidError] if a rewind after through returned to a state
+// before through. Python's FileStorage would remove the objects that the rewind made reachable
+// again, because they were garbage at the pack time (rule E6).
+func CheckPackTime(ctx context.Context, s storage.Storage, through storage.TID) error {
+	for txn, err := range s.Iterate(ctx, through+1, storage.MaxTID) {
+		if err != nil {
+			return err
+		}
+		if to, ok := targetOf(txn.Meta); ok && to < through {
+			return &storage.InvalidError{Op: "pack", Reason: fmt.Sprintf("ZEO servers would remove objects that a rewind has restored; "+
+				"pack to %s or later, or to %s or earlier", describe(txn.TID), describe(to))}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,114 @@
+package usage
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// blobClass is the class of the records that have blobs.
+const blobClass = "ZODB.blob.Blob"
+
+// summarize completes the report after the log has been read.
+func (sc *scan) summarize(ctx context.Context, load objgraph.Loader) error {
+	r, now := &sc.report, sc.now
+	// An iteration does not show the checksums of transactions, but the size of the storage includes them.
+	checksums := max(0, min(sc.progress.TotalBytes-fileHeader-now.bytes, int64(checksum.MaxGrowth)*now.transactions))
+	r.Transactions, r.Bytes = now.transactions, fileHeader+now.bytes+checksums
+	r.MetadataBytes += fileHeader + checksums
+	perTransaction := float64(checksums) / float64(max(1, now.transactions))
+
+	full := newPackModel(now, storage.MaxTID)
+	pack, err := full.estimate(ctx, 0, perTransaction)
+	r.Packs = []Pack{pack}
+	if err == nil && sc.retained != nil {
+		pack, err = sc.retained.estimate(ctx, sc.opts.Days, perTransaction)
+	}
+	if err != nil {
+		return err
+	}
+	if pack.Days = sc.opts.Days; pack.Days > 0 { // without later transactions, both packs are the same
+		r.Packs = append(r.Packs, pack)
+	}
+	r.References = ReferencesOf(full.walk.References)
+
+	r.LargestObjects = []Object{}
+	for _, id := range sc.countCurrent(full) {
+		o := Object{
+			OID: now.graph.OID(id).String(), Class: now.graph.ClassName(now.graph.Class(id)), Bytes: now.objects[id].bytes(), BlobBytes: now.blobs[id],
+			Garbage: full.collects() && !full.walk.Reached(id),
+		}
+		if full.walk.Reached(id) {
+			var path Path
+			if err := path.describe(ctx, now.graph, full.walk.Path(id), load); err != nil {
+				return err
+			}
+			o.Path = path.Names()
+		}
+		r.LargestObjects = append(r.LargestObjects, o)
+	}
+	sc.summarizeClasses()
+	days := sc.days.sorted(byName)
+	r.Days, r.Users, r.Paths = days[max(0, len(days)-maxDays):], sc.users.largest(), sc.paths.largest()
+	r.LargestTransactions = append([]Transaction{}, sc.largest.values...)
+	if sc.packed != 0 {
+		r.PackedThrough = sc.packed.String()
+	}
+	if sc.opts.Since != 0 {
+		r.Since = sc.opts.Since.String()
+	}
+	return nil
+}
+
+// countCurrent moves the current revisions from the old ones to live data or garbage, and returns the
+// largest. If the garbage cannot be determined, everything counts as live.
+func (sc *scan) countCurrent(p *packModel) []objgraph.ID {
+	var largest ranking[objgraph.ID]
+	collects := p.collects()
+	for i, o := range p.objects {
+		id := objgraph.ID(i)
+		if !p.graph.Exists(id) {
+			continue
+		}
+		c, size, blobSize := &sc.classes[p.graph.Class(id)], o.bytes(), p.blobs[id]
+		c.Add(Class{OldRevisions: -1, OldBytes: -size, OldBlobBytes: -blobSize})
+		if collects && !p.walk.Reached(id) {
+			c.Add(Class{GarbageObjects: 1, GarbageBytes: size, GarbageBlobBytes: blobSize})
+		} else {
+			c.Add(Class{Objects: 1, LiveBytes: size, LiveBlobBytes: blobSize})
+		}
+		if largest.admits(size + blobSize) {
+			largest.add(size+blobSize, id)
+		}
+	}
+	return largest.values
+}
+
+func (sc *scan) summarizeClasses() {
+	r := &sc.report
+	r.Classes, r.BlobsMeasured = []Class{}, !sc.opts.NoBlobs
+	slices.SortFunc(sc.classes, func(a, b Class) int {
+		return cmp.Or(cmp.Compare(b.TotalBytes(), a.TotalBytes()), cmp.Compare(a.Class, b.Class))
+	})
+	other := Class{Class: storage.PackClassOther}
+	for _, c := range sc.classes {
+		r.Total.Add(c)
+		if c.Class == blobClass && sc.blobs == 0 { // a file without its blob directory
+			r.BlobsMeasured = false
+		}
+		switch {
+		case c.TotalBytes() == 0: // an unused placeholder
+		case c.Class == other.Class || len(r.Classes) == storage.MaxPackClasses:
+			other.Add(c)
+		default:
+			r.Classes = append(r.Classes, c)
+		}
+	}
+	if other.TotalBytes() > 0 {
+		r.Classes = append(r.Classes, other)
+	}
+}

@@ -1,0 +1,69 @@
+package compare
+
+import (
+	"context"
+	"iter"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/format/checksum"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Verified yields the transactions of s that open returns, and a [*storage.CorruptError] instead of
+// one that fails its checksum. A record that reuses the data of an earlier transaction is verified
+// with that transaction. Nothing is verified unless s is a [storage.Prover]. policy bounds each
+// call of Prove, if it has a timeout.
+func Verified(ctx context.Context, s storage.Storage, policy deadline.Policy,
+	open func(context.Context) iter.Seq2[*storage.Transaction, error]) iter.Seq2[*storage.Transaction, error] {
+	prover, err := storage.Can[storage.Prover](s)
+	if err != nil {
+		return open(ctx)
+	}
+	prove := func(ctx context.Context, tid storage.TID) error {
+		proof, err := prover.Prove(ctx, tid, nil)
+		if err == nil && proof == storage.ProofWrong {
+			err = &storage.CorruptError{Storage: s.Name(), Offset: -1, TID: tid, Reason: checksum.Mismatch}
+		}
+		return err
+	}
+	verify := func(tid storage.TID) error {
+		if policy.Timeout == 0 {
+			return prove(ctx, tid)
+		}
+		return deadline.Do(ctx, policy, func(ctx context.Context) error { return prove(ctx, tid) })
+	}
+	return func(yield func(*storage.Transaction, error) bool) {
+		ctx := checksum.Verifying(ctx)
+		for txn, err := range open(ctx) {
+			if err == nil && !checksum.Honored(ctx) {
+				err = verify(txn.TID)
+			}
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+			out := *txn
+			out.Records = verifiedRecords(txn.Records, verify)
+			if !yield(&out, nil) {
+				return
+			}
+		}
+	}
+}
+
+func verifiedRecords(records iter.Seq2[storage.Record, error], verify func(storage.TID) error) iter.Seq2[storage.Record, error] {
+	return func(yield func(storage.Record, error) bool) {
+		var verified map[storage.TID]bool
+		for r, err := range records {
+			if err == nil && r.DataTID != 0 && !verified[r.DataTID] {
+				if verified == nil {
+					verified = make(map[storage.TID]bool)
+				}
+				verified[r.DataTID], err = true, verify(r.DataTID)
+			}
+			if !yield(r, err) || err != nil {
+				return
+			}
+		}
+	}
+}

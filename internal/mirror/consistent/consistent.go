@@ -1,0 +1,193 @@
+// Package consistent chooses the moment to which several mirrors of one server return, so that no
+// transaction over several databases is split (rule O12). Package points records the candidates.
+package consistent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	// maxOmitted bounds the period whose commits a mirror gives up for a point, as when the backup of
+	// another mirror has been failing.
+	maxOmitted = time.Hour
+	// maxUnobserved bounds the age of a point if the later ones are merely unknown.
+	maxUnobserved = time.Minute
+	// maxRejected bounds the points of an archive that are looked up in vain, as those of another timeline.
+	maxRejected = 8
+)
+
+// Mirror is a database to restore.
+type Mirror struct {
+	Name     string
+	Archives []*archive.Archive // may be empty
+	// Log is the chosen history, which may extend beyond Limit. It is only read. If it is nil, the history
+	// is the archived one that has Limit.
+	Log   storage.Storage
+	Limit storage.TID // the last transaction that the restore could keep
+}
+
+// history is a Mirror during a search.
+type history struct {
+	Mirror
+	archived []archived
+	observed bool // points were being recorded at Limit, and are available
+}
+
+type archived struct {
+	*archive.Archive
+	*archive.Point
+}
+
+type search []*history
+
+// Find returns the last transaction of each mirror at the last consistent point that all reach. If there
+// is none, or it would omit too much, it returns the limits and a warning. It fails if a log or an archive
+// does not respond, but tolerates damage in an archive.
+func Find(ctx context.Context, mirrors []Mirror) (ends map[string]storage.TID, warning string, err error) {
+	limits := make(points.Point)
+	var s search
+	for _, m := range mirrors {
+		limits[m.Name], s = m.Limit, append(s, &history{Mirror: m})
+	}
+	if len(s) < 2 {
+		return limits, "", nil
+	}
+	best, err := s.run(ctx, limits)
+	if err != nil {
+		return nil, "", fmt.Errorf("find a consistent point: %w", err)
+	}
+	if best == nil || slices.ContainsFunc(s, func(h *history) bool {
+		return !h.observed && best[h.Name] < h.Limit && h.Limit.Time().Sub(points.Latest(best).Time()) > maxUnobserved
+	}) {
+		return limits, points.Unknown, nil
+	}
+	ends = make(points.Point)
+	for name := range limits {
+		ends[name] = best[name]
+	}
+	return ends, "", nil
+}
+
+func (s search) run(ctx context.Context, limits points.Point) (best points.Point, err error) {
+	for _, h := range s {
+		if err := h.resolve(ctx); err != nil {
+			return nil, err
+		}
+		if live := points.Of(h.Log); live != nil {
+			best, h.observed = live.Last(limits), live.At(h.Limit) != nil
+		}
+	}
+	if ok, err := s.restorable(ctx, best); err != nil {
+		return nil, err
+	} else if !ok {
+		best = nil
+	}
+	for _, h := range s {
+		for _, a := range h.archived {
+			if best, err = s.improve(ctx, best, h, a); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return best, nil
+}
+
+func (h *history) resolve(ctx context.Context) error {
+	for _, a := range h.Archives {
+		p, err := a.Resolve(ctx, archive.Target{At: max(h.Limit, 1), FullHistory: true}) // a later base lacks most points
+		if err == nil {
+			h.archived = append(h.archived, archived{a, p})
+		} else if failure(err) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// failure returns err, unless it only means that an archive does not have what was requested.
+func failure(err error) error {
+	if errors.Is(err, archive.ErrOutOfRange) || errors.Is(err, archive.ErrDamaged) || errors.Is(err, archive.ErrClones) {
+		return nil
+	}
+	return err
+}
+
+// improve returns the last usable point in a if that is later than best, and otherwise best.
+func (s search) improve(ctx context.Context, best points.Point, h *history, a archived) (_ points.Point, err error) {
+	rejected := 0
+	readErr := a.ConsistentPoints(ctx, func(tid storage.TID, p points.Point) bool {
+		h.observed = h.observed || tid == h.Limit && p != nil
+		if s.reaches(p) {
+			if slices.ContainsFunc(s, func(h *history) bool { return p[h.Name] < best[h.Name] }) {
+				return false
+			}
+			var ok bool
+			if ok, err = s.restorable(ctx, p); ok {
+				best = p
+				return false
+			}
+			rejected++
+		}
+		return err == nil && rejected < maxRejected && tid > best[h.Name] && h.Limit.Time().Sub(tid.Time()) <= maxOmitted
+	})
+	return best, errors.Join(err, failure(readErr))
+}
+
+// reaches reports whether p covers all mirrors, within their limits, and empties none.
+func (s search) reaches(p points.Point) bool {
+	return !slices.ContainsFunc(s, func(h *history) bool {
+		end, ok := p[h.Name]
+		return !ok || end > h.Limit || end == 0 && h.Limit != 0
+	})
+}
+
+// restorable reports whether p belongs to the chosen histories, and does not omit too much.
+func (s search) restorable(ctx context.Context, p points.Point) (bool, error) {
+	if !s.reaches(p) {
+		return false, nil
+	}
+	for _, h := range s {
+		if p[h.Name] == h.Limit {
+			continue
+		}
+		if next, err := h.after(ctx, p[h.Name]); err != nil || next == 0 || h.Limit.Time().Sub(next.Time()) > maxOmitted {
+			return false, failure(err)
+		}
+	}
+	return true, nil
+}
+
+// after returns the transaction after end, or 0 if the history lacks end or was packed beyond it.
+func (h *history) after(ctx context.Context, end storage.TID) (storage.TID, error) {
+	if h.Log != nil {
+		if found, _, err := compare.FirstFrom(ctx, h.Log, end, end); err != nil || found != end {
+			return 0, err
+		}
+		next, packed, err := compare.FirstFrom(ctx, h.Log, end+1, h.Limit)
+		if packed {
+			next = 0
+		}
+		return next, err
+	}
+	i := slices.IndexFunc(h.archived, func(a archived) bool { return a.TID == h.Limit })
+	if i < 0 {
+		return 0, nil
+	}
+	a := h.archived[i]
+	if p, err := a.Resolve(ctx, archive.Target{At: end, Run: a.Run}); err != nil || p.TID != end {
+		return 0, err
+	}
+	for next, err := range a.Metadata(ctx, end+1, h.Limit) {
+		return next.TID, err
+	}
+	return 0, nil
+}

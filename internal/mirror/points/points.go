@@ -1,0 +1,316 @@
+// Package points records the consistent points of a server with several mirrors: a last transaction
+// for each, such that no transaction over several databases is split (rule O12).
+//
+// The protocol does not identify the parts of such a transaction. But ZODB gives them the same user and
+// description, votes in the order of [Compare], and then finishes in that order. So x, and y in a later
+// mirror, can belong together only if these events occur in this order:
+//
+//	x has voted, y has voted, x starts to finish, x is committed, y starts to finish
+//
+// A point includes both or neither of each such pair. No method waits or does I/O.
+package points
+
+import (
+	"context"
+	"hash/maphash"
+	"maps"
+	"slices"
+	"sort"
+	"strings"
+	"sync"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	maxPoints = 1 << 16 // in memory
+	maxQueued = 128     // commits of a mirror that no point includes; beyond that, some are merged
+)
+
+// Point holds the last transaction of each mirror, by name.
+type Point = map[string]storage.TID
+
+// Latest returns the latest transaction of p, or 0.
+func Latest(p Point) (latest storage.TID) {
+	for _, tid := range p {
+		latest = max(latest, tid)
+	}
+	return latest
+}
+
+// Compare orders the names of storages as the sort keys of ZEO's client do.
+func Compare(a, b string) int { return strings.Compare(a+":", b+":") }
+
+// vector holds a tid for each mirror, in the order of [Compare].
+type vector []storage.TID
+
+func (v vector) raise(other vector) {
+	for i := range v {
+		v[i] = max(v[i], other[i])
+	}
+}
+
+func (v vector) within(limit vector) bool {
+	for i := range v {
+		if v[i] > limit[i] {
+			return false
+		}
+	}
+	return true
+}
+
+// Finder returns the last point within limits, or else limits and a warning.
+type Finder func(ctx context.Context, limits Point) (ends Point, warning string, err error)
+
+// Tracker observes the commits of all mirrors of a server. It is safe for concurrent use.
+type Tracker struct {
+	// Find also consults the archives. It is set before the first use.
+	Find Finder
+
+	seed    maphash.Seed
+	mirrors []*Mirror
+
+	mu      sync.Mutex // guards the fields below, and those of the mirrors and votes
+	clock   uint64     // orders the events
+	holds   int        // reservations, and the votes that repeat them
+	claimed bool       // no further reservation is expected
+	floor   vector     // every further point must include it
+	points  []vector   // ascending in every mirror
+}
+
+// Mirror is the part of a [Tracker] that observes one mirror.
+type Mirror struct {
+	*Tracker
+	name     string
+	index    int
+	reserved int                // see Hold
+	open     map[*Vote]struct{} // not finishing yet
+	queue    []*Vote            // the commits after the newest point, in the order of the log
+	end      storage.TID        // the transaction before them
+}
+
+// Vote is a transaction in one mirror.
+type Vote struct {
+	m                *Mirror
+	key              uint64
+	voted, finishing uint64 // by the tracker's clock
+	held, ended      bool
+	needs            vector  // what a point must include if it includes this transaction
+	awaited          int     // possible later parts that have not ended
+	earlier          []*Vote // possible earlier parts, which are committed
+}
+
+// Tracked is implemented by the [health.Monitor] of a mirror.
+type Tracked interface {
+	Track(*Mirror)
+	Tracked() *Mirror
+}
+
+// Of returns the observer of s, or nil unless s is one of several mirrors of a running server.
+func Of(s storage.Storage) *Mirror {
+	if t, ok := health.Of(s).(interface{ Tracked() *Mirror }); ok {
+		return t.Tracked()
+	}
+	return nil
+}
+
+// New returns a tracker for mirrors that end at start. After a takeover, that is not a point yet,
+// because standbys may still repeat the votes of the previous leader.
+func New(start Point, takeover bool) *Tracker {
+	t := &Tracker{seed: maphash.MakeSeed(), claimed: !takeover}
+	for i, name := range slices.SortedFunc(maps.Keys(start), Compare) {
+		t.mirrors = append(t.mirrors, &Mirror{Tracker: t, name: name, index: i, open: make(map[*Vote]struct{}), end: start[name]})
+		t.floor = append(t.floor, start[name])
+	}
+	t.advanceLocked()
+	return t
+}
+
+// Mirror returns the observer of a mirror that was passed to [New].
+func (t *Tracker) Mirror(name string) *Mirror {
+	return t.mirrors[slices.IndexFunc(t.mirrors, func(m *Mirror) bool { return m.name == name })]
+}
+
+// Hold stands for a vote that an earlier leader has answered, and whose other parts are unknown. No
+// point separates the transactions that are committed until release has been called, and the votes
+// that m has had meanwhile have ended. m may be nil.
+func (m *Mirror) Hold() (release func()) {
+	if m == nil {
+		return func() {}
+	}
+	add := func(n int) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.holds, m.reserved = m.holds+n, m.reserved+n
+		m.advanceLocked()
+	}
+	add(1)
+	return sync.OnceFunc(func() { add(-1) })
+}
+
+// Voted records a successful vote, before its client learns of it. The caller must call [Vote.End].
+func (m *Mirror) Voted(user, description []byte) *Vote {
+	v := &Vote{m: m, key: 31*maphash.Bytes(m.seed, user) + maphash.Bytes(m.seed, description), needs: make(vector, len(m.mirrors))}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if v.held = m.reserved > 0; v.held {
+		m.holds++
+	} else if !m.claimed { // a leader admits new votes only after the standbys' claims (rule W13)
+		m.claimed = true
+		m.advanceLocked()
+	}
+	m.clock++
+	v.voted, m.open[v] = m.clock, struct{}{}
+	return v
+}
+
+// Finishing records that the client has requested the finish. v may be nil.
+func (v *Vote) Finishing() {
+	if v == nil {
+		return
+	}
+	v.m.mu.Lock()
+	defer v.m.mu.Unlock()
+	v.m.clock++
+	v.finishing = v.m.clock
+	delete(v.m.open, v)
+}
+
+// End records an abort if tid is 0, and otherwise a commit, in the order of the log and before it
+// is visible. Only the first call counts. v may be nil.
+func (v *Vote) End(tid storage.TID) {
+	if v == nil {
+		return
+	}
+	m := v.m
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if v.ended {
+		return
+	}
+	delete(m.open, v)
+	for _, x := range v.earlier {
+		x.awaited--
+		x.needs[m.index] = max(x.needs[m.index], tid)
+	}
+	if v.ended, v.earlier = true, nil; tid != 0 {
+		m.commitLocked(v, tid)
+	}
+	if v.held {
+		m.holds--
+	}
+	m.advanceLocked()
+}
+
+func (m *Mirror) commitLocked(x *Vote, tid storage.TID) {
+	if x.needs[m.index] = tid; m.holds > 0 {
+		m.floor[m.index] = tid
+	}
+	for _, later := range m.mirrors[m.index+1:] {
+		for y := range later.open {
+			if y.key == x.key && (x.held || x.voted < y.voted) && y.voted < x.finishing { // a held vote repeats an earlier one
+				x.awaited++
+				y.earlier, y.needs[m.index] = append(y.earlier, x), tid
+			}
+		}
+	}
+	m.queue = append(m.queue, x)
+	// Merging a commit into the next gives up the points between them. The open votes bound the rest.
+	for i := 0; len(m.queue) > maxQueued && i < len(m.queue)-1; i++ {
+		if m.queue[i].awaited == 0 {
+			m.queue[i+1].needs.raise(m.queue[i].needs)
+			m.queue = slices.Delete(m.queue, i, i+1)
+		}
+	}
+}
+
+// advanceLocked records the latest point, if it is new. It starts with all commits, and shortens each
+// log to before the first one that may lack a part, until none does.
+func (t *Tracker) advanceLocked() {
+	if t.holds > 0 || !t.claimed {
+		return
+	}
+	cut, counts := make(vector, len(t.mirrors)), make([]int, len(t.mirrors))
+	keep := func(m *Mirror, n int) {
+		if counts[m.index], cut[m.index] = n, m.end; n > 0 {
+			cut[m.index] = m.queue[n-1].needs[m.index]
+		}
+	}
+	for _, m := range t.mirrors {
+		keep(m, len(m.queue))
+	}
+	for shortened := true; shortened; {
+		shortened = false
+		for i, m := range t.mirrors {
+			if n := slices.IndexFunc(m.queue[:counts[i]], func(v *Vote) bool { return v.awaited > 0 || !v.needs.within(cut) }); n >= 0 {
+				keep(m, n)
+				shortened = true
+			}
+		}
+	}
+	if !t.floor.within(cut) || len(t.points) > 0 && slices.Max(counts) == 0 {
+		return
+	}
+	for i, m := range t.mirrors {
+		m.end, m.queue = cut[i], slices.Delete(m.queue, 0, counts[i])
+	}
+	if t.points = append(t.points, cut); len(t.points) == maxPoints {
+		t.thinLocked()
+	}
+}
+
+// thinLocked frees at least a quarter of the points. Except among the newest quarter, it keeps only the
+// last one of each second, and then forgets the oldest.
+func (t *Tracker) thinLocked() {
+	const kept, second = maxPoints / 4 * 3, 1 << 32 / 60
+	thinned := t.points[:0]
+	for i, p := range t.points {
+		if i >= kept || slices.Max(p)/second != slices.Max(t.points[i+1])/second {
+			thinned = append(thinned, p)
+		}
+	}
+	t.points = slices.Delete(thinned, 0, max(0, len(thinned)-kept))
+}
+
+func (t *Tracker) named(v vector) Point {
+	p := make(Point, len(v))
+	for i, m := range t.mirrors {
+		p[m.name] = v[i]
+	}
+	return p
+}
+
+// Last returns the last remembered point within limits, or nil. A mirror without an entry has no limit.
+func (t *Tracker) Last(limits Point) Point {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	n := sort.Search(len(t.points), func(i int) bool {
+		return slices.ContainsFunc(t.mirrors, func(m *Mirror) bool {
+			limit, ok := limits[m.name]
+			return ok && t.points[i][m.index] > limit
+		})
+	})
+	if n == 0 {
+		return nil
+	}
+	return t.named(t.points[n-1])
+}
+
+// At returns the first point at which this mirror ends with tid. The result is empty if there is none
+// so far, and nil if tid precedes all remembered points. m may be nil.
+func (m *Mirror) At(tid storage.TID) Point {
+	if m == nil {
+		return nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	i := sort.Search(len(m.points), func(i int) bool { return m.points[i][m.index] >= tid })
+	switch {
+	case i < len(m.points) && m.points[i][m.index] == tid:
+		return m.named(m.points[i])
+	case i == 0:
+		return nil
+	}
+	return Point{}
+}

@@ -1,0 +1,95 @@
+package points
+
+import (
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Writers take single steps in a random order. Some abort, some stall, and some repeat votes after a failover.
+func TestNoPointSplitsATransaction(t *testing.T) {
+	t.Parallel()
+	names := []string{"10", "1", "2"} // in ZODB's order
+	random := rand.New(rand.NewPCG(seeded.Seed(t), 0))
+	for range 100 {
+		last, clock := Point{"10": 1, "1": 1, "2": 1}, storage.TID(1)
+		tracker, users := New(last, random.IntN(2) == 0), 1+random.IntN(3)
+		var commits []Point
+		begin := func(repeated bool) (steps []func()) {
+			var finishes []func()
+			parts, user, aborts := Point{}, []byte{byte(random.IntN(users))}, random.IntN(10) == 0
+			for _, name := range slices.DeleteFunc(slices.Clone(names), func(string) bool { return random.IntN(3) == 0 }) {
+				var v *Vote
+				vote := func() { v = tracker.Mirror(name).Voted(user, nil) }
+				if repeated {
+					finishes = append(finishes, vote, tracker.Mirror(name).Hold())
+				} else {
+					steps = append(steps, vote)
+				}
+				finishes = append(finishes, func() { v.Finishing() }, func() {
+					if clock++; !aborts {
+						parts[name], last[name] = clock, clock
+					}
+					v.End(parts[name])
+				})
+			}
+			commits = append(commits, parts)
+			return append(steps, finishes...)
+		}
+		writers := make([][]func(), 2+random.IntN(12))
+		for step := range 3000 {
+			switch i := random.IntN(len(writers)); {
+			case len(writers[i]) == 0:
+				writers[i] = begin(step < 2)
+			case i > 0 || step < 1000:
+				writers[i][0]()
+				writers[i] = writers[i][1:]
+			}
+		}
+		for _, step := range slices.Concat(writers...) {
+			step()
+		}
+		if got := tracker.Last(nil); !maps.Equal(got, last) {
+			t.Fatalf("the quiet server ends at %v, but its last point is %v", last, got)
+		}
+		for _, parts := range commits {
+			for name, tid := range parts {
+				before := tracker.Last(Point{name: tid - 1})
+				for other, part := range parts {
+					if before[other] >= part {
+						t.Fatalf("point %v splits transaction %v", before, parts)
+					}
+				}
+			}
+		}
+	}
+}
+
+func TestMemoryIsBounded(t *testing.T) {
+	t.Parallel()
+	tracker := New(Point{"1": 1, "2": 1}, false)
+	first, tid := tracker.Mirror("1"), storage.TID(1)
+	commit := func(v *Vote) {
+		tid += 1 << 16
+		v.Finishing()
+		v.End(tid)
+	}
+	for range 2 * maxPoints {
+		commit(first.Voted(nil, nil))
+	}
+	x, hung := first.Voted(nil, nil), tracker.Mirror("2").Voted(nil, nil)
+	commit(x)
+	for range 3 * maxQueued {
+		commit(first.Voted(nil, nil))
+	}
+	if len(first.queue) > maxQueued || len(tracker.points) > maxPoints || tracker.Last(Point{"1": tid / 10}) == nil {
+		t.Errorf("%d queued commits and %d points, from %v", len(first.queue), len(tracker.points), tracker.points[0])
+	}
+	if hung.End(0); tracker.Last(nil)["1"] != tid {
+		t.Error("the points have not resumed")
+	}
+}

@@ -1,0 +1,360 @@
+package verify
+
+// The archives of a mirror's backups are one more source of blobs. An archive was filled from a
+// replica, and may have read a damaged copy, so it counts for less than a replica:
+//
+//   - All archives together have one vote, and abstain if they disagree.
+//   - A blob on which the replicas disagreed when it was archived has none.
+//   - That vote never overrules two replicas that agree, and without [Options.Repair] it degrades
+//     no replica.
+//   - An archived blob that matches no replica is only reported.
+//
+// The failure of an archive is never a finding, and never counts against a replica.
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const (
+	// archiveTimeoutFactor times the read timeout is how long an archive may take to list
+	// more blobs, or to deliver the next bytes.
+	archiveTimeoutFactor = 6
+	// archiveGrace is how long a canceled call to an archive is waited for.
+	archiveGrace = time.Second
+)
+
+// Archive is the archive of a backup. The root package documents its public counterpart.
+type Archive struct {
+	Name    string
+	Blobs   func(context.Context) (ArchivedBlobs, error)
+	Recheck func()
+}
+
+// ArchivedBlobs is the set of blobs in an archive.
+type ArchivedBlobs interface {
+	storage.BlobLoader
+	Compare(oid storage.OID, serial storage.TID, sum [sha256.Size]byte) (archived, equal bool)
+	Confirmed(oid storage.OID, serial storage.TID) bool
+}
+
+// TempFile is a file that disappears when it is closed.
+type TempFile interface {
+	io.WriteCloser
+	io.ReaderAt
+}
+
+// openArchive is an archive whose blobs have been listed.
+type openArchive struct {
+	ArchivedBlobs
+	name   string
+	wasted time.Duration // waited in vain since the last successful download
+}
+
+func (v *verification) archiveTimeout() time.Duration {
+	return archiveTimeoutFactor * v.mirror.ReadTimeout()
+}
+
+// archivePolicy is the deadline of a call to an archive. The mirror does not own the goroutine,
+// because an archive on a disk that hangs must not keep it from closing.
+func archivePolicy(timeout time.Duration) deadline.Policy {
+	return deadline.Policy{Timeout: timeout, Grace: archiveGrace, Start: func(call func()) bool {
+		go call()
+		return true
+	}}
+}
+
+// archivesWith returns the archives that have blob b. The first call lists their blobs, so a
+// verification that has no use for the archives does not access them.
+func (v *verification) archivesWith(ctx context.Context, b compare.BlobID) []*openArchive {
+	if len(v.unlisted) > 0 {
+		v.listArchives(ctx)
+	}
+	return except(v.archives, func(a *openArchive) bool {
+		archived, _ := a.Compare(b.OID, b.TID, [sha256.Size]byte{})
+		return !archived
+	})
+}
+
+// votingArchives returns the archives whose copy of blob b is more than a copy of one replica.
+func (v *verification) votingArchives(ctx context.Context, b compare.BlobID) []*openArchive {
+	return except(v.archivesWith(ctx, b), func(a *openArchive) bool { return !a.Confirmed(b.OID, b.TID) })
+}
+
+func (v *verification) listArchives(ctx context.Context) {
+	lists, errs := make([]ArchivedBlobs, len(v.unlisted)), make([]error, len(v.unlisted))
+	var listing sync.WaitGroup
+	policy := archivePolicy(v.archiveTimeout())
+	policy.SinceProgress = true // millions of blobs take minutes
+	for i, a := range v.unlisted {
+		listing.Go(func() { lists[i], errs[i] = deadline.Call(ctx, policy, a.Blobs) })
+	}
+	listing.Wait()
+	for i, a := range v.unlisted {
+		if errs[i] != nil {
+			v.archiveFailed(ctx, a.Name, errs[i])
+		} else {
+			v.archives = append(v.archives, &openArchive{ArchivedBlobs: lists[i], name: a.Name})
+		}
+	}
+	v.unlisted = nil
+}
+
+// archiveFailed reports the first failure of an archive.
+func (v *verification) archiveFailed(ctx context.Context, name string, err error) {
+	unread := &v.report.Archives.Unread
+	if ctx.Err() != nil || (*unread)[name] != "" {
+		return
+	}
+	if *unread == nil {
+		*unread = make(map[string]string)
+	}
+	(*unread)[name] = err.Error()
+	v.mirror.Logger().Warn("verification cannot read a backup", "backup", name, "err", err)
+}
+
+// holds reports whether the archive's copy of blob b has the given SHA-256.
+func (a *openArchive) holds(b compare.BlobID, sum [sha256.Size]byte) bool {
+	_, equal := a.Compare(b.OID, b.TID, sum)
+	return equal
+}
+
+// allHold reports whether the archives vote for the given SHA-256 of blob b.
+func allHold(archives []*openArchive, b compare.BlobID, sum [sha256.Size]byte) bool {
+	return len(archives) > 0 && !slices.ContainsFunc(archives, func(a *openArchive) bool { return !a.holds(b, sum) })
+}
+
+// blobSums returns the SHA-256 of the copies of blob b that the log comparison has read, and the
+// sides that hold them.
+func (v *verification) blobSums(b compare.BlobID) (sums [][sha256.Size]byte, holders []*side) {
+	for _, x := range v.active() {
+		if blob, ok := x.txn.Blobs[b.OID]; ok && x.at(b.TID) && !x.missingBlob[b.OID] {
+			sums, holders = append(sums, blob.SHA256), append(holders, x)
+		}
+	}
+	return sums, holders
+}
+
+// compareArchives adds findings for the blobs of transaction tid whose archived copy matches no replica.
+func (v *verification) compareArchives(ctx context.Context, tid storage.TID) error {
+	if len(v.unlisted)+len(v.archives) == 0 {
+		return nil
+	}
+	var oids []storage.OID
+	for _, x := range v.active() {
+		if x.at(tid) {
+			oids = slices.AppendSeq(oids, maps.Keys(x.txn.Blobs))
+		}
+	}
+	slices.Sort(oids)
+	for _, oid := range slices.Compact(oids) {
+		b := compare.BlobID{OID: oid, TID: tid}
+		sums, holders := v.blobSums(b)
+		for _, a := range v.archivesWith(ctx, b) {
+			if slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return a.holds(b, sum) }) {
+				continue
+			}
+			for i, x := range holders {
+				v.found = append(v.found, Finding{Backend: x.Name(), Kind: ArchiveDiffers, OID: oid, TID: tid,
+					Detail: fmt.Sprintf("the blob has SHA-256 %x, and backup %s has other contents", sums[i], a.name)})
+			}
+		}
+	}
+	return ctx.Err()
+}
+
+// archivesCanJudge reports whether the replicas differ in nothing but the contents of blob b, and
+// the archives vote for one of the copies.
+func (v *verification) archivesCanJudge(ctx context.Context, b compare.BlobID) bool {
+	sums, holders := v.blobSums(b)
+	if len(holders) == 0 || slices.ContainsFunc(holders, func(x *side) bool { return x.txn.Blobs[b.OID].Data != holders[0].txn.Blobs[b.OID].Data }) {
+		return false
+	}
+	archives := v.votingArchives(ctx, b)
+	return slices.ContainsFunc(sums, func(sum [sha256.Size]byte) bool { return allHold(archives, b, sum) })
+}
+
+// addArchiveVote revises the result of electBlob. It returns the voters for the correct contents,
+// or nil, and the name of an archive if its vote has decided or has caused a tie.
+func (v *verification) addArchiveVote(ctx context.Context, b compare.BlobID, copies, voters []blobCopy) (_ []blobCopy, archive string) {
+	existing := except(copies, func(c blobCopy) bool { return c.sum == nil })
+	if !slices.ContainsFunc(existing, func(c blobCopy) bool { return !c.matches(existing[0]) }) {
+		return voters, ""
+	}
+	archives := v.votingArchives(ctx, b)
+	backed := independent(except(existing, func(c blobCopy) bool { return !allHold(archives, b, c.sum.SHA256) }))
+	if len(backed) == 0 {
+		return voters, ""
+	}
+	if len(voters) > 0 {
+		if voters[0].matches(backed[0]) || len(voters) > len(backed)+1 {
+			return voters, ""
+		}
+		return nil, archives[0].name
+	}
+	// A replica that could not be read may agree with one of the others.
+	others := independent(except(existing, backed[0].matches))
+	if len(copies) < len(v.sides) || slices.ContainsFunc(others, func(c blobCopy) bool { return len(except(others, c.matches)) < len(others)-1 }) {
+		return nil, ""
+	}
+	return sourceFirst(backed), archives[0].name
+}
+
+// restoreLost handles the findings about a blob that no replica has. With [Options.Repair] it
+// restores the blob from an archive, and otherwise it names an archive that has it. It returns the
+// findings that replace found.
+func (v *verification) restoreLost(ctx context.Context, b compare.BlobID, found []Finding) ([]Finding, error) {
+	archives := v.archivesWith(ctx, b)
+	if len(archives) == 0 {
+		return found, ctx.Err()
+	}
+	archived := detailArchived + archives[0].name + " has it"
+	if !slices.ContainsFunc(found, func(f Finding) bool { return repairerOf(v.sideNamed(f.Backend)) != nil }) {
+		return withDetail(found, archived+": these backends cannot be repaired, so restore the backup elsewhere and copy the file"), nil
+	}
+	if !v.repairs() {
+		return withDetail(found, archived+": run verify with repair to restore it"), nil
+	}
+	blob, err := v.download(ctx, b, archives)
+	if err != nil {
+		return withDetail(found, fmt.Sprintf("%s, and %v", detailLost, err)), ctx.Err()
+	}
+	defer blob.file.Close()
+	found, restored := slices.Clone(found), false
+	for i := range found {
+		if err := v.restoreTo(ctx, &found[i], blob); err != nil {
+			return found, err
+		}
+		restored = restored || found[i].Repaired
+	}
+	if !restored {
+		for i := range found {
+			found[i].Detail = detailArchived + blob.archive + " has it: " + found[i].Detail
+		}
+		return found, nil
+	}
+	v.SuspectBlob(b) // for asynchronous replicas
+	return found, v.throttle(ctx)
+}
+
+// restoreTo stores a downloaded blob on the replica of f, and records the outcome in f. A failure
+// does not make the replica wrong, since the others had lost the blob too.
+func (v *verification) restoreTo(ctx context.Context, f *Finding, blob downloadedBlob) error {
+	x := v.sideNamed(f.Backend)
+	repairer := repairerOf(x)
+	if repairer == nil {
+		f.Detail = "the backend cannot be repaired"
+		return nil
+	}
+	staged, err := v.stageBlob(ctx, f, repairer, blobCopy{sum: &blob.sum, open: func(context.Context) (io.ReadCloser, error) {
+		return io.NopCloser(io.NewSectionReader(blob.file, 0, blob.sum.Size)), nil
+	}})
+	if err != nil {
+		f.Detail = fmt.Sprintf("repair failed (%v)", err)
+		return ctx.Err()
+	}
+	v.countRead(x, int(blob.sum.Size))
+	locked, err := v.mirror.Lock(ctx)
+	if err != nil {
+		staged.Discard()
+		return err
+	}
+	defer locked.Unlock()
+	if !slices.Contains(locked.Live(), x.Replica) {
+		staged.Discard()
+		f.Detail = "backend is no longer in sync"
+		return nil
+	}
+	// The empty stamp makes this fail if a file has appeared, so nothing is overwritten.
+	if _, err := placeBlob(ctx, locked, blobCopy{replica: x.Replica}, staged); err != nil {
+		f.Detail = fmt.Sprintf("repair failed (%v)", err)
+		return nil
+	}
+	f.Wrong, f.Detail = true, fmt.Sprintf("restored from backup %s, SHA-256 %x", blob.archive, blob.sum.SHA256)
+	return v.recordRepair(ctx, locked, f, "", nil)
+}
+
+// downloadedBlob is an archived blob in a temporary file. The file keeps the failures of an
+// archive apart from those of a replica, and serves all replicas with one download.
+type downloadedBlob struct {
+	file    TempFile
+	sum     storage.BlobSum
+	archive string
+}
+
+// download fetches blob b from the first of the archives that delivers it, provided that the others
+// list the same contents. It skips an archive whose failures have taken as long as its timeout.
+func (v *verification) download(ctx context.Context, b compare.BlobID, archives []*openArchive) (blob downloadedBlob, err error) {
+	for _, a := range archives {
+		if a.wasted >= v.archiveTimeout() {
+			err = fmt.Errorf("backup %s lists it, but does not respond", a.name)
+			continue
+		}
+		if blob.file, err = v.cfg.TempFile(); err != nil {
+			return blob, fmt.Errorf("it cannot be downloaded from backup %s: %w", a.name, err)
+		}
+		blob.archive = a.name
+		if blob.sum, err = v.fetch(ctx, a, b, blob.file); err != nil {
+			v.archiveFailed(ctx, a.name, err)
+			err = fmt.Errorf("it cannot be downloaded from backup %s: %w", a.name, err)
+		} else if allHold(archives, b, blob.sum.SHA256) {
+			return blob, nil
+		} else {
+			blob.file.Close()
+			return blob, errors.New("the backups have different copies of it")
+		}
+		blob.file.Close()
+	}
+	return blob, err
+}
+
+// fetch writes the archive's copy of blob b to w.
+func (v *verification) fetch(ctx context.Context, a *openArchive, b compare.BlobID, w io.Writer) (storage.BlobSum, error) {
+	policy := archivePolicy(v.mirror.PackTimeout())
+	policy.Step = v.archiveTimeout()
+	timed := &timedWriter{w: w, began: time.Now()}
+	sum, err := deadline.Call(ctx, policy, func(ctx context.Context) (storage.BlobSum, error) {
+		blob, err := deadline.Step(ctx, func(ctx context.Context) (io.ReadCloser, error) { return a.OpenBlob(ctx, b.OID, b.TID) })
+		if err != nil {
+			return storage.BlobSum{}, err
+		}
+		defer blob.Close()
+		return storage.SumBlob(ctx, io.TeeReader(deadline.Reader(ctx, blob), timed))
+	})
+	switch {
+	case err != nil:
+		a.wasted += timed.idle()
+	case !a.holds(b, sum.SHA256):
+		err = errors.New("the blob does not match its checksum")
+	default:
+		a.wasted = 0
+	}
+	return sum, err
+}
+
+// timedWriter records the time of the last write.
+type timedWriter struct {
+	w     io.Writer
+	began time.Time
+	last  atomic.Int64 // a duration since began; an abandoned call may still write
+}
+
+// Write implements io.Writer.
+func (t *timedWriter) Write(p []byte) (int, error) {
+	t.last.Store(int64(time.Since(t.began)))
+	return t.w.Write(p)
+}
+
+func (t *timedWriter) idle() time.Duration { return time.Since(t.began) - time.Duration(t.last.Load()) }

@@ -1,0 +1,248 @@
+package verify
+
+// An I/O error, a lost connection or a timeout is not evidence about a replica's data. The read is
+// retried with backoff, and if it keeps failing, the replica is treated as after any failed read.
+// Only a *storage.CorruptError, with which a storage reports damage to its own data, is a finding.
+
+import (
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// readAttempts is the number of times that a read is tried.
+const readAttempts = 3
+
+// retry calls read, which reads from x, until it succeeds or must not be repeated.
+func retry[T any](ctx context.Context, v *verification, x *side, read func() (T, error)) (T, error) {
+	for failures := 1; ; failures++ {
+		value, err := read()
+		if err == nil || !v.awaitRetry(ctx, x, failures, err) {
+			return value, err
+		}
+	}
+}
+
+// awaitRetry reports whether a failed read of x should be repeated, and if so waits first.
+func (v *verification) awaitRetry(ctx context.Context, x *side, failures int, err error) bool {
+	if failures >= readAttempts || x.Failed() || ctx.Err() != nil || storage.Classify(err) != storage.ClassFailure {
+		return false
+	}
+	return backoff.Sleep(ctx, v.cfg.RetryDelay<<(failures-1)) == nil
+}
+
+// readFailed excludes a replica that cannot be read from the rest of the verification.
+func (v *verification) readFailed(ctx context.Context, x *side, err error) {
+	if ctx.Err() != nil {
+		return
+	}
+	x.exclude()
+	if c, ok := errors.AsType[*storage.CorruptError](err); ok {
+		f := Finding{Backend: x.Name(), Kind: Unreadable, OID: c.OID, TID: c.TID, Detail: err.Error(), Wrong: true}
+		if v.report.Phase == PhaseObjects { // its log was readable
+			f.Detail += "; only the index may be damaged: " + rebuildIndexHint
+		}
+		v.unreadable = append(v.unreadable, f)
+		return
+	}
+	if v.report.Unread[x.Name()] = err.Error(); spoolio.IsLocal(err) {
+		v.localErr = err
+	}
+	if storage.Classify(err) == storage.ClassFailure && !v.opts.KeepAll && len(v.mirror.View().Serving) > 1 {
+		x.Fail(&storage.BackendError{Backend: x.Name(), Op: "verify", Err: err})
+	}
+}
+
+// advance moves x to its first transaction after report.TID.
+func (v *verification) advance(ctx context.Context, x *side) {
+	var err error
+	x.txn, err = retry(ctx, v, x, func() (txn compare.Summary, err error) {
+		if x.cursor == nil {
+			x.cursor = v.openLog(ctx, x, v.report.TID+1, v.report.Through)
+		}
+		if txn, x.more, err = x.cursor.Next(); err != nil {
+			x.closeLog()
+		}
+		return txn, err
+	})
+	if err != nil {
+		v.readFailed(ctx, x, err)
+	}
+}
+
+// reread reads the current transaction of x again, with a new iterator.
+func (v *verification) reread(ctx context.Context, x *side) {
+	found := false
+	txn, err := retry(ctx, v, x, func() (txn compare.Summary, err error) {
+		cursor := v.openLog(ctx, x, x.txn.TID, x.txn.TID)
+		defer cursor.Close()
+		txn, found, err = cursor.Next()
+		return txn, err
+	})
+	switch {
+	case err != nil:
+		v.readFailed(ctx, x, err)
+	case found:
+		x.txn = txn
+	}
+}
+
+// openLog returns a cursor over the log of x. The cursor counts the bytes that it reads, sets
+// x.missingBlob, and reads blobs only if they are to be compared.
+func (v *verification) openLog(ctx context.Context, x *side, from, through storage.TID) *compare.Cursor {
+	var check *loadhint.BlobCheck
+	if !v.opts.Blobs {
+		ctx, check = loadhint.CheckBlobs(ctx)
+	}
+	return compare.NewCursor(ctx, x.Timed().Iterate(ctx, from, through), func(txn *storage.Transaction) *storage.Transaction {
+		x.missingBlob, x.encoded = nil, nil
+		out := *txn
+		out.Records = func(yield func(storage.Record, error) bool) {
+			for r, err := range txn.Records {
+				x.noteEncoded(r)
+				switch {
+				case r.OpenBlob == nil:
+				case v.opts.Blobs:
+					r.OpenBlob = v.blobOpener(x, r)
+				default:
+					r.OpenBlob = nil
+					if err == nil && !check.Found(uint64(r.OID), uint64(r.TID)) {
+						err = x.statBlob(ctx, r)
+					}
+				}
+				v.countRead(x, len(r.Data))
+				if x == v.mapped && err == nil {
+					v.mapObject(r.OID, r.Data)
+				}
+				if x == v.sides[0] {
+					v.gauge.records++
+					v.gauge.data += int64(len(r.Data))
+				}
+				if !yield(r, err) {
+					return
+				}
+			}
+		}
+		return &out
+	})
+}
+
+func (x *side) closeLog() {
+	if x.cursor != nil {
+		x.cursor.Close()
+		x.cursor = nil
+	}
+}
+
+// statBlob checks that the blob of r exists, if the storage can do so without reading it.
+func (x *side) statBlob(ctx context.Context, r storage.Record) error {
+	repairer := repairerOf(x)
+	if repairer == nil {
+		return nil
+	}
+	stamp, err := repairer.BlobStamp(ctx, r.OID, r.TID)
+	if err == nil && stamp == "" {
+		x.setMissingBlob(r.OID)
+	}
+	return err
+}
+
+func (x *side) setMissingBlob(oid storage.OID) {
+	if x.missingBlob == nil {
+		x.missingBlob = make(map[storage.OID]bool)
+	}
+	x.missingBlob[oid] = true
+}
+
+func (x *side) noteEncoded(r storage.Record) {
+	if !pickleref.MayBeEncodedBlob(r.Data) {
+		return
+	}
+	if x.encoded == nil {
+		x.encoded = make(map[storage.OID]bool)
+	}
+	x.encoded[r.OID] = r.OpenBlob != nil
+}
+
+// inferMissingBlobs marks the blobs of transaction tid that a side lacks without knowing it. An
+// encoded record does not show that it needs a blob, but another side has one for it.
+func inferMissingBlobs(sides []*side, tid storage.TID) {
+	for _, x := range sides {
+		if !x.at(tid) {
+			continue
+		}
+		for oid, hasBlob := range x.encoded {
+			if !hasBlob && slices.ContainsFunc(sides, func(o *side) bool { return o.at(tid) && o.encoded[oid] }) {
+				x.setMissingBlob(oid)
+			}
+		}
+	}
+}
+
+// blobOpener wraps r.OpenBlob. A missing blob is recorded and reads as empty, so that the iteration
+// of the log continues.
+func (v *verification) blobOpener(x *side, r storage.Record) func(context.Context) (io.ReadCloser, error) {
+	return func(ctx context.Context) (io.ReadCloser, error) {
+		blob, err := r.OpenBlob(ctx)
+		if errtype.Is[*storage.NotFoundError](err) {
+			x.setMissingBlob(r.OID)
+			return io.NopCloser(strings.NewReader("")), nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		return &throttledBlob{ReadCloser: blob, onRead: func(n int) error {
+			v.countRead(x, n)
+			return v.throttle(ctx)
+		}}, nil
+	}
+}
+
+// throttledBlob applies the rate limit within a blob.
+type throttledBlob struct {
+	io.ReadCloser
+	onRead func(n int) error
+}
+
+// Read implements io.Reader.
+func (b *throttledBlob) Read(p []byte) (int, error) {
+	n, err := b.ReadCloser.Read(p)
+	if n > 0 {
+		if err := b.onRead(n); err != nil {
+			return n, err
+		}
+	}
+	return n, err
+}
+
+// countRead counts n bytes that were read from x. The rate limit uses the bytes of all sides, and
+// the report shows those of the first.
+func (v *verification) countRead(x *side, n int) {
+	v.bytesRead += int64(n)
+	if x == v.sides[0] {
+		v.report.Bytes += int64(n)
+	}
+}
+
+// throttle reports progress, and waits as long as the rate limit requires. The limit applies to the
+// average since the start, so the verification catches up after a slow stretch.
+func (v *verification) throttle(ctx context.Context) error {
+	v.progress(false)
+	if v.opts.BytesPerSecond <= 0 {
+		return nil
+	}
+	perSide := float64(v.bytesRead) / float64(len(v.sides))
+	due := v.began.Add(time.Duration(perSide / float64(v.opts.BytesPerSecond) * float64(time.Second)))
+	return backoff.Sleep(ctx, time.Until(due))
+}

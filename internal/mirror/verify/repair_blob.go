@@ -1,0 +1,326 @@
+package verify
+
+// A blob can be too large to read under the commit lock, so the votes are collected first. A vote
+// is the digest of a replica's file. It remains valid while the replica is in sync and the file has
+// the stamp that it had before it was read; a storage without stamps only has to stay in sync. The
+// replacement is also staged in advance, from one of the voters, and is verified on disk.
+//
+// Under the commit lock, the valid votes are then counted against all replicas that are in sync and
+// all that were compared. If they are no longer a majority, nothing is changed: a replica that has
+// left must not turn the damaged copy into the majority.
+//
+// A missing file is restored from the replicas that have it, however few, provided that they agree
+// and that all full backends are present (rule V9). An absent backend may have the correct copy,
+// which the restored file would outvote from then on, so in that case a majority is required.
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"sync/atomic"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// blobCopy is one replica's copy of a blob.
+type blobCopy struct {
+	replica  Replica
+	repairer storage.Mender // nil if the replica has no stamps and cannot be repaired
+	open     func(context.Context) (io.ReadCloser, error)
+	sum      *storage.BlobSum // nil if the file is missing
+	stamp    string
+}
+
+// matches reports whether both files exist and have the same contents.
+func (c blobCopy) matches(other blobCopy) bool {
+	return c.sum != nil && other.sum != nil && *c.sum == *other.sum
+}
+
+// repairBlob repairs the wrong copies of a blob whose record is equal on all replicas. Without
+// [Options.Repair] it only restores missing files. It returns the findings that replace found.
+func (v *verification) repairBlob(ctx context.Context, oid storage.OID, tid storage.TID, found []Finding) ([]Finding, error) {
+	var copies []blobCopy
+	for _, x := range v.active() {
+		c, err := retry(ctx, v, x, func() (blobCopy, error) { return v.readBlob(ctx, x, oid, tid) })
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		if err != nil {
+			return withDetail(found, fmt.Sprintf("not all copies could be reread (%v)", err)), nil
+		}
+		copies = append(copies, c)
+	}
+	voters, archive := v.addArchiveVote(ctx, compare.BlobID{OID: oid, TID: tid}, copies, electBlob(copies, len(v.sides)))
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	if len(voters) == 0 && archive != "" {
+		return tiedBlob(copies, Finding{OID: oid, TID: tid}, archive), nil
+	}
+	if len(voters) == 0 {
+		// If only the record's data was known to differ, the blobs have no findings yet.
+		if len(found) == 0 && slices.ContainsFunc(copies, func(c blobCopy) bool { return !c.matches(copies[0]) }) {
+			for _, c := range copies {
+				found = append(found, Finding{Backend: c.replica.Name(), Kind: RecordDiffers, OID: oid, TID: tid})
+			}
+		}
+		return withDetail(found, "no copy of the blob has a majority among the in-sync backends"), nil
+	}
+	correct, majority := *voters[0].sum, "the majority"
+	if archive != "" {
+		majority = fmt.Sprintf("backend %s and backup %s", voters[0].replica.Name(), archive)
+	}
+	decided := withDetail(except(found, func(f Finding) bool {
+		return slices.ContainsFunc(copies, func(c blobCopy) bool { return c.replica.Name() == f.Backend })
+	}), "blob could not be reread")
+	for _, c := range except(copies, voters[0].matches) {
+		f := Finding{Backend: c.replica.Name(), Kind: RecordDiffers, OID: oid, TID: tid, Wrong: true}
+		if c.sum == nil {
+			f.Kind, f.Detail = BlobMissing, fmt.Sprintf("the majority has the blob, SHA-256 %x", correct.SHA256)
+		} else {
+			f.Detail = fmt.Sprintf("blob differs from %s; %d bytes, SHA-256 %x, instead of %d bytes, SHA-256 %x",
+				majority, c.sum.Size, c.sum.SHA256, correct.Size, correct.SHA256)
+		}
+		if archive != "" && !v.repairs() { // the replica stays in service, awaiting a repair
+			f.Wrong, f.Detail = false, f.Detail+detailOutvoted
+		} else if v.repairs() || c.sum == nil && !v.opts.KeepAll {
+			if err := v.replaceBlob(ctx, &f, c, voters, archive != ""); err != nil {
+				return decided, err
+			}
+		}
+		decided = append(decided, f)
+	}
+	return decided, nil
+}
+
+// tiedBlob returns the findings, based on template, about a blob for which an archive's vote has
+// canceled the majority of the replicas.
+func tiedBlob(copies []blobCopy, template Finding, archive string) (found []Finding) {
+	for _, c := range copies {
+		f := template
+		f.Backend, f.Kind, f.Detail = c.replica.Name(), BlobMissing, "backup "+archive+" agrees with a minority of the backends"
+		if c.sum != nil {
+			f.Kind, f.Detail = RecordDiffers, fmt.Sprintf("the blob has SHA-256 %x, and %s", c.sum.SHA256, f.Detail)
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
+// electBlob returns the copies that vote for the correct contents, or nil if these are unknown. The
+// voters are a majority of the compared replicas or, if a file is missing, all copies that exist.
+// The first voter is the source of the repair, and has a stamp if any voter does.
+func electBlob(copies []blobCopy, compared int) (voters []blobCopy) {
+	for _, c := range copies {
+		if same := independent(except(copies, func(o blobCopy) bool { return !o.matches(c) })); 2*len(same) > compared {
+			voters = same
+		}
+	}
+	if len(voters) == 0 {
+		existing := except(copies, func(c blobCopy) bool { return c.sum == nil })
+		if len(existing) == len(copies) || slices.ContainsFunc(existing, func(c blobCopy) bool { return !c.matches(existing[0]) }) {
+			return nil
+		}
+		voters = independent(existing)
+	}
+	return sourceFirst(voters)
+}
+
+// sourceFirst moves a voter with a stamp to the front, if there is one.
+func sourceFirst(voters []blobCopy) []blobCopy {
+	if i := slices.IndexFunc(voters, func(c blobCopy) bool { return c.repairer != nil }); i > 0 {
+		voters[0], voters[i] = voters[i], voters[0]
+	}
+	return voters
+}
+
+// independent returns one copy for each distinct file. Replicas that share a file, through a hard
+// link or a common directory, also share its damage and have only one vote.
+func independent(copies []blobCopy) (distinct []blobCopy) {
+	for _, c := range copies {
+		if c.stamp == "" || !slices.ContainsFunc(distinct, func(o blobCopy) bool { return o.stamp == c.stamp }) {
+			distinct = append(distinct, c)
+		}
+	}
+	return distinct
+}
+
+// blobPolicy is the deadline of a call that reads entire blobs. The call may take as long as a
+// pack, but each step only as long as a read.
+func (vr *Verifier) blobPolicy() deadline.Policy {
+	p := vr.mirror.Detached(vr.mirror.PackTimeout())
+	p.Step = vr.mirror.ReadTimeout()
+	return p
+}
+
+// readBlob reads one copy of a blob at full speed, and applies the rate limit afterwards.
+func (v *verification) readBlob(ctx context.Context, x *side, oid storage.OID, tid storage.TID) (blobCopy, error) {
+	x.AwaitReleases(ctx)
+	c, err := deadline.Call(ctx, v.blobPolicy(), func(ctx context.Context) (blobCopy, error) {
+		return readBlobCopy(ctx, x.Replica, oid, tid)
+	})
+	if err != nil || c.sum == nil {
+		return c, err
+	}
+	v.countRead(x, int(c.sum.Size))
+	return c, v.throttle(ctx)
+}
+
+func readBlobCopy(ctx context.Context, r Replica, oid storage.OID, tid storage.TID) (c blobCopy, err error) {
+	c = blobCopy{replica: r, repairer: repairerOf(r)}
+	if c.repairer != nil {
+		if c.stamp, err = c.repairer.BlobStamp(ctx, oid, tid); err != nil {
+			return c, err
+		}
+	}
+	record, err := compare.RecordAt(ctx, r.Timed(), oid, tid)
+	if err != nil {
+		return c, err
+	}
+	if record.TID != tid {
+		return c, &storage.NotFoundError{OID: oid, Serial: tid}
+	}
+	if c.open = record.OpenBlob; c.open == nil {
+		return c, nil
+	}
+	blob, err := deadline.Step(ctx, c.open)
+	if errtype.Is[*storage.NotFoundError](err) {
+		return c, nil
+	}
+	if err != nil {
+		return c, err
+	}
+	defer blob.Close()
+	sum, err := storage.SumBlob(ctx, deadline.Reader(ctx, blob))
+	if err != nil {
+		return c, err
+	}
+	c.sum = &sum
+	if c.repairer == nil {
+		return c, nil
+	}
+	stamp, err := c.repairer.BlobStamp(ctx, oid, tid)
+	if err == nil && stamp != c.stamp {
+		err = &storage.InvalidError{Op: "read blob", Reason: "blob file changed while it was being read"}
+	}
+	return c, err
+}
+
+// replaceBlob replaces a wrong copy with that of the first voter, and records the outcome in f. It
+// acquires the commit lock only after the replacement is staged. byArchive is set if the voters
+// are a majority only together with the archives.
+func (v *verification) replaceBlob(ctx context.Context, f *Finding, wrong blobCopy, voters []blobCopy, byArchive bool) error {
+	var staged storage.BlobMend
+	repairer, repairErr := storage.Can[storage.Mender](wrong.replica.Storage())
+	if repairErr == nil {
+		staged, repairErr = v.stageBlob(ctx, f, repairer, voters[0])
+	}
+	var locked Locked
+	err := ctx.Err()
+	if err == nil {
+		locked, err = v.mirror.Lock(ctx)
+	}
+	if err != nil {
+		if staged != nil {
+			staged.Discard()
+		}
+		return err
+	}
+	defer locked.Unlock()
+	if repairErr != nil {
+		return v.recordRepair(ctx, locked, f, "", repairErr)
+	}
+	if reason := v.recount(ctx, locked, f, wrong, voters, byArchive); reason != "" {
+		staged.Discard()
+		f.Wrong, f.Detail = false, f.Detail+"; nothing was changed: "+reason
+		return nil
+	}
+	saved, err := placeBlob(ctx, locked, wrong, staged)
+	return v.recordRepair(ctx, locked, f, saved, err)
+}
+
+// stageBlob copies the blob of source to a staging file of the storage that is being repaired.
+func (v *verification) stageBlob(ctx context.Context, f *Finding, repairer storage.Mender, source blobCopy) (storage.BlobMend, error) {
+	oid, tid := f.OID, f.TID
+	return deadline.Call(ctx, v.blobPolicy(), func(ctx context.Context) (storage.BlobMend, error) {
+		blob, err := deadline.Step(ctx, source.open)
+		if err != nil {
+			return nil, err
+		}
+		defer blob.Close()
+		staged, err := repairer.StageBlob(ctx, oid, tid, *source.sum, deadline.Reader(ctx, blob))
+		if err == nil && ctx.Err() != nil { // the call may have been abandoned
+			staged.Discard()
+			return nil, ctx.Err()
+		}
+		return staged, err
+	})
+}
+
+// recount counts the votes that are still valid. It returns an empty string if they justify
+// replacing the wrong copy, and otherwise the reason why they do not.
+func (v *verification) recount(ctx context.Context, locked Locked, f *Finding, wrong blobCopy, voters []blobCopy, byArchive bool) (objection string) {
+	live := locked.Live()
+	if !slices.Contains(live, wrong.replica) {
+		return "backend is no longer in sync"
+	}
+	var stamped []Replica
+	stamps := make(map[Replica]string)
+	votes := 0
+	for _, c := range voters {
+		switch {
+		case !slices.Contains(live, c.replica):
+		case c.repairer == nil:
+			votes++
+		default:
+			stamped, stamps[c.replica] = append(stamped, c.replica), c.stamp
+		}
+	}
+	oid, tid, source := f.OID, f.TID, voters[0].replica
+	results := locked.Read(ctx, stamped, func(ctx context.Context, r Replica) (any, error) {
+		repairer, err := storage.Can[storage.Mender](r.Storage())
+		if err != nil {
+			return nil, err
+		}
+		return repairer.BlobStamp(ctx, oid, tid)
+	})
+	for i, r := range stamped {
+		if results[i].Err == nil && results[i].Value.(string) == stamps[r] && !r.Failed() {
+			votes++
+		} else if r == source {
+			return "the source of the copy has changed or is no longer in sync"
+		}
+	}
+	allPresent := len(live) == len(v.sides) && len(live) == v.mirror.Membership().FullBackends
+	enough := 2*votes > v.electorate() || wrong.sum == nil && votes == len(voters) && allPresent
+	if byArchive { // a replica that has joined may agree with the outvoted one
+		enough = votes == len(voters) && !slices.ContainsFunc(live, func(r Replica) bool { return !slices.Contains(replicasOf(v.sides), r) })
+	}
+	if !enough || !slices.Contains(live, source) {
+		return fmt.Sprintf("of %d current or former in-sync backends, only %d still hold the majority's blob", v.electorate(), votes)
+	}
+	return ""
+}
+
+// placeBlob installs the staged replacement of a wrong copy, and returns the location of the saved
+// old file. It always discards staged.
+func placeBlob(ctx context.Context, locked Locked, wrong blobCopy, staged storage.BlobMend) (saved string, err error) {
+	// The write may start late or never, so the first goroutine to claim staged owns it.
+	var claimed atomic.Bool
+	defer func() {
+		if claimed.CompareAndSwap(false, true) {
+			staged.Discard()
+		}
+	}()
+	return locked.Write(ctx, wrong.replica, func(ctx context.Context) (string, error) {
+		if !claimed.CompareAndSwap(false, true) {
+			return "", storage.ErrClosed
+		}
+		defer staged.Discard()
+		return staged.Place(ctx, wrong.stamp)
+	})
+}

@@ -1,0 +1,43 @@
+//go:build linux
+
+package disktest
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// NewSlow mounts an ext4 file system with the speed of a cloud volume; see the command slowfile.
+func NewSlow(t testing.TB, size int64) *Disk {
+	t.Helper()
+	dir := t.TempDir()
+	d := &Disk{t: t, Dir: t.TempDir()}
+	program, image, device := filepath.Join(dir, "slowfile"), filepath.Join(dir, "image"), filepath.Join(dir, "device")
+	d.run("go", "build", "-o", program, "github.com/zeoraid/raidstorage/internal/testkit/disktest/slowfile")
+	d.check(os.WriteFile(device, nil, 0o600))
+	d.check(os.WriteFile(image, nil, 0o600))
+	d.check(os.Truncate(image, size))
+	d.run("mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-E", "lazy_journal_init=1", image)
+
+	before := d.deviceOf(device)
+	daemon := exec.Command(program, image, device)
+	daemon.Stderr, daemon.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setpgid: true}
+	d.check(daemon.Start())
+	d.daemon = daemon.Process
+	t.Cleanup(func() {
+		_ = unix.Unmount(device, unix.MNT_DETACH) // fails if the daemon did not mount it
+		_ = daemon.Process.Kill()
+		_ = daemon.Wait() // reports the signal
+	})
+	d.awaitMount(device, before, "slowfile")
+	d.run("mount", "-o", "loop,noinit_itable", device, d.Dir)
+	t.Cleanup(d.unmount)
+	// Without direct I/O, the loop device would make one request at a time.
+	d.run("sh", "-c", `losetup --direct-io=on "$(findmnt -no SOURCE "$0")"`, d.Dir)
+	return d
+}

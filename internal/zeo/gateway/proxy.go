@@ -1,0 +1,119 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"reflect"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// proxyGrace is how long voted transactions may take when a proxy stops.
+const proxyGrace = 10 * time.Second
+
+// RunProxy runs a gateway that never leads and has no listener, with the storages and settings of the
+// leader. It calls use with the server once clients can be served, and with nil before it disconnects
+// them. It returns the reason when the leader cannot be followed any longer, or when ctx is done and
+// the voted transactions have ended.
+//
+// The cache of cfg.Client is divided among the storages. It belongs to a link, so no revision outlives
+// the connection that delivers its invalidations.
+func RunProxy(ctx context.Context, cfg Config, leader gatewayproto.Settings, use func(*zeoserver.Server)) error {
+	if len(leader.Storages) == 0 {
+		return errors.New("the server has no storage")
+	}
+	g := newGateway(cfg)
+	g.adopt(leader)
+	v := newService(g)
+	defer v.close()
+	g.cfg.ZEO.Addresses = v.storages[0].leaderAddresses
+	defer use(nil)
+	group, following := errgroup.WithContext(context.WithoutCancel(ctx)) // a shutdown needs the links
+	for _, s := range v.storages {
+		group.Go(func() error { return s.follow(following) })
+	}
+	group.Go(func() error {
+		starting, cancel := context.WithTimeout(following, g.cfg.Timeout)
+		defer cancel()
+		defer context.AfterFunc(ctx, cancel)()
+		if err := v.startWhenFollowing(starting); err != nil {
+			return fmt.Errorf("connect to the leader: %w", err)
+		}
+		use(v.server)
+		select {
+		case <-following.Done():
+		case <-ctx.Done():
+			grace, cancel := context.WithTimeout(following, proxyGrace)
+			defer cancel()
+			_ = v.shutdown(grace) // the server logs the transactions that it aborts
+		}
+		return ctx.Err()
+	})
+	return group.Wait()
+}
+
+// adopt configures a proxy.
+func (g *Gateway) adopt(leader gatewayproto.Settings) {
+	g.adopted = &leader
+	g.cfg.Storages = leader.Storages
+	g.cfg.Listen = func(context.Context) ([]net.Listener, error) { return nil, nil }
+	g.cfg.Client.CacheBytes = max(g.cfg.Client.CacheBytes/int64(len(leader.Storages)), 1)
+	g.cfg.Client.ReadAhead = true
+	zeo := &g.cfg.ZEO
+	zeo.InvalidationQueueSize, zeo.InvalidationAge = leader.InvalidationQueueSize, leader.InvalidationAge
+	zeo.TransactionTimeout, zeo.MaxFrameBytes = leader.TransactionTimeout, leader.MaxFrameBytes
+	zeo.ClientConflictResolution, zeo.Msgpack = leader.ClientConflictResolution, leader.Msgpack
+	zeo.RefuseReadOnlyPack, zeo.AllowPython2 = leader.RefuseReadOnlyPack, leader.AllowPython2
+	zeo.DisableReadAhead = leader.DisableReadAhead
+}
+
+// leaderAddresses returns the addresses that the leader reports. For a version that reports none, it
+// returns those that a client would list instead of the proxy.
+func (s *servedStorage) leaderAddresses() []string {
+	s.mu.Lock()
+	addresses := s.leader.Addresses
+	s.mu.Unlock()
+	if len(addresses) == 0 {
+		addresses, _ = s.service.g.cfg.Leaders() // a proxy's list is constant
+	}
+	return addresses
+}
+
+// cannotContinueLocked returns why the clients must be disconnected although the next leader has
+// listed the missed transactions, or "".
+func (s *servedStorage) cannotContinueLocked(next gatewayproto.Followed) string {
+	switch adopted := s.service.g.adopted; {
+	case s.leader.Term == 0 && s.leader.Server != "" && s.leader.Server != next.Server:
+		// Outside a cluster nothing fences the previous server, and the next one may allocate the
+		// oids that clients hold in reserve (rule W11).
+		return "the server has restarted"
+	case adopted != nil && !reflect.DeepEqual(*adopted, next.Settings):
+		return "the server's storages or settings have changed"
+	}
+	return ""
+}
+
+// Recent implements [gatewayproto.QueueSource].
+func (s *servedStorage) Recent(ctx context.Context, through storage.TID) zeowire.Value {
+	l := s.view.Load().link
+	if l == nil {
+		return zeowire.None()
+	}
+	var reply zeowire.Value
+	keep := func(v zeowire.Value) error {
+		reply = v.Clone()
+		return nil
+	}
+	if l.feed.conn.Call(ctx, gatewayproto.MethodRecent, keep, zeowire.TID(through)) != nil { // the reader may still be writing reply
+		return zeowire.None()
+	}
+	return reply
+}

@@ -1,0 +1,38 @@
+// Package compat contains only tests. They check that everything a release offered still
+// works: the Go and Python APIs, commands, flags, exit statuses, the status line, admin routes,
+// JSON, metrics, on-event calls, configuration keys, stored files, backup archives, the state of
+// a cluster and of its embedded etcd, the certificates derived from its secret, zeoraid-undelete,
+// and the protocols between hosts, for caching proxies and for read-ahead. The tests of clusters
+// and of Python need the build tag interop.
+//
+// Each directory in testdata is named after a release and was produced by that release.
+// It holds listings, with one promise per line, and stored state. Additions pass, except for
+// new calls that an older peer would reject. A line that no longer holds fails a test. To break
+// a promise deliberately, copy its line to testdata/withdrawn.txt below a comment that gives the
+// reason, and mention it in the changelog. Never edit a release's directory, or a testdata/*.conf
+// file that it lists.
+//
+//	caf7991  0.1.0
+//	9a3ea3e  0.2.0
+//	7f20e3d  0.3.0
+//	816529c  0.4.0
+//
+// # Adding a release
+//
+// First extend the tests with what the release introduced: a new testdata/*.conf file for
+// new keys, the tables of routes and exit statuses, and the scenarios for new state and
+// new calls between hosts. Then run them in the release's own source tree. From the module
+// root, with REV set to the release's commit or tag:
+//
+//	src=$(mktemp -d)
+//	git archive "$REV" | tar -x -C "$src" --exclude tests/compat
+//	cp -r tests/compat "$src/tests/"
+//	export RAIDSTORAGE_ETCD=$(.ci/etcd) RAIDSTORAGE_PYTHON=$(.ci/python requirements.txt)
+//	export RAIDSTORAGE_ZOPE=$(.ci/python requirements-zope.txt)
+//	RAIDSTORAGE_RELEASE=$REV go test -C "$src" -count=1 -tags interop ./tests/compat
+//	cp -r "$src/tests/compat/testdata/$REV" tests/compat/testdata/
+//
+// Check that the new directory is small and contains no path of the machine that made it.
+// If the release has a new protocol between processes, also add it to the tests of package interop
+// that run released programs, in cluster_upgrade_test.go.
+package compat

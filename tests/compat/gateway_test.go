@@ -1,0 +1,322 @@
+package compat
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/door"
+	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
+)
+
+// TestStandbyProtocol has a standby serve a client through the leader's cluster port. The listing holds
+// what each side sent, and the test checks that the other side acted on it. While both stay the same,
+// either side can be replaced by a released version.
+func TestStandbyProtocol(t *testing.T) {
+	t.Parallel()
+	ctx, wire, names := t.Context(), &wiretap{}, symbols{}
+	mirror := newMirror(t)
+	root := names.tid("ROOT", storagetest.Commit(t, mirror, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1, 2)}))
+	leader, leaderAddress := newGateway(t, gateway.Config{})
+	port := cluster.NewPort(cluster.PortConfig{
+		Lender: func(string) *cluster.Lender { return nil }, Gateway: leader.Peers,
+		Status: func() ([]byte, error) { return []byte(`{"version":1}`), nil },
+	})
+	l, served := listen(t), make(chan error, 1)
+	go func() { served <- port.Serve(l) }()
+	t.Cleanup(func() { must(t, errors.Join(port.Close(), <-served)) })
+	address := wire.listen(t, l.Addr().String())
+	if _, err := cluster.DialLeader(ctx, address, nil); err == nil {
+		t.Fatal("a host that does not lead accepted a gateway")
+	}
+	if status, err := cluster.FetchStatus(ctx, address, nil); string(status) != `{"version":1}` {
+		t.Errorf("the status is %q, %v", status, err)
+	}
+	fresh := func(context.Context) error { return nil }
+	must(t, leader.Lead(ctx, gateway.Leader{Term: 57, Storages: map[string]raidstorage.Storage{"main": mirror}, Fresh: fresh}))
+	stepDown := sync.OnceFunc(func() { must(t, leader.StepDown(context.Background())) })
+	defer stepDown()
+
+	var partitioned atomic.Bool
+	closed := func() (raidstorage.Storage, func() bool) { return nil, nil }
+	standby, standbyAddress := newGateway(t, gateway.Config{
+		Leaders:  func() ([]string, error) { return []string{address}, nil },
+		Replicas: map[string][]gateway.Replica{"main": {{Name: "unknown", Hold: closed}, {Name: "b", Hold: closed}}},
+		Client: zeoclient.Options{Label: "two", TempDir: t.TempDir(), Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
+			if partitioned.Load() {
+				return nil, errors.New("the network is partitioned")
+			}
+			return cluster.DialLeader(ctx, address, nil)
+		}},
+	})
+	eventually(t, "the standby to serve", standby.Serving)
+	client, direct := connect(t, standbyAddress, "app"), connect(t, leaderAddress, "direct")
+	useGateway(t, client, direct, names)
+
+	// After a lost connection, the leader lists the missed transactions and the outcomes of finishes.
+	partitioned.Store(true)
+	wire.cut()
+	missed := names.tid("MISSED", storagetest.Commit(t, direct, map[raidstorage.OID]string{300: storagetest.Pickled("missed")}))
+	partitioned.Store(false)
+	awaitTID(t, client, missed)
+	checkReportedClient(t, leader.Server(), "two", names)
+	must(t, mirror.Pack(ctx, raidstorage.PackOptions{Through: root}))
+	wire.awaitZEO(t, "gateway_state", fmt.Sprint("horizon = ", uint64(root)))
+	stepDown()
+	wire.awaitZEO(t, "gateway_state", "drained = true")
+	keep(t, "standby-wire", gatewayListing(t, wire, names))
+}
+
+// TestProxyProtocol is like TestStandbyProtocol for a caching proxy, which connects to the ZEO address
+// and takes its settings from the server.
+func TestProxyProtocol(t *testing.T) {
+	t.Parallel()
+	wire, names := &wiretap{}, symbols{}
+	mirror := newMirror(t)
+	names.tid("ROOT", storagetest.Commit(t, mirror, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1, 2)}))
+	server, address := serveZEO(t, zeoserver.Config{
+		Storages: map[string]raidstorage.Storage{"main": mirror}, InvalidationQueueSize: 77, InvalidationAge: time.Hour,
+		TransactionTimeout: time.Minute, MaxFrameBytes: 1 << 20, RefuseReadOnlyPack: true, AllowPython2: true,
+	})
+	useGateway(t, connect(t, serveProxy(t, wire.listen(t, address)), "app"), connect(t, address, "direct"), names)
+	checkReportedClient(t, server, "proxy", names)
+	keep(t, "proxy-wire", gatewayListing(t, wire, names))
+}
+
+// TestKeptVoteProtocol has a gateway lose its link between a vote and its finish. The listing holds
+// the messages with which it claims and finishes the vote.
+func TestKeptVoteProtocol(t *testing.T) {
+	t.Parallel()
+	ctx, wire, mirror := t.Context(), &wiretap{}, newMirror(t)
+	_, address := serveZEO(t, zeoserver.Config{Storages: map[string]raidstorage.Storage{"main": mirror}})
+	txn, err := connect(t, serveProxy(t, wire.listen(t, address)), "app").Begin(ctx, raidstorage.Meta{})
+	must(t, err)
+	must(t, txn.Store(ctx, 0, 0, []byte(storagetest.Pickled("root"))))
+	_, err = txn.Vote(ctx)
+	must(t, err)
+	wire.cut()
+	wire.awaitZEO(t, "gateway_follow", "kept = ")
+	tid, err := txn.Finish(ctx)
+	must(t, err)
+	awaitTID(t, mirror, tid)
+	wire.awaitZEO(t, "gateway_end", "True")
+	keep(t, "kept-vote-wire", only(`gateway_end: |gateway_follow: (votes|claims|kept) `, gatewayListing(t, wire, symbols{})))
+}
+
+// serveProxy runs a caching proxy for a server until the test ends, and returns its address.
+func serveProxy(t *testing.T, server string) string {
+	t.Helper()
+	ctx, stop := context.WithCancel(t.Context())
+	l, served := listen(t), make(chan error, 1)
+	options := door.Options{Servers: []string{server}, CacheBytes: 1 << 20, Name: "proxy"}
+	go func() { served <- door.Serve(ctx, l, options) }()
+	t.Cleanup(func() {
+		stop()
+		must(t, <-served)
+	})
+	return l.Addr().String()
+}
+
+// useGateway loads and commits with client, which is connected to a gateway. direct is a client of the leader.
+func useGateway(t *testing.T, client, direct raidstorage.Storage, names symbols) {
+	t.Helper()
+	ctx := t.Context()
+	if rev, err := client.LoadBefore(ctx, 0, raidstorage.MaxTID); err != nil || string(rev.Data) != storagetest.Pickled("root", 1, 2) {
+		t.Fatalf("load the root: %+v, %v", rev, err)
+	}
+	_, err := client.NewOIDs(ctx, 1)
+	must(t, err)
+	commit := func(name string, change func(raidstorage.Txn) error) (raidstorage.TID, error) {
+		txn, err := client.Begin(ctx, raidstorage.Meta{User: []byte("jim"), Description: []byte(name)})
+		must(t, err)
+		must(t, change(txn))
+		if _, err := txn.Vote(ctx); err != nil {
+			must(t, txn.Abort(ctx))
+			return 0, err
+		}
+		tid, err := txn.Finish(ctx)
+		return names.tid(name, tid), err
+	}
+	store := func(serial raidstorage.TID, text string) func(raidstorage.Txn) error {
+		return func(txn raidstorage.Txn) error { return txn.Store(ctx, 1, serial, []byte(storagetest.Pickled(text))) }
+	}
+	first, err := commit("FIRST", store(0, "one"))
+	must(t, err)
+	second, err := commit("SECOND", store(first, "two"))
+	must(t, err)
+	if _, err := commit("STALE", store(first, "three")); !errors.As(err, new(*raidstorage.ConflictError)) {
+		t.Errorf("a stale serial caused %v", err)
+	}
+	_, err = commit("UNDO", func(txn raidstorage.Txn) error { return txn.(raidstorage.UndoTxn).Undo(ctx, second) })
+	must(t, err)
+	_, err = commit("BLOB", func(txn raidstorage.Txn) error {
+		return txn.(raidstorage.BlobTxn).StoreBlob(ctx, 2, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader("a photo"))
+	})
+	must(t, err)
+	awaitTID(t, client, names.tid("DIRECT", storagetest.Commit(t, direct, map[raidstorage.OID]string{3: storagetest.Pickled("direct")})))
+	same(t, "through the gateway", contents(t, client), contents(t, direct))
+}
+
+// checkReportedClient finds the client "app" of a gateway in the leader's list, and disconnects it.
+func checkReportedClient(t *testing.T, leader *zeoserver.Server, host string, names symbols) {
+	t.Helper()
+	var app zeoserver.Client
+	eventually(t, "the report of the gateway's client", func() bool {
+		all := leader.Clients()
+		i := slices.IndexFunc(all, func(c zeoserver.Client) bool { return c.Label == "app" && c.Host == host })
+		if i >= 0 {
+			app = all[i]
+		}
+		return i >= 0
+	})
+	if app.Commits != 4 || app.Conflicts != 1 {
+		t.Errorf("the gateway reported %+v", app)
+	}
+	names[app.ID] = "CLIENT"
+	eventually(t, "the disconnect", func() bool { // the leader waits only briefly for the gateway's answer
+		_, err := leader.Disconnect(t.Context(), app.ID)
+		return err == nil || !slices.ContainsFunc(leader.Clients(), func(c zeoserver.Client) bool { return c.ID == app.ID })
+	})
+}
+
+// gatewayListing lists the gateway methods with their values, and the other ZEO methods with their types.
+func gatewayListing(t *testing.T, wire *wiretap, names symbols) []string {
+	t.Helper()
+	handshakes, messages := wire.zeoMessages(t)
+	lines := append(prefixed("handshake: ", handshakes), fmt.Sprint("a token modulo ", gatewayproto.Slots, " is its slot"))
+	for _, m := range messages {
+		for _, line := range (symbols{}).lines(m.value) {
+			if id := regexp.MustCompile(`^(server|session|link) = "(.+)"$`).FindStringSubmatch(line); id != nil {
+				names[id[2]] = strings.ToUpper(id[1])
+			}
+		}
+	}
+	calls := make(map[string][]string)
+	for _, m := range messages {
+		side := map[bool]string{true: "gateway", false: "leader"}[m.fromClient]
+		head := fmt.Sprintf("%s: %s %s: ", side, m.kind, m.method)
+		extension := strings.HasPrefix(m.method, "gateway_")
+		if extension && (m.kind == "call" || m.kind == "one-way") {
+			calls[side] = append(calls[side], m.method)
+		}
+		switch pairs, isDict := m.value.Pairs(); {
+		case slices.Contains([]string{"info", "ping", "iterator_gc"}, m.method): // these depend on timing
+		case m.kind == "error":
+			items, _ := m.value.Items()
+			lines = append(lines, head+items[0].String())
+		case extension, m.method == "register", m.method == "invalidateTransaction":
+			for _, line := range names.lines(m.value) {
+				lines = append(lines, withoutVolatile(head+line))
+			}
+		case m.kind == "reply" && m.method == "new_oids": // their number is free to change
+			lines = append(lines, head+strings.ReplaceAll(shape(m.value), ", bytes", "")+" repeated")
+		case isDict:
+			for pair := range slices.Chunk(pairs, 2) {
+				lines = append(lines, head+"has "+pair[0].String())
+			}
+		default:
+			lines = append(lines, head+shape(m.value))
+		}
+	}
+	// A peer does not ignore a call that it does not know, so one more call changes these lines.
+	for side, methods := range calls {
+		lines = append(lines, side+": calls no other gateway method than "+strings.Join(slices.Compact(slices.Sorted(slices.Values(methods))), ", "))
+	}
+	return lines
+}
+
+// withoutVolatile replaces the values that depend on timing, or that one side chooses freely.
+func withoutVolatile(line string) string {
+	for _, r := range [][2]string{
+		{`(token = |gateway_finish: \()\d+`, "${1}TOKEN"},
+		{`((?:votes|kept) = \[|gateway_end: \()\d+`, "${1}TOKEN"},
+		{`(addresses = \["127\.0\.0\.1):\d+`, "$1:PORT"},
+		{`(gateway_finish: \(.*, \d+), \d+\)`, "$1, BYTES)"},
+		{`(gateway_clients|gateway_report): \(\d+`, "$1: (NUMBER"},
+		{`(\.(Address|Connected) = )".*"`, "${1}TEXT"},
+		{`(\.(Loads|LoadRate|CommitRate) = )[\d.e-]+$`, "${1}NUMBER"},
+	} {
+		line = regexp.MustCompile(r[0]).ReplaceAllString(line, r[1])
+	}
+	return line
+}
+
+// newMirror opens a mirror of the backends a and b until the test ends.
+func newMirror(t *testing.T) *raidstorage.Mirror {
+	t.Helper()
+	cfg := raidstorage.Config{Membership: &raidstorage.MemoryRegister{}}
+	for _, name := range []string{"a", "b"} {
+		store := memstorage.New(name)
+		t.Cleanup(func() { store.Close() })
+		open := func(context.Context) (raidstorage.Storage, error) { return store.Another(name), nil }
+		cfg.Backends = append(cfg.Backends, raidstorage.Backend{Name: name, Open: open})
+	}
+	m, err := raidstorage.Open(t.Context(), cfg)
+	must(t, err)
+	t.Cleanup(func() { closeStored(t, m) })
+	return m
+}
+
+// newGateway runs a gateway for the storage main until the test ends, and returns it with its address.
+func newGateway(t *testing.T, cfg gateway.Config) (*gateway.Gateway, string) {
+	t.Helper()
+	l := listen(t)
+	cfg.Storages, cfg.Timeout, cfg.Silence = []string{"main"}, time.Minute, time.Minute
+	cfg.ZEO.TempDir, cfg.ZEO.Logger = t.TempDir(), slog.New(slog.NewTextHandler(t.Output(), nil))
+	cfg.Listen = func(context.Context) ([]net.Listener, error) { return []net.Listener{l}, nil }
+	g := gateway.New(cfg)
+	t.Cleanup(func() {
+		must(t, g.Shutdown(context.Background()))
+		l.Close()
+	})
+	return g, l.Addr().String()
+}
+
+// serveZEO runs a ZEO server until the test ends, and returns it with its address.
+func serveZEO(t *testing.T, cfg zeoserver.Config) (*zeoserver.Server, string) {
+	t.Helper()
+	cfg.TempDir = t.TempDir()
+	server, err := zeoserver.New(cfg)
+	must(t, err)
+	l, served := listen(t), make(chan error, 1)
+	go func() { served <- server.Serve(l) }()
+	t.Cleanup(func() {
+		must(t, server.Close())
+		<-served
+	})
+	return server, l.Addr().String()
+}
+
+// connect returns a client of the storage main, which is closed when the test ends.
+func connect(t *testing.T, address, label string) *zeoclient.Storage {
+	t.Helper()
+	s, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}, Storage: "main", Label: label, TempDir: t.TempDir()})
+	must(t, err)
+	t.Cleanup(func() { s.Close() })
+	return s
+}
+
+// awaitTID waits until tid is the last transaction of s.
+func awaitTID(t *testing.T, s raidstorage.Storage, tid raidstorage.TID) {
+	t.Helper()
+	eventually(t, "transaction "+tid.String(), func() bool {
+		last, err := s.LastTID(t.Context())
+		return err == nil && last == tid
+	})
+}

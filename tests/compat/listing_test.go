@@ -1,0 +1,117 @@
+package compat
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+)
+
+// recording returns the directory of the release that this run records, or "" in a normal
+// run. See the package comment.
+func recording() string {
+	if name := os.Getenv("RAIDSTORAGE_RELEASE"); name != "" {
+		return filepath.Join("testdata", name)
+	}
+	return ""
+}
+
+// released returns the paths of a file or directory in all releases that have it.
+func released(t *testing.T, name string) []string {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join("testdata", "*", name))
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("no release has %s (%v)", name, err)
+	}
+	return paths
+}
+
+// keep checks that now contains every line of the named listing of every release.
+func keep(t *testing.T, name string, now []string) {
+	t.Helper()
+	if dir := recording(); dir != "" {
+		writeListing(t, filepath.Join(dir, name+".txt"), slices.Compact(slices.Sorted(slices.Values(now))))
+	}
+	for _, path := range released(t, name+".txt") {
+		lines := listing(t, path)
+		if len(lines) == 0 {
+			t.Errorf("%s is empty", path)
+		}
+		for _, line := range gone(lines, now, listing(t, "testdata/withdrawn.txt")) {
+			t.Errorf("%s: no longer true: %s", path, line)
+		}
+	}
+}
+
+func writeListing(t *testing.T, path string, lines []string) {
+	t.Helper()
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, []byte(strings.Join(lines, "\n")+"\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// prefixed returns the lines with prefix before each.
+func prefixed(prefix string, lines []string) (all []string) {
+	for _, line := range lines {
+		all = append(all, prefix+line)
+	}
+	return all
+}
+
+// eventually polls until done returns true.
+func eventually(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	testutil.Eventually(t, time.Minute, 50*time.Millisecond, what, done)
+}
+
+// gone returns the lines of released that are neither in now nor withdrawn.
+func gone(released, now, withdrawn []string) (lines []string) {
+	there := make(map[string]bool)
+	for _, line := range slices.Concat(now, withdrawn) {
+		there[line] = true
+	}
+	for _, line := range released {
+		if !there[line] {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
+
+// listing reads the lines of a file, skipping empty lines and comments.
+func listing(t *testing.T, path string) (lines []string) {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(text)) {
+		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "#") {
+			lines = append(lines, line)
+		}
+	}
+	return lines
+}
+
+// TestWithdrawnLinesWereReleased rejects exceptions that match no released line.
+func TestWithdrawnLinesWereReleased(t *testing.T) {
+	t.Parallel()
+	promised := make(map[string]bool)
+	for _, file := range released(t, "*.txt") {
+		for _, line := range listing(t, file) {
+			promised[line] = true
+		}
+	}
+	for _, line := range listing(t, "testdata/withdrawn.txt") {
+		if !promised[line] {
+			t.Errorf("withdrawn, and never released: %s", line)
+		}
+	}
+}

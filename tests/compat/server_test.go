@@ -1,0 +1,176 @@
+package compat
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// TestServerWithBackup checks the routes, exit statuses and metrics that need a ZEO server with
+// clients, or a backup.
+func TestServerWithBackup(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	client := connect(t, s.dir+"/zeo", "app")
+	const folder = "\x80\x03cx\nY\n.\x80\x03N."
+	first := storagetest.Commit(t, client, map[raidstorage.OID]string{0: storagetest.Pickled("root", 1), 1: folder})
+	second := storagetest.Commit(t, client, map[raidstorage.OID]string{0: storagetest.Pickled("empty root")})
+	eventually(t, "a verified backup of both transactions", func() bool {
+		var status struct {
+			Mirrors []struct{ Backups []map[string]any }
+		}
+		must(t, json.Unmarshal([]byte(s.request("GET /status", "")), &status))
+		backup := status.Mirrors[0].Backups[0]
+		return backup["restorable_through"] == second.String() && backup["verified"] != nil
+	})
+	keep(t, "server-metrics", only(`^zeoraid_(backup|zeo)_`, metrics(t, s.request("GET /metrics", ""))))
+
+	for _, r := range []struct{ route, body, want string }{
+		{"GET /servingz", "", "ok"},
+		{"GET /clients?mirror=main", "", `"app"`},
+		{"GET /conflicts?mirror=main&limit=5", "", `"main"`},
+		{"GET /mirrors/main/transactions?user=&grep=&limit=1&since=" + first.String() + "&until=" + first.String(), "", first.String()},
+		{"POST /mirrors/main/usage", fmt.Sprintf(`{"days": 1, "since": "%v", "no_blobs": true}`, first), "x.Y"},
+		{"GET /mirrors/main/usage", "", "x.Y"},
+		{"POST /mirrors/main/path", `{"oid": "01"}`, "x.Y"},
+		{"POST /mirrors/main/rewind", fmt.Sprintf(`{"through": "%v", "dry_run": true, "allow_missing_blobs": true}`, first), first.String()},
+		{"POST /disconnect", `{"client": "` + s.clientID("app") + `"}`, `"app"`},
+	} {
+		if got := s.request(r.route, r.body); !strings.Contains(got, r.want) {
+			t.Errorf("%s %s: the response lacks %s:\n%s", r.route, r.body, r.want, got)
+		}
+	}
+
+	connect(t, s.dir+"/zeo", "other")
+	writeListing(t, s.dir+"/invalid.conf", []string{"<zeo>", "no-such-key 1", "</zeo>"})
+	const create = "init -config DIR/new.conf -listen 127.0.0.1:9100 -admin DIR/new.admin DIR/new1 DIR/new2"
+	run := program(t, build(t))
+	expand := strings.NewReplacer("ADMIN", "-admin "+s.dir+"/admin", "ABSENT", "-admin "+s.dir+"/absent", "DIR", s.dir,
+		"FIRST", first.String(), "SECOND", second.String(), "CLIENT", s.clientID("other"))
+	for _, c := range []struct {
+		args string
+		want int
+	}{
+		{create, 0}, {create, 2}, {"init", 3},
+		{"check -config DIR/zeo.conf", 0}, {"check -config DIR/invalid.conf", 2}, {"check -config DIR/none.conf", 3},
+		{"clients ADMIN", 0}, {"clients ABSENT", 3}, {"conflicts -v ADMIN", 0}, {"conflicts ABSENT", 3},
+		{"disconnect CLIENT ADMIN", 0}, {"disconnect no-such-client ADMIN", 3},
+		{"usage ADMIN", 0}, {"usage -oid 0x01 ADMIN", 0}, {"usage DIR/a/Data.fs", 0}, {"usage ABSENT", 3},
+		{"log DIR/a/Data.fs", 0}, {"log DIR/zeo -storage main -grep nothing", 0}, {"log DIR/archive -unlinked SECOND", 0}, {"log DIR/none.fs", 3},
+		{"export DIR/archive -oid 0x01 -before SECOND -o DIR/1.zexp", 0}, {"export DIR/archive -oid 0x01 -before SECOND -o DIR/1.zexp", 3},
+		{"undelete DIR/archive -oid 0x01 -before SECOND -dest DIR/zeo -storage main -yes", 0}, {"undelete DIR/archive", 3},
+		{"rewind -to FIRST ADMIN", 0}, {"rewind -to FIRST -yes ADMIN", 0}, {"rewind ADMIN", 3},
+		{"copy DIR/a/Data.fs DIR/copy.fs", 0}, {"copy DIR/none.fs DIR/none2.fs", 3},
+		{"restore DIR/archive DIR/restored.fs -at FIRST", 0}, {"restore DIR/none DIR/none.fs", 3},
+		{"restore DIR/archive DIR/bare.fs -blob-dir DIR/bare -no-blobs", 0}, {"copy DIR/a/Data.fs DIR/bare2.fs -no-blobs", 3},
+		{"init -config DIR/cluster.conf -hosts one=127.0.0.1,two=127.0.0.2 -witness three=127.0.0.3 DIR/cluster", 0},
+		{"certificate -config DIR/cluster.conf DIR/app", 0}, {"certificate -config DIR/cluster.conf DIR/app", 2},
+		{"certificate -config DIR/zeo.conf DIR/other", 2}, {"certificate", 3},
+		{"fs rechecksum DIR/copy.fs DIR/fresh.fs", 0}, {"fs rechecksum DIR/copy.fs DIR/fresh.fs", 3},
+		{"backup", 3}, {"backup init DIR/empty", 0}, {"backup init DIR/a", 2}, {"backup init", 3},
+		{"backup status ADMIN", 0}, {"backup status DIR/archive", 0}, {"backup status DIR/empty", 1}, {"backup status DIR/none", 2}, {"backup status ABSENT", 3},
+		{"backup verify -config DIR/zeo.conf local", 0}, {"backup verify DIR/none", 2}, {"backup verify", 3},
+		{"backup expire DIR/archive -retention 1h -dry-run", 0}, {"backup expire DIR/none -retention 1h", 2},
+		{"backup adopt DIR/empty -yes", 0}, {"backup adopt DIR/none -yes", 2},
+		{"proxy -h", 0}, {"proxy", 3}, {"switchover ABSENT", 3},
+	} {
+		if got, out := run(strings.Fields(expand.Replace(c.args))...); got != c.want {
+			t.Errorf("zeoraid %s: status %d, want %d\n%s", c.args, got, c.want, out)
+		}
+	}
+}
+
+// testServer is a zeoraid process with the Unix sockets zeo and admin in dir.
+type testServer struct {
+	t    *testing.T
+	dir  string
+	http http.Client
+}
+
+// startServer serves the mirror main, with the backup local, until the test ends.
+func startServer(t *testing.T) *testServer {
+	t.Helper()
+	dir := testutil.ShortDir(t)
+	s := &testServer{t: t, dir: dir}
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, "unix", dir+"/admin")
+	}
+	s.http.Transport = &http.Transport{DialContext: dial, DisableKeepAlives: true}
+	conf := []string{
+		"<zeo>", "address " + dir + "/zeo", "</zeo>", "<admin>", "address " + dir + "/admin", "</admin>",
+		"<raidstorage main>", "free-space-warning off", "<backup local>", "url " + dir + "/archive", "interval 10ms", "</backup>",
+	}
+	for _, name := range []string{"a", "b"} {
+		must(t, os.Mkdir(filepath.Join(dir, name), 0o700))
+		conf = append(conf, "<filestorage "+name+">", "path "+filepath.Join(dir, name, "Data.fs"), "</filestorage>")
+	}
+	writeListing(t, dir+"/zeo.conf", append(conf, "</raidstorage>"))
+	mustRun(t, "backup", "init", dir+"/archive")
+
+	var log bytes.Buffer
+	cmd := exec.CommandContext(t.Context(), build(t), "serve", "-config", dir+"/zeo.conf")
+	cmd.Stdout, cmd.Stderr = &log, &log
+	must(t, cmd.Start())
+	t.Cleanup(func() {
+		_ = cmd.Wait() // the context has killed it
+		if t.Failed() {
+			t.Logf("the server's log:\n%s", &log)
+		}
+	})
+	eventually(t, "the server", func() bool {
+		response, err := s.http.Get("http://localhost/readyz")
+		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+	})
+	return s
+}
+
+// request returns the response to a request that must succeed.
+func (s *testServer) request(route, body string) string {
+	s.t.Helper()
+	method, path, _ := strings.Cut(route, " ")
+	r, err := http.NewRequestWithContext(s.t.Context(), method, "http://localhost"+path, strings.NewReader(body))
+	must(s.t, err)
+	r.Header.Set("Content-Type", "application/json")
+	response, err := s.http.Do(r)
+	must(s.t, err)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err == nil && method == "POST" {
+		err = checkSucceeded(string(text))
+	}
+	if err != nil || response.StatusCode != http.StatusOK {
+		s.t.Errorf("%s %s: status %d, %v\n%s", route, body, response.StatusCode, err, text)
+	}
+	return string(text)
+}
+
+// clientID returns the ID of the ZEO client with a label.
+func (s *testServer) clientID(label string) (id string) {
+	s.t.Helper()
+	eventually(s.t, "the client "+label, func() bool {
+		var list struct {
+			Clients []struct{ ID, Label string }
+		}
+		must(s.t, json.Unmarshal([]byte(s.request("GET /clients", "")), &list))
+		for _, c := range list.Clients {
+			if c.Label == label {
+				id = c.ID
+			}
+		}
+		return id != ""
+	})
+	return id
+}

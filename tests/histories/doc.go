@@ -1,0 +1,23 @@
+// Package histories contains only tests. They subject a mirror to random operations and faults, or
+// kill its process, and then compare it with a model or with the results that its clients received.
+//
+//	memory_*    TestPropertyHistories: commits, crashes, broken connections, recoveries and
+//	            reconfigurations, over in-memory backends
+//	mixed_*     TestPropertyMixed: the same over files and servers, with packs, undo, blobs,
+//	            other roles, and disks that lose unsynced data
+//	site_*      TestPropertySites: changes while the mirror is down, such as storages that are
+//	            emptied, swapped, rolled back, or written and packed by other programs
+//	packs_*     TestPropertyPacks: packs that fail or are interrupted by a crash
+//	pipeline_*  TestPipelineHistories: concurrent committers, over disks with fsync latency
+//	prepared_*  TestPreparedHistories: two-phase commits to two mirrors, during maintenance
+//	changes_*   reconfigurations, with crashes and a failing membership store
+//	deaths_*    a simulated crash at each call to a storage
+//	kill_*      processes that are killed while they commit or pack
+//	link_*      an asynchronous replica behind a slow, lossy link
+//
+// By default, each test plays a fixed sample of at most a hundred seeds. RAIDSTORAGE_HISTORIES,
+// RAIDSTORAGE_PACK_HISTORIES, RAIDSTORAGE_PIPELINES and RAIDSTORAGE_KILLS lengthen the runs, as in
+// .ci/run. A failing history prints the setting that replays it:
+//
+//	RAIDSTORAGE_SEED=4705 go test -run TestPropertySites ./tests/histories
+package histories

@@ -1,0 +1,234 @@
+//go:build interop
+
+package interop_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// releasedCommit is the oldest version from which a cluster can be upgraded host by host.
+const releasedCommit = "9a3ea3e"
+
+// gatewayCommit is the oldest version whose standbys serve clients, and whose proxy has a cache.
+const gatewayCommit = "7f20e3d"
+
+// embeddedCommit is the oldest version whose hosts run etcd, and derive their certificates from a secret.
+const embeddedCommit = "816529c"
+
+func releasedProgram(ctx context.Context, t *testing.T, commit string) string {
+	t.Helper()
+	var stderr bytes.Buffer
+	cmd := command(ctx, "../../.ci/released", commit)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("build version %s: %v\n%s", commit, err, &stderr)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// TestRollingUpgrade follows "Upgrade" of docs/cluster-operations.md while clients commit. The leadership moves
+// between the versions in both directions, by switchover and by kill -9, and one host is rolled back.
+func TestRollingUpgrade(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
+	defer cancel()
+	c := newCluster(ctx, t, "one", "two", "three")
+	one, two, three := c.hosts[0], c.hosts[1], c.hosts[2]
+	old, current := releasedProgram(ctx, t, releasedCommit), c.program
+	restart := func(h *clusterHost, program string) {
+		if h.raid != nil {
+			(&raid{process: h.raid}).stop(ctx, t)
+		}
+		c.program = program
+		h.start(ctx)
+		c.program = current
+	}
+	run := func(h *clusterHost, name string, args ...string) (int, string) {
+		return (&raid{process: h.raid, program: current, admin: h.admin}).run(ctx, t, name, args...)
+	}
+	for _, h := range c.hosts {
+		restart(h, old)
+	}
+	f := newClientGroup(ctx, t, c.addresses(), 2)
+	f.startAll(ctx, t)
+	commits := func() {
+		t.Helper()
+		f.listen(t)
+		f.allCommit(ctx, t, 5)
+	}
+	settled := func() {
+		t.Helper()
+		commits() // first, so that the leader notices a quick restart
+		c.awaitHealthy(ctx)
+	}
+	switchOver := func(to *clusterHost) {
+		t.Helper()
+		within(t, time.Minute, "host "+to.name+" to lead", func() bool {
+			run(to, "lead", to.name)
+			return c.leader(ctx) == to
+		})
+		settled()
+	}
+	edit := func(from, to string) {
+		t.Helper()
+		if err := os.WriteFile(c.conf, bytes.Replace(read(t, c.conf), []byte(from), []byte(to), 1), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.awaitHealthy(ctx)
+	switchOver(one)
+
+	t.Log("an old leader with new standbys")
+	restart(two, current)
+	settled()
+	restart(three, current)
+	settled()
+
+	t.Log("the old leader is killed, and returns as the standby of a new one")
+	one.kill(ctx)
+	leader := c.leader(ctx)
+	commits()
+	restart(one, old)
+	settled()
+
+	t.Log("hosts cannot change while an old one runs")
+	fourth := fmt.Sprintf("<host four>\naddress %s\n</host>\n</cluster>", freeAddress(t))
+	edit("</cluster>", fourth)
+	if code, text := run(leader, "reload"); code != 2 || !strings.Contains(text, "host one runs a version that cannot change hosts") {
+		t.Errorf("reload: %d, %s", code, text)
+	}
+	edit(fourth, "</cluster>")
+
+	t.Log("a switchover to the old version and back, which completes the upgrade")
+	switchOver(one)
+	switchOver(two)
+	restart(one, current)
+	settled()
+
+	t.Log("a host is rolled back after a change of the agreed configuration")
+	edit("</cluster>", fourth)
+	within(t, time.Minute, "the leader to know that all hosts are upgraded", func() bool {
+		code, _ := run(two, "reload")
+		return code == 0
+	})
+	edit(fourth, "</cluster>")
+	edit("<raidstorage 1>", "<raidstorage 1>\nwrite-quorum 2")
+	if code, text := run(two, "reload"); code != 0 {
+		t.Fatalf("reload: %d, %s", code, text)
+	}
+	restart(three, old)
+	settled()
+	switchOver(three)
+	switchOver(two)
+
+	t.Log("the new leader is killed")
+	two.kill(ctx)
+	commits()
+	restart(two, current)
+	settled()
+
+	f.stop(ctx, t, f.clients...)
+	f.compare(ctx, t, f.clients...)
+	f.files(ctx, t, c.stopAll(ctx)...)
+}
+
+// TestGatewaysOfDifferentVersions commits through a standby and a caching proxy of each version, with
+// a leader of each version. Every client has one address, so it cannot bypass its gateway.
+func TestGatewaysOfDifferentVersions(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
+	defer cancel()
+	c := newCluster(ctx, t, "old", "new")
+	old, current := releasedProgram(ctx, t, gatewayCommit), c.program
+	c.program = old
+	c.hosts[0].start(ctx)
+	c.program = current
+	c.hosts[1].start(ctx)
+	c.awaitHealthy(ctx)
+
+	f := newClientGroup(ctx, t, c.addresses(), 4)
+	var proxies []*process
+	for i, program := range []string{old, current} {
+		proxy, address := startFailoverProxy(ctx, t, program, strings.Split(c.addresses(), ","), "-cache-size", "16MB")
+		proxies = append(proxies, proxy)
+		f.clients[i].address, f.clients[2+i].address = c.hosts[i].zeo, address
+	}
+	f.startAll(ctx, t)
+	f.allCommit(ctx, t, 5)
+	next := c.hosts[1-slices.Index(c.hosts, c.leader(ctx))]
+	within(t, time.Minute, "host "+next.name+" to lead", func() bool {
+		(&raid{process: next.raid, program: current, admin: next.admin}).run(ctx, t, "switchover", next.name)
+		return c.leader(ctx) == next
+	})
+	f.listen(t)
+	f.allCommit(ctx, t, 5)
+	c.awaitHealthy(ctx)
+
+	f.stop(ctx, t, f.clients...)
+	f.compare(ctx, t, f.clients...)
+	for _, proxy := range proxies {
+		if log := proxy.output(); strings.Contains(log, "requires zeoraid") {
+			t.Errorf("a proxy could not use its cache:\n%s", log)
+		}
+	}
+	f.files(ctx, t, c.stopAll(ctx)...)
+}
+
+// TestRollingUpgradeWithEmbeddedEtcd upgrades hosts and their etcd members while clients commit through
+// every host. A new member of each version joins members of the other, and one host is rolled back.
+func TestRollingUpgradeWithEmbeddedEtcd(t *testing.T) {
+	t.Parallel()
+	old := releasedProgram(t.Context(), t, embeddedCommit)
+	r := newWatchedRig(t, "one", "two", "three")
+	one, two, three, current := r.hosts[0], r.hosts[1], r.hosts[2], r.program
+	start := func(m *machine, program string) {
+		r.program = program
+		m.start()
+		r.program = current
+	}
+	restart := func(m *machine, program string, newMember bool) {
+		t.Helper()
+		before := m.identity()
+		m.stop()
+		if newMember {
+			r.check(os.RemoveAll(m.memberData()))
+		}
+		start(m, program)
+		r.settle()
+		if newMember {
+			m.hasNewMember(before)
+		} else if now := m.identity(); now != before {
+			t.Fatalf("host %s replaced the member %+v with %+v", m.name, before, now)
+		}
+	}
+	for _, m := range r.hosts {
+		start(m, old)
+	}
+	r.settle()
+	r.switchOver(one)
+
+	t.Log("an old leader with new standbys")
+	restart(two, current, true)
+	restart(three, current, false)
+
+	t.Log("the old leader crashes, and returns as the standby of a new one")
+	one.crash()
+	r.commit(two, three)
+	start(one, old)
+	r.settle()
+	restart(one, old, true)
+
+	t.Log("a host is rolled back, and leads")
+	r.switchOver(two)
+	restart(three, old, false)
+	r.switchOver(three)
+	r.audit()
+}

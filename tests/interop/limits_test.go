@@ -1,0 +1,92 @@
+//go:build interop
+
+package interop_test
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/zeoclient"
+)
+
+// TestLimitedClient follows "Limit a client" of docs/cluster-operations.md in a cluster whose leader runs
+// version 0.4.0, and again after its upgrade. It also checks the audit trail of a client without a limit.
+func TestLimitedClient(t *testing.T) {
+	t.Parallel()
+	r := newEmbeddedRig(t, "one", "two", "witness")
+	one, two, current := r.hosts[0], r.hosts[1], r.program
+	r.zeoKeys = "client-certificates true"
+	r.program = releasedProgram(r.ctx, t, embeddedCommit)
+	one.start()
+	r.program = current
+	r.start(r.others(one)...)
+	r.settle()
+	r.switchOver(one)
+
+	dir, app := t.TempDir(), two.issue().section
+	blocks := blocksOf(t, "cluster-operations.md", "sh")
+	manual := blocks[slices.IndexFunc(blocks, func(b string) bool { return strings.Contains(b, "zeoraid certificate") })]
+	manual = strings.NewReplacer("zeoraid certificate", `"$0" certificate`, "/etc/zeoraid", two.dir).Replace(manual)
+	if _, text, status := output(t, dir, "sh", "-c", strings.Replace(manual, "catalog", "katalog", 1), current); status != 2 || !strings.Contains(text, `no storage "katalog"; it has 1, catalog`) {
+		t.Errorf("a misspelled storage: status %d: %s", status, text)
+	}
+	_, report, _ := strings.Cut(must(t, dir, "sh", "-c", manual, current), "\n\n")
+	own := filepath.Join(dir, "report.pem")
+	certificate, err := tls.LoadX509KeyPair(own, own)
+	r.check(err)
+	audited := func(m *machine, attributes string) {
+		t.Helper()
+		r.await("the audit trail of host "+m.name, func() error {
+			if !regexp.MustCompile(`audit.* ` + attributes).MatchString(m.output()) {
+				return fmt.Errorf("no line has %s", attributes)
+			}
+			return nil
+		})
+	}
+	const from = ` from=127\.[\d.]+:\d+ `
+
+	t.Log("the leader is old")
+	one.refuses(embeddedZEO, "a limited client", certificate)
+	two.refuses(embeddedCluster, "a limited client", certificate)
+	pythonOutput(r.ctx, t, "limited_client.py", "write", two.ip+embeddedZEO, app, "read", two.ip+embeddedZEO, report)
+	audited(two, `action=undo`+from+`certificate=app storage=catalog outcome=succeeded`)
+	audited(two, `action=pack`+from+`certificate=app storage=catalog outcome=succeeded`)
+	audited(two, `action=pack`+from+`certificate=report storage=catalog outcome=refused`)
+
+	t.Log("the leader is upgraded")
+	one.stop()
+	one.start()
+	r.settle()
+	r.switchOver(one)
+	relaying, caching := r.subnet+"100"+embeddedZEO, r.subnet+"101"+embeddedZEO
+	for listen, size := range map[string]string{relaying: "0", caching: "4MB"} {
+		p := start(t, exec.CommandContext(r.ctx, current, "proxy", "-cache-size", size, "-ssl-certificate", own, "-ssl-authenticate", filepath.Join(dir, "report-ca.pem"), listen, one.ip+embeddedZEO))
+		go io.Copy(io.Discard, p.stdout)
+		awaitListener(r.ctx, t, p, listen)
+	}
+	pythonOutput(r.ctx, t, "limited_client.py", "write", two.ip+embeddedZEO, app, "read", caching, "", "read", relaying, report, "read", one.ip+embeddedZEO, report)
+	audited(one, `action=undo`+from+`certificate=app via=two storage=catalog outcome=succeeded`)
+	audited(one, `action=pack`+from+`certificate=app via=two storage=catalog outcome=succeeded`)
+	audited(one, `action=pack`+from+`certificate=report via=127\S+ storage=catalog outcome=refused`)
+
+	config, err := r.secrets.TLS(hostkey.Host)
+	r.check(err)
+	config.Certificates[0] = certificate
+	c, err := zeoclient.Open(r.ctx, zeoclient.Options{Addresses: []string{two.ip + embeddedZEO}, Storage: "catalog", ReadOnly: true, TLS: config})
+	r.check(err)
+	defer c.Close()
+	r.await("the certificate of the standby's client", func() error {
+		if _, text := one.run("clients"); !regexp.MustCompile(`(?s)VIA +CERTIFICATE\n.* two +report\n`).MatchString(text) {
+			return fmt.Errorf("zeoraid clients prints: %s", text)
+		}
+		return nil
+	})
+}

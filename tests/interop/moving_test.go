@@ -1,0 +1,292 @@
+//go:build interop
+
+package interop_test
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// site is the starting point of docs/moving.md: a buildout with one ZEO server, and additional
+// disks.
+type site struct {
+	root    string
+	address string // the ZEO address
+	admin   string
+	replace *strings.Replacer // maps the page's paths to the test's
+	program string            // zeoraid
+	raid    *process          // nil if it is not running
+}
+
+// recipeConfig is the zeo.conf of plone.recipe.zeoserver 4.0.1 with its defaults.
+const recipeConfig = `%%define INSTANCE %[1]s/parts/zeoserver
+
+<zeo>
+  address %[2]s
+  read-only false
+  invalidation-queue-size 100
+  pid-filename %[1]s/var/zeoserver.pid
+
+
+</zeo>
+
+<filestorage 1>
+  path %[1]s/var/filestorage/Data.fs
+  blob-dir %[1]s/var/blobstorage
+
+
+</filestorage>
+
+<eventlog>
+  level info
+      <logfile>
+      path %[1]s/var/log/zeoserver.log
+      format %%(asctime)s %%(message)s
+
+    </logfile>
+</eventlog>
+
+<runner>
+  program $INSTANCE/bin/runzeo
+  socket-name %[1]s/var/zeo.zdsock
+  daemon true
+  forever false
+  backoff-limit 10
+  exit-codes 0, 2
+  directory $INSTANCE
+  default-to-interactive true
+
+
+  # This logfile should match the one in the zeo.conf file.
+  # It is used by zdctl's logtail command, zdrun/zdctl doesn't write it.
+  logfile %[1]s/var/log/zeoserver.log
+</runner>
+
+
+`
+
+func newSite(ctx context.Context, t *testing.T) *site {
+	t.Helper()
+	dir := t.TempDir()
+	s := &site{root: filepath.Join(dir, "plone"), address: freeAddress(t), admin: freeAddress(t), program: build(ctx, t)}
+	s.replace = strings.NewReplacer("/srv/plone", s.root, "/mnt/", dir+"/")
+	conf := filepath.Join(s.root, "parts/zeoserver/etc/zeo.conf")
+	python := func(name string) string { return tool(t, "RAIDSTORAGE_PYTHON", name) }
+	for path, text := range map[string]string{
+		conf: fmt.Sprintf(recipeConfig, s.root, s.address),
+		filepath.Join(s.root, "parts/zeoserver/bin/runzeo"): "#!/bin/sh\nexec " + python("runzeo") + " -C " + conf + "\n",
+		filepath.Join(s.root, "bin/zeoserver"):              "#!/bin/sh\nexec " + python("zeoctl") + " -C " + conf + " \"$@\"\n",
+		filepath.Join(s.root, "bin/repozo"):                 "#!/bin/sh\nexec " + python("repozo") + " \"$@\"\n",
+		// Use a separate admin address, because other tests run concurrently.
+		filepath.Join(s.root, "path/zeoraid"):           "#!/bin/sh\nverb=$1\nshift\n[ $verb = restore ] || set -- -admin " + s.admin + " \"$@\"\nexec " + s.program + " \"$verb\" \"$@\"\n",
+		filepath.Join(s.root, "var/log/zeoserver.log"):  "",
+		filepath.Join(s.root, "var/filestorage/README"): "",
+	} {
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			log := read(t, filepath.Join(s.root, "var/log/zeoserver.log"))
+			t.Logf("the servers' log ends:\n%s", log[max(0, len(log)-5000):])
+		}
+	})
+	t.Cleanup(func() { // runzeo is a daemon
+		if out, err := exec.Command(filepath.Join(s.root, "bin/zeoserver"), "stop").CombinedOutput(); err != nil {
+			t.Errorf("%v: %s", err, out)
+		}
+	})
+	return s
+}
+
+// shell returns a shell that runs commands in the site's directory.
+func (s *site) shell(ctx context.Context, commands string) *exec.Cmd {
+	cmd := command(ctx, "sh", "-e", "-c", s.replace.Replace(commands))
+	cmd.Dir = s.root
+	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(s.root, "path")+":"+os.Getenv("PATH"))
+	return cmd
+}
+
+// types runs a block of commands from the page. A foreground server must be the last command.
+func (s *site) types(ctx context.Context, t *testing.T, block string) {
+	t.Helper()
+	before, serve, serves := strings.Cut(block, "zeoraid serve ")
+	if before != "" {
+		cmd := s.shell(ctx, strings.TrimSuffix(before, " &&\n"))
+		log, err := os.Create(filepath.Join(t.TempDir(), "output")) // a daemon keeps it open
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer log.Close()
+		cmd.Stdout, cmd.Stderr = log, log
+		if err := cmd.Run(); err != nil {
+			t.Fatalf("%v\n%s\n%s", err, before, read(t, log.Name()))
+		}
+	}
+	if !serves {
+		return
+	}
+	s.raid = start(t, s.shell(ctx, "exec zeoraid serve "+serve))
+	lines := bufio.NewScanner(s.raid.stdout)
+	if !lines.Scan() || !strings.Contains(lines.Text(), "ready") {
+		t.Fatalf("%s: %q: %s%s", serve, lines.Text(), s.raid.output(), read(t, filepath.Join(s.root, "var/log/zeoserver.log")))
+	}
+	go func() {
+		for lines.Scan() {
+		}
+	}()
+}
+
+// end interrupts the server, as Ctrl-C or a supervisor does.
+func (s *site) end(ctx context.Context, t *testing.T) {
+	t.Helper()
+	if err := s.raid.cmd.Process.Signal(os.Interrupt); err != nil {
+		t.Fatal(err)
+	}
+	s.raid.wait(ctx, t)
+}
+
+// awaitBothInSync waits until both replicas are in sync.
+func (s *site) awaitBothInSync(ctx context.Context, t *testing.T) {
+	t.Helper()
+	within(t, time.Minute, "both copies to be whole", func() bool { return s.shell(ctx, "zeoraid status").Run() == nil })
+}
+
+// visitors is a client process that writes continuously.
+type visitors struct {
+	*process
+	lines *bufio.Scanner
+}
+
+func (s *site) visitors(ctx context.Context, t *testing.T) visitors {
+	t.Helper()
+	p := startPython(ctx, t, filepath.Join("testdata", "writer.py"), "write", s.address, filepath.Join(t.TempDir(), "cache"))
+	return visitors{p, bufio.NewScanner(p.stdout)}
+}
+
+// waited waits for the next commit, and returns the longest wait for a commit since the previous
+// call.
+func (v visitors) waited(t *testing.T, since string) time.Duration {
+	t.Helper()
+	var said struct {
+		Commits int
+		Longest float64
+	}
+	if _, err := v.stdin.Write([]byte("\n")); err != nil {
+		t.Fatal(err)
+	}
+	if !v.lines.Scan() {
+		t.Fatalf("the application ended: %s", v.output())
+	}
+	if err := json.Unmarshal(v.lines.Bytes(), &said); err != nil {
+		t.Fatal(err)
+	}
+	longest := time.Duration(said.Longest * float64(time.Second))
+	t.Logf("%s: %d commits, the longest pause was %v", since, said.Commits, longest.Round(10*time.Millisecond))
+	return longest
+}
+
+// pageBlocks returns the code blocks of docs/moving.md in the given language.
+func pageBlocks(t *testing.T, language string) []string {
+	t.Helper()
+	return blocksOf(t, "moving.md", language)
+}
+
+// blocksOf returns the code blocks of a page in the given language.
+func blocksOf(t *testing.T, page, language string) (all []string) {
+	t.Helper()
+	for _, part := range strings.Split(string(read(t, "../../docs/"+page)), "\n```"+language+"\n")[1:] {
+		block, _, _ := strings.Cut(part, "\n```")
+		all = append(all, block+"\n")
+	}
+	return all
+}
+
+// TestASiteMovesInAndOut follows docs/moving.md from the first command to the last, while
+// visitors write.
+func TestASiteMovesInAndOut(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	commands, xml := pageBlocks(t, "sh"), pageBlocks(t, "xml")
+	if len(commands) != 6 || len(xml) != 1 {
+		t.Fatalf("the page has %d blocks of commands and %d configurations; this test knows 6 and 1", len(commands), len(xml))
+	}
+	backup, prepare, change, check, back, restore := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5]
+	s := newSite(ctx, t)
+	s.types(ctx, t, back) // start the original site
+	v := s.visitors(ctx, t)
+	v.waited(t, "before")
+	s.types(ctx, t, backup)
+
+	s.types(ctx, t, prepare)
+	v.waited(t, "preparing")
+	s.types(ctx, t, change)
+	const most = 30 * time.Second // generous, for a busy machine
+	if gap := v.waited(t, "moving in"); gap > most {
+		t.Errorf("visitors waited %v", gap)
+	}
+	s.awaitBothInSync(ctx, t)
+	s.types(ctx, t, check)
+	v.waited(t, "in the mirror")
+
+	s.end(ctx, t)
+	s.types(ctx, t, back)
+	if gap := v.waited(t, "back to one server"); gap > most {
+		t.Errorf("visitors waited %v", gap)
+	}
+	s.types(ctx, t, change)
+	if gap := v.waited(t, "moving in again"); gap > most {
+		t.Errorf("visitors waited %v", gap)
+	}
+	s.awaitBothInSync(ctx, t)
+	s.types(ctx, t, check)
+	s.types(ctx, t, backup)
+	saved := s.count(ctx, t)
+	v.waited(t, "backup of the mirror")
+	v.stdin.Close()
+	v.wait(ctx, t) // it has found every acknowledged commit
+	written := s.count(ctx, t)
+
+	s.types(ctx, t, strings.TrimSpace(restore)+" -yes")
+	s.awaitBothInSync(ctx, t)
+	s.types(ctx, t, check)
+	restored := s.count(ctx, t)
+	if restored == 0 || restored > saved || saved >= written {
+		t.Errorf("%d blobs are restored; there were %d after the backup, and %d in the end", restored, saved, written)
+	}
+	s.end(ctx, t)
+
+	// The site's disk is lost, and the old server continues with the second replica.
+	conf, second := filepath.Join(s.root, "parts/zeoserver/etc/zeo.conf"), s.replace.Replace("/mnt/disk2/plone")
+	text := strings.NewReplacer(s.root+"/var/filestorage", second, s.root+"/var/blobstorage", second+"/blobs").Replace(string(read(t, conf)))
+	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.types(ctx, t, back)
+	if n := s.count(ctx, t); n != restored {
+		t.Errorf("the second copy has %d blobs, and the first one %d", n, restored)
+	}
+}
+
+// count reads all blobs of the site with a new client, and returns their number.
+func (s *site) count(ctx context.Context, t *testing.T) (n int) {
+	t.Helper()
+	out := pythonOutput(ctx, t, "writer.py", "check", s.address, filepath.Join(t.TempDir(), "cache"))
+	if _, err := fmt.Sscan(out, &n); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return n
+}

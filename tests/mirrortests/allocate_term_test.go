@@ -1,0 +1,249 @@
+package mirrortests
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+)
+
+// termStore is a membership store that successive leaders share, and that can have an outage.
+type termStore struct {
+	*mirrorfixture.Register
+	term uint64
+	out  func() bool
+	n    *atomic.Int64 // if not nil, counts tid reservations
+}
+
+func (r termStore) Term() uint64 { return r.term }
+
+func (r termStore) Reserve(ctx context.Context, floor, step raidstorage.Marks) (raidstorage.Marks, error) {
+	if r.n != nil && step.TID > 0 {
+		r.n.Add(1)
+	}
+	if r.out() {
+		<-ctx.Done()
+		return raidstorage.Marks{}, errors.New("no answer")
+	}
+	return r.Register.Reserve(ctx, floor, step)
+}
+
+// The membership store is down for ten minutes under load. Commits and oid allocation continue, and
+// the next leader reuses none of the ids, although its clock is behind (rule H15).
+//
+// Without rule H15: Two leaders give the same tid to different transactions (C2).
+func TestH15CommitsContinueDuringAMembershipStoreOutage(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		var out atomic.Bool
+		late := time.Duration(0)
+		w.Config.Clock = func() time.Time { return time.Now().Add(-late) }
+		tids, oids := make(map[raidstorage.TID]bool), make(map[raidstorage.OID]bool)
+		work := func(m *raidstorage.Mirror, patience time.Duration) {
+			t.Helper()
+			began := time.Now()
+			tid := w.MustCommit(m, 1, "x")
+			if tids[tid] {
+				t.Fatalf("tid %v was given twice", tid)
+			}
+			tids[tid] = true
+			got, err := m.NewOIDs(t.Context(), 10)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, oid := range got {
+				if oids[oid] {
+					t.Fatalf("oid %v was given twice", oid)
+				}
+				oids[oid] = true
+			}
+			if took := time.Since(began); took > patience {
+				t.Errorf("a commit and new oids took %v", took)
+			}
+		}
+		for term := range uint64(3) {
+			w.Config.Membership = termStore{Register: w.Register, term: term, out: out.Load}
+			m := w.Start()
+			for range 100 {
+				work(m, 0)
+				<-time.After(time.Second) // simulated time
+			}
+			out.Store(true)
+			for i := range 200 {
+				work(m, 2*time.Second)
+				if i > 15 { // the outage has been detected by now
+					work(m, 0)
+				}
+				<-time.After(3 * time.Second)
+			}
+			w.Crash(m)
+			out.Store(false)
+			late += time.Hour
+		}
+	})
+}
+
+// The membership store goes down after a failover, before any client has requested oids.
+func TestH15OIDsAreReservedBeforeAMembershipStoreOutage(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		var out atomic.Bool
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: out.Load}
+		m := w.Start()
+		<-time.After(time.Second) // simulated time
+		out.Store(true)
+		if _, err := m.NewOIDs(t.Context(), 1000); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// An imported database brings its own transactions, whose tids span a long period.
+func TestImportOfOldTransactionsRarelyReservesTIDs(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		var n atomic.Int64
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		m := w.Start()
+		at, last := time.Now().Add(-10_000*time.Hour), raidstorage.TID(0)
+		for range 100 {
+			at = at.Add(time.Hour)
+			txn, err := m.Begin(t.Context(), raidstorage.Meta{TID: raidstorage.TIDFromTime(at)})
+			if err == nil {
+				err = txn.Store(t.Context(), 1, last, []byte("x"))
+			}
+			if err == nil {
+				_, err = txn.Vote(t.Context())
+			}
+			if err == nil {
+				last, err = txn.Finish(t.Context())
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		if n := n.Load(); n > 2 {
+			t.Errorf("100 transactions have reserved tids %d times", n)
+		}
+	})
+}
+
+func TestMembershipStoreOutageIsLoggedOnce(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		var log bytes.Buffer
+		var out atomic.Bool
+		w.Config.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: out.Load}
+		m := w.Start()
+		out.Store(true)
+		for range 10 {
+			w.MustCommit(m, 1, "x")
+			<-time.After(time.Minute) // simulated time
+		}
+		w.Crash(m)
+		if n := strings.Count(log.String(), "membership store is not responding; commits continue"); n != 1 {
+			t.Errorf("the outage was logged %d times, want once:\n%s", n, &log)
+		}
+	})
+}
+
+// Every failover or restart skips the reserved tids. The distance to the clock must not accumulate,
+// and every tid must still be reserved before it is used (rules C2, H15 and V12).
+func TestTIDsStayNearTheClockAcrossFailovers(t *testing.T) {
+	for name, cluster := range map[string]bool{"cluster": true, "one server": false} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				var last raidstorage.TID
+				for i := range 30 {
+					if cluster {
+						w.Config.Membership = termStore{Register: w.Register, term: uint64(i + 1), out: func() bool { return false }}
+					}
+					reserved := func() raidstorage.TID {
+						marks, err := w.Register.Reserve(t.Context(), raidstorage.Marks{}, raidstorage.Marks{})
+						if err != nil {
+							t.Fatal(err)
+						}
+						return marks.TID
+					}
+					last = max(last, reserved())
+					m := w.Start()
+					for range 1 + i%7*i%5*4 { // terms of half a second to eight seconds
+						tid := w.MustCommit(m, 1, "x")
+						if tid <= last || tid > reserved() {
+							t.Fatalf("start %d: tid %v is not between %v and the mark %v", i, tid, last, reserved())
+						}
+						if ahead := time.Until(tid.Time()); ahead > 15*time.Second {
+							t.Fatalf("start %d: the tid is %v ahead of the clock", i, ahead)
+						}
+						last = tid
+						<-time.After(time.Second / 2) // simulated time
+					}
+					w.Crash(m)
+				}
+			})
+		})
+	}
+}
+
+// Tids that follow another clock, as under another mirror, are reserved in full steps.
+func TestTIDsOfAFasterClockRarelyWriteTheMembershipStore(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		var n atomic.Int64
+		w.Config.Membership = termStore{Register: w.Register, term: 1, out: func() bool { return false }, n: &n}
+		m := w.Start()
+		for i := range raidstorage.OID(20) {
+			txn := begin(t, m, raidstorage.Meta{TID: raidstorage.TIDFromTime(time.Now().Add(time.Minute))}, i, 0)
+			if _, err := txn.Vote(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := txn.Finish(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			<-time.After(time.Second / 2) // simulated time
+		}
+		if n := n.Load(); n > 3 { // including one at startup
+			t.Errorf("ten seconds of commits reserved tids %d times", n)
+		}
+	})
+}
+
+// checkpointingTermStore also stores checkpoints, as etcd does.
+type checkpointingTermStore struct {
+	termStore
+	raidstorage.Noter
+}
+
+func TestCommitsDuringAnOutageAreNotReportedAsForeign(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct{ crash, foreign bool }{{true, false}, {false, false}, {false, true}} {
+		scenarioIn(t, 2, func(t *testing.T, w *world) {
+			var out atomic.Bool
+			notes := &raidstorage.MemoryRegister{}
+			w.Config.Membership = checkpointingTermStore{termStore{Register: w.Register, term: 1, out: out.Load}, notes}
+			m := w.Start()
+			w.MustCommit(m, 1, "reserved")
+			out.Store(true)
+			<-time.After(time.Minute)
+			w.MustCommit(m, 1, "not reserved")
+			<-time.After(time.Minute)
+			out.Store(false)
+			if test.crash {
+				w.Crash(m)
+				notes = &raidstorage.MemoryRegister{} // without the checkpoint of a clean shutdown
+			}
+			m.Close()
+			if test.foreign {
+				w.commitStandalone(0, 1)
+			}
+			w.Config.Membership = checkpointingTermStore{termStore{Register: w.Register, term: 2, out: out.Load}, notes}
+			w.Start()
+			if reason := w.Record().Reason; strings.Contains(reason, "outside the mirror") != test.foreign {
+				t.Errorf("%+v: the record's reason is %q", test, reason)
+			}
+		})
+	}
+}

@@ -1,0 +1,31 @@
+package mirrortests
+
+import (
+	"testing"
+	"testing/synctest"
+
+	"go.uber.org/goleak"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+)
+
+// TestMain checks for leaked goroutines after all tests.
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// world holds the state that outlives a mirror, and adds this package's helpers to it.
+type world struct{ *mirrorfixture.World }
+
+func newWorld(t *testing.T, n int) *world { return &world{mirrorfixture.NewWorld(t, n)} }
+
+// scenario runs f in simulated time, with n backends.
+func scenario(t *testing.T, n int, f func(t *testing.T, w *world)) {
+	t.Helper()
+	t.Parallel()
+	scenarioIn(t, n, f)
+}
+
+// scenarioIn is like scenario, for tests that run several scenarios.
+func scenarioIn(t *testing.T, n int, f func(t *testing.T, w *world)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) { f(t, newWorld(t, n)) })
+}

@@ -1,0 +1,167 @@
+package mirrortests
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/mirrorfixture"
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+func TestAReplacedBackendIsNotTrusted(t *testing.T) {
+	for _, what := range []string{"empty", "copy", "another name"} {
+		t.Run(what, func(t *testing.T) {
+			changing(t, 2, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
+				old, name := w.Backend("b2"), "b2"
+				store := memstorage.New("new")
+				if what == "copy" {
+					copyLog(t, w.Disks[1].Another("source"), store.Another("target"))
+				}
+				if what == "another name" {
+					name = "b9"
+				}
+				err := m.Replace(t.Context(), "b2", raidstorage.Backend{Name: name, Open: func(context.Context) (raidstorage.Storage, error) {
+					if _, err := old.LastTID(context.Background()); what != "another name" && !errors.Is(err, raidstorage.ErrClosed) {
+						t.Errorf("opened before the old one was closed: %v", err)
+					}
+					return store.Another("new"), nil
+				}})
+				if err != nil {
+					t.Fatal(err)
+				}
+				w.WantInSync("b1")
+				wantBackends(t, m, "b1", name)
+				w.MustCommit(m, 1, "one copy")
+				if err := m.Recover(t.Context(), name); err != nil {
+					t.Fatal(err)
+				}
+				w.WantInSync("b1", name)
+				w.MustCommit(m, 1, "two copies")
+				got, err := storagetest.Log(t.Context(), store.Another("log"))
+				if err != nil {
+					t.Fatal(err)
+				}
+				if diff := cmp.Diff(w.Log("b1"), got); diff != "" {
+					t.Errorf("b1 and the new one differ:\n%s", diff)
+				}
+			})
+		})
+	}
+}
+
+// The update that recovered a backend was stored but not confirmed. That backend is to be removed,
+// but turns out to be the only reachable one that the record lists as in sync.
+func TestLastReachableInSyncBackendIsNotRemoved(t *testing.T) {
+	changing(t, 2, 0, func(t *testing.T, w *world, m *raidstorage.Mirror) {
+		if err := m.Disable(t.Context(), "b2", "x"); err != nil {
+			t.Fatal(err)
+		}
+		w.MustCommit(m, 1, "y")
+		w.Register.On(func(next raidstorage.Membership) mirrorfixture.RegisterFault {
+			switch next.Reason {
+			case "b2 re-enabled", "copying missing data to b2":
+				return mirrorfixture.RegisterWorks
+			case "b2 recovered":
+				w.SetDown(true, "b2") // prevent a reopen for now
+				return mirrorfixture.RegisterLosesReply
+			}
+			return mirrorfixture.RegisterFails
+		})
+		if err := m.Recover(t.Context(), "b2"); err == nil {
+			t.Fatal("the recovery reported success")
+		}
+		w.SetDown(false, "b2")
+		first := true
+		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
+			if !first {
+				return mirrorfixture.RegisterWorks
+			}
+			first = false
+			mirrorfixture.WantErr[*raidstorage.BusyError](t, "Recover", m.RecoverWith(t.Context(), "b2", raidstorage.RecoverOptions{NoWait: true}))
+			w.Backend("b1").CutOff()
+			w.SetDown(true, "b1")
+			return mirrorfixture.RegisterWorks
+		})
+		mirrorfixture.WantErr[*raidstorage.UnavailableError](t, "Remove", m.Remove(t.Context(), "b2"))
+		if r := w.Record(); len(r.InSync) == 0 || !slices.Contains(r.Members, "b2") {
+			t.Errorf("the record is %+v", r)
+		}
+		mirrorfixture.WantData(t, m, 1, "y")
+	})
+}
+
+// A storage is not trusted just because it has the name of the only in-sync backend. The cases are
+// swapped names, a reverted configuration, and a storage that was never a backend.
+func TestStorageIsNotTrustedByItsNameAlone(t *testing.T) {
+	for what, after := range map[string][]int{"exchanged": {1, 0}, "back from before": {0, 1}, "empty": {3, 1}} {
+		t.Run(what, func(t *testing.T) {
+			scenario(t, 4, func(t *testing.T, w *world) {
+				disk := func(as string, i int) raidstorage.Backend {
+					return raidstorage.Backend{Name: as, Open: w.Opener(i), Identity: "disk " + mirrorfixture.Name(i)}
+				}
+				w.Config.Backends = []raidstorage.Backend{disk("b1", 0), disk("b2", 1)}
+				m := w.Start()
+				w.Fill(m, 20)
+				if what == "back from before" {
+					if err := m.Replace(t.Context(), "b1", disk("b1", 2)); err != nil {
+						t.Fatal(err)
+					}
+					if err := m.Recover(t.Context(), "b1"); err != nil {
+						t.Fatal(err)
+					}
+				}
+				if err := m.Disable(t.Context(), "b2", "x"); err != nil {
+					t.Fatal(err)
+				}
+				w.MustCommit(m, 1, "acknowledged")
+				w.Crash(m)
+				good := w.Config.Backends
+				if what == "back from before" {
+					good = []raidstorage.Backend{disk("b1", 2), disk("b2", 1)}
+				}
+				w.Config.Backends = []raidstorage.Backend{disk("b1", after[0]), disk("b2", after[1])}
+				m, err := raidstorage.Open(t.Context(), w.Config)
+				if err == nil {
+					t.Cleanup(func() { m.Close() })
+				}
+				e := mirrorfixture.WantErr[*raidstorage.StartError](t, "Open", err)
+				if !strings.Contains(err.Error(), "recorded as in sync with storage disk") {
+					t.Errorf("the error does not name the recorded storage: %v; %v", err, e)
+				}
+				w.Config.Backends = good
+				m = w.Start()
+				mirrorfixture.WantData(t, m, 1, "acknowledged")
+			})
+		})
+	}
+}
+
+// A stale backend whose storage was swapped is compared in full.
+func TestReplacedStorageOfAStaleBackendIsComparedInFull(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		for i := range w.Config.Backends {
+			w.Config.Backends[i].Identity = "disk " + mirrorfixture.Name(i)
+		}
+		all := w.Config.Backends
+		w.Config.Backends = all[:2:2]
+		m := w.Start()
+		w.Fill(m, 20)
+		if err := m.Disable(t.Context(), "b2", "x"); err != nil {
+			t.Fatal(err)
+		}
+		w.Crash(m)
+		copyLog(t, w.Disks[0].Another("source"), w.Disks[2].Another("target"))
+		w.forge(2, 3, func(txn *storagetest.LogTransaction) { txn.Description = "forged" })
+		w.Config.Backends = []raidstorage.Backend{all[0], {Name: "b2", Open: all[2].Open, Identity: all[2].Identity}}
+		m = w.Start()
+		mirrorfixture.WantErr[*raidstorage.DivergedError](t, "Recover", m.Recover(t.Context(), "b2"))
+		w.WantInSync("b1")
+	})
+}

@@ -1,0 +1,60 @@
+package gatewaymodel
+
+import (
+	"testing"
+
+	"github.com/zeoraid/raidstorage/tests/models/statespace"
+)
+
+// models lists each model with the rules that it shows to be needed.
+var models = []struct {
+	name    string
+	explore func(without Rule) (*statespace.Violation, int)
+	rules   []Rule
+}{
+	// Without rule W4: A client moves to a partitioned host and sees the past.
+	{"reads", func(without Rule) (*statespace.Violation, int) { return Reads(without, 3, 3) },
+		[]Rule{Clip, InSyncFlag, Unchanged, LongEnough, AskLeader, FillGap, SameHistory}},
+	// Without rule W7: The gateway repeats T1, and a delayed finish commits it a second time.
+	//
+	// Without rule W9: The pack has removed T1, which is then committed again.
+	{"commits", func(without Rule) (*statespace.Violation, int) { return Commits(without, 4) },
+		[]Rule{SameAnswer, FenceLink, ProveByTID, NoAnnouncement, PackedEvidence}},
+	{"votes", func(without Rule) (*statespace.Violation, int) { return Votes(without, 2) },
+		[]Rule{KeepVote, Expire, AbortUnclaimed, ClaimPeriod, Reserve, RepeatAtFinish, TooLate, VoidIfChanged, StaysLost, CancelRepeat,
+			AwaitAgain, OnlyLater, AwaitFates, AsNew, NoneIfLost, DrainInOrder, DrainReserved}},
+}
+
+func TestTheRulesAreSufficient(t *testing.T) {
+	t.Parallel()
+	for _, model := range models {
+		found, states := model.explore(AllRules)
+		if t.Logf("%s: %d states", model.name, states); found != nil {
+			t.Error(found)
+		}
+	}
+}
+
+func TestEachRuleIsNeeded(t *testing.T) {
+	t.Parallel()
+	for _, model := range models {
+		for _, rule := range model.rules {
+			t.Run(string(rule), func(t *testing.T) {
+				found, _ := model.explore(rule)
+				if found == nil {
+					t.Fatal("nothing goes wrong without this rule")
+				}
+				t.Log(found)
+			})
+		}
+	}
+}
+
+func TestTheKnownLimitHasACounterexample(t *testing.T) {
+	t.Parallel()
+	found, _ := Votes(Rivals, 2)
+	if found == nil {
+		t.Fatal("the model need not leave this out")
+	}
+	t.Log(found)
+}
