@@ -21,10 +21,10 @@ func mayImport(from, to string) bool {
 	switch {
 	case in(to, "examples", "cmd"): // programs are not libraries
 		return in(from, "cmd") && in(to, "cmd")
-	case in(to, "internal/testkit/mirrorfixture", "tests/mirrortests", "internal/testkit/lineartest", "internal/testkit/testutil", "tests/histories"): // for tests only
-		return false
 	case from == "internal/testkit/testutil": // the tests of any package can import it without a cycle
 		return false
+	case in(to, "internal/testkit", "tests"): // not for the product
+		return in(from, "internal/testkit", "tests")
 	case in(from, "config", "admin", "cmd", "examples", "internal/setup/archiveurl"): // these compose the other packages
 		return true
 	case from == "storage": // every backend links the contract
@@ -37,7 +37,7 @@ func mayImport(from, to string) bool {
 		return in(from, "cluster", "etcd", "monitor", "internal/mirror/autopack", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
 		return in(to, "internal") && !in(to, "internal/zeo/zeowire", "internal/format/pickleref", "internal/format/btrees", "internal/zeo/netio")
-	case in(to, "internal", "tests/models"):
+	case in(to, "internal"):
 		return true
 	case to == "archive": // stores implement its interface, and it holds the consistent points
 		return in(from, "archive", "internal/mirror/consistent")
