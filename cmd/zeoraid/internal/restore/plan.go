@@ -116,7 +116,9 @@ func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
-			if overtaken, _ := p.overtaken(); p.Running && (overtaken || errors.Is(err, io.ErrUnexpectedEOF)) {
+			// A standalone server looks stopped while it applies a decision, and may also have started since.
+			mayChange := p.Running || p.Earlier != nil
+			if overtaken, _ := p.overtaken(); mayChange && (overtaken || errors.Is(err, io.ErrUnexpectedEOF)) {
 				err = location.Refuse("an earlier restore may have changed the files meanwhile; repeat the command", "%v", err)
 			}
 			return err
