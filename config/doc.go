@@ -4,6 +4,8 @@
 // Most programs need only [Load], [Config.Open] and [Server.Listen], and perhaps [Check] and
 // [Opened.Reload]. The functions for hosts, terms and agreed configurations exist for "zeoraid serve".
 //
+// The files run_*.go open and reload what the others have parsed, and package jobs runs the background work.
+//
 // An existing ZEO server's file can be used as it is. The line syntax, %define, %include,
 // $(ENVIRONMENT) and the datatypes follow ZConfig 4.3, and the sections follow ZEO 6.2 and ZODB 6.4.
 // The sections <raidstorage>, <admin> and <cluster> are additions:

@@ -55,7 +55,7 @@ func (b *builder) checkSchedule(s *section, v autopack.Schedule) autopack.Schedu
 func (o *Opened) startScheduler(name string, k *Mirror, logger *slog.Logger) error {
 	disks := o.Monitors[name]
 	s, err := autopack.New(autopack.Config{
-		Mirror: o.Mirrors[name], Schedule: k.PackSchedule, PackLimit: o.backups[name].packLimit, Logger: logger.With("storage", name),
+		Mirror: o.Mirrors[name], Schedule: k.PackSchedule, PackLimit: o.backups[name].PackLimit, Logger: logger.With("storage", name),
 		DiskUsage: func(backend string) storage.Room { return disks.Room(backend).Room },
 	})
 	if err != nil {

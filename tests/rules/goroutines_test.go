@@ -58,8 +58,8 @@ func starters() []string {
 		"cmd/zeoraid/internal/member/process.go serve",                 // the process ends
 		"cmd/zeoraid/internal/member/process.go look",                  // waits itself
 		"cmd/zeoraid/internal/member/etcd.go serveAPI",                 // the process ends
-		"config/term.go openMirrors",                                   // waits itself
-		"config/open.go Close",                                         // waits itself
+		"config/run_term.go openMirrors",                               // waits itself
+		"config/run_open.go Close",                                     // waits itself
 		"archive/archiver.go follow",                                   // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",      // pipeline.close waits
 		"archive/parts.go add",                                         // writeParts waits
@@ -112,15 +112,15 @@ func starters() []string {
 		"door/relay.go relay",                                          // waits itself
 		"door/relay.go readEarlyInput",                                 // earlyInput.stop waits
 		"config/blob_dir.go recordNewBlobDirs",                         // waits itself
-		"config/backup_run.go startBackups",                            // backupSet.Close waits
-		"config/backup_run.go replace",                                 // backupSet.Close waits, unless a disk hangs
-		"config/backup_run.go watchClaims",                             // waits itself
-		"config/points.go findPoint",                                   // abandoned on a hung disk; it only reads
+		"config/internal/jobs/backup.go Start",                         // BackupSet.Close waits
+		"config/internal/jobs/backup.go replace",                       // BackupSet.Close waits, unless a disk hangs
+		"config/internal/jobs/backup.go watchClaims",                   // waits itself
+		"config/run_points.go findPoint",                               // abandoned on a hung disk; it only reads
 		"internal/inspect/past/together.go RewindAll",                  // waits itself
-		"config/backup_run.go runWithKey",                              // waits itself
-		"config/term.go stand",                                         // waits itself
-		"config/temporary_storage.go openTemporary",                    // selfPacking.Close waits
-		"config/listen.go mergeListeners",                              // mergedListener.Close waits
+		"config/internal/jobs/backup.go runWithKey",                    // waits itself
+		"config/run_term.go stand",                                     // waits itself
+		"config/internal/jobs/temporary.go OpenTemporary",              // selfPacking.Close waits
+		"config/run_listen.go mergeListeners",                          // mergedListener.Close waits
 		"internal/inspect/growth/growth.go Sync",                       // it ends when the disk answers
 		"cmd/zeoraid/internal/staging/space.go copy",                   // waits itself
 		"internal/disk/rescue/rescue.go start",                         // Group.Wait waits, unless a disk hangs
@@ -128,8 +128,8 @@ func starters() []string {
 		"internal/disk/diskguard/diskguard.go Call",                    // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Release",                 // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Try",                     // Guard.Wait waits
-		"config/log_writer.go Write",                                   // waits itself, unless the log hangs
-		"config/state_dir_watch.go watchStateDir",                      // stateDirWatch.Close waits
+		"config/internal/jobs/log_writer.go Write",                     // waits itself, unless the log hangs
+		"config/internal/jobs/state_dir.go WatchStateDir",              // stateDirWatch.Close waits
 		"internal/inspect/usage/scan.go Scan",                          // waits itself
 		"internal/mirror/verify/archive.go listArchives",               // waits itself
 		"monitor/monitor.go newMonitor",                                // Monitor.Close waits

@@ -13,7 +13,7 @@ import (
 func TestEverySettingIsUsedByTheServer(t *testing.T) {
 	t.Parallel()
 	// These files only parse, validate, compare or write settings.
-	passive := regexp.MustCompile(`^config/(build|check|generate|layout|load|reload)`)
+	passive := regexp.MustCompile(`^config/(build|check|generate|layout|load|run_reload)`)
 	exempt := []string{"Server.EarlyVotes"} // documented to have no effect
 	used := make(map[string]bool)
 	var config *types.Package

@@ -20,6 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
@@ -50,7 +51,7 @@ type Opened struct {
 	// These are closed in this order. locks protect temporary files.
 	closers, storages, locks []io.Closer
 
-	backups map[string]*backupSet // by mirror name
+	backups map[string]*jobs.BackupSet // by mirror name
 	// These fields are set only by OpenTerm.
 	backends termBackends
 	term     Term
@@ -63,7 +64,7 @@ func newOpened(term Term, exporters map[string]*cluster.Lender) *Opened {
 		Mirrors:    make(map[string]*raidstorage.Mirror),
 		Monitors:   make(map[string]*monitor.Monitor),
 		Schedulers: make(map[string]*autopack.Scheduler),
-		backups:    make(map[string]*backupSet),
+		backups:    make(map[string]*jobs.BackupSet),
 		backends:   termBackends{open: make(map[string]storage.Storage), unreachable: make(map[string]net.Addr), exporters: exporters},
 		term:       term,
 	}
@@ -114,9 +115,9 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 	o.Mirrors[name], o.Monitors[name] = mirror, m
 	o.closers = append(o.closers, m)
 	if o.term == nil { // a cluster's membership store is etcd
-		o.closers = append(o.closers, watchStateDir(mirror, k.StateDir))
+		o.closers = append(o.closers, jobs.WatchStateDir(mirror, k.StateDir, diskTimeout))
 	}
-	o.startBackups(name, k, host)
+	o.startBackups(name, host)
 	if o.term != nil && len(o.Mirrors) == len(o.backups) { // the last mirror of a term, so that all checks run at once
 		o.awaitSuccessorChecks()
 	}
@@ -213,7 +214,7 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 		base := memstorage.New(v.Name) // the data outlives each handle
 		return func(context.Context) (storage.Storage, error) { return base.Another(v.Name), nil }, nil
 	case *TemporaryStorage:
-		return func(context.Context) (storage.Storage, error) { return openTemporary(v.Name, logger), nil }, nil
+		return func(context.Context) (storage.Storage, error) { return jobs.OpenTemporary(v.Name, logger), nil }, nil
 	case *ZEOClient:
 		disks := new(tempdir.Disks)
 		return func(ctx context.Context) (storage.Storage, error) {
@@ -226,12 +227,12 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 }
 
 // opener returns a function that opens the mirror. backups may be nil.
-func (m *Mirror) opener(name string, logger *slog.Logger, backups *backupSet) (func(context.Context) (storage.Storage, error), error) {
+func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSet) (func(context.Context) (storage.Storage, error), error) {
 	cfg, err := m.config(name, logger)
 	if err != nil {
 		return nil, err
 	}
-	backups.attach(&cfg)
+	backups.Attach(&cfg)
 	return func(ctx context.Context) (storage.Storage, error) {
 		if err := m.makeStateDir(); err != nil {
 			return nil, fmt.Errorf("state-dir: %w", err)

@@ -11,6 +11,7 @@ import (
 	"os"
 	"sync"
 
+	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 )
 
@@ -42,7 +43,7 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 			out.files = append(out.files, file)
 			w = file
 		}
-		w = &logWriter{to: w}
+		w = jobs.NewLogWriter(w)
 		opts := &slog.HandlerOptions{Level: max(l.Level, f.Level)}
 		if f.JSON {
 			handlers = append(handlers, slog.NewJSONHandler(w, opts))
@@ -251,7 +252,7 @@ type syslogHandler struct {
 
 func newSyslogHandler(c *syslogConn, level slog.Level) syslogHandler {
 	text := func(send func(*syslog.Writer, string) error) slog.Handler {
-		return slog.NewTextHandler(&logWriter{to: severityWriter{c, send}}, &slog.HandlerOptions{Level: level,
+		return slog.NewTextHandler(jobs.NewLogWriter(severityWriter{c, send}), &slog.HandlerOptions{Level: level,
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) {
 					return slog.Attr{} // syslog records both itself

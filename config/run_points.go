@@ -3,10 +3,8 @@ package config
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
@@ -49,7 +47,7 @@ func (o *Opened) findPoint(ctx context.Context, limits points.Point) (points.Poi
 	abandoning := deadline.Policy{Timeout: pointSearchTimeout, Start: func(call func()) bool { go call(); return true }} // a disk may hang
 	ends, err := deadline.Call(ctx, abandoning, func(ctx context.Context) (ends points.Point, err error) {
 		for i, m := range all {
-			if all[i].Archives, err = o.backups[m.Name].open(ctx); err != nil {
+			if all[i].Archives, err = o.backups[m.Name].Open(ctx); err != nil {
 				return nil, err
 			}
 		}
@@ -60,23 +58,4 @@ func (o *Opened) findPoint(ctx context.Context, limits points.Point) (points.Poi
 		return limits, fmt.Sprintf("%s (%v)", points.Unknown, err), ctx.Err()
 	}
 	return ends, warning, nil
-}
-
-// open opens the archives for reading.
-func (s *backupSet) open(ctx context.Context) (all []*archive.Archive, err error) {
-	s.mu.Lock()
-	runners := slices.Clone(s.runners)
-	s.mu.Unlock()
-	for _, r := range runners {
-		opts, err := r.cfg.Options()
-		if err != nil {
-			return nil, err
-		}
-		a, err := archive.Open(ctx, r.store, opts)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, a)
-	}
-	return all, nil
 }

@@ -1,4 +1,4 @@
-package config
+package jobs
 
 import (
 	"io"
@@ -25,6 +25,9 @@ type logWriter struct {
 	drained chan struct{} // closed when backlog has been written; nil while no goroutine writes
 	stalled bool          // a message has waited for logWait
 }
+
+// NewLogWriter returns a writer that waits only briefly for a destination that hangs.
+func NewLogWriter(to io.Writer) io.Writer { return &logWriter{to: to} }
 
 // Write implements io.Writer. It returns no error of the destination, which package slog would ignore.
 func (w *logWriter) Write(line []byte) (int, error) {

@@ -1,4 +1,4 @@
-package config
+package jobs
 
 // With restore-if-missing, a server that was only stopped may have been replaced without an operator.
 // If it committed again, clients would write to two databases (rule O7). The archive is no lease,
@@ -19,7 +19,7 @@ import (
 const successorTimeout = 3 * time.Second
 
 // findSuccessor blocks commits if the archive of r shows that another mirror has replaced this one.
-func (s *backupSet) findSuccessor(ctx context.Context, r *backupRunner, logger *slog.Logger) {
+func (s *BackupSet) findSuccessor(ctx context.Context, r *backupRunner, logger *slog.Logger) {
 	defer close(r.checked)
 	ctx, cancel := context.WithDeadline(ctx, r.checkUntil)
 	defer cancel()
@@ -36,7 +36,7 @@ func (s *backupSet) findSuccessor(ctx context.Context, r *backupRunner, logger *
 	s.mu.Lock()
 	r.replaced = replaced
 	s.mu.Unlock()
-	s.refresh()
+	s.Refresh()
 }
 
 func (r *backupRunner) ownership(ctx context.Context) (archive.Ownership, error) {
@@ -44,25 +44,23 @@ func (r *backupRunner) ownership(ctx context.Context) (archive.Ownership, error)
 	if err != nil {
 		return archive.Ownership{}, err
 	}
-	a, err := archive.Open(ctx, r.store, opts)
+	a, err := archive.Open(ctx, r.cfg.Store, opts)
 	if err != nil {
 		return archive.Ownership{}, err
 	}
 	return a.Ownership(ctx)
 }
 
-// awaitSuccessorChecks returns when each findSuccessor has ended or is overdue.
-func (o *Opened) awaitSuccessorChecks() {
-	for _, s := range o.backups {
-		s.mu.Lock()
-		runners := slices.Clone(s.runners)
-		s.mu.Unlock()
-		for _, r := range runners {
-			if r.checked != nil {
-				select {
-				case <-r.checked:
-				case <-time.After(time.Until(r.checkUntil)):
-				}
+// AwaitSuccessorChecks returns when each findSuccessor has ended or is overdue.
+func (s *BackupSet) AwaitSuccessorChecks() {
+	s.mu.Lock()
+	runners := slices.Clone(s.runners)
+	s.mu.Unlock()
+	for _, r := range runners {
+		if r.checked != nil {
+			select {
+			case <-r.checked:
+			case <-time.After(time.Until(r.checkUntil)):
 			}
 		}
 	}
@@ -70,7 +68,7 @@ func (o *Opened) awaitSuccessorChecks() {
 
 // updateBlock blocks commits until the mirror has got its archive back, or a reload has removed
 // restore-if-missing for it. The caller holds s.refreshing.
-func (s *backupSet) updateBlock() {
+func (s *BackupSet) updateBlock() {
 	var cause error
 	s.mu.Lock()
 	for _, r := range s.runners {

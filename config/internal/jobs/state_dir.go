@@ -1,8 +1,9 @@
-package config
+package jobs
 
 import (
 	"context"
 	"errors"
+	"io"
 	"path/filepath"
 	"time"
 
@@ -23,7 +24,8 @@ const (
 // commit reports it only after a longer timeout.
 type stateDirWatch struct{ stop func() }
 
-func watchStateDir(m *raidstorage.Mirror, dir string) *stateDirWatch {
+// WatchStateDir warns on m while the disk of dir does not respond within timeout, until the result is closed.
+func WatchStateDir(m *raidstorage.Mirror, dir string, timeout time.Duration) io.Closer {
 	guard := diskguard.New(dir)
 	stop := background.Go(context.Background(), func(ctx context.Context) {
 		probe := func() error {
@@ -35,7 +37,7 @@ func watchStateDir(m *raidstorage.Mirror, dir string) *stateDirWatch {
 			return nil
 		}
 		for backoff.Sleep(ctx, stateDirPoll) == nil {
-			if hung, ok := errors.AsType[*diskguard.HungError](guard.Do(ctx, diskTimeout, probe)); ok {
+			if hung, ok := errors.AsType[*diskguard.HungError](guard.Do(ctx, timeout, probe)); ok {
 				m.SetWarning(raidstorage.Warning{Kind: warningStateDir, Message: "state directory: " + hung.Error(),
 					Hint: "commits stop until the disk responds; loads continue"})
 			} else if ctx.Err() == nil {

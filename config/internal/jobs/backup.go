@@ -1,4 +1,4 @@
-package config
+package jobs
 
 import (
 	"bytes"
@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -17,7 +16,6 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
@@ -36,27 +34,34 @@ const (
 // alertFailing is the kind of alert for an error that the archiver has not classified yet.
 const alertFailing = "failing"
 
-// BackupStatus is the state of a running [Backup]. The mirror has a warning "backup-KIND" for each
-// kind of alert.
+// Backup is what an archiver needs from a <backup> section and its mirror.
+type Backup struct {
+	Name, URL, KeyFile         string
+	Interval, Retention        time.Duration
+	NoExpire, RestoreIfMissing bool
+	Store                      archive.Store
+	// Section is comparable. A backup whose section is unchanged keeps running.
+	Section any
+	// Options reads the key file.
+	Options func() (archive.Options, error)
+	// TempDir returns the default for Options.TempDir.
+	TempDir func(*tempdir.Disks) string
+	// Mounts returns the mount points of the mirror's directories on a host.
+	Mounts func(host string) []string
+}
+
+// BackupStatus is the state of a running [Backup].
 type BackupStatus struct {
 	Name string
-	URL  string // without parameters
+	URL  string
 	archive.Status
 }
 
-// Backups returns the status of the backups of the named mirror.
-func (o *Opened) Backups(mirror string) []BackupStatus {
-	if s := o.backups[mirror]; s != nil {
-		return s.refresh()
-	}
-	return nil
-}
-
-// backupSet runs the archivers of one mirror. It exists before the mirror is opened, so that it also
+// BackupSet runs the archivers of one mirror. It exists before the mirror is opened, so that it also
 // limits a pack that the mirror resumes by itself.
-type backupSet struct {
+type BackupSet struct {
 	logger *slog.Logger
-	mirror *raidstorage.Mirror // set by start, as are source and stop
+	mirror *raidstorage.Mirror // set by Start, as are source and stop
 	source archive.Source
 	stop   func()
 
@@ -72,7 +77,6 @@ type backupSet struct {
 // backupRunner is one backup with one configuration.
 type backupRunner struct {
 	cfg     Backup
-	store   archive.Store
 	created time.Time
 	done    chan struct{}
 	// checked is closed when findSuccessor has ended. It is nil unless a start has to wait for that.
@@ -85,45 +89,31 @@ type backupRunner struct {
 	replaced error              // why commits are blocked
 }
 
-// newBackupRunners validates the backups, and starts nothing.
-func newBackupRunners(backups []Backup) (all []*backupRunner, err error) {
+func newBackupRunners(backups []Backup) (all []*backupRunner) {
 	for _, v := range backups {
-		store, err := v.Store()
-		if err != nil {
-			return nil, &storage.InvalidError{Op: "backup " + v.Name, Reason: err.Error()}
-		}
-		all = append(all, &backupRunner{cfg: v, store: store, created: time.Now(), done: make(chan struct{})})
+		all = append(all, &backupRunner{cfg: v, created: time.Now(), done: make(chan struct{})})
 	}
-	return all, nil
+	return all
 }
 
-// prepareBackups returns the backups of a mirror that is about to be opened.
-func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (*backupSet, error) {
-	runners, err := newBackupRunners(k.Backups)
-	o.backups[name] = &backupSet{logger: logger, runners: runners}
-	return o.backups[name], err
+// NewBackupSet returns the backups of a mirror that is about to be opened. It starts nothing.
+func NewBackupSet(backups []Backup, logger *slog.Logger) *BackupSet {
+	return &BackupSet{logger: logger, runners: newBackupRunners(backups)}
 }
 
-// attach makes the mirror that cfg configures consult the backups. s may be nil.
-func (s *backupSet) attach(cfg *raidstorage.Config) {
+// Attach makes the mirror that cfg configures consult the backups. s may be nil.
+func (s *BackupSet) Attach(cfg *raidstorage.Config) {
 	if s != nil {
-		cfg.PackLimit, cfg.Archives = s.packLimit, s.archives
+		cfg.PackLimit, cfg.Archives = s.PackLimit, s.archives
 	}
 }
 
-// startBackups starts the archivers of an open mirror. It does not wait for any archive.
-func (o *Opened) startBackups(name string, k *Mirror, host string) {
-	s, m := o.backups[name], o.Mirrors[name]
-	if host == "" {
-		host, _ = os.Hostname() // only for display
-	}
-	s.mirror, s.source = m, archive.Source{Storage: m, ID: m.Status().Membership.Mirror, Host: host}
-	if o.term != nil {
-		s.source.Term = o.term.Number()
-	}
+// Start starts the archivers of an open mirror. It does not wait for any archive.
+func (s *BackupSet) Start(m *raidstorage.Mirror, host string, term uint64) {
+	s.mirror, s.source = m, archive.Source{Storage: m, ID: m.Status().Membership.Mirror, Host: host, Term: term}
 	s.stop = background.Go(context.Background(), func(ctx context.Context) {
 		for backoff.Sleep(ctx, backupPoll) == nil {
-			s.refresh()
+			s.Refresh()
 		}
 	})
 	for _, r := range s.runners {
@@ -131,12 +121,13 @@ func (o *Opened) startBackups(name string, k *Mirror, host string) {
 			r.checked, r.checkUntil = make(chan struct{}), time.Now().Add(successorTimeout)
 		}
 	}
-	s.replace(slices.Clone(s.runners), k)
-	o.closers = append(o.closers, s)
+	s.replace(slices.Clone(s.runners), false)
 }
 
-// replace makes next the set of backups. Those that are unchanged keep running. A nil k closes the set.
-func (s *backupSet) replace(next []*backupRunner, k *Mirror) {
+// Replace makes next the set of backups. Those that are unchanged keep running.
+func (s *BackupSet) Replace(next []Backup) { s.replace(newBackupRunners(next), false) }
+
+func (s *BackupSet) replace(next []*backupRunner, closing bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -144,7 +135,7 @@ func (s *backupSet) replace(next []*backupRunner, k *Mirror) {
 	}
 	s.retired = slices.DeleteFunc(s.retired, (*backupRunner).ended)
 	for _, old := range s.runners {
-		if i := slices.IndexFunc(next, func(r *backupRunner) bool { return r.cfg.equal(old.cfg) }); i >= 0 {
+		if i := slices.IndexFunc(next, func(r *backupRunner) bool { return r.cfg.Section == old.cfg.Section }); i >= 0 {
 			next[i] = old
 		} else {
 			for _, r := range next { // another interval is no decision about a successor
@@ -156,7 +147,7 @@ func (s *backupSet) replace(next []*backupRunner, k *Mirror) {
 			s.retired = append(s.retired, old)
 		}
 	}
-	s.runners, s.closed = next, k == nil
+	s.runners, s.closed = next, closing
 	predecessors := slices.Clone(s.retired)
 	for _, r := range next {
 		if r.stop != nil {
@@ -167,7 +158,7 @@ func (s *backupSet) replace(next []*backupRunner, k *Mirror) {
 		go func() { // Close waits, unless a disk hangs
 			defer close(r.done)
 			awaitRunners(predecessors) // one of them may be writing to the same archive
-			s.run(ctx, r, k)
+			s.run(ctx, r)
 		}()
 	}
 }
@@ -194,7 +185,7 @@ func awaitRunners(all []*backupRunner) {
 }
 
 // loggerOf returns the logger of r, which directs the commands in hints to its archive.
-func (s *backupSet) loggerOf(r *backupRunner) *slog.Logger {
+func (s *BackupSet) loggerOf(r *backupRunner) *slog.Logger {
 	var args []string
 	if archiveurl.Scheme(r.cfg.URL) != "s3" { // only the section has all the settings of a bucket
 		args = cmdline.ArchiveArgs(r.cfg.URL, r.cfg.KeyFile)
@@ -203,25 +194,21 @@ func (s *backupSet) loggerOf(r *backupRunner) *slog.Logger {
 }
 
 // run archives until ctx is done. It retries a key file that is missing, malformed or wrong.
-func (s *backupSet) run(ctx context.Context, r *backupRunner, k *Mirror) {
+func (s *BackupSet) run(ctx context.Context, r *backupRunner) {
 	logger, disks := s.loggerOf(r), new(tempdir.Disks)
 	if r.checked != nil {
 		s.findSuccessor(ctx, r, logger)
 	}
 	var points []string
 	if r.cfg.RestoreIfMissing {
-		for _, dir := range k.here(s.source.Host).Dirs() { // one disk may hang
-			if point, _ := withDiskTimeout(func() string { return mounts.Of(dir) }); point != "" && !slices.Contains(points, point) {
-				points = append(points, point)
-			}
-		}
+		points = r.cfg.Mounts(s.source.Host)
 	}
 	for {
 		var archiver *archive.Archiver
 		opts, err := r.cfg.Options()
 		if err == nil {
-			opts.TempDir = cmp.Or(opts.TempDir, firstResponsive(disks, k.ownTempDirs()))
-			archiver, err = archive.NewArchiver(r.store, archive.Config{Options: opts, Interval: r.cfg.Interval, Retention: r.cfg.Retention,
+			opts.TempDir = cmp.Or(opts.TempDir, r.cfg.TempDir(disks))
+			archiver, err = archive.NewArchiver(r.cfg.Store, archive.Config{Options: opts, Interval: r.cfg.Interval, Retention: r.cfg.Retention,
 				NoExpire: r.cfg.NoExpire, Replaceable: r.cfg.RestoreIfMissing, Mounts: points, FlushTimeout: backupFlushTimeout, Logger: logger})
 		}
 		s.mu.Lock()
@@ -252,14 +239,14 @@ func (r *backupRunner) watchClaims(ctx context.Context, source archive.Source, r
 			}
 		}
 	})()
-	if keyless, err := archive.NewArchiver(r.store, archive.Config{Interval: r.cfg.Interval, Logger: logger}); err == nil {
+	if keyless, err := archive.NewArchiver(r.cfg.Store, archive.Config{Interval: r.cfg.Interval, Logger: logger}); err == nil {
 		keyless.WatchClaims(ctx, source)
 	}
 }
 
 // runWithKey runs archiver until ctx is done, or until it is refused and the key file holds another
 // key. A reload would not notice that, because the configuration is unchanged.
-func (s *backupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, cfg Backup, key []byte) error {
+func (s *BackupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, cfg Backup, key []byte) error {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	ctx, stop := context.WithCancel(ctx)
@@ -277,8 +264,8 @@ func (s *backupSet) runWithKey(ctx context.Context, archiver *archive.Archiver, 
 	return archiver.Run(ctx, s.source)
 }
 
-// packLimit implements [raidstorage.Config.PackLimit]: the slowest backup sets the limit.
-func (s *backupSet) packLimit() (limit storage.TID, err error) {
+// PackLimit implements [raidstorage.Config.PackLimit]: the slowest backup sets the limit.
+func (s *BackupSet) PackLimit() (limit storage.TID, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	limit = storage.MaxTID
@@ -296,7 +283,7 @@ func (s *backupSet) packLimit() (limit storage.TID, err error) {
 
 // archives implements [raidstorage.Config.Archives]. It looks up each archiver when it is used, because
 // a scrub can begin before the archivers have started.
-func (s *backupSet) archives() (all []raidstorage.Archive) {
+func (s *BackupSet) archives() (all []raidstorage.Archive) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range s.runners {
@@ -324,7 +311,7 @@ func (s *backupSet) archives() (all []raidstorage.Archive) {
 	return all
 }
 
-func (s *backupSet) status() (all []BackupStatus) {
+func (s *BackupSet) status() (all []BackupStatus) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range s.runners {
@@ -343,14 +330,14 @@ func (s *backupSet) status() (all []BackupStatus) {
 		for i, a := range st.Alerts {
 			st.Alerts[i].Hint = target.Complete(a.Hint)
 		}
-		all = append(all, BackupStatus{Name: r.cfg.Name, URL: r.store.Name(), Status: st})
+		all = append(all, BackupStatus{Name: r.cfg.Name, URL: r.cfg.Store.Name(), Status: st})
 	}
 	return all
 }
 
-// refresh returns the status, and updates the mirror's warnings to match it. A mirror has one
+// Refresh returns the status, and updates the mirror's warnings to match it. A mirror has one
 // warning of each kind, which names all the backups concerned.
-func (s *backupSet) refresh() []BackupStatus {
+func (s *BackupSet) Refresh() []BackupStatus {
 	s.refreshing.Lock()
 	defer s.refreshing.Unlock()
 	s.updateBlock()
@@ -377,10 +364,29 @@ func (s *backupSet) refresh() []BackupStatus {
 	return all
 }
 
+// Open opens the archives for reading.
+func (s *BackupSet) Open(ctx context.Context) (all []*archive.Archive, err error) {
+	s.mu.Lock()
+	runners := slices.Clone(s.runners)
+	s.mu.Unlock()
+	for _, r := range runners {
+		opts, err := r.cfg.Options()
+		if err != nil {
+			return nil, err
+		}
+		a, err := archive.Open(ctx, r.cfg.Store, opts)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, a)
+	}
+	return all, nil
+}
+
 // Close stops the archivers after their final upload. A failed upload is only logged.
-func (s *backupSet) Close() error {
+func (s *BackupSet) Close() error {
 	s.stop()
-	s.replace(nil, nil)
+	s.replace(nil, true)
 	awaitRunners(s.retired) // constant once the set is closed
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
@@ -54,14 +55,14 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 			return nil, errors.Join(&storage.InvalidError{Op: "configuration", Reason: "storage " + v.Name + " is not a mirror"}, o.Close())
 		}
 		cfg, err := c.termConfig(o, k, v.Name, term, logger.With("storage", v.Name))
-		var backups *backupSet
+		var backups *jobs.BackupSet
 		if err == nil {
 			backups, err = o.prepareBackups(v.Name, k, logger.With("storage", v.Name))
 		}
 		if err != nil {
 			return nil, errors.Join(err, o.Close())
 		}
-		backups.attach(&cfg)
+		backups.Attach(&cfg)
 		configs[i] = cfg
 	}
 	if err := o.openMirrors(ctx, c.Storages, configs); err != nil {

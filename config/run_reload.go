@@ -301,7 +301,7 @@ func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config
 	if err := to.PackSchedule.Validate(); err != nil {
 		return err
 	}
-	backups, err := newBackupRunners(to.Backups)
+	backups, err := to.backupJobs()
 	if err != nil {
 		return err
 	}
@@ -313,7 +313,7 @@ func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config
 	}
 	o.Monitors[name].SetLeastFree(to.LeastFree)
 	o.Monitors[name].SetProgram(to.OnEvent)
-	o.backups[name].replace(backups, to)
+	o.backups[name].Replace(backups)
 	return o.Schedulers[name].Set(to.PackSchedule)
 }
 

@@ -1,0 +1,84 @@
+package config
+
+import (
+	"log/slog"
+	"os"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/config/internal/jobs"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// BackupStatus is the state of a running [Backup]. The mirror has a warning "backup-KIND" for each
+// kind of alert.
+type BackupStatus struct {
+	Name string
+	URL  string // without parameters
+	archive.Status
+}
+
+// Backups returns the status of the backups of the named mirror.
+func (o *Opened) Backups(mirror string) (all []BackupStatus) {
+	if s := o.backups[mirror]; s != nil {
+		for _, st := range s.Refresh() {
+			all = append(all, BackupStatus(st))
+		}
+	}
+	return all
+}
+
+// backupJobs validates the backups, and starts nothing.
+func (m *Mirror) backupJobs() (all []jobs.Backup, err error) {
+	tempDir := func(disks *tempdir.Disks) string { return firstResponsive(disks, m.ownTempDirs()) }
+	for _, v := range m.Backups {
+		store, err := v.Store()
+		if err != nil {
+			return nil, &storage.InvalidError{Op: "backup " + v.Name, Reason: err.Error()}
+		}
+		v.Pos = Pos{} // a section that has only moved is unchanged
+		all = append(all, jobs.Backup{
+			Name: v.Name, URL: v.URL, KeyFile: v.KeyFile, Interval: v.Interval, Retention: v.Retention, NoExpire: v.NoExpire,
+			RestoreIfMissing: v.RestoreIfMissing, Store: store, Section: v, Options: v.Options, TempDir: tempDir, Mounts: m.mountPoints,
+		})
+	}
+	return all, nil
+}
+
+// mountPoints returns the mount points of the mirror's directories on a host, except of disks that hang.
+func (m *Mirror) mountPoints(host string) (points []string) {
+	for _, dir := range m.here(host).Dirs() {
+		if point, _ := withDiskTimeout(func() string { return mounts.Of(dir) }); point != "" && !slices.Contains(points, point) {
+			points = append(points, point)
+		}
+	}
+	return points
+}
+
+// prepareBackups returns the backups of a mirror that is about to be opened.
+func (o *Opened) prepareBackups(name string, k *Mirror, logger *slog.Logger) (*jobs.BackupSet, error) {
+	backups, err := k.backupJobs()
+	o.backups[name] = jobs.NewBackupSet(backups, logger)
+	return o.backups[name], err
+}
+
+// startBackups starts the archivers of an open mirror. It does not wait for any archive.
+func (o *Opened) startBackups(name, host string) {
+	if host == "" {
+		host, _ = os.Hostname() // only for display
+	}
+	var term uint64
+	if o.term != nil {
+		term = o.term.Number()
+	}
+	o.backups[name].Start(o.Mirrors[name], host, term)
+	o.closers = append(o.closers, o.backups[name])
+}
+
+func (o *Opened) awaitSuccessorChecks() {
+	for _, s := range o.backups {
+		s.AwaitSuccessorChecks()
+	}
+}
