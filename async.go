@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
@@ -259,7 +258,7 @@ func (f *follower) read(ctx context.Context, after, through TID, write func([]*s
 // sourceFailed handles the failure of a source like that of a read. The next step uses another
 // source.
 func (f *follower) sourceFailed(ctx context.Context, v *view, source *session, err error) error {
-	if spoolio.IsLocal(err) || ctx.Err() != nil {
+	if readers.IsLocal(err) || ctx.Err() != nil {
 		return errors.Join(err, ctx.Err())
 	}
 	f.from.sources.exclude(source)
@@ -276,7 +275,7 @@ func (f *follower) failed(ctx context.Context, s *session, err error) error {
 	if ctx.Err() != nil {
 		return nil // the follower's role or state has changed, or the mirror is closing
 	}
-	if errtype.Is[*UnavailableError](err) || errtype.Is[*BusyError](err) || spoolio.IsLocal(err) || errors.Is(err, errSourcesPackedDifferently) {
+	if errtype.Is[*UnavailableError](err) || errtype.Is[*BusyError](err) || readers.IsLocal(err) || errors.Is(err, errSourcesPackedDifferently) {
 		return f.postpone(ctx, err)
 	}
 	s.replicationFailed(err)
@@ -332,7 +331,7 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 	}
 	if rec.OpenBlob == nil || errtype.Is[*NotFoundError](err) { // a blob that every backend has lost is left out
 		if err := one.log.add(o); err != nil {
-			return &spoolio.Error{Err: err}
+			return &readers.SpoolError{Err: err}
 		}
 		return nil
 	}
@@ -345,7 +344,7 @@ func (one *spooled) add(ctx context.Context, rec Record) error {
 		if source.Err != nil {
 			return source.Err
 		}
-		return &spoolio.Error{Err: err} // not the source's fault
+		return &readers.SpoolError{Err: err} // not the source's fault
 	}
 	one.weight += one.log.ops[len(one.log.ops)-1].blob.bytes.Size()
 	return nil

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
 
@@ -93,7 +93,7 @@ func (b *blobSpool) openFor(ctx context.Context, s *session) (io.ReadCloser, err
 			return blob, nil
 		}
 	}
-	return &spoolio.Retained{Reader: spoolio.Reader{Bytes: s.fromSpool(b.bytes)}}, nil
+	return &readers.Retained{Spooled: readers.Spooled{Bytes: s.fromSpool(b.bytes)}}, nil
 }
 
 // fromSpool returns a reader of spooled bytes for s, which may be nil. The time that s waits for them does
@@ -269,7 +269,7 @@ type takenBlob struct {
 
 // Open implements TakenBlob.
 func (b *takenBlob) Open(context.Context) (io.ReadCloser, error) {
-	return &takenReader{spoolio.Reader{Bytes: b.spool.bytes}, b}, nil
+	return &takenReader{readers.Spooled{Bytes: b.spool.bytes}, b}, nil
 }
 
 // Release implements TakenBlob.
@@ -278,7 +278,7 @@ func (b *takenBlob) Release() { b.spool.copies.release() }
 // takenReader reads a takenBlob. A transaction of the same mirror recognizes it and uses the staged
 // copies instead.
 type takenReader struct {
-	spoolio.Reader
+	readers.Spooled
 	taken *takenBlob
 }
 

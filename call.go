@@ -13,7 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
@@ -223,7 +223,7 @@ func (r *roundOf[T]) answer(i int, value T, err error) bool {
 	}
 	if r.left.Add(-1) == 0 {
 		close(r.done)
-	} else if r.spoolFailed != nil && spoolio.IsLocal(err) {
+	} else if r.spoolFailed != nil && readers.IsLocal(err) {
 		select {
 		case r.spoolFailed <- struct{}{}:
 		default:
@@ -372,7 +372,7 @@ func (r *roundOf[T]) results(op string) []result[T] {
 			results[i].value, results[i].err = s.value, s.err
 		}
 		if err := results[i].err; r.waited != 0 && r.ctx.Context.Err() == nil &&
-			(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !errtype.Is[*LateError](err) && !spoolio.IsLocal(err) {
+			(errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !errtype.Is[*LateError](err) && !readers.IsLocal(err) {
 			results[i].err = &LateError{After: r.waited, Hint: hintFor(op, r.hung)}
 		}
 		if err := results[i].err; err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 )
 
 // This file arbitrates between the backends' answers to a vote (rules C3 and C4).
@@ -87,7 +87,7 @@ func localFailure(ctx context.Context, results []result[voter]) error {
 		return err
 	}
 	for _, r := range results {
-		if spoolio.IsLocal(r.err) {
+		if readers.IsLocal(r.err) {
 			return withoutBackend(r.err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/direct"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 )
 
 // EventKind is the type of an [Event].
@@ -272,7 +272,7 @@ func (m *Mirror) Subscribe(notify func(Invalidation)) (cancel func()) {
 	return m.subscribers.add(&subscriber{notify: notify})
 }
 
-var _ direct.Mirror = healthMonitor{}
+var _ health.DirectNotifier = healthMonitor{}
 
 func (h healthMonitor) Subscribe(notify func(Invalidation)) (cancel func()) {
 	return h.m.Subscribe(notify)
@@ -324,7 +324,7 @@ func (m *Mirror) notify(inv Invalidation) {
 // the servers of the mirror, except the one that made the commit (rule R3).
 func (m *Mirror) notifyDirect(ctx context.Context, t *mirrorTxn) {
 	for _, s := range m.subscribers.list() {
-		if s.committer != nil && s.committer != direct.CommitterOf(ctx) {
+		if s.committer != nil && s.committer != health.CommitterOf(ctx) {
 			s.call(t.invalidation())
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/catchup"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
@@ -75,20 +74,20 @@ func (s *CatchUpStatus) String() string {
 	return fmt.Sprintf("commits are throttled for the resync of %s: %d waiting, %d delayed so far, %v in total", s.Backend, s.Waiting, s.Delayed, s.Delay)
 }
 
-// throttle applies the decisions of a catchup.Controller to commits (rule V5).
+// throttle applies the decisions of a creditController to commits (rule V5).
 type throttle struct {
 	m      *Mirror
 	active atomic.Bool // a recovery is copying, so commits need admission
 
 	mu         sync.Mutex // guards the fields below; taken before Mirror.mu
-	controller catchup.Controller
+	controller creditController
 	delaying   bool // a commit has been delayed since the throttle became active
 	counts     CatchUpStatus
 }
 
 func (th *throttle) init(m *Mirror) {
 	th.m = m
-	th.controller = catchup.Controller{Ratio: m.cfg.CatchUp.Ratio, Near: limits.JoinLag}
+	th.controller = creditController{Ratio: m.cfg.CatchUp.Ratio, Near: limits.JoinLag}
 }
 
 // await blocks until t may commit. It runs before t acquires the commit slot, so the wait holds no
@@ -97,7 +96,7 @@ func (th *throttle) await(ctx context.Context, t *mirrorTxn) error {
 	if !th.active.Load() {
 		return nil
 	}
-	a := &catchup.Admission{Bytes: t.weight(), Open: make(chan struct{})}
+	a := &admission{Bytes: t.weight(), Open: make(chan struct{})}
 	th.mu.Lock()
 	openAll(th.controller.Asks(a))
 	t.admission = a
@@ -120,7 +119,7 @@ func (th *throttle) await(ctx context.Context, t *mirrorTxn) error {
 }
 
 // awaitOpen waits until the controller admits a, for at most MaxDelay.
-func (th *throttle) awaitOpen(ctx context.Context, a *catchup.Admission) error {
+func (th *throttle) awaitOpen(ctx context.Context, a *admission) error {
 	timer := time.NewTimer(th.m.cfg.CatchUp.MaxDelay)
 	defer timer.Stop()
 	select {
@@ -139,7 +138,7 @@ func (th *throttle) awaitOpen(ctx context.Context, a *catchup.Admission) error {
 	return nil
 }
 
-func openAll(all []*catchup.Admission) {
+func openAll(all []*admission) {
 	for _, a := range all {
 		close(a.Open)
 	}

@@ -13,11 +13,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/catchup"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
-	"github.com/zeoraid/raidstorage/internal/mirror/prepared"
 )
 
 // The states of a mirrorTxn.
@@ -36,14 +34,14 @@ type mirrorTxn struct {
 	meta     Meta
 	explicit bool // the caller chose the tid
 	log      opLog
-	state    atomic.Int32  // one of the states above; Close may abort a voted transaction
-	voters   []voter       // set by the vote, which holds the commit slot
-	after    TID           // set by the vote: the preceding transaction in the log
-	prepared *prepared.Txn // not nil if Prepare has succeeded
+	state    atomic.Int32 // one of the states above; Close may abort a voted transaction
+	voters   []voter      // set by the vote, which holds the commit slot
+	after    TID          // set by the vote: the preceding transaction in the log
+	prepared *preparedTxn // not nil if Prepare has succeeded
 	// preparedAt is the time of the prepare. The tid is not earlier (rule A6).
 	preparedAt TID
 	// admission is the throttle's ticket, or nil if no recovery was running.
-	admission *catchup.Admission
+	admission *admission
 	tracked   *points.Vote // see trackVote; may be nil
 	// onLocked, if not nil, runs when the vote has taken the commit slot. It may stage more changes.
 	onLocked func(context.Context) error
@@ -365,7 +363,7 @@ func (l *opLog) spooled(s *session) io.Reader {
 		return nil
 	}
 	written := io.NewSectionReader(l.file, 0, l.end-int64(len(l.tail)))
-	return bufio.NewReaderSize(io.MultiReader(&spoolio.Reader{Bytes: s.fromSpool(written)}, bytes.NewReader(l.tail)), spoolStep)
+	return bufio.NewReaderSize(io.MultiReader(&readers.Spooled{Bytes: s.fromSpool(written)}, bytes.NewReader(l.tail)), spoolStep)
 }
 
 // read returns the data of o. The caller reads all operations in order, with one result of opLog.spooled.

@@ -20,7 +20,6 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
-	"github.com/zeoraid/raidstorage/internal/inspect/growth"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/monitor"
 	"github.com/zeoraid/raidstorage/storage"
@@ -110,10 +109,10 @@ type Server struct {
 	http           *http.Server
 	registry       *prometheus.Registry
 	assets         *assets
-	histories      map[string]*history    // by mirror name
-	growth         map[string]*growth.Log // likewise
-	delegate       bool                   // it serves a term, and shares growth with the permanent Server; see Lead
-	host           string                 // the machine's name, shown on the status page
+	histories      map[string]*history   // by mirror name
+	growth         map[string]*growthLog // likewise
+	delegate       bool                  // it serves a term, and shares growth with the permanent Server; see Lead
+	host           string                // the machine's name, shown on the status page
 	started        time.Time
 	sampleInterval time.Duration
 	verifier       verifier

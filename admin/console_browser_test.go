@@ -13,7 +13,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/inspect/growth"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -68,9 +67,9 @@ func fillShop(t *testing.T, c storage.Storage) {
 // consoleFindsCulprits goes through the views of a cluster's leader that has a token.
 func consoleFindsCulprits(t *testing.T, b *browser) {
 	dir, now := t.TempDir(), time.Now()
-	sizes := &growth.Log{Path: filepath.Join(dir, "growth.log")}
+	sizes := &admin.GrowthLog{Path: filepath.Join(dir, "growth.log")}
 	for hour := range int64(6 * 7 * 24) { // with a weekly pack
-		sizes.Add(growth.Sample{Time: now.Add(time.Duration(hour-6*7*24) * time.Hour), Bytes: 1_200_000 + 1100*hour + 4200*(hour%168)})
+		sizes.Add(admin.SizeSample{Time: now.Add(time.Duration(hour-6*7*24) * time.Hour), Bytes: 1_200_000 + 1100*hour + 4200*(hour%168)})
 	}
 	if err := sizes.Sync(t.Context()); err != nil {
 		t.Fatal(err)

@@ -76,3 +76,9 @@ func HintOf(err error) string { return failureOf(err).Hint }
 
 // Collector returns the collector of the server's own metrics, without a server behind it.
 func Collector() prometheus.Collector { return newCollector(new(Server)) }
+
+// For tests that prepare the chart of the growth.
+type (
+	GrowthLog  = growthLog
+	SizeSample = sizeSample
+)

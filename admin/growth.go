@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
-	"github.com/zeoraid/raidstorage/internal/inspect/growth"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
 
@@ -19,13 +18,13 @@ const (
 	growthPoll = 5 * time.Minute
 )
 
-func newGrowthLogs(cfg Config) map[string]*growth.Log {
-	logs := make(map[string]*growth.Log)
+func newGrowthLogs(cfg Config) map[string]*growthLog {
+	logs := make(map[string]*growthLog)
 	for name := range cfg.Mirrors {
-		logs[name] = new(growth.Log)
+		logs[name] = new(growthLog)
 	}
 	for name, dir := range cfg.StateDirs {
-		logs[name] = &growth.Log{Path: filepath.Join(dir, growthFile)}
+		logs[name] = &growthLog{Path: filepath.Join(dir, growthFile)}
 	}
 	return logs
 }
@@ -54,7 +53,7 @@ func (s *Server) recordGrowth() {
 		for name, log := range s.growth {
 			if now := s.cfg.Clock(); log.Due(now) {
 				if size := s.settledSize(name); size > 0 {
-					log.Add(growth.Sample{Time: now, Bytes: size})
+					log.Add(sizeSample{Time: now, Bytes: size})
 					save(name)
 				}
 			}
@@ -102,7 +101,7 @@ func (m Mirror) size() (bytes int64) {
 }
 
 // growthOf returns the recorded sizes of a mirror, oldest first.
-func (s *Server) growthOf(mirror string) []growth.Sample {
+func (s *Server) growthOf(mirror string) []sizeSample {
 	if log := s.growth[mirror]; log != nil {
 		return log.Samples(s.cfg.Clock())
 	}

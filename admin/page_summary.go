@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/inspect/growth"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 )
@@ -21,7 +20,7 @@ type tile struct {
 
 // tilesOf returns the key figures of a mirror. A leader's own counters include the commits and conflicts
 // of all hosts, but not their clients.
-func tilesOf(m Mirror, st Status, sizes []growth.Sample, counts *clientCounts) (all []tile) {
+func tilesOf(m Mirror, st Status, sizes []sizeSample, counts *clientCounts) (all []tile) {
 	if i := slices.IndexFunc(st.Servers, func(s Served) bool { return s.Name == m.Name }); i >= 0 {
 		s := st.Servers[i]
 		clients := tile{Label: "Clients", Value: groupDigits(int64(s.Connections)), Note: "none is blocked", View: "clients"}
@@ -56,8 +55,8 @@ func backupTile(backups []Backup) tile {
 }
 
 // describeGrowth returns the change in size over about period, or "" if it is unknown.
-func describeGrowth(sizes []growth.Sample, period time.Duration) string {
-	switch bytes, over := growth.Change(sizes, period); {
+func describeGrowth(sizes []sizeSample, period time.Duration) string {
+	switch bytes, over := sizeChange(sizes, period); {
 	case over.Round(time.Hour) == 0: // the samples are about an hour apart
 		return ""
 	case bytes < 0:
@@ -71,12 +70,12 @@ func describeGrowth(sizes []growth.Sample, period time.Duration) string {
 type growthView struct{ Change, Forecast string }
 
 // growthViewOf returns nil until there are enough samples for a chart.
-func growthViewOf(m Mirror, sizes []growth.Sample) *growthView {
+func growthViewOf(m Mirror, sizes []sizeSample) *growthView {
 	if len(sizes) < 2 {
 		return nil
 	}
 	v := &growthView{Change: describeGrowth(sizes, sizes[len(sizes)-1].Time.Sub(sizes[0].Time))} // over the whole chart
-	perDay, soonest := growth.Trend(sizes), 365.0                                                // days; a later date would be a guess
+	perDay, soonest := sizeTrend(sizes), 365.0                                                   // days; a later date would be a guess
 	for _, b := range m.Backends {
 		if perDay <= 0 || b.State != present.InSync || b.FreeBytes < 0 {
 			continue

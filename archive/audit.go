@@ -14,7 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -188,7 +188,7 @@ func (s *session) compareCopies(ctx context.Context, use blobUse) (intact *loadh
 		switch n = max(n, r.Count); {
 		case errtype.Is[*storage.NotFoundError](err):
 		case err != nil:
-			if !spoolio.IsLocal(failure) {
+			if !readers.IsLocal(failure) {
 				failure = err
 			}
 		case hash == use.name().hash:
@@ -226,7 +226,7 @@ func (s *session) differs(ctx context.Context, use blobUse) (bool, error) {
 	switch intact, changed, failure := s.compareCopies(ctx, use); {
 	case intact != nil && !changed || err != nil:
 		return false, nil
-	case !changed && spoolio.IsLocal(failure): // otherwise an unreadable blob needs a repair too
+	case !changed && readers.IsLocal(failure): // otherwise an unreadable blob needs a repair too
 		return false, failure
 	}
 	rev, err := s.source.Storage.LoadBefore(ctx, oid, use.TID.tid()+1)

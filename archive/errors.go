@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 )
 
 // Errors of this package match these values with [errors.Is]. Any other error is a failure of the
@@ -62,7 +62,7 @@ func Hint(err error) string {
 	if e, ok := errors.AsType[*hintedError](err); ok {
 		return e.hint
 	}
-	if errtype.Is[*spoolio.Error](err) {
+	if errtype.Is[*readers.SpoolError](err) {
 		return "a temporary file has failed, not the stored data; check that the temporary directory (temp-dir, or $TMPDIR) exists, is writable and has free space"
 	}
 	return ""

@@ -17,7 +17,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -108,7 +107,7 @@ func (a *Archive) put(ctx context.Context, key string, body io.Reader, size int6
 	if err == nil || errors.Is(err, fs.ErrExist) {
 		return nil
 	}
-	if err = fmt.Errorf("upload %s: %w", key, err); osfile.IsFull(err) && !spoolio.IsLocal(err) {
+	if err = fmt.Errorf("upload %s: %w", key, err); osfile.IsFull(err) && !readers.IsLocal(err) {
 		return newError(err, "the archive's disk is full: enlarge it, or shorten the retention period and run \"zeoraid backup expire\"; "+
 			"do not delete files from the archive", "%v", err)
 	}
@@ -136,7 +135,7 @@ func (d *download) explain(err error) error {
 	switch {
 	case d.Err != nil:
 		return fmt.Errorf("download %s: %w", d.key, d.Err)
-	case spoolio.IsLocal(err):
+	case readers.IsLocal(err):
 		return err
 	}
 	return damaged(d.key, err)

@@ -11,7 +11,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/testkit/seeded"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -26,7 +26,7 @@ func TestBuilderReportsAFailedTemporaryFile(t *testing.T) {
 	if err = b.addRecord(new(entry), storage.Record{Data: make([]byte, 1<<20)}); err == nil {
 		err = b.finish()
 	}
-	if !errtype.Is[*spoolio.Error](err) {
+	if !errtype.Is[*readers.SpoolError](err) {
 		t.Errorf("error = %v, want one about the temporary file", err)
 	}
 }

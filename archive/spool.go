@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 )
@@ -29,7 +29,7 @@ func tempFileError(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		err = errors.New(err.Error())
 	}
-	return &spoolio.Error{Err: err}
+	return &readers.SpoolError{Err: err}
 }
 
 func (s *spool) Write(p []byte) (n int, err error) {
@@ -69,7 +69,7 @@ func (s *spool) reader() io.Reader {
 	if s.file == nil {
 		return bytes.NewReader(s.mem)
 	}
-	return &spoolio.Reader{Bytes: io.NewSectionReader(s.file, 0, s.size)}
+	return &readers.Spooled{Bytes: io.NewSectionReader(s.file, 0, s.size)}
 }
 
 func (s *spool) close() {

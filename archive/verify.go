@@ -17,7 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
@@ -302,7 +302,7 @@ func (a *Archive) makeScratch(bytes int64) (string, error) {
 
 // scratchError marks err as local if a system call on the restored file has failed.
 func scratchError(err error) error {
-	if errtype.Is[syscall.Errno](err) && !spoolio.IsLocal(err) {
+	if errtype.Is[syscall.Errno](err) && !readers.IsLocal(err) {
 		return tempFileError(err)
 	}
 	return err

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
@@ -82,7 +82,7 @@ func (p *pending) installBlob(ctx context.Context, r *pendingRecord) error {
 		d.syncLater(filepath.Dir(final))
 	} else if err := d.syncDir(filepath.Dir(final)); err != nil {
 		err = s.ioError("vote: move blob into place", err)
-		if !osfile.IsFull(err) && !spoolio.IsLocal(err) { // a later fsync could falsely report success
+		if !osfile.IsFull(err) && !readers.IsLocal(err) { // a later fsync could falsely report success
 			s.fail("blob fsync failed", err)
 		}
 		return err

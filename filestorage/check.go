@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -60,7 +60,7 @@ func Check(ctx context.Context, path string, opts InspectOptions) (report *Repor
 	switch {
 	case errors.Is(indexErr, oidindex.ErrOldFormat):
 		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file is unusable, so the next open scans the whole data file: " + indexErr.Error()})
-	case errors.Is(indexErr, fs.ErrPermission), spoolio.IsLocal(indexErr):
+	case errors.Is(indexErr, fs.ErrPermission), readers.IsLocal(indexErr):
 		c.warn(Finding{Kind: kindIndex, Offset: -1, Text: "the index file was not checked: " + indexErr.Error()})
 	case indexErr != nil:
 		c.found(Finding{Kind: kindIndex, Offset: -1, Text: "the index file cannot be read: " + indexErr.Error()})

@@ -7,7 +7,7 @@ import (
 	"reflect"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 )
 
 // Undoer is a storage that can undo transactions. Its transactions implement [UndoTxn].
@@ -69,7 +69,7 @@ type NewBlob struct {
 // Reader returns a reader of the blob from its start. The reader returns an error if the
 // data ends prematurely.
 func (b NewBlob) Reader() io.Reader {
-	return &spoolio.Reader{Bytes: b.Bytes}
+	return &readers.Spooled{Bytes: b.Bytes}
 }
 
 // TakenBlob is a blob that a [BlobTaker] has staged. Its methods may be called from any

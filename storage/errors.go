@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 )
 
 // ErrClosed is returned by every method of a closed storage or mirror.
@@ -40,7 +40,7 @@ func Classify(err error) Class {
 	switch {
 	case errtype.Is[*OutcomeUnknownError](err):
 		return ClassUnknown
-	case errtype.Is[*UnavailableError](err), spoolio.IsLocal(err): // before the answers, which it may carry along
+	case errtype.Is[*UnavailableError](err), readers.IsLocal(err): // before the answers, which it may carry along
 		return ClassRefusal
 	case errtype.Is[*NotFoundError](err), errtype.Is[*ConflictError](err), errtype.Is[*ReadConflictError](err), errtype.Is[*UndoError](err):
 		return ClassAnswer

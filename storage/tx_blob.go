@@ -7,7 +7,7 @@ import (
 	"io"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 )
 
@@ -97,7 +97,7 @@ func (tx *Tx) blobLoader(op string) BlobLoader {
 const noBlobs = "the storage, or one of its backends, has no blob directory"
 
 // openBlob returns a reader of the new blob, which fails if that is too short.
-func (o *object) openBlob() io.Reader { return &spoolio.Reader{Bytes: o.blob} }
+func (o *object) openBlob() io.Reader { return &readers.Spooled{Bytes: o.blob} }
 
 // isZODBBlob reports whether data starts with the class pickle that ZODB writes for a blob.
 func isZODBBlob(data []byte) bool {

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -62,7 +61,7 @@ type stagedBlob struct {
 // spoolBlob appends a blob to the transaction's spool, unless the caller has spooled it. A mirror
 // would otherwise need the space once more for each remote backend.
 func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error) {
-	if r, ok := blob.(*spoolio.Retained); ok && r.Offset == 0 {
+	if r, ok := blob.(*readers.Retained); ok && r.Offset == 0 {
 		return &stagedBlob{bytes: r.Bytes, size: r.Bytes.Size()}, nil
 	}
 	if t.spool == nil {
@@ -92,7 +91,7 @@ func (t *txn) spoolBlob(ctx context.Context, blob io.Reader) (*stagedBlob, error
 // tempFileError wraps a failure of the local temporary directory. It is not the server's fault, so
 // a mirror must not degrade the backend for it.
 func tempFileError(err error) error {
-	return &storage.UnavailableError{Err: &spoolio.Error{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}}
+	return &storage.UnavailableError{Err: &readers.SpoolError{Err: fmt.Errorf("cannot write blob to a temporary file: %w", err)}}
 }
 
 // OpenBlob implements [storage.BlobLoader]. With a shared blob directory it
@@ -140,7 +139,7 @@ type downloadedBlob struct{ io.ReadCloser }
 func (b downloadedBlob) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
 	if err != nil && err != io.EOF {
-		err = &spoolio.Error{Err: err}
+		err = &readers.SpoolError{Err: err}
 	}
 	return n, err
 }

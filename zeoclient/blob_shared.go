@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 
 	"github.com/zeoraid/raidstorage/internal/base/readers"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -48,7 +47,7 @@ func (e *BlobDirError) Error() string {
 
 // Unwrap returns the cause if it is a failure of the storage or of this process.
 func (e *BlobDirError) Unwrap() error {
-	if e.Err == nil || storage.Classify(e.Err) != storage.ClassFailure && !spoolio.IsLocal(e.Err) {
+	if e.Err == nil || storage.Classify(e.Err) != storage.ClassFailure && !readers.IsLocal(e.Err) {
 		return nil
 	}
 	return e.Err

@@ -6,7 +6,7 @@ import (
 	"io"
 	"sync"
 
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -283,7 +283,7 @@ func (t *txn) uploadChunks(ctx context.Context, o *op) error {
 	if o.upload != nil {
 		content = o.upload.blob.Reader()
 	} else {
-		content = &spoolio.Reader{Bytes: o.blob.bytes}
+		content = &readers.Spooled{Bytes: o.blob.bytes}
 	}
 	chunk := make([]byte, blobChunk)
 	for {

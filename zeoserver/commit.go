@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/zeoraid/raidstorage/internal/mirror/direct"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -326,7 +326,7 @@ func (t *txn) finish(k call) {
 	oids := slices.Concat(t.changed, t.vote.Changed)
 	st.commits.remove(t.entry) // the next transaction may vote
 	ctx := context.WithoutCancel(c.finishes.begin())
-	tid, err := t.tx.Finish(direct.WithCommitter(ctx, st.committer()))
+	tid, err := t.tx.Finish(health.WithCommitter(ctx, st.committer()))
 	t.auditFinish(err)
 	if err != nil {
 		c.logger().Error("commit outcome is unknown", "storage", st.name, "err", err)

@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
@@ -103,7 +103,7 @@ func isExpected(err error) bool {
 	}
 	switch storage.Classify(err) {
 	case storage.ClassAnswer, storage.ClassRefusal:
-		return !spoolio.IsLocal(err)
+		return !readers.IsLocal(err)
 	}
 	return errors.Is(err, context.Canceled)
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/mirror/direct"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -68,7 +67,7 @@ func serveStorage(ctx context.Context, name string, s storage.Storage, cfg *Conf
 	}
 	early := &ticket{} // holds back notifications during startup
 	st.publisher.pending = append(st.publisher.pending, early)
-	m, mirrored := st.health.(direct.Mirror)
+	m, mirrored := st.health.(health.DirectNotifier)
 	n, err := storage.Can[storage.Notifier](s)
 	if err != nil && mirrored { // it also reports the direct commits whose outcome was unknown at first
 		n, err = m, nil

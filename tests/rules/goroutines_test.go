@@ -121,7 +121,7 @@ func starters() []string {
 		"config/run_term.go stand",                                     // waits itself
 		"config/internal/jobs/temporary.go OpenTemporary",              // selfPacking.Close waits
 		"config/run_listen.go mergeListeners",                          // mergedListener.Close waits
-		"internal/inspect/growth/growth.go Sync",                       // it ends when the disk answers
+		"admin/growth_log.go Sync",                                     // it ends when the disk answers
 		"cmd/zeoraid/internal/staging/space.go copy",                   // waits itself
 		"internal/disk/rescue/rescue.go start",                         // Group.Wait waits, unless a disk hangs
 		"internal/mirror/compare/survey.go scan",                       // waits itself

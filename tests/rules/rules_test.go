@@ -28,7 +28,7 @@ func mayImport(from, to string) bool {
 	case in(from, "config", "admin", "cmd", "examples", "internal/setup/archiveurl"): // these compose the other packages
 		return true
 	case from == "storage": // every backend links the contract
-		return in(to, "internal/base/opening", "internal/base/spoolio", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon")
+		return in(to, "internal/base/opening", "internal/base/backoff", "internal/base/errtype", "internal/base/readers", "internal/base/loadhint", "internal/mirror/txlink", "internal/mirror/horizon")
 	case to == "storage":
 		return true
 	case from == "cluster/internal/remote" && (to == "" || to == "cluster"): // it exports and dials plain storages
@@ -87,8 +87,8 @@ func TestImportTable(t *testing.T) {
 	tests := map[string]bool{ // importer, imported
 		" memstorage":                               false,
 		" internal/format/pickleref":                false,
-		" internal/mirror/catchup":                  true,
-		"internal/mirror/catchup ":                  false,
+		" internal/mirror/compare":                  true,
+		"internal/mirror/compare ":                  false,
 		"memstorage ":                               false,
 		"memstorage storage":                        true,
 		"zeoserver ":                                false,

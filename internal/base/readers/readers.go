@@ -1,4 +1,5 @@
-// Package readers has the small adapters for [io.Reader] that several packages need.
+// Package readers has the small adapters for [io.Reader] that several packages need. It also marks the errors
+// of temporary files, which must not count against the backend or the archive whose data they held.
 package readers
 
 import (

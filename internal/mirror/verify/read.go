@@ -15,7 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
-	"github.com/zeoraid/raidstorage/internal/base/spoolio"
+	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -56,7 +56,7 @@ func (v *verification) readFailed(ctx context.Context, x *side, err error) {
 		v.unreadable = append(v.unreadable, f)
 		return
 	}
-	if v.report.Unread[x.Name()] = err.Error(); spoolio.IsLocal(err) {
+	if v.report.Unread[x.Name()] = err.Error(); readers.IsLocal(err) {
 		v.localErr = err
 	}
 	if storage.Classify(err) == storage.ClassFailure && !v.opts.KeepAll && len(v.mirror.View().Serving) > 1 {

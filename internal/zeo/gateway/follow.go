@@ -14,7 +14,6 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/pausetimer"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
-	"github.com/zeoraid/raidstorage/internal/mirror/direct"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
@@ -217,7 +216,7 @@ func (s *servedStorage) lead(ctx context.Context, leader *Leader) error {
 // subscribeTo reports the transactions of own that the gateway's server does not commit itself (rule R3).
 func (s *servedStorage) subscribeTo(own storage.Storage, notify func(storage.Invalidation)) (cancel func()) {
 	cancelForeign := storage.Forwarder{Inner: own}.Subscribe(notify)
-	m, ok := health.Of(own).(direct.Mirror)
+	m, ok := health.Of(own).(health.DirectNotifier)
 	if !ok {
 		return cancelForeign
 	}

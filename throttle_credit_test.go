@@ -1,4 +1,4 @@
-package catchup_test
+package raidstorage
 
 import (
 	"fmt"
@@ -7,8 +7,6 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
-
-	"github.com/zeoraid/raidstorage/internal/mirror/catchup"
 )
 
 // Each line of a script has an event and the commits that it admits.
@@ -328,15 +326,15 @@ func (m *controllerModel) check(open []int) {
 
 // numbered is a controller whose commits are identified by numbers.
 type numbered struct {
-	c   catchup.Controller
-	all map[int]*catchup.Admission
+	c   creditController
+	all map[int]*admission
 }
 
 func newNumbered(ratio float64) *numbered {
-	return &numbered{c: catchup.Controller{Ratio: ratio, Near: 4}, all: map[int]*catchup.Admission{}}
+	return &numbered{c: creditController{Ratio: ratio, Near: 4}, all: map[int]*admission{}}
 }
 
-func (c *numbered) numbers(open []*catchup.Admission) (numbers []int) {
+func (c *numbered) numbers(open []*admission) (numbers []int) {
 	for _, a := range open {
 		for n, b := range c.all {
 			if a == b {
@@ -356,7 +354,7 @@ func (c *numbered) copied(name string, bytes int64) []int {
 func (c *numbered) stops(name string) []int { return c.numbers(c.c.Stops(name)) }
 
 func (c *numbered) asks(n int, bytes int64) []int {
-	c.all[n] = &catchup.Admission{Bytes: bytes}
+	c.all[n] = &admission{Bytes: bytes}
 	return c.numbers(c.c.Asks(c.all[n]))
 }
 

@@ -1,71 +1,68 @@
-// Package prepared keeps track of a mirror's prepared transactions: those that are certain to
-// commit, but have no place in the log yet. It locks their objects (rule A1), and batches
-// concurrent requests so that they share one call to each backend.
-package prepared
+package raidstorage
 
 import (
 	"slices"
 	"sync"
-
-	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Txn is a transaction from its request to be prepared until it has left the [Set].
-type Txn struct {
-	Plans []storage.Plan
+// preparedTxn is a transaction from its request to be prepared until it has left the [preparedSet].
+type preparedTxn struct {
+	Plans []Plan
 	Size  int64 // upper bound on its size in a log
 
 	decided chan struct{}
 	ok      bool // this and err are set before decided is closed
 	err     error
-	locks   bool // it holds its object locks; guarded by Set.mu
-	placed  bool // it has given them up in Place; guarded by Set.mu
+	locks   bool // it holds its object locks; guarded by preparedSet.mu
+	placed  bool // it has given them up in Place; guarded by preparedSet.mu
 }
 
 // Decided returns a channel that is closed when the result is known.
-func (t *Txn) Decided() <-chan struct{} { return t.decided }
+func (t *preparedTxn) Decided() <-chan struct{} { return t.decided }
 
 // Result reports whether t is prepared. The caller has received from Decided.
-func (t *Txn) Result() (bool, error) { return t.ok, t.err }
+func (t *preparedTxn) Result() (bool, error) { return t.ok, t.err }
 
-// Set holds the prepared transactions and the requests. The zero value is an empty set.
-type Set struct {
+// preparedSet holds the transactions that are certain to commit, but have no place in the log yet, and the
+// requests to become one. It locks their objects (rule A1), and batches concurrent requests so that they share
+// one call to each backend. The zero value is an empty set.
+type preparedSet struct {
 	mu       sync.Mutex // guards the fields below
-	requests []*Txn
+	requests []*preparedTxn
 	count    int   // transactions that hold locks
 	size     int64 // their total size
 	placed   int   // transactions that hold no locks, but may not have been written yet
-	stored   map[storage.OID]int
-	checked  map[storage.OID]int
-	held     []storage.Reservation // from the last successful batch, which covers all earlier ones
+	stored   map[OID]int
+	checked  map[OID]int
+	held     []Reservation // from the last successful batch, which covers all earlier ones
 }
 
 // Request adds t to the next batch. The caller must call Leave, whatever the result.
-func (s *Set) Request(t *Txn) {
+func (s *preparedSet) Request(t *preparedTxn) {
 	t.decided = make(chan struct{})
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.requests = append(s.requests, t)
 }
 
-// Reserve asks the backends to validate plans and to reserve size bytes. If ok is false, the batch
+// reserveFunc asks the backends to validate plans and to reserve size bytes. If ok is false, the batch
 // is declined, or fails if there is an error. The set releases the reservations in any case.
-type Reserve func(plans []storage.Plan, size int64) (all []storage.Reservation, ok bool, err error)
+type reserveFunc func(plans []Plan, size int64) (all []Reservation, ok bool, err error)
 
 // Decide decides all pending requests with at most one call of reserve. It declines those that
 // overlap with a prepared transaction or an earlier request. Calls must not run concurrently.
-func (s *Set) Decide(reserve Reserve) {
+func (s *preparedSet) Decide(reserve reserveFunc) {
 	batch, plans, size := s.admit()
 	if len(batch) == 0 {
 		return
 	}
 	all, ok, err := reserve(plans, size)
-	var rejected []storage.OID
+	var rejected []OID
 	for _, r := range all {
 		rejected = append(rejected, r.Rejected...)
 	}
 	slices.Sort(rejected)
-	isRejected := func(p storage.Plan) bool {
+	isRejected := func(p Plan) bool {
 		_, found := slices.BinarySearch(rejected, p.OID)
 		return found
 	}
@@ -81,18 +78,18 @@ func (s *Set) Decide(reserve Reserve) {
 	}
 	all = append(all, s.unusedLocked()...)
 	s.mu.Unlock()
-	release(all)
+	releaseReservations(all)
 }
 
 // admit locks the objects of the requests. It returns those that got their locks, their plans, and
 // the size of the whole set.
-func (s *Set) admit() (batch []*Txn, plans []storage.Plan, size int64) {
+func (s *preparedSet) admit() (batch []*preparedTxn, plans []Plan, size int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stored == nil {
-		s.stored, s.checked = make(map[storage.OID]int), make(map[storage.OID]int)
+		s.stored, s.checked = make(map[OID]int), make(map[OID]int)
 	}
-	overlaps := func(p storage.Plan) bool { return s.stored[p.OID] > 0 || !p.Check && s.checked[p.OID] > 0 }
+	overlaps := func(p Plan) bool { return s.stored[p.OID] > 0 || !p.Check && s.checked[p.OID] > 0 }
 	for _, t := range s.requests {
 		if slices.ContainsFunc(t.Plans, overlaps) {
 			close(t.decided)
@@ -111,7 +108,7 @@ func (s *Set) admit() (batch []*Txn, plans []storage.Plan, size int64) {
 
 // Place unlocks the objects of t, because its write is queued on every backend ahead of any later
 // reservation. The current reservations are kept until t leaves.
-func (s *Set) Place(t *Txn) {
+func (s *preparedSet) Place(t *preparedTxn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unlockLocked(t)
@@ -120,7 +117,7 @@ func (s *Set) Place(t *Txn) {
 }
 
 // Leave withdraws t, because it was declined or aborted, or has been written.
-func (s *Set) Leave(t *Txn) {
+func (s *preparedSet) Leave(t *preparedTxn) {
 	s.mu.Lock()
 	if i := slices.Index(s.requests, t); i >= 0 {
 		s.requests = slices.Delete(s.requests, i, i+1)
@@ -132,17 +129,17 @@ func (s *Set) Leave(t *Txn) {
 	}
 	unused := s.unusedLocked()
 	s.mu.Unlock()
-	release(unused)
+	releaseReservations(unused)
 }
 
-func (s *Set) locksOf(p storage.Plan) map[storage.OID]int {
+func (s *preparedSet) locksOf(p Plan) map[OID]int {
 	if p.Check {
 		return s.checked
 	}
 	return s.stored
 }
 
-func (s *Set) unlockLocked(t *Txn) {
+func (s *preparedSet) unlockLocked(t *preparedTxn) {
 	if !t.locks {
 		return
 	}
@@ -157,14 +154,14 @@ func (s *Set) unlockLocked(t *Txn) {
 }
 
 // unusedLocked removes and returns the reservations if the set is empty.
-func (s *Set) unusedLocked() (unused []storage.Reservation) {
+func (s *preparedSet) unusedLocked() (unused []Reservation) {
 	if s.count == 0 && s.placed == 0 {
 		unused, s.held = s.held, nil
 	}
 	return unused
 }
 
-func release(all []storage.Reservation) {
+func releaseReservations(all []Reservation) {
 	for _, r := range all {
 		r.Release()
 	}

@@ -1,4 +1,6 @@
-// Package catchup decides which commits to delay so that a recovery can catch up (rule V5). It is a
+package raidstorage
+
+// This file decides which commits to delay so that a recovery can catch up (rule V5). It has a
 // pure state machine, without clocks, locks or I/O.
 //
 // It works like a token bucket. Each byte committed during a recovery costs k bytes (the ratio)
@@ -25,17 +27,16 @@
 // Commits and copies are both measured in the bytes that a FileStorage would need (see package
 // logcopy). Counting data without headers would underestimate the cost of copying many small
 // commits.
-package catchup
 
-// Controller is the state machine. Its event methods return the commits that they admit.
-type Controller struct {
+// creditController is the state machine. Its event methods return the commits that they admit.
+type creditController struct {
 	// Ratio is how many bytes are to be copied for each byte committed.
 	Ratio float64
 	// Near is the backlog, in transactions, up to which commits are not delayed.
 	Near int64
 
 	copying  []*copyPhase
-	waiting  []*Admission // oldest first
+	waiting  []*admission // oldest first
 	underWay int64        // commits admitted during a recovery that have not ended
 	phases   uint64       // number of copy phases started so far
 }
@@ -48,16 +49,16 @@ type copyPhase struct {
 	left              int64 // transactions to copy, including running commits; -1 if unknown
 }
 
-// Admission represents one commit, from its request until it ends.
-type Admission struct {
+// admission represents one commit, from its request until it ends.
+type admission struct {
 	Bytes  int64
 	Open   chan struct{} // closed by the controller's owner when the commit is admitted
-	phases uint64        // Controller.phases at admission; later phases were not charged
+	phases uint64        // creditController.phases at admission; later phases were not charged
 }
 
 // Copies reports that a backend's recovery starts or continues copying. left is the number of
 // transactions to copy, or -1 if unknown.
-func (c *Controller) Copies(name string, left int64) []*Admission {
+func (c *creditController) Copies(name string, left int64) []*admission {
 	p := c.phase(name)
 	if p == nil {
 		c.phases++
@@ -72,7 +73,7 @@ func (c *Controller) Copies(name string, left int64) []*Admission {
 }
 
 // Copied reports that a recovery has copied one transaction.
-func (c *Controller) Copied(name string, bytes int64) []*Admission {
+func (c *creditController) Copied(name string, bytes int64) []*admission {
 	if p := c.phase(name); p != nil {
 		p.copied += bytes
 		p.left = max(p.left-1, min(p.left, 0))
@@ -81,7 +82,7 @@ func (c *Controller) Copied(name string, bytes int64) []*Admission {
 }
 
 // Stops reports that a recovery has stopped copying. Any debt to it is canceled.
-func (c *Controller) Stops(name string) []*Admission {
+func (c *creditController) Stops(name string) []*admission {
 	for i, p := range c.copying {
 		if p.name == name {
 			c.copying = append(c.copying[:i:i], c.copying[i+1:]...)
@@ -92,14 +93,14 @@ func (c *Controller) Stops(name string) []*Admission {
 }
 
 // Asks queues a commit. The result includes it if it is admitted at once.
-func (c *Controller) Asks(a *Admission) []*Admission {
+func (c *creditController) Asks(a *admission) []*admission {
 	c.waiting = append(c.waiting, a)
 	return c.release()
 }
 
 // Expires admits a commit that has waited for the maximum delay. It returns false if the commit was
 // already admitted.
-func (c *Controller) Expires(a *Admission) bool {
+func (c *creditController) Expires(a *admission) bool {
 	if !c.leaves(a) {
 		return false
 	}
@@ -108,7 +109,7 @@ func (c *Controller) Expires(a *Admission) bool {
 }
 
 // Withdraws reports that a waiting or admitted commit was aborted.
-func (c *Controller) Withdraws(a *Admission) []*Admission {
+func (c *creditController) Withdraws(a *admission) []*admission {
 	if c.leaves(a) {
 		return c.release() // it may have blocked later commits
 	}
@@ -124,7 +125,7 @@ func (c *Controller) Withdraws(a *Admission) []*Admission {
 }
 
 // Grows reports that an admitted commit is larger than declared.
-func (c *Controller) Grows(a *Admission, bytes int64) {
+func (c *creditController) Grows(a *admission, bytes int64) {
 	a.Bytes += bytes
 	for _, p := range c.copying {
 		if p.number <= a.phases {
@@ -134,11 +135,11 @@ func (c *Controller) Grows(a *Admission, bytes int64) {
 }
 
 // Commits reports that an admitted commit has succeeded, or may have.
-func (c *Controller) Commits(*Admission) { c.underWay-- }
+func (c *creditController) Commits(*admission) { c.underWay-- }
 
 // release admits commits from the head of the queue. It stops at the first one that must wait, so
 // that a large commit cannot starve.
-func (c *Controller) release() (open []*Admission) {
+func (c *creditController) release() (open []*admission) {
 	for len(c.waiting) > 0 && c.pays(c.waiting[0].Bytes) {
 		a := c.waiting[0]
 		c.waiting = c.waiting[1:]
@@ -150,7 +151,7 @@ func (c *Controller) release() (open []*Admission) {
 
 // pays reports whether every recovery either has enough credit for a commit, or is close enough to
 // the end for its join to copy the rest.
-func (c *Controller) pays(bytes int64) bool {
+func (c *creditController) pays(bytes int64) bool {
 	for _, p := range c.copying {
 		near := p.left >= 0 && p.left < c.Near
 		if !near && float64(p.copied) < c.Ratio*float64(p.committed+bytes) {
@@ -160,7 +161,7 @@ func (c *Controller) pays(bytes int64) bool {
 	return true
 }
 
-func (c *Controller) charge(a *Admission) {
+func (c *creditController) charge(a *admission) {
 	a.phases = c.phases
 	c.underWay++
 	for _, p := range c.copying {
@@ -172,7 +173,7 @@ func (c *Controller) charge(a *Admission) {
 }
 
 // leaves removes a from the queue, and reports whether it was there.
-func (c *Controller) leaves(a *Admission) bool {
+func (c *creditController) leaves(a *admission) bool {
 	for i, w := range c.waiting {
 		if w == a {
 			c.waiting = append(c.waiting[:i:i], c.waiting[i+1:]...)
@@ -182,7 +183,7 @@ func (c *Controller) leaves(a *Admission) bool {
 	return false
 }
 
-func (c *Controller) phase(name string) *copyPhase {
+func (c *creditController) phase(name string) *copyPhase {
 	for _, p := range c.copying {
 		if p.name == name {
 			return p
@@ -192,13 +193,13 @@ func (c *Controller) phase(name string) *copyPhase {
 }
 
 // Waiting returns how many commits wait.
-func (c *Controller) Waiting() int { return len(c.waiting) }
+func (c *creditController) Waiting() int { return len(c.waiting) }
 
 // Copying reports whether a recovery is copying, so that commits need admission.
-func (c *Controller) Copying() bool { return len(c.copying) > 0 }
+func (c *creditController) Copying() bool { return len(c.copying) > 0 }
 
 // Slowest returns the backend that limits commits most, or "" if none does.
-func (c *Controller) Slowest() (name string) {
+func (c *creditController) Slowest() (name string) {
 	var least float64
 	for _, p := range c.copying {
 		if credit := float64(p.copied) - c.Ratio*float64(p.committed); name == "" || credit < least {

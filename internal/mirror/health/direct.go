@@ -1,6 +1,4 @@
-// Package direct lets a ZEO server learn of the commits that its program makes directly on a served
-// mirror, without adding to the mirror's public API.
-package direct
+package health
 
 import (
 	"context"
@@ -8,8 +6,9 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Mirror is implemented by the health.Monitor of a mirror in this process.
-type Mirror interface {
+// DirectNotifier is implemented by the Monitor of a mirror in this process. It lets a ZEO server learn of
+// the commits that its program makes directly on a served mirror.
+type DirectNotifier interface {
 	storage.Notifier // for a mirror behind a wrapper that is not one
 	// SubscribeDirect is like [storage.Notifier.Subscribe], but reports the transactions that
 	// Subscribe omits: those whose Finish succeeds on the mirror itself. It skips a transaction that
