@@ -3,10 +3,14 @@
 package interop_test
 
 import (
+	"context"
+	"errors"
 	"io"
 	"net"
 	"sync"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // proxy simulates the network between the mirror and a backend's server. It can reset and refuse
@@ -14,37 +18,21 @@ import (
 type proxy struct {
 	address string // the listening address
 	target  string // set before the first connection
+	conns   *testutil.Proxy
 
-	mu    sync.Mutex // guards the fields below
-	free  sync.Cond  // signaled when held becomes false
-	held  bool       // no data is forwarded
-	cut   bool       // connections are refused
-	conns map[net.Conn]bool
-	wg    sync.WaitGroup
+	mu   sync.Mutex // guards the fields below
+	free sync.Cond  // signaled when held becomes false
+	held bool       // no data is forwarded
+	cut  bool       // connections are refused
 }
 
 func newProxy(t *testing.T) *proxy {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	p := &proxy{address: l.Addr().String(), conns: make(map[net.Conn]bool)}
+	p := new(proxy)
 	p.free.L = &p.mu
-	p.wg.Go(func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			p.wg.Go(func() { p.serve(c) })
-		}
-	})
-	t.Cleanup(func() {
-		l.Close()
-		p.set(false, true)
-		p.wg.Wait()
-	})
+	p.conns = testutil.NewProxy(t, p.dial, p.relay)
+	p.address = p.conns.Address()
+	t.Cleanup(func() { p.set(false, true) })
 	return p
 }
 
@@ -52,63 +40,25 @@ func newProxy(t *testing.T) *proxy {
 func (p *proxy) set(held, cut bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.held, p.cut = held, cut
-	if cut {
-		for c := range p.conns {
-			c.(*net.TCPConn).SetLinger(0)
-			c.Close()
-		}
-		clear(p.conns)
+	if p.held, p.cut = held, cut; cut {
+		p.conns.Reset()
 	}
 	p.free.Broadcast()
 }
 
-// add registers a connection, or closes it if the network is cut.
-func (p *proxy) add(c net.Conn) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.cut {
-		c.Close()
-		return false
+func (p *proxy) dial(ctx context.Context) (net.Conn, error) {
+	if !p.pass() {
+		return nil, errors.New("the network is cut")
 	}
-	p.conns[c] = true
-	return true
+	return testutil.Dial(ctx, p.target)
 }
 
-func (p *proxy) remove(c net.Conn) {
-	c.Close()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	delete(p.conns, c)
-}
-
-func (p *proxy) serve(client net.Conn) {
-	if !p.add(client) {
-		return
-	}
-	defer p.remove(client)
-	if !p.pass(client) {
-		return
-	}
-	server, err := net.Dial("tcp", p.target)
-	if err != nil || !p.add(server) {
-		return
-	}
-	defer p.remove(server)
-	var both sync.WaitGroup
-	both.Go(func() { p.copy(server, client) })
-	both.Go(func() { p.copy(client, server) })
-	both.Wait()
-}
-
-// copy forwards data until one side closes, and then closes the other.
-func (p *proxy) copy(to, from net.Conn) {
-	defer to.Close()
-	defer from.Close()
+// relay forwards data until one side closes, and passes a reset on.
+func (p *proxy) relay(_ context.Context, from, to net.Conn, _ bool) {
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := from.Read(buf)
-		if !p.pass(from) {
+		if !p.pass() {
 			return
 		}
 		if n > 0 {
@@ -125,12 +75,12 @@ func (p *proxy) copy(to, from net.Conn) {
 	}
 }
 
-// pass waits while the network is held, and reports whether the connection still exists.
-func (p *proxy) pass(c net.Conn) bool {
+// pass waits while the network is held, and reports whether it is intact.
+func (p *proxy) pass() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for p.held {
 		p.free.Wait()
 	}
-	return p.conns[c]
+	return !p.cut
 }

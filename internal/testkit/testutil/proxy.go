@@ -97,6 +97,20 @@ func (p *Proxy) Cut() {
 	}
 }
 
+// Reset is like Cut, but the peers see a reset instead of the end of the data.
+func (p *Proxy) Reset() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for c := range p.conns { // first all, because a relay closes the other side of a closed one
+		if tcp, ok := c.(*net.TCPConn); ok {
+			_ = tcp.SetLinger(0) // it may be closed already
+		}
+	}
+	for c := range p.conns {
+		_ = c.Close() // likewise
+	}
+}
+
 // Close stops the proxy and waits for its goroutines. It may be called more than once.
 func (p *Proxy) Close() {
 	_ = p.listener.Close() // it may be closed already
