@@ -98,11 +98,11 @@ func (b *build) debianFiles(arch string) ([]file, error) {
 		debianVersion(b.version), maintainer, b.time.Format(time.RFC1123Z))
 	text := append([]file{{documentPath + "changelog.Debian", []byte(changes), 0o644}}, b.text...)
 	for _, f := range text {
-		if f.path == documentPath+"CHANGELOG.md" {
-			f.path = documentPath + "changelog"
+		if f.path == documentPath+"CHANGELOG.md" { // the manual links to this name, and Debian policy requires the other
+			files, f.path = append(files, f), documentPath+"changelog"
 		}
-		long := strings.HasPrefix(f.path, documentPath) && len(f.data) > 4096 && !strings.HasPrefix(f.path, documentPath+monitoring)
-		if long || strings.HasPrefix(f.path, manualPath) || strings.HasPrefix(f.path, documentPath+"changelog") { // Debian policy requires compression
+		// Policy requires that these are compressed. The manual is not, so that its links work.
+		if strings.HasPrefix(f.path, manualPath) || strings.HasPrefix(f.path, documentPath+"changelog") {
 			data, wrong := compressed(f.data)
 			err = errors.Join(err, wrong)
 			f.path, f.data = f.path+".gz", data

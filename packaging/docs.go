@@ -4,10 +4,13 @@ import (
 	"bytes"
 	"compress/gzip"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -56,33 +59,50 @@ func (b *build) buildDocs() error {
 		return fmt.Errorf("%s: %w", markdownTool, err)
 	}
 	b.add(manualPath+"man5/zeoraid.conf.5", text)
-	documents, err := filepath.Glob(filepath.Join(b.root, "docs", "*.md"))
-	if err != nil {
+	if err := b.addDocuments(); err != nil {
 		return err
-	}
-	others := []string{"README.md", "CHANGELOG.md", "docs/restore.py", "internal/zeo/readahead/README.md",
-		monitoring + "alerts.yml", monitoring + "dashboard.json", monitoring + "mail.sh"}
-	for _, name := range others {
-		documents = append(documents, filepath.Join(b.root, name))
-	}
-	for _, path := range documents {
-		name, err := filepath.Rel(b.root, path)
-		if err != nil {
-			return err
-		}
-		data, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
-		b.add(documentPath+filepath.ToSlash(name), data)
-		if filepath.Ext(name) == ".sh" {
-			b.text[len(b.text)-1].mode = 0o755
-		}
 	}
 	if b.libraries, err = b.linkedLibraries(); err != nil {
 		return err
 	}
 	b.add(documentPath+licencesOfDeps, b.libraries.notices())
+	return nil
+}
+
+// addDocuments adds the manual and the files that it needs. A link to any other file of the repository
+// becomes text that names the file.
+func (b *build) addDocuments() error {
+	source := os.DirFS(b.root)
+	names, err := fs.Glob(source, "docs/*")
+	if err != nil {
+		return err
+	}
+	names = append(names, "README.md", "CHANGELOG.md", "SECURITY.md", "internal/zeo/readahead/README.md",
+		monitoring+"alerts.yml", monitoring+"dashboard.json", monitoring+"mail.sh")
+	codeOrLink := regexp.MustCompile("(?s)```.*?```|`[^`]*`|" + `\[([^][]*)\]\(([^)#]+)[^)]*\)`)
+	for _, name := range names {
+		data, err := fs.ReadFile(source, name)
+		if err != nil {
+			return err
+		}
+		if path.Ext(name) == ".md" {
+			data = codeOrLink.ReplaceAllFunc(data, func(found []byte) []byte {
+				m := codeOrLink.FindSubmatch(found)
+				target := path.Join(path.Dir(name), string(m[2]))
+				if m[2] == nil || slices.Contains(names, target) {
+					return found
+				}
+				if string(m[1]) == target {
+					return fmt.Appendf(nil, "`%s` in the source", target)
+				}
+				return fmt.Appendf(nil, "%s (`%s` in the source)", m[1], target)
+			})
+		}
+		b.add(documentPath+name, data)
+		if path.Ext(name) == ".sh" {
+			b.text[len(b.text)-1].mode = 0o755
+		}
+	}
 	return nil
 }
 

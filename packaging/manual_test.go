@@ -1,6 +1,12 @@
 package main
 
 import (
+	"errors"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -20,5 +26,33 @@ func TestManual(t *testing.T) {
 	}
 	if strings.Contains(got, "---") || strings.Contains(got, "key") {
 		t.Errorf("the tables have left their heads:\n%s", got)
+	}
+}
+
+func TestLinksInThePackagedManualLeadToPackagedFiles(t *testing.T) {
+	t.Parallel()
+	b := &build{ctx: t.Context(), root: "..", work: t.TempDir()}
+	program := b.program("linux-amd64", "zeoraid")
+	if err := errors.Join(os.MkdirAll(filepath.Dir(program), 0o700), os.WriteFile(program, nil, 0o600), b.addDocuments()); err != nil {
+		t.Fatal(err)
+	}
+	files, err := b.debianFiles("amd64")
+	if err != nil {
+		t.Fatal(err)
+	}
+	code, link, n := regexp.MustCompile("(?s)```.*?```"), regexp.MustCompile(`\]\(([^)#]+)`), 0
+	for _, page := range files {
+		if path.Ext(page.path) != ".md" {
+			continue
+		}
+		for _, m := range link.FindAllSubmatch(code.ReplaceAll(page.data, nil), -1) {
+			target := path.Join(path.Dir(page.path), string(m[1]))
+			if n++; !slices.ContainsFunc(files, func(f file) bool { return f.path == target }) {
+				t.Errorf("%s links to %s, which is not in the package", page.path, target)
+			}
+		}
+	}
+	if n < 100 {
+		t.Errorf("only %d links were found", n)
 	}
 }
