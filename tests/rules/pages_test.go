@@ -22,6 +22,9 @@ func TestReadmeCommandsAreRun(t *testing.T) {
 		".ci/run", // runs itself
 		"go run ./examples/quickstart -db Data.fs", // .ci/run makes a Data.fs elsewhere
 		"go run ./cmd/zeoraid serve",               // the interop tests run it at other addresses
+		// .ci/run takes these two from the README.
+		"go mod edit -replace github.com/zeoraid/raidstorage=../raidstorage &&",
+		"go mod tidy",
 	}
 	ci := read(t, ".ci/run")
 	commands := strings.Split(strings.Join(blocks(read(t, "README.md"), "sh"), "\n"), "\n")

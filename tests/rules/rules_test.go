@@ -143,6 +143,26 @@ func TestImports(t *testing.T) {
 	}
 }
 
+// TestEachPackageHasItsPlaceInTheMap keeps internal grouped, and docs/internals.md complete.
+func TestEachPackageHasItsPlaceInTheMap(t *testing.T) {
+	t.Parallel()
+	page := read(t, "docs/internals.md")
+	for _, p := range packages(t) {
+		parts := strings.Split(p.name, "/")
+		folder := parts[0]
+		if folder == "internal" {
+			if len(parts) < 3 {
+				t.Errorf("package %s is in none of the groups of internal", p.name)
+				continue
+			}
+			folder += "/" + parts[1]
+		}
+		if folder != "" && !strings.Contains(page, "\n| `"+folder+"` |") {
+			t.Errorf("docs/internals.md has no line for %s", folder)
+		}
+	}
+}
+
 func TestLengths(t *testing.T) {
 	t.Parallel()
 	const maxFile, maxFunction = 1000, 80

@@ -1,0 +1,12 @@
+// Package tests groups the tests that span several packages. Nothing in or below it is public API.
+//
+//	mirrortests    black-box tests of the mirror
+//	librarytests   View, Transact, Follow and Copy on every kind of storage
+//	histories      random histories of a mirror, compared with a model
+//	interop        Python's ZODB and ZEO, Zope, and the procedures of the manual
+//	failovertests  clusters of real processes under network and disk faults
+//	recoverytests  restores that are killed half way
+//	compat         the interfaces and the stored state of released versions
+//	rules          conventions of the source and the manual
+//	models         exhaustive models of commits, failover and gateways
+package tests
