@@ -36,7 +36,7 @@ func mayImport(from, to string) bool {
 	case to == "": // backends, the server and the mirror's own parts do not link the mirror
 		return in(from, "cluster", "etcd", "monitor", "internal/mirror/autopack", "storagetest", "internal/testkit/mirrorfixture", "internal/testkit/lineartest", "internal/zeo/loadgen")
 	case from == "": // the mirror knows no backend, file format or protocol
-		return in(to, "internal") && !in(to, "internal/zeo/zeowire", "internal/format/pickleref", "internal/format/btrees", "internal/zeo/netio")
+		return in(to, "internal") && !in(to, "internal/zeo", "internal/format/pickle", "internal/format/pickleref", "internal/format/btrees")
 	case in(to, "internal"):
 		return true
 	case to == "archive": // stores implement its interface, and it holds the consistent points
