@@ -6,14 +6,15 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -33,14 +34,9 @@ func awaitBackupStatus(t *testing.T, address string, ok func(admin.Backup) bool)
 
 func TestBackupManual(t *testing.T) {
 	program, dir := executable(t), t.TempDir()
-	page, err := os.ReadFile("../../docs/backup.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	text := strings.NewReplacer("/mnt/backup", dir, "/etc/zeoraid", dir, "/srv/staging", dir, "/srv/next", t.TempDir(), "/srv/dev", t.TempDir()).Replace(string(page))
-	commands := regexp.MustCompile(`(?m)^zeoraid .*`).FindAllString(strings.ReplaceAll(text, " &&\n", "\n"), -1)
-	section := regexp.MustCompile(`(?s)<backup offsite>.*?</backup>`).FindString(text)
-	conf := filepath.Join(dir, "zeo.conf")
+	site := exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir, "/srv/staging", dir}}
+	section := site.local(manual.Find(t, "backup.md", "<backup offsite>").Text)
+	conf := filepath.Join(dir, "zeoraid.conf")
 	configure := func(backup string) {
 		text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage a>\npath " + dir + "/a.fs\nblob-dir " + dir + "/a\n</filestorage>\n" + backup + "\n</raidstorage>\n"
 		if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
@@ -71,13 +67,13 @@ func TestBackupManual(t *testing.T) {
 	tids := []storage.TID{commitOne(t, s.zeo, 1)}
 	awaitBackupStatus(t, s.admin, func(b admin.Backup) bool { return b.State == admin.BackupFailing })
 	expect(exitRecovering, "warning: backup offsite: ", "zeoraid status -admin", s.admin)
-	expect(exitFindings, "backup-refused", commands[2], "-admin", s.admin)
+	expect(exitFindings, "backup-refused", "zeoraid backup status", "-admin", s.admin)
 	configure("")
-	expect(exitClean, "remove backup offsite", commands[1], "-admin", s.admin)
+	expect(exitClean, "remove backup offsite", "zeoraid reload", "-admin", s.admin)
 	expect(exitClean, "optimal", "zeoraid status -admin", s.admin)
-	expect(exitUnknown, "no backup", commands[2], "-admin", s.admin)
+	expect(exitUnknown, "no backup", "zeoraid backup status", "-admin", s.admin)
 
-	expect(exitClean, "generated the key", commands[0])
+	site.follow(manual.Find(t, "backup.md", "mkdir -p /mnt/backup/site"))
 	expect(exitFindings, "already exists", "zeoraid backup init", dir+"/site")
 	// The right key replaces a wrong one without a reload.
 	rename := func(from, to string) {
@@ -88,11 +84,12 @@ func TestBackupManual(t *testing.T) {
 	rename("backup.key", "right.key")
 	expect(exitClean, "generated the key", "zeoraid backup init", dir+"/other", "-key-file", dir+"/backup.key")
 	configure(section)
-	expect(exitClean, "add backup offsite", commands[1], "-admin", s.admin)
+	running := site.with("-config /etc/zeoraid/zeoraid.conf", "-admin "+s.admin) // the port is not in the file
+	running.follow(manual.Find(t, "backup.md", "zeoraid reload"))
 	awaitBackupStatus(t, s.admin, func(b admin.Backup) bool { return strings.Contains(b.Reason, "wrong key") })
 	rename("right.key", "backup.key")
 	archived(tids[0])
-	expect(exitClean, "archiving", commands[2], "-admin", s.admin)
+	running.repeat(manual.Find(t, "backup.md", "zeoraid backup status -config"))
 	tids = append(tids, commitOne(t, s.zeo, 2))
 	stop(syscall.SIGKILL)
 	stop = serve()
@@ -114,9 +111,12 @@ func TestBackupManual(t *testing.T) {
 	tids = append(tids, commitOne(t, s.zeo, 3), commitOne(t, s.zeo, 4))
 	stop(syscall.SIGTERM) // within the interval, so only the final upload archives these
 
-	for _, command := range commands[3:] {
-		expect(exitClean, "", command)
-	}
+	site.follow(manual.Find(t, "backup.md", "-dry-run"))
+	site.follow(manual.Find(t, "backup.md", "-retention 30d -yes"))
+	site.follow(manual.Find(t, "backup.md", "zeoraid backup status /mnt"))
+	site.follow(manual.Find(t, "backup.md", "zeoraid backup verify"))
+	site.follow(manual.Find(t, "backup.md", "mkdir -p /srv/staging"))
+	site.follow(manual.Find(t, "backup.md", "zeoraid backup adopt"))
 	expect(exitClean, "restorable", "zeoraid backup status offsite -config", conf)
 	expect(exitUnknown, "needs the name", "zeoraid backup status -config", conf)
 	expect(exitFindings, "encrypted", "zeoraid backup verify", dir+"/site")
@@ -133,6 +133,15 @@ func TestBackupManual(t *testing.T) {
 			blob.Close()
 		}
 	}
+}
+
+func TestManualCreatesAnArchiveThatASecondKeyOpens(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	key, public, err := archive.GenerateKey()
+	must(t, err, os.WriteFile(dir+"/escrow", key, 0o600))
+	exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir, "AGE-PUBLIC-KEY", public}}.follow(manual.Find(t, "backup.md", "-recipient"))
+	expectOutput(t, exitRecovering, "incomplete", "backup", "status", dir+"/site", "-key-file", dir+"/escrow")
 }
 
 func TestServeRejectsBadBackupSections(t *testing.T) {

@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -138,28 +138,16 @@ func TestLogOfEveryKindOfSource(t *testing.T) {
 	runExpecting(t, 3, "-since is later than -until", "log", d+"/a.fs", "-since", "1h", "-until", "2h")
 }
 
-// restorePageCommands returns the commands in one section of docs/restore.md or its reference.
-func restorePageCommands(t *testing.T, heading string) (commands []string) {
-	t.Helper()
-	page, err := os.ReadFile("../../docs/restore.md")
-	reference, errReference := os.ReadFile("../../docs/restore-reference.md")
-	must(t, err, errReference)
-	_, section, _ := strings.Cut(string(page)+string(reference), "\n## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)\n```").FindAllStringSubmatch(section, -1) {
-		commands = append(commands, strings.Split(strings.ReplaceAll(block[1], " &&\n", "\n"), "\n")...)
-	}
-	if len(commands) == 0 {
-		t.Fatalf("docs/restore.md has no commands under %q", heading)
-	}
-	return commands
-}
-
-// TestManualFindsCopiesAndRestores runs the commands of docs/restore.md on a mirror that was packed
-// after the mistake.
+// TestManualFindsCopiesAndRestores runs the commands of docs/restore-reference.md, and restores a stopped
+// mirror that was packed after the mistake.
 func TestManualFindsCopiesAndRestores(t *testing.T) {
 	d := t.TempDir()
-	sections := [][]string{restorePageCommands(t, "Find the change"), restorePageCommands(t, "Copy"), restorePageCommands(t, "Restore"), restorePageCommands(t, "Restore to a file")}
+	search := manual.Find(t, "restore-reference.md", "-since 10:30")
+	unlinked := manual.Find(t, "restore-reference.md", "db1:8100 -unlinked")
+	toFile := manual.Find(t, "restore-reference.md", "-dest-blob-dir")
+	toArchive := manual.Find(t, "restore-reference.md", "copy db1:8100 /mnt")
+	toServer := manual.Find(t, "restore-reference.md", "-follow")
+	restoreFile := manual.Find(t, "restore.md", "restored.fs")
 	t.Chdir(d)
 	conf := fmt.Sprintf("<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage 1>\n<filestorage first>\npath %s/var/filestorage/Data.fs\nblob-dir %[1]s/var/blobstorage\n"+
 		"</filestorage>\n<filestorage second>\npath %[1]s/second.fs\nblob-dir %[1]s/second\n</filestorage>\n</raidstorage>\n", d)
@@ -167,27 +155,26 @@ func TestManualFindsCopiesAndRestores(t *testing.T) {
 	if err := errors.Join(err, siteWithDeletedFolder(t, "var/filestorage/Data.fs", "var/blobstorage").Close()); err != nil {
 		t.Fatal(err)
 	}
-	emptyArchive(t, "archive", nil)
+	runExpecting(t, 0, "", "backup", "init", "archive", "-key-file", "key")
 	mirror, stop := startServer(t, "serve", "-config", "etc/zeoraid.conf", "-admin", "127.0.0.1:0")
 	standby, _ := startServer(t, serveArgs("standby")...)
 	runExpecting(t, 0, "", "recover", "second", "-wait", "-admin", mirror.admin)
-	local := strings.NewReplacer("db1:8100", mirror.zeo, "db2:8100", standby.zeo, "/mnt/backup/plone", "archive", "10:30", "2025-03-31T10:30Z",
-		"10:41", "2025-03-31T10:41Z", "040c5ea0b1d2e3f4", minuteTID(42).String(), " -follow", "")
-	typeAll := func(commands []string) (out string) {
-		for _, command := range commands {
-			out += runExpecting(t, 0, "", strings.Fields(local.Replace(command))[1:]...)
-		}
-		return out
-	}
-	if out := typeAll(sections[0]); !strings.Contains(out, "unlinked 0000000000000001 app.Folder") {
+	site := exampleSite{t, []string{"db1:8100", mirror.zeo, "db2:8100", standby.zeo, "/mnt/backup/site", d + "/archive", "10:30", "2025-03-31T10:30Z",
+		"10:41", "2025-03-31T10:41Z", "040c5ea0b1d2e3f4", minuteTID(42).String(), "/etc/zeoraid/backup.key", d + "/key",
+		"plone.app.contenttypes.content.Folder", "app.Folder", "BTrees.OOBTree.OOBucket", "app.Site"}}
+	site.follow(search)
+	if out := site.follow(unlinked); !strings.Contains(out, "unlinked 0000000000000001 app.Folder") {
 		t.Errorf("the deleted folder is not found:\n%s", out)
 	}
-	typeAll(sections[1])
+	site.follow(toFile)
+	site.follow(toArchive)
+	site.interrupt(toServer)
 	runExpecting(t, 0, "", "pack", "-to", minuteTID(50).String(), "-admin", mirror.admin)
-	typeAll(sections[3])
+	site.follow(restoreFile)
 	stop()
 	mirror.exitStatus(t)
-	typeAll([]string{sections[2][1] + " -from archive"}) // the server has no <backup>
+	// The server has no <backup>.
+	runExpecting(t, 0, "prepared", "restore", "-config", "etc/zeoraid.conf", "-at", "2025-03-31T10:41Z", "-yes", "-from", "archive", "-key-file", "key")
 	mirror, stop = startServer(t, "serve", "-config", "etc/zeoraid.conf", "-admin", "127.0.0.1:0")
 	runExpecting(t, 0, "", "recover", "second", "-wait", "-admin", mirror.admin)
 	stop()

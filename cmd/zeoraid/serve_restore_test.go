@@ -312,10 +312,10 @@ func TestOnlyOneBackupRestoresIfMissing(t *testing.T) {
 }
 
 // The runbook for a lost server, followed by a return to an earlier time, which is then taken back.
-func TestManualReplacesALostServer(t *testing.T) {
-	const serve = "zeoraid serve -config etc/zeoraid.conf"
-	runbook, page := restorePageCommands(t, "Replace a lost server"), restorePageCommands(t, "Restore")
-	replaceLostServer(t, append(runbook, serve), []string{page[0], page[1], serve}, []string{page[2], page[3] + " -yes", serve})
+func TestStoppedServerIsReplacedRestoredAndTakenBack(t *testing.T) {
+	const serve, restore = "zeoraid serve -config etc/zeoraid.conf", "zeoraid restore -config etc/zeoraid.conf"
+	replaceLostServer(t, []string{restore + " -yes", serve}, []string{restore + " -at 10:41", restore + " -at 10:41 -yes", serve},
+		[]string{restore + " -from 1/second", restore + " -from var/filestorage/Data.fs.tr0 -yes", serve})
 }
 
 func TestReleasedRunbookReplacesALostServer(t *testing.T) {

@@ -5,12 +5,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -78,21 +78,17 @@ func TestOmittingOrReusingBlobsNeedsANewFileBesideTheOldCopy(t *testing.T) {
 
 func TestManualRefreshesAStagingCopy(t *testing.T) {
 	program, d := executable(t), t.TempDir()
-	page, err := os.ReadFile("../../docs/backup.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(page), "## Staging copies")
-	_, refresh, _ := strings.Cut(section, "### Refresh a copy")
-	block := regexp.MustCompile("(?s)```sh\n(.*?)```")
-	blocks := append(block.FindAllStringSubmatch(section, 1), block.FindAllStringSubmatch(refresh, -1)...)
 	paths := strings.NewReplacer("/mnt/backup", d, "/etc/zeoraid", d, "/srv", d, "zeoraid ", program+" ")
-	shell := func(script, want string) {
+	shell := func(script, want string) string {
 		t.Helper()
-		if out, err := exec.CommandContext(t.Context(), "/bin/sh", "-ec", testutil.Script(paths.Replace(script))).CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
+		out, err := exec.CommandContext(t.Context(), "/bin/sh", "-ec", testutil.Script("export TZ=UTC\n"+paths.Replace(script))).CombinedOutput()
+		if err != nil || !strings.Contains(string(out), want) {
 			t.Fatalf("%s: %v, want %q:\n%s", script, err, want, out)
 		}
+		return string(out)
 	}
+	follow := func(step *manual.Step, want string) { step.Check(shell(step.Text, want)) }
+	replace := manual.Find(t, "backup.md", "mv /srv/next").Text
 	open := func(name string) *filestorage.Storage {
 		s, err := filestorage.Open(t.Context(), filepath.Join(d, name, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(d, name, "blobs")})
 		if err != nil {
@@ -103,21 +99,21 @@ func TestManualRefreshesAStagingCopy(t *testing.T) {
 	}
 	site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	const backUp = "zeoraid copy /srv/a.fs -blob-dir /srv/a /mnt/backup/site -key-file /etc/zeoraid/backup.key"
-	shell("mkdir /srv/staging /srv/dev; zeoraid backup init /mnt/backup/site -key-file /etc/zeoraid/backup.key; "+backUp, "")
-	shell(blocks[0][1], "3 blobs")
+	shell("zeoraid backup init /mnt/backup/site -key-file /etc/zeoraid/backup.key; "+backUp, "")
+	follow(manual.Find(t, "backup.md", "mkdir -p /srv/staging"), "3 blobs")
 	for i, want := range []string{"reused 3 blobs (20 bytes), transferred 1 blob (7 bytes)", "reused 4 blobs (27 bytes), transferred 1 blob (7 bytes)"} {
 		staging := open("staging")
 		commitRecords(t, staging, 51+2*i, "", "", map[storage.OID]string{2: blobClassRecord})
 		commitRecords(t, site, 52+2*i, "", "", map[storage.OID]string{2: blobClassRecord})
 		shell(backUp, "")
-		shell(blocks[1][1], want)
+		follow(manual.Find(t, "backup.md", "-reuse-blobs"), want)
 		staging.Close()
-		shell(blocks[2][1], "")
-		shell("! { "+blocks[2][1]+"}", "") // pasted again, it leaves the new copy in place
+		shell(replace, "")
+		shell("! { "+replace+"}", "") // pasted again, it leaves the new copy in place
 		wantCopyOf(t, site, 59, d+"/staging/Data.fs", d+"/staging/blobs")
 	}
 
-	shell(blocks[3][1], "its blobs were left out")
+	follow(manual.Find(t, "backup.md", "-no-blobs"), "its blobs were left out")
 	dev := open("dev")
 	if _, err := dev.OpenBlob(t.Context(), 6, minuteTID(50)); !errors.As(err, new(*storage.NotFoundError)) {
 		t.Errorf("opening a blob that was left out: %v", err)

@@ -4,6 +4,7 @@ package interop_test
 
 import (
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -12,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 )
@@ -87,7 +89,9 @@ func TestArchiveFormat(t *testing.T) {
 	})
 	script, err := filepath.Abs("../../docs/restore.py")
 	ok(err)
-	must(t, dir, python, script, "archive", "script.fs", "script.fs.blobs")
+	step := manual.Find(t, "archive-format.md", "python restore.py")
+	args := strings.Fields(strings.NewReplacer("/mnt/backup/site", "archive", "restored.fs", "script.fs", "restored-blobs", "script.fs.blobs").Replace(step.Text))
+	step.Check(must(t, dir, python, append([]string{script}, args[2:]...)...))
 
 	// The script stores the data of an undo again, instead of a back pointer.
 	for name, ignore := range map[string][]string{"go.fs": nil, "script.fs": {"DataTID"}} {

@@ -6,11 +6,11 @@ import (
 	"context"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -50,16 +50,16 @@ func viewAndRewind(ctx context.Context, t *testing.T, server *raid, addresses ..
 	if err != nil {
 		t.Fatal(err)
 	}
-	example := func(language, part string) string {
-		blocks := append(blocksOf(t, "restore.md", language), blocksOf(t, "restore-reference.md", language)...)
-		i := slices.IndexFunc(blocks, func(block string) bool { return strings.Contains(block, part) })
-		if i < 0 {
-			t.Fatalf("docs/restore.md has no example with %q", part)
+	// The tests of cmd/zeoraid check the output that the manual shows for these commands.
+	example := func(page, words string) string {
+		block, err := manual.Lookup(page, words)
+		if err != nil {
+			t.Fatal(err)
 		}
-		return blocks[i]
+		return strings.Replace(block.Text, " -config /etc/zeoraid/zeoraid.conf", "", 1)
 	}
-	cmd := command(ctx, testutil.Python(t), script, address, example("python", "1@2026"), example("xml", "1@2026"),
-		example("sh", "rewind -to 10:41"), example("sh", "rewind -to 040c"))
+	cmd := command(ctx, testutil.Python(t), script, address, example("restore-reference.md", "ZEO.client("), example("restore-reference.md", "<demostorage>"),
+		example("restore.md", "-to 10:41"), example("restore.md", "-to 040c5e9ef1e2d3c4"))
 	cmd.Dir = t.TempDir()
 	cmd.Env = append(cmd.Environ(), "ZEORAID_ADMIN="+server.admin, "PATH="+filepath.Dir(server.program)+":"+os.Getenv("PATH"))
 	if out, err := cmd.CombinedOutput(); err != nil || !strings.HasSuffix(string(out), "done\n") {

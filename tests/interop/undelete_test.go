@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
-// folderRunbook runs the code blocks of "Get a folder back" in docs/restore.md.
+// folderRunbook runs the code blocks of "Get a folder back" in docs/restore.md, and of "Undelete" in its reference.
 type folderRunbook struct {
 	*testing.T
 	dir, path string // the working directory, and PATH
@@ -26,48 +26,42 @@ type folderRunbook struct {
 	tid, oid  string
 }
 
-func (r *folderRunbook) blocks(language string) (all []string) {
-	_, section, _ := strings.Cut(string(read(r.T, "../../docs/restore.md")), "\n## Get a folder back\n")
-	section, _, _ = strings.Cut(section, "\n## ")
-	_, more, _ := strings.Cut(string(read(r.T, "../../docs/restore-reference.md")), "\n## Undelete\n")
-	more, _, _ = strings.Cut(more, "\n## ")
-	section += more
-	for _, part := range strings.Split(section, "\n```"+language+"\n")[1:] {
-		block, _, _ := strings.Cut(part, "\n```")
-		all = append(all, block)
-	}
-	return all
+// local returns the command of a step with this site's values.
+func (r *folderRunbook) local(step *manual.Step) string {
+	return strings.NewReplacer("127.0.0.1:8100", r.server, "/mnt/backup/site", "backup", "/etc/zeoraid/", "", "040c5ea0b1d2e3f4", r.tid, "0000000000001a2b", r.oid,
+		"/Plone/news", "/site/"+r.folder).Replace(strings.TrimSpace(step.Text))
 }
 
-// command returns the first of the runbook's commands that matches pattern, with this site's values.
-func (r *folderRunbook) command(pattern string) string {
+// run runs a command line, which must exit with status and print pattern. It returns the output.
+func (r *folderRunbook) run(line string, status int, pattern string) string {
 	r.Helper()
-	line := regexp.MustCompile("(?m)^.*" + pattern + ".*$").FindString(strings.Join(r.blocks("sh"), "\n"))
-	if line == "" {
-		r.Fatalf("the runbook has no command with %q", pattern)
-	}
-	return strings.NewReplacer("127.0.0.1:8100", r.server, "/srv/backup", "backup", "040c5ea0b1d2e3f4", r.tid, "0000000000001a2b", r.oid,
-		"/Plone/news", "/site/"+r.folder).Replace(line)
-}
-
-// expect runs a command line and returns the last match of pattern in its output.
-func (r *folderRunbook) expect(line string, status int, pattern string) []string {
-	r.Helper()
-	out, errs, got := output(r.T, r.dir, "env", "PATH="+r.path, "PYTHONPATH="+r.wheel, "PYTHONDONTWRITEBYTECODE=1", "sh", "-c", line)
+	out, errs, got := output(r.T, r.dir, "env", "PATH="+r.path, "PYTHONPATH="+r.wheel, "PYTHONDONTWRITEBYTECODE=1", "TZ=UTC", "sh", "-c", line)
 	r.Logf("$ %s\n%s%s", line, out, errs)
-	found := regexp.MustCompile(pattern).FindAllStringSubmatch(out+errs, -1)
-	if got != status || found == nil {
+	if got != status || !regexp.MustCompile(pattern).MatchString(out+errs) {
 		r.Fatalf("exit status %d, want %d and %q", got, status, pattern)
 	}
-	return found[len(found)-1]
+	return out + errs
+}
+
+// follow runs a step that must succeed, and print pattern as well as the shown output.
+func (r *folderRunbook) follow(step *manual.Step, pattern string) string {
+	r.Helper()
+	out := r.run(r.local(step), 0, pattern)
+	step.Check(out)
+	return out
 }
 
 // find looks up the last deletion, which removed folder.
 func (r *folderRunbook) find(folder string) {
 	r.Helper()
 	r.folder = folder
-	r.tid = r.expect("zeoraid log "+r.server+" -grep manage_delObjects", 0, `(?m)^([0-9a-f]{16}) `)[1]
-	r.oid = r.expect(r.command("-unlinked"), 0, `unlinked (\w+) OFS.Folder.Folder`)[1]
+	last := func(pattern, output string) string {
+		found := regexp.MustCompile(pattern).FindAllStringSubmatch(output, -1)
+		return found[len(found)-1][1]
+	}
+	const tid, oid = `(?m)^([0-9a-f]{16}) `, `unlinked (\w+) OFS.Folder.Folder`
+	r.tid = last(tid, r.run("zeoraid log "+r.server+" -grep manage_delObjects", 0, tid))
+	r.oid = last(oid, r.follow(manual.Find(r.T, "restore-reference.md", "127.0.0.1:8100 -unlinked"), oid))
 }
 
 // startEditor starts testdata/folders.py in Zope, and returns a function that gives it commands.
@@ -80,7 +74,7 @@ func (r *folderRunbook) startEditor(ctx context.Context) func(commands ...string
 	for name, text := range map[string]string{
 		"zope.conf":   fmt.Sprintf(conf, filepath.Join(r.dir, "blobs")),
 		"editor.conf": fmt.Sprintf(conf, filepath.Join(r.dir, "editor-blobs")),
-		"script.py":   r.blocks("python")[0],
+		"script.py":   manual.Find(r.T, "restore.md", "import undelete").Text,
 		// As pip writes it.
 		"bin/zeoraid-undelete": "#!/usr/bin/env python\nimport sys\nfrom zeoraid.undelete import main\nif __name__ == '__main__':\n    sys.exit(main())\n",
 	} {
@@ -111,9 +105,6 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := archive.Init(ctx, archive.Dir(filepath.Join(dir, "backup")), archive.Options{}); err != nil {
-		t.Fatal(err)
-	}
 	raid := serve(ctx, t, "-data", filepath.Join(dir, "data"), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0")
 	wheel, err := filepath.Abs("../../python")
 	if err != nil {
@@ -121,44 +112,51 @@ func TestRunbookRestoresADeletedFolder(t *testing.T) {
 	}
 	r := &folderRunbook{T: t, dir: dir, server: raid.zeo, wheel: wheel,
 		path: filepath.Join(dir, "bin") + ":" + filepath.Dir(raid.program) + ":" + filepath.Dir(interpreter(t, "RAIDSTORAGE_ZOPE")) + ":" + os.Getenv("PATH")}
+	r.run("zeoraid backup init backup -key-file backup.key", 0, "")
+	export := manual.Find(t, "restore.md", "zeoraid export")
+	undelete := manual.Find(t, "restore-reference.md", "-oid 0000000000001a2b -yes")
+	fromArchive := manual.Find(t, "restore-reference.md", "-dest 127")
 	edit := r.startEditor(ctx)
 	pack := func() { raid.expect(ctx, t, 0, "", "pack") }
 
 	t.Log("before a pack")
 	edit("create news parents", "create events parents", "create plain", "delete news", "create later")
 	r.find("news")
-	r.expect(r.command("zeoraid export"), 3, "zeoraid undelete")
-	r.expect(r.command("-config zope.conf$"), 0, r.tid+" .* 3 items  /site/news")
-	r.expect(r.command("zope.conf /Plone/news$"), 0, "3 items would return to /site/news")
-	r.expect(r.command("zconsole"), 0, "3 items would return to /site/news")
-	r.expect(r.command("/Plone/news -yes"), 0, "3 items returned to /site/news")
+	r.run(r.local(export), 3, "zeoraid undelete")
+	r.follow(manual.Find(t, "restore.md", "1. List the deletions > zeoraid-undelete"), r.tid+" .* 3 items  /site/news")
+	r.follow(manual.Find(t, "restore.md", "2. Preview the return > zeoraid-undelete"), "3 items would return to /site/news")
+	r.follow(manual.Find(t, "restore.md", "zconsole"), "3 items would return to /site/news")
+	r.follow(manual.Find(t, "restore.md", "/Plone/news -yes"), "3 items returned to /site/news")
 	edit("check news events plain later", "ordered news events plain later")
 
 	t.Log("without Zope")
 	edit("delete news")
 	r.find("news")
-	r.expect(strings.TrimSuffix(r.command("zeoraid undelete 127"), "-yes"), 0, "(?s)with 1 blob.*still in use.*dry run")
-	r.expect(r.command("zeoraid undelete 127"), 0, "zeoraid-undelete -config zope.conf -oid "+r.oid)
-	r.expect("zconsole run zope.conf script.py "+r.oid, 0, `\[\]`)
+	r.follow(manual.Find(t, "restore-reference.md", "undelete 127.0.0.1:8100 -oid"), "(?s)with 1 blob.*still in use.*dry run")
+	r.follow(undelete, "zeoraid-undelete -config zope.conf -oid "+r.oid)
+	r.run("zconsole run zope.conf script.py "+r.oid, 0, `\[\]`)
 	edit("check news events plain later")
-	r.expect(r.command("zeoraid undelete 127"), 3, "still reachable")
+	r.run(r.local(undelete), 3, "still reachable")
 
 	t.Log("export and import")
 	edit("delete plain")
 	r.find("plain")
-	r.expect(r.command("zeoraid export"), 0, "with 1 blob")
+	r.follow(manual.Find(t, "restore.md", "-json"), `"tid": "`+r.tid+`", "oid": "`+r.oid)
+	r.follow(export, "with 1 blob")
 	edit("load "+filepath.Join(dir, "folder.zexp"), "check news events plain later")
 
 	t.Log("from the archive after a pack")
 	edit("delete events", "create latest", "check news plain later latest")
 	r.find("events")
-	r.expect("zeoraid copy "+r.server+" backup", 0, "")
+	r.run("zeoraid copy "+r.server+" backup -key-file backup.key", 0, "")
 	pack()
-	r.expect(r.command("zeoraid undelete 127"), 3, "use an archive")
-	r.expect(r.command("-dest"), 0, "with 1 blob")
+	r.run(r.local(undelete), 3, "use an archive")
+	r.follow(fromArchive, "with 1 blob")
 	pack() // too early: it removes the folder again
-	r.expect(r.command("-dest"), 0, "with 1 blob")
-	r.expect(r.command("-source"), 0, "3 items returned to /site/events")
+	r.follow(fromArchive, "with 1 blob")
+	preview := manual.Find(t, "restore.md", "-source")
+	r.follow(preview, "3 items would return to /site/events")
+	r.run(r.local(preview)+" -yes", 0, "3 items returned to /site/events")
 	pack()
 	edit("check news events plain later latest")
 

@@ -18,6 +18,7 @@ def create(name: str, parents: str = "") -> None:
     if "site" not in root:
         manage_addFolder(root, "site")
     folder = Folder(name)
+    folder.title = name.capitalize()
     root.site._setObject(name, folder)
     manage_addFolder(root.site[name], "inner")
     manage_addFile(root.site[name].inner, "file", TEXT)
@@ -31,6 +32,7 @@ def delete(name: str) -> None:
     root.site.manage_delObjects([name])
     if hasattr(folder, "__parent__"):
         folder.__parent__ = None
+    transaction.get().user = "/site editor"
     transaction.get().note("/site/manage_delObjects")
 
 

@@ -111,7 +111,7 @@ report = shell(DRY_RUN.replace("10:41", good_time))
 assert "2 transactions to revert" in report and "editor" in report and good_tid.hex() in report, report
 transaction.begin()
 assert state(root) == BAD
-report = shell(REWIND.replace("040c5ea0b1d2e3f4", good_tid.hex()))
+report = shell(REWIND.replace("040c5e9ef1e2d3c4", good_tid.hex()))
 transaction.begin()
 assert state(root) == GOOD
 assert read_cached("1", read_only=False) == GOOD

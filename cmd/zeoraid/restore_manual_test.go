@@ -1,0 +1,275 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// exampleSite runs the zeoraid commands of the pages on backups and recovery, in this process.
+type exampleSite struct {
+	t      *testing.T
+	values []string // pairs of a text in the manual and its counterpart in the test
+}
+
+// with returns a site that has further values, which take precedence.
+func (e exampleSite) with(values ...string) exampleSite {
+	return exampleSite{e.t, slices.Concat(values, e.values)}
+}
+
+func (e exampleSite) local(text string) string { return strings.NewReplacer(e.values...).Replace(text) }
+
+// shown returns output with the values and the time zone of the manual.
+func (e exampleSite) shown(output string) string {
+	back := slices.Clone(e.values)
+	slices.Reverse(back)
+	return strings.NewReplacer(back...).Replace(regexp.MustCompile(` [+-]\d\d:\d\d\b`).ReplaceAllString(output, " UTC"))
+}
+
+// args returns the arguments of the zeoraid command in a block.
+func (e exampleSite) args(block string) []string {
+	e.t.Helper()
+	lines := regexp.MustCompile(`(?m)^zeoraid (.*?)(?: &&)?$`).FindAllStringSubmatch(e.local(block), -1)
+	if len(lines) != 1 {
+		e.t.Fatalf("want one zeoraid command in:\n%s", block)
+	}
+	args := regexp.MustCompile(`'[^']*'|\S+`).FindAllString(lines[0][1], -1)
+	for i, arg := range args {
+		args[i] = strings.Trim(arg, "'")
+	}
+	return args
+}
+
+// try returns the exit status of a block, and its standard output and error in the order of a terminal.
+func (e exampleSite) try(block string) (status int, output string) {
+	e.t.Helper()
+	var out testutil.Buffer
+	status = run(e.t.Context(), e.args(block), &out, &out)
+	return status, out.String()
+}
+
+// follow runs a step that must succeed, and returns its output.
+func (e exampleSite) follow(step *manual.Step) string {
+	e.t.Helper()
+	status, out := e.try(step.Text)
+	if status != exitClean {
+		e.t.Fatalf("%sexit status %d:\n%s", step.Text, status, out)
+	}
+	step.Check(e.shown(out))
+	return out
+}
+
+// await checks the output of a step as soon as it is the shown one, or else after a minute.
+func (e exampleSite) await(step *manual.Step, output func() string) {
+	e.t.Helper()
+	out := e.shown(output())
+	for begun := time.Now(); manual.Match(step.Output, out) != nil && time.Since(begun) < time.Minute; out = e.shown(output()) {
+		<-time.After(20 * time.Millisecond)
+	}
+	step.Check(out)
+}
+
+// repeat runs a step until it succeeds with the shown output.
+func (e exampleSite) repeat(step *manual.Step) {
+	e.t.Helper()
+	e.await(step, func() string {
+		status, out := e.try(step.Text)
+		if status != exitClean {
+			return fmt.Sprintf("exit status %d: %q", status, out)
+		}
+		return out
+	})
+}
+
+// interrupt runs a step that does not end by itself, until it has printed the shown output.
+func (e exampleSite) interrupt(step *manual.Step) {
+	e.t.Helper()
+	ctx, cancel := context.WithCancel(e.t.Context())
+	var out testutil.Buffer
+	args, done := e.args(step.Text), make(chan int)
+	go func() { done <- run(ctx, args, &out, &out) }()
+	e.await(step, out.String)
+	cancel()
+	<-done
+}
+
+// damagedSite is the running server of docs/restore.md, with the database of siteWithDeletedFolder.
+type damagedSite struct {
+	exampleSite
+	dir    string
+	last   storage.TID // before the test's own commits
+	server *server
+	stop   func()
+}
+
+func newDamagedSite(t *testing.T) *damagedSite {
+	dir := testutil.ShortDir(t)
+	s := &damagedSite{dir: dir, exampleSite: exampleSite{t, []string{
+		"/etc/zeoraid", dir + "/etc", "/mnt/backup", dir + "/mnt", "/var/lib/zeoraid", dir + "/var",
+		"'2026-03-31 10:41:00 UTC'", "2025-03-31T10:41Z", "10:41", "2025-03-31T10:41Z",
+		"040c5e9ef1e2d3c4", minuteTID(35).String(),
+	}}}
+	conf := "<zeo>\naddress " + dir + "/zeo\n</zeo>\n<admin>\naddress " + dir + "/control\n</admin>\n<raidstorage 1>\nstate-dir /var/lib/zeoraid/state\n"
+	for _, name := range []string{"first", "second"} {
+		conf += fmt.Sprintf("<filestorage %s>\npath /var/lib/zeoraid/%[1]s/Data.fs\nblob-dir /var/lib/zeoraid/%[1]s/blobs\n</filestorage>\n", name)
+		must(t, os.MkdirAll(dir+"/var/"+name, 0o700))
+	}
+	conf += strings.Replace(manual.Find(t, "restore.md", "<backup offsite>").Text, "</", shortClaim+"\n</", 1) + "</raidstorage>\n"
+	must(t, os.Mkdir(dir+"/etc", 0o700), os.MkdirAll(dir+"/mnt/site", 0o700), os.WriteFile(dir+"/etc/zeoraid.conf", []byte(s.local(conf)), 0o600),
+		siteWithDeletedFolder(t, dir+"/var/first/Data.fs", dir+"/var/first/blobs").Close())
+	s.do("backup", "init", "offsite")
+	s.start()
+	s.do("recover", "second", "-wait")
+	awaitCommitAfter(t, s.server.zeo, minuteTID(50)) // a new mirror rewrites the root object
+	var err error
+	s.last, err = client(t, s.server.zeo).LastTID(t.Context())
+	must(t, err)
+	s.exampleSite = s.with("040c5ed2a1b2c3d4", s.last.String())
+	awaitArchived(t, s.server.admin, s.last)
+	return s
+}
+
+func (s *damagedSite) start() {
+	server, end := startServer(s.t, "serve", "-config", s.dir+"/etc/zeoraid.conf")
+	server.zeo = s.dir + "/zeo"
+	s.server, s.stop = server, func() {
+		end()
+		server.exitStatus(s.t)
+	}
+}
+
+func (s *damagedSite) do(args ...string) string {
+	s.t.Helper()
+	return runExpecting(s.t, exitClean, "", append(args, "-config", s.dir+"/etc/zeoraid.conf")...)
+}
+
+// confirm runs the command with which a preview ends.
+func (s *damagedSite) confirm(preview string) {
+	s.t.Helper()
+	_, command, _ := strings.Cut(preview, "to restore, run: ")
+	if status, out := (exampleSite{t: s.t}).try(command); status != exitClean || !strings.Contains(out, "\nrestored;") {
+		s.t.Fatalf("%sexit status %d:\n%s", command, status, out)
+	}
+}
+
+// wantFolder checks whether clients see the site as it was before the deletion, or after it.
+func (s *damagedSite) wantFolder(present bool) {
+	s.t.Helper()
+	want := linkedRecord("Site", 4, 5)
+	if present {
+		want = linkedRecord("Site", 1, 3, 4)
+	}
+	c := client(s.t, s.server.zeo)
+	defer c.Close()
+	if root, err := storage.Load(s.t.Context(), c, 0); err != nil || string(root.Data) != want {
+		s.t.Fatalf("the root object is %q (%v), want %q", root.Data, err, want)
+	}
+}
+
+func (s *damagedSite) checkTheResult() {
+	s.t.Helper()
+	status := manual.Find(s.t, "restore.md", "zeoraid status")
+	s.await(status, func() string { // the page shows the form for a terminal
+		_, out, _ := runCommand(s.t, append(s.args(status.Text), "-json")...)
+		var st admin.Status
+		if json.Unmarshal([]byte(out), &st) != nil || len(st.Mirrors) != 1 {
+			return out
+		}
+		var table strings.Builder
+		statusTable{w: &table, width: 120, now: st.Time}.mirror(st.Mirrors[0])
+		return table.String()
+	})
+	s.repeat(manual.Find(s.t, "restore.md", "zeoraid backup status"))
+}
+
+func TestManualRewindsAndRevertsTheRewind(t *testing.T) {
+	t.Parallel()
+	s := newDamagedSite(t)
+	preview := s.follow(manual.Find(t, "restore.md", "-to 10:41"))
+	s.wantFolder(false)
+	commit := manual.Find(t, "restore.md", "-to 040c5e9ef1e2d3c4")
+	result := s.follow(commit)
+	s.wantFolder(true)
+	revert := manual.Find(t, "restore.md", "-to 040c5ed2a1b2c3d4")
+	s.follow(revert)
+	s.wantFolder(false)
+	if !strings.HasSuffix(preview, s.local(commit.Text)) || !strings.HasSuffix(result, s.local(revert.Text)) {
+		t.Errorf("the manual does not continue with the printed commands:\n%s%s", preview, result)
+	}
+}
+
+func TestManualRestoresBehindAPackAndTakesThatBack(t *testing.T) {
+	t.Parallel()
+	s := newDamagedSite(t)
+	s.do("pack", "-to", minuteTID(50).String())
+	s.follow(manual.Find(t, "restore.md", "1. Preview the restore > zeoraid restore"))
+	s.wantFolder(false)
+	result := s.follow(manual.Find(t, "restore.md", "2. Apply the restore > zeoraid restore"))
+	awaitCommitAfter(t, s.server.zeo, s.last)
+	s.wantFolder(true)
+	s.checkTheResult()
+
+	s.follow(manual.Find(t, "restore.md", "-from /var/lib/zeoraid/first/Data.fs.tr0"))
+	back := manual.Find(t, "restore.md", "-at 040c5ed2a1b2c3d4")
+	if !strings.HasSuffix(result, s.local(back.Text)) {
+		t.Errorf("the manual does not continue with the printed command:\n%s", result)
+	}
+	s.confirm(s.follow(back))
+	s.wantFolder(false)
+}
+
+func TestManualRestoresFromAChosenBackend(t *testing.T) {
+	t.Parallel()
+	s := newDamagedSite(t)
+	s.do("disable", "second")
+	commitOne(t, s.server.zeo, 20)
+	awaitArchived(t, s.server.admin, commitOne(t, s.server.zeo, 21))
+	s.confirm(s.follow(manual.Find(t, "restore.md", "-from 1/second")))
+	if rec, err := storage.Load(t.Context(), client(t, s.server.zeo), 20); !errors.As(err, new(*storage.NotFoundError)) {
+		t.Errorf("an object that only the other backend had: %+v (%v)", rec, err)
+	}
+	s.checkTheResult()
+}
+
+func TestManualReplacesALostServer(t *testing.T) {
+	t.Parallel()
+	s := newDamagedSite(t)
+	last := commitOne(t, s.server.zeo, 20)
+	s.stop()
+	must(t, os.RemoveAll(s.dir+"/var"), os.Mkdir(s.dir+"/var", 0o700))
+	s.follow(manual.Find(t, "restore.md", "2. Preview the replacement > zeoraid restore"))
+	s.follow(manual.Find(t, "restore.md", "3. Download the database > zeoraid restore"))
+	s.start()
+	wantOne(t, s.server.zeo, 20, last)
+	s.checkTheResult()
+}
+
+func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
+	t.Parallel()
+	s := newDamagedSite(t)
+	s.stop()
+	must(t, os.Rename(s.dir+"/var", s.dir+"/old"), os.MkdirAll(s.dir+"/var/first", 0o700), os.Mkdir(s.dir+"/var/second", 0o700))
+	s.start()
+	awaitArchived(t, s.server.admin, commitOne(t, s.server.zeo, 20))
+	s.wantFolder(false)
+	s.stop()
+	manual.Find(t, "restore.md", "journalctl").Check(s.server.log.String())
+
+	must(t, os.RemoveAll(s.dir+"/var"), os.Rename(s.dir+"/old", s.dir+"/var"))
+	s.start()
+	expectOutput(t, exitFindings, "has been replaced", "status", "-admin", s.server.admin)
+	s.follow(manual.Find(t, "restore.md", "zeoraid backup adopt"))
+	awaitCondition(t, "a commit after the adoption", func() bool { return tryCommit(t, s.server.zeo, 20) == nil })
+}
