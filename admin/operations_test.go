@@ -100,6 +100,10 @@ func TestRefusedOperationsIncludeAHint(t *testing.T) {
 		if m.Failure == nil || m.Failure.Kind != admin.KindDiverged || !strings.Contains(m.Failure.Hint, "zeoraid recover a -rollback") {
 			t.Errorf("a diverged one: %+v", m.Failure)
 		}
+		st, err := r.client.Status(t.Context())
+		if err != nil || !strings.Contains(st.Mirrors[0].Backends[0].Hint, "zeoraid recover a -rollback -wait") {
+			t.Errorf("the status suggests a recovery that is refused again: %+v (%v)", st, err)
+		}
 		r.must(admin.OpRecover, admin.Request{Backend: "a", Rollback: true, Full: true})
 		if got := r.state("a"); got != raidstorage.StateInSync {
 			t.Errorf("after the rollback: %v", got)

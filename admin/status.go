@@ -330,10 +330,16 @@ const hintLastCopy = "recover or add another backend before you stop the server:
 // isHeld reports whether the mirror declines to fill a failed backend, so that recovering it is no routine step.
 func isHeld(reason string) bool { return strings.Contains(reason, placement.OnlyRecover) }
 
+// needsRollback reports whether a recovery was refused with the advice to roll back, so that a plain one would fail again.
+func needsRollback(reason string) bool { return strings.Contains(reason, " with rollback") }
+
 // hintFor returns advice for the operator about a backend, or "".
 func hintFor(b raidstorage.BackendStatus) string {
 	if b.State == raidstorage.StateFailed && isHeld(b.Reason) {
 		return "do what the reason says; only to overwrite this backend where it is now, run: " + cmdline.OnBackend("recover", b.Name, "-wait")
+	}
+	if b.State == raidstorage.StateFailed && needsRollback(b.Reason) {
+		return "inspect the data that only this backend has; to set it aside and resync the backend, run: " + cmdline.OnBackend("recover", b.Name, "-rollback", "-wait")
 	}
 	if b.Role != storage.RoleFull && b.State == raidstorage.StateFailed {
 		return "the mirror retries automatically; check that its server or disk is available, then run: " + cmdline.OnBackend("recover", b.Name)
