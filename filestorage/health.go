@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -56,6 +57,9 @@ func (s *Storage) Check(ctx context.Context) error {
 	}
 	if !named {
 		return s.failReplaced()
+	}
+	if s.wasReplaced() { // the storage stays read-only, so it must not look healthy
+		return fmt.Errorf("%s is back after it was renamed while it was open: this server does not write to it until it reopens the file, as at a restart", s.path)
 	}
 	if ends, err := s.tailIntact(); err != nil {
 		return s.ioError("check", err)
@@ -112,11 +116,20 @@ func (s *Storage) pathMatches() (bool, error) {
 	return err == nil && os.SameFile(*open, there), err
 }
 
+const replacedReason = "the path no longer refers to the open data file"
+
+// wasReplaced reports whether failReplaced has made the storage read-only.
+func (s *Storage) wasReplaced() bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return strings.HasPrefix(s.broken, replacedReason)
+}
+
 // failReplaced makes the storage read-only because its file was replaced, and returns the error.
 func (s *Storage) failReplaced() error {
 	err := fmt.Errorf("%s was renamed, removed or replaced while it was open: this server still has the old file open and no longer writes to it", s.path)
 	if !s.readOnly {
-		s.fail("the path no longer refers to the open data file", err)
+		s.fail(replacedReason, err)
 	}
 	return err
 }

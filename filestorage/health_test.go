@@ -51,6 +51,28 @@ func TestCheckReportsARemovedOrReplacedDataFile(t *testing.T) {
 	}
 }
 
+// Otherwise a mirror reports its last backend as healthy, while every commit fails.
+func TestCheckKeepsFailingAfterTheDataFileIsRenamedBack(t *testing.T) {
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "Data.fs")
+	s := openFor(t, path, filestorage.Options{})
+	put(t, s, 0, storagetest.Pickled("one"))
+	for _, names := range [][2]string{{path, path + ".away"}, {path + ".away", path}} {
+		if err := os.Rename(names[0], names[1]); err != nil {
+			t.Fatal(err)
+		}
+		if s.Check(t.Context()) == nil {
+			t.Errorf("Check passes after the rename to %s", names[1])
+		}
+	}
+	_, err := s.Begin(t.Context(), storage.Meta{})
+	wantErr[*storage.ReadOnlyError](t, err)
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	put(t, openFor(t, path, filestorage.Options{}), 0, storagetest.Pickled("two"))
+}
+
 // Another program empties or overwrites the open file. The storage must not commit after that, and
 // must leave the new content unchanged.
 func TestNothingIsWrittenToAFileThatWasOverwritten(t *testing.T) {
