@@ -1,0 +1,26 @@
+//go:build linux
+
+package main
+
+import (
+	"os"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+)
+
+func TestRolesManual(t *testing.T) {
+	e := newExampleServer(t)
+	must(t, os.MkdirAll(e.disk(3), 0o700), os.MkdirAll(e.disk(4), 0o700))
+	async := e.add(manual.Find(t, "roles.md", "role async"))
+	e.follow(manual.Find(t, "roles.md", "Add an asynchronous backend > zeoraid reload"), exitClean)
+	e.watch(manual.Find(t, "roles.md", "Add an asynchronous backend > zeoraid status"), exitClean)
+	e.follow(manual.Find(t, "roles.md", "zeoraid promote third"), exitClean)
+	e.follow(manual.Find(t, "roles.md", "zeoraid demote third"), exitClean)
+
+	e.edit(async, "")
+	e.do("reload")
+	e.add(manual.Find(t, "roles.md", "role spare"))
+	e.follow(manual.Find(t, "roles.md", "Add a spare > zeoraid reload"), exitClean)
+	e.watch(manual.Find(t, "roles.md", "Add a spare > zeoraid status"), exitClean)
+}

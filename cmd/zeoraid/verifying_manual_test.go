@@ -1,0 +1,72 @@
+//go:build linux
+
+package main
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+)
+
+// logoFile returns the path of the example's blob, as committed at a minute.
+func (e *exampleServer) logoFile(disk int, minute int) string {
+	return e.disk(disk) + "/blobs/0x00/0x00/0x00/0x00/0x00/0x00/0x03/0x10/0x" + minuteTID(minute).String() + ".blob"
+}
+
+// damageNews changes one byte of the newest revision in the second backend.
+func (e *exampleServer) damageNews() {
+	path := e.disk(2) + "/Data.fs"
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	must(e.t, err)
+	_, err = f.WriteAt([]byte("!"), int64(strings.LastIndex(readText(e.t, path), " text")))
+	must(e.t, err, f.Close())
+}
+
+func TestVerifyingManualRepairsDamage(t *testing.T) {
+	e := newExampleServer(t)
+	e.publish("intact")
+	e.follow(manual.Find(t, "verifying.md", "Verify a mirror > zeoraid verify"), exitClean)
+	e.damageNews()
+	e.follow(manual.Find(t, "verifying.md", "zeoraid verify -keep-all"), exitFindings)
+	e.follow(manual.Find(t, "verifying.md", "Repair a damaged backend > zeoraid verify -repair"), exitClean)
+	e.do("verify")
+
+	e.damageNews()
+	runExpecting(t, exitFindings, "record differs", "verify", "-config", e.conf)
+	e.follow(manual.Find(t, "verifying.md", "zeoraid recover -rollback"), exitClean)
+	e.do("verify")
+	e.follow(manual.Find(t, "verifying.md", "Data.fs.index"), exitClean)
+	e.do("verify")
+
+	e.add(manual.Find(t, "verifying.md", "scrub-interval 7d"))
+	e.stop()
+	e.start()
+	e.watch(manual.Find(t, "verifying.md", "Schedule a scrub > zeoraid details"), exitClean)
+}
+
+func TestVerifyingManualRestoresLostBlobs(t *testing.T) {
+	e := newExampleServer(t)
+	content := readText(t, e.logoFile(1, 0))
+	lose := func() { must(t, os.Remove(e.logoFile(1, 0)), os.Remove(e.logoFile(2, 0))) }
+	wantRestored := func() {
+		t.Helper()
+		if got := readText(t, e.logoFile(2, 0)); got != content {
+			t.Errorf("the blob is %q, want %q", got, content)
+		}
+	}
+	lose()
+	e.follow(manual.Find(t, "verifying.md", "Lost blobs > zeoraid fs check"), exitFindings)
+	writeText(t, e.logoFile(1, 0), content)
+	e.follow(manual.Find(t, "verifying.md", "Lost blobs > zeoraid verify"), exitClean)
+	wantRestored()
+
+	runExpecting(t, exitClean, "", "backup", "init", e.root+"/mnt/backup")
+	e.edit("</raidstorage>", "<backup offsite>\nurl "+e.root+"/mnt/backup\n</backup>\n</raidstorage>")
+	e.do("reload")
+	awaitArchived(t, e.root+"/control", minuteTID(12))
+	lose()
+	e.follow(manual.Find(t, "verifying.md", "Blobs in backups > zeoraid verify"), exitClean)
+	wantRestored()
+}
