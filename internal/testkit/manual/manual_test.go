@@ -22,6 +22,7 @@ func TestOnlyValuesThatVaryMayDifferFromThePage(t *testing.T) {
 		{"3.1 GiB", "3.1 s", false},
 		{"at 040e099a52d06a83 (2026-12-30 05:46:19 UTC)", "at 0400000000000001 (2027-01-02 03:04:05.5 UTC)", true},
 		{"wrote /srv/a/Data.fs, on 10.0.0.1:8100", "wrote /tmp/Test/001/Data.fs, on 127.0.0.1:41234", true},
+		{"at 2026-12-30 05:46:19 UTC, 3912740531 bytes", "at 2026-12-30 06:46:19 +01:00, 12 bytes", true},
 		{"read/write", "read/only", false},
 		{"...", "anything", false},
 	} {

@@ -10,7 +10,7 @@ import (
 
 const (
 	decimal  = `\d+(?:,\d{3})*(?:\.\d+)?`
-	moment   = `\d{4}-\d\d-\d\d[ T]\d\d:\d\d(?::\d\d(?:\.\d+)?)?`
+	moment   = `\d{4}-\d\d-\d\d[ T]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?: UTC| [+-]\d\d:\d\d)?`
 	address  = `\d+\.\d+\.\d+\.\d+(?::\d+)?`
 	path     = `\B/[\w.][\w./#@+-]*`
 	id       = `\b(?:0x[0-9a-f]+|[0-9a-f]{8,})\b`
@@ -19,7 +19,7 @@ const (
 )
 
 // variable matches the parts of a shown line that differ between runs, in the order of replacements.
-const variable = `(\.\.\.)|(` + moment + `)|(` + address + `)|(` + path + `)|(` + id + `)|(` + size + `)|(` + duration +
+const variable = `(\.\.\.)|(` + moment + `)|(` + address + `)|(` + path + `)|(` + size + `)|(` + id + `)|(` + duration +
 	`)|(\b\d[\d,.]*\d [a-z]+s\b)|(\b\d[\d,.]*\d\b)`
 
 // Match returns an error unless output has each shown line, in order. Output may have other lines too.
@@ -51,7 +51,7 @@ func pattern(line string) *regexp.Regexp {
 	expression, end := "^", 0
 	for _, m := range regexp.MustCompile(variable).FindAllStringSubmatchIndex(line, -1) {
 		_, noun, _ := strings.Cut(line[m[0]:m[1]], " ")
-		replacements := []string{`.*`, moment, address, `/\S+`, id, size, duration, decimal + " " + noun + "?", decimal}
+		replacements := []string{`.*`, moment, address, `/\S+`, size, id, duration, decimal + " " + noun + "?", decimal}
 		group := slices.IndexFunc(m[2:], func(offset int) bool { return offset >= 0 }) / 2
 		expression, end = expression+regexp.QuoteMeta(line[end:m[0]])+replacements[group], m[1]
 	}
