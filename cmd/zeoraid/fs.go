@@ -241,13 +241,14 @@ func (e env) fsCheck(ctx context.Context, args []string) int {
 	common.register(set)
 	live := set.Bool("live", false, "the file may be in use: ignore an unfinished last transaction and temporary files")
 	blobs := set.String("blob-dir", "", "blob directory of FILE (one FILE only); without it, blobs are not checked")
-	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
+	paths, status, ok := e.parseMixed(set, args, 1, math.MaxInt)
+	if !ok {
 		return status
 	}
-	if *blobs != "" && set.NArg() > 1 { // the blobs of one file would be orphans in the others
+	if *blobs != "" && len(paths) > 1 { // the blobs of one file would be orphans in the others
 		return usageError(set, "-blob-dir applies to a single FILE; check the files one by one")
 	}
-	return e.inspectFiles(ctx, set.Args(), common, func(path string, r *results) int {
+	return e.inspectFiles(ctx, paths, common, func(path string, r *results) int {
 		cut, checksums := false, 0
 		found := func(f filestorage.Finding) {
 			cut = cut || f.Kind == "truncated"
@@ -288,10 +289,11 @@ func (e env) fsDump(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid fs dump", "FILE...", "Prints the transactions and records of FileStorage files, and any damage.\n"+
 		"Exit status: 0 no damage, 2 damage found, 3 a file could not be read.")
 	common.register(set)
-	if status, ok := e.parse(set, args, 1, math.MaxInt); !ok {
+	paths, status, ok := e.parseMixed(set, args, 1, math.MaxInt)
+	if !ok {
 		return status
 	}
-	return e.inspectFiles(ctx, set.Args(), common, func(path string, r *results) int {
+	return e.inspectFiles(ctx, paths, common, func(path string, r *results) int {
 		report, err := filestorage.Dump(ctx, path, r.out, filestorage.InspectOptions{
 			Progress: r.progress.update, Opaque: common.opaque, JSON: common.json,
 		})

@@ -191,7 +191,7 @@ func TestCheckLooksForBlobs(t *testing.T) {
 	if status, out, _ := runCommand(t, "fs", "check", file); status != 0 {
 		t.Errorf("without -blob-dir: status %d: %s", status, out)
 	}
-	if status, out, _ := runCommand(t, "fs", "check", "-blob-dir", t.TempDir(), file); status != 2 || !strings.Contains(out, "blob file is missing") {
+	if status, out, _ := runCommand(t, "fs", "check", file, "-blob-dir", t.TempDir()); status != 2 || !strings.Contains(out, "blob file is missing") {
 		t.Errorf("with an empty blob directory: status %d: %s", status, out)
 	}
 	if status, _, _ := runCommand(t, "fs", "check", "-blob-dir", filepath.Join(t.TempDir(), "none"), file); status != 3 {
