@@ -3,15 +3,17 @@
 package interop_test
 
 import (
+	"bufio"
 	"context"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -20,34 +22,74 @@ func TestGettingStarted(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	page := string(read(t, filepath.Join("..", "..", "docs", "getting-started.md")))
-	blocks := regexp.MustCompile("(?s)```sh\n(.*?)\n```").FindAllStringSubmatch(page, -1)
-	if len(blocks) != 4 || blocks[0][1] != "zeoraid serve" {
-		t.Fatalf("the tutorial has other commands than this test runs: %q", blocks)
-	}
-	commit, disable, refill := blocks[1][1], blocks[2][1], blocks[3][1]
-
-	dir := t.TempDir()
-	server := serve(ctx, t, "-data", filepath.Join(dir, "zeoraid-data"), "-listen", freeAddress(t), "-admin", freeAddress(t))
 	interpreter, err := filepath.Abs(testutil.Python(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, port, _ := strings.Cut(server.zeo, ":")
-	run := func(script string, status int, want string) {
-		t.Helper()
-		cmd := exec.CommandContext(ctx, "sh", "-ec", strings.ReplaceAll(script, "8100", port))
-		path := strings.Join([]string{filepath.Dir(server.program), filepath.Dir(interpreter), os.Getenv("PATH")}, ":")
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "PATH="+path, "ZEORAID_ADMIN="+server.admin)
-		out, err := cmd.CombinedOutput()
-		if cmd.ProcessState.ExitCode() != status || !strings.Contains(string(out), want) {
-			t.Fatalf("%s\nwant exit status %d and %q, got %v:\n%s", script, status, want, err, out)
-		}
+	dir, zeo, admin := t.TempDir(), freeAddress(t), freeAddress(t)
+	host, port, _ := strings.Cut(zeo, ":")
+	path := strings.Join([]string{filepath.Dir(build(ctx, t)), filepath.Dir(interpreter), os.Getenv("PATH")}, ":")
+	shell := func(script string) *exec.Cmd {
+		cmd := command(ctx, "sh", "-ec", strings.ReplaceAll(script, `"127.0.0.1", 8100`, `"`+host+`", `+port))
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "PATH="+path, "ZEORAID_ADMIN="+admin)
+		return cmd
 	}
-	run(commit, 0, "1\n")
-	run("zeoraid status", 0, "optimal")
-	run(disable, 2, "degraded")
-	run(commit, 0, "2\n")
-	run(refill, 0, "identical")
+	run := func(script string, status int) string {
+		t.Helper()
+		cmd := shell(script)
+		out, err := cmd.CombinedOutput()
+		if cmd.ProcessState.ExitCode() != status {
+			t.Fatalf("%s\nwant exit status %d, got %v:\n%s", script, status, err, out)
+		}
+		return strings.ReplaceAll(string(out), " -admin "+admin, "") // a hint omits the default address
+	}
+	follow := func(step *manual.Step) {
+		t.Helper()
+		step.Check(run(step.Text, 0))
+	}
+
+	serve := manual.Find(t, "getting-started.md", "zeoraid serve")
+	server := &raid{process: start(t, shell("exec "+strings.TrimSpace(serve.Text)+" -listen "+zeo+" -admin "+admin))}
+	serve.Check(server.readyLine(t))
+	follow(manual.Find(t, "getting-started.md", "Commit a transaction > import ZEO"))
+	optimal := manual.Find(t, "getting-started.md", "Check the mirror > zeoraid status")
+	awaitStatusTable(t, optimal, func(block string) string { return run(block, 0) })
+
+	follow(manual.Find(t, "getting-started.md", "zeoraid disable"))
+	degraded := manual.Find(t, "getting-started.md", "2. Look at the degraded mirror > zeoraid status")
+	degraded.Check(run(underScript(degraded.Text), 2))
+	follow(manual.Find(t, "getting-started.md", "3. Commit with one backend > import ZEO"))
+	follow(manual.Find(t, "getting-started.md", "zeoraid recover"))
+	follow(manual.Find(t, "getting-started.md", "zeoraid verify"))
+	run(optimal.Text, 0)
 	server.stop(ctx, t)
+}
+
+// underScript makes a block run on a wide terminal, where zeoraid status prints the table that the manual shows.
+func underScript(block string) string {
+	return "SHELL=/bin/sh script -qec 'stty cols 400 && " + strings.ReplaceAll(block, "'", `'\''`) + "' /dev/null"
+}
+
+// awaitStatusTable repeats a status command until its table is complete. The server samples the sizes in
+// the background.
+func awaitStatusTable(t *testing.T, step *manual.Step, run func(block string) string) {
+	t.Helper()
+	var out string
+	defer func() { step.Check(out) }() // after a timeout, this reports the difference
+	within(t, time.Minute, "the table that the manual shows", func() bool {
+		out = run(underScript(step.Text))
+		return manual.Match(step.Output, out) == nil
+	})
+}
+
+// readyLine returns the first line that a server prints, and discards the later ones.
+func (p *process) readyLine(t *testing.T) string {
+	t.Helper()
+	out := bufio.NewReader(p.stdout)
+	line, _ := out.ReadString('\n')
+	if !strings.HasPrefix(line, "zeoraid: ready") {
+		t.Fatalf("not ready: %q: %s", line, p.output())
+	}
+	go io.Copy(io.Discard, out)
+	return line
 }

@@ -5,11 +5,14 @@ package interop_test
 import (
 	"context"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
 // TestMigrationMirrorsTwoZEOServers uses the configuration of docs/moving.md for two ZEO servers, one with
@@ -22,12 +25,29 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	first.start(ctx, t)
 	second.start(ctx, t)
 	client(t, "fill", first.address, "20")
-	conf := strings.NewReplacer("0.0.0.0:8100", "127.0.0.1:0", "/srv/zeoraid", t.TempDir(), "db1:8100", first.address, "db2:8100", second.address).Replace(pageBlocks(t, "xml")[0])
-	raid := startRaid(ctx, t, conf+"<admin>\n  address 127.0.0.1:0\n</admin>\n")
+	dir := t.TempDir()
+	raid := &raid{program: build(ctx, t), zeo: freeAddress(t), admin: freeAddress(t)}
+	replace := strings.NewReplacer("0.0.0.0:8100", raid.zeo, "/srv/zeoraid", dir, "db1:8100", first.address, "db2:8100", second.address)
+	conf := replace.Replace(manual.Find(t, "moving.md", "<zeoclient first>").Text) + "<admin>\n  address " + raid.admin + "\n</admin>\n"
+	if err := os.WriteFile(filepath.Join(dir, "zeoraid.conf"), []byte(conf), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	shell := func(block string) *exec.Cmd {
+		cmd := command(ctx, "sh", "-c", replace.Replace(block))
+		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(raid.program)+":"+os.Getenv("PATH"))
+		return cmd
+	}
+	serve := manual.Find(t, "moving.md", "zeoraid serve -config /srv/zeoraid")
+	raid.process = start(t, shell("exec "+serve.Text))
+	serve.Check(raid.readyLine(t))
 	client(t, "check", raid.zeo, "20")
-	within(t, time.Minute, "both copies to be whole", func() bool {
-		code, _ := raid.run(ctx, t, "status")
-		return code == 0
+	status := manual.Find(t, "moving.md", "zeoraid status -config /srv/zeoraid")
+	within(t, time.Minute, "both backends to be in sync", func() bool {
+		out, err := shell(underScript(status.Text)).Output()
+		if err == nil {
+			status.Check(string(out))
+		}
+		return err == nil
 	})
 	raid.expect(ctx, t, 0, "", "verify")
 	raid.stop(ctx, t)
@@ -40,11 +60,10 @@ func TestMigrationMistakesProduceTheDocumentedMessages(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	commands := pageBlocks(t, "sh")
 	s := newSite(ctx, t)
-	s.types(ctx, t, commands[4])
+	s.follow(ctx, t, manual.Find(t, "moving.md", "bin/zeoserver start"))
 	s.visitors(ctx, t).waited(t, "the old server") // waits until it listens
-	s.types(ctx, t, commands[1])
+	s.follow(ctx, t, manual.Find(t, "moving.md", "zeoraid init -from"))
 	path := filepath.Join(s.root, "etc/zeoraid.conf")
 	good := strings.Replace(string(read(t, path)), "<raidstorage 1>", "<raidstorage 1>\n  open-timeout 1", 1)
 	serveWith := func(conf string) string {

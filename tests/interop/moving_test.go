@@ -13,6 +13,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 )
 
 // site is the starting point of docs/moving.md: a buildout with one ZEO server, and additional
@@ -85,8 +87,8 @@ func newSite(ctx context.Context, t *testing.T) *site {
 		filepath.Join(s.root, "parts/zeoserver/bin/runzeo"): "#!/bin/sh\nexec " + python("runzeo") + " -C " + conf + "\n",
 		filepath.Join(s.root, "bin/zeoserver"):              "#!/bin/sh\nexec " + python("zeoctl") + " -C " + conf + " \"$@\"\n",
 		filepath.Join(s.root, "bin/repozo"):                 "#!/bin/sh\nexec " + python("repozo") + " \"$@\"\n",
-		// Use a separate admin address, because other tests run concurrently.
-		filepath.Join(s.root, "path/zeoraid"):           "#!/bin/sh\nverb=$1\nshift\n[ $verb = restore ] || set -- -admin " + s.admin + " \"$@\"\nexec " + s.program + " \"$verb\" \"$@\"\n",
+		// Configure a separate admin address, because other tests run concurrently.
+		filepath.Join(s.root, "path/zeoraid"):           "#!/bin/sh\nverb=$1\nshift\n[ $verb != init ] || set -- -admin " + s.admin + " \"$@\"\nexec " + s.program + " \"$verb\" \"$@\"\n",
 		filepath.Join(s.root, "var/log/zeoserver.log"):  "",
 		filepath.Join(s.root, "var/filestorage/README"): "",
 	} {
@@ -115,12 +117,13 @@ func newSite(ctx context.Context, t *testing.T) *site {
 func (s *site) shell(ctx context.Context, commands string) *exec.Cmd {
 	cmd := command(ctx, "sh", "-e", "-c", s.replace.Replace(commands))
 	cmd.Dir = s.root
-	cmd.Env = append(os.Environ(), "PATH="+filepath.Join(s.root, "path")+":"+os.Getenv("PATH"))
+	cmd.Env = append(os.Environ(), "TZ=UTC", "PATH="+filepath.Join(s.root, "path")+":"+os.Getenv("PATH"))
 	return cmd
 }
 
-// types runs a block of commands from the page. A foreground server must be the last command.
-func (s *site) types(ctx context.Context, t *testing.T, block string) {
+// types runs a block of commands from the page, and returns their output. A foreground server must be
+// the last command.
+func (s *site) types(ctx context.Context, t *testing.T, block string) (output string) {
 	t.Helper()
 	before, serve, serves := strings.Cut(block, "zeoraid serve ")
 	if before != "" {
@@ -134,19 +137,19 @@ func (s *site) types(ctx context.Context, t *testing.T, block string) {
 		if err := cmd.Run(); err != nil {
 			t.Fatalf("%v\n%s\n%s", err, before, read(t, log.Name()))
 		}
+		output = string(read(t, log.Name()))
 	}
 	if !serves {
-		return
+		return output
 	}
 	s.raid = start(t, s.shell(ctx, "exec zeoraid serve "+serve))
-	lines := bufio.NewScanner(s.raid.stdout)
-	if !lines.Scan() || !strings.Contains(lines.Text(), "ready") {
-		t.Fatalf("%s: %q: %s%s", serve, lines.Text(), s.raid.output(), read(t, filepath.Join(s.root, "var/log/zeoserver.log")))
-	}
-	go func() {
-		for lines.Scan() {
-		}
-	}()
+	return output + s.raid.readyLine(t)
+}
+
+// follow runs a block, and compares its output with the page.
+func (s *site) follow(ctx context.Context, t *testing.T, step *manual.Step) {
+	t.Helper()
+	step.Check(s.types(ctx, t, step.Text))
 }
 
 // end interrupts the server, as Ctrl-C or a supervisor does.
@@ -158,10 +161,13 @@ func (s *site) end(ctx context.Context, t *testing.T) {
 	s.raid.wait(ctx, t)
 }
 
-// awaitBothInSync waits until both replicas are in sync.
-func (s *site) awaitBothInSync(ctx context.Context, t *testing.T) {
+// requireIdenticalBackends waits until both replicas are in sync, and compares them.
+func (s *site) requireIdenticalBackends(ctx context.Context, t *testing.T) {
 	t.Helper()
-	within(t, time.Minute, "both copies to be whole", func() bool { return s.shell(ctx, "zeoraid status").Run() == nil })
+	status := manual.Find(t, "moving.md", "zeoraid status -config etc/")
+	within(t, time.Minute, "both backends to be in sync", func() bool { return s.shell(ctx, status.Text).Run() == nil })
+	awaitStatusTable(t, status, func(block string) string { return s.types(ctx, t, block) })
+	s.follow(ctx, t, manual.Find(t, "moving.md", "zeoraid verify"))
 }
 
 // visitors is a client process that writes continuously.
@@ -198,12 +204,6 @@ func (v visitors) waited(t *testing.T, since string) time.Duration {
 	return longest
 }
 
-// pageBlocks returns the code blocks of docs/moving.md in the given language.
-func pageBlocks(t *testing.T, language string) []string {
-	t.Helper()
-	return blocksOf(t, "moving.md", language)
-}
-
 // blocksOf returns the code blocks of a page in the given language.
 func blocksOf(t *testing.T, page, language string) (all []string) {
 	t.Helper()
@@ -220,49 +220,46 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	commands, xml := pageBlocks(t, "sh"), pageBlocks(t, "xml")
-	if len(commands) != 6 || len(xml) != 1 {
-		t.Fatalf("the page has %d blocks of commands and %d configurations; this test knows 6 and 1", len(commands), len(xml))
-	}
-	backup, prepare, change, check, back, restore := commands[0], commands[1], commands[2], commands[3], commands[4], commands[5]
+	backup := manual.Find(t, "moving.md", "bin/repozo -B")
+	prepare := manual.Find(t, "moving.md", "zeoraid init -from")
+	change := manual.Find(t, "moving.md", "bin/zeoserver stop")
+	back := manual.Find(t, "moving.md", "bin/zeoserver start")
 	s := newSite(ctx, t)
-	s.types(ctx, t, back) // start the original site
+	s.follow(ctx, t, back) // start the original site
 	v := s.visitors(ctx, t)
 	v.waited(t, "before")
-	s.types(ctx, t, backup)
+	s.follow(ctx, t, backup)
 
-	s.types(ctx, t, prepare)
+	s.follow(ctx, t, prepare)
 	v.waited(t, "preparing")
-	s.types(ctx, t, change)
+	s.follow(ctx, t, change)
 	const most = 30 * time.Second // generous, for a busy machine
 	if gap := v.waited(t, "moving in"); gap > most {
 		t.Errorf("visitors waited %v", gap)
 	}
-	s.awaitBothInSync(ctx, t)
-	s.types(ctx, t, check)
+	s.requireIdenticalBackends(ctx, t)
 	v.waited(t, "in the mirror")
 
 	s.end(ctx, t)
-	s.types(ctx, t, back)
+	s.follow(ctx, t, back)
 	if gap := v.waited(t, "back to one server"); gap > most {
 		t.Errorf("visitors waited %v", gap)
 	}
-	s.types(ctx, t, change)
+	s.follow(ctx, t, change)
 	if gap := v.waited(t, "moving in again"); gap > most {
 		t.Errorf("visitors waited %v", gap)
 	}
-	s.awaitBothInSync(ctx, t)
-	s.types(ctx, t, check)
-	s.types(ctx, t, backup)
+	s.requireIdenticalBackends(ctx, t)
+	s.follow(ctx, t, backup)
 	saved := s.count(ctx, t)
 	v.waited(t, "backup of the mirror")
 	v.stdin.Close()
 	v.wait(ctx, t) // it has found every acknowledged commit
 	written := s.count(ctx, t)
 
-	s.types(ctx, t, strings.TrimSpace(restore)+" -yes")
-	s.awaitBothInSync(ctx, t)
-	s.types(ctx, t, check)
+	s.follow(ctx, t, manual.Find(t, "moving.md", "bin/repozo -R"))
+	s.follow(ctx, t, manual.Find(t, "moving.md", "/mnt/backup/blobs -yes"))
+	s.requireIdenticalBackends(ctx, t)
 	restored := s.count(ctx, t)
 	if restored == 0 || restored > saved || saved >= written {
 		t.Errorf("%d blobs are restored; there were %d after the backup, and %d in the end", restored, saved, written)
@@ -275,7 +272,7 @@ func TestASiteMovesInAndOut(t *testing.T) {
 	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s.types(ctx, t, back)
+	s.follow(ctx, t, back)
 	if n := s.count(ctx, t); n != restored {
 		t.Errorf("the second copy has %d blobs, and the first one %d", n, restored)
 	}
