@@ -873,7 +873,7 @@ class Integration(Case):
         with open(MANUAL) as page:
             text = page.read().replace("8100", str(server.address[1])).replace("/var/lib/app", os.getcwd())
         examples = dict(block.split("\n", 1) for block in text.split("```")[1::2])
-        self.assertEqual(sorted(examples), ["ini", "python", "sh", "text", "xml"])
+        self.assertEqual(sorted(examples), ["ini", "output", "python", "sh", "text", "xml"])
         zope_conf = examples["xml"].replace("zodb_db", "zodb").replace("mount-point /", "")
         self.assertIn("%import " + examples["ini"].split("zope-conf-imports = ")[1], zope_conf)
         newer = zope_conf.replace("<zodb ", "%import ZEO\n<zodb ").replace("zeoclient", "clientstorage")
