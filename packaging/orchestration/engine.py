@@ -25,6 +25,7 @@ OUTSIDE = "192.0.2.100"  # this process, in none of the engine's networks
 USER = 500
 TIMEOUT = 180  # seconds for each command and each wait
 START = time.monotonic()
+GO_ENVIRONMENT = dict(os.environ)  # the engine changes HOME, below which Go has its caches
 
 SETTINGS = """
 [containers]
@@ -93,6 +94,13 @@ def manual(page: str, words: str) -> str:
     blocks: list[str] = [b for b in re.findall(r"```sh\n(.*?)```", (PROJECT / "docs" / page).read_text(), re.DOTALL) if words in b]
     require(blocks, f"{page} has no block with {words!r}")
     return blocks[0]
+
+
+def shows(page: str, words: str, output: str) -> None:
+    """Fails unless the manual shows this output for the block of commands that contains words."""
+    command = ["go", "run", "./internal/testkit/manual/shows", page, words]
+    done = subprocess.run(command, cwd=PROJECT, env=GO_ENVIRONMENT, input=output, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+    require(done.returncode == 0, done.stderr)
 
 
 def give(path: Path) -> Path:

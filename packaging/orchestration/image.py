@@ -24,6 +24,7 @@ from engine import (
     retry,
     run,
     section,
+    shows,
     suggested,
 )
 
@@ -77,6 +78,21 @@ def require_same(first: Path, second: Path) -> None:
     run(sys.executable, PROJECT / ".ci/database.py", "same", first / "filestorage/Data.fs", second / "filestorage/Data.fs")
 
 
+def check_manual(work: Path) -> None:
+    section("the manual's commands start a container on three new volumes")
+
+    def follow(words: str) -> str:
+        block = re.sub(r" /(mnt|var/lib)/", f" {work}/manual/", manual("installing.md", words))
+        return run("sh", "-c", block.replace("docker ", "podman "))
+
+    follow("docker run --detach")
+    shows("installing.md", "docker exec zeo zeoraid status", retry(lambda: follow("docker exec zeo zeoraid status")))
+    Site("127.0.0.1:8100").commit()
+    Container("zeo").stop()
+    require_same(work / "manual/disk1/zeo", work / "manual/disk2/zeo")
+    require((work / "manual/zeo-state/zeoraid-state/membership.json").exists(), "the membership record is not in /state")
+
+
 def check_defaults(server: Server) -> None:
     section("a single container serves a volume of plone-zeo")
     run("podman", "run", "--rm", *OPTIONS, "zeoraid", "start", "-healthy", statuses=[1])
@@ -122,6 +138,7 @@ def check_options(server: Server) -> None:
     at = server.tid
     server.commit()
     preview = shlex.split(manual("installing.md", "docker exec NAME zeoraid restore"))[3:]
+    shows("installing.md", "docker exec NAME zeoraid restore", server.container.execute(*preview))
     back = server.container.execute(*suggested(server.container.execute(*preview, "-at", at)))
     server.require_last_commit_discarded()
     server.container.execute(*suggested(server.container.execute(*suggested(back))))
@@ -155,6 +172,7 @@ def check_recovery(server: Server, conf: Path) -> None:
 
 
 def check(engine: Engine) -> None:
+    check_manual(engine.work)
     server = Server(engine)
     check_defaults(server)
     check_options(server)
