@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -121,9 +122,14 @@ func TestManualChecksTheDebianConfiguration(t *testing.T) {
 
 func TestManualStartsBothProxies(t *testing.T) {
 	t.Parallel()
-	s, _ := startServer(t, serveArgs(t.TempDir())...)
-	tid := commitOne(t, s.zeo, 1)
-	addresses := strings.NewReplacer("127.0.0.1:8100", "127.0.0.1:0", "10.0.0.1:8100", s.zeo, "10.0.0.2:8100", s.zeo, "10.0.0.3:8100", s.zeo)
+	// The servers are independent, so each gets a commit: the proxy may choose any of them.
+	oldNew := []string{"127.0.0.1:8100", "127.0.0.1:0"}
+	var tids []storage.TID
+	for n := 1; n <= 3; n++ {
+		s, _ := startServer(t, serveArgs(t.TempDir())...)
+		oldNew, tids = append(oldNew, fmt.Sprintf("10.0.0.%d:8100", n), s.zeo), append(tids, commitOne(t, s.zeo, 1))
+	}
+	addresses := strings.NewReplacer(oldNew...)
 	for _, step := range []*manual.Step{manual.Find(t, "proxy.md", "zeoraid proxy 127.0.0.1"), manual.Find(t, "proxy.md", "zeoraid proxy -cache-size")} {
 		ctx, cancel := context.WithCancel(t.Context())
 		var out, log testutil.Buffer
@@ -134,7 +140,11 @@ func TestManualStartsBothProxies(t *testing.T) {
 			_, err := fmt.Sscanf(out.String(), "zeoraid: ready: door %s servers", &address)
 			return err == nil
 		})
-		wantOne(t, strings.TrimSuffix(address, ","), 1, tid)
+		c := client(t, strings.TrimSuffix(address, ","))
+		if last, err := c.LastTID(ctx); err != nil || !slices.Contains(tids, last) {
+			t.Errorf("the last transaction through the proxy is %v (%v), want one of %v", last, err, tids)
+		}
+		c.Close()
 		testutil.Eventually(t, time.Minute, 10*time.Millisecond, "the proxy to log that it serves", func() bool {
 			return strings.Contains(log.String(), "leader found") || strings.Contains(log.String(), "serving clients")
 		})
