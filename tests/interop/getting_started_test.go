@@ -57,7 +57,7 @@ func TestGettingStarted(t *testing.T) {
 
 	follow(manual.Find(t, "getting-started.md", "zeoraid disable"))
 	degraded := manual.Find(t, "getting-started.md", "2. Look at the degraded mirror > zeoraid status")
-	degraded.Check(run(underScript(degraded.Text), 2))
+	degraded.Check(run(onWideTerminal(degraded.Text), 2))
 	follow(manual.Find(t, "getting-started.md", "3. Commit with one backend > import ZEO"))
 	follow(manual.Find(t, "getting-started.md", "zeoraid recover"))
 	follow(manual.Find(t, "getting-started.md", "zeoraid verify"))
@@ -65,8 +65,8 @@ func TestGettingStarted(t *testing.T) {
 	server.stop(ctx, t)
 }
 
-// underScript makes a block run on a wide terminal, where zeoraid status prints the table that the manual shows.
-func underScript(block string) string {
+// onWideTerminal makes a block run on a wide terminal, where zeoraid status prints the table that the manual shows.
+func onWideTerminal(block string) string {
 	return "SHELL=/bin/sh script -qec 'stty cols 400 && " + strings.ReplaceAll(block, "'", `'\''`) + "' /dev/null"
 }
 
@@ -77,7 +77,7 @@ func awaitStatusTable(t *testing.T, step *manual.Step, run func(block string) st
 	var out string
 	defer func() { step.Check(out) }() // after a timeout, this reports the difference
 	within(t, time.Minute, "the table that the manual shows", func() bool {
-		out = run(underScript(step.Text))
+		out = run(onWideTerminal(step.Text))
 		return manual.Match(step.Output, out) == nil
 	})
 }

@@ -43,7 +43,7 @@ func TestMigrationMirrorsTwoZEOServers(t *testing.T) {
 	client(t, "check", raid.zeo, "20")
 	status := manual.Find(t, "moving.md", "zeoraid status -config /srv/zeoraid")
 	within(t, time.Minute, "both backends to be in sync", func() bool {
-		out, err := shell(underScript(status.Text)).Output()
+		out, err := shell(onWideTerminal(status.Text)).Output()
 		if err == nil {
 			status.Check(string(out))
 		}
