@@ -95,6 +95,12 @@ def main(work: Path) -> None:
     build(site, server="zeoraid-conf = own.conf", backup=f"blob_storage = {site}/own\ndatafs = {site}/Own.fs")
     expect_backup(site, "Own.fs", "own")
 
+    scripts = Path(sys.executable).parent  # as if the buildout's directory were the virtual environment
+    site = work / "scripts-next-to-the-program"
+    build(site, f"zeoserver\nbin-directory = {scripts}")
+    for name in "zeoraid", "zeoraid-zeoserver":
+        run(site, str(scripts / name), "version")
+
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as directory:

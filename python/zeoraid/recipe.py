@@ -195,7 +195,7 @@ class Recipe(ZeoServer):
         finally:
             self.options["recipe"] = named
         folder = self.options["bin-directory"]
-        self.script(os.path.join(folder, "zeoraid"), ZEORAID)
+        self.script(self.command_script(), ZEORAID)
         control = os.path.join(folder, self.name)
         with open(control) as f:
             text = f.read()
@@ -207,15 +207,25 @@ class Recipe(ZeoServer):
         with open(control, "w") as f:
             f.write(text)
 
-    def script(self, path, template):
+    def command_script(self) -> str:
+        """Returns the path of the script for commands, which must not replace the program."""
+        path = os.path.join(self.options.get("bin-directory", "bin"), "zeoraid")
+        # They are the same file if the buildout's directory is also its virtual environment.
+        if os.path.realpath(path) == os.path.realpath(self.binary()):
+            return f"{path}-{self.name}"
+        return path
+
+    def binary(self) -> str:
         try:
-            binary = program()
+            return program()
         except FileNotFoundError:
             raise zc.buildout.UserError(
                 f"[{self.name}] the zeoraid binary is missing, because buildout discards it when it unpacks the wheel; "
                 f"run: {sys.executable} -m pip install --force-reinstall zeoraid-*.whl"
             ) from None
-        script = os.path.join(self.options.get("bin-directory", "bin"), "zeoraid")
+
+    def script(self, path, template):
+        binary, script = self.binary(), self.command_script()
         with open(path, "w") as f:
             f.write(template.format(program=binary, script=script, conf=self.zeoraid_conf, control=self.control))
         os.chmod(path, 0o755)
