@@ -123,8 +123,13 @@ func TestConfigurationsOfThePages(t *testing.T) {
 				continue // a client configuration
 			}
 			n++
+			text = strings.ReplaceAll(text, "/usr/local/lib/zeoraid", filepath.Join(root, "monitoring")) // where mail.sh comes from
 			file := filepath.Join(t.TempDir(), "zeo.conf")
 			if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			// zeoraid init writes a cluster's secret next to the file.
+			if err := os.WriteFile(filepath.Join(filepath.Dir(file), "zeoraid.secret"), []byte(strings.Repeat("secret", 8)), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			if c, err := config.Load(file, config.Options{}); err != nil {
