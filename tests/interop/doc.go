@@ -11,6 +11,10 @@
 // RAIDSTORAGE_ZOPE those of .ci/requirements-zope.txt. A test fails if its interpreter is missing.
 // RAIDSTORAGE_LOG=1 shows the servers' logs.
 //
+// TestTheManualTakesPloneToProduction follows docs/production.md on machines made of namespaces. It
+// needs root, overlayfs, ip and curl, and RAIDSTORAGE_PLONE: the Python of a virtual environment with
+// .ci/requirements-plone-pinned.txt. `.ci/run plone` runs it.
+//
 // The benchmarks have the additional tag compare. Those of Plone need PostgreSQL's server programs,
 // and RAIDSTORAGE_PLONE with .ci/requirements-plone.txt. RAIDSTORAGE_ROUNDS sets their rounds, and
 // RAIDSTORAGE_SITES names an existing directory that keeps generated databases for later runs.
