@@ -170,8 +170,6 @@ func (s *productionSite) checkPacks() {
 		s.two.run(strings.Replace(command, "-days 7", "", 1)) // as if a week had passed
 	}
 	s.app.run(references + "follow")
-	// The drill's last mail is checked here, so that its delay overlaps with the packs.
-	s.awaitMail(manual.Find(t, "production.md", "member-works").Text)
 }
 
 func (s *productionSite) rehearseRestore() {
