@@ -46,8 +46,13 @@ def run(*command: str | Path) -> None:
     subprocess.run(command, check=True, timeout=TIMEOUT, stdout=subprocess.DEVNULL)
 
 
-def blocks(language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+def block(words: str) -> str:
+    """Returns the page's only unindented block of commands or configuration that contains words."""
+    blocks: list[str] = re.findall(r"^```(?:sh|xml)\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    found = [text for text in blocks if words in text]
+    if len(found) != 1:
+        sys.exit(f"{PAGE.name} has {len(found)} blocks with {words!r}, want one")
+    return found[0]
 
 
 def until(what: str, done: Callable[[], object]) -> None:
@@ -131,7 +136,7 @@ def create_machines(clean: Path, package: Path, work: Path, hosts: list[tuple[st
 def open_client(directory: Path) -> ZODB.DB:
     """Connects with the page's configuration, and a new cache."""
     directory.mkdir()
-    (configuration,) = blocks("xml")
+    configuration = block("<zeoclient>")
     return ZODB.DB(ZODB.config.storageFromString("%import ZEO\n" + configuration.replace("/var/lib/app", str(directory))))
 
 
@@ -147,7 +152,7 @@ def commit(db: ZODB.DB, key: int, meanwhile: Callable[[], None] = lambda: None) 
 
 
 def follow(machines: dict[str, Machine], work: Path) -> None:
-    init, start, status = blocks("sh")
+    init, start, status = block("zeoraid init"), block("systemctl enable"), block("zeoraid status")
     typed = init.splitlines() + [line for line in start.splitlines() if not line.startswith("install ")] * len(machines)
     if len(typed) != 4:
         sys.exit(f"apart from copying files, the page needs {len(typed)} commands instead of 4: {typed}")
@@ -207,7 +212,7 @@ def main(clean: Path, package: Path) -> None:
             private = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
             sys.exit(subprocess.run([*private, sys.executable, *sys.argv], check=False, env={**os.environ, "WORK": work}).returncode)
     directory = Path(os.environ["WORK"])
-    machines = create_machines(clean, package, directory, re.findall(r"(\w+)=([\d.]+)", blocks("sh")[0]))
+    machines = create_machines(clean, package, directory, re.findall(r"(\w+)=([\d.]+)", block("zeoraid init")))
     try:
         follow(machines, directory)
     except BaseException:

@@ -6,8 +6,6 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/hex"
-	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"os"
@@ -19,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -88,17 +87,6 @@ func encodings(secret string) []string {
 	return all
 }
 
-// operate pastes a block on m until it succeeds. Its commands go to the admin address of m.
-func (s packagedSite) operate(m *machine, block string) {
-	s.t.Helper()
-	s.await(block, func() error {
-		if failure, status := s.paste(m, m.dir, "export ZEORAID_ADMIN="+m.ip+embeddedAdmin+"\n"+block); status != 0 {
-			return fmt.Errorf("exit status %d: %s", status, failure)
-		}
-		return nil
-	})
-}
-
 const tokenFlag = " -token-file /etc/zeoraid/zeoraid.token"
 
 func TestTheManualSendsNoSecretInClearText(t *testing.T) {
@@ -108,7 +96,7 @@ func TestTheManualSendsNoSecretInClearText(t *testing.T) {
 	}
 	s := newPackagedSite(t, "10.0.0.")
 	packets, dropped := s.recordLoopback()
-	s.create(blocksOf(t, "cluster.md", "sh")[0])
+	s.create()
 	one, witness := s.hosts[0], s.hosts[2]
 	s.store("work")
 	for _, m := range s.hosts {
@@ -116,8 +104,8 @@ func TestTheManualSendsNoSecretInClearText(t *testing.T) {
 		s.operate(m, "zeoraid verify -config /etc/zeoraid/zeoraid.conf && zeoraid pack -days 1 -yes -config /etc/zeoraid/zeoraid.conf")
 	}
 	s.operate(witness, "zeoraid switchover one"+tokenFlag)
-	s.operate(witness, blocksOf(t, "cluster-operations.md", "sh")[0])
-	s.operate(one, strings.ReplaceAll(blocksOf(t, "operating.md", "sh")[0], "10.0.0.1:8180", one.ip+embeddedAdmin))
+	s.follow(witness, manual.Find(t, "cluster-operations.md", "zeoraid switchover two"))
+	s.operate(one, strings.ReplaceAll(clusterBlock(t, "operating.md", "zeoraid reload -admin 10.0.0.1:8180"), "10.0.0.1:8180", one.ip+embeddedAdmin))
 
 	// A browser sends a token as it is, and the standby must not. This wrong one also shows that the recording works.
 	const wrong = "a-token-that-a-browser-has-sent"
@@ -152,11 +140,12 @@ func TestTheTokenWorksAcrossVersions(t *testing.T) {
 	s := newPackagedSite(t, "10.0.0.")
 	current, old := s.program, releasedProgram(t.Context(), t, embeddedCommit)
 	s.program = old
-	s.create(blocksOf(t, "cluster.md", "sh")[0])
+	s.create()
 	one, two := s.hosts[0], s.hosts[1]
 	two.stop()
-	two.process = start(t, exec.CommandContext(s.ctx, current, "serve", "-config", two.path("zeoraid.conf"), "-host", two.name))
-	go io.Copy(io.Discard, two.stdout)
+	s.program = current
+	s.serve(two)
+	s.follow(two, manual.Find(t, "cluster-operations.md", "Upgrade > zeoraid status"))
 	s.settle()
 	for _, leader := range []*machine{one, two} {
 		s.operate(one, "zeoraid switchover "+leader.name+tokenFlag)

@@ -21,8 +21,7 @@ func TestTheManualChangesHosts(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	commands, allHosts := blocksOf(t, "cluster-etcd.md", "sh"), blocksOf(t, "cluster-etcd.md", "xml")[0]
-	_, serve, _ := strings.Cut(commands[1], "\n")
+	serve, allHosts := clusterBlock(t, "cluster-etcd.md", "zeoraid serve"), clusterBlock(t, "cluster-etcd.md", "<cluster>")
 	s := newManualSite(ctx, t, "127.0.76.")
 
 	// One etcd member is enough, because the test does not change etcd.
@@ -47,16 +46,12 @@ func TestTheManualChangesHosts(t *testing.T) {
 		hosts[n].wait(ctx, t)
 	}
 	switchOver := func(n int) {
-		within(t, time.Minute, "host "+hostNames[n-1]+" to lead", func() bool { // it may not be a standby yet
-			p := s.types(ctx, n, strings.Replace(blocksOf(t, "cluster-operations.md", "sh")[0], " two ", " "+hostNames[n-1]+" ", 1))
-			go io.Copy(io.Discard, p.stdout)
-			<-p.ended
-			return p.err == nil
-		})
+		// The command is repeated, because the host may not be a standby yet.
+		s.succeeds(ctx, n, strings.Replace(clusterBlock(t, "cluster-operations.md", "zeoraid switchover two"), "two", hostNames[n-1], 1))
 	}
 
 	install(without("three"), 1, 2)
-	go io.Copy(io.Discard, s.types(ctx, 1, otherMembers.ReplaceAllString(commands[0], "")).stdout)
+	go io.Copy(io.Discard, s.types(ctx, 1, otherMembers.ReplaceAllString(clusterBlock(t, "cluster-etcd.md", "etcd --name"), "")).stdout)
 	startHost(1)
 	startHost(2)
 	f := newClientGroup(ctx, t, s.on(1, "10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100"), 1)
@@ -72,14 +67,8 @@ func TestTheManualChangesHosts(t *testing.T) {
 
 	reload := func(n int, says string) {
 		t.Helper()
-		var out []byte
-		within(t, time.Minute, "the reload to be accepted", func() bool { // the leader may not have seen a restart yet
-			p := s.types(ctx, n, "zeoraid reload -token-file /etc/zeoraid.token")
-			out, _ = io.ReadAll(p.stdout)
-			<-p.ended
-			return p.err == nil
-		})
-		if !strings.Contains(string(out), says) {
+		// The command is repeated, because the leader may not have seen a restart yet.
+		if out := s.succeeds(ctx, n, clusterBlock(t, "cluster-operations.md", "Add a host > zeoraid reload")); !strings.Contains(out, says) {
 			t.Fatalf("reload: %s", out)
 		}
 	}

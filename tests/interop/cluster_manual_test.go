@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -59,7 +61,7 @@ var hostNames = [...]string{"one", "two", "three"}
 func (s *manualSite) on(n int, text string) string {
 	own := s.path(n)
 	// The procedures have the paths of the Debian package.
-	text = strings.NewReplacer("/etc/zeoraid/zeoraid.conf", "/srv/zeo/zeo.conf", "/etc/zeoraid/", "/etc/").Replace(text)
+	text = strings.NewReplacer("/etc/zeoraid/zeoraid.conf", "/srv/zeo/zeo.conf", "/etc/zeoraid/", "/etc/", "runuser -u zeoraid -- ", "").Replace(text)
 	for i, name := range hostNames { // the page uses the same paths on every machine
 		const paths = "path /srv/zeo/Data.fs\n    blob-dir /srv/zeo/blobs"
 		text = strings.Replace(text, "host "+name+"\n    "+paths, "host "+name+"\n    "+strings.ReplaceAll(paths, "/srv/zeo", s.path(i+1)), 1)
@@ -73,29 +75,48 @@ func (s *manualSite) on(n int, text string) string {
 
 func (s *manualSite) path(n int) string { return filepath.Join(s.dir, hostNames[n-1]) }
 
-// types runs a block of commands on machine n. A foreground server must be the last command.
+// types starts a single command, or a block in parentheses, on machine n.
 func (s *manualSite) types(ctx context.Context, n int, block string) *process {
 	s.t.Helper()
-	text := s.on(n, block)
-	before, last := "", text
-	if i := strings.LastIndex(strings.TrimSpace(text), "\nzeoraid serve"); i >= 0 {
-		before, last = strings.TrimSuffix(text[:i], " &&"), text[i+1:]
+	if block = s.on(n, block); !strings.HasPrefix(block, "(") {
+		block = "exec " + block // so that signals reach it
 	}
-	shell := func(text string) *process {
-		cmd := command(ctx, "sh", "-e", "-c", text)
-		cmd.Dir = s.path(n)
-		cmd.Env = append(os.Environ(), "PATH="+s.dir+":"+os.Getenv("PATH"), fmt.Sprintf("ZEORAID_ADMIN=%s%d:8180", s.network, n))
-		return start(s.t, cmd)
+	cmd := command(ctx, "sh", "-e", "-c", block)
+	cmd.Dir = s.path(n)
+	cmd.Env = append(os.Environ(), "PATH="+s.dir+":"+os.Getenv("PATH"), fmt.Sprintf("ZEORAID_ADMIN=%s%d:8180", s.network, n),
+		"ZEORAID_CONFIG="+filepath.Join(s.path(n), "zeo.conf"), "ETCDCTL_API=3", "ETCDCTL_ENDPOINTS=http://"+s.network+"1:2379")
+	return start(s.t, cmd)
+}
+
+// succeeds repeats a block on machine n until it exits with 0, and returns its output.
+func (s *manualSite) succeeds(ctx context.Context, n int, block string) string {
+	s.t.Helper()
+	var out []byte
+	testutil.Eventually(s.t, time.Minute, embeddedPoll, "the success of "+block, func() bool {
+		p := s.types(ctx, n, "(exec 2>&1\n"+block+")")
+		out, _ = io.ReadAll(p.stdout)
+		if <-p.ended; p.err != nil {
+			s.t.Logf("%v: %s", p.err, out)
+		}
+		return p.err == nil
+	})
+	return string(out)
+}
+
+// follow runs a step on machine n until it succeeds, and checks and returns its output.
+func (s *manualSite) follow(ctx context.Context, n int, step *manual.Step) string {
+	s.t.Helper()
+	block := step.Text
+	if showsState(block) {
+		block = underScript(block)
 	}
-	if before != "" {
-		p := shell(before)
-		go io.Copy(io.Discard, p.stdout)
-		p.wait(ctx, s.t)
+	out := s.succeeds(ctx, n, block)
+	// A new etcd member is listed only once it has published its address.
+	for strings.Contains(block, "endpoint health") && manual.Match(step.Output, out) != nil && backoff.Sleep(ctx, embeddedPoll) == nil {
+		out = s.succeeds(ctx, n, block)
 	}
-	if !strings.HasPrefix(last, "(") {
-		last = "exec " + last // so that signals reach it
-	}
-	return shell(last)
+	step.Check(out)
+	return out
 }
 
 // serves waits until a host prints its startup line.
@@ -134,15 +155,11 @@ func TestTheManualMakesACluster(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	commands, procedures := blocksOf(t, "cluster-etcd.md", "sh"), blocksOf(t, "cluster-operations.md", "sh")
-	xml := slices.Concat(blocksOf(t, "cluster-etcd.md", "xml"), blocksOf(t, "cluster.md", "xml"))
-	if len(commands) != 3 || len(procedures) != 3 || len(xml) != 2 {
-		t.Fatalf("the pages have %d and %d blocks of commands and %d configurations; this test knows 3, 3 and 2", len(commands), len(procedures), len(xml))
-	}
-	etcd, serve, full, lead, adopt := commands[0], commands[1], commands[2], procedures[0], procedures[2]
+	etcd, serve := clusterBlock(t, "cluster-etcd.md", "etcd --name"), clusterBlock(t, "cluster-etcd.md", "zeoraid serve")
+	configuration := clusterBlock(t, "cluster-etcd.md", "<cluster>")
 	s := newManualSite(ctx, t, "127.0.77.")
 	// The single server uses the cluster's first backend, at the same path.
-	alone := regexp.MustCompile(`(?s)<cluster>.*</cluster>\n|    host \w+\n|  <filestorage [bc]>.*?</filestorage>\n|  token-file \S+\n`).ReplaceAllString(xml[0], "")
+	alone := regexp.MustCompile(`(?s)<cluster>.*</cluster>\n|    host \w+\n|  <filestorage [bc]>.*?</filestorage>\n|  token-file \S+\n`).ReplaceAllString(configuration, "")
 	s.configure(1, alone)
 	before := s.serves(s.types(ctx, 1, "zeoraid serve -config /srv/zeo/zeo.conf"))
 	f := newClientGroup(ctx, t, "127.0.77.1:8100,127.0.77.2:8100,127.0.77.3:8100", 1)
@@ -150,38 +167,35 @@ func TestTheManualMakesACluster(t *testing.T) {
 
 	var machines [len(hostNames)][]*process // etcd and zeoraid on each machine
 	for n := range hostNames {
-		s.configure(n+1, xml[0])
+		s.configure(n+1, configuration)
 		machines[n] = append(machines[n], s.types(ctx, n+1, etcd))
 		go io.Copy(io.Discard, machines[n][0].stdout)
 	}
+	s.follow(ctx, 3, manual.Find(t, "cluster-etcd.md", "endpoint health"))
 	if err := before.cmd.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
 	before.wait(ctx, t)
-	token, _, _ := strings.Cut(serve, " &&\n")
-	p := s.types(ctx, 1, token)
-	p.wait(ctx, t)
-	machines[0] = append(machines[0], s.serves(s.types(ctx, 1, adopt)))
+	s.succeeds(ctx, 1, clusterBlock(t, "cluster-etcd.md", "/etc/zeoraid.token)"))
+	adopt := manual.Find(t, "cluster-operations.md", "-adopt")
+	adopted, printed := s.types(ctx, 1, adopt.Text), new(testutil.Buffer)
+	go io.Copy(printed, adopted.stdout)
+	machines[0] = append(machines[0], adopted)
+	within(t, time.Minute, "the adopted server to be ready", func() bool { return strings.Contains(printed.String(), "ready") })
+	adopt.Check(printed.String())
 	s.awaitStatusText(ctx, 1, "led by one")
 	f.allCommit(ctx, t, 3)
 	for n := 2; n <= 3; n++ {
 		if err := os.WriteFile(s.on(n, "/etc/zeoraid.token"), read(t, s.on(1, "/etc/zeoraid.token")), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, command, _ := strings.Cut(serve, "\n")
-		machines[n-1] = append(machines[n-1], s.serves(s.types(ctx, n, command)))
+		machines[n-1] = append(machines[n-1], s.serves(s.types(ctx, n, serve)))
 	}
 	s.awaitStatusText(ctx, 3, "optimal: mirror 1: 3 of 3 backends in sync; led by one")
-	within(t, time.Minute, "host two to lead", func() bool { // its heartbeat may not have arrived
-		moved := s.types(ctx, 3, lead)
-		go io.Copy(io.Discard, moved.stdout)
-		<-moved.ended
-		return moved.err == nil
-	})
+	s.follow(ctx, 3, manual.Find(t, "cluster-etcd.md", "zeoraid status"))
+	s.follow(ctx, 3, manual.Find(t, "cluster-operations.md", "zeoraid switchover two"))
 	s.awaitStatusText(ctx, 1, "led by two")
-	room := s.types(ctx, 1, "("+full+")")
-	go io.Copy(io.Discard, room.stdout)
-	room.wait(ctx, t)
+	s.follow(ctx, 1, manual.Find(t, "cluster-etcd.md", "etcdctl compact"))
 	f.allCommit(ctx, t, 3)
 	f.stop(ctx, t, f.clients...)
 	f.compare(ctx, t, f.clients...)
@@ -190,17 +204,41 @@ func TestTheManualMakesACluster(t *testing.T) {
 	if err := os.Mkdir(s.on(1, "/var/lib/app"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	client := s.on(1, xml[1])
+	client := s.on(1, clusterBlock(t, "cluster.md", "<zeoclient>"))
 	out, err := command(ctx, testutil.Python(t), "-c", "import sys, ZODB.config; s = ZODB.config.storageFromString('%import ZEO\\n' + sys.argv[1]); assert len(s) > 0; s.close()", client).CombinedOutput()
 	if err != nil {
 		t.Errorf("%v: %s\n%s", err, out, client)
 	}
 
+	machines[2][0] = s.replaceThirdMember(ctx, machines[2][0], etcd)
 	for _, burns := range slices.Concat(machines[1:]...) {
 		syscall.Kill(-burns.cmd.Process.Pid, syscall.SIGKILL)
 		<-burns.ended
 	}
 	s.continueOnOneHost(ctx, machines[0][0], etcd)
+}
+
+// replaceThirdMember follows "Change the etcd members", and returns the new member.
+func (s *manualSite) replaceThirdMember(ctx context.Context, member *process, command string) *process {
+	t := s.t
+	t.Helper()
+	list := s.follow(ctx, 1, manual.Find(t, "cluster-etcd.md", "member list"))
+	member.kill(ctx, t)
+	s.succeeds(ctx, 1, "etcdctl endpoint health") // during an election, a change could time out and yet take effect
+	id := regexp.MustCompile(`(\w+), started, three`).FindStringSubmatch(list)
+	if id == nil {
+		t.FailNow() // follow has reported it
+	}
+	remove := manual.Find(t, "cluster-etcd.md", "member remove")
+	remove.Text = strings.Replace(remove.Text, "91bc3c398fb3c146", id[1], 1)
+	s.follow(ctx, 1, remove)
+	s.follow(ctx, 1, manual.Find(t, "cluster-etcd.md", "member add"))
+	member = s.types(ctx, 3, strings.Replace(command, "etcd/zeoraid", "etcd/empty --initial-cluster-state existing", 1))
+	go io.Copy(io.Discard, member.stdout)
+	s.follow(ctx, 1, manual.Find(t, "cluster-etcd.md", "endpoint health"))
+	s.succeeds(ctx, 1, "zeoraid switchover two") // an election in etcd may have caused a failover
+	s.awaitStatusText(ctx, 1, "optimal: mirror 1: 3 of 3 backends in sync; led by two")
+	return member
 }
 
 // continueOnOneHost follows "When most hosts are lost", with an external etcd, on the first machine.
@@ -211,12 +249,12 @@ func (s *manualSite) continueOnOneHost(ctx context.Context, etcd *process, comma
 	}
 	<-etcd.ended
 	go io.Copy(io.Discard, s.types(ctx, 1, strings.Replace(command, "--name", "--force-new-cluster --name", 1)).stdout)
-	_, section, _ := strings.Cut(string(read(s.t, "../../docs/cluster-operations.md")), "\n## When most hosts are lost\n")
-	typed := regexp.MustCompile("`(zeoraid restore [^`]+)`").FindStringSubmatch(section)
 	s.awaitStatusText(ctx, 1, "this host could not lead")
-	p := s.types(ctx, 1, typed[1]+" -host one -yes")
-	go io.Copy(io.Discard, p.stdout)
+	restore := manual.Find(s.t, "cluster-operations.md", "zeoraid.conf -yes")
+	p := s.types(ctx, 1, strings.Replace(restore.Text, "-yes", "-host one -yes", 1))
+	out, _ := io.ReadAll(p.stdout)
 	p.wait(ctx, s.t)
+	restore.Check(string(out))
 	s.awaitStatusText(ctx, 1, "degraded: mirror 1: 1 of 3") // a degraded mirror accepts commits
 }
 

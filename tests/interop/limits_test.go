@@ -9,11 +9,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
@@ -32,13 +32,14 @@ func TestLimitedClient(t *testing.T) {
 	r.switchOver(one)
 
 	dir, app := t.TempDir(), two.issue().section
-	blocks := blocksOf(t, "cluster-operations.md", "sh")
-	manual := blocks[slices.IndexFunc(blocks, func(b string) bool { return strings.Contains(b, "zeoraid certificate") })]
-	manual = strings.NewReplacer("zeoraid certificate", `"$0" certificate`, "/etc/zeoraid", two.dir).Replace(manual)
-	if _, text, status := output(t, dir, "sh", "-c", strings.Replace(manual, "catalog", "katalog", 1), current); status != 2 || !strings.Contains(text, `no storage "katalog"; it has 1, catalog`) {
+	step := manual.Find(t, "cluster-operations.md", "Limit a client > zeoraid certificate")
+	issue := strings.NewReplacer("zeoraid certificate", `"$0" certificate`, "/etc/zeoraid", two.dir).Replace(step.Text)
+	if _, text, status := output(t, dir, "sh", "-c", strings.Replace(issue, "catalog", "katalog", 1), current); status != 2 || !strings.Contains(text, `no storage "katalog"; it has 1, catalog`) {
 		t.Errorf("a misspelled storage: status %d: %s", status, text)
 	}
-	_, report, _ := strings.Cut(must(t, dir, "sh", "-c", manual, current), "\n\n")
+	printed := must(t, dir, "sh", "-c", issue, current)
+	step.Check(printed)
+	_, report, _ := strings.Cut(printed, "\n\n")
 	own := filepath.Join(dir, "report.pem")
 	certificate, err := tls.LoadX509KeyPair(own, own)
 	r.check(err)
