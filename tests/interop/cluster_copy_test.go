@@ -53,7 +53,7 @@ func (s packagedSite) paste(m *machine, dir, block string) (out string, status i
 	block = fmt.Sprintf(stubs, m.name, m.ip+embeddedAdmin, s.network+strings.TrimPrefix(m.ip, s.subnet), s.program) +
 		s.paths(m, strings.ReplaceAll(block, "-o zeoraid ", ""))
 	if showsState(block) {
-		block = underScript(block)
+		block = onWideTerminal(block)
 	}
 	out, _, status = output(s.t, dir, "sh", "-c", "exec 2>&1\n"+block)
 	return out, status

@@ -108,7 +108,7 @@ func (s *manualSite) follow(ctx context.Context, n int, step *manual.Step) strin
 	s.t.Helper()
 	block := step.Text
 	if showsState(block) {
-		block = underScript(block)
+		block = onWideTerminal(block)
 	}
 	out := s.succeeds(ctx, n, block)
 	// A new etcd member is listed only once it has published its address.

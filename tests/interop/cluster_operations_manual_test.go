@@ -28,11 +28,6 @@ func clusterBlock(t *testing.T, page, words string) string {
 	return block.Text
 }
 
-// underScript returns a command that runs block on a wide terminal, where zeoraid prints what an operator sees.
-func underScript(block string) string {
-	return "SHELL=/bin/sh NO_COLOR=1 script -qec 'stty cols 500\n" + strings.ReplaceAll(block, "'", `'\''`) + "' /dev/null </dev/null"
-}
-
 // showsState reports whether a block only displays a state, which an operator would poll.
 func showsState(block string) bool {
 	return regexp.MustCompile(`zeoraid (status|clients|backup status|restore -config \S+\n)`).MatchString(block)

@@ -67,7 +67,7 @@ func TestGettingStarted(t *testing.T) {
 
 // onWideTerminal makes a block run on a wide terminal, where zeoraid status prints the table that the manual shows.
 func onWideTerminal(block string) string {
-	return "SHELL=/bin/sh script -qec 'stty cols 400 && " + strings.ReplaceAll(block, "'", `'\''`) + "' /dev/null"
+	return "SHELL=/bin/sh NO_COLOR=1 script -qec 'stty cols 500\n" + strings.ReplaceAll(block, "'", `'\''`) + "' /dev/null </dev/null"
 }
 
 // awaitStatusTable repeats a status command until its table is complete. The server samples the sizes in

@@ -204,16 +204,6 @@ func (v visitors) waited(t *testing.T, since string) time.Duration {
 	return longest
 }
 
-// blocksOf returns the code blocks of a page in the given language.
-func blocksOf(t *testing.T, page, language string) (all []string) {
-	t.Helper()
-	for _, part := range strings.Split(string(read(t, "../../docs/"+page)), "\n```"+language+"\n")[1:] {
-		block, _, _ := strings.Cut(part, "\n```")
-		all = append(all, block+"\n")
-	}
-	return all
-}
-
 // TestASiteMovesInAndOut follows docs/moving.md from the first command to the last, while
 // visitors write.
 func TestASiteMovesInAndOut(t *testing.T) {
