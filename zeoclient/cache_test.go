@@ -2,7 +2,9 @@ package zeoclient
 
 import (
 	"testing"
+	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -37,6 +39,11 @@ func TestCacheAvoidsRepeatedLoads(t *testing.T) {
 	defer s.Subscribe(func(inv storage.Invalidation) { reported <- inv })()
 	f.commit(20, fakeRecord{1, []byte("new")})
 	<-reported
+	// The cache reads the transaction from the log by itself, and meanwhile leaves later snapshots to the server.
+	testutil.Eventually(t, time.Minute, time.Millisecond, "the cache to know all changes", func() bool {
+		after, through := s.cache.gap()
+		return after == through
+	})
 	wantData(t, s, 1, 20, "one", 20)
 	wantData(t, s, 1, 15, "one", 20)
 	if n := f.count(zeowire.LoadBefore); n != 1 {
