@@ -147,7 +147,7 @@ func (a *Archive) loadHeader(ctx context.Context, h *header) error {
 		a.header.original.Key = headerKey
 		a.documents.Store(documentVersion(a.header.original), data)
 	} else if len(a.header.copies) == 0 {
-		return newError(ErrNotArchive, `check the location and that its disk is mounted; "zeoraid backup init" creates a new archive`,
+		return newError(ErrNotArchive, `check the location and that its disk is mounted; only if there was never an archive, run "zeoraid backup init" as the server's user`,
 			"not an archive: %s is missing", headerKey)
 	}
 	if err := a.readDocument(ctx, &a.header, h); err != nil || a.header.data != nil {

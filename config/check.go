@@ -1,10 +1,12 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -46,6 +48,7 @@ func Check(path string, opts Options) (*Report, error) {
 	}
 	c.server()
 	c.cluster()
+	c.garbageCollection()
 	for _, v := range b.config.Storages {
 		c.storage(v, c.fail)
 	}
@@ -255,10 +258,14 @@ func (c checker) backup(v Backup) {
 		_, keyErr = archive.NewArchiver(store, archive.Config{Options: opts})
 	}
 	if dir, _ := archiveurl.Dir(v.URL); dir != "" {
-		c.key(c.warn, v.Pos, "url", checkDir(dir))
-		if keyErr == nil {
-			keyErr = checkKeyFits(store, opts)
+		urlErr := checkDir(dir)
+		switch err := checkArchive(store, opts); {
+		case errors.Is(err, archive.ErrNotArchive):
+			urlErr = fmt.Errorf("%s holds no archive; mount its disk, correct the path, or create the archive with zeoraid backup init", quote(dir))
+		case errors.Is(err, archive.ErrKey):
+			keyErr = cmp.Or(keyErr, err)
 		}
+		c.key(c.warn, v.Pos, "url", urlErr)
 	}
 	c.key(c.warn, v.Pos, "key-file", keyErr)
 	if s, ok := store.(interface{ CheckCredentials() error }); ok {
@@ -270,16 +277,29 @@ func (c checker) backup(v Backup) {
 	}
 }
 
-// checkKeyFits checks that the key, or its absence, suits the archive in a directory, if there is one.
-func checkKeyFits(store archive.Store, opts archive.Options) error {
+// checkArchive opens the archive in a directory. It returns nil if the disk hangs.
+func checkArchive(store archive.Store, opts archive.Options) error {
 	err, _ := withDiskTimeout(func() error {
 		_, err := archive.Open(context.Background(), store, opts)
 		return err
 	})
-	if errors.Is(err, archive.ErrKey) {
-		return err
+	return err
+}
+
+// garbageCollection warns of each of several mirrors that collects garbage only because that is the default.
+func (c checker) garbageCollection() {
+	all := maps.Collect(mirrors(c.config.Storages))
+	for name, m := range all {
+		i := slices.IndexFunc(m.Members, func(v Storage) bool {
+			_, isFile := v.Kind.(*FileStorage)
+			n := c.report.root.find(v.Pos)
+			return isFile && n != nil && n.position("pack-gc") == n.pos
+		})
+		if i >= 0 && len(all) > 1 {
+			c.warn(m.Members[i].Pos, fmt.Errorf("a pack of mirror %s removes the objects that only another database refers to; "+
+				"set pack-gc false on all its backends if one site mounts several databases, and otherwise pack-gc true", quote(name)))
+		}
 	}
-	return nil
 }
 
 // Modes of access(2).

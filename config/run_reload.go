@@ -187,7 +187,9 @@ func sectionChanges(from, to *Mirror) []string {
 			continue
 		}
 		was := from.Members[i]
-		if !sameStorage(was, v) {
+		if same := sameStorage(was, v); !same && describe(v) == describe(was) {
+			add("replace backend %s: %s, with other settings", v.Name, describe(v))
+		} else if !same {
 			add("replace backend %s: %s instead of %s", v.Name, describe(v), describe(was))
 		}
 		if was.Role != v.Role {

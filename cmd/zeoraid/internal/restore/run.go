@@ -138,7 +138,7 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 		return location.Refuse("if that is this cluster's new leader, repeat the command in a minute; to replace another server, stop it first; a copy of a cluster must not have its <backup> section", "%v", err)
 	}
 	if errors.Is(err, archive.ErrForeign) {
-		return location.Refuse("to replace that server, even on this machine, stop it and repeat the command; a copy of a server must not have its <backup> section", "%v", err)
+		return location.Refuse("a copy of a server must not have its <backup> section, and a rehearsal needs a read-only archive; only to replace that server, even on this machine, stop it and repeat the command", "%v", err)
 	}
 	return err
 }
