@@ -157,6 +157,7 @@ func (s *productionSite) runDrill() {
 	s.awaitMail(manual.Find(t, "production.md", "member-failed").Text)
 	s.one.run("ip link set eth0 up && systemctl start zeoraid")
 	s.two.repeat(manual.Find(t, "production.md", "Bring the host back > zeoraid status"), 0)
+	s.two.repeat(manual.Find(t, "production.md", "zeoraid backup status"), 0)
 }
 
 func (s *productionSite) checkPacks() {
