@@ -162,6 +162,7 @@ func (s *damagedSite) confirm(preview string) {
 	if status, out := (exampleSite{t: s.t}).try(command); status != exitClean || !strings.Contains(out, "\nrestored;") {
 		s.t.Fatalf("%sexit status %d:\n%s", command, status, out)
 	}
+	awaitCommitAfter(s.t, s.server.zeo, 0) // the command ends before the server listens again
 }
 
 // wantFolder checks whether clients see the site as it was before the deletion, or after it.
