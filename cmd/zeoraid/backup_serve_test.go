@@ -59,7 +59,6 @@ func TestRecipientOpensTheArchive(t *testing.T) {
 }
 
 func TestPackWithOneOfTwoArchivesMissing(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	const good = "<backup good>\nurl DIR/good\n</backup>\n"
 	expectOutput(t, exitClean, "created", "backup", "init", dir+"/good")

@@ -60,7 +60,6 @@ func TestMailExampleReportsEvents(t *testing.T) {
 
 // Mail servers reject lines of more than 998 bytes.
 func TestMailLinesAreBounded(t *testing.T) {
-	t.Parallel()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "sendmail"), []byte("#!/bin/sh\ncat\n"), 0o700); err != nil {
 		t.Fatal(err)

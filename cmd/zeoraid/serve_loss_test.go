@@ -162,7 +162,6 @@ func TestSwappedRestoresAreRefused(t *testing.T) {
 
 // A lost server is replaced, and the operator forgets its second database.
 func TestForgottenRestoreIsRefusedWithACommandThatWorks(t *testing.T) {
-	t.Parallel()
 	d := newTwoDatabases(t)
 	d.dir = t.TempDir() + "/new server"
 	d.install()

@@ -24,7 +24,7 @@ const containerStopTimeout = 10 * time.Second
 // executable returns the path of the zeoraid command; see TestMain.
 //
 // Tests must start it before they call t.Parallel. Between fork and exec, a child holds the file
-// locks of this process, and keeps other tests from reopening what they have closed.
+// locks and the listeners of this process, and keeps other tests from reopening what they have closed.
 func executable(t *testing.T) string {
 	t.Helper()
 	path, err := os.Executable()

@@ -206,7 +206,6 @@ func TestRefusalForOneMirrorLeavesTheOtherArchiveAlone(t *testing.T) {
 }
 
 func TestRestoredBackendFollowsTheUmask(t *testing.T) {
-	t.Parallel()
 	archiveDir, _ := lostServer(t)
 	dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
 	addKey(t, dir+"/zeo.conf", "</raidstorage>", "<runner>\numask 007\n</runner>")

@@ -10,7 +10,6 @@ import (
 
 // The download of a blob from a server takes the same path as a large transaction of an archive.
 func TestCopyToAFileNeedsNoTemporaryDirectory(t *testing.T) {
-	t.Parallel()
 	d := t.TempDir()
 	site := siteWithDeletedFolder(t, d+"/a.fs", d+"/a")
 	s, _ := startServer(t, serveArgs(d+"/server")...)
