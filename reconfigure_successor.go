@@ -182,7 +182,7 @@ func (s *successor) takePlace(ctx context.Context, r *recovery, last TID) error 
 	for _, list := range []*[]string{&next.Unpacked, &next.Damaged, &next.New} {
 		*list = slices.DeleteFunc(*list, func(n string) bool { return n == name })
 	}
-	if r.unpacked {
+	if r.staysUnpacked() {
 		next.Unpacked = append(next.Unpacked, name)
 	}
 	if !slices.Contains(next.InSync, name) {

@@ -705,7 +705,7 @@ func (r *recovery) enter(ctx context.Context, last TID) error {
 	next := m.ledger.current().next(m.now(), name+" recovered")
 	next.Disabled = withoutNames(next.Disabled, name)
 	next.Unpacked = withoutNames(next.Unpacked, name)
-	if r.unpacked {
+	if r.staysUnpacked() {
 		next.Unpacked = append(next.Unpacked, name)
 	}
 	next.Damaged = withoutNames(next.Damaged, name)

@@ -41,6 +41,13 @@ func (r *recovery) mustAlign() bool {
 	return !r.aligned && !r.empty && (r.opts.Full || r.uneven || unpacked || r.found.TargetHorizon != r.found.SourceHorizon)
 }
 
+// staysUnpacked reports whether the recovered target may hold garbage that a pack has removed elsewhere.
+// Matching a source that has missed the pack does not make up for having missed it too.
+func (r *recovery) staysUnpacked() bool {
+	missed := r.empty || slices.Contains(r.record().Unpacked, r.b.cfg.Name)
+	return r.unpacked || missed && r.sources.chosen != nil && !r.sources.chosen.even
+}
+
 // align makes the target hold the same objects as a source, as of the target's last tid, by packing
 // away its extra objects. It returns a *DifferenceError if that is not enough.
 func (r *recovery) align(ctx context.Context) error {

@@ -125,3 +125,36 @@ func TestPackWithoutGCKeepsTheGarbageOfAFailedPack(t *testing.T) {
 		w.WantEqual("b1", "b2")
 	})
 }
+
+// A backend that was resynced from one that missed a pack has the same garbage. If it counted as packed,
+// the next comparison would blame the backend that has rightly removed that garbage.
+func TestResyncFromABackendThatMissedAPackMissesItToo(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m := w.Start()
+		tids := w.tree(m)
+		if err := m.Disable(t.Context(), "b1", "test"); err != nil {
+			t.Fatal(err)
+		}
+		earlier := raidstorage.PackOptions{Through: tids[0]}
+		for _, failure := range []struct {
+			on   string
+			opts raidstorage.PackOptions
+		}{{"b3", raidstorage.PackOptions{Through: tids[2], GC: true}}, {"b2", earlier}} {
+			w.Backend(failure.on).Inject(storagetest.Fault{Call: storagetest.CallSwitch, Times: 1})
+			if err := m.Pack(t.Context(), failure.opts); err == nil {
+				t.Fatalf("the pack of %s did not fail", failure.on)
+			}
+		}
+		if err := m.Recover(t.Context(), "b1"); err != nil {
+			t.Fatal(err)
+		}
+		if err := m.Pack(t.Context(), earlier); err != nil {
+			t.Error(err)
+		}
+		synctest.Wait()
+		w.WantInSync("b1", "b2", "b3")
+		mustPack(t, m, tids[2])
+		w.wantPacked(tids[2])
+		w.WantEqual("b1", "b2", "b3")
+	})
+}
