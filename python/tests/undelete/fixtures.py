@@ -35,6 +35,7 @@ from AccessControl.SecurityManagement import newSecurityManager, noSecurityManag
 from DateTime import DateTime
 from Testing.makerequest import makerequest
 from zeoraid.undelete import main
+from zeoraid.undelete._start import release_held
 from zope.component import getUtility
 from zope.component.hooks import site as current_site
 from zope.globalrequest import clearRequest, setRequest
@@ -125,6 +126,7 @@ def script(site: str = "Plone") -> Iterator[Any]:
             yield app
             transaction.commit()
     finally:
+        release_held(app.REQUEST)
         transaction.abort()
         noSecurityManager()
         clearRequest()

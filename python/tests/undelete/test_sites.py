@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
+
 from fixtures import (
     Case,
     add,
@@ -10,6 +13,8 @@ from fixtures import (
     script,
     state,
 )
+from Products.PlonePAS.utils import CleanupTemp
+from zeoraid.undelete._run import own_request
 from zope.component.hooks import site as current_site
 
 
@@ -67,3 +72,15 @@ class WholeSite(Case):
         self.refused("only to its own path", "/Plone", "-as", "other")
         self.expect(0, "returned to /Plone\n$", "/Plone", "-yes")
         self.assert_state(before)
+
+
+class Requests(Case):
+    def test_finalizers_are_not_left_to_the_cycle_collector(self) -> None:
+        """It can run in ZEO's networking thread, where PlonePAS's finalizer would wait for its own load."""
+        gc.disable()
+        self.addCleanup(gc.enable)
+        with script() as outer:
+            with own_request(outer) as app:
+                app.REQUEST._hold(CleanupTemp(app.Plone.portal_groupdata))  # as that tool does for a group without properties
+                held = [weakref.ref(finalizer) for finalizer in app.REQUEST._held]
+            self.assertEqual([ref() for ref in held if ref()], [])

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from ._start import previewing, start_zope
+from ._start import previewing, release_held, start_zope
 from ._text import (
     AlreadyBack,
     Refused,
@@ -200,6 +200,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         with ExitStack() as stack:
             stack.callback(app._p_jar.close)
             stack.callback(transaction.abort)
+            stack.callback(release_held, app.REQUEST)
             stack.enter_context(storage_errors())
             for db in () if options.yes else app._p_jar.db().databases.values():
                 stack.enter_context(previewing(db))

@@ -29,6 +29,7 @@ from ._progress import Progress
 from ._records import DESCRIPTION
 from ._restore import Attempt, site_of
 from ._site import ACTIVITIES, Site, wrapped
+from ._start import release_held
 from ._survey import Outdated, Survey
 from ._text import Refused, one_line
 from ._traces import Traces, is_unpacked
@@ -56,6 +57,7 @@ def own_request(app: Any) -> Iterator[Any]:
     try:
         yield app
     finally:
+        release_held(app.REQUEST)
         setRequest(outer)
 
 

@@ -47,6 +47,14 @@ def start_zope(config: str | None, writes: bool, scratch_dir: str | None) -> Any
     return app
 
 
+def release_held(request: Any) -> None:
+    """Finalize in this thread what Plone has attached to a request that has ended.
+
+    Otherwise the cycle collector does, in any thread. A finalizer that loads an object would block ZEO's networking thread forever.
+    """
+    request._held = ()
+
+
 def start(config: str, writes: bool, scratch: str) -> None:
     """Do what Zope's make_wsgi_app does, but adapt the configuration first."""
     from App.config import setConfiguration
