@@ -59,6 +59,10 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, trai
 		defer context.AfterFunc(s.ctx, cancel)()
 		audit(trail, slog.LevelInfo, "started")
 		run(ctx, j)
+		if r := s.histories[key.mirror]; r != nil && key.op == OpPack && !request.DryRun {
+			// While the job is listed, so that the next sample does not take the pack for a client's.
+			r.markPacked(s.cfg.Mirrors[key.mirror].Status().Membership.PackHorizon)
+		}
 		s.mu.Lock()
 		delete(s.jobs, key)
 		s.mu.Unlock()

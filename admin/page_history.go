@@ -41,7 +41,7 @@ type history struct {
 	mu          sync.Mutex  // guards the fields below
 	samples     []sample    // oldest first, at most maxSamples
 	events      []pageEvent // oldest first, at most maxEvents
-	packed      bool        // recordJob has recorded a pack since the last sample
+	packed      storage.TID // packs up to this pack time are recorded
 	lastVerdict *Report     // the last conclusive verification
 	results     jobResults
 }
@@ -88,8 +88,8 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 	ticker := time.NewTicker(s.sampleInterval)
 	defer ticker.Stop()
 	before, served, at := m.Status(), s.served()[name], s.cfg.Clock()
-	scheduled := at  // runs of the schedule up to then are recorded
-	packing := false // whether a pack has run since the last sample; a resync can raise the horizon too
+	scheduled := at     // runs of the schedule up to then are recorded
+	var cut storage.TID // the time of the latest pack; the horizon will not do, because a resync can raise it too
 	for {
 		select {
 		case e, ok := <-events:
@@ -97,7 +97,9 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 				return
 			}
 			r.observe(e)
-			packing = packing || e.Kind == raidstorage.EventPack
+			if e.Kind == raidstorage.EventPack && e.Pack.Cut != 0 {
+				cut = e.Pack.Through
+			}
 		case <-ticker.C:
 			now, servedBefore, then := m.Status(), served, at
 			served, at = s.served()[name], s.cfg.Clock()
@@ -110,12 +112,13 @@ func (s *Server) recordHistory(name string, m *raidstorage.Mirror, events <-chan
 			if schedule != nil && schedule.Last != nil && schedule.Last.Ended.After(scheduled) {
 				scheduled = schedule.Last.Ended
 				r.addScheduledPack(*schedule.Last)
-				now.Membership.PackHorizon = m.Status().Membership.PackHorizon // the run may have ended after now was read
+				r.markPacked(m.Status().Membership.PackHorizon) // the run may have ended after now was read
 			}
-			if !s.isPacking(name) && (schedule == nil || schedule.Started.IsZero()) {
-				r.detectClientPack(packing && before.Membership.PackHorizon != now.Membership.PackHorizon, at)
+			// The admin API and the schedule record their own packs when they end.
+			if now.Pack == nil && !s.isPacking(name) && (schedule == nil || schedule.Started.IsZero()) && r.markPacked(cut) {
+				r.addEvent(at, present.Neutral, "Packed by a client: old revisions were removed")
 			}
-			before, packing = now, now.Pack != nil
+			before = now
 		}
 	}
 }
@@ -311,22 +314,17 @@ func (r *Report) foundDifferences() bool {
 	return f != nil && f.Kind == KindDifferent
 }
 
-// detectClientPack records a pack that a ZEO client has requested.
-func (r *history) detectClientPack(packed bool, at time.Time) {
+// markPacked marks the packs up to a pack time as recorded, and reports whether that is news.
+func (r *history) markPacked(through storage.TID) bool {
 	r.mu.Lock()
-	recorded := r.packed
-	r.packed = false
-	r.mu.Unlock()
-	if packed && !recorded {
-		r.addEvent(at, present.Neutral, "Packed by a client: old revisions were removed")
-	}
+	defer r.mu.Unlock()
+	later := through > r.packed
+	r.packed = max(r.packed, through)
+	return later
 }
 
 // addScheduledPack records a run of the pack schedule. A failure is recorded as its warning.
 func (r *history) addScheduledPack(run autopack.Run) {
-	r.mu.Lock()
-	r.packed = true
-	r.mu.Unlock()
 	if run.Result == autopack.ResultOK || run.Result == autopack.ResultLimited {
 		r.addEvent(run.Ended, present.OK, fmt.Sprintf("Packed on schedule: freed %s on each backend", plaintext.Size(run.Freed)))
 	}
@@ -363,9 +361,6 @@ func (s *Server) recordJob(j *job) {
 		if j.freed != nil {
 			text = fmt.Sprintf("Packed: freed %s on each backend", plaintext.Size(*j.freed))
 		}
-		r.mu.Lock()
-		r.packed = true
-		r.mu.Unlock()
 		r.addEvent(at, present.OK, text)
 		last := s.cfg.Mirrors[j.key.mirror].Status().LastTID
 		if hint := futureHint(storage.TID(j.request.Through), last, at); hint != "" {
