@@ -44,6 +44,34 @@ func (h *host) keepsLeading() {
 	}
 }
 
+// A host that hears of a vacancy and then of the winner must wait its turn in the next election too.
+func TestLosingAnElectionGivesNoHeadStartInTheNext(t *testing.T) {
+	slow := func(name string, d time.Duration) func(string) clustertest.Fault {
+		return func(call string) (f clustertest.Fault) {
+			if call == name {
+				f.Delay = d
+			}
+			return f
+		}
+	}
+	simulate(t, func(t *simulation) {
+		first := t.host("first")
+		first.awaitRole(cluster.Leads, time.Second)
+		high, plain, fallback := t.host("high", priority(2)), t.host("plain"), t.host("fallback", announcing(asFallback))
+		t.advance(time.Minute)
+		high.lock.On(slow("Take", 50*time.Millisecond))
+		fallback.lock.On(slow("Last", 100*time.Millisecond))
+		first.crash()
+		high.awaitRole(cluster.Leads, lease+time.Second)
+		t.advance(time.Minute)
+
+		fallback.lock.On(nil)
+		plain.lock.On(slow("Take", 50*time.Millisecond))
+		high.crash()
+		plain.awaitRole(cluster.Leads, lease+time.Second)
+	})
+}
+
 func TestFailoverFollowsTheRanking(t *testing.T) {
 	simulate(t, func(t *simulation) {
 		first := t.host("first")

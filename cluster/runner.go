@@ -102,11 +102,12 @@ type Runner struct {
 	// yields counts how often the host has handed over for lack of backends since it last could
 	// commit.
 	yields      atomic.Int32
-	stalled     atomic.Bool // the last takeover made no progress
-	hung        atomic.Bool // Config.Lead has not returned from a term that has ended
-	backingOff  atomic.Bool // the host waits after a failed attempt to lead
-	restoring   atomic.Bool // the last result of Config.Restoring, until clients are served
-	unusedForce atomic.Bool // Config.Force has been ignored or cancelled
+	stalled     atomic.Bool               // the last takeover made no progress
+	hung        atomic.Bool               // Config.Lead has not returned from a term that has ended
+	backingOff  atomic.Bool               // the host waits after a failed attempt to lead
+	lastHeld    atomic.Pointer[time.Time] // when the latest poll that found a leader began
+	restoring   atomic.Bool               // the last result of Config.Restoring, until clients are served
+	unusedForce atomic.Bool               // Config.Force has been ignored or cancelled
 	stepDowns   stepDowns
 	following   sync.Mutex // held while Config.Follow runs
 
@@ -259,9 +260,13 @@ func (r *Runner) poll(ctx context.Context) error {
 	if err := r.cfg.Seat.Attend(ctx, me); err != nil {
 		return err
 	}
+	asked := time.Now()
 	leader, err := r.cfg.Seat.Leader(ctx)
 	if err != nil {
 		return err
+	}
+	if leader.Name != "" {
+		r.lastHeld.Store(&asked)
 	}
 	hosts, err := r.cfg.Seat.Hosts(ctx)
 	if err != nil {
@@ -316,7 +321,8 @@ func (r *Runner) campaign(ctx context.Context) {
 			backoff.Sleep(ctx, minRetry)
 			continue
 		}
-		if free.IsZero() || last.Term != term {
+		// The lock can be held again in that term: last may have only just won, or renewed an expired lease.
+		if held := r.lastHeld.Load(); free.IsZero() || last.Term != term || held != nil && held.After(free) {
 			free, term = time.Now(), last.Term
 		}
 		if left := max(wait-time.Since(free), r.cfg.StartDelay-time.Since(r.since)); left > 0 {
