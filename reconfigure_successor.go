@@ -232,6 +232,9 @@ func (s *successor) replaceInPlace(ctx context.Context, noWait bool) error {
 	s.fresh.m.cfg.Logger.Info("closing backend storage to replace it in place", "backend", name)
 	return s.fresh.m.change(ctx, noWait, func(c Change) (Change, error) {
 		if s.old.snapshotLocked().successor != s {
+			if s.inPlace { // a concurrent call has made the change
+				return c, nil
+			}
 			return c, reconfiguredError(name)
 		}
 		i, err := c.find("replace", name)

@@ -78,6 +78,18 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 	if b == nil {
 		return &InvalidError{Op: r.op, Reason: fmt.Sprintf("unknown backend %q", name)}
 	}
+	for {
+		err := m.recoverBackend(ctx, r, b)
+		if err == nil || !b.hasLeft() {
+			return err
+		}
+		if b = m.backendNamed(name); b == nil { // otherwise it was replaced, and the request is for the name
+			return err
+		}
+	}
+}
+
+func (m *Mirror) recoverBackend(ctx context.Context, r recoverRequest, b *backend) error {
 	snap := b.snapshot()
 	r.disabled = snap.disabled
 	if snap.role.Actual == RoleSpare { // Recover does not fill a spare, so only Promote can end its hold

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -32,6 +34,30 @@ func replaced(t *testing.T, d *disks, path string, auto raidstorage.AutoRecover)
 }
 
 // A file cannot be opened twice, even under a new identity, so the old storage is closed first.
+func TestRecoverDuringAReplacementResyncsTheNewStorage(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m, ctx := w.Start(), t.Context()
+		w.MustCommit(m, 1, "x")
+		recovered := make(chan error, 1)
+		request := sync.OnceFunc(func() {
+			go func() { recovered <- m.Recover(ctx, "b2") }()
+			synctest.Wait()
+		})
+		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
+			request()
+			return mirrorfixture.RegisterWorks
+		})
+		if err := m.Replace(ctx, "b2", raidstorage.Backend{Open: w.Opener(1)}); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-recovered; err != nil {
+			t.Fatal(err)
+		}
+		w.WantInSync("b1", "b2", "b3")
+		w.WantEqual("b1", "b2", "b3")
+	})
+}
+
 func TestReplacementWithTheSameFileClosesTheOldStorageFirst(t *testing.T) {
 	t.Parallel()
 	for link, auto := range []raidstorage.AutoRecover{raidstorage.AutoRecoverOn, raidstorage.AutoRecoverOff} {
