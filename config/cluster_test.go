@@ -259,13 +259,13 @@ func TestElectionSettings(t *testing.T) {
 
 func TestAHostListensElsewhereThanAtItsAdvertisedAddress(t *testing.T) {
 	t.Parallel()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
+	free, err := net.Listen("tcp", "127.99.0.1:0") // on 127.0.0.1, another test could take the port
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, port, _ := net.SplitHostPort(free.Addr().String())
 	free.Close()
-	cfg, err := loadHost(t, clusterText("%KEYS%", "listen 127.0.0.1", "10.99.0.1:8200", "10.99.0.1:"+port), "one")
+	cfg, err := loadHost(t, clusterText("%KEYS%", "listen 127.99.0.1", "10.99.0.1:8200", "10.99.0.1:"+port), "one")
 	if err != nil {
 		t.Fatal(err)
 	}

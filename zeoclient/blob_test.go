@@ -8,12 +8,15 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -133,7 +136,7 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// An abort is asynchronous, so only the next vote waits for it.
+		// An abort is asynchronous. The next vote waits for it, except for its removal of temporary files.
 		txn, err := s.Begin(ctx, storage.Meta{})
 		if err == nil {
 			_, err = txn.Vote(ctx)
@@ -141,9 +144,9 @@ func TestBlobsOfASharedDirectory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := blobFiles(t, dir); len(got) != 2 {
-			t.Errorf("%s: after aborted transactions there are %v", layout, got)
-		}
+		testutil.Eventually(t, time.Minute, time.Millisecond, layout+": the removal of aborted blobs", func() bool {
+			return slices.Equal(blobFiles(t, dir), want)
+		})
 		if err := txn.Abort(ctx); err != nil {
 			t.Error(err)
 		}

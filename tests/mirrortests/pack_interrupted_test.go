@@ -187,12 +187,12 @@ func TestPackLockSurvivesAnUnconfirmedMembershipUpdate(t *testing.T) {
 				}
 				return mirrorfixture.RegisterWorks
 			})
+			unconfirmed := w.Record().Epoch + 1
 			if err := m.Disable(t.Context(), "b3", "test"); err == nil {
 				t.Error("the reply was not lost")
 			}
-			epoch := w.Record().Epoch
-			w.MustCommit(m, 1, storagetest.Pickled("moves the epoch"))
-			if r := w.Record(); r.Epoch == epoch || r.Lock == nil {
+			w.MustCommit(m, 1, storagetest.Pickled("moves the epoch, unless a supervisor has"))
+			if r := w.Record(); r.Epoch <= unconfirmed || r.Lock == nil {
 				t.Errorf("at epoch %d the lock is %v", r.Epoch, r.Lock)
 			}
 		})

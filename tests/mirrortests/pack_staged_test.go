@@ -160,6 +160,7 @@ func TestBackendThatHangsInTheSwitchIsDropped(t *testing.T) {
 				through := w.tree(m)[2]
 				b2 := w.Backend("b2")
 				b2.Inject(storagetest.Fault{Call: storagetest.CallSwitch, Kind: kind, Times: 1})
+				w.SetDown(true, "b2") // or its resync could interrupt the pack, which would start over and succeed
 				begun, waited := time.Now(), time.Duration(0)
 				w.observe("b1", storagetest.CallEndPack, func() { waited = time.Since(begun) })
 				err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true})
@@ -171,6 +172,7 @@ func TestBackendThatHangsInTheSwitchIsDropped(t *testing.T) {
 				}
 				w.MustCommit(m, 1, storagetest.Pickled("goes on"))
 				b2.Release()
+				w.SetDown(false, "b2")
 				w.WaitState(m, "b2", raidstorage.StateInSync)
 				w.WantInSync("b1", "b2", "b3")
 				if err := m.Pack(t.Context(), raidstorage.PackOptions{Through: through, GC: true}); err != nil {

@@ -175,13 +175,16 @@ func TestFailedStartedLoadFailsOverToAnotherBackend(t *testing.T) {
 				w.Backend("b1").Inject(fault)
 				var waits []chan struct{}
 				var loads []*pendingLoad
+				var held storage.LoadSender
 				for range 3 {
-					l, flushed, ok := start(t, m, 1, raidstorage.MaxTID)
-					if !ok {
+					l := &pendingLoad{t: t, flushed: make(chan struct{})}
+					loads, waits = append(loads, l), append(waits, l.flushed)
+					var begun bool
+					if held, begun = m.StartLoad(1, raidstorage.MaxTID, l); !begun {
 						t.Fatal("not begun")
 					}
-					loads, waits = append(loads, l), append(waits, flushed)
 				}
+				held.SendLoads() // only now, because no load starts on a backend that has failed
 				for i, l := range loads {
 					if <-waits[i]; l.err != nil || string(l.rev.Data) != "x" {
 						t.Errorf("%+v, %v", l.rev, l.err)

@@ -233,9 +233,11 @@ func TestBrokenStreamLeavesAPrefixAndResumes(t *testing.T) {
 		link.cutAt.Store(at)
 		var target atomic.Value
 		o := link.serve(t, keepOpened(fileWithBlobs(t), &target))
-		if _, err := logcopy.Copy(t.Context(), dial(t, o), source, false); err == nil {
+		broken := dial(t, o)
+		if _, err := logcopy.Copy(t.Context(), broken, source, false); err == nil {
 			break
 		}
+		noError(t, broken.Close()) // as a mirror does, or it would reconnect and revoke the next session
 		s := dial(t, o)
 		got := mustLog(t, target.Load().(storage.Storage))
 		if longest = max(longest, len(got)); len(got) > 0 && !reflect.DeepEqual(want[:len(got)], got) {
