@@ -2,6 +2,7 @@ package loadgen
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -89,7 +90,7 @@ func dial(ctx context.Context, target Target) (*conn, error) {
 	defer context.AfterFunc(ctx, c.close)()
 	if err := c.register(target, time.Now().Add(target.timeout())); err != nil {
 		c.close()
-		return nil, c.at(target, err)
+		return nil, c.at(target, cmp.Or(ctx.Err(), err)) // a cancellation closes the connection
 	}
 	return c, nil
 }
