@@ -75,11 +75,21 @@ func (c *conn) replyLastTID(k call) {
 func (t *txn) beginAwaitLast() (vote <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.awaited || t.state != voting && !t.followsUnpublishedLocked() {
+	if t.awaited || !t.owesVoteReplyLocked() && !t.followsUnpublishedLocked() {
 		return nil
 	}
 	t.awaited = true
 	return t.done
+}
+
+// owesVoteReplyLocked reports whether a vote of t is unanswered. The state changes before the reply.
+func (t *txn) owesVoteReplyLocked() bool {
+	select {
+	case <-t.done:
+		return false
+	default:
+		return t.done != nil
+	}
 }
 
 func (t *txn) endAwaitLast() {
