@@ -77,8 +77,7 @@ func TestLoadsOfOnePacketAreSentAsABatch(t *testing.T) {
 	cfg := serving(s)
 	cfg.MaxInFlight = 8
 	srv := serve(t, cfg)
-	c := srv.connect(t)
-	c.commit(write{1, 0, "one"}, write{uint64(refused), 0, "refused"})
+	srv.connect(t).commit(write{1, 0, "one"}, write{uint64(refused), 0, "refused"})
 	last := storage.OID(0) // stands for the call lastTransaction
 	for name, test := range map[string]struct {
 		calls []storage.OID
@@ -89,6 +88,7 @@ func TestLoadsOfOnePacketAreSentAsABatch(t *testing.T) {
 		"one that is waited for": {[]storage.OID{1, 1, refused, 1}, []int{2, 1}},
 		"more than slots":        {[]storage.OID{1, 1, 1, 1, 1, 1, 1, 1, 1}, []int{8, 1}},
 	} {
+		c := srv.connect(t) // a slot of the last connection may be freed only after its reply
 		s.mu.Lock()
 		s.sent = nil
 		s.mu.Unlock()
