@@ -80,7 +80,7 @@ func (m *Mirror) requestRecovery(ctx context.Context, r recoverRequest, name str
 	}
 	for {
 		err := m.recoverBackend(ctx, r, b)
-		if err == nil || !b.hasLeft() {
+		if err == nil || !b.hasLeft() || r.opts.Rollback { // a rollback was meant for that storage alone
 			return err
 		}
 		if b = m.backendNamed(name); b == nil { // otherwise it was replaced, and the request is for the name

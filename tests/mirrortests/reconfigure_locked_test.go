@@ -34,27 +34,45 @@ func replaced(t *testing.T, d *disks, path string, auto raidstorage.AutoRecover)
 }
 
 // A file cannot be opened twice, even under a new identity, so the old storage is closed first.
+// recoverDuringReplacement requests the recovery of b2 while a change replaces its storage with next.
+func (w *world) recoverDuringReplacement(m *raidstorage.Mirror, next raidstorage.Backend, opts raidstorage.RecoverOptions) error {
+	recovered := make(chan error, 1)
+	request := sync.OnceFunc(func() {
+		go func() { recovered <- m.RecoverWith(w.T.Context(), "b2", opts) }()
+		synctest.Wait()
+	})
+	w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
+		request()
+		return mirrorfixture.RegisterWorks
+	})
+	if err := m.Replace(w.T.Context(), "b2", next); err != nil {
+		w.T.Fatal(err)
+	}
+	return <-recovered
+}
+
 func TestRecoverDuringAReplacementResyncsTheNewStorage(t *testing.T) {
 	scenario(t, 3, func(t *testing.T, w *world) {
-		m, ctx := w.Start(), t.Context()
+		m := w.Start()
 		w.MustCommit(m, 1, "x")
-		recovered := make(chan error, 1)
-		request := sync.OnceFunc(func() {
-			go func() { recovered <- m.Recover(ctx, "b2") }()
-			synctest.Wait()
-		})
-		w.Register.On(func(raidstorage.Membership) mirrorfixture.RegisterFault {
-			request()
-			return mirrorfixture.RegisterWorks
-		})
-		if err := m.Replace(ctx, "b2", raidstorage.Backend{Open: w.Opener(1)}); err != nil {
-			t.Fatal(err)
-		}
-		if err := <-recovered; err != nil {
+		if err := w.recoverDuringReplacement(m, raidstorage.Backend{Open: w.Opener(1)}, raidstorage.RecoverOptions{}); err != nil {
 			t.Fatal(err)
 		}
 		w.WantInSync("b1", "b2", "b3")
 		w.WantEqual("b1", "b2", "b3")
+	})
+}
+
+func TestRollbackDuringAReplacementLeavesTheNewStorageAlone(t *testing.T) {
+	scenario(t, 4, func(t *testing.T, w *world) {
+		m := w.StartOn(3)
+		w.MustCommit(m, 1, "x")
+		other := w.MustCommit(w.Disks[3], 1, "only here")
+		err := w.recoverDuringReplacement(m, raidstorage.Backend{Open: w.Opener(3)}, raidstorage.RecoverOptions{Rollback: true})
+		mirrorfixture.WantErr[*raidstorage.InvalidError](t, "RecoverWith", err)
+		if last, err := w.Disks[3].LastTID(t.Context()); err != nil || last != other {
+			t.Errorf("the new storage ends at %v, want %v: %v", last, other, err)
+		}
 	})
 }
 
