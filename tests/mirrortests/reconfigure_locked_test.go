@@ -33,7 +33,6 @@ func replaced(t *testing.T, d *disks, path string, auto raidstorage.AutoRecover)
 	return m
 }
 
-// A file cannot be opened twice, even under a new identity, so the old storage is closed first.
 // recoverDuringReplacement requests the recovery of b2 while a change replaces its storage with next.
 func (w *world) recoverDuringReplacement(m *raidstorage.Mirror, next raidstorage.Backend, opts raidstorage.RecoverOptions) error {
 	recovered := make(chan error, 1)
@@ -76,6 +75,7 @@ func TestRollbackDuringAReplacementLeavesTheNewStorageAlone(t *testing.T) {
 	})
 }
 
+// A file cannot be opened twice, even under a new identity, so the old storage is closed first.
 func TestReplacementWithTheSameFileClosesTheOldStorageFirst(t *testing.T) {
 	t.Parallel()
 	for link, auto := range []raidstorage.AutoRecover{raidstorage.AutoRecoverOn, raidstorage.AutoRecoverOff} {
