@@ -28,6 +28,27 @@ func TestServerReturnsToAnEarlierTimeAndBack(t *testing.T) {
 	h.restoreAndReturn(h.find(`to restore, run: (.*)`, h.run(restore+" -at "+at)), state)
 }
 
+// The backup of a restored server is a new timeline, whose base has no consistent points.
+func TestGoingFurtherBackAfterARestoreSplitsNoTransaction(t *testing.T) {
+	t.Parallel()
+	for name, command := range map[string]string{"restore": restore + " -yes -at ", "rewind": "zeoraid rewind -config zeoraid.conf -yes -to "} {
+		t.Run(name, func(t *testing.T) {
+			h := newSite(t, standalone).hosts[0]
+			earlier, earlierState := h.markHalfWay()
+			later, laterState := h.mark()
+			h.awaitBackup()
+			since := time.Now()
+			h.run(restore + " -yes -at " + later)
+			h.expect(laterState, since)
+			h.awaitHealthy()
+			h.awaitBackup()
+			since = time.Now()
+			h.run(command + earlier)
+			h.expect(earlierState, since)
+		})
+	}
+}
+
 func TestPreviewCountsTransactionsAndChangesNothing(t *testing.T) {
 	h := newSite(t, standalone).hosts[0]
 	at, state := h.mark()

@@ -101,16 +101,38 @@ func (s search) run(ctx context.Context, limits points.Point) (best points.Point
 	return best, nil
 }
 
+// resolve finds the archived histories that may have points.
 func (h *history) resolve(ctx context.Context) error {
 	for _, a := range h.Archives {
-		p, err := a.Resolve(ctx, archive.Target{At: max(h.Limit, 1), FullHistory: true}) // a later base lacks most points
-		if err == nil {
-			h.archived = append(h.archived, archived{a, p})
-		} else if failure(err) != nil {
+		if err := h.resolveIn(ctx, a); failure(err) != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// resolveIn adds the state that a has at Limit, once for each timeline that has it. After a restore, the new
+// timeline has the earlier transactions too, but only the old one has their points.
+func (h *history) resolveIn(ctx context.Context, a *archive.Archive) error {
+	target := archive.Target{At: max(h.Limit, 1), FullHistory: true} // a later base lacks most points
+	first, err := a.Resolve(ctx, target)
+	if err != nil {
+		return err
+	}
+	h.archived = append(h.archived, archived{a, first})
+	timelines, err := a.Timelines(ctx)
+	for _, t := range timelines {
+		if t.Run == first.Run || t.Last < first.TID {
+			continue
+		}
+		target.At, target.Run = first.TID, t.Run
+		if p, err := a.Resolve(ctx, target); failure(err) != nil {
+			return err
+		} else if err == nil && p.TID == first.TID {
+			h.archived = append(h.archived, archived{a, p})
+		}
+	}
+	return err
 }
 
 // failure returns err, unless it only means that an archive does not have what was requested.
