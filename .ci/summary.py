@@ -1,11 +1,11 @@
 """Sum up what `go test -json` said.
 
-    summary.py EVENTS PASSED
+    summary.py EVENTS PASSED CAUSES
 
 Prints a line per package, and all output of what failed; of the race detector's reports
 all, first, as go test may count one to a test that passed. Appends the names of the
-tests that passed to the file PASSED. Exits with 1 if a test failed or was skipped, a
-package did not build, or nothing was tested.
+tests that passed to the file PASSED, and the last messages of those that did not to CAUSES.
+Exits with 1 if a test failed or was skipped, a package did not build, or nothing was tested.
 """
 
 import collections
@@ -15,9 +15,11 @@ import sys
 
 # A report stands between two such lines. Lines of other tests may come in between.
 RACE = re.compile(r"^={18}\n.*?^={18}$", re.MULTILINE | re.DOTALL)
+# The first line of a message. A test may print long logs after the one that made it fail.
+MESSAGE = re.compile(r"^(?: {4}\S+\.go:\d+: |panic: ).{0,300}", re.MULTILINE)
 
 
-def main(events, passed):
+def main(events, passed, causes):
     output = collections.defaultdict(list)
     results = collections.defaultdict(collections.Counter)
     bad = []
@@ -48,7 +50,12 @@ def main(events, passed):
                 print("\n*** %s\n%s" % (package, report))
     for package, test, what in bad:
         print("\n*** %s %s %s" % (package, test or "", what))
-        print("".join(output[package, test]))
+        text = "".join(output[package, test])
+        print(text)
+        messages = MESSAGE.findall(text)[-6:]
+        if messages:
+            with open(causes, "a") as f:
+                print("%s %s" % (package, test or ""), *messages, sep="\n", file=f)
     print("%d tests passed, %d problems" % (total, len(bad)))
     return 1 if bad or not total else 0
 
