@@ -63,7 +63,24 @@ func (w *fakeNetwork) dial(_ context.Context, network, address string) (net.Conn
 	}
 	ours, theirs := net.Pipe()
 	h.queue <- &pausableConn{Conn: theirs, house: h}
+	select {
+	case <-h.closed:
+		h.resetQueued()
+	default:
+	}
 	return ours, nil
+}
+
+// resetQueued closes the connections that were not accepted, as a kernel does when the listener is closed.
+func (h *pausableListener) resetQueued() {
+	for {
+		select {
+		case nc := <-h.queue:
+			nc.Close()
+		default:
+			return
+		}
+	}
 }
 
 func (h *pausableListener) Accept() (net.Conn, error) {
@@ -77,6 +94,7 @@ func (h *pausableListener) Accept() (net.Conn, error) {
 
 func (h *pausableListener) Close() error {
 	h.close()
+	h.resetQueued()
 	return nil
 }
 
