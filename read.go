@@ -549,7 +549,7 @@ func (m *Mirror) followUp(l *startedLoad, err error) (Revision, error) {
 		switch {
 		case len(l.v.sessions) > 1:
 			l.s.faultOnRead(err)
-		case m.view.Load() == l.v:
+		case slices.Equal(m.view.Load().sessions, l.v.sessions):
 			return Revision{}, multi.Append(nil, err) // the last backend's failure goes to the caller
 		}
 	}

@@ -204,6 +204,27 @@ func TestFailedStartedLoadFailsOverToAnotherBackend(t *testing.T) {
 	}
 }
 
+// A second attempt on the same backend would double the time limit of a read.
+func TestStartedLoadIsNotRepeatedOnTheLastBackendAfterACommit(t *testing.T) {
+	scenario(t, 1, func(t *testing.T, w *world) {
+		w.loadsAsynchronously("b1")
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		flushed := make(chan struct{})
+		l := &pendingLoad{t: t, flushed: flushed}
+		held, begun := m.StartLoad(1, raidstorage.MaxTID, l)
+		if !begun {
+			t.Fatal("not begun")
+		}
+		w.MustCommit(m, 2, "y")
+		w.Backend("b1").Inject(storagetest.Fault{Call: storagetest.CallLoad, Times: 1})
+		held.SendLoads()
+		if <-flushed; !errors.Is(l.err, storagetest.ErrInjected) {
+			t.Errorf("got %v, want the backend's error", l.err)
+		}
+	})
+}
+
 // An object that one backend lacks is requested from the others (rule R2).
 func TestStartedLoadsDetectABackendThatLostAnObject(t *testing.T) {
 	scenario(t, 2, func(t *testing.T, w *world) {
