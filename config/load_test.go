@@ -373,13 +373,14 @@ func TestFaultsDoNotShowTheEnvironment(t *testing.T) {
   level $(SECRET)
 </eventlog>
 `
-	_, err := config.Load(write(t, map[string]string{"zeo.conf": text}), env(map[string]string{"SECRET": "Hunter2", "NUMBER": "-424242"}))
+	path := write(t, map[string]string{"zeo.conf": text}) // its directory has random digits
+	_, err := config.Load(path, env(map[string]string{"SECRET": "Hunter2", "NUMBER": "-424242"}))
 	all, ok := errors.AsType[*config.Error](err)
 	if !ok || len(all.Faults) < 11 {
 		t.Fatalf("Load: %v", err)
 	}
 	for _, f := range all.Faults {
-		if s := strings.ToLower(f.String()); strings.Contains(s, "hunter") || strings.Contains(s, "4242") {
+		if s := strings.ToLower(strings.ReplaceAll(f.String(), filepath.Dir(path), "")); strings.Contains(s, "hunter") || strings.Contains(s, "4242") {
 			t.Errorf("the error reveals the value of an environment variable: %s", f)
 		}
 	}
