@@ -298,6 +298,7 @@ func TestInvalidationsWaitBrieflyForTheReplyToACommit(t *testing.T) {
 		if _, err := voter.receive(); err != nil {
 			t.Fatal(err)
 		}
+		synctest.Wait() // a write that is still in progress would continue with the next invalidation
 		writer.commit(write{4, 0, "in a burst"})
 		committed := time.Now()
 		m, err := voter.receive()
