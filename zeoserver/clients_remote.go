@@ -45,10 +45,8 @@ func (s *Server) askGateways(disconnect string) (reports []clientReport) {
 	}
 	answers := make(chan clientReport, len(links))
 	for _, l := range links {
-		l.asked.Store(number, answers)
+		l.ask(number, disconnect, answers)
 		defer l.asked.Delete(number)
-		l.queue(zeowire.AsyncCall(gatewayproto.MethodClients, zeowire.Int(number), zeowire.Text(disconnect)))
-		l.feed.flushDirect()
 	}
 	timer := time.NewTimer(reportTimeout)
 	defer timer.Stop()
@@ -63,7 +61,14 @@ func (s *Server) askGateways(disconnect string) (reports []clientReport) {
 	return reports
 }
 
-// receiveReport takes a gateway's answer to askGateways.
+// ask requests the gateway's clients. answers must have capacity for its report.
+func (l *gatewayLink) ask(number int64, disconnect string, answers chan clientReport) {
+	l.asked.Store(number, answers)
+	l.queue(zeowire.AsyncCall(gatewayproto.MethodClients, zeowire.Int(number), zeowire.Text(disconnect)))
+	l.feed.flushDirect()
+}
+
+// receiveReport takes a gateway's answer to ask, or its last report.
 func (c *conn) receiveReport(k call, args *arguments) error {
 	report := clientReport{link: c.peer.link.Load()}
 	if len(args.bytes(1)) > maxReportBytes || gatewayproto.Decode(args.at(1), &report.clients) != nil {
@@ -82,7 +87,9 @@ func (c *conn) receiveReport(k call, args *arguments) error {
 			*text = clipped(*text)
 		}
 	}
-	if answers, ok := report.link.asked.LoadAndDelete(args.int(0)); ok {
+	if number := args.int(0); number == gatewayproto.LastReport {
+		c.store.gateways.waiveReceipt(report.link)
+	} else if answers, ok := report.link.asked.LoadAndDelete(number); ok {
 		answers.(chan clientReport) <- report // it has room for one report of each link
 	}
 	k.reply(zeowire.None())

@@ -53,7 +53,8 @@ type gatewaySession struct {
 	running    int                  // finishes in progress
 	idle       chan struct{}        // if not nil, closed when running drops to 0
 	votes      map[uint64]*keptVote // by token
-	committing atomic.Int32         // transactions between vote and end; not guarded
+	receipt    receipt
+	committing atomic.Int32 // transactions between vote and end; not guarded
 }
 
 type gatewayLink struct {
@@ -62,6 +63,7 @@ type gatewayLink struct {
 	feed     *conn
 	replicas []string
 	claims   bool            // see gatewayproto.Follow
+	answered bool            // the reply to the follow request has been queued
 	ctx      context.Context // cancelled when the link ends; changes only with gateways.mu held
 	end      context.CancelCauseFunc
 	silence  *pausetimer.Timer
@@ -137,6 +139,7 @@ func (f *gateways) endLocked(l *gatewayLink, reason error) {
 	}
 	l.end(reason)
 	l.silence.Stop()
+	l.session.receipt.limitLocked(keepAfterClose)
 	if errors.Is(context.Cause(l.feed.ctx), errLinkSilent) {
 		f.expireVotesLocked(l, keepAfterSilence)
 	} else {
@@ -190,6 +193,7 @@ func (c *conn) follow(k call, args *arguments) error {
 		l.sendStateLocked(state, true)
 		k.reply(zeowire.Tuple(gatewayproto.Encode(reply), gatewayproto.EncodeLog(missed)))
 	})
+	st.gateways.markAnswered(l)
 	return nil
 }
 
@@ -198,7 +202,7 @@ func (c *conn) follow(k call, args *arguments) error {
 func (f *gateways) link(feed *conn, request gatewayproto.Follow, canCommit bool) (l *gatewayLink, idle <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	session := &gatewaySession{id: rand.Text(), votes: make(map[uint64]*keptVote)}
+	session := &gatewaySession{id: rand.Text(), votes: make(map[uint64]*keptVote), receipt: receipt{changed: make(chan struct{}, 1)}}
 	if i := slices.IndexFunc(f.sessions, func(s *gatewaySession) bool { return s.id == request.Session }); i >= 0 {
 		session = f.sessions[i]
 		f.endLocked(session.link, errLinkEnded)
@@ -436,6 +440,7 @@ func (t *txn) announceEnd() {
 	if l != t.c.link() && l.session.finishes[t.route.origin.Token%gatewayproto.Slots].TID == 0 {
 		f.endLocked(l, errLinkEnded) // a kept vote has no connection whose end would report the failure
 	}
+	l.session.receipt.expectLocked(l)
 	l.session.running--
 	l.session.signalIdleLocked()
 }

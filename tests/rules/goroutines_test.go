@@ -76,6 +76,8 @@ func starters() []string {
 		"internal/zeo/gateway/follow.go findLeader",                    // waits itself
 		"internal/zeo/gateway/proxy.go RunProxy",                       // waits itself
 		"internal/zeo/gateway/link.go run",                             // waits itself
+		"internal/zeo/gateway/admit.go awaitReceipts",                  // waits itself
+		"internal/zeo/gateway/service.go sendLastReports",              // waits itself
 		"cluster/runner.go Run",                                        // waits itself
 		"cluster/tenure.go lead",                                       // waits itself
 		"cluster/lease.go checkLiveness",                               // lead waits
@@ -151,6 +153,7 @@ func starters() []string {
 		"zeoserver/server.go admit",                                    // Server.Close waits
 		"zeoserver/load.go Loaded",                                     // conn.serve waits
 		"zeoserver/server.go Shutdown",                                 // waits itself
+		"zeoserver/gateways_receipts.go AwaitReceipts",                 // waits itself
 		"zeoserver/publish.go scheduleFlushLocked",                     // Server.Close waits
 		"filestorage/blob_bulk.go acquire",                             // Close waits
 		"filestorage/blob_deferred.go syncDeferred",                    // waits itself

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
@@ -12,7 +13,8 @@ import (
 // gets half of the grace period if that is longer, because it may have waited in a queue until the end.
 const minLateGrace = time.Second
 
-// stepDown waits for the admitted transactions, and leaves the storages without a leader.
+// stepDown waits for the admitted transactions and the delivery of their outcomes, and leaves the
+// storages without a leader.
 func (v *service) stepDown(ctx context.Context) error {
 	began := time.Now()
 	err := v.drain(ctx)
@@ -25,11 +27,28 @@ func (v *service) stepDown(ctx context.Context) error {
 			v.closeAdmitted(time.Now())
 		}
 	}
+	v.awaitReceipts(ctx)
 	v.leading.Store(nil)
 	for _, s := range v.storages {
 		s.stepDown(err == nil)
 	}
 	return err
+}
+
+// awaitReceipts lets gateways whose links were reset return for the outcomes of their finishes (rule
+// W16). They get minLateGrace even if the last finish came at the end of the grace period.
+func (v *service) awaitReceipts(grace context.Context) {
+	ctx := v.ctx
+	if end, limited := grace.Deadline(); limited {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, max(time.Until(end), minLateGrace))
+		defer cancel()
+	}
+	var group sync.WaitGroup
+	for _, s := range v.storages {
+		group.Go(func() { s.front.AwaitReceipts(ctx) })
+	}
+	group.Wait()
 }
 
 func (v *service) awaitIdle(timeout time.Duration) bool {

@@ -25,7 +25,8 @@ import (
 //	a later leader, the tid was announced      committed if and only if the gap has that tid
 //	a later leader, no tid was announced       not committed if nothing in the gap has its objects
 //
-// In every other case the outcome is unknown, and the server disconnects the client.
+// In every other case the outcome is unknown, and the server disconnects the client. A leader that
+// steps down avoids that: it first waits for the gateway to confirm its outcomes (rule W16).
 
 var errOutcomeUnknown = errors.New("the leader was lost during the finish, and its successor's log does not prove the outcome")
 

@@ -112,12 +112,16 @@ func (g gracePeriod) Deadline() (time.Time, bool) {
 	return g.Context.Deadline()
 }
 
-// startSwitchover returns when the leader has begun to drain. The channel receives the result.
-func (s *site) startSwitchover(grace context.Context, next *host) <-chan error {
+// startDrain calls stepDown, and returns when the leader has begun to drain. The channel receives the result.
+func startDrain(grace context.Context, stepDown func(context.Context) error) <-chan error {
 	begun, result := make(chan struct{}), make(chan error, 1)
-	go func() { result <- s.switchOver(gracePeriod{grace, sync.OnceFunc(func() { close(begun) })}, next) }()
+	go func() { result <- stepDown(gracePeriod{grace, sync.OnceFunc(func() { close(begun) })}) }()
 	<-begun
 	return result
+}
+
+func (s *site) startSwitchover(grace context.Context, next *host) <-chan error {
+	return startDrain(grace, func(grace context.Context) error { return s.switchOver(grace, next) })
 }
 
 func TestAHungClientDoesNotFailFinishesInAnotherStorageAtASwitchover(t *testing.T) {

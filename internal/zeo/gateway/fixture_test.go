@@ -51,6 +51,7 @@ type site struct {
 
 	mu    sync.Mutex
 	wires []*wire
+	lost  []byte // all that the wires have lost
 	pumps sync.WaitGroup
 }
 
@@ -60,6 +61,7 @@ type host struct {
 	lenders  map[string]*cluster.Lender // by storage
 	address  atomic.Value               // a string; the latest listener
 	isolated atomic.Bool                // no new wire reaches or leaves it
+	refused  atomic.Int64               // its attempts to open a wire that have failed
 	loads    atomic.Int64               // that its gateway has sent to its own backend
 	damaged  atomic.Bool                // those loads find nothing
 	stall    atomic.Pointer[stall]      // set while its disk hangs
@@ -289,6 +291,7 @@ func (s *site) connect(from, to *host) (net.Conn, error) {
 	defer s.mu.Unlock()
 	serve := to.Peers()
 	if serve == nil || from.isolated.Load() || to.isolated.Load() {
+		from.refused.Add(1)
 		return nil, errors.New("connection refused")
 	}
 	client, near := net.Pipe()
@@ -311,6 +314,9 @@ func (w *wire) pump(from, to net.Conn, lost *atomic.Bool) {
 		n, err := from.Read(buffer)
 		w.site.awaitResume()
 		if lost.Load() && err == nil {
+			w.site.mu.Lock()
+			w.site.lost = append(w.site.lost, buffer[:n]...)
+			w.site.mu.Unlock()
 			continue
 		}
 		if err == nil {
@@ -326,6 +332,13 @@ func (w *wire) pump(from, to net.Conn, lost *atomic.Bool) {
 			return
 		}
 	}
+}
+
+// hasLost reports whether a wire has lost the text.
+func (s *site) hasLost(text string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return bytes.Contains(s.lost, []byte(text))
 }
 
 func (s *site) awaitResume() {

@@ -444,7 +444,11 @@ func (l *link) reportClients(number int64, disconnect string) {
 	if v := l.s.service; v.g.current.Load() == v {
 		clients = l.s.front.Report(l.ctx, disconnect)
 	}
-	_ = l.feed.conn.Call(l.ctx, gatewayproto.MethodReport, nil, zeowire.Int(number), clients) // the leader stops waiting by itself
+	l.report(l.ctx, number, clients)
+}
+
+func (l *link) report(ctx context.Context, number int64, clients zeowire.Value) {
+	_ = l.feed.conn.Call(ctx, gatewayproto.MethodReport, nil, zeowire.Int(number), clients) // the leader stops waiting by itself
 }
 
 func sizeOf(objects, bytes zeowire.Value) (size gatewayproto.Size) {

@@ -116,6 +116,10 @@ func (h *history) fault(random *rand.Rand) {
 		h.failOver(other, nil)
 		h.failovers = append(h.failovers, [2]int64{began, h.clock.Add(1)})
 	case 2:
+		if random.IntN(2) == 0 {
+			lose()
+			h.cut(func(*wire) bool { return true })
+		}
 		h.check(h.switchOver(h.Context(), other))
 	case 3:
 		lose()

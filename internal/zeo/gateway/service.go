@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
@@ -213,8 +214,25 @@ func (v *service) shutdown(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, v.cancel) // ends the wait for outcomes
 	defer stop()
 	err := v.server.Shutdown(ctx)
+	v.sendLastReports()
 	v.close()
 	return err
+}
+
+// lastReportTimeout is how long a service that has stopped waits for the leader to take note.
+const lastReportTimeout = 100 * time.Millisecond
+
+// sendLastReports keeps a switchover from waiting for this gateway to return (rule W16).
+func (v *service) sendLastReports() {
+	ctx, cancel := context.WithTimeout(v.ctx, lastReportTimeout)
+	defer cancel()
+	var group sync.WaitGroup
+	for _, s := range v.storages {
+		if l := s.view.Load().link; l != nil {
+			group.Go(func() { l.report(ctx, gatewayproto.LastReport, gatewayproto.Encode(nil)) })
+		}
+	}
+	group.Wait()
 }
 
 // close disconnects the clients and waits for the server. It may be called repeatedly.

@@ -48,6 +48,9 @@ type Front interface {
 	CloseAdmitted(before time.Time)
 	// CloseVoting disconnects the clients that wait for the answer to a vote.
 	CloseVoting()
+	// AwaitReceipts waits until the gateways of other hosts have the outcomes of their finishes, for a
+	// few seconds at most, or until ctx is done. No transaction may be admitted.
+	AwaitReceipts(ctx context.Context)
 	// CloseGateways disconnects the gateways of other hosts. drained reports that no vote was lost.
 	CloseGateways(drained bool)
 	// Report returns the encoded clients. If disconnect is not empty, it disconnects the client with

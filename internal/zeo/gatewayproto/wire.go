@@ -24,7 +24,7 @@ import (
 //	leader   gateway_state(State)                          on the feed, whenever it has changed
 //	leader   gateway_finish(token, tid, objects, bytes)    on the feed, before that invalidation
 //	leader   gateway_clients(number, disconnect)           on the feed; requests a gateway_report
-//	gateway  gateway_report(number, clients)               the gateway's clients, for operators
+//	gateway  gateway_report(number, clients)               the gateway's clients; also a receipt for the feed
 //
 // Structures travel as JSON, so that they can gain fields. The names of methods and fields are part
 // of the protocol between hosts of different versions.
@@ -43,6 +43,10 @@ const (
 	MethodClients  = "gateway_clients"
 	MethodReport   = "gateway_report"
 )
+
+// LastReport is the number of a report that no leader has requested. A gateway sends it when it has
+// stopped and awaits no outcome any more. Leaders before 0.6.0 ignore it.
+const LastReport = 0
 
 // Slots limits the transactions that a gateway forwards at a time. A token modulo Slots is the slot
 // of its transaction, which the gateway reuses only when it knows the outcome. The leader therefore

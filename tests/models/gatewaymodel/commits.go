@@ -28,6 +28,7 @@ type commitState struct {
 	votedMerged bool // the reply to the first vote listed the object as merged
 	merged      bool // the latest vote has merged T with an earlier transaction
 	faults      uint8
+	mayFail     bool // a leader has crashed, or the vote has expired
 
 	linked, sameLeader bool
 	current, old       attempt // on the latest link, and on an earlier one that was not fenced
@@ -43,9 +44,10 @@ type commitState struct {
 // Commits explores a forwarded commit without one rule, with the given number of faults. It returns
 // the shortest violation, if any, and the number of states.
 func Commits(without Rule, faults uint8) (*statespace.Violation, int) {
-	x := statespace.Explore(commitState{linked: true, sameLeader: true, faults: faults}, func(x *statespace.Space[commitState], s commitState) {
+	onlySafety := without != AllRules && without != AwaitReceipt // the other rules prevent worse than a failed finish
+	x := statespace.Explore(commitState{linked: true, sameLeader: true, faults: faults, mayFail: onlySafety}, func(x *statespace.Space[commitState], s commitState) {
 		s.leaderSteps(x)
-		s.faultSteps(x)
+		s.faultSteps(x, without)
 		s.gatewaySteps(x, without)
 	}, func(s *commitState) string {
 		switch {
@@ -55,6 +57,8 @@ func Commits(without Rule, faults uint8) (*statespace.Violation, int) {
 			return "T is acknowledged and lost"
 		case s.phase == acknowledged && s.merged && !s.votedMerged:
 			return "the client caches data that was never committed"
+		case s.phase == disconnected && !s.mayFail:
+			return "the finish fails although there were only resets and switchovers"
 		}
 		return ""
 	})
@@ -83,12 +87,12 @@ func (s commitState) leaderSteps(x *statespace.Space[commitState]) {
 		x.To(n, "a delayed finish of an earlier link commits T")
 	}
 	if n := s; !s.linked && s.current.locked && !s.current.running {
-		n.current = attempt{}
+		n.current, n.mayFail = attempt{}, true
 		x.To(n, "the kept vote of T expires")
 	}
 }
 
-func (s commitState) faultSteps(x *statespace.Space[commitState]) {
+func (s commitState) faultSteps(x *statespace.Space[commitState], without Rule) {
 	if s.faults == 0 {
 		return
 	}
@@ -99,7 +103,12 @@ func (s commitState) faultSteps(x *statespace.Space[commitState]) {
 	}
 	s.linked, s.announcing = false, false
 	x.To(s, "the link is cut")
+	drained, lacksOutcome := s.lockFree(), s.phase == finishing && s.done
 	s.sameLeader, s.current, s.old = false, attempt{}, attempt{}
+	if drained && (!lacksOutcome || without == AwaitReceipt) {
+		x.To(s, "the leader steps down")
+	}
+	s.mayFail = true
 	x.To(s, "another host takes over")
 }
 

@@ -19,7 +19,7 @@ var models = []struct {
 	//
 	// Without rule W9: The pack has removed T1, which is then committed again.
 	{"commits", func(without Rule) (*statespace.Violation, int) { return Commits(without, 4) },
-		[]Rule{SameAnswer, FenceLink, ProveByTID, NoAnnouncement, PackedEvidence}},
+		[]Rule{SameAnswer, FenceLink, ProveByTID, NoAnnouncement, PackedEvidence, AwaitReceipt}},
 	{"votes", func(without Rule) (*statespace.Violation, int) { return Votes(without, 2) },
 		[]Rule{KeepVote, Expire, AbortUnclaimed, ClaimPeriod, Reserve, RepeatAtFinish, TooLate, VoidIfChanged, StaysLost, CancelRepeat,
 			AwaitAgain, OnlyLater, AwaitFates, AsNew, NoneIfLost, DrainInOrder, DrainReserved}},

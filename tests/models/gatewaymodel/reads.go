@@ -1,4 +1,4 @@
-// Package gatewaymodel checks the rules of a gateway (W1 to W9 and W12 to W15 in docs/rules.md) by
+// Package gatewaymodel checks the rules of a gateway (W1 to W9 and W12 to W16 in docs/rules.md) by
 // exploring every state of three small models: of its reads and invalidations, of a forwarded commit,
 // and of votes in two mirrors. All assume what tests/models/leadmodel shows: a new leader has fenced its
 // predecessor, and has every acknowledged transaction unless it was forced.
@@ -45,6 +45,7 @@ const (
 	NoneIfLost     Rule = "W14: a lost vote fails the finish if another storage has votes"
 	DrainInOrder   Rule = "W15: a drain admits votes while an earlier storage has a transaction"
 	DrainReserved  Rule = "W15: a drain admits the repetition of a reserved vote"
+	AwaitReceipt   Rule = "W16: a leader steps down only when the gateway has the outcome"
 )
 
 // Rivals is the known limit of the rules. It takes two faults, and ends in a transaction that is committed
