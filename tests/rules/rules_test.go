@@ -41,6 +41,8 @@ func mayImport(from, to string) bool {
 		return true
 	case to == "archive": // stores implement its interface, and it holds the consistent points
 		return in(from, "archive", "internal/mirror/consistent")
+	case from == "internal/testkit/hosttest": // it reaches hosts only as processes and as storages
+		return to == "storagetest"
 	case from == "archive": // it verifies by restoring a file
 		return to == "filestorage"
 	case in(to, "cluster"):

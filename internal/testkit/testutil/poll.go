@@ -31,3 +31,14 @@ func Eventually(t testing.TB, timeout, interval time.Duration, what string, done
 		t.Fatalf("timed out after %v: %s", timeout, what)
 	}
 }
+
+// Retry polls attempt until it succeeds, the timeout expires or ctx ends. It returns the last result.
+func Retry(ctx context.Context, timeout, interval time.Duration, attempt func() error) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	Poll(ctx, interval, func() bool {
+		err = attempt()
+		return err == nil
+	})
+	return err
+}
