@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 )
 
 func TestLicenceMetadataCoversTheModulesInTheBinary(t *testing.T) {
@@ -21,12 +23,15 @@ func TestLicenceMetadataCoversTheModulesInTheBinary(t *testing.T) {
 		}
 	}
 	b := &build{ctx: t.Context(), root: "..", work: t.TempDir(), out: t.TempDir(), architectures: []string{"amd64"}}
+	zeoraid := hosttest.Program{Settings: append(b.goCommand("linux-amd64").Env, "GOFLAGS=-trimpath")}
+	defer zeoraid.Remove()
+	built, err := zeoraid.Build(t.Context())
+	check(err)
+	info, err := buildinfo.ReadFile(built)
+	check(err)
 	program := b.program("linux-amd64", "zeoraid")
-	_, err := outputOf(b.goCommand("linux-amd64", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "-o", program, "./cmd/zeoraid"))
-	check(err)
-	info, err := buildinfo.ReadFile(program)
-	check(err)
-	check(os.WriteFile(program, nil, 0o600)) // compressing it would take seconds
+	check(os.MkdirAll(filepath.Dir(program), 0o700))
+	check(os.WriteFile(program, nil, 0o600)) // compressing the real one would take seconds
 	b.libraries, err = b.linkedLibraries()
 	check(err)
 

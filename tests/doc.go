@@ -9,4 +9,7 @@
 //	compat         the interfaces and the stored state of released versions
 //	rules          conventions of the source and the manual
 //	models         exhaustive models of commits, failover and gateways
+//
+// The suites that run zeoraid as a process share internal/testkit/hosttest. Only compat does not, because
+// it also runs in the source trees of released versions.
 package tests

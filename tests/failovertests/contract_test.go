@@ -30,7 +30,7 @@ func (s *site) limit() time.Duration {
 
 func allCommittedSince(clients []*client, since time.Time) (err error) {
 	for _, c := range clients {
-		err = errors.Join(err, c.committedSince(since))
+		err = errors.Join(err, c.CommittedSince(since))
 	}
 	return err
 }
@@ -50,8 +50,8 @@ func (s *site) expectCommits(clients []*client, period time.Duration) {
 		s.step("the contract covers no client")
 		return
 	}
-	slowest := slices.MaxFunc(clients, func(a, b *client) int { return cmp.Compare(a.longestPause(began), b.longestPause(began)) })
-	pause := slowest.longestPause(began)
+	slowest := slices.MaxFunc(clients, func(a, b *client) int { return cmp.Compare(a.LongestPause(began), b.LongestPause(began)) })
+	pause := slowest.LongestPause(began)
 	s.step("longest pause %.1f s, among clients %v", pause.Seconds(), clients)
 	if pause > s.limit() {
 		s.t.Fatalf("client %s could not commit for %.1f s, want at most %v", slowest, pause.Seconds(), s.limit())
@@ -62,7 +62,7 @@ func (s *site) expectCommits(clients []*client, period time.Duration) {
 func (s *site) awaitCommits() {
 	s.t.Helper()
 	now := time.Now()
-	s.await(recoveryTimeout, "all clients commit", func() error { return allCommittedSince(s.ledger.clients, now) })
+	s.await(recoveryTimeout, "all clients commit", func() error { return allCommittedSince(s.clients, now) })
 }
 
 // checkWarning returns an error unless the host's status, metrics and page all warn that failover is
@@ -144,9 +144,9 @@ func (s *site) awaitHealthy() (leader *host) {
 func (s *site) expectRecovery() {
 	s.t.Helper()
 	s.heal()
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 	s.awaitHealthy()
 	for _, h := range s.replicas() {
-		check(s.t, s.ledger.audit(h))
+		check(s.t, h.audit())
 	}
 }

@@ -7,7 +7,8 @@
 //
 // Each test has a site: three hosts from zeoraid init, two databases, clients and a name server. They
 // run in network namespaces, and the test routes, delays and drops their packets. A power loss kills
-// a host silently, but keeps its unsynced writes; package filestorage tests their loss.
+// a host silently, but keeps its unsynced writes; package filestorage tests their loss. Package hosttest
+// has the processes, and the ledger of the clients' commits.
 //
 // The tests need the tag interop, Linux, root, /dev/net/tun, loop devices, and the programs that
 // .ci/run failover installs. They mostly wait, so -parallel can exceed the number of processors.

@@ -32,7 +32,7 @@ func (h *host) partition(inside ...*client) {
 	s := h.site
 	h.cutFrom(h.peers()...)
 	s.step("split the clients, with %v on the side of %s", inside, h)
-	for _, c := range s.ledger.clients {
+	for _, c := range s.clients {
 		for _, other := range s.hosts {
 			if slices.Contains(inside, c) != (other == h) {
 				s.network.changeBoth(c.node, other.node, cut)
@@ -42,7 +42,7 @@ func (h *host) partition(inside ...*client) {
 }
 
 func (h *host) nearClients() []*client {
-	return filter(h.site.ledger.clients, func(c *client) bool { return c.near == h })
+	return filter(h.site.clients, func(c *client) bool { return c.near == h })
 }
 
 // blockEtcd drops only etcd's packets between the host and its peers.

@@ -3,6 +3,7 @@
 package failovertests
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,9 +11,9 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 )
 
 // initScript is process 1 of a host. It mounts the host's files, and supervises the server.
@@ -42,8 +43,8 @@ type host struct {
 	disk    *disktest.Disk
 	dir     string // holds its files for /etc, and its snapshot
 
-	ns       *namespace // nil while the power is off
-	init     *exec.Cmd  // nil while the server is stopped
+	ns       *namespace        // nil while the power is off
+	init     *hosttest.Process // nil while the server is stopped
 	full     bool
 	reverted bool // since the site was last healthy
 }
@@ -75,25 +76,28 @@ func (h *host) start(flags ...string) {
 	check(s.t, err)
 	defer log.Close()
 	cmd := exec.Command("sh", "-c", initScript, "init", h.dir, h.disk.Dir, s.home,
-		os.Getenv(programVariable), "serve", "-config", "zeoraid.conf", "-host", h.name)
+		program, "serve", "-config", "zeoraid.conf", "-host", h.name)
 	cmd.Args = append(cmd.Args, flags...)
 	proxy := "http://" + proxyNode.address(3128)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "TMPDIR=" + s.home, "HTTPS_PROXY=" + proxy, "HTTP_PROXY=" + proxy}
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
-	check(s.t, h.ns.do(cmd.Start))
-	h.init = cmd
+	check(s.t, h.ns.do(func() (err error) {
+		h.init, err = hosttest.Launch(cmd) // powerOff closes it
+		return err
+	}))
 }
 
 // stop shuts the server down gracefully.
 func (h *host) stop() {
 	h.site.step("stop %s", h)
-	process := h.init.Process
-	deadline := time.AfterFunc(recoveryTimeout, func() { _ = process.Kill() })
-	h.terminate(syscall.SIGTERM)
-	if !deadline.Stop() {
+	ctx, cancel := context.WithTimeout(h.site.t.Context(), recoveryTimeout)
+	defer cancel()
+	check(h.site.t, h.init.Signal(syscall.SIGTERM))
+	if h.init.AwaitExit(ctx) != nil {
 		h.site.t.Fatalf("host %s did not stop within %v", h, recoveryTimeout)
 	}
+	h.terminate()
 }
 
 // powerOff removes the host from the network, and then kills its processes.
@@ -105,20 +109,19 @@ func (h *host) powerOff() {
 	}
 	if h.running() {
 		h.disk.Resume()
-		h.terminate(syscall.SIGKILL)
+		h.terminate()
 	}
 }
 
 // terminate ends process 1, and with it every process of the host.
-func (h *host) terminate(signal syscall.Signal) {
-	check(h.site.t, h.init.Process.Signal(signal))
-	_ = h.init.Wait() // reports the signal
+func (h *host) terminate() {
+	check(h.site.t, h.init.Close())
 	h.init = nil
 }
 
 // processes returns the ids of the processes in the host's PID namespace.
 func (h *host) processes() (pids []int) {
-	own, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", h.init.Process.Pid))
+	own, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", h.init.Pid()))
 	check(h.site.t, err)
 	entries, err := os.ReadDir("/proc")
 	check(h.site.t, err)
@@ -161,8 +164,8 @@ func (h *host) stateFiles(pattern string) []string {
 // restore runs zeoraid restore on the running host.
 func (h *host) restore() {
 	h.site.step("restore on %s", h)
-	out, err := exec.CommandContext(h.site.t.Context(), "nsenter", "--target", fmt.Sprint(h.init.Process.Pid), "--mount", "--net", "--wd",
-		os.Getenv(programVariable), "restore", "-config", "zeoraid.conf", "-host", h.name, "-yes").CombinedOutput()
+	out, err := exec.CommandContext(h.site.t.Context(), "nsenter", "--target", fmt.Sprint(h.init.Pid()), "--mount", "--net", "--wd",
+		program, "restore", "-config", "zeoraid.conf", "-host", h.name, "-yes").CombinedOutput()
 	if err != nil {
 		h.site.t.Fatalf("%v: %s", err, out)
 	}

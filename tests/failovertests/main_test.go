@@ -9,24 +9,36 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 )
 
-// programVariable passes the path of zeoraid to the process that runs the tests.
-const programVariable = "FAILOVERTESTS_PROGRAM"
+// isolatedVariable is set in the process that runs the tests.
+const isolatedVariable = "FAILOVERTESTS_ISOLATED"
+
+// program is the path of zeoraid.
+var program string
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if os.Getenv(programVariable) != "" || flag.Lookup("test.list").Value.String() != "" {
-		os.Exit(m.Run())
+	var err error
+	switch {
+	case flag.Lookup("test.list").Value.String() != "":
+		m.Run()
+	case os.Getenv(isolatedVariable) == "":
+		err = runIsolated()
+	default:
+		if program, err = new(hosttest.Program).Build(context.Background()); err == nil { // the parent's build
+			m.Run()
+		}
 	}
-	if err := runIsolated(); err != nil {
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
@@ -46,14 +58,15 @@ func runIsolated() error {
 		return fmt.Errorf("create a mount namespace, which needs root: %w", err)
 	}
 	defer unmountAll(dir)
-	program := filepath.Join(dir, "zeoraid")
-	build := exec.CommandContext(ctx, "go", "build", "-o", program, "github.com/zeoraid/raidstorage/cmd/zeoraid")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0") // the name resolver of a release
-	if out, err := build.CombinedOutput(); err != nil {
-		return fmt.Errorf("build zeoraid: %w: %s", err, out)
+	if err := os.Setenv("TMPDIR", dir); err != nil {
+		return err
+	}
+	var zeoraid hosttest.Program // it ends with dir
+	if _, err := zeoraid.Build(ctx); err != nil {
+		return err
 	}
 	tests := exec.CommandContext(ctx, os.Args[0], os.Args[1:]...)
-	tests.Env = append(os.Environ(), programVariable+"="+program, "TMPDIR="+dir)
+	tests.Env = append(os.Environ(), isolatedVariable+"=1", zeoraid.Env())
 	tests.Stdout, tests.Stderr = os.Stdout, os.Stderr
 	tests.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
 	return tests.Run()
@@ -92,9 +105,9 @@ func check(t testing.TB, err error) {
 }
 
 // run runs a program, and includes its output in the error.
-func run(program string, args ...string) error {
-	if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s %q: %w: %s", program, args, err, out)
+func run(name string, args ...string) error {
+	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s %q: %w: %s", name, args, err, out)
 	}
 	return nil
 }

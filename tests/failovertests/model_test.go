@@ -44,7 +44,7 @@ func (s *site) isQuorum(pair, inSync []*host) bool {
 
 // coveredClients returns the clients that must be able to commit.
 func (s *site) coveredClients(inSync []*host) []*client {
-	return filter(s.ledger.clients, func(c *client) bool {
+	return filter(s.clients, func(c *client) bool {
 		return slices.ContainsFunc(s.hosts, func(omitted *host) bool {
 			pair := omitted.peers()
 			return s.isQuorum(pair, inSync) && s.connected(c.node, pair[0].node) && s.connected(c.node, pair[1].node)

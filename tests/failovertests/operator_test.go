@@ -28,7 +28,7 @@ func (s *site) zeoraid(args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
 	defer cancel()
 	var out strings.Builder
-	cmd := exec.CommandContext(ctx, os.Getenv(programVariable), args...)
+	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = s.home, []string{}, &out, &out
 	if err := s.operator.do(cmd.Run); err != nil {
 		return out.String(), fmt.Errorf("zeoraid %s: %w: %s", args[0], err, &out)

@@ -4,12 +4,16 @@ package failovertests
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 )
 
 // Without rule H24: The clients of a former leader read stale data and cannot commit, although its
@@ -18,7 +22,7 @@ func TestCutOffLeaderReleasesItsClients(t *testing.T) {
 	s := newSite(t, siteOptions{})
 	leader, standby, witness := s.roles()
 	leader.cutFrom(standby, witness)
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 	if _, err := leader.get("/servingz"); err == nil {
 		t.Fatal("the former leader answers 200 at /servingz")
 	}
@@ -30,7 +34,7 @@ func TestLeaderWithoutEtcdKeepsServing(t *testing.T) {
 	leader, standby, _ := s.roles()
 	leader.blockEtcd()
 	standby.blockEtcd()
-	s.expectCommits(s.ledger.clients, contractTime)
+	s.expectCommits(s.clients, contractTime)
 	_, err := leader.get("/servingz")
 	check(t, err)
 	check(t, leader.checkWarning(true))
@@ -40,9 +44,9 @@ func TestLeaderWithoutEtcdKeepsServing(t *testing.T) {
 func TestVoteOfLostStandbyDoesNotBlockCommits(t *testing.T) {
 	s := newSite(t, siteOptions{})
 	_, standby, _ := s.roles()
-	s.ledger.leaveVoted(standby, "1")
+	s.leaveVoted(standby, "1")
 	standby.powerOff()
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 	s.expectRecovery()
 }
 
@@ -50,15 +54,15 @@ func TestFailoverNeedsNoDNS(t *testing.T) {
 	s := newSite(t, siteOptions{})
 	leader, standby, _ := s.roles()
 	s.setDNS(dnsSilent)
-	s.expectCommits(s.ledger.clients, contractTime/3)
+	s.expectCommits(s.clients, contractTime/3)
 	leader.powerOff()
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 
 	// A host that starts during the outage can take over too.
 	leader.start()
 	s.await(recoveryTimeout, "a possible failover", func() error { return standby.checkWarning(false) })
 	standby.powerOff()
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 	s.expectRecovery()
 }
 
@@ -66,7 +70,7 @@ func TestOwnNameMayResolveToLoopback(t *testing.T) {
 	s := newSite(t, siteOptions{threeBackends: true, loopbackNames: true})
 	leader, _, _ := s.roles()
 	leader.powerOff()
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 	s.expectRecovery()
 }
 
@@ -75,9 +79,9 @@ func TestFailoverWorksWithDistantWitness(t *testing.T) {
 	_, _, witness := s.roles()
 	witness.leadRaft()
 	witness.delay(supportedRoundTrip)
-	s.expectCommits(s.ledger.clients, contractTime)
+	s.expectCommits(s.clients, contractTime)
 	s.awaitHealthy().powerOff()
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 	s.expectRecovery()
 }
 
@@ -101,7 +105,7 @@ func TestFaultyWitnessIsReportedAndKeepsTheLeader(t *testing.T) {
 			test.fault(witness)
 			began := time.Now()
 			s.expectWarning(leader, witness)
-			s.expectCommits(s.ledger.clients, max(0, contractTime-time.Since(began)))
+			s.expectCommits(s.clients, max(0, contractTime-time.Since(began)))
 			if now, after := s.leader(); now != leader || after.Cluster.Term != before.Cluster.Term {
 				t.Fatalf("host %v leads in term %d, want %s in term %d", now, after.Cluster.Term, leader, before.Cluster.Term)
 			}
@@ -115,8 +119,8 @@ func TestFaultyWitnessIsReportedAndKeepsTheLeader(t *testing.T) {
 func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
 	s := newSite(t, siteOptions{ext4: true})
 	leader, standby, _ := s.roles()
-	s.ledger.paused.Store(true)
-	s.expectCommits(nil, 2*commitInterval)
+	resume := s.ledger.Pause()
+	s.expectCommits(nil, 2*hosttest.CommitInterval)
 	leader.freezeDisk()
 	s.await(2*s.limit(), "the leader finds its backend hung in each database", func() error {
 		log, err := os.ReadFile(leader.logPath())
@@ -125,7 +129,7 @@ func TestLeaderWithAHungDiskIsReplaced(t *testing.T) {
 		}
 		return nil
 	})
-	s.ledger.paused.Store(false)
+	resume()
 	s.expectCommits(standby.nearClients(), contractTime)
 	s.await(recoveryTimeout, "a handover", func() error {
 		if now, _ := s.leader(); now != standby {
@@ -148,10 +152,10 @@ func TestHostsServeReadsAfterRestartOnFullDisks(t *testing.T) {
 		h.start()
 	}
 	s.await(2*s.limit(), "all commits are readable", func() error {
-		if s.ledger.audit(leader) == nil {
+		if leader.audit() == nil {
 			return nil
 		}
-		return s.ledger.audit(standby)
+		return standby.audit()
 	})
 	s.expectRecovery()
 }
@@ -165,13 +169,13 @@ func TestRevertedMemberRejoins(t *testing.T) {
 	leader.leadRaft() // a new Raft leader would not know what the member has acknowledged
 	standby.revert()
 	standby.start()
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 	s.expectRecovery()
 	if old := standby.stateFiles("etcd.old-*"); len(old) != 1 {
 		t.Fatalf("the member has set aside %q, want one directory", old)
 	}
 	s.awaitHealthy().powerOff()
-	s.expectCommits(s.ledger.clients, 0)
+	s.expectCommits(s.clients, 0)
 }
 
 func TestRevertedMajorityRecoversOrNamesTheRemedy(t *testing.T) {
@@ -198,7 +202,7 @@ func TestRevertedMajorityRecoversOrNamesTheRemedy(t *testing.T) {
 			return nil
 		}
 		_, err := s.healthy()
-		return errors.Join(err, allCommittedSince(s.ledger.clients, healed))
+		return errors.Join(err, allCommittedSince(s.clients, healed))
 	})
 	if refound {
 		leader.restore()
@@ -213,11 +217,11 @@ func TestCutOffStandbyWithTheOnlyCopyOfOneDatabaseTakesOver(t *testing.T) {
 	leader, standby, _ := s.roles()
 	_, err := leader.command("disable", "-mirror", "2", leader.backend)
 	check(t, err)
-	voted := s.ledger.leaveVoted(standby, "2") // so that no later vote finds the backend unreachable
+	voted := s.leaveVoted(standby, "2") // so that no later vote finds the backend unreachable
 	leader.cutFrom(standby)
-	s.ledger.tasks.Go(func() { _, _ = voted.Finish(t.Context()) }) // it may fail
-	s.expectCommits(s.ledger.clients, contractTime/3)
-	check(t, s.ledger.audit(standby))
+	t.Cleanup(background.Go(t.Context(), func(ctx context.Context) { _, _ = voted.Finish(ctx) })) // it may fail
+	s.expectCommits(s.clients, contractTime/3)
+	check(t, standby.audit())
 	s.await(recoveryTimeout, "a warning about the link", func() error {
 		if line, _ := standby.statusLine(); !strings.Contains(line, "cannot connect to the cluster port of host "+leader.name) {
 			return errors.New(line)

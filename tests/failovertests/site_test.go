@@ -3,7 +3,6 @@
 package failovertests
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -38,7 +38,8 @@ type site struct {
 	operator *namespace
 	dns      *nameServer
 	hosts    []*host
-	ledger   *ledger
+	ledger   *hosttest.Ledger
+	clients  []*client
 	steps    []string
 }
 
@@ -50,7 +51,6 @@ func newSite(t *testing.T, options siteOptions) *site {
 	s.createHosts(options)
 	s.dns = newNameServer(t, s.operator, s.hosts)
 	s.install()
-	s.ledger = newLedger(s)
 	t.Cleanup(func() {
 		if n := s.network.proxied.Load(); n > 0 {
 			t.Errorf("the hosts sent %d packets to HTTPS_PROXY", n)
@@ -61,7 +61,7 @@ func newSite(t *testing.T, options siteOptions) *site {
 		h.start()
 	}
 	s.awaitHealthy()
-	s.ledger.start()
+	s.startClients()
 	s.awaitCommits()
 	return s
 }
@@ -126,14 +126,8 @@ func (s *site) await(timeout time.Duration, what string, f func() error) {
 }
 
 // poll calls f until it succeeds or the timeout expires, and returns its last result.
-func (s *site) poll(timeout time.Duration, f func() error) (err error) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
-	defer cancel()
-	testutil.Poll(ctx, pollInterval, func() bool {
-		err = f()
-		return err == nil
-	})
-	return err
+func (s *site) poll(timeout time.Duration, f func() error) error {
+	return testutil.Retry(s.t.Context(), timeout, pollInterval, f)
 }
 
 func filter[T any](all []T, keep func(T) bool) []T {

@@ -21,18 +21,18 @@ import (
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// isolatedVariable holds the path of zeoraid for a test that runs in its own network namespace.
-const isolatedVariable = "RAIDSTORAGE_ISOLATED_PROGRAM"
+// isolatedVariable is set for a test that runs in its own network namespace.
+const isolatedVariable = "RAIDSTORAGE_ISOLATED"
 
 // isolate runs the test again in a network that has only a loopback interface, and reports whether this is that run.
 func isolate(t *testing.T) bool {
 	t.Helper()
-	if program := os.Getenv(isolatedVariable); program != "" {
-		built.once.Do(func() { built.path = program })
+	if os.Getenv(isolatedVariable) != "" {
 		return true
 	}
+	build(t.Context(), t)
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=10m")
-	cmd.Env = append(os.Environ(), isolatedVariable+"="+build(t.Context(), t))
+	cmd.Env = append(os.Environ(), isolatedVariable+"=1", sharedProgram.Env())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 	if os.Getuid() != 0 {
 		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER

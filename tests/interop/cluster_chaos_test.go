@@ -173,7 +173,5 @@ func (h *clusterHost) adminCommand(ctx context.Context, verb string, args ...str
 // signal signals all processes of a host. Its watchdog would kill a server that is stopped alone.
 func (h *clusterHost) signal(s syscall.Signal) {
 	h.rig.t.Helper()
-	if err := syscall.Kill(-h.raid.cmd.Process.Pid, s); err != nil {
-		h.rig.t.Fatal(err)
-	}
+	check(h.rig.t, h.raid.SignalGroup(s))
 }

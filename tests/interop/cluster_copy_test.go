@@ -78,7 +78,7 @@ func (s packagedSite) serve(m *machine) {
 	cmd.Env = append(os.Environ(), "TZ=UTC", "HOST="+m.name)
 	m.process = start(s.t, cmd)
 	go io.Copy(io.Discard, m.stdout)
-	awaitListener(s.ctx, s.t, m.process, m.ip+embeddedAdmin)
+	check(s.t, m.AwaitListener(s.ctx, m.ip+embeddedAdmin))
 }
 
 // startHost installs a configuration, and the token and the secret in the home directory, and starts the service.

@@ -73,14 +73,14 @@ func TestTheManualChangesHosts(t *testing.T) {
 		}
 	}
 	kill := func(n int) {
-		syscall.Kill(-hosts[n].cmd.Process.Pid, syscall.SIGKILL)
-		<-hosts[n].ended
+		hosts[n].SignalGroup(syscall.SIGKILL)
+		<-hosts[n].Done()
 	}
 	// failOver kills the leader, waits for commits under its successor, and starts it again.
 	failOver := func(n int) {
 		t.Helper()
 		signalProcess(t, hosts[n], syscall.SIGKILL)
-		<-hosts[n].ended
+		<-hosts[n].Done()
 		f.listen(t)
 		f.allCommit(ctx, t, 3)
 		startHost(n)

@@ -26,12 +26,12 @@ func TestClusterWatchdogKillsASuspendedLeader(t *testing.T) {
 	c.awaitHealthy(ctx)
 	f.moment(ctx, t, 25)
 	stopped := c.leader(ctx)
-	if err := stopped.raid.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+	if err := stopped.raid.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	f.forget(t)
 	select {
-	case <-stopped.raid.ended:
+	case <-stopped.raid.Done():
 	case <-ctx.Done():
 		t.Fatal("the watchdog did not kill the suspended leader")
 	}

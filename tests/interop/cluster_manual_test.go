@@ -95,10 +95,10 @@ func (s *manualSite) succeeds(ctx context.Context, n int, block string) string {
 	testutil.Eventually(s.t, time.Minute, embeddedPoll, "the success of "+block, func() bool {
 		p := s.types(ctx, n, "(exec 2>&1\n"+block+")")
 		out, _ = io.ReadAll(p.stdout)
-		if <-p.ended; p.err != nil {
-			s.t.Logf("%v: %s", p.err, out)
+		if <-p.Done(); p.Err() != nil {
+			s.t.Logf("%v: %s", p.Err(), out)
 		}
-		return p.err == nil
+		return p.Err() == nil
 	})
 	return string(out)
 }
@@ -140,7 +140,7 @@ func (s *manualSite) awaitStatusText(ctx context.Context, n int, text string) {
 	within(s.t, time.Minute, "the status to say "+text, func() bool {
 		p := s.types(ctx, n, "zeoraid status")
 		out, _ := io.ReadAll(p.stdout)
-		<-p.ended
+		<-p.Done()
 		if string(out) != last {
 			last = string(out)
 			s.t.Logf("host %s: %s", hostNames[n-1], last)
@@ -172,7 +172,7 @@ func TestTheManualMakesACluster(t *testing.T) {
 		go io.Copy(io.Discard, machines[n][0].stdout)
 	}
 	s.follow(ctx, 3, manual.Find(t, "cluster-etcd.md", "endpoint health"))
-	if err := before.cmd.Process.Signal(os.Interrupt); err != nil {
+	if err := before.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
 	before.wait(ctx, t)
@@ -212,8 +212,8 @@ func TestTheManualMakesACluster(t *testing.T) {
 
 	machines[2][0] = s.replaceThirdMember(ctx, machines[2][0], etcd)
 	for _, burns := range slices.Concat(machines[1:]...) {
-		syscall.Kill(-burns.cmd.Process.Pid, syscall.SIGKILL)
-		<-burns.ended
+		burns.SignalGroup(syscall.SIGKILL)
+		<-burns.Done()
 	}
 	s.continueOnOneHost(ctx, machines[0][0], etcd)
 }
@@ -244,10 +244,10 @@ func (s *manualSite) replaceThirdMember(ctx context.Context, member *process, co
 // continueOnOneHost follows "When most hosts are lost", with an external etcd, on the first machine.
 func (s *manualSite) continueOnOneHost(ctx context.Context, etcd *process, command string) {
 	s.t.Helper()
-	if err := etcd.cmd.Process.Signal(os.Interrupt); err != nil {
+	if err := etcd.Signal(os.Interrupt); err != nil {
 		s.t.Fatal(err)
 	}
-	<-etcd.ended
+	<-etcd.Done()
 	go io.Copy(io.Discard, s.types(ctx, 1, strings.Replace(command, "--name", "--force-new-cluster --name", 1)).stdout)
 	s.awaitStatusText(ctx, 1, "this host could not lead")
 	restore := manual.Find(s.t, "cluster-operations.md", "zeoraid.conf -yes")

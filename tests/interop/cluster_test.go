@@ -112,7 +112,7 @@ func (c *clusterRig) startEtcd(ctx context.Context) {
 		go io.Copy(io.Discard, e.stdout)
 	}
 	for _, e := range started {
-		awaitListener(ctx, c.t, e.process, e.client)
+		check(c.t, e.AwaitListener(ctx, e.client))
 	}
 }
 

@@ -6,6 +6,9 @@
 // and Zope are tested too. The conflict and undo tests, and those of BTrees, run again with
 // client-side conflict resolution disabled (TestConflictSuitesWithoutClientResolution).
 //
+// There are two rigs for clusters, both on package hosttest: clusterRig has an external etcd and links
+// that can be cut, and embeddedRig has embedded etcd, two databases and a ledger.
+//
 // Environment variables name the interpreters: RAIDSTORAGE_PYTHON has the packages of
 // .ci/requirements.txt, RAIDSTORAGE_PYTHON5 those of .ci/requirements-zeo5.txt, and
 // RAIDSTORAGE_ZOPE those of .ci/requirements-zope.txt. A test fails if its interpreter is missing.

@@ -134,7 +134,7 @@ func TestProxyFailsOverFromASuspendedServer(t *testing.T) {
 	f := newClientGroup(ctx, t, d.address, 3)
 	f.startAll(ctx, t)
 	f.moment(ctx, t, 25)
-	if err := one.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+	if err := one.Signal(syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	d.lead(ctx, t, 1)
@@ -194,7 +194,7 @@ func TestProxyFollowsClusterFailovers(t *testing.T) {
 		stopped := c.leader(ctx)
 		f.moment(ctx, t, 25)
 		process := stopped.raid
-		all := -process.cmd.Process.Pid // the whole process group
+		all := -process.Pid() // the whole process group
 		if err := syscall.Kill(all, syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}

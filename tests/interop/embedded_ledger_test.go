@@ -4,11 +4,8 @@ package interop_test
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
-	"errors"
 	"fmt"
-	"maps"
 	"net/http"
 	"slices"
 	"sync"
@@ -16,35 +13,25 @@ import (
 	"testing"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 	"github.com/zeoraid/raidstorage/storage"
-	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
-// ledgerPace is slow, to leave processor time to the other tests.
-const ledgerPace = 400 * time.Millisecond
+// leaderPoll is slow, to leave processor time to the other tests.
+const leaderPoll = 400 * time.Millisecond
 
-// embeddedLedger commits through every machine of an embeddedRig for as long as a test runs, and
-// records what was acknowledged. Each client knows one machine only, so a second leader would find
-// clients, and their commits would be missing in the end.
+// embeddedLedger commits through every machine of an embeddedRig for as long as a test runs. Each client
+// knows one machine only, so a second leader would find clients, and their commits would be missing in the end.
 type embeddedLedger struct {
-	rig   *embeddedRig
-	ctx   context.Context
-	tasks sync.WaitGroup
-	tls   atomic.Pointer[tls.Config] // of new connections
-	hold  sync.RWMutex               // held for reading during a commit
+	*hosttest.Ledger
+	rig *embeddedRig
+	tls atomic.Pointer[tls.Config] // of new connections
 
-	mu           sync.Mutex // guards the fields below
-	machines     []*machine
-	acknowledged map[ledgerEntry]bool
-	failures     map[*machine]error // the last error of each client
-}
-
-type ledgerEntry struct {
-	database string
-	tid      storage.TID
-	label    string // the transaction's description
+	mu       sync.Mutex // guards machines
+	machines []*machine
 }
 
 // newWatchedRig is like newEmbeddedRig, and starts a ledger.
@@ -52,88 +39,33 @@ func newWatchedRig(t *testing.T, names ...string) *embeddedRig {
 	t.Helper()
 	r := newEmbeddedRig(t, names...)
 	r.clusterKeys = "lease 10s" // so that no watchdog kills a server on a busy machine
-	ctx, cancel := context.WithCancel(r.ctx)
-	l := &embeddedLedger{rig: r, ctx: ctx, acknowledged: make(map[ledgerEntry]bool), failures: make(map[*machine]error)}
-	t.Cleanup(func() {
-		cancel()
-		l.tasks.Wait()
-	})
+	r.ledger = &embeddedLedger{Ledger: hosttest.NewLedger(t), rig: r}
 	for _, m := range r.hosts {
-		l.watch(m)
+		r.ledger.watch(m)
 	}
-	l.tasks.Go(l.watchLeaders)
-	r.ledger = l
+	t.Cleanup(background.Go(r.ctx, r.ledger.watchLeaders))
 	return r
 }
 
-// watch starts the client of a machine.
+// watch starts the clients of a machine.
 func (l *embeddedLedger) watch(m *machine) {
+	address := m.ip + embeddedZEO
+	open := func(ctx context.Context, database string) (storage.Storage, error) {
+		return zeoclient.Open(ctx, zeoclient.Options{Addresses: []string{address}, Storage: database, TLS: l.tls.Load()})
+	}
+	for _, db := range embeddedDatabases() {
+		m.clients = append(m.clients, l.Start(hosttest.ClientOptions{Name: m.name + "@" + m.ip, Database: db, Open: open, Reopen: true}))
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.machines = append(l.machines, m)
-	address := m.ip + embeddedZEO
-	l.tasks.Go(func() {
-		for backoff.Sleep(l.ctx, ledgerPace) == nil {
-			err := l.session(m, address)
-			l.mu.Lock()
-			l.failures[m] = err
-			l.mu.Unlock()
-		}
-	})
-}
-
-// session commits to the databases in turn, until that fails.
-func (l *embeddedLedger) session(m *machine, address string) error {
-	clients := make(map[string]*zeoclient.Storage)
-	for _, db := range embeddedDatabases() {
-		c, err := zeoclient.Open(l.ctx, zeoclient.Options{Addresses: []string{address}, Storage: db, TLS: l.tls.Load()})
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		clients[db] = c
-	}
-	for backoff.Sleep(l.ctx, ledgerPace) == nil {
-		for db, c := range clients {
-			if err := l.commit(db, c); err != nil {
-				return err
-			}
-		}
-		m.commits.Add(1)
-	}
-	return nil
-}
-
-func (l *embeddedLedger) commit(db string, c *zeoclient.Storage) error {
-	l.hold.RLock()
-	defer l.hold.RUnlock()
-	oids, err := c.NewOIDs(l.ctx, 1)
-	if err != nil {
-		return err
-	}
-	e := ledgerEntry{database: db, label: rand.Text()}
-	e.tid, err = storage.Update(l.ctx, c, storage.Meta{Description: []byte(e.label)}, func(txn storage.Txn) error {
-		return txn.Store(l.ctx, oids[0], 0, []byte(storagetest.Pickled(e.label)))
-	})
-	if err != nil {
-		return err
-	}
-	l.mu.Lock()
-	l.acknowledged[e] = true
-	l.mu.Unlock()
-	// A host that answers from a stale backend does not find the object.
-	revision, err := c.LoadBefore(l.ctx, oids[0], storage.MaxTID)
-	if _, missing := errors.AsType[*storage.NotFoundError](err); missing || err == nil && revision.Serial != e.tid {
-		l.rig.t.Errorf("%s has acknowledged %+v, but loads serial %v: %v", c.Name(), e, revision.Serial, err)
-	}
-	return err
 }
 
 // watchLeaders asks one machine after the other whether it leads with a valid lease. A term that is
 // seen both before and after another one has overlapped with it.
-func (l *embeddedLedger) watchLeaders() {
+func (l *embeddedLedger) watchLeaders(ctx context.Context) {
 	var terms []string
-	for backoff.Sleep(l.ctx, ledgerPace) == nil {
+	for backoff.Sleep(ctx, leaderPoll) == nil {
 		l.mu.Lock()
 		machines := slices.Clone(l.machines)
 		l.mu.Unlock()
@@ -141,7 +73,7 @@ func (l *embeddedLedger) watchLeaders() {
 			if m.probe("/readyz") != http.StatusOK { // a standby would forward the next request
 				continue
 			}
-			st, err := m.status(l.ctx)
+			st, err := m.status(ctx)
 			if err != nil || !m.leads(st) {
 				continue
 			}
@@ -156,22 +88,14 @@ func (l *embeddedLedger) watchLeaders() {
 	}
 }
 
-// commit waits until the client of each machine has begun and finished a commit to every database.
+// commit waits until the clients of each machine have begun and finished a commit to every database.
 func (r *embeddedRig) commit(machines ...*machine) {
 	r.t.Helper()
-	goals := make(map[*machine]int64)
+	since := time.Now()
 	for _, m := range machines {
-		goals[m] = m.commits.Load() + 2 // the next round may have begun already
-	}
-	for _, m := range machines {
-		r.await("commits through host "+m.name, func() error {
-			if m.commits.Load() >= goals[m] {
-				return nil
-			}
-			r.ledger.mu.Lock()
-			defer r.ledger.mu.Unlock()
-			return errors.Join(errors.New("too few commits"), r.ledger.failures[m])
-		})
+		for db := range embeddedDatabases() {
+			r.await("commits through host "+m.name, func() error { return m.clients[db].CommittedSince(since) })
+		}
 	}
 }
 
@@ -180,8 +104,7 @@ func (r *embeddedRig) commit(machines ...*machine) {
 func (r *embeddedRig) inSync(f func()) {
 	r.t.Helper()
 	r.settle()
-	r.ledger.hold.Lock()
-	defer r.ledger.hold.Unlock()
+	defer r.ledger.Pause()()
 	r.await("a healthy cluster", func() error {
 		_, err := r.healthy()
 		return err
@@ -194,24 +117,14 @@ func (r *embeddedRig) inSync(f func()) {
 func (r *embeddedRig) audit() {
 	r.t.Helper()
 	r.inSync(func() { r.powerOff(r.hosts...) })
-	l := r.ledger
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	for _, m := range r.replicas() {
-		lost := maps.Clone(l.acknowledged)
-		for _, db := range embeddedDatabases() {
-			file, err := openFile(r.ctx, m.path("disk", db+".fs"), "", false)
-			r.check(err)
-			for txn, err := range file.Iterate(r.ctx, 0, storage.MaxTID) {
-				r.check(err)
-				delete(lost, ledgerEntry{db, txn.TID, string(txn.Description)})
-			}
-			r.check(file.Close())
-		}
-		if len(lost) > 0 {
-			r.t.Errorf("host %s lacks %d of %d acknowledged commits: %.500s", m.name, len(lost), len(l.acknowledged), fmt.Sprint(lost))
+		err := r.ledger.Audit(r.ctx, func(ctx context.Context, database string) (storage.Storage, error) {
+			return openFile(ctx, m.path("disk", database+".fs"), "", false)
+		})
+		if err != nil {
+			r.t.Errorf("host %s: %v", m.name, err)
 		}
 	}
-	r.t.Logf("%d commits were acknowledged", len(l.acknowledged))
-	clear(l.acknowledged)
+	r.t.Logf("%d commits were acknowledged", len(r.ledger.Commits()))
+	r.ledger.Forget()
 }

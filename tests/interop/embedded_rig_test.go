@@ -17,14 +17,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
-	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
 // All machines of an embeddedRig use these ports, which freeAddress never returns.
@@ -65,8 +65,8 @@ type machine struct {
 	rig           *embeddedRig
 	name, ip, dir string
 	witness       bool
-	neverLead     bool         // only in its own file
-	commits       atomic.Int64 // rounds in which its client has committed to every database
+	neverLead     bool               // only in its own file
+	clients       []*hosttest.Client // one for each database, if the rig has a ledger
 }
 
 // newEmbeddedRig configures hosts, but starts none. A host with the name "witness" has no backend.
@@ -98,9 +98,7 @@ func reserveSubnet(t *testing.T) string {
 
 func (r *embeddedRig) check(err error) {
 	r.t.Helper()
-	if err != nil {
-		r.t.Fatal(err)
-	}
+	check(r.t, err)
 }
 
 // newMachine returns a machine at a new address. It has the disk of any earlier machine with that name.
@@ -216,7 +214,7 @@ func (m *machine) start(flags ...string) {
 // signal signals all processes of a machine.
 func (m *machine) signal(s syscall.Signal) {
 	m.rig.t.Helper()
-	m.rig.check(syscall.Kill(-m.cmd.Process.Pid, s))
+	m.rig.check(m.SignalGroup(s))
 }
 
 // powerOff kills all processes of the machines.
@@ -242,8 +240,8 @@ func (m *machine) stop() {
 	m.rig.t.Helper()
 	p := m.process
 	signalProcess(m.rig.t, p, syscall.SIGTERM)
-	if m.awaitExit(); p.err != nil {
-		m.rig.t.Fatalf("host %s stopped with %v", m.name, p.err)
+	if m.awaitExit(); p.Err() != nil {
+		m.rig.t.Fatalf("host %s stopped with %v", m.name, p.Err())
 	}
 }
 
@@ -252,12 +250,10 @@ func (m *machine) awaitExit() {
 	m.rig.t.Helper()
 	p := m.process
 	m.process = nil
-	m.rig.await("host "+m.name+" to exit", func() error {
-		select {
-		case <-p.ended:
-		case <-time.After(embeddedPoll):
-			return errors.New("the server runs")
-		}
+	ctx, cancel := context.WithTimeout(m.rig.ctx, embeddedTimeout)
+	defer cancel()
+	m.rig.check(p.AwaitExit(ctx))
+	m.rig.await("the member of host "+m.name+" to exit", func() error {
 		for _, port := range []string{embeddedPeer, embeddedClient} {
 			if c, err := net.DialTimeout("tcp", m.ip+port, time.Second); err == nil {
 				return errors.Join(errors.New("the member runs"), c.Close())
@@ -276,12 +272,8 @@ func (m *machine) wipe() {
 // await polls until attempt succeeds.
 func (r *embeddedRig) await(what string, attempt func() error) {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.ctx, embeddedTimeout)
-	defer cancel()
-	for err := attempt(); err != nil; err = attempt() {
-		if backoff.Sleep(ctx, embeddedPoll) != nil {
-			r.t.Fatalf("waited for %s: %v", what, err)
-		}
+	if err := testutil.Retry(r.ctx, embeddedTimeout, embeddedPoll, attempt); err != nil {
+		r.t.Fatalf("waited for %s: %v", what, err)
 	}
 }
 

@@ -213,7 +213,7 @@ func (f *clientGroup) standstill(ctx context.Context, t *testing.T, do func()) t
 
 func signalProcess(t *testing.T, p *process, s os.Signal) {
 	t.Helper()
-	if err := p.cmd.Process.Signal(s); err != nil {
+	if err := p.Signal(s); err != nil {
 		t.Fatal(err)
 	}
 }

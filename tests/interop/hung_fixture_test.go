@@ -181,7 +181,7 @@ func (s *hungSite) hang() {
 
 // blockedThreads returns the number of the server's threads, and the ids of those that wait for a disk.
 func (s *hungSite) blockedThreads() (all int, blocked map[string]bool) {
-	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", s.server.cmd.Process.Pid))
+	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", s.server.Pid()))
 	blocked = make(map[string]bool)
 	for _, task := range tasks {
 		stat, _ := os.ReadFile(task + "/stat") // the thread may have exited
@@ -195,7 +195,7 @@ func (s *hungSite) blockedThreads() (all int, blocked map[string]bool) {
 
 // descriptors returns the number of the server's open files whose path starts with prefix.
 func (s *hungSite) descriptors(prefix string) (n int) {
-	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", s.server.cmd.Process.Pid))
+	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", s.server.Pid()))
 	for _, link := range links {
 		if path, err := os.Readlink(link); err == nil && strings.HasPrefix(path, prefix) {
 			n++
@@ -320,12 +320,12 @@ func (s *hungSite) expectShutdown() {
 	within(s.t, hungBound, "the server to close its client connections after SIGTERM", func() bool { return s.connections.Load() == 0 })
 	s.disk.Resume()
 	select {
-	case <-s.server.ended:
+	case <-s.server.Done():
 	case <-time.After(hungBound):
 		s.t.Fatalf("the server is still running %v after the disk has resumed", hungBound)
 	}
-	if out := s.server.output(); !s.server.cmd.ProcessState.Exited() || strings.Contains(out, "\ngoroutine ") {
-		s.t.Fatalf("the server crashed or was killed: %v", s.server.err)
+	if out := s.server.output(); !s.server.Cmd.ProcessState.Exited() || strings.Contains(out, "\ngoroutine ") {
+		s.t.Fatalf("the server crashed or was killed: %v", s.server.Err())
 	}
 }
 
@@ -337,9 +337,9 @@ func (s *hungSite) explain() {
 	}
 	log := s.server.output()
 	s.t.Logf("the server's log ends with:\n%s", log[max(0, len(log)-3000):])
-	s.server.cmd.Process.Signal(syscall.SIGQUIT)
+	s.server.Signal(syscall.SIGQUIT)
 	select {
-	case <-s.server.ended:
+	case <-s.server.Done():
 	case <-time.After(2 * time.Second): // a blocked thread prevents the exit
 	}
 	frame := regexp.MustCompile(`(?m)^github.com/zeoraid/raidstorage[/.](.*)\(.*\n\t\S*/(\S+)`)

@@ -71,7 +71,7 @@ func TestLimitedClient(t *testing.T) {
 	for listen, size := range map[string]string{relaying: "0", caching: "4MB"} {
 		p := start(t, exec.CommandContext(r.ctx, current, "proxy", "-cache-size", size, "-ssl-certificate", own, "-ssl-authenticate", filepath.Join(dir, "report-ca.pem"), listen, one.ip+embeddedZEO))
 		go io.Copy(io.Discard, p.stdout)
-		awaitListener(r.ctx, t, p, listen)
+		check(t, p.AwaitListener(r.ctx, listen))
 	}
 	pythonOutput(r.ctx, t, "limited_client.py", "write", two.ip+embeddedZEO, app, "read", caching, "", "read", relaying, report, "read", one.ip+embeddedZEO, report)
 	audited(one, `action=undo`+from+`certificate=app via=two storage=catalog outcome=succeeded`)

@@ -155,7 +155,7 @@ func (s *site) follow(ctx context.Context, t *testing.T, step *manual.Step) {
 // end interrupts the server, as Ctrl-C or a supervisor does.
 func (s *site) end(ctx context.Context, t *testing.T) {
 	t.Helper()
-	if err := s.raid.cmd.Process.Signal(os.Interrupt); err != nil {
+	if err := s.raid.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
 	s.raid.wait(ctx, t)

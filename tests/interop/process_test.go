@@ -14,84 +14,53 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
-	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// process is a child process that is killed at the end of the test.
+// process is a child process with pipes to its standard input and output.
 type process struct {
-	cmd    *exec.Cmd
+	*hosttest.Process
 	stdin  io.WriteCloser
 	stdout io.Reader
-	errors testutil.Buffer // its standard error
-	ended  chan struct{}
-	err    error // the result of Wait; valid once ended is closed
 }
 
-// maxOutput bounds how much of the standard error of a process is kept.
-const maxOutput = 1 << 20
-
-// start starts a process. What it writes to standard output must be read from stdout.
+// start starts a process that ends with the test. What it writes to standard output must be read from stdout.
 func start(t *testing.T, cmd *exec.Cmd) *process {
 	t.Helper()
-	p := &process{cmd: cmd, errors: testutil.Buffer{Limit: maxOutput}, ended: make(chan struct{})}
-	cmd.Stderr = &p.errors
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	var err error
-	if p.stdin, err = cmd.StdinPipe(); err != nil {
-		t.Fatal(err)
-	}
+	stdin, err := cmd.StdinPipe()
+	check(t, err)
 	out, in := io.Pipe()
-	cmd.Stdout, p.stdout = in, out
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	group := -cmd.Process.Pid
-	left := true // the group may still exist; otherwise its id may be reused
+	cmd.Stdout, cmd.Stderr = in, nil
+	p := &process{hosttest.Start(t, cmd), stdin, out}
 	go func() {
-		p.err = cmd.Wait()
-		left = !errors.Is(syscall.Kill(group, 0), syscall.ESRCH)
+		<-p.Done()
 		in.Close()
-		close(p.ended)
 	}()
-	t.Cleanup(func() {
-		select {
-		case <-p.ended:
-		default:
-			syscall.Kill(group, syscall.SIGKILL)
-		}
-		go io.Copy(io.Discard, out) // the reader may have stopped
-		<-p.ended
-		if left {
-			syscall.Kill(group, syscall.SIGKILL)
-		}
-		text := p.errors.String()
-		switch {
-		case os.Getenv("RAIDSTORAGE_LOG") != "":
-			t.Logf("%s: %s", filepath.Base(cmd.Args[0]), text)
-		case t.Failed():
-			t.Logf("%s: %s", filepath.Base(cmd.Args[0]), text[max(0, len(text)-5000):])
-		}
-	})
+	t.Cleanup(func() { go io.Copy(io.Discard, out) }) // the reader may have stopped
 	return p
 }
 
-func (p *process) output() string { return p.errors.String() }
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
 
-// wait waits until the process exits successfully.
+// output returns the standard error.
+func (p *process) output() string { return p.Output() }
+
 func (p *process) wait(ctx context.Context, t *testing.T) {
 	t.Helper()
-	select {
-	case <-p.ended:
-		if p.err != nil {
-			t.Fatalf("%s: %v: %s", filepath.Base(p.cmd.Args[0]), p.err, p.output())
-		}
-	case <-ctx.Done():
-		t.Fatalf("%s does not end: %s", filepath.Base(p.cmd.Args[0]), p.output())
-	}
+	check(t, p.Wait(ctx))
+}
+
+func (p *process) kill(ctx context.Context, t *testing.T) {
+	t.Helper()
+	check(t, p.Kill(ctx))
 }
 
 func startPython(ctx context.Context, t *testing.T, args ...string) *process {
@@ -178,52 +147,13 @@ func (s *runzeo) start(ctx context.Context, t *testing.T) {
 	t.Helper()
 	s.process = startPython(ctx, t, "-m", "ZEO.runzeo", "-C", s.conf)
 	go io.Copy(io.Discard, s.process.stdout)
-	awaitListener(ctx, t, s.process, s.address)
-}
-
-// awaitListener waits until address accepts connections.
-func awaitListener(ctx context.Context, t *testing.T, p *process, address string) {
-	t.Helper()
-	again := time.NewTicker(20 * time.Millisecond)
-	defer again.Stop()
-	for {
-		c, err := net.Dial("tcp", address)
-		if err == nil {
-			c.Close()
-			return
-		}
-		select {
-		case <-p.ended:
-			t.Fatalf("the server ended: %v: %s", p.err, p.output())
-		case <-ctx.Done():
-			t.Fatalf("the server does not listen: %v", err)
-		case <-again.C:
-		}
-	}
+	check(t, s.process.AwaitListener(ctx, s.address))
 }
 
 // stop kills the server without warning, like a power failure.
 func (s *runzeo) stop(ctx context.Context, t *testing.T) {
 	t.Helper()
 	s.process.kill(ctx, t)
-}
-
-// kill sends SIGKILL and waits until the process has exited.
-func (p *process) kill(ctx context.Context, t *testing.T) {
-	t.Helper()
-	select {
-	case <-p.ended:
-		t.Fatalf("%s has ended: %v: %s", filepath.Base(p.cmd.Args[0]), p.err, p.output())
-	default:
-	}
-	if err := p.cmd.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	select {
-	case <-p.ended:
-	case <-ctx.Done():
-		t.Fatalf("%s does not end", filepath.Base(p.cmd.Args[0]))
-	}
 }
 
 // raid is a `zeoraid serve` process.
@@ -259,10 +189,7 @@ func (r *raid) expect(ctx context.Context, t *testing.T, code int, text, verb st
 
 func (r *raid) stop(ctx context.Context, t *testing.T) {
 	t.Helper()
-	if err := r.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
-	r.wait(ctx, t)
+	check(t, r.Stop(ctx))
 }
 
 // startRaid serves the given configuration, and waits until the server is ready.

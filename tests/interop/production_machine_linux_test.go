@@ -61,7 +61,7 @@ func (n *productionNetwork) boot(name, export string) *productionMachine {
 		t.Fatalf("boot %s, which needs root: %v: %s", name, err, p.output())
 	}
 	home := filepath.Join(disk, "home")
-	m := &productionMachine{productionNetwork: n, name: name, home: home, dir: home, pid: p.cmd.Process.Pid}
+	m := &productionMachine{productionNetwork: n, name: name, home: home, dir: home, pid: p.Pid()}
 	t.Cleanup(func() {
 		if log, err := os.ReadFile(m.path("/run/log")); err == nil && t.Failed() {
 			t.Logf("the log of %s:\n%s", name, log[max(0, len(log)-8000):])
@@ -161,7 +161,7 @@ func (m *productionMachine) repeat(step *manual.Step, status int) {
 // serve starts a step that stays in the foreground, and waits for its output. It ends with the machine.
 func (m *productionMachine) serve(step *manual.Step) {
 	m.t.Helper()
-	cmd, out := m.shell(m.t.Context(), step.Text), &testutil.Buffer{Limit: maxOutput}
+	cmd, out := m.shell(m.t.Context(), step.Text), &testutil.Buffer{Limit: 1 << 20}
 	p := start(m.t, cmd)
 	m.t.Cleanup(func() {
 		if m.t.Failed() {
@@ -170,10 +170,8 @@ func (m *productionMachine) serve(step *manual.Step) {
 	})
 	go io.Copy(out, p.stdout)
 	m.await(func() error {
-		select {
-		case <-p.ended:
-			m.t.Fatalf("a server on %s has ended: %v", m.name, p.err)
-		default:
+		if p.Exited() {
+			m.t.Fatalf("a server on %s has ended: %v", m.name, p.Err())
 		}
 		return manual.Match(step.Output, out.String())
 	})

@@ -109,8 +109,8 @@ func (s *soak) tryServe(patience time.Duration) error {
 	case line := <-ready:
 		s.record.note("serve", "%s", line)
 		return nil
-	case <-s.serve.ended:
-		return fmt.Errorf("zeoraid serve ended: %v: %s", s.serve.err, s.serve.output())
+	case <-s.serve.Done():
+		return fmt.Errorf("zeoraid serve ended: %v: %s", s.serve.Err(), s.serve.output())
 	case <-timer.C:
 		return fmt.Errorf("zeoraid serve is not ready after %v", patience)
 	}
@@ -148,14 +148,14 @@ func (s *soak) terminateServe() {
 	s.t.Helper()
 	signalProcess(s.t, s.serve, syscall.SIGTERM)
 	select {
-	case <-s.serve.ended:
+	case <-s.serve.Done():
 	case <-s.ctx.Done():
 		s.t.Fatal("zeoraid serve does not end")
 	}
 	lines := strings.Split(strings.TrimSpace(s.serve.output()), "\n")
 	last := lines[len(lines)-1]
 	var exit *exec.ExitError
-	if errors.As(s.serve.err, &exit) && exit.ExitCode() == 2 && strings.Contains(last, context.DeadlineExceeded.Error()) {
+	if errors.As(s.serve.Err(), &exit) && exit.ExitCode() == 2 && strings.Contains(last, context.DeadlineExceeded.Error()) {
 		s.record.count("ends with a member not closed in time")
 		s.record.note("serve", "ended: %s", last)
 		return
@@ -219,7 +219,7 @@ func (s *soak) logEnd(n int) string {
 func (s *soak) limitFiles(p *process, bytes int64) {
 	s.t.Helper()
 	const script = "import resource, sys; resource.prlimit(int(sys.argv[1]), resource.RLIMIT_FSIZE, (int(sys.argv[2]), -1))"
-	cmd := exec.CommandContext(s.ctx, testutil.Python(s.t), "-I", "-S", "-c", script, fmt.Sprint(p.cmd.Process.Pid), fmt.Sprint(bytes))
+	cmd := exec.CommandContext(s.ctx, testutil.Python(s.t), "-I", "-S", "-c", script, fmt.Sprint(p.Pid()), fmt.Sprint(bytes))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		s.t.Fatalf("prlimit: %v\n%s", err, out)
 	}

@@ -92,7 +92,7 @@ func (s *soak) staleCopy() {
 		s.record.note("stale copy", "%v", err)
 	}
 	select {
-	case <-s.serve.ended:
+	case <-s.serve.Done():
 	default:
 		s.killServe()
 	}

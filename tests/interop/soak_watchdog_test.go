@@ -45,9 +45,9 @@ func (w *watchdog) list(s *soak) {
 			return
 		}
 		select {
-		case <-p.ended:
+		case <-p.Done():
 		default:
-			pids = append(pids, fmt.Sprint(p.cmd.Process.Pid))
+			pids = append(pids, fmt.Sprint(p.Pid()))
 		}
 	}
 	add(s.serve)

@@ -66,7 +66,7 @@ func TestSpeedOfBackedUpCommits(t *testing.T) {
 	b := &backupBench{t: t, ctx: ctx, program: build(ctx, t), work: t.TempDir()}
 	with, without := b.serve(b.newArchive(), b.fresh("a"), b.fresh("b")), b.serve("", b.fresh("c"), b.fresh("d"))
 	all, err := benchmark(ctx, b.program, "-work", "commit", "-clients", "1,8", "-time", "1s", with.zeo, without.zeo,
-		"-pid", fmt.Sprint(with.cmd.Process.Pid), "-peer-pid", fmt.Sprint(without.cmd.Process.Pid))
+		"-pid", fmt.Sprint(with.Pid()), "-peer-pid", fmt.Sprint(without.Pid()))
 	if err != nil {
 		t.Fatal(err)
 	}

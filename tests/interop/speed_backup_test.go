@@ -78,10 +78,10 @@ func (b *backupBench) run(commands ...[]string) (c cost) {
 func peakMemory(p *process) (peak int64) {
 	for tick := time.Tick(20 * time.Millisecond); ; {
 		select {
-		case <-p.ended:
+		case <-p.Done():
 			return peak
 		case <-tick:
-			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
+			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
 			_, rest, _ := bytes.Cut(status, []byte("RssAnon:"))
 			var now int64
 			fmt.Sscan(string(rest), &now)

@@ -35,7 +35,7 @@ func compareEmbeddedCommits(t *testing.T, tls bool) {
 		}
 		r.start(r.hosts...)
 		leader := r.settle()
-		targets[i] = loadgen.Target{Address: leader.ip + embeddedZEO, Storage: "1", PID: leader.cmd.Process.Pid}
+		targets[i] = loadgen.Target{Address: leader.ip + embeddedZEO, Storage: "1", PID: leader.Pid()}
 		var err error
 		objects[i], err = loadgen.Populate(ctx, targets[i], 10000, 500)
 		r.check(err)
@@ -94,7 +94,7 @@ func TestSpeedOfEmbeddedFailover(t *testing.T) {
 			f.listen(t)
 			f.allCommit(ctx, t, 20)
 			pauses = append(pauses, f.longest.Round(10*time.Millisecond))
-			syscall.Kill(-leader.cmd.Process.Pid, syscall.SIGKILL) // fails if all have exited
+			leader.SignalGroup(syscall.SIGKILL) // fails if all have exited
 			leader.awaitExit()
 			leader.start()
 		}

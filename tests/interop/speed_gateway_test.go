@@ -17,7 +17,7 @@ func TestSpeedOfAStandby(t *testing.T) {
 	c, hosts := newServingCluster(ctx, t)
 	defer c.stopAll(ctx)
 	at := func(h *clusterHost) loadgen.Target { // the CPU time is always the leader's
-		return loadgen.Target{Address: h.zeo, Storage: "1", PID: hosts[0].raid.cmd.Process.Pid}
+		return loadgen.Target{Address: h.zeo, Storage: "1", PID: hosts[0].raid.Pid()}
 	}
 	objects, err := loadgen.Populate(ctx, at(hosts[0]), 10000, 500)
 	if err != nil {

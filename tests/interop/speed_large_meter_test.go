@@ -52,7 +52,7 @@ func (m *meter) watch(p *process) {
 	entries, _ := os.ReadDir("/proc")
 	for _, e := range entries {
 		if pid, err := strconv.Atoi(e.Name()); err == nil {
-			if group, _ := syscall.Getpgid(pid); group == p.cmd.Process.Pid {
+			if group, _ := syscall.Getpgid(pid); group == p.Pid() {
 				m.samples[pid] = &samples{}
 			}
 		}

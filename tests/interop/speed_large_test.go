@@ -135,7 +135,7 @@ func (b *largeBench) firstStart() {
 	var server raid
 	peer := b.measure(1, func() {
 		server.process = b.startWatched(testutil.Python(b.t), "-m", "ZEO.runzeo", "-C", conf)
-		awaitListener(b.ctx, b.t, server.process, address)
+		check(b.t, server.AwaitListener(b.ctx, address))
 	})
 	server.stop(b.ctx, b.t) // replaces the index with Python's
 	ours := b.measure(1, func() { server = *b.serve(1, noScrub) })
@@ -180,7 +180,7 @@ func (b *largeBench) pack() {
 	peer := b.measure(1, func() {
 		p := b.startWatched(testutil.Python(b.t), "-c", "import sys, ZODB; ZODB.DB(sys.argv[1] + '/Data.fs', blob_dir=sys.argv[1] + '/blobs').pack(days=7)", b.dirs[2])
 		select {
-		case <-p.ended:
+		case <-p.Done():
 			p.wait(b.ctx, b.t)
 		case <-time.After(max(2*ours.elapsed, 2*time.Minute)):
 			outcome = "stopped"
@@ -341,7 +341,7 @@ func (b *largeBench) rsync(roundTrip time.Duration) consumption {
 	host, port, _ := net.SplitHostPort(address)
 	daemon := b.startWatched("rsync", "--daemon", "--no-detach", "--config", conf, "--address", host, "--port", port)
 	defer daemon.kill(b.ctx, b.t)
-	awaitListener(b.ctx, b.t, daemon, address)
+	check(b.t, daemon.AwaitListener(b.ctx, address))
 	link := newSlowLink(b.t, address, roundTrip)
 	evictBlobs(b.dirs[0])
 	return b.measureHosts([]*slowLink{link}, func() {

@@ -203,7 +203,7 @@ func (b *ploneBench) sample(setup pageSetup, page string, replay bool) (s pageSa
 	}
 	if setup.proxied {
 		proxy, address := startFailoverProxy(b.ctx, b.t, b.program, []string{setup.address}, "-cache-size", "256MB")
-		defer proxy.cmd.Process.Kill()
+		defer proxy.Cmd.Process.Kill()
 		within(b.t, time.Minute, "the proxy", func() bool { return strings.Contains(proxy.output(), "serving clients") })
 		setup.link.received.Store(0) // count only the page
 		setup.address = address

@@ -101,7 +101,7 @@ func TestSpeedOnTwoFiles(t *testing.T) {
 	peer := startRunzeos(ctx, t, 1)[0]
 	allowFiles(t, peer.process)
 	raid := serveProgram(ctx, t, program, "-data", t.TempDir(), "-listen", freeAddress(t), "-admin", freeAddress(t))
-	servers := []string{raid.zeo, peer.address, "-pid", fmt.Sprint(raid.cmd.Process.Pid), "-peer-pid", fmt.Sprint(peer.process.cmd.Process.Pid)}
+	servers := []string{raid.zeo, peer.address, "-pid", fmt.Sprint(raid.Pid()), "-peer-pid", fmt.Sprint(peer.process.Pid())}
 	for _, flags := range [][]string{
 		{"-work", "load", "-clients", "1,100,1000"},
 		{"-work", "commit", "-clients", "1,8,32,100,300"},
@@ -126,10 +126,10 @@ func TestSpeedOnTwoFiles(t *testing.T) {
 func allowFiles(t *testing.T, p *process) {
 	t.Helper()
 	var limit unix.Rlimit
-	err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, nil, &limit)
+	err := unix.Prlimit(p.Pid(), unix.RLIMIT_NOFILE, nil, &limit)
 	if err == nil {
 		limit.Cur = limit.Max
-		err = unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_NOFILE, &limit, nil)
+		err = unix.Prlimit(p.Pid(), unix.RLIMIT_NOFILE, &limit, nil)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -118,19 +117,17 @@ func (r *raid) later(ctx context.Context, command string, args ...string) func()
 	}
 }
 
-// terminate sends SIGTERM and waits for the exit.
+// terminate is like Stop, for a step without a context.
 func (p *process) terminate() error {
-	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		return err
-	}
-	<-p.ended
-	return p.err
+	ctx, cancel := context.WithTimeout(context.Background(), faultTimeout)
+	defer cancel()
+	return p.Stop(ctx)
 }
 
 // limitFileSize makes the writes of p fail beyond a file size, as on a full disk.
 func (p *process) limitFileSize(t *testing.T, bytes uint64) {
 	t.Helper()
-	if err := unix.Prlimit(p.cmd.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}, nil); err != nil {
+	if err := unix.Prlimit(p.Pid(), unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}, nil); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -278,7 +275,7 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 		app.commits(c.clusterRig.leader(ctx).raid.terminate)
 	}
 	hostsStop := func(ctx context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
-		app.commits(c.standbys[0].raid.cmd.Process.Kill)
+		app.commits(c.standbys[0].raid.Cmd.Process.Kill)
 		app.serial = true
 		app.commits(c.standbys[1].raid.terminate) // the quorum needs its backend
 		c.standbys[0].start(ctx)
@@ -297,7 +294,7 @@ func TestVotesAreBindingInACluster(t *testing.T) {
 		c.awaitHealthy(ctx)
 	}
 	etcdFails := func(_ context.Context, _ *testing.T, c clusterRoles, app *twoDatabases) {
-		app.commits(c.etcds[0].cmd.Process.Kill)
+		app.commits(c.etcds[0].Cmd.Process.Kill)
 	}
 	// A client with several addresses uses whichever host answers first, and a crash of that host
 	// cuts its connection. A case that kills a host must therefore keep the client away from it.

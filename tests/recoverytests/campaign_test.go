@@ -109,7 +109,7 @@ func (s *site) disturb(random *rand.Rand, line string, state keys, at step) {
 	case !s.isUnchanged():
 	case repeatAtOnce && !s.isCluster():
 		s.t.Fatal("the repeated restore was not applied")
-	case command.ProcessState.ExitCode() > 0:
+	case command.Cmd.ProcessState.ExitCode() > 0:
 		command.follow()
 	default:
 		other.spawn(user, line).follow()

@@ -193,7 +193,7 @@ func TestLeftoverRefoundRaisesAWarning(t *testing.T) {
 	leader.start("-refound")
 	s.await("a forced switchover", func() error {
 		if p := leader.spawn(root, "zeoraid switchover -config zeoraid.conf -force"); !p.wait() {
-			return errors.New(p.output.String())
+			return errors.New(p.Output())
 		}
 		return nil
 	})

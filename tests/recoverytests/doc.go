@@ -2,7 +2,8 @@
 //
 // Each test has a site: a server or three hosts, with two databases and their backups. Each host with a backend
 // has a ZODB client, which keeps its caches and writes a blob to both databases in every transaction. The
-// servers run as an unprivileged user, and most commands as root. A kill keeps unsynced writes.
+// servers run as an unprivileged user, and most commands as root. A kill keeps unsynced writes. Package hosttest
+// has the processes. Its ledger has no transactions that span databases, so this package keeps its own.
 //
 // The tests need the tag interop, Linux, root and RAIDSTORAGE_PYTHON. They mostly wait, so -parallel can exceed
 // the number of processors. -v shows each command, and the files that each kill has left.

@@ -39,17 +39,17 @@ func (h *host) interrupt(user uint32, line string, at step) *process {
 		victim = command
 	}
 	// O_ASYNC comes first, because it makes the caller the owner.
-	for _, set := range [][2]int{{unix.F_SETFL, unix.O_ASYNC | unix.O_NONBLOCK}, {unix.F_SETOWN, victim.Process.Pid}, {unix.F_SETSIG, int(unix.SIGSTOP)}} {
+	for _, set := range [][2]int{{unix.F_SETFL, unix.O_ASYNC | unix.O_NONBLOCK}, {unix.F_SETOWN, victim.Pid()}, {unix.F_SETSIG, int(unix.SIGSTOP)}} {
 		_, err := unix.FcntlInt(uintptr(fd), set[0], set[1])
 		check(h.t, err)
 	}
 	buffer, deadline := make([]byte, 1<<16), time.Now().Add(timeout)
 	for seen := 0; seen < at.nth; {
-		_ = victim.Process.Signal(unix.SIGCONT) // it may have exited
+		_ = victim.Signal(unix.SIGCONT) // it may have exited
 		check(h.t, events.SetReadDeadline(time.Now().Add(pollInterval)))
 		n, err := events.Read(buffer)
-		if err != nil && (time.Now().After(deadline) || command.exited() && !command.wait()) {
-			h.t.Fatalf("the restore does not reach %+v:\n%s", at, &command.output)
+		if err != nil && (time.Now().After(deadline) || command.Exited() && !command.wait()) {
+			h.t.Fatalf("the restore does not reach %+v:\n%s", at, command.Output())
 		}
 		for rest := buffer[:n]; len(rest) > 0; {
 			end := unix.SizeofInotifyEvent + binary.NativeEndian.Uint32(rest[unix.SizeofInotifyEvent-4:])

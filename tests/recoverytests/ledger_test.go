@@ -12,7 +12,6 @@ import (
 	"maps"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -174,7 +173,7 @@ func (s *site) awaitBackup() commit {
 func (s *site) awaitArchived(db string, last commit) {
 	s.t.Helper()
 	s.await("the backup of "+db, func() error {
-		out, err := exec.CommandContext(s.t.Context(), filepath.Join(os.Getenv(programVariable), "zeoraid"), "log", s.archive(db)).CombinedOutput()
+		out, err := exec.CommandContext(s.t.Context(), program, "log", s.archive(db)).CombinedOutput()
 		if !strings.Contains(string(out), last.key) {
 			return fmt.Errorf("%s is missing: %v: %s", last.key, err, out)
 		}

@@ -3,31 +3,25 @@
 package recoverytests
 
 import (
-	"errors"
+	"context"
 	"flag"
-	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"testing"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 )
 
-// programVariable holds the directory of zeoraid, which the tests build unless it is set.
-const programVariable = "RECOVERYTESTS_BIN"
+// program is the path of zeoraid.
+var program string
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if os.Getenv(programVariable) == "" && flag.Lookup("test.list").Value.String() == "" {
-		dir, err := os.MkdirTemp("", "recovery")
-		if err != nil {
+	if flag.Lookup("test.list").Value.String() == "" {
+		var zeoraid hosttest.Program
+		defer zeoraid.Remove()
+		var err error
+		if program, err = zeoraid.Build(context.Background()); err != nil {
 			panic(err)
-		}
-		defer os.RemoveAll(dir)
-		program := filepath.Join(dir, "zeoraid")
-		out, err := exec.Command("go", "build", "-o", program, "github.com/zeoraid/raidstorage/cmd/zeoraid").CombinedOutput()
-		if err := errors.Join(err, os.Chmod(dir, 0o755), os.Chmod(program, 0o755), os.Setenv(programVariable, dir)); err != nil {
-			panic(fmt.Sprintf("build zeoraid: %v: %s", err, out))
 		}
 	}
 	m.Run()

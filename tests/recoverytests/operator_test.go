@@ -4,18 +4,16 @@ package recoverytests
 
 import (
 	"cmp"
+	"context"
 	"fmt"
-	"io"
 	"io/fs"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
@@ -26,11 +24,9 @@ const (
 
 // process is a server or a command.
 type process struct {
-	*exec.Cmd
-	host   *host
-	line   string
-	output testutil.Buffer
-	done   chan struct{}
+	*hosttest.Process
+	host *host
+	line string
 }
 
 // spawn starts a command line, as an operator would paste it.
@@ -39,72 +35,38 @@ func (h *host) spawn(user uint32, line string) *process {
 		line = strings.ReplaceAll(line, filepath.Join(other.dir, "zeoraid.conf"), "zeoraid.conf")
 	}
 	h.step("%s: %s", h.name, line)
-	p := &process{Cmd: exec.Command("sh", "-c", "exec "+line), host: h, line: line, done: make(chan struct{})}
-	p.Dir, p.Env = h.dir, []string{"PATH=" + os.Getenv(programVariable) + ":" + testutil.Path(), "HOST=" + h.name, "TMPDIR=" + h.dir}
-	p.Stdout = io.MultiWriter(&p.output, &h.log)
-	p.Stderr, p.WaitDelay = p.Stdout, timeout // Wait also waits for the children that have the pipe
-	p.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}, Pdeathsig: syscall.SIGKILL}
-	check(h.t, p.Start())
-	go func() {
-		defer close(p.done)
-		_ = p.Wait() // ProcessState has the result
-	}()
-	h.t.Cleanup(func() {
-		p.signal(syscall.SIGKILL)
-		h.killChildren()
-		<-p.done
-	})
-	return p
+	cmd := exec.Command("sh", "-c", "exec "+line)
+	cmd.Dir, cmd.Env = h.dir, []string{"PATH=" + filepath.Dir(program) + ":" + testutil.Path(), "HOST=" + h.name, "TMPDIR=" + h.dir}
+	cmd.WaitDelay = timeout // Wait also waits for the children that have the pipe
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user, Gid: user}, Pdeathsig: syscall.SIGKILL}
+	p, err := hosttest.Launch(cmd, &h.log)
+	check(h.t, err)
+	h.t.Cleanup(func() { check(h.t, p.Close()) })
+	return &process{p, h, line}
 }
 
+// kill ends only the process itself, unless it has exited.
 func (p *process) kill() {
-	p.signal(syscall.SIGKILL)
-	<-p.done
-}
-
-// signal first notes the children of the process, because an etcd member outlives its server.
-func (p *process) signal(with syscall.Signal) {
-	if p.exited() {
-		return
-	}
-	lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", p.Process.Pid))
-	for _, list := range lists {
-		text, _ := os.ReadFile(list) // the thread may have ended
-		for field := range strings.FieldsSeq(string(text)) {
-			pid, _ := strconv.Atoi(field)
-			if child, err := os.FindProcess(pid); err == nil {
-				p.host.children = append(p.host.children, child)
-			}
-		}
-	}
-	_ = p.Process.Signal(with) // it may have exited
-}
-
-func (p *process) exited() bool {
-	select {
-	case <-p.done:
-		return true
-	default:
-		return false
-	}
+	_ = p.Signal(syscall.SIGKILL)
+	p.wait()
 }
 
 // wait reports whether the process has succeeded.
 func (p *process) wait() bool {
-	select {
-	case <-p.done:
-	case <-time.After(timeout):
-		p.host.t.Fatalf("%s does not end:\n%s", p.line, &p.output)
+	ctx, cancel := context.WithTimeout(p.host.t.Context(), timeout)
+	defer cancel()
+	if err := p.AwaitExit(ctx); err != nil {
+		p.host.t.Fatalf("%s: %v", p.line, err)
 	}
-	return p.ProcessState.Success()
+	return p.Cmd.ProcessState.Success()
 }
 
 func (p *process) succeed() string {
 	p.host.t.Helper()
 	if !p.wait() {
-		p.host.t.Fatalf("%s: %v:\n%s", p.line, p.ProcessState, &p.output)
+		p.host.t.Fatalf("%s: %v:\n%s", p.line, p.Cmd.ProcessState, p.Output())
 	}
-	return p.output.String()
+	return p.Output()
 }
 
 // run runs a command as root, and returns its output.
@@ -118,9 +80,9 @@ func (h *host) refuse(line, reason string) {
 	h.t.Helper()
 	p := h.spawn(root, line)
 	if p.wait() {
-		h.t.Fatalf("%s was not refused:\n%s", line, &p.output)
+		h.t.Fatalf("%s was not refused:\n%s", line, p.Output())
 	}
-	h.find(reason, p.output.String())
+	h.find(reason, p.Output())
 }
 
 // find returns the last group of a pattern that text must match.
@@ -145,14 +107,14 @@ func (p *process) follow() string {
 	const maxRefusals = 4
 	for i := 0; i < maxRefusals && !p.wait(); i++ {
 		h, line := p.host, p.line
-		lines := strings.Split(strings.TrimSpace(p.output.String()), "\n")
+		lines := strings.Split(strings.TrimSpace(p.Output()), "\n")
 		hint := lines[len(lines)-1]
 		h.step("refused: %s", strings.Join(lines[max(0, len(lines)-2):], "; "))
 		if next := regexp.MustCompile(`(?:on host (\w+), )?run: (zeoraid restore .*)`).FindStringSubmatch(hint); next != nil {
 			name := cmp.Or(next[1], h.name)
 			h, line = filter(h.hosts, func(v *host) bool { return v.name == name })[0], next[2]+" -yes"
 		} else if !strings.Contains(hint, "repeat the command") {
-			h.t.Fatalf("%s names no next command:\n%s", line, &p.output)
+			h.t.Fatalf("%s names no next command:\n%s", line, p.Output())
 		}
 		p = h.spawn(root, line)
 	}

@@ -4,7 +4,6 @@ package recoverytests
 
 import (
 	"cmp"
-	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -102,10 +101,7 @@ func (s *site) step(format string, args ...any) {
 // await ends the test unless f succeeds in time.
 func (s *site) await(what string, f func() error) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
-	defer cancel()
-	var err error
-	if !testutil.Poll(ctx, pollInterval, func() bool { err = f(); return err == nil }) {
+	if err := testutil.Retry(s.t.Context(), timeout, pollInterval, f); err != nil {
 		s.t.Fatalf("timed out waiting for %s: %v", what, err)
 	}
 }
@@ -164,7 +160,7 @@ type host struct {
 	name, dir string
 	port      int
 	server    *process
-	children  []*os.Process   // of its past servers
+	servers   []*process      // since the last kill; an etcd member can outlive its server
 	log       testutil.Buffer // of all its processes
 }
 
@@ -215,16 +211,17 @@ func (h *host) install() {
 	testutil.Shell(h.t, fmt.Sprintf("chown -R %d:%[1]d '%s'", serverUser, h.dir))
 }
 
-func (h *host) running() bool { return h.server != nil && !h.server.exited() }
+func (h *host) running() bool { return h.server != nil && !h.server.Exited() }
 
 func (h *host) start(flags string) {
 	h.server = h.spawn(serverUser, "zeoraid serve -config zeoraid.conf "+flags)
+	h.servers = append(h.servers, h.server)
 }
 
 // stop shuts hosts down gracefully.
 func stop(hosts ...*host) {
 	for _, h := range hosts {
-		h.server.signal(syscall.SIGTERM)
+		_ = h.server.Signal(syscall.SIGTERM) // it may have exited
 	}
 	for _, h := range hosts {
 		h.server.wait()
@@ -235,20 +232,15 @@ func stop(hosts ...*host) {
 // kill ends all processes of several hosts at once.
 func kill(hosts ...*host) {
 	for _, h := range hosts {
-		h.server.signal(syscall.SIGKILL)
-		h.killChildren()
+		for _, server := range h.servers {
+			_ = server.SignalGroup(syscall.SIGKILL) // none may be left
+		}
+		h.servers = nil
 	}
 	for _, h := range hosts {
 		h.server.wait()
 		h.step("%s is down", h.name)
 	}
-}
-
-func (h *host) killChildren() {
-	for _, child := range h.children {
-		_ = child.Kill() // it may have exited
-	}
-	h.children = nil
 }
 
 // wipe leaves only the configuration.
