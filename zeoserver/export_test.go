@@ -13,3 +13,6 @@ func Methods() (names []string, arguments map[string]int) {
 	}
 	return slices.Sorted(maps.Keys(arguments)), arguments
 }
+
+// MaxReloads is how often a load is repeated.
+const MaxReloads = maxReloads

@@ -83,7 +83,7 @@ func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.
 			mark, asOf = c.out.retryMark(before)
 		} else {
 			c.out.lockWhenBelow(c.out.replyLimit(), max(len(rev.Data), 1))
-			if c.out.closed || c.out.reconcileLocked(mark, oid, before, &rev, try) {
+			if c.out.closed || c.out.reconcileLocked(mark, oid, before, asOf, &rev, try) {
 				break
 			}
 			mark, asOf = c.out.retryMarkLocked(before)
@@ -105,12 +105,12 @@ func (c *conn) replyToLoad(k call, mark uint64, oid storage.OID, before storage.
 	}
 }
 
-// reconcileLocked adjusts rev to the publications of this connection. It sets an end tid that was
-// published during the load, and clears one that has not been published yet. It returns false if
-// the object must be reloaded.
-func (o *outbox) reconcileLocked(mark uint64, oid storage.OID, before storage.TID, rev *storage.Revision, try int) bool {
-	if try < maxReloads && rev.Serial > o.published && o.unpublishedLocked(rev.Serial) {
-		return false
+// reconcileLocked adjusts rev, which was loaded before asOf, to the publications of this connection.
+// It sets an end tid that was published during the load, and clears one that has not been published
+// yet. It returns false if the object must be reloaded.
+func (o *outbox) reconcileLocked(mark uint64, oid storage.OID, before, asOf storage.TID, rev *storage.Revision, try int) bool {
+	if rev.Serial > o.published && rev.Serial < asOf && o.unpublishedLocked(rev.Serial) {
+		return false // a lower asOf excludes this revision, so maxReloads need not apply
 	}
 	if rev.Next > o.published && o.unpublishedLocked(rev.Next) {
 		rev.Next = 0
@@ -177,7 +177,8 @@ func (c *conn) loadSerial(k call, args *arguments) error {
 	})
 }
 
-// getTID returns the serial of the current revision.
+// getTID returns the serial of the current revision as of the last publication (invariant 5 in
+// publish.go).
 func (c *conn) getTID(k call, args *arguments) error {
 	oid := args.oid(0)
 	if args.err != nil {
@@ -186,6 +187,9 @@ func (c *conn) getTID(k call, args *arguments) error {
 	return c.spawnInSlot(k, func() {
 		k.replyLatest(func() (latestReply, error) {
 			rev, err := c.store.storage.LoadBefore(c.ctx, oid, storage.MaxTID)
+			if last, ahead := c.out.isAhead(rev.Serial); err == nil && ahead {
+				rev, err = c.store.storage.LoadBefore(c.ctx, oid, last+1)
+			}
 			return latestReply{zeowire.TID(rev.Serial), oid, rev.Serial}, err
 		})
 	})
@@ -226,7 +230,7 @@ func (l *startedLoad) Loaded(rev storage.Revision, err error) {
 	o := &c.out
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.closed && (err != nil || o.queue.Len()+o.writing > o.replyLimit() || !o.reconcileLocked(l.mark, l.oid, l.before, &rev, 0)) {
+	if !o.closed && (err != nil || o.queue.Len()+o.writing > o.replyLimit() || !o.reconcileLocked(l.mark, l.oid, l.before, l.before, &rev, 0)) {
 		// While the outbox is open, serve has not begun to wait for the group.
 		c.group.Go(func() {
 			defer c.recoverPanic(zeowire.LoadBefore)

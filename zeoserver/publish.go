@@ -34,10 +34,15 @@ import (
 //     are recomputed too (see replyLatest).
 //  4. A connection joins before register is answered with the last published tid, so there is
 //     no gap between that tid and its first invalidation.
-//  5. Conversely, a reply is never ahead of the connection's last publication. Clients read at
+//  5. Conversely, the replies to loadBefore, loadEx, load_ahead, getTid, lastTransaction and
+//     getInvalidations contain no tid after the connection's last publication. Clients read at
 //     the last tid that they received, but their caches fail if two loads return different
 //     current revisions of an object. (Foreign commits to a storage that is not a Notifier are
-//     published only if lastTransaction needs them, and loads do show them.)
+//     published only if lastTransaction needs them, and loads and getTid do show them.)
+//     Other replies can reveal a finished transaction before its publication, because no client
+//     caches a current revision from them: those to history, undoLog, undoInfo, record_iternext,
+//     iterators, searches and votes, the data of a tid that the client names, and the
+//     POSKeyError for an object that the transaction has deleted.
 //
 // Lock order: publisher.mu, then outbox.mu. Neither is held across a blocking call.
 
@@ -423,6 +428,13 @@ func (o *outbox) join(ord *publisher) {
 // unpublishedLocked reports whether tid is still to be published on this connection.
 func (o *outbox) unpublishedLocked(tid storage.TID) bool {
 	return tid > o.published && (o.publisher.subscribed || o.publisher.unpublished.Load() > 0)
+}
+
+// isAhead is like unpublishedLocked, and also returns the last publication.
+func (o *outbox) isAhead(tid storage.TID) (last storage.TID, ahead bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.published, o.unpublishedLocked(tid)
 }
 
 // beginLoad waits for space for a reply, and returns the mark of a load that is about to call the

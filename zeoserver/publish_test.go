@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -409,6 +410,10 @@ func TestLoadsHideCommitsUntilTheirInvalidationIsSent(t *testing.T) {
 		if v, e := reader.call("loadBefore", oid(2), tid(storage.MaxTID)); e == nil && !v.IsNone() {
 			t.Errorf("got %v of an object that the client cannot know", v)
 		}
+		if got := reader.must("getTid", oid(1)); !got.Equal(tid(first)) {
+			t.Errorf("getTid returned %v, want %v", got, tid(first))
+		}
+		reader.fails(zeowire.ClassPOSKey, "getTid", oid(2))
 		g.release()
 		v, _ := writer.wait(finish)
 		second, _ := v.TID()
@@ -417,6 +422,82 @@ func TestLoadsHideCommitsUntilTheirInvalidationIsSent(t *testing.T) {
 		}
 		if got, serial, _ := reader.load(1, storage.MaxTID); got != "two" || serial != second {
 			t.Errorf("got %q of %v", got, serial)
+		}
+		if got := reader.must("getTid", oid(2)); !got.Equal(tid(second)) {
+			t.Errorf("getTid returned %v, want %v", got, tid(second))
+		}
+	})
+}
+
+// steppedLoads is no Notifier. Each load pauses before and after it reads the storage.
+type steppedLoads struct {
+	storage.Storage
+	arrived, resume chan struct{}
+}
+
+func (s steppedLoads) LoadBefore(ctx context.Context, oid storage.OID, before storage.TID) (storage.Revision, error) {
+	pause := func() {
+		select {
+		case s.arrived <- struct{}{}:
+			select {
+			case <-s.resume:
+			case <-ctx.Done():
+			}
+		case <-ctx.Done():
+		}
+	}
+	pause()
+	defer pause()
+	return s.Storage.LoadBefore(ctx, oid, before)
+}
+
+// The limit on reloads must not let an unpublished revision through.
+func TestLoadOfAConstantlyChangingObjectHidesAnUnpublishedCommit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newStall()
+		loads := steppedLoads{s, make(chan struct{}), make(chan struct{})}
+		srv := serveOnPipes(t, serving(loads))
+		writer, reader := srv.connect(t), srv.connect(t)
+		step := func(during func()) {
+			<-loads.arrived
+			during()
+			loads.resume <- struct{}{}
+		}
+		last := writer.commit(write{1, 0, "published"})
+		id := reader.begin("loadBefore", oid(1), tid(storage.MaxTID))
+		for range zeoserver.MaxReloads {
+			step(func() {})
+			step(func() {
+				last = writer.commit(write{1, last, "published"})
+				synctest.Wait()
+			})
+		}
+		g := newGate(t)
+		step(func() {
+			hold := func(storage.TID) { g.pass() }
+			s.finished.Store(&hold)
+			writer.stage(5, write{1, last, "unpublished"})
+			writer.must("vote", number(5))
+			writer.begin("tpc_finish", number(5))
+			<-g.arrived
+		})
+		go func() { // lets all further loads pass
+			for {
+				select {
+				case <-loads.arrived:
+				case loads.resume <- struct{}{}:
+				case <-g.open:
+					return
+				}
+			}
+		}()
+		v, e := reader.wait(id)
+		if e != nil {
+			t.Fatal(e)
+		}
+		if got, serial, end := revision(t, v); got != "published" || serial != last || end != 0 {
+			t.Errorf("got %q of %v until %v, want the revision of %v", got, serial, end, last)
 		}
 	})
 }
