@@ -22,6 +22,7 @@ type call struct {
 
 // exception returns the reply to a failed call.
 func (k call) exception(e *zeowire.Exception) zeowire.Message {
+	e = e.Printable(k.c.encoding)
 	if k.c.legacy != "" {
 		return zeowire.ValueReply(k.id, e.Raised())
 	}

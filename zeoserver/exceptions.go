@@ -15,7 +15,8 @@ import (
 // KeyError, TypeError, ConflictError, ReadConflictError, POSKeyError, ReadOnlyError,
 // StorageTransactionError and MultipleUndoErrors, and wraps any other class in a ServerException.
 // Faults and refusals of the storage become StorageError, on which applications do not retry. An
-// exception reveals nothing about the server but the text of the error.
+// exception reveals nothing about the server but the text of the error. A new kind of exception
+// needs a row in the tests' sentErrors.
 func exceptionOf(err error) *zeowire.Exception {
 	var unavailable *storage.UnavailableError
 	switch {

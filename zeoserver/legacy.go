@@ -203,7 +203,7 @@ func (c *conn) replyLegacyConflict(ctx context.Context, k call, err error) bool 
 	if c.legacy == "" || !ok || ctx.Err() != nil {
 		return false
 	}
-	c.sendSerials([]zeowire.Value{zeowire.Tuple(zeowire.OID(conflict.OID), e.Instance())})
+	c.sendSerials([]zeowire.Value{zeowire.Tuple(zeowire.OID(conflict.OID), e.Printable(c.encoding).Instance())})
 	k.replyNow(zeowire.None())
 	return true
 }

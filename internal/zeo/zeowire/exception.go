@@ -1,6 +1,12 @@
 package zeowire
 
-import "github.com/zeoraid/raidstorage/storage"
+import (
+	"fmt"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/zeoraid/raidstorage/storage"
+)
 
 // Class paths of the exceptions that the Python client re-raises, and of others that servers send.
 const (
@@ -231,15 +237,42 @@ func (e *Exception) undoFailure() (f UndoFailure, ok bool) {
 	return f, ok
 }
 
+// Printable returns e with text that a client of the given encoding can decode and print. Errors quote
+// paths and names, which may be any bytes. Invalid UTF-8 would make a client close its connection, and
+// Python 2 mixes str and unicode in messages, which works only for ASCII. Such bytes are escaped.
+func (e *Exception) Printable(enc Encoding) *Exception {
+	return &Exception{Class: e.Class, Args: e.Args.printable(enc), Attrs: e.Attrs.printable(enc)}
+}
+
+func (v Value) printable(enc Encoding) Value {
+	isText := v.kind == KindText && v.num != isStr // a Python 2 str may be an oid
+	if isText && (!utf8.Valid(v.data) || enc == Pickle2 && !ascii(v.data)) {
+		var escaped []byte
+		for _, c := range v.data {
+			if c < utf8.RuneSelf {
+				escaped = append(escaped, c)
+			} else {
+				escaped = fmt.Appendf(escaped, `\x%x`, c)
+			}
+		}
+		v.data = escaped
+	}
+	v.items = slices.Clone(v.items)
+	for i, item := range v.items {
+		v.items[i] = item.printable(enc)
+	}
+	return v
+}
+
 // Raised returns e as replies carried it before protocol 5: the class, and an instance made by
-// calling it with the arguments. Clients accept only classes that they can import.
+// calling it with the arguments and then setting any attributes. Clients accept only classes that they
+// can import.
 func (e *Exception) Raised() Value {
-	class, args := e.Class, e.Args
+	class, args, attrs := e.Class, e.Args, Dict()
 	switch e.Class {
 	case ClassConflict, ClassReadConflict:
-		if c, ok := e.Conflict(); ok {
-			args = Tuple(None(), None(), OID(c.OID), Tuple(TID(c.Committed), TID(c.Read)))
-		}
+		// The two constructors differ, and neither takes a class name. ZODB 4 requires args in the state.
+		args, attrs = Tuple(), DictOf(append(slices.Clone(e.Attrs.items), Text("args"), Tuple()))
 	case ClassPOSKey:
 		for _, item := range e.Args.items { // for a missing blob, a message precedes the oid
 			if _, ok := item.OID(); ok {
@@ -247,16 +280,20 @@ func (e *Exception) Raised() Value {
 				break
 			}
 		}
-	case ClassReadOnly, ClassStorageTxn, ClassValueError:
+	case ClassReadOnly, ClassStorage, ClassStorageTxn, ClassValueError:
 	case ClassUndo, ClassMultipleUndo:
 		class, args = ClassUndo, Tuple(Text("the transaction cannot be undone"))
 		if failures, ok := e.UndoFailures(); ok && len(failures) > 0 {
-			args = Tuple(Text(failures[0].Reason), OID(failures[0].OID))
+			oid := OID(failures[0].OID)
+			if e.Class == ClassUndo {
+				oid, _ = e.Attrs.Get("_oid") // None if no object blocks the undo
+			}
+			args = Tuple(Text(failures[0].Reason), oid)
 		}
 	default:
 		class, args = ClassStorage, Tuple(Text(e.Class+e.State().String()))
 	}
-	return Value{kind: KindRaised, data: []byte(class), items: []Value{args}}
+	return Value{kind: KindRaised, data: []byte(class), items: []Value{args, attrs}}
 }
 
 // Instance is like Raised, but omits the class.

@@ -104,9 +104,7 @@ func (e *pickleEncoder) value(v Value, depth int) {
 		if v.num != instanceOnly {
 			e.global(module, name)
 		}
-		e.global(module, name)
-		e.value(v.items[0], depth+1)
-		e.dst = append(e.dst, pickle.Reduce)
+		e.instance(module, name, v.items[0], v.items[1], depth)
 		if v.num != instanceOnly {
 			e.dst = append(e.dst, pickle.Tuple2)
 		}
@@ -192,6 +190,11 @@ func (e *pickleEncoder) exception(v Value, depth int) {
 		e.dst = append(e.dst, pickle.Tuple2, pickle.Reduce)
 		return
 	}
+	e.instance(module, name, args, attrs, depth)
+}
+
+// instance pickles a call of a class, followed by any attributes.
+func (e *pickleEncoder) instance(module, name string, args, attrs Value, depth int) {
 	e.global(module, name)
 	e.value(args, depth+1)
 	e.dst = append(e.dst, pickle.Reduce)

@@ -279,10 +279,8 @@ func (v Value) write(b *strings.Builder) {
 		fmt.Fprintf(b, "b%q", v.data)
 	case KindPrefix:
 		fmt.Fprintf(b, "Prefix(%q)", v.data)
-	case KindException:
+	case KindException, KindRaised:
 		fmt.Fprintf(b, "%s%v%v", v.data, v.items[0], v.items[1])
-	case KindRaised:
-		fmt.Fprintf(b, "%s%v", v.data, v.items[0])
 	case KindBig:
 		b.WriteString(v.bigText())
 	case KindObject:
