@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"os"
 	"reflect"
 	"sync"
@@ -28,7 +29,10 @@ import (
 //
 // Follow returns a [*storage.InvalidError] if the storage is not read-only. After a
 // [*storage.CorruptError] the storage is unchanged.
-func (s *Storage) Follow(ctx context.Context) error {
+func (s *Storage) Follow(ctx context.Context) error { return s.follow(ctx, false) }
+
+// follow implements Follow. With pathOptional, it continues in the open file if s.path leads to no file.
+func (s *Storage) follow(ctx context.Context, pathOptional bool) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -48,14 +52,14 @@ func (s *Storage) Follow(ctx context.Context) error {
 	}
 	defer func() { <-s.following }()
 	before := s.last // only Follow changes it
-	err := s.catchUp(ctx)
+	err := s.catchUp(ctx, pathOptional)
 	// The writer runs concurrently, so apparent damage may be a transaction that was finished or aborted
 	// while it was being read. Python's pack leaves the path unused between two renames.
 	for n := 0; n < followAttempts && (isCorrupt(err) || errors.Is(err, io.ErrUnexpectedEOF) || isMissing(err)); n++ {
 		if err := backoff.Sleep(ctx, time.Duration(n)*time.Millisecond); err != nil {
 			return err
 		}
-		err = s.catchUp(ctx)
+		err = s.catchUp(ctx, pathOptional)
 	}
 	if err != nil {
 		return err
@@ -68,7 +72,8 @@ const followAttempts = 8
 // describeHead prepares the result of LastTID for a snapshot, a feed or a copy.
 func (s *Storage) describeHead(ctx context.Context, head *loadhint.Head) error {
 	if s.readOnly {
-		if err := s.Follow(ctx); err != nil {
+		// The open file stays readable if it is renamed or removed, or the process changes its directory or user.
+		if err := s.follow(ctx, true); err != nil {
 			return err
 		}
 	}
@@ -85,7 +90,7 @@ func isCorrupt(err error) bool {
 }
 
 // catchUp reads the appended transactions. The caller holds s.following.
-func (s *Storage) catchUp(ctx context.Context) error {
+func (s *Storage) catchUp(ctx context.Context, pathOptional bool) error {
 	f, ok := s.f.file.(diskFile)
 	if !ok {
 		return nil
@@ -95,8 +100,10 @@ func (s *Storage) catchUp(ctx context.Context) error {
 		return s.ioError("follow", err)
 	}
 	there, err := os.Stat(s.path)
-	if isMissing(err) && exists(s.path+packSuffix) && exists(s.path+oldSuffix) {
-		there, err = here, nil // Python is between its renames, and commits nothing meanwhile
+	unreachable := isMissing(err) || errors.Is(err, fs.ErrPermission)
+	betweenRenames := isMissing(err) && exists(s.path+packSuffix) && exists(s.path+oldSuffix) // Python commits nothing meanwhile
+	if pathOptional && unreachable || betweenRenames {
+		there, err = here, nil
 	}
 	if err != nil {
 		return s.ioError("follow", err)
