@@ -179,3 +179,19 @@ func TestBrokenHandshakeDoesNotRevealTheToken(t *testing.T) {
 		t.Errorf("%v; the server has received %q", err, &received)
 	}
 }
+
+func TestOperationsKeepTheirReleasedLogMessages(t *testing.T) {
+	t.Parallel()
+	r, log := newAuditRig(t)
+	r.postFrom("127.0.0.2:2", "/mirrors/main/disable", `{"backend":"b"}`, auditToken)
+	r.postFrom("127.0.0.2:2", "/mirrors/main/rewind", `{"through":"0300000000000000"}`, auditToken)
+	for _, want := range []string{
+		`level=INFO msg="admin operation requested" op=disable mirror=main request="{\"backend\":\"b\"}" from=127.0.0.2:2`,
+		`level=INFO msg="admin operation completed" op=disable mirror=main backend=b`,
+		`level=WARN msg="admin operation failed" op=rewind mirror=main err=`,
+	} {
+		if !strings.Contains(log.String(), want) {
+			t.Errorf("the log lacks %s:\n%s", want, log)
+		}
+	}
+}

@@ -67,6 +67,7 @@ func (s *Server) startJob(ctx context.Context, key jobKey, request Request, trai
 		delete(s.jobs, key)
 		s.mu.Unlock()
 		auditEnd(trail, j)
+		s.logEnd(j)
 		s.recordJob(j)
 		close(j.done)
 	})
@@ -123,4 +124,17 @@ func (s *Server) allJobs() []*job {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Collect(maps.Values(s.jobs))
+}
+
+// logEnd logs the messages that are older than the audit trail, and that log filters match.
+func (s *Server) logEnd(j *job) {
+	l := s.cfg.Logger.With("op", string(j.key.op), "mirror", j.key.mirror)
+	if j.key.backend != "" {
+		l = l.With("backend", j.key.backend)
+	}
+	if j.err != nil {
+		l.Warn("admin operation failed", "err", j.err)
+		return
+	}
+	l.Info("admin operation completed")
 }

@@ -73,6 +73,8 @@ func (s *Server) servePost(w http.ResponseWriter, r *http.Request, op Op, run fu
 	}
 	// The response may take long, and the read deadline would cancel it.
 	rc.SetReadDeadline(time.Time{})
+	// Log filters match this message, which is older than the audit trail.
+	s.cfg.Logger.Info("admin operation requested", "op", string(op), "mirror", q.name, "request", q.body.String(), "from", r.RemoteAddr)
 	run(q)
 }
 

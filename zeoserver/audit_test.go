@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/setup/hostkey"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
+	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -86,4 +87,17 @@ func TestRefusalsAreAuditedAtABoundedRate(t *testing.T) {
 	line := `action=register from=127.0.0.1:\d+ certificate=noisy storage=1 outcome=refused err="certificate noisy is read-only"`
 	want := append(slices.Repeat([]string{line}, 10), strings.ReplaceAll(line, "noisy", "quiet"))
 	s.audited(t, append(want, line+" omitted=90")...)
+}
+
+func TestPackKeepsItsReleasedLogMessages(t *testing.T) {
+	t.Parallel()
+	s := serve(t, zeoserver.Config{})
+	c := s.connect(t)
+	c.commit(write{0, 0, storagetest.Pickled("root")})
+	c.must("pack", zeowire.Float(float64(time.Now().Unix()+1)))
+	for _, message := range []string{"pack started", "pack finished"} {
+		if !regexp.MustCompile(`level=INFO msg="` + message + `" storage=1 tid=\w{16}`).MatchString(s.log.String()) {
+			t.Errorf("the log lacks %q:\n%s", message, s.log)
+		}
+	}
 }

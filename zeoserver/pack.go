@@ -64,9 +64,12 @@ func (s *Server) pack(st *servedStorage, through storage.TID, who caller) (err e
 	if err != nil {
 		return err
 	}
+	// Log filters match these two messages, which are older than the audit trail.
+	s.cfg.Logger.Info("pack started", "storage", st.name, "tid", through.String())
 	if err := p.Pack(gatewayproto.WithCaller(s.ctx, who.Caller), storage.PackOptions{Through: through, GC: true}); err != nil {
 		return err
 	}
+	s.cfg.Logger.Info("pack finished", "storage", st.name, "tid", through.String())
 	s.warnOfFutureTIDs(st, through)
 	st.sendSize(st.size(s.ctx))
 	return nil
