@@ -153,9 +153,9 @@ type Timeouts struct {
 	// packing by then, so that they find the same garbage. The default is 1 s. This timeout
 	// never degrades a backend.
 	PackSettle time.Duration
-	// Pack limits one backend's part of a pack: finding the garbage, or packing. A backend
-	// that takes longer is reported and stays unpacked, but is not degraded. The default is
-	// 24 h.
+	// Pack limits how long one backend may find garbage or pack without reported progress. A backend
+	// that takes longer is reported and stays unpacked, but is not degraded. The default is 24 h.
+	// To limit the duration of a pack, give its context a deadline.
 	Pack time.Duration
 }
 
