@@ -37,13 +37,15 @@ var (
 	errNotFollowable = errors.New("this server is not the leader")
 	errLinkEnded     = errors.New("the gateway's link has ended")
 	errLinkSilent    = errors.New("the gateway is silent")
+	errLinkReplaced  = errors.New("the gateway has a link on a later connection")
 )
 
 // gateways is the state of the gateways that follow one storage.
 type gateways struct {
-	mu       sync.Mutex // guards the fields below, and those of the sessions and links
-	conns    map[*conn]bool
-	sessions []*gatewaySession // the most recently linked one last
+	mu         sync.Mutex // guards the fields below, and those of the sessions and links
+	conns      map[*conn]bool
+	sessions   []*gatewaySession // the most recently linked one last
+	registered uint64            // the number of connections so far
 }
 
 type gatewaySession struct {
@@ -75,6 +77,7 @@ type gatewayLink struct {
 // peer is the state of a connection from a gateway.
 type peer struct {
 	store  *servedStorage
+	number uint64                              // in the order of registration
 	link   atomic.Pointer[gatewayLink]         // nil until the connection follows or joins
 	origin atomic.Pointer[gatewayproto.Origin] // of the latest transaction
 }
@@ -113,7 +116,8 @@ func (c *conn) findFollowed(name string) (*servedStorage, error) {
 		return nil, zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(errNotFollowable.Error()))
 	}
 	if c.peer == nil {
-		c.peer = &peer{store: st}
+		f.registered++
+		c.peer = &peer{store: st, number: f.registered}
 		context.AfterFunc(c.ctx, func() { f.remove(c) })
 		if f.conns == nil {
 			f.conns = make(map[*conn]bool)
@@ -170,7 +174,10 @@ func (c *conn) follow(k call, args *arguments) error {
 		return storageError(c.rejection)
 	}
 	c.exemptFromLimit()
-	l, idle := st.gateways.link(c, request, !st.health.Failed())
+	l, idle, err := st.gateways.link(c, request, !st.health.Failed())
+	if err != nil {
+		return zeowire.NewException(zeowire.ClassStorageTxn, zeowire.Text(err.Error()))
+	}
 	select {
 	case <-idle:
 	case <-c.ctx.Done():
@@ -198,13 +205,17 @@ func (c *conn) follow(k call, args *arguments) error {
 }
 
 // link fences the previous link of the gateway and returns a new one. idle is closed when the
-// finishes of earlier links have ended.
-func (f *gateways) link(feed *conn, request gatewayproto.Follow, canCommit bool) (l *gatewayLink, idle <-chan struct{}) {
+// finishes of earlier links have ended. It refuses a request that a later connection has overtaken,
+// because its list of votes may be out of date (rule W12).
+func (f *gateways) link(feed *conn, request gatewayproto.Follow, canCommit bool) (l *gatewayLink, idle <-chan struct{}, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	session := &gatewaySession{id: rand.Text(), votes: make(map[uint64]*keptVote), receipt: receipt{changed: make(chan struct{}, 1)}}
 	if i := slices.IndexFunc(f.sessions, func(s *gatewaySession) bool { return s.id == request.Session }); i >= 0 {
 		session = f.sessions[i]
+		if feed.peer.number < session.link.feed.peer.number {
+			return nil, nil, errLinkReplaced
+		}
 		f.endLocked(session.link, errLinkEnded)
 		f.sessions = slices.Delete(f.sessions, i, i+1)
 	}
@@ -230,7 +241,7 @@ func (f *gateways) link(feed *conn, request gatewayproto.Follow, canCommit bool)
 	}
 	idle = session.idle
 	session.signalIdleLocked()
-	return l, idle
+	return l, idle, nil
 }
 
 func (s *gatewaySession) signalIdleLocked() {

@@ -498,28 +498,63 @@ func TestAVoteSurvivesWhenTheLeaderRefusesAConnectionForAnotherOne(t *testing.T)
 	s.finish(a, b)
 }
 
-// A gateway of 0.3.0 does not claim its votes. It would wait for its own lock if they were kept.
-func TestTheVoteOfAnOlderGatewayEndsWithItsConnection(t *testing.T) {
-	t.Parallel()
-	s := newSite(t, nil)
-	connect := func() *client {
-		c, err := dial(s.hosts[0].address.Load().(string), gatewayproto.Prefix+"1", false)
-		s.check(err)
-		t.Cleanup(c.close)
-		return c
-	}
-	feed, joined := connect(), connect()
-	reply, err := feed.call(gatewayproto.MethodFollow, gatewayproto.Encode(map[string]any{"after": storage.MaxTID}))
+// peer connects to the first host as a gateway does.
+func (s *site) peer() *client {
+	s.Helper()
+	c, err := dial(s.hosts[0].address.Load().(string), gatewayproto.Prefix+"1", false)
 	s.check(err)
-	var followed gatewayproto.Followed
+	s.Cleanup(c.close)
+	return c
+}
+
+// follow makes c the feed of a new link.
+func (c *client) follow(request any) (followed gatewayproto.Followed, err error) {
+	reply, err := c.call(gatewayproto.MethodFollow, gatewayproto.Encode(request))
+	if err != nil {
+		return followed, err
+	}
 	items, _ := reply.Items()
-	s.check(gatewayproto.Decode(items[0], &followed))
-	_, err = joined.call(gatewayproto.MethodJoin, zeowire.Text(followed.Link))
+	err = gatewayproto.Decode(items[0], &followed)
+	return followed, err
+}
+
+// votedOnLink returns a connection of the link, on which T has voted.
+func (s *site) votedOnLink(link string) *client {
+	s.Helper()
+	joined := s.peer()
+	_, err := joined.call(gatewayproto.MethodJoin, zeowire.Text(link))
 	s.check(err)
 	joined.write(zeowire.AsyncCall(gatewayproto.MethodOrigin, gatewayproto.Encode(gatewayproto.Origin{Token: gatewayproto.Slots})))
 	joined.stage("T", 1, 0, "T")
 	s.check(joined.vote())
-	joined.close()
+	return joined
+}
+
+// A gateway of 0.3.0 does not claim its votes. It would wait for its own lock if they were kept.
+func TestTheVoteOfAnOlderGatewayEndsWithItsConnection(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, nil)
+	feed := s.peer()
+	followed, err := feed.follow(map[string]any{"after": storage.MaxTID})
+	s.check(err)
+	s.votedOnLink(followed.Link).close()
 	s.commit(s.client(s.hosts[0]), 1, "other")
 	s.check(feed.sync()) // its link has not been ended
+}
+
+// The gateway has given up a connection on which its follow request was under way. That request cannot
+// claim the votes of the link that has replaced it.
+func TestADelayedFollowRequestDoesNotAbortTheVotesOfALaterLink(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, noClaimPeriod)
+	request := gatewayproto.Follow{After: storage.MaxTID, Claims: true}
+	first, err := s.peer().follow(request)
+	s.check(err)
+	request.Session = first.Session
+	abandoned := s.peer()
+	current, err := s.peer().follow(request)
+	s.check(err)
+	voted := s.votedOnLink(current.Link)
+	_, _ = abandoned.follow(request) // no gateway reads the reply
+	s.finish(voted)
 }
