@@ -20,6 +20,7 @@ const agreedKey = "/zeoraid/main/mirrors/@cluster/notes/configuration"
 // TestAgreedConfiguration starts a cluster whose agreed configuration a release has stored. It has a
 // fourth host and a write quorum of 3. The hosts' files have neither, so these must come from etcd.
 func TestAgreedConfiguration(t *testing.T) {
+	t.Parallel()
 	if dir := recording(); dir != "" {
 		makeAgreed(t, filepath.Join(dir, "agreed"))
 	}

@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -31,6 +32,7 @@ var hostNames = []string{"one", "two", "three"}
 // left when all its hosts were killed. It also covers the commands, routes and metrics that
 // exist only in a cluster.
 func TestClusterState(t *testing.T) {
+	t.Parallel()
 	path := build(t)
 	if dir := recording(); dir != "" {
 		makeCluster(t, path, filepath.Join(dir, "cluster"))
@@ -223,8 +225,8 @@ type testCluster struct {
 	clientTLS, etcdTLS   *tls.Config // nil without a secret
 }
 
-// lastPort is the last port that was given out. The tests that use it are not parallel.
-var lastPort = 20000
+// portsTried counts the ports that have been given out or found in use.
+var portsTried atomic.Int32
 
 // newCluster starts an empty etcd.
 func newCluster(t *testing.T, path string) *testCluster {
@@ -237,10 +239,11 @@ func newCluster(t *testing.T, path string) *testCluster {
 	// A loopback address of this process's own, with ports below the ephemeral range.
 	pid := os.Getpid()
 	for len(purposes) > 0 {
-		if lastPort++; lastPort == 30000 {
+		port := 20000 + portsTried.Add(1)
+		if port >= 30000 {
 			t.Fatal("no free port")
 		}
-		address := fmt.Sprintf("127.%d.%d.%d:%d", 1+pid>>16&0x7f, pid>>8&0xff, pid&0xff, lastPort)
+		address := fmt.Sprintf("127.%d.%d.%d:%d", 1+pid>>16&0x7f, pid>>8&0xff, pid&0xff, port)
 		if l, err := net.Listen("tcp", address); err == nil {
 			l.Close()
 			c.address[purposes[0]], purposes = address, purposes[1:]
@@ -283,7 +286,12 @@ func (c *testCluster) spawn(dir, program string, args ...string) *exec.Cmd {
 // start starts the hosts.
 func (c *testCluster) start() {
 	c.configure("", "")
-	for _, host := range hostNames {
+	c.startHosts(hostNames...)
+}
+
+// startHosts starts some hosts with the files that configure has written.
+func (c *testCluster) startHosts(hosts ...string) {
+	for _, host := range hosts {
 		dir := filepath.Join(c.dir, host)
 		must(c.t, os.MkdirAll(dir, 0o755))
 		c.hosts = append(c.hosts, c.spawn(dir, c.path, "serve", "-config", filepath.Join(c.confDir, host), "-host", host))
@@ -411,15 +419,4 @@ func (c *testCluster) keys() map[string]etcdValue {
 		keys[string(kv.Key)] = etcdValue{string(kv.Value), kv.Lease != ""}
 	}
 	return keys
-}
-
-func readJSON(t *testing.T, path string, into any) {
-	t.Helper()
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(text, into)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
 }

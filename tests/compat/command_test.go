@@ -2,6 +2,7 @@ package compat
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 )
 
 // built is the command, which the first test that needs it builds for all.
@@ -50,14 +52,30 @@ func build(t *testing.T) string {
 // mustRun runs the command and returns its output. The test ends unless it exits with 0.
 func mustRun(t *testing.T, args ...string) string {
 	t.Helper()
-	var stderr bytes.Buffer
-	cmd := exec.CommandContext(t.Context(), build(t), args...)
-	cmd.Dir, cmd.Stderr = t.TempDir(), &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("zeoraid %v: %v\n%s%s", args, err, out, &stderr)
+	out, _ := runIn(t, t.TempDir(), 0, args...)
+	return out
+}
+
+// A command that is given these paths finds the files in its working directory. So state that has them
+// names no directory of the machine that recorded it, and works wherever it is copied to.
+const (
+	ownDir  = "/proc/self/cwd"
+	ownConf = ownDir + "/zeo.conf"
+)
+
+// runIn runs the command in dir, and returns its standard output and error. The test ends unless it exits with want.
+func runIn(t *testing.T, dir string, want int, args ...string) (stdout, stderr string) {
+	t.Helper()
+	path := build(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var out, errs bytes.Buffer
+	cmd := exec.CommandContext(ctx, path, args...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &errs
+	if err := cmd.Run(); cmd.ProcessState.ExitCode() != want {
+		t.Fatalf("zeoraid %v: %v, want exit status %d\n%s%s", args, err, want, &out, &errs)
 	}
-	return string(out)
+	return out.String(), errs.String()
 }
 
 // must ends the test if err is not nil.

@@ -1,9 +1,10 @@
 // Package compat contains only tests. They check that everything a release offered still
 // works: the Go and Python APIs, commands, flags, exit statuses, the status line, admin routes,
-// JSON, metrics, on-event calls, configuration keys, stored files, backup archives, the state of
-// a cluster and of its embedded etcd, the certificates derived from its secret, zeoraid-undelete,
-// and the protocols between hosts, for caching proxies and for read-ahead. The tests of clusters
-// and of Python need the build tag interop.
+// JSON, metrics, the audit trail, on-event calls, configuration keys, stored files, backup archives
+// and their consistent points, the decisions, staged data and saved histories of a restore, the state of
+// a cluster and of its embedded etcd, the certificates derived from its secret and their limits,
+// zeoraid-undelete and its journal, the proofs of the admin token, and the protocols between hosts, for
+// caching proxies and for read-ahead. The tests of clusters and of Python need the build tag interop.
 //
 // Each directory in testdata is named after a release and was produced by that release.
 // It holds listings, with one promise per line, and stored state. Additions pass, except for
@@ -16,6 +17,7 @@
 //	9a3ea3e  0.2.0
 //	7f20e3d  0.3.0
 //	816529c  0.4.0
+//	4aebd6a  0.5.0
 //
 // # Adding a release
 //
@@ -33,6 +35,6 @@
 //	cp -r "$src/tests/compat/testdata/$REV" tests/compat/testdata/
 //
 // Check that the new directory is small and contains no path of the machine that made it.
-// If the release has a new protocol between processes, also add it to the tests of package interop
-// that run released programs, in cluster_upgrade_test.go.
+// Stored state must also work on any later date, and on an earlier one.
+// Then set newestCommit in cluster_upgrade_test.go of package interop, whose tests run released programs.
 package compat

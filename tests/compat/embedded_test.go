@@ -26,6 +26,7 @@ import (
 // TestEmbeddedEtcd starts a cluster from the directories, including the data of the embedded etcd, that a
 // release left when all its hosts were killed. Its client has a certificate that the release issued.
 func TestEmbeddedEtcd(t *testing.T) {
+	t.Parallel()
 	if dir := recording(); dir != "" {
 		t.Run("record", func(t *testing.T) { makeEmbedded(t, filepath.Join(dir, "embedded")) })
 	}
@@ -92,11 +93,7 @@ func makeEmbedded(t *testing.T, to string) {
 	writeListing(t, filepath.Join(to, "contents.txt"), lines)
 	writeListing(t, filepath.Join(to, "etcd.json"), []string{string(keys)})
 	must(t, os.WriteFile(filepath.Join(to, "hosts.zip"), hosts.Bytes(), 0o644))
-	for _, name := range []string{"app.pem", "app-ca.pem"} {
-		text, err := os.ReadFile(filepath.Join(c.confDir, name))
-		must(t, err)
-		writeListing(t, filepath.Join(to, name), []string{"# This file protects only test data.", string(text)})
-	}
+	saveCertificate(t, c.confDir, "app", to)
 }
 
 // newEmbeddedCluster returns a cluster whose hosts run etcd. Their addresses are part of etcd's data, and

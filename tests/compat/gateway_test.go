@@ -246,7 +246,7 @@ func withoutVolatile(line string) string {
 	for _, r := range [][2]string{
 		{`(token = |gateway_finish: \()\d+`, "${1}TOKEN"},
 		{`((?:votes|kept) = \[|gateway_end: \()\d+`, "${1}TOKEN"},
-		{`(addresses = \["127\.0\.0\.1):\d+`, "$1:PORT"},
+		{`((?:addresses = \[|caller\.from = )"127\.0\.0\.1):\d+`, "$1:PORT"},
 		{`(gateway_finish: \(.*, \d+), \d+\)`, "$1, BYTES)"},
 		{`(gateway_clients|gateway_report): \(\d+`, "$1: (NUMBER"},
 		{`(\.(Address|Connected) = )".*"`, "${1}TEXT"},
@@ -291,22 +291,35 @@ func newGateway(t *testing.T, cfg gateway.Config) (*gateway.Gateway, string) {
 // serveZEO runs a ZEO server until the test ends, and returns it with its address.
 func serveZEO(t *testing.T, cfg zeoserver.Config) (*zeoserver.Server, string) {
 	t.Helper()
+	l := listen(t)
+	return serveZEOOn(t, cfg, l), l.Addr().String()
+}
+
+// serveZEOOn runs a ZEO server on l until the test ends.
+func serveZEOOn(t *testing.T, cfg zeoserver.Config, l net.Listener) *zeoserver.Server {
+	t.Helper()
 	cfg.TempDir = t.TempDir()
 	server, err := zeoserver.New(cfg)
 	must(t, err)
-	l, served := listen(t), make(chan error, 1)
+	served := make(chan error, 1)
 	go func() { served <- server.Serve(l) }()
 	t.Cleanup(func() {
 		must(t, server.Close())
 		<-served
 	})
-	return server, l.Addr().String()
+	return server
 }
 
 // connect returns a client of the storage main, which is closed when the test ends.
 func connect(t *testing.T, address, label string) *zeoclient.Storage {
 	t.Helper()
-	s, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}, Storage: "main", Label: label, TempDir: t.TempDir()})
+	return connectStorage(t, address, "main", label)
+}
+
+// connectStorage is like [connect], for any storage.
+func connectStorage(t *testing.T, address, storage, label string) *zeoclient.Storage {
+	t.Helper()
+	s, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{address}, Storage: storage, Label: label, TempDir: t.TempDir()})
 	must(t, err)
 	t.Cleanup(func() { s.Close() })
 	return s

@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"slices"
@@ -98,6 +99,17 @@ func listing(t *testing.T, path string) (lines []string) {
 		}
 	}
 	return lines
+}
+
+func readJSON(t *testing.T, path string, into any) {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(text, into)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // TestWithdrawnLinesWereReleased rejects exceptions that match no released line.

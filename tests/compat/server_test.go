@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -12,7 +13,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -79,6 +82,10 @@ func TestServerWithBackup(t *testing.T) {
 		{"init -config DIR/cluster.conf -hosts one=127.0.0.1,two=127.0.0.2 -witness three=127.0.0.3 DIR/cluster", 0},
 		{"certificate -config DIR/cluster.conf DIR/app", 0}, {"certificate -config DIR/cluster.conf DIR/app", 2},
 		{"certificate -config DIR/zeo.conf DIR/other", 2}, {"certificate", 3},
+		{"certificate -config DIR/cluster.conf -read-only -storage 1 DIR/report", 0}, {"certificate -config DIR/cluster.conf -storage none DIR/none", 2},
+		{"restore -config DIR/zeo.conf", 0}, {"restore -config DIR/zeo.conf -mirror main -from main/local -at FIRST", 0},
+		{"restore -config DIR/zeo.conf -mirror none", 3}, {"restore -config DIR/none.conf", 3}, {"restore DIR/archive DIR/none.fs -yes", 3},
+		{"clients -config DIR/zeo.conf", 0}, {"clients -config DIR/none.conf", 3},
 		{"fs rechecksum DIR/copy.fs DIR/fresh.fs", 0}, {"fs rechecksum DIR/copy.fs DIR/fresh.fs", 3},
 		{"backup", 3}, {"backup init DIR/empty", 0}, {"backup init DIR/a", 2}, {"backup init", 3},
 		{"backup status ADMIN", 0}, {"backup status DIR/archive", 0}, {"backup status DIR/empty", 1}, {"backup status DIR/none", 2}, {"backup status ABSENT", 3},
@@ -93,48 +100,72 @@ func TestServerWithBackup(t *testing.T) {
 	}
 }
 
-// testServer is a zeoraid process with the Unix sockets zeo and admin in dir.
+// testServer is a zeoraid process that runs in dir, with the file zeo.conf and the Unix sockets zeo and admin.
 type testServer struct {
 	t    *testing.T
 	dir  string
 	http http.Client
+
+	cmd *exec.Cmd
+	log *bytes.Buffer // complete once cmd has exited
+}
+
+// newServer returns a server whose directory is empty.
+func newServer(t *testing.T) *testServer {
+	s := &testServer{t: t, dir: testutil.ShortDir(t)}
+	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, "unix", s.dir+"/admin")
+	}
+	s.http.Transport = &http.Transport{DialContext: dial, DisableKeepAlives: true}
+	return s
 }
 
 // startServer serves the mirror main, with the backup local, until the test ends.
 func startServer(t *testing.T) *testServer {
 	t.Helper()
-	dir := testutil.ShortDir(t)
-	s := &testServer{t: t, dir: dir}
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "unix", dir+"/admin")
-	}
-	s.http.Transport = &http.Transport{DialContext: dial, DisableKeepAlives: true}
-	conf := []string{
-		"<zeo>", "address " + dir + "/zeo", "</zeo>", "<admin>", "address " + dir + "/admin", "</admin>",
-		"<raidstorage main>", "free-space-warning off", "<backup local>", "url " + dir + "/archive", "interval 10ms", "</backup>",
-	}
+	s := newServer(t)
+	conf := []string{"<raidstorage main>", "free-space-warning off", "<backup local>", "url " + s.dir + "/archive", "interval 10ms", "</backup>"}
 	for _, name := range []string{"a", "b"} {
-		must(t, os.Mkdir(filepath.Join(dir, name), 0o700))
-		conf = append(conf, "<filestorage "+name+">", "path "+filepath.Join(dir, name, "Data.fs"), "</filestorage>")
+		must(t, os.Mkdir(filepath.Join(s.dir, name), 0o700))
+		conf = append(conf, "<filestorage "+name+">", "path "+filepath.Join(s.dir, name, "Data.fs"), "</filestorage>")
 	}
-	writeListing(t, dir+"/zeo.conf", append(conf, "</raidstorage>"))
-	mustRun(t, "backup", "init", dir+"/archive")
+	s.configure(append(conf, "</raidstorage>"))
+	mustRun(t, "backup", "init", s.dir+"/archive")
+	s.start()
+	return s
+}
 
-	var log bytes.Buffer
-	cmd := exec.CommandContext(t.Context(), build(t), "serve", "-config", dir+"/zeo.conf")
-	cmd.Stdout, cmd.Stderr = &log, &log
+// configure writes zeo.conf with the given storages.
+func (s *testServer) configure(storages []string) {
+	sockets := []string{"<zeo>", "address " + s.dir + "/zeo", "</zeo>", "<admin>", "address " + s.dir + "/admin", "</admin>"}
+	writeListing(s.t, s.dir+"/zeo.conf", append(sockets, storages...))
+}
+
+// start runs the server until it is stopped or the test ends.
+func (s *testServer) start() {
+	t := s.t
+	t.Helper()
+	cmd, log := exec.CommandContext(t.Context(), build(t), "serve", "-config", ownConf), new(bytes.Buffer)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, log, log
 	must(t, cmd.Start())
+	s.cmd, s.log = cmd, log
 	t.Cleanup(func() {
 		_ = cmd.Wait() // the context has killed it
 		if t.Failed() {
-			t.Logf("the server's log:\n%s", &log)
+			t.Logf("the server's log:\n%s", log)
 		}
 	})
 	eventually(t, "the server", func() bool {
 		response, err := s.http.Get("http://localhost/readyz")
 		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
 	})
-	return s
+}
+
+// stop shuts the server down.
+func (s *testServer) stop() {
+	s.t.Helper()
+	defer time.AfterFunc(time.Minute, func() { _ = s.cmd.Process.Kill() }).Stop()
+	must(s.t, errors.Join(s.cmd.Process.Signal(syscall.SIGTERM), s.cmd.Wait()))
 }
 
 // request returns the response to a request that must succeed.

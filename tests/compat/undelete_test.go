@@ -14,11 +14,23 @@ import (
 // TestPythonAPI covers the flags and the signatures.
 func TestUndelete(t *testing.T) {
 	t.Parallel()
+	testZopeSite(t, "undelete", "make", "use", "Data.fs", "Data.fs.old")
+}
+
+// TestUndeleteJournal completes the return of a large folder from the steps that a release has stored in the database.
+func TestUndeleteJournal(t *testing.T) {
+	t.Parallel()
+	testZopeSite(t, "undelete-journal", "interrupt", "complete", "Data.fs")
+}
+
+// testZopeSite runs two modes of testdata/undelete_site.py. The first makes the files of the named fixture, and the
+// second uses them.
+func testZopeSite(t *testing.T, name, makeMode, useMode string, files ...string) {
 	zope := os.Getenv("RAIDSTORAGE_ZOPE")
 	if zope == "" {
 		t.Fatal("RAIDSTORAGE_ZOPE is not set: it is the path of a Python with Zope, which \".ci/python requirements-zope.txt\" prints")
 	}
-	run := func(mode, dir string) []string {
+	run := func(t *testing.T, mode, dir string) []string {
 		cmd, stderr := wheelScript(t, zope, "undelete_site.py", mode, dir)
 		cmd.Env = append(os.Environ(), "TZ=UTC")
 		out, err := cmd.Output()
@@ -30,17 +42,19 @@ func TestUndelete(t *testing.T) {
 	}
 	if dir := recording(); dir != "" {
 		site := t.TempDir()
-		run("make", site)
-		must(t, os.MkdirAll(filepath.Join(dir, "undelete"), 0o755))
-		for _, name := range []string{"Data.fs", "Data.fs.old"} {
-			data, err := os.ReadFile(filepath.Join(site, name))
+		run(t, makeMode, site)
+		must(t, os.MkdirAll(filepath.Join(dir, name), 0o755))
+		for _, file := range files {
+			data, err := os.ReadFile(filepath.Join(site, file))
 			must(t, err)
-			must(t, os.WriteFile(filepath.Join(dir, "undelete", name), data, 0o644))
+			must(t, os.WriteFile(filepath.Join(dir, name, file), data, 0o644))
 		}
 	}
-	for _, fixture := range released(t, "undelete") {
-		site := t.TempDir()
-		must(t, os.CopyFS(site, os.DirFS(fixture)))
-		keep(t, "undelete", run("use", site))
+	for _, fixture := range released(t, name) {
+		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
+			site := t.TempDir()
+			must(t, os.CopyFS(site, os.DirFS(fixture)))
+			keep(t, name, run(t, useMode, site))
+		})
 	}
 }

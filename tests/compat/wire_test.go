@@ -177,7 +177,7 @@ func can[C any](t *testing.T, s raidstorage.Storage) C {
 func serveBackend(t *testing.T, stub *stubBackend) cluster.BorrowOptions {
 	t.Helper()
 	dir := t.TempDir()
-	lender := cluster.NewLender(func(ctx context.Context) (_ raidstorage.Storage, err error) {
+	return export(t, stub.wire, func(ctx context.Context) (_ raidstorage.Storage, err error) {
 		// A slow open sends heartbeats: first without progress, then with it.
 		stub.wire.await(ctx, "stuck\n")
 		raidstorage.StillOpening(ctx)
@@ -185,6 +185,12 @@ func serveBackend(t *testing.T, stub *stubBackend) cluster.BorrowOptions {
 		stub.Storage, err = filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
 		return stub, err
 	})
+}
+
+// export is like [serveBackend], for the backend that open returns.
+func export(t *testing.T, wire *wiretap, open func(context.Context) (raidstorage.Storage, error)) cluster.BorrowOptions {
+	t.Helper()
+	lender := cluster.NewLender(open)
 	port := cluster.NewPort(cluster.PortConfig{Lender: func(name string) *cluster.Lender {
 		return map[string]*cluster.Lender{"main/a": lender}[name]
 	}})
@@ -203,7 +209,7 @@ func serveBackend(t *testing.T, stub *stubBackend) cluster.BorrowOptions {
 		Address: l.Addr().String(), Member: "main/a", Host: "one", Term: 57, Silence: time.Minute,
 		Confirm: func(context.Context) error { return nil },
 	}
-	opts.Client.Dial = stub.wire.dial
+	opts.Client.Dial = wire.dial
 	return opts
 }
 

@@ -26,6 +26,8 @@ type wiretap struct {
 	mu    sync.Mutex // guards the fields below, and the buffers of conns
 	conns []*tappedConn
 	lines []string
+
+	fixedTIDs bool // no tid comes from the clock, so the bytes of streams are listed too
 }
 
 type tappedConn struct {
@@ -133,7 +135,7 @@ func (w *wiretap) listing(t *testing.T) []string {
 		}
 		switch word, rest, _ := strings.Cut(answer, " "); {
 		case word == "failed":
-			w.add("handshake: host: failed TEXT")
+			w.add("handshake: host: failed %sTEXT", regexp.MustCompile(`^(held|restored): `).FindString(rest))
 		case word == "ok" && rest != "":
 			for _, capability := range strings.Fields(rest)[1:] {
 				w.add("handshake: host: ok NAME %s", capability)
@@ -157,7 +159,7 @@ func (w *wiretap) listCalls(t *testing.T, leader, host *bytes.Buffer) {
 	t.Helper()
 	var calls []string
 	for leader.Len() > 0 {
-		verb, fields := nextMessage(t, leader)
+		verb, fields, _ := nextMessage(t, leader)
 		if verb != "told" && verb != "stop" && verb != "more" {
 			calls = append(calls, verb)
 		}
@@ -167,9 +169,10 @@ func (w *wiretap) listCalls(t *testing.T, leader, host *bytes.Buffer) {
 			}
 		}
 	}
+	var stream []byte
 	for host.Len() > 0 {
-		verb, fields := nextMessage(t, host)
-		if verb == "wait" {
+		verb, fields, data := nextMessage(t, host)
+		if stream = append(stream, data...); verb == "wait" {
 			w.add("any call: host: wait")
 			continue
 		}
@@ -177,13 +180,17 @@ func (w *wiretap) listCalls(t *testing.T, leader, host *bytes.Buffer) {
 			w.add("%s: host: %s: %s", calls[0], verb, field)
 		}
 		if verb == "done" {
-			calls = calls[1:]
+			if w.fixedTIDs && len(stream) > 0 {
+				w.add("%s: host: streams %x", calls[0], stream)
+			}
+			calls, stream = calls[1:], nil
 		}
 	}
 }
 
-// nextMessage reads a line of JSON and the binary data that follows it.
-func nextMessage(t *testing.T, b *bytes.Buffer) (verb string, fields []string) {
+// nextMessage reads a line of JSON and the binary data that follows it. A part of a stream has no
+// fields, because a stream may be split anywhere.
+func nextMessage(t *testing.T, b *bytes.Buffer) (verb string, fields []string, streamed []byte) {
 	t.Helper()
 	line := nextLine(b)
 	var head struct {
@@ -214,13 +221,13 @@ func nextMessage(t *testing.T, b *bytes.Buffer) (verb string, fields []string) {
 			}
 		}
 	}
-	if b.Next(head.Size); head.Say == "data" { // it holds tids from the clock, and may be split anywhere
-		return head.Say, nil
+	if payload := b.Next(head.Size); head.Say == "data" {
+		return head.Say, nil, payload
 	}
 	if data := rest[:len(rest)-b.Len()]; len(data) > 0 {
 		fields = append(fields, fmt.Sprintf("followed by %x", data))
 	}
-	return head.Say, fields
+	return head.Say, fields, nil
 }
 
 // jsonFields returns a line for each value in v.

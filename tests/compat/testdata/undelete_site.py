@@ -1,7 +1,9 @@
 """Uses zeoraid-undelete as an operator does. The arguments are a mode and the site's directory.
 
-make  creates a site whose folders /news and /events were deleted and packed away, and brings back /news
-use   works on that site, and prints one promise per line
+make       creates a site whose folders /news and /events were deleted and packed away, and brings back /news
+use        works on that site, and prints one promise per line
+interrupt  creates a site that was packed after the first transaction of the return of the large folder /large
+complete   works on that site, like use
 """
 
 import contextlib
@@ -12,6 +14,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import transaction
 import Zope2
@@ -31,6 +34,7 @@ clienthome {0}
 </zodb_db>
 """
 SOURCE = "-source Data.fs.old"
+LARGE = 150  # too many items for one transaction
 
 
 @contextlib.contextmanager
@@ -124,9 +128,35 @@ def use() -> None:
     report("undelete", "events")
 
 
+def interrupt() -> None:
+    with edit() as app:
+        add_folder(app, "large")
+        for number in range(LARGE):
+            add_folder(app.large, f"item{number}")
+    delete("large")
+    commit = transaction.commit
+
+    def commit_and_stop() -> None:
+        commit()
+        raise KeyboardInterrupt
+
+    with mock.patch("transaction.commit", commit_and_stop):
+        run("/large -yes")
+    Zope2.DB.pack()  # from now on, only the stored job leads to the folder
+    with edit() as app:
+        assert "large" not in app
+
+
+def complete() -> None:
+    run("/large -yes")
+    with edit() as app:
+        print("/large holds all its items:", "large" in app and app.large.objectIds() == [f"item{number}" for number in range(LARGE)])
+        print("the root mapping has the keys", sorted(app._p_jar.root()))
+
+
 if __name__ == "__main__":
     mode, directory = sys.argv[1:]
     os.chdir(directory)
     Path("zope.conf").write_text(CONFIG.format(directory))
     make_wsgi_app({}, "zope.conf")
-    {"make": make, "use": use}[mode]()
+    {"make": make, "use": use, "interrupt": interrupt, "complete": complete}[mode]()

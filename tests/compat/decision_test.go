@@ -1,0 +1,141 @@
+//go:build interop
+
+package compat
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+const (
+	barrierKey = "/zeoraid/main/mirrors/main/notes/barrier"
+	// restoreSource appears in the command of the recorded restore.
+	restoreSource = "earlier.fs"
+)
+
+// TestClusterDecision starts a cluster that was killed while host one of a release replaced its backend for a
+// restore. The barrier is in etcd, and the decision in the state directory of that host.
+func TestClusterDecision(t *testing.T) {
+	t.Parallel()
+	if dir := recording(); dir != "" {
+		t.Run("record", func(t *testing.T) { makeDecision(t, filepath.Join(dir, "decision")) })
+	}
+	for _, fixture := range released(t, "decision") {
+		t.Run(filepath.Base(filepath.Dir(fixture)), func(t *testing.T) {
+			c := newCluster(t, build(t))
+			must(t, os.CopyFS(c.dir, os.DirFS(fixture)))
+			c.restoreKeys()
+			c.configure("", "")
+
+			// Without the barrier, these two would serve what the restore discards.
+			c.startHosts("two", "three")
+			eventually(t, "the command in the barrier to appear in a status", func() bool {
+				_, two := c.request("GET", c.address["admin two"], "/status", "")
+				_, three := c.request("GET", c.address["admin three"], "/status", "")
+				return strings.Contains(two+three, restoreSource)
+			})
+
+			c.startHosts("one")
+			c.awaitStatus(`^optimal: mirror main: 3 of 3 backends in sync; led by one .*standing by: \w+ \w+`)
+			kept := listing(t, filepath.Join(fixture, "kept.txt"))
+			checkHistory(t, contents(t, c.connect()), kept, listing(t, filepath.Join(fixture, "discarded.txt")))
+			keep(t, "questions", c.questions())
+		})
+	}
+}
+
+// makeDecision saves the state of a cluster whose restore from a file has failed half way.
+func makeDecision(t *testing.T, to string) {
+	t.Helper()
+	c := newCluster(t, build(t))
+	c.start()
+	c.awaitStatus(`^optimal: .*standing by: \w+ \w+`)
+	s, one := c.connect(), filepath.Join(c.dir, "one")
+	storagetest.Commit(t, s, map[raidstorage.OID]string{0: storagetest.Pickled("kept")})
+	kept := contents(t, s)
+	runIn(t, one, 0, "copy", "zeo://"+c.address["zeo one"]+"?storage=main", restoreSource)
+	storagetest.Commit(t, s, map[raidstorage.OID]string{0: storagetest.Pickled("discarded")})
+	discarded := gone(contents(t, s), kept, nil)
+	must(t, s.Close())
+	for _, host := range c.hosts {
+		must(t, host.Process.Signal(syscall.SIGTERM))
+	}
+	for _, host := range c.hosts {
+		_ = host.Wait() // other tests check how a host stops
+	}
+	c.hosts = nil
+
+	conf := filepath.Join(one, filepath.Base(ownConf))
+	must(t, os.Symlink(filepath.Join(c.confDir, "one"), conf))
+	runIn(t, one, 0, "restore", "-config", ownConf, "-host", "one", "-from", ownDir+"/"+restoreSource, "-yes")
+	must(t, os.Remove(conf))
+	putBack := breakStagedBlobs(t, one+"/blobs")
+	c.start()
+	eventually(t, "the installation to fail", func() bool {
+		var decision struct{ Problem string }
+		readJSON(t, one+"/state/decision.json", &decision)
+		return decision.Problem != "" && strings.Contains(c.keys()[barrierKey].Value, restoreSource)
+	})
+	c.freeze()
+	putBack()
+	c.save(to)
+	writeListing(t, filepath.Join(to, "kept.txt"), kept)
+	writeListing(t, filepath.Join(to, "discarded.txt"), discarded)
+}
+
+// questions sends the questions of other hosts and of "zeoraid restore" to host one, the leader, and lists the answers.
+func (c *testCluster) questions() (lines []string) {
+	t := c.t
+	volatile := regexp.MustCompile(`\b(address|run|reason|mirror|in_sync|first|last|end|count|at_least) = .*`)
+	list := func(what string, answer any) {
+		for _, field := range jsonFields("", answer) {
+			lines = append(lines, what+": "+volatile.ReplaceAllString(field, "$1 is set"))
+		}
+	}
+	ask := func(host, question string) (answer map[string]any) {
+		text, conn, err := cluster.Ask(t.Context(), c.address["port "+host], nil, question)
+		must(t, err)
+		must(t, conn.Close())
+		must(t, json.Unmarshal([]byte(text), &answer))
+		return answer
+	}
+	two, err := json.Marshal(ask("two", `{"kind": "process"}`)["from"])
+	must(t, err)
+	senders := map[string]string{
+		"a member":         string(two),
+		"a copy":           fmt.Sprintf(`{"host": "two", "address": %q, "run": "another"}`, c.address["port two"]),
+		"an unlisted host": fmt.Sprintf(`{"host": "four", "address": %q, "run": "another"}`, c.address["port four"]),
+	}
+	for sender, from := range senders {
+		for _, kind := range []string{"process", "standing", "gateway", "admin"} {
+			list(kind+" from "+sender, ask("one", fmt.Sprintf(`{"kind": %q, "from": %s}`, kind, from)))
+		}
+	}
+	list("an outdated bid", ask("one", fmt.Sprintf(`{"kind": "standing", "from": %s, "bid": {"id": "12ab", "through": 1}}`, two)))
+
+	text, conn, err := cluster.Ask(t.Context(), c.address["port one"], nil, "survey")
+	must(t, err)
+	defer conn.Close()
+	must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+	lines = append(lines, "survey: "+text)
+	answers := json.NewDecoder(conn)
+	for _, request := range []string{`{}`, `{"main": 1}`} {
+		_, err := fmt.Fprintln(conn, request)
+		must(t, err)
+		var answer any
+		must(t, answers.Decode(&answer))
+		list("survey "+request, answer)
+	}
+	return lines
+}

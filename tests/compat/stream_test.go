@@ -1,0 +1,130 @@
+package compat
+
+//lint:file-ignore SA1019 This file is also compiled in earlier releases.
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// TestStreamProtocol is like TestClusterProtocol for the calls that write, read or examine a whole log. The backend
+// is a real one, and the log has fixed tids, so that the listing can hold the binary encodings.
+func TestStreamProtocol(t *testing.T) {
+	t.Parallel()
+	ctx, wire, dir := t.Context(), &wiretap{fixedTIDs: true}, t.TempDir()
+	s, err := cluster.Borrow(ctx, export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
+		return filestorage.Open(ctx, filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})
+	}))
+	must(t, err)
+	defer s.Close()
+
+	source := fixedLog(t)
+	var applied atomic.Int64
+	stream, last := s.(logcopy.Streamer).NewStream(func(weight int64) { applied.Add(weight) }), raidstorage.TID(0)
+	for txn, err := range source.Iterate(ctx, 0, raidstorage.MaxTID) {
+		must(t, err)
+		must(t, stream.Append(ctx, txn, last))
+		last = txn.TID
+	}
+	must(t, stream.Flush(ctx))
+	wire.decoded("leader got the weight", applied.Load())
+	same(t, "the streamed log", contents(t, s), contents(t, source))
+
+	fingerprint, err := s.(compare.Inspector).FingerprintAt(ctx, 200)
+	must(t, err)
+	wire.decoded("leader got FingerprintAt", fingerprint)
+	horizon, err := s.(compare.Inspector).PackHorizon(ctx)
+	must(t, err)
+	wire.decoded("leader got PackHorizon", horizon)
+
+	objects, err := s.(inventory.Taker).TakeInventory(ctx, 100)
+	must(t, err)
+	defer objects.Close()
+	limit := inventory.Limit{Bytes: 1 << 20, Time: time.Hour}
+	scanned, err := objects.Scan(ctx, limit)
+	must(t, err)
+	entries, err := objects.List(ctx, 0, limit)
+	must(t, err)
+	wire.decoded("leader got the inventory", scanned, entries)
+
+	// Heartbeats, and how the host divides its reports of an append, depend on timing.
+	timed := regexp.MustCompile(`: host: (wait|stuck)|^append: host: appended: (listed|followed by|with\.)`)
+	keep(t, "stream-wire", slices.DeleteFunc(wire.listing(t), timed.MatchString))
+}
+
+// fixedLog returns a log with a packed transaction, a blob, a deletion, and a record that refers to earlier data.
+func fixedLog(t *testing.T) raidstorage.Storage {
+	t.Helper()
+	ctx, s := t.Context(), openFile(t, t.TempDir())
+	commit := func(meta raidstorage.Meta, change func(raidstorage.Txn) error) {
+		txn, err := s.Begin(ctx, meta)
+		must(t, err)
+		must(t, change(txn))
+		_, err = txn.Vote(ctx)
+		must(t, err)
+		_, err = txn.Finish(ctx)
+		must(t, err)
+	}
+	commit(raidstorage.Meta{TID: 100, Status: raidstorage.StatusPacked}, func(txn raidstorage.Txn) error {
+		return txn.Store(ctx, 0, 0, []byte(storagetest.Pickled("root")))
+	})
+	commit(raidstorage.Meta{TID: 200, User: []byte("jim"), Description: []byte("second"), Extension: []byte("\x80\x03}.")}, func(txn raidstorage.Txn) error {
+		return errors.Join(txn.Store(ctx, 0, 100, []byte(storagetest.Pickled("root", 300))), txn.Store(ctx, 300, 0, []byte(storagetest.Pickled("new"))))
+	})
+	commit(raidstorage.Meta{TID: 300}, func(txn raidstorage.Txn) error { return txn.(raidstorage.UndoTxn).Undo(ctx, 200) })
+	commit(raidstorage.Meta{TID: 400}, func(txn raidstorage.Txn) error {
+		return txn.(raidstorage.BlobTxn).StoreBlob(ctx, 2, 0, []byte("\x80\x03cZODB.blob\nBlob\n.\x80\x03N."), strings.NewReader("a photo"))
+	})
+	return s
+}
+
+// TestPlacementProtocol lists the parts of the handshake with which a host holds a backend back from a resync.
+func TestPlacementProtocol(t *testing.T) {
+	t.Parallel()
+	wire, path := &wiretap{}, filepath.Join(t.TempDir(), "Data.fs")
+	state := placement.State{
+		Origins: []mounts.Origin{{Dir: "/srv/zeo", Point: "/srv", Inner: "/zeo"}},
+		Restore: placement.Restore{ID: "12ab", Partial: "/srv/zeo/Data.fs.partial"},
+	}
+	held := make(chan error, 1)
+	opts := export(t, wire, func(ctx context.Context) (raidstorage.Storage, error) {
+		wire.decoded("backend got the request", placement.RequestOf(ctx))
+		if err := <-held; err != nil {
+			return nil, err
+		}
+		placement.Report(ctx, state)
+		return filestorage.Open(ctx, path, filestorage.Options{})
+	})
+	for _, sent := range []*placement.HeldError{{Reason: "no disk"}, {Reason: "an earlier time", Restored: true}} {
+		held <- sent
+		ctx, _ := placement.WithRequest(t.Context(), placement.Request{Accepted: state, Resync: true})
+		_, err := cluster.Borrow(ctx, opts)
+		if got, ok := errors.AsType[*placement.HeldError](err); !ok || got.Restored != sent.Restored {
+			t.Errorf("the host sent %#v, the leader got %#v", sent, err)
+		}
+	}
+	close(held)
+	ctx, found := placement.WithRequest(t.Context(), placement.Request{Override: true, Redundant: true})
+	s, err := cluster.Borrow(ctx, opts)
+	must(t, err)
+	defer s.Close()
+	wire.decoded("leader got the state", *found)
+	keep(t, "placement-wire", only(`placement=|failed (held|restored):| got `, wire.listing(t)))
+}
