@@ -22,6 +22,20 @@ const gatewayCommit = "7f20e3d"
 // embeddedCommit is the oldest version whose hosts run etcd, and derive their certificates from a secret.
 const embeddedCommit = "816529c"
 
+// newestCommit is the newest release.
+const newestCommit = "4aebd6a"
+
+// withReleases runs test with the oldest release that it applies to, and with the newest.
+func withReleases(t *testing.T, oldest string, test func(t *testing.T, commit string)) {
+	t.Parallel()
+	for name, commit := range map[string]string{"oldest_release": oldest, "newest_release": newestCommit} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, commit)
+		})
+	}
+}
+
 func releasedProgram(ctx context.Context, t *testing.T, commit string) string {
 	t.Helper()
 	var stderr bytes.Buffer
@@ -37,12 +51,15 @@ func releasedProgram(ctx context.Context, t *testing.T, commit string) string {
 // TestRollingUpgrade follows "Upgrade" of docs/cluster-operations.md while clients commit. The leadership moves
 // between the versions in both directions, by switchover and by kill -9, and one host is rolled back.
 func TestRollingUpgrade(t *testing.T) {
-	t.Parallel()
+	withReleases(t, releasedCommit, testRollingUpgrade)
+}
+
+func testRollingUpgrade(t *testing.T, commit string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
 	c := newCluster(ctx, t, "one", "two", "three")
 	one, two, three := c.hosts[0], c.hosts[1], c.hosts[2]
-	old, current := releasedProgram(ctx, t, releasedCommit), c.program
+	old, current := releasedProgram(ctx, t, commit), c.program
 	restart := func(h *clusterHost, program string) {
 		if h.raid != nil {
 			(&raid{process: h.raid}).stop(ctx, t)
@@ -99,13 +116,15 @@ func TestRollingUpgrade(t *testing.T) {
 	restart(one, old)
 	settled()
 
-	t.Log("hosts cannot change while an old one runs")
 	fourth := fmt.Sprintf("<host four>\naddress %s\n</host>\n</cluster>", freeAddress(t))
-	edit("</cluster>", fourth)
-	if code, text := run(leader, "reload"); code != 2 || !strings.Contains(text, "host one runs a version that cannot change hosts") {
-		t.Errorf("reload: %d, %s", code, text)
+	if commit == releasedCommit { // later versions can change hosts
+		t.Log("hosts cannot change while an old one runs")
+		edit("</cluster>", fourth)
+		if code, text := run(leader, "reload"); code != 2 || !strings.Contains(text, "host one runs a version that cannot change hosts") {
+			t.Errorf("reload: %d, %s", code, text)
+		}
+		edit(fourth, "</cluster>")
 	}
-	edit(fourth, "</cluster>")
 
 	t.Log("a switchover to the old version and back, which completes the upgrade")
 	switchOver(one)
@@ -143,11 +162,14 @@ func TestRollingUpgrade(t *testing.T) {
 // TestGatewaysOfDifferentVersions commits through a standby and a caching proxy of each version, with
 // a leader of each version. Every client has one address, so it cannot bypass its gateway.
 func TestGatewaysOfDifferentVersions(t *testing.T) {
-	t.Parallel()
+	withReleases(t, gatewayCommit, testGatewaysOfDifferentVersions)
+}
+
+func testGatewaysOfDifferentVersions(t *testing.T, commit string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
 	c := newCluster(ctx, t, "old", "new")
-	old, current := releasedProgram(ctx, t, gatewayCommit), c.program
+	old, current := releasedProgram(ctx, t, commit), c.program
 	c.program = old
 	c.hosts[0].start(ctx)
 	c.program = current
@@ -185,8 +207,11 @@ func TestGatewaysOfDifferentVersions(t *testing.T) {
 // TestRollingUpgradeWithEmbeddedEtcd upgrades hosts and their etcd members while clients commit through
 // every host. A new member of each version joins members of the other, and one host is rolled back.
 func TestRollingUpgradeWithEmbeddedEtcd(t *testing.T) {
-	t.Parallel()
-	old := releasedProgram(t.Context(), t, embeddedCommit)
+	withReleases(t, embeddedCommit, testRollingUpgradeWithEmbeddedEtcd)
+}
+
+func testRollingUpgradeWithEmbeddedEtcd(t *testing.T, commit string) {
+	old := releasedProgram(t.Context(), t, commit)
 	r := newWatchedRig(t, "one", "two", "three")
 	one, two, three, current := r.hosts[0], r.hosts[1], r.hosts[2], r.program
 	start := func(m *machine, program string) {
