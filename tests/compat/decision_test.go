@@ -38,12 +38,13 @@ func TestClusterDecision(t *testing.T) {
 			c.restoreKeys()
 			c.configure("", "")
 
-			// Without the barrier, these two would serve what the restore discards.
+			// Without the barrier, these two would serve what the restore discards. Only a host that it has
+			// stopped shows the command with its own name.
 			c.startHosts("two", "three")
 			eventually(t, "the command in the barrier to appear in a status", func() bool {
 				_, two := c.request("GET", c.address["admin two"], "/status", "")
 				_, three := c.request("GET", c.address["admin three"], "/status", "")
-				return strings.Contains(two+three, restoreSource)
+				return regexp.MustCompile(`-host (two|three) -from \S+` + restoreSource).MatchString(two + three)
 			})
 
 			c.startHosts("one")

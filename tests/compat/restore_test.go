@@ -89,6 +89,9 @@ func testInterrupted(s *site, h siteHistory) {
 	putBack()
 	s.start()
 	s.expect(h.Kept, h.Discarded)
+	if _, err := os.Stat(s.dir + "/main/a/Data.fs.tr0.blobs"); err != nil {
+		s.t.Errorf("the installation has not resumed from its journal, which names the saved file: %v", err)
+	}
 }
 
 // testSuspended also covers the other traces of a recovery that wait for an operator. Backend b of main was
@@ -105,7 +108,9 @@ func testApplied(s *site, h siteHistory) {
 	s.load(h, "applied")
 	s.start()
 	s.expect(slices.Concat(h.Kept, h.Later), h.Discarded)
-	s.restore("-at", h.Back)
+	if out := s.restore("-at", h.Back, "-json"); strings.Contains(out, `"earlier":`) {
+		s.t.Errorf("the decision does not count as applied:\n%s", out)
+	}
 	s.expect(slices.Concat(h.Kept, h.Discarded), h.Later)
 }
 
@@ -247,9 +252,10 @@ func (s *site) save(h siteHistory, state string) {
 	must(s.t, os.CopyFS(filepath.Join(h.dir, state), os.DirFS(s.dir)))
 }
 
-func (s *site) restore(flags ...string) {
+func (s *site) restore(flags ...string) (stdout string) {
 	s.t.Helper()
-	runIn(s.t, s.dir, 0, append([]string{"restore", "-config", ownConf, "-yes"}, flags...)...)
+	stdout, _ = runIn(s.t, s.dir, 0, append([]string{"restore", "-config", ownConf, "-yes"}, flags...)...)
+	return stdout
 }
 
 // commit stores a blob in both mirrors, in one transaction as ZODB commits it, and returns the tid of the first part.
