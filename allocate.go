@@ -56,6 +56,10 @@ func scatter(mark TID) TID {
 	return mark + rand.N(minTIDStep/2)
 }
 
+// clockTID converts a reading of the clock. Unlike TIDFromTime, it does not make Follow take the result for a
+// time: a commit may get that tid, and each commit would displace the times of the program.
+func clockTID(clock time.Time) TID { return NextTID(clock, 0) }
+
 // tidSource allocates tids that are unique over the life of the mirror (rule C2).
 type tidSource struct {
 	m    *Mirror
@@ -116,9 +120,9 @@ func (t *tidSource) taken(from Marks, floor TID) TID {
 // tid from another source. Such tids follow another clock and would outrun small steps.
 func (t *tidSource) now(clock time.Time, seen TID) TID {
 	if seen > TID(t.last.Load()) {
-		return max(TIDFromTime(clock), seen)
+		return max(clockTID(clock), seen)
 	}
-	return TIDFromTime(clock)
+	return clockTID(clock)
 }
 
 // reserve reserves the range that a commit needs now. Status reports a failure until the membership
@@ -166,7 +170,7 @@ const tidHeadroom = maxPrepared * voteAttempts * tidGap
 // current time, even if the membership store fails. The caller holds the commit slot.
 func (t *tidSource) ensureHeadroom(ctx context.Context, last TID) error {
 	clock := t.m.cfg.Clock()
-	tid := max(TIDFromTime(clock), last, TID(t.last.Load()))
+	tid := max(clockTID(clock), last, TID(t.last.Load()))
 	if t.term != nil {
 		t.ahead.extend(ctx, tid+tidHeadroom, t.now(clock, last))
 		return nil
@@ -194,7 +198,7 @@ func (t *tidSource) nextReserved(ctx context.Context, last, prepared TID) (TID, 
 		return t.next(ctx, last)
 	}
 	clock := t.m.cfg.Clock()
-	tid, now := max(least, TIDFromTime(clock)), t.now(clock, last)
+	tid, now := max(least, clockTID(clock)), t.now(clock, last)
 	if t.term != nil {
 		// The leader may have been cut off since the prepare. Only its own backend then gets the
 		// transaction, and needs an operator unless the tid was reserved (rule V12).
@@ -218,7 +222,7 @@ func (t *tidSource) claim(ctx context.Context, tid TID) error {
 	case tid > TID(t.mark.Load()):
 		// Reserve up to the current time, so that importing old transactions does not write the
 		// membership store for each of them.
-		floor := max(tid, TIDFromTime(t.m.cfg.Clock()))
+		floor := max(tid, clockTID(t.m.cfg.Clock()))
 		from, err := t.reserve(ctx, floor, tidStep)
 		if err != nil {
 			return err

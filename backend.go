@@ -241,7 +241,7 @@ func (m *Mirror) canMirror(ctx context.Context, s Storage) error {
 	if _, err := Can[Remote](s); err != nil {
 		return nil
 	}
-	txn, err := s.Begin(ctx, Meta{TID: TIDFromTime(m.now())}) // sends nothing and takes no lock
+	txn, err := s.Begin(ctx, Meta{TID: clockTID(m.now())}) // sends nothing and takes no lock
 	if err == nil {
 		return txn.Abort(ctx)
 	}

@@ -59,7 +59,7 @@ func (t *mirrorTxn) Prepare(ctx context.Context) (ok bool, err error) {
 		t.end()
 		return false, err
 	}
-	t.preparedAt = TIDFromTime(m.cfg.Clock())
+	t.preparedAt = clockTID(m.cfg.Clock())
 	p.prepared.Request(request)
 	runtime.Gosched() // lets the votes that have already arrived join the batch
 	select {

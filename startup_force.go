@@ -179,7 +179,7 @@ func (st *startup) forcedRecord(ctx context.Context, force []string) (Membership
 	next.First, next.Last = nil, nil
 	next.Disabled = withoutNames(next.Disabled, force...)
 	next.InSync = slices.Clone(force)
-	until := max(TIDFromTime(m.now()), m.tids.reserved) // tids may be ahead of the clock
+	until := max(clockTID(m.now()), m.tids.reserved) // tids may be ahead of the clock
 	next.GivenUp = &Tail{After: keep.end(), Through: until}
 	next.Overruled = make(map[string]TID)
 	for _, b := range m.backends {
@@ -301,7 +301,7 @@ func (st *startup) skipLostIDs(ctx context.Context, next *Membership, log candid
 	if err != nil {
 		return &BackendError{Backend: log.name(), Op: "new oids", Err: err}
 	}
-	floor := Marks{TID: max(TIDFromTime(st.m.now())+lostTIDs, log.end()+tidGap)}
+	floor := Marks{TID: max(clockTID(st.m.now())+lostTIDs, log.end()+tidGap)}
 	if oids[0] < MaxGivenOID-2*lostOIDs {
 		floor.OID = oids[0] + lostOIDs
 	}

@@ -34,7 +34,7 @@ func (s *session) merge(ctx context.Context, h *history) error {
 // reads them from the archive, not the source, so a pack makes no difference.
 func (m *merger) merge(ctx context.Context, h *history) error {
 	hour := func(tid storage.TID) time.Time { return tid.Time().Truncate(time.Hour) }
-	now := hour(storage.TIDFromTime(time.Now()))
+	now := time.Now().UTC().Truncate(time.Hour)
 	var damage error
 	for _, r := range h.runs {
 		damage = errors.Join(damage, m.deleteReplaced(ctx, r)) // first, because the store may be full

@@ -22,9 +22,10 @@ const (
 // Follow is a change feed. It yields every transaction of s that is later than after, once and in
 // commit order, and then waits for more. The values are valid as long as those of [Storage.Iterate].
 //
-// after is the tid of a transaction, or 0 to start at the beginning of the log. It may also be that
-// tid minus 1, or the [TIDFromTime] of a whole second. Any other tid that the log lacks is taken for
-// that of a transaction that was rolled back.
+// after is the tid of a transaction, the [TIDFromTime] of any time, one of these minus 1, or 0 to start at
+// the beginning of the log. Any other tid that the log lacks is taken for that of a transaction that was
+// rolled back. A time is recognized if it is a whole second, or among the latest 4096 results of TIDFromTime
+// in this process. To save a position that is a time, save the time itself, or cut it to a whole second.
 //
 // The feed reads the log, so a slow consumer neither loses transactions nor delays commits. A consumer
 // that has caught up receives a commit within about 100 ms, also from a file that is open read-only.
@@ -57,7 +58,7 @@ type Cursor struct {
 // another pack has passed both c.Horizon and c.After, it fails before it yields anything.
 func (c *Cursor) Follow(ctx context.Context, s Storage) iter.Seq2[*Transaction, error] {
 	return func(yield func(*Transaction, error) bool) {
-		f := feed{s: s, cursor: c, after: c.After, horizon: c.Horizon, previous: new(loadhint.Head), yield: yield}
+		f := feed{s: s, cursor: c, after: c.After, atTime: isTime(c.After), horizon: c.Horizon, previous: new(loadhint.Head), yield: yield}
 		delays := backoff.Backoff{Min: minFollowDelay, Max: maxFollowDelay}
 		for {
 			before := f.after
@@ -85,6 +86,7 @@ type feed struct {
 	s              Storage
 	cursor         *Cursor
 	after, horizon TID
+	atTime         bool           // after is a time, and the feed has not found it in the log
 	previous       *loadhint.Head // of the last poll that found after in the history
 	yield          func(*Transaction, error) bool
 }
@@ -99,6 +101,7 @@ func (f *feed) poll(ctx context.Context) error {
 	case last == f.after && (last >= f.horizon || f.previous.Unbroken()):
 		f.previous = head
 	case last < f.after && (head.Frozen || TID(head.Origin) >= f.after):
+	case last < f.after && f.atTime && TID(head.Packed) <= f.after: // nothing was committed since that time
 	default:
 		err = f.read(ctx, head, last)
 	}
@@ -128,14 +131,14 @@ func (f *feed) read(ctx context.Context, head *loadhint.Head, last TID) error {
 				}
 			}
 			if txn.TID == f.after {
-				f.previous = head
+				f.atTime, f.previous = false, head
 				continue
 			}
 		}
 		if txn.Status == StatusPacked && txn.TID > f.horizon {
 			return f.overtaken()
 		}
-		f.after, f.previous = txn.TID, head
+		f.after, f.atTime, f.previous = txn.TID, false, head
 		if !f.yield(f.explained(ctx, txn), nil) {
 			return errStopped
 		}
@@ -151,7 +154,7 @@ func (f *feed) read(ctx context.Context, head *loadhint.Head, last TID) error {
 	if last > f.horizon { // a pack has removed the last transaction entirely
 		return f.overtaken()
 	}
-	f.after, f.previous = last, head
+	f.after, f.atTime, f.previous = last, false, head
 	return nil
 }
 
@@ -192,14 +195,11 @@ func (f *feed) checkMissing(ctx context.Context, head *loadhint.Head, last TID) 
 	switch {
 	case passed:
 		return f.overtaken()
-	case errtype.Is[*InvalidError](err) && isWholeSecond(f.after):
+	case errtype.Is[*InvalidError](err) && f.atTime:
 		return nil
 	}
 	return err
 }
-
-// isWholeSecond reports whether tid was made from a time. One commit in 70 million has such a tid.
-func isWholeSecond(tid TID) bool { return TIDFromTime(tid.Time().Round(time.Second)) == tid }
 
 // explained returns txn with errors that name a pack or a restore if one is the cause.
 func (f *feed) explained(ctx context.Context, txn *Transaction) *Transaction {

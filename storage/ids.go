@@ -97,7 +97,16 @@ const minute = uint64(time.Minute)
 
 // TIDFromTime returns the tid for time t, rounded down to a multiple of 60/2^32 s (14 ns).
 // It returns 0 for times before 1900, and [MaxTID] for times after about the year 5000.
+//
+// [Follow] recognizes the result as a time, and does not expect a transaction with that tid. To choose the
+// tid of a transaction, use [NextTID].
 func TIDFromTime(t time.Time) TID {
+	tid := encodeTime(t)
+	recentTimes.add(tid)
+	return tid
+}
+
+func encodeTime(t time.Time) TID {
 	t = t.UTC()
 	year := t.Year() - 1900
 	if year < 0 {
@@ -132,7 +141,7 @@ func (t TID) Time() time.Time {
 // NextTID returns a tid for a transaction that starts at now. Like ZODB's newTid, it returns
 // a tid later than last even if the clock is behind.
 func NextTID(now time.Time, last TID) TID {
-	return max(TIDFromTime(now), last+1)
+	return max(encodeTime(now), last+1)
 }
 
 func hex16(v uint64) string { return fmt.Sprintf("%016x", v) }

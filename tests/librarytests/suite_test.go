@@ -46,6 +46,7 @@ func runSuite(t *testing.T, setups map[string]setup) {
 				{"a first feed resumes in the packed part", checkFirstFeed},
 				{"a first copy resumes in the packed part", checkFirstCopy},
 				{"a pack does not remove a blob unnoticed", checkPackedBlobs},
+				{"a feed starts at any time", checkTimes},
 				{"a restore is reported", checkRestore},
 			} {
 				ctx, cancel := context.WithTimeout(t.Context(), timeout)
@@ -591,6 +592,25 @@ func checkFirstCopy(e env) {
 	e.pack(e.commit(changes))
 	if _, err := e.copyTo(dst); !isOvertaken(err) {
 		e.Errorf("after a second pack, Copy returned %v", err)
+	}
+}
+
+func checkTimes(e env) {
+	between := func(a, b storage.TID) time.Time { return (a + (b-a)/2).Time() }
+	first, second := e.commit(objects{26: "a"}), e.commit(objects{26: "b"})
+	e.follow(storage.TIDFromTime(between(first, second))).want(second)
+	e.follow(storage.TIDFromTime(between(first, second-20)) - 1).want(second)
+
+	// The next commit happens only after the feed has found the log to end before its position.
+	var third storage.TID
+	idle := polled{storage.Forwarder{Inner: e.user}, func() {
+		if third == 0 {
+			third = e.commit(objects{26: "c"})
+		}
+	}}
+	txn, err, _ := e.pull(storage.Follow(e.ctx, idle, storage.TIDFromTime((second + 10).Time()))).pull()
+	if err != nil || txn.TID != third {
+		e.Fatalf("a feed from after the last commit yields %v, %v; want transaction %v", txn, err, third)
 	}
 }
 
