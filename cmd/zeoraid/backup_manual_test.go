@@ -33,6 +33,9 @@ func awaitBackupStatus(t *testing.T, address string, ok func(admin.Backup) bool)
 }
 
 func TestBackupManual(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	program, dir := executable(t), t.TempDir()
 	site := exampleSite{t, []string{"/mnt/backup", dir, "/etc/zeoraid", dir, "/srv/staging", dir}}
 	section := site.local(manual.Find(t, "backup.md", "<backup offsite>").Text)

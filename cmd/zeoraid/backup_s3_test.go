@@ -45,6 +45,9 @@ func (b *fakeBucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func TestBackupAndRestoreOverHTTPS(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	d := t.TempDir()
 	bucket := httptest.NewUnstartedServer(new(fakeBucket))
 	bucket.Config.ErrorLog = log.New(io.Discard, "", 0)

@@ -59,6 +59,9 @@ func TestRecipientOpensTheArchive(t *testing.T) {
 }
 
 func TestPackWithOneOfTwoArchivesMissing(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	dir := t.TempDir()
 	const good = "<backup good>\nurl DIR/good\n</backup>\n"
 	expectOutput(t, exitClean, "created", "backup", "init", dir+"/good")

@@ -13,6 +13,9 @@ import (
 )
 
 func TestDiagnosingManual(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	e := newExampleServer(t)
 	e.follow(manual.Find(t, "diagnosing.md", "Usage > zeoraid usage"), exitClean)
 	e.follow(manual.Find(t, "diagnosing.md", "zeoraid usage -oid"), exitClean)

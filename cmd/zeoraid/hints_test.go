@@ -49,6 +49,9 @@ key-file DIR/key
 `
 
 func TestPastedHintsActOnTheirDatabase(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	dir := filepath.Join(t.TempDir(), "Ann's site")
 	for _, sub := range []string{"main-a", "main-b", "one-a", "one-b", "bin"} {
 		if err := os.MkdirAll(filepath.Join(dir, sub), 0o700); err != nil {

@@ -8,6 +8,9 @@ import (
 )
 
 func TestRestoreAndForcedStartAreAudited(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	t.Setenv("SUDO_USER", "alice")
 	user, _ := localuser.Current()
 	d := newTwoDatabases(t)

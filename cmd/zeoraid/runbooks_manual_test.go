@@ -70,6 +70,9 @@ func TestRunbooksFreeAFullDisk(t *testing.T) {
 }
 
 func TestRunbooksRestoreADeletedDataFile(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	e := newExampleServer(t)
 	e.do("disable", "second") // or it could be refilled from the open file
 	must(t, os.Remove(e.disk(2)+"/Data.fs"))
@@ -113,6 +116,9 @@ func TestRunbooksFindTheCauseOfAPOSKeyError(t *testing.T) {
 }
 
 func TestRunbooksBringBackALostHost(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	e, s := newExampleShell(t), newSite(t, 171, "three")
 	writeText(t, s.conf, strings.ReplaceAll(readText(t, s.conf), "<filestorage of-", "<filestorage "))
 	addKey(t, s.conf, "<host one>", "priority 9")

@@ -162,6 +162,9 @@ func TestSwappedRestoresAreRefused(t *testing.T) {
 
 // A lost server is replaced, and the operator forgets its second database.
 func TestForgottenRestoreIsRefusedWithACommandThatWorks(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	d := newTwoDatabases(t)
 	d.dir = t.TempDir() + "/new server"
 	d.install()

@@ -206,6 +206,9 @@ func TestRefusalForOneMirrorLeavesTheOtherArchiveAlone(t *testing.T) {
 }
 
 func TestRestoredBackendFollowsTheUmask(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	archiveDir, _ := lostServer(t)
 	dir := emptyMachine(t, restoringSection(archiveDir, shortClaim))
 	addKey(t, dir+"/zeo.conf", "</raidstorage>", "<runner>\numask 007\n</runner>")
@@ -312,12 +315,18 @@ func TestOnlyOneBackupRestoresIfMissing(t *testing.T) {
 
 // The runbook for a lost server, followed by a return to an earlier time, which is then taken back.
 func TestStoppedServerIsReplacedRestoredAndTakenBack(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	const serve, restore = "zeoraid serve -config etc/zeoraid.conf", "zeoraid restore -config etc/zeoraid.conf"
 	replaceLostServer(t, []string{restore + " -yes", serve}, []string{restore + " -at 10:41", restore + " -at 10:41 -yes", serve},
 		[]string{restore + " -from 1/second", restore + " -from var/filestorage/Data.fs.tr0 -yes", serve})
 }
 
 func TestReleasedRunbookReplacesALostServer(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	const force = "zeoraid serve -config etc/zeoraid.conf -force 1/first"
 	replaceLostServer(t, []string{
 		"mkdir -p var/filestorage var/second",

@@ -163,6 +163,9 @@ func TestServeCreatesAndReopensADatabase(t *testing.T) {
 
 // A server process is killed, restarted, and shut down by signals.
 func TestServeSurvivesKillsAndStopsOnSignals(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	program, dir := executable(t), t.TempDir()
 	tids := make(map[raidstorage.OID]raidstorage.TID)
 	for oid, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGKILL, syscall.SIGTERM, syscall.SIGINT} {

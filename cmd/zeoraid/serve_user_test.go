@@ -38,6 +38,9 @@ func runnerFile(t *testing.T, dir, keys string) string {
 // A server that root starts runs as the user of <runner>, so that runzeo can serve the same files
 // as that user. Other users cannot switch, and get an error.
 func TestServeRunsAsTheConfiguredUser(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	nobody, err := user.Lookup("nobody")
 	if err != nil {
 		t.Fatal(err)

@@ -60,6 +60,9 @@ func TestManualCreatesAndValidatesAConfiguration(t *testing.T) {
 }
 
 func TestManualRecomputesChecksumsInPlace(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	data := t.TempDir()
 	dir := filepath.Join(data, "1")
 	step := manual.Find(t, "compatibility.md", "zeoraid fs rechecksum")

@@ -77,6 +77,9 @@ func TestOmittingOrReusingBlobsNeedsANewFileBesideTheOldCopy(t *testing.T) {
 }
 
 func TestManualRefreshesAStagingCopy(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	program, d := executable(t), t.TempDir()
 	paths := strings.NewReplacer("/mnt/backup", d, "/etc/zeoraid", d, "/srv", d, "zeoraid ", program+" ")
 	shell := func(script, want string) string {

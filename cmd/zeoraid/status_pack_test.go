@@ -48,6 +48,9 @@ func awaitScheduledPack(t *testing.T, path, address string) admin.Mirror {
 }
 
 func TestScheduledPackInAProcess(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	dir := t.TempDir()
 	path := writeCheckedConfig(t, dir, "token-file DIR/token", "", "open-timeout 1", "")
 	file, err := filestorage.Open(t.Context(), filepath.Join(dir, "a/Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "a/blobs")})
@@ -89,6 +92,9 @@ func TestScheduledPackInAProcess(t *testing.T) {
 
 // The standby learns the schedule from the leader's reload, and the result from the membership store.
 func TestScheduledPackSurvivesFailover(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	s := newSite(t, 32)
 	addKey(t, s.conf, "<host one>", "priority 2")
 	one := s.start("one", nil)

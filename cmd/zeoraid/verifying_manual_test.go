@@ -25,6 +25,9 @@ func (e *exampleServer) damageNews() {
 }
 
 func TestVerifyingManualRepairsDamage(t *testing.T) {
+	if ranInChild(t) {
+		return
+	}
 	e := newExampleServer(t)
 	e.publish("intact")
 	e.follow(manual.Find(t, "verifying.md", "Verify a mirror > zeoraid verify"), exitClean)
