@@ -105,7 +105,8 @@ func TestRefusedTokensAreLoggedAtABoundedRate(t *testing.T) {
 			r.postFrom(fmt.Sprintf("198.51.100.%d:1", host), "/reload", "{}", "wrong")
 		}
 		r.postFrom("192.0.2.1:1000", "/reload", "{}", auditToken)
-		want("from=192.0.2.1:", 10+2)
+		want("from=192.0.2.1:", 10+3) // the accepted request has two audit entries and the next message
+		want(`msg="admin operation requested"`, 1)
 		want("outcome=refused", 100)
 		time.Sleep(time.Minute)
 		r.postFrom("192.0.2.1:1", "/reload", "{}", "wrong")
