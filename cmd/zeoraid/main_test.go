@@ -17,7 +17,7 @@ func TestMain(m *testing.M) {
 	}
 	// Most tests here wait for leases and timers, so more of them can run than there are cores.
 	// An explicit -parallel overrides this.
-	if err := flag.Set("test.parallel", "8"); err != nil {
+	if err := flag.Set("test.parallel", "12"); err != nil {
 		panic(err)
 	}
 	if err := os.Setenv(configEnvVar, ""); err != nil { // ignore a package on this machine

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log"
 	"os"
@@ -30,6 +31,7 @@ func TestMain(m *testing.M) {
 	}
 	defer os.RemoveAll(dir)
 	built.path = filepath.Join(dir, "zeoraid")
+	_ = flag.Set("test.parallel", "4") // many tests wait for processes; the command line overrides this
 	m.Run()
 }
 

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"maps"
@@ -52,6 +53,7 @@ func TestMain(m *testing.M) {
 	if dir := os.Getenv(killPackEnv); dir != "" {
 		os.Exit(killPackChild(dir))
 	}
+	_ = flag.Set("test.parallel", "4") // the tests of slow links only wait; the command line overrides this
 	goleak.VerifyTestMain(m)
 }
 

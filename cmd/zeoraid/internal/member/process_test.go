@@ -29,7 +29,7 @@ import (
 // after a step if its state directory has a file that names the step.
 func TestMain(m *testing.M) {
 	if len(os.Args) != 2 || os.Args[1] != Command {
-		if err := flag.Set("test.parallel", "4"); err != nil { // the tests mostly wait
+		if err := flag.Set("test.parallel", "8"); err != nil { // the tests mostly wait
 			panic(err)
 		}
 		os.Exit(m.Run())
