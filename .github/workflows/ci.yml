@@ -9,23 +9,31 @@ permissions:
   contents: read
 
 jobs:
+  list:
+    runs-on: ubuntu-latest
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        shell: bash
+        run: |
+          steps=$(.ci/run -l | jq -cRn '[inputs]')
+          echo "steps=$steps" >>"$GITHUB_OUTPUT"
+
   check:
-    name: ${{ matrix.steps }}
+    name: ${{ matrix.step }}
+    needs: list
     runs-on: ubuntu-latest
     timeout-minutes: 60
-    # The checks need Debian and root, and the step "packages" mounts file systems.
+    # The checks need Debian and root, and some mount file systems and create namespaces.
     container:
       image: golang:1.26-bookworm
       options: --privileged --init
     strategy:
       fail-fast: false
       matrix:
-        steps:
-          - build lint unit
-          - interop
-          - zeo5 etcd histories kills soak
-          - race
-          - quickstart packages
+        step: ${{ fromJSON(needs.list.outputs.steps) }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -35,10 +43,14 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update -qq
           apt-get install -qq python3-venv python3-dev
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - name: Build the Python versions of old clients
-        if: matrix.steps == 'interop'
+        if: matrix.step == 'interop'
         run: |
           apt-get install -qq libbz2-dev libffi-dev libssl-dev zlib1g-dev
           git clone --depth 1 https://github.com/pyenv/pyenv "$HOME/.pyenv"
           "$HOME/.pyenv/bin/pyenv" install 2.7.18 3.6.15
-      - run: make check STEPS="${{ matrix.steps }}"
+      - run: .ci/run full ${{ matrix.step }}
