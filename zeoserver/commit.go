@@ -322,6 +322,9 @@ func (t *txn) runFinish(k call) {
 // finish commits the transaction. Neither a disconnect nor a shutdown can interrupt it.
 func (t *txn) finish(k call) {
 	c, st := t.c, t.c.store
+	if l := t.route.finishOn; l != nil {
+		t.ticket.feed = l.feed
+	}
 	t.announceFinish()
 	oids := slices.Concat(t.changed, t.vote.Changed)
 	st.commits.remove(t.entry) // the next transaction may vote

@@ -3,6 +3,7 @@ package zeoserver
 import (
 	"maps"
 	"slices"
+	"sync"
 )
 
 // Methods returns the number of required arguments of each method in the table, and the sorted names.
@@ -16,3 +17,11 @@ func Methods() (names []string, arguments map[string]int) {
 
 // MaxReloads is how often a load is repeated.
 const MaxReloads = maxReloads
+
+// StallPublication makes a publication stop at the connection from address, until resume is called.
+func StallPublication(s *Server, address string) (resume func()) {
+	conns := s.connections()
+	c := conns[slices.IndexFunc(conns, func(c *conn) bool { return c.nc.RemoteAddr().String() == address })]
+	c.out.mu.Lock()
+	return sync.OnceFunc(c.out.mu.Unlock)
+}

@@ -43,6 +43,10 @@ import (
 //     caches a current revision from them: those to history, undoLog, undoInfo, record_iternext,
 //     iterators, searches and votes, the data of a tid that the client names, and the
 //     POSKeyError for an object that the transaction has deleted.
+//  6. A publication reaches the outboxes one by one, and each may be sent at once. The connection
+//     that acknowledges the commit, the committer's or its gateway's feed, therefore comes last.
+//     Replies that vouch for the latest state, including that to ping, are queued under
+//     publisher.mu, so they follow every publication that any connection has seen (rule W4).
 //
 // Lock order: publisher.mu, then outbox.mu. Neither is held across a blocking call.
 
@@ -50,6 +54,7 @@ import (
 type ticket struct {
 	after     storage.TID // the storage's last tid at the vote
 	conn      *conn       // the committer, or nil for a foreign transaction
+	feed      *conn       // of the gateway that has forwarded the finish, or nil
 	done      bool
 	tid       storage.TID // 0 if nothing was committed
 	oids      []storage.OID
@@ -295,19 +300,20 @@ func (o *publisher) publishLocked(t *ticket) {
 	if o.onPublish != nil {
 		o.onPublish(t.tid, t.oids, t.conn)
 	}
-	o.invalidateLocked(t.tid, t.oids, t.conn)
+	o.invalidateLocked(t.tid, t.oids, t.conn, t.feed)
 	if t.conn != nil {
 		t.conn.out.publish(t.tid, t.oids, t.reply)
 	}
 }
 
-// invalidateLocked appends an invalidation to the outboxes of all connections but one.
-func (o *publisher) invalidateLocked(tid storage.TID, oids []storage.OID, except *conn) {
+// invalidateLocked appends an invalidation to the outboxes of all connections but except, and to that
+// of last after the others. Both may be nil.
+func (o *publisher) invalidateLocked(tid storage.TID, oids []storage.OID, except, last *conn) {
 	var frames [4]func(*zeowire.Writer) error // encoded once for each kind of client
 	notified := false
-	for _, c := range o.conns {
-		if c == except || c.peer != nil && !c.wantsInvalidationLocked(tid, oids) {
-			continue
+	notify := func(c *conn) {
+		if c.peer != nil && !c.wantsInvalidationLocked(tid, oids) {
+			return
 		}
 		i := 0
 		switch {
@@ -323,13 +329,21 @@ func (o *publisher) invalidateLocked(tid storage.TID, oids []storage.OID, except
 			w.Reset()
 			if err := c.encodeInvalidation(w, tid, oids); err != nil {
 				c.close(err)
-				continue
+				return
 			}
 			body := w.Bytes()[4:]
 			frames[i] = func(w *zeowire.Writer) error { return w.Raw(body) }
 		}
 		c.out.publish(tid, oids, frames[i])
 		notified = true
+	}
+	for _, c := range o.conns {
+		if c != except && c != last {
+			notify(c)
+		}
+	}
+	if last != nil {
+		notify(last)
 	}
 	if notified {
 		o.scheduleFlushLocked()
@@ -345,7 +359,7 @@ func (o *publisher) outOfOrderLocked(t *ticket) {
 		o.onOutOfOrder(t.tid, o.last)
 	}
 	o.queue.reset(o.last)
-	o.invalidateLocked(o.last, t.oids, nil)
+	o.invalidateLocked(o.last, t.oids, nil, nil)
 	for _, c := range o.conns {
 		c.closeAfterFlush(errOutOfOrder)
 	}

@@ -176,10 +176,12 @@ func printable(s string) string {
 	return b.String()
 }
 
+// ping is the call of server-sync. Its reply waits for a publication in progress (invariant 6 in
+// publish.go).
 func (c *conn) ping(k call, args *arguments) error {
 	c.heardFromGateway()
 	return c.replyAsLeader(k, func() (rest func()) {
-		k.reply(zeowire.None())
+		c.store.publisher.withLock(func(*publisher) { k.reply(zeowire.None()) })
 		return nil
 	})
 }

@@ -13,7 +13,10 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-var errDisconnected = errors.New("disconnected")
+var (
+	errDisconnected = errors.New("disconnected")
+	errUnresolved   = errors.New("unresolved conflicts")
+)
 
 // client makes the calls of ZEO's client one at a time, and never reconnects. It reads at the last
 // tid that it was sent, and records every tid in the order of arrival.
@@ -176,9 +179,16 @@ func (c *client) store(oid storage.OID, serial storage.TID, data string) {
 
 func (c *client) sendVote() { c.send(zeowire.Vote, zeowire.Int(1)) }
 
+// vote also fails if the server leaves conflicts to the client.
 func (c *client) vote() error {
 	c.sendVote()
-	_, err := c.receive()
+	reply, err := c.receive()
+	items, _ := reply.Items()
+	for _, item := range items {
+		if _, merged := item.OID(); !merged {
+			return fmt.Errorf("%w: %v", errUnresolved, reply)
+		}
+	}
 	return err
 }
 
@@ -212,9 +222,15 @@ func (s *site) commit(c *client, oid storage.OID, data string) storage.TID {
 func (s *site) voted(c *client, oid storage.OID, data string) {
 	s.Helper()
 	s.check(c.sync())
-	rev, _ := c.load(oid)
+	rev, err := c.load(oid)
+	if e, ok := errors.AsType[*zeowire.Exception](err); !ok || e.Class != zeowire.ClassPOSKey {
+		s.check(err)
+	}
+	read := c.last()
 	c.stage(data, oid, rev.Serial, data)
-	s.check(c.vote())
+	if err := c.vote(); err != nil {
+		s.Fatalf("vote on revision %v of object %v, loaded as of %v: %v", rev.Serial, oid, read, err)
+	}
 }
 
 // wantData checks what c reads after a sync.

@@ -23,7 +23,9 @@ func TestAFailoverWhileAClientResolvesAConflictFailsNothing(t *testing.T) {
 	first := s.commit(c, 1, "first")
 	second := s.commit(c, 1, "second")
 	c.stage("", 1, first, "mine")
-	s.check(c.vote())
+	if err := c.vote(); !errors.Is(err, errUnresolved) {
+		t.Fatalf("the vote returned %v; want conflicts", err)
+	}
 	s.failOver(s.hosts[2], nil)
 	s.check(c.sync()) // the lost link is closed
 	c.store(1, second, "resolved")
