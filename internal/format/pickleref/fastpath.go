@@ -55,6 +55,9 @@ func (m *machine) runFast() {
 			if n-1 <= floor {
 				return
 			}
+			if op == pickle.Append {
+				stack[n-2] = m.appended(stack[n-2], stack[n-1:])
+			}
 			stack = stack[:n-1]
 		case pickle.SetItem:
 			if n-2 <= floor {

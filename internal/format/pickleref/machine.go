@@ -19,7 +19,7 @@ const (
 	kindScratchText
 	kindTuple  // nodes[start] has its first two items; other tuples are opaque
 	kindGlobal // nodes[start] has module and name
-	kindList
+	kindList   // end is its length, up to listOther; nodes[start] has the items of a shorter one
 )
 
 // value is a symbolic Python object. It is small, because a hostile record can create one per byte.
@@ -60,6 +60,7 @@ type machine struct {
 	nodes   []node
 	scratch []byte
 	refs    []storage.OID
+	foreign []storage.OID
 	omitted bool // the record has a weak or cross-database reference
 	anyID   bool // accept persistent ids of any form
 
@@ -80,11 +81,11 @@ func (m *machine) init(record []byte) error {
 		return &Error{Reason: "the record is too long"}
 	}
 	m.record, m.pos, m.memoLen, m.omitted = record, 0, 0, false
-	if m.stack == nil || max(cap(m.stack), cap(m.marks), cap(m.memo), cap(m.nodes), cap(m.scratch)) > maxKept {
-		m.stack, m.marks, m.memo, m.nodes, m.scratch = m.stack0[:], m.marks0[:], m.memo0[:], m.nodes0[:], nil
+	if m.stack == nil || max(cap(m.stack), cap(m.marks), cap(m.memo), cap(m.nodes), cap(m.scratch), cap(m.foreign)) > maxKept {
+		m.stack, m.marks, m.memo, m.nodes, m.scratch, m.foreign = m.stack0[:], m.marks0[:], m.memo0[:], m.nodes0[:], nil, nil
 	}
 	m.stack, m.marks, m.memo = m.stack[:0], m.marks[:0], m.memo[:0]
-	m.nodes, m.scratch = m.nodes[:0], m.scratch[:0]
+	m.nodes, m.scratch, m.foreign = m.nodes[:0], m.scratch[:0], m.foreign[:0]
 	return nil
 }
 

@@ -13,7 +13,7 @@
 //	[oid]                            weak, written by old versions
 //
 // Only strong references keep an object alive in its database. Like ZODB.serialize.referencesf,
-// this package returns only those. An oid is bytes, or a string if an old or Python 2 pickler wrote
+// [References] returns only those; [Scanner.Foreign] has the ones into other databases. An oid is bytes, or a string if an old or Python 2 pickler wrote
 // it.
 //
 // No Python objects are built. A small machine executes protocols 0 to 5 on symbolic values that

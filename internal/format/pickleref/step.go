@@ -45,15 +45,17 @@ func (m *machine) step(in pickle.Instruction) error {
 		return m.popOrMark()
 	case pickle.Dup:
 		return m.replace(1, func(top []value) value { return top[0] }, true)
-	case pickle.Append, pickle.Build:
+	case pickle.Append:
+		if n := len(m.stack); n-1 > m.floor() {
+			m.stack[n-2] = m.appended(m.stack[n-2], m.stack[n-1:])
+		}
+		return m.shrink(1)
+	case pickle.Build:
 		return m.shrink(1)
 	case pickle.SetItem:
 		return m.shrink(2)
 	case pickle.Appends, pickle.SetItems, pickle.AddItems: // into the container below the mark
-		if _, err := m.popMark(); err != nil {
-			return err
-		}
-		return m.shrink(0)
+		return m.extend(op)
 	case pickle.PopMark:
 		_, err := m.popMark()
 		return err
@@ -105,6 +107,18 @@ func (m *machine) shrink(n int) error {
 	return nil
 }
 
+// extend pops the values above the mark into the container below it, which must exist.
+func (m *machine) extend(op byte) error {
+	items, err := m.popMark()
+	if err == nil {
+		err = m.shrink(0)
+	}
+	if top := len(m.stack) - 1; err == nil && op == pickle.Appends {
+		m.stack[top] = m.appended(m.stack[top], items)
+	}
+	return err
+}
+
 // replace pushes result of the top n values. It pops them first unless keep is set.
 func (m *machine) replace(n int, result func([]value) value, keep bool) error {
 	if len(m.stack)-n < m.floor() {
@@ -127,7 +141,7 @@ func (m *machine) collect(op byte) error {
 	case pickle.Tuple:
 		return m.push(m.tuple(items))
 	case pickle.List:
-		return m.push(value{kind: kindList})
+		return m.push(m.appended(value{kind: kindList}, items))
 	case pickle.Obj:
 		if len(items) == 0 {
 			return m.fail("object has no class")
@@ -225,7 +239,7 @@ func appendLatin1(dst, text []byte) ([]byte, bool) {
 }
 
 // persistent consumes a persistent id and pushes an opaque object. It records the id if it is a
-// strong reference within this database.
+// strong reference.
 func (m *machine) persistent(in pickle.Instruction) error {
 	id := value{kind: kindBytes, start: uint32(in.Start), end: uint32(in.End)} // PERSID's line
 	if in.Op == pickle.BinPersID {
@@ -234,28 +248,40 @@ func (m *machine) persistent(in pickle.Instruction) error {
 			return m.fail("too few values on the stack")
 		}
 	}
-	if m.anyID || id.kind == kindList { // weak, or into another database
+	if id.kind == kindList { // weak, or into another database
+		m.noteForeign(id)
+	}
+	if m.anyID || id.kind == kindList {
 		m.omitted = true
 		return m.push(value{})
 	}
 	if id.kind == kindTuple {
 		id = m.nodes[id.start].first
 	}
-	if !id.isText() {
-		return m.fail("persistent id has an unknown format")
+	oid, problem := m.oid(id)
+	if problem != "" {
+		return m.fail(problem)
 	}
-	oid := m.text(id)
-	if id.kind == kindText || id.kind == kindScratchText {
-		var buf [8]byte
-		latin, ok := appendLatin1(buf[:0], oid[:min(len(oid), 17)])
-		if !ok {
-			return m.fail("persistent id is not a byte string")
-		}
-		oid = latin
-	}
-	if len(oid) != 8 {
-		return m.fail("oid is not 8 bytes long")
-	}
-	m.refs = append(m.refs, storage.OID(binary.BigEndian.Uint64(oid)))
+	m.refs = append(m.refs, oid)
 	return m.push(value{})
+}
+
+// oid returns the oid that v holds, or why it holds none.
+func (m *machine) oid(v value) (oid storage.OID, problem string) {
+	if !v.isText() {
+		return 0, "persistent id has an unknown format"
+	}
+	raw := m.text(v)
+	if v.kind == kindText || v.kind == kindScratchText {
+		var buf [8]byte
+		latin, ok := appendLatin1(buf[:0], raw[:min(len(raw), 17)])
+		if !ok {
+			return 0, "persistent id is not a byte string"
+		}
+		raw = latin
+	}
+	if len(raw) != 8 {
+		return 0, "oid is not 8 bytes long"
+	}
+	return storage.OID(binary.BigEndian.Uint64(raw)), ""
 }

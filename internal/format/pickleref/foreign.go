@@ -1,0 +1,46 @@
+package pickleref
+
+import "github.com/zeoraid/raidstorage/storage"
+
+// Foreign returns the oids of the strong cross-database references in the last record that was scanned
+// without an error. It omits the names of the databases, which only the client can resolve. The result
+// is valid until the next scan.
+func (s *Scanner) Foreign() []storage.OID { return s.m.foreign }
+
+// appended returns list after items have been appended to it. Only a list of the form [text, tuple] can
+// be a cross-database reference, so no other one is remembered. Protocol 0 appends its items one by one.
+func (m *machine) appended(list value, items []value) value {
+	if list.kind != kindList || len(items) == 0 {
+		return list
+	}
+	var buf [2]value
+	all := buf[:0]
+	switch {
+	case list.end == listOther || int(list.end)+len(items) > len(buf):
+		return value{kind: kindList, end: listOther}
+	case list.end == 1:
+		all = append(all, m.nodes[list.start].first)
+	}
+	all = append(all, items...)
+	if tag := m.text(buf[0]); len(tag) != 1 || tag[0] != 'm' && tag[0] != 'n' {
+		return value{kind: kindList, end: listOther}
+	}
+	list = m.node(kindList, node{buf[0], buf[1]})
+	list.end = uint32(len(all))
+	return list
+}
+
+// listOther is the length of a list whose items are not remembered.
+const listOther = 3
+
+// noteForeign records the persistent id if it is ['m', (database, oid, class)] or ['n', (database, oid)].
+func (m *machine) noteForeign(id value) {
+	if id.end != 2 {
+		return
+	}
+	if args := m.nodes[id.start].second; args.kind == kindTuple {
+		if oid, problem := m.oid(m.nodes[args.start].second); problem == "" {
+			m.foreign = append(m.foreign, oid)
+		}
+	}
+}
