@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
 
 // Config configures a mirror. Backends is required, as is one of StateDir and Membership.
@@ -103,6 +104,10 @@ type Config struct {
 	// yet. It returns the last transaction that is safely archived, or an error that explains
 	// why that is unknown. It must not block. See [Mirror.Pack].
 	PackLimit func() (TID, error)
+
+	// Siblings, if not nil, makes packs keep the objects that the other storages of a server refer
+	// to. Only package config sets it.
+	Siblings *siblings.Siblings
 
 	// Archives, if not nil, returns the archives of the mirror's backups, with which a
 	// verification compares and repairs blobs. It must not block. See [Mirror.Verify].

@@ -19,6 +19,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
 
 // Packing a mirror (rules K1-K9 and V6 in docs/rules.md).
@@ -30,7 +31,8 @@ import (
 //	wait     Wait for running recoveries, and let no new one start (rule V6). Some of the
 //	         later steps yield to a recovery (pack_yield.go).
 //	find     A native backend finds the garbage as of the pack time, while commits continue.
-//	         If non-native backends would remove more, stop or restart (pack_zeo.go).
+//	         If non-native backends would remove more, stop or restart (pack_zeo.go). Subtract
+//	         what other databases reach (pack_siblings.go).
 //	cut      Holding the commit slot, let it read the remaining transactions. Store the pack
 //	         horizon and the lock in the membership record, and mark all backends unpacked.
 //	         Start the non-native packs, and give them Timeouts.PackSettle to begin (rule K3).
@@ -179,6 +181,7 @@ type packRun struct {
 	// prevUnpacked names the backends that an earlier pack, to lastHorizon, left unpacked.
 	prevUnpacked []string
 	lastHorizon  TID
+	search       *siblings.Search // of the other storages' references to garbage; nil if there is none
 
 	staged map[*session]*serialPack // prepared packs that have not ended
 	order  []*session               // the native backends of a staged pack
@@ -230,7 +233,7 @@ func (p *packRun) attempt(ctx context.Context) error {
 	finders := slices.DeleteFunc(slices.Clone(sessions), func(s *session) bool { return !native(s) })
 	p.natives, p.mixed = len(finders) > 0, len(finders) > 0 && len(finders) < len(sessions)
 	p.needKept = p.opts.GC && !p.opts.Decided && p.natives && (p.mixed || m.hasFollower())
-	p.garbage, p.finder, p.found, p.gcMayDiffer, p.staged, p.order = nil, nil, 0, false, nil, nil
+	p.garbage, p.finder, p.found, p.gcMayDiffer, p.staged, p.order, p.search = nil, nil, 0, false, nil, nil, nil
 	if p.through == 0 {
 		return nil
 	}
@@ -253,6 +256,11 @@ func (p *packRun) attempt(ctx context.Context) error {
 	}
 	if len(finders) > 0 && !slices.ContainsFunc(finders, func(s *session) bool { return !canStage(s) }) {
 		return p.packStaged(ctx, finders)
+	}
+	if p.needsGarbage() && p.natives && m.cfg.Siblings != nil { // commits cannot wait for that search
+		if err := p.findForAll(ctx); err != nil {
+			return err
+		}
 	}
 	if p.opts.Decided || !p.opts.GC || len(finders) == 0 {
 		p.decided = p.opts.Decided || !p.opts.GC
@@ -298,6 +306,9 @@ func (p *packRun) decideAt(ctx context.Context, s *session) (err error) {
 		return fmt.Errorf("backend failed during the operation")
 	}
 	if err := p.acceptGarbage(found); err != nil {
+		return err
+	}
+	if err := p.subtractAtCut(w.ctx); err != nil {
 		return err
 	}
 	p.decided, p.finder = true, s
@@ -356,6 +367,7 @@ func (p *packRun) writeCut(ctx context.Context) error {
 	m.packing.Store(true)
 	p.cut, p.sessions = v.last, v.sessions
 	p.packFollowers()
+	p.reportKept()
 	p.progress(true, func(pp *PackProgress) {
 		pp.Phase, pp.Cut = PackPacking, p.cut
 		if p.decided {
@@ -686,6 +698,11 @@ type PackProgress struct {
 	Compared int64 `json:"compared"`
 	// Limited reports that Through is earlier than requested, because of [Config.PackLimit].
 	Limited bool `json:"limited,omitempty"`
+	// Kept counts the objects that stay only because another storage of the server refers to them, by
+	// the name of that storage.
+	Kept map[string]int64 `json:"kept,omitempty"`
+	// Unreadable names a storage of the server whose references cannot be read. No garbage is removed then.
+	Unreadable string `json:"unreadable,omitempty"`
 	// Done estimates the fraction of the work that is done, and Left the time left. Each is 0 if unknown.
 	// They are set in [Status], but not in events.
 	Done float64       `json:"done,omitempty"`
@@ -755,6 +772,9 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	}
 	able, err := compare.EligibleFinders(ctx, m.env(), able, opts.Through, v.last)
 	if err != nil {
+		return PackEstimate{}, err
+	}
+	if opts, err = m.withoutReferenced(ctx, able, opts); err != nil {
 		return PackEstimate{}, err
 	}
 	var errs *multierror.Error

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
 
 // A staged pack is used when all native backends are StagedPackers (rule K2):
@@ -49,7 +50,7 @@ func canStage(s *session) bool {
 // in it, in an earlier pack. If the finder fails, the garbage is found again.
 func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
 	p.staged, p.order, p.began = make(map[*session]*serialPack), natives, time.Now()
-	for range maxPrepares {
+	for attempt := range maxPrepares {
 		if p.needsGarbage() && p.finder == nil {
 			if err := p.findForAll(ctx); err != nil {
 				return err
@@ -60,7 +61,7 @@ func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
 			p.endStaged(ctx)
 			return err
 		}
-		linked, err := p.cutAndSwitch(ctx)
+		linked, err := p.cutAndSwitch(ctx, attempt == 0)
 		if p.cut == 0 && p.needsGarbage() && p.staged[p.finder] == nil && ctx.Err() == nil {
 			p.endStaged(ctx)
 			p.m.cfg.Logger.Info("backend that detected the garbage failed; repeating garbage detection", "backend", p.finder.b.cfg.Name, "tid", p.through)
@@ -78,6 +79,9 @@ func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
 		if err := p.linkedAgain(linked); err != nil {
 			return err
 		}
+		if err := p.subtractLater(ctx); err != nil {
+			return err
+		}
 		p.m.cfg.Logger.Info("garbage was referenced again; repeating pack preparation", "tid", p.through, "objects", len(linked))
 	}
 	if p.needsGarbage() && p.finder == nil {
@@ -89,7 +93,8 @@ func (p *packRun) packStaged(ctx context.Context, natives []*session) error {
 // needsGarbage reports whether a backend must find the garbage.
 func (p *packRun) needsGarbage() bool { return p.opts.GC && !p.opts.Decided }
 
-// findForAll finds the garbage on an eligible backend that has not failed.
+// findForAll finds the garbage on an eligible backend that has not failed, and subtracts what other
+// storages reach.
 func (p *packRun) findForAll(ctx context.Context) error {
 	able, err := p.eligibleFinders()
 	if err != nil {
@@ -99,7 +104,10 @@ func (p *packRun) findForAll(ctx context.Context) error {
 	if len(able) == 0 {
 		return p.failures()
 	}
-	return compare.TryFinders(ctx, p.m.env(), able, p.findOnly)
+	if err := compare.TryFinders(ctx, p.m.env(), able, p.findOnly); err != nil {
+		return err
+	}
+	return p.searchSiblings(ctx)
 }
 
 // failures returns the errors that explain why no backend is left.
@@ -263,7 +271,13 @@ func (p *packRun) endOne(ctx context.Context, s *session) {
 
 // cutAndSwitch makes the cut and switches all backends, or returns the garbage that was referenced
 // again. It releases the commit slot before returning.
-func (p *packRun) cutAndSwitch(ctx context.Context) (linked []OID, err error) {
+func (p *packRun) cutAndSwitch(ctx context.Context, first bool) (linked []OID, err error) {
+	// With three storages, new references to equal oids never cease, so they may cost only one preparation.
+	if first || p.undoneAfterSearch() {
+		if linked, err = p.reachedSince(ctx, (*siblings.Search).Update); len(linked) > 0 || err != nil {
+			return linked, err
+		}
+	}
 	p.catchUp(ctx)
 	// After a long preparation, catching up and checking for new references take long too. What is
 	// committed meanwhile must not be left for the switch.
@@ -356,6 +370,11 @@ func (p *packRun) cutBy(ctx context.Context, s *session) (linked []OID, refused 
 	}
 	if !w.locked {
 		return nil, false, fmt.Errorf("backend checked for new references without requesting the commit lock")
+	}
+	if p.undoneAfterSearch() {
+		if linked, err = p.reachedSince(w.ctx, (*siblings.Search).UpdateOwn); len(linked) > 0 || err != nil {
+			return linked, true, w.explain(err)
+		}
 	}
 	err = p.switchAll(ctx)
 	return nil, err != nil, err

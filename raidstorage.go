@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/internal/mirror/verify"
 )
@@ -40,7 +41,8 @@ type Mirror struct {
 	// the membership store, a logger or a subscriber.
 
 	healthLink // for package zeoserver
-	txLink     // for View and Transact
+	siblingsLink
+	txLink // for View and Transact
 
 	cfg      Config          // immutable after Open, with all defaults; see tunables for run-time settings
 	ctx      context.Context // canceled when the mirror closes
@@ -133,6 +135,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 		ended:  make(chan struct{}),
 	}
 	m.healthLink = health.LinkTo(healthMonitor{m})
+	siblings.Attach(m, cfg.Siblings)
 	txlink.SetStamp(&m.txLink, m.packStamp)
 	txlink.SetBlobRecordCheck(&m.txLink, m.checkBlobRecord)
 	m.ctx, m.stop = context.WithCancel(context.Background())

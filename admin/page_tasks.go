@@ -41,7 +41,9 @@ func packTask(m Mirror) taskView {
 			w.Text = "waiting for " + plain(p.Reason)
 		}
 	case raidstorage.PackFinding:
-		w.Text = "finding unreferenced objects"
+		if w.Text = "finding unreferenced objects"; p.Reason != "" {
+			w.Text = "searching for " + plain(p.Reason)
+		}
 	case raidstorage.PackPreparing:
 		w.Text = "writing the packed files"
 	case raidstorage.PackPacking:

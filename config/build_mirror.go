@@ -33,6 +33,7 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 	known, outer := b.hasRun, b.enclosing
 	b.mirrorDepth, b.hasRun, b.enclosing = b.mirrorDepth+1, hasRecord(v.StateDir), v
 	defer func() { b.mirrorDepth, b.hasRun, b.enclosing = b.mirrorDepth-1, known, outer }()
+	var hasPackGC []bool
 	for _, m := range backends {
 		if m.name == "" {
 			s.fault(m.pos, "a backend of a <raidstorage> must have a name, as in <%s 1>", m.typ)
@@ -41,7 +42,11 @@ func (b *builder) mirror(n *node, scope string) *Mirror {
 			continue
 		}
 		v.Members = append(v.Members, b.storage(m, v.StateDir))
+		if _, isFile := v.Members[len(v.Members)-1].Kind.(*FileStorage); isFile {
+			hasPackGC = append(hasPackGC, m.position("pack-gc") != m.pos)
+		}
 	}
+	v.PackGCSet = len(hasPackGC) > 0 && !slices.Contains(hasPackGC, false)
 	b.checkBackends(v)
 	if len(backends) == 0 {
 		s.fault(n.pos, "%s has no backends; add sections such as <filestorage 1>", s.title())

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -286,18 +285,10 @@ func checkArchive(store archive.Store, opts archive.Options) error {
 	return err
 }
 
-// garbageCollection warns of each of several mirrors that collects garbage only because that is the default.
 func (c checker) garbageCollection() {
-	all := maps.Collect(mirrors(c.config.Storages))
-	for name, m := range all {
-		i := slices.IndexFunc(m.Members, func(v Storage) bool {
-			_, isFile := v.Kind.(*FileStorage)
-			n := c.report.root.find(v.Pos)
-			return isFile && n != nil && n.position("pack-gc") == n.pos
-		})
-		if i >= 0 && len(all) > 1 {
-			c.warn(m.Members[i].Pos, fmt.Errorf("a pack of mirror %s removes the objects that only another database refers to; "+
-				"set pack-gc false on all its backends if one site mounts several databases, and otherwise pack-gc true", quote(name)))
+	for _, v := range c.config.Storages {
+		if c.config.packsBlindly(v) {
+			c.warn(v.Pos, fmt.Errorf("a pack of storage %s removes the objects that only another database refers to; %s", quote(v.Name), blindPackHint))
 		}
 	}
 }

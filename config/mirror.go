@@ -42,6 +42,9 @@ type Mirror struct {
 	Backups []Backup
 	// PackSchedule is a [PackSchedule]. Only a served mirror can have scheduled packs.
 	PackSchedule autopack.Schedule
+	// PackGCSet reports that every file backend has the key pack-gc. A pack then collects garbage even if
+	// another storage has records whose references cannot be read.
+	PackGCSet bool
 	// Force names backends to trust even though others may hold later commits. See
 	// [raidstorage.Config.Force]. It applies to a single start and cannot be set in a file.
 	Force []string

@@ -28,6 +28,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/monitor"
@@ -51,7 +52,8 @@ type Opened struct {
 	// These are closed in this order. locks protect temporary files.
 	closers, storages, locks []io.Closer
 
-	backups map[string]*jobs.BackupSet // by mirror name
+	backups  map[string]*jobs.BackupSet // by mirror name
+	siblings *siblings.Set              // nil if there is only one storage
 	// These fields are set only by OpenTerm.
 	backends termBackends
 	term     Term
@@ -84,6 +86,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 		return nil, err
 	}
 	o := newOpened(nil, nil)
+	o.siblings = c.newSiblings()
 	for _, v := range c.Storages {
 		s, err := o.open(ctx, v, logger.With("storage", v.Name))
 		if err != nil {
@@ -92,6 +95,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 		o.Storages[v.Name], o.storages = s, append(o.storages, s)
 	}
 	o.trackPoints(ctx, c.Storages)
+	o.joinSiblings(c, logger)
 	// No archive changes until all mirrors have started, so an interrupted restore finds the same point again.
 	for name, k := range mirrors(c.Storages) {
 		if err := o.startJobs(name, k, "", logger); err != nil {
@@ -172,7 +176,7 @@ func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string) (func(con
 	if err != nil {
 		return nil, err
 	}
-	return k.opener(v.Name, logger, backups)
+	return k.opener(v.Name, logger, backups, o.siblingsOf(v))
 }
 
 // Close closes all storages, monitors and backups in reverse order of opening, and returns their errors, joined.
@@ -221,18 +225,19 @@ func opener(v Storage, in *Mirror, logger *slog.Logger, temp []string) (func(con
 			return k.open(ctx, in.clientOptions(firstResponsive(disks, temp), logger))
 		}, nil
 	case *Mirror:
-		return k.opener(v.Name, logger, nil)
+		return k.opener(v.Name, logger, nil, nil)
 	}
 	return nil, &storage.InvalidError{Op: "configuration", Reason: fmt.Sprintf("storage %s has no kind", v.Name)}
 }
 
-// opener returns a function that opens the mirror. backups may be nil.
-func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSet) (func(context.Context) (storage.Storage, error), error) {
+// opener returns a function that opens the mirror. backups and others may be nil.
+func (m *Mirror) opener(name string, logger *slog.Logger, backups *jobs.BackupSet, others *siblings.Siblings) (func(context.Context) (storage.Storage, error), error) {
 	cfg, err := m.config(name, logger)
 	if err != nil {
 		return nil, err
 	}
 	backups.Attach(&cfg)
+	cfg.Siblings = others
 	return func(ctx context.Context) (storage.Storage, error) {
 		if err := m.makeStateDir(); err != nil {
 			return nil, fmt.Errorf("state-dir: %w", err)
@@ -326,7 +331,7 @@ func describeLockHolder(path string) string {
 }
 
 // noGCStorage is a file storage with pack-gc off. No pack removes unreachable objects, because
-// other databases may refer to them.
+// databases elsewhere may refer to them.
 type noGCStorage struct{ *filestorage.Storage }
 
 var _ storage.StagedPacker = noGCStorage{}

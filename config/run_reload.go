@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -144,7 +145,10 @@ func (d *Difference) compareStorage(old, new Storage) {
 func compareMirrors(from, to *Mirror, keys func(*Mirror, *raidstorage.Config) []mirrorKey) (changes, fixed []string) {
 	changes = sectionChanges(from, to)
 	// UseUmask is reported as a change of <runner>, and Force applies only to a start.
-	compared := []any{&to.Members, &to.Backups, &to.UseUmask, &to.Force}
+	compared := []any{&to.Members, &to.Backups, &to.UseUmask, &to.Force, &to.PackGCSet}
+	if from.PackGCSet != to.PackGCSet && len(changes) == 0 { // otherwise it is part of a backend's change
+		changes = append(changes, map[bool]string{true: "pack-gc: set on all backends", false: "pack-gc: no longer set on all backends"}[to.PackGCSet])
+	}
 	before := keys(from, new(raidstorage.Config))
 	for i, k := range keys(to, new(raidstorage.Config)) {
 		compared = append(compared, k.field)
@@ -316,6 +320,7 @@ func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config
 	o.Monitors[name].SetLeastFree(to.LeastFree)
 	o.Monitors[name].SetProgram(to.OnEvent)
 	o.backups[name].Replace(backups)
+	siblings.Of(m).SkipUnreadable(to.PackGCSet)
 	return o.Schedulers[name].Set(to.PackSchedule)
 }
 

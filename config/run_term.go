@@ -48,6 +48,7 @@ type reforcer interface{ ForcedAnew() bool }
 // ports of their hosts.
 func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*cluster.Lender, logger *slog.Logger) (*Opened, error) {
 	o := newOpened(term, exporters)
+	o.siblings = c.newSiblings()
 	configs := make([]raidstorage.Config, len(c.Storages))
 	for i, v := range c.Storages {
 		k, ok := v.Kind.(*Mirror)
@@ -63,12 +64,14 @@ func (c *Config) OpenTerm(ctx context.Context, term Term, exporters map[string]*
 			return nil, errors.Join(err, o.Close())
 		}
 		backups.Attach(&cfg)
+		cfg.Siblings = o.siblingsOf(v)
 		configs[i] = cfg
 	}
 	if err := o.openMirrors(ctx, c.Storages, configs); err != nil {
 		return nil, errors.Join(err, o.Close())
 	}
 	o.trackPoints(ctx, c.Storages)
+	o.joinSiblings(c, logger)
 	for name, k := range mirrors(c.Storages) {
 		if err := o.startJobs(name, k, c.Cluster.Self, logger); err != nil {
 			return nil, errors.Join(err, o.Close())

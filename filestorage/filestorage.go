@@ -110,6 +110,7 @@ type Options struct {
 //
 // Its internal locks are acquired in the order commit, syncing, renaming, mu.
 type Storage struct {
+	siblingsLink
 	txLink                 // for View and Transact
 	stamper txlink.Stamper // renewed under mu whenever f is replaced
 

@@ -62,6 +62,10 @@ import (
 // times. It needs about 7 bytes of additional memory per object, up to 16 more while it collects
 // garbage, and a few MiB. The data of undone revisions may take another 64 MiB and 4 bytes per object.
 func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
+	opts, err := s.spareReferenced(ctx, opts)
+	if err != nil {
+		return err
+	}
 	leave, err := s.enterPack(ctx)
 	if err != nil {
 		return err

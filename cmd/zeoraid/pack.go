@@ -3,11 +3,14 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -58,10 +61,24 @@ func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admi
 	if end.Freed != nil {
 		text += fmt.Sprintf("; freed %s per backend", plaintext.Size(*end.Freed))
 	}
+	if end.Pack != nil {
+		text += keptSummary(end.Pack)
+	}
 	if st, err := f.client().Status(ctx); err == nil { // the pack has succeeded even if this fails
 		if m, err := f.selectMirror(st); err == nil && len(m.Membership.Unpacked) > 0 {
 			text += "; not packed yet: " + strings.Join(m.Membership.Unpacked, ", ")
 		}
+	}
+	return text
+}
+
+// keptSummary describes the garbage that a pack has kept for other storages.
+func keptSummary(p *admin.Pack) (text string) {
+	if p.Unreadable != "" {
+		return fmt.Sprintf("; removed no garbage, because storage %s may refer to it: %s", plaintext.Line(p.Unreadable), siblings.UnreadableHint)
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.Kept)) {
+		text += fmt.Sprintf("; objects kept for storage %s: %d", plaintext.Line(name), p.Kept[name])
 	}
 	return text
 }

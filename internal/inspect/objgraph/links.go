@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"iter"
 
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -61,10 +62,34 @@ func (l *Links) Has(oid storage.OID) bool { return l.index.Get(oid) != 0 }
 // Set replaces the references of oid with those of data, which it does not retain. The search uses
 // them only after [Links.Confirm], and loads the object otherwise. Nil data only forgets the object.
 func (l *Links) Set(oid storage.OID, data []byte) {
+	l.replace(oid, l.encode(oid, data))
+}
+
+// SetReferences is like [Links.Set] for a caller that has found, and perhaps filtered, the references.
+func (l *Links) SetReferences(oid storage.OID, refs []storage.OID) { l.replace(oid, l.link(oid, refs)) }
+
+// ReferencesOf appends the references of oid to refs.
+func (l *Links) ReferencesOf(refs []storage.OID, oid storage.OID) []storage.OID {
+	return l.references(refs, oid, l.index.Get(oid))
+}
+
+// Objects yields the objects that were ever set. No object may be set meanwhile.
+func (l *Links) Objects() iter.Seq[storage.OID] {
+	return func(yield func(storage.OID) bool) {
+		l.index.Sort()
+		for e := range l.index.From(0) {
+			if !yield(e.OID) {
+				return
+			}
+		}
+	}
+}
+
+func (l *Links) replace(oid storage.OID, link int64) {
 	if old := l.index.Get(oid); old&linkKindMask == linkListed {
 		l.stale += len(l.listAt(old))
 	}
-	l.index.Set(oid, l.encode(oid, data))
+	l.index.Set(oid, link)
 	if l.stale > l.size/4+l.Len() { // enough to pay for a pass over the objects
 		l.compact()
 	}
@@ -88,8 +113,13 @@ func (l *Links) encode(oid storage.OID, data []byte) int64 {
 	if err != nil { // the references before the damage cannot be trusted either
 		return linkUnreadable
 	}
+	return l.link(oid, l.refs)
+}
+
+// link stores the references of oid, and returns the link to them.
+func (l *Links) link(oid storage.OID, refs []storage.OID) int64 {
 	l.list = l.list[:0]
-	for _, to := range l.refs {
+	for _, to := range refs {
 		l.list, oid = binary.AppendVarint(l.list, int64(to-oid)), to
 	}
 	if len(l.list) > maxInline {

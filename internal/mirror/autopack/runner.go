@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
@@ -148,7 +149,7 @@ func (r *runner) attempt(ctx context.Context, due, now time.Time) {
 	switch {
 	case begun != nil && packed(st, begun.Through):
 		r.finish(*begun)
-	case packed(st, run.Through):
+	case packed(st, run.Through) && !siblings.Of(r.Mirror).MayHaveKept(): // an idle mirror needs a second round too
 		r.finish(run)
 	case begun != nil && st.Pack != nil: // the mirror may be repeating the interrupted pack
 		r.blocked = "another pack is running"

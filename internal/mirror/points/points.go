@@ -18,6 +18,7 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
 	"github.com/zeoraid/raidstorage/storage"
@@ -69,6 +70,7 @@ type Tracker struct {
 	Find Finder
 
 	seed    maphash.Seed
+	started time.Time
 	mirrors []*Mirror
 
 	mu      sync.Mutex // guards the fields below, and those of the mirrors and votes
@@ -85,7 +87,7 @@ type Mirror struct {
 	name     string
 	index    int
 	reserved int                // see Hold
-	open     map[*Vote]struct{} // not finishing yet
+	open     map[*Vote]struct{} // not ended yet
 	queue    []*Vote            // the commits after the newest point, in the order of the log
 	end      storage.TID        // the transaction before them
 }
@@ -118,7 +120,7 @@ func Of(s storage.Storage) *Mirror {
 // New returns a tracker for mirrors that end at start. After a takeover, that is not a point yet,
 // because standbys may still repeat the votes of the previous leader.
 func New(start Point, takeover bool) *Tracker {
-	t := &Tracker{seed: maphash.MakeSeed(), claimed: !takeover}
+	t := &Tracker{seed: maphash.MakeSeed(), started: time.Now(), claimed: !takeover}
 	for i, name := range slices.SortedFunc(maps.Keys(start), Compare) {
 		t.mirrors = append(t.mirrors, &Mirror{Tracker: t, name: name, index: i, open: make(map[*Vote]struct{}), end: start[name]})
 		t.floor = append(t.floor, start[name])
@@ -165,6 +167,35 @@ func (m *Mirror) Voted(user, description []byte) *Vote {
 	return v
 }
 
+// claimTimeout is how long after a takeover a standby is expected to claim a vote, if no new vote shows
+// that the claims are over.
+const claimTimeout = 10 * time.Second
+
+// Outstanding returns a function that reports whether the mirror's present votes have ended, and those
+// of an earlier leader that standbys may repeat. If so, it also returns the last commit, which may not
+// be visible yet, or be in doubt.
+func (m *Mirror) Outstanding() (ended func() (last storage.TID, ok bool)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := m.clock
+	return func() (storage.TID, bool) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if mayClaim := !m.claimed && time.Since(m.started) < claimTimeout; mayClaim || m.holds > 0 {
+			return 0, false
+		}
+		for v := range m.open {
+			if v.voted <= now {
+				return 0, false
+			}
+		}
+		if n := len(m.queue); n > 0 {
+			return m.queue[n-1].needs[m.index], true
+		}
+		return m.end, true
+	}
+}
+
 // Finishing records that the client has requested the finish. v may be nil.
 func (v *Vote) Finishing() {
 	if v == nil {
@@ -174,7 +205,6 @@ func (v *Vote) Finishing() {
 	defer v.m.mu.Unlock()
 	v.m.clock++
 	v.finishing = v.m.clock
-	delete(v.m.open, v)
 }
 
 // End records an abort if tid is 0, and otherwise a commit, in the order of the log and before it
@@ -209,7 +239,8 @@ func (m *Mirror) commitLocked(x *Vote, tid storage.TID) {
 	}
 	for _, later := range m.mirrors[m.index+1:] {
 		for y := range later.open {
-			if y.key == x.key && (x.held || x.voted < y.voted) && y.voted < x.finishing { // a held vote repeats an earlier one
+			inOrder := (x.held || x.voted < y.voted) && y.voted < x.finishing && y.finishing == 0 // a held vote repeats an earlier one
+			if y.key == x.key && inOrder {
 				x.awaited++
 				y.earlier, y.needs[m.index] = append(y.earlier, x), tid
 			}

@@ -1,0 +1,148 @@
+package raidstorage
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
+)
+
+// On a server with several storages, a pack subtracts from its garbage what the others reach (rules K13 to
+// K18). Package siblings does the search. The pack never removes more than it would alone, so a backend
+// that misses it still finds the removed objects unreachable (rule K9).
+
+// siblingsLink is embedded under this name to keep the field unexported.
+type siblingsLink = siblings.Link
+
+var _ siblings.Mirror = healthMonitor{}
+
+func (h healthMonitor) Settle(ctx context.Context) error {
+	err := h.m.pipeline.lockResolved(ctx)
+	if err == nil {
+		h.m.pipeline.unlock()
+	}
+	return err
+}
+
+// searchSiblings searches the other storages for references to garbage. It returns nil if there is
+// nothing to search.
+func (m *Mirror) searchSiblings(ctx context.Context, through TID, garbage []OID) (*siblings.Search, error) {
+	if m.cfg.Siblings == nil || len(garbage) == 0 {
+		return nil, nil
+	}
+	return deadline.Call(ctx, m.detached(m.tunables().Timeouts.Pack), func(ctx context.Context) (*siblings.Search, error) {
+		return m.cfg.Siblings.Search(ctx, through, garbage)
+	})
+}
+
+// searchSiblings subtracts from p.garbage what other storages reach.
+func (p *packRun) searchSiblings(ctx context.Context) (err error) {
+	if p.search = nil; p.m.cfg.Siblings == nil || len(p.garbage) == 0 {
+		return nil
+	}
+	p.progress(true, func(pp *PackProgress) { pp.Reason = "references from other storages" })
+	defer p.progress(false, func(pp *PackProgress) { pp.Reason = "" })
+	if p.search, err = p.m.searchSiblings(ctx, p.through, p.garbage); err != nil {
+		return err
+	}
+	if err := p.subtract(); err != nil {
+		return err
+	}
+	if p.search.Unreadable() != "" { // the comparison must not take what is left of earlier garbage for live
+		p.opts.GC, p.finder = false, nil
+	}
+	return nil
+}
+
+// subtract removes what the search has reached from p.garbage, or rejects the pack if an in-sync
+// non-native backend would remove it anyway.
+func (p *packRun) subtract() error {
+	reached := compare.Except(p.garbage, p.search.Garbage())
+	if len(reached) == 0 {
+		return nil
+	}
+	if p.mixed {
+		return &InvalidError{Op: "pack", Reason: fmt.Sprintf("another storage may refer to object %v, which backends that collect garbage themselves, "+
+			"such as ZEO servers, would remove; set pack-gc false on all backends and their servers", reached[0])}
+	}
+	p.garbage, p.gcMayDiffer = compare.Except(p.garbage, reached), true
+	return nil
+}
+
+// reachedSince continues the search with update, and returns the objects of p.garbage that it has reached.
+func (p *packRun) reachedSince(ctx context.Context, update func(*siblings.Search, context.Context) error) ([]OID, error) {
+	search := p.search
+	if search == nil || len(p.garbage) == 0 {
+		return nil, nil
+	}
+	err := deadline.Do(ctx, p.m.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) error { return update(search, ctx) })
+	if err != nil {
+		return nil, err
+	}
+	return compare.Except(p.garbage, search.Garbage()), nil
+}
+
+// subtractLater subtracts what the transactions since the search reach. An object that was referenced
+// again may lead through another storage to further ones.
+func (p *packRun) subtractLater(ctx context.Context) error {
+	if reached, err := p.reachedSince(ctx, (*siblings.Search).Update); len(reached) == 0 {
+		return err
+	}
+	return p.subtract()
+}
+
+// subtractAtCut is like subtractLater for a pack that is not staged. The caller holds the commit slot.
+func (p *packRun) subtractAtCut(ctx context.Context) error {
+	if p.search == nil && p.m.cfg.Siblings != nil {
+		p.garbage = nil // the first finder had none, so these objects were not searched for
+	}
+	if reached, err := p.reachedSince(ctx, (*siblings.Search).UpdateOwn); len(reached) == 0 {
+		return err
+	}
+	return p.subtract()
+}
+
+// undoneAfterSearch reports whether the search has yet to see an undo. It can revive a path that leads
+// through the garbage of another storage and back, which Relinked does not follow (rule K17).
+func (p *packRun) undoneAfterSearch() bool {
+	return p.search != nil && p.search.Lacks(TID(p.m.pipeline.repeated.Load()))
+}
+
+// reportKept publishes what the pack has kept for other storages.
+func (p *packRun) reportKept() {
+	if p.search == nil {
+		p.m.cfg.Siblings.SetComplete(p.needsGarbage())
+		return
+	}
+	kept, unreadable := p.search.Kept(), p.search.Unreadable()
+	p.m.cfg.Siblings.SetComplete(len(kept) == 0 && unreadable == "")
+	p.progress(false, func(pp *PackProgress) { pp.Kept, pp.Unreadable = kept, unreadable })
+	if unreadable != "" {
+		p.m.cfg.Logger.Warn("pack removes no garbage, because the references of a storage cannot be read", "unreadable", unreadable,
+			"hint", siblings.UnreadableHint)
+	}
+	for _, name := range slices.Sorted(maps.Keys(kept)) {
+		p.m.cfg.Logger.Info("pack keeps objects that another storage refers to", "referrer", name, "objects", kept[name])
+	}
+}
+
+// withoutReferenced returns the options with which one backend removes what the mirror's pack would.
+func (m *Mirror) withoutReferenced(ctx context.Context, finders []*session, opts PackOptions) (PackOptions, error) {
+	if m.cfg.Siblings == nil || !opts.GC || opts.Decided {
+		return opts, nil
+	}
+	garbage, err := compare.Garbage(ctx, m.env(), finders, opts.Through)
+	if err != nil {
+		return opts, err
+	}
+	search, err := m.searchSiblings(ctx, opts.Through, garbage)
+	if search != nil && err == nil {
+		garbage = search.Garbage()
+	}
+	opts.Decided, opts.Garbage = true, garbage
+	return opts, err
+}
