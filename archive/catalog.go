@@ -118,6 +118,15 @@ type result struct {
 // from returns the first transaction that can be restored with b.
 func (b *base) from() storage.TID { return max(b.First, b.Horizon).tid() }
 
+// isLate reports whether a pack after the time at may have removed data from b. at is 0 for the present.
+func (b *base) isLate(at storage.TID) bool {
+	completed := b.completed
+	if completed.IsZero() { // it has lost its manifest
+		completed = b.lastWrite()
+	}
+	return at != 0 && b.Horizon != 0 && storage.TIDFromTime(completed) > at
+}
+
 func (b *base) failed() bool { return b.checked != 0 && !b.verified }
 
 // failure returns the recorded failure of the latest verification, or nil.

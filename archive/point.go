@@ -21,6 +21,9 @@ type Point struct {
 	Run string      // the last run of its timeline
 	// Horizon is the last packed transaction of the history, or 0. Earlier states are incomplete.
 	Horizon storage.TID
+	// LateBase means that the base is packed, and was completed after [Target.BaseBefore]. It may lack
+	// objects to which only another database of the server referred at that time.
+	LateBase bool
 
 	a            *Archive
 	history      *history

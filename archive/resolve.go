@@ -23,6 +23,10 @@ type Target struct {
 	// FullHistory starts from the oldest base instead of the newest, and so includes the
 	// revisions that later packs removed. Use it to search, and to resume a copy.
 	FullHistory bool
+	// BaseBefore prefers a base that was completed before that time, or else the oldest one; see
+	// [Point.LateBase]. The default is At if the archive shows that its server has several mirrors.
+	// [storage.MaxTID] accepts every base.
+	BaseBefore storage.TID
 	// AllowMissingBlobs treats blobs that are missing or corrupt in the archive as lost, not as errors.
 	AllowMissingBlobs bool
 }
@@ -38,6 +42,9 @@ func (a *Archive) Resolve(ctx context.Context, target Target) (p *Point, err err
 		var s *survey
 		if s, err = a.survey(ctx); err == nil {
 			p, err = a.resolve(ctx, s, target)
+		}
+		if err == nil {
+			p, err = a.avoidLateBase(ctx, s, p, target)
 		}
 		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, ErrDamaged) {
 			break
@@ -78,6 +85,52 @@ func (a *Archive) resolve(ctx context.Context, s *survey, target Target) (p *Poi
 		return nil, newError(ErrOutOfRange, "", "%s is outside the archive; %s", when(target.At), s.describe())
 	}
 	return p, nil
+}
+
+// avoidLateBase returns p, or the same state from a base that predates the packs (rule O13).
+func (a *Archive) avoidLateBase(ctx context.Context, s *survey, p *Point, target Target) (*Point, error) {
+	if target.BaseBefore == 0 && !target.FullHistory && p.base.isLate(target.At) {
+		if several, err := a.hasSiblings(ctx, p); err != nil || !several {
+			return p, err
+		}
+		target.BaseBefore = target.At
+	}
+	if p.LateBase = p.base.isLate(target.BaseBefore); !p.LateBase {
+		return p, nil
+	}
+	histories := []*history{p.history}
+	if target.Run == "" { // after a restore, only the old timeline has an early base
+		histories = append(histories, s.timelines...)
+	}
+	target.At = p.TID
+	for _, h := range histories {
+		q, err := a.resolveIn(ctx, h, target)
+		if err != nil && !errors.Is(err, ErrDamaged) {
+			return nil, err
+		}
+		if q == nil || q.TID != p.TID {
+			continue
+		}
+		if q.LateBase = q.base.isLate(target.BaseBefore); !q.LateBase {
+			return q, nil
+		} else if h == p.history {
+			p = q
+		}
+	}
+	return p, nil
+}
+
+// hasSiblings reports whether a server with several mirrors has written the end of the timeline of p.
+func (a *Archive) hasSiblings(ctx context.Context, p *Point) (several bool, _ error) {
+	last, ok := p.history.pieceOf(p.history.head.last)
+	if !ok {
+		return true, nil // after damage, the older base is the safe choice
+	}
+	err := a.scan(ctx, []segment{last.segment}, false, func(error) { several = true }, func(e *entry) error {
+		several = several || e.Consistent != nil
+		return nil
+	})
+	return several, err
 }
 
 // resolveTime chooses among the timelines, and returns nil if none covers the time. Besides the
@@ -133,6 +186,9 @@ func (a *Archive) resolveIn(ctx context.Context, h *history, target Target) (*Po
 	if !target.FullHistory {
 		slices.Reverse(bases)
 	}
+	// Of the late bases, the oldest has seen the fewest packs.
+	late := func(b *base) bool { return b.isLate(target.BaseBefore) }
+	bases = append(slices.DeleteFunc(bases, late), slices.DeleteFunc(slices.Clone(h.bases), func(b *base) bool { return !late(b) })...)
 	// A base whose segments have failed a verification is the last resort.
 	suspect := func(b *base) bool { return b.failed() && h.reach(b) < want }
 	bases = append(slices.DeleteFunc(slices.Clone(bases), suspect), slices.DeleteFunc(bases, func(b *base) bool { return !suspect(b) })...)

@@ -52,7 +52,7 @@ func (l Location) Read(ctx context.Context, target archive.Target) (storage.Stor
 	if err != nil {
 		return nil, err
 	}
-	target.Run = l.Run
+	target.Run, target.BaseBefore = l.Run, l.BaseBefore
 	s := &Archived{Archive: a, Target: target}
 	if err := s.Refresh(ctx); err != nil {
 		return nil, err

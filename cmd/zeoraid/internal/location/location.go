@@ -44,6 +44,8 @@ type Options struct {
 	KeyFile string     // of an encrypted archive
 	S3      s3.Config  // of an archive, in addition to the parameters of its URL
 	Run     string     // of an archive, if several could be meant
+	// BaseBefore is no flag. It is the [archive.Target.BaseBefore] of an archive.
+	BaseBefore storage.TID
 }
 
 // Location is a parsed argument.

@@ -103,18 +103,19 @@ type Mirror struct {
 	Choice decision.Choice `json:"choice,omitzero"`
 	Keeps  Span            `json:"keeps,omitzero"`
 
-	here   *config.Mirror // with only the backends of this machine
-	record Record
-	target *Source
-	byName bool      // -from has chosen the source
-	equals []*Source // otherwise, the others that have the same state, best first
+	here    *config.Mirror // with only the backends of this machine
+	record  Record
+	target  *Source
+	byName  bool      // -from has chosen the source
+	equals  []*Source // otherwise, the others that have the same state, best first
+	avoided *Source   // a cheaper one that may lack objects (rule O13), or nil
 }
 
 // Make examines the site for p.Request, and fills in the other fields. After an error, they show the sources that
 // were found.
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
-	for _, step := range []func(context.Context) error{p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.choose, p.align, p.assign, p.measure} {
+	for _, step := range []func(context.Context) error{p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.choose, p.avoidPacks, p.align, p.assign, p.measure} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.
 			mayChange := p.Running || p.Earlier != nil
@@ -180,9 +181,12 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 		return err
 	}
 	p.Running = isRunning(string(p.dir))
+	if p.Options.BaseBefore = storage.MaxTID; len(p.Mirrors) > 1 && p.At.TID != 0 { // rule O13
+		p.Options.BaseBefore = p.At.TID
+	}
 	for _, m := range p.Mirrors {
 		for _, b := range m.here.Backups {
-			opts := location.Options{KeyFile: cmp.Or(p.Options.KeyFile, b.KeyFile), S3: b.S3, Run: p.Options.Run}
+			opts := location.Options{KeyFile: cmp.Or(p.Options.KeyFile, b.KeyFile), S3: b.S3, Run: p.Options.Run, BaseBefore: p.Options.BaseBefore}
 			s := &Source{Kind: Backup, Name: b.Name, place: location.Location{Kind: location.Archive, Target: b.URL, Options: opts}}
 			m.Sources = append(m.Sources, s.examineArchive(ctx, p.At.TID))
 		}
@@ -281,8 +285,11 @@ func (p *Plan) checkCluster(context.Context) error {
 // align moves the ends of the chosen histories back to a moment that splits no transaction (rule O12).
 func (p *Plan) align(ctx context.Context) error {
 	mirrors := p.restored()
-	// The way back is exact.
-	if len(mirrors) < 2 || slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.Kind == Saved && m.Chosen.Last == p.At.TID }) {
+	isWayBack := slices.ContainsFunc(mirrors, func(m *Mirror) bool {
+		s := cmp.Or(m.avoided, m.Chosen)
+		return s.Kind == Saved && s.Last == p.At.TID
+	})
+	if len(mirrors) < 2 || isWayBack { // the way back is exact
 		return nil
 	}
 	// In-sync backends and saved histories have ended together. Archives lag, each by its own amount.

@@ -66,6 +66,9 @@ func (m *Mirror) lines() (lines []string) {
 	if m.Choice.Staged {
 		source += ", into " + m.target.file().Path
 	}
+	if m.avoided != nil {
+		source += fmt.Sprintf("; %v may lack objects that another mirror referred to at that time", m.avoided)
+	}
 	lines = append(lines, "  restores  "+source, "  keeps     "+m.Keeps.String())
 	var spans []Span
 	holders := make(map[Span][]string)

@@ -56,6 +56,8 @@ type Source struct {
 	Last  storage.TID `json:"last"`
 	End   storage.TID `json:"end"`
 	Blank bool        `json:"blank,omitempty"` // see [compare.Blank]
+	// Packed means that it has been packed beyond the requested time.
+	Packed bool `json:"packed,omitempty"`
 	// Problem is why it cannot be read, or lacks the requested state.
 	Problem string `json:"problem,omitempty"`
 	// Discards are its transactions that the restored database will not have.
@@ -137,7 +139,7 @@ func (s *Source) findEnd(ctx context.Context, at storage.TID) (err error) {
 		s.End = s.Last
 		return nil
 	}
-	if _, packed, err := compare.FirstFrom(ctx, s.log, at+1, s.Last); packed || err != nil {
+	if _, s.Packed, err = compare.FirstFrom(ctx, s.log, at+1, s.Last); s.Packed || err != nil {
 		return cmp.Or(err, errors.New("it has been packed beyond that time"))
 	}
 	for s.End, err = range compare.Backward(ctx, s.log, at) {
@@ -170,7 +172,7 @@ func (s *Source) examineArchive(ctx context.Context, at storage.TID) *Source {
 		}
 		storage.StillOpening(ctx)
 		found.Last = timelines[0].Last
-		point := &location.Archived{Archive: found.archive, Target: archive.Target{At: at, Run: found.place.Run}}
+		point := &location.Archived{Archive: found.archive, Target: archive.Target{At: at, Run: found.place.Run, BaseBefore: found.place.BaseBefore}}
 		if err := point.Refresh(ctx); err != nil {
 			found.Problem = err.Error()
 			return nil, nil

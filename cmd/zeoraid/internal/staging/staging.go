@@ -101,6 +101,9 @@ func (b Backend) stage(ctx context.Context, job transfer.Job, space diskSpace) (
 	if err != nil || !found || job.At.Last() == 0 {
 		return none, cmp.Or(err, location.Refuse("", "%v has no transaction %v", job.Source, job.At.Last()))
 	}
+	if err := b.clearOtherBase(job.Source.BaseBefore); err != nil {
+		return none, err
+	}
 	lacks := fmt.Sprint(job.Source, job.Source.BlobDir, job.NoBlobs, job.AllowMissingBlobs)
 	switch m, err := b.complete(); {
 	case err != nil:
@@ -126,6 +129,22 @@ func (b Backend) stage(ctx context.Context, job transfer.Job, space diskSpace) (
 		return result, location.Refuse("repeat the command", "%v lost transaction %v during the copy", job.Source, job.At.Last())
 	}
 	return result, writeJSON(b.manifestPath(), m)
+}
+
+// clearOtherBase removes data that was staged without the same limit on the base. It can end with the same
+// transaction, and yet lack objects (rule O13).
+func (b Backend) clearOtherBase(before storage.TID) error {
+	path, staged := filepath.Join(b.dir(), "base-before"), storage.MaxTID
+	if _, err := readJSON(path, &staged); err != nil {
+		staged = 0
+	}
+	if before = cmp.Or(before, storage.MaxTID); before == staged || b.Installing() {
+		return nil
+	}
+	if err := b.clear(); err != nil {
+		return err
+	}
+	return writeJSON(path, before)
 }
 
 // direct returns job with the staging area as its destination.

@@ -214,6 +214,10 @@ func (c *copier) round(ctx context.Context) error {
 		return err
 	}
 	defer c.warnDamage(c.source)
+	// The restore of a site knows the other databases, and warns by itself.
+	if a, ok := c.source.(*location.Archived); ok && a.Point.LateBase && !c.Staging {
+		c.warnOnce(a.Name() + " has no base from before that time, so objects that only another database of its server referred to may be missing")
+	}
 	through, err := c.end(ctx)
 	if err != nil {
 		return err

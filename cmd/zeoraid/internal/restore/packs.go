@@ -1,0 +1,85 @@
+package restore
+
+// A pack keeps what the retained histories of the other databases refer to. Once one of them has been packed
+// beyond a time, a pack of another can remove an object that it referred to then, whatever that pack's own
+// time is (rule O13).
+
+import (
+	"context"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// avoidPacks replaces each chosen source that may lack such objects by one with the same state, or warns.
+func (p *Plan) avoidPacks(ctx context.Context) error {
+	if len(p.Mirrors) < 2 {
+		return nil
+	}
+	packed := slices.DeleteFunc(p.restored(), func(m *Mirror) bool { return !p.mayBePackedBeyond(ctx, m) })
+	for _, m := range p.Mirrors {
+		i := slices.IndexFunc(packed, func(other *Mirror) bool { return other != m })
+		if i < 0 || m.end() == 0 && (m.Chosen == nil || !m.Chosen.hasData()) {
+			continue
+		}
+		sources := append([]*Source{m.Chosen}, m.equals...)
+		if m.Chosen == nil { // it stays as it is
+			sources = slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return !m.mayBeServed(s) })
+		}
+		complete := slices.DeleteFunc(sources, func(s *Source) bool {
+			noTarget := s.Kind != Backend && m.chooseTarget() == nil
+			return noTarget || !p.predatesPacks(ctx, s)
+		})
+		switch {
+		case len(complete) == 0:
+			p.warn("mirror %s: a pack may have removed objects that only mirror %s referred to at that time; "+
+				"if they refer to each other, look for dangling references with zeoraid verify afterwards", m.Name, packed[i].Name)
+		case m.Chosen != nil:
+			if complete[0] != m.Chosen {
+				m.avoided = m.Chosen
+			}
+			m.Chosen, m.equals = complete[0], complete[1:]
+		}
+	}
+	return nil
+}
+
+// mayBePackedBeyond reports whether a pack may have passed the state to which m returns.
+func (p *Plan) mayBePackedBeyond(ctx context.Context, m *Mirror) bool {
+	end := m.Chosen.End
+	isPacked := slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Packed || s.isPackedAfter(ctx, end) })
+	// An archive shows a pack only with its next base, and a backend that is out of sync may have missed one.
+	isKnown := slices.ContainsFunc(m.Sources, func(s *Source) bool { return m.mayBeServed(s) && s.End != 0 })
+	goesBack := p.At.TID != 0 && end < m.end()
+	return isPacked || goesBack && !isKnown
+}
+
+// mayBeServed reports whether s is a backend with data that is not known to be out of sync.
+func (m *Mirror) mayBeServed(s *Source) bool {
+	return s.Kind == Backend && s.hasData() && (m.record.Mirror == "" || m.inSync(s))
+}
+
+// predatesPacks reports whether s is known to be as it was before all packs that followed the requested time.
+func (p *Plan) predatesPacks(ctx context.Context, s *Source) bool {
+	if a, ok := s.log.(*location.Archived); ok {
+		return a.Point.Horizon == 0 || p.At.TID != 0 && !a.Point.LateBase
+	}
+	return s.log != nil && !s.isPackedAfter(ctx, 0) // a log does not show when it was packed
+}
+
+// isPackedAfter reports whether the open log of s has a packed transaction after tid, or cannot show that.
+func (s *Source) isPackedAfter(ctx context.Context, tid storage.TID) bool {
+	if a, ok := s.log.(*location.Archived); ok {
+		return a.Point.Horizon > tid
+	}
+	if s.log == nil || tid >= s.Last {
+		return false
+	}
+	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
+	defer cancel()
+	_, packed, err := compare.FirstFrom(ctx, s.log, tid+1, s.Last)
+	return packed || err != nil
+}
