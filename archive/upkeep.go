@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
@@ -25,6 +26,7 @@ type upkeep struct {
 	checked    time.Time   // the last listing by Sync that found the latest state restorable
 	audited    time.Time   // the last audit
 	collected  time.Time   // the last search for unused blobs
+	counted    time.Time   // the last count that found all archived records in the source
 	chainBytes int64       // the size of a restored file, at the last audit
 	merged     storage.TID // earlier segments need no merge
 	position   storage.TID // the end of the log at the last pass
@@ -239,7 +241,7 @@ func (s *session) needBase(ctx context.Context, sv *survey, h *history, schedule
 	u, b := &s.upkeep, h.newestBase()
 	due := b == nil || s.mayLackHiddenBlobs(ctx, h, b)
 	if !due && scheduled {
-		if due, err = s.baseDue(ctx, b); err != nil {
+		if due, err = s.baseDue(ctx, h, b); err != nil {
 			return nil, err
 		}
 	}
@@ -291,16 +293,19 @@ func (s *session) damaged(err error) {
 
 // baseDue reports whether a pack has made a new base worthwhile: to shorten a restore, or to let
 // packed data expire. It allows one base a day.
-func (s *session) baseDue(ctx context.Context, b *base) (bool, error) {
+func (s *session) baseDue(ctx context.Context, h *history, b *base) (bool, error) {
 	age := time.Since(b.completed)
 	if age < min(day, s.cfg.Retention) {
 		return false, nil
 	}
-	if _, packed, err := compare.FirstFrom(ctx, s.source.Storage, b.Horizon.tid()+1, storage.MaxTID); err != nil || !packed {
+	_, packedFurther, err := compare.FirstFrom(ctx, s.source.Storage, b.Horizon.tid()+1, storage.MaxTID)
+	switch old := age > s.cfg.Retention; {
+	case err != nil:
 		return false, err
-	}
-	if age > s.cfg.Retention {
-		return true, nil
+	case old && !packedFurther:
+		return s.hasRemovedRecords(ctx, h, b)
+	case old || !packedFurther:
+		return packedFurther, nil
 	}
 	sizer, err := storage.Can[storage.Sizer](s.source.Storage)
 	if err != nil {
@@ -308,6 +313,41 @@ func (s *session) baseDue(ctx context.Context, b *base) (bool, error) {
 	}
 	_, live, err := sizer.Size(ctx)
 	return err == nil && s.upkeep.chainBytes > 2*live, err
+}
+
+// hasRemovedRecords reports whether the source has fewer records than a restore from b. A pack to the same
+// time as the last one removes the objects that only other databases had kept, and leaves no other trace.
+// The count reads the source's log, so it is repeated only weekly.
+func (s *session) hasRemovedRecords(ctx context.Context, h *history, b *base) (bool, error) {
+	if b.Horizon == 0 || time.Since(s.upkeep.counted) < s.scaled(week) {
+		return false, nil
+	}
+	pieces, reach, _ := h.chain(b)
+	removed := 0
+	for info, err := range s.a.newPoint(h, b, pieces, reach).Metadata(ctx, 0, reach) {
+		if err != nil {
+			return false, onlyIf(!errors.Is(err, ErrDamaged), err) // the audit handles damage
+		}
+		removed += info.Records
+	}
+	// A transaction whose tid steps back can follow later ones, so the end is found here.
+	for txn, err := range s.source.Storage.Iterate(loadhint.IgnoreBlobs(ctx), 0, storage.MaxTID) {
+		if err != nil {
+			return false, err
+		}
+		if txn.TID > reach && !txn.StepsBack {
+			break
+		}
+		for _, err := range txn.Records {
+			if removed--; err != nil {
+				return false, err
+			}
+		}
+	}
+	if removed <= 0 {
+		s.upkeep.counted = time.Now()
+	}
+	return removed > 0, nil
 }
 
 // verifyIfDue restores the latest state after each base, and weekly. After an error that is not
