@@ -55,14 +55,15 @@ func TestCheckWarnsOfADirectoryWithoutAnArchive(t *testing.T) {
 	}
 }
 
-func TestCheckAsksSeveralMirrorsToDecideOnGarbageCollection(t *testing.T) {
+func TestCheckWarnsOfPacksThatIgnoreOtherStorages(t *testing.T) {
 	t.Parallel()
-	dir, main := t.TempDir(), mirrorSection("main", "", "")
-	if got := warningsOf(t, dir, main); strings.Contains(got, "pack-gc") {
+	dir := t.TempDir()
+	remote := "<raidstorage remote>\nstate-dir $CONFIG_DIR/state\n<zeoclient a>\nserver 127.0.0.1:1\n</zeoclient>\n</raidstorage>\n"
+	if got := warningsOf(t, dir, remote); strings.Contains(got, "pack-gc") {
 		t.Errorf("one mirror: %s", got)
 	}
-	got := warningsOf(t, dir, main, mirrorSection("kept", "pack-gc false", ""), mirrorSection("collected", "pack-gc true", ""))
-	if strings.Count(got, "a pack of mirror") != 1 || !strings.Contains(got, `mirror "main"`) {
-		t.Errorf("want a warning about main alone: %s", got)
+	got := warningsOf(t, dir, remote, mirrorSection("files", "", ""))
+	if strings.Count(got, "a pack of storage") != 1 || !strings.Contains(got, `storage "remote"`) {
+		t.Errorf("want a warning about remote alone: %s", got)
 	}
 }

@@ -53,6 +53,27 @@ func readGolden(t testing.TB) []golden {
 	return all
 }
 
+// make.py numbers the oids of its records in order, and puts two weak references before the strong ones.
+func TestStrongReferencesIntoOtherDatabasesAreFoundInEveryProtocol(t *testing.T) {
+	t.Parallel()
+	var s Scanner
+	for _, g := range readGolden(t) {
+		var want []storage.OID
+		switch protocol, _, _ := strings.Cut(g.name, ","); protocol {
+		case "protocol 1", "protocol 2":
+			want = []storage.OID{5, 0xf1f2f3f4f5f6f706}
+		case "protocol 3", "protocol 4", "protocol 5":
+			want = []storage.OID{6, 0xf1f2f3f4f5f6f707}
+		case "protocol 0":
+		default:
+			continue
+		}
+		if _, err := s.References(nil, g.record); err != nil || !slices.Equal(s.Foreign(), want) {
+			t.Errorf("%s: %v, %v; want %v", g.name, s.Foreign(), err, want)
+		}
+	}
+}
+
 func TestRecordsAreReadAsZODBReadsThem(t *testing.T) {
 	t.Parallel()
 	for _, g := range readGolden(t) {

@@ -30,7 +30,7 @@ func (m *member) packHorizon(ctx context.Context) (storage.TID, error) {
 const (
 	// voteTimeout bounds the wait for a client that has voted, and neither finishes nor aborts.
 	voteTimeout = 5 * time.Minute
-	votePoll    = 5 * time.Millisecond
+	votePoll    = 20 * time.Millisecond
 )
 
 // awaitVotes waits until the transactions that have voted are aborted or visible. A move may have finished
