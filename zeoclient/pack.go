@@ -19,7 +19,8 @@ import (
 //
 // The server takes a time, which is slightly less precise than a tid.
 // Transactions up to half a microsecond after opts.Through may be treated as
-// preceding it.
+// preceding it. A zeoraid server refuses a time in the future, except
+// [storage.MaxTID], unless its last transaction is dated in the future too.
 //
 // Pack blocks until the server has finished or ctx is done. Canceling ctx does
 // not stop the pack on the server.

@@ -68,7 +68,7 @@ func (c *conn) caller(origin *gatewayproto.Origin) (who caller) {
 // audit logs an action. args are further attributes.
 func (s *Server) audit(who caller, action, storage, outcome string, args ...any) {
 	level := slog.LevelWarn
-	if outcome == "started" || outcome == "succeeded" {
+	if outcome == "started" || outcome == "forwarded" || outcome == "succeeded" {
 		level = slog.LevelInfo
 	}
 	attrs := []any{"action", action}

@@ -112,8 +112,8 @@ type Config struct {
 
 	// Logger receives the server's log. If it is nil, nothing is logged.
 	Logger *slog.Logger
-	// Clock returns the current time for the status, the log and the
-	// invalidation age. The default is [time.Now].
+	// Clock returns the current time for the status, the log, the invalidation
+	// age and the check of pack times. The default is [time.Now].
 	Clock func() time.Time
 }
 

@@ -1,8 +1,10 @@
 package zeoserver
 
 import (
+	"fmt"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
 	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
@@ -28,22 +30,65 @@ func (c *conn) pack(k call, args *arguments) error {
 		c.auditRefusal(k.method, c.store.name, "read-only-pack is off")
 		return zeowire.ReadOnlyError()
 	}
-	through, who := storage.TIDFromTime(timeOf(seconds)), c.caller(c.origin())
-	if wait {
-		return c.spawnInSlot(k, func() {
-			if err := c.srv.pack(c.store, through, who); err != nil {
-				k.fail(err)
-				return
-			}
-			k.reply(zeowire.None())
-		})
+	who := c.caller(c.origin())
+	return c.spawnInSlot(k, func() {
+		through, err := c.srv.packTime(c.store, timeOf(seconds))
+		switch {
+		case err != nil:
+			c.auditRefusal(k.method, c.store.name, err.Error())
+		case wait:
+			err = c.srv.pack(c.store, through, who)
+		default:
+			err = c.startPack(through, seconds, who)
+		}
+		k.finish(zeowire.None(), err)
+	})
+}
+
+// clientSkew is how far a client's clock may be ahead. ZODB's tests for storages pack to 10,000 s from now,
+// and fake a clock that runs ahead. A smaller limit would save little: a client that means to keep a day
+// or more loses most of it before its pack time reaches the present.
+const clientSkew = 3 * time.Hour
+
+// packTime returns the tid that a client's pack time stands for, and an error if that time is in the future.
+func (s *Server) packTime(st *servedStorage, at time.Time) (storage.TID, error) {
+	through, now := storage.TIDFromTime(at), s.cfg.Clock()
+	// Package zeoclient sends this time for MaxTID, which asks for all history and comes from no clock.
+	if at.Sub(storage.MaxTID.Time()).Abs() < time.Second {
+		return through, nil
 	}
-	if err := c.srv.packInBackground(c.store, through, who); err != nil {
-		c.auditRefusal(k.method, c.store.name, err.Error())
-		return err
+	last, err := st.storage.LastTID(s.ctx)
+	if err == nil && packtime.Refused(through, last, now.Add(clientSkew)) {
+		err = fmt.Errorf("pack time %s UTC is in the future; check the clocks of the client and the server, whose time is %s UTC",
+			at.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))
 	}
-	k.reply(zeowire.None())
-	return nil
+	return through, err
+}
+
+// startPack starts a pack that the client does not wait for. A gateway leaves it to the leader, so that the
+// client learns of a refusal even if the gateway shares its wrong clock.
+func (c *conn) startPack(through storage.TID, seconds float64, who caller) error {
+	s, st := c.srv, c.store
+	if st.gateway != nil {
+		switch forwarded, err := st.gateway.ForwardPack(gatewayproto.WithCaller(s.ctx, who.Caller), seconds); {
+		case err != nil:
+			s.auditEnd(who, zeowire.Pack, st.name, "failed", err, packAttrs(through)...)
+			return err
+		case forwarded:
+			s.audit(who, zeowire.Pack, st.name, "forwarded", packAttrs(through)...)
+			return nil
+		}
+	}
+	err := s.packInBackground(st, through, who)
+	if err != nil {
+		c.auditRefusal(zeowire.Pack, st.name, err.Error())
+	}
+	return err
+}
+
+// packAttrs returns the attributes of a pack in the audit trail.
+func packAttrs(through storage.TID) []any {
+	return []any{"to", through.String(), "to_time", through.Time().Format(time.RFC3339)}
 }
 
 // timeOf converts a Python timestamp.
@@ -57,7 +102,7 @@ func timeOf(seconds float64) time.Time {
 // pack packs a storage and sends the new size to its clients. It continues if the client
 // disconnects, and is canceled when the server stops.
 func (s *Server) pack(st *servedStorage, through storage.TID, who caller) (err error) {
-	args := []any{"to", through.String(), "to_time", through.Time().Format(time.RFC3339)}
+	args := packAttrs(through)
 	s.audit(who, zeowire.Pack, st.name, "started", args...) // the server may not outlive the pack
 	defer func() { s.auditEnd(who, zeowire.Pack, st.name, "failed", err, args...) }()
 	p, err := storage.Can[storage.Packer](st.storage)
@@ -86,9 +131,8 @@ func (st *servedStorage) sendSize(objects, bytes int64) {
 // warnOfFutureTIDs logs why a pack has kept all recent history, if the clock was once ahead. The ZEO protocol
 // cannot report that to the client.
 func (s *Server) warnOfFutureTIDs(st *servedStorage, through storage.TID) {
-	const slack = 5 * time.Minute // tids are reserved in advance
 	last, err := st.storage.LastTID(s.ctx)
-	if err == nil && last > max(through, storage.TIDFromTime(time.Now().Add(slack))) {
+	if err == nil && last > through && packtime.Ahead(last, s.cfg.Clock()) {
 		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time().Format(time.RFC3339Nano),
 			"hint", "a clock was ahead in the past, and transaction ids never decrease; pack to last_time or later, as a negative zeopack -d does. "+
 				"This previews dropping all history: "+cmdline.Build("pack", "-to", last.String(), "-dry-run"))

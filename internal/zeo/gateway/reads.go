@@ -8,6 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
 	"github.com/zeoraid/raidstorage/internal/zeo/gatewayproto"
+	"github.com/zeoraid/raidstorage/internal/zeo/zeowire"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -317,6 +318,25 @@ func (s *servedStorage) Pack(ctx context.Context, opts storage.PackOptions) erro
 	if l == nil {
 		return storage.Forwarder{Inner: v.storage}.Pack(ctx, opts)
 	}
+	return l.asCaller(ctx, func(c *connection) error {
+		defer l.feed.Packed() // the reply may overtake the feed's report of the pack
+		return c.Pack(ctx, opts)
+	})
+}
+
+// ForwardPack implements [gatewayproto.Gateway].
+func (s *servedStorage) ForwardPack(ctx context.Context, seconds float64) (forwarded bool, err error) {
+	v, err := s.awaitLeader(ctx)
+	if err != nil || v.link == nil {
+		return false, err
+	}
+	return true, v.link.asCaller(ctx, func(c *connection) error {
+		return c.conn.Call(ctx, zeowire.Pack, nil, zeowire.Float(seconds), zeowire.Bool(false))
+	})
+}
+
+// asCaller calls f with a new connection, whose calls the leader attributes to the caller of ctx.
+func (l *link) asCaller(ctx context.Context, f func(*connection) error) error {
 	c, err := l.join(ctx) // an origin applies to a whole connection
 	if err != nil {
 		return err
@@ -326,6 +346,5 @@ func (s *servedStorage) Pack(ctx context.Context, opts storage.PackOptions) erro
 	if err := c.conn.Call(ctx, gatewayproto.MethodOrigin, nil, gatewayproto.Encode(gatewayproto.Origin{Client: caller.From, Caller: caller})); err != nil {
 		return err
 	}
-	defer l.feed.Packed() // the reply may overtake the feed's report of the pack
-	return c.Pack(ctx, opts)
+	return f(c)
 }

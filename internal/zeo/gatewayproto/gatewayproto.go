@@ -33,6 +33,9 @@ type Gateway interface {
 	Release()
 	// Term returns the term in which this host leads. ok is false if it does not.
 	Term() (term uint64, ok bool)
+	// ForwardPack makes the leader start a pack to a Python timestamp, and does not wait for its end. It
+	// does nothing and returns false if this host leads.
+	ForwardPack(ctx context.Context, seconds float64) (forwarded bool, err error)
 }
 
 // Front is the ZEO server's side of one [Gateway].

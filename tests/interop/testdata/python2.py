@@ -296,6 +296,13 @@ def missing_object():
 @step
 def pack():
     one.pack()
+    for wait in True, False:
+        try:
+            one.client.pack(time.time() + 86400, wait=wait)
+        except Exception as error:
+            assert "is in the future" in str(error), error
+        else:
+            raise AssertionError("packed to tomorrow")
     with writing(one) as root:
         assert len(root["tree"]) == 200
 
