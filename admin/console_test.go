@@ -18,6 +18,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoserver"
 )
 
@@ -275,6 +276,16 @@ func schedulePacks(t *testing.T, m *raidstorage.Mirror) map[string]*autopack.Sch
 	}
 	t.Cleanup(func() { s.Close() })
 	return map[string]*autopack.Scheduler{"main": s}
+}
+
+func TestThePageWarnsOfAPackBeyondTheRetention(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(c *admin.Config) { c.Schedulers = schedulePacks(t, c.Mirrors["main"]) })
+	r.commit(r.mirror, storagetest.Pickled("root"))
+	r.must(admin.OpPack, admin.Request{})
+	if want := "The pack goes beyond pack-retention: it removes history from within the last 24 h"; !strings.Contains(r.page(), want) {
+		t.Errorf("the page lacks %q", want)
+	}
 }
 
 func TestThePageShowsScheduledPacks(t *testing.T) {

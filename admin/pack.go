@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -21,13 +22,16 @@ func (s *Server) pack(q *request) {
 	q.hint, q.audit = futureHint(through, last, now), q.audit.With("pack_time", TID(through).Dated())
 	opts := storage.PackOptions{Through: through, GC: !q.body.NoGC, CompareBytesPerSecond: q.body.BytesPerSecond, IgnoreBackup: q.body.IgnoreBackup}
 	if q.body.DryRun {
-		s.estimate(q, opts)
+		s.estimate(q, opts, s.retentionWarnings(q.name, min(through, last), now))
 		return
 	}
 	events := q.mirror.Watch(q.ctx)
 	q.run(s.ctx, events, "packed to "+opts.Through.String(), func(ctx context.Context, j *job) {
 		_, before, unknown := q.mirror.Size(ctx)
-		if j.err = q.mirror.Pack(ctx, opts); j.err != nil || unknown != nil {
+		j.err = q.mirror.Pack(ctx, opts)
+		// A pack may stop short of its time, or fail after it has removed history.
+		j.warnings = s.retentionWarnings(q.name, min(through, q.mirror.Status().Membership.PackHorizon), now)
+		if j.err != nil || unknown != nil {
 			return
 		}
 		if _, after, err := q.mirror.Size(ctx); err == nil {
@@ -35,6 +39,14 @@ func (s *Server) pack(q *request) {
 			j.freed = &freed
 		}
 	})
+}
+
+// retentionWarnings returns the warning for a pack that goes beyond the mirror's retention, or nil.
+func (s *Server) retentionWarnings(mirror string, through storage.TID, now time.Time) []string {
+	if warning := packtime.BeyondRetention(through, now, s.cfg.Schedulers[mirror].Retention()); warning != "" {
+		return []string{warning}
+	}
+	return nil
 }
 
 // ignoreBackupHint repeats a pack that a backup has held up. Without its -days or -to, the command would
@@ -52,17 +64,12 @@ func ignoreBackupHint(r Request) string {
 	return "to pack anyway, and lose the history that the backup lacks, run: " + cmdline.Build(append(args, "-ignore-backup")...)
 }
 
-// clockSlack is how far tids may be ahead of the clock in normal operation: they are reserved in advance, and
-// the clocks of hosts differ.
-const clockSlack = 5 * time.Minute
-
-// packTime returns the pack time that a request asks for. last is the mirror's last transaction. A time in the
-// future is most likely a typo that would drop all history, and is refused unless the tids are in the future too.
+// packTime returns the pack time that a request asks for. last is the mirror's last transaction.
 func packTime(r Request, last storage.TID, now time.Time) (storage.TID, *Failure) {
 	if r.Through == 0 {
 		return storage.TIDFromTime(now.Add(-time.Duration(r.Days) * 24 * time.Hour)), nil
 	}
-	if horizon := storage.TIDFromTime(now.Add(clockSlack)); storage.TID(r.Through) > horizon && last <= horizon {
+	if packtime.Refused(storage.TID(r.Through), last, now) {
 		return 0, &Failure{Kind: KindInvalid, Text: fmt.Sprintf("pack time %s is in the future", r.Through.Dated()),
 			Hint: "check the date and the time zone; the server's time is " + now.UTC().Format(time.DateTime) + " UTC"}
 	}
@@ -71,7 +78,7 @@ func packTime(r Request, last storage.TID, now time.Time) (storage.TID, *Failure
 
 // futureHint explains why a pack keeps all recent history if the clock was once ahead. Otherwise it returns "".
 func futureHint(through, last storage.TID, now time.Time) string {
-	if through >= last || last <= storage.TIDFromTime(now.Add(clockSlack)) {
+	if through >= last || !packtime.Ahead(last, now) {
 		return ""
 	}
 	return fmt.Sprintf("the last transaction, %s, is dated in the future: a clock was once ahead, or the server's clock is behind now. "+
@@ -117,11 +124,11 @@ func estimateOf(p storage.PackEstimate) *Estimate {
 }
 
 // estimate runs the dry run of a pack. It is cancelled when its client disconnects.
-func (s *Server) estimate(q *request, opts storage.PackOptions) {
+func (s *Server) estimate(q *request, opts storage.PackOptions, warnings []string) {
 	q.run(q.ctx, nil, "", func(ctx context.Context, j *job) {
 		p, err := q.mirror.EstimatePack(ctx, opts)
 		if err == nil {
-			j.estimate = estimateOf(p)
+			j.estimate, j.warnings = estimateOf(p), warnings
 		} else if errors.Is(err, errors.ErrUnsupported) {
 			err = fmt.Errorf("cannot estimate the pack: a dry run requires an in-sync file storage backend, because ZEO servers do not report what they would drop: %w", err)
 		}

@@ -33,8 +33,9 @@ type PackRun struct {
 	FreedBytes int64     `json:"freed_bytes"` // per backend
 }
 
-// addPackSchedule adds the mirror's schedule to m, and the time left to a running pack that reports no progress.
+// addPackSchedule adds the mirror's schedule and retention to m, and the time left to a running pack that reports no progress.
 func (s *Server) addPackSchedule(m *Mirror) {
+	m.PackRetention = s.cfg.Schedulers[m.Name].Retention()
 	st := s.cfg.Schedulers[m.Name].Status()
 	if st == nil {
 		return

@@ -73,10 +73,14 @@ func mirrorActions(m Mirror) (all []action) {
 		}})
 	}
 	if m.Pack == nil && !stopped {
-		all = append(all, action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", AriaLabel: "Pack " + plain(m.Name), Purpose: "Remove old revisions to free disk space", Question: "Pack the database?", Fields: "days", Dangerous: true, Effects: []string{
+		pack := action{Op: OpPack, Mirror: url.PathEscape(m.Name), Label: "Pack", AriaLabel: "Pack " + plain(m.Name), Purpose: "Remove old revisions to free disk space", Question: "Pack the database?", Fields: "days", Dangerous: true, Effects: []string{
 			"Packing frees disk space on all backends. It removes unreferenced objects, and old revisions from before the period that you choose.",
 			"Removed revisions can no longer be viewed or used for undo. The database stays available during the pack.",
-		}})
+		}}
+		if m.PackRetention > 0 {
+			pack.Effects = append(pack.Effects, "A period shorter than "+present.Duration(m.PackRetention)+" goes beyond the configured pack-retention.")
+		}
+		all = append(all, pack)
 	}
 	return all
 }

@@ -300,16 +300,18 @@ func pageRepairsMirror(t *testing.T, b *browser) {
 
 // pagePacks starts a pack and a verification from the page, and follows them.
 func pagePacks(t *testing.T, b *browser) {
-	s := newSite(t, admin.Config{}, "disk1", "disk2", "disk3")
+	s := newSite(t, admin.Config{StateDirs: map[string]string{}}, "disk1", "disk2", "disk3") // with a pack schedule
 	s.work(20)
 	held := s.opened["disk2"]
 	b.open(s.address)
 	b.click("button", "Pack")
 	b.awaitText("dialog", "Pack the database?")
+	b.awaitText("dialog", "shorter than 24 h goes beyond")
 	b.run(nil, "document.querySelector('[name=days]').select()")
 	b.keys("0")
 	b.click("dialog button", "Estimate")
 	b.awaitText("dialog .answer.well", "old revisions")
+	b.awaitText("dialog .answer.well", "Warning: the pack goes beyond pack-retention")
 	b.checkLayouts("estimate")
 	held.Inject(storagetest.Fault{Call: storagetest.CallStagePack, Kind: storagetest.Hang, Times: 1})
 	b.click("dialog button", "Pack")

@@ -362,6 +362,9 @@ func (s *Server) recordJob(j *job) {
 			text = fmt.Sprintf("Packed: freed %s on each backend", plaintext.Size(*j.freed))
 		}
 		r.addEvent(at, present.OK, text)
+		for _, warning := range j.warnings {
+			r.addEvent(at, present.Warn, capitalize(warning))
+		}
 		last := s.cfg.Mirrors[j.key.mirror].Status().LastTID
 		if hint := futureHint(storage.TID(j.request.Through), last, at); hint != "" {
 			r.addEvent(at, present.Warn, capitalize(hint))

@@ -74,6 +74,8 @@ type Mirror struct {
 	Backups  []Backup              `json:"backups,omitempty"`
 	// PackSchedule is nil if the mirror has no scheduled packs.
 	PackSchedule *PackSchedule `json:"pack_schedule,omitempty"`
+	// PackRetention is the configured pack-retention, even without a schedule, or 0.
+	PackRetention time.Duration `json:"pack_retention_ns,omitempty"`
 	// Verify and Usage are nil unless a verification or a usage scan is running.
 	Verify *RunningVerify `json:"verify,omitempty"`
 	Usage  *RunningUsage  `json:"usage,omitempty"`

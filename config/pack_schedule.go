@@ -34,7 +34,7 @@ func parseCalendar(text string) (autopack.Calendar, error) {
 	return autopack.ParseCalendar(text)
 }
 
-// checkSchedule returns v if it is complete and turned on, and otherwise no schedule.
+// checkSchedule returns v if it is complete and turned on, and otherwise only its retention.
 func (b *builder) checkSchedule(s *section, v autopack.Schedule) autopack.Schedule {
 	schedulePos, retentionPos := s.first("pack-schedule").pos, s.first("pack-retention").pos
 	switch on := v.Calendar.String() != ""; {
@@ -45,9 +45,9 @@ func (b *builder) checkSchedule(s *section, v autopack.Schedule) autopack.Schedu
 	case on:
 		return v
 	case schedulePos.Line == 0 && retentionPos.Line != 0 && b.mirrorDepth == 1:
-		b.warnings.add(retentionPos, "pack-retention has no effect without pack-schedule", "")
+		b.warnings.add(retentionPos, "pack-retention has no effect without pack-schedule, except that a pack which keeps less causes a warning", "")
 	}
-	return autopack.Schedule{}
+	return autopack.Schedule{Retention: v.Retention}
 }
 
 // startScheduler starts the pack scheduler of an open mirror, after its monitor and backups. It runs

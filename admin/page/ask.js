@@ -128,8 +128,13 @@ async function act() {
 	if (goesOn) return // the page shows the progress and the result
 	const end = await answer
 	const text = end.pack && !end.failure ? 'old revisions were removed' : end.text
-	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, end.failure?.hint ?? end.hint].filter(Boolean).join(' '))
+	notice(end.failure ? 'bad' : '', [`${name}: ${text}.`, advice(end)].filter(Boolean).join(' '))
 	look()
+}
+
+// advice returns the warnings and the hint of an operation's last message.
+function advice(end) {
+	return [...(end.warnings ?? []).map(text => `Warning: ${text}.`), end.failure?.hint ?? end.hint].filter(Boolean).join(' ')
 }
 
 // query sends a request that changes nothing, and returns its result. It returns nothing if the dialog
@@ -181,7 +186,7 @@ async function estimate() {
 	const end = await query('pack', { days: form.elements.days.valueAsNumber, dry_run: true }, 'Estimating. This may take several minutes and changes no data.')
 	if (!end) return
 	const { revisions, objects, bytes } = end.estimate
-	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and free ${size(bytes)} on each backend.`, end.hint)
+	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and free ${size(bytes)} on each backend.`, advice(end))
 }
 
 export function size(n) {

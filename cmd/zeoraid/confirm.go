@@ -8,8 +8,11 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // isRisky reports whether a command or flag discards data, reduces redundancy, disconnects clients or skips a
@@ -52,22 +55,27 @@ func (e env) confirm(ctx context.Context, yes bool, consequence string) bool {
 }
 
 // describeLoss describes the data that an operation on a mirror discards, or returns "" if there is none.
-func describeLoss(op admin.Op, q admin.Request, mirror string) string {
+// now is the server's time.
+func describeLoss(op admin.Op, q admin.Request, m *admin.Mirror, now time.Time) string {
 	switch {
 	case op == admin.OpRecover && q.Rollback:
-		return fmt.Sprintf("This removes from backend %s of mirror %s the transactions that no other backend has. If that is not enough, its whole log is set aside and copied again.", q.Backend, mirror)
+		return fmt.Sprintf("This removes from backend %s of mirror %s the transactions that no other backend has. If that is not enough, its whole log is set aside and copied again.", q.Backend, m.Name)
 	case op != admin.OpPack || q.DryRun:
 		return ""
 	}
-	history := "all history"
+	history, through := "all history", storage.TIDFromTime(now.UTC().AddDate(0, 0, -q.Days))
 	switch {
 	case q.Through != 0:
-		history = "the history up to " + q.Through.Dated()
+		history, through = "the history up to "+q.Through.Dated(), storage.TID(q.Through)
 	case q.Days != 0:
 		history = "the history older than " + plural(int64(q.Days), "day", "days")
 	}
 	if q.IgnoreBackup {
 		history += ", even if the backup lacks it,"
 	}
-	return fmt.Sprintf("This permanently removes %s from mirror %s; those transactions can no longer be undone. Use -dry-run for a preview.", history, mirror)
+	loss := fmt.Sprintf("This permanently removes %s from mirror %s; those transactions can no longer be undone. Use -dry-run for a preview.", history, m.Name)
+	if warning := packtime.BeyondRetention(min(through, storage.TID(m.LastTID)), now, m.PackRetention); warning != "" {
+		loss += " Warning: " + warning + "."
+	}
+	return loss
 }

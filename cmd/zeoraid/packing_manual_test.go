@@ -59,3 +59,48 @@ func TestPackingManualListsLeftoverBlobs(t *testing.T) {
 	must(t, os.WriteFile(e.logoFile(1, 5), []byte("rolled back"), 0o400))
 	e.follow(manual.Find(t, "packing.md", "zeoraid fs check"), exitClean)
 }
+
+func TestPackBeyondTheRetentionWarns(t *testing.T) {
+	const logged = `level=WARN msg="pack goes beyond pack-retention"`
+	warning := strings.TrimSpace(manual.Find(t, "packing.md", "warning: the pack goes beyond").Text)
+	text := strings.TrimPrefix(warning, "warning: ")
+	e := newExampleServer(t)
+	e.publish("recent")
+	pack := func(flags ...string) string {
+		t.Helper()
+		status, out, errs := runCommand(t, append([]string{"pack", "-config", e.conf}, flags...)...)
+		if status != exitClean {
+			t.Fatalf("%v: status %d\n%s%s", flags, status, out, errs)
+		}
+		return out + errs
+	}
+	confirmation := func(flags ...string) string {
+		_, errs := interactive(t.Context(), strings.NewReader("n\n"), append([]string{"pack", "-config", e.conf}, flags...)...)
+		return errs
+	}
+	zeopack := func(at time.Time) {
+		t.Helper()
+		must(t, client(t, e.zeo).Pack(t.Context(), storage.PackOptions{Through: storage.TIDFromTime(at), GC: true}))
+	}
+	silent := pack("-days", "6") // no retention is configured yet
+	e.edit("</raidstorage>", "pack-schedule off\npack-retention 7d\n</raidstorage>")
+	e.do("reload")
+	silent += confirmation("-days", "7") + pack("-days", "7", "-dry-run") + pack("-days", "7")
+	zeopack(time.Now().Add(-7*24*time.Hour + time.Minute))
+	if strings.Contains(silent, "pack-retention") {
+		t.Errorf("a pack within the retention warns:\n%s", silent)
+	}
+	for _, c := range [][2]string{
+		{confirmation(), text}, {confirmation("-to", "1h ago"), text},
+		{pack("-days", "5", "-dry-run"), warning}, {pack("-days", "5"), warning}, {pack("-json"), `"warnings":["` + text},
+	} {
+		if !strings.Contains(c[0], c[1]) {
+			t.Errorf("the output lacks %q:\n%s", c[1], c[0])
+		}
+	}
+	zeopack(time.Now())
+	e.stop()
+	if n := strings.Count(e.log.String(), logged); n != 3 {
+		t.Errorf("%d packs are logged as beyond the retention, want 3:\n%s", n, e.log)
+	}
+}

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage"
-	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -21,7 +20,7 @@ import (
 type Schedule struct {
 	Calendar Calendar
 	// Retention is how much history a pack keeps, at least [MinRetention]. Time during which no
-	// Scheduler ran does not count.
+	// Scheduler ran does not count. Any other pack that keeps less is logged, even without a Calendar.
 	Retention time.Duration
 	// Window is how long after its scheduled time a run may still start, at most [MaxWindow]. The
 	// default is 4 h. Its end does not interrupt a pack.
@@ -40,7 +39,9 @@ func (s Schedule) off() bool { return s.Calendar.text == "" }
 
 // String describes all settings. Equal schedules have equal descriptions.
 func (s Schedule) String() string {
-	if s.off() {
+	if s.off() && s.Retention != 0 {
+		return "off, retention " + s.Retention.String()
+	} else if s.off() {
 		return "off"
 	}
 	return s.Calendar.text + ", retention " + s.Retention.String() + ", window " + cmp.Or(s.Window, defaultWindow).String()
@@ -140,7 +141,12 @@ func New(cfg Config) (*Scheduler, error) {
 	if last := cfg.Mirror.Status().LastTID; last != 0 {
 		r.firstSeen = last.Time() // the only earlier reading of the clock
 	}
-	s.stop = background.Go(context.Background(), r.run)
+	ctx, cancel := context.WithCancel(context.Background())
+	events := cfg.Mirror.Watch(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { r.run(ctx) })
+	running.Go(func() { s.logPacksBeyondRetention(cfg, events) })
+	s.stop = func() { cancel(); running.Wait() }
 	return s, nil
 }
 
