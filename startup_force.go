@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/forced"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -70,7 +71,7 @@ func (m *Mirror) forceName(backend string) string {
 // again.
 func (st *startup) forceWasApplied(force []string) bool {
 	record := st.m.ledger.current()
-	return len(force) > 0 && !st.decided && !st.m.cfg.ForceAgain && (slices.Equal(force, record.Forced) || hasForce(record.Obeyed, force))
+	return !st.decided && !st.m.cfg.ForceAgain && forced.WasApplied(force, record.Forced, record.Obeyed)
 }
 
 // forgetsForce reports whether this is a start without Force that allows earlier names to apply
@@ -88,16 +89,12 @@ func (st *startup) recordForce(next *Membership, force []string) {
 		next.Interim = next.Interim || len(force) > 0
 		return
 	}
-	if former := next.Forced; len(former) > 0 && !slices.Equal(former, force) && !hasForce(next.Obeyed, former) {
+	if former := next.Forced; len(former) > 0 && !forced.WasApplied(former, force, next.Obeyed) {
 		next.Obeyed = append(next.Obeyed, former)
 	}
 	if next.Forced = force; st.forgetsForce() {
 		next.Obeyed = nil
 	}
-}
-
-func hasForce(all [][]string, force []string) bool {
-	return slices.ContainsFunc(all, func(names []string) bool { return slices.Equal(names, force) })
 }
 
 // appliesForce reports whether Force applies without first trying a normal start. Records of

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
@@ -240,7 +241,7 @@ func (s termBarriers) Barrier(ctx context.Context) (b decision.Barrier, _ error)
 	if !ok {
 		return b, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	ctx, cancel := context.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
 	note, err := book.ReadNote(ctx, barrierNote)
 	if note != nil && err == nil {
@@ -255,7 +256,7 @@ func (s termBarriers) SetBarrier(ctx context.Context, b decision.Barrier) error 
 	if !ok {
 		return errors.ErrUnsupported
 	}
-	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	ctx, cancel := context.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
 	note, _ := json.Marshal(b) // it has only strings
 	return book.WriteNote(ctx, barrierNote, note)

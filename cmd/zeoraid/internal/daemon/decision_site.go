@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -156,7 +157,7 @@ func (inv *inventory) hasClientCommit(ctx context.Context, after storage.TID) bo
 // checkChoice returns why the data is no longer as the operator has seen it, or "" (rule O1).
 func (inv *inventory) checkChoice(ctx context.Context, c decision.Choice) string {
 	target, file := inv.replica(c.Backend), inv.files()[c.Backend]
-	if end := inv.end(); c.Newest && end > c.Seen && (c.Cut || !target.holds(ctx, end)) {
+	if end := inv.end(); c.Newest && end > c.Seen && (c.Cut || !examine.Has(ctx, target.log, end)) {
 		return "a newer history has become reachable, which ends at " + when(end)
 	}
 	switch {
@@ -197,7 +198,7 @@ func (s *site) Prepare(ctx context.Context, d *decision.Decision, c decision.Cho
 	}
 	for _, b := range inv.archives {
 		if slices.Contains(c.Adopt, b.section) && !b.adopted && (inv.record == nil || inv.record.Mirror != b.owner) {
-			if _, err := askArchive(ctx, func(ctx context.Context) (any, error) { return nil, b.Adopt(ctx, "") }); err != nil {
+			if _, err := examine.Ask(ctx, func(ctx context.Context) (any, error) { return nil, b.Adopt(ctx, "") }); err != nil {
 				inv.logger.Warn("cannot adopt the archive", "backup", b.section, "err", err) // the backup's warning says what to do
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
@@ -69,7 +70,7 @@ func (inv *inventory) continuation(ctx context.Context) *replica {
 		if r.last <= own.last || inv.record != nil && max(inv.record.Overruled[r.Name], inv.record.Told[r.Name]) > 0 {
 			return false // it has no more, or it has a discarded or foreign history
 		}
-		found, packed := r.firstFrom(ctx, anchor)
+		found, packed, _ := examine.FirstFrom(ctx, r.log, anchor, r.last)
 		return own.blank || anchor == 0 || found == anchor || packed
 	})
 	if best == nil {

@@ -5,11 +5,8 @@ package daemon
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -19,20 +16,16 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/forced"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
-	// emptyFileBytes is the size of a Data.fs without transactions.
-	emptyFileBytes = 4
-	// examineTimeout bounds the time without progress in the opening of a backend, and in each question to it.
-	examineTimeout = 30 * time.Second
 	// An archive that does not respond blocks no start, so its first answer is awaited only briefly.
 	archiveContactTimeout, forcedArchiveContactTimeout = 3 * time.Second, 10 * time.Second
 )
@@ -72,7 +65,7 @@ type replica struct {
 	local bool
 	log   storage.Storage // nil if err is set, or after inventory.close
 	last  storage.TID
-	blank bool // see [compare.Blank]
+	blank bool // it is empty, or has only ZODB's first transaction
 	err   error
 }
 
@@ -103,7 +96,7 @@ func (d *daemon) takeInventory(env startEnv) ([]*inventory, error) {
 			if inv.record, err = env.record(v.Name); err != nil {
 				return fmt.Errorf("storage %s: membership record: %w", v.Name, err)
 			}
-			if env.forceAgain || !wasForced(inv.record, m.Force) {
+			if env.forceAgain || inv.record == nil || !forced.WasApplied(m.Force, inv.record.Forced, inv.record.Obeyed) {
 				inv.force = m.Force
 			} else if len(m.Force) > 0 {
 				d.leftoverFlag.Store("-force")
@@ -123,13 +116,6 @@ func loadRecord(ctx context.Context, store raidstorage.Register) (raidstorage.Me
 		}
 	}
 	return record, err
-}
-
-// wasForced reports whether the mirror will ignore force, because an earlier start has applied it.
-func wasForced(record *raidstorage.Membership, force []string) bool {
-	force = slices.Compact(slices.Sorted(slices.Values(force)))
-	same := func(names []string) bool { return slices.Equal(names, force) }
-	return record != nil && (same(record.Forced) || slices.ContainsFunc(record.Obeyed, same))
 }
 
 // choosesLog reports whether the start is a first or a forced one, in which no record protects the data.
@@ -153,45 +139,20 @@ func (inv *inventory) examineBackends(ctx context.Context) error {
 	for _, b := range backends {
 		r := &replica{Backend: b, local: slices.ContainsFunc(inv.local.Members, func(v config.Storage) bool { return v.Name == b.Name })}
 		inv.replicas = append(inv.replicas, r)
-		group.Go(func() { r.err = inv.examine(ctx, r) })
+		group.Go(func() {
+			found, err := examine.Open(ctx, func(ctx context.Context) (storage.Storage, error) { return inv.open(ctx, b) })
+			r.log, r.last, r.blank, r.err = found.Storage, found.Last, found.Blank, err
+		})
 	}
 	group.Wait()
 	return ctx.Err()
 }
 
-func (inv *inventory) examine(ctx context.Context, r *replica) error {
-	log, err := opening.OrAbandon(ctx, examineTimeout, func(ctx context.Context) (storage.Storage, error) { return inv.open(ctx, r.Backend) })
-	if err != nil {
-		return err
-	}
-	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
-	defer cancel()
-	if r.last, err = log.LastTID(ctx); err == nil {
-		r.blank, err = compare.Blank(ctx, log)
-	}
-	if err != nil {
-		return errors.Join(err, log.Close())
-	}
-	r.log = log
-	return nil
-}
-
-// open opens a backend for reading. It changes no local file, so a refused start leaves nothing behind
-// that would obstruct a restore.
 func (inv *inventory) open(ctx context.Context, b storage.Backend) (storage.Storage, error) {
-	f := inv.files()[b.Name]
-	if f == nil {
-		return b.Open(opening.WithMustExist(ctx, inv.record != nil))
+	if f := inv.files()[b.Name]; f != nil {
+		return examine.BackendFile(ctx, location.Location{Kind: location.File, Target: f.Path})
 	}
-	if info, err := os.Stat(f.Path); errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() <= emptyFileBytes {
-		return memstorage.New(f.Path), nil
-	}
-	return location.Location{Kind: location.File, Target: f.Path}.Open(ctx, false)
-}
-
-// abandoning returns a policy for a call to an archive, whose disk may hang.
-func abandoning(timeout time.Duration) deadline.Policy {
-	return deadline.Policy{Timeout: timeout, Start: func(call func()) bool { go call(); return true }}
+	return b.Open(opening.WithMustExist(ctx, inv.record != nil))
 }
 
 // close closes the backends. What was found in them stays available.
@@ -237,18 +198,14 @@ func (inv *inventory) isCurrent(r *replica) bool {
 	return inv.record != nil && slices.Contains(inv.record.InSync, r.Name) && (inv.record.Last == nil || r.last >= inv.record.Last.TID)
 }
 
-func archiveLocation(b config.Backup) location.Location {
-	return location.Location{Kind: location.Archive, Target: b.URL, Options: location.Options{KeyFile: b.KeyFile, S3: b.S3}}
-}
-
 // openArchives finds the archives that hold data. One that cannot be read is left out, with a warning.
 func (inv *inventory) openArchives(ctx context.Context, contact time.Duration) {
 	inv.archives = nil
 	for _, section := range inv.local.Backups {
-		a, err := deadline.Call(ctx, abandoning(contact), archiveLocation(section).OpenArchive)
+		a, err := examine.OpenArchive(ctx, examine.BackupLocation(section), contact)
 		var b *backup
-		if err == nil {
-			b, err = askArchive(ctx, func(ctx context.Context) (*backup, error) { return describeArchive(ctx, a, section.Name) })
+		if err == nil && a.Last != 0 {
+			b, err = examine.Ask(ctx, func(ctx context.Context) (*backup, error) { return describeArchive(ctx, a, section.Name) })
 		}
 		if err != nil {
 			inv.logger.Warn("cannot compare the backends with the backup", "backup", section.Name, "err", err)
@@ -259,48 +216,10 @@ func (inv *inventory) openArchives(ctx context.Context, contact time.Duration) {
 }
 
 // describeArchive returns nil if a holds no data.
-func describeArchive(ctx context.Context, a *archive.Archive, section string) (*backup, error) {
+func describeArchive(ctx context.Context, a examine.Archive, section string) (*backup, error) {
 	if relation, err := a.Relate(ctx, memstorage.New("")); err != nil || relation == archive.NoData {
 		return nil, err
 	}
-	timelines, err := a.Timelines(ctx)
-	if err != nil || len(timelines) == 0 {
-		return nil, err
-	}
 	owner, err := a.Ownership(ctx)
-	return &backup{Archive: a, section: section, last: timelines[0].Last, owner: owner.ID, adopted: owner.Adopted}, err
-}
-
-// askArchive bounds a call that lists an archive. Its end counts as progress of a takeover.
-func askArchive[T any](ctx context.Context, call func(context.Context) (T, error)) (T, error) {
-	defer storage.StillOpening(ctx)
-	return deadline.Call(ctx, abandoning(time.Minute), call)
-}
-
-// relate compares the log of r with the archive. The result is [archive.Undecided] if that fails.
-func (b *backup) relate(ctx context.Context, r *replica) archive.Relation {
-	log := r.log
-	relation, err := askArchive(ctx, func(ctx context.Context) (archive.Relation, error) { return b.Relate(ctx, log) })
-	if err != nil {
-		return archive.Undecided
-	}
-	return relation
-}
-
-// firstFrom is [compare.FirstFrom] on the log of r. An error counts as the end of the log.
-func (r *replica) firstFrom(ctx context.Context, from storage.TID) (tid storage.TID, packed bool) {
-	if r.log == nil || from > r.last {
-		return 0, false
-	}
-	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
-	defer cancel()
-	defer storage.StillOpening(ctx)
-	tid, packed, _ = compare.FirstFrom(ctx, r.log, from, r.last)
-	return tid, packed
-}
-
-// holds reports whether r has the transaction tid.
-func (r *replica) holds(ctx context.Context, tid storage.TID) bool {
-	found, _ := r.firstFrom(ctx, tid)
-	return tid != 0 && found == tid
+	return &backup{Archive: a.Archive, section: section, last: a.Last, owner: owner.ID, adopted: owner.Adopted}, err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/zeo/gateway"
@@ -154,7 +155,7 @@ func (h *host) startEnv(ctx context.Context, cfg *config.Config, t *cluster.Tenu
 		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, t, h.exporters, h.logger) },
 	}
 	env.record = func(mirror string) (*raidstorage.Membership, error) {
-		ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+		ctx, cancel := context.WithTimeout(ctx, examine.Timeout)
 		defer cancel()
 		var record raidstorage.Membership
 		var err error
@@ -177,7 +178,7 @@ func (h *host) yieldToRestorer(ctx context.Context, env startEnv) error {
 	if !slices.ContainsFunc(env.cfg.Storages, func(s config.Storage) bool { record, _ := env.record(s.Name); return record == nil }) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
+	ctx, cancel := context.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
 	hosts, err := h.election.Hosts(ctx) // the runner may not have polled them yet
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -155,7 +156,7 @@ func (c *lossCheck) replacesOwner(ctx context.Context, inv *inventory, b *backup
 		return true
 	}
 	inv.logger.Warn("the backup has more than the backends; checking whether its server still runs", "backup", b.section)
-	_, err := askArchive(ctx, func(ctx context.Context) (any, error) { return nil, b.AskOwner(ctx) })
+	_, err := examine.Ask(ctx, func(ctx context.Context) (any, error) { return nil, b.AskOwner(ctx) })
 	return err == nil // a server that may not write to the archive is no replacement either
 }
 
@@ -237,7 +238,7 @@ func (c *lossCheck) origin(ctx context.Context, inv *inventory, chosen *replica,
 	}
 	archived := func(m *inventory) bool {
 		return slices.ContainsFunc(m.archives, func(b *backup) bool {
-			relation := b.relate(ctx, chosen)
+			relation := examine.Relate(ctx, b.Archive, chosen.log)
 			return relation == archive.Behind || relation == archive.Current
 		})
 	}
@@ -245,12 +246,12 @@ func (c *lossCheck) origin(ctx context.Context, inv *inventory, chosen *replica,
 	witnesses := func(m *inventory) []*replica {
 		return slices.DeleteFunc(slices.Clone(m.replicas), func(r *replica) bool { return m.choosesLog() && r == m.chosen() && !m.isCurrent(r) })
 	}
-	if inv.record != nil && inv.record.Last != nil && chosen.holds(ctx, inv.record.Last.TID) || archived(inv) {
+	if inv.record != nil && inv.record.Last != nil && examine.Has(ctx, chosen.log, inv.record.Last.TID) || archived(inv) {
 		return nil
 	}
-	first, _ := chosen.firstFrom(ctx, 1)
+	first, _, _ := examine.FirstFrom(ctx, chosen.log, 1, chosen.last)
 	for _, tid := range []storage.TID{chosen.last, first} {
-		holds := func(r *replica) bool { return r.holds(ctx, tid) }
+		holds := func(r *replica) bool { return examine.Has(ctx, r.log, tid) }
 		if slices.ContainsFunc(own, holds) || inv.record != nil && inv.record.First != nil && inv.record.First.TID == tid {
 			return nil
 		}
@@ -268,7 +269,7 @@ func (c *lossCheck) checkBehind(ctx context.Context, inv *inventory, chosen *rep
 		return nil
 	}
 	for _, b := range inv.archives {
-		if chosen.last < b.last && b.relate(ctx, chosen) == archive.Behind && !inv.restoredToPoint(ctx, c.all, chosen.last) && c.replacesOwner(ctx, inv, b) {
+		if chosen.last < b.last && examine.Relate(ctx, b.Archive, chosen.log) == archive.Behind && !inv.restoredToPoint(ctx, c.all, chosen.last) && c.replacesOwner(ctx, inv, b) {
 			if err := unreadable(inv); err != nil && !c.isForced() {
 				return err // that backend may have the rest
 			}

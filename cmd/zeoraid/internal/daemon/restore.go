@@ -20,6 +20,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
@@ -190,7 +191,7 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	ctx, cancel := opening.WithIdleTimeout(ctx, examineTimeout)
+	ctx, cancel := opening.WithIdleTimeout(ctx, examine.Timeout)
 	defer cancel()
 	ctx, _ = placement.WithRequest(ctx, placement.Request{Override: true}) // the unfinished restore beside it is resumed next
 	s, err := b.Open(ctx)
@@ -207,7 +208,7 @@ func removeEmptyFile(ctx context.Context, b storage.Backend, path string) error 
 func (r *restorer) job(file *config.FileStorage, task *progress.Task) transfer.Job {
 	logged := time.Now()
 	return transfer.Job{
-		Source: archiveLocation(r.backup), At: location.Moment{TID: r.end}, NewFile: true, UseUmask: file.UseUmask,
+		Source: examine.BackupLocation(r.backup), At: location.Moment{TID: r.end}, NewFile: true, UseUmask: file.UseUmask,
 		Dest: location.Location{Kind: location.File, Target: file.Path, Options: location.Options{BlobDir: file.BlobDir}},
 		Progress: func(p transfer.Result) {
 			task.Report(p.Done)

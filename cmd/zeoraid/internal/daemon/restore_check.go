@@ -13,6 +13,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
@@ -41,7 +42,7 @@ func (r *restorer) plan(ctx context.Context) error {
 			"only backend %s has data, but its role or -force excludes it", found.unused)
 	}
 	const unreadable = "there is no membership record, and the backup cannot be read: %w"
-	a, err := archiveLocation(r.backup).OpenArchive(ctx)
+	a, err := examine.BackupLocation(r.backup).OpenArchive(ctx)
 	var timelines []archive.Timeline
 	if err == nil {
 		timelines, err = a.Timelines(ctx)

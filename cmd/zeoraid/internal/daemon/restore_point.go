@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
@@ -24,7 +25,7 @@ func archivedPoint(ctx context.Context, mirrors []*inventory) (ends points.Point
 		if i < 0 {
 			continue
 		}
-		a, err := archiveLocation(inv.local.Backups[i]).OpenArchive(ctx)
+		a, err := examine.BackupLocation(inv.local.Backups[i]).OpenArchive(ctx)
 		if err != nil {
 			return nil, "", err
 		}
@@ -43,8 +44,8 @@ func (inv *inventory) restoredToPoint(ctx context.Context, mirrors []*inventory,
 	if len(mirrors) < 2 || !inv.mayRestore() {
 		return false
 	}
-	restored, err := askArchive(ctx, func(ctx context.Context) (bool, error) {
-		a, err := archiveLocation(restorers([]*inventory{inv})[0].backup).OpenArchive(ctx)
+	restored, err := examine.Ask(ctx, func(ctx context.Context) (bool, error) {
+		a, err := examine.BackupLocation(restorers([]*inventory{inv})[0].backup).OpenArchive(ctx)
 		if err != nil {
 			return false, err
 		}

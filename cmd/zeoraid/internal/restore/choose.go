@@ -304,7 +304,7 @@ func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
 		case s.End == 0 && s.Last > chosen.Last && chosen.End == chosen.Last && chosen.Kind != Saved:
 			return location.Refuse("choose another time with -at or, to accept that end, run: "+p.withSource(m, chosen),
 				"%v ends at %s; %v continues, but lacks the requested state", chosen, when(chosen.Last), s)
-		case p.takesNewest(m) && !chosen.holds(ctx, s.Last):
+		case p.takesNewest(m) && !chosen.mayHaveHad(ctx, s.Last):
 			return location.Refuse("preview each choice: "+p.withSource(m, chosen)+"; or: "+p.withSource(m, s), "%v and %v have different histories", chosen, s)
 		}
 	}

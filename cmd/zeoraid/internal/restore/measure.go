@@ -49,7 +49,7 @@ func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
 			log = latest
 		}
 	}
-	if s.countAfter(ctx, log, end); s.Last < end && !m.Chosen.holds(ctx, s.Last) {
+	if s.countAfter(ctx, log, end); s.Last < end && !m.Chosen.mayHaveHad(ctx, s.Last) {
 		s.Discards, s.Forked = count(ctx, nil, 0, s.Last), true
 	}
 	if s.archive == nil && log != nil && s != m.Chosen && m.Chosen.archive == nil {

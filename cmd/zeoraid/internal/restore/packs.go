@@ -8,9 +8,8 @@ import (
 	"context"
 	"slices"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -75,11 +74,6 @@ func (s *Source) isPackedAfter(ctx context.Context, tid storage.TID) bool {
 	if a, ok := s.log.(*location.Archived); ok {
 		return a.Point.Horizon > tid
 	}
-	if s.log == nil || tid >= s.Last {
-		return false
-	}
-	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
-	defer cancel()
-	_, packed, err := compare.FirstFrom(ctx, s.log, tid+1, s.Last)
+	_, packed, err := examine.FirstFrom(ctx, s.log, tid+1, s.Last)
 	return packed || err != nil
 }

@@ -14,10 +14,10 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
@@ -338,12 +338,11 @@ func (m *Mirror) isStale() bool {
 
 // isOwnHistory reports whether a backup, or an in-sync backend on this machine, has the end of the chosen history.
 func (m *Mirror) isOwnHistory(ctx context.Context) bool {
-	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
+	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
 	return slices.ContainsFunc(m.Sources, func(s *Source) bool {
 		if m.inSync(s) && s.log != nil {
-			found, _, _ := compare.FirstFrom(ctx, s.log, m.Chosen.End, m.Chosen.End)
-			return found == m.Chosen.End
+			return examine.Has(ctx, s.log, m.Chosen.End)
 		} else if s.archive == nil {
 			return false
 		}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/txnlog"
 	"github.com/zeoraid/raidstorage/config"
@@ -24,8 +24,6 @@ import (
 )
 
 const (
-	// examineTimeout bounds the time without progress on one source.
-	examineTimeout = time.Minute
 	// countTimeout bounds a count of transactions, which on a large log would take as long as a restore.
 	countTimeout = 2 * time.Second
 	// maxSaved is how many of a backend's saved histories are examined, newest first. -from takes any.
@@ -115,11 +113,9 @@ func (s *Source) close() {
 
 // examine opens s and fills in its fields. It abandons a disk that hangs. at is 0 for the latest state.
 func (s *Source) examine(ctx context.Context, at storage.TID, open func(context.Context) (storage.Storage, error)) *Source {
-	log, err := opening.OrAbandon(ctx, examineTimeout, open)
-	if err == nil && log != nil {
-		ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
-		defer cancel()
-		s.log = log
+	found, err := examine.Open(ctx, open)
+	if err == nil && !found.Missing {
+		s.log, s.Last, s.Blank = found.Storage, found.Last, found.Blank
 		err = s.findEnd(ctx, at)
 	}
 	if err != nil {
@@ -129,12 +125,8 @@ func (s *Source) examine(ctx context.Context, at storage.TID, open func(context.
 }
 
 func (s *Source) findEnd(ctx context.Context, at storage.TID) (err error) {
-	if s.Last, err = s.log.LastTID(ctx); err != nil {
-		return err
-	}
-	if s.Blank, err = compare.Blank(ctx, s.log); err != nil {
-		return err
-	}
+	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
+	defer cancel()
 	if at == 0 || at >= s.Last {
 		s.End = s.Last
 		return nil
@@ -148,46 +140,39 @@ func (s *Source) findEnd(ctx context.Context, at storage.TID) (err error) {
 	return errors.New("it begins after that time")
 }
 
-// openPlace returns nil for a backend whose file is missing or empty.
+func (s *Source) isInstalling() bool { return s.file() != nil && Staging(s.file()).Installing() }
+
 func (s *Source) openPlace(ctx context.Context) (storage.Storage, error) {
-	if f := s.file(); f != nil && Staging(f).Installing() {
+	if s.isInstalling() {
 		return nil, errInstalling
 	}
-	if info, err := os.Stat(s.place.Target); s.Kind == Backend && (errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0) {
-		return nil, nil
+	if s.Kind == Backend {
+		return examine.BackendFile(ctx, s.place)
 	}
 	return s.place.Open(ctx, false)
 }
 
 // examineArchive is like examine. An archive can have states that are later than the end of its current timeline.
 func (s *Source) examineArchive(ctx context.Context, at storage.TID) *Source {
-	found := *s // which an abandoned call may still change
-	_, err := opening.OrAbandon(ctx, examineTimeout, func(ctx context.Context) (_ storage.Storage, err error) {
-		if found.archive, err = found.place.OpenArchive(ctx); err != nil {
-			return nil, err
+	a, err := examine.OpenArchive(ctx, s.place, examine.ArchiveTimeout)
+	if s.archive, s.Last = a.Archive, a.Last; s.Last != 0 {
+		point := &location.Archived{Archive: a.Archive, Target: archive.Target{At: at, Run: s.place.Run, BaseBefore: s.place.BaseBefore}}
+		var blank bool
+		blank, err = examine.Ask(ctx, func(ctx context.Context) (bool, error) {
+			if err := point.Refresh(ctx); err != nil || point.Point.TID != a.Last {
+				return false, err
+			}
+			blank, _ := compare.Blank(ctx, point) // the copy reports damage
+			return blank, nil
+		})
+		if err == nil {
+			s.log, s.End, s.Blank, s.place.Run = point, point.Point.TID, blank, point.Point.Run
 		}
-		timelines, err := found.archive.Timelines(ctx)
-		if len(timelines) == 0 || err != nil {
-			return nil, err
-		}
-		storage.StillOpening(ctx)
-		found.Last = timelines[0].Last
-		point := &location.Archived{Archive: found.archive, Target: archive.Target{At: at, Run: found.place.Run, BaseBefore: found.place.BaseBefore}}
-		if err := point.Refresh(ctx); err != nil {
-			found.Problem = err.Error()
-			return nil, nil
-		}
-		found.log, found.End, found.place.Run = point, point.Point.TID, point.Point.Run
-		if found.End == found.Last {
-			found.Blank, _ = compare.Blank(ctx, point) // the copy reports damage
-		}
-		return nil, nil
-	})
+	}
 	if err != nil {
 		s.Problem = err.Error()
-		return s
 	}
-	return &found
+	return s
 }
 
 // localSources examines the backends of a mirror on this machine, and the histories saved beside them.
@@ -206,10 +191,11 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			continue
 		}
 		s.place = location.Location{Kind: location.File, Target: f.Path, Options: location.Options{BlobDir: f.BlobDir}}
-		if all = append(all, s.examine(ctx, at, s.openPlace)); s.Problem == errInstalling.Error() {
-			continue // the blobs of its saved histories are being moved too
-		}
-		paths, _ := opening.OrAbandon(ctx, examineTimeout, func(context.Context) ([]string, error) {
+		all = append(all, s.examine(ctx, at, s.openPlace))
+		paths, _ := opening.OrAbandon(ctx, examine.Timeout, func(context.Context) ([]string, error) {
+			if s.isInstalling() { // the blobs of its saved histories are being moved too
+				return nil, nil
+			}
 			return savedFiles(f.Path, savedlog.Spare(here.StateDir, v.Name)), nil
 		})
 		for _, path := range slices.Backward(paths) {
@@ -239,28 +225,23 @@ func savedFiles(dataFS, spare string) (all []string) {
 	return all
 }
 
-// holds reports whether the history of s has the transaction tid, or a pack may have removed it.
-func (s *Source) holds(ctx context.Context, tid storage.TID) bool {
-	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
-	defer cancel()
-	found, packed, _ := compare.FirstFrom(ctx, s.log, tid, s.End)
-	return found == tid || packed
+// mayHaveHad reports whether the history of s has the transaction tid, or a pack may have removed it.
+func (s *Source) mayHaveHad(ctx context.Context, tid storage.TID) bool {
+	return examine.MayHaveHad(ctx, s.log, tid, s.End)
 }
 
 // countAfter sets Discards to what follows end in log, the whole history of s. Without end in log, the
 // histories may have parted earlier.
 func (s *Source) countAfter(ctx context.Context, log storage.Storage, end storage.TID) {
 	if s.Discards = count(ctx, log, end, s.Last); log != nil && s.Last > end {
-		ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
-		defer cancel()
-		found, packed, _ := compare.FirstFrom(ctx, log, end, s.Last)
+		found, packed, _ := examine.FirstFrom(ctx, log, end, s.Last)
 		s.Discards.AtLeast, s.Forked = s.Discards.AtLeast || found != end, found != end && !packed
 	}
 }
 
 // HasClientCommit reports whether log has, or may have, a later transaction that no forced start has written.
 func HasClientCommit(ctx context.Context, log storage.Storage, after storage.TID) bool {
-	ctx, cancel := deadline.WithTimeout(ctx, examineTimeout)
+	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
 	for txn, err := range log.Iterate(ctx, after+1, storage.MaxTID) {
 		if err != nil || string(txn.Description) != compare.ForcedDescription {
