@@ -3,9 +3,14 @@ package pickleref
 import "github.com/zeoraid/raidstorage/storage"
 
 // Foreign returns the oids of the strong cross-database references in the last record that was scanned
-// without an error. It omits the names of the databases, which only the client can resolve. The result
-// is valid until the next scan.
+// without an error. The result is valid until the next scan.
 func (s *Scanner) Foreign() []storage.OID { return s.m.foreign }
+
+// ForeignDatabase returns the name of the database in reference i of [Scanner.Foreign], which only the
+// client can resolve. A long name is cut.
+func (s *Scanner) ForeignDatabase(i int) string { return s.m.databases[i] }
+
+const maxDatabaseName = 100
 
 // appended returns list after items have been appended to it. Only a list of the form [text, tuple] can
 // be a cross-database reference, so no other one is remembered. Protocol 0 appends its items one by one.
@@ -40,7 +45,11 @@ func (m *machine) noteForeign(id value) {
 	}
 	if args := m.nodes[id.start].second; args.kind == kindTuple {
 		if oid, problem := m.oid(m.nodes[args.start].second); problem == "" {
-			m.foreign = append(m.foreign, oid)
+			name := m.text(m.nodes[args.start].first)
+			if name = name[:min(len(name), maxDatabaseName)]; string(name) != m.database {
+				m.database = string(name)
+			}
+			m.foreign, m.databases = append(m.foreign, oid), append(m.databases[:len(m.foreign)], m.database)
 		}
 	}
 }

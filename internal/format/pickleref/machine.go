@@ -64,6 +64,9 @@ type machine struct {
 	omitted bool // the record has a weak or cross-database reference
 	anyID   bool // accept persistent ids of any form
 
+	databases []string // the names for foreign
+	database  string   // the last one, which most references repeat
+
 	// These arrays back the slices above, and suffice for typical records.
 	stack0 [48]value
 	marks0 [16]uint32
@@ -83,6 +86,7 @@ func (m *machine) init(record []byte) error {
 	m.record, m.pos, m.memoLen, m.omitted = record, 0, 0, false
 	if m.stack == nil || max(cap(m.stack), cap(m.marks), cap(m.memo), cap(m.nodes), cap(m.scratch), cap(m.foreign)) > maxKept {
 		m.stack, m.marks, m.memo, m.nodes, m.scratch, m.foreign = m.stack0[:], m.marks0[:], m.memo0[:], m.nodes0[:], nil, nil
+		m.databases = nil
 	}
 	m.stack, m.marks, m.memo = m.stack[:0], m.marks[:0], m.memo[:0]
 	m.nodes, m.scratch, m.foreign = m.nodes[:0], m.scratch[:0], m.foreign[:0]

@@ -71,6 +71,11 @@ func TestStrongReferencesIntoOtherDatabasesAreFoundInEveryProtocol(t *testing.T)
 		if _, err := s.References(nil, g.record); err != nil || !slices.Equal(s.Foreign(), want) {
 			t.Errorf("%s: %v, %v; want %v", g.name, s.Foreign(), err, want)
 		}
+		for i := range s.Foreign() {
+			if name := s.ForeignDatabase(i); name != "other" {
+				t.Errorf("%s: reference %d is to database %q", g.name, i, name)
+			}
+		}
 	}
 }
 
