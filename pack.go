@@ -753,6 +753,11 @@ var _ PackEstimator = (*Mirror)(nil)
 // delay a pack. Each backend is allowed [Timeouts.Pack]. If one fails, the next is tried. A
 // failure is reported as a [*BackendError] and does not degrade the backend.
 func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstimate, error) {
+	return m.estimatePack(ctx, opts, new(siblings.Preview))
+}
+
+// estimatePack implements EstimatePack, and stores in preview what other storages keep.
+func (m *Mirror) estimatePack(ctx context.Context, opts PackOptions, preview *siblings.Preview) (PackEstimate, error) {
 	if err := ctx.Err(); err != nil {
 		return PackEstimate{}, err
 	}
@@ -774,7 +779,7 @@ func (m *Mirror) EstimatePack(ctx context.Context, opts PackOptions) (PackEstima
 	if err != nil {
 		return PackEstimate{}, err
 	}
-	if opts, err = m.withoutReferenced(ctx, able, opts); err != nil {
+	if opts, err = m.withoutReferenced(ctx, able, opts, preview); err != nil {
 		return PackEstimate{}, err
 	}
 	var errs *multierror.Error

@@ -66,8 +66,7 @@ func (p *packRun) subtract() error {
 		return nil
 	}
 	if p.mixed {
-		return &InvalidError{Op: "pack", Reason: fmt.Sprintf("another storage may refer to object %v, which backends that collect garbage themselves, "+
-			"such as ZEO servers, would remove; set pack-gc false on all backends and their servers", reached[0])}
+		return referencedRefusal(reached[0])
 	}
 	p.garbage, p.gcMayDiffer = compare.Except(p.garbage, reached), true
 	return nil
@@ -130,19 +129,8 @@ func (p *packRun) reportKept() {
 	}
 }
 
-// withoutReferenced returns the options with which one backend removes what the mirror's pack would.
-func (m *Mirror) withoutReferenced(ctx context.Context, finders []*session, opts PackOptions) (PackOptions, error) {
-	if m.cfg.Siblings == nil || !opts.GC || opts.Decided {
-		return opts, nil
-	}
-	garbage, err := compare.Garbage(ctx, m.env(), finders, opts.Through)
-	if err != nil {
-		return opts, err
-	}
-	search, err := m.searchSiblings(ctx, opts.Through, garbage)
-	if search != nil && err == nil {
-		garbage = search.Garbage()
-	}
-	opts.Decided, opts.Garbage = true, garbage
-	return opts, err
+// referencedRefusal rejects the pack of a mixed mirror whose garbage another storage may refer to.
+func referencedRefusal(oid OID) error {
+	return &InvalidError{Op: "pack", Reason: fmt.Sprintf("another storage may refer to object %v, which backends that collect garbage themselves, "+
+		"such as ZEO servers, would remove; set pack-gc false on all backends and their servers", oid)}
 }

@@ -125,8 +125,9 @@ type VerifyReport struct {
 }
 
 // ReferenceReport describes the strong references of the objects that were reachable from the
-// root object when the verification started. A dangling reference is a defect of the database,
-// not of a backend, so it is not a finding.
+// root object when the verification started. On a server with several storages, it includes the
+// references to the others, and the objects that they reach. A dangling reference is a defect of
+// the database, not of a backend, so it is not a finding.
 type ReferenceReport struct {
 	Dangling int64               `json:"dangling"` // references to objects that do not exist
 	Listed   []DanglingReference `json:"listed"`   // the 100 of them that are nearest to the root
@@ -134,6 +135,10 @@ type ReferenceReport struct {
 	Unreadable      int64  `json:"unreadable"`
 	FirstUnreadable OID    `json:"first_unreadable"`
 	Error           string `json:"error,omitempty"` // why the search is incomplete
+	// Unresolved counts the cross-database references whose object no other storage has, and whose
+	// database none is named after. They dangle unless that database is on another server.
+	Unresolved       int64               `json:"unresolved,omitempty"`
+	ListedUnresolved []DanglingReference `json:"listed_unresolved,omitempty"` // the first 100 of them
 }
 
 // DanglingReference is a reference that raises POSKeyError when an application follows it.
@@ -141,6 +146,7 @@ type DanglingReference struct {
 	OID       OID    `json:"oid"` // the missing object
 	From      OID    `json:"from"`
 	FromClass string `json:"from_class"`
+	Database  string `json:"database,omitempty"` // the name in a cross-database reference
 }
 
 // Verify compares the logs and current objects of all in-sync backends, and reports the
@@ -178,7 +184,7 @@ func (m *Mirror) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport, 
 		MaxFindings: cmp.Or(opts.MaxFindings, 1000),
 	}
 	if !opts.NoReferences {
-		run.MaxObjects = objgraph.LinksLimit
+		run.MaxObjects, run.Others = objgraph.LinksLimit, m.cfg.Siblings.Others()
 	}
 	if opts.Progress != nil {
 		run.Progress = func(r verify.Report) { opts.Progress(publicProgress(r.Progress)) }
@@ -247,18 +253,22 @@ func (r *ReferenceReport) internal() *verify.References {
 	if r == nil {
 		return nil
 	}
-	listed := convertAll(r.Listed, func(d DanglingReference) objgraph.Dangling { return objgraph.Dangling(d) })
-	return &verify.References{
-		References: objgraph.References{Dangling: r.Dangling, Listed: listed, Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable}, Error: r.Error,
-	}
+	convert := func(d DanglingReference) objgraph.Dangling { return objgraph.Dangling(d) }
+	return &verify.References{Error: r.Error, References: objgraph.References{
+		Dangling: r.Dangling, Listed: convertAll(r.Listed, convert), Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable,
+		Unresolved: r.Unresolved, ListedUnresolved: convertAll(r.ListedUnresolved, convert),
+	}}
 }
 
 func publicReferences(r *verify.References) *ReferenceReport {
 	if r == nil {
 		return nil
 	}
-	listed := convertAll(r.Listed, func(d objgraph.Dangling) DanglingReference { return DanglingReference(d) })
-	return &ReferenceReport{Dangling: r.Dangling, Listed: listed, Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable, Error: r.Error}
+	convert := func(d objgraph.Dangling) DanglingReference { return DanglingReference(d) }
+	return &ReferenceReport{
+		Dangling: r.Dangling, Listed: convertAll(r.Listed, convert), Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable, Error: r.Error,
+		Unresolved: r.Unresolved, ListedUnresolved: convertAll(r.ListedUnresolved, convert),
+	}
 }
 
 func publicProgress(p verify.Progress) VerifyProgress {

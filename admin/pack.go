@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -96,6 +97,9 @@ type Estimate struct {
 	RevisionBytes int64           `json:"revision_bytes"`
 	Bytes         int64           `json:"bytes"`   // how much each backend would shrink
 	Classes       []EstimateClass `json:"classes"` // sorted by bytes, largest first
+	// Kept and Unreadable are as in [Pack].
+	Kept       map[string]int64 `json:"kept,omitempty"`
+	Unreadable string           `json:"unreadable,omitempty"`
 }
 
 // EstimateClass is the JSON form of [storage.PackClass].
@@ -108,8 +112,12 @@ type EstimateClass struct {
 
 // String returns the totals on one line.
 func (e *Estimate) String() string {
-	return fmt.Sprintf("a pack to %v would drop %d garbage objects and %d revisions; each backend would shrink by %d bytes; nothing was changed",
-		e.Through.Dated(), e.Objects, e.Revisions, e.Bytes)
+	kept := siblings.DescribeKept(e.Kept)
+	if e.Unreadable != "" {
+		kept = "; it would remove no garbage, because " + siblings.DescribeUnreadable(e.Unreadable)
+	}
+	return fmt.Sprintf("a pack to %v would drop %d garbage objects and %d revisions; each backend would shrink by %d bytes%s; nothing was changed",
+		e.Through.Dated(), e.Objects, e.Revisions, e.Bytes, kept)
 }
 
 func estimateOf(p storage.PackEstimate) *Estimate {
@@ -126,9 +134,10 @@ func estimateOf(p storage.PackEstimate) *Estimate {
 // estimate runs the dry run of a pack. It is cancelled when its client disconnects.
 func (s *Server) estimate(q *request, opts storage.PackOptions, warnings []string) {
 	q.run(q.ctx, nil, "", func(ctx context.Context, j *job) {
-		p, err := q.mirror.EstimatePack(ctx, opts)
+		p, preview, err := previewerOf(q.mirror).PreviewPack(ctx, opts)
 		if err == nil {
 			j.estimate, j.warnings = estimateOf(p), warnings
+			j.estimate.Kept, j.estimate.Unreadable = preview.Kept, preview.Unreadable
 		} else if errors.Is(err, errors.ErrUnsupported) {
 			err = fmt.Errorf("cannot estimate the pack: a dry run requires an in-sync file storage backend, because ZEO servers do not report what they would drop: %w", err)
 		}

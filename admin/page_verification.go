@@ -25,6 +25,11 @@ type referencesView struct {
 	At time.Time
 }
 
+// Rows returns the references that the page lists.
+func (v *referencesView) Rows() []DanglingReference {
+	return slices.Concat(v.Listed, v.ListedUnresolved)
+}
+
 func (s *Server) fillVerification(_ *http.Request, v *consoleView) *Failure {
 	m := v.status.Mirrors[slices.IndexFunc(v.status.Mirrors, func(m Mirror) bool { return m.Name == v.Mirror })]
 	v.Verification, v.References = s.lastVerification(m), s.lastReferences(m.Name)

@@ -259,7 +259,10 @@ func referencesOf(r *raidstorage.ReferenceReport) *References {
 	if r == nil {
 		return nil
 	}
-	found := objgraph.References{Dangling: r.Dangling, Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable}
+	found := objgraph.References{Dangling: r.Dangling, Unreadable: r.Unreadable, FirstUnreadable: r.FirstUnreadable, Unresolved: r.Unresolved}
+	for _, d := range r.ListedUnresolved {
+		found.ListedUnresolved = append(found.ListedUnresolved, objgraph.Dangling(d))
+	}
 	for _, d := range r.Listed {
 		found.Listed = append(found.Listed, objgraph.Dangling(d))
 	}

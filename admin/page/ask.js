@@ -160,20 +160,22 @@ async function findPath() {
 	const oid = button.dataset.body ? JSON.parse(button.dataset.body).oid : form.elements.oid.value
 	const end = await query('path', { oid: oid.trim().replace(/^0x/i, '') }, 'Searching. This may take several minutes.')
 	if (!end) return
-	const { state, steps, omitted } = end.path
+	const { state, steps, omitted, referrer, error } = end.path
+	const hex = oid => `0x${oid.replace(/^0+(?=.)/, '')}`
 	tell('', {
 		live: 'The object is in use.',
-		garbage: 'The object is garbage: it cannot be reached from the root, and a pack will remove it.',
+		garbage: 'The object is garbage: it cannot be reached from the root.',
 		missing: steps.length ? 'The object does not exist, so the last reference dangles.' : 'The object does not exist.',
-		unknown: 'No path was found, but some records cannot be parsed.',
-	}[state] + (omitted ? ` ${omitted} steps in the middle are omitted.` : ''))
+		unknown: `No path was found, but ${error ?? 'some records cannot be parsed'}.`,
+	}[state] + (referrer ? ` The path comes from object ${hex(referrer.oid)} of storage ${referrer.storage}, which refers to the database ${referrer.database}.` : '') +
+		(omitted ? ` ${omitted} steps in the middle are omitted.` : ''))
 	const element = (name, ...children) => {
 		const e = document.createElement(name)
 		e.append(...children)
 		return e
 	}
-	const list = element('ol', ...steps.map((s, i) => element('li', element('b', s.name || (i ? '(unnamed)' : 'root')),
-		element('small', `${s.class || 'missing'} · 0x${s.oid.replace(/^0+(?=.)/, '')}`))))
+	const list = element('ol', ...steps.map((s, i) => element('li', element('b', s.name || (i || referrer ? '(unnamed)' : 'root')),
+		element('small', `${s.class || 'missing'} · ${hex(s.oid)}`))))
 	list.className = 'steps'
 	part('.answer').append(list)
 	part('.do').hidden = 'body' in button.dataset
@@ -185,8 +187,10 @@ async function findPath() {
 async function estimate() {
 	const end = await query('pack', { days: form.elements.days.valueAsNumber, dry_run: true }, 'Estimating. This may take several minutes and changes no data.')
 	if (!end) return
-	const { revisions, objects, bytes } = end.estimate
-	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and free ${size(bytes)} on each backend.`, advice(end))
+	const { revisions, objects, bytes, kept, unreadable } = end.estimate
+	const spared = unreadable ? ` The references of storage ${unreadable} cannot be read, so no garbage would be removed.`
+		: Object.entries(kept ?? {}).map(([name, n]) => ` Objects kept for storage ${name}: ${n.toLocaleString()}.`).join('')
+	tell('well', `Packing would remove ${revisions.toLocaleString()} old revisions and ${objects.toLocaleString()} unreferenced objects, and free ${size(bytes)} on each backend.${spared}`, advice(end))
 }
 
 export function size(n) {

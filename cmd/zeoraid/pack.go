@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -73,14 +71,11 @@ func (f *adminFlags) packSummary(ctx context.Context, q admin.Request, end *admi
 }
 
 // keptSummary describes the garbage that a pack has kept for other storages.
-func keptSummary(p *admin.Pack) (text string) {
+func keptSummary(p *admin.Pack) string {
 	if p.Unreadable != "" {
-		return fmt.Sprintf("; removed no garbage, because storage %s may refer to it: %s", plaintext.Line(p.Unreadable), siblings.UnreadableHint)
+		return "; removed no garbage, because " + siblings.DescribeUnreadable(p.Unreadable)
 	}
-	for _, name := range slices.Sorted(maps.Keys(p.Kept)) {
-		text += fmt.Sprintf("; objects kept for storage %s: %d", plaintext.Line(name), p.Kept[name])
-	}
-	return text
+	return siblings.DescribeKept(p.Kept)
 }
 
 // printEstimate prints the result of a dry run as a table.

@@ -21,6 +21,7 @@ type usageQuery struct {
 	since   location.Moment
 	last    bool
 	top     int
+	mirrors []admin.Mirror // of the server, if there is no SOURCE
 }
 
 func (e env) usage(ctx context.Context, args []string) int {
@@ -112,6 +113,7 @@ func (e env) usageOfMirror(ctx context.Context, q *usageQuery) int {
 	if err != nil {
 		return e.reportUnknown(&q.adminFlags, "usage", err)
 	}
+	q.mirrors = st.Mirrors
 	end, err := e.requestUsage(q.withTarget(ctx), q, m.Name)
 	switch {
 	case err != nil:

@@ -3,11 +3,13 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/inspect/usage"
+	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
@@ -41,13 +43,13 @@ func (e env) printUsageResult(q *usageQuery, result *admin.Message, source strin
 	case q.json:
 		e.printJSON(result.Usage)
 	case result.Path != nil:
-		e.printPath(result.Path)
+		e.printPath(q, result.Path)
 	default:
 		r := result.Usage
 		e.printUsageTotals(r)
 		e.printUsageClasses(r, q.top)
 		e.printUsageGrowth(r, q.top)
-		if refs := r.References; refs.Dangling+refs.Unreadable > 0 {
+		if refs := r.References; refs.Dangling+refs.Unresolved+refs.Unreadable > 0 || refs.Error != "" {
 			fmt.Fprintln(e.stdout)
 			e.printReferences(&refs, q.top, cmp.Or(source, q.target().Command("usage")))
 		}
@@ -76,6 +78,8 @@ func datedTID(text string) string {
 	return describeTID(tid)
 }
 
+const ignoresOtherDatabases = "this database refers to other databases, which were not read: they may use what counts as garbage here"
+
 func (e env) printUsageTotals(r *admin.Usage) {
 	if r.Transactions == 0 {
 		printLine(e.stdout, "the database is empty")
@@ -95,20 +99,22 @@ func (e env) printUsageTotals(r *admin.Usage) {
 		if p.Days > 0 {
 			pack = "a pack that keeps " + plural(int64(p.Days), "day", "days")
 		}
-		if !p.GC {
+		if p.Refused || !p.GC && p.Reason == "" { // an older server sets only GC
 			pack += ", with -no-gc,"
 		}
 		if p.BlobBytes > 0 {
 			blobs = " and " + plaintext.Size(p.BlobBytes) + " of blobs"
 		}
 		if p.Bytes+p.BlobBytes == 0 {
-			printLine(e.stdout, "%s would free nothing", pack)
+			printLine(e.stdout, "%s would free nothing%s", pack, siblings.DescribeKept(p.Kept))
 		} else {
-			printLine(e.stdout, "%s would free about %s (%d%%)%s", pack, plaintext.Size(p.Bytes), p.Bytes*100/max(1, r.Bytes), blobs)
+			printLine(e.stdout, "%s would free about %s (%d%%)%s%s", pack, plaintext.Size(p.Bytes), p.Bytes*100/max(1, r.Bytes), blobs, siblings.DescribeKept(p.Kept))
 		}
 	}
 	if len(r.Packs) > 0 && !r.Packs[0].GC {
-		printLine(e.stdout, "garbage counts as live, because the root object is missing or a record cannot be parsed")
+		printLine(e.stdout, "garbage counts as live, because %s", cmp.Or(r.Packs[0].Reason, "the root object is missing or a record cannot be parsed"))
+	} else if r.IgnoresOtherDatabases {
+		printLine(e.stdout, ignoresOtherDatabases)
 	}
 	if !r.BlobsMeasured {
 		printLine(e.stdout, "blobs were not measured, because of -no-blobs or for lack of -blob-dir")
@@ -180,10 +186,18 @@ func (e env) printUsageGrowth(r *admin.Usage, top int) {
 func (e env) printReferences(r *admin.References, limit int, command string) {
 	listed := r.Listed[:min(limit, len(r.Listed))]
 	for _, d := range listed {
-		printLine(e.stdout, "dangling reference: object %s (%s) refers to the missing object %s", present.OID(d.From), d.FromClass, present.OID(d.OID))
+		printLine(e.stdout, "dangling reference: object %s (%s) refers to the missing object %s%s", present.OID(d.From), d.FromClass, present.OID(d.OID), inDatabase(d))
 	}
 	if more := r.Dangling - int64(len(listed)); more > 0 {
 		printLine(e.stdout, "and %s", plural(more, "more dangling reference", "more dangling references"))
+	}
+	unresolved := r.ListedUnresolved[:min(limit, maxUnresolvedShown, len(r.ListedUnresolved))]
+	for _, d := range unresolved {
+		printLine(e.stdout, "object %s (%s) refers to object %s%s, which no other storage has: a dangling reference, unless that database is on another server",
+			present.OID(d.From), d.FromClass, present.OID(d.OID), inDatabase(d))
+	}
+	if more := r.Unresolved - int64(len(unresolved)); more > 0 {
+		printLine(e.stdout, "and %s", plural(more, "more such reference", "more such references"))
 	}
 	if r.Unreadable > 0 {
 		printLine(e.stdout, "references not checked in %s that cannot be parsed, such as %s", plural(r.Unreadable, "object", "objects"), present.OID(r.FirstUnreadable))
@@ -191,19 +205,63 @@ func (e env) printReferences(r *admin.References, limit int, command string) {
 	if r.Error != "" {
 		printLine(e.stdout, "not all references were checked: %s", r.Error)
 	}
-	if len(listed) > 0 {
-		e.printHint("following a dangling reference raises POSKeyError; to see where it is, run: " + command + " -oid " + present.OID(listed[0].OID))
+	if all := slices.Concat(listed, unresolved); len(all) > 0 {
+		oid := all[0].OID
+		if all[0].Database != "" { // in this database, that oid belongs to another object
+			oid = all[0].From
+		}
+		e.printHint("following a dangling reference raises POSKeyError; to see where it is, run: " + command + " -oid " + present.OID(oid))
 	}
 }
 
-func (e env) printPath(p *admin.ObjectPath) {
-	oid := present.OID(p.OID)
+// maxUnresolvedShown is small, because a healthy site with a database on another server has many.
+const maxUnresolvedShown = 10
+
+func inDatabase(d admin.DanglingReference) string {
+	if d.Database == "" {
+		return ""
+	}
+	return " in database " + d.Database
+}
+
+func (e env) printPath(q *usageQuery, p *admin.ObjectPath) {
+	e.printPathSummary(p)
+	if p.Error != "" {
+		printLine(e.stdout, "not all other storages were searched: %s", p.Error)
+	}
+	if p.IgnoresOtherDatabases {
+		printLine(e.stdout, ignoresOtherDatabases)
+	}
+	if p.State != usage.StateMissing || len(p.Steps) > 1 {
+		e.printSteps(p)
+	}
+	if r := p.Referrer; r != nil && slices.ContainsFunc(q.mirrors, func(m admin.Mirror) bool { return m.Name == r.Storage }) {
+		target := q.target()
+		target.Mirror = r.Storage
+		e.printHint("to see where the referring object is, run: " + target.Command("usage", "-oid", present.OID(r.OID)))
+	}
+}
+
+func (e env) printPathSummary(p *admin.ObjectPath) {
+	oid, referrer := present.OID(p.OID), ""
+	if r := p.Referrer; r != nil {
+		referrer = fmt.Sprintf("object %s of storage %s", present.OID(r.OID), r.Storage)
+	}
 	switch object := fmt.Sprintf("object %s (%s)", oid, p.Class); {
+	case referrer != "" && p.State != usage.StateMissing:
+		printLine(e.stdout, "%s is reachable only from %s", object, referrer)
+	case referrer != "" && len(p.Steps) > 1:
+		printLine(e.stdout, "object %s does not exist; a dangling reference to it is at the end of this path from %s", oid, referrer)
+	case referrer != "":
+		printLine(e.stdout, "object %s does not exist; %s has a dangling reference to it, if the database %s is this mirror", oid, referrer, p.Referrer.Database)
+	case p.State == usage.StateUnknown && p.Error != "":
+		printLine(e.stdout, "%s is not reachable from the root, but may be from another storage", object)
+	case p.State == usage.StateGarbage && p.IgnoresOtherDatabases:
+		printLine(e.stdout, "%s is not reachable from the root", object)
 	case p.State == usage.StateMissing && len(p.Steps) > 1:
 		printLine(e.stdout, "object %s does not exist; a dangling reference to it is at %s", oid, cmp.Or(p.Names(), "the end of this path"))
 	case p.State == usage.StateMissing:
 		printLine(e.stdout, "object %s does not exist, and no reachable object refers to it", oid)
-		return
 	case p.State == usage.StateGarbage:
 		printLine(e.stdout, "%s is garbage: it is not reachable from the root", object)
 	case p.State == usage.StateUnknown:
@@ -213,12 +271,17 @@ func (e env) printPath(p *admin.ObjectPath) {
 	default:
 		printLine(e.stdout, "%s is reachable from the root", object)
 	}
+}
+
+func (e env) printSteps(p *admin.ObjectPath) {
 	t := newTable(column{title: "OBJECT"}, column{title: "NAME", cutEnd: true}, column{title: "CLASS", cutStart: true})
 	for i, s := range p.Steps {
 		if p.Omitted > 0 && i == len(p.Steps)/2 {
 			t.add("...", "", plural(int64(p.Omitted), "more object", "more objects"))
 		}
-		if i == 0 {
+		if i == 0 && p.Referrer != nil {
+			s.Name = "(from " + p.Referrer.Storage + ")"
+		} else if i == 0 {
 			s.Name = "(root)"
 		}
 		t.add(present.OID(s.OID), s.Name, cmp.Or(s.Class, "(missing)"))

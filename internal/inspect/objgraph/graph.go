@@ -1,8 +1,8 @@
 // Package objgraph holds the classes and references of a database's objects at one moment, and
 // finds what is reachable, which references dangle, and the shortest path to an object.
 //
-// Like a pack, it follows only strong references within the database. A [Graph] needs about 23 bytes
-// per object and 2 or 3 per reference, and a [Walk] 8 more per object.
+// Like a pack, it follows only strong references; foreign.go has those between databases. A [Graph] needs
+// about 23 bytes per object and 2 or 3 per reference, and a [Walk] 8 more per object.
 package objgraph
 
 import (
@@ -83,6 +83,9 @@ type Graph struct {
 	pending      []pendingRecord
 	pendingBytes int
 
+	foreign   *foreignLinks
+	refersOut bool
+
 	classes []string
 	byName  map[string]Class
 	byStart map[string]Class // keyed by the first instructions of a record
@@ -100,6 +103,41 @@ func New() *Graph {
 	}
 }
 
+// NewAcross returns an empty graph that also holds cross-database references, for [Graph.Links].
+func NewAcross() *Graph {
+	g := New()
+	g.foreign = new(foreignLinks)
+	return g
+}
+
+// Links returns the confirmed references of a graph from [NewAcross], which must not change afterwards.
+func (g *Graph) Links() *Links {
+	g.parsePending()
+	l := NewLinks()
+	l.foreign = g.foreign
+	for i, n := range g.nodes {
+		var link int64
+		switch n.state {
+		case absent:
+			link = linkAbsent
+		case unreadable:
+			link = linkUnreadable
+		default:
+			g.refs = slices.AppendSeq(g.refs[:0], g.references(ID(i)))
+			link = l.link(n.oid, g.refs)
+		}
+		l.index.Set(n.oid, link|linkConfirmed)
+	}
+	return l
+}
+
+// RefersOut reports whether the graph has met a strong cross-database reference. That need not include
+// those in replaced records.
+func (g *Graph) RefersOut() bool {
+	g.parsePending()
+	return g.refersOut
+}
+
 // Set makes data the current record of oid. Nil data deletes the object. The graph retains data for
 // a while, and does not modify it.
 func (g *Graph) Set(oid storage.OID, data []byte) ID {
@@ -109,6 +147,7 @@ func (g *Graph) Set(oid storage.OID, data []byte) ID {
 		g.nodes = append(g.nodes, node{oid: oid})
 		g.index.Set(oid, int64(id)+1)
 	}
+	g.foreign.set(oid, nil)
 	n := &g.nodes[id]
 	switch n.state {
 	case parsed:
@@ -198,7 +237,11 @@ func (g *Graph) parsePending() {
 		}
 		n := &g.nodes[p.id]
 		var err error
-		switch g.refs, err = g.scanner.References(g.refs[:0], p.data); {
+		if g.refs, err = g.scanner.References(g.refs[:0], p.data); err == nil && len(g.scanner.Foreign()) > 0 {
+			g.refersOut = true
+			g.foreign.set(n.oid, &g.scanner)
+		}
+		switch {
 		case err != nil: // the references before the damage cannot be trusted either
 			n.state = unreadable
 		case len(g.refs) == 0:

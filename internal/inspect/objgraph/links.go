@@ -25,6 +25,7 @@ type Links struct {
 	// lists holds each list after its length, in chunks, so that growing copies nothing.
 	lists       [][]byte
 	size, stale int // the bytes of all lists, and of those that were replaced
+	foreign     *foreignLinks
 
 	scanner pickleref.Scanner
 	refs    []storage.OID
@@ -104,6 +105,7 @@ func (l *Links) Confirm(oid storage.OID) {
 
 func (l *Links) encode(oid storage.OID, data []byte) int64 {
 	if data == nil {
+		l.foreign.set(oid, nil)
 		return linkUnknown
 	}
 	plain, err := pickleref.Plain(data)
@@ -111,8 +113,10 @@ func (l *Links) encode(oid storage.OID, data []byte) int64 {
 		l.refs, err = l.scanner.References(l.refs[:0], plain)
 	}
 	if err != nil { // the references before the damage cannot be trusted either
+		l.foreign.set(oid, nil)
 		return linkUnreadable
 	}
+	l.foreign.set(oid, &l.scanner)
 	return l.link(oid, l.refs)
 }
 
@@ -194,7 +198,22 @@ func (l *Links) references(refs []storage.OID, oid storage.OID, link int64) []st
 // are not confirmed, and the classes of the listed ones. After an error, the result covers what the
 // search has reached. Links can be searched only once.
 func (l *Links) Search(ctx context.Context, load Loader) (found References, err error) {
-	var level, next []byte // the oids at one distance from the root, encoded like a list
+	err = l.reach(ctx, []storage.OID{0}, load, func(from storage.OID, missing []storage.OID) {
+		found.add(from, l.unreadable(from), missing, func() string { return classOf(ctx, from, load) })
+	})
+	return found, err
+}
+
+func (l *Links) reached(oid storage.OID) bool { return l.index.Get(oid)&linkReached != 0 }
+
+func (l *Links) unreadable(oid storage.OID) bool {
+	return l.index.Get(oid)&linkKindMask == linkUnreadable
+}
+
+// reach calls visit for each object that roots lead to, and that no earlier call has reached. missing is
+// the objects that it refers to and that do not exist.
+func (l *Links) reach(ctx context.Context, roots []storage.OID, load Loader, visit func(from storage.OID, missing []storage.OID)) error {
+	var level, next []byte // the oids at one distance from the roots, encoded like a list
 	var last storage.OID
 	reach := func(oid storage.OID) (exists bool, err error) {
 		link, err := l.resolve(ctx, oid, load)
@@ -205,11 +224,16 @@ func (l *Links) Search(ctx context.Context, load Loader) (found References, err 
 		return exists, err
 	}
 	var refs, missing []storage.OID
-	for _, err = reach(0); err == nil && len(next) > 0; {
+	for _, root := range roots {
+		if _, err := reach(root); err != nil {
+			return err
+		}
+	}
+	for len(next) > 0 {
 		level, next, last = next, level[:0], 0
 		for rest, from := level, storage.OID(0); len(rest) > 0; {
 			if err := ctx.Err(); err != nil {
-				return found, err
+				return err
 			}
 			delta, n := binary.Varint(rest)
 			rest, from = rest[n:], from+storage.OID(delta)
@@ -217,15 +241,15 @@ func (l *Links) Search(ctx context.Context, load Loader) (found References, err 
 			refs, missing = l.references(refs[:0], from, link), missing[:0]
 			for _, to := range refs {
 				if exists, err := reach(to); err != nil {
-					return found, err
+					return err
 				} else if !exists {
 					missing = append(missing, to)
 				}
 			}
-			found.add(from, link&linkKindMask == linkUnreadable, missing, func() string { return classOf(ctx, from, load) })
+			visit(from, missing)
 		}
 	}
-	return found, err
+	return nil
 }
 
 // resolve returns the link of oid, after loading the object if necessary.
@@ -240,6 +264,8 @@ func (l *Links) resolve(ctx context.Context, oid storage.OID, load Loader) (int6
 	link := int64(linkAbsent)
 	if err == nil && data != nil {
 		link = l.encode(oid, data)
+	} else {
+		l.foreign.set(oid, nil)
 	}
 	l.index.Set(oid, link|linkConfirmed)
 	return link | linkConfirmed, nil

@@ -16,6 +16,7 @@ type Dangling struct {
 	OID       storage.OID // the missing object
 	From      storage.OID
 	FromClass string
+	Database  string // the name in a cross-database reference
 }
 
 // References describes the defects that a [Walk] has found.
@@ -25,6 +26,10 @@ type References struct {
 	// Unreadable counts the reachable objects whose references cannot be parsed.
 	Unreadable      int64
 	FirstUnreadable storage.OID
+	// Unresolved counts the cross-database references whose object no other storage has, and whose
+	// database none is named after. They dangle unless that database is on another server.
+	Unresolved       int64
+	ListedUnresolved []Dangling
 }
 
 // Loader returns the record of an object. It returns a [*storage.NotFoundError] if there is none.
@@ -63,11 +68,24 @@ func (w *Walk) From(ctx context.Context, start storage.OID) error {
 }
 
 // Find returns a shortest path from the root object to target, which need not exist. The path
-// includes both, and is nil if no reachable object refers to target. The Walk must be new, and cannot
-// be continued.
+// includes both, and is nil if no reachable object refers to target. The Walk must be new.
 func (w *Walk) Find(ctx context.Context, target storage.OID) ([]storage.OID, error) {
 	var path []storage.OID
 	err := w.FindAll(ctx, []storage.OID{target}, func(found []storage.OID) { path = found })
+	return path, err
+}
+
+// FindFrom continues a [Walk.Find] that has found nothing. It returns a path from start to target, or nil.
+func (w *Walk) FindFrom(ctx context.Context, start, target storage.OID) (path []storage.OID, err error) {
+	if start == target {
+		return []storage.OID{target}, nil
+	}
+	err = w.search(ctx, start, func(from ID, oid storage.OID) bool {
+		if oid == target {
+			path = append(w.Path(from), oid)
+		}
+		return path != nil
+	})
 	return path, err
 }
 

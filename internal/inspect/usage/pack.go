@@ -38,7 +38,13 @@ type txnSlot struct {
 	users    uint32
 }
 
-func newState() *state { return &state{graph: objgraph.New(), blobs: make(map[objgraph.ID]int64)} }
+func newState(across bool) *state {
+	s := &state{graph: objgraph.New(), blobs: make(map[objgraph.ID]int64)}
+	if across {
+		s.graph = objgraph.NewAcross()
+	}
+	return s
+}
 
 // snapshot returns a copy that must not be changed.
 func (s *state) snapshot() *state {
@@ -91,7 +97,8 @@ type packModel struct {
 	through    storage.TID
 	walk       *objgraph.Walk
 	reused     map[revision]revisionSize
-	unreadable bool // a later record cannot be parsed
+	unreadable bool     // a later record cannot be parsed
+	decision   Decision // set by decide
 
 	scanner pickleref.Scanner
 	refs    []storage.OID
@@ -133,24 +140,60 @@ func (p *packModel) collects() bool {
 	return len(p.objects) == 0 || known && p.graph.Exists(root) && p.walk.Unreadable == 0 && !p.unreadable
 }
 
-// estimate returns what the pack would free. hidden is the average size of a transaction's checksum.
-func (p *packModel) estimate(ctx context.Context, days int, hidden float64) (Pack, error) {
+// decide determines the garbage, after the log has been read up to last.
+func (p *packModel) decide(ctx context.Context, last storage.TID, opts Options) error {
 	if err := p.walk.From(ctx, 0); err != nil {
-		return Pack{}, err
+		return err
 	}
-	e := Pack{Days: days, Bytes: p.bytes, BlobBytes: p.blobBytes, GC: p.collects()}
+	if p.collects() {
+		p.decision.Garbage = p.unreached()
+	}
+	if opts.Decide != nil {
+		p.decision = opts.Decide(ctx, min(p.through, last), p.decision.Garbage)
+	}
+	if !p.collects() && p.decision.Reason == "" {
+		p.decision.Refused = true
+	}
+	return ctx.Err()
+}
+
+// unreached returns, in ascending order, the objects that the database does not use itself.
+func (p *packModel) unreached() (oids []storage.OID) {
+	for i, o := range p.objects {
+		if id := objgraph.ID(i); p.graph.Exists(id) && !p.walk.Reached(id) {
+			if _, reused := p.reused[revision{p.graph.OID(id), p.txns[o.txn].tid}]; !reused {
+				oids = append(oids, p.graph.OID(id))
+			}
+		}
+	}
+	slices.Sort(oids)
+	return oids
+}
+
+// removes reports whether an object is garbage.
+func (p *packModel) removes(id objgraph.ID) bool {
+	if p.walk.Reached(id) {
+		return false
+	}
+	_, found := slices.BinarySearch(p.decision.Garbage, p.graph.OID(id))
+	return found
+}
+
+// estimate returns what the pack would free. hidden is the average size of a transaction's checksum.
+func (p *packModel) estimate(days int, hidden float64) Pack {
+	d := p.decision
+	e := Pack{Days: days, Bytes: p.bytes, BlobBytes: p.blobBytes, GC: d.Reason == "" && !d.Refused, Reason: d.Reason, Refused: d.Refused, Kept: d.Kept}
 	dropped, keptTxns := p.transactions, make([]bool, len(p.txns))
 	for i, o := range p.objects {
 		id := objgraph.ID(i)
 		if !p.graph.Exists(id) {
 			continue
 		}
-		current := revision{p.graph.OID(id), p.txns[o.txn].tid}
-		if _, reused := p.reused[current]; e.GC && !reused && !p.walk.Reached(id) {
+		if p.removes(id) {
 			e.Objects++
 			continue
 		}
-		delete(p.reused, current)
+		delete(p.reused, revision{p.graph.OID(id), p.txns[o.txn].tid})
 		e.Bytes -= o.bytes()
 		e.BlobBytes -= p.blobs[id]
 		if !keptTxns[o.txn] {
@@ -164,5 +207,5 @@ func (p *packModel) estimate(ctx context.Context, days int, hidden float64) (Pac
 		e.BlobBytes -= size.blobBytes
 	}
 	e.Bytes, e.BlobBytes = max(0, e.Bytes+int64(hidden*float64(dropped))), max(0, e.BlobBytes)
-	return e, nil
+	return e
 }

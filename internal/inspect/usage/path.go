@@ -14,10 +14,10 @@ import (
 
 // The states of an object in a Path.
 const (
-	StateLive    = "live"    // reachable from the root
+	StateLive    = "live"    // reachable from the root, or from another storage
 	StateGarbage = "garbage" // exists, and is not reachable
 	StateMissing = "missing" // does not exist; if there is a path, its last reference dangles
-	StateUnknown = "unknown" // exists, and may be reachable through a record that cannot be parsed
+	StateUnknown = "unknown" // exists, and may be reachable through a record or storage that cannot be read
 )
 
 // maxSteps bounds a path, which can be as long as a linked list.
@@ -33,6 +33,20 @@ type Path struct {
 	// to the object. If it would exceed 100 steps, Omitted steps are left out of its middle.
 	Steps   []Step `json:"steps"`
 	Omitted int    `json:"omitted"`
+	// Referrer is set if only another storage leads to the object. Steps then begins with the object that
+	// Referrer refers to.
+	Referrer *Referrer `json:"referrer,omitempty"`
+	// Error is the reason why not all other storages could be searched.
+	Error string `json:"error,omitempty"`
+	// IgnoresOtherDatabases is true if there is no path, and the database refers to others that were not searched.
+	IgnoresOtherDatabases bool `json:"ignores_other_databases,omitempty"`
+}
+
+// Referrer is a reachable object of another storage that has a cross-database reference.
+type Referrer struct {
+	Storage  string `json:"storage"`
+	OID      string `json:"oid"`
+	Database string `json:"database"` // the name in the reference
 }
 
 // Step is an object on a Path.
@@ -83,9 +97,15 @@ func FindPath(ctx context.Context, s storage.Storage, target storage.OID, opts O
 		return nil, err
 	}
 	path := &Path{OID: target.String(), Through: through.String(), State: StateMissing}
+	if oids == nil && opts.Others != nil {
+		if oids, err = path.findEntry(ctx, p, graph, walk, target); err != nil {
+			return nil, err
+		}
+	}
+	path.IgnoresOtherDatabases = oids == nil && opts.Others == nil && graph.RefersOut()
 	if exists {
 		path.State, path.Class = StateLive, graph.ClassName(graph.Class(id))
-		if oids == nil && walk.Unreadable > 0 {
+		if oids == nil && (walk.Unreadable > 0 || path.Error != "") {
 			path.State = StateUnknown
 		} else if oids == nil {
 			path.State = StateGarbage
@@ -95,6 +115,32 @@ func FindPath(ctx context.Context, s storage.Storage, target storage.OID, opts O
 		return nil, err
 	}
 	return path, nil
+}
+
+// findEntry continues walk from the objects that other storages refer to. It returns the path to target, or nil.
+func (p *Path) findEntry(ctx context.Context, pacer *pacer, graph *objgraph.Graph, walk *objgraph.Walk, target storage.OID) ([]storage.OID, error) {
+	others := pacer.opts.Others
+	entries, incomplete := others.Entries(ctx, func(oid storage.OID) bool {
+		id, known := graph.Lookup(oid)
+		return !known || !walk.Reached(id)
+	}, pacer.read)
+	for _, e := range entries {
+		_, exists, err := walk.Resolve(ctx, e.To)
+		if err != nil {
+			return nil, err
+		}
+		if meantForAnother := !exists && e.Database != e.Storage && others.Named(ctx, e.Database); meantForAnother {
+			continue
+		}
+		if oids, err := walk.FindFrom(ctx, e.To, target); oids != nil || err != nil {
+			p.Referrer = &Referrer{Storage: e.Storage, OID: e.From.String(), Database: e.Database}
+			return oids, err
+		}
+	}
+	if incomplete != nil {
+		p.Error = incomplete.Error()
+	}
+	return nil, ctx.Err()
 }
 
 // FindNames searches for several targets at once, and calls found with [Path.Names] for each as soon

@@ -40,10 +40,12 @@ type Report struct {
 
 	Packs      []Pack     `json:"packs"` // without history, and then with Options.Days if that is set
 	References References `json:"references"`
+	// IgnoresOtherDatabases is true if the database refers to others, whose references to it are unknown.
+	IgnoresOtherDatabases bool `json:"ignores_other_databases,omitempty"`
 }
 
-// Class is the space that the objects of one class occupy. Live data is the current revisions of the
-// objects that are reachable from the root, and garbage those of all other objects.
+// Class is the space that the objects of one class occupy. Garbage is the current revisions of the
+// objects that a pack without history would remove, and live data those of all other objects.
 type Class struct {
 	Class            string `json:"class"`
 	Objects          int64  `json:"objects"` // live objects
@@ -114,9 +116,13 @@ type Pack struct {
 	Bytes     int64 `json:"bytes"`
 	BlobBytes int64 `json:"blob_bytes"`
 	Objects   int64 `json:"objects"` // garbage that the pack removes
-	// GC is false if a pack would refuse to collect garbage, because the root object is missing or
-	// a record cannot be parsed. The figures are then those of a pack without garbage collection.
-	GC bool `json:"gc"`
+	// GC is false if a pack would collect no garbage. The figures are then those of a pack without
+	// garbage collection. Unless Reason is set, the root object is missing or a record cannot be parsed.
+	GC      bool   `json:"gc"`
+	Reason  string `json:"reason,omitempty"`
+	Refused bool   `json:"refused,omitempty"` // only a pack without garbage collection would run
+	// Kept counts the objects that stay only because another storage refers to them, by that storage.
+	Kept map[string]int64 `json:"kept,omitempty"`
 }
 
 // References describes the broken references of the reachable objects.
@@ -126,8 +132,12 @@ type References struct {
 	// Unreadable counts the objects whose references cannot be parsed, and so were not followed.
 	Unreadable      int64  `json:"unreadable"`
 	FirstUnreadable string `json:"first_unreadable,omitempty"`
-	// Error is the reason why a verification could not check all references.
+	// Error is the reason why not all references could be checked.
 	Error string `json:"error,omitempty"`
+	// Unresolved counts the cross-database references whose object no other storage has, and whose
+	// database none is named after. They dangle unless that database is on another server.
+	Unresolved       int64      `json:"unresolved,omitempty"`
+	ListedUnresolved []Dangling `json:"listed_unresolved,omitempty"` // the first 100 of them
 }
 
 // Dangling is a reference to an object that does not exist. Following it raises POSKeyError.
@@ -135,16 +145,24 @@ type Dangling struct {
 	OID       string `json:"oid"` // the missing object
 	From      string `json:"from"`
 	FromClass string `json:"from_class"`
+	Database  string `json:"database,omitempty"` // the name in a cross-database reference
 }
 
 // ReferencesOf returns the JSON form of r.
 func ReferencesOf(r objgraph.References) References {
-	out := References{Dangling: r.Dangling, Listed: []Dangling{}, Unreadable: r.Unreadable}
+	out := References{Dangling: r.Dangling, Listed: []Dangling{}, Unreadable: r.Unreadable, Unresolved: r.Unresolved}
 	if r.Unreadable > 0 {
 		out.FirstUnreadable = r.FirstUnreadable.String()
 	}
 	for _, d := range r.Listed {
-		out.Listed = append(out.Listed, Dangling{OID: d.OID.String(), From: d.From.String(), FromClass: d.FromClass})
+		out.Listed = append(out.Listed, danglingOf(d))
+	}
+	for _, d := range r.ListedUnresolved {
+		out.ListedUnresolved = append(out.ListedUnresolved, danglingOf(d))
 	}
 	return out
+}
+
+func danglingOf(d objgraph.Dangling) Dangling {
+	return Dangling{OID: d.OID.String(), From: d.From.String(), FromClass: d.FromClass, Database: d.Database}
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// Options configures [Scan]. Only the last three fields apply to [FindPath] and [FindNames].
+// Options configures [Scan]. The fields from MaxObjects on also apply to [FindPath] and [FindNames].
 type Options struct {
 	// Days, if positive, adds an estimate for a pack that keeps the history of this many days.
 	Days int
@@ -33,11 +33,23 @@ type Options struct {
 	Since storage.TID
 	// NoBlobs skips measuring blobs. Blobs that are not local files must be read to be measured.
 	NoBlobs bool
+	// Decide, if not nil, returns what a pack to through does with the objects that the database does not
+	// reach, which are in ascending order. By default, it removes them.
+	Decide func(ctx context.Context, through storage.TID, unreached []storage.OID) Decision
 	// Clock returns the current time. The default is [time.Now].
 	Clock          func() time.Time
-	MaxObjects     int64          // fail if more objects must be held in memory; 0 means no limit
-	BytesPerSecond int64          // the limit of the read rate; 0 means no limit
-	Progress       func(Progress) // if not nil, called a few times per second
+	MaxObjects     int64           // fail if more objects must be held in memory; 0 means no limit
+	BytesPerSecond int64           // the limit of the read rate; 0 means no limit
+	Progress       func(Progress)  // if not nil, called a few times per second
+	Others         objgraph.Others // the other storages of the server, or nil
+}
+
+// Decision is the result of [Options.Decide]. The fields after Garbage are those of [Pack].
+type Decision struct {
+	Garbage []storage.OID // the objects that the pack removes, in ascending order
+	Kept    map[string]int64
+	Reason  string
+	Refused bool
 }
 
 // Sizes in a FileStorage.
@@ -70,7 +82,7 @@ func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error)
 	if opts.Clock == nil {
 		opts.Clock = time.Now
 	}
-	sc := &scan{pacer: pacer{opts: opts}, tracker: tracker{now: newState(), packTime: storage.MaxTID}, report: Report{Started: opts.Clock().UTC()}}
+	sc := &scan{pacer: pacer{opts: opts}, tracker: tracker{now: newState(opts.Others != nil), packTime: storage.MaxTID}, report: Report{Started: opts.Clock().UTC()}}
 	if opts.Days > 0 {
 		sc.packTime = storage.TIDFromTime(sc.report.Started.AddDate(0, 0, -opts.Days))
 	}
@@ -87,7 +99,7 @@ func Scan(ctx context.Context, s storage.Storage, opts Options) (*Report, error)
 	}
 	sc.progress.Phase = PhaseObjects
 	sc.pacer.report()
-	if err := sc.summarize(ctx, objgraph.LoaderAt(s, through)); err != nil {
+	if err := sc.summarize(ctx, through, objgraph.LoaderAt(s, through)); err != nil {
 		return nil, err
 	}
 	sc.report.Through, sc.report.Ended = through.String(), opts.Clock().UTC()

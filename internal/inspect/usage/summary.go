@@ -14,7 +14,7 @@ import (
 const blobClass = "ZODB.blob.Blob"
 
 // summarize completes the report after the log has been read.
-func (sc *scan) summarize(ctx context.Context, load objgraph.Loader) error {
+func (sc *scan) summarize(ctx context.Context, through storage.TID, load objgraph.Loader) error {
 	r, now := &sc.report, sc.now
 	// An iteration does not show the checksums of transactions, but the size of the storage includes them.
 	checksums := max(0, min(sc.progress.TotalBytes-fileHeader-now.bytes, int64(checksum.MaxGrowth)*now.transactions))
@@ -23,24 +23,31 @@ func (sc *scan) summarize(ctx context.Context, load objgraph.Loader) error {
 	perTransaction := float64(checksums) / float64(max(1, now.transactions))
 
 	full := newPackModel(now, storage.MaxTID)
-	pack, err := full.estimate(ctx, 0, perTransaction)
-	r.Packs = []Pack{pack}
-	if err == nil && sc.retained != nil {
-		pack, err = sc.retained.estimate(ctx, sc.opts.Days, perTransaction)
-	}
-	if err != nil {
+	if err := full.decide(ctx, through, sc.opts); err != nil {
 		return err
 	}
-	if pack.Days = sc.opts.Days; pack.Days > 0 { // without later transactions, both packs are the same
+	pack := full.estimate(0, perTransaction)
+	r.Packs = []Pack{pack}
+	switch {
+	case sc.retained == nil: // without later transactions, both packs are the same
+	case sc.packed > sc.packTime: // a pack to a time before the last one does nothing
+		pack = Pack{GC: true}
+	default:
+		if err := sc.retained.decide(ctx, through, sc.opts); err != nil {
+			return err
+		}
+		pack = sc.retained.estimate(sc.opts.Days, perTransaction)
+	}
+	if pack.Days = sc.opts.Days; pack.Days > 0 {
 		r.Packs = append(r.Packs, pack)
 	}
-	r.References = ReferencesOf(full.walk.References)
+	sc.checkReferences(ctx, full.walk, load)
 
 	r.LargestObjects = []Object{}
 	for _, id := range sc.countCurrent(full) {
 		o := Object{
 			OID: now.graph.OID(id).String(), Class: now.graph.ClassName(now.graph.Class(id)), Bytes: now.objects[id].bytes(), BlobBytes: now.blobs[id],
-			Garbage: full.collects() && !full.walk.Reached(id),
+			Garbage: full.removes(id),
 		}
 		if full.walk.Reached(id) {
 			var path Path
@@ -61,14 +68,26 @@ func (sc *scan) summarize(ctx context.Context, load objgraph.Loader) error {
 	if sc.opts.Since != 0 {
 		r.Since = sc.opts.Since.String()
 	}
-	return nil
+	return ctx.Err()
+}
+
+// checkReferences reports the defects that walk has found, or searches again with the other databases.
+func (sc *scan) checkReferences(ctx context.Context, walk *objgraph.Walk, load objgraph.Loader) {
+	r, graph := &sc.report, sc.now.graph
+	if sc.opts.Others == nil {
+		r.References, r.IgnoresOtherDatabases = ReferencesOf(walk.References), graph.RefersOut()
+		return
+	}
+	found, err := graph.Links().SearchAcross(ctx, load, sc.opts.Others, sc.read)
+	if r.References = ReferencesOf(found); err != nil {
+		r.References.Error = err.Error()
+	}
 }
 
 // countCurrent moves the current revisions from the old ones to live data or garbage, and returns the
 // largest. If the garbage cannot be determined, everything counts as live.
 func (sc *scan) countCurrent(p *packModel) []objgraph.ID {
 	var largest ranking[objgraph.ID]
-	collects := p.collects()
 	for i, o := range p.objects {
 		id := objgraph.ID(i)
 		if !p.graph.Exists(id) {
@@ -76,7 +95,7 @@ func (sc *scan) countCurrent(p *packModel) []objgraph.ID {
 		}
 		c, size, blobSize := &sc.classes[p.graph.Class(id)], o.bytes(), p.blobs[id]
 		c.Add(Class{OldRevisions: -1, OldBytes: -size, OldBlobBytes: -blobSize})
-		if collects && !p.walk.Reached(id) {
+		if p.removes(id) {
 			c.Add(Class{GarbageObjects: 1, GarbageBytes: size, GarbageBlobBytes: blobSize})
 		} else {
 			c.Add(Class{Objects: 1, LiveBytes: size, LiveBlobBytes: blobSize})

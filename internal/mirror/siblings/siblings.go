@@ -59,22 +59,6 @@ type Siblings struct {
 	complete       atomic.Bool
 }
 
-// Storages returns the siblings by name, or nil if s is nil.
-func (s *Siblings) Storages(ctx context.Context) (map[string]storage.Storage, error) {
-	if s == nil {
-		return nil, nil
-	}
-	members, err := s.members(ctx)
-	if err != nil {
-		return nil, err
-	}
-	others := make(map[string]storage.Storage)
-	for _, m := range members[1:] {
-		others[m.name] = m.storage
-	}
-	return others, nil
-}
-
 // members returns the storage itself, followed by its siblings.
 func (s *Siblings) members(ctx context.Context) ([]*member, error) {
 	select {

@@ -48,12 +48,24 @@ func (v *verification) checkReferences(ctx context.Context) error {
 	if v.graph == nil {
 		return nil
 	}
-	found, err := v.graph.Search(ctx, v.loadObject)
+	var found objgraph.References
+	var err error
+	if v.opts.Others == nil {
+		found, err = v.graph.Search(ctx, v.loadObject)
+	} else {
+		found, err = v.graph.SearchAcross(ctx, v.loadObject, v.opts.Others, v.pace)
+	}
 	v.report.References = &References{References: found}
 	if err != nil {
 		v.report.References.Error = err.Error()
 	}
 	return ctx.Err()
+}
+
+// pace applies the rate limit to bytes that were read from one storage.
+func (v *verification) pace(ctx context.Context, bytes int64) error {
+	v.bytesRead += bytes * int64(len(v.sides)) // the limit is per replica
+	return v.throttle(ctx)
 }
 
 // loadObject returns the revision of oid at the start of the verification, from a replica that is
@@ -70,8 +82,7 @@ func (v *verification) loadObject(ctx context.Context, oid storage.OID) ([]byte,
 		rev, err := x.Timed().LoadBefore(ctx, oid, v.report.Through+1)
 		switch {
 		case err == nil:
-			v.bytesRead += int64(len(rev.Data) * len(v.sides)) // the limit is per replica
-			return rev.Data, v.throttle(ctx)
+			return rev.Data, v.pace(ctx, int64(len(rev.Data)))
 		case errtype.Is[*storage.NotFoundError](err):
 			missing = err
 		default:

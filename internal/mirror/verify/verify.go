@@ -21,6 +21,8 @@ type Options struct {
 	MaxFindings    int   // the maximum length of [Report.Listed]
 	// MaxObjects, if not 0, adds a search for dangling references in a database of up to this many objects.
 	MaxObjects int
+	// Others, if not nil, extends that search to the references from and to other databases.
+	Others objgraph.Others
 	// Unattended logs each listed finding and degrades a wrong replica immediately, instead of at
 	// the end. It suits a verification that runs for days with no caller waiting for its report.
 	Unattended bool
@@ -36,7 +38,10 @@ func (vr *Verifier) Run(ctx context.Context, opts Options, report Report) (Repor
 		Verifier: vr, opts: opts, report: report, began: time.Now(),
 		wrong: make(map[string]bool), repairFailed: make(map[string]bool),
 	}
-	if opts.MaxObjects > 0 {
+	switch {
+	case opts.MaxObjects > 0 && opts.Others != nil:
+		v.graph = objgraph.NewLinksAcross()
+	case opts.MaxObjects > 0:
 		v.graph = objgraph.NewLinks()
 	}
 	if vr.cfg.Archives != nil {

@@ -1,0 +1,194 @@
+package siblings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
+	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Unlike a Search, the diagnosis of references concerns only the current state of the databases.
+
+// Others returns the siblings for package objgraph, or nil if s is nil.
+func (s *Siblings) Others() objgraph.Others {
+	if s == nil {
+		return nil
+	}
+	return others{s}
+}
+
+// others implements objgraph.Others, which documents its methods.
+type others struct{ *Siblings }
+
+const (
+	loadTimeout = time.Minute
+	// recordCost is what a record counts toward a rate limit, besides its data.
+	recordCost = 42
+)
+
+func (o others) Named(ctx context.Context, name string) bool {
+	members, err := o.members(ctx)
+	return err == nil && slices.ContainsFunc(members[1:], func(m *member) bool { return m.name == name })
+}
+
+func (o others) Has(ctx context.Context, oid storage.OID, pace objgraph.Pace) (bool, error) {
+	members, failed := o.members(ctx)
+	if failed != nil {
+		return false, failed
+	}
+	for _, m := range members[1:] {
+		data, err := m.load(ctx, oid)
+		if err != nil {
+			failed = err
+		} else if err := pace(ctx, int64(recordCost+len(data))); err != nil || data != nil {
+			return err == nil, err
+		}
+	}
+	return false, failed
+}
+
+// load returns the current record of oid, or nil if there is none.
+func (m *member) load(ctx context.Context, oid storage.OID) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
+	defer cancel()
+	rev, err := m.storage.LoadBefore(ctx, oid, storage.MaxTID)
+	if err != nil && !errtype.Is[*storage.NotFoundError](err) {
+		return nil, m.unread(err)
+	}
+	return rev.Data, nil
+}
+
+func (m *member) unread(cause error) error {
+	return fmt.Errorf("storage %s cannot be read: %w", m.name, cause)
+}
+
+func (o others) AwaitVotes(ctx context.Context) error {
+	members, err := o.members(ctx)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, voteTimeout)
+	defer cancel()
+	for _, m := range members[1:] {
+		if err := m.awaitVotes(ctx); err != nil {
+			return fmt.Errorf("wait for the transactions that have voted in storage %s: %w", m.name, err)
+		}
+	}
+	return nil
+}
+
+func (o others) StillRefers(ctx context.Context, from, to storage.OID) (bool, error) {
+	members, err := o.members(ctx)
+	if err != nil {
+		return false, err
+	}
+	data, err := members[0].load(ctx, from)
+	if data == nil {
+		return false, err
+	}
+	var scanner pickleref.Scanner
+	_, err = scanner.References(nil, data)
+	return err == nil && slices.Contains(scanner.Foreign(), to), nil
+}
+
+func (o others) Entries(ctx context.Context, want func(storage.OID) bool, pace objgraph.Pace) ([]objgraph.Entry, error) {
+	members, incomplete := o.members(ctx)
+	if incomplete != nil {
+		return nil, incomplete
+	}
+	var related []objgraph.Database
+	room := objgraph.LinksLimit
+	for _, m := range members[1:] {
+		var links *objgraph.Links
+		refers, err := m.refersOut(ctx, pace)
+		if refers {
+			links, err = m.links(ctx, room, pace)
+		}
+		switch {
+		case errors.Is(err, errOpaque) && o.skipUnreadable.Load():
+		case err != nil:
+			incomplete = m.unread(err)
+		case refers:
+			related, room = append(related, objgraph.Database{Name: m.name, Links: links}), room-links.Len()
+		}
+	}
+	if len(related) == 0 {
+		return nil, incomplete
+	}
+	own, err := members[0].links(ctx, room, pace) // a path may lead out and back several times
+	if err != nil {
+		return nil, err
+	}
+	entries, err := objgraph.FindEntries(ctx, objgraph.Database{Name: o.name, Links: own}, related, want)
+	if err != nil {
+		return nil, err
+	}
+	return entries, incomplete
+}
+
+var errOpaque = errors.New("its records are encrypted or not pickles")
+
+// refersOut reports whether the log has a cross-database reference. It stops reading at the first.
+func (m *member) refersOut(ctx context.Context, pace objgraph.Pace) (bool, error) {
+	var scanner pickleref.Scanner
+	var refs []storage.OID
+	readable := true
+	for txn, err := range m.transactions(ctx, storage.TID(m.unrelated.Load())+1) {
+		if err != nil {
+			return false, err
+		}
+		for r, err := range txn.Records {
+			if err == nil {
+				err = pace(ctx, int64(recordCost+len(r.Data)))
+			}
+			if err != nil {
+				return false, err
+			}
+			if r.Data == nil {
+				continue
+			}
+			switch refs, err = scanner.References(refs[:0], r.Data); {
+			case err != nil && pickleref.Opaque(r.Data):
+				return false, errOpaque
+			case err != nil:
+				readable = false
+			case len(scanner.Foreign()) > 0:
+				return true, nil
+			}
+		}
+		if readable {
+			m.unrelated.Store(max(m.unrelated.Load(), uint64(txn.TID)))
+		}
+	}
+	return false, nil
+}
+
+// links reads the references of the current objects, of which there may be up to room.
+func (m *member) links(ctx context.Context, room int, pace objgraph.Pace) (*objgraph.Links, error) {
+	links := objgraph.NewLinksAcross()
+	for txn, err := range m.transactions(ctx, 0) {
+		if err != nil {
+			return nil, err
+		}
+		for r, err := range txn.Records {
+			if err == nil {
+				err = pace(ctx, int64(recordCost+len(r.Data)))
+			}
+			if err != nil {
+				return nil, err
+			}
+			links.Set(r.OID, r.Data)
+			links.Confirm(r.OID)
+		}
+		if links.Len() > room {
+			return nil, fmt.Errorf("the server examines at most %d objects in all related storages", objgraph.LinksLimit)
+		}
+	}
+	return links, nil
+}
