@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 )
@@ -457,17 +458,18 @@ type scheduledPack struct {
 	before      bool // it missed an earlier pack
 	earlier     bool // that pack had a later time, so this one does not make up for it
 	gcMayDiffer bool // a non-native follower may remove objects that the others keep (pack_zeo.go)
+	repeats     bool // see olddata.Repeating
 }
 
 // packFollowers schedules the pack on all followers. The caller holds the commit slot, so none is
 // past the cut.
-func (p *packRun) packFollowers() {
+func (p *packRun) packFollowers(repeats bool) {
 	p.m.schedulePacks(func(name string, last TID) *scheduledPack {
 		before := slices.Contains(p.prevUnpacked, name)
 		return &scheduledPack{
 			opts: PackOptions{Through: p.through, GC: p.opts.GC, Garbage: p.garbage},
 			cut:  p.cut, decided: p.decided, behind: last < p.through, before: before, earlier: before && p.through < p.lastHorizon,
-			gcMayDiffer: p.gcMayDiffer,
+			gcMayDiffer: p.gcMayDiffer, repeats: repeats,
 		}
 	})
 }
@@ -494,8 +496,11 @@ func (f *follower) pack(ctx context.Context, s *session, p *scheduledPack) {
 func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done bool, err error) {
 	opts := p.opts
 	switch exact := native(s); {
-	case exact && (p.before || p.behind):
-		return false, nil // align handles it
+	case exact && (p.before || p.behind): // align packs it, which need not end its old files
+		if !p.repeats {
+			err = s.pack(ctx, onlyOldFiles())
+		}
+		return false, err
 	case exact && p.decided:
 		opts.Decided = true
 	case !exact && p.gcMayDiffer:
@@ -507,7 +512,7 @@ func (p *scheduledPack) pack(ctx context.Context, m *Mirror, s *session) (done b
 	if opts.Through == 0 {
 		return true, nil
 	}
-	return opts.Through == p.opts.Through && !p.earlier && !p.behind, s.pack(ctx, opts)
+	return opts.Through == p.opts.Through && !p.earlier && !p.behind, s.pack(olddata.Repeating(ctx, p.repeats), opts)
 }
 
 func (f *follower) recordPacked(ctx context.Context) error {

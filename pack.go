@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/multi"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
@@ -114,7 +115,7 @@ func (m *Mirror) findOnOneBackend(ctx context.Context, through TID, decide func(
 // instead, if it has changed nothing yet. Each backend can interrupt it twice.
 //
 // The pack time is capped at the last transaction. If all in-sync backends were already
-// packed to a later time, Pack does nothing.
+// packed to a later time, they only delete the files that they have kept from that pack.
 //
 // With [Config.PackLimit], Pack first waits up to a minute for the backup to reach the pack time,
 // unless opts.IgnoreBackup is set. If the backup is still behind, Pack lowers the pack time to the
@@ -209,6 +210,9 @@ func (p *packRun) run(ctx context.Context) error {
 	defer cancel()
 	m.exclusion.allowYield(cancel)
 	if err := p.decide(ctx); err != nil || p.cut == 0 {
+		if err == nil {
+			err = p.removeOldFiles(ctx)
+		}
 		p.yielded = m.exclusion.pinPack()
 		return err
 	}
@@ -366,7 +370,7 @@ func (p *packRun) writeCut(ctx context.Context) error {
 	m.ledger.packHasCut = true
 	m.packing.Store(true)
 	p.cut, p.sessions = v.last, v.sessions
-	p.packFollowers()
+	p.packFollowers(olddata.IsRepeating(ctx))
 	p.reportKept()
 	p.progress(true, func(pp *PackProgress) {
 		pp.Phase, pp.Cut = PackPacking, p.cut
@@ -630,7 +634,7 @@ func (m *Mirror) finishPack() {
 		if u == nil {
 			return
 		}
-		err := m.Pack(m.ctx, PackOptions{Through: u.Through, GC: u.GC})
+		err := m.Pack(olddata.Repeating(m.ctx, true), PackOptions{Through: u.Through, GC: u.GC})
 		switch {
 		case m.closing():
 			return

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 )
 
 // A pack yields to a recovery whose target has been opened, because redundancy matters more than
@@ -43,6 +45,7 @@ func (p *packRun) runYielding(ctx context.Context) error {
 		if p.cut == 0 && p.opts.NoWait {
 			return p.yielded
 		}
+		ctx = olddata.Repeating(ctx, p.cut != 0)
 		p = &packRun{m: p.m, opts: p.opts, limited: p.limited, failed: make(map[*session]error)}
 		p.opts.NoWait = false // undo is refused until a pack that has made its cut is completed
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/inspect/objgraph"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
@@ -107,7 +108,7 @@ func (r *recovery) packTarget(ctx context.Context, exact bool, horizon TID, garb
 		opts.Decided, opts.Garbage = true, garbage
 	}
 	r.m.cfg.Logger.Info("packing backend to match the other backends", "backend", r.b.cfg.Name, "tid", horizon, "garbage", len(garbage))
-	if err := packer.Pack(ctx, opts); err != nil {
+	if err := packer.Pack(olddata.Repeating(ctx, true), opts); err != nil {
 		return fmt.Errorf("pack to %v: %w", horizon, err)
 	}
 	return nil

@@ -79,6 +79,8 @@ type Mirror struct {
 	// Verify and Usage are nil unless a verification or a usage scan is running.
 	Verify *RunningVerify `json:"verify,omitempty"`
 	Usage  *RunningUsage  `json:"usage,omitempty"`
+	// OldData lists where the backends can still hold deleted data, as of the last measurement.
+	OldData []OldData `json:"old_data,omitempty"`
 }
 
 // Membership is the JSON form of [raidstorage.Membership].
@@ -297,7 +299,11 @@ func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
 		m.Warnings = append(m.Warnings, w)
 	}
 	for _, b := range st.Backends {
-		m.Backends = append(m.Backends, backendOf(b, s.cfg.Monitors[name].Room(b.Name)))
+		usage := s.cfg.Monitors[name].Room(b.Name)
+		m.Backends = append(m.Backends, backendOf(b, usage))
+		if s.cfg.Monitors[name] != nil {
+			m.OldData = append(m.OldData, oldDataOf(b, r, usage)...)
+		}
 	}
 	s.addPackSchedule(&m)
 	return m

@@ -466,6 +466,7 @@ func (s *Storage) startSweep() {
 	if !exists(s.path + unsweptSuffix) {
 		return
 	}
+	s.packInterrupted = true
 	s.calls.Go(func() { // returns soon after Close is called
 		select {
 		case s.packing <- struct{}{}:

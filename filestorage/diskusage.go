@@ -41,7 +41,14 @@ func (s *Storage) Room(ctx context.Context, countBlobs bool) (storage.Room, erro
 	if free, _, err := osfile.DiskSpace(s.realPath); err == nil {
 		room.PackSpace = free + reclaimable(s.realPath+oldSuffix)
 	}
-	if countBlobs && s.blobs != nil {
+	if !countBlobs {
+		room.OldFiles = s.oldFiles.List(ctx)
+		return room, nil
+	}
+	room.OldFiles = s.oldFiles.Measure(ctx, func(took time.Duration) {
+		_ = backoff.Sleep(ctx, countPause*took) // Measure checks ctx
+	})
+	if s.blobs != nil {
 		room.Blobs, err = s.blobs.totalSize(ctx)
 	}
 	return room, err

@@ -36,6 +36,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -88,7 +89,7 @@ type Options struct {
 	// not share a blob directory. Blobs that a pack removes are kept in BlobDir.old.
 	BlobDir string
 	// PackDropOld makes [Storage.Pack] delete the pre-pack file. By default that file is kept as
-	// Data.fs.old and replaces the file from the previous pack, as in Python.
+	// Data.fs.old, as in Python. In both cases, a pack deletes what the previous one has kept.
 	PackDropOld bool
 	// UseUmask creates a missing data file and blob directory with the permissions that the
 	// process's umask allows, as Python does. By default only the owner has access. Other files
@@ -124,6 +125,10 @@ type Storage struct {
 	lock     *os.File // nil if read-only
 	blobs    *blobDir // nil if there is no blob directory
 	repaired *Repair
+	oldFiles *olddata.Lister
+	// packInterrupted means that Open has found a pack's sweep pending, and no pack has started since. It
+	// is guarded by packing.
+	packInterrupted bool
 
 	// For reads; see read_disk.go.
 	disk, blobDisk *diskguard.Guard

@@ -14,7 +14,9 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
@@ -65,6 +67,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 		}
 	}
 	s := newStorage(path, opts)
+	s.oldFiles = olddata.New(path, opts.BlobDir, rescue.SpareOf(ctx))
 	s.readTimeout = diskguard.TimeoutOf(ctx)
 	if !opts.ReadOnly {
 		if s.lock, err = lockFile(path+lockSuffix, path); err != nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -19,9 +20,9 @@ import (
 //      records (pack_trace.go).
 //   3. Write the retained records to Data.fs.pack, followed by all later transactions with adjusted
 //      pointers (pack_copy.go). Reads and commits continue. New commits are copied in further rounds
-//      until the backlog is small.
+//      until the backlog is small. The files that the previous pack has kept are removed first (pack_old.go).
 //   4. Acquire the commit lock, copy the backlog and fsync Data.fs.pack.
-//   5. Remove Data.fs.index and Data.fs.old, hard-link Data.fs to Data.fs.old, and fsync the
+//   5. Remove Data.fs.index, hard-link Data.fs to Data.fs.old, and fsync the
 //      directory. A complete Data.fs exists throughout. Python renames it instead, so that a crash
 //      can leave none.
 //   6. Rename Data.fs.pack to Data.fs, fsync the directory, switch to the new file and release the
@@ -39,6 +40,8 @@ import (
 // A pack that would free nothing leaves the file unchanged, including the status of its
 // transactions. So does a redundant pack, that is, a pack of a log that was already packed to
 // the same or a later time or has not grown since. Both cases are logged and are not errors.
+// Like any pack, they delete the Data.fs.old and BlobDir.old of the previous one, unless that
+// one was interrupted.
 //
 // Pack handles these cases, in which Python's pack fails or loses data:
 //
@@ -72,8 +75,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	}
 	defer leave()
 	start := time.Now()
-	s.resumeSweep(ctx)
-	p, err := s.newPacker(ctx, opts)
+	p, err := s.newPacker(s.resumePack(ctx), opts)
 	if p == nil || err != nil {
 		return err
 	}
@@ -82,7 +84,7 @@ func (s *Storage) Pack(ctx context.Context, opts storage.PackOptions) error {
 	if err := p.pack(); err != nil {
 		return p.explain(err)
 	}
-	if err := p.removeBlobs(); err != nil { // the file is packed regardless
+	if err := p.cleanUp(); err != nil { // the file is packed regardless
 		return err
 	}
 	s.log.Info("packed", "backend", s.path, "tid", opts.Through, "gc", opts.GC, "outcome", p.outcome,
@@ -158,6 +160,7 @@ type packer struct {
 	indexed        int64            // position that the new file's saved index covers
 	oldIndex       *os.File         // the removed index file, until the commit lock is released
 
+	keepsOld  bool // whether to keep the old files unless the pack frees something; see pack_old.go
 	rollbacks bool // whether to remove the blobs of rolled-back transactions
 
 	// A pack makes two passes: it reads the log, and then follows the references or copies the log.
@@ -185,7 +188,7 @@ func (s *Storage) newPacker(ctx context.Context, opts storage.PackOptions) (*pac
 	}
 	p := &packer{
 		s: s, ctx: ctx, through: opts.Through, gc: opts.GC && !opts.Decided, garbage: opts.Garbage, decided: opts.Decided, src: s.pinLocked(), truncations: s.truncations.Load(), last: s.last,
-		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx),
+		kept: make(map[int64]int64), before: s.end, step: progress.StepOf(ctx), keepsOld: olddata.IsRepeating(ctx) && !s.dropOld,
 	}
 	p.f = p.src.file
 	p.w = window{r: p.f, buf: make([]byte, packBuffer)}

@@ -49,8 +49,7 @@ func (s *Storage) StagePack(ctx context.Context, opts storage.PackOptions) (stor
 }
 
 func (t *stagedPack) stage(ctx context.Context) error {
-	t.s.resumeSweep(ctx)
-	p, err := t.s.newPacker(ctx, t.opts)
+	p, err := t.s.newPacker(t.s.resumePack(ctx), t.opts)
 	if p == nil || err != nil {
 		return err
 	}
@@ -275,7 +274,7 @@ func (t *stagedPack) End(ctx context.Context) error {
 	var err error
 	if t.ready && t.p.out.adopted || t.done && t.p != nil {
 		t.p.ctx, t.p.sweeping = ctx, progress.StepOf(ctx)
-		err = t.p.removeBlobs()
+		err = t.p.cleanUp()
 	}
 	t.release()
 	return err

@@ -59,9 +59,12 @@ func (p *packer) discard() {
 // free.
 func (p *packer) copyAll() (nothing bool, err error) {
 	s := p.s
-	// Free the space first, as Python does.
-	if err := p.removeReal(oldSuffix); err != nil {
-		return false, s.ioError("pack: remove the old file", err)
+	if nothing, err := p.repeatsInVain(); nothing || err != nil {
+		p.leaveUnchanged("nothing to free")
+		return nothing, err
+	}
+	if err := p.removeOld(); err != nil { // frees the space first, as Python does
+		return false, err
 	}
 	f, err := s.dir.Create(s.realPath + packSuffix)
 	if err != nil {

@@ -219,6 +219,20 @@ type Room struct {
 	// the file system has no fixed limit.
 	FreeInodes, Inodes int64
 	InodePath          string
+	// OldFiles lists the storage's old files. It is nil if they are unknown, and must not be modified.
+	OldFiles *[]OldFile `json:",omitempty"`
+}
+
+// OldFile is a file or directory that can still hold data which a storage has lost to a pack, a restore
+// or a repair.
+type OldFile struct {
+	// Kind is "before the last pack", "saved history", "staged restore" or "set aside". More may be added.
+	Kind string `json:"kind"`
+	Path string `json:"path"`
+	// Bytes is the size, or -1 if it is unknown. It includes hard links to blobs that are in use.
+	Bytes    int64     `json:"bytes"`
+	AtLeast  bool      `json:"at_least,omitempty"` // a directory has not been measured completely
+	Modified time.Time `json:"modified,omitzero"`
 }
 
 // Checker is a storage with a health check. A mirror checks each backend every few seconds,

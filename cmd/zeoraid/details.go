@@ -87,7 +87,7 @@ func (d details) mirror(m admin.Mirror) {
 	}
 	d.scrub(m.Scrub)
 	for _, b := range m.Backends {
-		d.backend(b)
+		d.backend(b, m.OldData)
 	}
 	for _, b := range m.Backups {
 		d.backup(m.Name, b)
@@ -135,7 +135,7 @@ func describeVerify(v *admin.Verify) string {
 	return text
 }
 
-func (d details) backend(b admin.Backend) {
+func (d details) backend(b admin.Backend, old []admin.OldData) {
 	d.heading("backend %s: %s", b.Name, b.State)
 	if b.Role != b.Configured {
 		d.field("role", "%s, configured as %s", b.Role, b.Configured)
@@ -149,6 +149,7 @@ func (d details) backend(b admin.Backend) {
 	if b.DiskBytes > 0 {
 		d.field("free", "%s of %s", plaintext.Size(b.FreeBytes), plaintext.Size(b.DiskBytes))
 	}
+	d.oldData(b.Name, old)
 	d.field("since", "%s (%v)", formatTime(b.Since), max(0, d.now.Sub(b.Since)).Round(time.Second))
 	d.field("reason", "%s", b.Reason)
 	d.field("disk space", "%s", b.RoomWarning)

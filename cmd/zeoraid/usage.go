@@ -27,7 +27,8 @@ type usageQuery struct {
 func (e env) usage(ctx context.Context, args []string) int {
 	set := e.newFlagSet("zeoraid usage", "[SOURCE]", "Shows what occupies the space of a database: live data, old revisions, garbage and blobs by\n"+
 		"class; growth by day, user and path; the largest transactions and objects; and what a pack\n"+
-		"would free. With -oid, it shows a shortest path from the root to an object instead.\n"+
+		"would free. It also lists the files beside the database that can still hold deleted data.\n"+
+		"With -oid, it shows a shortest path from the root to an object instead.\n"+
 		"Without SOURCE, the server scans its mirror while commits continue. SOURCE is one of:\n\n"+locationHelp+"\n"+
 		"Exit status: 0 success, 2 the server has refused or failed, 3 any other failure.")
 	q := usageQuery{adminFlags: adminFlags{env: e}}
@@ -70,7 +71,7 @@ func (e env) usage(ctx context.Context, args []string) int {
 		e.printHint(sourceHint(err, at))
 		return exitUnknown
 	}
-	e.printUsageResult(&q, result, sourceCommand(at))
+	e.printUsageResult(&q, result, sourceCommand(at), oldDataOfSource(ctx, at))
 	return exitClean
 }
 
@@ -119,7 +120,7 @@ func (e env) usageOfMirror(ctx context.Context, q *usageQuery) int {
 	case err != nil:
 		return e.reportUnknown(&q.adminFlags, "usage", err)
 	case end.Usage != nil || end.Path != nil:
-		e.printUsageResult(q, end, "")
+		e.printUsageResult(q, end, "", oldData{m.OldData, st.Time})
 	case q.json:
 		e.printJSON(end)
 	default:

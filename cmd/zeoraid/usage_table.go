@@ -36,17 +36,21 @@ func sourceCommand(at location.Location) string {
 
 // printUsageResult prints the report or the path in result. source is from [sourceCommand], or empty for
 // a mirror.
-func (e env) printUsageResult(q *usageQuery, result *admin.Message, source string) {
+func (e env) printUsageResult(q *usageQuery, result *admin.Message, source string, old oldData) {
 	switch {
 	case q.json && result.Path != nil:
 		e.printJSON(result.Path)
 	case q.json:
-		e.printJSON(result.Usage)
+		e.printJSON(struct {
+			*admin.Usage
+			OldData []admin.OldData `json:"old_data,omitempty"`
+		}{result.Usage, old.places})
 	case result.Path != nil:
 		e.printPath(q, result.Path)
 	default:
 		r := result.Usage
 		e.printUsageTotals(r)
+		e.printOldData(old)
 		e.printUsageClasses(r, q.top)
 		e.printUsageGrowth(r, q.top)
 		if refs := r.References; refs.Dangling+refs.Unresolved+refs.Unreadable > 0 || refs.Error != "" {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -45,8 +46,8 @@ func (c *client) TruncateAfter(ctx context.Context, tid, last storage.TID) error
 }
 
 // packMessage returns a request that carries the options of a pack.
-func packMessage(op string, opts storage.PackOptions) (message, error) {
-	return newMessage(op, packArgs{opts.Through, opts.GC, opts.Decided}, opts.Garbage)
+func packMessage(ctx context.Context, op string, opts storage.PackOptions) (message, error) {
+	return newMessage(op, packArgs{opts.Through, opts.GC, opts.Decided, !olddata.IsRepeating(ctx)}, opts.Garbage)
 }
 
 // Pack implements storage.Packer. It uses ZEO's pack if the backend is not a GarbageFinder.
@@ -54,7 +55,7 @@ func (c *client) Pack(ctx context.Context, opts storage.PackOptions) error {
 	if !c.offer.Load().has(capFindGarbage) {
 		return c.zeo.Load().Pack(ctx, opts)
 	}
-	m, err := packMessage(opPack, opts)
+	m, err := packMessage(ctx, opPack, opts)
 	if err == nil {
 		_, err = c.call(ctx, capFindGarbage, m, nil)
 	}
@@ -64,7 +65,7 @@ func (c *client) Pack(ctx context.Context, opts storage.PackOptions) error {
 
 // FindGarbage implements storage.GarbageFinder.
 func (c *client) FindGarbage(ctx context.Context, through storage.TID, decide func(context.Context) error) ([]storage.OID, error) {
-	m, err := packMessage(opFindGarbage, storage.PackOptions{Through: through})
+	m, err := packMessage(ctx, opFindGarbage, storage.PackOptions{Through: through})
 	if err == nil {
 		m, err = c.call(ctx, capFindGarbage, m, decision(decide))
 	}
@@ -76,7 +77,7 @@ func (c *client) FindGarbage(ctx context.Context, through storage.TID, decide fu
 
 // FindKept implements storage.KeptFinder.
 func (c *client) FindKept(ctx context.Context, through storage.TID, decide func(context.Context) error) (garbage, kept []storage.OID, err error) {
-	m, err := packMessage(opFindKept, storage.PackOptions{Through: through})
+	m, err := packMessage(ctx, opFindKept, storage.PackOptions{Through: through})
 	if err == nil {
 		m, err = c.call(ctx, capFindKept, m, decision(decide))
 	}
@@ -88,7 +89,7 @@ func (c *client) FindKept(ctx context.Context, through storage.TID, decide func(
 
 // EstimatePack implements storage.PackEstimator.
 func (c *client) EstimatePack(ctx context.Context, opts storage.PackOptions) (e storage.PackEstimate, err error) {
-	m, err := packMessage(opEstimatePack, opts)
+	m, err := packMessage(ctx, opEstimatePack, opts)
 	if err == nil {
 		m, err = c.call(ctx, capEstimatePack, m, nil)
 	}
@@ -100,7 +101,7 @@ func (c *client) EstimatePack(ctx context.Context, opts storage.PackOptions) (e 
 
 // StagePack implements storage.StagedPacker.
 func (c *client) StagePack(ctx context.Context, opts storage.PackOptions) (storage.StagedPack, error) {
-	m, err := packMessage(opStagePack, opts)
+	m, err := packMessage(ctx, opStagePack, opts)
 	if err != nil {
 		return nil, err
 	}

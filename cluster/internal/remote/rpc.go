@@ -393,6 +393,9 @@ func (c *rpcConn) roundTrip(ctx context.Context, m message, back callback) (mess
 type packArgs struct {
 	Through     storage.TID
 	GC, Decided bool
+	// Fresh is the opposite of olddata.IsRepeating. Earlier versions do not send it, and do not expect a
+	// pack that frees nothing to delete old files.
+	Fresh bool `json:",omitempty"`
 }
 
 // recordArgs are the arguments of the calls about one record. The payload of opRepairRecord is the

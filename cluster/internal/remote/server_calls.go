@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoserver"
@@ -197,12 +198,6 @@ func (h *rpcHandler) truncate(req rpcRequest) error {
 	return err
 }
 
-func (req rpcRequest) packOptions() (storage.PackOptions, error) {
-	var args packArgs
-	err := req.decode(&args)
-	return storage.PackOptions{Through: args.Through, GC: args.GC, Decided: args.Decided, Garbage: req.list(0)}, err
-}
-
 // pack executes the calls that belong to a pack.
 func (h *rpcHandler) pack(req rpcRequest) (with any, lists [][]storage.OID, err error) {
 	switch req.Say {
@@ -215,10 +210,12 @@ func (h *rpcHandler) pack(req rpcRequest) (with any, lists [][]storage.OID, err 
 	default:
 		return nil, nil, fmt.Errorf("unknown call %q: the hosts have different versions", req.Say)
 	}
-	opts, err := req.packOptions()
-	if err != nil {
+	var args packArgs
+	if err := req.decode(&args); err != nil {
 		return nil, nil, err
 	}
+	opts := storage.PackOptions{Through: args.Through, GC: args.GC, Decided: args.Decided, Garbage: req.list(0)}
+	req.ctx = olddata.Repeating(req.ctx, !args.Fresh)
 	lists = make([][]storage.OID, 2)
 	switch req.Say {
 	case opPack:

@@ -98,6 +98,12 @@ func WithSpare(ctx context.Context, path string) context.Context {
 	return context.WithValue(ctx, spareKey{}, path)
 }
 
+// SpareOf returns the path that [WithSpare] has put into ctx, or "".
+func SpareOf(ctx context.Context) string {
+	path, _ := ctx.Value(spareKey{}).(string)
+	return path
+}
+
 // Watch returns a context for opening one storage, and that storage's file.
 func (g *Group) Watch(ctx context.Context) (context.Context, *File) {
 	f := &File{group: g, space: osfile.DiskSpace}
@@ -107,7 +113,7 @@ func (g *Group) Watch(ctx context.Context) (context.Context, *File) {
 // Offer passes s to the caller of [Group.Watch], if there is one.
 func Offer(ctx context.Context, s Source) {
 	if f, ok := ctx.Value(key{}).(*File); ok {
-		s.spare, _ = ctx.Value(spareKey{}).(string)
+		s.spare = SpareOf(ctx)
 		f.source.Store(&s)
 	}
 }

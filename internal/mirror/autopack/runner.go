@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -150,6 +151,7 @@ func (r *runner) attempt(ctx context.Context, due, now time.Time) {
 	case begun != nil && packed(st, begun.Through):
 		r.finish(*begun)
 	case packed(st, run.Through) && !siblings.Of(r.Mirror).MayHaveKept(): // an idle mirror needs a second round too
+		r.removeOldFiles(ctx, st)
 		r.finish(run)
 	case begun != nil && st.Pack != nil: // the mirror may be repeating the interrupted pack
 		r.blocked = "another pack is running"
@@ -184,6 +186,22 @@ func packed(st raidstorage.Status, through storage.TID) bool {
 	m := st.Membership
 	return through == 0 || m.PackHorizon >= through && m.Unfinished == nil &&
 		!slices.ContainsFunc(m.Unpacked, func(name string) bool { return slices.Contains(m.InSync, name) })
+}
+
+// removeOldFiles ends the files from before the last pack, in a run that has nothing else to remove.
+// Otherwise an idle mirror would keep them for ever.
+func (r *runner) removeOldFiles(ctx context.Context, st raidstorage.Status) {
+	hasOld := func(b raidstorage.BackendStatus) bool {
+		files := r.DiskUsage(b.Name).OldFiles
+		return files != nil && slices.ContainsFunc(*files, func(f storage.OldFile) bool { return f.Kind == olddata.Packed })
+	}
+	if r.DiskUsage == nil || st.Condition != raidstorage.Optimal || !slices.ContainsFunc(st.Backends, hasOld) {
+		return
+	}
+	// A pack to time 0 removes no history, so the backup does not matter.
+	if err := r.Mirror.Pack(ctx, storage.PackOptions{NoWait: true, IgnoreBackup: true}); err != nil && ctx.Err() == nil {
+		r.Logger.Warn("files from before the last pack stay until the next one", "err", err)
+	}
 }
 
 // obstacle returns why the pack must wait, or "".
@@ -221,7 +239,7 @@ func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 		err = r.save(ctx)
 	}
 	if err == nil {
-		err = r.Mirror.Pack(ctx, opts)
+		err = r.Mirror.Pack(olddata.Repeating(ctx, r.failures > 0), opts)
 	}
 	switch busy, isBusy := errors.AsType[*storage.BusyError](err); {
 	case err == nil:
