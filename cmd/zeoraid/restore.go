@@ -148,7 +148,15 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	f.request.Config = cfg
 	plan := &restore.Plan{Request: f.request}
 	defer plan.Close()
-	err = plan.Make(ctx)
+	becomeRoot, err := daemon.ReadAsServer(ctx, cfg)
+	if err != nil {
+		return e.restoreFailed(f, err)
+	}
+	var newDirs []string
+	if err = plan.Make(ctx); err == nil {
+		newDirs = plan.NewDirs()
+	}
+	err = cmp.Or(becomeRoot(), err)
 	if f.json {
 		e.printJSON(jsonRestore{Type: "preview", Plan: plan})
 	}
@@ -167,12 +175,12 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	}
 	switch {
 	case f.yes && (!plan.Empty() || plan.Running):
-		return e.runRestore(ctx, f, plan)
+		return e.runRestore(ctx, f, plan, newDirs)
 	case plan.Empty() && plan.Earlier != nil:
 		f.say(e, decision.Advice("to withdraw the earlier restore", confirmed))
 	case !plan.Empty():
-		if dirs := plan.NewDirs(); len(dirs) > 0 {
-			f.say(e, "these directories will be created, so mount their disks first: "+strings.Join(dirs, ", "))
+		if len(newDirs) > 0 {
+			f.say(e, "these directories will be created, so mount their disks first: "+strings.Join(newDirs, ", "))
 		}
 		if plan.Running {
 			f.say(e, "the server is running: the restore also discards what clients commit until then, and they reconnect")
@@ -183,8 +191,8 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 }
 
 // runRestore carries out the plan, and waits for a running server.
-func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan) int {
-	if err := daemon.BecomeServer(plan.Config, plan.NewDirs()); err != nil {
+func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan, newDirs []string) int {
+	if err := daemon.BecomeServer(plan.Config, newDirs); err != nil {
 		return e.restoreFailed(f, err)
 	}
 	p, job, status := e.newProgress(restoreCommand, f.quiet), f.job, exitClean

@@ -41,7 +41,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/inventory.go takeInventory",       // waits itself
 		"cmd/zeoraid/internal/daemon/inventory.go examineBackends",     // waits itself
 		"internal/base/opening/abandon.go OrAbandon",                   // abandoned on a hung disk; it closes what it opens
-		"cmd/zeoraid/internal/daemon/inventory.go abandoning",          // abandoned on a hung disk; it only reads
+		"cmd/zeoraid/internal/examine/examine.go abandoning",           // abandoned on a hung disk; it only reads
 		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",          // waits itself
 		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories", // waits itself
 		"cmd/zeoraid/internal/daemon/admission.go askHosts",            // waits itself
@@ -125,6 +125,8 @@ func starters() []string {
 		"config/run_listen.go mergeListeners",                          // mergedListener.Close waits
 		"admin/growth_log.go Sync",                                     // it ends when the disk answers
 		"cmd/zeoraid/internal/staging/space.go copy",                   // waits itself
+		"cmd/zeoraid/internal/staging/blobs.go Find",                   // waits itself
+		"cmd/zeoraid/internal/staging/blobs.go write",                  // finish waits
 		"internal/disk/rescue/rescue.go start",                         // Group.Wait waits, unless a disk hangs
 		"internal/mirror/compare/survey.go scan",                       // waits itself
 		"internal/disk/diskguard/diskguard.go Call",                    // waits itself, unless the disk hangs

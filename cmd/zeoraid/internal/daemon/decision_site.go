@@ -110,6 +110,9 @@ func (s *site) Check(ctx context.Context, d *decision.Decision, resumed bool) er
 			if inv.hasClientCommit(ctx, c.Seen) {
 				c.Seen = max(c.Seen, inv.end())
 			}
+			if served := inv.newest(inv.isCurrent); served != nil && c.Replaces != 0 {
+				c.Replaces = max(c.Replaces, served.last)
+			}
 			d.Through = max(d.Through, inv.end())
 		}
 		if ctx.Err() != nil {

@@ -2,22 +2,29 @@ package daemon
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 )
 
 // serviceConfigDir holds the configuration of the Debian package's service.
 const serviceConfigDir = "/etc/zeoraid"
+
+// accountTimeout bounds the search for the server's user, which looks at the disks of the backends.
+const accountTimeout = 5 * time.Second
 
 // serviceUser returns the user of that service, which only its unit names. "systemctl edit" may have changed it.
 func serviceUser() string {
@@ -33,6 +40,66 @@ func serviceUser() string {
 		}
 	}
 	return name
+}
+
+// ReadAsServer gives a process of root the rights of the server's user, until it calls end. An NFS server may deny
+// root what it allows that user. The process stays root if it needs files that have yet to be handed over.
+func ReadAsServer(ctx context.Context, cfg *config.Config) (end func() error, _ error) {
+	stay := func() error { return nil }
+	if os.Geteuid() != 0 {
+		return stay, nil
+	}
+	a, err := opening.OrAbandon(ctx, accountTimeout, func(context.Context) (account, error) {
+		a, err := serverAccount(cfg)
+		if slices.ContainsFunc(previewedFiles(cfg), a.isKeptOutByRoot) {
+			return account{}, nil
+		}
+		return a, err
+	})
+	if err != nil || a.uid == 0 { // BecomeServer reports an unknown user, and the preview a disk that hangs
+		return stay, nil
+	}
+	groups, err := syscall.Getgroups()
+	if err != nil {
+		return nil, err
+	}
+	gid := os.Getegid()
+	end = func() error { return errors.Join(syscall.Seteuid(0), syscall.Setegid(gid), syscall.Setgroups(groups)) }
+	if err := errors.Join(syscall.Setgroups(a.groups), syscall.Setegid(a.gid), syscall.Seteuid(a.uid)); err != nil {
+		_ = end() // a container may allow no change of user
+		return stay, nil
+	}
+	return end, nil
+}
+
+// previewedFiles returns the local files that the preview of a restore reads, except those of the archives.
+func previewedFiles(cfg *config.Config) []string {
+	all := sharedFiles(cfg)
+	for _, kind := range localStorages(cfg) {
+		var named []string
+		switch k := kind.(type) {
+		case *config.Mirror:
+			named, _ = filepath.Glob(filepath.Join(k.StateDir, "*")) // an invalid pattern matches nothing
+			named = append(named, k.StateDir)
+		case *config.FileStorage:
+			named, _ = filepath.Glob(k.Path + "*")
+			named = append(named, filepath.Dir(k.Path), k.BlobDir)
+		}
+		all = append(all, named...)
+	}
+	return all
+}
+
+// isKeptOutByRoot reports whether path belongs to root, and its mode does not let the account read it.
+func (a account) isKeptOutByRoot(path string) bool {
+	var stat syscall.Stat_t
+	if syscall.Stat(path, &stat) != nil || stat.Uid != 0 {
+		return false
+	}
+	if group := int(stat.Gid); group == a.gid || slices.Contains(a.groups, group) {
+		return stat.Mode&syscall.S_IRGRP == 0
+	}
+	return stat.Mode&syscall.S_IROTH == 0
 }
 
 // BecomeServer creates dirs, and makes this process the server's user, so that the server can use the files that

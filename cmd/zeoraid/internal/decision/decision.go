@@ -1,10 +1,11 @@
 // Package decision carries an operator's choice of data from "zeoraid restore" to the server. The command
-// stores a [Decision] in the state directory, and changes no backend. The server applies it with [Start].
+// stores a [Decision] in the state directory, and changes no log. The server applies it with [Start].
 //
 // Later versions read these files, so the types may only gain fields.
 package decision
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -56,6 +57,10 @@ type Choice struct {
 	// newest history, and has not agreed to give up a later one that turns up.
 	Seen   storage.TID `json:"seen"`
 	Newest bool        `json:"newest,omitempty"`
+	// Replaces is the end of the history that was served, if Seen may belong to another. Kept is the file in
+	// which that history is to be saved, if it is on this host.
+	Replaces storage.TID `json:"replaces,omitempty"`
+	Kept     string      `json:"kept,omitempty"`
 	// Adopt lists the <backup> sections whose owners have not objected (rule O7).
 	Adopt []string `json:"adopt,omitempty"`
 }
@@ -79,9 +84,9 @@ func (d *Decision) newest() bool {
 
 // Before returns the moment to which a restore must go to take d back, or 0 if d discards nothing.
 func (d *Decision) Before() (at storage.TID) {
-	if slices.ContainsFunc(d.Choices, func(c Choice) bool { return c.Seen > c.End }) {
+	if slices.ContainsFunc(d.Choices, func(c Choice) bool { return c.Seen > c.End || c.Replaces != 0 }) {
 		for _, c := range d.Choices {
-			at = max(at, c.Seen)
+			at = max(at, cmp.Or(c.Replaces, c.Seen))
 		}
 	}
 	return at

@@ -206,10 +206,11 @@ func (m *Mirror) argument(s *Source) string {
 
 // cost orders sources that have the same state: a local backend needs no copy, and a saved history no download.
 func (m *Mirror) cost(s *Source) int {
+	needsNoCopy := s.Kind == Backend && s.Host == "" && m.isUsable(s)
 	return slices.Index([]bool{
-		s.Kind == Backend && s.file() != nil && m.inSync(s),
-		s.Kind == Backend && s.file() != nil && s.member.Role == storage.RoleFull,
-		s.Kind == Backend && s.Host == "" && (s.file() != nil || s.End == s.Last),
+		needsNoCopy && s.file() != nil && m.inSync(s),
+		needsNoCopy && s.file() != nil && s.member.Role == storage.RoleFull,
+		needsNoCopy && (s.file() != nil || s.End == s.Last),
 		s.Kind == Saved && s.Host == "",
 		s.Kind == Backup,
 		true,

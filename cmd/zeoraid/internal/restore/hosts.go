@@ -18,12 +18,12 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -49,9 +49,11 @@ type Host struct {
 
 // Record is what a restore needs of a membership record.
 type Record struct {
-	Mirror string                    `json:"mirror"`
-	InSync []string                  `json:"in_sync"`
-	Last   struct{ TID storage.TID } `json:"last,omitzero"` // an acknowledged transaction
+	Mirror   string                    `json:"mirror"`
+	InSync   []string                  `json:"in_sync"`
+	Disabled []string                  `json:"disabled,omitempty"`
+	Damaged  []string                  `json:"damaged,omitempty"`
+	Last     struct{ TID storage.TID } `json:"last,omitzero"` // an acknowledged transaction
 }
 
 type surveyRequest struct {
@@ -170,13 +172,20 @@ func (p *peer) exchange(ctx context.Context, request any) error {
 }
 
 // isRunning reports whether a server uses the state directory.
-func isRunning(stateDir string) bool {
-	f, err := os.Open(filepath.Join(stateDir, "lock"))
+func isRunning(stateDir string) bool { return isLocked(filepath.Join(stateDir, "lock"), syscall.Flock) }
+
+// isLocked asks for a shared lock, because NFS grants an exclusive one only to a writer. Any error but a conflict
+// would also keep a server from holding the lock. flock is [syscall.Flock]; tests replace it.
+func isLocked(path string, flock func(fd, how int) error) bool {
+	f, err := os.Open(path)
 	if err != nil {
 		return false
 	}
 	defer f.Close()
-	return osfile.Lock(f) != nil
+	for err = syscall.EINTR; errors.Is(err, syscall.EINTR); {
+		err = flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB)
+	}
+	return errors.Is(err, syscall.EWOULDBLOCK)
 }
 
 // storedRecord returns the record of a standalone mirror, even while its server runs. It is empty if none can be

@@ -65,6 +65,12 @@ func Back(cfg *config.Config, d *decision.Decision) string {
 			flags = append(flags, "-mirror", c.Mirror)
 		}
 	}
+	for _, c := range d.Choices {
+		// At that time, the restored history of this mirror has later transactions than the replaced one.
+		if c.Kept != "" && c.Replaces < min(c.End, d.Before()) {
+			flags = append(flags, "-from", cmdline.Path(c.Kept))
+		}
+	}
 	return Command(cfg, flags...)
 }
 
@@ -115,7 +121,7 @@ type Mirror struct {
 // were found.
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
-	for _, step := range []func(context.Context) error{p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.choose, p.avoidPacks, p.align, p.assign, p.measure} {
+	for _, step := range []func(context.Context) error{p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.identify, p.choose, p.checkForeign, p.avoidPacks, p.align, p.assign, p.measure, p.planWayBack} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.
 			mayChange := p.Running || p.Earlier != nil

@@ -54,6 +54,8 @@ func (m *Mirror) lines() (lines []string) {
 			state = "cannot be read: " + s.Problem
 		case !s.hasData():
 			state = "holds no data"
+		case s.Foreign:
+			state += "; it holds another database"
 		case s.Problem != "" && s.Kind != Saved:
 			state += "; " + s.Problem
 		}

@@ -95,7 +95,7 @@ func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
 		if c == nil || was == nil {
 			continue
 		}
-		c.Seen, c.Newest = was.Seen, false // the way back leads to the state before both
+		c.Seen, c.Replaces, c.Kept, c.Newest = was.Seen, was.Replaces, was.Kept, false // the way back leads to the state before both
 		i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && s.Name == c.Backend && s.file() != nil })
 		if c.Staged && i >= 0 {
 			end, err := Staging(m.Sources[i].file()).Staged(ctx)
@@ -112,7 +112,7 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 	var asked []*archive.Archive
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {
-			if s.Kind != Backup || s.archive == nil {
+			if s.Kind != Backup || s.archive == nil || s.Foreign && s != m.Chosen {
 				continue
 			}
 			m.Choice.Adopt = append(m.Choice.Adopt, s.Name)

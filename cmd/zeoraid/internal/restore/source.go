@@ -64,6 +64,10 @@ type Source struct {
 	Forked bool `json:"forked,omitempty"`
 	// Rescued means that it is the copy of a deleted backend, which no operator has set aside.
 	Rescued bool `json:"rescued,omitempty"`
+	// Foreign means that it is an archive of another database than the mirror's.
+	Foreign bool `json:"foreign,omitempty"`
+	// Unwritable is why the server cannot write to a backend.
+	Unwritable string `json:"unwritable,omitempty"`
 
 	place   location.Location
 	member  *config.Storage  // of a local backend, or the one that a saved history lies beside
@@ -192,6 +196,10 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 		}
 		s.place = location.Location{Kind: location.File, Target: f.Path, Options: location.Options{BlobDir: f.BlobDir}}
 		all = append(all, s.examine(ctx, at, s.openPlace))
+		var err error
+		if s.Unwritable, err = opening.OrAbandon(ctx, examine.Timeout, func(context.Context) (string, error) { return whyUnwritable(f), nil }); err != nil {
+			s.Unwritable = "its disk does not respond"
+		}
 		paths, _ := opening.OrAbandon(ctx, examine.Timeout, func(context.Context) ([]string, error) {
 			if s.isInstalling() { // the blobs of its saved histories are being moved too
 				return nil, nil

@@ -3,10 +3,8 @@ package restore
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
-	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -14,6 +12,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
@@ -66,15 +65,19 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 			err = m.stageChosen(ctx, job, step)
 		}
 	}
-	if _, damaged := errors.AsType[*storage.CorruptError](first); err != nil && damaged && chosen.archive == nil && !m.byName {
+	const blobsHint = "to restore without them, add -allow-missing-blobs; or choose another time with -at, or another source with -from"
+	isDamaged, lacksBlobs := errtype.Is[*storage.CorruptError](first), errtype.Is[*missingBlobsError](first)
+	switch {
+	case err == nil:
+		return nil
+	case isDamaged && chosen.archive == nil && !m.byName:
 		return location.Refuse("choose an earlier time or, to accept the damage, run: "+p.withSource(m, chosen), "no source is intact: %w", first)
-	} else if err != nil && chosen.Rescued && strings.Contains(first.Error()+location.Hint(first), "-allow-missing-blobs") {
-		return location.Refuse("to keep the latest transactions, add -allow-missing-blobs, and afterwards fetch the archived blobs with zeoraid verify -blobs -repair; "+
-			"or name a backup with -from", "the blobs were deleted too: %w", first)
-	} else if err != nil {
-		return first
+	case lacksBlobs && chosen.Rescued:
+		return location.Refuse(blobsHint, "the blobs were deleted too: %w", first)
+	case lacksBlobs:
+		return location.Refuse(blobsHint, "%w", first)
 	}
-	return nil
+	return first
 }
 
 func (m *Mirror) stageChosen(ctx context.Context, job transfer.Job, step func(string)) error {
@@ -88,9 +91,7 @@ func (m *Mirror) stageChosen(ctx context.Context, job transfer.Job, step func(st
 	}
 	if c.Staged {
 		step(fmt.Sprintf("mirror %s: copying %v", m.Name, s))
-		job.Source, job.At = s.place, location.Moment{TID: c.End, Named: true}
-		_, err := Staging(m.target.file()).Stage(ctx, job)
-		return err
+		return m.copyChosen(ctx, job, step)
 	}
 	if s.file() == nil || c.End == 0 {
 		return nil
@@ -103,26 +104,33 @@ func (m *Mirror) stageChosen(ctx context.Context, job transfer.Job, step func(st
 	if c.Cut {
 		err = Staging(s.file()).CheckCut(ctx, log, c.End)
 	}
-	if err != nil || len(m.equals) == 0 {
+	// The other backends and the archives would be made equal to a damaged log.
+	mustBeIntact, dir, gaps := len(m.equals) > 0, s.place.BlobDir, make(staging.Gaps)
+	if err != nil || !mustBeIntact && dir == "" {
 		return err
 	}
-	// The other backends and the archives would be made equal to a damaged log.
 	step(fmt.Sprintf("mirror %s: verifying %v", m.Name, s))
-	return verify(loadhint.IgnoreBlobs(ctx), log, c.End)
+	if err := gaps.Find(dir, records(ctx, log, c.End, mustBeIntact)); err != nil && (mustBeIntact || ctx.Err() != nil) {
+		return err
+	} else if err != nil {
+		job.Warn(fmt.Sprintf("mirror %s: cannot check all blobs of %v: %v", m.Name, s, err))
+	}
+	return m.completeBlobs(ctx, log, dir, gaps, job, step)
 }
 
-// verify reads log up to through, and checks its checksums.
-func verify(ctx context.Context, log storage.Storage, through storage.TID) error {
+// records yields the records of log up to through, without their blobs. verify checks the checksums too.
+func records(ctx context.Context, log storage.Storage, through storage.TID, verify bool) iter.Seq2[storage.Record, error] {
+	ctx = loadhint.IgnoreBlobs(ctx)
 	open := func(ctx context.Context) iter.Seq2[*storage.Transaction, error] { return log.Iterate(ctx, 0, through) }
-	for txn, err := range compare.Verified(ctx, log, deadline.Policy{}, open) {
-		if err = cmp.Or(err, ctx.Err()); err != nil {
-			return err
-		}
-		for _, err := range txn.Records {
-			if err != nil {
-				return err
+	transactions := open(ctx)
+	if verify {
+		transactions = compare.Verified(ctx, log, deadline.Policy{}, open)
+	}
+	return func(yield func(storage.Record, error) bool) {
+		for rec, err := range staging.Records(transactions) {
+			if !yield(rec, cmp.Or(err, ctx.Err())) {
+				return
 			}
 		}
 	}
-	return nil
 }

@@ -3,9 +3,13 @@ package restore
 import (
 	"cmp"
 	"context"
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
@@ -14,17 +18,68 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// chooseTarget returns the local file backend that is best for staged data, or nil. One with data is on its disk.
+// isUsable reports whether the backend s may become authoritative: it is enabled, and can be written.
+func (m *Mirror) isUsable(s *Source) bool { return s.Unwritable == "" && !m.isDisabled(s) }
+
+// isDisabled excepts a backend that -from names: an operator may have disabled it to keep its state.
+func (m *Mirror) isDisabled(s *Source) bool {
+	isNamed := m.byName && s == m.Chosen
+	return slices.Contains(m.record.Disabled, s.Name) && !isNamed
+}
+
+// drawbacks lists the reasons not to restore into the local file backend s, the gravest first.
+func (m *Mirror) drawbacks(s *Source) []bool {
+	isBroken := !s.hasData() && (s.Problem != "" || !exists(filepath.Dir(s.file().Path)))
+	return []bool{
+		s.Unwritable != "",
+		m.isDisabled(s),
+		s.member.Role != storage.RoleFull,
+		isBroken,
+		!s.hasData(), // its disk may not be mounted
+		slices.Contains(m.record.Damaged, s.Name),
+		!m.inSync(s), // it has failed
+	}
+}
+
+// chooseTarget returns the local file backend that is best for staged data, or nil (rule O17).
 func (m *Mirror) chooseTarget() *Source {
-	files := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return s.Kind != Backend || s.file() == nil })
-	if len(files) == 0 {
-		return nil
+	var best *Source
+	for _, s := range m.Sources {
+		if s.Kind == Backend && s.file() != nil && (best == nil || isLess(m.drawbacks(s), m.drawbacks(best))) {
+			best = s
+		}
 	}
-	rank := func(s *Source) int {
-		full := s.member.Role == storage.RoleFull
-		return slices.Index([]bool{full && s.hasData(), full && s.Problem == "" && exists(filepath.Dir(s.file().Path)), full, true}, true)
+	return best
+}
+
+// isLess reports whether a is false where a and b first differ.
+func isLess(a, b []bool) bool {
+	for i := range a {
+		if a[i] != b[i] {
+			return b[i]
+		}
 	}
-	return slices.MinFunc(files, func(a, b *Source) int { return cmp.Compare(rank(a), rank(b)) })
+	return false
+}
+
+// whyUnwritable returns why the server cannot write to a file backend, or "".
+func whyUnwritable(f *config.FileStorage) string {
+	if f.ReadOnly {
+		return "it is read-only"
+	}
+	for _, path := range []string{f.Path, filepath.Dir(f.Path), f.BlobDir} {
+		var stat unix.Stat_t
+		if unix.Stat(path, &stat) != nil {
+			continue
+		}
+		// Root's files are handed over, and the rights of a third user say nothing about the server's.
+		isOwner, actsAsServer := int(stat.Uid) == os.Geteuid(), os.Getuid() == 0 && stat.Uid != 0
+		err := unix.Faccessat(unix.AT_FDCWD, path, unix.W_OK, unix.AT_EACCESS)
+		if errors.Is(err, unix.EROFS) || errors.Is(err, fs.ErrPermission) && (isOwner || actsAsServer) {
+			return path + ": " + err.Error()
+		}
+	}
+	return ""
 }
 
 func exists(path string) bool {
@@ -44,11 +99,14 @@ func (p *Plan) assign(context.Context) error {
 
 func (p *Plan) assignMirror(m *Mirror) error {
 	s := m.Chosen
-	c := decision.Choice{Mirror: m.Name, End: s.End, Seen: m.end(), Staged: s.Kind != Backend, Newest: p.takesNewest(m), Adopt: m.Choice.Adopt}
+	best := m.chooseTarget()
+	// A backend that cannot serve is only copied.
+	isCopied := s.Kind != Backend || s.End != 0 && s.place.Target != "" && !m.isUsable(s) && best != nil && m.isUsable(best)
+	c := decision.Choice{Mirror: m.Name, End: s.End, Seen: m.end(), Staged: isCopied, Newest: p.takesNewest(m), Adopt: m.Choice.Adopt}
 	// A backend that is out of sync may be resynced before the decision applies, and must then be cut back.
 	c.Cut = c.Staged || s.End < s.Last || s.End != 0 && s.file() != nil && (p.At.TID != 0 || !c.Newest && !m.inSync(s))
 	if m.target = s; c.Staged {
-		m.target = m.chooseTarget()
+		m.target = best
 	}
 	if m.target == nil {
 		hint := "restore the archive into the file of a ZEO backend, and name that backend with -from"
@@ -58,6 +116,9 @@ func (p *Plan) assignMirror(m *Mirror) error {
 			hint = "start or replace a host that has one; then, for example " + p.elsewhere(m.Sources[i].Host)
 		}
 		return location.Refuse(hint, "mirror %s has no <filestorage> backend on this machine", m.Name)
+	}
+	if err := p.checkTarget(m); err != nil {
+		return err
 	}
 	f := m.target.file()
 	if c.Cut && f == nil {
@@ -69,6 +130,32 @@ func (p *Plan) assignMirror(m *Mirror) error {
 	c.Backend = m.target.Name
 	m.Choice = c
 	return nil
+}
+
+// checkTarget refuses a target that is not usable. If the restore is possible nowhere else, it accepts a disabled
+// one, because only a running mirror can enable a backend.
+func (p *Plan) checkTarget(m *Mirror) error {
+	t, s := m.target, m.Chosen
+	if m.isUsable(t) {
+		return nil
+	}
+	reason := cmp.Or(t.Unwritable, "it is disabled")
+	hint := "correct that, or add a backend to the configuration"
+	other := slices.IndexFunc(m.Sources, func(v *Source) bool {
+		hasState := s.Kind == Backup || v.End == s.End
+		return v.Kind == Backend && v.Host != "" && !v.unreadable() && m.isUsable(v) && hasState
+	})
+	isReadOnlyMirror := !slices.ContainsFunc(m.Sources, func(v *Source) bool { return v.file() != nil })
+	switch {
+	case other >= 0:
+		hint = p.elsewhere(m.Sources[other].Host)
+	case isReadOnlyMirror: // it is served as it is
+		return nil
+	case t.Unwritable == "":
+		p.warn("mirror %s: %v is disabled, but no other can take the data; the restore enables it", m.Name, t)
+		return nil
+	}
+	return location.Refuse(hint, "mirror %s: cannot restore into %v: %s", m.Name, t, reason)
 }
 
 // dirs returns the directories that a local backend needs.

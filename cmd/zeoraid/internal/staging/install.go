@@ -61,7 +61,7 @@ func (in *installer) run(ctx context.Context) (saved string, err error) {
 	}
 	resumed, err := readJSON(in.journalPath(), &in.journal)
 	if err == nil && !resumed {
-		in.Suffix = savedlog.NextSuffix(in.Path, in.real(), in.hiddenBlobs())
+		in.Suffix = in.nextSuffix()
 		in.journal.Staged, err = in.complete()
 		err = cmp.Or(err, ctx.Err(), in.checkMovable())
 	}

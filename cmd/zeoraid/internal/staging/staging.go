@@ -75,6 +75,16 @@ func (b Backend) blobs() string {
 	return filepath.Join(b.BlobDir, ".raidstorage-staged")
 }
 
+// Location returns the staged data.
+func (b Backend) Location() location.Location {
+	return location.Location{Kind: location.File, Target: b.file(), Options: location.Options{BlobDir: b.blobs()}}
+}
+
+// NextSaved returns the file in which the history of the backend is saved when it is next replaced.
+func (b Backend) NextSaved() string { return b.Path + b.nextSuffix() }
+
+func (b Backend) nextSuffix() string { return savedlog.NextSuffix(b.Path, b.real(), b.hiddenBlobs()) }
+
 // Stage copies job.Source up to the transaction job.At beside the backend, which may be in use, missing
 // or damaged. It resumes or reuses staged data of the same history, and replaces any other. It refuses
 // to fill a disk. The callbacks of job may be nil.
@@ -149,7 +159,7 @@ func (b Backend) clearOtherBase(before storage.TID) error {
 
 // direct returns job with the staging area as its destination.
 func (b Backend) direct(job transfer.Job) transfer.Job {
-	job.Dest = location.Location{Kind: location.File, Target: b.file(), Options: location.Options{BlobDir: b.blobs()}}
+	job.Dest = b.Location()
 	job.NewFile, job.Follow, job.UseUmask, job.Staging = true, false, b.UseUmask, true
 	if unused, err := blobdir.IsNew(b.BlobDir); b.BlobDir != "" && err == nil && !unused && !job.NoBlobs {
 		job.ReuseBlobs = cmp.Or(job.ReuseBlobs, b.BlobDir)

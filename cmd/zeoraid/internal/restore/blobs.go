@@ -1,0 +1,121 @@
+package restore
+
+// The log of a source can be intact while its blobs are not. A restore takes those from the other sources, and
+// gives up no commit for a state whose blobs no source has (rule O16).
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// missingBlobsError reports that the restored state would have blobs that cannot be read.
+type missingBlobsError struct {
+	count   int
+	example compare.BlobID
+}
+
+func (e *missingBlobsError) Error() string {
+	return fmt.Sprintf("no source that this machine reads has %d of the blobs of that state, such as that of object %v", e.count, e.example.OID)
+}
+
+// completeBlobs fills the gaps in dir, the blob directory of log, and reports or refuses those that remain.
+func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, dir string, gaps staging.Gaps, job transfer.Job, step func(string)) error {
+	lacking := len(gaps)
+	unused, _ := blobdir.IsNew(dir) // its disk may not be mounted, so nothing may be written there
+	if lacking > 0 && (!unused || m.Choice.Staged) {
+		step(fmt.Sprintf("mirror %s: %v lacks %d of its blobs; looking in the other sources", m.Name, m.Chosen, lacking))
+		if err := m.fetchBlobs(ctx, dir, gaps, job.Warn); err != nil {
+			return err
+		}
+	}
+	if len(gaps) < lacking && !m.Choice.Staged {
+		job.Warn(fmt.Sprintf("mirror %s: the other backends may lack those blobs too; afterwards, run zeoraid verify -blobs -repair", m.Name))
+	}
+	remaining := slices.SortedFunc(maps.Keys(gaps), func(a, b compare.BlobID) int { return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID)) })
+	needed := slices.DeleteFunc(slices.Clone(remaining), func(id compare.BlobID) bool {
+		current, err := log.LoadBefore(ctx, id.OID, m.Choice.End+1)
+		isSuperseded, wasNeverArchived := err == nil && current.Serial != id.TID, gaps[id]
+		return isSuperseded || wasNeverArchived
+	})
+	// Otherwise a refusal would only keep a site down that cannot get those blobs back anyway.
+	replacesData := m.Choice.Staged || m.Choice.Seen > m.Choice.End || m.Choice.Replaces != 0
+	mayBeElsewhere := unused && len(m.equals) > 0
+	if len(needed) > 0 && (replacesData || mayBeElsewhere) && !job.AllowMissingBlobs {
+		return &missingBlobsError{len(needed), needed[0]}
+	}
+	for _, id := range remaining {
+		job.MissingBlob(id.OID, id.TID)
+	}
+	return nil
+}
+
+// fetchBlobs fills gaps from the local backends, and then from the backups, which follow them in m.Sources.
+func (m *Mirror) fetchBlobs(ctx context.Context, dir string, gaps staging.Gaps, warn func(string)) error {
+	for _, s := range m.Sources {
+		if s == m.Chosen || !s.isLive() || s.Host != "" || s.place.Target == "" {
+			continue
+		}
+		targets := []archive.Target{{}}
+		if s.Kind == Backup { // the state may be in an earlier timeline, or the archive may not reach it
+			targets = []archive.Target{{At: m.Choice.End}, {}}
+		}
+		for _, target := range targets {
+			if len(gaps) == 0 {
+				return nil
+			}
+			donor, err := s.place.Read(ctx, target)
+			if err == nil {
+				err = gaps.Fill(ctx, dir, donor, s.Kind == Backup)
+				_ = donor.Close() // nothing was written
+			} else if target.At != 0 {
+				continue
+			}
+			if staging.IsFull(err) || ctx.Err() != nil {
+				return cmp.Or(ctx.Err(), err)
+			} else if err != nil {
+				warn(fmt.Sprintf("mirror %s: cannot take all blobs from %v: %v", m.Name, s, err))
+			}
+		}
+	}
+	return nil
+}
+
+// copyChosen stages the chosen source, with any blobs that only other sources have.
+func (m *Mirror) copyChosen(ctx context.Context, job transfer.Job, step func(string)) error {
+	place := Staging(m.target.file())
+	job.Source, job.At = m.Chosen.place, location.Moment{TID: m.Choice.End, Named: true}
+	if job.Source.Kind == location.Archive || job.Source.BlobDir == "" || place.BlobDir == "" { // the copy decides
+		_, err := place.Stage(ctx, job)
+		return err
+	}
+	gaps, lenient := make(staging.Gaps), job
+	lenient.AllowMissingBlobs = true
+	lenient.MissingBlob = func(oid storage.OID, tid storage.TID) { gaps[compare.BlobID{OID: oid, TID: tid}] = false }
+	if result, err := place.Stage(ctx, lenient); err != nil || result.MissingBlobs == 0 {
+		return err
+	}
+	staged := place.Location()
+	log, err := staged.Open(ctx, false)
+	if err != nil {
+		return err
+	}
+	// A copy that was reused has reported nothing.
+	if err = gaps.Find(staged.BlobDir, records(ctx, log, m.Choice.End, false)); err == nil {
+		err = m.completeBlobs(ctx, log, staged.BlobDir, gaps, job, step)
+	}
+	if _ = log.Close(); err != nil && ctx.Err() == nil {
+		return cmp.Or(place.Discard(), err) // the source may have the blobs at the next attempt
+	}
+	return err
+}

@@ -1,0 +1,59 @@
+package restore
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/config"
+)
+
+func mirrorOfTwoFiles(t *testing.T) *Mirror {
+	m := &Mirror{Name: "main", here: &config.Mirror{}, record: Record{InSync: []string{"a", "b"}}}
+	for _, name := range m.record.InSync {
+		member := &config.Storage{Name: name, Kind: &config.FileStorage{Path: t.TempDir() + "/Data.fs"}}
+		m.Sources = append(m.Sources, &Source{Kind: Backend, Name: name, Last: 9, End: 9, member: member})
+	}
+	return m
+}
+
+func TestTargetIsTheBackendWithoutADrawback(t *testing.T) {
+	for name, spoil := range map[string]func(*Mirror, *Source){
+		"unwritable": func(_ *Mirror, s *Source) { s.Unwritable = "read-only file system" },
+		"disabled":   func(m *Mirror, s *Source) { m.record.Disabled = []string{s.Name} },
+		"unreadable": func(_ *Mirror, s *Source) { s.Last, s.Problem = 0, "input/output error" },
+		"empty":      func(_ *Mirror, s *Source) { s.Last = 0 },
+		"damaged":    func(m *Mirror, s *Source) { m.record.Damaged = []string{s.Name} },
+		"failed":     func(m *Mirror, _ *Source) { m.record.InSync = []string{"b"} },
+	} {
+		m := mirrorOfTwoFiles(t)
+		if spoil(m, m.Sources[0]); m.chooseTarget() != m.Sources[1] {
+			t.Errorf("the target is the %s backend", name)
+		}
+	}
+}
+
+func TestDisabledBackendThatAloneHasTheStateIsCopied(t *testing.T) {
+	m := mirrorOfTwoFiles(t)
+	m.Chosen, m.record.Disabled = m.Sources[0], []string{"a"}
+	m.Chosen.place.Target = m.Chosen.file().Path
+	if err := new(Plan).assignMirror(m); err != nil || !m.Choice.Staged || m.Choice.Backend != "b" {
+		t.Errorf("choice %+v (%v)", m.Choice, err)
+	}
+}
+
+func TestUnusableTargetIsAcceptedOnlyAsTheLastResort(t *testing.T) {
+	p := &Plan{Request: Request{Config: &config.Config{}}}
+	m := mirrorOfTwoFiles(t)
+	m.Chosen, m.target, m.record.Disabled = &Source{Kind: Backup, Last: 9, End: 9}, m.Sources[0], []string{"a"}
+	m.Sources[1].Host, m.Sources[1].member = "two", nil
+	if err := p.checkTarget(m); err == nil || !strings.Contains(err.Error(), "it is disabled") {
+		t.Errorf("another host has a usable backend: %v", err)
+	}
+	m.Sources = m.Sources[:1]
+	if err := p.checkTarget(m); err != nil || len(p.Warnings) != 1 {
+		t.Errorf("the only backend is disabled: %v, warnings %q", err, p.Warnings)
+	}
+	if m.target.Unwritable = "read-only file system"; p.checkTarget(m) == nil {
+		t.Error("an unwritable backend is accepted")
+	}
+}

@@ -1,0 +1,169 @@
+package main
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// newBlobSite returns a stopped server whose backends a and b, and backup, have the log of siteWithDeletedFolder.
+func newBlobSite(t *testing.T) *twoDatabases {
+	d := &twoDatabases{t: t, dir: t.TempDir(), archives: t.TempDir()}
+	text := "<zeo>\naddress 127.0.0.1:0\n</zeo>\n<raidstorage main>\nstate-dir " + d.dir + "/state\n<backup offsite>\nurl " + d.archives + "\n" + shortClaim + "\n</backup>\n"
+	for _, name := range []string{"a", "b"} {
+		must(t, os.Mkdir(d.dir+"/"+name, 0o700))
+		must(t, siteWithDeletedFolder(t, d.file(name), d.dir+"/"+name+"/blobs").Close())
+		text += "<filestorage " + name + ">\npath " + d.file(name) + "\nblob-dir " + d.dir + "/" + name + "/blobs\n</filestorage>\n"
+	}
+	must(t, os.WriteFile(d.dir+"/zeo.conf", []byte(text+"</raidstorage>\n"), 0o600))
+	expectOutput(t, exitClean, "created", "backup", "init", d.archives)
+	expectOutput(t, exitClean, "copied", "copy", d.file("a"), d.archives, "-blob-dir", d.dir+"/a/blobs")
+	return d
+}
+
+// loseBlob removes the blob that object 2 got at a minute.
+func (d *twoDatabases) loseBlob(minute int, dirs ...string) {
+	for _, dir := range dirs {
+		must(d.t, os.Remove(filepath.Join(d.dir, dir, blobdir.File(blobdir.Bushy, 2, minuteTID(minute)))))
+	}
+}
+
+func (d *twoDatabases) wantBlob(want string, minute int) {
+	d.t.Helper()
+	s, stop := serveMachine(d.t, d.dir)
+	defer stop()
+	c := openMirrorClient(d.t, s.zeo, "main")
+	defer c.Close()
+	blob, err := c.OpenBlob(d.t.Context(), 2, minuteTID(minute))
+	must(d.t, err)
+	defer blob.Close()
+	if got, err := io.ReadAll(blob); string(got) != want || err != nil {
+		d.t.Errorf("the blob is %q (%v), want %q", got, err, want)
+	}
+}
+
+// Without rule O16: a job deletes the blob files of all backends. The operator restores the time before it. The
+// restore cuts a backend, gives up the later commits and reports success, but the blobs are only in the archive.
+func TestRestoreTakesMissingBlobsFromOtherSources(t *testing.T) {
+	t.Parallel()
+	for name, from := range map[string]func(*twoDatabases) []string{
+		"backend": func(*twoDatabases) []string { return nil },
+		"copied file": func(d *twoDatabases) []string {
+			must(d.t, os.CopyFS(d.dir+"/copy", os.DirFS(d.dir+"/a")))
+			return []string{"-from", d.file("copy"), "-blob-dir", d.dir + "/copy/blobs"}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := newBlobSite(t)
+			d.loseBlob(35, "a/blobs", "b/blobs")
+			d.restoreSite(exitClean, "lacks 1 of its blobs", append(from(d), "-at", minuteTID(35).String(), "-yes")...)
+			d.wantBlob("blob 35", 35)
+		})
+	}
+}
+
+func TestRestoreGivesUpNoCommitForAStateWithoutItsBlobs(t *testing.T) {
+	t.Parallel()
+	d := newBlobSite(t)
+	must(t, os.RemoveAll(d.archives))
+	expectOutput(t, exitClean, "created", "backup", "init", d.archives)
+	at := []string{"-at", minuteTID(35).String(), "-yes"}
+	d.loseBlob(35, "a/blobs", "b/blobs")
+	d.restoreSite(exitUnknown, "-allow-missing-blobs", at...)
+	if _, err := os.Stat(d.dir + "/state/decision.json"); err == nil {
+		t.Error("the refused restore has left a decision")
+	}
+	d.restoreSite(exitRecovering, "missing blob: oid 0000000000000002", append(at, "-allow-missing-blobs")...)
+	d.restoreSite(exitRecovering, "missing blob", "-yes") // it discards nothing
+}
+
+func TestLostBlobOfAnOldRevisionBlocksNoRestore(t *testing.T) {
+	t.Parallel()
+	d := newBlobSite(t)
+	must(t, os.RemoveAll(d.archives))
+	expectOutput(t, exitClean, "created", "backup", "init", d.archives)
+	d.loseBlob(0, "a/blobs", "b/blobs")
+	d.loseBlob(35, "a/blobs")
+	d.restoreSite(exitRecovering, "prepared", "-at", minuteTID(35).String(), "-yes")
+	d.wantBlob("blob 35", 35)
+}
+
+// Without rule O17: an operator disables a backend whose disk is failing. A restore writes the database to that
+// disk, enables the backend, and overwrites the healthy one from it.
+func TestRestoreLeavesADisabledBackendAlone(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	at := d.commitBoth(2).String()
+	s, stop := serveMachine(t, d.dir)
+	runExpecting(t, exitClean, "", "disable", "a", "-mirror", "main", "-admin", s.admin)
+	stop()
+	d.restoreSite(exitClean, "restores  backend a\n", "-at", at, "-from", "main/a")
+	d.restoreSite(exitClean, "into "+d.file("main/b"), "-at", at, "-from", "main/offsite", "-yes")
+	s, stop = serveMachine(t, d.dir)
+	defer stop()
+	wantCommitted(t, s.zeo, "main", 2)
+	if _, out, _ := runCommand(t, "details", "-mirror", "main", "-admin", s.admin); !strings.Contains(out, "disabled") {
+		t.Errorf("the restore has enabled the backend:\n%s", out)
+	}
+}
+
+// archiveOfAnotherDatabase replaces the archive of main by one of a packed database that ends later.
+func (d *twoDatabases) archiveOfAnotherDatabase() {
+	t, file := d.t, d.t.TempDir()+"/Data.fs"
+	s, err := filestorage.Open(t.Context(), file, filestorage.Options{})
+	must(t, err)
+	later := d.commitBoth(2) + 1<<24
+	for oid := range storage.OID(3) {
+		_, err := storage.Update(t.Context(), s, storage.Meta{TID: later + storage.TID(oid), Status: storage.StatusPacked}, func(txn storage.Txn) error {
+			return txn.Store(t.Context(), oid, 0, mirrorRecord("other"))
+		})
+		must(t, err)
+	}
+	must(t, s.Close(), os.RemoveAll(d.archives+"/main"))
+	expectOutput(t, exitClean, "created", "backup", "init", d.archives+"/main")
+	expectOutput(t, exitClean, "copied", "copy", file, d.archives+"/main")
+}
+
+// Without rule O18: the URL of a backup names the archive of another, packed database. Its pack seems to explain
+// why it lacks the mirror's transactions, so the restore takes it as the newest history, "discards nothing", and
+// prints no way back.
+func TestArchiveOfAnotherDatabaseIsRestoredOnlyByName(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	d.archiveOfAnotherDatabase()
+	d.restoreSite(exitUnknown, "backup offsite holds another database", "-yes")
+	out := d.restoreSite(exitClean, "holds another database, which replaces", "-from", "main/offsite", "-mirror", "main", "-yes")
+	if !strings.Contains(out, "in backend a and backend b") {
+		t.Errorf("the preview does not show what is discarded:\n%s", out)
+	}
+	d.commitBoth(4)
+	d.restoreSite(exitClean, "restores  saved history", append(wayBack(t, out), "-yes")...)
+	d.wantServed()
+}
+
+func TestArchiveOfAnotherMirrorIsRecognizedWithoutBackends(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	must(t, os.RemoveAll(d.archives+"/main"), os.CopyFS(d.archives+"/main", os.DirFS(d.archives+"/catalog")))
+	d.empty("main/a")
+	d.empty("main/b")
+	d.restoreSite(exitUnknown, "backup offsite holds another database", "-yes")
+}
+
+// The history that replaces main has transactions between the ends of main and catalog, so no time selects both.
+func TestWayBackFromSwappedArchives(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	must(t, os.Rename(d.archives+"/main", d.archives+"/x"), os.Rename(d.archives+"/catalog", d.archives+"/main"), os.Rename(d.archives+"/x", d.archives+"/catalog"))
+	back := wayBack(t, d.restoreSite(exitClean, "another database", "-from", "main/offsite", "-from", "catalog/offsite", "-yes"))
+	d.commitBoth(2)
+	d.restoreSite(exitClean, "prepared", append(back, "-yes")...)
+	d.wantServed()
+}

@@ -1,0 +1,37 @@
+//go:build interop
+
+package main
+
+import (
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// An NFS server that squashes root lets only the server's user read the archive. So does a local directory of that
+// user, for a root that lacks the capabilities to override its mode.
+func TestPreviewReadsAsTheServerWithoutChown(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Fatal("only root can read as another user")
+	}
+	d := newBlobSite(t)
+	must(t, os.Chmod(filepath.Dir(d.dir), 0o755), os.Chmod(d.archives, 0o700), exec.Command("chown", "-R", "nobody", d.archives).Run())
+	text, err := os.ReadFile(d.dir + "/zeo.conf")
+	must(t, err, os.WriteFile(d.dir+"/zeo.conf", append(text, "<runner>\nprogram runzeo\nuser nobody\n</runner>\n"...), 0o644))
+	preview := func(command ...string) string {
+		cmd, out, log := start(t, command[0], append(command[1:], "restore", "-config", d.dir+"/zeo.conf")...)
+		text, _ := io.ReadAll(out)
+		cmd.Wait()
+		return string(text) + log.String()
+	}
+	if out := preview(executable(t)); !strings.Contains(out, "backend a ends at") {
+		t.Errorf("the files that root has yet to hand over are not read:\n%s", out)
+	}
+	must(t, exec.Command("chown", "-R", "nobody", d.dir+"/a", d.dir+"/b").Run())
+	if out := preview("setpriv", "--bounding-set=-dac_override,-dac_read_search", executable(t)); !strings.Contains(out, "backup offsite ends at") {
+		t.Errorf("the archive is not read:\n%s", out)
+	}
+}
