@@ -8,6 +8,7 @@
 //	site_*      TestPropertySites: changes while the mirror is down, such as storages that are
 //	            emptied, swapped, rolled back, or written and packed by other programs
 //	packs_*     TestPropertyPacks: packs that fail or are interrupted by a crash
+//	databases_* TestPropertyDatabases: packs of two or three databases that refer to each other
 //	pipeline_*  TestPipelineHistories: concurrent committers, over disks with fsync latency
 //	prepared_*  TestPreparedHistories: two-phase commits to two mirrors, during maintenance
 //	changes_*   reconfigurations, with crashes and a failing membership store
