@@ -189,8 +189,9 @@ func (a *Archive) Encrypted() bool { return a.keys != nil }
 
 // Adopt makes the source with the given [Source.ID] the owner of the archive. If id is empty, it offers
 // the archive to the next source that starts a run, unless the present owner turns out to be running.
-// Either way, the archive accepts only the database that it holds. Adopt also ends a report of clones.
-// Nothing is deleted, but the previous owner's timelines expire like any others.
+// Either way, the archive accepts only the database that it holds. Adopt also ends a report of clones,
+// and accepts the loss of each [Timeline.Undecided]. Nothing is deleted, but those and the previous owner's
+// timelines expire like any others.
 func (a *Archive) Adopt(ctx context.Context, id string) error {
 	adoption := &run{Adopt: true, Source: id}
 	runs, err := a.loadRuns(ctx)

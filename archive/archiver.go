@@ -54,6 +54,9 @@ type Source struct {
 	Host string
 	// Term is the term of a cluster's leader, or 0. A leader cannot start a run after a later one.
 	Term uint64
+	// Forced means that an operator has chosen the log at this start, so that the archived transactions
+	// that it lacks raise no new [AlertWentBack].
+	Forced bool
 
 	pipelined bool // see Archive.pipelined
 }

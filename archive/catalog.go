@@ -34,6 +34,8 @@ type run struct {
 	ClaimPoll  time.Duration `json:"claim_poll_ns,omitempty"`
 	Mounts     []string      `json:"mounts,omitempty"`
 	Former     []string      `json:"former,omitempty"` // see formerOwners
+	// Undecided names the last run of each timeline that the source lacks without an operator's decision.
+	Undecided []string `json:"undecided,omitzero"`
 
 	id       string
 	document document

@@ -38,8 +38,8 @@ type ExpireReport struct {
 
 // Expire deletes what is not needed to restore the times within the retention period. It keeps the
 // newest verified base that was completed before that period and everything after it, or
-// everything if there is no such base. It may run while an archiver is writing. It returns
-// [ErrClones] while several servers share the archive.
+// everything if there is no such base. It also keeps each [Timeline.Undecided]. It may run while an
+// archiver is writing. It returns [ErrClones] while several servers share the archive.
 //
 // Except in a dry run, it then merges the small segments of past hours, as [Archiver.Run] does. A
 // call at least an hour later deletes the originals.
@@ -303,9 +303,9 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 		needed[p.segment.Key] = p.through > anchor.Through.tid()
 	}
 	whole := make(map[*run]bool) // another timeline is kept or deleted as a whole
-	active := make(map[*history]bool)
+	active, undecided := make(map[*history]bool), sv.undecided(current)
 	for r, h := range sv.of {
-		if h != current && !active[h] && slices.ContainsFunc(r.objects(), recent) {
+		if h != current && !active[h] && (slices.Contains(undecided, h) || slices.ContainsFunc(r.objects(), recent)) {
 			active[h] = true
 			for _, r := range h.runs {
 				whole[r] = true

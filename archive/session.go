@@ -86,6 +86,12 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	} else if err := s.checkRelated(ctx, sv); err != nil {
 		return nil, err
 	}
+	undecided, err := s.findUndecided(ctx, sv, parent)
+	if err != nil {
+		return nil, err
+	}
+	s.run.list(sv, undecided)
+	ar.state.wentBack(undecided)
 	if err := s.putRun(ctx, sv); err != nil {
 		if !source.pipelined && !ar.cfg.NoExpire && time.Since(ar.expired) > s.scaled(10*time.Minute) { // the store may be full
 			ar.expired = time.Now()
@@ -97,10 +103,10 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 	s.archived.Store(uint64(s.seen))
 	ar.state.started(s.run, parent)
 	ar.log.Info("backup run started", "run", s.run.id, "tid", s.seen, "new_timeline", parent == nil)
-	if len(sv.timelines) > 0 && parent != sv.timelines[0] { // after a snapshot of all disks is restored, nothing else shows the loss
+	if len(sv.timelines) > 0 && parent != sv.timelines[0] {
 		left := sv.timelines[0].head
 		ar.log.Warn("backup starts a new timeline: the database lacks the last archived transaction", "archived", when(left.last),
-			"hint", "if the database was not meant to go back, stop the server and restore the backup with -run "+left.id)
+			"hint", "if the database was not meant to go back, restore the backup with -run "+left.id)
 	}
 	return s, nil
 }
@@ -147,9 +153,22 @@ func (s *session) findParent(ctx context.Context, sv *survey) (*history, error) 
 	return nil, nil
 }
 
-// continues reports whether the source has the last transaction of h, by content (rule V1), and
-// has packed nothing after it.
+// continues reports whether the source has the last transaction of h, and has packed nothing after it.
 func (s *session) continues(ctx context.Context, h *history) (bool, error) {
+	if _, overtaken, err := compare.FirstFrom(ctx, s.source.Storage, h.head.last+1, storage.MaxTID); err != nil || overtaken {
+		return false, err
+	}
+	ok, err := s.hasEnd(ctx, h)
+	if errors.Is(err, ErrDamaged) {
+		s.log.Warn("backup cannot continue a damaged timeline", "run", h.head.id, "err", err)
+		return false, nil
+	}
+	return ok, err
+}
+
+// hasEnd reports whether the source has the last transaction of h, by content (rule V1). It returns
+// [ErrDamaged] if the source has that tid, and the archive has lost the transaction.
+func (s *session) hasEnd(ctx context.Context, h *history) (bool, error) {
 	tid := h.head.last
 	var live compare.Summary
 	var livePacked bool
@@ -163,20 +182,15 @@ func (s *session) continues(ctx context.Context, h *history) (bool, error) {
 		}
 	}
 	p, ok := h.pieceOf(tid)
-	if live.TID != tid || !ok && len(h.bases) > 0 {
+	switch {
+	case live.TID != tid:
 		return false, nil
-	}
-	if _, overtaken, err := compare.FirstFrom(ctx, s.source.Storage, tid+1, storage.MaxTID); err != nil || overtaken {
-		return false, err
-	}
-	if !ok { // it is the end of an interrupted first base, so only its tid has been archived
+	case !ok && len(h.bases) > 0:
+		return false, newError(ErrDamaged, "", "the segment with transaction %v is missing", tid)
+	case !ok: // it is the end of an interrupted first base, so only its tid has been archived
 		return true, nil
 	}
 	stored, storedPacked, err := s.a.summarize(ctx, p.segment, tid)
-	if errors.Is(err, ErrDamaged) {
-		s.log.Warn("backup cannot continue a damaged timeline", "run", h.head.id, "err", err)
-		return false, nil
-	}
 	// A base may have been read while its last transaction was being packed.
 	storedPacked = storedPacked || p.inBase && livePacked
 	return err == nil && live.Meta == stored.Meta && (storedPacked || hasRecords(stored, live)) && (livePacked || hasRecords(live, stored)), err

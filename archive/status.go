@@ -30,6 +30,8 @@ type Status struct {
 	UploadedBytes int64     `json:"uploaded_bytes"`    // since NewArchiver
 	Errors        int64     `json:"errors"`            // failed attempts since NewArchiver
 	LostBlobs     int64     `json:"lost_blobs"`        // that a restore of Archived would lack, because the source had lost them
+	// UndecidedRun is the [Target.Run] that restores the commits of AlertWentBack, or "" if none does.
+	UndecidedRun string `json:"undecided_run,omitempty"`
 	// LastError is the error of a task whose latest attempt has failed, and Hint is advice for it. A
 	// verification that lacks temporary space raises only AlertOverdue.
 	LastError string  `json:"last_error,omitempty"`
@@ -54,6 +56,7 @@ const (
 	AlertLostBlobs   = "lost-blobs"     // LostBlobs is not 0
 	AlertBlobsDiffer = "blobs-differ"   // the source has lost or changed blobs that the archive has
 	AlertClones      = "clones"         // another server with the same ID uses the archive
+	AlertWentBack    = "went-back"      // the source lacks archived commits; see [Timeline.Undecided]
 	AlertOverdue     = "verify-overdue" // a verification has been due for a day, or has no room
 	AlertUpkeep      = "upkeep"         // merging, expiry or another periodic task has been failing for a day
 )
@@ -81,6 +84,7 @@ type state struct {
 	damage       error
 	clones       error
 	differing    error
+	undecided    error
 }
 
 func (st *state) update(f func(*state)) {
@@ -250,6 +254,7 @@ func (st *state) alertsLocked(s Status) (alerts []Alert) {
 	}
 	add(AlertBlobsDiffer, st.differing)
 	add(AlertClones, st.clones)
+	add(AlertWentBack, st.undecided)
 	if err := failure(errNoRoom); err != nil {
 		add(AlertOverdue, fmt.Errorf("verification is overdue: %w", err))
 	} else if !st.verifyDue.IsZero() && time.Since(st.verifyDue) > day {

@@ -35,6 +35,9 @@ type Timeline struct {
 	// its latest verification. It is text from the archive. An earlier base may still cover Last.
 	Damage string `json:"damage,omitempty"`
 	Clone  bool   `json:"clone,omitempty"` // another server has been writing another timeline at the same time
+	// Undecided means that the database has lost transactions of this timeline, and no operator has chosen
+	// that. It does not expire until the database has them again, or [Archive.Adopt] is called.
+	Undecided bool `json:"undecided,omitempty"`
 }
 
 // survey is a catalog whose runs have been grouped into timelines.
@@ -59,9 +62,10 @@ func (a *Archive) Timelines(ctx context.Context) ([]Timeline, error) {
 		return nil, fmt.Errorf("read archive %s: %w", a.Name(), err)
 	}
 	var all []Timeline
+	undecided := s.undecided(nil)
 	for _, h := range s.timelines {
 		t := Timeline{Run: h.head.id, Source: h.head.Source, Host: h.head.Host, Started: h.runs[0].Started, Last: h.head.last,
-			Ranges: h.ranges(), Bases: len(h.bases), Verified: h.verified()}
+			Ranges: h.ranges(), Bases: len(h.bases), Verified: h.verified(), Undecided: slices.Contains(undecided, h)}
 		if err := h.damage(); err != nil {
 			t.Damage = err.Error()
 		}

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -110,7 +111,8 @@ func (s *BackupSet) Attach(cfg *raidstorage.Config) {
 
 // Start starts the archivers of an open mirror. It does not wait for any archive.
 func (s *BackupSet) Start(m *raidstorage.Mirror, host string, term uint64) {
-	s.mirror, s.source = m, archive.Source{Storage: m, ID: m.Status().Membership.Mirror, Host: host, Term: term}
+	record := m.Status().Membership // an ordinary start clears GivenUp once anything has been committed
+	s.mirror, s.source = m, archive.Source{Storage: m, ID: record.Mirror, Host: host, Term: term, Forced: record.GivenUp != nil}
 	s.stop = background.Go(context.Background(), func(ctx context.Context) {
 		for backoff.Sleep(ctx, backupPoll) == nil {
 			s.Refresh()
@@ -328,11 +330,27 @@ func (s *BackupSet) status() (all []BackupStatus) {
 		target := cmdline.TargetOf(s.loggerOf(r))
 		st.Hint, st.Alerts = target.Complete(st.Hint), slices.Clone(st.Alerts)
 		for i, a := range st.Alerts {
+			if a.Kind == archive.AlertWentBack && st.UndecidedRun != "" {
+				a.Hint = s.returnHint(target, r, st.UndecidedRun) + "; " + a.Hint
+			}
 			st.Alerts[i].Hint = target.Complete(a.Hint)
 		}
 		all = append(all, BackupStatus{Name: r.cfg.Name, URL: r.cfg.Store.Name(), Status: st})
 	}
 	return all
+}
+
+// returnHint returns the advice to restore a run of the archive of r.
+func (s *BackupSet) returnHint(target cmdline.Target, r *backupRunner, run string) string {
+	if target.Config == "" {
+		return "to get them back, restore run " + run
+	}
+	args := []string{"restore", "-config", target.Config}
+	if s.source.Term != 0 {
+		args = append(args, "-host", s.source.Host)
+	}
+	mirror := strings.TrimSuffix(target.Section, "/"+r.cfg.Name)
+	return "to preview how to get them back, run: " + cmdline.Build(append(args, "-mirror", mirror, "-from", target.Section, "-run", run)...)
 }
 
 // Refresh returns the status, and updates the mirror's warnings to match it. A mirror has one

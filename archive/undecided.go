@@ -1,0 +1,148 @@
+package archive
+
+// A database can go back in time by itself, as when a machine returns from an image. Its own state
+// cannot show that, so the archive does: the run that finds the loss lists the timeline as undecided,
+// and later runs repeat the list until an operator decides (rule B19).
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// isDecision reports whether r is an operator's adoption, which gives up the timelines before it.
+func (r *run) isDecision() bool { return r.Adopt && !r.Claimed }
+
+// listed returns the newest list of undecided runs. The runs of earlier releases have none, and change nothing.
+func (c *catalog) listed() []string {
+	for _, r := range slices.Backward(c.runs) {
+		if r.isDecision() || r.Undecided != nil {
+			return r.Undecided
+		}
+	}
+	return nil
+}
+
+// undecided returns the listed timelines other than own, the most recently started first.
+func (sv *survey) undecided(own *history) []*history {
+	listed := sv.listed()
+	return slices.DeleteFunc(slices.Clone(sv.timelines), func(h *history) bool {
+		return h == own || !slices.ContainsFunc(listed, func(id string) bool { return sv.of[sv.byID[id]] == h })
+	})
+}
+
+// latest returns the timelines that the archive takes for the present one: the newest that has a base,
+// and those that have started since.
+func (sv *survey) latest() []*history {
+	if i := slices.IndexFunc(sv.timelines, func(h *history) bool { return len(h.bases) > 0 }); i >= 0 {
+		return sv.timelines[:i+1]
+	}
+	return sv.timelines
+}
+
+// findUndecided returns the timelines that a new run lists. The run continues parent, unless that is nil.
+func (s *session) findUndecided(ctx context.Context, sv *survey, parent *history) (all []*history, err error) {
+	listed := sv.undecided(nil)
+	for _, h := range sv.timelines {
+		known := slices.Contains(listed, h)
+		if h == parent || !known && !slices.Contains(sv.latest(), h) {
+			continue
+		}
+		// Once a timeline is listed, a later pack or forced start says nothing about it.
+		settled, err := s.holds(ctx, h)
+		if err == nil && !settled && !known {
+			settled, err = s.isExplained(ctx, sv, h)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if !settled {
+			all = append(all, h)
+		}
+	}
+	return all, nil
+}
+
+// holds reports whether the source has the last transaction of h. After damage, its tid must suffice.
+func (s *session) holds(ctx context.Context, h *history) (bool, error) {
+	ok, err := s.hasEnd(ctx, h)
+	if !isLost(err) {
+		return ok, err
+	}
+	found, _, err := compare.FirstFrom(ctx, s.source.Storage, h.head.last, h.head.last)
+	return found == h.head.last, err
+}
+
+// isExplained reports whether the source has a reason to lack the last transaction of h.
+func (s *session) isExplained(ctx context.Context, sv *survey, h *history) (bool, error) {
+	last := h.head.last
+	held, err := s.a.timelinesWithData(ctx, sv)
+	if err != nil {
+		return false, err
+	}
+	packed, err := mayHavePacked(ctx, s.source.Storage, last)
+	if err != nil {
+		return false, err
+	}
+	noData := !slices.Contains(held, h) && len(h.log) == 0
+	adopted := slices.ContainsFunc(sv.runs, func(r *run) bool { return r.isDecision() && compareRuns(r, h.head) > 0 })
+	if noData || packed || adopted || s.source.Forced {
+		return true, nil
+	}
+	return forcedAfter(ctx, s.source.Storage, last)
+}
+
+// mayHavePacked reports whether a pack may have removed the transaction tid from s.
+func mayHavePacked(ctx context.Context, s storage.Storage, tid storage.TID) (bool, error) {
+	// The log does not show a pack that has removed its own last transactions.
+	if m, ok := health.Of(s).(interface{ PackHorizon() storage.TID }); ok && m.PackHorizon() >= tid {
+		return true, nil
+	}
+	_, packed, err := compare.FirstFrom(ctx, s, tid+1, storage.MaxTID)
+	return packed, err
+}
+
+// forcedAfter reports whether the log of s shows a restore or forced start after tid. The archive may have
+// been unreachable then, and [Source.Forced] does not outlast a restart.
+func forcedAfter(ctx context.Context, s storage.Storage, tid storage.TID) (bool, error) {
+	for txn, err := range s.Iterate(loadhint.IgnoreBlobs(ctx), tid+1, storage.MaxTID) {
+		if err != nil || string(txn.Description) == compare.ForcedDescription {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// list records the undecided timelines in r. An empty list is stored only to end an earlier one.
+func (r *run) list(sv *survey, undecided []*history) {
+	if len(sv.listed()) > 0 {
+		r.Undecided = []string{}
+	}
+	for _, h := range undecided {
+		r.Undecided = append(r.Undecided, h.head.id)
+	}
+}
+
+// wentBack raises or clears [AlertWentBack].
+func (st *state) wentBack(undecided []*history) {
+	var ends []string
+	for _, h := range undecided {
+		ends = append(ends, fmt.Sprintf("%s in run %s", when(h.head.last), h.head.id))
+	}
+	var alert error
+	var run string
+	if len(ends) > 0 {
+		hint := "to accept the loss, run: " + adoptCommand
+		if i := slices.IndexFunc(undecided, func(h *history) bool { return len(h.ranges()) > 0 }); i >= 0 {
+			run = undecided[i].head.id
+		}
+		alert = newError(nil, hint, "the database has gone back in time: it lacks archived commits, up to %s", strings.Join(ends, " and "))
+	}
+	st.update(func(st *state) { st.undecided, st.UndecidedRun = alert, run })
+}
