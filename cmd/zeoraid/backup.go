@@ -228,7 +228,8 @@ func (e env) backupAdopt(ctx context.Context, args []string) int {
 	var f archiveFlags
 	f.register(e.newFlagSet("zeoraid backup adopt", "URL", "Hands an archive to the next mirror that has its database, unless the present owner still\n"+
 		"runs, and clears the backup-clones warning. First stop that owner or the clone.\n"+
-		"Nothing is deleted, but the previous owner's history expires after the retention period.\n"+archiveHelp+archiveExit))
+		"It also accepts the loss that backup-went-back reports; the server may keep running for that.\n"+
+		"Nothing is deleted, but the histories that are given up expire after the retention period.\n"+archiveHelp+archiveExit))
 	var yes bool
 	registerYes(f.set, &yes)
 	if status, ok := e.parseArchive(&f, args); !ok {
@@ -237,6 +238,12 @@ func (e env) backupAdopt(ctx context.Context, args []string) int {
 	a, err := f.open(ctx, archive.Open)
 	if err != nil {
 		return e.archiveResult(&f, err, nil, "")
+	}
+	timelines, _ := a.Timelines(ctx) // only for the warning
+	for _, t := range timelines {
+		if t.Undecided {
+			e.warn(f.set.Name(), fmt.Sprintf("this accepts the loss of commits in run %s, up to %s, which then expire", t.Run, admin.TID(t.Last).Dated()))
+		}
 	}
 	if !e.confirm(ctx, yes, "This lets another mirror take over "+a.Name()+". The history of its present owner then expires.") {
 		return exitUnknown

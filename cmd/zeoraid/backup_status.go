@@ -175,6 +175,9 @@ func (e env) archiveStatus(ctx context.Context, f *archiveFlags) int {
 	for _, t := range timelines {
 		d.heading("timeline of run %s, on host %s", t.Run, cmp.Or(t.Host, "unknown"))
 		d.field("last transaction", "%s", admin.TID(t.Last).Dated())
+		if t.Undecided {
+			d.field("undecided", "the database has lost commits of this timeline, which is kept until an operator decides")
+		}
 		for _, r := range t.Ranges {
 			d.restorable(admin.TID(r.From), admin.TID(r.Through))
 		}

@@ -170,7 +170,9 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 		e.warn(restoreCommand, warning)
 	}
 	confirmed := restore.Command(cfg, append(slices.Clip(plan.Flags), "-yes")...)
-	if plan.Empty() {
+	if plan.Empty() && plan.LacksCommits() {
+		f.say(e, "nothing was changed, but a backup has commits that the served history lacks; to get them back, choose a history that is marked missing")
+	} else if plan.Empty() {
 		f.say(e, "nothing to restore: the newest history is being served; to go back, add -at TIME or -from SOURCE")
 	}
 	switch {

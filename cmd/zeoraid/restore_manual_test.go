@@ -192,7 +192,7 @@ func (s *damagedSite) checkTheResult() {
 		statusTable{w: &table, width: 120, now: st.Time}.mirror(st.Mirrors[0])
 		return table.String()
 	})
-	s.repeat(manual.Find(s.t, "restore.md", "zeoraid backup status"))
+	s.repeat(manual.Find(s.t, "restore.md", "Check the result > zeoraid backup status"))
 }
 
 func TestManualRewindsAndRevertsTheRewind(t *testing.T) {
@@ -271,6 +271,6 @@ func TestManualRestoresAutomaticallyAndReturnsToTheOldServer(t *testing.T) {
 	must(t, os.RemoveAll(s.dir+"/var"), os.Rename(s.dir+"/old", s.dir+"/var"))
 	s.start()
 	expectOutput(t, exitFindings, "has been replaced", "status", "-admin", s.server.admin)
-	s.follow(manual.Find(t, "restore.md", "zeoraid backup adopt"))
+	s.follow(manual.Find(t, "restore.md", "If the old server returns > zeoraid backup adopt"))
 	awaitCondition(t, "a commit after the adoption", func() bool { return tryCommit(t, s.server.zeo, 20) == nil })
 }

@@ -200,8 +200,8 @@ func (s *site) Prepare(ctx context.Context, d *decision.Decision, c decision.Cho
 		}
 	}
 	for _, b := range inv.archives {
-		if slices.Contains(c.Adopt, b.section) && !b.adopted && (inv.record == nil || inv.record.Mirror != b.owner) {
-			if _, err := examine.Ask(ctx, func(ctx context.Context) (any, error) { return nil, b.Adopt(ctx, "") }); err != nil {
+		if id, needed := inv.adoptionFor(b); needed && slices.Contains(c.Adopt, b.section) {
+			if _, err := examine.Ask(ctx, func(ctx context.Context) (any, error) { return nil, b.Adopt(ctx, id) }); err != nil {
 				inv.logger.Warn("cannot adopt the archive", "backup", b.section, "err", err) // the backup's warning says what to do
 			}
 		}
@@ -210,6 +210,15 @@ func (s *site) Prepare(ctx context.Context, d *decision.Decision, c decision.Cho
 		return nil
 	}
 	return s.reserve(ctx, c.Mirror, raidstorage.Marks{TID: d.Before()}) // so that one moment precedes the restore in all mirrors
+}
+
+// adoptionFor returns the adoption that a restore needs: an offer if the archive is another mirror's, or else
+// one for the owner, which records the operator's decision about undecided timelines (rule B19).
+func (inv *inventory) adoptionFor(b *backup) (id string, needed bool) {
+	if inv.record == nil || inv.record.Mirror != b.owner {
+		return "", !b.adopted || b.undecided
+	}
+	return b.owner, b.undecided
 }
 
 // cut installs any staged data, and makes the backend end with the chosen transaction.

@@ -74,10 +74,11 @@ func (r *replica) hasData() bool { return r.err == nil && !r.blank }
 // backup is a readable archive.
 type backup struct {
 	*archive.Archive
-	section string      // the name of its <backup>
-	last    storage.TID // the end of its latest timeline
-	owner   string      // the id of its mirror
-	adopted bool        // it waits for a new owner
+	section   string      // the name of its <backup>
+	last      storage.TID // the end of its latest timeline
+	owner     string      // the id of its mirror
+	adopted   bool        // it waits for a new owner
+	undecided bool        // see [archive.Timeline.Undecided]
 }
 
 // takeInventory reads the membership records of all mirrors. Backends and archives are examined later,
@@ -221,5 +222,6 @@ func describeArchive(ctx context.Context, a examine.Archive, section string) (*b
 		return nil, err
 	}
 	owner, err := a.Ownership(ctx)
-	return &backup{Archive: a.Archive, section: section, last: a.Last, owner: owner.ID, adopted: owner.Adopted}, err
+	undecided := slices.ContainsFunc(a.Timelines, func(t archive.Timeline) bool { return t.Undecided })
+	return &backup{Archive: a.Archive, section: section, last: a.Last, owner: owner.ID, adopted: owner.Adopted, undecided: undecided}, err
 }

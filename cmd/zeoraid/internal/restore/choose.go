@@ -252,7 +252,7 @@ func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 	for i, s := range candidates {
 		m.Chosen, m.equals = s, candidates[i+1:]
 		if err = p.open(ctx, m); err == nil { // a pack may have made a saved history incomplete
-			return p.checkNewest(ctx, m)
+			return cmp.Or(p.checkNewest(ctx, m), p.checkUndecided(ctx, m))
 		}
 	}
 	return err

@@ -90,6 +90,8 @@ type Plan struct {
 	Running  bool               `json:"running"` // the server on this machine
 	Refound  bool               `json:"refound"`
 	Warnings []string           `json:"warnings,omitempty"`
+	// Together is the command for the missing histories of several mirrors, or "".
+	Together string `json:"together,omitempty"`
 
 	dir   decision.Dir
 	peers []*peer
@@ -104,6 +106,8 @@ type Plan struct {
 type Mirror struct {
 	Name    string    `json:"name"`
 	Sources []*Source `json:"sources"`
+	// Histories are those that its in-sync backends lack.
+	Histories []History `json:"histories,omitempty"`
 	// Chosen is nil if the mirror stays as it is. Otherwise Choice and Keeps are set.
 	Chosen *Source         `json:"chosen,omitempty"`
 	Choice decision.Choice `json:"choice,omitzero"`
@@ -121,7 +125,10 @@ type Mirror struct {
 // were found.
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
-	for _, step := range []func(context.Context) error{p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.identify, p.choose, p.checkForeign, p.avoidPacks, p.align, p.assign, p.measure, p.planWayBack} {
+	for _, step := range []func(context.Context) error{
+		p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.identify, p.listHistories,
+		p.choose, p.checkForeign, p.avoidPacks, p.align, p.assign, p.measure, p.warnOfUndecided, p.planWayBack,
+	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.
 			mayChange := p.Running || p.Earlier != nil
@@ -193,8 +200,8 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	for _, m := range p.Mirrors {
 		for _, b := range m.here.Backups {
 			opts := location.Options{KeyFile: cmp.Or(p.Options.KeyFile, b.KeyFile), S3: b.S3, Run: p.Options.Run, BaseBefore: p.Options.BaseBefore}
-			s := &Source{Kind: Backup, Name: b.Name, place: location.Location{Kind: location.Archive, Target: b.URL, Options: opts}}
-			m.Sources = append(m.Sources, s.examineArchive(ctx, p.At.TID))
+			s := Source{Kind: Backup, Name: b.Name, place: location.Location{Kind: location.Archive, Target: b.URL, Options: opts}}
+			m.Sources = append(m.Sources, p.examineBackup(ctx, m, s))
 		}
 	}
 	if c := p.Config.Cluster; c != nil {

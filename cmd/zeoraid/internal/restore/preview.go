@@ -34,6 +34,9 @@ func (p *Plan) Lines() (lines []string) {
 			lines = append(append(lines, "mirror "+m.Name+":"), m.lines()...)
 		}
 	}
+	if p.Together != "" {
+		lines = append(lines, "to preview the missing histories together, which splits no transaction, run: "+p.Together)
+	}
 	if d := p.Earlier; d != nil {
 		lines = append(lines, fmt.Sprintf("an earlier restore is %s: %s", d.State, d.Command))
 		if d.Problem != "" {
@@ -61,7 +64,7 @@ func (m *Mirror) lines() (lines []string) {
 		}
 		lines = append(lines, fmt.Sprintf("  found     %v %s", s, state))
 	}
-	if m.Choice.Backend == "" {
+	if lines = append(lines, m.historyLines()...); m.Choice.Backend == "" {
 		return lines
 	}
 	source := m.Chosen.String()

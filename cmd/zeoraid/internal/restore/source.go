@@ -73,6 +73,8 @@ type Source struct {
 	member  *config.Storage  // of a local backend, or the one that a saved history lies beside
 	log     storage.Storage  // nil if it is not open
 	archive *archive.Archive // nil unless it is a readable archive
+
+	timelines []archive.Timeline // of that archive, the current one first
 }
 
 // Span describes consecutive transactions.
@@ -159,7 +161,7 @@ func (s *Source) openPlace(ctx context.Context) (storage.Storage, error) {
 // examineArchive is like examine. An archive can have states that are later than the end of its current timeline.
 func (s *Source) examineArchive(ctx context.Context, at storage.TID) *Source {
 	a, err := examine.OpenArchive(ctx, s.place, examine.ArchiveTimeout)
-	if s.archive, s.Last = a.Archive, a.Last; s.Last != 0 {
+	if s.archive, s.Last, s.timelines = a.Archive, a.Last, a.Timelines; s.Last != 0 {
 		point := &location.Archived{Archive: a.Archive, Target: archive.Target{At: at, Run: s.place.Run, BaseBefore: s.place.BaseBefore}}
 		var blank bool
 		blank, err = examine.Ask(ctx, func(ctx context.Context) (bool, error) {

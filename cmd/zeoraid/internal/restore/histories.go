@@ -1,0 +1,211 @@
+package restore
+
+// The preview lists every history that the site does not serve, with the command that restores it. A restore
+// never gives up archived commits that no operator has given up, unless the request names its data (rule B19).
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// runSeparator divides the runs of several mirrors in the value of -run. It needs no quotes.
+const runSeparator = "+"
+
+// History is a history of a mirror other than the one in its in-sync backends.
+type History struct {
+	Source string      `json:"source"`
+	Run    string      `json:"run,omitempty"` // unless it is the current timeline of its archive, or in none
+	Last   storage.TID `json:"last"`
+	// Missing means that it has archived commits that the mirror lacks, and that no operator has given up.
+	Missing bool `json:"missing,omitempty"`
+	// Command previews its restore. It is empty if the archive cannot restore any of it.
+	Command string `json:"command,omitempty"`
+
+	in *Source
+}
+
+// String returns the source and any run.
+func (h History) String() string {
+	if h.Run != "" {
+		return "run " + h.Run + " of " + h.Source
+	}
+	return h.Source
+}
+
+// isUndecided reports whether the archive keeps h until an operator decides.
+func (h History) isUndecided() bool { return h.Missing && h.Run != "" }
+
+// listHistories sets Mirror.Histories and Plan.Together.
+func (p *Plan) listHistories(ctx context.Context) error {
+	for _, m := range p.Mirrors {
+		for _, s := range m.Sources {
+			if s.hasData() && m.isUnserved(ctx, s) {
+				m.Histories = append(m.Histories, History{Source: s.String(), Last: s.Last, Missing: s.Kind == Backup, Command: p.offer(m, s), in: s})
+			}
+			for _, t := range s.timelines[min(1, len(s.timelines)):] {
+				m.Histories = append(m.Histories, History{Source: s.String(), Run: t.Run, Last: t.Last, Missing: t.Undecided, Command: p.offerRun(m, s, t), in: s})
+			}
+		}
+	}
+	p.Together = p.offerTogether()
+	for _, m := range p.Mirrors {
+		if p.wantsNewest() && p.covers(m) {
+			m.advanceBackups(ctx)
+		}
+	}
+	return nil
+}
+
+// isUnserved reports whether s is known to end with a transaction that the in-sync backends lack.
+func (m *Mirror) isUnserved(ctx context.Context, s *Source) bool {
+	served := slices.DeleteFunc(slices.Clone(m.Sources), func(b *Source) bool { return !m.inSync(b) || b.unreadable() })
+	local := slices.IndexFunc(served, func(b *Source) bool { return b.log != nil })
+	isLater := !slices.ContainsFunc(served, func(b *Source) bool { return b.Last >= s.Last })
+	switch {
+	case s.Kind == Saved:
+		return local < 0 || !examine.Has(ctx, served[local].log, s.Last)
+	case len(served) == 0, m.inSync(s):
+		return false
+	case s.Kind == Backend: // on a busy site, one that was read later can seem to be ahead
+		return local >= 0 && !isLater && !examine.MayHaveHad(ctx, served[local].log, s.Last, storage.MaxTID)
+	case isLater:
+		return true
+	case local >= 0:
+		return !examine.Has(ctx, served[local].log, s.Last) && examine.Relate(ctx, s.archive, served[local].log) != archive.Current
+	}
+	owner, err := examine.Ask(ctx, s.archive.Ownership) // only other hosts can read the served log
+	return err == nil && owner.ID != m.record.Mirror
+}
+
+// offer returns the command that previews the restore of s.
+func (p *Plan) offer(m *Mirror, s *Source, flags ...string) string {
+	flags = append([]string{"-from", m.argument(s)}, flags...)
+	if len(p.Mirrors) > 1 {
+		flags = append([]string{"-mirror", m.Name}, flags...)
+	}
+	if s.Host != "" {
+		return command(p.Config, append([]string{"-host", s.Host}, flags...))
+	}
+	return Command(p.Config, append(flags, p.keyFlags()...)...)
+}
+
+func (p *Plan) keyFlags() []string {
+	if p.Options.KeyFile == "" {
+		return nil
+	}
+	return []string{"-key-file", p.Options.KeyFile}
+}
+
+// offerRun returns the command for as much of a timeline as is restorable, or "".
+func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
+	if len(t.Ranges) == 0 {
+		return ""
+	}
+	if through := t.Ranges[len(t.Ranges)-1].Through; through != t.Last {
+		return p.offer(m, s, "-run", t.Run, "-at", through.String())
+	}
+	return p.offer(m, s, "-run", t.Run)
+}
+
+// offerTogether returns one command for the undecided timelines of several mirrors, or "". Their archives lag
+// by different amounts, and only a common restore finds a consistent point.
+func (p *Plan) offerTogether() string {
+	var flags, runs []string
+	for _, m := range p.Mirrors {
+		if i := slices.IndexFunc(m.Histories, func(h History) bool { return h.isUndecided() && h.Command != "" }); i >= 0 {
+			flags, runs = append(flags, "-mirror", m.Name, "-from", m.argument(m.Histories[i].in)), append(runs, m.Histories[i].Run)
+		}
+	}
+	if len(runs) < 2 {
+		return ""
+	}
+	return Command(p.Config, slices.Concat(flags, []string{"-run", strings.Join(runs, runSeparator)}, p.keyFlags())...)
+}
+
+// examineBackup examines the archive of a <backup> section of m. Of the runs that the request names, it takes
+// the one that is in this archive.
+func (p *Plan) examineBackup(ctx context.Context, m *Mirror, backup Source) (s *Source) {
+	if !p.covers(m) {
+		backup.place.Run = ""
+	}
+	for run := range strings.SplitSeq(backup.place.Run, runSeparator) {
+		s = new(backup)
+		if s.place.Run = run; s.examineArchive(ctx, p.At.TID).End != 0 {
+			break
+		}
+	}
+	return s
+}
+
+// advanceBackups makes each backup stand for an undecided timeline that continues its current one, as it does
+// until a client commits. That is then the newest history in the backup.
+func (m *Mirror) advanceBackups(ctx context.Context) {
+	for _, h := range m.Histories {
+		if s := h.in; h.isUndecided() && h.Last > m.end() {
+			later := *s
+			later.place.Run = h.Run
+			if later.examineArchive(ctx, 0); later.End == h.Last && examine.Has(ctx, later.log, s.Last) {
+				later.Last = h.Last
+				*s = later
+			}
+		}
+	}
+}
+
+// forsaken returns the undecided timelines that the chosen source does not bring back.
+func (m *Mirror) forsaken(ctx context.Context) []History {
+	return slices.DeleteFunc(slices.Clone(m.Histories), func(h History) bool {
+		return !h.isUndecided() || h.Last <= m.Chosen.End && examine.Has(ctx, m.Chosen.log, h.Last)
+	})
+}
+
+// checkUndecided refuses to give up an undecided timeline by default.
+func (p *Plan) checkUndecided(ctx context.Context, m *Mirror) error {
+	if lost := m.forsaken(ctx); len(lost) > 0 && p.takesNewest(m) {
+		return location.Refuse("choose one of the listed histories or, to accept the loss, run: "+p.withSource(m, m.Chosen),
+			"%v has commits that %v lacks", lost[0], m.Chosen)
+	}
+	return nil
+}
+
+// warnOfUndecided names the undecided timelines whose loss the restore accepts.
+func (p *Plan) warnOfUndecided(ctx context.Context) error {
+	for _, m := range p.restored() {
+		for _, h := range m.forsaken(ctx) {
+			p.warn("mirror %s: the restore accepts the loss of commits in %v, up to %s, which then expire", m.Name, h, when(h.Last))
+		}
+	}
+	return nil
+}
+
+// LacksCommits reports whether a mirror lacks archived commits that no operator has given up.
+func (p *Plan) LacksCommits() bool {
+	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
+		return slices.ContainsFunc(m.Histories, func(h History) bool { return h.Missing })
+	})
+}
+
+// historyLines returns the lines of the preview for m.Histories.
+func (m *Mirror) historyLines() (lines []string) {
+	for _, h := range m.Histories {
+		if h.in == m.Chosen && h.Run == "" && h.Last == m.Choice.End { // the preview is about it
+			continue
+		}
+		label, advice := "other", "it cannot be restored"
+		if h.Missing {
+			label = "missing"
+		}
+		if h.Command != "" {
+			advice = "to preview it, run: " + h.Command
+		}
+		lines = append(lines, fmt.Sprintf("  %-9s %v ends at %s; %s", label, h, when(h.Last), advice))
+	}
+	return lines
+}

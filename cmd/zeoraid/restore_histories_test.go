@@ -1,0 +1,172 @@
+package main
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/manual"
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+)
+
+// takeImage copies directories, and returns the function that brings them back.
+func takeImage(t *testing.T, dirs ...string) (revert func()) {
+	image := t.TempDir()
+	for _, dir := range dirs {
+		must(t, os.CopyFS(image+dir, os.DirFS(dir)))
+	}
+	return func() {
+		for _, dir := range dirs {
+			must(t, os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(image+dir)))
+		}
+	}
+}
+
+// offeredIn returns the arguments of the command in the first line of out that matches a pattern.
+func offeredIn(t *testing.T, out, pattern string) []string {
+	t.Helper()
+	found := regexp.MustCompile(pattern + `.*?run: zeoraid ([^;\n]*)`).FindStringSubmatch(out)
+	if found == nil {
+		t.Fatalf("no command after %q:\n%s", pattern, out)
+	}
+	return strings.Fields(found[1])
+}
+
+// newRevertedDatabases returns a stopped server that has lost object 2, and has been started since.
+func newRevertedDatabases(t *testing.T) *twoDatabases {
+	d := newTwoDatabases(t)
+	revert := takeImage(t, d.dir)
+	d.commitBoth(2)
+	revert()
+	d.wantServed()
+	return d
+}
+
+func (d *twoDatabases) wantUndecided(want bool) {
+	d.t.Helper()
+	for _, mirror := range twoMirrors {
+		if out := runExpecting(d.t, exitClean, "restorable", "backup", "status", d.archives+"/"+mirror); strings.Contains(out, "undecided") != want {
+			d.t.Fatalf("want undecided = %t:\n%s", want, out)
+		}
+	}
+}
+
+func (d *twoDatabases) wantRecovered() {
+	d.t.Helper()
+	s, stop := serveMachine(d.t, d.dir)
+	for _, mirror := range twoMirrors {
+		wantCommitted(d.t, s.zeo, mirror, 2)
+	}
+	stop()
+	d.wantUndecided(false)
+}
+
+// The usual command must not make last night's state final.
+func TestDefaultRestoreTakesTheMissingHistory(t *testing.T) {
+	t.Parallel()
+	d := newRevertedDatabases(t)
+	d.wantUndecided(true)
+	d.restoreSite(exitClean, "prepared", "-yes")
+	d.wantRecovered()
+}
+
+func TestDefaultRestoreLeavesDivergedHistoriesToTheOperator(t *testing.T) {
+	t.Parallel()
+	d := newRevertedDatabases(t)
+	d.commitBoth(3)
+	for _, backend := range []string{"main/a", "main/b"} {
+		d.empty(backend)
+	}
+	out := d.restoreSite(exitUnknown, "has commits that backup offsite lacks", "-yes")
+	runExpecting(t, exitClean, "prepared", append(offeredIn(t, out, "together"), "-yes")...)
+	d.wantRecovered()
+
+	// The history that this has discarded is listed in turn.
+	out = d.restoreSite(exitClean, "")
+	runExpecting(t, exitClean, "restores  saved history", offeredIn(t, out, "other +saved history")...)
+	runExpecting(t, exitClean, "prepared", append(offeredIn(t, out, "other +run"), "-yes")...)
+	s, stop := serveMachine(t, d.dir)
+	defer stop()
+	wantCommitted(t, s.zeo, "main", 3)
+}
+
+func TestRestoreOfNamedDataAcceptsTheLoss(t *testing.T) {
+	t.Parallel()
+	d := newRevertedDatabases(t)
+	d.restoreSite(exitClean, "accepts the loss", "-from", "main/a", "-from", "catalog/a", "-yes")
+	d.wantServed()
+	d.wantUndecided(false)
+}
+
+func TestForcedStartOnAnImageIsADecision(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	revert := takeImage(t, d.dir)
+	d.commitBoth(2)
+	revert()
+	d.wantServed("-force", "main/a,catalog/a")
+	d.wantUndecided(false)
+}
+
+func TestRestoreOffersTheArchiveOfAServerThatWasStartedEmpty(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	must(t, os.RemoveAll(d.dir))
+	d.install()
+	must(t, os.Rename(d.archives+"/main", d.archives+"/main.away"), os.Rename(d.archives+"/catalog", d.archives+"/catalog.away"))
+	s, stop := serveMachine(t, d.dir)
+	defer stop()
+	for _, mirror := range twoMirrors {
+		commitTo(t, s.zeo, mirror, 0)
+		must(t, os.Rename(d.archives+"/"+mirror+".away", d.archives+"/"+mirror))
+	}
+	out := d.restoreSite(exitClean, "a backup has commits that the served history lacks")
+	runExpecting(t, exitClean, "restored", append(offeredIn(t, out, "missing +backup"), "-yes")...)
+}
+
+func TestManualOnGoingBackInTime(t *testing.T) {
+	t.Parallel()
+	s := newDamagedSite(t)
+	status := manual.Find(t, "restore.md", "The server has gone back in time > backup status")
+	backupStatus := func() string {
+		_, out := s.try(status.Text)
+		return out
+	}
+	s.stop()
+	revert := takeImage(t, s.dir+"/var")
+	awaitHealthy := func() {
+		testutil.Eventually(t, time.Minute, 20*time.Millisecond, "a healthy backup", func() bool {
+			code, _ := s.try(status.Text)
+			return code == exitClean
+		})
+	}
+
+	s.start()
+	commitTo(t, s.server.zeo, "1", 1000)
+	s.stop()
+	revert()
+	s.start()
+	commitTo(t, s.server.zeo, "1", 1001)
+	s.await(status, backupStatus)
+	runExpecting(t, exitRecovering, "gone back in time", "status", "-config", s.dir+"/etc/zeoraid.conf")
+	hinted := offeredIn(t, backupStatus(), "get them back")
+	step := manual.Find(t, "restore.md", "The server has gone back in time > zeoraid restore")
+	e := s.with("00000001-f65a3f01", hinted[len(hinted)-1])
+	if got, want := strings.Join(hinted, " "), strings.Join(e.args(step.Text), " "); got != want {
+		t.Errorf("the hint offers %q, and the manual %q", got, want)
+	}
+	runExpecting(t, exitClean, "a backup has commits that the served history lacks", "restore", "-config", s.dir+"/etc/zeoraid.conf")
+	runExpecting(t, exitClean, "restored", offeredIn(t, e.follow(step), "to restore")...)
+	awaitHealthy()
+	wantCommitted(t, s.server.zeo, "1", 1000)
+
+	s.stop()
+	revert()
+	s.start()
+	s.await(status, backupStatus)
+	accept := manual.Find(t, "restore.md", "The server has gone back in time > backup adopt")
+	accept.Check(s.shown(runExpecting(t, exitClean, "", append(s.args(accept.Text), "-yes")...)))
+	awaitHealthy()
+}
