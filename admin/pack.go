@@ -67,6 +67,9 @@ func ignoreBackupHint(r Request) string {
 
 // packTime returns the pack time that a request asks for. last is the mirror's last transaction.
 func packTime(r Request, last storage.TID, now time.Time) (storage.TID, *Failure) {
+	if r.Through == 0 && r.Days == 0 && !packtime.Ahead(last, now) { // after a restore, tids are a little ahead
+		return max(storage.TIDFromTime(now), last), nil
+	}
 	if r.Through == 0 {
 		return storage.TIDFromTime(now.Add(-time.Duration(r.Days) * 24 * time.Hour)), nil
 	}

@@ -123,6 +123,17 @@ func TestPackKeepsTheLastDays(t *testing.T) {
 	})
 }
 
+func TestAPackOfAllHistoryIncludesTransactionsThatAreSecondsAhead(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, func(cfg *admin.Config) { cfg.Clock = func() time.Time { return time.Now().Add(-time.Minute) } })
+	r.commit(r.mirror, storagetest.Pickled("one"))
+	r.commit(r.mirror, storagetest.Pickled("two"))
+	r.must(admin.OpPack, admin.Request{})
+	if h, err := r.mirror.History(t.Context(), 0, 10); err != nil || len(h) != 1 {
+		t.Errorf("%d revisions are left, want 1: %v", len(h), err)
+	}
+}
+
 func TestPackExplainsTransactionsInTheFuture(t *testing.T) {
 	t.Parallel()
 	// The clock was three years ahead during the commits, and has been corrected.
