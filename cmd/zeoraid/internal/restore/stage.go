@@ -19,6 +19,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
+const blobsHint = "to restore without the blobs, add -allow-missing-blobs; or choose another time with -at, or another source with -from"
+
 // Staging returns the place for the staged data of a backend.
 func Staging(f *config.FileStorage) staging.Backend {
 	return staging.Backend{Path: f.Path, BlobDir: f.BlobDir, UseUmask: f.UseUmask}
@@ -47,12 +49,17 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 	chosen := m.Chosen
 	first := m.stageChosen(ctx, job, step)
 	err := first
+	isDamaged, lacksBlobs := errtype.Is[*storage.CorruptError](first), errtype.Is[*missingBlobsError](first)
 	for _, s := range m.equals {
 		if err == nil || ctx.Err() != nil {
 			break
 		}
 		if s.Host != "" {
-			return location.Refuse(p.elsewhere(s.Host), "%v: %w; %v has the same state", chosen, first, s)
+			hint := p.elsewhere(s.Host)
+			if lacksBlobs { // that host may lack them too, and would name this one
+				hint = blobsHint + "; or, " + hint
+			}
+			return location.Refuse(hint, "%v: %w; %v has the same state", chosen, first, s)
 		}
 		job.Warn(fmt.Sprintf("mirror %s: %v: %v; trying %v", m.Name, m.Chosen, err, s))
 		m.Chosen = s
@@ -65,8 +72,6 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 			err = m.stageChosen(ctx, job, step)
 		}
 	}
-	const blobsHint = "to restore without them, add -allow-missing-blobs; or choose another time with -at, or another source with -from"
-	isDamaged, lacksBlobs := errtype.Is[*storage.CorruptError](first), errtype.Is[*missingBlobsError](first)
 	switch {
 	case err == nil:
 		return nil

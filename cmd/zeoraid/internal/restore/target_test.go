@@ -1,10 +1,16 @@
 package restore
 
 import (
+	"errors"
+	"os"
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 func mirrorOfTwoFiles(t *testing.T) *Mirror {
@@ -38,6 +44,28 @@ func TestDisabledBackendThatAloneHasTheStateIsCopied(t *testing.T) {
 	m.Chosen.place.Target = m.Chosen.file().Path
 	if err := new(Plan).assignMirror(m); err != nil || !m.Choice.Staged || m.Choice.Backend != "b" {
 		t.Errorf("choice %+v (%v)", m.Choice, err)
+	}
+}
+
+func TestHostsThatBothLackABlobNameTheWayOut(t *testing.T) {
+	m := mirrorOfTwoFiles(t)
+	s, dir := m.Sources[0], t.TempDir()
+	log, err := filestorage.Open(t.Context(), s.file().Path, filestorage.Options{BlobDir: dir})
+	if err != nil {
+		t.Fatal(err)
+	}
+	end, err := storage.Update(t.Context(), log, storage.Meta{}, func(txn storage.Txn) error {
+		return storage.StoreBlob(t.Context(), txn, 1, 0, []byte("cZODB.blob\nBlob\n.N."), strings.NewReader("logo"))
+	})
+	if err := errors.Join(err, log.Close(), os.RemoveAll(dir+"/0x00")); err != nil {
+		t.Fatal(err)
+	}
+	s.place, m.Sources[1].Host = location.Location{Target: s.file().Path, Options: location.Options{BlobDir: dir}}, "two"
+	m.Chosen, m.equals, m.Choice.End, m.Choice.Seen = s, m.Sources[1:], end, end+1
+	p := &Plan{Request: Request{Config: &config.Config{}}}
+	hint := location.Hint(p.stageAny(t.Context(), m, transfer.Job{}, func(string) {}))
+	if !strings.Contains(hint, "on host two") || !strings.Contains(hint, "-allow-missing-blobs") {
+		t.Errorf("the hint is %q", hint)
 	}
 }
 
