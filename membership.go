@@ -128,8 +128,8 @@ type Membership struct {
 	Overruled map[string]TID `json:"overruled,omitempty"`
 	// GivenUp is the range of tids that a forced start discarded: from the end of the chosen
 	// log to the time of that start. A replica with a tid in this range holds a different
-	// log. GivenUp is kept as long as the chosen log ends at the start of the range, and is
-	// never modified in place.
+	// log. GivenUp is kept as long as the chosen log ends at the start of the range. Until
+	// a day has passed, later starts keep the empty range at its end. It is never modified in place.
 	GivenUp *Tail `json:"given_up,omitempty"`
 	// Lock is set during a pack, which excludes resyncs, verifications and configuration
 	// changes. It is never modified in place.

@@ -371,6 +371,7 @@ func (p *packRun) writeCut(ctx context.Context) error {
 	m.packing.Store(true)
 	p.cut, p.sessions = v.last, v.sessions
 	p.packFollowers(olddata.IsRepeating(ctx))
+	p.rememberGarbage()
 	p.reportKept()
 	p.progress(true, func(pp *PackProgress) {
 		pp.Phase, pp.Cut = PackPacking, p.cut

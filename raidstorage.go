@@ -67,6 +67,8 @@ type Mirror struct {
 	tids tidSource
 	oids oidSource
 
+	removals removals // recent restores and packs
+
 	view           atomic.Pointer[view] // the current read view
 	committed      atomic.Int64         // number of transactions made visible since Open
 	readCounter    atomic.Uint64        // for round-robin reads

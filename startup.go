@@ -88,6 +88,7 @@ func (st *startup) run(ctx context.Context) error {
 	}
 	m.setInitialStates()
 	m.started, m.pipeline.startedAt = true, m.view.Load().last
+	st.rememberRestore()
 	m.oids.prepare()
 	m.ledger.initCheckpoint()
 	return nil

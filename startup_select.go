@@ -338,7 +338,7 @@ func (st *startup) adoptLog(ctx context.Context, next *Membership, intact []cand
 		st.noteRestoredRecord(ctx, next, intact, keep)
 	}
 	if next.GivenUp != nil && next.GivenUp.After != keep.end() {
-		next.GivenUp = nil
+		next.GivenUp = st.remainderOf(next.GivenUp)
 	}
 	return st.recordLandmarks(ctx, next, intact, keep)
 }

@@ -428,7 +428,7 @@ func (l *ledger) reached(next *Membership) map[string]TID {
 		if slices.Contains(l.current().InSync, name) {
 			tid = l.acknowledged(next)
 		}
-		if next.Overruled[name] != 0 && next.GivenUp != nil { // the forced start has discarded the rest
+		if next.Overruled[name] != 0 && next.hasGivenUp() { // the forced start has discarded the rest
 			tid = min(tid, next.GivenUp.After)
 		}
 		if tid > 0 && !slices.Contains(next.InSync, name) {
@@ -446,7 +446,7 @@ func (l *ledger) acknowledged(next *Membership) TID {
 	if last := l.current().Last; last != nil {
 		tid = max(tid, last.TID)
 	}
-	if !l.m.started && next.GivenUp == nil { // a forced start may have discarded it
+	if !l.m.started && !next.hasGivenUp() { // a forced start may have discarded it
 		tid = max(tid, l.closedAt)
 	}
 	return tid

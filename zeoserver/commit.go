@@ -61,6 +61,7 @@ func (c *conn) vote(k call, args *arguments) error {
 			t.route.session = l.session
 			l.session.committing.Add(1)
 		}
+		t.references.newestRead = t.log.newestSerial
 		t.entry = t.newQueueEntry()
 		if t.admitNow() {
 			c.store.commits.join(t.entry)
@@ -197,6 +198,11 @@ func (t *txn) voteOnce(ctx context.Context) error {
 			return err
 		}
 	}
+	if ref, err := t.findRemoved(ctx); err != nil {
+		return err
+	} else if ref != nil {
+		return t.refuse(ctx, ref)
+	}
 	t.votes++
 	tx, err := st.storage.Begin(ctx, t.meta)
 	if err != nil {
@@ -207,6 +213,14 @@ func (t *txn) voteOnce(ctx context.Context) error {
 	}
 	if err == nil {
 		err = t.checkUndoneBlobs(ctx)
+	}
+	if err == nil {
+		// A pack may have made its cut while the vote waited.
+		var ref *removedReference
+		if ref, err = t.findRemoved(ctx); ref != nil {
+			abort(tx) // only a mirror has removals, and its abort never fails
+			return t.refuse(ctx, ref)
+		}
 	}
 	if err == nil {
 		t.tx = tx

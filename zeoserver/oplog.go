@@ -39,15 +39,16 @@ type op struct {
 // operations spill to a temporary file, in order. Each blob has a file of its own. An opLog is not
 // safe for concurrent use.
 type opLog struct {
-	memoryLeft int64 // bytes until the log spills
-	budget     *memoryBudget
-	charged    int64 // bytes charged to budget
-	used       int64 // bytes in memory
-	temp       tempDirs
-	keepBlobs  bool     // another vote may need the blob files
-	ops        []op     // the operations in memory, which come first
-	blobs      []string // paths of the blob files, which the log owns
-	prestaged  prestagedBlobs
+	memoryLeft   int64 // bytes until the log spills
+	budget       *memoryBudget
+	charged      int64 // bytes charged to budget
+	used         int64 // bytes in memory
+	temp         tempDirs
+	keepBlobs    bool     // another vote may need the blob files
+	ops          []op     // the operations in memory, which come first
+	blobs        []string // paths of the blob files, which the log owns
+	prestaged    prestagedBlobs
+	newestSerial storage.TID // of all operations
 
 	file    *tempdir.File // the spilled operations, or nil
 	writer  *bufio.Writer
@@ -63,6 +64,7 @@ const (
 
 // add appends o with a copy of data.
 func (l *opLog) add(o op, data []byte) error {
+	l.newestSerial = max(l.newestSerial, o.serial)
 	l.memoryLeft -= int64(len(data)) + opCost
 	if l.file == nil && l.memoryLeft >= 0 && l.reserve(int64(len(data))+opCost) {
 		o.data = bytes.Clone(data)

@@ -40,6 +40,10 @@ func (t *txn) prepare(ctx context.Context) (ok bool, err error) {
 		ok, err = p.Prepare(ctx)
 		t.entry.preparing.Store(false)
 	}
+	if ok { // no pack can make its cut now; the exclusive vote handles a refusal or an error
+		ref, failed := t.findRemoved(ctx)
+		ok = ref == nil && failed == nil
+	}
 	if !ok {
 		return false, errors.Join(err, abort(tx))
 	}

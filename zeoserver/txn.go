@@ -51,12 +51,13 @@ type txn struct {
 	settled  bool
 
 	// The voting goroutine uses these fields, and then the one that ends the transaction.
-	votes   int
-	tx      storage.Txn // set once the transaction has voted or is prepared
-	vote    storage.Vote
-	changed []storage.OID
-	merged  []storage.OID // objects whose conflicts the server merged, unsorted
-	ticket  *ticket
+	votes      int
+	references referenceCheck
+	tx         storage.Txn // set once the transaction has voted or is prepared
+	vote       storage.Vote
+	changed    []storage.OID
+	merged     []storage.OID // objects whose conflicts the server merged, unsorted
+	ticket     *ticket
 }
 
 func (t *txn) currentState() txnState {

@@ -299,6 +299,14 @@ func (m monitor) Tracked() *points.Mirror {
 	return nil
 }
 
+// Removals implements [health.Remover]. Only the leader's own server checks references.
+func (m monitor) Removals() []*health.Removal {
+	if own, ok := m.own().(health.Remover); ok {
+		return own.Removals()
+	}
+	return nil
+}
+
 // mirrorMonitor implements [past.Mirror].
 type mirrorMonitor struct{ monitor }
 
