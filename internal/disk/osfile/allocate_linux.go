@@ -103,3 +103,16 @@ func fallocate(f *os.File, mode uint32, from, to int64) error {
 func FreePrefix(f *os.File, n int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, n)
 }
+
+// OpenElsewhere reports whether any process has opened the file of f a second time. Linux grants a write lease
+// only if none has, whatever its user or container. The caller must own the file, or be root.
+func OpenElsewhere(f *os.File) (bool, error) {
+	_, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
+	if errors.Is(err, unix.EAGAIN) {
+		return true, nil
+	}
+	if err == nil {
+		_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_UNLCK)
+	}
+	return false, os.NewSyscallError("lease", err)
+}

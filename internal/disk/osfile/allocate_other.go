@@ -30,3 +30,6 @@ func Unshare(*os.File, int64) error { return errors.ErrUnsupported }
 
 // FreePrefix is not supported on this platform.
 func FreePrefix(*os.File, int64) error { return errors.ErrUnsupported }
+
+// OpenElsewhere is not supported on this platform.
+func OpenElsewhere(*os.File) (bool, error) { return false, errors.ErrUnsupported }

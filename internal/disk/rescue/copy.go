@@ -31,7 +31,7 @@ type job struct {
 	*File
 	*Source
 	in     *os.File
-	closed bool                // in has no other user
+	closed bool                // the storage no longer uses in
 	copies map[string]*partial // by the path that they are named after
 	moving *partial            // has data that in no longer has
 }
@@ -40,7 +40,7 @@ type job struct {
 type partial struct {
 	*os.File
 	name    string // once it is complete
-	movable bool   // the original is on the same disk, and may be freed
+	movable bool   // the original is on the same disk, and the storage has closed it
 	written int64  // durably
 	held    []byte // follows those bytes
 	atEnd   bool   // nothing follows held
@@ -65,12 +65,12 @@ func (j *job) attempt() (string, error) {
 			places = append(places, base)
 		}
 	}
-	if j.closed && !slices.Contains(places, beside) {
-		places = append(places, beside)
-	} else if places == nil {
-		return "", fmt.Errorf("%s has no room for %s; the file will be moved there when it is closed", filepath.Dir(beside), plaintext.Size(info.Size()))
-	}
 	var failures error
+	if !slices.Contains(places, beside) {
+		if failures = j.checkTight(beside, info.Size()); failures == nil {
+			places = append(places, beside)
+		}
+	}
 	for _, base := range places {
 		name, err := "", j.create(base, info, j.closed && base == beside)
 		if err == nil {
@@ -82,6 +82,36 @@ func (j *job) attempt() (string, error) {
 		failures = errors.Join(failures, err)
 	}
 	return "", failures
+}
+
+// checkTight returns why the file cannot yet be saved at base, whose disk lacks the room for it and a reserve.
+// The only copy may use that reserve, but a copy that cannot be completed must not fill the disk.
+func (j *job) checkTight(base string, size int64) error {
+	dir, left := filepath.Dir(base), size
+	if p := j.copies[base]; p != nil {
+		left -= p.written
+	}
+	obstacle := j.checkUnshared()
+	if free, _, _ := j.space(dir); obstacle == nil || j.closed && free >= left {
+		return nil
+	}
+	return fmt.Errorf("%s has no room for a copy of %s, and the file cannot be moved there: %w", dir, plaintext.Size(size), obstacle)
+}
+
+// checkUnshared returns an error unless the original is known to have no other reader, such as a backup program,
+// which would read zeros where it has been freed (rule O21).
+func (j *job) checkUnshared() error {
+	if !j.closed {
+		return errors.New("the server has not closed it yet")
+	}
+	shared, err := osfile.OpenElsewhere(j.in)
+	switch {
+	case err != nil:
+		return fmt.Errorf("cannot check that no other program is reading it: %w", err)
+	case shared:
+		return errors.New("another program still has it open")
+	}
+	return nil
 }
 
 // create starts the copy that is named after base, unless an earlier attempt has.
@@ -180,6 +210,9 @@ func (p *partial) flush() error {
 
 // free discards the part of the original that p has, and reports whether it could.
 func (j *job) free(p *partial) bool {
+	if j.moving == nil && j.checkUnshared() != nil { // once a part is gone, only completing the move helps
+		return false
+	}
 	var err error
 	if p.atEnd {
 		err = j.in.Truncate(0)

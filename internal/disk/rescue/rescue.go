@@ -137,7 +137,7 @@ func (f *File) Save() {
 }
 
 // SaveOnClose is like Save, for a storage that is about to be closed. It does not delay that, needs no
-// free space, and keeps trying until it succeeds.
+// free space once no other program has the file open, and keeps trying until it succeeds.
 func (f *File) SaveOnClose() {
 	if f.Deleted() {
 		f.start(true)

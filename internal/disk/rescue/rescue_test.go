@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -40,6 +41,41 @@ func TestFileThatDoesNotFitIsMovedOnlyWhenClosed(t *testing.T) {
 	g.Wait()
 	if saved, err := os.ReadFile(path + ".tr0"); !bytes.Equal(saved, data) {
 		t.Fatalf("the copy differs: %v", err)
+	}
+}
+
+// Without rule O21: The move frees what it has copied, and a backup program that still reads the file stores zeros.
+func TestSavingLeavesTheFileIntactForAnotherReader(t *testing.T) {
+	const size = chunkBytes + 5
+	for name, free := range map[string]int64{"only the reserve has room": size, "no room": size - 1} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				path, data := filepath.Join(t.TempDir(), "Data.fs"), bytes.Repeat([]byte{1}, size)
+				file, err := os.Create(path)
+				check(t, err, os.WriteFile(path, data, 0o600))
+				defer file.Close()
+				backup, err := os.Open(path)
+				check(t, err, os.Remove(path))
+				var g Group
+				ctx, f := g.Watch(t.Context())
+				f.space = func(string) (int64, int64, error) { return free, 1 << 30, nil }
+				closed := make(chan struct{})
+				close(closed)
+				Offer(ctx, Source{Path: path, Log: slog.New(slog.DiscardHandler), Closed: closed, Deleted: func() (*os.File, func()) { return file, func() {} }})
+				f.SaveOnClose()
+				if err := g.Wait(); (err == nil) != (free >= size) {
+					t.Errorf("while the reader has the file: %v", err)
+				}
+				if left, _ := filepath.Glob(path + "*" + partSuffix); left != nil {
+					t.Errorf("%v fills the disk", left)
+				}
+				if read, err := io.ReadAll(backup); !bytes.Equal(read, data) {
+					t.Errorf("the reader has got other data: %v", err)
+				}
+				check(t, backup.Close(), g.Wait())
+				wantFile(t, path+".tr0", data)
+			})
+		})
 	}
 }
 
