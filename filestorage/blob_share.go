@@ -1,6 +1,7 @@
 package filestorage
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -17,7 +19,7 @@ import (
 // returns the link, whose owner and mode must not be changed.
 func (t *txn) fillBlob(ctx context.Context, oid storage.OID, f *os.File, blob io.Reader) (link *os.File, _ error) {
 	if existing, ok := blob.(*blobdir.Existing); ok {
-		if osfile.Reflink(f, existing.File) == nil {
+		if !existing.Own && osfile.Reflink(f, existing.File) == nil { // only a link shows that the space is shared
 			return nil, nil
 		}
 		if link = t.linkExisting(oid, f, existing); link != nil {
@@ -33,14 +35,17 @@ func (t *txn) fillBlob(ctx context.Context, oid storage.OID, f *os.File, blob io
 // Packs and repairs only remove and replace names, but the owner and the mode belong to both
 // directories. They must therefore be those that a copy would get, which include no write permission.
 // The file must also be world-readable, so that a later chown of one directory does not lock out
-// the server of the other.
+// the server of the other. None of that matters between the histories of one backend.
 func (t *txn) linkExisting(oid storage.OID, f *os.File, existing *blobdir.Existing) *os.File {
 	if t.protectBlob(oid, f) != nil {
 		return nil
 	}
 	want, errWant := f.Stat()
 	have, errHave := existing.Stat()
-	if errWant != nil || errHave != nil || have.Mode() != want.Mode() || have.Mode()&0o004 == 0 || !osfile.SameOwner(have, want) {
+	if errWant != nil || errHave != nil {
+		return nil
+	}
+	if public := have.Mode() == want.Mode() && have.Mode()&0o004 != 0 && osfile.SameOwner(have, want); !public && !existing.Own {
 		return nil
 	}
 	path, err := t.link(existing.Name(), filepath.Dir(f.Name()))
@@ -56,3 +61,60 @@ func (t *txn) linkExisting(oid storage.OID, f *os.File, existing *blobdir.Existi
 	t.s.removeTempBlob(path)
 	return nil
 }
+
+// savedBlobDirs returns the directories in which truncations and packs may have left blobs of the transaction
+// from or a later one.
+func (s *Storage) savedBlobDirs(from storage.TID) []string {
+	if s.blobs == nil {
+		return nil
+	}
+	saved := s.savedBlobs.Load()
+	if saved == nil {
+		saved = new(savedlog.BlobsOf(s.path, s.blobs.path))
+		s.savedBlobs.Store(saved)
+	}
+	return saved.From(from)
+}
+
+// preferSaved returns the file that the storage has set aside for a restored revision, if it has the same
+// bytes as blob, so that a resync needs no space for it (rule V15). Otherwise the result reads like blob.
+func (t *txn) preferSaved(ctx context.Context, oid storage.OID, tid storage.TID, blob io.Reader) (_ io.Reader, release func()) {
+	switch blob.(type) {
+	case *blobdir.Existing, *prestagedReader: // it is shared already
+		return blob, func() {}
+	}
+	path, info := blobdir.Find(t.s.savedBlobDirs(tid), oid, tid)
+	if info == nil {
+		return blob, func() {}
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return blob, func() {}
+	}
+	return sameOrOther(ctx, &blobdir.Existing{File: f, Size: info.Size(), Own: true}, blob), func() { _ = f.Close() }
+}
+
+// sameOrOther reads blob as far as it equals saved. It returns saved if that is to the end of both, and
+// otherwise a reader that starts blob over.
+func sameOrOther(ctx context.Context, saved *blobdir.Existing, blob io.Reader) io.Reader {
+	size := min(saved.Size+1, windowSize)
+	theirs, ours := make([]byte, size), make([]byte, size)
+	for matched := int64(0); ; {
+		n, err := blob.Read(theirs)
+		have, _ := saved.ReadAt(ours[:n], matched) // an unreadable file differs
+		switch equal := bytes.Equal(theirs[:n], ours[:have]); {
+		case equal && err == io.EOF && matched+int64(n) == saved.Size:
+			return saved
+		case equal && err == nil && n > 0 && ctx.Err() == nil:
+			matched += int64(n)
+			continue
+		case err != nil:
+			blob = failedReader{err}
+		}
+		return io.MultiReader(io.NewSectionReader(saved, 0, matched), bytes.NewReader(theirs[:n]), blob)
+	}
+}
+
+type failedReader struct{ err error }
+
+func (r failedReader) Read([]byte) (int, error) { return 0, r.err }

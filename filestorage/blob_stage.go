@@ -49,7 +49,9 @@ func (t *txn) restoreBlob(ctx context.Context, c change, record *storage.Record)
 	if err != nil {
 		return fmt.Errorf("open the blob of object %v: %w", c.oid, err)
 	}
-	err = t.stageBlob(ctx, "restore", c, record.Data, blob)
+	contents, release := t.preferSaved(ctx, c.oid, record.TID, blob)
+	defer release()
+	err = t.stageBlob(ctx, "restore", c, record.Data, contents)
 	return errors.Join(err, blob.Close())
 }
 

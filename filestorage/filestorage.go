@@ -39,6 +39,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -114,6 +115,8 @@ type Storage struct {
 	siblingsLink
 	txLink                 // for View and Transact
 	stamper txlink.Stamper // renewed under mu whenever f is replaced
+
+	savedBlobs atomic.Pointer[savedlog.Blobs] // nil until savedBlobDirs has looked
 
 	path     string
 	realPath string // path with a symbolic link resolved, so that a pack keeps the link

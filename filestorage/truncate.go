@@ -7,7 +7,10 @@ import (
 	"io"
 	"math"
 	"os"
+	"path/filepath"
+	"syscall"
 
+	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/oidindex"
@@ -21,6 +24,7 @@ import (
 // number, which can be opened, iterated and restored from. Saved records that reuse data of
 // retained transactions receive their own copy of the data. The blobs of the removed
 // transactions are moved to a blob directory next to that file, such as Data.fs.tr0.blobs.
+// If the blobs are on another file system, that is a symbolic link to a directory there.
 // Data.fs.tr0.note identifies the last retained transaction, so that zeoraid can restore the
 // whole history.
 func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) error {
@@ -65,6 +69,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	if err != nil {
 		return err
 	}
+	s.savedBlobs.Store(nil)
 	s.log.Warn("truncating transactions", "backend", s.path, "tid", tid, "last", last, "kept", kept)
 	if err := s.truncateAt(r, pos); err != nil {
 		return err
@@ -215,8 +220,8 @@ func saveLog(path string, note *savedlog.Note, fill func(*os.File) error) (strin
 	if err = keepOrRemove(f, err); err == nil {
 		err = savedlog.WriteNote(name, *note)
 	}
-	if err != nil {
-		return "", errors.Join(err, os.RemoveAll(name), os.RemoveAll(name+savedlog.BlobsSuffix), os.RemoveAll(name+savedlog.NoteSuffix))
+	if blobs := name + savedlog.BlobsSuffix; err != nil {
+		return "", errors.Join(err, os.RemoveAll(name), os.RemoveAll(osfile.RealPath(blobs)), os.RemoveAll(blobs), os.RemoveAll(name+savedlog.NoteSuffix))
 	}
 	return name, nil
 }
@@ -239,7 +244,7 @@ func (s *Storage) backUpTransactions(ctx context.Context, from storage.TID, note
 			note.Sum, err = savedlog.Sum(f.Name())
 		}
 		if err == nil && len(blobs) > 0 {
-			err = s.blobs.backUpBlobs(ctx, f.Name()+savedlog.BlobsSuffix, blobs)
+			err = s.blobs.backUpBlobs(ctx, f.Name(), blobs)
 		}
 		return err
 	})
@@ -287,12 +292,33 @@ func copyTransaction(ctx context.Context, out *Storage, t *storage.Transaction, 
 	return err
 }
 
-// backUpBlobs creates a blob directory at path and links the named blobs into it.
+// makeSavedDir durably creates the blob directory of the saved log at path. If that is on another file system,
+// the directory stays within d, behind a symbolic link, because copies of the blobs could fill the other disk.
+func (d *blobDir) makeSavedDir(path string) error {
+	prefix := savedlog.HiddenBlobs(d.path)
+	hidden, saved := prefix+filepath.Ext(path), path+savedlog.BlobsSuffix
+	if exists(hidden) { // its saved log was deleted
+		hidden = prefix + savedlog.NextSuffix(prefix)
+	}
+	if !d.isPresent() || d.makeDir(hidden, d.mode()) != nil { // through d, to get its owner
+		return d.makeDir(saved, d.mode())
+	}
+	err := os.Rename(hidden, saved)
+	if errors.Is(err, syscall.EXDEV) {
+		err = os.Symlink(mounts.Resolve(hidden), saved)
+	}
+	if err != nil { // for example, a file system without symbolic links
+		return errors.Join(os.Remove(hidden), d.makeDir(saved, d.mode()))
+	}
+	return errors.Join(d.syncDir(d.path), d.syncDir(filepath.Dir(saved)))
+}
+
+// backUpBlobs links the named blobs into a new blob directory for the saved log at path.
 func (d *blobDir) backUpBlobs(ctx context.Context, path string, names []blobName) error {
-	if err := d.makeDir(path, d.mode()); err != nil { // through d, to get its owner
+	if err := d.makeSavedDir(path); err != nil {
 		return err
 	}
-	kept, err := openBlobDir(path, false, d.sync)
+	kept, err := openBlobDir(path+savedlog.BlobsSuffix, false, d.sync)
 	if err != nil {
 		return err
 	}

@@ -29,6 +29,7 @@ import (
 // the log ends at last (rule V7). 'A', or abortedBlob in place of a chunk, discards it. The host
 // defers its fsyncs until 'E', and then sends the result. Meanwhile it sends an appendReport from
 // time to time. It stops at the first error, so a stream that breaks anywhere leaves a prefix.
+// append_saved.go has two more kinds of record.
 const (
 	opAppend  = "append"
 	capAppend = "append"
@@ -58,6 +59,7 @@ type appendConn struct {
 	*rpcConn
 	sessionID string
 	buf       []byte // not sent yet; a few numbers may exceed appendChunkSize
+	saved     savedPage
 }
 
 // appendStream implements logcopy.Stream. Each Flush ends a call, and the next Append begins one.
@@ -69,8 +71,9 @@ type appendStream struct {
 
 	conn     *appendConn // nil between calls
 	receiver sync.WaitGroup
-	ended    atomic.Bool // the receiver has stopped, or is about to
-	result   error       // set by the receiver
+	pages    chan message // of the type msgSaved; closed when the receiver stops
+	ended    atomic.Bool  // the receiver has stopped, or is about to
+	result   error        // set by the receiver
 }
 
 var _ logcopy.Streamer = (*client)(nil)
@@ -100,10 +103,11 @@ func (s *appendStream) begin(ctx context.Context, first storage.Meta) error {
 		conn.abort()
 		return err
 	}
-	s.conn = conn
+	s.conn, s.pages = conn, make(chan message, 1)
 	s.ended.Store(false)
 	s.receiver.Go(func() {
 		defer c.calls.Done()
+		defer close(s.pages)
 		defer context.AfterFunc(c.ctx, conn.abort)()
 		s.result = s.receive(conn)
 		if s.ended.Store(true); s.result != nil {
@@ -153,6 +157,8 @@ func (s *appendStream) receive(conn *appendConn) error {
 			return &noResponseError{err}
 		case m.Say == msgResult:
 			return m.Error.decode()
+		case m.Say == msgSaved && len(s.pages) == 0:
+			s.pages <- m
 		case m.Say == msgAppended && m.decode(&report) == nil:
 			s.progress.Load().Report(report.Allowance)
 			for _, weight := range m.list(0) {
@@ -266,6 +272,11 @@ func (s *appendStream) putRecord(ctx context.Context, rec storage.Record) error 
 	numbers := []uint64{uint64(rec.OID), uint64(rec.DataTID)}
 	if rec.OpenBlob == nil {
 		return s.put(ctx, tagRecord, numbers, rec.Data)
+	}
+	if s.hostHas(ctx, rec) {
+		return s.put(ctx, tagSaved, numbers, rec.Data)
+	} else if s.err != nil {
+		return s.err
 	}
 	blob, err := rec.OpenBlob(ctx)
 	if errtype.Is[*storage.NotFoundError](err) {

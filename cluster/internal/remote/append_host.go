@@ -130,7 +130,11 @@ func (a *appendCall) records(inv *storage.Invalidation, yield func(storage.Recor
 			return
 		case tagAbort:
 			err = a.abortTransaction()
-		case tagRecord, tagBlob:
+		case tagListSaved:
+			if err = a.listSaved(inv.TID); err == nil {
+				continue
+			}
+		case tagRecord, tagBlob, tagSaved:
 			rec = storage.Record{OID: storage.OID(a.number()), TID: inv.TID, DataTID: storage.TID(a.number()), Data: a.bytes()}
 			inv.OIDs, err = append(inv.OIDs, rec.OID), a.err
 		default:
@@ -139,6 +143,8 @@ func (a *appendCall) records(inv *storage.Invalidation, yield func(storage.Recor
 		if tag == tagBlob {
 			blob = &chunkReader{call: a}
 			rec.OpenBlob = func(context.Context) (io.ReadCloser, error) { return io.NopCloser(blob), nil }
+		} else if tag == tagSaved {
+			rec.OpenBlob = a.saved.opener(rec.OID, rec.TID)
 		}
 		if !yield(rec, err) || err != nil {
 			return

@@ -35,6 +35,9 @@ type fillLink struct {
 	old   bool         // the host does not offer streams, like version 0.4.0
 	cutAt atomic.Int64 // if positive, the number of bytes after which a stream breaks
 	trips atomic.Int64 // how often the leader has spoken after a reply
+	sent  atomic.Int64 // bytes
+
+	resends bool // the host does not offer its saved blobs, like version 0.5.0
 }
 
 type fillConn struct {
@@ -53,7 +56,7 @@ func (c *fillConn) Read(p []byte) (int, error) {
 }
 
 func (c *fillConn) Write(p []byte) (int, error) {
-	if c.answered.Swap(false) {
+	if c.link.sent.Add(int64(len(p))); c.answered.Swap(false) {
 		c.link.trips.Add(1)
 	}
 	if c.streams = c.streams || bytes.HasPrefix(p, []byte(`{"say":"append"`)); c.streams && c.link.cutAt.Load() > 0 {
@@ -66,21 +69,27 @@ func (c *fillConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// oldHostListener removes the offer of streams from the handshake.
-type oldHostListener struct{ net.Listener }
+// oldHostListener removes a capability from the handshake.
+type oldHostListener struct {
+	net.Listener
+	lacks string
+}
 
-type oldHostConn struct{ net.Conn }
+type oldHostConn struct {
+	net.Conn
+	lacks string
+}
 
 func (l oldHostListener) Accept() (net.Conn, error) {
 	nc, err := l.Listener.Accept()
-	return oldHostConn{nc}, err
+	return oldHostConn{nc, l.lacks}, err
 }
 
 func (c oldHostConn) Write(p []byte) (int, error) {
 	if !bytes.HasPrefix(p, []byte("ok ")) {
 		return c.Conn.Write(p)
 	}
-	_, err := c.Conn.Write(bytes.Replace(p, []byte(" append"), nil, 1))
+	_, err := c.Conn.Write(bytes.Replace(p, []byte(" "+c.lacks), nil, 1))
 	return len(p), err
 }
 
@@ -88,7 +97,9 @@ func (c oldHostConn) Write(p []byte) (int, error) {
 func (l *fillLink) serve(t *testing.T, open opener) remote.DialOptions {
 	var wrap func(net.Listener) net.Listener
 	if l.old {
-		wrap = func(inner net.Listener) net.Listener { return oldHostListener{inner} }
+		wrap = func(inner net.Listener) net.Listener { return oldHostListener{inner, "append"} }
+	} else if l.resends {
+		wrap = func(inner net.Listener) net.Listener { return oldHostListener{inner, "saved"} }
 	}
 	o := dialOptions(t, serve(t, wrap, map[string]*remote.Exporter{"main/a": newExporter(t, open)}), 1)
 	o.Client.CacheBytes = 1 << 20

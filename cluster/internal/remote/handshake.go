@@ -190,7 +190,7 @@ func (g *grant) offer() string {
 		line += " " + capPython2
 	}
 	if g.session.pipelined {
-		line += " " + capPipelining + " " + capAppend
+		line += " " + capPipelining + " " + capAppend + " " + capSavedBlobs
 	}
 	if !g.session.remote {
 		line += " " + capDisk

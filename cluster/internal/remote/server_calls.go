@@ -23,8 +23,9 @@ type rpcHandler struct {
 	session    *session
 	zeo        *zeoserver.Config // of the server on which the session's transactions vote
 	calls      chan rpcRequest
-	staged     storage.StagedPack  // the pack staged on this connection, if any
-	blob       storage.BlobMend    // the blob staged on this connection, if any
+	staged     storage.StagedPack // the pack staged on this connection, if any
+	blob       storage.BlobMend   // the blob staged on this connection, if any
+	saved      savedBlobs
 	inventory  inventory.Inventory // the inventory taken on this connection, if any
 	release    func()              // releases the reservation of this connection, if any
 	cancelCall context.CancelFunc  // cancels the latest call; used only by readLoop

@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -16,6 +18,7 @@ import (
 type Reusable struct {
 	Path    string
 	NewHash func() hash.Hash64 // for Existing.Hash
+	Own     bool               // see Existing.Own
 }
 
 type reusableKey struct{}
@@ -38,21 +41,55 @@ type Existing struct {
 	*os.File
 	Size int64
 	Hash uint64 // of the contents that were checked
+	// Own means that the file is from another history of the same backend, and so has a suitable owner and mode.
+	Own bool
 }
 
-// find returns the regular file of a revision, or nil. It tries both layouts, because the marker may
-// be lost or wrong.
+// Find returns the first regular file of a revision in dirs, or nil. It tries both layouts, because the
+// marker may be lost or wrong.
+func Find(dirs []string, oid storage.OID, tid storage.TID) (path string, _ fs.FileInfo) {
+	for _, dir := range dirs {
+		for _, layout := range []string{Bushy, Lawn} {
+			path := filepath.Join(dir, File(layout, oid, tid))
+			if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
+				return path, info
+			}
+		}
+	}
+	return "", nil
+}
+
+// Name identifies a blob.
+type Name struct {
+	OID storage.OID
+	TID storage.TID
+}
+
+// Walk calls visit for the blobs in dir, of either layout, until that returns false. It omits what it cannot
+// read, and what lies behind symbolic links.
+func Walk(dir string, visit func(Name) bool) { walk(dir, 0, visit) }
+
+func walk(dir string, oid storage.OID, visit func(Name) bool) (more bool) {
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		name, isBlob := strings.CutSuffix(e.Name(), Suffix)
+		n, err := strconv.ParseUint(name, 0, 64)
+		switch {
+		case err != nil:
+		case isBlob && !visit(Name{oid, storage.TID(n)}):
+			return false
+		case e.IsDir() && !walk(filepath.Join(dir, e.Name()), oid<<8|storage.OID(n), visit):
+			return false
+		}
+	}
+	return true
+}
+
 func (d *Reusable) find(oid storage.OID, tid storage.TID) (path string, _ fs.FileInfo) {
 	if d == nil {
 		return "", nil
 	}
-	for _, layout := range []string{Bushy, Lawn} {
-		path := filepath.Join(d.Path, File(layout, oid, tid))
-		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
-			return path, info
-		}
-	}
-	return "", nil
+	return Find([]string{d.Path}, oid, tid)
 }
 
 // Has reports whether d, which may be nil, has a file of the given size for a revision.
@@ -72,7 +109,7 @@ func (d *Reusable) Open(ctx context.Context, oid storage.OID, tid storage.TID, c
 	if err != nil {
 		return nil
 	}
-	e, sum := &Existing{File: f}, d.NewHash()
+	e, sum := &Existing{File: f, Own: d.Own}, d.NewHash()
 	both, buf := io.MultiWriter(sum, check), make([]byte, min(info.Size()+1, 128<<10))
 	for err == nil && ctx.Err() == nil {
 		var n int

@@ -1,6 +1,6 @@
 // Package txlink holds what the transactions of View and Transact share through a storage, without
 // adding to its public API: a pack stamp, queues for contended objects, and a check of the records of
-// blobs. All are optional.
+// blobs. It also shows a resync where the storage has saved blobs. All are optional.
 package txlink
 
 import (
@@ -15,6 +15,7 @@ type Link struct {
 	queues queues
 
 	blobRecord func([]byte) error
+	savedBlobs func(from uint64) []string
 }
 
 func (l *Link) link() *Link { return l }
@@ -70,4 +71,16 @@ func CheckBlobRecord(l *Link, record []byte) error {
 		return nil
 	}
 	return l.blobRecord(record)
+}
+
+// SetSavedBlobs makes [SavedBlobs] call dirs. The storage must not be in use yet.
+func SetSavedBlobs(l *Link, dirs func(from uint64) []string) { l.savedBlobs = dirs }
+
+// SavedBlobs returns the directories in which the storage of l, which may be nil, may have set aside blobs of
+// the transaction from or a later one.
+func SavedBlobs(l *Link, from uint64) []string {
+	if l == nil || l.savedBlobs == nil {
+		return nil
+	}
+	return l.savedBlobs(from)
 }

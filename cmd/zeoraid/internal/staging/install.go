@@ -99,8 +99,7 @@ func (b Backend) lockBackend() (unlock func(), _ error) {
 
 func (in *installer) saved() string { return in.Path + in.Suffix }
 
-// hiddenBlobs is the prefix of the directories for saved blobs that cannot leave their file system.
-func (b Backend) hiddenBlobs() string { return filepath.Join(b.BlobDir, ".raidstorage-saved") }
+func (b Backend) hiddenBlobs() string { return savedlog.HiddenBlobs(b.BlobDir) }
 
 func (in *installer) saveFile() error {
 	real, saved := in.real(), in.real()+in.Suffix

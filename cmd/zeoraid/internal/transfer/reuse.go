@@ -49,6 +49,7 @@ func (c *copier) openReusable() error {
 		}
 	}
 	c.reusable = newReusable(dir)
+	c.reusable.Own = c.Staging && isWithin(c.Dest.BlobDir, dir)
 	if c.Source.Kind != location.Server {
 		return nil
 	}
