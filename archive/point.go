@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"iter"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -100,19 +101,33 @@ func fileSize(e *entry) int64 {
 		int64(e.Records)*(recordOverhead-recordHeaderLen) + e.Bytes
 }
 
+func blobSizes(e *entry) (sizes map[storage.OID]int64) {
+	for _, ref := range e.Blobs {
+		if oid, err := strconv.ParseUint(ref.OID, 16, 64); err == nil && ref.Key != "" {
+			if sizes == nil {
+				sizes = make(map[storage.OID]int64)
+			}
+			sizes[storage.OID(oid)] = ref.Size
+		}
+	}
+	return sizes
+}
+
 // Info describes an archived transaction.
 type Info struct {
 	storage.Meta
 	Records int
 	Blobs   int
 	Size    int64 // approximately the size in a Data.fs
+	// BlobSizes has the bytes of each blob, except for lost ones.
+	BlobSizes map[storage.OID]int64
 }
 
 // Metadata is like [Point.Iterate], but downloads no records.
 func (p *Point) Metadata(ctx context.Context, from, through storage.TID) iter.Seq2[Info, error] {
 	return func(yield func(Info, error) bool) {
 		err := p.walk(ctx, from, through, false, func(_ *contents, e *entry, _ int64) bool {
-			return yield(Info{Meta: p.meta(e), Records: e.Records, Blobs: len(e.Blobs), Size: fileSize(e)}, nil)
+			return yield(Info{Meta: p.meta(e), Records: e.Records, Blobs: len(e.Blobs), Size: fileSize(e), BlobSizes: blobSizes(e)}, nil)
 		})
 		if err != nil {
 			yield(Info{}, err)

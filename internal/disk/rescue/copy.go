@@ -84,7 +84,7 @@ func (j *job) attempt() (string, error) {
 	return "", failures
 }
 
-// checkTight returns why the file cannot yet be saved at base, whose disk lacks the room for it and a reserve.
+// checkTight returns why the file cannot yet be saved at base, whose disk lacks the space for it and a reserve.
 // The only copy may use that reserve, but a copy that cannot be completed must not fill the disk.
 func (j *job) checkTight(base string, size int64) error {
 	dir, left := filepath.Dir(base), size
@@ -95,7 +95,7 @@ func (j *job) checkTight(base string, size int64) error {
 	if free, _, _ := j.space(dir); obstacle == nil || j.closed && free >= left {
 		return nil
 	}
-	return fmt.Errorf("%s has no room for a copy of %s, and the file cannot be moved there: %w", dir, plaintext.Size(size), obstacle)
+	return fmt.Errorf("%s has no space for a copy of %s, and the file cannot be moved there: %w", dir, plaintext.Size(size), obstacle)
 }
 
 // checkUnshared returns an error unless the original is known to have no other reader, such as a backup program,

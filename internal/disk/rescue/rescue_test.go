@@ -47,7 +47,7 @@ func TestFileThatDoesNotFitIsMovedOnlyWhenClosed(t *testing.T) {
 // Without rule O21: The move frees what it has copied, and a backup program that still reads the file stores zeros.
 func TestSavingLeavesTheFileIntactForAnotherReader(t *testing.T) {
 	const size = chunkBytes + 5
-	for name, free := range map[string]int64{"only the reserve has room": size, "no room": size - 1} {
+	for name, free := range map[string]int64{"only the reserve has space": size, "no space": size - 1} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				path, data := filepath.Join(t.TempDir(), "Data.fs"), bytes.Repeat([]byte{1}, size)

@@ -1,11 +1,13 @@
 package restore
 
-// The command asks each running host what it has, on the cluster port, in two rounds on one connection:
+// The command asks each running host what it has, on the cluster port, in up to three rounds on one connection:
 //
 //	command  the requested time
 //	host     a Host
 //	command  the end of each chosen history, by mirror
 //	host     the Host again, with Source.Discards
+//	command  what the restore writes to its backends, if the Host has Horizons
+//	host     a Host with only Shortage
 
 import (
 	"cmp"
@@ -35,6 +37,8 @@ const (
 	// surveyTimeout allows for a host that must rebuild the index of a large file.
 	surveyTimeout   = time.Hour
 	maxSurveyLength = 16 << 20
+	// maxRefillsLength allows for about 30 million blobs.
+	maxRefillsLength = 1 << 30
 )
 
 // Host describes a running server. Hosts of different versions exchange it, so it may only gain fields.
@@ -45,6 +49,9 @@ type Host struct {
 	Commits bool                 `json:"commits,omitempty"`
 	Records map[string]Record    `json:"records,omitempty"`
 	Sources map[string][]*Source `json:"sources,omitempty"` // by mirror
+	// Horizons has the result of horizons, by mirror. Version 0.5.0 sends none, and cannot check its space.
+	Horizons map[string]map[string]storage.TID `json:"horizons,omitempty"`
+	Shortage string                            `json:"shortage,omitempty"`
 }
 
 // Record is what a restore needs of a membership record.
@@ -72,10 +79,11 @@ func ServeSurvey(ctx context.Context, nc net.Conn, cfg *config.Config, describe 
 		return
 	}
 	me := describe(ctx)
-	me.Sources = make(map[string][]*Source)
+	me.Sources, me.Horizons = make(map[string][]*Source), make(map[string]map[string]storage.TID)
 	for _, v := range cfg.Here() {
 		if m, ok := v.Kind.(*config.Mirror); ok && !q.Local {
 			me.Sources[v.Name] = localSources(ctx, cfg, v.Name, m, q.At)
+			me.Horizons[v.Name] = horizons(ctx, me.Sources[v.Name])
 			for _, s := range me.Sources[v.Name] {
 				defer s.close()
 			}
@@ -92,7 +100,13 @@ func ServeSurvey(ctx context.Context, nc net.Conn, cfg *config.Config, describe 
 			}
 		}
 	}
-	_ = out.Encode(me)
+	var wanted refills
+	if out.Encode(me) != nil || json.NewDecoder(io.LimitReader(nc, maxRefillsLength)).Decode(&wanted) != nil {
+		return
+	}
+	if text, err := shortage(ctx, wanted, me.Sources); err == nil {
+		_ = out.Encode(Host{Shortage: text})
+	}
 }
 
 // peer is the command's connection to one host, which may be its own.
@@ -162,6 +176,7 @@ func (p *peer) exchange(ctx context.Context, request any) error {
 	if _, first := request.(surveyRequest); first {
 		p.Host = reply
 	}
+	p.Shortage = reply.Shortage
 	for mirror, sources := range p.Sources {
 		for i, s := range sources[:min(len(sources), len(reply.Sources[mirror]))] {
 			now := reply.Sources[mirror][i]

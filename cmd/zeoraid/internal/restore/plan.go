@@ -127,7 +127,7 @@ func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{
 		p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.identify, p.listHistories,
-		p.choose, p.checkForeign, p.avoidPacks, p.align, p.assign, p.measure, p.warnOfUndecided, p.planWayBack,
+		p.choose, p.checkForeign, p.avoidPacks, p.align, p.assign, p.measure, p.checkSpace, p.warnOfUndecided, p.planWayBack,
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.

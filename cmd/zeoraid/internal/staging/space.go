@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -29,10 +30,12 @@ const (
 // diskSpace is osfile.DiskSpace. Tests replace it.
 type diskSpace func(path string) (free, total int64, err error)
 
+func reserve(total int64) int64 { return min(total/20, maxReserve) }
+
 // require refuses to write need more bytes to dir, unless that leaves the reserve.
 func (space diskSpace) require(dir string, need int64) error {
 	free, total, err := space(dir)
-	reserve := min(total/20, maxReserve)
+	reserve := reserve(total)
 	switch {
 	case dir == "" || err != nil || total == 0 || free >= need+reserve:
 		return nil
@@ -100,26 +103,56 @@ func (b Backend) CheckCut(ctx context.Context, log storage.Storage, end storage.
 
 // logSize estimates the size of a range of the log of source.
 func logSize(ctx context.Context, source storage.Storage, from, through storage.TID) (size int64, _ error) {
+	err := weigh(loadhint.IgnoreBlobs(ctx), source, from, through, func(_ storage.TID, bytes int64, _ map[storage.OID]int64) { size += bytes })
+	return size, err
+}
+
+// weigh calls visit with about the size that each transaction of a range has in a Data.fs, and with the sizes of
+// its blobs. It reads no blob, and omits those that are neither files nor archived.
+func weigh(ctx context.Context, source storage.Storage, from, through storage.TID, visit func(tid storage.TID, bytes int64, blobs map[storage.OID]int64)) error {
 	if a, ok := source.(*location.Archived); ok {
 		for info, err := range a.Point.Metadata(ctx, from, through) {
 			if err != nil {
-				return 0, err
+				return err
 			}
-			size += info.Size
+			storage.StillOpening(ctx)
+			visit(info.TID, info.Size, info.BlobSizes)
 		}
-		return size, nil
+		return nil
 	}
-	for txn, err := range source.Iterate(loadhint.IgnoreBlobs(ctx), from, through) {
+	blobs := make(map[storage.OID]int64)
+	for txn, err := range source.Iterate(ctx, from, through) {
 		if err != nil {
-			return 0, err
+			return err
 		}
-		size += logcopy.MetaWeight(txn.Meta)
+		size := logcopy.MetaWeight(txn.Meta)
 		for rec, err := range txn.Records {
 			if err != nil {
-				return 0, err
+				return err
 			}
+			storage.StillOpening(ctx)
 			size += logcopy.RecordWeight(len(rec.Data), rec.DataTID)
+			if rec.OpenBlob != nil && !loadhint.IgnoresBlobs(ctx) {
+				blobs[rec.OID] = blobSize(ctx, rec)
+			}
+		}
+		visit(txn.TID, size, blobs)
+		clear(blobs)
+	}
+	return nil
+}
+
+// blobSize returns the size of the blob file of rec, or 0.
+func blobSize(ctx context.Context, rec storage.Record) int64 {
+	blob, err := rec.OpenBlob(ctx)
+	if err != nil {
+		return 0
+	}
+	defer blob.Close()
+	if f, ok := blob.(*os.File); ok {
+		if info, err := f.Stat(); err == nil {
+			return info.Size()
 		}
 	}
-	return size, nil
+	return 0
 }

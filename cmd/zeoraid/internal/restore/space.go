@@ -1,0 +1,149 @@
+package restore
+
+// A restore succeeds only if every backend can follow it, so the plan checks the space on every host (rule O20).
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+const spaceHint = "free space or enlarge the file system, and repeat the command; nothing has been changed. " +
+	"To restore without a backend, first disable it, stop its host, or remove it from the configuration"
+
+// refills holds what a restore writes on one machine, by mirror and backend.
+type refills map[string]map[string]*staging.Refill
+
+// horizons returns the last packed transaction of the local backends among sources that a resync would fill.
+func horizons(ctx context.Context, sources []*Source) map[string]storage.TID {
+	all := make(map[string]storage.TID)
+	for _, s := range sources {
+		if s.Kind == Backend && s.file() != nil && !s.unreadable() && s.member.Role != storage.RoleSpare {
+			all[s.Name] = s.horizon(ctx)
+		}
+	}
+	return all
+}
+
+// horizon returns the last packed transaction of s, or 0 if there is none or it is unknown.
+func (s *Source) horizon(ctx context.Context) (tid storage.TID) {
+	if a, ok := s.log.(*location.Archived); ok {
+		return a.Point.Horizon
+	}
+	if log := s.log; log != nil {
+		tid, _ = opening.OrAbandon(ctx, examine.Timeout, func(ctx context.Context) (storage.TID, error) { return compare.PackHorizon(ctx, log) })
+	}
+	return tid
+}
+
+// checkSpace refuses a plan that a disk of any host is too small for.
+func (p *Plan) checkSpace(ctx context.Context) error {
+	byHost := make(map[string]refills)
+	for _, m := range p.restored() {
+		p.planRefills(ctx, m, byHost)
+	}
+	var short []string
+	if text, err := shortage(ctx, byHost[""], p.sourcesByMirror()); err != nil {
+		p.warn("cannot check the free space: %v", err)
+	} else if text != "" {
+		short = append(short, text)
+	}
+	for _, v := range p.peers {
+		var err error
+		if byHost[v.name] != nil {
+			err = v.exchange(ctx, byHost[v.name])
+		} else if v.Horizons == nil && slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return len(v.Sources[m.Name]) > 0 }) {
+			err = errors.New("it runs an older version, and may need space for a second copy of the database and its blobs")
+		}
+		if err != nil {
+			p.warn("cannot check the free space of host %s: %v", v.name, err)
+		} else if v.Shortage != "" {
+			short = append(short, "on host "+v.name+", "+v.Shortage)
+		}
+	}
+	if short != nil {
+		return location.Refuse(spaceHint, "too little free space: %s", strings.Join(short, "; "))
+	}
+	return nil
+}
+
+func (p *Plan) sourcesByMirror() map[string][]*Source {
+	all := make(map[string][]*Source)
+	for _, m := range p.Mirrors {
+		all[m.Name] = m.Sources
+	}
+	return all
+}
+
+// planRefills adds what the restore of m writes to each of its backends to byHost, where "" is this machine.
+func (p *Plan) planRefills(ctx context.Context, m *Mirror, byHost map[string]refills) {
+	packed := map[string]map[string]storage.TID{"": horizons(ctx, m.Sources)}
+	for _, v := range p.peers {
+		packed[v.name] = v.Horizons[m.Name]
+	}
+	var all []*staging.Refill
+	var kept []storage.TID
+	log, end, restored := m.Chosen.log, m.Choice.End, m.Chosen.horizon(ctx)
+	for _, s := range m.Sources {
+		horizon, filled := packed[s.Host][s.Name]
+		if follows := s.Kind == Backend && filled && !slices.Contains(m.record.Disabled, s.Name); !follows && s != m.target {
+			continue
+		}
+		r := &staging.Refill{Staged: s == m.target && m.Choice.Staged}
+		// A backend that was packed differently rewrites its log, by a pack or a full resync.
+		if sharesLog := s.hasData() && !s.Forked && horizon == restored; s == m.Chosen || sharesLog && !r.Staged {
+			r.Kept = min(s.Last, end)
+		}
+		if byHost[s.Host] == nil {
+			byHost[s.Host] = make(refills)
+		}
+		if byHost[s.Host][m.Name] == nil {
+			byHost[s.Host][m.Name] = make(map[string]*staging.Refill)
+		}
+		byHost[s.Host][m.Name][s.Name], all, kept = r, append(all, r), append(kept, r.Kept)
+	}
+	if place := m.Chosen.place; place.Kind == location.Server || place.Target == "" {
+		ctx = loadhint.IgnoreBlobs(ctx) // a server shows the size of a blob only by sending it
+	}
+	weighed, err := opening.OrAbandon(ctx, examine.Timeout, func(ctx context.Context) ([]staging.Refill, error) {
+		return staging.Weigh(ctx, log, end, kept)
+	})
+	if err != nil {
+		p.warn("mirror %s: cannot measure %v, so the restore may not fit: %v", m.Name, m.Chosen, err)
+		return
+	}
+	for i, r := range weighed {
+		all[i].Log, all[i].Blobs = r.Log, r.Blobs
+	}
+}
+
+// shortage describes the disks of this machine that are too small for wanted, or returns "".
+func shortage(ctx context.Context, wanted refills, sources map[string][]*Source) (string, error) {
+	var adds []func(context.Context, *staging.Disks)
+	for _, mirror := range slices.Sorted(maps.Keys(wanted)) {
+		for _, s := range sources[mirror] {
+			if r, log := wanted[mirror][s.Name], s.log; r != nil && s.Kind == Backend && s.file() != nil {
+				name, b := fmt.Sprintf("%v of mirror %s", s, mirror), Staging(s.file())
+				adds = append(adds, func(ctx context.Context, d *staging.Disks) { d.Add(ctx, name, b, log, r) })
+			}
+		}
+	}
+	return opening.OrAbandon(ctx, examine.Timeout, func(ctx context.Context) (string, error) {
+		var disks staging.Disks
+		for _, add := range adds {
+			add(ctx, &disks)
+		}
+		return disks.Shortage(), nil
+	})
+}

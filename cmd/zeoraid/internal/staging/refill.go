@@ -1,0 +1,146 @@
+package staging
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/format/savedlog"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// blockSize is the usual unit in which a file system allocates.
+const blockSize = 4096
+
+// Refill is what a restore writes to one backend. Hosts exchange it, so it may only gain fields.
+type Refill struct {
+	// Kept is the last transaction that the backend keeps, or 0. It saves the rest of its log.
+	Kept storage.TID `json:"kept,omitempty"`
+	// Staged means that it receives a copy beside its files instead, and saves those by renaming them.
+	Staged bool `json:"staged,omitempty"`
+	// Log and Blobs describe the restored transactions after Kept.
+	Log   int64       `json:"log,omitempty"`
+	Blobs [][3]uint64 `json:"blobs,omitempty"` // oid, tid and size
+}
+
+// Weigh returns the refills of backends that keep source up to the given transactions, and receive it up to end.
+func Weigh(ctx context.Context, source storage.Storage, end storage.TID, kept []storage.TID) (refills []Refill, _ error) {
+	least := end
+	for _, tid := range kept {
+		least, refills = min(least, tid), append(refills, Refill{Kept: tid})
+	}
+	if least == end {
+		return refills, nil
+	}
+	var all [][3]uint64
+	err := weigh(ctx, source, least+1, end, func(tid storage.TID, bytes int64, blobs map[storage.OID]int64) {
+		for oid, size := range blobs {
+			all = append(all, [3]uint64{uint64(oid), uint64(tid), uint64(size)})
+		}
+		for i, r := range refills {
+			if tid > r.Kept {
+				refills[i].Log += bytes
+			}
+		}
+	})
+	for i, r := range refills {
+		if first := slices.IndexFunc(all, func(blob [3]uint64) bool { return storage.TID(blob[1]) > r.Kept }); first >= 0 {
+			refills[i].Blobs = all[first:]
+		}
+	}
+	return refills, err
+}
+
+// Disks adds up the space that a restore needs on the file systems of one machine (rule O20).
+type Disks struct{ all []*disk }
+
+type disk struct {
+	dir     string
+	info    fs.FileInfo
+	need    int64
+	users   []string
+	staging bool // it must also keep a reserve
+}
+
+// Add counts what r takes on b, whose open log may be nil. name describes b in a shortage.
+func (d *Disks) Add(ctx context.Context, name string, b Backend, log storage.Storage, r *Refill) {
+	if r.Staged {
+		staged := max(sizeOf(b.file()), sizeOf(b.file()+placement.PartialSuffix))
+		d.add(name, filepath.Dir(b.real()), r.Log-staged, true)
+		d.add(name, b.BlobDir, b.lackingBytes(ctx, r, []string{b.blobs(), b.BlobDir}), true)
+		return
+	}
+	saved := sizeOf(b.Path)
+	if r.Kept != 0 && log != nil {
+		saved, _ = logSize(ctx, log, r.Kept+1, storage.MaxTID) // the resync reports damage
+	}
+	// The cut frees as much as the saved transactions take, before the new ones arrive.
+	d.add(name, filepath.Dir(b.Path), saved, false)
+	d.add(name, filepath.Dir(b.real()), r.Log-saved, false)
+	dirs := append([]string{b.BlobDir}, savedlog.BlobsOf(b.Path, b.BlobDir).From(r.Kept+1)...)
+	d.add(name, b.BlobDir, b.lackingBytes(ctx, r, dirs), false)
+}
+
+// lackingBytes returns the space for the blobs of r. One that has a file of its size in dirs, on the same disk,
+// is expected to become a hard link.
+func (b Backend) lackingBytes(ctx context.Context, r *Refill, dirs []string) (bytes int64) {
+	home, err := os.Stat(b.BlobDir)
+	if err != nil {
+		return 0
+	}
+	objects := make(map[storage.OID]bool)
+	for _, blob := range r.Blobs {
+		if storage.StillOpening(ctx); ctx.Err() != nil {
+			break
+		}
+		oid, size := storage.OID(blob[0]), int64(blob[2])
+		path, have := blobdir.Find(dirs, oid, storage.TID(blob[1]))
+		if linkable := have != nil && have.Size() == size && osfile.SameDevice(have, home); !linkable {
+			bytes += (size + blockSize - 1) / blockSize * blockSize
+		}
+		if staged := r.Staged && strings.HasPrefix(path, b.blobs()); !staged {
+			objects[oid] = true
+		}
+	}
+	return bytes + int64(len(objects))*min(home.Size(), blockSize) // each has a directory
+}
+
+// add ignores a directory that does not exist, because its disk is unknown.
+func (d *Disks) add(user, dir string, need int64, staging bool) {
+	info, err := os.Stat(dir)
+	if err != nil || need <= 0 {
+		return
+	}
+	i := slices.IndexFunc(d.all, func(v *disk) bool { return osfile.SameDevice(v.info, info) })
+	if i < 0 {
+		i, d.all = len(d.all), append(d.all, &disk{dir: dir, info: info})
+	}
+	v := d.all[i]
+	v.need, v.staging, v.users = v.need+need, v.staging || staging, slices.Compact(append(v.users, user))
+}
+
+// Shortage describes the disks with too little free space, or returns "".
+func (d *Disks) Shortage() string { return d.shortage(osfile.DiskSpace) }
+
+func (d *Disks) shortage(space diskSpace) string {
+	var short []string
+	for _, v := range d.all {
+		free, total, err := space(v.dir)
+		text := fmt.Sprintf("the restore needs about %s in %s for %s: %s are free", plaintext.Size(v.need), v.dir, strings.Join(v.users, " and "), plaintext.Size(free))
+		if v.staging {
+			free, text = free-reserve(total), fmt.Sprintf("%s, and %s must remain for the server", text, plaintext.Size(reserve(total)))
+		}
+		if err == nil && total > 0 && free < v.need {
+			short = append(short, text)
+		}
+	}
+	return strings.Join(short, "; ")
+}
