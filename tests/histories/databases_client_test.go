@@ -105,6 +105,12 @@ func (r *dbRun) commit(changes map[dbObject][]dbRef) {
 			r.finish(d)
 		}
 	}
+	// Some transactions remain half finished for as long as a pack takes.
+	finished := slices.DeleteFunc(slices.Clone(voted), func(d *database) bool { return d.voted != nil })
+	if halfway := len(finished) > 0 && len(finished) < len(voted); halfway && r.rng.IntN(2) == 0 {
+		r.startPack(r.ctx, finished[0], finished[0].last())
+		r.pause(40 * dbStep)
+	}
 }
 
 func (r *dbRun) vote(d *database, part *dbPart, stage func(raidstorage.Txn) error) (vote storage.Vote, err error) {
