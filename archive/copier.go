@@ -103,7 +103,8 @@ func (c *copier) add(ctx context.Context, txn *storage.Transaction) error {
 			return fmt.Errorf("archive transaction %v: %w", txn.TID, err)
 		}
 	}
-	e.Consistent = convertTIDs[hexTID](points.Of(c.s.source.Storage).At(txn.TID))
+	tracker := points.Of(c.s.source.Storage)
+	e.Consistent, e.Needs = convertTIDs[hexTID](tracker.At(txn.TID)), convertTIDs[hexTID](tracker.Needs(txn.TID))
 	return c.addEntry(&e)
 }
 

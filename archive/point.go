@@ -121,13 +121,17 @@ type Info struct {
 	Size    int64 // approximately the size in a Data.fs
 	// BlobSizes has the bytes of each blob, except for lost ones.
 	BlobSizes map[storage.OID]int64
+	// Needs holds a tid for each other mirror of the server that may have a part of this transaction, and
+	// has it by then. It is nil if the server has not recorded that.
+	Needs map[string]storage.TID
 }
 
 // Metadata is like [Point.Iterate], but downloads no records.
 func (p *Point) Metadata(ctx context.Context, from, through storage.TID) iter.Seq2[Info, error] {
 	return func(yield func(Info, error) bool) {
 		err := p.walk(ctx, from, through, false, func(_ *contents, e *entry, _ int64) bool {
-			return yield(Info{Meta: p.meta(e), Records: e.Records, Blobs: len(e.Blobs), Size: fileSize(e), BlobSizes: blobSizes(e)}, nil)
+			return yield(Info{Meta: p.meta(e), Records: e.Records, Blobs: len(e.Blobs), Size: fileSize(e), BlobSizes: blobSizes(e),
+				Needs: convertTIDs[storage.TID](e.Needs)}, nil)
 		})
 		if err != nil {
 			yield(Info{}, err)

@@ -57,6 +57,8 @@ type entry struct {
 	Python2           bool      `json:"python2,omitempty"`
 	// Consistent is described at [Point.ConsistentPoints].
 	Consistent map[string]hexTID `json:"consistent,omitzero"`
+	// Needs is described at [Info].
+	Needs map[string]hexTID `json:"needs,omitzero"`
 }
 
 // blobRef links a record to its blob.

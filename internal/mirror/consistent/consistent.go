@@ -1,5 +1,5 @@
 // Package consistent chooses the moment to which several mirrors of one server return, so that no
-// transaction over several databases is split (rule O12). Package points records the candidates.
+// transaction over several databases is split (rules O12 and O14). Package points records the candidates.
 package consistent
 
 import (
@@ -33,6 +33,9 @@ type Mirror struct {
 	// is the archived one that has Limit.
 	Log   storage.Storage
 	Limit storage.TID // the last transaction that the restore could keep
+	// Complete means that the mirror has never committed beyond Limit. Shared is [points.Halt.Shared], or nil.
+	Complete bool
+	Shared   points.Point
 }
 
 // history is a Mirror during a search.
@@ -49,16 +52,17 @@ type archived struct {
 
 type search []*history
 
-// Find returns the last transaction of each mirror at the last consistent point that all reach. If there
-// is none, or it would omit too much, it returns the limits and a warning. It fails if a log or an archive
-// does not respond, but tolerates damage in an archive.
+// Find returns the last transaction that each mirror keeps: that of the last consistent point that all reach,
+// or a later one that is known to need nothing that another mirror loses. If there is no such point, or it would
+// omit too much, it returns the limits and a warning. It fails if a log or an archive does not respond, but
+// tolerates damage in an archive.
 func Find(ctx context.Context, mirrors []Mirror) (ends map[string]storage.TID, warning string, err error) {
 	limits := make(points.Point)
 	var s search
 	for _, m := range mirrors {
 		limits[m.Name], s = m.Limit, append(s, &history{Mirror: m})
 	}
-	if len(s) < 2 {
+	if !slices.ContainsFunc(s, func(h *history) bool { return !s.keeps(h, commit{refers: true}, limits) }) {
 		return limits, "", nil
 	}
 	best, err := s.run(ctx, limits)
@@ -68,11 +72,13 @@ func Find(ctx context.Context, mirrors []Mirror) (ends map[string]storage.TID, w
 	if best == nil || slices.ContainsFunc(s, func(h *history) bool {
 		return !h.observed && best[h.Name] < h.Limit && h.Limit.Time().Sub(points.Latest(best).Time()) > maxUnobserved
 	}) {
-		return limits, points.Unknown, nil
+		if slices.ContainsFunc(s, func(h *history) bool { return !s.keeps(h, commit{}, limits) }) {
+			warning = points.Unknown
+		}
+		return limits, warning, nil
 	}
-	ends = make(points.Point)
-	for name := range limits {
-		ends[name] = best[name]
+	if ends, err = s.extend(ctx, best, limits); err != nil {
+		return nil, "", fmt.Errorf("examine the transactions after the consistent point: %w", err)
 	}
 	return ends, "", nil
 }

@@ -79,6 +79,9 @@ type Tracker struct {
 	claimed bool       // no further reservation is expected
 	floor   vector     // every further point must include it
 	points  []vector   // ascending in every mirror
+	// needs holds, for each point and mirror, the last possible parts in the other mirrors of that mirror's
+	// commits since the start. Consecutive points share an entry while it does not change.
+	needs [][]vector
 }
 
 // Mirror is the part of a [Tracker] that observes one mirror.
@@ -90,6 +93,7 @@ type Mirror struct {
 	open     map[*Vote]struct{} // not ended yet
 	queue    []*Vote            // the commits after the newest point, in the order of the log
 	end      storage.TID        // the transaction before them
+	start    storage.TID        // the last transaction that was not observed
 }
 
 // Vote is a transaction in one mirror.
@@ -122,7 +126,7 @@ func Of(s storage.Storage) *Mirror {
 func New(start Point, takeover bool) *Tracker {
 	t := &Tracker{seed: maphash.MakeSeed(), started: time.Now(), claimed: !takeover}
 	for i, name := range slices.SortedFunc(maps.Keys(start), Compare) {
-		t.mirrors = append(t.mirrors, &Mirror{Tracker: t, name: name, index: i, open: make(map[*Vote]struct{}), end: start[name]})
+		t.mirrors = append(t.mirrors, &Mirror{Tracker: t, name: name, index: i, open: make(map[*Vote]struct{}), end: start[name], start: start[name]})
 		t.floor = append(t.floor, start[name])
 	}
 	t.advanceLocked()
@@ -189,11 +193,15 @@ func (m *Mirror) Outstanding() (ended func() (last storage.TID, ok bool)) {
 				return 0, false
 			}
 		}
-		if n := len(m.queue); n > 0 {
-			return m.queue[n-1].needs[m.index], true
-		}
-		return m.end, true
+		return m.lastLocked(), true
 	}
+}
+
+func (m *Mirror) lastLocked() storage.TID {
+	if n := len(m.queue); n > 0 {
+		return m.queue[n-1].needs[m.index]
+	}
+	return m.end
 }
 
 // Finishing records that the client has requested the finish. v may be nil.
@@ -283,6 +291,7 @@ func (t *Tracker) advanceLocked() {
 	if !t.floor.within(cut) || len(t.points) > 0 && slices.Max(counts) == 0 {
 		return
 	}
+	t.needs = append(t.needs, t.needsLocked(cut, counts))
 	for i, m := range t.mirrors {
 		m.end, m.queue = cut[i], slices.Delete(m.queue, 0, counts[i])
 	}
@@ -295,13 +304,14 @@ func (t *Tracker) advanceLocked() {
 // last one of each second, and then forgets the oldest.
 func (t *Tracker) thinLocked() {
 	const kept, second = maxPoints / 4 * 3, 1 << 32 / 60
-	thinned := t.points[:0]
+	thinned, needs := t.points[:0], t.needs[:0]
 	for i, p := range t.points {
 		if i >= kept || slices.Max(p)/second != slices.Max(t.points[i+1])/second {
-			thinned = append(thinned, p)
+			thinned, needs = append(thinned, p), append(needs, t.needs[i])
 		}
 	}
-	t.points = slices.Delete(thinned, 0, max(0, len(thinned)-kept))
+	forgotten := max(0, len(thinned)-kept)
+	t.points, t.needs = slices.Delete(thinned, 0, forgotten), slices.Delete(needs, 0, forgotten)
 }
 
 func (t *Tracker) named(v vector) Point {

@@ -58,8 +58,12 @@ func TestNoPointSplitsATransaction(t *testing.T) {
 		}
 		for _, parts := range commits {
 			for name, tid := range parts {
-				before := tracker.Last(Point{name: tid - 1})
+				m := tracker.Mirror(name)
+				before, needs, shared := tracker.Last(Point{name: tid - 1}), m.Needs(tid), m.Halt(false).Shared
 				for other, part := range parts {
+					if other != name && (needs[other] < part || shared[other] < tid) {
+						t.Fatalf("in mirror %s, transaction %v needs %v, and the last shared ones are %v", name, parts, needs, shared)
+					}
 					if before[other] >= part {
 						t.Fatalf("point %v splits transaction %v", before, parts)
 					}
