@@ -64,12 +64,13 @@ func (s *Server) rewind(q *request) {
 		if q.body.AllMirrors {
 			j.publish(Message{Type: TypeProgress, Text: "reading the changes of all mirrors"})
 			j.err = s.rewindAll(ctx, j, opts)
+			j.warnings = append(j.warnings, s.omittedWarnings(s.mirrorNames()...)...)
 			return
 		}
 		j.publish(Message{Type: TypeProgress, Text: "reading the changes since " + q.body.Through.Dated()})
 		var report past.Report
 		if report, j.err = past.MirrorOf(q.mirror).Rewind(ctx, opts); j.err == nil {
-			j.rewind, j.warnings = rewindOf(report), s.aloneWarnings(ctx, q.name, opts.To, report.To)
+			j.rewind, j.warnings = rewindOf(report), append(s.aloneWarnings(ctx, q.name, opts.To, report.To), s.omittedWarnings(q.name)...)
 		}
 	})
 }

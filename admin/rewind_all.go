@@ -111,6 +111,24 @@ func (s *Server) aloneWarnings(ctx context.Context, name string, asked, to stora
 	return append(warnings, "the other mirrors keep their parts of transactions that wrote to several databases; omit -mirror to rewind all to one consistent point")
 }
 
+// omittedWarnings names the storages, mirrored or not, that a rewind of the given mirrors leaves as they are.
+func (s *Server) omittedWarnings(rewound ...string) (warnings []string) {
+	names := s.mirrorNames()
+	if s.cfg.Server != nil {
+		names = slices.Concat(names, slices.Collect(maps.Keys(s.cfg.Server())))
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		switch {
+		case slices.Contains(rewound, name):
+		case s.cfg.Mirrors[name] != nil:
+			warnings = append(warnings, "mirror "+name+" stays as it is")
+		default:
+			warnings = append(warnings, "storage "+name+" is not a mirror, and stays as it is")
+		}
+	}
+	return warnings
+}
+
 // rewindsSummary returns the results of several mirrors on one line.
 func rewindsSummary(all map[string]*Rewind) string {
 	var parts []string
