@@ -53,6 +53,7 @@ func (e env) restore(ctx context.Context, args []string) int {
 		q.Only = append(q.Only, text)
 		return nil
 	})
+	set.BoolVar(&q.KeepAll, "keep-all", false, "cut no mirror to a consistent point, even if that splits a transaction")
 	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>, as for serve")
 	set.BoolVar(&f.yes, "yes", false, "apply what the preview shows")
 	places, status, ok := e.parseMixed(set, args, 0, 2)
@@ -79,6 +80,10 @@ func (e env) restore(ctx context.Context, args []string) int {
 			}
 		case "-blob-dir", "-key-file", "-run":
 			q.Flags = append(q.Flags, name, given.Value.String())
+		case "-keep-all":
+			if q.KeepAll {
+				q.Flags = append(q.Flags, name)
+			}
 		case "-allow-missing-blobs":
 			q.Flags = append(q.Flags, name+"="+given.Value.String())
 		}
@@ -100,8 +105,8 @@ func (e env) restoreFile(ctx context.Context, set *flag.FlagSet, f *restoreFlags
 		return exitUnknown
 	}
 	opts := f.request.Options
-	if f.request.From != nil || f.request.Only != nil || f.host != "" || f.yes {
-		return usageError(set, "-from, -mirror, -host and -yes apply only without arguments")
+	if f.request.From != nil || f.request.Only != nil || f.request.KeepAll || f.host != "" || f.yes {
+		return usageError(set, "-from, -mirror, -keep-all, -host and -yes apply only without arguments")
 	}
 	if f.config != "" {
 		backup, err := configuredBackup(f.config, places[0])
@@ -185,7 +190,11 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 			f.say(e, "these directories will be created, so mount their disks first: "+strings.Join(newDirs, ", "))
 		}
 		if plan.Running {
-			f.say(e, "the server is running: the restore also discards what clients commit until then, and they reconnect")
+			where := ""
+			if len(plan.Untouched) > 0 {
+				where = " to the restored mirrors"
+			}
+			f.say(e, "the server is running: the restore also discards what clients commit"+where+" until then, and they reconnect")
 		}
 		f.say(e, "nothing was changed; "+decision.Advice("to restore", confirmed))
 	}

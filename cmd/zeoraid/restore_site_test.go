@@ -97,7 +97,11 @@ func TestWayBackKeepsWhatAConsistentPointOmitted(t *testing.T) {
 	d := newTwoDatabases(t)
 	archive := d.archives + "/main"
 	must(t, os.CopyFS(archive+".old", os.DirFS(archive)))
-	d.commitBoth(2)
+	s, stop := serveMachine(t, d.dir)
+	shared := pairClient{openMirrorClient(t, s.zeo, "catalog"), openMirrorClient(t, s.zeo, "main")}
+	shared.set(t, 2, "shared")
+	must(t, shared[0].Close(), shared[1].Close())
+	stop()
 	d.commitBoth(3)
 	must(t, os.RemoveAll(archive), os.Rename(archive+".old", archive))
 	d.empty("main/a")
@@ -106,7 +110,7 @@ func TestWayBackKeepsWhatAConsistentPointOmitted(t *testing.T) {
 	back := wayBack(t, d.restoreSite(exitClean, "also omits", "-yes"))
 	d.commitBoth(4)
 	d.restoreSite(exitClean, "prepared", append(back, "-yes")...)
-	s, stop := serveMachine(t, d.dir)
+	s, stop = serveMachine(t, d.dir)
 	defer stop()
 	wantCommitted(t, s.zeo, "catalog", 3)
 }

@@ -45,6 +45,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",          // waits itself
 		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories", // waits itself
 		"cmd/zeoraid/internal/daemon/admission.go askHosts",            // waits itself
+		"cmd/zeoraid/internal/daemon/decision_halt.go noteHalts",       // stopped waits
 		"cmd/zeoraid/internal/daemon/decision_site.go cut",             // waits itself
 		"cmd/zeoraid/internal/daemon/decisions.go watchStandalone",     // stop waits
 		"cmd/zeoraid/internal/daemon/standalone.go openStandalone",     // waits itself

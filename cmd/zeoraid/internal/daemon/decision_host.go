@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -45,7 +46,8 @@ type bid struct {
 // turns is the state of a host concerning its own bids and those of others.
 type turns struct {
 	term   atomic.Pointer[turn]
-	forced atomic.Bool // the last result of host.decided
+	forced atomic.Bool                             // the last result of host.decided
+	halts  atomic.Pointer[map[string]*points.Halt] // by mirror, from the end of the last term
 
 	mu           sync.Mutex // guards the fields below
 	bidder, id   string     // of the latest bid of another host
@@ -277,11 +279,14 @@ func (h *host) serveSurvey(ctx context.Context, nc net.Conn) {
 		if h.member != nil {
 			me.Store = h.member.Store()
 		}
+		if halts := h.turns.halts.Load(); halts != nil {
+			me.Halts = *halts
+		}
 		if s := h.service.Load(); s != nil {
 			me.Commits, me.Records = s.canCommit(), make(map[string]restore.Record)
 			for name, m := range s.opened.Mirrors {
 				record := m.Status().Membership
-				me.Records[name] = restore.Record{Mirror: record.Mirror, InSync: record.InSync, Disabled: record.Disabled, Damaged: record.Damaged}
+				me.Records[name] = restore.Record{Mirror: record.Mirror, InSync: record.InSync, Disabled: record.Disabled, Damaged: record.Damaged, Halt: haltOf(m)}
 			}
 		}
 		return me

@@ -106,7 +106,7 @@ func (s *site) Check(ctx context.Context, d *decision.Decision, resumed bool) er
 		case resumed && inv.hasClientCommit(ctx, through), !resumed && !fresh && inv.mayHaveCommitted(d):
 			reason = committedSince
 		case !resumed:
-			reason = inv.checkChoice(ctx, *c)
+			reason = inv.checkChoice(ctx, *c, fresh)
 			if inv.hasClientCommit(ctx, c.Seen) {
 				c.Seen = max(c.Seen, inv.end())
 			}
@@ -158,9 +158,12 @@ func (inv *inventory) hasClientCommit(ctx context.Context, after storage.TID) bo
 }
 
 // checkChoice returns why the data is no longer as the operator has seen it, or "" (rule O1).
-func (inv *inventory) checkChoice(ctx context.Context, c decision.Choice) string {
+func (inv *inventory) checkChoice(ctx context.Context, c decision.Choice, fresh bool) string {
 	target, file := inv.replica(c.Backend), inv.files()[c.Backend]
-	if end := inv.end(); c.Newest && end > c.Seen && (c.Cut || !examine.Has(ctx, target.log, end)) {
+	end := inv.end()
+	// The preview has announced that the cut of a served backend also removes what clients commit until then.
+	mayContinue := !c.Cut || fresh && !c.Staged && inv.isCurrent(target)
+	if c.Newest && end > c.Seen && !(mayContinue && examine.Has(ctx, target.log, end)) {
 		return "a newer history has become reachable, which ends at " + when(end)
 	}
 	switch {

@@ -34,6 +34,7 @@ func (h *host) lead(ctx context.Context, t *cluster.Tenure) (err error) {
 	}
 	defer func() { err = errors.Join(err, opened.Close()) }()
 	defer h.service.Store(nil)
+	defer h.rememberHalts(opened.Mirrors)
 	l := &leadership{host: h, tenure: t, opened: opened, changes: &changer{host: h, tenure: t, opened: opened}}
 	if err := l.serveClients(ctx); err != nil {
 		return err
@@ -202,7 +203,7 @@ func (h *host) yieldToRestorer(ctx context.Context, env startEnv) error {
 // block another leader too.
 func (s *service) canCommit() bool {
 	for _, m := range s.opened.Mirrors {
-		if st := m.Status(); st.Condition == raidstorage.Failed && st.Blocked == "" {
+		if hasFailed(m) {
 			return false
 		}
 	}

@@ -14,10 +14,12 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
 const (
 	decisionName, barrierName, lockName = "decision.json", "barrier.json", "decision.lock"
+	haltName                            = "halt.json" // in the state directory of each mirror
 
 	lockTimeout, lockInterval = 5 * time.Second, 20 * time.Millisecond
 )
@@ -50,6 +52,22 @@ func (dir Dir) Barrier(context.Context) (b Barrier, err error) {
 
 // SetBarrier replaces that barrier.
 func (dir Dir) SetBarrier(_ context.Context, b Barrier) error { return dir.write(barrierName, b) }
+
+// Halt returns what a standalone server has noted about the mirror of dir, or nil.
+func (dir Dir) Halt() (h *points.Halt) {
+	if dir.read(haltName, &h) != nil {
+		return nil
+	}
+	return h
+}
+
+// SetHalt replaces that note, or voids it if h is nil.
+func (dir Dir) SetHalt(h *points.Halt) error {
+	if h == nil && dir.Halt() == nil {
+		return nil
+	}
+	return dir.write(haltName, h)
+}
 
 // Lock excludes other processes from the decision and from staged data. It waits briefly, and then returns
 // [ErrBusy].

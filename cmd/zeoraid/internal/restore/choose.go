@@ -22,7 +22,7 @@ import (
 func (p *Plan) choose(ctx context.Context) error {
 	if p.halfRestored = p.isHalfRestored(ctx); p.continuesEarlier() {
 		p.Carried = p.Earlier.Choices // the newest history of a half-restored site is a mixture
-		return nil
+		return p.addLost(ctx)
 	}
 	if p.wantsNewest() && p.isHealthy() {
 		return nil
@@ -47,7 +47,9 @@ func (p *Plan) choose(ctx context.Context) error {
 		case m.Chosen != nil:
 			err = p.open(ctx, m)
 		case p.covers(m) && (len(p.From) == 0 || p.At.TID != 0):
-			err = p.chooseNewest(ctx, m)
+			if !p.chooseServed(m) {
+				err = p.chooseNewest(ctx, m)
+			}
 		case p.Earlier.Active() && earlier != nil && (p.halfRestored || m.end() <= earlier.Seen):
 			p.Carried = append(p.Carried, *earlier)
 		case p.Refound, p.covers(m) && !p.mayStart(m):
@@ -65,6 +67,18 @@ func (p *Plan) choose(ctx context.Context) error {
 			return location.Refuse("check the tid, or start any missing host", "no source reaches transaction %s", when(p.At.TID))
 		}
 		p.warn("no chosen history has transaction %v; the state before it is restored", p.At.TID)
+	}
+	return nil
+}
+
+// addLost adds the mirrors to an unfinished restore without which it cannot finish.
+func (p *Plan) addLost(ctx context.Context) error {
+	for _, m := range p.Mirrors {
+		if p.wantsNewest() && p.covers(m) && m.isLost() && p.Earlier.Choice(m.Name) == nil {
+			if err := p.chooseNewest(ctx, m); err != nil {
+				return fmt.Errorf("mirror %s: %w", m.Name, err)
+			}
+		}
 	}
 	return nil
 }
@@ -102,20 +116,19 @@ func (p *Plan) isHealthy() bool {
 
 // mayStart reports whether a mirror can be expected to start without a decision. It must, or no mirror is served.
 func (p *Plan) mayStart(m *Mirror) bool {
-	if p.Config.Cluster != nil {
-		return p.leader != nil || p.self == nil && m.end() != 0 && slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && s.Last == m.end() })
+	switch {
+	case p.isServing():
+		return p.wouldReopen(m) && slices.ContainsFunc(m.Sources, func(s *Source) bool { return m.isCurrent(s) && s.Last >= m.archived() })
+	case p.Config.Cluster != nil:
+		hasNewest := func(s *Source) bool { return s.Kind == Backend && s.Last == m.end() }
+		return p.self == nil && m.end() != 0 && slices.ContainsFunc(m.Sources, hasNewest)
 	}
 	return m.hasQuorum()
 }
 
 // hasQuorum reports whether a write quorum of a standalone mirror's backends is in sync, and has all that is archived.
 func (m *Mirror) hasQuorum() bool {
-	archived, full, current := storage.TID(0), 0, 0
-	for _, s := range m.Sources {
-		if s.Kind == Backup {
-			archived = max(archived, s.Last)
-		}
-	}
+	archived, full, current := m.archived(), 0, 0
 	for _, s := range m.Sources {
 		if s.Kind == Backend && s.member.Role == storage.RoleFull {
 			full++
@@ -125,6 +138,16 @@ func (m *Mirror) hasQuorum() bool {
 		}
 	}
 	return current >= cmp.Or(m.here.WriteQuorum, limits.DefaultWriteQuorum(full))
+}
+
+// archived returns the latest transaction in a backup.
+func (m *Mirror) archived() (last storage.TID) {
+	for _, s := range m.Sources {
+		if s.Kind == Backup {
+			last = max(last, s.Last)
+		}
+	}
+	return last
 }
 
 func (m *Mirror) inSync(s *Source) bool {
@@ -217,14 +240,24 @@ func (m *Mirror) cost(s *Source) int {
 	}, true)
 }
 
-// chooseNewest chooses the source with the latest state at the requested time. Histories that were set aside
-// count only for a time, at which clients saw them.
+// excludes reports whether s is no candidate for m, unless -from names it.
+func (q Request) excludes(m *Mirror, s *Source) bool {
+	lacksState := s.End == 0
+	wouldEraseData := s.Blank && m.end() != 0 // rule O5
+	// A history that was set aside counts only for a time, at which clients saw it.
+	wasSetAside := s.Kind == Saved && !s.Rescued && q.At.TID == 0
+	hasNoRuns := s.Kind != Backup && q.Options.Run != ""
+	return lacksState || wouldEraseData || wasSetAside || hasNoRuns
+}
+
+// chooseNewest chooses the source with the latest state at the requested time.
 func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 	anyData := m.end() != 0
-	candidates := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool {
-		return s.End == 0 || s.Blank && anyData || s.Kind == Saved && !s.Rescued && p.At.TID == 0 || s.Kind != Backup && p.Options.Run != ""
+	candidates := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return p.excludes(m, s) })
+	silent := slices.IndexFunc(m.Sources, func(s *Source) bool {
+		isGivenUp := s.Kind == Backend && p.Refound
+		return s.unreadable() && (s.Kind == Backup || s.Kind == Backend) && !isGivenUp
 	})
-	silent := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.unreadable() && (s.Kind == Backup || s.Kind == Backend && !p.Refound) })
 	switch {
 	case !anyData && silent >= 0:
 		return location.Refuse("correct that, or restore only other mirrors, with -mirror", "%v cannot be read, and no other source holds data", m.Sources[silent])

@@ -24,8 +24,10 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -52,6 +54,8 @@ type Host struct {
 	// Horizons has the result of horizons, by mirror. Version 0.5.0 sends none, and cannot check its space.
 	Horizons map[string]map[string]storage.TID `json:"horizons,omitempty"`
 	Shortage string                            `json:"shortage,omitempty"`
+	// Halts describes how the mirrors ended in its last term.
+	Halts map[string]*points.Halt `json:"halts,omitempty"`
 }
 
 // Record is what a restore needs of a membership record.
@@ -61,6 +65,8 @@ type Record struct {
 	Disabled []string                  `json:"disabled,omitempty"`
 	Damaged  []string                  `json:"damaged,omitempty"`
 	Last     struct{ TID storage.TID } `json:"last,omitzero"` // an acknowledged transaction
+	// Halt is nil unless the mirror is one of several, and is known to commit no longer.
+	Halt *points.Halt `json:"halt,omitempty"`
 }
 
 type surveyRequest struct {
@@ -213,5 +219,6 @@ func storedRecord(stateDir string) Record {
 			break
 		}
 	}
+	file.Record.Halt = decision.Dir(stateDir).Halt()
 	return file.Record
 }

@@ -69,7 +69,7 @@ func (p *Plan) checkDirs(ctx context.Context) error {
 			break
 		}
 	}
-	if bare && !p.Running && p.Config.Cluster == nil && p.addressInUse(ctx) {
+	if bare && !p.Running && p.Config.Cluster == nil && isListening(ctx, p.Config.Server.Addresses) {
 		return location.Refuse("repeat the command in that server's working directory; if it is another site's, first create the directories here",
 			"the configuration has relative paths, which do not exist in %s, and a server uses its address", ours)
 	} else if bare {
@@ -88,9 +88,9 @@ func firstIn(dir string, paths []string) string {
 	return ""
 }
 
-// addressInUse reports whether a server listens on an address of <zeo>.
-func (p *Plan) addressInUse(ctx context.Context) bool {
-	return slices.ContainsFunc(p.Config.Server.Addresses, func(a config.Address) bool {
+// isListening reports whether a server listens on one of the addresses.
+func isListening(ctx context.Context, addresses []config.Address) bool {
+	return slices.ContainsFunc(addresses, func(a config.Address) bool {
 		conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, a.Network(), a.String())
 		if err == nil {
 			conn.Close()

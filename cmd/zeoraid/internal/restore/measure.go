@@ -34,9 +34,6 @@ func (p *Plan) measure(ctx context.Context) error {
 			p.warn("mirror %s: clients have committed up to at least %s, which no source reaches; first mount any missing disk", m.Name, when(last))
 		}
 	}
-	if n := len(p.restored()) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
-		p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
-	}
 	return nil
 }
 

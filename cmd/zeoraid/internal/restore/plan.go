@@ -12,13 +12,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
-	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -29,6 +25,8 @@ type Request struct {
 	At     location.Moment
 	From   []string
 	Only   []string // the mirrors to restore; empty for all
+	// KeepAll cuts no mirror to a consistent point.
+	KeepAll bool
 	// Options qualifies a source that is not in the configuration. Its Run also applies to backups.
 	Options location.Options
 	// Flags are the arguments that repeat the request, without -config, -host and -yes.
@@ -92,6 +90,8 @@ type Plan struct {
 	Warnings []string           `json:"warnings,omitempty"`
 	// Together is the command for the missing histories of several mirrors, or "".
 	Together string `json:"together,omitempty"`
+	// Untouched names the storages, mirrored or not, that a plan which is not empty leaves as they are.
+	Untouched []string `json:"untouched,omitempty"`
 
 	dir   decision.Dir
 	peers []*peer
@@ -117,6 +117,7 @@ type Mirror struct {
 	record  Record
 	target  *Source
 	byName  bool      // -from has chosen the source
+	served  bool      // Chosen is a backend from which clients are being served
 	equals  []*Source // otherwise, the others that have the same state, best first
 	avoided *Source   // a cheaper one that may lack objects (rule O13), or nil
 }
@@ -126,8 +127,8 @@ type Mirror struct {
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{
-		p.checkHost, p.survey, p.checkDirs, p.checkCluster, p.identify, p.listHistories,
-		p.choose, p.checkForeign, p.avoidPacks, p.align, p.assign, p.measure, p.checkSpace, p.warnOfUndecided, p.planWayBack,
+		p.checkHost, p.survey, p.checkDirs, p.awaitNotice, p.checkCluster, p.identify, p.listHistories,
+		p.choose, p.checkForeign, p.avoidPacks, p.align, p.narrow, p.assign, p.measure, p.checkSpace, p.warnOfUndecided, p.planWayBack,
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.
@@ -261,6 +262,7 @@ func (p *Plan) checkCluster(context.Context) error {
 			}
 		}
 	}
+	p.recallHalts()
 	quorum := slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum })
 	holder := slices.IndexFunc(p.peers, func(v *peer) bool { return v.Store != "" && len(v.Sources[p.Mirrors[0].Name]) > 0 })
 	switch {
@@ -293,73 +295,4 @@ func (p *Plan) checkCluster(context.Context) error {
 		}
 	}
 	return nil
-}
-
-// align moves the ends of the chosen histories back to a moment that splits no transaction (rule O12).
-func (p *Plan) align(ctx context.Context) error {
-	mirrors := p.restored()
-	isWayBack := slices.ContainsFunc(mirrors, func(m *Mirror) bool {
-		s := cmp.Or(m.avoided, m.Chosen)
-		return s.Kind == Saved && s.Last == p.At.TID
-	})
-	if len(mirrors) < 2 || isWayBack { // the way back is exact
-		return nil
-	}
-	// In-sync backends and saved histories have ended together. Archives lag, each by its own amount.
-	if !slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }) {
-		stale := slices.DeleteFunc(slices.Clone(mirrors), func(m *Mirror) bool { return !m.isStale() })
-		// The points describe only the mirror's own history. Returning to one would give up what a diverged source was chosen for.
-		if len(stale) == 0 || slices.ContainsFunc(stale, func(m *Mirror) bool { return !m.isOwnHistory(ctx) }) ||
-			slices.ContainsFunc(mirrors, func(m *Mirror) bool { return m.Chosen.Kind == Backend && m.Chosen.file() == nil }) {
-			for _, m := range stale {
-				p.warn("mirror %s: %v is not in sync, so a transaction that wrote to several databases may be split", m.Name, m.Chosen)
-			}
-			return nil
-		}
-	}
-	var all []consistent.Mirror
-	for _, m := range mirrors {
-		v := consistent.Mirror{Name: m.Name, Log: m.Chosen.log, Limit: m.Chosen.End}
-		for _, s := range m.Sources {
-			if s.archive != nil {
-				v.Archives = append(v.Archives, s.archive)
-			}
-		}
-		all = append(all, v)
-	}
-	ends, warning, err := consistent.Find(ctx, all)
-	if err != nil {
-		return err
-	}
-	if warning != "" {
-		p.warn("%s", warning)
-	}
-	for _, m := range mirrors {
-		if end := ends[m.Name]; end != 0 && end < m.Chosen.End {
-			p.warn("mirror %s: to split no transaction between the databases, the restore also omits %s", m.Name, count(ctx, m.Chosen.log, end, m.Chosen.End))
-			m.Chosen.End = end
-		}
-	}
-	return nil
-}
-
-// isStale reports whether the chosen source may have ended at another moment than those of other mirrors.
-func (m *Mirror) isStale() bool {
-	s := m.Chosen
-	return s.Kind == Other || s.Kind == Backend && !m.inSync(s) && (m.record.Mirror != "" || s.member.Role != storage.RoleFull)
-}
-
-// isOwnHistory reports whether a backup, or an in-sync backend on this machine, has the end of the chosen history.
-func (m *Mirror) isOwnHistory(ctx context.Context) bool {
-	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
-	defer cancel()
-	return slices.ContainsFunc(m.Sources, func(s *Source) bool {
-		if m.inSync(s) && s.log != nil {
-			return examine.Has(ctx, s.log, m.Chosen.End)
-		} else if s.archive == nil {
-			return false
-		}
-		point, err := s.archive.Resolve(ctx, archive.Target{At: m.Chosen.End})
-		return err == nil && point.TID == m.Chosen.End
-	})
 }

@@ -2,9 +2,11 @@ package restore
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
@@ -32,6 +34,21 @@ func (p *Plan) Lines() (lines []string) {
 	for _, m := range p.Mirrors {
 		if len(m.Sources) > 0 {
 			lines = append(append(lines, "mirror "+m.Name+":"), m.lines()...)
+		}
+		if slices.Contains(p.Untouched, m.Name) {
+			lines = append(lines, "mirror "+m.Name+" stays as it is")
+		}
+	}
+	for _, v := range p.Config.Storages {
+		if !slices.Contains(p.Untouched, v.Name) {
+			continue
+		}
+		switch v.Kind.(type) {
+		case *config.Mirror:
+		case *config.MemStorage, *config.TemporaryStorage:
+			lines = append(lines, "storage "+v.Name+" is in memory, and is emptied as by a restart")
+		default:
+			lines = append(lines, "storage "+v.Name+" is not a mirror, and stays as it is")
 		}
 	}
 	if p.Together != "" {

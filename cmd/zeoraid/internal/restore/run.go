@@ -41,7 +41,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 	} else if overtaken {
 		return nil, location.Refuse("repeat the command", "another restore has made progress since the preview")
 	}
-	if !p.Running && p.continuesEarlier() {
+	if !p.Running && p.continuesEarlier() && len(p.restored()) == 0 {
 		// A new decision would also give up what other hosts have committed since (rule O2).
 		p.Earlier.Problem = ""
 		p.Earlier.User, p.Earlier.SudoUser = localuser.Current()
@@ -72,11 +72,14 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 	if p.Empty() {
 		return nil, p.dir.Save(nil)
 	}
+	if err := p.recheck(ctx, d); err != nil {
+		return nil, err
+	}
 	d.Stored = time.Now()
 	d.User, d.SudoUser = localuser.Current()
 	d.Through = storage.TIDFromTime(d.Stored)
 	for _, m := range p.Mirrors {
-		d.Through = max(d.Through, m.end())
+		d.Through = max(d.Through, m.end(), m.record.Last.TID) // tids can be ahead of the clock
 	}
 	if err := p.resume(ctx, d); err != nil {
 		return nil, err

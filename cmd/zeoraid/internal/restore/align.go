@@ -1,0 +1,129 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// align moves the ends of the chosen histories back as far as it takes to split no transaction (rules O12 and O14).
+func (p *Plan) align(ctx context.Context) error {
+	mirrors := p.restored()
+	if n := len(mirrors) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
+		p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
+	}
+	if !p.needsPoint(ctx, mirrors) {
+		return nil
+	}
+	var all []consistent.Mirror
+	for _, m := range mirrors {
+		all = append(all, p.history(ctx, m))
+	}
+	ends, warning, err := consistent.Find(ctx, all)
+	if err != nil {
+		return err
+	}
+	if warning != "" {
+		p.warn("%s", warning)
+	}
+	cut := slices.DeleteFunc(mirrors, func(m *Mirror) bool { return ends[m.Name] == 0 || ends[m.Name] >= m.Chosen.End })
+	if len(cut) == 0 {
+		return nil
+	}
+	if p.KeepAll {
+		p.warn("with -keep-all, a transaction that wrote to several databases may be split")
+		return nil
+	}
+	keepAll := "to keep everything, at the risk of splitting a transaction, run: " + Command(p.Config, append(slices.Clip(p.Flags), "-keep-all")...)
+	for _, m := range cut {
+		s, end := m.Chosen, ends[m.Name]
+		if s.Host != "" {
+			return location.Refuse(p.elsewhere(s.Host)+"; or, "+keepAll, "mirror %s must return to a consistent point, which is in %v", m.Name, s)
+		}
+		p.warn("mirror %s: to split no transaction between the databases, the restore also omits %s", m.Name, count(ctx, s.log, end, s.End))
+		s.End = end
+	}
+	if slices.ContainsFunc(cut, func(m *Mirror) bool { return m.served }) && slices.ContainsFunc(p.Mirrors, (*Mirror).isSpared) {
+		p.warn("a transaction that clients commit to several databases from now on may be split")
+	}
+	p.warn("%s", keepAll)
+	return nil
+}
+
+// needsPoint reports whether the chosen histories may have ended at different moments, and a point can correct that.
+func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
+	some := func(is func(*Mirror) bool) bool { return slices.ContainsFunc(mirrors, is) }
+	isWayBack := some(func(m *Mirror) bool {
+		s := cmp.Or(m.avoided, m.Chosen)
+		return s.Kind == Saved && s.Last == p.At.TID
+	})
+	switch {
+	case len(mirrors) < 2, isWayBack: // the way back is exact
+		return false
+	case some(func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }):
+		return true // archives lag, each by its own amount
+	case !some((*Mirror).isStale):
+		return false // in-sync backends and saved histories have ended together
+	}
+	// The points describe only the mirror's own history. Returning to one would give up what a diverged source was chosen for.
+	mayHaveDiverged := some(func(m *Mirror) bool { return m.isStale() && !m.isOwnHistory(ctx) })
+	cannotBeCut := some(func(m *Mirror) bool { return m.Chosen.Kind == Backend && m.Chosen.file() == nil })
+	if !mayHaveDiverged && !cannotBeCut {
+		return true
+	}
+	for _, m := range mirrors {
+		if m.isStale() {
+			p.warn("mirror %s: %v is not in sync, so a transaction that wrote to several databases may be split", m.Name, m.Chosen)
+		}
+	}
+	return false
+}
+
+// history returns the chosen history of m, with what is known of the transactions that it lacks.
+func (p *Plan) history(ctx context.Context, m *Mirror) consistent.Mirror {
+	chosen := m.Chosen
+	h := consistent.Mirror{Name: m.Name, Log: chosen.log, Limit: chosen.End}
+	for _, s := range m.Sources {
+		if s.archive != nil {
+			h.Archives = append(h.Archives, s.archive)
+		}
+	}
+	switch halt := m.halt(); {
+	case m.isStale() && !m.isOwnHistory(ctx): // it may also lack transactions before its end
+	case halt != nil:
+		h.Complete, h.Shared = chosen.End == halt.Last, halt.Shared
+	case p.At.TID == 0: // otherwise, what clients still commit is lost
+		allAgree := !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && s.Last != chosen.End })
+		isNewest := chosen.End >= max(m.end(), m.record.Last.TID)
+		h.Complete = m.served || isNewest && (m.isCurrent(chosen) || allAgree)
+	}
+	return h
+}
+
+// isStale reports whether the chosen source may have ended at another moment than those of other mirrors.
+func (m *Mirror) isStale() bool {
+	s := m.Chosen
+	return s.Kind == Other || s.Kind == Backend && !m.inSync(s) && (m.record.Mirror != "" || s.member.Role != storage.RoleFull)
+}
+
+// isOwnHistory reports whether a backup, or an in-sync backend on this machine, has the end of the chosen history.
+func (m *Mirror) isOwnHistory(ctx context.Context) bool {
+	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
+	defer cancel()
+	return slices.ContainsFunc(m.Sources, func(s *Source) bool {
+		if m.inSync(s) && s.log != nil {
+			return examine.Has(ctx, s.log, m.Chosen.End)
+		} else if s.archive == nil {
+			return false
+		}
+		point, err := s.archive.Resolve(ctx, archive.Target{At: m.Chosen.End})
+		return err == nil && point.TID == m.Chosen.End
+	})
+}

@@ -1,0 +1,216 @@
+package restore
+
+// A restore changes only the mirrors that need it (rule O14). But the server opens all of its storages again to
+// apply it, and serves none unless all open. The command therefore refuses if one would not (rule O15).
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// noticeTimeout outlasts the time that a server needs to notice the loss of a mirror's files.
+const noticeTimeout = 10 * time.Second
+
+// halt returns what the server has reported about the end of m, or nil if m may have committed since.
+func (m *Mirror) halt() *points.Halt {
+	if h := m.record.Halt; h != nil && h.Last >= max(m.end(), m.record.Last.TID) {
+		return h
+	}
+	return nil
+}
+
+// hasFailed reports whether the server has found that m cannot commit.
+func (m *Mirror) hasFailed() bool { return m.record.Halt != nil && m.record.Halt.Failed }
+
+// isCurrent reports whether s is an in-sync backend that still has its data.
+func (m *Mirror) isCurrent(s *Source) bool {
+	isEmptied := s.Last == 0 && m.end() != 0
+	return m.inSync(s) && !s.unreadable() && !isEmptied && s.Last >= m.record.Last.TID
+}
+
+// isLost reports whether only a backup still has the data of m.
+func (m *Mirror) isLost() bool {
+	return m.archived() != 0 && !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && (s.Last != 0 || s.unreadable()) })
+}
+
+// recallHalts sets the halts that the hosts remember, while the cluster has no leader.
+func (p *Plan) recallHalts() {
+	if p.leader != nil || slices.ContainsFunc(p.peers, func(v *peer) bool { return v.err != nil }) { // it may have led since
+		return
+	}
+	for _, m := range p.Mirrors {
+		for _, v := range p.peers {
+			if h := v.Halts[m.Name]; h != nil && (m.record.Halt == nil || h.Last > m.record.Halt.Last) {
+				m.record.Halt = h
+			}
+		}
+	}
+}
+
+// wouldReopen reports whether the server would open m again without a decision.
+func (p *Plan) wouldReopen(m *Mirror) bool {
+	i := slices.IndexFunc(p.Config.Storages, func(v config.Storage) bool { return v.Name == m.Name })
+	full := slices.DeleteFunc(slices.Clone(p.Config.Storages[i].Kind.(*config.Mirror).Members), func(v config.Storage) bool { return v.Role != storage.RoleFull })
+	current := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return !m.isCurrent(s) })
+	quorum := cmp.Or(m.here.StartQuorum, m.here.WriteQuorum, limits.DefaultWriteQuorum(len(full)))
+	return !m.hasFailed() && len(current) >= min(quorum, len(m.record.InSync))
+}
+
+// isServing reports whether a server has the storages open, and must open them again for a decision.
+func (p *Plan) isServing() bool {
+	if p.Config.Cluster != nil {
+		return p.leader != nil && !p.Refound
+	}
+	return p.Running
+}
+
+// awaitNotice gives a running server the time to notice a lost mirror, and to note where its log has ended.
+func (p *Plan) awaitNotice(ctx context.Context) error {
+	unnoticed := func(m *Mirror) bool { return !p.wouldReopen(m) && decision.Dir(m.here.StateDir).Halt() == nil }
+	isUnknown := func(m *Mirror) bool { return !p.wouldReopen(m) && m.record.Halt == nil }
+	if p.Config.Cluster != nil || !p.Running || len(p.Mirrors) < 2 || !slices.ContainsFunc(p.Mirrors, isUnknown) {
+		return nil
+	}
+	for start := time.Now(); time.Since(start) < noticeTimeout && slices.ContainsFunc(p.Mirrors, unnoticed); {
+		if err := backoff.Sleep(ctx, pollInterval); err != nil {
+			return err
+		}
+	}
+	p.Close()
+	p.Mirrors = nil
+	return p.survey(ctx)
+}
+
+// chooseServed chooses a backend of m if clients are being served its newest history, and reports whether it has.
+// The backends of a busy mirror are not compared, because each has been examined at another moment.
+func (p *Plan) chooseServed(m *Mirror) bool {
+	// An older server reports no failure, so the lack of a report says nothing by itself.
+	works := slices.ContainsFunc(p.Mirrors, (*Mirror).hasFailed) || p.Config.Cluster == nil && m.hasQuorum()
+	if !p.isServing() || !p.takesNewest(m) || !works || !p.wouldReopen(m) {
+		return false
+	}
+	backends := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return !m.isCurrent(s) || s.Last < m.archived() })
+	if m.served = len(backends) > 0; m.served {
+		m.Chosen = slices.MinFunc(backends, func(a, b *Source) int { return cmp.Compare(m.cost(a), m.cost(b)) })
+	}
+	return m.served
+}
+
+// isSpared reports whether m would be restored to what it serves.
+func (m *Mirror) isSpared() bool { return m.served && m.Chosen.End == m.Chosen.Last }
+
+// narrow takes the mirrors that need no change out of the plan, and sets Plan.Untouched.
+func (p *Plan) narrow(ctx context.Context) error {
+	for _, m := range p.Mirrors {
+		if m.isSpared() {
+			m.Chosen, m.served = nil, false
+		}
+	}
+	if p.Empty() {
+		return nil
+	}
+	for _, v := range p.Config.Storages {
+		isCarried := slices.ContainsFunc(p.Carried, func(c decision.Choice) bool { return c.Mirror == v.Name })
+		if m := p.mirror(v.Name); m == nil || m.Chosen == nil && !isCarried {
+			p.Untouched = append(p.Untouched, v.Name)
+		}
+	}
+	return p.checkUntouched(ctx)
+}
+
+// mirror returns nil if the named storage is not a mirror.
+func (p *Plan) mirror(name string) *Mirror {
+	if i := slices.IndexFunc(p.Mirrors, func(m *Mirror) bool { return m.Name == name }); i >= 0 {
+		return p.Mirrors[i]
+	}
+	return nil
+}
+
+// checkUntouched refuses to interrupt a server that could not open a storage outside the restore again.
+func (p *Plan) checkUntouched(ctx context.Context) error {
+	for _, v := range p.Config.Storages {
+		if !slices.Contains(p.Untouched, v.Name) {
+			continue
+		}
+		const consequence = "so the server would serve nothing after the restore"
+		if m := p.mirror(v.Name); m != nil && p.blocksServer(m) {
+			hint := "recover its backends, or stop the server and restore each mirror in turn"
+			if !p.covers(m) {
+				hint += "; to include it, run: " + Command(p.Config, append(slices.Clip(p.Flags), "-mirror", m.Name)...)
+			}
+			return location.Refuse(hint, "mirror %s is not restored and cannot start, %s", m.Name, consequence)
+		}
+		if !p.isServing() {
+			continue
+		}
+		if err := checkPlain(ctx, v); err != nil {
+			return location.Refuse("correct that, or remove the storage from the configuration", "storage %s cannot be opened again, %s: %v", v.Name, consequence, err)
+		}
+	}
+	return nil
+}
+
+// blocksServer reports whether a running server could not finish a restore that omits m. A stopped one can be
+// prepared one mirror at a time.
+func (p *Plan) blocksServer(m *Mirror) bool {
+	if p.isServing() {
+		return !p.wouldReopen(m)
+	}
+	return p.Running && m.isLost()
+}
+
+// checkPlain returns why a storage that is not a mirror would not open with its data.
+func checkPlain(ctx context.Context, v config.Storage) error {
+	switch k := v.Kind.(type) {
+	case *config.FileStorage:
+		info, err := opening.OrAbandon(ctx, examine.Timeout, func(context.Context) (os.FileInfo, error) { return os.Stat(k.Path) })
+		if err == nil && info.Size() < examine.EmptyFileBytes {
+			return fmt.Errorf("%s is empty", k.Path)
+		}
+		return err
+	case *config.ZEOClient:
+		if !isListening(ctx, k.Servers) {
+			return fmt.Errorf("its server %v does not answer", k.Servers[0])
+		}
+	}
+	return nil
+}
+
+// recheck repeats, after a copy that may have taken hours, the checks whose failure would leave the server
+// without a mirror that it can open.
+func (p *Plan) recheck(ctx context.Context, d *decision.Decision) error {
+	if !p.isServing() || len(p.Config.Storages) < 2 {
+		return nil
+	}
+	now := &Plan{Request: p.Request, Untouched: p.Untouched, dir: p.dir}
+	defer now.Close()
+	for _, step := range []func(context.Context) error{now.survey, now.checkCluster, now.checkUntouched} {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	for _, m := range now.Mirrors {
+		c := d.Choice(m.Name)
+		if c == nil || !c.Newest || m.end() <= c.Seen {
+			continue
+		}
+		if byClients := !c.Staged && now.wouldReopen(m); !byClients { // rule O2 would suspend d
+			return location.Refuse("repeat the command", "mirror %s: a newer history has become reachable, which ends at %s", m.Name, when(m.end()))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,226 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+)
+
+// servedPair is a running server whose mirrors 1 and 2 have archived the root "first".
+type servedPair struct {
+	*twoDatabases
+	*server
+	stop    func()
+	clients pairClient
+}
+
+// newServedPair adds sections to the configuration. $DIR in them stands for the server's directory.
+func newServedPair(t *testing.T, sections string) *servedPair {
+	archives := pairArchives(t)
+	d := &twoDatabases{t: t, dir: pairMachine(t, archives), archives: archives}
+	addKey(t, d.dir+"/zeo.conf", "</zeo>", strings.ReplaceAll(sections, "$DIR", d.dir))
+	p := &servedPair{twoDatabases: d}
+	p.server, p.stop = serveMachine(t, d.dir)
+	log := p.log
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(log)
+		}
+	})
+	p.clients = dialPair(t, p.zeo)
+	p.clients.set(t, 1, "data")
+	awaitPair(t, archives, p.clients.set(t, 0, "first"))
+	return p
+}
+
+// freezeArchive makes the archive of a mirror unreachable until thaw is called.
+func (p *servedPair) freezeArchive(mirror string) (thaw func()) {
+	t, dir := p.twoDatabases.t, p.archives+"/"+mirror
+	must(t, os.Rename(dir, dir+".away"), os.WriteFile(dir, nil, 0o600))
+	return func() { must(t, os.Remove(dir), os.Rename(dir+".away", dir)) }
+}
+
+// lose destroys the files of a mirror, and has the server notice that.
+func (p *servedPair) lose(mirror string) {
+	t := p.twoDatabases.t
+	awaitCondition(t, "the failure of mirror "+mirror, func() bool {
+		for _, backend := range []string{"a", "b"} { // each time, because a late write or a resync may fill one again
+			must(t, os.Truncate(p.file(mirror+backend), 0))
+		}
+		_, out, _ := runCommand(t, "status", "-admin", p.admin)
+		return strings.Contains(out, mirror+" is failed")
+	})
+}
+
+// keepCommitting commits to one database until stop is called, which returns the last acknowledged transaction.
+func keepCommitting(t *testing.T, p pairClient) (stop func() storage.TID) {
+	ctx, cancel := context.WithCancel(t.Context())
+	last := p.set(t, 9, "order")[0]
+	var group sync.WaitGroup
+	group.Go(func() {
+		for ctx.Err() == nil {
+			tids, err := p.commit(ctx, 9, "order")
+			if err != nil {
+				return // the server reopens on another port
+			}
+			last = tids[0]
+		}
+	})
+	stop = func() storage.TID { cancel(); group.Wait(); return last }
+	t.Cleanup(func() { stop() })
+	return stop
+}
+
+// restart stops the server, which must not have exited, and starts it again.
+func (p *servedPair) restart() {
+	p.stop()
+	p.server, p.stop = serveMachine(p.twoDatabases.t, p.dir)
+	p.clients = dialPair(p.twoDatabases.t, p.zeo)
+}
+
+func hasSerial(t *testing.T, p pairClient, oid storage.OID, tid storage.TID) bool {
+	r, err := p[0].LoadBefore(t.Context(), oid, tid+1)
+	return err == nil && r.Serial == tid
+}
+
+// Without rule O14: The files of one site are destroyed. Its restore cuts a healthy site on the same server to the
+// last consistent point in the archives, and discards the orders that it has taken since.
+func TestRestoreSparesAServedDatabase(t *testing.T) {
+	t.Parallel()
+	for _, lagging := range []bool{false, true} {
+		t.Run(fmt.Sprint("the lost one has a lagging archive: ", lagging), func(t *testing.T) {
+			t.Parallel()
+			p := newServedPair(t, "")
+			p.freezeArchive("2")
+			if lagging {
+				thaw := p.freezeArchive("1")
+				p.clients[:1].set(t, 0, "lost")
+				p.lose("1")
+				thaw()
+			} else {
+				p.lose("1")
+			}
+			stop := keepCommitting(t, p.clients[1:])
+			if out := p.restoreSite(exitClean, "mirror 2 stays as it is", "-yes"); strings.Contains(out, "split") {
+				t.Errorf("needless warning:\n%s", out)
+			}
+			last := stop()
+			p.restart()
+			if wantRoots(t, p.zeo, "first", "first"); !hasSerial(t, p.clients[1:], 9, last) {
+				t.Error("an acknowledged order is gone")
+			}
+		})
+	}
+}
+
+// Both databases come from their archives, of which one lags.
+func TestRestoreCutsALostDatabaseOnlyAtASharedTransaction(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "")
+	thaw := p.freezeArchive("2")
+	p.clients[1:].set(t, 0, "lost")
+	p.clients[:1].set(t, 0, "alone")
+	awaitPair(t, p.archives, [2]storage.TID{p.clients.set(t, 0, "half")[0]})
+	p.stop()
+	thaw()
+	d := &twoDatabases{t: t, dir: pairMachine(t, p.archives)}
+	d.restoreSite(exitClean, "also omits 1 transaction,", "-yes")
+	s, _ := serveMachine(t, d.dir)
+	wantRoots(t, s.zeo, "alone", "first")
+}
+
+// Clients commit to a database that the restore must cut. If the server took that for a newer history, it would
+// suspend the restore, and exit because the lost database does not open.
+func TestRestoreCutsABusyDatabaseOrKeepsAll(t *testing.T) {
+	t.Parallel()
+	for want, flags := range map[string][]string{"first": {"-yes"}, "half": {"-keep-all", "-yes"}} {
+		t.Run(want, func(t *testing.T) {
+			t.Parallel()
+			p := newServedPair(t, "")
+			thaw := p.freezeArchive("1")
+			p.clients.set(t, 0, "half")
+			p.lose("1")
+			thaw()
+			stop := keepCommitting(t, p.clients[1:])
+			p.restoreSite(exitClean, "zeo.conf -keep-all\n")
+			p.restoreSite(exitClean, "restored;", flags...)
+			stop()
+			p.restart()
+			wantRoots(t, p.zeo, "first", want)
+		})
+	}
+}
+
+// Without rule O15: The server closes a healthy database for its restore, and exits because another does not open.
+func TestRestoreRefusesIfAnotherStorageWouldNotReopen(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "<filestorage plain>\npath $DIR/plain.fs\n</filestorage>\n<mappingstorage cache>\n</mappingstorage>")
+	at := p.clients[1:].set(t, 0, "good")[0].String()
+	p.clients[1:].set(t, 0, "bad")
+	for _, text := range []string{"mirror 1 stays as it is", "storage plain is not a mirror, and stays as it is"} {
+		p.restoreSite(exitClean, text, "-mirror", "2", "-at", at)
+		runExpecting(t, exitClean, text, "rewind", "-admin", p.admin, "-mirror", "2", "-to", at)
+	}
+	p.restoreSite(exitClean, "storage cache is in memory", "-at", at)
+	runExpecting(t, exitClean, "storage plain is not a mirror", "rewind", "-admin", p.admin, "-to", at)
+
+	must(t, os.Rename(p.dir+"/plain.fs", p.dir+"/moved.fs"))
+	p.restoreSite(exitUnknown, "storage plain cannot be opened again", "-at", at, "-yes")
+	must(t, os.Rename(p.dir+"/moved.fs", p.dir+"/plain.fs"))
+	p.lose("1")
+	p.restoreSite(exitUnknown, "-mirror 2 -mirror 1\n", "-mirror", "2", "-at", at, "-yes")
+	if r, err := p.clients[1].LoadBefore(t.Context(), 0, storage.MaxTID); err != nil || string(r.Data) != storagetest.Pickled("bad") {
+		t.Errorf("the refused restore has left %q (%v)", r.Data, err)
+	}
+	p.clients[1:].set(t, 0, "still served")
+}
+
+// The first restore names too few mirrors, and the server has begun it.
+func TestUnfinishedRestoreTakesInALostDatabase(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	addKey(t, d.dir+"/zeo.conf", "<raidstorage main>", "open-timeout 1s")
+	d.empty("main/a")
+	d.empty("main/b")
+	d.restoreSite(exitClean, "prepared", "-mirror", "catalog", "-yes")
+	runExpecting(t, exitFindings, "The restore is unfinished", "serve", "-config", d.dir+"/zeo.conf", "-admin", "none")
+	d.restoreSite(exitClean, "mirror main: copying", "-yes")
+	d.wantServed()
+}
+
+// The leader steps down when mirror 1 fails. Mirror 2 has no backup that could show its commits to be unrelated.
+func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T) {
+	t.Parallel()
+	s, archives := newSite(t, 172), pairArchives(t)
+	second := "<raidstorage 2>\nstate-dir $(STATE)2\n"
+	for _, host := range []string{"one", "two"} {
+		second += fmt.Sprintf("<filestorage of-%s>\nhost %[1]s\npath %s/%[1]s/2.fs\n</filestorage>\n", host, s.dir)
+	}
+	addKey(t, s.conf, "</raidstorage>", second+"</raidstorage>")
+	addKey(t, s.conf, "<raidstorage 1>", "<backup main>\nurl "+archives+"/1\n"+shortClaim+"\n</backup>")
+	text, err := os.ReadFile(s.conf)
+	own := strings.NewReplacer("$(ZEO)", s.ports["one zeo"], "$(ADMIN)", s.ports["one admin"], "$(STATE)", s.stateDir("one")).Replace(string(text))
+	must(t, err, os.WriteFile(s.dir+"/one.conf", []byte(own), 0o600))
+	restore := []string{"restore", "-config", s.dir + "/one.conf", "-host", "one", "-yes"}
+	s.start("one", nil)
+	s.start("two", nil)
+	s.awaitStatus("one", "2 of 2 backends in sync")
+	s.awaitServing("one")
+	p := dialPair(t, s.ports["one zeo"])
+	p.set(t, 1, "data")
+	first := p.set(t, 0, "first")
+	awaitPair(t, archives, [2]storage.TID{first[0]})
+	p[1:].set(t, 0, "order")
+	must(t, os.Truncate(s.dir+"/one/Data.fs", 0), os.Truncate(s.dir+"/two/Data.fs", 0))
+	s.awaitStatus("one", "could not lead")
+	runExpecting(t, exitUnknown, "mirror 1 is not restored and cannot start", append(restore, "-mirror", "2", "-at", first[1].String())...)
+	runExpecting(t, exitClean, "restored;", restore...)
+	s.awaitServing("one")
+	wantRoots(t, s.ports["one zeo"], "first", "order")
+}
