@@ -62,18 +62,20 @@ func (t *txn) linkExisting(oid storage.OID, f *os.File, existing *blobdir.Existi
 	return nil
 }
 
+// findSavedBlobs looks for the directories of savedBlobDirs. A resync follows an open or a truncation.
+func (s *Storage) findSavedBlobs() {
+	if s.blobs != nil && !s.readOnly {
+		s.savedBlobs.Store(new(savedlog.BlobsOf(s.path, s.blobs.path)))
+	}
+}
+
 // savedBlobDirs returns the directories in which truncations and packs may have left blobs of the transaction
-// from or a later one.
+// from or a later one. It does no I/O.
 func (s *Storage) savedBlobDirs(from storage.TID) []string {
-	if s.blobs == nil {
-		return nil
+	if saved := s.savedBlobs.Load(); saved != nil {
+		return saved.From(from)
 	}
-	saved := s.savedBlobs.Load()
-	if saved == nil {
-		saved = new(savedlog.BlobsOf(s.path, s.blobs.path))
-		s.savedBlobs.Store(saved)
-	}
-	return saved.From(from)
+	return nil
 }
 
 // preferSaved returns the file that the storage has set aside for a restored revision, if it has the same

@@ -116,7 +116,7 @@ type Storage struct {
 	txLink                 // for View and Transact
 	stamper txlink.Stamper // renewed under mu whenever f is replaced
 
-	savedBlobs atomic.Pointer[savedlog.Blobs] // nil until savedBlobDirs has looked
+	savedBlobs atomic.Pointer[savedlog.Blobs] // see findSavedBlobs
 
 	path     string
 	realPath string // path with a symbolic link resolved, so that a pack keeps the link

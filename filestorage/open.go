@@ -86,6 +86,7 @@ func openWith(ctx context.Context, path string, opts Options, wrap func(file) fi
 	if err == nil && opts.BlobDir != "" {
 		s.blobs, err = openBlobDir(opts.BlobDir, s.readOnly, s.sync)
 		s.orphanFilter = newBlobFilter(s.blobs)
+		s.findSavedBlobs()
 		s.blobsMissed = err == nil && s.blobs.isNew && s.tail > magicLen
 		if err == nil && s.blobs.id == "" && !s.readOnly && storage.MustExist(ctx) {
 			// A mirror recognizes a replaced directory by its id (rule S12).

@@ -69,7 +69,7 @@ func (s *Storage) TruncateAfter(ctx context.Context, tid, last storage.TID) erro
 	if err != nil {
 		return err
 	}
-	s.savedBlobs.Store(nil)
+	s.findSavedBlobs()
 	s.log.Warn("truncating transactions", "backend", s.path, "tid", tid, "last", last, "kept", kept)
 	if err := s.truncateAt(r, pos); err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
 	"github.com/zeoraid/raidstorage/internal/mirror/inventory"
+	"github.com/zeoraid/raidstorage/internal/mirror/txlink"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -190,7 +191,10 @@ func (g *grant) offer() string {
 		line += " " + capPython2
 	}
 	if g.session.pipelined {
-		line += " " + capPipelining + " " + capAppend + " " + capSavedBlobs
+		line += " " + capPipelining + " " + capAppend
+	}
+	if txlink.SavedBlobs(txlink.Of(g.session.storage), 0) != nil { // a leader redials after a truncation
+		line += " " + capSavedBlobs
 	}
 	if !g.session.remote {
 		line += " " + capDisk

@@ -73,7 +73,7 @@ func CheckBlobRecord(l *Link, record []byte) error {
 	return l.blobRecord(record)
 }
 
-// SetSavedBlobs makes [SavedBlobs] call dirs. The storage must not be in use yet.
+// SetSavedBlobs makes [SavedBlobs] call dirs, which must not block. The storage must not be in use yet.
 func SetSavedBlobs(l *Link, dirs func(from uint64) []string) { l.savedBlobs = dirs }
 
 // SavedBlobs returns the directories in which the storage of l, which may be nil, may have set aside blobs of
