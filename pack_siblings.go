@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 )
@@ -49,7 +50,11 @@ func (p *packRun) searchSiblings(ctx context.Context) (err error) {
 	if p.search, err = p.m.searchSiblings(ctx, p.through, p.garbage); err != nil {
 		return err
 	}
-	if err := p.subtract(); err != nil {
+	reached, err := p.reached(ctx)
+	if err == nil {
+		err = p.subtract(reached)
+	}
+	if err != nil {
 		return err
 	}
 	if p.search.Unreadable() != "" { // the comparison must not take what is left of earlier garbage for live
@@ -58,10 +63,33 @@ func (p *packRun) searchSiblings(ctx context.Context) (err error) {
 	return nil
 }
 
-// subtract removes what the search has reached from p.garbage, or rejects the pack if an in-sync
-// non-native backend would remove it anyway.
-func (p *packRun) subtract() error {
+// reached returns the objects of p.garbage that the search has reached. It omits those that are left over
+// on a backend where the last pack has failed: that pack found them unreachable, so what refers to their
+// oids now means another database, and keeping them would degrade the backends that lack them.
+func (p *packRun) reached(ctx context.Context) (kept []OID, err error) {
 	reached := compare.Except(p.garbage, p.search.Garbage())
+	record, v := p.m.ledger.current(), p.m.view.Load()
+	i := slices.IndexFunc(v.sessions, func(s *session) bool { return native(s) && !slices.Contains(record.Unpacked, s.Name()) })
+	if len(reached) == 0 || !record.uneven() || i < 0 || p.search.Unreadable() != "" {
+		return reached, nil
+	}
+	packed := v.sessions[i]
+	later, failed := compare.PackedLater(ctx, p.m.env(), []*session{packed}, record.PackHorizon, v.last)
+	if later[packed] || failed[packed] != nil { // a pack outside the mirror may have removed objects in use
+		return reached, ctx.Err()
+	}
+	for _, oid := range reached {
+		_, err := packed.timed.LoadBefore(ctx, oid, p.through+1)
+		if !errtype.Is[*NotFoundError](err) {
+			kept = append(kept, oid)
+		}
+	}
+	return kept, ctx.Err()
+}
+
+// subtract removes reached from p.garbage, or rejects the pack if an in-sync non-native backend would
+// remove those objects anyway.
+func (p *packRun) subtract(reached []OID) error {
 	if len(reached) == 0 {
 		return nil
 	}
@@ -82,16 +110,17 @@ func (p *packRun) reachedSince(ctx context.Context, update func(*siblings.Search
 	if err != nil {
 		return nil, err
 	}
-	return compare.Except(p.garbage, search.Garbage()), nil
+	return p.reached(ctx)
 }
 
 // subtractLater subtracts what the transactions since the search reach. An object that was referenced
 // again may lead through another storage to further ones.
 func (p *packRun) subtractLater(ctx context.Context) error {
-	if reached, err := p.reachedSince(ctx, (*siblings.Search).Update); len(reached) == 0 {
+	reached, err := p.reachedSince(ctx, (*siblings.Search).Update)
+	if err != nil {
 		return err
 	}
-	return p.subtract()
+	return p.subtract(reached)
 }
 
 // subtractAtCut is like subtractLater for a pack that is not staged. The caller holds the commit slot.
@@ -99,10 +128,11 @@ func (p *packRun) subtractAtCut(ctx context.Context) error {
 	if p.search == nil && p.m.cfg.Siblings != nil {
 		p.garbage = nil // the first finder had none, so these objects were not searched for
 	}
-	if reached, err := p.reachedSince(ctx, (*siblings.Search).UpdateOwn); len(reached) == 0 {
+	reached, err := p.reachedSince(ctx, (*siblings.Search).UpdateOwn)
+	if err != nil {
 		return err
 	}
-	return p.subtract()
+	return p.subtract(reached)
 }
 
 // undoneAfterSearch reports whether the search has yet to see an undo. It can revive a path that leads

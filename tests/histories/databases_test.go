@@ -249,8 +249,8 @@ func (r *dbRun) end() {
 
 // finalPack packs the whole history of d.
 //
-// If a pack has reached only one backend, a new reference to an equal oid in a third database can keep
-// what the other backend has left over. The pack then demands a new disk for the backend that lacks it.
+// If a crash has interrupted a pack between its switches, a new reference to an equal oid in a third database can
+// keep what one backend has left over. Nothing shows that the other is right, so the pack demands a new disk for it.
 func (r *dbRun) finalPack(d *database, hadFaults bool) {
 	opts := raidstorage.PackOptions{Through: raidstorage.MaxTID, GC: true}
 	err := d.mirror.Pack(r.ctx, opts)

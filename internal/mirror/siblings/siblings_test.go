@@ -227,6 +227,22 @@ func TestAPackThatIsRepeatedAfterACrashKeepsAMovedItem(t *testing.T) {
 	})
 }
 
+func TestAnEqualOIDDoesNotKeepWhatAFailedPackHasLeftOver(t *testing.T) {
+	simulate(t, func(s *site, a, b *database) {
+		a.put(objects{1: near(), 2: near()})
+		b.put(objects{0: far(2)})
+		a.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallStagePack, Times: 1})
+		if a.pack() == nil {
+			s.Fatal("the pack has not failed")
+		}
+		s.dbs["c"].put(objects{0: near(1), 1: near()})
+		b.put(objects{1: far(1)})
+		s.must(a.pack())
+		a.want(2)
+		a.WantInSync("b1", "b2")
+	})
+}
+
 func TestUnreadableRecordsMayReferToAnything(t *testing.T) {
 	for name, record := range map[string]string{"encrypted": ".eabcdef", "no pickle": "text", "truncated": strings.TrimSuffix(near(), ".")} {
 		t.Run(name, func(t *testing.T) {
