@@ -200,6 +200,9 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 		staged, err := deadline.Call(p.m.exclusion.packMeter.Rewrite(ctx, i), s.detached(p.m.tunables().Timeouts.Pack), func(ctx context.Context) (StagedPack, error) {
 			return stage(ctx, s, opts)
 		})
+		if keepsGarbage := p.needsGarbage() && len(p.garbage) > 0 && errtype.Is[*InvalidError](err); keepsGarbage && !p.mixed {
+			return p.prepareWithoutGarbage(ctx, natives, s, err)
+		}
 		if err != nil {
 			p.recordResult(s, err)
 			errs = multi.Append(errs, p.failed[s])
@@ -217,6 +220,15 @@ func (p *packRun) prepare(ctx context.Context, natives []*session) error {
 		return errs
 	}
 	return nil
+}
+
+// prepareWithoutGarbage starts over after s has refused to remove garbage. The hosts of a cluster differ in
+// pack-gc while it is being changed, and their backends must still hold the same objects.
+func (p *packRun) prepareWithoutGarbage(ctx context.Context, natives []*session, s *session, refusal error) error {
+	p.m.cfg.Logger.Warn("pack removes no garbage, because a backend refuses to", "backend", s.b.cfg.Name, "err", refusal)
+	p.endStaged(ctx)
+	p.opts.GC, p.garbage, p.finder, p.search, p.gcMayDiffer = false, nil, nil, nil, true
+	return p.prepare(ctx, natives)
 }
 
 // stage calls StagePack, and discards a result that arrives after ctx is done.

@@ -140,6 +140,15 @@ func (d *Difference) compareStorage(old, new Storage) {
 	}
 }
 
+// differsInPackGC reports whether m has the file backend v, but with the other value of pack-gc.
+func (m *Mirror) differsInPackGC(v Storage) bool {
+	next, isFile := v.Kind.(*FileStorage)
+	return isFile && slices.ContainsFunc(m.Members, func(old Storage) bool {
+		f, ok := old.Kind.(*FileStorage)
+		return ok && old.Name == v.Name && f.Path == next.Path && f.PackGC != next.PackGC
+	})
+}
+
 // compareMirrors describes the differences that can be applied to a running mirror, and names the keys and
 // fields of the others.
 func compareMirrors(from, to *Mirror, keys func(*Mirror, *raidstorage.Config) []mirrorKey) (changes, fixed []string) {
@@ -148,6 +157,9 @@ func compareMirrors(from, to *Mirror, keys func(*Mirror, *raidstorage.Config) []
 	compared := []any{&to.Members, &to.Backups, &to.UseUmask, &to.Force, &to.PackGCSet}
 	if from.PackGCSet != to.PackGCSet && len(changes) == 0 { // otherwise it is part of a backend's change
 		changes = append(changes, map[bool]string{true: "pack-gc: set on all backends", false: "pack-gc: no longer set on all backends"}[to.PackGCSet])
+	}
+	if slices.ContainsFunc(to.Members, from.differsInPackGC) { // it would replace all backends at once
+		fixed = append(fixed, "pack-gc")
 	}
 	before := keys(from, new(raidstorage.Config))
 	for i, k := range keys(to, new(raidstorage.Config)) {

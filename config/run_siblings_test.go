@@ -87,3 +87,12 @@ func TestSettingPackGCCollectsGarbageBesideAnEncryptedDatabase(t *testing.T) {
 		t.Error("the pack has kept garbage")
 	}
 }
+
+func TestAReloadThatTurnsGarbageCollectionOnAsksForARestart(t *testing.T) {
+	t.Parallel()
+	dir, state := t.TempDir(), "state-dir $CONFIG_DIR/state"
+	d := config.Diff(siblingSections(t, dir, mirrorSection("main", "pack-gc false", state)), siblingSections(t, dir, mirrorSection("main", "", state)))
+	if got := strings.Join(d.Fixed, "; "); got != "storage main: changing pack-gc requires a restart" {
+		t.Errorf("the reload is refused with %q", got)
+	}
+}

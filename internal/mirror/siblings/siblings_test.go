@@ -243,6 +243,18 @@ func TestAnEqualOIDDoesNotKeepWhatAFailedPackHasLeftOver(t *testing.T) {
 	})
 }
 
+// A site that had turned garbage collection off turns it on again, one host at a time.
+func TestBackendsStayEqualWhileOneRefusesToRemoveGarbage(t *testing.T) {
+	simulate(t, func(s *site, a, b *database) {
+		a.put(objects{1: near()})
+		a.Backend("b2").Inject(storagetest.Fault{Call: storagetest.CallStagePack, Times: 1, Err: &storage.InvalidError{Op: "pack", Reason: "pack-gc is off"}})
+		s.must(a.pack())
+		a.want(1)
+		s.must(a.pack())
+		a.want()
+	})
+}
+
 func TestUnreadableRecordsMayReferToAnything(t *testing.T) {
 	for name, record := range map[string]string{"encrypted": ".eabcdef", "no pickle": "text", "truncated": strings.TrimSuffix(near(), ".")} {
 		t.Run(name, func(t *testing.T) {
