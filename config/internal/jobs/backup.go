@@ -345,12 +345,12 @@ func (s *BackupSet) returnHint(target cmdline.Target, r *backupRunner, run strin
 	if target.Config == "" {
 		return "to get them back, restore run " + run
 	}
-	args := []string{"restore", "-config", target.Config}
+	args, where := []string{"restore", "-config", target.Config}, ""
 	if s.source.Term != 0 {
-		args = append(args, "-host", s.source.Host)
+		args, where = append(args, "-host", s.source.Host), "on host "+s.source.Host+", "
 	}
 	mirror := strings.TrimSuffix(target.Section, "/"+r.cfg.Name)
-	return "to preview how to get them back, run: " + cmdline.Build(append(args, "-mirror", mirror, "-from", target.Section, "-run", run)...)
+	return where + "to preview how to get them back, run: " + cmdline.Build(append(args, "-mirror", mirror, "-from", target.Section, "-run", run)...)
 }
 
 // Refresh returns the status, and updates the mirror's warnings to match it. A mirror has one

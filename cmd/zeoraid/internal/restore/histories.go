@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/storage"
@@ -90,17 +91,23 @@ func (p *Plan) offer(m *Mirror, s *Source, flags ...string) string {
 	if len(p.Mirrors) > 1 {
 		flags = append([]string{"-mirror", m.Name}, flags...)
 	}
-	if s.Host != "" {
-		return command(p.Config, append([]string{"-host", s.Host}, flags...))
-	}
-	return Command(p.Config, append(flags, p.keyFlags()...)...)
+	return p.commandFor(m, s, flags)
 }
 
-func (p *Plan) keyFlags() []string {
-	if p.Options.KeyFile == "" {
-		return nil
+// commandFor returns a command for a host that can restore s: one that can read it, and has a backend of m.
+func (p *Plan) commandFor(m *Mirror, s *Source, flags []string) string {
+	host := s.Host
+	other := slices.IndexFunc(m.Sources, func(b *Source) bool { return b.Host != "" && !b.unreadable() })
+	if s.Kind == Backup && m.chooseTarget() == nil && other >= 0 {
+		host = m.Sources[other].Host
 	}
-	return []string{"-key-file", p.Options.KeyFile}
+	if host != "" {
+		return command(p.Config, append([]string{"-host", host}, flags...))
+	}
+	if p.Options.KeyFile != "" {
+		flags = append(flags, "-key-file", p.Options.KeyFile)
+	}
+	return Command(p.Config, flags...)
 }
 
 // offerRun returns the command for as much of a timeline as is restorable, or "".
@@ -118,15 +125,18 @@ func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
 // by different amounts, and only a common restore finds a consistent point.
 func (p *Plan) offerTogether() string {
 	var flags, runs []string
+	var last *Mirror
+	var backup *Source
 	for _, m := range p.Mirrors {
 		if i := slices.IndexFunc(m.Histories, func(h History) bool { return h.isUndecided() && h.Command != "" }); i >= 0 {
-			flags, runs = append(flags, "-mirror", m.Name, "-from", m.argument(m.Histories[i].in)), append(runs, m.Histories[i].Run)
+			last, backup = m, m.Histories[i].in
+			flags, runs = append(flags, "-mirror", m.Name, "-from", m.argument(backup)), append(runs, m.Histories[i].Run)
 		}
 	}
 	if len(runs) < 2 {
 		return ""
 	}
-	return Command(p.Config, slices.Concat(flags, []string{"-run", strings.Join(runs, runSeparator)}, p.keyFlags())...)
+	return p.commandFor(last, backup, append(flags, "-run", strings.Join(runs, runSeparator)))
 }
 
 // examineBackup examines the archive of a <backup> section of m. Of the runs that the request names, it takes
@@ -203,9 +213,14 @@ func (m *Mirror) historyLines() (lines []string) {
 			label = "missing"
 		}
 		if h.Command != "" {
-			advice = "to preview it, run: " + h.Command
+			advice = decision.Advice("to preview it", h.Command)
 		}
 		lines = append(lines, fmt.Sprintf("  %-9s %v ends at %s; %s", label, h, when(h.Last), advice))
 	}
 	return lines
+}
+
+// togetherLine returns the line of the preview for p.Together.
+func (p *Plan) togetherLine() string {
+	return decision.Advice("to preview the missing histories together, which splits no transaction", p.Together)
 }

@@ -52,7 +52,7 @@ func (p *Plan) Lines() (lines []string) {
 		}
 	}
 	if p.Together != "" {
-		lines = append(lines, "to preview the missing histories together, which splits no transaction, run: "+p.Together)
+		lines = append(lines, p.togetherLine())
 	}
 	if d := p.Earlier; d != nil {
 		lines = append(lines, fmt.Sprintf("an earlier restore is %s: %s", d.State, d.Command))
