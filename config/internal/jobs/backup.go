@@ -111,8 +111,10 @@ func (s *BackupSet) Attach(cfg *raidstorage.Config) {
 
 // Start starts the archivers of an open mirror. It does not wait for any archive.
 func (s *BackupSet) Start(m *raidstorage.Mirror, host string, term uint64) {
-	record := m.Status().Membership // an ordinary start clears GivenUp once anything has been committed
-	s.mirror, s.source = m, archive.Source{Storage: m, ID: record.Mirror, Host: host, Term: term, Forced: record.GivenUp != nil}
+	record := m.Status().Membership
+	// An ordinary start empties the range once anything has been committed.
+	forced := record.GivenUp != nil && record.GivenUp.After != record.GivenUp.Through
+	s.mirror, s.source = m, archive.Source{Storage: m, ID: record.Mirror, Host: host, Term: term, Forced: forced}
 	s.stop = background.Go(context.Background(), func(ctx context.Context) {
 		for backoff.Sleep(ctx, backupPoll) == nil {
 			s.Refresh()
