@@ -97,6 +97,8 @@ func TestRestoreSparesAServedDatabase(t *testing.T) {
 		t.Run(fmt.Sprint("the lost one has a lagging archive: ", lagging), func(t *testing.T) {
 			t.Parallel()
 			p := newServedPair(t, "")
+			// A part of a shared transaction may be archived before its point is known. This commit has one.
+			awaitPair(t, p.archives, [2]storage.TID{p.clients[:1].set(t, 1, "alone")[0]})
 			p.freezeArchive("2")
 			if lagging {
 				thaw := p.freezeArchive("1")
@@ -107,7 +109,7 @@ func TestRestoreSparesAServedDatabase(t *testing.T) {
 				p.lose("1")
 			}
 			stop := keepCommitting(t, p.clients[1:])
-			if out := p.restoreSite(exitClean, "mirror 2 stays as it is", "-yes"); strings.Contains(out, "split") {
+			if out := p.restoreSite(exitClean, "mirror 2 stays as it is", "-yes"); strings.Contains(out, "several databases") {
 				t.Errorf("needless warning:\n%s", out)
 			}
 			last := stop()
