@@ -177,11 +177,19 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	confirmed := restore.Command(cfg, append(slices.Clip(plan.Flags), "-yes")...)
 	if plan.Empty() && plan.LacksCommits() {
 		f.say(e, "nothing was changed, but a backup has commits that the served history lacks; to get them back, choose a history that is marked missing")
+	} else if plan.Empty() && plan.HasForeign() {
+		f.say(e, "nothing was changed, but a backup holds another database; check its url or, if the server was started empty by mistake, choose the history that is marked foreign")
 	} else if plan.Empty() {
 		f.say(e, "nothing to restore: the newest history is being served; to go back, add -at TIME or -from SOURCE")
 	}
+	sayClosing := func() {
+		if plan.Closing != "" {
+			f.say(e, plan.Closing)
+		}
+	}
 	switch {
 	case f.yes && (!plan.Empty() || plan.Running):
+		sayClosing()
 		return e.runRestore(ctx, f, plan, newDirs)
 	case plan.Empty() && plan.Earlier != nil:
 		f.say(e, decision.Advice("to withdraw the earlier restore", confirmed))
@@ -198,6 +206,7 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 		}
 		f.say(e, "nothing was changed; "+decision.Advice("to restore", confirmed))
 	}
+	sayClosing()
 	return exitClean
 }
 

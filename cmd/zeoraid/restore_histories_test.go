@@ -80,7 +80,10 @@ func TestDefaultRestoreLeavesDivergedHistoriesToTheOperator(t *testing.T) {
 		d.empty(backend)
 	}
 	out := d.restoreSite(exitUnknown, "has commits that backup offsite lacks", "-yes")
-	runExpecting(t, exitClean, "prepared", append(offeredIn(t, out, "together"), "-yes")...)
+	runExpecting(t, exitClean, "such a history also exists for mirror catalog", offeredIn(t, out, "missing +run")...)
+	if out = runExpecting(t, exitClean, "prepared", append(offeredIn(t, out, "together"), "-yes")...); strings.Contains(out, "together") {
+		t.Errorf("the restore offers itself:\n%s", out)
+	}
 	d.wantRecovered()
 
 	// The history that this has discarded is listed in turn.
@@ -98,6 +101,24 @@ func TestRestoreOfNamedDataAcceptsTheLoss(t *testing.T) {
 	d.restoreSite(exitClean, "accepts the loss", "-from", "main/a", "-from", "catalog/a", "-yes")
 	d.wantServed()
 	d.wantUndecided(false)
+	d.restoreSite(exitClean, "other histories together")
+}
+
+func TestWarningOfSeveralMirrorsLeadsToTheirCommonRestore(t *testing.T) {
+	t.Parallel()
+	d := newRevertedDatabases(t)
+	s, stop := serveMachine(t, d.dir)
+	defer stop()
+	for _, mirror := range twoMirrors {
+		commitTo(t, s.zeo, mirror, 3)
+	}
+	var out string
+	awaitCondition(t, "the warning", func() bool {
+		_, out, _ = runCommand(t, "backup", "status", "-admin", s.admin)
+		return strings.Contains(out, "get them back")
+	})
+	out = strings.TrimSpace(runExpecting(t, exitClean, "a backup has commits", offeredIn(t, out, "get them back")...))
+	offeredIn(t, out[strings.LastIndex(out, "\n"):], "together")
 }
 
 func TestForcedStartOnAnImageIsADecision(t *testing.T) {
@@ -122,8 +143,8 @@ func TestRestoreOffersTheArchiveOfAServerThatWasStartedEmpty(t *testing.T) {
 		commitTo(t, s.zeo, mirror, 0)
 		must(t, os.Rename(d.archives+"/"+mirror+".away", d.archives+"/"+mirror))
 	}
-	out := d.restoreSite(exitClean, "a backup has commits that the served history lacks")
-	runExpecting(t, exitClean, "restored", append(offeredIn(t, out, "missing +backup"), "-yes")...)
+	out := d.restoreSite(exitClean, "if the server was started empty by mistake")
+	runExpecting(t, exitClean, "restored", append(offeredIn(t, out, "foreign +backup"), "-yes")...)
 }
 
 func TestManualOnGoingBackInTime(t *testing.T) {

@@ -102,9 +102,10 @@ func TestRestoreSparesAServedDatabase(t *testing.T) {
 			p.freezeArchive("2")
 			if lagging {
 				thaw := p.freezeArchive("1")
-				p.clients[:1].set(t, 0, "lost")
+				lost := p.clients[:1].set(t, 0, "lost")[0]
 				p.lose("1")
 				thaw()
+				p.restoreSite(exitClean, "clients have committed up to at least "+lost.String())
 			} else {
 				p.lose("1")
 			}
@@ -151,10 +152,13 @@ func TestRestoreCutsABusyDatabaseOrKeepsAll(t *testing.T) {
 			thaw()
 			stop := keepCommitting(t, p.clients[1:])
 			p.restoreSite(exitClean, "zeo.conf -keep-all\n")
-			p.restoreSite(exitClean, "restored;", flags...)
+			out := p.restoreSite(exitClean, "restored;", flags...)
 			stop()
 			p.restart()
 			wantRoots(t, p.zeo, "first", want)
+			if want == "first" {
+				p.restoreSite(exitClean, "the way back keeps everything", wayBack(t, out)...)
+			}
 		})
 	}
 }

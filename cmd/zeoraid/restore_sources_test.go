@@ -56,6 +56,7 @@ func TestRestoreTakesMissingBlobsFromOtherSources(t *testing.T) {
 		"backend": func(*twoDatabases) []string { return nil },
 		"copied file": func(d *twoDatabases) []string {
 			must(d.t, os.CopyFS(d.dir+"/copy", os.DirFS(d.dir+"/a")))
+			d.restoreSite(exitUnknown, "specify it with -blob-dir", "-from", d.file("copy"))
 			return []string{"-from", d.file("copy"), "-blob-dir", d.dir + "/copy/blobs"}
 		},
 	} {
@@ -148,6 +149,17 @@ func TestArchiveOfAnotherDatabaseIsRestoredOnlyByName(t *testing.T) {
 	d.wantServed()
 }
 
+func TestBackupThatTheChosenHistoryContainsIsNotMissing(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	must(t, os.CopyFS(d.dir+"/copy", os.DirFS(d.dir+"/main/a")))
+	d.empty("main/a")
+	d.empty("main/b")
+	if out := d.restoreSite(exitClean, "restores", "-mirror", "main", "-from", d.file("copy")); strings.Contains(out, "  missing ") {
+		t.Errorf("the restored commits are called missing:\n%s", out)
+	}
+}
+
 func TestArchiveOfAnotherMirrorIsRecognizedWithoutBackends(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
@@ -162,6 +174,9 @@ func TestWayBackFromSwappedArchives(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)
 	must(t, os.Rename(d.archives+"/main", d.archives+"/x"), os.Rename(d.archives+"/catalog", d.archives+"/main"), os.Rename(d.archives+"/x", d.archives+"/catalog"))
+	if out := d.restoreSite(exitUnknown, "hint: check its url"); strings.Contains(out, "  missing ") || strings.Contains(out, "to preview") {
+		t.Errorf("the archive of another mirror is offered:\n%s", out)
+	}
 	back := wayBack(t, d.restoreSite(exitClean, "another database", "-from", "main/offsite", "-from", "catalog/offsite", "-yes"))
 	d.commitBoth(2)
 	d.restoreSite(exitClean, "prepared", append(back, "-yes")...)

@@ -61,6 +61,9 @@ type BackupStatus struct {
 // BackupSet runs the archivers of one mirror. It exists before the mirror is opened, so that it also
 // limits a pack that the mirror resumes by itself.
 type BackupSet struct {
+	// Related means that the server has other mirrors. It may be set before Start.
+	Related bool
+
 	logger *slog.Logger
 	mirror *raidstorage.Mirror // set by Start, as are source and stop
 	source archive.Source
@@ -351,8 +354,10 @@ func (s *BackupSet) returnHint(target cmdline.Target, r *backupRunner, run strin
 	if s.source.Term != 0 {
 		args, where = append(args, "-host", s.source.Host), "on host "+s.source.Host+", "
 	}
-	mirror := strings.TrimSuffix(target.Section, "/"+r.cfg.Name)
-	return where + "to preview how to get them back, run: " + cmdline.Build(append(args, "-mirror", mirror, "-from", target.Section, "-run", run)...)
+	if !s.Related { // otherwise the preview of all mirrors shows which must be restored together
+		args = append(args, "-mirror", strings.TrimSuffix(target.Section, "/"+r.cfg.Name), "-from", target.Section, "-run", run)
+	}
+	return where + "to preview how to get them back, run: " + cmdline.Build(args...)
 }
 
 // Refresh returns the status, and updates the mirror's warnings to match it. A mirror has one

@@ -27,13 +27,19 @@ func (p *Plan) align(ctx context.Context) error {
 		all = append(all, p.history(ctx, m))
 	}
 	ends, warning, err := consistent.Find(ctx, all)
+	cut := slices.DeleteFunc(slices.Clone(mirrors), func(m *Mirror) bool { return ends[m.Name] == 0 || ends[m.Name] >= m.Chosen.End })
+	if p.isWayBack(mirrors) { // it is exact, even if a mirror had lost commits
+		if err != nil || len(cut) > 0 {
+			p.warn("the way back keeps everything, as -keep-all does, so a transaction that wrote to several databases may be split")
+		}
+		return nil
+	}
 	if err != nil {
 		return err
 	}
 	if warning != "" {
 		p.warn("%s", warning)
 	}
-	cut := slices.DeleteFunc(mirrors, func(m *Mirror) bool { return ends[m.Name] == 0 || ends[m.Name] >= m.Chosen.End })
 	if len(cut) == 0 {
 		return nil
 	}
@@ -57,16 +63,22 @@ func (p *Plan) align(ctx context.Context) error {
 	return nil
 }
 
-// needsPoint reports whether the chosen histories may have ended at different moments, and a point can correct that.
-func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
-	some := func(is func(*Mirror) bool) bool { return slices.ContainsFunc(mirrors, is) }
-	isWayBack := some(func(m *Mirror) bool {
+// isWayBack reports whether the request takes a restore back.
+func (p *Plan) isWayBack(mirrors []*Mirror) bool {
+	return slices.ContainsFunc(mirrors, func(m *Mirror) bool {
 		s := cmp.Or(m.avoided, m.Chosen)
 		return s.Kind == Saved && s.Last == p.At.TID
 	})
+}
+
+// needsPoint reports whether the chosen histories may have ended at different moments, and a point can correct that.
+func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
+	some := func(is func(*Mirror) bool) bool { return slices.ContainsFunc(mirrors, is) }
 	switch {
-	case len(mirrors) < 2, isWayBack: // the way back is exact
+	case len(mirrors) < 2:
 		return false
+	case p.isWayBack(mirrors): // a mirror without a saved history may have lost its parts before the restore
+		return some(func(m *Mirror) bool { return cmp.Or(m.avoided, m.Chosen).Kind != Saved })
 	case some(func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }):
 		return true // archives lag, each by its own amount
 	case !some((*Mirror).isStale):

@@ -15,6 +15,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -27,6 +28,28 @@ type missingBlobsError struct {
 
 func (e *missingBlobsError) Error() string {
 	return fmt.Sprintf("no source that this machine reads has %d of the blobs of that state, such as that of object %v", e.count, e.example.OID)
+}
+
+// checkBlobDirs refuses a file with blobs that was named without its blob directory. It reads only briefly,
+// because the copy refuses that too.
+func (p *Plan) checkBlobDirs(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, countTimeout)
+	defer cancel()
+	for _, m := range p.restored() {
+		s := m.Chosen
+		isBareFile := s.Kind == Other && s.place.Kind == location.File && s.place.BlobDir == ""
+		if !isBareFile {
+			continue
+		}
+		for rec, err := range records(ctx, s.log, s.End, false) {
+			if err != nil {
+				break
+			} else if pickleref.IsBlob(rec.Data) {
+				return location.Refuse("specify it with -blob-dir", "mirror %s: %v has blobs, such as object %v, but no blob directory", m.Name, s, rec.OID)
+			}
+		}
+	}
+	return nil
 }
 
 // completeBlobs fills the gaps in dir, the blob directory of log, and reports or refuses those that remain.

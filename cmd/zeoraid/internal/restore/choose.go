@@ -335,10 +335,15 @@ func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
 		case s.Kind == Saved && s.Last > chosen.Last && p.takesNewest(m):
 			p.warn("mirror %s: %v has later transactions; to restore it instead, name it with -from", m.Name, s)
 		case !s.isLive():
-		case s.End == 0 && s.Last > chosen.Last && chosen.End == chosen.Last && chosen.Kind != Saved:
+		case s.End == 0 && !s.Foreign && s.Last > chosen.Last && chosen.End == chosen.Last && chosen.Kind != Saved:
 			return location.Refuse("choose another time with -at or, to accept that end, run: "+p.withSource(m, chosen),
 				"%v ends at %s; %v continues, but lacks the requested state", chosen, when(chosen.Last), s)
-		case p.takesNewest(m) && !chosen.mayHaveHad(ctx, s.Last):
+		case !p.takesNewest(m) || chosen.mayHaveHad(ctx, s.Last):
+		case chosen.Foreign:
+			return p.refuseForeign(m, chosen)
+		case s.Foreign:
+			return p.refuseForeign(m, s)
+		default:
 			return location.Refuse("preview each choice: "+p.withSource(m, chosen)+"; or: "+p.withSource(m, s), "%v and %v have different histories", chosen, s)
 		}
 	}

@@ -5,6 +5,7 @@ package restore
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/archive"
@@ -45,8 +46,18 @@ func (p *Plan) isForeign(ctx context.Context, m *Mirror, s *Source) bool {
 			break
 		}
 	}
-	belongsToSibling := slices.ContainsFunc(p.Mirrors, func(other *Mirror) bool { return other.record.Mirror == owner.ID })
-	return belongsToSibling || known != 0 && m.record.Mirror != "" && !owner.Adopted && s.lacks(ctx, known)
+	return p.hasMirror(owner.ID) || known != 0 && m.record.Mirror != "" && !owner.Adopted && s.lacks(ctx, known)
+}
+
+// hasMirror reports whether the owner of an archive is a mirror of this server.
+func (p *Plan) hasMirror(id string) bool {
+	return id != "" && slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.record.Mirror == id })
+}
+
+// refuseForeign leaves the choice between the backends of m and the archive s to the operator.
+func (p *Plan) refuseForeign(m *Mirror, s *Source) error {
+	return location.Refuse("check its url; to keep the database of the backends, name one of them with -from; to replace it, run: "+p.withSource(m, s),
+		"%v holds another database", s)
 }
 
 // lacks reports whether the archive s is shown not to have the transaction tid, which is within its times.
@@ -66,8 +77,7 @@ func (p *Plan) checkForeign(ctx context.Context) error {
 		}
 		isNamed := m.byName || p.Options.Run != "" || p.At.Named && s.End == p.At.TID
 		if s.Foreign && !isNamed {
-			return location.Refuse("check its url; to keep the database of the backends, name one of them with -from; to replace it, run: "+p.withSource(m, s),
-				"mirror %s: %v holds another database", m.Name, s)
+			return fmt.Errorf("mirror %s: %w", m.Name, p.refuseForeign(m, s))
 		} else if s.Foreign {
 			p.warn("mirror %s: %v holds another database, which replaces this mirror's entirely; check that it is the right database", m.Name, s)
 		}

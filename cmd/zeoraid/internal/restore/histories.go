@@ -4,6 +4,7 @@ package restore
 // never gives up archived commits that no operator has given up, unless the request names its data (rule B19).
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -26,7 +27,9 @@ type History struct {
 	Last   storage.TID `json:"last"`
 	// Missing means that it has archived commits that the mirror lacks, and that no operator has given up.
 	Missing bool `json:"missing,omitempty"`
-	// Command previews its restore. It is empty if the archive cannot restore any of it.
+	// Foreign means that it is the history of another database.
+	Foreign bool `json:"foreign,omitempty"`
+	// Command previews its restore. It is empty if the archive cannot restore any of it, or is another mirror's.
 	Command string `json:"command,omitempty"`
 
 	in *Source
@@ -47,6 +50,14 @@ func (h History) isUndecided() bool { return h.Missing && h.Run != "" }
 func (p *Plan) listHistories(ctx context.Context) error {
 	for _, m := range p.Mirrors {
 		for _, s := range m.Sources {
+			if s.Foreign {
+				h := History{Source: s.String(), Last: s.Last, Foreign: true, in: s}
+				if owner, err := examine.Ask(ctx, s.archive.Ownership); err != nil || !p.hasMirror(owner.ID) {
+					h.Command = p.offer(m, s) // the server may have been started empty by mistake
+				}
+				m.Histories = append(m.Histories, h)
+				continue
+			}
 			if s.hasData() && m.isUnserved(ctx, s) {
 				m.Histories = append(m.Histories, History{Source: s.String(), Last: s.Last, Missing: s.Kind == Backup, Command: p.offer(m, s), in: s})
 			}
@@ -55,7 +66,7 @@ func (p *Plan) listHistories(ctx context.Context) error {
 			}
 		}
 	}
-	p.Together = p.offerTogether()
+	p.offerTogether(ctx)
 	for _, m := range p.Mirrors {
 		if p.wantsNewest() && p.covers(m) {
 			m.advanceBackups(ctx)
@@ -121,22 +132,86 @@ func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
 	return p.offer(m, s, "-run", t.Run)
 }
 
-// offerTogether returns one command for the undecided timelines of several mirrors, or "". Their archives lag
-// by different amounts, and only a common restore finds a consistent point.
-func (p *Plan) offerTogether() string {
-	var flags, runs []string
-	var last *Mirror
-	var backup *Source
+// offerTogether sets Plan.Together and Mirror.joint if several mirrors have left a timeline at once. Their
+// archives lag by different amounts, and only a common restore finds a consistent point.
+func (p *Plan) offerTogether(ctx context.Context) {
+	var all []History
 	for _, m := range p.Mirrors {
-		if i := slices.IndexFunc(m.Histories, func(h History) bool { return h.isUndecided() && h.Command != "" }); i >= 0 {
-			last, backup = m, m.Histories[i].in
-			flags, runs = append(flags, "-mirror", m.Name, "-from", m.argument(backup)), append(runs, m.Histories[i].Run)
+		if runs := slices.DeleteFunc(slices.Clone(m.Histories), func(h History) bool { return h.Run == "" || h.Command == "" }); len(runs) > 0 {
+			m.joint = new(slices.MaxFunc(runs, byUrgency))
+			all = append(all, *m.joint)
 		}
 	}
-	if len(runs) < 2 {
-		return ""
+	var flags, runs []string
+	var last *Mirror
+	for _, m := range p.Mirrors {
+		if m.joint == nil || !endedTogether(ctx, *m.joint, slices.MaxFunc(all, byUrgency)) {
+			m.joint = nil
+			continue
+		}
+		last, flags, runs = m, append(flags, "-mirror", m.Name, "-from", m.argument(m.joint.in)), append(runs, m.joint.Run)
 	}
-	return p.commandFor(last, backup, append(flags, "-run", strings.Join(runs, runSeparator)))
+	if len(runs) > 1 {
+		p.Together = p.commandFor(last, last.joint.in, append(flags, "-run", strings.Join(runs, runSeparator)))
+	}
+}
+
+// byUrgency orders timelines by their ends, but undecided ones last.
+func byUrgency(a, b History) int {
+	switch {
+	case a.Missing == b.Missing:
+		return cmp.Compare(a.Last, b.Last)
+	case a.Missing:
+		return 1
+	}
+	return -1
+}
+
+// endedTogether reports whether clients have committed to the successor of neither timeline before the other ended.
+func endedTogether(ctx context.Context, a, b History) bool {
+	if a.Last > b.Last {
+		a, b = b, a
+	}
+	if a.Missing && b.Missing || a.Last == b.Last {
+		return true
+	}
+	current := &location.Archived{Archive: a.in.archive}
+	together, _ := examine.Ask(ctx, func(ctx context.Context) (bool, error) {
+		if err := current.Refresh(ctx); err != nil {
+			return false, err
+		}
+		return !hasClientCommit(ctx, current, a.Last, b.Last), nil
+	})
+	return together
+}
+
+// reviseOffers drops the offers that the plan fulfils, and sets Plan.Closing.
+func (p *Plan) reviseOffers(ctx context.Context) error {
+	var taken, left []string
+	for _, m := range p.Mirrors {
+		s := m.Chosen
+		m.Histories = slices.DeleteFunc(m.Histories, func(h History) bool {
+			return s != nil && h.Missing && h.Run == "" && h.in != s && h.Last <= s.End && examine.Has(ctx, s.log, h.Last)
+		})
+		switch h := m.joint; {
+		case h == nil:
+		case s != nil && (s.Last == h.Last || s == h.in && s.place.Run == h.Run):
+			taken = append(taken, m.Name)
+		default:
+			left = append(left, m.Name)
+		}
+	}
+	switch {
+	case p.Together == "":
+	case len(left) == 0:
+		p.Together = ""
+	case len(taken) > 0:
+		p.Closing = fmt.Sprintf("such a history also exists for mirror %s, and without it, references between the databases can lead to wrong objects; %s",
+			strings.Join(left, " and mirror "), p.togetherLine())
+	case p.Empty() && p.LacksCommits():
+		p.Closing = p.togetherLine()
+	}
+	return nil
 }
 
 // examineBackup examines the archive of a <backup> section of m. Of the runs that the request names, it takes
@@ -196,10 +271,13 @@ func (p *Plan) warnOfUndecided(ctx context.Context) error {
 }
 
 // LacksCommits reports whether a mirror lacks archived commits that no operator has given up.
-func (p *Plan) LacksCommits() bool {
-	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
-		return slices.ContainsFunc(m.Histories, func(h History) bool { return h.Missing })
-	})
+func (p *Plan) LacksCommits() bool { return p.lists(func(h History) bool { return h.Missing }) }
+
+// HasForeign reports whether a backup holds another database than its mirror.
+func (p *Plan) HasForeign() bool { return p.lists(func(h History) bool { return h.Foreign }) }
+
+func (p *Plan) lists(is func(History) bool) bool {
+	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return slices.ContainsFunc(m.Histories, is) })
 }
 
 // historyLines returns the lines of the preview for m.Histories.
@@ -212,7 +290,12 @@ func (m *Mirror) historyLines() (lines []string) {
 		if h.Missing {
 			label = "missing"
 		}
-		if h.Command != "" {
+		switch {
+		case h.Foreign && h.Command != "":
+			label, advice = "foreign", "it holds another database, so check its url; "+decision.Advice("to preview replacing this mirror's by it", h.Command)
+		case h.Foreign:
+			label, advice = "foreign", "it holds the database of another mirror, so check its url"
+		case h.Command != "":
 			advice = decision.Advice("to preview it", h.Command)
 		}
 		lines = append(lines, fmt.Sprintf("  %-9s %v ends at %s; %s", label, h, when(h.Last), advice))
@@ -222,5 +305,9 @@ func (m *Mirror) historyLines() (lines []string) {
 
 // togetherLine returns the line of the preview for p.Together.
 func (p *Plan) togetherLine() string {
-	return decision.Advice("to preview the missing histories together, which splits no transaction", p.Together)
+	label := "other"
+	if slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.joint != nil && m.joint.Missing }) {
+		label = "missing"
+	}
+	return decision.Advice("to preview the "+label+" histories together, which splits no transaction", p.Together)
 }

@@ -30,7 +30,11 @@ func (p *Plan) measure(ctx context.Context) error {
 		if slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Forked }) {
 			p.warn("mirror %s: %v has another history than the one that it replaces, so transactions before its end may be discarded too", m.Name, m.Chosen)
 		}
-		if last := m.record.Last.TID; last > max(m.end(), m.Chosen.Last) && !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Last >= last }) {
+		last := m.record.Last.TID // it is stored only now and then
+		if halt := m.halt(); halt != nil {
+			last = halt.Last
+		}
+		if last > max(m.end(), m.Chosen.Last) && !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Last >= last }) {
 			p.warn("mirror %s: clients have committed up to at least %s, which no source reaches; first mount any missing disk", m.Name, when(last))
 		}
 	}

@@ -88,8 +88,10 @@ type Plan struct {
 	Running  bool               `json:"running"` // the server on this machine
 	Refound  bool               `json:"refound"`
 	Warnings []string           `json:"warnings,omitempty"`
-	// Together is the command for the missing histories of several mirrors, or "".
+	// Together is the command for the timelines that several mirrors have left at once, or "".
 	Together string `json:"together,omitempty"`
+	// Closing is the last line of the preview if the operator should rather run that command, or "".
+	Closing string `json:"closing,omitempty"`
 	// Untouched names the storages, mirrored or not, that a plan which is not empty leaves as they are.
 	Untouched []string `json:"untouched,omitempty"`
 
@@ -116,6 +118,7 @@ type Mirror struct {
 	here    *config.Mirror // with only the backends of this machine
 	record  Record
 	target  *Source
+	joint   *History  // its part of Plan.Together, or nil
 	byName  bool      // -from has chosen the source
 	served  bool      // Chosen is a backend from which clients are being served
 	equals  []*Source // otherwise, the others that have the same state, best first
@@ -128,7 +131,8 @@ func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{
 		p.checkHost, p.survey, p.checkDirs, p.awaitNotice, p.checkCluster, p.identify, p.listHistories,
-		p.choose, p.checkForeign, p.avoidPacks, p.align, p.narrow, p.assign, p.measure, p.checkSpace, p.warnOfUndecided, p.planWayBack,
+		p.choose, p.checkForeign, p.avoidPacks, p.align, p.narrow, p.assign, p.checkBlobDirs, p.measure, p.checkSpace,
+		p.warnOfUndecided, p.planWayBack, p.reviseOffers,
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.

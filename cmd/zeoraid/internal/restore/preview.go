@@ -51,7 +51,7 @@ func (p *Plan) Lines() (lines []string) {
 			lines = append(lines, "storage "+v.Name+" is not a mirror, and stays as it is")
 		}
 	}
-	if p.Together != "" {
+	if p.Together != "" && p.Closing == "" {
 		lines = append(lines, p.togetherLine())
 	}
 	if d := p.Earlier; d != nil {

@@ -251,9 +251,13 @@ func (s *Source) countAfter(ctx context.Context, log storage.Storage, end storag
 
 // HasClientCommit reports whether log has, or may have, a later transaction that no forced start has written.
 func HasClientCommit(ctx context.Context, log storage.Storage, after storage.TID) bool {
+	return hasClientCommit(ctx, log, after, storage.MaxTID)
+}
+
+func hasClientCommit(ctx context.Context, log storage.Storage, after, through storage.TID) bool {
 	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
-	for txn, err := range log.Iterate(ctx, after+1, storage.MaxTID) {
+	for txn, err := range log.Iterate(ctx, after+1, through) {
 		if err != nil || string(txn.Description) != compare.ForcedDescription {
 			return true
 		}
