@@ -137,7 +137,7 @@ func Open(ctx context.Context, cfg Config) (*Mirror, error) {
 		ended:  make(chan struct{}),
 	}
 	m.healthLink = health.LinkTo(healthMonitor{m})
-	siblings.Attach(m, cfg.Siblings)
+	siblings.Attach(&m.siblingsLink, cfg.Siblings)
 	txlink.SetStamp(&m.txLink, m.packStamp)
 	txlink.SetBlobRecordCheck(&m.txLink, m.checkBlobRecord)
 	m.ctx, m.stop = context.WithCancel(context.Background())

@@ -13,7 +13,7 @@ type siblingsLink = siblings.Link
 // spareReferenced turns garbage collection off if s is served outside a mirror, and another storage of its
 // server refers to its garbage. Removing only the rest would take a cut, as a mirror's pack has.
 func (s *Storage) spareReferenced(ctx context.Context, opts storage.PackOptions) (storage.PackOptions, error) {
-	others := siblings.Of(s)
+	others := siblings.Of(&s.siblingsLink)
 	if others == nil || !opts.GC || opts.Decided {
 		return opts, nil
 	}

@@ -97,15 +97,15 @@ func (l *Link) siblingsLink() *Link { return l }
 
 type linked interface{ siblingsLink() *Link }
 
-// Attach gives a storage its siblings, if it embeds a [Link].
-func Attach(s storage.Storage, siblings *Siblings) {
+// Attach gives a storage its siblings, if s is its [Link] or embeds one.
+func Attach(s any, siblings *Siblings) {
 	if l, ok := s.(linked); ok {
 		l.siblingsLink().siblings.Store(siblings)
 	}
 }
 
 // Of returns the siblings of a served mirror or file, or nil if it has none.
-func Of(s storage.Storage) *Siblings {
+func Of(s any) *Siblings {
 	if l, ok := s.(linked); ok {
 		return l.siblingsLink().siblings.Load()
 	}
