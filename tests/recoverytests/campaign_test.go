@@ -58,6 +58,25 @@ func TestKilledRestoresOfAClusterLoseNothing(t *testing.T) {
 
 // campaign goes back in time and returns, once in each round, with a kill in both restores.
 func campaign(t *testing.T, usual, rounds uint64, hosts func(seed uint64) layout) {
+	eachSeed(t, usual, func(t *testing.T, seed uint64) {
+		s := newSite(t, hosts(seed))
+		random := rand.New(rand.NewPCG(seed, 0))
+		cuts, installs := steps(s.isCluster(), false), steps(s.isCluster(), true)
+		for round := range rounds {
+			const stride = 5 // coprime to maxSteps; it spreads a small sample
+			n := int((seed*rounds + round) * stride % maxSteps)
+			earlier, earlierState := s.mark()
+			later, laterState := s.mark()
+			s.disturb(random, restore+" -yes -at "+earlier, earlierState, cuts[n%len(cuts)])
+			s.disturb(random, restore+" -yes -at "+later, laterState, installs[n%len(installs)])
+		}
+		s.recoverAll(s.hosts[0])
+		s.awaitBackup()
+	})
+}
+
+// eachSeed runs a subtest for each history that the environment requests, or for the usual number.
+func eachSeed(t *testing.T, usual uint64, run func(t *testing.T, seed uint64)) {
 	t.Parallel()
 	count, first := seeded.Histories(t, "RAIDSTORAGE_RECOVERY_HISTORIES", usual)
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_SEED"); ok {
@@ -66,19 +85,7 @@ func campaign(t *testing.T, usual, rounds uint64, hosts func(seed uint64) layout
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Logf("RAIDSTORAGE_SEED=%d", seed)
-			s := newSite(t, hosts(seed))
-			random := rand.New(rand.NewPCG(seed, 0))
-			cuts, installs := steps(s.isCluster(), false), steps(s.isCluster(), true)
-			for round := range rounds {
-				const stride = 5 // coprime to maxSteps; it spreads a small sample
-				n := int((seed*rounds + round) * stride % maxSteps)
-				earlier, earlierState := s.mark()
-				later, laterState := s.mark()
-				s.disturb(random, restore+" -yes -at "+earlier, earlierState, cuts[n%len(cuts)])
-				s.disturb(random, restore+" -yes -at "+later, laterState, installs[n%len(installs)])
-			}
-			s.recoverAll(s.hosts[0])
-			s.awaitBackup()
+			run(t, seed)
 		})
 	}
 }

@@ -32,14 +32,15 @@ type keys map[string]bool
 // commit is an acknowledged transaction. The others may be in any state, and a kill may split them.
 type commit struct {
 	key          string
-	first, last  storage.TID // its tids in the two databases
+	first, last  storage.TID // the range of its tids
 	began, ended time.Time
 }
 
-// ledger records what the clients were told.
+// ledger records what the clients of one application were told.
 type ledger struct {
-	clients []*client
-	paused  atomic.Bool
+	databases []string // each of its transactions writes to all
+	clients   []*client
+	paused    atomic.Bool
 
 	mu      sync.Mutex // guards the fields below, unless the clients are paused
 	commits []commit
@@ -71,7 +72,8 @@ func (s *site) startClients() {
 	}
 	for _, h := range s.replicas()[len(s.clients):] {
 		ctx := s.t.Context()
-		cmd := exec.CommandContext(ctx, testutil.Python(s.t), "testdata/client.py", h.name, h.address(zeoPort), testutil.MemoryDir(s.t))
+		args := append([]string{"testdata/client.py", h.name, h.address(zeoPort), testutil.MemoryDir(s.t)}, s.databases...)
+		cmd := exec.CommandContext(ctx, testutil.Python(s.t), args...)
 		cmd.Stderr = &h.log
 		in, inErr := cmd.StdinPipe()
 		out, outErr := cmd.StdoutPipe()
@@ -80,7 +82,7 @@ func (s *site) startClients() {
 		s.clients = append(s.clients, c)
 		s.t.Cleanup(background.Go(ctx, func(ctx context.Context) {
 			for n := 0; backoff.Sleep(ctx, commitInterval) == nil; n++ {
-				s.write(c, fmt.Sprintf("%s-%d", h.name, n))
+				s.write(c, fmt.Sprintf("%s-%s-%d", s.databases[0], h.name, n))
 			}
 			_ = cmd.Wait() // reports the kill
 		}))
@@ -112,7 +114,7 @@ func (l *ledger) write(c *client, key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	tids := slices.Sorted(maps.Values(r.TIDs))
-	l.commits = append(l.commits, commit{key, tids[0], tids[1], began, time.Now()})
+	l.commits = append(l.commits, commit{key, tids[0], tids[len(tids)-1], began, time.Now()})
 	c.committed, l.current[key] = began, true
 }
 
@@ -164,7 +166,7 @@ func (s *site) awaitBackup() commit {
 		}
 		return nil
 	})
-	for _, db := range databases() {
+	for _, db := range s.databases {
 		s.awaitArchived(db, last)
 	}
 	return last
@@ -204,7 +206,7 @@ func (s *site) lose(hosts ...*host) (archived keys, lost time.Time) {
 	return archived, time.Now()
 }
 
-// read returns the acknowledged commits that the site serves. Both databases must have each, with its blob,
+// read returns the acknowledged commits that the site serves. Every database must have each, with its blob,
 // for a new client and in the caches of the running ones. The clients must be paused.
 func (s *site) read() (served keys) {
 	s.t.Helper()
@@ -215,7 +217,7 @@ func (s *site) read() (served keys) {
 				r, err = c.ask(request)
 				return err
 			})
-			for _, db := range databases() {
+			for _, db := range s.databases {
 				got := keys{}
 				for _, v := range filter(s.commits, func(v commit) bool { return r.Keys[db][v.key] }) {
 					got[v.key] = true

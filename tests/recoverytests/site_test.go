@@ -49,19 +49,22 @@ type site struct {
 	t       *testing.T
 	dir, ip string
 	hosts   []*host
+	mirrors []string // also those of other applications
 	ledger
 }
 
 // newSite starts a site, and waits until its clients commit. The test runs in parallel with others.
-func newSite(t *testing.T, hosts layout) *site {
+// The unrelated databases have no clients yet.
+func newSite(t *testing.T, hosts layout, unrelated ...string) *site {
 	t.Parallel()
 	s := &site{t: t, dir: testutil.ShortDir(t), ip: fmt.Sprintf("127.%d.%d.%d", 2+rand.N(250), rand.N(256), 1+rand.N(250))}
+	s.databases, s.mirrors = databases(), append(databases(), unrelated...)
 	check(t, os.Chown(s.dir, serverUser, serverUser))
 	for name := range strings.FieldsSeq(string(hosts)) {
 		s.hosts = append(s.hosts, s.newHost(name))
 	}
 	s.install()
-	for _, db := range databases() {
+	for _, db := range s.mirrors {
 		s.hosts[0].spawn(serverUser, "zeoraid backup init "+s.archive(db)).succeed()
 	}
 	s.startAll()
@@ -69,6 +72,14 @@ func newSite(t *testing.T, hosts layout) *site {
 	s.startClients()
 	s.awaitCommits()
 	return s
+}
+
+// application starts the clients of an unrelated database. The result has the hosts of s, and a ledger of its own.
+func (s *site) application(db string) *site {
+	other := &site{t: s.t, dir: s.dir, ip: s.ip, hosts: s.hosts, mirrors: s.mirrors, ledger: ledger{databases: []string{db}}}
+	other.startClients()
+	other.awaitCommits()
+	return other
 }
 
 func (s *site) archive(db string) string { return filepath.Join(s.dir, "archive-"+db) }
@@ -124,7 +135,7 @@ func (s *site) awaitHealthy() (leader *host) {
 				return err
 			}
 			if c := status.Cluster; !s.isCluster() || c.Host == h.name && c.Role == "leads" {
-				if leader = h; c.NoFailover != "" || fmt.Sprint(status.Mirrors) != "[{optimal} {optimal}]" {
+				if leader = h; c.NoFailover != "" || fmt.Sprint(status.Mirrors) != fmt.Sprint(slices.Repeat([]string{"{optimal}"}, len(s.mirrors))) {
 					return fmt.Errorf("%+v", status)
 				}
 			}
@@ -192,7 +203,7 @@ func (h *host) install() {
 			backends[v.name] = "host " + v.name
 		}
 	}
-	for _, db := range databases() {
+	for _, db := range h.mirrors {
 		text += fmt.Sprintf("<raidstorage %s>\nstate-dir %s/data/state/%s\n<backup offsite>\nurl %s\ninterval 1s\n</backup>\n", db, h.dir, db, h.archive(db))
 		for _, name := range slices.Sorted(maps.Keys(backends)) {
 			dir := filepath.Join(h.dir, "data", name, db)

@@ -1,10 +1,11 @@
-"""An application with two databases. Usage: client.py NAME HOST:PORT DIR.
+"""An application with one or more databases. Usage: client.py NAME HOST:PORT DIR DATABASE...
 
 It answers each line of its input with a line of JSON:
 
-    commit KEY  stores a blob under KEY in both databases, in one transaction
+    commit KEY  stores a blob under KEY in every database, in one transaction
     read        lists the keys of all clients, through its caches
     fetch       does the same with new connections and no caches
+    restart     replaces its connections and caches, and reads
 """
 import json
 import logging
@@ -19,19 +20,20 @@ from ZEO.ClientStorage import ClientStorage
 from ZODB.blob import Blob
 from ZODB.utils import u64
 
-NAME, ADDRESS, DIR = sys.argv[1:]
+NAME, ADDRESS, DIR, *DATABASES = sys.argv[1:]
 
 
 def connect():
     host, port = ADDRESS.split(':')
     databases = {}
     try:
-        for name in 'main', 'catalog':
+        for name in DATABASES:
             storage = ClientStorage((host, int(port)), storage=name, wait_timeout=2, disconnect_poll=.1,
                                     server_sync=True, blob_dir=tempfile.mkdtemp(dir=DIR))
             ZODB.DB(storage, databases=databases, database_name=name)
-        main = databases['main'].open(transaction.TransactionManager(explicit=True))
-        main.get_connection('catalog')
+        main = databases[DATABASES[0]].open(transaction.TransactionManager(explicit=True))
+        for name in DATABASES[1:]:
+            main.get_connection(name)
         return main
     except Exception:
         close(databases)
@@ -89,6 +91,10 @@ def serve():
     main = None
     for line in sys.stdin:
         verb, *args = line.split()
+        if verb == 'restart':
+            if main:
+                close(main.db().databases)
+            main, verb = None, 'read'
         try:
             main = main or connect()
             reply = fetch() if verb == 'fetch' else transact(main, {'commit': commit, 'read': read}[verb], *args)

@@ -1,0 +1,397 @@
+//go:build interop && linux
+
+package recoverytests
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// history is a series of incidents on a server or cluster with two applications. Its oracle knows only what the clients were
+// told and what they read, and what the commands and the status print:
+//
+//   - An archived commit that is not served raises a warning, unless the operator has given it up. Any commit
+//     that is not served is listed with a command that brings it back, unless its last copy was destroyed.
+//   - An application that an incident has not hit loses nothing, and no acknowledged transaction is split.
+//   - The server keeps running, and all clients commit again.
+//   - After a restore, every object and blob is readable, and the mirrors become optimal.
+type history struct {
+	*host     // where the operator works
+	random    *rand.Rand
+	apps      []*site
+	destroyed map[string]keys // by database, the commits of which no copy need exist
+}
+
+// Any eight consecutive seeds begin with every kind of incident. Every third such group has a cluster.
+func TestRestoresAfterIncidentsHarmNothingElse(t *testing.T) {
+	eachSeed(t, 8, func(t *testing.T, seed uint64) {
+		s := newSite(t, []layout{standalone, standalone, withWitness}[seed/8%3], "shop")
+		h := &history{s.hosts[0], rand.New(rand.NewPCG(seed, 1)), []*site{s, s.application("shop")}, map[string]keys{}}
+		incidents := []func(){
+			h.goBack,
+			func() { h.loseData(whileRunning, lagging) },
+			h.revert,
+			func() { h.loseData(afterStop, onlyBlobsInBackup) },
+			func() { h.loseData(afterCrash, lagging) },
+			func() { h.loseData(whileRunning, complete) },
+			h.revert,
+			func() { h.loseData(afterStop, lagging) },
+		}
+		for _, incident := range []func(){incidents[seed%uint64(len(incidents))], pick(h.random, incidents...)} {
+			incident()
+			h.awaitHealthy()
+			h.checkListed()
+		}
+		if h.toss() {
+			h.bringBackAll()
+		}
+	})
+}
+
+func (h *history) toss() bool { return pick(h.random, false, true) }
+
+// victims chooses the databases that an incident hits, and returns the applications that use any, and the others.
+func (h *history) victims() (dbs []string, hit, spared []*site) {
+	dbs = strings.Fields(pick(h.random, "main", "catalog", "shop", "main catalog", "catalog shop", "main catalog shop"))
+	for _, app := range h.apps {
+		if slices.ContainsFunc(app.databases, func(db string) bool { return slices.Contains(dbs, db) }) {
+			hit = append(hit, app)
+		} else {
+			spared = append(spared, app)
+		}
+	}
+	return dbs, hit, spared
+}
+
+func only(dbs []string) string { return " -mirror " + strings.Join(dbs, " -mirror ") }
+
+// archiveAll pauses applications, and returns their states once those are archived.
+func archiveAll(apps []*site) map[*site]keys {
+	states := map[*site]keys{}
+	for _, app := range apps {
+		app.awaitBackup()
+		states[app] = maps.Clone(app.current)
+	}
+	return states
+}
+
+// apply runs a restore. A server that was running must survive it, and a stopped one is started.
+func (h *history) apply(line string) (output string) {
+	h.t.Helper()
+	running := filter(h.hosts, (*host).running)
+	p := h.spawn(root, line+" -yes")
+	if p.wait(); len(filter(running, (*host).running)) < len(running) {
+		h.t.Fatalf("a server has exited during %s:\n%s", line, p.Output())
+	}
+	output = p.follow()
+	h.step("%s", output)
+	h.startAll()
+	h.awaitHealthy()
+	return output
+}
+
+// goBack returns one application to an earlier time, while both commit.
+func (h *history) goBack() {
+	i := h.random.IntN(len(h.apps))
+	app, other := h.apps[i], h.apps[1-i]
+	h.step("incident: a mistake in %v", app.databases)
+	at, state := app.mark()
+	since := time.Now()
+	output := h.apply(restore + only(app.databases) + " -at " + at)
+	for _, db := range other.databases {
+		h.find("mirror "+db+" stays as it is", output)
+	}
+	app.expect(state, since)
+	other.expectUnchanged()
+}
+
+// moment is the state of the server when it loses data.
+type moment string
+
+const (
+	whileRunning moment = "while the server runs"
+	afterStop    moment = "after a stop"
+	afterCrash   moment = "after a crash"
+)
+
+// remains is what a loss leaves of a database.
+type remains string
+
+const (
+	complete          remains = "a complete backup"
+	lagging           remains = "a backup that may lag"
+	onlyBlobsInBackup remains = "a backend without blobs, and a complete backup"
+)
+
+// loseData destroys the backends of some databases, and restores them. The other application keeps committing.
+func (h *history) loseData(when moment, left remains) {
+	dbs, hit, spared := h.victims()
+	h.step("incident: %v lost %s, leaving %s", dbs, when, left)
+	archived := archiveAll(h.apps)
+	behind := h.archive(pick(h.random, dbs...))
+	if left == lagging {
+		check(h.t, os.Chmod(behind, 0))
+		for _, app := range hit {
+			app.awaitCommits()
+			app.pause() // no restore can return a blob that is acknowledged while its disk is being erased
+		}
+	}
+	for _, app := range spared {
+		app.awaitCommits()
+	}
+	switch when {
+	case afterStop:
+		stop(h.hosts...)
+	case afterCrash:
+		kill(h.hosts...)
+	}
+	for _, db := range dbs {
+		h.destroy(db, left)
+	}
+	check(h.t, os.Chmod(behind, 0o700))
+
+	line := restore
+	// A running server must refuse to restore only one of two broken applications, and say how to include the other.
+	if h.toss() && (when == whileRunning || len(hit) == 1) {
+		line += only(hit[0].databases)
+	}
+	output := h.apply(line)
+	for _, app := range hit {
+		lost := app.expectAtLeast(archived[app])
+		for _, db := range filter(app.databases, func(db string) bool { return slices.Contains(dbs, db) }) {
+			maps.Copy(h.destroyed[db], lost)
+		}
+	}
+	for _, app := range spared {
+		// Only the server knows that a commit which was not archived is unrelated, and a host only until it stops.
+		isUnknown := when == afterCrash || when == afterStop && h.isCluster()
+		if isUnknown && strings.Contains(output, " -keep-all") {
+			app.expectAtLeast(archived[app])
+		} else {
+			app.expectUnchanged()
+		}
+	}
+}
+
+// destroy erases the backends of a database, and with them the histories that earlier restores have saved there.
+func (h *history) destroy(db string, left remains) {
+	h.forgetSaved(db)
+	dirs := []string{"one/data/one", "one/data/spare"}
+	if h.isCluster() {
+		dirs[1] = "two/data/two"
+	}
+	for i, dir := range dirs {
+		dir = filepath.Join(h.site.dir, dir, db)
+		if left == lagging { // a running server would rescue a file that is only deleted
+			check(h.t, os.Truncate(filepath.Join(dir, "Data.fs"), 0))
+		}
+		if left == onlyBlobsInBackup && i == 0 {
+			dir = filepath.Join(dir, "blobs")
+		}
+		testutil.Shell(h.t, fmt.Sprintf("rm -rf '%s'/*", dir))
+	}
+}
+
+// forgetSaved excuses the commits that only the saved histories of a database need have.
+func (h *history) forgetSaved(db string) {
+	if h.destroyed[db] == nil {
+		h.destroyed[db] = keys{}
+	}
+	for _, app := range filter(h.apps, func(app *site) bool { return slices.Contains(app.databases, db) }) {
+		resume := app.pause()
+		for _, c := range filter(app.commits, func(c commit) bool { return !app.current[c.key] }) {
+			h.destroyed[db][c.key] = true
+		}
+		resume()
+	}
+}
+
+// expectAtLeast checks that the site serves a state, and returns the later commits that it has lost. It must commit again.
+func (s *site) expectAtLeast(state keys) (lost keys) {
+	s.t.Helper()
+	s.awaitCommits()
+	defer s.pause()()
+	served := s.read()
+	if missing, returned := state.without(served), served.without(s.current); len(missing)+len(returned) > 0 {
+		s.t.Fatalf("the restored state: missing %v, unexpected %v", missing, returned)
+	}
+	lost, s.current = s.current, served
+	maps.DeleteFunc(lost, func(key string, _ bool) bool { return served[key] })
+	return lost
+}
+
+// revert returns the disks of some databases to an image, and gets the later commits back as the preview says.
+func (h *history) revert() {
+	dbs, hit, spared := h.victims()
+	if h.isCluster() { // etcd has the state of all databases
+		dbs, hit, spared = h.mirrors, h.apps, nil
+	}
+	h.step("incident: %v reverted", dbs)
+	archiveAll(h.apps)
+	stop(h.hosts...)
+	for _, v := range h.hosts {
+		v.run("cp -a data image")
+	}
+	h.startAll()
+	for _, app := range spared {
+		app.awaitCommits()
+	}
+	archived := archiveAll(hit)
+	kill(h.hosts...)
+	for _, v := range h.hosts {
+		for _, db := range dbs {
+			v.run(fmt.Sprintf("sh -ec 'cd image; for d in */%s; do rm -r ../data/$d; mv $d ../data/$d; done'", db))
+		}
+		v.run("rm -r image")
+	}
+	h.startAll()
+	h.awaitWarnings(dbs)
+	for _, app := range hit {
+		isWhole := !slices.ContainsFunc(app.databases, func(db string) bool { return !slices.Contains(dbs, db) })
+		if h.toss() && isWhole { // editors work on, unaware
+			app.restartClients()
+			app.awaitCommits()
+			app.pause()
+		}
+	}
+	if h.toss() {
+		stop(h.hosts...)
+		h.startAll()
+		h.awaitWarnings(dbs)
+	}
+	pattern := `missing .* to preview it, run: (.*)`
+	if len(dbs) > 1 {
+		pattern = `missing histories together.* run: (.*)`
+	}
+	h.apply(h.find(pattern, h.listing()))
+	for _, app := range hit {
+		app.expect(archived[app], time.Now())
+	}
+	for _, app := range spared {
+		app.expectUnchanged()
+	}
+	h.awaitWarnings(nil)
+}
+
+// restartClients requires that the clients are paused.
+func (s *site) restartClients() {
+	for _, c := range s.clients {
+		s.await("the restart of a client", func() error {
+			_, err := c.ask("restart")
+			return err
+		})
+	}
+}
+
+// awaitWarnings waits until the status says of exactly these databases that they have gone back in time.
+func (h *history) awaitWarnings(dbs []string) {
+	h.t.Helper()
+	h.await(fmt.Sprint("the warnings of ", dbs), func() error {
+		body, err := h.awaitHealthy().status()
+		if err != nil {
+			return err
+		}
+		var status struct{ Mirrors []json.RawMessage }
+		check(h.t, json.Unmarshal(body, &status))
+		for _, raw := range status.Mirrors {
+			var m struct{ Name string }
+			check(h.t, json.Unmarshal(raw, &m))
+			if strings.Contains(string(raw), "backup-went-back") != slices.Contains(dbs, m.Name) {
+				return fmt.Errorf("the status is %s", raw)
+			}
+		}
+		if len(status.Mirrors) != len(h.mirrors) {
+			return fmt.Errorf("the status is %s", body)
+		}
+		return nil
+	})
+}
+
+// listing returns the output of a plain preview, which lists the histories even if it refuses to choose one.
+func (h *history) listing() string {
+	p := h.spawn(root, restore)
+	p.wait()
+	return p.Output()
+}
+
+// offer is a history that the preview lists.
+type offer struct {
+	end     storage.TID
+	command string
+}
+
+// offers returns the listed histories of a database that reach a commit, the shortest first.
+func (h *history) offers(listing, db string, c commit) (all []offer) {
+	section := h.find(`mirror `+db+`:\n((?:  .*\n)*)`, listing)
+	for _, match := range regexp.MustCompile(`ends at (\w{16}) .*to preview it, run: (.*)`).FindAllStringSubmatch(section, -1) {
+		end, err := strconv.ParseUint(match[1], 16, 64)
+		if check(h.t, err); storage.TID(end) >= c.first {
+			all = append(all, offer{storage.TID(end), match[2]})
+		}
+	}
+	slices.SortStableFunc(all, func(a, b offer) int { return cmp.Compare(a.end, b.end) })
+	return all
+}
+
+// owed returns the acknowledged commits that a database lacks, although a copy must exist. The clients must be paused.
+func (h *history) owed(app *site, db string) []commit {
+	return filter(app.commits, func(c commit) bool { return !app.current[c.key] && !h.destroyed[db][c.key] })
+}
+
+// checkListed checks that the preview has a command for every commit that is owed.
+func (h *history) checkListed() {
+	listing := h.listing()
+	for _, app := range h.apps {
+		resume := app.pause()
+		for _, db := range app.databases {
+			for _, c := range h.owed(app, db) {
+				if len(h.offers(listing, db, c)) == 0 {
+					h.t.Fatalf("no listed history of %s reaches commit %s at %v:\n%s", db, c.key, c.first, listing)
+				}
+			}
+		}
+		resume()
+	}
+}
+
+// bringBackAll runs listed commands until every commit that is owed has been read. It ends the history, because
+// each command restores one database, and so splits transactions.
+func (h *history) bringBackAll() {
+	for _, app := range h.apps {
+		app.pause()
+	}
+	for _, app := range h.apps {
+		for _, db := range app.databases {
+			for owed := h.owed(app, db); len(owed) > 0; {
+				want, listing := latest(owed), h.listing()
+				returns := func(o offer) bool {
+					h.apply(o.command)
+					var r reply
+					h.await("a read of "+db, func() (err error) {
+						r, err = app.clients[0].ask("fetch")
+						return err
+					})
+					owed = filter(owed, func(c commit) bool { return !r.Keys[db][c.key] })
+					return r.Keys[db][want.key]
+				}
+				if !slices.ContainsFunc(h.offers(listing, db, want), returns) {
+					h.t.Fatalf("no listed command brings back commit %s of %s, at %v:\n%s", want.key, db, want.first, listing)
+				}
+			}
+		}
+	}
+}
