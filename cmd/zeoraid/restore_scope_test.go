@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
 )
 
 // servedPair is a running server whose mirrors 1 and 2 have archived the root "first".
@@ -119,6 +120,32 @@ func TestRestoreSparesAServedDatabase(t *testing.T) {
 				t.Error("an acknowledged order is gone")
 			}
 		})
+	}
+}
+
+// Mirror 2 must give up its part of a transaction that 1 has lost. Mirror 3 shares nothing with either, but has no
+// backup that could show that.
+func TestCutOfARelatedDatabaseSparesAThird(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "<raidstorage 3>\n<filestorage a>\npath $DIR/3.fs\n</filestorage>\n</raidstorage>")
+	dialThird := func() pairClient {
+		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{p.zeo}, Storage: "3"})
+		must(t, err)
+		t.Cleanup(func() { c.Close() })
+		return pairClient{c}
+	}
+	third := dialThird()
+	third.set(t, 0, "first")
+	awaitPair(t, p.archives, [2]storage.TID{p.clients[:1].set(t, 1, "alone")[0]}) // with a point of all three
+	thaw := p.freezeArchive("1")
+	p.clients.set(t, 0, "half")
+	order := third.set(t, 9, "order")[0]
+	p.lose("1")
+	thaw()
+	p.restoreSite(exitClean, "mirror 3 stays as it is", "-yes")
+	p.restart()
+	if wantRoots(t, p.zeo, "first", "first"); !hasSerial(t, dialThird(), 9, order) {
+		t.Error("an acknowledged order is gone")
 	}
 }
 

@@ -67,6 +67,8 @@ type Halt struct {
 	Shared Point `json:"shared"`
 	// Failed is false if the server has stopped.
 	Failed bool `json:"failed,omitempty"`
+	// Others describes the other mirrors at the same moment, if this one has failed. They may have committed since.
+	Others map[string]*Halt `json:"others,omitempty"`
 }
 
 // Halt describes the commits so far. It returns nil if m is nil.
@@ -76,7 +78,20 @@ func (m *Mirror) Halt(failed bool) *Halt {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	h := &Halt{Last: m.lastLocked(), Shared: make(Point), Failed: failed}
+	h := m.haltLocked()
+	if failed {
+		h.Failed, h.Others = true, make(map[string]*Halt)
+		for _, other := range m.mirrors {
+			if other != m {
+				h.Others[other.name] = other.haltLocked()
+			}
+		}
+	}
+	return h
+}
+
+func (m *Mirror) haltLocked() *Halt {
+	h := &Halt{Last: m.lastLocked(), Shared: make(Point)}
 	settled := len(m.queue) == 0 && len(m.points) > 0 && m.holds == 0 && m.floor.within(m.points[len(m.points)-1])
 	for _, other := range m.mirrors {
 		switch {

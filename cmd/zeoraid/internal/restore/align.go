@@ -111,10 +111,12 @@ func (p *Plan) history(ctx context.Context, m *Mirror) consistent.Mirror {
 	case m.isStale() && !m.isOwnHistory(ctx): // it may also lack transactions before its end
 	case halt != nil:
 		h.Complete, h.Shared = chosen.End == halt.Last, halt.Shared
+	case m.served:
+		h.Complete, h.Shared = true, p.shared(m)
 	case p.At.TID == 0: // otherwise, what clients still commit is lost
 		allAgree := !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && s.Last != chosen.End })
 		isNewest := chosen.End >= max(m.end(), m.record.Last.TID)
-		h.Complete = m.served || isNewest && (m.isCurrent(chosen) || allAgree)
+		h.Complete = isNewest && (m.isCurrent(chosen) || allAgree)
 	}
 	return h
 }

@@ -33,6 +33,17 @@ func (m *Mirror) halt() *points.Halt {
 	return nil
 }
 
+// shared returns what the report of a failed mirror says about the parts of the commits of m, or nil if m has
+// committed since. Without that, cutting m would also cut every mirror whose last commits are not yet archived.
+func (p *Plan) shared(m *Mirror) points.Point {
+	for _, other := range p.Mirrors {
+		if h := other.halt(); h != nil && h.Others[m.Name] != nil && h.Others[m.Name].Last == m.end() {
+			return h.Others[m.Name].Shared
+		}
+	}
+	return nil
+}
+
 // hasFailed reports whether the server has found that m cannot commit.
 func (m *Mirror) hasFailed() bool { return m.record.Halt != nil && m.record.Halt.Failed }
 
