@@ -196,7 +196,7 @@ func (h *history) destroy(db string, left remains) {
 	}
 	for i, dir := range dirs {
 		dir = filepath.Join(h.site.dir, dir, db)
-		if left == lagging { // a running server would rescue a file that is only deleted
+		if left != onlyBlobsInBackup { // a running server rescues a file that is only deleted, and no restore follows
 			check(h.t, os.Truncate(filepath.Join(dir, "Data.fs"), 0))
 		}
 		if left == onlyBlobsInBackup && i == 0 {
