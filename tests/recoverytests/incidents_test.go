@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -190,6 +191,10 @@ func (h *history) loseData(when moment, left remains) {
 // destroy erases the backends of a database, and with them the histories that earlier restores have saved there.
 func (h *history) destroy(db string, left remains) {
 	h.forgetSaved(db)
+	for _, v := range filter(h.hosts, (*host).running) { // it would refill one backend from the other, half erased
+		check(h.t, v.server.Signal(syscall.SIGSTOP))
+		defer func() { check(h.t, v.server.Signal(syscall.SIGCONT)) }()
+	}
 	dirs := []string{"one/data/one", "one/data/spare"}
 	if h.isCluster() {
 		dirs[1] = "two/data/two"
