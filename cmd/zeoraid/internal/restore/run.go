@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/storage"
@@ -173,10 +174,34 @@ func (p *Plan) Await(ctx context.Context, d *decision.Decision) (*decision.Decis
 			return d, err
 		case now == nil || now.ID != d.ID:
 			return d, errors.New("another restore has replaced this one")
+		case now.State == decision.Applied:
+			p.awaitListeners(ctx)
+			return now, nil
 		case !now.Active() || now.Problem != "":
 			return now, nil
 		}
 		d = now
 	}
 	return d, nil
+}
+
+// awaitListeners gives a standalone server the time to listen again. It records the restore before that, and the
+// operator's next command must find it.
+func (p *Plan) awaitListeners(ctx context.Context) {
+	addresses := slices.Clone(p.Config.Server.Addresses)
+	if admin := p.Config.Admin.Address; admin != nil {
+		addresses = append(addresses, *admin)
+	}
+	isDone := func(a config.Address) bool {
+		anyPort := a.Network() == "tcp" && a.Port == 0
+		return anyPort || isListening(ctx, []config.Address{a})
+	}
+	for start := time.Now(); p.Config.Cluster == nil && time.Since(start) < goneTimeout; {
+		if addresses = slices.DeleteFunc(addresses, isDone); len(addresses) == 0 {
+			return
+		}
+		if backoff.Sleep(ctx, pollInterval) != nil {
+			return
+		}
+	}
 }
