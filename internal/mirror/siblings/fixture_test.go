@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
@@ -140,17 +141,16 @@ func (db *database) startPack() (wait func() error) {
 
 // before runs f once, before the next such call to a backend.
 func (db *database) before(call storagetest.Call, f func()) {
-	done := false
+	var done atomic.Bool // the backends switch concurrently
 	for _, b := range db.Config.Backends {
 		db.Backend(b.Name).Inject(storagetest.Fault{Call: call, Kind: storagetest.Observe, Hook: func() {
-			if !done {
-				done = true
+			if done.CompareAndSwap(false, true) {
 				f()
 			}
 		}})
 	}
 	db.T.Cleanup(func() {
-		if !done {
+		if !done.Load() {
 			db.T.Errorf("mirror %s had no call %s", db.name, call)
 		}
 	})
