@@ -91,8 +91,9 @@ func (ar *Archiver) connect(ctx context.Context, source Source) (*session, error
 		return nil, err
 	}
 	s.run.list(sv, undecided)
-	ar.state.wentBack(undecided)
-	if err := s.putRun(ctx, sv); err != nil {
+	err = s.putRun(ctx, sv)
+	ar.state.wentBack(undecided) // only now can the commands in its hint see the list; a full store must not hide it
+	if err != nil {
 		if !source.pipelined && !ar.cfg.NoExpire && time.Since(ar.expired) > s.scaled(10*time.Minute) { // the store may be full
 			ar.expired = time.Now()
 			_, _ = s.expire(ctx, false)
