@@ -22,8 +22,8 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-// history is a series of incidents on a server or cluster with two applications. Its oracle knows only what the clients were
-// told and what they read, and what the commands and the status print:
+// history is a series of incidents on a server or cluster with two applications. Its oracle uses only the
+// acknowledged commits, the reads of clients, and the output of the commands and the status:
 //
 //   - An archived commit that is not served raises a warning, unless the operator has given it up. Any commit
 //     that is not served is listed with a command that brings it back, unless its last copy was destroyed.

@@ -176,7 +176,7 @@ func (s *Search) Garbage() (garbage []storage.OID) {
 		return nil
 	}
 	for i, oid := range s.logs[0].candidates {
-		if s.referrers[i] == nobody {
+		if s.referrers[i] == unreached {
 			garbage = append(garbage, oid)
 		}
 	}
@@ -205,7 +205,7 @@ func (s *Search) Kept() map[string]int64 {
 // refer to anything (rule K18). It returns "" if there is none.
 func (s *Search) Unreadable() string {
 	for _, l := range s.logs {
-		if s.referrers[l.anything()] != nobody {
+		if s.referrers[l.anything()] != unreached {
 			return l.name
 		}
 	}

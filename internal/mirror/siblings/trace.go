@@ -24,7 +24,8 @@ type node = storage.OID
 // logID numbers the logs of a search from 1.
 type logID uint16
 
-const nobody logID = 0
+// unreached is the referrer of a node that the search has not reached.
+const unreached logID = 0
 
 // log is the state of one storage in a search.
 type log struct {
@@ -73,7 +74,7 @@ func (g *graph) number(logs []*log) {
 }
 
 func (g *graph) reach(n node, from logID) {
-	if g.referrers[n] == nobody {
+	if g.referrers[n] == unreached {
 		g.referrers[n], g.pending = from, append(g.pending, n)
 	}
 }
