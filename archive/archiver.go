@@ -78,7 +78,7 @@ type Archiver struct {
 	state     *state
 	hurry     chan struct{} // a pack is waiting
 	recheck   chan struct{} // the source has been repaired
-	contested chan struct{} // the archive has been adopted
+	contested chan struct{} // the archive has been adopted, or has a later run
 	claimPoll time.Duration // how often it looks for claims
 
 	documents sync.Map // see Archive.documents
@@ -176,7 +176,7 @@ func (ar *Archiver) sync(ctx context.Context, source Source, s *session, brief b
 		if !errors.Is(err, errDiverged) {
 			break
 		}
-		s = nil
+		s, source.Forced = nil, false
 	}
 	return s, err
 }
@@ -203,7 +203,8 @@ func (s *session) checkArchive(ctx context.Context) error {
 // archive and expires old data. Only a source without a Storage makes it return at once.
 //
 // To keep its archive, Run looks for the claims of other servers every 10 seconds, or every two
-// intervals if that is sooner.
+// intervals if that is sooner. At every sixth of those times, and before each upload, it checks that
+// its run has no later transactions, as it has if the machine resumes from a snapshot of its memory.
 //
 // When ctx is done, Run uploads the remaining transactions within [Config.FlushTimeout], and returns
 // an error if it could not. Close the source after Run has returned. Run may be called again.
@@ -264,6 +265,7 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 		}
 		ar.state.behind(started) // an empty source had no lag
 		if ar.state.report(taskLog, err); err == nil {
+			source.Forced = false // the operator has not chosen what a later run lacks
 			if err = s.follow(stop, work); err == nil {
 				break
 			}
@@ -307,6 +309,7 @@ func (s *session) follow(stop, work context.Context) error {
 	defer maintenance.Wait()
 	defer end(nil)
 	maintenance.Go(func() { end(s.maintainUntil(ctx)) })
+	maintenance.Go(func() { end(s.watchEnd(ctx)) })
 	retry := s.newBackoff()
 	for ctx.Err() == nil {
 		started, seen := time.Now(), s.seen

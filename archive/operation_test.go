@@ -39,7 +39,8 @@ func TestConsecutiveSyncsListTheLogOnlyHourly(t *testing.T) {
 		for range 3 {
 			s.ok(commit())
 		}
-		s.count("listings", len(s.store.called("list log/")), 0)
+		s.count("looks at the end of the run", len(s.store.called("list log/"+ar.Status().Run)), 3)
+		s.count("listings", len(s.store.called("list log/")), 3)
 		s.store.set(s.store.keys("log/")[1], nil)
 		pass(time.Hour)
 		s.ok(commit())

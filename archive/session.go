@@ -29,6 +29,7 @@ type session struct {
 	writing  chan struct{} // one slot, held while the log is written
 	archived atomic.Uint64 // the end of the run's log
 	seen     storage.TID   // the source's last tid at the latest flush, which a pack may have dropped
+	end      runEnd
 }
 
 func (s *session) position() storage.TID { return storage.TID(s.archived.Load()) }

@@ -52,7 +52,7 @@ func (s *session) writeLog(ctx context.Context, last storage.TID) error {
 	var c *copier
 	defer func() { c.close() }()
 	commit := func() error {
-		seg, err := c.commit(func() (segment, error) { return c.uploadLog(ctx, s.run.id, s.position()) })
+		seg, err := c.commit(func() (segment, error) { return s.appendLog(ctx, c.builder) })
 		if err == nil {
 			s.archived.Store(uint64(seg.through))
 			s.state.advanced(seg.through, c.lost)
