@@ -12,7 +12,7 @@ import (
 
 // CacheReader reads a file from the page cache, without waiting for the disk.
 //
-// RWF_NOWAIT alone does not ensure that. Since Linux 6.13, a read of a missing page starts to fetch
+// RWF_NOWAIT alone does not ensure that. Since Linux 6.12, a read of a missing page starts to fetch
 // it, which blocks on the file system's metadata or on the full queue of a hung device. The reader
 // therefore asks the kernel first whether the pages are present.
 type CacheReader struct {
@@ -30,7 +30,7 @@ func NewCacheReader(f *os.File) *CacheReader {
 	_ = unix.Fstatfs(int(r.fd), &fs) // the type is then unknown
 	switch uint32(fs.Type) {
 	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC:
-		r.ask, r.flags = nowaitStartsReads(), unix.RWF_NOWAIT
+		r.ask, r.flags = nowaitStartsReads(kernelRelease()), unix.RWF_NOWAIT
 	case unix.TMPFS_MAGIC: // it has no disk
 	default: // it may contact a server, or keep its data outside this file's page cache
 		r.unsupported.Store(true)
@@ -41,14 +41,16 @@ func NewCacheReader(f *os.File) *CacheReader {
 	return r
 }
 
-func nowaitStartsReads() bool {
+func kernelRelease() string {
 	var name unix.Utsname
+	_ = unix.Uname(&name) // the release is then empty
+	return unix.ByteSliceToString(name.Release[:])
+}
+
+func nowaitStartsReads(release string) bool {
 	var major, minor int
-	if unix.Uname(&name) != nil {
-		return true
-	}
-	_, err := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor)
-	return err != nil || major > 6 || major == 6 && minor >= 13
+	_, err := fmt.Sscanf(release, "%d.%d", &major, &minor)
+	return err != nil || major > 6 || major == 6 && minor >= 12
 }
 
 // Read fills b, which must not be empty, from offset off. It returns false if that needs the disk or
