@@ -21,17 +21,65 @@ func Of(dir string) string {
 	return ""
 }
 
-// Missing returns one of points that leads to one of dirs and has nothing mounted, or "".
+// Missing returns one of points that leads to one of dirs and has nothing mounted, or "". It accesses
+// no share that dirs do not use, because its server may be down.
 func Missing(points, dirs []string) string {
 	for _, dir := range dirs {
-		dir = Resolve(dir)
+		resolved := Resolve(dir)
+		unused := slices.DeleteFunc(shares(), func(share string) bool { return share == "/" || leadsTo(share, dir) || leadsTo(share, resolved) })
 		for _, point := range points {
-			if filepath.IsAbs(point) && strings.HasPrefix(dir+"/", Resolve(point)+"/") && !IsPoint(Resolve(point)) {
+			if target, ok := resolveOutside(point, unused); ok && leadsTo(target, resolved) && !IsPoint(target) {
 				return point
 			}
 		}
 	}
 	return ""
+}
+
+func leadsTo(point, dir string) bool { return strings.HasPrefix(dir+"/", point+"/") }
+
+// shares returns the mount points of the file systems that depend on a server or a daemon.
+func shares() (points []string) {
+	for fields := range rows("/proc/self/mounts") {
+		if len(fields) > 2 && !isLocal(fields[0], fields[2]) {
+			points = append(points, fields[1])
+		}
+	}
+	return points
+}
+
+func isLocal(source, kind string) bool {
+	onDevice := strings.HasPrefix(source, "/dev/") && !strings.HasPrefix(kind, "fuse")
+	return onDevice || slices.Contains([]string{"tmpfs", "overlay", "zfs"}, kind)
+}
+
+// resolveOutside is like [Resolve], but fails instead of accessing one of the avoided mount points. It also
+// fails for a relative path, such as the "none" of swap space.
+func resolveOutside(path string, avoided []string) (resolved string, ok bool) {
+	const maxLinks = 40 // as in Linux
+	if !filepath.IsAbs(path) {
+		return "", false
+	}
+	resolved = "/"
+	for links := 0; path != ""; {
+		var name string
+		name, path, _ = strings.Cut(path, "/")
+		next := filepath.Join(resolved, name)
+		if links > maxLinks || slices.Contains(avoided, next) {
+			return "", false
+		}
+		target, err := os.Readlink(next)
+		if err != nil { // it is missing, or no link
+			resolved = next
+			continue
+		}
+		if filepath.IsAbs(target) {
+			resolved = "/"
+		}
+		path = target + "/" + path
+		links++
+	}
+	return resolved, true
 }
 
 // Configured returns the mount points in /etc/fstab.

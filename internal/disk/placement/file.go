@@ -61,8 +61,11 @@ func Check(ctx context.Context, path, blobDir string) error {
 	if held := found.Hold(r.Accepted); held != nil && (r.Resync || noFile || noBlobs && found.unmounted(r.Accepted) != "") {
 		return held
 	}
+	if hasData := !noFile && !noBlobs; hasData || len(r.Accepted.Origins) > 0 {
+		return nil
+	}
 	// The record may be new, or lost with the same disk.
-	if point := mounts.Missing(mounts.Configured(), dirs); point != "" && (noFile || noBlobs) && len(r.Accepted.Origins) == 0 {
+	if point := mounts.Missing(mounts.Configured(), dirs); point != "" {
 		return &HeldError{Reason: fmt.Sprintf("nothing is mounted at %s, which /etc/fstab lists; mount it, or remove it from that file", point)}
 	}
 	return nil
