@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/fdlimit"
 )
@@ -80,6 +81,18 @@ func (c *connections) markActive(ctx context.Context) (done func()) {
 		defer c.mu.Unlock()
 		if c.all[v.Conn] == v {
 			v.element = c.idle.PushBack(v)
+		}
+	}
+}
+
+// stopReading ends the wait for incomplete requests, so that a stalled client does not delay a shutdown.
+// Closing their connections could cut off the end of the previous response.
+func (c *connections) stopReading() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, v := range c.all {
+		if v.element != nil {
+			_ = v.SetReadDeadline(time.Now()) // it may have been closed
 		}
 	}
 }
