@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
 
 // builder converts the parsed sections to a Config.
@@ -141,7 +143,7 @@ func (b *builder) server(n *node) Server {
 	if b.mirrored { // it may be on the disk of a backend that the mirror can start without
 		b.optionalDirPath(s, "pid-filename", &v.PIDFile)
 	} else {
-		s.path("pid-filename", &v.PIDFile)
+		read(s, "pid-filename", &v.PIDFile, b.l.unlessHung(b.l.parsePath))
 	}
 	s.bytes("max-message-size", &v.MaxMessageBytes, minMessageSize, 4<<30)
 	v.MaxMessageBytes = min(v.MaxMessageBytes, math.MaxUint32) // the protocol's limit is one byte less than 4 GiB
@@ -214,10 +216,23 @@ func (b *builder) tls(n *node, end tlsEnd) *TLS {
 	return v
 }
 
+// unlessHung returns a parser for a path that the databases do not need. If the disk hangs, it accepts the
+// path unchecked.
+func (l *loader) unlessHung(parse func(string) (string, error)) func(string) (string, error) {
+	return func(text string) (string, error) {
+		path, err := tempdir.Optional(l.disks, text, func() (string, error) { return parse(text) })
+		if isHung(err) {
+			return l.parsePlainPath(text)
+		}
+		return path, err
+	}
+}
+
 // checkPrivate warns if every user can read the secret at path, with which they could impersonate
 // its owner or read its data.
 func (b *builder) checkPrivate(pos Pos, what, path string) {
-	if info, err := os.Stat(path); err == nil && info.Mode()&0o004 != 0 {
+	info, err := tempdir.Optional(b.l.disks, path, func() (os.FileInfo, error) { return os.Stat(path) })
+	if err == nil && info.Mode()&0o004 != 0 {
 		b.warnings.add(pos, fmt.Sprintf("%s is world-readable; run: chmod o= %s", what, path), "")
 	}
 }

@@ -103,9 +103,9 @@ func monitorKey[T any](read reader[T]) reader[T] {
 func readProgram(s *section, key string, field *string) {
 	var missingDir error // the program may be on the disk of a backend that is not mounted yet
 	pos, _ := read(s, key, field, func(text string) (string, error) {
-		path, err := s.l.parseProgram(text)
+		path, err := s.l.unlessHung(s.l.parseProgram)(text)
 		if err != nil {
-			if path, missingDir = s.l.parsePath(text); missingDir != nil {
+			if path, missingDir = s.l.unlessHung(s.l.parsePath)(text); missingDir != nil {
 				return s.l.expandHome(text), nil
 			}
 		}

@@ -14,6 +14,9 @@ import (
 	"syscall"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -127,6 +130,14 @@ func (c checker) key(report reporter, section Pos, key string, err error) {
 	}
 }
 
+// unlessHung returns the result of check, or an error if the disk of path hangs.
+func (c checker) unlessHung(path string, check func(path string) error) error {
+	_, err := tempdir.Optional(c.l.disks, path, func() (any, error) { return nil, check(path) })
+	return err
+}
+
+func isHung(err error) bool { return errtype.Is[*diskguard.HungError](err) }
+
 func (c checker) server() {
 	cfg := c.config
 	zeo, admin := c.report.Position("zeo", ""), c.report.Position("admin", "")
@@ -148,7 +159,7 @@ func (c checker) server() {
 	if a := cfg.Admin.Address; a != nil {
 		listen(admin, *a)
 	}
-	c.key(c.warn, zeo, "pid-filename", c.checkFile(cfg.Server.PIDFile, 0))
+	c.key(c.warn, zeo, "pid-filename", c.unlessHung(cfg.Server.PIDFile, func(path string) error { return c.checkFile(path, 0) }))
 	if path := cfg.Admin.TokenFile; path != "" {
 		_, err := ReadToken(path)
 		c.key(c.fail, admin, "token-file", err)
@@ -157,16 +168,20 @@ func (c checker) server() {
 		if f.Standard() || f.Path == "" {
 			continue
 		}
-		err := syscall.Access(f.Path, accessWrite) // it may be a device
-		if err != nil {
-			err = c.checkFile(f.Path, 0)
-		}
+		err := c.unlessHung(f.Path, c.checkLogFile)
 		report := c.fail
-		if c.mirrored && !errors.Is(err, fs.ErrPermission) { // the server then logs to standard error
+		if isHung(err) || c.mirrored && !errors.Is(err, fs.ErrPermission) { // the server then logs to standard error
 			report = c.warn
 		}
 		c.key(report, c.report.Position("eventlog", ""), "path", err)
 	}
+}
+
+func (c checker) checkLogFile(path string) error {
+	if syscall.Access(path, accessWrite) == nil { // it may be a device
+		return nil
+	}
+	return c.checkFile(path, 0)
 }
 
 func (c checker) cluster() {
@@ -229,7 +244,7 @@ func (c checker) mirror(v Storage, m *Mirror, unavailable reporter) {
 	if cluster == nil && stateErr == nil {
 		unavailable(v.Pos, m.checkStandalone())
 	}
-	c.key(c.warn, v.Pos, "temp-dir", checkDir(m.TempDir))
+	c.key(c.warn, v.Pos, "temp-dir", c.unlessHung(m.TempDir, checkDir))
 	for _, backend := range m.Members {
 		switch {
 		case cluster != nil && backend.Host != cluster.Self:
@@ -247,7 +262,7 @@ func (c checker) mirror(v Storage, m *Mirror, unavailable reporter) {
 }
 
 func (c checker) backup(v Backup) {
-	opts, keyErr := v.Options()
+	opts, keyErr := tempdir.Optional(c.l.disks, v.KeyFile, v.Options)
 	store, err := v.Store()
 	if err != nil { // Load has reported it
 		c.key(c.warn, v.Pos, "key-file", keyErr)
@@ -257,8 +272,11 @@ func (c checker) backup(v Backup) {
 		_, keyErr = archive.NewArchiver(store, archive.Config{Options: opts})
 	}
 	if dir, _ := archiveurl.Dir(v.URL); dir != "" {
-		urlErr := checkDir(dir)
-		switch err := checkArchive(store, opts); {
+		urlErr := c.unlessHung(dir, checkDir)
+		if !isHung(urlErr) {
+			err = checkArchive(store, opts)
+		}
+		switch {
 		case errors.Is(err, archive.ErrNotArchive):
 			urlErr = fmt.Errorf("%s holds no archive; mount its disk, correct the path, or create the archive with zeoraid backup init", quote(dir))
 		case errors.Is(err, archive.ErrKey):
@@ -272,7 +290,7 @@ func (c checker) backup(v Backup) {
 		if v.S3.AccessKeyID != "" {
 			key = "access-key-id"
 		}
-		c.key(c.warn, v.Pos, key, s.CheckCredentials())
+		c.key(c.warn, v.Pos, key, c.unlessHung(cmp.Or(v.S3.CredentialsFile, "~/.aws"), func(string) error { return s.CheckCredentials() }))
 	}
 }
 

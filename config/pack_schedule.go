@@ -61,6 +61,6 @@ func (o *Opened) startScheduler(name string, k *Mirror, logger *slog.Logger) err
 	if err != nil {
 		return err
 	}
-	o.Schedulers[name], o.closers = s, append(o.closers, s)
+	o.Schedulers[name] = s
 	return nil
 }

@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -179,24 +178,31 @@ func (o *Opened) opener(v Storage, logger *slog.Logger, temp []string) (func(con
 	return k.opener(v.Name, logger, backups, o.siblingsOf(v))
 }
 
-// Close closes all storages, monitors and backups in reverse order of opening, and returns their errors, joined.
+// Close closes the pack schedulers, then the monitors and backups, and then the storages. It returns their errors, joined.
 func (o *Opened) Close() error {
 	for _, file := range o.files {
 		file.SaveOnClose()
 	}
-	errs := make([]error, len(o.storages))
-	for _, job := range slices.Backward(o.closers) {
-		errs = append(errs, job.Close())
+	var errs []error
+	for _, s := range o.Schedulers { // first, because a closed backup no longer limits a pack
+		errs = append(errs, s.Close())
 	}
-	var group sync.WaitGroup // on a hung disk, each storage takes seconds, and a successor is waiting
-	for i, s := range o.storages {
-		group.Go(func() { errs[i] = s.Close() })
-	}
-	group.Wait()
-	for _, lock := range o.locks {
-		errs = append(errs, lock.Close())
+	for _, stage := range [][]io.Closer{o.closers, o.storages, o.locks} {
+		errs = append(errs, closeConcurrently(stage)...)
 	}
 	return errors.Join(append(errs, o.rescues.Wait())...)
+}
+
+// closeConcurrently keeps the waits for hung disks, archives and alert programs from adding up while a
+// successor is waiting.
+func closeConcurrently(all []io.Closer) []error {
+	errs := make([]error, len(all))
+	var group sync.WaitGroup
+	for i, c := range all {
+		group.Go(func() { errs[i] = c.Close() })
+	}
+	group.Wait()
+	return errs
 }
 
 // opener returns a function that opens or reopens a storage. in is the mirror of which it is a

@@ -60,7 +60,7 @@ func starters() []string {
 		"cmd/zeoraid/internal/member/process.go look",                  // waits itself
 		"cmd/zeoraid/internal/member/etcd.go serveAPI",                 // the process ends
 		"config/run_term.go openMirrors",                               // waits itself
-		"config/run_open.go Close",                                     // waits itself
+		"config/run_open.go closeConcurrently",                         // waits itself
 		"archive/archiver.go follow",                                   // waits itself
 		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",      // pipeline.close waits
 		"archive/parts.go add",                                         // writeParts waits

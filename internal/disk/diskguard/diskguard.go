@@ -18,6 +18,9 @@ import (
 // MaxCalls is the number of calls that a Guard runs at a time. Further ones wait for their turn.
 const MaxCalls = 64
 
+// OptionalTimeout is how long a server waits for a disk that no database needs, such as that of a backup or the log.
+const OptionalTimeout = time.Second
+
 // Guard runs the calls to one disk. It is safe for concurrent use.
 type Guard struct {
 	path    string

@@ -72,6 +72,12 @@ func Call[T any](d *Disks, path string, fn func() (T, error), discard func(T)) (
 	return diskguard.Call(context.Background(), d.of(filepath.Dir(path)).reads, timeout, fn, discard)
 }
 
+// Optional is like [Call] for an operation that the caller can do without. It waits only for
+// [diskguard.OptionalTimeout].
+func Optional[T any](d *Disks, path string, fn func() (T, error)) (T, error) {
+	return diskguard.Call(context.Background(), d.of(path).reads, diskguard.OptionalTimeout, fn, nil)
+}
+
 // Open opens the file at path for reading.
 func (d *Disks) Open(path string) (*File, error) {
 	f, err := Call(d, path, func() (*os.File, error) { return portablefs.Open(path) }, func(late *os.File) { _ = late.Close() })

@@ -1,0 +1,25 @@
+package config
+
+import (
+	"io"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// hungJob gives up on its archive or its program after a second.
+type hungJob struct{}
+
+func (hungJob) Close() error {
+	<-time.After(time.Second)
+	return nil
+}
+
+func TestWaitsForHungJobsDoNotAddUpAtAStop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o, began := &Opened{closers: []io.Closer{hungJob{}, hungJob{}, hungJob{}}}, time.Now()
+		if err := o.Close(); err != nil || time.Since(began) != time.Second {
+			t.Errorf("closed after %v: %v", time.Since(began), err)
+		}
+	})
+}
