@@ -52,7 +52,7 @@ func TestPackUploadsNothingAndIdleArchiverOnlyListsRunsAndClaims(t *testing.T) {
 		s.ok(stop())
 		s.run()
 		s.count("timelines", len(s.timelines()), 1)
-		s.count("uploads", len(s.store.called("put")), 3) // the marker of claims, the new run and its copy
+		s.count("uploads", len(s.store.called("put")), 2) // the new run and its copy
 		s.restores(archive.Target{}, unpacked)
 	})
 }

@@ -119,7 +119,11 @@ func (s *session) putRun(ctx context.Context, sv *survey) error {
 		if s.run.AnswerPoll = s.claimPoll; s.cfg.Replaceable {
 			s.run.ClaimPoll, s.run.Mounts = s.claimPoll, s.cfg.Mounts
 		}
-		if err := s.a.putBytes(ctx, claimsMarker, []byte("\n")); err != nil {
+		marker, err := s.a.getBytes(ctx, claimsMarker)
+		if err == nil && marker == nil { // a write-once bucket refuses a second upload
+			err = s.a.putBytes(ctx, claimsMarker, []byte("\n"))
+		}
+		if err != nil {
 			return err
 		}
 	}
