@@ -37,8 +37,8 @@ type referenceCheck struct {
 
 // removedReference is a reference to a removed object.
 type removedReference struct {
-	oid   storage.OID
-	since storage.TID // a transaction that reads a later revision is not examined
+	removal
+	oid storage.OID
 	// renew holds the objects that the retry will read: the first that the transaction changes, and the
 	// first that it only checks, which is the tree if the changed bucket differs in each attempt.
 	renew []storage.OID
@@ -47,37 +47,25 @@ type removedReference struct {
 // refuse prepares the retry of t, and returns a read conflict, which makes ZODB drop the removed object from
 // its caches. The caller holds the exclusive commit lock, and has no vote on the storage.
 func (t *txn) refuse(ctx context.Context, ref *removedReference) error {
-	t.c.logger().Warn("refused a reference to an object that a restore or a pack has removed", "storage", t.c.store.name, "oid", ref.oid.String())
+	t.c.logger().Warn("refused a reference to an object that a restore or a pack has removed", "storage", t.c.store.name,
+		"oid", ref.oid.String(), "removed_from", ref.from.name)
 	if err := t.renew(ctx, ref); err != nil {
 		t.c.logger().Warn("cannot prepare the retry of a refused transaction", "storage", t.c.store.name, "err", err)
 	}
+	if ref.from != t.c.store { // the client would take the oid for one of this database
+		return &storage.ReadConflictError{OID: ref.renew[0]}
+	}
 	return &storage.ReadConflictError{OID: ref.oid}
-}
-
-// uncheckedRemovals returns the removals that t may have begun before, and has not been checked against.
-func (t *txn) uncheckedRemovals() (unchecked []*health.Removal) {
-	remover, ok := t.c.store.health.(health.Remover)
-	copies := t.meta.TID != 0                    // the client copies a log, or is a mirror
-	readsNothing := t.references.newestRead == 0 // an undo, or new objects that nothing reaches
-	if !ok || copies || readsNothing {
-		return nil
-	}
-	for _, r := range remover.Removals() {
-		if t.references.newestRead <= r.Through && !slices.Contains(t.references.passed, r) {
-			unchecked = append(unchecked, r)
-		}
-	}
-	return unchecked
 }
 
 // findRemoved returns a reference of t that must be refused, or nil.
 func (t *txn) findRemoved(ctx context.Context) (*removedReference, error) {
 	for _, r := range t.uncheckedRemovals() {
-		s := referenceSearch{log: &t.log, storage: t.c.store.storage, removal: r}
+		s := referenceSearch{log: &t.log, own: t.c.store, served: t.c.srv.served, removal: r}
 		if ref, err := s.run(ctx); ref != nil || err != nil {
 			return ref, err
 		}
-		t.references.passed = append(t.references.passed, r)
+		t.references.passed = append(t.references.passed, r.Removal)
 	}
 	return nil, nil
 }
@@ -85,8 +73,9 @@ func (t *txn) findRemoved(ctx context.Context) (*removedReference, error) {
 // referenceSearch checks one transaction against one removal.
 type referenceSearch struct {
 	log     *opLog
-	storage storage.Storage
-	removal *health.Removal
+	own     *servedStorage // the storage of the transaction
+	served  map[string]*servedStorage
+	removal removal
 	scanner pickleref.Scanner
 	refs    []storage.OID // the buffer of suspectsIn
 }
@@ -98,12 +87,9 @@ func (s *referenceSearch) run(ctx context.Context) (*removedReference, error) {
 	if len(added) == 0 || err != nil {
 		return nil, err
 	}
-	for oid := range added {
-		if _, removed, err := s.load(ctx, oid, storage.MaxTID); err != nil {
-			return nil, err
-		} else if !removed {
-			delete(added, oid)
-		}
+	// An unreadable sibling must not stop this database. Its objects count as removed, so a retry passes.
+	if err := s.dropExisting(ctx, added); err != nil && !s.inSibling() {
+		return nil, err
 	}
 	if len(added) == 0 {
 		return nil, nil
@@ -113,6 +99,21 @@ func (s *referenceSearch) run(ctx context.Context) (*removedReference, error) {
 		return nil, err
 	}
 	return s.refusal(ctx, slices.Min(slices.Collect(maps.Keys(added))))
+}
+
+// inSibling reports whether the objects were removed from another database than the transaction's.
+func (s *referenceSearch) inSibling() bool { return s.removal.from != s.own }
+
+// dropExisting removes from oids the objects that have survived the removal.
+func (s *referenceSearch) dropExisting(ctx context.Context, oids map[storage.OID]bool) error {
+	for oid := range oids {
+		if _, removed, err := s.load(ctx, s.removal.from, oid, storage.MaxTID); err != nil {
+			return err
+		} else if !removed {
+			delete(oids, oid)
+		}
+	}
+	return nil
 }
 
 // addedReferences returns the objects that the removal may include, that the transaction does not store,
@@ -132,7 +133,7 @@ func (s *referenceSearch) addedReferences(ctx context.Context) (added map[storag
 				}
 				added = make(map[storage.OID]bool)
 			}
-			if _, ok := stored[oid]; !ok {
+			if _, ok := stored[oid]; !ok || s.inSibling() {
 				own[oid] = true
 			}
 		}
@@ -148,7 +149,7 @@ func (s *referenceSearch) dropInherited(ctx context.Context, o *op, oids map[sto
 	if len(oids) == 0 || !isStore(o) || o.serial == 0 {
 		return nil
 	}
-	previous, _, err := s.load(ctx, o.oid, o.serial+1)
+	previous, _, err := s.load(ctx, s.own, o.oid, o.serial+1)
 	for _, oid := range s.suspectsIn(previous.Data) {
 		delete(oids, oid)
 	}
@@ -165,14 +166,29 @@ func (s *referenceSearch) suspectsIn(record []byte) []storage.OID {
 	if err != nil {
 		return nil
 	}
+	if s.inSibling() {
+		s.refs = s.refs[:0]
+		for i, oid := range s.scanner.Foreign() {
+			if !s.namesThirdStorage(s.scanner.ForeignDatabase(i)) {
+				s.refs = append(s.refs, oid)
+			}
+		}
+	}
 	return slices.DeleteFunc(s.refs, func(oid storage.OID) bool { return !s.removal.MayInclude(oid) })
+}
+
+// namesThirdStorage reports whether a database has the name of a storage that is not involved. Clients choose
+// these names, so any other one may mean the storage of the removal.
+func (s *referenceSearch) namesThirdStorage(database string) bool {
+	named := s.served[database]
+	return named != nil && named != s.own && named != s.removal.from
 }
 
 // load returns a revision, or reports that it is missing or about to be removed. A damaged revision has no
 // data, and is no error, because a commit may replace it.
-func (s *referenceSearch) load(ctx context.Context, oid storage.OID, before storage.TID) (rev storage.Revision, removed bool, err error) {
-	rev, err = s.storage.LoadBefore(ctx, oid, before)
-	isGarbage := s.removal.Garbage != nil && s.removal.MayInclude(oid) // a pack may still be writing its file
+func (s *referenceSearch) load(ctx context.Context, st *servedStorage, oid storage.OID, before storage.TID) (rev storage.Revision, removed bool, err error) {
+	rev, err = st.storage.LoadBefore(ctx, oid, before)
+	isGarbage := st == s.removal.from && s.removal.Garbage != nil && s.removal.MayInclude(oid) // a pack may still be writing its file
 	switch {
 	case errtype.Is[*storage.NotFoundError](err), err == nil && isGarbage && rev.Serial <= s.removal.Through:
 		return storage.Revision{}, true, nil
@@ -185,14 +201,14 @@ func (s *referenceSearch) load(ctx context.Context, oid storage.OID, before stor
 // refusal describes the refusal of a reference to missing. It returns nil if no retry could pass, because
 // the transaction has read only blobs, which cannot lead to that reference.
 func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*removedReference, error) {
-	ref := &removedReference{oid: missing, since: s.removal.Through}
+	ref := &removedReference{removal: s.removal, oid: missing}
 	var revived []storage.OID // removed objects that the transaction stores
 	found := make(map[opKind]bool)
 	err := s.log.each(func(_ int, o *op) error {
 		if o.serial == 0 || o.kind != opStore && o.kind != opCheck || found[o.kind] {
 			return nil
 		}
-		rev, removed, err := s.load(ctx, o.oid, storage.MaxTID)
+		rev, removed, err := s.load(ctx, s.own, o.oid, storage.MaxTID)
 		switch {
 		case removed && o.kind == opStore:
 			revived = append(revived, o.oid)
@@ -207,7 +223,7 @@ func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*re
 	case len(ref.renew) > 0:
 		return ref, nil
 	case len(revived) > 0:
-		ref.oid = revived[0] // once the client has dropped it, no retry can change it
+		ref.from, ref.oid = s.own, revived[0] // once the client has dropped it, no retry can change it
 		return ref, nil
 	}
 	return nil, nil
@@ -231,10 +247,14 @@ func (t *txn) renew(ctx context.Context, ref *removedReference) error {
 		return err
 	}
 	defer abort(tx)
+	since := ref.since
+	for _, r := range t.uncheckedRemovals() { // one retry must pass them all
+		since = max(since, r.since)
+	}
 	staged := false
 	for _, oid := range ref.renew {
 		rev, err := st.storage.LoadBefore(ctx, oid, storage.MaxTID)
-		if err == nil && rev.Serial <= ref.since {
+		if err == nil && rev.Serial <= since {
 			// The check keeps the store from reviving an object that a pack removes meanwhile.
 			staged, err = true, errors.Join(tx.CheckCurrent(ctx, oid, rev.Serial), tx.Store(ctx, oid, rev.Serial, rev.Data))
 		}

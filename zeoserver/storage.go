@@ -37,6 +37,7 @@ type servedStorage struct {
 	sizes         sizeCache
 	temp          tempDirs
 	watchdog      watchdog
+	siblings      siblingRemovals
 	unsubscribe   []func()
 }
 
