@@ -118,8 +118,7 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 	case len(b.voters) < m.tunables().WriteQuorum && b.answer == nil && b.allDisksFull():
 		return b.voters, &UnavailableError{Err: b.errs.ErrorOrNil()}
 	case len(b.voters) == 0 && b.answer == nil:
-		b.faultHanging()
-		return nil, &UnavailableError{InSync: 0, Need: m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
+		return nil, b.failedEverywhere(ctx)
 	case len(b.voters) == 0:
 		b.faultFailed()
 		return nil, b.answer // all that answered reject it, though perhaps with different errors
@@ -128,6 +127,29 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 		return b.voters, b.dropFailed(ctx)
 	}
 	return b.contradiction(ctx, len(results))
+}
+
+// failedEverywhere handles a vote that failed on every backend, and returns the error for the caller.
+// Backends may be unable to write blobs and nothing else, as after a change of their directories' owner.
+// Those that still vote on an empty transaction then stay in sync, and only this transaction fails.
+func (b *ballot) failedEverywhere(ctx context.Context) error {
+	m := b.m
+	mayWriteBlobs := b.log.blobs || slices.ContainsFunc(b.log.ops, func(o op) bool { return o.kind == opUndo })
+	timedOut := slices.ContainsFunc(b.errs.WrappedErrors(), isTimeout)
+	noQuorum := &UnavailableError{InSync: 0, Need: m.tunables().WriteQuorum, Err: b.errs.ErrorOrNil()}
+	if !mayWriteBlobs || timedOut {
+		b.faultHanging()
+		return noQuorum
+	}
+	working, _ := m.lockAll(ctx, b.failed) // faults the others
+	for _, t := range working {
+		m.abortAll(ctx, []voter{t.voter})
+	}
+	if len(working) == 0 {
+		return noQuorum
+	}
+	m.cfg.Logger.Error("all backends refused a transaction", "err", b.errs)
+	return &UnavailableError{Err: b.errs}
 }
 
 // faultHanging handles a vote that failed on every backend. A single timeout is not a fault,

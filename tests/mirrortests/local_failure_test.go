@@ -148,3 +148,28 @@ func TestFullDisksBelowTheQuorumStayInSync(t *testing.T) {
 		w.WantEqual("b1", "b2", "b3")
 	})
 }
+
+func TestUploadThatAllBackendsRefuseFailsAlone(t *testing.T) {
+	scenario(t, 3, func(t *testing.T, w *world) {
+		m := w.Start()
+		w.MustCommit(m, 1, "before")
+		for _, name := range []string{"b1", "b2", "b3"} {
+			w.Backend(name).Inject(storagetest.Fault{Call: storagetest.CallStoreBlob, Err: syscall.EACCES})
+		}
+		upload := func() {
+			t.Helper()
+			if err := commitBlobs(t.Context(), m); !errors.Is(err, syscall.EACCES) || strings.Contains(err.Error(), "in sync") {
+				t.Errorf("the upload returned %v, want EACCES without a quorum error", err)
+			}
+			mirrorfixture.WantData(t, m, 1, "before")
+			w.MustCommit(m, 2, "without a blob")
+		}
+		upload()
+		w.WantInSync("b1", "b2", "b3")
+
+		w.SetDown(true, "b3")
+		w.Backend("b3").CutOff()
+		upload()
+		w.WantInSync("b1", "b2")
+	})
+}
