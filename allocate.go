@@ -22,7 +22,7 @@ import (
 // ahead, in ranges that grow with the rate of use.
 
 // tidStep is how far ahead of the clock tids are reserved: ten seconds per write of the membership
-// store. After a restart or failover, the first tids may lie up to 1.5 steps in the future.
+// store. After a crash, the first tids may lie up to 1.5 steps in the future.
 const tidStep = TID(10 * (1 << 32) / 60)
 
 // minTIDStep is the smallest reservation: 100 ms, enough for 50,000 commits while tids are
@@ -30,7 +30,7 @@ const tidStep = TID(10 * (1 << 32) / 60)
 const minTIDStep = tidStep / 100
 
 // stepAfter returns how many tids to reserve after tid at the time now. The distance by which
-// tid is already ahead is deducted. Every restart skips the reserved range, so full steps
+// tid is already ahead is deducted. Every crash skips the reserved range, so full steps
 // would move tids another ten seconds into the future each time.
 func stepAfter(tid, now TID) TID {
 	return tidStep - min(tid-min(tid, now), tidStep-minTIDStep)
@@ -47,8 +47,8 @@ func runsOut(mark, tid, now TID) bool {
 // earlier one.
 const tidGap = TID(1<<32)/60_000_000 + 1
 
-// scatter returns a random tid up to 50 ms after mark, the reservation at startup. A restored copy of the
-// membership store has the same mark, and must not repeat the tids that followed it (rule C2).
+// scatter returns a random tid up to 50 ms after mark, the last one that may be in use. A restored copy of
+// the membership store has the same mark, and must not repeat the tids that followed it (rule C2).
 func scatter(mark TID) TID {
 	if mark == 0 {
 		return 0
@@ -69,11 +69,40 @@ type tidSource struct {
 	prefetchFailed time.Time
 	// failing is why no tid can be reserved, which blocks commits.
 	failing atomicError
-	// reserved is the mark at startup. start is slightly later, and last equals it until the first allocation.
+	// reserved is the last tid that a predecessor may have allocated. start may be slightly later, and
+	// last equals it until the first allocation.
 	reserved, start TID
 	// term is set in a cluster. ahead then manages the reservation instead of mark.
 	term  Termed
 	ahead tidReserver
+}
+
+// resume initializes t from the stored mark. It takes over the tids that a clean shutdown left unused,
+// because skipping them would date the next commits in the future. Only one start can do so: it raises
+// the epoch before it allocates, which invalidates the checkpoint (rule C2).
+func (t *tidSource) resume(mark TID, unused Tail) {
+	t.reserved, t.start = mark, scatter(mark)
+	if noLaterReservation := unused.Through == mark; noLaterReservation {
+		t.reserved, t.start = unused.After, unused.After
+		if clockTID(t.m.now()) <= t.start { // otherwise the clock makes the next tid unique
+			t.start = scatter(t.start)
+		}
+	}
+	t.mark.Store(uint64(mark))
+	t.last.Store(uint64(t.start))
+	t.ahead = tidReserver{m: t.m, mark: mark}
+}
+
+// unused returns the rest of the reserved range. The caller holds the commit slot, and allocates no
+// further tid.
+func (t *tidSource) unused() Tail {
+	t.ahead.mu.Lock()
+	defer t.ahead.mu.Unlock()
+	last, mark := TID(t.last.Load()), max(TID(t.mark.Load()), t.ahead.mark)
+	if last >= mark {
+		return Tail{}
+	}
+	return Tail{After: last, Through: mark}
 }
 
 // next returns a tid that is at least tidGap later than last and than every allocated tid. The

@@ -481,6 +481,8 @@ type ledger struct {
 	// closedAt is the end of the log at the preceding clean shutdown, or 0 if there was none or it
 	// is unknown.
 	closedAt TID
+	// unusedTIDs is what that shutdown left of its reservation.
+	unusedTIDs Tail
 	// preseeded is set after a first start with several existing copies of the database, of which
 	// only the ends were compared.
 	preseeded bool

@@ -94,14 +94,10 @@ func (st *startup) run(ctx context.Context) error {
 	return nil
 }
 
-// allocateAbove makes the mirror allocate only ids above the given marks.
+// allocateAbove makes the mirror allocate only ids that no predecessor has used, given the stored marks.
 func (st *startup) allocateAbove(from Marks) {
 	m := st.m
-	m.tids.reserved = from.TID
-	m.tids.mark.Store(uint64(from.TID))
-	m.tids.start = scatter(from.TID)
-	m.tids.last.Store(uint64(m.tids.start))
-	m.tids.ahead = tidReserver{m: m, mark: from.TID}
+	m.tids.resume(from.TID, m.ledger.unusedTIDs)
 	m.oids.raise(from.OID)
 }
 

@@ -47,6 +47,8 @@ type Note struct {
 	// End is the last transaction of the log. It is set only after a clean shutdown, with no
 	// transaction in flight.
 	End TID `json:"end,omitempty"`
+	// Unused holds the tids that were reserved but not allocated. It is valid only together with End.
+	Unused Tail `json:"unused,omitzero"`
 }
 
 // Noter is a [Register] that can store a checkpoint without updating the membership record.
@@ -274,6 +276,9 @@ func (k *checkpoint) latestLocked() *Landmark {
 func (l *ledger) saveCheckpoint(ctx context.Context, noter Noter, end TID) {
 	m := l.m
 	n := Note{Epoch: l.current().Epoch, End: end}
+	if end != 0 {
+		n.Unused = m.tids.unused()
+	}
 	if last := l.checkpoint.latest(); last != nil {
 		n.Last = *last
 		err := deadline.Do(ctx, deadline.Policy{Timeout: m.tunables().Timeouts.Register}, func(ctx context.Context) error { return noter.Note(ctx, n) })
@@ -320,6 +325,9 @@ func (l *ledger) loadCheckpoint(ctx context.Context, record Membership) (Members
 	// older version that does not save checkpoints.
 	if n.Epoch == record.Epoch && n.Last.TID > 0 {
 		record.Last, l.closedAt = &n.Last, n.End
+	}
+	if l.closedAt != 0 {
+		l.unusedTIDs = n.Unused
 	}
 	return record, nil
 }

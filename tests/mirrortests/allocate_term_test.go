@@ -247,3 +247,70 @@ func TestCommitsDuringAnOutageAreNotReportedAsForeign(t *testing.T) {
 		})
 	}
 }
+
+// withCheckpoints runs test for one server and for a cluster, with a membership store that holds checkpoints.
+func withCheckpoints(t *testing.T, test func(t *testing.T, w *world)) {
+	t.Parallel()
+	for name, cluster := range map[string]bool{"cluster": true, "one server": false} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, 2, func(t *testing.T, w *world) {
+				store := &raidstorage.MemoryRegister{}
+				w.Config.Membership = store
+				if cluster {
+					w.Config.Membership = checkpointingTermStore{termStore{Register: w.Register, term: 1, out: func() bool { return false }}, store}
+				}
+				test(t, w)
+			})
+		})
+	}
+}
+
+func TestCommitsAfterACleanRestartAreDatedByTheClock(t *testing.T) {
+	withCheckpoints(t, func(t *testing.T, w *world) {
+		for start, commits := range []int{1, 1, 0, 1, 30, 1} {
+			m := w.Start()
+			for i := range commits {
+				<-time.After(time.Duration(i) * 50 * time.Millisecond) // simulated time
+				if ahead := time.Until(w.MustCommit(m, 1, "x").Time()); ahead > 10*time.Microsecond {
+					t.Fatalf("start %d: the commit is dated %v ahead of the clock", start, ahead)
+				}
+			}
+			<-time.After(time.Millisecond)
+			m.Close()
+		}
+	})
+}
+
+func TestUnusedTIDsAreTakenOverOnlyOnce(t *testing.T) {
+	withCheckpoints(t, func(t *testing.T, w *world) {
+		var behind atomic.Int64
+		w.Config.Clock = func() time.Time { return time.Now().Add(-time.Duration(behind.Load())) }
+		var last raidstorage.TID
+		abortVote := func(m *raidstorage.Mirror) {
+			t.Helper()
+			txn := begin(t, m, raidstorage.Meta{}, 2, 0)
+			defer txn.Abort(t.Context())
+			vote, err := txn.Vote(t.Context())
+			if err != nil || vote.TID <= last {
+				t.Fatalf("the vote has tid %v after %v: %v", vote.TID, last, err)
+			}
+			last = vote.TID
+		}
+		m := w.Start()
+		w.MustCommit(m, 1, "x")
+		notes := w.Config.Membership.(raidstorage.Noter)
+		for _, crash := range []bool{false, true} {
+			<-time.After(time.Second) // simulated time
+			behind.Store(0)
+			abortVote(m)
+			before, _ := notes.Noted(t.Context())
+			m.Close()
+			if crash {
+				notes.Note(t.Context(), before)
+			}
+			behind.Store(int64(time.Hour))
+			m = w.Start()
+			abortVote(m)
+		}
+	})
+}
