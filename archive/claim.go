@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -190,7 +191,7 @@ func (c *Claim) checkUnchanged(ctx context.Context, own string) error {
 // itself. Call it while the source is in use but cannot be archived.
 func (ar *Archiver) WatchClaims(ctx context.Context, source Source) {
 	for failed := false; ctx.Err() == nil; _ = backoff.Sleep(ctx, ar.claimPoll) {
-		attempt, cancel := context.WithTimeout(ctx, maxClaimPoll)
+		attempt, cancel := deadline.WithTimeout(ctx, maxClaimPoll)
 		err := ar.object(attempt, source)
 		cancel()
 		if err != nil && !failed && ctx.Err() == nil {

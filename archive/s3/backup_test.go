@@ -22,13 +22,6 @@ import (
 	"github.com/zeoraid/raidstorage/storage"
 )
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func newDatabase(t *testing.T) storage.Storage {
 	dir := t.TempDir()
 	db, err := filestorage.Open(t.Context(), filepath.Join(dir, "Data.fs"), filestorage.Options{BlobDir: filepath.Join(dir, "blobs")})

@@ -65,10 +65,26 @@ type Config struct {
 // reads no file. Settings that the environment fails to provide are reported by the store's
 // methods, so that a configuration can be checked outside the server's environment.
 //
-// Put replaces an existing object. It buffers at most 16 MiB, or a ten-thousandth of a larger
+// If the server answers 503 or 429, all methods slow down, obey Retry-After, and repeat the request
+// for as long as the server keeps serving others, up to ten minutes.
+//
+// Put replaces an existing object. If the bucket forbids that and the contents are the same, the error
+// matches [fs.ErrExist]. Put buffers at most 16 MiB, or a ten-thousandth of a larger
 // object if that is more. A multipart upload waits out an outage of up to the timeout. If it fails and
 // cannot be aborted, the next Put or Delete that reaches the server aborts it.
-func New(cfg Config) (archive.Store, error) {
+func New(cfg Config) (archive.Store, error) { return newStore(cfg, newTransport) }
+
+func newTransport(secure bool) (http.RoundTripper, error) {
+	transport, err := minio.DefaultTransport(secure)
+	if err != nil {
+		return nil, err
+	}
+	transport.ResponseHeaderTimeout = 0 // each request has a watchdog
+	transport.MaxIdleConnsPerHost = idleConnections
+	return transport, nil
+}
+
+func newStore(cfg Config, newTransport func(secure bool) (http.RoundTripper, error)) (archive.Store, error) {
 	if s3utils.CheckValidBucketName(cfg.Bucket) != nil {
 		return nil, fmt.Errorf("invalid S3 bucket name %q", cfg.Bucket)
 	}
@@ -97,16 +113,14 @@ func New(cfg Config) (archive.Store, error) {
 		return s, nil
 	}
 	secure := endpoint.Scheme == "https"
-	transport, err := minio.DefaultTransport(secure)
+	transport, err := newTransport(secure)
 	if err != nil {
 		return nil, err
 	}
-	transport.ResponseHeaderTimeout = 0 // each request has a watchdog
-	transport.MaxIdleConnsPerHost = idleConnections
 	// With a region, the client does not ask the server for the bucket's location.
 	s.client, err = minio.NewCore(endpoint.Host, &minio.Options{
 		Creds: creds, Secure: secure, Region: region, MaxRetries: attempts,
-		Transport: pinnedTransport{endpoint.Hostname(), cfg.Bucket, replyChecker{transport}},
+		Transport: pinnedTransport{endpoint.Hostname(), cfg.Bucket, limiter{replyChecker{transport}, s.timeout, newPacer()}},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("invalid S3 endpoint %s: %w", endpoint, err)

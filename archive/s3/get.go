@@ -11,8 +11,6 @@ import (
 	"strings"
 
 	"github.com/minio/minio-go/v7"
-
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 )
 
 func (s *store) Get(ctx context.Context, key string) (io.ReadCloser, error) {
@@ -39,10 +37,10 @@ type download struct {
 	err    error // final
 
 	// The current request.
-	start    int64
-	resumed  bool
-	body     io.ReadCloser
-	watchdog *deadline.Watchdog
+	start   int64
+	resumed bool
+	body    io.ReadCloser
+	call    *call
 }
 
 // open requests the object from the current offset.
@@ -53,17 +51,16 @@ func (d *download) open() error {
 	if resuming {
 		opts.Set("Range", fmt.Sprintf("bytes=%d-", d.offset))
 	}
-	ctx, watchdog := deadline.NewWatchdog(d.ctx, s.timeout)
-	watchdog.Arm()
-	body, info, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+d.key, opts)
-	watchdog.Disarm()
+	c := newCall(d.ctx, s.timeout)
+	body, info, header, err := s.client.GetObject(c.ctx, s.bucket, s.prefix+d.key, opts)
+	c.Disarm()
 	if err == nil && resuming && (info.ETag != d.etag || !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", d.offset))) {
 		body.Close()
 		err = errors.New("cannot resume the download: the object has changed, or the server ignores ranges")
 	}
 	if err != nil {
-		defer watchdog.Stop()
-		return explain(err, watchdog, s.timeout)
+		defer c.end()
+		return c.explain(err)
 	}
 	if _, total, ok := strings.Cut(header.Get("Content-Range"), "/"); ok {
 		if size, err := strconv.ParseInt(total, 10, 64); err == nil {
@@ -73,15 +70,15 @@ func (d *download) open() error {
 		d.size = info.Size
 	}
 	d.resumed = resuming
-	d.etag, d.start, d.body, d.watchdog = info.ETag, d.offset, body, watchdog
+	d.etag, d.start, d.body, d.call = info.ETag, d.offset, body, c
 	return nil
 }
 
 func (d *download) Read(p []byte) (n int, err error) {
 	for n == 0 && d.err == nil && len(p) > 0 {
-		d.watchdog.Arm()
+		d.call.Arm()
 		n, err = d.body.Read(p)
-		d.watchdog.Disarm()
+		d.call.Disarm()
 		d.offset += int64(n)
 		switch {
 		case err == nil:
@@ -97,7 +94,7 @@ func (d *download) Read(p []byte) (n int, err error) {
 // resume continues after the current request has ended early with cause. It returns io.EOF if the
 // server confirms that nothing is missing.
 func (d *download) resume(cause error) error {
-	err := explain(cause, d.watchdog, d.store.timeout)
+	err := d.call.explain(cause)
 	d.release()
 	unconfirmed := cause == errUnconfirmedEnd
 	if (d.offset > d.start || unconfirmed && !d.resumed) && d.ctx.Err() == nil {
@@ -110,7 +107,7 @@ func (d *download) resume(cause error) error {
 }
 
 func (d *download) release() {
-	d.watchdog.Stop()
+	d.call.end()
 	d.body.Close()
 }
 

@@ -27,7 +27,7 @@ type multipart struct{ object, id string }
 // putParts makes a multipart upload, one part at a time.
 func (s *store) putParts(ctx context.Context, object string, body io.Reader, size int64) (err error) {
 	var id string
-	err = s.persist(ctx, s.timeout, func(ctx context.Context, _ *deadline.Watchdog) (err error) {
+	err = s.persist(ctx, s.timeout, func(ctx context.Context, _ *call) (err error) {
 		id, err = s.client.NewMultipartUpload(ctx, s.bucket, object, minio.PutObjectOptions{})
 		return err
 	})
@@ -60,7 +60,7 @@ func (s *store) putParts(ctx context.Context, object string, body io.Reader, siz
 		}
 		parts = append(parts, part)
 	}
-	return s.persist(ctx, s.timeout+deadline.TransferTime(size, assemblyRate), func(ctx context.Context, _ *deadline.Watchdog) error {
+	return s.persist(ctx, s.timeout+deadline.TransferTime(size, assemblyRate), func(ctx context.Context, _ *call) error {
 		_, err := s.client.CompleteMultipartUpload(ctx, s.bucket, object, id, parts, minio.PutObjectOptions{})
 		return err
 	})
@@ -108,7 +108,9 @@ func (s *store) abortAbandoned(ctx context.Context) {
 	for range len(s.abandoned) {
 		select {
 		case u := <-s.abandoned:
-			err := do(ctx, min(s.timeout, abortTimeout), func(ctx context.Context, _ *deadline.Watchdog) error {
+			err := do(ctx, s.timeout, func(ctx context.Context, _ *call) error {
+				ctx, cancel := context.WithTimeout(ctx, abortTimeout)
+				defer cancel()
 				return s.client.AbortMultipartUpload(ctx, s.bucket, u.object, u.id)
 			})
 			if isOutage(err) {

@@ -161,7 +161,7 @@ func (u *uploads) serve(w http.ResponseWriter, r *http.Request) {
 	io.Copy(io.Discard, r.Body)
 	switch query := r.URL.Query(); {
 	case u.down(r):
-		w.WriteHeader(http.StatusServiceUnavailable)
+		w.WriteHeader(http.StatusBadGateway)
 	case query.Has("uploads"):
 		u.started.Add(1)
 		io.WriteString(w, "<InitiateMultipartUploadResult><UploadId>id</UploadId></InitiateMultipartUploadResult>")

@@ -6,12 +6,11 @@ import (
 	"crypto/md5"
 	"encoding/base64"
 	"fmt"
+	"hash/crc32"
 	"io"
-	"sync"
+	"io/fs"
 
 	"github.com/minio/minio-go/v7"
-
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 )
 
 const maxObject = 5 << 40 // the limit of most servers
@@ -26,18 +25,50 @@ func (s *store) Put(ctx context.Context, key string, body io.Reader, size int64)
 		return s.wrap("put", key, fmt.Errorf("unsupported object size %d", size))
 	}
 	s.abortAbandoned(ctx)
+	put := s.putWhole
 	if size > minPartSize {
-		return s.wrap("put", key, s.putParts(ctx, s.prefix+key, body, size))
+		put = s.putParts
 	}
-	buffer := make([]byte, size)
-	sum, err := fill(ctx, buffer, body)
-	if err == nil {
-		err = do(ctx, s.timeout, sending(buffer, func(ctx context.Context, data io.Reader) error {
-			_, err := s.client.PutObject(ctx, s.bucket, s.prefix+key, data, size, sum, "", minio.PutObjectOptions{DisableContentSha256: true})
-			return err
-		}))
+	sum := crc32.NewIEEE()
+	body = io.TeeReader(io.LimitReader(body, size), sum)
+	err := put(ctx, s.prefix+key, body, size)
+	if err == nil || isOutage(err) {
+		return s.wrap("put", key, err)
+	}
+	// A write-once bucket refuses to repeat an upload whose reply was lost. Providers use various codes
+	// for that, some of which also mean a lack of permission, so only the contents can decide.
+	stored, storedSize, readErr := s.checksum(ctx, key)
+	if readErr == nil && storedSize == size {
+		if _, readErr = io.Copy(io.Discard, body); readErr == nil && stored == sum.Sum32() {
+			err = fs.ErrExist
+		}
 	}
 	return s.wrap("put", key, err)
+}
+
+// checksum downloads an object, and returns its CRC and its size.
+func (s *store) checksum(ctx context.Context, key string) (uint32, int64, error) {
+	body, err := s.Get(ctx, key)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer body.Close()
+	sum := crc32.NewIEEE()
+	size, err := io.Copy(sum, body)
+	return sum.Sum32(), size, err
+}
+
+// putWhole uploads an object in one request.
+func (s *store) putWhole(ctx context.Context, object string, body io.Reader, size int64) error {
+	buffer := make([]byte, size)
+	sum, err := fill(ctx, buffer, body)
+	if err != nil {
+		return err
+	}
+	return do(ctx, s.timeout, sending(buffer, func(ctx context.Context, data io.Reader) error {
+		_, err := s.client.PutObject(ctx, s.bucket, object, data, size, sum, "", minio.PutObjectOptions{DisableContentSha256: true})
+		return err
+	}))
 }
 
 // fill fills buffer from body, and returns its Content-MD5.
@@ -61,39 +92,8 @@ func fill(ctx context.Context, buffer []byte, body io.Reader) (string, error) {
 
 // sending returns a request that calls send with buffer as its body.
 func sending(buffer []byte, send func(context.Context, io.Reader) error) request {
-	return func(ctx context.Context, watchdog *deadline.Watchdog) error {
-		data := &upload{data: bytes.NewReader(buffer), watchdog: watchdog}
-		defer data.detach()
-		return send(ctx, data)
+	return func(ctx context.Context, c *call) error {
+		c.data = buffer
+		return send(ctx, bytes.NewReader(buffer))
 	}
-}
-
-// upload is a request body that counts each read as progress.
-type upload struct {
-	watchdog *deadline.Watchdog
-
-	mu   sync.Mutex // the HTTP transport may still be reading after an early reply
-	data *bytes.Reader
-}
-
-func (u *upload) Read(p []byte) (int, error) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	if u.data.Len() > 0 {
-		u.watchdog.Arm()
-	}
-	return u.data.Read(p)
-}
-
-func (u *upload) Seek(offset int64, whence int) (int64, error) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	return u.data.Seek(offset, whence)
-}
-
-// detach ends all access to the buffer, so that it can be reused.
-func (u *upload) detach() {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	u.data.Reset(nil)
 }

@@ -45,11 +45,7 @@ func fromS3(r *http.Request, reply *http.Response) bool {
 	hasETag := len(reply.Header.Get("ETag")) >= md5Digits
 	switch {
 	case reply.StatusCode == http.StatusNotFound:
-		var doc struct {
-			XMLName xml.Name `xml:"Error"`
-			Code    string
-		}
-		return xml.Unmarshal(peek(reply), &doc) == nil && doc.Code != ""
+		return errorCode(reply) != ""
 	case reply.StatusCode != http.StatusOK:
 		return true
 	case r.URL.Query().Has("list-type"):
@@ -61,6 +57,18 @@ func fromS3(r *http.Request, reply *http.Response) bool {
 		return hasETag || !strings.HasPrefix(reply.Header.Get("Content-Type"), "text/html")
 	}
 	return true
+}
+
+// errorCode returns the code in the reply's error document, or "" if it has none.
+func errorCode(reply *http.Response) string {
+	var doc struct {
+		XMLName xml.Name `xml:"Error"`
+		Code    string
+	}
+	if xml.Unmarshal(peek(reply), &doc) != nil {
+		return ""
+	}
+	return doc.Code
 }
 
 // peek returns the start of the reply's body without consuming it. The body repeats a read error.

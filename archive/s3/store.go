@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"iter"
 	"net/http"
@@ -16,7 +15,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/zeoraid/raidstorage/archive"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -41,29 +40,6 @@ func (s *store) check(ctx context.Context, key string) error {
 		return fmt.Errorf("%s: no S3 endpoint (append ?endpoint=https://HOST to the URL, or ?region=REGION for Amazon S3, or set AWS_ENDPOINT_URL or AWS_REGION)", s.Name())
 	}
 	return ctx.Err()
-}
-
-// request is a call of the client library.
-type request func(context.Context, *deadline.Watchdog) error
-
-// do makes a request, which fails after timeout unless it rearms the watchdog.
-func do(ctx context.Context, timeout time.Duration, r request) error {
-	ctx, watchdog := deadline.NewWatchdog(ctx, timeout)
-	defer watchdog.Stop()
-	watchdog.Arm()
-	return explain(r(ctx, watchdog), watchdog, timeout)
-}
-
-// explain replaces the misleading errors of a request: the "context canceled" that an expired watchdog
-// causes, and the end of file that decoders take for a truncated, and so corrupt, object.
-func explain(err error, watchdog *deadline.Watchdog, timeout time.Duration) error {
-	switch {
-	case err != nil && watchdog.Expired():
-		return fmt.Errorf("no progress for %v: %w", timeout, context.DeadlineExceeded)
-	case errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, io.EOF):
-		return errors.New("the connection was closed before the end of the reply")
-	}
-	return err
 }
 
 // wrap adds the operation, the object and the endpoint to err, and translates the server's reply.
@@ -114,19 +90,22 @@ func (s *store) List(ctx context.Context, prefix string) iter.Seq2[archive.Objec
 			yield(archive.Object{}, err)
 			return
 		}
-		err := do(ctx, s.timeout, func(ctx context.Context, watchdog *deadline.Watchdog) error {
+		err := do(ctx, s.timeout, func(ctx context.Context, c *call) error {
 			opts := minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true, FetchOwner: new(false)}
+			if after := loadhint.ListsAfter(ctx); after != "" {
+				opts.StartAfter = s.prefix + after
+			}
 			for o := range s.client.ListObjectsIter(ctx, s.bucket, opts) {
 				if o.Err != nil {
 					return o.Err
 				}
-				watchdog.Disarm()
+				c.Disarm()
 				// Consoles and gateways add folder markers, whose keys end with a slash.
 				key := strings.TrimPrefix(o.Key, s.prefix)
 				if strings.HasPrefix(o.Key, opts.Prefix) && validPath(key) && !yield(archive.Object{Key: key, Size: o.Size, Modified: o.LastModified}, nil) {
 					return nil
 				}
-				watchdog.Arm()
+				c.Arm()
 			}
 			// The client ends a canceled listing silently. Expiry must not take it for a complete one.
 			return ctx.Err()
@@ -142,7 +121,7 @@ func (s *store) Delete(ctx context.Context, key string) error {
 		return err
 	}
 	s.abortAbandoned(ctx)
-	err := do(ctx, s.timeout, func(ctx context.Context, _ *deadline.Watchdog) error {
+	err := do(ctx, s.timeout, func(ctx context.Context, _ *call) error {
 		return s.client.RemoveObject(ctx, s.bucket, s.prefix+key, minio.RemoveObjectOptions{})
 	})
 	if minio.ToErrorResponse(err).Code == minio.NoSuchKey { // Amazon reports success, but Google does not
