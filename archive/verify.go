@@ -55,6 +55,7 @@ const (
 	maxDueBlobs     = 1024
 	maxRecordedKeys = 100_000 // the verification of the next base finds the others
 	scratchPrefix   = "archive-verify-"
+	incompleteHint  = "the verification is incomplete, and has found no fault in the archive so far; run it again"
 )
 
 var errNoRoom = errors.New("not enough free space")
@@ -74,6 +75,9 @@ func (a *Archive) Verify(ctx context.Context, opts VerifyOptions) (VerifyReport,
 	if err == nil && v.problems > 0 {
 		err = newError(ErrDamaged, "", "found %s, the first: %s", present.Count(v.problems, "problem", "problems"), v.report.Problems[0])
 	}
+	if err != nil && v.problems == 0 && !errtype.Is[*hintedError](err) {
+		err = newError(err, cmp.Or(Hint(err), incompleteHint), "%v", err)
+	}
 	if err != nil {
 		return v.report, fmt.Errorf("verify archive %s: %w", a.Name(), err)
 	}
@@ -87,9 +91,10 @@ type verifier struct {
 	point    *Point // the latest state, from one base
 	restored bool   // its file has been checked
 	stored   *blobListing
-	due      map[blobName]blobUse // blobs to hash next
+	failedAt int64 // the number of hashed blobs at the last failure of the store
 
-	mu       sync.Mutex // guards the fields below and the flags in stored while blobs are hashed
+	mu       sync.Mutex           // guards the fields below and the flags in stored while blobs are hashed
+	due      map[blobName]blobUse // blobs to hash next
 	report   VerifyReport
 	problems int
 	badBlobs map[blobName]blobUse
@@ -402,9 +407,21 @@ func (v *verifier) checkBlobs(ctx context.Context, e *entry) error {
 	return v.hashDue(ctx)
 }
 
-// hashDue hashes the scheduled blobs.
+// hashDue hashes the scheduled blobs. A failure of the store ends it only if no blob has been hashed since
+// the previous one: among a million requests, some always fail.
 func (v *verifier) hashDue(ctx context.Context) error {
 	defer clear(v.due)
+	for {
+		err := v.tryHashDue(ctx)
+		if err == nil || ctx.Err() != nil || v.report.Blobs == v.failedAt {
+			return err
+		}
+		v.failedAt = v.report.Blobs
+	}
+}
+
+// tryHashDue removes the blobs that it has hashed from the schedule.
+func (v *verifier) tryHashDue(ctx context.Context) error {
 	return parallel(ctx, slices.Collect(maps.Values(v.due)), func(ctx context.Context, use blobUse) error {
 		err := v.a.checkBlob(ctx, use.blobRef)
 		if err != nil && !isDamage(err) {
@@ -412,6 +429,7 @@ func (v *verifier) hashDue(ctx context.Context) error {
 		}
 		v.mu.Lock()
 		defer v.mu.Unlock()
+		delete(v.due, use.name())
 		if v.report.Blobs++; err != nil {
 			v.badBlobs[use.name()] = use
 		} else if blob := v.stored.find(use.name()); blob != nil {
