@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -174,7 +173,7 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	for _, warning := range plan.Warnings {
 		e.warn(restoreCommand, warning)
 	}
-	confirmed := restore.Command(cfg, append(slices.Clip(plan.Flags), "-yes")...)
+	confirmed := plan.With("-yes")
 	if plan.Empty() && plan.LacksCommits() {
 		f.say(e, "nothing was changed, but a backup has commits that the served history lacks; to get them back, choose a history that is marked missing")
 	} else if plan.Empty() && plan.HasForeign() {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/filestorage"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/storage"
@@ -140,6 +141,9 @@ func TestArchiveOfAnotherDatabaseIsRestoredOnlyByName(t *testing.T) {
 	d := newTwoDatabases(t)
 	d.archiveOfAnotherDatabase()
 	d.restoreSite(exitUnknown, "backup offsite holds another database", "-yes")
+	if _, _, warnings := runCommand(t, "restore", "-config", d.dir+"/zeo.conf", "-from", "main/a"); strings.Contains(warnings, "may be discarded") {
+		t.Errorf("keeping the backends' database is said to discard transactions:\n%s", warnings)
+	}
 	out := d.restoreSite(exitClean, "holds another database, which replaces", "-from", "main/offsite", "-mirror", "main", "-yes")
 	if !strings.Contains(out, "in backend a and backend b") {
 		t.Errorf("the preview does not show what is discarded:\n%s", out)
@@ -147,6 +151,22 @@ func TestArchiveOfAnotherDatabaseIsRestoredOnlyByName(t *testing.T) {
 	d.commitBoth(4)
 	d.restoreSite(exitClean, "restores  saved history", append(wayBack(t, out), "-yes")...)
 	d.wantServed()
+}
+
+func TestWayBackSurvivesTheChangeFromADamagedSource(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	at := d.commitBoth(2).String()
+	d.commitBoth(3)
+	back := wayBack(t, d.restoreSite(exitClean, "prepared", "-at", at, "-yes"))
+	d.commitBoth(4)
+	damageMain(t, d.file("main/a")+".tr0")
+	d.restoreSite(exitClean, "trying", append(back, "-yes")...)
+	stored, err := decision.Dir(d.dir + "/main/state").Load()
+	must(t, err)
+	if c := stored.Choice("main"); c == nil || c.Replaces == 0 || c.Kept == "" {
+		t.Errorf("the decision does not name the history that it replaces: %+v", c)
+	}
 }
 
 func TestBackupThatTheChosenHistoryContainsIsNotMissing(t *testing.T) {

@@ -5,10 +5,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -27,7 +25,7 @@ func (p *Plan) align(ctx context.Context) error {
 		all = append(all, p.history(ctx, m))
 	}
 	ends, warning, err := consistent.Find(ctx, all)
-	cut := slices.DeleteFunc(slices.Clone(mirrors), func(m *Mirror) bool { return ends[m.Name] == 0 || ends[m.Name] >= m.Chosen.End })
+	cut := filter(mirrors, func(m *Mirror) bool { return ends[m.Name] != 0 && ends[m.Name] < m.Chosen.End })
 	if p.isWayBack(mirrors) { // it is exact, even if a mirror had lost commits
 		if err != nil || len(cut) > 0 {
 			p.warn("the way back keeps everything, as -keep-all does, so a transaction that wrote to several databases may be split")
@@ -47,7 +45,7 @@ func (p *Plan) align(ctx context.Context) error {
 		p.warn("with -keep-all, a transaction that wrote to several databases may be split")
 		return nil
 	}
-	keepAll := "to keep everything, at the risk of splitting a transaction, run: " + Command(p.Config, append(slices.Clip(p.Flags), "-keep-all")...)
+	keepAll := "to keep everything, at the risk of splitting a transaction, run: " + p.With("-keep-all")
 	for _, m := range cut {
 		s, end := m.Chosen, ends[m.Name]
 		if s.Host != "" {
@@ -90,10 +88,8 @@ func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
 	if !mayHaveDiverged && !cannotBeCut {
 		return true
 	}
-	for _, m := range mirrors {
-		if m.isStale() {
-			p.warn("mirror %s: %v is not in sync, so a transaction that wrote to several databases may be split", m.Name, m.Chosen)
-		}
+	for _, m := range filter(mirrors, (*Mirror).isStale) {
+		p.warn("mirror %s: %v is not in sync, so a transaction that wrote to several databases may be split", m.Name, m.Chosen)
 	}
 	return false
 }
@@ -114,7 +110,7 @@ func (p *Plan) history(ctx context.Context, m *Mirror) consistent.Mirror {
 	case m.served:
 		h.Complete, h.Shared = true, p.shared(m)
 	case p.At.TID == 0: // otherwise, what clients still commit is lost
-		allAgree := !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && s.Last != chosen.End })
+		allAgree := !m.has(func(s *Source) bool { return s.Kind == Backend && s.Last != chosen.End })
 		isNewest := chosen.End >= max(m.end(), m.record.Last.TID)
 		h.Complete = isNewest && (m.isCurrent(chosen) || allAgree)
 	}
@@ -129,15 +125,8 @@ func (m *Mirror) isStale() bool {
 
 // isOwnHistory reports whether a backup, or an in-sync backend on this machine, has the end of the chosen history.
 func (m *Mirror) isOwnHistory(ctx context.Context) bool {
-	ctx, cancel := deadline.WithTimeout(ctx, examine.Timeout)
-	defer cancel()
-	return slices.ContainsFunc(m.Sources, func(s *Source) bool {
-		if m.inSync(s) && s.log != nil {
-			return examine.Has(ctx, s.log, m.Chosen.End)
-		} else if s.archive == nil {
-			return false
-		}
-		point, err := s.archive.Resolve(ctx, archive.Target{At: m.Chosen.End})
-		return err == nil && point.TID == m.Chosen.End
+	return m.has(func(s *Source) bool {
+		log, end := s.resolve(ctx, m.Chosen.End)
+		return log != nil && end == m.Chosen.End || m.inSync(s) && examine.Has(ctx, s.log, m.Chosen.End)
 	})
 }

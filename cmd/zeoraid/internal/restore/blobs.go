@@ -90,7 +90,7 @@ func (m *Mirror) fetchBlobs(ctx context.Context, dir string, gaps staging.Gaps, 
 			continue
 		}
 		targets := []archive.Target{{}}
-		if s.Kind == Backup { // the state may be in an earlier timeline, or the archive may not reach it
+		if s.isBackup() { // the state may be in an earlier timeline, or the archive may not reach it
 			targets = []archive.Target{{At: m.Choice.End}, {}}
 		}
 		for _, target := range targets {
@@ -99,7 +99,7 @@ func (m *Mirror) fetchBlobs(ctx context.Context, dir string, gaps staging.Gaps, 
 			}
 			donor, err := s.place.Read(ctx, target)
 			if err == nil {
-				err = gaps.Fill(ctx, dir, donor, s.Kind == Backup)
+				err = gaps.Fill(ctx, dir, donor, s.isBackup())
 				_ = donor.Close() // nothing was written
 			} else if target.At != 0 {
 				continue

@@ -13,27 +13,24 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // choose sets Mirror.Chosen and Plan.Carried.
 func (p *Plan) choose(ctx context.Context) error {
-	if p.halfRestored = p.isHalfRestored(ctx); p.continuesEarlier() {
+	p.halfRestored = p.isHalfRestored(ctx)
+	wasSuperseded := !p.Running && p.Earlier != nil && p.Earlier.State == decision.Begun
+	switch {
+	case p.continuesEarlier():
 		p.Carried = p.Earlier.Choices // the newest history of a half-restored site is a mixture
-		return p.addLost(ctx)
-	}
-	if p.wantsNewest() && p.isHealthy() {
+		return p.eachMirror(ctx, p.addIfLost)
+	case p.wantsNewest() && p.isHealthy():
 		return nil
-	}
-	if p.wantsNewest() && !p.Running && p.Earlier != nil && p.Earlier.State == decision.Begun {
+	case p.wantsNewest() && wasSuperseded:
 		return location.Refuse("start this server, which gives that restore up; repeat the command if no database is served then",
 			"clients have committed since the unfinished restore")
-	}
-	// Silent hosts may only be stopped or cut off, even since the preview. An operator who chooses data has not
-	// asked to give them up, unless the newest history cannot be restored without that choice.
-	if p.silentMajority != nil && !p.wantsNewest() && (len(p.From) == 0 || p.At.TID != 0 || p.hasDefault(ctx)) {
+	case p.silentMajority != nil && !p.givesUpHosts(ctx):
 		return p.silentMajority
 	}
 	for _, from := range p.From {
@@ -41,69 +38,102 @@ func (p *Plan) choose(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := p.eachMirror(ctx, p.chooseFor); err != nil {
+		return err
+	}
+	return p.checkChosen()
+}
+
+// eachMirror stops at the first error, and adds the name of its mirror.
+func (p *Plan) eachMirror(ctx context.Context, step func(context.Context, *Mirror) error) error {
 	for _, m := range p.Mirrors {
-		var err error
-		switch earlier := p.Earlier.Choice(m.Name); {
-		case m.Chosen != nil:
-			err = p.open(ctx, m)
-		case p.covers(m) && (len(p.From) == 0 || p.At.TID != 0):
-			if !p.chooseServed(m) {
-				err = p.chooseNewest(ctx, m)
-			}
-		case p.Earlier.Active() && earlier != nil && (p.halfRestored || m.end() <= earlier.Seen):
-			p.Carried = append(p.Carried, *earlier)
-		case p.Refound, p.covers(m) && !p.mayStart(m):
-			err = p.chooseNewest(ctx, m)
-		}
-		if err != nil {
+		if err := step(ctx, m); err != nil {
 			return fmt.Errorf("mirror %s: %w", m.Name, err)
 		}
 	}
-	if !slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.Chosen.hasData() }) {
+	return nil
+}
+
+// chooseFor follows the first reason to restore m. Without any, m stays as it is.
+func (p *Plan) chooseFor(ctx context.Context, m *Mirror) error {
+	earlier, served := p.Earlier.Choice(m.Name), p.servedBackend(m)
+	isRequested := p.covers(m) && (len(p.From) == 0 || p.At.TID != 0)
+	isPending := p.Earlier.Active() && earlier != nil && (p.halfRestored || m.end() <= earlier.Seen)
+	cannotStart := p.Refound || p.covers(m) && !p.mayStart(m)
+	switch {
+	case m.byName:
+		return p.open(ctx, m)
+	case isRequested && served != nil:
+		m.Chosen, m.served = served, true
+	case isRequested:
+		return p.chooseNewest(ctx, m)
+	case isPending:
+		p.Carried = append(p.Carried, *earlier)
+	case cannotStart:
+		return p.chooseNewest(ctx, m)
+	}
+	return nil
+}
+
+// addIfLost adds m to an unfinished restore that cannot finish without it.
+func (p *Plan) addIfLost(ctx context.Context, m *Mirror) error {
+	if p.wantsNewest() && p.covers(m) && m.isLost() && p.Earlier.Choice(m.Name) == nil {
+		return p.chooseNewest(ctx, m)
+	}
+	return nil
+}
+
+// checkChosen refuses sources that have no data, or all end before a requested transaction.
+func (p *Plan) checkChosen() error {
+	var hasData, hasTID, passesTID bool
+	for _, m := range p.restored() {
+		hasData = hasData || m.Chosen.hasData()
+		hasTID = hasTID || m.Chosen.End == p.At.TID
+		passesTID = passesTID || m.Chosen.Last > p.At.TID
+	}
+	switch {
+	case !hasData:
 		return location.Refuse("mount any missing disk, start any missing host, or name a source with -from", "no reachable backend or backup holds data")
+	case !p.At.Named || hasTID:
+		return nil
+	case !passesTID:
+		return location.Refuse("check the tid, or start any missing host", "no source reaches transaction %s", when(p.At.TID))
 	}
-	if p.At.Named && !slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.Chosen.End == p.At.TID }) {
-		if !slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.Chosen.Last > p.At.TID }) {
-			return location.Refuse("check the tid, or start any missing host", "no source reaches transaction %s", when(p.At.TID))
-		}
-		p.warn("no chosen history has transaction %v; the state before it is restored", p.At.TID)
-	}
+	p.warn("no chosen history has transaction %v; the state before it is restored", p.At.TID)
 	return nil
 }
 
-// addLost adds the mirrors to an unfinished restore without which it cannot finish.
-func (p *Plan) addLost(ctx context.Context) error {
-	for _, m := range p.Mirrors {
-		if p.wantsNewest() && p.covers(m) && m.isLost() && p.Earlier.Choice(m.Name) == nil {
-			if err := p.chooseNewest(ctx, m); err != nil {
-				return fmt.Errorf("mirror %s: %w", m.Name, err)
-			}
-		}
+// givesUpHosts reports whether the request accepts the loss of silent hosts, which may only be stopped or cut off.
+// One that chooses data does not, unless the newest history cannot be restored without that choice.
+func (p *Plan) givesUpHosts(ctx context.Context) bool {
+	if namesOnlySources := len(p.From) > 0 && p.At.TID == 0; !namesOnlySources {
+		return p.wantsNewest()
 	}
-	return nil
-}
-
-// hasDefault reports whether every mirror has an unambiguous newest history.
-func (p *Plan) hasDefault(ctx context.Context) bool {
 	trial := *p
 	trial.From, trial.Warnings = nil, nil
-	return !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return trial.chooseNewest(ctx, new(*m)) != nil }) &&
-		slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.end() != 0 })
+	needsChoice := slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return trial.chooseNewest(ctx, new(*m)) != nil })
+	hasData := slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.end() != 0 })
+	return needsChoice || !hasData
 }
 
 // isHalfRestored reports whether the earlier decision has begun, and no other host has superseded it (rule O2).
 func (p *Plan) isHalfRestored(ctx context.Context) bool {
 	d := p.Earlier
-	return d != nil && d.State == decision.Begun && (p.leader == nil || !p.leader.Commits) && !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
-		return m.end() > d.Through && !slices.ContainsFunc(m.Sources, func(s *Source) bool {
+	if isServed := p.leader != nil && p.leader.Commits; d == nil || d.State != decision.Begun || isServed {
+		return false
+	}
+	return !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
+		wasOnlyForced := func(s *Source) bool {
 			return s.Kind == Backend && s.log != nil && s.Last == m.end() && !HasClientCommit(ctx, s.log, d.Through)
-		})
+		}
+		return m.end() > d.Through && !m.has(wasOnlyForced)
 	})
 }
 
 // continuesEarlier reports whether the request only completes a restore that has begun.
 func (p *Plan) continuesEarlier() bool {
-	return p.halfRestored && (p.wantsNewest() || !p.Running && p.Earlier.Problem == "" && p.Earlier.Command == Command(p.Config, p.Flags...))
+	repeatsIt := p.Earlier != nil && p.Earlier.Problem == "" && p.Earlier.Command == p.With()
+	return p.halfRestored && (p.wantsNewest() || repeatsIt && !p.Running)
 }
 
 // isHealthy reports whether the site already serves the newest history of every mirror.
@@ -118,55 +148,28 @@ func (p *Plan) isHealthy() bool {
 func (p *Plan) mayStart(m *Mirror) bool {
 	switch {
 	case p.isServing():
-		return p.wouldReopen(m) && slices.ContainsFunc(m.Sources, func(s *Source) bool { return m.isCurrent(s) && s.Last >= m.archived() })
+		return m.wouldReopen() && m.has(m.isUpToDate)
 	case p.Config.Cluster != nil:
 		hasNewest := func(s *Source) bool { return s.Kind == Backend && s.Last == m.end() }
-		return p.self == nil && m.end() != 0 && slices.ContainsFunc(m.Sources, hasNewest)
+		return p.self == nil && m.end() != 0 && m.has(hasNewest)
 	}
 	return m.hasQuorum()
 }
 
-// hasQuorum reports whether a write quorum of a standalone mirror's backends is in sync, and has all that is archived.
-func (m *Mirror) hasQuorum() bool {
-	archived, full, current := m.archived(), 0, 0
-	for _, s := range m.Sources {
-		if s.Kind == Backend && s.member.Role == storage.RoleFull {
-			full++
-		}
-		if m.inSync(s) && s.log != nil && s.Last >= archived {
-			current++
-		}
+// servedBackend returns a backend from which clients are being served the requested history of m, or nil. The
+// backends of a busy mirror are not compared, because each has been examined at another moment.
+func (p *Plan) servedBackend(m *Mirror) *Source {
+	// An older server reports no failure, so the lack of a report says nothing by itself.
+	works := slices.ContainsFunc(p.Mirrors, (*Mirror).hasFailed) || p.Config.Cluster == nil && m.hasQuorum()
+	if !p.isServing() || !p.takesNewest(m) || !works || !p.mayStart(m) {
+		return nil
 	}
-	return current >= cmp.Or(m.here.WriteQuorum, limits.DefaultWriteQuorum(full))
-}
-
-// archived returns the latest transaction in a backup.
-func (m *Mirror) archived() (last storage.TID) {
-	for _, s := range m.Sources {
-		if s.Kind == Backup {
-			last = max(last, s.Last)
-		}
-	}
-	return last
-}
-
-func (m *Mirror) inSync(s *Source) bool {
-	return s.Kind == Backend && slices.Contains(m.record.InSync, s.Name)
-}
-
-// end returns the latest transaction in a backend or backup.
-func (m *Mirror) end() (last storage.TID) {
-	for _, s := range m.Sources {
-		if s.isLive() {
-			last = max(last, s.Last)
-		}
-	}
-	return last
+	return slices.MinFunc(filter(m.Sources, m.isUpToDate), m.byCost)
 }
 
 // chooseNamed applies one -from. A qualified name or the path of a saved history implies its mirror.
 func (p *Plan) chooseNamed(ctx context.Context, from string) error {
-	mirrors := slices.DeleteFunc(slices.Clone(p.Mirrors), func(m *Mirror) bool { return !p.covers(m) })
+	mirrors := filter(p.Mirrors, p.covers)
 	var owner *Mirror
 	var found *Source
 	var names []string
@@ -211,8 +214,10 @@ func (m *Mirror) named(from string) (all []*Source) {
 		if byPath {
 			return []*Source{s}
 		}
-		if s.Kind != Saved && (from == s.Name || from == m.argument(s)) || s.Kind == Saved && s.Host == "" && from == filepath.Base(s.Name) &&
-			!slices.ContainsFunc(all, func(same *Source) bool { return same.Last == s.Last }) {
+		byName := s.Kind != Saved && (from == s.Name || from == m.argument(s))
+		byFileName := s.Kind == Saved && s.Host == "" && from == filepath.Base(s.Name)
+		isDuplicate := slices.ContainsFunc(all, func(same *Source) bool { return same.Last == s.Last })
+		if byName || byFileName && !isDuplicate {
 			all = append(all, s)
 		}
 	}
@@ -227,17 +232,17 @@ func (m *Mirror) argument(s *Source) string {
 	return config.MemberName(m.Name, s.Name)
 }
 
-// cost orders sources that have the same state: a local backend needs no copy, and a saved history no download.
+// byCost orders sources that have the same state, the best first.
+func (m *Mirror) byCost(a, b *Source) int { return cmp.Compare(m.cost(a), m.cost(b)) }
+
+// cost returns the position of the first reason to prefer s.
 func (m *Mirror) cost(s *Source) int {
-	needsNoCopy := s.Kind == Backend && s.Host == "" && m.isUsable(s)
-	return slices.Index([]bool{
-		needsNoCopy && s.file() != nil && m.inSync(s),
-		needsNoCopy && s.file() != nil && s.member.Role == storage.RoleFull,
-		needsNoCopy && (s.file() != nil || s.End == s.Last),
-		s.Kind == Saved && s.Host == "",
-		s.Kind == Backup,
-		true,
-	}, true)
+	canEndThere := s.file() != nil || s.End == s.Last
+	needsNoCopy := s.Kind == Backend && s.Host == "" && m.isUsable(s) && canEndThere
+	isInSyncFile := needsNoCopy && s.file() != nil && m.inSync(s)
+	isFullFile := needsNoCopy && s.file() != nil && s.member.Role == storage.RoleFull
+	needsNoDownload := s.Kind == Saved && s.Host == ""
+	return slices.Index([]bool{isInSyncFile, isFullFile, needsNoCopy, needsNoDownload, s.isBackup(), true}, true)
 }
 
 // excludes reports whether s is no candidate for m, unless -from names it.
@@ -253,14 +258,14 @@ func (q Request) excludes(m *Mirror, s *Source) bool {
 // chooseNewest chooses the source with the latest state at the requested time.
 func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 	anyData := m.end() != 0
-	candidates := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return p.excludes(m, s) })
-	silent := slices.IndexFunc(m.Sources, func(s *Source) bool {
+	candidates := filter(m.Sources, func(s *Source) bool { return !p.excludes(m, s) })
+	silent := find(m.Sources, func(s *Source) bool {
 		isGivenUp := s.Kind == Backend && p.Refound
-		return s.unreadable() && (s.Kind == Backup || s.Kind == Backend) && !isGivenUp
+		return s.unreadable() && (s.isBackup() || s.Kind == Backend) && !isGivenUp
 	})
 	switch {
-	case !anyData && silent >= 0:
-		return location.Refuse("correct that, or restore only other mirrors, with -mirror", "%v cannot be read, and no other source holds data", m.Sources[silent])
+	case !anyData && silent != nil:
+		return location.Refuse("correct that, or restore only other mirrors, with -mirror", "%v cannot be read, and no other source holds data", silent)
 	case len(candidates) == 0 && anyData:
 		return location.Refuse("choose a time that a source has with -at, or another source with -from", "no source has the requested state")
 	case len(candidates) == 0:
@@ -281,7 +286,7 @@ func (p *Plan) chooseNewest(ctx context.Context, m *Mirror) error {
 			}
 		}
 	}
-	slices.SortStableFunc(candidates, func(a, b *Source) int { return cmp.Compare(m.cost(a), m.cost(b)) })
+	slices.SortStableFunc(candidates, m.byCost)
 	for i, s := range candidates {
 		m.Chosen, m.equals = s, candidates[i+1:]
 		if err = p.open(ctx, m); err == nil { // a pack may have made a saved history incomplete
@@ -328,14 +333,16 @@ func (p *Plan) takesNewest(m *Mirror) bool { return p.At.TID == 0 && p.Options.R
 // checkNewest refuses a choice that the operator must make (rule O5).
 func (p *Plan) checkNewest(ctx context.Context, m *Mirror) error {
 	chosen := m.Chosen
+	mayEndEarly := chosen.End == chosen.Last && chosen.Kind != Saved
 	for _, s := range m.Sources {
+		continuesWithoutState := s.End == 0 && !s.Foreign && s.Last > chosen.Last
 		switch {
 		case s.Kind != Saved && s.unreadable():
 			p.warn("mirror %s: %v cannot be read, and may have later transactions", m.Name, s)
 		case s.Kind == Saved && s.Last > chosen.Last && p.takesNewest(m):
 			p.warn("mirror %s: %v has later transactions; to restore it instead, name it with -from", m.Name, s)
 		case !s.isLive():
-		case s.End == 0 && !s.Foreign && s.Last > chosen.Last && chosen.End == chosen.Last && chosen.Kind != Saved:
+		case continuesWithoutState && mayEndEarly:
 			return location.Refuse("choose another time with -at or, to accept that end, run: "+p.withSource(m, chosen),
 				"%v ends at %s; %v continues, but lacks the requested state", chosen, when(chosen.Last), s)
 		case !p.takesNewest(m) || chosen.mayHaveHad(ctx, s.Last):

@@ -11,7 +11,6 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // identify sets Source.Foreign for the backups.
@@ -29,8 +28,8 @@ func (p *Plan) isForeign(ctx context.Context, m *Mirror, s *Source) bool {
 	if s.archive == nil || !s.hasData() {
 		return false
 	}
-	backends := slices.DeleteFunc(slices.Clone(m.Sources), func(b *Source) bool { return b.Kind != Backend || b.Last == 0 })
-	logs := slices.DeleteFunc(slices.Clone(backends), func(b *Source) bool { return b.log == nil || b.Blank })
+	isBackend := func(b *Source) bool { return b.Kind == Backend }
+	logs := filter(m.Sources, func(b *Source) bool { return isBackend(b) && b.log != nil && b.hasData() })
 	if len(logs) > 0 {
 		return !slices.ContainsFunc(logs, func(b *Source) bool { return examine.Relate(ctx, s.archive, b.log) != archive.Unrelated })
 	}
@@ -39,14 +38,16 @@ func (p *Plan) isForeign(ctx context.Context, m *Mirror, s *Source) bool {
 	if err != nil || owner.ID == "" || owner.ID == m.record.Mirror || owner.Replaced(m.record.Mirror) {
 		return false
 	}
-	known := m.record.Last.TID
-	for _, b := range backends {
-		if known = max(known, b.Last); b.Blank { // it was started empty, which says nothing about its database
-			known = 0
-			break
-		}
+	if p.hasMirror(owner.ID) {
+		return true
 	}
-	return p.hasMirror(owner.ID) || known != 0 && m.record.Mirror != "" && !owner.Adopted && s.lacks(ctx, known)
+	known := max(m.record.Last.TID, m.lastIn(isBackend))
+	wasStartedEmpty := m.has(func(b *Source) bool { return isBackend(b) && b.Last != 0 && b.Blank })
+	if known == 0 || wasStartedEmpty || m.record.Mirror == "" || owner.Adopted {
+		return false
+	}
+	log, end := s.resolve(ctx, known)
+	return log != nil && end != known && known < s.Last
 }
 
 // hasMirror reports whether the owner of an archive is a mirror of this server.
@@ -58,14 +59,6 @@ func (p *Plan) hasMirror(id string) bool {
 func (p *Plan) refuseForeign(m *Mirror, s *Source) error {
 	return location.Refuse("check its url; to keep the database of the backends, name one of them with -from; to replace it, run: "+p.withSource(m, s),
 		"%v holds another database", s)
-}
-
-// lacks reports whether the archive s is shown not to have the transaction tid, which is within its times.
-func (s *Source) lacks(ctx context.Context, tid storage.TID) bool {
-	point, err := examine.Ask(ctx, func(ctx context.Context) (*archive.Point, error) {
-		return s.archive.Resolve(ctx, archive.Target{At: tid})
-	})
-	return err == nil && point.TID != tid && tid < s.Last
 }
 
 // checkForeign refuses to replace a database by another that the operator has not named (rule O5).
@@ -87,7 +80,7 @@ func (p *Plan) checkForeign(ctx context.Context) error {
 
 // lastServed returns the backend with the history that clients have seen last, or nil.
 func (m *Mirror) lastServed() (best *Source) {
-	isKnown := slices.ContainsFunc(m.Sources, func(s *Source) bool { return m.inSync(s) && s.hasData() })
+	isKnown := m.has(func(s *Source) bool { return m.inSync(s) && s.hasData() })
 	for _, s := range m.Sources {
 		isCandidate := s.Kind == Backend && s.hasData() && (m.inSync(s) || !isKnown && s != m.Chosen)
 		if isCandidate && (best == nil || s.Last > best.Last || s.Last == best.Last && s == m.target) {
@@ -98,17 +91,9 @@ func (m *Mirror) lastServed() (best *Source) {
 }
 
 // planWayBack sets Choice.Replaces and Choice.Kept where the latest tid that was found is not the way back.
-// It follows measure, and corrects what that has assumed about different databases.
 func (p *Plan) planWayBack(ctx context.Context) error {
 	for _, m := range p.restored() {
-		for _, s := range m.Sources {
-			if m.Chosen.Foreign && s.Kind == Backend && s.hasData() {
-				s.Discards, s.Forked = count(ctx, s.log, 0, s.Last), true
-			} else if s.Foreign && s != m.Chosen || m.Chosen.Foreign && s.Kind == Backup { // no archive accepts another database
-				s.Discards = Span{}
-			}
-		}
-		hasForeign := slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Foreign })
+		hasForeign := m.has(func(s *Source) bool { return s.Foreign })
 		s := m.lastServed()
 		if s == nil || !s.Forked && !hasForeign {
 			continue
@@ -117,19 +102,13 @@ func (p *Plan) planWayBack(ctx context.Context) error {
 			m.Choice.Kept = Staging(s.file()).NextSaved()
 		}
 		for _, b := range m.Sources {
-			if b != m.Chosen && b.Last > m.Choice.Replaces && b.continues(ctx, s) { // the backend was stale
+			if b == m.Chosen || b.Last <= m.Choice.Replaces {
+				continue
+			}
+			if archived, _ := b.resolve(ctx, 0); examine.Has(ctx, archived, s.Last) { // the backend was stale
 				m.Choice.Replaces, m.Choice.Kept = b.Last, ""
 			}
 		}
 	}
 	return nil
-}
-
-// continues reports whether s is an archive whose current timeline has the last transaction of a backend.
-func (s *Source) continues(ctx context.Context, backend *Source) bool {
-	latest := &location.Archived{Archive: s.archive}
-	found, _ := examine.Ask(ctx, func(ctx context.Context) (bool, error) {
-		return s.archive != nil && latest.Refresh(ctx) == nil && examine.Has(ctx, latest, backend.Last), nil
-	})
-	return found
 }

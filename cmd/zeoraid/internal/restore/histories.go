@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -59,7 +60,7 @@ func (p *Plan) listHistories(ctx context.Context) error {
 				continue
 			}
 			if s.hasData() && m.isUnserved(ctx, s) {
-				m.Histories = append(m.Histories, History{Source: s.String(), Last: s.Last, Missing: s.Kind == Backup, Command: p.offer(m, s), in: s})
+				m.Histories = append(m.Histories, History{Source: s.String(), Last: s.Last, Missing: s.isBackup(), Command: p.offer(m, s), in: s})
 			}
 			for _, t := range s.timelines[min(1, len(s.timelines)):] {
 				m.Histories = append(m.Histories, History{Source: s.String(), Run: t.Run, Last: t.Last, Missing: t.Undecided, Command: p.offerRun(m, s, t), in: s})
@@ -77,20 +78,20 @@ func (p *Plan) listHistories(ctx context.Context) error {
 
 // isUnserved reports whether s is known to end with a transaction that the in-sync backends lack.
 func (m *Mirror) isUnserved(ctx context.Context, s *Source) bool {
-	served := slices.DeleteFunc(slices.Clone(m.Sources), func(b *Source) bool { return !m.inSync(b) || b.unreadable() })
-	local := slices.IndexFunc(served, func(b *Source) bool { return b.log != nil })
+	served := filter(m.Sources, func(b *Source) bool { return m.inSync(b) && !b.unreadable() })
+	local := find(served, func(b *Source) bool { return b.log != nil })
 	isLater := !slices.ContainsFunc(served, func(b *Source) bool { return b.Last >= s.Last })
 	switch {
 	case s.Kind == Saved:
-		return local < 0 || !examine.Has(ctx, served[local].log, s.Last)
+		return local == nil || !examine.Has(ctx, local.log, s.Last)
 	case len(served) == 0, m.inSync(s):
 		return false
 	case s.Kind == Backend: // on a busy site, one that was read later can seem to be ahead
-		return local >= 0 && !isLater && !examine.MayHaveHad(ctx, served[local].log, s.Last, storage.MaxTID)
+		return local != nil && !isLater && !examine.MayHaveHad(ctx, local.log, s.Last, storage.MaxTID)
 	case isLater:
 		return true
-	case local >= 0:
-		return !examine.Has(ctx, served[local].log, s.Last) && examine.Relate(ctx, s.archive, served[local].log) != archive.Current
+	case local != nil:
+		return !examine.Has(ctx, local.log, s.Last) && examine.Relate(ctx, s.archive, local.log) != archive.Current
 	}
 	owner, err := examine.Ask(ctx, s.archive.Ownership) // only other hosts can read the served log
 	return err == nil && owner.ID != m.record.Mirror
@@ -107,13 +108,11 @@ func (p *Plan) offer(m *Mirror, s *Source, flags ...string) string {
 
 // commandFor returns a command for a host that can restore s: one that can read it, and has a backend of m.
 func (p *Plan) commandFor(m *Mirror, s *Source, flags []string) string {
-	host := s.Host
-	other := slices.IndexFunc(m.Sources, func(b *Source) bool { return b.Host != "" && !b.unreadable() })
-	if s.Kind == Backup && m.chooseTarget() == nil && other >= 0 {
-		host = m.Sources[other].Host
+	if other := find(m.Sources, (*Source).isOnRunningHost); s.isBackup() && m.chooseTarget() == nil && other != nil {
+		s = other
 	}
-	if host != "" {
-		return command(p.Config, append([]string{"-host", host}, flags...))
+	if s.Host != "" {
+		return command(p.Config, s.Host, flags)
 	}
 	if p.Options.KeyFile != "" {
 		flags = append(flags, "-key-file", p.Options.KeyFile)
@@ -137,7 +136,7 @@ func (p *Plan) offerRun(m *Mirror, s *Source, t archive.Timeline) string {
 func (p *Plan) offerTogether(ctx context.Context) {
 	var all []History
 	for _, m := range p.Mirrors {
-		if runs := slices.DeleteFunc(slices.Clone(m.Histories), func(h History) bool { return h.Run == "" || h.Command == "" }); len(runs) > 0 {
+		if runs := filter(m.Histories, func(h History) bool { return h.Run != "" && h.Command != "" }); len(runs) > 0 {
 			m.joint = new(slices.MaxFunc(runs, byUrgency))
 			all = append(all, *m.joint)
 		}
@@ -158,13 +157,7 @@ func (p *Plan) offerTogether(ctx context.Context) {
 
 // byUrgency orders timelines by their ends, but undecided ones last.
 func byUrgency(a, b History) int {
-	switch {
-	case a.Missing == b.Missing:
-		return cmp.Compare(a.Last, b.Last)
-	case a.Missing:
-		return 1
-	}
-	return -1
+	return cmp.Or(compareBools(a.Missing, b.Missing), cmp.Compare(a.Last, b.Last))
 }
 
 // endedTogether reports whether clients have committed to the successor of neither timeline before the other ended.
@@ -175,14 +168,8 @@ func endedTogether(ctx context.Context, a, b History) bool {
 	if a.Missing && b.Missing || a.Last == b.Last {
 		return true
 	}
-	current := &location.Archived{Archive: a.in.archive}
-	together, _ := examine.Ask(ctx, func(ctx context.Context) (bool, error) {
-		if err := current.Refresh(ctx); err != nil {
-			return false, err
-		}
-		return !hasClientCommit(ctx, current, a.Last, b.Last), nil
-	})
-	return together
+	current, _ := a.in.resolve(ctx, 0)
+	return current != nil && !hasClientCommit(ctx, current, a.Last, b.Last)
 }
 
 // reviseOffers drops the offers that the plan fulfils, and sets Plan.Closing.
@@ -191,7 +178,7 @@ func (p *Plan) reviseOffers(ctx context.Context) error {
 	for _, m := range p.Mirrors {
 		s := m.Chosen
 		m.Histories = slices.DeleteFunc(m.Histories, func(h History) bool {
-			return s != nil && h.Missing && h.Run == "" && h.in != s && h.Last <= s.End && examine.Has(ctx, s.log, h.Last)
+			return s != nil && h.Missing && h.Run == "" && h.in != s && s.has(ctx, h.Last)
 		})
 		switch h := m.joint; {
 		case h == nil:
@@ -216,12 +203,14 @@ func (p *Plan) reviseOffers(ctx context.Context) error {
 
 // examineBackup examines the archive of a <backup> section of m. Of the runs that the request names, it takes
 // the one that is in this archive.
-func (p *Plan) examineBackup(ctx context.Context, m *Mirror, backup Source) (s *Source) {
-	if !p.covers(m) {
-		backup.place.Run = ""
+func (p *Plan) examineBackup(ctx context.Context, m *Mirror, b config.Backup) (s *Source) {
+	place := examine.BackupLocation(b)
+	place.KeyFile, place.BaseBefore = cmp.Or(p.Options.KeyFile, b.KeyFile), p.Options.BaseBefore
+	if p.covers(m) {
+		place.Run = p.Options.Run
 	}
-	for run := range strings.SplitSeq(backup.place.Run, runSeparator) {
-		s = new(backup)
+	for run := range strings.SplitSeq(place.Run, runSeparator) {
+		s = &Source{Kind: Backup, Name: b.Name, place: place}
 		if s.place.Run = run; s.examineArchive(ctx, p.At.TID).End != 0 {
 			break
 		}
@@ -246,9 +235,7 @@ func (m *Mirror) advanceBackups(ctx context.Context) {
 
 // forsaken returns the undecided timelines that the chosen source does not bring back.
 func (m *Mirror) forsaken(ctx context.Context) []History {
-	return slices.DeleteFunc(slices.Clone(m.Histories), func(h History) bool {
-		return !h.isUndecided() || h.Last <= m.Chosen.End && examine.Has(ctx, m.Chosen.log, h.Last)
-	})
+	return filter(m.Histories, func(h History) bool { return h.isUndecided() && !m.Chosen.has(ctx, h.Last) })
 }
 
 // checkUndecided refuses to give up an undecided timeline by default.

@@ -45,7 +45,7 @@ func (p *Plan) checkDirs(ctx context.Context) error {
 	}
 	ours := osfile.RealPath(cmdline.Path("."))
 	from := func(dir string) string {
-		return "run: cd " + plaintext.Typed(dir) + " && " + Command(p.Config, p.Flags...)
+		return "run: cd " + plaintext.Typed(dir) + " && " + p.With()
 	}
 	pid, _ := os.ReadFile(filepath.Join(string(p.dir), "lock"))
 	if theirs, err := os.Readlink(filepath.Join("/proc", strings.TrimSpace(string(pid)), "cwd")); p.Running && err == nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -23,18 +22,23 @@ func (p *Plan) measure(ctx context.Context) error {
 	for _, m := range p.restored() {
 		m.Keeps = count(ctx, m.Chosen.log, 0, m.Choice.End)
 		for _, s := range m.Sources {
-			if (s.isLive() || s.Rescued && s.Last > m.end()) && s.Discards.Count == 0 {
+			switch {
+			case s.isBackup() && (s.Foreign || m.Chosen.Foreign): // no archive accepts another database
+			case m.Chosen.Foreign && s.Kind == Backend && s.hasData():
+				s.Discards, s.Forked = count(ctx, s.log, 0, s.Last), true
+			case s.Discards.Count > 0: // its host has counted them
+			case s.isLive(), s.Rescued && s.Last > m.end():
 				p.measureLoss(ctx, m, s)
 			}
 		}
-		if slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Forked }) {
+		if !m.Chosen.Foreign && m.has(func(s *Source) bool { return s.Forked }) {
 			p.warn("mirror %s: %v has another history than the one that it replaces, so transactions before its end may be discarded too", m.Name, m.Chosen)
 		}
 		last := m.record.Last.TID // it is stored only now and then
 		if halt := m.halt(); halt != nil {
 			last = halt.Last
 		}
-		if last > max(m.end(), m.Chosen.Last) && !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Last >= last }) {
+		if !m.has(func(s *Source) bool { return s.Last >= last }) {
 			p.warn("mirror %s: clients have committed up to at least %s, which no source reaches; first mount any missing disk", m.Name, when(last))
 		}
 	}
@@ -45,10 +49,7 @@ func (p *Plan) measure(ctx context.Context) error {
 func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
 	end, log := m.Choice.End, s.log
 	if s.archive != nil && s.Last > end {
-		log = nil
-		if latest := (&location.Archived{Archive: s.archive}); latest.Refresh(ctx) == nil {
-			log = latest
-		}
+		log, _ = s.resolve(ctx, 0)
 	}
 	if s.countAfter(ctx, log, end); s.Last < end && !m.Chosen.mayHaveHad(ctx, s.Last) {
 		s.Discards, s.Forked = count(ctx, nil, 0, s.Last), true
@@ -71,6 +72,6 @@ func (p *Plan) measureLoss(ctx context.Context, m *Mirror, s *Source) {
 // Discards reports whether the plan gives up any transaction that it has found.
 func (p *Plan) Discards() bool {
 	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
-		return slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Discards.Count > 0 })
+		return m.has(func(s *Source) bool { return s.Discards.Count > 0 })
 	})
 }

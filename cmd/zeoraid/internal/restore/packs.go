@@ -18,15 +18,15 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 	if len(p.Mirrors) < 2 {
 		return nil
 	}
-	packed := slices.DeleteFunc(p.restored(), func(m *Mirror) bool { return !p.mayBePackedBeyond(ctx, m) })
+	packed := filter(p.restored(), func(m *Mirror) bool { return p.mayBePackedBeyond(ctx, m) })
 	for _, m := range p.Mirrors {
-		i := slices.IndexFunc(packed, func(other *Mirror) bool { return other != m })
-		if i < 0 || m.end() == 0 && (m.Chosen == nil || !m.Chosen.hasData()) {
+		referrer := find(packed, func(other *Mirror) bool { return other != m })
+		if referrer == nil || m.end() == 0 && (m.Chosen == nil || !m.Chosen.hasData()) {
 			continue
 		}
 		sources := append([]*Source{m.Chosen}, m.equals...)
 		if m.Chosen == nil { // it stays as it is
-			sources = slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return !m.mayBeServed(s) })
+			sources = filter(m.Sources, m.mayBeServed)
 		}
 		complete := slices.DeleteFunc(sources, func(s *Source) bool {
 			noTarget := s.Kind != Backend && m.chooseTarget() == nil
@@ -35,7 +35,7 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 		switch {
 		case len(complete) == 0:
 			p.warn("mirror %s: a pack may have removed objects that only mirror %s referred to at that time; "+
-				"if they refer to each other, look for dangling references with zeoraid verify afterwards", m.Name, packed[i].Name)
+				"if they refer to each other, look for dangling references with zeoraid verify afterwards", m.Name, referrer.Name)
 		case m.Chosen != nil:
 			if complete[0] != m.Chosen {
 				m.avoided = m.Chosen
@@ -49,9 +49,9 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 // mayBePackedBeyond reports whether a pack may have passed the state to which m returns.
 func (p *Plan) mayBePackedBeyond(ctx context.Context, m *Mirror) bool {
 	end := m.Chosen.End
-	isPacked := slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Packed || s.isPackedAfter(ctx, end) })
+	isPacked := m.has(func(s *Source) bool { return s.Packed || s.isPackedAfter(ctx, end) })
 	// An archive shows a pack only with its next base, and a backend that is out of sync may have missed one.
-	isKnown := slices.ContainsFunc(m.Sources, func(s *Source) bool { return m.mayBeServed(s) && s.End != 0 })
+	isKnown := m.has(func(s *Source) bool { return m.mayBeServed(s) && s.End != 0 })
 	goesBack := p.At.TID != 0 && end < m.end()
 	return isPacked || goesBack && !isKnown
 }

@@ -38,20 +38,26 @@ func (q Request) wantsNewest() bool { return q.At.TID == 0 && len(q.From) == 0 &
 
 func (q Request) covers(m *Mirror) bool { return len(q.Only) == 0 || slices.Contains(q.Only, m.Name) }
 
-// withSource returns the command line that adds a source to the request.
-func (q Request) withSource(m *Mirror, s *Source) string {
-	return Command(q.Config, append(slices.Clip(q.Flags), "-from", m.argument(s))...)
+// With returns the command line that repeats the request with further flags.
+func (q Request) With(flags ...string) string {
+	return Command(q.Config, slices.Concat(q.Flags, flags)...)
 }
+
+// withSource returns the command line that adds a source to the request.
+func (q Request) withSource(m *Mirror, s *Source) string { return q.With("-from", m.argument(s)) }
 
 // Command returns the command line of a restore on the machine that has loaded cfg.
 func Command(cfg *config.Config, flags ...string) string {
 	if cfg.Cluster != nil {
-		flags = append([]string{"-host", cfg.Cluster.Self}, flags...)
+		return command(cfg, cfg.Cluster.Self, flags)
 	}
-	return command(cfg, flags)
+	return command(cfg, "", flags)
 }
 
-func command(cfg *config.Config, flags []string) string {
+func command(cfg *config.Config, host string, flags []string) string {
+	if host != "" {
+		flags = append([]string{"-host", host}, flags...)
+	}
 	return cmdline.Build(append([]string{"restore", "-config", cmdline.Path(cfg.Path)}, flags...)...)
 }
 
@@ -74,7 +80,7 @@ func Back(cfg *config.Config, d *decision.Decision) string {
 
 // elsewhere returns the advice to repeat the request on another host.
 func (q Request) elsewhere(host string) string {
-	return "on host " + host + ", run: " + command(q.Config, append([]string{"-host", host}, q.Flags...))
+	return "on host " + host + ", run: " + command(q.Config, host, q.Flags)
 }
 
 // Plan is the preview of a restore. The caller must close it.
@@ -102,27 +108,6 @@ type Plan struct {
 	// silentMajority is the refusal to give up most hosts, if the plan does that.
 	silentMajority error
 	halfRestored   bool // by Earlier
-}
-
-// Mirror is the part of a plan that concerns one mirror.
-type Mirror struct {
-	Name    string    `json:"name"`
-	Sources []*Source `json:"sources"`
-	// Histories are those that its in-sync backends lack.
-	Histories []History `json:"histories,omitempty"`
-	// Chosen is nil if the mirror stays as it is. Otherwise Choice and Keeps are set.
-	Chosen *Source         `json:"chosen,omitempty"`
-	Choice decision.Choice `json:"choice,omitzero"`
-	Keeps  Span            `json:"keeps,omitzero"`
-
-	here    *config.Mirror // with only the backends of this machine
-	record  Record
-	target  *Source
-	joint   *History  // its part of Plan.Together, or nil
-	byName  bool      // -from has chosen the source
-	served  bool      // Chosen is a backend from which clients are being served
-	equals  []*Source // otherwise, the others that have the same state, best first
-	avoided *Source   // a cheaper one that may lack objects (rule O13), or nil
 }
 
 // Make examines the site for p.Request, and fills in the other fields. After an error, they show the sources that
@@ -173,7 +158,7 @@ func (p *Plan) warn(format string, args ...any) {
 
 // restored returns the mirrors that have a chosen source.
 func (p *Plan) restored() []*Mirror {
-	return slices.DeleteFunc(slices.Clone(p.Mirrors), func(m *Mirror) bool { return m.Chosen == nil })
+	return filter(p.Mirrors, func(m *Mirror) bool { return m.Chosen != nil })
 }
 
 // Empty reports whether the server has nothing to do for the plan.
@@ -184,7 +169,9 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	var names []string
 	for _, v := range p.Config.Here() {
 		if here, ok := v.Kind.(*config.Mirror); ok {
-			p.Mirrors, names = append(p.Mirrors, &Mirror{Name: v.Name, here: here}), append(names, v.Name)
+			i := slices.IndexFunc(p.Config.Storages, func(whole config.Storage) bool { return whole.Name == v.Name })
+			m := &Mirror{Name: v.Name, here: here, members: p.Config.Storages[i].Kind.(*config.Mirror).Members}
+			p.Mirrors, names = append(p.Mirrors, m), append(names, v.Name)
 		}
 	}
 	if len(names) == 0 {
@@ -204,9 +191,7 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	}
 	for _, m := range p.Mirrors {
 		for _, b := range m.here.Backups {
-			opts := location.Options{KeyFile: cmp.Or(p.Options.KeyFile, b.KeyFile), S3: b.S3, Run: p.Options.Run, BaseBefore: p.Options.BaseBefore}
-			s := Source{Kind: Backup, Name: b.Name, place: location.Location{Kind: location.Archive, Target: b.URL, Options: opts}}
-			m.Sources = append(m.Sources, p.examineBackup(ctx, m, s))
+			m.Sources = append(m.Sources, p.examineBackup(ctx, m, b))
 		}
 	}
 	if c := p.Config.Cluster; c != nil {
@@ -219,7 +204,7 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	}
 	for _, m := range p.Mirrors {
 		m.record = storedRecord(m.here.StateDir)
-		m.Sources = slices.Concat(localSources(ctx, p.Config, m.Name, m.here, p.At.TID), p.remoteSources(m.Name), m.Sources)
+		m.Sources = slices.Concat(localSources(ctx, p.Config, m.Name, m.here, p.At.TID), p.remoteSources(m), m.Sources)
 	}
 	return nil
 }
@@ -233,11 +218,10 @@ func (p *Plan) unapplied() (*decision.Decision, error) {
 	return d, err
 }
 
-func (p *Plan) remoteSources(mirror string) (all []*Source) {
-	i := slices.IndexFunc(p.Config.Storages, func(v config.Storage) bool { return v.Name == mirror })
+func (p *Plan) remoteSources(m *Mirror) (all []*Source) {
 	for _, host := range p.peers {
-		all = append(all, host.Sources[mirror]...)
-		for _, v := range p.Config.Storages[i].Kind.(*config.Mirror).Members {
+		all = append(all, host.Sources[m.Name]...)
+		for _, v := range m.members {
 			if v.Host == host.name && host.err != nil && host.name != p.Config.Cluster.Self {
 				all = append(all, &Source{Kind: Backend, Name: v.Name, Host: v.Host, Problem: host.err.Error()})
 			}
@@ -268,7 +252,7 @@ func (p *Plan) checkCluster(context.Context) error {
 	}
 	p.recallHalts()
 	quorum := slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum })
-	holder := slices.IndexFunc(p.peers, func(v *peer) bool { return v.Store != "" && len(v.Sources[p.Mirrors[0].Name]) > 0 })
+	holder := find(p.peers, func(v *peer) bool { return v.Store != "" && len(v.Sources[p.Mirrors[0].Name]) > 0 })
 	switch {
 	case p.self != nil && !p.Running:
 		return location.Refuse("check -host and the working directory; a copy of a host needs its own name and address",
@@ -286,8 +270,8 @@ func (p *Plan) checkCluster(context.Context) error {
 		return location.Refuse("see its status, and repeat the command when it has joined the cluster", "this host cannot reach etcd")
 	case !slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Store != "" }):
 		p.warn("the first start waits for all hosts: %s", strings.Join(silent, ", "))
-	case p.self.Store == "" && holder >= 0:
-		return location.Refuse(p.elsewhere(p.peers[holder].name), "etcd has no quorum, and only a surviving host can replace it")
+	case p.self.Store == "" && holder != nil:
+		return location.Refuse(p.elsewhere(holder.name), "etcd has no quorum, and only a surviving host can replace it")
 	default:
 		if len(silent) > len(p.peers)/2 {
 			p.silentMajority = location.Refuse("start them; if they are lost for good, first run: "+Command(p.Config), "most hosts do not answer: %s", strings.Join(silent, ", "))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
 	"github.com/zeoraid/raidstorage/config"
@@ -58,7 +59,7 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 			return nil, err
 		}
 	}
-	d := &decision.Decision{ID: rand.Text(), State: decision.Pending, Command: Command(p.Config, p.Flags...), Refound: p.Refound, Choices: p.Carried}
+	d := &decision.Decision{ID: rand.Text(), State: decision.Pending, Command: p.With(), Refound: p.Refound, Choices: p.Carried}
 	for _, m := range p.Mirrors {
 		if d.Choice(m.Name) != nil {
 			continue
@@ -100,9 +101,9 @@ func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
 			continue
 		}
 		c.Seen, c.Replaces, c.Kept, c.Newest = was.Seen, was.Replaces, was.Kept, false // the way back leads to the state before both
-		i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && s.Name == c.Backend && s.file() != nil })
-		if c.Staged && i >= 0 {
-			end, err := Staging(m.Sources[i].file()).Staged(ctx)
+		target := find(m.Sources, func(s *Source) bool { return s.isLocalFile() && s.Name == c.Backend })
+		if c.Staged && target != nil {
+			end, err := Staging(target.file()).Staged(ctx)
 			if c.Staged = end != 0; err != nil { // otherwise it has been installed
 				return err
 			}
@@ -120,7 +121,7 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 				continue
 			}
 			m.Choice.Adopt = append(m.Choice.Adopt, s.Name)
-			if owner, err := s.archive.Ownership(ctx); err != nil || owner.ID != m.record.Mirror {
+			if owner, err := examine.Ask(ctx, s.archive.Ownership); err != nil || owner.ID != m.record.Mirror {
 				asked = append(asked, s.archive)
 			}
 		}

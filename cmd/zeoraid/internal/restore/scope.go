@@ -4,7 +4,6 @@ package restore
 // apply it, and serves none unless all open. The command therefore refuses if one would not (rule O15).
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -17,21 +16,11 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
-	"github.com/zeoraid/raidstorage/storage"
 )
 
 // noticeTimeout outlasts the time that a server needs to notice the loss of a mirror's files.
 const noticeTimeout = 10 * time.Second
-
-// halt returns what the server has reported about the end of m, or nil if m may have committed since.
-func (m *Mirror) halt() *points.Halt {
-	if h := m.record.Halt; h != nil && h.Last >= max(m.end(), m.record.Last.TID) {
-		return h
-	}
-	return nil
-}
 
 // shared returns what the report of a failed mirror says about the parts of the commits of m, or nil if m has
 // committed since. Without that, cutting m would also cut every mirror whose last commits are not yet archived.
@@ -42,20 +31,6 @@ func (p *Plan) shared(m *Mirror) points.Point {
 		}
 	}
 	return nil
-}
-
-// hasFailed reports whether the server has found that m cannot commit.
-func (m *Mirror) hasFailed() bool { return m.record.Halt != nil && m.record.Halt.Failed }
-
-// isCurrent reports whether s is an in-sync backend that still has its data.
-func (m *Mirror) isCurrent(s *Source) bool {
-	isEmptied := s.Last == 0 && m.end() != 0
-	return m.inSync(s) && !s.unreadable() && !isEmptied && s.Last >= m.record.Last.TID
-}
-
-// isLost reports whether only a backup still has the data of m.
-func (m *Mirror) isLost() bool {
-	return m.archived() != 0 && !slices.ContainsFunc(m.Sources, func(s *Source) bool { return s.Kind == Backend && (s.Last != 0 || s.unreadable()) })
 }
 
 // recallHalts sets the halts that the hosts remember, while the cluster has no leader.
@@ -72,15 +47,6 @@ func (p *Plan) recallHalts() {
 	}
 }
 
-// wouldReopen reports whether the server would open m again without a decision.
-func (p *Plan) wouldReopen(m *Mirror) bool {
-	i := slices.IndexFunc(p.Config.Storages, func(v config.Storage) bool { return v.Name == m.Name })
-	full := slices.DeleteFunc(slices.Clone(p.Config.Storages[i].Kind.(*config.Mirror).Members), func(v config.Storage) bool { return v.Role != storage.RoleFull })
-	current := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return !m.isCurrent(s) })
-	quorum := cmp.Or(m.here.StartQuorum, m.here.WriteQuorum, limits.DefaultWriteQuorum(len(full)))
-	return !m.hasFailed() && len(current) >= min(quorum, len(m.record.InSync))
-}
-
 // isServing reports whether a server has the storages open, and must open them again for a decision.
 func (p *Plan) isServing() bool {
 	if p.Config.Cluster != nil {
@@ -91,8 +57,8 @@ func (p *Plan) isServing() bool {
 
 // awaitNotice gives a running server the time to notice a lost mirror, and to note where its log has ended.
 func (p *Plan) awaitNotice(ctx context.Context) error {
-	unnoticed := func(m *Mirror) bool { return !p.wouldReopen(m) && decision.Dir(m.here.StateDir).Halt() == nil }
-	isUnknown := func(m *Mirror) bool { return !p.wouldReopen(m) && m.record.Halt == nil }
+	unnoticed := func(m *Mirror) bool { return !m.wouldReopen() && decision.Dir(m.here.StateDir).Halt() == nil }
+	isUnknown := func(m *Mirror) bool { return !m.wouldReopen() && m.record.Halt == nil }
 	if p.Config.Cluster != nil || !p.Running || len(p.Mirrors) < 2 || !slices.ContainsFunc(p.Mirrors, isUnknown) {
 		return nil
 	}
@@ -104,21 +70,6 @@ func (p *Plan) awaitNotice(ctx context.Context) error {
 	p.Close()
 	p.Mirrors = nil
 	return p.survey(ctx)
-}
-
-// chooseServed chooses a backend of m if clients are being served its newest history, and reports whether it has.
-// The backends of a busy mirror are not compared, because each has been examined at another moment.
-func (p *Plan) chooseServed(m *Mirror) bool {
-	// An older server reports no failure, so the lack of a report says nothing by itself.
-	works := slices.ContainsFunc(p.Mirrors, (*Mirror).hasFailed) || p.Config.Cluster == nil && m.hasQuorum()
-	if !p.isServing() || !p.takesNewest(m) || !works || !p.wouldReopen(m) {
-		return false
-	}
-	backends := slices.DeleteFunc(slices.Clone(m.Sources), func(s *Source) bool { return !m.isCurrent(s) || s.Last < m.archived() })
-	if m.served = len(backends) > 0; m.served {
-		m.Chosen = slices.MinFunc(backends, func(a, b *Source) int { return cmp.Compare(m.cost(a), m.cost(b)) })
-	}
-	return m.served
 }
 
 // isSpared reports whether m would be restored to what it serves.
@@ -145,10 +96,7 @@ func (p *Plan) narrow(ctx context.Context) error {
 
 // mirror returns nil if the named storage is not a mirror.
 func (p *Plan) mirror(name string) *Mirror {
-	if i := slices.IndexFunc(p.Mirrors, func(m *Mirror) bool { return m.Name == name }); i >= 0 {
-		return p.Mirrors[i]
-	}
-	return nil
+	return find(p.Mirrors, func(m *Mirror) bool { return m.Name == name })
 }
 
 // checkUntouched refuses to interrupt a server that could not open a storage outside the restore again.
@@ -161,7 +109,7 @@ func (p *Plan) checkUntouched(ctx context.Context) error {
 		if m := p.mirror(v.Name); m != nil && p.blocksServer(m) {
 			hint := "recover its backends, or stop the server and restore each mirror in turn"
 			if !p.covers(m) {
-				hint += "; to include it, run: " + Command(p.Config, append(slices.Clip(p.Flags), "-mirror", m.Name)...)
+				hint += "; to include it, run: " + p.With("-mirror", m.Name)
 			}
 			return location.Refuse(hint, "mirror %s is not restored and cannot start, %s", m.Name, consequence)
 		}
@@ -179,7 +127,7 @@ func (p *Plan) checkUntouched(ctx context.Context) error {
 // prepared one mirror at a time.
 func (p *Plan) blocksServer(m *Mirror) bool {
 	if p.isServing() {
-		return !p.wouldReopen(m)
+		return !m.wouldReopen()
 	}
 	return p.Running && m.isLost()
 }
@@ -219,7 +167,7 @@ func (p *Plan) recheck(ctx context.Context, d *decision.Decision) error {
 		if c == nil || !c.Newest || m.end() <= c.Seen {
 			continue
 		}
-		if byClients := !c.Staged && now.wouldReopen(m); !byClients { // rule O2 would suspend d
+		if byClients := !c.Staged && m.wouldReopen(); !byClients { // rule O2 would suspend d
 			return location.Refuse("repeat the command", "mirror %s: a newer history has become reachable, which ends at %s", m.Name, when(m.end()))
 		}
 	}

@@ -98,6 +98,14 @@ func (s *Source) hasData() bool { return s.Last != 0 && !s.Blank }
 // isLive reports whether s is a backend or backup with data.
 func (s *Source) isLive() bool { return s.hasData() && (s.Kind == Backend || s.Kind == Backup) }
 
+func (s *Source) isBackup() bool { return s.Kind == Backup }
+
+// isLocalFile reports whether s is a writable file backend on this machine.
+func (s *Source) isLocalFile() bool { return s.Kind == Backend && s.file() != nil }
+
+// isOnRunningHost reports whether another host has read s.
+func (s *Source) isOnRunningHost() bool { return s.Host != "" && !s.unreadable() }
+
 func (s *Source) unreadable() bool { return s.Last == 0 && s.Problem != "" }
 
 // file returns the section of a writable local file backend, or nil.
@@ -119,6 +127,7 @@ func (s *Source) close() {
 
 // examine opens s and fills in its fields. It abandons a disk that hangs. at is 0 for the latest state.
 func (s *Source) examine(ctx context.Context, at storage.TID, open func(context.Context) (storage.Storage, error)) *Source {
+	s.close()
 	found, err := examine.Open(ctx, open)
 	if err == nil && !found.Missing {
 		s.log, s.Last, s.Blank = found.Storage, found.Last, found.Blank
@@ -233,6 +242,24 @@ func savedFiles(dataFS, spare string) (all []string) {
 		}
 	}
 	return all
+}
+
+// resolve returns the history of the archive s up to a time, or its current timeline for 0. It returns nil if s
+// is no archive, or that cannot be read.
+func (s *Source) resolve(ctx context.Context, at storage.TID) (log storage.Storage, end storage.TID) {
+	if s.archive == nil {
+		return nil, 0
+	}
+	history := &location.Archived{Archive: s.archive, Target: archive.Target{At: at}}
+	if _, err := examine.Ask(ctx, func(ctx context.Context) (any, error) { return nil, history.Refresh(ctx) }); err != nil {
+		return nil, 0
+	}
+	return history, history.Point.TID
+}
+
+// has reports whether the requested state of s includes the transaction tid.
+func (s *Source) has(ctx context.Context, tid storage.TID) bool {
+	return tid <= s.End && examine.Has(ctx, s.log, tid)
 }
 
 // mayHaveHad reports whether the history of s has the transaction tid, or a pack may have removed it.

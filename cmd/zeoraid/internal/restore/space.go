@@ -29,7 +29,7 @@ type refills map[string]map[string]*staging.Refill
 func horizons(ctx context.Context, sources []*Source) map[string]storage.TID {
 	all := make(map[string]storage.TID)
 	for _, s := range sources {
-		if s.Kind == Backend && s.file() != nil && !s.unreadable() && s.member.Role != storage.RoleSpare {
+		if s.isLocalFile() && !s.unreadable() && s.member.Role != storage.RoleSpare {
 			all[s.Name] = s.horizon(ctx)
 		}
 	}
@@ -49,12 +49,13 @@ func (s *Source) horizon(ctx context.Context) (tid storage.TID) {
 
 // checkSpace refuses a plan that a disk of any host is too small for.
 func (p *Plan) checkSpace(ctx context.Context) error {
-	byHost := make(map[string]refills)
+	byHost, sources := make(map[string]refills), make(map[string][]*Source)
 	for _, m := range p.restored() {
+		sources[m.Name] = m.Sources
 		p.planRefills(ctx, m, byHost)
 	}
 	var short []string
-	if text, err := shortage(ctx, byHost[""], p.sourcesByMirror()); err != nil {
+	if text, err := shortage(ctx, byHost[""], sources); err != nil {
 		p.warn("cannot check the free space: %v", err)
 	} else if text != "" {
 		short = append(short, text)
@@ -76,14 +77,6 @@ func (p *Plan) checkSpace(ctx context.Context) error {
 		return location.Refuse(spaceHint, "too little free space: %s", strings.Join(short, "; "))
 	}
 	return nil
-}
-
-func (p *Plan) sourcesByMirror() map[string][]*Source {
-	all := make(map[string][]*Source)
-	for _, m := range p.Mirrors {
-		all[m.Name] = m.Sources
-	}
-	return all
 }
 
 // planRefills adds what the restore of m writes to each of its backends to byHost, where "" is this machine.
@@ -133,7 +126,7 @@ func shortage(ctx context.Context, wanted refills, sources map[string][]*Source)
 	var adds []func(context.Context, *staging.Disks)
 	for _, mirror := range slices.Sorted(maps.Keys(wanted)) {
 		for _, s := range sources[mirror] {
-			if r, log := wanted[mirror][s.Name], s.log; r != nil && s.Kind == Backend && s.file() != nil {
+			if r, log := wanted[mirror][s.Name], s.log; r != nil && s.isLocalFile() {
 				name, b := fmt.Sprintf("%v of mirror %s", s, mirror), Staging(s.file())
 				adds = append(adds, func(ctx context.Context, d *staging.Disks) { d.Add(ctx, name, b, log, r) })
 			}

@@ -34,7 +34,7 @@ func (p *Plan) stage(ctx context.Context, m *Mirror, job transfer.Job, step func
 		}
 	}
 	for _, s := range m.Sources {
-		if s.Kind == Backend && s.file() != nil && !s.unreadable() && (s != m.target || !m.Choice.Staged) {
+		if s.isLocalFile() && !s.unreadable() && (s != m.target || !m.Choice.Staged) {
 			if err := Staging(s.file()).Discard(); err != nil {
 				job.Warn(fmt.Sprintf("cannot remove the staged data of %v: %v", s, err))
 			}
@@ -98,7 +98,9 @@ func (m *Mirror) stageChosen(ctx context.Context, job transfer.Job, step func(st
 		step(fmt.Sprintf("mirror %s: copying %v", m.Name, s))
 		return m.copyChosen(ctx, job, step)
 	}
-	if s.file() == nil || c.End == 0 {
+	// The other backends and the archives would be made equal to a damaged log.
+	mustBeIntact, dir, gaps := len(m.equals) > 0, s.place.BlobDir, make(staging.Gaps)
+	if s.file() == nil || c.End == 0 || !mustBeIntact && dir == "" {
 		return nil
 	}
 	log, err := s.place.Read(ctx, archive.Target{})
@@ -106,14 +108,6 @@ func (m *Mirror) stageChosen(ctx context.Context, job transfer.Job, step func(st
 		return err
 	}
 	defer log.Close()
-	if c.Cut {
-		err = Staging(s.file()).CheckCut(ctx, log, c.End)
-	}
-	// The other backends and the archives would be made equal to a damaged log.
-	mustBeIntact, dir, gaps := len(m.equals) > 0, s.place.BlobDir, make(staging.Gaps)
-	if err != nil || !mustBeIntact && dir == "" {
-		return err
-	}
 	step(fmt.Sprintf("mirror %s: verifying %v", m.Name, s))
 	if err := gaps.Find(dir, records(ctx, log, c.End, mustBeIntact)); err != nil && (mustBeIntact || ctx.Err() != nil) {
 		return err

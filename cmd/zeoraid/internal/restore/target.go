@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
@@ -43,23 +42,22 @@ func (m *Mirror) drawbacks(s *Source) []bool {
 
 // chooseTarget returns the local file backend that is best for staged data, or nil (rule O17).
 func (m *Mirror) chooseTarget() *Source {
-	var best *Source
-	for _, s := range m.Sources {
-		if s.Kind == Backend && s.file() != nil && (best == nil || isLess(m.drawbacks(s), m.drawbacks(best))) {
-			best = s
-		}
+	files := filter(m.Sources, (*Source).isLocalFile)
+	if len(files) == 0 {
+		return nil
 	}
-	return best
+	return slices.MinFunc(files, func(a, b *Source) int { return slices.CompareFunc(m.drawbacks(a), m.drawbacks(b), compareBools) })
 }
 
-// isLess reports whether a is false where a and b first differ.
-func isLess(a, b []bool) bool {
-	for i := range a {
-		if a[i] != b[i] {
-			return b[i]
-		}
+// compareBools orders false before true.
+func compareBools(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
 	}
-	return false
+	return -1
 }
 
 // whyUnwritable returns why the server cannot write to a file backend, or "".
@@ -102,7 +100,8 @@ func (p *Plan) assignMirror(m *Mirror) error {
 	best := m.chooseTarget()
 	// A backend that cannot serve is only copied.
 	isCopied := s.Kind != Backend || s.End != 0 && s.place.Target != "" && !m.isUsable(s) && best != nil && m.isUsable(best)
-	c := decision.Choice{Mirror: m.Name, End: s.End, Seen: m.end(), Staged: isCopied, Newest: p.takesNewest(m), Adopt: m.Choice.Adopt}
+	c := m.Choice // when a damaged source is replaced, the adoptions and the way back stay
+	c.Mirror, c.End, c.Seen, c.Staged, c.Newest = m.Name, s.End, m.end(), isCopied, p.takesNewest(m)
 	// A backend that is out of sync may be resynced before the decision applies, and must then be cut back.
 	c.Cut = c.Staged || s.End < s.Last || s.End != 0 && s.file() != nil && (p.At.TID != 0 || !c.Newest && !m.inSync(s))
 	if m.target = s; c.Staged {
@@ -110,10 +109,10 @@ func (p *Plan) assignMirror(m *Mirror) error {
 	}
 	if m.target == nil {
 		hint := "restore the archive into the file of a ZEO backend, and name that backend with -from"
-		if i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Host != "" && !s.unreadable() }); i >= 0 {
-			hint = p.elsewhere(m.Sources[i].Host)
-		} else if i := slices.IndexFunc(m.Sources, func(s *Source) bool { return s.Host != "" }); i >= 0 {
-			hint = "start or replace a host that has one; then, for example " + p.elsewhere(m.Sources[i].Host)
+		if other := find(m.Sources, (*Source).isOnRunningHost); other != nil {
+			hint = p.elsewhere(other.Host)
+		} else if other := find(m.Sources, func(s *Source) bool { return s.Host != "" }); other != nil {
+			hint = "start or replace a host that has one; then, for example " + p.elsewhere(other.Host)
 		}
 		return location.Refuse(hint, "mirror %s has no <filestorage> backend on this machine", m.Name)
 	}
@@ -141,14 +140,14 @@ func (p *Plan) checkTarget(m *Mirror) error {
 	}
 	reason := cmp.Or(t.Unwritable, "it is disabled")
 	hint := "correct that, or add a backend to the configuration"
-	other := slices.IndexFunc(m.Sources, func(v *Source) bool {
-		hasState := s.Kind == Backup || v.End == s.End
-		return v.Kind == Backend && v.Host != "" && !v.unreadable() && m.isUsable(v) && hasState
+	other := find(m.Sources, func(v *Source) bool {
+		hasState := s.isBackup() || v.End == s.End
+		return v.Kind == Backend && v.isOnRunningHost() && m.isUsable(v) && hasState
 	})
-	isReadOnlyMirror := !slices.ContainsFunc(m.Sources, func(v *Source) bool { return v.file() != nil })
+	isReadOnlyMirror := !m.has(func(v *Source) bool { return v.file() != nil })
 	switch {
-	case other >= 0:
-		hint = p.elsewhere(m.Sources[other].Host)
+	case other != nil:
+		hint = p.elsewhere(other.Host)
 	case isReadOnlyMirror: // it is served as it is
 		return nil
 	case t.Unwritable == "":
@@ -169,7 +168,7 @@ func (p *Plan) NewDirs() (all []string) {
 	all = []string{string(p.dir)}
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {
-			if s == m.target || s.Kind == Backend && s.file() != nil && m.record.Mirror == "" && mounts.Missing(mounts.Configured(), m.dirs(s)) == "" {
+			if s == m.target || s.isLocalFile() && m.record.Mirror == "" && mounts.Missing(mounts.Configured(), m.dirs(s)) == "" {
 				dirs := m.dirs(s)
 				if f := s.file(); f != nil && f.BlobDir != "" { // the storage creates that one itself
 					dirs[len(dirs)-1] = filepath.Dir(filepath.Clean(f.BlobDir))

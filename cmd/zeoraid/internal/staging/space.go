@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
@@ -89,16 +88,6 @@ func (b Backend) checkSpace(ctx context.Context, job transfer.Job, source storag
 	}
 	size, err := logSize(ctx, source, 0, job.At.Last())
 	return cmp.Or(err, fits(size))
-}
-
-// CheckCut refuses to cut log, the backend's, after the transaction end, unless the rest can be saved beside it.
-func (b Backend) CheckCut(ctx context.Context, log storage.Storage, end storage.TID) error {
-	dir := filepath.Dir(b.Path)
-	size, err := logSize(ctx, log, end+1, storage.MaxTID)
-	if free, total, unknown := osfile.DiskSpace(dir); err == nil && unknown == nil && total > 0 && free < size {
-		err = location.Refuse(spaceHint, "saving the discarded transactions needs about %s in %s: %s are free", plaintext.Size(size), dir, plaintext.Size(free))
-	}
-	return err
 }
 
 // logSize estimates the size of a range of the log of source.

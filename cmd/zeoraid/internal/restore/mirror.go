@@ -1,0 +1,110 @@
+package restore
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// Mirror is the part of a plan that concerns one mirror.
+type Mirror struct {
+	Name    string    `json:"name"`
+	Sources []*Source `json:"sources"`
+	// Histories are those that its in-sync backends lack.
+	Histories []History `json:"histories,omitempty"`
+	// Chosen is nil if the mirror stays as it is. Otherwise Choice and Keeps are set.
+	Chosen *Source         `json:"chosen,omitempty"`
+	Choice decision.Choice `json:"choice,omitzero"`
+	Keeps  Span            `json:"keeps,omitzero"`
+
+	here    *config.Mirror   // with only the backends of this machine
+	members []config.Storage // the backends of all hosts
+	record  Record
+	target  *Source
+	joint   *History  // its part of Plan.Together, or nil
+	byName  bool      // -from has chosen the source
+	served  bool      // Chosen is a backend from which clients are being served
+	equals  []*Source // otherwise, the others that have the same state, best first
+	avoided *Source   // a cheaper one that may lack objects (rule O13), or nil
+}
+
+// filter returns the matching items in a new slice.
+func filter[T any](items []T, matches func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(items), func(item T) bool { return !matches(item) })
+}
+
+// find returns the first matching item, or nil.
+func find[T any](items []*T, matches func(*T) bool) *T {
+	if i := slices.IndexFunc(items, matches); i >= 0 {
+		return items[i]
+	}
+	return nil
+}
+
+// has reports whether a source matches.
+func (m *Mirror) has(matches func(*Source) bool) bool { return slices.ContainsFunc(m.Sources, matches) }
+
+// lastIn returns the latest transaction in the matching sources.
+func (m *Mirror) lastIn(matches func(*Source) bool) (last storage.TID) {
+	for _, s := range filter(m.Sources, matches) {
+		last = max(last, s.Last)
+	}
+	return last
+}
+
+// end returns the latest transaction in a backend or backup.
+func (m *Mirror) end() storage.TID { return m.lastIn((*Source).isLive) }
+
+// archived returns the latest transaction in a backup.
+func (m *Mirror) archived() storage.TID { return m.lastIn((*Source).isBackup) }
+
+func (m *Mirror) inSync(s *Source) bool {
+	return s.Kind == Backend && slices.Contains(m.record.InSync, s.Name)
+}
+
+// isCurrent reports whether s is an in-sync backend that still has its data.
+func (m *Mirror) isCurrent(s *Source) bool {
+	isEmptied := s.Last == 0 && m.end() != 0
+	return m.inSync(s) && !s.unreadable() && !isEmptied && s.Last >= m.record.Last.TID
+}
+
+// halt returns what the server has reported about the end of m, or nil if m may have committed since.
+func (m *Mirror) halt() *points.Halt {
+	if h := m.record.Halt; h != nil && h.Last >= max(m.end(), m.record.Last.TID) {
+		return h
+	}
+	return nil
+}
+
+// hasFailed reports whether the server has found that m cannot commit.
+func (m *Mirror) hasFailed() bool { return m.record.Halt != nil && m.record.Halt.Failed }
+
+// isUpToDate reports whether s is current, and has all that is archived.
+func (m *Mirror) isUpToDate(s *Source) bool { return m.isCurrent(s) && s.Last >= m.archived() }
+
+// isLost reports whether only a backup still has the data of m.
+func (m *Mirror) isLost() bool {
+	return m.archived() != 0 && !m.has(func(s *Source) bool { return s.Kind == Backend && (s.Last != 0 || s.unreadable()) })
+}
+
+func (m *Mirror) writeQuorum() int {
+	full := filter(m.members, func(v config.Storage) bool { return v.Role == storage.RoleFull })
+	return cmp.Or(m.here.WriteQuorum, limits.DefaultWriteQuorum(len(full)))
+}
+
+// hasQuorum reports whether a write quorum of a standalone mirror's backends is in sync, and has all that is archived.
+func (m *Mirror) hasQuorum() bool {
+	counts := func(s *Source) bool { return m.inSync(s) && s.log != nil && s.Last >= m.archived() }
+	return len(filter(m.Sources, counts)) >= m.writeQuorum()
+}
+
+// wouldReopen reports whether the server would open m again without a decision.
+func (m *Mirror) wouldReopen() bool {
+	quorum := min(cmp.Or(m.here.StartQuorum, m.writeQuorum()), len(m.record.InSync))
+	return !m.hasFailed() && len(filter(m.Sources, m.isCurrent)) >= quorum
+}
