@@ -174,12 +174,8 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 		e.warn(restoreCommand, warning)
 	}
 	confirmed := plan.With("-yes")
-	if plan.Empty() && plan.LacksCommits() {
-		f.say(e, "nothing was changed, but a backup has commits that the served history lacks; to get them back, choose a history that is marked missing")
-	} else if plan.Empty() && plan.HasForeign() {
-		f.say(e, "nothing was changed, but a backup holds another database; check its url or, if the server was started empty by mistake, choose the history that is marked foreign")
-	} else if plan.Empty() {
-		f.say(e, "nothing to restore: the newest history is being served; to go back, add -at TIME or -from SOURCE")
+	if plan.Empty() {
+		f.say(e, whyNoRestore(plan))
 	}
 	sayClosing := func() {
 		if plan.Closing != "" {
@@ -209,12 +205,30 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	return exitClean
 }
 
+const lacksBlobsAdvice = `blobs are missing; to bring them back, run the command in each line "lacks"`
+
+// whyNoRestore returns the conclusion of an empty plan.
+func whyNoRestore(plan *restore.Plan) string {
+	switch {
+	case plan.LacksCommits():
+		return "nothing was changed, but a backup has commits that the served history lacks; to get them back, choose a history that is marked missing"
+	case plan.HasForeign():
+		return "nothing was changed, but a backup holds another database; check its url or, if the server was started empty by mistake, choose the history that is marked foreign"
+	case plan.LacksBlobs():
+		return "nothing was changed, but " + lacksBlobsAdvice
+	}
+	return "nothing to restore: the newest history is being served; to go back, add -at TIME or -from SOURCE"
+}
+
 // runRestore carries out the plan, and waits for a running server.
 func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan, newDirs []string) int {
 	if err := daemon.BecomeServer(plan.Config, newDirs); err != nil {
 		return e.restoreFailed(f, err)
 	}
 	p, job, status := e.newProgress(restoreCommand, f.quiet), f.job, exitClean
+	if plan.LacksBlobs() {
+		status = exitRecovering
+	}
 	job.Progress = func(r transfer.Result) {
 		p.show(func() string { return describeCopyProgress(r, e.now().Sub(p.start)) })
 	}
@@ -238,7 +252,7 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	case err != nil:
 		return e.restoreFailed(f, err)
 	case d == nil:
-		return exitClean
+		return status
 	}
 	switch d, err = plan.Await(ctx, d); {
 	case err != nil:
@@ -259,6 +273,9 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		f.say(e, "this host joins the cluster; check the status, because a backend with transactions that the cluster lacks is not resynced")
 	default:
 		f.say(e, "restored; the other backends are resynced in the background")
+	}
+	if plan.LacksBlobs() {
+		f.say(e, "in another mirror, "+lacksBlobsAdvice)
 	}
 	report := jsonRestore{Type: "report", State: d.State}
 	if d.Before() != 0 {

@@ -71,6 +71,25 @@ func TestRestoreTakesMissingBlobsFromOtherSources(t *testing.T) {
 	}
 }
 
+// Without rule O16: a job deletes the blob files of all backends while the server runs. The mirror stays optimal,
+// and the command says that there is nothing to restore.
+func TestRestoreNoticesBlobsThatAServedMirrorLacks(t *testing.T) {
+	t.Parallel()
+	d := newBlobSite(t)
+	expectOutput(t, exitClean, "", "backup", "adopt", "-yes", d.archives)
+	s, stop := serveMachine(t, d.dir)
+	runExpecting(t, exitClean, "", "recover", "b", "-wait", "-admin", s.admin)
+	d.loseBlob(0, "a/blobs", "b/blobs") // an old revision
+	d.restoreSite(exitClean, "nothing to restore")
+	must(t, os.RemoveAll(d.dir+"/a/blobs/0x00"), os.RemoveAll(d.dir+"/b/blobs/0x00"))
+	_, command, _ := strings.Cut(d.restoreSite(exitRecovering, "blobs are missing", "-yes"), "run: zeoraid ")
+	command, _, _ = strings.Cut(command, "\n")
+	runExpecting(t, exitClean, "restored from backup", append(strings.Fields(command), "-admin", s.admin)...)
+	d.restoreSite(exitClean, "nothing to restore", "-yes")
+	stop()
+	d.wantBlob("blob 35", 35)
+}
+
 func TestRestoreGivesUpNoCommitForAStateWithoutItsBlobs(t *testing.T) {
 	t.Parallel()
 	d := newBlobSite(t)
@@ -162,7 +181,7 @@ func TestWayBackSurvivesTheChangeFromADamagedSource(t *testing.T) {
 	d.commitBoth(4)
 	damageMain(t, d.file("main/a")+".tr0")
 	d.restoreSite(exitClean, "trying", append(back, "-yes")...)
-	stored, err := decision.Dir(d.dir + "/main/state").Load()
+	stored, err := decision.Dir(d.dir + "/main-state").Load()
 	must(t, err)
 	if c := stored.Choice("main"); c == nil || c.Replaces == 0 || c.Kept == "" {
 		t.Errorf("the decision does not name the history that it replaces: %+v", c)

@@ -6,19 +6,28 @@ package restore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/staging"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
+
+// servedBlobsTimeout bounds the search in one served mirror, because the preview is also the list of histories.
+const servedBlobsTimeout = 5 * time.Second
 
 // missingBlobsError reports that the restored state would have blobs that cannot be read.
 type missingBlobsError struct {
@@ -52,6 +61,67 @@ func (p *Plan) checkBlobDirs(ctx context.Context) error {
 	return nil
 }
 
+// repairCommand returns the command with which the server fills the gaps of all backends of m, also from its backups.
+func (p *Plan) repairCommand(m *Mirror) string {
+	return cmdline.Build("verify", "-repair", "-config", cmdline.Path(p.Config.Path), "-mirror", m.Name)
+}
+
+// checkServedBlobs sets Mirror.Repair for the mirrors whose logs need no restore. A server finds that blob files
+// were deleted only when it verifies them, and is optimal until then.
+func (p *Plan) checkServedBlobs(ctx context.Context) error {
+	for _, m := range p.Mirrors {
+		if !p.isServing() || !p.wantsNewest() || !p.covers(m) || m.Chosen != nil {
+			continue
+		}
+		switch lacks, err := m.lacksServedBlob(ctx); {
+		case lacks:
+			m.Repair = p.repairCommand(m)
+		case err != nil && len(m.here.Backups) > 0:
+			p.warn("mirror %s: not all blobs were checked: %v; if clients miss any, run: %s", m.Name, err, p.repairCommand(m))
+		}
+	}
+	return nil
+}
+
+// lacksServedBlob reports whether a backend lacks a blob of the present state. One backend suffices, because
+// clients miss only what all lack.
+func (m *Mirror) lacksServedBlob(ctx context.Context) (bool, error) {
+	s := find(m.Sources, func(s *Source) bool { return m.isCurrent(s) && s.log != nil && s.place.Target != "" })
+	if s == nil {
+		return false, errors.New("this machine has no in-sync file backend")
+	}
+	log, dir, last := s.log, s.place.BlobDir, s.Last
+	if dir == "" {
+		return false, nil
+	}
+	return opening.OrAbandon(ctx, examine.Timeout, func(ctx context.Context) (bool, error) {
+		brief, cancel := context.WithTimeoutCause(ctx, servedBlobsTimeout, errors.New("the log is too long for a preview"))
+		defer cancel()
+		gaps := make(staging.Gaps)
+		err := gaps.Find(dir, records(brief, log, last, false))
+		if err != nil {
+			err = cmp.Or(context.Cause(brief), err)
+		}
+		for id := range gaps {
+			if !isSuperseded(ctx, log, id, last) {
+				return ctx.Err() == nil, ctx.Err()
+			}
+		}
+		return false, err
+	})
+}
+
+// LacksBlobs reports whether a mirror that stays as it is lacks blobs.
+func (p *Plan) LacksBlobs() bool {
+	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.Repair != "" })
+}
+
+// isSuperseded reports whether the state of log at end has a later revision of a blob, or no longer has its object.
+func isSuperseded(ctx context.Context, log storage.Storage, id compare.BlobID, end storage.TID) bool {
+	current, err := log.LoadBefore(ctx, id.OID, end+1)
+	return err == nil && current.Serial != id.TID || errtype.Is[*storage.NotFoundError](err)
+}
+
 // completeBlobs fills the gaps in dir, the blob directory of log, and reports or refuses those that remain.
 func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, dir string, gaps staging.Gaps, job transfer.Job, step func(string)) error {
 	lacking := len(gaps)
@@ -62,14 +132,10 @@ func (m *Mirror) completeBlobs(ctx context.Context, log storage.Storage, dir str
 			return err
 		}
 	}
-	if len(gaps) < lacking && !m.Choice.Staged {
-		job.Warn(fmt.Sprintf("mirror %s: the other backends may lack those blobs too; afterwards, run zeoraid verify -blobs -repair", m.Name))
-	}
 	remaining := slices.SortedFunc(maps.Keys(gaps), func(a, b compare.BlobID) int { return cmp.Or(cmp.Compare(a.TID, b.TID), cmp.Compare(a.OID, b.OID)) })
 	needed := slices.DeleteFunc(slices.Clone(remaining), func(id compare.BlobID) bool {
-		current, err := log.LoadBefore(ctx, id.OID, m.Choice.End+1)
-		isSuperseded, wasNeverArchived := err == nil && current.Serial != id.TID, gaps[id]
-		return isSuperseded || wasNeverArchived
+		wasNeverArchived := gaps[id]
+		return wasNeverArchived || isSuperseded(ctx, log, id, m.Choice.End)
 	})
 	// Otherwise a refusal would only keep a site down that cannot get those blobs back anyway.
 	replacesData := m.Choice.Staged || m.Choice.Seen > m.Choice.End || m.Choice.Replaces != 0

@@ -21,6 +21,8 @@ type Mirror struct {
 	Chosen *Source         `json:"chosen,omitempty"`
 	Choice decision.Choice `json:"choice,omitzero"`
 	Keeps  Span            `json:"keeps,omitzero"`
+	// Repair is the command that brings back blobs which the served history lacks, or "".
+	Repair string `json:"repair,omitempty"`
 
 	here    *config.Mirror   // with only the backends of this machine
 	members []config.Storage // the backends of all hosts

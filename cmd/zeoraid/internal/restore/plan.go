@@ -117,7 +117,7 @@ func (p *Plan) Make(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
 		p.checkHost, p.survey, p.checkDirs, p.awaitNotice, p.checkCluster, p.identify, p.listHistories,
 		p.choose, p.checkForeign, p.avoidPacks, p.align, p.narrow, p.assign, p.checkBlobDirs, p.measure, p.checkSpace,
-		p.warnOfUndecided, p.planWayBack, p.reviseOffers,
+		p.warnOfUndecided, p.planWayBack, p.reviseOffers, p.checkServedBlobs,
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.

@@ -81,6 +81,9 @@ func (m *Mirror) lines() (lines []string) {
 		}
 		lines = append(lines, fmt.Sprintf("  found     %v %s", s, state))
 	}
+	if m.Repair != "" {
+		lines = append(lines, "  lacks     blobs; to bring them back from other backends and backups, which discards nothing, run: "+m.Repair)
+	}
 	if lines = append(lines, m.historyLines()...); m.Choice.Backend == "" {
 		return lines
 	}

@@ -47,7 +47,7 @@ func (p *Plan) stage(ctx context.Context, m *Mirror, job transfer.Job, step func
 // show only when all of a source is read.
 func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
 	chosen := m.Chosen
-	first := m.stageChosen(ctx, job, step)
+	first := p.stageChosen(ctx, m, job, step)
 	err := first
 	isDamaged, lacksBlobs := errtype.Is[*storage.CorruptError](first), errtype.Is[*missingBlobsError](first)
 	for _, s := range m.equals {
@@ -69,7 +69,7 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 			err = p.assignMirror(m)
 		}
 		if err == nil {
-			err = m.stageChosen(ctx, job, step)
+			err = p.stageChosen(ctx, m, job, step)
 		}
 	}
 	switch {
@@ -85,7 +85,7 @@ func (p *Plan) stageAny(ctx context.Context, m *Mirror, job transfer.Job, step f
 	return first
 }
 
-func (m *Mirror) stageChosen(ctx context.Context, job transfer.Job, step func(string)) error {
+func (p *Plan) stageChosen(ctx context.Context, m *Mirror, job transfer.Job, step func(string)) error {
 	s, c := m.Chosen, m.Choice
 	if s.Kind == Saved {
 		if err := savedlog.Verify(s.Name); err != nil && !m.byName {
@@ -114,7 +114,13 @@ func (m *Mirror) stageChosen(ctx context.Context, job transfer.Job, step func(st
 	} else if err != nil {
 		job.Warn(fmt.Sprintf("mirror %s: cannot check all blobs of %v: %v", m.Name, s, err))
 	}
-	return m.completeBlobs(ctx, log, dir, gaps, job, step)
+	if len(gaps) == 0 {
+		return nil
+	}
+	if err = m.completeBlobs(ctx, log, dir, gaps, job, step); err == nil {
+		job.Warn(fmt.Sprintf("mirror %s: backends may still lack blobs; afterwards, run: %s", m.Name, p.repairCommand(m)))
+	}
+	return err
 }
 
 // records yields the records of log up to through, without their blobs. verify checks the checksums too.
