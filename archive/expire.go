@@ -1,7 +1,7 @@
 package archive
 
-// Expiry keeps the anchor: the newest verified base of the current timeline that was completed
-// before the retention window began. It deletes only data that is older than the anchor, and
+// Expiry keeps the anchor: the newest verified base of the current timeline whose confirmed
+// age has reached the retention period. It deletes only data that is older than the anchor, and
 // that no restore from the anchor on needs. Without an anchor it deletes only the parts of
 // abandoned bases (rule B8).
 
@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -34,12 +35,17 @@ type ExpireReport struct {
 	// were deleted after an earlier merge. Objects and Bytes include neither.
 	Merged   int64 `json:"merged"`
 	Replaced int64 `json:"replaced"`
+	// Postponed explains why bases were kept that are old enough by the clock alone. It is usually empty.
+	Postponed string `json:"postponed,omitempty"`
 }
 
 // Expire deletes what is not needed to restore the times within the retention period. It keeps the
 // newest verified base that was completed before that period and everything after it, or
 // everything if there is no such base. It also keeps each [Timeline.Undecided]. It may run while an
 // archiver is writing. It returns [ErrClones] while several servers share the archive.
+//
+// More than two days without a running archiver or a call of Expire look like a wrong clock, and do
+// not count in full toward the retention.
 //
 // Except in a dry run, it then merges the small segments of past hours, as [Archiver.Run] does. A
 // call at least an hour later deletes the originals.
@@ -90,6 +96,10 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	if err := sv.cloned(storage.MaxTID); err != nil {
 		return report, err
 	}
+	if !opts.DryRun {
+		a.recordClock(ctx, sv.timelines[0])
+	}
+	report.Postponed = a.whyPostponed(sv, opts.Retention)
 	anchor, err := a.chooseAnchor(ctx, sv, opts, collect)
 	if err != nil {
 		return report, err
@@ -106,7 +116,9 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	var blobs []Object
 	// A missing part may name any blob, and the base that replaces it reuses them.
 	if bases := sv.timelines[0].bases; anchor != nil && !bases[len(bases)-1].lacksParts() && (collect || len(plan.manifests)+len(plan.segments) > 0) {
-		if blobs, err = a.unusedBlobs(ctx, plan.kept, anchor.completed); err != nil {
+		// Writers reuse the blobs since the newest base, which a wrong clock can date before the anchor (rule B6).
+		cutoff := slices.MinFunc([]time.Time{anchor.completed, bases[len(bases)-1].completed}, time.Time.Compare)
+		if blobs, err = a.unusedBlobs(ctx, plan.kept, cutoff); err != nil {
 			return report, err
 		}
 	}
@@ -132,11 +144,25 @@ func (a *Archive) expire(ctx context.Context, opts ExpireOptions, collect bool) 
 	return report, nil
 }
 
-// anchor returns the newest intact base from before window. If unchecked is set, it need not have been
+// whyPostponed returns [ExpireReport.Postponed].
+func (a *Archive) whyPostponed(sv *survey, retention time.Duration) string {
+	h, now := sv.timelines[0], time.Now()
+	b := h.anchor(func(b *base) bool { return now.Sub(b.completed) > retention }, false)
+	if b == nil {
+		return ""
+	}
+	left := retention - a.age(h, b, now)
+	if left <= 0 || len(sv.planExpiry(b).manifests) == 0 {
+		return ""
+	}
+	return "old data stays for another " + present.Duration(left) + ", because the clock has jumped or the archive was not in use for days"
+}
+
+// anchor returns the newest intact base that is old enough. If unchecked is set, it need not have been
 // verified.
-func (h *history) anchor(window time.Time, unchecked bool) *base {
+func (h *history) anchor(isOld func(*base) bool, unchecked bool) *base {
 	for _, b := range slices.Backward(h.bases) {
-		if _, reach, _ := h.chain(b); (b.verified || unchecked && b.checked == 0) && b.completed.Before(window) && reach >= max(b.from(), b.Through.tid()) {
+		if _, reach, _ := h.chain(b); (b.verified || unchecked && b.checked == 0) && isOld(b) && reach >= max(b.from(), b.Through.tid()) {
 			return b
 		}
 	}
@@ -169,8 +195,12 @@ func (c *catalog) newestObject() (at time.Time) {
 // chooseAnchor returns the anchor, or nil. Age is judged by the store's clock as well, so that one
 // wrong clock deletes nothing. A store that is full cannot show its time, and must expire without it.
 func (a *Archive) chooseAnchor(ctx context.Context, sv *survey, opts ExpireOptions, collect bool) (*base, error) {
-	h, window := sv.timelines[0], time.Now().Add(-opts.Retention)
-	anchor, candidate := h.anchor(window, false), h.anchor(window, true)
+	h := sv.timelines[0]
+	oldAt := func(now time.Time) func(*base) bool {
+		return func(b *base) bool { return now.Sub(b.completed) > opts.Retention && a.age(h, b, now) >= opts.Retention }
+	}
+	isOld := oldAt(time.Now())
+	anchor, candidate := h.anchor(isOld, false), h.anchor(isOld, true)
 	if candidate != anchor && len(sv.planExpiry(candidate).manifests) == 0 {
 		candidate = anchor
 	}
@@ -188,7 +218,7 @@ func (a *Archive) chooseAnchor(ctx context.Context, sv *survey, opts ExpireOptio
 	case err != nil:
 		return nil, err
 	case writable && now.Before(time.Now()):
-		return h.anchor(now.Add(-opts.Retention), false), nil
+		return h.anchor(oldAt(now), false), nil
 	case writable || candidate == anchor:
 		return anchor, nil
 	}
@@ -284,6 +314,13 @@ func (sv *survey) abandoned(b *base) bool {
 	})
 }
 
+// precedes returns a function that reports whether an object of r may have been stored after b. In an
+// earlier run, a date in the future does not show that.
+func (b *base) precedes(r *run) func(Object) bool {
+	earlier := runNumber(r.id) < b.run
+	return func(o Object) bool { return !o.Modified.Before(b.completed) && !(earlier && inFuture(o.Modified)) }
+}
+
 // planExpiry plans the expiry for an anchor, which may be nil.
 func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 	if anchor == nil {
@@ -296,7 +333,6 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 		}
 		return plan
 	}
-	recent := func(o Object) bool { return !o.Modified.Before(anchor.completed) }
 	needed := make(map[string]bool)
 	current := sv.timelines[0]
 	for _, p := range current.log {
@@ -305,7 +341,7 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 	whole := make(map[*run]bool) // another timeline is kept or deleted as a whole
 	active, undecided := make(map[*history]bool), sv.undecided(current)
 	for r, h := range sv.of {
-		if h != current && !active[h] && (slices.Contains(undecided, h) || slices.ContainsFunc(r.objects(), recent)) {
+		if h != current && !active[h] && (slices.Contains(undecided, h) || slices.ContainsFunc(r.objects(), anchor.precedes(r))) {
 			active[h] = true
 			for _, r := range h.runs {
 				whole[r] = true
@@ -314,7 +350,8 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 	}
 	expiring := true // runs are deleted from the oldest on, so that the others keep their ancestry
 	for _, r := range sv.runs {
-		kept := whole[r] || !r.document.stored().Before(anchor.completed)
+		recent := anchor.precedes(r)
+		kept := whole[r] || recent(Object{Modified: r.document.stored()})
 		for _, s := range r.segments {
 			// A merge after the anchor does not make the transactions before it recent.
 			if need, inLog := needed[s.Key]; whole[r] || need || !inLog && recent(s.Object) {
@@ -325,9 +362,10 @@ func (sv *survey) planExpiry(anchor *base) (plan expiryPlan) {
 		}
 		for _, b := range r.bases {
 			objects := slices.Collect(maps.Values(b.objects))
+			completedLater := b.completed.After(anchor.completed) && recent(Object{Modified: b.completed})
 			// A late verification does not keep a base that the anchor has replaced.
 			if !sv.abandoned(b) && (whole[r] || b.manifest == nil && slices.ContainsFunc(objects, recent)) || b == anchor ||
-				b.manifest != nil && (b.completed.After(anchor.completed) || slices.Index(current.bases, b) > slices.Index(current.bases, anchor)) {
+				b.manifest != nil && (completedLater || slices.Index(current.bases, b) > slices.Index(current.bases, anchor)) {
 				plan.kept, kept = append(plan.kept, b.segments()...), true
 				continue
 			}

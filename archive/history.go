@@ -49,12 +49,14 @@ func (c *catalog) history(head *run) *history {
 	for i, r := range h.runs {
 		for _, b := range r.bases {
 			if b.manifest != nil && max(b.Through, b.Horizon).tid() <= h.limits[i] {
+				b.redate()
 				h.bases = append(h.bases, b)
 			}
 		}
 	}
 	slices.SortFunc(h.bases, func(a, b *base) int {
-		return cmp.Or(cmp.Compare(a.Through, b.Through), a.completed.Compare(b.completed), cmp.Compare(a.prefix, b.prefix))
+		return cmp.Or(cmp.Compare(a.Through, b.Through), a.completed.Compare(b.completed),
+			a.document.stored().Compare(b.document.stored()), cmp.Compare(a.prefix, b.prefix))
 	})
 	return h
 }

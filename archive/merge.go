@@ -35,6 +35,13 @@ func (s *session) merge(ctx context.Context, h *history) error {
 func (m *merger) merge(ctx context.Context, h *history) error {
 	hour := func(tid storage.TID) time.Time { return tid.Time().Truncate(time.Hour) }
 	now := time.Now().UTC().Truncate(time.Hour)
+	isPast := func(seg segment) bool {
+		if inFuture(seg.through.Time()) { // such tids stand almost still
+			return seg.Modified.Before(now) || inFuture(seg.Modified)
+		}
+		return hour(seg.through).Before(now)
+	}
+	through := h.head.last
 	var damage error
 	for _, r := range h.runs {
 		damage = errors.Join(damage, m.deleteReplaced(ctx, r)) // first, because the store may be full
@@ -50,8 +57,12 @@ func (m *merger) merge(ctx context.Context, h *history) error {
 			return err
 		}
 		for _, seg := range r.segments {
-			if seg.through <= at || !hour(seg.through).Before(now) {
+			if seg.through <= at {
 				continue
+			}
+			if !isPast(seg) {
+				through = min(through, seg.after)
+				break
 			}
 			if n := len(group); n > 0 && (seg.after != at || seg.Size >= mergeBelow || !hour(seg.through).Equal(hour(at))) {
 				if err := flush(); err != nil {
@@ -66,7 +77,7 @@ func (m *merger) merge(ctx context.Context, h *history) error {
 			return fmt.Errorf("merge segments: %w", err)
 		}
 	}
-	m.through = min(h.head.last, storage.TIDFromTime(now))
+	m.through = through
 	return damage
 }
 
@@ -115,7 +126,7 @@ func (m *merger) deleteReplaced(ctx context.Context, r *run) error {
 				reach = max(reach, r.segments[i].through)
 			}
 		}
-		if len(keys) == 0 || time.Since(cover.Modified) < mergeGrace {
+		if len(keys) == 0 || time.Since(cover.Modified) < mergeGrace && !inFuture(cover.Modified) {
 			continue
 		}
 		err := m.a.checkSegment(ctx, cover)

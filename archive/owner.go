@@ -82,7 +82,7 @@ func (a *Archive) ownership(ctx context.Context, runs []*run) (o ownership, err 
 	o = findOwner(runs)
 	if o.claims, err = a.list(ctx, claimPrefix); err == nil && o.adoption != nil && o.owner != nil {
 		// An owner of release 0.4.0 may answer no claims, but its uploads show it too.
-		o.void = hasObjection(o.claims, claimPrefix+o.adoption.id, "") || o.owner.lastUpload().After(o.adoption.document.stored())
+		o.void = hasObjection(o.claims, claimPrefix+o.adoption.id, "") || o.owner.uploadedAfter(o.adoption)
 	}
 	return o, err
 }

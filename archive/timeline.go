@@ -86,8 +86,8 @@ func (a *Archive) Timelines(ctx context.Context) ([]Timeline, error) {
 // verified returns the time of the last successful verification.
 func (h *history) verified() (at time.Time) {
 	for _, b := range h.bases {
-		if b.verified && b.checked.Time().After(at) {
-			at = b.checked.Time()
+		if checked := b.checkedAt(); b.verified && checked.After(at) && !inFuture(checked) {
+			at = checked
 		}
 	}
 	return at
@@ -202,9 +202,8 @@ func (a *Archive) lastIn(ctx context.Context, p piece, tid storage.TID) (storage
 // tids can be ahead of the clock.
 func (s *survey) findClashes() {
 	for i, r := range s.runs {
-		wrote := r.lastUpload()
 		for j, later := range s.runs[i+1:] {
-			if later.Adopt || r.unknown || !wrote.After(later.document.stored()) || !r.last.Time().After(later.Started) {
+			if later.Adopt || r.unknown || !r.uploadedAfter(later) || !r.last.Time().After(later.Started) {
 				break
 			}
 			if s.of[r] == s.of[later] || later.unknown {

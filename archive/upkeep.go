@@ -41,6 +41,7 @@ type upkeep struct {
 	nextBase  time.Time // when it is tried again
 
 	verification *verifier // one that an error has interrupted
+	reverified   time.Time // the last one that replaced a result dated in the future
 	differing    []blobUse // the source no longer has their archived contents
 }
 
@@ -49,7 +50,7 @@ func (b *base) verifyDue() time.Time {
 	if b.checked == 0 {
 		return b.completed
 	}
-	return b.checked.Time().Add(week)
+	return b.checkedAt().Add(week)
 }
 
 // scaled shortens a period in proportion to a very short retention.
@@ -154,6 +155,9 @@ func (s *session) expire(ctx context.Context, collect bool) (deleted bool, err e
 		s.log.Info("backup data expired", "objects", report.Objects, "bytes", report.Bytes)
 		s.upkeep.nextBase = time.Time{}
 	}
+	if collect && report.Postponed != "" {
+		s.log.Info("backup expiry postponed", "reason", report.Postponed)
+	}
 	return report.Objects > 0, err
 }
 
@@ -212,6 +216,7 @@ func (s *session) ensureBase(ctx context.Context, scheduled bool) (*survey, erro
 		return nil, err
 	}
 	h := sv.history(sv.byID[s.run.id])
+	s.a.recordClock(ctx, h)
 	repairErr := s.repairDocuments(ctx, s.a, h, false)
 	f, err := s.needBase(ctx, sv, h, scheduled)
 	if f == nil {
@@ -295,7 +300,7 @@ func (s *session) damaged(err error) {
 // baseDue reports whether a pack has made a new base worthwhile: to shorten a restore, or to let
 // packed data expire. It allows one base a day.
 func (s *session) baseDue(ctx context.Context, h *history, b *base) (bool, error) {
-	age := time.Since(b.completed)
+	age := s.a.age(h, b, time.Now())
 	if age < min(day, s.cfg.Retention) {
 		return false, nil
 	}
@@ -351,12 +356,20 @@ func (s *session) hasRemovedRecords(ctx context.Context, h *history, b *base) (b
 	return removed > 0, nil
 }
 
+// mustVerify reports whether a verification of b is due. A result that is dated in the future may be of any age.
+func (u *upkeep) mustVerify(b *base) bool {
+	if b.checked != 0 && inFuture(b.checkedAt()) {
+		return time.Since(u.reverified) >= week
+	}
+	return b.checked == 0 || !time.Now().Before(b.verifyDue())
+}
+
 // verifyIfDue restores the latest state after each base, and weekly. After an error that is not
 // damage, the next call continues where this one stopped.
 func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 	u, h := &s.upkeep, sv.history(sv.byID[s.run.id])
 	b := h.newestBase()
-	if b == nil || b.checked != 0 && time.Now().Before(b.verifyDue()) {
+	if b == nil || !u.mustVerify(b) {
 		u.verification = nil
 		return nil
 	}
@@ -390,6 +403,9 @@ func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 		return fmt.Errorf("verify: %w", err)
 	}
 	s.log.Info("backup verified", "run", s.run.id, "tid", v.point.TID)
+	if inFuture(b.checkedAt()) {
+		u.reverified = time.Now()
+	}
 	u.repairs, u.nextRepair = 0, time.Time{}
 	s.state.update(func(st *state) { st.Verified, st.verifyDue, st.damage = time.Now(), time.Now().Add(week), nil })
 	return nil
@@ -405,7 +421,11 @@ func (s *session) newVerification(ctx context.Context) (*verifier, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.documents.Clear() // so that the next pass sees what this one sees
+	for key := range s.documents.Range { // so that the next pass sees what this one sees
+		if _, keep := key.(unrecordedKey); !keep {
+			s.documents.Delete(key)
+		}
+	}
 	c, err := a.loadCatalog(ctx)
 	if err == nil {
 		err = s.checkRuns(c.runs)

@@ -282,6 +282,7 @@ func (e env) backupExpire(ctx context.Context, args []string) int {
 		}
 	}
 	report, err := a.Expire(ctx, opts)
+	e.warn("zeoraid backup expire", report.Postponed)
 	merges := ""
 	if report.Merged+report.Replaced > 0 {
 		merges = fmt.Sprintf("; merged %s, and removed %d that were merged earlier", plural(report.Merged, "segment", "segments"), report.Replaced)
