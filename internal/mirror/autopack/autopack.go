@@ -10,6 +10,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/zeoraid/raidstorage"
@@ -116,8 +117,9 @@ type Run struct {
 
 // Scheduler packs a mirror from [New] until [Scheduler.Close]. Its methods are safe for concurrent use.
 type Scheduler struct {
-	stop    func()
-	changed chan struct{} // one slot: the schedule has changed
+	stop      func()
+	changed   chan struct{} // one slot: the schedule has changed
+	scheduled atomic.Uint64 // the pack time of the latest run, which keeps the retention whatever its date
 
 	mu       sync.Mutex // guards the fields below
 	schedule Schedule

@@ -311,6 +311,19 @@ func TestClockJumps(t *testing.T) {
 		s.work(time.Hour)
 		s.want(2, "idle", true) // the transactions are now dated in the future
 	})
+	simulate(t, "after the correction", func(s *site) {
+		s.skew.Store(years)
+		s.work(time.Minute)
+		s.skew.Store(0)
+		for range 25 {
+			s.work(time.Hour)
+			s.restart(0)
+		}
+		if c := s.commits[len(s.commits)-10]; s.has(c) {
+			s.t.Errorf("at %v, the revision of %v is still there", time.Now(), c.at)
+		}
+		s.want(2, "last ok", false)
+	})
 	simulate(t, "at boot", func(s *site) {
 		s.stop()
 		s.skew.Store(years)

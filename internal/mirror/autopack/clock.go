@@ -3,6 +3,8 @@ package autopack
 import (
 	"slices"
 	"time"
+
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // clockLog protects the retention from a clock that jumps forward (rule K12). It compares the wall
@@ -15,6 +17,14 @@ type clockLog struct {
 	Seen   time.Time     `json:"seen"`      // the last reading of the wall clock
 	Uptime time.Duration `json:"uptime_ns"` // measured time, summed over all servers
 	Jumps  []jump        `json:"jumps,omitempty"`
+	// Marks date the history while tids are ahead of the clock, and so do not show its age. Oldest first.
+	Marks []mark `json:"marks,omitempty"`
+}
+
+// mark is a transaction that had been committed at a measured time.
+type mark struct {
+	Uptime time.Duration `json:"uptime_ns"`
+	TID    storage.TID   `json:"tid"`
 }
 
 type jump struct {
@@ -39,6 +49,24 @@ func (c *clockLog) observe(now time.Time, elapsed, retention time.Duration) (sec
 		c.Jumps = append(c.Jumps, jump{c.Uptime, seconds})
 	}
 	return seconds
+}
+
+// mark records that last has been committed. It keeps about maxJumps marks, of which one has expired.
+func (c *clockLog) mark(last storage.TID, retention time.Duration) {
+	if n := len(c.Marks); n == 0 || c.Uptime-c.Marks[n-1].Uptime >= retention/maxJumps {
+		c.Marks = append(c.Marks, mark{c.Uptime, last})
+	}
+	for len(c.Marks) > 1 && c.Uptime-c.Marks[1].Uptime >= retention {
+		c.Marks = c.Marks[1:]
+	}
+}
+
+// expired returns a marked transaction that is older than the retention, or 0.
+func (c *clockLog) expired(retention time.Duration) storage.TID {
+	if len(c.Marks) == 0 || c.Uptime-c.Marks[0].Uptime < retention {
+		return 0
+	}
+	return c.Marks[0].TID
 }
 
 // discount returns t less the jumps that have not expired. The result is never later than t.

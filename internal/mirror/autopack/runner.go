@@ -12,6 +12,8 @@ import (
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
 	"github.com/zeoraid/raidstorage/internal/disk/olddata"
+	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -123,9 +125,15 @@ func (r *runner) step(ctx context.Context) time.Duration {
 
 // readClock returns the wall clock's time, after recording any jump.
 func (r *runner) readClock() time.Time {
+	last := r.Mirror.Status().LastTID
 	now, measured := r.Clock().UTC(), time.Now()
 	seconds := r.state.Clock.observe(now, measured.Sub(r.measured), r.Schedule.Retention)
 	r.measured = measured
+	if packtime.Ahead(last, now) {
+		r.state.Clock.mark(last, r.Schedule.Retention)
+	} else {
+		r.state.Clock.Marks = nil
+	}
 	if seconds > int64(largeJump.Seconds()) {
 		r.Logger.Info("clock has advanced while no server measured it; scheduled packs keep more history for one retention period", "hours", seconds/3600)
 	}
@@ -135,7 +143,7 @@ func (r *runner) readClock() time.Time {
 // attempt advances the run that was scheduled for due.
 func (r *runner) attempt(ctx context.Context, due, now time.Time) {
 	st := r.Mirror.Status()
-	run := r.plan(due, st.LastTID)
+	run := r.plan(ctx, due, st.LastTID)
 	begun := r.state.Begun
 	if begun != nil && !begun.Due.Equal(due) {
 		begun = nil
@@ -171,14 +179,24 @@ func (r *runner) attempt(ctx context.Context, due, now time.Time) {
 }
 
 // plan returns the run for due, with its pack time and the result that a successful pack will have.
-func (r *runner) plan(due time.Time, last storage.TID) Run {
+func (r *runner) plan(ctx context.Context, due time.Time, last storage.TID) Run {
 	wanted := due.Add(-r.Schedule.Retention)
 	safe := r.state.Clock.discount(wanted)
 	run := Run{Due: due, Through: min(storage.TIDFromTime(safe), last), Result: ResultOK}
-	if wanted.Sub(safe) > largeJump && run.Through < last {
+	if marked := r.state.Clock.expired(r.Schedule.Retention); marked > run.Through && r.inLog(ctx, marked) {
+		run.Through = marked
+	} else if wanted.Sub(safe) > largeJump && run.Through < last {
 		run.Result, run.Reason = ResultLimited, "kept the history since "+pointintime.Format(storage.TIDFromTime(safe), time.UTC)+", because the clock has jumped or the schedule was not running"
 	}
 	return run
+}
+
+// inLog reports whether the mirror has a transaction. After a restore, new ones can have earlier tids than a mark.
+func (r *runner) inLog(ctx context.Context, tid storage.TID) bool {
+	ctx, cancel := context.WithTimeout(ctx, pollInterval)
+	defer cancel()
+	found, _, err := compare.FirstFrom(ctx, r.Mirror, tid, tid)
+	return err == nil && found == tid
 }
 
 // packed reports whether all in-sync backends have completed a pack to through or later.
@@ -239,6 +257,7 @@ func (r *runner) pack(ctx context.Context, run Run, st raidstorage.Status) {
 		err = r.save(ctx)
 	}
 	if err == nil {
+		r.owner.scheduled.Store(uint64(run.Through))
 		err = r.Mirror.Pack(olddata.Repeating(ctx, r.failures > 0), opts)
 	}
 	switch busy, isBusy := errors.AsType[*storage.BusyError](err); {
@@ -309,7 +328,7 @@ func (r *runner) problem() string {
 		return "the scheduled pack failed: " + last.Reason
 	case last != nil && last.Result == ResultMissed && !packed(st, last.Through):
 		return "the scheduled pack was missed: " + last.Reason
-	case st.LastTID > storage.TIDFromTime(r.Clock().Add(largeJump)):
+	case st.LastTID > storage.TIDFromTime(r.Clock().Add(largeJump)) && r.state.Clock.expired(r.Schedule.Retention) == 0:
 		return "scheduled packs keep all recent history: the last transaction is dated in the future, " + pointintime.Format(st.LastTID, time.UTC)
 	}
 	return ""
@@ -321,6 +340,8 @@ func (r *runner) publish(st Status, problem string) {
 		hint := "fix the cause, then wait for the next attempt"
 		if s := r.state; s != nil && s.Last != nil && s.Last.Through != 0 && !packed(r.Mirror.Status(), s.Last.Through) {
 			hint += ", or run: " + cmdline.Build("pack", "-to", s.Last.Through.String()) // it keeps what the schedule keeps
+		} else if s != nil && len(s.Clock.Marks) > 0 {
+			hint = "check the clock; if it is right, this warning ends after one pack-retention"
 		}
 		r.Mirror.SetWarning(raidstorage.Warning{Kind: Warning, Message: problem, Hint: hint})
 	} else {
