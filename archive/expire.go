@@ -279,7 +279,13 @@ func (a *Archive) storeTime(ctx context.Context) (now time.Time, writable bool, 
 			return now, false, errors.Join(putErr, err)
 		}
 		if i := slices.IndexFunc(objects, func(o Object) bool { return o.Key == key }); i >= 0 {
-			return objects[i].Modified, true, a.deleteAll(ctx, []string{key})
+			now = objects[i].Modified
+			for _, o := range objects {
+				if o.Key == key || now.Sub(o.Modified) > day {
+					_ = a.store.Delete(ctx, o.Key) // a retention lock refuses it until a later call
+				}
+			}
+			return now, true, nil
 		} else if putErr == nil {
 			return now, false, fmt.Errorf("the store does not list the new object %s", key)
 		}

@@ -35,7 +35,7 @@ type upkeep struct {
 	repairs    int         // bases written because of damage, since the last successful verification
 	nextRepair time.Time
 
-	progress  bool      // the last attempt at a base has failed, but stored parts
+	progress  bool      // the last attempt has stored parts of a base, or verified blobs
 	stalls    int       // consecutive attempts that stored none
 	postponed error     // why a routine base was given up
 	nextBase  time.Time // when it is tried again
@@ -176,8 +176,8 @@ func (s *session) checkRuns(runs []*run) error {
 // clones returns an error if another server is writing another timeline. A running server that is
 // not on the current timeline has a clone even if it has committed nothing since.
 func (s *session) clones(sv *survey) error {
-	if current := sv.timelines[0]; sv.of[sv.byID[s.run.id]] != current {
-		sv.clashes = append(sv.clashes, clash{a: sv.of[sv.byID[s.run.id]], b: current, since: current.head.Started})
+	if current := sv.timelines[0]; sv.of[sv.byID[s.run.id]] != current || s.isOutrun(current) {
+		sv.clashes = append(sv.clashes, clash{a: sv.history(sv.byID[s.run.id]), b: current, since: current.head.Started})
 	}
 	return sv.cloned(storage.MaxTID)
 }
@@ -194,6 +194,9 @@ func (s *session) survey(ctx context.Context) (sv *survey, err error) {
 			return nil, err
 		}
 		own := sv.byID[s.run.id]
+		if err := s.checkOffered(own.last); err != nil {
+			return nil, err
+		}
 		own.last = max(own.last, position) // reveals the loss of the last segments
 		if h = sv.history(own); len(h.bases) == 0 || h.newestBase() != nil {
 			break
@@ -380,7 +383,9 @@ func (s *session) verifyIfDue(ctx context.Context, sv *survey) error {
 		}
 	}
 	v := u.verification
+	hashed := v.report.Blobs
 	err := v.restore(ctx)
+	u.progress = v.report.Blobs > hashed
 	if err == nil {
 		err = s.repairBlobs(ctx, v.badBlobs)
 	}
