@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/present"
@@ -122,6 +123,9 @@ func describeRedundancy(synced []string) string {
 func notesOf(m Mirror, vc viewContext) (all []string) {
 	for _, w := range pageWarnings(m) {
 		all = append(all, warningNote(w))
+	}
+	if m.ClockNote != "" {
+		all = append(all, warningNote(raidstorage.Warning{Message: m.ClockNote, Hint: packtime.MisdatedHint}))
 	}
 	background := m.Scrub != nil && m.Scrub.Last != nil
 	if vc.verdict.foundDifferences() {

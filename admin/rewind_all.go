@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/inspect/past"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -41,14 +42,23 @@ func (s *Server) rewindPoint(ctx context.Context, j *job) (points.Point, error) 
 	if j.request.Point != "" {
 		return s.exactPoint(ctx, j.request.Point)
 	}
-	limits := make(points.Point)
+	// While tids are ahead of the clock, each mirror counts its own.
+	const nameEachMirror = "name a transaction of each mirror with -to MIRROR=TID,MIRROR=TID"
+	limits, at, now := make(points.Point), storage.TID(j.request.Through), s.cfg.Clock()
 	for _, name := range s.mirrorNames() {
 		last, err := s.cfg.Mirrors[name].LastTID(ctx)
 		if limits[name] = 0; err == nil && last != 0 {
-			limits[name], err = past.Locate(ctx, s.cfg.Mirrors[name], storage.TID(j.request.Through), s.cfg.Clock())
+			limits[name], err = past.Locate(ctx, s.cfg.Mirrors[name], at, now)
+		}
+		misdated := len(s.cfg.Mirrors) > 1 && packtime.Ahead(max(last, at), now)
+		if err != nil && misdated {
+			err = fmt.Errorf("%w; %s", err, nameEachMirror)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("mirror %s: %w", name, err)
+		}
+		if misdated && packtime.Ahead(at, now) && limits[name] != at {
+			j.warnings = append(j.warnings, fmt.Sprintf("%v is dated in the future, so it may denote another moment in mirror %s; %s", at, name, nameEachMirror))
 		}
 	}
 	tracker := points.Of(s.cfg.Mirrors[j.key.mirror])

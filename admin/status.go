@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/internal/disk/placement"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/nearest"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
@@ -72,6 +73,9 @@ type Mirror struct {
 	// Warnings need attention even if the condition is optimal. Oldest first.
 	Warnings []raidstorage.Warning `json:"warnings,omitempty"`
 	Backups  []Backup              `json:"backups,omitempty"`
+	// ClockNote is set while transactions are dated in the future. It is not among the Warnings, because
+	// it can last for years, and no operator can end it.
+	ClockNote string `json:"clock_note,omitempty"`
 	// PackSchedule is nil if the mirror has no scheduled packs.
 	PackSchedule *PackSchedule `json:"pack_schedule,omitempty"`
 	// PackRetention is the configured pack-retention, even without a schedule, or 0.
@@ -292,7 +296,7 @@ func (s *Server) mirrorOf(name string, st raidstorage.Status) Mirror {
 			Epoch: r.Epoch, Mirror: r.Mirror, Members: r.Members, InSync: r.InSync, Disabled: r.Disabled, Joining: r.Joining,
 			PackHorizon: TID(r.PackHorizon), Unpacked: r.Unpacked, Damaged: r.Damaged, Roles: r.Roles, Lock: r.Lock, LostBlobs: lostBlobsOf(r.LostBlobs), Reason: oneLine(r.Reason), Time: r.Time,
 		},
-		Pack: packOf(st.Pack), CatchUp: st.CatchUp, Scrub: scrubOf(st.Scrub),
+		Pack: packOf(st.Pack), CatchUp: st.CatchUp, Scrub: scrubOf(st.Scrub), ClockNote: packtime.Misdated(st.LastTID, s.cfg.Clock()),
 	}
 	for _, w := range st.Warnings {
 		w.Message, w.Hint = oneLine(w.Message), oneLine(w.Hint)

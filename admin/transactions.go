@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/inspect/txnsearch"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -19,6 +21,8 @@ type Transactions struct {
 	// Next is the until with which the search continues, or 0 if it is complete. A request searches
 	// for 3 s, so Next can be set although fewer than limit transactions were found.
 	Next TID `json:"next,omitempty"`
+	// Warning is set if since or until is unreliable, because transactions are dated in the future.
+	Warning string `json:"warning,omitempty"`
 }
 
 // Transaction describes a committed transaction. User and Description are truncated to 1,000 bytes.
@@ -76,6 +80,7 @@ func (s *Server) searchTransactions(r *http.Request, mirror string) (*Transactio
 		return nil, failureOf(err)
 	}
 	list := &Transactions{Transactions: []Transaction{}, Next: TID(next)}
+	list.Warning = packtime.TimeWarning(cmp.Or(filter.Since, filter.Until), m.Status().LastTID, s.cfg.Clock())
 	ctx, cancel = context.WithTimeout(r.Context(), measureTimeout)
 	defer cancel()
 	for _, t := range found {

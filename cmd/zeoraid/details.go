@@ -61,6 +61,7 @@ func (d details) mirror(m admin.Mirror) {
 		d.field("hint", "%s", w.Hint)
 	}
 	d.field("last transaction", "%s", m.LastTID.Dated())
+	d.field("note", "%s", m.ClockNote)
 	_, full := countFull(m)
 	d.field("write quorum", "%d of %s", m.WriteQuorum, present.Count(full, "backend", "backends"))
 	r := m.Membership

@@ -175,6 +175,9 @@ func summaryLine(st *admin.Status) string {
 			shownFor[w.String()] = m.Name
 			text += "; warning: " + w.String()
 		}
+		if m.ClockNote != "" {
+			text += "; note: " + m.ClockNote
+		}
 		texts = append(texts, escapePipes(text))
 	}
 	if st.Cluster != nil {

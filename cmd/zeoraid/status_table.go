@@ -11,6 +11,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/present"
@@ -51,6 +52,10 @@ func (o statusTable) mirror(m admin.Mirror) {
 		}
 		o.paragraph("\n", "warning: "+w.String())
 		o.hint(w.Hint)
+	}
+	if m.ClockNote != "" {
+		o.paragraph("\n", "note: "+m.ClockNote)
+		o.hint(packtime.MisdatedHint)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/internal/mirror/health"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -40,7 +41,8 @@ type moment struct {
 }
 
 // locate returns the state of s at a time. It returns a [*storage.InvalidError] if the time is in
-// the future, before the first transaction, or in history that a pack has removed.
+// the future, before the first transaction, in history that a pack has removed, or just before
+// transactions that are dated in the future, which may have been committed by then.
 func locate(ctx context.Context, op string, s storage.Storage, at storage.TID, now time.Time) (moment, error) {
 	m := moment{base: s, mirror: MirrorOf(s), op: op, tid: at}
 	last, err := s.LastTID(ctx)
@@ -63,6 +65,9 @@ func locate(ctx context.Context, op string, s storage.Storage, at storage.TID, n
 	}
 	if err == nil && tid == 0 {
 		err = m.refuse("%s is before the first transaction", describe(at))
+	}
+	if warning := packtime.TimeWarning(at, last, now); err == nil && warning != "" && tid != at && packtime.Ahead(next, now) {
+		err = m.refuse("the state at %s is unknown, because %s", describe(at), warning)
 	}
 	m.tid = tid
 	return m, err

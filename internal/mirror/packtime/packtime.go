@@ -1,5 +1,6 @@
 // Package packtime judges the pack time that an operator or a client has asked for. A pack cannot be
-// undone, so a wrong clock or a forgotten flag must not remove history unnoticed.
+// undone, so a wrong clock or a forgotten flag must not remove history unnoticed. It also warns the
+// other users of a time if transactions are dated in the future.
 package packtime
 
 import (
@@ -29,4 +30,26 @@ func BeyondRetention(through storage.TID, now time.Time, retention time.Duration
 		return ""
 	}
 	return "the pack goes beyond pack-retention: it removes history from within the last " + present.Duration(retention)
+}
+
+// MisdatedHint is the advice for [Misdated].
+const MisdatedHint = `if the clock is right, find the transaction with "zeoraid log", and give its id instead of a time`
+
+// Misdated returns a warning if the last transaction of a database is [Ahead], and otherwise "". Tids never
+// go back, so one commit with a wrong clock dates all later ones in the future too.
+func Misdated(last storage.TID, now time.Time) string {
+	if !Ahead(last, now) {
+		return ""
+	}
+	return "transactions are dated in the future, up to " + last.Time().UTC().Format(time.DateTime) +
+		" UTC: every commit since a clock was ahead counts as later than any past time"
+}
+
+// TimeWarning returns [Misdated] with its advice, for a command that was given a time. It returns "" if
+// at is 0, or is ahead too, and so was taken from a transaction.
+func TimeWarning(at, last storage.TID, now time.Time) string {
+	if at == 0 || Ahead(at, now) || !Ahead(last, now) {
+		return ""
+	}
+	return Misdated(last, now) + "; " + MisdatedHint
 }

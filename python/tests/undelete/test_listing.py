@@ -19,7 +19,7 @@ from fixtures import (
 )
 from persistent.timestamp import TimeStamp
 from zeoraid.undelete import Refused, main, undelete
-from zeoraid.undelete._text import parse_time, tid_at
+from zeoraid.undelete._text import clock_warning, parse_time, tid_at
 
 
 class Listing(Case):
@@ -114,3 +114,10 @@ class Listing(Case):
         }.items():
             self.assertEqual(parse_time(text, now), tid_at(expected.timestamp()), text)
         self.assertEqual(tid_at(1774953720), TimeStamp(2026, 3, 31, 10, 42, 0).raw())
+
+    def test_a_time_gets_a_warning_while_transactions_are_dated_in_the_future(self) -> None:
+        now = datetime.now()
+        past, soon, ahead = (tid_at(now.timestamp() + seconds) for seconds in (-60, 15, 365 * 86400))
+        self.assertIn("dated in the future", clock_warning([None, past], ahead, now))
+        self.assertEqual(clock_warning([None, ahead], ahead, now), "")
+        self.assertEqual(clock_warning([None, past], soon, now), "")

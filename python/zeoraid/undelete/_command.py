@@ -16,6 +16,7 @@ from ._start import previewing, release_held, start_zope
 from ._text import (
     AlreadyBack,
     Refused,
+    clock_warning,
     format_time,
     one_line,
     parse_id,
@@ -109,6 +110,9 @@ def list_deletions(sources: list[Database], options: argparse.Namespace) -> int:
     for job in (job for database in sources for job in Journal(database).jobs()):
         flags = f"-tid {job.deletion.tid.hex()} -oid {job.deletion.oid.hex()} -yes"
         say(f"{NAME}: the return of {'/'.join(job.path)} is incomplete; {flags} completes it", sys.stderr)
+    newest = max((database.past.storage.lastTransaction() for database in sources), default=bytes(8))
+    if warning := clock_warning([options.since, options.until], newest, datetime.now()):
+        say(f"{NAME}: warning: {warning}", sys.stderr)
     budget = float("inf") if options.since else SEARCHED
     searches = [Search(database, options.since or bytes(8), options.until, budget) for database in sources]
     count, last, stopped = 0, None, None

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta, timezone
 
 UNITS = {"second": 1, "minute": 60, "hour": 3600, "day": 86400, "week": 604800}
 AMOUNT = r"(\d+) ?(s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?|w(?:eeks?)?) ?"
+CLOCK_SKEW = 300  # the seconds by which tids may be ahead in normal operation
 
 
 class Refused(Exception):
@@ -68,6 +69,17 @@ def tid_at(seconds: float) -> bytes:
     t = datetime.fromtimestamp(max(seconds, 0), timezone.utc)
     minutes = ((((t.year - 1900) * 12 + t.month - 1) * 31 + t.day - 1) * 24 + t.hour) * 60 + t.minute
     return (minutes << 32 | int((t.second + t.microsecond / 1e6) / 60 * 2**32)).to_bytes(8, "big")
+
+
+def clock_warning(times: list[bytes | None], last: bytes, now: datetime) -> str:
+    """Return a warning if times cannot select among the transactions up to last, which are dated in the future."""
+    present = tid_at(now.timestamp() + CLOCK_SKEW)
+    if last <= present or not any(time and time <= present for time in times):
+        return ""
+    return (
+        f"transactions are dated in the future, up to {format_time(last)}: every commit since a clock was ahead "
+        "counts as later than any past time; if the clock is right, give a transaction id from the list instead of a time"
+    )
 
 
 def format_time(tid: bytes) -> str:

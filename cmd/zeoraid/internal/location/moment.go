@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -29,8 +30,17 @@ func (m Moment) Last() storage.TID {
 	return m.TID
 }
 
+// ClockWarning returns a warning if m is a time, and the history that ends with last is dated in the future.
+func (m Moment) ClockWarning(last storage.TID) string {
+	if m.Named {
+		return ""
+	}
+	return packtime.TimeWarning(m.TID, last, time.Now())
+}
+
 // CheckReach refuses a tid that is after the end of s, which was opened from l. For such a time it
-// returns a warning. An archive must have been opened at m, or at its end.
+// returns a warning, and for any time if transactions are dated in the future.
+// An archive must have been opened at m, or at its end.
 func (l Location) CheckReach(ctx context.Context, s storage.Storage, m Moment) (warning string, _ error) {
 	last, err := s.LastTID(ctx)
 	accepted := last // the latest moment that s reaches
@@ -38,15 +48,18 @@ func (l Location) CheckReach(ctx context.Context, s storage.Storage, m Moment) (
 		accepted++
 	}
 	if err != nil || m.TID <= accepted {
-		return "", err
+		return m.ClockWarning(last), err
 	}
 	if a, ok := s.(*Archived); ok && a.Target.At != 0 { // its timeline may continue
 		end, err := a.Archive.Resolve(ctx, archive.Target{Run: a.Point.Run})
-		if errors.Is(err, archive.ErrDamaged) || err == nil && end.TID > last {
+		if errors.Is(err, archive.ErrDamaged) {
 			return "", nil
 		}
 		if err != nil {
 			return "", err
+		}
+		if end.TID > last {
+			return m.ClockWarning(end.TID), nil
 		}
 	}
 	end, hint := "is empty", "use a source that is more recent"
