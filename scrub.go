@@ -131,7 +131,8 @@ func (s *scrubber) pause() bool {
 	if m.cfg.Scrub.Interval > 0 {
 		wait := m.cfg.Scrub.Interval
 		if s.state.Last != nil {
-			wait = min(wait, m.cfg.Scrub.Interval-m.now().Sub(s.state.Last.Ended))
+			// A run that a wrong clock has dated in the future must not postpone the next at every restart.
+			wait -= m.now().Sub(s.state.Last.Ended).Abs()
 		}
 		next := m.now().Add(max(wait, 0))
 		s.status(func(st *ScrubStatus) { st.Running, st.Next, st.Last = nil, next, s.state.Last })

@@ -212,6 +212,23 @@ func TestScrubResumesAfterARestart(t *testing.T) {
 	})
 }
 
+func TestScrubDatedInTheFutureDoesNotPostponeTheNext(t *testing.T) {
+	scenario(t, 2, func(t *testing.T, w *world) {
+		w.scrubbed(time.Hour, 1000)
+		w.Config.Clock = func() time.Time { return time.Now().AddDate(1, 0, 0) }
+		m := w.Start()
+		w.large(m, 1)
+		scrubRuns(t, m, 1)
+		m.Close()
+		w.Config.Clock = time.Now
+		m = w.Start()
+		<-time.After(time.Minute) // simulated time
+		if last := scrub(t, m).Last; last.Ended.After(time.Now()) {
+			t.Errorf("the last scrub is still that of %v", last.Ended)
+		}
+	})
+}
+
 // A read that fails occasionally, or returns wrong data once, is retried. There is no finding, and
 // no backend is degraded.
 func TestTransientErrorsAreNoFindings(t *testing.T) {
