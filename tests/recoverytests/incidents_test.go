@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -37,20 +36,21 @@ type history struct {
 	destroyed map[string]keys // by database, the commits of which no copy need exist
 }
 
-// Any eight consecutive seeds begin with every kind of incident. Every third such group has a cluster.
+// Any nine consecutive seeds begin with every kind of incident. Every third such group has a cluster.
 func TestRestoresAfterIncidentsHarmNothingElse(t *testing.T) {
 	eachSeed(t, 8, func(t *testing.T, seed uint64) {
-		s := newSite(t, []layout{standalone, standalone, withWitness}[seed/8%3], "shop")
+		s := newSite(t, []layout{standalone, standalone, withWitness}[seed/9%3], "shop")
 		h := &history{s.hosts[0], rand.New(rand.NewPCG(seed, 1)), []*site{s, s.application("shop")}, map[string]keys{}}
 		incidents := []func(){
-			h.goBack,
+			h.revert,
 			func() { h.loseData(whileRunning, lagging) },
 			h.revert,
 			func() { h.loseData(afterStop, onlyBlobsInBackup) },
 			func() { h.loseData(afterCrash, lagging) },
 			func() { h.loseData(whileRunning, complete) },
-			h.revert,
+			func() { h.loseData(whileRunning, logsWithoutBlobs) },
 			func() { h.loseData(afterStop, lagging) },
+			h.goBack,
 		}
 		for _, incident := range []func(){incidents[seed%uint64(len(incidents))], pick(h.random, incidents...)} {
 			incident()
@@ -102,6 +102,9 @@ func (h *history) apply(line string) (output string) {
 	h.step("%s", output)
 	h.startAll()
 	h.awaitHealthy()
+	for _, repair := range repairs(output) {
+		h.run(repair)
+	}
 	return output
 }
 
@@ -136,6 +139,7 @@ const (
 	complete          remains = "a complete backup"
 	lagging           remains = "a backup that may lag"
 	onlyBlobsInBackup remains = "a backend without blobs, and a complete backup"
+	logsWithoutBlobs  remains = "all backends without blobs, and a complete backup"
 )
 
 // loseData destroys the backends of some databases, and restores them. The other application keeps committing.
@@ -167,7 +171,8 @@ func (h *history) loseData(when moment, left remains) {
 
 	line := restore
 	// A running server must refuse to restore only one of two broken applications, and say how to include the other.
-	if h.toss() && (when == whileRunning || len(hit) == 1) {
+	// A mirror whose log survives, or is refilled, is not broken in that sense.
+	if h.toss() && (when == whileRunning && left == lagging || len(hit) == 1) {
 		line += only(hit[0].databases)
 	}
 	output := h.apply(line)
@@ -191,23 +196,19 @@ func (h *history) loseData(when moment, left remains) {
 // destroy erases the backends of a database, and with them the histories that earlier restores have saved there.
 func (h *history) destroy(db string, left remains) {
 	h.forgetSaved(db)
-	for _, v := range filter(h.hosts, (*host).running) { // it would refill one backend from the other, half erased
-		check(h.t, v.server.Signal(syscall.SIGSTOP))
-		defer func() { check(h.t, v.server.Signal(syscall.SIGCONT)) }()
-	}
 	dirs := []string{"one/data/one", "one/data/spare"}
 	if h.isCluster() {
 		dirs[1] = "two/data/two"
 	}
 	for i, dir := range dirs {
 		dir = filepath.Join(h.site.dir, dir, db)
-		if left != onlyBlobsInBackup { // a running server rescues a file that is only deleted, and no restore follows
+		if left == lagging { // a running server would rescue a file that is only deleted
 			check(h.t, os.Truncate(filepath.Join(dir, "Data.fs"), 0))
 		}
-		if left == onlyBlobsInBackup && i == 0 {
+		if left == logsWithoutBlobs || left == onlyBlobsInBackup && i == 0 {
 			dir = filepath.Join(dir, "blobs")
 		}
-		testutil.Shell(h.t, fmt.Sprintf("rm -rf '%s'/*", dir))
+		testutil.Shell(h.t, fmt.Sprintf("rm -rf '%s'/* || rm -rf '%[1]s'/*", dir)) // a running server may be refilling it
 	}
 }
 

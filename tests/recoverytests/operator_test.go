@@ -101,11 +101,23 @@ func (s *site) wayBack(output string) string {
 	return s.find(`to take it back, run: (.*)`, output) + " -yes"
 }
 
-// follow waits for a restore, and does what each refusal says. It returns the output of the one that succeeds.
+// repairs returns the commands for the blobs that a restore has found missing in served mirrors.
+func repairs(output string) (all []string) {
+	for _, match := range regexp.MustCompile(`(?m)^  lacks .* run: (.*)`).FindAllStringSubmatch(output, -1) {
+		all = append(all, match[1])
+	}
+	return all
+}
+
+// follow waits for a restore, and does what each refusal says. It returns the output of the one that succeeds, or
+// that leaves only repairs.
 func (p *process) follow() string {
 	p.host.t.Helper()
 	const maxRefusals = 4
 	for i := 0; i < maxRefusals && !p.wait(); i++ {
+		if p.Cmd.ProcessState.ExitCode() == 1 && repairs(p.Output()) != nil {
+			return p.Output()
+		}
 		h, line := p.host, p.line
 		lines := strings.Split(strings.TrimSpace(p.Output()), "\n")
 		hint := lines[len(lines)-1]
