@@ -8,11 +8,13 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -41,6 +43,7 @@ func (p *Plan) choose(ctx context.Context) error {
 	if err := p.eachMirror(ctx, p.chooseFor); err != nil {
 		return err
 	}
+	p.warnOfClock()
 	return p.checkChosen()
 }
 
@@ -101,6 +104,19 @@ func (p *Plan) checkChosen() error {
 	}
 	p.warn("no chosen history has transaction %v; the state before it is restored", p.At.TID)
 	return nil
+}
+
+// warnOfClock warns if transactions are dated in the future, so that -at may omit work from before that time.
+func (p *Plan) warnOfClock() {
+	for _, m := range p.restored() {
+		last := m.lastIn(func(*Source) bool { return true })
+		lacksTID := p.At.Named && m.Chosen.End != p.At.TID
+		if warning := p.At.ClockWarning(last); warning != "" {
+			p.warn("mirror %s: %s", m.Name, warning)
+		} else if lacksTID && packtime.Ahead(max(last, p.At.TID), time.Now()) {
+			p.warn("mirror %s: transactions are dated in the future, so %v may denote another moment in this mirror; check where it ends", m.Name, p.At.TID)
+		}
+	}
 }
 
 // givesUpHosts reports whether the request accepts the loss of silent hosts, which may only be stopped or cut off.
