@@ -47,4 +47,11 @@ func TestTimesAreNotTrustedWhileTransactionsAreDatedInTheFuture(t *testing.T) {
 	expect(exitClean, false, "rewind", "-config", e.conf, "-to", right.String())
 	expect(exitClean, false, "rewind", "-config", e.conf, "-to", work, "-yes")
 	e.wantNews("work")
+
+	e.publish("another mistake")
+	e.stop()
+	expect(exitClean, true, "restore", "-config", e.conf, "-at", "now")
+	expect(exitClean, false, "restore", "-config", e.conf, "-at", work, "-yes")
+	e.start()
+	e.wantNews("work")
 }
