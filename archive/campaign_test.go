@@ -106,7 +106,7 @@ func (c *campaign) play() {
 	episodes := []func(){c.damageArchive, c.damageArchive, c.damageSource, c.fillStore, func() { c.interruptBase(c.packSource) }}
 	rounds := 2
 	if !c.costly {
-		episodes, rounds = append(episodes, c.damageArchive, c.damageSource, c.repairSource, c.passMonths), 6
+		episodes, rounds = append(episodes, c.damageArchive, c.damageSource, c.repairSource, c.passMonths, c.wrongClock), 6
 	}
 	for range rounds {
 		c.work()
