@@ -46,6 +46,12 @@ func withBucket(t *testing.T, name string, test func(*testing.T, *bucket)) {
 	})
 }
 
+// pass lets simulated time pass.
+func pass(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
 func check(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {

@@ -60,7 +60,7 @@ func (c *call) explain(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(context.Cause(c.ctx), errUnavailable):
-		err = errUnavailable
+		err = fmt.Errorf("%w: %w", errUnavailable, context.DeadlineExceeded)
 	case c.Expired():
 		err = fmt.Errorf("no progress for %v: %w", c.timeout, context.DeadlineExceeded)
 	case errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, io.EOF):

@@ -5,6 +5,7 @@ package s3
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -28,7 +29,7 @@ const (
 	maxLimitWait  = 10 * time.Minute // for one request, whose signature is valid for 15 minutes
 )
 
-var errUnavailable = fmt.Errorf("the store is unavailable or overloaded: %w", context.DeadlineExceeded)
+var errUnavailable = errors.New("the store is unavailable or overloaded")
 
 // limiter slows down to the store's request limit, and repeats the refused requests. It is a transport
 // because the client library cannot resume a listing.

@@ -144,7 +144,7 @@ func TestObjectThatIsAlwaysRefusedFailsAlone(t *testing.T) {
 		defer cancel()
 		group.Go(func() { expectFailure(t, "Put", try(ctx, s, "Put"), "unavailable") })
 		for range 33 {
-			time.Sleep(20 * time.Second)
+			pass(20 * time.Second)
 			check(t, useObject(ctx, s, "other/"))
 		}
 	})

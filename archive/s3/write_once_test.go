@@ -122,7 +122,7 @@ func (h *history) start() {
 func (h *history) interrupt() {
 	h.bucket.with(func() { h.writes = 1 + h.rand.IntN(7) })
 	h.start()
-	time.Sleep(20 * time.Second)
+	pass(20 * time.Second)
 	if killed := h.rand.IntN(2) == 0; killed {
 		h.bucket.with(func() { h.writes = 0 })
 		h.stop()
@@ -133,7 +133,7 @@ func (h *history) interrupt() {
 
 // settle waits until the backup is current, verified and without a warning.
 func (h *history) settle() {
-	for end := time.Now().Add(10 * time.Minute); ; time.Sleep(time.Second) {
+	for end := time.Now().Add(10 * time.Minute); ; pass(time.Second) {
 		status := h.server.Status()
 		current := status.Archived == h.last && !status.Verified.IsZero()
 		if current && len(status.Alerts) == 0 && status.LastError == "" {

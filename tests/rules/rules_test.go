@@ -309,7 +309,7 @@ func inBubbles() []string {
 		"tests/mirrortests/recovery_interrupted_test.go", "internal/testkit/mirrorfixture/disk.go",
 		"tests/histories/memory_end_test.go", "tests/histories/memory_faults_test.go",
 		"tests/histories/site_events_test.go", "tests/histories/site_pack_test.go",
-		"zeoclient/reconnect_test.go"}
+		"zeoclient/reconnect_test.go", "archive/unavailable_test.go"}
 }
 
 // Without rule D1: A page fault hangs. The garbage collector waits for that thread, and every other
