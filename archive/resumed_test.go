@@ -34,8 +34,8 @@ func (s *site) resume(ar *archive.Archiver) (future storage.Storage) {
 	return twin.db
 }
 
-// Without rule B19: A machine resumes from last night's snapshot of its memory. Its next segment spans today's
-// commits without having them, and an hour later they are deleted as merged.
+// A machine resumes from last night's snapshot of its memory. Its next segment would span today's
+// commits without having them, and an hour later they would be deleted as merged.
 func TestResumedServerReportsAndKeepsTheLaterCommits(t *testing.T) {
 	for name, c := range map[string]struct{ commits, forced bool }{
 		"idle": {}, "busy": {commits: true}, "started by a restore": {commits: true, forced: true},
@@ -62,4 +62,26 @@ func TestResumedServerReportsAndKeepsTheLaterCommits(t *testing.T) {
 			})
 		})
 	}
+}
+
+// To the resumed server, its own later run looks like that of a clone.
+func TestServerThatResumesFromBeforeARestartReportsAndKeepsTheLaterCommits(t *testing.T) {
+	withSite(t, func(s *site) {
+		s.cfg.Retention = 2 * time.Hour
+		future := s.clone(s.commit(s.db, "yesterday"))
+		ar, stop := s.run()
+		pass(time.Hour)
+		s.commit(future, "today", "new blob")
+		s.ok(s.sync(future, "site"))
+		run := s.timelines()[0].Run
+		pass(2 * time.Minute)
+		s.alerts(ar, archive.AlertClones)
+		s.commit(s.db, "unaware")
+		pass(3 * s.cfg.Retention)
+		s.alerts(ar, archive.AlertClones)
+		s.ok(stop())
+		s.run()
+		s.undecided(run)
+		s.restores(archive.Target{Run: run}, future)
+	})
 }

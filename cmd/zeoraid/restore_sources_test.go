@@ -71,8 +71,8 @@ func TestRestoreTakesMissingBlobsFromOtherSources(t *testing.T) {
 	}
 }
 
-// Without rule O16: a job deletes the blob files of all backends while the server runs. The mirror stays optimal,
-// and the command says that there is nothing to restore.
+// A job deletes the blob files of all backends while the server runs. The mirror stays optimal,
+// and its log needs no restore.
 func TestRestoreNoticesBlobsThatAServedMirrorLacks(t *testing.T) {
 	t.Parallel()
 	d := newBlobSite(t)
