@@ -177,7 +177,7 @@ func (j *job) copyChunk(p *partial) error {
 	if err != nil {
 		return err
 	}
-	j.group.progress.Add(1)
+	j.reportProgress()
 	switch {
 	case p.atEnd || j.fits(dir, chunkBytes):
 	case p.movable:

@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 )
 
 // During startup, the server asks for startupExtension more time at every startupHeartbeat.
@@ -18,7 +19,8 @@ const (
 	startupHeartbeat = 10 * time.Second
 )
 
-// closeExtension defers the watchdog while the server closes for a restore. It is the unit's TimeoutStopSec.
+// closeExtension is the time that the server asks for while it closes for a restore, or saves a deleted file.
+// It is the unit's TimeoutStopSec.
 const closeExtension = 3 * time.Minute
 
 // statusStandby is what systemctl shows for a host that is not the leader.
@@ -65,6 +67,12 @@ func (s systemd) extendStartup() (done func()) {
 			s.notify(message)
 		}
 	})
+}
+
+// extendWhileSaving returns the logger for the storages. Each time that one has saved more of a deleted file,
+// it extends systemd's timeouts, because a kill would destroy the rest (rule O8).
+func (s systemd) extendWhileSaving() *slog.Logger {
+	return rescue.OnProgress(s.logger, func() { s.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", closeExtension.Microseconds())) })
 }
 
 // feedWatchdog sends heartbeats to systemd's watchdog, if it is enabled, until ctx is done. If check
