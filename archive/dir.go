@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -11,15 +12,16 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
-	"github.com/zeoraid/raidstorage/internal/disk/osfile"
-	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 )
 
 const (
@@ -27,6 +29,8 @@ const (
 	dirTempMaxAge = 24 * time.Hour // an older incomplete file was left by a crash
 	// dirTimeout limits all calls but the writing of an object, whose fsync can take minutes.
 	dirTimeout = time.Minute
+	// dirReadSize is the smallest read. Each one is a round trip to another goroutine or process.
+	dirReadSize = 64 << 10
 )
 
 // Dir returns a [Store] that keeps each object as a file below the directory root. [Init]
@@ -35,6 +39,7 @@ const (
 func Dir(root string) Store { return &dirStore{root: filepath.Clean(root), guard: diskguard.New(root)} }
 
 type dirStore struct {
+	fileproc.User
 	root    string
 	guard   *diskguard.Guard // all calls return when their context is done, even if the disk hangs
 	mounted atomic.Bool      // the header has been seen
@@ -46,6 +51,9 @@ type dirStore struct {
 type chunk [256 << 10]byte
 
 func (d *dirStore) Name() string { return d.root }
+
+// disk makes every call to the file system, so that a server holds no file of the archive.
+func (d *dirStore) disk() *fileproc.Process { return fileproc.Of(d) }
 
 // file returns the path of key. Keys are read from archives, so they are checked here.
 func (d *dirStore) file(key string) (string, error) {
@@ -82,8 +90,13 @@ func (d *dirStore) check(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (d *dirStore) stat(ctx context.Context, path string) (fs.FileInfo, error) {
-	return diskguard.Call(ctx, d.guard, dirTimeout, func() (fs.FileInfo, error) { return os.Stat(path) }, nil)
+func (d *dirStore) stat(ctx context.Context, path string) (fileproc.Info, error) {
+	return diskguard.Call(ctx, d.guard, dirTimeout, func() (fileproc.Info, error) { return d.disk().Stat(path) }, nil)
+}
+
+func (d *dirStore) statSome(ctx context.Context, prefix string, names []string) ([]fileproc.Info, error) {
+	dir := filepath.Join(d.root, prefix)
+	return diskguard.Call(ctx, d.guard, dirTimeout, func() ([]fileproc.Info, error) { return d.disk().StatSome(dir, names) }, nil)
 }
 
 // Put implements [Store]. If it is abandoned, the object may still appear, as after a request that has
@@ -124,26 +137,25 @@ func (r *revocableReader) revoke() {
 
 func (d *dirStore) put(ctx context.Context, key, file string, body io.Reader, size int64) error {
 	if key == headerKey {
-		if err := os.MkdirAll(d.root, 0o700); err != nil {
+		if err := d.disk().MkdirAll(d.root, 0o700); err != nil {
 			return err
 		}
-		if err := osfile.SyncParent(d.root); err != nil && !errors.Is(err, fs.ErrPermission) {
+		if err := d.disk().SyncDir(filepath.Dir(d.root)); err != nil && !errors.Is(err, fs.ErrPermission) {
 			return err
 		}
 	}
-	owner, err := os.Stat(d.root)
-	if err != nil {
+	if _, err := d.disk().Stat(d.root); err != nil {
 		return err
 	}
-	temp, err := d.writeTemp(ctx, owner, body, size)
+	temp, err := d.writeTemp(ctx, body, size)
 	if err != nil {
 		return fmt.Errorf("write %s: %w", file, err)
 	}
-	defer os.Remove(temp)
+	defer d.disk().Remove(temp)
 	// Delete removes empty directories, possibly between the two steps.
 	for range 3 {
-		if err = d.mkdirs(path.Dir(key), owner); err == nil {
-			err = linkNew(temp, file)
+		if err = d.mkdirs(path.Dir(key)); err == nil {
+			err = d.linkNew(temp, file)
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -155,7 +167,7 @@ func (d *dirStore) put(ctx context.Context, key, file string, body io.Reader, si
 	// Sync every level, also for an existing file: its creator may not have done so.
 	for dir := key; dir != "."; {
 		dir = path.Dir(dir)
-		if err := portablefs.SyncDir(filepath.Join(d.root, dir)); osfile.IgnoreUnsupportedSync(err) != nil {
+		if err := d.disk().SyncDir(filepath.Join(d.root, dir)); err != nil {
 			return err
 		}
 	}
@@ -163,21 +175,20 @@ func (d *dirStore) put(ctx context.Context, key, file string, body io.Reader, si
 }
 
 // writeTemp writes body to a durable temporary file, and returns its path.
-func (d *dirStore) writeTemp(ctx context.Context, owner fs.FileInfo, body io.Reader, size int64) (string, error) {
-	if err := d.mkdirs(dirTemp, owner); err != nil {
+func (d *dirStore) writeTemp(ctx context.Context, body io.Reader, size int64) (string, error) {
+	if err := d.mkdirs(dirTemp); err != nil {
 		return "", err
 	}
 	dir := filepath.Join(d.root, dirTemp)
-	d.sweep.Do(func() { removeOlder(dir, dirTempMaxAge) })
-	f, err := os.CreateTemp(dir, "put-")
+	d.sweep.Do(func() { d.removeOlder(dir, dirTempMaxAge) })
+	f, err := d.disk().CreateTemp(dir, "put-")
 	if err != nil {
 		return "", err
 	}
-	_ = osfile.ChownLike(f.Name(), owner) // so that a command run as root does not lock the server out
+	_ = d.disk().ChownLike(f.Name(), d.root) // so that a command run as root does not lock the server out
 	buf := take[chunk](&d.chunks)
 	defer d.chunks.Put(buf)
-	// The wrapper hides ReadFrom, which would allocate a small buffer.
-	n, err := io.CopyBuffer(struct{ io.Writer }{f}, readers.WithContext(ctx, io.LimitReader(body, size)), buf[:])
+	n, err := io.CopyBuffer(f, readers.WithContext(ctx, io.LimitReader(body, size)), buf[:])
 	if err == nil && n != size {
 		err = io.ErrUnexpectedEOF
 	}
@@ -185,29 +196,30 @@ func (d *dirStore) writeTemp(ctx context.Context, owner fs.FileInfo, body io.Rea
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
-		os.Remove(f.Name())
+		d.disk().Remove(f.Name())
 		return "", err
 	}
 	return f.Name(), nil
 }
 
 // removeOlder removes the entries of dir that have not changed for age, as far as possible.
-func removeOlder(dir string, age time.Duration) {
-	entries, _ := os.ReadDir(dir)
-	for _, e := range entries {
-		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > age {
-			os.Remove(filepath.Join(dir, e.Name()))
+func (d *dirStore) removeOlder(dir string, age time.Duration) {
+	names, _ := d.disk().ReadDir(dir)
+	for _, name := range names {
+		file := filepath.Join(dir, name)
+		if info, err := d.disk().Lstat(file); err == nil && time.Since(info.Modified) > age {
+			d.disk().Remove(file)
 		}
 	}
 }
 
 // mkdirs creates dir and its parents below the root, but never the root itself.
-func (d *dirStore) mkdirs(dir string, owner fs.FileInfo) error {
+func (d *dirStore) mkdirs(dir string) error {
 	at := d.root
 	for name := range strings.SplitSeq(dir, "/") {
 		at = filepath.Join(at, name)
-		if err := os.Mkdir(at, 0o700); err == nil {
-			_ = osfile.ChownLike(at, owner)
+		if err := d.disk().Mkdir(at, 0o700); err == nil {
+			_ = d.disk().ChownLike(at, d.root)
 		} else if !errors.Is(err, fs.ErrExist) {
 			return err
 		}
@@ -216,16 +228,21 @@ func (d *dirStore) mkdirs(dir string, owner fs.FileInfo) error {
 }
 
 // linkNew gives the file at temp the name file, which must not exist.
-func linkNew(temp, file string) error {
-	err := os.Link(temp, file)
+func (d *dirStore) linkNew(temp, file string) error {
+	err := d.disk().Link(temp, file)
 	if err == nil || errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// Some file systems have no hard links. Writers never share a key, so the check suffices.
-	if _, err := os.Lstat(file); err == nil {
-		return &fs.PathError{Op: "create", Path: file, Err: fs.ErrExist}
+	if errors.Is(err, fileproc.ErrExited) {
+		return err
 	}
-	return os.Rename(temp, file)
+	// Some file systems have no hard links. Writers never share a key, so the check suffices.
+	if _, err := d.disk().Lstat(file); err == nil {
+		return &fs.PathError{Op: "create", Path: file, Err: fs.ErrExist}
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return d.disk().Rename(temp, file)
 }
 
 func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
@@ -236,8 +253,8 @@ func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if err := d.check(ctx); err != nil {
 		return nil, err
 	}
-	f, err := diskguard.Call(ctx, d.guard, dirTimeout, func() (*os.File, error) { return portablefs.Open(file) },
-		func(late *os.File) { _ = late.Close() })
+	f, err := diskguard.Call(ctx, d.guard, dirTimeout, func() (*fileproc.File, error) { return d.disk().OpenFile(file, os.O_RDONLY, 0) },
+		func(late *fileproc.File) { _ = late.Close() })
 	for at := key; at != "." && errors.Is(err, fs.ErrNotExist); at = path.Dir(at) {
 		err = cmp.Or(d.danglingLink(ctx, filepath.Join(d.root, at)), err)
 	}
@@ -248,7 +265,7 @@ func (d *dirStore) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 		d.mounted.Store(true)
 	}
 	body := d.guard.Reader(ctx, dirTimeout, f)
-	return readers.WithCloser(readers.WithContext(ctx, body), body), nil
+	return readers.WithCloser(readers.WithContext(ctx, bufio.NewReaderSize(body, dirReadSize)), body), nil
 }
 
 func (d *dirStore) List(ctx context.Context, prefix string) iter.Seq2[Object, error] {
@@ -268,7 +285,7 @@ func (d *dirStore) List(ctx context.Context, prefix string) iter.Seq2[Object, er
 // walk yields the files below prefix, and reports whether to continue. It follows symbolic
 // links, so that an operator can move a subdirectory to another disk.
 func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, error) bool) bool {
-	entries, err := diskguard.Call(ctx, d.guard, dirTimeout, func() ([]fs.DirEntry, error) { return os.ReadDir(filepath.Join(d.root, prefix)) }, nil)
+	names, err := diskguard.Call(ctx, d.guard, dirTimeout, func() ([]string, error) { return d.disk().ReadDir(filepath.Join(d.root, prefix)) }, nil)
 	if errors.Is(err, fs.ErrNotExist) {
 		if err = d.danglingLink(ctx, filepath.Join(d.root, prefix)); err == nil {
 			return true
@@ -278,26 +295,32 @@ func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, e
 		yield(Object{}, err)
 		return false
 	}
-	for _, e := range entries {
-		if !validName(e.Name()) {
-			continue
+	after, hinted := strings.CutPrefix(loadhint.ListsAfter(ctx), prefix)
+	after, _, _ = strings.Cut(after, "/")
+	names = slices.DeleteFunc(names, func(name string) bool { return !validName(name) || hinted && name < after })
+	var ahead []fileproc.Info // of the next names
+	for i, name := range names {
+		key, err := prefix+name, ctx.Err()
+		if err == nil && len(ahead) == 0 {
+			ahead, err = d.statSome(ctx, prefix, names[i:])
 		}
-		key := prefix + e.Name()
-		info, err := d.stat(ctx, filepath.Join(d.root, key))
 		if errors.Is(err, fs.ErrNotExist) {
 			if err = d.danglingLink(ctx, filepath.Join(d.root, key)); err == nil {
 				continue // deleted since
 			}
 		}
-		switch {
-		case err != nil:
+		if err != nil {
 			yield(Object{}, err)
 			return false
-		case info.IsDir():
+		}
+		info := ahead[0]
+		ahead = ahead[1:]
+		switch {
+		case info.Mode.IsDir():
 			if !d.walk(ctx, key+"/", yield) {
 				return false
 			}
-		case !yield(Object{Key: key, Size: info.Size(), Modified: info.ModTime()}, nil):
+		case !yield(Object{Key: key, Size: info.Size, Modified: info.Modified}, nil):
 			return false
 		}
 	}
@@ -308,11 +331,14 @@ func (d *dirStore) walk(ctx context.Context, prefix string, yield func(Object, e
 // taking its contents for lost would shorten a restore and let expiry delete blobs in use.
 func (d *dirStore) danglingLink(ctx context.Context, file string) error {
 	return d.guard.Do(ctx, dirTimeout, func() error {
-		target, err := os.Readlink(file)
+		target, err := d.disk().Readlink(file)
+		if errors.Is(err, fileproc.ErrExited) {
+			return err
+		}
 		if err != nil {
 			return nil
 		}
-		if _, err := os.Stat(file); err == nil {
+		if _, err := d.disk().Stat(file); err == nil {
 			return nil
 		}
 		return fmt.Errorf("%s is a link to %s, which is missing or on a disk that is not mounted", file, target)
@@ -327,16 +353,16 @@ func (d *dirStore) Delete(ctx context.Context, key string) error {
 	if err := d.check(ctx); err != nil {
 		return err
 	}
-	return d.guard.Do(ctx, dirTimeout, func() error { return removeObject(key, file) })
+	return d.guard.Do(ctx, dirTimeout, func() error { return d.removeObject(key, file) })
 }
 
-func removeObject(key, file string) error {
-	if err := os.Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (d *dirStore) removeObject(key, file string) error {
+	if err := d.disk().Remove(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if dir := filepath.Dir(file); strings.Count(key, "/") > 1 {
-		if info, err := os.Lstat(dir); err == nil && info.IsDir() {
-			os.Remove(dir) // succeeds only if it is empty
+		if info, err := d.disk().Lstat(dir); err == nil && info.Mode.IsDir() {
+			d.disk().Remove(dir) // succeeds only if it is empty
 		}
 	}
 	return nil

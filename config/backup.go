@@ -10,6 +10,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/internal/base/readers"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 )
 
@@ -30,7 +31,12 @@ type Backup struct {
 	// RestoreIfMissing makes "zeoraid serve" restore the mirror from this backup if it has lost everything.
 	// [Config.Open] restores nothing, but lets such a server replace this one: see [archive.Config.Replaceable].
 	RestoreIfMissing bool
+
+	fileUser
 }
+
+// fileUser lets "zeoraid serve" attach its file process to a section.
+type fileUser = fileproc.User
 
 // Backups returns the backups of all mirrors.
 func (c *Config) Backups() (all []Backup) {
@@ -59,7 +65,7 @@ func (m *Mirror) Dirs() []string {
 
 // Store returns the store of the archive, without accessing it.
 func (v Backup) Store() (archive.Store, error) {
-	return archiveurl.Open(v.URL, archiveurl.Options{S3: v.S3})
+	return archiveurl.Open(v.URL, archiveurl.Options{S3: v.S3, Files: fileproc.Of(&v.fileUser)})
 }
 
 // Options returns the options for opening the archive. It reads the key file.

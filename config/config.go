@@ -148,6 +148,8 @@ type Log struct {
 	Files []LogFile
 	// Syslogs lists syslog destinations, which are used in addition to any Files.
 	Syslogs []SyslogTarget
+
+	fileUser
 }
 
 // LogFile is one <logfile> of the <eventlog>.

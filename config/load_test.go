@@ -14,6 +14,7 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 )
 
 // write creates a directory with the files, and returns the path of zeo.conf in it.
@@ -60,7 +61,9 @@ func messages(faults []config.Fault) []string {
 }
 
 // diff compares two values, ignoring source positions.
-func diff(got, want any) string { return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{})) }
+func diff(got, want any) string {
+	return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{}, fileproc.User{}))
+}
 
 // makeDirs creates directories under a new one, which it returns.
 func makeDirs(t testing.TB, names ...string) string {

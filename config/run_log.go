@@ -13,6 +13,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/config/internal/jobs"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 )
 
 // LogOutput holds the open destinations of a log.
@@ -36,7 +37,7 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 		case f.Path == "STDOUT":
 			w = stdout
 		case !f.Standard():
-			file, err := openRotating(f)
+			file, err := openRotating(f, fileproc.Of(&l.fileUser))
 			if err != nil {
 				return nil, nil, errors.Join(err, out.Close())
 			}
@@ -88,17 +89,21 @@ type rotatingFile struct {
 	cfg   LogFile
 	guard *diskguard.Guard // for reopening and closing
 	slot  chan struct{}    // one slot, held across file operations; guards the fields below
-	file  *os.File         // nil when closed
+	disk  *fileproc.Process
+	file  *fileproc.File // nil when closed
 	size  int64
 }
 
-func openRotating(cfg LogFile) (*rotatingFile, error) {
-	f := &rotatingFile{cfg: cfg, guard: diskguard.New(cfg.Path), slot: make(chan struct{}, 1)}
+func openRotating(cfg LogFile, disk *fileproc.Process) (*rotatingFile, error) {
+	f := &rotatingFile{cfg: cfg, disk: disk, guard: diskguard.New(cfg.Path), slot: make(chan struct{}, 1)}
 	return f, f.guard.Do(context.Background(), diskTimeout, f.openLocked) // a mirror can start without its log
 }
 
 func (f *rotatingFile) openLocked() error {
-	file, err := os.OpenFile(f.cfg.Path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if info, err := f.disk.Stat(f.cfg.Path); err == nil && !info.Mode.IsRegular() {
+		f.disk = nil // a path such as /dev/stdout means something else in another process
+	}
+	file, err := f.disk.OpenFile(f.cfg.Path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return fmt.Errorf("log file: %w", err)
 	}
@@ -106,7 +111,7 @@ func (f *rotatingFile) openLocked() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("log file: %w", err), file.Close())
 	}
-	f.file, f.size = file, info.Size()
+	f.file, f.size = file, info.Size
 	return nil
 }
 
@@ -124,6 +129,9 @@ func (f *rotatingFile) Write(line []byte) (int, error) {
 		}
 	}
 	n, err := f.file.Write(line) // if rotation has failed, keep writing to the old file
+	if errors.Is(err, fileproc.ErrExited) && f.openLocked() == nil {
+		n, err = f.file.Write(line)
+	}
 	f.size += int64(n)
 	return n, errors.Join(err, rotated)
 }
@@ -138,7 +146,7 @@ func (f *rotatingFile) rotateLocked() error {
 		return fmt.Sprintf("%s.%d", f.cfg.Path, i)
 	}
 	for i := f.cfg.OldFiles - 1; i >= 0; i-- {
-		if err := os.Rename(name(i), name(i+1)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := f.disk.Rename(name(i), name(i+1)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}

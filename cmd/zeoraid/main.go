@@ -22,6 +22,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 )
 
@@ -35,6 +36,10 @@ const (
 )
 
 func main() {
+	if len(os.Args) == 2 && os.Args[1] == fileproc.Command {
+		fileproc.Serve()
+		os.Exit(exitClean)
+	}
 	setLocalZone(os.Args[1:], os.Stderr)
 	setTempDir()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

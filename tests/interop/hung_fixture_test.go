@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -20,6 +21,7 @@ import (
 	"time"
 
 	"github.com/zeoraid/raidstorage/admin"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/testkit/disktest"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -179,9 +181,34 @@ func (s *hungSite) hang() {
 	s.hung = make(chan struct{})
 }
 
+// fileProcess returns the id of the server's file process, or 0.
+func (s *hungSite) fileProcess() int {
+	entries, err := os.ReadDir("/proc")
+	s.check(err)
+	for _, e := range entries {
+		pid, _ := strconv.Atoi(e.Name())
+		if group, _ := syscall.Getpgid(pid); group != s.server.Pid() {
+			continue
+		}
+		if args, _ := os.ReadFile("/proc/" + e.Name() + "/cmdline"); strings.HasSuffix(string(args), fileproc.Command+"\x00") {
+			return pid
+		}
+	}
+	return 0
+}
+
+// procEntries lists a directory in /proc, for both the server and its file process.
+func (s *hungSite) procEntries(dir string) (all []string) {
+	for _, pid := range []int{s.server.Pid(), s.fileProcess()} {
+		paths, _ := filepath.Glob(fmt.Sprintf("/proc/%d/%s/*", pid, dir))
+		all = append(all, paths...)
+	}
+	return all
+}
+
 // blockedThreads returns the number of the server's threads, and the ids of those that wait for a disk.
 func (s *hungSite) blockedThreads() (all int, blocked map[string]bool) {
-	tasks, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", s.server.Pid()))
+	tasks := s.procEntries("task")
 	blocked = make(map[string]bool)
 	for _, task := range tasks {
 		stat, _ := os.ReadFile(task + "/stat") // the thread may have exited
@@ -195,8 +222,7 @@ func (s *hungSite) blockedThreads() (all int, blocked map[string]bool) {
 
 // descriptors returns the number of the server's open files whose path starts with prefix.
 func (s *hungSite) descriptors(prefix string) (n int) {
-	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", s.server.Pid()))
-	for _, link := range links {
+	for _, link := range s.procEntries("fd") {
 		if path, err := os.Readlink(link); err == nil && strings.HasPrefix(path, prefix) {
 			n++
 		}

@@ -11,11 +11,13 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/s3"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 )
 
-// Options holds the settings of a store that are not part of its URL. A directory has none.
+// Options holds the settings of a store that are not part of its URL.
 type Options struct {
-	S3 s3.Config // the URL supplies Bucket and Prefix
+	S3    s3.Config         // the URL supplies Bucket and Prefix
+	Files *fileproc.Process // accesses a directory; may be nil
 }
 
 // Open returns the store at location: the path of a directory, or a file:// or s3:// URL. It
@@ -27,7 +29,9 @@ func Open(location string, opts Options) (archive.Store, error) {
 		if err != nil {
 			return nil, err
 		}
-		return archive.Dir(dir), nil
+		store := archive.Dir(dir)
+		opts.Files.Attach(store.(fileproc.Holder))
+		return store, nil
 	case "s3":
 		return openS3(location, opts.S3)
 	default:

@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
@@ -67,6 +68,7 @@ type daemon struct {
 
 // Run serves until ctx is done, and returns nil after a clean shutdown. It returns [ErrHangup] if
 // SIGHUP caused that shutdown, and a [*UserError] if it cannot run as the configured user.
+// The program must implement [fileproc.Command].
 func Run(ctx context.Context, opts Options) error {
 	cfg := opts.Config
 	user, sudoUser := localuser.Current() // before the change of user
@@ -74,12 +76,14 @@ func Run(ctx context.Context, opts Options) error {
 	if err != nil {
 		return err
 	}
-	logger, output, err := opts.openLog()
+	files := opts.useFileProcess() // after the change of user, which it inherits
+	defer files.Close()
+	logger, output, err := opts.openLog(files)
 	if err != nil {
 		return err
 	}
 	defer output.Close()
-	logger = withHints(ctx, logger, cfg)
+	logger = withHints(ctx, systemd{logger}.extendWhileSaving(), cfg)
 	logWarnings(logger, cfg)
 	if chowned > 0 {
 		logger.Warn("changed the owner of files created by root", "user", cfg.Runner.User, "files", chowned)
@@ -172,8 +176,10 @@ func ErrorLines(err error) []string {
 
 // openLog opens the configured log. A server with a mirror falls back to standard error, because
 // the log file may be on the disk of a backend that the mirror can start without.
-func (o Options) openLog() (*slog.Logger, *config.LogOutput, error) {
-	logger, output, err := o.Config.Log.Logger(o.Stdout, o.Stderr)
+func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *config.LogOutput, error) {
+	log := o.Config.Log // a copy, because a reload compares the section
+	files.Attach(&log)
+	logger, output, err := log.Logger(o.Stdout, o.Stderr)
 	mirrored := slices.ContainsFunc(o.Config.Storages, func(s config.Storage) bool {
 		_, ok := s.Kind.(*config.Mirror)
 		return ok

@@ -20,8 +20,8 @@ import (
 const WatchdogCommand = "keeper"
 
 const (
-	// releaseTimeout bounds the watchdog's attempt to release the leader lock, because systemd
-	// restarts the service only after the watchdog has exited too.
+	// releaseTimeout bounds the watchdog's attempt to release the leader lock, because a service
+	// manager may restart the server only after the watchdog has exited too.
 	releaseTimeout = 3 * time.Second
 
 	// The backoff between restarts of the watchdog doubles from minRestartDelay to maxRestartDelay.

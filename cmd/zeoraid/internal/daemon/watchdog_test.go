@@ -13,11 +13,16 @@ import (
 
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
 )
 
-// TestMain makes the test binary a watchdog process when a test starts it as one.
+// TestMain makes the test binary a watchdog or file process when a test starts it as one.
 func TestMain(m *testing.M) {
+	if len(os.Args) == 2 && os.Args[1] == fileproc.Command {
+		fileproc.Serve()
+		return
+	}
 	if len(os.Args) != 3 || os.Args[1] != WatchdogCommand {
 		os.Exit(m.Run())
 	}

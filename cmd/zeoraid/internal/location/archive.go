@@ -20,7 +20,7 @@ func (l Location) Store() (store archive.Store, opts archive.Options, err error)
 			return nil, opts, fmt.Errorf("read key file: %w", err)
 		}
 	}
-	store, err = archiveurl.Open(l.Target, archiveurl.Options{S3: l.S3})
+	store, err = archiveurl.Open(l.Target, archiveurl.Options{S3: l.S3, Files: l.Files})
 	if err == nil && l.StoreFailures != nil {
 		store = watchedStore{store, l.StoreFailures}
 	}
@@ -35,7 +35,7 @@ func (l Location) OpenArchive(ctx context.Context) (*archive.Archive, error) {
 	}
 	a, err := archive.Open(ctx, store, opts)
 	if file := filepath.Join(l.Target, "Data.fs"); errors.Is(err, archive.ErrNotArchive) {
-		if _, statErr := os.Stat(file); statErr == nil {
+		if _, statErr := l.Files.Stat(file); statErr == nil {
 			return nil, &Refusal{Err: err, Hint: "a directory names an archive; for the database in it, specify " + file}
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/zeoraid/raidstorage/archive/s3"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/filestorage"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -60,6 +61,8 @@ type Location struct {
 	// TempDir holds the large transactions of an archive and the blobs of a server in transit. The
 	// default is [os.TempDir].
 	TempDir string
+	// Files, if set, accesses the directory of an archive.
+	Files *fileproc.Process
 }
 
 // Parse interprets text, which has one of these forms:

@@ -1,0 +1,42 @@
+package daemon
+
+import (
+	"slices"
+
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
+)
+
+// useFileProcess returns the server's file process, and attaches it to the backups of the
+// configuration, and of each one that is loaded later.
+func (o *Options) useFileProcess() *fileproc.Process {
+	files := fileproc.New(func(err error) {
+		o.printError(err.Error() + "; a backup or log file on a disk that hangs can block alerts and restarts")
+	})
+	attachBackups(files, o.Config)
+	load := o.Load
+	o.Load = func() (*config.Config, error) {
+		cfg, err := load()
+		if err == nil {
+			attachBackups(files, cfg)
+		}
+		return cfg, err
+	}
+	hasLogFile := slices.ContainsFunc(o.Config.Log.Files, func(f config.LogFile) bool { return !f.Standard() })
+	hasDirectory := slices.ContainsFunc(o.Config.Backups(), func(b config.Backup) bool { return archiveurl.Scheme(b.URL) != "s3" })
+	if hasLogFile || hasDirectory {
+		files.Start() // later, the open files of a backend that hangs could block that
+	}
+	return files
+}
+
+func attachBackups(files *fileproc.Process, cfg *config.Config) {
+	for _, s := range cfg.Storages {
+		if m, ok := s.Kind.(*config.Mirror); ok {
+			for i := range m.Backups {
+				files.Attach(&m.Backups[i])
+			}
+		}
+	}
+}
