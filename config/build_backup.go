@@ -1,12 +1,15 @@
 package config
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/zeoraid/raidstorage/archive/s3"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 	"github.com/zeoraid/raidstorage/storage"
@@ -108,22 +111,25 @@ func (b *builder) checkBackups() {
 }
 
 // checkBackupLinks repeats checkBackups with symbolic links resolved. It is not part of [Load],
-// which standbys call repeatedly, because it accesses disks. It is skipped if one of them hangs.
+// which standbys call repeatedly, because it accesses disks. It is incomplete if one of them hangs.
 func (c *Config) checkBackupLinks() error {
 	all := c.Backups()
 	if len(all) == 0 {
 		return nil
 	}
-	err, _ := withDiskTimeout(func() error {
-		used := c.storagePaths(c.Here(), "", mounts.Resolve)
-		for i, v := range all {
-			if problem := v.conflict(all[:i], used, mounts.Resolve); problem != "" {
-				return &storage.InvalidError{Op: "backup " + v.Name, Reason: "with symbolic links resolved, " + problem}
-			}
+	used, _ := withDiskTimeout(func() []string { return c.storagePaths(c.Here(), "", mounts.Resolve) })
+	archives := diskguard.New("") // one guard, so that the waits do not add up
+	resolve := func(path string) string {
+		resolved, _ := diskguard.Call(context.Background(), archives, diskguard.OptionalTimeout,
+			func() (string, error) { return mounts.Resolve(path), nil }, nil)
+		return cmp.Or(resolved, absolute(path))
+	}
+	for i, v := range all {
+		if problem := v.conflict(all[:i], used, resolve); problem != "" {
+			return &storage.InvalidError{Op: "backup " + v.Name, Reason: "with symbolic links resolved, " + problem}
 		}
-		return nil
-	})
-	return err
+	}
+	return nil
 }
 
 // conflict describes an overlap of the archive with those of others, its key file or one of the

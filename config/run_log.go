@@ -10,8 +10,9 @@ import (
 	"log/syslog"
 	"os"
 	"sync"
+	"sync/atomic"
 
-	"github.com/zeoraid/raidstorage/config/internal/jobs"
+	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 )
@@ -23,13 +24,15 @@ type LogOutput struct {
 }
 
 // Logger opens the destinations of the log. stdout and stderr are the writers for the paths STDOUT and
-// STDERR. The caller must close the [LogOutput] when it has finished logging.
+// STDERR. The caller must close the [LogOutput] when it has finished logging. If the disk of a log file hangs,
+// its messages go to stderr until the file is open.
 func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) {
 	files := l.Files
 	if len(files)+len(l.Syslogs) == 0 {
 		files = []LogFile{{Path: "STDERR", Level: allLevels}}
 	}
 	out := &LogOutput{}
+	stdout, stderr = logwriter.New(stdout), logwriter.New(stderr)
 	var handlers []slog.Handler
 	for _, f := range files {
 		w := stderr
@@ -37,14 +40,13 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 		case f.Path == "STDOUT":
 			w = stdout
 		case !f.Standard():
-			file, err := openRotating(f, fileproc.Of(&l.fileUser))
+			file, err := openRotating(f, fileproc.Of(&l.fileUser), stderr)
 			if err != nil {
 				return nil, nil, errors.Join(err, out.Close())
 			}
 			out.files = append(out.files, file)
-			w = file
+			w = logwriter.New(file)
 		}
-		w = jobs.NewLogWriter(w)
 		opts := &slog.HandlerOptions{Level: max(l.Level, f.Level)}
 		if f.JSON {
 			handlers = append(handlers, slog.NewJSONHandler(w, opts))
@@ -79,24 +81,37 @@ func (o *LogOutput) Close() error {
 		errs = append(errs, f.guard.Release(f.close))
 	}
 	for _, c := range o.syslogs {
-		errs = append(errs, c.close())
+		errs = append(errs, diskguard.New("").Release(c.close)) // it waits for a write that hangs
 	}
 	return errors.Join(errs...)
 }
 
 // rotatingFile is a log file that is rotated by size.
 type rotatingFile struct {
-	cfg   LogFile
-	guard *diskguard.Guard // for reopening and closing
-	slot  chan struct{}    // one slot, held across file operations; guards the fields below
-	disk  *fileproc.Process
-	file  *fileproc.File // nil when closed
-	size  int64
+	cfg    LogFile
+	stderr io.Writer // receives the lines until opened is set
+	opened atomic.Bool
+	guard  *diskguard.Guard // for reopening and closing
+	slot   chan struct{}    // one slot, held across file operations; guards the fields below
+	disk   *fileproc.Process
+	file   *fileproc.File // nil when closed
+	size   int64
 }
 
-func openRotating(cfg LogFile, disk *fileproc.Process) (*rotatingFile, error) {
-	f := &rotatingFile{cfg: cfg, disk: disk, guard: diskguard.New(cfg.Path), slot: make(chan struct{}, 1)}
-	return f, f.guard.Do(context.Background(), diskTimeout, f.openLocked) // a mirror can start without its log
+func openRotating(cfg LogFile, disk *fileproc.Process, stderr io.Writer) (*rotatingFile, error) {
+	f := &rotatingFile{cfg: cfg, stderr: stderr, disk: disk, guard: diskguard.New(cfg.Path), slot: make(chan struct{}, 1)}
+	err := f.guard.Do(context.Background(), diskguard.OptionalTimeout, func() error {
+		f.slot <- struct{}{}
+		defer func() { <-f.slot }()
+		err := f.openLocked()
+		f.opened.Store(err == nil)
+		return err
+	})
+	if isHung(err) {
+		fmt.Fprintf(stderr, "%v; logging to standard error until the file is open\n", err)
+		return f, nil
+	}
+	return f, err
 }
 
 func (f *rotatingFile) openLocked() error {
@@ -117,6 +132,9 @@ func (f *rotatingFile) openLocked() error {
 
 // Write appends one line of the log.
 func (f *rotatingFile) Write(line []byte) (int, error) {
+	if !f.opened.Load() {
+		return f.stderr.Write(line)
+	}
 	f.slot <- struct{}{}
 	defer func() { <-f.slot }()
 	if f.file == nil {
@@ -235,21 +253,33 @@ func (c *syslogConn) close() error {
 	return c.writer.Close()
 }
 
-// severityWriter writes lines of one severity.
-type severityWriter struct {
-	conn *syslogConn
-	send func(*syslog.Writer, string) error
-}
-
-func (s severityWriter) Write(line []byte) (int, error) {
-	w, err := s.conn.open()
-	if err == nil {
-		err = s.send(w, string(line))
-	}
+// Write sends a message of a [severityWriter].
+func (c *syslogConn) Write(message []byte) (int, error) {
+	w, err := c.open()
 	if err != nil {
 		return 0, err
 	}
-	return len(line), nil
+	send := w.Debug
+	switch syslog.Priority(message[0]) {
+	case syslog.LOG_INFO:
+		send = w.Info
+	case syslog.LOG_WARNING:
+		send = w.Warning
+	case syslog.LOG_ERR:
+		send = w.Err
+	}
+	return len(message), send(string(message[1:]))
+}
+
+// severityWriter puts a byte with the severity before each line.
+type severityWriter struct {
+	to       io.Writer
+	severity syslog.Priority
+}
+
+func (s severityWriter) Write(line []byte) (int, error) {
+	_, err := s.to.Write(append([]byte{byte(s.severity)}, line...))
+	return len(line), err
 }
 
 // syslogHandler has one handler per severity, because the formatted text does not carry the level.
@@ -259,8 +289,9 @@ type syslogHandler struct {
 }
 
 func newSyslogHandler(c *syslogConn, level slog.Level) syslogHandler {
-	text := func(send func(*syslog.Writer, string) error) slog.Handler {
-		return slog.NewTextHandler(jobs.NewLogWriter(severityWriter{c, send}), &slog.HandlerOptions{Level: level,
+	queue := logwriter.New(c) // one for all severities, so that only one message waits
+	text := func(severity syslog.Priority) slog.Handler {
+		return slog.NewTextHandler(severityWriter{queue, severity}, &slog.HandlerOptions{Level: level,
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) {
 					return slog.Attr{} // syslog records both itself
@@ -268,7 +299,7 @@ func newSyslogHandler(c *syslogConn, level slog.Level) syslogHandler {
 				return a
 			}})
 	}
-	return syslogHandler{level, text((*syslog.Writer).Debug), text((*syslog.Writer).Info), text((*syslog.Writer).Warning), text((*syslog.Writer).Err)}
+	return syslogHandler{level, text(syslog.LOG_DEBUG), text(syslog.LOG_INFO), text(syslog.LOG_WARNING), text(syslog.LOG_ERR)}
 }
 
 func (h syslogHandler) Enabled(_ context.Context, level slog.Level) bool { return level >= h.level }

@@ -12,6 +12,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log"
 	"os"
 	"os/signal"
 	"slices"
@@ -22,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/member"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 )
@@ -40,7 +42,12 @@ func main() {
 		fileproc.Serve()
 		os.Exit(exitClean)
 	}
-	setLocalZone(os.Args[1:], os.Stderr)
+	var stdout, stderr io.Writer = os.Stdout, os.Stderr
+	if len(os.Args) > 1 && isService(os.Args[1]) {
+		stdout, stderr = logwriter.New(stdout), logwriter.New(stderr)
+		log.SetOutput(stderr) // for libraries
+	}
+	setLocalZone(os.Args[1:], stderr)
 	setTempDir()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal kills the process
@@ -48,10 +55,19 @@ func main() {
 	if len(os.Args) > 1 && os.Args[1] == "serve" {
 		stopPacing = background.Go(ctx, daemon.PaceCollector)
 	}
-	status := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
+	status := run(ctx, os.Args[1:], stdout, stderr)
 	stop()
 	stopPacing()
+	if queue, ok := stderr.(*logwriter.Writer); ok && status != exitClean {
+		queue.Flush() // a slow reader should still get the reason
+	}
 	os.Exit(status)
+}
+
+// isService reports whether a command must keep working while its output is not being read. The others wait,
+// because their output is their result.
+func isService(command string) bool {
+	return slices.Contains([]string{"serve", "proxy", "door", daemon.WatchdogCommand}, command)
 }
 
 // setLocalZone applies a POSIX rule in TZ, which package time reads as UTC. If TZ is unknown, the
@@ -70,7 +86,7 @@ func setLocalZone(args []string, stderr io.Writer) {
 // run runs the command with the arguments args and returns its exit status.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	e := env{stdout: stdout, stderr: stderr, terminal: isTerminal(stderr), now: time.Now, site: defaultSiteConfig()}
-	if terminalWidth(stdout) > 0 && terminalWidth(stderr) > 0 && inForeground(os.Stdin) {
+	if inForeground(os.Stdin) && terminalWidth(logwriter.Unwrap(stdout)) > 0 && terminalWidth(logwriter.Unwrap(stderr)) > 0 {
 		e.stdin = os.Stdin
 	}
 	return e.execute(ctx, args)

@@ -11,6 +11,7 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net"
 	"os"
@@ -19,6 +20,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 )
 
 // These paths are relative to the root.
@@ -31,13 +34,16 @@ func main() {
 	if filepath.Base(os.Args[0]) == "zeoraid" {
 		status, err := wrap("/", os.Args[1:])
 		if err != nil {
-			fmt.Fprintln(os.Stderr, "zeoraid:", err)
+			fmt.Fprintln(stderr(), "zeoraid:", err)
 			status = 3 // as zeoraid does for an unusable configuration
 		}
 		os.Exit(status)
 	}
 	os.Exit(run("/", os.Args[1:]))
 }
+
+// stderr returns a writer for one message. A log driver that has stalled must not prevent a start.
+func stderr() io.Writer { return logwriter.New(os.Stderr) }
 
 // wrap runs zeoraid. Only a command that names the server's configuration gets all its variables.
 // With a configuration that needs them, "serve" does what start does.
@@ -84,7 +90,7 @@ func run(root string, flags []string) (status int) {
 		status, err = supervise(filepath.Join(root, programPath), append([]string{"zeoraid", "serve", "-config", conf}, flags...))
 	}
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "start:", err)
+		fmt.Fprintln(stderr(), "start:", err)
 		return 1
 	}
 	return status
@@ -152,7 +158,7 @@ func prepare(root string, cluster bool) error {
 		switch {
 		case cluster && volume == "copy": // the other replicas are usually on other hosts
 		case err != nil && hasRecord(os.Getenv(stateVariable)): // the mirror decides whether it can start without that disk
-			fmt.Fprintln(os.Stderr, "start:", err)
+			fmt.Fprintln(stderr(), "start:", err)
 		case err != nil:
 			return err
 		}
@@ -206,7 +212,7 @@ func stateDir(root string, volume bool) (string, error) {
 		return "", fmt.Errorf("found two membership records, in /%s and in /%s; select the current one, "+
 			"usually the one with the newer membership.json, with the variable %s", beside, apart, stateVariable)
 	case here && volume:
-		fmt.Fprintf(os.Stderr, "start: the membership record stays in /%s. To move it to /%s, wait until all backends are in sync, "+
+		fmt.Fprintf(stderr(), "start: the membership record stays in /%s. To move it to /%s, wait until all backends are in sync, "+
 			"stop the container, delete the old directory, and start the container again\n", beside, apart)
 	case there || !here && volume:
 		return apart, nil

@@ -55,7 +55,7 @@ func selectOptions(path string) error {
 		if os.Getenv(option.variable) == "" {
 			option.file = "none.conf"
 		} else if !bytes.Contains(conf, []byte(option.selector)) && !bytes.Contains(conf, []byte(option.variable)) {
-			fmt.Fprintf(os.Stderr, "start: %s is set, but /%s has been replaced and does not use it\n", option.variable, confPath)
+			fmt.Fprintf(stderr(), "start: %s is set, but /%s has been replaced and does not use it\n", option.variable, confPath)
 		}
 		if err := os.Setenv(option.selector, option.file); err != nil {
 			return err

@@ -22,7 +22,7 @@ const orphanTimeout = 5 * time.Second
 func supervise(program string, args []string) (status int, err error) {
 	// The watchdog must become a child of this process even if an init program comes first.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		fmt.Fprintln(os.Stderr, "start: cannot wait for the watchdog:", err)
+		fmt.Fprintln(stderr(), "start: cannot wait for the watchdog:", err)
 	}
 	signals, exits := make(chan os.Signal, 8), make(chan os.Signal, 1)
 	signal.Notify(signals, unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGQUIT, unix.SIGABRT, unix.SIGUSR1, unix.SIGUSR2)

@@ -23,6 +23,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/base/progress"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
@@ -48,7 +49,7 @@ type Options struct {
 	// Election returns the leader lock. It is called only if Config has a cluster with an external etcd.
 	Election func(*config.Cluster) (cluster.Seat, error)
 	// Stdout receives the lines that announce readiness. Stderr receives the log, unless Config
-	// sends it elsewhere.
+	// sends it elsewhere. Neither may block: see package logwriter.
 	Stdout, Stderr io.Writer
 }
 
@@ -57,6 +58,7 @@ type daemon struct {
 	Options
 	startup progress.Board // the long tasks of the start, or of a takeover
 	logger  *slog.Logger
+	systemd systemd
 	stop    context.CancelCauseFunc // ends Run after a refusal of the loss check, or reopens the server
 	refusal atomic.Pointer[refusal] // of the latest forced takeover that the loss check has refused
 
@@ -83,7 +85,8 @@ func Run(ctx context.Context, opts Options) error {
 		return err
 	}
 	defer output.Close()
-	logger = withHints(ctx, systemd{logger}.extendWhileSaving(), cfg)
+	manager := newSystemd(logger)
+	logger = withHints(ctx, manager.extendWhileSaving(), cfg)
 	logWarnings(logger, cfg)
 	if chowned > 0 {
 		logger.Warn("changed the owner of files created by root", "user", cfg.Runner.User, "files", chowned)
@@ -103,7 +106,7 @@ func Run(ctx context.Context, opts Options) error {
 			"force", strings.Join(cfg.Trusted(), ","), "refound", opts.Refound, "outcome", "started")
 	}
 
-	d := &daemon{Options: opts, logger: logger, decisions: newDecisions(ctx, cfg.HostStateDir(), logger)}
+	d := &daemon{Options: opts, logger: logger, systemd: manager, decisions: newDecisions(ctx, cfg.HostStateDir(), logger)}
 	defer d.removePID()
 	if err := d.run(progress.WithBoard(ctx, &d.startup)); err != nil {
 		lines := ErrorLines(err)
@@ -207,7 +210,9 @@ func (d *daemon) writePID() {
 	if d.pidFile = d.Config.Server.PIDFile; d.pidFile == "" {
 		return
 	}
-	if err := os.WriteFile(d.pidFile, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
+	path := d.pidFile
+	write := func() error { return os.WriteFile(path, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644) }
+	if err := diskguard.New(path).Do(context.Background(), diskguard.OptionalTimeout, write); err != nil {
 		d.logger.Error("cannot write pid file", "err", err) // runzeo also keeps serving
 	}
 }
@@ -215,7 +220,7 @@ func (d *daemon) writePID() {
 // removePID must be called last: scripts take the removal as the signal that the database is free.
 func (d *daemon) removePID() {
 	if d.pidFile != "" {
-		os.Remove(d.pidFile)
+		_ = diskguard.New(d.pidFile).Release(func() error { return os.Remove(d.pidFile) }) // it may never have been written
 	}
 }
 

@@ -156,19 +156,19 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	tasks.Go(func() { h.probeDisks(background) })
 	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
 	tasks.Go(func() { poll(background, configPollInterval, h.checkFile) })
-	tasks.Go(func() { systemd{h.logger}.feedWatchdog(background, h.checkLocks) })
+	tasks.Go(func() { h.systemd.feedWatchdog(background, h.checkLocks) })
 	tasks.Go(func() { h.superviseWatchdog(background, h.runner.Me(), h.replaceable) })
 	for _, s := range h.cfg.Load().Storages {
 		tasks.Go(func() { h.reportWarnings(background, s.Name) })
 	}
 	fmt.Fprintf(h.Stdout, "zeoraid: host %s: members %s%s\n", h.name, portListener.Addr(), h.adminClause(adminListener))
-	systemd{h.logger}.ready(statusStandby)
+	h.systemd.ready(statusStandby)
 
 	err := h.runner.Run(ctx)
 	if err == nil && context.Cause(ctx) != nil {
 		h.logger.Info("shutting down", "reason", context.Cause(ctx))
 	}
-	systemd{h.logger}.stopping(ctx)
+	h.systemd.stopping(ctx)
 	stopTasks()
 	grace, cancel := h.gracePeriod(ctx)
 	defer cancel()

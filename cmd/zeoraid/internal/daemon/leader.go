@@ -79,7 +79,7 @@ func (l *leadership) serveClients(ctx context.Context) error {
 
 // run leads until ctx is done.
 func (l *leadership) run(ctx context.Context) error {
-	systemd{l.logger}.status("Leading")
+	l.systemd.status("Leading")
 	ctx, fail := context.WithCancelCause(ctx)
 	var group errgroup.Group
 	group.Go(func() error {
@@ -97,7 +97,7 @@ func (l *leadership) run(ctx context.Context) error {
 	err := l.serveUnlessIsolated(ctx)
 	fail(err)
 
-	systemd{l.logger}.status(statusStandby)
+	l.systemd.status(statusStandby)
 	grace, cancel := l.gracePeriod(ctx)
 	defer cancel()
 	group.Go(func() error { return l.stopAPI(grace) })

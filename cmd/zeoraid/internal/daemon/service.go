@@ -78,7 +78,7 @@ func (s *service) shutdown(ctx context.Context, group *errgroup.Group, stop func
 
 // adminConfig returns the part of the admin API's configuration that refers to the service.
 func (s *service) adminConfig(apply applyFunc) admin.Config {
-	r := &reloader{load: s.Load, logger: s.logger, apply: apply, slot: make(chan struct{}, 1)}
+	r := &reloader{load: s.Load, logger: s.logger, systemd: s.systemd, apply: apply, slot: make(chan struct{}, 1)}
 	cfg := admin.Config{Mirrors: s.opened.Mirrors, Monitors: s.opened.Monitors, Schedulers: s.opened.Schedulers, Server: s.server.Status, ZEO: s.server, Backups: s.backups, Reload: r.reload, Logger: s.logger}
 	if addresses := s.Config.Server.Addresses; len(addresses) > 0 {
 		cfg.ZEOAddress = addresses[0].String()
@@ -153,10 +153,11 @@ type applyFunc func(ctx context.Context, file *config.Config, dryRun bool) ([]st
 
 // reloader applies an edited configuration file to the open mirrors.
 type reloader struct {
-	load   func() (*config.Config, error)
-	logger *slog.Logger
-	apply  applyFunc
-	slot   chan struct{} // one slot, held for a whole reload
+	load    func() (*config.Config, error)
+	logger  *slog.Logger
+	systemd systemd
+	apply   applyFunc
+	slot    chan struct{} // one slot, held for a whole reload
 }
 
 // reload implements [admin.Config.Reload].
@@ -172,7 +173,7 @@ func (r *reloader) reload(ctx context.Context, dryRun bool) ([]string, error) {
 		return nil, &storage.InvalidError{Op: "reload", Reason: plaintext.Line(err.Error())}
 	}
 	if !dryRun {
-		defer systemd{r.logger}.reloading()()
+		defer r.systemd.reloading()()
 		logWarnings(r.logger, cfg)
 	}
 	lines, err := r.apply(ctx, cfg, dryRun)

@@ -24,7 +24,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	defer d.watchStandalone(ctx)()
 	stopStartupAdmin := d.serveStartup(ctx)
 	defer stopStartupAdmin()
-	started := systemd{d.logger}.extendStartup()
+	started := d.systemd.extendStartup()
 	opened, err := d.openStandalone(ctx)
 	started()
 	switch {
@@ -60,7 +60,7 @@ func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 		return cfg.Open(ctx, d.logger)
 	}
 	if latest.Active() { // after a reopening, systemd's watchdog is armed already
-		defer background.Go(ctx, func(ctx context.Context) { systemd{d.logger}.feedWatchdog(ctx, func() {}) })()
+		defer background.Go(ctx, func(ctx context.Context) { d.systemd.feedWatchdog(ctx, func() {}) })()
 	}
 	s := &site{daemon: d, Barriers: d.decisions.dir, release: func(context.Context, string, string) error { return nil }}
 	s.env = startEnv{
@@ -155,16 +155,16 @@ func (s *service) serveStandalone(ctx context.Context, listeners []net.Listener,
 	}
 	s.printReady(listeners, adminListener)
 	s.logger.Info("ready", "listeners", len(listeners), "storages", s.storageNames())
-	systemd{s.logger}.ready("Serving")
+	s.systemd.ready("Serving")
 	group.Go(func() error {
-		systemd{s.logger}.feedWatchdog(serving, s.checkLocks)
+		s.systemd.feedWatchdog(serving, s.checkLocks)
 		return nil
 	})
 	<-serving.Done()
 
 	grace, cancel := s.gracePeriod(ctx)
 	defer cancel()
-	systemd{s.logger}.stopping(ctx)
+	s.systemd.stopping(ctx)
 	s.logger.Info("shutting down", "reason", context.Cause(serving), "grace", s.Grace)
 	if api != nil {
 		// Both shutdowns run concurrently, so that neither a pack nor a vote that never finishes

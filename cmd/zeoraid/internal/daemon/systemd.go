@@ -10,6 +10,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/base/background"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 )
 
@@ -27,14 +28,33 @@ const closeExtension = 3 * time.Minute
 const statusStandby = "Standing by"
 
 // systemd reports the state of the process to its service manager, if it has one. See sd_notify(3).
-type systemd struct{ logger *slog.Logger }
+// The zero value reports nothing.
+type systemd struct {
+	logger *slog.Logger
+	queue  *logwriter.Writer // a busy manager must neither stop the server nor miss its readiness
+}
+
+func newSystemd(logger *slog.Logger) systemd {
+	return systemd{logger, logwriter.New(notifySocket{logger})}
+}
+
+// notifySocket sends each write as a notification. It blocks while the manager's socket is full.
+type notifySocket struct{ logger *slog.Logger }
+
+func (n notifySocket) Write(message []byte) (int, error) {
+	_, err := sd.SdNotify(false, string(message))
+	if err != nil {
+		n.logger.Warn("cannot notify systemd", "message", string(message), "err", err)
+	}
+	return len(message), err
+}
 
 // NotifyReady reports readiness to systemd, for a service that does not use [Run].
-func NotifyReady(logger *slog.Logger) { systemd{logger}.notify(sd.SdNotifyReady) }
+func NotifyReady(logger *slog.Logger) { newSystemd(logger).notify(sd.SdNotifyReady) }
 
 func (s systemd) notify(message string) {
-	if _, err := sd.SdNotify(false, message); err != nil {
-		s.logger.Warn("cannot notify systemd", "message", message, "err", err)
+	if s.queue != nil {
+		fmt.Fprint(s.queue, message)
 	}
 }
 

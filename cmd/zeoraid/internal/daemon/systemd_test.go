@@ -37,7 +37,7 @@ func TestNoHeartbeatFromAServerThatHangs(t *testing.T) {
 	checks := 0
 	var feeding sync.WaitGroup
 	feeding.Go(func() {
-		systemd{slog.New(slog.DiscardHandler)}.feedWatchdog(ctx, func() {
+		newSystemd(slog.New(slog.DiscardHandler)).feedWatchdog(ctx, func() {
 			if checks++; checks == 2 {
 				close(hangs)
 				<-resume

@@ -13,6 +13,7 @@ import (
 	"github.com/zeoraid/raidstorage/cluster"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/logwriter"
 )
 
 // WatchdogCommand is the hidden subcommand with which a host starts its own executable as its
@@ -84,7 +85,7 @@ func (d *daemon) superviseWatchdog(ctx context.Context, me cluster.Host, check f
 		lease := d.Config.Cluster.Lease
 		cmd := &exec.Cmd{
 			Path: "/proc/self/exe", Args: []string{os.Args[0], WatchdogCommand, lease.String()},
-			Stdin: bytes.NewReader(holder), Stderr: d.Stderr,
+			Stdin: bytes.NewReader(holder), Stderr: logwriter.Unwrap(d.Stderr), // it outlives this process
 		}
 		return cluster.Keep(ctx, cmd, lease, check)
 	})

@@ -1,4 +1,6 @@
-package jobs
+// Package logwriter keeps a destination of messages from stopping a server: a log file whose disk hangs, or
+// a pipe or socket that is not being read.
+package logwriter
 
 import (
 	"io"
@@ -13,10 +15,10 @@ const (
 	maxLogBacklog = 4 << 20
 )
 
-// logWriter keeps a destination that hangs from stopping the server: the log often shares a disk with a
-// backend. Messages are written synchronously, so that a crash loses none, until one takes longer than
-// logWait. They are then queued until the destination has caught up.
-type logWriter struct {
+// Writer writes messages synchronously, so that a crash loses none, until one takes longer than a second.
+// It then queues them until the destination has caught up. Each message remains one call of Write. A Writer
+// is safe for concurrent use.
+type Writer struct {
 	to io.Writer
 
 	mu      sync.Mutex    // guards the fields below
@@ -26,11 +28,19 @@ type logWriter struct {
 	stalled bool          // a message has waited for logWait
 }
 
-// NewLogWriter returns a writer that waits only briefly for a destination that hangs.
-func NewLogWriter(to io.Writer) io.Writer { return &logWriter{to: to} }
+// New returns a Writer for to, or to itself if it is one.
+func New(to io.Writer) *Writer {
+	if w, ok := to.(*Writer); ok {
+		return w
+	}
+	return &Writer{to: to}
+}
+
+// Unwrap returns the destination of w if that is a [Writer], and otherwise w.
+func Unwrap(w io.Writer) io.Writer { return New(w).to }
 
 // Write implements io.Writer. It returns no error of the destination, which package slog would ignore.
-func (w *logWriter) Write(line []byte) (int, error) {
+func (w *Writer) Write(line []byte) (int, error) {
 	w.mu.Lock()
 	if w.bytes < maxLogBacklog {
 		w.backlog, w.bytes = append(w.backlog, append([]byte(nil), line...)), w.bytes+len(line)
@@ -39,10 +49,21 @@ func (w *logWriter) Write(line []byte) (int, error) {
 		w.drained = make(chan struct{})
 		go w.drain() // nothing can wait for it, because the destination may never respond
 	}
-	drained, stalled := w.drained, w.stalled
+	stalled := w.stalled
 	w.mu.Unlock()
-	if stalled {
-		return len(line), nil
+	if !stalled {
+		w.Flush()
+	}
+	return len(line), nil
+}
+
+// Flush waits for the queued messages, but no longer than a second.
+func (w *Writer) Flush() {
+	w.mu.Lock()
+	drained := w.drained
+	w.mu.Unlock()
+	if drained == nil {
+		return
 	}
 	timer := time.NewTimer(logWait)
 	defer timer.Stop()
@@ -53,10 +74,9 @@ func (w *logWriter) Write(line []byte) (int, error) {
 		w.stalled = w.drained == drained
 		w.mu.Unlock()
 	}
-	return len(line), nil
 }
 
-func (w *logWriter) drain() {
+func (w *Writer) drain() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for len(w.backlog) > 0 {
