@@ -57,6 +57,10 @@ type embeddedRig struct {
 	zeoKeys, clusterKeys, mirrorKeys string
 	archives                         string // if set, it has a backup of each database
 	timeouts                         string // longer than the defaults, for a busy machine
+
+	// These are optional. amend edits a configuration file, and launch starts a server.
+	amend  func(m *machine, configuration string) string
+	launch func(cmd *exec.Cmd) *process
 }
 
 // machine is a computer of an embeddedRig.
@@ -165,6 +169,9 @@ func (m *machine) configuration() string {
 		}
 		b.WriteString("</raidstorage>\n")
 	}
+	if r.amend != nil {
+		return r.amend(m, b.String())
+	}
 	return b.String()
 }
 
@@ -207,6 +214,10 @@ func (m *machine) start(flags ...string) {
 	}
 	cmd := exec.CommandContext(r.ctx, r.program, append([]string{"serve", "-config", m.path("zeoraid.conf")}, flags...)...)
 	cmd.Args[0] = m.name + "@" + m.ip // labels its log
+	if r.launch != nil {
+		m.process = r.launch(cmd)
+		return
+	}
 	m.process = start(r.t, cmd)
 	go io.Copy(io.Discard, m.stdout)
 }
