@@ -42,6 +42,8 @@ func starters() []string {
 		"cmd/zeoraid/internal/daemon/inventory.go takeInventory",       // waits itself
 		"cmd/zeoraid/internal/daemon/inventory.go examineBackends",     // waits itself
 		"internal/base/opening/abandon.go OrAbandon",                   // abandoned on a hung disk; it closes what it opens
+		"internal/disk/fileproc/process.go start",                      // Process.Close waits, unless a disk hangs
+		"internal/disk/fileproc/serve.go Serve",                        // the process ends
 		"cmd/zeoraid/internal/examine/examine.go abandoning",           // abandoned on a hung disk; it only reads
 		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",          // waits itself
 		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories", // waits itself
@@ -134,7 +136,7 @@ func starters() []string {
 		"internal/disk/diskguard/diskguard.go Call",                    // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Release",                 // waits itself, unless the disk hangs
 		"internal/disk/diskguard/diskguard.go Try",                     // Guard.Wait waits
-		"config/internal/jobs/log_writer.go Write",                     // waits itself, unless the log hangs
+		"internal/base/logwriter/logwriter.go Write",                   // waits itself, unless the log hangs
 		"config/internal/jobs/state_dir.go WatchStateDir",              // stateDirWatch.Close waits
 		"internal/inspect/usage/scan.go Scan",                          // waits itself
 		"internal/mirror/verify/archive.go listArchives",               // waits itself
