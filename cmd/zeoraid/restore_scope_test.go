@@ -257,3 +257,19 @@ func TestClusterRestoreSparesADatabaseAfterItsLeaderHasSteppedDown(t *testing.T)
 	s.awaitServing("one")
 	wantRoots(t, s.ports["one zeo"], "first", "order")
 }
+
+// The mirror keeps its last backend in sync, and is only degraded until a client tries to commit.
+func TestRestoreSparesAServedDatabaseAfterBackendsWereLostInTurn(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "")
+	awaitPair(t, p.archives, [2]storage.TID{p.clients[:1].set(t, 1, "alone")[0]})
+	p.freezeArchive("2")
+	runExpecting(t, exitClean, "", "disable", "a", "-mirror", "1", "-admin", p.admin)
+	p.clients[1:].set(t, 9, "order")
+	must(t, os.Remove(p.file("1a")), os.Rename(p.file("1b"), p.dir+"/gone"))
+	awaitCondition(t, "the loss of the last backend", func() bool {
+		_, out, _ := runCommand(t, "details", "-mirror", "1", "-admin", p.admin)
+		return strings.Contains(out, "no better copy")
+	})
+	p.restoreSite(exitClean, "mirror 2 stays as it is")
+}

@@ -7,6 +7,7 @@ package daemon
 import (
 	"context"
 	"reflect"
+	"slices"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
@@ -21,9 +22,11 @@ func hasFailed(m *raidstorage.Mirror) bool {
 	return st.Condition == raidstorage.Failed && st.Blocked == ""
 }
 
-// haltOf returns nil unless m has failed, and is one of several mirrors.
+// haltOf returns nil unless m is one of several mirrors, and has failed or has only faulty backends. A mirror
+// that loses its backends in turn keeps the last one in sync, and fails only at its next commit.
 func haltOf(m *raidstorage.Mirror) *points.Halt {
-	if !hasFailed(m) {
+	isIntact := func(b raidstorage.BackendStatus) bool { return b.State == raidstorage.StateInSync && !b.MayBeLost() }
+	if !hasFailed(m) && slices.ContainsFunc(m.Status().Backends, isIntact) {
 		return nil
 	}
 	return points.Of(m).Halt(true)
