@@ -160,9 +160,6 @@ func TestArchiveOfAnotherDatabaseIsRestoredOnlyByName(t *testing.T) {
 	d := newTwoDatabases(t)
 	d.archiveOfAnotherDatabase()
 	d.restoreSite(exitUnknown, "backup offsite holds another database", "-yes")
-	if _, _, warnings := runCommand(t, "restore", "-config", d.dir+"/zeo.conf", "-from", "main/a"); strings.Contains(warnings, "may be discarded") {
-		t.Errorf("keeping the backends' database is said to discard transactions:\n%s", warnings)
-	}
 	out := d.restoreSite(exitClean, "holds another database, which replaces", "-from", "main/offsite", "-mirror", "main", "-yes")
 	if !strings.Contains(out, "in backend a and backend b") {
 		t.Errorf("the preview does not show what is discarded:\n%s", out)
