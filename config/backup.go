@@ -31,12 +31,9 @@ type Backup struct {
 	// RestoreIfMissing makes "zeoraid serve" restore the mirror from this backup if it has lost everything.
 	// [Config.Open] restores nothing, but lets such a server replace this one: see [archive.Config.Replaceable].
 	RestoreIfMissing bool
-
-	fileUser
+	// FileProcess is set only by "zeoraid serve", which accesses a directory archive through a child process.
+	FileProcess *fileproc.Process `json:"-"`
 }
-
-// fileUser lets "zeoraid serve" attach its file process to a section.
-type fileUser = fileproc.User
 
 // Backups returns the backups of all mirrors.
 func (c *Config) Backups() (all []Backup) {
@@ -65,7 +62,7 @@ func (m *Mirror) Dirs() []string {
 
 // Store returns the store of the archive, without accessing it.
 func (v Backup) Store() (archive.Store, error) {
-	return archiveurl.Open(v.URL, archiveurl.Options{S3: v.S3, Files: fileproc.Of(&v.fileUser)})
+	return archiveurl.Open(v.URL, archiveurl.Options{S3: v.S3, Files: v.FileProcess})
 }
 
 // Options returns the options for opening the archive. It reads the key file.

@@ -14,7 +14,6 @@ import (
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/config"
-	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 )
 
 // write creates a directory with the files, and returns the path of zeo.conf in it.
@@ -61,9 +60,7 @@ func messages(faults []config.Fault) []string {
 }
 
 // diff compares two values, ignoring source positions.
-func diff(got, want any) string {
-	return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{}, fileproc.User{}))
-}
+func diff(got, want any) string { return cmp.Diff(got, want, cmpopts.IgnoreTypes(config.Pos{})) }
 
 // makeDirs creates directories under a new one, which it returns.
 func makeDirs(t testing.TB, names ...string) string {

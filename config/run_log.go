@@ -40,7 +40,7 @@ func (l Log) Logger(stdout, stderr io.Writer) (*slog.Logger, *LogOutput, error) 
 		case f.Path == "STDOUT":
 			w = stdout
 		case !f.Standard():
-			file, err := openRotating(f, fileproc.Of(&l.fileUser), stderr)
+			file, err := openRotating(f, l.FileProcess, stderr)
 			if err != nil {
 				return nil, nil, errors.Join(err, out.Close())
 			}

@@ -181,7 +181,7 @@ func ErrorLines(err error) []string {
 // the log file may be on the disk of a backend that the mirror can start without.
 func (o Options) openLog(files *fileproc.Process) (*slog.Logger, *config.LogOutput, error) {
 	log := o.Config.Log // a copy, because a reload compares the section
-	files.Attach(&log)
+	log.FileProcess = files
 	logger, output, err := log.Logger(o.Stdout, o.Stderr)
 	mirrored := slices.ContainsFunc(o.Config.Storages, func(s config.Storage) bool {
 		_, ok := s.Kind.(*config.Mirror)

@@ -35,7 +35,7 @@ func attachBackups(files *fileproc.Process, cfg *config.Config) {
 	for _, s := range cfg.Storages {
 		if m, ok := s.Kind.(*config.Mirror); ok {
 			for i := range m.Backups {
-				files.Attach(&m.Backups[i])
+				m.Backups[i].FileProcess = files
 			}
 		}
 	}

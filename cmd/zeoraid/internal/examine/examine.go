@@ -14,7 +14,6 @@ import (
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/deadline"
 	"github.com/zeoraid/raidstorage/internal/base/opening"
-	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
 	"github.com/zeoraid/raidstorage/memstorage"
 	"github.com/zeoraid/raidstorage/storage"
@@ -101,7 +100,7 @@ type Archive struct {
 
 // BackupLocation returns the archive of a <backup> section.
 func BackupLocation(b config.Backup) location.Location {
-	return location.Location{Kind: location.Archive, Target: b.URL, Options: location.Options{KeyFile: b.KeyFile, S3: b.S3}, Files: fileproc.Of(&b)}
+	return location.Location{Kind: location.Archive, Target: b.URL, Options: location.Options{KeyFile: b.KeyFile, S3: b.S3}, Files: b.FileProcess}
 }
 
 // OpenArchive opens an archive, and finds its end. contact bounds the wait for its first answer.
