@@ -37,8 +37,8 @@ type referenceCheck struct {
 
 // removedReference is a reference to a removed object.
 type removedReference struct {
-	removal
-	oid storage.OID
+	from *servedStorage // where it was
+	oid  storage.OID
 	// renew holds the objects that the retry will read: the first that the transaction changes, and the
 	// first that it only checks, which is the tree if the changed bucket differs in each attempt.
 	renew []storage.OID
@@ -201,7 +201,7 @@ func (s *referenceSearch) load(ctx context.Context, st *servedStorage, oid stora
 // refusal describes the refusal of a reference to missing. It returns nil if no retry could pass, because
 // the transaction has read only blobs, which cannot lead to that reference.
 func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*removedReference, error) {
-	ref := &removedReference{removal: s.removal, oid: missing}
+	ref := &removedReference{from: s.removal.from, oid: missing}
 	var revived []storage.OID // removed objects that the transaction stores
 	found := make(map[opKind]bool)
 	err := s.log.each(func(_ int, o *op) error {
@@ -247,11 +247,7 @@ func (t *txn) renew(ctx context.Context, ref *removedReference) error {
 		return err
 	}
 	defer abort(tx)
-	since := ref.since
-	for _, r := range t.uncheckedRemovals() { // one retry must pass them all
-		since = max(since, r.since)
-	}
-	staged := false
+	since, staged := t.retryThreshold(), false
 	for _, oid := range ref.renew {
 		rev, err := st.storage.LoadBefore(ctx, oid, storage.MaxTID)
 		if err == nil && rev.Serial <= since {

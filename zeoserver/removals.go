@@ -1,6 +1,7 @@
 package zeoserver
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -15,7 +16,7 @@ import (
 type removal struct {
 	*health.Removal
 	from  *servedStorage // the storage that has lost the objects
-	since storage.TID    // a transaction that reads a later revision began after the removal
+	since storage.TID    // a transaction that reads a later revision is not examined
 }
 
 // uncheckedRemovals returns the removals that t may have begun before, and has not been checked against.
@@ -35,7 +36,7 @@ func (t *txn) uncheckedRemovals() (unchecked []removal) {
 		for _, r := range remover.Removals() {
 			since := r.Through
 			if st != own {
-				since = own.siblings.place(r, own.publisher.lastTID())
+				since = own.siblings.since(r)
 			}
 			if t.references.newestRead <= since && !slices.Contains(t.references.passed, r) {
 				unchecked = append(unchecked, removal{Removal: r, from: st, since: since})
@@ -45,14 +46,34 @@ func (t *txn) uncheckedRemovals() (unchecked []removal) {
 	return unchecked
 }
 
+// retryThreshold returns the tid after which a retry of t must read a revision to pass every check.
+func (t *txn) retryThreshold() (since storage.TID) {
+	own := t.c.store
+	for _, r := range t.uncheckedRemovals() {
+		if r.from != own {
+			r.since = own.siblings.place(r.Removal, own.publisher.lastTID())
+		}
+		since = max(since, r.since)
+	}
+	return since
+}
+
 // siblingRemovals places the removals of other storages in the log of one storage. Their own tids cannot do
-// that, because the tids of either storage may be ahead of the clock.
+// that, because the tids of either storage may be ahead of the clock. A request may also open this database
+// long after the other one, so a removal gets its place only when a retry needs one.
 type siblingRemovals struct {
 	mu    sync.Mutex
 	after map[weak.Pointer[health.Removal]]storage.TID // weak, because a pack's list of garbage is large
 }
 
-// place returns the storage's last tid at the first vote after r. last is its last tid now.
+// since returns the place of r. Until it has one, it follows every transaction.
+func (s *siblingRemovals) since(r *health.Removal) storage.TID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return cmp.Or(s.after[weak.Make(r)], storage.MaxTID)
+}
+
+// place puts r after last, unless it has a place already, and returns its place.
 func (s *siblingRemovals) place(r *health.Removal, last storage.TID) storage.TID {
 	s.mu.Lock()
 	defer s.mu.Unlock()

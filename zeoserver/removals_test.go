@@ -66,6 +66,7 @@ func TestHarmlessReferencesCommitAfterARestoreOfAnotherDatabase(t *testing.T) {
 	c.commit(write{otherPageOID, site.created, linkingAcross("third", imageOID)})
 	c.commit(write{0, site.created, linking(imageOID)})
 
-	c.stage(1, write{folderOID, site.uploaded, linkingAcross("media", imageOID)}) // these commits have not ended the check
+	// A request that has read the image before the restore may open the site only now.
+	c.stage(1, write{pageOID, site.serial(pageOID), linkingAcross("media", imageOID)})
 	c.fails(zeowire.ClassReadConflict, "vote", number(1))
 }
