@@ -33,6 +33,9 @@ type builder struct {
 func (b *builder) build(root *node) {
 	c, s := b.config, b.section(root)
 	b.mirrored = slices.ContainsFunc(root.subs, func(n *node) bool { return n.typ == "raidstorage" })
+	if !slices.ContainsFunc(root.subs, func(n *node) bool { return n.typ == "runner" && n.first("user").value != "" }) {
+		b.l.prober = nil
+	}
 	zeo := s.only("zeo")
 	if zeo != nil {
 		c.Server = b.server(zeo)
@@ -216,11 +219,19 @@ func (b *builder) tls(n *node, end tlsEnd) *TLS {
 	return v
 }
 
+// inspectOptional looks at a path that the databases do not need, and waits only briefly for its disk.
+func inspectOptional[T any](l *loader, path string, inspect func() (T, error)) (none T, _ error) {
+	if err := l.prober.Probe(path); err != nil {
+		return none, err
+	}
+	return tempdir.Optional(l.disks, path, inspect)
+}
+
 // unlessHung returns a parser for a path that the databases do not need. If the disk hangs, it accepts the
 // path unchecked.
 func (l *loader) unlessHung(parse func(string) (string, error)) func(string) (string, error) {
 	return func(text string) (string, error) {
-		path, err := tempdir.Optional(l.disks, text, func() (string, error) { return parse(text) })
+		path, err := inspectOptional(l, l.expandHome(text), func() (string, error) { return parse(text) })
 		if isHung(err) {
 			return l.parsePlainPath(text)
 		}
@@ -231,7 +242,7 @@ func (l *loader) unlessHung(parse func(string) (string, error)) func(string) (st
 // checkPrivate warns if every user can read the secret at path, with which they could impersonate
 // its owner or read its data.
 func (b *builder) checkPrivate(pos Pos, what, path string) {
-	info, err := tempdir.Optional(b.l.disks, path, func() (os.FileInfo, error) { return os.Stat(path) })
+	info, err := inspectOptional(b.l, path, func() (os.FileInfo, error) { return os.Stat(path) })
 	if err == nil && info.Mode()&0o004 != 0 {
 		b.warnings.add(pos, fmt.Sprintf("%s is world-readable; run: chmod o= %s", what, path), "")
 	}

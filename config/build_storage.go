@@ -108,6 +108,10 @@ func (b *builder) optionalDirPath(s *section, key string, field *string) (Pos, b
 	pos, ok := read(s, key, field, b.l.parsePlainPath)
 	if ok && !b.onOtherHost() {
 		path := *field
+		if err := b.l.prober.Probe(path); err != nil {
+			b.warnings.add(pos, key+": "+err.Error(), "")
+			return pos, ok
+		}
 		problem, err := tempdir.Call(b.l.disks, path, func() (string, error) {
 			if _, err := b.l.parsePath(path); err != nil {
 				return err.Error(), nil // composing the text reads directories too

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
 
@@ -17,6 +18,9 @@ type Options struct {
 	// Host is the name of the local host in <cluster>. If it is empty, the host is taken from the variable
 	// HOST, or detected from this machine's addresses.
 	Host string
+	// FileProcess is set only by "zeoraid serve". If <runner> names a user, it probes the disks that no
+	// database needs, because a process cannot change its user while one of its threads waits for a disk.
+	FileProcess *fileproc.Process
 }
 
 // Load reads the configuration file at path and the files it includes, up to 256 files and 1 MiB in total.
@@ -65,7 +69,7 @@ func (l *loader) loadFile(path string) (*builder, *node, error) {
 }
 
 func newLoader(opts Options) *loader {
-	l := &loader{getenv: opts.Getenv, host: opts.Host, disks: new(tempdir.Disks), defines: make(map[string]string), secrets: make(map[string]bool)}
+	l := &loader{getenv: opts.Getenv, host: opts.Host, prober: opts.FileProcess, disks: new(tempdir.Disks), defines: make(map[string]string), secrets: make(map[string]bool)}
 	l.faults.secret = make(map[Pos]bool)
 	if l.getenv == nil {
 		l.getenv = os.LookupEnv

@@ -13,6 +13,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 )
 
@@ -314,7 +315,8 @@ type loader struct {
 	files    int
 	partial  bool // faults may be ignored, so a failed %define must also fail its uses
 	faults   faults
-	disks    *tempdir.Disks // for looking at paths on disks that may hang
+	disks    *tempdir.Disks    // for looking at paths on disks that may hang
+	prober   *fileproc.Process // Options.FileProcess, or nil if it is not needed
 }
 
 // include parses another file in place of the directive. As in ZConfig, the path is relative to the

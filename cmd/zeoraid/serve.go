@@ -84,7 +84,7 @@ func (e env) serve(ctx context.Context, args []string) int {
 	}
 	set.Visit(func(g *flag.Flag) { f.given = append(f.given, g.Name) })
 	load := f.loader()
-	cfg, err := load()
+	cfg, err := f.loadAtStart()
 	if err != nil {
 		for line := range strings.SplitSeq("zeoraid serve: "+err.Error(), "\n") { // one line per fault
 			printLine(e.stderr, "%s", line)
@@ -148,6 +148,13 @@ func (e env) member() int {
 func (f serveFlags) loader() func() (*config.Config, error) {
 	loadFile := config.Loader(f.config, config.Options{Host: f.host})
 	return func() (*config.Config, error) { return f.load(loadFile) }
+}
+
+// loadAtStart builds the configuration for a process that may still have to change its user.
+func (f serveFlags) loadAtStart() (*config.Config, error) {
+	prober := daemon.NewProber()
+	defer prober.Close()
+	return f.load(config.Loader(f.config, config.Options{Host: f.host, FileProcess: prober}))
 }
 
 func (f serveFlags) load(loadFile func() (*config.Config, error)) (*config.Config, error) {

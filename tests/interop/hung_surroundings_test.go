@@ -70,6 +70,29 @@ func TestHungSurroundings(t *testing.T) {
 	group.Wait()
 }
 
+// A process cannot change its user while one of its threads waits for a disk.
+func TestHungSurroundingsDoNotBlockTheChangeOfUser(t *testing.T) {
+	t.Parallel()
+	s := newSurroundings(t)
+	defer s.share.Resume()
+	s.archiveDirectory()
+	s.backupSecrets()
+	s.logFile()
+	s.pidFile()
+	s.programOnShare()
+	r := s.newRig("alone")
+	m, amend := r.hosts[0], r.amend
+	r.amend = func(m *machine, text string) string { return amend(m, text) + "<runner>\nuser nobody\n</runner>\n" }
+	r.install(m)
+	check(t, os.MkdirAll(m.path("disk"), 0o700))
+	check(t, exec.Command("chown", "-R", "nobody", r.dir).Run())
+	check(t, os.Chmod(filepath.Dir(r.dir), 0o755))
+	s.share.Hang()
+	m.start()
+	r.commit(m)
+	s.stop(m)
+}
+
 // surroundings are the things around a cluster and a standalone server. The share hangs once the cluster
 // runs, and everything else from the beginning.
 type surroundings struct {

@@ -65,7 +65,7 @@ func NewNetwork(t testing.TB) *Disk {
 	backing := t.TempDir()
 	d := &Disk{t: t, Dir: t.TempDir()}
 	before := d.deviceOf(d.Dir)
-	daemon := exec.Command("bindfs", "-f", "--no-allow-other", backing, d.Dir)
+	daemon := exec.Command("bindfs", "-f", backing, d.Dir)
 	daemon.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	d.check(daemon.Start())
 	d.daemon = daemon.Process

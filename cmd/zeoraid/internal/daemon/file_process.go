@@ -40,3 +40,22 @@ func attachBackups(files *fileproc.Process, cfg *config.Config) {
 		}
 	}
 }
+
+// NewProber returns a file process for [fileproc.Process.Probe]. It must be closed before the change of user,
+// because it would remain root.
+func NewProber() *fileproc.Process {
+	return fileproc.New(func(error) {}) // the server's own file process reports the same failure
+}
+
+// withoutHungFiles returns a copy of cfg without the log files and the pid file whose disks hang.
+func withoutHungFiles(cfg *config.Config) *config.Config {
+	prober, rest := NewProber(), *cfg
+	defer prober.Close()
+	rest.Log.Files = slices.DeleteFunc(slices.Clone(cfg.Log.Files), func(f config.LogFile) bool {
+		return !f.Standard() && prober.Probe(f.Path) != nil
+	})
+	if path := cfg.Server.PIDFile; path != "" && prober.Probe(path) != nil {
+		rest.Server.PIDFile = ""
+	}
+	return &rest
+}

@@ -40,6 +40,7 @@ func applyRunner(cfg *config.Config) (chowned int, err error) {
 		return 0, err
 	}
 	name := a.name
+	cfg = withoutHungFiles(cfg)
 	h := &handover{uid: a.uid, gid: a.gid}
 	if err := h.chownAll(cfg); err != nil {
 		return 0, &UserError{Reason: fmt.Sprintf("cannot change the owner of the database to %s: %v", name, err)}
