@@ -85,6 +85,16 @@ func (p *servedPair) restart() {
 	p.clients = dialPair(p.twoDatabases.t, p.zeo)
 }
 
+const thirdMirror = "<raidstorage 3>\n<filestorage a>\npath $DIR/3.fs\n</filestorage>\n</raidstorage>"
+
+func (p *servedPair) dialThird() pairClient {
+	t := p.twoDatabases.t
+	c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{p.zeo}, Storage: "3"})
+	must(t, err)
+	t.Cleanup(func() { c.Close() })
+	return pairClient{c}
+}
+
 func hasSerial(t *testing.T, p pairClient, oid storage.OID, tid storage.TID) bool {
 	r, err := p[0].LoadBefore(t.Context(), oid, tid+1)
 	return err == nil && r.Serial == tid
@@ -127,14 +137,8 @@ func TestRestoreSparesAServedDatabase(t *testing.T) {
 // backup that could show that.
 func TestCutOfARelatedDatabaseSparesAThird(t *testing.T) {
 	t.Parallel()
-	p := newServedPair(t, "<raidstorage 3>\n<filestorage a>\npath $DIR/3.fs\n</filestorage>\n</raidstorage>")
-	dialThird := func() pairClient {
-		c, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{p.zeo}, Storage: "3"})
-		must(t, err)
-		t.Cleanup(func() { c.Close() })
-		return pairClient{c}
-	}
-	third := dialThird()
+	p := newServedPair(t, thirdMirror)
+	third := p.dialThird()
 	third.set(t, 0, "first")
 	awaitPair(t, p.archives, [2]storage.TID{p.clients[:1].set(t, 1, "alone")[0]}) // with a point of all three
 	thaw := p.freezeArchive("1")
@@ -144,9 +148,44 @@ func TestCutOfARelatedDatabaseSparesAThird(t *testing.T) {
 	thaw()
 	p.restoreSite(exitClean, "mirror 3 stays as it is", "-yes")
 	p.restart()
-	if wantRoots(t, p.zeo, "first", "first"); !hasSerial(t, dialThird(), 9, order) {
+	if wantRoots(t, p.zeo, "first", "first"); !hasSerial(t, p.dialThird(), 9, order) {
 		t.Error("an acknowledged order is gone")
 	}
+}
+
+// The restore of a stopped server includes mirror 3, which has the latest commit and loses nothing.
+func TestWayBackChangesOnlyTheDatabaseThatWasCut(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, thirdMirror)
+	third := p.dialThird()
+	third.set(t, 0, "first")
+	awaitPair(t, p.archives, [2]storage.TID{p.clients[:1].set(t, 1, "alone")[0]})
+	thaw := p.freezeArchive("1")
+	p.clients.set(t, 0, "half")
+	third.set(t, 0, "latest")
+	p.stop()
+	thaw()
+	must(t, os.Truncate(p.file("1a"), 0), os.Truncate(p.file("1b"), 0))
+	back := wayBack(t, p.restoreSite(exitClean, "also omits", "-yes"))
+	p.server, p.stop = serveMachine(t, p.dir)
+	order := p.dialThird().set(t, 9, "order")[0]
+	p.stop()
+	p.restoreSite(exitClean, "prepared", append(back, "-yes")...)
+	p.server, p.stop = serveMachine(t, p.dir)
+	if !hasSerial(t, p.dialThird(), 9, order) {
+		t.Error("an acknowledged order is gone")
+	}
+	wantRoots(t, p.zeo, "first", "half")
+}
+
+func TestRestoreOfOneDatabaseWarnsOfDanglingReferences(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "")
+	at := p.clients[1:].set(t, 0, "good")[0].String()
+	p.clients.set(t, 0, "bad")
+	want := fmt.Sprintf("can dangle; to check them afterwards, run: zeoraid verify -config %s/zeo.conf -mirror 1; "+
+		"to include it, run: zeoraid restore -config %[1]s/zeo.conf -at %s -mirror 2 -mirror 1\n", p.dir, at)
+	p.restoreSite(exitClean, want, "-at", at, "-mirror", "2")
 }
 
 // Both databases come from their archives, of which one lags.
@@ -184,7 +223,8 @@ func TestRestoreCutsABusyDatabaseOrKeepsAll(t *testing.T) {
 			p.restart()
 			wantRoots(t, p.zeo, "first", want)
 			if want == "first" {
-				p.restoreSite(exitClean, "the way back keeps everything", wayBack(t, out)...)
+				p.restoreSite(exitClean, "may be split", wayBack(t, out)...)
+				p.restoreSite(exitClean, "the way back keeps everything", append(wayBack(t, out), "-mirror", "1")...)
 			}
 		})
 	}

@@ -65,6 +65,9 @@ type Choice struct {
 	Adopt []string `json:"adopt,omitempty"`
 }
 
+// Discards reports whether c gives up any transaction that was found.
+func (c Choice) Discards() bool { return c.Seen > c.End || c.Replaces != 0 }
+
 // Active reports whether d, which may be nil, has yet to be applied.
 func (d *Decision) Active() bool { return d != nil && (d.State == Pending || d.State == Begun) }
 
@@ -84,7 +87,7 @@ func (d *Decision) newest() bool {
 
 // Before returns the moment to which a restore must go to take d back, or 0 if d discards nothing.
 func (d *Decision) Before() (at storage.TID) {
-	if slices.ContainsFunc(d.Choices, func(c Choice) bool { return c.Seen > c.End || c.Replaces != 0 }) {
+	if slices.ContainsFunc(d.Choices, Choice.Discards) {
 		for _, c := range d.Choices {
 			at = max(at, cmp.Or(c.Replaces, c.Seen))
 		}

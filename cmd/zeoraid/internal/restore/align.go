@@ -8,6 +8,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -15,7 +16,7 @@ import (
 func (p *Plan) align(ctx context.Context) error {
 	mirrors := p.restored()
 	if n := len(mirrors) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
-		p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
+		p.warnOfOmitted()
 	}
 	if !p.needsPoint(ctx, mirrors) {
 		return nil
@@ -59,6 +60,24 @@ func (p *Plan) align(ctx context.Context) error {
 	}
 	p.warn("%s", keepAll)
 	return nil
+}
+
+// warnOfOmitted gives the commands that check, or include, each mirror that the request omits.
+func (p *Plan) warnOfOmitted() {
+	p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
+	// A run, or a source outside the configuration, applies to only one mirror.
+	hasOwnSource := p.Options.Run != "" || slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.Chosen.Kind == Other })
+	canInclude := !hasOwnSource && (p.At.TID != 0 || p.wantsNewest())
+	for _, m := range p.Mirrors {
+		if m.Chosen != nil || p.isCarried(m.Name) {
+			continue
+		}
+		advice := "to check them afterwards, run: " + cmdline.Build("verify", "-config", cmdline.Path(p.Config.Path), "-mirror", m.Name)
+		if canInclude && !p.covers(m) {
+			advice += "; to include it, run: " + p.With("-mirror", m.Name)
+		}
+		p.warn("mirror %s: any references into a restored database can dangle; %s", m.Name, advice)
+	}
 }
 
 // isWayBack reports whether the request takes a restore back.

@@ -63,6 +63,8 @@ func command(cfg *config.Config, host string, flags []string) string {
 
 // Back returns the command line that takes d back. [decision.Decision.Before] must not be 0.
 func Back(cfg *config.Config, d *decision.Decision) string {
+	// The other mirrors have nothing to get back, and would only lose their later commits (rule O14).
+	d = &decision.Decision{Choices: filter(d.Choices, decision.Choice.Discards)}
 	flags := []string{"-at", d.Before().String()}
 	if slices.ContainsFunc(cfg.Storages, func(v config.Storage) bool { return d.Choice(v.Name) == nil }) {
 		for _, c := range d.Choices {

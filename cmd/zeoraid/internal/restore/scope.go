@@ -86,12 +86,15 @@ func (p *Plan) narrow(ctx context.Context) error {
 		return nil
 	}
 	for _, v := range p.Config.Storages {
-		isCarried := slices.ContainsFunc(p.Carried, func(c decision.Choice) bool { return c.Mirror == v.Name })
-		if m := p.mirror(v.Name); m == nil || m.Chosen == nil && !isCarried {
+		if m := p.mirror(v.Name); m == nil || m.Chosen == nil && !p.isCarried(v.Name) {
 			p.Untouched = append(p.Untouched, v.Name)
 		}
 	}
 	return p.checkUntouched(ctx)
+}
+
+func (p *Plan) isCarried(name string) bool {
+	return slices.ContainsFunc(p.Carried, func(c decision.Choice) bool { return c.Mirror == name })
 }
 
 // mirror returns nil if the named storage is not a mirror.
