@@ -188,6 +188,20 @@ func TestRestoreOfOneDatabaseWarnsOfDanglingReferences(t *testing.T) {
 	p.restoreSite(exitClean, want, "-at", at, "-mirror", "2")
 }
 
+func TestRestoreRecognizesItsOwnServer(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "")
+	at := p.clients[1:].set(t, 0, "alone")[0]
+	awaitPair(t, p.archives, [2]storage.TID{1: at})
+	p.lose("2")
+	must(t, os.Rename(p.dir+"/2-state", p.dir+"/gone"))
+	p.restoreSite(exitClean, "restored;", "-yes")
+	// The mirror has a new id, and adopts the archive while this command asks the owner.
+	p.restoreSite(exitClean, "restored;", "-mirror", "2", "-at", at.String(), "-yes")
+	p.restart()
+	wantRoots(t, p.zeo, "first", "alone")
+}
+
 // Both databases come from their archives, of which one lags.
 func TestRestoreCutsALostDatabaseOnlyAtASharedTransaction(t *testing.T) {
 	t.Parallel()

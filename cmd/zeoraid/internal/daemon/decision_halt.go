@@ -42,6 +42,22 @@ func (h *host) rememberHalts(mirrors map[string]*raidstorage.Mirror) {
 	h.turns.halts.Store(&halts)
 }
 
+// noteIDs lets a restore recognize this server as the owner of an archive, even if that mirror's state directory
+// is lost.
+func (d *daemon) noteIDs(ctx context.Context, mirrors map[string]*raidstorage.Mirror) {
+	if len(mirrors) < 2 {
+		return
+	}
+	dir, ids := d.decisions.dir, make(map[string]string)
+	for name, m := range mirrors {
+		ids[name] = m.Status().Membership.Mirror
+	}
+	set := func() (any, error) { return nil, dir.SetMirrorIDs(ids) }
+	if _, err := diskguard.Call(context.WithoutCancel(ctx), diskguard.New(string(dir)), stateDirTimeout, set, nil); err != nil {
+		d.logger.Debug("cannot note the ids of the mirrors", "err", err) // such a restore then asks to stop the server
+	}
+}
+
 // noteHalts voids the notes of the last run, and keeps them current. Call stopped after closing the mirrors.
 func (d *daemon) noteHalts(ctx context.Context, mirrors map[string]*raidstorage.Mirror) (stopped func()) {
 	var stops []func()

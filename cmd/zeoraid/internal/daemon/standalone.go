@@ -34,6 +34,7 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	case err != nil:
 		return err
 	}
+	d.noteIDs(ctx, opened.Mirrors)
 	defer d.noteHalts(ctx, opened.Mirrors)()
 	defer func() { err = errors.Join(err, opened.Close()) }()
 	s, err := d.newService(opened)

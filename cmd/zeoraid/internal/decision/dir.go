@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -20,6 +21,7 @@ import (
 const (
 	decisionName, barrierName, lockName = "decision.json", "barrier.json", "decision.lock"
 	haltName                            = "halt.json" // in the state directory of each mirror
+	idsName                             = "mirrors.json"
 
 	lockTimeout, lockInterval = 5 * time.Second, 20 * time.Millisecond
 )
@@ -67,6 +69,24 @@ func (dir Dir) SetHalt(h *points.Halt) error {
 		return nil
 	}
 	return dir.write(haltName, h)
+}
+
+// MirrorID returns the id with which a standalone server has last opened one of several mirrors, or "".
+func (dir Dir) MirrorID(name string) string {
+	var ids map[string]string
+	if dir.read(idsName, &ids) != nil {
+		return ""
+	}
+	return ids[name]
+}
+
+// SetMirrorIDs replaces those ids, which are keyed by name.
+func (dir Dir) SetMirrorIDs(ids map[string]string) error {
+	var stored map[string]string
+	if dir.read(idsName, &stored) == nil && maps.Equal(stored, ids) {
+		return nil
+	}
+	return dir.write(idsName, ids)
 }
 
 // Lock excludes other processes from the decision and from staged data. It waits briefly, and then returns

@@ -112,17 +112,27 @@ func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
 	return nil
 }
 
+// owns reports whether m is the mirror that has last written to a.
+func (p *Plan) owns(ctx context.Context, m *Mirror, a *archive.Archive) bool {
+	id := m.record.Mirror
+	if id == "" && p.Running && p.Config.Cluster == nil {
+		id = p.dir.MirrorID(m.Name)
+	}
+	owner, err := examine.Ask(ctx, a.Ownership)
+	return err == nil && owner.ID == id
+}
+
 // askOwners refuses to replace a server that still writes to an archive (rule O7).
 func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
-	var asked []*archive.Archive
+	asked := make(map[*archive.Archive]*Mirror)
 	for _, m := range p.restored() {
 		for _, s := range m.Sources {
 			if s.Kind != Backup || s.archive == nil || s.Foreign && s != m.Chosen {
 				continue
 			}
 			m.Choice.Adopt = append(m.Choice.Adopt, s.Name)
-			if owner, err := examine.Ask(ctx, s.archive.Ownership); err != nil || owner.ID != m.record.Mirror {
-				asked = append(asked, s.archive)
+			if !p.owns(ctx, m, s.archive) {
+				asked[s.archive] = m
 			}
 		}
 	}
@@ -130,9 +140,10 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 		step("checking for up to 30 s that no other server uses the backups")
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	for _, a := range asked {
+	for a, m := range asked {
 		group.Go(func() error {
-			if err := a.AskOwner(ctx); errors.Is(err, archive.ErrForeign) {
+			// The mirror itself answers if it has completed an adoption meanwhile.
+			if err := a.AskOwner(ctx); errors.Is(err, archive.ErrForeign) && !p.owns(ctx, m, a) {
 				return err
 			}
 			return ctx.Err() // a full or read-only archive blocks no restore, and the mirror asks again
