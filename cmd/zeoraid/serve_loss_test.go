@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/zeoraid/raidstorage/archive"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/filestorage"
@@ -39,6 +40,12 @@ func newTwoDatabases(t *testing.T) *twoDatabases {
 	for _, mirror := range twoMirrors {
 		commitTo(t, s.zeo, mirror, 0)
 		commitTo(t, s.zeo, mirror, 1)
+		a, err := archive.Open(t.Context(), archive.Dir(d.archives+"/"+mirror), archive.Options{})
+		must(t, err)
+		awaitCondition(t, "the first base", func() bool { // a stop does not wait for it
+			_, err := a.Resolve(t.Context(), archive.Target{})
+			return err == nil
+		})
 	}
 	stop() // it completes the archives
 	return d
