@@ -62,21 +62,19 @@ func (p *Plan) align(ctx context.Context) error {
 	return nil
 }
 
-// warnOfOmitted gives the commands that check, or include, each mirror that the request omits.
+// warnOfOmitted gives the commands that include each omitted mirror, and that check all: a restored history can
+// also refer to objects that an omitted one has lost.
 func (p *Plan) warnOfOmitted() {
 	p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
 	// A run, or a source outside the configuration, applies to only one mirror.
 	hasOwnSource := p.Options.Run != "" || slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.Chosen.Kind == Other })
 	canInclude := !hasOwnSource && (p.At.TID != 0 || p.wantsNewest())
 	for _, m := range p.Mirrors {
-		if m.Chosen != nil || p.isCarried(m.Name) {
-			continue
-		}
 		advice := "to check them afterwards, run: " + cmdline.Build("verify", "-config", cmdline.Path(p.Config.Path), "-mirror", m.Name)
-		if canInclude && !p.covers(m) {
+		if isOmitted := m.Chosen == nil && !p.isCarried(m.Name); isOmitted && canInclude && !p.covers(m) {
 			advice += "; to include it, run: " + p.With("-mirror", m.Name)
 		}
-		p.warn("mirror %s: any references into a restored database can dangle; %s", m.Name, advice)
+		p.warn("mirror %s: any references into other databases can dangle; %s", m.Name, advice)
 	}
 }
 
