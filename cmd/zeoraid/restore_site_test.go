@@ -115,6 +115,23 @@ func TestWayBackKeepsWhatAConsistentPointOmitted(t *testing.T) {
 	wantCommitted(t, s.zeo, "catalog", 3)
 }
 
+func TestWayBackWhenOneDatabaseIsDatedInTheFuture(t *testing.T) {
+	t.Parallel()
+	d := newTwoDatabases(t)
+	at := d.commitBoth(2).String()
+	store, err := raidstorage.OpenFileRegister(d.dir + "/main-state")
+	must(t, err)
+	_, err = store.Reserve(t.Context(), raidstorage.Marks{TID: storage.TIDFromTime(time.Now().AddDate(1, 0, 0))}, raidstorage.Marks{})
+	must(t, err, store.Close())
+	d.commitBoth(3)
+	back := wayBack(t, d.restoreSite(exitClean, "like those of mirror main", "-at", at, "-yes"))
+	d.commitBoth(4)
+	d.restoreSite(exitClean, "prepared", append(back, "-yes")...)
+	s, stop := serveMachine(t, d.dir)
+	defer stop()
+	wantCommitted(t, s.zeo, "catalog", 3)
+}
+
 func TestRestoreOfOneDatabaseIncludesAnotherThatCannotStart(t *testing.T) {
 	t.Parallel()
 	d := newTwoDatabases(t)

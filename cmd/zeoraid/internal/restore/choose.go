@@ -108,7 +108,11 @@ func (p *Plan) checkChosen() error {
 
 // warnOfClock warns if transactions are dated in the future, so that -at may omit work from before that time.
 func (p *Plan) warnOfClock() {
+	isAhead := func(m *Mirror) bool { return packtime.Ahead(m.end(), time.Now()) }
 	for _, m := range p.restored() {
+		if ahead := find(p.restored(), isAhead); ahead != nil && !isAhead(m) && p.At.TID != 0 {
+			p.warn("mirror %s: after the restore, its commits may be dated in the future too, like those of mirror %s", m.Name, ahead.Name)
+		}
 		last := m.lastIn(func(*Source) bool { return true })
 		lacksTID := p.At.Named && m.Chosen.End != p.At.TID
 		if warning := p.At.ClockWarning(last); warning != "" {

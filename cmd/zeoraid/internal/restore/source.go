@@ -20,6 +20,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/mounts"
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/packtime"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -217,13 +218,16 @@ func localSources(ctx context.Context, cfg *config.Config, mirror string, here *
 			}
 			return savedFiles(f.Path, savedlog.Spare(here.StateDir, v.Name)), nil
 		})
+		// The time of a file says nothing about a tid in the future. The backend's own tids then show which is later.
+		tidsDecide := packtime.Ahead(at, time.Now()) && s.End != 0 && s.Last > at
 		for _, path := range slices.Backward(paths) {
 			// The file alone shows which times it covers. Its whole history is opened only if it is chosen.
 			saved := &Source{Kind: Saved, Name: path, member: s.member, place: location.Location{Kind: location.File, Target: path}}
 			saved.examine(ctx, at, saved.openPlace).close()
 			note, _ := savedlog.ReadNote(path) // opening its history reports the error
 			saved.Rescued = note.Deleted
-			if info, err := os.Stat(path + savedlog.NoteSuffix); err == nil && !saved.Rescued && at > saved.Last && at.Time().After(info.ModTime().Add(maxAhead)) {
+			mayBeOutdated := !saved.Rescued && at > saved.Last && !tidsDecide
+			if info, err := os.Stat(path + savedlog.NoteSuffix); err == nil && mayBeOutdated && at.Time().After(info.ModTime().Add(maxAhead)) {
 				saved.End = 0 // it had been set aside by then
 			}
 			all = append(all, saved)
