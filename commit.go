@@ -214,6 +214,9 @@ func (t *mirrorTxn) voteRound(ctx context.Context, meta Meta, v *view, before *f
 		m.abortAll(ctx, voters)
 		return nil, m.inDoubt.needsResolve(), err // nothing is in flight
 	}
+	if t.log.blobs {
+		m.ClearWarning(warningUploads, "")
+	}
 	if t.explicit {
 		if err := m.tids.claim(ctx, meta.TID); err != nil {
 			m.abortAll(ctx, voters)

@@ -129,6 +129,9 @@ func (m *Mirror) arbitrate(ctx context.Context, log *opLog, last TID, results []
 	return b.contradiction(ctx, len(results))
 }
 
+// warningUploads is raised while every backend fails to store blobs.
+const warningUploads = "uploads-failing"
+
 // failedEverywhere handles a vote that failed on every backend, and returns the error for the caller.
 // Backends may be unable to write blobs and nothing else, as after a change of their directories' owner.
 // Those that still vote on an empty transaction then stay in sync, and only this transaction fails.
@@ -148,7 +151,10 @@ func (b *ballot) failedEverywhere(ctx context.Context) error {
 	if len(working) == 0 {
 		return noQuorum
 	}
-	m.cfg.Logger.Error("all backends refused a transaction", "err", b.errs)
+	if b.log.blobs {
+		m.SetWarning(Warning{Kind: warningUploads, Message: "no backend can store blobs: " + b.errs.Error(),
+			Hint: "check the owner and the permissions of the blob directories; the next successful upload ends this warning"})
+	}
 	return &UnavailableError{Err: b.errs}
 }
 

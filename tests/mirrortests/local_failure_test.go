@@ -171,5 +171,13 @@ func TestUploadThatAllBackendsRefuseFailsAlone(t *testing.T) {
 		w.Backend("b3").CutOff()
 		upload()
 		w.WantInSync("b1", "b2")
+
+		if got := m.Status().Warnings; len(got) != 1 || got[0].Kind != "uploads-failing" {
+			t.Errorf("warnings: %v", got)
+		}
+		w.Heal()
+		if err := commitBlobs(t.Context(), m); err != nil || len(m.Status().Warnings) > 0 {
+			t.Errorf("after the correction: %v, warnings %v", err, m.Status().Warnings)
+		}
 	})
 }
