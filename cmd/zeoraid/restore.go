@@ -156,6 +156,9 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	if err != nil {
 		return e.restoreFailed(f, err)
 	}
+	defer daemon.IsolateHungBackups(cfg, func(dir string) {
+		e.warn(restoreCommand, "the disk of "+dir+" is not responding; waiting up to a minute for it")
+	})()
 	var newDirs []string
 	if err = plan.Make(ctx); err == nil {
 		newDirs = plan.NewDirs()

@@ -80,17 +80,23 @@ func TestHungSurroundingsDoNotBlockTheChangeOfUser(t *testing.T) {
 	s.logFile()
 	s.pidFile()
 	s.programOnShare()
-	r := s.newRig("alone")
-	m, amend := r.hosts[0], r.amend
-	r.amend = func(m *machine, text string) string { return amend(m, text) + "<runner>\nuser nobody\n</runner>\n" }
-	r.install(m)
-	check(t, os.MkdirAll(m.path("disk"), 0o700))
-	check(t, exec.Command("chown", "-R", "nobody", r.dir).Run())
-	check(t, os.Chmod(filepath.Dir(r.dir), 0o755))
-	s.share.Hang()
-	m.start()
-	r.commit(m)
+	s.stop(s.startAsAnotherUser())
+}
+
+// As root, a restore reads with the rights of the server's user, and then changes back.
+func TestHungSurroundingsDoNotBlockARestore(t *testing.T) {
+	t.Parallel()
+	s := newSurroundings(t)
+	defer s.share.Resume()
+	s.archiveDirectory()
+	s.logFile()
+	m := s.startAsAnotherUser()
 	s.stop(m)
+	if out, err := s.command("restore", "-config", m.path("zeoraid.conf"), "-at", "1 second ago", "-keep-all", "-yes"); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	m.start()
+	m.rig.commit(m)
 }
 
 // surroundings are the things around a cluster and a standalone server. The share hangs once the cluster
@@ -151,6 +157,21 @@ func (s *surroundings) checkContract() {
 	s.stop(m)
 	m.start()
 	alone.commit(m)
+}
+
+// startAsAnotherUser hangs the share, and starts a server whose <runner> names a user.
+func (s *surroundings) startAsAnotherUser() *machine {
+	r := s.newRig("alone")
+	m, amend := r.hosts[0], r.amend
+	r.amend = func(m *machine, text string) string { return amend(m, text) + "<runner>\nuser nobody\n</runner>\n" }
+	r.install(m)
+	check(s.t, os.MkdirAll(m.path("disk"), 0o700))
+	check(s.t, exec.Command("chown", "-R", "nobody", r.dir).Run())
+	check(s.t, os.Chmod(filepath.Dir(r.dir), 0o755))
+	s.share.Hang()
+	m.start()
+	r.commit(m)
+	return m
 }
 
 // stop stops a server, which must not wait for the stalled clients of its admin API.

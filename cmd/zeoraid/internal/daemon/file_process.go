@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"path/filepath"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/config"
@@ -32,17 +33,37 @@ func (o *Options) useFileProcess() *fileproc.Process {
 }
 
 func attachBackups(files *fileproc.Process, cfg *config.Config) {
-	for _, s := range cfg.Storages {
-		if m, ok := s.Kind.(*config.Mirror); ok {
-			for i := range m.Backups {
-				m.Backups[i].FileProcess = files
-			}
-		}
+	for _, b := range backupSections(cfg) {
+		b.FileProcess = files
 	}
 }
 
-// NewProber returns a file process for [fileproc.Process.Probe]. It must be closed before the change of user,
-// because it would remain root.
+func backupSections(cfg *config.Config) (all []*config.Backup) {
+	for _, s := range cfg.Storages {
+		if m, ok := s.Kind.(*config.Mirror); ok {
+			for i := range m.Backups {
+				all = append(all, &m.Backups[i])
+			}
+		}
+	}
+	return all
+}
+
+// IsolateHungBackups makes a command use a file process for the backup directories that do not respond, so
+// that it can still change its user and exit. The others stay direct, which is faster.
+func IsolateHungBackups(cfg *config.Config, report func(dir string)) (end func()) {
+	files := NewProber()
+	for _, b := range backupSections(cfg) {
+		if dir, _ := archiveurl.Dir(b.URL); dir != "" && files.Probe(filepath.Join(dir, "archive.json")) != nil {
+			b.FileProcess = files
+			report(dir)
+		}
+	}
+	return files.Close
+}
+
+// NewProber returns a file process for [fileproc.Process.Probe]. It keeps its user when this process
+// changes to another one.
 func NewProber() *fileproc.Process {
 	return fileproc.New(func(error) {}) // the server's own file process reports the same failure
 }

@@ -133,7 +133,7 @@ func BecomeServer(cfg *config.Config, dirs []string) error {
 	if euid == a.uid {
 		return nil
 	}
-	if err := h.chownAll(cfg); err != nil {
+	if err := h.chownAll(withoutHungFiles(cfg)); err != nil {
 		return fmt.Errorf("change the owner of the database to %s: %w", a.name, err)
 	}
 	return a.dropPrivileges()
