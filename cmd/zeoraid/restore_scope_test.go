@@ -8,6 +8,10 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/zeoraid/raidstorage/archive"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/transfer"
+	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/storage"
 	"github.com/zeoraid/raidstorage/storagetest"
 	"github.com/zeoraid/raidstorage/zeoclient"
@@ -196,8 +200,25 @@ func TestRestoreRecognizesItsOwnServer(t *testing.T) {
 	p.lose("2")
 	must(t, os.Rename(p.dir+"/2-state", p.dir+"/gone"))
 	p.restoreSite(exitClean, "restored;", "-yes")
-	// The mirror has a new id, and adopts the archive while this command asks the owner.
-	p.restoreSite(exitClean, "restored;", "-mirror", "2", "-at", at.String(), "-yes")
+
+	// The mirror has a new id, and adopts the archive after the next restore has decided to ask its owner.
+	a, err := archive.Open(t.Context(), archive.Dir(p.archives+"/2"), archive.Options{})
+	must(t, err)
+	awaitAdoption := func(string) {
+		awaitCondition(t, "the adoption", func() bool {
+			owner, err := a.Ownership(t.Context())
+			return err == nil && len(owner.Former) > 0
+		})
+	}
+	cfg, err := config.Load(p.dir+"/zeo.conf", config.Options{})
+	must(t, err)
+	plan := &restore.Plan{Request: restore.Request{Config: cfg, From: []string{"2/a"}, Only: []string{"2"}}}
+	defer plan.Close()
+	must(t, plan.Make(t.Context()))
+	d, err := plan.Run(t.Context(), transfer.Job{}, awaitAdoption)
+	must(t, err)
+	_, err = plan.Await(t.Context(), d)
+	must(t, err)
 	p.restart()
 	wantRoots(t, p.zeo, "first", "alone")
 }
