@@ -18,7 +18,7 @@ check:
 campaigns:
 	RAIDSTORAGE_HISTORIES=100000 RAIDSTORAGE_KILLS=1000 RAIDSTORAGE_FAILOVER_HISTORIES=100 RAIDSTORAGE_UNDELETE_HISTORIES=500 \
 	RAIDSTORAGE_CRASH_STATES=50000 RAIDSTORAGE_SOAK=1h RAIDSTORAGE_FUZZTIME=5m RAIDSTORAGE_RECOVERY_HISTORIES=96 \
-	.ci/run full -k simulation histories plone crashes failover recovery kills soak fuzz orchestration
+	.ci/run full -k simulation histories plone crashes failover recovery kills soak fuzz orchestration system
 
 dist:
 	go run ./packaging

@@ -6,6 +6,7 @@
 //	interop        Python's ZODB and ZEO, Zope, and the procedures of the manual
 //	failovertests  clusters of real processes under network and disk faults
 //	recoverytests  restores that are killed half way
+//	systemtests    the production setup in a virtual machine, with systemd and NFS
 //	compat         the interfaces and the stored state of released versions
 //	rules          conventions of the source and the manual
 //	models         exhaustive models of commits, failover and gateways
