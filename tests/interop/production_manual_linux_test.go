@@ -23,8 +23,9 @@ type productionSite struct {
 	key           string // the copy in the password manager
 }
 
-// TestTheManualTakesPloneToProduction follows docs/production.md from top to bottom. Stand-ins replace
-// apt, pip, systemd, NFS and the mail server, and Plone runs as root.
+// TestTheManualTakesPloneToProduction follows docs/production.md with its cluster and Plone, which runs as
+// root. Shared directories hold the backups and the mail. Package systemtests has the steps that need apt,
+// systemd, NFS or a mail server.
 func TestTheManualTakesPloneToProduction(t *testing.T) {
 	t.Parallel()
 	python := os.Getenv("RAIDSTORAGE_PLONE")
@@ -41,7 +42,6 @@ func TestTheManualTakesPloneToProduction(t *testing.T) {
 	}
 	s.one, s.two, s.app = s.hosts[0], s.hosts[1], s.boot("app", "ro").connect("10.0.0.4")
 	s.createArchives()
-	s.setUpAlerts()
 	s.startCluster()
 	s.connectPlone()
 	s.two.repeat(manual.Find(t, "production.md", "zeoraid backup status"), 0)
@@ -62,16 +62,11 @@ func (s *productionSite) createArchives() {
 	s.key = s.one.run("cat backup.key")
 }
 
-func (s *productionSite) setUpAlerts() {
-	t := s.t
-	for _, m := range s.hosts {
-		m.write("/etc/msmtprc", manual.Find(t, "production.md", "account default").Text)
-		m.write("/etc/systemd/system/zeoraid.service.d/mail.conf", manual.Find(t, "production.md", "[Service]").Text)
-		if out := m.run(manual.Find(t, "production.md", "ZEORAID_TEXT=test").Text); out != "" {
-			t.Errorf("the test mail prints %q", out)
-		}
-		s.awaitMail("Subject: zeoraid: test\n...on " + m.name + ". ...")
-	}
+// startHost starts the server in a process group of its own, whose id is in /run/pid.
+func (m *productionMachine) startHost() {
+	m.run(`cd /; ZEORAID_MAILTO=oncall@example.org setsid setpriv --reuid zeoraid --regid zeoraid --init-groups --no-new-privs \
+		zeoraid serve -config /etc/zeoraid/zeoraid.conf </dev/null >>/run/log 2>&1 &
+		echo $! >/run/pid`)
 }
 
 func (s *productionSite) startCluster() {
@@ -86,7 +81,8 @@ func (s *productionSite) startCluster() {
 		m.follow(manual.Find(t, "production.md", "zeoraid check"))
 	}
 	for _, m := range s.hosts {
-		m.run(manual.Find(t, "production.md", "systemctl enable").Text)
+		m.run("rm zeoraid.token zeoraid.secret backup.key")
+		m.startHost()
 	}
 	status := manual.Find(t, "production.md", "Start the hosts > zeoraid status")
 	for _, m := range s.hosts {
@@ -155,7 +151,8 @@ func (s *productionSite) runDrill() {
 	s.upload(manual.Find(t, "production.md", "Stored during"), "")
 	s.two.repeat(manual.Find(t, "production.md", "Check that Plone still commits > zeoraid status"), 2)
 	s.awaitMail(manual.Find(t, "production.md", "member-failed").Text)
-	s.one.run("ip link set eth0 up && systemctl start zeoraid")
+	s.one.run("ip link set eth0 up")
+	s.one.startHost()
 	s.two.repeat(manual.Find(t, "production.md", "Bring the host back > zeoraid status"), 0)
 	s.two.repeat(manual.Find(t, "production.md", "zeoraid backup status"), 0)
 }
@@ -180,12 +177,10 @@ func (s *productionSite) rehearseRestore() {
 	s.createInstance(m)
 	m.dir = m.home
 	m.write("backup.key", s.key)
-	probe := manual.Find(t, "production.md", "touch /srv/backup/probe")
-	out, _ := m.try(probe.Text)
-	probe.Check(out)
 
 	m.write("rehearsal.conf", manual.Find(t, "production.md", "<filestorage copy>").Text)
 	preview := manual.Find(t, "production.md", "Restore both databases > install -d")
+	var out string
 	awaitPreview := func(texts ...string) {
 		s.await(func() error { out = m.run(preview.Text); return containsAll(out, texts) })
 	}

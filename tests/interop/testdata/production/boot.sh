@@ -22,13 +22,12 @@ mkdir -p /srv/backup /run/mail
 mount --bind -o "$mode" "$shared/backup" /srv/backup
 mount --bind "$shared/mail" /run/mail
 
-# The files of the Debian package. The test runs its postinst.
+# The files of the Debian package, and the alert script. The test runs the package's postinst.
 install -D -m 755 "$zeoraid" /usr/bin/zeoraid
 install -D -m 644 -t /etc/zeoraid "$source/packaging/debian/zeoraid.conf"
 install -D -m 644 -t /usr/lib/systemd/system "$source/packaging/debian/zeoraid.service"
-install -D -m 755 -t /usr/share/doc/zeoraid/monitoring "$source/monitoring/mail.sh"
+install -D -m 755 -t /usr/local/lib/zeoraid "$source/monitoring/mail.sh"
 
-install -m 755 "$source/tests/interop/testdata/production/systemctl.sh" /usr/bin/systemctl
 install -m 755 "$source/tests/interop/testdata/production/sendmail.sh" /usr/sbin/sendmail
 echo booted
 cat # not exec, so that the shell reaps orphans
