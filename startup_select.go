@@ -351,7 +351,7 @@ const recentTerms = 8
 // since, only the term in the tid shows that.
 func (st *startup) mayBeOwn(tid TID) bool {
 	m := st.m
-	if tid <= max(TID(m.tids.mark.Load()), m.ledger.closedAt) {
+	if tid <= max(m.tids.reserved, m.ledger.closedAt) {
 		return true
 	}
 	return m.tids.term != nil && m.ledger.closedAt == 0 && (m.tids.term.Term()-1-uint64(tid))%(1<<termBits) < recentTerms
