@@ -209,9 +209,8 @@ func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
 		}
 		return nil
 	}
-	s.reserve = func(ctx context.Context, mirror string, floor raidstorage.Marks) error {
-		_, err := t.Register(mirror).Reserve(ctx, floor, raidstorage.Marks{})
-		return err
+	s.reserve = func(ctx context.Context, mirror string, floor raidstorage.TID) error {
+		return skipTIDs(ctx, t.Register(mirror), floor)
 	}
 	s.open = func(ctx context.Context, env startEnv) (*config.Opened, error) {
 		if env.decision == nil && h.turns.forced.Load() {

@@ -33,7 +33,7 @@ type site struct {
 	// release closes a local backend that the host keeps open between terms.
 	release func(ctx context.Context, mirror, backend string) error
 	// reserve makes a mirror allocate only later tids.
-	reserve func(ctx context.Context, mirror string, floor raidstorage.Marks) error
+	reserve func(ctx context.Context, mirror string, floor storage.TID) error
 	open    func(context.Context, startEnv) (*config.Opened, error)
 
 	mirrors map[string]*inventory // those of the decision; set by Check
@@ -212,7 +212,18 @@ func (s *site) Prepare(ctx context.Context, d *decision.Decision, c decision.Cho
 	if inv.record == nil {
 		return nil
 	}
-	return s.reserve(ctx, c.Mirror, raidstorage.Marks{TID: d.Before()}) // so that one moment precedes the restore in all mirrors
+	return s.reserve(ctx, c.Mirror, d.Before()) // so that one moment precedes the restore in all mirrors
+}
+
+// skipTIDs makes the next start allocate only tids after floor. If the clock does not ensure that, the mark must
+// change, or the start would continue the range that a clean shutdown has left unused (rule C2).
+func skipTIDs(ctx context.Context, store raidstorage.Register, floor storage.TID) error {
+	var step raidstorage.Marks
+	if !floor.Time().Before(time.Now()) {
+		step.TID = 1
+	}
+	_, err := store.Reserve(ctx, raidstorage.Marks{TID: floor}, step)
+	return err
 }
 
 // adoptionFor returns the adoption that a restore needs: an offer if the archive is another mirror's, or else

@@ -71,13 +71,12 @@ func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 		},
 		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, nil, nil, d.logger) },
 	}
-	s.reserve = func(ctx context.Context, mirror string, floor raidstorage.Marks) error {
+	s.reserve = func(ctx context.Context, mirror string, floor storage.TID) error {
 		store, err := raidstorage.OpenFileRegister(stateDirs(cfg)[mirror])
 		if err != nil {
 			return err
 		}
-		_, err = store.Reserve(ctx, floor, raidstorage.Marks{})
-		return errors.Join(err, store.Close())
+		return errors.Join(skipTIDs(ctx, store, floor), store.Close())
 	}
 	s.open = func(ctx context.Context, env startEnv) (*config.Opened, error) {
 		if err := d.prepareStart(ctx, env); err != nil {
