@@ -251,7 +251,8 @@ func (ar *Archiver) run(stop, work context.Context, source Source) error {
 	defer ar.state.reset(false)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
-	watcher.Go(func() { ar.WatchClaims(stop, source) })
+	watched := source // a copy, because the loop changes source
+	watcher.Go(func() { ar.WatchClaims(stop, watched) })
 	retry := ar.newBackoff()
 	var s *session
 	for stop.Err() == nil {
