@@ -76,6 +76,7 @@ func (b *builder) build(root *node) {
 		s.fault(root.pos, "there is no storage to serve; add a section such as <filestorage> or <raidstorage>")
 	}
 	s.end()
+	b.checkStateKept(cluster)
 }
 
 // nameUnnamed gives a storage without a name the name "1", as ZEO does.

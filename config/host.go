@@ -63,7 +63,7 @@ func (c *Config) Trusted() []string {
 func MemberName(mirror, backend string) string { return mirror + "/" + backend }
 
 // Digest returns a hash of the mirror definitions. The leader imposes its configuration on the mirrors, so
-// another host takes over only if it has the same digest.
+// another host takes over only if it has the same digest, at least with both files' mirrors sorted by name.
 func (c *Config) Digest() string {
 	sum := sha256.New()
 	for name, m := range mirrors(c.Storages) {
@@ -109,6 +109,7 @@ func (c *Config) Lend(logger *slog.Logger) (map[string]*cluster.Lender, error) {
 			all[MemberName(name, b.Name)] = cluster.NewLender(withCleanup(open, dirs, logger))
 		}
 	}
+	c.noteServerDir(logger)
 	return all, nil
 }
 
@@ -153,16 +154,6 @@ func (c *Config) PortConfig(exporters map[string]*cluster.Lender, logger *slog.L
 		Lender: func(backend string) *cluster.Lender { return exporters[backend] },
 		Server: zeoserver.Config{TempDirs: dirs, MaxFrameBytes: c.Server.MaxMessageBytes, MemoryBytes: c.Server.ClientMemoryBytes, AllowPython2: true, Logger: logger},
 	}
-}
-
-// HostStateDir returns the directory in which a host keeps its persistent cluster state.
-func (c *Config) HostStateDir() string {
-	for _, v := range c.Storages {
-		if m, ok := v.Kind.(*Mirror); ok {
-			return m.StateDir
-		}
-	}
-	return ""
 }
 
 // startDelay is how long a host that starts waits for preferred hosts to announce themselves.

@@ -84,6 +84,11 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 	if err := c.checkBackupLinks(); err != nil {
 		return nil, err
 	}
+	for name, m := range mirrors(c.Storages) { // only one has the files of a host, and no other may open before it
+		if err := m.checkStandalone(); err != nil {
+			return nil, fmt.Errorf("storage %s: %w", name, err)
+		}
+	}
 	o := newOpened(nil, nil)
 	o.siblings = c.newSiblings()
 	for _, v := range c.Storages {
@@ -93,6 +98,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 		}
 		o.Storages[v.Name], o.storages = s, append(o.storages, s)
 	}
+	c.noteServerDir(logger)
 	o.trackPoints(ctx, c.Storages)
 	o.joinSiblings(c, logger)
 	// No archive changes until all mirrors have started, so an interrupted restore finds the same point again.
