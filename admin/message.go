@@ -216,6 +216,12 @@ const (
 	KindFailed      Kind = "failed"      // any other failure
 )
 
+// hintedError is an error that has better advice than its kind suggests.
+type hintedError interface {
+	error
+	Hint() string
+}
+
 // failureOf classifies err and adds a hint. It returns nil for nil.
 func failureOf(err error) *Failure {
 	if err == nil {
@@ -238,6 +244,9 @@ func failureOf(err error) *Failure {
 		f.Kind = KindUnsupported
 	case errors.Is(err, storage.ErrClosed), errors.Is(err, context.Canceled):
 		f.Kind, f.Hint = KindClosed, "the server is shutting down; retry after it has restarted"
+	}
+	if hinted, ok := errors.AsType[hintedError](err); ok {
+		f.Hint = hinted.Hint()
 	}
 	return f
 }

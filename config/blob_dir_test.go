@@ -114,3 +114,34 @@ func wantOptimal(t *testing.T, text string) {
 		t.Error(err)
 	}
 }
+
+func TestReloadOfAKeyOfAllBackendsAdvisesARestartThatWorks(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"pack-gc false", "pack-keep-old false", "blob-dir $1-blobs"} {
+		text := mixedBlobs(t, t.TempDir())
+		edited := regexp.MustCompile(`path (.*)\.fs`).ReplaceAllString(text, "$0\n"+key)
+		o := open(t, load(t, text, nil))
+		if _, err := o.Reload(t.Context(), load(t, text, nil), load(t, edited, nil), nil, false); !isInvalid(err) || !strings.Contains(err.Error(), "requires a restart") {
+			t.Errorf("%s: Reload returned %v", key, err)
+		}
+		if err := o.Close(); err != nil {
+			t.Fatal(err)
+		}
+		wantOptimal(t, edited)
+	}
+}
+
+// A restart would find no backend that the membership record knows.
+func TestReloadThatMovesAllBlobDirsAdvisesSteps(t *testing.T) {
+	t.Parallel()
+	text := mixedBlobs(t, t.TempDir(), "a", "b", "c")
+	before := load(t, text, nil)
+	o := open(t, before)
+	_, err := o.Reload(t.Context(), before, load(t, strings.ReplaceAll(text, "-blobs", "-moved"), nil), nil, false)
+	if hinted, ok := err.(interface{ Hint() string }); !ok || !strings.Contains(hinted.Hint(), "one backend per reload") {
+		t.Errorf("Reload returned %v", err)
+	}
+	if _, err := o.Reload(t.Context(), before, load(t, strings.Replace(text, "-blobs", "-moved", 1), nil), nil, false); err != nil {
+		t.Errorf("the first step: %v", err)
+	}
+}

@@ -43,7 +43,7 @@ func Diff(old, new *Config) Difference {
 	}
 	why := "changes require a restart"
 	fixed("zeo", old.Server, new.Server, "changes to addresses, TLS and other server settings require a restart")
-	fixed("eventlog", old.Log, new.Log, why)
+	fixed("eventlog", old.Log.sorted(), new.Log.sorted(), why)
 	fixed("admin", old.Admin, new.Admin, why)
 	fixed("runner", old.Runner, new.Runner, why)
 	oldCluster, newCluster := d.compareHosts(old, new)
@@ -69,6 +69,16 @@ func Diff(old, new *Config) Difference {
 		}
 	}
 	return d
+}
+
+// sorted returns l with its destinations in a fixed order, for comparison.
+func (l Log) sorted() Log {
+	l.Files, l.Syslogs = sortedByText(l.Files), sortedByText(l.Syslogs)
+	return l
+}
+
+func sortedByText[T any](all []T) []T {
+	return slices.SortedFunc(slices.Values(all), func(a, b T) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
 }
 
 // unexplained returns the names of the fields in which two structs differ, except those that the caller
@@ -324,7 +334,7 @@ func (o *Opened) reloadMirror(ctx context.Context, name string, old, new *Config
 		return err
 	}
 	if _, err := m.Plan(c); err != nil || dryRun {
-		return err
+		return to.explainRefusal(err, name, m, from, c)
 	}
 	if err := m.Change(ctx, c); err != nil {
 		return err
