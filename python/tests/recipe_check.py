@@ -8,6 +8,7 @@ from __future__ import annotations
 import subprocess
 import sys
 import tempfile
+import textwrap
 from pathlib import Path
 
 import ZODB
@@ -94,6 +95,13 @@ def main(work: Path) -> None:
     build(site, server="zeoraid-conf = own.conf", refusal="set blob_storage")
     build(site, server="zeoraid-conf = own.conf", backup=f"blob_storage = {site}/own\ndatafs = {site}/Own.fs")
     expect_backup(site, "Own.fs", "own")
+
+    site = work / "second-database"
+    wrapped = f"<blobstorage 2>\n  blob-dir {site}/blobs\n  <filestorage>\n    path {site}/2.fs\n  </filestorage>\n</blobstorage>"
+    write(site / "more.conf", wrapped)
+    for text in wrapped, f"%include {site}/more.conf":
+        options = f"second-copy = {site}\nzeo-conf-additional =\n{textwrap.indent(text, '  ')}"
+        build(site, "zeoserver", server=options, refusal="exactly one <filestorage> in zeo.conf, found 2")
 
     scripts = Path(sys.executable).parent  # as if the buildout's directory were the virtual environment
     site = work / "scripts-next-to-the-program"
