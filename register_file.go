@@ -1,10 +1,7 @@
 package raidstorage
 
 import (
-	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,6 +18,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/portablefs"
+	"github.com/zeoraid/raidstorage/internal/format/statefile"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
 )
 
@@ -290,52 +288,15 @@ func readLocked[T any](ctx context.Context, r *FileRegister, slot *fileMutex, na
 	})
 }
 
-// sealed is the format of every file: a record with its checksum.
-type sealed struct {
-	SHA256 string          `json:"sha256"` // of Record, compacted
-	Record json.RawMessage `json:"record"`
-}
-
-func seal(record []byte) string {
-	sum := sha256.Sum256(record)
-	return hex.EncodeToString(sum[:])
-}
-
 // read decodes the named file into into. If the file is missing, into is unchanged.
 func (r *FileRegister) read(name string, into any) error {
-	path := filepath.Join(r.dir, name)
-	data, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("read %s: %w", name, err)
-	}
-	var s sealed
-	var record bytes.Buffer
-	if err := json.Unmarshal(data, &s); err != nil {
-		return &CorruptError{Storage: path, Offset: -1, Reason: err.Error()}
-	}
-	if err := json.Compact(&record, s.Record); err != nil {
-		return &CorruptError{Storage: path, Offset: -1, Reason: err.Error()}
-	}
-	if seal(record.Bytes()) != s.SHA256 {
-		return &CorruptError{Storage: path, Offset: -1, Reason: "checksum mismatch"}
-	}
-	if err := json.Unmarshal(record.Bytes(), into); err != nil {
-		return &CorruptError{Storage: path, Offset: -1, Reason: err.Error()}
-	}
-	return nil
+	return statefile.Read(filepath.Join(r.dir, name), into)
 }
 
 // write replaces the named file atomically and durably: it fsyncs the new content before the
 // rename, and the directory after it.
 func (r *FileRegister) write(name string, value any) error {
-	record, err := json.Marshal(value)
-	if err != nil {
-		return fmt.Errorf("write %s: %w", name, err)
-	}
-	data, err := json.MarshalIndent(sealed{SHA256: seal(record), Record: record}, "", "  ")
+	data, err := statefile.Encode(value)
 	if err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}

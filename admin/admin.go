@@ -48,6 +48,8 @@ type Config struct {
 	StateDirs map[string]string
 	// Backups returns the status of the named mirror's continuous backups. It may be nil.
 	Backups func(mirror string) []Backup
+	// Notes returns [Status.Notes]. It may be nil.
+	Notes func() []string
 	// Reload applies an edited configuration or, if dryRun is set, only computes the changes. It returns
 	// one line per change, also with an error if the changes are known. It is called for one request at
 	// a time, with a deadline. If it is nil, reloading is not supported.

@@ -135,6 +135,10 @@ func (s *Server) view(r *http.Request) pageView {
 	slices.SortStableFunc(v.Mirrors, func(a, b mirrorView) int { return b.Tone.Compare(a.Tone) })
 	if len(v.Mirrors) == 0 {
 		v.Tone, v.Title = present.Neutral, "No mirror"
+	} else {
+		for _, note := range st.Notes {
+			v.Mirrors[0].Notes = append(v.Mirrors[0].Notes, sentence(note))
+		}
 	}
 	if st.Cluster != nil {
 		v.Cluster = clusterViewOf(st, v.Mirrors, clients)

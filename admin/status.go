@@ -54,6 +54,8 @@ type Status struct {
 	Mirrors []Mirror  `json:"mirrors"` // sorted by name
 	Servers []Served  `json:"servers"` // the ZEO server's status for each storage, sorted by name
 	Cluster *Cluster  `json:"cluster,omitempty"`
+	// Notes states the limits of the protection that may be intended, and so raise no alert.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // Mirror is the JSON form of [raidstorage.Status].
@@ -206,6 +208,9 @@ type Served struct {
 // Status returns the status that GET /status serves.
 func (s *Server) Status() Status {
 	st := Status{Time: s.cfg.Clock().UTC(), Mirrors: []Mirror{}, Servers: []Served{}, Cluster: s.clusterStatus()}
+	if s.cfg.Notes != nil {
+		st.Notes = s.cfg.Notes()
+	}
 	for _, name := range s.mirrorNames() {
 		backups := s.backups(name) // first, because it may update the mirror's warnings
 		m := s.mirrorOf(name, s.cfg.Mirrors[name].Status())

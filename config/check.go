@@ -2,7 +2,6 @@ package config
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,15 +9,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 
-	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
 	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
-	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
-	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 )
 
 // Report is the result of [Check].
@@ -32,27 +28,35 @@ type Report struct {
 }
 
 // Check finds the problems that [Load] reports, and those that a server would meet next: files that the
-// current user cannot read, and directories that it cannot write. It creates and locks nothing and opens no
-// connection, so a server may be running. In a cluster, it examines the backends of the local host.
+// current user cannot read, directories that it cannot write, addresses that the machine lacks, and certificates
+// that expire. It creates and locks nothing and opens no connection, so a server may be running. In a cluster,
+// it examines the backends of the local host.
 //
 // Check returns an [*Error] only if the file at path cannot be read.
 func Check(path string, opts Options) (*Report, error) {
-	b, root, err := newLoader(opts).loadFile(path)
-	if err != nil {
+	c := checker{watch: cmp.Or(opts.Watch, readiness.NewWatch()), running: opts.Watch != nil}
+	c.watch.Result = readiness.Result{Archives: make(map[string]string)}
+	l := newLoader(opts)
+	l.disks = &c.watch.Disks
+	b, root, err := l.loadFile(path)
+	if err != nil && !c.running {
 		return nil, err
 	}
-	c := checker{b, &Report{root: root}}
-	if len(b.l.faults.all) == 0 {
-		c.report.Config = b.config
-		if err := b.config.checkBackupLinks(); err != nil {
-			c.fail(b.config.Backups()[0].Pos, err)
+	// A running server may have no file, or one that only root can read. Its own state is still checked.
+	noFile := path == "" || l.denied && c.watch.Server.ChangedUser
+	if noFile || err != nil {
+		b, root, l.faults = &builder{l: l, config: new(Config)}, new(node), faults{}
+		if !noFile {
+			l.faults.add(Pos{}, err.Error(), "")
 		}
 	}
-	c.server()
-	c.cluster()
-	c.garbageCollection()
-	for _, v := range b.config.Storages {
-		c.storage(v, c.fail)
+	c.builder, c.report = b, &Report{root: root}
+	if len(l.faults.all) == 0 {
+		c.report.Config = b.config
+	}
+	for _, row := range checks() {
+		c.topic = readiness.Topic{Kind: row.kind}
+		row.run(c)
 	}
 	r := c.report
 	r.Errors = b.l.faults.sorted()
@@ -61,6 +65,28 @@ func Check(path string, opts Options) (*Report, error) {
 	})
 	r.Warnings = slices.Compact(r.Warnings)
 	return r, nil
+}
+
+type check struct {
+	kind string // of its findings
+	run  func(checker)
+}
+
+// checks is the table of checks, for "zeoraid check" and for a running server. The status shows what they
+// report through [checker.fail] and [checker.risk].
+func checks() []check {
+	return []check{
+		{readiness.Config, checker.settings}, // first, because it passes on the faults of Load
+		{readiness.Config, checker.auxiliaryFiles},
+		{readiness.Config, checker.cluster},
+		{readiness.Config, checker.garbageCollection},
+		{readiness.Address, checker.addresses},
+		{readiness.Certificate, checker.certificates},
+		{readiness.Secret, checker.secrets},
+		{readiness.State, checker.stateDirs},
+		{readiness.Backend, checker.storages},
+		{readiness.Backup, checker.backups},
+	}
 }
 
 // Position returns where a key of a top-level section is set, or else where that section or the file starts.
@@ -102,18 +128,70 @@ func (n *node) find(pos Pos) *node {
 // checker examines the files that a configuration refers to. Values that Load has rejected are empty.
 type checker struct {
 	*builder
-	report *Report
+	report  *Report
+	watch   *readiness.Watch
+	running bool            // a server checks itself
+	topic   readiness.Topic // of the findings
+}
+
+func (c checker) about(subject string) checker {
+	c.topic.Subject = subject
+	return c
+}
+
+// self returns the local host, if there is a cluster and the host is known.
+func (c checker) self() (Host, bool) {
+	if c.config.Cluster == nil {
+		return Host{}, false
+	}
+	self, err := c.config.Cluster.This()
+	return self, err == nil
+}
+
+func (c checker) neverLeads() bool {
+	self, _ := c.self()
+	return self.NeverLead
 }
 
 // reporter records err, if it is not nil, as an error or as a warning.
 type reporter func(pos Pos, err error)
 
+// fail reports what prevents a start.
 func (c checker) fail(pos Pos, err error) {
 	if err != nil {
 		c.l.faults.add(pos, err.Error(), "")
+		c.finding(startFails + c.display(pos, err))
 	}
 }
 
+const startFails = "a restart would fail: "
+
+// risk reports what lets the server start, but without a protection that it is configured to have.
+func (c checker) risk(pos Pos, err error) {
+	if err != nil {
+		c.warn(pos, err)
+		c.finding(c.display(pos, err))
+	}
+}
+
+func (c checker) display(pos Pos, err error) string {
+	f := Fault{Pos: pos, Message: err.Error()}
+	if c.l.faults.secret[pos] {
+		f.Message = redact(f.Message)
+	}
+	return f.String()
+}
+
+func (c checker) finding(text string) {
+	if kind := c.topic.Kind; c.topic.Subject != "" && kind != readiness.Address {
+		text = kind + " " + c.topic.Subject + ": " + text
+	}
+	if f := (readiness.Finding{Topic: c.topic, Text: text}); !slices.Contains(c.watch.Result.Findings, f) {
+		c.watch.Result.Findings = append(c.watch.Result.Findings, f)
+	}
+}
+
+// warn reports what is harmless or may be intended. The status omits it.
 func (c checker) warn(pos Pos, err error) {
 	if err != nil {
 		c.warnings.add(pos, err.Error(), "")
@@ -132,37 +210,51 @@ func (c checker) key(report reporter, section Pos, key string, err error) {
 
 // unlessHung returns the result of check, or an error if the disk of path hangs.
 func (c checker) unlessHung(path string, check func(path string) error) error {
-	_, err := tempdir.Optional(c.l.disks, path, func() (any, error) { return nil, check(path) })
+	_, err := inspect(c, path, func() (any, error) { return nil, check(path) })
+	return err
+}
+
+// inspect looks at a path that the databases do not need. A server waits longer for the disk than a command
+// does, because a slow one must raise no alert.
+func inspect[T any](c checker, path string, look func() (T, error)) (T, error) {
+	if c.running {
+		return tempdir.Call(c.l.disks, path+"/.", look, nil)
+	}
+	return tempdir.Optional(c.l.disks, path, look)
+}
+
+// needed is like unlessHung for a directory of the databases.
+func (c checker) needed(dir string, check func() error) error {
+	_, err := tempdir.Call(c.l.disks, dir+"/.", func() (any, error) { return nil, check() }, nil)
 	return err
 }
 
 func isHung(err error) bool { return errtype.Is[*diskguard.HungError](err) }
 
-func (c checker) server() {
-	cfg := c.config
-	zeo, admin := c.report.Position("zeo", ""), c.report.Position("admin", "")
-	var taken []Address
-	listen := func(section Pos, a Address) {
-		report := c.fail
-		if within(a.Path, "/run") { // the service manager may create the directory at the start
-			report = c.warn
+func (c checker) settings() {
+	for _, f := range c.l.faults.sorted() {
+		c.finding(startFails + f.String())
+	}
+	// Resolving the links would leave a thread behind in each round while a disk hangs.
+	if c.report.Config != nil && !c.running {
+		if err := c.config.checkBackupLinks(); err != nil {
+			c.fail(c.config.Backups()[0].Pos, err)
 		}
-		if slices.Contains(taken, a) && (a.Port != 0 || a.Path != "") {
-			c.key(c.fail, section, "address", fmt.Errorf("%s is used twice", quote(a.String())))
-		}
-		taken = append(taken, a)
-		c.key(report, section, "address", c.checkFile(a.Path, fs.ModeSocket))
 	}
-	for _, a := range cfg.Server.Addresses {
-		listen(zeo, a)
-	}
-	if a := cfg.Admin.Address; a != nil {
-		listen(admin, *a)
-	}
+}
+
+// auxiliaryFiles checks the files that hold no data.
+func (c checker) auxiliaryFiles() {
+	cfg, zeo := c.config, c.report.Position("zeo", "")
 	c.key(c.warn, zeo, "pid-filename", c.unlessHung(cfg.Server.PIDFile, func(path string) error { return c.checkFile(path, 0) }))
-	if path := cfg.Admin.TokenFile; path != "" {
-		_, err := ReadToken(path)
-		c.key(c.fail, admin, "token-file", err)
+	for _, v := range withBackends(cfg.Here()) {
+		if m, ok := v.Kind.(*Mirror); ok {
+			c.key(c.warn, v.Pos, "temp-dir", c.unlessHung(m.TempDir, checkDir))
+			c.key(c.risk, v.Pos, "on-event", c.unlessHung(m.OnEvent, func(path string) error {
+				_, err := c.l.parsePath(path) // Load has checked a program whose directory exists
+				return err
+			}))
+		}
 	}
 	for _, f := range cfg.Log.Files {
 		if f.Standard() || f.Path == "" {
@@ -194,13 +286,6 @@ func (c checker) cluster() {
 		c.fail(pos, err)
 	}
 	c.clusterExposure(v, pos)
-	if path := v.Etcd.PasswordFile; path != "" {
-		password, err := ReadPassword(path)
-		c.key(c.fail, pos, "etcd-password-file", err)
-		if password != strings.TrimSpace(password) {
-			c.key(c.warn, pos, "etcd-password-file", errors.New("the line starts or ends with a space, which is part of the password"))
-		}
-	}
 }
 
 // clusterExposure warns of the ports through which anyone on the network can change the databases.
@@ -219,88 +304,6 @@ func (c checker) clusterExposure(v *Cluster, pos Pos) {
 			return
 		}
 	}
-}
-
-// storage checks a storage. unavailable reports what keeps it from opening.
-func (c checker) storage(v Storage, unavailable reporter) {
-	switch k := v.Kind.(type) {
-	case *FileStorage:
-		if k.ReadOnly && k.Path != "" {
-			c.key(unavailable, v.Pos, "path", checkAccess(k.Path, accessRead))
-		} else {
-			c.key(unavailable, v.Pos, "path", c.checkFile(k.Path, 0))
-			c.key(unavailable, v.Pos, "blob-dir", checkDir(k.BlobDir))
-		}
-	case *Mirror:
-		c.mirror(v, k, unavailable)
-	}
-}
-
-func (c checker) mirror(v Storage, m *Mirror, unavailable reporter) {
-	cluster := c.config.Cluster
-	c.fail(v.Pos, m.checkBlobSettings())
-	stateErr := checkDir(m.StateDir)
-	c.key(unavailable, v.Pos, "state-dir", stateErr)
-	if cluster == nil && stateErr == nil {
-		unavailable(v.Pos, m.checkStandalone())
-	}
-	c.key(c.warn, v.Pos, "temp-dir", c.unlessHung(m.TempDir, checkDir))
-	for _, backend := range m.Members {
-		switch {
-		case cluster != nil && backend.Host != cluster.Self:
-		case m.dirToCreate(backend) != "":
-			c.key(c.fail, backend.Pos, "path", checkDir(m.dirToCreate(backend)))
-		case cluster == nil && backend.Role == storage.RoleFull && !hasRecord(m.StateDir): // a first start needs all backends
-			c.storage(backend, unavailable)
-		default:
-			c.storage(backend, c.warn)
-		}
-	}
-	for _, backup := range m.Backups { // the server starts without its backups
-		c.backup(backup)
-	}
-}
-
-func (c checker) backup(v Backup) {
-	opts, keyErr := tempdir.Optional(c.l.disks, v.KeyFile, v.Options)
-	store, err := v.Store()
-	if err != nil { // Load has reported it
-		c.key(c.warn, v.Pos, "key-file", keyErr)
-		return
-	}
-	if keyErr == nil {
-		_, keyErr = archive.NewArchiver(store, archive.Config{Options: opts})
-	}
-	if dir, _ := archiveurl.Dir(v.URL); dir != "" {
-		urlErr := c.unlessHung(dir, checkDir)
-		if !isHung(urlErr) {
-			err = checkArchive(store, opts)
-		}
-		switch {
-		case errors.Is(err, archive.ErrNotArchive):
-			urlErr = fmt.Errorf("%s holds no archive; mount its disk, correct the path, or create the archive with zeoraid backup init", quote(dir))
-		case errors.Is(err, archive.ErrKey):
-			keyErr = cmp.Or(keyErr, err)
-		}
-		c.key(c.warn, v.Pos, "url", urlErr)
-	}
-	c.key(c.warn, v.Pos, "key-file", keyErr)
-	if s, ok := store.(interface{ CheckCredentials() error }); ok {
-		key := "credentials-file"
-		if v.S3.AccessKeyID != "" {
-			key = "access-key-id"
-		}
-		c.key(c.warn, v.Pos, key, c.unlessHung(cmp.Or(v.S3.CredentialsFile, "~/.aws"), func(string) error { return s.CheckCredentials() }))
-	}
-}
-
-// checkArchive opens the archive in a directory. It returns nil if the disk hangs.
-func checkArchive(store archive.Store, opts archive.Options) error {
-	err, _ := withDiskTimeout(func() error {
-		_, err := archive.Open(context.Background(), store, opts)
-		return err
-	})
-	return err
 }
 
 func (c checker) garbageCollection() {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 )
 
 // Options configures [Load].
@@ -21,6 +22,8 @@ type Options struct {
 	// FileProcess is set only by "zeoraid serve". If <runner> names a user, it probes the disks that no
 	// database needs, because a process cannot change its user while one of its threads waits for a disk.
 	FileProcess *fileproc.Process
+	// Watch is set only by "zeoraid serve", which repeats [Check] while it runs.
+	Watch *readiness.Watch
 }
 
 // Load reads the configuration file at path and the files it includes, up to 256 files and 1 MiB in total.

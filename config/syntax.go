@@ -310,6 +310,7 @@ type loader struct {
 	defines  map[string]string // by name in lower case
 	secrets  map[string]bool   // the defines whose values come from the environment
 	secret   bool              // whether the last substitution used the environment
+	denied   bool              // whether a file could not be read for lack of permission
 	expanded int               // total bytes produced by substitution
 	bytes    int64             // read so far
 	files    int
@@ -400,7 +401,8 @@ func absolute(path string) string {
 }
 
 // read returns the contents of a file, subject to the input limits.
-func (l *loader) read(path string) (string, error) {
+func (l *loader) read(path string) (_ string, err error) {
+	defer func() { l.denied = l.denied || errors.Is(err, os.ErrPermission) }()
 	if l.files++; l.files > maxFiles {
 		return "", fmt.Errorf("more than %d files", maxFiles)
 	}

@@ -30,6 +30,9 @@ func (e env) details(ctx context.Context, args []string) int {
 		for _, s := range st.Servers {
 			d.served(s)
 		}
+		for _, note := range st.Notes {
+			d.heading("note: %s", note)
+		}
 		d.w.Flush() // a write error cannot be reported
 	})
 }

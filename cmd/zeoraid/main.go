@@ -39,7 +39,7 @@ const (
 
 func main() {
 	if len(os.Args) == 2 && os.Args[1] == fileproc.Command {
-		fileproc.Serve()
+		fileproc.Serve(daemon.CheckTask())
 		os.Exit(exitClean)
 	}
 	var stdout, stderr io.Writer = os.Stdout, os.Stderr

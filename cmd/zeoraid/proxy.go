@@ -9,10 +9,15 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/door"
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 )
 
 // loopback is the default host of an address, because a proxy serves the applications on its own
@@ -71,11 +76,31 @@ func (e env) proxy(ctx context.Context, args []string) int {
 	}
 	printLine(e.stdout, "zeoraid: ready: door %s, servers %s", l.Addr(), strings.Join(o.Servers, " "))
 	daemon.NotifyReady(logger)
+	defer background.Go(ctx, func(ctx context.Context) { f.watchCertificates(ctx, logger) })()
 	if err := door.Serve(ctx, l, o); err != nil {
 		printLine(e.stderr, "zeoraid proxy: %v", err)
 		return exitFindings
 	}
 	return exitClean
+}
+
+// watchCertificates logs the problems of the proxy's TLS files every hour, until ctx is done.
+func (f proxyFlags) watchCertificates(ctx context.Context, logger *slog.Logger) {
+	if f.tls.Certificate == "" {
+		return
+	}
+	check := func() error {
+		if _, err := f.tls.ClientConfig(); err != nil {
+			return err
+		}
+		return readiness.ReadCredentials(f.tls.Certificate, f.tls.Authenticate).CheckDates(time.Now())
+	}
+	guard := diskguard.New(f.tls.Certificate)
+	for pause := time.Duration(0); backoff.Sleep(ctx, pause) == nil; pause = time.Hour {
+		if err := guard.Do(ctx, time.Minute, check); err != nil && ctx.Err() == nil {
+			logger.Warn("check failed", "kind", readiness.Certificate, "reason", err)
+		}
+	}
 }
 
 // minCacheSize rejects a size whose unit was forgotten.

@@ -41,6 +41,9 @@ func (e env) status(ctx context.Context, args []string) int {
 			o.paragraph("\n", led)
 			o.lostHosts(st)
 		}
+		for _, note := range st.Notes {
+			o.paragraph("\n", "note: "+note)
+		}
 	})
 }
 
@@ -182,6 +185,9 @@ func summaryLine(st *admin.Status) string {
 	}
 	if st.Cluster != nil {
 		texts = append(texts, escapePipes(clusterSummary(st)))
+	}
+	for _, note := range st.Notes {
+		texts = append(texts, "note: "+escapePipes(note))
 	}
 	return worstCondition(st.Mirrors) + ": " + strings.Join(texts, "; ") + " | " + strings.Join(numbers, " ")
 }

@@ -84,6 +84,15 @@ func (p *Process) Rename(from, to string) error {
 // Remove is like [os.Remove].
 func (p *Process) Remove(path string) error { return p.call(request{Op: opRemove, Path: path}).err }
 
+// Task is work that reads many files, and changes none.
+type Task func(input string) (output string, err error)
+
+// Run calls the task that the file process has passed to [Serve], or else local if there is no such process.
+func (p *Process) Run(input string, local Task) (string, error) {
+	r := p.call(request{Op: opRun, Other: input, task: local})
+	return r.Output, r.err
+}
+
 // OpenFile is like [os.OpenFile]. The file can be removed while it is open.
 func (p *Process) OpenFile(path string, flag int, perm fs.FileMode) (*File, error) {
 	return p.open(request{Op: opOpen, Path: path, Flag: flag, Perm: perm})

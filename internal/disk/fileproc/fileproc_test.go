@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if len(os.Args) == 2 && os.Args[1] == fileproc.Command {
-		fileproc.Serve()
+		fileproc.Serve(nil)
 		return
 	}
 	m.Run()

@@ -35,6 +35,7 @@ const (
 	opFstat
 	opSync
 	opClose
+	opRun
 )
 
 // request is a call. As in a reply, only the exported fields are encoded.
@@ -50,6 +51,7 @@ type request struct {
 
 	data []byte // to write, or to read into
 	file *os.File
+	task Task // for opRun, whose input is Other
 }
 
 // payload returns the bytes that follow q in the stream.
@@ -64,6 +66,7 @@ type reply struct {
 	ID      uint64
 	Path    string
 	Names   []string
+	Output  string // of a Task
 	Infos   []Info
 	Size    int // bytes read or written
 	EOF     bool

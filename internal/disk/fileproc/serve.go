@@ -24,15 +24,15 @@ const (
 )
 
 // Serve is the file process. It returns when the server has exited. The program must then exit, which ends the
-// calls that are still running.
-func Serve() {
+// calls that are still running. task answers [Process.Run].
+func Serve(task Task) {
 	// These signals reach every process of a terminal or service, but the server still needs its final upload.
 	signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	enlargePipes()
 	s := &server{stream: newStream(os.Stdin, os.Stdout)}
 	buffers := sync.Pool{New: func() any { return new([]byte) }}
 	for {
-		var q request
+		q := request{task: task}
 		if s.decoder.Decode(&q) != nil {
 			return
 		}
@@ -113,6 +113,8 @@ func (q request) execute() (r reply) {
 		r.Infos, r.err = describe(q.file.Stat())
 	case opSync:
 		r.err = q.file.Sync()
+	case opRun:
+		r.Output, r.err = q.task(q.Other)
 	case opClose:
 		r.err = q.file.Close()
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/internal/setup/localuser"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
@@ -36,6 +37,10 @@ type Options struct {
 	Config *config.Config
 	// Load reads the configuration again, for a reload.
 	Load func() (*config.Config, error)
+	// File is the configuration file that the checks read, or "". AdminFlag means that a flag overrides its
+	// admin address.
+	File      string
+	AdminFlag bool
 	// Grace is the time allowed at shutdown for voted transactions and admin operations.
 	Grace time.Duration
 	// Adopt moves the membership records of a standalone server into the cluster.
@@ -62,6 +67,11 @@ type daemon struct {
 	stop    context.CancelCauseFunc // ends Run after a refusal of the loss check, or reopens the server
 	refusal atomic.Pointer[refusal] // of the latest forced takeover that the loss check has refused
 
+	files       *fileproc.Process
+	changedUser bool                             // to that of <runner>
+	loaded      map[string]string                // see readiness.Server; constant while the checks run
+	checked     atomic.Pointer[readiness.Result] // of the last round of checks
+
 	decisions    *decisions
 	leftoverFlag atomic.Value // a string: a flag that is ignored because an earlier start has used it
 	ownRefound   bool         // Refound comes from a decision, and must not use up the flag
@@ -74,6 +84,7 @@ type daemon struct {
 func Run(ctx context.Context, opts Options) error {
 	cfg := opts.Config
 	user, sudoUser := localuser.Current() // before the change of user
+	startedAs := os.Geteuid()
 	chowned, err := applyRunner(cfg)
 	if err != nil {
 		return err
@@ -107,6 +118,7 @@ func Run(ctx context.Context, opts Options) error {
 	}
 
 	d := &daemon{Options: opts, logger: logger, systemd: manager, decisions: newDecisions(ctx, cfg.HostStateDir(), logger)}
+	d.files, d.changedUser, d.loaded = files, os.Geteuid() != startedAs, make(map[string]string)
 	defer d.removePID()
 	if err := d.run(progress.WithBoard(ctx, &d.startup)); err != nil {
 		lines := ErrorLines(err)

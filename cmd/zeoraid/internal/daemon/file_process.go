@@ -24,11 +24,7 @@ func (o *Options) useFileProcess() *fileproc.Process {
 		}
 		return cfg, err
 	}
-	hasLogFile := slices.ContainsFunc(o.Config.Log.Files, func(f config.LogFile) bool { return !f.Standard() })
-	hasDirectory := slices.ContainsFunc(o.Config.Backups(), func(b config.Backup) bool { return archiveurl.Scheme(b.URL) != "s3" })
-	if hasLogFile || hasDirectory {
-		files.Start() // later, the open files of a backend that hangs could block that
-	}
+	files.Start() // later, the open files of a backend that hangs could block that
 	return files
 }
 

@@ -89,6 +89,7 @@ func (d *daemon) runHost(ctx context.Context) (err error) {
 	}
 	defer stopMember()
 	h.election = election
+	h.noteClusterSecrets()
 	if err := d.adoptRecords(ctx, election, self.Name); err != nil {
 		return err
 	}
@@ -153,6 +154,7 @@ func (h *host) serve(ctx context.Context, port *cluster.Port, portListener, admi
 	tasks.Go(func() { h.admission.run(background) })
 	tasks.Go(func() { poll(background, linkInterval, func() { h.probeLinks(background) }) })
 	tasks.Go(func() { h.watchDecisions(background) })
+	tasks.Go(func() { h.runHostChecks(background) })
 	tasks.Go(func() { h.probeDisks(background) })
 	tasks.Go(func() { poll(background, configPollInterval, h.followLeaderConfig) })
 	tasks.Go(func() { poll(background, configPollInterval, h.checkFile) })
@@ -220,6 +222,9 @@ func (h *host) openAdmin(ctx context.Context) (_ net.Listener, err error) {
 func (h *host) newAdmin(c admin.Config) (*admin.Server, error) {
 	c.Cluster, c.Host, c.Token, c.Logger = h, h.name, h.token, h.logger
 	c.TLS, c.FetchStatus, c.DialLeader = h.adminTLS, h.fetchStatus, h.peers.dialAdmin
+	if len(c.Mirrors) > 0 {
+		c.Notes = h.notes
+	}
 	return admin.New(c)
 }
 

@@ -40,7 +40,7 @@ func (h *host) announcement() cluster.Host {
 	me.ZEO, me.Admin = cfg.Reached(self)
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
-	me.Leftover = h.leftover()
+	me.Leftover, me.Checks = h.leftover(), h.announcedChecks()
 	me.Unreachable, me.Latency = h.links.current()
 	me.Gateway, me.PortInUse, me.Run = true, h.portInUse.Load(), h.peers.self.Run
 	return me
@@ -124,11 +124,11 @@ func (h *host) currentFault() string {
 }
 
 // watchHosts runs on the leader until ctx is done. It starts the resync of a host's backends as soon
-// as the host returns or its fault is gone, and warns about hosts with a fault, other backups or
-// other pack schedules.
+// as the host returns or its fault is gone, and warns about hosts with a fault, failed checks, other
+// backups or other pack schedules.
 func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 	var before map[string]cluster.Host
-	linked := time.Now()
+	linked, checks := time.Now(), newCheckWarnings(opened)
 	poll(ctx, hostPollInterval, func() {
 		now := make(map[string]cluster.Host)
 		var faults, leftovers []string
@@ -164,6 +164,8 @@ func (h *host) watchHosts(ctx context.Context, opened *config.Opened) {
 			warnIf(m, len(faults) > 0, raidstorage.Warning{Kind: warningHostFault, Message: strings.Join(faults, "; "),
 				Hint: "free space on the disk or repair it; until then other hosts are preferred"})
 		}
+		findings, _ := h.findings()
+		checks.update(findings)
 		opened.RetryReachable(ctx) // the network between two hosts may fail while both reach etcd
 	})
 }

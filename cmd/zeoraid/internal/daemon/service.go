@@ -15,6 +15,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/storage"
@@ -113,6 +114,7 @@ func (d *daemon) adminCredentials() (token string, secure *tls.Config, err error
 		if token, err = config.ReadToken(path); err != nil {
 			return "", nil, fmt.Errorf("admin API: token-file: %w", err)
 		}
+		d.loaded["token-file"] = readiness.Digest(token)
 	}
 	return token, secure, nil
 }

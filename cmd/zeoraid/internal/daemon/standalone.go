@@ -124,6 +124,8 @@ func (s *service) standaloneAdmin(ctx context.Context) (api *admin.Server, l net
 		return reloadMirrors(ctx, s.opened, current, file, s.logger, dryRun, func(now *config.Config) { current = now })
 	})
 	cfg.StateDirs = stateDirs(s.Config)
+	notes := unmirroredNotes(s.Config)
+	cfg.Notes = func() []string { return notes }
 	if cfg.Token, cfg.TLS, err = s.adminCredentials(); err != nil {
 		return nil, nil, err
 	}
@@ -142,7 +144,13 @@ func (s *service) serveStandalone(ctx context.Context, listeners []net.Listener,
 	defer fail(nil)
 	var group errgroup.Group
 	group.Go(func() error {
+		s.runChecks(serving, s.describeStandalone)
+		return nil
+	})
+	group.Go(func() error {
+		checks := newCheckWarnings(s.opened)
 		poll(serving, decisionInterval, func() {
+			checks.update(s.checkResult().Findings)
 			for _, m := range s.opened.Mirrors {
 				warnOfLeftover(m, s.leftover())
 			}

@@ -20,7 +20,7 @@ import (
 // TestMain makes the test binary a watchdog or file process when a test starts it as one.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 2 && os.Args[1] == fileproc.Command {
-		fileproc.Serve()
+		fileproc.Serve(CheckTask())
 		return
 	}
 	if len(os.Args) != 3 || os.Args[1] != WatchdogCommand {

@@ -1,0 +1,200 @@
+package daemon
+
+// Every host repeats the checks of "zeoraid check", and announces what it finds. The leader turns the findings
+// of all hosts into warnings (checks_report.go). The checks run in the file process, because any path that a
+// configuration names may hang.
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/disk/diskguard"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+)
+
+const (
+	// checkInterval is the pause between rounds, and recheckInterval the pause after one with findings.
+	checkInterval, recheckInterval = 2 * time.Second, time.Second
+	// checkTimeout outlasts the timeouts of single checks, which can name the disk that hangs.
+	checkTimeout = 20 * time.Second
+	// These limits keep a host's heartbeat small.
+	maxFindingsOfAKind, maxFindingLength = 4, 800
+)
+
+// checkRequest is the input of [CheckTask].
+type checkRequest struct {
+	Path   string // of the configuration file, if there is one
+	Server readiness.Server
+}
+
+// CheckTask returns the task for [fileproc.Serve], which runs one round of checks.
+func CheckTask() fileproc.Task {
+	var mu sync.Mutex // guards watch
+	watch := readiness.NewWatch()
+	return func(input string) (string, error) {
+		var q checkRequest
+		if err := json.Unmarshal([]byte(input), &q); err != nil {
+			return "", err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		watch.Server = q.Server
+		_, _ = config.Check(q.Path, config.Options{Host: q.Server.Host, Watch: watch}) // an error is a finding too
+		output, err := json.Marshal(watch.Result)
+		return string(output), err
+	}
+}
+
+// runChecks keeps d.checked current until ctx is done. describe adds what depends on the server's role.
+func (d *daemon) runChecks(ctx context.Context, describe func(*readiness.Server)) {
+	local := CheckTask()
+	d.repeatChecks(ctx, func() func() (string, error) {
+		q := checkRequest{d.File, readiness.Server{ChangedUser: d.changedUser, AdminFlag: d.AdminFlag, Loaded: maps.Clone(d.loaded)}}
+		describe(&q.Server)
+		input, _ := json.Marshal(q) // it has only plain values
+		return func() (string, error) { return d.files.Run(string(input), local) }
+	})
+}
+
+// repeatChecks runs the rounds that prepare returns. A round that hangs is abandoned, and no other starts
+// until it has ended.
+func (d *daemon) repeatChecks(ctx context.Context, prepare func() (round func() (string, error))) {
+	defer d.checked.Store(nil)
+	guard := diskguard.New("")
+	var previous []readiness.Finding
+	for pause := time.Duration(0); backoff.Sleep(ctx, pause) == nil; {
+		var result readiness.Result
+		output, err := diskguard.Call(ctx, guard, checkTimeout, prepare(), nil)
+		if ctx.Err() != nil {
+			return
+		}
+		if err == nil {
+			err = json.Unmarshal([]byte(output), &result)
+		}
+		if err != nil {
+			result = unfinished(d.checkResult(), err)
+		}
+		previous, result.Findings = result.Findings, confirmed(result.Findings, previous)
+		for _, f := range result.Findings {
+			if !slices.Contains(d.checkResult().Findings, f) {
+				d.logger.Warn("check failed", "kind", f.Kind, "reason", f.Text)
+			}
+		}
+		d.checked.Store(&result)
+		if pause = checkInterval; len(previous) > 0 {
+			pause = recheckInterval
+		}
+	}
+}
+
+// unfinished returns the result of a round that has failed with err. The last findings still stand.
+func unfinished(last readiness.Result, err error) readiness.Result {
+	f := readiness.Finding{Topic: readiness.Topic{Kind: readiness.Hung}, Text: "the checks cannot run: " + err.Error()}
+	if errtype.Is[*diskguard.HungError](err) {
+		f.Text = "the checks do not finish, so a restart may hang too; check the disks of the configuration file and of the files that it names"
+	}
+	if !slices.Contains(last.Findings, f) {
+		last.Findings = append(slices.Clone(last.Findings), f)
+	}
+	return last
+}
+
+// confirmed returns the findings whose topics the previous round had too. A single round may have seen a
+// file while it was being replaced.
+func confirmed(found, previous []readiness.Finding) (all []readiness.Finding) {
+	count := make(map[string]int)
+	for _, f := range found {
+		lasts := slices.ContainsFunc(previous, func(p readiness.Finding) bool { return p.Topic == f.Topic })
+		if lasts && count[f.Kind] < maxFindingsOfAKind {
+			count[f.Kind]++
+			f.Text = fmt.Sprintf("%.*s", maxFindingLength, plaintext.Line(f.Text))
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+// checkResult returns the latest result of this host.
+func (d *daemon) checkResult() (result readiness.Result) {
+	if latest := d.checked.Load(); latest != nil {
+		result = *latest
+	}
+	return result
+}
+
+// describeStandalone implements the argument of [daemon.runChecks].
+func (s *service) describeStandalone(v *readiness.Server) {
+	v.Records = make(map[string]string)
+	for name, dir := range stateDirs(s.Config) {
+		v.StateFiles = append(v.StateFiles, filepath.Join(dir, "lock"))
+		if record := s.opened.Mirrors[name].Status().Membership; record.Epoch > 0 {
+			v.Records[name] = record.Mirror
+		}
+	}
+	slices.Sort(v.StateFiles)
+	v.Sockets = socketPaths(s.Config)
+}
+
+func socketPaths(cfg *config.Config) (paths []string) {
+	for _, a := range cfg.Server.Addresses {
+		if abstract := a.Path != "" && a.Path[0] == '@'; a.Path != "" && !abstract {
+			paths = append(paths, a.Path)
+		}
+	}
+	return paths
+}
+
+// noteClusterSecrets records the secrets with which the host starts.
+func (h *host) noteClusterSecrets() {
+	c := h.Config.Cluster
+	if c.Secrets != nil {
+		h.loaded["secret-file"] = readiness.Digest(c.Secrets...)
+	}
+	if password, err := config.ReadPassword(c.Etcd.PasswordFile); err == nil {
+		h.loaded["etcd-password-file"] = readiness.Digest(password)
+	}
+}
+
+// runHostChecks is [daemon.runChecks] for the host of a cluster, in any role.
+func (h *host) runHostChecks(ctx context.Context) {
+	dir := h.Config.HostStateDir()
+	h.runChecks(ctx, func(v *readiness.Server) {
+		v.Host, v.Names, v.ZEOHosts = h.name, h.addresses.Table(), h.zeoHosts()
+		v.StateFiles = append(slices.Sorted(maps.Values(stateDirs(h.Config))), filepath.Join(dir, "lock"))
+		if h.member != nil && h.member.Attached() {
+			v.StateFiles = append(v.StateFiles, filepath.Join(dir, "etcd", "identity.json"), filepath.Join(dir, "etcd", "member"))
+		}
+		if h.gateway.Serving() {
+			v.Sockets = socketPaths(h.Config)
+		}
+	})
+}
+
+// zeoHosts returns the IP addresses at which this host is to serve clients.
+func (h *host) zeoHosts() (all []string) {
+	for _, a := range h.Config.Server.Addresses {
+		all = append(all, h.addresses.ListenHost(a.Host))
+	}
+	return all
+}
+
+// announcedChecks returns the field Checks of this host's announcement.
+func (h *host) announcedChecks() string {
+	result := h.checkResult()
+	for _, secret := range h.Config.Cluster.Secrets {
+		result.Secrets = append(result.Secrets, readiness.Digest(secret))
+	}
+	text, _ := json.Marshal(result) // it has only plain values
+	return string(text)
+}

@@ -1,0 +1,143 @@
+package daemon
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage"
+	"github.com/zeoraid/raidstorage/cluster"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+)
+
+const (
+	// warningCheck is followed by the kind of a finding. Each kind is a warning of its own, so that a
+	// certificate that expires in weeks does not hide the event for another problem.
+	warningCheck = "check-"
+	// findingLag is how long a host may announce a finding after its cause is gone.
+	findingLag = 5 * time.Second
+)
+
+// checkWarnings keeps the warnings of open mirrors in line with the findings of the checks.
+type checkWarnings struct {
+	opened *config.Opened
+	raised map[string][]string           // the texts, by kind
+	failed map[readiness.Topic]time.Time // when a mirror last reported a backend or backup itself
+}
+
+func newCheckWarnings(opened *config.Opened) *checkWarnings {
+	return &checkWarnings{opened: opened, failed: make(map[readiness.Topic]time.Time)}
+}
+
+func (w *checkWarnings) update(findings []readiness.Finding) {
+	w.noteFailures()
+	texts := make(map[string][]string)
+	for _, f := range findings {
+		if _, known := w.failed[f.Topic]; !known {
+			texts[f.Kind] = append(texts[f.Kind], f.Text)
+		}
+	}
+	for _, m := range w.opened.Mirrors {
+		for _, kind := range slices.Sorted(maps.Keys(texts)) {
+			m.SetWarning(raidstorage.Warning{Kind: warningCheck + kind, Message: strings.Join(texts[kind], "; ")})
+		}
+		for kind := range w.raised {
+			if texts[kind] == nil {
+				m.ClearWarning(warningCheck+kind, "")
+			}
+		}
+	}
+	w.raised = texts
+}
+
+// noteFailures finds the backends and backups that the status already shows as out of service.
+func (w *checkWarnings) noteFailures() {
+	maps.DeleteFunc(w.failed, func(_ readiness.Topic, at time.Time) bool { return time.Since(at) > findingLag })
+	for name, m := range w.opened.Mirrors {
+		for _, b := range m.Status().Backends {
+			if b.State == raidstorage.StateFailed || b.State == raidstorage.StateDisabled {
+				w.failed[readiness.Topic{Kind: readiness.Backend, Subject: config.MemberName(name, b.Name)}] = time.Now()
+			}
+		}
+		for _, b := range w.opened.Backups(name) {
+			if b.LastError != "" {
+				w.failed[readiness.Topic{Kind: readiness.Backup, Subject: config.MemberName(name, b.Name)}] = time.Now()
+			}
+		}
+	}
+}
+
+// clusterFindings returns the findings that the hosts announce, and those that only a comparison shows. A
+// standby that lacks one of leaderIPs, the leader's ZEO addresses, gets a note instead: the address floats.
+func clusterFindings(hosts []cluster.Host, leader string, leaderIPs []string) (all []readiness.Finding, notes []string) {
+	results := make(map[string]readiness.Result)
+	for _, v := range hosts {
+		var result readiness.Result
+		if json.Unmarshal([]byte(v.Checks), &result) == nil { // an older version announces none
+			results[v.Name] = result
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(results)) {
+		own := results[name]
+		for _, f := range slices.Concat(own.Findings, extraSecrets(own, results), otherArchives(own, results[leader])) {
+			if floats := f.Kind == readiness.Address && f.Subject != "" && slices.Contains(leaderIPs, f.Subject); floats && name != leader {
+				notes = append(notes, fmt.Sprintf("host %s can take over only if the address %s moves to it", name, f.Subject))
+				continue
+			}
+			f.Text = "on host " + name + ", " + f.Text
+			all = append(all, f)
+		}
+	}
+	return all, notes
+}
+
+// extraSecrets finds a secret that one host accepts and another does not.
+func extraSecrets(own readiness.Result, hosts map[string]readiness.Result) []readiness.Finding {
+	for _, name := range slices.Sorted(maps.Keys(hosts)) {
+		if slices.ContainsFunc(own.Secrets, func(s string) bool { return !slices.Contains(hosts[name].Secrets, s) }) {
+			return []readiness.Finding{{Topic: readiness.Topic{Kind: readiness.Secret},
+				Text: "the server accepts a secret that host " + name + " does not; finish the rotation, so that all hosts run with the same secret-file"}}
+		}
+	}
+	return nil
+}
+
+// otherArchives finds the backups that a failover would continue in another archive.
+func otherArchives(own, leader readiness.Result) (all []readiness.Finding) {
+	for _, backup := range slices.Sorted(maps.Keys(own.Archives)) {
+		if want, ok := leader.Archives[backup]; ok && own.Archives[backup] != want {
+			all = append(all, readiness.Finding{Topic: readiness.Topic{Kind: readiness.Backup, Subject: backup},
+				Text: "the directory of backup " + backup + " holds another archive than on the leader; mount the same directory on all hosts"})
+		}
+	}
+	return all
+}
+
+// findings is [clusterFindings] for this host as the leader.
+func (h *host) findings() ([]readiness.Finding, []string) {
+	return clusterFindings(h.runner.Status().Hosts, h.name, h.zeoHosts())
+}
+
+// notes implements admin.Config.Notes for the leader.
+func (h *host) notes() []string {
+	_, notes := h.findings()
+	if n := len(h.Config.Cluster.Secrets); n > 1 {
+		notes = append(notes, fmt.Sprintf("the certificates of %d secrets are accepted until the rotation is finished", n))
+	}
+	return notes
+}
+
+// unmirroredNotes names the databases in files that have no second copy.
+func unmirroredNotes(cfg *config.Config) (notes []string) {
+	for _, s := range cfg.Storages {
+		if _, ok := s.Kind.(*config.FileStorage); ok {
+			notes = append(notes, "storage "+s.Name+" is not mirrored and has no backup")
+		}
+	}
+	slices.Sort(notes)
+	return notes
+}

@@ -1,0 +1,162 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/zeoraid/raidstorage/internal/setup/hostaddr"
+	"github.com/zeoraid/raidstorage/internal/setup/readiness"
+)
+
+func (c checker) addresses() {
+	cfg := c.config
+	zeo, admin := c.report.Position("zeo", ""), c.report.Position("admin", "")
+	var taken []Address
+	listen := func(section Pos, a Address) {
+		report := c.fail
+		if within(a.Path, "/run") { // the service manager may create the directory at the start
+			report = c.warn
+		}
+		if slices.Contains(taken, a) && (a.Port != 0 || a.Path != "") {
+			c.key(c.fail, section, "address", fmt.Errorf("%s is used twice", quote(a.String())))
+		}
+		taken = append(taken, a)
+		c.key(report, section, "address", c.checkFile(a.Path, fs.ModeSocket))
+	}
+	for _, a := range cfg.Server.Addresses {
+		listen(zeo, a)
+		c.zeoHost(zeo, a.Host)
+	}
+	for _, host := range c.watch.Server.ZEOHosts { // a corrected file takes effect only with a restart
+		c.zeoHost(zeo, host)
+	}
+	if a := cfg.Admin.Address; a != nil && !c.watch.Server.AdminFlag {
+		listen(admin, *a)
+		c.key(c.fail, admin, "address", checkOwnIP(c.resolve(a.Host)))
+	}
+	if self, ok := c.self(); ok {
+		c.key(c.fail, c.report.Position("cluster", ""), "cluster port", checkOwnIP(c.resolve(cfg.Cluster.listenAddress(self).Host)))
+	}
+	for _, path := range c.watch.Server.Sockets {
+		if !pathExists(path) {
+			c.risk(Pos{}, fmt.Errorf("the socket %s was removed, so no client can connect to it; restart the server", quote(path)))
+		}
+	}
+}
+
+// zeoHost checks that this machine could serve clients at host.
+func (c checker) zeoHost(pos Pos, host string) {
+	ip, cluster := c.resolve(host), c.config.Cluster
+	err := checkOwnIP(ip)
+	if cluster == nil {
+		c.key(c.fail, pos, "address", err)
+		return
+	}
+	if err == nil || c.neverLeads() {
+		return
+	}
+	err = fmt.Errorf("%w, so it cannot take over; listen on 0.0.0.0 or on its own address, and restart it", err)
+	ofAHost := slices.ContainsFunc(cluster.Hosts, func(h Host) bool { return c.resolve(h.Address.Host) == ip })
+	switch {
+	case ofAHost:
+		c.key(c.risk, pos, "address", err)
+	case c.running: // only the leader can tell whether it is a floating address
+		c.key(c.about(ip).risk, pos, "address", err)
+	}
+}
+
+// resolve returns the IP address of a name that the running server has looked up, and otherwise host.
+func (c checker) resolve(host string) string {
+	var known hostaddr.Cache
+	known.Restore(c.watch.Server.Names)
+	return known.ListenHost(host)
+}
+
+// checkOwnIP returns an error if host is an IP address that this machine cannot listen on. It binds a UDP
+// port, which takes nothing from a server.
+func checkOwnIP(host string) error {
+	ip, err := netip.ParseAddr(host)
+	if err != nil || ip.IsUnspecified() {
+		return nil
+	}
+	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(ip, 0)))
+	if noSuchAddress(err) {
+		return fmt.Errorf("this machine does not have the address %s", quote(host))
+	}
+	if err == nil {
+		_ = conn.Close() // it was never used
+	}
+	return nil
+}
+
+func (c checker) certificates() {
+	c.certificate(c.report.Position("zeo", "certificate"), c.config.Server.TLS)
+	c.certificate(c.report.Position("admin", "certificate"), c.config.Admin.TLS)
+	if v := c.config.Cluster; v != nil {
+		c.certificate(c.report.Position("cluster", ""), v.TLS)
+		c.certificate(c.report.Position("cluster", "etcd"), &TLS{Certificate: v.Etcd.Certificate, Key: v.Etcd.Key, Authenticate: v.Etcd.CA})
+	}
+	for _, v := range withBackends(c.config.Here()) {
+		if client, ok := v.Kind.(*ZEOClient); ok {
+			c.certificate(v.Pos, client.TLS)
+		}
+	}
+}
+
+// certificate checks the files of t, which may be nil.
+func (c checker) certificate(pos Pos, t *TLS) {
+	if t == nil {
+		return
+	}
+	if _, err := loadCredentials(t.Certificate, t.Key, t.Authenticate); err != nil {
+		if c.report.Config != nil { // otherwise Load has probably reported it
+			c.fail(pos, err)
+		}
+		return
+	}
+	files := readiness.ReadCredentials(t.Certificate, t.Authenticate)
+	c.risk(pos, files.CheckDates(time.Now()))
+	// The two ends may have different CAs, so only a change suggests a wrong file.
+	if pair := t.Certificate + "\n" + t.Authenticate; files.Trusted() {
+		c.watch.Trusted[pair] = true
+	} else if c.watch.Trusted[pair] {
+		c.risk(pos, fmt.Errorf("%s no longer has the issuer of %s, so new connections may fail; correct the files, or restart the server if that is intended",
+			quote(t.Authenticate), quote(t.Certificate)))
+	}
+}
+
+func (c checker) secrets() {
+	if path := c.config.Admin.TokenFile; path != "" {
+		token, err := ReadToken(path)
+		c.secret("admin", "token-file", err, token)
+	}
+	v := c.config.Cluster
+	if v == nil {
+		return
+	}
+	if v.Secrets != nil {
+		c.secret("cluster", "secret-file", nil, v.Secrets...)
+	}
+	if path := v.Etcd.PasswordFile; path != "" {
+		password, err := ReadPassword(path)
+		c.secret("cluster", "etcd-password-file", err, password)
+		if password != strings.TrimSpace(password) {
+			c.key(c.warn, c.report.Position("cluster", ""), "etcd-password-file", errors.New("the line starts or ends with a space, which is part of the password"))
+		}
+	}
+}
+
+// secret takes the result of reading a file that a server reads only when it starts.
+func (c checker) secret(section, key string, err error, values ...string) {
+	pos := c.report.Position(section, "")
+	c.key(c.fail, pos, key, err)
+	if loaded, ok := c.watch.Server.Loaded[key]; ok && err == nil && loaded != readiness.Digest(values...) {
+		c.key(c.risk, pos, key, errors.New("the file has changed, but the server still uses its previous contents; restart the server, or put the file back"))
+	}
+}
