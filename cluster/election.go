@@ -13,9 +13,10 @@ type Host struct {
 	// ZEO and Admin are the host's advertised addresses for ZEO clients and for the admin API.
 	ZEO   string `json:"zeo,omitempty"`
 	Admin string `json:"admin,omitempty"`
-	// Config is a digest of the configuration. Hosts with different digests disagree about the
-	// definition of a mirror.
-	Config string `json:"config,omitempty"`
+	// Config is a digest of the configuration. SortedConfig is an optional one that ignores the order
+	// of the mirrors. Hosts that share neither disagree about the definition of a mirror.
+	Config       string `json:"config,omitempty"`
+	SortedConfig string `json:"sorted_config,omitempty"`
 	// Agreed is the configuration that the host follows, or nil. Outdated names the settings in which
 	// the host's own configuration differs from it.
 	Agreed   *Agreed `json:"agreed,omitempty"`
@@ -155,4 +156,9 @@ func (e *TakenError) Error() string {
 		return "another host is the leader"
 	}
 	return "host " + e.Leader.Name + " is the leader"
+}
+
+// SameConfig reports whether h and other agree about the definitions of the mirrors.
+func (h Host) SameConfig(other Host) bool {
+	return h.Config == other.Config || h.SortedConfig != "" && h.SortedConfig == other.SortedConfig
 }

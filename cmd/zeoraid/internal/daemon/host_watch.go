@@ -39,11 +39,20 @@ func (h *host) announcement() cluster.Host {
 	}
 	me.ZEO, me.Admin = cfg.Reached(self)
 	me.Config, me.Lends, me.Reaches, me.Fault = cfg.Digest(), h.exports, h.reachableBackends(), h.currentFault()
+	me.SortedConfig = sortedDigest(cfg)
 	me.Backups, me.PackSchedules = backupDigests(cfg), packSchedules(cfg)
 	me.Leftover, me.Checks = h.leftover(), h.announcedChecks()
 	me.Unreachable, me.Latency = h.links.current()
 	me.Gateway, me.PortInUse, me.Run = true, h.portInUse.Load(), h.peers.self.Run
 	return me
+}
+
+// sortedDigest returns [cluster.Host.SortedConfig]. The plain digest must keep the order of the file,
+// because older versions compare it.
+func sortedDigest(cfg *config.Config) string {
+	sorted := *cfg
+	sorted.Storages = slices.SortedFunc(slices.Values(cfg.Storages), func(a, b config.Storage) int { return strings.Compare(a.Name, b.Name) })
+	return sorted.Digest()
 }
 
 // reachableBackends returns the backends that this host can use. The leader knows them from its
@@ -78,7 +87,10 @@ func (h *host) followLeaderConfig() {
 			return v.Name == st.Leader.Name && !(maps.Equal(v.Backups, backupDigests(cfg)) && maps.Equal(v.PackSchedules, packSchedules(cfg)))
 		})
 	}
-	eligible := st.Leader.Config == have.Digest()
+	sameMirrors := func(cfg *config.Config) bool {
+		return st.Leader.SameConfig(cluster.Host{Config: cfg.Digest(), SortedConfig: sortedDigest(cfg)})
+	}
+	eligible := sameMirrors(have)
 	if st.Leader.Name == "" || st.Leader.Name == h.name || eligible && sameJobs(have) {
 		return
 	}
@@ -87,7 +99,7 @@ func (h *host) followLeaderConfig() {
 		return
 	}
 	cfg, err := file.Following(have.Cluster.Agreed)
-	if err != nil || cfg.Digest() != st.Leader.Config || eligible && !sameJobs(cfg) || needsRestart(have, cfg) {
+	if err != nil || !sameMirrors(cfg) || eligible && !sameJobs(cfg) || needsRestart(have, cfg) {
 		return
 	}
 	h.fileMu.Lock()
