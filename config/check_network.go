@@ -40,7 +40,7 @@ func (c checker) addresses() {
 		listen(admin, *a)
 		c.key(c.fail, admin, "address", checkOwnIP(c.resolve(a.Host)))
 	}
-	if self, ok := c.self(); ok {
+	if self, ok := c.self(); ok && c.running { // a command may check the file of another machine
 		c.key(c.fail, c.report.Position("cluster", ""), "cluster port", checkOwnIP(c.resolve(cfg.Cluster.listenAddress(self).Host)))
 	}
 	for _, path := range c.watch.Server.Sockets {

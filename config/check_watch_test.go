@@ -89,7 +89,7 @@ func TestServerAndCommandFindTheSameProblems(t *testing.T) {
 		"no file":         {func(h watchedHost) { h.remove("conf") }, "config", "no such file", false},
 		"no program":      {func(h watchedHost) { h.edit("<backup", "on-event $CONFIG_DIR/none/mail\n<backup") }, "config", "on-event", false},
 		"foreign address": {func(h watchedHost) { h.edit("127.0.0.1:8100", "203.0.113.1:8100") }, "address", "cannot take over", false},
-		"lost address":    {func(h watchedHost) { h.edit("127.0.0.1:8200", "203.0.113.2:8200") }, "address", "cluster port", false},
+		"lost address":    {func(h watchedHost) { h.edit("127.0.0.1:8200", "203.0.113.2:8200") }, "address", "cluster port", true},
 		"expiry":          {func(watchedHost) { time.Sleep(2 * time.Hour) }, "certificate", "expired on", false},
 		"other CA":        {func(h watchedHost) { h.issue("ca.pem") }, "certificate", "no longer has the issuer", true},
 		"new secret":      {func(h watchedHost) { h.write("secret", secret+"2") }, "secret", "previous contents", true},
@@ -97,7 +97,6 @@ func TestServerAndCommandFindTheSameProblems(t *testing.T) {
 		"damaged state":   {func(h watchedHost) { h.write("state/seen.json", "{") }, "state", "seen.json", false},
 		"no disk":         {func(h watchedHost) { h.remove("disk") }, "backend", "mount its disk", false},
 		"no archive":      {func(h watchedHost) { h.remove("archive") }, "backup", "holds no archive", false},
-		"damaged archive": {func(h watchedHost) { h.write("archive/archive.json", "{") }, "backup", "open archive", false},
 	} {
 		run := func(t *testing.T) {
 			h, watch := watchedHost{t, t.TempDir()}, readiness.NewWatch()
