@@ -55,7 +55,9 @@ func main() {
 	if len(os.Args) > 1 && os.Args[1] == "serve" {
 		stopPacing = background.Go(ctx, daemon.PaceCollector)
 	}
-	status := run(ctx, os.Args[1:], stdout, stderr)
+	e := newEnv(stdout, stderr)
+	e.ownsProcess = true
+	status := e.execute(ctx, os.Args[1:])
 	stop()
 	stopPacing()
 	if queue, ok := stderr.(*logwriter.Writer); ok && status != exitClean {
@@ -83,16 +85,15 @@ func setLocalZone(args []string, stderr io.Writer) {
 	}
 }
 
-// run runs the command with the arguments args and returns its exit status.
-func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+func newEnv(stdout, stderr io.Writer) env {
 	e := env{stdout: stdout, stderr: stderr, terminal: isTerminal(stderr), now: time.Now, site: defaultSiteConfig()}
 	if inForeground(os.Stdin) && terminalWidth(logwriter.Unwrap(stdout)) > 0 && terminalWidth(logwriter.Unwrap(stderr)) > 0 {
 		e.stdin = os.Stdin
 	}
-	return e.execute(ctx, args)
+	return e
 }
 
-// execute runs the top-level command.
+// execute runs the top-level command, and returns its exit status.
 func (e env) execute(ctx context.Context, args []string) int {
 	if len(args) > 0 && (args[0] == "--version" || args[0] == "-version") {
 		args = append([]string{"version"}, args[1:]...)
@@ -154,6 +155,7 @@ type env struct {
 	now            func() time.Time
 	site           siteConfig
 	helpOnly       *helpSpec // if not nil, a command only stores its help here
+	ownsProcess    bool      // the process exits with the command
 }
 
 // subcommand is an entry in a command table. One without a name is the heading of a group.

@@ -2,7 +2,9 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"flag"
+	"io"
 	"os"
 	"slices"
 	"strings"
@@ -26,7 +28,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runCommand runs zeoraid in this process.
+// run runs zeoraid in this process.
+func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	return newEnv(stdout, stderr).execute(ctx, args)
+}
+
+// runCommand is like run, and returns the output.
 func runCommand(t testing.TB, args ...string) (status int, stdout, stderr string) {
 	t.Helper()
 	var out, err bytes.Buffer

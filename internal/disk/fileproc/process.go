@@ -53,6 +53,9 @@ func (p *Process) Start() { p.call(request{Op: opPing}) }
 
 // Close kills the file process. It waits only briefly, because that cannot exit while a disk hangs.
 func (p *Process) Close() {
+	if p == nil {
+		return
+	}
 	p.kill()
 	if c := p.current.Load(); c != nil {
 		late := time.NewTimer(exitWait)

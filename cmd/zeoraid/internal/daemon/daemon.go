@@ -56,6 +56,9 @@ type Options struct {
 	// Stdout receives the lines that announce readiness. Stderr receives the log, unless Config
 	// sends it elsewhere. Neither may block: see package logwriter.
 	Stdout, Stderr io.Writer
+	// OwnsProcess says that the process must be able to exit when Run returns. The server then uses a file
+	// process, so the program must implement [fileproc.Command].
+	OwnsProcess bool
 }
 
 // daemon is a running server process.
@@ -80,7 +83,6 @@ type daemon struct {
 
 // Run serves until ctx is done, and returns nil after a clean shutdown. It returns [ErrHangup] if
 // SIGHUP caused that shutdown, and a [*UserError] if it cannot run as the configured user.
-// The program must implement [fileproc.Command].
 func Run(ctx context.Context, opts Options) error {
 	cfg := opts.Config
 	user, sudoUser := localuser.Current() // before the change of user

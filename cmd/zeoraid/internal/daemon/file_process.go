@@ -10,8 +10,11 @@ import (
 )
 
 // useFileProcess returns the server's file process, and attaches it to the backups of the
-// configuration, and of each one that is loaded later.
+// configuration, and of each one that is loaded later. It returns nil if the server needs none.
 func (o *Options) useFileProcess() *fileproc.Process {
+	if !o.OwnsProcess {
+		return nil
+	}
 	files := fileproc.New(func(err error) {
 		o.printError(err.Error() + "; a backup or log file on a disk that hangs can block alerts and restarts")
 	})
