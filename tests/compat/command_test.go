@@ -5,32 +5,20 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"fmt"
-	"log"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
+
+	"github.com/zeoraid/raidstorage/internal/testkit/hosttest"
 )
 
 // built is the command, which the first test that needs it builds for all.
-var built struct {
-	once sync.Once
-	path string
-	err  error
-}
+var built hosttest.Program
 
 func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "compat")
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer os.RemoveAll(dir)
-	built.path = filepath.Join(dir, "zeoraid")
+	defer built.Remove()
 	_ = flag.Set("test.parallel", "4") // many tests wait for processes; the command line overrides this
 	m.Run()
 }
@@ -38,17 +26,11 @@ func TestMain(m *testing.M) {
 // build returns the path of the command.
 func build(t *testing.T) string {
 	t.Helper()
-	built.once.Do(func() {
-		cmd := exec.Command("go", "build", "-o", built.path, "./cmd/zeoraid")
-		cmd.Dir = root
-		if out, err := cmd.CombinedOutput(); err != nil {
-			built.err = fmt.Errorf("go build: %w\n%s", err, out)
-		}
-	})
-	if built.err != nil {
-		t.Fatal(built.err)
+	path, err := built.Build(t.Context())
+	if err != nil {
+		t.Fatal(err)
 	}
-	return built.path
+	return path
 }
 
 // mustRun runs the command and returns its output. The test ends unless it exits with 0.

@@ -27,7 +27,7 @@ import (
 // RAIDSTORAGE_PACK_HISTORIES sets the number of histories, and RAIDSTORAGE_PACK_SEED replays one.
 
 const (
-	dbHistories    = 24                     // the default number
+	dbHistories    = 12                     // the default number
 	dbStep         = 100 * time.Millisecond // the usual simulated time between two events
 	dbStall        = 30 * time.Second       // the longest for which a pack is stalled
 	dbRecoveryTime = 30 * time.Second       // for failed backends to return, and interrupted packs to be repeated

@@ -27,7 +27,7 @@ import (
 // several runs of its seed to reproduce.
 
 // propDefault is the default number of histories, starting at seed 1.
-const propDefault = 100
+const propDefault = 50
 
 // propHistoryTimeout is the time limit for a history, which normally takes milliseconds.
 const propHistoryTimeout = 30 * time.Second

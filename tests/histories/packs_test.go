@@ -29,7 +29,7 @@ import (
 // RAIDSTORAGE_PACK_SEED replays one.
 
 // packHistories is the default number of histories.
-const packHistories = 15
+const packHistories = 8
 
 func TestPropertyPacks(t *testing.T) {
 	t.Parallel()

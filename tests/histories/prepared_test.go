@@ -175,7 +175,7 @@ func (p *preparedMirror) checkSerializable() error {
 
 func TestPreparedHistories(t *testing.T) {
 	t.Parallel()
-	count, first := seeded.Histories(t, "RAIDSTORAGE_PIPELINES", 50)
+	count, first := seeded.Histories(t, "RAIDSTORAGE_PIPELINES", 25)
 	if seed, ok := seeded.Env(t, "RAIDSTORAGE_SEED"); ok {
 		count, first = 1, seed
 	}

@@ -69,6 +69,17 @@ type model struct {
 	start world
 	lossy bool        // a probe of a running host can fail
 	alter func(*view) // disables a rule
+
+	decisions map[situation]decision // few situations occur, in very many states
+}
+
+// situation is everything that a decision depends on.
+type situation struct {
+	host        int
+	own         observed
+	seen        [2]observed
+	claimed     [2]uint8
+	generations [modelStores]uint8
 }
 
 func hostName(i int) string { return string(rune('a' + i)) }
@@ -99,7 +110,7 @@ func (w *world) observe(i int) observed {
 	return o
 }
 
-func (w *world) result(i int, o observed) result {
+func (s situation) result(i int, o observed) result {
 	r := result{host: host{hostName(i), hostName(i)}}
 	if o.process == 0 {
 		r.err = errors.New("silent")
@@ -108,7 +119,7 @@ func (w *world) result(i int, o observed) result {
 	r.answer = answer{Name: hostName(i), Process: fmt.Sprint(o.process), Hosts: map[string]string{"a": "a", "b": "b", "c": "c"},
 		Member: uint64(o.member), Refound: o.refound, Claims: o.claims}
 	if o.store != 0 {
-		r.Store = store{fmt.Sprint(o.store), int(w.stores[o.store].generation)}
+		r.Store = store{fmt.Sprint(o.store), int(s.generations[o.store])}
 	}
 	for _, id := range o.members {
 		if id != 0 {
@@ -119,19 +130,33 @@ func (w *world) result(i int, o observed) result {
 }
 
 func (m *model) decide(w *world, i int, seen [2]observed) decision {
-	own := w.result(i, w.observe(i))
-	v := view{me: own.answer, address: hostName(i), own: own}
+	s := situation{host: i, own: w.observe(i), seen: seen, claimed: w.hosts[i].process.claimed}
+	for k, store := range w.stores {
+		s.generations[k] = store.generation
+	}
+	d, known := m.decisions[s]
+	if !known {
+		v := s.view()
+		if m.alter != nil {
+			m.alter(&v)
+		}
+		d = v.decide()
+		m.decisions[s] = d
+	}
+	return d
+}
+
+func (s situation) view() view {
+	own := s.result(s.host, s.own)
+	v := view{me: own.answer, address: hostName(s.host), own: own}
 	var before view
-	for k, o := range seen {
-		j := (i + 1 + k) % modelHosts
-		v.others = append(v.others, w.result(j, o))
-		before.others = append(before.others, w.result(j, observed{process: w.hosts[i].process.claimed[k]}))
+	for k, o := range s.seen {
+		j := (s.host + 1 + k) % modelHosts
+		v.others = append(v.others, s.result(j, o))
+		before.others = append(before.others, s.result(j, observed{process: s.claimed[k]}))
 	}
 	v.claimed = before.processes()
-	if m.alter != nil {
-		m.alter(&v)
-	}
-	return v.decide()
+	return v
 }
 
 // act carries out a decision of host i, up to the first step that can be interrupted.
@@ -308,6 +333,7 @@ func (m *model) settle(w world) (reasons string) {
 }
 
 func (m *model) explore() *statespace.Space[world] {
+	m.decisions = make(map[situation]decision)
 	return statespace.Explore(m.start, m.steps, (*world).breaks)
 }
 
