@@ -225,9 +225,6 @@ func (c checker) backup(v Backup) {
 		_, keyErr = archive.NewArchiver(store, archive.Config{Options: opts})
 	}
 	open := func() error {
-		if keyErr != nil {
-			return nil
-		}
 		ctx, cancel := context.WithTimeout(context.Background(), archiveTimeout)
 		defer cancel()
 		_, err := archive.Open(ctx, store, opts)
@@ -239,7 +236,7 @@ func (c checker) backup(v Backup) {
 		err = c.bucket(v, store, opts.Key, open)
 	}
 	if errors.Is(err, archive.ErrKey) {
-		keyErr, err = err, nil
+		keyErr, err = cmp.Or(keyErr, err), nil
 	}
 	c.key(c.risk, v.Pos, "url", err)
 	c.key(c.risk, v.Pos, "key-file", keyErr)
@@ -250,12 +247,9 @@ const archiveTimeout = 5 * time.Second
 // archiveDir checks an archive in a directory, and notes which one it is.
 func (c checker) archiveDir(dir string, open func() error) error {
 	header, err := inspect(c, dir, func() (string, error) {
-		header, err := secretfile.Read(filepath.Join(dir, "archive.json"))
-		if errors.Is(err, fs.ErrNotExist) {
-			return "", fmt.Errorf("%s holds no archive; mount its disk, correct the path, or create the archive with zeoraid backup init", quote(dir))
-		}
-		entries, listErr := os.ReadDir(dir)
-		err = cmp.Or(checkDir(dir), err, listErr)
+		header, _ := secretfile.Read(filepath.Join(dir, "archive.json")) // open reports it, unless a copy is left
+		entries, _ := os.ReadDir(dir)
+		err := cmp.Or(checkDir(dir), checkExisting(dir, accessRead))
 		for _, e := range entries {
 			if foreign := e.Name() == lostAndFound || e.Name()[0] == '.'; e.IsDir() && !foreign {
 				err = cmp.Or(err, checkDir(filepath.Join(dir, e.Name())))
@@ -263,11 +257,17 @@ func (c checker) archiveDir(dir string, open func() error) error {
 		}
 		return header, err
 	})
-	if err != nil {
+	if isHung(err) {
 		return err
 	}
-	c.watch.Result.Archives[c.topic.Subject] = readiness.Digest(header)
-	return open()
+	if header != "" {
+		c.watch.Result.Archives[c.topic.Subject] = readiness.Digest(header)
+	}
+	openErr := open()
+	if errors.Is(openErr, archive.ErrNotArchive) {
+		return fmt.Errorf("%s holds no archive; mount its disk, correct the path, or create the archive with zeoraid backup init", quote(dir))
+	}
+	return cmp.Or(err, openErr)
 }
 
 // bucket checks an archive in object storage. Only a running server connects to it, and only rarely.
