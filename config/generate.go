@@ -128,6 +128,7 @@ func (g *generator) servers() {
 	if g.From == "" || g.Listen != "" {
 		g.listener(cmp.Or(g.Listen, host+":8100"))
 	}
+	g.checkListenable(zeo, "-listen")
 	g.copyBody(zeo)
 	g.close("zeo")
 
@@ -144,6 +145,7 @@ func (g *generator) servers() {
 			g.out.TokenFile = g.neighbor("token-file", ".token")
 		}
 	}
+	g.checkListenable(admin, "-admin")
 	g.copyBody(admin)
 	g.close("admin")
 	if len(g.Hosts) > 0 {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 )
@@ -50,6 +51,23 @@ func (g *generator) checkPorts() error {
 		}
 	}
 	return nil
+}
+
+// checkListenable rejects an address in a section of the source that only the old server's machine has.
+// It does not choose all interfaces instead, because that could expose the database to another network.
+func (g *generator) checkListenable(section *node, flag string) {
+	for _, e := range section.keys {
+		if e.key != "address" || len(g.Hosts) == 0 || strings.Contains(e.value, envMark) { // a variable can differ between hosts
+			continue
+		}
+		a, err := parseAddress(e.value, "")
+		ip, _ := netip.ParseAddr(a.Host)
+		onEveryMachine := a.Host == "" || ip.IsUnspecified() || isLocal(a.Host, nil)
+		if err == nil && !onEveryMachine {
+			g.fail(fmt.Errorf("the address %v in <%s> of %s belongs to one machine, so the other hosts could not listen on it; to listen on all interfaces, add: %s 0.0.0.0:%d",
+				a, section.typ, quote(g.From), flag, a.Port))
+		}
+	}
 }
 
 // cluster writes <cluster>.
