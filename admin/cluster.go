@@ -129,7 +129,7 @@ func (s *Server) clusterStatus() *Cluster {
 			state = string(cluster.Leads)
 		case h.NeverLeads:
 			state = neverLeads
-		case st.Leader.Config != "" && h.Config != st.Leader.Config:
+		case st.Leader.Config != "" && !h.SameConfig(st.Leader.Host):
 			state = otherConfiguration
 		}
 		v.Hosts = append(v.Hosts, ClusterHost{Name: h.Name, State: state, ZEO: h.ZEO, Admin: h.Admin, Since: h.Since, Reaches: h.Reaches,

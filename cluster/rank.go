@@ -38,7 +38,7 @@ func (h Host) tier() tier {
 // CanSucceed reports whether h may take over from leader: it is another host with the same
 // configuration, and it is allowed to lead.
 func (h Host) CanSucceed(leader Host) bool {
-	return h.Name != leader.Name && h.Config == leader.Config && !h.NeverLeads
+	return h.Name != leader.Name && h.SameConfig(leader) && !h.NeverLeads
 }
 
 // Outranks reports whether h is a better leader than other.
@@ -75,7 +75,7 @@ func successor(me Host, hosts []Host, next string) (Host, error) {
 	for _, h := range hosts {
 		switch {
 		case h.Name == me.Name || next != "" && h.Name != next:
-		case h.Config != me.Config:
+		case !h.SameConfig(me):
 			reasons = append(reasons, "host "+h.Name+" has a different configuration")
 		case h.NeverLeads:
 			reasons = append(reasons, "host "+h.Name+" is configured never to lead")
@@ -134,7 +134,7 @@ func (c candidate) electionDelay() (time.Duration, error) {
 		}
 		// The leader's configuration sets the roles and quorums of the mirrors. Only the last
 		// leader may have a different one, because changes are made on that host.
-		if c.last.Config != "" && c.me.Config != c.last.Config && c.me.Name != c.last.Name {
+		if c.last.Config != "" && !c.me.SameConfig(c.last.Host) && c.me.Name != c.last.Name {
 			return 0, &ConfigError{Host: c.me.Name, Leader: c.last.Name}
 		}
 	}

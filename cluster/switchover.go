@@ -128,7 +128,7 @@ func (r *Runner) HandOver(ctx context.Context, next string) error {
 	hosts := r.Status().Hosts
 	to, err := successor(me, hosts, next)
 	// After a reload, a standby needs a few heartbeats to announce the new configuration.
-	behind := func(h Host) bool { return h.Config != me.Config && (next == "" || h.Name == next) }
+	behind := func(h Host) bool { return !h.SameConfig(me) && (next == "" || h.Name == next) }
 	for end := time.Now().Add(5 * heartbeatInterval); err != nil && slices.ContainsFunc(hosts, behind) && time.Now().Before(end); {
 		if err := backoff.Sleep(ctx, recheckInterval); err != nil {
 			return err

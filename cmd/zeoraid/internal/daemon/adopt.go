@@ -33,7 +33,7 @@ func (d *daemon) adoptRecords(ctx context.Context, election cluster.Seat, self s
 	unbounded := ctx
 	ctx, cancel := context.WithTimeout(ctx, adoptTimeout)
 	defer cancel()
-	term, err := acquireLeaderLock(ctx, election, cluster.Host{Name: self, Config: d.Config.Digest()})
+	term, err := acquireLeaderLock(ctx, election, cluster.Host{Name: self, Config: d.Config.Digest(), SortedConfig: sortedDigest(d.Config)})
 	if err != nil {
 		if warner, ok := election.(cluster.Warner); ok {
 			if cause, _ := warner.Warning(unbounded); cause != "" {
