@@ -159,6 +159,10 @@ func describeSettings(settings map[string]string, names []string) string {
 // checkHosts returns an error if a running host cannot follow the change from have to file.
 func (c *changer) checkHosts(have, file *config.Config, allowOlder bool) error {
 	if err := c.checkMember(file); err != nil {
+		if mirror := gainsBlobs(have, file); mirror != "" {
+			return fmt.Errorf("storage %s: the first blob-dir requires a restart of all hosts at once; while the mirrors are optimal, "+
+				"stop the hosts, host %s last, start them with the new file, and run on host %[2]s: zeoraid switchover -force", mirror, c.name)
+		}
 		return fmt.Errorf("%w; %s", err, hintLeaderChanges)
 	}
 	for _, v := range c.runner.Status().Hosts {
@@ -175,6 +179,25 @@ func (c *changer) checkHosts(have, file *config.Config, allowOlder bool) error {
 		}
 	}
 	return nil
+}
+
+// gainsBlobs returns a mirror whose files get their first blob directories, or "". That cannot be done host by
+// host, because all file backends need one or none.
+func gainsBlobs(have, file *config.Config) string {
+	blobless := make(map[string]bool) // by MIRROR/BACKEND
+	for _, cfg := range []*config.Config{have, file} {
+		for _, s := range cfg.Storages {
+			for _, v := range s.Kind.(*config.Mirror).Members { // a cluster has only mirrors
+				f, isFile := v.Kind.(*config.FileStorage)
+				name := config.MemberName(s.Name, v.Name)
+				if isFile && f.BlobDir != "" && blobless[name] {
+					return s.Name
+				}
+				blobless[name] = isFile && f.BlobDir == ""
+			}
+		}
+	}
+	return ""
 }
 
 // inSync returns the argument of [config.Config.Propose] with which only the named mirror's quorum can rise.
