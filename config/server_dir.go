@@ -42,6 +42,19 @@ func (c *Config) readNote(dir string) (n serverNote) {
 	return n
 }
 
+// write replaces the note in dir. Like the membership record, it gets the permissions of the lock file.
+func (n serverNote) write(dir string) error {
+	path := filepath.Join(dir, serverNoteName)
+	text, _ := json.Marshal(n) // it cannot fail
+	if err := osfile.Replace(path, append(text, '\n')); err != nil {
+		return err
+	}
+	if lock, err := os.Stat(filepath.Join(dir, "lock")); err == nil {
+		return os.Chmod(path, lock.Mode().Perm())
+	}
+	return nil
+}
+
 // notedServerDir returns the absolute path in the latest note, or "".
 func (c *Config) notedServerDir() (dir string, generation int) {
 	for _, own := range c.stateDirs() {
@@ -115,8 +128,7 @@ func (c *Config) noteServerDir(logger *slog.Logger) {
 			rel, err := filepath.Rel(absolute(m.StateDir), dir)
 			n := serverNote{Mirror: name, Backends: m.identities(m.StateDir), Cluster: c.Cluster != nil, ServerDir: rel, Generation: generation}
 			if err == nil && !reflect.DeepEqual(n, c.readNote(m.StateDir)) {
-				text, _ := json.Marshal(n) // it cannot fail
-				err = osfile.Replace(filepath.Join(m.StateDir, serverNoteName), append(text, '\n'))
+				err = n.write(m.StateDir)
 			}
 			if err != nil {
 				logger.Warn("cannot note the server's state directory", "storage", name, "err", err)
