@@ -51,19 +51,20 @@ def write(path: Path, text: str) -> None:
     path.write_text(text)
 
 
-def run(site: Path, *command: str, refusal: str = "") -> None:
+def run(site: Path, *command: str, refusal: str = "") -> str:
     result = subprocess.run(command, cwd=site, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120, check=False)
     if bool(result.returncode) != bool(refusal) or refusal not in result.stdout:
         sys.exit(f"{site.name}: expected {refusal or 'success'!r}, got status {result.returncode}:\n{result.stdout}")
+    return result.stdout
 
 
 def build(
     site: Path, parts: str = "zeoserver instance backup", recipe: str = "zeoraid[buildout]", server: str = "", backup: str = "", refusal: str = ""
-) -> None:
+) -> str:
     for name, text in STUB.items():
         write(site / "stub" / name, text)
     write(site / "buildout.cfg", BUILDOUT.format(site=site, parts=parts, recipe=recipe, server=server, backup=backup))
-    run(site, sys.executable, "-c", "import zc.buildout.buildout as b; b.main()", refusal=refusal)
+    return run(site, sys.executable, "-c", "import zc.buildout.buildout as b; b.main()", refusal=refusal)
 
 
 def expect_backup(site: Path, datafs: str = "var/filestorage/Data.fs", blobs: str = "var/blobstorage", saved: str = "var") -> None:
@@ -101,7 +102,9 @@ def main(work: Path) -> None:
     write(site / "more.conf", wrapped)
     for text in wrapped, f"%include {site}/more.conf":
         options = f"second-copy = {site}\nzeo-conf-additional =\n{textwrap.indent(text, '  ')}"
-        build(site, "zeoserver", server=options, refusal="exactly one <filestorage> in zeo.conf, found 2")
+        output = build(site, "zeoserver", server=options)
+        if output.count("is not mirrored") != 1 or f"{site}/2.fs is not mirrored" not in output:
+            sys.exit(f"expected one warning, about 2.fs:\n{output}")
 
     scripts = Path(sys.executable).parent  # as if the buildout's directory were the virtual environment
     site = work / "scripts-next-to-the-program"

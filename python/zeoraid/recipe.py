@@ -13,10 +13,14 @@ zeoraid-conf
     the address that it has in <admin>.
 """
 
+from __future__ import annotations
+
+import contextlib
 import logging
 import os
 import re
 import sys
+from collections.abc import Iterator
 
 import zc.buildout
 from plone.recipe.zeoserver.recipe import Recipe as ZeoServer
@@ -73,10 +77,10 @@ def control_of(conf):
     """The address of the control in a configuration file, or "none": also if only the server can tell it."""
     try:
         with open(conf) as f:
-            section = re.search(r"^\s*<admin>(.*?)^\s*</admin>", f.read(), re.MULTILINE | re.DOTALL | re.IGNORECASE)
+            section = re.search(r"^\s*<admin>(.*?)^\s*</admin>", f.read(), re.M | re.S | re.I)
     except FileNotFoundError:
         return "none"
-    address = re.search(r"^\s*address\s+(\S.*)", section[1], re.MULTILINE | re.IGNORECASE) if section else None
+    address = re.search(r"^\s*address\s+(\S.*)", section[1], re.M | re.I) if section else None
     if not address:
         return "none"
     address = address[1].strip()
@@ -84,14 +88,13 @@ def control_of(conf):
     return "none" if relative or re.search(r"""["'`$\\{}]""", address) else address
 
 
-def count_file_storages(conf: str, depth: int = 0) -> int:
-    """Counts the <filestorage> sections, also inside wrappers and in files that are included by an absolute path."""
-    count = len(re.findall(r"^\s*<filestorage[\s>]", conf, re.MULTILINE | re.IGNORECASE))
-    for path in re.findall(r"^\s*%include\s+(?:file://)?(/.*\S)", conf, re.MULTILINE):
-        if depth < MAX_INCLUDE_DEPTH and os.path.isfile(path):
-            with open(path, errors="replace") as f:
-                count += count_file_storages(f.read(), depth + 1)
-    return count
+def database_files(conf: str, depth: int = 0) -> Iterator[str]:
+    """Yields the path of each <filestorage>, also inside wrappers and in files that are included by an absolute path."""
+    yield from re.findall(r"(?ims)^\s*<filestorage[\s>].*?^\s*path\s+([^\n]*\S)", conf)
+    for path in re.findall(r"(?m)^\s*%include\s+(?:file://)?(/.*\S)", conf):
+        if depth < MAX_INCLUDE_DEPTH:
+            with contextlib.suppress(OSError), open(path, errors="replace") as f:  # the server reports that error
+                yield from database_files(f.read(), depth + 1)
 
 
 class Recipe(ZeoServer):
@@ -101,8 +104,6 @@ class Recipe(ZeoServer):
         if options.get("zeoraid-conf"):
             options["control"] = control_of(options["zeoraid-conf"])
         elif options.get("second-copy"):
-            if not options.get("zeo-conf"):  # refuse before buildout uninstalls the working part
-                self.require_one_database(1 + count_file_storages(options.get("zeo-conf-additional", "")))
             options["state-dir"] = self.state_dir()
         _backup_parts.configure(buildout, name, options)
 
@@ -136,27 +137,29 @@ class Recipe(ZeoServer):
         with open(self.zeoraid_conf, "w") as f:
             f.write(conf)
 
-    def require_one_database(self, count: int) -> None:
-        """Refuses further databases, which would be served without a second copy."""
-        if count != 1:
-            raise zc.buildout.UserError(
-                f"[{self.name}] second-copy requires exactly one <filestorage> in zeo.conf, found {count}; "
-                "write a configuration that mirrors each with `zeoraid init -from zeo.conf`, and set zeoraid-conf to its path"
-            )
-
     def mirrored(self, conf):
         """Puts the file storage of zeo.conf and a second one into a mirror."""
-        found = re.findall(r"^<filestorage (\S+)>\n(.*?)^</filestorage>", conf, re.MULTILINE | re.DOTALL)
-        self.require_one_database(count_file_storages(conf))
-        self.require_one_database(len(found))
+        found = re.findall(r"^<filestorage (\S+)>\n(.*?)^</filestorage>", conf, re.M | re.S)
+        if len(found) != 1:
+            raise zc.buildout.UserError(
+                f"[{self.name}] second-copy requires exactly one <filestorage> in zeo.conf, found {len(found)}; "
+                "write the server's configuration yourself and set zeoraid-conf to its path"
+            )
         name, keys = found[0]
+        for path in database_files(conf.replace(f"<filestorage {name}>\n{keys}", "", 1)):
+            logging.getLogger(self.name).warning(
+                "The database %s is not mirrored, because second-copy covers only storage %s. To mirror both, write a "
+                "configuration with `zeoraid init -from zeo.conf`, and set zeoraid-conf to its path.",
+                path,
+                name,
+            )
         copy = os.path.join(self.buildout["buildout"]["directory"], self.options["second-copy"])
         if not os.path.isdir(copy):
             raise zc.buildout.UserError(
                 f"[{self.name}] second-copy: directory {copy} does not exist; mount the disk or create the directory"
             )
-        second = re.sub(r"^(\s*path\s).*", lambda m: m[1] + os.path.join(copy, "Data.fs"), keys, flags=re.MULTILINE)
-        second = re.sub(r"^(\s*blob-dir\s).*", lambda m: m[1] + os.path.join(copy, "blobstorage"), second, flags=re.MULTILINE)
+        second = re.sub(r"^(\s*path\s).*", lambda m: m[1] + os.path.join(copy, "Data.fs"), keys, flags=re.M)
+        second = re.sub(r"^(\s*blob-dir\s).*", lambda m: m[1] + os.path.join(copy, "blobstorage"), second, flags=re.M)
 
         def member(name, keys):
             lines = [f"<filestorage {name}>", *keys.rstrip().splitlines(), "</filestorage>"]
@@ -168,7 +171,7 @@ class Recipe(ZeoServer):
             first=member("first", keys),
             second=member("second", second),
         )
-        return re.sub(r"^<filestorage .*?^</filestorage>", lambda _: mirror, conf, flags=re.MULTILINE | re.DOTALL)
+        return re.sub(r"^<filestorage .*?^</filestorage>", lambda _: mirror, conf, flags=re.M | re.S)
 
     def state_dir(self):
         """Where the record is. One that exists stays in force: without it a copy that is out of sync would pass for whole."""
