@@ -76,8 +76,8 @@ func (e env) jsonMessages(f *adminFlags) func(admin.Message) {
 // resultStatus returns the exit status for the last message of an operation.
 func resultStatus(end *admin.Message) int {
 	switch {
-	case end.Failure == nil && end.Report != nil && end.Report.Alone():
-		return exitUnknown // a single backend cannot be verified
+	case end.Failure == nil && end.Report != nil && end.Report.Alone() && end.Report.Repaired == 0:
+		return exitUnknown // a single backend cannot be verified, only repaired from a backup
 	case end.Failure == nil:
 		return exitClean
 	case end.Failure.Kind == admin.KindInvalid:

@@ -23,7 +23,8 @@ const restoreCommand = "zeoraid restore"
 
 const restoreHelp = "With -config and no arguments, recovers a server or cluster, running or not. It previews\n" +
 	"what each mirror keeps and discards; -yes applies that. The default is the newest history\n" +
-	"in any backend or backup. What it discards is saved, and the same command brings it back.\n\n" +
+	"in any backend or backup. What it discards is saved, and the same command brings it back.\n" +
+	"It also exits with 1 if references dangle afterwards, or archived commits are still missing.\n\n" +
 	"With arguments, restores the last archived state, or the one that -at selects, to the new\n" +
 	"FileStorage FILE, with its index and blobs. ARCHIVE is a directory or s3://BUCKET/PREFIX.\n" +
 	"With -config, it is the name of a <backup> section. Nothing is overwritten, and nothing is\n" +
@@ -52,7 +53,7 @@ func (e env) restore(ctx context.Context, args []string) int {
 		q.Only = append(q.Only, text)
 		return nil
 	})
-	set.BoolVar(&q.KeepAll, "keep-all", false, "cut no mirror to a consistent point, even if that splits a transaction")
+	set.BoolVar(&q.KeepAll, "keep-all", false, "cut no mirror to a consistent point, even if that splits a transaction or breaks references")
 	set.StringVar(&f.host, "host", "", "`NAME` of this host in the <cluster>, as for serve")
 	set.BoolVar(&f.yes, "yes", false, "apply what the preview shows")
 	places, status, ok := e.parseMixed(set, args, 0, 2)
@@ -208,13 +209,16 @@ func (e env) restoreSite(ctx context.Context, f *restoreFlags) int {
 	return exitClean
 }
 
-const lacksBlobsAdvice = `blobs are missing; to bring them back, run the command in each line "lacks"`
+const (
+	lacksCommitsAdvice = "a backup has commits that the served history lacks; to get them back, choose a history that is marked missing"
+	lacksBlobsAdvice   = `blobs are missing; to bring them back, run the command in each line "lacks"`
+)
 
 // whyNoRestore returns the conclusion of an empty plan.
 func whyNoRestore(plan *restore.Plan) string {
 	switch {
 	case plan.LacksCommits():
-		return "nothing was changed, but a backup has commits that the served history lacks; to get them back, choose a history that is marked missing"
+		return "nothing was changed, but " + lacksCommitsAdvice
 	case plan.HasForeign():
 		return "nothing was changed, but a backup holds another database; check its url or, if the server was started empty by mistake, choose the history that is marked foreign"
 	case plan.LacksBlobs():
@@ -229,7 +233,7 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		return e.restoreFailed(f, err)
 	}
 	p, job, status := e.newProgress(restoreCommand, f.quiet), f.job, exitClean
-	if plan.LacksBlobs() {
+	if plan.LacksBlobs() || plan.LeavesCommits() {
 		status = exitRecovering
 	}
 	job.Progress = func(r transfer.Result) {
@@ -277,8 +281,14 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 	default:
 		f.say(e, "restored; the other backends are resynced in the background")
 	}
-	if plan.LacksBlobs() {
-		f.say(e, "in another mirror, "+lacksBlobsAdvice)
+	if d.State == decision.Applied {
+		if err := plan.CheckLateCommits(ctx); err != nil {
+			job.Warn("cannot check the references that clients have committed during the restore: " + err.Error())
+		}
+	}
+	for _, fault := range remainingFaults(plan) {
+		f.say(e, fault)
+		status = exitRecovering
 	}
 	report := jsonRestore{Type: "report", State: d.State}
 	if d.Before() != 0 {
@@ -291,6 +301,20 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 		e.printJSON(report)
 	}
 	return status
+}
+
+// remainingFaults returns what keeps a restore from being a success.
+func remainingFaults(plan *restore.Plan) (lines []string) {
+	if plan.LacksBlobs() {
+		lines = append(lines, "in another mirror, "+lacksBlobsAdvice)
+	}
+	if plan.LeavesCommits() {
+		lines = append(lines, "in another mirror, "+lacksCommitsAdvice)
+	}
+	if plan.Dangling != "" {
+		lines = append(lines, plan.Dangling)
+	}
+	return lines
 }
 
 func (e env) restoreFailed(f *restoreFlags, err error) int {

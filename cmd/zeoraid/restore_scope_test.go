@@ -182,16 +182,6 @@ func TestWayBackChangesOnlyTheDatabaseThatWasCut(t *testing.T) {
 	wantRoots(t, p.zeo, "first", "half")
 }
 
-func TestRestoreOfOneDatabaseWarnsOfDanglingReferences(t *testing.T) {
-	t.Parallel()
-	p := newServedPair(t, "")
-	at := p.clients[1:].set(t, 0, "good")[0].String()
-	p.clients.set(t, 0, "bad")
-	want := fmt.Sprintf("can dangle; to check them afterwards, run: zeoraid verify -config %s/zeo.conf -mirror 1; "+
-		"to include it, run: zeoraid restore -config %[1]s/zeo.conf -at %s -mirror 2 -mirror 1\n", p.dir, at)
-	p.restoreSite(exitClean, want, "-at", at, "-mirror", "2")
-}
-
 func TestRestoreRecognizesItsOwnServer(t *testing.T) {
 	t.Parallel()
 	p := newServedPair(t, "")

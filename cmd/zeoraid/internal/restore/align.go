@@ -8,16 +8,12 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
-	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
 // align moves the ends of the chosen histories back as far as it takes to split no transaction (rules O12 and O14).
 func (p *Plan) align(ctx context.Context) error {
 	mirrors := p.restored()
-	if n := len(mirrors) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
-		p.warnOfOmitted()
-	}
 	if !p.needsPoint(ctx, mirrors) {
 		return nil
 	}
@@ -27,7 +23,7 @@ func (p *Plan) align(ctx context.Context) error {
 	}
 	ends, warning, err := consistent.Find(ctx, all)
 	cut := filter(mirrors, func(m *Mirror) bool { return ends[m.Name] != 0 && ends[m.Name] < m.Chosen.End })
-	if p.isWayBack(mirrors) { // it is exact, even if a mirror had lost commits
+	if p.isWayBack() { // it is exact, even if a mirror had lost commits
 		if err != nil || len(cut) > 0 {
 			p.warn("the way back keeps everything, as -keep-all does, so a transaction that wrote to several databases may be split")
 		}
@@ -39,6 +35,7 @@ func (p *Plan) align(ctx context.Context) error {
 	if warning != "" {
 		p.warn("%s", warning)
 	}
+	p.aligned = warning == "" && len(mirrors) == len(p.Mirrors) && !p.KeepAll
 	if len(cut) == 0 {
 		return nil
 	}
@@ -62,25 +59,9 @@ func (p *Plan) align(ctx context.Context) error {
 	return nil
 }
 
-// warnOfOmitted gives the commands that include each omitted mirror, and that check all: a restored history can
-// also refer to objects that an omitted one has lost.
-func (p *Plan) warnOfOmitted() {
-	p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
-	// A run, or a source outside the configuration, applies to only one mirror.
-	hasOwnSource := p.Options.Run != "" || slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.Chosen.Kind == Other })
-	canInclude := !hasOwnSource && (p.At.TID != 0 || p.wantsNewest())
-	for _, m := range p.Mirrors {
-		advice := "to check them afterwards, run: " + cmdline.Build("verify", "-config", cmdline.Path(p.Config.Path), "-mirror", m.Name)
-		if isOmitted := m.Chosen == nil && !p.isCarried(m.Name); isOmitted && canInclude && !p.covers(m) {
-			advice += "; to include it, run: " + p.With("-mirror", m.Name)
-		}
-		p.warn("mirror %s: any references into other databases can dangle; %s", m.Name, advice)
-	}
-}
-
 // isWayBack reports whether the request takes a restore back.
-func (p *Plan) isWayBack(mirrors []*Mirror) bool {
-	return slices.ContainsFunc(mirrors, func(m *Mirror) bool {
+func (p *Plan) isWayBack() bool {
+	return slices.ContainsFunc(p.restored(), func(m *Mirror) bool {
 		s := cmp.Or(m.avoided, m.Chosen)
 		return s.Kind == Saved && s.Last == p.At.TID
 	})
@@ -92,7 +73,7 @@ func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
 	switch {
 	case len(mirrors) < 2:
 		return false
-	case p.isWayBack(mirrors): // a mirror without a saved history may have lost its parts before the restore
+	case p.isWayBack(): // a mirror without a saved history may have lost its parts before the restore
 		return some(func(m *Mirror) bool { return cmp.Or(m.avoided, m.Chosen).Kind != Saved })
 	case some(func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }):
 		return true // archives lag, each by its own amount

@@ -172,19 +172,28 @@ func endedTogether(ctx context.Context, a, b History) bool {
 	return current != nil && !hasClientCommit(ctx, current, a.Last, b.Last)
 }
 
+// takesJoint reports whether m is restored to its part of Plan.Together.
+func (m *Mirror) takesJoint() bool {
+	h, s := m.joint, m.Chosen
+	return h != nil && s != nil && (s.Last == h.Last || s == h.in && s.place.Run == h.Run)
+}
+
+func (m *Mirror) leavesJoint() bool { return m.joint != nil && !m.takesJoint() }
+
+// splitsJoint reports whether the plan restores only some parts of Plan.Together.
+func (p *Plan) splitsJoint() bool {
+	return slices.ContainsFunc(p.Mirrors, (*Mirror).takesJoint) && slices.ContainsFunc(p.Mirrors, (*Mirror).leavesJoint)
+}
+
 // reviseOffers drops the offers that the plan fulfils, and sets Plan.Closing.
 func (p *Plan) reviseOffers(ctx context.Context) error {
-	var taken, left []string
+	var left []string
 	for _, m := range p.Mirrors {
 		s := m.Chosen
 		m.Histories = slices.DeleteFunc(m.Histories, func(h History) bool {
 			return s != nil && h.Missing && h.Run == "" && h.in != s && s.has(ctx, h.Last)
 		})
-		switch h := m.joint; {
-		case h == nil:
-		case s != nil && (s.Last == h.Last || s == h.in && s.place.Run == h.Run):
-			taken = append(taken, m.Name)
-		default:
+		if m.leavesJoint() {
 			left = append(left, m.Name)
 		}
 	}
@@ -192,7 +201,7 @@ func (p *Plan) reviseOffers(ctx context.Context) error {
 	case p.Together == "":
 	case len(left) == 0:
 		p.Together = ""
-	case len(taken) > 0:
+	case p.splitsJoint():
 		p.Closing = fmt.Sprintf("such a history also exists for mirror %s, and without it, references between the databases can lead to wrong objects; %s",
 			strings.Join(left, " and mirror "), p.togetherLine())
 	case p.Empty() && p.LacksCommits():
@@ -259,6 +268,14 @@ func (p *Plan) warnOfUndecided(ctx context.Context) error {
 
 // LacksCommits reports whether a mirror lacks archived commits that no operator has given up.
 func (p *Plan) LacksCommits() bool { return p.lists(func(h History) bool { return h.Missing }) }
+
+// LeavesCommits reports whether a mirror that the request covers stays as it is, and lacks such commits.
+func (p *Plan) LeavesCommits() bool {
+	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
+		stays := m.Chosen == nil && !p.isCarried(m.Name)
+		return p.covers(m) && stays && slices.ContainsFunc(m.Histories, func(h History) bool { return h.Missing })
+	})
+}
 
 // HasForeign reports whether a backup holds another database than its mirror.
 func (p *Plan) HasForeign() bool { return p.lists(func(h History) bool { return h.Foreign }) }

@@ -28,6 +28,7 @@ type Mirror struct {
 	members []config.Storage // the backends of all hosts
 	record  Record
 	target  *Source
+	current *Source   // see findCurrent
 	joint   *History  // its part of Plan.Together, or nil
 	byName  bool      // -from has chosen the source
 	served  bool      // Chosen is a backend from which clients are being served
@@ -73,6 +74,15 @@ func (m *Mirror) inSync(s *Source) bool {
 func (m *Mirror) isCurrent(s *Source) bool {
 	isEmptied := s.Last == 0 && m.end() != 0
 	return m.inSync(s) && !s.unreadable() && !isEmptied && s.Last >= m.record.Last.TID
+}
+
+// findCurrent returns the backend of this machine that has the served history, or nil.
+func (m *Mirror) findCurrent() *Source {
+	logs := filter(m.Sources, func(s *Source) bool { return m.mayBeServed(s) && s.log != nil && s.Last >= m.record.Last.TID })
+	if len(logs) == 0 {
+		return nil
+	}
+	return slices.MaxFunc(logs, func(a, b *Source) int { return cmp.Or(cmp.Compare(a.Last, b.Last), m.byCost(b, a)) })
 }
 
 // halt returns what the server has reported about the end of m, or nil if m may have committed since.

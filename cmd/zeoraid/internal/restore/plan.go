@@ -102,6 +102,8 @@ type Plan struct {
 	Closing string `json:"closing,omitempty"`
 	// Untouched names the storages, mirrored or not, that a plan which is not empty leaves as they are.
 	Untouched []string `json:"untouched,omitempty"`
+	// Dangling describes a reference between databases that the restore breaks, or is "".
+	Dangling string `json:"dangling,omitempty"`
 
 	dir   decision.Dir
 	peers []*peer
@@ -109,7 +111,9 @@ type Plan struct {
 	self, leader *peer
 	// silentMajority is the refusal to give up most hosts, if the plan does that.
 	silentMajority error
-	halfRestored   bool // by Earlier
+	halfRestored   bool                   // by Earlier
+	aligned        bool                   // all mirrors end at a consistent point
+	checked        map[string]storage.TID // how far the references of each storage have been read
 }
 
 // Make examines the site for p.Request, and fills in the other fields. After an error, they show the sources that
@@ -118,7 +122,7 @@ func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{
 		p.checkHost, p.survey, p.checkDirs, p.awaitNotice, p.checkCluster, p.identify, p.listHistories,
-		p.choose, p.checkForeign, p.avoidPacks, p.align, p.narrow, p.assign, p.checkBlobDirs, p.measure, p.checkSpace,
+		p.choose, p.checkForeign, p.avoidPacks, p.align, p.keepReferences, p.narrow, p.assign, p.checkBlobDirs, p.measure, p.checkSpace,
 		p.warnOfUndecided, p.planWayBack, p.reviseOffers, p.checkServedBlobs,
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
@@ -155,7 +159,9 @@ func (p *Plan) Close() {
 }
 
 func (p *Plan) warn(format string, args ...any) {
-	p.Warnings = append(p.Warnings, fmt.Sprintf(format, args...))
+	if text := fmt.Sprintf(format, args...); !slices.Contains(p.Warnings, text) {
+		p.Warnings = append(p.Warnings, text)
+	}
 }
 
 // restored returns the mirrors that have a chosen source.

@@ -77,6 +77,9 @@ func (m *Mirror) isSpared() bool { return m.served && m.Chosen.End == m.Chosen.L
 
 // narrow takes the mirrors that need no change out of the plan, and sets Plan.Untouched.
 func (p *Plan) narrow(ctx context.Context) error {
+	if n := len(p.restored()) + len(p.Carried); n > 0 && n < len(p.Mirrors) {
+		p.warn("the other mirrors stay as they are, so a transaction that wrote to several databases may be split")
+	}
 	for _, m := range p.Mirrors {
 		if m.isSpared() {
 			m.Chosen, m.served = nil, false

@@ -251,10 +251,15 @@ func savedFiles(dataFS, spare string) (all []string) {
 // resolve returns the history of the archive s up to a time, or its current timeline for 0. It returns nil if s
 // is no archive, or that cannot be read.
 func (s *Source) resolve(ctx context.Context, at storage.TID) (log storage.Storage, end storage.TID) {
+	return s.resolveRun(ctx, "", at)
+}
+
+// resolveRun is like resolve, within one timeline.
+func (s *Source) resolveRun(ctx context.Context, run string, at storage.TID) (log storage.Storage, end storage.TID) {
 	if s.archive == nil {
 		return nil, 0
 	}
-	history := &location.Archived{Archive: s.archive, Target: archive.Target{At: at}}
+	history := &location.Archived{Archive: s.archive, Target: archive.Target{At: at, Run: run}}
 	if _, err := examine.Ask(ctx, func(ctx context.Context) (any, error) { return nil, history.Refresh(ctx) }); err != nil {
 		return nil, 0
 	}

@@ -1,0 +1,193 @@
+package restore
+
+// A restore leaves no reference into another database without its object (rule O22).
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/dangling"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/text/cmdline"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// finishTime outlasts the pause between the finishes of one transaction in two databases.
+const finishTime = 2 * time.Second
+
+// keepReferences ends each mirror before its first reference that would dangle, if the request allows that, and
+// otherwise refuses. With -keep-all, it only sets Plan.Dangling.
+func (p *Plan) keepReferences(ctx context.Context) error {
+	if len(p.restored()) == 0 || len(p.Config.Storages) < 2 {
+		return nil
+	}
+	for _, m := range p.Mirrors {
+		m.current = m.findCurrent()
+	}
+	plain, closePlain := openFiles(ctx, p.plainFiles())
+	defer closePlain()
+	for { // a third database may refer to what a cut removes
+		all := append(p.databases(ctx), plain...)
+		p.checked = make(map[string]storage.TID)
+		for _, d := range all {
+			p.checked[d.Name] = d.New.End
+		}
+		b, err := dangling.Find(ctx, all)
+		switch {
+		case err != nil:
+			p.warn("cannot check the references between the databases: %v; %s", err, p.verifyAdvice())
+			return nil
+		case b == nil:
+			return nil
+		case p.KeepAll:
+			p.noteDangling(b)
+			p.warn("with -keep-all, %s", p.Dangling)
+			return nil
+		}
+		if err := p.cutBefore(ctx, b); err != nil {
+			return err
+		}
+	}
+}
+
+func (p *Plan) verifyAdvice() string {
+	return "to list dangling references, run for each mirror: " + cmdline.Build("verify", "-config", cmdline.Path(p.Config.Path), "-mirror", "NAME")
+}
+
+func (p *Plan) noteDangling(b *dangling.Break) {
+	p.Dangling = fmt.Sprintf("references dangle after the restore: %v, which is missing; %s", b, p.verifyAdvice())
+}
+
+// databases returns the histories of the mirrors before and after the restore.
+func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
+	for _, m := range p.Mirrors {
+		d := dangling.Database{Name: m.Name}
+		if s := m.current; s != nil && !p.isCarried(m.Name) {
+			d.Old = dangling.History{Log: s.log, End: s.Last}
+		}
+		d.New = d.Old
+		if s := m.Chosen; s != nil {
+			d.New = dangling.History{Log: s.log, End: s.End}
+			d.Trusted = p.aligned && s.archive != nil // reading it would double the download
+		}
+		if h := m.joint; h != nil && h.Missing {
+			d.Reverted.Log, d.Reverted.End = h.in.resolveRun(ctx, h.Run, 0)
+			d.Returns = m.takesJoint()
+		}
+		if d.New.Log != nil {
+			all = append(all, d)
+		} else if m.end() != 0 {
+			p.warn("mirror %s: this machine cannot check its references; %s", m.Name, p.verifyAdvice())
+		}
+	}
+	return all
+}
+
+// plainFiles returns the paths of the files that are served outside mirrors, by storage.
+func (p *Plan) plainFiles() map[string]string {
+	paths := make(map[string]string)
+	for _, v := range p.Config.Storages {
+		if f, ok := v.Kind.(*config.FileStorage); ok {
+			paths[v.Name] = f.Path
+		}
+	}
+	return paths
+}
+
+// openFiles returns the readable ones among paths, as databases that do not change.
+func openFiles(ctx context.Context, paths map[string]string) (all []dangling.Database, closeAll func()) {
+	var sources []*Source
+	for _, name := range slices.Sorted(maps.Keys(paths)) {
+		s := &Source{Kind: Backend, place: location.Location{Kind: location.File, Target: paths[name]}}
+		if s.examine(ctx, 0, s.openPlace).log != nil {
+			h := dangling.History{Log: s.log, End: s.Last}
+			all, sources = append(all, dangling.Database{Name: name, Old: h, New: h}), append(sources, s)
+		}
+	}
+	return all, func() {
+		for _, s := range sources {
+			s.close()
+		}
+	}
+}
+
+// cutBefore makes the referring mirror end before b, or returns the refusal.
+func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
+	refuse := func(remedy string) error {
+		return location.Refuse("to accept dangling references, add -keep-all; "+remedy, "%v, which would be missing after the restore", b)
+	}
+	m := p.mirror(b.From)
+	if m == nil {
+		return refuse("otherwise, first remove that reference")
+	}
+	s := cmp.Or(m.Chosen, m.current)
+	isWanted := m.byName || s.Kind == Saved && !s.Rescued || s.archive != nil && p.Options.Run != ""
+	switch {
+	case p.splitsJoint():
+		return refuse(p.togetherLine())
+	case isWanted: // a cut would remove what it was chosen for
+		return refuse("otherwise, restore storage " + b.To + " to the same time, if a source has that")
+	case !slices.Contains(p.Only, m.Name) && !p.isWayBack():
+		return refuse("to take that mirror back too, run: " + p.including(m))
+	}
+	if err := s.findEnd(ctx, b.TID-1); err != nil {
+		return refuse(fmt.Sprintf("%v cannot end before it: %v", s, err))
+	}
+	m.Chosen, p.aligned = s, false
+	p.warn("mirror %s: to leave no dangling reference into storage %s, the restore also omits %s", m.Name, b.To, count(ctx, s.log, s.End, p.checked[m.Name]))
+	return nil
+}
+
+// including returns the command line that names m beside the mirrors that are being restored.
+func (p *Plan) including(m *Mirror) string {
+	var flags []string
+	for _, other := range p.Mirrors {
+		if (other == m || other.Chosen != nil) && !slices.Contains(p.Only, other.Name) {
+			flags = append(flags, "-mirror", other.Name)
+		}
+	}
+	return p.With(flags...)
+}
+
+// CheckLateCommits sets Plan.Dangling if the restore, which has been applied, has broken a reference that clients
+// have committed to another storage since the preview.
+func (p *Plan) CheckLateCommits(ctx context.Context) error {
+	if !slices.ContainsFunc(p.Untouched, func(name string) bool { return p.checked[name] != 0 }) {
+		return nil
+	}
+	suspect, err := p.findLateBreak(ctx)
+	if suspect == nil {
+		return err
+	}
+	if err := backoff.Sleep(ctx, finishTime); err != nil { // its object may be about to be committed
+		return err
+	}
+	b, err := p.findLateBreak(ctx)
+	if b != nil && b.TID == suspect.TID {
+		p.noteDangling(b)
+	}
+	return err
+}
+
+func (p *Plan) findLateBreak(ctx context.Context) (*dangling.Break, error) {
+	paths := p.plainFiles()
+	for _, m := range p.Mirrors {
+		if s := cmp.Or(m.target, m.current); s != nil && s.file() != nil {
+			paths[m.Name] = s.file().Path
+		}
+	}
+	all, closeAll := openFiles(ctx, paths)
+	defer closeAll()
+	for i, d := range all {
+		if slices.Contains(p.Untouched, d.Name) {
+			all[i].Old.End = p.checked[d.Name]
+		}
+	}
+	return dangling.Find(ctx, all)
+}
