@@ -149,7 +149,7 @@ func (c *conn) sendBlob(k call, args *arguments) error {
 	return c.blobLane.add(k.method, func() {
 		c.sendingBlob.Store(true)
 		defer c.blobSent()
-		if c.srv.isStopping() {
+		if c.isStopping() {
 			return
 		}
 		err := c.streamBlob(c.ctx, oid, serial)

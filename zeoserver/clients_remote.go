@@ -31,7 +31,7 @@ type clientReport struct {
 func (s *Server) askGateways(disconnect string) (reports []clientReport) {
 	number := s.reports.Add(1)
 	var links []*gatewayLink
-	for _, st := range s.served {
+	for _, st := range s.storages() {
 		st.gateways.mu.Lock()
 		for _, session := range st.gateways.sessions {
 			if session.link.ctx.Err() == nil {

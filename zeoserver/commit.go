@@ -37,7 +37,7 @@ func (c *conn) vote(k call, args *arguments) error {
 	if t.rejection != nil && t.acceptsOps() {
 		return t.voteRejected(k)
 	}
-	if c.srv.isStopping() && c.committing.Load() == 0 {
+	if c.isStopping() && c.committing.Load() == 0 {
 		c.closeGracefully()
 		return nil
 	}
@@ -485,7 +485,7 @@ func (t *txn) settle() {
 	if s := t.route.session; s != nil {
 		s.committing.Add(-1)
 	}
-	if t.c.srv.isStopping() {
+	if t.c.isStopping() {
 		t.c.closeIfIdle()
 	}
 }

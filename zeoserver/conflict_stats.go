@@ -85,7 +85,7 @@ type ConflictExample struct {
 // commits do not have to, and omits what it cannot read before ctx is done. With a limit of zero it
 // does not use the storage. An unknown storage has no conflicts.
 func (s *Server) Conflicts(ctx context.Context, name string, limit int) Conflicts {
-	st := s.served[name]
+	st := s.storages()[name]
 	if st == nil {
 		return Conflicts{}
 	}

@@ -51,6 +51,7 @@ type conn struct {
 	group      sync.WaitGroup // all goroutines except the first reader
 	watch      readerWatch
 	readerDone chan struct{} // closed when the last reader exits, unless that is the first
+	ended      chan struct{} // closed when all goroutines have exited
 	slots      chan struct{} // semaphore for concurrent loads
 	endSlots   chan struct{} // semaphore for transactions that are ending; see maxEnding
 	gcSlot     chan struct{} // semaphore for one list of iterators to drop
@@ -65,6 +66,8 @@ type conn struct {
 	rejection error // why the client may not register; set before serve
 	overLimit bool  // only MaxConnections stands in its way; see admitOverLimit
 	exempt    bool  // it does not count against MaxConnections; guarded by Server.mu
+
+	requested *servedStorage // the storage whose suspension ends the connection; guarded by Server.mu
 
 	// The reader sets these fields before the connection joins the publisher. They are immutable
 	// afterwards.
@@ -91,7 +94,7 @@ type conn struct {
 
 func newConn(s *Server, nc net.Conn) *conn {
 	c := &conn{
-		srv: s, nc: nc, readOnly: s.cfg.ReadOnly, readerDone: make(chan struct{}),
+		srv: s, nc: nc, readOnly: s.cfg.ReadOnly, readerDone: make(chan struct{}), ended: make(chan struct{}),
 		slots: make(chan struct{}, s.cfg.MaxInFlight), endSlots: make(chan struct{}, maxEnding), gcSlot: make(chan struct{}, 1),
 	}
 	c.ctx, c.cancel = context.WithCancelCause(s.streams.New(context.Background()))
@@ -138,7 +141,7 @@ func (c *conn) closeGracefully() {
 // blobSent ends a blob download, and closes the connection if a shutdown was waiting for it.
 func (c *conn) blobSent() {
 	c.sendingBlob.Store(false)
-	if c.srv.isStopping() {
+	if c.isStopping() {
 		c.closeIfIdle()
 	}
 }
@@ -293,7 +296,7 @@ func (c *conn) read() error {
 func (c *conn) ruok() error {
 	all := make(map[string]Status)
 	for _, name := range c.storageNames() {
-		all[name] = c.srv.served[name].status(c.srv)
+		all[name] = c.srv.storages()[name].status(c.srv)
 	}
 	body, err := ruok(all)
 	if err != nil {

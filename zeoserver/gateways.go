@@ -105,7 +105,7 @@ func (c *conn) findFollowed(name string) (*servedStorage, error) {
 	if !ok && c.peer == nil {
 		return nil, nil
 	}
-	st := c.srv.served[name]
+	st := c.srv.storages()[name]
 	if st == nil || c.peer != nil && c.peer.store != st {
 		return nil, zeowire.ValueError(c.unknownStorage(name)) // not logged, because the gateway retries
 	}
@@ -186,7 +186,7 @@ func (c *conn) follow(k call, args *arguments) error {
 	if !c.confirmLeader() {
 		return context.Cause(c.ctx)
 	}
-	reply := gatewayproto.Followed{Server: c.srv.runID, Term: term, Session: l.session.id, Link: l.id}
+	reply := gatewayproto.Followed{Server: c.store.life.id, Term: term, Session: l.session.id, Link: l.id}
 	reply.Settings, reply.Addresses = c.settings(), c.addresses()
 	st.gateways.mu.Lock()
 	l.session.describeLocked(&reply)

@@ -68,7 +68,7 @@ func (c *conn) permit(name string, m method, args *arguments) error {
 
 // configuredName returns the name of the storage that name is a view of, or else name.
 func (s *Server) configuredName(name string) string {
-	if at := strings.LastIndexByte(name, '@'); at >= 0 && s.served[name] == nil {
+	if at := strings.LastIndexByte(name, '@'); at >= 0 && s.storages()[name] == nil {
 		return name[:at]
 	}
 	return name
@@ -76,5 +76,5 @@ func (s *Server) configuredName(name string) string {
 
 // storageNames returns the sorted names of the storages that the client may know of.
 func (c *conn) storageNames() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.srv.served)), func(name string) bool { return !c.credentials.limit.Reaches(name) })
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.srv.storages())), func(name string) bool { return !c.credentials.limit.Reaches(name) })
 }

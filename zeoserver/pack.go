@@ -57,7 +57,7 @@ func (s *Server) packTime(st *servedStorage, at time.Time) (storage.TID, error) 
 	if at.Sub(storage.MaxTID.Time()).Abs() < time.Second {
 		return through, nil
 	}
-	last, err := st.storage.LastTID(s.ctx)
+	last, err := st.storage.LastTID(st.life.ctx)
 	if err == nil && packtime.Refused(through, last, now.Add(clientSkew)) {
 		err = fmt.Errorf("pack time %s UTC is in the future; check the clocks of the client and the server, whose time is %s UTC",
 			at.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))
@@ -70,7 +70,7 @@ func (s *Server) packTime(st *servedStorage, at time.Time) (storage.TID, error) 
 func (c *conn) startPack(through storage.TID, seconds float64, who caller) error {
 	s, st := c.srv, c.store
 	if st.gateway != nil {
-		switch forwarded, err := st.gateway.ForwardPack(gatewayproto.WithCaller(s.ctx, who.Caller), seconds); {
+		switch forwarded, err := st.gateway.ForwardPack(gatewayproto.WithCaller(st.life.ctx, who.Caller), seconds); {
 		case err != nil:
 			s.auditEnd(who, zeowire.Pack, st.name, "failed", err, packAttrs(through)...)
 			return err
@@ -111,12 +111,12 @@ func (s *Server) pack(st *servedStorage, through storage.TID, who caller) (err e
 	}
 	// Log filters match these two messages, which are older than the audit trail.
 	s.cfg.Logger.Info("pack started", "storage", st.name, "tid", through.String())
-	if err := p.Pack(gatewayproto.WithCaller(s.ctx, who.Caller), storage.PackOptions{Through: through, GC: true}); err != nil {
+	if err := p.Pack(gatewayproto.WithCaller(st.life.ctx, who.Caller), storage.PackOptions{Through: through, GC: true}); err != nil {
 		return err
 	}
 	s.cfg.Logger.Info("pack finished", "storage", st.name, "tid", through.String())
 	s.warnOfFutureTIDs(st, through)
-	st.sendSize(st.size(s.ctx))
+	st.sendSize(st.size(st.life.ctx))
 	return nil
 }
 
@@ -131,7 +131,7 @@ func (st *servedStorage) sendSize(objects, bytes int64) {
 // warnOfFutureTIDs logs why a pack has kept all recent history, if the clock was once ahead. The ZEO protocol
 // cannot report that to the client.
 func (s *Server) warnOfFutureTIDs(st *servedStorage, through storage.TID) {
-	last, err := st.storage.LastTID(s.ctx)
+	last, err := st.storage.LastTID(st.life.ctx)
 	if err == nil && last > through && packtime.Ahead(last, s.cfg.Clock()) {
 		s.cfg.Logger.Warn("pack kept transactions dated in the future", "storage", st.name, "last_tid", last.String(), "last_time", last.Time().Format(time.RFC3339Nano),
 			"hint", "a clock was ahead in the past, and transaction ids never decrease; pack to last_time or later, as a negative zeopack -d does. "+

@@ -57,11 +57,11 @@ func (t *txn) prepare(ctx context.Context) (ok bool, err error) {
 func (t *txn) votePrepared() bool {
 	c := t.c
 	var err error
-	if t.vote, err = t.tx.Vote(c.srv.drainCtx); err == nil {
+	if t.vote, err = t.tx.Vote(c.store.life.drainCtx); err == nil {
 		t.ticket = c.store.publisher.voted(c, t.vote.Last)
 		return true
 	}
-	if c.srv.drainCtx.Err() == nil { // otherwise the server is closing
+	if c.store.life.drainCtx.Err() == nil { // otherwise the server is closing
 		c.logger().Error("cannot commit a prepared transaction", "storage", c.store.name, "err", err)
 	}
 	c.closeInDoubt(err)

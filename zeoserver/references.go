@@ -42,6 +42,8 @@ type removedReference struct {
 	// renew holds the objects that the retry will read: the first that the transaction changes, and the
 	// first that it only checks, which is the tree if the changed bucket differs in each attempt.
 	renew []storage.OID
+	// isAmbiguous means that the reference may lead to a third storage instead.
+	isAmbiguous bool
 }
 
 // refuse prepares the retry of t, and returns a read conflict, which makes ZODB drop the removed object from
@@ -61,8 +63,8 @@ func (t *txn) refuse(ctx context.Context, ref *removedReference) error {
 // findRemoved returns a reference of t that must be refused, or nil.
 func (t *txn) findRemoved(ctx context.Context) (*removedReference, error) {
 	for _, r := range t.uncheckedRemovals() {
-		s := referenceSearch{log: &t.log, own: t.c.store, served: t.c.srv.served, removal: r}
-		if ref, err := s.run(ctx); ref != nil || err != nil {
+		s := referenceSearch{log: &t.log, own: t.c.store, served: t.c.srv.storages(), removal: r}
+		if ref, err := s.run(ctx); err != nil || ref != nil && !t.isRetry(r, ref) {
 			return ref, err
 		}
 		t.references.passed = append(t.references.passed, r.Removal)
@@ -78,6 +80,7 @@ type referenceSearch struct {
 	removal removal
 	scanner pickleref.Scanner
 	refs    []storage.OID // the buffer of suspectsIn
+	isNamed bool          // a reference has had the name of the storage of the removal
 }
 
 func isStore(o *op) bool { return o.kind == opStore || o.kind == opBlob }
@@ -169,7 +172,9 @@ func (s *referenceSearch) suspectsIn(record []byte) []storage.OID {
 	if s.inSibling() {
 		s.refs = s.refs[:0]
 		for i, oid := range s.scanner.Foreign() {
-			if !s.namesThirdStorage(s.scanner.ForeignDatabase(i)) {
+			database := s.scanner.ForeignDatabase(i)
+			s.isNamed = s.isNamed || database == s.removal.from.name
+			if !s.namesThirdStorage(database) {
 				s.refs = append(s.refs, oid)
 			}
 		}
@@ -182,6 +187,16 @@ func (s *referenceSearch) suspectsIn(record []byte) []storage.OID {
 func (s *referenceSearch) namesThirdStorage(database string) bool {
 	named := s.served[database]
 	return named != nil && named != s.own && named != s.removal.from
+}
+
+// hasThirdMirror reports whether the server has more mirrors than those of the transaction and the removal.
+func (s *referenceSearch) hasThirdMirror() bool {
+	for _, st := range s.served {
+		if _, isMirror := st.health.(health.Remover); isMirror && st != s.own && st != s.removal.from {
+			return true
+		}
+	}
+	return false
 }
 
 // load returns a revision, or reports that it is missing or about to be removed. A damaged revision has no
@@ -201,7 +216,7 @@ func (s *referenceSearch) load(ctx context.Context, st *servedStorage, oid stora
 // refusal describes the refusal of a reference to missing. It returns nil if no retry could pass, because
 // the transaction has read only blobs, which cannot lead to that reference.
 func (s *referenceSearch) refusal(ctx context.Context, missing storage.OID) (*removedReference, error) {
-	ref := &removedReference{from: s.removal.from, oid: missing}
+	ref := &removedReference{from: s.removal.from, oid: missing, isAmbiguous: !s.isNamed && s.hasThirdMirror()}
 	var revived []storage.OID // removed objects that the transaction stores
 	found := make(map[opKind]bool)
 	err := s.log.each(func(_ int, o *op) error {
@@ -247,7 +262,7 @@ func (t *txn) renew(ctx context.Context, ref *removedReference) error {
 		return err
 	}
 	defer abort(tx)
-	since, staged := t.retryThreshold(), false
+	since, staged := t.retryThreshold(ref), false
 	for _, oid := range ref.renew {
 		rev, err := st.storage.LoadBefore(ctx, oid, storage.MaxTID)
 		if err == nil && rev.Serial <= since {

@@ -70,3 +70,27 @@ func TestHarmlessReferencesCommitAfterARestoreOfAnotherDatabase(t *testing.T) {
 	c.stage(1, write{pageOID, site.serial(pageOID), linkingAcross("media", imageOID)})
 	c.fails(zeowire.ClassReadConflict, "vote", number(1))
 }
+
+// The second request has read the image before the restore too, but opens the site only after the first is refused.
+func TestRefusalOfOneRequestAdmitsNoOtherReferenceIntoAnotherDatabase(t *testing.T) {
+	t.Parallel()
+	site, media := newLinkedSite(t), newLinkedSite(t)
+	media.restore(media.created)
+	c := site.serveBeside(media)
+	site.refuses(pageOID, write{pageOID, site.created, linkingAcross("media", imageOID)})
+	later := c.commit(write{otherPageOID, site.created, linking()})
+	site.refuses(otherPageOID, write{otherPageOID, later, linkingAcross("media", imageOID)})
+	c.commit(write{otherPageOID, site.serial(otherPageOID), linkingAcross("media", imageOID)}) // a retry
+}
+
+func TestReferenceIntoASuspendedDatabaseIsRefused(t *testing.T) {
+	t.Parallel()
+	site, media := newLinkedSite(t), newLinkedSite(t)
+	c := site.serveBeside(media)
+	if err := site.server.Suspend(t.Context(), "media"); err != nil {
+		t.Fatal(err)
+	}
+	media.stop()
+	c.commit(write{otherPageOID, site.created, linkingAcross("third", imageOID)})
+	site.refuses(pageOID, write{pageOID, site.created, linkingAcross("media", imageOID)})
+}

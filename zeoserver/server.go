@@ -2,7 +2,6 @@ package zeoserver
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -25,17 +24,16 @@ var errTooManyPacks = errors.New("too many packs in progress")
 // Server serves the storages of a [Config] to ZEO clients. It is safe for
 // concurrent use.
 type Server struct {
-	cfg         Config                    // immutable
-	served      map[string]*servedStorage // immutable
-	methods     map[string]method         // immutable
+	cfg         Config                                    // immutable
+	served      atomic.Pointer[map[string]*servedStorage] // see storages
+	methods     map[string]method                         // immutable
 	refusals    refusals
 	start       time.Time
-	runID       string // distinguishes this server from all others
 	memory      memoryBudget
 	reports     atomic.Int64     // numbers the requests of askGateways
 	streams     loadhint.Streams // one for each connection, in case the storage itself reads ahead
 	expiredCtx  context.Context  // always done; for Fresh calls that must not block
-	ctx         context.Context  // canceled when the server begins to stop; for packs
+	ctx         context.Context  // canceled when the server begins to stop
 	cancel      context.CancelFunc
 	drainCtx    context.Context // canceled by Close, or when Shutdown runs out of time
 	cancelDrain context.CancelFunc
@@ -58,10 +56,11 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{
-		cfg: cfg.withDefaults(), served: make(map[string]*servedStorage), methods: methodTable(),
+		cfg: cfg.withDefaults(), methods: methodTable(),
 		listeners: make(map[net.Listener]bool), conns: make(map[*conn]bool),
 	}
-	s.start, s.runID = s.cfg.Clock(), rand.Text()
+	s.start = s.cfg.Clock()
+	s.served.Store(&map[string]*servedStorage{})
 	s.refusals.counts = make(map[refusalKey]refusalCount)
 	s.memory.limit = s.cfg.MemoryBytes
 	s.ctx, s.cancel = context.WithCancel(context.Background())
@@ -70,23 +69,19 @@ func New(cfg Config) (*Server, error) {
 	s.expiredCtx, end = context.WithCancel(context.Background())
 	end()
 	for name, store := range s.cfg.Storages {
-		st, err := serveStorage(context.Background(), name, store, &s.cfg)
-		if err != nil {
+		if err := s.add(name, store); err != nil {
 			s.cancel()
 			s.cancelDrain()
 			s.unsubscribe()
 			return nil, err
 		}
-		s.served[name] = st
-		if st.gateway != nil {
-			st.gateway.Attach(front{s, st})
-		}
 	}
+	s.cfg.Storages = nil // a replaced storage must not stay in memory
 	return s, nil
 }
 
 func (s *Server) unsubscribe() {
-	for _, st := range s.served {
+	for _, st := range s.storages() {
 		st.stop()
 	}
 }
@@ -136,12 +131,6 @@ func (s *Server) removeListener(l net.Listener) {
 	delete(s.listeners, l)
 }
 
-func (s *Server) isStopping() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.stopping
-}
-
 // maxRejecting is how many connections above the limit are kept open to tell their clients why they
 // are refused.
 const maxRejecting = 16
@@ -156,7 +145,7 @@ func (s *Server) admit(nc net.Conn, fdErr error, host bool) (ended chan struct{}
 	keepAlive(nc, s.cfg.WriteTimeout)
 	c := newConn(s, nc)
 	c.credentials.host = host
-	ended = make(chan struct{})
+	ended = c.ended
 	closeNow := fdErr != nil && fdlimit.Check(fdlimit.Refusal) != nil
 	s.mu.Lock()
 	if n := len(s.conns) - s.exempt; n >= s.cfg.MaxConnections && !host || fdErr != nil {
@@ -277,7 +266,7 @@ func (s *Server) stop(wait bool) {
 			c.close(errServerClosed)
 		}
 	}
-	for _, st := range s.served {
+	for _, st := range s.storages() {
 		if !wait {
 			st.gateways.abortVotes(everyVote)
 		}
@@ -286,8 +275,8 @@ func (s *Server) stop(wait bool) {
 
 // Status returns the state of each storage, by name.
 func (s *Server) Status() map[string]Status {
-	all := make(map[string]Status, len(s.served))
-	for name, st := range s.served {
+	all := make(map[string]Status, len(s.storages()))
+	for name, st := range s.storages() {
 		all[name] = st.status(s)
 	}
 	return all

@@ -28,6 +28,9 @@ func (c *conn) register(k call, args *arguments) error {
 		c.closeAfterFlush(c.rejection)
 		return nil
 	}
+	if !c.awaitStorage(name) {
+		return context.Cause(c.ctx)
+	}
 	st, err := c.findStorage(name, readOnly)
 	if err != nil {
 		return err

@@ -23,6 +23,7 @@ import (
 type servedStorage struct {
 	name          string
 	storage       storage.Storage
+	life          *lifetime
 	starter       storage.LoadStarter  // nil if the storage has no asynchronous loads
 	preparer      storage.Preparer     // nil if the storage cannot prepare transactions
 	gateway       gatewayproto.Gateway // nil unless the storage is one; see forward.go

@@ -18,14 +18,14 @@ func (c *conn) findStorage(name string, readOnly bool) (*servedStorage, error) {
 	if st, err := c.findFollowed(name); st != nil || err != nil {
 		return st, err
 	}
-	if st, ok := c.srv.served[name]; ok {
+	if st, ok := c.srv.storages()[name]; ok {
 		return st, nil
 	}
 	at := strings.LastIndexByte(name, '@')
-	if at < 0 || c.srv.served[name[:at]] == nil {
+	if at < 0 || c.srv.storages()[name[:at]] == nil {
 		return nil, c.refuse(zeowire.ClassValueError, c.unknownStorage(name))
 	}
-	st, err := c.openView(printable(name[:min(len(name), at+maxLabel)]), c.srv.served[name[:at]], name[at+1:])
+	st, err := c.openView(printable(name[:min(len(name), at+maxLabel)]), c.srv.storages()[name[:at]], name[at+1:])
 	if err != nil {
 		return nil, c.refuse(zeowire.ClassValueError, err.Error())
 	}
@@ -58,7 +58,7 @@ func (c *conn) openView(name string, base *servedStorage, when string) (*servedS
 	}
 	last, _ := view.LastTID(ctx) // never fails
 	st := &servedStorage{name: name, storage: view, health: base.health, publisher: newPublisher(0), commits: commitQueue{clock: cfg.Clock}, temp: base.temp}
-	st.readAhead = base.readAhead
+	st.readAhead, st.life = base.readAhead, base.life
 	queue := newInvalidationQueue(0)
 	queue.reset(last)
 	st.publisher.started(nil, last, queue)
