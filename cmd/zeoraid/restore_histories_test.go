@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/internal/testkit/manual"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 // takeImage copies directories, and returns the function that brings them back.
@@ -40,7 +41,7 @@ func newRevertedDatabases(t *testing.T) *twoDatabases {
 	revert := takeImage(t, d.dir)
 	d.commitBoth(2)
 	revert()
-	d.wantServed()
+	d.wantArchived(1)
 	return d
 }
 
@@ -53,13 +54,23 @@ func (d *twoDatabases) wantUndecided(want bool) {
 	}
 }
 
+// wantArchived checks that both mirrors serve an object, and stops the server once any new timeline has its base.
+func (d *twoDatabases) wantArchived(oid storage.OID, flags ...string) {
+	d.t.Helper()
+	s, stop := serveMachine(d.t, d.dir, flags...)
+	defer stop()
+	for _, mirror := range twoMirrors {
+		wantCommitted(d.t, s.zeo, mirror, oid)
+	}
+	awaitCondition(d.t, "the bases", func() bool {
+		_, out, _ := runCommand(d.t, "status", "-json", "-admin", s.admin)
+		return strings.Count(out, `"archiving"`) == len(twoMirrors)
+	})
+}
+
 func (d *twoDatabases) wantRecovered() {
 	d.t.Helper()
-	s, stop := serveMachine(d.t, d.dir)
-	for _, mirror := range twoMirrors {
-		wantCommitted(d.t, s.zeo, mirror, 2)
-	}
-	stop()
+	d.wantArchived(2)
 	d.wantUndecided(false)
 }
 
@@ -99,7 +110,7 @@ func TestRestoreOfNamedDataAcceptsTheLoss(t *testing.T) {
 	t.Parallel()
 	d := newRevertedDatabases(t)
 	d.restoreSite(exitClean, "accepts the loss", "-from", "main/a", "-from", "catalog/a", "-yes")
-	d.wantServed()
+	d.wantArchived(1)
 	d.wantUndecided(false)
 	d.restoreSite(exitClean, "other histories together")
 }
@@ -127,7 +138,7 @@ func TestForcedStartOnAnImageIsADecision(t *testing.T) {
 	revert := takeImage(t, d.dir)
 	d.commitBoth(2)
 	revert()
-	d.wantServed("-force", "main/a,catalog/a")
+	d.wantArchived(1, "-force", "main/a,catalog/a")
 	d.wantUndecided(false)
 }
 
