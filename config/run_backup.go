@@ -75,7 +75,7 @@ func (o *Opened) startBackups(name, host string) {
 	}
 	o.backups[name].Related = len(o.backups) > 1
 	o.backups[name].Start(o.Mirrors[name], host, term)
-	o.closers = append(o.closers, o.backups[name])
+	o.closers = append(o.closers, resource{o.backups[name], name})
 }
 
 func (o *Opened) awaitSuccessorChecks() {

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"io"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,7 +16,7 @@ func (hungJob) Close() error {
 
 func TestWaitsForHungJobsDoNotAddUpAtAStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o, began := &Opened{closers: []io.Closer{hungJob{}, hungJob{}, hungJob{}}}, time.Now()
+		o, began := &Opened{closers: []resource{{hungJob{}, "1"}, {hungJob{}, "1"}, {hungJob{}, "2"}}}, time.Now()
 		if err := o.Close(); err != nil || time.Since(began) != time.Second {
 			t.Errorf("closed after %v: %v", time.Since(began), err)
 		}

@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"net"
 	"os"
 	"os/user"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -27,6 +27,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/format/savedlog"
 	"github.com/zeoraid/raidstorage/internal/mirror/autopack"
 	"github.com/zeoraid/raidstorage/internal/mirror/limits"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/internal/mirror/siblings"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/memstorage"
@@ -49,10 +50,11 @@ type Opened struct {
 	files   []*rescue.File // of storages outside mirrors, which have no other replica
 	rescues rescue.Group
 	// These are closed in this order. locks protect temporary files.
-	closers, storages, locks []io.Closer
+	closers, storages, locks []resource
 
 	backups  map[string]*jobs.BackupSet // by mirror name
 	siblings *siblings.Set              // nil if there is only one storage
+	tracker  *points.Tracker            // nil unless there are several mirrors
 	// These fields are set only by OpenTerm.
 	backends termBackends
 	term     Term
@@ -96,7 +98,7 @@ func (c *Config) Open(ctx context.Context, logger *slog.Logger) (*Opened, error)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("storage %s: %w", v.Name, err), o.Close())
 		}
-		o.Storages[v.Name], o.storages = s, append(o.storages, s)
+		o.Storages[v.Name], o.storages = s, append(o.storages, resource{s, v.Name})
 	}
 	c.noteServerDir(logger)
 	o.trackPoints(ctx, c.Storages)
@@ -122,9 +124,9 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 		logger.Warn("write-quorum 1 is below the default, although all backends are in sync", "storage", name, "hint", limits.LowQuorumHint)
 	}
 	o.Mirrors[name], o.Monitors[name] = mirror, m
-	o.closers = append(o.closers, m)
+	o.closers = append(o.closers, resource{m, name})
 	if o.term == nil { // a cluster's membership store is etcd
-		o.closers = append(o.closers, jobs.WatchStateDir(mirror, k.StateDir, diskTimeout))
+		o.closers = append(o.closers, resource{jobs.WatchStateDir(mirror, k.StateDir, diskTimeout), name})
 	}
 	o.startBackups(name, host)
 	if o.term != nil && len(o.Mirrors) == len(o.backups) { // the last mirror of a term, so that all checks run at once
@@ -134,7 +136,7 @@ func (o *Opened) startJobs(name string, k *Mirror, host string, logger *slog.Log
 }
 
 func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (storage.Storage, error) {
-	if _, duplicate := o.Storages[v.Name]; duplicate {
+	if slices.ContainsFunc(o.storages, func(r resource) bool { return r.storage == v.Name }) {
 		return nil, &storage.InvalidError{Op: "configuration", Reason: "two storages have this name"}
 	}
 	if client, ok := v.Kind.(*ZEOClient); ok {
@@ -147,7 +149,7 @@ func (o *Opened) open(ctx context.Context, v Storage, logger *slog.Logger) (stor
 	}
 	left, _ := withDiskTimeout(func() leftovers { return findLeftovers(v, dirs) })
 	if left.lock != nil {
-		o.locks = append(o.locks, left.lock)
+		o.locks = append(o.locks, resource{left.lock, v.Name})
 	}
 	ctx, file := o.rescues.Watch(ctx)
 	s, err := open(ctx)
@@ -193,7 +195,7 @@ func (o *Opened) Close() error {
 	for _, s := range o.Schedulers { // first, because a closed backup no longer limits a pack
 		errs = append(errs, s.Close())
 	}
-	for _, stage := range [][]io.Closer{o.closers, o.storages, o.locks} {
+	for _, stage := range [][]resource{o.closers, o.storages, o.locks} {
 		errs = append(errs, closeConcurrently(stage)...)
 	}
 	return errors.Join(append(errs, o.rescues.Wait())...)
@@ -201,7 +203,7 @@ func (o *Opened) Close() error {
 
 // closeConcurrently keeps the waits for hung disks, archives and alert programs from adding up while a
 // successor is waiting.
-func closeConcurrently(all []io.Closer) []error {
+func closeConcurrently(all []resource) []error {
 	errs := make([]error, len(all))
 	var group sync.WaitGroup
 	for i, c := range all {

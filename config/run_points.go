@@ -26,10 +26,14 @@ func (o *Opened) trackPoints(ctx context.Context, storages []Storage) {
 	for name := range start {
 		start[name], _ = o.Storages[name].LastTID(ctx) // after an error, no point is usable until its first commit
 	}
-	tracker := points.New(start, o.term != nil)
-	tracker.Find = o.findPoint
+	o.tracker = points.New(start, o.term != nil)
+	o.tracker.Find = o.findPoint
+	o.attachTracker(start)
+}
+
+func (o *Opened) attachTracker(start points.Point) {
 	for name := range start {
-		health.Of(o.Storages[name]).(points.Tracked).Track(tracker.Mirror(name))
+		health.Of(o.Storages[name]).(points.Tracked).Track(o.tracker.Mirror(name))
 	}
 }
 

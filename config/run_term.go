@@ -109,7 +109,7 @@ func (o *Opened) openMirrors(ctx context.Context, all []Storage, configs []raids
 	var refused []string
 	for i, v := range all {
 		if errs[i] == nil {
-			o.Storages[v.Name], o.storages = mirrors[i], append(o.storages, mirrors[i])
+			o.Storages[v.Name], o.storages = mirrors[i], append(o.storages, resource{mirrors[i], v.Name})
 		} else if first == nil {
 			first = fmt.Errorf("storage %s: %w", v.Name, errs[i])
 		}

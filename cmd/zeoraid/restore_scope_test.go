@@ -59,7 +59,9 @@ func (p *servedPair) lose(mirror string) {
 			must(t, os.Truncate(p.file(mirror+backend), 0))
 		}
 		_, out, _ := runCommand(t, "status", "-admin", p.admin)
-		return strings.Contains(out, mirror+" is failed")
+		_, details, _ := runCommand(t, "details", "-mirror", mirror, "-admin", p.admin)
+		noticedInTurn := strings.Contains(details, "no better copy") // it then fails only at its next commit
+		return strings.Contains(out, mirror+" is failed") || noticedInTurn
 	})
 }
 
@@ -72,7 +74,7 @@ func keepCommitting(t *testing.T, p pairClient) (stop func() storage.TID) {
 		for ctx.Err() == nil {
 			tids, err := p.commit(ctx, 9, "order")
 			if err != nil {
-				return // the server reopens on another port
+				return // the mirror is being restored
 			}
 			last = tids[0]
 		}
@@ -265,12 +267,9 @@ func TestRestoreRefusesIfAnotherStorageWouldNotReopen(t *testing.T) {
 		p.restoreSite(exitClean, text, "-mirror", "2", "-at", at)
 		runExpecting(t, exitClean, text, "rewind", "-admin", p.admin, "-mirror", "2", "-to", at)
 	}
-	p.restoreSite(exitClean, "storage cache is in memory", "-at", at)
+	p.restoreSite(exitClean, "storage cache is not a mirror", "-at", at)
 	runExpecting(t, exitClean, "storage plain is not a mirror", "rewind", "-admin", p.admin, "-to", at)
 
-	must(t, os.Rename(p.dir+"/plain.fs", p.dir+"/moved.fs"))
-	p.restoreSite(exitUnknown, "storage plain cannot be opened again", "-at", at, "-yes")
-	must(t, os.Rename(p.dir+"/moved.fs", p.dir+"/plain.fs"))
 	p.lose("1")
 	p.restoreSite(exitUnknown, "-mirror 2 -mirror 1\n", "-mirror", "2", "-at", at, "-yes")
 	if r, err := p.clients[1].LoadBefore(t.Context(), 0, storage.MaxTID); err != nil || string(r.Data) != storagetest.Pickled("bad") {
@@ -337,4 +336,52 @@ func TestRestoreSparesAServedDatabaseAfterBackendsWereLostInTurn(t *testing.T) {
 		return strings.Contains(out, "no better copy")
 	})
 	p.restoreSite(exitClean, "mirror 2 stays as it is")
+}
+
+// beginOrder votes a transaction. It can finish only if its connection lasts, and its storage stays open.
+func beginOrder(t *testing.T, s storage.Storage) (finish func()) {
+	txn, err := s.Begin(t.Context(), storage.Meta{})
+	must(t, err)
+	must(t, txn.Store(t.Context(), 9, 0, []byte(storagetest.Pickled("order"))))
+	_, err = txn.Vote(t.Context())
+	must(t, err)
+	return func() {
+		_, err := txn.Finish(t.Context())
+		must(t, err)
+	}
+}
+
+// Mirror 1 also loses its state directory, which is the server's. The plain file would not open again.
+func TestRestoreInterruptsNoOtherStorage(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "<filestorage 3>\npath $DIR/plain.fs\n</filestorage>")
+	awaitPair(t, p.archives, [2]storage.TID{p.clients[:1].set(t, 0, "alone")[0]})
+	finish, finishPlain := beginOrder(t, p.clients[1]), beginOrder(t, p.dialThird()[0])
+	p.lose("1")
+	must(t, os.Rename(p.dir+"/1-state", p.dir+"/gone"), os.Rename(p.dir+"/plain.fs", p.dir+"/moved.fs"))
+	p.restoreSite(exitClean, "restored;", "-yes")
+	must(t, os.Rename(p.dir+"/moved.fs", p.dir+"/plain.fs"))
+	finish()
+	finishPlain()
+	wantRoots(t, p.zeo, "alone", "first")
+
+	// Backups continue, and a pack finds the reopened sibling.
+	clients := dialPair(t, p.zeo)
+	last := clients.set(t, 0, "later")
+	awaitPair(t, p.archives, last)
+	must(t, clients[1].Pack(t.Context(), storage.PackOptions{Through: last[1], GC: true}))
+}
+
+func TestFailedRestoreLeavesTheOtherDatabaseServed(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "")
+	at := p.clients[:1].set(t, 0, "good")[0].String()
+	p.clients[:1].set(t, 0, "bad")
+	lock := p.file("1a") + ".lock"
+	must(t, os.Remove(lock), os.Mkdir(lock, 0o700))
+	p.restoreSite(exitUnknown, "the restore is begun", "-mirror", "1", "-at", at, "-yes")
+	p.clients[1:].set(t, 0, "still served")
+	must(t, os.Remove(lock))
+	p.restoreSite(exitClean, "restored;", "-yes")
+	wantRoots(t, p.zeo, "good", "still served")
 }

@@ -86,6 +86,11 @@ func TestRestoreNoticesBlobsThatAServedMirrorLacks(t *testing.T) {
 	command, _, _ = strings.Cut(command, "\n")
 	runExpecting(t, exitClean, "restored from backup", append(strings.Fields(command), "-admin", s.admin)...)
 	d.restoreSite(exitClean, "nothing to restore", "-yes")
+
+	// The repair also succeeds without a second backend to compare with.
+	runExpecting(t, exitClean, "", "disable", "b", "-admin", s.admin)
+	must(t, os.RemoveAll(d.dir+"/a/blobs/0x00"))
+	runExpecting(t, exitClean, "restored from backup", append(strings.Fields(command), "-admin", s.admin)...)
 	stop()
 	d.wantBlob("blob 35", 35)
 }

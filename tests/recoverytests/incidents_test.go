@@ -27,8 +27,9 @@ import (
 //   - An archived commit that is not served raises a warning, unless the operator has given it up. Any commit
 //     that is not served is listed with a command that brings it back, unless its last copy was destroyed.
 //   - An application that an incident has not hit loses nothing, and no acknowledged transaction is split.
-//   - The server keeps running, and all clients commit again.
-//   - After a restore, every object and blob is readable, and the mirrors become optimal.
+//   - The server keeps running, and all clients commit again. On a standalone server, no commit of such an
+//     application fails during a restore.
+//   - After a restore, every object, blob and reference between databases is readable, and the mirrors become optimal.
 type history struct {
 	*host     // where the operator works
 	random    *rand.Rand
@@ -108,14 +109,38 @@ func (h *history) apply(line string) (output string) {
 	return output
 }
 
-// goBack returns one application to an earlier time, while both commit.
+// watchCommits returns a function that checks that no commit of the applications has failed meanwhile.
+func (h *history) watchCommits(apps ...*site) (expectNoFailure func()) {
+	for _, app := range apps {
+		app.awaitCommits()
+		app.failure.Store(nil)
+	}
+	return func() {
+		for _, app := range apps {
+			app.awaitCommits()
+			if err := app.failure.Load(); err != nil && !h.isCluster() { // a cluster's hosts disconnect all clients
+				h.t.Fatalf("the restore has failed a commit to %v: %v", app.databases, *err)
+			}
+		}
+	}
+}
+
+// goBack returns one application to an earlier time, while both commit. The operator names only its last database,
+// which any other refers to.
 func (h *history) goBack() {
 	i := h.random.IntN(len(h.apps))
 	app, other := h.apps[i], h.apps[1-i]
 	h.step("incident: a mistake in %v", app.databases)
 	at, state := app.mark()
-	since := time.Now()
-	output := h.apply(restore + only(app.databases) + " -at " + at)
+	resume := app.pause()
+	h.await("the references", func() error {
+		_, err := app.clients[0].ask("link")
+		return err
+	})
+	resume()
+	expectNoFailure, since := h.watchCommits(other), time.Now()
+	output := h.apply(restore + only(app.databases[len(app.databases)-1:]) + " -at " + at)
+	expectNoFailure()
 	for _, db := range other.databases {
 		h.find("mirror "+db+" stays as it is", output)
 	}
@@ -155,9 +180,7 @@ func (h *history) loseData(when moment, left remains) {
 			app.pause() // no restore can return a blob that is acknowledged while its disk is being erased
 		}
 	}
-	for _, app := range spared {
-		app.awaitCommits()
-	}
+	expectNoFailure := h.watchCommits(spared...)
 	switch when {
 	case afterStop:
 		stop(h.hosts...)
@@ -176,6 +199,9 @@ func (h *history) loseData(when moment, left remains) {
 		line += only(hit[0].databases)
 	}
 	output := h.apply(line)
+	if when == whileRunning {
+		expectNoFailure()
+	}
 	for _, app := range hit {
 		lost := app.expectAtLeast(archived[app])
 		for _, db := range filter(app.databases, func(db string) bool { return slices.Contains(dbs, db) }) {

@@ -41,6 +41,7 @@ type ledger struct {
 	databases []string // each of its transactions writes to all
 	clients   []*client
 	paused    atomic.Bool
+	failure   atomic.Pointer[error] // of the last commit that has failed
 
 	mu      sync.Mutex // guards the fields below, unless the clients are paused
 	commits []commit
@@ -109,6 +110,7 @@ func (l *ledger) write(c *client, key string) {
 	began := time.Now()
 	r, err := c.ask("commit " + key)
 	if c.failure = err; err != nil {
+		l.failure.Store(&err)
 		return
 	}
 	l.mu.Lock()

@@ -133,6 +133,32 @@ func New(start Point, takeover bool) *Tracker {
 	return t
 }
 
+// Restart continues after some mirrors have been closed and opened again, with histories that end at start. It
+// forgets the earlier points, which may not belong to those. The other mirrors may be committing.
+func (t *Tracker) Restart(start Point) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i, m := range t.mirrors {
+		if last, isReopened := start[m.name]; isReopened {
+			clear(m.open)
+			m.queue, m.end, t.floor[i] = nil, last, last
+			t.forgetPartsLocked(i)
+		}
+		m.start = m.end
+	}
+	t.points, t.needs = nil, nil
+	t.advanceLocked()
+}
+
+// forgetPartsLocked makes no transaction wait for a part in the mirror with the given index.
+func (t *Tracker) forgetPartsLocked(index int) {
+	for _, m := range t.mirrors {
+		for _, v := range slices.AppendSeq(slices.Clone(m.queue), maps.Keys(m.open)) {
+			v.needs[index] = 0
+		}
+	}
+}
+
 // Mirror returns the observer of a mirror that was passed to [New].
 func (t *Tracker) Mirror(name string) *Mirror {
 	return t.mirrors[slices.IndexFunc(t.mirrors, func(m *Mirror) bool { return m.name == name })]

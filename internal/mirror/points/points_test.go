@@ -97,3 +97,20 @@ func TestMemoryIsBounded(t *testing.T) {
 		t.Error("the points have not resumed")
 	}
 }
+
+func TestRestartOfOneMirrorSplitsNoTransactionOfTheOthers(t *testing.T) {
+	t.Parallel()
+	tracker := New(Point{"a": 5, "b": 5, "restored": 5}, false)
+	a, b := tracker.Mirror("a").Voted(nil, nil), tracker.Mirror("b").Voted(nil, nil)
+	a.Finishing()
+	a.End(6)
+	tracker.Restart(Point{"restored": 2})
+	if got := tracker.Last(nil); !maps.Equal(got, Point{"a": 5, "b": 5, "restored": 2}) {
+		t.Errorf("the point during the transaction is %v", got)
+	}
+	b.Finishing()
+	b.End(7)
+	if got := tracker.Last(nil); !maps.Equal(got, Point{"a": 6, "b": 7, "restored": 2}) {
+		t.Errorf("the point after the transaction is %v", got)
+	}
+}

@@ -22,7 +22,10 @@ import (
 const UnreadableHint = "its records are encrypted, damaged or not pickles; if it does not refer to this mirror, set pack-gc true on this mirror's backends"
 
 // Set is the storages of one server. It is safe for concurrent use.
-type Set struct {
+type Set struct{ current atomic.Pointer[roster] }
+
+// roster is the storages of a [Set] until one of them is reopened.
+type roster struct {
 	opened  chan struct{} // closed when members is complete
 	members []*member     // by name
 }
@@ -38,14 +41,23 @@ type member struct {
 
 // NewSet returns a set whose storages are being opened. Searches wait for [Set.Opened], because a
 // mirror repeats an interrupted pack as soon as it is open itself.
-func NewSet() *Set { return &Set{opened: make(chan struct{})} }
+func NewSet() *Set {
+	s := new(Set)
+	s.Reopening()
+	return s
+}
 
-// Opened supplies the storages, once.
+// Reopening makes new searches wait for the next [Set.Opened]. A search that has begun with a storage that is
+// now closed fails.
+func (s *Set) Reopening() { s.current.Store(&roster{opened: make(chan struct{})}) }
+
+// Opened supplies all storages, once after [NewSet] and after each [Set.Reopening].
 func (s *Set) Opened(storages map[string]storage.Storage) {
+	r := s.current.Load()
 	for _, name := range slices.Sorted(maps.Keys(storages)) {
-		s.members = append(s.members, &member{name: name, storage: storages[name]})
+		r.members = append(r.members, &member{name: name, storage: storages[name]})
 	}
-	close(s.opened)
+	close(r.opened)
 }
 
 // Of returns the siblings of the named storage.
@@ -61,12 +73,13 @@ type Siblings struct {
 
 // members returns the storage itself, followed by its siblings.
 func (s *Siblings) members(ctx context.Context) ([]*member, error) {
+	r := s.set.current.Load()
 	select {
-	case <-s.set.opened:
+	case <-r.opened:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	all := s.set.members
+	all := r.members
 	own := slices.IndexFunc(all, func(m *member) bool { return m.name == s.name })
 	return slices.Concat(all[own:own+1], all[:own], all[own+1:]), nil
 }

@@ -3,7 +3,8 @@
 It answers each line of its input with a line of JSON:
 
     commit KEY  stores a blob under KEY in every database, in one transaction
-    read        lists the keys of all clients, through its caches
+    link        makes its entries in the first database refer to those in the last
+    read        lists the keys of all clients, through its caches, and follows those references
     fetch       does the same with new connections and no caches
     restart     replaces its connections and caches, and reads
 """
@@ -18,6 +19,7 @@ from BTrees.OOBTree import OOBTree
 from persistent.mapping import PersistentMapping
 from ZEO.ClientStorage import ClientStorage
 from ZODB.blob import Blob
+from ZODB.Connection import Connection
 from ZODB.utils import u64
 
 NAME, ADDRESS, DIR, *DATABASES = sys.argv[1:]
@@ -57,13 +59,23 @@ def commit(main, key):
     return {'tids': {name: u64(entry._p_serial) for name, entry in entries.items()}}
 
 
+def link(main: Connection) -> dict:
+    peers = main.get_connection(DATABASES[-1]).root()[NAME]
+    for key, entry in main.root()[NAME].items():
+        if key in peers:
+            entry['peer'] = peers[key]
+    main.transaction_manager.commit()
+    return {}
+
+
 def read(main):
     keys = {name: {} for name in main.connections}
     for name, connection in main.connections.items():
         for tree in connection.root().values():
             for key, entry in tree.items():
-                with entry['blob'].open() as f:
-                    assert f.read() == key.encode(), key
+                for holder in entry, entry.get('peer', entry):
+                    with holder['blob'].open() as f:
+                        assert f.read() == key.encode(), key
                 keys[name][key] = True
     return {'keys': keys}
 
@@ -89,6 +101,7 @@ def fetch():
 
 def serve():
     main = None
+    actions = {'commit': commit, 'link': link, 'read': read}
     for line in sys.stdin:
         verb, *args = line.split()
         if verb == 'restart':
@@ -97,7 +110,7 @@ def serve():
             main, verb = None, 'read'
         try:
             main = main or connect()
-            reply = fetch() if verb == 'fetch' else transact(main, {'commit': commit, 'read': read}[verb], *args)
+            reply = fetch() if verb == 'fetch' else transact(main, actions[verb], *args)
         except Exception as e:  # noqa: BLE001
             reply = {'error': repr(e)}
         print(json.dumps(reply), flush=True)

@@ -134,9 +134,9 @@ func (d *daemon) checkResult() (result readiness.Result) {
 }
 
 // describeStandalone implements the argument of [daemon.runChecks].
-func (s *service) describeStandalone(v *readiness.Server) {
+func (s *standalone) describeStandalone(v *readiness.Server) {
 	v.Records = make(map[string]string)
-	for name, dir := range stateDirs(s.Config) {
+	for name, dir := range s.openStateDirs() {
 		v.StateFiles = append(v.StateFiles, filepath.Join(dir, "lock"))
 		if record := s.opened.Mirrors[name].Status().Membership; record.Epoch > 0 {
 			v.Records[name] = record.Mirror

@@ -42,48 +42,58 @@ func (h *host) rememberHalts(mirrors map[string]*raidstorage.Mirror) {
 	h.turns.halts.Store(&halts)
 }
 
-// noteIDs lets a restore recognize this server as the owner of an archive, even if that mirror's state directory
-// is lost.
-func (d *daemon) noteIDs(ctx context.Context, mirrors map[string]*raidstorage.Mirror) {
-	if len(mirrors) < 2 {
-		return
-	}
-	dir, ids := d.decisions.dir, make(map[string]string)
-	for name, m := range mirrors {
+// noteMirrors begins to note the halts of the mirrors that have just been opened. It also notes all ids in each
+// state directory, so that a restore recognizes this server as the owner of an archive, whichever is lost.
+func (s *standalone) noteMirrors(ctx context.Context) {
+	ids := make(map[string]string)
+	for name, m := range s.opened.Mirrors {
 		ids[name] = m.Status().Membership.Mirror
 	}
-	set := func() (any, error) { return nil, dir.SetMirrorIDs(ids) }
-	if _, err := diskguard.Call(context.WithoutCancel(ctx), diskguard.New(string(dir)), stateDirTimeout, set, nil); err != nil {
-		d.logger.Debug("cannot note the ids of the mirrors", "err", err) // such a restore then asks to stop the server
+	for name, dir := range s.openStateDirs() {
+		if s.halts[name] == nil {
+			s.halts[name] = s.noteHalt(ctx, name, dir, s.opened.Mirrors[name])
+		}
+		if len(ids) < 2 {
+			continue
+		}
+		set := func() error { return decision.Dir(dir).SetMirrorIDs(ids) }
+		if err := diskguard.New(dir).Do(context.WithoutCancel(ctx), stateDirTimeout, set); err != nil {
+			s.logger.Debug("cannot note the ids of the mirrors", "err", err) // such a restore then asks to stop the server
+		}
 	}
 }
 
-// noteHalts voids the notes of the last run, and keeps them current. Call stopped after closing the mirrors.
-func (d *daemon) noteHalts(ctx context.Context, mirrors map[string]*raidstorage.Mirror) (stopped func()) {
-	var stops []func()
-	for name, dir := range stateDirs(d.Config) {
-		m, guard := mirrors[name], diskguard.New(dir)
-		tracker := points.Of(m)
-		noted := new(points.Halt) // unequal to every note
-		note := func(h *points.Halt) {
-			if reflect.DeepEqual(h, noted) {
-				return
-			}
-			set := func() (any, error) { return nil, decision.Dir(dir).SetHalt(h) }
-			if _, err := diskguard.Call(context.WithoutCancel(ctx), guard, stateDirTimeout, set, nil); err != nil {
-				d.logger.Debug("cannot note the end of the log", "storage", name, "err", err) // the next poll tries again
-				return
-			}
-			noted = h
-		}
-		if note(nil); tracker != nil {
-			stop := background.Go(ctx, func(ctx context.Context) { poll(ctx, decisionInterval, func() { note(haltOf(m)) }) })
-			stops = append(stops, stop, func() { note(tracker.Halt(false)) })
+// noteClosed notes where the named mirrors have ended.
+func (s *standalone) noteClosed(names []string) {
+	for _, name := range names {
+		if closed := s.halts[name]; closed != nil {
+			closed()
+			delete(s.halts, name)
 		}
 	}
-	return func() {
-		for _, stop := range stops {
-			stop()
+}
+
+// noteHalt voids the note of the last run, and keeps it current. Call closed after closing m.
+func (d *daemon) noteHalt(ctx context.Context, name, dir string, m *raidstorage.Mirror) (closed func()) {
+	guard, tracker := diskguard.New(dir), points.Of(m)
+	noted := new(points.Halt) // unequal to every note
+	note := func(h *points.Halt) {
+		if reflect.DeepEqual(h, noted) {
+			return
 		}
+		set := func() error { return decision.Dir(dir).SetHalt(h) }
+		if err := guard.Do(context.WithoutCancel(ctx), stateDirTimeout, set); err != nil {
+			d.logger.Debug("cannot note the end of the log", "storage", name, "err", err) // the next poll tries again
+			return
+		}
+		noted = h
+	}
+	if note(nil); tracker == nil {
+		return func() {}
+	}
+	stop := background.Go(ctx, func(ctx context.Context) { poll(ctx, decisionInterval, func() { note(haltOf(m)) }) })
+	return func() {
+		stop()
+		note(tracker.Halt(false))
 	}
 }

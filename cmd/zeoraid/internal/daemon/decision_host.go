@@ -5,13 +5,17 @@ package daemon
 // meanwhile suspend the decision (rule O2).
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/zeoraid/raidstorage"
 	"github.com/zeoraid/raidstorage/cluster"
@@ -221,46 +225,62 @@ func (h *host) openTurn(ctx context.Context, t *turn) (*config.Opened, error) {
 	return s.start(ctx, h.name, t.known)
 }
 
-// termBarriers keeps the barrier in a note of the mirror with the smallest name, on which all hosts agree.
+// termBarriers keeps the barrier in a note of the mirror with the smallest name, on which all hosts agree. That mirror
+// may have been added after a barrier was raised, so the notes of all count.
 type termBarriers struct {
 	term *cluster.Tenure
 	cfg  *config.Config
 }
 
-func (s termBarriers) notebook() (raidstorage.Notebook, bool) {
-	name := s.cfg.Storages[0].Name
-	for _, v := range s.cfg.Storages {
-		name = min(name, v.Name)
+// read returns the notebooks and their barriers, in the order of the mirrors' names.
+func (s termBarriers) read(ctx context.Context) (books []raidstorage.Notebook, _ []decision.Barrier, _ error) {
+	for _, v := range slices.SortedFunc(slices.Values(s.cfg.Storages), func(a, b config.Storage) int { return cmp.Compare(a.Name, b.Name) }) {
+		if book, ok := s.term.Register(v.Name).(raidstorage.Notebook); ok {
+			books = append(books, book)
+		}
 	}
-	book, ok := s.term.Register(name).(raidstorage.Notebook)
-	return book, ok
+	barriers := make([]decision.Barrier, len(books))
+	var group errgroup.Group // each note may cost a round trip to a distant etcd
+	for i, book := range books {
+		group.Go(func() error {
+			note, err := book.ReadNote(ctx, barrierNote)
+			if note == nil || err != nil {
+				return err
+			}
+			return json.Unmarshal(note, &barriers[i])
+		})
+	}
+	return books, barriers, group.Wait()
 }
 
 // Barrier implements [decision.Barriers].
-func (s termBarriers) Barrier(ctx context.Context) (b decision.Barrier, _ error) {
-	book, ok := s.notebook()
-	if !ok {
-		return b, nil
-	}
+func (s termBarriers) Barrier(ctx context.Context) (decision.Barrier, error) {
 	ctx, cancel := context.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
-	note, err := book.ReadNote(ctx, barrierNote)
-	if note != nil && err == nil {
-		err = json.Unmarshal(note, &b)
+	_, barriers, err := s.read(ctx)
+	for _, b := range barriers {
+		if b.ID != "" {
+			return b, err
+		}
 	}
-	return b, err
+	return decision.Barrier{}, err
 }
 
 // SetBarrier implements [decision.Barriers].
 func (s termBarriers) SetBarrier(ctx context.Context, b decision.Barrier) error {
-	book, ok := s.notebook()
-	if !ok {
-		return errors.ErrUnsupported
-	}
 	ctx, cancel := context.WithTimeout(ctx, examine.Timeout)
 	defer cancel()
+	books, barriers, err := s.read(ctx)
+	if len(books) == 0 {
+		return errors.ErrUnsupported
+	}
 	note, _ := json.Marshal(b) // it has only strings
-	return book.WriteNote(ctx, barrierNote, note)
+	for i := 0; i < len(books) && err == nil; i++ {
+		if i == 0 || barriers[i].ID != "" {
+			err = books[i].WriteNote(ctx, barrierNote, note)
+		}
+	}
+	return err
 }
 
 // serveSurvey tells "zeoraid restore" on any host what this one has.

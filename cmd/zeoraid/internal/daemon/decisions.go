@@ -169,14 +169,15 @@ func (d *daemon) finishInstallations(ctx context.Context, mirror string, m *conf
 	}
 }
 
-// watchStandalone reopens a standalone server when a decision arrives that its start has not seen.
-func (d *daemon) watchStandalone(ctx context.Context) (stop func()) {
+// watchStandalone calls arrived for each decision that the start of a standalone server has not seen.
+func (d *daemon) watchStandalone(ctx context.Context, arrived func()) (stop func()) {
 	known, finish := d.decisions.latest.Load(), d.installationFinisher()
 	return background.Go(ctx, func(ctx context.Context) {
 		poll(ctx, decisionInterval, func() {
 			now := d.decisions.refresh(ctx)
 			if finish(ctx, now); now.Active() && (known == nil || now.ID != known.ID) {
-				d.stop(errReopen)
+				known = now
+				arrived()
 			}
 		})
 	})

@@ -44,6 +44,8 @@ type startEnv struct {
 	refounded bool
 	// decision is being applied, unless it is nil.
 	decision *decision.Decision
+	// served lists the mirrors that are open, and take no part in this start.
+	served []string
 }
 
 // inventory describes one mirror.
@@ -88,7 +90,8 @@ func (d *daemon) takeInventory(env startEnv) ([]*inventory, error) {
 	var group errgroup.Group // each record may cost a round trip to a distant etcd
 	for _, v := range env.cfg.Here() {
 		m, ok := v.Kind.(*config.Mirror)
-		if !ok || env.decision.Choice(v.Name) != nil { // the operator has seen its inventory
+		isDecided := env.decision.Choice(v.Name) != nil // the operator has seen its inventory
+		if !ok || isDecided || slices.Contains(env.served, v.Name) {
 			continue
 		}
 		inv := &inventory{env: &env, name: v.Name, local: m, logger: d.logger.With("storage", v.Name)}
@@ -123,8 +126,14 @@ func loadRecord(ctx context.Context, store raidstorage.Register) (raidstorage.Me
 func (inv *inventory) choosesLog() bool { return inv.record == nil || len(inv.force) > 0 }
 
 // mayRestore reports whether restore-if-missing decides about the start.
-func (inv *inventory) mayRestore() bool {
-	return inv.record == nil && slices.ContainsFunc(inv.local.Backups, func(b config.Backup) bool { return b.RestoreIfMissing })
+func (inv *inventory) mayRestore() bool { return inv.record == nil && inv.restoringBackup() != nil }
+
+// restoringBackup returns the section that has restore-if-missing, or nil.
+func (inv *inventory) restoringBackup() *config.Backup {
+	if i := slices.IndexFunc(inv.local.Backups, func(b config.Backup) bool { return b.RestoreIfMissing }); i >= 0 {
+		return &inv.local.Backups[i]
+	}
+	return nil
 }
 
 // examineBackends opens the backends of every role, unless it has done so. Call close afterwards.

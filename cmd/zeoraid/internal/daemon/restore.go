@@ -59,7 +59,7 @@ type restorer struct {
 func restorers(mirrors []*inventory) (all []*restorer) {
 	for _, inv := range mirrors {
 		if inv.mayRestore() {
-			b := inv.local.Backups[slices.IndexFunc(inv.local.Backups, func(b config.Backup) bool { return b.RestoreIfMissing })]
+			b := *inv.restoringBackup()
 			all = append(all, &restorer{inventory: inv, mirrors: mirrors, backup: b, logger: inv.logger.With("backup", b.Name)})
 		}
 	}

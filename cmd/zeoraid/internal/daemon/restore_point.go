@@ -11,7 +11,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/mirror/consistent"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/storage"
@@ -21,11 +20,11 @@ import (
 func archivedPoint(ctx context.Context, mirrors []*inventory) (ends points.Point, warning string, err error) {
 	var all []consistent.Mirror
 	for _, inv := range mirrors {
-		i := slices.IndexFunc(inv.local.Backups, func(b config.Backup) bool { return b.RestoreIfMissing })
-		if i < 0 {
+		b := inv.restoringBackup()
+		if b == nil {
 			continue
 		}
-		a, err := examine.BackupLocation(inv.local.Backups[i]).OpenArchive(ctx)
+		a, err := examine.BackupLocation(*b).OpenArchive(ctx)
 		if err != nil {
 			return nil, "", err
 		}
@@ -45,7 +44,7 @@ func (inv *inventory) restoredToPoint(ctx context.Context, mirrors []*inventory,
 		return false
 	}
 	restored, err := examine.Ask(ctx, func(ctx context.Context) (bool, error) {
-		a, err := examine.BackupLocation(restorers([]*inventory{inv})[0].backup).OpenArchive(ctx)
+		a, err := examine.BackupLocation(*inv.restoringBackup()).OpenArchive(ctx)
 		if err != nil {
 			return false, err
 		}

@@ -1,10 +1,13 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"net"
 	"slices"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
@@ -12,8 +15,30 @@ import (
 	"github.com/zeoraid/raidstorage/admin"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
 	"github.com/zeoraid/raidstorage/storage"
 )
+
+// standalone is a server without a cluster.
+type standalone struct {
+	*service
+	listeners []net.Listener
+	decided   chan struct{} // signals a new decision
+	// current is the configuration in effect. Reloads change it while the management runs, and restores otherwise.
+	current atomic.Pointer[config.Config]
+	checks  *checkWarnings
+	// stopManagement ends what startManagement has begun. Admin operations may finish until ctx is done.
+	stopManagement func(ctx context.Context) error
+	halts          map[string]func() // the results of noteHalt for the open mirrors
+	unsaved        []*rescue.Group   // still saving the deleted files of mirrors that a restore has closed
+}
+
+func (s *standalone) announceDecision() {
+	select {
+	case s.decided <- struct{}{}:
+	default:
+	}
+}
 
 // runStandalone opens the storages, serves them until ctx is done, and closes everything in
 // reverse order.
@@ -21,7 +46,14 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	if err := d.checkAddressesFree(ctx); err != nil {
 		return err
 	}
-	defer d.watchStandalone(ctx)()
+	s := &standalone{decided: make(chan struct{}, 1), halts: make(map[string]func())}
+	s.current.Store(d.Config)
+	var isOpen atomic.Bool
+	defer d.watchStandalone(ctx, func() {
+		if s.announceDecision(); !isOpen.Load() { // the start may be waiting for the backends that are to be restored
+			d.stop(errReopen)
+		}
+	})()
 	stopStartupAdmin := d.serveStartup(ctx)
 	defer stopStartupAdmin()
 	started := d.systemd.extendStartup()
@@ -34,25 +66,30 @@ func (d *daemon) runStandalone(ctx context.Context) (err error) {
 	case err != nil:
 		return err
 	}
-	d.noteIDs(ctx, opened.Mirrors)
-	defer d.noteHalts(ctx, opened.Mirrors)()
-	defer func() { err = errors.Join(err, opened.Close()) }()
-	s, err := d.newService(opened)
-	if err != nil {
-		return err
+	isOpen.Store(true)
+	if s.service, err = d.newService(opened); err != nil {
+		return errors.Join(err, opened.Close())
 	}
-	defer func() { err = errors.Join(err, s.server.Close()) }()
-	listeners, err := d.Config.Server.Listen(ctx)
-	if err != nil {
+	s.checks = newCheckWarnings(opened)
+	s.noteMirrors(ctx)
+	defer func() { err = errors.Join(err, s.close()) }()
+	if s.listeners, err = d.Config.Server.Listen(ctx); err != nil {
 		return err
 	}
 	stopStartupAdmin()
-	api, adminListener, err := s.standaloneAdmin(ctx)
-	if err != nil {
-		return errors.Join(err, closeListeners(listeners))
+	if err := s.startManagement(ctx); err != nil {
+		return errors.Join(err, s.stopManagement(ctx), closeListeners(s.listeners))
 	}
-	d.writePID()
-	return s.serveStandalone(ctx, listeners, api, adminListener)
+	return s.serve(ctx)
+}
+
+func (s *standalone) close() error {
+	err := errors.Join(s.server.Close(), s.opened.Close())
+	s.noteClosed(s.storageNames())
+	for _, group := range s.unsaved {
+		err = errors.Join(err, group.Wait())
+	}
+	return err
 }
 
 func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
@@ -63,11 +100,18 @@ func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 	if latest.Active() { // after a reopening, systemd's watchdog is armed already
 		defer background.Go(ctx, func(ctx context.Context) { d.systemd.feedWatchdog(ctx, func() {}) })()
 	}
+	open := func(ctx context.Context, cfg *config.Config) (*config.Opened, error) { return cfg.Open(ctx, d.logger) }
+	return d.standaloneSite(ctx, cfg, cfg.Trusts() || latest.Active(), open).start(ctx, "", latest)
+}
+
+// standaloneSite returns a site that opens its mirrors with open. An ordinary start need not read their records.
+func (d *daemon) standaloneSite(ctx context.Context, cfg *config.Config, readRecords bool,
+	open func(context.Context, *config.Config) (*config.Opened, error)) *site {
 	s := &site{daemon: d, Barriers: d.decisions.dir, release: func(context.Context, string, string) error { return nil }}
 	s.env = startEnv{
 		cfg: cfg,
 		record: func(mirror string) (*raidstorage.Membership, error) {
-			return storedRecord(ctx, cfg, mirror, cfg.Trusts() || latest.Active()), nil
+			return storedRecord(ctx, cfg, mirror, readRecords), nil
 		},
 		backends: func(mirror string) ([]storage.Backend, error) { return cfg.Backends(mirror, nil, nil, d.logger) },
 	}
@@ -82,11 +126,11 @@ func (d *daemon) openStandalone(ctx context.Context) (*config.Opened, error) {
 		if err := d.prepareStart(ctx, env); err != nil {
 			return nil, err
 		}
-		opened, err := env.cfg.Open(ctx, d.logger)
+		opened, err := open(ctx, env.cfg)
 		d.explainNoRestore(err)
 		return opened, d.offerBackups(ctx, env, err)
 	}
-	return s.start(ctx, "", latest)
+	return s
 }
 
 // storedRecord returns the membership record of a standalone mirror, or nil if it has none. Without read, an
@@ -115,15 +159,17 @@ func (d *daemon) checkAddressesFree(ctx context.Context) error {
 }
 
 // standaloneAdmin creates the admin API and its listener. Both are nil if the API is disabled.
-func (s *service) standaloneAdmin(ctx context.Context) (api *admin.Server, l net.Listener, err error) {
+func (s *standalone) standaloneAdmin(ctx context.Context) (api *admin.Server, l net.Listener, err error) {
 	if s.Config.Admin.Address == nil {
 		return nil, nil, nil
 	}
-	current := s.Config // the reloader serializes its calls
 	cfg := s.adminConfig(func(ctx context.Context, file *config.Config, dryRun bool) ([]string, error) {
-		return reloadMirrors(ctx, s.opened, current, file, s.logger, dryRun, func(now *config.Config) { current = now })
+		if reason := s.whyIncomplete(); reason != "" {
+			return nil, &storage.InvalidError{Op: "reload", Reason: reason}
+		}
+		return reloadMirrors(ctx, s.opened, s.current.Load(), file, s.logger, dryRun, s.current.Store)
 	})
-	cfg.StateDirs = stateDirs(s.Config)
+	cfg.StateDirs = s.openStateDirs()
 	notes := unmirroredNotes(s.Config)
 	cfg.Notes = func() []string { return notes }
 	if cfg.Token, cfg.TLS, err = s.adminCredentials(); err != nil {
@@ -138,48 +184,78 @@ func (s *service) standaloneAdmin(ctx context.Context) (api *admin.Server, l net
 	return api, l, nil
 }
 
-// serveStandalone serves until ctx is done or a ZEO listener fails.
-func (s *service) serveStandalone(ctx context.Context, listeners []net.Listener, api *admin.Server, adminListener net.Listener) error {
-	serving, fail := context.WithCancelCause(ctx)
-	defer fail(nil)
+// startManagement starts what uses the set of open mirrors: the admin API, the warnings and the liveness check. It
+// then announces that the server is ready. Even after an error, the caller must call stopManagement.
+func (s *standalone) startManagement(ctx context.Context) error {
+	api, adminListener, err := s.standaloneAdmin(ctx)
+	serving, cancel := context.WithCancel(ctx)
 	var group errgroup.Group
 	group.Go(func() error {
 		s.runChecks(serving, s.describeStandalone)
 		return nil
 	})
 	group.Go(func() error {
-		checks := newCheckWarnings(s.opened)
 		poll(serving, decisionInterval, func() {
-			checks.update(s.checkResult().Findings)
+			s.checks.update(s.checkResult().Findings)
 			for _, m := range s.opened.Mirrors {
-				warnOfLeftover(m, s.leftover())
+				warnOfLeftover(m, cmp.Or(s.whyIncomplete(), s.leftover()))
 			}
 		})
 		return nil
 	})
-	s.accept(&group, listeners, fail)
 	if api != nil {
 		group.Go(func() error { return api.Serve(adminListener) })
 	}
-	s.printReady(listeners, adminListener)
-	s.logger.Info("ready", "listeners", len(listeners), "storages", s.storageNames())
-	s.systemd.ready("Serving")
+	s.stopManagement = func(ctx context.Context) (err error) {
+		if cancel(); api != nil {
+			err = s.ignoreTimeout(lateOperations, api.Shutdown(ctx))
+		}
+		return errors.Join(err, group.Wait())
+	}
+	if err == nil {
+		s.writePID()
+		s.printReady(s.listeners, adminListener)
+		s.logger.Info("ready", "listeners", len(s.listeners), "storages", s.storageNames())
+		s.systemd.ready("Serving")
+	}
 	group.Go(func() error {
 		s.systemd.feedWatchdog(serving, s.checkLocks)
 		return nil
 	})
-	<-serving.Done()
+	return err
+}
+
+// serve serves and applies decisions until ctx is done or a ZEO listener fails.
+func (s *standalone) serve(ctx context.Context) (err error) {
+	serving, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	var group errgroup.Group
+	s.accept(&group, s.listeners, fail)
+	for serving.Err() == nil {
+		select {
+		case <-serving.Done():
+		case <-s.decided:
+			if err = s.applyDecision(serving); err != nil {
+				fail(err)
+			}
+		}
+	}
 
 	grace, cancel := s.gracePeriod(ctx)
 	defer cancel()
 	s.systemd.stopping(ctx)
 	s.logger.Info("shutting down", "reason", context.Cause(serving), "grace", s.Grace)
-	if api != nil {
-		// Both shutdowns run concurrently, so that neither a pack nor a vote that never finishes
-		// uses up the other's grace period.
-		group.Go(func() error { return s.ignoreTimeout(lateOperations, api.Shutdown(grace)) })
-	}
-	return s.shutdown(grace, &group, s.server.Shutdown)
+	// Both shutdowns run concurrently, so that neither a pack nor a vote that never finishes
+	// uses up the other's grace period.
+	group.Go(func() error { return s.stopManagement(grace) })
+	return errors.Join(err, s.shutdown(grace, &group, s.server.Shutdown))
+}
+
+// openStateDirs is like stateDirs, without the mirrors that a failed restore has left closed.
+func (s *standalone) openStateDirs() map[string]string {
+	dirs := stateDirs(s.current.Load())
+	maps.DeleteFunc(dirs, func(name, _ string) bool { return s.opened.Mirrors[name] == nil })
+	return dirs
 }
 
 // stateDirs maps the names of the served mirrors to their state directories.

@@ -122,12 +122,11 @@ func (c *change) findBreak(ctx context.Context, others []*change) (*Break, error
 
 // breaks reports whether r dangles in the new histories, and is not known to have done so before.
 func (c *change) breaks(ctx context.Context, r *reference, t target) bool {
-	switch {
-	case t.keeps[r.to]:
-		return false
-	case t.had[r.to]:
-		return true
-	}
+	return !t.keeps[r.to] && (t.had[r.to] || c.isNew(ctx, r, t.change))
+}
+
+// isNew reports whether r was added after the last state at which both databases can still be compared.
+func (c *change) isNew(ctx context.Context, r *reference, t *change) bool {
 	knownUntil := c.fork
 	if t.isLost() {
 		knownUntil = min(knownUntil, t.fork)
@@ -163,7 +162,8 @@ func (c *change) lookUp(ctx context.Context, refs []*reference, in *change) (t t
 	t.change = in
 	kept := in.New
 	switch bothReverted := c.Reverted.Log != nil && in.Reverted.Log != nil; {
-	case in.isLost():
+	case in.isLost(): // no other reference counts, and each may cost a download
+		refs = slices.DeleteFunc(slices.Clone(refs), func(r *reference) bool { return !c.isNew(ctx, r, in) })
 	case bothReverted && c.Returns != in.Returns: // a later oid denotes another object than c means
 		kept = History{in.Old.Log, in.Old.lastShared(ctx, in.Reverted)}
 	case kept.isArchived() && in.fork == kept.End && !in.Old.isPackedAfter(ctx, in.fork): // this saves a download

@@ -3,6 +3,7 @@ package dangling
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
@@ -149,13 +150,8 @@ func (h History) objects(ctx context.Context, refs []*reference) (map[storage.OI
 	for _, r := range refs {
 		exists[r.to] = false
 	}
-	if h.isArchived() { // it has no index
-		return exists, h.eachRecord(ctx, 0, func(_ storage.TID, rec storage.Record) error {
-			if _, isWanted := exists[rec.OID]; isWanted {
-				exists[rec.OID] = len(rec.Data) > 0
-			}
-			return nil
-		})
+	if h.isArchived() {
+		return exists, h.findInArchive(ctx, exists)
 	}
 	for oid := range exists {
 		record, err := h.load(ctx, oid, h.End)
@@ -165,4 +161,26 @@ func (h History) objects(ctx context.Context, refs []*reference) (map[storage.OI
 		exists[oid] = len(record) > 0
 	}
 	return exists, nil
+}
+
+// findInArchive sets the values of exists. An archive has no index, so it is read in full unless its last minutes
+// have all the objects.
+func (h History) findInArchive(ctx context.Context, exists map[storage.OID]bool) error {
+	unknown := maps.Clone(exists)
+	for _, after := range []storage.TID{storage.TIDFromTime(h.End.Time().Add(-maxSkew)), 0} {
+		if len(unknown) == 0 {
+			break
+		}
+		err := h.eachRecord(ctx, after, func(_ storage.TID, rec storage.Record) error {
+			if _, isWanted := exists[rec.OID]; isWanted {
+				exists[rec.OID] = len(rec.Data) > 0
+				delete(unknown, rec.OID)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -32,7 +32,7 @@ var ErrBusy = errors.New("another restore is in progress")
 // ErrDamaged reports a file that cannot be parsed.
 var ErrDamaged = errors.New("the file is damaged")
 
-// Dir is the state directory of a server's first mirror.
+// Dir is the state directory of a server or, for halts and ids, of any of its mirrors.
 type Dir string
 
 // Load returns the latest decision, or nil.

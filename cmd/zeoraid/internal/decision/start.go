@@ -1,9 +1,9 @@
 package decision
 
-// A decision is applied in these steps, while no client is served:
+// A decision is applied in these steps, while no client of its mirrors is served:
 //
 //  1. Check it against the backends, and suspend it if clients have committed since (rule O2).
-//  2. Raise the barrier. From now on, no host serves until step 6 (rule O3).
+//  2. Raise the barrier. From now on, no host begins to serve until step 6 (rule O3).
 //  3. Bring each chosen backend to the chosen history, and save what that removes.
 //  4. Open the mirrors by a forced start.
 //  5. Record that the decision is applied (rule O1).
@@ -26,7 +26,7 @@ type Barriers interface {
 	SetBarrier(context.Context, Barrier) error
 }
 
-// Site is a server that has the exclusive use of its mirrors, and has not opened them.
+// Site is a server that has the exclusive use of its mirrors, and does not have those of the decision open.
 type Site interface {
 	Barriers
 	Save(*Decision) error
@@ -35,7 +35,7 @@ type Site interface {
 	Check(ctx context.Context, d *Decision, resumed bool) error
 	// Prepare is step 3 for one mirror. It is repeatable.
 	Prepare(context.Context, *Decision, Choice) error
-	// Open opens all mirrors, those of d by force. d may be nil.
+	// Open opens all closed mirrors, those of d by force. d may be nil.
 	Open(ctx context.Context, d *Decision) error
 }
 

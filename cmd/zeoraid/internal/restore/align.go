@@ -23,12 +23,6 @@ func (p *Plan) align(ctx context.Context) error {
 	}
 	ends, warning, err := consistent.Find(ctx, all)
 	cut := filter(mirrors, func(m *Mirror) bool { return ends[m.Name] != 0 && ends[m.Name] < m.Chosen.End })
-	if p.isWayBack() { // it is exact, even if a mirror had lost commits
-		if err != nil || len(cut) > 0 {
-			p.warn("the way back keeps everything, as -keep-all does, so a transaction that wrote to several databases may be split")
-		}
-		return nil
-	}
 	if err != nil {
 		return err
 	}
@@ -59,22 +53,17 @@ func (p *Plan) align(ctx context.Context) error {
 	return nil
 }
 
-// isWayBack reports whether the request takes a restore back.
-func (p *Plan) isWayBack() bool {
-	return slices.ContainsFunc(p.restored(), func(m *Mirror) bool {
-		s := cmp.Or(m.avoided, m.Chosen)
-		return s.Kind == Saved && s.Last == p.At.TID
-	})
-}
-
 // needsPoint reports whether the chosen histories may have ended at different moments, and a point can correct that.
 func (p *Plan) needsPoint(ctx context.Context, mirrors []*Mirror) bool {
 	some := func(is func(*Mirror) bool) bool { return slices.ContainsFunc(mirrors, is) }
 	switch {
 	case len(mirrors) < 2:
 		return false
-	case p.isWayBack(): // a mirror without a saved history may have lost its parts before the restore
-		return some(func(m *Mirror) bool { return cmp.Or(m.avoided, m.Chosen).Kind != Saved })
+	case p.isWayBack(): // it is exact, even if a mirror without a saved history had lost its parts before the restore
+		if some(func(m *Mirror) bool { return cmp.Or(m.avoided, m.Chosen).Kind != Saved }) {
+			p.warn("the way back keeps everything, as -keep-all does, so a transaction that wrote to several databases may be split")
+		}
+		return false
 	case some(func(m *Mirror) bool { return m.Chosen.archive != nil || m.Chosen.End < m.Chosen.Last }):
 		return true // archives lag, each by its own amount
 	case !some((*Mirror).isStale):

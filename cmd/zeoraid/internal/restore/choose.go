@@ -78,14 +78,6 @@ func (p *Plan) chooseFor(ctx context.Context, m *Mirror) error {
 	return nil
 }
 
-// addIfLost adds m to an unfinished restore that cannot finish without it.
-func (p *Plan) addIfLost(ctx context.Context, m *Mirror) error {
-	if p.wantsNewest() && p.covers(m) && m.isLost() && p.Earlier.Choice(m.Name) == nil {
-		return p.chooseNewest(ctx, m)
-	}
-	return nil
-}
-
 // checkChosen refuses sources that have no data, or all end before a requested transaction.
 func (p *Plan) checkChosen() error {
 	var hasData, hasTID, passesTID bool
@@ -134,26 +126,6 @@ func (p *Plan) givesUpHosts(ctx context.Context) bool {
 	needsChoice := slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return trial.chooseNewest(ctx, new(*m)) != nil })
 	hasData := slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool { return m.end() != 0 })
 	return needsChoice || !hasData
-}
-
-// isHalfRestored reports whether the earlier decision has begun, and no other host has superseded it (rule O2).
-func (p *Plan) isHalfRestored(ctx context.Context) bool {
-	d := p.Earlier
-	if isServed := p.leader != nil && p.leader.Commits; d == nil || d.State != decision.Begun || isServed {
-		return false
-	}
-	return !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
-		wasOnlyForced := func(s *Source) bool {
-			return s.Kind == Backend && s.log != nil && s.Last == m.end() && !HasClientCommit(ctx, s.log, d.Through)
-		}
-		return m.end() > d.Through && !m.has(wasOnlyForced)
-	})
-}
-
-// continuesEarlier reports whether the request only completes a restore that has begun.
-func (p *Plan) continuesEarlier() bool {
-	repeatsIt := p.Earlier != nil && p.Earlier.Problem == "" && p.Earlier.Command == p.With()
-	return p.halfRestored && (p.wantsNewest() || repeatsIt && !p.Running)
 }
 
 // isHealthy reports whether the site already serves the newest history of every mirror.

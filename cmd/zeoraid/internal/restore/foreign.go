@@ -77,38 +77,3 @@ func (p *Plan) checkForeign(ctx context.Context) error {
 	}
 	return nil
 }
-
-// lastServed returns the backend with the history that clients have seen last, or nil.
-func (m *Mirror) lastServed() (best *Source) {
-	isKnown := m.has(func(s *Source) bool { return m.inSync(s) && s.hasData() })
-	for _, s := range m.Sources {
-		isCandidate := s.Kind == Backend && s.hasData() && (m.inSync(s) || !isKnown && s != m.Chosen)
-		if isCandidate && (best == nil || s.Last > best.Last || s.Last == best.Last && s == m.target) {
-			best = s
-		}
-	}
-	return best
-}
-
-// planWayBack sets Choice.Replaces and Choice.Kept where the latest tid that was found is not the way back.
-func (p *Plan) planWayBack(ctx context.Context) error {
-	for _, m := range p.restored() {
-		hasForeign := m.has(func(s *Source) bool { return s.Foreign })
-		s := m.lastServed()
-		if s == nil || !s.Forked && !hasForeign {
-			continue
-		}
-		if m.Choice.Replaces = s.Last; s.file() != nil {
-			m.Choice.Kept = Staging(s.file()).NextSaved()
-		}
-		for _, b := range m.Sources {
-			if b == m.Chosen || b.Last <= m.Choice.Replaces {
-				continue
-			}
-			if archived, _ := b.resolve(ctx, 0); examine.Has(ctx, archived, s.Last) { // the backend was stale
-				m.Choice.Replaces, m.Choice.Kept = b.Last, ""
-			}
-		}
-	}
-	return nil
-}

@@ -124,6 +124,9 @@ type peer struct {
 	in   *json.Decoder
 }
 
+// holds reports whether the host has a backend of m.
+func (p *peer) holds(m *Mirror) bool { return len(p.Sources[m.Name]) > 0 }
+
 // askHosts runs the first round with all hosts.
 func askHosts(ctx context.Context, c *config.Cluster, at storage.TID) ([]*peer, error) {
 	secure, err := c.DialTLS()()
@@ -192,8 +195,15 @@ func (p *peer) exchange(ctx context.Context, request any) error {
 	return nil
 }
 
-// isRunning reports whether a server uses the state directory.
-func isRunning(stateDir string) bool { return isLocked(filepath.Join(stateDir, "lock"), syscall.Flock) }
+// lockedDir returns a state directory that a server is using, or "". Any other may have been lost.
+func (p *Plan) lockedDir() string {
+	for _, m := range p.Mirrors {
+		if isLocked(filepath.Join(m.here.StateDir, "lock"), syscall.Flock) {
+			return m.here.StateDir
+		}
+	}
+	return ""
+}
 
 // isLocked asks for a shared lock, because NFS grants an exclusive one only to a writer. Any error but a conflict
 // would also keep a server from holding the lock. flock is [syscall.Flock]; tests replace it.

@@ -24,7 +24,7 @@ func TestOnlyTheLockOfAServerCountsAsRunning(t *testing.T) {
 		if err := syscall.Flock(int(f.Fd()), how); err != nil {
 			t.Fatal(err)
 		}
-		if got := isRunning(dir); got != (how == server) {
+		if got := isLocked(f.Name(), syscall.Flock); got != (how == server) {
 			t.Errorf("lock %d: running is %v", how, got)
 		}
 	}

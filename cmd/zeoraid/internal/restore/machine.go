@@ -47,7 +47,7 @@ func (p *Plan) checkDirs(ctx context.Context) error {
 	from := func(dir string) string {
 		return "run: cd " + plaintext.Typed(dir) + " && " + p.With()
 	}
-	pid, _ := os.ReadFile(filepath.Join(string(p.dir), "lock"))
+	pid, _ := os.ReadFile(filepath.Join(p.serverDir, "lock"))
 	if theirs, err := os.Readlink(filepath.Join("/proc", strings.TrimSpace(string(pid)), "cwd")); p.Running && err == nil {
 		if theirs == ours {
 			return nil

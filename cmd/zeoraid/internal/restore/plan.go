@@ -1,6 +1,11 @@
 // Package restore is the command "zeoraid restore -config FILE". [Plan.Make] finds the histories that a site still
 // has and chooses one for each mirror, without writing anything. [Plan.Run] stages the data that no local backend
 // has, and leaves a decision for the server.
+//
+// The source of a mirror is the one that -from names. Otherwise it has the latest state at the requested time, and
+// among equals the lowest cost (choose.go). Only a pack (packs.go) or damage (stage.go) replaces it, by one of those
+// equals. Its end may then move back, to split no transaction (align.go) and to break no reference (references.go).
+// A mirror that would get what it serves already is left out (scope.go).
 package restore
 
 import (
@@ -61,25 +66,6 @@ func command(cfg *config.Config, host string, flags []string) string {
 	return cmdline.Build(append([]string{"restore", "-config", cmdline.Path(cfg.Path)}, flags...)...)
 }
 
-// Back returns the command line that takes d back. [decision.Decision.Before] must not be 0.
-func Back(cfg *config.Config, d *decision.Decision) string {
-	// The other mirrors have nothing to get back, and would only lose their later commits (rule O14).
-	d = &decision.Decision{Choices: filter(d.Choices, decision.Choice.Discards)}
-	flags := []string{"-at", d.Before().String()}
-	if slices.ContainsFunc(cfg.Storages, func(v config.Storage) bool { return d.Choice(v.Name) == nil }) {
-		for _, c := range d.Choices {
-			flags = append(flags, "-mirror", c.Mirror)
-		}
-	}
-	for _, c := range d.Choices {
-		// At that time, the restored history of this mirror has later transactions than the replaced one.
-		if c.Kept != "" && c.Replaces < min(c.End, d.Before()) {
-			flags = append(flags, "-from", cmdline.Path(c.Kept))
-		}
-	}
-	return Command(cfg, flags...)
-}
-
 // elsewhere returns the advice to repeat the request on another host.
 func (q Request) elsewhere(host string) string {
 	return "on host " + host + ", run: " + command(q.Config, host, q.Flags)
@@ -105,8 +91,9 @@ type Plan struct {
 	// Dangling describes a reference between databases that the restore breaks, or is "".
 	Dangling string `json:"dangling,omitempty"`
 
-	dir   decision.Dir
-	peers []*peer
+	dir       decision.Dir
+	serverDir string // the result of lockedDir at the survey
+	peers     []*peer
 	// self and leader are nil unless such a host has answered.
 	self, leader *peer
 	// silentMajority is the refusal to give up most hosts, if the plan does that.
@@ -121,9 +108,11 @@ type Plan struct {
 func (p *Plan) Make(ctx context.Context) error {
 	p.dir = decision.Dir(p.Config.HostStateDir())
 	for _, step := range []func(context.Context) error{
-		p.checkHost, p.survey, p.checkDirs, p.awaitNotice, p.checkCluster, p.identify, p.listHistories,
-		p.choose, p.checkForeign, p.avoidPacks, p.align, p.keepReferences, p.narrow, p.assign, p.checkBlobDirs, p.measure, p.checkSpace,
-		p.warnOfUndecided, p.planWayBack, p.reviseOffers, p.checkServedBlobs,
+		p.checkHost, p.survey, p.checkDirs, p.awaitNotice, p.checkCluster, p.identify, p.listHistories, // what exists
+		p.choose, p.checkForeign, p.avoidPacks, // the sources
+		p.align, p.keepReferences, p.narrow, // their ends
+		p.assign, p.checkBlobDirs, p.measure, p.checkSpace, // the targets
+		p.warnOfUndecided, p.planWayBack, p.reviseOffers, p.checkServedBlobs, // advice
 	} {
 		if err := cmp.Or(step(ctx), ctx.Err()); err != nil {
 			// A standalone server looks stopped while it applies a decision, and may also have started since.
@@ -135,13 +124,6 @@ func (p *Plan) Make(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// overtaken reports whether the stored decision has changed since the survey.
-func (p *Plan) overtaken() (bool, error) {
-	now, err := p.unapplied()
-	was := p.Earlier
-	return err == nil && ((now == nil) != (was == nil) || now != nil && (now.ID != was.ID || now.State != was.State)), err
 }
 
 // Close closes the sources.
@@ -193,7 +175,8 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 	if p.Earlier, err = p.unapplied(); err != nil {
 		return err
 	}
-	p.Running = isRunning(string(p.dir))
+	p.serverDir = p.lockedDir()
+	p.Running = p.serverDir != ""
 	if p.Options.BaseBefore = storage.MaxTID; len(p.Mirrors) > 1 && p.At.TID != 0 { // rule O13
 		p.Options.BaseBefore = p.At.TID
 	}
@@ -215,15 +198,6 @@ func (p *Plan) survey(ctx context.Context) (err error) {
 		m.Sources = slices.Concat(localSources(ctx, p.Config, m.Name, m.here, p.At.TID), p.remoteSources(m), m.Sources)
 	}
 	return nil
-}
-
-// unapplied returns the stored decision, unless it has been applied. A damaged one is replaced.
-func (p *Plan) unapplied() (*decision.Decision, error) {
-	d, err := p.dir.Load()
-	if errors.Is(err, decision.ErrDamaged) || d != nil && d.State == decision.Applied {
-		return nil, nil
-	}
-	return d, err
 }
 
 func (p *Plan) remoteSources(m *Mirror) (all []*Source) {
@@ -260,7 +234,7 @@ func (p *Plan) checkCluster(context.Context) error {
 	}
 	p.recallHalts()
 	quorum := slices.ContainsFunc(p.peers, func(v *peer) bool { return v.Quorum })
-	holder := find(p.peers, func(v *peer) bool { return v.Store != "" && len(v.Sources[p.Mirrors[0].Name]) > 0 })
+	holder := find(p.peers, func(v *peer) bool { return v.Store != "" && slices.ContainsFunc(p.Mirrors, v.holds) })
 	switch {
 	case p.self != nil && !p.Running:
 		return location.Refuse("check -host and the working directory; a copy of a host needs its own name and address",

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/internal/text/present"
 	"github.com/zeoraid/raidstorage/storage"
@@ -39,16 +38,9 @@ func (p *Plan) Lines() (lines []string) {
 			lines = append(lines, "mirror "+m.Name+" stays as it is")
 		}
 	}
-	for _, v := range p.Config.Storages {
-		if !slices.Contains(p.Untouched, v.Name) {
-			continue
-		}
-		switch v.Kind.(type) {
-		case *config.Mirror:
-		case *config.MemStorage, *config.TemporaryStorage:
-			lines = append(lines, "storage "+v.Name+" is in memory, and is emptied as by a restart")
-		default:
-			lines = append(lines, "storage "+v.Name+" is not a mirror, and stays as it is")
+	for _, name := range p.Untouched {
+		if p.mirror(name) == nil {
+			lines = append(lines, "storage "+name+" is not a mirror, and stays as it is")
 		}
 	}
 	if p.Together != "" && p.Closing == "" {

@@ -14,6 +14,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
 	"github.com/zeoraid/raidstorage/internal/text/cmdline"
 	"github.com/zeoraid/raidstorage/storage"
 )
@@ -132,7 +133,7 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	case p.splitsJoint():
 		return refuse(p.togetherLine())
 	case isWanted: // a cut would remove what it was chosen for
-		return refuse("otherwise, restore storage " + b.To + " to the same time, if a source has that")
+		return refuse(p.adviceForBoth(m, p.mirror(b.To)))
 	case !slices.Contains(p.Only, m.Name) && !p.isWayBack():
 		return refuse("to take that mirror back too, run: " + p.including(m))
 	}
@@ -142,6 +143,23 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 	m.Chosen, p.aligned = s, false
 	p.warn("mirror %s: to leave no dangling reference into storage %s, the restore also omits %s", m.Name, b.To, count(ctx, s.log, s.End, p.checked[m.Name]))
 	return nil
+}
+
+// adviceForBoth returns how to restore target, which may be nil, to the moment at which the chosen history of m ends.
+func (p *Plan) adviceForBoth(m, target *Mirror) string {
+	if target == nil || target.Chosen != nil || len(target.Histories) == 0 {
+		return "otherwise, choose an earlier time with -at"
+	}
+	at := m.Chosen.End
+	// If ZODB finishes in target after m, a history there may end with the other part of the same transaction.
+	if later := filter(target.Histories, func(h History) bool { return h.Last >= at }); len(later) > 0 {
+		next := slices.MinFunc(later, func(a, b History) int { return cmp.Compare(a.Last, b.Last) }).Last
+		if points.Compare(target.Name, m.Name) > 0 && next.Time().Sub(at.Time()) < finishTime {
+			at = next
+		}
+	}
+	both := Plan{Request: Request{Config: p.Config, Flags: []string{"-at", at.String()}}, Mirrors: p.Mirrors}
+	return "to restore both mirrors to that time, run: " + both.including(target)
 }
 
 // including returns the command line that names m beside the mirrors that are being restored.

@@ -89,34 +89,11 @@ func (p *Plan) Run(ctx context.Context, job transfer.Job, step func(string)) (*d
 	return d, p.dir.Save(d)
 }
 
-// resume makes d continue an earlier decision that has begun.
-func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
-	if !p.halfRestored {
-		return nil
-	}
-	d.State = decision.Begun
-	for _, m := range p.Mirrors {
-		c, was := d.Choice(m.Name), p.Earlier.Choice(m.Name)
-		if c == nil || was == nil {
-			continue
-		}
-		c.Seen, c.Replaces, c.Kept, c.Newest = was.Seen, was.Replaces, was.Kept, false // the way back leads to the state before both
-		target := find(m.Sources, func(s *Source) bool { return s.isLocalFile() && s.Name == c.Backend })
-		if c.Staged && target != nil {
-			end, err := Staging(target.file()).Staged(ctx)
-			if c.Staged = end != 0; err != nil { // otherwise it has been installed
-				return err
-			}
-		}
-	}
-	return nil
-}
-
 // owns reports whether m is the mirror that has last written to a.
 func (p *Plan) owns(ctx context.Context, m *Mirror, a *archive.Archive) bool {
 	id := m.record.Mirror
 	if id == "" && p.Running && p.Config.Cluster == nil {
-		id = p.dir.MirrorID(m.Name)
+		id = decision.Dir(p.serverDir).MirrorID(m.Name)
 	}
 	owner, err := examine.Ask(ctx, a.Ownership)
 	return err == nil && owner.ID == id
@@ -161,7 +138,7 @@ func (p *Plan) askOwners(ctx context.Context, step func(string)) error {
 
 // Await waits while a server works on d, and returns its last state.
 func (p *Plan) Await(ctx context.Context, d *decision.Decision) (*decision.Decision, error) {
-	if !p.Running && !isRunning(string(p.dir)) {
+	if !p.Running && p.lockedDir() == "" {
 		return d, nil
 	}
 	for active, alive := time.Now(), time.Now(); time.Since(active) < answerTimeout && time.Since(alive) < goneTimeout; {
@@ -177,7 +154,7 @@ func (p *Plan) Await(ctx context.Context, d *decision.Decision) (*decision.Decis
 		}
 		now, err := p.dir.Load()
 		// Looking takes the server's lock for a moment. A standalone server needs it only while it has this one.
-		if p.Config.Cluster != nil || isRunning(string(p.dir)) {
+		if p.Config.Cluster != nil || p.lockedDir() != "" {
 			alive = time.Now()
 		}
 		lock.Close()

@@ -1,21 +1,16 @@
 package restore
 
-// A restore changes only the mirrors that need it (rule O14). But the server opens all of its storages again to
-// apply it, and serves none unless all open. The command therefore refuses if one would not (rule O15).
+// A restore changes only the mirrors that need it (rule O14). But a cluster opens all of them again to apply it,
+// as does a server that restarts meanwhile, and neither serves any unless all open (rule O15).
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
-	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/examine"
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
-	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/base/backoff"
-	"github.com/zeoraid/raidstorage/internal/base/opening"
 	"github.com/zeoraid/raidstorage/internal/mirror/points"
 )
 
@@ -47,7 +42,7 @@ func (p *Plan) recallHalts() {
 	}
 }
 
-// isServing reports whether a server has the storages open, and must open them again for a decision.
+// isServing reports whether a server has the storages open.
 func (p *Plan) isServing() bool {
 	if p.Config.Cluster != nil {
 		return p.leader != nil && !p.Refound
@@ -96,37 +91,22 @@ func (p *Plan) narrow(ctx context.Context) error {
 	return p.checkUntouched(ctx)
 }
 
-func (p *Plan) isCarried(name string) bool {
-	return slices.ContainsFunc(p.Carried, func(c decision.Choice) bool { return c.Mirror == name })
-}
-
 // mirror returns nil if the named storage is not a mirror.
 func (p *Plan) mirror(name string) *Mirror {
 	return find(p.Mirrors, func(m *Mirror) bool { return m.Name == name })
 }
 
-// checkUntouched refuses to interrupt a server that could not open a storage outside the restore again.
-func (p *Plan) checkUntouched(ctx context.Context) error {
-	for _, v := range p.Config.Storages {
-		if !slices.Contains(p.Untouched, v.Name) {
-			continue
-		}
-		const consequence = "so the server would serve nothing after the restore"
-		if m := p.mirror(v.Name); m != nil && p.blocksServer(m) {
-			hint := "recover its backends, or stop the server and restore each mirror in turn"
-			if !p.covers(m) {
-				hint += "; to include it, run: " + p.With("-mirror", m.Name)
-			}
-			return location.Refuse(hint, "mirror %s is not restored and cannot start, %s", m.Name, consequence)
-		}
-		if !p.isServing() {
-			continue
-		}
-		if err := checkPlain(ctx, v); err != nil {
-			return location.Refuse("correct that, or remove the storage from the configuration", "storage %s cannot be opened again, %s: %v", v.Name, consequence, err)
-		}
+// checkUntouched refuses a restore that omits a mirror without which the server cannot start.
+func (p *Plan) checkUntouched(context.Context) error {
+	m := find(p.Mirrors, func(m *Mirror) bool { return slices.Contains(p.Untouched, m.Name) && p.blocksServer(m) })
+	if m == nil {
+		return nil
 	}
-	return nil
+	hint := "recover its backends, or stop the server and restore each mirror in turn"
+	if !p.covers(m) {
+		hint += "; to include it, run: " + p.With("-mirror", m.Name)
+	}
+	return location.Refuse(hint, "mirror %s is not restored and cannot start, so the server would serve nothing after its next start", m.Name)
 }
 
 // blocksServer reports whether a running server could not finish a restore that omits m. A stopped one can be
@@ -136,23 +116,6 @@ func (p *Plan) blocksServer(m *Mirror) bool {
 		return !m.wouldReopen()
 	}
 	return p.Running && m.isLost()
-}
-
-// checkPlain returns why a storage that is not a mirror would not open with its data.
-func checkPlain(ctx context.Context, v config.Storage) error {
-	switch k := v.Kind.(type) {
-	case *config.FileStorage:
-		info, err := opening.OrAbandon(ctx, examine.Timeout, func(context.Context) (os.FileInfo, error) { return os.Stat(k.Path) })
-		if err == nil && info.Size() < examine.EmptyFileBytes {
-			return fmt.Errorf("%s is empty", k.Path)
-		}
-		return err
-	case *config.ZEOClient:
-		if !isListening(ctx, k.Servers) {
-			return fmt.Errorf("its server %v does not answer", k.Servers[0])
-		}
-	}
-	return nil
 }
 
 // recheck repeats, after a copy that may have taken hours, the checks whose failure would leave the server

@@ -64,7 +64,7 @@ func (p *Plan) checkSpace(ctx context.Context) error {
 		var err error
 		if byHost[v.name] != nil {
 			err = v.exchange(ctx, byHost[v.name])
-		} else if v.Horizons == nil && slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return len(v.Sources[m.Name]) > 0 }) {
+		} else if v.Horizons == nil && slices.ContainsFunc(p.restored(), v.holds) {
 			err = errors.New("it runs an older version, and may need space for a second copy of the database and its blobs")
 		}
 		if err != nil {

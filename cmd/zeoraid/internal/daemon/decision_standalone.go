@@ -1,0 +1,135 @@
+package daemon
+
+// A running standalone server closes only the mirrors of a decision, and keeps serving its other storages, even
+// if the restore fails (rule O15).
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/restore"
+	"github.com/zeoraid/raidstorage/config"
+	"github.com/zeoraid/raidstorage/internal/base/background"
+	"github.com/zeoraid/raidstorage/internal/disk/rescue"
+)
+
+// applyDecision applies the stored decision, or reopens the whole server for it. An error ends the server.
+func (s *standalone) applyDecision(ctx context.Context) error {
+	lock, err := s.decisions.dir.Lock(ctx)
+	if errors.Is(err, decision.ErrBusy) {
+		s.announceDecision()
+		return nil
+	} else if err != nil {
+		s.logger.Error("cannot lock the decision of a restore", "err", err)
+		return nil
+	}
+	defer lock.Close()
+	d, _ := s.decisions.dir.Load() // the status reports a damaged file
+	if !d.Active() {
+		return nil
+	}
+	var names []string
+	for _, c := range d.Choices {
+		names = append(names, c.Mirror)
+	}
+	addsMirror := slices.ContainsFunc(names, func(name string) bool { return stateDirs(s.Config)[name] == "" })
+	if addsMirror || len(names) == len(s.Config.Storages) {
+		s.stop(errReopen)
+		return nil
+	}
+	switch err := s.restoreMirrors(ctx, d, names); {
+	case ctx.Err() != nil:
+		return nil
+	case err != nil && len(s.opened.Mirrors) == 0: // no status could report it
+		return err
+	case err != nil:
+		s.logger.Error("restore failed; serving only the other storages", "err", err)
+	}
+	if err := s.startManagement(ctx); err != nil {
+		s.logger.Error("cannot start the admin API again", "err", err)
+	}
+	return nil
+}
+
+// restoreMirrors stops the management, closes the named mirrors, applies d, and serves all closed mirrors again.
+func (s *standalone) restoreMirrors(ctx context.Context, d *decision.Decision, names []string) error {
+	s.logger.Info("closing mirrors for a restore", "storages", names, "grace", s.Grace)
+	defer background.Go(ctx, func(ctx context.Context) { s.systemd.feedWatchdog(ctx, func() {}) })()
+	grace, cancel := s.gracePeriod(ctx)
+	defer cancel()
+	s.warnIfUnclean(s.ignoreTimeout(lateTransactions, s.server.Suspend(grace, names...)))
+	grace, cancel = s.gracePeriod(ctx)
+	defer cancel()
+	s.warnIfUnclean(s.stopManagement(grace))
+	defer s.serveStartup(ctx)()
+	s.closeMirrors(names)
+
+	closed := s.closedMirrors()
+	s.rereadMirrors(closed)
+	site := s.standaloneSite(ctx, s.current.Load(), true, func(ctx context.Context, cfg *config.Config) (*config.Opened, error) {
+		return s.opened, s.opened.ReopenMirrors(ctx, cfg, s.logger)
+	})
+	site.env.served = slices.Collect(maps.Keys(s.opened.Mirrors))
+	if err := decision.Start(ctx, site, "", d); err != nil {
+		s.closeMirrors(closed)
+		return err
+	}
+	s.noteMirrors(ctx)
+	for i, name := range closed {
+		if err := s.server.Resume(name, s.opened.Storages[name]); err != nil {
+			s.closeMirrors(closed[i:])
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *standalone) closeMirrors(names []string) {
+	s.warnIfUnclean(s.opened.CloseMirrors(names...))
+	s.noteClosed(names)
+}
+
+// warnIfUnclean only logs err, because a failed disk may be the reason for the restore.
+func (s *standalone) warnIfUnclean(err error) {
+	if err != nil {
+		s.logger.Warn("unclean shutdown before a restore", "err", err)
+	}
+	if unsaved, ok := errors.AsType[*rescue.UnsavedError](err); ok {
+		s.unsaved = append(s.unsaved, unsaved.Group)
+	}
+}
+
+func (s *standalone) closedMirrors() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(stateDirs(s.Config))), func(name string) bool { return s.opened.Mirrors[name] != nil })
+}
+
+// whyIncomplete names the mirrors that a failed restore has left closed, or returns "".
+func (s *standalone) whyIncomplete() string {
+	closed := s.closedMirrors()
+	if len(closed) == 0 {
+		return ""
+	}
+	return "mirror " + strings.Join(closed, " and mirror ") + " cannot be served after a failed restore; " + decision.Advice("to see why, and repeat it", restore.Command(s.Config))
+}
+
+// rereadMirrors takes the sections of the named mirrors from the file, as the command has done. The operator may
+// have replaced their backends there.
+func (s *standalone) rereadMirrors(names []string) {
+	file, err := s.Load()
+	if err != nil {
+		s.logger.Warn("cannot read the configuration again; using that of the last start", "err", err)
+		file = s.current.Load()
+	}
+	next := *s.current.Load()
+	next.Storages = slices.Clone(next.Storages)
+	for _, v := range file.Storages {
+		if _, isMirror := v.Kind.(*config.Mirror); isMirror && slices.Contains(names, v.Name) {
+			next.Storages[slices.IndexFunc(next.Storages, func(old config.Storage) bool { return old.Name == v.Name })] = v
+		}
+	}
+	s.current.Store(next.Trusting(noBackends))
+}

@@ -1,0 +1,83 @@
+package restore
+
+// A request completes, extends or replaces a decision that the server has not applied yet.
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/decision"
+)
+
+// unapplied returns the stored decision, unless it has been applied. A damaged one is replaced.
+func (p *Plan) unapplied() (*decision.Decision, error) {
+	d, err := p.dir.Load()
+	if errors.Is(err, decision.ErrDamaged) || d != nil && d.State == decision.Applied {
+		return nil, nil
+	}
+	return d, err
+}
+
+// overtaken reports whether the stored decision has changed since the survey.
+func (p *Plan) overtaken() (bool, error) {
+	now, err := p.unapplied()
+	was := p.Earlier
+	return err == nil && ((now == nil) != (was == nil) || now != nil && (now.ID != was.ID || now.State != was.State)), err
+}
+
+// isHalfRestored reports whether the earlier decision has begun, and no other host has superseded it (rule O2).
+func (p *Plan) isHalfRestored(ctx context.Context) bool {
+	d := p.Earlier
+	if isServed := p.leader != nil && p.leader.Commits; d == nil || d.State != decision.Begun || isServed {
+		return false
+	}
+	return !slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
+		wasOnlyForced := func(s *Source) bool {
+			return s.Kind == Backend && s.log != nil && s.Last == m.end() && !HasClientCommit(ctx, s.log, d.Through)
+		}
+		staysServed := p.Config.Cluster == nil && d.Choice(m.Name) == nil
+		return !staysServed && m.end() > d.Through && !m.has(wasOnlyForced)
+	})
+}
+
+// continuesEarlier reports whether the request only completes a restore that has begun.
+func (p *Plan) continuesEarlier() bool {
+	repeatsIt := p.Earlier != nil && p.Earlier.Problem == "" && p.Earlier.Command == p.With()
+	return p.halfRestored && (p.wantsNewest() || repeatsIt && !p.Running)
+}
+
+// addIfLost adds m to an unfinished restore that cannot finish without it.
+func (p *Plan) addIfLost(ctx context.Context, m *Mirror) error {
+	if p.wantsNewest() && p.covers(m) && m.isLost() && p.Earlier.Choice(m.Name) == nil {
+		return p.chooseNewest(ctx, m)
+	}
+	return nil
+}
+
+func (p *Plan) isCarried(name string) bool {
+	return slices.ContainsFunc(p.Carried, func(c decision.Choice) bool { return c.Mirror == name })
+}
+
+// resume makes d continue an earlier decision that has begun.
+func (p *Plan) resume(ctx context.Context, d *decision.Decision) error {
+	if !p.halfRestored {
+		return nil
+	}
+	d.State = decision.Begun
+	for _, m := range p.Mirrors {
+		c, was := d.Choice(m.Name), p.Earlier.Choice(m.Name)
+		if c == nil || was == nil {
+			continue
+		}
+		c.Seen, c.Replaces, c.Kept, c.Newest = was.Seen, was.Replaces, was.Kept, false // the way back leads to the state before both
+		target := find(m.Sources, func(s *Source) bool { return s.isLocalFile() && s.Name == c.Backend })
+		if c.Staged && target != nil {
+			end, err := Staging(target.file()).Staged(ctx)
+			if c.Staged = end != 0; err != nil { // otherwise it has been installed
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,117 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"slices"
+
+	"github.com/zeoraid/raidstorage/internal/mirror/points"
+	"github.com/zeoraid/raidstorage/storage"
+)
+
+// resource is something that is closed together with a storage.
+type resource struct {
+	io.Closer
+	storage string
+}
+
+// CloseMirrors closes the named mirrors of a standalone server and their jobs, as [Opened.Close] does, and leaves
+// the other storages open. The closed mirrors remain only in Storages. No other goroutine may use o meanwhile;
+// the maps that it had before are not modified.
+func (o *Opened) CloseMirrors(names ...string) error {
+	closing := newOpened(nil, nil)
+	o.cloneMaps()
+	for _, name := range names {
+		if s := o.Schedulers[name]; s != nil {
+			closing.Schedulers[name] = s
+		}
+		delete(o.Mirrors, name)
+		delete(o.Monitors, name)
+		delete(o.Schedulers, name)
+	}
+	closing.closers, o.closers = partition(o.closers, names)
+	closing.storages, o.storages = partition(o.storages, names)
+	closing.locks, o.locks = partition(o.locks, names)
+	return closing.Close()
+}
+
+func (o *Opened) cloneMaps() {
+	o.Storages, o.Mirrors, o.backups = maps.Clone(o.Storages), maps.Clone(o.Mirrors), maps.Clone(o.backups)
+	o.Monitors, o.Schedulers = maps.Clone(o.Monitors), maps.Clone(o.Schedulers)
+}
+
+func partition(all []resource, names []string) (named, others []resource) {
+	for _, r := range all {
+		if slices.Contains(names, r.storage) {
+			named = append(named, r)
+		} else {
+			others = append(others, r)
+		}
+	}
+	return named, others
+}
+
+// ReopenMirrors opens the mirrors that [Opened.CloseMirrors] has closed, as c describes them. It has the same
+// precondition, and the errors of [Config.Open]. On error, they all stay closed.
+func (o *Opened) ReopenMirrors(ctx context.Context, c *Config, logger *slog.Logger) (err error) {
+	logger = cmp.Or(logger, slog.New(slog.DiscardHandler))
+	if o.term != nil {
+		return &storage.InvalidError{Op: "reopen", Reason: "the mirrors of a cluster open only with a new term"}
+	}
+	if err := c.checkBackupLinks(); err != nil {
+		return err
+	}
+	var closed []Storage
+	var names []string
+	for _, v := range c.Storages {
+		if _, isMirror := v.Kind.(*Mirror); isMirror && o.Storages[v.Name] != nil && o.Mirrors[v.Name] == nil {
+			closed, names = append(closed, v), append(names, v.Name)
+		}
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, o.CloseMirrors(names...))
+		}
+	}()
+	o.cloneMaps()
+	if err := o.reopen(ctx, closed, logger); err != nil {
+		return err
+	}
+	c.noteServerDir(logger)
+	for name, k := range mirrors(closed) {
+		if err := o.startJobs(name, k, "", logger); err != nil {
+			return err
+		}
+	}
+	o.awaitSuccessorChecks()
+	return nil
+}
+
+// reopen replaces closed mirrors in Storages, among the siblings and for the consistent points.
+func (o *Opened) reopen(ctx context.Context, closed []Storage, logger *slog.Logger) error {
+	if o.siblings != nil {
+		o.siblings.Reopening()
+		defer o.siblings.Opened(o.Storages)
+	}
+	start := make(points.Point)
+	for _, v := range closed {
+		s, err := o.open(ctx, v, logger.With("storage", v.Name))
+		if err != nil {
+			return fmt.Errorf("storage %s: %w", v.Name, err)
+		}
+		o.Storages[v.Name], o.storages = s, append(o.storages, resource{s, v.Name})
+		if start[v.Name], err = s.LastTID(ctx); err != nil {
+			return fmt.Errorf("storage %s: %w", v.Name, err)
+		}
+	}
+	if o.tracker != nil {
+		o.tracker.Restart(start)
+		o.attachTracker(start)
+	}
+	return nil
+}
