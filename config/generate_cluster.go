@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
 )
@@ -53,17 +52,17 @@ func (g *generator) checkPorts() error {
 	return nil
 }
 
-// checkListenable rejects an address in a section of the source that only the old server's machine has.
+// checkListenable rejects an address in a section of the source that is one host's own. Another one may float.
 // It does not choose all interfaces instead, because that could expose the database to another network.
 func (g *generator) checkListenable(section *node, flag string) {
 	for _, e := range section.keys {
-		if e.key != "address" || len(g.Hosts) == 0 || strings.Contains(e.value, envMark) { // a variable can differ between hosts
+		a, err := parseAddress(e.value, "")
+		if e.key != "address" || err != nil || isLocal(a.Host, nil) {
 			continue
 		}
-		a, err := parseAddress(e.value, "")
-		ip, _ := netip.ParseAddr(a.Host)
-		onEveryMachine := a.Host == "" || ip.IsUnspecified() || isLocal(a.Host, nil)
-		if err == nil && !onEveryMachine {
+		oneHasIt := slices.ContainsFunc(g.addresses, func(h Address) bool { return h.Host == a.Host })
+		oneLacksIt := slices.ContainsFunc(g.addresses, func(h Address) bool { return h.Host != a.Host })
+		if oneHasIt && oneLacksIt {
 			g.fail(fmt.Errorf("the address %v in <%s> of %s belongs to one machine, so the other hosts could not listen on it; to listen on all interfaces, add: %s 0.0.0.0:%d",
 				a, section.typ, quote(g.From), flag, a.Port))
 		}

@@ -177,13 +177,14 @@ func TestInitLetsNoHostCreateTheDirectoryOfAnExistingDatabase(t *testing.T) {
 func TestInitGivesNoClusterTheOldServersOwnAddress(t *testing.T) {
 	t.Chdir(t.TempDir())
 	writeText(t, "old/Data.fs", "FS21")
-	writeText(t, "zeo.conf", "<zeo>\naddress 192.0.2.1:8101\n</zeo>\n<admin>\naddress h1:8181\n</admin>\n<filestorage 1>\npath old/Data.fs\n</filestorage>\n")
+	writeText(t, "zeo.conf", "<zeo>\naddress h1:8101\n</zeo>\n<admin>\naddress h1:8181\n</admin>\n<filestorage 1>\npath old/Data.fs\n</filestorage>\n")
 	args := []string{"init", "-from", "zeo.conf", "-hosts", "a=h1,b=h2,c=h3", "new"}
 	for _, advice := range []string{"-listen 0.0.0.0:8101", "-admin 0.0.0.0:8181"} {
 		runExpecting(t, exitFindings, advice, args...)
 		args = append(args, strings.Fields(advice)...)
 	}
 	runExpecting(t, exitClean, "0.0.0.0:8101", args...)
+	runExpecting(t, exitClean, "may not work on every host", "init", "-config", "floating.conf", "-from", "zeo.conf", "-hosts", "a=h2,b=h3,c=h4", "new")
 }
 
 func TestInitWarnsOfFragileClusters(t *testing.T) {
