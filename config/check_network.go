@@ -42,10 +42,32 @@ func (c checker) addresses() {
 	}
 	if self, ok := c.self(); ok && c.running { // a command may check the file of another machine
 		c.key(c.fail, c.report.Position("cluster", ""), "cluster port", checkOwnIP(c.resolve(cfg.Cluster.listenAddress(self).Host)))
+		c.unappliedMoves()
 	}
 	for _, path := range c.watch.Server.Sockets {
 		if !pathExists(path) {
 			c.risk(Pos{}, fmt.Errorf("the socket %s was removed, so no client can connect to it; restart the server", quote(path)))
+		}
+	}
+}
+
+// unappliedMoves finds the hosts and backends that the file has elsewhere than the running cluster has. After a
+// restart, this host would be cut off, or unable to take over.
+func (c checker) unappliedMoves() {
+	if c.report.Config == nil {
+		return
+	}
+	compare := func(pos Pos, setting, place string) {
+		if running, ok := c.watch.Server.Shared[setting]; ok && !strings.HasPrefix(running+" ", place+" ") { // a role may follow
+			c.risk(pos, fmt.Errorf("%s is elsewhere in the running cluster; finish that change with zeoraid reload, or undo it", setting))
+		}
+	}
+	for _, h := range c.config.Cluster.Hosts {
+		compare(c.report.Position("cluster", ""), "host "+h.Name, h.Address.String())
+	}
+	for name, m := range mirrors(c.config.Storages) {
+		for _, v := range m.Members {
+			compare(v.Pos, "backend "+MemberName(name, v.Name), identity(v, ""))
 		}
 	}
 }

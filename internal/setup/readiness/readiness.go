@@ -57,6 +57,8 @@ type Server struct {
 	Names    hostaddr.Table
 	// Loaded has the [Digest] of each secret that is read only at the start, by its configuration key.
 	Loaded map[string]string
+	// Shared has the cluster's settings in effect, unless an agreed configuration overrides the file.
+	Shared map[string]string
 	// Records has the id of each standalone mirror, by name.
 	Records map[string]string
 	// StateFiles and Sockets must exist while it runs.
