@@ -9,7 +9,6 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/archive/s3"
-	"github.com/zeoraid/raidstorage/internal/base/readers"
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/setup/archiveurl"
 )
@@ -31,7 +30,8 @@ type Backup struct {
 	// RestoreIfMissing makes "zeoraid serve" restore the mirror from this backup if it has lost everything.
 	// [Config.Open] restores nothing, but lets such a server replace this one: see [archive.Config.Replaceable].
 	RestoreIfMissing bool
-	// FileProcess is set only by "zeoraid serve", which accesses a directory archive through a child process.
+	// FileProcess is set only by "zeoraid serve", which accesses a directory archive, the key and the
+	// credentials through a child process.
 	FileProcess *fileproc.Process `json:"-"`
 }
 
@@ -73,7 +73,7 @@ func (v Backup) Options() (archive.Options, error) {
 	}
 	const maxKey = 1 << 16
 	var err error
-	opts.Key, err = readers.ReadFile(v.KeyFile, maxKey)
+	opts.Key, err = v.FileProcess.ReadFile(v.KeyFile, maxKey)
 	switch {
 	case err != nil:
 		return opts, fmt.Errorf("read key file: %w", err)

@@ -250,6 +250,9 @@ func (c checker) auxiliaryFiles() {
 	for _, v := range withBackends(cfg.Here()) {
 		if m, ok := v.Kind.(*Mirror); ok {
 			c.key(c.warn, v.Pos, "temp-dir", c.unlessHung(m.TempDir, checkDir))
+			if c.neverLeads() { // the leader sends the alerts
+				continue
+			}
 			c.key(c.risk, v.Pos, "on-event", c.unlessHung(m.OnEvent, func(path string) error {
 				_, err := c.l.parsePath(path) // Load has checked a program whose directory exists
 				return err

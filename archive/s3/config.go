@@ -98,7 +98,7 @@ func newStore(cfg Config, newTransport func(secure bool) (http.RoundTripper, err
 	if cfg.Timeout < 0 {
 		return nil, fmt.Errorf("negative S3 timeout %v", cfg.Timeout)
 	}
-	creds, err := newCredentials(cfg, s.timeout)
+	creds, err := newCredentials(cfg, s.timeout, s)
 	if err != nil {
 		return nil, err
 	}

@@ -13,13 +13,14 @@ import (
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/setup/secretfile"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 // newCredentials selects one source of credentials. There is no chain of fallbacks, which would
 // hide a mistake behind anonymous requests or a metadata lookup.
-func newCredentials(cfg Config, timeout time.Duration) (*credentials.Credentials, error) {
+func newCredentials(cfg Config, timeout time.Duration, files fileproc.Holder) (*credentials.Credentials, error) {
 	static, file := cfg.AccessKeyID != "", cfg.CredentialsFile != "" || cfg.Profile != ""
 	switch {
 	case static != (cfg.SecretAccessKey != ""):
@@ -40,6 +41,7 @@ func newCredentials(cfg Config, timeout time.Duration) (*credentials.Credentials
 	return credentials.New(credentialsFile{
 		path:    cmp.Or(cfg.CredentialsFile, os.Getenv("AWS_SHARED_CREDENTIALS_FILE")),
 		profile: cmp.Or(cfg.Profile, os.Getenv("AWS_PROFILE"), "default"),
+		files:   files,
 	}), nil
 }
 
@@ -70,6 +72,7 @@ func (r instanceRole) RetrieveWithCredContext(cc *credentials.CredContext) (cred
 type credentialsFile struct {
 	path    string // empty for ~/.aws/credentials
 	profile string
+	files   fileproc.Holder
 }
 
 func (credentialsFile) IsExpired() bool { return true }
@@ -83,7 +86,7 @@ func (c credentialsFile) Retrieve() (credentials.Value, error) {
 	if home, err := os.UserHomeDir(); path == "" && err == nil {
 		path = filepath.Join(home, ".aws", "credentials")
 	}
-	keys, err := readProfile(path, c.profile)
+	keys, err := readProfile(fileproc.Of(c.files), path, c.profile)
 	if c.path == "" && (errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission)) {
 		return credentials.Value{}, errors.New("no S3 credentials (set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or credentials-file)")
 	} else if err != nil {
@@ -122,11 +125,13 @@ func (s *store) CheckCredentials() error {
 }
 
 // readProfile returns the keys in one section of an INI file.
-func readProfile(path, profile string) (map[string]string, error) {
-	text, err := secretfile.Read(path)
+func readProfile(files *fileproc.Process, path, profile string) (map[string]string, error) {
+	const maxSize = 16 << 20
+	data, err := files.ReadFile(path, maxSize)
 	if err != nil {
 		return nil, err
 	}
+	text := secretfile.Trim(secretfile.Decode(data))
 	keys, inProfile := map[string]string{}, false
 	for line := range strings.Lines(text) {
 		if section, ok := strings.CutPrefix(line, "["); ok {

@@ -16,10 +16,13 @@ import (
 
 	"github.com/zeoraid/raidstorage/archive"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
+	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 )
 
 type store struct {
+	fileproc.User // for the credentials file
+
 	client  *minio.Core // nil if neither an endpoint nor a region is known
 	bucket  string
 	prefix  string // empty, or ends with a slash

@@ -14,6 +14,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"strings"
 	"time"
 )
 
@@ -83,6 +84,24 @@ func (p *Process) Rename(from, to string) error {
 
 // Remove is like [os.Remove].
 func (p *Process) Remove(path string) error { return p.call(request{Op: opRemove, Path: path}).err }
+
+// ReadFile returns the first limit bytes of a file.
+func (p *Process) ReadFile(path string, limit int64) ([]byte, error) {
+	if IsDescriptor(path) {
+		p = nil
+	}
+	f, err := p.OpenFile(path, os.O_RDONLY, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, limit))
+}
+
+// IsDescriptor reports whether path names an open file of the caller, which the file process does not share.
+func IsDescriptor(path string) bool {
+	return path == "/dev/stdin" || strings.HasPrefix(path, "/dev/fd/") || strings.HasPrefix(path, "/proc/self/")
+}
 
 // Task is work that reads many files, and changes none.
 type Task func(input string) (output string, err error)

@@ -17,7 +17,7 @@ import (
 // Options holds the settings of a store that are not part of its URL.
 type Options struct {
 	S3    s3.Config         // the URL supplies Bucket and Prefix
-	Files *fileproc.Process // accesses a directory; may be nil
+	Files *fileproc.Process // accesses a directory or a credentials file; may be nil
 }
 
 // Open returns the store at location: the path of a directory, or a file:// or s3:// URL. It
@@ -33,7 +33,11 @@ func Open(location string, opts Options) (archive.Store, error) {
 		opts.Files.Attach(store.(fileproc.Holder))
 		return store, nil
 	case "s3":
-		return openS3(location, opts.S3)
+		store, err := openS3(location, opts.S3)
+		if err == nil {
+			opts.Files.Attach(store.(fileproc.Holder))
+		}
+		return store, err
 	default:
 		return nil, fmt.Errorf("unsupported archive URL scheme %q; use a directory, file:///PATH or s3://BUCKET/PREFIX", scheme)
 	}

@@ -58,13 +58,25 @@ func CheckTask() fileproc.Task {
 
 // runChecks keeps d.checked current until ctx is done. describe adds what depends on the server's role.
 func (d *daemon) runChecks(ctx context.Context, describe func(*readiness.Server)) {
-	local := CheckTask()
+	local, file := CheckTask(), d.checkedFile()
 	d.repeatChecks(ctx, func() func() (string, error) {
-		q := checkRequest{d.File, readiness.Server{ChangedUser: d.changedUser, AdminFlag: d.AdminFlag, Loaded: maps.Clone(d.loaded)}}
+		q := checkRequest{file, readiness.Server{ChangedUser: d.changedUser, AdminFlag: d.AdminFlag, Loaded: maps.Clone(d.loaded)}}
 		describe(&q.Server)
 		input, _ := json.Marshal(q) // it has only plain values
 		return func() (string, error) { return d.files.Run(string(input), local) }
 	})
+}
+
+// checkedFile returns the configuration file, or "" if the file process could not read all that a start does.
+func (d *daemon) checkedFile() string {
+	paths := append(sharedFiles(d.Config), d.File)
+	for _, b := range d.Config.Backups() {
+		paths = append(paths, b.KeyFile, b.S3.CredentialsFile)
+	}
+	if slices.ContainsFunc(paths, fileproc.IsDescriptor) {
+		return ""
+	}
+	return d.File
 }
 
 // repeatChecks runs the rounds that prepare returns. A round that hangs is abandoned, and no other starts
