@@ -51,6 +51,9 @@ func objects(pkg *types.Package) (lines []string) {
 			if strings.HasPrefix(owner, "internal/") {
 				owner = "internal/" + pkg.Name() // the recorded releases have no groups
 			}
+			if owner == "internal/statefile" {
+				owner = "raidstorage" // its place in the recorded releases
+			}
 			line := owner + ": " + strings.Join(keys, "; ")
 			lines = append(lines, strings.ReplaceAll(line, "gatewayproto", "relay")) // its name in the recorded releases
 		}

@@ -24,6 +24,7 @@ func starters() []string {
 		"admin/page_history.go startRecording",                         // Server.Shutdown waits
 		"admin/page_hosts.go startCount",                               // Server.Shutdown waits
 		"archive/s3/limit.go wait",                                     // waits itself
+		"cmd/zeoraid/proxy.go proxy",                                   // waits itself
 		"cmd/zeoraid/main.go main",                                     // waits itself
 		"cmd/zeoraid/internal/subtree/walk.go loadAll",                 // waits itself
 		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",          // the process ends

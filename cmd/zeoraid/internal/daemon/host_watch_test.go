@@ -43,7 +43,8 @@ func TestReturningHostIsResyncedWithoutBackoff(t *testing.T) {
 				defer cancel()
 				group.Go(func() { runner.Run(ctx) })
 				group.Go(func() {
-					(&host{runner: runner}).watchHosts(ctx, &config.Opened{Mirrors: map[string]*raidstorage.Mirror{"1": m}})
+					h := &host{daemon: &daemon{Options: Options{Config: new(config.Config)}}, runner: runner}
+					h.watchHosts(ctx, &config.Opened{Mirrors: map[string]*raidstorage.Mirror{"1": m}})
 				})
 				attend := func(h cluster.Host) {
 					for range 5 {
