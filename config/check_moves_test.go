@@ -26,3 +26,13 @@ func TestChecksFindAMoveThatWasNotApplied(t *testing.T) {
 		}
 	}
 }
+
+func TestChecksFindAHostsRemovedDataFile(t *testing.T) {
+	t.Parallel()
+	watch := readiness.NewWatch()
+	path := write(t, map[string]string{"zeo.conf": strings.ReplaceAll(layoutFile, "/missing", "$CONFIG_DIR"), "Data.fs.lock": ""})
+	_, err := config.Check(path, config.Options{Host: "one", Watch: watch})
+	if found := fmt.Sprint(watch.Result.Findings); err != nil || !strings.Contains(found, "was removed or renamed") {
+		t.Errorf("the findings are %s, %v", found, err)
+	}
+}

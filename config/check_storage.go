@@ -171,6 +171,10 @@ func (c checker) checkDataFile(f *FileStorage) error {
 	if f.ReadOnly {
 		return checkAccess(f.Path, accessRead)
 	}
+	// The leader notices this on a standby only at the next commit.
+	if c.running && c.config.Cluster != nil && !pathExists(f.Path) && pathExists(f.Path+".lock") {
+		return fmt.Errorf("%s was removed or renamed; put it back, or restart this host while another backend is in sync", quote(f.Path))
+	}
 	return cmp.Or(c.checkFile(f.Path, 0), checkExisting(f.Path+".lock", accessRead|accessWrite))
 }
 
