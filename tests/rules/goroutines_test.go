@@ -19,158 +19,161 @@ func starters() []string {
 		"startup.go bootstrap",      // waits itself
 		"startup_select.go inspect", // waits itself
 
-		"admin/conflict_paths.go startPathSearch",                      // Server.Shutdown waits
-		"admin/jobs.go startJob",                                       // Server.Shutdown waits
-		"admin/page_history.go startRecording",                         // Server.Shutdown waits
-		"admin/page_hosts.go startCount",                               // Server.Shutdown waits
-		"archive/s3/limit.go wait",                                     // waits itself
-		"cmd/zeoraid/proxy.go proxy",                                   // waits itself
-		"cmd/zeoraid/main.go main",                                     // waits itself
-		"cmd/zeoraid/internal/subtree/walk.go loadAll",                 // waits itself
-		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",          // the process ends
-		"cmd/zeoraid/internal/daemon/signals.go handleSignals",         // stop waits
-		"cmd/zeoraid/internal/daemon/standalone.go serveStandalone",    // waits itself
-		"cmd/zeoraid/internal/daemon/starting.go serveStartup",         // stop waits
-		"cmd/zeoraid/internal/daemon/service.go goServe",               // the owner of the group waits
-		"cmd/zeoraid/internal/daemon/service.go shutdown",              // waits itself
-		"cmd/zeoraid/internal/daemon/host.go serve",                    // waits itself
-		"cmd/zeoraid/internal/daemon/leader.go run",                    // waits itself
-		"cmd/zeoraid/internal/daemon/hung.go dropHungBackends",         // waits itself
-		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",         // done waits
-		"cmd/zeoraid/internal/daemon/member.go openElection",           // stop waits
-		"cmd/zeoraid/internal/daemon/restore.go restoreMissing",        // waits itself
-		"cmd/zeoraid/internal/daemon/restore.go keepAlive",             // stop waits
-		"cmd/zeoraid/internal/daemon/inventory.go takeInventory",       // waits itself
-		"cmd/zeoraid/internal/daemon/inventory.go examineBackends",     // waits itself
-		"internal/base/opening/abandon.go OrAbandon",                   // abandoned on a hung disk; it closes what it opens
-		"internal/disk/fileproc/process.go start",                      // Process.Close waits, unless a disk hangs
-		"internal/disk/fileproc/serve.go Serve",                        // the process ends
-		"cmd/zeoraid/internal/examine/examine.go abandoning",           // abandoned on a hung disk; it only reads
-		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",          // waits itself
-		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories", // waits itself
-		"cmd/zeoraid/internal/daemon/admission.go askHosts",            // waits itself
-		"cmd/zeoraid/internal/daemon/decision_halt.go noteHalts",       // stopped waits
-		"cmd/zeoraid/internal/daemon/decision_site.go cut",             // waits itself
-		"cmd/zeoraid/internal/daemon/decisions.go watchStandalone",     // stop waits
-		"cmd/zeoraid/internal/daemon/standalone.go openStandalone",     // waits itself
-		"cmd/zeoraid/internal/restore/hosts.go askHosts",               // waits itself
-		"cmd/zeoraid/internal/restore/run.go askOwners",                // waits itself
-		"cmd/zeoraid/internal/daemon/peers.go askOthers",               // waits itself
-		"cmd/zeoraid/internal/daemon/peers.go serveWhile",              // the returned function waits
-		"archive/archiver.go run",                                      // waits itself
-		"cmd/zeoraid/internal/member/supervisor.go runOnce",            // waits itself
-		"cmd/zeoraid/internal/member/process.go run",                   // the process ends
-		"cmd/zeoraid/internal/member/process.go serve",                 // the process ends
-		"cmd/zeoraid/internal/member/process.go look",                  // waits itself
-		"cmd/zeoraid/internal/member/etcd.go serveAPI",                 // the process ends
-		"config/run_term.go openMirrors",                               // waits itself
-		"config/run_open.go closeConcurrently",                         // waits itself
-		"archive/archiver.go follow",                                   // waits itself
-		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",      // pipeline.close waits
-		"archive/parts.go add",                                         // writeParts waits
-		"archive/blob_fetcher.go advance",                              // blobFetcher.close waits
-		"archive/copier.go startBlob",                                  // copier.close waits
-		"archive/objects.go parallel",                                  // waits itself
-		"archive/point.go readAhead",                                   // waits itself
-		"internal/mirror/autopack/autopack.go New",                     // Scheduler.Close waits
-		"storage/tx_blob.go openKeptBlobs",                             // waits itself
-		"internal/base/background/background.go Go",                    // stop waits
-		"internal/zeo/gateway/gateway.go startFollowing",               // stopFollowing waits
-		"internal/zeo/gateway/service.go spawn",                        // service.close waits
-		"internal/zeo/gateway/service.go follow",                       // waits itself
-		"internal/zeo/gateway/follow.go findLeader",                    // waits itself
-		"internal/zeo/gateway/proxy.go RunProxy",                       // waits itself
-		"internal/zeo/gateway/link.go run",                             // waits itself
-		"internal/zeo/gateway/admit.go awaitReceipts",                  // waits itself
-		"internal/zeo/gateway/service.go sendLastReports",              // waits itself
-		"cluster/runner.go Run",                                        // waits itself
-		"cluster/tenure.go lead",                                       // waits itself
-		"cluster/lease.go checkLiveness",                               // lead waits
-		"cluster/lease.go next",                                        // lead waits
-		"cluster/lease.go confirmTerm",                                 // lead waits
-		"cluster/internal/remote/append.go begin",                      // Flush or client.Close waits
-		"cluster/internal/remote/append_host.go appendLog",             // waits itself
-		"cluster/internal/remote/exporter.go openLocked",               // Exporter.Close waits
-		"cluster/internal/remote/reserve.go Reserve",                   // waits itself
-		"cluster/internal/remote/server.go Shutdown",                   // waits itself
-		"cluster/internal/remote/server.go admit",                      // Server.Close waits
-		"cluster/internal/remote/server.go grant",                      // waits itself
-		"cluster/internal/remote/server.go watchDisconnect",            // stop waits
-		"cluster/internal/remote/server_calls.go serveRPC",             // Server.Close waits
-		"cluster/internal/remote/server_calls.go handle",               // waits itself
-		"cluster/internal/remote/stream.go start",                      // client.Close waits
-		"cluster/internal/remote/session.go revoke",                    // Exporter.Close waits
-		"etcd/health.go Warning",                                       // waits itself
-		"etcd/client.go race",                                          // waits itself
-		"internal/setup/hostaddr/hostaddr.go Dial",                     // waits itself
-		"cmd/zeoraid/internal/daemon/names.go resolveNames",            // stop waits
-		"cmd/zeoraid/internal/daemon/links.go probeLinks",              // waits itself
-		"cmd/zeoraid/internal/daemon/isolation.go confirmed",           // waits itself
-		"cmd/zeoraid/internal/member/maintain.go checkPeerPorts",       // waits itself
-		"cmd/zeoraid/internal/member/network.go newResolver",           // ends with the query
-		"cmd/zeoraid/internal/member/raft_leader.go nearestVoter",      // waits itself
-		"etcd/health.go check",                                         // waits itself
-		"door/cache.go monitorCandidate",                               // waits itself
-		"door/door.go Serve",                                           // waits itself
-		"door/door.go accept",                                          // Serve waits
-		"door/leader.go trackLeader",                                   // waits itself
-		"door/leader.go findLeader",                                    // waits itself
-		"door/leader.go monitor",                                       // waits itself
-		"door/relay.go relay",                                          // waits itself
-		"door/relay.go readEarlyInput",                                 // earlyInput.stop waits
-		"config/blob_dir.go recordNewBlobDirs",                         // waits itself
-		"config/internal/jobs/backup.go Start",                         // BackupSet.Close waits
-		"config/internal/jobs/backup.go replace",                       // BackupSet.Close waits, unless a disk hangs
-		"config/internal/jobs/backup.go watchClaims",                   // waits itself
-		"config/run_points.go findPoint",                               // abandoned on a hung disk; it only reads
-		"internal/inspect/past/together.go RewindAll",                  // waits itself
-		"config/internal/jobs/backup.go runWithKey",                    // waits itself
-		"config/run_term.go stand",                                     // waits itself
-		"config/internal/jobs/temporary.go OpenTemporary",              // selfPacking.Close waits
-		"config/run_listen.go mergeListeners",                          // mergedListener.Close waits
-		"admin/growth_log.go Sync",                                     // it ends when the disk answers
-		"cmd/zeoraid/internal/staging/space.go copy",                   // waits itself
-		"cmd/zeoraid/internal/staging/blobs.go Find",                   // waits itself
-		"cmd/zeoraid/internal/staging/blobs.go write",                  // finish waits
-		"internal/disk/rescue/rescue.go start",                         // Group.Wait waits, unless a disk hangs
-		"internal/mirror/compare/survey.go scan",                       // waits itself
-		"internal/disk/diskguard/diskguard.go Call",                    // waits itself, unless the disk hangs
-		"internal/disk/diskguard/diskguard.go Release",                 // waits itself, unless the disk hangs
-		"internal/disk/diskguard/diskguard.go Try",                     // Guard.Wait waits
-		"internal/base/logwriter/logwriter.go Write",                   // waits itself, unless the log hangs
-		"config/internal/jobs/state_dir.go WatchStateDir",              // stateDirWatch.Close waits
-		"internal/inspect/usage/scan.go Scan",                          // waits itself
-		"internal/mirror/verify/archive.go listArchives",               // waits itself
-		"monitor/monitor.go newMonitor",                                // Monitor.Close waits
-		"internal/zeo/loadgen/drive_linux.go drive",                    // waits itself
-		"internal/zeo/loadgen/drive_other.go drive",                    // waits itself
-		"internal/zeo/loadgen/conn.go connect",                         // waits itself
-		"internal/zeo/loadgen/idle.go Listen",                          // Idle.Close waits
-		"zeoclient/conn.go terminateLocked",                            // conn.close waits
-		"zeoclient/conn.go spawn",                                      // conn.close waits
-		"zeoclient/load.go watchLoads",                                 // conn.close waits
-		"zeoclient/dial.go connect",                                    // conn.close waits
-		"zeoclient/storage.go Open",                                    // Storage.Close waits
-		"zeoserver/conn.go serve",                                      // waits itself
-		"zeoserver/conn.go spawn",                                      // conn.serve waits
-		"zeoserver/conn.go add",                                        // conn.serve waits
-		"zeoserver/load.go loadConcurrently",                           // conn.serve waits
-		"zeoserver/pack.go packInBackground",                           // Server.Close waits
-		"zeoserver/reader.go handOver",                                 // conn.serve waits
-		"zeoserver/server.go admit",                                    // Server.Close waits
-		"zeoserver/load.go Loaded",                                     // conn.serve waits
-		"zeoserver/server.go Shutdown",                                 // waits itself
-		"zeoserver/gateways_receipts.go AwaitReceipts",                 // waits itself
-		"zeoserver/publish.go scheduleFlushLocked",                     // Server.Close waits
-		"filestorage/blob_bulk.go acquire",                             // Close waits
-		"filestorage/blob_deferred.go syncDeferred",                    // waits itself
-		"filestorage/blob_pack.go startSweep",                          // Storage.Close waits
-		"filestorage/blob_stage.go copyToTemp",                         // Storage.Close waits
-		"filestorage/index.go requestSaveLocked",                       // Storage.Close waits
-		"filestorage/tidcheck.go startOrderCheck",                      // Storage.Close waits
-		"filestorage/pack_trace.go runTracers",                         // waits itself
-		"filestorage/groupcommit.go scheduleFlushLocked",               // Storage.Close waits
-		"filestorage/pack_copy.go newPackWriter",                       // packWriter.stop waits; Pack always calls it
+		"admin/conflict_paths.go startPathSearch",                           // Server.Shutdown waits
+		"admin/jobs.go startJob",                                            // Server.Shutdown waits
+		"admin/page_history.go startRecording",                              // Server.Shutdown waits
+		"admin/page_hosts.go startCount",                                    // Server.Shutdown waits
+		"archive/s3/limit.go wait",                                          // waits itself
+		"cmd/zeoraid/proxy.go proxy",                                        // waits itself
+		"cmd/zeoraid/main.go main",                                          // waits itself
+		"cmd/zeoraid/internal/subtree/walk.go loadAll",                      // waits itself
+		"cmd/zeoraid/internal/daemon/watchdog.go RunWatchdog",               // the process ends
+		"cmd/zeoraid/internal/daemon/signals.go handleSignals",              // stop waits
+		"cmd/zeoraid/internal/daemon/standalone.go startManagement",         // stopManagement waits
+		"cmd/zeoraid/internal/daemon/standalone.go serve",                   // waits itself
+		"cmd/zeoraid/internal/daemon/starting.go serveStartup",              // stop waits
+		"cmd/zeoraid/internal/daemon/service.go goServe",                    // the owner of the group waits
+		"cmd/zeoraid/internal/daemon/service.go shutdown",                   // waits itself
+		"cmd/zeoraid/internal/daemon/host.go serve",                         // waits itself
+		"cmd/zeoraid/internal/daemon/leader.go run",                         // waits itself
+		"cmd/zeoraid/internal/daemon/hung.go dropHungBackends",              // waits itself
+		"cmd/zeoraid/internal/daemon/systemd.go extendStartup",              // done waits
+		"cmd/zeoraid/internal/daemon/member.go openElection",                // stop waits
+		"cmd/zeoraid/internal/daemon/restore.go restoreMissing",             // waits itself
+		"cmd/zeoraid/internal/daemon/restore.go keepAlive",                  // stop waits
+		"cmd/zeoraid/internal/daemon/inventory.go takeInventory",            // waits itself
+		"cmd/zeoraid/internal/daemon/inventory.go examineBackends",          // waits itself
+		"internal/base/opening/abandon.go OrAbandon",                        // abandoned on a hung disk; it closes what it opens
+		"internal/disk/fileproc/process.go start",                           // Process.Close waits, unless a disk hangs
+		"internal/disk/fileproc/serve.go Serve",                             // the process ends
+		"cmd/zeoraid/internal/examine/examine.go abandoning",                // abandoned on a hung disk; it only reads
+		"cmd/zeoraid/internal/daemon/loss_check.go checkLoss",               // waits itself
+		"cmd/zeoraid/internal/daemon/loss_check.go examineInventories",      // waits itself
+		"cmd/zeoraid/internal/daemon/admission.go askHosts",                 // waits itself
+		"cmd/zeoraid/internal/daemon/decision_halt.go noteHalt",             // closed waits
+		"cmd/zeoraid/internal/daemon/decision_host.go read",                 // waits itself
+		"cmd/zeoraid/internal/daemon/decision_standalone.go restoreMirrors", // waits itself
+		"cmd/zeoraid/internal/daemon/decision_site.go cut",                  // waits itself
+		"cmd/zeoraid/internal/daemon/decisions.go watchStandalone",          // stop waits
+		"cmd/zeoraid/internal/daemon/standalone.go openStandalone",          // waits itself
+		"cmd/zeoraid/internal/restore/hosts.go askHosts",                    // waits itself
+		"cmd/zeoraid/internal/restore/run.go askOwners",                     // waits itself
+		"cmd/zeoraid/internal/daemon/peers.go askOthers",                    // waits itself
+		"cmd/zeoraid/internal/daemon/peers.go serveWhile",                   // the returned function waits
+		"archive/archiver.go run",                                           // waits itself
+		"cmd/zeoraid/internal/member/supervisor.go runOnce",                 // waits itself
+		"cmd/zeoraid/internal/member/process.go run",                        // the process ends
+		"cmd/zeoraid/internal/member/process.go serve",                      // the process ends
+		"cmd/zeoraid/internal/member/process.go look",                       // waits itself
+		"cmd/zeoraid/internal/member/etcd.go serveAPI",                      // the process ends
+		"config/run_term.go openMirrors",                                    // waits itself
+		"config/run_open.go closeConcurrently",                              // waits itself
+		"archive/archiver.go follow",                                        // waits itself
+		"cmd/zeoraid/internal/transfer/pipeline.go startPipeline",           // pipeline.close waits
+		"archive/parts.go add",                                              // writeParts waits
+		"archive/blob_fetcher.go advance",                                   // blobFetcher.close waits
+		"archive/copier.go startBlob",                                       // copier.close waits
+		"archive/objects.go parallel",                                       // waits itself
+		"archive/point.go readAhead",                                        // waits itself
+		"internal/mirror/autopack/autopack.go New",                          // Scheduler.Close waits
+		"storage/tx_blob.go openKeptBlobs",                                  // waits itself
+		"internal/base/background/background.go Go",                         // stop waits
+		"internal/zeo/gateway/gateway.go startFollowing",                    // stopFollowing waits
+		"internal/zeo/gateway/service.go spawn",                             // service.close waits
+		"internal/zeo/gateway/service.go follow",                            // waits itself
+		"internal/zeo/gateway/follow.go findLeader",                         // waits itself
+		"internal/zeo/gateway/proxy.go RunProxy",                            // waits itself
+		"internal/zeo/gateway/link.go run",                                  // waits itself
+		"internal/zeo/gateway/admit.go awaitReceipts",                       // waits itself
+		"internal/zeo/gateway/service.go sendLastReports",                   // waits itself
+		"cluster/runner.go Run",                                             // waits itself
+		"cluster/tenure.go lead",                                            // waits itself
+		"cluster/lease.go checkLiveness",                                    // lead waits
+		"cluster/lease.go next",                                             // lead waits
+		"cluster/lease.go confirmTerm",                                      // lead waits
+		"cluster/internal/remote/append.go begin",                           // Flush or client.Close waits
+		"cluster/internal/remote/append_host.go appendLog",                  // waits itself
+		"cluster/internal/remote/exporter.go openLocked",                    // Exporter.Close waits
+		"cluster/internal/remote/reserve.go Reserve",                        // waits itself
+		"cluster/internal/remote/server.go Shutdown",                        // waits itself
+		"cluster/internal/remote/server.go admit",                           // Server.Close waits
+		"cluster/internal/remote/server.go grant",                           // waits itself
+		"cluster/internal/remote/server.go watchDisconnect",                 // stop waits
+		"cluster/internal/remote/server_calls.go serveRPC",                  // Server.Close waits
+		"cluster/internal/remote/server_calls.go handle",                    // waits itself
+		"cluster/internal/remote/stream.go start",                           // client.Close waits
+		"cluster/internal/remote/session.go revoke",                         // Exporter.Close waits
+		"etcd/health.go Warning",                                            // waits itself
+		"etcd/client.go race",                                               // waits itself
+		"internal/setup/hostaddr/hostaddr.go Dial",                          // waits itself
+		"cmd/zeoraid/internal/daemon/names.go resolveNames",                 // stop waits
+		"cmd/zeoraid/internal/daemon/links.go probeLinks",                   // waits itself
+		"cmd/zeoraid/internal/daemon/isolation.go confirmed",                // waits itself
+		"cmd/zeoraid/internal/member/maintain.go checkPeerPorts",            // waits itself
+		"cmd/zeoraid/internal/member/network.go newResolver",                // ends with the query
+		"cmd/zeoraid/internal/member/raft_leader.go nearestVoter",           // waits itself
+		"etcd/health.go check",                                              // waits itself
+		"door/cache.go monitorCandidate",                                    // waits itself
+		"door/door.go Serve",                                                // waits itself
+		"door/door.go accept",                                               // Serve waits
+		"door/leader.go trackLeader",                                        // waits itself
+		"door/leader.go findLeader",                                         // waits itself
+		"door/leader.go monitor",                                            // waits itself
+		"door/relay.go relay",                                               // waits itself
+		"door/relay.go readEarlyInput",                                      // earlyInput.stop waits
+		"config/blob_dir.go recordNewBlobDirs",                              // waits itself
+		"config/internal/jobs/backup.go Start",                              // BackupSet.Close waits
+		"config/internal/jobs/backup.go replace",                            // BackupSet.Close waits, unless a disk hangs
+		"config/internal/jobs/backup.go watchClaims",                        // waits itself
+		"config/run_points.go findPoint",                                    // abandoned on a hung disk; it only reads
+		"internal/inspect/past/together.go RewindAll",                       // waits itself
+		"config/internal/jobs/backup.go runWithKey",                         // waits itself
+		"config/run_term.go stand",                                          // waits itself
+		"config/internal/jobs/temporary.go OpenTemporary",                   // selfPacking.Close waits
+		"config/run_listen.go mergeListeners",                               // mergedListener.Close waits
+		"admin/growth_log.go Sync",                                          // it ends when the disk answers
+		"cmd/zeoraid/internal/staging/space.go copy",                        // waits itself
+		"cmd/zeoraid/internal/staging/blobs.go Find",                        // waits itself
+		"cmd/zeoraid/internal/staging/blobs.go write",                       // finish waits
+		"internal/disk/rescue/rescue.go start",                              // Group.Wait waits, unless a disk hangs
+		"internal/mirror/compare/survey.go scan",                            // waits itself
+		"internal/disk/diskguard/diskguard.go Call",                         // waits itself, unless the disk hangs
+		"internal/disk/diskguard/diskguard.go Release",                      // waits itself, unless the disk hangs
+		"internal/disk/diskguard/diskguard.go Try",                          // Guard.Wait waits
+		"internal/base/logwriter/logwriter.go Write",                        // waits itself, unless the log hangs
+		"config/internal/jobs/state_dir.go WatchStateDir",                   // stateDirWatch.Close waits
+		"internal/inspect/usage/scan.go Scan",                               // waits itself
+		"internal/mirror/verify/archive.go listArchives",                    // waits itself
+		"monitor/monitor.go newMonitor",                                     // Monitor.Close waits
+		"internal/zeo/loadgen/drive_linux.go drive",                         // waits itself
+		"internal/zeo/loadgen/drive_other.go drive",                         // waits itself
+		"internal/zeo/loadgen/conn.go connect",                              // waits itself
+		"internal/zeo/loadgen/idle.go Listen",                               // Idle.Close waits
+		"zeoclient/conn.go terminateLocked",                                 // conn.close waits
+		"zeoclient/conn.go spawn",                                           // conn.close waits
+		"zeoclient/load.go watchLoads",                                      // conn.close waits
+		"zeoclient/dial.go connect",                                         // conn.close waits
+		"zeoclient/storage.go Open",                                         // Storage.Close waits
+		"zeoserver/conn.go serve",                                           // waits itself
+		"zeoserver/conn.go spawn",                                           // conn.serve waits
+		"zeoserver/conn.go add",                                             // conn.serve waits
+		"zeoserver/load.go loadConcurrently",                                // conn.serve waits
+		"zeoserver/pack.go packInBackground",                                // Server.Close waits
+		"zeoserver/reader.go handOver",                                      // conn.serve waits
+		"zeoserver/server.go admit",                                         // Server.Close waits
+		"zeoserver/load.go Loaded",                                          // conn.serve waits
+		"zeoserver/server.go Shutdown",                                      // waits itself
+		"zeoserver/gateways_receipts.go AwaitReceipts",                      // waits itself
+		"zeoserver/publish.go scheduleFlushLocked",                          // Server.Close waits
+		"filestorage/blob_bulk.go acquire",                                  // Close waits
+		"filestorage/blob_deferred.go syncDeferred",                         // waits itself
+		"filestorage/blob_pack.go startSweep",                               // Storage.Close waits
+		"filestorage/blob_stage.go copyToTemp",                              // Storage.Close waits
+		"filestorage/index.go requestSaveLocked",                            // Storage.Close waits
+		"filestorage/tidcheck.go startOrderCheck",                           // Storage.Close waits
+		"filestorage/pack_trace.go runTracers",                              // waits itself
+		"filestorage/groupcommit.go scheduleFlushLocked",                    // Storage.Close waits
+		"filestorage/pack_copy.go newPackWriter",                            // packWriter.stop waits; Pack always calls it
 	}
 }
 
