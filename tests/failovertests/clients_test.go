@@ -50,7 +50,7 @@ func (s *site) startClients() {
 		dial := s.network.attach(id).dialer(clientDialer())
 		for _, database := range databases() {
 			logger := slog.New(slog.NewTextHandler(log, nil)).With("client", h.name+"/"+database)
-			open := opener(zeoclient.Options{Addresses: slices.Concat(addresses[i:], addresses[:i]), Dial: dial, DialTimeout: clientDialTimeout, Logger: logger})
+			open := opener(zeoclient.Options{Addresses: slices.Concat(addresses[i:], addresses[:i]), TLS: s.clientTLS, Dial: dial, DialTimeout: clientDialTimeout, Logger: logger})
 			c := s.ledger.Start(hosttest.ClientOptions{Name: h.name, Database: database, Open: open, Logger: logger})
 			s.clients = append(s.clients, &client{c, h, id})
 		}
@@ -99,7 +99,7 @@ func (s *site) leaveVoted(h *host, database string) storage.Txn {
 // audit reads every acknowledged commit through the host.
 func (h *host) audit() error {
 	s := h.site
-	open := opener(zeoclient.Options{Addresses: []string{h.node.address(zeoPort)}, ReadOnly: true, Dial: s.operator.dialer(net.Dialer{})})
+	open := opener(zeoclient.Options{Addresses: []string{h.node.address(zeoPort)}, ReadOnly: true, TLS: s.clientTLS, Dial: s.operator.dialer(net.Dialer{})})
 	if err := s.ledger.Audit(s.t.Context(), open); err != nil {
 		return fmt.Errorf("host %s: %w", h, err)
 	}

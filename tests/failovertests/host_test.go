@@ -24,11 +24,13 @@ mount -t proc proc /proc && mount --bind "$disk" "$home" && cd "$home" || exit
 for file in hosts resolv.conf; do
 	mount --bind "$etc/$file" /etc/$file || exit
 done
+[ ! -e "$etc/boot" ] || . "$etc/boot"
 trap 'kill $server; wait $server; exit' TERM
 while :; do
 	echo "init: starting $*"
 	"$@" &
 	server=$!
+	echo $server >"$etc/server"
 	wait $server
 	echo "init: the server exited with status $?"
 	sleep 1

@@ -3,6 +3,7 @@
 package failovertests
 
 import (
+	"crypto/tls"
 	"os"
 	"path/filepath"
 	"slices"
@@ -27,6 +28,7 @@ type siteOptions struct {
 	threeBackends bool // the third host is no witness
 	ext4          bool // instead of tmpfs, which is cheaper but cannot freeze
 	loopbackNames bool // each host's own name resolves to 127.0.1.1, as on Debian
+	equipped      bool // with TLS, backups and more; see site.equip
 }
 
 // site is a cluster with its network and clients. Only the test's goroutine may use it.
@@ -41,6 +43,10 @@ type site struct {
 	ledger   *hosttest.Ledger
 	clients  []*client
 	steps    []string
+
+	// These are set only if the site is equipped.
+	archives  string
+	clientTLS *tls.Config
 }
 
 // newSite starts a site, and waits until it is healthy. The test runs in parallel with others.
@@ -50,7 +56,7 @@ func newSite(t *testing.T, options siteOptions) *site {
 	s.operator = s.network.attach(operatorNode)
 	s.createHosts(options)
 	s.dns = newNameServer(t, s.operator, s.hosts)
-	s.install()
+	s.install(options)
 	t.Cleanup(func() {
 		if n := s.network.proxied.Load(); n > 0 {
 			t.Errorf("the hosts sent %d packets to HTTPS_PROXY", n)
@@ -88,7 +94,7 @@ func (s *site) createHosts(options siteOptions) {
 }
 
 // install follows the manual: it runs zeoraid init, adds a database, and copies the files to each host.
-func (s *site) install() {
+func (s *site) install(options siteOptions) {
 	args, replicas := []string{"init"}, []string{}
 	for _, h := range s.hosts {
 		if pair := h.name + "=" + h.domainName(); h.backend == "" {
@@ -104,6 +110,9 @@ func (s *site) install() {
 	check(s.t, err)
 	_, section, _ := strings.Cut(string(config), "<raidstorage 1>")
 	config = append(config, "<raidstorage 2>"+strings.ReplaceAll(section, "/db1/", "/db2/")...)
+	if options.equipped {
+		config = []byte(s.equip(string(config)))
+	}
 	check(s.t, os.WriteFile(path, config, 0o600))
 	for _, h := range s.hosts {
 		check(s.t, run("cp", "-aT", s.home, h.disk.Dir))
