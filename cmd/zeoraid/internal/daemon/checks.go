@@ -187,6 +187,9 @@ func (h *host) runHostChecks(ctx context.Context) {
 		if h.member != nil && h.member.Attached() {
 			v.StateFiles = append(v.StateFiles, filepath.Join(dir, "etcd", "identity.json"), filepath.Join(dir, "etcd", "member"))
 		}
+		if cfg := h.cfg.Load(); !cfg.Cluster.Agreed.InForce() { // otherwise checkFile compares them
+			v.Shared = cfg.Shared()
+		}
 		if h.gateway.Serving() {
 			v.Sockets = socketPaths(h.Config)
 		}
