@@ -81,6 +81,7 @@ func starters() []string {
 		"internal/zeo/gateway/gateway.go startFollowing",                    // stopFollowing waits
 		"internal/zeo/gateway/service.go spawn",                             // service.close waits
 		"internal/zeo/gateway/service.go follow",                            // waits itself
+		"internal/zeo/gateway/renew.go followStorage",                       // waits itself
 		"internal/zeo/gateway/follow.go findLeader",                         // waits itself
 		"internal/zeo/gateway/proxy.go RunProxy",                            // waits itself
 		"internal/zeo/gateway/link.go run",                                  // waits itself

@@ -29,7 +29,7 @@ func (v *service) stepDown(ctx context.Context) error {
 	}
 	v.awaitReceipts(ctx)
 	v.leading.Store(nil)
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		s.stepDown(err == nil)
 	}
 	return err
@@ -45,7 +45,7 @@ func (v *service) awaitReceipts(grace context.Context) {
 		defer cancel()
 	}
 	var group sync.WaitGroup
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		group.Go(func() { s.front.AwaitReceipts(ctx) })
 	}
 	group.Wait()
@@ -62,12 +62,12 @@ func (v *service) awaitIdle(timeout time.Duration) bool {
 func (v *service) closeAdmitted(before time.Time) {
 	v.mu.Lock()
 	v.expired = true
-	later := slices.DeleteFunc(slices.Clone(v.storages), func(s *servedStorage) bool { return !s.followsAdmittedLocked() })
+	later := slices.DeleteFunc(slices.Clone(v.storages()), func(s *servedStorage) bool { return !s.followsAdmittedLocked() })
 	v.mu.Unlock()
 	for _, s := range later {
 		s.front.CloseVoting()
 	}
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		s.front.CloseAdmitted(before)
 		s.mu.Lock()
 		s.loseVotesLocked()
@@ -94,7 +94,7 @@ func (v *service) drain(ctx context.Context) error {
 		cancel()
 		stalled := err != nil && ctx.Err() == nil && (!limited || time.Until(deadline) > reserve)
 		v.mu.Lock()
-		for _, s := range v.storages {
+		for _, s := range v.storages() {
 			if s.passes = 0; stalled && s.admitted == 0 {
 				s.passes = s.waiting
 			}
@@ -112,12 +112,12 @@ func (v *service) drain(ctx context.Context) error {
 
 // idleLocked reports whether no transaction is admitted. In that case none is admitted any more.
 func (v *service) idleLocked() bool {
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		if s.admitted > 0 {
 			return false
 		}
 	}
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		s.passes = 0
 	}
 	return true
@@ -161,7 +161,7 @@ func (s *servedStorage) Admit(ctx context.Context, reserved bool) (link gatewayp
 	}
 	s.waiting++
 	v.mu.Unlock()
-	err = v.waitUntil(ctx, try)
+	err = v.waitWithin(ctx, s.ctx, try)
 	v.mu.Lock()
 	s.waiting--
 	v.mu.Unlock()
@@ -174,7 +174,7 @@ func (s *servedStorage) precedes(other *servedStorage) bool { return s.name+":" 
 
 // followsAdmittedLocked reports whether a storage that precedes s has a transaction.
 func (s *servedStorage) followsAdmittedLocked() bool {
-	return slices.ContainsFunc(s.service.storages, func(other *servedStorage) bool { return other.admitted > 0 && other.precedes(s) })
+	return slices.ContainsFunc(s.service.storages(), func(other *servedStorage) bool { return other.admitted > 0 && other.precedes(s) })
 }
 
 // Reserve implements [gatewayproto.Gateway].

@@ -229,7 +229,7 @@ func (t *forwardedTxn) finishAs(expected fate, publish func(storage.Invalidation
 	select {
 	case err := <-f.outcome:
 		return err
-	case <-s.service.ctx.Done():
+	case <-s.ctx.Done():
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

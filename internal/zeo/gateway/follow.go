@@ -60,7 +60,7 @@ func (s *servedStorage) follow(ctx context.Context) error {
 // leaveOlderLeaders fails the links to leaders before the given term. A silent leader would otherwise
 // keep them, and their votes would come too late for a reservation.
 func (v *service) leaveOlderLeaders(term uint64) {
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		if from := s.view.Load().source; from.link != nil && from.term < term {
 			from.link.fail(errors.New("another host has become the leader"))
 		}

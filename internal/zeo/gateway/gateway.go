@@ -3,7 +3,7 @@
 // A [Gateway] owns the listeners and one ZEO server, which outlive changes of the leader. While its
 // host leads, the server uses the leader's storages directly. Otherwise each storage follows the
 // leader over a link: commits are forwarded, invalidations are relayed in order, and loads come from
-// a local backend whenever that provably holds the snapshot. Rules W1 to W16 in docs/rules.md
+// a local backend whenever that provably holds the snapshot. Rules W1 to W17 in docs/rules.md
 // describe what keeps this safe; tests/models/gatewaymodel is their model.
 //
 //	gateway.go   changes of role
@@ -12,6 +12,7 @@
 //	storage.go   the state of one storage; reads.go has its reads
 //	disk.go      the timeout of reads from a local backend
 //	follow.go    finding the leader, and resuming after a gap
+//	renew.go     replacing one storage whose history has changed
 //	link.go      the connections to one leader
 //	commit.go    forwarded transactions and their outcomes
 //	votes.go     votes that outlive their link
@@ -166,7 +167,7 @@ func (g *Gateway) Serving() bool {
 // closed, or nil unless this host leads.
 func (g *Gateway) Peers() func(net.Conn) {
 	if v := g.current.Load(); v != nil && v.leading.Load() != nil {
-		return v.storages[0].front.ServePeer
+		return v.storages()[0].front.ServePeer
 	}
 	return nil
 }
@@ -181,7 +182,7 @@ func (g *Gateway) Lead(ctx context.Context, leader Leader) (err error) {
 		}
 	}()
 	if v := g.current.Load(); v != nil {
-		for _, s := range v.storages {
+		for _, s := range v.storages() {
 			if newest := s.newestTerm(); newest > leader.Term { // rule W7
 				return &storage.DeposedError{Term: leader.Term, Newest: newest}
 			}
@@ -211,7 +212,7 @@ func (g *Gateway) open(v *service, leader *Leader) error {
 			return err
 		}
 	}
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		if s.view.Load().afterFailover {
 			pausetimer.AfterFunc(cmp.Or(g.cfg.ClaimPeriod, defaultClaimPeriod), s.front.HoldVotes())
 		}

@@ -67,7 +67,7 @@ type connection struct {
 // openLink connects to address, which succeeds only if the leader is there.
 func openLink(ctx context.Context, s *servedStorage, address string) (l *link, err error) {
 	l = &link{s: s, address: address, name: s.name, bulkReady: make(chan struct{}), replicas: make([]*replica, len(s.service.g.cfg.Replicas[s.name]))}
-	l.ctx, l.fail = context.WithCancelCause(s.service.ctx)
+	l.ctx, l.fail = context.WithCancelCause(s.ctx)
 	if l.feed, err = l.connect(ctx, l); err != nil {
 		l.fail(err)
 		return nil, err
@@ -212,7 +212,7 @@ func (l *link) followed(request gatewayproto.Follow, reply zeowire.Value) error 
 	return nil
 }
 
-// broken ends the link and the service, for reason or, if that is empty, because the invalidations
+// broken ends the link and disconnects the clients, for reason or, if that is empty, because the invalidations
 // after last are incomplete.
 func (l *link) broken(last storage.TID, reason string) error {
 	err := &gapError{l.s.name, last, reason}
@@ -441,7 +441,7 @@ func (c *connection) Called(method string, args []zeowire.Value) error {
 // reportClients answers the leader's request for this host's clients.
 func (l *link) reportClients(number int64, disconnect string) {
 	clients := gatewayproto.Encode(nil)
-	if v := l.s.service; v.g.current.Load() == v {
+	if v := l.s.service; v.g.current.Load() == v && slices.Contains(v.storages(), l.s) {
 		clients = l.s.front.Report(l.ctx, disconnect)
 	}
 	l.report(l.ctx, number, clients)

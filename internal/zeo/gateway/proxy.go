@@ -34,11 +34,11 @@ func RunProxy(ctx context.Context, cfg Config, leader gatewayproto.Settings, use
 	g.adopt(leader)
 	v := newService(g)
 	defer v.close()
-	g.cfg.ZEO.Addresses = v.storages[0].leaderAddresses
+	g.cfg.ZEO.Addresses = func() []string { return v.storages()[0].leaderAddresses() }
 	defer use(nil)
 	group, following := errgroup.WithContext(context.WithoutCancel(ctx)) // a shutdown needs the links
-	for _, s := range v.storages {
-		group.Go(func() error { return s.follow(following) })
+	for i := range v.storages() {
+		group.Go(func() error { return v.followStorage(following, i) })
 	}
 	group.Go(func() error {
 		starting, cancel := context.WithTimeout(following, g.cfg.Timeout)

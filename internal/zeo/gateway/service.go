@@ -17,10 +17,10 @@ import (
 )
 
 // service is a ZEO server with its storages and listeners. It lasts as long as its clients can be
-// given an unbroken sequence of invalidations. Its successor starts from nothing.
+// given an unbroken sequence of invalidations, except as in renew.go. Its successor starts from nothing.
 type service struct {
 	g        *Gateway
-	storages []*servedStorage
+	served   atomic.Pointer[[]*servedStorage]
 	ctx      context.Context // cancelled when the service closes
 	cancel   context.CancelFunc
 	leading  atomic.Pointer[Leader] // set while other hosts may follow this one
@@ -32,6 +32,9 @@ type service struct {
 	listeners     []net.Listener
 	stopAccepting context.CancelFunc
 
+	renewing sync.Mutex // guards ending and the replacement of storages; taken before the other locks
+	ending   bool
+
 	mu       sync.Mutex    // guards the fields below, and the admissions of the storages
 	changed  chan struct{} // closed and replaced when a waiting call may be able to proceed
 	draining bool          // the leader is stepping down
@@ -42,9 +45,11 @@ type service struct {
 func newService(g *Gateway) *service {
 	v := &service{g: g, joining: make(chan struct{}, maxJoining), changed: make(chan struct{})}
 	v.ctx, v.cancel = context.WithCancel(context.Background())
+	var all []*servedStorage
 	for _, name := range g.cfg.Storages {
-		v.storages = append(v.storages, newServedStorage(v, name))
+		all = append(all, newServedStorage(v, name))
 	}
+	v.served.Store(&all)
 	return v
 }
 
@@ -83,6 +88,11 @@ func noLeader() error { return &storage.UnavailableError{Err: errors.New("there 
 
 // waitUntil waits until ready, which runs with mu held, returns true.
 func (v *service) waitUntil(ctx context.Context, ready func() bool) error {
+	return v.waitWithin(ctx, v.ctx, ready)
+}
+
+// waitWithin is like waitUntil, for the lifetime of the service or of one storage.
+func (v *service) waitWithin(ctx, lifetime context.Context, ready func() bool) error {
 	for {
 		v.mu.Lock()
 		ok, changed := ready(), v.changed
@@ -93,9 +103,9 @@ func (v *service) waitUntil(ctx context.Context, ready func() bool) error {
 		select {
 		case <-changed:
 		case <-ctx.Done():
-		case <-v.ctx.Done():
+		case <-lifetime.Done():
 		}
-		if v.ctx.Err() != nil {
+		if lifetime.Err() != nil {
 			return noLeader()
 		}
 		if err := ctx.Err(); err != nil {
@@ -108,7 +118,7 @@ func (v *service) waitUntil(ctx context.Context, ready func() bool) error {
 func (v *service) start(ctx context.Context) (err error) {
 	cfg := v.g.cfg.ZEO
 	cfg.Storages, cfg.Fresh = make(map[string]storage.Storage), v.fresh
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		s.linkMonitor()
 		cfg.Storages[s.name] = s
 	}
@@ -129,8 +139,8 @@ func (v *service) start(ctx context.Context) (err error) {
 
 // fresh implements [zeoserver.Config.Fresh].
 func (v *service) fresh(ctx context.Context) error {
-	for _, s := range v.storages {
-		if err := s.sync(ctx, false); err != nil {
+	for i := range v.storages() {
+		if err := v.syncStorage(ctx, i); err != nil {
 			return err
 		}
 	}
@@ -213,6 +223,7 @@ func (v *service) shutdown(ctx context.Context) error {
 	v.closeListeners()
 	stop := context.AfterFunc(ctx, v.cancel) // ends the wait for outcomes
 	defer stop()
+	v.endRenewals()
 	err := v.server.Shutdown(ctx)
 	v.sendLastReports()
 	v.close()
@@ -227,7 +238,7 @@ func (v *service) sendLastReports() {
 	ctx, cancel := context.WithTimeout(v.ctx, lastReportTimeout)
 	defer cancel()
 	var group sync.WaitGroup
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		if l := s.view.Load().link; l != nil {
 			group.Go(func() { l.report(ctx, gatewayproto.LastReport, gatewayproto.Encode(nil)) })
 		}
@@ -241,10 +252,11 @@ func (v *service) close() {
 	v.mu.Lock()
 	v.cancel()
 	v.mu.Unlock()
+	v.endRenewals()
 	if v.server != nil {
 		_ = v.server.Close() // never fails
 	}
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		s.unsubscribeFromLeader()
 	}
 	v.group.Wait()
@@ -254,8 +266,8 @@ func (v *service) close() {
 // the service cannot continue, or the error of ctx.
 func (v *service) follow(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	for _, s := range v.storages {
-		group.Go(func() error { return s.follow(ctx) })
+	for i := range v.storages() {
+		group.Go(func() error { return v.followStorage(ctx, i) })
 	}
 	group.Go(func() error {
 		if v.g.current.Load() != v {
@@ -298,7 +310,7 @@ func (v *service) startWhenFollowing(ctx context.Context) error {
 	if err := v.fault(); err != nil {
 		return err
 	}
-	for _, s := range v.storages {
+	for _, s := range v.storages() {
 		if _, err := s.awaitLeader(ctx); err != nil {
 			return err
 		}
@@ -320,8 +332,8 @@ func (v *service) lead(ctx context.Context, leader *Leader) error {
 	v.mu.Lock()
 	v.draining, v.expired = false, false
 	v.mu.Unlock()
-	for _, s := range v.storages {
-		if err := s.lead(ctx, leader); err != nil {
+	for i := range v.storages() {
+		if err := v.leadStorage(ctx, i, leader); err != nil {
 			return err
 		}
 	}

@@ -21,8 +21,10 @@ type servedStorage struct {
 	admissions
 
 	service *service
+	ctx     context.Context // cancelled when the storage is retired, or the service closes
+	cancel  context.CancelFunc
 	name    string
-	front   gatewayproto.Front // set before the service becomes the current one
+	front   gatewayproto.Front // set before the storage belongs to the current service
 	view    atomic.Pointer[view]
 	slots   slots
 
@@ -88,6 +90,7 @@ var _ interface {
 
 func newServedStorage(v *service, name string) *servedStorage {
 	s := &servedStorage{service: v, name: name, finishes: make(map[uint64]*finish), votes: make(map[uint64]*forwardedTxn)}
+	s.ctx, s.cancel = context.WithCancel(v.ctx)
 	s.slots.init()
 	s.view.Store(&view{source: &source{}})
 	return s
@@ -118,7 +121,7 @@ func (s *servedStorage) awaitLeader(ctx context.Context) (*view, error) {
 	if v.usable() {
 		return v, nil
 	}
-	err := s.service.waitUntil(ctx, func() bool {
+	err := s.service.waitWithin(ctx, s.ctx, func() bool {
 		v = s.view.Load()
 		return v.usable()
 	})
@@ -314,7 +317,7 @@ type mirrorMonitor struct{ monitor }
 // suspends local reads until the horizon has been updated, so only other reads need a round trip.
 func (m mirrorMonitor) PackHorizon() storage.TID {
 	s := m.s
-	if !s.view.Load().direct() && s.leaderReads.Load() != s.horizonAfter.Load() && s.sync(s.service.ctx, true) != nil {
+	if !s.view.Load().direct() && s.leaderReads.Load() != s.horizonAfter.Load() && s.sync(s.ctx, true) != nil {
 		return storage.MaxTID
 	}
 	if own, ok := m.own().(past.Mirror); ok {

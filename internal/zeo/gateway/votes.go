@@ -202,7 +202,7 @@ func (s *servedStorage) failLaterVotesLocked() {
 	if len(s.claimsLocked()) == 0 {
 		return
 	}
-	for _, other := range s.service.storages {
+	for _, other := range s.service.storages() {
 		if s.precedes(other) {
 			other.front.CloseVoting()
 		}
@@ -223,7 +223,7 @@ func (t *forwardedTxn) awaitFate() (fate, error) {
 		own, term, known := t.fate, s.leader.Term, s.view.Load().usable()
 		s.mu.Unlock()
 		shared, lost := false, own == fateLost
-		for _, other := range s.service.storages {
+		for _, other := range s.service.storages() {
 			if s.precedes(other) {
 				voted, anyLost, current := other.summarizeVotes(term)
 				shared, lost, known = shared || voted, lost || anyLost, known && (current || !voted)
@@ -237,7 +237,7 @@ func (t *forwardedTxn) awaitFate() (fate, error) {
 		}
 		select {
 		case <-changed:
-		case <-s.service.ctx.Done():
+		case <-s.ctx.Done():
 			return own, noLeader()
 		}
 	}
