@@ -288,6 +288,9 @@ func (c checker) cluster() {
 		_, err := v.This()
 		c.fail(pos, err)
 	}
+	if running := c.watch.Server.Election; running != "" && c.report.Config != nil && running != readiness.Election(v.Name, v.Etcd.URLs) {
+		c.risk(pos, errors.New("the cluster's name or etcd differs from the running one; finish that change with a restart, or undo it"))
+	}
 	c.clusterExposure(v, pos)
 }
 

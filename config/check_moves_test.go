@@ -27,12 +27,15 @@ func TestChecksFindAMoveThatWasNotApplied(t *testing.T) {
 	}
 }
 
-func TestChecksFindAHostsRemovedDataFile(t *testing.T) {
+func TestChecksFindAnotherClusterName(t *testing.T) {
 	t.Parallel()
-	watch := readiness.NewWatch()
-	path := write(t, map[string]string{"zeo.conf": strings.ReplaceAll(layoutFile, "/missing", "$CONFIG_DIR"), "Data.fs.lock": ""})
-	_, err := config.Check(path, config.Options{Host: "one", Watch: watch})
-	if found := fmt.Sprint(watch.Result.Findings); err != nil || !strings.Contains(found, "was removed or renamed") {
-		t.Errorf("the findings are %s, %v", found, err)
+	file, path := load(t, layoutFile, nil).Cluster, write(t, map[string]string{"zeo.conf": layoutFile})
+	for _, running := range []string{file.Name, "other"} {
+		watch := readiness.NewWatch()
+		watch.Server.Election = readiness.Election(running, file.Etcd.URLs)
+		_, err := config.Check(path, config.Options{Host: "one", Watch: watch})
+		if found := fmt.Sprint(watch.Result.Findings); err != nil || strings.Contains(found, "name or etcd") != (running != file.Name) {
+			t.Errorf("in cluster %s, the findings are %s, %v", running, found, err)
+		}
 	}
 }

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -141,6 +143,10 @@ func (c checker) storages() {
 	for _, v := range c.config.Storages {
 		c.storage(v, true)
 	}
+	faults := c.watch.Server.BackendFaults
+	for _, backend := range slices.Sorted(maps.Keys(faults)) {
+		c.about(backend).finding(faults[backend] + "; correct that, and restart this host while another backend is in sync")
+	}
 }
 
 // unavailable returns the reporter for what keeps a storage from opening.
@@ -170,10 +176,6 @@ func (c checker) storage(v Storage, required bool) {
 func (c checker) checkDataFile(f *FileStorage) error {
 	if f.ReadOnly {
 		return checkAccess(f.Path, accessRead)
-	}
-	// The leader notices this on a standby only at the next commit.
-	if c.running && c.config.Cluster != nil && !pathExists(f.Path) && pathExists(f.Path+".lock") {
-		return fmt.Errorf("%s was removed or renamed; put it back, or restart this host while another backend is in sync", quote(f.Path))
 	}
 	return cmp.Or(c.checkFile(f.Path, 0), checkExisting(f.Path+".lock", accessRead|accessWrite))
 }

@@ -146,7 +146,9 @@ func (s *site) latentFaults() (all []latentFault) {
 		case shared || info.IsDir():
 			add("is not mounted", `mount -t tmpfs -o mode=755 none $p`, unmount)
 			add("is mounted read-only", `mount --bind -o ro $p $p`, unmount)
-		case filepath.Ext(path) != ".fs": // damage to data is a matter for the scrub
+		case filepath.Ext(path) == ".fs": // a resync repairs it
+			add("is empty", `: >$p`, `true`)
+		default:
 			add("is empty", saved+`: >$p`, restored)
 		}
 		switch {

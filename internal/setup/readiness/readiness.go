@@ -5,6 +5,7 @@ package readiness
 import (
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
@@ -59,6 +60,10 @@ type Server struct {
 	Loaded map[string]string
 	// Shared has the cluster's settings in effect, unless an agreed configuration overrides the file.
 	Shared map[string]string
+	// Election is the [Digest] of the cluster's name and etcd's sorted URLs.
+	Election string
+	// BackendFaults has the errors of the health checks of a standby's open backends, by MIRROR/NAME.
+	BackendFaults map[string]string
 	// Records has the id of each standalone mirror, by name.
 	Records map[string]string
 	// StateFiles and Sockets must exist while it runs.
@@ -83,6 +88,11 @@ func NewWatch() *Watch {
 // Digest identifies values without revealing them, provided that they cannot be guessed.
 func Digest(values ...string) string {
 	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "zeoraid check %q", values)))
+}
+
+// Election returns [Server.Election].
+func Election(cluster string, etcd []string) string {
+	return Digest(append(slices.Sorted(slices.Values(etcd)), cluster)...)
 }
 
 // The pause between the checks of a bucket that works, and the longest for one that does not.

@@ -21,6 +21,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/fileproc"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
+	"github.com/zeoraid/raidstorage/storage"
 )
 
 const (
@@ -180,7 +181,7 @@ func (h *host) noteClusterSecrets() {
 
 // runHostChecks is [daemon.runChecks] for the host of a cluster, in any role.
 func (h *host) runHostChecks(ctx context.Context) {
-	dir := h.Config.HostStateDir()
+	dir, guards := h.Config.HostStateDir(), fileGuards(h.Config)
 	h.runChecks(ctx, func(v *readiness.Server) {
 		v.Host, v.Names, v.ZEOHosts = h.name, h.addresses.Table(), h.zeoHosts()
 		v.StateFiles = append(slices.Sorted(maps.Values(stateDirs(h.Config))), filepath.Join(dir, "lock"))
@@ -190,10 +191,50 @@ func (h *host) runHostChecks(ctx context.Context) {
 		if cfg := h.cfg.Load(); !cfg.Cluster.Agreed.InForce() { // otherwise checkFile compares them
 			v.Shared = cfg.Shared()
 		}
+		v.Election = readiness.Election(h.Config.Cluster.Name, h.Config.Cluster.Etcd.URLs)
+		if h.turns.term.Load() == nil { // the leader's mirrors check its own backends
+			v.BackendFaults = h.backendFaults(ctx, guards)
+		}
 		if h.gateway.Serving() {
 			v.Sockets = socketPaths(h.Config)
 		}
 	})
+}
+
+// fileGuards returns a guard for each file backend of this host, by MIRROR/NAME.
+func fileGuards(cfg *config.Config) map[string]*diskguard.Guard {
+	guards := make(map[string]*diskguard.Guard)
+	for _, s := range cfg.Here() {
+		m, ok := s.Kind.(*config.Mirror)
+		if !ok {
+			continue
+		}
+		for _, b := range m.Members {
+			if file, ok := b.Kind.(*config.FileStorage); ok {
+				guards[config.MemberName(s.Name, b.Name)] = diskguard.New(file.Path)
+			}
+		}
+	}
+	return guards
+}
+
+// backendFaults finds the open backends whose files were removed, replaced or cut. The leader would notice that
+// only at the next commit. It does notice a disk that hangs.
+func (h *host) backendFaults(ctx context.Context, guards map[string]*diskguard.Guard) map[string]string {
+	faults := make(map[string]string)
+	for name, guard := range guards {
+		backend, unchanged := h.exporters[name].Hold()
+		file, ok := backend.(storage.Checker)
+		if !ok {
+			continue
+		}
+		err := guard.Do(ctx, diskguard.OptionalTimeout, func() error { return file.Check(ctx) })
+		inconclusive := errtype.Is[*diskguard.HungError](err) || !unchanged()
+		if err != nil && !inconclusive {
+			faults[name] = err.Error()
+		}
+	}
+	return faults
 }
 
 // zeoHosts returns the IP addresses at which this host is to serve clients.
