@@ -286,6 +286,9 @@ func (e env) runRestore(ctx context.Context, f *restoreFlags, plan *restore.Plan
 			job.Warn("cannot check the references that clients have committed during the restore: " + err.Error())
 		}
 	}
+	if err := plan.CheckPackedReferences(ctx, d.State == decision.Applied, func(step string) { f.say(e, step) }); err != nil {
+		job.Warn("cannot check whether a pack has removed objects that another database refers to: " + err.Error())
+	}
 	for _, fault := range remainingFaults(plan) {
 		f.say(e, fault)
 		status = exitRecovering

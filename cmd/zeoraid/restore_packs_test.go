@@ -128,3 +128,10 @@ func TestRestoreUsesPackedBackendsUnlessAnotherIsPackedBeyondTheTime(t *testing.
 		t.Errorf("for the newest state:\n%s", out)
 	}
 }
+
+func TestRestoreThatRefersToAPackedObjectIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	d, at := siteWithRemovedItem(t, pairArchives(t))
+	d.restoreSite(exitRecovering, "object 0000000000000007 of storage 1, which is missing", "-at", at, "-from", "1/a", "-yes")
+	d.restoreSite(exitClean, "prepared", "-at", at, "-yes")
+}

@@ -115,3 +115,21 @@ func TestRestoreReportsAReferenceThatFollowedItsPreview(t *testing.T) {
 		t.Error("the restore counts as a success")
 	}
 }
+
+func TestCommitsThatARestoreKeepsNeedNoWayBack(t *testing.T) {
+	t.Parallel()
+	p := newServedPair(t, "")
+	cfg, err := config.Load(p.dir+"/zeo.conf", config.Options{})
+	must(t, err, os.Rename(p.dir+"/2-state", p.dir+"/gone"))
+	plan := &restore.Plan{Request: restore.Request{Config: cfg}}
+	defer plan.Close()
+	must(t, plan.Make(t.Context()))
+	p.clients[1:].set(t, 0, "order")
+	d, err := plan.Run(t.Context(), transfer.Job{}, func(string) {})
+	must(t, err)
+	d, err = plan.Await(t.Context(), d)
+	if must(t, err); d.Choice("2") == nil || d.Before() != 0 {
+		t.Errorf("want a restore of mirror 2 without a way back, which could only discard later commits: %+v", d)
+	}
+	wantRoots(t, p.zeo, "first", "order")
+}

@@ -109,6 +109,9 @@ func (s *site) Check(ctx context.Context, d *decision.Decision, resumed bool) er
 			reason = inv.checkChoice(ctx, *c, fresh)
 			if inv.hasClientCommit(ctx, c.Seen) {
 				c.Seen = max(c.Seen, inv.end())
+				if keepsAll := reason == "" && !c.Staged && !c.Cut; keepsAll { // so they need no way back
+					c.End = max(c.End, inv.replica(c.Backend).last)
+				}
 			}
 			if served := inv.newest(inv.isCurrent); served != nil && c.Replaces != 0 {
 				c.Replaces = max(c.Replaces, served.last)

@@ -34,6 +34,7 @@ type Mirror struct {
 	served  bool      // Chosen is a backend from which clients are being served
 	equals  []*Source // otherwise, the others that have the same state, best first
 	avoided *Source   // a cheaper one that may lack objects (rule O13), or nil
+	exposed bool      // a pack of another mirror may have removed objects that Chosen refers to
 }
 
 // filter returns the matching items in a new slice.

@@ -34,6 +34,9 @@ func (p *Plan) avoidPacks(ctx context.Context) error {
 		})
 		switch {
 		case len(complete) == 0:
+			for _, other := range packed {
+				other.exposed = other.exposed || other != m
+			}
 			p.warn("mirror %s: a pack may have removed objects that only mirror %s referred to at that time; "+
 				"if they refer to each other, look for dangling references with zeoraid verify afterwards", m.Name, referrer.Name)
 		case m.Chosen != nil:

@@ -237,7 +237,7 @@ func (p *Plan) checkCluster(context.Context) error {
 	holder := find(p.peers, func(v *peer) bool { return v.Store != "" && slices.ContainsFunc(p.Mirrors, v.holds) })
 	switch {
 	case p.self != nil && !p.Running:
-		return location.Refuse("check -host and the working directory; a copy of a host needs its own name and address",
+		return location.Refuse("check -host and the working directory, or restart the host if it has lost its state directory; a copy of a host needs its own name and address",
 			"host %s is running, but does not use the state directory %s of this machine", c.Self, p.dir)
 	case p.self == nil && p.leader != nil && p.leader.Commits && !p.wantsNewest():
 		return location.Refuse("start this host and repeat the command, or, "+p.elsewhere(p.leader.name),

@@ -5,6 +5,7 @@ package restore
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -71,6 +72,8 @@ func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 		d := dangling.Database{Name: m.Name}
 		if s := m.current; s != nil && !p.isCarried(m.Name) {
 			d.Old = dangling.History{Log: s.log, End: s.Last}
+		} else if m.Chosen == nil && m.has(m.isCurrent) { // it is served from another host
+			d.Old = m.archivedHistory(ctx)
 		}
 		d.New = d.Old
 		if s := m.Chosen; s != nil {
@@ -88,6 +91,14 @@ func (p *Plan) databases(ctx context.Context) (all []dangling.Database) {
 		}
 	}
 	return all
+}
+
+// archivedHistory returns the current timeline of the most recent backup, or the zero value.
+func (m *Mirror) archivedHistory(ctx context.Context) (h dangling.History) {
+	if s := find(m.Sources, func(s *Source) bool { return s.isBackup() && !s.Foreign && s.Last == m.archived() }); s != nil {
+		h.Log, h.End = s.resolve(ctx, 0)
+	}
+	return h
 }
 
 // plainFiles returns the paths of the files that are served outside mirrors, by storage.
@@ -128,6 +139,9 @@ func (p *Plan) cutBefore(ctx context.Context, b *dangling.Break) error {
 		return refuse("otherwise, first remove that reference")
 	}
 	s := cmp.Or(m.Chosen, m.current)
+	if s == nil {
+		return refuse("to take that mirror back too, run: " + p.including(m))
+	}
 	isWanted := m.byName || s.Kind == Saved && !s.Rescued || s.archive != nil && p.Options.Run != ""
 	switch {
 	case p.splitsJoint():
@@ -173,6 +187,48 @@ func (p *Plan) including(m *Mirror) string {
 	return p.With(flags...)
 }
 
+// CheckPackedReferences sets Plan.Dangling if a restored mirror refers to an object that a pack has removed from
+// another (rule O13). That takes a pass over its whole log, so it follows the restore instead of delaying it.
+func (p *Plan) CheckPackedReferences(ctx context.Context, applied bool, step func(string)) error {
+	if p.Dangling != "" || !slices.ContainsFunc(p.restored(), func(m *Mirror) bool { return m.exposed }) {
+		return nil
+	}
+	step("checking the references between the databases")
+	all, closeAll := openFiles(ctx, p.resultFiles(applied))
+	defer closeAll()
+	if len(all) < len(p.Mirrors)+len(p.plainFiles()) {
+		return errors.New("this machine does not have all databases; " + p.verifyAdvice())
+	}
+	for i := range all {
+		d, m := &all[i], p.mirror(all[i].Name)
+		isRestored := m != nil && m.Chosen != nil
+		if isRestored {
+			d.Old.End, d.New.End = 0, m.Choice.End // every reference counts as new
+		}
+		d.Trusted = !isRestored || !m.exposed
+	}
+	b, err := dangling.Find(ctx, all)
+	if b != nil {
+		p.noteDangling(b)
+	}
+	return err
+}
+
+// resultFiles returns the local files that have the databases once the decision is stored or applied, by storage.
+func (p *Plan) resultFiles(applied bool) map[string]string {
+	paths := p.plainFiles()
+	for _, m := range p.Mirrors {
+		switch s := cmp.Or(m.target, m.current); {
+		case s == nil || s.file() == nil:
+		case m.Choice.Staged && !applied:
+			paths[m.Name] = Staging(s.file()).Location().Target
+		default:
+			paths[m.Name] = s.file().Path
+		}
+	}
+	return paths
+}
+
 // CheckLateCommits sets Plan.Dangling if the restore, which has been applied, has broken a reference that clients
 // have committed to another storage since the preview.
 func (p *Plan) CheckLateCommits(ctx context.Context) error {
@@ -194,13 +250,7 @@ func (p *Plan) CheckLateCommits(ctx context.Context) error {
 }
 
 func (p *Plan) findLateBreak(ctx context.Context) (*dangling.Break, error) {
-	paths := p.plainFiles()
-	for _, m := range p.Mirrors {
-		if s := cmp.Or(m.target, m.current); s != nil && s.file() != nil {
-			paths[m.Name] = s.file().Path
-		}
-	}
-	all, closeAll := openFiles(ctx, paths)
+	all, closeAll := openFiles(ctx, p.resultFiles(true))
 	defer closeAll()
 	for i, d := range all {
 		if slices.Contains(p.Untouched, d.Name) {
