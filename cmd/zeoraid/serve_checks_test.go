@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/daemon"
 	"github.com/zeoraid/raidstorage/config"
 	"github.com/zeoraid/raidstorage/internal/setup/readiness"
 	"github.com/zeoraid/raidstorage/internal/testkit/testutil"
@@ -53,6 +54,26 @@ func TestStatusWarnsOfWhatARestartWouldLose(t *testing.T) {
 	move("away", "new/state")
 	writeText(t, filepath.Join(dir, "token"), "0123456789abcdef")
 	awaitStatusText(t, s, exitClean, "note: storage plain is not mirrored")
+}
+
+func TestStatusWarnsOfAMistypedPathUntilItIsApplied(t *testing.T) {
+	t.Parallel()
+	dir := testutil.ShortDir(t)
+	s, _ := startServer(t, "serve", "-config", writeCheckedConfig(t, dir))
+	writeCheckedConfig(t, dir, "b/Data.fs", "b/Date.fs", "b/blobs", "b/blods")
+	awaitStatusText(t, s, exitRecovering, "the path of backend")
+	awaitStatusText(t, s, exitRecovering, "the blob-dir of backend")
+	runExpecting(t, exitClean, "applied", "reload", "-token-file", dir+"/token", "-admin", s.admin)
+	awaitStatusText(t, s, exitClean, "optimal")
+}
+
+func TestStatusWarnsOfAReadOnlyStandby(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, 177)
+	leader, standby := s.startBoth()
+	standby.stop()
+	s.start(standby.name, func(o *daemon.Options) { o.Config.Server.ReadOnly = true })
+	s.awaitStatus(leader.name, "on host "+standby.name+", <zeo> has read-only")
 }
 
 func TestLeaderShowsTheFindingsOfAStandby(t *testing.T) {

@@ -46,6 +46,8 @@ type Result struct {
 	Secrets []string `json:"secrets,omitempty"`
 	// Archives identifies the archive that the host finds for each backup, by MIRROR/NAME.
 	Archives map[string]string `json:"archives,omitempty"`
+	// ReadOnly means that the host may lead, but would refuse commits.
+	ReadOnly bool `json:"read_only,omitempty"`
 }
 
 // Server describes a running server, which may differ from what its files now say.
@@ -60,6 +62,8 @@ type Server struct {
 	Loaded map[string]string
 	// Shared has the cluster's settings in effect, unless an agreed configuration overrides the file.
 	Shared map[string]string
+	// Places has the paths and URLs of the data in use, by a description of their keys.
+	Places map[string]string
 	// Election is the [Digest] of the cluster's name and etcd's sorted URLs.
 	Election string
 	// BackendFaults has the errors of the health checks of a standby's open backends, by MIRROR/NAME.

@@ -51,7 +51,11 @@ func CheckTask() fileproc.Task {
 		mu.Lock()
 		defer mu.Unlock()
 		watch.Server = q.Server
-		_, _ = config.Check(q.Path, config.Options{Host: q.Server.Host, Watch: watch}) // an error is a finding too
+		report, _ := config.Check(q.Path, config.Options{Host: q.Server.Host, Watch: watch}) // an error is a finding too
+		if file := report.Config; file != nil {
+			watch.Result.Findings = append(watch.Result.Findings, movedData(q.Server.Places, file)...)
+			watch.Result.ReadOnly = file.Server.ReadOnly
+		}
 		output, err := json.Marshal(watch.Result)
 		return string(output), err
 	}
@@ -148,7 +152,7 @@ func (d *daemon) checkResult() (result readiness.Result) {
 
 // describeStandalone implements the argument of [daemon.runChecks].
 func (s *standalone) describeStandalone(v *readiness.Server) {
-	v.Records = make(map[string]string)
+	v.Records, v.Places = make(map[string]string), dataPlaces(s.current.Load())
 	for name, dir := range s.openStateDirs() {
 		v.StateFiles = append(v.StateFiles, filepath.Join(dir, "lock"))
 		if record := s.opened.Mirrors[name].Status().Membership; record.Epoch > 0 {
@@ -191,6 +195,7 @@ func (h *host) runHostChecks(ctx context.Context) {
 		if cfg := h.cfg.Load(); !cfg.Cluster.Agreed.InForce() { // otherwise checkFile compares them
 			v.Shared = cfg.Shared()
 		}
+		v.Places = dataPlaces(h.Config) // a host opens its backends as its file was at the start
 		v.Election = readiness.Election(h.Config.Cluster.Name, h.Config.Cluster.Etcd.URLs)
 		if h.turns.term.Load() == nil { // the leader's mirrors check its own backends
 			v.BackendFaults = h.backendFaults(ctx, guards)
@@ -248,6 +253,8 @@ func (h *host) zeoHosts() (all []string) {
 // announcedChecks returns the field Checks of this host's announcement.
 func (h *host) announcedChecks() string {
 	result := h.checkResult()
+	self, _ := h.Config.Cluster.This() // it succeeded at startup
+	result.ReadOnly = (result.ReadOnly || h.Config.Server.ReadOnly) && !self.NeverLead
 	for _, secret := range h.Config.Cluster.Secrets {
 		result.Secrets = append(result.Secrets, readiness.Digest(secret))
 	}

@@ -83,7 +83,7 @@ func clusterFindings(hosts []cluster.Host, leader string, leaderIPs []string) (a
 	}
 	for _, name := range slices.Sorted(maps.Keys(results)) {
 		own := results[name]
-		for _, f := range slices.Concat(own.Findings, extraSecrets(own, results), otherArchives(own, results[leader])) {
+		for _, f := range slices.Concat(own.Findings, extraSecrets(own, results), otherArchives(own, results[leader]), refusesWrites(own, results[leader])) {
 			if floats := f.Kind == readiness.Address && f.Subject != "" && slices.Contains(leaderIPs, f.Subject); floats && name != leader {
 				notes = append(notes, fmt.Sprintf("host %s can take over only if the address %s moves to it", name, f.Subject))
 				continue
@@ -104,6 +104,15 @@ func extraSecrets(own readiness.Result, hosts map[string]readiness.Result) []rea
 		}
 	}
 	return nil
+}
+
+// refusesWrites finds a host whose takeover would end all commits.
+func refusesWrites(own, leader readiness.Result) []readiness.Finding {
+	if !own.ReadOnly || leader.ReadOnly {
+		return nil
+	}
+	return []readiness.Finding{{Topic: readiness.Topic{Kind: readiness.Config},
+		Text: "<zeo> has read-only, so no client could commit after a takeover; remove that key, or set never-lead, and restart the host"}}
 }
 
 // otherArchives finds the backups that a failover would continue in another archive.
