@@ -59,7 +59,7 @@ func (p *Plan) listHistories(ctx context.Context) error {
 				m.Histories = append(m.Histories, h)
 				continue
 			}
-			if s.hasData() && m.isUnserved(ctx, s) {
+			if s.hasData() && p.isUnserved(ctx, m, s) {
 				m.Histories = append(m.Histories, History{Source: s.String(), Last: s.Last, Missing: s.isBackup(), Command: p.offer(m, s), in: s})
 			}
 			for _, t := range s.timelines[min(1, len(s.timelines)):] {
@@ -77,7 +77,7 @@ func (p *Plan) listHistories(ctx context.Context) error {
 }
 
 // isUnserved reports whether s is known to end with a transaction that the in-sync backends lack.
-func (m *Mirror) isUnserved(ctx context.Context, s *Source) bool {
+func (p *Plan) isUnserved(ctx context.Context, m *Mirror, s *Source) bool {
 	served := filter(m.Sources, func(b *Source) bool { return m.inSync(b) && !b.unreadable() })
 	local := find(served, func(b *Source) bool { return b.log != nil })
 	isLater := !slices.ContainsFunc(served, func(b *Source) bool { return b.Last >= s.Last })
@@ -94,7 +94,19 @@ func (m *Mirror) isUnserved(ctx context.Context, s *Source) bool {
 		return !examine.Has(ctx, local.log, s.Last) && examine.Relate(ctx, s.archive, local.log) != archive.Current
 	}
 	owner, err := examine.Ask(ctx, s.archive.Ownership) // only other hosts can read the served log
-	return err == nil && owner.ID != m.record.Mirror
+	// A refounded cluster has another id too, until it has adopted the archive.
+	return err == nil && owner.ID != m.record.Mirror && !p.isServedElsewhere(ctx, m, s.Last)
+}
+
+// isServedElsewhere reports whether a host finds the transaction tid in an in-sync backend of m.
+func (p *Plan) isServedElsewhere(ctx context.Context, m *Mirror, tid storage.TID) bool {
+	if p.Config.Cluster == nil {
+		return false
+	}
+	peers, _ := askHosts(ctx, p.Config.Cluster, tid) // without an answer, the operator decides
+	defer closePeers(peers)
+	hasIt := func(s *Source) bool { return m.inSync(s) && s.End == tid }
+	return slices.ContainsFunc(peers, func(v *peer) bool { return slices.ContainsFunc(v.Sources[m.Name], hasIt) })
 }
 
 // offer returns the command that previews the restore of s.
@@ -271,6 +283,10 @@ func (p *Plan) LacksCommits() bool { return p.lists(func(h History) bool { retur
 
 // LeavesCommits reports whether a mirror that the request covers stays as it is, and lacks such commits.
 func (p *Plan) LeavesCommits() bool {
+	// The leader has decided about the data, but may not have adopted the archives yet.
+	if onlyJoins := p.Refound && p.leader != nil && p.leader != p.self && len(p.restored()) == 0; onlyJoins {
+		return false
+	}
 	return slices.ContainsFunc(p.Mirrors, func(m *Mirror) bool {
 		stays := m.Chosen == nil && !p.isCarried(m.Name)
 		return p.covers(m) && stays && slices.ContainsFunc(m.Histories, func(h History) bool { return h.Missing })

@@ -133,7 +133,11 @@ func (p *Plan) Close() {
 			s.close()
 		}
 	}
-	for _, v := range p.peers {
+	closePeers(p.peers)
+}
+
+func closePeers(peers []*peer) {
+	for _, v := range peers {
 		if v.conn != nil {
 			v.conn.Close()
 		}
