@@ -17,6 +17,8 @@ import (
 const (
 	minFollowDelay = time.Millisecond
 	maxFollowDelay = 100 * time.Millisecond
+	// maxQuietTime is how long a feed relies on the announcements of a server, which may have hung.
+	maxQuietTime = 5 * time.Second
 )
 
 // Follow is a change feed. It yields every transaction of s that is later than after, once and in
@@ -67,7 +69,7 @@ func (c *Cursor) Follow(ctx context.Context, s Storage) iter.Seq2[*Transaction, 
 				delays.Reset()
 			}
 			if err == nil {
-				err = delays.Wait(ctx)
+				err = f.wait(ctx, &delays)
 			}
 			if err != nil {
 				if err != errStopped {
@@ -89,6 +91,31 @@ type feed struct {
 	atTime         bool           // after is a time, and the feed has not found it in the log
 	previous       *loadhint.Head // of the last poll that found after in the history
 	yield          func(*Transaction, error) bool
+
+	// The latest poll, if it has found nothing to wait for but a commit.
+	idle     *loadhint.Head
+	idleLast TID
+}
+
+// wait returns when the next poll is due.
+func (f *feed) wait(ctx context.Context, delays *backoff.Backoff) error {
+	for start := time.Now(); ; {
+		if err := delays.Wait(ctx); err != nil {
+			return err
+		}
+		quiet := f.idle != nil && f.idle.StillLast != nil && f.idle.StillLast(uint64(f.idleLast))
+		if !quiet || time.Since(start) >= maxQuietTime {
+			return nil
+		}
+	}
+}
+
+// unchanged reports whether the storage is as it was at the previous poll, which has found nothing to yield.
+func (f *feed) unchanged(head *loadhint.Head, last TID) bool {
+	if f.idle == nil || !f.idle.Unbroken() {
+		return false
+	}
+	return last == f.idleLast && head.Packed == f.idle.Packed && head.Origin == f.idle.Origin
 }
 
 // poll yields the transactions that s has now.
@@ -102,8 +129,13 @@ func (f *feed) poll(ctx context.Context) error {
 		f.previous = head
 	case last < f.after && (head.Frozen || TID(head.Origin) >= f.after):
 	case last < f.after && f.atTime && TID(head.Packed) <= f.after: // nothing was committed since that time
+	case f.unchanged(head, last):
 	default:
 		err = f.read(ctx, head, last)
+	}
+	f.idle, f.idleLast = nil, last
+	if last <= f.after {
+		f.idle = head
 	}
 	if err == nil && head.Frozen {
 		return &UnsupportedError{Storage: f.s.Name(), Capability: "waiting for commits in a historical view"}

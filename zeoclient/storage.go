@@ -137,6 +137,7 @@ func (s *Storage) LastTID(ctx context.Context) (storage.TID, error) {
 	if head != nil {
 		head.Watch(&s.breaks)
 		head.Frozen = c.info.historical
+		head.StillLast = func(tid uint64) bool { return c.seen.Load() == tid && c.failure() == nil }
 	}
 	last, err := s.lastTID(ctx, c)
 	return last, s.explainBehind(head, err)

@@ -19,6 +19,8 @@ type Head struct {
 	// Packed is the last transaction that a pack is known to have reached, or 0. The log does not show
 	// that if the pack has removed the transaction.
 	Packed uint64
+	// StillLast reports, without a request, that a server has announced no commit after tid. It may be nil.
+	StillLast func(tid uint64) bool
 
 	breaks *atomic.Uint64
 	seen   uint64

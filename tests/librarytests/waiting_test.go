@@ -1,0 +1,71 @@
+package librarytests
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/zeoraid/raidstorage/memstorage"
+	"github.com/zeoraid/raidstorage/storage"
+	"github.com/zeoraid/raidstorage/storagetest"
+	"github.com/zeoraid/raidstorage/zeoclient"
+	"github.com/zeoraid/raidstorage/zeoserver"
+	"google.golang.org/grpc/test/bufconn"
+)
+
+type countedConn struct {
+	net.Conn
+	writes *atomic.Int64
+}
+
+func (c countedConn) Write(b []byte) (int, error) {
+	c.writes.Add(1)
+	return c.Conn.Write(b)
+}
+
+func TestWaitingFeedLeavesTheServerAlone(t *testing.T) {
+	for _, position := range []string{"a time", "the last transaction"} {
+		synctest.Test(t, func(t *testing.T) {
+			server, err := zeoserver.New(zeoserver.Config{Storages: map[string]storage.Storage{"1": memstorage.New("db")}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer server.Close()
+			listener := bufconn.Listen(1 << 16)
+			go server.Serve(listener)
+			var writes atomic.Int64
+			client, err := zeoclient.Open(t.Context(), zeoclient.Options{Addresses: []string{"127.0.0.1:1"}, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+				conn, err := listener.DialContext(ctx)
+				return countedConn{conn, &writes}, err
+			}})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer client.Close()
+			after := storagetest.Commit(t, client, map[storage.OID]string{1: "before"})
+			if position == "a time" {
+				after = storage.TIDFromTime(time.Now().Add(time.Second))
+			}
+			received := make(chan error)
+			go func() {
+				for _, err := range storage.Follow(t.Context(), client, after) {
+					received <- err
+					break
+				}
+			}()
+			writes.Store(0)
+			time.Sleep(time.Minute + 2*time.Second) // simulated
+			if n := writes.Load(); n > 40 {
+				t.Errorf("a feed at %s sent %d requests in a quiet minute", position, n)
+			}
+			storagetest.Commit(t, client, map[storage.OID]string{1: "after"})
+			committed := time.Now()
+			if err := <-received; err != nil || time.Since(committed) > 200*time.Millisecond {
+				t.Errorf("a feed at %s returned %v after %v", position, err, time.Since(committed))
+			}
+		})
+	}
+}
