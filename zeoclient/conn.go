@@ -79,6 +79,10 @@ type conn struct {
 
 	blobRecord atomic.Pointer[[]byte] // the encoded record for which a probe last found a blob
 
+	// See iterate_release.go.
+	skipping  chan struct{} // a semaphore
+	earlyEnds earlyEnds
+
 	ids           atomic.Int64
 	blobChunks    atomic.Uint64 // counts the chunks of downloads
 	received      atomic.Uint64 // counts frames, and chunks of large frames

@@ -55,6 +55,7 @@ func (o *Options) connect(ctx context.Context, address string, readOnly bool, ev
 		in: in, calls: map[int64]*call{}, downloads: map[blobKey]*download{},
 		output: output{out: &zeowire.Writer{Encoding: encoding}, spare: &zeowire.Writer{Encoding: encoding}, direct: netio.New(nc)},
 		wake:   make(chan struct{}, 1), done: make(chan struct{}), connected: time.Now(),
+		skipping: make(chan struct{}, maxSkipping),
 	}
 	c.wg.Go(c.write)
 	c.wg.Go(func() { c.read(frames, o.MaxFrameBytes) })

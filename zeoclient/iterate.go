@@ -71,6 +71,8 @@ type iteration struct {
 	startMain  *future[int64]
 	scout      *future[txnHeader] // the request in flight, or nil
 	scoutEnded bool
+	found      bool          // the scout has found a transaction
+	failed     bool          // by no choice of the caller, so the iterators may have ended
 	window     []*pendingTxn // the first one is being yielded
 	buffered   int64         // bytes of records in the window
 	inFlight   int64         // record requests in flight
@@ -144,7 +146,7 @@ func (s *Storage) Iterate(ctx context.Context, from, through storage.TID) iter.S
 		}
 		for next, restarts := from, 0; restarts <= maxRestarts; restarts++ {
 			start := next
-			if next, err = s.iterate(ctx, c, start, through, yield); isBetweenRenames(err) {
+			if next, err = s.iterateInParts(ctx, c, start, through, yield); isBetweenRenames(err) {
 				if stopped := backoff.Sleep(ctx, time.Duration(restarts)*renameDelay); stopped != nil {
 					err = stopped
 					break
@@ -180,13 +182,35 @@ func isBetweenRenames(err error) bool {
 	return ok && e.Call == zeowire.IteratorStart && e.Class == "builtins.FileNotFoundError"
 }
 
+// iterateInParts is like iterate, but splits a search on a Python server where it has stopped before.
+func (s *Storage) iterateInParts(ctx context.Context, c *conn, from, through storage.TID, yield func(*storage.Transaction, error) bool) (next storage.TID, err error) {
+	if !c.info.python || !loadhint.ReadsHeadersOnly(ctx) {
+		return s.iterate(ctx, c, from, through, yield)
+	}
+	stopped := false
+	noting := func(txn *storage.Transaction, err error) bool {
+		if stopped = !yield(txn, err); stopped {
+			c.earlyEnds.add(from, txn.TID)
+		}
+		return !stopped
+	}
+	end := c.earlyEnds.expected(from, through)
+	if next, err = s.iterate(ctx, c, from, end, noting); err != nil || stopped || end == through {
+		return next, err
+	}
+	return s.iterate(ctx, c, end+1, through, noting)
+}
+
 // iterate runs one pair of iterators. After an error, next is the first tid that was not yielded.
 func (s *Storage) iterate(ctx context.Context, c *conn, from, through storage.TID, yield func(*storage.Transaction, error) bool) (next storage.TID, err error) {
 	it := &iteration{s: s, c: c, headers: loadhint.ReadsHeadersOnly(ctx)}
 	if c.info.blobs && !loadhint.IgnoresBlobs(ctx) {
 		it.blobFlags, it.mayProbe = c.info.blobFlags, !c.info.blobFlags
 	}
-	defer it.release()
+	defer func() {
+		it.failed = err != nil && ctx.Err() == nil
+		it.release(ctx)
+	}()
 	if err := it.begin(ctx, from, through); err != nil {
 		return from, err
 	}
@@ -398,6 +422,7 @@ func (it *iteration) harvestScout() error {
 		it.scoutEnded = true
 		return nil
 	}
+	it.found = true
 	it.s.observe(f.value.TID)
 	p := &pendingTxn{
 		meta:  *f.value,
@@ -634,77 +659,4 @@ func (it *iteration) decodeRecord(v zeowire.Value) (*storage.Record, error) {
 		r.OpenBlob = it.s.blobOpener(r)
 	}
 	return r, nil
-}
-
-// drop abandons the requests for p and releases its record iterator on the server.
-func (it *iteration) drop(p *pendingTxn) {
-	for _, f := range append(p.ahead, p.record) {
-		if f != nil {
-			it.c.forget(f.call)
-			it.inFlight--
-		}
-	}
-	switch {
-	case p.ended:
-	case p.started:
-		it.free(p.id)
-	default:
-		it.freeLater(p.start)
-	}
-}
-
-// release frees the server's iterators when the iteration ends.
-func (it *iteration) release() {
-	for _, p := range it.window {
-		it.drop(p)
-	}
-	if it.scout != nil {
-		it.c.forget(it.scout.call)
-	}
-	if it.scoutEnded && len(it.window) == 0 {
-		it.finish()
-		return
-	}
-	for _, f := range []*future[int64]{it.startScout, it.startMain} {
-		if f != nil && !(f == it.startScout && it.scoutEnded) {
-			it.freeLater(f)
-		}
-	}
-}
-
-// finish advances the main iterator to its end without waiting for the reply. The Python server
-// keeps the last transaction of an iterator that is merely released.
-func (it *iteration) finish() {
-	main := zeowire.Int(it.startMain.value)
-	next := it.c.newCall(zeowire.IteratorNext, nil)
-	_ = it.c.post(func(w *zeowire.Writer) error {
-		if err := next.encode(w, main); err != nil {
-			return err
-		}
-		return w.Message(zeowire.AsyncCall(zeowire.IteratorGC, zeowire.List(main)))
-	})
-}
-
-// free releases an iterator on the server.
-func (it *iteration) free(id int64) {
-	// An error means that the connection is closed, which releases its iterators.
-	_ = it.c.post(asyncCall(zeowire.IteratorGC, zeowire.List(zeowire.Int(id))))
-}
-
-// freeLater releases an iterator as soon as its id is known.
-func (it *iteration) freeLater(f *future[int64]) {
-	if f.ready() {
-		if f.call.err == nil {
-			it.free(f.value)
-		}
-		return
-	}
-	if !f.call.sent {
-		return
-	}
-	it.c.spawn(func() {
-		if it.c.wait(context.Background(), f.call) == nil {
-			it.free(f.value)
-		}
-	})
 }

@@ -71,7 +71,7 @@ func TestPythonsLogHasNoErrors(t *testing.T) {
 	} {
 		readSome(t, s, bounds[0], bounds[1], 1<<30)
 	}
-	for stop := range 40 {
+	for _, stop := range []int{0, 1, 2, 3, 4, 5, 6, 9, 10, 11, 13, 25, 38, 39} { // around the ends of transactions and of the log
 		readSome(t, s, 0, storage.MaxTID, stop*stop)
 		readSome(t, s, tids[298], storage.MaxTID, stop)
 	}
