@@ -866,6 +866,22 @@ class Integration(Case):
         self.assertEqual(values(db), [1] * 20)
         self.assert_read_ahead(storage)
 
+    def test_uri_with_several_hosts(self):
+        from zeoraid.client.uri import resolve
+
+        server = self.serve()
+        self.fill(server.address)
+        silent = self.relay(server.address)
+        silent.hold_new = True
+        hosts = f"127.0.0.1:{silent.address[1]},127.0.0.1:{server.address[1]}"
+        factory, remaining = resolve(f"zeoraid://{hosts}?server_timeout=5&connection_cache_size=5")
+        db = ZODB.DB(factory())
+        self.addCleanup(db.close)
+        self.assertEqual(values(db), [0] * 20)
+        self.assertEqual(remaining, {"connection_cache_size": "5"})
+        self.assertEqual(resolve(f"zeoraid://{hosts},[::1]:8100,[::1]?x=1")[1], {"x": "1"})
+        self.assertRaisesRegex(ValueError, "empty entry", resolve, f"zeoraid://{hosts},")
+
     def test_manual(self):
         """Runs each example of docs/client.md in its own process."""
         server = self.serve()

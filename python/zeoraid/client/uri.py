@@ -1,8 +1,9 @@
-"""The zodburi scheme zeoraid://, which has the syntax of zeo://."""
+"""The zodburi scheme zeoraid://, which has the syntax of zeo://, but can list several hosts."""
 
 from __future__ import annotations
 
 import os
+import re
 from typing import Any, Callable
 from urllib.parse import parse_qsl, urlsplit
 
@@ -19,9 +20,23 @@ class _Options(ClientStorageURIResolver):  # type: ignore[misc]
     _string_args = (*ClientStorageURIResolver._string_args, "server_timeout")
 
 
+def _address(host: str) -> tuple[str, int]:
+    if not host:
+        raise ValueError("a zeoraid:// URI has an empty entry in its list of hosts")
+    parts = urlsplit("//" + host)
+    return parts.hostname or "", parts.port or DEFAULT_PORT
+
+
 def resolve(uri: str) -> tuple[Callable[[], ClientStorage], dict[str, Any]]:
     """Returns a factory for the storage, and the parameters that remain for the database."""
-    parts = urlsplit(uri)
-    address = (parts.hostname or "", parts.port or DEFAULT_PORT) if parts.netloc else os.path.normpath(parts.path)
+    address: str | tuple[str, int] | list[tuple[str, int]]
+    authority = re.match(r"[^:]*://([^/?#]+)", uri)  # urlsplit rejects a list with IPv6 addresses
+    if authority:
+        parts = urlsplit("//host" + uri[authority.end() :])
+        hosts = [_address(host.strip()) for host in authority[1].split(",")]
+        address = hosts if len(hosts) > 1 else hosts[0]  # ZEO derives the storage's name from it
+    else:
+        parts = urlsplit(uri)
+        address = os.path.normpath(parts.path)
     options, remaining = _Options().interpret_kwargs(dict(parse_qsl(parts.query)))
     return lambda: ClientStorage(address, **options), remaining
