@@ -319,5 +319,6 @@ func TestCopyFollowsThroughRestartAndPack(t *testing.T) {
 	if a, b := <-ended, <-ended; a != 0 || b != 0 {
 		t.Errorf("exit statuses after the signal: %d and %d", a, b)
 	}
-	runExpecting(t, 0, "7 transactions", "fs", "check", "-blob-dir", d+"/c", d+"/c.fs")
+	// One of them deletes what the pack has removed.
+	runExpecting(t, 0, "8 transactions", "fs", "check", "-blob-dir", d+"/c", d+"/c.fs")
 }

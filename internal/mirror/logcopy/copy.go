@@ -40,24 +40,21 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 	switch err {
 	case errOvertaken:
 		err = packed
-	case errIncomplete:
+	case ErrIncomplete:
 		err = refuse("the destination ends in packed transactions, and lacks objects that the source has: the source was " +
 			"restored to a state before a pack, or the destination was packed with garbage collection; copy to an empty storage")
 	}
 	if err != nil {
 		return 0, err
 	}
-	from, confirmed := last, last == 0
+	from, confirmed, guard := last, last == 0, NewPackGuard(source, horizon)
 	last, err = AppendAll(ctx, target, last, func(yield func(*storage.Transaction, error) bool) {
 		for txn, err := range source.Iterate(loadhint.IntactRecords(checksum.Verifying(ctx)), from+1, storage.MaxTID) {
 			if err == nil && !confirmed && head.Broken() { // the source may have been restored since the check
 				err = checkSameAt(ctx, target, source, from)
 			}
-			switch confirmed = true; {
-			case err != nil:
-			case txn.Status == storage.StatusPacked && txn.TID > horizon:
-				err = packed
-			default:
+			if confirmed = true; err == nil {
+				err = guard.Check(ctx, txn.Meta)
 				txn = guardBlobs(source, txn, allowMissingBlobs)
 			}
 			if !yield(txn, err) {
@@ -65,6 +62,9 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 			}
 		}
 	})
+	if err == nil {
+		err = guard.Finish(ctx)
+	}
 	if errors.Is(err, loadhint.ErrPacked) {
 		err = packed
 	}
@@ -72,15 +72,16 @@ func Copy(ctx context.Context, target, source storage.Storage, allowMissingBlobs
 		return 0, err
 	}
 	// A pack beyond the end of the iteration removes revisions that are current at that end.
-	if _, overtaken, err := compare.FirstFrom(ctx, source, last+1, storage.MaxTID); err != nil || overtaken {
+	if overtaken, err := PackedAfter(ctx, source, last); err != nil || overtaken {
 		return 0, cmp.Or(err, packed)
 	}
 	return last, nil
 }
 
 var (
-	errOvertaken  = errors.New("a pack has overtaken the target")
-	errIncomplete = errors.New("a pack has removed objects from the target only")
+	errOvertaken = errors.New("a pack has overtaken the target")
+	// ErrIncomplete is the result of [CheckComplete].
+	ErrIncomplete = errors.New("a pack has removed objects from the target only")
 )
 
 // acceptedHorizon returns the last transaction of source that may be packed, for a target that ends at
@@ -90,12 +91,12 @@ func acceptedHorizon(ctx context.Context, target, source storage.Storage, head *
 		if err := checkSameAt(ctx, target, source, last); err != nil {
 			return 0, err
 		}
-		_, packed, err := compare.FirstFrom(ctx, source, last+1, storage.MaxTID)
+		packed, err := PackedAfter(ctx, source, last)
 		if err != nil {
 			return 0, err
 		}
 		if !packed && storage.TID(head.Packed) <= last {
-			return last, checkComplete(ctx, target, source, last)
+			return last, CheckComplete(ctx, target, source, last)
 		}
 	}
 	horizon, err := compare.PackHorizon(ctx, source)
@@ -110,9 +111,9 @@ func acceptedHorizon(ctx context.Context, target, source storage.Storage, head *
 	return horizon, err
 }
 
-// checkComplete returns errIncomplete if target ends at last in packed transactions, and lacks a revision
+// CheckComplete returns ErrIncomplete if target ends at last in packed transactions, and lacks a revision
 // that is current there in source. Their pack may have gone beyond last, and been lost in a restore.
-func checkComplete(ctx context.Context, target, source storage.Storage, last storage.TID) error {
+func CheckComplete(ctx context.Context, target, source storage.Storage, last storage.TID) error {
 	if _, packed, err := compare.FirstFrom(ctx, target, last, last); err != nil || !packed {
 		return err
 	}
@@ -133,7 +134,7 @@ func checkComplete(ctx context.Context, target, source storage.Storage, last sto
 				want, err = serialAt(ctx, source, rec.OID, last)
 			}
 			if err != nil || have != want {
-				return cmp.Or(err, errIncomplete)
+				return cmp.Or(err, ErrIncomplete)
 			}
 		}
 	}
@@ -244,7 +245,7 @@ func guardBlobs(source storage.Storage, txn *storage.Transaction, allowMissing b
 					if !allowMissing {
 						err = &MissingBlobError{rec.OID, rec.TID}
 					}
-					return nil, cmp.Or(checkNotPacked(ctx, source, rec.OID, rec.TID), err)
+					return nil, cmp.Or(CheckNotPacked(ctx, source, rec.OID, rec.TID), err)
 				}
 			} else if err == nil && !allowMissing && pickleref.IsBlob(rec.Data) { // the source has no blob directory
 				err = &MissingBlobError{rec.OID, rec.TID}
@@ -257,8 +258,8 @@ func guardBlobs(source storage.Storage, txn *storage.Transaction, allowMissing b
 	return &out
 }
 
-// checkNotPacked returns [loadhint.ErrPacked] if s no longer has the record of oid in transaction tid.
-func checkNotPacked(ctx context.Context, s storage.Storage, oid storage.OID, tid storage.TID) error {
+// CheckNotPacked returns [loadhint.ErrPacked] if s no longer has the record of oid in transaction tid.
+func CheckNotPacked(ctx context.Context, s storage.Storage, oid storage.OID, tid storage.TID) error {
 	if _, err := s.LastTID(new(loadhint.Head).Context(ctx)); err != nil { // a read-only file has yet to see the pack
 		return err
 	}

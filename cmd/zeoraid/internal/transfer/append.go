@@ -9,6 +9,7 @@ import (
 
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/errtype"
+	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
 	"github.com/zeoraid/raidstorage/internal/format/checksum"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
@@ -69,12 +70,10 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 	} else if after == 0 {
 		size = c.size
 	}
-	for txn, err := range c.source.Iterate(blobdir.WithReusable(checksum.Verifying(ctx), c.reusable), after+1, through) {
+	log := c.source.Iterate(blobdir.WithReusable(checksum.Verifying(ctx), c.reusable), after+1, through)
+	for txn, err := range c.bridgeGap(ctx, after, c.guardPacks(ctx, after, log)) {
 		if err != nil {
 			return fmt.Errorf("read %v: %w", c.Source, err)
-		}
-		if after != 0 && done == 0 && txn.Status == storage.StatusPacked {
-			c.warnOvertaken(ctx, after)
 		}
 		done += logcopy.MetaWeight(txn.Meta)
 		blobs := c.result.Blobs
@@ -96,14 +95,6 @@ func (c *copier) stageRange(ctx context.Context, after, through storage.TID, w *
 		}
 	}
 	return nil
-}
-
-// warnOvertaken warns that packed transactions will follow the destination's last one, unless that
-// is packed too, as when a copy of a packed source is resumed.
-func (c *copier) warnOvertaken(ctx context.Context, last storage.TID) {
-	if _, packed, _ := compare.FirstFrom(ctx, c.dest, last, last); !packed {
-		c.Warn(fmt.Sprintf("%v was packed beyond the end of %v, which will lack part of the history after %s", c.Source, c.Dest, describe(last)))
-	}
 }
 
 // count records that a transaction has been copied.
@@ -210,10 +201,8 @@ func (c *copier) explain(ctx context.Context, err error) error {
 	if !ok {
 		return err
 	}
-	if c.refreshSource(ctx) == nil {
-		if _, err := storage.LoadSerial(ctx, c.source, missing.OID, missing.TID); errtype.Is[*storage.NotFoundError](err) {
-			return errPacked
-		}
+	if c.refreshSource(ctx) == nil && errors.Is(logcopy.CheckNotPacked(ctx, c.source, missing.OID, missing.TID), loadhint.ErrPacked) {
+		return errPacked
 	}
 	return location.Refuse(missingBlobHint, "%v: %w", c.Source, missing)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/disk/osfile"
 	"github.com/zeoraid/raidstorage/internal/format/pickleref"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/internal/text/plaintext"
 	"github.com/zeoraid/raidstorage/internal/text/pointintime"
 	"github.com/zeoraid/raidstorage/storage"
@@ -81,7 +82,7 @@ func (c *copier) end(ctx context.Context) (storage.TID, error) {
 
 // checkState refuses a file or server whose history starts after At, or was packed beyond it.
 func (c *copier) checkState(ctx context.Context) error {
-	packed, err := packedAfter(ctx, c.source, c.at)
+	packed, err := logcopy.PackedAfter(ctx, c.source, c.at)
 	if err != nil {
 		return err
 	}
@@ -95,12 +96,6 @@ func (c *copier) checkState(ctx context.Context) error {
 		err = location.Refuse(`"zeoraid log" lists the transactions`, "%v has no transaction at or before %s", c.Source, describe(c.at))
 	}
 	return err
-}
-
-// packedAfter reports whether s has been packed to a later transaction than tid.
-func packedAfter(ctx context.Context, s storage.Storage, tid storage.TID) (bool, error) {
-	_, packed, err := compare.FirstFrom(ctx, s, tid+1, storage.MaxTID)
-	return packed, err
 }
 
 // openDest opens the destination for writing, after every check that needs no write access.
@@ -243,6 +238,7 @@ func (c *copier) checkHorizon(ctx context.Context, last storage.TID) (err error)
 	} else if !errors.Is(err, fs.ErrNotExist) && last != 0 {
 		return err // no reason to discard the partial file
 	}
+	c.repacked = c.repacked || (last != 0 && horizon != noted)
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist) && last != 0:
 		return location.Refuse(restartHint, "read %s: %w", f.horizonNote(), err)

@@ -11,6 +11,7 @@ import (
 	"github.com/zeoraid/raidstorage/cmd/zeoraid/internal/location"
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/mirror/compare"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -109,11 +110,11 @@ func (c *copier) compareRange(ctx context.Context, r span, last storage.TID) ([]
 	}
 	if fork.Extra > 0 || len(fork.LostBlobs) > 0 { // a pack of either side may have interfered
 		if c.Source.Kind != location.Archive {
-			if packed, err := packedAfter(ctx, c.source, source.horizon); packed || err != nil {
+			if packed, err := logcopy.PackedAfter(ctx, c.source, source.horizon); packed || err != nil {
 				return nil, cmp.Or(err, errPacked)
 			}
 		}
-		if packed, err := packedAfter(ctx, c.dest, dest.horizon); packed || err != nil {
+		if packed, err := logcopy.PackedAfter(ctx, c.dest, dest.horizon); packed || err != nil {
 			return nil, cmp.Or(err, fmt.Errorf("%v was packed during the comparison", c.Dest))
 		}
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/zeoraid/raidstorage/internal/base/loadhint"
 	"github.com/zeoraid/raidstorage/internal/disk/tempdir"
 	"github.com/zeoraid/raidstorage/internal/format/blobdir"
+	"github.com/zeoraid/raidstorage/internal/mirror/logcopy"
 	"github.com/zeoraid/raidstorage/storage"
 )
 
@@ -102,6 +103,7 @@ type copier struct {
 	size         int64             // of the records in an archive
 	related      bool              // the destination has been shown to be a copy of the source
 	compared     bool              // what it held at the start needs no further comparison
+	repacked     bool              // the source has been packed since the partial file was begun
 	written      *written          // nil if everything has been read back
 	archive      *archive.Archive  // of the archiver
 	missing      blobSet           // the blobs that have been reported
@@ -236,7 +238,7 @@ func (c *copier) round(ctx context.Context) error {
 	// Only a server can be packed under an iteration. A pack beyond the range removes revisions that
 	// are current at its end.
 	if c.Source.Kind == location.Server {
-		if packed, err := packedAfter(ctx, c.source, max(through, c.result.Last)); packed || err != nil {
+		if packed, err := logcopy.PackedAfter(ctx, c.source, max(through, c.result.Last)); packed || err != nil {
 			return cmp.Or(err, errPacked)
 		}
 	}
@@ -269,6 +271,9 @@ func (c *copier) extend(ctx context.Context, through storage.TID) error {
 		err = c.checkPartial(ctx, after)
 	case !c.Follow:
 		err = c.compareEarlier(ctx, after)
+	}
+	if err == nil && after != 0 && !c.compared {
+		err = c.warnIncomplete(ctx, after)
 	}
 	if err == nil {
 		c.compared = true
