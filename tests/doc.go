@@ -7,6 +7,7 @@
 //	failovertests  clusters of real processes under network and disk faults
 //	recoverytests  restores that are killed half way
 //	systemtests    the production setup in a virtual machine, with systemd and NFS
+//	maintenance    the benchmark of fills, verifications and packs
 //	compat         the interfaces and the stored state of released versions
 //	rules          conventions of the source and the manual
 //	models         exhaustive models of commits, failover and gateways
