@@ -4,6 +4,7 @@
 package oidindex
 
 import (
+	"encoding/binary"
 	"iter"
 	"math"
 	"math/bits"
@@ -16,10 +17,10 @@ import (
 // for dense oids, which are typical of ZODB, where a map would need six times as much. Isolated
 // oids need 16 bytes. Concurrent reads are safe, but changes require exclusive access.
 type Index struct {
-	pages   map[uint64]*page // keyed by oid / pageSize
-	keys    []uint64         // keys of pages
-	ordered bool             // whether keys are in ascending order
-	sparse  sparse           // oids too isolated to justify a page
+	pages   pageTable[page] // keyed by oid / pageSize
+	keys    []uint64        // keys of pages
+	ordered bool            // whether keys are in ascending order
+	sparse  sparse          // oids too isolated to justify a page
 	count   int
 	highest storage.OID // the highest oid ever set
 	changes *changes    // nil unless a snapshot is active
@@ -42,14 +43,14 @@ type page struct {
 }
 
 // New returns an empty index.
-func New() *Index { return &Index{pages: make(map[uint64]*page), ordered: true} }
+func New() *Index { return &Index{ordered: true} }
 
 // Len returns the number of objects.
 func (x *Index) Len() int { return x.count }
 
 // Get returns the position of oid's record, or 0 if there is none.
 func (x *Index) Get(oid storage.OID) int64 {
-	p := x.pages[uint64(oid)>>pageBits]
+	p := x.pages.get(uint64(oid) >> pageBits)
 	if p == nil {
 		return x.sparse.get(oid)
 	}
@@ -66,7 +67,7 @@ func (x *Index) Set(oid storage.OID, pos int64) {
 		x.changes.record(oid, x.Get(oid))
 	}
 	x.highest = max(x.highest, oid)
-	p := x.pages[uint64(oid)>>pageBits]
+	p := x.pages.get(uint64(oid) >> pageBits)
 	if p == nil {
 		added, ofPage := x.sparse.set(oid, pos)
 		if added {
@@ -74,7 +75,7 @@ func (x *Index) Set(oid storage.OID, pos int64) {
 		}
 		if ofPage >= minPage {
 			p = new(page)
-			if before := x.pages[uint64(oid)>>pageBits-1]; before != nil && len(before.packed) > pageSize/2*posBytes {
+			if before := x.pages.get(uint64(oid)>>pageBits - 1); before != nil && len(before.packed) > pageSize/2*posBytes {
 				p.packed = make([]byte, 0, pageSize*posBytes) // it will probably fill too, and growing would allocate twice as much
 			}
 			x.sparse.take(oid, p.set)
@@ -107,7 +108,7 @@ func (x *Index) addPage(key uint64, p *page) {
 	if n := len(x.keys); n > 0 && x.keys[n-1] > key {
 		x.ordered = false
 	}
-	x.pages[key] = p
+	x.pages.add(key, p)
 	x.keys = append(x.keys, key)
 }
 
@@ -160,7 +161,7 @@ func (x *Index) Remove(oid storage.OID) {
 	if x.changes != nil {
 		x.changes.lost = true // a snapshot finds only objects that still exist
 	}
-	p := x.pages[uint64(oid)>>pageBits]
+	p := x.pages.get(uint64(oid) >> pageBits)
 	if p == nil {
 		if x.sparse.remove(oid) {
 			x.count--
@@ -202,7 +203,7 @@ func (x *Index) From(first storage.OID) iter.Seq[Entry] {
 					return
 				}
 			}
-			p, rank := x.pages[key], 0
+			p, rank := x.pages.get(key), 0
 			for word, present := range p.present {
 				for ; present != 0; present &= present - 1 {
 					oid := storage.OID(key<<pageBits | uint64(word*64+bits.TrailingZeros64(present)))
@@ -249,6 +250,9 @@ func (x *Index) Sample(n int) iter.Seq[Entry] {
 
 // rank returns the number of oids in the page before low, and whether low is present.
 func (p *page) rank(low uint8) (int, bool) {
+	if len(p.packed) == pageSize*posBytes {
+		return int(low), true
+	}
 	word, bit := int(low/64), low%64
 	rank := bits.OnesCount64(p.present[word] & (1<<bit - 1))
 	for i := range word {
@@ -268,16 +272,18 @@ func (p *page) insert(low uint8, rank int) {
 		p.packed = grown
 	}
 	p.packed = p.packed[:n+posBytes]
-	copy(p.packed[(rank+1)*posBytes:], p.packed[rank*posBytes:n])
+	if rank*posBytes < n {
+		copy(p.packed[(rank+1)*posBytes:], p.packed[rank*posBytes:n])
+	}
 }
 
 func getPos(b []byte) int64 {
 	_ = b[5]
-	return int64(b[0])<<40 | int64(b[1])<<32 | int64(b[2])<<24 | int64(b[3])<<16 | int64(b[4])<<8 | int64(b[5])
+	return int64(binary.BigEndian.Uint16(b))<<32 | int64(binary.BigEndian.Uint32(b[2:]))
 }
 
 func putPos(b []byte, pos int64) {
 	_ = b[5]
-	b[0], b[1], b[2] = byte(pos>>40), byte(pos>>32), byte(pos>>24)
-	b[3], b[4], b[5] = byte(pos>>16), byte(pos>>8), byte(pos)
+	binary.BigEndian.PutUint16(b, uint16(pos>>32))
+	binary.BigEndian.PutUint32(b[2:], uint32(pos))
 }

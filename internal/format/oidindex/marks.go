@@ -1,7 +1,6 @@
 package oidindex
 
 import (
-	"maps"
 	"math/bits"
 	"slices"
 	"sync/atomic"
@@ -12,7 +11,7 @@ import (
 // Marks records which objects of an index are reachable, in three bits per object. It does not
 // retain the index. Its methods are for one goroutine; a [Marker] marks concurrently.
 type Marks struct {
-	pages map[uint64]*markPage
+	pages pageTable[markPage]
 	keys  []uint64 // sorted keys of pages
 	// queue holds marked objects whose references have not been followed yet. When it is full,
 	// overflow is set, and sweep finds further objects in the bitmaps.
@@ -37,48 +36,52 @@ const (
 
 // NewMarks returns marks for the objects of x, with none of them marked.
 func NewMarks(x *Index) *Marks {
-	m := &Marks{pages: make(map[uint64]*markPage, len(x.pages))}
-	for key, p := range x.pages {
-		m.pages[key] = &markPage{present: p.present}
+	m := new(Marks)
+	for key, p := range x.pages.all {
+		m.pages.add(key, &markPage{present: p.present})
 	}
 	for oid := range x.sparse.all() {
-		p := m.pages[uint64(oid)>>pageBits]
+		p := m.pages.get(uint64(oid) >> pageBits)
 		if p == nil {
 			p = new(markPage)
-			m.pages[uint64(oid)>>pageBits] = p
+			m.pages.add(uint64(oid)>>pageBits, p)
 		}
 		p.present[uint8(oid)/64] |= 1 << (uint8(oid) % 64)
 	}
-	m.keys = slices.Sorted(maps.Keys(m.pages))
+	m.keys = make([]uint64, 0, m.pages.count)
+	for key := range m.pages.all {
+		m.keys = append(m.keys, key)
+	}
+	slices.Sort(m.keys)
 	return m
 }
 
 // Has reports whether oid is marked.
 func (m *Marks) Has(oid storage.OID) bool {
-	p := m.pages[uint64(oid)>>pageBits]
+	p := m.pages.get(uint64(oid) >> pageBits)
 	return p != nil && p.reached[uint8(oid)/64]&(1<<(uint8(oid)%64)) != 0
 }
 
 // Lacks reports whether the index has oid, and it is not marked.
 func (m *Marks) Lacks(oid storage.OID) bool {
-	p, word := m.pages[uint64(oid)>>pageBits], uint8(oid)/64
+	p, word := m.pages.get(uint64(oid)>>pageBits), uint8(oid)/64
 	return p != nil && p.present[word]&^p.reached[word]&(1<<(uint8(oid)%64)) != 0
 }
 
 // Followed reports whether Next has returned oid, or SetFollowed was called for it. Like SetFollowed
 // and Unfollow, it requires an object of the index.
 func (m *Marks) Followed(oid storage.OID) bool {
-	return m.pages[uint64(oid)>>pageBits].followed[uint8(oid)/64]&(1<<(uint8(oid)%64)) != 0
+	return m.pages.get(uint64(oid) >> pageBits).followed[uint8(oid)/64]&(1<<(uint8(oid)%64)) != 0
 }
 
 // SetFollowed keeps Next from returning oid, even if it is marked later.
 func (m *Marks) SetFollowed(oid storage.OID) {
-	m.pages[uint64(oid)>>pageBits].followed[uint8(oid)/64] |= 1 << (uint8(oid) % 64)
+	m.pages.get(uint64(oid) >> pageBits).followed[uint8(oid)/64] |= 1 << (uint8(oid) % 64)
 }
 
 // Unfollow makes Next return oid again.
 func (m *Marks) Unfollow(oid storage.OID) {
-	m.pages[uint64(oid)>>pageBits].followed[uint8(oid)/64] &^= 1 << (uint8(oid) % 64)
+	m.pages.get(uint64(oid) >> pageBits).followed[uint8(oid)/64] &^= 1 << (uint8(oid) % 64)
 	m.overflow = true
 }
 
@@ -91,11 +94,11 @@ func (m *Marks) Add(oid storage.OID) {
 
 // AddAllBut marks all objects except garbage, without queuing them.
 func (m *Marks) AddAllBut(garbage []storage.OID) {
-	for _, p := range m.pages {
+	for _, p := range m.pages.all {
 		p.reached = p.present
 	}
 	for _, oid := range garbage {
-		if p := m.pages[uint64(oid)>>pageBits]; p != nil {
+		if p := m.pages.get(uint64(oid) >> pageBits); p != nil {
 			p.reached[uint8(oid)/64] &^= 1 << (uint8(oid) % 64)
 		}
 	}
@@ -104,7 +107,7 @@ func (m *Marks) AddAllBut(garbage []storage.OID) {
 // Unmarked returns the objects that are neither marked nor in spare, in order.
 func (m *Marks) Unmarked(spare map[storage.OID]bool) (oids []storage.OID) {
 	n := 0
-	for _, p := range m.pages {
+	for _, p := range m.pages.all {
 		for word, present := range p.present {
 			n += bits.OnesCount64(present &^ p.reached[word])
 		}
@@ -113,7 +116,7 @@ func (m *Marks) Unmarked(spare map[storage.OID]bool) (oids []storage.OID) {
 		oids = make([]storage.OID, 0, n) // growing would allocate five times as much
 	}
 	for _, key := range m.keys {
-		p := m.pages[key]
+		p := m.pages.get(key)
 		for word, present := range p.present {
 			for left := present &^ p.reached[word]; left != 0; left &= left - 1 {
 				oid := storage.OID(key<<pageBits | uint64(word*64+bits.TrailingZeros64(left)))
@@ -145,7 +148,7 @@ func (m *Marks) Next(batch []Entry, x *Index) []Entry {
 	}
 	n := max(0, len(m.queue)-MarkBatch)
 	for _, oid := range m.queue[n:] {
-		p, bit := m.pages[uint64(oid)>>pageBits], uint64(1)<<(uint8(oid)%64)
+		p, bit := m.pages.get(uint64(oid)>>pageBits), uint64(1)<<(uint8(oid)%64)
 		if p.followed[uint8(oid)/64]&bit != 0 {
 			continue // already found by a sweep
 		}
@@ -161,7 +164,7 @@ func (m *Marks) sweep() {
 	m.overflow = false
 	for range m.keys {
 		key := m.keys[m.swept]
-		p := m.pages[key]
+		p := m.pages.get(key)
 		for word, reached := range p.reached {
 			for left := reached &^ p.followed[word]; left != 0; left &= left - 1 {
 				if len(m.queue) == maxQueue {
@@ -183,16 +186,16 @@ func (m *Marks) Pending() bool { return len(m.queue) > 0 || m.overflow }
 
 // CloneFollowed returns a copy of m in which all marked objects count as followed.
 func (m *Marks) CloneFollowed() *Marks {
-	c := &Marks{pages: make(map[uint64]*markPage, len(m.pages)), keys: m.keys, count: m.count}
-	for key, p := range m.pages {
-		c.pages[key] = &markPage{present: p.present, reached: p.reached, followed: p.reached}
+	c := &Marks{keys: m.keys, count: m.count}
+	for key, p := range m.pages.all {
+		c.pages.add(key, &markPage{present: p.present, reached: p.reached, followed: p.reached})
 	}
 	return c
 }
 
 // AddLeaf marks oid, if the index has it, and keeps Next from returning it.
 func (m *Marks) AddLeaf(oid storage.OID) {
-	if p := m.pages[uint64(oid)>>pageBits]; p != nil {
+	if p := m.pages.get(uint64(oid) >> pageBits); p != nil {
 		word, bit := uint8(oid)/64, uint64(1)<<(uint8(oid)%64)&p.present[uint8(oid)/64]
 		p.reached[word] |= bit
 		p.followed[word] |= bit
@@ -202,17 +205,17 @@ func (m *Marks) AddLeaf(oid storage.OID) {
 // AddedSince returns, in order, the objects that are marked or in also, but are not marked in
 // earlier, which is an older copy of m.
 func (m *Marks) AddedSince(earlier *Marks, also map[storage.OID]bool) []storage.OID {
-	more := &Marks{pages: make(map[uint64]*markPage), keys: m.keys}
-	for key, p := range m.pages {
-		e := &markPage{reached: earlier.pages[key].reached}
+	more := &Marks{keys: m.keys}
+	for key, p := range m.pages.all {
+		e := &markPage{reached: earlier.pages.get(key).reached}
 		for word := range p.present { // Unmarked returns what is present and not reached
 			e.present[word] = p.reached[word] &^ e.reached[word]
 		}
-		more.pages[key] = e
+		more.pages.add(key, e)
 	}
 	for oid := range also {
-		if p := m.pages[uint64(oid)>>pageBits]; p != nil && !earlier.Has(oid) {
-			more.pages[uint64(oid)>>pageBits].present[uint8(oid)/64] |= 1 << (uint8(oid) % 64) & p.present[uint8(oid)/64]
+		if p := m.pages.get(uint64(oid) >> pageBits); p != nil && !earlier.Has(oid) {
+			more.pages.get(uint64(oid) >> pageBits).present[uint8(oid)/64] |= 1 << (uint8(oid) % 64) & p.present[uint8(oid)/64]
 		}
 	}
 	return more.Unmarked(nil)
@@ -221,8 +224,8 @@ func (m *Marks) AddedSince(earlier *Marks, also map[storage.OID]bool) []storage.
 // Retain removes the objects that are not marked in m.
 func (x *Index) Retain(m *Marks) {
 	x.count = 0
-	for key, p := range x.pages {
-		reached, kept, rank := m.pages[key].reached, 0, 0
+	for key, p := range x.pages.all {
+		reached, kept, rank := m.pages.get(key).reached, 0, 0
 		for word, present := range p.present {
 			for ; present != 0; present &= present - 1 {
 				if reached[word]&present&-present != 0 {
@@ -258,7 +261,7 @@ func (m *Marks) Marker() *Marker { return &Marker{marks: m} }
 func (v *Marker) Mark(oid storage.OID) {
 	key := uint64(oid) >> pageBits
 	if v.near == nil || v.nearKey != key {
-		p := v.marks.pages[key]
+		p := v.marks.pages.get(key)
 		if p == nil {
 			return // dangling, or created after the pack time
 		}
