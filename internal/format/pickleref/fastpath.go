@@ -64,6 +64,21 @@ func (m *machine) runFast() {
 				return
 			}
 			stack = stack[:n-2]
+		case pickle.SetItems:
+			if len(m.marks) == 0 {
+				return
+			}
+			outer := m.marks[:len(m.marks)-1]
+			if floor <= floorOf(outer) {
+				return
+			}
+			stack, m.marks, floor = stack[:floor], outer, floorOf(outer)
+		case pickle.Proto:
+			if length = 2; len(rec)-pos < length || rec[pos+1] > maxProtocol {
+				return
+			}
+		case pickle.Stop, pickle.Global:
+			return
 		default:
 			var v value
 			if v, length = literal(rec, pos); length == 0 || n == cap(stack) || n >= maxStack {

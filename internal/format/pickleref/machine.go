@@ -105,6 +105,14 @@ func (m *machine) run() (value, error) {
 		if m.pos >= len(m.record) {
 			return value{}, m.fail("the record ends within a pickle")
 		}
+		if m.record[m.pos] == pickle.Stop {
+			m.pos++
+			v, ok := m.pop()
+			if !ok {
+				return value{}, m.fail("pickle has no value")
+			}
+			return v, nil
+		}
 		in, err := pickle.Scan(m.record, m.pos)
 		if errors.Is(err, pickle.ErrUnknownOpcode) {
 			return value{}, m.fail("unknown opcode " + strconv.Quote(string(rune(m.record[m.pos]))))
@@ -112,13 +120,6 @@ func (m *machine) run() (value, error) {
 			return value{}, m.fail("the record ends within an argument")
 		}
 		m.pos = in.Next
-		if in.Op == pickle.Stop {
-			v, ok := m.pop()
-			if !ok {
-				return value{}, m.fail("pickle has no value")
-			}
-			return v, nil
-		}
 		if err := m.step(in); err != nil {
 			return value{}, err
 		}
@@ -135,9 +136,11 @@ func (m *machine) push(v value) error {
 }
 
 // floor returns the height of the innermost mark, below which nothing may be popped.
-func (m *machine) floor() int {
-	if n := len(m.marks); n > 0 {
-		return int(m.marks[n-1])
+func (m *machine) floor() int { return floorOf(m.marks) }
+
+func floorOf(marks []uint32) int {
+	if n := len(marks); n > 0 {
+		return int(marks[n-1])
 	}
 	return 0
 }
